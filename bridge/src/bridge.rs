@@ -1,4 +1,4 @@
-//! State that the tasks of one bridge share.
+//! State shared by a bridge's tasks.
 
 use std::{
     collections::BTreeMap,
@@ -33,50 +33,50 @@ use tokio::{
 use crate::{
     limits::{ECHOES, REPLAY_PAUSE, REPLAY_PAUSE_MAX, REPLAY_SMALL_MAX},
     outbox::LaneSpec,
-    plan::Plan,
+    plan::BridgePlan,
     status::{BridgeCounters, Phase},
 };
 
-/// Shared table. The key `NAME` has the definition of a bridge, and the keys `NAME/...` have further state.
+/// Name of the shared table. The key `NAME` holds a bridge's definition, and the keys `NAME/...` hold its other state.
 pub(crate) const TABLE: &str = "$bridges";
 
-/// Key of the site ID, which is the first part of default client IDs. It outlives the bridges.
+/// Key of the site ID, which prefixes default client IDs. It is kept even after all bridges are deleted.
 const SITE_ID: &str = "/site";
-/// Part of the lasting state: true once the bridge has been connected.
+/// Persistent state key: true once the bridge has connected.
 const MET: &str = "met";
-/// Part of the lasting state: the time at which the remote has last lost the session, in seconds since 1970.
+/// Persistent state key: when the remote last lost the session, in seconds since the Unix epoch.
 const LOST: &str = "lost";
 
 /// Function that opens a byte stream to a server.
-pub type Dialer = Arc<dyn Fn(Server) -> Dialing + Send + Sync>;
-/// Attempt of a [`Dialer`]. The error is shown to the operator.
-pub type Dialing = Pin<Box<dyn Future<Output = Result<primer_dial::Link, Diagnostic>> + Send>>;
+pub type Dialer = Arc<dyn Fn(Server) -> DialFuture + Send + Sync>;
+/// Future returned by a [`Dialer`]. Its error is shown to the operator.
+pub type DialFuture = Pin<Box<dyn Future<Output = Result<primer_dial::Link, Diagnostic>> + Send>>;
 
-/// Instruction for the connections of a bridge.
+/// What a bridge's connections should be doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RunRequest {
     Run,
-    /// Disconnect and wait, for this reason.
+    /// Disconnect and stay idle. The phase says why.
     Rest(Phase),
-    /// End by a time, because the broker stops. An outbox in memory is sent first.
+    /// Stop by the deadline because the broker is shutting down. An in-memory outbox is drained first.
     Stop {
         until: Instant,
         sends_backlog: bool,
     },
-    /// End, and end the session at the remote.
+    /// Stop and end the session on the remote.
     Remove,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Orders {
-    pub(crate) plan: Arc<Plan>,
+pub(crate) struct LinkDirectives {
+    pub(crate) plan: Arc<BridgePlan>,
     pub(crate) lanes: Arc<[LaneSpec]>,
     pub(crate) request: RunRequest,
-    /// Number of requests to try again at once.
+    /// Number of times an immediate retry has been requested.
     pub(crate) retries: u64,
 }
 
-/// State of one connection, for people.
+/// State of one connection, as reported to the operator.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LinkState {
     pub(crate) phase: Phase,
@@ -84,14 +84,14 @@ pub(crate) struct LinkState {
     pub(crate) error: Option<String>,
     pub(crate) retry_at: Option<Instant>,
     pub(crate) version: Option<Version>,
-    /// Limits of the remote, in words.
+    /// Human-readable description of the remote's limits.
     pub(crate) terms: String,
     pub(crate) window: usize,
     pub(crate) in_flight: usize,
     pub(crate) ack_ms: Option<f64>,
-    /// Faults of an open connection, by subject.
+    /// Problems with an open connection, keyed by subject.
     pub(crate) problems: BTreeMap<String, String>,
-    /// Last failure in the log, by address.
+    /// Last failure logged for each address.
     pub(crate) logged: BTreeMap<String, String>,
 }
 
@@ -101,57 +101,58 @@ pub(crate) struct Bridge {
     pub(crate) identity: Arc<Identity>,
     pub(crate) outlet: Arc<OutletState>,
     pub(crate) dialer: Dialer,
-    pub(crate) orders: watch::Sender<Orders>,
+    pub(crate) orders: watch::Sender<LinkDirectives>,
     pub(crate) counters: Mutex<BridgeCounters>,
-    /// Number of messages that the remote has accepted at the first attempt, on any connection.
+    /// Number of messages the remote accepted on the first attempt, across all connections.
     pub(crate) accepted: AtomicU64,
-    /// States by the index of the connection.
+    /// State of each connection, keyed by its index.
     pub(crate) links: Mutex<BTreeMap<usize, LinkState>>,
-    /// Number of echoes that the remote owes, by the hash of topic and payload.
+    /// Number of echoes still expected from the remote, keyed by a hash of the topic and payload.
     pub(crate) echoes: Mutex<RecentMap<u32>>,
-    /// True if an operator has asked for the retained messages of the remote.
+    /// True if an operator has requested the remote's retained messages.
     pub(crate) wants_replay: AtomicBool,
-    /// True if the remote may have lost the retained messages of this broker.
+    /// True if the remote may have lost this broker's retained messages.
     pub(crate) remote_lacks_retained: AtomicBool,
-    /// True if the supervisor has to put all retained messages into the outbox again.
+    /// True if the supervisor must copy all retained messages to the outbox again.
     pub(crate) wants_copy: AtomicBool,
-    /// Earliest time for that.
+    /// Earliest time at which that copy may start.
     pub(crate) copy_at: Mutex<Option<Instant>>,
-    /// True if this broker has a further bridge to a broker, by which a message could return or arrive twice.
+    /// True if this broker has another MQTT bridge, through which a message could loop back or arrive twice.
     pub(crate) has_sibling: AtomicBool,
-    /// ID that the site gets if it has none yet.
+    /// Site ID to use if none is stored yet.
     new_site_id: String,
     /// Wakes the supervisor.
     changed: Arc<Notify>,
 }
 
-/// Services that all bridges of a broker use.
+/// Services shared by all of a broker's bridges.
 #[derive(Clone)]
 pub(crate) struct BridgeServices {
     pub(crate) broker: Bridging,
     pub(crate) dialer: Dialer,
-    /// Seed of the pauses between attempts.
+    /// Seed for the delays between connection attempts.
     pub(crate) seed: u64,
     /// Wakes the task that ticks the supervisors.
     pub(crate) changed: Arc<Notify>,
 }
 
-/// Returns the ID that the site gets if it has none yet. Sites that are flashed from one image share their hostname,
-/// so a suffix is added.
+/// Returns the site ID to use if none is stored yet. Sites flashed from the same image share a hostname, so a suffix is
+/// added.
 fn new_site_id(BridgeServices { broker, seed, .. }: &BridgeServices) -> String {
-    // Without a data directory, a random suffix would change at each start.
+    // Without a data directory, a random suffix would change on every restart.
     let suffix = if broker.node().backend().storage().is_some() { *seed } else { broker.machine_fingerprint() };
     format!("{}-{:08x}", host_name(), suffix as u32)
 }
 
-/// Returns the pause after a replay of so many retained messages, in either direction; `None` after a small one.
+/// Returns how long to pause after replaying `topics` retained messages in either direction, or `None` if the replay
+/// was small.
 pub(crate) fn pause_after(topics: usize) -> Option<Duration> {
     let pause = REPLAY_PAUSE.saturating_mul(topics.try_into().unwrap_or(u32::MAX));
     (topics >= REPLAY_SMALL_MAX).then_some(pause.min(REPLAY_PAUSE_MAX))
 }
 
 impl Bridge {
-    pub(crate) fn new(name: &str, around: &BridgeServices, orders: Orders) -> Self {
+    pub(crate) fn new(name: &str, around: &BridgeServices, orders: LinkDirectives) -> Self {
         let BridgeServices { broker, dialer, changed, .. } = around.clone();
         Self {
             name: name.to_owned(),
@@ -185,8 +186,8 @@ impl Bridge {
         files.containing(&DefinitionKind::Bridge.key(&self.name)).into_iter().next()
     }
 
-    /// Returns the client ID of a connection. The default is the same on all nodes, and survives a restore.
-    pub(crate) fn client_id(&self, plan: &Plan, index: usize) -> String {
+    /// Returns a connection's client ID. The default is the same on all nodes and survives a restore.
+    pub(crate) fn client_id(&self, plan: &BridgePlan, index: usize) -> String {
         let first = plan.definition.client_id.clone().unwrap_or_else(|| {
             let stored = self.table().get(SITE_ID).and_then(|json| serde_json::from_slice::<String>(&json).ok());
             format!("{}.{}", stored.as_ref().unwrap_or(&self.new_site_id), self.name)
@@ -194,7 +195,7 @@ impl Bridge {
         if index == 0 { first } else { format!("{first}-{}", index + 1) }
     }
 
-    /// Stores the site ID before its first use. Only a node that connects does so, so that nodes do not compete.
+    /// Stores the site ID before its first use. Only the connecting node does this, so that nodes don't race.
     pub(crate) fn store_site_id(&self) {
         if self.table().get(SITE_ID).is_none()
             && let Err(error) = self.table().set(SITE_ID, serde_json::to_vec(&self.new_site_id).ok().as_deref())
@@ -203,10 +204,10 @@ impl Bridge {
         }
     }
 
-    /// Notes a new connection, and with it whether the remote may lack retained messages of this broker. It may if it
-    /// has lost the session, or if `may_have_gone_back`: mosquitto starts from its last snapshot after a crash, with
-    /// the session and with old values.
-    pub(crate) fn note_session(&self, is_lost: bool, may_have_gone_back: bool) {
+    /// Records a new connection and whether the remote may be missing this broker's retained messages. That is the case
+    /// if it lost the session, or if `may_have_gone_back` is set: after a crash, mosquitto restarts from its last
+    /// snapshot, with the session intact but with stale values.
+    pub(crate) fn record_session(&self, is_lost: bool, may_have_gone_back: bool) {
         if !self.recall::<bool>(MET) {
             return;
         }
@@ -216,7 +217,7 @@ impl Bridge {
         }
     }
 
-    pub(crate) fn note_connection(&self) {
+    pub(crate) fn record_connection(&self) {
         self.remember(MET, &true);
     }
 
@@ -224,16 +225,16 @@ impl Bridge {
         self.recall(LOST)
     }
 
-    /// Has the retained messages sent again if the remote may lack them. Call this once the remote's own have arrived,
-    /// so that an old value of this broker does not replace a newer one there.
-    pub(crate) fn restore_remote(&self) {
+    /// Schedules a resend of the retained messages if the remote may be missing them. Call this after the remote's own
+    /// retained messages have arrived, so that a stale local value does not overwrite a newer remote one.
+    pub(crate) fn schedule_retained_resend(&self) {
         if self.remote_lacks_retained.swap(false, Ordering::Relaxed) {
             self.wants_copy.store(true, Ordering::Relaxed);
             self.changed.notify_one();
         }
     }
 
-    /// Changes the state of a connection.
+    /// Updates a connection's state and wakes the supervisor if the phase changed.
     pub(crate) fn show(&self, index: usize, change: impl FnOnce(&mut LinkState)) {
         let mut links = self.links.lock();
         let state = links.entry(index).or_default();
@@ -244,25 +245,25 @@ impl Bridge {
         }
     }
 
-    /// Counts a refusal by the remote.
+    /// Counts a message rejected by the remote.
     pub(crate) fn count_refusal(&self, reason: &str) {
         *self.counters.lock().refused.entry(reason.replace(' ', "_")).or_default() += 1;
     }
 
-    /// Moves a message that cannot be sent at all to the dead letters.
+    /// Dead-letters a message that can never be sent.
     pub(crate) fn give_up(&self, delivery: Delivery, reason: &str, why: &str) {
         self.count_refusal(reason);
-        // If the lease has ended, the message comes again.
+        // If the lease has expired, the message is redelivered.
         let _ = delivery.reject(why);
     }
 
-    /// Returns a part of the bridge's lasting state.
+    /// Reads one value from the bridge's persistent state.
     pub(crate) fn recall<T: DeserializeOwned + Default>(&self, part: &str) -> T {
         let value = self.broker.node().backend().find_shared_table(TABLE).and_then(|table| table.get(&self.key(part)));
         value.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
     }
 
-    /// Changes a part of the bridge's lasting state. Writes nothing if the part stays the same.
+    /// Stores one value in the bridge's persistent state. Skips the write if the value is unchanged.
     pub(crate) fn remember<T: Serialize + DeserializeOwned + Default + PartialEq>(&self, part: &str, value: &T) {
         if self.recall::<T>(part) != *value {
             let json = serde_json::to_vec(value).ok().filter(|_| *value != T::default());

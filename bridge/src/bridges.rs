@@ -1,8 +1,8 @@
-//! Handle of all bridges of a broker.
+//! Handle to all of a broker's bridges.
 
 use std::{sync::Arc, time::Duration};
 
-use primer::internal::frontend::{Author, Catalog};
+use primer::internal::frontend::{Catalog, DefinitionAuthor};
 use primer_broker::bridging::Bridging;
 use primer_diagnostic::Diagnostic;
 
@@ -12,16 +12,16 @@ use crate::{
     cluster_stats,
     definition::BridgeDefinition,
     handler, handshake,
-    registry::Registry,
+    registry::BridgeRegistry,
     status::BridgeStatus,
 };
 
-/// The bridges of a broker, running until [`stop`](Self::stop), or until the broker stops.
+/// A broker's bridges. They run until [`stop`](Self::stop) is called or the broker stops.
 #[derive(Debug, Clone)]
-pub struct Bridges(Arc<Registry>);
+pub struct Bridges(Arc<BridgeRegistry>);
 
 impl Bridges {
-    /// Prepares the bridges of a broker. [`define`](Self::define) bridges if needed, then call [`run`](Self::run).
+    /// Prepares a broker's bridges. [`define`](Self::define) bridges if needed, then call [`run`](Self::run).
     ///
     /// Do all this in the `prepare` function of [`Broker::start_bridging`](primer_broker::Broker::start_bridging), so
     /// that no publish is missed.
@@ -35,7 +35,8 @@ impl Bridges {
     /// determines the delays between connection attempts.
     #[must_use]
     pub fn with_dialer(broker: &Bridging, dialer: Dialer, seed: u64) -> Self {
-        let registry = Registry::new(BridgeServices { broker: broker.clone(), dialer, seed, changed: Arc::default() });
+        let registry =
+            BridgeRegistry::new(BridgeServices { broker: broker.clone(), dialer, seed, changed: Arc::default() });
         broker.node().backend().set_commands("bridge", Arc::new(handler::router(Arc::downgrade(&registry))));
         cluster_stats::serve(&registry);
         Self(registry)
@@ -44,7 +45,7 @@ impl Bridges {
     /// Starts all stored bridges.
     ///
     /// # Panics
-    /// Panics outside of a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub fn run(&self) {
         self.0.run();
     }
@@ -54,11 +55,12 @@ impl Bridges {
     /// # Errors
     /// Returns an error if the definition is invalid or cannot be stored.
     pub fn define(&self, name: &str, definition: Option<&BridgeDefinition>) -> Result<(), Diagnostic> {
-        definition.map_or(Ok(()), |definition| catalog::check(&self.0, name, definition, Author::Configuration))?;
+        definition
+            .map_or(Ok(()), |definition| catalog::check(&self.0, name, definition, DefinitionAuthor::Configuration))?;
         self.0.define(&mut self.0.state.lock(), name, definition)
     }
 
-    /// Returns the catalog of bridges.
+    /// Returns the catalog of bridge definitions.
     #[must_use]
     pub fn catalog(&self) -> Arc<dyn Catalog> {
         Arc::new(BridgeCatalog(Arc::clone(&self.0)))
@@ -69,8 +71,8 @@ impl Bridges {
         self.0.statuses(|_| true).await
     }
 
-    /// Stops all bridges. Each waits up to `deadline` for open acknowledgements, or, without a data directory,
-    /// for the whole outbox. Later publishes still reach the outboxes.
+    /// Stops all bridges. Each waits up to `deadline` for outstanding acknowledgments or, without a data directory, for
+    /// its outbox to drain. Later publishes are still added to the outboxes.
     pub async fn stop(&self, deadline: Duration) {
         self.0.stop(deadline).await;
     }

@@ -1,9 +1,9 @@
-//! Bridges as definitions that a file can contain.
+//! Exposes bridges as definitions that can be managed from a file.
 
 use std::sync::Arc;
 
 use primer::internal::frontend::{
-    Author, Catalog, CatalogChanges, DefinitionKey, DefinitionKind, Definitions, parse_definition,
+    Catalog, CatalogChanges, DefinitionAuthor, DefinitionKey, DefinitionKind, Definitions, parse_definition,
 };
 use primer_diagnostic::Diagnostic;
 use serde_json::Value;
@@ -11,20 +11,21 @@ use serde_json::Value;
 use crate::{
     definition::BridgeDefinition,
     limits::BRIDGES_MAX,
-    registry::{self, Registry},
+    registry::{self, BridgeRegistry},
 };
 
-/// Extension that a password file needs in a command. A command could otherwise send any file to any address.
+/// Required extension for a password file named in a command. Without this restriction, a command could send any file
+/// to any address.
 const PASSWORD_EXTENSION: &str = "password";
 
-pub(crate) struct BridgeCatalog(pub(crate) Arc<Registry>);
+pub(crate) struct BridgeCatalog(pub(crate) Arc<BridgeRegistry>);
 
 /// Validates a definition for this broker.
 pub(crate) fn check(
-    registry: &Registry,
+    registry: &BridgeRegistry,
     name: &str,
     definition: &BridgeDefinition,
-    author: Author,
+    author: DefinitionAuthor,
 ) -> Result<(), Diagnostic> {
     definition.check(name)?;
     if let Some(why) = definition.conflict_with_twins().filter(|_| registry.around.broker.has_twins()) {
@@ -36,7 +37,7 @@ pub(crate) fn check(
             return Err(format!("{key}: must be an absolute path on the broker's machine, got {path}").into());
         }
         let has_extension = file.extension().is_some_and(|extension| extension == PASSWORD_EXTENSION);
-        if key == "password_file" && author == Author::Client && !has_extension {
+        if key == "password_file" && author == DefinitionAuthor::Client && !has_extension {
             return Err(format!("{key}: file name must end in .{PASSWORD_EXTENSION} when set by a command").into());
         }
     }
@@ -58,7 +59,7 @@ impl Catalog for BridgeCatalog {
         key: &DefinitionKey,
         wanted: &Value,
         stored: Option<&Value>,
-        author: Author,
+        author: DefinitionAuthor,
     ) -> Result<Value, Diagnostic> {
         let definition: BridgeDefinition = parse_definition(wanted)?;
         let value = Value::from(definition.to_keys());

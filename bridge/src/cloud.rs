@@ -1,5 +1,5 @@
-//! Limits and habits of the large clouds, known by host name. Sources: the quota pages of AWS IoT Core,
-//! Azure Event Grid and Azure IoT Hub. HiveMQ Cloud needs no entry, because CONNACK has all limits.
+//! Limits and quirks of the major cloud providers, detected by hostname. Sources: the quota pages for AWS IoT Core,
+//! Azure Event Grid and Azure IoT Hub. HiveMQ Cloud needs no entry because it reports all its limits in CONNACK.
 
 use std::fmt::Write;
 
@@ -7,29 +7,30 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use primer_mqtt::codec::packet::QoS;
 use ring::hmac;
 
-/// Life of a token for Azure IoT Hub, in seconds. The hub ends the connection then, and the bridge makes a new token.
+/// Lifetime of an Azure IoT Hub token, in seconds. When it expires, the hub closes the connection and the bridge
+/// generates a new token.
 const TOKEN_S: u64 = 24 * 3600;
 
-/// Limits of a remote beyond the limits in CONNACK.
+/// Limits that a remote enforces in addition to those in CONNACK.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Cloud {
-    /// Name for people; empty for an ordinary remote.
+pub(crate) struct CloudLimits {
+    /// Display name; empty for an ordinary remote.
     pub(crate) name: &'static str,
     pub(crate) qos_max: QoS,
     pub(crate) rate: Option<f64>,
     pub(crate) payload_bytes_max: usize,
     pub(crate) topic_bytes_max: usize,
     pub(crate) slashes_max: usize,
-    /// Number of filters in one SUBSCRIBE, and in all.
+    /// Maximum number of filters per SUBSCRIBE, and in total.
     pub(crate) filters_max: (usize, usize),
     pub(crate) client_id_bytes_max: usize,
-    /// Range of the keep alive, in seconds.
+    /// Allowed keep alive range, in seconds.
     pub(crate) keep_alive_s: (u16, u16),
-    /// False if only PUBLISH may have user properties.
+    /// False if user properties are only allowed on PUBLISH.
     pub(crate) takes_user_properties: bool,
 }
 
-impl Cloud {
+impl CloudLimits {
     pub(crate) const NONE: Self = Self {
         name: "",
         qos_max: QoS::ExactlyOnce,
@@ -43,7 +44,7 @@ impl Cloud {
         takes_user_properties: true,
     };
 
-    /// AWS discards publishes beyond 100 publishes a second.
+    /// AWS discards publishes beyond 100 per second.
     pub(crate) const AWS: Self = Self {
         name: "AWS IoT Core",
         qos_max: QoS::AtLeastOnce,
@@ -89,13 +90,13 @@ impl Cloud {
         }
     }
 
-    /// Returns the reason why the remote would hang up on a message.
+    /// Returns the reason why this message would make the remote disconnect, if any.
     pub(crate) fn objection(&self, topic: &str, payload_bytes: usize) -> Option<String> {
         let Self { name, payload_bytes_max, topic_bytes_max, slashes_max, .. } = *self;
         if name.is_empty() {
             return None;
         }
-        // The prefixes of Basic Ingest and of shadows do not count.
+        // Basic Ingest and shadow prefixes don't count toward the limit.
         let is_deep = !topic.starts_with("$aws/") && topic.matches('/').count() > slashes_max;
         if payload_bytes > payload_bytes_max {
             Some(format!("payload of {payload_bytes} bytes exceeds the {name} limit of {payload_bytes_max} bytes"))
@@ -107,7 +108,7 @@ impl Cloud {
     }
 }
 
-/// Returns a shared access signature for a device of Azure IoT Hub; `None` if the key is not base64.
+/// Returns a shared access signature for an Azure IoT Hub device, or `None` if the key is not valid base64.
 pub(crate) fn sas_token(host: &str, device: &str, key: &str, unix_s: u64) -> Option<String> {
     let key = hmac::Key::new(hmac::HMAC_SHA256, &BASE64_STANDARD.decode(key).ok()?);
     let resource = percent_encoded(&format!("{host}/devices/{device}"), "");
@@ -116,7 +117,7 @@ pub(crate) fn sas_token(host: &str, device: &str, key: &str, unix_s: u64) -> Opt
     Some(format!("SharedAccessSignature sr={resource}&sig={}&se={expiry}", percent_encoded(&signature, "")))
 }
 
-/// Encodes all but the unreserved characters of RFC 3986 and those in `kept`.
+/// Percent-encodes everything except the unreserved characters of RFC 3986 and those in `kept`.
 pub(crate) fn percent_encoded(text: &str, kept: &str) -> String {
     text.bytes().fold(String::new(), |mut all, byte| {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) || kept.as_bytes().contains(&byte) {
@@ -133,18 +134,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cloud_is_known_by_its_host() {
-        assert_eq!(Cloud::of("a1b2-ats.iot.eu-west-1.amazonaws.com"), Cloud::AWS);
-        assert_eq!(Cloud::of("ec2-1.compute.amazonaws.com"), Cloud::NONE);
-        assert_eq!(Cloud::of("ns.westeurope-1.ts.eventgrid.azure.net"), Cloud::EVENT_GRID);
-        assert_eq!(Cloud::of("Hub.Azure-Devices.net."), Cloud::IOT_HUB);
-        assert!(Cloud::AWS.objection("1/2/3/4/5/6/7/8", 128 << 10).is_none());
-        assert!(Cloud::AWS.objection("1/2/3/4/5/6/7/8/9", 0).unwrap().contains("7 slashes"));
+    fn cloud_is_detected_by_hostname() {
+        assert_eq!(CloudLimits::of("a1b2-ats.iot.eu-west-1.amazonaws.com"), CloudLimits::AWS);
+        assert_eq!(CloudLimits::of("ec2-1.compute.amazonaws.com"), CloudLimits::NONE);
+        assert_eq!(CloudLimits::of("ns.westeurope-1.ts.eventgrid.azure.net"), CloudLimits::EVENT_GRID);
+        assert_eq!(CloudLimits::of("Hub.Azure-Devices.net."), CloudLimits::IOT_HUB);
+        assert!(CloudLimits::AWS.objection("1/2/3/4/5/6/7/8", 128 << 10).is_none());
+        assert!(CloudLimits::AWS.objection("1/2/3/4/5/6/7/8/9", 0).unwrap().contains("7 slashes"));
     }
 
-    /// The expected token comes from Python's `hmac`, by the recipe in Azure's documentation.
+    /// The expected token was computed with Python's `hmac`, following Azure's documentation.
     #[test]
-    fn a_token_is_signed_as_azure_describes() {
+    fn sas_token_matches_azure_reference() {
         let token = sas_token("hub.azure-devices.net", "van-17", "c2VjcmV0", 1_000).unwrap();
         assert_eq!(
             token,

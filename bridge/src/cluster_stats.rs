@@ -1,5 +1,5 @@
-//! Statistics of bridges for the whole cluster (docs/design/operation.md#cluster-wide-queries): the state from the node
-//! that runs a bridge, and the sum of the counters of all nodes.
+//! Cluster-wide bridge statistics (docs/design/operation.md#cluster-wide-queries). The state comes from the node
+//! running the bridge, and the counters are summed over all nodes.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -7,51 +7,53 @@ use primer::internal::{
     cluster::{Call, Replies},
     frontend::CommandError,
 };
-use primer_broker::bridging::Repeat;
+use primer_broker::bridging::DuplicateReason;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     commands::BridgeList,
-    registry::Registry,
+    registry::BridgeRegistry,
     status::{BridgeCounters, BridgeStatus, Phase},
 };
 
 /// Asks a node for the bridge `name`, or for all bridges.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct AskBridges {
+pub(crate) struct BridgeStatusQuery {
     pub(crate) name: Option<String>,
 }
 
-impl Call for AskBridges {
+impl Call for BridgeStatusQuery {
     const CHANNEL: &'static str = "$cluster/bridges/figures";
-    type State = Registry;
+    type State = BridgeRegistry;
     type Reply = BridgeList;
 
-    async fn answer(self, registry: &Arc<Registry>) -> Option<Self::Reply> {
-        // The caller may just have changed a definition, and takes the answer as proof that it is in effect.
+    async fn answer(self, registry: &Arc<BridgeRegistry>) -> Option<Self::Reply> {
+        // The caller may have just changed a definition, and treats the reply as proof that the change has taken
+        // effect.
         registry.tick(&mut registry.state.lock());
         Some(self.at_this_node(registry).await)
     }
 }
 
-/// Lets this node answer the other nodes.
-pub(crate) fn serve(registry: &Arc<Registry>) {
-    registry.node().backend().channels().serve_call::<AskBridges>(registry);
+/// Registers the handler for queries from other nodes.
+pub(crate) fn serve(registry: &Arc<BridgeRegistry>) {
+    registry.node().backend().channels().serve_call::<BridgeStatusQuery>(registry);
 }
 
-impl AskBridges {
-    pub(crate) async fn at_this_node(&self, registry: &Registry) -> BridgeList {
+impl BridgeStatusQuery {
+    pub(crate) async fn at_this_node(&self, registry: &BridgeRegistry) -> BridgeList {
         let name = self.name.as_deref();
-        let bridges = registry.statuses(|one| name.is_none_or(|name| one.supervisor.bridge.name == name)).await;
-        let reasons = [("looped", Repeat::Looped), ("seen", Repeat::Seen), ("ring", Repeat::Ring)];
+        let bridges = registry.statuses(|running| name.is_none_or(|name| running.supervisor.bridge.name == name)).await;
+        let reasons =
+            [("looped", DuplicateReason::Looped), ("seen", DuplicateReason::Seen), ("ring", DuplicateReason::Ring)];
         let repeats = reasons.map(|(reason, repeat)| (reason.to_owned(), registry.around.broker.repeats(repeat)));
         BridgeList { bridges, repeats: repeats.into(), missing: Vec::new() }
     }
 
-    /// Returns the statistics of all nodes, or of the node `only`.
+    /// Returns statistics for all nodes, or just for the node `only`.
     pub(crate) async fn in_cluster(
         self,
-        registry: &Arc<Registry>,
+        registry: &Arc<BridgeRegistry>,
         only: Option<&str>,
     ) -> Result<BridgeList, CommandError> {
         let Replies { by_node, missing } = registry.node().backend().gather(self, registry, only).await?;
@@ -59,9 +61,9 @@ impl AskBridges {
         let mut statuses = Vec::new();
         for (node, part) in by_node {
             add_by_reason(&mut repeats, part.repeats);
-            statuses.extend(part.bridges.into_iter().map(|status| (runs_at(&status, &node), status)));
+            statuses.extend(part.bridges.into_iter().map(|status| (is_running_on(&status, &node), status)));
         }
-        // The first status of a name gives the state. The sort is stable, so among equals that is the local one.
+        // The first status for each name supplies the state. The sort is stable, so the local status wins ties.
         statuses.sort_by_key(|(is_running, _)| !is_running);
         let mut bridges = BTreeMap::<String, BridgeStatus>::new();
         for (_, status) in statuses {
@@ -74,8 +76,9 @@ impl AskBridges {
     }
 }
 
-/// Returns true if the node that has reported a status runs the bridge. A former runner may still find its name there.
-fn runs_at(status: &BridgeStatus, node: &str) -> bool {
+/// Returns true if the node that reported `status` is running the bridge. A node that ran it earlier may still report
+/// its own name.
+fn is_running_on(status: &BridgeStatus, node: &str) -> bool {
     status.node.as_deref() == Some(node) && status.state != Phase::Standby
 }
 

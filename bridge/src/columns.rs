@@ -1,4 +1,4 @@
-//! The table of a bridge to PostgreSQL: its name, and where the value of each column comes from.
+//! Target table of a PostgreSQL bridge: its name and the source of each column's value.
 #![cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the keys are checked in every build"))]
 
 use primer_diagnostic::Diagnostic;
@@ -9,43 +9,43 @@ const DEFAULT_TABLE: &str = "messages";
 const DEFAULT_COLUMNS: [(&str, &str); 4] =
     [("time", "time"), ("topic", "topic"), ("payload", "text"), ("payload_bytes", "binary")];
 
-/// Longest name in PostgreSQL, which cuts longer ones silently.
+/// Maximum identifier length in PostgreSQL, which silently truncates longer names.
 const NAME_BYTES_MAX: usize = 63;
 
 #[derive(Debug)]
 pub(crate) struct Table {
-    /// Name as it stands in SQL, quoted.
+    /// Quoted name, ready for use in SQL.
     pub(crate) sql_name: String,
-    /// Columns. Without an upsert key, the first has the identifier of the message.
+    /// Without an upsert key, the first column holds the message ID.
     pub(crate) columns: Vec<Column>,
-    /// Indexes of the columns by which a message replaces a row; empty if each message adds a row.
+    /// Indexes of the columns that identify the row to replace; empty if every message inserts a row.
     pub(crate) upsert_key: Vec<usize>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Column {
     pub(crate) name: String,
-    pub(crate) source: Source,
-    /// Type in a new table, in lower case.
+    pub(crate) source: ColumnSource,
+    /// Lowercase SQL type to use when creating the table.
     pub(crate) sql_type: String,
 }
 
-/// Part of a message.
+/// The part of a message that fills a column.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Source {
+pub(crate) enum ColumnSource {
     Id,
     Time,
     Topic,
-    /// Level of the topic, counted from 0.
+    /// Zero-based topic level.
     Level(usize),
     Payload,
-    /// The payload if it is text, and otherwise null.
+    /// The payload if it is text, otherwise null.
     Text,
-    /// The payload unless [`Text`](Self::Text) has all of its bytes, and otherwise null.
+    /// The payload, or null if [`Text`](Self::Text) preserves all of its bytes.
     Binary,
     /// The payload as JSON.
     Json,
-    /// Part of the payload, by names and indexes with dots between them.
+    /// A field of the payload, addressed by a dot-separated path of names and indexes.
     Field(String),
     ClientId,
     Qos,
@@ -67,13 +67,13 @@ impl Table {
         let given = definition.columns.iter().map(|(name, text)| (name.as_str(), text.as_str()));
         let usual = DEFAULT_COLUMNS.into_iter().filter(|_| definition.columns.is_empty());
         let mut columns = given.chain(usual).map(Column::new).collect::<Result<Vec<_>, _>>()?;
-        if definition.upsert_key.is_empty() && columns.iter().all(|column| column.source != Source::Id) {
+        if definition.upsert_key.is_empty() && columns.iter().all(|column| column.source != ColumnSource::Id) {
             let why = Diagnostic::new("column \"id\" is reserved for the message ID")
                 .with_hint("store the message ID in another column, such as `message_id = \"id\"`");
             require(!definition.columns.contains_key("id"), "columns", why)?;
             columns.push(Column::new(("id", "id"))?);
         }
-        columns.sort_by_key(|column| (column.source != Source::Id, column.source != Source::Time));
+        columns.sort_by_key(|column| (column.source != ColumnSource::Id, column.source != ColumnSource::Time));
 
         let index_of = |name: &String| {
             let index = columns.iter().position(|column| column.name == *name);
@@ -83,7 +83,7 @@ impl Table {
         Ok(Self { sql_name, columns, upsert_key })
     }
 
-    /// Returns the column by which TimescaleDB is most likely to partition the table.
+    /// Returns the column that TimescaleDB is most likely to partition the table by.
     pub(crate) fn time_column(&self) -> Option<&Column> {
         let mut times = self.columns.iter().filter(|column| column.sql_type.starts_with("timestamp"));
         times.clone().find(|column| column.name == "time").or_else(|| times.next())
@@ -99,9 +99,9 @@ impl Column {
         let (source, sql_type) = text.split_once("::").map_or((text, None), |(source, rest)| (source, Some(rest)));
         let sources = "valid sources are id, time, topic, topic.LEVEL (starting at 1), payload, text, binary, json, \
                        json.FIELD, client_id, qos, retain and property.NAME";
-        let source =
-            Source::parse(source.trim()).ok_or_else(|| fault(Diagnostic::new("unknown source").with_hint(sources)))?;
-        let sql_type = sql_type.unwrap_or_else(|| source.usual_type()).trim().to_ascii_lowercase();
+        let source = ColumnSource::parse(source.trim())
+            .ok_or_else(|| fault(Diagnostic::new("unknown source").with_hint(sources)))?;
+        let sql_type = sql_type.unwrap_or_else(|| source.default_sql_type()).trim().to_ascii_lowercase();
         let is_of_type = |c: char| c.is_ascii_alphanumeric() || " _.,()[]".contains(c);
         if sql_type.is_empty() || !sql_type.chars().all(is_of_type) {
             return Err(fault("`::` must be followed by a PostgreSQL type, such as `double precision`".into()));
@@ -110,7 +110,7 @@ impl Column {
     }
 }
 
-impl Source {
+impl ColumnSource {
     fn parse(text: &str) -> Option<Self> {
         Some(match text.split_once('.') {
             Some(("topic", level)) => Self::Level(level.parse::<usize>().ok()?.checked_sub(1)?),
@@ -133,7 +133,7 @@ impl Source {
         })
     }
 
-    fn usual_type(&self) -> &'static str {
+    fn default_sql_type(&self) -> &'static str {
         match self {
             Self::Id => "uuid",
             Self::Time => "timestamptz",
@@ -150,7 +150,7 @@ fn is_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains('\0')
 }
 
-/// Returns a name as a quoted identifier of SQL.
+/// Quotes a name as an SQL identifier.
 pub(crate) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }

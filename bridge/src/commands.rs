@@ -1,4 +1,4 @@
-//! Requests and answers of `$CONTROL/bridge/v1`.
+//! Requests and responses for `$CONTROL/bridge/v1`.
 
 use std::collections::BTreeMap;
 

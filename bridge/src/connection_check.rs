@@ -1,5 +1,5 @@
-//! Trial connection to each address of a bridge, with a sentence for each step. Disturbs neither the bridge's link nor
-//! its session.
+//! Tests the connection to each of a bridge's addresses and reports every step. The bridge's live connection and
+//! session are not affected.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -12,14 +12,14 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     bridge::Bridge,
-    endpoint::Remote,
-    handshake::{self, Caller},
-    plan::Plan,
-    sink::Target,
+    endpoint::RemoteKind,
+    handshake::{self, ConnectAttempt},
+    plan::BridgePlan,
+    sink::SinkTarget,
     status::{Phase, TrialStep},
 };
 
-/// Time for all addresses, within which a client of the commands still waits.
+/// Total timeout for all addresses, short enough that the command client is still waiting for the result.
 const TIMEOUT: Duration = Duration::from_secs(24);
 
 pub(crate) async fn run(bridge: &Bridge) -> Vec<TrialStep> {
@@ -28,7 +28,7 @@ pub(crate) async fn run(bridge: &Bridge) -> Vec<TrialStep> {
     for (address, endpoint) in plan.endpoints.iter().enumerate() {
         let mut texts = Vec::new();
         let until = Instant::now() + TIMEOUT / plan.endpoints.len() as u32;
-        let tried = timeout_at(until, try_one(bridge, &plan, address, &mut texts)).await;
+        let tried = timeout_at(until, try_address(bridge, &plan, address, &mut texts)).await;
         let fault = tried.unwrap_or_else(|_| Err("timed out".into())).err();
         let all =
             texts.into_iter().map(|text| (true, text)).chain(fault.map(|error| (false, with_inline_hint(&error))));
@@ -37,7 +37,12 @@ pub(crate) async fn run(bridge: &Bridge) -> Vec<TrialStep> {
     steps
 }
 
-async fn try_one(bridge: &Bridge, plan: &Arc<Plan>, address: usize, steps: &mut Vec<String>) -> Result<(), Diagnostic> {
+async fn try_address(
+    bridge: &Bridge,
+    plan: &Arc<BridgePlan>,
+    address: usize,
+    steps: &mut Vec<String>,
+) -> Result<(), Diagnostic> {
     let endpoint = &plan.endpoints[address];
     if handshake::password(plan).await?.is_some() {
         steps.push("password loaded".to_owned());
@@ -46,8 +51,8 @@ async fn try_one(bridge: &Bridge, plan: &Arc<Plan>, address: usize, steps: &mut 
     let tcp = Server { websocket: false, tls: primer_dial::Tls { is_off: true, ..whole.tls.clone() }, ..whole.clone() };
     let layers = [
         Some((tcp, if whole.proxy.is_some() { "connected through the proxy" } else { "TCP connection established" })),
-        // PostgreSQL begins TLS inside its own protocol.
-        (whole.is_tls() && !matches!(endpoint.remote, Remote::Postgres(_))).then(|| {
+        // PostgreSQL negotiates TLS within its own protocol.
+        (whole.is_tls() && !matches!(endpoint.remote, RemoteKind::Postgres(_))).then(|| {
             (Server { websocket: false, ..whole.clone() }, "TLS handshake completed and certificate verified")
         }),
         whole.websocket.then(|| (whole.clone(), "WebSocket handshake completed")),
@@ -58,17 +63,24 @@ async fn try_one(bridge: &Bridge, plan: &Arc<Plan>, address: usize, steps: &mut 
         steps.push(format!("{text} ({} ms)", begun.elapsed().as_millis()));
     }
     let text = match endpoint.remote {
-        Remote::Broker => return try_broker(bridge, plan, address, steps).await,
-        Remote::Http { .. } => return Ok(()),
-        Remote::Postgres(_) => "logged in to the database and verified that the table is writable",
-        Remote::Kafka { .. } => "connected to Kafka and fetched the broker list",
+        RemoteKind::Broker => return try_broker(bridge, plan, address, steps).await,
+        RemoteKind::Http { .. } => return Ok(()),
+        RemoteKind::Postgres(_) => "logged in to the database and verified that the table is writable",
+        RemoteKind::Kafka { .. } => "connected to Kafka and fetched the broker list",
     };
-    Target { plan: Arc::clone(plan), address, dialer: Arc::clone(&bridge.dialer), patience: TIMEOUT }.open().await?;
+    SinkTarget { plan: Arc::clone(plan), address, dialer: Arc::clone(&bridge.dialer), patience: TIMEOUT }
+        .open()
+        .await?;
     steps.push(text.to_owned());
     Ok(())
 }
 
-async fn try_broker(bridge: &Bridge, plan: &Plan, address: usize, steps: &mut Vec<String>) -> Result<(), Diagnostic> {
+async fn try_broker(
+    bridge: &Bridge,
+    plan: &BridgePlan,
+    address: usize,
+    steps: &mut Vec<String>,
+) -> Result<(), Diagnostic> {
     let endpoint = &plan.endpoints[address];
     let live = bridge
         .links
@@ -77,7 +89,7 @@ async fn try_broker(bridge: &Bridge, plan: &Plan, address: usize, steps: &mut Ve
         .find(|link| link.phase == Phase::Connected && link.address == endpoint.shown)
         .cloned();
     let own = bridge.client_id(plan, 0);
-    // The original of a restored broker may have the session.
+    // If this broker was restored, the original may still be using the session.
     let is_in_use = bridge.outlet.is_connected.load(Ordering::Relaxed)
         || primer_broker::restore_hold::holds_bridge(bridge.broker.node(), &bridge.name);
     let (client_id, keeps_session) =
@@ -86,13 +98,14 @@ async fn try_broker(bridge: &Bridge, plan: &Plan, address: usize, steps: &mut Ve
     steps.push(match live {
         Some(link) => format!("bridge is already connected: {}", link.terms),
         None => {
-            let opened = Caller { bridge, plan, endpoint, client_id: &client_id, keeps_session, has_will: false }
-                .connect(None)
-                .await?;
+            let opened =
+                ConnectAttempt { bridge, plan, endpoint, client_id: &client_id, keeps_session, has_will: false }
+                    .connect(None)
+                    .await?;
             let text = format!("connected as {client_id:?}: {}", opened.terms);
             if keeps_session {
-                // The bridge's own connection will find this session.
-                bridge.note_session(!opened.terms.is_resumed, false);
+                // The bridge's own connection will resume this session.
+                bridge.record_session(!opened.terms.is_resumed, false);
             }
             opened.leave().await;
             text

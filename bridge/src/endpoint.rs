@@ -1,4 +1,4 @@
-//! One address of a remote: the kind of remote, and the way to connect.
+//! One address of a remote: what kind of remote it is and how to connect to it.
 
 use std::time::Duration;
 
@@ -11,25 +11,25 @@ use primer_dial::{
 };
 
 use crate::{
-    cloud::Cloud,
-    definition::{BridgeDefinition, DefinitionError, require, shown_url, wrong},
+    cloud::CloudLimits,
+    definition::{BridgeDefinition, DefinitionError, redacted_url, require, wrong},
 };
 
-/// Longest name of a topic in Kafka.
+/// Maximum length of a Kafka topic name.
 pub(crate) const KAFKA_TOPIC_CHARS_MAX: usize = 249;
 
 #[derive(Debug)]
 pub(crate) struct Endpoint {
-    /// URL without secrets.
+    /// The URL with secrets redacted.
     pub(crate) shown: String,
     pub(crate) server: Server,
-    pub(crate) cloud: Cloud,
-    pub(crate) remote: Remote,
+    pub(crate) cloud: CloudLimits,
+    pub(crate) remote: RemoteKind,
 }
 
-/// Kind of a remote, with the parts of the URL that only this kind has.
+/// The kind of remote, with the URL parts specific to that kind.
 #[derive(Debug)]
-pub(crate) enum Remote {
+pub(crate) enum RemoteKind {
     Broker,
     Http {
         /// Path and query.
@@ -38,19 +38,19 @@ pub(crate) enum Remote {
     #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the address is checked in every build"))]
     Postgres(Database),
     Kafka {
-        /// Topic for the mappings without `to`.
+        /// Default topic for mappings without `to`.
         #[cfg_attr(not(feature = "kafka"), expect(dead_code, reason = "the address is checked in every build"))]
         topic: Option<String>,
     },
 }
 
-/// Parts of a URL of PostgreSQL (libpq, "Connection URIs").
+/// Parts of a PostgreSQL URL (libpq, "Connection URIs").
 #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the address is checked in every build"))]
 pub(crate) struct Database {
     pub(crate) name: String,
     pub(crate) username: String,
     pub(crate) password: Option<String>,
-    /// False if the bridge goes on without TLS when the server has none.
+    /// False if the bridge falls back to plaintext when the server does not support TLS.
     pub(crate) requires_tls: bool,
 }
 
@@ -60,8 +60,8 @@ impl std::fmt::Debug for Database {
     }
 }
 
-impl Remote {
-    /// Returns the name of the kind, for people.
+impl RemoteKind {
+    /// Returns a human-readable name for this kind of remote.
     pub(crate) const fn kind(&self) -> &'static str {
         match self {
             Self::Broker => "a broker",
@@ -74,7 +74,7 @@ impl Remote {
 
 impl Endpoint {
     pub(crate) fn new(address: &str, definition: &BridgeDefinition) -> Result<Self, DefinitionError> {
-        let shown = shown_url(address);
+        let shown = redacted_url(address);
         let mut server = Server {
             bind: definition.bind,
             proxy: definition.proxy.as_deref().map(proxy).transpose()?,
@@ -83,21 +83,27 @@ impl Endpoint {
             tcp_user_timeout: definition.tcp_user_timeout.map(|time| time.0),
             ..Server::default()
         };
-        let remote = read_address(address, definition, &mut server);
+        let remote = parse_remote_address(address, definition, &mut server);
         let remote = remote.map_err(|why| wrong("address", why.context(&shown)))?;
-        let cloud = if matches!(remote, Remote::Broker) { Cloud::of(server.host()) } else { Cloud::NONE };
-        if cloud == Cloud::AWS && server.port() == 443 && !server.websocket {
+        let cloud =
+            if matches!(remote, RemoteKind::Broker) { CloudLimits::of(server.host()) } else { CloudLimits::NONE };
+        if cloud == CloudLimits::AWS && server.port() == 443 && !server.websocket {
             server.tls.alpn.get_or_insert_with(|| "x-amzn-mqtt-ca".to_owned());
-        } else if cloud == Cloud::IOT_HUB {
+        } else if cloud == CloudLimits::IOT_HUB {
             server.websocket_path.get_or_insert_with(|| "/$iothub/websocket".to_owned());
         }
         Ok(Self { shown, server, cloud, remote })
     }
 }
 
-/// Puts the parts of a URL into `server`, and returns the remote.
-fn read_address(address: &str, definition: &BridgeDefinition, server: &mut Server) -> Result<Remote, Diagnostic> {
-    // A `?` in a password is no query, and must not make the password show as a port in an error.
+/// Parses a URL into `server` and returns the kind of remote.
+fn parse_remote_address(
+    address: &str,
+    definition: &BridgeDefinition,
+    server: &mut Server,
+) -> Result<RemoteKind, Diagnostic> {
+    // A `?` in a password does not start a query. Splitting there would leak the password as a port in an error
+    // message.
     let with_query =
         address.rsplit_once('?').filter(|(_, query)| address.starts_with("postgres") && !query.contains('@'));
     let (address, query) = with_query.unwrap_or((address, ""));
@@ -121,7 +127,7 @@ fn read_address(address: &str, definition: &BridgeDefinition, server: &mut Serve
     server.port = Some(url.port.unwrap_or(port));
     server.tls.is_off = !is_tls;
     if url.scheme.starts_with("postgres") {
-        return database(&url, query, definition, &mut server.tls).map(Remote::Postgres);
+        return database(&url, query, definition, &mut server.tls).map(RemoteKind::Postgres);
     }
     if url.username.is_some() {
         return Err(Diagnostic::new("URL must not contain credentials")
@@ -132,18 +138,18 @@ fn read_address(address: &str, definition: &BridgeDefinition, server: &mut Serve
             .with_hint("use mqtts, wss, https or kafkas"));
     }
     if url.scheme.starts_with("kafka") {
-        return kafka_topic(url.path).map(|topic| Remote::Kafka { topic });
+        return kafka_topic(url.path).map(|topic| RemoteKind::Kafka { topic });
     }
     let path = url.path.map(|path| format!("/{path}"));
     if path.as_ref().is_some_and(|path| path.parse::<hyper::Uri>().is_err()) {
         return Err("URL path contains characters that must be percent-encoded".into());
     }
     if url.scheme.starts_with("http") {
-        return Ok(Remote::Http { target: path.unwrap_or_else(|| "/".to_owned()) });
+        return Ok(RemoteKind::Http { target: path.unwrap_or_else(|| "/".to_owned()) });
     }
     server.websocket = url.scheme.starts_with("ws");
     server.websocket_path = path;
-    Ok(Remote::Broker)
+    Ok(RemoteKind::Broker)
 }
 
 const fn has_certificates(tls: &Tls) -> bool {
@@ -163,8 +169,8 @@ fn kafka_topic(path: Option<String>) -> Result<Option<String>, Diagnostic> {
     }
 }
 
-/// Reads the login and the name of a database, and applies `sslmode` as libpq does. One default is stricter: a bridge
-/// that names whom it trusts checks the server in full.
+/// Parses the credentials and database name, and applies `sslmode` as libpq does. One default is stricter: if trusted
+/// CAs are configured, the server is fully verified.
 fn database(url: &Url, query: &str, definition: &BridgeDefinition, tls: &mut Tls) -> Result<Database, Diagnostic> {
     let has_authorities = definition.cafile.is_some() || definition.capath.is_some() || definition.tls_use_os_certs;
     let mut mode = if has_authorities { "verify-full" } else { "prefer" };
@@ -197,7 +203,7 @@ fn database(url: &Url, query: &str, definition: &BridgeDefinition, tls: &mut Tls
     })
 }
 
-/// Parses a URL. The error never quotes a password.
+/// Parses a URL. The error never includes a password.
 fn parse_url(text: &str) -> Result<Url, Diagnostic> {
     url::parse(text).map_err(|why| match text.contains('@') {
         true => Diagnostic::new("invalid URL").with_hint("percent-encode any `/`, `?` or `@` in the password"),

@@ -1,4 +1,4 @@
-//! Opening of a connection to a remote: the stream, CONNECT in the best version that the remote takes, and CONNACK.
+//! Connects to a remote: opens the stream, sends CONNECT in the best version the remote supports, and reads CONNACK.
 
 use std::{fs, io::Read, path::Path, sync::LazyLock, time::Duration};
 
@@ -20,37 +20,37 @@ use tokio::{
 
 use crate::{
     bridge::Bridge,
-    cloud::{self, Cloud},
+    cloud::{self, CloudLimits},
     definition::MqttVersion,
     endpoint::Endpoint,
     limits::{WINDOW_MAX, WINDOW_V3, WINDOW_V5},
-    plan::{Plan, qos_of},
+    plan::{BridgePlan, qos_of},
 };
 
-/// Maximum length of CONNACK, and of a password.
+/// Maximum length of a CONNACK packet or a password.
 const GREETING_BYTES_MAX: u32 = 65_535;
 
-/// Identity of the machine and the network namespace: the scope of a private address.
+/// Identifies this machine and network namespace, the scope in which a private address is meaningful.
 static MACHINE: LazyLock<String> = LazyLock::new(|| {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_else(|_| std::process::id().to_string());
     format!("{boot}{:?}", fs::read_link("/proc/self/ns/net").ok())
 });
 
-/// Version of MQTT, and the use of mosquitto's bridge bit.
+/// An MQTT version and whether to set mosquitto's bridge bit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Dialect {
     pub(crate) version: Version,
     pub(crate) is_bridge: bool,
 }
 
-/// Terms of an open connection.
+/// Parameters negotiated for an open connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RemoteTerms {
     pub(crate) dialect: Dialect,
     pub(crate) name: BrokerName,
-    pub(crate) cloud: Cloud,
+    pub(crate) cloud: CloudLimits,
     pub(crate) is_resumed: bool,
-    /// True if the remote keeps the session after this connection.
+    /// True if the remote keeps the session after this connection closes.
     pub(crate) keeps_session: bool,
     pub(crate) window: u16,
     pub(crate) qos_max: QoS,
@@ -62,48 +62,48 @@ pub(crate) struct RemoteTerms {
     pub(crate) is_compressed: bool,
 }
 
-/// Connection that the remote has accepted.
-pub(crate) struct Opened {
+/// A connection that the remote has accepted.
+pub(crate) struct OpenedConnection {
     pub(crate) stream: Link,
-    /// Bytes after CONNACK.
+    /// Bytes received after CONNACK.
     pub(crate) rest: Vec<u8>,
     pub(crate) terms: RemoteTerms,
 }
 
-/// Attempt to connect.
+/// A connection attempt.
 #[derive(Clone, Copy)]
-pub(crate) struct Caller<'c> {
+pub(crate) struct ConnectAttempt<'c> {
     pub(crate) bridge: &'c Bridge,
-    pub(crate) plan: &'c Plan,
+    pub(crate) plan: &'c BridgePlan,
     pub(crate) endpoint: &'c Endpoint,
     pub(crate) client_id: &'c str,
     pub(crate) keeps_session: bool,
     pub(crate) has_will: bool,
 }
 
-enum Rebuff {
-    /// The remote has refused the version.
+enum HandshakeError {
+    /// The remote rejected the protocol version.
     Version(Diagnostic),
-    /// The remote has closed the connection or stays silent, as some brokers do for an unknown version.
+    /// The remote closed the connection or did not respond, as some brokers do for an unsupported version.
     Closed(Diagnostic),
     Other(Diagnostic),
 }
 
-/// Opens a stream.
 pub(crate) async fn dial(server: Server) -> Result<Link, Diagnostic> {
     let config = tls_config(&server).await?;
-    primer_dial::open(&server, config.as_ref()).await.map_err(in_keys)
+    primer_dial::open(&server, config.as_ref()).await.map_err(with_bridge_key_names)
 }
 
-/// Reads the certificates, for each connection anew, so that renewed ones count. Returns `None` without TLS.
+/// Loads the certificates. They are reread for every connection so that renewals take effect. Returns `None` if TLS is
+/// off.
 pub(crate) async fn tls_config(server: &Server) -> Result<Option<tls::Config>, Diagnostic> {
     let server = server.clone();
     let read = primer::internal::system::spawn_blocking(move || tls::config(&server));
-    read.await.map_err(|error| error.to_string())?.map_err(in_keys)
+    read.await.map_err(|error| error.to_string())?.map_err(with_bridge_key_names)
 }
 
-/// Replaces the options of `primer pub` in an error with the keys of a bridge.
-pub(crate) fn in_keys(error: impl Into<Diagnostic>) -> Diagnostic {
+/// Replaces `primer pub` option names in an error with the corresponding bridge keys.
+pub(crate) fn with_bridge_key_names(error: impl Into<Diagnostic>) -> Diagnostic {
     const KEYS: [(&str, &str); 9] = [
         (" (`--ws-path`)", ""),
         ("`--cafile`", "`cafile`"),
@@ -117,12 +117,12 @@ pub(crate) fn in_keys(error: impl Into<Diagnostic>) -> Diagnostic {
     ];
     let replace = |text: String| KEYS.iter().fold(text, |text, (option, key)| text.replace(option, key));
     let Diagnostic { message, hint } = error.into();
-    // A bridge has no counterpart to `-h` and `-p`.
+    // Bridges have no equivalent of `-h` and `-p`.
     Diagnostic { message: replace(message), hint: hint.filter(|hint| !hint.contains("`-h`")).map(replace) }
 }
 
-/// Returns the password of a bridge: from the definition, or freshly read from the file.
-pub(crate) async fn password(plan: &Plan) -> Result<Option<String>, Diagnostic> {
+/// Returns the bridge's password, either from its definition or freshly read from the password file.
+pub(crate) async fn password(plan: &BridgePlan) -> Result<Option<String>, Diagnostic> {
     let Some(path) = plan.definition.password_file.clone() else { return Ok(plan.definition.password.clone()) };
     let read = primer::internal::system::spawn_blocking(move || {
         read_line(&path).with_context(|| format!("failed to read `password_file` {}", path.display()))
@@ -140,62 +140,68 @@ fn read_line(path: &Path) -> std::io::Result<String> {
 }
 
 /// Returns the number of unacknowledged messages that the bridge allows in each direction.
-pub(crate) fn window(plan: &Plan, version: Version) -> u16 {
+pub(crate) fn window(plan: &BridgePlan, version: Version) -> u16 {
     plan.definition.receive_maximum.unwrap_or(if version.is_v5() { WINDOW_V5 } else { WINDOW_V3 }).min(WINDOW_MAX)
 }
 
-impl Caller<'_> {
-    /// Connects in the first dialect that the remote takes, beginning with `known`, which has worked before.
-    pub(crate) async fn connect(self, known: Option<Dialect>) -> Result<Opened, Diagnostic> {
+impl ConnectAttempt<'_> {
+    /// Connects using the first dialect the remote accepts, starting with `known`, which has worked before.
+    pub(crate) async fn connect(self, known: Option<Dialect>) -> Result<OpenedConnection, Diagnostic> {
         let mut dialects = self.dialects();
         dialects.sort_by_key(|dialect| Some(*dialect) != known);
-        let (opened, was_closed) = self.descend(&dialects, known).await?;
+        let (opened, was_closed) = self.try_dialects(&dialects, known).await?;
         if !was_closed {
             return Ok(opened);
         }
-        // The remote may have been starting. Only a second silence shows that it lacks the better version.
+        // The remote may still have been starting up. Try again before concluding that it doesn't support the better
+        // version.
         opened.leave().await;
-        Ok(self.descend(&dialects, known).await?.0)
+        Ok(self.try_dialects(&dialects, known).await?.0)
     }
 
     fn dialects(self) -> Vec<Dialect> {
         let both = |version| [true, false].map(|is_bridge| Dialect { version, is_bridge });
         let v5 = Dialect { version: Version::V5, is_bridge: false };
         match self.plan.definition.version {
-            _ if self.endpoint.cloud == Cloud::IOT_HUB => vec![both(Version::V311)[1]],
+            _ if self.endpoint.cloud == CloudLimits::IOT_HUB => vec![both(Version::V311)[1]],
             Some(MqttVersion(Version::V5)) => vec![v5],
             Some(MqttVersion(version)) => both(version).into(),
             None => [v5].into_iter().chain(both(Version::V311)).collect(),
         }
     }
 
-    /// Tries dialects in turn. The flag is true if a better dialect was left only because the remote had hung up.
-    async fn descend(self, dialects: &[Dialect], known: Option<Dialect>) -> Result<(Opened, bool), Diagnostic> {
+    /// Tries each dialect in order. The flag is true if a better dialect was skipped only because the remote closed the
+    /// connection.
+    async fn try_dialects(
+        self,
+        dialects: &[Dialect],
+        known: Option<Dialect>,
+    ) -> Result<(OpenedConnection, bool), Diagnostic> {
         let mut last = Diagnostic::new("no MQTT version to try");
         let mut was_closed = false;
         for dialect in dialects {
-            match self.greet(*dialect).await {
+            match self.try_handshake(*dialect).await {
                 Ok(opened) => return Ok((opened, was_closed)),
-                Err(Rebuff::Version(why)) => last = why,
-                Err(Rebuff::Closed(why)) if known != Some(*dialect) => {
+                Err(HandshakeError::Version(why)) => last = why,
+                Err(HandshakeError::Closed(why)) if known != Some(*dialect) => {
                     last = why;
                     was_closed = true;
                 }
-                Err(Rebuff::Closed(why) | Rebuff::Other(why)) => return Err(why),
+                Err(HandshakeError::Closed(why) | HandshakeError::Other(why)) => return Err(why),
             }
         }
         Err(last)
     }
 
-    async fn greet(self, dialect: Dialect) -> Result<Opened, Rebuff> {
-        let connect = self.connect_packet(dialect).await.map_err(Rebuff::Other)?;
-        let mut stream = (self.bridge.dialer)(self.endpoint.server.clone()).await.map_err(Rebuff::Other)?;
+    async fn try_handshake(self, dialect: Dialect) -> Result<OpenedConnection, HandshakeError> {
+        let connect = self.connect_packet(dialect).await.map_err(HandshakeError::Other)?;
+        let mut stream = (self.bridge.dialer)(self.endpoint.server.clone()).await.map_err(HandshakeError::Other)?;
         let closed = |error: std::io::Error| {
-            let why = in_keys(primer_dial::reason(&error));
+            let why = with_bridge_key_names(primer_dial::reason(&error));
             if error.kind() == std::io::ErrorKind::InvalidData {
-                return Rebuff::Other(why); // an alert of TLS
+                return HandshakeError::Other(why); // an alert of TLS
             }
-            Rebuff::Closed(
+            HandshakeError::Closed(
                 why.context("no CONNACK received")
                     .with_hint("check the port, URL scheme and credentials, and the remote's access policy"),
             )
@@ -215,12 +221,13 @@ impl Caller<'_> {
             }
         };
         let patience = self.endpoint.server.patience.unwrap_or(primer_dial::CONNECT_TIMEOUT);
-        let silent = |_| Rebuff::Closed(format!("timed out waiting for CONNACK after {}s", patience.as_secs()).into());
+        let silent =
+            |_| HandshakeError::Closed(format!("timed out waiting for CONNACK after {}s", patience.as_secs()).into());
         let (terms, rest) = timeout(patience, exchange).await.map_err(silent)??;
         if terms.is_compressed {
-            stream = Box::new(deflate::Deflating::new(stream));
+            stream = Box::new(deflate::DeflateStream::new(stream));
         }
-        Ok(Opened { stream, rest, terms })
+        Ok(OpenedConnection { stream, rest, terms })
     }
 
     fn offers_compression(self, version: Version) -> bool {
@@ -238,9 +245,9 @@ impl Caller<'_> {
         let unix_s = bridge.broker.node().backend().clock().unix_ms() / 1000;
         let token = definition.sas_key.as_ref().and_then(|key| cloud::sas_token(server.host(), client_id, key, unix_s));
         let password = password(plan).await?.or(token);
-        let of_hub = *cloud == Cloud::IOT_HUB || definition.sas_key.is_some();
+        let of_hub = *cloud == CloudLimits::IOT_HUB || definition.sas_key.is_some();
         let made = of_hub.then(|| format!("{}/{client_id}/?api-version=2021-04-12", server.host()));
-        // Before 5.0, a password needs a user name [MQTT-3.1.2-22].
+        // Before MQTT 5.0, a password requires a username [MQTT-3.1.2-22].
         let username =
             definition.username.clone().or(made).or((password.is_some() && !version.is_v5()).then(String::new));
         let mut properties = PropertiesBuf::new();
@@ -279,12 +286,12 @@ impl Caller<'_> {
         Ok(bytes)
     }
 
-    /// Returns the terms and the length of CONNACK; `None` while the packet is incomplete.
-    fn read_connack(self, input: &[u8], dialect: Dialect) -> Result<Option<(RemoteTerms, usize)>, Rebuff> {
-        // A broker without 5.0 answers in its own version.
+    /// Returns the negotiated parameters and the length of the CONNACK, or `None` if the packet is incomplete.
+    fn read_connack(self, input: &[u8], dialect: Dialect) -> Result<Option<(RemoteTerms, usize)>, HandshakeError> {
+        // A broker that doesn't support MQTT 5.0 replies in its own version.
         let version = if matches!(input, [0x20, 2, _, 1..=5, ..]) { Version::V311 } else { dialect.version };
         let refused_version = || {
-            Rebuff::Version(
+            HandshakeError::Version(
                 Diagnostic::new("remote does not support the requested MQTT version")
                     .with_hint("set `version` to one that the remote supports"),
             )
@@ -297,20 +304,20 @@ impl Caller<'_> {
             Ok(Decoded::Incomplete { .. }) => return Ok(None),
             Ok(Decoded::Packet { packet: Packet::ConnAck(ack), len }) => (ack, len),
             _ if input.starts_with(&[0x15, 0x03]) => {
-                return Err(Rebuff::Other(
+                return Err(HandshakeError::Other(
                     Diagnostic::new("remote expects TLS on this port").with_hint("use an mqtts:// address"),
                 ));
             }
             _ if input.starts_with(b"HTTP") => {
-                return Err(Rebuff::Other(
+                return Err(HandshakeError::Other(
                     Diagnostic::new("remote expects HTTP on this port").with_hint("use a ws:// address"),
                 ));
             }
             Ok(_) => {
-                return Err(Rebuff::Closed("remote sent an unexpected packet instead of CONNACK".into()));
+                return Err(HandshakeError::Closed("remote sent an unexpected packet instead of CONNACK".into()));
             }
             Err(violation) => {
-                return Err(Rebuff::Closed(format!("remote sent an invalid CONNACK: {violation}").into()));
+                return Err(HandshakeError::Closed(format!("remote sent an invalid CONNACK: {violation}").into()));
             }
         };
         let reason = match (version.is_v5(), ack.reason.0) {
@@ -323,17 +330,17 @@ impl Caller<'_> {
         let why = ack.properties.reason_string().map(|why| format!(" ({})", why.escape_debug())).unwrap_or_default();
         Err(match reason {
             ReasonCode::UNSUPPORTED_PROTOCOL_VERSION => refused_version(),
-            _ => Rebuff::Other(format!("remote rejected the connection: {reason}{why}").into()),
+            _ => HandshakeError::Other(format!("remote rejected the connection: {reason}{why}").into()),
         })
     }
 
-    fn terms(self, ack: &ConnAck<'_>, dialect: Dialect) -> Result<RemoteTerms, Rebuff> {
+    fn terms(self, ack: &ConnAck<'_>, dialect: Dialect) -> Result<RemoteTerms, HandshakeError> {
         let definition = &self.plan.definition;
         let told = ack.properties;
         let cloud = self.endpoint.cloud;
         let name = told.user_properties().find(|(name, _)| *name == VIA).and_then(|(_, name)| BrokerName::parse(name));
         if name == Some(self.bridge.broker.name()) {
-            return Err(Rebuff::Other(
+            return Err(HandshakeError::Other(
                 "cannot bridge to this broker itself, its own cluster, or a broker running on a copy of its data"
                     .into(),
             ));
@@ -356,8 +363,8 @@ impl Caller<'_> {
     }
 }
 
-/// Returns the name that stands for a foreign broker. Only a public name means the same broker at every site: two sites
-/// can each have a mosquitto at `localhost` or at `192.168.1.2`.
+/// Returns the name that identifies a non-Primer broker. Only a public hostname refers to the same broker from every
+/// site: two sites can each have their own mosquitto at `localhost` or `192.168.1.2`.
 fn foreign_name(server: &Server) -> BrokerName {
     let host = server.host().to_ascii_lowercase();
     let is_private =
@@ -365,17 +372,17 @@ fn foreign_name(server: &Server) -> BrokerName {
     let is_public = host.contains('.') && !is_private && host.parse::<std::net::IpAddr>().is_err();
     let host = host.replace("localhost", "127.0.0.1");
     let machine = if is_public { "" } else { &MACHINE };
-    BrokerName::of_foreign(&[host.as_bytes(), &server.port().to_le_bytes(), machine.as_bytes()])
+    BrokerName::derive_foreign(&[host.as_bytes(), &server.port().to_le_bytes(), machine.as_bytes()])
 }
 
-impl Opened {
-    /// Ends a connection that was only a probe.
+impl OpenedConnection {
+    /// Closes a connection that was only used as a probe.
     pub(crate) async fn leave(mut self) {
         let goodbye = async {
             self.stream.write_all(&[0xE0, 0]).await?;
             self.stream.shutdown().await
         };
-        // The connection ends whether the remote gets this or not.
+        // The connection closes whether or not the remote receives this.
         let _ = timeout(Duration::from_secs(1), goodbye).await;
     }
 }

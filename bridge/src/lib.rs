@@ -4,13 +4,15 @@
 //!
 //! # Inside
 //!
-//! - `definition`, `plan`, `endpoint`, `columns`, `topic_map`, `cloud`: the keys of a bridge, written and checked;
-//! - `registry`, `catalog`: the stored definitions; `supervisor`: a bridge and the election in a cluster; `handler`,
-//!   `stats` and `connection_check` show and change bridges; `cluster_stats` joins the statistics of all nodes;
-//! - `bridge`: the shared state of a bridge's tasks; `outbox`: the queues of its messages;
-//! - `runner`: the task of one connection, with `reconnect` (which address, when) and `handshake` (CONNECT);
-//! - `link`: an open MQTT connection; `sink`: the remotes that take batches; `triage`: the retries of messages that
-//!   either kind of remote has rejected.
+//! - `definition`, `plan`, `endpoint`, `columns`, `topic_map`, `cloud`: bridge settings, as written and as validated;
+//! - `registry`, `catalog`: stored definitions; `supervisor`: manages one bridge and its election in a cluster;
+//!   `handler`, `stats`, `connection_check`: inspect and modify bridges; `cluster_stats`: merges statistics from all
+//!   nodes;
+//! - `bridge`: state shared by a bridge's tasks; `outbox`: its message queues;
+//! - `runner`: the task behind one connection, with `reconnect` (which address to try, and when) and `handshake`
+//!   (CONNECT);
+//! - `link`: an open MQTT connection; `sink`: remotes that accept batches; `triage`: retries messages rejected by
+//!   either kind of remote.
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
@@ -44,7 +46,7 @@ mod topic_map;
 mod triage;
 
 pub use self::{
-    bridge::{Dialer, Dialing},
+    bridge::{DialFuture, Dialer},
     bridges::Bridges,
     definition::{
         Addresses, Body, BridgeDefinition, DefinitionError, Lazy, Mapping, MqttVersion, Overflow, Sasl, Size, Time,

@@ -1,4 +1,4 @@
-//! The outbox of a bridge: a queue for each lane, and the choice of the next message.
+//! A bridge's outbox: one queue per lane, and the logic that picks the next message.
 
 use std::{
     sync::Arc,
@@ -16,29 +16,30 @@ use tokio::time::Instant;
 use crate::{
     definition::{Overflow, Time},
     limits::{LIVE_BYTES, PARTS_MAX, REFUSAL_PAUSE},
-    plan::{LIVE, Plan, RETAINED},
+    plan::{BridgePlan, LIVE, RETAINED},
 };
 
-/// Names of the group of one connection, and of the group of several connections, which keeps each topic in order.
+/// Consumer group names: one for a single connection, and one for multiple connections, which keeps each topic in
+/// order.
 const GROUPS: [&str; 2] = ["bridge", "bridge.by-topic"];
-/// Lower lanes get one of this many messages, so that none starves.
+/// Lower-priority lanes get one in every this many messages, so that none starves.
 const LOWER_TURN: usize = 8;
-/// Bytes leased by a connection from a lane, estimated by the average size of the messages.
+/// Bytes that a connection leases from a lane, estimated from the average message size.
 const LEASED_BYTES: usize = 8 << 20;
 
-/// Queue of a lane.
+/// A lane's queue and settings.
 #[derive(Debug, Clone)]
 pub(crate) struct LaneSpec {
     pub(crate) queue: Queue,
     pub(crate) group: Arc<Group>,
     pub(crate) priority: u8,
     pub(crate) is_live: bool,
-    /// True if no mapping names the lane any more. Such a lane is deleted once empty.
+    /// True if no mapping refers to the lane anymore. Such a lane is deleted once it is empty.
     pub(crate) is_former: bool,
 }
 
 impl LaneSpec {
-    /// Returns the publishing time of the oldest message, in milliseconds since 1970.
+    /// Returns the publish time of the oldest message, in milliseconds since the Unix epoch.
     pub(crate) async fn oldest_unix_ms(&self) -> Option<u64> {
         self.queue.oldest().await.map(|oldest| oldest.time_unix_ms())
     }
@@ -49,11 +50,11 @@ pub(crate) fn backlog(lanes: &[LaneSpec]) -> usize {
     lanes.iter().map(|lane| lane.queue.info().messages).sum()
 }
 
-/// Creates or changes the queues of a bridge. Returns the main lane first, and the routes into the lanes.
+/// Creates or updates a bridge's queues. Returns the lanes, main lane first, and the routes into them.
 pub(crate) fn prepare(
     broker: &Bridging,
     bridge: &str,
-    plan: &Plan,
+    plan: &BridgePlan,
 ) -> Result<(Vec<LaneSpec>, Vec<OutletRoute>), QueueError> {
     let main = format!("{OF_BRIDGES}{bridge}");
     let node = broker.node();
@@ -68,7 +69,7 @@ pub(crate) fn prepare(
         lanes.push(LaneSpec { group: group(&queue, plan)?, queue, priority, is_live, is_former: false });
         Ok(lanes[lanes.len() - 1].clone())
     };
-    lane_of((None, plan.of_lane(None).find_map(|one| one.priority).unwrap_or(PRIORITY_DEFAULT)))?;
+    lane_of((None, plan.lane_mappings(None).find_map(|mapping| mapping.priority).unwrap_or(PRIORITY_DEFAULT)))?;
     let mut routes = Vec::new();
     for route in &plan.out {
         let lane = lane_of(plan.lane_of(route))?;
@@ -86,7 +87,8 @@ pub(crate) fn prepare(
         });
     }
     let prefix = format!("{main}/");
-    for queue in node.queues(Some(&prefix), 4 * PARTS_MAX).into_iter().filter(|one| one.name().starts_with(&prefix)) {
+    for queue in node.queues(Some(&prefix), 4 * PARTS_MAX).into_iter().filter(|queue| queue.name().starts_with(&prefix))
+    {
         let is_lane = queue.info().groups.iter().any(|group| GROUPS.contains(&&*group.name));
         if is_lane && lanes.iter().all(|lane| lane.queue.name() != queue.name()) {
             let is_live = queue.name()[prefix.len()..] == *LIVE;
@@ -96,14 +98,14 @@ pub(crate) fn prepare(
     Ok((lanes, routes))
 }
 
-fn definition(broker: &Bridging, name: &str, plan: &Plan, lane: Option<&str>) -> Definition {
+fn definition(broker: &Bridging, name: &str, plan: &BridgePlan, lane: Option<&str>) -> Definition {
     let bridge = &plan.definition;
     let options = broker.options();
     let has_disk = options.data.is_some() && lane != Some(LIVE);
     let room = if has_disk { u64::MAX } else { options.node.memory_bytes_max as u64 / 4 };
-    let bytes = plan.of_lane(lane).find_map(|one| one.max_bytes).or(bridge.max_bytes);
-    let messages = plan.of_lane(lane).find_map(|one| one.max_messages).or(bridge.max_messages);
-    let overflow = plan.of_lane(lane).find_map(|one| one.overflow).unwrap_or(bridge.overflow);
+    let bytes = plan.lane_mappings(lane).find_map(|mapping| mapping.max_bytes).or(bridge.max_bytes);
+    let messages = plan.lane_mappings(lane).find_map(|mapping| mapping.max_messages).or(bridge.max_messages);
+    let overflow = plan.lane_mappings(lane).find_map(|mapping| mapping.overflow).unwrap_or(bridge.overflow);
     let queued = Definition {
         max_bytes: bytes.map_or(room, |bytes| bytes.0.min(room)),
         max_messages: messages.unwrap_or(usize::MAX),
@@ -116,7 +118,8 @@ fn definition(broker: &Bridging, name: &str, plan: &Plan, lane: Option<&str>) ->
         by_key: bridge.connections > 1,
         ..Definition::default()
     };
-    let Definition { sync, copies, under_replicated: short, copy_sync, .. } = broker.node().backend().defined_as(name);
+    let Definition { sync, copies, under_replicated: short, copy_sync, .. } =
+        broker.node().backend().default_definition_for(name);
     if lane == Some(LIVE) {
         let bytes_max = queued.max_bytes.min(LIVE_BYTES);
         return Definition { max_bytes: bytes_max, overflow: Full::DropOldest, sync: Durability::Memory, ..queued };
@@ -133,25 +136,25 @@ fn define(node: &Node, name: &str, definition: Definition) -> Result<Queue, Queu
     }
 }
 
-/// Returns the group of the bridge. After a change of `connections`, the new group gets all waiting messages.
-fn group(queue: &Queue, plan: &Plan) -> Result<Arc<Group>, QueueError> {
+/// Returns the bridge's consumer group. After `connections` changes, the new group receives all queued messages.
+fn group(queue: &Queue, plan: &BridgePlan) -> Result<Arc<Group>, QueueError> {
     let is_shared = plan.definition.connections > 1;
     let options = Definition { by_key: is_shared, ..Definition::default() }.group();
     let group = queue.group_with(GROUPS[usize::from(is_shared)], options, false)?;
     let other = GROUPS[usize::from(!is_shared)];
-    if queue.info().groups.iter().any(|one| one.name == other) {
+    if queue.info().groups.iter().any(|existing| existing.name == other) {
         queue.group(other)?.remove();
     }
     Ok(Arc::new(group))
 }
 
-/// Consumers of one connection. Dropping the consumers returns the untaken messages.
+/// One connection's consumers. Dropping them releases any prefetched messages.
 #[derive(Debug)]
 pub(crate) struct LaneConsumers {
     /// Lanes, highest priority first.
     all: Vec<Lane>,
     prefetch: usize,
-    /// Number of messages that were taken.
+    /// Number of messages dequeued so far.
     turn: usize,
 }
 
@@ -161,13 +164,13 @@ struct Lane {
     consumer: Option<Consumer>,
     /// Number of messages that the consumer may lease.
     credit: usize,
-    /// Number of messages that the consumer has leased and that are held for a retry.
+    /// Number of leased messages that are being held for a retry.
     held: usize,
     /// See [`Consumer::set_pipelined`].
     is_pipelined: bool,
-    /// Message that was taken and has to wait.
+    /// A message that was dequeued but could not be sent yet.
     first: Option<Delivery>,
-    /// Pause after the last refusal; zero once the remote has accepted a message.
+    /// Delay after the last rejection; zero once the remote has accepted a message.
     pause: Duration,
     resume_at: Option<Instant>,
 }
@@ -179,7 +182,7 @@ impl LaneConsumers {
         lanes
     }
 
-    /// Applies changed lanes. A remaining lane keeps consumer and order.
+    /// Applies a new set of lanes. Lanes that remain keep their consumer and message order.
     pub(crate) fn change(&mut self, specs: &[LaneSpec], prefetch: usize) {
         let mut before = std::mem::take(&mut self.all);
         for spec in specs.iter().cloned() {
@@ -192,8 +195,8 @@ impl LaneConsumers {
         self.prefetch = prefetch;
     }
 
-    /// Takes the next message, with true for the lane of QoS 0. `is_busy` returns true if messages of a queue are
-    /// unacknowledged.
+    /// Dequeues the next message. The flag is true if it came from the QoS 0 lane. `is_busy` returns true if a queue
+    /// has unacknowledged messages.
     pub(crate) fn next(
         &mut self,
         cx: &Context<'_>,
@@ -201,7 +204,7 @@ impl LaneConsumers {
         is_busy: impl Fn(&str) -> bool,
     ) -> Option<(Delivery, bool)> {
         let found = (0..2 * self.all.len()).find_map(|step| {
-            let at = choice(|at| Some(self.all.get(at)?.spec.priority), self.all.len(), self.turn, step)?;
+            let at = pick_lane(|at| Some(self.all.get(at)?.spec.priority), self.all.len(), self.turn, step)?;
             let lane = &mut self.all[at];
             Some((lane.next(cx, now, self.prefetch, &is_busy)?, lane.spec.is_live))
         });
@@ -209,16 +212,16 @@ impl LaneConsumers {
         found
     }
 
-    /// Returns a message to the front of the lane.
+    /// Puts a message back at the front of its lane.
     pub(crate) fn put_back(&mut self, delivery: Delivery) {
         if let Some(lane) = self.lane_of(&delivery) {
             lane.first = Some(delivery);
         }
     }
 
-    /// Notes that a message stays leased for a retry. Once such messages take half of a consumer's credit, the consumer
-    /// is replaced, so that later messages keep coming. Their leases outlive it.
-    pub(crate) fn note_held(&mut self, delivery: &Delivery) {
+    /// Records that a message remains leased for a retry. Once such messages use half of a consumer's credit, the
+    /// consumer is replaced so that later messages keep flowing. Their leases outlive the consumer.
+    pub(crate) fn record_held(&mut self, delivery: &Delivery) {
         if let Some(lane) = self.lane_of(delivery) {
             lane.held += 1;
             if 2 * lane.held >= lane.credit {
@@ -227,7 +230,7 @@ impl LaneConsumers {
         }
     }
 
-    /// Returns true if a leased message holds back the later messages of its topic.
+    /// Returns true if a leased message blocks later messages on the same topic.
     pub(crate) fn is_by_topic(&self) -> bool {
         self.all.iter().any(|lane| lane.spec.queue.definition().by_key)
     }
@@ -246,8 +249,8 @@ impl LaneConsumers {
         definition.map_or((u64::MAX, u64::MAX), |definition| (definition.max_messages as u64, definition.max_bytes))
     }
 
-    /// Returns a message after a passing refusal. The lane rests, and then sends single messages until
-    /// the remote accepts a message.
+    /// Requeues a message after a transient rejection. The lane pauses, then sends one message at a time until the
+    /// remote accepts one.
     pub(crate) fn postpone(&mut self, now: Instant, delivery: Delivery) {
         if let Some(lane) = self.lane_of(&delivery) {
             lane.close();
@@ -256,17 +259,17 @@ impl LaneConsumers {
                 lane.resume_at = Some(now + lane.pause);
             }
         }
-        // The lease of an outbox never ends, so that the release cannot fail.
+        // Outbox leases never expire, so the release cannot fail.
         let _ = delivery.release();
     }
 
-    /// Notes that the remote has accepted a message.
+    /// Records that the remote has accepted a message.
     pub(crate) fn recover(&mut self, delivery: &Delivery) {
         let probing = self.all.iter_mut().filter(|lane| !lane.pause.is_zero() && lane.resume_at.is_none());
         probing.filter(|lane| lane.spec.queue.name() == delivery.queue()).for_each(|lane| lane.pause = Duration::ZERO);
     }
 
-    /// Replaces the consumers of lanes whose messages have become much larger or smaller, since leases take memory.
+    /// Replaces the consumer of any lane whose messages have become much larger or smaller, since leases use memory.
     pub(crate) fn review(&mut self) {
         for lane in self.all.iter_mut().filter(|lane| lane.consumer.is_some()) {
             if lane.fitting(self.prefetch).is_some_and(|fits| fits < lane.credit / 2 || fits / 2 > lane.credit) {
@@ -275,12 +278,12 @@ impl LaneConsumers {
         }
     }
 
-    /// Ends all pauses.
+    /// Ends all pauses immediately.
     pub(crate) fn hurry(&mut self, now: Instant) {
         self.all.iter_mut().for_each(|lane| lane.resume_at = lane.resume_at.map(|_| now));
     }
 
-    /// Returns the next end of a pause.
+    /// Returns when the next pause ends.
     pub(crate) fn resume_at(&self, now: Instant) -> Option<Instant> {
         self.all.iter().filter_map(|lane| lane.resume_at).filter(|at| *at > now).min()
     }
@@ -293,7 +296,7 @@ impl LaneConsumers {
         self.all.iter().map(|lane| lane.spec.queue.info().messages).sum()
     }
 
-    /// Returns the messages that were not taken, so that no returned message is dispatched to this connection again.
+    /// Releases all prefetched messages, so that requeued messages are not dispatched to this connection again.
     pub(crate) fn close(&mut self) {
         self.all.iter_mut().for_each(Lane::close);
     }
@@ -303,9 +306,9 @@ impl LaneConsumers {
     }
 }
 
-/// Returns the lane to ask at a step of a turn. The first `count` steps ask the lower lanes, in each eighth turn
-/// only. The other steps go by priority, in rotation among equal priorities.
-fn choice(priority_of: impl Fn(usize) -> Option<u8>, count: usize, turn: usize, step: usize) -> Option<usize> {
+/// Returns the lane to poll at a given step of a turn. The first `count` steps poll the lower-priority lanes, but only
+/// on every eighth turn. The remaining steps go in priority order, rotating among equal priorities.
+fn pick_lane(priority_of: impl Fn(usize) -> Option<u8>, count: usize, turn: usize, step: usize) -> Option<usize> {
     let priority_of = &priority_of;
     let equals = |at| (0..count).filter(move |other| priority_of(*other) == priority_of(at));
     let round = turn / LOWER_TURN;
@@ -366,7 +369,7 @@ impl Lane {
         }
     }
 
-    /// Returns the credit for the present sizes of messages; `None` if the lane is empty.
+    /// Returns the credit that suits the current message sizes, or `None` if the lane is empty.
     fn fitting(&self, prefetch: usize) -> Option<usize> {
         let info = self.spec.queue.info();
         let fitting = (LEASED_BYTES as u64).saturating_mul(info.messages as u64).checked_div(info.bytes)?;
@@ -376,7 +379,7 @@ impl Lane {
     fn close(&mut self) {
         self.consumer = None;
         self.held = 0;
-        // The lease of an outbox never ends, so that the release cannot fail.
+        // Outbox leases never expire, so the release cannot fail.
         let _ = self.first.take().map(Delivery::release);
     }
 }
@@ -391,20 +394,20 @@ impl Drop for Lane {
 mod tests {
     use super::*;
 
-    /// Returns the number of 160 messages that each lane sends, if the lanes in `busy` always have messages.
+    /// Returns how many of 160 messages each lane sends if the lanes in `busy` never run empty.
     fn shares(priorities: &[u8], busy: &[usize]) -> Vec<usize> {
         let count = priorities.len();
         let mut sent = vec![0; priorities.len()];
         for turn in 0..160 {
             let mut asked =
-                (0..2 * count).filter_map(|step| choice(|at| priorities.get(at).copied(), count, turn, step));
+                (0..2 * count).filter_map(|step| pick_lane(|at| priorities.get(at).copied(), count, turn, step));
             sent[asked.find(|at| busy.contains(at)).unwrap()] += 1;
         }
         sent
     }
 
     #[test]
-    fn lower_lanes_get_every_eighth_message_and_equal_lanes_take_turns() {
+    fn lane_scheduling_follows_priority_without_starvation() {
         assert_eq!(shares(&[4], &[0]), [160]);
         assert_eq!(shares(&[5, 4], &[0, 1]), [140, 20]);
         assert_eq!(shares(&[5, 5, 4, 1], &[0, 1, 2, 3]), [70, 70, 10, 10]);

@@ -1,4 +1,4 @@
-//! Checked form of a definition: endpoints, topic maps and lanes.
+//! The validated form of a definition: endpoints, topic maps and lanes.
 
 use std::{borrow::Cow, ops::RangeInclusive, sync::OnceLock, time::Duration};
 
@@ -13,42 +13,42 @@ use primer_diagnostic::Diagnostic;
 use primer_mqtt::codec::packet::QoS;
 
 use crate::{
-    cloud::{self, Cloud},
+    cloud::{self, CloudLimits},
     columns::Table,
     definition::{BridgeDefinition, DefinitionError, Mapping, Time, require, wrong},
-    endpoint::{Endpoint, Remote},
+    endpoint::{Endpoint, RemoteKind},
     limits::{BATCH_MAX, MAPPINGS_MAX, PARTS_MAX, WINDOW_MAX},
     topic_map::TopicMap,
 };
 
-/// Name of the lane for mappings with QoS 0.
+/// Name of the lane for QoS 0 mappings.
 pub(crate) const LIVE: &str = "live";
-/// Name of the lane for the retained messages of these mappings, which must not crowd acknowledged messages out.
+/// Name of the lane for retained messages from QoS 0 mappings, which must not displace acknowledged messages.
 pub(crate) const RETAINED: &str = "live/retained";
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// A valid definition.
+/// A validated definition.
 #[derive(Debug)]
-pub(crate) struct Plan {
+pub(crate) struct BridgePlan {
     pub(crate) definition: BridgeDefinition,
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) out: Vec<Route>,
     pub(crate) inward: Vec<Route>,
-    /// Table of a bridge to PostgreSQL.
+    /// Target table of a PostgreSQL bridge.
     #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the keys are checked in every build"))]
     pub(crate) table: Table,
-    /// Routes of earlier definitions, for the messages that were collected under those definitions.
+    /// Routes from earlier definitions, for messages that were queued under them.
     former: OnceLock<Vec<Route>>,
 }
 
-/// A valid mapping.
+/// A validated mapping.
 #[derive(Debug)]
 pub(crate) struct Route {
     pub(crate) mapping: Mapping,
     pub(crate) qos: QoS,
     map: TopicMap,
-    /// Map from the topic to the key of a record in Kafka.
+    /// Maps a topic to a Kafka record key.
     #[cfg_attr(not(feature = "kafka"), expect(dead_code, reason = "the keys are checked in every build"))]
     pub(crate) key: TopicMap,
     /// True for a subscription to a queue or a log.
@@ -66,16 +66,16 @@ fn is_name(name: &str) -> bool {
 }
 
 impl BridgeDefinition {
-    /// Checks the definition and the name of the bridge. Reads no files.
+    /// Validates the definition and the bridge name. Does not read any files.
     ///
     /// # Errors
-    /// Returns the first fault.
+    /// Returns the first problem found.
     pub fn check(&self, name: &str) -> Result<(), DefinitionError> {
-        Plan::new(name, self.clone()).map(drop)
+        BridgePlan::new(name, self.clone()).map(drop)
     }
 }
 
-impl Plan {
+impl BridgePlan {
     pub(crate) fn new(name: &str, definition: BridgeDefinition) -> Result<Self, DefinitionError> {
         require(is_name(name), "name", "bridge name must be 1 to 64 letters, digits, `-`, `_` or `.`")?;
         let addresses = &definition.address.0;
@@ -83,8 +83,9 @@ impl Plan {
             .with_hint("specify the URL of the remote, such as \"mqtts://broker.example\"");
         require((1..=PARTS_MAX).contains(&addresses.len()), "address", why)?;
         check_numbers(&definition)?;
-        check_texts(&definition)?;
-        let endpoints = addresses.iter().map(|one| Endpoint::new(one, &definition)).collect::<Result<_, _>>()?;
+        check_strings(&definition)?;
+        let endpoints =
+            addresses.iter().map(|address| Endpoint::new(address, &definition)).collect::<Result<_, _>>()?;
         let out = routes("out", &definition.out)?;
         let inward = routes("in", &definition.inward)?;
         let table = Table::new(&definition)?;
@@ -95,35 +96,37 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Keeps earlier `out` mappings for topics without a present mapping. Returns the mappings for the next plan.
+    /// Keeps earlier `out` mappings for topics that no current mapping covers. Returns the mappings for the next plan
+    /// to inherit.
     pub(crate) fn inherit(&self, earlier: Vec<Mapping>) -> Vec<Mapping> {
-        let gone = earlier.into_iter().filter(|one| !self.definition.out.contains(one)).take(MAPPINGS_MAX);
-        let former = self.former.get_or_init(|| gone.filter_map(|one| Route::new(&one, true).ok()).collect());
+        let gone = earlier.into_iter().filter(|mapping| !self.definition.out.contains(mapping)).take(MAPPINGS_MAX);
+        let former = self.former.get_or_init(|| gone.filter_map(|mapping| Route::new(&mapping, true).ok()).collect());
         self.out.iter().chain(former).map(|route| route.mapping.clone()).collect()
     }
 
-    /// Returns the first remote. All addresses are of its kind.
-    pub(crate) fn remote(&self) -> &Remote {
+    /// Returns the first remote. All addresses are of the same kind.
+    pub(crate) fn remote(&self) -> &RemoteKind {
         &self.endpoints[0].remote
     }
 
     pub(crate) fn is_mqtt(&self) -> bool {
-        matches!(self.remote(), Remote::Broker)
+        matches!(self.remote(), RemoteKind::Broker)
     }
 
-    /// Returns true if the remote has to keep a session. The first connection has one for the messages to receive, and
-    /// because a lost session shows that the remote may have lost the retained messages. The others need one for QoS 2.
+    /// Returns true if the remote must keep a session. The first connection needs one for incoming messages, and
+    /// because a lost session signals that the remote may have lost its retained messages. The other connections need
+    /// one only for QoS 2.
     pub(crate) fn keeps_session(&self, is_first: bool) -> bool {
-        let has_state = is_first || self.out.iter().any(|one| one.qos == QoS::ExactlyOnce);
+        let has_state = is_first || self.out.iter().any(|route| route.qos == QoS::ExactlyOnce);
         has_state && !self.definition.session_expiry.0.is_zero()
     }
 
-    /// Returns the topic for the state of the bridge.
+    /// Returns the topic on which the bridge publishes its state.
     pub(crate) fn notify_topic(&self, client_id: &str) -> Option<String> {
         Some(self.definition.notify.as_ref()?.replace("%c", &client_id.replace(['+', '#'], "_")))
     }
 
-    /// Returns true if an open connection can go on under the other plan.
+    /// Returns true if an open connection can continue under the other plan.
     pub(crate) fn connects_like(&self, other: &Self) -> bool {
         let same = BridgeDefinition::default();
         let rest = |plan: &Self| BridgeDefinition {
@@ -145,12 +148,13 @@ impl Plan {
         rest(self) == rest(other) && sessions(self) == sessions(other)
     }
 
-    /// Returns the remote topic and the highest QoS of a message in the outbox. A topic without a mapping stays.
+    /// Returns the remote topic and maximum QoS for a message in the outbox. A topic without a mapping is left
+    /// unchanged.
     pub(crate) fn map_out<'t>(&self, name: &'t str) -> (Cow<'t, str>, QoS) {
         self.route_out(name).map_or((Cow::Borrowed(name), QoS::AtLeastOnce), |route| (route.map.apply(name), route.qos))
     }
 
-    /// Returns true if a wildcard has made the remote topic of a message begin with `$`.
+    /// Returns true if a wildcard substitution made a message's remote topic start with `$`.
     pub(crate) fn is_escape_out(&self, name: &str, remote: &str) -> bool {
         remote.starts_with('$') && self.route_out(name).is_some_and(|route| route.map.is_escape(remote))
     }
@@ -159,30 +163,32 @@ impl Plan {
         self.out.iter().chain(self.former.get().into_iter().flatten()).find(|route| route.takes(name))
     }
 
-    /// Returns the local topic of a message of the remote; `None` if the message is not wanted.
-    /// The flag is true for a message of a queue or a log, which is mapped by the `original` topic if Primer has told
-    /// it.
+    /// Returns the local topic for a message from the remote, or `None` if the message is unwanted. The flag is true
+    /// for a message from a queue or log, which is mapped by its `original` topic if the remote Primer broker provided
+    /// one.
     pub(crate) fn map_in<'t>(&self, name: &'t str, original: Option<&'t str>) -> Option<(Cow<'t, str>, bool)> {
         if let Some(route) = self.inward.iter().find(|route| route.names(name)) {
             let name = original.unwrap_or(name);
-            return route.map_in(name).filter(|_| !route.excepts(name));
+            return route.map_in(name).filter(|_| !route.is_excluded(name));
         }
-        // EMQX delivers the messages of a queue under any topic, so the mappings of queues come last.
+        // EMQX can deliver queue messages under any topic, so queue mappings are tried last.
         let found = self.inward.iter().filter(|route| route.takes(name)).min_by_key(|route| route.is_queue);
         found?.map_in(name)
     }
 
-    /// Returns the lane and the priority of a mapping; `None` stands for the main lane.
+    /// Returns a mapping's lane and priority. `None` means the main lane.
     pub(crate) fn lane_of<'r>(&self, route: &'r Route) -> (Option<&'r str>, u8) {
         let lane = if route.qos == QoS::AtMostOnce { Some(LIVE) } else { route.mapping.lane.as_deref() };
-        let given = self.of_lane(lane).find_map(|mapping| mapping.priority);
+        let given = self.lane_mappings(lane).find_map(|mapping| mapping.priority);
         (lane, given.unwrap_or(PRIORITY_DEFAULT + u8::from(lane.is_some_and(|lane| lane != LIVE))))
     }
 
-    /// Returns the mappings of a lane.
-    pub(crate) fn of_lane(&self, lane: Option<&str>) -> impl Iterator<Item = &Mapping> {
+    /// Returns the mappings that feed a lane.
+    pub(crate) fn lane_mappings(&self, lane: Option<&str>) -> impl Iterator<Item = &Mapping> {
         let all = self.out.iter().map(|route| &route.mapping);
-        all.filter(move |one| if one.qos == Some(0) { lane == Some(LIVE) } else { one.lane.as_deref() == lane })
+        all.filter(
+            move |mapping| if mapping.qos == Some(0) { lane == Some(LIVE) } else { mapping.lane.as_deref() == lane },
+        )
     }
 
     fn check_lanes(&self) -> Result<(), DefinitionError> {
@@ -192,13 +198,13 @@ impl Plan {
         require(lanes.len() <= PARTS_MAX, "out", format!("must use at most {PARTS_MAX} lanes, got {}", lanes.len()))?;
         for lane in lanes {
             let differ = |value: fn(&Mapping) -> Option<u64>| {
-                let mut given = self.of_lane(lane).filter_map(value);
+                let mut given = self.lane_mappings(lane).filter_map(value);
                 given.next().is_some_and(|first| given.any(|other| other != first))
             };
-            let is_split = differ(|one| one.priority.map(u64::from))
-                || differ(|one| one.max_bytes.map(|size| size.0))
-                || differ(|one| one.max_messages.map(|count| count as u64))
-                || differ(|one| one.overflow.map(|policy| policy as u64));
+            let is_split = differ(|mapping| mapping.priority.map(u64::from))
+                || differ(|mapping| mapping.max_bytes.map(|size| size.0))
+                || differ(|mapping| mapping.max_messages.map(|count| count as u64))
+                || differ(|mapping| mapping.overflow.map(|policy| policy as u64));
             let why = Diagnostic::new("mappings in the same lane must have the same limits and priority")
                 .with_hint("set a different `lane` on one of the mappings");
             require(!is_split, "out", why)?;
@@ -206,16 +212,16 @@ impl Plan {
         Ok(())
     }
 
-    /// Refuses the keys that have no meaning for this kind of remote.
+    /// Rejects settings that don't apply to this kind of remote.
     fn check_kind(&self) -> Result<(), DefinitionError> {
         let definition = &self.definition;
         let kind = self.remote().kind();
-        let is_uniform = self.endpoints.iter().all(|one| one.remote.kind() == kind);
+        let is_uniform = self.endpoints.iter().all(|endpoint| endpoint.remote.kind() == kind);
         require(is_uniform, "address", "all addresses must be of the same type (MQTT, HTTP, PostgreSQL or Kafka)")?;
         require(self.is_mqtt() || self.inward.is_empty(), "in", format!("{kind} bridges cannot receive messages"))?;
-        let is_postgres = matches!(self.remote(), Remote::Postgres(_));
-        let is_kafka = matches!(self.remote(), Remote::Kafka { .. });
-        let has_keys = definition.out.iter().any(|one| one.key.is_some());
+        let is_postgres = matches!(self.remote(), RemoteKind::Postgres(_));
+        let is_kafka = matches!(self.remote(), RemoteKind::Kafka { .. });
+        let has_keys = definition.out.iter().any(|mapping| mapping.key.is_some());
         require(is_postgres || definition.table.is_none(), "table", "requires a postgres:// address")?;
         require(is_postgres || definition.columns.is_empty(), "columns", "requires a postgres:// address")?;
         require(is_postgres || definition.upsert_key.is_empty(), "upsert_key", "requires a postgres:// address")?;
@@ -235,7 +241,7 @@ impl Plan {
         require(self.inward.len() <= cloud.filters_max.1, "in", why)?;
         let fits = definition.client_id.as_ref().is_none_or(|id| id.len() <= cloud.client_id_bytes_max);
         require(fits, "client_id", format!("exceeds the remote's limit of {} bytes", cloud.client_id_bytes_max))?;
-        if *cloud != Cloud::IOT_HUB {
+        if *cloud != CloudLimits::IOT_HUB {
             return Ok(());
         }
         let device = definition
@@ -251,7 +257,7 @@ impl Plan {
         definition
             .out
             .iter()
-            .position(|one| !is_own(one))
+            .position(|mapping| !is_own(mapping))
             .map_or(Ok(()), |at| Err(DefinitionError { mapping: Some(at), ..wrong("out", why) }))
     }
 }
@@ -295,7 +301,7 @@ fn check_numbers(definition: &BridgeDefinition) -> Result<(), DefinitionError> {
     Ok(())
 }
 
-fn check_texts(definition: &BridgeDefinition) -> Result<(), DefinitionError> {
+fn check_strings(definition: &BridgeDefinition) -> Result<(), DefinitionError> {
     let BridgeDefinition { client_id, username, password, password_file, sas_key, certfile, keyfile, .. } = definition;
     let is_text = |text: &String| (1..=60_000).contains(&text.len()) && text::is_clean(text);
     let why = "must be 1 to 60,000 bytes long and must not contain control characters";
@@ -322,8 +328,8 @@ fn routes(key: &'static str, mappings: &[Mapping]) -> Result<Vec<Route>, Definit
         key,
         format!("must have at most {MAPPINGS_MAX} mappings, got {}", mappings.len()),
     )?;
-    let route = |(at, one)| {
-        Route::new(one, key == "out").map_err(|why| DefinitionError { mapping: Some(at), ..wrong(key, why) })
+    let route = |(at, entry)| {
+        Route::new(entry, key == "out").map_err(|why| DefinitionError { mapping: Some(at), ..wrong(key, why) })
     };
     mappings.iter().enumerate().map(route).collect()
 }
@@ -344,7 +350,7 @@ impl Route {
         for filter in except.iter().chain([whole]) {
             topic::check_filter(filter).map_err(|error| format!("invalid topic filter {filter:?}: {error}"))?;
         }
-        let filter = unshared(whole);
+        let filter = strip_share_prefix(whole);
         let is_queue = [QUEUE, LOG, STREAM].iter().any(|prefix| filter.starts_with(prefix));
         let local = to.as_deref().or((!is_queue).then_some(filter)).unwrap_or_default();
         let of_lane = lane.is_some() || priority.is_some() || bytes_max.is_some() || messages_max.is_some();
@@ -377,42 +383,44 @@ impl Route {
         if let Some((_, why)) = faults.into_iter().find(|(is_wrong, _)| *is_wrong) {
             return Err(format!("{whole:?}: {why}").into());
         }
-        // Messages of a queue or a log are mapped by the topics to which they were published.
+        // Messages from a queue or log are mapped by the topic they were originally published to.
         let map = TopicMap::new(if is_queue { "#" } else { filter }, to.as_deref())?;
         let key = TopicMap::new(filter, mapping.key.as_deref())?;
         Ok(Self { mapping: mapping.clone(), qos: qos_of(mapping.qos.unwrap_or(1)), map, key, is_queue })
     }
 
-    /// Returns a local filter that covers the results, if the route copies retained messages to plain topics. A queue
-    /// must not get a retained message again at each connect, and a shared subscription brings none.
+    /// If the route copies retained messages to plain topics, returns a local filter that covers those topics. A queue
+    /// must not receive a retained message again on every connect, and shared subscriptions don't deliver retained
+    /// messages.
     pub(crate) fn mirrored(&self) -> Option<&str> {
-        let is_plain = !self.is_queue && unshared(&self.mapping.topic) == self.mapping.topic;
+        let is_plain = !self.is_queue && strip_share_prefix(&self.mapping.topic) == self.mapping.topic;
         Some(self.map.results()).filter(|results| is_plain && !results.starts_with('$'))
     }
 
     fn takes(&self, name: &str) -> bool {
-        self.map.matches(name) && !self.excepts(name)
+        self.map.matches(name) && !self.is_excluded(name)
     }
 
-    /// Maps a topic of the remote like [`Plan::map_in`]. A message of a queue may go to the local queue of that name.
+    /// Maps a remote topic like [`BridgePlan::map_in`]. A message from a queue may go to the local queue of the same
+    /// name.
     fn map_in<'t>(&self, name: &'t str) -> Option<(Cow<'t, str>, bool)> {
         let local = self.map.apply(name);
         let is_named = !self.map.is_escape(&local) || self.names(&local);
         is_named.then_some((local, self.is_queue))
     }
 
-    fn excepts(&self, name: &str) -> bool {
+    fn is_excluded(&self, name: &str) -> bool {
         self.mapping.except.iter().any(|filter| topic::matches(filter, name))
     }
 
     /// Returns true if a topic matches the subscription to this route's queue or log.
     fn names(&self, name: &str) -> bool {
-        self.is_queue && topic::matches(unshared(&self.mapping.topic), name)
+        self.is_queue && topic::matches(strip_share_prefix(&self.mapping.topic), name)
     }
 }
 
-/// Returns a filter without `$share/GROUP/`.
-fn unshared(whole: &str) -> &str {
+/// Strips `$share/GROUP/` from a filter.
+fn strip_share_prefix(whole: &str) -> &str {
     topic::split_shared(whole).ok().flatten().map_or(whole, |(_, filter)| filter)
 }
 

@@ -1,11 +1,11 @@
-//! Rate limits of a connection, in messages and in bytes. Pure.
+//! Per-connection rate limits, in messages and bytes. Performs no I/O.
 
 use std::time::Duration;
 
 use primer_core::rate_limiter::RateLimiter;
 use tokio::time::Instant;
 
-/// Allowed lead of a connection over the rates. Covers the steps of the timer.
+/// How far a connection may run ahead of its rate limits. This covers the timer's granularity.
 const BURST: Duration = Duration::from_millis(40);
 
 #[derive(Debug)]
@@ -23,7 +23,7 @@ impl Throttle {
         self.0.wait_until(now)
     }
 
-    /// Charges a message at the rates of messages and of bytes a second. Returns the delay that this adds.
+    /// Charges a message against the message and byte rates, both per second. Returns the added delay.
     pub(crate) fn spend(&mut self, now: Instant, rate: Option<f64>, rate_bytes: Option<u64>, bytes: usize) -> Duration {
         if rate.is_none() && rate_bytes.is_none() {
             *self = Self::default();
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_second_has_more_than_the_rate_and_a_twentieth() {
+    fn throughput_stays_within_five_percent_of_rate() {
         for (rates, expected) in
             [((Some(90.0), None), 90), ((Some(90.0), Some(5_000)), 50), ((Some(5e4), None), 50_000)]
         {

@@ -1,24 +1,24 @@
-//! Choice of the next address and pause. Pure: one seed replays all.
+//! Chooses the next address and reconnect delay. Deterministic for a given seed.
 
 use std::time::Duration;
 
 use crate::{definition::BridgeDefinition, limits::STEADY};
 
-/// End of an attempt to connect, or of a link.
+/// How a connection attempt or a link failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LinkFailure {
-    /// No link came about.
+    /// No link was established.
     Failed,
-    /// The link was lost after this time.
+    /// The link was lost after being up for this long.
     Lost(Duration),
-    /// The link was lost, and another one is likely to get further: the backlog has shrunk, or a message is suspect.
+    /// The link was lost, but a new one is likely to get further: the backlog has shrunk, or a message is suspect.
     Interrupted,
-    /// Another client with the same identifier has taken the session. That may be another node of a split cluster.
+    /// Another client with the same client ID took over the session. It may be another node of a partitioned cluster.
     TakenOver,
 }
 
 #[derive(Debug)]
-pub(crate) struct Redial {
+pub(crate) struct ReconnectPolicy {
     /// Index of the address to try.
     pub(crate) address: usize,
     /// Number of addresses that have failed since the last pause.
@@ -27,20 +27,20 @@ pub(crate) struct Redial {
     random: u64,
 }
 
-impl Redial {
+impl ReconnectPolicy {
     pub(crate) const fn new(seed: u64) -> Self {
         Self { address: 0, failures: 0, pause: Duration::ZERO, random: seed }
     }
 
-    /// Begins again at the first address.
+    /// Starts over at the first address.
     pub(crate) const fn reset(&mut self) {
         self.address = 0;
         self.failures = 0;
         self.pause = Duration::ZERO;
     }
 
-    /// Chooses the next address, and returns the pause. All addresses are tried between two pauses, which
-    /// grow with decorrelated jitter (Brooker, "Exponential Backoff and Jitter", 2015).
+    /// Chooses the next address and returns the delay. All addresses are tried between delays, which grow with
+    /// decorrelated jitter (Brooker, "Exponential Backoff and Jitter", 2015).
     pub(crate) fn handle(&mut self, failure: LinkFailure, definition: &BridgeDefinition) -> Duration {
         let times = &definition.retry;
         let addresses = definition.address.0.len();
@@ -72,7 +72,7 @@ impl Redial {
         }
     }
 
-    /// Returns a random time (SplitMix64).
+    /// Returns a random duration in the given range (SplitMix64).
     fn between(&mut self, least: Duration, most: Duration) -> Duration {
         self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -87,10 +87,10 @@ mod tests {
     use crate::definition::Addresses;
 
     #[test]
-    fn three_days_of_outage_try_every_address_each_minute_and_without_haste() {
+    fn long_outage_retries_all_addresses_with_bounded_backoff() {
         let definition = BridgeDefinition { address: Addresses(vec![String::new(); 3]), ..BridgeDefinition::default() };
         for seed in 0..100 {
-            let mut redial = Redial::new(seed);
+            let mut redial = ReconnectPolicy::new(seed);
             let mut passed = Duration::ZERO;
             let mut rounds = 0;
             while passed < Duration::from_secs(3 * 24 * 3600) {
@@ -109,9 +109,9 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_accepts_and_hangs_up_is_left() {
+    fn short_lived_connection_fails_over_to_next_address() {
         let definition = BridgeDefinition { address: Addresses(vec![String::new(); 2]), ..BridgeDefinition::default() };
-        let mut redial = Redial::new(1);
+        let mut redial = ReconnectPolicy::new(1);
         assert_eq!(
             (redial.handle(LinkFailure::Lost(Duration::from_secs(1)), &definition), redial.address),
             (Duration::ZERO, 1)

@@ -1,4 +1,4 @@
-//! All bridges of a broker, which follow the definitions in a shared table.
+//! Keeps a broker's bridges in sync with the definitions in a shared table.
 
 use std::{
     collections::BTreeMap,
@@ -20,16 +20,16 @@ use crate::{
     definition::BridgeDefinition,
     limits::{BRIDGES_MAX, DRAIN, LANE_GRACE},
     outbox::LaneSpec,
-    plan::Plan,
-    stats::Report,
+    plan::BridgePlan,
+    stats::BridgeReporter,
     status::BridgeStatus,
-    supervisor::{SYNCED, Supervisor},
+    supervisor::{BridgeSupervisor, SYNCED},
 };
 
-/// Interval of the supervision at a lone node, and in a cluster, where the interval delays a take-over.
+/// Supervision interval on a standalone node, and in a cluster, where it adds to the failover time.
 const TICK: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(100));
 
-pub(crate) struct Registry {
+pub(crate) struct BridgeRegistry {
     pub(crate) around: BridgeServices,
     pub(crate) state: Mutex<RegistryState>,
     me: Weak<Self>,
@@ -37,8 +37,8 @@ pub(crate) struct Registry {
 
 #[derive(Debug, Default)]
 pub(crate) struct RegistryState {
-    pub(crate) running: BTreeMap<String, Running>,
-    /// Number of changes by other nodes when the definitions were last read; `None` if a read is due.
+    pub(crate) running: BTreeMap<String, RunningBridge>,
+    /// Count of changes by other nodes when the definitions were last read, or `None` if they need to be reread.
     read_at: Option<u64>,
     phase: RegistryPhase,
 }
@@ -53,17 +53,17 @@ enum RegistryPhase {
 }
 
 #[derive(Debug)]
-pub(crate) struct Running {
-    pub(crate) supervisor: Supervisor,
-    report: Report,
+pub(crate) struct RunningBridge {
+    pub(crate) supervisor: BridgeSupervisor,
+    report: BridgeReporter,
 }
 
 /// Ticks until the bridges or the node stop.
-async fn supervise(registry: Arc<Registry>) {
+async fn supervise(registry: Arc<BridgeRegistry>) {
     let broker = &registry.around.broker;
     loop {
         let is_electing = broker.node().cluster().is_some() && !registry.state.lock().running.is_empty();
-        // A change and the end of the tick both lead to the next round.
+        // Either a change or the timeout starts the next round.
         let _ = timeout(if is_electing { TICK.1 } else { TICK.0 }, registry.around.changed.notified()).await;
         {
             let mut state = registry.state.lock();
@@ -71,12 +71,18 @@ async fn supervise(registry: Arc<Registry>) {
                 return;
             } else if broker.node().backend().is_stopping() {
                 let request = RunRequest::Stop { until: Instant::now(), sends_backlog: false };
-                state.running.values_mut().flat_map(|one| one.supervisor.end(request)).for_each(|task| task.abort());
+                state
+                    .running
+                    .values_mut()
+                    .flat_map(|running| running.supervisor.end(request))
+                    .for_each(|task| task.abort());
                 return;
             }
             registry.tick(&mut state);
         }
-        for status in registry.statuses(|one| one.supervisor.is_in_charge() && one.report.is_due(&one.supervisor)).await
+        for status in registry
+            .statuses(|running| running.supervisor.is_in_charge() && running.report.is_due(&running.supervisor))
+            .await
         {
             if let Some(one) = registry.state.lock().running.get_mut(&status.name) {
                 one.report.publish(broker, Some(&status));
@@ -85,7 +91,7 @@ async fn supervise(registry: Arc<Registry>) {
     }
 }
 
-impl Registry {
+impl BridgeRegistry {
     pub(crate) fn new(around: BridgeServices) -> Arc<Self> {
         Arc::new_cyclic(|me| Self { around, state: Mutex::default(), me: me.clone() })
     }
@@ -107,17 +113,19 @@ impl Registry {
         let tasks: Vec<JoinHandle<()>> = {
             let mut state = self.state.lock();
             state.phase = RegistryPhase::Stopped;
-            state.running.values_mut().flat_map(|one| one.supervisor.end(request)).collect()
+            state.running.values_mut().flat_map(|running| running.supervisor.end(request)).collect()
         };
         self.around.changed.notify_one();
         for task in tasks {
             // Messages that are not sent in time stay in the outbox.
             let _ = timeout_at(until + Duration::from_secs(1), task).await;
         }
-        // Lets another node take over at once.
+        // Lets another node take over immediately.
         let all = std::mem::take(&mut self.state.lock().running);
-        for (name, one) in all.into_iter().filter(|_| matches!(request, RunRequest::Stop { sends_backlog: true, .. })) {
-            if let backlog @ 1.. = crate::outbox::backlog(&one.supervisor.orders().lanes) {
+        for (name, running) in
+            all.into_iter().filter(|_| matches!(request, RunRequest::Stop { sends_backlog: true, .. }))
+        {
+            if let backlog @ 1.. = crate::outbox::backlog(&running.supervisor.orders().lanes) {
                 let hint = "start the broker with `--data DIR` to keep the outbox across restarts";
                 tracing::warn!(bridge = name, count = backlog, hint, "discarding unsent messages at shutdown");
             }
@@ -128,10 +136,10 @@ impl Registry {
         self.around.broker.node()
     }
 
-    pub(crate) async fn statuses(&self, is_wanted: impl Fn(&Running) -> bool) -> Vec<BridgeStatus> {
-        let each = |one: &Running| (one.report.status(&one.supervisor), one.supervisor.orders().lanes);
+    pub(crate) async fn statuses(&self, is_wanted: impl Fn(&RunningBridge) -> bool) -> Vec<BridgeStatus> {
+        let each = |one: &RunningBridge| (one.report.status(&one.supervisor), one.supervisor.orders().lanes);
         let all: Vec<(BridgeStatus, Arc<[LaneSpec]>)> =
-            self.state.lock().running.values().filter(|one| is_wanted(one)).map(each).collect();
+            self.state.lock().running.values().filter(|running| is_wanted(running)).map(each).collect();
         let mut statuses = Vec::new();
         for (mut status, lanes) in all {
             for lane in lanes.iter().filter(|_| status.backlog > 0) {
@@ -146,7 +154,7 @@ impl Registry {
         statuses
     }
 
-    /// Stores or removes the definition of a bridge, and applies the change.
+    /// Stores or removes a bridge's definition and applies the change.
     pub(crate) fn define(
         &self,
         state: &mut RegistryState,
@@ -155,7 +163,7 @@ impl Registry {
     ) -> Result<(), Diagnostic> {
         let table = self.node().shared_table(TABLE);
         let json = definition.map(|definition| Value::from(definition.to_keys()).to_string().into_bytes());
-        // An unchanged definition is written too, so that it wins over an earlier deletion across a partition.
+        // Write the definition even if it is unchanged, so that it wins over an earlier deletion across a partition.
         table.set(name, json.as_deref()).context("failed to store bridge definition")?;
         state.read_at = None;
         self.tick(state);
@@ -170,48 +178,48 @@ impl Registry {
         let changes = self.node().backend().find_shared_table(TABLE).map_or(0, |table| table.foreign_changes());
         let mut has_changed = state.read_at.replace(changes) != Some(changes);
         if has_changed {
-            self.follow_definitions(state);
+            self.apply_definitions(state);
         }
-        for (name, one) in &mut state.running {
-            if one.supervisor.tidy_lanes() {
-                let applied = one.supervisor.apply(one.supervisor.orders().plan);
+        for (name, entry) in &mut state.running {
+            if entry.supervisor.clean_up_lanes() {
+                let applied = entry.supervisor.apply(entry.supervisor.orders().plan);
                 applied
                     .unwrap_or_else(|error| tracing::error!(bridge = name, %error, "failed to recreate bridge outbox"));
                 has_changed = true;
             }
         }
         if has_changed {
-            let brokers = state.running.values().filter(|one| one.supervisor.orders().plan.is_mqtt()).count();
-            for one in state.running.values() {
-                one.supervisor.bridge.has_sibling.store(brokers > 1, Ordering::Relaxed);
+            let brokers = state.running.values().filter(|running| running.supervisor.orders().plan.is_mqtt()).count();
+            for entry in state.running.values() {
+                entry.supervisor.bridge.has_sibling.store(brokers > 1, Ordering::Relaxed);
             }
             self.around
                 .broker
-                .set_outlets(state.running.values().map(|one| Arc::clone(&one.supervisor.outlet)).collect());
+                .set_outlets(state.running.values().map(|running| Arc::clone(&running.supervisor.outlet)).collect());
         }
-        for one in state.running.values_mut() {
-            one.supervisor.tick(self.around.seed);
-            one.report.tick(&one.supervisor);
-            if one.supervisor.is_in_charge() {
-                one.report.notify(&one.supervisor, one.supervisor.presence.is_connected);
+        for entry in state.running.values_mut() {
+            entry.supervisor.tick(self.around.seed);
+            entry.report.tick(&entry.supervisor);
+            if entry.supervisor.is_in_charge() {
+                entry.report.notify(&entry.supervisor, entry.supervisor.presence.is_connected);
             } else {
-                one.report.forget_published();
+                entry.report.forget_published();
             }
         }
     }
 
-    fn follow_definitions(&self, state: &mut RegistryState) {
+    fn apply_definitions(&self, state: &mut RegistryState) {
         let wanted = stored_definitions(self.node());
-        for (name, one) in state.running.extract_if(.., |name, _| !wanted.contains_key(name)) {
-            self.retire(&name, one);
+        for (name, removed) in state.running.extract_if(.., |name, _| !wanted.contains_key(name)) {
+            self.retire(&name, removed);
         }
-        // A bridge that is missing for a run misses changes of retained messages.
+        // A bridge that is absent for a run misses changes to retained messages.
         if let Some(table) = self.node().backend().find_shared_table(TABLE).filter(|_| self.node().cluster().is_none())
         {
             let is_stale = |(name, part): (&str, &str)| part == SYNCED && !wanted.contains_key(name);
             for (key, _) in table.entries("") {
                 if key.split_once('/').is_some_and(is_stale) {
-                    // After a failure, the next start tries again.
+                    // If this fails, it is retried on the next start.
                     let _ = table.set(&key, None);
                 }
             }
@@ -225,18 +233,18 @@ impl Registry {
 
     fn follow(&self, state: &mut RegistryState, name: &str, definition: BridgeDefinition) -> Result<(), Diagnostic> {
         let Some(one) = state.running.get_mut(name) else {
-            let supervisor = Supervisor::new(&self.around, name, Plan::new(name, definition)?)?;
-            state.running.insert(name.to_owned(), Running { supervisor, report: Report::new() });
+            let supervisor = BridgeSupervisor::new(&self.around, name, BridgePlan::new(name, definition)?)?;
+            state.running.insert(name.to_owned(), RunningBridge { supervisor, report: BridgeReporter::new() });
             return Ok(());
         };
         if one.supervisor.orders().plan.definition != definition {
-            one.supervisor.apply(Arc::new(Plan::new(name, definition)?))?;
+            one.supervisor.apply(Arc::new(BridgePlan::new(name, definition)?))?;
         }
         Ok(())
     }
 
-    /// Ends a bridge for good. Queues with messages stay.
-    fn retire(&self, name: &str, Running { mut supervisor, mut report }: Running) {
+    /// Removes a bridge permanently. Queues that still hold messages are kept.
+    fn retire(&self, name: &str, RunningBridge { mut supervisor, mut report }: RunningBridge) {
         tracing::info!(bridge = name, "bridge removed");
         report.notify(&supervisor, false);
         report.publish(&self.around.broker, None);
@@ -247,7 +255,7 @@ impl Registry {
         let me = self.me.clone();
         primer::internal::system::spawn(async move {
             for task in tasks {
-                // A slow task ends by itself later.
+                // A slow task will exit on its own later.
                 let _ = timeout(2 * DRAIN, task).await;
             }
             tokio::time::sleep(LANE_GRACE).await;
@@ -272,9 +280,9 @@ impl Registry {
     }
 }
 
-impl std::fmt::Debug for Registry {
+impl std::fmt::Debug for BridgeRegistry {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Registry").finish_non_exhaustive()
+        f.debug_struct("BridgeRegistry").finish_non_exhaustive()
     }
 }
 
@@ -290,13 +298,13 @@ pub(crate) fn stored_definitions(node: &Node) -> BTreeMap<String, BridgeDefiniti
     all.into_iter().filter(|(key, _)| !key.contains('/')).filter_map(parse).collect()
 }
 
-/// Returns an entry of the store's tables without the secrets of a bridge; `None` if it is no bridge's definition.
+/// Returns a store table entry with the bridge's secrets redacted, or `None` if the entry is not a bridge definition.
 #[must_use]
 pub fn entry_without_secrets(table: &str, key: &str, value: &[u8]) -> Option<Vec<u8>> {
     if table != TABLE || key.contains('/') {
         return None;
     }
     let redact = |definition: BridgeDefinition| serde_json::to_vec(&definition.without_secrets().to_keys()).ok();
-    // The secrets of a definition that this version cannot read may be anywhere.
+    // If this version cannot parse the definition, its secrets could be anywhere in it.
     Some(serde_json::from_slice(value).ok().and_then(redact).unwrap_or_else(|| b"null".to_vec()))
 }

@@ -1,4 +1,4 @@
-//! Task of one connection of a bridge: waits, connects, runs the link, and follows the supervisor's orders.
+//! The task behind one bridge connection. It waits, connects, runs the link and follows the supervisor's instructions.
 
 use std::{future::pending, hash::BuildHasher, sync::Arc, time::Duration};
 
@@ -10,51 +10,52 @@ use tokio::{
 };
 
 use crate::{
-    bridge::{Bridge, LinkState, Orders, RunRequest},
+    bridge::{Bridge, LinkDirectives, LinkState, RunRequest},
     definition::BridgeDefinition,
-    handshake::{Caller, Dialect, Opened},
+    handshake::{ConnectAttempt, Dialect, OpenedConnection},
     limits::{DRAIN, FAILBACK},
-    link::{Closing, Link, Memory},
+    link::{GracefulClose, Link, Memory},
     outbox,
-    plan::Plan,
-    reconnect::{LinkFailure, Redial},
+    plan::BridgePlan,
+    reconnect::{LinkFailure, ReconnectPolicy},
     sink::{Batcher, RemoteHistory},
     status::Phase,
     triage::Triage,
 };
 
-/// Interval between a lazy bridge's looks at the outbox.
+/// How often a lazy bridge checks its outbox.
 const LAZY_LOOK: Duration = Duration::from_millis(250);
 
-pub(crate) struct Runner {
+pub(crate) struct ConnectionRunner {
     bridge: Arc<Bridge>,
     index: usize,
-    changes: watch::Receiver<Orders>,
-    orders: Orders,
-    redial: Redial,
+    changes: watch::Receiver<LinkDirectives>,
+    orders: LinkDirectives,
+    redial: ReconnectPolicy,
     memory: Memory,
     triage: Triage,
-    /// Dialect that has worked, by address.
+    /// The dialect that last worked for each address.
     dialects: Vec<Option<Dialect>>,
-    /// Interval of the probes of the first address.
+    /// Interval between probes of the first address.
     failback: Duration,
-    /// Knowledge about the remote of a sink.
+    /// What has been learned about a sink's remote.
     history: RemoteHistory,
 }
 
-/// Meaning of new orders for a connection.
+/// How new instructions affect a connection.
 #[derive(Debug, Clone, Copy)]
-enum Change {
-    /// The connection can go on. The flag is true if an operator asks to try again at once.
+enum ConnectionChange {
+    /// The connection can stay open. The flag is true if an operator requested an immediate retry.
     Minor(bool),
-    Close(Closing),
+    Close(GracefulClose),
 }
 
-impl Runner {
+impl ConnectionRunner {
     pub(crate) fn new(bridge: &Arc<Bridge>, index: usize, seed: u64) -> Self {
         let mut changes = bridge.orders.subscribe();
         let orders = changes.borrow_and_update().clone();
-        let redial = Redial::new(foldhash::quality::FixedState::with_seed(seed).hash_one((&bridge.name, index)));
+        let redial =
+            ReconnectPolicy::new(foldhash::quality::FixedState::with_seed(seed).hash_one((&bridge.name, index)));
         let bridge = Arc::clone(bridge);
         let memory = Memory::default();
         Self {
@@ -100,8 +101,8 @@ impl Runner {
         self.bridge.links.lock().remove(&self.index);
     }
 
-    /// Connects and runs until the connection ends. Returns the reason, and the least pause that the remote asks for.
-    async fn attempt(&mut self, plan: &Arc<Plan>) -> Option<(Diagnostic, LinkFailure, Duration)> {
+    /// Connects and runs until the connection ends. Returns the reason and the minimum delay that the remote requested.
+    async fn attempt(&mut self, plan: &Arc<BridgePlan>) -> Option<(Diagnostic, LinkFailure, Duration)> {
         self.await_messages(plan).await?;
         let bridge = Arc::clone(&self.bridge);
         let endpoint = &plan.endpoints[self.redial.address];
@@ -135,13 +136,13 @@ impl Runner {
         }
     }
 
-    /// Runs a link. Returns the reason of the end, and a connection if the first address is back.
+    /// Runs a link. Returns why it ended, and a new connection if the first address is reachable again.
     async fn serve(
         &mut self,
-        plan: &Plan,
+        plan: &BridgePlan,
         client_id: &str,
-        opened: Opened,
-    ) -> (Option<(String, LinkFailure)>, Option<Opened>) {
+        opened: OpenedConnection,
+    ) -> (Option<(String, LinkFailure)>, Option<OpenedConnection>) {
         let bridge = Arc::clone(&self.bridge);
         let address = self.redial.address;
         let terms = opened.terms;
@@ -168,7 +169,8 @@ impl Runner {
             }
         });
         let is_wanted = address > 0 && plan.definition.prefer_first;
-        let returning = await_first(self.caller(&bridge, plan, 0, client_id), self.dialects[0], self.failback);
+        let returning =
+            await_primary_address(self.caller(&bridge, plan, 0, client_id), self.dialects[0], self.failback);
         let mut returning = std::pin::pin!(returning);
         let mut first = None;
         let mut is_closing = false;
@@ -179,9 +181,9 @@ impl Runner {
             tokio::select! {
                 biased;
                 change = next_change(&mut self.changes, &mut self.orders, self.index) => match change {
-                    Change::Minor(is_retry) if !is_closing => link.follow(&self.orders, is_retry),
-                    Change::Minor(_) => {}
-                    Change::Close(closing) => {
+                    ConnectionChange::Minor(is_retry) if !is_closing => link.follow(&self.orders, is_retry),
+                    ConnectionChange::Minor(_) => {}
+                    ConnectionChange::Close(closing) => {
                         is_closing = true;
                         link.close(closing);
                     }
@@ -189,7 +191,7 @@ impl Runner {
                 ending = link.run() => break ending,
                 opened = &mut returning, if is_wanted && !is_closing && first.is_none() => {
                     first = Some(opened);
-                    link.close(Closing::soon());
+                    link.close(GracefulClose::soon());
                 }
             }
         };
@@ -202,7 +204,7 @@ impl Runner {
     }
 
     /// Sends to a sink until a write fails.
-    async fn write_batches(&mut self, plan: &Plan) -> Option<(Diagnostic, LinkFailure, Duration)> {
+    async fn write_batches(&mut self, plan: &BridgePlan) -> Option<(Diagnostic, LinkFailure, Duration)> {
         let bridge = Arc::clone(&self.bridge);
         let begun = Instant::now();
         let mut batcher =
@@ -212,13 +214,13 @@ impl Runner {
             tokio::select! {
                 biased;
                 change = next_change(&mut self.changes, &mut self.orders, self.index) => match change {
-                    Change::Minor(is_retry) => batcher.follow(&self.orders, is_retry),
-                    Change::Close(closing) => break batcher.finish(closing).await,
+                    ConnectionChange::Minor(is_retry) => batcher.follow(&self.orders, is_retry),
+                    ConnectionChange::Close(closing) => break batcher.finish(closing).await,
                 },
                 failure = batcher.run() => break Err(failure),
                 () = sleep_until(begun + 4 * FAILBACK.first), if is_stand_in => {
                     self.redial.reset(); // a write is the only probe that a sink has
-                    break batcher.finish(Closing::soon()).await;
+                    break batcher.finish(GracefulClose::soon()).await;
                 }
             }
         };
@@ -227,9 +229,9 @@ impl Runner {
         result.err().filter(|_| plan.connects_like(&self.orders.plan)).map(|(why, least)| (why, failure, least))
     }
 
-    async fn back_off(&mut self, plan: &Plan, why: Diagnostic, failure: LinkFailure, least: Duration) {
+    async fn back_off(&mut self, plan: &BridgePlan, why: Diagnostic, failure: LinkFailure, least: Duration) {
         let shown = &plan.endpoints[self.redial.address].shown;
-        // `retry` may have changed since `plan` connected.
+        // `retry` may have changed since the connection was opened with `plan`.
         let retry = self.orders.plan.definition.retry.clone();
         let pause = self.redial.handle(failure, &BridgeDefinition { retry: retry.clone(), ..plan.definition.clone() });
         let retry_at = Instant::now() + pause.max(least);
@@ -247,7 +249,7 @@ impl Runner {
             tokio::select! {
                 biased;
                 change = next_change(&mut self.changes, &mut self.orders, self.index) => {
-                    if let Change::Minor(true) = change {
+                    if let ConnectionChange::Minor(true) = change {
                         self.triage.reset();
                         return self.redial.reset();
                     }
@@ -260,8 +262,8 @@ impl Runner {
         }
     }
 
-    /// Waits until a lazy bridge has a reason to connect. Returns `None` if new orders come first.
-    async fn await_messages(&mut self, plan: &Plan) -> Option<()> {
+    /// Waits until a lazy bridge has a reason to connect. Returns `None` if new instructions arrive first.
+    async fn await_messages(&mut self, plan: &BridgePlan) -> Option<()> {
         let Some(lazy) = plan.definition.lazy else { return Some(()) };
         let mut first_seen = None;
         loop {
@@ -276,23 +278,23 @@ impl Runner {
             tokio::select! {
                 biased;
                 change = next_change(&mut self.changes, &mut self.orders, self.index) => match change {
-                    Change::Minor(true) => return Some(()),
-                    Change::Minor(false) => {}
-                    Change::Close(_) => return None,
+                    ConnectionChange::Minor(true) => return Some(()),
+                    ConnectionChange::Minor(false) => {}
+                    ConnectionChange::Close(_) => return None,
                 },
                 () = sleep(LAZY_LOOK) => {}
             }
         }
     }
 
-    /// Runs a future, unless new orders close the connection.
+    /// Runs a future, unless new instructions close the connection first.
     async fn unless_closed<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = std::pin::pin!(work);
         loop {
             tokio::select! {
                 biased;
                 change = next_change(&mut self.changes, &mut self.orders, self.index) => {
-                    if let Change::Close(_) = change {
+                    if let ConnectionChange::Close(_) = change {
                         return None;
                     }
                 }
@@ -301,36 +303,63 @@ impl Runner {
         }
     }
 
-    fn caller<'c>(&self, bridge: &'c Bridge, plan: &'c Plan, address: usize, client_id: &'c str) -> Caller<'c> {
+    fn caller<'c>(
+        &self,
+        bridge: &'c Bridge,
+        plan: &'c BridgePlan,
+        address: usize,
+        client_id: &'c str,
+    ) -> ConnectAttempt<'c> {
         let endpoint = &plan.endpoints[address];
         let is_first = self.index == 0;
-        Caller { bridge, plan, endpoint, client_id, keeps_session: plan.keeps_session(is_first), has_will: is_first }
+        ConnectAttempt {
+            bridge,
+            plan,
+            endpoint,
+            client_id,
+            keeps_session: plan.keeps_session(is_first),
+            has_will: is_first,
+        }
     }
 }
 
-/// Waits for new orders. Cancel safe.
-async fn next_change(changes: &mut watch::Receiver<Orders>, orders: &mut Orders, index: usize) -> Change {
+/// Waits for new instructions. Cancel safe.
+async fn next_change(
+    changes: &mut watch::Receiver<LinkDirectives>,
+    orders: &mut LinkDirectives,
+    index: usize,
+) -> ConnectionChange {
     if changes.changed().await.is_err() {
         return pending().await; // each runner has its bridge, and so the sender
     }
     let before = std::mem::replace(orders, changes.borrow_and_update().clone());
-    let soon = Closing::soon();
+    let soon = GracefulClose::soon();
     match orders.request {
-        RunRequest::Run if before.plan.connects_like(&orders.plan) => Change::Minor(orders.retries != before.retries),
-        RunRequest::Run => Change::Close(Closing { ends_session: index >= orders.plan.definition.connections, ..soon }),
-        // The next node waits for nobody.
-        RunRequest::Rest(Phase::Standby) => Change::Close(Closing { until: soon.until - DRAIN.mul_f64(0.9), ..soon }),
-        RunRequest::Rest(_) => Change::Close(soon),
-        RunRequest::Stop { until, sends_backlog } => {
-            Change::Close(Closing { until, sends_backlog, ends_session: false })
+        RunRequest::Run if before.plan.connects_like(&orders.plan) => {
+            ConnectionChange::Minor(orders.retries != before.retries)
         }
-        RunRequest::Remove => Change::Close(Closing { ends_session: true, ..soon }),
+        RunRequest::Run => {
+            ConnectionChange::Close(GracefulClose { ends_session: index >= orders.plan.definition.connections, ..soon })
+        }
+        // The node that takes over won't wait for us.
+        RunRequest::Rest(Phase::Standby) => {
+            ConnectionChange::Close(GracefulClose { until: soon.until - DRAIN.mul_f64(0.9), ..soon })
+        }
+        RunRequest::Rest(_) => ConnectionChange::Close(soon),
+        RunRequest::Stop { until, sends_backlog } => {
+            ConnectionChange::Close(GracefulClose { until, sends_backlog, ends_session: false })
+        }
+        RunRequest::Remove => ConnectionChange::Close(GracefulClose { ends_session: true, ..soon }),
     }
 }
 
-/// Returns a connection to the first address, once that has answered two probes in a row and has accepted CONNECT. The
-/// link to the stand-in goes on meanwhile.
-async fn await_first(caller: Caller<'_>, dialect: Option<Dialect>, interval: Duration) -> Opened {
+/// Returns a connection to the first address once it has answered two consecutive probes and accepted CONNECT. The link
+/// to the fallback address keeps running in the meantime.
+async fn await_primary_address(
+    caller: ConnectAttempt<'_>,
+    dialect: Option<Dialect>,
+    interval: Duration,
+) -> OpenedConnection {
     let mut has_answered = false;
     loop {
         sleep(if has_answered { FAILBACK.first } else { interval }).await;

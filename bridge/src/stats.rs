@@ -1,4 +1,4 @@
-//! Statistics of a bridge for people: rates and forecasts, the status, the alarms, and the topics below `$SYS`.
+//! Bridge statistics for operators: rates, forecasts, status, alarms and the `$SYS` topics.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
@@ -17,47 +17,47 @@ use primer_diagnostic::{Diagnostic, with_inline_hint};
 use tokio::time::Instant;
 
 use crate::{
-    bridge::{Orders, RunRequest},
+    bridge::{LinkDirectives, RunRequest},
     definition::MqttVersion,
     outbox::LaneSpec,
     status::{BridgeStatus, LaneStatus, Phase},
-    supervisor::Supervisor,
+    supervisor::BridgeSupervisor,
 };
 
-/// Interval of the samples for the rates.
+/// Sampling interval for the rates.
 const SAMPLE: Duration = Duration::from_secs(1);
-/// Interval for publishing a changed backlog.
+/// How often a changed backlog is published.
 const PUBLISH: Duration = Duration::from_secs(2);
-/// Time without a connection, and time until a lane is full, that are worth an alarm; in milliseconds.
+/// Alarm thresholds in milliseconds: time disconnected, and time until a lane is full.
 const DOWN_MS: u64 = 10_000;
 const FULL_SOON_MS: u64 = 3_600_000;
-/// Age at which a backlog is more than a burst, in milliseconds.
+/// Age at which a backlog is no longer just a burst, in milliseconds.
 const BEHIND_MS: u64 = 2_000;
 
-/// Recent rates of one lane, each a second.
+/// Recent per-second rates for one lane.
 #[derive(Debug, Clone, Copy, Default)]
-struct Rates {
-    /// Counters at the last sample: pushed and acknowledged messages.
+struct LaneRates {
+    /// Pushed and acknowledged message counts at the last sample.
     last: Option<(u64, u64)>,
     pushed: f64,
     acknowledged: f64,
 }
 
-/// Memory of a bridge's statistics.
+/// State behind a bridge's statistics.
 #[derive(Debug)]
-pub(crate) struct Report {
-    rates: BTreeMap<String, Rates>,
+pub(crate) struct BridgeReporter {
+    rates: BTreeMap<String, LaneRates>,
     sampled_at: Instant,
-    /// True while the bridge is connected, and the time of the last change.
+    /// Whether the bridge is connected, and when that last changed.
     connection: (bool, Instant),
-    /// Retained messages below `$SYS`, by topic.
+    /// Retained messages published under `$SYS`, by topic.
     published: BTreeMap<String, String>,
     published_at: Instant,
-    /// Topic of `notify`, with the state that was last published there.
+    /// The `notify` topic and the state last published to it.
     notified: Option<(String, bool)>,
 }
 
-impl Report {
+impl BridgeReporter {
     pub(crate) fn new() -> Self {
         let now = Instant::now();
         let rates = BTreeMap::new();
@@ -65,7 +65,7 @@ impl Report {
         Self { rates, sampled_at: now, connection: (false, now), published, published_at: now, notified: None }
     }
 
-    pub(crate) fn tick(&mut self, supervisor: &Supervisor) {
+    pub(crate) fn tick(&mut self, supervisor: &BridgeSupervisor) {
         let now = Instant::now();
         let is_connected = supervisor.presence.is_connected;
         if is_connected != self.connection.0 {
@@ -80,7 +80,7 @@ impl Report {
             let counts = lane.queue.info().counts;
             let mut rates = before.remove(lane.queue.name()).unwrap_or_default();
             if let Some((pushed, acked)) = rates.last.replace((counts.pushed, counts.acked)) {
-                // Devices publish in bursts, and a drain begins at once.
+                // Smooth the input heavily, since devices publish in bursts, but react quickly when a drain starts.
                 rates.pushed += (counts.pushed.saturating_sub(pushed) as f64 / seconds - rates.pushed) / 8.0;
                 rates.acknowledged += (counts.acked.saturating_sub(acked) as f64 / seconds - rates.acknowledged) / 2.0;
             }
@@ -89,10 +89,10 @@ impl Report {
         }
     }
 
-    /// Returns the status without the age of the backlog, which may need the disk.
-    pub(crate) fn status(&self, supervisor: &Supervisor) -> BridgeStatus {
+    /// Returns the status, except for the age of the backlog, which may require a disk read.
+    pub(crate) fn status(&self, supervisor: &BridgeSupervisor) -> BridgeStatus {
         let bridge = &supervisor.bridge;
-        let Orders { plan, lanes, request, .. } = supervisor.orders();
+        let LinkDirectives { plan, lanes, request, .. } = supervisor.orders();
         let links = bridge.links.lock().clone();
         let worst = links.values().min_by_key(|link| link.phase).cloned().unwrap_or_default();
         let known = [&worst.address, &supervisor.presence.address, &plan.endpoints[0].shown];
@@ -102,7 +102,7 @@ impl Report {
             is_connected: supervisor.presence.is_connected,
             node: supervisor.presence.node.clone(),
             is_configured: supervisor.bridge.definition_file().is_some(),
-            address: known.into_iter().find(|one| !one.is_empty()).cloned().unwrap_or_default(),
+            address: known.into_iter().find(|address| !address.is_empty()).cloned().unwrap_or_default(),
             client_id: bridge.client_id(&plan, 0),
             since_ms: self.connection.1.elapsed().as_millis() as u64,
             error: worst.error,
@@ -142,8 +142,8 @@ impl Report {
         let growth = rates.pushed - rates.acknowledged;
         if growth > 0.001 && info.messages > status.in_flight {
             let storage = lane.queue.node().backend().storage().filter(|_| info.definition.sync != Durability::Memory);
-            let disk_ms = storage.and_then(|storage| disk_lasts_ms(storage, &info));
-            status.full_ms = [status.full_ms, room_lasts_ms(&info, growth), disk_ms].into_iter().flatten().min();
+            let disk_ms = storage.and_then(|storage| ms_until_disk_full(storage, &info));
+            status.full_ms = [status.full_ms, ms_until_lane_full(&info, growth), disk_ms].into_iter().flatten().min();
         }
         let paused =
             info.is_paused.then(|| format!("outbox is paused (hint: run `primer queue resume {}`)", info.name));
@@ -161,16 +161,16 @@ impl Report {
         });
     }
 
-    /// Returns true if the topics below `$SYS` have to be published.
-    pub(crate) fn is_due(&self, supervisor: &Supervisor) -> bool {
+    /// Returns true if the `$SYS` topics need to be published.
+    pub(crate) fn is_due(&self, supervisor: &BridgeSupervisor) -> bool {
         let state = self.published.iter().find(|(topic, _)| topic.ends_with("/state")).map(|(_, state)| state == "1");
         state != Some(supervisor.presence.is_connected) || self.published_at.elapsed() >= PUBLISH
     }
 
-    /// Publishes the changed topics below `$SYS`. Without a status, deletes all topics.
+    /// Publishes the `$SYS` topics that changed. If `status` is `None`, deletes them all.
     pub(crate) fn publish(&mut self, broker: &Bridging, status: Option<&BridgeStatus>) {
         let all = status.into_iter().flat_map(|status| {
-            // A bridge that is still making its first attempt has no state, as in mosquitto.
+            // As in mosquitto, a bridge has no state until its first attempt completes.
             let is_known = status.is_connected
                 || status.error.is_some()
                 || status.state != Phase::Connecting
@@ -181,7 +181,7 @@ impl Report {
                 ("backlog", Some(status.backlog.to_string())),
                 ("oldest", Some((status.oldest_ms.unwrap_or(0) / 1000).to_string())),
             ];
-            // mosquitto has the client identifier in the topic, and people look for the name.
+            // mosquitto uses the client ID in the topic, but people look for the bridge name, so publish both.
             let names = [&status.client_id, &status.name];
             let values = values.into_iter().filter_map(|(key, value)| Some((key, value?)));
             values.flat_map(move |(key, value)| names.map(|name| (state_topic(name, key), value.clone())))
@@ -197,8 +197,8 @@ impl Report {
         self.published_at = Instant::now();
     }
 
-    /// Publishes a change of the state at this broker, under the topic of `notify`.
-    pub(crate) fn notify(&mut self, supervisor: &Supervisor, is_connected: bool) {
+    /// Publishes a state change to the `notify` topic on this broker.
+    pub(crate) fn notify(&mut self, supervisor: &BridgeSupervisor, is_connected: bool) {
         let bridge = &supervisor.bridge;
         let plan = supervisor.orders().plan;
         let client_id = bridge.client_id(&plan, 0);
@@ -213,7 +213,7 @@ impl Report {
         self.notified = now;
     }
 
-    /// Leaves the topics with the state to another node.
+    /// Leaves the state topics to another node.
     pub(crate) fn forget_published(&mut self) {
         self.notified = None;
         self.published.clear();
@@ -224,8 +224,8 @@ fn state_topic(name: &str, key: &str) -> String {
     format!("$SYS/broker/connection/{}/{key}", name.replace(['+', '#'], "_"))
 }
 
-/// Returns the mappings that the ACL keeps from working.
-fn denials(supervisor: &Supervisor) -> Vec<Diagnostic> {
+/// Returns a diagnostic for each mapping that the ACL blocks.
+fn denials(supervisor: &BridgeSupervisor) -> Vec<Diagnostic> {
     let bridge = &supervisor.bridge;
     let plan = supervisor.orders().plan;
     let reads = plan.out.iter().map(|route| (&route.mapping.topic, route.mapping.topic.clone(), Action::Read, "read"));
@@ -246,8 +246,8 @@ fn denials(supervisor: &Supervisor) -> Vec<Diagnostic> {
     reads.chain(writes).filter_map(denial).take(10).collect()
 }
 
-/// Returns the time until a lane that grows by so many messages a second is at a high watermark of its own.
-fn room_lasts_ms(lane: &QueueInfo, growth: f64) -> Option<u64> {
+/// Returns the time until a lane growing by `growth` messages per second reaches its own high watermark.
+fn ms_until_lane_full(lane: &QueueInfo, growth: f64) -> Option<u64> {
     let messages = lane.messages as u64;
     let each = (lane.bytes / messages.max(1)).max(1);
     let by_bytes = lane.definition.bytes_limit().map(|bytes| bytes / each);
@@ -257,13 +257,13 @@ fn room_lasts_ms(lane: &QueueInfo, growth: f64) -> Option<u64> {
     Some((room as f64 / growth * 1e3) as u64)
 }
 
-/// Returns the time until the disk has no room for a growing lane.
-fn disk_lasts_ms(storage: &NodeStorage, lane: &QueueInfo) -> Option<u64> {
+/// Returns the time until a growing lane runs out of disk space.
+fn ms_until_disk_full(storage: &NodeStorage, lane: &QueueInfo) -> Option<u64> {
     let is_refused = lane.counts.refused > 0 && storage.is_above(75);
     if lane.has_trimmed || is_refused { Some(0) } else { storage.full_in_ms() }
 }
 
-/// Returns the alarms of a bridge.
+/// Returns a bridge's active alarms.
 pub(crate) fn alarms(status: &BridgeStatus) -> Vec<Finding> {
     let BridgeStatus { name, backlog, .. } = status;
     let alarm = |severity, kind: &str, text: String, hint: String| Finding {
@@ -295,8 +295,8 @@ pub(crate) fn alarms(status: &BridgeStatus) -> Vec<Finding> {
             format!("run `primer bridge test {name}` to diagnose the connection"),
         )
     });
-    // Each outage fills the outbox. That is a trouble of its own only once messages are lost. This holds from
-    // the first second, because the nodes of a cluster do not reach `DOWN_MS` at the same moment.
+    // Every outage fills the outbox, so this only gets its own alarm once messages are being lost. That applies from
+    // the first second, because cluster nodes don't all reach `DOWN_MS` at the same time.
     let trim = status.lanes.iter().find_map(|lane| lane.last_trim.as_ref());
     let full = trim.map(|_| 0).or(full_ms).filter(|ms| *ms == 0 || !is_down).map(|ms| {
         let (severity, when) = match ms {

@@ -1,4 +1,4 @@
-//! Read models of bridges, as returned by the commands.
+//! Bridge status types returned by the commands.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Supervision of a bridge: queues and outlet, the election in a cluster, tasks, and retained messages.
+//! Supervises a bridge: its queues and outlet, its election in a cluster, its tasks and its retained messages.
 
 use std::{
     collections::BTreeSet,
@@ -13,55 +13,55 @@ use tokio::{task::JoinHandle, time::Instant};
 use tracing::Instrument;
 
 use crate::{
-    bridge::{Bridge, BridgeServices, Orders, RunRequest, pause_after},
-    endpoint::Remote,
+    bridge::{Bridge, BridgeServices, LinkDirectives, RunRequest, pause_after},
+    endpoint::RemoteKind,
     limits::{HEAL_RETRIES, LANE_GRACE},
     outbox,
-    plan::Plan,
-    runner::Runner,
+    plan::BridgePlan,
+    runner::ConnectionRunner,
     status::Phase,
 };
 
-/// Parts of a bridge's lasting state.
+/// Keys in a bridge's persistent state.
 pub(crate) const PAUSED: &str = "paused";
 pub(crate) const SYNCED: &str = "synced";
 const MAPPINGS: &str = "mappings";
 const PRESENCE: &str = "presence";
 
-/// State of a bridge at the elected node, for the other nodes.
+/// A bridge's state on the elected node, shared with the other nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Presence {
+pub(crate) struct BridgePresence {
     pub(crate) node: Option<String>,
     pub(crate) address: String,
     pub(crate) is_connected: bool,
 }
 
 #[derive(Debug)]
-pub(crate) struct Supervisor {
+pub(crate) struct BridgeSupervisor {
     pub(crate) bridge: Arc<Bridge>,
     pub(crate) outlet: Arc<Outlet>,
-    pub(crate) presence: Presence,
+    pub(crate) presence: BridgePresence,
     /// True if the definition has `***` in place of its secrets.
     pub(crate) lacks_secrets: bool,
-    /// Consumer that is active at the node that runs the bridge.
+    /// Election consumer. It is active only on the node that runs the bridge.
     candidate: Option<Consumer>,
     runners: Vec<JoinHandle<()>>,
     /// Task that copies retained messages into the outbox.
     syncing: Option<JoinHandle<()>>,
-    /// True if the retained messages of all mappings are copied.
+    /// True once the retained messages for all mappings have been copied.
     is_synced: bool,
     applied_at: Instant,
-    /// Memory budget from which the sizes of the lanes were derived.
+    /// Memory budget that the lane sizes were derived from.
     applied_budget: usize,
     /// Number of steady nodes at the last tick.
     nodes: usize,
-    /// Times at which a pause after a failure ends early.
+    /// Times at which to cut a reconnect delay short.
     retries_at: Vec<Instant>,
 }
 
-impl Supervisor {
-    pub(crate) fn new(around: &BridgeServices, name: &str, plan: Plan) -> Result<Self, QueueError> {
-        let orders = Orders {
+impl BridgeSupervisor {
+    pub(crate) fn new(around: &BridgeServices, name: &str, plan: BridgePlan) -> Result<Self, QueueError> {
+        let orders = LinkDirectives {
             plan: Arc::new(plan),
             lanes: Arc::default(),
             request: RunRequest::Rest(Phase::Standby),
@@ -97,12 +97,12 @@ impl Supervisor {
         Ok(supervisor)
     }
 
-    pub(crate) fn orders(&self) -> Orders {
+    pub(crate) fn orders(&self) -> LinkDirectives {
         self.bridge.orders.borrow().clone()
     }
 
-    /// Applies a plan. The caller hands the new outlet to the broker.
-    pub(crate) fn apply(&mut self, plan: Arc<Plan>) -> Result<(), QueueError> {
+    /// Applies a plan. The caller must pass the new outlet to the broker.
+    pub(crate) fn apply(&mut self, plan: Arc<BridgePlan>) -> Result<(), QueueError> {
         let bridge = &self.bridge;
         let definition = &plan.definition;
         self.applied_budget = bridge.broker.options().node.memory_bytes_max;
@@ -130,10 +130,10 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Deletes empty former lanes, and idle groups of others, which would keep the sent messages.
-    /// Returns true if the lanes have to be [applied](Self::apply) again, because one is gone or a reload has changed
-    /// the memory limit.
-    pub(crate) fn tidy_lanes(&mut self) -> bool {
+    /// Deletes empty former lanes, and idle consumer groups that aren't the bridge's, which would otherwise keep sent
+    /// messages in the queue. Returns true if the lanes must be [applied](Self::apply) again because one was deleted or
+    /// a reload changed the memory limit.
+    pub(crate) fn clean_up_lanes(&mut self) -> bool {
         let lanes = self.orders().lanes;
         let is_settled = self.applied_at.elapsed() >= LANE_GRACE;
         for lane in lanes.iter().filter(|lane| is_settled && lane.is_former && lane.queue.is_surely_empty()) {
@@ -141,9 +141,9 @@ impl Supervisor {
             let _ = self.bridge.broker.node().delete_queue(lane.queue.name());
         }
         for lane in lanes.iter().filter(|_| self.is_in_charge()) {
-            let idle = lane.queue.info().groups.into_iter().filter(|one| one.stats.consumers == 0);
-            let others = idle.filter(|one| one.name != lane.group.name());
-            others.filter_map(|one| lane.queue.group(&one.name).ok()).for_each(Group::remove);
+            let idle = lane.queue.info().groups.into_iter().filter(|group| group.stats.consumers == 0);
+            let others = idle.filter(|group| group.name != lane.group.name());
+            others.filter_map(|group| lane.queue.group(&group.name).ok()).for_each(Group::remove);
         }
         let is_gone = |lane: &outbox::LaneSpec| lane.queue.is_deleted() || lane.group.info().is_none();
         self.candidate.take_if(|_| lanes.first().is_some_and(is_gone));
@@ -152,7 +152,7 @@ impl Supervisor {
 
     /// Decides whether this node runs the bridge, and keeps the tasks alive.
     pub(crate) fn tick(&mut self, seed: u64) {
-        let Orders { plan, request: before, .. } = self.orders();
+        let LinkDirectives { plan, request: before, .. } = self.orders();
         let is_elected = self.is_elected(&plan);
         let request = match () {
             () if !plan.definition.enabled => RunRequest::Rest(Phase::Disabled),
@@ -169,7 +169,7 @@ impl Supervisor {
         for index in 0..plan.definition.connections {
             let start = || {
                 primer::internal::system::spawn(
-                    Runner::new(&self.bridge, index, seed).run().instrument(self.bridge.span()),
+                    ConnectionRunner::new(&self.bridge, index, seed).run().instrument(self.bridge.span()),
                 )
             };
             match self.runners.get_mut(index) {
@@ -183,7 +183,7 @@ impl Supervisor {
             let is_connected = links.values().any(|link| link.phase == Phase::Connected);
             let address = links.values().find(|link| link.phase == Phase::Connected).map(|link| link.address.clone());
             let node = self.bridge.broker.node().cluster().map(|cluster| cluster.name().to_owned());
-            self.presence = Presence { node, address: address.unwrap_or_default(), is_connected };
+            self.presence = BridgePresence { node, address: address.unwrap_or_default(), is_connected };
             drop(links);
             if self.presence.node.is_some() {
                 self.bridge.remember(PRESENCE, &self.presence);
@@ -196,7 +196,7 @@ impl Supervisor {
         self.bridge.outlet.is_connected.store(self.presence.is_connected, Ordering::Relaxed);
     }
 
-    /// Returns the reason why a bridge that comes from a dump must not connect yet.
+    /// Returns the reason why a bridge restored from a dump must not connect yet, if any.
     pub(crate) fn hold_reason(&self) -> Option<Diagnostic> {
         let name = &self.bridge.name;
         if self.lacks_secrets {
@@ -212,12 +212,12 @@ impl Supervisor {
         })
     }
 
-    /// Returns true if this node publishes the state of the bridge.
+    /// Returns true if this node is responsible for publishing the bridge's state.
     pub(crate) fn is_in_charge(&self) -> bool {
         self.bridge.broker.node().cluster().is_none() || self.candidate.as_ref().is_some_and(Consumer::is_active)
     }
 
-    /// Tells the tasks to end, and returns the handles.
+    /// Tells the tasks to stop and returns their handles.
     pub(crate) fn end(&mut self, request: RunRequest) -> Vec<JoinHandle<()>> {
         self.bridge.orders.send_modify(|orders| orders.request = request);
         self.bridge.outlet.is_connected.store(false, Ordering::Relaxed);
@@ -225,7 +225,8 @@ impl Supervisor {
         std::mem::take(&mut self.runners)
     }
 
-    /// Ends the pause of the elected node after a split, in which the other side has taken the session at the remote.
+    /// Cuts the elected node's reconnect delay short after a partition heals, since the other side may have taken over
+    /// the remote session.
     fn retry_after_heal(&mut self) {
         let Some(cluster) = self.bridge.broker.node().cluster() else { return };
         let nodes = cluster.brokers().into_iter().filter(Peer::is_steady).count();
@@ -241,11 +242,12 @@ impl Supervisor {
 
     /// Returns true if the local node runs the bridge.
     ///
-    /// Each node that can run the bridge is an exclusive consumer of the first lane, and the queue makes one node
-    /// active. The election has no quorum: in a partition each side connects, and the remote may get a message twice.
-    fn is_elected(&mut self, plan: &Plan) -> bool {
+    /// Every node that can run the bridge is an exclusive consumer of the first lane, and the queue makes one of them
+    /// active. The election needs no quorum: during a partition, each side connects, and the remote may receive a
+    /// message twice.
+    fn is_elected(&mut self, plan: &BridgePlan) -> bool {
         let Some(cluster) = self.bridge.broker.node().cluster() else { return true };
-        // A node that has the definition from another node may lack the certificates.
+        // A node that received the definition from another node may not have the certificates.
         let is_local = || self.bridge.definition_file().is_some_and(|file| file.node.is_none());
         let has_files = || is_local() || plan.definition.clone().files_mut().all(|(_, file)| file.exists());
         let may_run = plan.definition.node.as_ref().is_none_or(|node| node == cluster.name())
@@ -258,13 +260,13 @@ impl Supervisor {
         self.candidate.as_ref().is_some_and(Consumer::is_active)
     }
 
-    /// Returns true if the node that has last run the bridge still answers.
+    /// Returns true if the node that last ran the bridge is still reachable.
     fn is_any_candidate_elsewhere(&self) -> bool {
         let peers = self.bridge.broker.node().cluster().map(|cluster| cluster.peers()).unwrap_or_default();
         peers.iter().any(|peer| peer.link.is_some() && Some(&peer.member.name) == self.presence.node.as_ref())
     }
 
-    /// Puts the retained messages of each new mapping into the outbox, and those of all mappings when a link asks.
+    /// Copies retained messages to the outbox for each new mapping, or for all mappings when a link requests it.
     fn sync_new_mappings(&mut self) {
         if self.syncing.as_ref().is_some_and(|task| !task.is_finished()) {
             return;
@@ -275,8 +277,8 @@ impl Supervisor {
             self.is_synced = false;
         }
         let plan = self.orders().plan;
-        // A table or a log has each publish once, and a retained message is no new one.
-        let takes_state = matches!(plan.remote(), Remote::Broker | Remote::Http { .. });
+        // A table or log records each publish once, and a retained message is not a new publish.
+        let takes_state = matches!(plan.remote(), RemoteKind::Broker | RemoteKind::Http { .. });
         if self.is_synced || !takes_state {
             return;
         }
@@ -286,14 +288,14 @@ impl Supervisor {
             .iter()
             .map(|route| format!("{} {}", route.mapping.topic, route.mapping.to.as_deref().unwrap_or_default()));
         let is_connected = self.bridge.outlet.is_connected.load(Ordering::Relaxed);
-        let can_take = |route: &OutletRoute| is_connected || route.lasting_queue(true).is_some();
+        let can_take = |route: &OutletRoute| is_connected || route.offline_queue(true).is_some();
         let all: Vec<(String, &OutletRoute)> = mappings.zip(&self.outlet.routes).collect();
         let is_new = |(name, route): &(String, &OutletRoute)| {
             !known.contains(name) && self.bridge.broker.may_have_retained(&route.filter)
         };
         let new: Vec<usize> = (0..all.len()).filter(|at| is_new(&all[*at]) && can_take(all[*at].1)).collect();
         let done: BTreeSet<String> =
-            all.iter().filter(|one| !is_new(one) || can_take(one.1)).map(|(name, _)| name.clone()).collect();
+            all.iter().filter(|entry| !is_new(entry) || can_take(entry.1)).map(|(name, _)| name.clone()).collect();
         self.is_synced = new.is_empty() && all.iter().all(|(name, _)| done.contains(name));
         if new.is_empty() {
             return if plan.definition.enabled {
@@ -312,7 +314,7 @@ impl Supervisor {
     }
 }
 
-/// Puts the retained messages of some routes into the outbox. Returns the count; `None` if the disk has failed.
+/// Copies the retained messages for the given routes to the outbox. Returns the count, or `None` on a disk failure.
 pub(crate) async fn copy_retained(
     bridge: &Bridge,
     outlet: &Outlet,

@@ -1,4 +1,4 @@
-//! Mapping of topics between two brokers. One pure function for live, queued and retained messages.
+//! Maps topics between two brokers. The same pure function handles live, queued and retained messages.
 
 use std::borrow::Cow;
 
@@ -9,26 +9,26 @@ use primer_core::{
 };
 use primer_diagnostic::Diagnostic;
 
-/// Beginnings of the names of dead letters, of outboxes, and of the queues of rules.
+/// Name prefixes of dead-letter queues, outboxes and rule queues.
 const OWN_QUEUES: [&str; 3] = ["$", OF_BRIDGES, OF_RULES];
 
-/// A filter, and the pattern for the topics that the filter matches.
+/// A filter, and the pattern that its matching topics are mapped to.
 ///
-/// The wildcards of the pattern stand for the wildcards of the filter, in order. `{2}` stands for the second wildcard,
+/// The pattern's wildcards are replaced by the filter's wildcard matches, in order. `{2}` refers to the second wildcard
 /// and can be part of a level.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TopicMap {
     filter: String,
-    /// Levels of the pattern; `None` if topics stay unchanged.
-    to: Option<Vec<Vec<Piece>>>,
-    /// Filter for the results, from the levels that the operator has written out.
+    /// The pattern's levels, or `None` if topics are left unchanged.
+    to: Option<Vec<Vec<PatternPiece>>>,
+    /// A filter that covers the mapped topics, built from the levels that the operator specified literally.
     results: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Piece {
+enum PatternPiece {
     Text(String),
-    /// Match of the wildcard with this index.
+    /// The text matched by the wildcard at this index.
     Match(usize),
 }
 
@@ -36,9 +36,9 @@ impl TopicMap {
     /// Creates a map from a valid, unshared filter.
     ///
     /// # Errors
-    /// The pattern is no topic, or names a wildcard that the filter lacks.
+    /// Returns an error if the pattern is not a valid topic, or refers to a wildcard that the filter doesn't have.
     pub(crate) fn new(filter: &str, to: Option<&str>) -> Result<Self, Diagnostic> {
-        let results = results_of(to.unwrap_or(filter));
+        let results = covering_filter(to.unwrap_or(filter));
         let Some(to) = to.filter(|to| *to != filter) else {
             return Ok(Self { filter: filter.to_owned(), to: None, results });
         };
@@ -53,17 +53,17 @@ impl TopicMap {
         })?;
         let mut next = 0..;
         let level = |level: &str| match level {
-            "+" | "#" => Vec::from_iter(next.next().map(Piece::Match)),
+            "+" | "#" => Vec::from_iter(next.next().map(PatternPiece::Match)),
             text => pieces(text),
         };
-        let levels: Vec<Vec<Piece>> = to.split('/').map(level).collect();
-        if levels.iter().flatten().any(|piece| matches!(piece, Piece::Match(index) if *index >= wildcards)) {
+        let levels: Vec<Vec<PatternPiece>> = to.split('/').map(level).collect();
+        if levels.iter().flatten().any(|piece| matches!(piece, PatternPiece::Match(index) if *index >= wildcards)) {
             return Err(format!("pattern {to:?} uses more wildcards than {filter:?}, which has {wildcards}").into());
         }
         Ok(Self { filter: filter.to_owned(), to: Some(levels), results })
     }
 
-    /// Returns a filter that matches all results, and possibly more.
+    /// Returns a filter that matches all mapped topics, and possibly others.
     pub(crate) fn results(&self) -> &str {
         &self.results
     }
@@ -72,19 +72,19 @@ impl TopicMap {
         topic::matches(&self.filter, name)
     }
 
-    /// Maps a topic that [matches](Self::matches). A `#` that has matched nothing leaves out its level. A topic whose
-    /// result would be empty or too long stays as it is.
+    /// Maps a topic that [matches](Self::matches). If a `#` matched nothing, its level is omitted. The topic is left
+    /// unchanged if the result would be empty or too long.
     pub(crate) fn apply<'t>(&self, name: &'t str) -> Cow<'t, str> {
         let Some(to) = &self.to else { return Cow::Borrowed(name) };
         let mut mapped = String::with_capacity(name.len() + 32);
         for level in to {
-            if matches!(level[..], [Piece::Match(index)] if self.capture(name, index).is_none()) {
+            if matches!(level[..], [PatternPiece::Match(index)] if self.capture(name, index).is_none()) {
                 continue;
             }
             for piece in level {
                 mapped.push_str(match piece {
-                    Piece::Text(text) => text,
-                    Piece::Match(index) => self.capture(name, *index).unwrap_or_default(),
+                    PatternPiece::Text(text) => text,
+                    PatternPiece::Match(index) => self.capture(name, *index).unwrap_or_default(),
                 });
             }
             mapped.push('/');
@@ -93,12 +93,14 @@ impl TopicMap {
         if (1..=topic::TOPIC_BYTES_MAX).contains(&mapped.len()) { Cow::Owned(mapped) } else { Cow::Borrowed(name) }
     }
 
-    /// Returns true if a result begins with a `$` that the mapping does not have, also behind a delay, or names one of
-    /// the broker's own queues that the mapping does not. Such a topic would reach queues, logs, twins or outboxes that
-    /// the operator has not named.
+    /// Returns true if a mapped topic starts with a `$` that doesn't come from the mapping itself (even after a delay
+    /// prefix), or names an internal queue that the mapping does not. Such a topic could reach queues, logs, twins or
+    /// outboxes that the operator never named.
     pub(crate) fn is_escape(&self, mapped: &str) -> bool {
-        let (topic, filter) = match undelayed(mapped) {
-            Some(topic) if topic::matches(&self.results, mapped) => (topic, undelayed(&self.results).unwrap_or("#")),
+        let (topic, filter) = match strip_delay_prefix(mapped) {
+            Some(topic) if topic::matches(&self.results, mapped) => {
+                (topic, strip_delay_prefix(&self.results).unwrap_or("#"))
+            }
             _ => (mapped, &*self.results),
         };
         let is_own_queue = |name: &str| {
@@ -107,7 +109,7 @@ impl TopicMap {
         topic.starts_with('$') && !topic::matches(filter, topic) || is_own_queue(topic) && !is_own_queue(filter)
     }
 
-    /// Returns the text that a wildcard has matched.
+    /// Returns the text matched by a wildcard.
     fn capture<'t>(&self, name: &'t str, index: usize) -> Option<&'t str> {
         let mut wildcards = self.filter.split('/').enumerate().filter(|(_, level)| matches!(*level, "+" | "#"));
         let (depth, wildcard) = wildcards.nth(index)?;
@@ -115,31 +117,32 @@ impl TopicMap {
     }
 }
 
-/// Returns a pattern with `#` in place of its first level with a wildcard, and of all later levels.
-fn results_of(pattern: &str) -> String {
+/// Replaces a pattern's first wildcard level, and all later levels, with `#`.
+fn covering_filter(pattern: &str) -> String {
     let is_text = |level: &&str| {
-        !matches!(*level, "+" | "#") && pieces(level).iter().all(|piece| matches!(piece, Piece::Text(_)))
+        !matches!(*level, "+" | "#") && pieces(level).iter().all(|piece| matches!(piece, PatternPiece::Text(_)))
     };
     pattern.split('/').take_while(is_text).chain(["#"]).collect::<Vec<_>>().join("/")
 }
 
-/// Returns what follows `$delayed/SECONDS/`.
-fn undelayed(name: &str) -> Option<&str> {
+/// Returns the part of a topic after `$delayed/SECONDS/`.
+fn strip_delay_prefix(name: &str) -> Option<&str> {
     Some(name.strip_prefix(DELAYED)?.split_once('/')?.1)
 }
 
-/// Splits a level into texts and `{NUMBER}`.
-fn pieces(mut level: &str) -> Vec<Piece> {
+/// Splits a level into literal text and `{NUMBER}` references.
+fn pieces(mut level: &str) -> Vec<PatternPiece> {
     let mut all = Vec::new();
     while let Some((before, rest)) = level.split_once('{') {
         let number = rest.split_once('}').and_then(|(number, rest)| Some((number.parse::<usize>().ok()?, rest)));
-        all.extend((!before.is_empty()).then(|| Piece::Text(before.to_owned())));
-        all.push(
-            number.map_or_else(|| Piece::Text("{".to_owned()), |(number, _)| Piece::Match(number.wrapping_sub(1))),
-        );
+        all.extend((!before.is_empty()).then(|| PatternPiece::Text(before.to_owned())));
+        all.push(number.map_or_else(
+            || PatternPiece::Text("{".to_owned()),
+            |(number, _)| PatternPiece::Match(number.wrapping_sub(1)),
+        ));
         level = number.map_or(rest, |(_, rest)| rest);
     }
-    all.extend((!level.is_empty()).then(|| Piece::Text(level.to_owned())));
+    all.extend((!level.is_empty()).then(|| PatternPiece::Text(level.to_owned())));
     all
 }
 
@@ -150,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wildcards_stand_for_their_matches() {
+    fn wildcards_are_replaced_by_their_matches() {
         for (filter, to, name, mapped) in [
             ("sensors/#", "vans/17/sensors/#", "sensors/a/b", "vans/17/sensors/a/b"),
             ("a/#", "b/#", "a", "b"),
@@ -166,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_mapping_can_give_a_result_its_dollar() {
+    fn wildcard_cannot_introduce_dollar_prefix() {
         for (filter, to, name, is_escape) in [
             ("down/#", "#", "down/$queue/jobs", true),
             ("down/+/+", "{1}{2}/x", "down//$log", true),
@@ -188,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_pattern_is_refused_with_its_reason() {
+    fn invalid_pattern_is_rejected_with_reason() {
         for (to, words) in
             [("b/+/#", "more wildcards"), ("{0}", "more wildcards"), ("b#", "{1}"), ("", "must not be empty")]
         {
@@ -201,7 +204,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn in_undoes_out_and_each_result_is_a_topic(
+        fn mapping_round_trips_and_yields_valid_topics(
             prefixes in vec(vec("[ab]{0,2}", 1..3), 2),
             singles in vec("[ab]{0,2}", 0..3),
             rest in vec("[ab]{0,2}", 0..3),

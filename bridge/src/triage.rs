@@ -1,11 +1,11 @@
-//! Decides whether a rejected message is at fault, or the remote is. Links and sinks share this rule.
+//! Decides whether a rejection is the fault of the message or of the remote. Links and sinks share this logic.
 //!
 //! The error alone doesn't say: a cloud with a broken policy answers "not authorized" to every message. So a rejected
 //! message is held as a *suspect* while later messages are sent, and the suspects are retried in *rounds*.
 //!
 //! - A suspect is *accused* once the remote has accepted enough later messages; see [`Suspect::has_evidence`]. Only a
 //!   rejection of an accused suspect counts as a strike, and enough strikes make it a dead letter.
-//! - When the remote accepts a suspect, its rejections have proved unreliable, and all strikes are cleared.
+//! - If the remote accepts a suspect, its rejections have proved unreliable, so all strikes are cleared.
 //! - While the remote accepts nothing, the pause between rounds grows. Each round then retries only a sample of the
 //!   suspects, and tries a limited number of new messages, in case the suspects are all bad.
 //!
@@ -35,25 +35,26 @@ use crate::{
     outbox::LaneConsumers,
 };
 
-/// Key of the problem that is shown while the remote rejects all messages.
+/// Problem key reported while the remote is rejecting all messages.
 const REJECTING: &str = "rejecting";
 
-/// Capacity for suspects, in the unit of [`Suspect::weight`].
+/// Capacity for suspects, in the units of [`Suspect::weight`].
 const CAPACITY: u64 = 1 << 40;
 
-/// Negative answer of a remote to a message.
+/// A remote's rejection of a message.
 #[derive(Debug, Clone)]
 pub(crate) struct Rejection {
     pub(crate) kind: RejectionKind,
     /// Label for the counters.
     pub(crate) reason: String,
-    /// Description for the status.
+    /// Description shown in the status.
     pub(crate) summary: String,
-    /// The remote's own text. It may quote a payload, which not everyone who sees the status may read.
+    /// The remote's own error text. It may quote a payload, which not everyone who can see the status is allowed to
+    /// read.
     pub(crate) detail: String,
 }
 
-/// How strongly a rejection points at the message.
+/// How strongly a rejection implicates the message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RejectionKind {
     /// The message could not even be encoded for the remote, so it is certainly at fault.
@@ -61,14 +62,14 @@ pub(crate) enum RejectionKind {
     Invalid,
     /// The error is about the message, such as MQTT's 0x87 or HTTP's 400.
     Specific,
-    /// The remote closed the connection repeatedly when it got only this message.
+    /// The remote repeatedly closed the connection when this message was sent on its own.
     HangUp,
     /// The error may have any cause, such as MQTT's 0x80 or HTTP's 500.
     Vague,
 }
 
 impl RejectionKind {
-    /// Returns the number of strikes that make a message a dead letter.
+    /// Returns the number of strikes after which a message is dead-lettered.
     const fn strikes_max(self) -> u8 {
         match self {
             #[cfg(feature = "postgres")]
@@ -85,32 +86,32 @@ impl fmt::Display for Rejection {
     }
 }
 
-/// Message on its way to the remote. It must be returned to the [`Triage`] that handed it out.
+/// A message being sent to the remote. It must be returned to the [`Triage`] that handed it out.
 #[derive(Debug)]
 pub(crate) struct Attempt {
     delivery: Delivery,
-    origin: Origin,
+    origin: AttemptOrigin,
     /// True if the remote has accepted a later message since it rejected this one.
     pub(crate) is_overtaken: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Origin {
+enum AttemptOrigin {
     Lane,
-    /// The lane for QoS 0, whose messages get no answer.
+    /// The QoS 0 lane, whose messages are not acknowledged.
     LiveLane,
-    /// The suspect with this number, and its last rejection.
+    /// A suspect's number and the kind of its last rejection.
     Suspect(u64, RejectionKind),
 }
 
 impl Attempt {
     pub(crate) fn is_live(&self) -> bool {
-        self.origin == Origin::LiveLane
+        self.origin == AttemptOrigin::LiveLane
     }
 
     /// Returns the kind of the last rejection, or `None` for a first attempt.
     pub(crate) const fn last_rejection(&self) -> Option<RejectionKind> {
-        if let Origin::Suspect(_, kind) = self.origin { Some(kind) } else { None }
+        if let AttemptOrigin::Suspect(_, kind) = self.origin { Some(kind) } else { None }
     }
 }
 
@@ -122,29 +123,30 @@ impl Deref for Attempt {
     }
 }
 
-/// Rejected messages of one connection, and the schedule for retrying them. Outlives reconnects.
+/// One connection's rejected messages and their retry schedule. Survives reconnects.
 #[derive(Debug)]
 pub(crate) struct Triage {
     bridge: Arc<Bridge>,
-    /// Suspects by number, in the order of their first rejections.
+    /// Suspects by number, in order of first rejection.
     suspects: BTreeMap<u64, Suspect>,
     next_number: u64,
     /// Sum of the suspects' weights.
     weight: u64,
-    /// Number of suspects that the remote has accepted. Strikes from before the last one are void.
+    /// Number of suspects that the remote has accepted. Each acceptance invalidates all earlier strikes.
     acquittals: u64,
-    round: Round,
+    round: RetryRound,
     /// Number of new messages that may still be sent before the remote accepts one or the next round begins.
     /// `None` while the remote accepts messages.
     probes_left: Option<usize>,
-    /// Number of the suspect at which the next sample continues.
+    /// Number of the suspect where the next sample resumes.
     sample_from: u64,
-    /// True if a suspect has been retried since the lanes were last asked. Without their turn, a low rate limit would be
-    /// used up by retries, and no later message would ever be sent.
+    /// True if a suspect has been retried since the lanes were last polled. Without giving the lanes a turn, retries
+    /// would use up a low rate limit and no later message would ever be sent.
     is_turn_of_lanes: bool,
-    /// Value of [`Bridge::accepted`] when the lanes began to hand out the messages behind a suspect of the same topic.
+    /// Value of [`Bridge::accepted`] when the lanes started delivering messages queued behind a suspect on the same
+    /// topic.
     pipelined_since: Option<u64>,
-    /// Time at which the remote was last known to be rejecting.
+    /// When the remote was last known to be rejecting messages.
     rejected_at: Instant,
     /// Summary of the last rejection.
     last_error: String,
@@ -155,7 +157,7 @@ struct Suspect {
     /// The message, or `None` while it is being retried.
     delivery: Option<Delivery>,
     kind: RejectionKind,
-    /// Part of [`CAPACITY`] that the message takes.
+    /// The message's share of [`CAPACITY`].
     weight: u64,
     /// Value of [`Bridge::accepted`] at the first rejection.
     accepted_before: u64,
@@ -170,20 +172,20 @@ struct Suspect {
 }
 
 #[derive(Debug)]
-struct Round {
+struct RetryRound {
     /// True if the round retries all suspects, and false if it retries a sample, one at a time.
     is_full: bool,
-    /// Numbers of the suspects that are still to be retried.
+    /// Numbers of the suspects still to be retried.
     due: VecDeque<u64>,
     in_flight: usize,
     /// Number of rejections since the last acquittal, or `None` if the round has had no acquittal.
     rejections_since_acquittal: Option<usize>,
-    /// Pause after the round.
+    /// Delay before the next round.
     pause: Duration,
     next_at: Instant,
 }
 
-impl Round {
+impl RetryRound {
     fn new(now: Instant, is_full: bool, due: VecDeque<u64>, pause: Duration) -> Self {
         Self { is_full, due, in_flight: 0, rejections_since_acquittal: None, pause, next_at: now + pause }
     }
@@ -203,9 +205,9 @@ impl Suspect {
         accepted.load(Ordering::Relaxed) - self.accepted_before + self.later_acquittals
     }
 
-    /// Returns true if the later acceptances are enough to accuse this one of so many `suspects`. A single heartbeat
-    /// that gets through an outage must not condemn a whole backlog. An accepted retry weighs even less, because it
-    /// shows that the remote is unreliable.
+    /// Returns true if enough later messages have been accepted to accuse this suspect, given the total number of
+    /// `suspects`. A single heartbeat that gets through during an outage must not condemn a whole backlog. An accepted
+    /// retry carries even less weight, because it shows that the remote is unreliable.
     fn has_evidence(&self, accepted: &AtomicU64, suspects: usize) -> bool {
         let first_attempts = accepted.load(Ordering::Relaxed) - self.accepted_before;
         first_attempts * ACCUSED_PER_ACCEPTANCE + self.later_acquittals >= suspects as u64
@@ -220,7 +222,7 @@ impl Triage {
             next_number: 0,
             weight: 0,
             acquittals: 0,
-            round: Round::empty(Instant::now()),
+            round: RetryRound::empty(Instant::now()),
             probes_left: None,
             sample_from: 0,
             is_turn_of_lanes: false,
@@ -230,22 +232,22 @@ impl Triage {
         }
     }
 
-    /// Returns all suspects to the outbox, and ends the backoff. Close the lanes first, so that the order is kept.
+    /// Puts all suspects back in the outbox and ends the backoff. Close the lanes first to preserve order.
     pub(crate) fn reset(&mut self) {
         let previous = std::mem::replace(self, Self::new(&self.bridge));
         // Attempts that are still in flight must not match a later suspect.
         self.next_number = previous.next_number;
     }
 
-    /// Gives new messages a turn before the next round. Otherwise, a remote that hangs up on each retry would never be
-    /// offered another message.
+    /// Gives new messages a turn before the next round. Otherwise, a remote that disconnects on every retry would never
+    /// be offered another message.
     pub(crate) fn handle_connect(&mut self, now: Instant) {
         self.round.next_at = self.round.next_at.max(now + REFUSAL_PAUSE.first);
         self.rejected_at = now;
     }
 
     /// Returns the next message to send: a suspect that is due, or else a message from the lanes. If there is none,
-    /// call again after an answer, at the [`deadline`](Self::deadline), or when `cx` is woken.
+    /// call again after a response, at the [`deadline`](Self::deadline), or when `cx` is woken.
     pub(crate) fn next(
         &mut self,
         cx: &Context<'_>,
@@ -272,7 +274,7 @@ impl Triage {
         }
         let (delivery, is_live) = self.take_from_lanes(cx, now, lanes, is_busy)?;
         if !is_live && self.is_backing_off() && now >= self.rejected_at + REFUSAL_PAUSE.first {
-            // The remote may have recovered during the pause. Asking about the oldest suspect first keeps the order.
+            // The remote may have recovered during the pause. Retrying the oldest suspect first preserves order.
             lanes.put_back(delivery);
             self.round.due.extend(self.suspects.keys().next());
             return self.next_retry();
@@ -296,11 +298,15 @@ impl Triage {
 
     fn first_attempt(&mut self, delivery: Delivery, is_live: bool) -> Attempt {
         self.probes_left = self.probes_left.map(|left| left - usize::from(!is_live));
-        Attempt { delivery, origin: if is_live { Origin::LiveLane } else { Origin::Lane }, is_overtaken: false }
+        Attempt {
+            delivery,
+            origin: if is_live { AttemptOrigin::LiveLane } else { AttemptOrigin::Lane },
+            is_overtaken: false,
+        }
     }
 
-    /// With several connections, a leased message holds back the rest of its topic. If no other topic has traffic, a bad
-    /// message could never be overtaken. So after a while, the suspects are leased again without holding their topics.
+    /// With multiple connections, a leased message blocks the rest of its topic. If no other topic has traffic, a bad
+    /// message could never be overtaken. So after a while, the suspects are leased again without blocking their topics.
     fn update_pipelining(&mut self, lanes: &mut LaneConsumers) {
         let accepted = self.bridge.accepted.load(Ordering::Relaxed);
         let is_stalled = self.round.pause >= PIPELINE_PAUSE && self.round.is_over() && self.has_suspects();
@@ -320,7 +326,7 @@ impl Triage {
             let Some(delivery) = suspect.delivery.take() else { continue };
             self.round.in_flight += 1;
             let is_overtaken = suspect.overtaken_by(&self.bridge.accepted) > 0;
-            return Some(Attempt { delivery, origin: Origin::Suspect(number, suspect.kind), is_overtaken });
+            return Some(Attempt { delivery, origin: AttemptOrigin::Suspect(number, suspect.kind), is_overtaken });
         }
         None
     }
@@ -344,28 +350,28 @@ impl Triage {
         self.is_backing_off() && self.suspects.len() >= PROBES_MIN
     }
 
-    /// Takes back a message that was not sent. It is the next one again.
+    /// Takes back a message that was not sent, so that it is next in line again.
     pub(crate) fn put_back(&mut self, lanes: &mut LaneConsumers, attempt: Attempt) {
         if let Some(delivery) = self.restore(attempt, true) {
             lanes.put_back(delivery);
         }
     }
 
-    /// Takes back a message that was unanswered when its connection ended.
+    /// Takes back a message that was still unacknowledged when its connection ended.
     pub(crate) fn handle_unanswered(&mut self, attempt: Attempt) {
-        // The lease of an outbox never ends, so the release cannot fail.
+        // Outbox leases never expire, so the release cannot fail.
         let _ = self.restore(attempt, false).map(Delivery::release);
     }
 
-    /// Hands over a message whose outcome says nothing about the remote, such as one that has expired.
+    /// Stops tracking a message whose outcome says nothing about the remote, such as one that has expired.
     pub(crate) fn withdraw(&mut self, attempt: Attempt) -> Delivery {
         self.remove(attempt.origin);
         attempt.delivery
     }
 
-    /// Records that the remote has accepted a message, and returns the message for its acknowledgement.
+    /// Records that the remote accepted a message, and returns the delivery so that it can be acknowledged.
     pub(crate) fn handle_acceptance(&mut self, now: Instant, attempt: Attempt) -> Delivery {
-        if let Origin::Suspect(number, _) = attempt.origin {
+        if let AttemptOrigin::Suspect(number, _) = attempt.origin {
             self.suspects.range_mut(..number).for_each(|(_, earlier)| earlier.later_acquittals += 1);
             self.acquittals += 1;
             self.round.rejections_since_acquittal = Some(0);
@@ -380,7 +386,7 @@ impl Triage {
         attempt.delivery
     }
 
-    /// Records a rejection. Returns true if it has made the message a dead letter.
+    /// Records a rejection. Returns true if the message was dead-lettered as a result.
     pub(crate) fn handle_rejection(
         &mut self,
         now: Instant,
@@ -391,7 +397,8 @@ impl Triage {
         self.last_error.clone_from(&rejection.summary);
         self.rejected_at = now;
         let Attempt { delivery, origin, .. } = attempt;
-        let suspect = if let Origin::Suspect(number, _) = origin { self.suspects.get_mut(&number) } else { None };
+        let suspect =
+            if let AttemptOrigin::Suspect(number, _) = origin { self.suspects.get_mut(&number) } else { None };
         let Some(suspect) = suspect else { return self.handle_first_rejection(now, lanes, delivery, rejection) };
         if std::mem::replace(&mut suspect.strikes_since, self.acquittals) != self.acquittals {
             suspect.strikes = 0;
@@ -419,7 +426,7 @@ impl Triage {
         false
     }
 
-    /// Raises or clears the problem of a remote that rejects all messages.
+    /// Reports or clears the problem that the remote is rejecting all messages.
     pub(crate) fn report(&self, problems: &mut BTreeMap<String, String>) {
         if !self.is_backing_off() {
             problems.remove(REJECTING);
@@ -445,18 +452,18 @@ impl Triage {
             return true;
         }
         self.probes_left.get_or_insert(PROBES_MIN);
-        let weight = weight_of(lanes, &delivery);
+        let weight = suspect_weight(lanes, &delivery);
         if self.weight + weight > CAPACITY && self.has_suspects() {
             self.probes_left = Some(0);
             lanes.close(); // so that no prefetched message overtakes this one
-            // The lease of an outbox never ends, so the release cannot fail.
+            // Outbox leases never expire, so the release cannot fail.
             let _ = delivery.release();
             return false;
         }
         if self.suspects.is_empty() {
-            self.round = Round::empty(now);
+            self.round = RetryRound::empty(now);
         }
-        lanes.note_held(&delivery);
+        lanes.record_held(&delivery);
         let accepted = self.bridge.accepted.load(Ordering::Relaxed);
         let suspect = Suspect {
             delivery: Some(delivery),
@@ -475,7 +482,8 @@ impl Triage {
         false
     }
 
-    /// Begins a full round if the remote has just accepted a message or a suspect is accused, and else a sample.
+    /// Starts a full round if the remote has just accepted a message or a suspect is accused. Otherwise, starts a
+    /// sample round.
     fn begin_round(&mut self, now: Instant, has_accepted: bool) {
         let accepted = &self.bridge.accepted;
         let in_a_row = self.suspects.values().filter(|suspect| suspect.overtaken_by(accepted) == 0).count() as u64;
@@ -495,14 +503,14 @@ impl Triage {
             true => (self.suspects.keys().copied().collect(), REFUSAL_PAUSE.first),
             false => (self.sample(), REFUSAL_PAUSE.after(self.round.pause)),
         };
-        self.round = Round { in_flight: self.round.in_flight, ..Round::new(now, is_full, due, pause) };
+        self.round = RetryRound { in_flight: self.round.in_flight, ..RetryRound::new(now, is_full, due, pause) };
         if !has_accepted {
             // Doubling the suspects in each round gets past a long run of bad messages in a few rounds.
             self.probes_left = Some(if has_capacity { self.suspects.len().max(PROBES_MIN) } else { PROBES_MIN });
         }
     }
 
-    /// Returns the oldest suspect, the newest one, and one of the others in turn.
+    /// Returns the oldest suspect, the newest one, and one other chosen in rotation.
     fn sample(&mut self) -> VecDeque<u64> {
         let numbers = self.suspects.keys();
         let in_turn = self.suspects.range(self.sample_from..).next().map(|(number, _)| number);
@@ -511,10 +519,11 @@ impl Triage {
         BTreeSet::from_iter(sample.into_iter().flatten().copied()).into_iter().collect()
     }
 
-    /// Puts a retried message back among the suspects, first in the round if `is_due`. Returns any other message.
+    /// Puts a retried message back among the suspects, at the front of the round if `is_due`. Any other message is
+    /// returned to the caller.
     fn restore(&mut self, Attempt { delivery, origin, .. }: Attempt, is_due: bool) -> Option<Delivery> {
-        let Origin::Suspect(number, _) = origin else {
-            self.probes_left = self.probes_left.map(|left| left + usize::from(origin == Origin::Lane));
+        let AttemptOrigin::Suspect(number, _) = origin else {
+            self.probes_left = self.probes_left.map(|left| left + usize::from(origin == AttemptOrigin::Lane));
             return Some(delivery);
         };
         let Some(suspect) = self.suspects.get_mut(&number) else { return Some(delivery) };
@@ -526,14 +535,14 @@ impl Triage {
         None
     }
 
-    /// Removes the suspect of an attempt, if it has one.
-    fn remove(&mut self, origin: Origin) {
-        let Origin::Suspect(number, _) = origin else { return };
+    /// Removes an attempt's suspect, if it has one.
+    fn remove(&mut self, origin: AttemptOrigin) {
+        let AttemptOrigin::Suspect(number, _) = origin else { return };
         let Some(suspect) = self.suspects.remove(&number) else { return };
         self.weight -= suspect.weight;
         self.round.in_flight -= 1;
         if self.suspects.is_empty() {
-            self.round = Round::empty(self.round.next_at);
+            self.round = RetryRound::empty(self.round.next_at);
             self.probes_left = None;
         }
     }
@@ -546,11 +555,11 @@ impl Drop for Triage {
     }
 }
 
-/// Returns the part of [`CAPACITY`] that a message takes under the strictest limit.
+/// Returns a message's share of [`CAPACITY`] under the strictest limit.
 ///
-/// A leased message cannot be trimmed, so suspects may fill only half of a lane that has limits of its own. Otherwise
-/// the lane would have to refuse publishers.
-fn weight_of(lanes: &LaneConsumers, delivery: &Delivery) -> u64 {
+/// A leased message cannot be trimmed, so suspects may fill only half of a lane that has its own limits. Otherwise the
+/// lane would have to reject publishes.
+fn suspect_weight(lanes: &LaneConsumers, delivery: &Delivery) -> u64 {
     let (messages_max, bytes_max) = lanes.limits_of(delivery);
     let messages = (messages_max / 2).clamp(1, SUSPECTS_MAX as u64);
     let bytes = (bytes_max / 2).clamp(1, SUSPECT_BYTES_MAX);
@@ -559,6 +568,6 @@ fn weight_of(lanes: &LaneConsumers, delivery: &Delivery) -> u64 {
 }
 
 fn dead_letter(delivery: Delivery, rejection: &Rejection) {
-    // If the lease has ended, the message is delivered again.
+    // If the lease has expired, the message is redelivered.
     let _ = delivery.reject(rejection.to_string());
 }

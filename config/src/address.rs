@@ -5,9 +5,9 @@ use std::{
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
-/// Listen address of a listener.
+/// An address that a listener binds to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Address {
+pub(crate) enum ListenAddress {
     /// One address of this machine.
     Socket(SocketAddr),
     /// Both loopback addresses, with this port.
@@ -16,7 +16,7 @@ pub(crate) enum Address {
     Everywhere(u16),
 }
 
-impl Address {
+impl ListenAddress {
     /// Parses `127.0.0.1:1883`, `[::1]:1883`, `localhost:1883`, `:1883` or `1883`.
     pub(crate) fn parse(text: &str) -> Option<Self> {
         if let Ok(port) = text.strip_prefix(':').unwrap_or(text).parse() {
@@ -28,7 +28,7 @@ impl Address {
         text.parse().ok().map(Self::Socket)
     }
 
-    /// Returns the port; with port 0 the system chooses a free port.
+    /// Returns the port. Port 0 means the OS chooses a free one.
     pub(crate) fn port(self) -> u16 {
         match self {
             Self::Socket(address) => address.port(),
@@ -44,7 +44,7 @@ impl Address {
         }
     }
 
-    /// Returns the sockets of the address.
+    /// Returns the socket addresses to bind.
     pub(crate) fn sockets(self) -> Vec<SocketAddr> {
         match self {
             Self::Socket(address) => vec![address],
@@ -59,7 +59,7 @@ impl Address {
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for ListenAddress {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Socket(address) => write!(out, "{address}"),

@@ -1,4 +1,4 @@
-//! Definitions of bridges, `[bridges.NAME]`: reading with the line of each fault, and writing as TOML.
+//! Reads `[bridges.NAME]` definitions, reporting the line of each error, and writes them as TOML.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -10,20 +10,20 @@ use serde_json::{Map, Value, json};
 use toml::{Spanned, de::DeValue};
 
 use crate::{
-    definitions::json_of,
+    definitions::toml_to_json,
     problem::{Origin, Problems, did_you_mean, hinted, line_of},
     queues::table_key,
     site,
     suggestion::nearest,
 };
 
-/// Keys with a list of mappings.
+/// Keys that hold a list of mappings.
 pub(crate) const DIRECTIONS: [&str; 2] = ["out", "in"];
 
-/// Keys that are written first. The other keys follow in the order of the alphabet.
+/// Keys that are written first. The rest follow in alphabetical order.
 const LEADING: [&str; 4] = ["enabled", "address", "topic", "to"];
 
-/// Names of types in the errors of serde, with words for operators.
+/// Operator-friendly replacements for the type names in serde's errors.
 const TYPES: [(&str, &str); 9] = [
     ("expected usize", "expected a non-negative integer"),
     ("expected u16", "expected an integer from 0 to 65535"),
@@ -36,16 +36,15 @@ const TYPES: [(&str, &str); 9] = [
     ("unknown variant", "unknown value"),
 ];
 
-/// Definition of a bridge, with the place in the configuration.
+/// A bridge definition and its location in the configuration.
 #[derive(Debug, Clone)]
 pub(crate) struct BridgeRule {
     pub(crate) definition: BridgeDefinition,
     pub(crate) origin: Origin,
-    /// Places of the given keys, and of the mappings, such as `out[0]`.
+    /// Locations of the keys that were set, and of mappings such as `out[0]`.
     pub(crate) places: BTreeMap<String, Origin>,
 }
 
-/// Reader of one bridge.
 struct BridgeReader<'r> {
     file: &'r Path,
     text: &'r str,
@@ -55,7 +54,7 @@ struct BridgeReader<'r> {
     problems: &'r mut Problems,
 }
 
-/// Reads the table `bridges` of a file. Bridges with faults are left out.
+/// Reads a file's `bridges` table. Bridges with errors are skipped.
 pub(crate) fn read(
     file: &Path,
     text: &str,
@@ -63,7 +62,7 @@ pub(crate) fn read(
     problems: &mut Problems,
 ) -> Vec<(String, BridgeRule)> {
     let origin = |at: usize| Origin::file(file, line_of(text, at));
-    let Some(bridges) = table.get_ref().as_table().filter(|all| all.values().all(|one| one.get_ref().is_table()))
+    let Some(bridges) = table.get_ref().as_table().filter(|all| all.values().all(|bridge| bridge.get_ref().is_table()))
     else {
         problems.fault(&origin(table.span().start), "bridges", "each bridge must be a table, such as [bridges.NAME]");
         return Vec::new();
@@ -88,7 +87,7 @@ impl BridgeReader<'_> {
             let read = if DIRECTIONS.contains(&key) {
                 self.mappings(key, value.get_ref())
             } else {
-                json_of(value).and_then(|value| check_key(key, &value).map(|()| value))
+                toml_to_json(value).and_then(|value| check_key(key, &value).map(|()| value))
             };
             match read {
                 Ok(value) => all.extend([(key.to_owned(), value)]),
@@ -116,7 +115,7 @@ impl BridgeReader<'_> {
         Some(BridgeRule { definition, origin, places: self.places })
     }
 
-    /// Reads the mappings of one direction, and reports the faults of their keys.
+    /// Reads the mappings for one direction, and reports errors in their keys.
     fn mappings(&mut self, direction: &str, list: &DeValue<'_>) -> Result<Value, Diagnostic> {
         let table = format!("{}.{direction}", self.table);
         let mut all = Vec::new();
@@ -134,7 +133,7 @@ impl BridgeReader<'_> {
             for (key, value) in fields {
                 let place = self.origin(key.span().start);
                 let key = key.get_ref().as_ref();
-                match json_of(value).and_then(|value| check_mapping_key(key, &value).map(|()| value)) {
+                match toml_to_json(value).and_then(|value| check_mapping_key(key, &value).map(|()| value)) {
                     Ok(value) => one.extend([(key.to_owned(), value)]),
                     Err(why) => self.problems.fault(&place, format!("{table}.{key}"), why),
                 }
@@ -154,10 +153,10 @@ impl BridgeReader<'_> {
     }
 }
 
-/// Checks the name of a key of a bridge, and the type of the value.
+/// Validates the name of a bridge setting and the type of its value.
 ///
 /// # Errors
-/// Returns the allowed keys or values, without any secret.
+/// The error lists the allowed keys or values, and never includes a secret.
 pub fn check_key(key: &str, value: &Value) -> Result<(), Diagnostic> {
     check_name(key, &BridgeDefinition::default()).map_err(|why| {
         let is_of_mapping = blank_mapping().is_some_and(|blank| check_name(key, &blank).is_ok());
@@ -174,7 +173,7 @@ pub fn check_key(key: &str, value: &Value) -> Result<(), Diagnostic> {
         (Ok(_), _) => Ok(()),
         (Err(_), "password" | "sas_key") => Err("must be a quoted string".into()),
         (Err(_), "headers") => Err(r#"must be a table of strings, such as { Authorization = "Token ..." }"#.into()),
-        (Err(error), _) => Err(in_words(&error)),
+        (Err(error), _) => Err(humanize_serde_error(&error)),
     }
 }
 
@@ -185,21 +184,21 @@ fn check_mapping_key(key: &str, value: &Value) -> Result<(), Diagnostic> {
     })?;
     let mut one = json!({"topic": ""});
     one[key] = value.clone();
-    Mapping::deserialize(one).map(drop).map_err(|error| in_words(&error))
+    Mapping::deserialize(one).map(drop).map_err(|error| humanize_serde_error(&error))
 }
 
 fn blank_mapping() -> Option<Mapping> {
     Mapping::deserialize(json!({"topic": ""})).ok()
 }
 
-/// Checks that `example` has a field with the name `key`.
+/// Checks that `example` has a field named `key`.
 fn check_name(key: &str, example: &impl Serialize) -> Result<(), Diagnostic> {
     let fields = serde_json::to_value(example).unwrap_or_default();
     let known: Vec<&str> = fields.as_object().into_iter().flat_map(Map::keys).map(String::as_str).collect();
     if known.contains(&key) {
         return Ok(());
     }
-    // mosquitto has many of these keys with a prefix.
+    // In mosquitto, many of these keys have a prefix.
     let bare = key.trim_start_matches("bridge_").trim_start_matches("remote_");
     Err(match nearest(bare, known.iter().copied()) {
         Some(meant) => did_you_mean("unknown setting", meant),
@@ -207,11 +206,11 @@ fn check_name(key: &str, example: &impl Serialize) -> Result<(), Diagnostic> {
     })
 }
 
-fn in_words(error: &serde_json::Error) -> Diagnostic {
+fn humanize_serde_error(error: &serde_json::Error) -> Diagnostic {
     TYPES.iter().fold(error.to_string(), |text, (name, words)| text.replace(name, words)).into()
 }
 
-/// Returns the keys that differ from their defaults as the tables of a TOML file, with the secrets of `definition`.
+/// Formats the keys that differ from their defaults as TOML tables, including the secrets in `definition`.
 #[must_use]
 pub fn to_toml(name: &str, definition: &BridgeDefinition) -> String {
     let key = DefinitionKind::Bridge.key(name);
@@ -219,7 +218,7 @@ pub fn to_toml(name: &str, definition: &BridgeDefinition) -> String {
     site::to_toml(&[(key, value)]).trim_start().to_owned()
 }
 
-/// Returns each key with its value as TOML. A key without a value is left out.
+/// Returns each key with its value as TOML, omitting keys that have no value.
 pub(crate) fn pairs(keys: &Map<String, Value>) -> Vec<(&str, String)> {
     let shown = |key: &str, value: &Value| {
         let single = value.as_array().filter(|all| key == "address" && all.len() == 1).and_then(|all| all.first());

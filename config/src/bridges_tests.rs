@@ -1,4 +1,4 @@
-//! Tests of `[bridges.NAME]`.
+//! Tests for `[bridges.NAME]`.
 
 use std::{path::Path, time::Duration};
 
@@ -35,7 +35,7 @@ fn load(text: &str) -> Result<Settings, String> {
 }
 
 #[test]
-fn a_bridge_is_read_with_its_mappings() {
+fn bridge_with_mappings_loads_and_round_trips() {
     let settings = load(CLOUD).unwrap();
     let [(name, cloud)] = &settings.bridges[..] else { panic!("{:?}", settings.bridges) };
     assert_eq!((&**name, cloud.address.0.len(), cloud.rate), ("cloud", 2, Some(90.0)));
@@ -46,7 +46,7 @@ fn a_bridge_is_read_with_its_mappings() {
 }
 
 #[test]
-fn an_included_file_replaces_a_bridge_and_its_paths_begin_at_its_folder() {
+fn included_file_replaces_bridge_and_resolves_relative_paths() {
     let later = "[bridges.cloud]\naddress = \"mqtts://h\"\ncafile = \"ca.crt\"\npassword_file = \"/p\"";
     let machine = FakeMachine::default().file("primer.toml", &format!("include = \"d/*.toml\"\n{CLOUD}"));
     let settings = machine.file("d/a.toml", later).load(&Flags::default()).unwrap();
@@ -58,7 +58,7 @@ fn an_included_file_replaces_a_bridge_and_its_paths_begin_at_its_folder() {
 }
 
 #[test]
-fn a_fault_names_its_line_its_key_and_the_allowed_values() {
+fn errors_report_line_key_and_allowed_values() {
     for (rest, fault) in [
         ("rtae = 5", "3: bridges.b.rtae: unknown setting\nhint: did you mean `rate`?"),
         ("bridge_cafile = \"c\"", "3: bridges.b.bridge_cafile: unknown setting\nhint: did you mean `cafile`?"),
@@ -97,7 +97,7 @@ fn a_fault_names_its_line_its_key_and_the_allowed_values() {
 }
 
 #[test]
-fn no_output_has_a_secret() {
+fn secrets_are_redacted_in_all_output() {
     let settings = load(CLOUD).unwrap();
     let of_key = |name: &str| explain::key(&settings, name).unwrap();
     let shown = explain::show(&settings);
@@ -110,7 +110,7 @@ fn no_output_has_a_secret() {
 }
 
 #[test]
-fn a_key_is_explained_with_its_line_or_its_default() {
+fn explain_shows_line_or_default() {
     let settings = load(CLOUD).unwrap();
     let of_key = |name: &str| explain::key(&settings, name);
     assert_eq!(of_key("bridges.cloud.rate").unwrap(), "bridges.cloud.rate = 90.0  # primer.toml:6\n");

@@ -13,10 +13,10 @@ use toml::{
 
 use crate::problem::{Origin, Problems, line_of};
 
-/// Table of a file, such as `[queues.jobs]`.
-pub(crate) struct Table<'t> {
+/// A table in a configuration file, such as `[queues.jobs]`.
+pub(crate) struct DefinitionTable<'t> {
     pub(crate) file: &'t Path,
-    /// Text of the whole file.
+    /// The contents of the whole file.
     pub(crate) text: &'t str,
     /// Full name of the table.
     pub(crate) name: String,
@@ -25,13 +25,13 @@ pub(crate) struct Table<'t> {
     pub(crate) settings: &'t DeTable<'t>,
 }
 
-impl Table<'_> {
-    /// Returns the definition from the sound settings, and reports each wrong one.
+impl DefinitionTable<'_> {
+    /// Builds the definition from the valid settings, and reports each invalid one.
     pub(crate) fn read<D: Settings>(&self, problems: &mut Problems) -> D {
         let mut sound = Map::new();
         for (name, value) in self.settings {
             let name = name.get_ref().as_ref();
-            match json_of(value).and_then(|value| D::check_setting(name, &value).map(|()| value)) {
+            match toml_to_json(value).and_then(|value| D::check_setting(name, &value).map(|()| value)) {
                 Ok(value) => drop(sound.insert(name.to_owned(), value)),
                 Err(why) => self.report(name, why, problems),
             }
@@ -39,7 +39,7 @@ impl Table<'_> {
         D::deserialize(Value::Object(sound)).unwrap_or_default()
     }
 
-    /// Reports the fault of a setting at its line, or at that of the table if the setting is not given.
+    /// Reports an error at the setting's line, or at the table's line if the setting is absent.
     pub(crate) fn report(&self, setting: &str, why: impl Into<Diagnostic>, problems: &mut Problems) {
         let given = self.settings.keys().find(|key| **key.get_ref() == *setting);
         let at = given.map_or(self.at, |key| key.span().start);
@@ -47,11 +47,11 @@ impl Table<'_> {
     }
 }
 
-pub(crate) fn json_of(value: &Spanned<DeValue<'_>>) -> Result<Value, Diagnostic> {
+pub(crate) fn toml_to_json(value: &Spanned<DeValue<'_>>) -> Result<Value, Diagnostic> {
     Value::deserialize(value.clone().into_deserializer()).map_err(|error| error.message().into())
 }
 
-/// Formats the settings of a definition as lines of TOML.
+/// Formats a definition's settings as TOML lines.
 pub(crate) fn lines(definition: &impl Settings) -> Vec<String> {
     let settings = serde_json::json!(definition);
     let as_toml = |(name, value): (&String, &Value)| Some(format!("{name} = {}", toml::Value::try_from(value).ok()?));

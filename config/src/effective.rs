@@ -1,4 +1,4 @@
-//! Effective configuration: for each key the value of the strongest layer, with its origin.
+//! The effective configuration, which holds each key's highest-priority value and its origin.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -7,7 +7,7 @@ use serde::Deserialize;
 use toml::Value;
 
 use crate::{
-    address::Address,
+    address::ListenAddress,
     bridges::BridgeRule,
     layers::{Layers, Shortcuts},
     limits::LISTENERS_MAX,
@@ -18,27 +18,27 @@ use crate::{
     site::{self, SiteDefinitions},
 };
 
-/// Listener that `-p` and `--bind` configure.
+/// The listener that `-p` and `--bind` configure.
 const DEFAULT_LISTENER: (Transport, &str) = (Transport::Tcp, "default");
 
-/// Effective value of a key.
+/// A key's effective value.
 #[derive(Debug, Clone)]
 pub struct Entry {
-    /// Definition of the key.
+    /// The key's schema definition.
     pub key: &'static Key,
-    /// Origin of the value.
+    /// Where the value came from.
     pub origin: Origin,
     pub(crate) value: Option<Checked>,
 }
 
 impl Entry {
-    /// Returns the value as TOML, without secrets; `None` if the key has no value.
+    /// Returns the value as TOML with secrets redacted, or `None` if the key has no value.
     #[must_use]
     pub fn to_toml(&self) -> Option<String> {
         self.value.as_ref().map(|value| value.shown.to_string())
     }
 
-    /// Returns true if both values mean the same, however they are spelled.
+    /// Returns true if both values are equivalent, however they are spelled.
     pub(crate) fn has_value(&self, other: Option<&Checked>) -> bool {
         let [one, other] = [self.value.as_ref(), other]
             .map(|value| value.map(|value| if self.key.is_secret() { &value.exact } else { &value.shown }));
@@ -46,32 +46,32 @@ impl Entry {
     }
 }
 
-/// Enabled listener.
+/// An enabled listener.
 pub(crate) struct Listener {
     pub(crate) transport: Transport,
     pub(crate) name: String,
-    /// Place that mentions the listener first.
+    /// Where the listener is first mentioned.
     pub(crate) origin: Origin,
     pub(crate) keys: listeners::Listener,
 }
 
 impl Listener {
-    /// Returns the full name of a key of the listener.
+    /// Returns the full name of one of the listener's keys.
     pub(crate) fn key(&self, name: &str) -> String {
         format!("{}.{name}", table_of(self.transport, &self.name))
     }
 
-    /// Returns the addresses to listen on; none for a Unix socket.
-    pub(crate) fn addresses(&self) -> &[Address] {
+    /// Returns the addresses to listen on. Empty for a Unix socket.
+    pub(crate) fn addresses(&self) -> &[ListenAddress] {
         self.keys.network.bind.as_deref().map_or(&[], Vec::as_slice)
     }
 }
 
-/// Effective values of all keys, with all listeners and queues.
+/// The effective values of all keys, including those of every listener and queue.
 #[derive(Debug, Clone)]
-pub struct Effective {
+pub struct EffectiveConfig {
     entries: BTreeMap<String, Entry>,
-    /// Listeners, each with the place that mentions the listener first.
+    /// The listeners, each with the location where it is first mentioned.
     listeners: BTreeMap<(Transport, String), Origin>,
     queues: BTreeMap<String, QueueRule>,
     pub(crate) logs: BTreeMap<String, LogRule>,
@@ -80,7 +80,7 @@ pub struct Effective {
     pub definitions: SiteDefinitions,
 }
 
-impl Effective {
+impl EffectiveConfig {
     /// Merges the layers. Later layers override earlier layers.
     pub(crate) fn new(layers: Layers, problems: &mut Problems) -> Self {
         let anonymous = layers.settings.iter().rfind(|setting| setting.name == "access.allow_anonymous");
@@ -100,7 +100,7 @@ impl Effective {
             effective.add_listener(transport, &name, &origin);
         }
         for setting in layers.settings {
-            if let Some((transport, name)) = listener_of(&setting.name) {
+            if let Some((transport, name)) = listener_for_key(&setting.name) {
                 effective.add_listener(transport, name, &setting.origin);
             }
             let entry = Entry { key: setting.key, value: Some(setting.value), origin: setting.origin };
@@ -115,36 +115,36 @@ impl Effective {
         effective
     }
 
-    /// Returns the entry of a key by its full name.
+    /// Looks up a key's entry by its full name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&Entry> {
         self.entries.get(name)
     }
 
-    /// Returns all entries with their full names: first in the order of the tables, then the keys of listeners.
+    /// Returns all entries with their full names, in table order and followed by the listeners' keys.
     pub fn entries(&self) -> impl Iterator<Item = (String, &Entry)> {
         let of_listeners = self.listeners().flat_map(|(transport, name)| listener_keys(transport, name));
         let named = named_keys().map(|(name, _)| name);
         named.chain(of_listeners).filter_map(|name| self.entries.get(&name).map(|entry| (name, entry)))
     }
 
-    /// Returns all listeners, including disabled listeners.
+    /// Returns all listeners, including disabled ones.
     pub fn listeners(&self) -> impl Iterator<Item = (Transport, &str)> {
         self.listeners.keys().map(|(transport, name)| (*transport, name.as_str()))
     }
 
-    /// Returns the rules for queues, sorted by pattern.
+    /// Returns the queue rules, sorted by pattern.
     pub fn queues(&self) -> impl Iterator<Item = &QueueRule> {
         self.queues.values()
     }
 
-    /// Returns the place of a key of a bridge, or the place of the bridge if the key is not given.
+    /// Returns the location of a bridge's key, or of the bridge itself if the key is not set.
     #[must_use]
     pub fn bridge_origin(&self, bridge: &str, key: &str) -> Origin {
         self.bridges.get(bridge).map(|rule| rule.places.get(key).unwrap_or(&rule.origin).clone()).unwrap_or_default()
     }
 
-    /// Returns the origin of a key's value, for a message about the key.
+    /// Returns the origin of a key's value, for use in error messages.
     pub(crate) fn origin(&self, name: &str) -> Origin {
         debug_assert!(schema::find(name).is_some(), "there is no key {name}");
         self.get(name).map_or(Origin::Default, |entry| entry.origin.clone())
@@ -191,7 +191,7 @@ impl Effective {
         }
     }
 
-    /// Adds `tcp.default` if there is no other listener or if `-p` or `--bind` is given, and applies these options.
+    /// Adds `tcp.default` if there is no other listener or if `-p` or `--bind` was passed, and applies those options.
     fn default_listener(&mut self, shortcuts: &Shortcuts) {
         let (transport, name) = DEFAULT_LISTENER;
         let told = shortcuts.bind.as_ref().map(|(_, origin)| origin);
@@ -212,7 +212,7 @@ impl Effective {
         self.change(&listener.key("enabled"), true.into(), origin);
     }
 
-    /// Sets a key, unless it has the value already.
+    /// Sets a key, unless it already has that value.
     fn change(&mut self, name: &str, value: Value, origin: &Origin) {
         let Some(entry) = self.entries.get_mut(name) else { return };
         let value = entry.key.check(value).ok();
@@ -234,8 +234,8 @@ pub(crate) fn listener_keys(transport: Transport, name: &str) -> impl Iterator<I
     transport.keys().map(move |key| format!("{table}.{}", key.name))
 }
 
-/// Returns the listener to which a key belongs.
-fn listener_of(name: &str) -> Option<(Transport, &str)> {
+/// Returns the listener that a key belongs to.
+fn listener_for_key(name: &str) -> Option<(Transport, &str)> {
     let mut parts = name.strip_prefix("listeners.")?.split('.');
     schema::find(name)?;
     Some((Transport::named(parts.next()?)?, parts.next()?))

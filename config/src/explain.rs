@@ -1,4 +1,4 @@
-//! Describes the effective configuration: single keys with their origins, and the whole as TOML.
+//! Describes the effective configuration, either as individual keys with their origins or as a whole TOML file.
 
 use primer::internal::frontend::DefinitionKind;
 use primer_core::quantity::{size_text, time_text};
@@ -14,15 +14,15 @@ use crate::{
     mosquitto,
     problem::{Origin, did_you_mean, hinted},
     queues::{key_of, table_key},
-    schema::{Default, FlagArgument, Transport, variable_of},
+    schema::{Default, FlagArgument, Transport, env_var_name},
     site,
     suggestion::nearest,
 };
 
-/// Returns the description of one key; `None` if no key or table has this name.
+/// Describes one key. Returns `None` if no key or table has this name.
 ///
-/// A table, such as `mqtt`, gives one line per key. An option of mosquitto gives the keys that replace it, and the last
-/// part of a name gives all keys with this ending.
+/// A table name, such as `mqtt`, yields one line per key. A mosquitto option yields the keys that replace it, and the
+/// last segment of a name yields all keys that end with it.
 #[must_use]
 pub fn key(settings: &Settings, name: &str) -> Option<String> {
     if let Some(entry) = settings.effective.get(name) {
@@ -45,21 +45,21 @@ pub fn key(settings: &Settings, name: &str) -> Option<String> {
     let ending: Vec<_> = settings.effective.entries().filter(|(whole, _)| whole.ends_with(&end)).collect();
     match ending.as_slice() {
         [] => None,
-        // A bare `certfile` means that of a listener.
+        // A bare `certfile` refers to a listener's.
         [_] if ["certfile", "keyfile"].contains(&name) => None,
         [(whole, entry)] => Some(about(settings, whole, entry)),
         _ => Some(lines(settings, |key, _| key.ends_with(&end))),
     }
 }
 
-/// Returns the message for a name that is neither a key nor a table.
+/// Returns the error for a name that is neither a key nor a table.
 #[must_use]
 pub fn unknown(settings: &Settings, name: &str) -> Diagnostic {
     let names: Vec<String> = settings.effective.entries().map(|(name, _)| name).collect();
     if name.split('.').next() == Some("bridges") {
         return hinted("unknown bridge or bridge setting", "see docs/reference/bridges.md for all bridge settings");
     }
-    if let Some(why) = mosquitto::why_none(name) {
+    if let Some(why) = mosquitto::unsupported_reason(name) {
         return hinted("this mosquitto option has no equivalent setting", why);
     }
     let having = Transport::ALL.iter().filter(|transport| transport.keys().any(|key| key.name == name));
@@ -75,13 +75,14 @@ pub fn unknown(settings: &Settings, name: &str) -> Diagnostic {
     }
 }
 
-/// Returns one line per key with its value and origin: all keys if `is_all`, otherwise only keys that are set.
+/// Returns one line per key with its value and origin. Lists all keys if `is_all` is set, and otherwise only those that
+/// were configured.
 #[must_use]
 pub fn overview(settings: &Settings, is_all: bool) -> String {
     lines(settings, |_, origin| is_all || *origin != Origin::Default)
 }
 
-/// Returns the effective configuration as a TOML file. Only the passwords are missing.
+/// Returns the effective configuration as a TOML file, complete except for passwords.
 #[must_use]
 pub fn show(settings: &Settings) -> String {
     let mut text = String::new();
@@ -108,7 +109,7 @@ pub fn show(settings: &Settings) -> String {
     format!("{}{}\n{note}\n", escape(&text), site::to_toml(&Vec::from_iter(redacted)))
 }
 
-/// Returns the full name, the value and the origin of each key of each bridge.
+/// Returns the full name, value and origin of every bridge key.
 fn bridge_keys(settings: &Settings) -> Vec<(String, String, Origin)> {
     let mut all = Vec::new();
     for (name, rule) in &settings.effective.bridges {
@@ -156,7 +157,7 @@ fn about(settings: &Settings, name: &str, entry: &Entry) -> String {
     let mut text = String::new();
     let _ = match entry.to_toml() {
         Some(value) => writeln!(text, "{name} = {value}"),
-        None => writeln!(text, "{name} is not set{}", in_force(settings, name)),
+        None => writeln!(text, "{name} is not set{}", effective_value_note(settings, name)),
     };
     let mut line = |what: &str, says: &str| {
         let _ = writeln!(text, "  {what:<9} {says}");
@@ -179,7 +180,7 @@ fn about(settings: &Settings, name: &str, entry: &Entry) -> String {
             },
         );
     }
-    let long = variable_of(name);
+    let long = env_var_name(name);
     let mut variables = key.variable.map_or_else(|| long.clone(), |short| format!("{long}, {short}"));
     if key.is_secret() {
         let _ = write!(variables, " (append _FILE to read from a file with one value per line)");
@@ -191,8 +192,8 @@ fn about(settings: &Settings, name: &str, entry: &Entry) -> String {
     text
 }
 
-/// Describes the value in force on this machine for a key that is not set.
-fn in_force(settings: &Settings, name: &str) -> String {
+/// Describes the effective value on this machine for a key that is not set.
+fn effective_value_note(settings: &Settings, name: &str) -> String {
     let broker = &settings.broker;
     let size = |bytes: usize| format!(" (effective value: {})", size_text(bytes as u64));
     match name {

@@ -1,8 +1,9 @@
-//! Turns configuration files, environment variables and command-line options into the options of the crates.
+//! Converts configuration files, environment variables and command-line options into each crate's options.
 //!
-//! [`schema`] declares the keys as fields of serde structs. [`load`] reads the layers, weakest first: defaults, file, environment,
-//! command line. Each value records its origin, and all faults are reported together, each with its place. The crate
-//! does no I/O: the caller provides the variables and a [`Machine`], which reads files and checks paths.
+//! [`schema`] declares the keys as fields of serde structs. [`load`] reads the layers, lowest priority first: defaults,
+//! file, environment, command line. Each value records its origin, and all errors are reported together, each with its
+//! location. The crate does no I/O: the caller provides the variables and a [`Machine`], which reads files and checks
+//! paths.
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
@@ -31,49 +32,49 @@ use std::{
 };
 
 pub use self::{
-    effective::{Effective, Entry},
+    effective::{EffectiveConfig, Entry},
     layers::{Flags, ip_address, is_service_link},
     problem::{Faults, Origin, Problem},
     queues::QueueRule,
-    settings::{Access, Difference, Log, RuleLimits, Settings, devices::Devices, disk_bytes, http::Http, load},
+    settings::{Access, Log, RuleLimits, SettingChange, Settings, devices::Devices, disk_bytes, http::Http, load},
 };
 
-/// Kind of file that a path leads to.
+/// The kind of file at a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileKind {
-    /// Anything but a folder.
+    /// Anything other than a directory.
     File,
-    /// A folder.
+    /// A directory.
     Folder,
 }
 
-/// Access to the machine for which the configuration is loaded.
+/// Access to the machine that the configuration is loaded for.
 pub trait Machine {
-    /// Returns the text of a file. The text may end after [`limits::FILE_BYTES_MAX`] + 1 bytes.
+    /// Returns a file's contents. They may be truncated after [`limits::FILE_BYTES_MAX`] + 1 bytes.
     ///
     /// # Errors
-    /// The file cannot be read, or is not valid UTF-8.
+    /// Fails if the file cannot be read or is not valid UTF-8.
     fn read(&self, file: &Path) -> io::Result<String>;
 
-    /// Returns the files of a folder, in any order.
+    /// Returns the files in a directory, in any order.
     ///
     /// # Errors
-    /// The folder cannot be read.
+    /// Fails if the directory cannot be read.
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>>;
 
-    /// Returns the kind of file at a path; `None` if the path does not exist.
+    /// Returns the kind of file at a path, or `None` if it doesn't exist.
     fn look(&self, path: &Path) -> Option<FileKind>;
 
-    /// Returns the size of the memory in bytes.
+    /// Returns the machine's total memory in bytes.
     fn memory_bytes(&self) -> u64;
 
-    /// Returns the free bytes of the disk that holds a folder. The folder may not exist yet.
+    /// Returns the free space in bytes on the disk that holds a directory. The directory need not exist yet.
     fn free_bytes(&self, folder: &Path) -> Option<u64>;
 
-    /// Returns the total size of the files in a folder in bytes; 0 if the folder does not exist.
+    /// Returns the total size in bytes of the files in a directory, or 0 if it doesn't exist.
     fn used_bytes(&self, folder: &Path) -> u64;
 
-    /// Returns the part of these bytes that is in the files of logs.
+    /// Returns how many of those bytes are in log files.
     fn log_bytes(&self, folder: &Path) -> u64;
 }
 

@@ -1,4 +1,4 @@
-//! Definitions of logs, `[logs.NAME]`.
+//! Reads `[logs.NAME]` definitions.
 
 use std::path::Path;
 
@@ -6,12 +6,12 @@ use primer::LogDefinition;
 use toml::{Spanned, de::DeValue};
 
 use crate::{
-    definitions::Table,
+    definitions::DefinitionTable,
     problem::{Origin, Problems, hinted, line_of},
     queues::table_key,
 };
 
-/// Definition of a log, and its place in the configuration.
+/// A log definition and its location in the configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LogRule {
     pub(crate) definition: LogDefinition,
@@ -38,7 +38,7 @@ pub(crate) fn read(
         let at = name.span().start;
         let name = name.get_ref().as_ref();
         let Some(settings) = fields.get_ref().as_table() else { continue };
-        let table = Table { file, text, name: table_key("logs", name), at, settings };
+        let table = DefinitionTable { file, text, name: table_key("logs", name), at, settings };
         let definition = table.read::<LogDefinition>(problems);
         match definition.check(name) {
             Ok(()) => rules.push((name.to_owned(), LogRule { definition, origin: origin(at) })),

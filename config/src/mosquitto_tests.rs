@@ -1,4 +1,4 @@
-//! Tests of the conversion of mosquitto.conf files.
+//! Tests for converting mosquitto.conf files.
 
 use std::path::Path;
 
@@ -27,7 +27,7 @@ fn assert_imported(table: &[(&str, &str)]) {
 }
 
 #[test]
-fn each_line_becomes_its_counterpart() {
+fn options_convert_to_equivalent_keys() {
     assert_imported(&[
         ("", ""),
         ("# a comment\n\n   \n", ""),
@@ -62,7 +62,7 @@ fn each_line_becomes_its_counterpart() {
 }
 
 #[test]
-fn listeners_and_who_they_let_in_are_taken_over() {
+fn listeners_and_access_settings_are_converted() {
     assert_imported(&[
         (
             "allow_anonymous true\nlistener 1883",
@@ -129,7 +129,7 @@ fn listeners_and_who_they_let_in_are_taken_over() {
 }
 
 #[test]
-fn what_has_no_counterpart_is_noted_with_its_line() {
+fn unsupported_options_are_reported_with_line_number() {
     for (text, note) in [
         ("\nautosave_interval 60", "m.conf:2: autosave_interval: Primer writes each message"),
         (
@@ -162,7 +162,7 @@ fn what_has_no_counterpart_is_noted_with_its_line() {
 }
 
 #[test]
-fn lines_that_are_wrong_are_faults() {
+fn invalid_lines_are_rejected() {
     for (text, fault) in [
         ("\nlistener abc", "m.conf:2: listener: must be a port number from 0 to 65535, got \"abc\""),
         ("port 70000", "m.conf:1: port: must be a port number from 0 to 65535, got \"70000\""),
@@ -195,7 +195,7 @@ fn lines_that_are_wrong_are_faults() {
 }
 
 #[test]
-fn what_would_be_less_safe_is_off() {
+fn listener_is_disabled_if_import_weakens_security() {
     const TLS: &str = "listener 8883\ncertfile /c\nkeyfile /k\n";
     for (text, word) in [
         ("psk_file /p\nlistener 8883\npsk_hint x".to_owned(), "psk_hint: listener disabled: TLS-PSK is not supported"),
@@ -241,7 +241,7 @@ fn what_would_be_less_safe_is_off() {
 }
 
 #[test]
-fn the_listeners_of_an_unknown_plugin_are_off() {
+fn unknown_plugin_disables_its_listeners() {
     for plugin in ["auth_plugin /x.so", "plugin /x.so", "global_plugin /x.so"] {
         for rest in ["", "\nallow_anonymous true\nlistener 1883", "\npassword_file /p\nlistener 1883"] {
             let (toml, notes) = imported(&format!("{plugin}{rest}"));
@@ -254,9 +254,9 @@ fn the_listeners_of_an_unknown_plugin_are_off() {
     assert!(toml.contains("[listeners.tcp.1]\nenabled = false") && toml.contains("[listeners.tcp.2]\nbind"), "{toml}");
 }
 
-/// Regression: both imports let anonymous clients in, which mosquitto refuses.
+/// Regression test: both imports admitted anonymous clients that mosquitto rejects.
 #[test]
-fn included_files_have_the_order_and_the_listeners_that_they_have_in_mosquitto() {
+fn include_order_and_listener_scope_match_mosquitto() {
     let with = |main: &str, files: [(&str, &str); 2]| {
         let machine =
             FakeMachine::default().folder("/d").file("/p", "").file("m.conf", &format!("{main}include_dir /d"));
@@ -272,7 +272,7 @@ fn included_files_have_the_order_and_the_listeners_that_they_have_in_mosquitto()
 }
 
 #[test]
-fn go_auth_with_a_service_for_logins_becomes_the_hook() {
+fn go_auth_http_backend_converts_to_hook() {
     let options = "backends http\nhttp_register user\nhttp_host auth\nhttp_port 81\nhttp_getuser_uri /user";
     let options: String = options.lines().flat_map(|line| ["\nauth_opt_", line]).collect();
     let (toml, _) = imported(&format!("listener 1\nauth_plugin /go-auth.so{options}"));
@@ -280,7 +280,7 @@ fn go_auth_with_a_service_for_logins_becomes_the_hook() {
 }
 
 #[test]
-fn what_behaves_differently_comes_first() {
+fn report_lists_behavior_differences_first() {
     let text = "autosave_interval 1\nmax_queued_messages 0\nlog_dest syslog\nconnection a\naddress h\nbridge_psk 00\n\
                 allow_zero_length_clientid false";
     let machine = FakeMachine::default().file("m.conf", text);
@@ -307,7 +307,7 @@ fn what_behaves_differently_comes_first() {
 }
 
 #[test]
-fn what_is_made_is_a_configuration() {
+fn generated_config_loads_successfully() {
     let text = "
 per_listener_settings false
 include_dir /etc/mosquitto/conf.d
@@ -339,9 +339,10 @@ password_file /etc/mosquitto/passwd
     assert_eq!(settings.broker.protocol.inflight_max, 40);
 }
 
-/// On Debian, only mosquitto's user may read the passwords, ACLs and keys, and Primer's service runs as another user.
+/// On Debian, only the mosquitto user can read the passwords, ACLs and keys, and the Primer service runs as a different
+/// user.
 #[test]
-fn a_service_gets_copies_of_what_only_mosquitto_may_read() {
+fn service_import_copies_mosquitto_owned_files() {
     let text = "persistence true\npersistence_location /srv/mqtt\npassword_file /etc/mosquitto/passwd\n\
                 acl_file /etc/mosquitto/acl\nlistener 8883\ncertfile /etc/mosquitto/certs/server.pem\n\
                 keyfile /etc/mosquitto/private/server.pem\nlistener 9001\nprotocol websockets\n\
@@ -368,9 +369,9 @@ fn a_service_gets_copies_of_what_only_mosquitto_may_read() {
     }
 }
 
-/// The socket for operators is a listener as well, but does not replace mosquitto's implicit local listener.
+/// The operator socket is also a listener, but must not replace mosquitto's implicit local listener.
 #[test]
-fn a_service_listens_on_this_machine_where_mosquitto_does() {
+fn service_import_keeps_default_localhost_listener() {
     let machine = FakeMachine::default().file("m.conf", "");
     let imported = import_for(Path::new("m.conf"), &machine, Some(&Service::default())).unwrap();
     assert!(imported.toml.contains("[listeners.tcp.default]\nbind = \"localhost:1883\""), "{}", imported.toml);

@@ -1,4 +1,4 @@
-//! Origins of values, and problems with them. A problem prints as one line, plus a line for its hint.
+//! Tracks where values come from and what is wrong with them. A problem prints as one line, plus a line for its hint.
 
 use std::{
     fmt,
@@ -9,22 +9,22 @@ use primer_diagnostic::Diagnostic;
 
 use crate::limits::FAULTS_SHOWN_MAX;
 
-/// Origin of a value.
+/// Where a value was set.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Origin {
-    /// Default of the key.
+    /// The key's default.
     #[default]
     Default,
-    /// Line of a file.
+    /// A line in a file.
     File {
         /// Path of the file, as given by the user.
         file: PathBuf,
-        /// Line number, from 1; 0 stands for the whole file.
+        /// 1-based line number, or 0 for the whole file.
         line: usize,
     },
     /// Environment variable.
     Variable(String),
-    /// Command-line option, with its dashes.
+    /// Command-line option, including the dashes.
     Flag(String),
 }
 
@@ -45,14 +45,14 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Fault or warning about one place of the configuration.
+/// An error or warning about a location in the configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// Place of the problem.
+    /// Where the problem was found.
     pub origin: Origin,
-    /// Key concerned; empty if the problem concerns no single key.
+    /// The affected key, or empty if the problem is not about a single key.
     pub key: String,
-    /// Description of the problem and of the allowed values.
+    /// Describes the problem and the allowed values.
     pub says: String,
     /// What the user can do about the problem.
     pub hint: Option<String>,
@@ -88,7 +88,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// All faults of an invalid configuration.
+/// All errors found in an invalid configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub struct Faults(pub Vec<Problem>);
 
@@ -107,7 +107,7 @@ impl fmt::Display for Faults {
     }
 }
 
-/// Faults and warnings found while reading.
+/// Errors and warnings collected while reading.
 #[derive(Debug, Default)]
 pub(crate) struct Problems {
     pub(crate) faults: Vec<Problem>,
@@ -125,7 +125,7 @@ impl Problems {
         self.warnings.push(Problem::new(origin.clone(), key, says));
     }
 
-    /// Returns true if the key, or a key below it, has a fault. Checks that combine several keys then skip the key.
+    /// Returns true if the key, or one nested under it, has an error. Cross-key checks skip such keys.
     pub(crate) fn has(&self, key: &str) -> bool {
         self.faults
             .iter()
@@ -133,17 +133,16 @@ impl Problems {
     }
 }
 
-/// Creates a message with a hint.
 pub(crate) fn hinted(message: impl Into<String>, hint: impl Into<String>) -> Diagnostic {
     Diagnostic::new(message).with_hint(hint)
 }
 
-/// Creates a message about an unknown name, with the likely intended name as its hint.
+/// Creates a diagnostic for an unknown name, with a hint that suggests the likely intended one.
 pub(crate) fn did_you_mean(message: &str, meant: impl fmt::Display) -> Diagnostic {
     hinted(message, format!("did you mean `{meant}`?"))
 }
 
-/// Returns the line number, from 1, of a byte offset in a text.
+/// Returns the 1-based line number of a byte offset in `text`.
 pub(crate) fn line_of(text: &str, at: usize) -> usize {
     1 + text.as_bytes().iter().take(at).filter(|byte| **byte == b'\n').count()
 }
@@ -153,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_is_one_line_and_many_are_cut() {
+    fn errors_print_one_per_line_and_are_truncated() {
         let origin = Origin::file(Path::new("primer.toml"), 12);
         let problem = Problem::new(origin, "mqtt.max_qos", "must be at most 2");
         assert_eq!(problem.to_string(), "primer.toml:12: mqtt.max_qos: must be at most 2");

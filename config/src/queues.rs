@@ -1,4 +1,4 @@
-//! Definitions of queues by name pattern, `[queues."PATTERN"]`, from the configuration file or a separate file.
+//! Queue definitions by name pattern (`[queues."PATTERN"]`), read from the configuration file or a separate file.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use primer::{Definition, internal::frontend::name};
 use toml::{Spanned, de::DeValue};
 
 use crate::{
-    definitions::Table,
+    definitions::DefinitionTable,
     problem::{Origin, Problems, line_of},
     values::quoted,
 };
@@ -14,15 +14,15 @@ use crate::{
 /// Definition for the queues whose names match a pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueueRule {
-    /// Pattern of names, or a single name.
+    /// A queue name or name pattern.
     pub pattern: String,
-    /// Definition of the matching queues.
+    /// Definition applied to matching queues.
     pub definition: Definition,
-    /// Place of the rule.
+    /// Where the rule is defined.
     pub origin: Origin,
 }
 
-/// Reads the table `queues` of a file. Definitions with faults are left out.
+/// Reads a file's `queues` table, skipping invalid definitions.
 pub(crate) fn read(file: &Path, text: &str, table: &Spanned<DeValue<'_>>, problems: &mut Problems) -> Vec<QueueRule> {
     let origin = |at: usize| Origin::file(file, line_of(text, at));
     let Some(values) = table.get_ref().as_table() else {
@@ -42,7 +42,7 @@ pub(crate) fn read(file: &Path, text: &str, table: &Spanned<DeValue<'_>>, proble
             problems.fault(&origin(at), &key, format!("must be a table, such as [{key}]"));
             continue;
         };
-        let table = Table { file, text, name: key, at, settings: fields };
+        let table = DefinitionTable { file, text, name: key, at, settings: fields };
         let definition = table.read::<Definition>(problems);
         match definition.check() {
             Ok(()) => rules.push(QueueRule { pattern: pattern.to_owned(), definition, origin: origin(at) }),
@@ -52,7 +52,7 @@ pub(crate) fn read(file: &Path, text: &str, table: &Spanned<DeValue<'_>>, proble
     rules
 }
 
-/// Returns the key of a pattern, quoted if TOML requires quotes.
+/// Returns the key for a pattern, quoted if TOML requires it.
 pub(crate) fn key_of(pattern: &str) -> String {
     table_key("queues", pattern)
 }
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sample_is_one_and_its_first_table_has_the_defaults() {
+    fn sample_file_is_valid_and_shows_defaults() {
         let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("queues.toml")).unwrap();
         let queues = read(&text).unwrap();
         let of = |wanted: &str| queues.iter().find(|rule| rule.pattern == wanted).map(|rule| rule.definition.clone());
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_line_and_what_is_allowed() {
+    fn errors_show_line_number_and_allowed_values() {
         for (text, words) in [
             (
                 "[queues.a]\nmax_messages = 7\noverflow = \"drop\"",

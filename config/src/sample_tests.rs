@@ -1,4 +1,4 @@
-//! Generates config/primer.toml from the structs: purpose, allowed values and default of each key.
+//! Generates config/primer.toml from the structs, with each key's purpose, allowed values and default.
 
 use std::{collections::BTreeSet, fmt::Write, fs, path::Path};
 
@@ -57,7 +57,7 @@ const QUEUES: &str = "
 #to = \"do/#\"
 ";
 
-/// Returns the text of the file.
+/// Renders the sample file.
 fn text() -> String {
     let mut text = HEAD.to_owned();
     for section in sections() {
@@ -79,7 +79,8 @@ fn text() -> String {
         let name = transport.name();
         let _ = writeln!(text, "\n# {what}\n#[listeners.{name}.default]");
         for key in transport.keys() {
-            // A key is described once for all kinds of listener. Only `bind` of a Unix socket has another meaning.
+            // Each key is described once for all listener types, except `bind`, which has a different meaning for Unix
+            // sockets.
             let is_said = !said.insert((key.name, *transport == Transport::Unix && key.name == "bind"));
             if is_said { write_line(&mut text, key) } else { write_key(&mut text, key) }
         }
@@ -123,7 +124,7 @@ fn wrapped(text: &str) -> Vec<String> {
     lines
 }
 
-/// Returns the words or the range that a key allows, without examples: the file has its own.
+/// Returns the keywords or range that a key allows. Examples are omitted because the file has its own.
 fn bounds(key: &Key) -> Option<&str> {
     let allowed = split_example(&key.allowed).0;
     let is_range = allowed.contains(" from ") || allowed.contains(" at least ");
@@ -131,7 +132,7 @@ fn bounds(key: &Key) -> Option<&str> {
 }
 
 #[test]
-fn the_file_in_the_repository_is_the_one_of_the_structs() {
+fn checked_in_sample_is_up_to_date() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("primer.toml");
     if std::env::var_os("UPDATE").is_some() {
         fs::write(&path, text()).unwrap();
@@ -142,11 +143,11 @@ fn the_file_in_the_repository_is_the_one_of_the_structs() {
 }
 
 #[test]
-fn as_it_is_it_changes_nothing_and_says_everything() {
+fn sample_keeps_defaults_and_lists_every_key() {
     let machine = FakeMachine::default().file("primer.toml", &text());
     let settings = machine.load(&Flags::default()).unwrap();
     assert_eq!(explain::overview(&settings, false), "");
-    // Without the comment marks, each line sets a key.
+    // Once uncommented, each line sets a key.
     let uncommented: String = text()
         .lines()
         .map(|line| line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')).unwrap_or(line))
@@ -169,7 +170,7 @@ fn as_it_is_it_changes_nothing_and_says_everything() {
         "devices-ca.key",
     ];
     let machine = names.iter().fold(FakeMachine::default().folder("rules"), |machine, name| machine.file(name, ""));
-    // The broker refuses the secret that the sample shows.
+    // The broker rejects the sample's placeholder secret.
     let machine = machine.file("primer.toml", &uncommented.replace("a-long-random-secret", "a-secret-of-our-own"));
     let settings = machine.load(&Flags::default()).unwrap();
     assert_eq!(settings.effective.listeners().count(), Transport::ALL.len());

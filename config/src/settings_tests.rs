@@ -1,4 +1,4 @@
-//! Tests of the layers, the faults and the resulting options.
+//! Tests for configuration layering, error reporting and the resulting options.
 
 use std::net::Ipv4Addr;
 
@@ -38,12 +38,12 @@ fn binds(settings: &Settings) -> Vec<String> {
 }
 
 #[test]
-fn nothing_said_is_the_broker_s_own_defaults() {
+fn empty_config_matches_broker_defaults() {
     let settings = FakeMachine::default().load(&Flags::default()).unwrap();
     assert_eq!(binds(&settings), ["tcp:default 127.0.0.1:1883", "tcp:default [::1]:1883?"]);
     let mut broker = settings.broker.clone();
     let defaults = Options::default();
-    // Names and memory depend on the machine; all other options are the defaults of the crates.
+    // Names and memory depend on the machine. All other options should match the crates' defaults.
     broker.listeners = defaults.listeners.clone();
     assert_eq!(broker.node.memory_bytes_max >> 29, if cfg!(target_pointer_width = "32") { 1 } else { 4 });
     broker.node.memory_bytes_max = defaults.node.memory_bytes_max;
@@ -57,10 +57,10 @@ fn nothing_said_is_the_broker_s_own_defaults() {
     assert_eq!(stored.directory, Path::new("d"));
 }
 
-/// The store's own files were not counted as free space. The limit shrank at each start, and the next publish silently
-/// evicted acknowledged messages.
+/// Regression test: the store's own files were not counted as free space, so the limit shrank on every start and the
+/// next publish silently evicted acknowledged messages.
 #[test]
-fn the_limit_of_the_disk_has_room_for_what_is_there() {
+fn default_disk_limit_accounts_for_existing_data() {
     const MIB: u64 = 1 << 20;
     let limit = |free, used| {
         let machine =
@@ -76,16 +76,16 @@ fn the_limit_of_the_disk_has_room_for_what_is_there() {
     assert_eq!(limit(1 << 20, 6000), 9000, "it was run with a larger limit");
 }
 
-/// Regression: a restart on a disk that another program had filled deleted the oldest records.
+/// Regression test: restarting on a disk that another program had filled deleted the oldest records.
 #[test]
-fn the_limit_of_a_full_disk_has_room_for_the_logs_on_it() {
+fn default_limit_on_full_disk_fits_existing_logs() {
     let mut machine = with("[storage]\ndirectory = 'd'").disk(0, 700 << 20);
     machine.log_bytes = 690 << 20;
     assert_eq!(machine.load(&Flags::default()).unwrap().broker.data.unwrap().store.budget_bytes, 800 << 20);
 }
 
 #[test]
-fn the_kind_of_network_sets_the_default_time_of_a_take_over() {
+fn network_type_sets_default_failover_timeout() {
     for (keys, seconds) in [("", 3), ("network = 'wan'", 30), ("network = 'wan'\nfailover_timeout = '8s'", 8)] {
         let settings = with(&format!("[cluster]\n{keys}")).load(&Flags::default()).unwrap();
         assert_eq!(settings.broker.cluster.failover_timeout, Duration::from_secs(seconds));
@@ -93,7 +93,7 @@ fn the_kind_of_network_sets_the_default_time_of_a_take_over() {
 }
 
 #[test]
-fn each_layer_wins_over_the_one_before_and_says_so() {
+fn later_layers_override_earlier_and_record_origin() {
     let file =
         "include = 'conf.d/*.toml'\n[mqtt]\nmax_qos = 0\nreceive_maximum = 1\nmax_inflight = 1\nmax_packet_size = 16\n";
     let machine = with(file)
@@ -121,7 +121,7 @@ fn each_layer_wins_over_the_one_before_and_says_so() {
 }
 
 #[test]
-fn a_listener_is_told_of_in_several_files() {
+fn listener_settings_merge_across_files() {
     let machine = with("include = 'conf.d/*.toml'\n[listeners.tcp.a]\nenabled = false\n[listeners.tcp.b]\nbind = ':1'")
         .file("conf.d/a.toml", "[listeners.tcp.a]\nbind = ':2'\n[listeners.tcp.b]\nmax_connections = 3\n");
     let settings = machine.load(&Flags::default()).unwrap();
@@ -132,7 +132,7 @@ fn a_listener_is_told_of_in_several_files() {
 }
 
 #[test]
-fn every_option_reaches_the_broker() {
+fn settings_map_to_broker_options() {
     let text = "
 [node]\nname = 'n'\nmemory_limit = '2M'\ndrain_timeout = 7
 [log]\nlevel = 'warn'\nformat = 'json'
@@ -158,7 +158,7 @@ disconnect_slow_consumers = true\nshare_strategy = 'sticky'
     assert_eq!((protocol.keep_alive_max_s, protocol.session_expiry_max_s, protocol.alias_maximum), (30, 86_400, 5));
     assert_eq!((protocol.qos_max, protocol.retain_available), (QoS::AtLeastOnce, false));
     assert_eq!(protocol.response_information.as_deref(), Some("r"));
-    assert_eq!((broker.connect_timeout, broker.overlap), (Duration::from_secs(2), Overlap::CopyEach));
+    assert_eq!((broker.connect_timeout, broker.overlap), (Duration::from_secs(2), OverlapPolicy::CopyEach));
     assert_eq!((broker.connections_max, broker.connection_rate_max, broker.publish_rate_max), (3, 4, 5));
     assert_eq!((broker.byte_rate_max, broker.outbox_bytes_max), (6 << 10, 10 << 10));
     assert_eq!((broker.queue.messages_max, broker.queue.bytes_max), (8, 9 << 10));
@@ -172,7 +172,7 @@ disconnect_slow_consumers = true\nshare_strategy = 'sticky'
 }
 
 #[test]
-fn listeners_become_the_broker_s() {
+fn listener_settings_map_to_broker_options() {
     let text = "
 [listeners.tcp.lan]\nbind = ['127.0.0.1:1883', ':1884']\nmax_connections = 5
 allow_anonymous = true\nproxies = ['10.0.0.0/8']
@@ -213,10 +213,10 @@ path = '/m'\norigins = ['https://a']
     assert!(settings.warnings.iter().any(|it| it.key == "listeners.tcp.lan.bind"), "{:?}", settings.warnings);
 }
 
-/// A socket from the service manager replaces the default listener. A single listener with TLS once counted as one, and
-/// the socket spoke plain MQTT.
+/// A socket passed by the service manager replaces the default listener. A lone TLS listener was once mistaken for the
+/// default, so the socket served plaintext MQTT.
 #[test]
-fn a_configured_listener_is_no_default_listener() {
+fn configured_listener_is_not_treated_as_default() {
     let only = "[listeners.ws.main]\nbind = '127.0.0.1:9001'\n[listeners.tcp.default]\nenabled = false\n";
     for (text, is_default) in [
         ("", true),
@@ -231,7 +231,7 @@ fn a_configured_listener_is_no_default_listener() {
 }
 
 #[test]
-fn port_and_bind_are_about_the_default_listener_alone() {
+fn port_and_bind_flags_affect_only_default_listener() {
     let bind = |port: Option<u16>, bind: &[Ipv4Addr]| Flags {
         port,
         bind: bind.iter().map(|address| (*address).into()).collect(),
@@ -296,7 +296,7 @@ fn port_variable_applies_next_to_service_links() {
 }
 
 #[test]
-fn variables_reach_everything_and_a_slip_is_refused() {
+fn env_vars_set_any_key_and_typos_are_rejected() {
     let machine = FakeMachine::default()
         .file("secrets", "ann:1\nbob:2,3\r\n")
         .file("pw", "")
@@ -360,7 +360,7 @@ fn variables_reach_everything_and_a_slip_is_refused() {
     }
 }
 
-/// Asserts that each text has one fault with the given words.
+/// Asserts that each configuration produces exactly one error, containing the expected text.
 #[track_caller]
 fn assert_faults(table: &[(&str, &str)]) {
     for (text, says) in table {
@@ -372,7 +372,7 @@ fn assert_faults(table: &[(&str, &str)]) {
 }
 
 #[test]
-fn each_fault_is_a_line_with_its_place_and_what_is_allowed() {
+fn errors_show_location_and_allowed_values() {
     assert_faults(&[
         ("[mqtt]\nmax_qos = 3", "primer.toml:2: mqtt.max_qos: must be an integer from 0 to 2, got 3"),
         (
@@ -439,7 +439,7 @@ fn voters_must_be_three_or_five() {
 }
 
 #[test]
-fn what_does_not_go_together_is_a_fault() {
+fn inconsistent_settings_are_rejected() {
     assert_faults(&[
         ("[listeners.ssl.a]\nkeyfile = 'k'", "primer.toml:1: listeners.ssl.a.certfile: missing required setting"),
         (
@@ -496,7 +496,7 @@ fn what_does_not_go_together_is_a_fault() {
 }
 
 #[test]
-fn what_is_no_configuration_at_all_is_a_fault() {
+fn malformed_file_is_rejected() {
     assert_faults(&[
         ("include = 'conf.d'", "primer.toml:1: include: must have the form DIRECTORY/*.toml, got conf.d"),
         ("include = 5", "primer.toml:1: include: must be a string"),
@@ -511,7 +511,7 @@ fn what_is_no_configuration_at_all_is_a_fault() {
 }
 
 #[test]
-fn all_faults_are_told_at_once() {
+fn all_errors_are_reported_together() {
     let machine = with("include = 'conf.d/*.toml'\n[mqtt]\nmax_qos = 9\nmax_inflight = 0\n[listeners.ssl.a]\n")
         .file("conf.d/a.toml", "include = 'x'\n[log]\nlevel = 'loud'\n")
         .file("conf.d/b.toml", "a = \nb = \n")
@@ -535,7 +535,7 @@ fn all_faults_are_told_at_once() {
 }
 
 #[test]
-fn what_is_strange_is_a_warning() {
+fn suspicious_settings_produce_warnings() {
     for (text, key, says) in [
         ("[listeners.tcp.a]\nbind = ':5'", "listeners.tcp.a.bind", "can connect without a password"),
         ("[listeners.tcp.a]\nbind = ':5'\n[access]\nusers = ['a:b']", "", ""),
@@ -557,7 +557,7 @@ fn what_is_strange_is_a_warning() {
 }
 
 #[test]
-fn queues_stand_in_any_file_and_the_last_counts() {
+fn last_queue_definition_wins_across_files() {
     let machine = with("include = 'conf.d/*.toml'\n[queues.a]\npriority = 1\n[queues.'x/+']\npriority = 2\n[queues.c]")
         .file("conf.d/q.toml", "[queues.a]\npriority = 3\n")
         .file("q.toml", "[queues.c]\npriority = 5\n");
@@ -573,7 +573,7 @@ fn queues_stand_in_any_file_and_the_last_counts() {
 }
 
 #[test]
-fn what_is_shown_says_the_same_when_it_is_read() {
+fn shown_config_round_trips() {
     let text = "[mqtt]\nmax_session_expiry = '7d'\n[listeners.tcp.a]\nbind = ['localhost:1', '192.0.2.1:2']\n\
                 proxies = ['10.0.0.0/8']\n[queues.'$dead/#']\nkey = 'property:p'\nttl = 5\nbind = ['a/+']\n";
     let settings = load_text(text);
@@ -589,7 +589,7 @@ fn what_is_shown_says_the_same_when_it_is_read() {
 }
 
 #[test]
-fn a_key_is_explained() {
+fn explain_shows_value_origin_and_default() {
     let settings = load_text("[mqtt]\nmax_qos = 1");
     let text = explain::key(&settings, "mqtt.max_qos").unwrap();
     for line in [
@@ -651,7 +651,7 @@ fn every_key_declares_its_reload_behavior() {
 }
 
 #[test]
-fn a_reload_knows_what_it_can_take() {
+fn differences_mark_reloadable_settings() {
     let old = load_text("[log]\nlevel = 'info'\n[listeners.tcp.a]");
     let new = load_text(
         "[log]\nlevel = 'debug'\n[mqtt]\nmax_qos = 1\n[access]\nusers = ['a:secret']\n\
@@ -672,7 +672,7 @@ fn a_reload_knows_what_it_can_take() {
 }
 
 #[test]
-fn a_word_of_mosquitto_s_and_the_last_part_of_a_key_are_explained() {
+fn explain_accepts_mosquitto_options_and_short_keys() {
     let machine = FakeMachine::default();
     let settings = machine.load(&Flags::default()).unwrap();
     for (word, texts) in [
@@ -708,7 +708,7 @@ fn a_word_of_mosquitto_s_and_the_last_part_of_a_key_are_explained() {
 }
 
 #[test]
-fn a_file_in_mosquitto_s_words_is_told_as_one() {
+fn mosquitto_syntax_is_detected() {
     for (text, line) in [("listener 1883\nallow_anonymous true\n", 1), ("# mine\n\nport 1883\n", 3)] {
         let faults = FakeMachine::default().file("primer.toml", text).load(&Flags::default()).unwrap_err().to_string();
         let says = format!(
@@ -730,7 +730,7 @@ fn a_file_in_mosquitto_s_words_is_told_as_one() {
 }
 
 #[test]
-fn a_faulty_line_does_not_show_its_secret() {
+fn error_message_does_not_leak_secret() {
     for text in ["[jwt]\nsecret = hush", "hook.authorization = hush", "[hook]\nurl = ['https://a/?key=hush']"] {
         let faults =
             FakeMachine::default().file("primer.toml", text).load(&Flags::default()).err().unwrap().to_string();

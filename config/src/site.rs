@@ -1,4 +1,4 @@
-//! Definitions in TOML: the tables for users, permissions, devices, queues, logs, bridges and rules.
+//! TOML definitions of users, permissions, devices, queues, logs, bridges and rules.
 
 use std::{
     collections::BTreeMap,
@@ -19,19 +19,19 @@ use crate::{
     problem::{Faults, Origin, Problem, Problems, hinted},
 };
 
-/// Settings that hold a secret or its hash, in the definitions of users and devices.
+/// Fields of user and device definitions that hold a secret or its hash.
 const SECRET_FIELDS: [&str; 4] = ["password", "password_hash", "secret", "secret_hash"];
 
-/// A definition in a file.
+/// A definition read from a file.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Defined {
+pub struct FileDefinition {
     /// Settings, with all variables expanded and all paths absolute. May contain secrets.
     pub value: Value,
-    /// File and line.
+    /// The file and line where it is defined.
     pub origin: Origin,
 }
 
-impl Defined {
+impl FileDefinition {
     /// Returns true if this definition of a user or device sets its password or secret.
     #[must_use]
     pub fn has_secret(&self) -> bool {
@@ -51,19 +51,19 @@ impl Defined {
     }
 }
 
-impl fmt::Debug for Defined {
+impl fmt::Debug for FileDefinition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Defined").field("origin", &self.origin).finish_non_exhaustive()
+        f.debug_struct("FileDefinition").field("origin", &self.origin).finish_non_exhaustive()
     }
 }
 
 /// The definitions in a file and in the files that it includes.
-pub type SiteDefinitions = BTreeMap<DefinitionKey, Defined>;
+pub type SiteDefinitions = BTreeMap<DefinitionKey, FileDefinition>;
 
 /// A file for `primer apply` or `primer diff`.
 #[derive(Debug)]
 pub struct SiteFile {
-    /// All definitions.
+    /// All definitions in the file and its includes.
     pub definitions: SiteDefinitions,
     /// The key and location of each node setting, which only takes effect in a node's own configuration.
     pub node_settings: Vec<(String, Origin)>,
@@ -71,7 +71,7 @@ pub struct SiteFile {
     pub warnings: Vec<Problem>,
 }
 
-/// Reads a site file. `variables` has the environment and the built-in variables of the target node.
+/// Reads a site file. `variables` holds the environment and the target node's built-in variables.
 ///
 /// # Errors
 /// Returns all errors, each with its location.
@@ -91,11 +91,11 @@ pub fn load(file: &Path, variables: &BTreeMap<String, String>, machine: &dyn Mac
 
 /// Collects the definitions of all layers.
 ///
-/// Like mosquitto's password and ACL files, passwords and permissions turn on their enforcement, unless `[require]`
-/// says otherwise.
+/// As with mosquitto's password and ACL files, defining passwords or permissions enables their enforcement, unless
+/// `[require]` overrides it.
 pub(crate) fn definitions(layers: &Layers, passwords_require_login: bool) -> SiteDefinitions {
     let mut all = SiteDefinitions::from_iter(layers.definitions.iter().cloned());
-    let mut add = |key, value, origin: &Origin| drop(all.insert(key, Defined { value, origin: origin.clone() }));
+    let mut add = |key, value, origin: &Origin| drop(all.insert(key, FileDefinition { value, origin: origin.clone() }));
     for rule in &layers.queues {
         add(DefinitionKind::Queue.key(&rule.pattern), non_default_settings(&rule.definition), &rule.origin);
     }
@@ -114,16 +114,16 @@ pub(crate) fn definitions(layers: &Layers, passwords_require_login: bool) -> Sit
     let implied = [("login", first_password), ("acl", first_permission(&all))];
     let implied = implied.map(|(name, cause)| (name, cause.map(|(_, defined)| defined.origin.clone())));
     for (name, origin) in implied.into_iter().filter_map(|(name, origin)| Some((name, origin?))) {
-        all.entry(DefinitionKind::Requirement.key(name)).or_insert(Defined { value: true.into(), origin });
+        all.entry(DefinitionKind::Requirement.key(name)).or_insert(FileDefinition { value: true.into(), origin });
     }
     all
 }
 
-pub(crate) fn first_password(all: &SiteDefinitions) -> Option<(&DefinitionKey, &Defined)> {
+pub(crate) fn first_password(all: &SiteDefinitions) -> Option<(&DefinitionKey, &FileDefinition)> {
     all.iter().find(|(key, defined)| key.kind == DefinitionKind::User && defined.has_secret())
 }
 
-pub(crate) fn first_permission(all: &SiteDefinitions) -> Option<(&DefinitionKey, &Defined)> {
+pub(crate) fn first_permission(all: &SiteDefinitions) -> Option<(&DefinitionKey, &FileDefinition)> {
     use DefinitionKind::{Acl, Group, User};
     all.iter().find(|(key, defined)| matches!(key.kind, User | Group | Acl) && defined.has_rules())
 }
@@ -198,7 +198,7 @@ pub fn escape(key: &DefinitionKey, value: &Value) -> Value {
     }
 }
 
-/// Formats the value of a setting as TOML, with units for sizes. Returns `None` for null.
+/// Formats a setting's value as TOML, with units for sizes. Returns `None` for null.
 #[must_use]
 pub fn format_value(name: &str, value: &Value) -> Option<String> {
     let value = match value.as_u64() {

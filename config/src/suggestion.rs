@@ -1,6 +1,6 @@
-//! Finds the known word that an unknown word was probably meant to be.
+//! Suggests corrections for misspelled words.
 
-/// Returns the known word nearest to `word`, if the edit distance is small for the length of `word`.
+/// Returns the known word closest to `word`, if the edit distance is small relative to its length.
 pub(crate) fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let word = word.to_lowercase();
     let far = (word.chars().count() / 3).clamp(1, 3);
@@ -17,7 +17,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slip_of_the_hand_is_understood_and_another_word_is_not() {
+    fn nearest_matches_typos_but_not_unrelated_words() {
         let known = ["bind", "certfile", "keyfile", "max_connections"];
         for (word, meant) in [
             ("bnid", Some("bind")),

@@ -8,7 +8,7 @@ use std::{
 
 use crate::{Faults, FileKind, Flags, Machine, Settings, load};
 
-/// Machine with the files, folders and variables that a test adds.
+/// A machine that has only the files, directories and variables that a test adds.
 #[derive(Debug, Default)]
 pub(crate) struct FakeMachine {
     files: BTreeMap<PathBuf, String>,
@@ -27,7 +27,7 @@ impl FakeMachine {
         self
     }
 
-    /// Sets the free bytes of the disk, and the total size of the files in any folder.
+    /// Sets the free disk space, and the total file size reported for any directory, in bytes.
     pub(crate) const fn disk(mut self, free: u64, used: u64) -> Self {
         self.free = Some(free);
         self.used = used;
@@ -44,7 +44,7 @@ impl FakeMachine {
         self
     }
 
-    /// Loads `primer.toml` if the file exists and `flags` name no other file.
+    /// Loads the configuration, using `primer.toml` if it exists and `flags` doesn't specify another file.
     pub(crate) fn load(&self, flags: &Flags) -> Result<Settings, Faults> {
         let mut flags = flags.clone();
         let file = PathBuf::from("primer.toml");

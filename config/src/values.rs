@@ -1,4 +1,4 @@
-//! Types of the keys. Each type refuses what its keys do not allow, and says what they allow.
+//! Value types for configuration keys. Each type rejects invalid values and describes the valid ones.
 
 use std::{fmt, marker::PhantomData, net::IpAddr, ops::Deref, path::PathBuf, time::Duration};
 
@@ -13,15 +13,15 @@ use serde::{
 };
 use toml::Value;
 
-use crate::{address::Address, schema::Form};
+use crate::{address::ListenAddress, schema::Form};
 
-/// Whole number in a range.
+/// An integer within a range.
 pub(crate) type Count<const MIN: u64, const MAX: u64 = { u64::MAX }> = Valid<CountSyntax<MIN, MAX>>;
-/// Number of bytes in a range.
+/// A size in bytes within a range.
 pub(crate) type Size<const MIN: u64, const MAX: u64 = { u64::MAX }> = Valid<SizeSyntax<MIN, MAX>>;
-/// Time between two numbers of milliseconds.
+/// A duration, with bounds in milliseconds.
 pub(crate) type Time<const MIN: u64, const MAX: u64> = Valid<TimeSyntax<MIN, MAX, 1>>;
-/// Time in whole seconds, between two numbers of milliseconds.
+/// A duration in whole seconds, with bounds in milliseconds.
 pub(crate) type Seconds<const MIN: u64, const MAX: u64> = Valid<TimeSyntax<MIN, MAX, 1000>>;
 /// Number of log voters: 3 or 5.
 pub(crate) type Voters = Valid<VotersSyntax>;
@@ -30,9 +30,9 @@ pub(crate) type TopicLevel = Valid<TopicLevelSyntax>;
 pub(crate) type UrlPath = Valid<UrlPathSyntax>;
 /// Path of an existing file.
 pub(crate) type File = Valid<FileSyntax>;
-/// Path of an existing folder.
+/// Path of an existing directory.
 pub(crate) type Folder = Valid<FolderSyntax>;
-/// Path of a file or folder that the broker creates.
+/// Path of a file or directory that the broker creates.
 pub(crate) type NewPath = Valid<NewPathSyntax>;
 pub(crate) type Addresses = Valid<AddressesSyntax>;
 pub(crate) type Networks = Valid<NetworksSyntax>;
@@ -52,30 +52,30 @@ pub(crate) type Mode = Valid<ModeSyntax>;
 
 const HIDDEN: &str = "***";
 
-/// Value that its syntax allows. It serializes as it is shown to a user: in its usual spelling, and without secrets.
+/// A value validated by its syntax. It serializes in display form: canonically spelled and with secrets hidden.
 pub(crate) struct Valid<S: Syntax> {
     pub(crate) value: S::Parsed,
     shown: Value,
 }
 
-/// Way to write a value.
+/// Defines how a type of value is parsed and displayed.
 pub(crate) trait Syntax {
     type Parsed;
 
     const FORM: Form = Form::Text;
 
-    /// Returns the allowed values, worded as the end of a sentence.
+    /// Describes the allowed values, phrased to complete the sentence "must be ...".
     fn allowed() -> String;
 
     fn parse(given: &Value) -> Result<Self::Parsed, Refusal>;
 
-    /// Returns the value as it is shown to a user.
+    /// Returns the value in display form.
     fn show(_parsed: &Self::Parsed, given: Value) -> Value {
         if Self::FORM == Form::Secret { HIDDEN.into() } else { given }
     }
 }
 
-/// Reason why a value is not allowed.
+/// Why a value was rejected.
 pub(crate) enum Refusal {
     Malformed,
     OutOfRange,
@@ -111,7 +111,7 @@ impl<'de, S: Syntax> de::Visitor<'de> for ValidVisitor<S> {
         out.write_str(&S::allowed())
     }
 
-    // The defaults of confique come as bare values.
+    // confique passes defaults as bare values.
     fn visit_str<E: de::Error>(self, text: &str) -> Result<Valid<S>, E> {
         self.visit_newtype_struct(text.into_deserializer())
     }
@@ -124,7 +124,7 @@ impl<'de, S: Syntax> de::Visitor<'de> for ValidVisitor<S> {
         self.visit_newtype_struct(de::value::SeqAccessDeserializer::new(items))
     }
 
-    /// An error states the requirement. The caller adds the value, unless it is a secret.
+    /// Errors state only the requirement. The caller appends the value unless it is a secret.
     fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<Valid<S>, D::Error> {
         let given = Value::deserialize(deserializer)?;
         let value = S::parse(&given).map_err(|refusal| {
@@ -144,7 +144,7 @@ pub(crate) fn split_example(allowed: &str) -> (&str, Option<&str>) {
     allowed.split_once(", such as ").map_or((allowed, None), |(requirement, example)| (requirement, Some(example)))
 }
 
-/// Returns a copy of the value of a key that may be unset.
+/// Clones the value of an optional key.
 pub(crate) fn optional<S: Syntax<Parsed: Clone>>(key: &Option<Valid<S>>) -> Option<S::Parsed> {
     key.as_deref().cloned()
 }
@@ -250,7 +250,7 @@ impl Syntax for TextSyntax {
     }
 
     fn parse(given: &Value) -> Result<String, Refusal> {
-        text_if(given, |_| true)
+        validated_string(given, |_| true)
     }
 }
 
@@ -264,7 +264,7 @@ impl Syntax for TopicLevelSyntax {
     }
 
     fn parse(given: &Value) -> Result<String, Refusal> {
-        text_if(given, |name| !name.contains(['/', '+', '#']))
+        validated_string(given, |name| !name.contains(['/', '+', '#']))
     }
 }
 
@@ -278,7 +278,7 @@ impl Syntax for UrlPathSyntax {
     }
 
     fn parse(given: &Value) -> Result<String, Refusal> {
-        text_if(given, |path| path.starts_with('/') || path == "*")
+        validated_string(given, |path| path.starts_with('/') || path == "*")
     }
 }
 
@@ -330,26 +330,26 @@ impl Syntax for NewPathSyntax {
 pub(crate) struct AddressesSyntax;
 
 impl Syntax for AddressesSyntax {
-    type Parsed = Vec<Address>;
+    type Parsed = Vec<ListenAddress>;
     const FORM: Form = Form::List;
 
     fn allowed() -> String {
         r#"an address with a port, or a list of them, such as "127.0.0.1:1883", "[::1]:1883" or ":1883""#.to_owned()
     }
 
-    fn parse(given: &Value) -> Result<Vec<Address>, Refusal> {
+    fn parse(given: &Value) -> Result<Vec<ListenAddress>, Refusal> {
         let addresses = match given {
-            Value::Integer(port) => Vec::from_iter(Address::parse(&port.to_string())),
-            Value::String(text) => Vec::from_iter(Address::parse(text)),
-            _ => list(given, Address::parse)?,
+            Value::Integer(port) => Vec::from_iter(ListenAddress::parse(&port.to_string())),
+            Value::String(text) => Vec::from_iter(ListenAddress::parse(text)),
+            _ => list(given, ListenAddress::parse)?,
         };
         if addresses.is_empty() { Err(Refusal::Malformed) } else { Ok(addresses) }
     }
 
-    fn show(addresses: &Vec<Address>, _: Value) -> Value {
+    fn show(addresses: &Vec<ListenAddress>, _: Value) -> Value {
         match addresses.as_slice() {
             [one] => one.to_string().into(),
-            several => Vec::from_iter(several.iter().map(Address::to_string)).into(),
+            several => Vec::from_iter(several.iter().map(ListenAddress::to_string)).into(),
         }
     }
 }
@@ -382,7 +382,7 @@ impl Syntax for OriginsSyntax {
     fn parse(given: &Value) -> Result<Vec<String>, Refusal> {
         let is_origin =
             |(scheme, host): (&str, &str)| !scheme.is_empty() && !host.is_empty() && !host.contains(['/', ' ']);
-        texts_if(given, |text| text.split_once("://").is_some_and(is_origin))
+        validated_strings(given, |text| text.split_once("://").is_some_and(is_origin))
     }
 }
 
@@ -397,7 +397,7 @@ impl Syntax for FiltersSyntax {
     }
 
     fn parse(given: &Value) -> Result<Vec<String>, Refusal> {
-        texts_if(given, |filter| primer_core::topic::check_filter(filter).is_ok())
+        validated_strings(given, |filter| primer_core::topic::check_filter(filter).is_ok())
     }
 }
 
@@ -412,7 +412,7 @@ impl Syntax for NamesSyntax {
     }
 
     fn parse(given: &Value) -> Result<Vec<String>, Refusal> {
-        texts_if(given, |_| true)
+        validated_strings(given, |_| true)
     }
 }
 
@@ -432,7 +432,7 @@ impl Syntax for HostsSyntax {
                 "must not contain `@` (SECRET@HOST is only valid in `cluster.join`)".to_owned(),
             ));
         }
-        texts_if(given, cluster::is_host)
+        validated_strings(given, cluster::is_host)
     }
 }
 
@@ -483,7 +483,7 @@ impl Syntax for UrlSyntax {
         text(given)?.parse::<ServiceUrl>().map_err(|why| Refusal::Because(why.to_string()))
     }
 
-    /// Hides a URL with a query, which may contain a key.
+    /// Hides URLs that have a query string, which may contain a key.
     fn show(_: &ServiceUrl, given: Value) -> Value {
         if given.as_str().is_some_and(|url| url.contains('?')) { HIDDEN.into() } else { given }
     }
@@ -545,7 +545,7 @@ impl Syntax for JoinSyntax {
 pub(crate) struct UsersSyntax;
 
 impl Syntax for UsersSyntax {
-    /// Names and passwords.
+    /// Usernames and passwords.
     type Parsed = Vec<(String, String)>;
     const FORM: Form = Form::Secrets;
 
@@ -568,7 +568,7 @@ impl Syntax for UsersSyntax {
 pub(crate) struct CertificatesSyntax;
 
 impl Syntax for CertificatesSyntax {
-    /// Files of certificates and of their keys.
+    /// Pairs of certificate and key files.
     type Parsed = Vec<(PathBuf, PathBuf)>;
     const FORM: Form = Form::Files;
 
@@ -597,7 +597,7 @@ impl Syntax for ModeSyntax {
     }
 
     fn parse(given: &Value) -> Result<u32, Refusal> {
-        let digits = text_if(given, |digits| digits.len() >= 3)?;
+        let digits = validated_string(given, |digits| digits.len() >= 3)?;
         u32::from_str_radix(&digits, 8).ok().filter(|mode| *mode <= 0o777).ok_or(Refusal::Malformed)
     }
 
@@ -606,7 +606,7 @@ impl Syntax for ModeSyntax {
     }
 }
 
-/// Formats a text as a TOML string.
+/// Quotes a string as TOML.
 pub(crate) fn quoted(text: &str) -> String {
     Value::from(text).to_string()
 }
@@ -616,27 +616,27 @@ fn within(number: Option<i128>, min: u64, max: u64) -> Result<u64, Refusal> {
     u64::try_from(number).ok().filter(|number| (min..=max).contains(number)).ok_or(Refusal::OutOfRange)
 }
 
-/// Returns a non-empty string and has no control characters.
+/// Accepts a non-empty string without control characters.
 fn text(given: &Value) -> Result<&str, Refusal> {
     given.as_str().filter(|text| !text.is_empty() && !text.contains(char::is_control)).ok_or(Refusal::Malformed)
 }
 
-fn text_if(given: &Value, is_allowed: impl Fn(&str) -> bool) -> Result<String, Refusal> {
+fn validated_string(given: &Value, is_allowed: impl Fn(&str) -> bool) -> Result<String, Refusal> {
     let text = text(given)?;
     if is_allowed(text) { Ok(text.to_owned()) } else { Err(Refusal::Malformed) }
 }
 
-/// Parses each text of a list.
+/// Parses each string in a list.
 fn list<T>(given: &Value, parse: impl Fn(&str) -> Option<T>) -> Result<Vec<T>, Refusal> {
     let items = given.as_array().ok_or(Refusal::Malformed)?;
     items.iter().map(|item| item.as_str().and_then(&parse).ok_or(Refusal::Malformed)).collect()
 }
 
-fn texts_if(given: &Value, is_allowed: impl Fn(&str) -> bool) -> Result<Vec<String>, Refusal> {
+fn validated_strings(given: &Value, is_allowed: impl Fn(&str) -> bool) -> Result<Vec<String>, Refusal> {
     list(given, |text| is_allowed(text).then(|| text.to_owned()))
 }
 
-/// Returns two texts if neither is empty.
+/// Returns both strings if neither is empty.
 fn pair(first: &str, second: &str) -> Option<(String, String)> {
     (!first.is_empty() && !second.is_empty()).then(|| (first.to_owned(), second.to_owned()))
 }

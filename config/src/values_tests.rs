@@ -1,4 +1,4 @@
-//! Tests of the accepted and refused values of each type of key.
+//! Tests for the values that each key type accepts and rejects.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ const TIME: &str = "rules.timeout";
 const SECONDS: &str = "devices.grace_period";
 const WORDS: &str = "sessions.overflow";
 
-/// Parses a TOML value, as a file has it.
+/// Parses a TOML value as it would appear in a file.
 fn read(key: &str, toml: &str) -> Result<Checked, Diagnostic> {
     let value = DeValue::parse(toml).unwrap_or_else(|error| panic!("{toml}: {error}"));
     find(key).unwrap().read(Given::Toml(value.get_ref()), Path::new("etc"))
@@ -24,7 +24,7 @@ fn word(key: &str, text: &str) -> Result<Checked, Diagnostic> {
 }
 
 #[test]
-fn what_is_allowed_is_read_and_written_back() {
+fn valid_values_parse_and_display_canonically() {
     for (key, toml, back) in [
         ("mqtt.retain_available", "true", "true"),
         (ANY, "0x10", "16"),
@@ -64,7 +64,7 @@ fn what_is_allowed_is_read_and_written_back() {
 }
 
 #[test]
-fn variables_and_options_are_words() {
+fn untyped_strings_parse_as_key_type() {
     for (key, text, back) in [
         ("mqtt.retain_available", "on", "true"),
         ("mqtt.retain_available", "0", "false"),
@@ -83,7 +83,7 @@ fn variables_and_options_are_words() {
 }
 
 #[test]
-fn what_is_not_allowed_is_shown_with_what_is() {
+fn invalid_values_report_requirement() {
     for (key, toml, says) in [
         ("mqtt.retain_available", "'yes'", "must be true or false, got \"yes\""),
         (ANY, "0", "must be an integer from 1 to 65,535, got 0"),

@@ -1,4 +1,4 @@
-//! Errors for people: what failed, why, and a separate hint.
+//! User-facing errors: what failed, why, and a separate hint.
 //!
 //! The three parts follow PostgreSQL's "Error Message Style Guide". A message is a short lowercase phrase without a
 //! final period, such as `failed to read ca.crt: permission denied`. A hint says what to do next.
@@ -90,7 +90,7 @@ impl<E: Hint> From<E> for Diagnostic {
     fn from(error: E) -> Self {
         let mut message = error.to_string();
         for cause in std::iter::successors(error.source(), |cause| (*cause).source()).map(ToString::to_string) {
-            // Many errors print their source as well as returning it.
+            // Many errors include their source in their own message as well.
             if !message.contains(&cause) {
                 message = format!("{message}: {cause}");
             }
@@ -106,21 +106,21 @@ pub trait Context<T>: Sized {
     /// Prefixes the error with the operation that failed.
     ///
     /// # Errors
-    /// The result is an error.
+    /// Returns an error if `self` is `Err`.
     fn context(self, operation: impl fmt::Display) -> Result<T, Diagnostic> {
         self.with_context(|| operation)
     }
 
-    /// Like [`context`](Self::context), but describes the operation only if it failed.
+    /// Like [`context`](Self::context), but only evaluates `operation` on failure.
     ///
     /// # Errors
-    /// The result is an error.
+    /// Returns an error if `self` is `Err`.
     fn with_context<D: fmt::Display>(self, operation: impl FnOnce() -> D) -> Result<T, Diagnostic>;
 
-    /// Sets the hint of the error.
+    /// Sets the error's hint.
     ///
     /// # Errors
-    /// The result is an error.
+    /// Returns an error if `self` is `Err`.
     fn hint(self, hint: impl Into<String>) -> Result<T, Diagnostic>;
 }
 

@@ -1,4 +1,4 @@
-//! Tests that run the examples as a reader would.
+//! Runs the examples the way a reader would.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -9,12 +9,12 @@ use std::{
 
 use primer_harness::Client;
 
-/// Running program. Dropping the value kills the program.
+/// A child process that is killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // The process may have ended.
+        // The process may have already exited.
         let _ = self.0.kill();
         let _its_state = self.0.wait();
     }
@@ -26,7 +26,7 @@ fn output(program: &str) -> String {
     String::from_utf8(output.stdout).expect("text")
 }
 
-/// Starts a program on a port that the system chooses. Returns the first output line, which contains the address.
+/// Starts a program on an ephemeral port. Returns its first line of output, which contains the address.
 fn start(program: &str) -> (Running, String) {
     let mut child = Command::new(program).arg("0").stdout(Stdio::piped()).spawn().expect("it starts");
     let stdout = child.stdout.take().expect("it is a pipe");
@@ -41,7 +41,7 @@ fn port(line: &str) -> u16 {
 }
 
 #[test]
-fn jobs_are_done_tried_again_given_up_and_answered() {
+fn jobs_example_retries_dead_letters_and_replies() {
     let says = output(env!("CARGO_BIN_EXE_jobs"));
     assert!(says.contains("19 + 23 = 42"), "{says}");
     assert!(says.contains("dead letter: divide by zero (max_deliveries)"), "{says}");
@@ -50,14 +50,14 @@ fn jobs_are_done_tried_again_given_up_and_answered() {
 }
 
 #[test]
-fn a_recorder_misses_nothing() {
+fn pubsub_example_records_every_reading() {
     let says = output(env!("CARGO_BIN_EXE_pubsub"));
     assert!(says.contains("recorder: 3 readings, 18.5 C on average"), "{says}");
     assert!(says.contains("display: house/door = open") && says.contains("display: missed 0"), "{says}");
 }
 
 #[test]
-fn people_chat_and_late_ones_see_what_was_said() {
+fn chat_example_shows_history_to_new_guests() {
     let (_running, line) = start(env!("CARGO_BIN_EXE_chat"));
     let enter = |name: &str| {
         let stream = TcpStream::connect(("127.0.0.1", port(&line))).expect("it listens");
@@ -85,7 +85,7 @@ fn read(from: &mut impl BufRead) -> String {
 }
 
 #[test]
-fn a_gateway_handles_what_devices_send() {
+fn iot_example_processes_device_readings() {
     let (_running, line) = start(env!("CARGO_BIN_EXE_iot"));
     let address = ([127, 0, 0, 1], port(&line)).into();
     let mut panel = Client::v5(address, "panel");
@@ -106,13 +106,13 @@ fn a_gateway_handles_what_devices_send() {
 
 #[test]
 #[ignore = "slow"]
-fn three_processes_finish_all_jobs_although_one_is_killed() {
+fn cluster_example_finishes_jobs_after_worker_is_killed() {
     let says = output(env!("CARGO_BIN_EXE_cluster"));
     assert_eq!(says, "killed a worker after 50 jobs\nall 100 jobs are done\n");
 }
 
 #[test]
 #[ignore = "needs namespaces, mosquitto and paho-mqtt"]
-fn the_embedding_tutorial_works_as_written() {
+fn embedding_tutorial_works_as_written() {
     primer_harness::tutorial::follow("docs/tutorials/embedding.md", env!("CARGO_BIN_EXE_spooler"));
 }

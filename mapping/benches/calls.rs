@@ -1,7 +1,7 @@
-//! Benchmarks of rule calls: `cargo bench -p primer-mapping`. The target is 400,000 calls a second on one core.
+//! Benchmarks for rule invocation: `cargo bench -p primer-mapping`. The target is 400,000 calls per second on one core.
 
 use divan::{Bencher, counter::ItemsCount};
-use primer_mapping::{CallOptions, Content, Host, Msg, Origin, Rule, RuleState, Ruleset};
+use primer_mapping::{CallOptions, Host, MessageContent, Msg, Origin, Rule, RuleState, Ruleset};
 
 fn main() {
     divan::main();
@@ -13,12 +13,12 @@ fn load(script: &str) -> Ruleset {
 
 fn message(topic: &str, payload: &str) -> Msg {
     let origin = Origin { client: Some("pump-7".into()), attempt: 1, ..Origin::default() };
-    Msg::new(Content {
+    Msg::new(MessageContent {
         topic: topic.into(),
         payload: payload.as_bytes().into(),
         qos: 1,
         origin: origin.into(),
-        ..Content::default()
+        ..MessageContent::default()
     })
 }
 

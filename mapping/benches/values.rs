@@ -1,4 +1,4 @@
-//! Benchmarks of reading and writing values. Each message pays this cost if its rule uses the content.
+//! Benchmarks for decoding and encoding values. Every message pays this cost if its rule uses the payload.
 
 use divan::{Bencher, black_box};
 use primer_mapping::bench::{from_cbor, from_json, to_cbor, to_json};

@@ -1,5 +1,5 @@
-//! Script functions beyond Rhai's own, by section. The reference is generated from these modules, so it
-//! is always complete.
+//! The script functions that Primer adds to Rhai's, grouped by section. The reference is generated from these modules,
+//! so it is always complete.
 
 mod actions;
 mod message;
@@ -9,10 +9,10 @@ use std::sync::LazyLock;
 
 use rhai::{Shared, exported_module};
 
-pub(crate) use self::actions::Outcome;
+pub(crate) use self::actions::ScriptVerdict;
 use crate::{functions, state};
 
-/// Section of the reference, with its functions.
+/// A section of the reference and its functions.
 pub(crate) struct Section {
     pub(crate) title: &'static str,
     /// Introduction to the section, in Markdown.
@@ -20,7 +20,7 @@ pub(crate) struct Section {
     pub(crate) module: Shared<rhai::Module>,
 }
 
-/// All sections, in the order of the reference.
+/// All sections, in the order they appear in the reference.
 pub(crate) static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(|| {
     let section = |title, text, module: rhai::Module| Section { title, text, module: Shared::new(module) };
     let mut sections = vec![

@@ -1,4 +1,4 @@
-//! State of the running call. Native functions reach it through Rhai's tag.
+//! State of the call in progress. Native functions access it through Rhai's tag.
 
 use std::sync::Arc;
 
@@ -6,10 +6,10 @@ use parking_lot::Mutex;
 use rhai::{Dynamic, EvalAltResult, NativeCallContext, Position, Scope};
 
 use crate::{
-    failure::{FailureReason, Fault, MEMORY_ADVICE},
-    fields::FieldWatch,
+    failure::{FailureReason, MEMORY_ADVICE, NativeFailure},
+    fields::FieldTracker,
     limits::{Limits, OUTPUT_BYTES},
-    memory_usage::{self, Footprint, Weighed},
+    memory_usage::{self, Footprint, UsageCheck},
     message::{Msg, Origin, Stage},
     meter,
     output::{Output, Target},
@@ -17,38 +17,38 @@ use crate::{
     unused_results::UnusedResults,
 };
 
-/// Maximum number of variables that closures capture in one call. Each variable is kept until the call ends.
+/// Maximum number of variables that closures may capture in one call. Each is kept until the call ends.
 const CAPTURED_MAX: usize = 16_384;
-/// Number of newly captured variables after which the size of all captured variables is measured.
+/// The total size of all captured variables is measured once per this many new captures.
 const CAPTURED_A_MEASUREMENT: usize = 64;
-/// Tag of a shared variable that the call has already recorded as captured.
+/// Tag marking a shared variable that the call has already recorded as captured.
 pub(crate) const KNOWN: Tag = 0x5ea7;
 
-/// Type of Rhai's tags, which Rhai does not export.
+/// Rhai's tag type, which it does not export.
 #[cfg(target_pointer_width = "64")]
 type Tag = i32;
 #[cfg(not(target_pointer_width = "64"))]
 type Tag = i16;
 
-/// Number of bytes from which a native function triggers a deadline check before the script continues.
+/// A native function that produces at least this many bytes triggers a deadline check before the script continues.
 const BYTES_A_LOOK: usize = 64 << 10;
 
 /// Inputs, limits and results of one call.
 #[derive(Debug)]
 pub(crate) struct CallState {
-    /// Start of the call, in milliseconds since 1970.
+    /// When the call started, in Unix milliseconds.
     pub(crate) now_unix_ms: u64,
-    /// State of the rule.
+    /// The rule's key-value state.
     pub(crate) state: RuleState,
     pub(crate) stage: Stage,
     pub(crate) origin: Arc<Origin>,
     pub(crate) outputs: Vec<Output>,
-    pub(crate) failed: Option<(Fault, Position)>,
-    /// True if the state has refused a value. The script may catch that error, and go on.
+    pub(crate) failed: Option<(NativeFailure, Position)>,
+    /// True if the state rejected a value. The script may catch that error and continue.
     pub(crate) found_state_full: bool,
-    pub(crate) fields: Arc<FieldWatch>,
+    pub(crate) fields: Arc<FieldTracker>,
     pub(crate) unused_results: Arc<UnusedResults>,
-    /// True once `fields` has seen the payload of this call.
+    /// True once `fields` has seen this call's payload.
     is_payload_observed: bool,
     memory_left: usize,
     variables_max: usize,
@@ -61,7 +61,7 @@ pub(crate) struct CallState {
     captured: Vec<Dynamic>,
 }
 
-/// Handle through which native functions get the call from the engine.
+/// The handle that native functions get from the engine to access the call.
 #[derive(Debug, Clone)]
 pub(crate) struct CallHandle(pub(crate) Arc<Mutex<CallState>>);
 
@@ -106,7 +106,7 @@ impl CallState {
     /// Records the number of variables at a call level.
     ///
     /// # Errors
-    /// The functions on the call stack together have more variables than allowed.
+    /// Fails if the functions on the call stack have more variables in total than allowed.
     pub(crate) fn count_variables(&mut self, level: usize, count: usize) -> Result<(), Box<EvalAltResult>> {
         self.variables.resize(level + 1, 0);
         self.variables[level] = count;
@@ -116,10 +116,10 @@ impl CallState {
         Ok(())
     }
 
-    /// Accounts for the read of a variable; see [`Footprint::read`].
+    /// Accounts for a variable read. See [`Footprint::read`].
     ///
     /// # Errors
-    /// The variables are too large or nested too deeply. Scripts cannot catch this error.
+    /// Fails if the variables are too large or too deeply nested. Scripts cannot catch this error.
     pub(crate) fn read_variable(
         &mut self,
         level: usize,
@@ -127,34 +127,34 @@ impl CallState {
         scope: &Scope<'_>,
     ) -> Result<(), Box<EvalAltResult>> {
         match self.footprint.read(level, variable, scope, self.memory_max) {
-            Weighed::Fine => Ok(()),
-            Weighed::Slowly => {
-                meter::look_soon();
+            UsageCheck::Fine => Ok(()),
+            UsageCheck::Slowly => {
+                meter::schedule_deadline_check();
                 Ok(())
             }
-            Weighed::TooMuch(what) => Err(too_much(what)),
+            UsageCheck::TooMuch(what) => Err(size_limit_error(what)),
         }
     }
 
-    /// Keeps a variable captured by closures until the call ends. Returns true if the variable was not kept before.
+    /// Holds on to a captured variable until the call ends. Returns true if it was not already held.
     ///
     /// # Errors
-    /// There are too many captured variables, or they hold too many bytes. Scripts cannot catch this error.
-    pub(crate) fn keep_captured(&mut self, value: &Dynamic) -> Result<bool, Box<EvalAltResult>> {
+    /// Fails if there are too many captured variables or they are too large. Scripts cannot catch this error.
+    pub(crate) fn track_captured(&mut self, value: &Dynamic) -> Result<bool, Box<EvalAltResult>> {
         if !value.is_shared() || value.tag() == KNOWN || value.is_read_only() {
             return Ok(false);
         }
         if self.captured.len() >= CAPTURED_MAX {
-            return Err(too_much("closures capture too many variables"));
+            return Err(size_limit_error("closures capture too many variables"));
         }
         self.captured.push(value.clone());
         if self.captured.len().is_multiple_of(CAPTURED_A_MEASUREMENT) {
             let mut bytes = 0_usize;
             for value in &self.captured {
-                bytes = bytes.saturating_add(memory_usage::weight(value, self.memory_max).map_err(too_much)?);
+                bytes = bytes.saturating_add(memory_usage::weight(value, self.memory_max).map_err(size_limit_error)?);
             }
             if bytes > self.memory_max {
-                return Err(too_much("closures capture more data than the memory limit allows"));
+                return Err(size_limit_error("closures capture more data than the memory limit allows"));
             }
         }
         Ok(true)
@@ -171,10 +171,10 @@ impl CallState {
     /// Charges bytes produced by a native function to the call.
     ///
     /// # Errors
-    /// The call has produced more bytes than allowed. The call fails even if the script catches the error.
+    /// Fails if the call has produced more bytes than allowed. Catching the error does not save the call.
     pub(crate) fn charge(&mut self, bytes: usize, at: Position) -> Result<(), Box<EvalAltResult>> {
         if bytes >= BYTES_A_LOOK {
-            meter::look_soon();
+            meter::schedule_deadline_check();
         }
         match self.memory_left.checked_sub(bytes) {
             Some(left) => {
@@ -188,14 +188,14 @@ impl CallState {
     /// Marks the call as failed and returns the error for the script. The call fails even if the
     /// script catches the error.
     pub(crate) fn fail(&mut self, reason: FailureReason, message: String, at: Position) -> Box<EvalAltResult> {
-        let fault = Fault(reason, message);
+        let fault = NativeFailure(reason, message);
         if self.failed.is_none() {
             self.failed = Some((fault.clone(), at));
         }
         fault.raise()
     }
 
-    /// Adds an output. Its hop count is one more than that of the message with which the rule was called.
+    /// Adds an output, with a hop count one higher than the input message's.
     pub(crate) fn output(
         &mut self,
         target: Target,
@@ -219,14 +219,14 @@ impl CallState {
 }
 
 /// Returns an error that ends the call. Scripts cannot catch this error.
-fn too_much(what: &str) -> Box<EvalAltResult> {
-    Fault(FailureReason::Size, what.into()).terminate()
+fn size_limit_error(what: &str) -> Box<EvalAltResult> {
+    NativeFailure(FailureReason::Size, what.into()).terminate()
 }
 
 /// Runs `act` on the current call. `act` must not call back into the engine.
 ///
 /// # Errors
-/// There is no call, because the script is being loaded, or another native function holds the call.
+/// Fails if no call is in progress because the script is being loaded, or if another native function holds the call.
 pub(crate) fn with_call<R>(
     ctx: &NativeCallContext<'_>,
     act: impl FnOnce(&mut CallState) -> R,
@@ -243,7 +243,7 @@ pub(crate) fn with_call<R>(
     }
 }
 
-/// Charges bytes produced by a native function to the current call. Does nothing while a file is loaded.
+/// Charges bytes produced by a native function to the current call. Does nothing while a file is being loaded.
 ///
 /// # Errors
 /// See [`CallState::charge`].
@@ -265,9 +265,9 @@ pub(crate) fn observe_payload(ctx: &NativeCallContext<'_>, payload: &Dynamic) {
     });
 }
 
-/// Tag of the engine while it runs the top level of a file, in place of a [`CallHandle`].
+/// Used as the engine's tag instead of a [`CallHandle`] while it runs a file's top level.
 #[derive(Debug, Clone)]
-pub(crate) struct Loading {
+pub(crate) struct LoadContext {
     /// Collects the rules that the file declares. Its type belongs to a higher layer.
     pub(crate) collector: Dynamic,
     pub(crate) unused_results: Arc<UnusedResults>,
@@ -277,6 +277,6 @@ pub(crate) struct Loading {
 pub(crate) fn check_used(ctx: &NativeCallContext<'_>) -> Result<(), Box<EvalAltResult>> {
     let position = ctx.call_position();
     let in_call = || ctx.tag()?.read_lock::<CallHandle>()?.0.try_lock()?.unused_results.error_at(position);
-    let at_load = || ctx.tag()?.read_lock::<Loading>()?.unused_results.error_at(position);
+    let at_load = || ctx.tag()?.read_lock::<LoadContext>()?.unused_results.error_at(position);
     in_call().or_else(at_load).map_or(Ok(()), |error| Err(error.into()))
 }

@@ -1,4 +1,4 @@
-//! Requests and answers of `$CONTROL/rules/v1`.
+//! Requests and responses for `$CONTROL/rules/v1`.
 
 use std::collections::BTreeMap;
 

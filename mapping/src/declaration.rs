@@ -1,4 +1,4 @@
-//! Declaration of rules in a script: the functions `rule`, `every` and `silence`.
+//! The `rule`, `every` and `silence` functions, which declare rules in a script.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use primer_core::address::QUEUE;
 use rhai::{Dynamic, EvalAltResult, FnPtr, Map, Module, NativeCallContext, Position, Shared};
 
 use crate::{
-    call::Loading,
+    call::LoadContext,
     duration::{self, shown},
     limits::RULES_PER_FILE_MAX,
     silence::Silence,
@@ -20,7 +20,7 @@ const ID_BYTES_MAX: usize = 64;
 
 /// Rule as declared in a script, before it is compiled.
 #[derive(Debug, Clone)]
-pub(crate) struct Declared {
+pub(crate) struct DeclaredRule {
     pub(crate) id: String,
     pub(crate) source: Source,
     pub(crate) options: Option<Map>,
@@ -31,7 +31,7 @@ pub(crate) struct Declared {
 
 /// Rules declared so far by the file that is being loaded. The engine holds the collector in its tag.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Collector(pub(crate) Arc<Mutex<Vec<Declared>>>);
+pub(crate) struct RuleCollector(pub(crate) Arc<Mutex<Vec<DeclaredRule>>>);
 
 #[rhai::plugin::export_module]
 #[expect(unreachable_pub, reason = "the macro exports what is pub")]
@@ -118,8 +118,8 @@ fn read_silence(after: &Dynamic, options: &mut Map) -> Result<Silence, String> {
             value.as_bool().map_err(|_| format!("`returns` must be true or false, got {}", shown(&value)))?
         }
     };
-    // A message that cannot be recorded for silence is not lost: the failure is counted, and the
-    // message needs no handling.
+    // Failing to record a message for silence tracking doesn't lose it. The failure is counted, and the message needs
+    // no further handling.
     options.entry("on_error".into()).or_insert_with(|| "pass".into());
     Ok(Silence { after, tells_return })
 }
@@ -137,7 +137,8 @@ fn declare(
     silence: Option<Silence>,
     function: FnPtr,
 ) -> Result<(), Box<EvalAltResult>> {
-    let collector = ctx.tag().and_then(|tag| tag.read_lock::<Loading>()?.collector.clone().try_cast::<Collector>());
+    let collector =
+        ctx.tag().and_then(|tag| tag.read_lock::<LoadContext>()?.collector.clone().try_cast::<RuleCollector>());
     let collector = collector.ok_or("rules must be defined at the top level of a script, not inside a rule")?;
     let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     if id.is_empty() || id.len() > ID_BYTES_MAX || !id.chars().all(is_valid) {
@@ -152,6 +153,6 @@ fn declare(
     if rules.len() >= RULES_PER_FILE_MAX {
         return Err(format!("too many rules in one script (maximum {RULES_PER_FILE_MAX})").into());
     }
-    rules.push(Declared { id: id.to_owned(), source, options, silence, function, at: ctx.call_position() });
+    rules.push(DeclaredRule { id: id.to_owned(), source, options, silence, function, at: ctx.call_position() });
     Ok(())
 }

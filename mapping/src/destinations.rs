@@ -1,6 +1,5 @@
-//! Static analysis of the topics and queues to which rules send messages: literal targets of `publish` and
-//! `enqueue` in a rule's function and in the functions called from there. Computed targets are not detected; the
-//! hop limit covers them.
+//! Static analysis of where rules send messages. Finds the literal targets of `publish` and `enqueue` in a rule's
+//! function and the functions it calls. Computed targets are not detected, but the hop limit covers them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,12 +8,10 @@ use rhai::{AST, ASTNode, Array, Dynamic, Expr, FnCallExpr, FnPtr, Map, Stmt};
 
 use crate::source::Source;
 
-/// Topic or queue to which a rule sends messages.
+/// A topic or queue that a rule sends messages to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Destination {
-    /// A topic.
     Topic(String),
-    /// A queue.
     Queue(String),
 }
 
@@ -36,9 +33,9 @@ impl Destination {
     }
 }
 
-/// Destinations and calls found in one function of a script.
+/// The destinations and calls found in one script function.
 #[derive(Debug, Default)]
-struct Doing {
+struct FunctionEffects {
     places: BTreeSet<Destination>,
     /// Topics assigned to messages. They count as destinations if the function publishes a message.
     given: BTreeSet<String>,
@@ -46,13 +43,13 @@ struct Doing {
     calls: BTreeSet<String>,
 }
 
-/// Destinations and calls of all functions of a script, by function name.
+/// The destinations and calls of every function in a script, by function name.
 #[derive(Debug)]
-pub(crate) struct Edges(BTreeMap<String, Doing>);
+pub(crate) struct CallGraph(BTreeMap<String, FunctionEffects>);
 
-impl Edges {
+impl CallGraph {
     pub(crate) fn of(ast: &AST) -> Self {
-        let mut functions: BTreeMap<String, Doing> = BTreeMap::new();
+        let mut functions: BTreeMap<String, FunctionEffects> = BTreeMap::new();
         let all: Vec<(String, usize)> = ast.iter_functions().map(|f| (f.name.to_owned(), f.params.len())).collect();
         for (name, parameters) in all {
             let one = only(ast, &name, parameters);
@@ -65,7 +62,7 @@ impl Edges {
         Self(functions)
     }
 
-    /// Returns the destinations of a function, including the destinations of all functions it calls.
+    /// Returns a function's destinations, including those of all the functions it calls.
     pub(crate) fn places(&self, function: &str) -> BTreeSet<Destination> {
         let mut seen = BTreeSet::new();
         let mut open = vec![function];
@@ -86,7 +83,7 @@ impl Edges {
     }
 }
 
-/// Returns a copy of the script with this function only, for a walk over its body.
+/// Returns a copy of the script that contains only this function, so that its body can be walked.
 pub(crate) fn only(ast: &AST, function: &str, parameters: usize) -> AST {
     // `clone_functions_only_filtered` ignores its filter, as of Rhai 1.27, because the new module starts empty.
     let mut one = ast.clone_functions_only();
@@ -94,7 +91,7 @@ pub(crate) fn only(ast: &AST, function: &str, parameters: usize) -> AST {
     one
 }
 
-/// Returns the statements of a function, which Rhai only exposes to a walk.
+/// Returns a function's statements, which Rhai only exposes through a walk.
 pub(crate) fn body(ast: &AST, function: &str, parameters: usize) -> Vec<Stmt> {
     let mut body = Vec::new();
     only(ast, function, parameters).walk(&mut |path| {
@@ -106,32 +103,32 @@ pub(crate) fn body(ast: &AST, function: &str, parameters: usize) -> Vec<Stmt> {
     body
 }
 
-impl Doing {
+impl FunctionEffects {
     fn see(&mut self, path: &[ASTNode<'_>]) {
         match path.last() {
             Some(
                 ASTNode::Stmt(Stmt::FnCall(call, _)) | ASTNode::Expr(Expr::FnCall(call, _) | Expr::MethodCall(call, _)),
-            ) => self.see_call(call),
-            Some(ASTNode::Expr(Expr::DynamicConstant(value, _))) => self.see_value(value),
+            ) => self.visit_call(call),
+            Some(ASTNode::Expr(Expr::DynamicConstant(value, _))) => self.visit_constant(value),
             Some(ASTNode::Stmt(Stmt::Assignment(assignment))) => {
-                self.see_assignment(&assignment.1.lhs, &assignment.1.rhs);
+                self.visit_assignment(&assignment.1.lhs, &assignment.1.rhs);
             }
             _ => {}
         }
     }
 
-    /// Collects the functions in a value evaluated by Rhai during parsing, such as a map of closures.
-    fn see_value(&mut self, value: &Dynamic) {
+    /// Collects the functions in a value that Rhai evaluated at parse time, such as a map of closures.
+    fn visit_constant(&mut self, value: &Dynamic) {
         if let Some(function) = value.read_lock::<FnPtr>() {
             self.calls.insert(function.fn_name().to_owned());
         } else if let Some(map) = value.read_lock::<Map>() {
-            map.values().for_each(|value| self.see_value(value));
+            map.values().for_each(|value| self.visit_constant(value));
         } else if let Some(array) = value.read_lock::<Array>() {
-            array.iter().for_each(|value| self.see_value(value));
+            array.iter().for_each(|value| self.visit_constant(value));
         }
     }
 
-    fn see_call(&mut self, call: &FnCallExpr) {
+    fn visit_call(&mut self, call: &FnCallExpr) {
         self.calls.insert(call.name.to_string());
         let first = match call.args.first() {
             Some(Expr::StringConstant(text, _)) => Some(text.as_str()),
@@ -155,7 +152,7 @@ impl Doing {
         }
     }
 
-    fn see_assignment(&mut self, to: &Expr, value: &Expr) {
+    fn visit_assignment(&mut self, to: &Expr, value: &Expr) {
         let (Expr::Dot(dot, ..), Expr::StringConstant(topic, _)) = (to, value) else { return };
         if matches!(&dot.rhs, Expr::Property(property, _) if property.2 == "topic") {
             self.given.insert(topic.to_string());

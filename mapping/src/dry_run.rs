@@ -1,7 +1,7 @@
-//! Dry run of rules: calls them with messages as a broker would, and carries out nothing.
+//! Dry runs: call rules on messages as a broker would, but without applying their effects.
 //!
-//! Rules of stage `ingress` are called one after another, each with the message that the rule before it has left. The
-//! other rules get the message that leaves the ingress. Each rule keeps its state from message to message.
+//! `ingress` rules are chained, each receiving the message produced by the previous one. The other rules receive the
+//! message that comes out of ingress. Each rule keeps its state between messages.
 
 mod stats;
 
@@ -21,32 +21,32 @@ use crate::{
     state::{RuleState, StateChange},
 };
 
-/// Number of calls of a timer after which a dry run skips to its last tick.
+/// Number of timer calls after which a dry run skips ahead to the last tick.
 const TICK_CALLS_MAX: usize = 1_000;
 
-/// Rules that get a message of a dry run.
+/// Selects which rules receive a message in a dry run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum To<'g> {
-    /// Rules of stage `ingress`, then the rules that match what they leave: a publish.
+pub enum DryRunTarget<'g> {
+    /// Acts as a publish: the `ingress` rules, then the rules that match the resulting message.
     Publish,
-    /// Every rule that matches the message as it is.
+    /// Every rule that matches the unmodified message.
     All,
-    /// Rules on the message's queue only. The other rules got the message before, from another place that has it.
+    /// Only the rules on the message's queue. The others already received the message from another source.
     Queue,
     /// The rule with this identifier.
     Rule(&'g str),
 }
 
-/// Message of a dry run.
+/// An input to a dry run.
 #[derive(Debug)]
 pub struct Given<'g> {
-    /// The message. Its origin says when it was published.
+    /// The message. Its origin holds the publish time.
     pub message: Msg,
-    /// Rules that get the message.
-    pub to: To<'g>,
+    /// The rules that receive the message.
+    pub to: DryRunTarget<'g>,
 }
 
-/// Observer of the calls: the rule, the message that it was called with, and the result.
+/// Callback invoked after each call with the rule, its input message and the result.
 pub type Observe<'o> = &'o mut dyn FnMut(&Rule, &Msg, &CallResult);
 
 #[derive(Debug)]
@@ -56,20 +56,20 @@ struct RuleRun<'s> {
     stats: DryRunStats,
 }
 
-/// Dry run of a set of rules.
+/// A dry run of a set of rules.
 #[derive(Debug)]
 pub struct DryRun<'s> {
     set: &'s Ruleset,
     runs: Vec<RuleRun<'s>>,
     only: Option<&'s str>,
-    /// True if calls record the variables of the script and what it prints.
+    /// Whether calls record the script's variables and printed output.
     pub is_traced: bool,
     seen: u64,
     now_unix_ms: u64,
 }
 
 impl<'s> DryRun<'s> {
-    /// Begins a dry run of all rules of a set, or of the rule with the identifier `only`.
+    /// Starts a dry run of all rules in `set`, or just the rule with the identifier `only`.
     #[must_use]
     pub fn new(set: &'s Ruleset, only: Option<&'s str>) -> Self {
         let run = |rule: &'s Arc<Rule>| {
@@ -83,25 +83,25 @@ impl<'s> DryRun<'s> {
         Self { set, runs: set.rules().iter().map(run).collect(), only, is_traced: false, seen: 0, now_unix_ms: 0 }
     }
 
-    /// Returns the number of messages taken.
+    /// Returns the number of messages processed.
     #[must_use]
     pub const fn seen(&self) -> u64 {
         self.seen
     }
 
-    /// Returns the rules of the run with their statistics.
+    /// Returns each rule in the run with its statistics.
     pub fn stats(&self) -> impl Iterator<Item = (&Rule, &DryRunStats)> {
         let is_wanted = |run: &&RuleRun<'_>| self.only.is_none_or(|only| only == run.rule.id());
         self.runs.iter().filter(is_wanted).map(|run| (&**run.rule, &run.stats))
     }
 
-    /// Returns the time of the newest message, in milliseconds since 1970.
+    /// Returns the time of the newest message, in Unix milliseconds.
     #[must_use]
     pub const fn now_unix_ms(&self) -> u64 {
         self.now_unix_ms
     }
 
-    /// Lets time pass, and calls rules for the topics that are silent by then, and for the ticks of their timers.
+    /// Advances the clock, calling rules for topics that have gone silent and for timer ticks.
     pub fn pass_time(&mut self, now_unix_ms: u64, observe: Observe<'_>) {
         let before_unix_ms = if self.seen == 0 && self.now_unix_ms == 0 { now_unix_ms } else { self.now_unix_ms };
         self.now_unix_ms = self.now_unix_ms.max(now_unix_ms); // messages of a dump are not in the order of their times
@@ -114,7 +114,8 @@ impl<'s> DryRun<'s> {
         }
     }
 
-    /// Calls a rule for each tick after a time. Of very many ticks, only the first ones and the last one are made.
+    /// Calls a rule for each tick after `last_unix_ms`. If there are very many, only the first ones and the last are
+    /// run.
     fn tick(&mut self, index: usize, mut last_unix_ms: u64, observe: Observe<'_>) {
         let rule = self.runs[index].rule;
         for call in 0..2 * TICK_CALLS_MAX {
@@ -127,35 +128,38 @@ impl<'s> DryRun<'s> {
         }
     }
 
-    /// Takes one message, and calls the rules that get it.
+    /// Processes one message by calling the rules that receive it.
     pub fn take(&mut self, given: &Given<'_>, observe: Observe<'_>) {
         self.pass_time(given.message.content().origin.time_unix_ms, observe);
         let message = match given.to {
-            To::Rule(id) => return self.take_for(id, &given.message, observe),
-            To::Queue => given.message.clone(),
-            To::All => {
+            DryRunTarget::Rule(id) => return self.process_for_rule(id, &given.message, observe),
+            DryRunTarget::Queue => given.message.clone(),
+            DryRunTarget::All => {
                 self.see();
-                // The source has the message as the ingress left it. Ingress rules are called for their statistics
-                // only.
+                // The source holds the message as it was after ingress, so ingress rules are called only for their
+                // statistics.
                 self.pass(&given.message, observe);
                 given.message.clone()
             }
-            To::Publish => {
+            DryRunTarget::Publish => {
                 self.see();
                 let Some(passed) = self.pass(&given.message, observe) else { return };
-                in_its_queue(passed)
+                assign_queue_from_topic(passed)
             }
         };
         for index in 0..self.runs.len() {
             let Some(RuleRun { rule, .. }) = self.runs.get(index) else { break };
             let is_of_queue = matches!(rule.source(), Source::Queue(_));
-            if rule.stage() == Stage::Queued && rule.is_match(&message) && (given.to != To::Queue || is_of_queue) {
+            if rule.stage() == Stage::Queued
+                && rule.is_match(&message)
+                && (given.to != DryRunTarget::Queue || is_of_queue)
+            {
                 self.call(index, &message, observe);
             }
         }
     }
 
-    fn take_for(&mut self, id: &str, message: &Msg, observe: Observe<'_>) {
+    fn process_for_rule(&mut self, id: &str, message: &Msg, observe: Observe<'_>) {
         self.seen += 1;
         let Some(index) = self.runs.iter().position(|run| run.rule.id() == id) else { return };
         if let Some(run) = self.runs.get_mut(index) {
@@ -169,7 +173,7 @@ impl<'s> DryRun<'s> {
         self.runs.iter_mut().for_each(|run| run.stats.messages += 1);
     }
 
-    /// Calls the rules of stage `ingress`. Returns the message that goes on, if one does.
+    /// Calls the `ingress` rules. Returns the resulting message, unless it was dropped or rejected.
     fn pass(&mut self, message: &Msg, observe: Observe<'_>) -> Option<Msg> {
         let mut message = message.clone();
         let mut done: Vec<(usize, Vec<StateChange>)> = Vec::new();
@@ -184,7 +188,7 @@ impl<'s> DryRun<'s> {
             };
             done.push((index, called.changes));
             if is_refused {
-                // A refused publish changes no state.
+                // A rejected publish must not change any state.
                 for (index, changes) in done.iter().rev() {
                     if let Some(run) = self.runs.get_mut(*index) {
                         run.state.revert(changes);
@@ -202,7 +206,7 @@ impl<'s> DryRun<'s> {
         Some(message)
     }
 
-    /// Calls a rule and counts the call. Returns `None` for a rule that the run leaves out.
+    /// Calls a rule and updates its statistics. Returns `None` if the rule is excluded from the run.
     fn call(&mut self, index: usize, message: &Msg, observe: Observe<'_>) -> Option<CallResult> {
         let run = self.runs.get_mut(index)?;
         if self.only.is_some_and(|only| only != run.rule.id()) {
@@ -213,7 +217,7 @@ impl<'s> DryRun<'s> {
         let how = CallOptions { now_unix_ms, running_ms: self.now_unix_ms, is_traced: self.is_traced };
         let called = run.rule.call(message, &mut run.state, how);
         run.stats.add(message, &called);
-        // A rule that waits for silence only notes most messages. Such a call is no case to be looked at.
+        // A silence rule merely records most messages, and those calls aren't worth reporting.
         let is_noted = run.rule.silence().is_some() && called.operations == 0 && called.result.is_ok();
         if !is_noted {
             observe(run.rule, message, &called);
@@ -222,8 +226,8 @@ impl<'s> DryRun<'s> {
     }
 }
 
-/// Puts a publish to `$queue/NAME` into that queue.
-fn in_its_queue(mut message: Msg) -> Msg {
+/// Assigns a message published to `$queue/NAME` to that queue.
+fn assign_queue_from_topic(mut message: Msg) -> Msg {
     let content = message.content();
     if content.origin.queue.is_some() {
         return message;
@@ -238,7 +242,7 @@ fn in_its_queue(mut message: Msg) -> Msg {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Content, Host};
+    use crate::{Host, MessageContent};
 
     const RULES: &str = r#"
         rule("gate", "in/+", #{ stage: "ingress" }, |msg| {
@@ -254,7 +258,7 @@ mod tests {
     "#;
 
     fn message(topic: &str, text: &str) -> Msg {
-        Msg::new(Content { topic: topic.into(), payload: text.as_bytes().into(), ..Content::default() })
+        Msg::new(MessageContent { topic: topic.into(), payload: text.as_bytes().into(), ..MessageContent::default() })
     }
 
     fn counts(run: &DryRun<'_>) -> Vec<(String, u64, u64)> {
@@ -266,12 +270,12 @@ mod tests {
     }
 
     #[test]
-    fn a_publish_goes_by_ingress_and_then_where_it_was_sent() {
+    fn publish_runs_ingress_rules_then_matching_queued_rules() {
         let set = Ruleset::load(&Host::new(), &[("f", RULES)]).expect("the rules compile");
         let mut run = DryRun::new(&set, None);
         let mut rules = Vec::new();
         let mut take = |run: &mut DryRun<'_>, topic: &str, text: &str| {
-            let given = Given { message: message(topic, text), to: To::Publish };
+            let given = Given { message: message(topic, text), to: DryRunTarget::Publish };
             run.take(&given, &mut |rule, _, _| rules.push(rule.id().to_owned()));
         };
         for text in ["a", "no", "gone", "b"] {
@@ -286,16 +290,16 @@ mod tests {
     }
 
     #[test]
-    fn what_was_routed_already_goes_to_each_rule_as_it_is() {
+    fn routed_message_reaches_rules_unmodified() {
         let set = Ruleset::load(&Host::new(), &[("f", RULES)]).expect("the rules compile");
         let mut run = DryRun::new(&set, None);
         let nobody: Observe<'_> = &mut |_, _, _| ();
-        run.take(&Given { message: message("in/1", "no"), to: To::All }, nobody);
-        run.take(&Given { message: in_its_queue(message("$queue/q", "")), to: To::Queue }, nobody);
-        run.take(&Given { message: message("any", ""), to: To::Rule("count") }, nobody);
+        run.take(&Given { message: message("in/1", "no"), to: DryRunTarget::All }, nobody);
+        run.take(&Given { message: assign_queue_from_topic(message("$queue/q", "")), to: DryRunTarget::Queue }, nobody);
+        run.take(&Given { message: message("any", ""), to: DryRunTarget::Rule("count") }, nobody);
         assert_eq!(counts(&run), [case("gate", 1, 0), case("count", 1, 0), case("raw", 1, 0), case("work", 1, 1)]);
         let mut run = DryRun::new(&set, Some("raw"));
-        run.take(&Given { message: message("in/1", "no"), to: To::Publish }, nobody);
+        run.take(&Given { message: message("in/1", "no"), to: DryRunTarget::Publish }, nobody);
         assert_eq!(counts(&run), [case("raw", 1, 0)]);
     }
 }

@@ -1,4 +1,4 @@
-//! Durations in scripts: a number of milliseconds, or a text such as `500ms`, `5s`, `1h30m`, `3d`.
+//! Durations in scripts: a number of milliseconds, or a string such as `500ms`, `5s`, `1h30m` or `3d`.
 
 use std::time::Duration;
 
@@ -7,13 +7,13 @@ use rhai::Dynamic;
 
 use crate::values;
 
-/// Longest duration: ten years of 365 days. A longer duration is more likely an arithmetic error than intended.
+/// Maximum duration: ten 365-day years. Anything longer is more likely an arithmetic error than intentional.
 const DURATION_MAX: Duration = Duration::from_secs(3_650 * 86_400);
 
 /// Reads a duration from a script value.
 ///
 /// # Errors
-/// The value is not a duration, or is longer than ten years. The message contains the value.
+/// Fails if the value is not a duration or exceeds ten years. The message includes the value.
 pub(crate) fn of(value: &Dynamic) -> Result<Duration, String> {
     let wrong = || format!("invalid duration {}: expected milliseconds or a string such as \"5s\"", shown(value));
     let duration = if let Some(ms) = values::as_int(value) {
@@ -28,12 +28,12 @@ pub(crate) fn of(value: &Dynamic) -> Result<Duration, String> {
     Ok(duration)
 }
 
-/// Returns the error message for a text that is not a duration.
+/// Returns the error message for a string that is not a valid duration.
 pub(crate) fn expected(text: &str) -> String {
     format!("invalid duration {text:?}: expected a number and a unit (ms, s, m, h, d or w), such as \"1h30m\"")
 }
 
-/// Returns a value in the form used in error messages.
+/// Formats a value for an error message.
 pub(crate) fn shown(value: &Dynamic) -> String {
     match value.read_lock::<rhai::ImmutableString>() {
         Some(text) => format!("{:?}", &text[..text.floor_char_boundary(80)]),
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_milliseconds_and_units() {
+    fn parses_milliseconds_and_units() {
         for (value, ms) in [
             (Dynamic::from(1_500_i64), 1_500),
             ("500ms".into(), 500),
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn names_what_is_not_one() {
+    fn invalid_duration_error_includes_value() {
         for value in [Dynamic::from(-1_i64), "5".into(), "5 years".into(), "".into(), Dynamic::UNIT, "9999999d".into()]
         {
             let error = of(&value).expect_err("is none");

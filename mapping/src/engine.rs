@@ -1,7 +1,7 @@
 //! Rhai engines, one per stage, with the same functions and different limits.
 //!
-//! Scripts cannot import files or evaluate texts; `print` writes to the trace. The functions of the program are
-//! registered last and may replace the functions registered here, but not the limits.
+//! Scripts cannot import files or evaluate strings, and `print` writes to the trace. The host application's functions
+//! are registered last, so they may override the functions registered here, but not the limits.
 
 use std::{
     any::TypeId,
@@ -12,7 +12,7 @@ use std::{
 use rhai::{Dynamic, Engine, EvalAltResult, EvalContext, ImmutableString, module_resolvers::DummyModuleResolver};
 
 use crate::{
-    builtins::{Outcome, SECTIONS},
+    builtins::{SECTIONS, ScriptVerdict},
     call::{CallHandle, KNOWN},
     declaration,
     host::Host,
@@ -32,17 +32,17 @@ pub(crate) const CONSTANTS: [(&str, &str); 3] = [
     ("state", "The rule's persistent [state](#state)."),
 ];
 
-/// Engines of both stages, with their functions.
+/// The engines for both stages, and their function catalog.
 #[derive(Debug)]
 pub(crate) struct Engines {
     pub(crate) group: Arc<Engine>,
     pub(crate) ingress: Arc<Engine>,
-    pub(crate) catalogue: Catalogue,
+    pub(crate) catalogue: FunctionCatalog,
 }
 
-/// Names of all registered functions, each with the accepted numbers of arguments.
+/// The names of all registered functions, with the argument counts that each accepts.
 #[derive(Debug, Default)]
-pub(crate) struct Catalogue {
+pub(crate) struct FunctionCatalog {
     pub(crate) functions: BTreeMap<String, BTreeSet<usize>>,
     /// Names of the functions that accept something other than a string or a character as their first argument.
     for_other_types: BTreeSet<String>,
@@ -50,9 +50,9 @@ pub(crate) struct Catalogue {
 
 impl Engines {
     pub(crate) fn new(host: &Host) -> Self {
-        let group = built(host, Stage::Queued);
-        let ingress = built(host, Stage::Ingress);
-        Self { catalogue: Catalogue::of(&group), group: Arc::new(group), ingress: Arc::new(ingress) }
+        let group = build_engine(host, Stage::Queued);
+        let ingress = build_engine(host, Stage::Ingress);
+        Self { catalogue: FunctionCatalog::of(&group), group: Arc::new(group), ingress: Arc::new(ingress) }
     }
 
     pub(crate) fn of(&self, stage: Stage) -> &Arc<Engine> {
@@ -63,7 +63,7 @@ impl Engines {
     }
 }
 
-impl Catalogue {
+impl FunctionCatalog {
     fn of(engine: &Engine) -> Self {
         let mut catalogue = Self::default();
         let infos =
@@ -88,16 +88,16 @@ impl Catalogue {
     }
 }
 
-/// Registers the types of this crate with an engine, under the names used in scripts.
+/// Registers this crate's types with an engine, under the names used in scripts.
 pub(crate) fn with_types(mut engine: Engine) -> Engine {
     engine.register_type_with_name::<Msg>("Message");
-    engine.register_type_with_name::<Outcome>("Verdict");
+    engine.register_type_with_name::<ScriptVerdict>("Verdict");
     engine.register_type_with_name::<StateHandle>("State");
     engine.register_type_with_name::<Number>("Number");
     engine
 }
 
-fn built(host: &Host, stage: Stage) -> Engine {
+fn build_engine(host: &Host, stage: Stage) -> Engine {
     let mut engine = with_types(Engine::new());
     engine.set_module_resolver(DummyModuleResolver::new());
     for symbol in ["eval", "import", "export"] {
@@ -109,8 +109,8 @@ fn built(host: &Host, stage: Stage) -> Engine {
     values::register(&mut engine);
     engine.register_global_module(lookup::module(host.tables()).into());
     engine.register_global_module(declaration::module());
-    engine.register_fn("sleep", |_: i64| asleep());
-    engine.register_fn("sleep", |_: f64| asleep());
+    engine.register_fn("sleep", |_: i64| sleep_error());
+    engine.register_fn("sleep", |_: f64| sleep_error());
     for registration in host.registrations() {
         registration(&mut engine);
     }
@@ -120,8 +120,8 @@ fn built(host: &Host, stage: Stage) -> Engine {
     engine
 }
 
-/// Returns the error of `sleep`. Rhai's own `sleep` would block the thread.
-fn asleep() -> Result<(), Box<EvalAltResult>> {
+/// Returns the error for a call to `sleep`. Rhai's own `sleep` would block the thread.
+fn sleep_error() -> Result<(), Box<EvalAltResult>> {
     Err("`sleep` is not available in rules (hint: return `retry(delay)`, or enqueue the message with a delay)".into())
 }
 
@@ -152,9 +152,8 @@ fn hook(engine: &mut Engine) {
     engine.on_def_var(|is_run, _, context| if is_run { on_variable(&context) } else { Ok(true) });
 }
 
-/// Accounts for the read of a name. Returns whether the name is a variable of the scope, and whether the variable
-/// was newly captured by a closure. `index` counts from the end of the scope, starting at 1; it is 0 if Rhai has
-/// not resolved the name.
+/// Accounts for reading a name. Returns whether the name is a variable in scope, and whether that variable was newly
+/// captured by a closure. `index` is 1-based from the end of the scope, or 0 if Rhai has not resolved the name.
 fn on_read(
     name: &str,
     index: usize,
@@ -170,15 +169,15 @@ fn on_read(
     let Some(handle) = context.tag().read_lock::<CallHandle>() else { return Ok((is_variable, false)) };
     let Some(mut call) = handle.0.try_lock() else { return Ok((is_variable, false)) };
     call.read_variable(context.call_level(), variable, scope)?;
-    Ok((is_variable, variable.map_or(Ok(false), |value| call.keep_captured(value))?))
+    Ok((is_variable, variable.map_or(Ok(false), |value| call.track_captured(value))?))
 }
 
-/// Resolves the built-in constants. They are not in the scope, so that closures and named functions
-/// can use them as well.
+/// Resolves the built-in constants. They are kept out of the scope so that closures and named functions can use them
+/// too.
 fn constant(name: &str) -> Option<Dynamic> {
     match name {
-        "ok" => Some(Dynamic::from(Outcome(Verdict::Ok))),
-        "drop" => Some(Dynamic::from(Outcome(Verdict::Drop))),
+        "ok" => Some(Dynamic::from(ScriptVerdict(Verdict::Ok))),
+        "drop" => Some(Dynamic::from(ScriptVerdict(Verdict::Drop))),
         "state" => Some(Dynamic::from(StateHandle)),
         _ => None,
     }

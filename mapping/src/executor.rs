@@ -1,5 +1,5 @@
-//! Execution of the calls of a rule. A context keeps the scope, Rhai's function cache and the state for native
-//! functions from call to call. A rule has as many contexts as it has had concurrent calls.
+//! Executes rule calls. A context preserves the scope, Rhai's function cache and the native functions' state between
+//! calls. A rule has as many contexts as its peak number of concurrent calls.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -12,10 +12,10 @@ use rhai::{Caches, Dynamic, Engine, EvalAltResult, GlobalRuntimeState, Module, P
 use tokio::time::Instant;
 
 use crate::{
-    builtins::Outcome,
+    builtins::ScriptVerdict,
     call::{CallHandle, CallState},
-    failure::{Failure, FailureReason, Fault},
-    fields::{FieldWatch, MissingField},
+    failure::{Failure, FailureReason, NativeFailure},
+    fields::{FieldTracker, MissingField},
     limits::Limits,
     message::{Msg, Stage},
     meter,
@@ -28,13 +28,13 @@ use crate::{
 /// Maximum length of a variable's value in a trace, in bytes.
 const VALUE_BYTES_MAX: usize = 1_024;
 
-/// Time and options of a rule call.
+/// The time and options for a rule call.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct CallOptions {
-    /// Current time for the script, in milliseconds since 1970.
+    /// The current time as seen by the script, in Unix milliseconds.
     pub now_unix_ms: u64,
-    /// Running time of the rule in milliseconds, added up over restarts of the node. Silence is measured by this time,
-    /// which never goes back.
+    /// The rule's total running time in milliseconds, accumulated across node restarts. Silence is measured against
+    /// this clock, which never goes backward.
     pub running_ms: u64,
     /// True if the result should include a [`Trace`].
     pub is_traced: bool,
@@ -43,33 +43,33 @@ pub struct CallOptions {
 /// Details of a traced call.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Trace {
-    /// Variables of the rule's function at its end, each with its value as text.
+    /// The variables of the rule's function when it ended, with their values formatted as strings.
     pub variables: Vec<(String, String)>,
     /// Lines written by `print` and `debug`.
     pub prints: Vec<String>,
 }
 
-/// Result of a call.
+/// The result of a rule call.
 #[derive(Debug)]
 pub struct CallResult {
-    /// Verdict, or the reason why the call failed.
+    /// The verdict, or why the call failed.
     pub result: Result<Verdict, Failure>,
-    /// Message with the changes made by the rule; unchanged after a failure.
+    /// The message as modified by the rule. Unchanged if the call failed.
     pub message: Msg,
-    /// Outputs; none after a failure.
+    /// The messages that the rule produced. Empty if the call failed.
     pub outputs: Vec<Output>,
-    /// Changes of the rule's state; none after a failure.
+    /// Changes to the rule's state. Empty if the call failed.
     pub changes: Vec<StateChange>,
-    /// Duration of the call.
+    /// How long the call took.
     pub took: Duration,
-    /// Rhai operations of the call.
+    /// Number of Rhai operations executed.
     pub operations: u64,
-    /// Trace of the call, if requested.
+    /// The call's trace, if requested.
     pub trace: Option<Trace>,
 }
 
 impl CallResult {
-    /// Returns the result for a message without a call of the function.
+    /// Returns the result for a message that didn't require calling the function.
     pub(crate) fn nothing(message: &Msg) -> Self {
         Self {
             result: Ok(Verdict::Ok),
@@ -83,18 +83,18 @@ impl CallResult {
     }
 }
 
-/// Compiled function of a rule.
-pub(crate) struct Function {
-    /// Name of the parameter.
+/// A rule's compiled function.
+pub(crate) struct RuleFunction {
+    /// Name of the message parameter.
     pub(crate) parameter: String,
-    /// Variables of the file captured by the function: copied when the file was loaded, and constant.
+    /// File-level variables captured by the function. They are copied at load time and are constant.
     pub(crate) captured: Vec<(String, Dynamic)>,
     pub(crate) body: Vec<Stmt>,
-    pub(crate) fields: Arc<FieldWatch>,
+    pub(crate) fields: Arc<FieldTracker>,
     pub(crate) unused_results: Arc<UnusedResults>,
-    /// Functions of the rule's file.
+    /// The functions defined in the rule's file.
     pub(crate) library: Shared<Module>,
-    /// Constants of the rule's file, in the form that Rhai keeps for `global::`.
+    /// The constants defined in the rule's file, in the form that Rhai uses for `global::`.
     pub(crate) constants: Option<Constants>,
     pub(crate) source: rhai::ImmutableString,
 }
@@ -103,17 +103,17 @@ pub(crate) struct Function {
 #[expect(clippy::disallowed_types, reason = "the lock is Rhai's")]
 pub(crate) type Constants = Shared<rhai::Locked<std::collections::BTreeMap<rhai::ImmutableString, Dynamic>>>;
 
-/// Scope, caches and call state, reused between the calls of a rule.
+/// Scope, caches and call state, reused across a rule's calls.
 struct CallContext {
     scope: Scope<'static>,
     caches: Caches,
     call: Arc<Mutex<CallState>>,
-    /// Handle of `call`, passed to the engine as its tag.
+    /// A handle to `call`, passed to the engine as its tag.
     tag: Dynamic,
 }
 
 impl CallContext {
-    fn new(function: &Function) -> Self {
+    fn new(function: &RuleFunction) -> Self {
         let mut call = CallState::idle();
         call.fields = Arc::clone(&function.fields);
         call.unused_results = Arc::clone(&function.unused_results);
@@ -123,16 +123,16 @@ impl CallContext {
     }
 }
 
-struct Ran {
+struct RawCallResult {
     result: Result<(Verdict, Msg), Failure>,
     took: Duration,
     operations: u64,
     trace: Option<Trace>,
 }
 
-/// Function of a rule with all that its calls need.
+/// A rule's function and everything needed to call it.
 pub(crate) struct Executor {
-    function: Function,
+    function: RuleFunction,
     engine: Arc<Engine>,
     stage: Stage,
     limits: Limits,
@@ -140,7 +140,7 @@ pub(crate) struct Executor {
 }
 
 impl Executor {
-    pub(crate) fn new(function: Function, engine: Arc<Engine>, stage: Stage, limits: Limits) -> Self {
+    pub(crate) fn new(function: RuleFunction, engine: Arc<Engine>, stage: Stage, limits: Limits) -> Self {
         Self { function, engine, stage, limits, contexts: Default::default() }
     }
 
@@ -152,9 +152,9 @@ impl Executor {
         self.function.fields.missing()
     }
 
-    /// Calls the function of a rule with a message; see [`Rule::call`](crate::Rule::call).
+    /// Calls the rule's function with a message. See [`Rule::call`](crate::Rule::call).
     pub(crate) fn call(&self, message: &Msg, state: &mut RuleState, how: CallOptions) -> CallResult {
-        let failed = |failure, ran: Option<Ran>| {
+        let failed = |failure, ran: Option<RawCallResult>| {
             let (took, operations, trace) =
                 ran.map_or_else(Default::default, |ran| (ran.took, ran.operations, ran.trace));
             let outputs = Vec::new();
@@ -178,7 +178,7 @@ impl Executor {
         call.release_captured();
         std::mem::swap(&mut call.state, state);
         let result = match call.failed.take() {
-            Some((Fault(reason, text), at)) => Err(Failure::new(reason, at, text)),
+            Some((NativeFailure(reason, text), at)) => Err(Failure::new(reason, at, text)),
             None => std::mem::replace(&mut ran.result, Ok((Verdict::Ok, message.clone()))),
         };
         let (verdict, changed) = match result {
@@ -206,7 +206,7 @@ impl Executor {
         }
     }
 
-    fn run(&self, context: &mut CallContext, message: &Msg, how: CallOptions) -> Ran {
+    fn run(&self, context: &mut CallContext, message: &Msg, how: CallOptions) -> RawCallResult {
         let function = &self.function;
         let mut global = self.engine.new_global_runtime_state();
         global.lib.push(function.library.clone());
@@ -228,13 +228,13 @@ impl Executor {
         context.tag = std::mem::take(&mut global.tag);
         let trace = how.is_traced.then(|| Trace { variables: variables(function, &context.scope), prints });
         let result = match ended {
-            Ok(Ok(_)) if is_late => Err(Failure::of(&Fault::timeout().terminate())),
+            Ok(Ok(_)) if is_late => Err(Failure::of(&NativeFailure::timeout().terminate())),
             Ok(Ok(value)) => verdict(function, &context.scope, value),
             Ok(Err(error)) => Err(Failure::of(&error)),
-            Err(panic) => Err(Failure::new(FailureReason::Panic, Position::NONE, panic_text(panic.as_ref()))),
+            Err(panic) => Err(Failure::new(FailureReason::Panic, Position::NONE, panic_message(panic.as_ref()))),
         };
         context.scope.clear();
-        Ran { result, took: begun.elapsed(), operations, trace }
+        RawCallResult { result, took: begun.elapsed(), operations, trace }
     }
 
     #[expect(deprecated, reason = "the other ways to call a function make Rhai's cache anew each time")]
@@ -248,17 +248,17 @@ impl Executor {
 }
 
 /// Returns the verdict and the resulting message: the parameter, or the message returned by the function.
-fn verdict(function: &Function, scope: &Scope<'_>, value: Dynamic) -> Result<(Verdict, Msg), Failure> {
+fn verdict(function: &RuleFunction, scope: &Scope<'_>, value: Dynamic) -> Result<(Verdict, Msg), Failure> {
     let wrong = |text: String| Failure::new(FailureReason::Result, Position::NONE, text);
-    let verdict = if value.is::<Outcome>() {
-        value.cast::<Outcome>().0
+    let verdict = if value.is::<ScriptVerdict>() {
+        value.cast::<ScriptVerdict>().0
     } else if value.is::<Msg>() {
         return Ok((Verdict::Ok, value.cast::<Msg>()));
     } else {
-        // In Rhai the last statement has a value even with a semicolon, as in `state.incr("n");`.
+        // In Rhai, the last statement yields a value even with a trailing semicolon, as in `state.incr("n");`.
         Verdict::Ok
     };
-    // Found by position, because the function may have shadowed the parameter's name.
+    // Look it up by position, because the function may have shadowed the parameter.
     let parameter = scope.iter_raw().nth(function.captured.len());
     let changed = parameter.and_then(|(_, _, value)| value.read_lock::<Msg>().map(|message| message.clone()));
     match changed {
@@ -269,17 +269,17 @@ fn verdict(function: &Function, scope: &Scope<'_>, value: Dynamic) -> Result<(Ve
     }
 }
 
-fn variables(function: &Function, scope: &Scope<'_>) -> Vec<(String, String)> {
+fn variables(function: &RuleFunction, scope: &Scope<'_>) -> Vec<(String, String)> {
     let mut all: Vec<(String, String)> = scope
         .iter()
         .skip(function.captured.len())
         .map(|(name, _, value)| {
-            let mut text = shown_variable(&value);
+            let mut text = format_variable(&value);
             text.truncate(text.floor_char_boundary(VALUE_BYTES_MAX));
             (name.to_owned(), text)
         })
         .collect();
-    // Shadowed variables are left out, as the script cannot see them either.
+    // Omit shadowed variables, since the script can't see them either.
     let mut at = 0;
     while at < all.len() {
         if all[at + 1..].iter().any(|(name, _)| *name == all[at].0) {
@@ -291,17 +291,17 @@ fn variables(function: &Function, scope: &Scope<'_>) -> Vec<(String, String)> {
     all
 }
 
-fn shown_variable(value: &Dynamic) -> String {
+fn format_variable(value: &Dynamic) -> String {
     if let Some(message) = value.read_lock::<Msg>() {
         return message.to_string();
     }
-    if let Some(outcome) = value.read_lock::<Outcome>() {
+    if let Some(outcome) = value.read_lock::<ScriptVerdict>() {
         return outcome.to_string();
     }
     crate::values::number_text(value).unwrap_or_else(|| format!("{value:?}"))
 }
 
-fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
+fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
     format!("native function panicked: {}", text.unwrap_or("unknown cause"))
 }

@@ -1,24 +1,24 @@
-//! Failures of rule calls, as reported by counters, the log and dead letters.
+//! Rule call failures, as reported in counters, the log and dead letters.
 
 use rhai::{EvalAltResult, Position};
 
-/// Kind of a failure. Each kind has its own counter.
+/// The kind of failure. Each kind has its own counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum FailureReason {
-    /// Error in the script: a wrong type, a missing function, a `throw`, or a payload in an unexpected format.
+    /// A script error: a wrong type, a missing function, a `throw`, or a payload in an unexpected format.
     Error,
-    /// More time than the limit.
+    /// The time limit was exceeded.
     Time,
-    /// More nested function calls than the limit.
+    /// The call depth limit was exceeded.
     Depth,
-    /// More memory than the limit: in a value, in all variables, or in the outputs.
+    /// The memory limit was exceeded by a single value, all variables together, or the outputs.
     Size,
     /// The message has passed through too many rules.
     Hops,
-    /// A function of the program panicked.
+    /// A function registered by the host application panicked.
     Panic,
-    /// The rule has replaced its message parameter by another value.
+    /// The rule overwrote its message parameter with a value that is not a message.
     Result,
     /// The rule's state is full.
     State,
@@ -44,7 +44,7 @@ impl FailureReason {
         }
     }
 
-    /// Returns true if the call ended at a resource limit. Rules that reach their limits repeatedly are suspended.
+    /// Returns true if the call hit a resource limit. Rules that do so repeatedly are suspended.
     #[must_use]
     pub const fn is_limit(self) -> bool {
         matches!(self, Self::Time | Self::Depth | Self::Size)
@@ -57,22 +57,22 @@ impl std::fmt::Display for FailureReason {
     }
 }
 
-/// Remedy for a call that needs more memory.
+/// Hint for a call that ran out of memory.
 pub(crate) const MEMORY_ADVICE: &str = "raise `rules.memory_limit`";
 
-/// Maximum length of a failure message in bytes. Messages may contain text from the script, and go to the log.
+/// Maximum length of a failure message in bytes. Messages may contain text from the script and are logged.
 const MESSAGE_BYTES_MAX: usize = 1_024;
 
-/// Failure of a call. The outputs and state changes of the call are discarded.
+/// A failed call. Its outputs and state changes are discarded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
-    /// Kind of the failure.
+    /// The kind of failure.
     pub reason: FailureReason,
-    /// Line in the rule's file, starting at 1; 0 if unknown.
+    /// 1-based line in the rule's file, or 0 if unknown.
     pub line: usize,
-    /// Column in the line, starting at 1; 0 if unknown.
+    /// 1-based column, or 0 if unknown.
     pub column: usize,
-    /// Description of the failure, in one sentence.
+    /// A one-sentence description of the failure.
     pub message: String,
 }
 
@@ -83,7 +83,7 @@ impl Failure {
         Self { reason, line: at.line().unwrap_or(0), column: at.position().unwrap_or(0), message }
     }
 
-    /// Converts an error of Rhai. Nested function calls wrap the error; the position is that of its origin.
+    /// Converts a Rhai error. Nested function calls wrap the error, so the innermost position is used.
     pub(crate) fn of(error: &EvalAltResult) -> Self {
         let mut at = error.position();
         let mut inner = error;
@@ -93,7 +93,7 @@ impl Failure {
                 at = inner.position();
             }
         }
-        let (reason, message) = described(inner);
+        let (reason, message) = classify_error(inner);
         Self::new(reason, at, message)
     }
 }
@@ -107,13 +107,13 @@ impl std::fmt::Display for Failure {
     }
 }
 
-/// Error of a native function with its own failure kind. Scripts can catch the error, but the call still fails if the
-/// function has also marked the call as failed.
+/// A native function's error, with its own failure kind. Scripts can catch it, but the call still fails if the function
+/// also marked the call as failed.
 #[derive(Debug, Clone)]
-pub(crate) struct Fault(pub(crate) FailureReason, pub(crate) String);
+pub(crate) struct NativeFailure(pub(crate) FailureReason, pub(crate) String);
 
-impl Fault {
-    /// Returns the fault of a call that has used up its time.
+impl NativeFailure {
+    /// Returns the error for a call that exceeded its time limit.
     pub(crate) fn timeout() -> Self {
         let text = "time limit exceeded (hint: see `rules.timeout` and `rules.ingress_timeout`)";
         Self(FailureReason::Time, text.to_owned())
@@ -129,7 +129,7 @@ impl Fault {
     }
 }
 
-fn described(error: &EvalAltResult) -> (FailureReason, String) {
+fn classify_error(error: &EvalAltResult) -> (FailureReason, String) {
     use EvalAltResult as E;
     let without_place = || {
         let mut copy = plain(error);
@@ -139,17 +139,17 @@ fn described(error: &EvalAltResult) -> (FailureReason, String) {
         copy
     };
     match error {
-        E::ErrorTerminated(token, ..) => match token.read_lock::<Fault>() {
+        E::ErrorTerminated(token, ..) => match token.read_lock::<NativeFailure>() {
             Some(fault) => (fault.0, fault.1.clone()),
             None => (FailureReason::Error, without_place()),
         },
-        E::ErrorFunctionNotFound(signature, _) => (FailureReason::Error, wrong_types(signature)),
+        E::ErrorFunctionNotFound(signature, _) => (FailureReason::Error, type_mismatch_message(signature)),
         E::ErrorStackOverflow(..) => (FailureReason::Depth, "maximum call depth exceeded".into()),
         E::ErrorDataTooLarge(what, ..) => {
             (FailureReason::Size, format!("value too large: {what} (hint: {MEMORY_ADVICE})"))
         }
         E::ErrorTooManyVariables(..) => (FailureReason::Size, "too many variables".into()),
-        E::ErrorRuntime(value, ..) => match value.read_lock::<Fault>() {
+        E::ErrorRuntime(value, ..) => match value.read_lock::<NativeFailure>() {
             Some(fault) => (fault.0, fault.1.clone()),
             None => (FailureReason::Error, value.to_string()),
         },
@@ -158,8 +158,8 @@ fn described(error: &EvalAltResult) -> (FailureReason, String) {
     }
 }
 
-/// Describes a call of a function that takes other types, with the remedy for the usual causes.
-fn wrong_types(signature: &str) -> String {
+/// Describes a call with the wrong argument types, adding a hint for the common causes.
+fn type_mismatch_message(signature: &str) -> String {
     const TEXT: &str = "&str | ImmutableString | String";
     let advice = if signature.contains(TEXT) {
         " (hint: use `to_number` to convert a string to a number)"

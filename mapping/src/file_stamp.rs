@@ -1,8 +1,8 @@
-//! Detection of file changes by metadata.
+//! Detects file changes from metadata.
 
 use std::{fs::Metadata, time::SystemTime};
 
-/// Metadata of a file that differ after a change. A replaced file has another inode.
+/// File metadata that changes when the file does. A replaced file has a different inode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Stamp {
     modified: Option<SystemTime>,

@@ -1,4 +1,5 @@
-//! Environment given by a program to its rules: limits, lookup tables, and functions, types and modules of the program.
+//! The environment that a host application provides to its rules: limits, lookup tables, and its own functions, types
+//! and modules.
 
 use std::{
     fmt,
@@ -7,13 +8,13 @@ use std::{
 
 use rhai::Engine;
 
-use crate::{engine::Engines, limits::Limits, lookup::Lookups, message::Stage};
+use crate::{engine::Engines, limits::Limits, lookup::LookupTables, message::Stage};
 
 pub(crate) type Registration = Arc<dyn Fn(&mut Engine) + Send + Sync>;
 
-/// Environment for the rules of a program.
+/// The environment that a host application provides to its rules.
 ///
-/// Example with functions and types of the program, here the registers published by a Modbus gateway:
+/// This example registers custom functions and a type to decode the registers published by a Modbus gateway:
 ///
 /// ```
 /// use primer_mapping::{Host, rhai::{Blob, EvalAltResult}};
@@ -71,9 +72,9 @@ pub(crate) type Registration = Arc<dyn Fn(&mut Engine) + Send + Sync>;
 pub struct Host {
     group: Limits,
     ingress: Limits,
-    tables: Arc<Lookups>,
+    tables: Arc<LookupTables>,
     registrations: Vec<Registration>,
-    /// Engines, built on first use and then shared by all loads, because building them takes milliseconds.
+    /// Built on first use and then shared by all loads, because building the engines takes milliseconds.
     engines: OnceLock<Arc<Engines>>,
 }
 
@@ -84,7 +85,7 @@ impl Default for Host {
 }
 
 impl Host {
-    /// Creates an environment with [`Limits::QUEUED`] and [`Limits::INGRESS`], without functions of the program.
+    /// Creates an environment with [`Limits::QUEUED`] and [`Limits::INGRESS`], and no custom functions.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -96,7 +97,7 @@ impl Host {
         }
     }
 
-    /// Sets the limits of the rules of a stage.
+    /// Sets the limits for a stage's rules.
     #[must_use]
     pub fn limits(mut self, stage: Stage, limits: Limits) -> Self {
         match stage {
@@ -107,16 +108,16 @@ impl Host {
         self
     }
 
-    /// Sets the tables for the script function `lookup`.
+    /// Sets the tables used by the `lookup` script function.
     #[must_use]
-    pub fn lookups(mut self, tables: Arc<Lookups>) -> Self {
+    pub fn lookups(mut self, tables: Arc<LookupTables>) -> Self {
         self.tables = tables;
         self.engines = OnceLock::new();
         self
     }
 
-    /// Registers functions, types and modules. `registration` is called for each engine and must do the same each
-    /// time. A function that panics fails the message. A function that does not return blocks its thread, because Rhai
+    /// Registers functions, types and modules. `registration` is called once per engine and must behave the same each
+    /// time. If a function panics, the message fails. A function that never returns blocks its thread, because Rhai
     /// cannot interrupt it.
     #[must_use]
     pub fn register(mut self, registration: impl Fn(&mut Engine) + Send + Sync + 'static) -> Self {
@@ -125,7 +126,7 @@ impl Host {
         self
     }
 
-    /// Returns the limits of a stage.
+    /// Returns the limits for a stage.
     #[must_use]
     pub fn limits_of(&self, stage: Stage) -> &Limits {
         match stage {
@@ -138,7 +139,7 @@ impl Host {
         self.engines.get_or_init(|| Arc::new(Engines::new(self)))
     }
 
-    pub(crate) fn tables(&self) -> &Arc<Lookups> {
+    pub(crate) fn tables(&self) -> &Arc<LookupTables> {
         &self.tables
     }
 

@@ -1,7 +1,7 @@
-//! Rhai rules that route, change and re-enqueue messages.
+//! Rhai rules that route, transform and re-enqueue messages.
 //!
-//! The pure half of the crate compiles scripts, calls a rule with a message and returns the results. It uses no wall
-//! clock, disk or node. The module `run` applies the results on a node.
+//! The pure half of this crate compiles scripts, calls a rule with a message and returns the results, without touching
+//! the wall clock, disk or node. The `run` module applies those results to a node.
 
 #[doc(hidden)]
 pub mod bench;
@@ -56,14 +56,14 @@ pub use self::{
     host::Host,
     limits::{Limits, RULES_PER_FILE_MAX, SCRIPT_BYTES_MAX},
     load_error::{LoadError, LoadErrors},
-    lookup::{LookupError, LookupFormat, LookupReload, Lookups},
-    message::{Content, Msg, Origin, Stage},
-    options::{Begin, Delivery, KeyBy, OnError, RuleOptions},
+    lookup::{LookupError, LookupFormat, LookupReload, LookupTables},
+    message::{MessageContent, Msg, Origin, Stage},
+    options::{Delivery, KeyBy, OnError, QueueStart, RuleOptions},
     output::{Output, Target, Verdict},
     reference::reference,
     rule::Rule,
     ruleset::Ruleset,
-    run::{COMMANDS, Mapping, OWN_QUEUES, Reloaded, RuleStats, view},
+    run::{COMMANDS, Mapping, OWN_QUEUES, ReloadOutcome, RuleStats, view},
     silence::Silence,
     source::Source,
     state::{RuleState, StateChange},

@@ -3,24 +3,24 @@
 use primer_diagnostic::Diagnostic;
 use rhai::Position;
 
-/// Error in a rule file.
+/// An error in a rule file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoadError {
-    /// Name of the file.
+    /// Name of the rule file.
     pub file: String,
-    /// Line of the error, starting at 1; 0 if the error concerns the whole file.
+    /// 1-based line number, or 0 if the error applies to the whole file.
     pub line: usize,
-    /// Column of the error, starting at 1; 0 if the error concerns the whole line.
+    /// 1-based column number, or 0 if the error applies to the whole line.
     pub column: usize,
-    /// Description of the error, in one sentence.
+    /// A one-sentence description of the error.
     pub message: String,
     /// How to fix the error. `Display` prints it below the source line.
     pub hint: Option<String>,
-    /// Text of the line.
+    /// Source text of the affected line.
     pub text: String,
 }
 
-/// Maximum number of bytes shown of a line.
+/// Maximum number of bytes of a source line to show.
 const TEXT_BYTES_MAX: usize = 240;
 
 impl LoadError {
@@ -40,7 +40,7 @@ impl LoadError {
 }
 
 impl LoadError {
-    /// Creates an error that concerns a whole line.
+    /// Creates an error that applies to a whole line.
     pub(crate) fn at_line(file: &str, script: &str, line: usize, error: impl Into<Diagnostic>) -> Self {
         let at = Position::new(u16::try_from(line).unwrap_or(u16::MAX), 0);
         Self::new(file, script, at, error)
@@ -67,7 +67,7 @@ impl LoadError {
         let margin = " ".repeat(line.to_string().len());
         write!(f, "{margin} |\n{line} | {text}\n{margin} |")?;
         if *column > 0 {
-            // Tabs are kept, so that the caret is below its column in any terminal.
+            // Keep tabs, so that the caret lines up in any terminal.
             let before = text.chars().take(column - 1).map(|c| if c == '\t' { c } else { ' ' });
             write!(f, " {}^", before.collect::<String>())?;
         }
@@ -84,7 +84,7 @@ pub(crate) fn summarize(report: &str) -> Diagnostic {
     Diagnostic { message: messages.join("; "), hint: (!hints.is_empty()).then(|| hints.join("; ")) }
 }
 
-/// All errors of all files.
+/// All errors found across all files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoadErrors(pub Vec<LoadError>);
 

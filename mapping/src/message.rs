@@ -1,73 +1,73 @@
-//! Messages as script values. Copies share their memory until one of them is changed.
+//! Messages as script values. Copies share memory until one is modified.
 
 use std::{sync::Arc, time::Duration};
 
 use rhai::ImmutableString;
 
-/// Maximum number of payload bytes in the text form of a message.
+/// Maximum number of payload bytes shown when a message is displayed.
 const SHOWN_BYTES_MAX: usize = 200;
 
-/// Stage of message processing at which a rule runs.
+/// The stage of message processing in which a rule runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub enum Stage {
-    /// After the routing, as a consumer group.
+    /// After routing, as a consumer group.
     #[default]
     Queued,
-    /// Before the routing, as part of the publish.
+    /// Before routing, as part of the publish.
     Ingress,
 }
 
-/// Read-only metadata of a message.
+/// Read-only message metadata.
 #[derive(Debug, Clone, Default)]
 pub struct Origin {
-    /// Client identifier of the publisher.
+    /// The publisher's client identifier.
     pub client: Option<Arc<str>>,
-    /// User name of the publisher.
+    /// The publisher's username.
     pub user: Option<Arc<str>>,
-    /// Time of the publish, in milliseconds since 1970.
+    /// The publish time, in Unix milliseconds.
     pub time_unix_ms: u64,
-    /// Queue from which the message was taken.
+    /// The queue that the message came from.
     pub queue: Option<Arc<str>>,
-    /// Position of the message in the queue.
+    /// The message's position in its queue.
     pub position: u64,
-    /// Number of deliveries to the rule, including the current delivery.
+    /// Number of deliveries to the rule, including this one.
     pub attempt: u32,
-    /// Number of rules through which the message has passed.
+    /// Number of rules that the message has passed through.
     pub hops: u8,
-    /// Original queue, reason and number of deliveries, if the message is a dead letter.
+    /// For a dead letter, the original queue, the reason and the delivery count.
     pub dead: Option<(Arc<str>, &'static str, u32)>,
-    /// True if the message is the last message of a silent topic, and not a new message.
+    /// True if this is the last message of a topic that has gone silent, rather than a new message.
     pub is_silent: bool,
-    /// True if the message is the tick of a timer, and no publish.
+    /// True if this is a timer tick rather than a publish.
     pub is_tick: bool,
     /// ID of the cluster node that the publisher was connected to, if known. Only set for `silence` rules.
     pub node: Option<u64>,
 }
 
-/// Message with copy-on-write content.
+/// A message with copy-on-write content.
 #[derive(Debug, Clone)]
-pub struct Msg(Arc<Content>);
+pub struct Msg(Arc<MessageContent>);
 
-/// Content of a message.
+/// The content of a [`Msg`].
 #[derive(Debug, Clone, Default)]
-pub struct Content {
-    /// Topic of the message.
+pub struct MessageContent {
+    /// The topic name.
     pub topic: ImmutableString,
-    /// Payload of the message.
+    /// The raw payload bytes.
     pub payload: Arc<[u8]>,
     /// Quality of service, 0 to 2.
     pub qos: u8,
-    /// True if the message is retained.
+    /// The retain flag.
     pub retain: bool,
-    /// Properties in the encoding of [`primer_core::properties`].
+    /// Properties, encoded as in [`primer_core::properties`].
     pub properties: Arc<[u8]>,
     /// Time until the message expires.
     pub ttl: Option<Duration>,
     /// Priority in a queue, 0 to 9.
     pub priority: Option<u8>,
-    /// Key by which a queue keeps messages in order.
+    /// The ordering key used by queues.
     pub key: Option<Arc<[u8]>>,
-    /// Identifier by which a queue detects duplicates.
+    /// The deduplication ID used by queues.
     pub id: Option<Arc<[u8]>>,
     /// Read-only metadata.
     pub origin: Arc<Origin>,
@@ -76,28 +76,28 @@ pub struct Content {
 impl Msg {
     /// Creates a message.
     #[must_use]
-    pub fn new(content: Content) -> Self {
+    pub fn new(content: MessageContent) -> Self {
         Self(Arc::new(content))
     }
 
     /// Returns the content.
     #[must_use]
-    pub fn content(&self) -> &Content {
+    pub fn content(&self) -> &MessageContent {
         &self.0
     }
 
-    /// Returns the content for changes. Copies of the message are not affected.
-    pub fn content_mut(&mut self) -> &mut Content {
+    /// Returns a mutable reference to the content. Copies of the message are not affected.
+    pub fn content_mut(&mut self) -> &mut MessageContent {
         Arc::make_mut(&mut self.0)
     }
 
-    /// Returns the size of topic, properties and payload in bytes.
+    /// Returns the combined size of the topic, properties and payload in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.0.topic.len() + self.0.properties.len() + self.0.payload.len()
     }
 
-    /// Returns true if both messages share their memory, so neither has been changed.
+    /// Returns true if both messages share the same memory, meaning neither has been modified.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)

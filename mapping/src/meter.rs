@@ -1,7 +1,7 @@
-//! Limits and counters of the call on this thread, for Rhai's progress and print hooks.
+//! Limits and counters for the current thread's call, used by Rhai's progress and print hooks.
 //!
-//! The hooks belong to the engine and receive no context, so the data is in a thread-local. A thread runs one call at a
-//! time. A nested call (a native function that runs a rule) restores the previous data at its end.
+//! The hooks belong to the engine and receive no context, so this data is thread-local. A thread runs one call at a
+//! time. A nested call (a native function that runs a rule) restores the previous data when it ends.
 
 use std::{cell::RefCell, time::Duration};
 
@@ -10,16 +10,16 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 
 use crate::{
-    failure::Fault,
+    failure::NativeFailure,
     limits::{Limits, PRINTS_MAX},
 };
 
-/// Number of operations between two deadline checks.
+/// Number of operations between deadline checks.
 const OPERATIONS_A_LOOK: u64 = 256;
-/// Multiple of its time after which a call ends even if it only waits, as in a function of the program.
+/// A call is aborted after this multiple of its time limit even if it is only waiting, such as in a host function.
 const WAITING_FACTOR: u32 = 50;
 
-/// Maximum number of bytes kept of a printed line.
+/// Printed lines are truncated to this many bytes.
 const PRINT_BYTES_MAX: usize = 1_024;
 
 thread_local! {
@@ -27,17 +27,17 @@ thread_local! {
 }
 
 struct Meter {
-    /// Operations so far. Rhai's own counter misses the operations of callbacks (`map`, `filter`).
+    /// Operations so far. Rhai's own counter misses operations in callbacks (`map`, `filter`).
     operations: u64,
-    /// Operation count at which the time is checked next.
+    /// Operation count at which the deadline is next checked.
     next_look: u64,
-    /// True once the time is over. It is kept, because some of Rhai's functions continue after a callback has failed.
+    /// True once the deadline has passed. This is sticky, because some Rhai functions continue after a callback fails.
     is_late: bool,
     timeout: Duration,
     memory_bytes: usize,
-    /// Beginning of the call; `None` outside of calls.
+    /// When the call started, or `None` outside a call.
     begun: Option<Instant>,
-    /// Processor time of the thread at which the call ends; `None` until the first check.
+    /// The thread CPU time at which the call times out, or `None` until the first check.
     processor_deadline: Option<Duration>,
     prints: Vec<String>,
 }
@@ -54,10 +54,10 @@ impl Meter {
         prints: Vec::new(),
     };
 
-    /// Returns true if the call has used up its time.
+    /// Returns true if the call has exceeded its time limit.
     ///
-    /// The time is that of the processor, so that the load of other clients fails no call. That clock costs a system
-    /// call, which a call of the usual length is spared. The wall clock stands in for it until the first check.
+    /// The limit applies to CPU time, so that load from other clients cannot fail a call. Reading that clock costs a
+    /// system call, which calls of typical length avoid: the wall clock is used instead up to the first check.
     #[cold]
     fn look(&mut self) -> bool {
         let Some(elapsed) = self.begun.map(|begun| begun.elapsed()) else { return false };
@@ -72,21 +72,21 @@ impl Meter {
     }
 }
 
-/// Holds the data of the enclosing call, and restores it when dropped.
-pub(crate) struct Guard(Meter);
+/// Holds the enclosing call's data and restores it on drop.
+pub(crate) struct MeterGuard(Meter);
 
 /// Starts a call with these limits.
-pub(crate) fn enter(timeout: Duration, memory_bytes: usize, begun: Instant) -> Guard {
-    Guard(METER.replace(Meter { timeout, memory_bytes, begun: Some(begun), ..Meter::IDLE }))
+pub(crate) fn enter(timeout: Duration, memory_bytes: usize, begun: Instant) -> MeterGuard {
+    MeterGuard(METER.replace(Meter { timeout, memory_bytes, begun: Some(begun), ..Meter::IDLE }))
 }
 
-impl Guard {
+impl MeterGuard {
     /// Returns the number of operations so far.
     pub(crate) fn operations(&self) -> u64 {
         METER.with_borrow(|meter| meter.operations)
     }
 
-    /// Returns true if a check has found the time used up, regardless of the call's result.
+    /// Returns true if a check found that the deadline had passed, regardless of the call's result.
     pub(crate) fn is_late(&self) -> bool {
         METER.with_borrow(|meter| meter.is_late)
     }
@@ -97,42 +97,42 @@ impl Guard {
     }
 }
 
-impl Drop for Guard {
+impl Drop for MeterGuard {
     fn drop(&mut self) {
         METER.with_borrow_mut(|meter| std::mem::swap(meter, &mut self.0));
     }
 }
 
-/// Returns the memory limit of the call; the default outside of calls.
+/// Returns the current call's memory limit, or the default outside a call.
 pub(crate) fn memory_bytes() -> usize {
     METER.with_borrow(|meter| meter.memory_bytes)
 }
 
-/// Progress hook of Rhai, called for each operation. Returns the fault if the call must end.
+/// Rhai's progress hook, called for each operation. Returns the error if the call must be aborted.
 pub(crate) fn on_progress(_of_this_function: u64) -> Option<Dynamic> {
     let is_late = METER.with_borrow_mut(|meter| {
         meter.operations += 1;
         meter.operations >= meter.next_look && meter.look()
     });
-    is_late.then(|| Dynamic::from(Fault::timeout()))
+    is_late.then(|| Dynamic::from(NativeFailure::timeout()))
 }
 
-/// Schedules a check of the time for the next operation, after a native function has done much work at once.
-pub(crate) fn look_soon() {
+/// Schedules a deadline check for the next operation. Use this after a native function has done a lot of work.
+pub(crate) fn schedule_deadline_check() {
     METER.with_borrow_mut(|meter| meter.next_look = 0);
 }
 
-/// Checks the time now, for native functions with much work.
+/// Checks the deadline immediately, for long-running native functions.
 ///
 /// # Errors
-/// The call must end.
-pub(crate) fn look_now() -> Result<(), Box<EvalAltResult>> {
-    if METER.with_borrow_mut(Meter::look) { Err(Fault::timeout().terminate()) } else { Ok(()) }
+/// Fails if the call has exceeded its time limit.
+pub(crate) fn check_deadline_now() -> Result<(), Box<EvalAltResult>> {
+    if METER.with_borrow_mut(Meter::look) { Err(NativeFailure::timeout().terminate()) } else { Ok(()) }
 }
 
-/// Print hook of Rhai. Keeps the printed line for the trace.
+/// Rhai's print hook. Records the line for the trace.
 pub(crate) fn on_print(text: &str) {
-    look_soon(); // converting a large value to text takes long
+    schedule_deadline_check(); // converting a large value to text takes long
     METER.with_borrow_mut(|meter| {
         if meter.prints.len() < PRINTS_MAX {
             meter.prints.push(text[..text.floor_char_boundary(PRINT_BYTES_MAX)].to_owned());

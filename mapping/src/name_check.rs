@@ -1,8 +1,8 @@
-//! Check for functions and variables used in a script but defined nowhere. Rhai reports such names only when the line
-//! runs, which may be as late as the first alarm.
+//! Finds functions and variables that a script uses but never defines. Rhai only reports such names when the line runs,
+//! which may not be until the first alarm.
 //!
-//! The check has no type information: a method is known if any type has it. Names that a script may define itself (a
-//! closure in a variable or in a map) count as known.
+//! The check has no type information, so a method is considered known if any type has it. So are names that a script
+//! might define itself, such as a closure in a variable or a map.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use rhai::{AST, ASTNode, Array, Dynamic, Engine, Expr, FnCallExpr, Map, Position
 
 use crate::{
     destinations,
-    engine::{CONSTANTS, Catalogue},
+    engine::{CONSTANTS, FunctionCatalog},
 };
 
 /// Functions that are part of the Rhai language.
@@ -20,26 +20,26 @@ const BUILT_IN: &[&str] =
 
 /// Names defined by a script, with the parameter counts of its functions.
 #[derive(Default)]
-struct Own {
+struct ScriptNames {
     functions: BTreeMap<String, BTreeSet<usize>>,
-    /// Parameters of all functions. They include the variables captured by closures, whether defined outside of
-    /// the closure or not.
+    /// The parameters of all functions. This includes variables captured by closures, whether or not they are defined
+    /// outside the closure.
     parameters: BTreeSet<String>,
     variables: BTreeSet<String>,
     fields: BTreeSet<String>,
 }
 
 /// Returns an error for each unknown name, with its position.
-pub(crate) fn unknown(ast: &AST, engine: &Engine, catalogue: &Catalogue) -> Vec<(Position, Diagnostic)> {
-    let own = Own::of(ast);
-    let check = Check { own: &own, engine, catalogue };
+pub(crate) fn unknown(ast: &AST, engine: &Engine, catalogue: &FunctionCatalog) -> Vec<(Position, Diagnostic)> {
+    let own = ScriptNames::of(ast);
+    let check = NameChecker { own: &own, engine, catalogue };
     let mut errors = Vec::new();
     check.walk(&ast.clone_statements_only(), &BTreeSet::new(), &mut errors);
     for function in ast.iter_functions() {
         let parameters = function.params.iter().copied().collect();
         check.walk(&destinations::only(ast, function.name, function.params.len()), &parameters, &mut errors);
     }
-    // The walk can find a name several times at the same position, for instance in a closure. Each is reported once.
+    // The walk can visit the same name and position several times, for example in a closure. Report each only once.
     errors.sort_by(|(at, error), (other_at, other)| (at, &error.message).cmp(&(other_at, &other.message)));
     errors.dedup();
     errors
@@ -72,13 +72,13 @@ pub(crate) fn calls(ast: &AST, name: &str) -> bool {
     is_called
 }
 
-struct Check<'c> {
-    own: &'c Own,
+struct NameChecker<'c> {
+    own: &'c ScriptNames,
     engine: &'c Engine,
-    catalogue: &'c Catalogue,
+    catalogue: &'c FunctionCatalog,
 }
 
-impl Check<'_> {
+impl NameChecker<'_> {
     /// Checks one function, or the top-level code. `parameters` includes the variables captured by a closure, because
     /// Rhai looks them up by name.
     fn walk(&self, ast: &AST, parameters: &BTreeSet<&str>, errors: &mut Vec<(Position, Diagnostic)>) {
@@ -102,7 +102,7 @@ impl Check<'_> {
     }
 }
 
-impl Own {
+impl ScriptNames {
     fn is_variable(&self, name: &str) -> bool {
         self.variables.contains(name) || self.parameters.contains(name)
     }
@@ -124,7 +124,7 @@ impl Own {
                 Some(ASTNode::Expr(Expr::Map(map, _))) => {
                     own.fields.extend(map.0.iter().map(|(name, _)| name.name.to_string()));
                 }
-                Some(ASTNode::Expr(Expr::DynamicConstant(value, _))) => own.see_fields(value),
+                Some(ASTNode::Expr(Expr::DynamicConstant(value, _))) => own.collect_field_names(value),
                 Some(ASTNode::Expr(Expr::Property(property, _))) => {
                     own.fields.insert(property.2.to_string());
                 }
@@ -135,21 +135,26 @@ impl Own {
         own
     }
 
-    /// Collects the field names of maps evaluated by Rhai during parsing, nested maps included. The expression depth
-    /// limits the nesting.
-    fn see_fields(&mut self, value: &Dynamic) {
+    /// Collects the field names of maps that Rhai evaluated at parse time, including nested maps. The expression depth
+    /// limit bounds the nesting.
+    fn collect_field_names(&mut self, value: &Dynamic) {
         if let Some(map) = value.read_lock::<Map>() {
             for (name, value) in map.iter() {
                 self.fields.insert(name.to_string());
-                self.see_fields(value);
+                self.collect_field_names(value);
             }
         } else if let Some(array) = value.read_lock::<Array>() {
-            array.iter().for_each(|value| self.see_fields(value));
+            array.iter().for_each(|value| self.collect_field_names(value));
         }
     }
 }
 
-fn function(call: &FnCallExpr, at: Position, own: &Own, catalogue: &Catalogue) -> Option<(Position, Diagnostic)> {
+fn function(
+    call: &FnCallExpr,
+    at: Position,
+    own: &ScriptNames,
+    catalogue: &FunctionCatalog,
+) -> Option<(Position, Diagnostic)> {
     let name = call.name.as_str();
     if call.is_operator_call() || !rhai::is_valid_identifier(name) || BUILT_IN.contains(&name) {
         return None;
@@ -158,17 +163,22 @@ fn function(call: &FnCallExpr, at: Position, own: &Own, catalogue: &Catalogue) -
     if call.is_qualified() {
         let path: Vec<&str> = call.namespace.path.iter().map(|part| part.name.as_str()).collect();
         let full = format!("{}::{name}", path.join("::"));
-        return complaint("function", &full, count, catalogue.functions.get(&full), at, own, catalogue);
+        return check_call_signature("function", &full, count, catalogue.functions.get(&full), at, own, catalogue);
     }
     if own.is_variable(name) {
         return None;
     }
     let mut counts = catalogue.functions.get(name).cloned().unwrap_or_default();
     counts.extend(own.functions.get(name).into_iter().flatten());
-    complaint("function", name, count, Some(&counts), at, own, catalogue)
+    check_call_signature("function", name, count, Some(&counts), at, own, catalogue)
 }
 
-fn method(call: &FnCallExpr, at: Position, own: &Own, catalogue: &Catalogue) -> Option<(Position, Diagnostic)> {
+fn method(
+    call: &FnCallExpr,
+    at: Position,
+    own: &ScriptNames,
+    catalogue: &FunctionCatalog,
+) -> Option<(Position, Diagnostic)> {
     let name = call.name.as_str();
     if BUILT_IN.contains(&name) || own.is_variable(name) || own.fields.contains(name) {
         return None;
@@ -178,17 +188,17 @@ fn method(call: &FnCallExpr, at: Position, own: &Own, catalogue: &Catalogue) -> 
     let scripts = own.functions.get(name).into_iter().flatten();
     let counts: BTreeSet<usize> =
         natives.chain(scripts.flat_map(|count| [Some(*count), count.checked_sub(1)]).flatten()).collect();
-    complaint("method", name, call.args.len(), Some(&counts), at, own, catalogue)
+    check_call_signature("method", name, call.args.len(), Some(&counts), at, own, catalogue)
 }
 
-fn complaint(
+fn check_call_signature(
     kind: &str,
     name: &str,
     count: usize,
     counts: Option<&BTreeSet<usize>>,
     at: Position,
-    own: &Own,
-    catalogue: &Catalogue,
+    own: &ScriptNames,
+    catalogue: &FunctionCatalog,
 ) -> Option<(Position, Diagnostic)> {
     let arguments = |count: usize| if count == 1 { "1 argument".to_owned() } else { format!("{count} arguments") };
     let counts = counts.filter(|counts| !counts.is_empty());
@@ -207,12 +217,12 @@ fn complaint(
     Some((at, text.into()))
 }
 
-fn unknown_variable(name: &str, at: Position, own: &Own, engine: &Engine) -> Option<(Position, Diagnostic)> {
+fn unknown_variable(name: &str, at: Position, own: &ScriptNames, engine: &Engine) -> Option<(Position, Diagnostic)> {
     let is_constant = CONSTANTS.iter().any(|(constant, _)| *constant == name);
     if is_constant || own.functions.contains_key(name) {
         return None;
     }
-    // The program may have registered constants, and the engine does not list them.
+    // The host application may have registered constants, which the engine does not list.
     if engine.eval_expression::<Dynamic>(name).is_ok() {
         return None;
     }

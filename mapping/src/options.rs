@@ -1,5 +1,5 @@
-//! Options of a rule: the map in `rule(id, source, #{...}, fn)`. Unknown options, and options that do not apply to the
-//! rule's stage and source, are errors with a list of the allowed options.
+//! Rule options: the map in `rule(id, source, #{...}, fn)`. An option that is unknown, or doesn't apply to the rule's
+//! stage and source, causes an error that lists the allowed options.
 
 use std::time::Duration;
 
@@ -13,87 +13,87 @@ use crate::{
     timer,
 };
 
-/// Delivery guarantee of a rule.
+/// A rule's delivery guarantee.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Delivery {
-    /// Delivers a message again until the rule has processed it.
+    /// Redelivers a message until the rule has processed it.
     #[default]
     AtLeastOnce,
     /// Acknowledges a message before the rule receives it.
     AtMostOnce,
 }
 
-/// Policy for messages whose call fails.
+/// What to do with a message when its call fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnError {
-    /// Moves the message to the dead letters (`queued`).
+    /// Dead-letters the message (`queued`).
     DeadLetter,
-    /// Delivers the message again up to `retries` times, then moves it to the dead letters (`queued`).
+    /// Redelivers the message up to `retries` times, then dead-letters it (`queued`).
     Retry,
     /// Acknowledges the message (`queued`), or passes it on unchanged (`ingress`).
     Pass,
-    /// Refuses the publish (`ingress`).
+    /// Rejects the publish (`ingress`).
     Refuse,
     /// Acknowledges and discards the message (`ingress`).
     Drop,
 }
 
-/// Key by which the messages of a rule are kept in order.
+/// The ordering key for a rule's messages.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum KeyBy {
-    /// Topic of the message.
+    /// The message's topic.
     #[default]
     Topic,
-    /// Client identifier of the publisher.
+    /// The publisher's client identifier.
     Publisher,
-    /// No key: a retried message delays no other message.
+    /// No ordering: retrying a message does not delay any others.
     None,
-    /// Value of the user property with this name.
+    /// The value of the user property with this name.
     Header(String),
 }
 
-/// Start position of a rule on a queue.
+/// Where a rule starts reading a queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Begin {
-    /// Oldest message in the queue.
+pub enum QueueStart {
+    /// The oldest message in the queue.
     #[default]
     Oldest,
-    /// Next message to arrive.
+    /// The next message to arrive.
     Now,
 }
 
-/// Options of a rule.
+/// The options that a rule was declared with.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RuleOptions {
-    /// Stage at which the rule runs.
+    /// The stage in which the rule runs.
     pub stage: Stage,
     /// Delivery guarantee.
     pub mode: Delivery,
-    /// Policy for messages whose call fails.
+    /// What to do with a message when its call fails.
     pub on_error: OnError,
-    /// Number of retries before a failed message goes to the dead letters.
+    /// Number of retries before a failed message is dead-lettered.
     pub retries: u32,
     /// Delay before each retry.
     pub retry_delay: Duration,
-    /// Key by which messages are kept in order.
+    /// Messages with the same key are processed in order.
     pub key: KeyBy,
-    /// Maximum number of messages in the rule's own queue; the node's default if `None`.
+    /// Maximum number of messages in the rule's own queue, or `None` for the node's default.
     pub max_messages: Option<u64>,
-    /// Maximum number of bytes in the rule's own queue; the node's default if `None`.
+    /// Maximum size in bytes of the rule's own queue, or `None` for the node's default.
     pub max_bytes: Option<u64>,
-    /// Policy for messages that arrive when the rule's own queue is full.
+    /// What to do when the rule's own queue is full.
     pub overflow: Option<Overflow>,
-    /// Start position, for a rule on a queue.
-    pub from: Begin,
-    /// True if the rule may be part of a cycle of rules.
+    /// Where to start reading, if the source is a queue.
+    pub from: QueueStart,
+    /// True if the rule is allowed to be part of a message loop.
     pub may_loop: bool,
-    /// Maximum time per call; the limit of the stage if `None`.
+    /// Time limit per call, or `None` for the stage's limit.
     pub timeout: Option<Duration>,
     /// Period of the rule's timer, if it has one.
     pub every: Option<Duration>,
 }
 
-/// Options for the reference: name, values, description.
+/// The options as shown in the reference: name, values and description.
 pub(crate) const OPTIONS: [(&str, &str, &str); 13] = [
     (
         "stage",
@@ -131,7 +131,7 @@ pub(crate) const OPTIONS: [(&str, &str, &str); 13] = [
     ),
 ];
 
-/// Options allowed for a rule of stage `queued` on a topic.
+/// Options allowed for a `queued` rule on a topic.
 const GROUP_TOPIC: &[&str] = &[
     "stage",
     "mode",
@@ -146,16 +146,16 @@ const GROUP_TOPIC: &[&str] = &[
     "timeout",
     "every",
 ];
-/// Options allowed for a rule of stage `queued` on a queue.
+/// Options allowed for a `queued` rule on a queue.
 const GROUP_QUEUE: &[&str] =
     &["stage", "mode", "on_error", "retries", "retry_delay", "from", "may_loop", "timeout", "every"];
-/// Options allowed for a rule of stage `ingress`.
+/// Options allowed for an `ingress` rule.
 const INGRESS: &[&str] = &["stage", "on_error", "may_loop", "timeout"];
 
 impl RuleOptions {
-    /// Returns the default options of a stage.
+    /// Returns the default options for a stage.
     #[must_use]
-    pub fn of_stage(stage: Stage) -> Self {
+    pub fn defaults_for_stage(stage: Stage) -> Self {
         Self {
             stage,
             mode: Delivery::default(),
@@ -166,17 +166,17 @@ impl RuleOptions {
             max_messages: None,
             max_bytes: None,
             overflow: None,
-            from: Begin::default(),
+            from: QueueStart::default(),
             may_loop: false,
             timeout: None,
             every: None,
         }
     }
 
-    /// Reads the options from the map of a script. `timeout_of` returns the time limit of a stage.
+    /// Parses the options from a script's map. `timeout_of` returns a stage's time limit.
     ///
     /// # Errors
-    /// An option is unknown or invalid. The message contains the option and the allowed values.
+    /// Fails if an option is unknown or invalid. The message names the option and the allowed values.
     pub(crate) fn read(map: &Map, source: &Source, timeout_of: impl Fn(Stage) -> Duration) -> Result<Self, String> {
         let stage = match map.get("stage") {
             None => Stage::Queued,
@@ -190,7 +190,7 @@ impl RuleOptions {
             (Stage::Queued, Source::Topics(_)) => GROUP_TOPIC,
             (Stage::Queued, Source::Queue(_)) => GROUP_QUEUE,
         };
-        let mut options = Self::of_stage(stage);
+        let mut options = Self::defaults_for_stage(stage);
         for (name, value) in map {
             if !allowed.contains(&name.as_str()) {
                 return Err(unknown(name, stage, source, allowed));
@@ -223,8 +223,8 @@ impl RuleOptions {
                 ];
                 self.overflow = Some(one_of(name, value, &all)?);
             }
-            "from" => self.from = one_of(name, value, &[("oldest", Begin::Oldest), ("now", Begin::Now)])?,
-            "may_loop" => self.may_loop = one_of_bool(name, value)?,
+            "from" => self.from = one_of(name, value, &[("oldest", QueueStart::Oldest), ("now", QueueStart::Now)])?,
+            "may_loop" => self.may_loop = parse_bool_option(name, value)?,
             "timeout" => {
                 let timeout = duration::of(value).map_err(|error| format!("`{name}`: {error}"))?;
                 if timeout.is_zero() || timeout > timeout_max {
@@ -283,7 +283,7 @@ fn one_of<T: Copy>(name: &str, value: &Dynamic, allowed: &[(&str, T)]) -> Result
     Err(format!("`{name}` must be {}, got {}", words.join(" or "), shown(value)))
 }
 
-fn one_of_bool(name: &str, value: &Dynamic) -> Result<bool, String> {
+fn parse_bool_option(name: &str, value: &Dynamic) -> Result<bool, String> {
     value.as_bool().map_err(|_| format!("`{name}` must be true or false, got {}", shown(value)))
 }
 
@@ -301,7 +301,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reference_has_the_options_that_there_are() {
+    fn documented_options_match_supported_options() {
         for name in GROUP_TOPIC.iter().chain(GROUP_QUEUE).chain(INGRESS) {
             assert!(OPTIONS.iter().any(|(known, ..)| known == name), "{name}");
         }

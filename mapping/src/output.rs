@@ -1,40 +1,40 @@
-//! Results of a call: outputs and verdict.
+//! What a call produces: outputs and a verdict.
 
 use std::time::Duration;
 
 use crate::message::Msg;
 
-/// Destination of an output.
+/// The destination of an output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
-    /// Subscribers of the message's topic, and the queues bound to the topic.
+    /// The subscribers to the message's topic, and the queues bound to it.
     Topic,
-    /// Queue of this name.
+    /// The queue with this name.
     Queue(String),
 }
 
-/// Message produced by a rule.
+/// A message produced by a rule.
 #[derive(Debug, Clone)]
 pub struct Output {
-    /// Destination of the message.
+    /// Where to send the message.
     pub target: Target,
-    /// Message to send. A queue uses its priority, key, identifier and time to live.
+    /// The message to send. Queues use its priority, key, identifier and time to live.
     pub message: Msg,
     /// Delay before the message is sent.
     pub delay: Option<Duration>,
 }
 
-/// Decision of a rule about its message.
+/// A rule's decision about its message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// Passes the message on with all changes (`ingress`), or acknowledges it (`queued`).
+    /// Passes the message on with any changes (`ingress`), or acknowledges it (`queued`).
     Ok,
-    /// Acknowledges the message and ends its processing.
+    /// Acknowledges the message and stops processing it.
     Drop,
-    /// Delivers the message again after this delay (`queued`).
+    /// Redelivers the message after this delay (`queued`).
     Retry(Duration),
-    /// Moves the message to the dead letters, with this reason in the header `primer-reason` (`queued`).
+    /// Dead-letters the message, with this reason in the `primer-reason` header (`queued`).
     DeadLetter(String),
-    /// Refuses the publish with this MQTT 5.0 reason code (`ingress`). The text goes to the log.
+    /// Rejects the publish with this MQTT 5.0 reason code (`ingress`). The string is logged.
     Refuse(u8, String),
 }

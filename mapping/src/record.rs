@@ -3,9 +3,9 @@
 //! ```json
 //! {"topic": "plant/7/temp", "payload": "{\"celsius\":21.5}", "qos": 1, "retain": false, "time": 1795900000000}
 //! ```
-//! Bytes that are not UTF-8 are in a member with the suffix `_base64`. A record needs `topic` and a payload. Unknown
-//! members are refused, because a message with a misspelt header would otherwise be tried without the header. Times to
-//! live are in whole milliseconds.
+//! Non-UTF-8 data is stored in a field with the `_base64` suffix. A record requires `topic` and a payload. Unknown
+//! fields are rejected, because a message with a misspelled header field would otherwise be tested without the header.
+//! TTLs are in whole milliseconds.
 
 mod members;
 #[cfg(test)]
@@ -21,10 +21,10 @@ use primer_core::{
 use serde_json::{Map, Value, json};
 
 pub use self::members::RecordError;
-use self::members::{Members, bad};
-use crate::message::{Content, Msg, Origin};
+use self::members::{RecordFields, bad};
+use crate::message::{MessageContent, Msg, Origin};
 
-/// All members of a record, also shown in the error for an unknown member.
+/// All record fields. Also listed in the error for an unknown field.
 const MEMBERS: [&str; 24] = [
     "topic",
     "payload",
@@ -52,17 +52,17 @@ const MEMBERS: [&str; 24] = [
     "correlation_base64",
 ];
 
-/// Members of `dead`.
+/// The fields of `dead`.
 const DEAD_MEMBERS: [&str; 3] = ["queue", "reason", "deliveries"];
 
-/// Reasons for dead letters: the allowed values of `reason` in `dead`.
+/// Dead letter reasons: the allowed values of `reason` in `dead`.
 pub const REASONS: [&str; 4] = ["rejected", "max_deliveries", "overflow", "rule"];
 
 /// Converts a message to JSON.
 #[must_use]
 pub fn to_json(message: &Msg) -> Value {
-    let Content { topic, payload, qos, retain, properties, ttl, priority, key, id, origin } = message.content();
-    // Only arriving messages are recorded, not the repeated last messages of silent topics.
+    let MessageContent { topic, payload, qos, retain, properties, ttl, priority, key, id, origin } = message.content();
+    // Only incoming messages are recorded, not the replayed last messages of silent topics.
     let Origin { client, user, time_unix_ms, queue, position, attempt, hops, dead, .. } = &**origin;
     let mut all = Map::new();
     let mut add = |name: &str, value: Value| drop(all.insert(name.to_owned(), value));
@@ -103,14 +103,14 @@ pub fn to_json(message: &Msg) -> Value {
     Value::Object(all)
 }
 
-/// Reads a message from JSON. Missing members have the values of a first publish: QoS 0, not retained,
-/// published in 1970, first attempt. A payload may also be an object, an array, a number or a boolean; its JSON
-/// text is then the payload.
+/// Parses a message from JSON. Missing fields default to those of a first publish: QoS 0, not retained, published at
+/// the Unix epoch, first attempt. The payload may also be an object, array, number or boolean, in which case its JSON
+/// text is used.
 ///
 /// # Errors
-/// A member is missing, unknown or invalid. The message contains the member and the allowed values.
+/// Fails if a field is missing, unknown or invalid. The message names the field and the allowed values.
 pub fn from_json(value: &Value) -> Result<Msg, RecordError> {
-    let all = Members::of(value, &MEMBERS)?;
+    let all = RecordFields::of(value, &MEMBERS)?;
     let topic = all.text("topic")?.ok_or(RecordError::Missing("topic"))?;
     if let Err(error) = check_topic(topic) {
         return Err(bad("topic", &json!(topic), format!("a valid publish topic ({error})")));
@@ -137,7 +137,7 @@ pub fn from_json(value: &Value) -> Result<Msg, RecordError> {
         dead: all.get("dead").map(dead).transpose()?,
         ..Origin::default()
     };
-    Ok(Msg::new(Content {
+    Ok(Msg::new(MessageContent {
         topic: topic.into(),
         payload: payload.ok_or(RecordError::Missing("payload"))?.into(),
         qos: all.number("qos", 0, 2)?.map_or(0, |qos| qos as u8),
@@ -159,7 +159,7 @@ fn dead(value: &Value) -> Result<(Arc<str>, &'static str, u32), RecordError> {
     let Value::Object(_) = value else {
         return Err(bad("dead", value, "{\"queue\":NAME,\"reason\":REASON,\"deliveries\":N}"));
     };
-    let all = Members::of(value, &DEAD_MEMBERS)?;
+    let all = RecordFields::of(value, &DEAD_MEMBERS)?;
     let reason = all.text("reason")?.ok_or(RecordError::Missing("reason"))?;
     let known = REASONS.iter().find(|known| **known == reason);
     Ok((
@@ -169,8 +169,8 @@ fn dead(value: &Value) -> Result<(Arc<str>, &'static str, u32), RecordError> {
     ))
 }
 
-/// Returns the encoded properties, either from `properties_base64` or from the members for single properties.
-fn properties(all: &Members<'_>) -> Result<Vec<u8>, RecordError> {
+/// Returns the encoded properties, either from `properties_base64` or from the individual property fields.
+fn properties(all: &RecordFields<'_>) -> Result<Vec<u8>, RecordError> {
     let mut encoded = Vec::new();
     if let Some(whole) = all.base64("properties_base64")? {
         let is_whole = Properties::of(&whole).all(|property| put(&mut encoded, property));
@@ -202,8 +202,8 @@ fn properties(all: &Members<'_>) -> Result<Vec<u8>, RecordError> {
         Some(Value::Object(headers)) => {
             for (name, value) in headers {
                 let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-                for one in values {
-                    let text = one.as_str().ok_or_else(|| wrong(&json!({name.as_str(): one})))?;
+                for item in values {
+                    let text = item.as_str().ok_or_else(|| wrong(&json!({name.as_str(): item})))?;
                     add("headers", Property::User(name, text))?;
                 }
             }

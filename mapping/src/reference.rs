@@ -1,5 +1,4 @@
-//! Generator of the script reference. Its source is the list of registered functions, so the reference
-//! is always complete.
+//! Generates the script reference from the registered functions, so that it is always complete.
 
 use std::{collections::BTreeSet, fmt::Write};
 
@@ -18,7 +17,7 @@ use crate::{
     options::OPTIONS,
 };
 
-/// Signatures of functions, each with its description.
+/// Function signatures and their descriptions.
 type Functions = Vec<(String, String)>;
 
 /// Introduction to the reference.
@@ -49,30 +48,30 @@ Rules are written in [Rhai](https://rhai.rs/book/). Its standard library is avai
 A duration is a number of milliseconds or a string such as `\"500ms\"`, `\"5s\"`, `\"2m\"`, `\"1h\"` or `\"3d\"`.
 ";
 
-/// Introduction to the section about tables.
+/// Introduction to the section on lookup tables.
 const LOOKUPS: &str = "\
 Each `.csv` or `.json` file in the rules directory is a lookup table, and is reloaded when it changes. A CSV file needs
 a header row, and its first column is the key. A JSON file contains either an object that maps keys to values, or an
 array of objects that each have a `key`, `id` or `name` field.";
 
-/// Returns the script reference in Markdown, with the functions registered by the program.
+/// Returns the script reference in Markdown, including the functions registered by the host application.
 #[must_use]
 pub fn reference(host: &Host) -> String {
     let mut page = String::from(INTRODUCTION);
-    put_section(&mut page, "Rules", "", &functions_of_module(&declaration::module()));
-    put_options(&mut page);
+    write_reference_section(&mut page, "Rules", "", &module_functions(&declaration::module()));
+    write_options_table(&mut page);
     page.push_str("\n## Predefined names\n\n");
     for (name, text) in CONSTANTS {
         put(&mut page, format_args!("- `{name}`: {text}\n"));
     }
     for (title, text, functions) in sections(host) {
-        put_section(&mut page, title, text, &functions);
+        write_reference_section(&mut page, title, text, &functions);
     }
-    put_limits(&mut page, host);
+    write_limits_table(&mut page, host);
     page
 }
 
-/// Returns the functions that a rule can call, beside those of Rhai.
+/// Returns the functions that a rule can call in addition to Rhai's own.
 pub(crate) fn functions(host: &Host) -> Vec<ScriptFunction> {
     let mut all = Vec::new();
     for (title, _, functions) in sections(host) {
@@ -82,28 +81,29 @@ pub(crate) fn functions(host: &Host) -> Vec<ScriptFunction> {
     all
 }
 
-/// Returns the title, the introduction and the functions of each section.
+/// Returns each section's title, introduction and functions.
 fn sections(host: &Host) -> Vec<(&'static str, &'static str, Functions)> {
-    let mut all = Vec::from_iter(SECTIONS.iter().map(|one| (one.title, one.text, functions_of_module(&one.module))));
-    all.push(("Lookup tables", LOOKUPS, functions_of_module(&Shared::new(lookup::module(host.tables())))));
-    all.push(("Application functions", "", functions_of_program(host.registrations())));
+    let mut all =
+        Vec::from_iter(SECTIONS.iter().map(|section| (section.title, section.text, module_functions(&section.module))));
+    all.push(("Lookup tables", LOOKUPS, module_functions(&Shared::new(lookup::module(host.tables())))));
+    all.push(("Application functions", "", host_functions(host.registrations())));
     all.retain(|(.., functions)| !functions.is_empty());
     all
 }
 
 fn put(page: &mut String, text: std::fmt::Arguments<'_>) {
-    // Writing to a String does not fail.
+    // Writing to a String cannot fail.
     let _ = page.write_fmt(text);
 }
 
-fn put_options(page: &mut String) {
+fn write_options_table(page: &mut String) {
     page.push_str("\n### Options\n\n| Option | Values | Description |\n|---|---|---|\n");
     for (name, values, text) in OPTIONS {
         put(page, format_args!("| `{name}` | {values} | {text} |\n"));
     }
 }
 
-fn put_section(page: &mut String, title: &str, text: &str, functions: &[(String, String)]) {
+fn write_reference_section(page: &mut String, title: &str, text: &str, functions: &[(String, String)]) {
     put(page, format_args!("\n## {title}\n\n"));
     if !text.is_empty() {
         put(page, format_args!("{text}\n\n"));
@@ -113,7 +113,7 @@ fn put_section(page: &mut String, title: &str, text: &str, functions: &[(String,
     }
 }
 
-fn put_limits(page: &mut String, host: &Host) {
+fn write_limits_table(page: &mut String, host: &Host) {
     page.push_str(
         "\n## Limits\n\nA call that exceeds a limit fails for that message only. Its outputs and state changes \
          are discarded, and `on_error` decides what happens to the message. If an `ingress` rule exceeds its time, \
@@ -145,22 +145,22 @@ fn put_limits(page: &mut String, host: &Host) {
     row("State size in bytes", "state", &|limits| limits.state_bytes.to_string());
 }
 
-fn functions_of_module(module: &Shared<Module>) -> Functions {
+fn module_functions(module: &Shared<Module>) -> Functions {
     let mut engine = with_types(Engine::new_raw());
     engine.register_global_module(module.clone());
-    functions_of(&engine)
+    engine_functions(&engine)
 }
 
-fn functions_of_program(registrations: &[Registration]) -> Functions {
+fn host_functions(registrations: &[Registration]) -> Functions {
     let mut engine = with_types(Engine::new_raw());
     for registration in registrations {
         registration(&mut engine);
     }
-    functions_of(&engine)
+    engine_functions(&engine)
 }
 
-/// Returns the signatures and descriptions of all functions of an engine. The engine must not have built-in functions.
-fn functions_of(engine: &Engine) -> Functions {
+/// Returns the signature and description of every function in an engine, which must not have any built-in functions.
+fn engine_functions(engine: &Engine) -> Functions {
     let json = engine.gen_fn_metadata_to_json(false).unwrap_or_default();
     let metadata: Value = serde_json::from_str(&json).unwrap_or_default();
     let mut all = Vec::new();
@@ -176,7 +176,7 @@ fn collect(path: &str, module: &Value, all: &mut Vec<(String, String)>) {
     let is_documented = |function: &Value| function["docComments"][0].is_string();
     for function in &functions {
         let name = function["name"].as_str().unwrap_or_default();
-        // One overload describes the others.
+        // A documented overload stands in for the undocumented ones.
         if !is_documented(function) && functions.iter().any(|other| other["name"] == name && is_documented(other)) {
             continue;
         }
@@ -191,7 +191,7 @@ fn collect(path: &str, module: &Value, all: &mut Vec<(String, String)>) {
     }
 }
 
-/// Returns the signature of a function. Functions on a message or the state are written as methods.
+/// Returns a function's signature. Functions on a message or the state are written as methods.
 fn signature(path: &str, name: &str, function: &Value) -> String {
     let parameters = function["params"].as_array().into_iter().flatten();
     let name_of = |parameter: &Value| parameter["name"].as_str().unwrap_or("_").to_owned();
@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_guide_is_the_reference() {
+    fn checked_in_reference_is_up_to_date() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/rules.md");
         let made = reference(&Host::new());
         if std::env::var_os("UPDATE").is_some() {
@@ -231,12 +231,12 @@ mod tests {
     }
 
     #[test]
-    fn every_function_is_described() {
+    fn every_function_has_description() {
         assert!(!reference(&Host::new()).contains("(no description)"));
     }
 
     #[test]
-    fn functions_of_the_program_are_in_it() {
+    fn reference_includes_host_functions() {
         let host = Host::new().register(|engine| {
             engine.register_fn("modbus_f32", |_: rhai::Blob, at: i64| at);
         });

@@ -1,4 +1,4 @@
-//! Compiled rules. The module `declaration` reads them from a script, and an [`Executor`] runs their calls.
+//! Compiled rules. The `declaration` module reads them from a script, and an [`Executor`] runs them.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::{
     executor::{CallOptions, CallResult, Executor},
     fields::MissingField,
     limits::Limits,
-    message::{Content, Msg, Origin, Stage},
+    message::{MessageContent, Msg, Origin, Stage},
     options::{Delivery, RuleOptions},
     silence::{self, Silence, last_message, unpaused_topics},
     source::Source,
@@ -16,7 +16,7 @@ use crate::{
     timer::EVERY,
 };
 
-/// Compiled rule. Calls on several threads do not block each other.
+/// A compiled rule. Calls from different threads do not block each other.
 pub struct Rule {
     pub(crate) id: Arc<str>,
     pub(crate) source: Source,
@@ -26,12 +26,12 @@ pub struct Rule {
     pub(crate) line: usize,
     pub(crate) executor: Executor,
     pub(crate) uses_state: bool,
-    /// True if a call may ask for its message again later, which later messages of the same key must not overtake.
+    /// True if a call may request a retry, in which case later messages with the same key must not overtake it.
     pub(crate) may_retry: bool,
 }
 
 impl Rule {
-    /// Returns the identifier of the rule, which is unique in its rule set.
+    /// Returns the rule's identifier, which is unique within its rule set.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.id
@@ -43,31 +43,31 @@ impl Rule {
         &self.source
     }
 
-    /// Returns the stage at which the rule runs.
+    /// Returns the stage in which the rule runs.
     #[must_use]
     pub fn stage(&self) -> Stage {
         self.options.stage
     }
 
-    /// Returns the options of the rule.
+    /// Returns the rule's options.
     #[must_use]
     pub fn options(&self) -> &RuleOptions {
         &self.options
     }
 
-    /// Returns the limits for the calls of the rule.
+    /// Returns the limits that apply to the rule's calls.
     #[must_use]
     pub fn limits(&self) -> &Limits {
         self.executor.limits()
     }
 
-    /// Returns the name of the file with the rule.
+    /// Returns the name of the file that defines the rule.
     #[must_use]
     pub fn file(&self) -> &str {
         &self.file
     }
 
-    /// Returns the line of the rule in its file, starting at 1.
+    /// Returns the 1-based line on which the rule is defined.
     #[must_use]
     pub fn line(&self) -> usize {
         self.line
@@ -75,7 +75,7 @@ impl Rule {
 
     /// Returns true if each message is delivered to the rule at most once.
     #[must_use]
-    pub fn has_each_once(&self) -> bool {
+    pub fn is_at_most_once(&self) -> bool {
         self.options.mode == Delivery::AtMostOnce
     }
 
@@ -85,13 +85,13 @@ impl Rule {
         self.uses_state
     }
 
-    /// Returns the payload fields that the rule reads, and that no message has had since the rule was loaded.
+    /// Returns the payload fields that the rule reads but that have not appeared in any message since it was loaded.
     #[must_use]
     pub fn missing_fields(&self) -> Vec<MissingField> {
         self.executor.missing_fields()
     }
 
-    /// Returns true if the message matches the rule's source: by its topic, or by its queue.
+    /// Returns true if the message's topic or queue matches the rule's source.
     #[must_use]
     pub fn is_match(&self, message: &Msg) -> bool {
         match &self.source {
@@ -100,8 +100,8 @@ impl Rule {
         }
     }
 
-    /// Calls the rule with a message, whether the message matches or not. A successful call leaves its changes in
-    /// `state`, and [`CallResult::changes`] can be reverted later. A failed call leaves `state` unchanged.
+    /// Calls the rule with a message, whether or not it matches. A successful call applies its changes to `state`, and
+    /// [`CallResult::changes`] can be used to revert them later. A failed call leaves `state` unchanged.
     ///
     /// For a rule that waits for [silence](Rule::silence), a new message is recorded, and the messages returned by
     /// [`Rule::silent`] are passed to the function.
@@ -114,16 +114,16 @@ impl Rule {
     }
 }
 
-/// Rules that wait for silence.
+/// Methods for silence rules.
 impl Rule {
-    /// Returns the silence for which the rule waits, if any.
+    /// Returns the silence settings if this is a silence rule.
     #[must_use]
     pub fn silence(&self) -> Option<Silence> {
         self.silence
     }
 
-    /// Returns the last messages of the silent topics, longest silence first, at most `messages_max`. The rule has to
-    /// be [called](Rule::call) with each of them.
+    /// Returns the last messages of up to `messages_max` silent topics, longest silence first. The rule must then be
+    /// [called](Rule::call) with each of them.
     #[must_use]
     pub fn silent(&self, state: &RuleState, running_ms: u64, messages_max: usize) -> Vec<Msg> {
         let Some(silence) = self.silence else { return Vec::new() };
@@ -134,8 +134,8 @@ impl Rule {
         due.into_iter().filter_map(|heard| last_message(state, heard.topic)).collect()
     }
 
-    /// Returns the time at which the next topic after `from_ms` becomes silent. Both are running times of the
-    /// rule in milliseconds.
+    /// Returns the first time after `from_ms` at which a topic goes silent. Both are in milliseconds of the rule's
+    /// running time.
     #[must_use]
     pub fn next_silence_ms(&self, state: &RuleState, from_ms: u64) -> Option<u64> {
         let after_ms = self.silence?.after_ms();
@@ -146,18 +146,18 @@ impl Rule {
     }
 }
 
-/// Rules with a timer.
+/// Methods for timer rules.
 impl Rule {
     fn period_ms(&self) -> Option<u64> {
         u64::try_from(self.options.every?.as_millis()).ok()
     }
 
-    /// Returns true if the rule is called without a message: by a timer, or for a silence.
+    /// Returns true if the rule can be triggered without a new message, by a timer or by silence.
     pub(crate) const fn needs_clock(&self) -> bool {
         self.options.every.is_some() || self.silence.is_some()
     }
 
-    /// Returns the tick that is due, if a period has ended between two times. Both are milliseconds since 1970.
+    /// Returns the tick that is due if a period ended between the two times, which are in Unix milliseconds.
     #[must_use]
     pub fn tick(&self, last_unix_ms: u64, now_unix_ms: u64) -> Option<Msg> {
         let period_ms = self.period_ms()?;
@@ -166,10 +166,15 @@ impl Rule {
         }
         let time_unix_ms = now_unix_ms - now_unix_ms % period_ms;
         let origin = Arc::new(Origin { time_unix_ms, attempt: 1, is_tick: true, ..Origin::default() });
-        Some(Msg::new(Content { topic: format!("{EVERY}{}", self.id).into(), qos: 1, origin, ..Content::default() }))
+        Some(Msg::new(MessageContent {
+            topic: format!("{EVERY}{}", self.id).into(),
+            qos: 1,
+            origin,
+            ..MessageContent::default()
+        }))
     }
 
-    /// Returns the time of the first tick after a time. Both are milliseconds since 1970.
+    /// Returns the time of the first tick after `after_unix_ms`, in Unix milliseconds.
     pub(crate) fn next_tick_unix_ms(&self, after_unix_ms: u64) -> Option<u64> {
         let period_ms = self.period_ms()?;
         Some((after_unix_ms / period_ms + 1).saturating_mul(period_ms))

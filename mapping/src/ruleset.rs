@@ -1,5 +1,5 @@
-//! Immutable set of all rules of a node. The files are compiled together and refused together. A new set replaces the
-//! old set as a whole.
+//! An immutable set of all rules on a node. The files are compiled together and rejected together, and a new set
+//! replaces the old one as a whole.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,14 +16,14 @@ use crate::{
     load_error::{LoadError, LoadErrors},
     message::Stage,
     rule::Rule,
-    script::{self, Compiled},
+    script::{self, CompiledRule},
 };
 
-/// Compiled rules of all files.
+/// The compiled rules from all files.
 #[derive(Debug, Default)]
 pub struct Ruleset {
     rules: Vec<Arc<Rule>>,
-    /// Topic filters of the rules of stage `ingress`, with their indexes in `rules`.
+    /// The topic filters of `ingress` rules, with their indexes in `rules`.
     ingress: Trie<u32, ()>,
     /// Literal destinations by rule.
     pub(crate) destinations: BTreeMap<String, BTreeSet<Destination>>,
@@ -31,10 +31,10 @@ pub struct Ruleset {
 }
 
 impl Ruleset {
-    /// Compiles files, given as names and texts. Rules are ordered by file name, then by line.
+    /// Compiles files given as name and source pairs. Rules are ordered by file name, then by line.
     ///
     /// # Errors
-    /// Returns all errors of all files.
+    /// Returns every error found in any file.
     pub fn load<N: AsRef<str>, T: AsRef<str>>(host: &Host, files: &[(N, T)]) -> Result<Self, LoadErrors> {
         let mut files: Vec<(&str, &str)> = files.iter().map(|(name, text)| (name.as_ref(), text.as_ref())).collect();
         files.sort_unstable();
@@ -54,7 +54,8 @@ impl Ruleset {
             return Err(LoadErrors(errors));
         }
         let warnings = overlaps(&compiled);
-        let destinations = compiled.iter().map(|(_, one)| (one.rule.id().to_owned(), one.places.clone())).collect();
+        let destinations =
+            compiled.iter().map(|(_, entry)| (entry.rule.id().to_owned(), entry.places.clone())).collect();
         let rules: Vec<Arc<Rule>> = compiled.into_iter().map(|(_, compiled)| Arc::new(compiled.rule)).collect();
         let mut ingress = Trie::new();
         for (index, rule) in rules.iter().enumerate().filter(|(_, rule)| rule.stage() == Stage::Ingress) {
@@ -80,19 +81,19 @@ impl Ruleset {
         self.rules.iter().find(|rule| rule.id() == id)
     }
 
-    /// Returns the warnings: rules of stage `ingress` in different files that match the same messages.
+    /// Returns warnings about `ingress` rules in different files that match the same messages.
     #[must_use]
     pub fn warnings(&self) -> &[LoadError] {
         &self.warnings
     }
 
-    /// Returns true if there is a rule of stage `ingress`.
+    /// Returns true if there are any `ingress` rules.
     #[must_use]
     pub fn has_ingress(&self) -> bool {
         !self.ingress.is_empty()
     }
 
-    /// Returns true if a rule of stage `ingress` matches a topic.
+    /// Returns true if any `ingress` rule matches the topic.
     #[must_use]
     pub fn has_ingress_rule(&self, topic: &str) -> bool {
         let mut is_wanted = false;
@@ -102,14 +103,13 @@ impl Ruleset {
         is_wanted
     }
 
-    /// Returns the rules of stage `ingress` for a topic, in the order in which they run. Does not allocate
-    /// if no rule matches.
+    /// Returns the `ingress` rules for a topic, in execution order. Does not allocate if no rule matches.
     #[must_use]
     pub fn ingress(&self, topic: &str) -> Vec<&Arc<Rule>> {
         self.ingress_indexes(topic).into_iter().filter_map(|index| self.rules.get(index)).collect()
     }
 
-    /// Returns the indexes in [`Ruleset::rules`] of the rules of stage `ingress` for a topic.
+    /// Returns the indexes into [`Ruleset::rules`] of the `ingress` rules for a topic.
     pub(crate) fn ingress_indexes(&self, topic: &str) -> Vec<usize> {
         let mut indexes: Vec<usize> = Vec::new();
         if !self.ingress.is_empty() {
@@ -121,14 +121,14 @@ impl Ruleset {
     }
 }
 
-fn duplicates(compiled: &[(&str, Compiled)]) -> Vec<LoadError> {
+fn duplicates(compiled: &[(&str, CompiledRule)]) -> Vec<LoadError> {
     let mut seen: BTreeMap<&str, &Rule> = BTreeMap::new();
     let mut errors = Vec::new();
-    for (text, one) in compiled {
-        let rule = &one.rule;
+    for (text, entry) in compiled {
+        let rule = &entry.rule;
         if let Some(first) = seen.get(rule.id()) {
             let message = format!("rule {:?} is already defined at {}:{}", rule.id(), first.file(), first.line());
-            errors.push(LoadError::new(rule.file(), text, one.at, message));
+            errors.push(LoadError::new(rule.file(), text, entry.at, message));
         } else {
             seen.insert(rule.id(), rule);
         }
@@ -136,9 +136,9 @@ fn duplicates(compiled: &[(&str, Compiled)]) -> Vec<LoadError> {
     errors
 }
 
-/// Returns an error for each cycle of rules without `may_loop`. Rules of stage `ingress` are never part of a cycle,
-/// because messages published by rules do not pass through them.
-fn loops(compiled: &[(&str, Compiled)]) -> Vec<LoadError> {
+/// Returns an error for each cycle of rules without `may_loop`. `ingress` rules are never part of a cycle, because
+/// messages published by rules bypass them.
+fn loops(compiled: &[(&str, CompiledRule)]) -> Vec<LoadError> {
     let is_in = |index: usize| {
         let options = compiled[index].1.rule.options();
         options.stage == Stage::Queued && !options.may_loop
@@ -196,10 +196,10 @@ fn cycle_from(start: usize, next: &[Vec<usize>]) -> Option<Vec<usize>> {
     None
 }
 
-fn overlaps(compiled: &[(&str, Compiled)]) -> Vec<LoadError> {
+fn overlaps(compiled: &[(&str, CompiledRule)]) -> Vec<LoadError> {
     let mut warnings = Vec::new();
-    let ingress: Vec<&(&str, Compiled)> =
-        compiled.iter().filter(|(_, one)| one.rule.stage() == Stage::Ingress).collect();
+    let ingress: Vec<&(&str, CompiledRule)> =
+        compiled.iter().filter(|(_, entry)| entry.rule.stage() == Stage::Ingress).collect();
     for (at, (text, later)) in ingress.iter().enumerate() {
         for (_, first) in &ingress[..at] {
             let meets_later = |one: &String| later.rule.source().filters().iter().any(|other| overlap(one, other));
@@ -218,7 +218,7 @@ fn overlaps(compiled: &[(&str, Compiled)]) -> Vec<LoadError> {
     warnings
 }
 
-/// Returns true if a topic exists that matches both filters.
+/// Returns true if some topic matches both filters.
 fn overlap(one: &str, other: &str) -> bool {
     let is_wild = |filter: &str| filter.starts_with(['+', '#']);
     if is_wild(one) && other.starts_with('$') || is_wild(other) && one.starts_with('$') {
@@ -241,8 +241,8 @@ mod tests {
     use super::overlap;
 
     #[test]
-    fn filters_overlap_where_a_topic_matches_both() {
-        for (one, other, is) in [
+    fn filters_overlap_when_some_topic_matches_both() {
+        for (first, other, is) in [
             ("a/+", "a/b", true),
             ("a/#", "a", true),
             ("a/#", "+/b/c", true),
@@ -251,8 +251,8 @@ mod tests {
             ("a/b", "a/c", false),
             ("+/b", "a/+", true),
         ] {
-            assert_eq!(overlap(one, other), is, "{one} {other}");
-            assert_eq!(overlap(other, one), is, "{other} {one}");
+            assert_eq!(overlap(first, other), is, "{first} {other}");
+            assert_eq!(overlap(other, first), is, "{other} {first}");
         }
     }
 }

@@ -12,12 +12,12 @@ use rhai::{AST, Array, Caches, Dynamic, Engine, EvalAltResult, FnPtr, Map, Parse
 use tokio::time::Instant;
 
 use crate::{
-    call::Loading,
-    declaration::{Collector, Declared},
-    destinations::{self, Destination, Edges},
-    executor::{Constants, Executor, Function},
+    call::LoadContext,
+    declaration::{DeclaredRule, RuleCollector},
+    destinations::{self, CallGraph, Destination},
+    executor::{Constants, Executor, RuleFunction},
     failure::Failure,
-    fields::FieldWatch,
+    fields::FieldTracker,
     host::Host,
     limits::{ERRORS_PER_FILE_MAX, LOAD_TIMEOUT, Limits, SCRIPT_BYTES_MAX},
     load_error::LoadError,
@@ -31,8 +31,8 @@ use crate::{
 /// Maximum nesting depth of values in captured variables.
 const SEAL_DEPTH_MAX: usize = 64;
 
-/// Compiled rule, with the destinations found in its text.
-pub(crate) struct Compiled {
+/// A compiled rule and the destinations found in its source.
+pub(crate) struct CompiledRule {
     pub(crate) rule: Rule,
     pub(crate) places: BTreeSet<Destination>,
     pub(crate) at: Position,
@@ -48,8 +48,8 @@ struct Script<'a> {
 /// Compiles a file.
 ///
 /// # Errors
-/// Returns the errors of the file, at most [`ERRORS_PER_FILE_MAX`].
-pub(crate) fn compile(host: &Host, file: &str, text: &str) -> Result<Vec<Compiled>, Vec<LoadError>> {
+/// Returns up to [`ERRORS_PER_FILE_MAX`] of the file's errors.
+pub(crate) fn compile(host: &Host, file: &str, text: &str) -> Result<Vec<CompiledRule>, Vec<LoadError>> {
     let error = |at: Position, message: Diagnostic| LoadError::new(file, text, at, message);
     if text.len() > SCRIPT_BYTES_MAX {
         let message = format!("script must be at most {SCRIPT_BYTES_MAX} bytes, got {}", text.len());
@@ -57,7 +57,7 @@ pub(crate) fn compile(host: &Host, file: &str, text: &str) -> Result<Vec<Compile
     }
     let engines = host.engines();
     let engine = &engines.group;
-    let mut ast = engine.compile(text).map_err(|wrong| vec![error(wrong.position(), parse_text(&wrong))])?;
+    let mut ast = engine.compile(text).map_err(|wrong| vec![error(wrong.position(), describe_parse_error(&wrong))])?;
     ast.set_source(file);
     let unused_results = Arc::new(UnusedResults::of(&ast, None));
     let mut mistakes = name_check::unknown(&ast, engine, &engines.catalogue);
@@ -68,14 +68,14 @@ pub(crate) fn compile(host: &Host, file: &str, text: &str) -> Result<Vec<Compile
     }
     let (declared, constants) =
         evaluate(engine, &ast, &unused_results).map_err(|(at, message)| vec![error(at, message.into())])?;
-    let edges = Edges::of(&ast);
+    let edges = CallGraph::of(&ast);
     let script = Script { ast: &ast, file: file.into(), constants };
     let mut compiled = Vec::new();
     let mut errors = Vec::new();
-    for one in declared {
-        let at = one.at;
-        match rule(host, &script, one) {
-            Ok((rule, function)) => compiled.push(Compiled { places: edges.places(&function), rule, at }),
+    for declaration in declared {
+        let at = declaration.at;
+        match rule(host, &script, declaration) {
+            Ok((rule, function)) => compiled.push(CompiledRule { places: edges.places(&function), rule, at }),
             Err(message) => errors.push(error(at, message)),
         }
     }
@@ -83,16 +83,16 @@ pub(crate) fn compile(host: &Host, file: &str, text: &str) -> Result<Vec<Compile
     if errors.is_empty() { Ok(compiled) } else { Err(errors) }
 }
 
-type Evaluated = (Vec<Declared>, Option<Constants>);
+type Evaluated = (Vec<DeclaredRule>, Option<Constants>);
 
-/// Evaluates a file. Returns the declared rules and the constants of the file.
+/// Evaluates a file and returns its declared rules and constants.
 #[expect(deprecated, reason = "it is the way that leaves the constants of the file at hand")]
 fn evaluate(engine: &Engine, ast: &AST, unused_results: &Arc<UnusedResults>) -> Result<Evaluated, (Position, String)> {
-    let collector = Collector::default();
+    let collector = RuleCollector::default();
     let mut global = engine.new_global_runtime_state();
     global.lib.push(ast.shared_lib().clone());
     global.source = ast.source().map(Into::into);
-    global.tag = Dynamic::from(Loading {
+    global.tag = Dynamic::from(LoadContext {
         collector: Dynamic::from(collector.clone()),
         unused_results: Arc::clone(unused_results),
     });
@@ -120,7 +120,7 @@ fn place(error: &EvalAltResult) -> Position {
     }
 }
 
-fn parse_text(error: &ParseError) -> Diagnostic {
+fn describe_parse_error(error: &ParseError) -> Diagnostic {
     let mut text = error.err_type().to_string();
     if let Some(first) = text.get(..1).map(str::to_ascii_lowercase) {
         text.replace_range(..1, &first);
@@ -133,12 +133,12 @@ fn parse_text(error: &ParseError) -> Diagnostic {
     text.into()
 }
 
-/// Creates a rule from its declaration. Returns the rule and the name of its function.
-fn rule(host: &Host, script: &Script<'_>, declared: Declared) -> Result<(Rule, String), Diagnostic> {
+/// Creates a rule from its declaration. Returns the rule and its function's name.
+fn rule(host: &Host, script: &Script<'_>, declared: DeclaredRule) -> Result<(Rule, String), Diagnostic> {
     let Script { ast, file, .. } = script;
-    let Declared { id, source, options, silence, function, at } = declared;
+    let DeclaredRule { id, source, options, silence, function, at } = declared;
     let options = match options {
-        None => Ok(RuleOptions::of_stage(Stage::Queued)),
+        None => Ok(RuleOptions::defaults_for_stage(Stage::Queued)),
         Some(map) => RuleOptions::read(&map, &source, |stage| host.limits_of(stage).timeout),
     };
     let options = options.map_err(|error| format!("rule {id:?}: {error}"))?;
@@ -154,7 +154,7 @@ fn rule(host: &Host, script: &Script<'_>, declared: Declared) -> Result<(Rule, S
     let limits = host.limits_of(options.stage);
     let limits = Limits { timeout: options.timeout.unwrap_or(limits.timeout), ..limits.clone() };
     let name = function.fn_name().to_owned();
-    let function = taken(script, &id, &function).with_context(|| format!("rule {id:?}"))?;
+    let function = extract_function(script, &id, &function).with_context(|| format!("rule {id:?}"))?;
     let catalogue = &host.engines().catalogue;
     if let Some((_, error)) = function.unused_results.errors(|name| catalogue.is_only_for_strings(name)).next() {
         return Err(error.context(format!("rule {id:?}")));
@@ -174,8 +174,8 @@ fn rule(host: &Host, script: &Script<'_>, declared: Declared) -> Result<(Rule, S
     Ok((rule, name))
 }
 
-/// Extracts the function of the rule `id` from the script.
-fn taken(script: &Script<'_>, id: &str, pointer: &FnPtr) -> Result<Function, Diagnostic> {
+/// Extracts the function for rule `id` from the script.
+fn extract_function(script: &Script<'_>, id: &str, pointer: &FnPtr) -> Result<RuleFunction, Diagnostic> {
     let Script { ast, file, constants } = script;
     let captured = pointer.curry();
     let wanted = captured.len() + 1;
@@ -195,11 +195,11 @@ fn taken(script: &Script<'_>, id: &str, pointer: &FnPtr) -> Result<Function, Dia
     let names = found.params.iter().map(|name| (*name).to_owned());
     let captured =
         names.zip(captured).map(|(name, value)| Ok((name, sealed(value, 0)?))).collect::<Result<_, String>>()?;
-    Ok(Function {
+    Ok(RuleFunction {
         parameter: found.params[wanted - 1].to_owned(),
         captured,
         body: destinations::body(ast, pointer.fn_name(), wanted),
-        fields: Arc::new(FieldWatch::new(id, ast, pointer.fn_name(), wanted)),
+        fields: Arc::new(FieldTracker::new(id, ast, pointer.fn_name(), wanted)),
         unused_results: Arc::new(UnusedResults::of(ast, Some(pointer.fn_name()))),
         library: ast.shared_lib().clone(),
         constants: constants.clone(),
@@ -207,7 +207,7 @@ fn taken(script: &Script<'_>, id: &str, pointer: &FnPtr) -> Result<Function, Dia
     })
 }
 
-/// Copies a variable of the file for a rule, so that other rules and earlier calls cannot change it. Large values stay
+/// Copies a file-level variable for a rule, so that other rules and earlier calls cannot change it. Large values stay
 /// shared, which is safe because rules see them as constants.
 fn sealed(value: &Dynamic, depth: usize) -> Result<Dynamic, String> {
     if depth > SEAL_DEPTH_MAX {
@@ -217,25 +217,25 @@ fn sealed(value: &Dynamic, depth: usize) -> Result<Dynamic, String> {
     let sealed = if let Some(pointer) = flat.read_lock::<FnPtr>() {
         let mut pointer = pointer.clone();
         let curry: Result<Vec<Dynamic>, String> =
-            pointer.curry().iter().map(|value| sealed_flat(value, depth)).collect();
+            pointer.curry().iter().map(|value| seal_nested(value, depth)).collect();
         pointer.set_curry(curry?);
         Dynamic::from(pointer)
     } else if flat.is_array() || flat.is_map() {
-        sealed_flat(&flat, depth)?.into_read_only().into_shared()
+        seal_nested(&flat, depth)?.into_read_only().into_shared()
     } else {
         flat
     };
     Ok(sealed)
 }
 
-fn sealed_flat(value: &Dynamic, depth: usize) -> Result<Dynamic, String> {
+fn seal_nested(value: &Dynamic, depth: usize) -> Result<Dynamic, String> {
     let flat = value.clone().flatten();
     if let Some(array) = flat.read_lock::<Array>() {
-        let items: Result<Array, String> = array.iter().map(|item| sealed_flat(item, depth + 1)).collect();
+        let items: Result<Array, String> = array.iter().map(|item| seal_nested(item, depth + 1)).collect();
         return Ok(items?.into());
     }
     if let Some(map) = flat.read_lock::<Map>() {
-        let entry = |(name, item): (&rhai::Identifier, &Dynamic)| Ok((name.clone(), sealed_flat(item, depth + 1)?));
+        let entry = |(name, item): (&rhai::Identifier, &Dynamic)| Ok((name.clone(), seal_nested(item, depth + 1)?));
         let entries: Result<Map, String> = map.iter().map(entry).collect();
         return Ok(entries?.into());
     }

@@ -8,7 +8,7 @@ use std::{
 /// Number of shards. Additional threads share them.
 pub(crate) const SHARDS: usize = 4;
 
-/// Returns the shard of this thread.
+/// Returns the current thread's shard.
 pub(crate) fn shard() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     thread_local! {

@@ -1,9 +1,9 @@
-//! Rules that are called when a topic has sent nothing for a time. The module depends only on messages, state and time,
-//! and has no timer. The caller queries when the next topic is due (`Rule::next_silence_ms`) and which topics are
-//! silent (`Rule::silent`).
+//! Rules that are called when a topic has been silent for a while. This module depends only on messages, state and
+//! time, and has no timer of its own. The caller asks when the next topic is due (`Rule::next_silence_ms`) and which
+//! topics are silent (`Rule::silent`).
 //!
-//! Time means the running time of the rule, added up over restarts and kept in the rule's state. A night without power
-//! does not count as silence, and changes of the wall clock have no effect.
+//! Time here is the rule's running time, accumulated across restarts and stored in the rule's state. A night without
+//! power does not count as silence, and wall clock changes have no effect.
 //!
 //! The state contains the last message of each topic that is not silent, under `~heard/TOPIC`.
 //!
@@ -19,7 +19,7 @@ use rhai::Position;
 use crate::{
     executor::{CallOptions, CallResult, Executor},
     failure::{Failure, FailureReason},
-    message::{Content, Msg, Origin},
+    message::{MessageContent, Msg, Origin},
     output::Verdict,
     state::{HEARD, LastHeard, RuleState, StateChange, heard},
 };
@@ -31,19 +31,19 @@ pub(crate) const OUTAGE: &str = "~outage/";
 /// restores its `~heard` entry, and this one ensures that its next message still counts as a return.
 const REPORTED: &str = "~quiet/";
 
-/// Time after the start of an outage in which a rule may still be processing messages from before it, in milliseconds.
+/// How long after an outage starts a rule may still be processing earlier messages, in milliseconds.
 const OUTAGE_BACKLOG_MS: u64 = 5_000;
 
 /// Time that is added to each paused timer when an outage ends, in milliseconds. The timer kept running until the outage
 /// was noticed, and the messages from the other node may take a while to reach the rule's queue.
 const OUTAGE_GRACE_MS: u64 = 30_000;
 
-/// Parameters of a silence rule.
+/// The settings of a silence rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Silence {
-    /// Time without messages after which a topic is silent.
+    /// How long a topic must go without messages to be considered silent.
     pub after: Duration,
-    /// True if the rule is also called with the first message of a topic, and with the first message after a silence.
+    /// True if the rule is also called for a topic's first message, and for the first message after a silence.
     pub tells_return: bool,
 }
 
@@ -54,9 +54,10 @@ impl Silence {
 }
 
 /// Running time and node; time of the publish; hops, QoS, retain; payload, properties; client, user.
-type Heard<'a> = (u64, Option<u64>, u64, u8, u8, bool, &'a ByteSlice, &'a ByteSlice, Option<&'a str>, Option<&'a str>);
+type StoredLastMessage<'a> =
+    (u64, Option<u64>, u64, u8, u8, bool, &'a ByteSlice, &'a ByteSlice, Option<&'a str>, Option<&'a str>);
 
-/// Handles a message for a silence rule: a new message, or the last message of a silent topic.
+/// Handles a message for a silence rule, which is either a new message or a silent topic's last one.
 pub(crate) fn call(
     executor: &Executor,
     silence: Silence,
@@ -68,7 +69,7 @@ pub(crate) fn call(
     let heard = format!("{HEARD}{topic}");
     if message.content().origin.is_silent {
         let mut called = executor.call(message, state, how);
-        // After a failure or a retry, the silence has not been reported: the topic stays due.
+        // After a failure or a retry, the silence has not been reported, so the topic stays due.
         if matches!(&called.result, Ok(verdict) if !matches!(verdict, Verdict::Retry(_))) {
             state.begin();
             state.remove(&heard);
@@ -87,7 +88,7 @@ pub(crate) fn call(
     if let Some(key) = &reported {
         state.remove(key);
     }
-    if let Err(why) = listen(state, &heard, message, how.running_ms) {
+    if let Err(why) = store_last_message(state, &heard, message, how.running_ms) {
         state.rollback();
         state.revert(&std::mem::take(&mut called.changes));
         called.outputs.clear();
@@ -99,23 +100,23 @@ pub(crate) fn call(
     called
 }
 
-/// Stores the last message of a topic. The silence of the topic is measured from this time.
-fn listen(state: &mut RuleState, key: &str, message: &Msg, running_ms: u64) -> Result<(), String> {
+/// Stores a topic's last message. Its silence is measured from this time.
+fn store_last_message(state: &mut RuleState, key: &str, message: &Msg, running_ms: u64) -> Result<(), String> {
     if key.len() > TABLE_KEY_BYTES_MAX {
         return Err(format!("topic is longer than {} bytes", TABLE_KEY_BYTES_MAX - HEARD.len()));
     }
-    let Content { payload, qos, retain, properties, origin, .. } = message.content();
+    let MessageContent { payload, qos, retain, properties, origin, .. } = message.content();
     let payload: &ByteSlice = payload[..].into();
     let properties: &ByteSlice = properties[..].into();
     let client = origin.client.as_deref();
     let user = origin.user.as_deref();
-    let heard: Heard<'_> =
+    let heard: StoredLastMessage<'_> =
         (running_ms, origin.node, origin.time_unix_ms, origin.hops, *qos, *retain, payload, properties, client, user);
     let value = minicbor::to_vec(heard).map_err(|error| error.to_string())?;
     state.put(key, &value).map_err(|full| full.to_string())
 }
 
-/// Period in which a cluster node is unreachable.
+/// A period during which a cluster node is unreachable.
 #[derive(Debug, Clone, Copy)]
 struct Outage {
     node: u64,
@@ -128,7 +129,7 @@ impl Outage {
             let node = u64::from_str_radix(key.strip_prefix(OUTAGE)?, 16).ok()?;
             Some(Self { node, since_running_ms: minicbor::decode(value).ok()? })
         };
-        state.beginning_with(OUTAGE).filter_map(decode).collect()
+        state.entries_with_prefix(OUTAGE).filter_map(decode).collect()
     }
 
     fn key(node: u64) -> String {
@@ -191,15 +192,16 @@ fn update_outages(state: &mut RuleState, nodes: &Reachability, now: CallOptions)
         let paused_ms = running_ms.saturating_sub(outage.since_running_ms).saturating_add(OUTAGE_GRACE_MS);
         let paused = heard(state).filter(|heard| heard.node.is_none_or(|node| node == outage.node));
         for key in paused.map(|heard| format!("{HEARD}{}", heard.topic)).collect::<Vec<_>>() {
-            let mut last: Heard<'_> = minicbor::decode(state.get(&key)?).ok()?;
+            let mut last: StoredLastMessage<'_> = minicbor::decode(state.get(&key)?).ok()?;
             let (heard_ms, _, published_unix_ms, ..) = &mut last;
-            // The other side of a partition has its own running time, which can be behind. Its entries would look too old.
+            // The other side of a partition has its own running time, which may be behind, making its entries look too
+            // old.
             let by_wall_clock_ms = running_ms.saturating_sub(now_unix_ms.saturating_sub(*published_unix_ms));
             *heard_ms = heard_ms.saturating_add(paused_ms).max(by_wall_clock_ms).min(running_ms);
             let value = minicbor::to_vec(last).ok()?;
             state.replace(&key, &value);
         }
-        let reported = state.beginning_with(REPORTED).filter_map(|(key, _)| key.strip_prefix(REPORTED));
+        let reported = state.entries_with_prefix(REPORTED).filter_map(|(key, _)| key.strip_prefix(REPORTED));
         let still_silent = reported.filter(|topic| state.get(&format!("{HEARD}{topic}")).is_none());
         for key in still_silent.map(|topic| format!("{REPORTED}{topic}")).collect::<Vec<_>>() {
             state.remove(&key);
@@ -216,17 +218,17 @@ fn update_outages(state: &mut RuleState, nodes: &Reachability, now: CallOptions)
 pub(crate) fn last_message(state: &RuleState, topic: &str) -> Option<Msg> {
     let kept = state.get(&format!("{HEARD}{topic}"))?;
     let (_, _, time_unix_ms, hops, qos, retain, payload, properties, client, user) =
-        minicbor::decode::<Heard<'_>>(kept).ok()?;
+        minicbor::decode::<StoredLastMessage<'_>>(kept).ok()?;
     let client = client.map(Arc::from);
     let user = user.map(Arc::from);
     let origin = Origin { client, user, time_unix_ms, hops, attempt: 1, is_silent: true, ..Origin::default() };
-    Some(Msg::new(Content {
+    Some(Msg::new(MessageContent {
         topic: topic.into(),
         payload: payload[..].into(),
         qos,
         retain,
         properties: properties[..].into(),
         origin: Arc::new(origin),
-        ..Content::default()
+        ..MessageContent::default()
     }))
 }

@@ -1,4 +1,4 @@
-//! Sources of rules: topic filters, a queue or a log, and their spelling in a script.
+//! Rule sources (topic filters, a queue or a log) and their script syntax.
 
 use primer_core::{
     address::{CONTROL, DELAYED, LOG, QUEUE, SHARE, queue_topic},
@@ -9,31 +9,31 @@ use rhai::Dynamic;
 
 use crate::duration::shown;
 
-/// Source of a rule's messages.
+/// Where a rule's messages come from.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Source {
-    /// Publishes to topics that match one of these filters.
+    /// Messages published to topics that match any of these filters.
     Topics(Vec<String>),
-    /// Queue of this name. The name `$dead/NAME` stands for the dead letters of a queue, and `$log/NAME` for a log.
+    /// The queue with this name. `$dead/NAME` refers to a queue's dead letters, and `$log/NAME` to a log.
     Queue(String),
 }
 
 impl Source {
-    /// Returns the name of the log, if the source is one.
+    /// Returns the log's name if the source is a log.
     pub(crate) fn log(&self) -> Option<&str> {
         if let Self::Queue(name) = self { name.strip_prefix(LOG) } else { None }
     }
 
-    /// Returns the topic filters; none for a queue or a log.
+    /// Returns the topic filters. Empty for a queue or a log.
     #[must_use]
     pub fn filters(&self) -> &[String] {
         if let Self::Topics(filters) = self { filters } else { &[] }
     }
 
-    /// Reads the source given in a script: a text, or an array of topic filters.
+    /// Parses a source from a script value: a string, or an array of topic filters.
     ///
     /// # Errors
-    /// The value is not a valid source. The message contains the reason.
+    /// Fails if the value is not a valid source. The message says why.
     pub(crate) fn read(value: &Dynamic) -> Result<Self, String> {
         let parse = |one: &Dynamic| match one.as_immutable_string_ref() {
             Ok(text) => Self::parse(&text),
@@ -41,8 +41,8 @@ impl Source {
         };
         let Ok(all) = value.as_array_ref() else { return parse(value) };
         let mut filters = Vec::new();
-        for one in all.iter() {
-            match parse(one)? {
+        for item in all.iter() {
+            match parse(item)? {
                 Self::Topics(own) => filters.extend(own),
                 queue if all.len() == 1 => return Ok(queue),
                 queue => {

@@ -1,4 +1,4 @@
-//! Test engine with the script functions for values, state and tables, and with a running call.
+//! A test engine that has the script functions for values, state and tables, and a call in progress.
 
 use std::sync::Arc;
 
@@ -9,16 +9,16 @@ use crate::{
     call::{CallHandle, CallState},
     functions,
     limits::Limits,
-    lookup::{self, Lookups},
+    lookup::{self, LookupTables},
     message::Stage,
     state::{self, RuleState, StateHandle},
     values,
 };
 
-/// Surroundings of a rule in a test.
+/// The environment that a rule runs in during a test.
 pub(crate) struct Bench {
     pub(crate) engine: Engine,
-    pub(crate) lookups: Arc<Lookups>,
+    pub(crate) lookups: Arc<LookupTables>,
     call: Arc<Mutex<CallState>>,
 }
 
@@ -29,7 +29,7 @@ impl Bench {
 
     pub(crate) fn with_state(state: RuleState) -> Self {
         let mut engine = Engine::new();
-        let lookups = Arc::new(Lookups::default());
+        let lookups = Arc::new(LookupTables::default());
         engine.set_max_string_size(1000).set_max_array_size(1000).set_max_map_size(1000).set_max_expr_depths(64, 64);
         values::register(&mut engine);
         for (_, module) in functions::modules() {

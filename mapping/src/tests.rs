@@ -1,4 +1,4 @@
-//! Tests of rules, from the text of a script to the verdict.
+//! End-to-end rule tests, from script source to verdict.
 
 mod actions;
 mod everyday;
@@ -13,7 +13,7 @@ mod threads;
 mod time;
 
 use crate::{
-    CallOptions, CallResult, Content, Failure, Host, LoadErrors, Msg, Origin, Rule, RuleState, Ruleset, Verdict,
+    CallOptions, CallResult, Failure, Host, LoadErrors, MessageContent, Msg, Origin, Rule, RuleState, Ruleset, Verdict,
 };
 
 const NOW: u64 = 1_760_000_000_000;
@@ -34,12 +34,12 @@ fn message(topic: &str, payload: &str) -> Msg {
         attempt: 1,
         ..Origin::default()
     };
-    Msg::new(Content {
+    Msg::new(MessageContent {
         topic: topic.into(),
         payload: payload.as_bytes().into(),
         qos: 1,
         origin: origin.into(),
-        ..Content::default()
+        ..MessageContent::default()
     })
 }
 
@@ -51,7 +51,7 @@ fn call(rule: &Rule, message: &Msg) -> CallResult {
     rule.call(message, &mut RuleState::new(100, 10_000), how())
 }
 
-/// Calls a rule with this body for a message.
+/// Calls a rule that has this body with `message`.
 fn run_on(body: &str, message: &Msg) -> CallResult {
     let rules = load(&format!("rule(\"r\", \"#\", #{{ may_loop: true }}, |msg| {{ {body} }});"));
     call(&rules.rules()[0], message)
@@ -70,7 +70,7 @@ fn text(message: &Msg) -> String {
 }
 
 #[test]
-fn the_rule_of_the_talk() {
+fn overheat_rule_enqueues_only_hot_readings() {
     let rules = load(
         r#"rule("overheat", "sensors/+/temp", |msg| {
             if msg.json.celsius > 80.0 { enqueue("alarms", msg); }

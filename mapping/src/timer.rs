@@ -1,8 +1,8 @@
-//! Timers of rules: a tick at the end of each period of the wall clock, so that a window closes without a next message.
-//! The module has no clock. Its callers tell the time, and call the rule with the tick like with any message.
+//! Rule timers, which tick at the end of each wall-clock period so that a window can close without another message.
+//! This module has no clock: callers supply the time, and pass the tick to the rule like any other message.
 //!
-//! Periods are counted from 1970, so that minutes and hours are those of the clock. After a pause, or a jump of the
-//! clock, there is one tick, and not one for each period between.
+//! Periods are aligned to the Unix epoch, so that minutes and hours match the clock. After a pause or a clock jump
+//! there is a single tick, not one per missed period.
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ use crate::{
     state::tumbling::{CLOSED_MAX, PREFIX as WINDOW_PREFIX},
 };
 
-/// Beginning of the topic of ticks. A rule that has only a timer stands on an empty queue of that name.
+/// Topic prefix for ticks. A timer-only rule reads from an empty queue with that name.
 pub(crate) const EVERY: &str = "every/";
 
 const PERIOD_MIN: Duration = Duration::from_millis(100);
 
-/// Reads the option `every`.
+/// Parses the `every` option.
 pub(crate) fn period(value: &Dynamic) -> Result<Duration, String> {
     let period = duration::of(value).map_err(|error| format!("`every`: {error}"))?;
     if period < PERIOD_MIN {
@@ -28,8 +28,8 @@ pub(crate) fn period(value: &Dynamic) -> Result<Duration, String> {
     Ok(period)
 }
 
-/// Returns true if a tick has to come again at once: the call has taken a full page of windows out of the state, where
-/// more may wait.
+/// Returns true if the tick must be repeated immediately, because the call removed a full page of windows from the
+/// state and more may remain.
 pub(crate) fn has_more(called: &CallResult) -> bool {
     called.changes.iter().filter(|change| change.after.is_none() && change.key.starts_with(WINDOW_PREFIX)).count()
         >= CLOSED_MAX

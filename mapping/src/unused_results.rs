@@ -1,8 +1,8 @@
-//! Detection of string functions whose result is thrown away, and of array functions whose missing result is used.
+//! Detects string functions whose result is discarded, and uses of the result of array functions that return nothing.
 //!
 //! In plain Rhai, `s.trim();` modifies `s` and returns nothing. In Primer, strings are immutable as in most languages,
-//! so that statement would silently do nothing. It is reported as an error instead: when the script is loaded if only
-//! strings have the function, and otherwise when it is called on a string.
+//! so that statement would silently do nothing. It is reported as an error instead: at load time if the function only
+//! exists for strings, and otherwise when it is called on a string.
 
 use std::{collections::BTreeMap, ptr};
 
@@ -30,12 +30,12 @@ const RETURN_NEW_STRING: [&str; 12] = [
 /// Functions that modify an array in place and don't return it, because that would copy it for each element added.
 const RETURN_NO_ARRAY: [&str; 6] = ["append", "for_each", "insert", "push", "retain", "splice"];
 
-/// Calls of [`RETURN_NEW_STRING`] in a script whose results are unused, with the name of each function.
+/// A script's calls to [`RETURN_NEW_STRING`] functions whose results are unused, with each function's name.
 #[derive(Debug, Default)]
 pub(crate) struct UnusedResults(BTreeMap<Position, &'static str>);
 
 impl UnusedResults {
-    /// Finds the calls in a script. `rule` is the function of a rule, whose result is ignored if it is a string.
+    /// Finds such calls in a script. `rule` names a rule's function, whose result is ignored if it is a string.
     pub(crate) fn of(ast: &AST, rule: Option<&str>) -> Self {
         let mut unused = Self::default();
         unused.add_block(ast.statements(), false);
@@ -43,12 +43,12 @@ impl UnusedResults {
             let body = destinations::body(ast, function.name, function.params.len());
             unused.add_block(&body, rule != Some(function.name));
         }
-        // The script's own function of the same name may well have an effect.
+        // A script-defined function with the same name may have side effects.
         unused.0.retain(|_, name| ast.iter_functions().all(|function| function.name != *name));
         unused
     }
 
-    /// Returns an error for each call that can only be on a string.
+    /// Returns an error for each call whose receiver can only be a string.
     pub(crate) fn errors(
         &self,
         is_only_for_strings: impl Fn(&str) -> bool,
@@ -119,7 +119,7 @@ fn hint_text(name: &str) -> String {
     format!("assign the result, as in `s = s.{name}(...)`")
 }
 
-/// Returns the call that yields the value of a statement, such as `trim` in `msg.text.trim();`.
+/// Returns the call that produces a statement's value, such as `trim` in `msg.text.trim();`.
 fn final_call(statement: &Stmt) -> Option<(&FnCallExpr, Position)> {
     let mut expression = match statement {
         Stmt::FnCall(call, position) => return Some((call, *position)),
@@ -138,7 +138,7 @@ fn final_call(statement: &Stmt) -> Option<(&FnCallExpr, Position)> {
     }
 }
 
-/// Returns true if the value of the last node is thrown away. `is_root_used` is about the value of the first node.
+/// Returns true if the last node's value is discarded. `is_root_used` says whether the first node's value is used.
 fn is_discarded(path: &[ASTNode<'_>], is_root_used: bool) -> bool {
     let [.., parent, child] = path else { return !is_root_used };
     let passes_value_on = match (parent, child) {

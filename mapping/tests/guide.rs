@@ -1,8 +1,8 @@
-//! Tests that the scripts of the guide load and behave as described.
+//! Tests that the guide's scripts load and behave as described.
 
 use primer_mapping::{
-    CallOptions, Content, Failure, Host, LookupFormat, Lookups, Msg, Origin, Output, RuleState, Ruleset, Target,
-    Verdict,
+    CallOptions, Failure, Host, LookupFormat, LookupTables, MessageContent, Msg, Origin, Output, RuleState, Ruleset,
+    Target, Verdict,
     rhai::{Blob, EvalAltResult},
 };
 
@@ -13,7 +13,7 @@ fn guide() -> String {
     std::fs::read_to_string(path).expect("is there")
 }
 
-/// Returns the code blocks of the guide in a language.
+/// Returns the guide's code blocks in the given language.
 fn blocks(language: &str) -> Vec<String> {
     let begin = format!("```{language}");
     let mut blocks: Vec<String> = Vec::new();
@@ -30,11 +30,11 @@ fn blocks(language: &str) -> Vec<String> {
 }
 
 fn host() -> Host {
-    let tables = Lookups::default();
+    let tables = LookupTables::default();
     let csv = blocks("csv").concat();
     tables.set("devices", LookupFormat::Csv, csv.as_bytes()).expect("a table");
     Host::new().lookups(tables.into()).register(|engine| {
-        // The Rust code of the guide is tested in the documentation of `Host`.
+        // The guide's Rust code is tested by the doctest on `Host`.
         type Answer<T> = Result<T, Box<EvalAltResult>>;
         engine.register_fn("registers", |bytes: Blob| bytes);
         engine.register_fn("float", |_: Blob, _: i64| -> Answer<f64> { Ok(0.0) });
@@ -42,7 +42,7 @@ fn host() -> Host {
     })
 }
 
-/// Loads the code block with this rule.
+/// Loads the code block that contains this rule.
 fn rules_with(id: &str) -> Ruleset {
     let scripts = blocks("rhai");
     let script = scripts.iter().find(|script| script.contains(&format!("({id:?}, "))).expect("is in the guide");
@@ -53,10 +53,10 @@ fn message(topic: &str, payload: &str) -> Msg {
     let origin = Origin { user: Some("plant".into()), time_unix_ms: NOW_MS, attempt: 1, ..Origin::default() };
     let topic = topic.into();
     let payload = payload.as_bytes().into();
-    Msg::new(Content { topic, payload, qos: 1, origin: origin.into(), ..Content::default() })
+    Msg::new(MessageContent { topic, payload, qos: 1, origin: origin.into(), ..MessageContent::default() })
 }
 
-/// Rule of the guide with its state.
+/// A rule from the guide, with its state.
 struct Player(Ruleset, String, RuleState, u64);
 
 impl Player {
@@ -94,7 +94,7 @@ fn output(output: &Output) -> String {
 }
 
 #[test]
-fn each_script_loads() {
+fn all_guide_scripts_load() {
     let scripts = blocks("rhai");
     assert!(scripts.len() >= 9, "{}", scripts.len());
     for script in &scripts {
@@ -106,7 +106,7 @@ fn each_script_loads() {
 }
 
 #[test]
-fn what_is_said_in_rust_is_tested_with_the_host() {
+fn rust_example_matches_host_doctest() {
     let host = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/src/host.rs")).expect("is there");
     let documentation: String = host
         .lines()
@@ -121,7 +121,7 @@ fn what_is_said_in_rust_is_tested_with_the_host() {
 }
 
 #[test]
-fn the_first_rule() {
+fn overheat_example_raises_alarm() {
     let mut player = Player::of("overheat");
     assert_eq!(
         player.outputs("sensors/boiler/temp", r#"{"celsius": 81.5}"#),
@@ -134,7 +134,7 @@ fn the_first_rule() {
 }
 
 #[test]
-fn rhai_in_a_minute() {
+fn rhai_intro_example_publishes_long_names() {
     let mut player = Player::of("in-a-minute");
     assert_eq!(
         player.outputs("short/1", r#"{"h": 40, "t": 81.26, "tags": ["boiler"], "x": 1}"#),
@@ -144,7 +144,7 @@ fn rhai_in_a_minute() {
 }
 
 #[test]
-fn what_is_said_of_the_language_is_so() {
+fn documented_language_behavior_holds() {
     let script = r#"rule("r", "a", |msg| {
         if 7 / 2 != 3.5 || div(7, 2) != 3 { throw "division"; }
         if () > 80 || "69.8" <= 60 || () == 0 { throw "types"; }
@@ -170,7 +170,7 @@ fn what_is_said_of_the_language_is_so() {
 }
 
 #[test]
-fn ingress_rewrites_and_refuses() {
+fn ingress_example_rewrites_and_rejects() {
     let mut player = Player::of("normalise");
     let (verdict, left, outputs) = player.play("raw/0017/temp", r#"{"alarm": true}"#).expect("ends well");
     let wanted = r#"clean/0017/temp {"alarm":true,"received":"2026-11-28T20:15:00Z","site":"Ulm"}"#;
@@ -183,7 +183,7 @@ fn ingress_rewrites_and_refuses() {
 }
 
 #[test]
-fn outputs_and_verdicts() {
+fn output_and_verdict_examples_work() {
     let readings = r#"{"readings": [{"sensor": "a", "v": 1}, {"sensor": "b", "v": 2}]}"#;
     assert_eq!(
         Player::of("split").outputs("batches/1", readings),
@@ -199,7 +199,7 @@ fn outputs_and_verdicts() {
 }
 
 #[test]
-fn silence() {
+fn silence_example_reports_quiet_fridge() {
     let mut player = Player::of("fridge");
     assert!(player.outputs("fridges/7/temp", "4.5").is_empty());
     let Player(rules, _, state, now_ms) = &mut player;
@@ -213,7 +213,7 @@ fn silence() {
 }
 
 #[test]
-fn state_and_tables() {
+fn state_and_lookup_examples_work() {
     let mut player = Player::of("watch");
     assert_eq!(player.outputs("motors/7/current", r#"{"ampere": 2}"#), ["trend/7 2"]);
     assert!(player.outputs("motors/7/current", r#"{"ampere": 2.25}"#).is_empty());
@@ -232,7 +232,7 @@ fn state_and_tables() {
 }
 
 #[test]
-fn options() {
+fn option_examples_produce_outputs() {
     assert_eq!(Player::of("thumbnails").outputs("camera/1/image", "x"), ["queue thumbnails: camera/1/image x"]);
     assert_eq!(
         Player::of("audit").outputs("x", r#"{"id": 5}"#),

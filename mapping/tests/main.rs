@@ -1,6 +1,6 @@
-//! Tests of rules through the public interface.
+//! Tests that exercise rules through the public API.
 //!
-//! They are one test program, because cargo builds and runs each program by itself.
+//! They are combined into one test binary because cargo builds and runs each binary separately.
 
 mod guide;
 mod library;

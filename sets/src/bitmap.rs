@@ -7,18 +7,18 @@ const WORD_BITS: u64 = u64::BITS as u64;
 /// A range of numbers that may have holes. Only a range with holes allocates, and its width is limited to
 /// [`WIDTH_MAX`](Self::WIDTH_MAX).
 ///
-/// Invariants: the first and the last number are members; there are no words unless there is a hole; an empty bitmap
+/// Invariants: the first and last numbers are members, words are only allocated if there is a hole, and an empty bitmap
 /// equals the default one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Bitmap {
     first: u64,
-    /// Count of the numbers from the first member to the last.
+    /// Length of the range from the first member to the last, inclusive.
     width: u64,
     words: Option<Box<Words>>,
 }
 
-/// One bit for each number, starting at the multiple of 64 at or below the first member. Boxed twice, so that the many
-/// bitmaps without holes are a word shorter.
+/// One bit per number, starting at the multiple of 64 at or below the first member. Double-boxed so that the many
+/// bitmaps without holes are one word smaller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Words(Box<[u64]>);
 
@@ -30,13 +30,13 @@ impl From<Range<u64>> for Bitmap {
 }
 
 impl Bitmap {
-    /// All numbers but the highest.
+    /// Every number except the highest.
     pub const ALL: Self = Self::run(0, u64::MAX);
 
-    /// Maximum width of a bitmap with holes. Its bits then take 512 bytes.
+    /// Maximum width of a bitmap with holes. At this width, its bits occupy 512 bytes.
     pub const WIDTH_MAX: u64 = 4_096;
 
-    /// Widest hole that is worth bridging. Its bits take 32 bytes, and a separate bitmap with its owner takes more.
+    /// The widest hole worth bridging. Its bits occupy 32 bytes, which is less than a separate bitmap and its owner.
     const GAP_MAX: u64 = 256;
 
     /// Creates a bitmap of `len` consecutive numbers.
@@ -60,7 +60,7 @@ impl Bitmap {
         self.first + self.width.saturating_sub(1)
     }
 
-    /// Returns the number after the highest member, but at most `u64::MAX`.
+    /// Returns the number after the highest member, saturating at `u64::MAX`.
     #[must_use]
     #[inline]
     pub const fn end(&self) -> u64 {
@@ -81,19 +81,19 @@ impl Bitmap {
         self.width == 0
     }
 
-    /// Returns true if a number between the first and the last member is missing.
+    /// Returns true if any number between the first and last members is missing.
     #[must_use]
     pub const fn has_holes(&self) -> bool {
         self.words.is_some()
     }
 
-    /// Returns the allocated bytes.
+    /// Returns the heap memory used, in bytes.
     #[must_use]
     pub fn heap_bytes(&self) -> usize {
         self.words.as_ref().map_or(0, |words| size_of::<Words>() + size_of_val(&*words.0))
     }
 
-    /// Returns true if a number is a member.
+    /// Returns true if `number` is a member.
     #[must_use]
     #[inline]
     pub fn contains(&self, number: u64) -> bool {
@@ -142,7 +142,7 @@ impl Bitmap {
         None
     }
 
-    /// Returns the number of consecutive members that begin at `number`.
+    /// Returns the length of the run of consecutive members starting at `number`.
     #[must_use]
     pub fn run_len_from(&self, number: u64) -> u64 {
         if !self.contains(number) {
@@ -157,7 +157,7 @@ impl Bitmap {
         std::iter::successors(self.first_from(0), |number| self.first_from(number.checked_add(1)?))
     }
 
-    /// Returns the first and the last number of each run of consecutive members, in ascending order.
+    /// Returns the first and last number of each run of consecutive members, in ascending order.
     pub fn runs(&self) -> impl Iterator<Item = (u64, u64)> {
         let run_from = |from: u64| self.first_from(from).map(|first| (first, first + (self.run_len_from(first) - 1)));
         std::iter::successors(run_from(0), move |(_, last)| run_from(last.checked_add(1)?))
@@ -171,7 +171,7 @@ impl Bitmap {
         words.0.iter().map(starts).sum::<u32>() as usize
     }
 
-    /// Returns the first number of the run that has this member.
+    /// Returns the first number of the run that contains `member`.
     pub(crate) fn run_start(&self, member: u64) -> u64 {
         let is_run_from = |first: u64| self.rank(member) - self.rank(first) == member - first;
         let mut candidates = self.first..member;
@@ -195,7 +195,7 @@ impl Bitmap {
         self.intersection(&range.into())
     }
 
-    /// Returns the members that both bitmaps have.
+    /// Returns the members common to both bitmaps.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
         let first = self.first.max(other.first);
@@ -209,7 +209,7 @@ impl Bitmap {
         Self::from_words(first, last, |index| self.word(index) & other.word(index))
     }
 
-    /// Returns the number of members that both bitmaps have, without allocating.
+    /// Counts the members common to both bitmaps, without allocating.
     #[must_use]
     #[inline]
     pub fn intersection_len(&self, other: &Self) -> u64 {
@@ -224,7 +224,7 @@ impl Bitmap {
         (first / WORD_BITS..=last / WORD_BITS).map(common).sum()
     }
 
-    /// Returns the members that have the same ranks as those of `subset` have in `all`.
+    /// Returns the members whose ranks match the ranks of `subset`'s members within `all`.
     pub(crate) fn project(&self, all: &Self, subset: &Self) -> Self {
         let (from, to) = (all.rank(subset.first), all.rank(subset.last()));
         let Some((first, last)) = self.nth(from).zip(self.nth(to)).filter(|_| !subset.is_empty()) else {
@@ -249,7 +249,7 @@ impl Bitmap {
         width < Self::WIDTH_MAX || self.is_empty() || other.is_empty() || self.forms_run_with(other)
     }
 
-    /// Returns true if the bitmaps can be merged, and the result takes less memory than both do apart.
+    /// Returns true if the bitmaps can be merged and the result uses less memory than keeping them separate.
     #[must_use]
     pub fn is_near(&self, other: &Self) -> bool {
         self.gap_to(other) <= Self::GAP_MAX && self.can_add(other)
@@ -289,7 +289,7 @@ impl Bitmap {
     /// Removes the members of another bitmap.
     ///
     /// # Panics
-    /// Panics if that would make a hole in a bitmap wider than [`WIDTH_MAX`](Self::WIDTH_MAX).
+    /// Panics if this would create a hole in a bitmap wider than [`WIDTH_MAX`](Self::WIDTH_MAX).
     pub fn subtract(&mut self, other: &Self) {
         let (first, last) = (self.first, self.last());
         if self.is_empty() || other.is_empty() || other.last() < first || last < other.first {
@@ -305,7 +305,7 @@ impl Bitmap {
         };
     }
 
-    /// Returns the count of the numbers between the bounds of two bitmaps.
+    /// Returns the size of the gap between two bitmaps' ranges.
     fn gap_to(&self, other: &Self) -> u64 {
         self.first.max(other.first).saturating_sub(self.end().min(other.end()))
     }
@@ -317,14 +317,15 @@ impl Bitmap {
 
 /// Encoding.
 impl Bitmap {
-    /// Returns the first number, the width, and the bits as little-endian words. There are no bits without a hole.
+    /// Returns the first number, the width, and the bits as little-endian words. The bits are empty if there are no
+    /// holes.
     #[must_use]
     pub fn to_parts(&self) -> (u64, u64, Vec<u8>) {
         let words = self.words.iter().flat_map(|words| &words.0);
         (self.first, self.width, words.flat_map(|word| word.to_le_bytes()).collect())
     }
 
-    /// Decodes the result of [`to_parts`](Self::to_parts). Returns `None` if the parts are invalid, or have no member.
+    /// Decodes the result of [`to_parts`](Self::to_parts). Returns `None` if the parts are invalid or have no members.
     #[must_use]
     pub fn from_parts(first: u64, width: u64, bits: &[u8]) -> Option<Self> {
         let last = first.checked_add(width.checked_sub(1)?)?;
@@ -342,7 +343,7 @@ impl Bitmap {
     }
 }
 
-/// Words. The word with the index `i` has the bits of the numbers from `64 * i` on.
+/// Word-level helpers. Word `i` holds the bits for the numbers starting at `64 * i`.
 impl Bitmap {
     fn word(&self, index: u64) -> u64 {
         let (first_index, last_index) = (self.first / WORD_BITS, self.last() / WORD_BITS);
@@ -369,7 +370,7 @@ impl Bitmap {
         bitmap
     }
 
-    /// Sets the first and the last member, and frees the words if there is no hole between them.
+    /// Sets the first and last members, and frees the words if there are no holes between them.
     fn set_bounds(&mut self, first: u64, last: u64) {
         self.first = first;
         self.width = last - first + 1;
@@ -378,7 +379,7 @@ impl Bitmap {
         }
     }
 
-    /// Returns the first member at or after `from`. With `u64::MAX` for `flip`, returns the first non-member.
+    /// Returns the first member at or after `from`, or the first non-member if `flip` is `u64::MAX`.
     fn search_up(&self, from: u64, flip: u64) -> Option<u64> {
         (from / WORD_BITS..=self.last() / WORD_BITS).find_map(|index| {
             let skipped = if index == from / WORD_BITS { bits_below(from) } else { 0 };

@@ -1,4 +1,4 @@
-//! Compressed sets and maps of 64-bit numbers, such as the positions of messages.
+//! Compressed sets and maps of 64-bit numbers, such as message positions.
 //!
 //! Consecutive numbers are stored as a range, and a range with many holes as a bitmap. Roaring bitmaps combine the same
 //! two forms (Lemire et al., Consistently faster and smaller compressed bitmaps with Roaring, 2016). The `roaring` crate
@@ -14,13 +14,13 @@ pub use self::{
     run_map::{Lane, Run, RunMap},
 };
 
-/// A number within a scope, such as the number of a message among those of its writer. Values must be ordered by scope
-/// first, and then by number.
+/// A number within a scope, such as a message's sequence number for its writer. Values must be ordered by scope first,
+/// then by number.
 pub trait Numbered: Copy + Ord {
-    /// Returns the number.
+    /// Returns the number without its scope.
     fn number(self) -> u64;
 
-    /// Returns the value with another number in the same scope.
+    /// Returns a value in the same scope with a different number.
     #[must_use]
     fn with(self, number: u64) -> Self;
 

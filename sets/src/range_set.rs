@@ -4,27 +4,28 @@ use std::{collections::BTreeMap, ops::Range};
 
 use crate::{Bitmap, Numbered};
 
-/// Numbers in a block. Blocks begin at multiples of this size.
+/// The size of a block. Blocks start at multiples of this.
 const BLOCK: u64 = Bitmap::WIDTH_MAX;
 
-/// Number of runs in a block above which the block becomes a bitmap. Both forms then take about the same memory.
+/// A block with more runs than this is converted to a bitmap. At this point, both forms use about the same amount of
+/// memory.
 const BLOCK_RUNS_MAX: usize = 16;
 
-/// A set of numbers. Its memory grows with the number of runs, up to about a bit for each number that they span.
+/// A set of numbers. Memory usage grows with the number of runs, up to about one bit per number spanned.
 ///
-/// A run is given as its first value and its last number, and never leaves its [scope](Numbered).
+/// A run is represented by its first value and its last number, and never crosses a [scope](Numbered).
 #[derive(Debug, Clone)]
 pub struct RangeSet<T = u64> {
-    /// Last number of each run, by its first value. Runs neither overlap nor touch.
+    /// Each run's last number, keyed by its first value. Runs neither overlap nor touch.
     runs: BTreeMap<T, u64>,
     /// Boxed, because most sets have none.
     blocks: Option<Box<Blocks<T>>>,
 }
 
-/// Blocks with many runs. None is empty or full, and none overlaps an entry of [`RangeSet::runs`].
+/// Blocks with many runs. No block is empty or full, or overlaps an entry in [`RangeSet::runs`].
 #[derive(Debug, Clone)]
 struct Blocks<T> {
-    /// Members by the first value of their block.
+    /// Each block's members, keyed by the block's first value.
     bitmaps: BTreeMap<T, Bitmap>,
     run_count: usize,
 }
@@ -56,7 +57,7 @@ impl<T> RangeSet<T> {
         self.runs.is_empty() && self.blocks.is_none()
     }
 
-    /// Returns an estimate of the allocated bytes. The nodes of a B-tree that grows at its end are half full.
+    /// Estimates the heap memory used, in bytes. Assumes half-full B-tree nodes, as results from appending.
     #[must_use]
     pub fn heap_bytes(&self) -> usize {
         let block_bytes = 2 * size_of::<(T, Bitmap)>() + (BLOCK / 8) as usize;
@@ -64,7 +65,7 @@ impl<T> RangeSet<T> {
         2 * self.runs.len() * size_of::<(T, u64)>() + blocks * block_bytes
     }
 
-    /// Returns the number of runs. A run that crosses the edge of a bitmap counts once more.
+    /// Returns the number of runs. A run that crosses a bitmap boundary is counted again.
     #[must_use]
     pub fn run_count(&self) -> usize {
         self.runs.len() + self.blocks.as_ref().map_or(0, |blocks| blocks.run_count)
@@ -73,16 +74,16 @@ impl<T> RangeSet<T> {
 
 /// Queries.
 impl<T: Numbered> RangeSet<T> {
-    /// Returns true if a value is a member.
+    /// Returns true if `value` is a member.
     #[must_use]
     pub fn contains(&self, value: T) -> bool {
-        match self.blocks.as_ref().and_then(|blocks| blocks.bitmaps.get(&block_of(value))) {
+        match self.blocks.as_ref().and_then(|blocks| blocks.bitmaps.get(&block_start(value))) {
             Some(bitmap) => bitmap.contains(value.number()),
             None => self.plain_run_up_to(value).is_some_and(|(_, last)| value.number() <= last),
         }
     }
 
-    /// Returns the number of members, or `u64::MAX` if there are more.
+    /// Returns the number of members, saturating at `u64::MAX`.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.pieces().fold(0, |sum, (_, bitmap)| sum.saturating_add(bitmap.len()))
@@ -95,21 +96,21 @@ impl<T: Numbered> RangeSet<T> {
         std::iter::successors(first.and_then(|first| self.run_from(*first)), |run| self.run_after(*run))
     }
 
-    /// Returns the runs from `first` to the number `last`, cut to these bounds, in ascending order.
+    /// Returns the runs from `first` to the number `last` in ascending order, clipped to those bounds.
     pub fn within(&self, first: T, last: u64) -> impl Iterator<Item = (T, u64)> {
         let next = move |run: &(T, u64)| if run.1 < last { self.run_after(*run) } else { None };
         let runs = std::iter::successors(self.run_from(first), next);
         runs.take_while(move |(start, _)| *start <= first.with(last)).map(move |(start, end)| (start, end.min(last)))
     }
 
-    /// Returns the first run that has members at or after `from`, without the members before.
+    /// Returns the first run with members at or after `from`, clipped to exclude earlier members.
     #[must_use]
     pub fn run_from(&self, from: T) -> Option<(T, u64)> {
         let (first, last) = self.piece_from(from)?;
         Some((first, self.extend_up(first.with(last))))
     }
 
-    /// Returns the last run in the scope of `value` that begins at or before it.
+    /// Returns the last run in `value`'s scope that starts at or before it.
     #[must_use]
     pub fn run_up_to(&self, value: T) -> Option<(T, u64)> {
         if self.blocks.is_none() {
@@ -124,10 +125,10 @@ impl<T: Numbered> RangeSet<T> {
         Some((first, self.extend_up(first.with(last))))
     }
 
-    /// Returns the members in their stored form, in ascending order: each bitmap with a value of its scope. This takes
-    /// far fewer steps than [`iter`](Self::iter) if there are many holes.
+    /// Returns the members in their stored form, as bitmaps paired with a value in their scope, in ascending order.
+    /// This is much faster than [`iter`](Self::iter) if there are many holes.
     pub fn pieces(&self) -> impl Iterator<Item = (T, Bitmap)> {
-        // A bitmap cannot hold all 2^64 numbers, so such a run becomes two.
+        // A bitmap can't hold all 2^64 numbers, so split such a run in two.
         let split = |(first, last): (&T, &u64)| match last - first.number() {
             u64::MAX => [Some((*first, last - 1)), Some((first.with(*last), *last))],
             _ => [Some((*first, *last)), None],
@@ -143,7 +144,7 @@ impl<T: Numbered> RangeSet<T> {
         })
     }
 
-    /// Like [`intersection`](RangeSet::intersection), in the scope of a value.
+    /// Like [`intersection`](RangeSet::intersection), but within the scope of `scope`.
     #[must_use]
     pub fn intersection_in(&self, scope: T, bitmap: &Bitmap) -> Bitmap {
         let mut common = Bitmap::default();
@@ -163,7 +164,7 @@ impl<T: Numbered> RangeSet<T> {
         self.run_from(of_runs.into_iter().chain(of_blocks.map(|(base, _)| *base)).min()?)
     }
 
-    /// Returns the last number of the run that continues after the last member of a piece.
+    /// Follows a run past the last member of a piece, and returns its last number.
     fn extend_up(&self, member: T) -> u64 {
         let mut last = member.number();
         while self.blocks.is_some()
@@ -176,21 +177,21 @@ impl<T: Numbered> RangeSet<T> {
         last
     }
 
-    /// Like [`run_from`](Self::run_from), but stops at the edge of a bitmap.
+    /// Like [`run_from`](Self::run_from), but stops at a bitmap boundary.
     fn piece_from(&self, from: T) -> Option<(T, u64)> {
         let of_runs = match self.plain_run_up_to(from) {
             Some((_, last)) if from.number() <= last => return Some((from, last)),
             _ => self.runs.range(from..).next().map(|(first, last)| (*first, *last)),
         };
         let Some(blocks) = &self.blocks else { return of_runs };
-        let of_blocks = blocks.bitmaps.range(block_of(from)..).find_map(|(base, bitmap)| {
+        let of_blocks = blocks.bitmaps.range(block_start(from)..).find_map(|(base, bitmap)| {
             let first = bitmap.first_from(if *base <= from { from.number() } else { 0 })?;
             Some((base.with(first), first + bitmap.run_len_from(first) - 1))
         });
         of_runs.into_iter().chain(of_blocks).min()
     }
 
-    /// Like [`run_up_to`](Self::run_up_to), but stops at the edges of a bitmap.
+    /// Like [`run_up_to`](Self::run_up_to), but stops at bitmap boundaries.
     fn piece_up_to(&self, value: T) -> Option<(T, u64)> {
         let mut bitmaps = self.blocks.iter().flat_map(|blocks| blocks.bitmaps.range(value.with(0)..=value).rev());
         let of_blocks = bitmaps.find_map(|(_, bitmap)| {
@@ -209,9 +210,9 @@ impl<T: Numbered> RangeSet<T> {
     }
 }
 
-/// Changes.
+/// Mutations.
 impl<T: Numbered> RangeSet<T> {
-    /// Adds the values from `first` to the number `last`. Adds nothing if `last` is lower.
+    /// Adds the values from `first` to the number `last`. Does nothing if `last` is lower.
     pub fn insert(&mut self, first: T, last: u64) {
         if first.number() <= last {
             self.change(first, last, Bitmap::add, Self::insert_plain);
@@ -225,12 +226,12 @@ impl<T: Numbered> RangeSet<T> {
         }
     }
 
-    /// Adds the members of a bitmap to the scope of a value.
+    /// Adds a bitmap's members within the scope of `scope`.
     pub fn insert_bitmap(&mut self, scope: T, bitmap: &Bitmap) {
         if bitmap.run_count() <= BLOCK_RUNS_MAX || bitmap.last() > u64::MAX - BLOCK {
             return bitmap.runs().for_each(|(first, last)| self.insert(scope.with(first), last));
         }
-        for first in (block_of(bitmap.first())..=bitmap.last()).step_by(BLOCK as usize) {
+        for first in (block_start(bitmap.first())..=bitmap.last()).step_by(BLOCK as usize) {
             let mut members = self.take_members(scope.with(first));
             members.add(&bitmap.slice(first..first + BLOCK));
             self.put_block(scope.with(first), members);
@@ -256,11 +257,11 @@ impl<T: Numbered> RangeSet<T> {
             rest = (block_last < last).then(|| base.with(block_last + 1));
         }
         if self.runs.len() > runs_before.max(BLOCK_RUNS_MAX) {
-            self.pack(block_of(first));
+            self.pack(block_start(first));
         }
     }
 
-    /// Turns a block into a bitmap if it has too many runs.
+    /// Converts a block to a bitmap if it has too many runs.
     fn pack(&mut self, base: T) {
         let last = base.number() + (BLOCK - 1);
         if last == u64::MAX || self.runs.range(base..=base.with(last)).nth(BLOCK_RUNS_MAX).is_none() {
@@ -285,13 +286,13 @@ impl<T: Numbered> RangeSet<T> {
     /// Removes and returns the first bitmap whose block overlaps a range.
     fn take_block(&mut self, first: T, last: u64) -> Option<(T, Bitmap)> {
         let blocks = self.blocks.as_mut()?;
-        let base = *blocks.bitmaps.range(block_of(first)..=first.with(last)).next()?.0;
+        let base = *blocks.bitmaps.range(block_start(first)..=first.with(last)).next()?.0;
         let bitmap = blocks.bitmaps.remove(&base)?;
         blocks.run_count -= bitmap.run_count();
         Some((base, bitmap))
     }
 
-    /// Adds the members of a block that has none yet.
+    /// Fills a block that is currently empty.
     fn put_block(&mut self, base: T, bitmap: Bitmap) {
         if bitmap.has_holes() {
             let blocks = self.blocks.get_or_insert_with(|| Box::new(Blocks { bitmaps: BTreeMap::new(), run_count: 0 }));
@@ -306,7 +307,7 @@ impl<T: Numbered> RangeSet<T> {
     }
 
     fn insert_plain(&mut self, mut first: T, mut last: u64) {
-        // Most values continue the last run of their scope.
+        // Most values extend the last run in their scope.
         if let Some((start, end)) = self.runs.range_mut(..=first.with(u64::MAX)).next_back()
             && start.shares_scope(first)
             && end.checked_add(1) == Some(first.number())
@@ -359,26 +360,26 @@ impl RangeSet {
         self.iter().flat_map(|(first, last)| first..=last)
     }
 
-    /// Returns the members as bitmaps whose bounds do not overlap, in ascending order.
+    /// Returns the members as non-overlapping bitmaps, in ascending order.
     pub fn bitmaps(&self) -> impl Iterator<Item = Bitmap> {
         self.pieces().map(|(_, bitmap)| bitmap)
     }
 
-    /// Returns the members of a bitmap that the set has too.
+    /// Returns the members of `bitmap` that are also in the set.
     ///
     /// # Panics
-    /// Panics if the bitmap is wider than [`Bitmap::WIDTH_MAX`], and the result would have holes.
+    /// Panics if the bitmap is wider than [`Bitmap::WIDTH_MAX`] and the result would have holes.
     #[must_use]
     pub fn intersection(&self, bitmap: &Bitmap) -> Bitmap {
         self.intersection_in(0, bitmap)
     }
 }
 
-fn block_of<T: Numbered>(value: T) -> T {
+fn block_start<T: Numbered>(value: T) -> T {
     value.with(value.number() - value.number() % BLOCK)
 }
 
-/// Returns the numbers from `first` to `last`. The last one is missing if these are all numbers of the type.
+/// Returns the numbers from `first` to `last`. If they span the whole type, the last one is omitted.
 const fn run_bitmap(first: u64, last: u64) -> Bitmap {
     Bitmap::run(first, (last - first).saturating_add(1))
 }
@@ -394,7 +395,7 @@ mod tests {
     const SPREAD: u64 = 240;
 
     proptest! {
-        /// The numbers lie around the edge between two blocks, which is also that of the last block.
+        /// The numbers straddle a block boundary, including that of the last block.
         #[test]
         fn range_set_matches_plain_set(
             edge in prop::sample::select(vec![BLOCK, u64::MAX - (BLOCK - 1), u64::MAX - SPREAD / 2]),

@@ -1,23 +1,23 @@
-//! An ordered map for values that mostly ascend with their keys.
+//! An ordered map for values that mostly increase with their keys.
 //!
-//! In a replicated queue, the messages of one writer have ascending positions and ascending IDs, even if they alternate
-//! with those of other writers. Two bitmaps therefore describe them: the n-th position belongs to the n-th ID.
+//! In a replicated queue, each writer's messages have ascending positions and ascending IDs, even when interleaved with
+//! other writers' messages. Two bitmaps are therefore enough to describe them: the nth position maps to the nth ID.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use crate::{Bitmap, Numbered};
 
-/// A map that takes a few bits for each key, as long as the values of each scope ascend with their keys.
+/// A map that uses only a few bits per key, as long as the values in each scope increase with their keys.
 #[derive(Debug, Clone)]
 pub struct RunMap<K, V> {
-    /// Lanes by their first keys. Their ranges may overlap.
+    /// Lanes, keyed by their first key. Their ranges may overlap.
     lanes: BTreeMap<K, Lane<V>>,
     len: usize,
     heap_bytes: usize,
 }
 
-/// Keys whose values ascend with them. Both bitmaps have the same number of members, at least 1, and neither is wider
-/// than [`Bitmap::WIDTH_MAX`].
+/// A set of keys whose values increase with them. Both bitmaps have the same number of members, at least 1, and neither
+/// is wider than [`Bitmap::WIDTH_MAX`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lane<V> {
     keys: Bitmap,
@@ -26,7 +26,7 @@ pub struct Lane<V> {
     values: Bitmap,
 }
 
-/// Consecutive values of consecutive keys.
+/// A run of consecutive keys that map to consecutive values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Run<V> {
     /// Value of the first key.
@@ -44,7 +44,7 @@ impl<V: Numbered> Run<V> {
 }
 
 impl<V: Numbered> Lane<V> {
-    /// Creates a lane whose values are in the scope of `scope`. Returns `None` if the bitmaps do not fit together.
+    /// Creates a lane whose values are in the scope of `scope`. Returns `None` if the bitmaps are incompatible.
     #[must_use]
     pub fn new(keys: Bitmap, scope: V, values: Bitmap) -> Option<Self> {
         let is_narrow = |bitmap: &Bitmap| bitmap.last() - bitmap.first() < Bitmap::WIDTH_MAX;
@@ -52,51 +52,51 @@ impl<V: Numbered> Lane<V> {
         is_valid.then_some(Self { keys, scope, values })
     }
 
-    /// Returns the numbers of the keys.
+    /// Returns the keys' numbers.
     #[must_use]
     pub const fn keys(&self) -> &Bitmap {
         &self.keys
     }
 
-    /// Returns the numbers of the values.
+    /// Returns the values' numbers.
     #[must_use]
     pub const fn values(&self) -> &Bitmap {
         &self.values
     }
 
-    /// Returns the lowest value, whose scope is that of all values.
+    /// Returns the lowest value. All values share its scope.
     #[must_use]
     pub fn first_value(&self) -> V {
         self.scope.with(self.values.first())
     }
 
-    /// Returns the entries whose keys are in a bitmap, or `None` if there are none.
+    /// Returns the entries whose keys are in `keys`, or `None` if there are none.
     #[must_use]
     pub fn with_keys(&self, keys: &Bitmap) -> Option<Self> {
         let keys = self.keys.intersection(keys);
         (!keys.is_empty()).then(|| Self { values: self.values.project(&self.keys, &keys), keys, scope: self.scope })
     }
 
-    /// Returns the lane with its values in the scope of `scope`.
+    /// Returns a copy of the lane with its values moved to the scope of `scope`.
     #[must_use]
     pub fn with_scope<S>(&self, scope: S) -> Lane<S> {
         Lane { keys: self.keys.clone(), scope, values: self.values.clone() }
     }
 
-    /// Returns the lane that maps the values to the keys, which are in the scope of `scope`.
+    /// Returns the inverse lane, which maps the values to the keys. The keys are placed in the scope of `scope`.
     #[must_use]
     pub fn inverse<K>(&self, scope: K) -> Lane<K> {
         Lane { keys: self.values.clone(), scope, values: self.keys.clone() }
     }
 
-    /// Returns the entries whose keys are not in a bitmap, or `None` if there are none.
+    /// Returns the entries whose keys are not in `keys`, or `None` if there are none.
     fn without(&self, keys: &Bitmap) -> Option<Self> {
         let mut rest = self.keys.clone();
         rest.subtract(keys);
         self.with_keys(&rest)
     }
 
-    /// Returns the run that begins at one of the keys.
+    /// Returns the run that starts at `key`, which must be in the lane.
     fn run_at(&self, key: u64) -> Run<V> {
         let value = self.values.nth(self.keys.rank(key)).expect("each key has a value");
         Run {
@@ -105,7 +105,7 @@ impl<V: Numbered> Lane<V> {
         }
     }
 
-    /// Returns how many keys from `key` on can be appended, with the values from `value` on.
+    /// Returns how many entries can be appended, starting at `key` and `value`.
     fn capacity_for(&self, key: u64, value: V) -> u64 {
         let is_later = self.keys.last() < key && self.values.last() < value.number();
         if !is_later || !self.scope.shares_scope(value) {
@@ -126,15 +126,15 @@ impl<K, V> Default for RunMap<K, V> {
 }
 
 impl<K: Numbered, V: Numbered> RunMap<K, V> {
-    /// Adds a key that the map does not have.
+    /// Inserts a key that is not already in the map.
     pub fn insert(&mut self, key: K, value: V) {
         self.insert_run(key, value, 1);
     }
 
-    /// Adds `len` consecutive keys that the map does not have, with consecutive values.
+    /// Inserts `len` consecutive keys with consecutive values. The keys must not already be in the map.
     ///
     /// # Panics
-    /// May panic if the map has one of the keys.
+    /// May panic if one of the keys is already in the map.
     pub fn insert_run(&mut self, first_key: K, first_value: V, len: u64) {
         let mut done = 0;
         while done < len {
@@ -159,15 +159,15 @@ impl<K: Numbered, V: Numbered> RunMap<K, V> {
         self.len += len as usize;
     }
 
-    /// Adds the entries of a lane, with keys in the scope of `scope`. Keys that the map already has keep their values.
+    /// Inserts a lane's entries, with keys in the scope of `scope`. Existing keys keep their values.
     pub fn insert_lane(&mut self, scope: K, lane: &Lane<V>) {
         let new = self.near(scope, &lane.keys).try_fold(lane.clone(), |new, (_, known)| new.without(&known.keys));
         new.into_iter().for_each(|new| self.put_lane(scope, new));
     }
 
-    /// Removes a key, and returns its value.
+    /// Removes a key and returns its value.
     pub fn remove(&mut self, key: K) -> Option<V> {
-        let mut lane = self.take_lane(*self.lane_of(key)?.0);
+        let mut lane = self.take_lane(*self.lane_containing(key)?.0);
         let value = lane.run_at(key.number()).first_value;
         lane.keys.subtract(&Bitmap::run(key.number(), 1));
         lane.values.subtract(&Bitmap::run(value.number(), 1));
@@ -177,7 +177,7 @@ impl<K: Numbered, V: Numbered> RunMap<K, V> {
         Some(value)
     }
 
-    /// Removes and returns the entries whose keys are in a bitmap, in the scope of `scope`.
+    /// Removes and returns the entries whose keys are in `keys`, within the scope of `scope`.
     pub fn remove_all(&mut self, scope: K, keys: &Bitmap) -> Vec<Lane<V>> {
         let select = |(first, lane): (&K, &Lane<V>)| Some((*first, lane.with_keys(keys)?));
         let (firsts, removed): (Vec<K>, Vec<Lane<V>>) = self.near(scope, keys).filter_map(select).unzip();
@@ -187,7 +187,7 @@ impl<K: Numbered, V: Numbered> RunMap<K, V> {
         removed
     }
 
-    /// Returns the entries whose keys are in a bitmap, in the scope of `scope`.
+    /// Returns the entries whose keys are in `keys`, within the scope of `scope`.
     pub fn select(&self, scope: K, keys: &Bitmap) -> impl Iterator<Item = Lane<V>> {
         self.near(scope, keys).filter_map(|(_, lane)| lane.with_keys(keys))
     }
@@ -195,7 +195,7 @@ impl<K: Numbered, V: Numbered> RunMap<K, V> {
     /// Returns the value of a key.
     #[must_use]
     pub fn get(&self, key: K) -> Option<V> {
-        self.lane_of(key).map(|(_, lane)| lane.run_at(key.number()).first_value)
+        self.lane_containing(key).map(|(_, lane)| lane.run_at(key.number()).first_value)
     }
 
     /// Returns true if the map has no keys.
@@ -210,13 +210,14 @@ impl<K: Numbered, V: Numbered> RunMap<K, V> {
         self.len
     }
 
-    /// Returns an estimate of the allocated bytes. The nodes of a B-tree that grows at its end are half full.
+    /// Estimates the heap memory used, in bytes. Assumes half-full B-tree nodes, as results from appending.
     #[must_use]
     pub fn heap_bytes(&self) -> usize {
         self.heap_bytes + 2 * self.lanes.len() * size_of::<(K, Lane<V>)>()
     }
 
-    /// Returns the runs within a range, each with its first key, in ascending order. Adjacent runs may be joinable.
+    /// Returns the runs within a range in ascending order, each with its first key. Adjacent runs are not necessarily
+    /// merged.
     pub fn runs(&self, within: RangeInclusive<K>) -> impl Iterator<Item = (K, Run<V>)> {
         let (first, last) = within.into_inner();
         self.runs_from(first).take_while(move |(key, _)| *key <= last).map(move |(key, run)| {
@@ -226,7 +227,7 @@ impl<K: Numbered, V: Numbered> RunMap<K, V> {
         })
     }
 
-    /// Returns the keys from `first` on with their values, in ascending order.
+    /// Returns the entries starting at `first`, in ascending order.
     pub fn iter_from(&self, first: K) -> impl Iterator<Item = (K, V)> {
         let entries = |(key, run): (K, Run<V>)| {
             (0..run.len).map(move |steps| (forward(key, steps), forward(run.first_value, steps)))
@@ -234,7 +235,7 @@ impl<K: Numbered, V: Numbered> RunMap<K, V> {
         self.runs_from(first).flat_map(entries)
     }
 
-    /// Returns the lanes, which together have all entries, each with its first key.
+    /// Returns all lanes, each with its first key. Together they cover every entry.
     pub fn lanes(&self) -> impl Iterator<Item = (K, &Lane<V>)> {
         self.lanes.iter().map(|(first, lane)| (*first, lane))
     }
@@ -255,7 +256,7 @@ impl<K: Numbered, V: Numbered> RunMap<K, V> {
         })
     }
 
-    /// Returns the lowest key at or after `from`, preceded by the first key of its lane.
+    /// Returns the lowest key at or after `from`, as a pair of its lane's first key and the key itself.
     fn next_key(&self, from: K) -> Option<(K, K)> {
         let in_lane = |(first, lane): (&K, &Lane<V>)| Some((*first, from.with(lane.keys.first_from(from.number())?)));
         let begun = self.lanes.range(window_before(from)).filter_map(in_lane);
@@ -263,11 +264,11 @@ impl<K: Numbered, V: Numbered> RunMap<K, V> {
         begun.chain(later).min_by_key(|(_, key)| *key)
     }
 
-    fn lane_of(&self, key: K) -> Option<(&K, &Lane<V>)> {
+    fn lane_containing(&self, key: K) -> Option<(&K, &Lane<V>)> {
         self.lanes.range(window_before(key)).rfind(|(_, lane)| lane.keys.contains(key.number()))
     }
 
-    /// Returns the lanes that may have some of the keys.
+    /// Returns the lanes that may contain any of the keys.
     fn near(&self, scope: K, keys: &Bitmap) -> impl Iterator<Item = (&K, &Lane<V>)> {
         self.lanes.range(*window_before(scope.with(keys.first())).start()..=scope.with(keys.last()))
     }
@@ -290,7 +291,7 @@ fn forward<T: Numbered>(value: T, steps: u64) -> T {
     value.with(value.number() + steps)
 }
 
-/// Returns the first keys of all lanes that can reach a key.
+/// Returns the range of first keys for lanes that could contain `key`.
 fn window_before<K: Numbered>(key: K) -> RangeInclusive<K> {
     key.with(key.number().saturating_sub(Bitmap::WIDTH_MAX - 1))..=key
 }
@@ -302,7 +303,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// A peer can send any number, so the keys reach the end of the type.
+        /// A peer can send any number, so the keys go up to the type's maximum.
         #[test]
         fn run_map_matches_plain_map(
             changes in prop::collection::vec((0..2_u64, 0..24_u64, 0..2_u64, prop::sample::select(vec![0, 1, 5_000]), 0..4_u64), 0..200),
@@ -329,7 +330,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn lanes_move_between_maps_with_their_values(
+        fn moving_lanes_between_maps_preserves_entries(
             writers in prop::collection::vec(0..3_u64, 1..300),
             selected in prop::collection::btree_set(0..300_u64, 0..200),
         ) {
@@ -353,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn alternating_writers_take_less_than_a_byte_per_message() {
+    fn interleaved_writers_use_under_one_byte_per_message() {
         const COUNT: u64 = 50_000;
         let mut ids = RunMap::default();
         let mut positions = RunMap::default();

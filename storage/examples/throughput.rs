@@ -1,4 +1,4 @@
-//! Measures the throughput of the store on a real folder, and the time to open it.
+//! Measures the store's throughput and startup time on a real directory.
 //!
 //! ```text
 //! cargo run --profile dist -p primer-storage --example throughput -- DIR commit [SECONDS]
@@ -6,8 +6,8 @@
 //! cargo run --profile dist -p primer-storage --example throughput -- DIR open
 //! ```
 //!
-//! `commit` keeps 1, 10, 100 and 1,000 messages of 200 bytes in flight, and replaces each message once it is durable.
-//! `fill` ends without closing the store, like a crash.
+//! `commit` keeps 1, 10, 100 and 1,000 messages of 200 bytes in flight, replacing each one once it is durable. `fill`
+//! exits without closing the store, to simulate a crash.
 
 use std::{
     collections::VecDeque,
@@ -143,7 +143,7 @@ fn fill(path: &Path, messages: u64) {
         }
     }
     println!("{:?}", store.stats());
-    // End the process without closing the store.
+    // Exit without closing the store.
     std::mem::forget(store);
 }
 

@@ -1,4 +1,4 @@
-//! Options of a store, and the sizes that follow from its budget.
+//! Store options, and the sizes derived from the disk budget.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ pub struct Options {
     /// Target for the maximum bytes written per day, or 0 for no target. While writes exceed this rate, each sync waits
     /// 150 ms for more messages if all publishers are [patient](crate::Patience::Patient). See [`Wear`](crate::Wear).
     pub daily_write_budget_bytes: u64,
-    /// Whether old messages may be evicted when the disk limit is reached. If `false`, new messages are refused
+    /// Whether old messages may be evicted when the disk limit is reached. If `false`, new messages are rejected
     /// instead.
     pub evicts: bool,
 }
@@ -69,18 +69,18 @@ impl Options {
         fitting.unwrap_or(segment_bytes(DOUBLINGS_MIN))
     }
 
-    /// Returns the length of a usual segment in bytes.
+    /// Returns the length of a typical segment in bytes.
     pub(crate) fn usual_segment_bytes(&self) -> u64 {
         self.rotation_bytes.min(self.segment_bytes())
     }
 
-    /// Returns the number of segments of the maximum length that fit into the budget.
+    /// Returns how many maximum-length segments fit in the budget.
     pub(crate) fn slots(&self) -> u64 {
         (self.budget_bytes.max(BUDGET_BYTES_MIN) - BESIDE_BYTES) / self.segment_bytes()
     }
 
-    /// Returns the bytes of a file that the messages of one draft may take: half of a segment, which also needs room
-    /// for a snapshot of the state.
+    /// Returns the file space that one draft's messages may use, in bytes. This is half a segment, because the segment
+    /// also needs space for a state snapshot.
     pub(crate) fn draft_cost_max(&self) -> u64 {
         self.segment_bytes() / 2
     }

@@ -1,7 +1,7 @@
-//! Crashes at every point of a recorded workload: all durable drafts are there, and no other data.
+//! Crashes at every point in a recorded workload, and checks that all durable drafts survive and no other data appears.
 
 use crate::sim::{
-    Crashes, Op, Random, SimDisk,
+    CrashSimulator, Op, Random, SimDisk,
     drive::{Driver, Profile, check_crash, small},
     seed,
 };
@@ -18,12 +18,12 @@ fn record(from: u64, steps: usize, profile: &Profile) -> (Vec<Op>, Driver) {
     (disk.log(), driver)
 }
 
-/// The quick form of the tests below: each power cut loses all that was not synced.
+/// A quick version of the tests below, in which each power loss discards everything that was not synced.
 #[test]
-fn a_power_cut_right_after_each_acknowledgement_keeps_what_was_durable() {
+fn durable_data_survives_power_loss_after_each_ack() {
     let profile = Profile { messages: 3, bytes: 300, long_in: 8, long_bytes: 140_000, backlog: 4 };
     let (log, driver) = record(seed(1), 10, &profile);
-    let mut crashes = Crashes::default();
+    let mut crashes = CrashSimulator::default();
     for (at, op) in log.iter().enumerate() {
         crashes.pass(op);
         if matches!(op, Op::Durable(_)) {
@@ -33,13 +33,13 @@ fn a_power_cut_right_after_each_acknowledgement_keeps_what_was_durable() {
     }
 }
 
-/// Tests every operation of a short workload, with several outcomes for the operations that are not synced.
+/// Crashes at every operation in a short workload, with several outcomes for the unsynced operations.
 #[test]
 #[ignore = "slow"]
-fn every_crash_point_of_a_short_workload_keeps_what_was_durable() {
+fn short_workload_survives_every_crash_point() {
     let profile = Profile { messages: 3, bytes: 300, long_in: 8, long_bytes: 140_000, backlog: 4 };
     let (log, driver) = record(seed(1), 20, &profile);
-    let mut crashes = Crashes::default();
+    let mut crashes = CrashSimulator::default();
     for (at, op) in log.iter().enumerate() {
         for fate in [at as u64 % 2, 2 + seed(0) + at as u64] {
             let says = format!("before operation {at} of {}, fate {fate}", log.len());
@@ -49,15 +49,16 @@ fn every_crash_point_of_a_short_workload_keeps_what_was_durable() {
     }
 }
 
-/// Tests a workload with rotation and cleaning. Crashes at every change of a name or a file length, and at random.
+/// Tests a workload with rotation and cleaning, crashing at every change to a file's name or length, and at random
+/// points.
 #[test]
 #[ignore = "slow"]
-fn crash_points_of_a_long_workload_keep_what_was_durable() {
+fn long_workload_survives_sampled_crash_points() {
     let profile = Profile { messages: 60, bytes: 4_000, long_in: 40, long_bytes: 200_000, backlog: 60 };
     let (log, driver) = record(seed(7), 150, &profile);
     let stats = driver.store.stats();
     assert!(stats.cleaned_bytes > 0, "nothing was cleaned: {stats:?}");
-    let mut crashes = Crashes::default();
+    let mut crashes = CrashSimulator::default();
     let mut random = Random::new(seed(99));
     let mut cuts = 0;
     for (at, op) in log.iter().enumerate() {

@@ -1,8 +1,8 @@
-//! Damaged files: the store opens, salvages the sound rows, and reports the damage.
+//! Tests that a store with damaged files opens, salvages the intact rows, and reports the damage.
 
 use std::collections::BTreeMap;
 
-use primer_storage::{Change, Destinations, Draft, OpenError, QueueId, Store, Ticket, offline::Reading};
+use primer_storage::{Change, Destinations, Draft, OpenError, QueueId, Store, Ticket, offline::OfflineStore};
 use redb::BackendError;
 
 use crate::sim::{
@@ -12,7 +12,7 @@ use crate::sim::{
 
 const MESSAGES: u64 = 120;
 
-/// Most messages of a small store that fit into one page.
+/// Maximum number of `small_store` messages that fit in one page.
 const MESSAGES_OF_A_BLOCK: u64 = 9;
 
 /// Creates a closed store with one segment and one queue, whose messages were submitted in `commits` commits.
@@ -41,7 +41,7 @@ fn reopen(folder: &Folder, says: &str) -> (Store, Found, SimDisk) {
 }
 
 /// Checks that a second start finds the same messages and incarnation, and no damage.
-fn assert_lasting(store: Store, found: &Found, disk: &SimDisk, says: &str) {
+fn assert_stable_across_restart(store: Store, found: &Found, disk: &SimDisk, says: &str) {
     drop(store);
     let (_store, again) = open(disk, &small()).unwrap_or_else(|error| panic!("{says}, again: {error}"));
     assert_eq!(again.messages, found.messages, "{says}");
@@ -51,7 +51,7 @@ fn assert_lasting(store: Store, found: &Found, disk: &SimDisk, says: &str) {
 
 #[test]
 #[ignore = "slow"]
-fn a_flipped_bit_costs_one_block_at_most() {
+fn bit_flip_loses_at_most_one_block() {
     let (driver, folder) = small_store(6);
     let name = folder.segments()[0].clone();
     let mut random = Random::new(1);
@@ -68,28 +68,28 @@ fn a_flipped_bit_costs_one_block_at_most() {
             let mut damaged = folder.clone();
             damaged.file(&name).flip(bit);
             let (store, found, disk) = reopen(&damaged, &says);
-            found.assert_true(&driver, &says);
+            found.assert_only_submitted_messages(&driver, &says);
             let lost = MESSAGES + 1 - found.messages.len() as u64;
             let is_told = !found.report.set_aside.is_empty() || found.report.damaged > 0;
             assert!(lost == 0 || is_told, "{says}: {lost} are lost, and nothing is said: {:?}", found.report);
             if found.state.queues().next().is_none() {
-                // The flip has hit the definition of the queue, so no queue holds the messages.
+                // The flip corrupted the queue definition, so the messages no longer belong to any queue.
                 queueless += 1;
             } else {
                 assert!(lost <= MESSAGES_OF_A_BLOCK, "{says}: {lost} are lost, {:?}", found.report);
                 lost_of_all += lost;
             }
-            assert_lasting(store, &found, &disk, &says);
+            assert_stable_across_restart(store, &found, &disk, &says);
         }
     }
     assert!(queueless <= 1, "{queueless} flips cost the queue");
     println!("{lost_of_all} messages lost by flips in {pages} pages, {queueless} flips cost the queue");
 }
 
-/// redb's header says how large the file and its regions are, and no checksum covers these numbers.
+/// redb's header records the size of the file and its regions, and no checksum covers those fields.
 #[test]
 #[ignore = "slow"]
-fn a_flipped_bit_in_the_header_costs_no_message() {
+fn bit_flip_in_header_loses_no_messages() {
     const UNCHECKED_BITS: u64 = 32 * 8;
     const HEADER_BITS: u64 = 320 * 8;
     let (_driver, folder) = small_store(6);
@@ -105,7 +105,7 @@ fn a_flipped_bit_in_the_header_costs_no_message() {
 
 #[test]
 #[ignore = "slow"]
-fn a_file_that_was_cut_off_gives_what_is_left_of_it() {
+fn truncated_segment_is_salvaged() {
     let (driver, folder) = small_store(6);
     let name = folder.segments()[0].clone();
     let len = folder.clone().file(&name).len();
@@ -115,10 +115,10 @@ fn a_file_that_was_cut_off_gives_what_is_left_of_it() {
         let mut cut = folder.clone();
         cut.file(&name).set_len(pages * 4096);
         let (store, found, disk) = reopen(&cut, &says);
-        found.assert_true(&driver, &says);
+        found.assert_only_submitted_messages(&driver, &says);
         assert_eq!(found.report.set_aside.len(), 1, "{says}");
         most = most.max(found.messages.len() as u64);
-        assert_lasting(store, &found, &disk, &says);
+        assert_stable_across_restart(store, &found, &disk, &says);
     }
     assert!(most >= MESSAGES, "only {most} were ever found");
 }
@@ -142,7 +142,7 @@ fn long_store() -> (Driver, Folder) {
 
 #[test]
 #[ignore = "slow"]
-fn files_that_are_not_what_their_names_say_are_set_aside() {
+fn invalid_or_misnamed_segments_are_set_aside() {
     let (driver, folder) = long_store();
     let names = folder.segments();
     let all = driver.model().queues[&0].messages.len();
@@ -186,7 +186,7 @@ fn files_that_are_not_what_their_names_say_are_set_aside() {
         let is_missing = ["missing", "renamed"].iter().any(|word| says.contains(word));
         assert_eq!(found.report.missing.len(), usize::from(is_missing && !says.contains("salt")), "{says}");
         assert_eq!(found.report.incarnation, u64::from(found.report.files_damaged() > 0), "{says}");
-        found.assert_true(&driver, says);
+        found.assert_only_submitted_messages(&driver, says);
         found.assert_order();
         if !says.contains("is missing") || says.contains("salt") {
             assert_eq!(found.messages.len(), all, "{says}");
@@ -194,14 +194,14 @@ fn files_that_are_not_what_their_names_say_are_set_aside() {
         } else {
             assert!(found.messages.len() >= all / 3, "{says}: {} of {all}", found.messages.len());
         }
-        assert_lasting(store, &found, &disk, says);
+        assert_stable_across_restart(store, &found, &disk, says);
     }
 }
 
-/// Regression: a start with missing files did not report them. Each missing file is reported once.
+/// Regression: missing files were not reported at startup. Each missing file is reported exactly once.
 #[test]
 #[ignore = "slow"]
-fn files_that_somebody_took_away_are_missed_once() {
+fn missing_segments_are_reported_once() {
     let (driver, folder) = long_store();
     let names = folder.segments();
     let mut without_all = folder.clone();
@@ -220,7 +220,7 @@ fn files_that_somebody_took_away_are_missed_once() {
     assert_eq!((found.report.files_damaged(), found.report.incarnation), (0, 0), "nobody can tell");
     assert!(disk.snapshot().names.contains_key("SEGMENTS"), "from now on it can be told");
 
-    // A manifest of another store and a damaged manifest are both ignored.
+    // A manifest from another store and a damaged manifest are both ignored.
     let mut foreign = folder.clone();
     let list = small_store(3).1.file("SEGMENTS").bytes();
     foreign.put("SEGMENTS", &list);
@@ -233,8 +233,8 @@ fn files_that_somebody_took_away_are_missed_once() {
     }
 }
 
-/// Returns the description of a segment, as a version with this format would write it.
-fn about_of_format(salt: u64, format: u8) -> Vec<u8> {
+/// Encodes a segment description as a release using `format` would write it.
+fn segment_description_row(salt: u64, format: u8) -> Vec<u8> {
     let mut body = vec![format];
     body.extend_from_slice(&salt.to_le_bytes());
     body.extend_from_slice(&[1, 1, 0, 0, 0, 0]);
@@ -252,21 +252,21 @@ fn sealed(salt: u64, kind: u8, sequence: u64, body: &[u8]) -> Vec<u8> {
     row
 }
 
-fn salt_of(folder: &Folder) -> u64 {
+fn read_store_salt(folder: &Folder) -> u64 {
     let bytes = folder.clone().file("STORE").bytes();
     u64::from_le_bytes(bytes[16..24].try_into().expect("eight bytes"))
 }
 
-/// The row was damaged before the write, so the checksum of its page is right, and only the row's own is wrong. The row
-/// is counted once per start, and the incarnation goes up only once.
+/// The row is corrupted before it is written, so the page checksum is valid and only the row checksum fails. The row is
+/// counted once per startup, and the incarnation is incremented only once.
 #[test]
-fn a_damaged_row_is_counted_once_and_is_gone_after_a_while() {
+fn corrupt_row_is_counted_once_then_cleaned_up() {
     const STREAM: redb::TableDefinition<'static, u64, &'static [u8]> = redb::TableDefinition::new("stream");
     let (driver, folder) = small_store(3);
     let disk = SimDisk::of(folder);
     let name = disk.snapshot().segments()[0].clone();
     let file = primer_storage::Disk::open(&disk, &name, false).expect("it is there");
-    let database = redb::Database::builder().create_with_backend(Dynamic(file)).expect("it opens");
+    let database = redb::Database::builder().create_with_backend(BoxedBackend(file)).expect("it opens");
     let transaction = database.begin_write().expect("a transaction");
     {
         let mut table = transaction.open_table(STREAM).expect("it is there");
@@ -282,7 +282,7 @@ fn a_damaged_row_is_counted_once_and_is_gone_after_a_while() {
     let lost = MESSAGES + 1 - found.messages.len() as u64;
     assert_eq!((found.report.damaged, incarnation), (1, 1));
     assert!((1..=MESSAGES_OF_A_BLOCK).contains(&lost), "{lost} are lost");
-    found.assert_true(&driver, "a damaged row");
+    found.assert_only_submitted_messages(&driver, "a damaged row");
     let end = std::time::Instant::now() + std::time::Duration::from_secs(10);
     let is_cleaned = |disk: &SimDisk| !disk.snapshot().names.contains_key(&name);
     while !is_cleaned(&disk) {
@@ -296,21 +296,25 @@ fn a_damaged_row_is_counted_once_and_is_gone_after_a_while() {
 }
 
 #[test]
-fn files_of_an_older_or_a_newer_format_are_left_alone() {
-    assert_left_alone(Reading::FORMAT - 1);
-    assert_left_alone(Reading::FORMAT + 1);
+fn unsupported_format_is_rejected_without_modifying_files() {
+    assert_format_rejected_untouched(OfflineStore::FORMAT - 1);
+    assert_format_rejected_untouched(OfflineStore::FORMAT + 1);
 }
 
-fn assert_left_alone(format: u8) {
+fn assert_format_rejected_untouched(format: u8) {
     const STATE: redb::TableDefinition<'static, u32, &'static [u8]> = redb::TableDefinition::new("state");
     let (_, folder) = small_store(3);
-    let salt = salt_of(&folder);
+    let salt = read_store_salt(&folder);
     let disk = SimDisk::of(folder);
     let name = disk.snapshot().segments()[0].clone();
     let file = primer_storage::Disk::open(&disk, &name, false).expect("it is there");
-    let database = redb::Database::builder().create_with_backend(Dynamic(file)).expect("it opens");
+    let database = redb::Database::builder().create_with_backend(BoxedBackend(file)).expect("it opens");
     let transaction = database.begin_write().expect("a transaction");
-    transaction.open_table(STATE).expect("it is there").insert(0, &*about_of_format(salt, format)).expect("a row");
+    transaction
+        .open_table(STATE)
+        .expect("it is there")
+        .insert(0, &*segment_description_row(salt, format))
+        .expect("a row");
     transaction.commit().expect("a commit");
     drop(database);
     let mut foreign = disk.snapshot();
@@ -333,7 +337,7 @@ fn assert_left_alone(format: u8) {
     for (folder, file) in [(foreign, name.as_str()), (broken, &name), (nameless, &name), (identity, "STORE")] {
         let disk = SimDisk::of(folder.clone());
         match open(&disk, &small()) {
-            Err(OpenError::UnknownFormat { file: told, found, reads: Reading::FORMAT }) => {
+            Err(OpenError::UnknownFormat { file: told, found, reads: OfflineStore::FORMAT }) => {
                 assert_eq!((&*told, found), (file, format));
             }
             other => panic!("{file}: {other:?}"),
@@ -343,9 +347,9 @@ fn assert_left_alone(format: u8) {
 }
 
 #[derive(Debug)]
-struct Dynamic(Box<dyn redb::StorageBackend>);
+struct BoxedBackend(Box<dyn redb::StorageBackend>);
 
-impl redb::StorageBackend for Dynamic {
+impl redb::StorageBackend for BoxedBackend {
     fn len(&self) -> Result<u64, BackendError> {
         self.0.len()
     }
@@ -363,10 +367,10 @@ impl redb::StorageBackend for Dynamic {
     }
 }
 
-/// A client publishes bytes that would be rows if they had the right salt. They drop a queue, add a message to another
-/// queue, and claim a newer format. Then the file is damaged, and salvage scans all of it.
+/// A client publishes a payload that would parse as rows if it had the right salt. The forged rows drop a queue, add a
+/// message to another queue, and claim a newer format. The file is then damaged so that salvage scans all of it.
 #[test]
-fn a_payload_that_looks_like_rows_is_a_payload() {
+fn salvage_ignores_forged_rows_in_payload() {
     let disk = SimDisk::new();
     let (store, _) = open(&disk, &small()).expect("an empty disk");
     let victim = store.new_queue();
@@ -387,8 +391,8 @@ fn a_payload_that_looks_like_rows_is_a_payload() {
     let forged_salt = 4711;
     let mut payload = vec![0; 3];
     for salt in [0, forged_salt] {
-        payload.extend(about_of_format(salt, 255));
-        payload.extend(about_of_format(salt, 1));
+        payload.extend(segment_description_row(salt, 255));
+        payload.extend(segment_description_row(salt, 1));
         payload.extend(sealed(salt, 2, 1 << 40, &[2, victim.0 as u8]));
         payload.extend(sealed(salt, 1, (1 << 40) + 1, &[0, 1, victim.0 as u8, 99, 4, b'n', b'o', b't', b'e', b'!']));
     }
@@ -399,7 +403,7 @@ fn a_payload_that_looks_like_rows_is_a_payload() {
         row
     };
     payload.extend(crc_without_salt);
-    // One payload fits into a row. The other crosses the boundaries of rows and of salvage windows.
+    // The first payload fits in one row. The second spans row and salvage window boundaries.
     message(&mut draft, own, 0, &payload);
     message(&mut draft, own, 1, &payload.repeat(2_000_000 / payload.len()));
     assert!(wait(&store, store.submit(draft)));
@@ -413,7 +417,7 @@ fn a_payload_that_looks_like_rows_is_a_payload() {
     without_salt.lose("STORE");
     cases.insert("the header is damaged", header.clone());
     cases.insert("the salt is lost as well", without_salt);
-    // The rows around the payloads are damaged, so salvage scans the payloads.
+    // Corrupt the enclosing rows so that salvage scans inside the payloads.
     let mut headless = header;
     let bytes = headless.file(&name).bytes();
     for at in 0..bytes.len() - 3 {

@@ -1,4 +1,4 @@
-//! The rule for damage, tried on each page of each file: a bad page costs only the messages that it held.
+//! Damages every page of every file in turn, and checks that a bad page loses only the messages stored in it.
 
 use std::{
     collections::BTreeMap,
@@ -11,29 +11,30 @@ use crate::sim::{
     Error, Fault, SimDisk, What,
     drive::{Driver, Found, Model, identify, open, small, whole},
 };
-use primer_storage::{Change, Draft, Location, Opened, Step, Store, Want};
+use primer_storage::{Change, Draft, LoadRequest, Location, OpenedStore, Step, Store};
 
 const PAGE: u64 = 4096;
 const MESSAGE_BYTES: usize = 400;
 
-/// Messages of that length in one page, with one that begins in the page before it.
+/// Number of such messages per page, including one that starts in the previous page.
 const MESSAGES_OF_A_PAGE: usize = PAGE as usize / MESSAGE_BYTES + 1;
 
 #[derive(Debug, Clone, Copy)]
-enum Harm {
+enum PageDamage {
     Zeros,
     FlippedBit,
     ReadError,
 }
 
-/// Running store whose writer and loader the test steps, with the places of the messages that its start has found.
-struct Running {
-    opened: Opened,
+/// A store whose writer and loader are stepped by the test, plus the locations of the messages found at startup.
+struct SteppedStore {
+    opened: OpenedStore,
     now: Instant,
-    messages: Vec<(Want, u32)>,
+    messages: Vec<(LoadRequest, u32)>,
 }
 
-/// Creates a store whose first segment is gone. Its state is in a snapshot, in deltas of the segment, and in the journal.
+/// Creates a store whose first segment has been deleted. Its state is spread over a snapshot, segment deltas, and the
+/// journal.
 fn aged_store() -> Driver {
     let disk = SimDisk::new();
     let mut driver = Driver::without_threads(&disk, &small());
@@ -50,35 +51,35 @@ fn aged_store() -> Driver {
         (0..70).for_each(|_| drop(driver.message(&[queue], MESSAGE_BYTES)));
         assert!(driver.submit());
     }
-    driver.pass_ms(3_000);
+    driver.advance_clock_ms(3_000);
     for round in 0..3_u8 {
         let queue = driver.define();
         driver.put(queue, b"in the journal", &[round; 300]);
         driver.message(&[queue], MESSAGE_BYTES);
         assert!(driver.submit());
     }
-    driver.pass_ms(3_000);
+    driver.advance_clock_ms(3_000);
     assert_eq!(driver.disk.snapshot().segments(), ["0000000002.redb"]);
     driver
 }
 
-fn damage(disk: &SimDisk, name: &str, page: u64, harm: Harm) {
+fn damage(disk: &SimDisk, name: &str, page: u64, harm: PageDamage) {
     match harm {
-        Harm::Zeros => disk.edit(|folder| {
+        PageDamage::Zeros => disk.edit(|folder| {
             let file = folder.file(name);
             let len = PAGE.min(file.len() - page * PAGE);
             file.write(page * PAGE, &vec![0; len as usize]);
         }),
-        Harm::FlippedBit => disk.edit(|folder| {
+        PageDamage::FlippedBit => disk.edit(|folder| {
             let file = folder.file(name);
             let bits = PAGE.min(file.len() - page * PAGE) * 8;
             file.flip(page * PAGE * 8 + page * 997 % bits);
         }),
-        Harm::ReadError => disk.set_bad_page(name, page),
+        PageDamage::ReadError => disk.set_bad_page(name, page),
     }
 }
 
-/// Checks that the state is whole, and that no message is wrong. Returns the number of lost messages.
+/// Checks that the state is complete and no message is corrupt. Returns the number of lost messages.
 fn count_lost(found: &Found, model: &Model, says: &str) -> usize {
     let mut left = model.clone();
     for (id, queue) in &mut left.queues {
@@ -89,14 +90,14 @@ fn count_lost(found: &Found, model: &Model, says: &str) -> usize {
     count(model) - count(&left)
 }
 
-impl Running {
+impl SteppedStore {
     fn start(disk: &SimDisk) -> Self {
         let now = Instant::now();
         let mut messages = Vec::new();
         let opened = Store::open_without_threads(Arc::new(disk.clone()), small(), now, None, &mut |_, scan_item| {
             let stored = whole(scan_item);
             messages.push((
-                Want { slack: 0, sequence: stored.sequence, queue: stored.queue, position: stored.position },
+                LoadRequest { slack: 0, sequence: stored.sequence, queue: stored.queue, position: stored.position },
                 stored.len,
             ));
         });
@@ -106,7 +107,7 @@ impl Running {
     fn pass(&mut self, time: Duration) {
         let end = self.now + time;
         while self.now < end {
-            let Opened { writer, loader, .. } = &mut self.opened;
+            let OpenedStore { writer, loader, .. } = &mut self.opened;
             let mut is_busy = || {
                 let steps = [writer.step(self.now, Waker::noop()), loader.step(self.now, Waker::noop())];
                 steps.iter().any(|step| matches!(step, Step::Again))
@@ -116,7 +117,8 @@ impl Running {
         }
     }
 
-    /// Commits a draft that is too large for the journal, and changes nothing. Returns true if it is durable.
+    /// Forces a checkpoint by committing a no-op draft that is too large for the journal. Returns true if it is
+    /// durable.
     fn checkpoint(&mut self) -> bool {
         let mut draft = Draft::default();
         let queue = self.opened.store.new_queue();
@@ -127,30 +129,30 @@ impl Running {
         self.opened.store.outcome(commit) == Some(true)
     }
 
-    /// Reads all messages as a queue does, and returns those that are lost.
-    fn read_all(&mut self, model: &Model, says: &str) -> Vec<(Want, u32)> {
+    /// Reads all messages the way a queue would, and returns the lost ones.
+    fn read_all(&mut self, model: &Model, says: &str) -> Vec<(LoadRequest, u32)> {
         for _ in 0..5 {
             let (answer, answered) = sync_channel(1);
             let wants = self.messages.iter().map(|(want, _)| *want).collect();
             self.opened.store.load(wants, move |loaded| answer.send(loaded).expect("the test waits"));
             self.pass(Duration::from_secs(4));
             let loaded = answered.try_recv().expect("an answer");
-            if loaded.iter().any(|one| one.is_unreadable) {
+            if loaded.iter().any(|result| result.is_unreadable) {
                 continue;
             }
-            for (want, message) in loaded.iter().filter_map(|one| Some((one.want, one.message.as_ref()?))) {
+            for (want, message) in loaded.iter().filter_map(|result| Some((result.want, result.message.as_ref()?))) {
                 let expected = model.queues[&want.queue.0].messages[&want.position];
                 assert_eq!(identify(&message.content), Ok(expected), "{says}");
             }
-            let lost = self.messages.iter().zip(loaded).filter(|(_, one)| one.message.is_none());
+            let lost = self.messages.iter().zip(loaded).filter(|(_, result)| result.message.is_none());
             return lost.map(|(message, _)| *message).collect();
         }
         panic!("{says}: the messages stay unreadable");
     }
 
-    fn release(&mut self, messages: &[(Want, u32)]) {
+    fn release(&mut self, messages: &[(LoadRequest, u32)]) {
         let mut draft = Draft::default();
-        for (Want { sequence, queue, position, .. }, len) in messages.iter().copied() {
+        for (LoadRequest { sequence, queue, position, .. }, len) in messages.iter().copied() {
             draft.change(Change::Gone { queue, position, floor: 0, at: Location::At { sequence, len } });
         }
         self.opened.store.submit(draft);
@@ -158,7 +160,7 @@ impl Running {
     }
 }
 
-fn try_each_page_of_a_stopped_store(harm: Harm) {
+fn try_each_page_of_a_stopped_store(harm: PageDamage) {
     let driver = aged_store();
     let mut folder = driver.disk.snapshot();
     for (name, page) in folder.pages_with_data() {
@@ -176,17 +178,17 @@ fn try_each_page_of_a_stopped_store(harm: Harm) {
     }
 }
 
-fn try_each_page_of_a_running_store(harm: Harm) {
+fn try_each_page_of_a_running_store(harm: PageDamage) {
     let driver = aged_store();
     let mut folder = driver.disk.snapshot();
     let mut pages_with_losses = 0;
     for (name, page) in folder.pages_with_data().into_iter().filter(|(name, _)| name.ends_with(".redb")) {
         let says = format!("{harm:?} in page {page} of {name}");
         let disk = SimDisk::of(folder.clone());
-        let mut running = Running::start(&disk);
+        let mut running = SteppedStore::start(&disk);
         running.pass(Duration::from_secs(2));
         damage(&disk, &name, page, harm);
-        // All of this store is in redb's cache, which a failed write empties.
+        // The whole store fits in redb's cache, so clear the cache with a failed write.
         disk.set_fault(Some(Fault { what: What::Write, after: 0, times: 1, error: Error::Eio }));
         running.checkpoint();
 
@@ -201,29 +203,29 @@ fn try_each_page_of_a_running_store(harm: Harm) {
     assert!(pages_with_losses > 15, "the damage has not reached the reader");
 }
 
-/// Regression: one bit in the snapshot cost nearly all queues and entries.
+/// Regression: a single flipped bit in the snapshot lost nearly all queues and entries.
 #[test]
-fn a_page_of_zeros_in_a_stopped_store_costs_only_its_messages() {
-    try_each_page_of_a_stopped_store(Harm::Zeros);
+fn zeroed_page_in_stopped_store_loses_only_its_messages() {
+    try_each_page_of_a_stopped_store(PageDamage::Zeros);
 }
 
-/// Regression: the readers of the segment got errors until the next start.
+/// Regression: reads from the segment kept failing until the next restart.
 #[test]
-fn a_page_of_zeros_in_a_running_store_costs_only_its_messages() {
-    try_each_page_of_a_running_store(Harm::Zeros);
+fn zeroed_page_in_running_store_loses_only_its_messages() {
+    try_each_page_of_a_running_store(PageDamage::Zeros);
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_flipped_bit_or_a_read_error_costs_only_the_messages_of_its_page() {
-    for harm in [Harm::FlippedBit, Harm::ReadError] {
+fn bit_flip_or_read_error_loses_only_affected_page() {
+    for harm in [PageDamage::FlippedBit, PageDamage::ReadError] {
         try_each_page_of_a_stopped_store(harm);
         try_each_page_of_a_running_store(harm);
     }
 }
 
 #[test]
-fn a_missing_file_costs_no_queue_and_no_entry() {
+fn missing_file_loses_no_queues_or_entries() {
     let driver = aged_store();
     let folder = driver.disk.snapshot();
     for name in folder.names.keys() {
@@ -247,21 +249,21 @@ fn long_backlog() -> Driver {
 }
 
 #[test]
-fn the_scrub_finds_damage_that_nobody_reads_and_names_the_lost_records() {
+fn scrub_detects_unread_damage_and_reports_lost_records() {
     let driver = long_backlog();
     let disk = SimDisk::of(driver.disk.snapshot());
-    let mut running = Running::start(&disk);
+    let mut running = SteppedStore::start(&disk);
     let name = disk.snapshot().segments().remove(0);
-    damage(&disk, &name, 200, Harm::Zeros);
+    damage(&disk, &name, 200, PageDamage::Zeros);
     running.pass(Duration::from_secs(120));
 
     let lost = running.opened.store.take_lost().expect("the damage is found");
-    let is_named = |(want, _): &(Want, u32)| lost[&want.queue].contains(want.position);
+    let is_named = |(want, _): &(LoadRequest, u32)| lost[&want.queue].contains(want.position);
     let named: Vec<_> = running.messages.iter().copied().filter(is_named).collect();
     assert_eq!(named.len(), 4);
     assert_eq!(running.read_all(driver.model(), "after the scrub"), named);
 
-    // A start has to see the damage for as long as the owner counts on a lost record.
+    // The damage must remain detectable at startup for as long as the owner references a lost record.
     assert!(disk.snapshot().segments().contains(&name));
     running.release(&named);
     assert!(!disk.snapshot().segments().contains(&name));
@@ -271,11 +273,11 @@ fn the_scrub_finds_damage_that_nobody_reads_and_names_the_lost_records() {
 }
 
 #[test]
-fn a_disk_that_reads_nothing_for_a_while_loses_nothing() {
+fn temporary_read_outage_loses_nothing() {
     let driver = long_backlog();
     for after in [0, 3, 10, 30] {
         let disk = SimDisk::of(driver.disk.snapshot());
-        let mut running = Running::start(&disk);
+        let mut running = SteppedStore::start(&disk);
         disk.set_fault(Some(Fault { what: What::Read, after, times: u64::MAX, error: Error::Eio }));
         running.pass(Duration::from_secs(90));
         disk.set_fault(None);
@@ -284,12 +286,12 @@ fn a_disk_that_reads_nothing_for_a_while_loses_nothing() {
     }
 }
 
-/// Regression: a folder that was not mounted counted as the loss of each segment.
+/// Regression: a temporarily unmounted directory was treated as the loss of every segment.
 #[test]
-fn a_folder_that_is_away_for_a_while_loses_nothing() {
+fn temporarily_unmounted_directory_loses_nothing() {
     let driver = long_backlog();
     let disk = SimDisk::of(driver.disk.snapshot());
-    let mut running = Running::start(&disk);
+    let mut running = SteppedStore::start(&disk);
     let mut names = BTreeMap::new();
     disk.edit(|folder| names = std::mem::take(&mut folder.names));
     disk.set_fault(Some(Fault { what: What::Read, after: 0, times: 1, error: Error::Eio }));
@@ -298,9 +300,9 @@ fn a_folder_that_is_away_for_a_while_loses_nothing() {
     assert_eq!(running.read_all(driver.model(), "after the return"), []);
 }
 
-/// Regression: cleaning moved the rest of such a record, and nobody learned of the loss.
+/// Regression: cleaning moved the remainder of such a record, and the loss was never reported.
 #[test]
-fn a_long_message_that_lacks_a_page_is_named_as_lost() {
+fn large_message_with_damaged_page_is_reported_lost() {
     let mut driver = Driver::without_threads(&SimDisk::new(), &small());
     let queue = driver.define();
     for _ in 0..20 {
@@ -308,31 +310,31 @@ fn a_long_message_that_lacks_a_page_is_named_as_lost() {
         assert!(driver.submit());
     }
     let disk = SimDisk::of(driver.disk.snapshot());
-    let mut running = Running::start(&disk);
-    damage(&disk, "0000000001.redb", 200, Harm::Zeros);
+    let mut running = SteppedStore::start(&disk);
+    damage(&disk, "0000000001.redb", 200, PageDamage::Zeros);
     running.pass(Duration::from_secs(120));
     let lost = running.opened.store.take_lost().expect("the damage is found");
     assert_eq!(running.messages.iter().filter(|(want, _)| lost[&want.queue].contains(want.position)).count(), 1);
 }
 
-/// Regression: after damage, a delta in the second copy undid a later change that only a snapshot had.
+/// Regression: after damage, a delta in the second copy reverted a later change that existed only in a snapshot.
 #[test]
-fn an_outdated_second_copy_undoes_nothing() {
+fn stale_state_copy_does_not_revert_later_changes() {
     let disk = SimDisk::new();
     let mut driver = Driver::without_threads(&disk, &small());
     let queue = driver.define();
     assert!(driver.submit());
-    driver.pass_ms(2_000);
+    driver.advance_clock_ms(2_000);
     driver.put(queue, b"key", b"old");
     assert!(driver.submit());
-    driver.pass_ms(2_000);
+    driver.advance_clock_ms(2_000);
     let outdated = disk.snapshot().file("STATE").bytes();
 
     disk.set_fault(Some(Fault { what: What::Sync, after: 0, times: u64::MAX, error: Error::Eio }));
     driver.put(queue, b"key", b"new");
     assert!(!driver.submit());
     disk.set_fault(None);
-    driver.pass_ms(2_000);
+    driver.advance_clock_ms(2_000);
     let mut folder = disk.snapshot();
     folder.put("STATE", &outdated);
     folder.lose("JOURNAL");

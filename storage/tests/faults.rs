@@ -1,4 +1,4 @@
-//! Disk faults while the store runs: durable data stays, refusals are reported, and the store recovers.
+//! Tests disk faults at runtime: durable data survives, rejected writes are reported, and the store recovers.
 
 use std::{
     sync::mpsc,
@@ -6,15 +6,15 @@ use std::{
 };
 
 use crate::sim::{
-    Crashes, Error, Fault, Random, SimDisk, What,
+    CrashSimulator, Error, Fault, Random, SimDisk, What,
     drive::{Driver, Profile, identify, open, small},
     seed,
 };
-use primer_storage::{Draft, Move, OpenError, QueueId, Store, Want, limits::RETRY_PAUSE};
+use primer_storage::{Draft, LoadRequest, Move, OpenError, QueueId, Store, limits::RETRY_PAUSE};
 
 const PROFILE: Profile = Profile { messages: 5, bytes: 500, long_in: 12, long_bytes: 150_000, backlog: 6 };
 
-fn until_admitted(store: &Store) {
+fn wait_until_writable(store: &Store) {
     let end = Instant::now() + 10 * RETRY_PAUSE;
     while let Err(refusal) = store.admits() {
         assert!(Instant::now() < end, "the fault is over, and still: {refusal}");
@@ -37,7 +37,7 @@ fn run_with_fault(fault: Fault, seed: u64) {
         driver.submit();
     }
     disk.set_fault(None);
-    until_admitted(&driver.store);
+    wait_until_writable(&driver.store);
     for _ in 0..3 {
         driver.random_step(&mut random, &PROFILE);
         assert!(driver.submit(), "{says}: the fault is over");
@@ -46,7 +46,7 @@ fn run_with_fault(fault: Fault, seed: u64) {
         let (_store, found) = open(&SimDisk::of(folder), &small()).unwrap_or_else(|error| panic!("{says}: {error}"));
         assert!(found.report.files_damaged() == 0 && found.report.damaged == 0, "{says}: {:?}", found.report);
         found.assert_order();
-        let differs = found.differs_but_for(driver.model(), &driver.refused);
+        let differs = found.diff_ignoring_rejected(driver.model(), &driver.refused);
         assert_eq!(differs, None, "{says}, {how}");
     };
     check(disk.snapshot(), "killed");
@@ -55,24 +55,24 @@ fn run_with_fault(fault: Fault, seed: u64) {
     check(disk.snapshot(), "closed");
 }
 
-/// Loads all messages of the model, and returns the errors.
+/// Loads every message in the model and returns the mismatches.
 fn load_all(driver: &Driver) -> Vec<String> {
     let mut wants = Vec::new();
     for (id, queue) in &driver.model().queues {
         for position in queue.messages.keys() {
             let (sequence, _) = driver.where_is[&(*id, *position)].written().expect("it is durable");
-            wants.push(Want { slack: 0, queue: QueueId(*id), position: *position, sequence });
+            wants.push(LoadRequest { slack: 0, queue: QueueId(*id), position: *position, sequence });
         }
     }
     let (sender, receiver) = mpsc::sync_channel(1);
     driver.store.load(wants, move |loaded| sender.send(loaded).expect("the test waits"));
     let loaded = receiver.recv_timeout(Duration::from_secs(20)).expect("an answer");
     let mut wrong = Vec::new();
-    for one in loaded {
-        let known = driver.model().queues[&one.want.queue.0].messages[&one.want.position];
-        match one.message.map(|message| identify(&message.content)) {
+    for result in loaded {
+        let known = driver.model().queues[&result.want.queue.0].messages[&result.want.position];
+        match result.message.map(|message| identify(&message.content)) {
             Some(Ok(what)) if what == known => {}
-            other => wrong.push(format!("{:?}: {other:?}, not {known:?}", one.want)),
+            other => wrong.push(format!("{:?}: {other:?}, not {known:?}", result.want)),
         }
     }
     wrong
@@ -80,7 +80,7 @@ fn load_all(driver: &Driver) -> Vec<String> {
 
 #[test]
 #[ignore = "slow"]
-fn the_store_comes_back_after_a_fault_with_all_that_was_durable() {
+fn store_recovers_from_faults_with_all_durable_data() {
     let mut cases = Vec::new();
     let mut random = Random::new(seed(3));
     for what in [What::Write, What::Sync, What::SetLen, What::Names, What::Any, What::Read] {
@@ -91,7 +91,7 @@ fn the_store_comes_back_after_a_fault_with_all_that_was_durable() {
             }
         }
     }
-    // The cases run in parallel, because they mostly wait for the writer's next attempt.
+    // Run the cases in parallel, since they mostly wait for the writer to retry.
     std::thread::scope(|scope| {
         let cases = &cases;
         let threads: Vec<_> = (0..8)
@@ -103,10 +103,10 @@ fn the_store_comes_back_after_a_fault_with_all_that_was_durable() {
     });
 }
 
-/// Tests a crash during a fault: the process ends before the disk has recovered.
+/// The process crashes before the disk has recovered from the fault.
 #[test]
 #[ignore = "slow"]
-fn a_crash_during_a_fault_keeps_what_was_durable() {
+fn crash_during_fault_preserves_durable_data() {
     let first = seed(0);
     for seed in first..first + 12 {
         let mut random = Random::new(seed);
@@ -124,24 +124,24 @@ fn a_crash_during_a_fault_keeps_what_was_durable() {
                 durable = driver.models.len() - 1;
             }
         }
-        let mut crashes = Crashes::default();
+        let mut crashes = CrashSimulator::default();
         disk.log().iter().for_each(|op| crashes.pass(op));
         for cut in 0..6 {
             let (_store, found) = open(&SimDisk::of(crashes.cut(cut)), &small()).expect("it opens");
-            found.assert_true(&driver, &format!("seed {seed}, cut {cut}"));
+            found.assert_only_submitted_messages(&driver, &format!("seed {seed}, cut {cut}"));
             if durable + 1 == driver.models.len() {
-                let differs = found.differs_but_for(driver.model(), &driver.refused);
+                let differs = found.diff_ignoring_rejected(driver.model(), &driver.refused);
                 assert_eq!(differs, None, "seed {seed}, cut {cut}");
             }
         }
     }
 }
 
-/// Regression: after a failed sync, the kernel treats the pages as written. Reads return their data, but the pages
-/// never reach the disk. The next successful sync led to an acknowledgement, and a power failure lost the data.
+/// Regression: after a failed sync, the kernel marks the pages clean. Reads still return their data, but the pages
+/// never reach the disk. The next successful sync triggered an acknowledgment, and a power failure then lost the data.
 #[test]
 #[ignore = "slow"]
-fn a_sync_that_failed_is_not_made_up_for_in_the_same_file() {
+fn failed_sync_is_not_retried_on_same_file() {
     let first = seed(0);
     for seed in first..first + 60 {
         let mut random = Random::new(seed);
@@ -157,24 +157,24 @@ fn a_sync_that_failed_is_not_made_up_for_in_the_same_file() {
             driver.submit();
         }
         disk.set_fault(None);
-        until_admitted(&driver.store);
+        wait_until_writable(&driver.store);
         driver.random_step(&mut random, &PROFILE);
         assert!(driver.submit(), "seed {seed}");
-        let mut crashes = Crashes::default();
+        let mut crashes = CrashSimulator::default();
         disk.log().iter().for_each(|op| crashes.pass(op));
         for cut in 0..4 {
             let (_store, found) = open(&SimDisk::of(crashes.cut(cut)), &small()).expect("it opens");
-            let differs = found.differs_but_for(driver.model(), &driver.refused);
+            let differs = found.diff_ignoring_rejected(driver.model(), &driver.refused);
             assert_eq!(differs, None, "seed {seed}, cut {cut}: {:?}", found.report);
         }
     }
 }
 
-/// Regression: files that did not open were renamed before their records were written elsewhere. On a full disk, all of
-/// these records were lost. And one failed sync made a sound file count as damaged.
+/// Regression: files that failed to open were renamed before their records had been rewritten elsewhere, so a full disk
+/// lost all of those records. A single failed sync also caused an intact file to be treated as damaged.
 #[test]
 #[ignore = "slow"]
-fn a_fault_while_opening_costs_nothing() {
+fn fault_during_open_loses_nothing() {
     let disk = SimDisk::new();
     let mut driver = Driver::new(&disk, &small());
     let mut random = Random::new(5);
@@ -196,7 +196,7 @@ fn a_fault_while_opening_costs_nothing() {
                 disk.set_fault(Some(Fault { what, after, times, error: Error::Eio }));
                 match open(&disk, &small()) {
                     Ok((store, found)) => {
-                        found.assert_true(&driver, &says);
+                        found.assert_only_submitted_messages(&driver, &says);
                         let is_passing_fault = times == 1 && which != "damaged";
                         assert!(!is_passing_fault || found.report.set_aside.is_empty(), "{says}: {:?}", found.report);
                         drop(store);
@@ -217,29 +217,29 @@ fn a_fault_while_opening_costs_nothing() {
 
 #[test]
 #[ignore = "slow"]
-fn lying_syncs_never_make_wrong_content() {
+fn lying_syncs_never_yield_corrupt_content() {
     for seed in 0..10 {
         let disk = SimDisk::new().record();
         let mut driver = Driver::new(&disk, &small());
         let mut random = Random::new(seed);
         for step in 0..10 {
-            disk.set_lies(step > 2);
+            disk.set_lying_syncs(step > 2);
             driver.random_step(&mut random, &PROFILE);
             assert!(driver.submit());
         }
-        let mut crashes = Crashes::default();
+        let mut crashes = CrashSimulator::default();
         disk.log().iter().for_each(|op| crashes.pass(op));
         for cut in 0..20 {
             let says = format!("seed {seed}, cut {cut}");
             let (_store, found) = open(&SimDisk::of(crashes.cut(cut)), &small()).expect(&says);
-            found.assert_true(&driver, &says);
+            found.assert_only_submitted_messages(&driver, &says);
         }
     }
 }
 
 #[test]
 #[ignore = "slow"]
-fn bits_that_flip_while_it_runs_never_make_wrong_content() {
+fn runtime_bit_flips_never_yield_corrupt_content() {
     for seed in 0..12 {
         let disk = SimDisk::new();
         let mut driver = Driver::new(&disk, &small());
@@ -263,13 +263,13 @@ fn bits_that_flip_while_it_runs_never_make_wrong_content() {
             driver.submit();
         }
         let (_store, found) = open(&SimDisk::of(disk.snapshot()), &small()).expect("it opens");
-        found.assert_true(&driver, &format!("seed {seed}"));
+        found.assert_only_submitted_messages(&driver, &format!("seed {seed}"));
     }
 }
 
-/// Regression: a message too large for any segment made the writer start segment after segment and refuse all messages.
+/// Regression: a message too large for any segment made the writer create segments endlessly and reject all messages.
 #[test]
-fn a_message_that_is_too_large_is_refused_alone() {
+fn oversized_message_is_rejected_without_affecting_others() {
     let disk = SimDisk::new();
     let mut driver = Driver::new(&disk, &small());
     let queue = driver.define();
@@ -287,7 +287,7 @@ fn a_message_that_is_too_large_is_refused_alone() {
 
 /// Regression: a change longer than a row was written without a seal, and was missing after a restart.
 #[test]
-fn changes_that_are_longer_than_a_row_are_kept() {
+fn changes_larger_than_row_survive_restart() {
     let disk = SimDisk::new();
     let mut driver = Driver::new(&disk, &small());
     let queue = driver.define();
@@ -303,9 +303,9 @@ fn changes_that_are_longer_than_a_row_are_kept() {
     }
 }
 
-/// Regression: a publisher panicked if its message, with the data before the content, only just fitted into a row.
+/// Regression: a publisher panicked if its message, including the data preceding the content, barely fit in a row.
 #[test]
-fn messages_of_every_length_around_that_of_a_row_are_kept() {
+fn messages_near_row_size_boundary_round_trip() {
     let disk = SimDisk::new();
     let mut driver = Driver::new(&disk, &small());
     let queue = driver.define();
@@ -320,7 +320,7 @@ fn messages_of_every_length_around_that_of_a_row_are_kept() {
 }
 
 #[test]
-fn what_comes_after_the_end_is_refused_at_once() {
+fn submit_after_close_is_rejected_immediately() {
     let disk = SimDisk::new();
     let mut driver = Driver::new(&disk, &small());
     let queue = driver.define();
@@ -331,11 +331,11 @@ fn what_comes_after_the_end_is_refused_at_once() {
     assert!(ticket.is_withdrawn());
 }
 
-/// Regression: after a read error, a segment was not read again until the next start, and an attempt to
-/// clean it stopped all writes.
+/// Regression: after a read error, a segment was not read again until restart, and trying to clean it blocked all
+/// writes.
 #[test]
 #[ignore = "slow"]
-fn a_segment_that_gave_an_error_is_read_again() {
+fn segment_read_is_retried_after_error() {
     let disk = SimDisk::new();
     let mut driver = Driver::new(&disk, &small());
     let queue = driver.define();
@@ -355,10 +355,10 @@ fn a_segment_that_gave_an_error_is_read_again() {
     assert!(failed > 0 && driver.store.admits().is_ok(), "{failed} reads failed, {:?}", driver.store.admits());
 }
 
-/// Regression: if the commit of a move failed, the message was missing in both queues. Now the message stays in the old
-/// queue, even after a crash, until the move is repeated successfully.
+/// Regression: if a move failed to commit, the message vanished from both queues. It now stays in the source queue,
+/// even across a crash, until the move is retried successfully.
 #[test]
-fn what_moves_is_in_one_of_two_places() {
+fn failed_move_keeps_message_in_source_queue() {
     for what in [What::Write, What::Sync] {
         let disk = SimDisk::new();
         let mut driver = Driver::new(&disk, &small());
@@ -374,13 +374,13 @@ fn what_moves_is_in_one_of_two_places() {
         driver.move_on(from, 1, to);
         let is_durable = driver.submit();
         disk.set_fault(None);
-        until_admitted(&driver.store);
+        wait_until_writable(&driver.store);
         assert!(!is_durable && driver.model().queues[&from].messages.contains_key(&1));
         driver.put(to, b"key", b"the state is written anew");
         assert!(driver.submit());
         let check = |driver: &Driver, says: &str| {
             let (_store, found) = open(&SimDisk::of(driver.disk.snapshot()), &small()).expect("it opens");
-            assert_eq!(found.differs_but_for(driver.model(), &driver.refused), None, "{says}, {what:?}");
+            assert_eq!(found.diff_ignoring_rejected(driver.model(), &driver.refused), None, "{says}, {what:?}");
         };
         check(&driver, "after the fault");
         driver.move_on(from, 1, to);
@@ -393,7 +393,7 @@ fn what_moves_is_in_one_of_two_places() {
         driver.gone(to, last);
         assert!(driver.submit());
         let end = Instant::now() + Duration::from_secs(10);
-        // A refused message may still be in the file.
+        // A rejected message may still be in the file.
         while driver.store.stats().live_records > u64::from(what == What::Sync) {
             assert!(Instant::now() < end, "it is not known as gone: {:?}", driver.store.stats());
             std::thread::yield_now();
@@ -403,7 +403,7 @@ fn what_moves_is_in_one_of_two_places() {
 
 /// A change in a later draft of the same commit overrides the earlier removal of the entry.
 #[test]
-fn an_entry_that_was_to_go_stays_where_it_was_put_anew() {
+fn later_put_overrides_pending_entry_removal() {
     let disk = SimDisk::new();
     let mut driver = Driver::new(&disk, &small());
     let queue = driver.define();
@@ -420,10 +420,10 @@ fn an_entry_that_was_to_go_stays_where_it_was_put_anew() {
     assert_eq!(found.differs(driver.model()), None);
 }
 
-/// Regression: on a card that needs longer to fail than the writer pauses between its attempts, the next attempt was
-/// always due. No commit was answered any more, and no acknowledgement could make room.
+/// Regression: on a card that takes longer to fail than the writer's retry delay, a retry was always due. Commits never
+/// completed, so acknowledgments could not free any space.
 #[test]
-fn commits_are_answered_while_a_slow_disk_keeps_failing() {
+fn commits_complete_while_slow_disk_keeps_failing() {
     let disk = SimDisk::new();
     let mut driver = Driver::without_threads(&disk, &small());
     let queue = driver.define();

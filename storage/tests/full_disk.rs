@@ -1,5 +1,5 @@
-//! A disk that is full before the budget is spent. The store has to start on it, keep all durable messages, and accept
-//! new ones after the old ones are acknowledged, without help from an operator.
+//! Tests a disk that fills up before the budget is reached. Without operator intervention, the store must start on it,
+//! keep all durable messages, and accept new ones once the old ones are acknowledged.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +15,7 @@ use primer_storage::{
     Change, Destinations, Draft, Location, Options, QueueId, ScanItem, Store, StoreState, Stored, Ticket,
 };
 
-/// Number of schedules that run at the same time. They spend most of their time in the pauses of the store.
+/// Number of schedules to run concurrently. They spend most of their time waiting out the store's pauses.
 const AT_ONCE: u64 = 12;
 
 /// Owner of a store with one queue, on a disk of limited capacity.
@@ -25,9 +25,9 @@ struct Owner {
     options: Options,
     store: Store,
     queue: QueueId,
-    /// Durable messages that are not acknowledged, by position.
+    /// Unacknowledged durable messages, by position.
     held: BTreeMap<u64, Location>,
-    /// Positions of small messages that stay, like retained messages between those of a backlog.
+    /// Positions of small messages that are never acknowledged, like retained messages interleaved with a backlog.
     pinned: BTreeSet<u64>,
     next_position: u64,
     seed: u64,
@@ -47,7 +47,7 @@ impl Owner {
         owner
     }
 
-    /// Waits without a busy loop, which would take the cores from the other schedules.
+    /// Waits without spinning, which would starve the other schedules of CPU.
     fn wait(&self, commit: primer_storage::CommitId) -> bool {
         self.until("a commit ends", || self.store.next() > commit);
         crate::sim::drive::wait(&self.store, commit)
@@ -81,7 +81,7 @@ impl Owner {
         is_durable
     }
 
-    /// Publishes until a commit fails. Then submits messages that were admitted before the failure was known.
+    /// Publishes until a commit fails, then submits messages that were admitted before the failure was detected.
     fn fill(&mut self, random: &mut Random) {
         let len = [500, 4_000, 20_000, 60_000][random.below(4) as usize];
         let pins = random.below(3) > 0;
@@ -101,13 +101,13 @@ impl Owner {
         folder.names.iter().map(|(name, file)| (name.clone(), folder.files[*file].stored())).collect()
     }
 
-    /// Changes the capacity, like another program that takes or frees space.
+    /// Changes the disk capacity, as if another process had used or freed space.
     fn resize(&mut self, pages: usize) {
         self.disk = self.disk.clone().with_capacity(pages);
         self.pages = pages;
     }
 
-    /// Writes changes that are together larger than the reserve, like clients that come and go for days.
+    /// Writes changes that add up to more than the reserve, simulating days of client churn.
     fn churn(&self) {
         for round in 0..100 {
             let mut draft = Draft::default();
@@ -119,7 +119,7 @@ impl Owner {
     /// Acknowledges the oldest messages that are not pinned, in up to 20 commits.
     fn acknowledge(&mut self, messages: usize) {
         let positions: Vec<u64> =
-            self.held.keys().copied().filter(|one| !self.pinned.contains(one)).take(messages).collect();
+            self.held.keys().copied().filter(|position| !self.pinned.contains(position)).take(messages).collect();
         for some in positions.chunks(messages / 20 + 1) {
             let mut draft = Draft::default();
             for position in some {
@@ -131,7 +131,7 @@ impl Owner {
         }
     }
 
-    /// Starts the store again, after a kill or a clean stop. Acknowledged messages may be back.
+    /// Restarts the store after a kill or a clean shutdown. Acknowledged messages may reappear.
     fn restart(&mut self, is_killed: bool) {
         if !is_killed {
             self.store.close();
@@ -183,11 +183,11 @@ fn run(seed: u64) {
     owner.restart(true);
 }
 
-/// Regression: the disk stayed full after the backlog had been acknowledged. The reserve had gone to messages, to
-/// changes, or to the cleaning of a large segment. Or the active segment held the backlog, and was never left.
+/// Regression: the disk stayed full after the backlog was acknowledged. Either the reserve had been used up by
+/// messages, changes, or cleaning a large segment, or the backlog was in the active segment, which never rolled over.
 #[test]
 #[ignore = "slow"]
-fn acknowledgements_make_room_whatever_came_before() {
+fn acks_always_free_space_on_full_disk() {
     let first = crate::sim::seed(0);
     let seeds = std::env::var("PRIMER_SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(36);
     std::thread::scope(|scope| {
@@ -197,10 +197,10 @@ fn acknowledgements_make_room_whatever_came_before() {
     });
 }
 
-/// Regression: a small cleaning failed in the moment in which the disk became full, and was not tried again in time.
+/// Regression: a small cleaning pass failed just as the disk filled up, and was not retried in time.
 #[test]
 #[ignore = "slow"]
-fn a_small_cleaning_that_has_failed_is_repeated() {
+fn failed_small_cleaning_is_retried() {
     std::thread::scope(|scope| {
         for seed in [153, 158, 290, 414] {
             scope.spawn(move || run(seed));

@@ -1,7 +1,8 @@
-//! The format does not change unnoticed: a recorded store still opens, with all of its content, and goes on.
+//! Guards against accidental format changes: a recorded store must still open with all of its content and accept
+//! writes.
 //!
-//! `golden/vN` contains the files of a store of the format N, each as its length and its pages that are not zero. This
-//! test writes the folder of a new format if `PRIMER_WRITE_GOLDEN=1` is set.
+//! `golden/vN` holds the files of a store in format N, each encoded as its length and its nonzero pages. Set
+//! `PRIMER_WRITE_GOLDEN=1` to write the directory for a new format.
 
 use std::{fs, path::PathBuf};
 
@@ -9,15 +10,15 @@ use crate::sim::{
     Error, Fault, Folder, SimDisk, What,
     drive::{Driver, Found, open, small, wait},
 };
-use primer_storage::{Change, Draft, QueueId, offline::Reading};
+use primer_storage::{Change, Draft, QueueId, offline::OfflineStore};
 
 const PAGE: usize = 4096;
 
 fn golden() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/v{}", Reading::FORMAT))
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/v{}", OfflineStore::FORMAT))
 }
 
-/// Encodes a file as its length (u64), then the number (u32) and the bytes of each page that is not zero.
+/// Encodes a file as its length (u64), followed by the number (u32) and bytes of each nonzero page.
 fn deflate(bytes: &[u8]) -> Vec<u8> {
     let mut out = (bytes.len() as u64).to_le_bytes().to_vec();
     for (number, page) in bytes.chunks(PAGE).enumerate().filter(|(_, page)| page.iter().any(|byte| *byte != 0)) {
@@ -73,7 +74,7 @@ fn write() {
     }
     driver.message(&[b], 70_000);
     assert!(driver.submit());
-    // The store is killed while only its journal has the last commit.
+    // The store is killed while the last commit exists only in the journal.
     driver.gone(a, 3);
     driver.gone(b, 0);
     driver.remove(a, b"removed");
@@ -83,7 +84,7 @@ fn write() {
     fs::create_dir_all(golden()).expect("a folder");
     let mut folder = disk.snapshot();
     folder.lose("RESERVE");
-    // The journal's unused pages mean nothing, and would not compress.
+    // Zero the journal's unused pages, which are irrelevant and would not compress.
     folder.file("JOURNAL").write(4 * PAGE as u64, &vec![0; 251 * PAGE]);
     for name in folder.names.keys().cloned().collect::<Vec<_>>() {
         fs::write(golden().join(&name), deflate(&folder.file(&name).bytes())).expect("a golden file");
@@ -91,7 +92,7 @@ fn write() {
 }
 
 #[test]
-fn the_recorded_store_opens_and_goes_on() {
+fn golden_store_opens_and_accepts_writes() {
     if std::env::var_os("PRIMER_WRITE_GOLDEN").is_some() {
         write();
     }

@@ -1,25 +1,25 @@
-//! The journal under crashes, damage and faults of the disk. The store runs without threads and in simulated time, so
-//! that a seed replays each test.
+//! Tests the journal under crashes, corruption and disk faults. The store runs without threads and in simulated time,
+//! so each test is reproducible from its seed.
 
 use std::{collections::BTreeSet, sync::Arc, task::Waker, time::Instant};
 
 use crate::sim::{
-    Crashes, Error, Fault, Folder, Op, Random, SimDisk, What,
+    CrashSimulator, Error, Fault, Folder, Op, Random, SimDisk, What,
     drive::{Driver, Found, Profile, check_crash, identify, open, small, whole},
     seed,
 };
 use primer_storage::{
-    Opened, QueueId, Refusal, Step, Store, Want,
+    LoadRequest, OpenedStore, QueueId, Refusal, Step, Store,
     limits::JOURNAL_BYTES,
     offline::{View, check},
 };
 
 const PAGE: u64 = 4096;
 
-/// Commits of a few pages, of which one in 60 is too large for the journal.
+/// Commits of a few pages each. One in 60 is too large for the journal.
 const SMALL: Profile = Profile { messages: 2, bytes: 900, long_in: 120, long_bytes: 30_000, backlog: 4 };
 
-/// Returns a recorded store with one queue, whose next commit goes to the journal.
+/// Returns a store with one queue on a recording disk. Its next commit is written to the journal.
 fn with_queue(disk: SimDisk) -> (Driver, u32) {
     let mut driver = Driver::without_threads(&disk.record(), &small());
     let queue = driver.define();
@@ -27,7 +27,7 @@ fn with_queue(disk: SimDisk) -> (Driver, u32) {
     (driver, queue)
 }
 
-/// Returns a store whose journal has so many synced commits of one message each.
+/// Returns a store whose journal holds `messages` synced commits of one message each.
 fn with_messages(disk: SimDisk, messages: usize) -> (Driver, u32) {
     let (mut driver, queue) = with_queue(disk);
     for _ in 0..messages {
@@ -49,7 +49,7 @@ fn record(from: u64, steps: usize) -> Driver {
         driver.random_step(&mut random, &SMALL);
         assert!(if random.below(2) == 0 { driver.submit() } else { driver.commit(Store::write) });
         if random.below(20) == 0 {
-            driver.pass_ms(5_000);
+            driver.advance_clock_ms(5_000);
             driver.disk.say(Op::Durable(driver.models.len() - 1));
         }
     }
@@ -58,18 +58,18 @@ fn record(from: u64, steps: usize) -> Driver {
 
 #[test]
 #[ignore = "slow"]
-fn a_power_cut_at_any_point_of_two_laps_keeps_what_was_durable() {
+fn power_cut_across_journal_wraparound_preserves_durable_data() {
     let driver = record(seed(1), 900);
     let log = driver.disk.log();
     let journal = driver.disk.snapshot().names["JOURNAL"];
     let begin = log.iter().position(|op| matches!(op, Op::Submitted(_))).expect("a commit");
     let laps = log[begin..].iter().filter(|op| matches!(op, Op::Write { file, offset: 0, .. } if *file == journal));
     assert!(laps.count() >= 3, "the ring has wrapped twice");
-    let mut crashes = Crashes::default();
+    let mut crashes = CrashSimulator::default();
     let mut random = Random::new(seed(2));
     let mut cuts = 0;
     for (at, op) in log.iter().enumerate() {
-        // Before a sync, the most writes are open. All syncs of checkpoints are tried.
+        // The number of unsynced writes peaks just before a sync. Every checkpoint sync is tested.
         let is_checkpoint = matches!(op, Op::Sync { file } if *file != journal);
         if is_checkpoint || random.below(if matches!(op, Op::Sync { .. }) { 2 } else { 20 }) == 0 {
             let fate = random.next_u64();
@@ -82,9 +82,9 @@ fn a_power_cut_at_any_point_of_two_laps_keeps_what_was_durable() {
     assert!(cuts > 300, "only {cuts} cuts");
 }
 
-/// A cheap card may spoil a whole page that it is writing, and not only the sectors that were sent.
+/// A cheap card may corrupt the entire page being written, not just the sectors that were sent.
 #[test]
-fn no_write_touches_a_page_with_acknowledged_rows_before_a_checkpoint() {
+fn synced_pages_are_not_rewritten_before_checkpoint() {
     let driver = record(seed(3), 640);
     let journal = driver.disk.snapshot().names["JOURNAL"];
     let mut open_pages = BTreeSet::new();
@@ -104,7 +104,7 @@ fn no_write_touches_a_page_with_acknowledged_rows_before_a_checkpoint() {
 }
 
 #[test]
-fn a_seed_replays_all_writes() {
+fn same_seed_produces_same_writes() {
     let shape = |op: Op| match op {
         Op::Write { file, offset, data } => format!("{file} {offset} {}", data.len()), // the salts differ
         other => format!("{other:?}"),
@@ -115,7 +115,7 @@ fn a_seed_replays_all_writes() {
 
 #[test]
 #[ignore = "slow"]
-fn damage_in_the_middle_is_reported_and_costs_only_its_own_commit() {
+fn mid_journal_damage_is_reported_and_loses_one_commit() {
     let (driver, _) = with_messages(SimDisk::new(), 30);
     for page in 0..29 {
         let mut flipped = driver.disk.snapshot();
@@ -126,7 +126,7 @@ fn damage_in_the_middle_is_reported_and_costs_only_its_own_commit() {
             assert!(!check(Arc::new(SimDisk::of(folder.clone()))).expect("a check").is_sound(), "page {page}");
             let disk = SimDisk::of(folder);
             let (store, found) = open(&disk, &small()).expect("it opens");
-            found.assert_true(&driver, "damaged");
+            found.assert_only_submitted_messages(&driver, "damaged");
             assert_eq!((found.messages.len(), found.report.damaged, found.report.incarnation), (29, 1, 1), "{page}");
             assert_eq!(reopen(disk.snapshot()).messages, found.messages, "after another kill");
             drop(store);
@@ -137,7 +137,7 @@ fn damage_in_the_middle_is_reported_and_costs_only_its_own_commit() {
 }
 
 #[test]
-fn a_hole_in_what_was_never_synced_is_the_end_of_the_journal() {
+fn hole_in_unsynced_tail_ends_journal() {
     let (mut driver, queue) = with_messages(SimDisk::new(), 3);
     for _ in 0..20 {
         driver.message(&[queue], 600);
@@ -153,7 +153,7 @@ fn a_hole_in_what_was_never_synced_is_the_end_of_the_journal() {
 }
 
 #[test]
-fn a_journal_that_is_missing_cut_off_or_foreign_is_reported() {
+fn missing_truncated_or_foreign_journal_is_reported() {
     let (driver, _) = with_messages(SimDisk::new(), 10);
     let mut missing = driver.disk.snapshot();
     let mut short = driver.disk.snapshot();
@@ -169,7 +169,7 @@ fn a_journal_that_is_missing_cut_off_or_foreign_is_reported() {
 }
 
 #[test]
-fn the_journal_outlives_a_damaged_segment() {
+fn journal_survives_damaged_segment() {
     let (driver, _) = with_messages(SimDisk::new(), 300);
     let mut folder = driver.disk.snapshot();
     let segment = folder.segments().remove(0);
@@ -182,7 +182,7 @@ fn the_journal_outlives_a_damaged_segment() {
 
 #[test]
 #[ignore = "slow"]
-fn faults_between_unsynced_commits_lose_nothing_that_was_durable() {
+fn faults_between_unsynced_commits_preserve_durable_data() {
     for seed in seed(0)..seed(0) + 60 {
         let mut driver = record(seed, 20);
         let mut random = Random::new(seed);
@@ -193,15 +193,19 @@ fn faults_between_unsynced_commits_lose_nothing_that_was_durable() {
             for _ in 0..8 {
                 driver.random_step(&mut random, &SMALL);
                 driver.commit([Store::submit, Store::write][random.below(2) as usize]);
-                driver.pass_ms(random.below(2_000));
+                driver.advance_clock_ms(random.below(2_000));
             }
             driver.disk.set_fault(None);
-            driver.pass_ms(10_000);
+            driver.advance_clock_ms(10_000);
             assert_eq!(driver.store.admits(), Ok(()), "seed {seed}");
             for fate in 0..3 {
                 let found = reopen(driver.disk.after_power_cut(fate).0.snapshot());
                 assert_eq!((found.report.damaged, found.report.files_damaged()), (0, 0), "seed {seed}");
-                assert_eq!(found.differs_but_for(driver.model(), &driver.refused), None, "seed {seed}, fate {fate}");
+                assert_eq!(
+                    found.diff_ignoring_rejected(driver.model(), &driver.refused),
+                    None,
+                    "seed {seed}, fate {fate}"
+                );
             }
         }
     }
@@ -209,7 +213,7 @@ fn faults_between_unsynced_commits_lose_nothing_that_was_durable() {
 
 #[test]
 #[ignore = "slow"]
-fn a_disk_that_fills_up_under_a_full_journal_takes_its_checkpoint_and_the_acknowledgements() {
+fn full_disk_with_full_journal_accepts_checkpoint_and_acks() {
     let (mut driver, queue) = with_messages(SimDisk::new(), 200);
     let folder = driver.disk.snapshot();
     let used = folder.names.values().map(|file| folder.files[*file].stored()).sum();
@@ -219,32 +223,32 @@ fn a_disk_that_fills_up_under_a_full_journal_takes_its_checkpoint_and_the_acknow
         driver.submit()
     });
     assert!(accepted.count() < 100);
-    driver.pass_ms(1_000);
+    driver.advance_clock_ms(1_000);
     assert_eq!((driver.store.admits(), driver.store.is_read_only()), (Err(Refusal::DiskFull), false));
     driver.gone(queue, 0);
     assert!(driver.submit());
     let killed = SimDisk::of(driver.disk.snapshot()).with_capacity(used);
     let (_store, found) = open(&killed, &small()).expect("it opens on the full disk");
-    assert_eq!(found.differs_but_for(driver.model(), &driver.refused), None);
+    assert_eq!(found.diff_ignoring_rejected(driver.model(), &driver.refused), None);
 }
 
-/// Regression: the timer of the sync was off until the disk took a checkpoint again, which can take for ever.
+/// Regression: the sync timer stayed disabled until a checkpoint succeeded, which might never happen.
 #[test]
-fn a_checkpoint_that_fails_does_not_keep_the_journal_from_being_synced() {
+fn failed_checkpoint_does_not_block_journal_sync() {
     let (mut driver, queue) = with_queue(SimDisk::new());
     driver.message(&[queue], 600);
     assert!(driver.commit(Store::write));
     driver.disk.set_fault(Some(Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::NoSpace }));
     driver.message(&[queue], 100_000);
     assert!(!driver.submit());
-    driver.pass_ms(5_000);
+    driver.advance_clock_ms(5_000);
     assert_eq!(reopen(driver.disk.after_power_cut(0).0.snapshot()).messages.len(), 1);
 }
 
-/// Regression: a client at QoS 2 was disconnected if the disk came back between the failure of its commit and the
-/// moment at which its connection looked at the result.
+/// Regression: a QoS 2 client was disconnected if the disk recovered after its commit failed but before its connection
+/// checked the result.
 #[test]
-fn a_commit_that_a_read_only_disk_has_refused_is_known_as_such_after_the_recovery() {
+fn read_only_rejection_is_still_reported_after_recovery() {
     let (mut driver, queue) = with_queue(SimDisk::new());
     driver.disk.set_fault(Some(Fault { what: What::Any, after: 0, times: u64::MAX, error: Error::Eio }));
     driver.put(queue, b"key", b"refused");
@@ -257,28 +261,33 @@ fn a_commit_that_a_read_only_disk_has_refused_is_known_as_such_after_the_recover
 }
 
 #[test]
-fn a_read_only_disk_serves_what_only_the_journal_has() {
+fn read_only_disk_serves_journal_only_messages() {
     let (driver, queue) = with_messages(SimDisk::new(), 5);
-    let view = View::to_serve(Arc::new(SimDisk::of(driver.disk.snapshot()))).expect("a view");
+    let view = View::for_serving(Arc::new(SimDisk::of(driver.disk.snapshot()))).expect("a view");
     let now = Instant::now();
     let mut wants = Vec::new();
     let opened = Store::open_without_threads(Arc::new(view), small(), now, None, &mut |_, scan_item| {
         let stored = whole(scan_item);
-        wants.push(Want { slack: 0, queue: QueueId(queue), position: stored.position, sequence: stored.sequence });
+        wants.push(LoadRequest {
+            slack: 0,
+            queue: QueueId(queue),
+            position: stored.position,
+            sequence: stored.sequence,
+        });
     });
-    let Opened { store, mut loader, .. } = opened.expect("it opens");
+    let OpenedStore { store, mut loader, .. } = opened.expect("it opens");
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     store.load(wants, move |loaded| sender.send(loaded).expect("the test listens"));
     assert_eq!([(); 2].map(|()| loader.step(now, Waker::noop())), [Step::Again, Step::Wait(None)]);
     let loaded = receiver.try_recv().expect("an answer").into_iter();
-    let loaded: Vec<_> = loaded.map(|one| identify(&one.message.expect("a message").content)).collect();
+    let loaded: Vec<_> = loaded.map(|result| identify(&result.message.expect("a message").content)).collect();
     assert_eq!(loaded, (1..=5).map(|identity| Ok((identity, 600))).collect::<Vec<_>>());
 }
 
-/// Without the sync, a power cut would find the message neither in its old place nor in the new one.
+/// Without the sync, a power cut would leave the message in neither its old location nor its new one.
 #[test]
 #[ignore = "slow"]
-fn a_segment_goes_only_after_the_move_of_its_last_message_is_synced() {
+fn segment_is_deleted_only_after_last_move_is_synced() {
     let (mut driver, queue) = with_queue(SimDisk::new());
     let other = driver.define();
     // The first message is too large to be worth cleaning.

@@ -1,6 +1,6 @@
-//! Tests of the store through its public interface.
+//! Integration tests for the store's public API.
 //!
-//! They are one test program, because cargo builds and runs each program by itself.
+//! They share one test binary, because cargo builds and runs each binary separately.
 
 mod crash;
 mod damage;

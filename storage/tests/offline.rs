@@ -1,4 +1,4 @@
-//! Tools for a store that is not in use: inspection and check change no file, and a replacement is atomic.
+//! Tests the offline tools: inspecting and checking a store modify no files, and replacing one is atomic.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -12,10 +12,10 @@ use std::{
 use primer_scratch::ScratchDir;
 use primer_storage::{
     Change, CommitId, Destinations, Draft, Folder, Options, QueueId, Report, Store, StoreState, Ticket,
-    offline::{Building, Reading, check},
+    offline::{OfflineStore, StagedStore, check},
 };
 
-/// Content of the messages in a store, by queue and position.
+/// Contents of a store's messages, by queue and position.
 type Found = BTreeMap<(u32, u64), Vec<u8>>;
 
 fn open(path: &Path, options: &Options) -> (Store, StoreState, Report, Found) {
@@ -55,8 +55,8 @@ fn small() -> Options {
     Options { budget_bytes: 1 << 30, ..Options::default() }
 }
 
-/// Fills many segments. Every tenth message stays; some of these have two queues, some have several
-/// rows, and one is leased.
+/// Fills many segments and keeps every tenth message. Of those, some belong to two queues, some span several rows, and
+/// one is leased.
 fn fill(path: &Path, messages: u64) -> Found {
     let options = Options { budget_bytes: 64 << 20, ..Options::default() };
     let (store, ..) = open(path, &options);
@@ -102,14 +102,14 @@ fn bytes(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[test]
-fn a_reading_and_a_check_change_no_file() {
+fn inspect_and_check_do_not_modify_files() {
     let place = ScratchDir::new("offline");
     let kept = fill(&place, 500);
     // Add an unfinished segment and a damaged one, as after a crash.
     fs::write(place.file("0000000099.redb.new"), b"unfinished").unwrap();
     fs::write(place.file("0000000098.redb"), vec![7; 100_000]).unwrap();
     let before = bytes(&place);
-    let mut reading = Reading::open(Arc::new(Folder::take(&place).unwrap())).unwrap();
+    let mut reading = OfflineStore::open(Arc::new(Folder::take(&place).unwrap())).unwrap();
     let mut found = Found::new();
     reading
         .visit(&mut |_, stored| {
@@ -127,10 +127,10 @@ fn a_reading_and_a_check_change_no_file() {
     assert!(bytes(&place) == before, "a file was changed");
 }
 
-/// Flips single bits in many places. Each damage is reported, or the place was not in use.
+/// Flips single bits at many offsets. Each flip must be reported, unless it hit unused space.
 #[test]
 #[ignore = "slow"]
-fn a_flipped_bit_never_passes_for_another_message() {
+fn check_detects_bit_flips_that_affect_messages() {
     let place = ScratchDir::new("offline");
     let kept = fill(&place, 60);
     let (path, sound) = bytes(&place).into_iter().find(|(path, _)| path.extension().is_some()).unwrap();
@@ -140,7 +140,7 @@ fn a_flipped_bit_never_passes_for_another_message() {
         fs::write(&path, &damaged).unwrap();
         let checked = check(Arc::new(Folder::take(&place).unwrap())).unwrap();
         if checked.is_sound() {
-            let mut reading = Reading::open(Arc::new(Folder::take(&place).unwrap())).unwrap();
+            let mut reading = OfflineStore::open(Arc::new(Folder::take(&place).unwrap())).unwrap();
             let mut found = Found::new();
             reading
                 .visit(&mut |_, stored| {
@@ -153,12 +153,12 @@ fn a_flipped_bit_never_passes_for_another_message() {
 }
 
 #[test]
-fn a_store_in_the_making_takes_the_place_of_another_when_it_is_whole() {
+fn new_store_replaces_old_only_when_complete() {
     let place = ScratchDir::new("offline");
     let kept = fill(&place, 40);
     let held = Folder::take(&place).unwrap();
     let build = || {
-        let building = Building::begin(&place).unwrap();
+        let building = StagedStore::begin(&place).unwrap();
         let store = building.store(small(), 41).unwrap();
         let mut draft = Draft::default();
         let queue = define(&store, &mut draft, b"new");
@@ -169,7 +169,7 @@ fn a_store_in_the_making_takes_the_place_of_another_when_it_is_whole() {
     };
     drop(build());
     assert!(!place.file("next.building").exists());
-    // After a crash before the replacement, the next use removes the new store and keeps the old one.
+    // After a crash before the swap, the next open discards the new store and keeps the old one.
     std::mem::forget(build());
     drop(held);
     let (store, .., found) = open(&place, &small());

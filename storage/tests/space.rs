@@ -1,4 +1,4 @@
-//! Behavior at the disk budget: new messages are refused, and acknowledgements free space in every situation.
+//! Tests behavior at the disk budget: new messages are rejected, and acknowledgments always free space.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -11,13 +11,13 @@ use crate::sim::{
     Error, Fault, SimDisk, What,
     drive::{Driver, open, small},
 };
-use primer_storage::{EvictionRequest, EvictionTerms, Holder, LoadedMessage, Options, QueueId, Store, Want};
+use primer_storage::{EvictionRequest, EvictionTerms, Holder, LoadRequest, LoadedMessage, Options, QueueId, Store};
 
 fn options() -> Options {
     Options { evicts: false, ..small() }
 }
 
-/// Publishes until the store refuses messages. Returns the driver and its only queue.
+/// Publishes until the store rejects messages. Returns the driver and its only queue.
 fn full() -> (Driver, u32) {
     let mut driver = Driver::new(&SimDisk::new(), &options());
     let queue = driver.define();
@@ -44,11 +44,11 @@ fn until_admitted(driver: &Driver) {
     }
 }
 
-/// Regression: every segment had live messages, and cleaning had no room to move them. No messages were accepted until
-/// the last one of some segment was acknowledged.
+/// Regression: every segment held live messages, and cleaning had no space to move them. All messages were rejected
+/// until some segment was fully acknowledged.
 #[test]
 #[ignore = "slow"]
-fn acknowledgements_in_no_order_make_room() {
+fn out_of_order_acks_free_space() {
     let (mut driver, queue) = full();
     for round in 0..3 {
         acknowledge(&mut driver, queue, |position| position % 10 != 0 && position % 3 == round);
@@ -67,13 +67,13 @@ fn acknowledgements_in_no_order_make_room() {
     assert_eq!(found.differs(driver.model()), None);
 }
 
-/// Regression: after a failed commit, the whole state is written again. Without a free segment, nothing was written any
-/// more, and acknowledgements freed no space.
+/// Regression: a failed commit causes the whole state to be rewritten. Without a free segment, all writes stopped and
+/// acknowledgments freed no space.
 #[test]
 #[ignore = "slow"]
-fn a_failed_commit_with_no_room_left_does_not_stop_it() {
+fn full_store_recovers_from_failed_commit() {
     let (mut driver, queue) = full();
-    // Changes alone fill the segment that is reserved for them.
+    // Fill the segment reserved for changes, using changes alone.
     for round in 0..6 {
         driver.put(queue, &[round; 8], &vec![round; 700_000]);
         driver.submit();
@@ -86,7 +86,7 @@ fn a_failed_commit_with_no_room_left_does_not_stop_it() {
     acknowledge(&mut driver, queue, |position| position % 10 != 0);
     driver.submit();
     driver.disk.set_fault(None);
-    // Space is freed step by step, so an admitted message may still meet a full file.
+    // Space is freed gradually, so an admitted message may still hit a full file.
     let end = Instant::now() + Duration::from_secs(20);
     loop {
         until_admitted(&driver);
@@ -106,7 +106,7 @@ fn terms(queue: u32) -> EvictionTerms {
     EvictionTerms { holders, now_steady_ms: 1_000, hole_bytes_max: usize::MAX }
 }
 
-/// Answers a pending eviction request, like the owner of the store. Returns the number of removed messages.
+/// Handles a pending eviction request as the store's owner would. Returns the number of messages removed.
 fn evict(driver: &mut Driver, queue: u32) -> u64 {
     evict_with(driver, terms(queue))
 }
@@ -135,7 +135,7 @@ fn plain_backlog_is_evicted_without_compaction() {
     for _ in 0..300 {
         (0..40).for_each(|_| drop(driver.message(&[queue], 4_000)));
         assert!(driver.submit(), "{:?}", driver.store.stats());
-        driver.pass_ms(10);
+        driver.advance_clock_ms(10);
         evicted += evict(&mut driver, queue);
     }
     let stats = driver.store.stats();
@@ -148,21 +148,21 @@ fn plain_backlog_is_evicted_without_compaction() {
     assert_eq!(found.differs(driver.model()), None);
 }
 
-/// Commits 160 KB, in which the user "sensor" has the first messages, and answers the store's requests.
+/// Commits 160 KB, with the first `of_sensor` messages from user "sensor", and handles the store's eviction requests.
 fn flood(driver: &mut Driver, terms: &EvictionTerms, of_sensor: usize) {
     for index in 0..40 {
         driver.user = if index < of_sensor { "sensor" } else { "flood" };
         driver.message(&[terms.holders[0].queue.0], 4_000);
     }
     assert!(driver.submit(), "{:?}", driver.store.stats());
-    driver.pass_ms(10);
+    driver.advance_clock_ms(10);
     evict_with(driver, terms.clone());
 }
 
-/// Regression: if a queue's first position was written after later ones, the selection read one segment forever.
+/// Regression: if a queue's first position was written after later ones, victim selection reread one segment forever.
 #[test]
 #[ignore = "slow"]
-fn eviction_passes_position_that_was_written_late() {
+fn eviction_handles_position_written_out_of_order() {
     let mut driver = Driver::without_threads(&SimDisk::new(), &small());
     let queue = driver.define();
     driver.next_position.insert(queue, 1);
@@ -175,10 +175,10 @@ fn eviction_passes_position_that_was_written_late() {
     assert!(old.eq((1..next).filter(|position| (position - 1) % 40 < 16)), "only the sensor's old messages are left");
 }
 
-/// Each message that is spared among evicted ones takes memory.
+/// Every message spared between evicted ones costs memory.
 #[test]
 #[ignore = "slow"]
-fn small_user_is_spared_until_its_holes_take_too_much_memory() {
+fn small_user_is_spared_until_holes_exceed_memory_limit() {
     for (hole_bytes_max, is_spared) in [(usize::MAX, true), (1_000, false)] {
         let mut driver = Driver::without_threads(&SimDisk::new(), &small());
         let queue = driver.define();
@@ -188,7 +188,7 @@ fn small_user_is_spared_until_its_holes_take_too_much_memory() {
     }
 }
 
-/// Regression: a store that may not evict kept expired messages, and rejected new ones.
+/// Regression: a store with eviction disabled kept expired messages and rejected new ones.
 #[test]
 #[ignore = "slow"]
 fn expired_messages_are_removed_without_eviction() {
@@ -200,7 +200,7 @@ fn expired_messages_are_removed_without_eviction() {
     assert!(driver.model().queues[&queue].messages.contains_key(&0));
 }
 
-/// Regression: the selection of victims fell behind a writer that was never idle, and messages were rejected.
+/// Regression: victim selection fell behind a writer that was never idle, so messages were rejected.
 #[test]
 #[ignore = "slow"]
 fn eviction_keeps_up_with_continuous_commits() {
@@ -238,19 +238,20 @@ fn commit_without_idling(driver: &mut Driver, round: u32) {
     assert_eq!(outcome, Some(true), "commit {round} was rejected: {:?}", driver.store.stats());
 }
 
-/// Regression: segments that were more than half live were never compacted, so consumed traffic pushed a backlog out.
+/// Regression: segments that were more than half live were never compacted, so consumed traffic caused a backlog to be
+/// evicted.
 #[test]
 #[ignore = "slow"]
 fn garbage_is_compacted_before_anything_is_evicted() {
     let mut driver = Driver::without_threads(&SimDisk::new(), &small());
     let [backlog, consumed] = [driver.define(), driver.define()];
-    // The backlog is three quarters of the 18.5 MB at which it would be evicted alone.
+    // The backlog is three quarters of the 18.5 MB at which it would be evicted with no other traffic.
     for _ in 0..139 {
         (0..25).for_each(|_| drop(driver.message(&[backlog], 4_000)));
         (0..15).for_each(|_| drop(driver.message(&[consumed], 4_000)));
         assert!(driver.submit(), "{:?}", driver.store.stats());
         acknowledge(&mut driver, consumed, |_| true);
-        driver.pass_ms(10);
+        driver.advance_clock_ms(10);
         assert_eq!(evict(&mut driver, backlog), 0, "{:?}", driver.store.stats());
     }
     assert!(driver.submit() && driver.store.stats().cleaned_bytes > 0);
@@ -258,8 +259,8 @@ fn garbage_is_compacted_before_anything_is_evicted() {
     assert_eq!(found.differs(driver.model()), None);
 }
 
-/// Returns a store with one large file, opened with a budget below the size of this file.
-fn shrunk(evicts: bool) -> (Driver, u32) {
+/// Returns a store with one large file, reopened with a budget smaller than that file.
+fn store_with_lowered_budget(evicts: bool) -> (Driver, u32) {
     let large = Options { budget_bytes: 1 << 30, evicts, ..Options::default() };
     let mut driver = Driver::new(&SimDisk::new(), &large);
     let queue = driver.define();
@@ -291,21 +292,21 @@ fn slow_owner_gets_one_eviction_request() {
     for _ in 0..100 {
         driver.put(queue, b"k", b"v");
         assert!(driver.submit());
-        driver.pass_ms(200);
+        driver.advance_clock_ms(200);
         assert!(driver.store.take_eviction_request().is_none());
     }
     driver.store.set_holders(terms(queue));
-    driver.pass_ms(10);
+    driver.advance_clock_ms(10);
     let evicted = evict(&mut driver, queue);
     assert!(evicted > 0 && driver.model().queues[&queue].messages.len() as u64 > 3 * evicted, "{evicted} evicted");
 }
 
-/// Regression: with a budget below the size of the only file, all messages were refused forever, because the active
-/// segment is never removed.
+/// Regression: with a budget smaller than the only file, all messages were rejected forever, because the active segment
+/// is never removed.
 #[test]
 #[ignore = "slow"]
-fn the_newest_of_a_larger_budget_stay() {
-    let (mut driver, queue) = shrunk(true);
+fn lowered_budget_keeps_newest_messages() {
+    let (mut driver, queue) = store_with_lowered_budget(true);
     let budget = small().budget_bytes;
     let before = driver.model().queues[&queue].messages.len();
     let end = Instant::now() + Duration::from_secs(20);
@@ -329,11 +330,11 @@ fn the_newest_of_a_larger_budget_stay() {
     assert_eq!(found.differs(driver.model()), None);
 }
 
-/// Regression: after the budget was lowered, the store asked for evictions until the large file was empty, although its
-/// messages had room in the new budget.
+/// Regression: after the budget was lowered, the store requested evictions until the large file was empty, even though
+/// its messages fit in the new budget.
 #[test]
 #[ignore = "slow"]
-fn a_smaller_budget_evicts_nothing_that_fits_into_it() {
+fn lowered_budget_does_not_evict_messages_that_fit() {
     let mut driver = Driver::new(&SimDisk::new(), &Options { budget_bytes: 1 << 30, ..Options::default() });
     let queue = driver.define();
     for _ in 0..100 {
@@ -360,8 +361,8 @@ fn a_smaller_budget_evicts_nothing_that_fits_into_it() {
 
 #[test]
 #[ignore = "slow"]
-fn what_is_of_a_larger_budget_is_fetched_and_then_there_is_room() {
-    let (mut driver, queue) = shrunk(false);
+fn draining_backlog_frees_space_after_budget_is_lowered() {
+    let (mut driver, queue) = store_with_lowered_budget(false);
     while driver.store.admits().is_ok() {
         driver.message(&[queue], 4_000);
         assert!(driver.submit(), "{:?}", driver.store.stats());
@@ -376,11 +377,11 @@ fn what_is_of_a_larger_budget_is_fetched_and_then_there_is_room() {
     assert!(driver.store.stats().file_bytes <= small().budget_bytes, "{:?}", driver.store.stats());
 }
 
-/// Regression: a snapshot of the state did not fit into any segment. No new segment could be started,
-/// and nothing was written.
+/// Regression: the state snapshot did not fit in any segment, so no new segment could be created and all writes
+/// stopped.
 #[test]
 #[ignore = "slow"]
-fn a_state_that_is_larger_than_a_segment_is_kept() {
+fn state_larger_than_segment_is_persisted() {
     let mut driver = Driver::new(&SimDisk::new(), &options());
     let queue = driver.define();
     for round in 0..12 {
@@ -395,7 +396,7 @@ fn a_state_that_is_larger_than_a_segment_is_kept() {
         acknowledge(&mut driver, queue, |_| true);
         assert!(driver.submit(), "{:?}", driver.store.stats());
     }
-    // A change that is too large is refused without any effect on others.
+    // An oversized change is rejected without affecting others.
     let before = driver.model().clone();
     driver.put(queue, b"huge", &vec![1; 5 << 20]);
     assert!(!driver.submit());
@@ -405,11 +406,11 @@ fn a_state_that_is_larger_than_a_segment_is_kept() {
     assert_eq!(found.differs(&before), None);
 }
 
-/// Regression: messages longer than a page left gaps in the files. They could use only 37 to 50 % of the budget, and up
-/// to twice their bytes were written. One of eight slots stays free, and a file counts as full at 85 %.
+/// Regression: messages longer than a page left gaps in the files, so they could use only 37 to 50% of the budget, with
+/// up to 2x write amplification. One of eight slots stays free, and a file is considered full at 85%.
 #[test]
 #[ignore = "slow"]
-fn large_messages_use_what_small_ones_do() {
+fn large_messages_use_budget_as_efficiently_as_small_ones() {
     for len in [4_000, 9_000, 50_000, 120_000] {
         let mut driver = Driver::new(&SimDisk::new(), &options());
         let queue = driver.define();
@@ -427,17 +428,17 @@ fn large_messages_use_what_small_ones_do() {
     }
 }
 
-/// Regression: a full segment is reopened with a smaller cache. The writer did that while the loader still read from
-/// it, ran into the lock of the file, and told the operator that the segment could not be read.
+/// Regression: a full segment is reopened with a smaller cache. The writer did this while the loader was still reading
+/// it, hit the file lock, and reported the segment as unreadable.
 #[test]
-fn a_segment_is_not_opened_again_while_a_read_is_under_way() {
+fn segment_is_not_reopened_during_read() {
     let disk = SimDisk::new();
     let mut driver = Driver::new(&disk, &options());
     let queue = driver.define();
     let ticket = driver.message(&[queue], 40_000); // too large for the journal
     assert!(driver.submit());
     let first = disk.snapshot().segments().remove(0);
-    let want = Want { slack: 0, sequence: ticket.written().unwrap().0, queue: QueueId(queue), position: 0 };
+    let want = LoadRequest { slack: 0, sequence: ticket.written().unwrap().0, queue: QueueId(queue), position: 0 };
     let (begun, has_begun) = sync_channel(1);
     let (ended, handles_max) = sync_channel(1);
     let watched = disk.clone();
@@ -459,10 +460,10 @@ fn a_segment_is_not_opened_again_while_a_read_is_under_way() {
     assert_eq!(handles_max.recv().unwrap(), Some(1));
 }
 
-/// Regression: a drained segment with one lasting record, such as the presence of a device, was cleaned only after a
-/// second without any commit. With a sensor that publishes twice a second it stayed, until the disk was full.
+/// Regression: a drained segment with one long-lived record, such as a device's presence, was cleaned only after a
+/// second with no commits. With a sensor publishing twice a second, it stayed until the disk filled up.
 #[test]
-fn a_drained_segment_goes_although_commits_keep_coming() {
+fn drained_segment_is_removed_despite_steady_commits() {
     let mut driver = Driver::without_threads(&SimDisk::new(), &options());
     let lasting = driver.define();
     let backlog = driver.define();
@@ -477,7 +478,7 @@ fn a_drained_segment_goes_although_commits_keep_coming() {
     for _ in 0..6 {
         driver.message(&[backlog], 50);
         assert!(driver.submit());
-        driver.pass_ms(500);
+        driver.advance_clock_ms(500);
     }
     assert_eq!(driver.store.stats().segments, 1);
 }

@@ -1,5 +1,5 @@
-//! The store on a real folder: submitted data is there after a restart, and messages without
-//! destinations are not written.
+//! Tests the store on a real directory: submitted data survives a restart, and messages without destinations are not
+//! written.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -11,8 +11,8 @@ use std::{
 
 use primer_scratch::ScratchDir;
 use primer_storage::{
-    Change, Destinations, Draft, Folder, Location, Move, Options, QueueId, Report, Store, StoreState, Sync, Ticket,
-    Want,
+    Change, Destinations, Draft, Folder, LoadRequest, Location, Move, Options, QueueId, Report, Store, StoreState,
+    Sync, Ticket,
     limits::{BUDGET_BYTES_MIN, IDLE_COMMIT},
 };
 
@@ -54,7 +54,7 @@ fn gone(queue: QueueId, position: u64, floor: u64, ticket: &Arc<Ticket>) -> Chan
 }
 
 #[test]
-fn what_was_submitted_is_there_after_a_stop() {
+fn submitted_data_survives_restart() {
     let place = ScratchDir::new("store");
     let (store, state, report, found) = open(&place, &Options::default());
     assert_eq!((state.queues().count(), report.was_unclean, found.len()), (0, false, 0));
@@ -83,7 +83,7 @@ fn what_was_submitted_is_there_after_a_stop() {
     assert_eq!((&*queue.name, queue.floor(), queue.leases.get(&1)), (&b"a"[..], 1, Some(&9)));
     assert_eq!(queue.entries.get(b"k"), Some(&b"v"[..]));
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
-    let wants = found.iter().map(|(q, p, sequence, ..)| Want {
+    let wants = found.iter().map(|(q, p, sequence, ..)| LoadRequest {
         slack: 0,
         queue: QueueId(*q),
         position: *p,
@@ -98,10 +98,10 @@ fn what_was_submitted_is_there_after_a_stop() {
     assert!(store.new_queue().0 > b.0, "a number was used twice");
 }
 
-/// Regression: one client in forty waited until the end of the gather window, if the window had begun for a change
-/// that no caller waited for.
+/// Regression: one client in forty waited out the whole gather window if it had been opened by a change that no caller
+/// was waiting for.
 #[test]
-fn who_waits_for_a_change_ends_a_window_that_began_without_messages() {
+fn awaited_change_ends_gather_window_without_messages() {
     let place = ScratchDir::new("store");
     let (store, ..) = open(&place, &Options { gather: Duration::from_secs(60), ..Options::default() });
     let mut draft = Draft::default();
@@ -114,7 +114,7 @@ fn who_waits_for_a_change_ends_a_window_that_began_without_messages() {
 }
 
 #[test]
-fn what_nobody_wants_any_more_is_not_written() {
+fn message_released_before_commit_is_not_written() {
     let place = ScratchDir::new("store");
     let (store, ..) = open(&place, &Options::default());
     let mut draft = Draft::default();
@@ -126,7 +126,7 @@ fn what_nobody_wants_any_more_is_not_written() {
 }
 
 #[test]
-fn a_crash_loses_nothing_that_was_durable() {
+fn durable_messages_survive_crash() {
     let place = ScratchDir::new("store");
     let (store, ..) = open(&place, &Options::default());
     let mut draft = Draft::default();
@@ -135,7 +135,7 @@ fn a_crash_loses_nothing_that_was_durable() {
         put(&mut draft, &[(queue, position)], &position.to_be_bytes());
     }
     assert!(wait(&store, store.submit(draft)));
-    // Copy the files while the store runs, as after `kill -9`.
+    // Copy the files while the store is running, to simulate `kill -9`.
     let copy = ScratchDir::new("store");
     for entry in std::fs::read_dir(&place).unwrap() {
         let entry = entry.unwrap();
@@ -147,10 +147,10 @@ fn a_crash_loses_nothing_that_was_durable() {
     assert_eq!(positions, (0..100).collect::<Vec<_>>());
 }
 
-/// Writes ten times the budget. Most messages are acknowledged soon, and a few stay until the end.
+/// Writes ten times the budget. Most messages are acknowledged quickly, and a few are kept until the end.
 #[test]
 #[ignore = "slow"]
-fn the_budget_is_a_hard_cap_and_what_is_kept_moves_on() {
+fn budget_is_hard_cap_and_live_messages_are_relocated() {
     let place = ScratchDir::new("store");
     let options = Options { budget_bytes: 36 << 20, ..Options::default() };
     let (store, ..) = open(&place, &options);
@@ -195,7 +195,7 @@ fn the_budget_is_a_hard_cap_and_what_is_kept_moves_on() {
 
 #[test]
 #[ignore = "slow"]
-fn without_room_messages_are_refused_and_changes_are_not() {
+fn full_store_rejects_messages_but_accepts_changes() {
     let place = ScratchDir::new("store");
     let options = Options { budget_bytes: 36 << 20, evicts: false, ..Options::default() };
     let (store, ..) = open(&place, &options);
@@ -228,9 +228,9 @@ fn without_room_messages_are_refused_and_changes_are_not() {
     }
 }
 
-/// A draft with moves has a commit of its own. `last` once named the commit after it, which nobody had to write.
+/// A draft with moves gets its own commit. `last` used to return the following commit, which might never be written.
 #[test]
-fn the_last_commit_ends_without_any_later_draft() {
+fn last_commit_completes_without_later_draft() {
     let folder = ScratchDir::new("store-last");
     let options = Options { sync: Sync::Each, ..Options::default() };
     let (store, ..) = open(folder.path(), &options);
@@ -243,11 +243,11 @@ fn the_last_commit_ends_without_any_later_draft() {
     assert!(wait(&store, store.submit(Draft::default())), "an empty draft is durable with the one before it");
 }
 
-/// The only copy of a record is in a damaged file, and the record is longer than a segment of the present budget. The
-/// start once created segments for ever.
+/// The only copy of a record is in a damaged file, and the record is larger than a segment under the current budget.
+/// Startup used to create segments endlessly.
 #[test]
 #[ignore = "slow"]
-fn a_record_that_is_longer_than_a_segment_is_recovered_from_a_damaged_file() {
+fn record_larger_than_segment_is_salvaged() {
     let folder = ScratchDir::new("store-long");
     let (store, ..) = open(folder.path(), &Options::default());
     let mut draft = Draft::default();
@@ -266,10 +266,10 @@ fn a_record_that_is_longer_than_a_segment_is_recovered_from_a_damaged_file() {
     assert_eq!(found.iter().map(|(.., content)| content.len()).collect::<Vec<_>>(), [content.len()]);
 }
 
-/// Regression: the last eighth of each segment was copied just before the consumer got to it.
+/// Regression: the last eighth of each segment was copied just before the consumer reached it.
 #[test]
 #[ignore = "slow"]
-fn a_draining_backlog_is_not_copied_but_its_lasting_rest_is() {
+fn cleaning_skips_draining_backlog_but_moves_stragglers() {
     let place = ScratchDir::new("store");
     let (store, ..) = open(&place, &Options { budget_bytes: 8 * BUDGET_BYTES_MIN, ..Options::default() });
     let mut draft = Draft::default();

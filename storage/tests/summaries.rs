@@ -1,18 +1,18 @@
-//! Summaries: a start reads little of a backlog, and finds the same messages as a start that reads all of it.
+//! Tests summaries: startup reads only a small part of a backlog, yet finds the same messages as a full scan.
 
 use std::{sync::Arc, task::Waker, time::Duration, time::Instant};
 
 use crate::sim::{
-    Crashes, Op, Random, SimDisk,
-    drive::{Driver, Found, Profile, check_crash, meta, open, open_by_summaries, small},
+    CrashSimulator, Op, Random, SimDisk,
+    drive::{Driver, Found, Profile, check_crash, meta, open, open_from_summaries, small},
     seed,
 };
-use primer_storage::{MessageMeta, Opened, Options, Run, ScanItem, Step, Store, Want};
+use primer_storage::{LoadRequest, MessageMeta, OpenedStore, Options, Run, ScanItem, Step, Store};
 
 const MESSAGES: u64 = 3_000;
 const FIRST_SUMMARY: &str = "0000000001.summary";
 
-/// Returns options with which a backlog of 3 MB takes more segments than stay open.
+/// Returns options under which a 3 MB backlog spans more segments than are kept open.
 fn short_segments() -> Options {
     Options { rotation_bytes: 256 << 10, ..small() }
 }
@@ -27,21 +27,22 @@ fn backlog() -> (Driver, [u32; 2]) {
             assert!(driver.submit());
         }
     }
-    driver.pass_ms(2_000);
+    driver.advance_clock_ms(2_000);
     (driver, queues)
 }
 
-/// Starts as after a kill, and compares the messages with the model.
+/// Opens the store as if after a kill, and compares its messages with the model.
 #[track_caller]
 fn start(driver: &Driver) -> Found {
-    let (_store, found) = open_by_summaries(&SimDisk::of(driver.disk.snapshot()), &short_segments()).expect("it opens");
+    let (_store, found) =
+        open_from_summaries(&SimDisk::of(driver.disk.snapshot()), &short_segments()).expect("it opens");
     assert_eq!(found.differs(driver.model()), None);
     assert_eq!((found.report.damaged, found.report.files_damaged()), (0, 0));
     found
 }
 
 #[test]
-fn a_start_reads_only_the_newest_segment() {
+fn startup_reads_only_newest_segment() {
     let (driver, _) = backlog();
     let found = start(&driver);
     let (_store, thorough) = open(&SimDisk::of(driver.disk.snapshot()), &short_segments()).expect("it opens");
@@ -63,12 +64,12 @@ fn sparse_queues_are_summarized_and_loaded_by_index() {
         assert!(driver.submit());
         driver.models.clear();
     }
-    driver.pass_ms(2_000);
+    driver.advance_clock_ms(2_000);
     let mut wants = Vec::new();
     let mut visit = |_: &_, item: ScanItem<'_>| {
         let ScanItem::Run(run) = item else { return };
         let Run { queue, slack, .. } = *run;
-        let want = |position| Want { sequence: run.sequence_at(position), slack, queue, position };
+        let want = |position| LoadRequest { sequence: run.sequence_at(position), slack, queue, position };
         wants.extend(run.positions.iter().map(want).filter(|_| queue.0 == queues[7]));
     };
     let disk = Arc::new(SimDisk::of(driver.disk.snapshot()));
@@ -79,7 +80,7 @@ fn sparse_queues_are_summarized_and_loaded_by_index() {
         Some(|_, _| Some(MessageMeta::default())),
         &mut visit,
     );
-    let Opened { store, mut loader, .. } = opened.expect("it opens");
+    let OpenedStore { store, mut loader, .. } = opened.expect("it opens");
     assert!(wants.len() as u64 > ROUNDS / 2, "{} messages are in runs", wants.len());
     let mut bytes_to_load = || {
         let before = store.stats().read_bytes;
@@ -93,7 +94,7 @@ fn sparse_queues_are_summarized_and_loaded_by_index() {
 }
 
 #[test]
-fn what_has_gone_since_stays_gone_and_a_leased_message_comes_whole() {
+fn startup_skips_removed_messages_and_fully_reads_leased_ones() {
     let (mut driver, [first, second]) = backlog();
     (0..20).chain(70..90).chain([1_000]).for_each(|position| driver.gone(first, position));
     assert!(driver.submit());
@@ -105,7 +106,7 @@ fn what_has_gone_since_stays_gone_and_a_leased_message_comes_whole() {
 }
 
 #[test]
-fn a_summary_that_is_damaged_or_missing_or_of_another_segment_costs_nothing() {
+fn corrupt_missing_or_mismatched_summary_loses_nothing() {
     let (driver, _) = backlog();
     let in_runs = start(&driver).in_runs;
     let sound = driver.disk.snapshot().file(FIRST_SUMMARY).bytes();
@@ -123,13 +124,13 @@ fn a_summary_that_is_damaged_or_missing_or_of_another_segment_costs_nothing() {
 }
 
 #[test]
-fn the_scrub_finds_the_damage_that_a_start_has_not_read() {
+fn scrub_finds_damage_skipped_at_startup() {
     let (driver, _) = backlog();
     let disk = SimDisk::of(driver.disk.snapshot());
     disk.edit(|folder| folder.file("0000000001.redb").write(30 * 4096, &[0; 4096]));
     let mut now = Instant::now();
     let opened = Store::open_without_threads(Arc::new(disk.clone()), short_segments(), now, Some(meta), &mut |_, _| {});
-    let Opened { store, mut writer, report, .. } = opened.expect("it opens");
+    let OpenedStore { store, mut writer, report, .. } = opened.expect("it opens");
     assert_eq!(report.files_damaged(), 0);
     for _ in 0..90 {
         assert!((0..10_000).any(|_| writer.step(now, Waker::noop()) != Step::Again), "the writer never waits");
@@ -138,12 +139,12 @@ fn the_scrub_finds_the_damage_that_a_start_has_not_read() {
     let lost = store.take_lost().expect("the damage is found");
     let count: u64 = lost.values().flat_map(|positions| positions.iter()).map(|(first, last)| last + 1 - first).sum();
     assert!((4..=6).contains(&count), "{lost:?}");
-    let (_store, found) = open_by_summaries(&SimDisk::of(disk.snapshot()), &short_segments()).expect("it opens");
+    let (_store, found) = open_from_summaries(&SimDisk::of(disk.snapshot()), &short_segments()).expect("it opens");
     assert_eq!(found.report.files_damaged(), 1, "a start has to see the damage until the owner has acted");
 }
 
 #[test]
-fn a_backup_reads_segments_that_were_closed_and_are_removed() {
+fn backup_reads_closed_segments_after_deletion() {
     let mut driver = Driver::new(&SimDisk::new(), &short_segments());
     let queue = driver.define();
     for _ in 0..MESSAGES / 50 {
@@ -153,7 +154,7 @@ fn a_backup_reads_segments_that_were_closed_and_are_removed() {
     let (mut image, _handle) = driver.store.image(Duration::ZERO).expect("an image");
     driver.drop_queue(queue);
     assert!(driver.submit());
-    // The files go between two commits.
+    // Files are deleted between commits.
     driver.define();
     assert!(driver.submit());
     assert_eq!(driver.disk.snapshot().names.keys().filter(|name| name.starts_with("00")).count(), 1);
@@ -162,7 +163,7 @@ fn a_backup_reads_segments_that_were_closed_and_are_removed() {
 }
 
 #[test]
-fn a_power_cut_brings_back_no_message_that_a_summary_lacks() {
+fn power_cut_does_not_revive_message_missing_from_summary() {
     let disk = SimDisk::new().record();
     let mut driver = Driver::without_threads(&disk, &short_segments());
     let queue = driver.define();
@@ -174,19 +175,19 @@ fn a_power_cut_brings_back_no_message_that_a_summary_lacks() {
     driver.hand_over(Store::submit);
     driver.slow_step(Duration::ZERO);
     assert_eq!(disk.snapshot().segments().len(), 2);
-    // This commit has no sync, and comes before the walk through the first segment.
+    // This commit is not synced, and happens before the first segment is scanned.
     driver.gone(queue, 3);
     driver.hand_over(Store::write);
-    driver.pass_ms(10);
+    driver.advance_clock_ms(10);
     assert!(disk.snapshot().names.contains_key(FIRST_SUMMARY));
-    let mut crashes = Crashes::default();
+    let mut crashes = CrashSimulator::default();
     disk.log().iter().for_each(|op| crashes.pass(op));
     check_crash(crashes.cut(0), &driver.models, crashes.durable, crashes.submitted, "after the summary");
 }
 
 #[test]
 #[ignore = "slow"]
-fn crash_points_among_many_short_segments_keep_what_was_durable() {
+fn crashes_with_many_short_segments_preserve_durable_data() {
     let profile = Profile { messages: 40, bytes: 600, long_in: 150, long_bytes: 20_000, backlog: 150 };
     let disk = SimDisk::new().record();
     let mut driver = Driver::without_threads(&disk, &Options { rotation_bytes: 96 << 10, ..small() });
@@ -194,12 +195,12 @@ fn crash_points_among_many_short_segments_keep_what_was_durable() {
     for _ in 0..60 {
         driver.random_step(&mut random, &profile);
         assert!(driver.submit());
-        driver.pass_ms(random.below(1_500));
+        driver.advance_clock_ms(random.below(1_500));
     }
     let log = disk.log();
     let summaries = log.iter().filter(|op| matches!(op, Op::Create { name, .. } if name.ends_with(".summary"))).count();
     assert!(summaries > 10 && driver.store.stats().cleaned_bytes > 0, "{summaries} summaries");
-    let mut crashes = Crashes::default();
+    let mut crashes = CrashSimulator::default();
     for (at, op) in log.iter().enumerate() {
         if !matches!(op, Op::Write { .. }) {
             let fate = random.next_u64();

@@ -1,29 +1,29 @@
-//! What the store writes and syncs, and when. The store runs without threads and in simulated time.
+//! Tests what the store writes and syncs, and when. The store runs without threads and in simulated time.
 
 use crate::sim::{
-    Crashes, Op, SimDisk,
-    drive::{Driver, check_crash, open, open_by_summaries, small},
+    CrashSimulator, Op, SimDisk,
+    drive::{Driver, check_crash, open, open_from_summaries, small},
 };
 use primer_storage::{Change, LatencyProbe, Options, Patience, QueueId, Store, Ticket, Wear};
 
-/// A recorded store with one queue, which has nothing left to do.
-struct Quiet {
+/// An idle store with one queue, on a recording disk.
+struct IdleStore {
     driver: Driver,
     queue: u32,
-    /// Length of the disk's log at the last look.
+    /// Length of the disk log when it was last checked.
     seen: usize,
 }
 
-impl Quiet {
+impl IdleStore {
     fn new(options: &Options) -> Self {
         let mut driver = Driver::without_threads(&SimDisk::new().record(), options);
         let queue = driver.define();
         assert!(driver.submit());
-        driver.pass_ms(100_000);
+        driver.advance_clock_ms(100_000);
         Self { seen: driver.disk.log().len(), driver, queue }
     }
 
-    /// Returns the numbers of writes and syncs since the last call.
+    /// Returns the number of writes and syncs since the last call.
     fn traffic(&mut self) -> (usize, usize) {
         let log = self.driver.disk.log();
         let new = &log[std::mem::replace(&mut self.seen, log.len())..];
@@ -31,7 +31,7 @@ impl Quiet {
         (count(|op| matches!(op, Op::Write { .. })), count(|op| matches!(op, Op::Sync { .. })))
     }
 
-    /// Submits a message of 50 bytes, and returns the milliseconds until its answer.
+    /// Submits a 50-byte message and returns the milliseconds until it is acknowledged.
     fn publish(&mut self, patience: Patience) -> u64 {
         self.driver.message(&[self.queue], 50);
         self.driver.draft.set_patience(patience);
@@ -44,7 +44,7 @@ impl Quiet {
     }
 }
 
-/// Tells the store that one destination of a message is prompt.
+/// Marks one of the message's destinations as a prompt consumer.
 fn expect_release(ticket: &Ticket) {
     let mut latency_probe = LatencyProbe::default();
     let wait = Options::default().delivery_wait;
@@ -54,38 +54,38 @@ fn expect_release(ticket: &Ticket) {
 }
 
 #[test]
-fn an_acknowledgement_costs_one_page_and_a_share_of_a_checkpoint() {
-    let mut quiet = Quiet::new(&small());
+fn ack_writes_one_page_plus_amortized_checkpoint() {
+    let mut quiet = IdleStore::new(&small());
     let before = quiet.driver.store.stats().written_bytes;
     assert_eq!((quiet.publish(Patience::Unknown), quiet.traffic()), (0, (1, 1)));
     for _ in 1..1_000 {
         quiet.publish(Patience::Unknown);
-        quiet.driver.pass_ms(2_000);
+        quiet.driver.advance_clock_ms(2_000);
     }
     let bytes = (quiet.driver.store.stats().written_bytes - before) / 1_000;
     assert!((4_096..4_600).contains(&bytes), "{bytes} bytes a message");
 }
 
 #[test]
-fn what_nobody_waits_for_survives_a_kill_at_once_and_a_power_cut_after_five_seconds() {
-    let mut quiet = Quiet::new(&small());
+fn unawaited_commit_is_written_immediately_and_synced_after_5s() {
+    let mut quiet = IdleStore::new(&small());
     for _ in 0..25 {
         quiet.driver.message(&[quiet.queue], 50);
         assert!(quiet.driver.commit(Store::write));
-        quiet.driver.pass_ms(199);
+        quiet.driver.advance_clock_ms(199);
     }
     let disk = quiet.driver.disk.clone();
     assert_eq!(quiet.traffic(), (25, 0));
-    assert_eq!((Quiet::messages_after(&disk), Quiet::messages_after(&disk.after_power_cut(0).0)), (25, 0));
-    quiet.driver.pass_ms(25);
-    assert_eq!((quiet.traffic(), Quiet::messages_after(&disk.after_power_cut(0).0)), ((0, 1), 25));
-    quiet.driver.pass_ms(86_400_000);
+    assert_eq!((IdleStore::messages_after(&disk), IdleStore::messages_after(&disk.after_power_cut(0).0)), (25, 0));
+    quiet.driver.advance_clock_ms(25);
+    assert_eq!((quiet.traffic(), IdleStore::messages_after(&disk.after_power_cut(0).0)), ((0, 1), 25));
+    quiet.driver.advance_clock_ms(86_400_000);
     assert_eq!(quiet.traffic(), (0, 0), "an idle store");
 }
 
 #[test]
-fn a_flush_syncs_what_was_written_and_costs_nothing_otherwise() {
-    let mut quiet = Quiet::new(&small());
+fn flush_syncs_only_when_dirty() {
+    let mut quiet = IdleStore::new(&small());
     quiet.driver.put(quiet.queue, b"key", b"value");
     assert!(quiet.driver.commit(Store::note));
     for traffic in [(1, 1), (0, 0)] {
@@ -95,8 +95,8 @@ fn a_flush_syncs_what_was_written_and_costs_nothing_otherwise() {
 }
 
 #[test]
-fn messages_that_come_and_go_between_two_checkpoints_never_reach_a_segment() {
-    let mut quiet = Quiet::new(&small());
+fn messages_consumed_between_checkpoints_never_reach_segment() {
+    let mut quiet = IdleStore::new(&small());
     for position in 0..300 {
         quiet.driver.message(&[quiet.queue], 2_000);
         assert!(quiet.driver.submit());
@@ -108,8 +108,8 @@ fn messages_that_come_and_go_between_two_checkpoints_never_reach_a_segment() {
 }
 
 #[test]
-fn a_prompt_delivery_replaces_the_write() {
-    let mut quiet = Quiet::new(&small());
+fn prompt_delivery_avoids_disk_write() {
+    let mut quiet = IdleStore::new(&small());
     for position in 0..100 {
         let ticket = quiet.driver.message(&[quiet.queue], 50);
         expect_release(&ticket);
@@ -121,23 +121,23 @@ fn a_prompt_delivery_replaces_the_write() {
             ticket: Some(ticket),
         });
         quiet.driver.hand_over(Store::note);
-        quiet.driver.pass_ms(19);
+        quiet.driver.advance_clock_ms(19);
         assert_eq!(quiet.driver.store.outcome(commit), None, "there is no proof yet");
         quiet.driver.gone(quiet.queue, position);
         quiet.driver.hand_over(Store::note);
         assert_eq!((quiet.driver.time_until(commit), quiet.driver.store.outcome(commit)), (0, Some(true)));
-        quiet.driver.pass_ms(200);
+        quiet.driver.advance_clock_ms(200);
     }
     assert_eq!(quiet.traffic(), (0, 0));
-    // The next commit takes the floor along.
+    // The next commit also persists the floor.
     quiet.publish(Patience::Unknown);
     let (_store, found) = open(&SimDisk::of(quiet.driver.disk.snapshot()), &small()).expect("it opens");
     assert_eq!(found.differs(quiet.driver.model()), None);
 }
 
 #[test]
-fn a_delivery_that_is_late_is_written_and_one_slow_destination_ends_the_wait() {
-    let mut quiet = Quiet::new(&small());
+fn late_delivery_or_slow_destination_forces_write() {
+    let mut quiet = IdleStore::new(&small());
     let other = quiet.driver.define();
     assert!(quiet.driver.submit());
     quiet.traffic();
@@ -150,15 +150,15 @@ fn a_delivery_that_is_late_is_written_and_one_slow_destination_ends_the_wait() {
 
 #[test]
 #[ignore = "slow"]
-fn fifty_sensors_stay_within_the_budget_and_get_their_answers_within_150_ms() {
-    let mut quiet = Quiet::new(&small());
+fn fifty_sensors_meet_write_budget_and_150_ms_ack_latency() {
+    let mut quiet = IdleStore::new(&small());
     let before = quiet.driver.store.stats().written_bytes;
     let mut commits = Vec::new();
     for number in 0_usize..6_000 {
         quiet.driver.message(&[quiet.queue], 50);
         quiet.driver.draft.set_patience(Patience::Patient);
         commits.push(quiet.driver.hand_over(Store::submit_messages));
-        quiet.driver.pass_ms(20);
+        quiet.driver.advance_clock_ms(20);
         let earlier = number.checked_sub(7).map(|earlier| commits[earlier]);
         assert!(earlier.is_none_or(|commit| quiet.driver.store.outcome(commit) == Some(true)));
     }
@@ -167,25 +167,25 @@ fn fifty_sensors_stay_within_the_budget_and_get_their_answers_within_150_ms() {
 }
 
 #[test]
-fn only_patient_publishers_are_gathered_and_the_others_raise_the_alarm() {
-    let mut quiet = Quiet::new(&Options { daily_write_budget_bytes: 1 << 20, ..small() });
+fn only_patient_publishers_are_batched_and_others_raise_alarm() {
+    let mut quiet = IdleStore::new(&Options { daily_write_budget_bytes: 1 << 20, ..small() });
     for _ in 0..40 {
         assert_eq!((quiet.publish(Patience::Impatient), quiet.publish(Patience::Unknown)), (0, 0));
         assert_eq!(quiet.publish(Patience::Patient), 150);
-        quiet.driver.pass_ms(10_000);
+        quiet.driver.advance_clock_ms(10_000);
     }
     assert_eq!(quiet.driver.store.stats().wear, Wear::Excessive);
-    quiet.driver.pass_ms(60_000);
+    quiet.driver.advance_clock_ms(60_000);
     assert_eq!((quiet.driver.store.stats().wear, quiet.publish(Patience::Patient)), (Wear::Within, 0));
 }
 
 #[test]
-fn an_impatient_publisher_ends_the_gathering_for_all() {
-    let mut quiet = Quiet::new(&Options { gather: std::time::Duration::from_secs(1), ..small() });
+fn impatient_publisher_ends_gather_window_for_all() {
+    let mut quiet = IdleStore::new(&Options { gather: std::time::Duration::from_secs(1), ..small() });
     assert_eq!(quiet.publish(Patience::Unknown), 1_000);
     quiet.driver.message(&[quiet.queue], 50);
     let waiting = quiet.driver.hand_over(Store::submit_messages);
-    quiet.driver.pass_ms(300);
+    quiet.driver.advance_clock_ms(300);
     assert_eq!((quiet.publish(Patience::Impatient), quiet.driver.store.outcome(waiting)), (0, Some(true)));
 }
 
@@ -201,7 +201,7 @@ fn with_large_state(disk: &SimDisk, options: &Options, megabytes: u8) -> (Driver
     (driver, queue)
 }
 
-/// Passes `megabytes` of messages through a queue. Each commit also adds an entry, and leaves one message behind.
+/// Passes `megabytes` of messages through a queue. Each commit also adds an entry and leaves one message behind.
 fn pass_traffic(driver: &mut Driver, queue: u32, megabytes: u64) {
     for _ in 0..megabytes * 2 {
         let first = driver.next_position.get(&queue).copied().unwrap_or(0);
@@ -214,8 +214,8 @@ fn pass_traffic(driver: &mut Driver, queue: u32, megabytes: u64) {
     }
 }
 
-/// Regression: a large snapshot counted as the content of its segment. Every commit then started another segment with
-/// another snapshot, and the snapshots pushed backlogs out of the disk limit.
+/// Regression: a large snapshot was counted as segment content. Every commit then started a new segment with another
+/// snapshot, and the snapshots crowded backlogs out of the disk limit.
 #[test]
 #[ignore = "slow"]
 fn writes_stay_proportional_with_large_state() {
@@ -240,7 +240,7 @@ fn writes_stay_proportional_with_large_state() {
         }
         let written = driver.store.stats().written_bytes - before;
         assert!(written < 3 * (40 << 20), "{written} bytes for 40 MB with a state of {state_bytes}");
-        let (_store, found) = open_by_summaries(&SimDisk::of(driver.disk.snapshot()), &options).expect("it opens");
+        let (_store, found) = open_from_summaries(&SimDisk::of(driver.disk.snapshot()), &options).expect("it opens");
         assert_eq!(found.differs(driver.model()), None);
     }
 }
@@ -251,7 +251,7 @@ fn writes_stay_proportional_with_large_state() {
 fn large_state_survives_power_cut_at_any_rotation() {
     let (mut driver, queue) = with_large_state(&SimDisk::new().record(), &small(), 3);
     pass_traffic(&mut driver, queue, 16);
-    let mut crashes = Crashes::default();
+    let mut crashes = CrashSimulator::default();
     for (at, op) in driver.disk.log().iter().enumerate() {
         crashes.pass(op);
         if matches!(op, Op::Rename { to: name, .. } | Op::Remove { name } if name.ends_with(".redb")) {
@@ -265,19 +265,19 @@ fn large_state_survives_power_cut_at_any_rotation() {
 #[ignore = "slow"]
 fn large_state_survives_corruption_of_any_segment() {
     let (mut driver, queue) = with_large_state(&SimDisk::new(), &small(), 4);
-    // These messages stay, so their segments get summaries, which must not hide the corruption at startup.
+    // These messages are kept, so their segments get summaries, which must not hide the corruption at startup.
     for commit in 0..16 {
         (0..25).for_each(|_| drop(driver.message(&[queue], 20_000)));
         driver.put(queue, &[commit], b"value");
         assert!(driver.submit());
     }
-    driver.pass_ms(600_000);
+    driver.advance_clock_ms(600_000);
     let folder = driver.disk.snapshot();
     for name in folder.segments() {
         let mut corrupt = folder.clone();
         let file = corrupt.file(&name);
         file.write(0, &vec![0; file.len() as usize / 2]);
-        let (_store, found) = open_by_summaries(&SimDisk::of(corrupt), &small()).expect("it opens");
+        let (_store, found) = open_from_summaries(&SimDisk::of(corrupt), &small()).expect("it opens");
         let entries: Vec<_> = found.state.queues().map(|(_, queue)| queue.entries.iter().count()).collect();
         assert_eq!(entries, [400, 16], "{name}: {:?}", found.report);
     }

@@ -1,5 +1,5 @@
-//! Tests of the real program that see only what MQTT clients see. CI runs them a second time with their clients dealt
-//! over two nodes (`PRIMER_TEST_TWIN`).
+//! End-to-end tests that observe only what MQTT clients can see. CI runs them a second time with the clients spread
+//! across two nodes (`PRIMER_TEST_TWIN`).
 
 mod groups;
 mod queues;

@@ -1,5 +1,5 @@
-//! All other tests of the real program. They are one test program, because cargo runs programs one after another, and
-//! only the tests of one program side by side.
+//! All remaining tests of the real binary. They share one test executable, because cargo runs executables sequentially
+//! and only parallelizes the tests within each one.
 
 mod access;
 mod bench;

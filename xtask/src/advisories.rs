@@ -1,7 +1,7 @@
 //! Checks the dependencies for known vulnerabilities, if the advisory database is available.
 //!
-//! The machines that build Primer reach only package registries, and no registry has the database. The output reports a
-//! skipped check, so that nobody mistakes a skipped check for a passed check.
+//! The machines that build Primer can reach only package registries, and no registry hosts the database. A skipped
+//! check is reported as such, so that nobody mistakes it for a pass.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -11,12 +11,12 @@ use anyhow::{Context, Result};
 use crate::check::cargo;
 use crate::workspace::Workspace;
 
-/// Maximum time for fetching the database, in seconds. A network that drops packets must not block the gate.
+/// Timeout for fetching the database, in seconds. A network that drops packets must not block the gate.
 const FETCH_SECONDS_MAX: u64 = 60;
 
 /// Checks the advisories, or prints that the check was skipped.
 pub(crate) fn check(workspace: &Workspace) -> Result<()> {
-    if fetched(workspace)? {
+    if fetch_database(workspace)? {
         return cargo(workspace, &["deny", "check", "advisories"]);
     }
     println!("advisories skipped: the database cannot be reached from this machine");
@@ -25,7 +25,7 @@ pub(crate) fn check(workspace: &Workspace) -> Result<()> {
 
 /// Fetches the database; returns true if the database is present and up to date.
 #[expect(clippy::disallowed_methods, reason = "the task has one thread and nothing else to do")]
-fn fetched(workspace: &Workspace) -> Result<bool> {
+fn fetch_database(workspace: &Workspace) -> Result<bool> {
     let mut child = workspace
         .cargo(&["deny", "fetch", "db"])
         .env("GIT_TERMINAL_PROMPT", "0")

@@ -1,7 +1,8 @@
-//! `cargo xtask api`: compares the public API of the crate `primer` with its listing, so that no change is an accident.
+//! `cargo xtask api`: compares the `primer` crate's public API with its listing, so that it never changes by accident.
 //!
-//! The listing has the signatures on the pages of rustdoc, whose JSON needs an unstable compiler. `cargo doc` would
-//! compile all dependencies once more, so rustdoc gets a crate that re-exports the library of the tests instead.
+//! The signatures are scraped from rustdoc's HTML, because its JSON output requires an unstable compiler. `cargo doc`
+//! would recompile all dependencies, so rustdoc instead runs on a crate that re-exports the library built for the
+//! tests.
 
 use std::{
     fs,
@@ -84,7 +85,7 @@ fn document(workspace: &Workspace) -> Result<PathBuf> {
     let mut rustdoc = Command::new("rustdoc");
     rustdoc.args(["--edition=2024", "--crate-name=api", "--out-dir=doc", "lib.rs"]).current_dir(&folder);
     rustdoc.arg(format!("--extern=library={}", library.display()));
-    // Cargo builds each crate in a directory of its own.
+    // Cargo builds each crate in its own directory.
     for directory in artifacts.iter().filter_map(|artifact| artifact.filenames.first()?.parent()) {
         rustdoc.arg(format!("-Ldependency={}", directory.display()));
     }
@@ -132,7 +133,7 @@ impl Item {
 
         let sections = ["trait-implementations", "synthetic-implementations"].map(|id| section(page, id));
         let headers = sections.iter().flat_map(|section| between(section, "<h3 class=\"code-header\">", "</h3>"));
-        let mut traits: Vec<String> = headers.filter_map(|header| trait_of(&text(header), &lines[0])).collect();
+        let mut traits: Vec<String> = headers.filter_map(|header| parse_trait_name(&text(header), &lines[0])).collect();
         traits.sort();
         if !traits.is_empty() {
             lines.push(format!("    impl {}", traits.join(", ")));
@@ -143,7 +144,7 @@ impl Item {
 
 /// Returns the trait of a header `impl Trait for Type`, if it is listed. A page also has the conversions of its type
 /// into others, which belong to those.
-fn trait_of(header: &str, declaration: &str) -> Option<String> {
+fn parse_trait_name(header: &str, declaration: &str) -> Option<String> {
     let header = one_line(header);
     let (front, target) = header.split_once(" for ")?;
     let (_, name) = front.split_once(' ')?;
@@ -206,7 +207,7 @@ mod tests {
         <h2 id="blanket-implementations">Blanket</h2><h3 class="code-header">impl&lt;T&gt; Any for Queue</h3>"#;
 
     #[test]
-    fn a_page_gives_its_declaration_its_methods_and_its_own_traits() {
+    fn page_yields_declaration_methods_and_own_traits() {
         let expected = [
             "pub struct Queue;",
             "    pub fn close(self) -> Result<(), E>",
@@ -217,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_sections_of_the_documentation_are_found() {
+    fn missing_doc_sections_are_reported() {
         let expected = [
             "`# Cancel safety` of pub async fn push(&self) -> Result<(), E>",
             "`# Errors` of pub fn close(self) -> Result<(), E>",

@@ -1,14 +1,14 @@
 //! `cargo xtask book-links`: the preprocessor that mdBook runs for `docs`.
 //!
-//! The pages link to source files, which works in the source tree. The book does not contain these files, so there such
-//! a link becomes its text, followed by the path of the file.
+//! The pages link to source files, which works in the source tree. The book doesn't contain those files, so each such
+//! link is replaced by its text followed by the file's path.
 
 use std::io;
 
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-/// Reads the book from the standard input, and writes it with its new links to the standard output.
+/// Reads the book from stdin and writes it to stdout with the links rewritten.
 pub(crate) fn preprocess() -> Result<()> {
     let (_context, mut book): (Value, Value) = serde_json::from_reader(io::stdin().lock()).context("mdBook's input")?;
     let items = book["items"].as_array_mut().context("the book needs mdBook 0.5 or later")?;
@@ -20,12 +20,12 @@ pub(crate) fn preprocess() -> Result<()> {
     Ok(serde_json::to_writer(io::stdout().lock(), &book)?)
 }
 
-/// Returns true if the book contains the file with this path in the workspace.
+/// Returns true if the file at this workspace path is part of the book.
 pub(crate) fn contains(path: &str) -> bool {
     path.starts_with("docs/") && path != "docs/SUMMARY.md"
 }
 
-/// Returns the path in the workspace to which a relative link of a page leads.
+/// Resolves a page's relative link to a workspace path.
 pub(crate) fn resolve(page: &str, target: &str) -> String {
     let file = target.split_once('#').map_or(target, |(file, _)| file);
     if file.is_empty() {

@@ -1,4 +1,4 @@
-//! Builds of the program for this machine and for other processors.
+//! Native and cross builds of the binary.
 
 use std::{
     path::{Path, PathBuf},
@@ -9,15 +9,15 @@ use anyhow::{Context, Result, ensure};
 
 use crate::workspace::Workspace;
 
-/// A processor for which Primer is shipped, under the names that the tools have for it.
+/// An architecture that Primer ships for, with the name that each tool uses for it.
 #[derive(Debug)]
 pub(crate) struct Processor {
     pub(crate) debian: &'static str,
-    /// Rust's target.
+    /// The Rust target triple.
     pub(crate) target: &'static str,
-    /// Prefix of GCC's programs.
+    /// The GCC toolchain prefix.
     gnu: &'static str,
-    /// Platform of a container image.
+    /// The container image platform.
     pub(crate) platform: &'static str,
 }
 
@@ -43,12 +43,12 @@ impl Processor {
         found.with_context(|| format!("there is no processor {name:?}: it is amd64, arm64 or armhf"))
     }
 
-    pub(crate) fn of_this_machine() -> Result<&'static Self> {
+    pub(crate) fn for_host() -> Result<&'static Self> {
         let found = PROCESSORS.iter().find(|processor| processor.is_native());
         found.context("Primer is not shipped for this processor: use `cargo build --profile dist`")
     }
 
-    /// Returns a command of cargo that builds for this processor.
+    /// Returns a cargo command that builds for this architecture.
     fn cargo(&self, workspace: &Workspace, command: &str) -> Command {
         let Self { target, gnu, .. } = self;
         if self.is_native() {
@@ -58,7 +58,8 @@ impl Processor {
         workspace.cargo(&[command, "--locked", "--target", target, "--config", &linker])
     }
 
-    /// Builds the program, and returns its path. `flags` are for the last call of rustc, which links.
+    /// Builds the binary and returns its path. `flags` are passed to the final rustc invocation, which does the
+    /// linking.
     pub(crate) fn build(&self, workspace: &Workspace, profile: &str, flags: &[&str]) -> Result<PathBuf> {
         let Self { target, gnu, .. } = self;
         let mut cargo = self.cargo(workspace, "rustc");
@@ -68,8 +69,8 @@ impl Processor {
         Ok(program_in(&if self.is_native() { builds } else { builds.join(target) }, profile))
     }
 
-    /// Checks that a static program starts. That needs qemu-user unless the processor is this machine's.
-    pub(crate) fn try_out(&self, program: &Path) -> Result<()> {
+    /// Checks that a static binary starts. This requires qemu-user unless the architecture is native.
+    pub(crate) fn smoke_test(&self, program: &Path) -> Result<()> {
         if self.is_native() {
             return run(Command::new(program).arg("--version"));
         }
@@ -78,13 +79,13 @@ impl Processor {
             .with_context(|| format!("cannot run {} with qemu-user", program.display()))
     }
 
-    /// Returns true for the processor of this machine, whose usual builds can be used.
+    /// Returns true for this machine's architecture, which can reuse the regular builds.
     fn is_native(&self) -> bool {
         self.target.starts_with(std::env::consts::ARCH)
     }
 }
 
-/// Builds the program for this machine with the profile `dev`, and returns its path.
+/// Builds the binary for this machine with the `dev` profile, and returns its path.
 pub(crate) fn native(workspace: &Workspace) -> Result<PathBuf> {
     run(&mut workspace.cargo(&["build", "--locked", "--package", "primer-daemon"]))?;
     Ok(program_in(&workspace.target_directory()?, "dev"))
@@ -94,7 +95,7 @@ fn program_in(directory: &Path, profile: &str) -> PathBuf {
     directory.join(if profile == "dev" { "debug" } else { profile }).join("primer")
 }
 
-/// Runs a command to its end, and fails if the command fails.
+/// Runs a command to completion. Returns an error if it fails.
 pub(crate) fn run(command: &mut Command) -> Result<()> {
     let program = command.get_program().display().to_string();
     let status = command.status().with_context(|| format!("{program} does not start"))?;
@@ -102,7 +103,7 @@ pub(crate) fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// Runs a command to its end, and returns what it has printed. Fails if the command fails.
+/// Runs a command to completion and returns its stdout. Returns an error if it fails.
 pub(crate) fn output(command: &mut Command) -> Result<String> {
     let program = command.get_program().display().to_string();
     let output = command.stderr(Stdio::inherit()).output().with_context(|| format!("{program} does not start"))?;

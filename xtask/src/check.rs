@@ -1,4 +1,4 @@
-//! The gate: runs all steps, quick steps first, and stops at the first failure.
+//! The gate: runs all steps, fastest first, and stops at the first failure.
 
 use std::time::Instant;
 
@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 use crate::workspace::Workspace;
 use crate::{advisories, api, conformance, embeddable, records, tidy};
 
-/// A step, and the command that repeats only this step.
+/// A step, and the command that reruns just that step.
 struct Step {
     name: &'static str,
     repeat: &'static str,
@@ -23,11 +23,10 @@ const STEPS: &[Step] = &[
     Step { name: "deny", repeat: "cargo xtask deny", run: deny },
     Step { name: "clippy", repeat: "cargo clippy --workspace --all-targets", run: clippy },
     Step { name: "test", repeat: "cargo test", run: |workspace| cargo(workspace, &["test"]) },
-    // Last, because it reads the library that the tests have built.
+    // This runs last, because it reads the library that the tests built.
     Step { name: "api", repeat: "cargo xtask api", run: api::check },
 ];
 
-/// Runs the steps.
 pub(crate) fn run(workspace: &Workspace) -> Result<()> {
     for step in STEPS {
         println!("== {} ==", step.name);
@@ -47,7 +46,7 @@ fn clippy(workspace: &Workspace) -> Result<()> {
     cargo(workspace, &["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])
 }
 
-/// Checks licences, sources and banned crates of the dependencies, and known vulnerabilities if possible.
+/// Checks the dependencies for licenses, sources and banned crates, and for known vulnerabilities if possible.
 pub(crate) fn deny(workspace: &Workspace) -> Result<()> {
     let is_installed = workspace.cargo(&["deny", "--version"]).output().is_ok_and(|output| output.status.success());
     if !is_installed {
@@ -57,7 +56,7 @@ pub(crate) fn deny(workspace: &Workspace) -> Result<()> {
     advisories::check(workspace)
 }
 
-/// Runs cargo and shows its output.
+/// Runs cargo with its output passed through.
 pub(crate) fn cargo(workspace: &Workspace, args: &[&str]) -> Result<()> {
     let status = workspace.cargo(args).status().context("cargo does not start")?;
     if status.success() { Ok(()) } else { bail!("cargo {}: {status}", args.join(" ")) }

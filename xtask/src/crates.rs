@@ -1,6 +1,7 @@
-//! `cargo xtask crates`: packs the published crates, and builds programs from nothing but those packages.
+//! `cargo xtask crates`: packages the published crates and builds programs from those packages alone.
 //!
-//! This finds what the workspace hides: a file that a package lacks, or a feature that only the tests turn on.
+//! This catches problems that the workspace hides, such as a file missing from a package or a feature that only the
+//! tests enable.
 
 use std::{fs, path::Path, process::Command};
 
@@ -11,22 +12,22 @@ use crate::{
     workspace::{Package, Workspace},
 };
 
-/// Dependencies of the example on the front page, beside the crate itself.
+/// The front-page example's dependencies, besides the crate itself.
 const EXAMPLE_NEEDS: &str = r#"
 serde = { version = "1", features = ["derive"] }
 tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
 "#;
 
-/// Packs the crates into `target/package`. Then runs the example of the crate's front page, and checks the broker,
-/// which needs all other packages.
+/// Packages the crates into `target/package`. Then runs the example from the crate's front page and checks the broker,
+/// which depends on all the other packages.
 pub(crate) fn run(workspace: &Workspace) -> Result<()> {
     let mut published = workspace.packages()?;
     published.retain(Package::is_published);
-    // The programs below verify the packages, in two builds instead of one for each.
+    // The builds below verify the packages, which takes two builds instead of one per package.
     let mut pack = workspace.cargo(&["package", "--allow-dirty", "--no-verify"]);
     build::run(pack.args(published.iter().map(|package| format!("--package={}", package.name))))?;
 
-    // Cargo would take a package below the root for a member of the workspace.
+    // Cargo would treat a package under the root as a workspace member.
     let outside = std::env::temp_dir().join(format!("primer-crates-{}", std::process::id()));
     let target = workspace.target_directory()?;
     unpack(&published, &target.join("package"), &outside)?;
@@ -46,7 +47,7 @@ pub(crate) fn run(workspace: &Workspace) -> Result<()> {
     Ok(fs::remove_dir_all(outside)?)
 }
 
-/// Unpacks the archives into a folder, in which they stand in for the crates of the registry.
+/// Unpacks the archives into a directory and patches them in for the registry's crates.
 fn unpack(packages: &[Package], archives: &Path, folder: &Path) -> Result<()> {
     fs::create_dir_all(folder.join(".cargo"))?;
     let mut patches = String::from("[patch.crates-io]\n");
@@ -58,7 +59,7 @@ fn unpack(packages: &[Package], archives: &Path, folder: &Path) -> Result<()> {
     Ok(fs::write(folder.join(".cargo/config.toml"), patches)?)
 }
 
-/// Writes a project with the first example in the README of `library`.
+/// Creates a project from the first example in `library`'s README.
 fn write_example(workspace: &Workspace, library: &Package, folder: &Path) -> Result<()> {
     let page = fs::read_to_string(library.manifest_path.with_file_name("README.md"))?;
     let code = page.split("```").find_map(|block| block.strip_prefix("rust\n")).context("the README has no example")?;
@@ -69,7 +70,7 @@ fn write_example(workspace: &Workspace, library: &Package, folder: &Path) -> Res
     fs::create_dir_all(folder.join("src"))?;
     fs::write(folder.join("src/main.rs"), code)?;
     fs::write(folder.join("Cargo.toml"), manifest)?;
-    // With the tested versions of the dependencies, the result does not change from day to day.
+    // Pin the dependencies to the tested versions, so that the result is reproducible.
     fs::copy(workspace.root().join("Cargo.lock"), folder.join("Cargo.lock"))?;
     Ok(())
 }

@@ -4,10 +4,10 @@ use anyhow::{Context, Result, bail};
 
 use crate::workspace::Workspace;
 
-/// Crates that compile or link C, and crates of the protocols. The crate `primer` must not depend on these crates.
+/// Crates that compile or link C, and protocol crates. `primer` must not depend on any of them.
 const BANNED: &[&str] = &["bindgen", "cc", "cmake", "pkg-config", "vcpkg", "primer-mqtt", "primer-broker", "rumqttc"];
 
-/// Suffix of crates that link C. The exceptions only declare the interfaces of the system.
+/// Name suffix of crates that link C. The exceptions below only declare system interfaces.
 const LINKS_C: &str = "-sys";
 const DECLARES_ONLY: &[&str] = &["windows-sys", "linux-raw-sys"];
 
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_compiles_or_links_c_or_speaks_mqtt_is_found() {
+    fn c_and_mqtt_dependencies_are_detected() {
         let tree = "primer-mq v0.1.0 (x)\nredb v4.6.0\nlibc v0.2.1\nwindows-sys v0.60.0\nzstd-sys v2.0.0\ncc v1.0.0\n\
                     primer-mqtt v0.1.0 (x)\ncc v1.0.0\n";
         assert_eq!(banned(tree), ["cc", "primer-mqtt", "zstd-sys"]);

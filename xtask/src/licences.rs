@@ -1,4 +1,4 @@
-//! The licences of the crates that the program is built of. Most of them ask that their text goes with each copy.
+//! The licenses of the crates in the binary. Most of them require their text to be included with every copy.
 
 use std::{collections::BTreeMap, fmt::Write as _, fs, path::Path};
 
@@ -7,10 +7,10 @@ use serde::Deserialize;
 
 use crate::{build, workspace::Workspace};
 
-/// Name of the list in each package.
+/// The list's file name in each package.
 pub(crate) const FILE_NAME: &str = "THIRD-PARTY-LICENSES";
 
-/// Beginnings of the names of a crate's files with licences and notices, in upper case.
+/// Uppercase name prefixes of a crate's license and notice files.
 const NOTICE_FILES: [&str; 5] = ["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE"];
 
 #[derive(Deserialize)]
@@ -25,14 +25,14 @@ struct Crate {
     version: String,
     /// SPDX expression.
     license: Option<String>,
-    /// `None` for a crate of the workspace.
+    /// `None` for a workspace crate.
     source: Option<String>,
     manifest_path: Box<Path>,
 }
 
-/// Returns the list of the crates with their licences, and then each different text of a licence once.
+/// Returns the list of crates and their licenses, followed by each distinct license text.
 pub(crate) fn list(workspace: &Workspace, target: &str) -> Result<String> {
-    // `cargo metadata` also has the dependencies of tests, so the tree selects the crates.
+    // `cargo metadata` also includes test dependencies, so use the tree to select the crates.
     let mut tree = workspace.cargo(&["tree", "--locked", "--package", "primer-daemon", "--target", target]);
     let tree = build::output(tree.args(["--edges", "normal,no-proc-macro", "--prefix", "none"]))?;
     let mut metadata = workspace.cargo(&["metadata", "--locked", "--format-version", "1", "--filter-platform", target]);
@@ -40,10 +40,10 @@ pub(crate) fn list(workspace: &Workspace, target: &str) -> Result<String> {
 
     let mut list = "Primer is built of these crates.\n\n".to_owned();
     let mut users_of_texts: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for foreign in packages.iter().filter(|one| one.source.is_some() && is_in_tree(&tree, one)) {
+    for foreign in packages.iter().filter(|package| package.source.is_some() && is_in_tree(&tree, package)) {
         let licence = foreign.license.as_deref().unwrap_or("see its text below");
         writeln!(list, "{} {}: {licence}", foreign.name, foreign.version)?;
-        for text in notices_of(foreign)? {
+        for text in read_notices(foreign)? {
             users_of_texts.entry(text).or_default().push(&foreign.name);
         }
     }
@@ -59,10 +59,10 @@ fn is_in_tree(tree: &str, one: &Crate) -> bool {
     tree.lines().any(|line| line.split(' ').take(2).eq([one.name.as_str(), version.as_str()]))
 }
 
-fn notices_of(one: &Crate) -> Result<Vec<String>> {
+fn read_notices(one: &Crate) -> Result<Vec<String>> {
     let folder = one.manifest_path.parent().context("a manifest is in a folder")?;
     let mut texts = Vec::new();
-    // The C library that `tikv-jemalloc-sys` bundles has a license of its own.
+    // The C library bundled with `tikv-jemalloc-sys` has its own license.
     let bundled = fs::read_dir(folder.join("jemalloc")).into_iter().flatten();
     for entry in fs::read_dir(folder).with_context(|| folder.display().to_string())?.chain(bundled) {
         let path = entry?.path();
@@ -81,8 +81,8 @@ mod tests {
     use crate::build::Processor;
 
     #[test]
-    fn the_list_has_the_crates_of_the_program_and_not_those_of_its_tests() {
-        let target = Processor::of_this_machine().unwrap().target;
+    fn list_includes_runtime_crates_but_not_dev_dependencies() {
+        let target = Processor::for_host().unwrap().target;
         let list = list(&Workspace::find().unwrap(), target).unwrap();
         let lists = |name: &str| list.lines().any(|line| line.starts_with(&format!("{name} ")));
         assert!(lists("redb") && lists("rhai") && lists("ring"));

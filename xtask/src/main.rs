@@ -1,4 +1,4 @@
-//! Tasks of the workspace. `cargo xtask check` is the gate for all changes.
+//! Workspace tasks. `cargo xtask check` is the gate for all changes.
 //!
 //! `check` runs all steps and stops at the first failure. Each step can also run alone. This crate is not shipped.
 

@@ -1,7 +1,7 @@
-//! `cargo xtask records`: compares the records of the store and the wire with their listing.
+//! `cargo xtask records`: compares the storage and wire records with their listing.
 //!
-//! Golden files have examples of the formats. The listing has each field of each record that prost encodes, so that no
-//! change of a tag or a type is an accident. `buf breaking` does that for projects with `.proto` files.
+//! Golden files contain examples of the formats. The listing contains every field of every record that prost encodes,
+//! so that a tag or type never changes by accident. `buf breaking` does the same for projects with `.proto` files.
 
 use std::fs;
 
@@ -40,8 +40,8 @@ fn list(workspace: &Workspace) -> Result<String> {
     Ok(listing)
 }
 
-/// Returns a line for each field with an attribute of prost, and for each value of an enumeration. It relies on
-/// rustfmt, which gives each attribute and each field a line of its own.
+/// Returns one line per field with a prost attribute, and one per enumeration value. Relies on rustfmt putting each
+/// attribute and field on its own line.
 fn fields_in(source: &str) -> Vec<String> {
     let mut fields = Vec::new();
     let mut type_name = "";
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_listed_with_their_tags_and_enumerations_with_their_values() {
+    fn listing_includes_field_tags_and_enum_values() {
         let source = r#"
             #[derive(Debug, prost::Enumeration)]
             pub enum Kind {

@@ -1,7 +1,7 @@
-//! `cargo xtask release`: all files of a release, in `target/dist-files`.
+//! `cargo xtask release`: builds all release files into `target/dist-files`.
 //!
-//! Each processor gets a Debian package, an archive with the static program, a container image and a Python wheel. Each
-//! of these has the licences. Each processor also gets a CycloneDX SBOM. `SHA256SUMS` lists them all.
+//! Each architecture gets a Debian package, an archive with the static binary, a container image and a Python wheel,
+//! all of which include the licenses. It also gets a CycloneDX SBOM. `SHA256SUMS` lists them all.
 
 use std::{
     fs,
@@ -17,30 +17,30 @@ use crate::{
     workspace::Workspace,
 };
 
-/// Programs that can build an image. All take the same options for that.
+/// Tools that can build an image. They all accept the same build options.
 const IMAGE_BUILDERS: [&str; 3] = ["buildah", "podman", "docker"];
 
-/// Files of the repository that go with the static program.
+/// Repository files that ship with the static binary.
 const DOCUMENTS: [&str; 3] = ["CHANGELOG.md", "LICENSE-APACHE", "LICENSE-MIT"];
 
 /// Generates the software bill of materials (SBOM).
 const SBOM_TOOL: &str = "cargo-cyclonedx@0.5.10";
 
-/// Tools and folders of one release.
+/// The tools and directories for one release.
 struct Release<'a> {
     workspace: &'a Workspace,
     version: String,
     profile: &'a str,
     image_builder: &'static str,
-    /// Program that runs on this machine, for the manual and the completions.
+    /// A binary that runs on this machine, used to generate the man pages and completions.
     native: PathBuf,
-    /// Folder for the steps in between.
+    /// Directory for intermediate files.
     work: PathBuf,
-    /// Folder for the files of the release.
+    /// Directory for the release files.
     out: PathBuf,
 }
 
-/// Builds everything for the named processors, or for all.
+/// Builds everything for the named architectures, or for all of them if none is named.
 pub(crate) fn run(workspace: &Workspace, args: &[&str]) -> Result<()> {
     let mut profile = "dist";
     let mut native = None;
@@ -79,8 +79,8 @@ pub(crate) fn run(workspace: &Workspace, args: &[&str]) -> Result<()> {
 }
 
 impl Release<'_> {
-    /// Empties the folder, so that the checksums cover no file of an earlier run. Installs the tools for wheels and
-    /// SBOMs now, because the builds take long.
+    /// Empties the output directory, so that the checksums don't include files from an earlier run. Also installs the
+    /// wheel and SBOM tools up front, because the builds take a long time.
     fn begin(&self) -> Result<()> {
         if self.out.exists() {
             fs::remove_dir_all(&self.out).with_context(|| self.out.display().to_string())?;
@@ -92,7 +92,8 @@ impl Release<'_> {
         build::run(self.pip().args(["install", "--quiet", "--requirement", "packaging/python/requirements-build.txt"]))
     }
 
-    /// A package uses the system's C library, for its updates and for its ways to resolve names, such as mDNS.
+    /// The package links to the system's C library, to benefit from its updates and its name resolution methods, such
+    /// as mDNS.
     fn build_package(&self, processor: &Processor) -> Result<()> {
         let program = processor.build(self.workspace, self.profile, &[])?;
         let package = package::pack(self.workspace, &program, &self.native, &self.work)?;
@@ -111,10 +112,10 @@ impl Release<'_> {
         Ok(())
     }
 
-    /// Returns a folder with the static program and its documents.
+    /// Returns a directory containing the static binary and its documents.
     fn build_static(&self, processor: &Processor) -> Result<PathBuf> {
         let program = processor.build(self.workspace, self.profile, &["-Ctarget-feature=+crt-static"])?;
-        processor.try_out(&program)?;
+        processor.smoke_test(&program)?;
         let folder = self.work.join(format!("static-{}", processor.debian));
         fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
         copy_into(&program, &folder)?;
@@ -132,12 +133,12 @@ impl Release<'_> {
         build::run(tar.args(["primer", licences::FILE_NAME]).args(DOCUMENTS).current_dir(folder))
     }
 
-    /// Builds the image, and saves it as a file for `docker load`.
+    /// Builds the image and saves it as a file for `docker load`.
     fn pack_image(&self, processor: &Processor, folder: &Path) -> Result<()> {
         let tag = format!("primer:{}-{}", self.version, processor.debian);
         let mut image = Command::new(self.image_builder);
         image.args(["build", "--file", "packaging/Dockerfile", "--platform", processor.platform, "--tag", &tag]);
-        // The default format of Buildah and Podman has no HEALTHCHECK.
+        // Buildah's and Podman's default format doesn't support HEALTHCHECK.
         image.env("BUILDAH_FORMAT", "docker");
         build::run(image.arg(folder).current_dir(self.workspace.root()))?;
 
@@ -151,7 +152,7 @@ impl Release<'_> {
         build::run(&mut save)
     }
 
-    /// A wheel with the static program runs with any C library.
+    /// The wheel contains the static binary, so it works with any C library.
     fn pack_wheel(&self, folder: &Path) -> Result<()> {
         let mut pip = self.pip();
         pip.args(["wheel", "--quiet", "--no-deps", "--no-build-isolation", "--wheel-dir"]).arg(&self.out);

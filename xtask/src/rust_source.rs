@@ -1,7 +1,7 @@
 //! The code of a Rust file, without its comments and strings.
 //!
-//! This is not a parser. Comments, strings and characters are recognized, so that a word in a comment is not taken for
-//! a call. Items under `#[cfg(test)]` are found by counting brackets.
+//! This is not a parser. It recognizes comments, strings and character literals, so that a word in a comment isn't
+//! mistaken for a call. Items under `#[cfg(test)]` are found by counting brackets.
 
 /// A source file, split into lines.
 pub(crate) struct RustSource {
@@ -11,16 +11,16 @@ pub(crate) struct RustSource {
 /// A line of a source file.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Line {
-    /// Code of the line. `_` replaces the characters in strings.
+    /// The line's code, with the characters inside strings replaced by `_`.
     pub(crate) code: String,
     /// True if the line belongs to an item that exists only in tests.
     pub(crate) is_test: bool,
 }
 
 impl RustSource {
-    /// Splits the text of a file into lines.
+    /// Splits a file's contents into lines.
     pub(crate) fn new(text: &str) -> Self {
-        let code = code_in(text);
+        let code = strip_comments_and_strings(text);
         let mut lines: Vec<Line> =
             code.split('\n').map(|code| Line { code: code.to_owned(), is_test: false }).collect();
         for (first, last) in test_items(&code) {
@@ -31,46 +31,45 @@ impl RustSource {
         Self { lines }
     }
 
-    /// Returns the lines with their numbers, from 1.
+    /// Returns the lines with their 1-based numbers.
     pub(crate) fn lines(&self) -> impl Iterator<Item = (usize, &Line)> {
         self.lines.iter().enumerate().map(|(index, line)| (index + 1, line))
     }
 
-    /// Returns the number of lines with shipped code, without blank lines, comments and tests.
+    /// Returns the number of lines of shipped code, excluding blank lines, comments and tests.
     pub(crate) fn code_lines(&self) -> usize {
         self.lines.iter().filter(|line| !line.is_test && !line.code.trim().is_empty()).count()
     }
 }
 
-/// State of the lexer.
 enum LexerState {
     Code,
     LineComment,
-    /// Depth of the comment; block comments nest.
+    /// Holds the depth, because block comments nest.
     BlockComment(usize),
     Text,
-    /// Number of `#` at the end of the string.
+    /// Holds the number of `#` characters that close the string.
     RawText(usize),
 }
 
-/// Returns the code of a file, on the same lines as in the file.
-fn code_in(text: &str) -> String {
+/// Returns only a file's code, preserving line numbers.
+fn strip_comments_and_strings(text: &str) -> String {
     let chars: Vec<char> = text.chars().collect();
     let mut code = String::new();
     let mut state = LexerState::Code;
     let mut at = 0;
     while let Some(&char) = chars.get(at) {
         let taken = match state {
-            LexerState::Code => in_code(&chars, at, &mut state, &mut code),
+            LexerState::Code => lex_code(&chars, at, &mut state, &mut code),
             LexerState::LineComment => {
                 if char == '\n' {
                     state = LexerState::Code;
                 }
                 1
             }
-            LexerState::BlockComment(depth) => in_block_comment(&chars, at, depth, &mut state),
-            LexerState::Text => in_text(char, &mut state),
-            LexerState::RawText(hashes) => in_raw_text(&chars, at, hashes, &mut state),
+            LexerState::BlockComment(depth) => lex_block_comment(&chars, at, depth, &mut state),
+            LexerState::Text => lex_string(char, &mut state),
+            LexerState::RawText(hashes) => lex_raw_string(&chars, at, hashes, &mut state),
         };
         for &char in chars.iter().skip(at).take(taken) {
             match (char, &state) {
@@ -88,8 +87,9 @@ fn code_in(text: &str) -> String {
     code
 }
 
-/// Processes one step in code: adds to `code`, or changes the state. Returns the number of characters consumed.
-fn in_code(chars: &[char], at: usize, state: &mut LexerState, code: &mut String) -> usize {
+/// Lexes one step outside comments and strings, either appending to `code` or changing state. Returns the number of
+/// characters consumed.
+fn lex_code(chars: &[char], at: usize, state: &mut LexerState, code: &mut String) -> usize {
     let next = chars.get(at + 1).copied();
     match chars[at] {
         '/' if next == Some('/') => {
@@ -104,7 +104,7 @@ fn in_code(chars: &[char], at: usize, state: &mut LexerState, code: &mut String)
             *state = LexerState::Text;
             1
         }
-        'r' if !continues_a_word(chars, at) => {
+        'r' if !is_inside_word(chars, at) => {
             let hashes = chars.iter().skip(at + 1).take_while(|char| **char == '#').count();
             if chars.get(at + 1 + hashes) == Some(&'"') {
                 *state = LexerState::RawText(hashes);
@@ -128,15 +128,15 @@ fn in_code(chars: &[char], at: usize, state: &mut LexerState, code: &mut String)
     }
 }
 
-/// Returns true if the previous character belongs to the same word. The `r` of a raw string may follow `b` or `c`.
-fn continues_a_word(chars: &[char], at: usize) -> bool {
+/// Returns true if the previous character belongs to the same word. A raw string's `r` may follow `b` or `c`.
+fn is_inside_word(chars: &[char], at: usize) -> bool {
     let is_word = |index: usize| chars.get(index).is_some_and(|char| char.is_alphanumeric() || *char == '_');
     let Some(before) = at.checked_sub(1) else { return false };
     let is_prefix = matches!(chars[before], 'b' | 'c') && !before.checked_sub(1).is_some_and(is_word);
     is_word(before) && !is_prefix
 }
 
-/// Returns the length of the character literal that starts here; 1 for a lifetime.
+/// Returns the length of the character literal that starts here, or 1 for a lifetime.
 fn char_literal_length(chars: &[char], at: usize) -> usize {
     if chars.get(at + 1) == Some(&'\\') {
         let close = chars.iter().skip(at + 3).position(|char| *char == '\'');
@@ -145,7 +145,7 @@ fn char_literal_length(chars: &[char], at: usize) -> usize {
     if chars.get(at + 2) == Some(&'\'') { 3 } else { 1 }
 }
 
-fn in_block_comment(chars: &[char], at: usize, depth: usize, state: &mut LexerState) -> usize {
+fn lex_block_comment(chars: &[char], at: usize, depth: usize, state: &mut LexerState) -> usize {
     match (chars[at], chars.get(at + 1)) {
         ('/', Some('*')) => {
             *state = LexerState::BlockComment(depth + 1);
@@ -159,7 +159,7 @@ fn in_block_comment(chars: &[char], at: usize, depth: usize, state: &mut LexerSt
     }
 }
 
-fn in_text(char: char, state: &mut LexerState) -> usize {
+fn lex_string(char: char, state: &mut LexerState) -> usize {
     match char {
         '\\' => 2,
         '"' => {
@@ -170,7 +170,7 @@ fn in_text(char: char, state: &mut LexerState) -> usize {
     }
 }
 
-fn in_raw_text(chars: &[char], at: usize, hashes: usize, state: &mut LexerState) -> usize {
+fn lex_raw_string(chars: &[char], at: usize, hashes: usize, state: &mut LexerState) -> usize {
     let closes =
         chars[at] == '"' && chars.iter().skip(at + 1).take(hashes).filter(|char| **char == '#').count() == hashes;
     if closes {
@@ -180,7 +180,8 @@ fn in_raw_text(chars: &[char], at: usize, hashes: usize, state: &mut LexerState)
     1
 }
 
-/// Returns the first and last lines, from 0, of the items under `#[cfg(test)]`. `code` has no comments and strings.
+/// Returns the 0-based first and last lines of each item under `#[cfg(test)]`. `code` must have its comments and
+/// strings stripped.
 fn test_items(code: &str) -> Vec<(usize, usize)> {
     let mut items = Vec::new();
     if code.contains("#![cfg(test)]") {
@@ -222,14 +223,14 @@ mod tests {
     }
 
     #[test]
-    fn comments_are_taken_out_of_code() {
+    fn comments_are_stripped() {
         assert_eq!(code_of("a // dbg!(1)\nb").trim_end(), "a \nb");
         assert_eq!(code_of("a /* x /* y */ z */ b").replace(' ', ""), "ab");
         assert_eq!(code_of("a / b"), "a / b");
     }
 
     #[test]
-    fn texts_are_hidden_and_end_where_they_end() {
+    fn strings_are_masked_and_terminated_correctly() {
         for text in [r#"f("dbg!(1)")"#, r##"f(r#"dbg!(1) " "#)"##, r#"f(b"dbg!(\"1")"#, r###"f(br##"dbg!( "# "##)"###] {
             let code = code_of(text);
             assert!(!code.contains("dbg!") && code.starts_with("f(") && code.ends_with(')'), "{text}: {code}");
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn characters_and_lifetimes_are_told_apart() {
+    fn char_literals_are_distinguished_from_lifetimes() {
         for text in ["f('\"', x)", "f('\\'', x)", "f('\\\\', x)", "f('\\u{1f600}', x)", "f::<'a>(x)", "f('/', '/', x)"]
         {
             assert!(code_of(text).ends_with("x)"), "{text}: {}", code_of(text));
@@ -247,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn code_lines_leave_out_blanks_comments_and_tests() {
+    fn code_lines_exclude_blanks_comments_and_tests() {
         let text = "//! Head.\n\nfn a() {\n    // why\n    b();\n}\n\n#[cfg(test)]\nmod tests {\n    fn c() {}\n}\n";
         assert_eq!(RustSource::new(text).code_lines(), 3);
         let text = "#[cfg(test)]\nmod tests;\nfn a() {}\n#[cfg(test)]\nuse x::{y, z};\nfn b() {}\n";
@@ -257,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn an_item_under_cfg_test_ends_with_its_body() {
+    fn cfg_test_item_ends_with_its_body() {
         let text =
             "#[cfg(test)]\n#[derive(Debug)]\nfn a(b: [u8; 2]) -> u8 {\n    if x { y } else { z }\n}\nfn shipped() {}\n";
         let shipped: Vec<_> = RustSource::new(text).lines().filter(|(_, line)| !line.is_test).map(|(n, _)| n).collect();

@@ -1,4 +1,4 @@
-//! `cargo xtask sim`: runs the simulator of whole brokers (`tests/simulation`).
+//! `cargo xtask sim`: runs the whole-broker simulator (`tests/simulation`).
 
 use std::{ops::Range, process::Command};
 
@@ -6,15 +6,15 @@ use anyhow::{Context, Result, bail};
 
 use crate::{slow, workspace::Workspace};
 
-/// Number of seeds without `--seeds`.
+/// The default for `--seeds`.
 const SEEDS: u64 = 500;
 
-/// Maximum number of seeds in one process. Each seed leaves about 3 MB of memory behind.
+/// Maximum number of seeds per process. Each seed leaks about 3 MB of memory.
 const BATCH_SEEDS_MAX: u64 = 500;
 
 #[derive(Debug)]
 struct Options {
-    /// The one seed to replay.
+    /// A single seed to replay.
     seed: Option<u64>,
     from: u64,
     seeds: u64,
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_seed_is_in_one_batch() {
+    fn batches_cover_each_seed_once() {
         assert!(batches(7..1100).eq([7..507, 507..1007, 1007..1100]));
     }
 }

@@ -6,16 +6,16 @@ use anyhow::{Result, ensure};
 
 use crate::{build, workspace::Workspace};
 
-/// Profile in which the busy crates are optimised.
+/// The profile that optimizes the CPU-heavy crates.
 pub(crate) const PROFILE: &str = "slow";
 
-/// Each build in that profile has to ask for the same features, or cargo builds most crates again.
+/// Every build in that profile must request the same features, or cargo rebuilds most crates.
 pub(crate) const FEATURES: &str = "--features=primer-tests/rumqttd";
 
-/// Exit code of nextest if no test has matched.
+/// nextest's exit code when no test matches.
 const NO_TESTS: i32 = 4;
 
-/// Runs the slow tests whose names contain one of the `filters`, or all.
+/// Runs the slow tests whose names contain one of the `filters`, or all of them if there are no filters.
 pub(crate) fn run(workspace: &Workspace, filters: &[&str]) -> Result<()> {
     let has_nextest = workspace.cargo(&["nextest", "--version"]).output()?.status.success();
     ensure!(has_nextest, "cargo-nextest is missing: `.ci/install` installs it, and all that the slow tests need");
@@ -28,7 +28,7 @@ pub(crate) fn run(workspace: &Workspace, filters: &[&str]) -> Result<()> {
         nextest.args(options).env("PRIMER_BIN", &program);
         nextest
     };
-    // To optimise the unit tests would take longer than to run them.
+    // Optimizing the unit tests would take longer than running them.
     let unit = workspace.cargo(&["nextest", "run", "--lib", "--bins", "--run-ignored=only"]);
     let integration = optimised(&["--run-ignored=only"]);
     let mut twin = optimised(&["--profile=twin", "--run-ignored=all"]);

@@ -1,4 +1,4 @@
-//! The workspace on disk: its root folder, its files and its packages.
+//! The workspace on disk: its root directory, files and packages.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,7 +8,6 @@ use serde::Deserialize;
 
 use crate::build;
 
-/// The workspace.
 pub(crate) struct Workspace {
     root: PathBuf,
     files: Vec<String>,
@@ -21,7 +20,7 @@ pub(crate) struct Package {
     pub(crate) version: String,
     pub(crate) manifest_path: PathBuf,
     pub(crate) dependencies: Vec<Dependency>,
-    /// Registries that may have the package; `None` for all.
+    /// The registries that the package may be published to, or `None` for any.
     pub(crate) publish: Option<Vec<String>>,
 }
 
@@ -37,7 +36,7 @@ pub(crate) struct Dependency {
     pub(crate) name: String,
     /// `None` for a normal dependency, otherwise `dev` or `build`.
     pub(crate) kind: Option<String>,
-    /// Path of a dependency in the workspace.
+    /// The dependency's path, if it is in the workspace.
     pub(crate) path: Option<PathBuf>,
 }
 
@@ -61,34 +60,33 @@ impl Workspace {
         }
         let names = String::from_utf8(output.stdout).context("a file name is not UTF-8")?;
         let mut files: Vec<String> = names.split('\0').filter(|name| !name.is_empty()).map(str::to_owned).collect();
-        // Git still lists deleted files until the deletion is in the index.
+        // Git still lists deleted files until the deletion is staged.
         files.retain(|name| root.join(name).is_file());
         files.sort();
         files.dedup();
         Ok(Self { root, files })
     }
 
-    /// Returns the root folder.
     pub(crate) fn root(&self) -> &Path {
         &self.root
     }
 
-    /// Returns the files that git tracks or would add, relative to the root, with `/`.
+    /// Returns the files that git tracks or would add, relative to the root and with `/` separators.
     pub(crate) fn files(&self) -> impl Iterator<Item = &str> {
         self.files.iter().map(String::as_str)
     }
 
-    /// Returns the files whose names have this ending.
+    /// Returns the files whose names end with `end`.
     pub(crate) fn files_ending<'a>(&'a self, end: &'a str) -> impl Iterator<Item = &'a str> {
         self.files().filter(move |name| name.ends_with(end))
     }
 
-    /// Returns the text of a file.
+    /// Returns a file's contents.
     pub(crate) fn read(&self, file: &str) -> Result<String> {
         std::fs::read_to_string(self.root.join(file)).with_context(|| file.to_owned())
     }
 
-    /// Fails if a file does not have this text, and shows the difference.
+    /// Fails and prints a diff if the file's contents differ from `text`.
     pub(crate) fn compare(&self, file: &str, text: &str) -> Result<()> {
         let found = self.target_directory()?.join(Path::new(file).file_name().unwrap_or_default());
         std::fs::write(&found, text).with_context(|| found.display().to_string())?;
@@ -97,12 +95,11 @@ impl Workspace {
         build::run(diff.current_dir(&self.root))
     }
 
-    /// Returns the packages of the workspace.
     pub(crate) fn packages(&self) -> Result<Vec<Package>> {
         Ok(self.metadata()?.packages)
     }
 
-    /// Returns the folder for the build output of cargo.
+    /// Returns cargo's build output directory.
     pub(crate) fn target_directory(&self) -> Result<PathBuf> {
         Ok(self.metadata()?.target_directory)
     }
@@ -115,12 +112,12 @@ impl Workspace {
         serde_json::from_slice(&output.stdout).context("cargo metadata")
     }
 
-    /// Returns a cargo command that runs in the root folder.
+    /// Returns a cargo command that runs in the root directory.
     pub(crate) fn cargo(&self, args: &[&str]) -> Command {
         let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         command.args(args).current_dir(&self.root);
-        // Cargo has set these for xtask itself. ring watches them, and would be built again with all its dependents:
-        // once now, and once more at the next direct call of cargo.
+        // Cargo set these for xtask itself. ring watches them, so it and all its dependents would be rebuilt twice:
+        // once now, and again on the next direct cargo invocation.
         for (name, _) in std::env::vars_os() {
             if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
                 command.env_remove(name);

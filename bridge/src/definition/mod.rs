@@ -1,4 +1,4 @@
-//! Definition of a bridge, as written in `[bridges.NAME]` and in commands. `plan` checks a definition.
+//! A bridge's definition, as written in `[bridges.NAME]` and in commands. It is validated by `plan`.
 
 mod values;
 
@@ -334,7 +334,7 @@ impl BridgeDefinition {
     #[must_use]
     pub fn conflict_with_twins(&self) -> Option<Diagnostic> {
         let takes_requests = |mapping: &&Mapping| {
-            // The filter's own names stand for all things and shadows that the filter matches.
+            // Use the names in the filter itself as representatives of every thing and shadow that it matches.
             let level =
                 |at| mapping.topic.split('/').nth(at).filter(|name| !["+", "#"].contains(name)).unwrap_or("\u{fffd}");
             let shadows = ["shadow".to_owned(), format!("shadow/name/{}", level(5))];
@@ -363,8 +363,8 @@ impl BridgeDefinition {
         };
         keys.retain(|key, value| *value != defaults[key]);
         let mappings = keys.values_mut().filter_map(Value::as_array_mut).flatten().filter_map(Value::as_object_mut);
-        mappings.for_each(|one| {
-            one.retain(|_, value| !value.is_null() && value.as_array().is_none_or(|all| !all.is_empty()));
+        mappings.for_each(|mapping| {
+            mapping.retain(|_, value| !value.is_null() && value.as_array().is_none_or(|all| !all.is_empty()));
         });
         keys
     }
@@ -373,7 +373,7 @@ impl BridgeDefinition {
     pub(crate) fn lacks_secrets(&self) -> bool {
         let mut secrets = self.password.iter().chain(&self.sas_key).chain(self.headers.values());
         let mut urls = self.address.0.iter().chain(&self.proxy);
-        secrets.any(|secret| secret == HIDDEN) || urls.any(|url| url.contains(HIDDEN) && *url == shown_url(url))
+        secrets.any(|secret| secret == HIDDEN) || urls.any(|url| url.contains(HIDDEN) && *url == redacted_url(url))
     }
 
     /// Returns a copy for output, without passwords, keys, values of headers, queries of URLs and paths of HTTP.
@@ -382,7 +382,7 @@ impl BridgeDefinition {
         let mut copy = self.clone();
         let secrets = copy.password.iter_mut().chain(&mut copy.sas_key).chain(copy.headers.values_mut());
         secrets.for_each(|secret| HIDDEN.clone_into(secret));
-        copy.address.0.iter_mut().chain(&mut copy.proxy).for_each(|url| *url = shown_url(url));
+        copy.address.0.iter_mut().chain(&mut copy.proxy).for_each(|url| *url = redacted_url(url));
         copy
     }
 }
@@ -394,9 +394,9 @@ impl std::fmt::Debug for BridgeDefinition {
 }
 
 /// Returns a URL without login and query, and without the path of an HTTP remote, where webhooks have a token.
-pub(crate) fn shown_url(url: &str) -> String {
+pub(crate) fn redacted_url(url: &str) -> String {
     let (scheme, rest) = url.split_at(url.find("://").map_or(0, |at| at + 3));
-    // Without a scheme, or with a `?` before the last `@`, nothing tells where a password is.
+    // Without a scheme, or with a `?` before the last `@`, there is no way to tell where the password is.
     let is_unclear =
         scheme.is_empty() && rest.contains('=') || rest.rsplit_once('@').is_some_and(|(login, _)| login.contains('?'));
     if is_unclear {

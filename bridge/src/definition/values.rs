@@ -1,4 +1,4 @@
-//! Values of a definition that people write in more than one form.
+//! Definition values that can be written in several forms.
 
 use std::time::Duration;
 
@@ -6,16 +6,16 @@ use primer_core::quantity;
 use primer_mqtt::Version;
 use serde::{Deserialize, Serialize};
 
-/// Value as written.
+/// A value as written, before parsing.
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "must be a number, or a string such as \"30s\" or \"1M\"")]
-enum Written {
+enum RawSetting {
     Whole(u64),
     Fraction(f64),
     Text(String),
 }
 
-impl Written {
+impl RawSetting {
     fn text(self) -> String {
         match self {
             Self::Whole(number) => number.to_string(),
@@ -25,9 +25,9 @@ impl Written {
     }
 }
 
-/// A time: a number of seconds, a text such as `"500ms"` or `"7d"`, or `"never"` for [`Duration::MAX`].
+/// A duration: a number of seconds, a string such as `"500ms"` or `"7d"`, or `"never"` for [`Duration::MAX`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Written", into = "String")]
+#[serde(try_from = "RawSetting", into = "String")]
 pub struct Time(pub Duration);
 
 impl Time {
@@ -35,16 +35,16 @@ impl Time {
         Self(Duration::from_secs(seconds))
     }
 
-    /// Returns the milliseconds; `u64::MAX` for never.
+    /// Returns the duration in milliseconds, or `u64::MAX` for "never".
     pub(crate) fn ms(self) -> u64 {
         self.0.as_millis().try_into().unwrap_or(u64::MAX)
     }
 }
 
-impl TryFrom<Written> for Time {
+impl TryFrom<RawSetting> for Time {
     type Error = String;
 
-    fn try_from(written: Written) -> Result<Self, String> {
+    fn try_from(written: RawSetting) -> Result<Self, String> {
         let text = written.text();
         if text == "never" { Ok(Self(Duration::MAX)) } else { quantity::time(&text).map(Self) }
     }
@@ -56,9 +56,9 @@ impl From<Time> for String {
     }
 }
 
-/// A number of bytes, or a text such as `"400K"`.
+/// A size: a number of bytes, or a string such as `"400K"`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Written", into = "String")]
+#[serde(try_from = "RawSetting", into = "String")]
 pub struct Size(pub u64);
 
 impl Size {
@@ -67,10 +67,10 @@ impl Size {
     }
 }
 
-impl TryFrom<Written> for Size {
+impl TryFrom<RawSetting> for Size {
     type Error = String;
 
-    fn try_from(written: Written) -> Result<Self, String> {
+    fn try_from(written: RawSetting) -> Result<Self, String> {
         quantity::size(&written.text()).map(Self)
     }
 }
@@ -81,15 +81,15 @@ impl From<Size> for String {
     }
 }
 
-/// Version of MQTT: `"5.0"`, `"3.1.1"` or `"3.1"`, or mosquitto's names.
+/// An MQTT version: `"5.0"`, `"3.1.1"` or `"3.1"`. mosquitto's spellings are also accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Written", into = "String")]
+#[serde(try_from = "RawSetting", into = "String")]
 pub struct MqttVersion(pub Version);
 
-impl TryFrom<Written> for MqttVersion {
+impl TryFrom<RawSetting> for MqttVersion {
     type Error = String;
 
-    fn try_from(written: Written) -> Result<Self, String> {
+    fn try_from(written: RawSetting) -> Result<Self, String> {
         let text = written.text();
         match text.trim_start_matches("mqtt").trim_start_matches('v').replace('.', "").as_str() {
             "5" | "50" => Ok(Self(Version::V5)),

@@ -1,4 +1,4 @@
-//! Facts that all parts of a link share, and the decisions that follow from them alone.
+//! Context shared by all parts of a link, and the decisions that depend only on it.
 
 use std::{
     collections::BTreeSet,
@@ -6,7 +6,7 @@ use std::{
 };
 
 use primer::Delivery;
-use primer_broker::bridging::{BrokerName, Mark};
+use primer_broker::bridging::{BrokerName, LoopMark};
 use primer_core::{
     limits::LOAD_WINDOW,
     properties::{self, Property},
@@ -21,41 +21,41 @@ use primer_mqtt::{
 };
 use tokio::time::Instant;
 
-use super::{hash, poison::Poison, retained_replay::Replay};
+use super::{hash, poison::PoisonTracker, retained_replay::RetainedReplay};
 use crate::{
     bridge::{Bridge, LinkState},
-    cloud::Cloud,
+    cloud::CloudLimits,
     handshake::{self, RemoteTerms},
     limits::{REPLAY_SMALL_MAX, REPLAY_TOPICS_MAX, REPLAY_UNQUEUED_MAX},
-    plan::Plan,
+    plan::BridgePlan,
 };
 
-/// User property with the time of the publish.
+/// User property that holds the original publish time.
 const TIME: &str = "primer-time";
 
-/// Reason why a message is not sent now.
+/// Why a message cannot be sent now.
 pub(super) enum SendBlocker {
-    /// The message stays first.
+    /// The message stays at the head of its lane.
     Wait,
     Expired,
-    /// The message has been at the remote.
+    /// The message has already passed through the remote.
     Looped,
-    /// A later retained message has replaced this one, which has only waited as the state of its topic.
+    /// This retained message was only queued as its topic's current state, and a newer one has replaced it.
     Superseded,
-    /// The remote will never take the message: the name of the reason, and the reason in words.
+    /// The remote will never accept the message. Holds the reason's name and a description.
     Never(&'static str, String),
 }
 
-/// Bridge, plan and remote of a link.
+/// A link's bridge, plan and remote.
 pub(super) struct LinkContext<'l> {
     pub(super) bridge: &'l Bridge,
-    /// Number of the connection within the bridge.
+    /// Index of this connection within the bridge.
     pub(super) index: usize,
-    pub(super) plan: Arc<Plan>,
+    pub(super) plan: Arc<BridgePlan>,
     pub(super) terms: RemoteTerms,
     /// Name of this broker.
     pub(super) own: BrokerName,
-    /// Topic for the state of the bridge.
+    /// Topic on which the bridge publishes its state.
     pub(super) notify_topic: Option<String>,
 }
 
@@ -65,17 +65,17 @@ impl LinkContext<'_> {
     }
 
     pub(super) fn encode(&self, packet: &Packet<'_>, out: &mut Vec<u8>) {
-        // The plan has checked the lengths of all texts.
+        // The plan has already validated all string lengths.
         let _ = codec::encode(packet, self.version(), out);
     }
 
-    /// Changes the state that the bridge shows for this connection.
+    /// Updates the state that the bridge reports for this connection.
     pub(super) fn show(&self, change: impl FnOnce(&mut LinkState)) {
         self.bridge.show(self.index, change);
     }
 
-    /// Shows the problem of a filter, and logs a new one. `None` ends the problem.
-    pub(super) fn show_problem(&self, filter: &str, problem: Option<&str>) {
+    /// Reports a problem with a filter, logging it if it is new. `None` clears the problem.
+    pub(super) fn report_filter_problem(&self, filter: &str, problem: Option<&str>) {
         let subject = format!("/{filter}");
         self.show(|state| match problem {
             Some(text) if state.problems.insert(subject.clone(), text.to_owned()).is_none() => {
@@ -87,16 +87,16 @@ impl LinkContext<'_> {
     }
 }
 
-/// Messages to the remote.
+/// Outgoing messages.
 impl LinkContext<'_> {
-    /// Checks that a message may go to the remote at all.
+    /// Checks whether a message may be sent to the remote at all.
     pub(super) fn check(
         &self,
-        poison: &Poison,
+        poison: &PoisonTracker,
         now: Instant,
         delivery: &Delivery,
         topic: &str,
-        mark: Option<Mark<'_>>,
+        mark: Option<LoopMark<'_>>,
         now_ms: u64,
     ) -> Result<(), SendBlocker> {
         if delivery.message().is_expired(now_ms) {
@@ -118,8 +118,8 @@ impl LinkContext<'_> {
         }
     }
 
-    /// Writes a publish with the state of the bridge.
-    pub(super) fn encode_notice(
+    /// Encodes a PUBLISH that announces the bridge's state.
+    pub(super) fn encode_state_publish(
         &self,
         topic: &str,
         payload: &[u8],
@@ -142,12 +142,13 @@ impl LinkContext<'_> {
         frame.encode(self.version(), out);
     }
 
-    /// Returns true if the remote sends our own publishes back without a mark.
+    /// Returns true if the remote echoes our own publishes back without a mark.
     pub(super) const fn expects_echoes(&self) -> bool {
         !self.version().is_v5() && (!self.terms.dialect.is_bridge || self.index > 0)
     }
 
-    /// Returns false if a newer value has replaced a retained message here, which the message must not replace there.
+    /// Returns false if a retained message has been replaced locally, in which case it must not overwrite the newer
+    /// value on the remote.
     pub(super) fn is_still_retained(&self, delivery: &Delivery) -> bool {
         match self.bridge.broker.retained(delivery.topic()) {
             Some(here) if delivery.payload().is_empty() => {
@@ -158,7 +159,8 @@ impl LinkContext<'_> {
         }
     }
 
-    /// Returns true if a message is sent with the retain flag. A stale value must not replace a newer one at the remote.
+    /// Returns true if a message should be sent with the retain flag. A stale value must not overwrite a newer one on
+    /// the remote.
     pub(super) fn keeps_retain_flag(&self, attempt: &crate::triage::Attempt, is_marked: bool) -> bool {
         // A rule can enqueue a retained message for a topic that has none here, which doesn't make it stale.
         let has_retained = || self.bridge.broker.retained(attempt.topic()).is_some();
@@ -166,12 +168,13 @@ impl LinkContext<'_> {
         attempt.sent().retain && self.terms.retains && (!may_be_stale() || self.is_still_retained(attempt))
     }
 
-    /// Returns true if a message needs a mark at the remote. A mark takes 40 bytes, and helps only a Primer that gets
-    /// the message later: the remote, or this broker on a way back. `None` stands for a message that begins here.
-    fn needs_mark(&self, mark: Option<Mark<'_>>) -> bool {
+    /// Returns true if a message needs a mark when sent to the remote. A mark costs 40 bytes and only helps a Primer
+    /// broker that receives the message later: the remote, or this broker if the message loops back. `None` means that
+    /// the message originated here.
+    fn needs_mark(&self, mark: Option<LoopMark<'_>>) -> bool {
         let by_default = || {
             let has_travelled = mark.is_some_and(|mark| !mark.is_fresh_from(self.own));
-            // No Local keeps a message only from the connection that has sent it.
+            // No Local only withholds a message from the connection that sent it.
             let is_echoed = self.index > 0 && !self.plan.inward.is_empty();
             let has_other_ways =
                 self.bridge.has_sibling.load(Ordering::Relaxed) || self.bridge.broker.has_bridge_clients();
@@ -180,22 +183,22 @@ impl LinkContext<'_> {
         !self.terms.name.is_foreign() || self.plan.definition.loop_detection.unwrap_or_else(by_default)
     }
 
-    /// Returns the properties to send: with a mark if one is needed, and with the time if the bridge stamps.
-    pub(super) fn properties_of<'p>(
+    /// Returns the properties to send, including a mark if one is needed and a timestamp if enabled.
+    pub(super) fn outgoing_properties<'p>(
         &self,
         delivery: &'p Delivery,
-        mark: Option<Mark<'_>>,
+        mark: Option<LoopMark<'_>>,
         own: &'p mut Vec<u8>,
     ) -> &'p [u8] {
         let message = delivery.message();
         let stamps = self.plan.definition.timestamp && delivery.header(TIME).is_none();
         own.clear();
         if !self.needs_mark(mark) {
-            Mark::strip(message.properties(), own);
+            LoopMark::strip(message.properties(), own);
         } else if mark.is_some() {
             own.extend_from_slice(message.properties());
         } else {
-            self.bridge.broker.mark_anew(&message.parts(), delivery.sent().hops, own);
+            self.bridge.broker.mark_as_origin(&message.parts(), delivery.sent().hops, own);
         }
         if stamps {
             // A number is never too long for a property.
@@ -205,30 +208,31 @@ impl LinkContext<'_> {
     }
 }
 
-/// The remote's retained messages, which each connection asks for again.
+/// The remote's retained messages, which are requested again on every connection.
 ///
-/// A remote keeps no message at QoS 0 for an absent bridge, and only so many others. Its retained messages tell what
-/// has changed meanwhile: the unchanged ones are dropped, and a topic that is missing has been deleted there.
+/// While the bridge is offline, a remote queues no QoS 0 messages for it and only a limited number of others. Its
+/// retained messages reveal what changed in the meantime: unchanged ones are dropped, and a missing topic has been
+/// deleted on the remote.
 impl LinkContext<'_> {
-    /// Returns true if a topic without a message in the replay has surely been deleted at the remote.
-    pub(super) fn is_complete(&self, replay: &Replay) -> bool {
+    /// Returns true if any topic missing from the replay has definitely been deleted on the remote.
+    pub(super) fn is_complete(&self, replay: &RetainedReplay) -> bool {
         let terms = &self.terms;
         let mut mirrored = self.plan.inward.iter().filter(|route| route.mirrored().is_some());
         let has_all_filters = mirrored.all(|route| replay.filters.contains(&route.mapping.topic));
-        // The clouds send no retained messages for a filter with wildcards.
-        let replays = terms.cloud == Cloud::NONE && terms.retains;
+        // Cloud brokers don't send retained messages for wildcard filters.
+        let replays = terms.cloud == CloudLimits::NONE && terms.retains;
         let topics_max = match terms.name.is_foreign() {
             false => REPLAY_TOPICS_MAX,
             true if self.plan.inward.iter().all(|route| route.qos == QoS::AtMostOnce) => REPLAY_SMALL_MAX,
             true => REPLAY_UNQUEUED_MAX,
         };
-        // Without its session, the remote may have lost messages that nobody has deleted.
+        // If the remote lost the session, it may also have lost messages that nobody deleted.
         has_all_filters && terms.is_resumed && replays && replay.topics.len() < topics_max
     }
 
-    /// Deletes the retained messages that this bridge has brought, and that the remote no longer has. Those
-    /// of a lost session stay, because they went with the session.
-    pub(super) fn delete_missing(&self, replay: &Replay) {
+    /// Deletes retained messages that this bridge imported and that the remote no longer has. Messages imported under a
+    /// lost session are kept, because the remote lost them along with that session.
+    pub(super) fn delete_missing(&self, replay: &RetainedReplay) {
         let Self { bridge, plan, notify_topic, .. } = self;
         let filters: BTreeSet<&str> = plan.inward.iter().filter_map(|route| route.mirrored()).collect();
         let since_unix_s = bridge.session_lost_unix_s();
@@ -242,15 +246,15 @@ impl LinkContext<'_> {
     }
 }
 
-pub(super) fn rates(plan: &Plan, terms: &RemoteTerms) -> (Option<f64>, Option<u64>) {
+pub(super) fn rates(plan: &BridgePlan, terms: &RemoteTerms) -> (Option<f64>, Option<u64>) {
     (plan.definition.rate.or(terms.cloud.rate), plan.definition.rate_bytes.map(|size| size.0))
 }
 
-/// Returns the number of messages to lease from a lane: the window and the next read from the disk, or a few seconds of
-/// the rate.
-pub(super) fn prefetch(plan: &Plan, terms: &RemoteTerms) -> usize {
+/// Returns how many messages to lease from a lane: the window plus the next disk read, or a few seconds' worth at the
+/// rate limit.
+pub(super) fn prefetch(plan: &BridgePlan, terms: &RemoteTerms) -> usize {
     let window = usize::from(terms.window);
-    // A small window of the remote must not make the reads small, unless new messages are to overtake the leased ones.
+    // A small remote window must not shrink the reads, unless new messages should overtake the leased ones.
     let is_live_first = plan.out.iter().any(|route| route.mapping.live_first.unwrap_or(plan.definition.live_first));
     let read = if is_live_first { window } else { handshake::window(plan, terms.dialect.version).into() };
     rates(plan, terms).0.map_or(usize::MAX, |rate| (rate * 4.0) as usize + 1).min(window + read.min(LOAD_WINDOW))

@@ -1,7 +1,8 @@
-//! Filters on which a remote may hang up, as AWS does on each one that its policy denies. Pure.
+//! Tracks filters that make a remote disconnect, as AWS does for any filter its policy denies. Performs no I/O.
 //!
-//! After a hang-up, the filters of the unanswered requests are suspects, and each is asked for alone. One that ends
-//! several connections in this way is left out for a while, so that the other filters and the outbox go on.
+//! After a disconnect, the filters in unanswered requests become suspects and are subscribed to one at a time. A filter
+//! that causes several disconnects this way is skipped for a while, so that the other filters and the outbox can make
+//! progress.
 
 use std::collections::BTreeMap;
 
@@ -10,16 +11,16 @@ use tokio::time::Instant;
 use crate::limits::{DENIED_TOPIC, STRIKES_MAX};
 
 #[derive(Debug, Default)]
-pub(super) struct Suspects {
-    /// Number of hang-ups while the filter was asked for alone.
+pub(super) struct SuspectFilters {
+    /// Number of disconnects while the filter was requested on its own.
     strikes: BTreeMap<String, u8>,
-    /// Filters to leave out, each until a time.
+    /// Filters to skip, and until when.
     forbidden: BTreeMap<String, Instant>,
 }
 
-impl Suspects {
+impl SuspectFilters {
     pub(super) fn handle_hang_up(&mut self, now: Instant, filter: String) {
-        // The first hang-up only makes a suspect, since the filter was not alone.
+        // The first disconnect only marks the filter as a suspect, since it was not requested on its own.
         let strikes = self.strikes.get(&filter).map_or(0, |strikes| strikes.saturating_add(1));
         self.strikes.insert(filter.clone(), strikes);
         if strikes >= STRIKES_MAX {
@@ -40,7 +41,7 @@ impl Suspects {
         self.forbidden.get(filter).is_some_and(|until| now < *until)
     }
 
-    /// Gives each forbidden filter one more attempt.
+    /// Allows one more attempt for each forbidden filter.
     pub(super) fn hurry(&mut self) {
         self.forbidden.clear();
     }

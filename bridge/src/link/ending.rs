@@ -1,63 +1,63 @@
-//! The end of a link: its reasons, and the ways to close it in good order.
+//! Why a link ends, and how to close one gracefully.
 
 use primer_diagnostic::with_inline_hint;
 use primer_mqtt::{ReasonCode, Violation};
 use tokio::time::Instant;
 
-use crate::{handshake::in_keys, limits::DRAIN};
+use crate::{handshake::with_bridge_key_names, limits::DRAIN};
 
-/// Reason for the end of a link.
+/// Why a link ended.
 #[derive(Debug)]
-pub(crate) enum Ending {
-    /// This side has closed the link in good order.
+pub(crate) enum LinkEnd {
+    /// This side closed the link gracefully.
     Closed,
-    /// The remote has closed the connection, or has complained about a packet.
+    /// The remote closed the connection or objected to a packet.
     HungUp(String),
     TimedOut(String),
     TakenOver,
-    /// This broker has refused a message, which the remote sends again on the next connection.
+    /// This broker rejected a message, which the remote will resend on the next connection.
     Stalled(String),
     Other(String),
 }
 
-/// Way to close a link in good order.
+/// How to close a link gracefully.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Closing {
+pub(crate) struct GracefulClose {
     pub(crate) until: Instant,
-    /// True to send the whole backlog, and not only to wait for the window.
+    /// True to send the whole backlog rather than just wait for the window to drain.
     pub(crate) sends_backlog: bool,
     pub(crate) ends_session: bool,
 }
 
-impl Closing {
+impl GracefulClose {
     pub(crate) fn soon() -> Self {
         Self { until: Instant::now() + DRAIN, sends_backlog: false, ends_session: false }
     }
 }
 
-pub(super) fn lost(error: &std::io::Error) -> Ending {
+pub(super) fn lost(error: &std::io::Error) -> LinkEnd {
     use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     match error.kind() {
-        UnexpectedEof => Ending::HungUp("remote closed the connection".to_owned()),
-        BrokenPipe | ConnectionReset => Ending::HungUp("remote reset the connection".to_owned()),
-        _ => Ending::Other(with_inline_hint(&in_keys(primer_dial::reason(error)))),
+        UnexpectedEof => LinkEnd::HungUp("remote closed the connection".to_owned()),
+        BrokenPipe | ConnectionReset => LinkEnd::HungUp("remote reset the connection".to_owned()),
+        _ => LinkEnd::Other(with_inline_hint(&with_bridge_key_names(primer_dial::reason(error)))),
     }
 }
 
-pub(super) fn violated(violation: &Violation) -> Ending {
-    Ending::Other(format!("remote sent an invalid packet: {violation}"))
+pub(super) fn violated(violation: &Violation) -> LinkEnd {
+    LinkEnd::Other(format!("remote sent an invalid packet: {violation}"))
 }
 
-/// Returns the ending for a DISCONNECT of the remote.
-pub(super) fn told(reason: ReasonCode, said: Option<&str>) -> Ending {
+/// Classifies a DISCONNECT from the remote.
+pub(super) fn told(reason: ReasonCode, said: Option<&str>) -> LinkEnd {
     let why = format!(
         "remote disconnected: {reason}{}",
         said.map(|why| format!(" ({})", why.escape_debug())).unwrap_or_default()
     );
     match reason {
-        ReasonCode::SESSION_TAKEN_OVER => Ending::TakenOver,
-        // A message may be the cause.
-        ReasonCode(0x80..=0x83 | 0x87 | 0x90 | 0x95 | 0x99..=0x9B) => Ending::HungUp(why),
-        _ => Ending::Other(why),
+        ReasonCode::SESSION_TAKEN_OVER => LinkEnd::TakenOver,
+        // These codes may have been caused by a message.
+        ReasonCode(0x80..=0x83 | 0x87 | 0x90 | 0x95 | 0x99..=0x9B) => LinkEnd::HungUp(why),
+        _ => LinkEnd::Other(why),
     }
 }

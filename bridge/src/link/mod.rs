@@ -1,4 +1,5 @@
-//! An open MQTT connection to a remote. A turn: read, acknowledge, take from the outbox, check the time, write.
+//! An open MQTT connection to a remote. Each iteration reads, acknowledges, dequeues from the outbox, checks timers and
+//! writes.
 
 mod context;
 mod denied_filters;
@@ -11,6 +12,7 @@ mod receiver;
 mod refill;
 mod retained_replay;
 mod socket;
+mod subscribing;
 mod subscriptions;
 mod window;
 
@@ -23,7 +25,7 @@ use std::{
 };
 
 use primer::{Delivery, drops::reason_of};
-use primer_broker::bridging::{IncomingPublish, Mark};
+use primer_broker::bridging::{IncomingPublish, LoopMark};
 use primer_core::{
     commit::{self, Refused},
     quantity::time_text,
@@ -34,33 +36,33 @@ use primer_mqtt::{
     ReasonCode, Violation,
     codec::{
         self, AckKind, Decoded, Role, Rules, encode_ack,
-        packet::{Ack, Outcome, Packet, PacketId, QoS, SubAck},
+        packet::{Ack, Outcome, Packet, PacketId, QoS},
         properties::{PropertiesBuf, Property},
         publish::PublishFrame,
     },
-    session::{AliasUse, AliasesOut, Incoming, PublishToken, Step, TopicRef},
+    session::{AliasUse, AliasesOut, Incoming, PublishToken, SessionStep, TopicRef},
 };
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
 use self::{
     context::{LinkContext, SendBlocker, prefetch, rates},
-    denied_filters::Suspects,
-    ending::{Ending, lost, told, violated},
-    pending_acks::{LAZY_PART, Unstored},
-    poison::Poison,
-    qos2_store::{Direction, Exchanges},
-    receiver::Receiver,
-    refill::Refill,
-    retained_replay::Replay,
+    denied_filters::SuspectFilters,
+    ending::{LinkEnd, lost, told, violated},
+    pending_acks::{LAZY_PART, PendingAcks},
+    poison::PoisonTracker,
+    qos2_store::{Direction, Qos2Store},
+    receiver::LinkReceiver,
+    refill::WindowRefill,
+    retained_replay::RetainedReplay,
     socket::LinkSocket,
-    subscriptions::{Changes, Subscriptions},
-    window::{Awaits, Flight, History, Window},
+    subscriptions::Subscriptions,
+    window::{ExpectedAck, FailureHistory, InFlightPacket, SendWindow},
 };
-pub(crate) use self::{ending::Closing, qos2_store::EXCHANGES};
+pub(crate) use self::{ending::GracefulClose, qos2_store::EXCHANGES};
 use crate::{
-    bridge::{Bridge, Orders, pause_after},
-    cloud::Cloud,
-    handshake::{self, Opened},
+    bridge::{Bridge, LinkDirectives, pause_after},
+    cloud::CloudLimits,
+    handshake::{self, OpenedConnection},
     limits::{
         ANSWERS_BYTES_MAX, BACKLOG_SILENCE, DRAIN, EXCHANGES_V3_MAX, LARGE_BYTES, OPEN_PUBLISHES_MAX, OUTPUT_BYTES,
         PRECEDENCE, REVIEW, STALL_PAUSE, TURNS_MAX, UPKEEP,
@@ -73,41 +75,42 @@ use crate::{
     triage::{Attempt, Rejection, RejectionKind, Triage},
 };
 
-/// Time for the remote to close the connection after DISCONNECT. Closing first could destroy the last packets.
+/// How long to wait for the remote to close the connection after DISCONNECT. Closing first could lose the final
+/// packets.
 const LINGER: Duration = Duration::from_millis(500);
 
-/// Subject of the problem of a remote that asks the bridge to try again later.
+/// Problem key used when the remote asks the bridge to try again later.
 const REFUSING: &str = "refusing";
 
 fn hash(value: impl std::hash::Hash) -> u64 {
     foldhash::quality::FixedState::default().hash_one(value)
 }
 
-/// State that the connections of one runner share, one after another.
+/// State carried over from one of a runner's connections to the next.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
-    /// Address and client identifier of the session that `window` and `received` belong to.
+    /// Address and client ID of the session that `window` and `received` belong to.
     session: Option<String>,
-    window: Window<Attempt>,
-    /// Identifiers and fingerprints of received exchanges without PUBREL.
+    window: SendWindow<Attempt>,
+    /// Packet IDs and fingerprints of incoming exchanges that are still awaiting PUBREL.
     received: Vec<(PacketId, Option<u32>)>,
-    unstored: Unstored,
+    unstored: PendingAcks,
     throttle: Throttle,
-    poison: Poison,
-    suspects: Suspects,
-    /// Earliest time for asking for the retained messages of a resumed session again.
+    poison: PoisonTracker,
+    suspects: SuspectFilters,
+    /// Earliest time to request the retained messages again on a resumed session.
     refresh_at: Option<Instant>,
-    /// Number of connections in a row that have timed out before any answer.
+    /// Number of consecutive connections that timed out before any response.
     timeouts: u32,
-    /// Pause after this broker has refused a message of the remote.
+    /// How long to pause after this broker rejects a message from the remote.
     stall: Duration,
-    /// True if the cluster was [split](is_split) at the end of the last connection.
+    /// True if the cluster was [split](is_split) when the previous connection ended.
     was_split: bool,
-    /// True if this side has closed the last connection, so that nothing points to a crash of the remote.
+    /// True if this side closed the previous connection, so there is no reason to suspect that the remote crashed.
     has_left: bool,
 }
 
-/// Returns true if a node does not answer. That node may run the bridge too, with the same session at the remote.
+/// Returns true if any node is unresponsive. That node may also be running the bridge, using the same remote session.
 fn is_split(bridge: &Bridge) -> bool {
     bridge
         .broker
@@ -122,45 +125,45 @@ pub(crate) struct Link<'l> {
     triage: &'l mut Triage,
     socket: LinkSocket,
     lanes: LaneConsumers,
-    refill: Refill,
+    refill: WindowRefill,
     aliases: AliasesOut,
-    exchanges: Exchanges,
-    receiver: Receiver,
+    exchanges: Qos2Store,
+    receiver: LinkReceiver,
     subscriptions: Subscriptions,
-    /// Messages that the remote has acknowledged in this turn.
+    /// Messages that the remote acknowledged during this iteration.
     acknowledged: Vec<Delivery>,
-    /// Number of messages that were finished on this connection.
+    /// Number of messages completed on this connection.
     finished: usize,
-    /// Buffer for the properties of a message.
+    /// Scratch buffer for message properties.
     properties: Vec<u8>,
-    times: Times,
-    /// Position of the unanswered PINGREQ in the output, and the time since which the link waits for the answer.
+    times: LinkTimestamps,
+    /// Output position of the unanswered PINGREQ, and when the link started waiting for the response.
     ping: Option<(u64, Instant)>,
     /// True once the remote has answered a PINGREQ.
     is_proven: bool,
-    closing: Option<Closing>,
+    closing: Option<GracefulClose>,
     has_said_goodbye: bool,
     timer: Pin<Box<Sleep>>,
-    /// Earliest time at which the present turn wants to run again.
+    /// Earliest wakeup time requested during the current iteration.
     wake_at: Instant,
 }
 
 #[derive(Debug)]
-struct Times {
+struct LinkTimestamps {
     opened: Instant,
-    /// The same, in milliseconds since 1970.
+    /// `opened`, in milliseconds since the Unix epoch.
     opened_unix_ms: u64,
     heard: Instant,
     wrote: Instant,
-    /// Last message in either direction.
+    /// Time of the last message in either direction.
     message: Instant,
-    /// Start of the wait for the answer to the oldest packet.
+    /// When the link started waiting for a response to the oldest packet.
     waiting: Instant,
     upkeep: Instant,
     review: Instant,
 }
 
-impl Times {
+impl LinkTimestamps {
     fn new(now: Instant, opened_unix_ms: u64) -> Self {
         let upkeep = now + UPKEEP;
         Self { opened: now, opened_unix_ms, heard: now, wrote: now, message: now, waiting: now, upkeep, review: now }
@@ -171,32 +174,32 @@ impl<'l> Link<'l> {
     pub(crate) fn new(
         bridge: &'l Bridge,
         index: usize,
-        orders: &Orders,
-        opened: Opened,
+        orders: &LinkDirectives,
+        opened: OpenedConnection,
         session: String,
         memory: &'l mut Memory,
         triage: &'l mut Triage,
     ) -> Self {
-        let Opened { stream, rest, terms } = opened;
+        let OpenedConnection { stream, rest, terms } = opened;
         let plan = &orders.plan;
         let now = Instant::now();
-        let mut exchanges = Exchanges::new(bridge.broker.node(), &bridge.name, index, &session, terms.keeps_session);
+        let mut exchanges = Qos2Store::new(bridge.broker.node(), &bridge.name, index, &session, terms.keeps_session);
         exchanges.tidy(terms.is_resumed);
         if index == 0 {
-            let is_fragile = terms.name.is_foreign() && terms.cloud == Cloud::NONE && !memory.has_left;
-            bridge.note_session(terms.keeps_session && !terms.is_resumed, is_fragile || !terms.keeps_session);
-            bridge.note_connection();
+            let is_fragile = terms.name.is_foreign() && terms.cloud == CloudLimits::NONE && !memory.has_left;
+            bridge.record_session(terms.keeps_session && !terms.is_resumed, is_fragile || !terms.keeps_session);
+            bridge.record_connection();
         }
         if memory.session.as_ref() != Some(&session) {
-            memory.window = Window::default();
+            memory.window = SendWindow::default();
             exchanges
                 .stored(Direction::Out)
-                .for_each(|(id, key)| memory.window.remember(key, Some(id), History::default()));
+                .for_each(|(id, key)| memory.window.remember(key, Some(id), FailureHistory::default()));
             memory.received = exchanges.stored(Direction::In).map(|(id, value)| (id, Some(value as u32))).collect();
         }
         let has_exchanges = plan.out.iter().any(|route| route.qos == QoS::ExactlyOnce);
         if has_exchanges && (memory.was_split || is_split(bridge)) {
-            memory.window.handle_other_user();
+            memory.window.handle_shared_session();
         }
         let received = std::mem::take(&mut memory.received).into_iter().filter(|_| terms.is_resumed);
         let released = memory.window.begin(terms.is_resumed, has_exchanges);
@@ -205,16 +208,16 @@ impl<'l> Link<'l> {
         let notify_topic = plan.notify_topic(&bridge.client_id(plan, 0));
         let mut link = Self {
             socket: LinkSocket::new(stream, rest),
-            refill: Refill::default(),
+            refill: WindowRefill::default(),
             aliases: AliasesOut::new(terms.aliases_max),
             exchanges,
-            receiver: Receiver::new(bridge, plan, &terms, received),
+            receiver: LinkReceiver::new(bridge, plan, &terms, received),
             subscriptions: Subscriptions::new(bridge, index, &session, plan, &terms, lanes.backlog()),
             lanes,
             acknowledged: Vec::new(),
             finished: 0,
             properties: Vec::new(),
-            times: Times::new(now, bridge.broker.node().backend().clock().unix_ms()),
+            times: LinkTimestamps::new(now, bridge.broker.node().backend().clock().unix_ms()),
             ping: None,
             is_proven: false,
             closing: None,
@@ -232,8 +235,8 @@ impl<'l> Link<'l> {
         link
     }
 
-    /// Goes on under a plan that [connects like](crate::plan::Plan::connects_like) the present one.
-    pub(crate) fn follow(&mut self, orders: &Orders, is_retry: bool) {
+    /// Switches to a new plan that [connects like](crate::plan::Plan::connects_like) the current one.
+    pub(crate) fn follow(&mut self, orders: &LinkDirectives, is_retry: bool) {
         self.context.plan = Arc::clone(&orders.plan);
         self.lanes.change(&orders.lanes, prefetch(&self.context.plan, &self.context.terms));
         self.subscriptions.is_due = true;
@@ -241,34 +244,35 @@ impl<'l> Link<'l> {
             self.lanes.hurry(Instant::now());
             self.lanes.close();
             self.triage.reset();
-            self.memory.poison = Poison::default();
+            self.memory.poison = PoisonTracker::default();
             self.memory.suspects.hurry();
             self.receiver.hurry();
         }
     }
 
-    pub(crate) fn close(&mut self, closing: Closing) {
+    pub(crate) fn close(&mut self, closing: GracefulClose) {
         self.closing = Some(closing);
     }
 
-    /// Runs the link to the end. Cancel safe.
-    pub(crate) async fn run(&mut self) -> Ending {
+    /// Runs the link until it ends. Cancel safe.
+    pub(crate) async fn run(&mut self) -> LinkEnd {
         std::future::poll_fn(|cx| self.poll(cx).map_or_else(Poll::Ready, |()| Poll::Pending)).await
     }
 
-    /// Returns all messages to the outbox. Returns the reason in words, and the meaning for the next attempt.
-    pub(crate) async fn end(mut self, ending: Ending) -> Option<(String, LinkFailure)> {
+    /// Puts all in-flight messages back in the outbox. Returns a description of the failure and what it means for the
+    /// next attempt.
+    pub(crate) async fn end(mut self, ending: LinkEnd) -> Option<(String, LinkFailure)> {
         self.settle();
         self.lanes.close();
         self.memory.was_split = is_split(self.context.bridge);
-        self.memory.has_left = matches!(ending, Ending::Closed);
-        let is_hang_up = matches!(ending, Ending::HungUp(_));
-        let (messages, culprit) = self.memory.window.end(is_hang_up, |attempt| key_of(attempt));
+        self.memory.has_left = matches!(ending, LinkEnd::Closed);
+        let is_hang_up = matches!(ending, LinkEnd::HungUp(_));
+        let (messages, culprit) = self.memory.window.end(is_hang_up, |attempt| redelivery_key(attempt));
         let is_blamed = is_hang_up && (culprit.is_some() || !messages.is_empty()) && self.memory.poison.is_isolated();
         for filter in self.subscriptions.unanswered().filter(|_| is_hang_up) {
             self.memory.suspects.handle_hang_up(Instant::now(), filter.clone());
         }
-        let is_blamed = is_blamed || self.subscriptions.is_probing && self.subscriptions.is_asking();
+        let is_blamed = is_blamed || self.subscriptions.is_probing && self.subscriptions.has_pending_requests();
         let has_progress = self.finished > 0 && !messages.is_empty();
         self.context.bridge.counters.lock().again += messages.len() as u64;
         messages.into_iter().for_each(|attempt| self.triage.handle_unanswered(attempt));
@@ -276,29 +280,29 @@ impl<'l> Link<'l> {
         self.finish_receiving().await;
         let lost = LinkFailure::Lost(self.times.opened.elapsed());
         match ending {
-            Ending::Closed => None,
-            Ending::HungUp(why) if is_blamed || has_progress => Some((why, LinkFailure::Interrupted)),
-            Ending::Stalled(why) => Some((why, LinkFailure::Interrupted)),
-            Ending::TakenOver => Some((
+            LinkEnd::Closed => None,
+            LinkEnd::HungUp(why) if is_blamed || has_progress => Some((why, LinkFailure::Interrupted)),
+            LinkEnd::Stalled(why) => Some((why, LinkFailure::Interrupted)),
+            LinkEnd::TakenOver => Some((
                 "session taken over by another client with the same client ID".to_owned(),
                 LinkFailure::TakenOver,
             )),
-            Ending::TimedOut(why) if has_progress => Some((why, LinkFailure::Interrupted)),
-            Ending::TimedOut(why) => {
+            LinkEnd::TimedOut(why) if has_progress => Some((why, LinkFailure::Interrupted)),
+            LinkEnd::TimedOut(why) => {
                 self.memory.timeouts += u32::from(self.finished == 0);
                 Some((why, LinkFailure::Failed))
             }
-            Ending::HungUp(why) | Ending::Other(why) => Some((why, lost)),
+            LinkEnd::HungUp(why) | LinkEnd::Other(why) => Some((why, lost)),
         }
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Result<(), Ending> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Result<(), LinkEnd> {
         for _ in 0..TURNS_MAX {
             let now = Instant::now();
             self.wake_at = self.times.upkeep;
             let has_progress = match self.drive(cx, now) {
                 Err(_) if self.has_said_goodbye => {
-                    return Err(self.receiver.stall().map_or(Ending::Closed, Ending::Stalled));
+                    return Err(self.receiver.stall().map_or(LinkEnd::Closed, LinkEnd::Stalled));
                 }
                 other => other?,
             };
@@ -318,16 +322,16 @@ impl<'l> Link<'l> {
         Ok(())
     }
 
-    fn drive(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, Ending> {
+    fn drive(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, LinkEnd> {
         let mut has_progress = self.read(cx, now)?;
         self.settle();
         if !self.has_said_goodbye {
-            has_progress |= self.answer_publishes(cx, now);
+            has_progress |= self.ack_committed_publishes(cx, now);
             self.subscribe(now);
             has_progress |= self.send_messages(cx, now);
         }
         Delivery::ack_all(self.acknowledged.drain(..));
-        self.on_time(now)?;
+        self.check_timers(now)?;
         Ok(self.write(cx, now)? || has_progress)
     }
 
@@ -338,22 +342,22 @@ impl<'l> Link<'l> {
         self.memory.unstored.add(self.context.bridge.broker.node(), count);
     }
 
-    fn write(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, Ending> {
+    fn write(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, LinkEnd> {
         let before = self.socket.written;
         if let Poll::Ready(Err(error)) =
             self.socket.poll_write(cx, self.context.bridge.broker.node(), &mut self.exchanges.is_dirty)
         {
             if error.kind() == std::io::ErrorKind::Other {
-                return Err(Ending::Other(error.to_string()));
+                return Err(LinkEnd::Other(error.to_string()));
             }
-            // The last acknowledgements and the reason may still wait in the socket.
+            // The final acknowledgments and the disconnect reason may still be in the socket buffer.
             while self.read(cx, now)? {}
             return Err(lost(&error));
         }
         if self.socket.written == before {
             return Ok(false);
         }
-        // A packet that is still being written cannot have an answer.
+        // A packet that is still being written can't have been answered yet.
         self.times.wrote = now;
         if self.memory.window.flights().front().is_some_and(|oldest| oldest.end > before) {
             self.times.waiting = now;
@@ -362,40 +366,47 @@ impl<'l> Link<'l> {
         Ok(true)
     }
 
-    /// Returns true if a time has come. Otherwise the link runs again then.
-    fn is_time(&mut self, now: Instant, at: Instant) -> bool {
+    /// Returns true if `at` has been reached. Otherwise, schedules a wakeup for that time.
+    fn is_due_or_schedule(&mut self, now: Instant, at: Instant) -> bool {
         if now < at {
             self.wake_at = self.wake_at.min(at);
         }
         now >= at
     }
 
-    fn on_time(&mut self, now: Instant) -> Result<(), Ending> {
-        // A link that is only slow gets more time with each attempt.
+    fn check_timers(&mut self, now: Instant) -> Result<(), LinkEnd> {
+        // The link may just be slow, so allow more time on each attempt.
         let patience =
             self.context.plan.definition.ack_timeout.0 * (1 << self.memory.timeouts.saturating_sub(1).min(3));
         let silent =
-            |what| Err(Ending::TimedOut(format!("no {what} received within {} (`ack_timeout`)", time_text(patience))));
-        if !self.memory.window.flights().is_empty() && self.is_time(now, self.times.waiting + patience) {
+            |what| Err(LinkEnd::TimedOut(format!("no {what} received within {} (`ack_timeout`)", time_text(patience))));
+        if !self.memory.window.flights().is_empty() && self.is_due_or_schedule(now, self.times.waiting + patience) {
             return silent("acknowledgement");
         }
         let keep_alive = self.context.terms.keep_alive;
         let ping = self.ping;
         let is_alive = !keep_alive.is_zero() && !self.has_said_goodbye;
         match ping {
-            Some((_, since)) if self.is_time(now, since.max(self.times.heard) + patience) => {
+            Some((_, since)) if self.is_due_or_schedule(now, since.max(self.times.heard) + patience) => {
                 return silent("PINGRESP");
             }
-            None if !keep_alive.is_zero() && self.is_time(now, self.times.heard.min(self.times.wrote) + keep_alive) => {
+            None if !keep_alive.is_zero()
+                && self.is_due_or_schedule(now, self.times.heard.min(self.times.wrote) + keep_alive) =>
+            {
                 self.send_ping(now);
             }
-            // The answer may wait behind a large packet, and the remote must not take the link for dead meanwhile.
-            Some(_) if is_alive && self.socket.is_flushed() && self.is_time(now, self.times.wrote + keep_alive) => {
+            // The response may be stuck behind a large packet. Keep pinging so that the remote doesn't consider the
+            // link dead.
+            Some(_)
+                if is_alive
+                    && self.socket.is_flushed()
+                    && self.is_due_or_schedule(now, self.times.wrote + keep_alive) =>
+            {
                 self.send(&Packet::PingReq);
             }
             _ => {}
         }
-        if !self.memory.window.flights().is_empty() && self.is_time(now, self.times.review) {
+        if !self.memory.window.flights().is_empty() && self.is_due_or_schedule(now, self.times.review) {
             self.times.review = now + REVIEW;
             self.wake_at = now;
             self.lanes.review();
@@ -407,19 +418,23 @@ impl<'l> Link<'l> {
             self.memory.window.forget_unfinished().into_iter().for_each(|id| self.release(now, id));
         }
         let idle_at = self.context.plan.definition.lazy.map(|lazy| self.times.message + lazy.idle.0);
-        let is_idle =
-            idle_at.is_some_and(|at| self.is_time(now, at)) && self.subscriptions.is_ready && self.lanes.backlog() == 0;
-        if self.closing.is_none() && (is_idle || self.receiver.reconnect_at().is_some_and(|at| self.is_time(now, at))) {
-            self.close(Closing::soon());
+        let is_idle = idle_at.is_some_and(|at| self.is_due_or_schedule(now, at))
+            && self.subscriptions.is_ready
+            && self.lanes.backlog() == 0;
+        if self.closing.is_none()
+            && (is_idle || self.receiver.reconnect_at().is_some_and(|at| self.is_due_or_schedule(now, at)))
+        {
+            self.close(GracefulClose::soon());
         }
-        self.closing.map_or(Ok(()), |closing| self.go_on_closing(now, closing))
+        self.closing.map_or(Ok(()), |closing| self.continue_closing(now, closing))
     }
 
-    fn go_on_closing(&mut self, now: Instant, closing: Closing) -> Result<(), Ending> {
-        let is_late = self.is_time(now, closing.until);
+    fn continue_closing(&mut self, now: Instant, closing: GracefulClose) -> Result<(), LinkEnd> {
+        let is_late = self.is_due_or_schedule(now, closing.until);
         if self.has_said_goodbye {
-            let is_over = is_late || self.socket.is_flushed() && self.is_time(now, self.times.wrote + LINGER);
-            return if is_over { Err(Ending::Closed) } else { Ok(()) };
+            let is_over =
+                is_late || self.socket.is_flushed() && self.is_due_or_schedule(now, self.times.wrote + LINGER);
+            return if is_over { Err(LinkEnd::Closed) } else { Ok(()) };
         }
         let is_quiet = self.memory.window.flights().is_empty() && self.receiver.is_quiet();
         if is_late || is_quiet && !(closing.sends_backlog && self.lanes.backlog() > 0) {
@@ -436,7 +451,7 @@ impl<'l> Link<'l> {
                 properties: properties.as_properties(),
             }));
             self.has_said_goodbye = true;
-            self.closing = Some(Closing { until: now + 2 * LINGER, ..closing });
+            self.closing = Some(GracefulClose { until: now + 2 * LINGER, ..closing });
             self.wake_at = now;
         }
         Ok(())
@@ -465,13 +480,14 @@ impl<'l> Link<'l> {
     }
 }
 
-/// Messages from the outbox to the remote, and the remote's answers.
+/// Sending messages from the outbox and handling the remote's responses.
 impl Link<'_> {
-    /// Sends messages as far as window, rate and output allow. Returns true if any message was taken.
+    /// Sends as many messages as the window, rate limit and output buffer allow. Returns true if any message was
+    /// dequeued.
     fn send_messages(&mut self, cx: &Context<'_>, now: Instant) -> bool {
         let held = Duration::from_millis(self.context.bridge.broker.held_ms());
         let is_stopped = self.subscriptions.is_probing || self.closing.is_some_and(|closing| !closing.sends_backlog);
-        if is_stopped || !self.is_time(now, now + held) {
+        if is_stopped || !self.is_due_or_schedule(now, now + held) {
             return false;
         }
         let offered = usize::from(self.context.terms.window);
@@ -483,22 +499,23 @@ impl Link<'_> {
         let window = usize::from(handshake::window(&self.context.plan, self.context.version()));
         let mut taken = 0;
         let unstored = self.memory.unstored.count(node);
-        // mosquitto holds its acknowledgements back until TCP has acknowledged the first (Nagle). Unless that one lets
-        // a message out, or asks for a commit, both sides wait for the 40 ms of a delayed ACK.
+        // mosquitto holds back its acknowledgments until TCP has acknowledged the first one (Nagle's algorithm). Unless
+        // that first one lets another message out or triggers a commit, both sides stall for the 40 ms of a delayed
+        // ACK.
         let reserve = if self.context.version().is_v5() { 0 } else { window / LAZY_PART };
         let flights_max = offered.min(window - reserve);
         let now_ms = node.backend().clock().now_ms();
         while self.socket.output.len() < OUTPUT_BYTES && taken < OUTPUT_BYTES / 16 {
             let flights = self.memory.window.flights();
             if flights.len() + unstored >= window {
-                self.memory.unstored.await_room(cx, node, window);
+                self.memory.unstored.wait_for_capacity(cx, node, window);
                 break;
             }
             let is_full = flights.len() >= flights_max || flights.back().is_some_and(|last| last.history.is_suspect);
-            if is_full || self.memory.throttle.wait_until(now).is_some_and(|at| !self.is_time(now, at)) {
+            if is_full || self.memory.throttle.wait_until(now).is_some_and(|at| !self.is_due_or_schedule(now, at)) {
                 break;
             }
-            let messages = || self.memory.window.flights().iter().filter_map(|one| one.message.as_ref());
+            let messages = || self.memory.window.flights().iter().filter_map(|flight| flight.message.as_ref());
             let is_busy = |queue: &str| messages().any(|message| message.queue() == queue);
             let Some(attempt) = self.triage.next(cx, now, &mut self.lanes, is_busy) else {
                 self.triage.deadline().into_iter().for_each(|at| self.wake_at = self.wake_at.min(at));
@@ -517,11 +534,11 @@ impl Link<'_> {
                 Err(SendBlocker::Expired) => drop(self.triage.withdraw(attempt).release()), // the queue counts it
                 Err(SendBlocker::Looped) => {
                     self.context.bridge.counters.lock().looped += 1;
-                    self.leave_out(attempt);
+                    self.skip_message(attempt);
                 }
                 Err(SendBlocker::Superseded) => {
                     self.context.bridge.counters.lock().superseded += 1;
-                    self.leave_out(attempt);
+                    self.skip_message(attempt);
                 }
                 Err(SendBlocker::Never(reason, why)) => {
                     self.context.bridge.give_up(self.triage.withdraw(attempt), reason, &why);
@@ -533,31 +550,31 @@ impl Link<'_> {
         taken > 0
     }
 
-    /// Writes a message. Returns the identifier and the answer to wait for; `None` at QoS 0.
+    /// Writes a message. Returns its packet ID and the response to wait for, or `None` for QoS 0.
     fn publish(
         &mut self,
         now: Instant,
         now_ms: u64,
         delivery: &Attempt,
-    ) -> Result<Option<(PacketId, Awaits, History)>, SendBlocker> {
+    ) -> Result<Option<(PacketId, ExpectedAck, FailureHistory)>, SendBlocker> {
         let message = delivery.message();
         let version = self.context.version();
         let (topic, qos_max) = self.context.plan.map_out(message.topic());
-        let mark = Mark::of(message.properties());
+        let mark = LoopMark::of(message.properties());
         let mark = mark.filter(|mark| mark.ends_with(self.context.own));
         self.context.check(&self.memory.poison, now, delivery, &topic, mark, now_ms)?;
         if qos_max == QoS::AtMostOnce && self.is_superseded(delivery) {
             return Err(SendBlocker::Superseded);
         }
         let qos = self.qos_for(delivery, qos_max);
-        let key = (qos == QoS::ExactlyOnce || self.memory.window.has_unfinished()).then(|| key_of(delivery));
+        let key = (qos == QoS::ExactlyOnce || self.memory.window.has_unfinished()).then(|| redelivery_key(delivery));
         let history = match delivery.last_rejection() {
-            Some(RejectionKind::HangUp) => History::ISOLATED,
+            Some(RejectionKind::HangUp) => FailureHistory::ISOLATED,
             _ => key.map(|key| self.memory.window.history(key)).unwrap_or_default(),
         };
         let is_two_way = (delivery.sent().retain || self.context.expects_echoes())
             && self.context.plan.map_in(&topic, None).is_some();
-        if self.has_to_wait(now, qos, history, is_two_way && delivery.sent().retain) {
+        if self.must_wait(now, qos, history, is_two_way && delivery.sent().retain) {
             return Err(SendBlocker::Wait);
         }
         let retain = self.context.keeps_retain_flag(delivery, mark.is_some());
@@ -571,7 +588,7 @@ impl Link<'_> {
             topic_alias: None,
             expiry: message.seconds_left(now_ms).filter(|_| !delivery.expires_by_queue()),
             subscription_ids: &[],
-            forward: self.context.properties_of(delivery, mark, &mut own_properties),
+            forward: self.context.outgoing_properties(delivery, mark, &mut own_properties),
             payload: message.payload(),
         };
         let len = frame.encoded_len(version);
@@ -605,10 +622,10 @@ impl Link<'_> {
         if qos == QoS::ExactlyOnce {
             self.exchanges.set(Direction::Out, id, key);
         }
-        Ok(Some((id, if qos == QoS::ExactlyOnce { Awaits::PubRec } else { Awaits::PubAck }, history)))
+        Ok(Some((id, if qos == QoS::ExactlyOnce { ExpectedAck::PubRec } else { ExpectedAck::PubAck }, history)))
     }
 
-    /// Returns the QoS to send a message with. A stored message needs an acknowledgement, so it gets at least QoS 1.
+    /// Returns the QoS to send a message with. A stored message needs an acknowledgment, so it gets at least QoS 1.
     fn qos_for(&self, delivery: &Attempt, qos_max: QoS) -> QoS {
         if delivery.is_live() {
             return QoS::AtMostOnce;
@@ -626,7 +643,7 @@ impl Link<'_> {
         self.times.message = now;
     }
 
-    fn has_to_wait(&mut self, now: Instant, qos: QoS, history: History, is_retained_both_ways: bool) -> bool {
+    fn must_wait(&mut self, now: Instant, qos: QoS, history: FailureHistory, is_retained_both_ways: bool) -> bool {
         if history.is_suspect && !self.is_proven {
             self.send_ping(now); // a remote that hangs up in any case does not answer
             return true;
@@ -637,19 +654,25 @@ impl Link<'_> {
             || is_retained_both_ways && self.is_receiving_backlog(now)
     }
 
-    /// Returns true for a retained message from before this connection that a later one has replaced.
+    /// Returns true for a retained message that predates this connection and has since been replaced.
     fn is_superseded(&self, delivery: &Delivery) -> bool {
         let has_waited = delivery.time_unix_ms() < self.times.opened_unix_ms;
         delivery.sent().retain && has_waited && !self.context.is_still_retained(delivery)
     }
 
-    /// Notes the packet at the end of the output as unanswered.
-    fn await_answer(&mut self, now: Instant, id: PacketId, awaits: Awaits, message: Option<(Attempt, History)>) {
+    /// Records the packet just written to the output as awaiting a response.
+    fn await_answer(
+        &mut self,
+        now: Instant,
+        id: PacketId,
+        awaits: ExpectedAck,
+        message: Option<(Attempt, FailureHistory)>,
+    ) {
         if self.memory.window.flights().is_empty() {
             self.times.waiting = now;
         }
         let (message, history) = message.unzip();
-        self.memory.window.push(Flight {
+        self.memory.window.push(InFlightPacket {
             id,
             awaits,
             message,
@@ -659,8 +682,8 @@ impl Link<'_> {
         });
     }
 
-    /// Takes the packet that an answer belongs to out of the window.
-    fn take_answered(&mut self, now: Instant, id: PacketId, awaits: Awaits) -> Option<Flight<Attempt>> {
+    /// Removes the packet that a response belongs to from the window.
+    fn take_answered(&mut self, now: Instant, id: PacketId, awaits: ExpectedAck) -> Option<InFlightPacket<Attempt>> {
         let (flight, is_oldest) = self.memory.window.answer(id, awaits)?;
         if is_oldest {
             self.times.waiting = now;
@@ -669,13 +692,14 @@ impl Link<'_> {
     }
 
     /// Handles PUBACK or PUBREC.
-    fn handle_ack(&mut self, now: Instant, ack: &Ack<'_>, awaits: Awaits) {
-        let Some(Flight { message: Some(attempt), sent_at, .. }) = self.take_answered(now, ack.packet_id, awaits)
+    fn handle_ack(&mut self, now: Instant, ack: &Ack<'_>, awaits: ExpectedAck) {
+        let Some(InFlightPacket { message: Some(attempt), sent_at, .. }) =
+            self.take_answered(now, ack.packet_id, awaits)
         else {
             return;
         };
         if self.memory.window.flights().len() + 1 == usize::from(self.context.terms.window) {
-            self.refill.handle_room(now - sent_at, self.context.terms.window);
+            self.refill.handle_freed_slot(now - sent_at, self.context.terms.window);
         }
         if self.acknowledged.is_empty() {
             let ms = (now - sent_at).as_secs_f64() * 1e3;
@@ -686,13 +710,13 @@ impl Link<'_> {
         if !ack.reason.is_error() {
             let delivery = self.triage.handle_acceptance(now, attempt);
             self.finish(delivery);
-            if awaits == Awaits::PubRec {
+            if awaits == ExpectedAck::PubRec {
                 Delivery::ack_all(self.acknowledged.drain(..)); // before the exchange is removed from the store
                 self.release(now, ack.packet_id);
             }
             return;
         }
-        if awaits == Awaits::PubRec {
+        if awaits == ExpectedAck::PubRec {
             self.exchanges.set(Direction::Out, ack.packet_id, None);
         }
         let said = ack.properties.reason_string().map(|why| format!(" ({})", why.escape_debug())).unwrap_or_default();
@@ -723,7 +747,7 @@ impl Link<'_> {
     }
 
     /// Removes a message from the outbox without sending it.
-    fn leave_out(&mut self, attempt: Attempt) {
+    fn skip_message(&mut self, attempt: Attempt) {
         self.finished += 1;
         self.acknowledged.push(self.triage.withdraw(attempt));
     }
@@ -746,14 +770,14 @@ impl Link<'_> {
         }
     }
 
-    /// Sends PUBREL, once the store has forgotten the exchange.
+    /// Sends PUBREL once the exchange has been removed from the store.
     pub(super) fn release(&mut self, now: Instant, id: PacketId) {
         self.exchanges.set(Direction::Out, id, None);
         encode_ack(AckKind::PubRel, id, ReasonCode::SUCCESS, self.context.version(), &mut self.socket.output);
-        self.await_answer(now, id, Awaits::PubComp, None);
+        self.await_answer(now, id, ExpectedAck::PubComp, None);
     }
 
-    /// Treats a hang-up on an isolated message as a rejection.
+    /// Treats a disconnect on an isolated message as a rejection.
     fn handle_hang_up(&mut self, attempt: Attempt) {
         let local_topic = attempt.topic().to_owned();
         let topic = self.context.plan.map_out(&local_topic).0;
@@ -772,22 +796,22 @@ impl Link<'_> {
         }
     }
 
-    /// Publishes the state of the bridge at the remote, if the definition asks for that.
+    /// Publishes the bridge's state on the remote, if the definition enables that.
     pub(super) fn notify(&mut self, now: Instant, payload: &[u8], qos: QoS) {
         let tells_remote = self.context.index == 0 && self.context.plan.definition.notify_remote;
         let Some(topic) = self.context.notify_topic.as_deref().filter(|_| tells_remote) else { return };
         let qos = qos.min(self.context.terms.qos_max);
         let packet_id =
             (qos != QoS::AtMostOnce).then(|| self.memory.window.identify(None, qos)).flatten().map(|(id, _)| id);
-        self.context.encode_notice(topic, payload, qos, packet_id, &mut self.socket.output);
-        packet_id.into_iter().for_each(|id| self.await_answer(now, id, Awaits::PubAck, None));
+        self.context.encode_state_publish(topic, payload, qos, packet_id, &mut self.socket.output);
+        packet_id.into_iter().for_each(|id| self.await_answer(now, id, ExpectedAck::PubAck, None));
     }
 }
 
-/// Packets of the remote.
+/// Incoming packets.
 impl Link<'_> {
-    /// Reads once, and handles all complete packets. Returns true if there was input.
-    pub(super) fn read(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, Ending> {
+    /// Reads once and handles all complete packets. Returns true if there was any input.
+    pub(super) fn read(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, LinkEnd> {
         let inlet = &self.receiver.inlet;
         if inlet.is_congested() || inlet.open() >= OPEN_PUBLISHES_MAX {
             self.times.heard = now;
@@ -851,11 +875,11 @@ impl Link<'_> {
         now: Instant,
         packet: Packet<'a>,
         publishes: &mut Vec<IncomingPublish<'a>>,
-    ) -> Result<(), Ending> {
+    ) -> Result<(), LinkEnd> {
         match packet {
-            Packet::PubAck(ack) => self.handle_ack(now, &ack, Awaits::PubAck),
-            Packet::PubRec(ack) if !self.has_said_goodbye => self.handle_ack(now, &ack, Awaits::PubRec),
-            Packet::PubComp(ack) => drop(self.take_answered(now, ack.packet_id, Awaits::PubComp)),
+            Packet::PubAck(ack) => self.handle_ack(now, &ack, ExpectedAck::PubAck),
+            Packet::PubRec(ack) if !self.has_said_goodbye => self.handle_ack(now, &ack, ExpectedAck::PubRec),
+            Packet::PubComp(ack) => drop(self.take_answered(now, ack.packet_id, ExpectedAck::PubComp)),
             Packet::SubAck(ack) | Packet::UnsubAck(ack) => self.handle_suback(now, &ack),
             Packet::PingResp => {
                 self.ping = None;
@@ -872,7 +896,7 @@ impl Link<'_> {
                     .session
                     .handle(packet, &mut self.socket.output)
                     .map_err(|violation| violated(&violation))?;
-                if let Step::Publish { incoming, token } = step {
+                if let SessionStep::Publish { incoming, token } = step {
                     publishes.extend(self.handle_publish(now, incoming, token));
                 }
             }
@@ -900,7 +924,8 @@ impl Link<'_> {
         Some(IncomingPublish { incoming, is_dispatched: is_dispatched == Some(true), token, note })
     }
 
-    /// Returns a message in the local form, with true for a message of a queue; `None` for a dropped message.
+    /// Converts a message to its local form, or returns `None` to drop it. The flag is true if the message came from a
+    /// queue.
     fn localize<'a>(&mut self, now: Instant, mut incoming: Incoming<'a>) -> Option<(Incoming<'a>, bool)> {
         let broker = &self.context.bridge.broker;
         let mut counters = self.context.bridge.counters.lock();
@@ -936,16 +961,17 @@ impl Link<'_> {
                 counters.unchanged += 1;
                 return None;
             }
-            // The remote gets a value that is on its way later, and keeps that one.
-            let mut flights = self.memory.window.flights().iter().filter_map(|one| one.message.as_ref());
-            incoming.retain = options.retain_available && !flights.any(|one| one.sent().retain && one.topic() == topic);
+            // A value that is still in flight reaches the remote later, so that is the one the remote will retain.
+            let mut flights = self.memory.window.flights().iter().filter_map(|flight| flight.message.as_ref());
+            incoming.retain =
+                options.retain_available && !flights.any(|attempt| attempt.sent().retain && attempt.topic() == topic);
         }
         incoming.qos = incoming.qos.min(options.qos_max.max(QoS::AtLeastOnce));
         Some((incoming, is_dispatched))
     }
 
     /// Acknowledges the publishes that this broker has committed. Returns true if there were any.
-    fn answer_publishes(&mut self, cx: &Context<'_>, now: Instant) -> bool {
+    fn ack_committed_publishes(&mut self, cx: &Context<'_>, now: Instant) -> bool {
         let mut has_some = false;
         while let Poll::Ready(outcome) = self.receiver.inlet.poll_outcome(cx) {
             has_some = true;
@@ -981,125 +1007,39 @@ impl Link<'_> {
         }
     }
 
-    /// Returns true while the remote may be sending a backlog. The remote's retained messages come first,
-    /// so that both sides end with the same values.
+    /// Returns true while the remote may still be sending a backlog. Its retained messages go first, so that both sides
+    /// converge on the same values.
     fn is_receiving_backlog(&mut self, now: Instant) -> bool {
         let silent_at = self.receiver.received_at.unwrap_or(self.times.opened) + BACKLOG_SILENCE;
-        if self.subscriptions.has_precedence && self.is_time(now, silent_at.min(self.times.opened + PRECEDENCE)) {
+        if self.subscriptions.has_precedence
+            && self.is_due_or_schedule(now, silent_at.min(self.times.opened + PRECEDENCE))
+        {
             self.subscriptions.has_precedence = false;
         }
         self.subscriptions.has_precedence
     }
 
-    /// Waits for the outcomes of the last publishes, and keeps the open exchanges for the next connection.
+    /// Waits for the outcomes of the last publishes, and saves the open exchanges for the next connection.
     async fn finish_receiving(&mut self) {
         let outcomes = std::future::poll_fn(|cx| {
-            self.answer_publishes(cx, Instant::now());
+            self.ack_committed_publishes(cx, Instant::now());
             if self.receiver.is_quiet() { Poll::Ready(()) } else { Poll::Pending }
         });
-        // The remote repeats the messages that stay unanswered.
+        // The remote resends any messages left unacknowledged.
         let _ = timeout(DRAIN, outcomes).await;
         self.memory.received = self.receiver.session.received().collect();
     }
 }
 
-/// Subscriptions at the remote.
-impl Link<'_> {
-    /// Subscribes to the filters that the remote lacks, and then unsubscribes from those that the plan lacks.
-    pub(super) fn subscribe(&mut self, now: Instant) {
-        self.watch_replay(now);
-        if self.subscriptions.is_asking() || self.closing.is_some() {
-            return;
-        }
-        self.reconcile(now);
-        if !self.subscriptions.is_due {
-            return;
-        }
-        if self.subscriptions.is_held && self.is_sending_backlog() && !self.is_time(now, self.times.opened + PRECEDENCE)
-        {
-            return;
-        }
-        let wanted = self.subscriptions.wanted_filters(&self.context, &self.memory.suspects, now);
-        if !wanted.is_empty() {
-            self.receiver.expect_messages();
-        }
-        let Changes { missing, unwanted } = self.subscriptions.changes(&self.context, wanted);
-        let suspect = missing.iter().find(|(filter, _)| self.memory.suspects.is_suspect(filter));
-        self.subscriptions.is_probing = suspect.is_some();
-        if let Some(suspect) = suspect {
-            return self.probe(now, suspect);
-        }
-        self.subscriptions.is_due = false;
-        self.subscriptions.is_checking = false;
-        let per_packet = self.context.terms.cloud.filters_max.0;
-        missing.chunks(per_packet).chain(unwanted.chunks(per_packet)).for_each(|filters| self.ask(now, filters));
-        self.subscriptions.store(&self.context, self.has_said_goodbye);
-    }
-
-    /// Asks for a suspect filter alone, once the remote has shown that it does not hang up in any case.
-    fn probe(&mut self, now: Instant, suspect: &(String, Option<QoS>)) {
-        if !self.is_proven {
-            self.send_ping(now);
-        } else if self.memory.window.flights().is_empty() {
-            self.ask(now, std::slice::from_ref(suspect));
-        }
-    }
-
-    fn is_sending_backlog(&self) -> bool {
-        self.finished < self.subscriptions.backlog && self.lanes.backlog() > 0
-    }
-
-    /// Brings the retained messages of both sides in line, once for each connection. The changes that have waited at
-    /// either side come first, then the remote's retained messages, and last those of this broker if the remote lacks
-    /// them. In any other order, an old value could replace a new one.
-    fn reconcile(&mut self, now: Instant) {
-        let Subscriptions { is_reconciled, is_due, replay, stale, refreshing, .. } = &self.subscriptions;
-        if *is_reconciled || *is_due {
-            return;
-        }
-        if stale.is_empty() || refreshing.is_some() {
-            if replay.is_none() {
-                self.subscriptions.is_reconciled = true;
-                self.context.bridge.restore_remote();
-            }
-            return;
-        }
-        let has_rested = self.memory.refresh_at.is_none_or(|at| self.is_time(now, at));
-        if has_rested && !self.is_receiving_backlog(now) && !self.is_sending_backlog() {
-            self.subscriptions.refreshing = Some(self.subscriptions.stale.clone());
-            self.subscriptions.is_due = true;
-        }
-    }
-
-    /// Ends all subscriptions of a removed bridge. Before 5.0, DISCONNECT cannot end a session.
-    fn unsubscribe_all(&mut self, now: Instant) {
-        let all: Vec<_> = self.subscriptions.known.keys().map(|filter| (filter.clone(), None)).collect();
-        all.chunks(self.context.terms.cloud.filters_max.0).for_each(|filters| self.ask(now, filters));
-    }
-
-    /// Sends SUBSCRIBE for filters with a QoS, or UNSUBSCRIBE for filters without.
-    fn ask(&mut self, now: Instant, filters: &[(String, Option<QoS>)]) {
-        let Some((packet_id, _)) = self.memory.window.identify(None, QoS::AtLeastOnce) else { return };
-        self.subscriptions.request(&self.context, now, packet_id, filters, &mut self.socket.output);
-        self.await_answer(now, packet_id, Awaits::Request, None);
-    }
-
-    /// Handles SUBACK or UNSUBACK.
-    fn handle_suback(&mut self, now: Instant, ack: &SubAck<'_>) {
-        let Some(filters) = self.subscriptions.asked.remove(&ack.packet_id) else { return };
-        self.take_answered(now, ack.packet_id, Awaits::Request);
-        self.subscriptions.handle_answer(&self.context, &mut self.memory.suspects, now, filters, ack.codes);
-        self.subscriptions.store(&self.context, self.has_said_goodbye);
-    }
-}
-
 /// Replay of the remote's retained messages.
 impl Link<'_> {
-    /// Ends the replay once the remote has answered after the last retained message.
-    fn watch_replay(&mut self, now: Instant) {
-        let Some(&Replay { until, is_closing, ref topics, .. }) = self.subscriptions.replay.as_ref() else { return };
+    /// Ends the replay once the remote has answered a ping sent after the last retained message.
+    fn poll_replay(&mut self, now: Instant) {
+        let Some(&RetainedReplay { until, is_closing, ref topics, .. }) = self.subscriptions.replay.as_ref() else {
+            return;
+        };
         self.memory.refresh_at = pause_after(topics.len()).map(|pause| until + pause);
-        if self.subscriptions.is_asking() || self.ping.is_some() || !self.is_time(now, until) {
+        if self.subscriptions.has_pending_requests() || self.ping.is_some() || !self.is_due_or_schedule(now, until) {
             return;
         }
         if !is_closing {
@@ -1115,8 +1055,8 @@ impl Link<'_> {
     }
 }
 
-/// Returns the hash for recognising a message at the next delivery from the outbox, also after a restart.
-fn key_of(delivery: &Delivery) -> u64 {
+/// Returns a hash that identifies a message when the outbox redelivers it, even after a restart.
+fn redelivery_key(delivery: &Delivery) -> u64 {
     let message = delivery.message();
     stable_hash((message.topic(), message.properties(), message.payload(), delivery.time_unix_ms()))
 }

@@ -1,21 +1,21 @@
-//! Acknowledgements of the remote on the way to the disk. The messages come again after a crash, and so still
-//! count towards the window.
+//! Acknowledgments from the remote that are not yet on disk. Their messages would be resent after a crash, so they
+//! still count toward the window.
 
 use std::{collections::VecDeque, task::Context};
 
 use primer::{Node, internal::storage::CommitId};
 
-/// Part of the window that may wait for a commit that nobody has asked for.
+/// Fraction of the window (one in this many) that may wait for a commit before one is requested.
 pub(super) const LAZY_PART: usize = 16;
 
 #[derive(Debug, Default)]
-pub(super) struct Unstored {
-    /// Number of acknowledgements by commit, oldest first.
+pub(super) struct PendingAcks {
+    /// Number of acknowledgments in each commit, oldest first.
     commits: VecDeque<(CommitId, usize)>,
 }
 
-impl Unstored {
-    /// Notes acknowledgements that the outbox has just handed to the store.
+impl PendingAcks {
+    /// Records acknowledgments that the outbox has just submitted to the store.
     pub(super) fn add(&mut self, node: &Node, count: usize) {
         let Some(commit) = node.backend().storage().filter(|_| count > 0).map(|storage| storage.store().last()) else {
             return;
@@ -26,7 +26,7 @@ impl Unstored {
         }
     }
 
-    /// Returns the number of acknowledgements that still wait.
+    /// Returns the number of acknowledgments that are still pending.
     pub(super) fn count(&mut self, node: &Node) -> usize {
         let has_ended =
             |commit| node.backend().storage().is_some_and(|storage| storage.store().outcome(commit).is_some());
@@ -34,8 +34,8 @@ impl Unstored {
         self.commits.iter().map(|(_, count)| count).sum()
     }
 
-    /// Wakes the task when the oldest acknowledgements are stored. Asks for a commit if much of the window is blocked.
-    pub(super) fn await_room(&self, cx: &Context<'_>, node: &Node, window: usize) {
+    /// Wakes the task once the oldest acknowledgments are stored. Requests a commit if much of the window is blocked.
+    pub(super) fn wait_for_capacity(&self, cx: &Context<'_>, node: &Node, window: usize) {
         let Some((storage, (oldest, _))) = node.backend().storage().zip(self.commits.front()) else { return };
         if self.commits.iter().map(|(_, count)| count).sum::<usize>() >= window / LAZY_PART {
             storage.store().hurry();

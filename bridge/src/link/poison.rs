@@ -1,4 +1,4 @@
-//! Poison messages: those on which a remote hangs up.
+//! Tracks poison messages, which make a remote disconnect.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +10,19 @@ use crate::limits::DENIED_TOPIC;
 /// Maximum number of denied topics.
 const DENIED_MAX: usize = 1_024;
 
-/// History of hang-ups caused by messages. AWS hangs up on each topic denied by the policy.
+/// History of disconnects caused by messages. AWS disconnects on any topic that its policy denies.
 #[derive(Debug, Default)]
-pub(super) struct Poison {
-    /// Topic of the last such message, and true if the remote has since accepted other topics and not this one.
+pub(super) struct PoisonTracker {
+    /// Topic of the last poison message, and whether the remote has since accepted other topics but not this one.
     last: Option<(String, bool)>,
-    /// Number of such messages since the last acknowledgement.
+    /// Number of poison messages since the last acknowledgment.
     in_a_row: u32,
-    /// Topics to send no more, each until a time.
+    /// Topics that must not be sent, and until when.
     denied: BTreeMap<String, Instant>,
 }
 
-impl Poison {
-    /// Returns false if the remote seems to hang up on everything.
+impl PoisonTracker {
+    /// Returns false if the remote appears to disconnect on every message.
     pub(super) const fn is_isolated(&self) -> bool {
         self.in_a_row < 2
     }
@@ -37,12 +37,12 @@ impl Poison {
         self.last.iter_mut().for_each(|(_, has_others)| *has_others = true);
     }
 
-    /// Counts a message on which the remote has hung up when it was sent alone.
+    /// Counts a message that caused a disconnect when sent on its own.
     pub(super) const fn handle_hang_up(&mut self) {
         self.in_a_row = self.in_a_row.saturating_add(1);
     }
 
-    /// Records that such a message has become a dead letter. The remote accepts other messages, then.
+    /// Records that a poison message was dead-lettered, which implies that the remote accepts other messages.
     pub(super) fn handle_culprit(&mut self, now: Instant, topic: &str) {
         self.in_a_row = 0;
         self.denied.retain(|_, until| now < *until);

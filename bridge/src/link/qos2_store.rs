@@ -1,8 +1,8 @@
-//! Exchanges at QoS 2 in the store, for exactness across a restart.
+//! Persists QoS 2 exchanges so that exactly-once delivery survives a restart.
 //!
-//! The table `$bridge-exchanges` has the keys `BRIDGE/CONNECTION/REMOTE/out/ID`, with the key of the message sent
-//! under the identifier, and `.../in/ID`, with the fingerprint of the received message; both little-endian. A node
-//! of a cluster stores nothing, because another node may go on with the session.
+//! In the table `$bridge-exchanges`, `BRIDGE/CONNECTION/REMOTE/out/ID` holds the key of the message sent with that
+//! packet ID, and `.../in/ID` holds the fingerprint of the received message. Both are little-endian. Cluster nodes
+//! store nothing, because another node may resume the session.
 
 use primer::{Node, Table, internal::storage::Move};
 use primer_broker::bridging::BrokerName;
@@ -17,19 +17,19 @@ pub(super) enum Direction {
 }
 
 #[derive(Debug)]
-pub(super) struct Exchanges {
+pub(super) struct Qos2Store {
     node: Node,
-    /// Beginning of the keys of this connection, and of those for the present remote.
+    /// Key prefixes for this connection, and for its current remote.
     prefixes: (String, String),
     is_stored: bool,
-    /// True if the next output has to wait for the store.
+    /// True if the next write to the socket must wait for the store.
     pub(super) is_dirty: bool,
 }
 
-impl Exchanges {
+impl Qos2Store {
     pub(super) fn new(node: &Node, bridge: &str, index: usize, address: &str, keeps_session: bool) -> Self {
         let own = format!("{bridge}/{index}/");
-        let remote = BrokerName::of_foreign(&[address.as_bytes()]);
+        let remote = BrokerName::derive_foreign(&[address.as_bytes()]);
         let is_stored = keeps_session && node.backend().storage().is_some() && node.cluster().is_none();
         Self {
             node: node.clone(),
@@ -39,7 +39,7 @@ impl Exchanges {
         }
     }
 
-    /// Returns the stored exchanges of one direction.
+    /// Returns the stored exchanges for one direction.
     pub(super) fn stored(&self, direction: Direction) -> impl Iterator<Item = (PacketId, u64)> + use<> {
         let entries = self.node.backend().find_table(EXCHANGES).map(|table| table.entries(&self.key(direction, "")));
         entries.into_iter().flatten().filter_map(|(key, value)| {
@@ -47,7 +47,7 @@ impl Exchanges {
         })
     }
 
-    /// Removes the exchanges that the remote does not have: all, unless the session was resumed.
+    /// Removes exchanges that the remote no longer knows about, which is all of them unless the session was resumed.
     pub(super) fn tidy(&mut self, is_resumed: bool) {
         let Some(table) = self.node.backend().find_table(EXCHANGES) else { return };
         for (key, _) in table.entries(&self.prefixes.0) {
@@ -67,7 +67,7 @@ impl Exchanges {
         }
     }
 
-    /// Returns the change for storing a received exchange in the commit of the message.
+    /// Returns the change that stores a received exchange in the same commit as its message.
     pub(super) fn note_received(&mut self, id: PacketId, fingerprint: u32) -> Option<Move> {
         let table = self.table()?;
         let key = self.key(Direction::In, id);

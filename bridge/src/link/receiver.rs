@@ -1,46 +1,46 @@
-//! Packets of the remote. Publishes pass the session machine of the server and the broker's [`Inlet`], and so
-//! acknowledgements need the same proof as those for clients.
+//! Handles packets from the remote. Publishes go through the server's session state machine and the broker's [`Inlet`],
+//! so acknowledging one requires the same proof as for a client.
 
-use primer_broker::bridging::{IncomingPublish, Inlet, Repeat};
+use primer_broker::bridging::{DuplicateReason, IncomingPublish, Inlet};
 use primer_mqtt::{
     Violation,
     codec::{self, Decoded, Rules, packet::PacketId},
-    session::{PublishToken, ServerOptions, Session, Step},
+    session::{PublishToken, ServerOptions, Session, SessionStep},
 };
 use tokio::time::Instant;
 
-use super::{context::LinkContext, oversized::Oversized};
+use super::{context::LinkContext, oversized::OversizedPublish};
 use crate::{
     bridge::Bridge,
     handshake::{self, RemoteTerms},
-    plan::Plan,
+    plan::BridgePlan,
 };
 
 #[derive(Debug)]
-pub(super) struct Receiver {
+pub(super) struct LinkReceiver {
     pub(super) session: Session,
     pub(super) inlet: Inlet,
-    /// Time of the last publish of the remote.
+    /// When the remote last published.
     pub(super) received_at: Option<Instant>,
-    /// Reason for a refusal of a received message, and the time for the next connection. Nothing is acknowledged until
-    /// then, and so the remote keeps the messages in order.
+    /// Why a received message was rejected, and when to reconnect. Nothing is acknowledged until then, so the remote
+    /// keeps the messages in order.
     pub(super) stall: Option<(String, Instant)>,
-    /// True if the bytes that came with CONNACK are not handled yet.
+    /// True if the bytes that arrived with CONNACK have not been processed yet.
     pub(super) has_rest: bool,
-    /// Number of bytes of an oversized publish that are still to come.
+    /// Remaining bytes of an oversized publish.
     pub(super) skipping: usize,
 }
 
-impl Receiver {
+impl LinkReceiver {
     pub(super) fn new(
         bridge: &Bridge,
-        plan: &Plan,
+        plan: &BridgePlan,
         terms: &RemoteTerms,
         received: impl Iterator<Item = (PacketId, Option<u32>)>,
     ) -> Self {
         let mut session = Session::default();
         let version = terms.dialect.version;
-        // Twice the announced window, for brokers that count their repetitions apart.
+        // Allow twice the advertised window, for brokers that count retransmissions separately.
         let receive_maximum = handshake::window(plan, version).saturating_mul(2).max(1_000);
         let options = ServerOptions {
             receive_maximum,
@@ -53,16 +53,16 @@ impl Receiver {
         Self { session, inlet, received_at: None, stall: None, has_rest: true, skipping: 0 }
     }
 
-    /// Prepares for the messages of a subscription.
-    pub(super) fn expect_messages(&mut self) {
-        self.inlet.expect_messages();
+    /// Prepares to receive messages from a subscription.
+    pub(super) fn enable_echo_detection(&mut self) {
+        self.inlet.enable_echo_detection();
     }
 
-    /// Begins to skip a publish. Returns the token for the acknowledgement.
+    /// Starts skipping a publish. Returns the token for acknowledging it.
     pub(super) fn skip(
         &mut self,
         context: &LinkContext<'_>,
-        Oversized { topic, len, stand_in }: &Oversized,
+        OversizedPublish { topic, len, stand_in }: &OversizedPublish,
         rules: &Rules,
         out: &mut Vec<u8>,
     ) -> Result<Option<PublishToken>, Violation> {
@@ -74,17 +74,17 @@ impl Receiver {
         *context.bridge.counters.lock().refused_here.entry("too_large".to_owned()).or_default() += 1;
         let Decoded::Packet { packet, .. } = codec::decode(stand_in, rules)? else { return Ok(None) };
         let step = self.session.handle(packet, out)?;
-        Ok(if let Step::Publish { token, .. } = step { token } else { None })
+        Ok(if let SessionStep::Publish { token, .. } = step { token } else { None })
     }
 
-    /// Hands publishes to the broker, and counts those that it had seen before.
+    /// Passes publishes to the broker and counts the duplicates.
     pub(super) fn take_in(&mut self, context: &LinkContext<'_>, publishes: Vec<IncomingPublish<'_>>) {
         if !publishes.is_empty() {
             let repeats = self.inlet.publish(publishes);
             let mut counters = context.bridge.counters.lock();
-            counters.looped += repeats[Repeat::Looped as usize];
-            counters.seen += repeats[Repeat::Seen as usize];
-            counters.ring += repeats[Repeat::Ring as usize];
+            counters.looped += repeats[DuplicateReason::Looped as usize];
+            counters.seen += repeats[DuplicateReason::Seen as usize];
+            counters.ring += repeats[DuplicateReason::Ring as usize];
         }
     }
 

@@ -1,4 +1,4 @@
-//! Input and output of a link. The output can wait for a commit.
+//! A link's input and output buffers. Output can be held back until a commit completes.
 
 use std::{
     io,
@@ -13,18 +13,18 @@ use crate::limits::READ_BYTES;
 
 pub(super) struct LinkSocket {
     stream: primer_dial::Link,
-    /// Read buffer, of which the first `filled` bytes are received and not handled.
+    /// Read buffer. The first `filled` bytes have been received but not yet processed.
     pub(super) input: Vec<u8>,
     pub(super) filled: usize,
-    /// Packets that are not being written yet.
+    /// Packets waiting to be written.
     pub(super) output: Vec<u8>,
     writing: Vec<u8>,
-    /// Number of bytes of `writing` that are written.
+    /// Number of bytes of `writing` already written.
     done: usize,
-    /// Commit that `writing` waits for.
+    /// Commit that must complete before `writing` is sent.
     gate: Option<CommitId>,
     is_unflushed: bool,
-    /// Number of bytes that were written on this connection.
+    /// Total bytes written on this connection.
     pub(super) written: u64,
 }
 
@@ -36,12 +36,12 @@ impl LinkSocket {
         Self { stream, input, filled, output, writing, done: 0, gate: None, is_unflushed: false, written: 0 }
     }
 
-    /// Returns the number of bytes that wait to be written.
+    /// Returns the number of bytes waiting to be written.
     pub(super) const fn unwritten(&self) -> usize {
         self.output.len() + self.writing.len() - self.done
     }
 
-    /// Returns the position of the end of the output.
+    /// Returns the stream offset of the end of the output.
     pub(super) const fn end(&self) -> u64 {
         self.written + self.unwritten() as u64
     }
@@ -50,7 +50,7 @@ impl LinkSocket {
         self.unwritten() == 0 && !self.is_unflushed
     }
 
-    /// Reads once. The end of the stream is an error.
+    /// Reads once. End of stream is an error.
     pub(super) fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.input.len() < self.filled + READ_BYTES / 2 || self.filled == 0 && self.input.len() > READ_BYTES {
             self.input.resize(self.filled + READ_BYTES, 0);
@@ -62,7 +62,7 @@ impl LinkSocket {
         Poll::Ready(if free.filled().is_empty() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) })
     }
 
-    /// Writes all output. If `is_dirty` is set, new output waits until all changes of the store are durable.
+    /// Writes all output. If `is_dirty` is set, new output is held until all changes to the store are durable.
     pub(super) fn poll_write(
         &mut self,
         cx: &mut Context<'_>,

@@ -1,4 +1,5 @@
-//! Subscriptions at the remote. The granted filters are stored, so that unwanted ones end after a restart as well.
+//! Subscriptions on the remote. Granted filters are persisted so that unwanted ones can be removed even after a
+//! restart.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,16 +18,16 @@ use primer_mqtt::{
 };
 use tokio::time::Instant;
 
-use super::{context::LinkContext, denied_filters::Suspects, retained_replay::Replay};
-use crate::{bridge::Bridge, handshake::RemoteTerms, limits::PARTS_MAX, plan::Plan};
+use super::{context::LinkContext, denied_filters::SuspectFilters, retained_replay::RetainedReplay};
+use crate::{bridge::Bridge, handshake::RemoteTerms, limits::PARTS_MAX, plan::BridgePlan};
 
-/// Part of the bridge's lasting state: the filters by session.
+/// Persistent state key: the filters of each session.
 const FILTERS: &str = "filters";
 
-/// Possible filters at the remote, each with the confirmed QoS.
+/// Filters that may exist on the remote, each with its confirmed QoS.
 type Filters = BTreeMap<String, Option<u8>>;
 
-/// Filters to ask the remote for, with their QoS, and filters to end, without.
+/// Filters to subscribe to (with a QoS) and to unsubscribe from (without one).
 pub(super) struct Changes {
     pub(super) missing: Vec<(String, Option<QoS>)>,
     pub(super) unwanted: Vec<(String, Option<QoS>)>,
@@ -36,30 +37,30 @@ pub(super) struct Changes {
 pub(super) struct Subscriptions {
     session: String,
     pub(super) known: Filters,
-    /// Running replay of retained messages. After a cut, the next connection asks for it again.
-    pub(super) replay: Option<Replay>,
-    /// Filters of a resumed session whose retained messages may have changed unseen.
+    /// Retained replay in progress. If it is interrupted, the next connection requests it again.
+    pub(super) replay: Option<RetainedReplay>,
+    /// Filters of a resumed session whose retained messages may have changed while the bridge was offline.
     pub(super) stale: BTreeSet<String>,
-    /// Those of `stale` that have yet to be asked for again; `None` until their turn has come.
+    /// The filters in `stale` that still need to be requested again; `None` until the refresh starts.
     pub(super) refreshing: Option<BTreeSet<String>>,
-    /// True once both sides have, or are getting, the retained messages of the other.
+    /// True once each side has, or is receiving, the other's retained messages.
     pub(super) is_reconciled: bool,
-    /// True while no message may be sent, so that a hang-up can only come from a suspect filter.
+    /// True while sending is suspended, so that a disconnect can only be caused by a suspect filter.
     pub(super) is_probing: bool,
-    /// Filters of unanswered requests, with the QoS of a SUBSCRIBE.
+    /// Filters in unanswered requests. Those in a SUBSCRIBE have a QoS.
     pub(super) asked: BTreeMap<PacketId, Vec<(String, Option<QoS>)>>,
-    /// Number of messages to send before a replay. The remote's retained messages must not replace the newer values
-    /// in the outbox.
+    /// Number of messages to send before a replay. The remote's retained messages must not overwrite newer values in
+    /// the outbox.
     pub(super) backlog: usize,
-    /// True while the first SUBSCRIBE of a new session waits for `backlog`.
+    /// True while a new session's first SUBSCRIBE is waiting for `backlog`.
     pub(super) is_held: bool,
-    /// True if the subscriptions have to be compared with the plan.
+    /// True if the subscriptions need to be compared with the plan.
     pub(super) is_due: bool,
-    /// True if all filters are requested again, which MQTT 5.0 allows without a replay.
+    /// True to resubscribe to all filters, which MQTT 5.0 allows without a replay.
     pub(super) is_checking: bool,
-    /// True once the first requests are answered.
+    /// True once the initial requests have been answered.
     pub(super) is_ready: bool,
-    /// True while retained messages wait for the backlog of the remote.
+    /// True while outgoing retained messages wait for the remote's backlog.
     pub(super) has_precedence: bool,
 }
 
@@ -68,7 +69,7 @@ impl Subscriptions {
         bridge: &Bridge,
         index: usize,
         session: &str,
-        plan: &Plan,
+        plan: &BridgePlan,
         terms: &RemoteTerms,
         backlog: usize,
     ) -> Self {
@@ -99,11 +100,11 @@ impl Subscriptions {
         }
     }
 
-    /// Returns the filters to have at the remote, each with its QoS. Shows those that are left out as problems.
+    /// Returns the filters that should exist on the remote, with their QoS. Skipped filters are reported as problems.
     pub(super) fn wanted_filters(
         &mut self,
         context: &LinkContext<'_>,
-        suspects: &Suspects,
+        suspects: &SuspectFilters,
         now: Instant,
     ) -> BTreeMap<String, QoS> {
         let mut wanted = BTreeMap::new();
@@ -119,12 +120,12 @@ impl Subscriptions {
             self.known.remove(&filter);
             let problem =
                 format!("remote closes the connection when subscribing to {filter:?} (hint: check its policy)");
-            context.show_problem(&filter, Some(&problem));
+            context.report_filter_problem(&filter, Some(&problem));
         }
         wanted
     }
 
-    /// Compares the wanted filters with those at the remote. Nothing is held back from here on.
+    /// Compares the wanted filters with those on the remote, and lifts the hold on subscribing.
     pub(super) fn changes(&mut self, context: &LinkContext<'_>, wanted: BTreeMap<String, QoS>) -> Changes {
         let Self { known, is_checking, is_held, refreshing, .. } = self;
         *is_held = false;
@@ -161,7 +162,7 @@ impl Subscriptions {
             let wants_replay = self.refreshing.as_mut().is_some_and(|all| all.remove(filter)) || is_new;
             if wants_replay && subscribes {
                 self.known.entry(filter.clone()).or_default();
-                self.replay.get_or_insert_with(|| Replay::new(now)).filters.insert(filter.clone());
+                self.replay.get_or_insert_with(|| RetainedReplay::new(now)).filters.insert(filter.clone());
             }
             let retain_handling = if wants_replay { RetainHandling::Always } else { RetainHandling::IfNew };
             let no_local = !filter.starts_with(SHARE); // [MQTT-3.8.3-4]
@@ -184,11 +185,11 @@ impl Subscriptions {
         self.asked.insert(packet_id, filters.to_vec());
     }
 
-    /// Records the remote's answer for the filters of a request.
+    /// Records the remote's response for each filter in a request.
     pub(super) fn handle_answer(
         &mut self,
         context: &LinkContext<'_>,
-        suspects: &mut Suspects,
+        suspects: &mut SuspectFilters,
         now: Instant,
         filters: Vec<(String, Option<QoS>)>,
         codes: &[u8],
@@ -198,7 +199,7 @@ impl Subscriptions {
             let code = ReasonCode(codes.get(at).copied().unwrap_or_default());
             let problem = (qos.is_some() && code.is_error())
                 .then(|| format!("remote rejected the subscription to {filter:?}: {code}"));
-            context.show_problem(&filter, problem.as_deref());
+            context.report_filter_problem(&filter, problem.as_deref());
             suspects.handle_answer(&filter);
             if let Some(replay) = self.replay.as_mut().filter(|_| problem.is_some()) {
                 replay.filters.remove(&filter);
@@ -211,11 +212,11 @@ impl Subscriptions {
         }
     }
 
-    /// Stores the filters of the session. The subscriptions are ready once no request is open.
+    /// Persists the session's filters. The subscriptions become ready once no request is pending.
     pub(super) fn store(&mut self, context: &LinkContext<'_>, has_said_goodbye: bool) {
         let Self { session, known, replay, stale, asked, is_ready, is_probing, .. } = self;
         *is_ready |= asked.is_empty() && !*is_probing;
-        // The next connection asks for a stale filter again in any case.
+        // The next connection requests stale filters again anyway.
         let is_replaying = |filter: &String| {
             !stale.contains(filter) && replay.as_ref().is_some_and(|replay| replay.filters.contains(filter))
         };
@@ -229,11 +230,11 @@ impl Subscriptions {
         }
     }
 
-    pub(super) fn is_asking(&self) -> bool {
+    pub(super) fn has_pending_requests(&self) -> bool {
         !self.asked.is_empty()
     }
 
-    /// Returns the filters of the unanswered SUBSCRIBEs.
+    /// Returns the filters in unanswered SUBSCRIBE packets.
     pub(super) fn unanswered(&self) -> impl Iterator<Item = &String> {
         self.asked.values().flatten().filter(|(_, qos)| qos.is_some()).map(|(filter, _)| filter)
     }

@@ -1,4 +1,4 @@
-//! Messages of the outbox to a sink, one batch at a time.
+//! Sends outbox messages to a sink, one batch at a time.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,79 +12,80 @@ use primer::Delivery;
 use primer_diagnostic::Diagnostic;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::{Sink, Target, Verdict, Write};
+use super::{BatchVerdict, BatchWrite, Sink, SinkTarget};
 use crate::{
-    bridge::{Bridge, Orders},
+    bridge::{Bridge, LinkDirectives},
     definition::Body,
-    endpoint::Remote,
+    endpoint::RemoteKind,
     limits::{BATCH_BULK, BATCH_HTTP, BODY_BYTES, RECORD_BYTES, REFUSAL_PAUSE, SLOWNESS_MAX, STRIKES_MAX},
-    link::Closing,
+    link::GracefulClose,
     outbox::LaneConsumers,
-    plan::Plan,
+    plan::BridgePlan,
     rate_limit::Throttle,
     status::Phase,
     triage::{Attempt, Rejection, RejectionKind, Triage},
 };
 
-/// Reason why sending cannot go on, and the least pause that the remote asks for.
+/// Why sending cannot continue, and the minimum delay that the remote requested.
 type Failure = (Diagnostic, Duration);
 
-/// Knowledge about a remote that outlasts a connection.
+/// What has been learned about a remote, kept across connections.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RemoteHistory {
-    /// Number of recent time-outs, each of which has halved the batch and doubled the patience.
+    /// Number of recent timeouts. Each one halves the batch size and doubles the timeout.
     slowness: u32,
-    /// Number of batches in a row that the remote has rejected with a [vague](RejectionKind::Vague) error.
+    /// Number of consecutive batches that the remote rejected with a [vague](RejectionKind::Vague) error.
     failures: u8,
 }
 
-/// Sender to one address. Dropping the sender returns its batches to the outbox.
+/// Sends batches to one address. Dropping it puts its batches back in the outbox.
 pub(crate) struct Batcher<'b> {
     bridge: &'b Bridge,
     index: usize,
-    plan: Arc<Plan>,
+    plan: Arc<BridgePlan>,
     address: usize,
     lanes: LaneConsumers,
     triage: &'b mut Triage,
     throttle: Throttle,
-    /// The sink, while it is open and no write has it.
+    /// The sink, if it is open and not owned by a write in progress.
     sink: Option<Box<dyn Sink>>,
-    /// Batches to send, oldest first. A rejected batch is split until the rejected messages are alone.
+    /// Batches to send, oldest first. A rejected batch is split until the offending messages are isolated.
     batches: VecDeque<Vec<Attempt>>,
-    /// Write of the first batch, and the time of its start.
-    writing: Option<(Write, Instant)>,
+    /// The write in progress for the first batch, and when it started.
+    writing: Option<(BatchWrite, Instant)>,
     has_progress: bool,
     pub(crate) history: RemoteHistory,
     begun: Instant,
-    /// True if the last batch was a single message, and was rejected. The next one is likely to be rejected as well,
-    /// and sending it alone saves splitting a batch.
+    /// True if the last batch was a single message and was rejected. The next message is likely to be rejected too, and
+    /// sending it on its own avoids splitting a batch.
     sends_singly: bool,
-    /// True once the remote has failed because of a message. The search for the next such message then begins at once.
+    /// True once a message has caused the remote to fail. After that, the search for the next such message starts
+    /// immediately.
     has_found_culprit: bool,
-    /// True if the last batch had a message that is on the disk.
+    /// True if the last batch contained a message that is stored on disk.
     was_stored: bool,
 }
 
 /// Returns the maximum number of messages in a batch.
-fn batch_max(plan: &Plan) -> usize {
+fn batch_max(plan: &BridgePlan) -> usize {
     match plan.remote() {
-        Remote::Http { .. } if plan.definition.body == Body::Payload => 1,
-        Remote::Http { .. } => plan.definition.batch.unwrap_or(BATCH_HTTP),
+        RemoteKind::Http { .. } if plan.definition.body == Body::Payload => 1,
+        RemoteKind::Http { .. } => plan.definition.batch.unwrap_or(BATCH_HTTP),
         _ => plan.definition.batch.unwrap_or(BATCH_BULK),
     }
 }
 
-/// Returns the number of messages to lease: a batch, and the next one from the disk.
-fn prefetch(plan: &Plan) -> usize {
+/// Returns how many messages to lease: one batch, plus the next one to read from disk.
+fn prefetch(plan: &BridgePlan) -> usize {
     2 * batch_max(plan).max(BATCH_HTTP)
 }
 
-/// Estimates the bytes that a message adds to a batch.
-fn weight(plan: &Plan, delivery: &Delivery) -> usize {
+/// Estimates how many bytes a message adds to a batch.
+fn estimated_batch_bytes(plan: &BridgePlan, delivery: &Delivery) -> usize {
     let len = delivery.message().len();
     match plan.remote() {
-        Remote::Http { .. } if plan.definition.body == Body::Json => 2 * len,
-        Remote::Kafka { .. } => len + RECORD_BYTES,
+        RemoteKind::Http { .. } if plan.definition.body == Body::Json => 2 * len,
+        RemoteKind::Kafka { .. } => len + RECORD_BYTES,
         _ => len,
     }
 }
@@ -93,7 +94,7 @@ impl<'b> Batcher<'b> {
     pub(crate) fn new(
         bridge: &'b Bridge,
         index: usize,
-        orders: &Orders,
+        orders: &LinkDirectives,
         address: usize,
         history: RemoteHistory,
         triage: &'b mut Triage,
@@ -118,7 +119,7 @@ impl<'b> Batcher<'b> {
         }
     }
 
-    pub(crate) fn follow(&mut self, orders: &Orders, is_retry: bool) {
+    pub(crate) fn follow(&mut self, orders: &LinkDirectives, is_retry: bool) {
         self.plan = Arc::clone(&orders.plan);
         self.lanes.change(&orders.lanes, prefetch(&self.plan));
         if is_retry {
@@ -127,7 +128,7 @@ impl<'b> Batcher<'b> {
         }
     }
 
-    /// Returns true if the remote has accepted messages.
+    /// Returns true if the remote has accepted any messages.
     pub(crate) const fn has_progress(&self) -> bool {
         self.has_progress
     }
@@ -141,8 +142,8 @@ impl<'b> Batcher<'b> {
         }
     }
 
-    /// Waits for the open write, and sends the backlog if `closing` says so.
-    pub(crate) async fn finish(&mut self, closing: Closing) -> Result<(), Failure> {
+    /// Waits for the write in progress, and sends the backlog if `closing` requests it.
+    pub(crate) async fn finish(&mut self, closing: GracefulClose) -> Result<(), Failure> {
         let rest = async {
             while self.writing.is_some() || closing.sends_backlog && self.lanes.backlog() > 0 {
                 self.step().await?;
@@ -152,8 +153,8 @@ impl<'b> Batcher<'b> {
         timeout_at(closing.until, rest).await.unwrap_or(Ok(()))
     }
 
-    fn target(&self) -> Target {
-        Target {
+    fn target(&self) -> SinkTarget {
+        SinkTarget {
             plan: Arc::clone(&self.plan),
             address: self.address,
             dialer: Arc::clone(&self.bridge.dialer),
@@ -181,14 +182,14 @@ impl<'b> Batcher<'b> {
         let (sink, verdict) = outcome.map_err(|why| (why, Duration::ZERO))?;
         self.sink = Some(sink);
         match verdict {
-            Verdict::Accepted { except } => self.handle_acceptance(except),
-            Verdict::Rejected(rejection) => self.handle_rejection(rejection)?,
-            Verdict::Postponed(rejection, pause) => {
+            BatchVerdict::Accepted { except } => self.handle_acceptance(except),
+            BatchVerdict::Rejected(rejection) => self.handle_rejection(rejection)?,
+            BatchVerdict::Postponed(rejection, pause) => {
                 self.report(&rejection);
                 return Err((rejection.summary.into(), pause));
             }
         }
-        self.show_connected(Some(took));
+        self.report_connected(Some(took));
         if self.triage.is_rejecting_all() && self.plan.endpoints.len() > 1 && self.begun.elapsed() > REFUSAL_PAUSE.max {
             return Err(("remote is rejecting all messages".into(), Duration::ZERO)); // tries the next address
         }
@@ -198,15 +199,15 @@ impl<'b> Batcher<'b> {
     async fn open(&mut self) -> Result<(), Failure> {
         self.sink = Some(self.target().open().await.map_err(|why| (why, Duration::ZERO))?);
         self.bridge.counters.lock().connects += 1;
-        // A remote that answers each write with an error is not connected.
+        // A remote that fails every write doesn't count as connected.
         let has_failed = self.bridge.links.lock().get(&self.index).is_some_and(|state| state.error.is_some());
         if !has_failed || self.lanes.backlog() == 0 {
-            self.show_connected(None);
+            self.report_connected(None);
         }
         Ok(())
     }
 
-    /// Waits for the rate limit and for messages, and hands the first batch to the sink.
+    /// Waits for the rate limit and for messages, then passes the first batch to the sink.
     async fn begin_write(&mut self) {
         if let Some(at) = self.throttle.wait_until(Instant::now()) {
             sleep_until(at).await;
@@ -221,8 +222,8 @@ impl<'b> Batcher<'b> {
             };
             self.batches.extend(batch.filter(|batch| !batch.is_empty()));
         }
-        // A crash must neither repeat the last batch as well, nor forget a message that the remote has. Neither applies
-        // to QoS 0 messages that are only in memory.
+        // Sync first, so that a crash neither repeats the previous batch as well nor loses a message that the remote
+        // already has. Neither applies to QoS 0 messages that are only in memory.
         let is_stored = self.batches.front().is_some_and(|batch| !batch.iter().all(|attempt| attempt.is_unpromised()));
         if is_stored || self.was_stored {
             // A disk failure raises its own alarm, and must not hold messages back.
@@ -240,7 +241,7 @@ impl<'b> Batcher<'b> {
         self.writing = Some((write, Instant::now()));
     }
 
-    /// Takes the next batch. It is empty if all of its messages have expired.
+    /// Dequeues the next batch. It is empty if all of its messages have expired.
     fn poll_batch(&mut self, cx: &std::task::Context<'_>) -> Poll<Vec<Attempt>> {
         let definition = &self.plan.definition;
         let now = Instant::now();
@@ -254,7 +255,7 @@ impl<'b> Batcher<'b> {
         while batch.len() < count
             && let Some(attempt) = self.triage.next(cx, now, &mut self.lanes, |_| false)
         {
-            let len = weight(&self.plan, &attempt);
+            let len = estimated_batch_bytes(&self.plan, &attempt);
             if attempt.message().is_expired(now_ms) {
                 has_expired = true;
                 drop(self.triage.withdraw(attempt).release()); // the queue counts it
@@ -266,7 +267,7 @@ impl<'b> Batcher<'b> {
                 batch.push(attempt);
             }
         }
-        // Expired suspects change the deadline and the problems of the triage, so the caller has to look again.
+        // Expired suspects change the triage's deadline and reported problems, so the caller must check again.
         if has_expired {
             self.bridge.show(self.index, |state| self.triage.report(&mut state.problems));
         }
@@ -277,7 +278,7 @@ impl<'b> Batcher<'b> {
         let now = Instant::now();
         let rejections = BTreeMap::from_iter(except);
         let mut accepted = Vec::new();
-        // The rejections come first, so that all messages that were accepted along with them count against them.
+        // Handle rejections first, so that every message accepted in the same batch counts as evidence against them.
         for (index, attempt) in self.batches.pop_front().into_iter().flatten().enumerate() {
             match rejections.get(&index) {
                 Some(rejection) => drop(self.triage.handle_rejection(now, &mut self.lanes, attempt, rejection)),
@@ -295,10 +296,10 @@ impl<'b> Batcher<'b> {
         }
     }
 
-    /// Splits a rejected batch, or passes its only message to the triage.
+    /// Splits a rejected batch, or passes it to triage if it has only one message.
     ///
-    /// A vague error usually means that the remote is down for a moment. The whole batch is therefore retried a few times
-    /// first, which keeps the order and spares the remote.
+    /// A vague error usually means that the remote is briefly down, so the whole batch is retried a few times first.
+    /// This preserves order and reduces the load on the remote.
     fn handle_rejection(&mut self, rejection: Rejection) -> Result<(), Failure> {
         if rejection.kind == RejectionKind::Vague {
             self.history.failures = self.history.failures.saturating_add(1);
@@ -319,7 +320,7 @@ impl<'b> Batcher<'b> {
         Ok(())
     }
 
-    /// Counts a rejection that ends the connection, and logs the first of each reason.
+    /// Counts a rejection that ends the connection, and logs it unless the reason is the same as last time.
     fn report(&self, refusal: &Rejection) {
         self.bridge.count_refusal(&refusal.reason);
         self.bridge.show(self.index, |state| {
@@ -329,7 +330,7 @@ impl<'b> Batcher<'b> {
         });
     }
 
-    fn show_connected(&self, took: Option<Duration>) {
+    fn report_connected(&self, took: Option<Duration>) {
         self.bridge.show(self.index, |state| {
             if state.phase != Phase::Connected {
                 tracing::info!(address = state.address, "connected to remote");

@@ -1,4 +1,4 @@
-//! HTTP as a sink: a POST for each batch.
+//! HTTP sink: one POST per batch.
 
 use std::time::Duration;
 
@@ -15,30 +15,30 @@ use primer_dial::http::{Connection, read_body};
 use serde_json::{Map, Value, json};
 use tokio::time::timeout;
 
-use super::{Sink, Target, Verdict, Write};
+use super::{BatchVerdict, BatchWrite, Sink, SinkTarget};
 use crate::{
     cloud::percent_encoded,
     definition::Body,
-    endpoint::{Endpoint, Remote},
+    endpoint::{Endpoint, RemoteKind},
     handshake,
     limits::{RESPONSE_BYTES, RESPONSE_TIMEOUT, RETRY_AFTER_MAX},
-    plan::Plan,
+    plan::BridgePlan,
     triage::{Attempt, Rejection, RejectionKind},
 };
 
 #[derive(Debug)]
-struct Answer {
+struct HttpReply {
     status: StatusCode,
     retry_after: Duration,
-    /// Beginning of the body.
+    /// Start of the response body.
     text: String,
-    /// Connection for the next request; `None` if the body has not ended.
+    /// Connection to reuse for the next request, or `None` if the body was not read to the end.
     connection: Option<Connection>,
 }
 
-/// Reason why a request got no response.
+/// Why a request got no response.
 #[derive(Debug)]
-enum NoAnswer {
+enum NoResponse {
     Closed(String),
     TimedOut,
 }
@@ -48,21 +48,21 @@ pub(super) struct Http {
 }
 
 impl Http {
-    pub(super) async fn open(target: &Target) -> Result<Self, Diagnostic> {
+    pub(super) async fn open(target: &SinkTarget) -> Result<Self, Diagnostic> {
         Ok(Self { connection: Some(connect(target).await?) })
     }
 
     async fn post(
         &mut self,
-        target: &Target,
+        target: &SinkTarget,
         request: impl Fn() -> Result<Request<Bytes>, Diagnostic>,
-    ) -> Result<Verdict, Diagnostic> {
+    ) -> Result<BatchVerdict, Diagnostic> {
         let mut result = match self.connection.take().filter(|known| !known.is_closed()) {
             Some(known) => exchange(target.patience, known, request()?).await,
-            None => Err(NoAnswer::Closed(String::new())),
+            None => Err(NoResponse::Closed(String::new())),
         };
-        // A server may close an idle connection at any time, so only a new one counts.
-        if matches!(result, Err(NoAnswer::Closed(_))) {
+        // A server may close an idle connection at any time, so only a failure on a new connection counts.
+        if matches!(result, Err(NoResponse::Closed(_))) {
             result = exchange(target.patience, connect(target).await?, request()?).await;
         }
         match result {
@@ -72,24 +72,24 @@ impl Http {
                 Ok(verdict)
             }
             // The service may have crashed on one of the messages.
-            Err(NoAnswer::Closed(error)) => Ok(Verdict::Rejected(Rejection {
+            Err(NoResponse::Closed(error)) => Ok(BatchVerdict::Rejected(Rejection {
                 kind: RejectionKind::Vague,
                 reason: "hang_up".to_owned(),
                 summary: format!("HTTP request failed: {error}"),
                 detail: String::new(),
             })),
-            Err(NoAnswer::TimedOut) => Err("HTTP request timed out (`ack_timeout`)".into()),
+            Err(NoResponse::TimedOut) => Err("HTTP request timed out (`ack_timeout`)".into()),
         }
     }
 }
 
 impl Sink for Http {
-    fn write(mut self: Box<Self>, target: Target, batch: &[Attempt]) -> Write {
+    fn write(mut self: Box<Self>, target: SinkTarget, batch: &[Attempt]) -> BatchWrite {
         let (body, content_type) = body(&target.plan, batch);
         let body = Bytes::from(body);
         let topic = batch.first().map(|first| percent_encoded(&target.plan.map_out(first.topic()).0, "/"));
         let topic = topic.unwrap_or_default();
-        Write::new(body.len(), async move {
+        BatchWrite::new(body.len(), async move {
             let password = handshake::password(&target.plan).await?;
             let request =
                 || request(&target.plan, target.endpoint(), &topic, password.as_deref(), &content_type, body.clone());
@@ -99,11 +99,11 @@ impl Sink for Http {
     }
 }
 
-impl Answer {
-    fn verdict(&self) -> Verdict {
+impl HttpReply {
+    fn verdict(&self) -> BatchVerdict {
         let status = self.status;
         if status.is_success() {
-            return Verdict::Accepted { except: Vec::new() };
+            return BatchVerdict::Accepted { except: Vec::new() };
         }
         let rejection = Rejection {
             kind: if status.is_client_error() { RejectionKind::Specific } else { RejectionKind::Vague },
@@ -111,32 +111,36 @@ impl Answer {
             summary: format!("remote returned HTTP {status}"),
             detail: self.text.clone(),
         };
-        // These are about the address, the login or the load, and never about a message.
+        // These statuses concern the address, the credentials or server load, never a message.
         let is_unrelated = status.as_u16() < 400 || matches!(status.as_u16(), 401 | 407 | 408 | 429 | 503);
         if is_unrelated || !self.retry_after.is_zero() {
-            Verdict::Postponed(rejection, self.retry_after)
+            BatchVerdict::Postponed(rejection, self.retry_after)
         } else {
-            Verdict::Rejected(rejection)
+            BatchVerdict::Rejected(rejection)
         }
     }
 }
 
-async fn connect(target: &Target) -> Result<Connection, Diagnostic> {
+async fn connect(target: &SinkTarget) -> Result<Connection, Diagnostic> {
     Connection::open((target.dialer)(target.endpoint().server.clone()).await?).await
 }
 
-async fn exchange(patience: Duration, mut connection: Connection, request: Request<Bytes>) -> Result<Answer, NoAnswer> {
+async fn exchange(
+    patience: Duration,
+    mut connection: Connection,
+    request: Request<Bytes>,
+) -> Result<HttpReply, NoResponse> {
     let (head, body) = match timeout(patience, connection.send(request)).await {
         Ok(Ok(response)) => response.into_parts(),
-        Ok(Err(error)) => return Err(NoAnswer::Closed(error.to_string())),
-        Err(_) => return Err(NoAnswer::TimedOut),
+        Ok(Err(error)) => return Err(NoResponse::Closed(error.to_string())),
+        Err(_) => return Err(NoResponse::TimedOut),
     };
     let body = timeout(RESPONSE_TIMEOUT, read_body(body, RESPONSE_BYTES.0)).await.ok().and_then(Result::ok);
     let connection = body.is_some().then_some(connection);
     let body = body.unwrap_or_default();
     let text = String::from_utf8_lossy(&body[..body.len().min(RESPONSE_BYTES.1)]).trim().escape_debug().to_string();
     let retry_after = head.headers.get(RETRY_AFTER).and_then(|value| retry_after(value.to_str().ok()?));
-    Ok(Answer {
+    Ok(HttpReply {
         status: head.status,
         retry_after: retry_after.unwrap_or_default().min(RETRY_AFTER_MAX),
         text,
@@ -144,14 +148,14 @@ async fn exchange(patience: Duration, mut connection: Connection, request: Reque
     })
 }
 
-/// Reads seconds or a date (RFC 9110, 10.2.3).
+/// Parses a number of seconds or an HTTP date (RFC 9110, 10.2.3).
 fn retry_after(value: &str) -> Option<Duration> {
     let by_date = || httpdate::parse_http_date(value).ok()?.duration_since(primer::internal::system::wall_time()).ok();
     value.trim().parse().ok().map(Duration::from_secs).or_else(by_date)
 }
 
 fn request(
-    plan: &Plan,
+    plan: &BridgePlan,
     Endpoint { server, remote, .. }: &Endpoint,
     topic: &str,
     password: Option<&str>,
@@ -167,7 +171,7 @@ fn request(
     };
     let place = server.place();
     let host = place.strip_suffix(if server.is_tls() { ":443" } else { ":80" }).unwrap_or(&place);
-    let path = if let Remote::Http { target } = remote { target.as_str() } else { "/" };
+    let path = if let RemoteKind::Http { target } = remote { target.as_str() } else { "/" };
     let mut request = Request::post(path).body(body).map_err(|error| error.to_string())?;
     let own = [
         (HOST, Some(host)),
@@ -185,24 +189,25 @@ fn request(
 }
 
 /// Returns the body and the content type for a batch.
-fn body(plan: &Plan, batch: &[Attempt]) -> (Vec<u8>, String) {
+fn body(plan: &BridgePlan, batch: &[Attempt]) -> (Vec<u8>, String) {
     match (plan.definition.body, batch) {
         (Body::Payload, [one]) => {
             (one.payload().to_vec(), one.content_type().unwrap_or("application/octet-stream").to_owned())
         }
         (Body::Lines | Body::Payload, _) => {
-            let lines =
-                batch.iter().flat_map(|one| [one.payload().strip_suffix(b"\n").unwrap_or(one.payload()), b"\n"]);
+            let lines = batch
+                .iter()
+                .flat_map(|attempt| [attempt.payload().strip_suffix(b"\n").unwrap_or(attempt.payload()), b"\n"]);
             (lines.collect::<Vec<_>>().concat(), "text/plain; charset=utf-8".to_owned())
         }
         (Body::Json, _) => {
-            let all: Value = batch.iter().map(|one| object(plan, one)).collect();
+            let all: Value = batch.iter().map(|attempt| object(plan, attempt)).collect();
             (all.to_string().into_bytes(), "application/json".to_owned())
         }
     }
 }
 
-fn object(plan: &Plan, delivery: &Delivery) -> Value {
+fn object(plan: &BridgePlan, delivery: &Delivery) -> Value {
     let topic = plan.map_out(delivery.topic()).0;
     let sent = delivery.sent();
     let mut all = json!({"topic": topic, "time_ms": delivery.time_unix_ms(), "qos": sent.qos, "retain": sent.retain});

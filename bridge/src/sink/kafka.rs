@@ -1,7 +1,7 @@
-//! Kafka as a sink: at least once, and in order for each key.
+//! Kafka sink: at-least-once delivery, ordered per key.
 //!
-//! A batch is split by partition, and the next batch waits until all in-sync replicas have every part. After a failure
-//! the whole batch comes again, and readers tell the repetitions by the header `primer-id`.
+//! A batch is split by partition, and the next batch waits until all in-sync replicas have every part. After a failure,
+//! the whole batch is resent, and consumers can detect duplicates by the `primer-id` header.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -21,10 +21,10 @@ use rskafka::{
 };
 use tokio::time::Instant;
 
-use super::{Sink, Target, Verdict, Write, id::MessageUuid};
+use super::{BatchVerdict, BatchWrite, Sink, SinkTarget, id::MessageUuid};
 use crate::{
     definition::Sasl,
-    endpoint::{KAFKA_TOPIC_CHARS_MAX, Remote, is_kafka_char},
+    endpoint::{KAFKA_TOPIC_CHARS_MAX, RemoteKind, is_kafka_char},
     handshake,
     limits::{METADATA_AGE, TOPICS_MAX},
     triage::{Attempt, Rejection, RejectionKind},
@@ -32,27 +32,27 @@ use crate::{
 
 pub(super) struct Kafka {
     client: Client,
-    /// Partitions by topic. A topic that Kafka does not have, and does not create, has none.
+    /// Cached partitions by topic. The list is empty for a topic that doesn't exist and that Kafka won't create.
     topics: BTreeMap<String, Vec<PartitionClient>>,
-    /// Time at which `topics` was empty.
+    /// When `topics` was last cleared.
     known_since: Instant,
 }
 
 /// Records for one topic.
 #[derive(Default)]
-struct Part {
+struct TopicBatch {
     records: Vec<Record>,
     /// Index of each record in the batch.
     indexes: Vec<usize>,
-    /// True if one of the records was rejected before.
+    /// True if any of the records has been rejected before.
     has_retry: bool,
 }
 
 impl Kafka {
-    pub(super) async fn open(target: &Target) -> Result<Self, Diagnostic> {
+    pub(super) async fn open(target: &SinkTarget) -> Result<Self, Diagnostic> {
         let definition = &target.plan.definition;
         let server = &target.endpoint().server;
-        // The client follows a change of leaders by itself, and then gives up early enough to tell why.
+        // The client follows leader changes automatically, but should give up early enough to report why it failed.
         let backoff = BackoffConfig {
             init_backoff: Duration::from_millis(50),
             max_backoff: Duration::from_secs(1),
@@ -76,14 +76,16 @@ impl Kafka {
         Ok(Self { client, topics: BTreeMap::new(), known_since: Instant::now() })
     }
 
-    async fn produce(&mut self, parts: BTreeMap<String, Part>) -> Result<Verdict, Error> {
+    async fn produce(&mut self, parts: BTreeMap<String, TopicBatch>) -> Result<BatchVerdict, Error> {
         if self.known_since.elapsed() > METADATA_AGE || self.topics.len() > TOPICS_MAX {
             self.topics.clear();
             self.known_since = Instant::now();
         }
-        // Only a retry looks for a missing topic again. A new record would overtake the rejected ones if it found it.
-        let is_stale =
-            |topic: &String, part: &Part| self.topics.get(topic).is_none_or(|known| known.is_empty() && part.has_retry);
+        // Only a retry looks up a missing topic again. If a new record found the topic, it would overtake the rejected
+        // ones.
+        let is_stale = |topic: &String, part: &TopicBatch| {
+            self.topics.get(topic).is_none_or(|known| known.is_empty() && part.has_retry)
+        };
         let stale = parts.iter().filter(|(topic, part)| is_stale(topic, part)).map(|(topic, _)| topic);
         let look_up =
             async |topic: &String| Ok::<_, Error>((topic.clone(), find_partitions(&self.client, topic).await?));
@@ -101,7 +103,7 @@ impl Kafka {
             let mut shares = vec![(Vec::new(), Vec::new()); partitions.len()];
             for (index, record) in part.indexes.into_iter().zip(part.records) {
                 let (indexes, records) =
-                    &mut shares[partition_of(record.key.as_deref().unwrap_or_default(), partitions.len())];
+                    &mut shares[partition_for_key(record.key.as_deref().unwrap_or_default(), partitions.len())];
                 indexes.push(index);
                 records.push(record);
             }
@@ -110,41 +112,41 @@ impl Kafka {
                 result.map_err(|error| (partition.topic().to_owned(), indexes, error))
             }));
         }
-        // All requests end before the next ones begin, so that none overtakes another.
+        // Wait for all requests before starting the next ones, so that none overtakes another.
         let results = join_all(requests).await;
         for (topic, indexes, error) in results.into_iter().filter_map(Result::err) {
             if !error_is(&error, &[ProtocolError::TopicAuthorizationFailed]) {
-                return verdict_of(error);
+                return classify_produce_error(error);
             }
             except.extend(indexes.into_iter().map(|index| (index, unknown_topic(&topic))));
             self.topics.insert(topic, Vec::new());
         }
-        Ok(Verdict::Accepted { except })
+        Ok(BatchVerdict::Accepted { except })
     }
 }
 
 impl Sink for Kafka {
-    fn write(mut self: Box<Self>, target: Target, batch: &[Attempt]) -> Write {
-        let mut parts = BTreeMap::<String, Part>::new();
+    fn write(mut self: Box<Self>, target: SinkTarget, batch: &[Attempt]) -> BatchWrite {
+        let mut parts = BTreeMap::<String, TopicBatch>::new();
         for (index, delivery) in batch.iter().enumerate() {
-            let part = parts.entry(topic_of(&target, delivery)).or_default();
+            let part = parts.entry(kafka_topic_for(&target, delivery)).or_default();
             part.has_retry |= delivery.last_rejection().is_some();
             part.indexes.push(index);
             part.records.push(record(&target, delivery));
         }
         let bytes = parts.values().flat_map(|part| &part.records).map(Record::approximate_size).sum();
-        Write::new(bytes, async move {
+        BatchWrite::new(bytes, async move {
             let verdict = target.in_time(async { self.produce(parts).await.map_err(|error| words(&error)) }).await?;
             Ok((self as Box<dyn Sink>, verdict))
         })
     }
 }
 
-/// Returns the partitions of a topic, in order; none if Kafka neither has nor creates the topic.
+/// Returns a topic's partitions in order, or an empty list if the topic doesn't exist and Kafka won't create it.
 async fn find_partitions(client: &Client, topic: &str) -> Result<Vec<PartitionClient>, Error> {
     use ProtocolError::{InvalidTopicException, TopicAuthorizationFailed, UnknownTopicOrPartition};
-    // Asking for a topic by name creates it, if the cluster allows that. Waiting for it here would hold up the other
-    // topics, so its records are rejected for now, and their retry finds the topic.
+    // Requesting a topic by name creates it if the cluster allows that. Waiting for it here would hold up the other
+    // topics, so its records are rejected for now and find the topic when they are retried.
     match client.partition_client(topic, 0, UnknownTopicHandling::Error).await {
         Err(error) if error_is(&error, &[UnknownTopicOrPartition, InvalidTopicException, TopicAuthorizationFailed]) => {
             return Ok(Vec::new());
@@ -152,7 +154,7 @@ async fn find_partitions(client: &Client, topic: &str) -> Result<Vec<PartitionCl
         other => drop(other?),
     }
     let found = client.list_topics().await?.into_iter().find(|known| known.name == topic);
-    // A broker also reports an unknown partition while it moves to another broker.
+    // A broker also reports a partition as unknown while it is moving to another broker.
     let partition = |index| client.partition_client(topic, index, UnknownTopicHandling::Retry);
     try_join_all(found.into_iter().flat_map(|found| found.partitions).map(partition)).await
 }
@@ -161,10 +163,10 @@ fn error_is(error: &Error, codes: &[ProtocolError]) -> bool {
     matches!(error, Error::ServerError { protocol_error, .. } if codes.contains(protocol_error))
 }
 
-/// Returns the Kafka topic of a message.
-fn topic_of(target: &Target, delivery: &Delivery) -> String {
+/// Returns the Kafka topic for a message.
+fn kafka_topic_for(target: &SinkTarget, delivery: &Delivery) -> String {
     let mapping = target.plan.route_out(delivery.topic()).map(|route| &route.mapping);
-    if let Remote::Kafka { topic: Some(topic) } = &target.endpoint().remote
+    if let RemoteKind::Kafka { topic: Some(topic) } = &target.endpoint().remote
         && mapping.is_none_or(|mapping| mapping.to.is_none())
     {
         return topic.clone();
@@ -178,14 +180,14 @@ fn topic_of(target: &Target, delivery: &Delivery) -> String {
     mapped.chars().map(legal).take(KAFKA_TOPIC_CHARS_MAX).collect()
 }
 
-fn record(target: &Target, delivery: &Delivery) -> Record {
+fn record(target: &SinkTarget, delivery: &Delivery) -> Record {
     let topic = delivery.topic();
     let key = target.plan.route_out(topic).map_or(topic.into(), |route| route.key.apply(topic));
     let id = MessageUuid::of(delivery).to_string();
     let given = delivery.headers().filter(|(name, _)| *name != VIA);
     let content_type = delivery.content_type().map(|value| ("content-type", value));
     let headers = given.chain(content_type).chain([("primer-id", id.as_str()), ("primer-topic", topic)]);
-    // The deletion of a retained message is a tombstone, which deletes the key from a compacted topic.
+    // Deleting a retained message produces a tombstone, which removes the key from a compacted topic.
     let is_deletion = delivery.sent().retain && delivery.payload().is_empty();
     Record {
         key: Some(key.into_owned().into_bytes()),
@@ -195,8 +197,8 @@ fn record(target: &Target, delivery: &Delivery) -> Record {
     }
 }
 
-/// Returns the partition of a key, as Kafka's own partitioner does: by MurmurHash2 (Appleby, 2008) with Kafka's seed.
-fn partition_of(key: &[u8], partitions: usize) -> usize {
+/// Returns the partition for a key. Matches Kafka's own partitioner: MurmurHash2 (Appleby, 2008) with Kafka's seed.
+fn partition_for_key(key: &[u8], partitions: usize) -> usize {
     const SEED: u32 = 0x9747_B28C;
     const FACTOR: u32 = 0x5BD1_E995;
     let (words, rest) = key.as_chunks();
@@ -219,8 +221,8 @@ fn unknown_topic(topic: &str) -> Rejection {
     Rejection { kind: RejectionKind::Vague, reason: "unknown_topic".to_owned(), summary, detail: String::new() }
 }
 
-/// Returns a rejection if a record has caused the error, and otherwise the error.
-fn verdict_of(error: Error) -> Result<Verdict, Error> {
+/// Converts an error caused by a record into a rejection. Other errors are returned unchanged.
+fn classify_produce_error(error: Error) -> Result<BatchVerdict, Error> {
     let Error::ServerError { protocol_error, error_message, .. } = &error else { return Err(error) };
     let reason = match protocol_error {
         ProtocolError::MessageTooLarge | ProtocolError::RecordListTooLarge => "too_large",
@@ -228,7 +230,7 @@ fn verdict_of(error: Error) -> Result<Verdict, Error> {
         _ => return Err(error),
     };
     let summary = format!("Kafka rejected a record ({protocol_error})");
-    Ok(Verdict::Rejected(Rejection {
+    Ok(BatchVerdict::Rejected(Rejection {
         kind: RejectionKind::Specific,
         reason: reason.to_owned(),
         summary,
@@ -236,7 +238,7 @@ fn verdict_of(error: Error) -> Result<Verdict, Error> {
     }))
 }
 
-/// Returns the first cause of an error, since the client wraps it in all that it has tried.
+/// Reports an error's root cause, since the client wraps it in a record of everything it tried.
 fn words(error: &Error) -> Diagnostic {
     let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
     let first = causes.last().map(ToString::to_string).unwrap_or_default();

@@ -1,6 +1,6 @@
-//! Remotes that take messages in batches: HTTP services, PostgreSQL and Kafka.
+//! Remotes that accept messages in batches: HTTP services, PostgreSQL and Kafka.
 //!
-//! A [`Sink`] knows how to write one batch. The [`Batcher`] does the rest for all sinks: it takes the messages from the
+//! A [`Sink`] knows how to write one batch. The [`Batcher`] does the rest for all sinks: it dequeues messages from the
 //! outbox, isolates those that the remote rejects, and settles them.
 
 mod batcher;
@@ -23,68 +23,69 @@ use primer_diagnostic::Diagnostic;
 
 use crate::{
     bridge::Dialer,
-    endpoint::{Endpoint, Remote},
-    plan::Plan,
+    endpoint::{Endpoint, RemoteKind},
+    plan::BridgePlan,
     triage::{Attempt, Rejection},
 };
 
-/// Open connection to a remote.
+/// An open connection to a remote.
 pub(crate) trait Sink: Send {
-    /// Encodes a batch, and returns the write. The write owns the sink, and so outlives a cancelled wait for it.
-    fn write(self: Box<Self>, target: Target, batch: &[Attempt]) -> Write;
+    /// Encodes a batch and returns the write operation. The operation owns the sink, so it survives if a wait for it is
+    /// canceled.
+    fn write(self: Box<Self>, target: SinkTarget, batch: &[Attempt]) -> BatchWrite;
 }
 
-/// The sink and the remote's answer, or the reason why there is no answer.
-type Outcome = Result<(Box<dyn Sink>, Verdict), Diagnostic>;
+/// The sink and the remote's response, or the reason why there was no response.
+type Outcome = Result<(Box<dyn Sink>, BatchVerdict), Diagnostic>;
 
-/// Write of one batch.
-pub(crate) struct Write {
+/// A write in progress for one batch.
+pub(crate) struct BatchWrite {
     /// Size of the batch, for the rate limit.
     bytes: usize,
     outcome: Pin<Box<dyn Future<Output = Outcome> + Send>>,
 }
 
-impl Write {
+impl BatchWrite {
     fn new(bytes: usize, outcome: impl Future<Output = Outcome> + Send + 'static) -> Self {
         Self { bytes, outcome: Box::pin(outcome) }
     }
 }
 
-/// Answer of a remote to a batch.
+/// A remote's response to a batch.
 #[derive(Debug)]
-enum Verdict {
-    /// The remote has the messages, except for those at these indexes.
+enum BatchVerdict {
+    /// The remote accepted all messages except those at these indexes.
     Accepted { except: Vec<(usize, Rejection)> },
-    /// The remote has rejected the batch, without saying whether one of the messages is the cause.
+    /// The remote rejected the batch without saying whether one of the messages was the cause.
     Rejected(Rejection),
-    /// The remote accepts nothing right now, and asks for at least this pause. No message is blamed.
+    /// The remote is not accepting anything right now and asks for at least this delay. No message is blamed.
     Postponed(Rejection, Duration),
 }
 
-/// One address of a bridge, with all that a sink needs to reach it.
+/// One of a bridge's addresses, with everything a sink needs to reach it.
 #[derive(Clone)]
-pub(crate) struct Target {
-    pub(crate) plan: Arc<Plan>,
+pub(crate) struct SinkTarget {
+    pub(crate) plan: Arc<BridgePlan>,
     /// Index of the address.
     pub(crate) address: usize,
     pub(crate) dialer: Dialer,
-    /// Time for an answer.
+    /// How long to wait for a response.
     pub(crate) patience: Duration,
 }
 
-impl Target {
+impl SinkTarget {
     fn endpoint(&self) -> &Endpoint {
         &self.plan.endpoints[self.address]
     }
 
-    /// Connects, logs in, and makes sure that the remote can take messages as far as that shows without any.
+    /// Connects, logs in and checks that the remote can accept messages, as far as is possible without sending any.
     pub(crate) async fn open(&self) -> Result<Box<dyn Sink>, Diagnostic> {
         Ok(match &self.endpoint().remote {
-            Remote::Http { .. } => Box::new(http::Http::open(self).await?),
+            RemoteKind::Http { .. } => Box::new(http::Http::open(self).await?),
             #[cfg(feature = "postgres")]
-            Remote::Postgres(database) => Box::new(self.in_time(postgres::Postgres::open(self, database)).await?),
+            RemoteKind::Postgres(database) => Box::new(self.in_time(postgres::Postgres::open(self, database)).await?),
             #[cfg(feature = "kafka")]
-            Remote::Kafka { .. } => Box::new(self.in_time(kafka::Kafka::open(self)).await?),
+            RemoteKind::Kafka { .. } => Box::new(self.in_time(kafka::Kafka::open(self)).await?),
             other => return Err(format!("this binary does not support batch writes to {}", other.kind()).into()),
         })
     }

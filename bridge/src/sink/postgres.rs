@@ -1,11 +1,11 @@
-//! PostgreSQL as a sink: a transaction for each batch, and each message exactly once.
+//! PostgreSQL sink: one transaction per batch, with each message stored exactly once.
 //!
-//! Each row has the [identifier](super::id) of its message, under a unique index. The usual batch is one COPY. A bad
-//! row makes it fail as a whole, and so does a row that comes again after a crash. The rows are then inserted one by
-//! one, each behind a savepoint, which leaves out exactly the bad and the repeated ones.
+//! Each row holds its message's [ID](super::id) under a unique index. A batch is normally a single COPY, which fails as
+//! a whole on a bad row or on a row resent after a crash. The rows are then inserted one at a time, each with a
+//! savepoint, which skips exactly the bad and duplicate rows.
 //!
-//! Nothing outlives a transaction, neither a setting nor a prepared statement, because a pooler such as PgBouncer may
-//! give each transaction another connection.
+//! No setting or prepared statement outlives a transaction, because a pooler such as PgBouncer may run each transaction
+//! on a different connection.
 
 use std::{collections::BTreeMap, error::Error as _, pin::pin, time::Duration};
 
@@ -25,29 +25,29 @@ use tokio_postgres::{
 };
 
 use super::{
-    Sink, Target, Verdict, Write,
-    rows::{self, Kind, Row},
-    unverified_tls::Unverified,
+    BatchVerdict, BatchWrite, Sink, SinkTarget,
+    rows::{self, ColumnKind, Row},
+    unverified_tls::UnverifiedStream,
 };
 use crate::{
-    columns::{Source, Table, quoted},
-    endpoint::{Database, Remote},
+    columns::{ColumnSource, Table, quoted},
+    endpoint::{Database, RemoteKind},
     handshake,
     triage::{Attempt, Rejection, RejectionKind},
 };
 
-/// The message SSLRequest (PostgreSQL manual, "Message Formats").
+/// The SSLRequest message (PostgreSQL manual, "Message Formats").
 const TLS_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xD2, 0x16, 0x2F];
 
-/// A commit has to be on the disk before a message leaves the outbox, whatever the server's default is. A deferred
-/// constraint would fail the commit, and not the row.
+/// A commit must be on disk before its messages leave the outbox, regardless of the server's default. Constraints are
+/// checked immediately, because a deferred one would fail the commit rather than the row.
 const BEGIN: &str = "BEGIN; SET CONSTRAINTS ALL IMMEDIATE;
     SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'";
 
-/// Number of single rows that are sent without a wait for an answer.
+/// Number of single-row inserts to send before waiting for the responses.
 const PIPELINED_ROWS: usize = 256;
 
-/// Returns the name and the type of each column of the table `$1`. A domain counts as its base type.
+/// Returns the name and type of each column in table `$1`. Domains resolve to their base type.
 const LIST_TYPES: &str = "
     SELECT a.attname::text, coalesce(nullif(t.typbasetype, 0), t.oid)::regtype::text
     FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid WHERE a.attrelid = to_regclass($1)";
@@ -56,9 +56,9 @@ const HAS_TABLE: &str = "SELECT to_regclass($1) IS NOT NULL";
 const HAS_ROW_SECURITY: &str = "SELECT row_security_active($1)";
 const HAS_TIMESCALE: &str = "SELECT EXISTS (SELECT FROM pg_extension WHERE extname = 'timescaledb')";
 
-/// Returns the key of a unique index of the table `$1` that keeps a message from being stored twice. It has the column
-/// `$2` for the identifier. Each further column has the same value each time: the bridge fills it (`$3`), and never
-/// with null, by its source (`$4`) or by a constraint.
+/// Returns the key of a unique index on table `$1` that prevents a message from being stored twice. The key must
+/// include the ID column `$2`. Any other column must get the same value on every attempt: the bridge fills it (`$3`),
+/// and it is never null, either because of its source (`$4`) or because of a constraint.
 const FIND_KEY: &str = "
     SELECT string_agg(quote_ident(a.attname), ', ')
     FROM pg_index i
@@ -69,38 +69,39 @@ const FIND_KEY: &str = "
         AND bool_and(a.attname = ANY ($3) AND (a.attname = ANY ($4) OR a.attnotnull))
     ORDER BY count(*) LIMIT 1";
 
-/// Classes of SQLSTATE that a single row causes: a wrong value, a constraint, a check option, a value that is too
-/// large, and an exception in a trigger (PostgreSQL manual, "Error Codes").
+/// SQLSTATE classes caused by a single row: an invalid value, a constraint, a check option, an oversized value, or an
+/// exception in a trigger (PostgreSQL manual, "Error Codes").
 const CLASSES_OF_ROWS: [&str; 5] = ["22", "23", "44", "54", "P0"];
 
-/// Classes of SQLSTATE that no row causes: the connection, the state of a transaction, a conflict with another one, a
-/// lack of resources, a lock, an operator, and the system. Extensions report bad values as internal errors too.
+/// SQLSTATE classes that are never caused by a row: connection errors, transaction state, conflicts with other
+/// transactions, insufficient resources, locks, operator intervention and system errors. Internal errors are not
+/// listed, because extensions also use them for bad values.
 const CLASSES_OF_SERVERS: [&str; 7] = ["08", "25", "40", "53", "55", "57", "58"];
 
-/// Functions of the server that refuse a single row with any SQLSTATE: RAISE in a trigger, and row-level security.
+/// Server routines that can reject a single row with any SQLSTATE: RAISE in a trigger, and row-level security.
 const ROUTINES_OF_ROWS: [&str; 2] = ["exec_stmt_raise", "ExecWithCheckOptions"];
 
 pub(super) struct Postgres {
     client: Client,
-    /// Task that moves the bytes. It would outlive the client while a dead server owes an answer.
+    /// The task that drives the connection. Unless aborted, it would outlive the client while waiting on a dead server.
     driver: AbortHandle,
     /// Kind of each column.
-    kinds: Vec<Kind>,
-    /// Table and columns, as they follow INSERT INTO.
+    kinds: Vec<ColumnKind>,
+    /// Table name and column list, as written after INSERT INTO.
     destination: String,
-    /// Clause of an INSERT for a row whose key is in the table.
+    /// INSERT clause for rows whose key already exists.
     on_conflict: String,
-    /// False for an upsert, and if policies apply to the rows.
+    /// False for upserts, and when row-level security policies apply.
     can_copy: bool,
 }
 
-/// Rows of a batch, each with the index of its message.
+/// The rows of a batch, each with its message's index.
 type Rows = [(usize, Row)];
 
 impl Postgres {
-    pub(super) async fn open(target: &Target, database: &Database) -> Result<Self, Diagnostic> {
+    pub(super) async fn open(target: &SinkTarget, database: &Database) -> Result<Self, Diagnostic> {
         let mut config = Config::new();
-        // The stream has TLS already, if it is to have any.
+        // If TLS is wanted, the stream is already encrypted.
         config.user(&database.username).dbname(&database.name).application_name("primer").ssl_mode(SslMode::Disable);
         if let Some(password) = handshake::password(&target.plan).await?.or_else(|| database.password.clone()) {
             config.password(password);
@@ -119,17 +120,17 @@ impl Postgres {
         };
         let key = sink.prepare(table).await.map_err(|error| words(&error))?;
         sink.on_conflict = match table.upsert_key.is_empty() {
-            true => format!("ON CONFLICT ({}) DO NOTHING", key.ok_or_else(|| advice_for_key(table))?),
+            true => format!("ON CONFLICT ({}) DO NOTHING", key.ok_or_else(|| missing_key_error(table))?),
             false => upsert_clause(table),
         };
-        // Missing columns and rights show now, and not only after the first crash.
+        // Surface missing columns and permissions now, rather than after the first crash.
         sink.insert_nothing().await.map_err(|error| words(&error))?;
         Ok(sink)
     }
 
-    /// Creates the table if there is none. Returns the key that keeps a message from being stored twice.
+    /// Creates the table if it doesn't exist. Returns the key that prevents a message from being stored twice.
     async fn prepare(&mut self, table: &Table) -> Result<Option<String>, Error> {
-        // IF NOT EXISTS alone would need the right to create tables.
+        // IF NOT EXISTS alone would require permission to create tables.
         let name = (&table.sql_name as _, Type::TEXT);
         let found = self.client.query_typed_one(HAS_TABLE, std::slice::from_ref(&name)).await?;
         if !found.try_get::<_, bool>(0)? {
@@ -138,11 +139,12 @@ impl Postgres {
         }
         let policies = self.client.query_typed_one(HAS_ROW_SECURITY, std::slice::from_ref(&name)).await?;
         self.can_copy = table.upsert_key.is_empty() && !policies.try_get::<_, bool>(0)?;
-        let mut kinds = BTreeMap::<String, Kind>::new();
+        let mut kinds = BTreeMap::<String, ColumnKind>::new();
         for column in self.client.query_typed(LIST_TYPES, std::slice::from_ref(&name)).await? {
-            kinds.insert(column.try_get(0)?, Kind::of(column.try_get(1)?));
+            kinds.insert(column.try_get(0)?, ColumnKind::of(column.try_get(1)?));
         }
-        self.kinds = table.columns.iter().map(|one| kinds.get(&one.name).copied().unwrap_or(Kind::Other)).collect();
+        self.kinds =
+            table.columns.iter().map(|column| kinds.get(&column.name).copied().unwrap_or(ColumnKind::Other)).collect();
         let id = (&table.columns[0].name as _, Type::TEXT);
         let filled: Vec<&str> = table.columns.iter().map(|column| column.name.as_str()).collect();
         let never_null: Vec<&str> = id_and_time(table).collect();
@@ -154,17 +156,17 @@ impl Postgres {
         format!("INSERT INTO {} {source} {}", self.destination, self.on_conflict)
     }
 
-    /// Fails if the table takes no row at all.
+    /// Fails if the table cannot accept any rows.
     async fn insert_nothing(&self) -> Result<(), Error> {
         let nulls = vec!["NULL"; self.kinds.len()].join(", ");
         self.client.batch_execute(&self.insert(&format!("SELECT {nulls} WHERE false"))).await
     }
 
-    /// Stores all rows that the database takes. Returns the refusals of the others.
+    /// Stores every row that the database accepts, and returns rejections for the rest.
     async fn store(&self, table: &Table, rows: &Rows) -> Result<Vec<(usize, Rejection)>, Error> {
-        match self.in_transaction(self.store_together(table, rows)).await {
+        match self.in_transaction(self.store_in_bulk(table, rows)).await {
             Ok(()) => Ok(Vec::new()),
-            Err(error) if error.as_db_error().is_none_or(is_of_server) => Err(error),
+            Err(error) if error.as_db_error().is_none_or(is_server_error) => Err(error),
             Err(_) => {
                 self.insert_nothing().await?;
                 self.in_transaction(self.store_each(rows)).await
@@ -179,9 +181,9 @@ impl Postgres {
         result
     }
 
-    async fn store_together(&self, table: &Table, rows: &Rows) -> Result<(), Error> {
+    async fn store_in_bulk(&self, table: &Table, rows: &Rows) -> Result<(), Error> {
         if !self.can_copy {
-            let values = Vec::from_iter(last_of_each_key(table, rows).map(rows::literals)).join(",");
+            let values = Vec::from_iter(last_row_per_key(table, rows).map(rows::literals)).join(",");
             return self.client.batch_execute(&self.insert(&format!("VALUES {values}"))).await;
         }
         let columns = list(table.columns.iter().map(|column| column.name.as_str()));
@@ -191,9 +193,9 @@ impl Postgres {
         input.finish().await.map(drop)
     }
 
-    /// Inserts the rows one by one. Returns the refusals, or an error that is not the fault of a row.
+    /// Inserts the rows one at a time. Returns the rejections, or an error if the failure was not caused by a row.
     async fn store_each(&self, rows: &Rows) -> Result<Vec<(usize, Rejection)>, Error> {
-        // Each statement first undoes the one before it, if that has failed. So none has to wait for an answer.
+        // Each statement first rolls back the previous one if it failed, so none has to wait for a response.
         let insert = |(_, row): &(usize, Row)| {
             let insert = self.insert(&format!("VALUES {}", rows::literals(row)));
             let statements = format!("ROLLBACK TO one_row; {insert}; RELEASE one_row; SAVEPOINT one_row");
@@ -205,33 +207,33 @@ impl Postgres {
             let results = join_all(some.iter().map(insert)).await;
             for ((index, _), result) in some.iter().zip(results) {
                 let Err(error) = result else { continue };
-                let Some(said) = error.as_db_error().filter(|said| !is_of_server(said)) else { return Err(error) };
-                refusals.push((*index, refusal_of_row(said)));
+                let Some(said) = error.as_db_error().filter(|said| !is_server_error(said)) else { return Err(error) };
+                refusals.push((*index, row_rejection(said)));
             }
         }
         self.client.batch_execute("ROLLBACK TO one_row").await?;
         Ok(refusals)
     }
 
-    /// Stores rows. A database closes idle connections, and so a closed one is opened again first.
-    async fn write_rows(&mut self, target: &Target, rows: &Rows) -> Result<Verdict, Diagnostic> {
+    /// Stores rows, reconnecting first if the database has closed the idle connection.
+    async fn write_rows(&mut self, target: &SinkTarget, rows: &Rows) -> Result<BatchVerdict, Diagnostic> {
         if rows.is_empty() {
-            return Ok(Verdict::Accepted { except: Vec::new() });
+            return Ok(BatchVerdict::Accepted { except: Vec::new() });
         }
         if self.client.is_closed()
-            && let Remote::Postgres(database) = &target.endpoint().remote
+            && let RemoteKind::Postgres(database) = &target.endpoint().remote
         {
             *self = Self::open(target, database).await?;
         }
         match self.store(&target.plan.table, rows).await {
-            Ok(except) => Ok(Verdict::Accepted { except }),
+            Ok(except) => Ok(BatchVerdict::Accepted { except }),
             Err(error) => error.as_db_error().map(postponement).ok_or_else(|| words(&error)),
         }
     }
 }
 
 impl Sink for Postgres {
-    fn write(mut self: Box<Self>, target: Target, batch: &[Attempt]) -> Write {
+    fn write(mut self: Box<Self>, target: SinkTarget, batch: &[Attempt]) -> BatchWrite {
         let mut rows = Vec::with_capacity(batch.len());
         let mut unfit = Vec::new();
         for (index, delivery) in batch.iter().enumerate() {
@@ -245,9 +247,9 @@ impl Sink for Postgres {
             rows.sort_by_key(|(index, _)| batch[*index].time_unix_ms());
         }
         let bytes = rows.iter().flat_map(|(_, row)| row).flatten().map(|value| value.len() + 1).sum();
-        Write::new(bytes, async move {
+        BatchWrite::new(bytes, async move {
             let mut verdict = target.in_time(self.write_rows(&target, &rows)).await?;
-            if let Verdict::Accepted { except } = &mut verdict {
+            if let BatchVerdict::Accepted { except } = &mut verdict {
                 except.append(&mut unfit);
             }
             Ok((self as Box<dyn Sink>, verdict))
@@ -261,12 +263,12 @@ impl Drop for Postgres {
     }
 }
 
-/// Opens a stream, and asks for TLS unless it is disabled.
-async fn dial(target: &Target, database: &Database) -> Result<Link, Diagnostic> {
+/// Opens a stream and requests TLS unless it is disabled.
+async fn dial(target: &SinkTarget, database: &Database) -> Result<Link, Diagnostic> {
     let server = &target.endpoint().server;
     let plain = Server { tls: Tls { is_off: true, ..Tls::default() }, ..server.clone() };
     let mut stream = (target.dialer)(plain).await?;
-    let Some(config) = handshake::tls_config(server).await? else { return Ok(Unverified::wrap(stream)) };
+    let Some(config) = handshake::tls_config(server).await? else { return Ok(UnverifiedStream::wrap(stream)) };
     let answer = async {
         stream.write_all(&TLS_REQUEST).await?;
         stream.read_u8().await
@@ -274,23 +276,23 @@ async fn dial(target: &Target, database: &Database) -> Result<Link, Diagnostic> 
     match answer.await.map_err(|error| format!("failed to negotiate TLS with the database: {error}"))? {
         b'S' => {
             let wrapped = primer_dial::tls::wrap(&config, server, stream).await;
-            let stream = wrapped.map_err(handshake::in_keys)?;
-            Ok(if server.tls.is_unverified { Unverified::wrap(stream) } else { stream })
+            let stream = wrapped.map_err(handshake::with_bridge_key_names)?;
+            Ok(if server.tls.is_unverified { UnverifiedStream::wrap(stream) } else { stream })
         }
         b'N' if database.requires_tls => Err(Diagnostic::new("database server does not support TLS")
             .with_hint("enable `ssl` on the server, or change `sslmode` in the URL")),
-        b'N' => Ok(Unverified::wrap(stream)),
+        b'N' => Ok(UnverifiedStream::wrap(stream)),
         _ => Err("remote is not a PostgreSQL server".into()),
     }
 }
 
-/// Returns the names of the columns for the identifier and the time.
+/// Returns the names of the ID and time columns.
 fn id_and_time(table: &Table) -> impl Iterator<Item = &str> {
-    let columns = table.columns.iter().filter(|column| matches!(column.source, Source::Id | Source::Time));
+    let columns = table.columns.iter().filter(|column| matches!(column.source, ColumnSource::Id | ColumnSource::Time));
     columns.map(|column| column.name.as_str())
 }
 
-/// Returns names of columns as they stand in SQL.
+/// Formats column names as a quoted, comma-separated SQL list.
 fn list<'n>(names: impl Iterator<Item = &'n str>) -> String {
     Vec::from_iter(names.map(quoted)).join(", ")
 }
@@ -299,24 +301,28 @@ fn upsert_key(table: &Table) -> String {
     list(table.upsert_key.iter().map(|index| table.columns[*index].name.as_str()))
 }
 
-/// The identifier alone also catches a message that has reached this broker twice, at two times. But a table can
-/// become a hypertable only with the time in its key.
+/// A key on the ID alone also catches a message that reached this broker twice at different times. However, a table can
+/// only become a hypertable if its key includes the time.
 fn create_table(table: &Table, has_timescale: bool) -> String {
     let columns = table.columns.iter().map(|column| format!("{} {}", quoted(&column.name), column.sql_type));
     let columns = columns.collect::<Vec<_>>().join(", ");
     let id_key = table.columns.iter().take(1).chain(table.time_column().filter(|_| has_timescale));
-    let key = if table.upsert_key.is_empty() { list(id_key.map(|one| one.name.as_str())) } else { upsert_key(table) };
+    let key =
+        if table.upsert_key.is_empty() { list(id_key.map(|column| column.name.as_str())) } else { upsert_key(table) };
     format!("CREATE TABLE IF NOT EXISTS {} ({columns}, PRIMARY KEY ({key}))", table.sql_name)
 }
 
-/// Returns the clause that lets a row replace the one with its key.
+/// Returns the clause that makes a row replace the existing row with the same key.
 ///
-/// A message can come late: from the dead letters, or behind the live ones. If the table has the time of the publish,
-/// a newer row therefore stays, unless it is from the future of a wrong clock.
+/// A message can arrive late, from the dead letters or behind live messages. If the table stores the publish time, a
+/// newer row is therefore kept, unless a bad clock dated it in the future.
 fn upsert_clause(table: &Table) -> String {
     let names = table.columns.iter().map(|column| quoted(&column.name));
     let changes = Vec::from_iter(names.map(|name| format!("{name} = excluded.{name}"))).join(", ");
-    let time = table.columns.iter().find(|one| one.source == Source::Time && one.sql_type.starts_with("timestamp"));
+    let time = table
+        .columns
+        .iter()
+        .find(|column| column.source == ColumnSource::Time && column.sql_type.starts_with("timestamp"));
     let is_newer = time.map_or_else(
         || "false".to_owned(),
         |time| format!("stored.{0} > excluded.{0} AND stored.{0} <= now()", quoted(&time.name)),
@@ -324,15 +330,15 @@ fn upsert_clause(table: &Table) -> String {
     format!("ON CONFLICT ({}) DO UPDATE SET {changes} WHERE ({is_newer}) IS NOT TRUE", upsert_key(table))
 }
 
-/// Returns the rows that no later row replaces, because one statement must not change a row twice.
-fn last_of_each_key<'r>(table: &Table, rows: &'r Rows) -> impl Iterator<Item = &'r Row> {
+/// Returns only the last row for each key, because one statement cannot update a row twice.
+fn last_row_per_key<'r>(table: &Table, rows: &'r Rows) -> impl Iterator<Item = &'r Row> {
     let key_of = |row: &'r Row| Vec::from_iter(table.upsert_key.iter().map(|index| &row[*index]));
     let last: BTreeMap<_, _> = rows.iter().map(|(index, row)| (key_of(row), *index)).collect();
     let is_last = move |(index, row): &&'r (usize, Row)| table.upsert_key.is_empty() || last[&key_of(row)] == *index;
     rows.iter().filter(is_last).map(|(_, row)| row)
 }
 
-fn advice_for_key(table: &Table) -> Diagnostic {
+fn missing_key_error(table: &Table) -> Diagnostic {
     let name = &table.sql_name;
     let id = quoted(&table.columns[0].name);
     let message = format!("table {name} must have a uuid column {id} with a unique index to prevent duplicate rows");
@@ -343,39 +349,39 @@ fn advice_for_key(table: &Table) -> Diagnostic {
     ))
 }
 
-fn is_in(classes: &[&str], error: &DbError) -> bool {
+fn has_sqlstate_class(classes: &[&str], error: &DbError) -> bool {
     classes.iter().any(|class| error.code().code().starts_with(class))
 }
 
-fn is_of_server(error: &DbError) -> bool {
-    is_in(&CLASSES_OF_SERVERS, error) && !is_of_routine(error)
+fn is_server_error(error: &DbError) -> bool {
+    has_sqlstate_class(&CLASSES_OF_SERVERS, error) && !is_from_row_routine(error)
 }
 
-fn is_of_routine(error: &DbError) -> bool {
+fn is_from_row_routine(error: &DbError) -> bool {
     error.routine().is_some_and(|routine| ROUTINES_OF_ROWS.contains(&routine))
 }
 
-/// Returns true if an error of a single INSERT is about the values of its row.
-fn is_of_row(error: &DbError) -> bool {
-    // The statement is sound without its values, so it points at one that its type cannot read. A type may choose any
-    // SQLSTATE for that, as `ltree` does.
+/// Returns true if an error from a single-row INSERT was caused by the row's values.
+fn is_row_error(error: &DbError) -> bool {
+    // The statement is valid without its values, so the position must point at a value that its type cannot parse. A
+    // type may use any SQLSTATE for that, as `ltree` does.
     let points_at_value = matches!(error.position(), Some(ErrorPosition::Original(_)));
-    points_at_value || is_of_routine(error) || is_in(&CLASSES_OF_ROWS, error)
+    points_at_value || is_from_row_routine(error) || has_sqlstate_class(&CLASSES_OF_ROWS, error)
 }
 
-fn refusal_of_row(error: &DbError) -> Rejection {
+fn row_rejection(error: &DbError) -> Rejection {
     let code = error.code().code();
     let detail = [Some(error.message()), error.detail()].into_iter().flatten().collect::<Vec<_>>().join("; ");
-    let kind = if is_of_row(error) { RejectionKind::Specific } else { RejectionKind::Vague };
+    let kind = if is_row_error(error) { RejectionKind::Specific } else { RejectionKind::Vague };
     Rejection { kind, reason: format!("sql_{code}"), summary: format!("database rejected a row ({code})"), detail }
 }
 
-fn postponement(error: &DbError) -> Verdict {
+fn postponement(error: &DbError) -> BatchVerdict {
     let code = error.code().code();
     let summary = format!("database error: {} ({code})", error.message());
     let detail = error.detail().unwrap_or_default().to_owned();
     let rejection = Rejection { kind: RejectionKind::Vague, reason: format!("sql_{code}"), summary, detail };
-    Verdict::Postponed(rejection, Duration::ZERO)
+    BatchVerdict::Postponed(rejection, Duration::ZERO)
 }
 
 fn words(error: &Error) -> Diagnostic {

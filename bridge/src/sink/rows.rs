@@ -1,27 +1,28 @@
-//! Messages as rows of PostgreSQL. Each value becomes the text that the type of its column reads exactly. Pure.
+//! Converts messages to PostgreSQL rows. Each value is rendered as text that its column's type parses exactly. Performs
+//! no I/O.
 
 use std::{collections::BTreeMap, fmt::Write};
 
 use jiff::Timestamp;
 use primer::Delivery;
-use primer_payload::{Decimal, Tree, read_json, to_strict_json, trim};
+use primer_payload::{Decimal, JsonTree, read_json, to_strict_json, trim};
 
 use super::id::MessageUuid;
 use crate::{
-    columns::Source,
-    plan::Plan,
+    columns::ColumnSource,
+    plan::BridgePlan,
     triage::{Rejection, RejectionKind},
 };
 
-/// Memory that the values of one payload may take.
+/// Memory limit for one parsed payload.
 const TREE_BYTES_MAX: usize = 16 << 20;
 
-/// Texts of the columns; `None` for null.
+/// Column values as text; `None` for null.
 pub(super) type Row = Vec<Option<String>>;
 
-/// Kind of a column, by its type in the database.
+/// Category of a column, based on its database type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ColumnKind {
     Integer,
     /// A float or a `numeric`.
     Fraction,
@@ -32,8 +33,8 @@ pub(super) enum Kind {
     Other,
 }
 
-impl Kind {
-    /// Returns the kind of a type, by the name that `regtype` gives it.
+impl ColumnKind {
+    /// Classifies a type by its `regtype` name.
     pub(super) fn of(sql_type: &str) -> Self {
         match sql_type {
             "smallint" | "integer" | "bigint" => Self::Integer,
@@ -47,7 +48,7 @@ impl Kind {
     }
 }
 
-/// Value of JSON whose numbers have their digits.
+/// A JSON value whose numbers keep their original digits.
 #[derive(Debug)]
 enum Json {
     Null,
@@ -59,7 +60,7 @@ enum Json {
     Object(BTreeMap<String, Self>),
 }
 
-impl Tree for Json {
+impl JsonTree for Json {
     type Members = BTreeMap<String, Self>;
 
     fn null() -> Self {
@@ -96,7 +97,7 @@ impl Tree for Json {
 }
 
 impl Json {
-    /// Returns the value at a path such as `air.t` or `list.0`. A name may have dots itself, as `PM2.5` does.
+    /// Returns the value at a path such as `air.t` or `list.0`. A name may itself contain dots, like `PM2.5`.
     fn find(&self, path: &str) -> Option<&Self> {
         let child = |name: &str| match self {
             Self::Object(members) => members.get(name),
@@ -107,14 +108,14 @@ impl Json {
         child(path).or_else(|| path.rmatch_indices('.').find_map(below))
     }
 
-    /// Returns the text for a column of this kind.
-    fn for_column(&self, kind: Kind) -> Option<String> {
+    /// Renders the value for a column of the given kind.
+    fn for_column(&self, kind: ColumnKind) -> Option<String> {
         Some(match (self, kind) {
             (Self::Null, _) => return None,
-            (_, Kind::Json) => self.to_string(),
-            (Self::Boolean(value), Kind::Integer | Kind::Fraction) => u8::from(*value).to_string(),
+            (_, ColumnKind::Json) => self.to_string(),
+            (Self::Boolean(value), ColumnKind::Integer | ColumnKind::Fraction) => u8::from(*value).to_string(),
             (Self::NotFinite(value), _) => value.to_string(),
-            (Self::Number(digits), Kind::Time) => time_of_epoch(digits).unwrap_or_else(|| digits.clone()),
+            (Self::Number(digits), ColumnKind::Time) => format_epoch(digits).unwrap_or_else(|| digits.clone()),
             (Self::Number(text) | Self::Text(text), _) => text_for_column(text, kind),
             (Self::Boolean(_) | Self::Array(_) | Self::Object(_), _) => self.to_string(),
         })
@@ -138,19 +139,20 @@ impl std::fmt::Display for Json {
     }
 }
 
-/// Returns the row of a message. `kinds` has the kind of each column of the plan.
+/// Builds the row for a message. `kinds` holds the kind of each of the plan's columns.
 ///
 /// # Errors
-/// A column cannot get its value from this message.
-pub(super) fn row(plan: &Plan, kinds: &[Kind], delivery: &Delivery) -> Result<Row, Rejection> {
+/// Returns an error if a column's value cannot be derived from the message.
+pub(super) fn row(plan: &BridgePlan, kinds: &[ColumnKind], delivery: &Delivery) -> Result<Row, Rejection> {
     let columns = &plan.table.columns;
     let payload = delivery.payload();
-    let has_fields = columns.iter().any(|column| matches!(column.source, Source::Field(_)));
+    let has_fields = columns.iter().any(|column| matches!(column.source, ColumnSource::Field(_)));
     let no_json = |error| refusal("no_json", "a column requires JSON, but the payload is not valid JSON", error);
     let json = if has_fields { read_json(payload, TREE_BYTES_MAX).map_err(no_json)? } else { Json::Null };
     let topic = plan.map_out(delivery.topic()).0;
     let text = as_text(trim(payload));
-    let keeps_bytes = columns.iter().any(|column| matches!(column.source, Source::Binary | Source::Payload));
+    let keeps_bytes =
+        columns.iter().any(|column| matches!(column.source, ColumnSource::Binary | ColumnSource::Payload));
 
     let mut row = Row::with_capacity(columns.len());
     for (column, kind) in columns.iter().zip(kinds.iter().copied()) {
@@ -158,29 +160,33 @@ pub(super) fn row(plan: &Plan, kinds: &[Kind], delivery: &Delivery) -> Result<Ro
             || refusal("no_text", "invalid UTF-8 or a null character in the value for a text column", &column.name);
         let converted = |text: &str| text_for_column(text, kind);
         let value = match &column.source {
-            Source::Id => Some(MessageUuid::of(delivery).to_string()),
-            Source::Time if matches!(kind, Kind::Integer | Kind::Fraction) => Some(delivery.time_unix_ms().to_string()),
-            Source::Time => Some(time_of_publish(delivery)),
-            Source::Topic => Some(topic.to_string()),
-            Source::Level(index) => topic.split('/').nth(*index).map(converted),
-            Source::Text if keeps_bytes => text.map(converted),
-            Source::Binary if text.is_some_and(|text| text.len() == payload.len()) => None,
-            Source::Payload | Source::Binary if kind == Kind::Bytes => Some(hexadecimal(payload)),
-            Source::Json if matches!(kind, Kind::Json | Kind::Other) => {
+            ColumnSource::Id => Some(MessageUuid::of(delivery).to_string()),
+            ColumnSource::Time if matches!(kind, ColumnKind::Integer | ColumnKind::Fraction) => {
+                Some(delivery.time_unix_ms().to_string())
+            }
+            ColumnSource::Time => Some(format_publish_time(delivery)),
+            ColumnSource::Topic => Some(topic.to_string()),
+            ColumnSource::Level(index) => topic.split('/').nth(*index).map(converted),
+            ColumnSource::Text if keeps_bytes => text.map(converted),
+            ColumnSource::Binary if text.is_some_and(|text| text.len() == payload.len()) => None,
+            ColumnSource::Payload | ColumnSource::Binary if kind == ColumnKind::Bytes => Some(hexadecimal(payload)),
+            ColumnSource::Json if matches!(kind, ColumnKind::Json | ColumnKind::Other) => {
                 Some(as_text(&to_strict_json(payload)).ok_or_else(no_text)?.to_owned())
             }
-            Source::Json => read_json::<Json>(payload, TREE_BYTES_MAX).map_err(no_json)?.for_column(kind),
-            Source::Text | Source::Payload | Source::Binary => Some(converted(text.ok_or_else(no_text)?)),
-            Source::Field(path) => json.find(path).and_then(|field| field.for_column(kind)),
-            Source::ClientId => delivery.publisher().map(str::to_owned),
-            Source::Qos => Some(delivery.sent().qos.to_string()),
-            Source::Retain => Json::Boolean(delivery.sent().retain).for_column(kind),
-            Source::Property(name) => delivery.header(name).map(converted),
+            ColumnSource::Json => read_json::<Json>(payload, TREE_BYTES_MAX).map_err(no_json)?.for_column(kind),
+            ColumnSource::Text | ColumnSource::Payload | ColumnSource::Binary => {
+                Some(converted(text.ok_or_else(no_text)?))
+            }
+            ColumnSource::Field(path) => json.find(path).and_then(|field| field.for_column(kind)),
+            ColumnSource::ClientId => delivery.publisher().map(str::to_owned),
+            ColumnSource::Qos => Some(delivery.sent().qos.to_string()),
+            ColumnSource::Retain => Json::Boolean(delivery.sent().retain).for_column(kind),
+            ColumnSource::Property(name) => delivery.header(name).map(converted),
         };
         if value.as_ref().is_some_and(|value| value.contains('\0')) {
             return Err(no_text());
         }
-        if kind == Kind::Time && value.as_deref().is_some_and(is_ambiguous_date) {
+        if kind == ColumnKind::Time && value.as_deref().is_some_and(is_ambiguous_date) {
             let summary = "ambiguous date (must start with the year)";
             return Err(refusal("ambiguous_date", summary, &column.name));
         }
@@ -198,36 +204,39 @@ fn refusal(reason: &str, summary: &str, detail: impl std::fmt::Display) -> Rejec
     }
 }
 
-/// Returns true for a date such as `01.07.2026`, which the database would read in the order of its own country.
+/// Returns true for a date such as `01.07.2026`, whose meaning would depend on the database's locale.
 fn is_ambiguous_date(text: &str) -> bool {
     let mut parts = text.trim_start().splitn(3, ['.', '/', '-']);
     let is_day_or_month = |part: &str| part.len() <= 2 && part.parse::<u8>().is_ok();
     parts.next().is_some_and(is_day_or_month) && parts.next().is_some_and(is_day_or_month)
 }
 
-/// Returns bytes as a text of PostgreSQL, which cannot hold the character 0.
+/// Returns the bytes as PostgreSQL text, which cannot contain NUL.
 fn as_text(bytes: &[u8]) -> Option<&str> {
     std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'))
 }
 
-/// Returns a text for a column, in another spelling if the database would not read this one.
-fn text_for_column(text: &str, kind: Kind) -> String {
-    // The database reads 20270104 as a date. An epoch of our years has 10 digits, or three more for each finer unit.
+/// Returns the text for a column, reformatted if the database could not parse it as is.
+fn text_for_column(text: &str, kind: ColumnKind) -> String {
+    // The database parses 20270104 as a date. A present-day Unix timestamp has 10 digits, plus three for each finer
+    // unit.
     let is_epoch = |number: Decimal| matches!(number.whole_digits(), 10 | 13 | 16 | 19);
     let respelled = match kind {
-        Kind::Integer | Kind::Boolean => Decimal::parse(text).and_then(|one| Some(one.to_integer()?.to_string())),
-        Kind::Time if Decimal::parse(text).is_some_and(is_epoch) => time_of_epoch(text),
+        ColumnKind::Integer | ColumnKind::Boolean => {
+            Decimal::parse(text).and_then(|number| Some(number.to_integer()?.to_string()))
+        }
+        ColumnKind::Time if Decimal::parse(text).is_some_and(is_epoch) => format_epoch(text),
         _ => None,
     };
     respelled.unwrap_or_else(|| text.to_owned())
 }
 
-/// Returns the time of a number of seconds, milliseconds, microseconds or nanoseconds since 1970, whichever is the
-/// first to give a year before 5138.
-fn time_of_epoch(digits: &str) -> Option<String> {
+/// Converts a Unix timestamp to a time. The unit is the first of seconds, milliseconds, microseconds or nanoseconds
+/// that yields a year before 5138.
+fn format_epoch(digits: &str) -> Option<String> {
     let number = Decimal::parse(digits)?;
     let power_to_nanoseconds = match number.whole_digits() {
-        // These are the digits of a date, or of a date with a time.
+        // These lengths indicate a date, or a date and time.
         8 | 14 => return None,
         ..=11 => 9,
         12..=14 => 6,
@@ -237,20 +246,20 @@ fn time_of_epoch(digits: &str) -> Option<String> {
     Some(Timestamp::from_nanosecond(number.to_scaled_integer(power_to_nanoseconds)?).ok()?.to_string())
 }
 
-fn time_of_publish(delivery: &Delivery) -> String {
+fn format_publish_time(delivery: &Delivery) -> String {
     Timestamp::from_millisecond(delivery.time_unix_ms().cast_signed()).unwrap_or(Timestamp::MAX).to_string()
 }
 
 fn hexadecimal(bytes: &[u8]) -> String {
     let mut text = String::from("\\x");
     for byte in bytes {
-        // A string takes everything.
+        // Writing to a string cannot fail.
         let _ = write!(text, "{byte:02x}");
     }
     text
 }
 
-/// Returns rows in the text format of COPY (PostgreSQL manual, "COPY", "File Formats").
+/// Formats rows in COPY's text format (PostgreSQL manual, "COPY", "File Formats").
 pub(super) fn copy_text<'r>(rows: impl Iterator<Item = &'r Row>) -> String {
     let mut out = String::new();
     for row in rows {
@@ -267,7 +276,7 @@ pub(super) fn copy_text<'r>(rows: impl Iterator<Item = &'r Row>) -> String {
     out
 }
 
-/// Returns a row for VALUES. Its literals have no type, so the database reads them as it reads those of COPY.
+/// Formats a row for VALUES. The literals are untyped, so the database parses them the same way as COPY input.
 pub(super) fn literals(row: &Row) -> String {
     let literal = |text: &String| {
         let mut escaped = String::new();

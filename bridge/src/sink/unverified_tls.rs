@@ -1,6 +1,7 @@
-//! Stream to a PostgreSQL server that no certificate vouches for.
+//! A stream to a PostgreSQL server whose certificate has not been verified.
 //!
-//! The server chooses the kind of login, and tokio-postgres obeys. A false server would simply ask for the password.
+//! The server chooses the authentication method, and tokio-postgres complies, so an impostor could simply ask for the
+//! password.
 
 use std::{
     io,
@@ -11,27 +12,27 @@ use std::{
 use primer_dial::Link;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The message AuthenticationCleartextPassword (PostgreSQL manual, "Message Formats"). The client answers it only as
-/// the first message of the server.
+/// The AuthenticationCleartextPassword message (PostgreSQL manual, "Message Formats"). The client only responds to it
+/// if it is the server's first message.
 const ASKS_FOR_PASSWORD: [u8; 9] = [b'R', 0, 0, 0, 8, 0, 0, 0, 3];
 
 const REFUSAL: &str = "refusing to send a cleartext password to an unverified database server (hint: enable \
                        scram-sha-256 on the server, or set `cafile` on the bridge)";
 
-/// Stream that fails if the server asks for the password in clear.
+/// A stream that fails if the server asks for a cleartext password.
 #[derive(Debug)]
-pub(super) struct Unverified<S> {
+pub(super) struct UnverifiedStream<S> {
     stream: S,
     first_bytes: Vec<u8>,
 }
 
-impl Unverified<Link> {
+impl UnverifiedStream<Link> {
     pub(super) fn wrap(stream: Link) -> Link {
         Box::new(Self { stream, first_bytes: Vec::new() })
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Unverified<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for UnverifiedStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
@@ -45,7 +46,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Unverified<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Unverified<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for UnverifiedStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }

@@ -10,12 +10,12 @@ use super::{SECOND, Site, define, network::Cable, outages::edge, remote::Remote,
 pub(super) async fn retained(site: &Site) -> BTreeMap<String, String> {
     let reader = site.device(&["a/#"]).await;
     sleep(SECOND).await;
-    reader.messages().iter().map(|one| (one.topic.clone(), one.text())).collect()
+    reader.messages().iter().map(|message| (message.topic.clone(), message.text())).collect()
 }
 
 #[test]
 #[ignore = "slow"]
-fn retained_messages_cross_once_and_both_sides_agree_after_a_hundred_reconnects() {
+fn retained_messages_converge_without_resends_on_reconnect() {
     simulate(1, async |network| {
         let far = Site::start(network, "far", json!({}));
         let edge = Site::start(network, "edge", json!({}));
@@ -47,7 +47,7 @@ fn retained_messages_cross_once_and_both_sides_agree_after_a_hundred_reconnects(
 
 #[test]
 #[ignore = "slow"]
-fn a_cut_among_the_retained_messages_of_a_new_subscription_loses_none_of_them() {
+fn interrupted_retained_replay_loses_nothing() {
     for version in ["5.0", "3.1.1"] {
         simulate(2, async |network| {
             let far = Site::start(network, "far", json!({}));
@@ -71,7 +71,7 @@ fn a_cut_among_the_retained_messages_of_a_new_subscription_loses_none_of_them() 
 
 #[test]
 #[ignore = "slow"]
-fn both_sides_agree_on_topics_that_both_have_changed_in_an_outage() {
+fn conflicting_retained_changes_converge_after_outage() {
     for version in ["5.0", "3.1.1"] {
         simulate(10, async |network| {
             let far = Site::start(network, "far", json!({}));
@@ -95,7 +95,7 @@ fn both_sides_agree_on_topics_that_both_have_changed_in_an_outage() {
 
 #[test]
 #[ignore = "slow"]
-fn mappings_password_and_address_change_under_load_and_nothing_is_lost() {
+fn reconfiguring_under_load_loses_nothing() {
     simulate(5, async |network| {
         let remotes = [Remote::start(network, "far"), Remote::start(network, "new")];
         let mut up = json!({"address": "mqtt://far", "out": [{"topic": "a/#"}], "in": [{"topic": "old/#"}]});
@@ -127,7 +127,7 @@ fn mappings_password_and_address_change_under_load_and_nothing_is_lost() {
 
 #[test]
 #[ignore = "slow"]
-fn several_connections_share_the_topics_and_each_topic_keeps_its_order() {
+fn parallel_connections_preserve_per_topic_order() {
     simulate(3, async |network| {
         let far = Site::start(network, "far", json!({}));
         let edge = edge(network, &json!({"connections": 3, "rate": 100}));
@@ -146,7 +146,7 @@ fn several_connections_share_the_topics_and_each_topic_keeps_its_order() {
 }
 
 #[test]
-fn a_backlog_keeps_its_mapping_and_its_order_when_the_definition_changes() {
+fn backlog_keeps_mapping_and_order_after_redefinition() {
     simulate(1, async |network| {
         let mut up = json!({"address": "mqtt://far", "out": [{"topic": "a/#", "to": "site/#"}]});
         let edge = Site::start(network, "edge", json!({"up": up}));
@@ -163,7 +163,7 @@ fn a_backlog_keeps_its_mapping_and_its_order_when_the_definition_changes() {
 }
 
 #[test]
-fn retained_messages_that_have_changed_while_a_bridge_was_disabled_follow() {
+fn reenabled_bridge_syncs_changed_retained_messages() {
     simulate(1, async |network| {
         let far = Site::start(network, "far", json!({}));
         let edge = Site::start(network, "edge", json!({}));

@@ -1,7 +1,7 @@
-//! Real brokers and bridges on a simulated network, in simulated time. The seed decides each pause and each fault.
+//! Real brokers and bridges on a simulated network with simulated time. The seed determines every delay and fault.
 //!
-//! `PRIMER_SEED=N` replays one seed, and `PRIMER_SEEDS=N` runs more seeds. Disks and processes are real in
-//! tests/tests/bridge. See docs/design/bridges.md#tests.
+//! `PRIMER_SEED=N` replays one seed, and `PRIMER_SEEDS=N` runs more seeds. The tests in tests/tests/bridge use real
+//! disks and processes. See docs/design/bridges.md#tests.
 
 mod changes;
 mod network;
@@ -29,7 +29,7 @@ use crate::{BridgeDefinition, Bridges, status::BridgeStatus};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Runs a scenario for each seed, with a clock that jumps whenever all tasks wait.
+/// Runs a scenario once per seed, with a clock that skips ahead whenever all tasks are idle.
 #[expect(clippy::needless_pass_by_value, reason = "callers pass a closure")]
 fn simulate<T>(seeds: u64, scenario: impl AsyncFn(&Network) -> T) -> Vec<T> {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
@@ -43,7 +43,7 @@ fn replay<T>(seed: u64, scenario: &impl AsyncFn(&Network) -> T) -> T {
     runtime.block_on(async { scenario(&Network::new(seed)).await })
 }
 
-/// Waits for a condition, and fails after a simulated time.
+/// Waits for a condition, failing after `seconds` of simulated time.
 async fn within(seconds: u32, what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + SECOND * seconds;
     while !is_so().await {
@@ -52,7 +52,7 @@ async fn within(seconds: u32, what: &str, mut is_so: impl AsyncFnMut() -> bool) 
     }
 }
 
-/// A broker with its bridges, at a host of the network.
+/// A broker and its bridges, running on a simulated host.
 struct Site {
     broker: Arc<Broker>,
     bridges: Bridges,
@@ -85,14 +85,14 @@ impl Site {
         site
     }
 
-    /// Connects a client that has subscribed to filters.
+    /// Connects a client and subscribes it to `filters`.
     async fn device(&self, filters: &[&str]) -> Device {
         let (near, far) = tokio::io::duplex(1 << 20);
         self.broker.serve_stream(far, ([127, 0, 0, 1], 1).into());
         Device::connect(near, filters).await
     }
 
-    /// Publishes numbers, and waits for the acknowledgements.
+    /// Publishes a range of numbers and waits for the acknowledgments.
     async fn publish(&self, topic: &str, numbers: Range<u32>, qos: u8) {
         let mut device = self.device(&[]).await;
         for number in numbers {
@@ -105,16 +105,16 @@ impl Site {
     }
 
     async fn await_connected(&self) {
-        within(120, "connected", async || self.bridges.statuses().await.iter().all(|one| one.is_connected)).await;
+        within(120, "connected", async || self.bridges.statuses().await.iter().all(|status| status.is_connected)).await;
     }
 
     async fn await_drained(&self, seconds: u32) {
-        within(seconds, "drained", async || self.bridges.statuses().await.iter().all(|one| one.backlog == 0)).await;
+        within(seconds, "drained", async || self.bridges.statuses().await.iter().all(|status| status.backlog == 0))
+            .await;
     }
 }
 
-/// Checks that the numbers below `count` have all arrived, each for the first time in order. Returns the number of
-/// repetitions.
+/// Asserts that every number below `count` arrived, with first deliveries in order. Returns the number of duplicates.
 #[track_caller]
 fn repetitions(arrived: &[u32], count: u32) -> usize {
     let next = arrived.iter().fold(0, |next, number| {

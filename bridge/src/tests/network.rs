@@ -1,4 +1,4 @@
-//! Hosts, and the cables to them, which delay, break and go silent.
+//! Simulated hosts, connected by cables that can delay traffic, break or go silent.
 
 use std::{collections::BTreeMap, future::pending, hash::BuildHasher, sync::Arc, time::Duration};
 
@@ -11,13 +11,13 @@ use tokio::{
 
 use crate::bridge::Dialer;
 
-/// Condition of the cable to a host. Each change ends the open connections.
+/// State of the cable to a host. Any change ends its open connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cable {
     Up,
-    /// Connections are reset and refused.
+    /// Open connections are reset and new ones are refused.
     Down,
-    /// Nothing passes, and nobody is told.
+    /// All traffic is silently dropped.
     Silent,
 }
 
@@ -30,9 +30,9 @@ struct Host {
 struct State {
     hosts: BTreeMap<String, Host>,
     random: u64,
-    /// Time for each byte on a cable.
+    /// Transmission time per byte.
     byte_time: Duration,
-    /// Number of bytes from the dialing ends.
+    /// Total bytes sent by the dialing ends.
     bytes_sent: usize,
 }
 
@@ -49,14 +49,14 @@ impl Network {
         })))
     }
 
-    /// Returns a random number.
+    /// Returns a random number less than `bound`.
     pub(super) fn below(&self, bound: u64) -> u64 {
         let mut state = self.0.lock();
         state.random += 1;
         foldhash::quality::FixedState::default().hash_one(state.random) % bound
     }
 
-    /// Waits for a random time.
+    /// Sleeps for a random time of up to `ms_max` milliseconds.
     pub(super) async fn pause(&self, ms_max: u64) {
         sleep(Duration::from_millis(self.below(ms_max + 1))).await;
     }
@@ -74,7 +74,7 @@ impl Network {
         self.0.lock().byte_time = Duration::from_secs(1) / bytes_a_second;
     }
 
-    /// Returns the number of attempts to connect to a host.
+    /// Returns the number of connection attempts to a host.
     pub(super) fn dials(&self, host: &str) -> usize {
         self.0.lock().hosts[host].dials
     }
@@ -122,7 +122,7 @@ impl Network {
         Ok(near)
     }
 
-    /// Passes bytes in pieces of any length, each after a delay.
+    /// Forwards bytes in randomly sized chunks, delaying each one.
     async fn pass(&self, from: &mut (impl AsyncRead + Unpin), to: &mut (impl AsyncWrite + Unpin), is_counted: bool) {
         let mut buffer = vec![0; 1 << 14];
         while let Ok(len @ 1..) = from.read(&mut buffer).await {
@@ -131,11 +131,11 @@ impl Network {
             for piece in [first, second] {
                 let byte_time = self.0.lock().byte_time;
                 sleep(byte_time * piece.len() as u32 + Duration::from_millis(self.below(11))).await;
-                // The reader may be gone.
+                // The reader may have been dropped.
                 let _ = to.write_all(piece).await;
             }
         }
-        // The reader may be gone.
+        // The reader may have been dropped.
         let _ = to.shutdown().await;
     }
 }

@@ -1,4 +1,4 @@
-//! Links that are away, silent or cut.
+//! Links that are down, silent or interrupted.
 
 use primer_harness::wire::{self, Version, prop};
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::status::Phase;
 
-/// Starts a broker whose bridge sends `a/#` to the host `far`, with further keys.
+/// Starts a broker whose bridge sends `a/#` to the host `far`. `keys` adds or overrides settings.
 pub(super) fn edge(network: &Network, keys: &Value) -> Site {
     let mut definition = json!({"address": "mqtt://far", "client_id": "edge", "out": [{"topic": "a/#"}]});
     keys.as_object().unwrap().iter().for_each(|(key, value)| definition[key] = value.clone());
@@ -21,7 +21,7 @@ pub(super) fn edge(network: &Network, keys: &Value) -> Site {
 
 #[test]
 #[ignore = "slow"]
-fn three_days_away_lose_nothing_and_repeat_nothing() {
+fn three_day_outage_causes_no_loss_or_duplicates() {
     simulate(1, async |network| {
         let far = Site::start(network, "far", json!({}));
         let edge = edge(network, &json!({"out": [{"topic": "a/#"}, {"topic": "brief", "ttl": "1h"}]}));
@@ -42,8 +42,8 @@ fn three_days_away_lose_nothing_and_repeat_nothing() {
     });
 }
 
-/// Publishes 600 numbers at a site, while the cable to `far` breaks at random. Returns the number of breaks.
-async fn storm(network: &Network, sites: &[(&Site, &str)], qos: u8) -> usize {
+/// Publishes 600 numbers at each site while the cable to `far` breaks at random. Returns the number of breaks.
+async fn publish_with_outages(network: &Network, sites: &[(&Site, &str)], qos: u8) -> usize {
     let mut breaks = 0;
     let mut devices = Vec::new();
     for (site, topic) in sites {
@@ -67,20 +67,21 @@ async fn storm(network: &Network, sites: &[(&Site, &str)], qos: u8) -> usize {
     breaks
 }
 
-fn hasty(version: &str, qos: u8) -> Value {
+fn short_timeout_settings(version: &str, qos: u8) -> Value {
     json!({
         "version": version, "receive_maximum": 20, "ack_timeout": "1s", "keep_alive": "2s", "retry": ["100ms", "1s"],
         "out": [{"topic": "a/#", "qos": qos}], "in": [{"topic": "b/#", "qos": qos}],
     })
 }
 
-/// Sends both ways between two Primers through a storm. Returns all that a replay has to repeat.
+/// Sends messages both ways between two Primer brokers over a flapping link. Returns everything that a replay must
+/// reproduce.
 async fn exchange(network: &Network, version: &str, qos: u8) -> ([Vec<u32>; 2], usize, u64) {
     let far = Site::start(network, "far", json!({}));
-    let edge = edge(network, &hasty(version, qos));
+    let edge = edge(network, &short_timeout_settings(version, qos));
     let readers = [(far.device(&["a/#"]).await, "a/1"), (edge.device(&["b/#"]).await, "b/1")];
     edge.await_connected().await;
-    let breaks = storm(network, &[(&edge, "a/1"), (&far, "b/1")], qos).await;
+    let breaks = publish_with_outages(network, &[(&edge, "a/1"), (&far, "b/1")], qos).await;
     for (reader, topic) in &readers {
         within(60, topic, async || reader.numbers(topic).contains(&599)).await;
     }
@@ -94,7 +95,7 @@ async fn exchange(network: &Network, version: &str, qos: u8) -> ([Vec<u32>; 2], 
 
 #[test]
 #[ignore = "slow"]
-fn a_storm_between_two_primers_loses_nothing_in_either_direction() {
+fn flapping_link_loses_nothing_in_either_direction() {
     for (version, qos) in [("5.0", 1), ("5.0", 2), ("3.1.1", 1), ("3.1.1", 2)] {
         let all = simulate(5, async |network| exchange(network, version, qos).await);
         assert!(all.iter().any(|(_, _, again)| *again > 0), "no break has hit a message");
@@ -103,7 +104,7 @@ fn a_storm_between_two_primers_loses_nothing_in_either_direction() {
 
 #[test]
 #[ignore = "slow"]
-fn a_seed_replays_its_storm() {
+fn simulation_is_deterministic_per_seed() {
     let run = |seed| replay(seed, &async |network| exchange(network, "3.1.1", 1).await);
     let first = run(7);
     assert_eq!(first, run(7));
@@ -112,12 +113,12 @@ fn a_seed_replays_its_storm() {
 
 #[test]
 #[ignore = "slow"]
-fn exchanges_stay_exact_through_cuts_while_identifiers_wrap_round() {
+fn qos2_stays_exactly_once_across_drops_and_id_wraparound() {
     for version in ["5.0", "3.1.1"] {
         simulate(8, async |network| {
             let remote = Remote::start(network, "far");
-            let edge = edge(network, &hasty(version, 2));
-            storm(network, &[(&edge, "a/1")], 2).await;
+            let edge = edge(network, &short_timeout_settings(version, 2));
+            publish_with_outages(network, &[(&edge, "a/1")], 2).await;
             edge.await_drained(60).await;
             assert_eq!(repetitions(&remote.numbers("a/1"), 600), 0);
         });
@@ -125,7 +126,7 @@ fn exchanges_stay_exact_through_cuts_while_identifiers_wrap_round() {
 }
 
 #[test]
-fn a_link_that_goes_silent_or_only_answers_pings_is_replaced_within_the_ack_timeout() {
+fn unresponsive_link_reconnects_after_ack_timeout() {
     for answers_pings in [false, true] {
         simulate(3, async |network| {
             let remote = Remote::start(network, "far");
@@ -150,7 +151,7 @@ fn a_link_that_goes_silent_or_only_answers_pings_is_replaced_within_the_ack_time
 
 #[test]
 #[ignore = "slow"]
-fn a_remote_that_discards_above_its_rate_gets_all_with_and_without_a_limit() {
+fn throttling_remote_eventually_receives_all_messages() {
     for rate in [Some(90), None] {
         simulate(2, async |network| {
             let remote = Remote::start(network, "far");
@@ -173,7 +174,7 @@ fn a_remote_that_discards_above_its_rate_gets_all_with_and_without_a_limit() {
 
 #[test]
 #[ignore = "slow"]
-fn the_second_address_stands_in_until_the_first_really_answers() {
+fn fallback_is_used_until_primary_accepts_connect() {
     simulate(3, async |network| {
         let second = Remote::start(network, "second");
         let edge = edge(network, &json!({"address": ["mqtt://far", "mqtt://second"]}));
@@ -199,7 +200,7 @@ fn the_second_address_stands_in_until_the_first_really_answers() {
 
 #[test]
 #[ignore = "slow"]
-fn a_lazy_bridge_connects_for_enough_messages_or_an_old_one_and_leaves_again() {
+fn lazy_bridge_connects_on_count_or_age_then_idles() {
     simulate(1, async |network| {
         let remote = Remote::start(network, "far");
         let edge = edge(network, &json!({"lazy": {"messages": 10, "age": "5m", "idle": "20s"}}));
@@ -216,7 +217,7 @@ fn a_lazy_bridge_connects_for_enough_messages_or_an_old_one_and_leaves_again() {
 }
 
 #[test]
-fn after_an_outage_urgent_lanes_and_the_present_come_first() {
+fn high_priority_lane_drains_first_after_outage() {
     simulate(1, async |network| {
         let out = json!([
             {"topic": "a/#", "live_first": true}, {"topic": "alarm", "lane": "alarms"}, {"topic": "live", "qos": 0},
@@ -235,7 +236,7 @@ fn after_an_outage_urgent_lanes_and_the_present_come_first() {
         edge.publish("live", 5..6, 1).await;
         edge.await_drained(15).await;
         assert_eq!((remote.numbers("live"), repetitions(&remote.numbers("a/1"), 100)), (vec![5], 0));
-        let last = remote.script().accepted.iter().rfind(|one| one.topic == "alarm").unwrap().props.clone();
+        let last = remote.script().accepted.iter().rfind(|message| message.topic == "alarm").unwrap().props.clone();
         assert!(prop::number(&last, prop::MESSAGE_EXPIRY_INTERVAL).is_some_and(|left| left <= 80), "{last:?}");
         let names: Vec<_> = prop::user_properties(&last).into_iter().map(|(name, _)| name).collect();
         assert_eq!(names, ["unit", "primer-time"]);
@@ -243,7 +244,7 @@ fn after_an_outage_urgent_lanes_and_the_present_come_first() {
 }
 
 #[test]
-fn with_live_first_a_new_message_overtakes_the_backlog() {
+fn live_first_sends_new_message_before_backlog() {
     simulate(1, async |network| {
         let edge = edge(network, &json!({"live_first": true, "rate": 10}));
         edge.publish("a/old", 0..300, 1).await;

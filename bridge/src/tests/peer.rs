@@ -1,4 +1,4 @@
-//! Ends of MQTT connections that share no code with the broker.
+//! MQTT peers that share no code with the broker.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use tokio::{
     sync::{self, mpsc},
 };
 
-/// Reads the next packet; `None` at the end of the stream.
+/// Reads the next packet, or returns `None` at the end of the stream.
 pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin), input: &mut Vec<u8>, is_v5: bool) -> Option<Packet> {
     loop {
         if let Some(len) = wire::packet_length(input).unwrap().filter(|len| *len <= input.len()) {
@@ -19,7 +19,7 @@ pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin), input: &mut Vec<
     }
 }
 
-/// Client of MQTT 5.0 that acknowledges and keeps all messages.
+/// An MQTT 5.0 client that acknowledges and records all messages.
 pub(super) struct Device {
     output: Arc<sync::Mutex<WriteHalf<DuplexStream>>>,
     answers: mpsc::Receiver<Packet>,
@@ -37,13 +37,13 @@ impl Device {
         tokio::spawn(async move {
             while let Some(packet) = read(&mut stream, &mut input, true).await {
                 let Packet::Publish(message) = packet else {
-                    // The device may be gone.
+                    // The device may have been dropped.
                     let _ = answer.try_send(packet);
                     continue;
                 };
                 let ack = message.pid.map(wire::puback).unwrap_or_default();
                 messages.lock().push(message);
-                // The device may have left.
+                // The device may have disconnected.
                 let _ = output.lock().await.write_all(&ack).await;
             }
         });
@@ -75,7 +75,7 @@ impl Device {
         self.messages.lock().len()
     }
 
-    /// Returns the payloads of a topic, which are numbers.
+    /// Returns the payloads received on a topic, parsed as numbers.
     pub(super) fn numbers(&self, topic: &str) -> Vec<u32> {
         numbers(&self.messages.lock(), topic)
     }
@@ -87,5 +87,5 @@ impl Device {
 }
 
 pub(super) fn numbers(messages: &[Publish], topic: &str) -> Vec<u32> {
-    messages.iter().filter(|one| one.topic == topic).map(|one| one.text().parse().unwrap()).collect()
+    messages.iter().filter(|message| message.topic == topic).map(|message| message.text().parse().unwrap()).collect()
 }

@@ -1,4 +1,4 @@
-//! Messages that a remote or an outbox does not take.
+//! Messages that a remote or an outbox rejects.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use super::{
 
 #[test]
 #[ignore = "slow"]
-fn messages_that_the_remote_never_takes_become_dead_letters_and_the_rest_goes_on() {
+fn undeliverable_messages_are_dead_lettered_without_blocking() {
     simulate(10, async |network| {
         let remote = Remote::start(network, "far");
         remote.script().limits = vec![prop::maximum_packet_size(200), prop::receive_maximum(10)];
@@ -45,7 +45,7 @@ fn messages_that_the_remote_never_takes_become_dead_letters_and_the_rest_goes_on
 
 #[test]
 #[ignore = "slow"]
-fn a_remote_over_its_quota_gets_the_messages_later_while_other_lanes_go_on() {
+fn quota_exceeded_pauses_only_affected_lane() {
     simulate(3, async |network| {
         let remote = Remote::start(network, "far");
         remote.react(|message| if message.topic == "a/1" { Reaction::Refuse(0x97) } else { Reaction::Accept });
@@ -63,7 +63,7 @@ fn a_remote_over_its_quota_gets_the_messages_later_while_other_lanes_go_on() {
 
 #[test]
 #[ignore = "slow"]
-fn a_remote_that_hangs_up_on_every_message_for_an_hour_loses_none() {
+fn disconnect_on_every_message_loses_nothing() {
     simulate(1, async |network| {
         let remote = Remote::start(network, "far");
         let edge = edge(network, &json!({}));
@@ -78,7 +78,7 @@ fn a_remote_that_hangs_up_on_every_message_for_an_hour_loses_none() {
 }
 
 #[test]
-fn a_full_lane_drops_its_oldest_or_tells_the_publisher() {
+fn full_lane_drops_oldest_or_rejects_publish() {
     simulate(1, async |network| {
         let out = json!([{"topic": "a/#"}, {"topic": "order", "lane": "orders", "overflow": "reject"}]);
         let edge = edge(network, &json!({"out": out, "max_messages": 10}));
@@ -96,7 +96,7 @@ fn a_full_lane_drops_its_oldest_or_tells_the_publisher() {
 }
 
 #[test]
-fn a_cloud_gets_its_limits_by_its_host_name() {
+fn aws_hostname_applies_aws_limits() {
     simulate(1, async |network| {
         let host = "a1b2-ats.iot.eu-west-1.amazonaws.com";
         let remote = Remote::start(network, host);
@@ -109,13 +109,13 @@ fn a_cloud_gets_its_limits_by_its_host_name() {
         edge.await_drained(5).await;
         assert_eq!(edge.status().await.lanes[0].dead_letters, 1);
         let script = remote.script();
-        assert!(script.connects[0].keep_alive == 30 && script.accepted.iter().all(|one| one.qos == 1));
+        assert!(script.connects[0].keep_alive == 30 && script.accepted.iter().all(|message| message.qos == 1));
     });
 }
 
 #[test]
 #[ignore = "slow"]
-fn large_messages_cross_a_slow_link_both_ways_and_an_oversized_one_blocks_nothing() {
+fn slow_link_carries_large_messages_and_skips_oversized() {
     for version in ["5.0", "3.1.1"] {
         simulate(1, async |network| {
             let far = Site::start(network, "far", json!({}));
@@ -136,7 +136,8 @@ fn large_messages_cross_a_slow_link_both_ways_and_an_oversized_one_blocks_nothin
                 here.publish("a/1", &"x".repeat(len), 1, false).await;
             }
             sleep(800 * SECOND).await;
-            let lens = [here, there].map(|one| one.messages().iter().map(|one| one.payload.len()).collect::<Vec<_>>());
+            let lens = [here, there]
+                .map(|device| device.messages().iter().map(|message| message.payload.len()).collect::<Vec<_>>());
             assert_eq!((lens, network.dials("far")), ([vec![2_900_000, 1], vec![1, 2_900_000]], 1));
             assert_eq!(edge.status().await.counters.refused_here["too_large"], 1);
         });

@@ -1,4 +1,4 @@
-//! Each way in which a broker or an HTTP service can reject messages: for all of them, for some, or at random.
+//! Every way in which a broker or HTTP service can reject messages: all of them, some of them, or at random.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -51,7 +51,7 @@ struct Cloud {
 }
 
 impl Cloud {
-    /// Starts the remote, and a broker whose bridge to it has these additional keys.
+    /// Starts the remote and a broker that bridges to it. `keys` holds additional bridge settings.
     fn start(network: &Network, failure: Failure, mut keys: Value) -> (Arc<Mutex<Self>>, Site) {
         println!("{failure:?}");
         let cloud = Arc::new(Mutex::new(Self { rejects: Box::new(|_| false), accepted: Vec::new(), requests: 0 }));
@@ -148,7 +148,7 @@ fn long_outage_backs_off_and_raises_alarm() {
 #[ignore = "slow"]
 fn run_of_bad_messages_does_not_block_later_ones() {
     for failure in FAILURES {
-        // Each hang-up of a broker costs several connections.
+        // Each MQTT disconnect costs several connections.
         let runs: &[(u32, u32)] =
             if failure == Failure::MqttHangUp { &[(1, 10), (4, 120)] } else { &[(1, 15), (100, 20), (1_500, 90)] };
         for &(bad, seconds) in runs {
@@ -218,7 +218,7 @@ fn rate_limit_with_vague_error_blames_no_message() {
     }
 }
 
-/// Rejected messages stay leased, and a lane cannot trim those.
+/// Rejected messages stay leased, and a lane cannot trim leased messages.
 #[test]
 fn small_lane_keeps_accepting_publishes_during_outage() {
     for failure in [Failure::ReasonCode(0x87), Failure::HttpStatus(404)] {
@@ -237,7 +237,7 @@ fn small_lane_keeps_accepting_publishes_during_outage() {
 }
 
 #[test]
-fn lone_bad_message_delays_no_later_one() {
+fn single_bad_message_does_not_delay_later_ones() {
     for failure in [Failure::ReasonCode(0x87), Failure::HttpStatus(400)] {
         simulate(1, async |network| {
             let (cloud, edge) = Cloud::start(network, failure, json!({}));
@@ -255,7 +255,7 @@ fn lone_bad_message_delays_no_later_one() {
 /// A quiet sensor's next reading is the first message that the recovered remote sees.
 #[test]
 fn recovery_during_pause_keeps_order() {
-    // After a hang-up, a new message has to go first, or a bad one would end every connection.
+    // After a disconnect, a new message must go first, or a bad one would end every connection.
     for failure in FAILURES.into_iter().filter(|failure| *failure != Failure::MqttHangUp) {
         simulate(1, async |network| {
             let (cloud, edge) = Cloud::start(network, failure, json!({}));
@@ -294,7 +294,7 @@ fn overtaken_message_does_not_replace_newer_retained_one() {
 
 #[test]
 #[ignore = "slow"]
-fn single_acceptance_during_outage_does_not_condemn_backlog() {
+fn single_acceptance_during_outage_creates_no_dead_letters() {
     // The accepted message is either a new one, or the retry of the newest one.
     for (failure, lucky) in
         [(0x80, 2_000), (0x87, 2_000), (0x80, 1_999)].map(|(code, n)| (Failure::ReasonCode(code), n))

@@ -1,4 +1,4 @@
-//! Scripted remote that refuses, discards, repeats and hangs up.
+//! A scripted remote that can reject, discard, duplicate and disconnect.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -8,29 +8,29 @@ use tokio::io::{AsyncWriteExt, DuplexStream};
 
 use super::{network::Network, peer};
 
-/// Treatment of a publish.
+/// How the remote responds to a publish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reaction {
     Accept,
     AcknowledgeTwice,
     Refuse(u8),
-    /// Neither keeps nor answers the message.
+    /// Drops the message without acknowledging it.
     Discard,
     HangUp,
 }
 
 pub(super) struct Script {
     pub(super) react: Box<dyn FnMut(&Publish) -> Reaction + Send>,
-    /// False for a broker that has neither MQTT 5.0 nor the bridge bit, and so sends publishes back.
+    /// False for a broker that supports neither MQTT 5.0 nor the bridge bit, and therefore echoes publishes back.
     pub(super) is_modern: bool,
-    /// True for a broker that never answers a CONNECT of 5.0.
+    /// True for a broker that never responds to an MQTT 5.0 CONNECT.
     pub(super) ignores_v5: bool,
-    /// Properties of CONNACK.
+    /// CONNACK properties.
     pub(super) limits: Vec<Prop>,
     pub(super) connects: Vec<Connect>,
     pub(super) accepted: Vec<Publish>,
     pub(super) filters: BTreeSet<String>,
-    /// Identifiers of exchanges at QoS 2 that wait for PUBREL.
+    /// Packet IDs of QoS 2 exchanges awaiting PUBREL.
     held: BTreeSet<u16>,
     has_session: bool,
 }
@@ -92,7 +92,7 @@ async fn serve(script: Arc<Mutex<Script>>, mut stream: DuplexStream) -> Option<(
 }
 
 impl Script {
-    /// Returns CONNACK, and the number of the connection.
+    /// Returns the CONNACK and the connection's sequence number.
     fn admit(&mut self, connect: Connect) -> (Vec<u8>, usize) {
         let is_resumed = std::mem::replace(&mut self.has_session, !connect.clean) && !connect.clean;
         if !is_resumed {
@@ -103,7 +103,7 @@ impl Script {
         (wire::frame(0x20, &[&[u8::from(is_resumed), 0], &limits[..]].concat()), self.connects.len())
     }
 
-    /// Returns the answer to a packet; `None` to hang up.
+    /// Returns the response to a packet, or `None` to disconnect.
     fn answer(&mut self, packet: Packet, is_v5: bool) -> Option<Vec<u8>> {
         let list = |kind, pid: u16, codes: Vec<u8>| {
             wire::frame(kind, &[&pid.to_be_bytes()[..], &[0][..usize::from(is_v5)], &codes].concat())

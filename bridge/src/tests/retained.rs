@@ -1,4 +1,4 @@
-//! Retained state after a reconnect, where no queue has kept the changes.
+//! Retained state after a reconnect, when the changes were not queued.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,9 @@ fn state(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs.iter().map(|(topic, value)| ((*topic).to_owned(), (*value).to_owned())).collect()
 }
 
-/// Regression: a retained `closed` became `open` during an outage, and the other side went on saying `closed`.
+/// Regression: a retained `closed` changed to `open` during an outage, but the other side kept reporting `closed`.
 #[test]
-fn changes_and_deletions_of_an_outage_cross_in_both_directions_at_qos_0() {
+fn qos0_retained_changes_sync_both_ways_after_outage() {
     for (version, session_expiry) in [("5.0", "never"), ("3.1.1", "never"), ("5.0", "0"), ("3.1.1", "0")] {
         simulate(2, async |network| {
             let far = Site::start(network, "far", json!({}));
@@ -47,7 +47,7 @@ fn changes_and_deletions_of_an_outage_cross_in_both_directions_at_qos_0() {
                 ("a/there/same", "closed"),
             ];
             let mut here = retained(&edge).await;
-            // Without a session, a deletion looks like a remote that has lost its data.
+            // Without a session, a deletion is indistinguishable from the remote losing its data.
             assert_eq!(here.remove("a/there/gone").is_some(), session_expiry == "0");
             assert_eq!(here, state(&expected), "{version}, {session_expiry}");
             assert_eq!(retained(&far).await, state(&expected), "{version}, {session_expiry}");
@@ -57,7 +57,7 @@ fn changes_and_deletions_of_an_outage_cross_in_both_directions_at_qos_0() {
 }
 
 #[test]
-fn a_remote_that_has_lost_its_data_gets_the_retained_messages_again_and_deletes_none() {
+fn remote_data_loss_resends_retained_and_deletes_none() {
     simulate(2, async |network| {
         let far = Site::start(network, "far", json!({}));
         let edge = edge(network, &json!({"retry": ["100ms"], "in": [{"topic": "a/#"}]}));
@@ -80,7 +80,7 @@ fn a_remote_that_has_lost_its_data_gets_the_retained_messages_again_and_deletes_
 }
 
 #[test]
-fn the_state_of_the_bridge_is_at_both_sides() {
+fn notify_publishes_state_on_both_sides() {
     simulate(1, async |network| {
         let far = Site::start(network, "far", json!({}));
         let edge = edge(network, &json!({"notify": "a/%c/state", "retry": ["100ms"], "in": [{"topic": "a/#"}]}));

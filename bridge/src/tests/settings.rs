@@ -1,9 +1,9 @@
-//! How each setting reaches a running bridge.
+//! How changes to each setting are applied to a running bridge.
 
 use documented::DocumentedFields;
 use serde_json::{Value, json};
 
-use crate::{BridgeDefinition, plan::Plan};
+use crate::{BridgeDefinition, plan::BridgePlan};
 
 /// Settings that a connection reads from the current plan, or that the supervisor applies to the outbox.
 fn without_reconnect() -> Value {
@@ -37,7 +37,7 @@ fn with_reconnect() -> [Value; 3] {
 #[test]
 fn every_bridge_setting_is_applied_live_or_by_reconnecting() {
     let base = json!({"address": "mqtt://far", "out": [{"topic": "a"}]});
-    let plan = || Plan::new("up", serde_json::from_value(base.clone()).unwrap()).unwrap();
+    let plan = || BridgePlan::new("up", serde_json::from_value(base.clone()).unwrap()).unwrap();
     let tables = with_reconnect().map(|table| (table, false)).into_iter().chain([(without_reconnect(), true)]);
     let mut covered = Vec::new();
     for (table, stays_connected) in tables {

@@ -1,4 +1,4 @@
-//! Remotes and programs with habits of their own, and uplinks that are paid by the megabyte.
+//! Quirky remotes and applications, and metered uplinks.
 
 use primer_harness::wire::{self, Version};
 use serde_json::json;
@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use super::{SECOND, Site, network::Network, outages::edge, remote::Remote, repetitions, simulate};
 
 #[test]
-fn a_remote_that_stays_silent_on_5_0_is_tried_with_3_1_1() {
+fn unanswered_v5_connect_falls_back_to_v311() {
     simulate(1, async |network| {
         let far = Remote::start(network, "far");
         far.script().ignores_v5 = true;
@@ -18,10 +18,10 @@ fn a_remote_that_stays_silent_on_5_0_is_tried_with_3_1_1() {
     });
 }
 
-/// Regression: the hang-up came before any message was acknowledged, on each connection, for ever.
+/// Regression: the remote disconnected before acknowledging any message, on every connection, forever.
 #[test]
 #[ignore = "slow"]
-fn a_filter_on_which_the_remote_hangs_up_blocks_neither_the_outbox_nor_the_other_filters() {
+fn filter_causing_disconnect_blocks_nothing_else() {
     for version in ["5.0", "3.1.1"] {
         simulate(5, async |network| {
             let far = Remote::start(network, "far");
@@ -29,7 +29,7 @@ fn a_filter_on_which_the_remote_hangs_up_blocks_neither_the_outbox_nor_the_other
             let edge = edge(network, &json!({"version": version, "in": filters}));
             edge.publish("a/1", 0..100, 1).await;
             edge.await_drained(15).await;
-            // The filter is tried again after ten minutes.
+            // The filter is retried after ten minutes.
             sleep(1_500 * SECOND).await;
             edge.await_connected().await;
             edge.publish("a/1", 100..200, 1).await;
@@ -45,9 +45,10 @@ fn a_filter_on_which_the_remote_hangs_up_blocks_neither_the_outbox_nor_the_other
     }
 }
 
-/// Regression: Node-RED copies the user properties of `switch/1` to `lamp/1/set`, and the command was taken for a loop.
+/// Regression: Node-RED copies the user properties of `switch/1` to `lamp/1/set`, and the command was mistaken for a
+/// loop.
 #[test]
-fn a_mark_that_a_program_has_copied_to_another_message_drops_nothing() {
+fn copied_mark_is_not_treated_as_loop() {
     simulate(2, async |network| {
         let far = Site::start(network, "far", json!({}));
         let out = json!([{"topic": "switch/#"}]);
@@ -67,8 +68,8 @@ fn a_mark_that_a_program_has_copied_to_another_message_drops_nothing() {
     });
 }
 
-/// Returns the bytes on the uplink for each message of a backlog, and the bytes of its payload.
-async fn bytes_a_message(network: &Network, start_far: impl FnOnce()) -> (usize, usize) {
+/// Returns the average uplink bytes and payload bytes per message in a backlog.
+async fn bytes_per_message(network: &Network, start_far: impl FnOnce()) -> (usize, usize) {
     const COUNT: usize = 2_000;
     let edge = edge(network, &json!({"retry": ["100ms"]}));
     let mut sensor = edge.device(&[]).await;
@@ -87,23 +88,24 @@ async fn bytes_a_message(network: &Network, start_far: impl FnOnce()) -> (usize,
 
 #[test]
 #[ignore = "slow"]
-fn another_broker_gets_nothing_but_topic_and_payload_and_a_primer_gets_a_third() {
+fn uplink_has_minimal_overhead_and_compresses_for_primer() {
     let topic_bytes = "a/hall-1/machine-1/status".len();
     simulate(1, async |network| {
-        let (bytes, payload_bytes) = bytes_a_message(network, || drop(Remote::start(network, "far"))).await;
-        // The fixed header, and the lengths and the identifier of a PUBLISH in 5.0. This remote has no topic aliases.
+        let (bytes, payload_bytes) = bytes_per_message(network, || drop(Remote::start(network, "far"))).await;
+        // The overhead is the fixed header, length fields and packet ID of an MQTT 5.0 PUBLISH. This remote doesn't
+        // support topic aliases.
         assert!(bytes <= payload_bytes + topic_bytes + 8, "{bytes} bytes for {payload_bytes}");
     });
     simulate(1, async |network| {
         let mut far = None;
         let (bytes, payload_bytes) =
-            bytes_a_message(network, || far = Some(Site::start(network, "far", json!({})))).await;
+            bytes_per_message(network, || far = Some(Site::start(network, "far", json!({})))).await;
         assert!(bytes <= (payload_bytes + topic_bytes) / 3, "{bytes} bytes for {payload_bytes}");
     });
 }
 
 #[test]
-fn marks_and_the_state_go_to_another_broker_as_the_keys_say() {
+fn settings_control_marks_and_state_sent_to_foreign_broker() {
     for (keys, has_mark, has_state) in [
         (json!({"notify": "up"}), false, true),
         (json!({"notify": "up", "notify_remote": false, "loop_detection": true}), true, false),
@@ -114,7 +116,7 @@ fn marks_and_the_state_go_to_another_broker_as_the_keys_say() {
             edge.publish("a/1", 0..1, 1).await;
             edge.await_drained(5).await;
             assert_eq!(far.numbers("up") == [1], has_state);
-            assert_eq!(far.script().accepted.iter().any(|one| !one.props.is_empty()), has_mark);
+            assert_eq!(far.script().accepted.iter().any(|message| !message.props.is_empty()), has_mark);
         });
     }
 }

@@ -6,7 +6,7 @@ use tokio::time::sleep;
 
 use super::{SECOND, Site, network::Network, outages::edge, remote::Remote, simulate};
 
-/// Starts brokers with a two-way bridge for each edge: from, to, and version.
+/// Starts brokers with a two-way bridge for each `(from, to, version)` edge.
 async fn graph(network: &Network, count: u64, edges: &[(u64, u64, &str)]) -> Vec<Site> {
     let start = |site| {
         let own = edges.iter().enumerate().filter(|(_, (from, ..))| *from == site).map(|(at, (_, to, version))| {
@@ -26,12 +26,18 @@ async fn graph(network: &Network, count: u64, edges: &[(u64, u64, &str)]) -> Vec
 async fn sent(sites: &[Site]) -> u64 {
     let mut sum = 0;
     for site in sites {
-        sum += site.bridges.statuses().await.iter().map(|one| one.counters.sent + one.counters.received).sum::<u64>();
+        sum += site
+            .bridges
+            .statuses()
+            .await
+            .iter()
+            .map(|status| status.counters.sent + status.counters.received)
+            .sum::<u64>();
     }
     sum
 }
 
-async fn assert_at_rest(sites: &[Site]) {
+async fn assert_no_traffic(sites: &[Site]) {
     sleep(5 * SECOND).await;
     let before = sent(sites).await;
     sleep(5 * SECOND).await;
@@ -40,7 +46,7 @@ async fn assert_at_rest(sites: &[Site]) {
 
 #[test]
 #[ignore = "slow"]
-fn in_any_graph_everybody_gets_each_message_once() {
+fn random_topology_delivers_each_message_once() {
     simulate(30, async |network| {
         let count = 2 + network.below(5);
         let mut edges: Vec<_> = (1..count).map(|site| (site, network.below(site), "5.0")).collect();
@@ -48,7 +54,7 @@ fn in_any_graph_everybody_gets_each_message_once() {
             let from = network.below(count);
             edges.push((from, (from + 1 + network.below(count - 1)) % count, "5.0"));
         }
-        // A leaf is attached by MQTT 3.1.1, which has no marks.
+        // Attach one leaf over MQTT 3.1.1, which cannot carry marks.
         let leaf = if network.below(2) == 0 { (count, 0) } else { (0, count) };
         edges.push((leaf.0, leaf.1, "3.1.1"));
         let sites = graph(network, count + 1, &edges).await;
@@ -61,7 +67,7 @@ fn in_any_graph_everybody_gets_each_message_once() {
             site.publish(&format!("t/{at}"), 9..10, 1).await; // an equal message is no repetition
             network.pause(20).await;
         }
-        assert_at_rest(&sites).await;
+        assert_no_traffic(&sites).await;
         for (reader, at) in readers.iter().flat_map(|reader| (0..sites.len()).map(move |at| (reader, at))) {
             assert_eq!(reader.numbers(&format!("t/{at}")), [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 9], "{edges:?}");
         }
@@ -70,7 +76,7 @@ fn in_any_graph_everybody_gets_each_message_once() {
 
 #[test]
 #[ignore = "slow"]
-fn a_ring_through_a_hop_without_marks_is_found_and_comes_to_rest() {
+fn loop_through_unmarked_hop_is_detected_and_stops() {
     for messages in [1, 100] {
         simulate(8, async |network| {
             let count = 2 + network.below(4);
@@ -83,9 +89,9 @@ fn a_ring_through_a_hop_without_marks_is_found_and_comes_to_rest() {
                 network.pause(100).await;
             }
             sleep(20 * SECOND).await; // probes hold the ring for a while
-            assert_at_rest(&sites).await;
+            assert_no_traffic(&sites).await;
             let arrived = reader.numbers("t/1");
-            let times = |number| arrived.iter().filter(|one| **one == number).count();
+            let times = |number| arrived.iter().filter(|received| **received == number).count();
             let times: Vec<_> = (0..messages).map(times).collect();
             assert!(times.iter().all(|times| (1..=64).contains(times)), "{count} brokers: {times:?}");
         });
@@ -93,7 +99,7 @@ fn a_ring_through_a_hop_without_marks_is_found_and_comes_to_rest() {
 }
 
 #[test]
-fn a_remote_without_the_bridge_bit_has_its_echoes_dropped() {
+fn echoes_from_remote_without_bridge_bit_are_dropped() {
     simulate(2, async |network| {
         let remote = Remote::start(network, "far");
         remote.script().is_modern = false;
@@ -109,7 +115,7 @@ fn a_remote_without_the_bridge_bit_has_its_echoes_dropped() {
 }
 
 #[test]
-fn an_answer_that_copies_the_mark_of_its_request_gets_back() {
+fn response_with_request_mark_is_delivered() {
     simulate(1, async |network| {
         let far = Site::start(network, "far", json!({}));
         let edge = edge(network, &json!({"in": [{"topic": "b/#"}, {"topic": "a/#"}]}));
@@ -129,7 +135,7 @@ fn an_answer_that_copies_the_mark_of_its_request_gets_back() {
 }
 
 #[test]
-fn jobs_that_a_site_has_pushed_into_a_remote_queue_come_back_beside_other_topics() {
+fn site_can_consume_own_jobs_from_remote_queue() {
     simulate(1, async |network| {
         let far = Site::start(network, "far", json!({}));
         let inward = json!([{"topic": "$queue/jobs", "to": "work"}, {"topic": "do/#", "to": "cmd/#"}]);
@@ -144,7 +150,7 @@ fn jobs_that_a_site_has_pushed_into_a_remote_queue_come_back_beside_other_topics
 }
 
 #[test]
-fn messages_of_a_remote_queue_are_mapped_by_their_original_topics() {
+fn remote_queue_messages_are_mapped_by_original_topic() {
     simulate(1, async |network| {
         let far = Site::start(network, "far", json!({}));
         for (name, filter) in [("a", "do/#"), ("b", "say/#")] {

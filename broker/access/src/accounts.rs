@@ -1,6 +1,6 @@
-//! The accounts: users and ACL rules of a cluster, which commands manage at run time.
+//! Accounts: a cluster's users and ACL rules, managed at runtime through commands.
 //!
-//! Each fact is one entry of a table, so that the changes on both sides of a split merge one by one.
+//! Each fact is a separate table entry, so that changes made on both sides of a partition merge individually.
 //!
 //! ```text
 //! user/NAME        hash of the password, as in a password file
@@ -80,7 +80,7 @@ impl Accounts {
     #[must_use]
     pub fn overriding(&self, rule: &AclRule) -> Option<&AclRule> {
         let name = rule.name.as_deref().unwrap_or_default();
-        // A client with the placeholders as its names stands for all clients of a pattern.
+        // A client whose names are the placeholders themselves represents every client that a pattern applies to.
         let username = match rule.who {
             AclSubject::User => Some(name),
             AclSubject::Anonymous => None,
@@ -183,7 +183,7 @@ impl AclRule {
             Some(name) if name.contains(char::is_control) => return Err(AclRuleError::ControlCharacter),
             _ => {}
         }
-        if !self.is_pattern() && acl::has_names(&self.topic) {
+        if !self.is_pattern() && acl::has_placeholders(&self.topic) {
             return Err(AclRuleError::Placeholder);
         }
         Ok(acl::check_topic(&self.topic)?)
@@ -198,7 +198,7 @@ impl AclRule {
 /// Writes the rule as the arguments of `primer acl create`.
 impl fmt::Display for AclRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The flag is `--everybody`, although the stored and JSON name is `everybody`.
+        // The flag has the same name as the subject in JSON.
         let flag = self.who.name();
         write!(f, "--{flag}")?;
         if let Some(name) = &self.name {
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_is_overridden_by_a_wider_one_and_by_a_denial() {
+    fn rule_is_overridden_by_broader_rule_or_deny() {
         let home = rule(Some("ann"), Access::Both, "home/#");
         let till = rule(None, Access::Deny, "shop/%u/till");
         let accounts = Accounts::read(&[&home, &till].map(|rule| (rule.key(), PRESENT.into())));

@@ -16,21 +16,22 @@
 //! topic read plant/mode
 //! pattern write pumps/%u/#
 //! ```
-//! - `topic [read|write|readwrite|deny] TOPIC` is a rule for the preceding `user`, or for clients without a user
-//!   name if there is no `user` yet. The default access is `readwrite`. TOPIC may contain wildcards, and also
-//!   spaces if the access is given.
-//! - `pattern` is a rule for all clients, also after `user`. `%c` is the client identifier, `%u` the user name.
-//! - `group NAME`, which mosquitto lacks, limits both kinds of rule to the members of a group, up to the next `user` or
-//!   `group`.
-//! - Access without a matching rule is refused. `deny` takes precedence over all other rules, in any order.
-//! - A topic that begins with `$` needs a rule that begins with a literal `$`.
+//! - `topic [read|write|readwrite|deny] TOPIC` is a rule for the preceding `user`, or for anonymous clients if there is
+//!   no `user` line yet. The default access is `readwrite`. TOPIC may contain wildcards, and also spaces if the access
+//!   type is specified.
+//! - `pattern` is a rule for all clients, even after a `user` line. `%c` expands to the client ID and `%u` to the user
+//!   name.
+//! - `group NAME`, which mosquitto doesn't have, restricts both kinds of rule to the group's members, until the next
+//!   `user` or `group` line.
+//! - Access is denied unless a rule matches. `deny` takes precedence over all other rules, regardless of order.
+//! - A topic that starts with `$` requires a rule that starts with a literal `$`.
 //! - A rule grants nothing to a client if the name that replaces `%c` or `%u` contains `+`, `#` or `/`, because the
 //!   rule would match more topics than intended. A `deny` with such a name still applies.
 //! - Blank lines and lines that begin with `#` are skipped.
 //!
-//! Three rules are stricter than in mosquitto, where a `pattern deny` does not override a `topic` rule of the user, a
-//! name with `/` may match two levels, and `%c` may provide the leading `$` of a topic. One rule is less strict: in
-//! mosquitto, a `+` or `#` in either name disables all patterns, even those that do not use the name.
+//! This is stricter than mosquitto in three ways: there, a `pattern deny` does not override the user's `topic` rules, a
+//! name containing `/` can match two levels, and `%c` can supply a topic's leading `$`. It is less strict in one way:
+//! in mosquitto, a `+` or `#` in either name disables all patterns, even those that do not use that name.
 
 pub(crate) mod filter;
 mod filters;
@@ -126,7 +127,7 @@ pub struct Client<'a> {
 
 /// Extent to which a client may read the topics that match a filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reading {
+pub enum ReadCoverage {
     /// No topic.
     None,
     /// Possibly some topics: the caller must check each topic.
@@ -258,7 +259,7 @@ impl Pattern {
 }
 
 /// Returns true if a topic has a placeholder for a name.
-pub(crate) fn has_names(text: &str) -> bool {
+pub(crate) fn has_placeholders(text: &str) -> bool {
     text.contains("%c") || text.contains("%u")
 }
 
@@ -302,7 +303,7 @@ struct GroupRules {
 
 /// Last `user` or `group` line above a rule.
 #[derive(Debug, Clone)]
-enum Heading {
+enum AclSection {
     None,
     User(Box<str>),
     Group(Box<str>),
@@ -323,7 +324,7 @@ impl AclLine {
     /// Returns true if `%c` or `%u` is a plain part of the topic, which a rule of the accounts cannot express.
     #[must_use]
     pub fn has_literal_placeholder(&self) -> bool {
-        !self.is_pattern && has_names(&self.rule.topic)
+        !self.is_pattern && has_placeholders(&self.rule.topic)
     }
 
     /// Returns the topics of the rule for a client; `None` if the rule is not for the client.
@@ -355,7 +356,7 @@ impl Acl {
             return Err(AclError::TooLong);
         }
         let mut acl = Self::default();
-        let mut heading = Heading::None;
+        let mut heading = AclSection::None;
         for (index, bytes) in file.split(|byte| *byte == b'\n').enumerate() {
             let wrong = |text: &str, why| {
                 let text = text.chars().take(SHOWN_CHARS_MAX).flat_map(char::escape_debug).collect();
@@ -377,20 +378,20 @@ impl Acl {
         self.insert(AclLine { in_file: None, is_pattern: rule.is_pattern(), rule });
     }
 
-    fn read_line(&mut self, number: usize, text: &str, heading: &mut Heading) -> Result<(), RuleError> {
+    fn read_line(&mut self, number: usize, text: &str, heading: &mut AclSection) -> Result<(), RuleError> {
         match cut(text) {
             ("user", "") => return Err(RuleError::NoUser),
             ("group", "") => return Err(RuleError::NoGroup),
-            ("user", name) => *heading = Heading::User(name.into()),
-            ("group", name) => *heading = Heading::Group(name.into()),
+            ("user", name) => *heading = AclSection::User(name.into()),
+            ("group", name) => *heading = AclSection::Group(name.into()),
             (word @ ("topic" | "pattern"), rest) => {
                 let (access, filter) = rule(rest)?;
                 let is_pattern = word == "pattern";
                 let (who, name) = match heading {
-                    Heading::Group(name) => (AclSubject::Group, Some(name.to_string())),
+                    AclSection::Group(name) => (AclSubject::Group, Some(name.to_string())),
                     _ if is_pattern => (AclSubject::Everybody, None),
-                    Heading::User(name) => (AclSubject::User, Some(name.to_string())),
-                    Heading::None => (AclSubject::Anonymous, None),
+                    AclSection::User(name) => (AclSubject::User, Some(name.to_string())),
+                    AclSection::None => (AclSubject::Anonymous, None),
                 };
                 let rule = AclRule { who, name, access, topic: filter.to_owned() };
                 self.insert(AclLine { in_file: Some((number, text.into())), rule, is_pattern });
@@ -412,7 +413,7 @@ impl Acl {
             AclSubject::User => (self.users.entry(name).or_default(), &mut self.patterns),
             AclSubject::Anonymous => (&mut self.nameless, &mut self.patterns),
         };
-        if line.is_pattern && has_names(topic) {
+        if line.is_pattern && has_placeholders(topic) {
             patterns.push(Pattern { access: *access, text: topic.as_str().into() });
         } else {
             rules.insert(*access, topic);
@@ -429,15 +430,16 @@ impl Acl {
     /// Returns the extent to which this client may read the topics that match `filter`, which must not have the prefix
     /// of a shared subscription. Returns [`Reading::Some`] in case of doubt.
     #[must_use]
-    pub fn reading(&self, client: Client<'_>, filter: &str) -> Reading {
-        let grants = || self.patterns_of(client).filter_map(|pattern| pattern.grant(client, Right::Read, filter));
-        let rules = || self.rules_of(client);
+    pub fn reading(&self, client: Client<'_>, filter: &str) -> ReadCoverage {
+        let grants =
+            || self.applicable_patterns(client).filter_map(|pattern| pattern.grant(client, Right::Read, filter));
+        let rules = || self.applicable_rules(client);
         if !rules().any(|rules| rules.read.overlap(filter)) && !grants().any(|it| filter::overlap(&it, filter)) {
-            return Reading::None;
+            return ReadCoverage::None;
         }
         let is_allowed =
             rules().any(|rules| rules.read.cover(filter)) || grants().any(|it| filter::covers(&it, filter));
-        self.undenied(client, filter).min(if is_allowed { Reading::All } else { Reading::Some })
+        self.readable_after_denials(client, filter).min(if is_allowed { ReadCoverage::All } else { ReadCoverage::Some })
     }
 
     /// Returns the topics of `filter` that this client may read. The scope says nothing about other topics.
@@ -487,58 +489,58 @@ impl Acl {
     }
 
     /// Returns the extent of the topics of `filter` that no `deny` matches.
-    pub(crate) fn undenied(&self, client: Client<'_>, filter: &str) -> Reading {
-        let denies = || self.patterns_of(client).filter_map(|pattern| pattern.deny(client));
-        let rules = || self.rules_of(client);
+    pub(crate) fn readable_after_denials(&self, client: Client<'_>, filter: &str) -> ReadCoverage {
+        let denies = || self.applicable_patterns(client).filter_map(|pattern| pattern.deny(client));
+        let rules = || self.applicable_rules(client);
         if rules().any(|rules| rules.deny.cover(filter)) || denies().any(|it| filter::covers(&it, filter)) {
-            return Reading::None;
+            return ReadCoverage::None;
         }
         let is_any_denied =
             rules().any(|rules| rules.deny.overlap(filter)) || denies().any(|it| filter::overlap(&it, filter));
-        if is_any_denied { Reading::Some } else { Reading::All }
+        if is_any_denied { ReadCoverage::Some } else { ReadCoverage::All }
     }
 
     /// Appends the rules that deny topics of `filter`.
     pub(crate) fn push_denials(&self, client: Client<'_>, filter: &str, scope: &mut Scope) {
-        let plain = self.rules_of(client).flat_map(|rules| rules.deny.all());
-        let of_patterns = self.patterns_of(client).filter_map(|it| it.deny(client)).map(Cow::into_owned);
+        let plain = self.applicable_rules(client).flat_map(|rules| rules.deny.all());
+        let of_patterns = self.applicable_patterns(client).filter_map(|it| it.deny(client)).map(Cow::into_owned);
         plain.chain(of_patterns).filter(|it| filter::overlap(it, filter)).for_each(|it| scope.push(false, it));
     }
 
     /// Appends the rules that let the client read topics of `filter`.
     pub(crate) fn push_grants(&self, client: Client<'_>, filter: &str, scope: &mut Scope) {
-        let plain = self.rules_of(client).flat_map(|rules| rules.read.all());
-        let patterns = self.patterns_of(client);
+        let plain = self.applicable_rules(client).flat_map(|rules| rules.read.all());
+        let patterns = self.applicable_patterns(client);
         let of_patterns = patterns.filter_map(|it| it.grant(client, Right::Read, filter)).map(Cow::into_owned);
         plain.chain(of_patterns).filter(|it| filter::overlap(it, filter)).for_each(|it| scope.push(true, it));
     }
 
     /// Returns true if a `deny` matches the topic.
     pub(crate) fn denies(&self, client: Client<'_>, topic: &str) -> bool {
-        self.rules_of(client).any(|rules| rules.deny.match_topic(topic))
-            || self.patterns_of(client).filter_map(|it| it.deny(client)).any(|it| topic::matches(&it, topic))
+        self.applicable_rules(client).any(|rules| rules.deny.match_topic(topic))
+            || self.applicable_patterns(client).filter_map(|it| it.deny(client)).any(|it| topic::matches(&it, topic))
     }
 
     fn may(&self, client: Client<'_>, right: Right, topic: &str) -> bool {
-        let grants = || self.patterns_of(client).filter_map(|it| it.grant(client, right, topic));
+        let grants = || self.applicable_patterns(client).filter_map(|it| it.grant(client, right, topic));
         !self.denies(client, topic)
-            && (self.rules_of(client).any(|rules| rules.of(right).match_topic(topic))
+            && (self.applicable_rules(client).any(|rules| rules.of(right).match_topic(topic))
                 || grants().any(|it| topic::matches(&it, topic)))
     }
 
-    fn rules_of(&self, client: Client<'_>) -> impl Iterator<Item = &Rules> {
+    fn applicable_rules(&self, client: Client<'_>) -> impl Iterator<Item = &Rules> {
         let own = match client.username {
             Some(name) => self.users.get(name),
             None => Some(&self.nameless),
         };
-        own.into_iter().chain([&self.everybody]).chain(self.groups_of(client).map(|group| &group.rules))
+        own.into_iter().chain([&self.everybody]).chain(self.applicable_groups(client).map(|group| &group.rules))
     }
 
-    fn patterns_of(&self, client: Client<'_>) -> impl Iterator<Item = &Pattern> {
-        self.patterns.iter().chain(self.groups_of(client).flat_map(|group| &group.patterns))
+    fn applicable_patterns(&self, client: Client<'_>) -> impl Iterator<Item = &Pattern> {
+        self.patterns.iter().chain(self.applicable_groups(client).flat_map(|group| &group.patterns))
     }
 
-    fn groups_of(&self, client: Client<'_>) -> impl Iterator<Item = &GroupRules> {
+    fn applicable_groups(&self, client: Client<'_>) -> impl Iterator<Item = &GroupRules> {
         client.groups.iter().filter_map(|name| self.groups.get(name.as_str()))
     }
 }

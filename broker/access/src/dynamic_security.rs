@@ -1,11 +1,12 @@
-//! Users, groups and roles in the JSON file of mosquitto's dynamic security plugin (mosquitto 2.0 and 2.1).
+//! Users, groups and roles from the JSON file of mosquitto's dynamic security plugin (mosquitto 2.0 and 2.1).
 //!
-//! A client has its own roles, followed by those of its groups. Groups, roles and the rules of a role are each ordered
-//! by their priorities, highest first. The first rule that matches decides. Without such a rule the default access of
-//! the file applies, and where that does not allow, the answer is `None`: the caller asks its ACL file, or refuses.
+//! A client's own roles come first, followed by those of its groups. Groups, roles and the rules within a role are each
+//! ordered by priority, highest first, and the first matching rule wins. If no rule matches, the file's default access
+//! applies. If that doesn't allow access either, the result is `None`, and the caller consults its ACL file or denies
+//! access.
 //!
-//! The file is only read. Rules about UNSUBSCRIBE are ignored. The default access never covers Primer's own
-//! topics, because its queues and logs hold the messages of other topics.
+//! The file is never written. UNSUBSCRIBE rules are ignored. The default access never covers Primer's own topics,
+//! because its queues and logs hold messages from other topics.
 
 use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap, sync::Arc};
 
@@ -14,12 +15,12 @@ use primer_diagnostic::Hint;
 use serde::Deserialize;
 
 use crate::{
-    acl::{Client, Reading, WIDE, filter, substitute},
+    acl::{Client, ReadCoverage, WIDE, filter, substitute},
     limits::FILE_BYTES_MAX,
     passwords::{Hash, HashError, Passwords},
 };
 
-/// Beginnings of the topics to which Primer gives a meaning that they do not have in mosquitto.
+/// Topic prefixes that have a special meaning in Primer but not in mosquitto.
 const RESERVED: [&str; 9] = [
     address::QUEUE,
     address::LOG,
@@ -32,17 +33,17 @@ const RESERVED: [&str; 9] = [
     address::DEVICE,
 ];
 
-/// Reason for refusing a file. Nothing of the file is loaded.
+/// Why a dynamic security file was rejected. None of the file is loaded.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DynamicSecurityError {
     /// The file is too long.
     #[error("dynamic security file exceeds {FILE_BYTES_MAX} bytes")]
     TooLong,
-    /// The file is not JSON of the plugin's form.
+    /// The file is not valid JSON in the plugin's format.
     #[error("invalid mosquitto dynamic security file: {0}")]
     Json(#[from] serde_json::Error),
-    /// The password of a client cannot be used.
+    /// A client's password hash is unusable.
     #[error("client {0:?}: {1}")]
     Hash(String, HashError),
 }
@@ -53,19 +54,19 @@ impl Hint for DynamicSecurityError {
     }
 }
 
-/// Users and rights of a file.
+/// Users and permissions loaded from a dynamic security file.
 #[derive(Debug)]
 pub struct DynamicSecurity {
     passwords: Passwords,
     users: BTreeMap<String, User>,
-    /// Roles of clients without a user name.
+    /// Roles of anonymous clients.
     anonymous: Vec<Arc<Role>>,
     defaults: Defaults,
 }
 
 #[derive(Debug)]
 struct User {
-    /// The only client identifier with which the user may log in, if any.
+    /// If set, the only client ID that the user may log in with.
     client_id: Option<String>,
     is_disabled: bool,
     roles: Vec<Arc<Role>>,
@@ -84,7 +85,7 @@ struct File {
     anonymous_group: Option<String>,
 }
 
-/// Access without a matching rule. As in the plugin, whatever the file does not name is denied.
+/// Access when no rule matches. As in the plugin, anything the file doesn't specify is denied.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Defaults {
@@ -99,7 +100,7 @@ struct ListedClient {
     clientid: Option<String>,
     #[serde(default)]
     disabled: bool,
-    /// Hash in mosquitto 2.1. Version 2.0 has the next three fields instead.
+    /// The hash as stored by mosquitto 2.1. Version 2.0 uses the next three fields instead.
     encoded_password: Option<String>,
     iterations: Option<u32>,
     salt: Option<String>,
@@ -117,7 +118,7 @@ struct Group {
     clients: Vec<Reference>,
 }
 
-/// Role of a client or of a group, or member of a group.
+/// A reference to a client's or group's role, or to a group member.
 #[derive(Debug, Deserialize)]
 struct Reference {
     #[serde(alias = "rolename", alias = "username")]
@@ -135,7 +136,7 @@ struct Role {
 
 #[derive(Debug, Deserialize)]
 struct Rule {
-    acltype: Kind,
+    acltype: HashKind,
     topic: String,
     #[serde(default)]
     priority: i32,
@@ -143,10 +144,10 @@ struct Rule {
     allow: bool,
 }
 
-/// Kind of a rule, in the order in which a role's rules are tried.
+/// Rule types, in the order in which a role's rules are tried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "camelCase")]
-enum Kind {
+enum HashKind {
     PublishClientSend,
     PublishClientReceive,
     SubscribeLiteral,
@@ -156,10 +157,10 @@ enum Kind {
 }
 
 impl DynamicSecurity {
-    /// Reads a file.
+    /// Parses a dynamic security file.
     ///
     /// # Errors
-    /// The file is too long or malformed, or has a hash that cannot be used.
+    /// Returns an error if the file is too long or malformed, or contains an unusable hash.
     pub fn parse(bytes: &[u8]) -> Result<Self, DynamicSecurityError> {
         if bytes.len() > FILE_BYTES_MAX {
             return Err(DynamicSecurityError::TooLong);
@@ -169,8 +170,8 @@ impl DynamicSecurity {
             roles.into_iter().map(|role| (role.rolename.clone(), Arc::new(role.ordered()))).collect();
         let resolve = |references: &[Reference]| -> Vec<Arc<Role>> {
             let mut references: Vec<&Reference> = references.iter().collect();
-            references.sort_by_key(|one| (one.rank(), &one.name));
-            references.into_iter().filter_map(|one| roles.get(&one.name).cloned()).collect()
+            references.sort_by_key(|reference| (reference.rank(), &reference.name));
+            references.into_iter().filter_map(|reference| roles.get(&reference.name).cloned()).collect()
         };
         let mut hashes = BTreeMap::new();
         let mut users = BTreeMap::new();
@@ -198,19 +199,19 @@ impl DynamicSecurity {
         self.users.len()
     }
 
-    /// Returns true if the file has this user.
+    /// Returns true if the file defines this user.
     #[must_use]
     pub fn knows(&self, user: &str) -> bool {
         self.users.contains_key(user)
     }
 
-    /// Returns the hash of a user's password.
+    /// Returns a user's password hash.
     #[must_use]
     pub fn hash_of(&self, user: &str) -> Option<&Hash> {
         self.passwords.hash_of(user)
     }
 
-    /// Returns true if the user is enabled, and may use this client identifier.
+    /// Returns true if the user is enabled and may use this client ID.
     #[must_use]
     pub fn admits(&self, user: &str, client_id: &str) -> bool {
         let fits = |user: &User| user.client_id.as_deref().is_none_or(|only| only == client_id);
@@ -226,42 +227,42 @@ impl DynamicSecurity {
     /// Decides whether the client may publish to a topic.
     #[must_use]
     pub fn may_write(&self, client: Client<'_>, topic: &str) -> Option<bool> {
-        self.decide(client, Kind::PublishClientSend, topic, self.defaults.publish_client_send)
+        self.decide(client, HashKind::PublishClientSend, topic, self.defaults.publish_client_send)
     }
 
-    /// Decides whether the client may receive a message that one of its subscriptions matches.
+    /// Decides whether the client may receive a message that matches one of its subscriptions.
     #[must_use]
     pub fn may_read(&self, client: Client<'_>, topic: &str) -> Option<bool> {
-        self.decide(client, Kind::PublishClientReceive, topic, self.defaults.publish_client_receive)
+        self.decide(client, HashKind::PublishClientReceive, topic, self.defaults.publish_client_receive)
     }
 
-    /// Decides about a subscription, like [`Acl::reading`](crate::Acl::reading).
+    /// Authorizes a subscription, like [`Acl::reading`](crate::Acl::reading).
     #[must_use]
-    pub fn reading(&self, client: Client<'_>, filter: &str) -> Option<Reading> {
+    pub fn reading(&self, client: Client<'_>, filter: &str) -> Option<ReadCoverage> {
         let roles = self.roles_of(client)?;
         let ruled = roles.iter().find_map(|role| role.may_subscribe(client, filter));
-        if !ruled.or(by_default(self.defaults.subscribe, filter))? {
-            return Some(Reading::None);
+        if !ruled.or(default_access(self.defaults.subscribe, filter))? {
+            return Some(ReadCoverage::None);
         }
-        for rule in roles.iter().flat_map(|role| role.rules(Kind::PublishClientReceive)) {
+        for rule in roles.iter().flat_map(|role| role.rules(HashKind::PublishClientReceive)) {
             match rule.filter_for(client) {
-                Some(ruled) if !rule.allow && filter::overlap(&ruled, filter) => return Some(Reading::Some),
-                Some(ruled) if rule.allow && filter::covers(&ruled, filter) => return Some(Reading::All),
+                Some(ruled) if !rule.allow && filter::overlap(&ruled, filter) => return Some(ReadCoverage::Some),
+                Some(ruled) if rule.allow && filter::covers(&ruled, filter) => return Some(ReadCoverage::All),
                 _ => {}
             }
         }
-        Some(if self.defaults.publish_client_receive { Reading::All } else { Reading::Some })
+        Some(if self.defaults.publish_client_receive { ReadCoverage::All } else { ReadCoverage::Some })
     }
 
-    fn decide(&self, client: Client<'_>, kind: Kind, name: &str, default: bool) -> Option<bool> {
+    fn decide(&self, client: Client<'_>, kind: HashKind, name: &str, default: bool) -> Option<bool> {
         let mut rules = self.roles_of(client)?.iter().flat_map(|role| role.rules(kind));
         let matches = |rule: &&Rule| rule.filter_for(client).is_some_and(|filter| topic::matches(&filter, name));
-        // A subscription to a topic with `$` has needed a rule already.
-        let is_subscribed = kind == Kind::PublishClientReceive && default;
-        rules.find(matches).map(|rule| rule.allow).or(is_subscribed.then_some(true)).or(by_default(default, name))
+        // Subscribing to a `$` topic already required a rule.
+        let is_subscribed = kind == HashKind::PublishClientReceive && default;
+        rules.find(matches).map(|rule| rule.allow).or(is_subscribed.then_some(true)).or(default_access(default, name))
     }
 
-    /// Returns `None` for a user that the file does not have.
+    /// Returns `None` for a user that is not in the file.
     fn roles_of(&self, client: Client<'_>) -> Option<&[Arc<Role>]> {
         match client.username {
             Some(name) => self.users.get(name).map(|user| &user.roles[..]),
@@ -270,8 +271,8 @@ impl DynamicSecurity {
     }
 }
 
-/// Returns `Some(true)` if a default access allows, and covers the topic or filter.
-fn by_default(allows: bool, name: &str) -> Option<bool> {
+/// Returns `Some(true)` if the default access is "allow" and applies to this topic or filter.
+fn default_access(allows: bool, name: &str) -> Option<bool> {
     let is_reserved = RESERVED.iter().any(|prefix| name.starts_with(prefix));
     (allows && !is_reserved).then_some(true)
 }
@@ -296,7 +297,7 @@ impl Reference {
 impl Role {
     fn ordered(mut self) -> Self {
         for rule in &mut self.acls {
-            // The broker asks about the filter of a shared subscription without its prefix.
+            // The broker strips the prefix from a shared subscription before checking its filter.
             if let Ok(Some((_, filter))) = topic::split_shared(&rule.topic) {
                 rule.topic = filter.to_owned();
             }
@@ -305,7 +306,7 @@ impl Role {
         self
     }
 
-    fn rules(&self, kind: Kind) -> impl Iterator<Item = &Rule> {
+    fn rules(&self, kind: HashKind) -> impl Iterator<Item = &Rule> {
         self.acls.iter().filter(move |rule| rule.acltype == kind)
     }
 
@@ -314,13 +315,13 @@ impl Role {
             return Some(false);
         }
         let covers = |rule: &&Rule| rule.filter_for(client).is_some_and(|ruled| filter::covers(&ruled, wanted));
-        let literal = self.rules(Kind::SubscribeLiteral).find(|rule| rule.topic == wanted);
-        literal.or_else(|| self.rules(Kind::SubscribePattern).find(covers)).map(|rule| rule.allow)
+        let literal = self.rules(HashKind::SubscribeLiteral).find(|rule| rule.topic == wanted);
+        literal.or_else(|| self.rules(HashKind::SubscribePattern).find(covers)).map(|rule| rule.allow)
     }
 }
 
 impl Rule {
-    /// Returns the filter with the client's names for `%c` and `%u`. A name that would widen a rule grants nothing.
+    /// Returns the filter with `%c` and `%u` expanded for this client. A name that would widen the rule grants nothing.
     fn filter_for(&self, client: Client<'_>) -> Option<Cow<'_, str>> {
         if !self.topic.contains('%') {
             return Some(Cow::Borrowed(&self.topic));
@@ -370,18 +371,18 @@ mod tests {
     const PUMP: Client<'_> = Client { client_id: "p1", username: Some("pump"), groups: &[] };
 
     #[test]
-    fn own_roles_come_before_groups_and_rules_go_by_priority() {
+    fn own_roles_precede_groups_and_rules_follow_priority() {
         let file = file();
         let topics = ["of/pump/a", "of/pump/secret", "of/valve/a", "other", "$queue/jobs"];
         let expected = [Some(true), Some(false), Some(false), Some(true), None];
         assert_eq!(topics.map(|topic| file.may_write(PUMP, topic)), expected);
-        let expected = [Some(Reading::None), Some(Reading::Some), Some(Reading::All), None];
+        let expected = [Some(ReadCoverage::None), Some(ReadCoverage::Some), Some(ReadCoverage::All), None];
         assert_eq!(["of/#", "of/+/+", "of/+/a", "#"].map(|filter| file.reading(PUMP, filter)), expected);
         assert_eq!(file.may_write(Client { username: Some("stranger"), ..PUMP }, "other"), None);
     }
 
     #[test]
-    fn a_user_can_be_disabled_or_bound_to_one_identifier() {
+    fn user_can_be_disabled_or_bound_to_client_id() {
         let file = file();
         let logins = [("pump", "p1"), ("pump", "p2"), ("old", "p1")];
         assert_eq!(logins.map(|(user, id)| file.admits(user, id)), [true, false, false]);

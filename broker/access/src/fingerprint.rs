@@ -1,9 +1,9 @@
-//! Fingerprints, by which the nodes of a cluster compare their password and ACL files.
+//! Fingerprints that cluster nodes use to compare their password and ACL files.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use sha2::{Digest, Sha256};
 
-/// Returns a digest of a file's lines, without comments, blank lines, and spaces around a line.
+/// Returns a digest of a file's lines, ignoring comments, blank lines and surrounding whitespace.
 #[must_use]
 pub fn fingerprint(file: &[u8]) -> String {
     let lines = file.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);

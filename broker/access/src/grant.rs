@@ -1,11 +1,11 @@
-//! Grants: the groups and rights that a token or an authentication service gives to a single client.
+//! Grants: the groups and permissions that a token or an authentication service assigns to a single client.
 //!
-//! A grant is read from JSON in the shapes of EMQX 5 ([`Grant::from_claims`]), and then bound to the names of the
-//! client ([`Grant::bind`]). The broker stores the bound grant with the session. [`crate::Rights`] combines the grant
-//! with an ACL file.
+//! A grant is parsed from JSON in the formats used by EMQX 5 ([`Grant::from_claims`]), then bound to the client's names
+//! ([`Grant::bind`]). The broker stores the bound grant with the session. [`crate::Rights`] combines the grant with an
+//! ACL file.
 //!
-//! The stored form is the JSON of [`Grant`]. A reader refuses unknown fields, because a later version may use them to
-//! restrict a right.
+//! A [`Grant`] is stored as JSON. Unknown fields are rejected when reading it back, because a later version may use
+//! them to restrict a permission.
 
 mod claims;
 
@@ -17,19 +17,19 @@ use serde_json::{Map, Value};
 
 use crate::limits::GRANT_BYTES_MAX;
 
-/// Reason for refusing the rights in a token or in the answer of a service. Contains no text of the input.
+/// Why the permissions in a token or a service response were rejected. Never includes text from the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GrantError {
-    /// A field has a wrong type or value.
+    /// A field has an invalid type or value.
     #[error("{0}")]
     Field(&'static str),
-    /// The rights exceed a limit.
+    /// The permissions exceed a size limit.
     #[error("groups, attributes and ACL rules exceed the size limit")]
     TooLarge,
 }
 
-/// Kind of authority that has admitted a client.
+/// The kind of authority that admitted a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Issuer {
@@ -37,38 +37,39 @@ pub enum Issuer {
     Token,
     /// The HTTP hook.
     Hook,
-    /// The device registry, for the secret of a device, or for a device that asks for a secret.
+    /// The device registry, for a device that presents its secret or requests one.
     Registry,
-    /// None: the client has logged in by password or certificate, and the grant has only its groups in the registry,
+    /// No issuer: the client logged in with a password or certificate, and the grant only carries its registry groups
     /// or its realm.
     Groups,
 }
 
-/// Groups and rights of a single client.
+/// Groups and permissions of a single client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Grant {
-    /// Origin of the grant.
+    /// Who issued the grant.
     pub issuer: Issuer,
-    /// End of the connection, in seconds since 1970. The rights of the session outlast this time.
+    /// When the connection must be closed, in seconds since the Unix epoch. The session keeps its permissions after
+    /// this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_unix_s: Option<u64>,
-    /// Groups of the ACL file in which the client is a member.
+    /// ACL file groups that the client belongs to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    /// Listener whose own users and rules apply to the client; `None` for those of the whole broker.
+    /// The listener whose own users and rules apply to the client, or `None` for the broker-wide ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub realm: Option<String>,
     /// Revision of the client's registration, if the client is a device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u32>,
-    /// True if no rule restricts the client.
+    /// True if the client bypasses all rules.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_superuser: bool,
-    /// Rules in the order of precedence; `None` if the issuer has not mentioned rules.
+    /// Rules in order of precedence, or `None` if the issuer didn't specify any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) rules: Option<Vec<GrantRule>>,
-    /// True if the ACL file cannot add rights to the rules.
+    /// True if the ACL file cannot grant anything beyond these rules.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_complete: bool,
     /// Values for placeholders. Empty in a bound grant.
@@ -85,26 +86,26 @@ pub(crate) enum Operation {
     All,
 }
 
-/// Rule of a grant.
+/// A single rule in a grant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct GrantRule {
     pub(crate) allows: bool,
     pub(crate) action: Operation,
     pub(crate) topic: String,
-    /// True if a subscription has to equal `topic` (`eq`). Such a topic has no placeholders.
+    /// True if a subscription must equal `topic` exactly (`eq`). Such a topic has no placeholders.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_literal: bool,
-    /// Levels of QoS of a publish, with bit N for QoS N; `None` for all levels.
+    /// QoS levels of the publishes that the rule matches, with bit N set for QoS N. `None` matches all levels.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) qos_bits: Option<u8>,
-    /// Retain flag of a publish; `None` for both values.
+    /// Retain flag of the publishes that the rule matches. `None` matches both.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) retain: Option<bool>,
 }
 
 impl Grant {
-    /// Returns a grant without groups, rules and expiry.
+    /// Creates a grant with no groups, rules or expiry.
     #[must_use]
     pub fn new(issuer: Issuer) -> Self {
         Self {
@@ -120,16 +121,16 @@ impl Grant {
         }
     }
 
-    /// Reads the rights from the claims of a token, or from the answer of a service. A field with the value `null`
-    /// counts as absent.
+    /// Parses the permissions in a token's claims or a service's response. A `null` field is treated as absent.
     ///
     /// # Errors
-    /// A field is invalid or too large. The client has to be refused, because the invalid part may be a `deny`.
+    /// Returns an error if a field is invalid or too large. The client must then be rejected, because the invalid part
+    /// may be a `deny`.
     pub fn from_claims(issuer: Issuer, claims: &Map<String, Value>) -> Result<Self, GrantError> {
         claims::read(issuer, claims)
     }
 
-    /// Returns the grant of a device without credentials, which may only ask for them.
+    /// Returns the grant for a device without credentials, which may do nothing but request them.
     #[must_use]
     pub fn to_provision(expires_unix_s: u64) -> Self {
         let allow = |action, topic: &str| GrantRule {
@@ -149,13 +150,13 @@ impl Grant {
         }
     }
 
-    /// Returns true for the result of [`to_provision`](Self::to_provision).
+    /// Returns true if this grant was created by [`to_provision`](Self::to_provision).
     #[must_use]
-    pub fn is_to_provision(&self) -> bool {
+    pub fn is_provisioning_grant(&self) -> bool {
         self.issuer == Issuer::Registry && self.revision.is_none()
     }
 
-    /// Decodes the result of [`to_stored`](Self::to_stored). Any other text yields a grant that allows nothing.
+    /// Decodes the output of [`to_stored`](Self::to_stored). Any other input yields a grant that allows nothing.
     #[must_use]
     pub fn from_stored(text: &str) -> Self {
         serde_json::from_str(text).unwrap_or_else(|_| Self {
@@ -165,13 +166,13 @@ impl Grant {
         })
     }
 
-    /// Replaces the placeholders in the rules. `username` is a proven user name.
+    /// Expands the placeholders in the rules. `username` must be an authenticated user name.
     ///
-    /// A rule is removed if a placeholder has no value. A rule that allows is also removed if a value contains `+`, `#`
-    /// or `/`, or provides the leading `$` of the topic.
+    /// A rule is removed if one of its placeholders has no value. An allow rule is also removed if a value contains
+    /// `+`, `#` or `/`, or supplies the topic's leading `$`.
     ///
     /// # Errors
-    /// The names make the rules too large.
+    /// Returns an error if the expanded rules are too large.
     pub fn bind(mut self, client_id: &str, username: Option<&str>) -> Result<Self, GrantError> {
         let attributes = std::mem::take(&mut self.attributes);
         let value_of = |name: &str| match name {
@@ -197,7 +198,7 @@ impl Grant {
         serde_json::to_string(self).unwrap_or_default()
     }
 
-    /// Returns true if the rules of the grant can deny something.
+    /// Returns true if the grant's rules can deny anything.
     #[must_use]
     pub const fn restricts(&self) -> bool {
         self.rules.is_some() && !self.is_superuser
@@ -209,20 +210,20 @@ impl Grant {
         self.rules.iter().flatten().any(|rule| rule.qos_bits.is_some() || rule.retain.is_some())
     }
 
-    /// Returns true if both grants give the same rights, regardless of their expiry.
+    /// Returns true if both grants confer the same permissions, ignoring expiry.
     #[must_use]
-    pub fn has_rights_of(&self, other: &Self) -> bool {
+    pub fn has_same_permissions(&self, other: &Self) -> bool {
         (self.is_superuser, self.is_complete, &self.groups, &self.rules, &self.realm)
             == (other.is_superuser, other.is_complete, &other.groups, &other.rules, &other.realm)
     }
 
-    /// Returns true if the grant has ended at this time, in milliseconds since 1970.
+    /// Returns true if the grant has expired by `unix_ms`, in milliseconds since the Unix epoch.
     #[must_use]
     pub fn is_expired(&self, unix_ms: u64) -> bool {
         self.expires_unix_s.is_some_and(|end_s| end_s <= unix_ms / 1000)
     }
 
-    /// Returns an estimate of the memory in bytes.
+    /// Returns the estimated memory usage in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let texts =
@@ -233,7 +234,7 @@ impl Grant {
 }
 
 impl GrantRule {
-    /// Returns the topic with the values of its placeholders; `None` if the rule does not apply to the client.
+    /// Returns the topic with its placeholders expanded, or `None` if the rule does not apply to the client.
     fn bound_topic<'v>(
         &self,
         value_of: impl Fn(&str) -> Option<&'v str>,

@@ -1,18 +1,19 @@
 //! Access control for MQTT clients: password files, ACL files, and a rate limiter for password attempts.
 //!
-//! The crate contains only pure functions and state machines: text and time are arguments, and the caller reads and
-//! writes the files. The broker, `primer user create --file` and the tests therefore check a file with the same code.
+//! This crate contains only pure functions and state machines: file contents and the time are passed in, and the caller
+//! does all file I/O. The broker, `primer user create --file` and the tests therefore validate files with the same
+//! code.
 //!
-//! - [`passwords`] reads, checks and edits password files in mosquitto's format.
-//! - [`acl`] reads ACL files in mosquitto's format and checks the rights of a client.
-//! - [`accounts`] has the users and rules that commands manage at run time.
-//! - [`dynamic_security`] reads the users, groups and roles of mosquitto's plugin of that name.
-//! - [`grant`] reads the groups and rights in a token or in the answer of a service, and [`rights`] checks them.
-//! - [`login_backoff`] computes the delay for an address after wrong passwords.
-//! - [`device_secret`] tells the secret of a device from other texts.
+//! - [`passwords`] parses, validates and edits password files in mosquitto's format.
+//! - [`acl`] parses ACL files in mosquitto's format and checks a client's permissions.
+//! - [`accounts`] holds the users and rules that are managed by commands at runtime.
+//! - [`dynamic_security`] parses the users, groups and roles of mosquitto's dynamic security plugin.
+//! - [`grant`] parses the groups and permissions in a token or service response, and [`rights`] checks them.
+//! - [`login_backoff`] computes how long an address must wait after failed logins.
+//! - [`device_secret`] recognizes device secrets in strings.
 //!
-//! The crate does not depend on MQTT packets, queues or sessions. The broker maps queue names, commands and `$SYS` to
-//! topics before it checks a right.
+//! This crate knows nothing about MQTT packets, queues or sessions. The broker maps queue names, commands and `$SYS` to
+//! topics before checking a permission.
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
@@ -31,13 +32,13 @@ pub mod rights;
 
 pub use self::{
     accounts::{Accounts, AclRule, AclSubject},
-    acl::{Acl, AclError, AclLine, Client, Reading},
+    acl::{Acl, AclError, AclLine, Client, ReadCoverage},
     dynamic_security::{DynamicSecurity, DynamicSecurityError},
     fingerprint::fingerprint,
     grant::{Grant, GrantError, Issuer},
-    login_backoff::{Guess, Guesses, Lane, Source},
+    login_backoff::{HashedCredentials, LoginLane, LoginLimiter, Source},
     passwords::{Hash, Kind, PasswordFileError, Passwords},
     permissions::{Permissions, PermissionsError},
     preset::{Preset, PresetError},
-    rights::Rights,
+    rights::ClientPermissions,
 };

@@ -1,4 +1,4 @@
-//! Fixed limits of this crate, each with its reason.
+//! This crate's fixed limits and the reasons for them.
 
 use primer_core::backoff::Backoff;
 
@@ -12,7 +12,7 @@ pub const ITERATIONS_MAX: u32 = 10_000_000;
 /// PBKDF2 iterations for new passwords (OWASP's recommendation for SHA-512).
 pub const ITERATIONS: u32 = 210_000;
 
-/// Maximum memory for checking an Argon2 hash in KiB: 1 GiB.
+/// Maximum memory for verifying an Argon2 hash, in KiB (1 GiB).
 pub const ARGON2_MEMORY_KIB_MAX: u32 = 1024 * 1024;
 
 /// Maximum number of Argon2 passes.
@@ -30,13 +30,13 @@ pub const ARGON2_PASSES: u32 = 5;
 /// Length in bytes of new salts for Argon2 (RFC 9106).
 pub const ARGON2_SALT_BYTES: usize = 16;
 
-/// Length in bytes of new salts for the other hashes: mosquitto 2.0 drops users with any other length.
+/// Length in bytes of new salts for the other hash types. mosquitto 2.0 drops users with any other salt length.
 pub const MOSQUITTO_SALT_BYTES: usize = 12;
 
 /// Maximum length in bytes of a salt in a file.
 pub const SALT_BYTES_MAX: usize = 128;
 
-/// Minimum length in bytes of an Argon2 hash in a file. With shorter hashes, two passwords could have the same hash.
+/// Minimum length in bytes of an Argon2 hash in a file. Shorter hashes would risk collisions between passwords.
 pub const ARGON2_HASH_BYTES_MIN: usize = 16;
 /// Maximum length in bytes of an Argon2 hash in a file.
 pub const ARGON2_HASH_BYTES_MAX: usize = 128;
@@ -44,32 +44,32 @@ pub const ARGON2_HASH_BYTES_MAX: usize = 128;
 /// Length in bytes of new Argon2 hashes.
 pub const ARGON2_HASH_BYTES: usize = 32;
 
-/// Maximum number of levels in the topic of a rule, as in mosquitto. Limits the recursion depth of a lookup.
+/// Maximum number of levels in a rule's topic, as in mosquitto. Limits the recursion depth of a lookup.
 pub const RULE_LEVELS_MAX: usize = 200;
 
-/// Maximum number of rules in a grant. Each publish of the client passes the rules one after another.
+/// Maximum number of rules in a grant. Every publish by the client is checked against them sequentially.
 pub const GRANT_RULES_MAX: usize = 256;
 
-/// Maximum size in bytes of a grant. A copy is stored with the session and with each delayed message of the client.
+/// Maximum size in bytes of a grant. A copy is stored with the session and with each of the client's delayed messages.
 pub const GRANT_BYTES_MAX: usize = 32 * 1024;
 
-/// Number of failures per address and user name before the address has to wait. Tolerates typing errors, but slows down
-/// devices that retry a wrong password forever.
+/// Number of failures allowed per address and user name before the address must wait. This tolerates typos, but slows
+/// down devices that retry a wrong password forever.
 pub const FAILURES_FREE: u32 = 5;
 
-/// Wait in milliseconds, which each further failure doubles. The maximum is shorter than the CONNECT timeout, so that a
-/// client with the correct password connects after the wait, even if an attacker shares its address. At eight attempts
-/// per minute, a password of eight lower-case letters lasts fifty thousand years.
+/// Delay in milliseconds, doubled by each further failure. The maximum is shorter than the CONNECT timeout, so a client
+/// with the correct password still connects after the delay, even if an attacker shares its address. At eight attempts
+/// per minute, exhausting all eight-letter lowercase passwords takes fifty thousand years.
 pub const WAIT_MS: Backoff<u64> = Backoff { first: 1_000, max: 8_000 };
 
-/// Milliseconds without a failure after which the failures of an address are deleted.
+/// Milliseconds without a failure after which an address's failures are forgotten.
 pub const QUIET_MS: u64 = 10 * 60 * 1_000;
 
-/// Maximum number of lanes with failures, about 16 MiB. The lane with the oldest failure is evicted.
+/// Maximum number of lanes with recorded failures, about 16 MiB. The lane with the oldest failure is evicted first.
 pub const LANES_MAX: usize = 65_536;
 
-/// Maximum number of remembered logins, one per user name and password, about 16 MiB. The oldest login is evicted.
+/// Maximum number of cached logins, one per user name and password, about 16 MiB. The oldest login is evicted first.
 pub const USERS_MAX: usize = 65_536;
 
-/// Changes of the password for one user after which an address counts as guessing.
+/// Number of times an address may switch passwords for one user before it is considered to be guessing.
 pub const CHANGES_FREE: u32 = 16;

@@ -1,16 +1,18 @@
 //! Rate limiter for password attempts: after several failures for a user name, an address must wait before each
 //! further attempt for that name.
 //!
-//! The limiter is a state machine without a clock. No client is locked out forever, addresses and user names do not
-//! slow each other down, and the memory is limited. IPv6 addresses are grouped by /64, the network of one customer.
+//! The limiter is a state machine with no clock of its own. No client is locked out permanently, different addresses
+//! and user names don't slow each other down, and memory use is bounded. IPv6 addresses are grouped by /64, which
+//! corresponds to one customer's network.
 //!
-//! A password that was correct before has a *lane* of its own, for every address, so failures with other passwords do
-//! not slow it down. This matters when many devices share a user name and one of them has an old password. Correct
-//! passwords are recognised by 16 bits of a hash. These bits reveal too little to find the password, and grant no
-//! access: one wrong password in 65,536 matches by chance, and is then checked like any other, only earlier.
+//! A previously correct password gets its own *lane*, shared by all addresses, so failures with other passwords do not
+//! slow it down. This matters when many devices share a user name and one of them has an old password. Correct
+//! passwords are recognized by 16 bits of a hash. These bits reveal too little to recover the password and grant no
+//! access: one wrong password in 65,536 matches by chance, and is then verified like any other, just sooner.
 //!
-//! A quick answer shows that a password is correct, also to a guesser who waits for no other answer. So an address that
-//! keeps changing the password loses that lane, unless the password was correct from the same address.
+//! A fast response reveals that a password is correct, even to an attacker who doesn't wait for the slow ones. An
+//! address that keeps switching passwords therefore loses access to that lane, unless the password was previously
+//! correct from the same address.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +21,7 @@ use std::{
 
 use crate::limits::{CHANGES_FREE, FAILURES_FREE, LANES_MAX, QUIET_MS, USERS_MAX, WAIT_MS};
 
-/// Network address of an attempt.
+/// The network address that an attempt came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Source {
     /// IPv4 address.
@@ -37,9 +39,9 @@ impl Source {
     }
 }
 
-/// Credentials of an attempt, as hashes that clients cannot predict.
+/// An attempt's credentials, as hashes that clients cannot predict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Guess {
+pub struct HashedCredentials {
     /// Hash of the user name.
     pub user: u64,
     /// Hash of the password.
@@ -49,54 +51,54 @@ pub struct Guess {
 /// Bits of the password hash that are stored for a correct password.
 const PASSWORD_BITS: u64 = 0xffff;
 
-impl Guess {
+impl HashedCredentials {
     /// Returns the bits that are stored for a correct password.
     const fn mark(self) -> u64 {
         self.user & !PASSWORD_BITS | self.password & PASSWORD_BITS
     }
 }
 
-/// Group of attempts with a common failure count.
+/// A group of attempts that share a failure count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Lane {
-    /// Attempts with a user name and a password that were correct before.
+pub enum LoginLane {
+    /// Attempts with a user name and password that were previously correct.
     Known(u64),
-    /// Other attempts for a user name from one address.
+    /// All other attempts for one user name from one address.
     Unknown(Source, u64),
 }
 
-impl Lane {
-    /// Returns true if the password was very likely correct before.
+impl LoginLane {
+    /// Returns true if the password was very likely correct on an earlier attempt.
     #[must_use]
     pub const fn is_known(self) -> bool {
         matches!(self, Self::Known(_))
     }
 }
 
-/// Number of failures, or of changes of the password, with the time of the last change.
+/// A count of failures or password switches, and when it last changed.
 #[derive(Debug, Clone, Copy)]
-struct Known {
+struct AttemptRecord {
     failures: u32,
-    /// Bits of the last password, in the table of changes.
+    /// Bits of the most recent password. Only used in the table of password switches.
     password: u16,
     last_ms: u64,
 }
 
-/// State of the rate limiter. Times are milliseconds of a monotonic clock.
+/// Rate limiter state. Times are in milliseconds on a monotonic clock.
 #[derive(Debug, Default)]
-pub struct Guesses {
-    failing: Table<Lane>,
-    /// Successful logins, by [`Guess::mark`], with the time of the last login.
+pub struct LoginLimiter {
+    failing: Table<LoginLane>,
+    /// Successful logins, by [`HashedCredentials::mark`], with the time of the last login.
     welcome: Table<u64>,
-    /// Addresses of successful logins, with the mark.
+    /// Addresses of successful logins, paired with the login's mark.
     homes: Table<(Source, u64)>,
-    /// Number of changes of the password, by address and user.
+    /// Number of password switches, by address and user.
     changes: Table<(Source, u64)>,
 }
 
-impl Guesses {
-    /// Records the arrival of an attempt, and returns the lane.
-    pub fn begin(&mut self, ip: IpAddr, guess: Guess, now_ms: u64) -> Lane {
+impl LoginLimiter {
+    /// Records a new attempt and returns its lane.
+    pub fn begin(&mut self, ip: IpAddr, guess: HashedCredentials, now_ms: u64) -> LoginLane {
         self.changes.forget_before((now_ms + 1).saturating_sub(QUIET_MS));
         let lane = self.lane(ip, guess);
         let key = (Source::of(ip), guess.user);
@@ -104,33 +106,33 @@ impl Guesses {
         let last = self.changes.entries.get(&key);
         if !lane.is_known() && last.is_none_or(|last| last.password != password) {
             let failures = last.map_or(0, |last| last.failures.saturating_add(1));
-            self.changes.put(key, Known { failures, password, last_ms: now_ms }, LANES_MAX);
+            self.changes.put(key, AttemptRecord { failures, password, last_ms: now_ms }, LANES_MAX);
         }
         lane
     }
 
-    fn lane(&self, ip: IpAddr, guess: Guess) -> Lane {
+    fn lane(&self, ip: IpAddr, guess: HashedCredentials) -> LoginLane {
         let mark = guess.mark();
         let is_guessing =
             self.changes.entries.get(&(Source::of(ip), guess.user)).is_some_and(|all| all.failures >= CHANGES_FREE);
         if self.welcome.entries.contains_key(&mark)
             && (!is_guessing || self.homes.entries.contains_key(&(Source::of(ip), mark)))
         {
-            Lane::Known(mark)
+            LoginLane::Known(mark)
         } else {
-            Lane::Unknown(Source::of(ip), guess.user)
+            LoginLane::Unknown(Source::of(ip), guess.user)
         }
     }
 
     /// Returns true if attempts in this lane must be checked one at a time, because of earlier failures.
     #[must_use]
-    pub fn is_slowed(&self, lane: Lane, now_ms: u64) -> bool {
+    pub fn is_throttled(&self, lane: LoginLane, now_ms: u64) -> bool {
         self.failures(lane, now_ms) >= FAILURES_FREE
     }
 
-    /// Returns the milliseconds until the next password in this lane may be checked; 0 means immediately.
+    /// Returns the milliseconds until the next password in this lane may be checked, or 0 if there is no wait.
     #[must_use]
-    pub fn wait_ms(&self, lane: Lane, now_ms: u64) -> u64 {
+    pub fn wait_ms(&self, lane: LoginLane, now_ms: u64) -> u64 {
         let Some(more) = self.failures(lane, now_ms).checked_sub(FAILURES_FREE) else { return 0 };
         let wait_ms = WAIT_MS.nth(more);
         let last_ms = self.failing.entries.get(&lane).map_or(0, |known| known.last_ms);
@@ -138,31 +140,31 @@ impl Guesses {
     }
 
     /// Records a wrong password.
-    pub fn failed(&mut self, lane: Lane, now_ms: u64) {
+    pub fn failed(&mut self, lane: LoginLane, now_ms: u64) {
         self.failing.forget_before((now_ms + 1).saturating_sub(QUIET_MS));
         let failures = self.failures(lane, now_ms).saturating_add(1);
-        self.failing.put(lane, Known { failures, last_ms: now_ms, password: 0 }, LANES_MAX);
+        self.failing.put(lane, AttemptRecord { failures, last_ms: now_ms, password: 0 }, LANES_MAX);
     }
 
-    /// Records a correct password, which has its own lane from now on. Failures with other passwords stay counted;
+    /// Records a correct password, which gets its own lane from now on. Failures with other passwords still count;
     /// otherwise a device with the correct password would help an attacker.
-    pub fn succeeded(&mut self, ip: IpAddr, guess: Guess, now_ms: u64) {
+    pub fn succeeded(&mut self, ip: IpAddr, guess: HashedCredentials, now_ms: u64) {
         let mark = guess.mark();
-        self.failing.take(Lane::Known(mark));
-        self.homes.put((Source::of(ip), mark), Known { failures: 0, last_ms: now_ms, password: 0 }, USERS_MAX);
-        self.welcome.put(mark, Known { failures: 0, last_ms: now_ms, password: 0 }, USERS_MAX);
+        self.failing.take(LoginLane::Known(mark));
+        self.homes.put((Source::of(ip), mark), AttemptRecord { failures: 0, last_ms: now_ms, password: 0 }, USERS_MAX);
+        self.welcome.put(mark, AttemptRecord { failures: 0, last_ms: now_ms, password: 0 }, USERS_MAX);
     }
 
-    fn failures(&self, lane: Lane, now_ms: u64) -> u32 {
+    fn failures(&self, lane: LoginLane, now_ms: u64) -> u32 {
         let known = self.failing.entries.get(&lane);
         known.filter(|known| now_ms.saturating_sub(known.last_ms) < QUIET_MS).map_or(0, |known| known.failures)
     }
 }
 
-/// Map with a size limit, which evicts the oldest entry.
+/// A bounded map that evicts its oldest entry.
 #[derive(Debug)]
 struct Table<K> {
-    entries: BTreeMap<K, Known>,
+    entries: BTreeMap<K, AttemptRecord>,
     /// Keys of `entries`, oldest first.
     by_age: BTreeSet<(u64, K)>,
 }
@@ -174,7 +176,7 @@ impl<K> Default for Table<K> {
 }
 
 impl<K: Copy + Ord> Table<K> {
-    fn put(&mut self, key: K, known: Known, entries_max: usize) {
+    fn put(&mut self, key: K, known: AttemptRecord, entries_max: usize) {
         self.take(key);
         if self.entries.len() >= entries_max
             && let Some((_, oldest)) = self.by_age.pop_first()
@@ -210,23 +212,23 @@ mod tests {
         text.parse().unwrap()
     }
 
-    /// Returns an attempt for a user with one of several passwords.
-    const fn guess(user: u64, password: u64) -> Guess {
-        Guess { user: user << 32, password }
+    /// Builds an attempt for the given user and password.
+    const fn guess(user: u64, password: u64) -> HashedCredentials {
+        HashedCredentials { user: user << 32, password }
     }
 
-    fn fail(guesses: &mut Guesses, from: IpAddr, times: u32, now_ms: u64) {
+    fn fail(guesses: &mut LoginLimiter, from: IpAddr, times: u32, now_ms: u64) {
         let lane = guesses.lane(from, guess(1, 0));
         (0..times).for_each(|_| guesses.failed(lane, now_ms));
     }
 
-    fn wait(guesses: &Guesses, from: IpAddr, now_ms: u64) -> u64 {
+    fn wait(guesses: &LoginLimiter, from: IpAddr, now_ms: u64) -> u64 {
         guesses.wait_ms(guesses.lane(from, guess(1, 0)), now_ms)
     }
 
     #[test]
-    fn the_first_failures_are_free_and_then_the_wait_doubles_to_its_bound() {
-        let mut guesses = Guesses::default();
+    fn delay_doubles_up_to_maximum_after_free_failures() {
+        let mut guesses = LoginLimiter::default();
         let here = ip("192.0.2.1");
         let waits: Vec<u64> = (0..12)
             .map(|_| {
@@ -237,14 +239,14 @@ mod tests {
         assert_eq!(waits, [0, 0, 0, 0, 1000, 2000, 4000, 8000, 8000, 8000, 8000, 8000]);
         assert_eq!(wait(&guesses, here, 8_499), 1);
         assert_eq!(wait(&guesses, here, 8_500), 0, "the wait is over");
-        assert!(guesses.is_slowed(guesses.lane(here, guess(1, 0)), 8_500), "and one is looked at after another");
+        assert!(guesses.is_throttled(guesses.lane(here, guess(1, 0)), 8_500), "and one is looked at after another");
         fail(&mut guesses, here, 100, 40_000);
         assert_eq!(wait(&guesses, here, 40_000), 8_000, "however often");
     }
 
     #[test]
-    fn no_address_waits_for_another() {
-        let mut guesses = Guesses::default();
+    fn addresses_are_throttled_independently() {
+        let mut guesses = LoginLimiter::default();
         fail(&mut guesses, ip("192.0.2.1"), 9, 0);
         assert_eq!(wait(&guesses, ip("192.0.2.2"), 0), 0);
         assert!(wait(&guesses, ip("::ffff:192.0.2.1"), 0) > 0, "the same address");
@@ -255,30 +257,29 @@ mod tests {
 
     /// Regression test: failures for one user name blocked new clients behind the same address.
     #[test]
-    fn no_user_name_waits_for_another() {
-        let mut guesses = Guesses::default();
+    fn user_names_are_throttled_independently() {
+        let mut guesses = LoginLimiter::default();
         let here = ip("192.0.2.1");
         fail(&mut guesses, here, 99, 0);
         assert_eq!(guesses.wait_ms(guesses.lane(here, guess(2, 7)), 0), 0);
     }
 
     #[test]
-    fn a_quiet_time_is_a_new_start() {
-        let mut guesses = Guesses::default();
+    fn failures_expire_after_quiet_period() {
+        let mut guesses = LoginLimiter::default();
         let here = ip("192.0.2.1");
         fail(&mut guesses, here, 9, 0);
         let lane = guesses.lane(here, guess(1, 0));
-        assert!(guesses.is_slowed(lane, QUIET_MS - 1));
-        assert!(!guesses.is_slowed(lane, QUIET_MS));
+        assert!(guesses.is_throttled(lane, QUIET_MS - 1));
+        assert!(!guesses.is_throttled(lane, QUIET_MS));
         fail(&mut guesses, ip("192.0.2.9"), 1, 2 * QUIET_MS);
         assert_eq!(guesses.failing.entries.len(), 1, "who is forgotten takes no memory");
     }
 
-    /// Devices that share a user name: a device with an old password slows down only devices that
-    /// have not logged in yet.
+    /// When devices share a user name, one with an old password only slows down those that have not logged in yet.
     #[test]
-    fn a_password_that_was_right_has_a_lane_of_its_own() {
-        let mut guesses = Guesses::default();
+    fn previously_correct_password_gets_own_lane() {
+        let mut guesses = LoginLimiter::default();
         let here = ip("192.0.2.1");
         let there = ip("192.0.2.2");
         let right = guess(1, 7);
@@ -298,11 +299,11 @@ mod tests {
         assert_eq!(guesses.wait_ms(guesses.lane(here, right), 3), 0);
     }
 
-    /// Regression: a guesser who hung up after 100 ms tried 2,000 passwords in 4 s, because only the right one was
-    /// quick.
+    /// Regression: an attacker who disconnected after 100 ms tried 2,000 passwords in 4 s, because only the correct one
+    /// got a fast response.
     #[test]
-    fn a_guesser_cannot_tell_the_right_password_by_its_lane() {
-        let mut guesses = Guesses::default();
+    fn fast_lane_does_not_reveal_password_to_attacker() {
+        let mut guesses = LoginLimiter::default();
         let right = guess(1, 7);
         let [home, guesser, stale] = ["192.0.2.1", "192.0.2.2", "192.0.2.3"].map(ip);
         guesses.succeeded(home, right, 0);
@@ -317,20 +318,20 @@ mod tests {
 
     /// A successful login does not reset the failures with other passwords.
     #[test]
-    fn a_success_says_nothing_of_others() {
-        let mut guesses = Guesses::default();
+    fn success_does_not_reset_other_failures() {
+        let mut guesses = LoginLimiter::default();
         let here = ip("192.0.2.1");
         for round in 0..3 {
             fail(&mut guesses, here, 4, round);
             guesses.succeeded(here, guess(1, 7), round);
         }
-        assert!(guesses.is_slowed(guesses.lane(here, guess(1, 0)), 3));
+        assert!(guesses.is_throttled(guesses.lane(here, guess(1, 0)), 3));
     }
 
     #[test]
     #[ignore = "slow"]
-    fn the_tables_are_bounded_and_the_oldest_go() {
-        let mut guesses = Guesses::default();
+    fn full_tables_evict_oldest_entries() {
+        let mut guesses = LoginLimiter::default();
         let address = |n: usize| -> IpAddr {
             if n.is_multiple_of(2) { Ipv4Addr::from(n as u32).into() } else { Ipv6Addr::from((n as u128) << 64).into() }
         };

@@ -1,14 +1,14 @@
-//! Password files in the format of mosquitto's tools and of Primer, with one user per line.
+//! Password files in the format used by mosquitto's tools and by Primer, with one user per line.
 //!
 //! ```text
 //! # a comment
 //! alice:$7$101$JSFwf07KFkWlLxOI$LFkiPpLI...
 //! ```
-//! Blank lines and lines that begin with `#` are skipped. [`struct@Hash`] describes the text after the first
-//! colon. A single invalid line refuses the whole file; the error has the line number, and the caller can keep the
-//! users of the previous file.
+//! Blank lines and lines that start with `#` are skipped. [`struct@Hash`] describes the text after the first colon. A
+//! single invalid line causes the whole file to be rejected; the error includes the line number, and the caller can
+//! keep the users from the previous file.
 //!
-//! The module does no file IO: its functions take and return text.
+//! This module does no file I/O: its functions take and return text.
 
 mod edit;
 mod hash;
@@ -24,7 +24,7 @@ pub use self::{
 };
 use crate::limits::FILE_BYTES_MAX;
 
-/// Reason for refusing a password file. No user of the file is loaded.
+/// Why a password file was rejected. None of its users are loaded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PasswordFileError {
@@ -36,33 +36,33 @@ pub enum PasswordFileError {
     Line {
         /// Line number, starting at 1.
         line: usize,
-        /// Error in the line.
+        /// What is wrong with the line.
         why: LineError,
     },
 }
 
-/// Error in a line of a password file, with advice for the user.
+/// An error in one line of a password file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LineError {
-    /// The line is not UTF-8.
+    /// The line is not valid UTF-8.
     #[error("invalid UTF-8")]
     NotUtf8,
     /// The line has no colon.
     #[error("missing colon, expected USER:HASH")]
     NoColon,
-    /// The user name is not allowed.
+    /// The user name is invalid.
     #[error("user name must not be empty or contain control characters, got \"{0}\"")]
     Name(String),
-    /// An earlier line has the same user.
+    /// The user is already defined on an earlier line.
     #[error("duplicate user {name:?}, first defined on line {before}")]
     Duplicate {
         /// Name of the user.
         name: String,
-        /// Line number of the earlier line.
+        /// Line number of the earlier definition.
         before: usize,
     },
-    /// The line has a plain-text password, or nothing, instead of a hash.
+    /// The line has a plaintext or empty password instead of a hash.
     #[error("password for user {0:?} is not hashed")]
     Plain(String),
     /// The hash is invalid.
@@ -70,7 +70,7 @@ pub enum LineError {
     Hash {
         /// Name of the user.
         name: String,
-        /// Error in the hash.
+        /// What is wrong with the hash.
         why: HashError,
     },
 }
@@ -90,24 +90,24 @@ impl Hint for PasswordFileError {
     }
 }
 
-/// Users of a password file.
+/// The users in a password file.
 #[derive(Debug, Clone, Default)]
 pub struct Passwords {
     users: BTreeMap<Box<str>, Hash>,
-    /// Hashes for checking unknown users.
+    /// Decoy hashes to verify unknown users against.
     decoys: Vec<Hash>,
-    /// Digest of the file, which determines the decoys of names. The salts in the file make it secret.
+    /// Digest of the file, which determines each name's decoy. The salts in the file keep it secret.
     seed: Box<[u8]>,
 }
 
-/// Maximum number of hashes for checking unknown users.
+/// Maximum number of decoy hashes.
 const DECOYS_MAX: usize = 64;
 
 impl Passwords {
-    /// Reads a password file.
+    /// Parses a password file.
     ///
     /// # Errors
-    /// The first invalid line.
+    /// Returns an error for the first invalid line.
     pub fn parse(file: &[u8]) -> Result<Self, PasswordFileError> {
         if file.len() > FILE_BYTES_MAX {
             return Err(PasswordFileError::TooLong);
@@ -132,16 +132,16 @@ impl Passwords {
         Ok(Self::of(users, file))
     }
 
-    /// Returns the users that were read from a file in any format.
+    /// Builds the set from users that were parsed from a file in any format.
     pub(crate) fn of(users: BTreeMap<Box<str>, Hash>, file: &[u8]) -> Self {
-        // Taken at regular intervals, so that the decoys have the same mix of hash kinds as the users.
+        // Sample at regular intervals, so that the decoys have the same mix of hash kinds as the users.
         let step = users.len().div_ceil(DECOYS_MAX).max(1);
         let decoys = users.values().step_by(step).map(Hash::decoy).collect();
         Self { users, decoys, seed: Sha512::digest(file).to_vec().into() }
     }
 
-    /// Returns true if `password` is correct for `user`. The check of an unknown user takes as long as the check of an
-    /// existing one, and always of the same one, so that the time does not reveal which users exist.
+    /// Returns true if `password` is correct for `user`. Checking an unknown user takes as long as checking an existing
+    /// one (always the same one for a given name), so timing does not reveal which users exist.
     #[must_use]
     pub fn verify(&self, user: &str, password: &[u8]) -> bool {
         let known = self.users.get(user);
@@ -149,21 +149,21 @@ impl Passwords {
         hash.is_some_and(|hash| hash.verify(password)) && known.is_some()
     }
 
-    /// Returns the decoy for an unknown user name. A name always has the same decoy. Nobody can compute decoys without
-    /// the file, and conclude from a different duration that a user exists.
+    /// Returns the decoy for an unknown user name. A name always gets the same decoy. Without the file, an attacker
+    /// cannot predict the decoy and infer from a timing difference that a user exists.
     fn decoy(&self, user: &str) -> Option<&Hash> {
         let digest = Sha512::new_with_prefix(&self.seed).chain_update(user).finalize();
         let number = digest.iter().take(4).fold(0, |number, byte| number << 8 | usize::from(*byte));
         self.decoys.get(number.checked_rem(self.decoys.len())?)
     }
 
-    /// Returns true if the file has this user.
+    /// Returns true if the file defines this user.
     #[must_use]
     pub fn knows(&self, user: &str) -> bool {
         self.users.contains_key(user)
     }
 
-    /// Returns the hash of a user.
+    /// Returns a user's password hash.
     #[must_use]
     pub fn hash_of(&self, user: &str) -> Option<&Hash> {
         self.users.get(user)
@@ -175,7 +175,7 @@ impl Passwords {
     }
 }
 
-/// Returns true if `name` is allowed as a user name in a password file. An empty name is not.
+/// Returns true if `name` is a valid user name for a password file. Empty names are invalid.
 #[must_use]
 pub fn is_name(name: &str) -> bool {
     let is_trimmed = name.trim() == name;
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_mosquittos_tool_is_read() {
+    fn parses_mosquitto_passwd_file() {
         let file = concat!(
             "alice:$7$101$JSFwf07KFkWlLxOI$",
             "LFkiPpLIy0ZjbJqNIhp2W6Wbw1RJC2twjaGPl70WoO3jJahHuLzK46bhaebjuXUhos8w3/IyE0tNnnw6lAep6g==\n",
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_of_go_auth_is_read() {
+    fn parses_go_auth_hash() {
         let file = b"pump:PBKDF2$sha512$100$MDEyMzQ1Njc4OWFiY2RlZg==$NQ0HhrVmg10KxQjptbmqQ9lbVUGRj8DUn1roNc7+mx8=";
         let passwords = Passwords::parse(file).unwrap();
         let is_right = |password| passwords.verify("pump", password);
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn comments_blank_lines_marks_and_line_ends_of_other_systems_are_no_entries() {
+    fn parser_ignores_comments_blank_lines_bom_and_crlf() {
         let file = format!("\u{feff}# users\r\n\r\n  # more\n é b :{SHA512} \r\n\n");
         let passwords = Passwords::parse(file.as_bytes()).unwrap();
         assert_eq!(passwords.users().len(), 1);
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_wrong_refuses_the_file_and_says_where_and_what_to_do() {
+    fn invalid_line_reports_position_and_hint() {
         for (line, words) in [
             (&b"bob"[..], &["line 2", "missing colon", "USER:HASH"][..]),
             (b"bob:secret", &["line 2", "\"bob\" is not hashed", "primer user hash --file FILE"]),
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_users_are_checked_against_what_the_others_have() {
+    fn decoys_mirror_hash_kinds_of_real_users() {
         let file = format!("a:{SHA512}\nb:{}\nc:{}\nd:{}\n", pbkdf2(2), pbkdf2(3), pbkdf2(3));
         let passwords = Passwords::parse(file.as_bytes()).unwrap();
         let kinds: Vec<Kind> = passwords.decoys.iter().map(Hash::kind).collect();
@@ -292,9 +292,9 @@ mod tests {
         assert_eq!(Passwords::parse(many.as_bytes()).unwrap().decoys.len(), 63);
     }
 
-    /// The decoys of all names were once a function of public data: the kind and the lengths of the first hash.
+    /// Regression: each name's decoy used to depend only on public data, namely the kind and lengths of the first hash.
     #[test]
-    fn the_decoy_of_a_name_depends_on_the_secrets_in_the_file() {
+    fn decoy_choice_depends_on_file_secrets() {
         let file = |first: &str| Passwords::parse(format!("a:{first}\nb:{}\n", pbkdf2(2)).as_bytes()).unwrap();
         let kinds = |passwords: &Passwords| -> Vec<Kind> {
             (0..64).filter_map(|n| passwords.decoy(&format!("nobody{n}")).map(Hash::kind)).collect()
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_a_file_cannot_have_are_known() {
+    fn invalid_user_names_are_detected() {
         for name in ["alice", "a b", "é", "$SYS", "a#b"] {
             assert!(is_name(name), "{name}");
         }

@@ -1,4 +1,4 @@
-//! The ACL rules of one subject, as they are written in a site file.
+//! One subject's ACL rules, as written in a site file.
 
 use std::collections::BTreeSet;
 
@@ -29,16 +29,16 @@ pub struct Permissions {
     /// Device topic for the preset.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
-    /// Topic filters that may be read.
+    /// Topic filters that the subject may read.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub read: BTreeSet<String>,
-    /// Topic filters that may be written.
+    /// Topic filters that the subject may publish to.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub write: BTreeSet<String>,
-    /// Topic filters that may be read and written.
+    /// Topic filters that the subject may both read and publish to.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub readwrite: BTreeSet<String>,
-    /// Topic filters that are denied, whatever other rules allow.
+    /// Topic filters that are denied, regardless of other rules.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub deny: BTreeSet<String>,
 }

@@ -1,4 +1,5 @@
-//! Named sets of permissions for users. A set becomes ordinary rules, so no check ever has to know about sets.
+//! Named permission sets for users. A preset expands to ordinary rules, so access checks never need to know about
+//! presets.
 
 use primer_core::topic::check_topic;
 use serde::{Deserialize, Serialize};
@@ -22,14 +23,15 @@ const SERVICES: Rules = &[
     (Access::Both, "$log/#"),
     (Access::Both, "$reply/#"),
     (Access::Both, "$aws/#"),
-    // Bridges of other brokers report their state, and mark messages against loops. These topics take no commands.
+    // Bridges from other brokers report their state and mark messages to prevent loops. These topics don't accept
+    // commands.
     (Access::Write, "$SYS/broker/connection/+/state"),
     (Access::Write, "$CONTROL/bridge"),
 ];
 const COMMANDS: Rules = &[(Access::Both, "$CONTROL/#")];
 
-// The default topics of each firmware, from its MQTT documentation. If an MQTT 3.1.1 client publishes to a topic that
-// is missing here, it is disconnected.
+// Each firmware's default topics, taken from its MQTT documentation. An MQTT 3.1.1 client that publishes to a topic
+// missing from this list is disconnected.
 const TASMOTA: Rules = &[
     (Access::Write, "tele/%t/#"),
     (Access::Write, "stat/%t/#"),
@@ -41,7 +43,7 @@ const TASMOTA: Rules = &[
 ];
 const SHELLY: Rules = &[
     (Access::Both, "%t/#"),
-    // The caller of a remote procedure chooses the first level of the response's topic.
+    // The caller of an RPC chooses the first level of the response topic.
     (Access::Write, "+/rpc"),
     // First-generation devices put all their topics below `shellies`.
     (Access::Both, "shellies/%t/#"),

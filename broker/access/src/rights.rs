@@ -1,30 +1,30 @@
-//! Rights of a client with a [`Grant`], from the rules of the grant and of the ACL file.
+//! Permissions of a client with a [`Grant`], combining the grant's rules with the ACL file.
 //!
-//! 1. A superuser may do everything.
-//! 2. A `deny` of the ACL file denies.
-//! 3. The first matching rule of the grant decides.
-//! 4. The ACL file decides, unless the rules of the grant are complete. Without a file, a grant with rules denies, and
-//!    a grant without rules leaves the decision to the caller.
+//! 1. A superuser may do anything.
+//! 2. A matching `deny` in the ACL file denies access.
+//! 3. Otherwise, the first matching rule in the grant wins.
+//! 4. Otherwise, the ACL file decides, unless the grant's rules are complete. If there is no file, a grant with rules
+//!    denies access, and a grant without rules leaves the decision to the caller.
 
 use primer_core::{scope::Scope, topic};
 
 use crate::{
-    acl::{Acl, Client, Reading, filter},
+    acl::{Acl, Client, ReadCoverage, filter},
     grant::{Grant, GrantRule, Operation},
 };
 
-/// Rights of a client with a grant. The methods return `None` if there are no rules at all.
+/// Permissions of a client with a grant. The methods return `None` if there are no rules at all.
 #[derive(Debug, Clone, Copy)]
-pub struct Rights<'a> {
-    /// ACL file, if any.
+pub struct ClientPermissions<'a> {
+    /// The ACL file, if there is one.
     pub acl: Option<&'a Acl>,
-    /// Names and groups of the client.
+    /// The client's names and groups.
     pub client: Client<'a>,
-    /// Bound grant of the client.
+    /// The client's bound grant.
     pub grant: &'a Grant,
 }
 
-impl Rights<'_> {
+impl ClientPermissions<'_> {
     /// Returns true if the client may publish to the topic with this QoS (0 to 2) and retain flag.
     #[must_use]
     pub fn may_write(&self, topic: &str, qos: u8, retain: bool) -> Option<bool> {
@@ -39,9 +39,9 @@ impl Rights<'_> {
 
     /// Returns the extent to which the client may read the topics that match `filter`, like [`Acl::reading`].
     #[must_use]
-    pub fn reading(&self, filter: &str) -> Option<Reading> {
+    pub fn reading(&self, filter: &str) -> Option<ReadCoverage> {
         if self.grant.is_superuser {
-            return Some(Reading::All);
+            return Some(ReadCoverage::All);
         }
         let by_file = |acl: &Acl| acl.reading(self.client, filter);
         let Some(rules) = &self.grant.rules else { return self.acl.map(by_file) };
@@ -50,22 +50,23 @@ impl Rights<'_> {
         let mut rest = None;
         for rule in rules.iter().filter(|rule| rule.action != Operation::Publish) {
             if covers_subscription(rule, filter) {
-                rest = Some(if rule.allows { Reading::All } else { Reading::None });
+                rest = Some(if rule.allows { ReadCoverage::All } else { ReadCoverage::None });
                 break;
             }
-            if !is_for_one_filter(rule) && filter::overlap(&rule.topic, filter) {
+            if !is_exact_filter_rule(rule) && filter::overlap(&rule.topic, filter) {
                 *(if rule.allows { &mut is_any_allowed } else { &mut is_any_denied }) = true;
             }
         }
-        let reading = match rest.or_else(|| self.fallback().map(by_file)).unwrap_or(Reading::None) {
-            Reading::All if is_any_denied => Reading::Some,
-            Reading::None if is_any_allowed => Reading::Some,
+        let reading = match rest.or_else(|| self.fallback().map(by_file)).unwrap_or(ReadCoverage::None) {
+            ReadCoverage::All if is_any_denied => ReadCoverage::Some,
+            ReadCoverage::None if is_any_allowed => ReadCoverage::Some,
             reading => reading,
         };
-        Some(self.acl.map_or(reading, |acl| reading.min(acl.undenied(self.client, filter))))
+        Some(self.acl.map_or(reading, |acl| reading.min(acl.readable_after_denials(self.client, filter))))
     }
 
-    /// Returns the topics of `filter` that the client may read, like [`Acl::scope`]. `None` also for a superuser.
+    /// Returns the topics under `filter` that the client may read, like [`Acl::scope`]. Also returns `None` for a
+    /// superuser.
     #[must_use]
     pub fn scope(&self, filter: &str) -> Option<Scope> {
         if self.grant.is_superuser {
@@ -76,7 +77,7 @@ impl Rights<'_> {
         if let Some(acl) = self.acl {
             acl.push_denials(self.client, filter, &mut scope);
         }
-        for rule in rules.iter().filter(|rule| is_about_deliveries(rule) && filter::overlap(&rule.topic, filter)) {
+        for rule in rules.iter().filter(|rule| applies_to_deliveries(rule) && filter::overlap(&rule.topic, filter)) {
             scope.push(rule.allows, &rule.topic);
         }
         if let Some(acl) = self.fallback() {
@@ -85,11 +86,11 @@ impl Rights<'_> {
         Some(scope)
     }
 
-    /// Returns the part of the grant that denies a subscription, or a publish at QoS 0 without the retain flag. `None`
-    /// if the ACL file is responsible for the denial.
+    /// Describes the part of the grant that denies a subscription, or a non-retained QoS 0 publish. Returns `None` if
+    /// the denial comes from the ACL file.
     #[must_use]
     pub fn explain(&self, topic: &str, is_write: bool) -> Option<String> {
-        if self.acl.is_some_and(|acl| acl.undenied(self.client, topic) == Reading::None) {
+        if self.acl.is_some_and(|acl| acl.readable_after_denials(self.client, topic) == ReadCoverage::None) {
             return None;
         }
         let issuer = self.grant.issuer;
@@ -115,14 +116,15 @@ impl Rights<'_> {
         })
     }
 
-    /// Returns the ACL file if the file decides about topics that no rule of the grant matches.
+    /// Returns the ACL file if it applies to topics that no rule in the grant matches.
     fn fallback(&self) -> Option<&Acl> {
         self.acl.filter(|_| !self.grant.is_complete)
     }
 }
 
-/// Returns true for a rule such as `eq a/#`, which is about a subscription and not about the matching topics.
-fn is_for_one_filter(rule: &GrantRule) -> bool {
+/// Returns true for a rule such as `eq a/#`, which applies to that exact subscription rather than to the topics it
+/// matches.
+fn is_exact_filter_rule(rule: &GrantRule) -> bool {
     rule.is_literal && rule.topic.contains(['+', '#'])
 }
 
@@ -134,17 +136,17 @@ fn matches_publish(rule: &GrantRule, topic: &str, qos: u8, retain: bool) -> bool
     rule.action != Operation::Subscribe
         && rule.qos_bits.is_none_or(|bits| bits.checked_shr(qos.into()).is_some_and(|bits| bits & 1 == 1))
         && rule.retain.is_none_or(|wanted| wanted == retain)
-        && !is_for_one_filter(rule)
+        && !is_exact_filter_rule(rule)
         && topic::matches(&rule.topic, topic)
 }
 
 fn matches_delivery(rule: &GrantRule, topic: &str) -> bool {
-    is_about_deliveries(rule) && topic::matches(&rule.topic, topic)
+    applies_to_deliveries(rule) && topic::matches(&rule.topic, topic)
 }
 
-/// `allow eq a/#` lets the messages of the subscription through. `deny eq #` forbids only the subscription.
-fn is_about_deliveries(rule: &GrantRule) -> bool {
-    rule.action != Operation::Publish && (rule.allows || !is_for_one_filter(rule))
+/// `allow eq a/#` also allows delivery of the subscription's messages. `deny eq #` only forbids the subscription.
+fn applies_to_deliveries(rule: &GrantRule) -> bool {
+    rule.action != Operation::Publish && (rule.allows || !is_exact_filter_rule(rule))
 }
 
 #[cfg(test)]

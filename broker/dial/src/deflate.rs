@@ -1,12 +1,13 @@
-//! Compression of one direction of a stream, from a bridge to another Primer.
+//! One-way stream compression, from a bridge to another Primer broker.
 //!
 //! ```text
 //! bridge   CONNECT, with the user property primer-compress = deflate
 //! remote   the byte 0x00, which begins no packet of MQTT; then CONNACK and all further packets as usual
 //! bridge   all further packets as one DEFLATE stream (RFC 1951), with a sync flush wherever it stops writing
 //! ```
-//! A remote that does not know the property, or lacks the memory, sends CONNACK at once, and nothing is compressed. The
-//! other direction is never compressed: a compressor takes 300 KB, and a remote may have thousands of bridges.
+//! A remote that doesn't recognize the property, or is short of memory, sends CONNACK directly, and nothing is
+//! compressed. The other direction is never compressed: a compressor needs 300 KB, and a remote may serve thousands of
+//! bridges.
 
 use std::{
     io,
@@ -17,38 +18,38 @@ use std::{
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// User property with which a CONNECT offers compression.
+/// CONNECT user property that offers compression.
 pub const OFFER: (&str, &str) = ("primer-compress", "deflate");
 
-/// Byte with which a remote accepts the offer.
+/// Byte that a remote sends to accept the offer.
 pub const ACCEPTANCE: u8 = 0;
 
-/// Approximate memory use of an [`Inflating`] stream in bytes: the 32 KiB window, Huffman tables and input buffer.
+/// Approximate memory use of an [`InflateStream`] stream in bytes: the 32 KiB window, Huffman tables and input buffer.
 pub const INFLATING_BYTES: usize = 48 << 10;
 
-/// Bytes that are compressed at a time, so that a writer sees progress on a slow link.
+/// Number of bytes compressed at a time, so that a writer sees progress on a slow link.
 const PIECE_BYTES: usize = 16 << 10;
-/// Compressed bytes for each byte of content. A ping with a flush of its own takes about five.
+/// Maximum number of compressed bytes per byte of content. A ping that is flushed on its own needs about five.
 const EXPANSION_MAX: usize = 16;
 
 const READ_BYTES: usize = 4 << 10;
 
-/// Level of compression. Higher levels take twice the time for a few percent of the bytes.
+/// Compression level. Higher levels take twice as long to save a few percent.
 const LEVEL: u32 = 2;
 
-/// Stream that compresses what is written to it.
+/// A stream that compresses everything written to it.
 #[derive(Debug)]
-pub struct Deflating<S> {
+pub struct DeflateStream<S> {
     stream: S,
     compressor: Compress,
-    /// Compressed bytes that wait for the stream.
+    /// Compressed bytes waiting to be written to the stream.
     output: Vec<u8>,
-    /// True if the compressor may hold bytes back.
+    /// True if the compressor may have buffered data.
     needs_flush: bool,
 }
 
-impl<S: AsyncWrite + Unpin> Deflating<S> {
-    /// Begins to compress.
+impl<S: AsyncWrite + Unpin> DeflateStream<S> {
+    /// Wraps `stream`, compressing all further writes.
     pub fn new(stream: S) -> Self {
         let compressor = Compress::new(Compression::new(LEVEL), false);
         Self { stream, compressor, output: Vec::new(), needs_flush: false }
@@ -60,7 +61,7 @@ impl<S: AsyncWrite + Unpin> Deflating<S> {
             let before = self.compressor.total_in();
             self.compressor.compress_vec(input, &mut self.output, flush)?;
             input = &input[(self.compressor.total_in() - before) as usize..];
-            // A compressor that leaves room in the output has nothing more to give.
+            // If the compressor left spare capacity in the output, it has nothing more to emit.
             if input.is_empty() && self.output.len() < self.output.capacity() {
                 return Ok(());
             }
@@ -78,11 +79,11 @@ impl<S: AsyncWrite + Unpin> Deflating<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Deflating<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for DeflateStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_drain(cx))?;
         let piece = &bytes[..bytes.len().min(PIECE_BYTES)];
-        // Without a flush, the compressor would hide several pieces from a writer that watches its progress.
+        // Without a flush, the compressor would buffer several chunks, hiding progress from the writer.
         let has_more = piece.len() < bytes.len();
         self.compress(piece, if has_more { FlushCompress::Sync } else { FlushCompress::None })?;
         self.needs_flush = !has_more;
@@ -103,34 +104,35 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Deflating<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Deflating<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for DeflateStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
 
-/// Stream that decompresses what is read from it. A read yields no more than its buffer takes, whatever the ratio.
+/// A stream that decompresses everything read from it. A read never produces more than fits in its buffer, regardless
+/// of the compression ratio.
 #[derive(Debug)]
-pub struct Inflating<S> {
+pub struct InflateStream<S> {
     stream: S,
     decompressor: Decompress,
-    /// Compressed bytes that are not used yet.
+    /// Compressed bytes that have not been consumed yet.
     input: Vec<u8>,
-    /// Compressed bytes that the latest content does not account for.
+    /// Compressed bytes in excess of what the recent output accounts for.
     excess: usize,
 }
 
-impl<S> Inflating<S> {
-    /// Begins to decompress.
+impl<S> InflateStream<S> {
+    /// Wraps `stream`, decompressing all further reads.
     pub fn new(stream: S) -> Self {
         Self { stream, decompressor: Decompress::new(false), input: Vec::new(), excess: 0 }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Inflating<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for InflateStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let Self { stream, decompressor, input, excess } = &mut *self;
-        // Readers take a short read for the end of the waiting bytes, so the buffer is filled as far as possible.
+        // Readers treat a short read as a sign that no more data is available, so fill the buffer as far as possible.
         let filled_before = buffer.filled().len();
         while buffer.remaining() > 0 {
             let in_before = decompressor.total_in();
@@ -142,7 +144,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Inflating<S> {
             input.drain(..used);
             buffer.advance(made);
             *excess = (*excess + used).saturating_sub(EXPANSION_MAX * made);
-            // Empty blocks cost time, and no limit on packets sees them.
+            // Empty blocks cost CPU time, and packet limits never see them.
             if *excess > PIECE_BYTES {
                 return Poll::Ready(Err(io::Error::other("compressed stream exceeds the overhead limit")));
             }
@@ -164,7 +166,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Inflating<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Inflating<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for InflateStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
@@ -185,16 +187,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_stream_of_empty_blocks_is_refused() {
+    async fn stream_of_empty_blocks_is_rejected() {
         let empty_blocks = [0, 0, 0, 0xFF, 0xFF].repeat(10_000);
-        assert!(Inflating::new(&*empty_blocks).read(&mut [0; 9]).await.is_err());
+        assert!(InflateStream::new(&*empty_blocks).read(&mut [0; 9]).await.is_err());
     }
 
     #[tokio::test]
-    async fn each_flush_brings_all_bytes_through_a_narrow_pipe() {
+    async fn flush_delivers_all_bytes_through_small_pipe() {
         let (near, far) = duplex(7);
-        let mut near = Deflating::new(near);
-        let mut far = Inflating::new(far);
+        let mut near = DeflateStream::new(near);
+        let mut far = InflateStream::new(far);
         for len in [1, 100, PIECE_BYTES, PIECE_BYTES + 1, 200_000] {
             let sent: Vec<u8> = (0..len as u64).map(|at| (at.wrapping_mul(at * at) >> 9) as u8).collect();
             let mut arrived = vec![0; len];
@@ -205,7 +207,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bytes_that_are_not_deflated_are_an_error() {
-        assert!(Inflating::new(&[0xFF; 9][..]).read(&mut [0; 9]).await.is_err());
+    async fn invalid_deflate_data_is_rejected() {
+        assert!(InflateStream::new(&[0xFF; 9][..]).read(&mut [0; 9]).await.is_err());
     }
 }

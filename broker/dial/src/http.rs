@@ -1,5 +1,5 @@
-//! HTTP/1.1 client over an open [`Link`]. Follows no redirects. Time limits and retries are up to the caller, who knows
-//! whether a request may be sent twice.
+//! An HTTP/1.1 client over an open [`Link`]. It does not follow redirects. Timeouts and retries are up to the caller,
+//! which knows whether a request is safe to send twice.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
@@ -14,25 +14,26 @@ use primer_diagnostic::{Context, Diagnostic};
 
 use crate::Link;
 
-/// Connection to an HTTP server, for one request at a time.
+/// A connection to an HTTP server that handles one request at a time.
 #[derive(Debug)]
 pub struct Connection(SendRequest<Full<Bytes>>);
 
 impl Connection {
-    /// Starts the task of a connection, which ends with the connection.
+    /// Spawns the task that drives the connection. The task exits when the connection closes.
     ///
     /// # Errors
-    /// Fails with a reason for the user.
+    /// Returns a user-facing error if the handshake fails.
     pub async fn open(link: Link) -> Result<Self, Diagnostic> {
         let (sender, driver) = http1::handshake(TokioIo::new(link)).await.context("HTTP handshake failed")?;
         tokio::spawn(driver);
         Ok(Self(sender))
     }
 
-    /// Sends a request, and returns the response as soon as its head has arrived. [`read_body`] reads the rest.
+    /// Sends a request and returns the response as soon as its headers have arrived. Use [`read_body`] to read the
+    /// rest.
     ///
     /// # Errors
-    /// Fails with a reason for the user. The server may have got the request.
+    /// Returns a user-facing error if the request fails. The server may still have received it.
     pub async fn send(&mut self, mut request: Request<Bytes>) -> Result<Response<Incoming>, Diagnostic> {
         let agent = HeaderValue::from_static(concat!("primer/", env!("CARGO_PKG_VERSION")));
         request.headers_mut().entry(USER_AGENT).or_insert(agent);
@@ -40,17 +41,17 @@ impl Connection {
         self.0.send_request(request.map(Full::new)).await.context("HTTP request failed")
     }
 
-    /// Returns true if the connection has ended.
+    /// Returns true if the connection has closed.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.0.is_closed()
     }
 }
 
-/// Reads the body of a response. The connection can then take the next request.
+/// Reads a response body, after which the connection is ready for the next request.
 ///
 /// # Errors
-/// Fails if the body breaks off, or has more than `bytes_max` bytes.
+/// Fails if the body is truncated or exceeds `bytes_max` bytes.
 pub async fn read_body(body: Incoming, bytes_max: usize) -> Result<Bytes, Diagnostic> {
     match Limited::new(body, bytes_max).collect().await {
         Ok(collected) => Ok(collected.to_bytes()),

@@ -1,6 +1,6 @@
-//! Connections to the broker as streams of MQTT bytes: over TCP, a Unix socket or a proxy, with TLS, in WebSocket.
+//! Opens MQTT byte streams to a broker over TCP, a Unix socket or a proxy, optionally with TLS and WebSocket.
 //!
-//! Errors are sentences for the users of Primer's command line, and name the options of `primer pub`.
+//! Error messages are written for users of Primer's CLI and refer to the options of `primer pub`.
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 use std::{
@@ -29,66 +29,66 @@ pub mod tls;
 pub mod url;
 mod websocket;
 
-/// Timeout for a connection to one address, and for the answer of a proxy.
+/// Timeout for connecting to one address, and for a proxy's response.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Bytes that may wait in a socket before they are sent for the first time.
+/// Maximum number of unsent bytes buffered in a socket.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 64 << 10;
 
-/// Address of the broker, and the way to connect to it.
+/// A broker's address and how to connect to it.
 #[derive(Debug, Clone, Default)]
 pub struct Server {
-    /// Host name or address; `localhost` if this is `None`.
+    /// Hostname or IP address. Defaults to `localhost`.
     pub host: Option<String>,
-    /// Port; 1883 or 8883 if this is `None`.
+    /// Defaults to 1883, or 8883 with TLS.
     pub port: Option<u16>,
-    /// Path of a Unix socket, in place of host and port.
+    /// Path of a Unix socket to use instead of the host and port.
     pub unix: Option<PathBuf>,
-    /// Local address of the connection.
+    /// Local address to connect from.
     pub bind: Option<IpAddr>,
-    /// True for MQTT inside WebSocket.
+    /// True to use MQTT over WebSocket.
     pub websocket: bool,
-    /// Path of the WebSocket request; begins with a slash.
+    /// Path of the WebSocket request, starting with a slash.
     pub websocket_path: Option<String>,
-    /// Proxy: SOCKS5, or HTTP CONNECT with the scheme `http`.
+    /// Proxy URL: SOCKS5, or HTTP CONNECT if the scheme is `http`.
     pub proxy: Option<Url>,
     /// TLS options.
     pub tls: Tls,
-    /// Time limit for each step of opening a connection; [`CONNECT_TIMEOUT`] if this is `None`.
+    /// Timeout for each step of opening a connection. Defaults to [`CONNECT_TIMEOUT`].
     pub patience: Option<Duration>,
-    /// Time after which the system gives up a TCP connection whose other end does not answer.
+    /// How long the operating system waits before closing an unresponsive TCP connection.
     pub tcp_user_timeout: Option<Duration>,
 }
 
 /// TLS options.
 #[derive(Debug, Clone, Default)]
 pub struct Tls {
-    /// File with certificates of trusted authorities.
+    /// File containing trusted CA certificates.
     pub cafile: Option<PathBuf>,
-    /// Directory with certificates of trusted authorities.
+    /// Directory containing trusted CA certificates.
     pub capath: Option<PathBuf>,
-    /// True to trust the authorities of the system.
+    /// True to trust the system's CA certificates.
     pub os_certs: bool,
-    /// File with the client's certificate chain.
+    /// File containing the client's certificate chain.
     pub cert: Option<PathBuf>,
-    /// File with the client's private key.
+    /// File containing the client's private key.
     pub key: Option<PathBuf>,
-    /// True to accept a certificate for another name.
+    /// True to skip hostname verification.
     pub insecure: bool,
-    /// True to accept any certificate: the connection is encrypted, and the server may be anybody.
+    /// True to accept any certificate. The connection is encrypted, but the server is not authenticated.
     pub is_unverified: bool,
-    /// 12 or 13 if only one version is allowed.
+    /// Set to 12 or 13 to allow only TLS 1.2 or 1.3.
     pub version: Option<u8>,
-    /// Cipher suites, separated by colons.
+    /// Colon-separated list of cipher suites.
     pub ciphers: Option<String>,
-    /// Protocol for ALPN.
+    /// ALPN protocol to request.
     pub alpn: Option<String>,
-    /// True to use no TLS, whatever the other options say.
+    /// True to disable TLS, regardless of the other options.
     pub is_off: bool,
 }
 
-/// A stream that can be read and written.
+/// A bidirectional byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
@@ -96,51 +96,51 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 /// An open connection.
 pub type Link = Box<dyn Stream>;
 
-/// Error while opening a connection.
+/// An error that occurred while opening a connection.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LinkError {
-    /// No address of the host accepts connections.
+    /// None of the host's addresses accepted the connection.
     #[error("failed to connect to {place}: {why}")]
     Refused {
         /// Address of the server.
         place: String,
-        /// Reason.
+        /// Why the last attempt failed.
         why: String,
     },
-    /// The host name cannot be resolved.
+    /// The hostname could not be resolved.
     #[error("failed to resolve host {host:?}: {why}")]
     Name {
-        /// Name that was given.
+        /// The hostname that was specified.
         host: String,
-        /// Reason.
+        /// Why the lookup failed.
         why: String,
     },
-    /// Nothing listens on the Unix socket.
+    /// Connecting to the Unix socket failed.
     #[error("failed to connect to socket {}: {why}", path.display())]
     Unix {
-        /// Path that was given.
+        /// The socket path that was specified.
         path: PathBuf,
-        /// Reason.
+        /// The underlying I/O error.
         why: io::Error,
     },
     /// The local address does not belong to this machine, or its family differs from the broker's.
     #[error("failed to bind to local address {bind}: {why}")]
     Bind {
-        /// Address that was given.
+        /// The local address that was specified.
         bind: IpAddr,
-        /// Reason.
+        /// Why binding failed.
         why: String,
     },
-    /// The proxy does not open the connection.
+    /// The proxy did not open the connection.
     #[error("failed to connect through proxy {place}: {why}")]
     Proxy {
-        /// Address of the server.
+        /// Address of the proxy.
         place: String,
-        /// Reason.
+        /// Why the proxy request failed.
         why: Diagnostic,
     },
-    /// Invalid TLS options, or an invalid file named there.
+    /// The TLS options, or a file that they refer to, are invalid.
     #[error("{0}")]
     TlsOptions(Diagnostic),
     /// The TLS handshake failed.
@@ -148,20 +148,20 @@ pub enum LinkError {
     Tls {
         /// Address of the server.
         place: String,
-        /// Reason.
+        /// Why the handshake failed.
         why: Diagnostic,
     },
-    /// The server does not speak WebSocket, or refuses MQTT.
+    /// The server does not speak WebSocket, or rejected the MQTT subprotocol.
     #[error("WebSocket handshake with {place} failed: {why}")]
     WebSocket {
         /// Address of the server.
         place: String,
-        /// Reason.
+        /// Why the handshake failed.
         why: Diagnostic,
     },
 }
 
-/// Hints name command-line flags, in backticks. Callers that have settings instead replace the names.
+/// Hints refer to command-line flags in backticks. Callers that use settings instead replace those names.
 impl Hint for LinkError {
     fn hint(&self) -> Option<String> {
         match self {
@@ -197,7 +197,7 @@ impl Server {
         self.port.unwrap_or(if self.is_tls() { 8883 } else { 1883 })
     }
 
-    /// Returns the broker's address for messages to the user.
+    /// Formats the broker's address for display.
     #[must_use]
     pub fn place(&self) -> String {
         match &self.unix {
@@ -210,7 +210,7 @@ impl Server {
 /// Opens a connection; `tls` is the result of [`tls::config`].
 ///
 /// # Errors
-/// Returns an error with the reason and a remedy.
+/// Returns an error with the reason and a hint.
 pub async fn open(server: &Server, tls: Option<&tls::Config>) -> Result<Link, LinkError> {
     let patience = server.patience.unwrap_or(CONNECT_TIMEOUT);
     let link: Link = match (&server.unix, &server.proxy) {
@@ -241,7 +241,7 @@ pub async fn open(server: &Server, tls: Option<&tls::Config>) -> Result<Link, Li
     Ok(link)
 }
 
-/// Connects to the first address that accepts.
+/// Connects to the first address that accepts the connection.
 async fn connect(host: &str, port: u16, server: &Server) -> Result<TcpStream, LinkError> {
     let bind = server.bind;
     let patience = server.patience.unwrap_or(CONNECT_TIMEOUT);
@@ -285,11 +285,11 @@ async fn connect_to(
     }
     let stream = socket.connect(address).await.map_err(AddressError::Connect)?;
     stream.set_nodelay(true).map_err(AddressError::Connect)?;
-    tune(&SockRef::from(&stream), tcp_user_timeout).map_err(AddressError::Connect)?;
+    configure_socket(&SockRef::from(&stream), tcp_user_timeout).map_err(AddressError::Connect)?;
     Ok(stream)
 }
 
-fn tune(socket: &SockRef<'_>, tcp_user_timeout: Option<Duration>) -> io::Result<()> {
+fn configure_socket(socket: &SockRef<'_>, tcp_user_timeout: Option<Duration>) -> io::Result<()> {
     // On a slow link, an urgent packet would otherwise wait behind megabytes in the kernel.
     #[cfg(target_os = "linux")]
     // Old kernels lack this option.
@@ -301,10 +301,10 @@ fn tune(socket: &SockRef<'_>, tcp_user_timeout: Option<Duration>) -> io::Result<
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(step * 2).with_interval(step))
 }
 
-/// Describes an error of the system or of TLS for the user.
+/// Describes an OS or TLS error for the user.
 #[must_use]
 pub fn reason(error: &io::Error) -> Diagnostic {
-    // With TLS 1.3 a broker refuses a client certificate after the handshake, so any read may return this error.
+    // With TLS 1.3, a broker rejects a client certificate after the handshake, so any read may return this error.
     if let Some(error) = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>()) {
         return tls::describe(error);
     }

@@ -12,14 +12,14 @@ use tokio::{
 
 use crate::url::Url;
 
-/// Maximum length of the answer of an HTTP proxy.
+/// Maximum length of an HTTP proxy's response.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 
 pub(super) fn port(url: &Url) -> u16 {
     url.port.unwrap_or(if url.scheme == "http" { 80 } else { 1080 })
 }
 
-/// Requests a connection to a host from the proxy.
+/// Asks the proxy to connect to a host.
 ///
 /// # Errors
 /// Returns an error if the proxy refuses the connection, or speaks another protocol.
@@ -38,7 +38,7 @@ async fn http(stream: &mut TcpStream, url: &Url, place: &str) -> Result<(), Diag
     });
     let request = format!("CONNECT {place} HTTP/1.1\r\nHost: {place}\r\n{}\r\n", login.unwrap_or_default());
     stream.write_all(request.as_bytes()).await.map_err(lost)?;
-    // Byte by byte, because the bytes after the head belong to the broker.
+    // Read byte by byte, because anything after the headers comes from the broker.
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.extend(read::<1>(stream).await?);
@@ -97,7 +97,7 @@ async fn socks(stream: &mut TcpStream, url: &Url, host: &str, port: u16) -> Resu
     Ok(())
 }
 
-/// Appends a text, preceded by its length.
+/// Appends a length-prefixed string.
 fn push(into: &mut Vec<u8>, text: &str, what: &str) -> Result<(), Diagnostic> {
     let len = u8::try_from(text.len()).map_err(|_| format!("{what} exceeds 255 bytes"))?;
     into.push(len);

@@ -1,4 +1,4 @@
-//! Tests of connections, to small servers within the test.
+//! Connection tests against small in-process servers.
 
 use primer_scratch::ScratchDir;
 use tokio::{
@@ -70,7 +70,7 @@ async fn tcp_and_unix_sockets_carry_bytes() {
 }
 
 #[tokio::test]
-async fn a_broker_that_is_not_there_is_named() {
+async fn connect_errors_name_failing_address() {
     let (listener, port) = listener().await;
     drop(listener);
     let why = refused(&server_at(port)).await;
@@ -88,7 +88,7 @@ async fn a_broker_that_is_not_there_is_named() {
 }
 
 #[tokio::test]
-async fn websocket_carries_bytes_however_they_are_cut() {
+async fn websocket_reassembles_bytes_across_frames() {
     let (listener, port) = listener().await;
     let (sender, receiver) = tokio::sync::oneshot::channel();
     tokio::spawn(async move {
@@ -124,7 +124,7 @@ async fn websocket_carries_bytes_however_they_are_cut() {
 }
 
 #[tokio::test]
-async fn a_server_without_websocket_is_told() {
+async fn non_websocket_server_reports_http_status() {
     let (listener, port) = listener().await;
     tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.unwrap();
@@ -136,7 +136,7 @@ async fn a_server_without_websocket_is_told() {
     assert!(why.contains("accepts WebSocket connections on this port and path (`--ws-path`)"), "{why}");
 }
 
-/// Starts a proxy that expects the first bytes of each pair and answers with the second.
+/// Starts a proxy that, for each pair in the script, expects the first element and replies with the second.
 async fn proxy(script: Vec<(&'static [u8], &'static [u8])>) -> Server {
     let (listener, port) = listener().await;
     tokio::spawn(async move {
@@ -156,7 +156,7 @@ async fn proxy(script: Vec<(&'static [u8], &'static [u8])>) -> Server {
 const CONNECT: &[u8] = b"\x05\x01\x00\x03\x06broker\x07\x5b";
 
 #[tokio::test]
-async fn a_proxy_connects_us() {
+async fn socks5_proxy_connects_with_and_without_credentials() {
     let login = (&b"\x01\x02me\x02pw"[..], &b"\x01\x00"[..]);
     let bound = b"\x05\x00\x00\x03\x04host\x00\x01";
     let server = proxy(vec![(b"\x05\x01\x02", b"\x05\x02"), login, (CONNECT, bound)]).await;
@@ -171,7 +171,7 @@ async fn a_proxy_connects_us() {
 }
 
 #[tokio::test]
-async fn a_proxy_that_does_not_connect_us_says_why() {
+async fn socks5_failures_report_reason() {
     let login = (&b"\x05\x01\x02"[..], &b"\x05\x02"[..]);
     for (script, says) in [
         (vec![(&b"\x05\x01\x02"[..], &b"\x05\xff"[..])], "does not support password authentication"),

@@ -1,5 +1,5 @@
-//! TLS for connections: trusted authorities, the client's certificate, and the checks. rustls with ring; no
-//! TLS before 1.2.
+//! Client-side TLS: trusted CAs, the client certificate and verification. Uses rustls with ring, and requires TLS 1.2
+//! or later.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -26,12 +26,12 @@ mod verify;
 mod version1;
 
 pub(super) use error_text::describe;
-pub use version1::Version1;
+pub use version1::X509V1Verifier;
 
-/// TLS options with all files read.
+/// TLS configuration, with all files loaded.
 pub type Config = Arc<ClientConfig>;
 
-/// Cipher suites of TLS 1.2, by the names of OpenSSL and of the standard.
+/// TLS 1.2 cipher suites, by OpenSSL name and standard name.
 const CIPHERS: &[(&str, rustls::CipherSuite)] = &[
     ("ECDHE-ECDSA-AES128-GCM-SHA256", rustls::CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256),
     ("ECDHE-ECDSA-AES256-GCM-SHA384", rustls::CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384),
@@ -41,7 +41,7 @@ const CIPHERS: &[(&str, rustls::CipherSuite)] = &[
     ("ECDHE-RSA-CHACHA20-POLY1305", rustls::CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256),
 ];
 
-/// Reads the files named by the options; `None` without TLS.
+/// Loads the files named in the options. Returns `None` if TLS is off.
 ///
 /// # Errors
 /// Returns an error for the first invalid file or option.
@@ -103,11 +103,11 @@ fn verifier(tls: &Tls, provider: &Arc<CryptoProvider>) -> Result<Arc<dyn ServerC
     }
     let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
     let inner = inner.context("failed to load trusted CA certificates")?;
-    let named = Version1 { authorities, revoked: Vec::new(), algorithms };
-    Ok(Arc::new(verify::Verifier { inner, named, takes_any_name: tls.insecure }))
+    let named = X509V1Verifier { authorities, revoked: Vec::new(), algorithms };
+    Ok(Arc::new(verify::ServerVerifier { inner, named, takes_any_name: tls.insecure }))
 }
 
-/// Pairs a chain with its key. rustls compares the two only for certificates of version 3.
+/// Pairs a certificate chain with its key. rustls only checks that they match for version 3 certificates.
 fn certified_key(
     chain: Vec<CertificateDer<'static>>,
     private: PrivateKeyDer<'static>,
@@ -121,13 +121,13 @@ fn certified_key(
     Ok(CertifiedKey::new(chain, key))
 }
 
-/// Returns the cryptography that all of the broker's TLS connections use.
+/// Returns the crypto provider used by all of the broker's TLS connections.
 #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but aws-lc-rs would add a large C build")]
 pub fn default_provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
 
-/// Returns the ciphers of `--ciphers`. Those of TLS 1.3 are always included, as with OpenSSL.
+/// Returns a provider restricted to the suites in `--ciphers`. TLS 1.3 suites are always included, as in OpenSSL.
 fn provider(ciphers: Option<&str>) -> Result<CryptoProvider, Diagnostic> {
     let mut provider = default_provider();
     let Some(list) = ciphers else { return Ok(provider) };
@@ -145,7 +145,7 @@ fn provider(ciphers: Option<&str>) -> Result<CryptoProvider, Diagnostic> {
     Ok(provider)
 }
 
-/// Returns the certificates in a directory. Other files are skipped, since keys and links lie there too.
+/// Returns the certificates in a directory. Other files are skipped, since it may also contain keys and links.
 fn certificates_in(path: &Path) -> Result<Vec<CertificateDer<'static>>, Diagnostic> {
     let entries = fs::read_dir(path).with_context(|| format!("failed to read `--capath` {}", path.display()))?;
     let files = entries.flatten().filter_map(|entry| CertificateDer::pem_file_iter(entry.path()).ok());
@@ -186,7 +186,7 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Diagnostic> {
 /// Performs the TLS handshake on a connection.
 ///
 /// # Errors
-/// Returns an error with the reason and a remedy.
+/// Returns an error with the reason and a hint.
 pub async fn wrap(config: &Config, server: &Server, link: Link) -> Result<Link, LinkError> {
     let failed = |why: Diagnostic| LinkError::Tls { place: server.place(), why };
     let name = ServerName::try_from(server.host().to_owned());
@@ -197,7 +197,7 @@ pub async fn wrap(config: &Config, server: &Server, link: Link) -> Result<Link, 
     }
 }
 
-/// Describes a failed handshake, with a remedy.
+/// Describes a failed handshake, with a hint.
 fn explain(error: &io::Error) -> Diagnostic {
     match error.kind() {
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => {

@@ -1,23 +1,23 @@
-//! URLs of servers, for `-L`, `--proxy` and bridges.
+//! Server URLs for `-L`, `--proxy` and bridges.
 //!
-//! The crate `http` reads host and port. The login and the path are cut off as they stand: people write topics and
-//! passwords without escapes, and a parser of RFC 3986 would take the `#` of a filter for a fragment.
+//! The `http` crate parses the host and port. The credentials and path are split off verbatim: people write topics and
+//! passwords without escaping them, and an RFC 3986 parser would treat a filter's `#` as a fragment.
 
 use hyper::http::uri::Authority;
 use primer_diagnostic::Hint;
 
-/// Parts of a URL. Nothing is percent-decoded: `%` and `:` in a password stand for themselves.
+/// The parts of a URL. Nothing is percent-decoded, so `%` and `:` in a password are literal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Url {
-    /// Scheme in lower case.
+    /// Lowercase scheme.
     pub scheme: String,
-    /// User name.
+    /// User name, if the URL includes credentials.
     pub username: Option<String>,
-    /// Password.
+    /// Password, if the URL includes one.
     pub password: Option<String>,
     /// Host name or address, without brackets.
     pub host: String,
-    /// Port.
+    /// Port, if specified.
     pub port: Option<u16>,
     /// Text after the first slash that follows the host. A topic may begin with another slash.
     pub path: Option<String>,
@@ -47,7 +47,7 @@ impl Hint for UrlError {
     }
 }
 
-/// Parses a URL. IPv6 addresses stand in brackets.
+/// Parses a URL. IPv6 addresses must be enclosed in brackets.
 ///
 /// # Errors
 /// Returns an error that names the invalid part.
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_is_taken_apart() {
+    fn url_is_split_into_components() {
         let url = parse("MQTT://me:p:w%40@broker:1884/a/b").expect("a URL");
         assert_eq!((&*url.scheme, &*url.host, url.port), ("mqtt", "broker", Some(1884)));
         assert_eq!((url.username.as_deref(), url.password.as_deref()), (Some("me"), Some("p:w%40")));
@@ -99,13 +99,13 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_and_a_password_stay_as_they_are_written() {
+    fn topic_and_password_are_kept_verbatim() {
         let url = parse("mqtt://me:12#?@broker/hall 2/../ä?/#").expect("a URL");
         assert_eq!((url.password.as_deref(), url.path.as_deref()), (Some("12#?"), Some("hall 2/../ä?/#")));
     }
 
     #[test]
-    fn a_wrong_url_is_refused_with_a_reason() {
+    fn invalid_url_is_rejected_with_reason() {
         for (text, words) in [
             ("broker/a", "must start with a scheme"),
             ("mqtt:///a", "a valid HOST"),

@@ -1,4 +1,4 @@
-//! MQTT inside WebSocket: binary messages carry the stream, cut at any byte (MQTT 5.0, 6).
+//! MQTT over WebSocket: binary messages carry the byte stream, split at arbitrary points (MQTT 5.0, 6).
 
 use std::io;
 use std::pin::Pin;
@@ -21,10 +21,10 @@ use super::{Link, LinkError, Server};
 /// Maximum size of a message in bytes.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
-/// Default path of MQTT on brokers.
+/// The usual WebSocket path for MQTT on brokers.
 const PATH_DEFAULT: &str = "/mqtt";
 
-/// Requests an upgrade to WebSocket with MQTT from the server.
+/// Upgrades the connection to WebSocket with the MQTT subprotocol.
 pub(super) async fn wrap(server: &Server, link: Link) -> Result<Link, LinkError> {
     const CHECK_PORT: &str = "check that the broker accepts WebSocket connections on this port";
     let failed = |why: Diagnostic| LinkError::WebSocket { place: server.place(), why };
@@ -35,7 +35,7 @@ pub(super) async fn wrap(server: &Server, link: Link) -> Result<Link, LinkError>
         format!("ws://{host}{path}").into_client_request().map_err(|error| failed(error.to_string().into()))?;
     request.headers_mut().insert("Sec-WebSocket-Protocol", HeaderValue::from_static("mqtt"));
     match client_async(request, link).await {
-        Ok((socket, _)) => Ok(Box::new(Socket { socket, rest: Bytes::new() })),
+        Ok((socket, _)) => Ok(Box::new(WebSocketByteStream { socket, rest: Bytes::new() })),
         Err(Error::Http(response)) => {
             let status = response.status();
             let why = if status == StatusCode::NOT_FOUND {
@@ -51,14 +51,14 @@ pub(super) async fn wrap(server: &Server, link: Link) -> Result<Link, LinkError>
     }
 }
 
-/// WebSocket messages as a byte stream.
-struct Socket {
+/// Adapts WebSocket messages to a byte stream.
+struct WebSocketByteStream {
     socket: WebSocketStream<Link>,
-    /// Unread bytes of the last message.
+    /// Unread bytes from the last message.
     rest: Bytes,
 }
 
-impl AsyncRead for Socket {
+impl AsyncRead for WebSocketByteStream {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         loop {
             if !self.rest.is_empty() {
@@ -88,7 +88,7 @@ fn end(error: Error) -> Poll<io::Result<()>> {
     }
 }
 
-impl AsyncWrite for Socket {
+impl AsyncWrite for WebSocketByteStream {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(Pin::new(&mut self.socket).poll_ready(context)).map_err(fault)?;
         let piece = bytes.get(..MESSAGE_BYTES_MAX).unwrap_or(bytes);

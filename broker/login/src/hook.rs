@@ -1,4 +1,5 @@
-//! HTTP hook: a service judges each login. While the service is away, its remembered answers count.
+//! HTTP hook: an external service authenticates each login. While the service is unavailable, its cached responses are
+//! used.
 
 mod answer;
 mod memory;
@@ -18,11 +19,11 @@ use primer_broker::access::{Attempt, AuthDecision, Authority, Denial, Grant, Iss
 use serde_json::json;
 use tokio::{sync::Semaphore, time::timeout};
 
-pub use self::memory::HookMemory;
-use self::{answer::Answer, memory::Login};
+pub use self::memory::LoginCache;
+use self::{answer::Answer, memory::CachedLoginKey};
 use crate::{
     options::{HookOptions, HookStyle, OptionError},
-    service::Service,
+    service::ServiceClient,
 };
 
 const DENIED: Denial = (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "login denied by the authentication hook");
@@ -37,28 +38,28 @@ const CHANGED: Denial = (
     "authentication hook is unavailable and the password does not match the cached login",
 );
 
-/// Authority that asks an HTTP service.
+/// An authority that delegates to an HTTP service.
 #[derive(Debug)]
-pub struct Hook {
-    service: Service,
+pub struct AuthHook {
+    service: ServiceClient,
     style: HookStyle,
     /// Marked as sensitive, so `Debug` hides the value.
     authorization: Option<HeaderValue>,
     timeout: Duration,
     requests: Semaphore,
-    /// True if the last request has got no usable answer.
+    /// True if the last request got no usable response.
     is_away: AtomicBool,
     keep: Duration,
-    memory: HookMemory,
+    memory: LoginCache,
 }
 
-impl Hook {
-    /// Reads the certificate authorities. Opens no connection.
+impl AuthHook {
+    /// Loads the CA certificates. Does not open a connection.
     ///
     /// # Errors
-    /// The file or the value of the header is invalid.
-    pub fn load(options: &HookOptions, memory: &HookMemory) -> Result<Self, OptionError> {
-        let service = Service::new(&options.url, options.service_cafile.as_deref(), "hook.service_cafile")?;
+    /// Returns an error if the CA file or the header value is invalid.
+    pub fn load(options: &HookOptions, memory: &LoginCache) -> Result<Self, OptionError> {
+        let service = ServiceClient::new(&options.url, options.service_cafile.as_deref(), "hook.service_cafile")?;
         let authorization = options.authorization.as_ref().map(|secret| HeaderValue::from_str(&secret.0)).transpose();
         let why = "must be a valid HTTP header value".into();
         let mut authorization = authorization.map_err(|_| OptionError { key: "hook.authorization", why })?;
@@ -76,12 +77,12 @@ impl Hook {
     }
 
     async fn judge(&self, node: &Node, attempt: &Attempt<'_>) -> AuthDecision {
-        // The login throttle counts guesses by user name, and JSON cannot carry other bytes than UTF-8.
+        // The login throttle counts attempts by user name, and JSON can only carry UTF-8.
         let (Some(user), Ok(password)) = (attempt.username, std::str::from_utf8(attempt.password.unwrap_or_default()))
         else {
             return AuthDecision::NotMine(None);
         };
-        let login = Login::new(&self.service.url, user, attempt.client_id, password, self.keep);
+        let login = CachedLoginKey::new(&self.service.url, user, attempt.client_id, password, self.keep);
         let yes = |grant| AuthDecision::Yes { user: Some(Arc::from(user)), grant };
         let is_expired = |grant: &Grant| grant.is_expired(node.backend().clock().unix_ms());
         let refusal = match self.request(attempt, password).await {
@@ -93,7 +94,7 @@ impl Hook {
             Some(Answer::Invalid(why)) => AuthDecision::No((ReasonCode::NOT_AUTHORIZED, why)),
             Some(Answer::Deny) => AuthDecision::No(DENIED),
             Some(Answer::Ignore) => AuthDecision::NotMine(Some(IGNORED)),
-            // Otherwise a flood of logins would let a user in whom the service denies by now.
+            // Otherwise, a flood of logins could admit a user whom the service now denies.
             None if !self.is_away.load(Relaxed) => return AuthDecision::No(BUSY),
             Some(Answer::Unusable(_)) | None => {
                 return match self.memory.recall(node, login).await {
@@ -107,7 +108,7 @@ impl Hook {
         refusal
     }
 
-    /// Asks the service. Returns `None` if other requests leave no room in time.
+    /// Queries the service. Returns `None` if no request slot becomes free in time.
     async fn request(&self, attempt: &Attempt<'_>, password: &str) -> Option<Answer> {
         let _permit = timeout(self.timeout, self.requests.acquire()).await.ok()?.ok()?;
         let mut body = json!({"clientid": attempt.client_id, "username": attempt.username, "password": password});
@@ -137,7 +138,7 @@ impl Hook {
     }
 }
 
-impl Authority for Hook {
+impl Authority for AuthHook {
     fn issuer(&self) -> Issuer {
         Issuer::Hook
     }

@@ -1,6 +1,7 @@
-//! JSON Web Tokens (RFC 7519) in the password of a CONNECT: signature, times, required claims and rights.
+//! JSON Web Tokens (RFC 7519) in the CONNECT password: signature, validity period, required claims and permissions.
 //!
-//! A token that no key has signed is left to the next authority. Claims are read only after the signature is verified.
+//! A token that isn't signed by any known key is left to the next authority. Claims are read only after the signature
+//! is verified.
 
 mod key;
 mod remote_keys;
@@ -25,22 +26,22 @@ use crate::{
 const UNSIGNED: Denial = (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "token is not signed by a trusted key");
 const NO_KEYS: Denial = (ReasonCode::SERVER_UNAVAILABLE, "failed to fetch the token's signing key");
 
-/// Authority that admits clients with a valid token.
+/// An authority that admits clients with a valid token.
 #[derive(Debug)]
-pub struct Tokens {
+pub struct JwtAuthority {
     keys: Vec<Key>,
     remote: Option<RemoteKeys>,
-    /// Required claims. The values have their placeholders as `%c` and `%u`.
+    /// Required claims. Placeholders in the values are normalized to `%c` and `%u`.
     checks: Vec<(String, String)>,
     user_claim: String,
     leeway_s: u64,
 }
 
-impl Tokens {
-    /// Reads the key files. A key set at a URL is fetched at the first login with a token.
+impl JwtAuthority {
+    /// Loads the key files. A key set at a URL is fetched on the first token login.
     ///
     /// # Errors
-    /// A file cannot be read, or a source has no usable key.
+    /// Returns an error if a file cannot be read or a source has no usable key.
     pub fn load(options: &JwtOptions) -> Result<Self, OptionError> {
         let wrong = |key| move |why| OptionError { key, why };
         let mut keys = Vec::new();
@@ -78,7 +79,8 @@ impl Tokens {
             }
         }
         let Some(claims) = claims else { return AuthDecision::NotMine(Some(UNSIGNED)) };
-        // A signed token is no guess, so these refusals do not slow down other devices behind the same address.
+        // A signed token is not a password guess, so these rejections do not slow down other devices behind the same
+        // address.
         self.admit(&claims, attempt, node.backend().clock().unix_ms())
             .unwrap_or_else(|why| AuthDecision::No((ReasonCode::NOT_AUTHORIZED, why)))
     }
@@ -102,7 +104,7 @@ impl Tokens {
         }
         for (claim, template) in &self.checks {
             let wanted = expand(template, attempt);
-            if !claims.get(claim).zip(wanted).is_some_and(|(value, wanted)| has(value, &wanted)) {
+            if !claims.get(claim).zip(wanted).is_some_and(|(value, wanted)| claim_contains(value, &wanted)) {
                 return Err("token claims do not match `jwt.verify_claims`");
             }
         }
@@ -119,7 +121,7 @@ impl Tokens {
     }
 }
 
-impl Authority for Tokens {
+impl Authority for JwtAuthority {
     fn issuer(&self) -> Issuer {
         Issuer::Token
     }
@@ -137,7 +139,7 @@ fn is_name(text: &str) -> bool {
     !text.is_empty() && !text.contains(char::is_control)
 }
 
-/// Reads a NumericDate (RFC 7519, section 2). Times before 1970 become 0.
+/// Parses a NumericDate (RFC 7519, section 2). Times before 1970 become 0.
 fn seconds(claims: &Map<String, Value>, name: &str) -> Result<Option<u64>, &'static str> {
     let read = |value: &Value| {
         value.as_f64().map(|seconds| seconds as u64).ok_or("token claims `exp` and `nbf` must be numbers")
@@ -145,14 +147,14 @@ fn seconds(claims: &Map<String, Value>, name: &str) -> Result<Option<u64>, &'sta
     claims.get(name).map(read).transpose()
 }
 
-/// Inserts the names of a client in a single pass; `None` if a required user name is missing.
+/// Substitutes the client's names in a single pass. Returns `None` if a required user name is missing.
 fn expand(template: &str, attempt: &Attempt<'_>) -> Option<String> {
     let username = if template.contains("%u") { attempt.username? } else { "" };
     Some(template.split("%c").map(|part| part.replace("%u", username)).collect::<Vec<_>>().join(attempt.client_id))
 }
 
-/// Returns true if a claim has the value, or is a list with the value, as `aud` may be.
-fn has(claim: &Value, wanted: &str) -> bool {
+/// Returns true if a claim equals the value or is a list that contains it, as `aud` may be.
+fn claim_contains(claim: &Value, wanted: &str) -> bool {
     claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice).iter().any(|value| match value {
         Value::String(text) => text == wanted,
         Value::Number(number) => number.to_string().as_str() == wanted,

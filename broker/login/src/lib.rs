@@ -1,8 +1,8 @@
-//! Authorities that admit clients which the broker's password file does not know
+//! Authorities that admit clients that are not in the broker's password file
 //! (docs/design/access.md#tokens-and-the-hook).
 //!
-//! The crate verifies logins. `primer-access` reads and checks the rights, and `primer-broker` stores them with the
-//! session. No log line and no error contains a password, a token, a secret or the body of an answer.
+//! This crate verifies logins. `primer-access` parses and checks permissions, and `primer-broker` stores them with the
+//! session. Logs and errors never contain a password, token, secret or response body.
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
@@ -13,8 +13,8 @@ mod options;
 mod service;
 
 pub use self::{
-    hook::{Hook, HookMemory},
-    jwt::Tokens,
+    hook::{AuthHook, LoginCache},
+    jwt::JwtAuthority,
     options::{HookOptions, HookStyle, JwtOptions, OptionError, Secret},
     service::ServiceUrl,
 };

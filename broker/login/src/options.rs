@@ -1,4 +1,4 @@
-//! Options of the authorities.
+//! Options for the authorities.
 
 use std::{fmt, path::PathBuf, time::Duration};
 
@@ -6,7 +6,7 @@ use primer_diagnostic::{Diagnostic, Hint};
 
 use crate::service::ServiceUrl;
 
-/// Text that `Debug` does not show.
+/// A string that is redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(pub String);
 
@@ -16,13 +16,13 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Invalid option, or an invalid file that an option names. No authority was created.
+/// An option, or a file that it refers to, is invalid. The authority was not created.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid `{key}`: {why}")]
 pub struct OptionError {
-    /// Key of the configuration.
+    /// The configuration key.
     pub key: &'static str,
-    /// Fault and remedy.
+    /// What is wrong, with a hint.
     pub why: Diagnostic,
 }
 
@@ -32,57 +32,57 @@ impl Hint for OptionError {
     }
 }
 
-/// Options of [`Tokens`](crate::Tokens). The keys of all sources are valid together.
+/// Options for [`Tokens`](crate::Tokens). Keys from all sources are accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JwtOptions {
     /// Secret for HS256, HS384 and HS512.
     pub secret: Option<Secret>,
-    /// True if `secret` is in Base64.
+    /// True if `secret` is Base64-encoded.
     pub is_secret_base64: bool,
-    /// PEM file with public keys or certificates.
+    /// PEM file containing public keys or certificates.
     pub public_key: Option<PathBuf>,
-    /// File with a JSON Web Key Set.
+    /// File containing a JSON Web Key Set.
     pub jwks_file: Option<PathBuf>,
-    /// Address of a JSON Web Key Set.
+    /// URL of a JSON Web Key Set.
     pub jwks_url: Option<ServiceUrl>,
-    /// Certificate authorities for `jwks_url`, in place of the system's.
+    /// CA certificates for `jwks_url`, used instead of the system's.
     pub jwks_cafile: Option<PathBuf>,
-    /// Age of the fetched keys from which a login fetches the keys again.
+    /// Age at which the fetched keys become stale and the next login refetches them.
     pub jwks_refresh: Duration,
-    /// Required claims with their values. `%c` and `${clientid}` stand for the client identifier, `%u` and
-    /// `${username}` for the user name.
+    /// Required claims and their values. `%c` and `${clientid}` expand to the client ID, and `%u` and `${username}` to
+    /// the user name.
     pub verify_claims: Vec<(String, String)>,
-    /// Claim with the user name, unless `verify_claims` proves the name in CONNECT.
+    /// Claim that holds the user name, unless `verify_claims` confirms the name in CONNECT.
     pub user_claim: String,
-    /// Time for which a token is valid before `nbf` and after `exp`, because clocks differ.
+    /// How long a token is accepted before `nbf` and after `exp`, to allow for clock skew.
     pub leeway: Duration,
 }
 
-/// Options of a [`Hook`](crate::Hook).
+/// Options for a [`Hook`](crate::Hook).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HookOptions {
-    /// Address to which logins are posted.
+    /// URL to which logins are posted.
     pub url: ServiceUrl,
-    /// Convention of the answers.
+    /// Response format that the service uses.
     pub style: HookStyle,
-    /// Value of the header `Authorization`.
+    /// Value of the `Authorization` header.
     pub authorization: Option<Secret>,
-    /// Certificate authorities for `url`, in place of the system's.
+    /// CA certificates for `url`, used instead of the system's.
     pub service_cafile: Option<PathBuf>,
-    /// Time limit of a request, and also of the wait before the request.
+    /// Timeout for a request, and separately for the wait for a free request slot.
     pub timeout: Duration,
-    /// Maximum number of simultaneous requests.
+    /// Maximum number of concurrent requests.
     pub requests_max: usize,
-    /// Time for which an allowed login counts while the service is away. Zero remembers nothing.
+    /// How long an allowed login remains valid while the service is unavailable. Zero disables caching.
     pub keep: Duration,
 }
 
-/// Convention of the answers of a service.
+/// Response format of an authentication service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HookStyle {
-    /// EMQX 5: JSON with `result` and rights.
+    /// EMQX 5: JSON with `result` and permissions.
     Emqx,
-    /// mosquitto-go-auth: a successful status allows.
+    /// mosquitto-go-auth: a success status allows the login.
     GoAuthStatus,
     /// mosquitto-go-auth: JSON with `ok`.
     GoAuthJson,

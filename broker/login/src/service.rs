@@ -1,4 +1,4 @@
-//! HTTP/1.1 client for a single URL, with reuse of connections. Follows no redirects.
+//! An HTTP/1.1 client for a single URL, with connection reuse. It does not follow redirects.
 
 use std::{
     fmt,
@@ -30,7 +30,7 @@ use crate::{
 
 const JSON: &str = "application/json";
 
-/// Valid `http` or `https` URL. `Display` and `Debug` leave out the path and the query, which may contain a key.
+/// A valid `http` or `https` URL. `Display` and `Debug` omit the path and query, which may contain a key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ServiceUrl(Uri);
 
@@ -42,7 +42,7 @@ impl ServiceUrl {
         !self.is_tls() && !is_local
     }
 
-    /// Returns the whole URL, which must not be logged.
+    /// Returns the full URL, which must not be logged.
     pub(crate) fn whole(&self) -> String {
         self.0.to_string()
     }
@@ -92,20 +92,20 @@ impl fmt::Debug for ServiceUrl {
     }
 }
 
-/// Client of a service. The caller limits the number of simultaneous requests, and so of the connections.
+/// Client for a service. The caller limits the number of concurrent requests, and therefore of connections.
 #[derive(Debug)]
-pub(crate) struct Service {
+pub(crate) struct ServiceClient {
     pub(crate) url: ServiceUrl,
-    /// Key of the configuration with the certificate authorities, for errors.
+    /// Configuration key of the CA file, for error messages.
     cafile_key: &'static str,
     server: Server,
     tls: Option<tls::Config>,
-    /// Connections without a request, each with the time of its last answer.
+    /// Idle connections, each with the time of its last response.
     idle: Mutex<Vec<(Connection, Instant)>>,
 }
 
-impl Service {
-    /// Reads the certificate authorities. Opens no connection.
+impl ServiceClient {
+    /// Loads the CA certificates. Does not open a connection.
     pub(crate) fn new(url: &ServiceUrl, cafile: Option<&Path>, cafile_key: &'static str) -> Result<Self, OptionError> {
         let tls = Tls {
             cafile: cafile.map(Path::to_owned),
@@ -120,7 +120,7 @@ impl Service {
         Ok(Self { url: url.clone(), cafile_key, server, tls, idle: Mutex::default() })
     }
 
-    /// Posts a JSON body, or sends GET if there is no body. Returns the status and the body of the answer.
+    /// Sends a POST with a JSON body, or a GET if there is no body. Returns the response status and body.
     pub(crate) async fn call(
         &self,
         body: Option<Bytes>,
@@ -131,14 +131,14 @@ impl Service {
         let answer = async {
             let anew = async { self.exchange(self.connect().await?, request()?).await };
             let Some(known) = self.take_idle() else { return anew.await };
-            // A server closes an idle connection at any time, and a router may have forgotten it without a word.
+            // A server can close an idle connection at any time, and a router may have silently dropped it.
             let mut first = pin!(self.exchange(known, request()?));
             match timeout(time_limit / IDLE_TIMEOUT_PART, &mut first).await {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(_)) => return anew.await,
                 Err(_) => self.idle.lock().clear(), // the others are at least as old
             }
-            // The service may only be slow, so the first request stays open.
+            // The service may just be slow, so keep the first request open.
             tokio::select! {
                 biased;
                 Ok(answer) = first => Ok(answer),
@@ -158,7 +158,7 @@ impl Service {
 
     async fn connect(&self) -> Result<Connection, Diagnostic> {
         let link = primer_dial::open(&self.server, self.tls.as_ref()).await.map_err(|error| match error {
-            // The whole sentences are about brokers and the options of `primer pub`.
+            // The full messages talk about brokers and `primer pub` options, so keep only the reason.
             LinkError::Refused { why, .. } | LinkError::Name { why, .. } => why.into(),
             LinkError::Tls { why, .. } => rename_cafile(why, self.cafile_key),
             other => other.into(),
@@ -193,7 +193,7 @@ impl Service {
     }
 }
 
-/// Replaces the `--cafile` flag, which `primer_dial` names in its errors, with the setting `key`.
+/// Replaces the `--cafile` flag, which `primer_dial` mentions in its errors, with the setting `key`.
 fn rename_cafile(error: Diagnostic, key: &str) -> Diagnostic {
     let Diagnostic { message, hint } = error;
     let hint = hint.map(|hint| hint.replace("--cafile", key));
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_checked_and_shown_without_their_query() {
+    fn urls_are_validated_and_displayed_without_query() {
         let url = |text: &str| text.parse::<ServiceUrl>();
         assert_eq!(format!("{:?}", url("https://id.example:8443/a?key=k").unwrap()), "id.example:8443");
         let exposed =

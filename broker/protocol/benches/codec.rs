@@ -1,6 +1,6 @@
-//! Benchmarks of the codec: decoding and encoding of PUBLISH by version, QoS and payload size, and of PUBACK.
+//! Codec benchmarks: decoding and encoding PUBLISH by version, QoS and payload size, and PUBACK.
 //!
-//! Each call handles one packet in the server's role, with warm memory.
+//! Each call handles one packet in the server role, with warm caches.
 
 use divan::{Bencher, black_box, counter::BytesCount};
 use primer_mqtt::{
@@ -60,7 +60,7 @@ fn decode_publish(bencher: Bencher<'_, '_>, (version, qos, payload_len): (Versio
     bencher.counter(BytesCount::new(bytes.len())).bench_local(|| is_packet(&bytes, &rules));
 }
 
-/// A PUBLISH of 5.0 with two user properties.
+/// An MQTT 5.0 PUBLISH with two user properties.
 #[divan::bench]
 fn decode_publish_with_properties(bencher: Bencher<'_, '_>) {
     let property = [&[0x26, 0, 3][..], b"key", &[0, 5], b"value"].concat().repeat(2);

@@ -1,11 +1,12 @@
-//! Benchmarks of the session on an open connection: publishes to the client's buffer, and the answers of the client.
+//! Session benchmarks on an open connection: writing publishes to the client's buffer, and handling the client's
+//! responses.
 //!
-//! `primer-core` has a separate benchmark of the message queue (`queue`).
+//! `primer-core` has a separate message queue benchmark (`queue`).
 
 use divan::{Bencher, black_box};
 use primer_core::{
     backlog::Position,
-    commit::{Committed, Notifier, Outcome},
+    commit::{CommitNotifier, Committed, Outcome},
 };
 use primer_mqtt::{
     ReasonCode, Version,
@@ -13,12 +14,12 @@ use primer_mqtt::{
         packet::{Ack, Connect, Packet, PacketId, Publish, QoS},
         properties::Properties,
     },
-    session::{ConnAckOptions, Delivery, Opening, Sent, ServerOptions, Session, Step, Terms},
+    session::{ConnAckOptions, Delivery, Opening, Sent, ServerOptions, Session, SessionStep, Terms},
 };
 
 const TOPIC: &str = "bench/topic";
 const PAYLOAD: [u8; 64] = [b'x'; 64];
-/// Size at which the buffer is emptied, like the buffer of a connection.
+/// Size at which the buffer is cleared, mimicking a connection's buffer.
 const BUFFER_BYTES: usize = 64 * 1024;
 
 fn main() {
@@ -38,7 +39,7 @@ fn delivery(qos: QoS) -> Delivery<'static> {
     }
 }
 
-fn proof<T>(notifier: &mut Notifier<T>, token: T) -> Committed<T> {
+fn proof<T>(notifier: &mut CommitNotifier<T>, token: T) -> Committed<T> {
     let ack = notifier.open(token);
     notifier.close(ack);
     match notifier.release() {
@@ -62,7 +63,7 @@ fn connected(version: Version) -> Session {
     let options = ServerOptions::default();
     let terms = Terms::negotiate(&connect, &options).expect("nothing special is asked for");
     let mut session = Session::default();
-    let opening = proof(&mut Notifier::default(), Opening { session_present: false });
+    let opening = proof(&mut CommitNotifier::default(), Opening { session_present: false });
     assert!(session.accept(opening, &terms, &options, ConnAckOptions::default(), &mut Vec::new()));
     session
 }
@@ -104,7 +105,7 @@ fn send_and_puback(bencher: Bencher<'_, '_>, in_flight: usize) {
         let packet_id = PacketId::new(oldest).expect("it is not 0");
         let ack = Ack { packet_id, reason: ReasonCode::SUCCESS, properties: Properties::EMPTY };
         let step = session.handle(Packet::PubAck(ack), &mut Vec::new());
-        assert!(matches!(step, Ok(Step::Delivered { .. })));
+        assert!(matches!(step, Ok(SessionStep::Delivered { .. })));
     });
 }
 
@@ -112,7 +113,7 @@ fn send_and_puback(bencher: Bencher<'_, '_>, in_flight: usize) {
 #[divan::bench]
 fn take_in_and_acknowledge(bencher: Bencher<'_, '_>) {
     let mut session = connected(Version::V311);
-    let mut notifier = Notifier::default();
+    let mut notifier = CommitNotifier::default();
     let mut out = Vec::with_capacity(2 * BUFFER_BYTES);
     let mut next = 0_u16;
     bencher.bench_local(|| {
@@ -130,7 +131,8 @@ fn take_in_and_acknowledge(bencher: Bencher<'_, '_>) {
             forwards_unchanged: true,
             payload: &PAYLOAD,
         };
-        let Ok(Step::Publish { token: Some(token), .. }) = session.handle(Packet::Publish(publish), &mut out) else {
+        let Ok(SessionStep::Publish { token: Some(token), .. }) = session.handle(Packet::Publish(publish), &mut out)
+        else {
             unreachable!("the window is open");
         };
         session.acknowledge(proof(&mut notifier, token), &mut out);

@@ -1,4 +1,4 @@
-//! MQTT 3.1, 3.1.1 and 5.0 without IO: the codec and the session state machine.
+//! Sans-I/O MQTT 3.1, 3.1.1 and 5.0: the codec and the session state machine.
 //!
 //! The crate has no sockets, clocks or threads. The codec turns bytes into borrowed packets and packets into bytes, for
 //! servers and for clients; the session state machine turns packets into effects.

@@ -1,4 +1,4 @@
-//! Reason codes of MQTT 5.0 (section 2.4) and their MQTT 3.1.1 counterparts.
+//! MQTT 5.0 reason codes (section 2.4) and their MQTT 3.1.1 counterparts.
 
 use std::fmt;
 

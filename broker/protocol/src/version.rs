@@ -1,6 +1,6 @@
 //! Supported protocol versions, distinguished by the protocol level in CONNECT.
 
-/// A version of MQTT, ordered by age.
+/// An MQTT version, ordered from oldest to newest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Version {
     /// MQTT 3.1 (`MQIsdp`, level 3).
@@ -12,7 +12,7 @@ pub enum Version {
 }
 
 impl Version {
-    /// Returns the protocol level byte of CONNECT: 3, 4 or 5.
+    /// Returns the CONNECT protocol level byte: 3, 4 or 5.
     #[must_use]
     pub const fn level(self) -> u8 {
         match self {

@@ -1,4 +1,4 @@
-//! Access control of a running broker: the authenticator, the ACL, the device registry, bans and quotas together.
+//! Access control for a running broker, combining the authenticator, ACL, device registry, bans and quotas.
 
 use std::sync::{
     Arc,
@@ -10,28 +10,28 @@ use primer_mqtt::{ReasonCode, codec::packet::QoS};
 use tokio::sync::Semaphore;
 
 use crate::{
-    access::{Authenticator, Decider, Identity},
+    access::{Authenticator, Authorizer, Identity},
     bans,
     device_service::DevicePort,
     limits::CONTROL_TASKS_MAX,
     quotas::Quotas,
 };
 
-/// Everything that decides who may connect, and what a client may do.
+/// Everything that decides who may connect and what a client may do.
 pub(crate) struct AccessControl {
-    /// Node with the table of the bans.
+    /// The node that holds the ban table.
     node: Node,
     pub(crate) authenticator: Arc<dyn Authenticator>,
-    pub(crate) decider: Box<dyn Decider>,
+    pub(crate) decider: Box<dyn Authorizer>,
     pub(crate) devices: DevicePort,
     pub(crate) quotas: Quotas,
-    /// Secret for the salts of unknown users.
+    /// Secret used to derive salts for unknown users.
     pub(crate) secret: [u8; 32],
-    /// Permits for the requests with commands that are executed at the same time.
+    /// Limits how many command requests run concurrently.
     pub(crate) control_tasks: Arc<Semaphore>,
-    /// Locked while the marker files of the accounts are written.
+    /// Held while the accounts' marker files are being written.
     pub(crate) marker_writer: Arc<tokio::sync::Mutex<()>>,
-    /// True while the node has never had the accounts of its cluster.
+    /// True until the node first receives its cluster's accounts.
     pub(crate) lacks_accounts: AtomicBool,
     changes: AtomicU64,
 }
@@ -40,7 +40,7 @@ impl AccessControl {
     pub(crate) fn new(
         node: Node,
         authenticator: Arc<dyn Authenticator>,
-        decider: Box<dyn Decider>,
+        decider: Box<dyn Authorizer>,
         secret: [u8; 32],
     ) -> Self {
         Self {
@@ -57,19 +57,19 @@ impl AccessControl {
         }
     }
 
-    /// Returns true if the broker may publish what a client has left with it: a will, or a delayed message.
+    /// Returns true if the broker may still publish a will or delayed message on the client's behalf.
     pub(crate) fn may_still_publish(&self, by: &Identity, topic: &str, qos: QoS, retain: bool) -> bool {
         if !by.credential.holds() || by.credential.secret().is_some_and(|secret| !secret.is_current(&self.node)) {
             return false;
         }
         let present = self.devices.service().and_then(|service| service.present_identity(by));
         let by = present.as_ref().unwrap_or(by);
-        // A bridge does not log in, so no list of users has it.
+        // Bridges don't log in, so they don't appear in any user list.
         let exists = by.is_bridge() || self.may_stay(by);
         exists && !bans::is_banned(&self.node, by) && self.decider.may_publish(by, topic, qos, retain)
     }
 
-    /// Returns the reason to end whatever a login has opened: its user or its credential is gone, or it is banned.
+    /// Returns the reason to revoke a login, if any: its user or credential no longer exists, or it is banned.
     pub(crate) fn revocation(&self, identity: &Identity) -> Option<ReasonCode> {
         if bans::is_banned(&self.node, identity) {
             return Some(ReasonCode::ADMINISTRATIVE_ACTION);
@@ -78,7 +78,8 @@ impl AccessControl {
         (!holds).then_some(ReasonCode::NOT_AUTHORIZED)
     }
 
-    /// Returns true if `newcomer` may have the session of `owner`. A registered device may always have its own.
+    /// Returns true if `newcomer` may take over the session of `owner`. A registered device may always take over its
+    /// own.
     pub(crate) fn may_take_over(&self, owner: &Identity, newcomer: &Identity) -> bool {
         newcomer.grant.as_ref().is_some_and(|grant| grant.revision.is_some())
             || self.authenticator.may_take_over(owner, newcomer)
@@ -89,12 +90,12 @@ impl AccessControl {
         self.changes.load(Ordering::SeqCst)
     }
 
-    /// Counts an access change. Must be called before the sessions are checked.
+    /// Records an access change. Must be called before the sessions are rechecked.
     pub(crate) fn count_change(&self) {
         self.changes.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Returns true if neither the authenticator nor the registry has anything against an admitted client.
+    /// Returns true if both the authenticator and the registry still accept an admitted client.
     fn may_stay(&self, identity: &Identity) -> bool {
         self.authenticator.may_stay(identity) && self.devices.service().is_none_or(|service| service.may_stay(identity))
     }

@@ -1,4 +1,4 @@
-//! Bans of clients, users and networks. Bans are entries of a shared table, so all nodes of a cluster know them.
+//! Client, user and network bans. They are stored in a shared table, so they apply on every node in a cluster.
 
 use std::net::IpAddr;
 

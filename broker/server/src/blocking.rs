@@ -1,7 +1,7 @@
-//! Long work for a single client, without delays for the other clients.
+//! Runs long work for one client without stalling the others.
 //!
-//! A busy worker of the runtime may be the worker that polls for arriving bytes. No client would then be served until
-//! the work is done, so the worker hands its place to another thread first.
+//! A busy runtime worker may be the one that polls for I/O, in which case no client is served until it finishes. To
+//! avoid this, the worker first hands its tasks off to another thread.
 
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
@@ -10,12 +10,12 @@ use tokio::{
 
 use crate::limits::HEAVY_THREADS_MAX;
 
-/// One permit for each thread that has handed over its place. Under CPU pressure all work looks heavy, and each
-/// connection would otherwise get a thread of its own.
+/// Limits the number of threads in `block_in_place`. Under CPU pressure all work looks heavy, and every connection
+/// would otherwise get its own thread.
 static HEAVY_THREADS: Semaphore = Semaphore::const_new(HEAVY_THREADS_MAX);
 
-/// Runs `work`, beside the runtime's workers if `is_heavy` and a thread is available. Only for the broker's own tasks:
-/// a host program may call the broker where a thread must not block.
+/// Runs `work`, off the runtime's worker pool if `is_heavy` is set and a thread is available. Use this only in the
+/// broker's own tasks: a host application may call the broker from a thread that must not block.
 pub(crate) fn run<T>(is_heavy: bool, work: impl FnOnce() -> T) -> T {
     run_limited(&HEAVY_THREADS, is_heavy, work)
 }
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_runtime_of_one_thread_does_it_itself() {
+    async fn current_thread_runtime_runs_work_inline() {
         assert_eq!(run(true, || 1), 1);
     }
 
@@ -60,11 +60,11 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn others_go_on_meanwhile() {
+    async fn heavy_work_does_not_block_other_tasks() {
         let worker = tokio::spawn(async {
             let (answer, answered) = std::sync::mpsc::sync_channel(1);
             run(true, || {
-                // The only worker is here, so this task runs only if another thread has taken its place.
+                // This closure occupies the only worker, so the task runs only if another thread has replaced it.
                 tokio::spawn(async move { answer.send(()) });
                 answered.recv_timeout(std::time::Duration::from_secs(10))
             })

@@ -1,4 +1,4 @@
-//! Outlets: the topics for this broker's bridges, and the queues for the messages.
+//! Outlets, which route topics to the queues of this broker's bridges.
 
 use std::sync::{
     Arc,
@@ -11,52 +11,52 @@ use primer_core::topic;
 
 use crate::access::Identity;
 
-/// Publishes for one bridge.
+/// The outgoing routes of one bridge.
 #[derive(Debug)]
 pub struct Outlet {
-    /// Identity of the bridge, for the ACL. Messages with this publisher stay here.
+    /// The bridge's identity for ACL checks. Messages it publishes are not sent back out through this outlet.
     pub identity: Arc<Identity>,
-    /// Routes, of which the first that matches takes a message.
+    /// The routes, in order. The first match wins.
     pub routes: Vec<OutletRoute>,
-    /// Time for which a publisher waits for the remote's acknowledgement in place of a commit, in milliseconds.
+    /// How long a publisher waits for the remote's acknowledgement instead of a commit, in milliseconds.
     pub hold_ms: u64,
     /// State shared with the bridge.
     pub state: Arc<OutletState>,
 }
 
-/// State of an outlet across changes of the routes.
+/// Outlet state that survives route changes.
 #[derive(Debug, Default)]
 pub struct OutletState {
-    /// True while the bridge is connected, at any node.
+    /// True while the bridge is connected on any node.
     pub is_connected: AtomicBool,
-    /// Number of messages that the ACL has kept from the bridge.
+    /// Number of messages withheld from the bridge by the ACL.
     pub denied: AtomicU64,
 }
 
-/// Topics that go into one queue.
+/// Routes matching topics to a queue.
 #[derive(Debug, Clone)]
 pub struct OutletRoute {
-    /// Topic filter.
+    /// Filter that selects the route's topics.
     pub filter: String,
-    /// Filters of topics that the route leaves out.
+    /// Topic filters to exclude from the route.
     pub except: Vec<String>,
-    /// Queue of the messages.
+    /// Queue that receives matching messages.
     pub queue: Queue,
-    /// Time to live of messages without a message expiry, in milliseconds.
+    /// TTL for messages that have no expiry of their own, in milliseconds.
     pub ttl_ms: Option<u64>,
-    /// True if the route takes messages only while the bridge is connected.
+    /// True if the route accepts messages only while the bridge is connected.
     pub is_live_only: bool,
-    /// Queue for the retained messages of a live-only route. They are state, and have to reach the remote also after
+    /// Queue for a live-only route's retained messages. They represent state, so they must reach the remote even after
     /// an outage.
     pub retained_queue: Option<Queue>,
-    /// True if the messages of an outage wait behind later messages.
+    /// True if live messages are sent ahead of the backlog from an outage.
     pub is_live_first: bool,
 }
 
 impl OutletRoute {
-    /// Returns the queue that takes a message also while the bridge is not connected, if there is one.
+    /// Returns the queue, if any, that accepts a message even while the bridge is disconnected.
     #[must_use]
-    pub fn lasting_queue(&self, retain: bool) -> Option<&Queue> {
+    pub fn offline_queue(&self, retain: bool) -> Option<&Queue> {
         if self.is_live_only { self.retained_queue.as_ref().filter(|_| retain) } else { Some(&self.queue) }
     }
 }
@@ -68,11 +68,10 @@ impl Outlet {
     }
 }
 
-/// Outlets of a broker.
 #[derive(Debug, Default)]
 pub(crate) struct Outlets {
     all: RwLock<Arc<[Arc<Outlet>]>>,
-    /// Saves the lock in a broker without bridges.
+    /// Avoids taking the lock when there are no bridges.
     is_any: AtomicBool,
 }
 

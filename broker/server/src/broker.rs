@@ -1,4 +1,4 @@
-//! The broker as part of a host program: start, addresses, streams of the host program, and shutdown.
+//! The API for embedding the broker: startup, listener addresses, host-provided streams and shutdown.
 
 use std::{
     io,
@@ -12,8 +12,8 @@ use primer::{
     Node,
     error::QueueError,
     internal::{
-        cluster::Arrived,
-        frontend::{FoundQueues, Frontend, JointCommit, NodeStorage, Sent, read_keyed_name},
+        cluster::InboundMessage,
+        frontend::{Frontend, JointCommit, NodeStorage, ScannedMessages, Sent, read_keyed_name},
         storage::{Folder, FolderError, OpenError, Report, ScanItem},
     },
 };
@@ -27,7 +27,7 @@ use tokio::{
 };
 
 use crate::{
-    access::{Authenticator, Decider},
+    access::{Authenticator, Authorizer},
     accounts,
     admin::{
         self,
@@ -39,19 +39,19 @@ use crate::{
     housekeeper,
     listener::{
         Acceptor, accept, readiness,
-        set::{self, Entrance, ListenerChange, ListenerError, bind_hint},
+        set::{self, ListenerChange, ListenerEndpoint, ListenerError, bind_hint},
     },
-    loops::Passage,
+    loops::BridgeOrigin,
     options::{DataOptions, ListenerOptions, Options},
     publication::{Provenance, Publication, qos_of},
     publish::{batch::Batch, pipeline, retained_in_cluster},
     reload::{self, LimitsError},
-    replication::rows::Rows,
-    restore::Found,
+    replication::rows::SessionRows,
+    restore::RecoveredData,
     session::{
         SessionState, authorization,
         hub::{Hub, alarm},
-        will::Due,
+        will::DueWill,
     },
     sys::snapshot::Snapshot,
     transport::{
@@ -61,45 +61,45 @@ use crate::{
     will::{delay, due, in_cluster},
 };
 
-/// Error of a broker that did not start. Nothing keeps running.
+/// An error starting the broker. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The definition of a log is invalid.
+    /// A log definition is invalid.
     #[error(transparent)]
     Log(#[from] primer::log::LogError),
-    /// A listener cannot be bound, or its files cannot be used.
+    /// A listener failed to bind or to load its files.
     #[error(transparent)]
     Listener(#[from] ListenerError),
     /// The data directory cannot be used.
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// The store in the data directory does not open.
+    /// The store in the data directory failed to open.
     #[error("failed to open data directory {}", directory.display())]
     Store {
         /// Path of the data directory.
         directory: PathBuf,
-        /// Reason.
+        /// The underlying error.
         source: OpenError,
     },
-    /// The cluster port cannot be used.
+    /// The cluster listener failed to bind.
     #[error("failed to bind cluster listener to {address}")]
     Cluster {
-        /// Address and port.
+        /// The address that could not be bound.
         address: SocketAddr,
-        /// Error of the system.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// The invitation in the cluster options cannot be redeemed.
     #[error("failed to join cluster: {0}")]
     Invitation(Diagnostic),
-    /// The host program's `prepare` function failed.
+    /// The host application's `prepare` callback failed.
     #[error("{0}")]
     Prepare(Diagnostic),
-    /// A defined queue cannot be created.
+    /// A configured queue could not be created.
     #[error(transparent)]
     Queue(#[from] QueueError),
-    /// The system provides no random bytes.
+    /// The operating system failed to provide random bytes.
     #[error("failed to get random bytes from the operating system")]
     Random,
 }
@@ -124,7 +124,7 @@ impl Hint for StartError {
 pub struct Broker {
     hub: Arc<Hub>,
     acceptor: Arc<Acceptor>,
-    /// Listener of the streams that the host program brings.
+    /// The listener that host-provided streams are attributed to.
     program_listener: Arc<Listener>,
     tasks: Vec<JoinHandle<()>>,
     inspector: Arc<Inspector>,
@@ -138,21 +138,20 @@ impl Broker {
     pub fn start(
         options: Options,
         authenticator: impl Authenticator,
-        decider: impl Decider,
+        decider: impl Authorizer,
     ) -> Result<Self, StartError> {
         Self::start_with(options, authenticator, decider, |_| {})
     }
 
-    /// Starts a broker like [`start`](Self::start), and calls `prepare` with the node. The call comes after the stored
-    /// data is restored and before the first client can connect. `prepare` can set an ingress and register handlers of
-    /// commands.
+    /// Like [`start`](Self::start), but calls `prepare` with the node after stored data is restored and before any
+    /// client can connect. Use it to set an ingress or register command handlers.
     ///
     /// # Errors
     /// Fails in the same cases as [`start`](Self::start).
     pub fn start_with(
         options: Options,
         authenticator: impl Authenticator,
-        decider: impl Decider,
+        decider: impl Authorizer,
         prepare: impl FnOnce(&Node),
     ) -> Result<Self, StartError> {
         Self::start_bridging(options, authenticator, decider, |bridging| {
@@ -161,14 +160,14 @@ impl Broker {
         })
     }
 
-    /// Starts a broker like [`start_with`](Self::start_with), and lets `prepare` start bridges as well.
+    /// Like [`start_with`](Self::start_with), but `prepare` can also start bridges.
     ///
     /// # Errors
-    /// Fails in the same cases as [`start`](Self::start), or if `prepare` fails. No listener is opened then.
+    /// Fails in the same cases as [`start`](Self::start), or if `prepare` fails, in which case no listener is opened.
     pub fn start_bridging(
         options: Options,
         authenticator: impl Authenticator,
-        decider: impl Decider,
+        decider: impl Authorizer,
         prepare: impl FnOnce(&Bridging) -> Result<(), Diagnostic>,
     ) -> Result<Self, StartError> {
         let mut secret = [0; 32];
@@ -185,7 +184,7 @@ impl Broker {
         for (name, definition) in &hub.settings.options().logs {
             hub.plane.node.backend().define_log(name, definition.clone())?;
         }
-        hub.plane.node.backend().set_frontend(Arc::new(Programs(Arc::downgrade(&hub))));
+        hub.plane.node.backend().set_frontend(Arc::new(MqttFrontend(Arc::downgrade(&hub))));
         cluster::serve(&hub);
         hub.plane.node.backend().set_commands("cluster", Arc::new(admin::cluster::router(Arc::downgrade(&hub))));
         let inspector = Inspector::start(&hub);
@@ -206,8 +205,8 @@ impl Broker {
         }
         let acceptor = Arc::new(Acceptor::new(Arc::clone(&hub)));
         hub.plane.node.backend().set_commands("health", Arc::new(readiness::router(Arc::downgrade(&acceptor))));
-        set::open_first(&acceptor, &hub.settings.options().listeners)?;
-        hub.timers.note_turn(hub.plane.clock.now_ms()); // a recovery can take long
+        set::open_initial_listeners(&acceptor, &hub.settings.options().listeners)?;
+        hub.timers.record_turn(hub.plane.clock.now_ms()); // a recovery can take long
         let watched = Arc::clone(&acceptor);
         let tasks = vec![
             primer::internal::system::spawn(readiness::watch(Arc::clone(&acceptor))),
@@ -218,46 +217,47 @@ impl Broker {
                 watched.listeners.all()
             })),
         ];
-        let program_listener = Arc::new(Listener::of_the_program());
+        let program_listener = Arc::new(Listener::for_host_streams());
         Ok(Self { hub, acceptor, program_listener, tasks, inspector })
     }
 
-    /// Returns the result of opening the store; `None` for a broker in memory.
+    /// Returns the report from opening the store, or `None` for an in-memory broker.
     #[must_use]
     pub fn report(&self) -> Option<&Report> {
         self.hub.diagnostics.report()
     }
 
-    /// Returns the figures of the broker at this moment. Locks the sessions one after another.
+    /// Returns a snapshot of the broker's statistics. Locks each session in turn.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         Snapshot::of(&self.hub)
     }
 
-    /// Returns the node with its queues and topics, for the host program. Messages that the program publishes to the
-    /// node reach MQTT subscribers, and messages of MQTT clients reach the subscribers of the program.
+    /// Returns the node, which gives the host application access to queues and topics. Messages published to the node
+    /// reach MQTT subscribers, and messages from MQTT clients reach the application's subscribers.
     #[must_use]
     pub fn node(&self) -> Node {
         self.hub.plane.node.clone()
     }
 
-    /// Waits until this broker has left its cluster, by the command `leave`. The program should then stop the broker.
+    /// Waits until this broker has left its cluster through the `leave` command. The caller should then stop the
+    /// broker.
     ///
     /// # Errors
-    /// The broker was forgotten, has left before this start, or has failed to leave.
+    /// Fails if the broker was forgotten by the cluster, had already left before it started, or failed to leave.
     pub async fn removed(&self) -> Result<(), Diagnostic> {
         tokio::select! {
             biased;
             () = self.hub.shutdown.requested() => {}
-            why = self.refused_by_cluster() => return Err(why),
+            why = self.rejected_by_cluster() => return Err(why),
         }
         match self.hub.plane.node.cluster() {
-            Some(cluster) if !cluster.has_left() && cluster.peers().len() > 1 => Err(cluster::still_member()),
+            Some(cluster) if !cluster.has_left() && cluster.peers().len() > 1 => Err(cluster::still_member_error()),
             _ => Ok(()),
         }
     }
 
-    async fn refused_by_cluster(&self) -> Diagnostic {
+    async fn rejected_by_cluster(&self) -> Diagnostic {
         let cluster = loop {
             match self.hub.plane.node.cluster() {
                 Some(cluster) => break cluster,
@@ -265,7 +265,7 @@ impl Broker {
             }
         };
         let has_left = async {
-            // The other nodes may have let this one in again. Their tables are applied just after the first contact.
+            // The other nodes may have readmitted this one. Their tables are applied shortly after first contact.
             cluster.ready().await;
             sleep(Duration::from_millis(500)).await;
             cluster.has_left()
@@ -285,23 +285,24 @@ impl Broker {
         ))
     }
 
-    /// Returns a handle for another frontend of the broker, such as HTTP.
+    /// Returns a handle for use by other frontends, such as HTTP.
     #[must_use]
     pub fn console(&self) -> Console {
         Console::new(&self.acceptor, self.inspector.clone())
     }
 
-    /// Returns the endpoints to which clients connect.
+    /// Returns the endpoints that clients connect to.
     #[must_use]
-    pub fn entrances(&self) -> Vec<Entrance> {
+    pub fn entrances(&self) -> Vec<ListenerEndpoint> {
         self.acceptor.listeners.entrances()
     }
 
-    /// Prepares the change to these listeners; [`ListenerChange::commit`] completes the change. A listener with the
-    /// same name and address as before keeps its socket. Blocks while files are read, and during another change.
+    /// Prepares to switch to these listeners; call [`ListenerChange::commit`] to apply the change. A listener whose
+    /// name and address are unchanged keeps its socket. Blocks while reading files, and while another change is in
+    /// progress.
     ///
     /// # Errors
-    /// One of the listeners cannot serve. All listeners stay as they are.
+    /// Fails if any listener cannot be set up. The existing listeners are left unchanged.
     ///
     /// # Panics
     /// Panics outside of a tokio runtime.
@@ -309,24 +310,24 @@ impl Broker {
         ListenerChange::prepare(&self.acceptor, listeners)
     }
 
-    /// Applies the limits and policies of `options`. Ignores the listeners, the definitions of queues and logs, and all
-    /// that is fixed at the start: the data directory and its limit, the name, the dialect, the number of retained
-    /// messages, and the cluster except for its lists of topics. Visits every session, so it blocks.
+    /// Applies the limits and policies in `options`. Ignores listeners, queue and log definitions, and everything fixed
+    /// at startup: the data directory and its limit, the name, the dialect, the retained message limit, and the cluster
+    /// settings other than the topic lists. Blocks while it visits every session.
     ///
-    /// No client is disconnected, and no message is dropped. Connections keep the limits that their CONNACK has
-    /// announced. A session that would lose messages under the new bounds of its queue keeps the former bounds until
-    /// its queue is short enough. Returns the number of such sessions.
+    /// No clients are disconnected and no messages are dropped. Connections keep the limits announced in their CONNACK.
+    /// A session that would lose messages under the new queue limits keeps the old ones until its queue has drained
+    /// enough. Returns the number of such sessions.
     ///
     /// # Errors
-    /// The broker uses too much memory for a lower limit; see [`LimitsError`].
+    /// Fails if the broker is using too much memory to lower the limit; see [`LimitsError`].
     pub fn set_limits(&self, options: Options) -> Result<usize, LimitsError> {
         reload::set_limits(&self.acceptor, options)
     }
 
-    /// Reloads the certificates, keys and revocation lists of all listeners, and disconnects the clients whose
-    /// certificates are revoked. The broker also does so by itself, a few seconds after a file has changed. Returns for
-    /// each listener whether anything has changed. If a file is invalid, the listener keeps its previous certificates.
-    /// Blocks while the files are read.
+    /// Reloads every listener's certificates, keys and revocation lists, and disconnects clients whose certificates are
+    /// revoked. This also happens automatically a few seconds after a file changes. Returns whether anything changed
+    /// for each listener. If a file is invalid, the listener keeps its previous certificates. Blocks while reading
+    /// files.
     #[must_use]
     pub fn reload_certificates(&self) -> Vec<(String, Result<bool, TlsError>)> {
         let listeners = self.acceptor.listeners.all();
@@ -338,20 +339,20 @@ impl Broker {
         outcomes
     }
 
-    /// Returns the addresses on which the broker listens, with the ports that the system has chosen for port 0.
+    /// Returns the addresses the broker is listening on, with port 0 replaced by the assigned port.
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.acceptor.listeners.addresses()
     }
 
-    /// Serves a byte stream of the host program: a client in the same process (`tokio::io::duplex`), or a transport for
-    /// which the broker has no listener. The stream is served like an accepted socket, in a task of its own, from its
-    /// CONNECT to its end. Above [`Options::connections_max`], the stream is dropped unread.
-    /// [`Options::connect_timeout`], the counters and [`shutdown`](Self::shutdown) apply as well. Only
-    /// [`Options::connection_rate_max`] does not apply, because the host controls the rate of its streams.
+    /// Serves a byte stream provided by the host application, such as an in-process client (`tokio::io::duplex`) or a
+    /// transport the broker has no listener for. The stream is treated like an accepted socket and runs in its own task
+    /// from CONNECT until it closes. If [`Options::connections_max`] is reached, the stream is dropped unread.
+    /// [`Options::connect_timeout`], the counters and [`shutdown`](Self::shutdown) also apply. Only
+    /// [`Options::connection_rate_max`] does not, because the host controls how fast it adds streams.
     ///
-    /// `peer` is the address of the client, for the log, the authenticator and the decider. A host without a better
-    /// value passes the unspecified address and port 0.
+    /// `peer` is the client address passed to the log, the authenticator and the decider. If there is no meaningful
+    /// address, pass the unspecified address with port 0.
     ///
     /// The broker flushes the stream once all pending data is written.
     ///
@@ -365,29 +366,28 @@ impl Broker {
         accept::admit(&self.acceptor, stream, Origin::new(&self.acceptor.order, peer, listener));
     }
 
-    /// Applies a change of the users or of their rights. Clients that the authenticator does not accept any more are
-    /// disconnected. The decider checks every subscription again. Messages that a client may not read any more are not
-    /// delivered, even if they already wait for the client. Consumers leave queues that they may not read any more, and
-    /// wills that may not be published any more are removed. A restored session is checked with the stored identity of
-    /// its last client.
+    /// Applies changes to users or their permissions. Clients that the authenticator no longer accepts are
+    /// disconnected, and the decider rechecks every subscription. Messages that a client may no longer read are not
+    /// delivered, even if already queued. Consumers are removed from queues they may no longer read, and wills that are
+    /// no longer permitted are discarded. A restored session is checked against the stored identity of its last client.
     ///
-    /// Visits every session, which takes a while with a million sessions. Do not call this where blocking is not
-    /// allowed.
+    /// Visits every session, which can be slow with a million of them. Do not call this from a context that must not
+    /// block.
     pub fn access_changed(&self) {
         accounts::check_sessions(&self.hub);
     }
 
-    /// Stops gracefully. The broker accepts no new connections, and only those publishes that clients have sent before
-    /// the call. A client without pending messages is disconnected at once (0x8B), every other client after it has
-    /// received and acknowledged its messages, or at the deadline. Wills are published, because the connections end
-    /// without a DISCONNECT of the client. Takes at most `deadline` and a moment. Returns the number of connections
-    /// that were cut.
+    /// Shuts down gracefully. The broker stops accepting connections and only processes publishes sent before this
+    /// call. Clients with no pending messages are disconnected immediately (0x8B); the rest are disconnected once they
+    /// have received and acknowledged their messages, or at the deadline. Wills are published, because the clients did
+    /// not send DISCONNECT. Returns shortly after `deadline` at the latest, with the number of connections that were
+    /// forcibly closed.
     pub async fn shutdown(self, deadline: Duration) -> u64 {
         self.shutdown_with(deadline, async {}).await
     }
 
-    /// Stops like [`shutdown`](Self::shutdown), and awaits `last` after the last publish, while the queues still
-    /// deliver. Bridges empty their outboxes then.
+    /// Like [`shutdown`](Self::shutdown), but awaits `last` after the final publish, while queues are still delivering.
+    /// Bridges use this to drain their outboxes.
     pub async fn shutdown_with(self, deadline: Duration, last: impl Future<Output = ()>) -> u64 {
         const LAST_WORD: Duration = Duration::from_millis(300);
         const HAND_OVER: Duration = Duration::from_secs(2);
@@ -395,12 +395,12 @@ impl Broker {
         self.acceptor.listeners.close();
         self.hub.shutdown.begin_stop();
         self.hub.timers.wake_housekeeper();
-        self.hear_all(Instant::now() + deadline.min(HEAR_OUT)).await;
+        self.drain_inbound_packets(Instant::now() + deadline.min(HEAR_OUT)).await;
         self.publish_wills(); // while their subscribers are still connected
         self.close_all(Instant::now() + deadline).await;
         self.publish_wills(); // of the clients just disconnected, for queues and retained messages
         let cut = self.hub.stats.connections.get();
-        self.hub.shutdown.begin_cut();
+        self.hub.shutdown.begin_force_close();
         self.close_all(Instant::now() + LAST_WORD).await;
         self.hub.pulls.forget(u64::MAX);
         last.await;
@@ -410,7 +410,7 @@ impl Broker {
         self.hub.plane.node.backend().flush_logs(deadline).await;
         if let Some(cluster) = self.hub.plane.node.cluster() {
             leaving::before_stop(&self.hub, cluster, HAND_OVER).await;
-            // A will that stays in its row is published once more.
+            // A will left in its row will be published again.
             let _ = tokio::time::timeout(HAND_OVER, in_cluster::all_released(&self.hub.replication)).await;
             cluster.finish().await; // the wills may have subscribers at other nodes
         }
@@ -430,9 +430,8 @@ impl Broker {
         cut
     }
 
-    /// Lets every connection process the packets that its client had sent before the stop, while all subscribers are
-    /// still connected.
-    async fn hear_all(&self, end: Instant) {
+    /// Lets each connection process the packets sent before shutdown began, while all subscribers are still connected.
+    async fn drain_inbound_packets(&self, end: Instant) {
         let mut unheard = self.hub.registry.all();
         unheard.iter().for_each(|session| session.lock().attachment.wake());
         while Instant::now() < end {
@@ -447,8 +446,8 @@ impl Broker {
         }
     }
 
-    /// Requests the end of every connection and waits until all have ended. Repeats the request for clients that
-    /// connected just before the stop.
+    /// Asks every connection to close and waits for them. The request is repeated to catch clients that connected just
+    /// before shutdown.
     async fn close_all(&self, end: Instant) {
         let mut ask_at = Instant::now();
         while self.hub.stats.connections.get() > 0 && Instant::now() < end {
@@ -485,17 +484,17 @@ impl Broker {
 }
 
 /// Opens the store, if configured, and restores its content. Returns the wills that are due.
-fn open_storage(hub: &Arc<Hub>) -> Result<Vec<Due>, StartError> {
+fn open_storage(hub: &Arc<Hub>) -> Result<Vec<DueWill>, StartError> {
     let Some(DataOptions { directory, store }) = &hub.settings.options().data else {
         return join(hub).map(|()| Vec::new());
     };
-    let folder = || Folder::take_as_it_is(directory);
+    let folder = || Folder::take_or_read_only(directory);
     let disk = hub.settings.options().ports.disk.clone().map_or_else(folder, Ok)?;
     let clock = &hub.plane.clock;
-    let mut found = Found::default();
-    let mut queues = FoundQueues::default();
+    let mut found = RecoveredData::default();
+    let mut queues = ScannedMessages::default();
     let mut rows = 0;
-    let opened = NodeStorage::open(disk, store.clone(), clock, Found::meta, &mut |state, scan_item| {
+    let opened = NodeStorage::open(disk, store.clone(), clock, RecoveredData::meta, &mut |state, scan_item| {
         if let ScanItem::Message(stored) = scan_item {
             rows += u64::from(state.queue(stored.queue).is_some_and(|queue| read_keyed_name(&queue.name).is_some()));
         }
@@ -506,7 +505,7 @@ fn open_storage(hub: &Arc<Hub>) -> Result<Vec<Due>, StartError> {
     let failed = |source| StartError::Store { directory: directory.clone(), source };
     let (storage, state, mut report) = opened.map_err(failed)?;
     report.messages = report.messages.saturating_sub(rows); // to an operator, devices are no messages
-    hub.plane.keep_in(storage);
+    hub.plane.attach_storage(storage);
     hub.diagnostics.set_report(report);
     let Some(storage) = hub.plane.storage() else { return Ok(Vec::new()) };
     storage.store().on_alarm(alarm(hub));
@@ -516,11 +515,11 @@ fn open_storage(hub: &Arc<Hub>) -> Result<Vec<Due>, StartError> {
     Ok(found.restore(hub, storage, &state))
 }
 
-/// Publishes the wills of the connections that have ended with the last process.
-fn publish_last_wills(hub: &Hub, wills: Vec<Due>) {
+/// Publishes the wills of connections that were lost when the previous process exited.
+fn publish_last_wills(hub: &Hub, wills: Vec<DueWill>) {
     let mut batch = Batch::begin(hub);
     for mut due in wills {
-        if Rows::lock(hub).is_some_and(|rows| rows.session(&due.client_id).is_some()) {
+        if SessionRows::lock(hub).is_some_and(|rows| rows.session(&due.client_id).is_some()) {
             due.will = None; // the row decides which node publishes the will
         }
         due::publish(due, hub, &mut batch);
@@ -534,21 +533,21 @@ fn join(hub: &Hub) -> Result<(), StartError> {
     cluster::join(hub).map_err(|source| StartError::Cluster { address: hub.settings.options().cluster.bind, source })
 }
 
-/// Delivers the messages of the host program and of other nodes to MQTT subscribers.
+/// Delivers messages from the host application and other nodes to MQTT subscribers.
 #[derive(Debug)]
-struct Programs(Weak<Hub>);
+struct MqttFrontend(Weak<Hub>);
 
-impl Frontend for Programs {
+impl Frontend for MqttFrontend {
     fn publish(&self, messages: &[(Message, Sent)], joint: Option<&mut JointCommit>) -> Result<(), Refused> {
         let Some(hub) = self.0.upgrade() else { return Err(Refused::Stopping) };
         let mut batch = Batch::begin(&hub);
         let is_from_qos_0 = joint.as_ref().is_some_and(|joint| joint.is_from_qos_0);
         for (message, sent) in messages {
             let provenance =
-                Provenance { passage: Passage::ANEW, hops: sent.hops, is_from_qos_0, ..Provenance::DIRECT };
+                Provenance { passage: BridgeOrigin::ANEW, hops: sent.hops, is_from_qos_0, ..Provenance::DIRECT };
             let publication = Publication::of_message(message, qos_of(sent.qos), sent.retain, batch.now_ms);
             let publication = Publication { provenance: &provenance, ..publication };
-            pipeline::publish_unacknowledged(&hub, &mut batch, &publication, pipeline::Via::Program);
+            pipeline::publish_unacknowledged(&hub, &mut batch, &publication, pipeline::PublishRoute::Program);
         }
         if let Some(joint) = joint {
             batch.join(&hub, joint);
@@ -557,26 +556,26 @@ impl Frontend for Programs {
         Ok(())
     }
 
-    fn deliver(&self, messages: &[Arrived]) {
+    fn deliver(&self, messages: &[InboundMessage]) {
         if let Some(hub) = self.0.upgrade() {
             cluster::deliver(&hub, messages);
         }
     }
 
-    fn change_sessions(&self, keys: &[Box<str>]) {
+    fn apply_session_rows(&self, keys: &[Box<str>]) {
         if let Some(hub) = self.0.upgrade() {
             reconcile::changed(&hub, keys);
         }
     }
 
-    fn change_nodes(&self) {
+    fn handle_view_change(&self) {
         if let Some(hub) = self.0.upgrade() {
             hub.replication.handle_new_view();
         }
     }
 
     fn change_table(&self, name: &str) {
-        if let Some(hub) = self.0.upgrade().filter(|_| accounts::decides_access(name)) {
+        if let Some(hub) = self.0.upgrade().filter(|_| accounts::affects_access(name)) {
             hub.timers.wake_housekeeper(); // the housekeeper applies the change
         }
     }

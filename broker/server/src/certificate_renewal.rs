@@ -1,6 +1,6 @@
-//! The hook through which the host program renews server certificates while the broker runs.
+//! A hook that lets the host application renew server certificates while the broker is running.
 //!
-//! The broker has no CA. It serves what the hook returns, and raises the hook's problems as alarms.
+//! The broker has no CA of its own. It serves whatever the hook returns, and raises any problems it reports as alarms.
 
 use std::{
     collections::BTreeMap,
@@ -16,15 +16,15 @@ use primer_diagnostic::Diagnostic;
 pub trait CertificateRenewer: Send + Sync {
     /// Checks a listener's certificate, in DER format, as it was read from `path`. Called at startup and every few
     /// seconds afterward, on a thread that may block.
-    fn check(&self, node: &Node, path: &Path, certificate: &[u8]) -> Renewal;
+    fn check(&self, node: &Node, path: &Path, certificate: &[u8]) -> RenewalResult;
 }
 
 /// Result of [`CertificateRenewer::check`].
 #[derive(Debug, Default)]
-pub struct Renewal {
+pub struct RenewalResult {
     /// Certificate to serve instead of the one in the file, in DER format. It must have the same key and issuer.
     pub certificate: Option<Vec<u8>>,
-    /// Problem that an operator has to fix.
+    /// A problem that needs an operator's attention.
     pub problem: Option<Diagnostic>,
 }
 

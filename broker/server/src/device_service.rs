@@ -1,4 +1,4 @@
-//! Port for the service that knows devices: their secrets, their presence, and topics such as those of their twins.
+//! The interface to the device service, which manages device secrets, presence, and topics such as those for twins.
 
 use std::{
     fmt::Debug,
@@ -16,111 +16,120 @@ use crate::{
     stats::traffic::Totals,
 };
 
-/// Successful login with the registry.
+/// A successful login against the registry.
 #[derive(Debug)]
 pub struct DeviceLogin {
-    /// Identifier and user name of the device, in place of those in CONNECT. With `None`, the client gets an assigned
-    /// identifier, no will, and a session that ends with the connection.
+    /// The device's client ID and username, which replace those in the CONNECT. If `None`, the client gets an assigned
+    /// ID, no will, and a session that ends with the connection.
     pub names: Option<(Arc<str>, Arc<str>)>,
-    /// Groups and rights.
+    /// The device's groups and permissions.
     pub grant: Grant,
 }
 
-/// End of a connection.
+/// Details of a closed connection.
 #[derive(Debug, Clone, Copy)]
 pub struct Departure<'a> {
-    /// Reason, as in the events below `$SYS/brokers`.
+    /// The reason, as reported in the events under `$SYS/brokers`.
     pub reason: &'a str,
-    /// True if the client has not left: another connection takes over, or the broker stops.
+    /// True if the client did not leave of its own accord: another connection took over, or the broker is stopping.
     pub is_interruption: bool,
-    /// Totals of the session.
+    /// The session's traffic totals.
     pub totals: Totals,
 }
 
-/// Decision of the service about a publish.
+/// The service's decision about a publish.
 #[derive(Debug)]
 pub enum PublishDecision {
-    /// The message goes to its destinations, with this payload if one is given.
+    /// Route the message normally, replacing its payload if one is provided.
     Pass(Option<Vec<u8>>),
-    /// The message is for the service alone. The acknowledgement waits for the confirmation.
+    /// The service consumed the message. The acknowledgement waits for the confirmation.
     Taken(Arc<Confirmation>),
-    /// The message is refused.
+    /// Reject the message.
     Refused(Refused),
 }
 
-/// Service that knows devices. No method may block, or lock a session.
+/// A service that manages devices. Its methods must not block or lock a session.
 pub trait DeviceService: Debug + Send + Sync + 'static {
-    /// Judges a login without a certificate, before the password file. Returns `None` for clients of other kinds.
+    /// Authenticates a login that has no certificate, before the password file is consulted. Returns `None` for other
+    /// kinds of client.
     fn log_in(&self, attempt: &Attempt<'_>) -> Option<Result<DeviceLogin, Denial>>;
 
     /// Returns true if any device is registered, or may register itself.
     fn has_logins(&self) -> bool;
 
-    /// Returns true if a text is the secret of a device. Such a login needs no throttle, because it is no guess.
+    /// Returns true if `text` is a device's secret. Such a login is not a guess, so it needs no throttling.
     fn is_secret(&self, text: &[u8]) -> bool;
 
     /// Adds the registry's groups to a client that has logged in.
     ///
     /// # Errors
-    /// The client may not use its identifier, or not now.
+    /// Fails if the client may not use its ID, or may not use it right now.
     fn admit(&self, identity: &mut Identity) -> Result<(), Denial>;
 
-    /// Returns false if the registration of an admitted client has changed since its login.
+    /// Returns false if an admitted client's registration has changed since it logged in.
     fn may_stay(&self, identity: &Identity) -> bool;
 
     /// Returns the names and groups that a registered device gets when it logs in.
-    fn login_of(&self, id: &str) -> Option<DeviceLogin>;
+    fn login_for_device(&self, id: &str) -> Option<DeviceLogin>;
 
-    /// Returns the identity of a device with the groups that it has now; `None` unless the registry alone gives the
-    /// client its rights, and still has the same device and user.
+    /// Returns a device's identity with its current groups. Returns `None` unless the client's permissions come solely
+    /// from the registry, and the registry still has the same device and user.
     fn present_identity(&self, identity: &Identity) -> Option<Identity>;
 
-    /// Records that a client has its session. Calls for one client identifier come one after another.
+    /// Records that a client has opened its session. Calls for the same client ID are serialized.
     fn handle_connect(&self, identity: &Identity, protocol_level: u8, totals: Totals);
 
     /// Records the end of a connection.
     fn handle_disconnect(&self, identity: &Identity, departure: Departure<'_>);
 
-    /// Records a refused CONNECT.
+    /// Records a rejected CONNECT.
     fn handle_refusal(&self, client_id: &str);
 
-    /// Decides about a publish to a topic with one of the service's prefixes, after the ACL and the rules. `by` is
+    /// Handles a publish to a topic under one of the service's prefixes, after the ACL and rules have run. `by` is
     /// `None` for wills and delayed messages.
     fn handle_publish(&self, by: Option<&Identity>, topic: &str, payload: &[u8]) -> PublishDecision;
 
     /// Passes the service's own retained messages to `take`, like
-    /// [`primer::internal::frontend::RetainedStore::look_up`]. `after` is the service's result of the last call.
-    fn look_up(&self, filter: &str, after: Option<&str>, steps: &mut usize, take: &mut Take<'_>) -> RetainedPage;
+    /// [`primer::internal::frontend::RetainedStore::look_up`]. `after` is the cursor returned by the previous call.
+    fn look_up(
+        &self,
+        filter: &str,
+        after: Option<&str>,
+        steps: &mut usize,
+        take: &mut RetainedVisitor<'_>,
+    ) -> RetainedPage;
 }
 
-/// Receiver of retained messages. Returns false if the message has to be offered again later.
-pub type Take<'a> = dyn FnMut(Message) -> bool + 'a;
+/// A callback that receives retained messages. Returns false if the message must be offered again later.
+pub type RetainedVisitor<'a> = dyn FnMut(Message) -> bool + 'a;
 
-/// The broker's service, if it has one. The service keeps the broker in memory, and not the other way round.
+/// A weak reference to the broker's device service, if any. The service keeps the broker alive, not the other way
+/// around.
 #[derive(Debug, Default)]
-pub(crate) struct DevicePort(OnceLock<Box<Plugged>>);
+pub(crate) struct DevicePort(OnceLock<Box<InstalledService>>);
 
 #[derive(Debug)]
-struct Plugged {
+struct InstalledService {
     service: Weak<dyn DeviceService>,
     prefixes: Vec<&'static str>,
-    /// True for the first byte of each prefix, which rules out most topics at once.
+    /// True for the first byte of each prefix, which quickly rules out most topics.
     first_bytes: [bool; 256],
 }
 
 impl DevicePort {
     pub(crate) fn set(&self, service: Weak<dyn DeviceService>, prefixes: Vec<&'static str>) {
-        let first_bytes =
-            std::array::from_fn(|byte| prefixes.iter().any(|one| one.bytes().next().map(usize::from) == Some(byte)));
+        let first_bytes = std::array::from_fn(|byte| {
+            prefixes.iter().any(|prefix| prefix.bytes().next().map(usize::from) == Some(byte))
+        });
         // Only the first call has an effect.
-        let _ = self.0.set(Box::new(Plugged { service, prefixes, first_bytes }));
+        let _ = self.0.set(Box::new(InstalledService { service, prefixes, first_bytes }));
     }
 
     pub(crate) fn service(&self) -> Option<Arc<dyn DeviceService>> {
         self.0.get()?.service.upgrade()
     }
 
-    /// Looks up the service's retained messages, which count as published at QoS 1.
+    /// Looks up the service's retained messages, which are treated as QoS 1.
     pub(crate) fn look_up(
         &self,
         filter: &str,

@@ -1,4 +1,4 @@
-//! Interface for the device registry, which the crate `primer-registry` runs.
+//! The interface that `primer-registry` uses to run the device registry.
 
 use std::{
     fmt::Display,
@@ -15,20 +15,20 @@ use crate::{
     bans::{Ban, BanKind},
     bridging::Bridging,
     diagnostics::{
-        incidents::{CONNECT_REFUSED, Event},
+        incidents::{CONNECT_REFUSED, IncidentEvent},
         model::Kind,
     },
     lifecycle::end,
     options::Options,
-    publish::direct_messages::Direct,
+    publish::direct_messages::DirectSender,
     session::{authorization, hub::Hub},
 };
 pub use crate::{
-    device_service::{Departure, DeviceLogin, DeviceService, PublishDecision, Take},
+    device_service::{Departure, DeviceLogin, DeviceService, PublishDecision, RetainedVisitor},
     stats::traffic::Totals,
 };
 
-/// Handle of a broker for its [`DeviceService`]. Cheap to clone.
+/// A handle to the broker for use by its [`DeviceService`]. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct DeviceHost(Arc<Hub>);
 
@@ -39,24 +39,24 @@ impl From<&Bridging> for DeviceHost {
 }
 
 impl DeviceHost {
-    /// Returns the node.
+    /// Returns the broker's node.
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.0.plane.node
     }
 
-    /// Returns the options of the broker.
+    /// Returns the broker's current options.
     #[must_use]
     pub fn options(&self) -> Arc<Options> {
         Arc::clone(&self.0.settings.options())
     }
 
-    /// Sets the service, with the prefixes of the topics that the service handles. Further calls have no effect.
+    /// Installs the service and the topic prefixes it handles. Later calls have no effect.
     pub fn set_service(&self, service: Weak<dyn DeviceService>, prefixes: Vec<&'static str>) {
         self.0.access.devices.set(service, prefixes);
     }
 
-    /// Returns false if a publish to the topic would certainly reach nobody.
+    /// Returns false only if a publish to the topic cannot reach anyone.
     #[must_use]
     pub fn has_audience(&self, topic: &str) -> bool {
         let hub = &self.0;
@@ -71,13 +71,13 @@ impl DeviceHost {
             || node.cluster().is_some_and(|cluster| cluster.has_subscribers(topic))
     }
 
-    /// Returns true if the password file or the ACL file has a user of this name.
+    /// Returns true if the password file or ACL file contains this user.
     #[must_use]
     pub fn knows_user(&self, name: &str) -> bool {
         self.0.access.authenticator.knows_user(name)
     }
 
-    /// Returns the totals of a client that is connected to this node.
+    /// Returns the traffic totals for a client connected to this node.
     #[must_use]
     pub fn totals(&self, client_id: &str) -> Option<Totals> {
         let session = self.0.registry.get(client_id)?;
@@ -90,20 +90,20 @@ impl DeviceHost {
         self.0.plane.retained.for_each_match(filter, self.0.plane.clock.now_ms(), visit);
     }
 
-    /// Sends a message at QoS 0 to one connected client, whatever the client has subscribed to.
+    /// Sends a QoS 0 message to one connected client, regardless of its subscriptions.
     pub fn send_to(&self, client_id: &str, topic: &str, payload: &[u8]) {
         if let Some(session) = self.0.registry.get(client_id) {
-            Direct::to(&self.0, &session).send(topic, &[], payload);
+            DirectSender::to(&self.0, &session).send(topic, &[], payload);
         }
     }
 
-    /// Disconnects a client that [may not stay](DeviceService::may_stay).
-    pub fn check_again(&self, client_id: &str) {
+    /// Disconnects a client if it is [no longer allowed to stay](DeviceService::may_stay).
+    pub fn recheck_client(&self, client_id: &str) {
         self.0.access.count_change();
         self.0.registry.get(client_id).inspect(|session| authorization::access_changed(&self.0, &mut session.lock()));
     }
 
-    /// Disconnects a client without its will, and ends its session with all messages, if the session is at
+    /// Disconnects a client without publishing its will, and discards its session and messages, if the session is on
     /// this node.
     pub async fn end_session(&self, client_id: &str) {
         const TIMEOUT: Duration = Duration::from_secs(5);
@@ -127,23 +127,23 @@ impl DeviceHost {
         }
     }
 
-    /// Records a refused request of a client, as an incident and in the log.
+    /// Logs a client's rejected request and records it as an incident.
     pub fn note_refusal(&self, identity: &Identity, why: &dyn Display) {
-        self.0.diagnostics.note(&Event::of(Kind::Refusal, identity, CONNECT_REFUSED, why));
+        self.0.diagnostics.note(&IncidentEvent::of(Kind::Refusal, identity, CONNECT_REFUSED, why));
         self.0.stats.denials.log(self.0.plane.clock.now_ms(), || {
             identity.span().in_scope(|| tracing::info!(error = %why, "device request rejected"));
         });
     }
 
-    /// Records a change by a client, in the log and in the audit trail.
-    pub fn note_change(&self, by: &Identity, what: &str) {
-        self.0.diagnostics.note_change(by, "device", what);
+    /// Records a change made by a client in the log and the audit trail.
+    pub fn record_change(&self, by: &Identity, what: &str) {
+        self.0.diagnostics.record_change(by, "device", what);
     }
 
     /// Sets or lifts a ban, like [`Console::set_ban`](crate::admin::console::Console::set_ban).
     ///
     /// # Errors
-    /// The ban is too long, or there are too many bans. Nothing has changed.
+    /// Fails without changing anything if the ban is too long or there are too many bans.
     pub fn set_ban(&self, kind: BanKind, who: &str, ban: Option<&Ban>) -> Result<(), TableError> {
         crate::blocking::run(true, || ban_enforcement::set(&self.0, kind, who, ban))
     }

@@ -1,4 +1,4 @@
-//! Recovery after failed commits: restores retained messages, and publishes wills and handed-on messages again.
+//! Recovers from failed commits by restoring retained messages and republishing wills and handed-over messages.
 
 use crate::{
     publish::{batch::Batch, pipeline::may_publish, retained_in_cluster, share_handover},
@@ -6,7 +6,7 @@ use crate::{
     will::{due, handover},
 };
 
-/// Processes moves after the end of their commits. Moves of failed commits are reverted or repeated.
+/// Processes moves whose commits have finished. If the commit failed, the move is reverted or retried.
 pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
     let Some(storage) = hub.plane.storage() else { return };
     let may_publish = may_publish(&hub.plane);
@@ -39,7 +39,8 @@ pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
     for (is_durable, moved) in again {
         go_on(moved, hub, batch, is_durable);
     }
-    // After a cut, the wills may be those of clients on the other side, whose nodes are about to say that they live.
+    // After a partition, the wills may belong to clients on the other side, whose nodes are about to report that they
+    // are still connected.
     if !hub.replication.membership().is_healing(batch.now_ms) {
         handover::hand_over(hub, batch);
         due::publish_waiting_wills(hub, batch);
@@ -49,8 +50,8 @@ pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
 fn go_on(moved: Moved, hub: &Hub, batch: &mut Batch<'_>, is_durable: bool) {
     match moved {
         Moved::Retained(_) | Moved::Remembered(_) => {}
-        Moved::Will(due) => due::publish_again(due, hub, batch),
-        Moved::Shared(handed_on) => share_handover::hand_on_again(hub, batch, handed_on),
+        Moved::Will(due) => due::republish_will(due, hub, batch),
+        Moved::Shared(handed_on) => share_handover::retry_reassign(hub, batch, handed_on),
         Moved::Leftover(rest) => share_handover::go_on(rest, hub, is_durable),
     }
 }

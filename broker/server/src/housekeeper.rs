@@ -1,4 +1,4 @@
-//! Background work at set times: wills, ends of sessions, expiry, `$SYS`.
+//! Scheduled background work: wills, session and message expiry, and `$SYS`.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::{
     lifecycle::{end, events, user_removal},
     limits::{RELIEF_INTERVAL, SWEEP_INTERVAL, SWEEP_SLICE},
     publish::{batch::Batch, retained_in_cluster},
-    replication::{replicas, rows::Rows},
+    replication::{replicas, rows::SessionRows},
     restore,
     session::{
         eviction,
@@ -21,19 +21,19 @@ use crate::{
         replication_state::Replication,
         state::{attachment::Connected, loading},
     },
-    sys::{self, dropped::Dropped, tree::Sys},
+    sys::{self, dropped::Dropped, tree::SysPublisher},
     timers::{Timer, Timers, keep_alive},
     will::delay,
 };
 
-/// Milliseconds until the next check of a connection that was woken, or of a session that outlives its expiry.
+/// Delay before rechecking a woken connection or a session that has outlived its expiry, in milliseconds.
 const RETRY_MS: u64 = 1000;
 
-/// Maximum number of entries of one kind that are handled before the next kind.
+/// Maximum number of entries of one kind to handle before moving on to the next kind.
 const TURN_MAX: usize = 1024;
 
-/// Runs the housekeeper until the broker stops. Logs a panic and restarts the housekeeper, because wills and expiry
-/// depend on it.
+/// Runs the housekeeper until the broker stops. A panic is logged and the housekeeper restarted, because wills and
+/// expiry depend on it.
 pub(crate) async fn supervise(hub: Arc<Hub>) {
     while !hub.shutdown.is_stopping() {
         if let Err(error) = primer::internal::system::spawn(run(Arc::clone(&hub))).await {
@@ -48,7 +48,7 @@ async fn run(hub: Arc<Hub>) {
     if let Some(cluster) = hub.plane.node.cluster() {
         cluster.ready().await; // wills may have subscribers at other nodes
     }
-    let mut sys = Sys::new(&hub.plane);
+    let mut sys = SysPublisher::new(&hub.plane);
     let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
     let mut next_relief = Instant::now();
     let mut counted_ms = 0;
@@ -69,23 +69,23 @@ async fn run(hub: Arc<Hub>) {
         if let Some(missed_ms) = hub.plane.clock.newly_missed_ms(&mut counted_ms) {
             restore::hasten_expiry(&hub, missed_ms);
         }
-        accounts::follow_cluster(&hub);
-        ban_enforcement::follow_cluster(&hub, &mut ban_changes);
-        let mut batch = Batch::of_task(&hub);
-        hub.timers.note_turn(batch.now_ms);
+        accounts::apply_cluster_changes(&hub);
+        ban_enforcement::apply_cluster_changes(&hub, &mut ban_changes);
+        let mut batch = Batch::for_task(&hub);
+        hub.timers.record_turn(batch.now_ms);
         failed_commits::look(&hub, &mut batch);
         run_timers(&hub, &mut batch);
-        wake_silent(&hub, batch.now_ms);
+        wake_timed_out_connections(&hub, batch.now_ms);
         expire_retained(&hub.plane, &hub.replication, &mut batch);
         if let Some(request) = hub.plane.storage().and_then(|storage| storage.store().take_eviction_request()) {
             eviction::answer(&hub, request).await;
         }
         handle_damage(&hub).await;
-        tell_alarm(&hub, &mut alarm);
+        log_storage_alarm(&hub, &mut alarm);
         let now = Instant::now();
         if now >= next_relief && eviction::is_urgent(&hub.plane) {
             batch.finish(&hub);
-            next_relief = eviction::relieve_urgently(&hub).await;
+            next_relief = eviction::reclaim_memory_urgently(&hub).await;
         }
         if now >= next_sweep {
             next_sweep = now + SWEEP_INTERVAL;
@@ -102,10 +102,10 @@ async fn run(hub: Arc<Hub>) {
             hub.tenants.delayed.release(batch.now_ms);
             hub.pulls.forget(batch.now_ms);
             hub.diagnostics.watch.end_leases(batch.now_ms);
-            hub.diagnostics.topics.forget_old(batch.now_ms);
-            eviction::relieve(&hub).await;
+            hub.diagnostics.topics.discard_expired(batch.now_ms);
+            eviction::reclaim_memory(&hub).await;
             dropped.tell(&hub.plane, &hub.stats, now);
-            events::tell_repeats(&hub.stats, batch.now_ms);
+            events::log_suppressed_lines(&hub.stats, batch.now_ms);
         }
         if now >= sys.next(&hub.settings) {
             sys.publish(&hub, &mut batch);
@@ -121,7 +121,7 @@ fn maintain_accounts(hub: &Hub) {
     accounts::files::announce(&hub.plane, &hub.access);
 }
 
-/// Returns the time of the next turn, which is `latest` unless something is due earlier.
+/// Returns when the next turn should run, which is `latest` unless something is due earlier.
 fn next_turn(plane: &Plane, timers: &Timers, latest: Instant) -> Instant {
     let relief = plane.budget.is_short().then(|| Instant::now() + RELIEF_INTERVAL);
     let deadline = next_deadline(plane, timers).map(|at_ms| plane.clock.instant(at_ms).into());
@@ -134,8 +134,8 @@ fn next_deadline(plane: &Plane, timers: &Timers) -> Option<u64> {
     timer.into_iter().chain(retained).min()
 }
 
-/// Logs when the store has a problem, and when the problem is over.
-fn tell_alarm(hub: &Hub, known: &mut Option<Diagnostic>) {
+/// Logs when a storage problem appears or clears.
+fn log_storage_alarm(hub: &Hub, known: &mut Option<Diagnostic>) {
     let alarm = sys::store::problems(hub);
     if *known != alarm {
         match &alarm {
@@ -146,7 +146,7 @@ fn tell_alarm(hub: &Hub, known: &mut Option<Diagnostic>) {
     }
 }
 
-/// Lets queues and sessions give up the messages that the store has lost, so that they are fetched from other nodes.
+/// Removes messages that the store has lost from queues and sessions, so they are refetched from other nodes.
 async fn handle_damage(hub: &Hub) {
     let Some(lost) = hub.plane.storage().and_then(|storage| storage.store().take_lost()) else { return };
     hub.plane.node.backend().lose(&lost);
@@ -189,7 +189,7 @@ fn run_timers(hub: &Hub, batch: &mut Batch) {
                 hub.registry.get(&client_id).inspect(|session| session.lock().attachment.wake());
             }
             Some(Timer::Positions(client_id)) => {
-                if let Some((session, rows)) = hub.registry.get(&client_id).zip(Rows::lock(hub)) {
+                if let Some((session, rows)) = hub.registry.get(&client_id).zip(SessionRows::lock(hub)) {
                     rows.share_positions(&session);
                 }
             }
@@ -198,7 +198,7 @@ fn run_timers(hub: &Hub, batch: &mut Batch) {
                 let is_expired = session.lock().is_expired(batch.now_ms);
                 if is_expired && replicas::outlives_expiry(&hub.plane, &hub.replication, &session.lock(), batch.now_ms)
                 {
-                    Rows::lock(hub).iter().for_each(|rows| rows.report_expiry(&session));
+                    SessionRows::lock(hub).iter().for_each(|rows| rows.report_expiry(&session));
                     hub.timers.arm(batch.now_ms + RETRY_MS, Timer::SessionEnd(client_id));
                 } else if is_expired {
                     // No acknowledgement depends on the confirmation.
@@ -210,9 +210,8 @@ fn run_timers(hub: &Hub, batch: &mut Batch) {
     }
 }
 
-/// Wakes connections whose clients have been silent for too long, so that the connections end. Schedules the next
-/// check.
-fn wake_silent(hub: &Hub, now_ms: u64) {
+/// Wakes connections whose keep-alive has expired so they can close, and schedules the next check.
+fn wake_timed_out_connections(hub: &Hub, now_ms: u64) {
     for _ in 0..TURN_MAX {
         let Some(note) = hub.timers.pop_due_keep_alive(now_ms) else { return };
         let Some(session) = hub.registry.at(note.place) else { continue };
@@ -230,28 +229,31 @@ fn wake_silent(hub: &Hub, now_ms: u64) {
     }
 }
 
-/// Removes expired messages from the queues of sessions, so that expiry does not depend on access to a queue. Also
-/// releases memory that the sessions do not need any more.
+/// Removes expired messages from session queues, so expiry doesn't depend on a queue being accessed. Also frees memory
+/// that sessions no longer need.
 async fn sweep(hub: &Hub, now_ms: u64) {
     for (index, session) in hub.registry.all().iter().enumerate() {
         if index % SWEEP_SLICE == SWEEP_SLICE - 1 {
             tokio::task::yield_now().await;
         }
         let mut state = session.lock();
-        let was_busy = state.attachment.connected_mut().is_some_and(Connected::forget_traffic);
+        let was_busy = state.attachment.connected_mut().is_some_and(Connected::reset_traffic);
         if was_busy {
             state.attachment.wake(); // the burst may be over, and a connection becomes idle only at the end of a turn
         }
         state.active.machine.give_back();
         state.active.queue.give_back();
-        state.active.follow_bounds(&hub.settings);
+        state.active.apply_queue_limits(&hub.settings);
         state.durable.iter_mut().for_each(|durable| durable.give_back());
         replicas::retire(&hub.plane, &hub.replication, &mut state);
         state.active.mark_age(now_ms);
         state.attachment.watch_grant(&hub.plane, &hub.timers, &session.client_id);
-        // Messages that were sent at once share memory with other messages of the same read. A client that acknowledges
-        // late would keep that memory.
-        state.active.queue.for_each_leased(|item| item.message = item.message.as_ref().map(Message::compact_if_alone));
+        // Messages that were sent immediately share a buffer with others from the same read. A client that is slow to
+        // acknowledge would keep that buffer alive.
+        state
+            .active
+            .queue
+            .for_each_leased(|item| item.message = item.message.as_ref().map(Message::compact_if_wasteful));
         if state.active.queue.has_ready() {
             if !state.is_connected() {
                 state.active.queue.page_out();

@@ -1,5 +1,5 @@
-//! Leases of workers without a connection, which pull messages over HTTP. The node that has served a pull keeps its
-//! leases. A token names that node, so that the worker can answer at any node.
+//! Leases for connectionless workers that pull messages over HTTP. The node that served a pull holds its leases. Each
+//! token identifies that node, so the worker can respond to any node.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -17,21 +17,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::{PULL_KEPT_LEASES, PULLS_OPEN_MAX};
 
-/// Open pulls of a node, by their random numbers.
+/// A node's open pulls, keyed by random ID.
 #[derive(Debug, Default)]
-pub(crate) struct Pulls(Mutex<HashMap<u64, Pull>>);
+pub(crate) struct OpenPulls(Mutex<HashMap<u64, OpenPull>>);
 
 #[derive(Debug)]
-struct Pull {
+struct OpenPull {
     owner: String,
-    /// Unanswered messages, by their place in the pull.
+    /// Unacknowledged messages, keyed by their index in the pull.
     leases: BTreeMap<usize, Lease>,
-    /// Time for which the pull is kept after its last answer.
+    /// How long the pull is kept after its last response.
     kept_ms: u64,
     forget_at_ms: u64,
 }
 
-/// Answer of a worker to one message of a pull, on its way to the node of the pull.
+/// A worker's response to one pulled message, to be routed to the node that served the pull.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct PullAnswer {
     pub(crate) token: String,
@@ -40,11 +40,12 @@ pub(crate) struct PullAnswer {
     pub(crate) answer: WorkerAnswer,
 }
 
-/// Error of a pull or of an answer to one of its messages. No message has changed, unless the variant says otherwise.
+/// An error from a pull, or from responding to one of its messages. No message was changed unless the variant says
+/// otherwise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PullError {
-    /// Too many pulls wait for answers.
+    /// Too many pulls are awaiting acknowledgement.
     #[error("too many unacknowledged pull requests (limit {PULLS_OPEN_MAX})")]
     TooMany,
     /// The caller has no lease with this token.
@@ -53,7 +54,7 @@ pub enum PullError {
          worker"
     )]
     NoLease,
-    /// The node of the pull does not answer. The answer may still arrive there.
+    /// The node that served the pull is not responding. The response may still reach it.
     #[error("node holding the lease is unreachable; the message will be redelivered unless the node recovers in time")]
     Unreachable,
 }
@@ -65,15 +66,15 @@ impl Hint for PullError {
     }
 }
 
-/// Parts of a token: `NODE-PULL-PLACE`, each in hexadecimal digits.
+/// A parsed token. The format is `NODE-PULL-PLACE`, with each part in hexadecimal.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Token {
+pub(crate) struct LeaseToken {
     pub(crate) node: NodeId,
     pull: u64,
     place: usize,
 }
 
-impl Token {
+impl LeaseToken {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let numbers: Option<Vec<u64>> = text.split('-').map(|part| u64::from_str_radix(part, 16).ok()).collect();
         let [node, pull, place] = numbers?.try_into().ok()?;
@@ -81,8 +82,8 @@ impl Token {
     }
 }
 
-impl Pulls {
-    /// Keeps the leases of a pull, each of which lasts `lease`. Returns their tokens.
+impl OpenPulls {
+    /// Stores a pull's leases, each valid for `lease`, and returns their tokens.
     pub(crate) fn add(
         &self,
         now_ms: u64,
@@ -107,17 +108,17 @@ impl Pulls {
         let kept_ms = millis(lease).saturating_mul(PULL_KEPT_LEASES);
         let leases = leases.into_iter().enumerate().collect();
         let forget_at_ms = now_ms.saturating_add(kept_ms);
-        pulls.insert(number, Pull { owner: owner.to_owned(), leases, kept_ms, forget_at_ms });
+        pulls.insert(number, OpenPull { owner: owner.to_owned(), leases, kept_ms, forget_at_ms });
         Ok(tokens)
     }
 
-    /// Carries out an answer to a pull of this node.
+    /// Applies a worker's response to a pull served by this node.
     pub(crate) fn answer(
         &self,
         now_ms: u64,
         PullAnswer { token, owner, answer }: &PullAnswer,
     ) -> Result<(), PullError> {
-        let token = Token::parse(token).ok_or(PullError::NoLease)?;
+        let token = LeaseToken::parse(token).ok_or(PullError::NoLease)?;
         let mut pulls = self.0.lock();
         let pull = pulls.get_mut(&token.pull).filter(|pull| pull.owner == *owner).ok_or(PullError::NoLease)?;
         let answered = pull.leases.get_mut(&token.place).ok_or(PullError::NoLease)?.answer(answer);
@@ -132,16 +133,16 @@ impl Pulls {
         answered.map_err(|_| PullError::NoLease)
     }
 
-    /// Forgets the pulls that have had no answer up to `now_ms` for several leases.
+    /// Discards pulls that, as of `now_ms`, have had no response for several lease durations.
     pub(crate) fn forget(&self, now_ms: u64) {
-        let old: Vec<(u64, Pull)> = self.0.lock().extract_if(|_, pull| pull.forget_at_ms <= now_ms).collect();
+        let old: Vec<(u64, OpenPull)> = self.0.lock().extract_if(|_, pull| pull.forget_at_ms <= now_ms).collect();
         end_all(old.into_iter().flat_map(|(_, pull)| pull.leases.into_values()), Verdict::Abandon);
     }
 }
 
 fn end_all(leases: impl IntoIterator<Item = Lease>, verdict: Verdict) {
     for mut lease in leases {
-        // The lease may have ended meanwhile.
+        // The lease may already have ended.
         let _ = lease.end(verdict, None);
     }
 }

@@ -1,4 +1,4 @@
-//! The order of the messages that a cluster receives over a bridge (docs/design/bridges.md#incoming-order).
+//! Tracks the order of messages that a cluster receives over a bridge (docs/design/bridges.md#incoming-order).
 //!
 //! This module stamps the messages, and finds the topics on which a subscriber may have been left with an old one.
 //! `cluster::inbound_corrections` resends the newest message on those topics.
@@ -34,10 +34,10 @@ use crate::limits::{INBOUND_CONTENT_BYTES_MAX, INBOUND_DRIFT_MS, INBOUND_SENT_MA
 /// User property with the position of a message among those from the same bridge. Values sort as strings.
 const ORDER: &str = "primer-order";
 
-/// User property of a message that reached a node after the cluster had received a newer one on its topic.
+/// User property that marks a message that reached a node after the cluster had received a newer one on its topic.
 const STALE: &str = "primer-stale";
 
-/// User property of the newest message on a topic, when it is sent again after stale ones.
+/// User property that marks the newest message on a topic when it is resent after stale ones.
 const RESENT: &str = "primer-resent";
 
 /// Publisher of the messages that bridges receive. Only their stamps are trusted to define a topic's newest message.
@@ -52,14 +52,14 @@ const PENDING_TABLE: &str = "$cluster-inbound-pending";
 /// Position of a message in the remote's stream. A remote serves one connection of a session at a time, so this is the
 /// order in which it sent the messages, even if a suspended node reads them much later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Position {
+pub(crate) struct StreamPosition {
     /// Time at which the connection was opened.
     connection_cluster_ms: u64,
     /// Number of the message on that connection.
     number: u64,
 }
 
-impl Position {
+impl StreamPosition {
     /// Parses the start of a row. Returns the rest of the row as well.
     fn read(row: &[u8]) -> Option<(Self, &[u8])> {
         let (connection, rest) = row.split_first_chunk()?;
@@ -71,24 +71,24 @@ impl Position {
     }
 }
 
-/// Source of the stamps for one connection of a bridge.
+/// Generates the stamps for one bridge connection.
 #[derive(Debug)]
 pub(crate) struct Stamper {
     bridge: String,
     /// Monotonic time at which the connection was opened.
     opened_ms: u64,
-    last: Position,
+    last: StreamPosition,
 }
 
 impl Stamper {
     pub(crate) fn new(node: &Node, bridge: &str) -> Self {
         // Cluster time can lag after a restart, and a new connection must still sort after all known ones.
         let rows = table(node).map(|table| table.entries(&format!("{bridge}#"))).unwrap_or_default();
-        let known = rows.iter().filter_map(|(_, row)| Position::read(row));
+        let known = rows.iter().filter_map(|(_, row)| StreamPosition::read(row));
         let after_known = known.map(|(position, _)| position.connection_cluster_ms.saturating_add(1));
         let connection_cluster_ms = after_known.fold(node.backend().clock().cluster_time().as_ms(), u64::max);
         let opened_ms = node.backend().clock().now_ms();
-        Self { bridge: bridge.to_owned(), opened_ms, last: Position { connection_cluster_ms, number: 0 } }
+        Self { bridge: bridge.to_owned(), opened_ms, last: StreamPosition { connection_cluster_ms, number: 0 } }
     }
 
     /// Adds [`ORDER`] to the encoded properties of the next message, replacing any stamp from an upstream cluster. Adds
@@ -103,10 +103,11 @@ impl Stamper {
         if let Some(stripped) = without_stamps(properties) {
             *properties = stripped;
         }
-        let Position { connection_cluster_ms, number } = self.last;
+        let StreamPosition { connection_cluster_ms, number } = self.last;
         put_clean(properties, ORDER, &format!("{connection_cluster_ms:014}-{number:012}-{}", self.bridge));
         // This happens when a suspended node reads its old connection after another node has taken over.
-        let is_stale = Stream::new(&self.bridge, topic).newest(node).is_some_and(|newest| newest.position > self.last);
+        let is_stale =
+            InboundStream::new(&self.bridge, topic).newest(node).is_some_and(|newest| newest.position > self.last);
         if is_stale {
             put_clean(properties, STALE, "true");
         }
@@ -116,18 +117,18 @@ impl Stamper {
 
 /// The messages on one topic from one bridge, identified by the prefix of their rows.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Stream(String);
+pub(crate) struct InboundStream(String);
 
-impl Stream {
+impl InboundStream {
     fn new(bridge: &str, topic: &str) -> Self {
         Self(format!("{bridge}#{topic}#"))
     }
 
     /// Returns the stream and the position of a stamped message.
-    fn of(topic: &str, properties: &[u8]) -> Option<(Self, Position)> {
+    fn of(topic: &str, properties: &[u8]) -> Option<(Self, StreamPosition)> {
         let (connection, rest) = Properties::of(properties).user(ORDER)?.split_once('-')?;
         let (number, bridge) = rest.split_once('-')?;
-        let position = Position { connection_cluster_ms: connection.parse().ok()?, number: number.parse().ok()? };
+        let position = StreamPosition { connection_cluster_ms: connection.parse().ok()?, number: number.parse().ok()? };
         Some((Self::new(bridge, topic), position))
     }
 
@@ -136,9 +137,9 @@ impl Stream {
     }
 
     /// Returns the newest message that any node is known to have received.
-    pub(crate) fn newest(&self, node: &Node) -> Option<Newest> {
+    pub(crate) fn newest(&self, node: &Node) -> Option<NewestMessage> {
         let rows = table(node)?.entries(&self.0).into_iter();
-        let rows = rows.filter_map(|(_, row)| Some(Newest { position: Position::read(&row)?.0, row }));
+        let rows = rows.filter_map(|(_, row)| Some(NewestMessage { position: StreamPosition::read(&row)?.0, row }));
         rows.max_by_key(|newest| newest.position)
     }
 
@@ -149,15 +150,15 @@ impl Stream {
 
 /// The row of a stream's newest message.
 #[derive(Debug)]
-pub(crate) struct Newest {
-    pub(crate) position: Position,
+pub(crate) struct NewestMessage {
+    pub(crate) position: StreamPosition,
     row: Vec<u8>,
 }
 
-impl Newest {
+impl NewestMessage {
     /// Returns the message, marked as [`RESENT`], and its QoS. Returns `None` if it was too large to keep.
     pub(crate) fn to_resend(&self, node: &Node, topic: &str) -> Option<(Message, u8)> {
-        let (qos, rest) = Position::read(&self.row)?.1.split_first()?;
+        let (qos, rest) = StreamPosition::read(&self.row)?.1.split_first()?;
         let (expires, rest) = rest.split_first_chunk()?;
         let (len, rest) = rest.split_first_chunk()?;
         let (properties, payload) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
@@ -169,7 +170,7 @@ impl Newest {
     }
 }
 
-/// A stream whose newest message has to be resent.
+/// A stream whose newest message must be resent.
 #[derive(Debug, Clone)]
 pub(crate) struct Correction {
     /// Client IDs of the sessions that need the message, or `None` if any subscriber may need it.
@@ -177,39 +178,39 @@ pub(crate) struct Correction {
     /// Time of the last stale message, or of the last change of `newest`.
     pub(crate) active_ms: u64,
     /// Position of the newest message at the last check.
-    pub(crate) newest: Position,
+    pub(crate) newest: StreamPosition,
 }
 
-/// Corrections that this node has to make.
+/// Corrections that this node still needs to send.
 #[derive(Debug, Default)]
-pub(crate) struct InboundOrder(Mutex<State>);
+pub(crate) struct InboundOrder(Mutex<InboundOrderState>);
 
 #[derive(Debug, Default)]
-struct State {
-    corrections: BTreeMap<Stream, Correction>,
+struct InboundOrderState {
+    corrections: BTreeMap<InboundStream, Correction>,
     /// Last message that this node sent to each persistent session.
-    sent: BTreeMap<(Stream, Arc<str>), Sent>,
+    sent: BTreeMap<(InboundStream, Arc<str>), LastSent>,
     last_stale_ms: Option<u64>,
 }
 
 #[derive(Debug)]
-struct Sent {
-    position: Position,
+struct LastSent {
+    position: StreamPosition,
     /// True if a broker was unreachable. The client may then have received this message and later ones there.
     was_cut_off: bool,
 }
 
-impl Sent {
-    fn needs_correction(&self, newest: Position, is_cut_off: bool) -> bool {
+impl LastSent {
+    fn needs_correction(&self, newest: StreamPosition, is_cut_off: bool) -> bool {
         self.position.connection_cluster_ms < newest.connection_cluster_ms
             || self.was_cut_off && !is_cut_off && self.position < newest
     }
 }
 
 impl InboundOrder {
-    /// Records a message that a bridge of this node has received, before it goes to its destinations.
+    /// Records a message received by one of this node's bridges, before it is routed.
     pub(crate) fn handle_received(&self, node: &Node, message: &Parts<'_>, qos: u8) {
-        let Some((stream, position)) = Stream::of(message.topic, message.properties) else { return };
+        let Some((stream, position)) = InboundStream::of(message.topic, message.properties) else { return };
         let newest = stream.newest(node);
         // An existing row must stay current, because another node may still resend it. QoS 0 messages are never
         // delivered late, so they create no rows, and telemetry does not wear out the disk while a node is down.
@@ -238,7 +239,7 @@ impl InboundOrder {
 
     /// Checks a message from another node. If it is stale, schedules a correction and returns a marked copy.
     pub(crate) fn handle_arrival(&self, node: &Node, message: &Message) -> Option<Message> {
-        let (stream, position) = Stream::of(message.topic(), message.properties())?;
+        let (stream, position) = InboundStream::of(message.topic(), message.properties())?;
         let newest = stream.newest(node)?.position;
         let properties = Properties::of(message.properties());
         // The messages of one connection stay in order, although their row can overtake them. A resent message may come
@@ -255,7 +256,9 @@ impl InboundOrder {
     /// Records a message that was sent to a persistent session. Its client may have come from the other side of a
     /// partition, where it received newer ones.
     pub(crate) fn handle_sent(&self, node: &Node, client_id: &Arc<str>, topic: &str, properties: &[u8]) {
-        let Some((stream, position)) = Stream::of(topic, properties).filter(|_| is_disrupted(node)) else { return };
+        let Some((stream, position)) = InboundStream::of(topic, properties).filter(|_| is_disrupted(node)) else {
+            return;
+        };
         // Such a stream cannot have a row. Skipping it also bounds the size of `sent`.
         if stream.0.len() > TABLE_KEY_BYTES_MAX {
             return;
@@ -264,12 +267,12 @@ impl InboundOrder {
         let was_cut_off = is_cut_off(node);
         let sent = &mut self.0.lock().sent;
         if sent.len() < INBOUND_SENT_MAX || sent.contains_key(&key) {
-            sent.insert(key, Sent { position, was_cut_off });
+            sent.insert(key, LastSent { position, was_cut_off });
         }
     }
 
     /// Schedules a correction for all subscribers of a stream.
-    pub(crate) fn schedule(&self, node: &Node, stream: Stream, newest: Position) {
+    pub(crate) fn schedule(&self, node: &Node, stream: InboundStream, newest: StreamPosition) {
         let now_ms = node.backend().clock().now_ms();
         let pending = node.table(PENDING_TABLE);
         let mut state = self.0.lock();
@@ -284,7 +287,7 @@ impl InboundOrder {
     /// Schedules the corrections that a restart has interrupted.
     pub(crate) fn resume(&self, node: &Node) {
         for (key, _) in node.table(PENDING_TABLE).entries("") {
-            let stream = Stream(key.to_string());
+            let stream = InboundStream(key.to_string());
             if self.0.lock().corrections.contains_key(&stream) {
                 continue;
             }
@@ -296,7 +299,7 @@ impl InboundOrder {
     }
 
     /// Records that a stream needs no correction after a restart, unless another one is already scheduled.
-    pub(crate) fn finish(&self, node: &Node, stream: &Stream) {
+    pub(crate) fn finish(&self, node: &Node, stream: &InboundStream) {
         let pending = node.table(PENDING_TABLE);
         let state = self.0.lock();
         if !state.corrections.contains_key(stream) && pending.get(&stream.0).is_some() {
@@ -307,11 +310,11 @@ impl InboundOrder {
 
     /// Schedules corrections for the sessions that may have received newer messages before their last one.
     pub(crate) fn check_sessions(&self, node: &Node, now_ms: u64) {
-        let streams: BTreeSet<Stream> = self.0.lock().sent.keys().map(|(stream, _)| stream.clone()).collect();
+        let streams: BTreeSet<InboundStream> = self.0.lock().sent.keys().map(|(stream, _)| stream.clone()).collect();
         let is_cut_off = is_cut_off(node);
         for stream in streams {
-            let Some(Newest { position: newest, .. }) = stream.newest(node) else { continue };
-            let State { corrections, sent, .. } = &mut *self.0.lock();
+            let Some(NewestMessage { position: newest, .. }) = stream.newest(node) else { continue };
+            let InboundOrderState { corrections, sent, .. } = &mut *self.0.lock();
             let of_stream =
                 sent.range((stream.clone(), Arc::from(""))..).take_while(|((other, _), _)| *other == stream);
             let behind = of_stream.filter(|(_, sent)| sent.needs_correction(newest, is_cut_off));
@@ -326,13 +329,13 @@ impl InboundOrder {
     }
 
     /// Removes and returns up to `count_max` corrections that have been inactive since `before_ms`.
-    pub(crate) fn take_due(&self, before_ms: u64, count_max: usize) -> Vec<(Stream, Correction)> {
+    pub(crate) fn take_due(&self, before_ms: u64, count_max: usize) -> Vec<(InboundStream, Correction)> {
         let corrections = &mut self.0.lock().corrections;
         corrections.extract_if(.., |_, correction| correction.active_ms <= before_ms).take(count_max).collect()
     }
 
     /// Puts a correction back. One that was scheduled in the meantime is for all subscribers, and takes precedence.
-    pub(crate) fn postpone(&self, stream: Stream, correction: Correction) {
+    pub(crate) fn postpone(&self, stream: InboundStream, correction: Correction) {
         self.0.lock().corrections.entry(stream).or_insert(correction);
     }
 
@@ -342,7 +345,7 @@ impl InboundOrder {
         if state.last_stale_ms.is_some_and(|stale_ms| stale_ms > before_ms) {
             return;
         }
-        *state = State::default();
+        *state = InboundOrderState::default();
         drop(state);
         let Some(table) = table(node) else { return };
         let rows = table.entries("");
@@ -353,7 +356,7 @@ impl InboundOrder {
         let others: Vec<String> = others.map(|id| format!("#{id}")).collect();
         for rows in rows.chunk_by(|(a, _), (b, _)| stream_prefix(a) == stream_prefix(b)) {
             let mut rows: Vec<_> = rows.iter().collect();
-            rows.sort_by_key(|(_, row)| Position::read(row).map(|(position, _)| position));
+            rows.sort_by_key(|(_, row)| StreamPosition::read(row).map(|(position, _)| position));
             // The node with the newest message decides, because it may still be receiving older ones.
             if rows.last().is_some_and(|(key, _)| others.iter().any(|other| key.ends_with(other))) {
                 continue;
@@ -376,11 +379,11 @@ fn is_cut_off(node: &Node) -> bool {
 }
 
 /// Returns the streams on which more than one node has received messages during the current disruption.
-pub(crate) fn split_streams(node: &Node) -> Vec<Stream> {
+pub(crate) fn split_streams(node: &Node) -> Vec<InboundStream> {
     let rows = table(node).map(|table| table.entries("")).unwrap_or_default();
     let streams: Vec<&str> = rows.iter().map(|(key, _)| stream_prefix(key)).collect();
     let split = streams.chunk_by(|a, b| a == b).filter(|same| same.len() > 1);
-    split.map(|same| Stream(same[0].to_owned())).collect()
+    split.map(|same| InboundStream(same[0].to_owned())).collect()
 }
 
 /// Returns a row's key without the node.

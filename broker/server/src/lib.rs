@@ -1,33 +1,34 @@
-//! MQTT server on tokio: listeners, connections, routing, retained messages, wills, `$SYS`.
+//! An MQTT server built on tokio, with listeners, connections, routing, retained messages, wills and `$SYS`.
 //!
 #![doc = include_str!("../README.md")]
 //!
 //! # Layers
 //!
-//! Each module imports only those before it. The only global state is a few buffers per worker thread, and the count
-//! of threads in `blocking`.
+//! Each module imports only those listed before it. The only global state is a few buffers per worker thread and the
+//! thread count in `blocking`.
 //!
-//! 1. `limits`, `blocking`, `token_bucket`, `stats`: constants, small tools, and counters.
-//! 2. `restore_hold`, `certificate_renewal`, `options`: what the operator has set.
+//! 1. `limits`, `blocking`, `token_bucket`, `stats`: constants, small utilities and counters.
+//! 2. `restore_hold`, `certificate_renewal`, `options`: operator configuration.
 //! 3. `access`, `bans`, `quotas`: who may connect, and what a client may do.
-//! 4. `schema`, `commands`: records in the store, and the requests and answers below `$CONTROL`.
-//! 5. `device_service`, `bridge_routes`, `loops`, `inbound_order`, `http_leases`: what the broker holds for devices,
-//!    bridges and HTTP.
-//! 6. `publication`: a publish on its way, with the way on which it has come.
-//! 7. `diagnostics`, `settings`, `timers`, `shutdown`, `access_control`: parts of the hub, which know no session.
-//! 8. `session`: the state of sessions, and the hub that holds all shared state.
-//! 9. `accounts`, `replication`: users and rules at run time, and the replicas of sessions.
-//! 10. `publish`: the path of a publish to its destinations, and of the acknowledgement back.
-//! 11. `will`, `failed_commits`: messages that the broker publishes later, or again.
-//! 12. `subscription`, `lifecycle`: SUBSCRIBE, and the opening and end of a session.
-//! 13. `cluster`: joining and leaving, the messages of other nodes, and the moves of sessions.
-//! 14. `transport`, `auth`, `connection`, `listener`: from a socket over CONNECT to the loop that reads packets.
+//! 4. `schema`, `commands`: store records, and the requests and responses under `$CONTROL`.
+//! 5. `device_service`, `bridge_routes`, `loops`, `inbound_order`, `http_leases`: broker state for devices, bridges and
+//!    HTTP.
+//! 6. `publication`: an in-flight publish and its provenance.
+//! 7. `diagnostics`, `settings`, `timers`, `shutdown`, `access_control`: the parts of the hub that don't depend on
+//!    sessions.
+//! 8. `session`: session state, and the hub that holds all shared state.
+//! 9. `accounts`, `replication`: runtime users and rules, and session replicas.
+//! 10. `publish`: routing a publish to its destinations, and acknowledging it.
+//! 11. `will`, `failed_commits`: messages that the broker publishes later or retries.
+//! 12. `subscription`, `lifecycle`: SUBSCRIBE, and opening and ending sessions.
+//! 13. `cluster`: joining and leaving, messages from other nodes, and session migration.
+//! 14. `transport`, `auth`, `connection`, `listener`: from accepting a socket through CONNECT to the packet loop.
 //! 15. `sys`, `bridging`, `devices`: the `$SYS` tree, and the interfaces for bridges and the device registry.
-//! 16. `restore`, `housekeeper`, `reload`: the state of the last process, work at set times, and new limits.
-//! 17. `admin`: the console, inspection, and the handlers of commands. Only `broker` imports it.
-//! 18. `broker`: start and stop.
+//! 16. `restore`, `housekeeper`, `reload`: state recovery at startup, scheduled work, and limit changes.
+//! 17. `admin`: the console, inspection and command handlers. Only `broker` imports it.
+//! 18. `broker`: startup and shutdown.
 //!
-//! `docs/ARCHITECTURE.md` follows one publish.
+//! `docs/ARCHITECTURE.md` walks through a single publish.
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
@@ -81,10 +82,10 @@ pub use primer::{self, internal::storage};
 pub use self::{
     auth::scram::SCRAM_ITERATIONS,
     broker::{Broker, StartError},
-    certificate_renewal::{CertificateRenewer, Renewal},
+    certificate_renewal::{CertificateRenewer, RenewalResult},
     listener::{
         readiness,
-        set::{Entrance, ListenerChange, ListenerError},
+        set::{ListenerChange, ListenerEndpoint, ListenerError},
     },
     options::{DataOptions, Options},
     reload::LimitsError,

@@ -1,4 +1,4 @@
-//! Enforcement of the [quotas](Quota) for connections and publishes.
+//! Enforces the connection and publish [quotas](Quota).
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -9,39 +9,39 @@ use parking_lot::Mutex;
 use crate::{
     access::Identity,
     options::{Options, Quota, QuotaScope},
-    token_bucket::Bucket,
+    token_bucket::TokenBucket,
 };
 
 /// Connections that share one quota.
 #[derive(Debug)]
-struct Pool {
-    /// Connections by client identifier. A client has two during a takeover.
+struct QuotaPool {
+    /// Connection count by client ID. A client has two during a takeover.
     members: HashMap<Arc<str>, u32>,
     /// `None` in a pool that limits connections.
-    publishes: Option<Bucket>,
+    publishes: Option<TokenBucket>,
 }
 
-/// Pools by kind of quota (true for publishes), number and limit of the quota, and name of the user, group or
-/// address. A new limit therefore has new pools.
-type Pools = HashMap<(bool, usize, u32, String), Arc<Mutex<Pool>>>;
+/// Pools keyed by quota kind (true for publishes), quota index, limit, and the name of the user, group or address.
+/// Changing a limit therefore creates new pools.
+type QuotaPools = HashMap<(bool, usize, u32, String), Arc<Mutex<QuotaPool>>>;
 
-/// Pools that are in use.
+/// The pools currently in use.
 #[derive(Debug, Default)]
-pub(crate) struct Quotas(Mutex<Pools>);
+pub(crate) struct Quotas(Mutex<QuotaPools>);
 
-/// Place of a connection in its pools. Dropping the permit releases the place.
+/// A connection's slot in its pools, released on drop.
 #[derive(Debug)]
-pub(crate) struct Permit {
+pub(crate) struct QuotaPermit {
     client_id: Arc<str>,
-    pools: Vec<Arc<Mutex<Pool>>>,
+    pools: Vec<Arc<Mutex<QuotaPool>>>,
 }
 
 impl Quotas {
-    /// Enters a client into its pools. Returns `None` if no quota applies.
+    /// Adds a client to its pools. Returns `None` if no quota applies.
     ///
     /// # Errors
-    /// A pool has all of its connections. Returns the reason for the client.
-    pub(crate) fn admit(&self, options: &Options, identity: &Identity) -> Result<Option<Permit>, &'static str> {
+    /// If a pool is at its connection limit, returns the reason to report to the client.
+    pub(crate) fn admit(&self, options: &Options, identity: &Identity) -> Result<Option<QuotaPermit>, &'static str> {
         match self.enter(options, identity, false) {
             (permit, None) => Ok(permit),
             (_, Some(QuotaScope::User(_))) => Err("connection quota exceeded for this user"),
@@ -50,24 +50,24 @@ impl Quotas {
         }
     }
 
-    /// Enters a connected client into its pools after a reload, even into full ones.
-    pub(crate) fn keep(&self, options: &Options, identity: &Identity) -> Option<Permit> {
+    /// Adds a connected client to its pools after a reload, even if they are full.
+    pub(crate) fn keep(&self, options: &Options, identity: &Identity) -> Option<QuotaPermit> {
         self.enter(options, identity, true).0
     }
 
-    /// Returns the permit, and the scope of a pool that refuses the client. No pool refuses a connected client.
+    /// Returns the permit, or the scope of the pool that rejected the client. A connected client is never rejected.
     fn enter<'o>(
         &self,
         options: &'o Options,
         identity: &Identity,
         is_connected: bool,
-    ) -> (Option<Permit>, Option<&'o QuotaScope>) {
-        let mut permit = Permit { client_id: Arc::clone(&identity.client_id), pools: Vec::new() };
+    ) -> (Option<QuotaPermit>, Option<&'o QuotaScope>) {
+        let mut permit = QuotaPermit { client_id: Arc::clone(&identity.client_id), pools: Vec::new() };
         for (is_rate, quotas) in [(false, &options.connection_quotas), (true, &options.publish_quotas)] {
             for (number, quota) in quotas.iter().enumerate().filter(|_| !identity.is_operator) {
-                for name in pools_of(quota, quotas, identity) {
-                    let publishes = is_rate.then(|| Bucket::new(quota.max));
-                    let new = || Arc::new(Mutex::new(Pool { members: HashMap::new(), publishes }));
+                for name in pool_names(quota, quotas, identity) {
+                    let publishes = is_rate.then(|| TokenBucket::new(quota.max));
+                    let new = || Arc::new(Mutex::new(QuotaPool { members: HashMap::new(), publishes }));
                     let key = (is_rate, number, quota.max, name);
                     let shared = Arc::clone(self.0.lock().entry(key).or_insert_with(new));
                     let mut pool = shared.lock();
@@ -84,15 +84,16 @@ impl Quotas {
         ((!permit.pools.is_empty()).then_some(permit), None)
     }
 
-    /// Forgets unused pools. A pool in debt stays, so that a client gains nothing by connecting again.
+    /// Removes unused pools. A pool in debt is kept, so reconnecting doesn't reset the limit.
     pub(crate) fn tidy(&self, now_ms: u64) {
-        let is_in_debt = |pool: &mut Pool| pool.publishes.as_mut().is_some_and(|bucket| bucket.spend(0, now_ms) > 0);
+        let is_in_debt =
+            |pool: &mut QuotaPool| pool.publishes.as_mut().is_some_and(|bucket| bucket.spend(0, now_ms) > 0);
         self.0.lock().retain(|_, pool| Arc::strong_count(pool) > 1 || is_in_debt(&mut pool.lock()));
     }
 }
 
 /// Returns the names of a client's pools for one of `quotas`.
-fn pools_of(quota: &Quota, quotas: &[Quota], identity: &Identity) -> Vec<String> {
+fn pool_names(quota: &Quota, quotas: &[Quota], identity: &Identity) -> Vec<String> {
     let is_named = |scope: QuotaScope| quotas.iter().any(|other| other.scope == scope);
     let choose = |name: &&str, wanted: &Option<String>, scope: fn(Option<String>) -> QuotaScope| match wanted {
         Some(wanted) => wanted == name,
@@ -117,12 +118,12 @@ fn pools_of(quota: &Quota, quotas: &[Quota], identity: &Identity) -> Vec<String>
     }
 }
 
-impl Permit {
-    /// Charges publishes to the pools. Returns the milliseconds for which the connection has to pause.
+impl QuotaPermit {
+    /// Charges publishes to the pools. Returns how long the connection must pause, in milliseconds.
     pub(crate) fn spend(&self, publishes: u64, now_ms: u64) -> u64 {
-        /// Longest pause that one member causes for the others, in seconds. The member itself pays in full.
+        /// Longest pause that one member can impose on the others, in seconds. The member itself pays in full.
         const DEBT_S_MAX: u32 = 2;
-        let spend = |pool: &Arc<Mutex<Pool>>| {
+        let spend = |pool: &Arc<Mutex<QuotaPool>>| {
             let mut pool = pool.lock();
             let bucket = pool.publishes.as_mut()?;
             let wait_ms = bucket.spend(publishes, now_ms);
@@ -133,7 +134,7 @@ impl Permit {
     }
 }
 
-impl Drop for Permit {
+impl Drop for QuotaPermit {
     fn drop(&mut self) {
         for pool in &self.pools {
             let members = &mut pool.lock().members;

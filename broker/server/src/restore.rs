@@ -1,5 +1,5 @@
-//! Restores the state of the last process from the store: sessions with their subscriptions, messages, exchanges and
-//! wills; retained messages. The restore is complete before a listener opens.
+//! Restores the previous process's state from the store: retained messages, and sessions with their subscriptions,
+//! messages, exchanges and wills. This completes before any listener opens.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -15,7 +15,7 @@ use primer::{
             in_sending_order,
             wire::{Exchanges, Message as _, Runs},
         },
-        frontend::{Clock, FoundQueues, NodeStorage, RetainedMessage},
+        frontend::{Clock, NodeStorage, RetainedMessage, ScannedMessages},
         storage::{
             self, Change, Draft, Location, MessageMeta, QueueId, QueueState, RETAINED, Run, RunMap, ScanItem,
             StoreState, Stored,
@@ -25,7 +25,7 @@ use primer::{
 use primer_core::{
     backlog::{Position, Stub, Stubs},
     message::Message,
-    publishers::Publishers,
+    publishers::PublisherIndex,
     shares::TenantId,
     time::SteadyTime,
 };
@@ -35,34 +35,34 @@ use crate::{
     lifecycle::end,
     publish::{retained_in_cluster, share_handover},
     replication::replicas,
-    schema::{self, Ids, ReplicaNote},
+    schema::{self, ReplicaNote, SubscriptionIds},
     session::{
-        SharedSession, StoredRest, authorization,
+        SharedSession, StoredRemnant, authorization,
         delivery::{self, Queued},
         hub::{Hub, Plane},
-        state::durable::Durable,
-        will::{Due, StoredWill, Will},
+        state::durable::DurableSession,
+        will::{DueWill, StoredWill, Will},
     },
     subscription::stored,
     timers::Timer,
 };
 
-/// A retained message.
-struct Own {
+/// A retained message found in the store.
+struct FoundRetained {
     position: u64,
     at: Location,
     note: Vec<u8>,
     message: Message,
 }
 
-/// Messages of one session.
+/// The messages found for one session.
 #[derive(Default)]
 struct FoundMessages {
     waiting: Stubs,
-    publishers: Publishers,
+    publishers: PublisherIndex,
     /// Messages that were in flight, by position.
     leased: BTreeMap<u64, (Stub, QoS)>,
-    /// Identifiers of replicated messages, by position.
+    /// IDs of replicated messages, by position.
     message_ids: RunMap<u64, MessageId>,
 }
 
@@ -72,9 +72,9 @@ impl FoundMessages {
         is_waiting || self.leased.contains_key(&position)
     }
 
-    /// Adds messages whose positions are free. `leased` has the QoS of a single message that was in flight.
+    /// Adds messages at unoccupied positions. `leased` is the QoS if this is a single message that was in flight.
     fn add(&mut self, clock: &Clock, run: &Run, leased: Option<QoS>) {
-        let span = storage::span(clock, run, delivery::cost(0, &Ids::None));
+        let span = storage::span(clock, run, delivery::cost(0, &SubscriptionIds::None));
         match leased {
             Some(qos) => drop(self.leased.insert(span.positions.first(), (span.stub(span.positions.first()), qos))),
             None => {
@@ -90,39 +90,43 @@ impl FoundMessages {
     }
 }
 
-/// Data found in the store, collected until the hub can take the data.
+/// Data found in the store, collected until the hub is ready for it.
 #[derive(Default)]
-pub(crate) struct Found {
+pub(crate) struct RecoveredData {
     sessions: HashMap<QueueId, FoundMessages>,
-    retained: Vec<Own>,
-    /// Number of messages that this broker cannot decode or has no room for.
+    retained: Vec<FoundRetained>,
+    /// Number of messages that this broker cannot decode or has no space for.
     left_out: u64,
 }
 
-impl Found {
-    /// Returns the metadata of a message of a session or a queue. This is the store's [`storage::MetaReader`].
+impl RecoveredData {
+    /// Returns the metadata for a session or queue message. This is the store's [`storage::MetaReader`].
     pub(crate) fn meta(name: &[u8], stored: &Stored<'_>) -> Option<MessageMeta> {
-        if name.first() == Some(&schema::SESSION) { Some(meta_of(stored)) } else { FoundQueues::meta(name, stored) }
+        if name.first() == Some(&schema::SESSION) {
+            Some(session_message_meta(stored))
+        } else {
+            ScannedMessages::meta(name, stored)
+        }
     }
 
-    /// Adds messages that belong to no queue.
+    /// Adds messages that don't belong to a queue.
     pub(crate) fn take(&mut self, clock: &Clock, state: &StoreState, scan_item: &ScanItem<'_>) {
         match scan_item {
             ScanItem::Run(run) => self.sessions.entry(run.queue).or_default().add(clock, run, None),
             ScanItem::MessageIds(queue, lane) => {
                 self.sessions.entry(*queue).or_default().message_ids.insert_lane(0, &storage::message_ids(lane));
             }
-            ScanItem::Message(stored) => self.take_whole(clock, state, stored),
+            ScanItem::Message(stored) => self.add_stored_message(clock, state, stored),
         }
     }
 
-    fn take_whole(&mut self, clock: &Clock, state: &StoreState, stored: &Stored<'_>) {
+    fn add_stored_message(&mut self, clock: &Clock, state: &StoreState, stored: &Stored<'_>) {
         let Some(queue) = state.queue(stored.queue) else { return };
         let expires_at_ms = clock.from_steady(stored.expires_steady_ms.map(SteadyTime::from_ms));
         let own = || {
             let message = schema::message(stored.content, expires_at_ms)?;
             let at = Location::At { sequence: stored.sequence, len: stored.len };
-            Some(Own { position: stored.position, at, note: stored.note.to_vec(), message })
+            Some(FoundRetained { position: stored.position, at, note: stored.note.to_vec(), message })
         };
         if &*queue.name == RETAINED {
             match own() {
@@ -136,10 +140,10 @@ impl Found {
         if found.has(position) {
             return; // a damaged store can have two records for one position
         }
-        // The tag 0 undoes a lease.
+        // A tag of 0 cancels a lease.
         let is_leased = queue.leases.get(&position).is_some_and(|tag| *tag != 0);
         let leased = stored.note.first().and_then(|flags| schema::qos_of(*flags)).filter(|_| is_leased);
-        found.add(clock, &Run::of(stored, meta_of(stored)), leased);
+        found.add(clock, &Run::of(stored, session_message_meta(stored)), leased);
         if let Some(message_id) =
             schema::message_id_of(stored.note).filter(|_| found.message_ids.get(position).is_none())
         {
@@ -147,9 +151,9 @@ impl Found {
         }
     }
 
-    /// Moves the collected data into the hub. Returns the wills of the connections that have ended with the last
-    /// process.
-    pub(crate) fn restore(mut self, hub: &Hub, storage: &NodeStorage, state: &StoreState) -> Vec<Due> {
+    /// Moves the collected data into the hub. Returns the wills of connections that were lost when the previous process
+    /// exited.
+    pub(crate) fn restore(mut self, hub: &Hub, storage: &NodeStorage, state: &StoreState) -> Vec<DueWill> {
         let mut draft = Draft::default();
         self.restore_retained(&hub.plane, storage, &mut draft);
         let mut ended: Vec<Arc<SharedSession>> = Vec::new();
@@ -159,7 +163,7 @@ impl Found {
         for (queue, known) in state.queues() {
             if known.name.first() == Some(&schema::CONNECTION) {
                 let is_newest = newest.get(&known.name) == Some(&queue);
-                match is_newest.then(|| will_of_connection(hub, queue, known)).flatten() {
+                match is_newest.then(|| recover_connection_will(hub, queue, known)).flatten() {
                     Some(due) => wills.push(due),
                     None => draft.change(Change::Drop(queue)),
                 }
@@ -168,10 +172,10 @@ impl Found {
             let Ok(client_id) = std::str::from_utf8(client_id) else { continue };
             let messages = self.sessions.remove(&queue).unwrap_or_default();
             if newest.get(&known.name) != Some(&queue) {
-                // The client had begun a new session while the messages of this session were being handed on. The
-                // handover continues.
+                // The client started a new session while this one's messages were being handed over. Resume the
+                // handover.
                 let session = hub.registry.create(&hub.settings.queue_bounds(), &Arc::from(client_id));
-                leftovers.push((Durable::new(queue, &session), messages.into_stubs()));
+                leftovers.push((DurableSession::new(queue, &session), messages.into_stubs()));
                 continue;
             }
             let session = hub.registry.create(&hub.settings.queue_bounds(), &Arc::from(client_id));
@@ -194,7 +198,7 @@ impl Found {
             let rest = share_handover::end(
                 &hub.plane,
                 &mut draft,
-                StoredRest { durable: Box::new(durable), stubs, is_shared: true, has_will: false },
+                StoredRemnant { durable: Box::new(durable), stubs, is_shared: true, has_will: false },
             );
             // No acknowledgement depends on the commit.
             let _ = storage.store().submit(draft);
@@ -209,7 +213,7 @@ impl Found {
         plane
             .drops
             .add(Reason::Damaged, storage.lost_before_start(storage.retained.id).map_or(0, storage::RangeSet::len));
-        // The last message of a topic counts, in case an earlier message is still there.
+        // If an earlier message for a topic is still present, the last one wins.
         self.retained.sort_unstable_by_key(|own| own.position);
         for own in self.retained.drain(..) {
             storage.retained.take(own.position);
@@ -253,14 +257,14 @@ impl Found {
         let now_ms = hub.plane.clock.now_ms();
         let mut guard = session.lock();
         let state = &mut *guard;
-        let mut durable = Durable::new(queue, session);
+        let mut durable = DurableSession::new(queue, session);
         state.lifetime.establish();
         state
             .lifetime
             .set_expiry_s(entry::<4>(known, schema::EXPIRY).map_or(SESSION_NEVER_EXPIRES, u32::from_le_bytes));
-        // Without this entry, the client was connected when the process ended.
+        // If this entry is missing, the client was connected when the process exited.
         let mut stored_gone_at = entry::<8>(known, schema::GONE_AT).map(SteadyTime::from_le_bytes);
-        // The end of a session counts at all nodes, so a wall clock that is ahead here must not bring it about.
+        // Ending a session affects all nodes, so a local wall clock that runs ahead must not trigger it.
         let off_ms = hub.plane.clock.doubtful_off_ms();
         let may_end_early = off_ms > 0 && hub.replication.is_on() && state.lifetime.expiry_s() != SESSION_NEVER_EXPIRES;
         if let Some(gone_at) = stored_gone_at.as_mut().filter(|gone_at| may_end_early && **gone_at != schema::ENDED) {
@@ -269,7 +273,7 @@ impl Found {
         }
         let gone_at = stored_gone_at.unwrap_or_else(|| hub.plane.clock.steady_time());
         if stored_gone_at.is_none() && state.lifetime.expiry_s() != SESSION_NEVER_EXPIRES {
-            // Each further crash would otherwise begin the expiry anew.
+            // Otherwise, every further crash would restart the expiry interval.
             durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into());
             durable.submit(storage);
         }
@@ -277,7 +281,7 @@ impl Found {
         let ends_at_ms = match state.lifetime.expiry_s() {
             SESSION_NEVER_EXPIRES => u64::MAX,
             _ if stored_gone_at.is_none() => now_ms + life_ms,
-            // The time of this process goes on from the last stamp, which can be a second older than the entry.
+            // This process's clock resumes from the last stamp, which can be a second older than the entry.
             _ => hub.plane.clock.from_steady(Some(gone_at.plus_ms(life_ms))).min(life_ms),
         };
         state.lifetime.set_ends_at_ms(ends_at_ms);
@@ -286,7 +290,7 @@ impl Found {
         Self::restore_messages(state, known, &mut messages);
         state.count_drops(hub, Reason::Damaged, storage.lost_before_start(queue).map_or(0, storage::RangeSet::len));
         restore_exchanges(state, known);
-        // Messages that were never written, or that are gone, are not in flight any more.
+        // Messages that were never written, or have been removed, are no longer in flight.
         let floor = if state.active.queue.is_empty() {
             known.next_free()
         } else {
@@ -299,7 +303,7 @@ impl Found {
         state.active.queue.skip_to(Position(known.next_free()));
         durable.note(storage);
         state.durable = Some(Box::new(durable));
-        // A session that has not ended may have gone on at another node.
+        // A session that has not ended may have continued on another node.
         if gone_at != schema::ENDED {
             Self::restore_replica(&hub.plane, state, &messages, known, gone_at);
         }
@@ -339,7 +343,7 @@ impl Found {
         let gaps = Runs::decode(known.entries.get(schema::GAPS).unwrap_or_default()).unwrap_or_default();
         replica.messages.restore_gaps(MessageIdSet::from(&gaps));
         replica.messages.restore_spares(entry::<8>(known, schema::SPARES).map_or(u64::MAX, u64::from_le_bytes));
-        // A disk from an older image does not know the packet identifiers that the client holds from this node.
+        // A disk restored from an older image doesn't know which packet identifiers the client holds from this node.
         state.active.machine.set_last_packet_id(primer::internal::system::random() as u16);
         let absent_ms = plane.clock.steady_time().ms_since(gone_at);
         replica.ownership.handle_disconnect(plane.clock.now_ms(), absent_ms);
@@ -368,15 +372,15 @@ impl Found {
     }
 }
 
-/// Returns the metadata of a message of a session.
-fn meta_of(stored: &Stored<'_>) -> MessageMeta {
+/// Returns the metadata for a session message.
+fn session_message_meta(stored: &Stored<'_>) -> MessageMeta {
     let message_id = schema::message_id_of(stored.note).map(|id| (id.writer, id.number));
     let tenant = TenantId::of_user(str::from_utf8(stored.user).ok().filter(|user| !user.is_empty())).to_bits();
     MessageMeta { tenant, message_id, expires_steady_ms: stored.expires_steady_ms, ..MessageMeta::default() }
 }
 
-/// Brings the expiry of restored messages and sessions nearer, because the broker was off for longer than its wall
-/// clock has shown at the start. A negative time postpones the expiry of the messages.
+/// Moves the expiry of restored messages and sessions earlier, because the broker was down for longer than its wall
+/// clock indicated at startup. A negative `missed_ms` postpones message expiry instead.
 pub(crate) fn hasten_expiry(hub: &Hub, missed_ms: i64) {
     let Some(storage) = hub.plane.storage() else { return };
     let is_restored = |retained: &RetainedMessage| match retained.kept.as_ref().map(|kept| &kept.at) {
@@ -387,8 +391,8 @@ pub(crate) fn hasten_expiry(hub: &Hub, missed_ms: i64) {
     for session in hub.registry.all() {
         let mut state = session.lock();
         state.active.queue.hasten_expiry(missed_ms, |sequence| storage.is_restored(sequence));
-        // A session that has at most its whole life left at the time 0 was left before the start. In a cluster, the
-        // session's row has its end.
+        // A session with at most its full lifetime left at time 0 was disconnected before startup. In a cluster, the
+        // session's row determines when it ends.
         let life_ms = u64::from(state.lifetime.expiry_s()) * 1000;
         if state.lifetime.ends_at_ms() <= life_ms && !state.is_connected() && state.replica.is_none() {
             let ends_at_ms = state.lifetime.ends_at_ms().saturating_sub(missed_ms.max(0).cast_unsigned());
@@ -398,8 +402,8 @@ pub(crate) fn hasten_expiry(hub: &Hub, missed_ms: i64) {
     }
 }
 
-/// Returns the will of a client that was connected when the process ended, if the session ended with the connection.
-fn will_of_connection(hub: &Hub, queue: QueueId, known: &QueueState) -> Option<Due> {
+/// Returns the will of a client that was connected when the process exited, if its session ended with the connection.
+fn recover_connection_will(hub: &Hub, queue: QueueId, known: &QueueState) -> Option<DueWill> {
     let client_id = std::str::from_utf8(known.name.get(1..)?).ok()?;
     let will = stored_will(known)?;
     let identity = known.entries.get(schema::USER).and_then(schema::read_identity);
@@ -407,7 +411,7 @@ fn will_of_connection(hub: &Hub, queue: QueueId, known: &QueueState) -> Option<D
         will.give_up(&hub.plane, &hub.stats, client_id);
         return None;
     }
-    Some(Due::new(client_id.into(), Some(Box::new(will)), StoredWill::Session(queue)))
+    Some(DueWill::new(client_id.into(), Some(Box::new(will)), StoredWill::Session(queue)))
 }
 
 fn stored_will(known: &QueueState) -> Option<Will> {
@@ -426,7 +430,7 @@ fn entry<const N: usize>(known: &QueueState, key: &[u8]) -> Option<[u8; N]> {
 fn restore_exchanges(state: &mut crate::session::SessionState, known: &QueueState) {
     let mut released: BTreeMap<u64, primer_mqtt::codec::packet::PacketId> = BTreeMap::new();
     for (key, value) in known.entries.iter() {
-        let Some(packet_id) = schema::packet_id_of(key) else { continue };
+        let Some(packet_id) = schema::packet_id_from_key(key) else { continue };
         match key.first() {
             Some(&schema::INBOUND) => {
                 state.active.machine.restore_received(packet_id, schema::ValueReader(value).u32());

@@ -1,12 +1,12 @@
-//! The hold on a broker that was restored from a dump.
+//! Keeps a broker that was restored from a dump isolated.
 //!
-//! The original may still be running. The restored broker therefore connects to no cluster and to no remote of a
-//! bridge, which would give it the original's messages, until an operator says so.
+//! The original may still be running. Until an operator releases the hold, the restored broker therefore doesn't
+//! connect to a cluster or to any bridge's remote, which would send it the original's messages.
 
 use primer::{Node, error::TableError};
 
-/// Table of the node. It has the key [`HELD`], and a key for each part that may connect all the same: `cluster`, or
-/// `bridge/NAME`.
+/// Name of the node-local table. It contains the [`HELD`] key, plus a key for each component that may connect anyway:
+/// `cluster` or `bridge/NAME`.
 pub const TABLE: &str = "$restored";
 
 /// Key that `primer restore` writes.
@@ -28,7 +28,7 @@ pub(crate) fn release_cluster(node: &Node) -> Result<(), TableError> {
     release(node, CLUSTER)
 }
 
-/// Lets a bridge connect.
+/// Allows a bridge to connect.
 ///
 /// # Errors
 /// Fails if the table is full.
@@ -36,7 +36,7 @@ pub fn release_bridge(node: &Node, name: &str) -> Result<(), TableError> {
     release(node, &format!("bridge/{name}"))
 }
 
-/// Ends the hold.
+/// Releases the hold entirely.
 pub(crate) fn release_all(node: &Node) -> Result<(), TableError> {
     let Some(table) = node.backend().find_table(TABLE) else { return Ok(()) };
     table.set(HELD, None)?;

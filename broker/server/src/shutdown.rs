@@ -1,10 +1,10 @@
-//! Stages of a broker's stop: the request, the graceful stop, and the cut of the remaining connections.
+//! The stages of a shutdown: the request, the graceful stop, and force-closing the remaining connections.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::{Notify, futures::Notified};
 
-/// Progress of the stop.
+/// Tracks shutdown progress.
 #[derive(Debug, Default)]
 pub(crate) struct Shutdown {
     requested: Notify,
@@ -14,7 +14,7 @@ pub(crate) struct Shutdown {
 }
 
 impl Shutdown {
-    /// Asks the program to stop the broker, after the command `leave`.
+    /// Asks the host application to stop the broker after a `leave` command.
     pub(crate) fn request(&self) {
         self.requested.notify_one();
     }
@@ -34,7 +34,7 @@ impl Shutdown {
         self.begun.notify_waiters();
     }
 
-    pub(crate) fn begin_cut(&self) {
+    pub(crate) fn begin_force_close(&self) {
         self.cutting.store(true, Ordering::Relaxed);
     }
 
@@ -42,8 +42,8 @@ impl Shutdown {
         self.stopping.load(Ordering::Relaxed)
     }
 
-    /// Returns true once the time for a graceful stop is over.
-    pub(crate) fn is_cutting(&self) -> bool {
+    /// Returns true once the grace period has expired.
+    pub(crate) fn is_force_closing(&self) -> bool {
         self.cutting.load(Ordering::Relaxed)
     }
 }

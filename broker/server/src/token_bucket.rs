@@ -1,23 +1,23 @@
-//! Rate limits of the broker, which count tokens a second. The caller passes the time.
+//! Token bucket rate limits, in tokens per second. The caller passes in the current time.
 
 use std::time::Duration;
 
 use primer_core::rate_limiter::RateLimiter;
 
-/// Bucket that holds the tokens of one second. It can go into debt, which the caller has to wait out.
+/// A bucket that holds one second's worth of tokens. It can go into debt, which the caller must wait out.
 #[derive(Debug, Clone)]
-pub(crate) struct Bucket {
+pub(crate) struct TokenBucket {
     per_second: u32,
     limiter: RateLimiter<Duration>,
 }
 
-impl Bucket {
+impl TokenBucket {
     /// Returns a full bucket. If `per_second` is 0, the rate is unlimited.
     pub(crate) fn new(per_second: u32) -> Self {
         Self { per_second, limiter: RateLimiter::new(Duration::from_secs(1)) }
     }
 
-    /// Forgives the debt that takes longer than `seconds` to pay.
+    /// Forgives any debt that would take longer than `seconds` to repay.
     pub(crate) fn limit_debt(&mut self, seconds: u32, now_ms: u64) {
         self.limiter.limit_wait(Duration::from_millis(now_ms), Duration::from_secs(seconds.into()));
     }
@@ -36,8 +36,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_s_worth_goes_at_once_and_then_the_rate_holds() {
-        let mut bucket = Bucket::new(100);
+    fn bucket_allows_one_second_burst_then_limits_rate() {
+        let mut bucket = TokenBucket::new(100);
         assert_eq!(bucket.spend(100, 0), 0);
         let wait = bucket.spend(50, 0);
         assert!((500..=501).contains(&wait), "{wait}");
@@ -47,6 +47,6 @@ mod tests {
 
     #[test]
     fn rate_zero_never_waits() {
-        assert_eq!(Bucket::new(0).spend(u64::MAX, 0), 0);
+        assert_eq!(TokenBucket::new(0).spend(u64::MAX, 0), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! Reads environment variables: `PRIMER_` and the key, with `__` for each dot.
+//! Reads environment variables, which are named `PRIMER_` followed by the key, with `__` for each dot.
 
 use std::{
     collections::BTreeMap,
@@ -10,13 +10,13 @@ use super::{Setting, Shortcuts, setting, text_of, unknown_names};
 use crate::{
     Machine,
     problem::{Origin, Problems, did_you_mean},
-    schema::{self, Given, Key, VARIABLE_PREFIX, named_keys, variable_of},
+    schema::{self, Given, Key, VARIABLE_PREFIX, env_var_name, named_keys},
 };
 
-/// Suffix of variables whose value is the path of a file with the secret.
+/// Suffix for variables whose value is the path of a file containing the secret.
 const FILE_SUFFIX: &str = "_FILE";
 
-/// Reads all variables of the broker. Empty variables and [service links](is_service_link) are ignored.
+/// Reads all of the broker's variables. Empty variables and [service links](is_service_link) are ignored.
 pub(super) fn read(
     variables: &BTreeMap<String, String>,
     machine: &dyn Machine,
@@ -39,7 +39,7 @@ pub(super) fn read(
             _ => {
                 if name.contains("__") {
                     problems.fault(&origin, "", unknown_names::variable(name));
-                } else if let Some(meant) = nearly(name) {
+                } else if let Some(meant) = suggest_variable(name) {
                     problems.fault(&origin, "", did_you_mean("unknown environment variable", meant));
                 }
                 continue;
@@ -51,7 +51,8 @@ pub(super) fn read(
             (true, None) => continue,
             (true, Some(secret)) => match secret.trim_end_matches(['\r', '\n']) {
                 "" => {
-                    // An empty file may be a secret that is not filled in yet. Ignoring it would leave the broker open.
+                    // An empty file may be a secret that hasn't been filled in yet. Ignoring it would leave the broker
+                    // unprotected.
                     problems.fault(&origin, &*key_name, format!("file {text} is empty"));
                     continue;
                 }
@@ -62,7 +63,7 @@ pub(super) fn read(
         let layer = if name.contains("__") { &mut long } else { &mut short };
         layer.extend(setting(&key_name, key, Given::Word(text), Path::new(""), origin, problems));
     }
-    // A variable with the full name of a key overrides the short name.
+    // A variable with a key's full name overrides its short name.
     short.extend(long);
     (short, shortcuts)
 }
@@ -87,11 +88,11 @@ fn find(name: &str) -> Option<(String, &'static Key)> {
         return Some(found);
     }
     let key_name = name.strip_prefix(VARIABLE_PREFIX)?.replace("__", ".").to_lowercase();
-    let is_written_so = variable_of(&key_name) == name;
+    let is_written_so = env_var_name(&key_name) == name;
     schema::find(&key_name).filter(|_| is_written_so).map(|key| (key_name, key))
 }
 
-/// Reads a variable that sets no key of the table. Returns true if `name` is such a variable.
+/// Reads a shortcut variable, which doesn't correspond to a schema key. Returns true if `name` is one.
 fn shortcut(name: &str, text: &str, origin: &Origin, shortcuts: &mut Shortcuts, problems: &mut Problems) -> bool {
     match name {
         "PRIMER_CONFIG" => shortcuts.config = Some((PathBuf::from(text), origin.clone())),
@@ -112,20 +113,20 @@ fn shortcut(name: &str, text: &str, origin: &Origin, shortcuts: &mut Shortcuts, 
 /// Parses an IP address without a port.
 ///
 /// # Errors
-/// The text is not an IP address. The message shows the allowed forms.
+/// Fails if the string is not an IP address. The message shows the allowed forms.
 pub fn ip_address(text: &str) -> Result<IpAddr, String> {
     let bare = text.trim_start_matches('[').trim_end_matches(']');
     bare.parse().map_err(|_| "must be an IP address without a port (such as 127.0.0.1, ::1 or 0.0.0.0)".to_owned())
 }
 
-/// Returns the intended variable if `name` has `_` in place of `__`, or lacks the table. Ignoring such a mistake could
-/// leave the broker open.
-fn nearly(name: &str) -> Option<String> {
+/// Returns the intended variable if `name` uses `_` instead of `__`, or omits the table. Ignoring such a mistake could
+/// leave the broker unprotected.
+fn suggest_variable(name: &str) -> Option<String> {
     let bare = |name: &str| name.replace("__", "_");
     let is_secret_file =
         |key: &Key, variable: &str| key.is_secret() && bare(&format!("{variable}{FILE_SUFFIX}")) == name;
     let of_named = named_keys().find_map(|(key_name, key)| {
-        let variable = variable_of(&key_name);
+        let variable = env_var_name(&key_name);
         // Scripts use names such as PRIMER_URL and PRIMER_TIMEOUT for their own purposes.
         let is_of_jwt = key_name.starts_with("jwt.") && !key.name.contains("jwks");
         let is_common = is_of_jwt || key_name.starts_with("hook.") || key.name == "timeout";
@@ -151,7 +152,7 @@ fn nearly(name: &str) -> Option<String> {
         let transport = schema::Transport::named(&transport.to_lowercase())?;
         let key = transport.keys().find(|key| rest.to_lowercase().ends_with(&format!("_{}", key.name)))?;
         let listener = rest.get(..rest.len() - key.name.len() - 1)?.to_lowercase();
-        Some(variable_of(&format!("listeners.{}.{listener}.{}", transport.name(), key.name)))
+        Some(env_var_name(&format!("listeners.{}.{listener}.{}", transport.name(), key.name)))
     };
     of_named.or_else(of_listener)
 }

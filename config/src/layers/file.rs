@@ -1,4 +1,4 @@
-//! Reads one TOML file; each value records its line.
+//! Reads one TOML file, recording the line of each value.
 
 use std::{
     ops::Range,
@@ -18,16 +18,16 @@ use super::{
 };
 use crate::{
     bridges::{self, BridgeRule},
-    definitions::json_of,
+    definitions::toml_to_json,
     logs::{self, LogRule},
     mosquitto,
     problem::{Origin, Problems, hinted, line_of},
     queues::{self, QueueRule},
     schema::{self, Form, Given, Transport},
-    site::{self, Defined},
+    site::{self, FileDefinition},
 };
 
-/// Values of one file.
+/// The values from one file.
 #[derive(Debug, Default)]
 pub(super) struct FileLayer {
     pub(super) settings: Vec<Setting>,
@@ -35,11 +35,10 @@ pub(super) struct FileLayer {
     pub(super) queues: Vec<QueueRule>,
     pub(super) logs: Vec<(String, LogRule)>,
     pub(super) bridges: Vec<(String, BridgeRule)>,
-    pub(super) definitions: Vec<(DefinitionKey, Defined)>,
+    pub(super) definitions: Vec<(DefinitionKey, FileDefinition)>,
     pub(super) include: Option<(PathBuf, Origin)>,
 }
 
-/// Reader of one file.
 struct FileReader<'a> {
     file: &'a Path,
     text: &'a str,
@@ -76,8 +75,9 @@ pub(super) fn queues_of(file: &Path, text: &str, scope: Scope<'_>, problems: &mu
     reader.layer.queues
 }
 
-/// Cuts a line before its first string, which may be a password, or before a secret value, which may lack its quotes.
-fn without_texts(line: &str) -> String {
+/// Truncates a line before its first string, which may be a password, or before a secret value, which may be missing
+/// its quotes.
+fn redact_line(line: &str) -> String {
     let key = line.split_once('=').map_or("", |(key, _)| key.trim_end());
     let is_secret = ["password", "secret", "join", "authorization", "url"].into_iter().any(|name| key.ends_with(name));
     let is_hidden = line.starts_with("users") || (is_secret && !key.contains(['"', '\'']));
@@ -98,7 +98,7 @@ impl<'a> FileReader<'a> {
             self.problems.has_unknown_table |= !is_valid;
             return is_valid.then_some(table);
         }
-        if let Some(line) = mosquitto::first_line_of_one(self.text) {
+        if let Some(line) = mosquitto::detect_mosquitto_syntax(self.text) {
             let file = self.file.display();
             let says = hinted(
                 "this looks like a mosquitto.conf, not a TOML file",
@@ -113,7 +113,7 @@ impl<'a> FileReader<'a> {
             let column = 1 + self.text.get(start..at).map_or(0, |before| before.chars().count());
             let line = self.text.get(start..).and_then(|rest| rest.lines().next()).unwrap_or_default().trim();
             let message = error.message().trim().replace('\n', ", ");
-            self.fault(at..at, "", format!("column {column}: {message}: `{}`", without_texts(line)));
+            self.fault(at..at, "", format!("column {column}: {message}: `{}`", redact_line(line)));
         }
         None
     }
@@ -179,8 +179,8 @@ impl<'a> FileReader<'a> {
             self.problems.warn(&origin, key.to_string(), hinted("contains a plaintext secret", hint));
         }
         let folder = self.file.parent().unwrap_or(Path::new(""));
-        match json_of(value).and_then(|value| site::check(&key, value, folder, self.scope.machine)) {
-            Ok(value) => self.layer.definitions.push((key, Defined { value, origin })),
+        match toml_to_json(value).and_then(|value| site::check(&key, value, folder, self.scope.machine)) {
+            Ok(value) => self.layer.definitions.push((key, FileDefinition { value, origin })),
             Err(error) => self.problems.fault(&origin, key.to_string(), error),
         }
     }

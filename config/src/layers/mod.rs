@@ -1,5 +1,5 @@
-//! Layers of the configuration, weakest first: the defaults of the table, the file with its included files, the
-//! environment, the command line.
+//! The configuration layers, lowest priority first: schema defaults, the file and its includes, the environment, and
+//! the command line.
 
 mod environment;
 mod file;
@@ -24,29 +24,29 @@ use crate::{
     problem::{Origin, Problems},
     queues::QueueRule,
     schema::{Checked, FlagArgument, Given, Key, Transport},
-    site::Defined,
+    site::FileDefinition,
 };
 
 pub use self::environment::{ip_address, is_service_link};
 
-/// Options of the command line.
+/// Command-line options.
 #[derive(Debug, Clone, Default)]
 pub struct Flags {
-    /// `--config`.
+    /// `--config`: the path of the configuration file.
     pub config: Option<PathBuf>,
-    /// `--port`: the port of the listener `tcp.default`.
+    /// `--port`: the port of the `tcp.default` listener.
     pub port: Option<u16>,
-    /// `--bind`: the addresses of the listener `tcp.default`.
+    /// `--bind`: the addresses of the `tcp.default` listener.
     pub bind: Vec<IpAddr>,
     /// `--queues`: a file that contains only queues.
     pub queues: Option<PathBuf>,
-    /// Options that stand for a key: the full name of the key, and the value of each occurrence of the option.
+    /// Options that map to a key, each with the key's full name and the value from every occurrence of the option.
     pub keys: Vec<(String, Vec<String>)>,
     /// `--set`: the full name of any key, and its value.
     pub set: Vec<(String, String)>,
 }
 
-/// Value that one layer sets for a key.
+/// The value that one layer sets for a key.
 #[derive(Debug)]
 pub(crate) struct Setting {
     pub(crate) name: String,
@@ -55,7 +55,7 @@ pub(crate) struct Setting {
     pub(crate) origin: Origin,
 }
 
-/// Address and port of the listener `tcp.default`, and the paths of the configuration file and of the file of queues.
+/// The address and port of the `tcp.default` listener, and the paths of the configuration and queues files.
 #[derive(Debug, Default)]
 pub(crate) struct Shortcuts {
     pub(crate) port: Option<(u16, Origin)>,
@@ -64,7 +64,7 @@ pub(crate) struct Shortcuts {
     pub(crate) config: Option<(PathBuf, Origin)>,
 }
 
-/// Values of all layers, weakest first.
+/// The values from all layers, lowest priority first.
 #[derive(Debug, Default)]
 pub(crate) struct Layers {
     pub(crate) settings: Vec<Setting>,
@@ -74,11 +74,11 @@ pub(crate) struct Layers {
     pub(crate) logs: Vec<(String, LogRule)>,
     pub(crate) bridges: Vec<(String, BridgeRule)>,
     /// All other definitions.
-    pub(crate) definitions: Vec<(DefinitionKey, Defined)>,
+    pub(crate) definitions: Vec<(DefinitionKey, FileDefinition)>,
     pub(crate) shortcuts: Shortcuts,
 }
 
-/// Reads all layers. Values with faults are left out.
+/// Reads all layers. Invalid values are skipped.
 pub(crate) fn read(flags: &Flags, scope: Scope<'_>, problems: &mut Problems) -> Layers {
     let mut layers = Layers::default();
     let (of_environment, mut shortcuts) = environment::read(scope.variables, scope.machine, problems);
@@ -97,7 +97,7 @@ pub(crate) fn read(flags: &Flags, scope: Scope<'_>, problems: &mut Problems) -> 
         read_file(file, origin, scope, problems, &mut layers);
     }
     layers.settings.extend(of_environment);
-    layers.settings.extend(of_keys(flags, problems));
+    layers.settings.extend(settings_from_flags(flags, problems));
     if let Some((file, origin)) = &shortcuts.queues {
         let text = text_of(file, origin, scope.machine, problems);
         layers.queues.extend(text.into_iter().flat_map(|text| file::queues_of(file, &text, scope, problems)));
@@ -129,7 +129,7 @@ pub(crate) fn read_file(file: &Path, origin: &Origin, scope: Scope<'_>, problems
     }
 }
 
-/// Returns the files of `FOLDER/*.toml`, sorted by name.
+/// Returns the files matching `FOLDER/*.toml`, sorted by name.
 fn included(pattern: &Path, origin: &Origin, machine: &dyn Machine, problems: &mut Problems) -> Vec<PathBuf> {
     let (Some(folder), Some("*.toml")) = (pattern.parent(), pattern.file_name().and_then(|name| name.to_str())) else {
         problems.fault(origin, "include", format!("must have the form DIRECTORY/*.toml, got {}", pattern.display()));
@@ -146,7 +146,7 @@ fn included(pattern: &Path, origin: &Origin, machine: &dyn Machine, problems: &m
             return Vec::new();
         }
     };
-    // A name that begins with a dot belongs to an editor or to an incomplete file.
+    // Skip dotfiles, which are editor files or incomplete ones.
     files.retain(|file| {
         let name = file.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         name.ends_with(".toml") && !name.starts_with('.')
@@ -174,8 +174,8 @@ pub(crate) fn read_text(file: &Path, machine: &dyn Machine) -> Result<String, Di
     text.map_err(|error| format!("failed to read {}: {error}", file.display()).into())
 }
 
-/// Reads the command-line options that stand for keys.
-fn of_keys(flags: &Flags, problems: &mut Problems) -> Vec<Setting> {
+/// Reads the command-line options that map to keys.
+fn settings_from_flags(flags: &Flags, problems: &mut Problems) -> Vec<Setting> {
     let mut settings = Vec::new();
     for (name, texts) in &flags.keys {
         let Some(key) = crate::schema::find(name) else { continue };
@@ -197,7 +197,7 @@ fn of_keys(flags: &Flags, problems: &mut Problems) -> Vec<Setting> {
     settings
 }
 
-/// Parses one value, or reports its fault.
+/// Parses one value, or reports why it is invalid.
 fn setting(
     name: &str,
     key: &'static Key,

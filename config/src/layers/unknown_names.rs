@@ -1,15 +1,15 @@
-//! Messages for unknown names, with suggestions.
+//! Errors for unknown names, with suggestions.
 
 use primer_diagnostic::Diagnostic;
 
 use crate::{
     mosquitto,
     problem::{did_you_mean, hinted},
-    schema::{Transport, named_keys, section, sections, variable_of},
+    schema::{Transport, env_var_name, named_keys, section, sections},
     suggestion::nearest,
 };
 
-/// Returns the message for an unknown table.
+/// Returns the error for an unknown table.
 pub(super) fn table(name: &str) -> Diagnostic {
     let known = sections().iter().map(|section| section.name).chain([
         "listeners",
@@ -27,7 +27,7 @@ pub(super) fn table(name: &str) -> Diagnostic {
         (Some(meant), _) => did_you_mean("unknown table", meant),
         (None, Some((whole, _))) => did_you_mean("unknown setting", whole),
         (None, None) => {
-            // Options of mosquitto, such as `port`, may correspond to a key of listeners.
+            // mosquitto options, such as `port`, may correspond to a listener key.
             if let Some([first, ..]) = mosquitto::keys_of(name) {
                 return did_you_mean("unknown setting", first);
             }
@@ -43,7 +43,7 @@ pub(super) fn table(name: &str) -> Diagnostic {
     }
 }
 
-/// Returns the message for an unknown key of a table.
+/// Returns the error for an unknown key in a table.
 pub(super) fn key(table: &str, name: &str) -> Diagnostic {
     if name == "include" {
         return hinted("only valid at the top level", "move this line above the first table");
@@ -64,7 +64,7 @@ pub(super) fn key(table: &str, name: &str) -> Diagnostic {
     }
 }
 
-/// Returns the message for an unknown key that is given with its tables.
+/// Returns the error for an unknown fully qualified key.
 pub(super) fn full_name(name: &str) -> Diagnostic {
     match name.split('.').collect::<Vec<_>>()[..] {
         ["listeners", kind, listener, last] => {
@@ -79,7 +79,7 @@ pub(super) fn full_name(name: &str) -> Diagnostic {
     }
 }
 
-/// Returns the message for an unknown kind of listener.
+/// Returns the error for an unknown listener type.
 pub(super) fn transport(name: &str) -> Diagnostic {
     match nearest(name, Transport::ALL.iter().map(|transport| transport.name())) {
         Some(meant) => did_you_mean("unknown listener type", format!("listeners.{meant}")),
@@ -87,7 +87,7 @@ pub(super) fn transport(name: &str) -> Diagnostic {
     }
 }
 
-/// Returns the message for an unknown key of a listener.
+/// Returns the error for an unknown listener key.
 pub(super) fn listener_key(transport: Transport, listener: &str, name: &str) -> Diagnostic {
     let place = |transport: Transport| format!("listeners.{}.{listener}", transport.name());
     if let Some(meant) = nearest(name, transport.keys().map(|key| key.name)) {
@@ -105,12 +105,12 @@ pub(super) fn listener_key(transport: Transport, listener: &str, name: &str) -> 
     hinted("unknown setting", format!("valid settings in [{}] are {}", place(transport), names.join(", ")))
 }
 
-/// Returns the message for an unknown variable.
+/// Returns the error for an unknown environment variable.
 pub(super) fn variable(name: &str) -> Diagnostic {
-    let known: Vec<String> = named_keys().map(|(whole, _)| variable_of(&whole)).collect();
+    let known: Vec<String> = named_keys().map(|(whole, _)| env_var_name(&whole)).collect();
     let listeners = Transport::ALL.iter().flat_map(|transport| {
         let between = name.strip_prefix("PRIMER_LISTENERS__").and_then(|rest| rest.split("__").nth(1));
-        let of = variable_of(&format!("listeners.{}.{}", transport.name(), between.unwrap_or("default")));
+        let of = env_var_name(&format!("listeners.{}.{}", transport.name(), between.unwrap_or("default")));
         transport.keys().map(move |key| format!("{of}__{}", key.name.to_uppercase()))
     });
     let known: Vec<String> = known.into_iter().chain(listeners).collect();
@@ -120,7 +120,7 @@ pub(super) fn variable(name: &str) -> Diagnostic {
     }
 }
 
-/// Returns the nearest known variable. [`nearest`] expects known words in lower case.
+/// Returns the closest known variable. [`nearest`] expects the known words to be lowercase.
 fn nearest_variable<'a>(name: &str, known: &'a [String]) -> Option<&'a String> {
     let lower: Vec<String> = known.iter().map(|name| name.to_lowercase()).collect();
     let meant = nearest(name, lower.iter().map(String::as_str))?;

@@ -19,10 +19,10 @@ use crate::{
     problem::{Origin, Problems, hinted, line_of},
 };
 
-/// Built-in variable with the hostname of the broker's machine.
+/// Built-in variable that holds the hostname of the broker's machine.
 pub const HOSTNAME: &str = "HOSTNAME";
 
-/// Built-in variable with `node.name`, or the hostname if that is not set.
+/// Built-in variable that holds `node.name`, or the hostname if that is not set.
 pub const NODE_NAME: &str = "node.name";
 
 /// EMQX's placeholders, which `[jwt]` and `[hook]` interpret themselves.
@@ -52,7 +52,7 @@ pub(crate) fn escape(text: &str) -> String {
 }
 
 impl Expander<'_> {
-    /// Expands a table in place. `path` has the keys that lead to it.
+    /// Expands a table in place. `path` holds the keys that lead to it.
     pub(super) fn table(&mut self, table: &mut DeTable<'_>, path: &[&str]) {
         for (key, mut value) in std::mem::take(table) {
             let span = key.span();

@@ -1,7 +1,7 @@
-//! Converts who may log in at each listener, and which rules apply there.
+//! Converts each listener's authentication settings and ACL rules.
 //!
-//! mosquitto has these settings for the whole broker, for each listener, and in plugins. They are first worked out for
-//! each listener. What all listeners have in common goes into `[access]`, and the rest into the listeners.
+//! mosquitto has these settings globally, per listener, and in plugins. They are first resolved for each listener.
+//! Whatever all listeners have in common goes into `[access]`, and the rest into the individual listeners.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -14,7 +14,7 @@ use super::{
     plugins::Plugin,
     reader::Line,
     report::{Advice, Report},
-    writer::Written,
+    writer::ConfigWriter,
 };
 use crate::{Machine, problem::hinted, values::quoted};
 
@@ -32,28 +32,28 @@ const SHARED_RULES: Advice = Advice(
     "review these rules, then remove `enabled = false`",
 );
 
-/// Users and rules of one listener.
+/// One listener's users and rules.
 #[derive(Debug, Default)]
-pub(super) struct Security {
-    /// Lines that name files, by the keys for those files.
+pub(super) struct ListenerSecurity {
+    /// Lines that name files, indexed by the corresponding Primer key.
     files: BTreeMap<&'static str, Line>,
-    /// Keys of `[hook]` with their values.
+    /// The `[hook]` keys and their values.
     pub(super) hook: Vec<(&'static str, String)>,
     allows_anonymous: bool,
-    /// True if the listener would let more through than in mosquitto, or nothing at all.
+    /// True if the listener would be more permissive than in mosquitto, or would accept nothing at all.
     pub(super) is_off: bool,
     /// Keys to write into the listener, with their values.
     pub(super) own_keys: Vec<(&'static str, String)>,
 }
 
-/// Lines and plugins from which the settings of the listeners follow.
-pub(super) struct Sources<'s> {
+/// The lines and plugins that the listeners' settings are derived from.
+pub(super) struct AccessSources<'s> {
     pub(super) global: &'s [Line],
     pub(super) plugins: &'s [Plugin<'s>],
     pub(super) machine: &'s dyn Machine,
 }
 
-impl Security {
+impl ListenerSecurity {
     pub(super) fn add_file(&mut self, key: &'static str, line: &Line, report: &mut Report) {
         if let Some(first) = self.files.insert(key, line.clone()).filter(|first| first.value != line.value) {
             let says =
@@ -62,14 +62,20 @@ impl Security {
         }
     }
 
-    /// Turns the listener off because of a line.
+    /// Disables the listener because of a line.
     pub(super) fn block(&mut self, line: &Line, says: impl Into<Diagnostic>, report: &mut Report) {
         report.different(&line.origin, line.key(), says);
         self.is_off = true;
     }
 
-    /// Works out the settings of the listener with this index.
-    fn of(index: usize, listener: &Listener, from: &Sources<'_>, written: &mut Written, report: &mut Report) -> Self {
+    /// Resolves the settings for the listener at `index`.
+    fn of(
+        index: usize,
+        listener: &Listener,
+        from: &AccessSources<'_>,
+        written: &mut ConfigWriter,
+        report: &mut Report,
+    ) -> Self {
         let last = |word: &str| listener.get(word).or(from.global.iter().rev().find(|line| line.word == word));
         let mut security = Self::default();
         for key in ["password_file", "acl_file"] {
@@ -78,10 +84,10 @@ impl Security {
         for plugin in from.plugins.iter().filter(|plugin| plugin.is_used_by(index)) {
             plugin.apply(&mut security, from.machine, written, report);
         }
-        // Only the listener that mosquitto opens by itself, for this machine, takes anonymous clients by default.
+        // Only mosquitto's implicit localhost listener accepts anonymous clients by default.
         let said = last("listener_allow_anonymous").or(last("allow_anonymous")).and_then(|line| boolean(line, report));
-        security.allows_anonymous = said.map_or(!listener.is_said(), |said| said == "true");
-        let checks_names = security.has_users() || listener.names_by_certificate();
+        security.allows_anonymous = said.map_or(!listener.is_explicit(), |said| said == "true");
+        let checks_names = security.has_users() || listener.uses_certificate_username();
         if !security.is_off && !security.allows_anonymous && !checks_names {
             report.different(&listener.origin(), "listener", NOBODY);
             security.is_off = true;
@@ -105,7 +111,7 @@ impl Security {
         self.files.keys().any(|key| *key != "password_file")
     }
 
-    fn has_sources_of(&self, other: &Self) -> bool {
+    fn has_same_sources(&self, other: &Self) -> bool {
         let named = |(key, line): (&&'static str, &Line)| (*key, line.value.clone());
         self.hook == other.hook && self.files.iter().map(named).eq(other.files.iter().map(named))
     }
@@ -115,23 +121,25 @@ impl Security {
     }
 }
 
-/// Writes the settings of the whole broker. Returns those of each listener, which is given with its index in the file.
+/// Writes the broker-wide settings, and returns each listener's own. Listeners are passed with their index in the file.
 pub(super) fn convert(
     listeners: &[(usize, &Listener)],
-    from: &Sources<'_>,
-    written: &mut Written,
+    from: &AccessSources<'_>,
+    written: &mut ConfigWriter,
     report: &mut Report,
-) -> Vec<Security> {
-    let mut all: Vec<Security> =
-        listeners.iter().map(|(index, listener)| Security::of(*index, listener, from, written, report)).collect();
+) -> Vec<ListenerSecurity> {
+    let mut all: Vec<ListenerSecurity> = listeners
+        .iter()
+        .map(|(index, listener)| ListenerSecurity::of(*index, listener, from, written, report))
+        .collect();
     let Some(first) = all.first() else { return all };
-    if all.iter().any(Security::has_rules) {
-        // Before MQTT 5.0, clients written for mosquitto expect that a denied publish is acknowledged and dropped.
+    if all.iter().any(ListenerSecurity::has_rules) {
+        // Pre-5.0 clients written for mosquitto expect a denied publish to be acknowledged and dropped.
         written.set("access.denied_publish", quoted("drop"));
     }
-    // A hook can only be a setting of the whole broker.
-    let is_common = all.iter().all(|one| one.has_sources_of(first));
-    let general = if is_common { Some(first) } else { all.iter().find(|one| !one.hook.is_empty()) };
+    // A hook can only be configured broker-wide.
+    let is_common = all.iter().all(|security| security.has_same_sources(first));
+    let general = if is_common { Some(first) } else { all.iter().find(|security| !security.hook.is_empty()) };
     if let Some(general) = general {
         general.file_keys(report).into_iter().for_each(|(key, value)| written.set(&format!("access.{key}"), value));
         general.hook.iter().for_each(|(key, value)| written.set(key, value.clone()));
@@ -139,13 +147,15 @@ pub(super) fn convert(
             written.set("access.restrict_bridges", "false".to_owned());
         }
     }
-    let is_anonymous_common = is_common && all.iter().all(|one| one.allows_anonymous == first.allows_anonymous);
-    let is_usual = first.allows_anonymous && !first.has_users() && listeners.iter().all(|(_, one)| !one.is_said());
+    let is_anonymous_common =
+        is_common && all.iter().all(|security| security.allows_anonymous == first.allows_anonymous);
+    let is_usual =
+        first.allows_anonymous && !first.has_users() && listeners.iter().all(|(_, listener)| !listener.is_explicit());
     if is_anonymous_common && !is_usual {
         written.set("access.allow_anonymous", first.allows_anonymous.to_string());
     }
     let is_general: Vec<bool> =
-        all.iter().map(|one| general.is_some_and(|general| one.has_sources_of(general))).collect();
+        all.iter().map(|security| general.is_some_and(|general| security.has_same_sources(general))).collect();
     for ((security, is_general), (_, listener)) in all.iter_mut().zip(is_general).zip(listeners) {
         if !is_general {
             security.own_keys = security.file_keys(report);
@@ -164,7 +174,7 @@ pub(super) fn convert(
     all
 }
 
-/// Notes a file that Primer would refuse, or would read otherwise than mosquitto.
+/// Reports a file that Primer would reject, or would interpret differently from mosquitto.
 fn check_file(key: &str, line: &Line, checks_names: bool, machine: &dyn Machine, report: &mut Report) {
     let text = match machine.read(Path::new(&line.value)) {
         Ok(text) if text.len() as u64 > crate::limits::FILE_BYTES_MAX => return, // only its beginning was read

@@ -1,4 +1,4 @@
-//! Converts the `connection` sections of a mosquitto.conf into definitions of bridges.
+//! Converts the `connection` sections of a mosquitto.conf into bridge definitions.
 
 use std::{path::Path, str::FromStr, time::Duration};
 
@@ -17,7 +17,7 @@ use super::{
     },
 };
 
-/// Longest name of a bridge, less the room for a number.
+/// Maximum length of a bridge name, leaving space for a numeric suffix.
 const NAME_CHARS_MAX: usize = 60;
 
 /// Default of `notification_topic`.
@@ -25,7 +25,7 @@ const STATE_TOPIC: &str = "$SYS/broker/connection/%c/state";
 
 const NO_LOGIN: &str = "bridges do not log in to the local broker";
 
-/// Options that turn TLS on in mosquitto, beside `bridge_tls_use_os_certs`.
+/// Options that enable TLS in mosquitto, in addition to `bridge_tls_use_os_certs`.
 const TLS_SWITCHES: [&str; 4] = ["bridge_cafile", "bridge_capath", "bridge_psk", "bridge_identity"];
 
 /// Options that have an effect only with TLS.
@@ -39,7 +39,7 @@ const OF_TLS: [&str; 7] = [
     "bridge_require_ocsp",
 ];
 
-/// Options without a key, each with a note.
+/// Options with no equivalent key, and the note to report for each.
 const NOTED: [(&str, ReportSection, &str); 8] = [
     ("local_clientid", Needless, NO_LOGIN),
     ("local_username", Needless, NO_LOGIN),
@@ -51,7 +51,7 @@ const NOTED: [(&str, ReportSection, &str); 8] = [
     ("bridge_reload_type", Needless, "a reload applies changes immediately without losing messages"),
 ];
 
-/// Lines of one bridge, and the definition made of them.
+/// One bridge's lines and the definition being built from them.
 struct Connection<'c> {
     begun: &'c Line,
     lines: &'c [&'c Line],
@@ -60,7 +60,7 @@ struct Connection<'c> {
     report: &'c mut Report,
 }
 
-/// Identifies the session in which mosquitto keeps the messages that wait for one of its bridges.
+/// Identifies the session in which mosquitto queues messages for one of its bridges.
 #[derive(Debug, Clone)]
 pub struct BridgeSession {
     /// Name of the bridge in the converted configuration.
@@ -71,8 +71,8 @@ pub struct BridgeSession {
 }
 
 impl BridgeSession {
-    /// Returns true for this session's client identifier. A default identifier is only a pattern, because the host name
-    /// may have changed, so such a session must also subscribe like a bridge.
+    /// Returns true if `client_id` identifies this session. The host name may have changed, so a default identifier is
+    /// matched as a pattern, and the session must then also subscribe like a bridge.
     #[must_use]
     pub fn matches(&self, client_id: &str, subscribes_like_bridge: bool) -> bool {
         // Before 2.1, mosquitto uses only the first word of the name.
@@ -84,16 +84,16 @@ impl BridgeSession {
     }
 }
 
-/// Returns the sessions of the bridges. If several match a client identifier, the first one is the right one.
+/// Returns the bridges' sessions in order of precedence: if several match a client identifier, use the first.
 pub(super) fn sessions(lines: &[Line]) -> Vec<BridgeSession> {
-    let lines = Vec::from_iter(lines.iter().filter(|line| options::is_of_bridge(&line.word)));
+    let lines = Vec::from_iter(lines.iter().filter(|line| options::is_bridge_option(&line.word)));
     let sections = lines.chunk_by(|_, next| next.word != "connection").filter(|lines| lines[0].word == "connection");
     let mut all = Vec::<BridgeSession>::new();
     for section in sections {
         let last = |words: &[&str]| section.iter().rfind(|line| words.contains(&&*line.word)).map(|line| &line.value);
         let by_remote = || last(&["remote_clientid", "clientid"]).map(|id| format!("local.{id}"));
         let connection = section[0].value.clone();
-        let bridge = free_name(&connection, &Vec::from_iter(all.iter().map(|session| &*session.bridge)));
+        let bridge = unique_bridge_name(&connection, &Vec::from_iter(all.iter().map(|session| &*session.bridge)));
         all.push(BridgeSession {
             bridge,
             connection,
@@ -106,7 +106,7 @@ pub(super) fn sessions(lines: &[Line]) -> Vec<BridgeSession> {
 
 /// Returns the bridges with their names.
 pub(super) fn convert(global: &[Line], report: &mut Report) -> Vec<(String, BridgeDefinition)> {
-    let lines: Vec<&Line> = global.iter().filter(|line| options::is_of_bridge(&line.word)).collect();
+    let lines: Vec<&Line> = global.iter().filter(|line| options::is_bridge_option(&line.word)).collect();
     let mut all: Vec<(String, BridgeDefinition)> = Vec::new();
     for section in lines.chunk_by(|_, next| next.word != "connection") {
         let [begun, lines @ ..] = section else { continue };
@@ -114,7 +114,7 @@ pub(super) fn convert(global: &[Line], report: &mut Report) -> Vec<(String, Brid
             report.fault(&begun.origin, begun.key(), "bridge option must follow a `connection` line");
             continue;
         }
-        let name = free_name(&begun.value, &Vec::from_iter(all.iter().map(|(name, _)| name.as_str())));
+        let name = unique_bridge_name(&begun.value, &Vec::from_iter(all.iter().map(|(name, _)| name.as_str())));
         if name != begun.value {
             let says =
                 format!("bridge renamed to {name:?}; its client ID also changes unless `remote_clientid` is set");
@@ -125,8 +125,8 @@ pub(super) fn convert(global: &[Line], report: &mut Report) -> Vec<(String, Brid
     all
 }
 
-/// Returns a valid name that no other bridge has.
-fn free_name(wanted: &str, taken: &[&str]) -> String {
+/// Returns a valid, unused bridge name.
+fn unique_bridge_name(wanted: &str, taken: &[&str]) -> String {
     let valid = |c: char| if c.is_ascii_alphanumeric() || matches!(c, '_' | '.') { c } else { '-' };
     let base: String = wanted.chars().map(valid).take(NAME_CHARS_MAX).collect();
     let numbered = (2..taken.len() + 2).map(|number| format!("{base}-{number}"));
@@ -146,15 +146,19 @@ impl<'c> Connection<'c> {
                     line.note(Needless, self.report, "ignored because TLS requires `bridge_cafile` or `bridge_capath`");
                     Ok(())
                 }
-                _ => self.of_session(line, has_tls).and_then(|()| self.of_tls(line)).map_err(Diagnostic::new),
+                _ => self
+                    .convert_session_option(line, has_tls)
+                    .and_then(|()| self.convert_tls_option(line))
+                    .map_err(Diagnostic::new),
             };
             done.unwrap_or_else(|why| self.report.fault(&line.origin, line.key(), why));
         }
         self.start_type();
         self.notifications();
-        // Unlike Primer, mosquitto does not try MQTT 5.0 by itself, and the remote may treat the versions differently.
+        // Unlike Primer, mosquitto does not try MQTT 5.0 by default, and the remote may treat the versions differently.
         self.definition.version.get_or_insert(MqttVersion(Version::V311));
-        if let Some(line) = topics.iter().find(|line| mappings(&line.value).is_ok_and(|(out, _)| is_live(out))) {
+        if let Some(line) = topics.iter().find(|line| mappings(&line.value).is_ok_and(|(out, _)| is_qos0_mapping(out)))
+        {
             let says = Advice(
                 "at QoS 0, only retained messages are queued while the bridge is disconnected",
                 "set `qos = 1` to queue all messages",
@@ -170,23 +174,25 @@ impl<'c> Connection<'c> {
         (self.name, self.definition)
     }
 
-    /// Returns the last line with any of the options.
+    /// Returns the last line that sets any of the given options.
     fn get(&self, words: &[&str]) -> Option<&'c Line> {
         self.lines.iter().rev().find(|line| words.contains(&line.word.as_str())).copied()
     }
 
-    /// Returns the value of a boolean option. `of_session` reports an invalid value.
+    /// Returns the value of a boolean option. `convert_session_option` reports an invalid value.
     fn switch(&self, word: &str) -> Option<bool> {
         boolean(&self.get(&[word])?.value).ok()
     }
 
-    /// Converts an option about the remote, the login or the session.
-    fn of_session(&mut self, line: &Line, has_tls: bool) -> Result<(), String> {
+    /// Converts a connection, login or session option.
+    fn convert_session_option(&mut self, line: &Line, has_tls: bool) -> Result<(), String> {
         let has_user_timeout = self.get(&["bridge_tcp_user_timeout"]).is_some_and(|line| line.value != "0");
         let definition = &mut self.definition;
         let value = line.value.as_str();
         match line.word.as_str() {
-            "address" | "addresses" => definition.address.0 = tokens(value).map(|one| url(one, has_tls)).collect(),
+            "address" | "addresses" => {
+                definition.address.0 = tokens(value).map(|address| url(address, has_tls)).collect();
+            }
             "remote_clientid" | "clientid" => definition.client_id = Some(value.to_owned()),
             "remote_username" | "username" => definition.username = Some(value.to_owned()),
             "remote_password" | "password" => {
@@ -233,13 +239,15 @@ impl<'c> Connection<'c> {
             "bridge_tcp_user_timeout" if has_user_timeout => {
                 definition.tcp_user_timeout = Some(seconds(number::<u32>(value)?.div_ceil(1000).max(1)));
             }
-            word => NOTED.iter().filter(|one| one.0 == word).for_each(|one| line.note(one.1, self.report, one.2)),
+            word => {
+                NOTED.iter().filter(|entry| entry.0 == word).for_each(|entry| line.note(entry.1, self.report, entry.2));
+            }
         }
         Ok(())
     }
 
-    /// Converts an option about TLS.
-    fn of_tls(&mut self, line: &Line) -> Result<(), String> {
+    /// Converts a TLS option.
+    fn convert_tls_option(&mut self, line: &Line) -> Result<(), String> {
         let definition = &mut self.definition;
         let value = line.value.as_str();
         let mut path = || {
@@ -262,7 +270,8 @@ impl<'c> Connection<'c> {
                 _ => return Err(format!("must be tlsv1.2 or tlsv1.3, got {value:?}")),
             },
             "bridge_ciphers" => {
-                let (known, others): (Vec<_>, Vec<_>) = value.split([':', ',', ' ']).partition(|one| is_cipher(one));
+                let (known, others): (Vec<_>, Vec<_>) =
+                    value.split([':', ',', ' ']).partition(|cipher| is_cipher(cipher));
                 definition.ciphers = (!known.is_empty()).then(|| known.join(":"));
                 if !others.is_empty() {
                     let says = Diagnostic::new(format!("skipped unsupported ciphers: {}", others.join(":")));
@@ -324,7 +333,7 @@ impl<'c> Connection<'c> {
         }
     }
 
-    /// Converts the options about the state of the bridge, which mosquitto publishes at both sides by default.
+    /// Converts the options for bridge state notifications, which mosquitto publishes on both sides by default.
     fn notifications(&mut self) {
         if self.switch("notifications") == Some(false) {
             return;
@@ -335,7 +344,7 @@ impl<'c> Connection<'c> {
     }
 }
 
-/// Reads `PATTERN [[[out | in | both] QOS] LOCAL_PREFIX REMOTE_PREFIX]`. Returns the mappings for `out` and for `in`.
+/// Parses `PATTERN [[[out | in | both] QOS] LOCAL_PREFIX REMOTE_PREFIX]` into the `out` and `in` mappings.
 fn mappings(value: &str) -> Result<(Option<Mapping>, Option<Mapping>), String> {
     let in_quotes = value.strip_prefix('"').and_then(|rest| rest.split_once('"'));
     let (pattern, rest) = in_quotes.or(value.split_once(char::is_whitespace)).unwrap_or((value, ""));
@@ -358,16 +367,17 @@ fn mappings(value: &str) -> Result<(Option<Mapping>, Option<Mapping>), String> {
     Ok((mapping(local, remote).filter(|_| direction != "in"), mapping(remote, local).filter(|_| direction != "out")))
 }
 
-fn is_live(mapping: Option<Mapping>) -> bool {
+fn is_qos0_mapping(mapping: Option<Mapping>) -> bool {
     mapping.is_some_and(|mapping| mapping.qos == Some(0))
 }
 
-/// Returns the words of a value, up to a comment.
+/// Splits a value into words, stopping at a comment.
 fn tokens(value: &str) -> impl Iterator<Item = &str> {
     value.split_whitespace().take_while(|token| !token.starts_with('#'))
 }
 
-/// Converts `HOST[:PORT]`. mosquitto's default is 1883 with TLS as well, and an IPv6 address always has a port.
+/// Converts `HOST[:PORT]` to a URL. In mosquitto, the port defaults to 1883 even with TLS, and an IPv6 address always
+/// includes a port.
 fn url(address: &str, has_tls: bool) -> String {
     let scheme = if has_tls { "mqtts" } else { "mqtt" };
     match address.rsplit_once(':').filter(|_| !address.ends_with(']')).unwrap_or((address, "1883")) {
@@ -376,7 +386,7 @@ fn url(address: &str, has_tls: bool) -> String {
     }
 }
 
-/// Returns true for OpenSSL's name of a cipher suite that Primer has for TLS 1.2.
+/// Returns true if `name` is the OpenSSL name of a TLS 1.2 cipher suite that Primer supports.
 fn is_cipher(name: &str) -> bool {
     let cipher = name.strip_prefix("ECDHE-ECDSA-").or(name.strip_prefix("ECDHE-RSA-"));
     matches!(cipher, Some("AES128-GCM-SHA256" | "AES256-GCM-SHA384" | "CHACHA20-POLY1305"))

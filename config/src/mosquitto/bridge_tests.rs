@@ -1,21 +1,21 @@
-//! Tests of the conversion of mosquitto's bridges: each row of the table in docs/guides/from-mosquitto.md.
+//! Tests for converting mosquitto bridges, covering each row of the table in docs/guides/from-mosquitto.md.
 
 use std::path::Path;
 
 use crate::{
     Flags,
-    mosquitto::{Imported, ReportSection, Service, import, import_for},
+    mosquitto::{ImportedConfig, ReportSection, Service, import, import_for},
     testing::{FakeMachine, problem_lines},
 };
 
 const HEAD: &str = "connection b\naddress h\n";
 
-/// Keys for the defaults of mosquitto that are not those of Primer.
+/// Keys emitted because mosquitto's defaults differ from Primer's.
 const USUAL: &str = "notify = \"$SYS/broker/connection/%c/state\"\nversion = \"3.1.1\"";
 
 /// Imports a file, and checks that the result is a valid configuration.
 #[track_caller]
-fn imported(text: &str) -> Imported {
+fn imported(text: &str) -> ImportedConfig {
     let machine = FakeMachine::default().file("m.conf", text).file("/acl", "");
     let imported = import(Path::new("m.conf"), &machine).unwrap_or_else(|faults| panic!("{text}: {faults}"));
     let loaded = machine.file("primer.toml", &imported.toml).load(&Flags::default());
@@ -30,7 +30,7 @@ fn body(text: &str) -> String {
     toml.lines().filter(|line| !line.starts_with('#') && !line.is_empty()).collect::<Vec<_>>().join("\n")
 }
 
-/// Checks the keys that some options add to a bridge with an address.
+/// Asserts which keys each set of options adds to the bridge defined by `head`.
 #[track_caller]
 fn assert_keys(head: &str, table: &[(&str, &str)]) {
     let usual = body(head);
@@ -42,7 +42,7 @@ fn assert_keys(head: &str, table: &[(&str, &str)]) {
 }
 
 #[test]
-fn connections_become_tables_with_addresses() {
+fn connections_convert_to_bridge_tables() {
     assert_eq!(body(HEAD), format!("[bridges.b]\naddress = \"mqtt://h:1883\"\n{USUAL}"));
     assert_eq!(
         body("connection a b\naddresses h:1 ::1:2 [::2]:3 # stand-ins\nconnection a/b\naddress i\nbridge_capath /c"),
@@ -75,7 +75,7 @@ fn topics_become_mappings() {
 }
 
 #[test]
-fn options_of_the_session_become_keys() {
+fn session_options_convert_to_keys() {
     let login = r#"client_id = "c"; password = "p w"; username = "u""#;
     assert_keys(
         HEAD,
@@ -116,7 +116,7 @@ fn options_of_the_session_become_keys() {
 }
 
 #[test]
-fn options_of_tls_become_keys() {
+fn tls_options_convert_to_keys() {
     let head = format!("{HEAD}bridge_cafile /ca\n");
     assert_eq!(body(&head), format!("[bridges.b]\naddress = \"mqtts://h:1883\"\ncafile = \"/ca\"\n{USUAL}"));
     assert_keys(
@@ -134,7 +134,7 @@ fn options_of_tls_become_keys() {
 }
 
 #[test]
-fn options_without_a_key_are_noted_in_their_group() {
+fn unmapped_options_are_reported_in_correct_section() {
     use ReportSection::{Different, Needless, Other};
     for (line, group, says) in [
         ("local_clientid secret", Needless, "do not log in"),
@@ -166,7 +166,7 @@ fn options_without_a_key_are_noted_in_their_group() {
 }
 
 #[test]
-fn a_wrong_line_is_a_fault() {
+fn invalid_bridge_option_is_rejected() {
     for (text, fault) in [
         ("topic a/#/b", "3: topic: invalid topic filter \"a/#/b\""),
         ("topic a sideways", "3: topic: direction must be out, in or both, got \"sideways\""),
@@ -192,7 +192,7 @@ fn a_wrong_line_is_a_fault() {
 }
 
 #[test]
-fn a_service_gets_copies_of_the_certificates_but_not_of_the_authorities_of_the_system() {
+fn service_import_copies_certificates_except_system_cas() {
     let text = format!("{HEAD}bridge_cafile /etc/ssl/certs/all.crt\nbridge_certfile /m/a.crt\nbridge_keyfile /m/a.key");
     let machine = FakeMachine::default().file("m.conf", &text);
     let imported = import_for(Path::new("m.conf"), &machine, Some(&Service::default())).unwrap();

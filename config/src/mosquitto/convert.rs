@@ -1,9 +1,9 @@
-//! Converts the options of a mosquitto.conf into keys of Primer.
+//! Converts mosquitto.conf options into Primer keys.
 
 use std::path::Path;
 
 use super::{
-    access::{self, Sources},
+    access::{self, AccessSources},
     bridge,
     listener::{self, Listener},
     options,
@@ -13,14 +13,14 @@ use super::{
         Advice, Report,
         ReportSection::{Different, Other},
     },
-    writer::Written,
+    writer::ConfigWriter,
 };
 use crate::{Machine, problem::hinted, values::quoted};
 
 /// Allowance for packet contents other than the payload; `message_size_limit` bounds only the payload.
 const BESIDE_PAYLOAD_BYTES: u64 = 64 << 10;
 
-/// Options of a listener. Before the first `listener` line, these options apply to the listener of `port`.
+/// Listener options. Before the first `listener` line, they apply to the default (`port`) listener.
 const OF_LISTENERS: &[&str] = &[
     "port",
     "bind_address",
@@ -61,7 +61,7 @@ const OF_LISTENERS: &[&str] = &[
     "listener_auto_id_prefix",
 ];
 
-/// Options for access control. With `per_listener_settings`, these options apply to the preceding listener.
+/// Access control options. With `per_listener_settings`, they apply to the preceding listener.
 const OF_ACCESS: &[&str] = &["allow_anonymous", "password_file", "acl_file", "psk_file"];
 
 /// Options whose value is copied unchanged, with their keys.
@@ -71,18 +71,18 @@ const PLAIN: &[(&str, &str)] = &[("max_keepalive", "mqtt.max_keep_alive"), ("sys
 const SWITCHES: &[(&str, &str)] =
     &[("queue_qos0_messages", "sessions.queue_qos0"), ("retain_available", "mqtt.retain_available")];
 
-/// Writes the options that have a counterpart, and adds notes about the other options.
-pub(super) fn convert(file: &Path, lines: &[Line], machine: &dyn Machine, report: &mut Report) -> Written {
-    let mut written = Written::default();
+/// Converts the options that have an equivalent, and adds notes about the rest.
+pub(super) fn convert(file: &Path, lines: &[Line], machine: &dyn Machine, report: &mut Report) -> ConfigWriter {
+    let mut written = ConfigWriter::default();
     for line in lines.iter().filter(|line| !options::is_known(&line.word)) {
         report.fault(&line.origin, line.key(), options::unknown(&line.word));
     }
     let is_own = lines.iter().rev().find(|line| line.word == "per_listener_settings");
     let is_own = is_own.and_then(|line| boolean(line, report)).is_some_and(|value| value == "true");
-    let (global, mut listeners) = parted(lines, is_own, report);
-    listener::merge_families(&mut listeners);
+    let (global, mut listeners) = split_by_listener(lines, is_own, report);
+    listener::merge_address_families(&mut listeners);
     let plugins = plugins::read(lines, is_own, report);
-    for line in global.iter().filter(|line| !options::is_of_bridge(&line.word) && options::is_known(&line.word)) {
+    for line in global.iter().filter(|line| !options::is_bridge_option(&line.word) && options::is_known(&line.word)) {
         whole(line, &mut written, report);
     }
     storage(file, &global, &plugins, &mut written, report);
@@ -90,19 +90,22 @@ pub(super) fn convert(file: &Path, lines: &[Line], machine: &dyn Machine, report
     written.bridges = bridge::convert(&global, report);
     shared(&listeners, "max_qos", "mqtt.max_qos", &mut written, report);
     shared(&listeners, "max_topic_alias", "mqtt.topic_alias_maximum", &mut written, report);
-    // Without any other listener, mosquitto opens the first one for this machine.
+    // If no other listener is configured, mosquitto opens the default one on localhost.
     let is_only = listeners.len() == 1;
-    let open: Vec<(usize, &Listener)> =
-        listeners.iter().enumerate().filter(|(_, one)| (is_only || one.is_said()) && !one.is_merged).collect();
+    let open: Vec<(usize, &Listener)> = listeners
+        .iter()
+        .enumerate()
+        .filter(|(_, listener)| (is_only || listener.is_explicit()) && !listener.is_merged)
+        .collect();
     let securities =
-        access::convert(&open, &Sources { global: &global, plugins: &plugins, machine }, &mut written, report);
+        access::convert(&open, &AccessSources { global: &global, plugins: &plugins, machine }, &mut written, report);
     for ((_, listener), security) in open.iter().zip(&securities) {
-        if listener.is_said() || security.is_off {
+        if listener.is_explicit() || security.is_off {
             listener.write(security, &mut written, report);
         }
     }
-    // Without an explicit listener, the options of listeners apply to the default listener on this machine.
-    for line in listeners.iter().filter(|listener| !listener.is_said()).flat_map(|listener| &listener.lines) {
+    // Without an explicit listener, listener options apply to the default listener on localhost.
+    for line in listeners.iter().filter(|listener| !listener.is_explicit()).flat_map(|listener| &listener.lines) {
         match line.word.as_str() {
             "max_qos" | "max_topic_alias" => {}
             word if is_only && (OF_ACCESS.contains(&word) || word == "listener_allow_anonymous") => {}
@@ -119,8 +122,8 @@ pub(super) fn convert(file: &Path, lines: &[Line], machine: &dyn Machine, report
     written
 }
 
-/// Separates the options of the broker from the options of each listener. The first listener is the listener of `port`.
-fn parted(lines: &[Line], is_own: bool, report: &mut Report) -> (Vec<Line>, Vec<Listener>) {
+/// Splits the lines into global options and per-listener options. The first listener is the default (`port`) listener.
+fn split_by_listener(lines: &[Line], is_own: bool, report: &mut Report) -> (Vec<Line>, Vec<Listener>) {
     let mut global = Vec::new();
     let mut listeners = vec![Listener::default()];
     for line in lines {
@@ -134,11 +137,11 @@ fn parted(lines: &[Line], is_own: bool, report: &mut Report) -> (Vec<Line>, Vec<
         if line.word == "listener" {
             listeners.push(Listener { begun: Some(line), ..Listener::default() });
         } else if is_listener_s {
-            let owner = owner_of(&line, &listeners, report);
+            let owner = owning_listener(&line, &listeners, report);
             listeners[owner].lines.push(line);
         } else {
             if is_own && matches!(line.word.as_str(), "plugin" | "auth_plugin") {
-                owner_of(&line, &listeners, report);
+                owning_listener(&line, &listeners, report);
             }
             global.push(line);
         }
@@ -146,16 +149,16 @@ fn parted(lines: &[Line], is_own: bool, report: &mut Report) -> (Vec<Line>, Vec<
     (global, listeners)
 }
 
-/// Returns the index of the listener that an option belongs to: the last one in the option's own file, or else the
-/// listener of `port`.
-fn owner_of(line: &Line, listeners: &[Listener], report: &mut Report) -> usize {
+/// Returns the index of the listener that an option belongs to: the last one in the same file, or else the default
+/// (`port`) listener.
+fn owning_listener(line: &Line, listeners: &[Listener], report: &mut Report) -> usize {
     if matches!(line.word.as_str(), "port" | "bind_address") {
         return 0;
     }
     let is_in_file = |listener: &Listener| listener.begun.as_ref().is_some_and(|begun| begun.file() == line.file());
     let owner = listeners.iter().rposition(is_in_file).unwrap_or(0);
     let follows_port =
-        owner == 0 && listeners[0].lines.iter().any(|one| one.word == "port" && one.file() == line.file());
+        owner == 0 && listeners[0].lines.iter().any(|other| other.word == "port" && other.file() == line.file());
     if owner + 1 < listeners.len() && !follows_port {
         let says = Advice(
             "mosquitto 2.0 does not apply this option to the preceding listener, which is in a different file",
@@ -166,8 +169,8 @@ fn owner_of(line: &Line, listeners: &[Listener], report: &mut Report) -> usize {
     owner
 }
 
-/// Converts one option of the broker.
-fn whole(line: &Line, written: &mut Written, report: &mut Report) {
+/// Converts a global option.
+fn whole(line: &Line, written: &mut ConfigWriter, report: &mut Report) {
     if let Some((_, key)) = PLAIN.iter().find(|(word, _)| *word == line.word) {
         return written.key(key, &line.value, line, report);
     }
@@ -179,7 +182,7 @@ fn whole(line: &Line, written: &mut Written, report: &mut Report) {
     }
     let is_zero = line.value == "0";
     match line.word.as_str() {
-        // Other functions convert these options together with related options.
+        // These are converted elsewhere, together with related options.
         "per_listener_settings"
         | "persistence"
         | "retained_persistence"
@@ -188,7 +191,7 @@ fn whole(line: &Line, written: &mut Written, report: &mut Report) {
         | "allow_anonymous"
         | "password_file"
         | "acl_file" => {}
-        word if options::is_of_plugin(word) => {}
+        word if options::is_plugin_option(word) => {}
         "upgrade_outgoing_qos" | "allow_duplicate_messages" if boolean(line, report).as_deref() == Some("false") => {}
         "log_dest" if line.value == "stderr" || line.value == "stdout" => {}
         "max_inflight_messages" => {
@@ -225,7 +228,7 @@ fn whole(line: &Line, written: &mut Written, report: &mut Report) {
         "allow_zero_length_clientid" if boolean(line, report).as_deref() == Some("false") => {
             line.note(Different, report, "clients with an empty client ID are accepted and assigned one");
         }
-        // Dropping this option would admit clients that mosquitto refuses.
+        // Dropping this option would admit clients that mosquitto rejects.
         "clientid_prefixes" => {
             let says = Advice(
                 "not supported, and ignoring it would admit clients that mosquitto rejects",
@@ -242,8 +245,8 @@ fn whole(line: &Line, written: &mut Written, report: &mut Report) {
     }
 }
 
-/// Converts a limit of payloads into a limit of packets, unless a limit of packets is already set.
-fn payloads(line: &Line, written: &mut Written, report: &mut Report) {
+/// Converts a payload size limit into a packet size limit, unless one is already set.
+fn payloads(line: &Line, written: &mut ConfigWriter, report: &mut Report) {
     let Ok(bytes) = line.value.parse::<u64>() else {
         return report.fault(&line.origin, line.key(), format!("must be a number of bytes, got {:?}", line.value));
     };
@@ -254,18 +257,18 @@ fn payloads(line: &Line, written: &mut Written, report: &mut Report) {
     }
 }
 
-fn storage(file: &Path, global: &[Line], plugins: &[Plugin<'_>], written: &mut Written, report: &mut Report) {
+fn storage(file: &Path, global: &[Line], plugins: &[Plugin<'_>], written: &mut ConfigWriter, report: &mut Report) {
     let last = |words: &[&str]| global.iter().rev().find(|line| words.contains(&line.word.as_str()));
     let switch = last(&["persistence", "retained_persistence"]);
     let is_on = |line: &&Line| boolean(line, report).as_deref() == Some("true");
-    let Some(line) = switch.filter(is_on).or(plugins.iter().find_map(Plugin::storing)) else {
+    let Some(line) = switch.filter(is_on).or(plugins.iter().find_map(Plugin::persistence_line)) else {
         if let Some(line) = last(&["persistence_location"]).filter(|_| switch.is_none()) {
             report.other(&line.origin, line.key(), "ignored without `persistence true`");
         }
         return;
     };
     let location = Path::new(last(&["persistence_location"]).map_or("", |line| line.value.as_str()));
-    // Only mosquitto's user has access to mosquitto's own folder.
+    // Only the mosquitto user can access mosquitto's own directory.
     let is_its_own = location.starts_with("/var/lib/mosquitto");
     let directory = if is_its_own { "/var/lib/primer".into() } else { location.join("primer") };
     written.key("storage.directory", &quoted(&directory.to_string_lossy()), line, report);
@@ -289,7 +292,7 @@ fn storage(file: &Path, global: &[Line], plugins: &[Plugin<'_>], written: &mut W
     report.other(&line.origin, line.key(), hinted("Primer uses its own data directory", hint));
 }
 
-fn log_level(global: &[Line], written: &mut Written, report: &mut Report) {
+fn log_level(global: &[Line], written: &mut ConfigWriter, report: &mut Report) {
     const LEVELS: [&str; 4] = ["error", "warn", "info", "debug"];
     let mut loudest = None;
     for line in global.iter().filter(|line| line.word == "log_type") {
@@ -308,7 +311,7 @@ fn log_level(global: &[Line], written: &mut Written, report: &mut Report) {
         }
     }
     let Some((level, line)) = loudest else { return };
-    // The messages that people look for in the log have this level.
+    // The log messages that people usually look for are at info level.
     let level = if level < 2 && line.value != "none" {
         line.note(Other, report, "`log.level` is set to info so that listen addresses and rejected clients are logged");
         2
@@ -320,8 +323,8 @@ fn log_level(global: &[Line], written: &mut Written, report: &mut Report) {
     }
 }
 
-/// Notes the rights that operators need for commands. An ACL file of mosquitto lacks these rights.
-pub(super) fn note_commands(lines: &[Line], report: &mut Report) {
+/// Adds a note about the permissions needed for management commands, which a mosquitto ACL file does not grant.
+pub(super) fn note_command_permissions(lines: &[Line], report: &mut Report) {
     if let Some(line) = lines.iter().find(|line| line.word.ends_with("acl_file")) {
         let says = Advice(
             "the ACL file must also grant access to Primer's management commands",
@@ -332,14 +335,14 @@ pub(super) fn note_commands(lines: &[Line], report: &mut Report) {
     }
 }
 
-/// Converts an option that mosquitto has per listener and Primer has per broker. The lowest value applies.
-fn shared(listeners: &[Listener], word: &str, key: &str, written: &mut Written, report: &mut Report) {
+/// Converts an option that is per listener in mosquitto but global in Primer. The lowest value wins.
+fn shared(listeners: &[Listener], word: &str, key: &str, written: &mut ConfigWriter, report: &mut Report) {
     let lines: Vec<&Line> = listeners.iter().filter_map(|listener| listener.get(word)).collect();
     let number = |line: &&&Line| line.value.parse::<u64>().unwrap_or(u64::MAX);
     if let Some(least) = lines.iter().min_by_key(number) {
         written.key(key, &least.value, least, report);
         let differs = |listener: &Listener| listener.get(word).is_none_or(|line| line.value != least.value);
-        if listeners.iter().filter(|listener| listener.is_said()).any(differs) {
+        if listeners.iter().filter(|listener| listener.is_explicit()).any(differs) {
             report.different(
                 &least.origin,
                 least.key(),
@@ -349,7 +352,7 @@ fn shared(listeners: &[Listener], word: &str, key: &str, written: &mut Written, 
     }
 }
 
-/// Returns `true` or `false`, or reports a fault.
+/// Normalizes a boolean value to `true` or `false`, or reports an error.
 pub(super) fn boolean(line: &Line, report: &mut Report) -> Option<String> {
     let value = line.value.to_ascii_lowercase();
     match value.as_str() {
@@ -361,7 +364,8 @@ pub(super) fn boolean(line: &Line, report: &mut Report) -> Option<String> {
     None
 }
 
-/// Returns a path. Mosquitto resolves relative paths against the working directory, Primer against the file's folder.
+/// Returns the quoted path. mosquitto resolves relative paths against the working directory, whereas Primer uses the
+/// configuration file's directory.
 pub(super) fn path(line: &Line, report: &mut Report) -> Option<String> {
     if Path::new(&line.value).is_relative() {
         report.other(&line.origin, line.key(), "relative paths are resolved against the directory of primer.toml");

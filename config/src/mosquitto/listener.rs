@@ -1,9 +1,9 @@
-//! Converts one listener of a mosquitto.conf.
+//! Converts a mosquitto.conf listener.
 
 use std::net::IpAddr;
 
 use super::{
-    access::Security,
+    access::ListenerSecurity,
     convert::{boolean, path},
     options,
     reader::Line,
@@ -11,11 +11,11 @@ use super::{
         Advice, Report,
         ReportSection::{Different, Needless, Other},
     },
-    writer::Written,
+    writer::ConfigWriter,
 };
 use crate::{Origin, problem::hinted, schema::Transport, values::quoted};
 
-/// Options that make the listener of `port` explicit even if neither `port` nor `bind_address` is set.
+/// Options that make the default (`port`) listener explicit even if neither `port` nor `bind_address` is set.
 const OF_SAFETY: &[&str] = &[
     "certfile",
     "keyfile",
@@ -33,31 +33,29 @@ const OF_SAFETY: &[&str] = &[
 /// A listener with its options.
 #[derive(Debug, Default)]
 pub(super) struct Listener {
-    /// Line that begins the listener; `None` for the listener of `port`.
+    /// The `listener` line, or `None` for the default (`port`) listener.
     pub(super) begun: Option<Line>,
-    /// Options of the listener.
     pub(super) lines: Vec<Line>,
     /// True if another listener with the same port and options has taken over this one's address family.
     pub(super) is_merged: bool,
 }
 
-/// Listen address of a listener.
-enum ListenAt {
+enum BindTarget {
     Socket(String),
     Path(String),
 }
 
-/// Makes one listener of two that differ only in being for all IPv4 and for all IPv6 addresses. Primer's listener for
-/// all IPv6 addresses takes IPv4 as well.
-pub(super) fn merge_families(listeners: &mut [Listener]) {
+/// Merges pairs of listeners that differ only in that one binds all IPv4 addresses and the other all IPv6 addresses. In
+/// Primer, a listener on all IPv6 addresses also accepts IPv4.
+pub(super) fn merge_address_families(listeners: &mut [Listener]) {
     let options = |listener: &Listener| -> Vec<(String, String)> {
         let lines = listener.lines.iter().filter(|line| line.word != "socket_domain");
         lines.map(|line| (line.word.clone(), line.value.clone())).collect()
     };
     for six in 0..listeners.len() {
-        let Some(port) = listeners[six].port_for_all("::", "ipv6").map(str::to_owned) else { continue };
+        let Some(port) = listeners[six].wildcard_port("::", "ipv6").map(str::to_owned) else { continue };
         let is_twin = |one: &Listener| {
-            one.port_for_all("0.0.0.0", "ipv4") == Some(&port) && options(one) == options(&listeners[six])
+            one.wildcard_port("0.0.0.0", "ipv4") == Some(&port) && options(one) == options(&listeners[six])
         };
         let Some(four) = listeners.iter().position(is_twin) else { continue };
         listeners[six].is_merged = true;
@@ -73,12 +71,12 @@ impl Listener {
     }
 
     /// Returns true if the file configures the listener explicitly.
-    pub(super) fn is_said(&self) -> bool {
+    pub(super) fn is_explicit(&self) -> bool {
         self.begun.is_some() || ["port", "bind_address"].iter().chain(OF_SAFETY).any(|word| self.get(word).is_some())
     }
 
-    /// Returns true if the user names come from client certificates.
-    pub(super) fn names_by_certificate(&self) -> bool {
+    /// Returns true if usernames are taken from client certificates.
+    pub(super) fn uses_certificate_username(&self) -> bool {
         self.is_on("use_identity_as_username") || self.is_on("use_subject_as_username")
     }
 
@@ -86,30 +84,31 @@ impl Listener {
         self.get(word).is_some_and(|line| !matches!(&*line.value, "false" | "0"))
     }
 
-    /// Returns the place of the line that begins the listener.
+    /// Returns the location of the line that starts the listener.
     pub(super) fn origin(&self) -> Origin {
         self.begun.as_ref().or(self.get("port")).map(|line| line.origin.clone()).unwrap_or_default()
     }
 
-    /// Returns the port if the listener is for all addresses of one family, by this address or this `socket_domain`.
-    pub(super) fn port_for_all(&self, address: &str, domain: &str) -> Option<&str> {
+    /// Returns the port if the listener binds all addresses of one family, through either the given address or the
+    /// given `socket_domain`.
+    pub(super) fn wildcard_port(&self, address: &str, domain: &str) -> Option<&str> {
         let mut words = self.begun.as_ref()?.value.split_whitespace();
         let port = words.next()?;
         let has_domain = self.get("socket_domain").is_some_and(|line| line.value == domain);
         words.next().map_or(has_domain, |host| host == address).then_some(port)
     }
 
-    pub(super) fn write(&self, security: &Security, written: &mut Written, report: &mut Report) {
+    pub(super) fn write(&self, security: &ListenerSecurity, written: &mut ConfigWriter, report: &mut Report) {
         let Some(place) = self.place(report) else { return };
         let protocol = self.get("protocol");
-        // A listener that was meant to have TLS must never become a listener without TLS.
-        let is_encrypted = ["certfile", "keyfile"].iter().any(|word| self.get(word).is_some()) || self.wants_keys();
+        // A listener that was meant to use TLS must never be converted to plaintext.
+        let is_encrypted = ["certfile", "keyfile"].iter().any(|word| self.get(word).is_some()) || self.uses_psk();
         let transport = match (&place, protocol.map(|line| line.value.as_str()), is_encrypted) {
-            (ListenAt::Path(_), None | Some("mqtt"), _) => Transport::Unix,
-            (ListenAt::Socket(_), None | Some("mqtt"), false) => Transport::Tcp,
-            (ListenAt::Socket(_), None | Some("mqtt"), true) => Transport::Ssl,
-            (ListenAt::Socket(_), Some("websockets"), false) => Transport::Ws,
-            (ListenAt::Socket(_), Some("websockets"), true) => Transport::Wss,
+            (BindTarget::Path(_), None | Some("mqtt"), _) => Transport::Unix,
+            (BindTarget::Socket(_), None | Some("mqtt"), false) => Transport::Tcp,
+            (BindTarget::Socket(_), None | Some("mqtt"), true) => Transport::Ssl,
+            (BindTarget::Socket(_), Some("websockets"), false) => Transport::Ws,
+            (BindTarget::Socket(_), Some("websockets"), true) => Transport::Wss,
             (_, Some(other), _) => {
                 let says = format!("listener skipped: protocol {other:?} is not supported");
                 let origin = protocol.map(|line| line.origin.clone()).unwrap_or_default();
@@ -117,15 +116,15 @@ impl Listener {
             }
         };
         let (bind, base) = match place {
-            ListenAt::Socket(address) => {
+            BindTarget::Socket(address) => {
                 let port = address.rsplit(':').next().unwrap_or_default().to_owned();
                 (quoted(&address), port)
             }
-            ListenAt::Path(path) => (quoted(&path), "socket".to_owned()),
+            BindTarget::Path(path) => (quoted(&path), "socket".to_owned()),
         };
         let name = written.listener(transport, if self.begun.is_some() { &base } else { "default" });
         let origin = self.origin();
-        let unsafe_lines = self.unsafe_lines(transport, report);
+        let unsafe_lines = self.unsupported_restrictions(transport, report);
         if security.is_off || !unsafe_lines.is_empty() {
             written.of_listener(transport, &name, "enabled", "false", &origin, report);
         }
@@ -137,8 +136,8 @@ impl Listener {
         for line in self.lines.iter().filter(|line| !unsafe_lines.contains(&line.word.as_str())) {
             self.line(line, transport, &name, written, report);
         }
-        if transport.is_encrypted() && self.names_by_certificate() {
-            // mosquitto refuses a client without a certificate then, whatever require_certificate says.
+        if transport.is_encrypted() && self.uses_certificate_username() {
+            // In this case mosquitto rejects clients without a certificate, regardless of require_certificate.
             written.of_listener(transport, &name, "require_certificate", "true", &origin, report);
         }
         for (key, value) in &security.own_keys {
@@ -146,7 +145,7 @@ impl Listener {
         }
     }
 
-    fn line(&self, line: &Line, transport: Transport, name: &str, written: &mut Written, report: &mut Report) {
+    fn line(&self, line: &Line, transport: Transport, name: &str, written: &mut ConfigWriter, report: &mut Report) {
         let (key, value) = match line.word.as_str() {
             "certfile" | "keyfile" | "cafile" | "crlfile" => {
                 if !transport.is_encrypted() {
@@ -190,7 +189,7 @@ impl Listener {
                 );
                 ("proxies", Some("[\"0.0.0.0/0\", \"::/0\"]".to_owned()))
             }
-            // These options determine the listen address, or apply to the whole broker and are already converted.
+            // These options either determine the listen address or are global, and have already been converted.
             "port"
             | "bind_address"
             | "protocol"
@@ -215,7 +214,7 @@ impl Listener {
     }
 
     /// Returns the listen address from `listener PORT [ADDRESS]`, `listener 0 PATH`, or `port` and `bind_address`.
-    fn place(&self, report: &mut Report) -> Option<ListenAt> {
+    fn place(&self, report: &mut Report) -> Option<BindTarget> {
         let (port, host, line) = match &self.begun {
             Some(line) => {
                 let (port, host) = line.value.split_once(char::is_whitespace).unwrap_or((&line.value, ""));
@@ -239,15 +238,15 @@ impl Listener {
         };
         let domain = self.get("socket_domain").map(|line| line.value.as_str());
         match host.as_str() {
-            _ if number == 0 && !host.is_empty() => return Some(ListenAt::Path(host)),
-            "" if domain == Some("ipv4") => return Some(ListenAt::Socket(format!("0.0.0.0:{number}"))),
-            "" => return Some(ListenAt::Socket(format!(":{number}"))),
-            "localhost" => return Some(ListenAt::Socket(format!("localhost:{number}"))),
+            _ if number == 0 && !host.is_empty() => return Some(BindTarget::Path(host)),
+            "" if domain == Some("ipv4") => return Some(BindTarget::Socket(format!("0.0.0.0:{number}"))),
+            "" => return Some(BindTarget::Socket(format!(":{number}"))),
+            "localhost" => return Some(BindTarget::Socket(format!("localhost:{number}"))),
             _ => {}
         }
         match host.parse::<IpAddr>() {
-            Ok(IpAddr::V6(host)) => Some(ListenAt::Socket(format!("[{host}]:{number}"))),
-            Ok(host) => Some(ListenAt::Socket(format!("{host}:{number}"))),
+            Ok(IpAddr::V6(host)) => Some(BindTarget::Socket(format!("[{host}]:{number}"))),
+            Ok(host) => Some(BindTarget::Socket(format!("{host}:{number}"))),
             Err(_) => {
                 let says = hinted(
                     format!("listener skipped: {host:?} is not an IP address"),

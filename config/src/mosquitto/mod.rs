@@ -1,5 +1,5 @@
-//! Converts a mosquitto.conf into a primer.toml. Options with a counterpart become keys; for all other options, a note
-//! gives the reason. Messages are not converted.
+//! Converts a mosquitto.conf into a primer.toml. Options with an equivalent become keys, and every other option gets an
+//! explanatory note. Messages are not converted.
 
 mod access;
 mod bridge;
@@ -26,19 +26,19 @@ use crate::{Machine, problem::Faults};
 
 /// Result of an import.
 #[derive(Debug, Clone)]
-pub struct Imported {
-    /// Text of the primer.toml.
+pub struct ImportedConfig {
+    /// Contents of the generated primer.toml.
     pub toml: String,
-    /// Notes about options that are not converted as they are, each with its line, differences of behaviour first. The
-    /// primer.toml contains the notes as comments.
+    /// Notes about options that could not be converted as is, each with its source line. Behavior differences come
+    /// first. The notes also appear as comments in the primer.toml.
     pub notes: Vec<Note>,
     /// Files to copy for the service; empty unless the import is [for a service](import_for).
     pub copies: Vec<FileCopy>,
-    /// File with the sessions and messages, if mosquitto keeps one.
+    /// Path of mosquitto's session and message database, if it has one.
     pub database: Option<std::path::PathBuf>,
 }
 
-impl Imported {
+impl ImportedConfig {
     /// Returns true if clients can notice a difference from mosquitto.
     #[must_use]
     pub fn differs(&self) -> bool {
@@ -55,23 +55,24 @@ impl Imported {
 /// Converts a mosquitto.conf and its included files.
 ///
 /// # Errors
-/// A file cannot be read, or lines are invalid for mosquitto. The error lists all such lines.
-pub fn import(file: &Path, machine: &dyn Machine) -> Result<Imported, Faults> {
+/// Fails if a file cannot be read or contains lines that are invalid for mosquitto. The error lists all such lines.
+pub fn import(file: &Path, machine: &dyn Machine) -> Result<ImportedConfig, Faults> {
     import_for(file, machine, None)
 }
 
-/// Converts a mosquitto.conf for the system service, which runs as its own user and may not read mosquitto's files.
+/// Converts a mosquitto.conf for the system service, which runs as its own user and is not allowed to read mosquitto's
+/// files.
 ///
 /// # Errors
 /// The same errors as [`import`].
-pub fn import_for(file: &Path, machine: &dyn Machine, service: Option<&Service>) -> Result<Imported, Faults> {
+pub fn import_for(file: &Path, machine: &dyn Machine, service: Option<&Service>) -> Result<ImportedConfig, Faults> {
     let mut report = Report::default();
     let lines = reader::read(file, machine, &mut report);
     let mut written = convert::convert(file, &lines, machine, &mut report);
     let copies = match service {
         Some(service) => service.take_over(&mut written, &mut report),
         None => {
-            convert::note_commands(&lines, &mut report);
+            convert::note_command_permissions(&lines, &mut report);
             Vec::new()
         }
     };
@@ -79,7 +80,7 @@ pub fn import_for(file: &Path, machine: &dyn Machine, service: Option<&Service>)
         return Err(Faults(report.faults));
     }
     let body = written.to_toml();
-    validation::note_faults(&body, machine, &mut report);
+    validation::report_load_errors(&body, machine, &mut report);
     let mut toml = format!("# Generated from {} by `primer import`.\n", file.display());
     let notes = report.into_notes();
     if !notes.is_empty() {
@@ -89,32 +90,33 @@ pub fn import_for(file: &Path, machine: &dyn Machine, service: Option<&Service>)
         let _ = writeln!(toml, "# {line}");
     }
     toml.push_str(&body);
-    Ok(Imported { toml, notes, copies, database: written.database })
+    Ok(ImportedConfig { toml, notes, copies, database: written.database })
 }
 
-/// Returns the sessions of the bridges in a mosquitto.conf and its included files.
+/// Returns the sessions of the bridges defined in a mosquitto.conf and its included files.
 ///
 /// # Errors
-/// A file cannot be read.
+/// Fails if a file cannot be read.
 pub fn bridge_sessions(file: &Path, machine: &dyn Machine) -> Result<Vec<BridgeSession>, Faults> {
     let mut report = Report::default();
     let lines = reader::read(file, machine, &mut report);
     if report.faults.is_empty() { Ok(bridge::sessions(&lines)) } else { Err(Faults(report.faults)) }
 }
 
-/// Returns the keys that replace an option of mosquitto, empty if no fixed key fits; `None` if there is no counterpart.
+/// Returns the keys that replace a mosquitto option, or `None` if it has no equivalent. The list is empty if no fixed
+/// key applies.
 pub(crate) fn keys_of(word: &str) -> Option<&'static [&'static str]> {
     options::keys(word)
 }
 
-/// Returns the reason why an option of mosquitto has no counterpart.
-pub(crate) fn why_none(word: &str) -> Option<&'static str> {
+/// Explains why a mosquitto option has no equivalent.
+pub(crate) fn unsupported_reason(word: &str) -> Option<&'static str> {
     options::reason(word).map(|(_, why)| why)
 }
 
-/// Returns the number of the first line with content, from 1, if the line belongs to a mosquitto.conf: a known option
-/// and a value without `=`.
-pub(crate) fn first_line_of_one(text: &str) -> Option<usize> {
+/// Returns the 1-based number of the first non-blank, non-comment line if it looks like mosquitto.conf syntax: a known
+/// option followed by a value, without `=`.
+pub(crate) fn detect_mosquitto_syntax(text: &str) -> Option<usize> {
     let said = |line: &str| !line.is_empty() && !line.starts_with('#');
     let (index, line) = text.lines().map(str::trim).enumerate().find(|(_, line)| said(line))?;
     let (word, value) = line.split_once(char::is_whitespace)?;

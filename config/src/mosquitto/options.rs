@@ -1,4 +1,4 @@
-//! Options of mosquitto: the keys that replace them, or the reason why there is no counterpart.
+//! Maps each mosquitto option to the keys that replace it, or to the reason it has no equivalent.
 
 use primer_diagnostic::Diagnostic;
 
@@ -8,7 +8,7 @@ use crate::{
     suggestion::nearest,
 };
 
-/// Group of an option without counterpart, and the reason.
+/// Report section and explanation for an option that has no equivalent.
 pub(super) type Reason = (ReportSection, &'static str);
 
 const BRIDGE: Reason = (Other, "bridges are configured in [bridges.NAME] tables; see docs/guides/bridges.md");
@@ -20,7 +20,7 @@ const LOG: Reason =
     (Needless, "Primer logs to stderr with timestamps, for journald or the container runtime to collect");
 const ALWAYS: Reason = (Needless, "Primer always does this");
 
-/// Options without counterpart.
+/// Options that have no equivalent.
 const WORDS: &[(&str, Reason)] = &[
     ("retry_interval", (Needless, "messages are resent only when the client reconnects, as MQTT requires")),
     ("listener_auto_id_prefix", (Other, "Primer generates its own client identifiers")),
@@ -95,7 +95,7 @@ const WORDS: &[(&str, Reason)] = &[
     ("username", BRIDGE),
 ];
 
-/// Bridge options with a common prefix: the prefix, and the possible endings.
+/// Bridge options, as common prefixes with their possible suffixes.
 const OF_BRIDGES: &[(&str, &[&str])] = &[
     (
         "bridge_",
@@ -133,7 +133,7 @@ const OF_BRIDGES: &[(&str, &[&str])] = &[
 /// Prefixes of options that plugins define.
 const OF_PLUGINS: &[&str] = &["auth_opt_", "plugin_opt_"];
 
-/// Options with a counterpart, and the keys that replace them. The list of keys is empty if no fixed key fits.
+/// Options that have an equivalent, and the keys that replace them. The list is empty if no fixed key applies.
 const TAKEN: &[(&str, &[&str])] = &[
     ("include_dir", &[]),
     ("per_listener_settings", &[]),
@@ -179,43 +179,42 @@ const TAKEN: &[(&str, &[&str])] = &[
     ("sys_interval", &["sys.interval"]),
 ];
 
-/// Returns the reason why an option has no counterpart; `None` if there is a counterpart, or the option is unknown.
+/// Explains why an option has no equivalent. Returns `None` if it has one or is unknown.
 pub(super) fn reason(word: &str) -> Option<Reason> {
     let whole = WORDS.iter().find(|(known, _)| *known == word).map(|(_, why)| *why);
     let of_bridge = || {
         let is_one = |(begin, ends): &(&str, &[&str])| word.strip_prefix(begin).is_some_and(|end| ends.contains(&end));
         OF_BRIDGES.iter().any(is_one).then_some(BRIDGE)
     };
-    let of_plugin = || option_of_plugin(word).map(|_| PLUGIN);
+    let of_plugin = || plugin_option_name(word).map(|_| PLUGIN);
     whole.or_else(of_bridge).or_else(of_plugin)
 }
 
-/// Returns the keys that replace an option, empty if no fixed key fits; `None` if the option has no counterpart.
+/// Returns the keys that replace an option, or `None` if it has no equivalent. The list is empty if no fixed key
+/// applies.
 pub(super) fn keys(word: &str) -> Option<&'static [&'static str]> {
     TAKEN.iter().find(|(known, _)| *known == word).map(|(_, keys)| *keys)
 }
 
-/// Returns true if some version of mosquitto has the option.
+/// Returns true if any version of mosquitto supports the option.
 pub(super) fn is_known(word: &str) -> bool {
     keys(word).is_some() || reason(word).is_some()
 }
 
-/// Returns true if the option belongs to a bridge.
-pub(super) fn is_of_bridge(word: &str) -> bool {
+pub(super) fn is_bridge_option(word: &str) -> bool {
     reason(word) == Some(BRIDGE)
 }
 
-/// Returns true if the option belongs to a plugin.
-pub(super) fn is_of_plugin(word: &str) -> bool {
+pub(super) fn is_plugin_option(word: &str) -> bool {
     reason(word) == Some(PLUGIN)
 }
 
-/// Returns the name that a plugin has for an option; `None` if the option is not of a plugin.
-pub(super) fn option_of_plugin(word: &str) -> Option<&str> {
+/// Returns a plugin option's name without its prefix, or `None` if it is not a plugin option.
+pub(super) fn plugin_option_name(word: &str) -> Option<&str> {
     OF_PLUGINS.iter().find_map(|begin| word.strip_prefix(begin))
 }
 
-/// Returns the message for an option that no version of mosquitto has.
+/// Returns the diagnostic for an option that no version of mosquitto supports.
 pub(super) fn unknown(word: &str) -> Diagnostic {
     let of_bridges = OF_BRIDGES.iter().flat_map(|(begin, ends)| ends.iter().map(move |end| format!("{begin}{end}")));
     let known: Vec<String> =

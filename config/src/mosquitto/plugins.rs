@@ -1,15 +1,15 @@
-//! Plugins of a mosquitto.conf: which listeners use them, and what the known ones amount to.
+//! Plugins in a mosquitto.conf: which listeners use them, and how the known ones are converted.
 
 use std::path::Path;
 
 use primer_diagnostic::Diagnostic;
 
 use super::{
-    access::Security,
+    access::ListenerSecurity,
     options,
     reader::Line,
     report::{Advice, Report},
-    writer::Written,
+    writer::ConfigWriter,
 };
 use crate::{Machine, problem::hinted, values::quoted};
 
@@ -22,7 +22,7 @@ const ASKS_TOPICS: Advice = Advice(
     "add an `acl_file`, then remove `enabled = false`",
 );
 
-/// Plugin with its options.
+/// A plugin and its options.
 #[derive(Debug)]
 pub(super) struct Plugin<'l> {
     line: &'l Line,
@@ -46,7 +46,7 @@ pub(super) fn read<'l>(lines: &'l [Line], per_listener: bool, report: &mut Repor
                 Some(plugin) => plugin.users.get_or_insert_default().push(listener),
                 None => report.fault(&line.origin, line.key(), "no earlier `plugin_load` line defines this plugin"),
             },
-            word if options::option_of_plugin(word).is_some() => {
+            word if options::plugin_option_name(word).is_some() => {
                 plugins.last_mut().into_iter().for_each(|plugin| plugin.options.push(line));
             }
             _ => {}
@@ -60,12 +60,12 @@ impl Plugin<'_> {
         self.users.as_ref().is_none_or(|users| users.contains(&listener))
     }
 
-    /// Adds the effect of the plugin to the settings of a listener.
+    /// Applies the plugin's effect to a listener's settings.
     pub(super) fn apply(
         &self,
-        security: &mut Security,
+        security: &mut ListenerSecurity,
         machine: &dyn Machine,
-        written: &mut Written,
+        written: &mut ConfigWriter,
         report: &mut Report,
     ) {
         let mut take = |option: &str, key| match self.option(option) {
@@ -90,32 +90,32 @@ impl Plugin<'_> {
         }
     }
 
-    /// Returns the line of the plugin if it stores messages.
-    pub(super) fn storing(&self) -> Option<&Line> {
+    /// Returns the plugin's line if it is a persistence plugin.
+    pub(super) fn persistence_line(&self) -> Option<&Line> {
         (self.library() == "mosquitto_persist_sqlite").then_some(self.line)
     }
 
-    /// Returns the name under which `plugin_use` finds the plugin.
+    /// Returns the name by which `plugin_use` refers to the plugin.
     fn name(&self) -> Option<&str> {
         self.line.value.split_whitespace().next().filter(|_| self.line.word == "plugin_load")
     }
 
-    /// Returns the name of the library without its folder and its extension.
+    /// Returns the library name without its directory or extension.
     fn library(&self) -> String {
         let file = self.line.value.rsplit(['/', '\\', ' ']).next().unwrap_or_default();
         file.split('.').next().unwrap_or_default().replace('-', "_")
     }
 
     fn option(&self, name: &str) -> Option<&Line> {
-        self.options.iter().rev().find(|line| options::option_of_plugin(&line.word) == Some(name)).copied()
+        self.options.iter().rev().find(|line| options::plugin_option_name(&line.word) == Some(name)).copied()
     }
 
     fn value(&self, name: &str) -> Option<&str> {
         self.option(name).map(|line| line.value.as_str())
     }
 
-    /// Converts mosquitto-go-auth with the backends `files` and `http`.
-    fn apply_go_auth(&self, security: &mut Security, machine: &dyn Machine, report: &mut Report) {
+    /// Converts the `files` and `http` backends of mosquitto-go-auth.
+    fn apply_go_auth(&self, security: &mut ListenerSecurity, machine: &dyn Machine, report: &mut Report) {
         let backends: Vec<&str> = self.value("backends").unwrap_or_default().split(',').map(str::trim).collect();
         if let Some(other) = backends.iter().find(|backend| !["files", "http"].contains(backend)) {
             let says =
@@ -130,7 +130,7 @@ impl Plugin<'_> {
                 security.block(line, format!("listeners disabled: only {usual:?} is supported"), report);
             }
         }
-        // A backend without `register` answers all questions.
+        // A backend without `register` handles every kind of check.
         let answers = |backend: &str, question: &str| {
             backends.contains(&backend)
                 && self.value(&format!("{backend}_register")).is_none_or(|all| all.contains(question))
@@ -141,7 +141,7 @@ impl Plugin<'_> {
         }
         if let Some(line) = file("acl_path").filter(|_| answers("files", "acl")) {
             security.add_file("acl_file", line, report);
-            if let Some(why) = go_auth_acl_fault(machine, &line.value) {
+            if let Some(why) = check_go_auth_acl(machine, &line.value) {
                 security.block(line, why.context("listeners disabled"), report);
             }
         }
@@ -159,7 +159,7 @@ impl Plugin<'_> {
         }
     }
 
-    /// Returns the keys of `[hook]` for the backend `http`.
+    /// Returns the `[hook]` keys for the `http` backend.
     fn hook(&self) -> Vec<(&'static str, String)> {
         let value = |name| self.value(name).unwrap_or_default();
         let scheme = if value("http_with_tls") == "true" { "https" } else { "http" };
@@ -170,8 +170,8 @@ impl Plugin<'_> {
     }
 }
 
-/// Returns the reason if an ACL file of go-auth has another meaning in mosquitto's format, with the remedy.
-fn go_auth_acl_fault(machine: &dyn Machine, file: &str) -> Option<Diagnostic> {
+/// Returns a diagnostic, with a hint, if a go-auth ACL file would mean something different in mosquitto's format.
+fn check_go_auth_acl(machine: &dyn Machine, file: &str) -> Option<Diagnostic> {
     let text = match machine.read(Path::new(file)) {
         Ok(text) => text,
         Err(error) => {

@@ -1,4 +1,4 @@
-//! Reads the lines of a mosquitto.conf and of its included folders.
+//! Reads the lines of a mosquitto.conf and its included directories.
 
 use std::path::{Path, PathBuf};
 
@@ -11,14 +11,12 @@ use crate::{
     problem::Origin,
 };
 
-/// Line that sets an option.
+/// A line that sets an option.
 #[derive(Debug, Clone)]
 pub(super) struct Line {
-    /// Name of the option.
+    /// The option's name.
     pub(super) word: String,
-    /// Value of the option.
     pub(super) value: String,
-    /// Place of the line.
     pub(super) origin: Origin,
 }
 
@@ -27,7 +25,7 @@ impl Line {
         if let Origin::File { file, .. } = &self.origin { Some(file) } else { None }
     }
 
-    /// Returns the name of the option for messages. The value may be a password and is not shown.
+    /// Returns the option name for use in diagnostics. The value is omitted because it may be a password.
     pub(super) fn key(&self) -> &str {
         &self.word
     }
@@ -40,10 +38,10 @@ impl Line {
 
 pub(super) fn read(file: &Path, machine: &dyn Machine, report: &mut Report) -> Vec<Line> {
     let mut lines = Vec::new();
-    for line in of_file(file, machine, report) {
+    for line in read_file_lines(file, machine, report) {
         if line.word == "include_dir" {
             for file in included(&line, machine, report) {
-                for line in of_file(&file, machine, report) {
+                for line in read_file_lines(&file, machine, report) {
                     if line.word == "include_dir" {
                         report.fault(&line.origin, line.key(), "nested includes are not supported");
                     } else {
@@ -58,7 +56,7 @@ pub(super) fn read(file: &Path, machine: &dyn Machine, report: &mut Report) -> V
     lines
 }
 
-fn of_file(file: &Path, machine: &dyn Machine, report: &mut Report) -> Vec<Line> {
+fn read_file_lines(file: &Path, machine: &dyn Machine, report: &mut Report) -> Vec<Line> {
     let text = match machine.read(file) {
         Ok(text) if text.len() as u64 <= FILE_BYTES_MAX => text,
         Ok(_) => {
@@ -78,18 +76,18 @@ fn of_file(file: &Path, machine: &dyn Machine, report: &mut Report) -> Vec<Line>
         }
         let (word, value) = line.split_once(|c: char| c.is_whitespace()).unwrap_or((line, ""));
         let origin = Origin::file(file, index + 1);
-        Some(Line { word: word.to_owned(), value: without_comment(word, value.trim()).to_owned(), origin })
+        Some(Line { word: word.to_owned(), value: strip_trailing_comment(word, value.trim()).to_owned(), origin })
     };
     text.lines().enumerate().filter_map(line).collect()
 }
 
-/// Returns a value without a comment behind it. mosquitto ignores the rest of a line after a number, a switch or an
-/// address, but takes the whole rest as a name, a password, a path or a topic.
-fn without_comment<'v>(word: &str, value: &'v str) -> &'v str {
+/// Strips a trailing comment from a value. mosquitto ignores the rest of the line after a number, boolean or address,
+/// but treats it as part of a name, password, path or topic.
+fn strip_trailing_comment<'v>(word: &str, value: &'v str) -> &'v str {
     const OF_TEXTS: [&str; 10] =
         ["clientid", "password", "username", "topic", "connection", "file", "path", "mount_point", "_dir", "location"];
     let is_text = word.contains("_opt_") || OF_TEXTS.iter().any(|end| word.ends_with(end));
-    // `use_identity_as_username` and its like are switches.
+    // `use_identity_as_username` and similar options are booleans.
     if is_text && !word.starts_with("use_") && !word.starts_with("allow_") {
         return value;
     }
@@ -97,7 +95,8 @@ fn without_comment<'v>(word: &str, value: &'v str) -> &'v str {
     comment.map_or(value, |(at, _)| value[..at].trim_end())
 }
 
-/// Returns the `*.conf` files of a folder in mosquitto's order: by name, with capitals first only among equal names.
+/// Returns a directory's `*.conf` files in mosquitto's order: by name, ignoring case, with uppercase first to break
+/// ties.
 fn included(line: &Line, machine: &dyn Machine, report: &mut Report) -> Vec<PathBuf> {
     match machine.list(Path::new(&line.value)) {
         Ok(mut files) => {

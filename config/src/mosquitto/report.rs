@@ -1,4 +1,4 @@
-//! Report about a mosquitto.conf: faults, and notes in three groups.
+//! The import report for a mosquitto.conf: errors, and notes in three sections.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use primer_diagnostic::Diagnostic;
 
 use crate::problem::{Origin, Problem};
 
-/// Constant message and hint of a note.
+/// A note's static message and hint.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Advice(pub(super) &'static str, pub(super) &'static str);
 
@@ -16,22 +16,22 @@ impl From<Advice> for Diagnostic {
     }
 }
 
-/// Group of notes.
+/// The report section that a note appears in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReportSection {
-    /// Differences that a client can notice: a listener or a bridge that is off, or a feature that Primer lacks.
+    /// Differences that clients can notice: a disabled listener or bridge, or a feature that Primer lacks.
     Different,
-    /// Facts for the operator, which change neither who may log in nor who hears whom.
+    /// Information for the operator that affects neither who can log in nor who receives which messages.
     Other,
     /// Options that Primer does not need.
     Needless,
 }
 
 impl ReportSection {
-    /// All groups, in the order in which they are shown.
+    /// All sections, in display order.
     pub const ALL: [Self; 3] = [Self::Different, Self::Other, Self::Needless];
 
-    /// Returns the heading of the group.
+    /// Returns the section heading.
     #[must_use]
     pub const fn head(self) -> &'static str {
         match self {
@@ -42,12 +42,12 @@ impl ReportSection {
     }
 }
 
-/// Note about an option that is not converted as it is.
+/// A note about an option that could not be converted as is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Note {
-    /// Group of the note.
+    /// The report section that the note appears in.
     pub group: ReportSection,
-    /// Place and text of the note.
+    /// The note's location and text.
     pub problem: Problem,
 }
 
@@ -57,7 +57,7 @@ impl fmt::Display for Note {
     }
 }
 
-/// Faults and notes found while reading.
+/// Errors and notes collected while reading.
 #[derive(Debug, Default)]
 pub(super) struct Report {
     pub(super) faults: Vec<Problem>,

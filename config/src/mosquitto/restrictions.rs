@@ -1,4 +1,4 @@
-//! Options that restrict clients and have no counterpart. A listener with such an option is converted, but disabled.
+//! Options that restrict clients and have no equivalent. A listener with such an option is converted but disabled.
 
 use super::{
     listener::Listener,
@@ -41,26 +41,27 @@ const OF_CLIENTS: [&str; 3] = ["require_certificate", "use_identity_as_username"
 
 impl Listener {
     /// Returns true if the listener uses TLS with pre-shared keys.
-    pub(super) fn wants_keys(&self) -> bool {
+    pub(super) fn uses_psk(&self) -> bool {
         self.get("certfile").is_none() && ["psk_hint", "psk_file"].iter().any(|word| self.get(word).is_some())
     }
 
-    /// Returns the options that the listener must not lose, and adds notes. Any such option disables the listener.
-    pub(super) fn unsafe_lines(&self, transport: Transport, report: &mut Report) -> Vec<&'static str> {
+    /// Returns the options that cannot be dropped safely, and adds a note for each. Any such option disables the
+    /// listener.
+    pub(super) fn unsupported_restrictions(&self, transport: Transport, report: &mut Report) -> Vec<&'static str> {
         let is = |word: &str, value: &str| self.get(word).is_some_and(|line| line.value == value);
         let is_on = |word: &str| self.is_on(word);
         let has_address = self.begun.as_ref().is_some_and(|line| line.value.contains(char::is_whitespace))
             || self.get("bind_address").is_some();
-        let is_halved = (self.get("certfile").is_none() || self.get("keyfile").is_none()) && !self.wants_keys();
+        let is_halved = (self.get("certfile").is_none() || self.get("keyfile").is_none()) && !self.uses_psk();
         let needs_authorities = self.get("cafile").is_none() && OF_CLIENTS.iter().any(|word| is_on(word));
-        let is_only_ipv6 = self.port_for_all("::", "ipv6").is_some() || !has_address && is("socket_domain", "ipv6");
+        let is_only_ipv6 = self.wildcard_port("::", "ipv6").is_some() || !has_address && is("socket_domain", "ipv6");
         let lacks_version =
             |line: &super::reader::Line| !['3', '4', '5'].iter().all(|level| line.value.contains(*level));
         let is_clear = !transport.is_encrypted();
         let of_clients = OF_CLIENTS.map(|word| (word, is_clear && is_on(word), NO_TLS));
         let others = [
-            ("psk_hint", self.wants_keys(), KEYS),
-            ("psk_file", self.wants_keys(), KEYS),
+            ("psk_hint", self.uses_psk(), KEYS),
+            ("psk_file", self.uses_psk(), KEYS),
             ("certfile", is_halved, NO_KEY),
             ("keyfile", is_halved, NO_CERTIFICATE),
             ("capath", needs_authorities, NO_AUTHORITIES),

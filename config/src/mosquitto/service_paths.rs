@@ -1,31 +1,32 @@
-//! Moves paths that only mosquitto's user can access into the folders of Primer's service.
+//! Relocates paths that only the mosquitto user can access to the Primer service's directories.
 
 use std::path::{Path, PathBuf};
 
 use super::{
     report::{Report, ReportSection::Other},
-    writer::Written,
+    writer::ConfigWriter,
 };
 use crate::{problem::hinted, schema::Transport, values::quoted};
 
-/// Keys of listeners that name a file.
+/// Listener keys that name a file.
 const OF_LISTENERS: [&str; 7] =
     ["certfile", "keyfile", "cafile", "crlfile", "password_file", "acl_file", "dynamic_security_file"];
 
-/// Keys for access control that name a file.
+/// Access control keys that name a file.
 const OF_ACCESS: [&str; 3] = ["access.password_file", "access.acl_file", "access.dynamic_security_file"];
 
-/// Folders with the authorities of the system. Every user may read these files, and updates have to reach the broker.
+/// Locations of the system CA certificates. These are not copied: they are world-readable, and the broker must see
+/// updates to them.
 const OF_SYSTEM: [&str; 4] = ["/etc/ssl/certs", "/etc/ssl/cert.pem", "/etc/pki/tls/certs", "/usr/share"];
 
-/// Folders of the service, as defined in `packaging/primer.service`.
+/// The service's directories, as defined in `packaging/primer.service`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
-    /// Folder of the configuration and its files.
+    /// Directory for the configuration and the files it refers to.
     pub configuration: PathBuf,
     /// Data directory.
     pub data: PathBuf,
-    /// Folder of the sockets.
+    /// Directory for Unix sockets.
     pub runtime: PathBuf,
 }
 
@@ -35,7 +36,7 @@ impl Default for Service {
     }
 }
 
-/// File to copy for the service, which may not read mosquitto's original.
+/// A file that must be copied because the service is not allowed to read mosquitto's original.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileCopy {
     /// Path of the original.
@@ -45,8 +46,8 @@ pub struct FileCopy {
 }
 
 impl Service {
-    /// Replaces all paths with paths in the folders of the service. Returns the files to copy there.
-    pub(super) fn take_over(&self, written: &mut Written, report: &mut Report) -> Vec<FileCopy> {
+    /// Rewrites all paths to point into the service's directories. Returns the files to copy there.
+    pub(super) fn take_over(&self, written: &mut ConfigWriter, report: &mut Report) -> Vec<FileCopy> {
         let mut copies = Vec::new();
         for key in OF_ACCESS {
             if let Some(value) = written.get_mut(key) {
@@ -57,7 +58,7 @@ impl Service {
             *directory = quoted(&self.data.to_string_lossy());
         }
         for (transport, keys) in written.listeners_mut() {
-            // A disabled listener keeps its paths: the user has to fix the listener first.
+            // A disabled listener keeps its paths, because the user must fix it first.
             if keys.iter().any(|(key, value)| key == "enabled" && value == "false") {
                 continue;
             }
@@ -93,11 +94,11 @@ impl Service {
                 }
             }
         }
-        written.operators_socket(&self.runtime.join("primer.sock").to_string_lossy());
+        written.add_operator_socket(&self.runtime.join("primer.sock").to_string_lossy());
         copies
     }
 
-    /// Replaces the path of a file with the path of its copy. Files with the same name get different names.
+    /// Replaces a file's path with the path of its copy. Name collisions are resolved with a numeric prefix.
     fn copied(&self, value: &mut String, copies: &mut Vec<FileCopy>) {
         let from = unquoted(value);
         if let Some(copy) = copies.iter().find(|copy| copy.from == from) {
@@ -117,7 +118,7 @@ impl Service {
     }
 }
 
-/// Returns the path in a TOML string made by [`quoted`].
+/// Parses a path from a TOML string produced by [`quoted`].
 fn unquoted(value: &str) -> PathBuf {
     let text = toml::de::DeValue::parse(value).ok().and_then(|value| value.get_ref().as_str().map(str::to_owned));
     Path::new(&text.unwrap_or_default()).to_owned()

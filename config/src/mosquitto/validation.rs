@@ -1,4 +1,4 @@
-//! Trial load of the result, so that no import ends well with a configuration that does not start.
+//! Test-loads the generated configuration, so that an import never reports success for one that would fail to start.
 
 use std::{
     collections::BTreeMap,
@@ -16,16 +16,17 @@ use crate::{
 
 const NAME: &str = "primer.toml";
 
-/// A machine on which the result is the configuration.
-struct WithResult<'w> {
+/// Overlays the generated configuration on a machine's file system.
+struct OverlayMachine<'w> {
     text: &'w str,
     machine: &'w dyn Machine,
 }
 
-/// Notes the faults of a configuration. Missing files are left out: the result may be for another machine.
-pub(super) fn note_faults(text: &str, machine: &dyn Machine, report: &mut Report) {
+/// Adds a note for each configuration error. Missing files are ignored, since the result may be meant for another
+/// machine.
+pub(super) fn report_load_errors(text: &str, machine: &dyn Machine, report: &mut Report) {
     let flags = Flags { config: Some(NAME.into()), ..Flags::default() };
-    let Err(faults) = crate::load(&flags, &BTreeMap::new(), &WithResult { text, machine }) else { return };
+    let Err(faults) = crate::load(&flags, &BTreeMap::new(), &OverlayMachine { text, machine }) else { return };
     let is_of_file =
         |key: &str| schema::find(key).is_some_and(|key| matches!(key.form, Form::File | Form::Folder | Form::NewPath));
     for fault in faults.0.into_iter().filter(|fault| !is_of_file(&fault.key)) {
@@ -34,7 +35,7 @@ pub(super) fn note_faults(text: &str, machine: &dyn Machine, report: &mut Report
     }
 }
 
-impl Machine for WithResult<'_> {
+impl Machine for OverlayMachine<'_> {
     fn read(&self, file: &Path) -> io::Result<String> {
         if file == NAME { Ok(self.text.to_owned()) } else { self.machine.read(file) }
     }

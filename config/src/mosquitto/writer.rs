@@ -1,4 +1,4 @@
-//! Builds a primer.toml from keys with valid values.
+//! Builds a primer.toml from validated keys.
 
 use std::{
     collections::BTreeMap,
@@ -19,26 +19,26 @@ use crate::{
 
 /// A primer.toml under construction.
 #[derive(Debug, Default)]
-pub(super) struct Written {
+pub(super) struct ConfigWriter {
     keys: BTreeMap<String, String>,
     listeners: Vec<WrittenListener>,
     pub(super) bridges: Vec<(String, BridgeDefinition)>,
-    /// Path of the `mosquitto.db`, if the configuration has persistence.
+    /// Path of the `mosquitto.db`, if persistence is enabled.
     pub(super) database: Option<PathBuf>,
 }
 
 /// A listener: transport, name, and keys with their values.
 type WrittenListener = (Transport, String, Vec<(String, String)>);
 
-impl Written {
-    /// Writes a key of the broker if the value is valid; reports a fault otherwise.
+impl ConfigWriter {
+    /// Sets a global key, or reports an error if the value is invalid.
     pub(super) fn key(&mut self, name: &str, value: &str, line: &Line, report: &mut Report) {
         if is_allowed(name, value, line.key(), &line.origin, report) {
             self.keys.insert(name.to_owned(), value.to_owned());
         }
     }
 
-    /// Writes a key that no line of the mosquitto.conf sets.
+    /// Sets a key that has no corresponding line in the mosquitto.conf.
     pub(super) fn set(&mut self, name: &str, value: String) {
         self.keys.insert(name.to_owned(), value);
     }
@@ -52,7 +52,7 @@ impl Written {
         name
     }
 
-    /// Writes a key of a listener if the value is valid; reports a fault otherwise.
+    /// Sets a listener key, or reports an error if the value is invalid.
     pub(super) fn of_listener(
         &mut self,
         transport: Transport,
@@ -68,13 +68,13 @@ impl Written {
         }
         let keys = self.listeners.iter_mut().find(|(other, taken, _)| *other == transport && taken == name);
         if let Some((_, _, keys)) = keys {
-            // The last value of a repeated option applies.
+            // If an option is repeated, the last value wins.
             keys.retain(|(there, _)| there != key);
             keys.push((key.to_owned(), value.to_owned()));
         }
     }
 
-    /// Returns the value of a key of the broker, as TOML.
+    /// Returns a global key's value as TOML.
     pub(super) fn get(&self, key: &str) -> Option<&str> {
         self.keys.get(key).map(String::as_str)
     }
@@ -83,15 +83,15 @@ impl Written {
         self.keys.get_mut(key)
     }
 
-    /// Returns the transport and the keys of each listener.
+    /// Returns each listener's transport and keys.
     pub(super) fn listeners_mut(&mut self) -> impl Iterator<Item = (Transport, &mut Vec<(String, String)>)> {
         self.listeners.iter_mut().map(|(transport, _, keys)| (*transport, keys))
     }
 
-    /// Adds a socket through which root and the broker's own user may give commands regardless of the ACL file.
-    pub(super) fn operators_socket(&mut self, path: &str) {
+    /// Adds a socket on which root and the broker's own user can run commands regardless of the ACL file.
+    pub(super) fn add_operator_socket(&mut self, path: &str) {
         if self.listeners.is_empty() {
-            // Without explicit listeners, Primer has a default listener. This socket would replace the default.
+            // The default listener only exists when no others are configured, so adding this socket would remove it.
             self.add_listener(Transport::Tcp, "default", [("bind", quoted("localhost:1883"))]);
         }
         let keys = [("bind", quoted(path)), ("mode", quoted("0600")), ("operators", "true".to_owned())];
@@ -134,7 +134,7 @@ impl Written {
     }
 }
 
-/// Returns true if a key accepts a value, given as TOML; reports a fault otherwise.
+/// Returns true if the key accepts the TOML value, and reports an error otherwise.
 fn is_allowed(name: &str, value: &str, word: &str, origin: &Origin, report: &mut Report) -> bool {
     let Some(key) = schema::find(name) else { return false };
     let read = match DeValue::parse(value) {

@@ -1,6 +1,6 @@
-//! Keys that people type often enough to have an option of `primer serve`. `--set` reaches all keys.
+//! Keys used often enough to have their own `primer serve` option. Any key can be set with `--set`.
 
-/// An option of `primer serve`.
+/// A command-line option for `primer serve`.
 #[derive(Debug)]
 pub struct Flag {
     /// Full name of the key that the option sets.
@@ -9,20 +9,20 @@ pub struct Flag {
     pub long: &'static str,
     /// Single-letter name.
     pub short: Option<char>,
-    /// Argument of the option.
+    /// Whether the option takes a value or sets a fixed one.
     pub argument: FlagArgument,
 }
 
-/// Argument of an option.
+/// The argument of a command-line option.
 #[derive(Debug, Clone, Copy)]
 pub enum FlagArgument {
-    /// A value; the help shows this name for the value.
+    /// Takes a value, which the help shows under this placeholder name.
     Value(&'static str),
     /// No argument: the option sets a fixed value.
     Nothing {
-        /// The value, in the form used in a variable.
+        /// The value, written as it would be in an environment variable.
         value: &'static str,
-        /// Description of the option.
+        /// Help text for the option.
         doc: &'static str,
     },
 }

@@ -1,4 +1,4 @@
-//! Description of a key, taken from a field, and the reading of its values.
+//! Key metadata derived from struct fields, and parsing of key values.
 
 use std::{fmt, path::Path};
 
@@ -19,61 +19,61 @@ use crate::{
     values::{quoted, split_example},
 };
 
-/// Key of the configuration.
+/// A configuration key.
 #[derive(Debug)]
 pub struct Key {
     /// Name within the table.
     pub name: &'static str,
     /// Purpose of the key, in one or two sentences.
     pub doc: String,
-    /// Allowed values, worded as the end of a sentence.
+    /// The allowed values, phrased to complete the sentence "must be ...".
     pub allowed: String,
     /// Default value.
     pub default: Default,
-    /// Option of `primer serve` that sets the key.
+    /// The `primer serve` option that sets the key, if any.
     pub flag: Option<&'static Flag>,
-    /// Short name of the environment variable, in addition to the long name.
+    /// Short alias for the key's environment variable, if any.
     pub variable: Option<&'static str>,
-    /// True if a running broker applies a new value at a reload (SIGHUP).
+    /// True if a running broker applies a new value on reload (SIGHUP).
     pub is_live: bool,
-    /// What a reload leaves as it is, if the new value does not apply to everything at once.
+    /// Describes what a reload leaves unchanged, if the new value does not take effect everywhere immediately.
     pub reload_note: Option<&'static str>,
     pub(crate) form: Form,
-    /// Name of the struct's field in its parent: a table, or a part of a listener.
+    /// Name of the parent field that holds this key's struct: a table, or a part of a listener.
     pub(super) parent: &'static str,
-    /// Deserializes a layer that has this key, and serializes it again.
+    /// Deserializes a layer containing this key, then serializes it again.
     round_trip: fn(Value) -> Result<Value, String>,
 }
 
-/// Default of a key.
+/// A key's default.
 #[derive(Debug, Clone)]
 pub enum Default {
-    /// A value.
+    /// The key defaults to this value.
     Value(Value),
-    /// No value.
+    /// The key is unset by default.
     Nothing {
-        /// Meaning of the missing value.
+        /// What it means to leave the key unset.
         means: &'static str,
-        /// Example of a value, as TOML.
+        /// An example value, as TOML.
         example: &'static str,
     },
 }
 
-/// Raw value given for a key.
+/// The raw value provided for a key.
 #[derive(Debug, Clone, Copy)]
 pub enum Given<'a> {
-    /// Text of a variable or of the command line. The key determines the type.
+    /// A string from an environment variable or the command line. The key determines its type.
     Word(&'a str),
-    /// Typed value of a TOML file.
+    /// A typed value from a TOML file.
     Toml(&'a DeValue<'a>),
 }
 
-/// Value that a key allows.
+/// A value that has been validated for its key.
 #[derive(Clone, PartialEq)]
 pub struct Checked {
-    /// The value for a struct. It may be a secret.
+    /// The value to deserialize into a struct. May be a secret.
     pub(crate) exact: Value,
-    /// The value for a user: in its usual spelling, and without secrets.
+    /// The value to display, in canonical form and with secrets hidden.
     pub(crate) shown: Value,
 }
 
@@ -85,7 +85,7 @@ impl fmt::Debug for Checked {
 }
 
 impl Key {
-    /// Describes a field of the struct that is the field `parent` of `C`; `None` for a nested struct.
+    /// Describes a field of the struct stored in `C`'s `parent` field. Returns `None` for a nested struct.
     pub(super) fn of<C: Config<Layer: Serialize>>(parent: &'static str, field: &Field) -> Option<Self> {
         let FieldKind::Leaf { env, kind } = field.kind else { return None };
         let accepted = probe::accepted::<C::Layer>(&[parent, field.name])?;
@@ -112,22 +112,23 @@ impl Key {
         })
     }
 
-    /// Returns true if the value must not be shown. A variable may then name a file that contains the value.
+    /// Returns true if the value must not be displayed. For such keys, an environment variable may name a file that
+    /// contains the value.
     #[must_use]
     pub const fn is_secret(&self) -> bool {
         matches!(self.form, Form::Secret | Form::Secrets)
     }
 
-    /// Checks a raw value. Relative paths are resolved against `folder`.
+    /// Validates a raw value. Relative paths are resolved against `folder`.
     ///
     /// # Errors
-    /// The key does not allow the value. The message names the value and the allowed values.
+    /// Fails if the value is invalid for the key. The message shows the value and what is allowed.
     pub fn read(&self, given: Given<'_>, folder: &Path) -> Result<Checked, Diagnostic> {
         let value = match given {
-            Given::Word(word) => self.of_word(word)?,
-            Given::Toml(value) => self.of_toml(value)?,
+            Given::Word(word) => self.value_from_str(word)?,
+            Given::Toml(value) => self.value_from_toml(value)?,
         };
-        // An invitation to a cluster, or a URL with a login, may have been pasted into another key.
+        // A cluster invitation or a URL with credentials may have been pasted into the wrong key.
         let is_misplaced_secret = value.to_string().contains('@');
         let got = (!self.is_secret() && !is_misplaced_secret).then(|| describe(&value));
         let is_path = matches!(self.form, Form::File | Form::Folder | Form::NewPath);
@@ -138,7 +139,7 @@ impl Key {
         self.check(self.normalized(value, folder)).map_err(|requirement| mismatch(&requirement, got.as_deref()))
     }
 
-    /// Returns the error for a value that does not have the type of the key.
+    /// Returns the error for a value of the wrong type.
     pub(crate) fn malformed(&self, got: &str) -> Diagnostic {
         mismatch(&format!("must be {}", self.allowed), Some(got))
     }
@@ -149,16 +150,16 @@ impl Key {
         self.check(value.clone()).ok()
     }
 
-    /// Returns a layer that has only this key.
+    /// Returns a layer that contains only this key.
     pub(crate) fn layer(&self, value: Value) -> Value {
         let table = Table::from_iter([(self.name.to_owned(), value)]);
         Table::from_iter([(self.parent.to_owned(), table.into())]).into()
     }
 
-    /// Checks a value. The error states the requirement, without the value.
+    /// Validates a value. The error states the requirement but omits the value.
     pub(crate) fn check(&self, exact: Value) -> Result<Checked, String> {
         let malformed = || format!("must be {}", self.allowed);
-        // serde's own messages for these types speak of Rust.
+        // serde's own messages for these types use Rust terminology.
         let has_own_message = !matches!(self.form, Form::Boolean | Form::Word);
         let layer = (self.round_trip)(self.layer(exact.clone()));
         let layer = layer.map_err(|message| if has_own_message { message } else { malformed() })?;
@@ -166,8 +167,8 @@ impl Key {
         Ok(Checked { exact, shown: shown.clone() })
     }
 
-    /// Gives a word the type of the key. A word that does not fit stays a text, which the key then refuses.
-    fn of_word(&self, word: &str) -> Result<Value, Diagnostic> {
+    /// Converts a string to the key's type. If it doesn't parse, it stays a string, which validation then rejects.
+    fn value_from_str(&self, word: &str) -> Result<Value, Diagnostic> {
         Ok(match self.form {
             Form::Boolean => match word.to_ascii_lowercase().as_str() {
                 "true" | "yes" | "on" | "1" => true.into(),
@@ -178,7 +179,7 @@ impl Key {
             Form::List | Form::Files if is_array(word) => {
                 let array =
                     DeValue::parse(word).map_err(|error| format!("invalid list {word:?}: {}", error.message()))?;
-                self.of_toml(array.get_ref())?
+                self.value_from_toml(array.get_ref())?
             }
             Form::List => Vec::from_iter(word.split(',').map(str::trim).filter(|item| !item.is_empty())).into(),
             // A password may contain any character except a line break.
@@ -187,7 +188,7 @@ impl Key {
         })
     }
 
-    fn of_toml(&self, value: &DeValue<'_>) -> Result<Value, Diagnostic> {
+    fn value_from_toml(&self, value: &DeValue<'_>) -> Result<Value, Diagnostic> {
         match value {
             // 660 and 0o660 differ for a file mode, and a `Value` has no radix.
             DeValue::Integer(mode) if self.form == Form::Mode && mode.radix() == 8 => {
@@ -198,7 +199,7 @@ impl Key {
         }
     }
 
-    /// Spells words with `_`, and resolves relative paths.
+    /// Replaces `-` with `_` in keywords, and resolves relative paths.
     fn normalized(&self, value: Value, folder: &Path) -> Value {
         match (self.form, value) {
             (Form::Word, Value::String(word)) => word.replace('-', "_").into(),
@@ -227,7 +228,7 @@ fn round_trip<L: Serialize + for<'de> Deserialize<'de>>(layer: Value) -> Result<
     Value::try_from(layer).map_err(|error| error.to_string())
 }
 
-/// Joins each text in a value to a folder.
+/// Resolves every string in a value against `folder`.
 fn resolved(paths: Value, folder: &Path) -> Value {
     match paths {
         Value::String(path) if !path.is_empty() => folder.join(path).to_string_lossy().into_owned().into(),
@@ -242,7 +243,7 @@ fn is_array(text: &str) -> bool {
     text.strip_prefix('[').is_some_and(|rest| rest.trim_start().starts_with(['"', '\'', '{', ']']))
 }
 
-/// Names a refused value.
+/// Describes a rejected value for an error message.
 fn describe(value: &Value) -> String {
     match value {
         Value::String(text) => quoted(text),

@@ -1,4 +1,4 @@
-//! Keys of listeners, written as those of [`super::tables`], and the kinds of listener that have each key.
+//! Listener keys, declared like those in [`super::tables`], and the listener types that each applies to.
 
 #![expect(unused_qualifications, reason = "confique derives them for nested structs")]
 

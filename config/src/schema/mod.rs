@@ -1,7 +1,7 @@
-//! Keys of the configuration. The structs in `tables` and `listeners` declare them.
+//! The configuration keys, declared by the structs in `tables` and `listeners`.
 //!
-//! Everything else is derived from those structs: the values accepted, the help of `primer serve`, the names of
-//! variables, `primer config explain`, the reference in the book, and config/primer.toml.
+//! Everything else is derived from those structs: accepted values, the `primer serve` help, environment variable names,
+//! `primer config explain`, the reference in the book, and config/primer.toml.
 
 mod flags;
 mod key;
@@ -20,37 +20,37 @@ pub use self::{
     key::{Checked, Default, Given, Key},
     listeners::Transport,
 };
-use crate::address::Address;
+use crate::address::ListenAddress;
 
-/// Table of the configuration file.
+/// A table in the configuration file.
 #[derive(Debug)]
 pub struct Section {
-    /// Name of the table.
+    /// The table's name, such as `mqtt`.
     pub name: &'static str,
-    /// Subject of the table.
+    /// What the table configures.
     pub doc: String,
-    /// Keys of the table.
+    /// The table's keys, in declaration order.
     pub keys: Vec<Key>,
 }
 
-static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(sections_of::<tables::Tables>);
+static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(sections_from_meta::<tables::Tables>);
 
 static LISTENER_KEYS: LazyLock<BTreeMap<Transport, Vec<Key>>> =
     LazyLock::new(|| Transport::ALL.iter().map(|transport| (*transport, keys_of(*transport))).collect());
 
-/// Returns all tables except those of listeners, queues, logs and bridges, in the order in which they are shown.
+/// Returns all tables in display order, except those for listeners, queues, logs and bridges.
 #[must_use]
 pub fn sections() -> &'static [Section] {
     &SECTIONS
 }
 
-/// Returns the keys of listeners, in groups that the same transports have.
+/// Returns the listener keys, grouped by the transports that they apply to.
 #[must_use]
 pub fn listener_sections() -> Vec<Section> {
-    sections_of::<listeners::Listener>()
+    sections_from_meta::<listeners::Listener>()
 }
 
-fn sections_of<C: Config<Layer: Serialize>>() -> Vec<Section> {
+fn sections_from_meta<C: Config<Layer: Serialize>>() -> Vec<Section> {
     let sections = C::META.fields.iter().filter_map(|table| {
         let FieldKind::Nested { meta } = table.kind else { return None };
         let describe = |field| Key::of::<C>(table.name, field).expect("a key is optional or has a default");
@@ -65,7 +65,7 @@ fn keys_of(transport: Transport) -> Vec<Key> {
     let mut keys = Vec::from_iter(parts.flat_map(|part| part.keys));
     let bind = keys.iter_mut().find(|key| key.name == "bind");
     if let Some((bind, port)) = bind.zip(transport.default_port()) {
-        bind.default = Default::Value(Address::Local(port).to_string().into());
+        bind.default = Default::Value(ListenAddress::Local(port).to_string().into());
     }
     keys
 }
@@ -73,7 +73,7 @@ fn keys_of(transport: Transport) -> Vec<Key> {
 /// Prefix of all environment variables.
 pub(crate) const VARIABLE_PREFIX: &str = "PRIMER_";
 
-/// Returns the key with a full name, such as `mqtt.max_qos` or `listeners.ssl.NAME.certfile`.
+/// Looks up a key by its full name, such as `mqtt.max_qos` or `listeners.ssl.NAME.certfile`.
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Key> {
     let (table, last) = name.rsplit_once('.')?;
@@ -90,18 +90,18 @@ pub(crate) fn section(name: &str) -> Option<&'static Section> {
     SECTIONS.iter().find(|section| section.name == name)
 }
 
-/// Returns the full names and definitions of all keys except the keys of listeners.
+/// Returns the full name and definition of every key except listener keys.
 pub(crate) fn named_keys() -> impl Iterator<Item = (String, &'static Key)> {
     SECTIONS.iter().flat_map(|section| section.keys.iter().map(|key| (format!("{}.{}", section.name, key.name), key)))
 }
 
-/// Returns the environment variable for the full name of a key, such as `PRIMER_MQTT__MAX_QOS`.
+/// Returns the environment variable for a full key name, such as `PRIMER_MQTT__MAX_QOS`.
 #[must_use]
-pub fn variable_of(name: &str) -> String {
+pub fn env_var_name(name: &str) -> String {
     format!("{VARIABLE_PREFIX}{}", name.replace('.', "__").to_uppercase())
 }
 
-/// Returns true if a listener may have this name. The name becomes part of keys and variables.
+/// Returns true if `name` is a valid listener name. It becomes part of key and environment variable names.
 pub(crate) fn is_listener_name(name: &str) -> bool {
     !name.is_empty()
         && name.len() <= 64
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_default_and_each_example_is_allowed() {
+    fn all_defaults_and_examples_are_valid() {
         let listeners = LISTENER_KEYS.values().flatten().map(|key| (format!("listeners.x.{}", key.name), key));
         for (name, key) in named_keys().chain(listeners) {
             match key.default {
@@ -135,20 +135,20 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_found_by_its_whole_name() {
+    fn find_requires_full_key_name() {
         assert_eq!(find("mqtt.max_qos").map(|key| key.name), Some("max_qos"));
         assert_eq!(find("listeners.ssl.main.certfile").map(|key| key.name), Some("certfile"));
         for name in ["mqtt", "mqtt.max", "listeners.tcp.main.certfile", "listeners.udp.main.bind", "listeners.tcp.bind"]
         {
             assert!(find(name).is_none(), "{name}");
         }
-        assert_eq!(variable_of("listeners.tcp.default.bind"), "PRIMER_LISTENERS__TCP__DEFAULT__BIND");
+        assert_eq!(env_var_name("listeners.tcp.default.bind"), "PRIMER_LISTENERS__TCP__DEFAULT__BIND");
     }
 
     #[test]
-    fn options_and_variables_are_there_once() {
+    fn flags_and_environment_variables_are_unique() {
         let mut flags: Vec<_> = named_keys().filter_map(|(_, key)| key.flag.map(|flag| flag.long)).collect();
-        let mut variables: Vec<_> = named_keys().map(|(name, _)| variable_of(&name)).collect();
+        let mut variables: Vec<_> = named_keys().map(|(name, _)| env_var_name(&name)).collect();
         variables.extend(named_keys().filter_map(|(_, key)| key.variable.map(str::to_owned)));
         assert_eq!(flags.len(), flags::FLAGS.len(), "each option has its key");
         let count = (flags.len(), variables.len());

@@ -1,4 +1,5 @@
-//! Asks the type of a field what it accepts. serde has no reflection, but a type tells a deserializer what it expects.
+//! Discovers what a field's type accepts. serde has no reflection, but a type does tell the deserializer what it
+//! expects.
 
 use std::iter;
 
@@ -10,34 +11,34 @@ use serde::{
 
 use crate::values::quoted;
 
-/// Form of a value, as far as the layers treat values differently.
+/// The kinds of value that the configuration layers treat differently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Form {
     Boolean,
     Integer,
-    /// One of a few words, in which `-` is accepted for `_`.
+    /// One of a fixed set of keywords, in which `-` is accepted for `_`.
     Word,
     Text,
-    /// List, which a variable gives with commas or as TOML.
+    /// A list. In an environment variable, it is comma-separated or written as TOML.
     List,
-    /// Text that no message may show.
+    /// A string that must never appear in messages.
     Secret,
-    /// List of secrets, which a variable gives by line.
+    /// A list of secrets. In an environment variable, there is one per line.
     Secrets,
     /// Path of an existing file.
     File,
-    /// List of tables, whose values are paths of existing files.
+    /// A list of tables whose values are paths of existing files.
     Files,
-    /// Path of an existing folder.
+    /// Path of an existing directory.
     Folder,
     /// Path that need not exist.
     NewPath,
-    /// Permissions of a file, in octal.
+    /// File permissions, in octal.
     Mode,
 }
 
 impl Form {
-    /// Forms that a newtype announces by its name.
+    /// Forms that a newtype identifies through its name.
     const NAMED: [Self; 10] = [
         Self::Integer,
         Self::Text,
@@ -69,30 +70,30 @@ impl Form {
     }
 }
 
-/// Values that a field accepts. As an error, it ends the deserialization at that field.
+/// The values that a field accepts. Returned as an error to stop deserialization at that field.
 #[derive(Debug, thiserror::Error)]
 #[error("{allowed}")]
-pub(super) struct Accepted {
+pub(super) struct AcceptedValues {
     pub(super) form: Form,
-    /// Allowed values, worded as the end of a sentence.
+    /// The allowed values, phrased to complete the sentence "must be ...".
     pub(super) allowed: String,
 }
 
-impl de::Error for Accepted {
+impl de::Error for AcceptedValues {
     fn custom<T: std::fmt::Display>(message: T) -> Self {
         Self { form: Form::Text, allowed: message.to_string() }
     }
 }
 
-/// Returns what the field of `T` at a path of nested structs accepts; `None` if there is no such field.
-pub(super) fn accepted<T: for<'de> Deserialize<'de>>(path: &[&'static str]) -> Option<Accepted> {
-    T::deserialize(Probe(path)).err()
+/// Returns the values accepted by the nested field of `T` at `path`, or `None` if there is no such field.
+pub(super) fn accepted<T: for<'de> Deserialize<'de>>(path: &[&'static str]) -> Option<AcceptedValues> {
+    T::deserialize(FieldProbe(path)).err()
 }
 
-/// Deserializer that has only the field at a path.
-struct Probe<'p>(&'p [&'static str]);
+/// A deserializer that yields only the field at the given path.
+struct FieldProbe<'p>(&'p [&'static str]);
 
-impl IntoDeserializer<'_, Accepted> for Probe<'_> {
+impl IntoDeserializer<'_, AcceptedValues> for FieldProbe<'_> {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -100,33 +101,33 @@ impl IntoDeserializer<'_, Accepted> for Probe<'_> {
     }
 }
 
-impl<'de> Deserializer<'de> for Probe<'_> {
-    type Error = Accepted;
+impl<'de> Deserializer<'de> for FieldProbe<'_> {
+    type Error = AcceptedValues;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Accepted> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, AcceptedValues> {
         match self.0 {
-            [field, rest @ ..] => visitor.visit_map(MapDeserializer::new(iter::once((*field, Probe(rest))))),
+            [field, rest @ ..] => visitor.visit_map(MapDeserializer::new(iter::once((*field, FieldProbe(rest))))),
             [] => self.deserialize_newtype_struct(Form::Text.name(), visitor),
         }
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Accepted> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, AcceptedValues> {
         visitor.visit_some(self)
     }
 
-    fn deserialize_bool<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Accepted> {
-        Err(Accepted { form: Form::Boolean, allowed: "true or false".to_owned() })
+    fn deserialize_bool<V: Visitor<'de>>(self, _: V) -> Result<V::Value, AcceptedValues> {
+        Err(AcceptedValues { form: Form::Boolean, allowed: "true or false".to_owned() })
     }
 
-    fn deserialize_enum<V: Visitor<'de>>(self, _: &str, words: &[&str], _: V) -> Result<V::Value, Accepted> {
+    fn deserialize_enum<V: Visitor<'de>>(self, _: &str, words: &[&str], _: V) -> Result<V::Value, AcceptedValues> {
         let mut words = Vec::from_iter(words.iter().map(|word| quoted(word)));
         let last = words.pop().unwrap_or_default();
-        Err(Accepted { form: Form::Word, allowed: format!("{} or {last}", words.join(", ")) })
+        Err(AcceptedValues { form: Form::Word, allowed: format!("{} or {last}", words.join(", ")) })
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &str, visitor: V) -> Result<V::Value, Accepted> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &str, visitor: V) -> Result<V::Value, AcceptedValues> {
         let form = Form::NAMED.into_iter().find(|form| form.name() == name).unwrap_or(Form::Text);
-        Err(Accepted { form, allowed: (&visitor as &dyn Expected).to_string() })
+        Err(AcceptedValues { form, allowed: (&visitor as &dyn Expected).to_string() })
     }
 
     forward_to_deserialize_any! {

@@ -1,11 +1,13 @@
-//! Tables of the configuration. A field is a key: its type says what is allowed, and its comment is the documentation.
+//! The configuration tables. Each field is a key: its type defines the allowed values, and its doc comment is the user
+//! documentation.
 //!
 //! The comment may end with a list of these items:
-//! - `Not set: MEANING` and `Example: VALUE`, which every `Option` has.
-//! - `On reload: NOTE` for a key whose new value does not apply to everything at once. The reload report shows it.
+//! - `Not set: MEANING` and `Example: VALUE`, required on every `Option`.
+//! - `On reload: NOTE` for a key whose new value does not take effect everywhere immediately. The note appears in the
+//!   reload report.
 //! - `Needs a restart.` for a key that a reload does not apply.
 //!
-//! `env` gives a key a short variable beside the one with its full name.
+//! `env` gives a key a short environment variable in addition to the one derived from its full name.
 
 #![expect(unused_qualifications, reason = "confique derives them for nested structs")]
 
@@ -21,7 +23,7 @@ use crate::values::{
     Seconds, Size, Text, Time, TopicLevel, Url, Users, Voters,
 };
 
-// The bounds of times are milliseconds.
+// Bounds on durations are in milliseconds.
 const SECOND: u64 = 1000;
 const HOUR: u64 = 3600 * SECOND;
 const DAY: u64 = 24 * HOUR;
@@ -470,7 +472,7 @@ pub(crate) struct Cluster {
     ///
     /// - Needs a restart.
     #[config(default = "lan")]
-    pub(crate) network: Links,
+    pub(crate) network: NetworkType,
     /// How long a node must be unresponsive before another node publishes the wills of its clients.
     ///
     /// - Not set: 3s on a LAN, 30s on a WAN
@@ -504,7 +506,7 @@ pub(crate) struct Cluster {
 /// Kind of the network between nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Links {
+pub(crate) enum NetworkType {
     Lan,
     Wan,
 }

@@ -1,11 +1,11 @@
-//! Checks beyond single keys: values that contradict each other, and files that do not exist.
+//! Validation beyond individual values: conflicting settings and missing files.
 
 use std::{net::SocketAddr, path::Path};
 
 use primer::internal::frontend::DefinitionKind;
 use toml::Value;
 
-use super::{Loaded, allows_anonymous, has_logins, listeners::own_files};
+use super::{MergedConfig, allows_anonymous, has_logins, listeners::own_access_files};
 use crate::{
     FileKind, Machine,
     effective::{Entry, Listener, listener_keys},
@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Runs the checks that only depend on a single setting or listener.
-pub(super) fn run_local(loaded: Loaded<'_>, machine: &dyn Machine, problems: &mut Problems) {
+pub(super) fn run_local(loaded: MergedConfig<'_>, machine: &dyn Machine, problems: &mut Problems) {
     let of_listeners = loaded.listeners.iter().flat_map(|listener| listener_keys(listener.transport, &listener.name));
     for name in named_keys().map(|(name, _)| name).chain(of_listeners) {
         let faults = loaded.effective.get(&name).map(|entry| missing_files(entry, machine));
@@ -29,7 +29,7 @@ pub(super) fn run_local(loaded: Loaded<'_>, machine: &dyn Machine, problems: &mu
 }
 
 /// Runs the checks that depend on the configuration as a whole.
-pub(super) fn run_global(loaded: Loaded<'_>, problems: &mut Problems) {
+pub(super) fn run_global(loaded: MergedConfig<'_>, problems: &mut Problems) {
     if loaded.listeners.is_empty() && !problems.has("listeners") {
         let says = hinted("all listeners are disabled", "remove `enabled = false` from at least one listener");
         problems.fault(&Origin::Default, "listeners", says);
@@ -45,7 +45,7 @@ pub(super) fn run_global(loaded: Loaded<'_>, problems: &mut Problems) {
     }
 }
 
-/// Returns a message for each path of a key that does not exist, or leads to the wrong type of file.
+/// Returns a message for each of a key's paths that does not exist or has the wrong file type.
 fn missing_files(entry: &Entry, machine: &dyn Machine) -> Vec<String> {
     let wanted = match entry.key.form {
         Form::File | Form::Files => FileKind::File,
@@ -59,19 +59,19 @@ fn missing_files(entry: &Entry, machine: &dyn Machine) -> Vec<String> {
         (FileKind::Folder, Some(FileKind::File)) => Some(format!("{path} is not a directory")),
         _ => None,
     };
-    entry.value.iter().flat_map(|value| texts_in(&value.exact)).filter_map(fault).collect()
+    entry.value.iter().flat_map(|value| strings_in(&value.exact)).filter_map(fault).collect()
 }
 
-fn texts_in(value: &Value) -> Vec<&str> {
+fn strings_in(value: &Value) -> Vec<&str> {
     match value {
-        Value::Array(items) => items.iter().flat_map(texts_in).collect(),
-        Value::Table(table) => table.values().flat_map(texts_in).collect(),
+        Value::Array(items) => items.iter().flat_map(strings_in).collect(),
+        Value::Table(table) => table.values().flat_map(strings_in).collect(),
         _ => Vec::from_iter(value.as_str()),
     }
 }
 
-/// Reports a cluster that is given twice, or whose secret is missing.
-fn check_cluster(loaded: Loaded<'_>, problems: &mut Problems) {
+/// Reports a cluster that is configured twice or has no secret.
+fn check_cluster(loaded: MergedConfig<'_>, problems: &mut Problems) {
     let cluster = &loaded.tables.cluster;
     let has_seeds = !cluster.seeds.is_empty();
     if cluster.join.is_some() && (cluster.secret.is_some() || has_seeds) {
@@ -84,7 +84,7 @@ fn check_cluster(loaded: Loaded<'_>, problems: &mut Problems) {
     }
 }
 
-fn check_listener(loaded: Loaded<'_>, listener: &Listener, problems: &mut Problems) {
+fn check_listener(loaded: MergedConfig<'_>, listener: &Listener, problems: &mut Problems) {
     let tls = &listener.keys.tls;
     let mut require = |key: &str, is_set: bool, hint: &str| {
         if !is_set && !problems.has(&listener.key(key)) {
@@ -117,8 +117,8 @@ fn check_listener(loaded: Loaded<'_>, listener: &Listener, problems: &mut Proble
     }
 }
 
-/// Reports listeners that share an address. The system would refuse the second listener.
-fn check_addresses(loaded: Loaded<'_>, problems: &mut Problems) {
+/// Reports listeners that share an address, since the second one would fail to bind.
+fn check_addresses(loaded: MergedConfig<'_>, problems: &mut Problems) {
     let mut taken: Vec<(SocketAddr, String)> = Vec::new();
     let mut paths = Vec::new();
     for listener in loaded.listeners {
@@ -142,14 +142,14 @@ fn check_addresses(loaded: Loaded<'_>, problems: &mut Problems) {
             }
             paths.push((path, key.clone()));
         }
-        // One clash is enough: `localhost` would clash twice.
+        // Report only the first conflict, because `localhost` would produce two.
         if let Some(says) = clashes.into_iter().next() {
             loaded.fault(problems, &key, says);
         }
     }
 }
 
-/// Returns true if the system cannot open both sockets at the same time. `[::]` includes IPv4.
+/// Returns true if the two sockets cannot be bound at the same time. `[::]` also covers IPv4.
 fn is_same(one: SocketAddr, other: SocketAddr) -> bool {
     let covers = |all: SocketAddr, one: SocketAddr| {
         all.ip().is_unspecified() && (all.is_ipv6() || one.is_ipv4()) || all.ip() == one.ip()
@@ -157,25 +157,25 @@ fn is_same(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() == other.port() && one.port() != 0 && (covers(one, other) || covers(other, one))
 }
 
-/// Reports listeners that refuse all clients, and warns of reachable listeners that need no password.
-fn check_access(loaded: Loaded<'_>, problems: &mut Problems) {
+/// Reports listeners that would reject every client, and warns about reachable listeners that require no password.
+fn check_access(loaded: MergedConfig<'_>, problems: &mut Problems) {
     if ["access", "jwt", "hook"].into_iter().any(|table| problems.has(table)) {
         return;
     }
     let login = loaded.effective.definitions.get(&DefinitionKind::Requirement.key("login"));
     let by_default = allows_anonymous(loaded.tables) && login.is_none_or(|login| login.value != true);
     for listener in loaded.listeners {
-        let by_files = own_files(listener).map(|files| files.allows_anonymous(by_default));
+        let by_files = own_access_files(listener).map(|files| files.allows_anonymous(by_default));
         if listener.keys.common.allow_anonymous.or(by_files).unwrap_or(by_default) {
             warn_if_open(loaded, listener, problems);
-        } else if !can_know_users(loaded, listener) {
-            refuse_closed(loaded, listener, problems);
+        } else if !can_authenticate_users(loaded, listener) {
+            report_inaccessible_listener(loaded, listener, problems);
         }
     }
 }
 
-/// Reports definitions that would compete with mosquitto's files or with `access.users`.
-fn check_access_sources(Loaded { tables, effective, .. }: Loaded<'_>, problems: &mut Problems) {
+/// Reports definitions that conflict with mosquitto-format files or with `access.users`.
+fn check_access_sources(MergedConfig { tables, effective, .. }: MergedConfig<'_>, problems: &mut Problems) {
     let all = &effective.definitions;
     let required = |name| all.get_key_value(&DefinitionKind::Requirement.key(name)).filter(|(_, it)| it.value == true);
     let users = site::first_password(all).or_else(|| required("login"));
@@ -194,25 +194,29 @@ fn check_access_sources(Loaded { tables, effective, .. }: Loaded<'_>, problems: 
     }
 }
 
-fn can_know_users(Loaded { tables, listeners, effective }: Loaded<'_>, listener: &Listener) -> bool {
-    // The users of `primer user` are in the data directory, or at other nodes.
+fn can_authenticate_users(
+    MergedConfig { tables, listeners, effective }: MergedConfig<'_>,
+    listener: &Listener,
+) -> bool {
+    // Users added with `primer user` are stored in the data directory or on other nodes.
     let may_have_accounts = tables.storage.directory.is_some()
         || tables.cluster.join.is_some()
         || tables.cluster.secret.is_some()
-        || effective.definitions.values().any(site::Defined::has_secret);
-    let has_users = own_files(listener).map_or(has_logins(tables) || may_have_accounts, |files| files.has_users());
-    // An operator can add devices, which then have their secrets.
+        || effective.definitions.values().any(site::FileDefinition::has_secret);
+    let has_users =
+        own_access_files(listener).map_or(has_logins(tables) || may_have_accounts, |files| files.has_users());
+    // An operator can add devices, which then log in with their own secrets.
     let may_have_devices = tables.devices.registry && listeners.iter().any(|other| other.keys.unix.operators);
     let tls = &listener.keys.tls;
     has_users || may_have_devices || tls.use_identity_as_username || tls.use_subject_as_username
 }
 
-fn refuse_closed(loaded: Loaded<'_>, listener: &Listener, problems: &mut Problems) {
+fn report_inaccessible_listener(loaded: MergedConfig<'_>, listener: &Listener, problems: &mut Problems) {
     let key = match listener.keys.common.allow_anonymous {
         Some(_) => listener.key("allow_anonymous"),
         None => "access.allow_anonymous".to_owned(),
     };
-    let hint = match own_files(listener) {
+    let hint = match own_access_files(listener) {
         Some(_) => "this listener has separate access settings, so it needs its own `password_file`",
         None => "set `access.password_file` or `access.users`",
     };
@@ -222,11 +226,14 @@ fn refuse_closed(loaded: Loaded<'_>, listener: &Listener, problems: &mut Problem
     }
 }
 
-fn warn_if_open(loaded: Loaded<'_>, listener: &Listener, problems: &mut Problems) {
+fn warn_if_open(loaded: MergedConfig<'_>, listener: &Listener, problems: &mut Problems) {
     let is_reachable = listener.addresses().iter().any(|address| address.is_reachable());
     if is_reachable && !listener.keys.tls.require_certificate {
-        let file =
-            if own_files(listener).is_some() { "the listener's `password_file`" } else { "`access.password_file`" };
+        let file = if own_access_files(listener).is_some() {
+            "the listener's `password_file`"
+        } else {
+            "`access.password_file`"
+        };
         let says = hinted(
             "anyone who can reach this listener can connect without a password",
             format!("set {file}, or set `allow_anonymous = false`"),

@@ -1,22 +1,22 @@
-//! Options of the device registry, and their checks.
+//! Device registry options and their validation.
 
 use std::path::PathBuf;
 
 use primer_registry::RegistryOptions;
 
-use super::{Loaded, to_usize};
+use super::{MergedConfig, to_usize};
 use crate::{
     problem::{Problems, hinted},
     schema::tables,
     values::optional,
 };
 
-/// Options of the device registry.
+/// Device registry options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Devices {
-    /// Options of the registry itself.
+    /// Options for the registry itself.
     pub options: RegistryOptions,
-    /// Certificate and private key of the authority for claims.
+    /// Paths of the CA certificate and private key used for device claims.
     pub authority: Option<(PathBuf, PathBuf)>,
 }
 
@@ -31,7 +31,7 @@ pub(super) fn options(devices: &tables::Devices) -> Option<Devices> {
     devices.registry.then_some(Devices { options, authority })
 }
 
-pub(super) fn check(loaded: Loaded<'_>, problems: &mut Problems) {
+pub(super) fn check(loaded: MergedConfig<'_>, problems: &mut Problems) {
     let devices = &loaded.tables.devices;
     for (key, is_on) in [("devices.twin", devices.twin), ("devices.sparkplug", devices.sparkplug)] {
         if is_on && !devices.registry {

@@ -1,35 +1,35 @@
-//! Options of the HTTP server, and their checks.
+//! HTTP server options and their validation.
 
 use std::{net::SocketAddr, path::PathBuf};
 
 use primer_broker::options::TlsOptions;
 
-use super::{Loaded, access_files};
+use super::{MergedConfig, access_files};
 use crate::{
     problem::{Origin, Problems, hinted},
     values::optional,
 };
 
-/// Options of the HTTP server.
+/// HTTP server options.
 #[derive(Debug, Clone)]
 pub struct Http {
-    /// Address; `None` without a server.
+    /// Listen address, or `None` if the server is disabled.
     pub bind: Option<SocketAddr>,
-    /// True if no layer sets the address.
+    /// True if the address was not set explicitly.
     pub has_default_address: bool,
-    /// Certificate.
+    /// TLS certificate and key, or `None` for plain HTTP.
     pub tls: Option<TlsOptions>,
-    /// Viewers, operators and administrators.
+    /// Usernames of the viewers, operators and administrators, in that order.
     pub users: [Vec<String>; 3],
-    /// File with API keys.
+    /// Path of the API key file.
     pub keys_file: Option<PathBuf>,
-    /// Further names of the server.
+    /// Additional hostnames that the server accepts.
     pub hosts: Vec<String>,
-    /// Setting for metrics without credentials, if any.
+    /// Whether to serve metrics without credentials, if set explicitly.
     pub public_metrics: Option<bool>,
 }
 
-pub(super) fn options(loaded: Loaded<'_>) -> Http {
+pub(super) fn options(loaded: MergedConfig<'_>) -> Http {
     let http = &loaded.tables.http;
     let files = optional(&http.certfile).zip(optional(&http.keyfile));
     Http {
@@ -43,7 +43,7 @@ pub(super) fn options(loaded: Loaded<'_>) -> Http {
     }
 }
 
-pub(super) fn check(loaded: Loaded<'_>, problems: &mut Problems) {
+pub(super) fn check(loaded: MergedConfig<'_>, problems: &mut Problems) {
     let tables = loaded.tables;
     let http = options(loaded);
     let Some(bind) = http.bind.filter(|_| !problems.has("http")) else { return };
@@ -65,7 +65,7 @@ pub(super) fn check(loaded: Loaded<'_>, problems: &mut Problems) {
         );
         loaded.warn(problems, "http.bind", says);
     }
-    // The users of `primer user` are in the data directory.
+    // Users added with `primer user` are stored in the data directory.
     let may_have_users =
         !tables.access.users.is_empty() || access_files(tables).has_users() || tables.storage.directory.is_some();
     let mut roles = ["http.viewers", "http.operators", "http.administrators"].into_iter().zip(&http.users);

@@ -1,4 +1,4 @@
-//! Builds the broker's options for listeners. The broker has a separate listener for each address.
+//! Builds the broker's listener options. The broker runs a separate listener for each address.
 
 use std::collections::BTreeMap;
 
@@ -8,15 +8,15 @@ use primer_broker::{
 };
 
 use super::to_usize;
-use crate::{address::Address, effective::Listener, schema::listeners::TlsVersion, values::optional};
+use crate::{address::ListenAddress, effective::Listener, schema::listeners::TlsVersion, values::optional};
 
-/// Returns the files of the listeners that have their own access settings, by the broker's names for them.
+/// Returns the access files of listeners that have their own access settings, keyed by the broker's listener name.
 pub(super) fn realms(listeners: &[Listener]) -> BTreeMap<String, AccessFiles> {
-    listeners.iter().filter_map(|listener| Some((name_of(listener), own_files(listener)?))).collect()
+    listeners.iter().filter_map(|listener| Some((name_of(listener), own_access_files(listener)?))).collect()
 }
 
-/// Returns the files of a listener; `None` if the settings of the whole broker apply to it.
-pub(super) fn own_files(listener: &Listener) -> Option<AccessFiles> {
+/// Returns a listener's own access files, or `None` if it uses the global settings.
+pub(super) fn own_access_files(listener: &Listener) -> Option<AccessFiles> {
     let common = &listener.keys.common;
     let files = AccessFiles {
         password_file: optional(&common.password_file),
@@ -27,7 +27,7 @@ pub(super) fn own_files(listener: &Listener) -> Option<AccessFiles> {
     is_own.then_some(files)
 }
 
-/// Returns the options for each address of a listener.
+/// Returns the options for each of a listener's addresses.
 pub(super) fn options(listener: &Listener) -> Vec<ListenerOptions> {
     let keys = &listener.keys;
     let tls = listener.transport.is_encrypted().then(|| TlsOptions {
@@ -67,10 +67,10 @@ fn name_of(listener: &Listener) -> String {
     format!("{}:{}", listener.transport.name(), listener.name)
 }
 
-fn binds(address: Address) -> Vec<Bind> {
+fn binds(address: ListenAddress) -> Vec<Bind> {
     match (address, address.sockets().as_slice()) {
         // A machine without IPv6 has only one of the two loopback addresses.
-        (Address::Local(_), [v4, v6]) => vec![Bind::Tcp(*v4), Bind::IfPresent(*v6)],
+        (ListenAddress::Local(_), [v4, v6]) => vec![Bind::Tcp(*v4), Bind::IfPresent(*v6)],
         (_, sockets) => sockets.iter().copied().map(Bind::Tcp).collect(),
     }
 }

@@ -1,18 +1,18 @@
-//! Options for logins beside the password file, and their checks.
+//! Options for authentication methods other than the password file, and their validation.
 
 use primer_login::{HookOptions, HookStyle, JwtOptions, Secret, ServiceUrl};
 
-use super::Loaded;
+use super::MergedConfig;
 use crate::{
     problem::{Problems, hinted},
     schema::tables::{Hook, HookConvention, HookResponse, Jwt},
     values::optional,
 };
 
-/// Minimum length of a secret for HS256 (RFC 7518, section 3.2).
+/// Minimum length of an HS256 secret (RFC 7518, section 3.2).
 const SECRET_BYTES_MIN: usize = 32;
 
-/// Returns the options for tokens, if there is a key to verify them.
+/// Returns the JWT options if a verification key is configured.
 pub(super) fn jwt(jwt: &Jwt) -> Option<JwtOptions> {
     let has_key = jwt.secret.is_some() || jwt.public_key.is_some() || jwt.jwks_file.is_some() || jwt.jwks_url.is_some();
     has_key.then(|| JwtOptions {
@@ -46,15 +46,15 @@ pub(super) fn hook(hook: &Hook) -> Option<HookOptions> {
     })
 }
 
-pub(super) fn check(loaded: Loaded<'_>, problems: &mut Problems) {
+pub(super) fn check(loaded: MergedConfig<'_>, problems: &mut Problems) {
     check_jwt(loaded, problems);
     check_hook(loaded, problems);
 }
 
-fn check_hook(loaded: Loaded<'_>, problems: &mut Problems) {
+fn check_hook(loaded: MergedConfig<'_>, problems: &mut Problems) {
     let tables = loaded.tables;
     let Some(hook) = hook(&tables.hook) else {
-        return refuse_unused(loaded, "hook", "requires `hook.url`", problems);
+        return reject_unused_setting(loaded, "hook", "requires `hook.url`", problems);
     };
     if hook.style == HookStyle::Emqx && tables.hook.response != HookResponse::Status {
         loaded.fault(problems, "hook.response", "requires `hook.style = \"go_auth\"`");
@@ -79,10 +79,10 @@ fn check_hook(loaded: Loaded<'_>, problems: &mut Problems) {
     }
 }
 
-fn check_jwt(loaded: Loaded<'_>, problems: &mut Problems) {
+fn check_jwt(loaded: MergedConfig<'_>, problems: &mut Problems) {
     let Some(jwt) = jwt(&loaded.tables.jwt) else {
         let says = "requires one of `jwt.secret`, `jwt.public_key`, `jwt.jwks_file` or `jwt.jwks_url`";
-        return refuse_unused(loaded, "jwt", says, problems);
+        return reject_unused_setting(loaded, "jwt", says, problems);
     };
     let mut warn = |key, says, hint| loaded.warn(problems, key, hinted(says, hint));
     let bytes = |Secret(text): &Secret| if jwt.is_secret_base64 { text.len() * 3 / 4 } else { text.len() };
@@ -105,8 +105,8 @@ fn check_jwt(loaded: Loaded<'_>, problems: &mut Problems) {
     }
 }
 
-/// Reports a setting in a table that is not turned on. Ignoring the setting could leave the broker open.
-fn refuse_unused(loaded: Loaded<'_>, table: &str, says: &str, problems: &mut Problems) {
+/// Reports a setting in a table whose feature is not enabled. Ignoring it could leave the broker unprotected.
+fn reject_unused_setting(loaded: MergedConfig<'_>, table: &str, says: &str, problems: &mut Problems) {
     let mut entries = loaded.effective.entries().filter(|(name, _)| name.split('.').next() == Some(table));
     let changed = entries.find(|(_, entry)| !entry.has_value(entry.key.default_value().as_ref()));
     if let Some((name, _)) = changed.filter(|_| !problems.has(table)) {

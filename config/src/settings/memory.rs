@@ -4,21 +4,21 @@ use primer_broker::options::MEMORY_PER_BUDGET_BYTE;
 use primer_core::quantity::size_text;
 use primer_diagnostic::Diagnostic;
 
-use super::{Loaded, to_u32, to_usize};
+use super::{MergedConfig, to_u32, to_usize};
 use crate::{Machine, problem::Problems, schema::tables::Tables, values::optional};
 
-/// Highest default of `node.memory_limit`. A 32-bit process has 3 GiB of addresses, whatever the machine has.
+/// Cap on the default `node.memory_limit`. A 32-bit process has 3 GiB of address space, regardless of installed memory.
 const DEFAULT_BYTES_MAX: u64 = if cfg!(target_pointer_width = "32") { 1 << 30 } else { 1 << 62 };
 
 /// Lowest limit that leaves enough for the overhead that doesn't scale: threads, the store and a password check.
 const LIMIT_BYTES_MIN: u64 = 64 << 20;
 
-/// Default of `mqtt.max_packet_size`, and the memory that each byte of it requires. A message in transit exists about
-/// five times: as input, as a message, as a record for the store, as output and as a frame for another node.
+/// Default for `mqtt.max_packet_size`, and the memory needed per byte of it. A message in transit has about five
+/// copies: the input, the message, the store record, the output and the frame for another node.
 const PACKET_BYTES: u64 = 16 << 20;
 const MEMORY_PER_PACKET_BYTE: u64 = 16;
 
-/// Default of `rules.memory_limit`, and the memory that each byte of it requires.
+/// Default for `rules.memory_limit`, and the memory needed per byte of it.
 const RULE_BYTES: u64 = 32 << 20;
 const MEMORY_PER_RULE_BYTE: u64 = 8;
 
@@ -55,8 +55,8 @@ impl MemoryLimits {
         to_usize(self.rule)
     }
 
-    /// Warns about settings with which the process can exceed its limit.
-    pub(super) fn check(self, loaded: Loaded<'_>, problems: &mut Problems) {
+    /// Warns about settings that could let the process exceed its limit.
+    pub(super) fn check(self, loaded: MergedConfig<'_>, problems: &mut Problems) {
         let limit = size_text(self.process);
         if self.process < LIMIT_BYTES_MIN {
             let warning = Diagnostic::new(format!("{limit} is too low, and the process may use more memory than that"));

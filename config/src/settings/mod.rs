@@ -1,4 +1,4 @@
-//! Builds the options of the crates from the effective configuration.
+//! Builds each crate's options from the effective configuration.
 
 mod checks;
 pub(crate) mod devices;
@@ -20,7 +20,7 @@ use primer_broker::{
     DataOptions, Options,
     access::AccessFiles,
     cluster::{ClusterOptions, Invitation},
-    options::{Dialect, MEMORY_PER_BUDGET_BYTE, Overlap, ShareStrategy},
+    options::{Dialect, MEMORY_PER_BUDGET_BYTE, OverlapPolicy, ShareStrategy},
     storage::{self, Sync},
 };
 use primer_core::{backlog::OverflowPolicy, quantity::size_text};
@@ -31,54 +31,53 @@ use primer_mqtt::codec::packet::QoS;
 use self::memory::MemoryLimits;
 use crate::{
     Machine,
-    effective::{Effective, Entry, Listener, table_of},
+    effective::{EffectiveConfig, Entry, Listener, table_of},
     layers::{self, Flags, variables::Scope},
     problem::{Faults, Origin, Problem, Problems},
     schema::{
         Transport,
-        tables::{DeniedPublish, Links, LogFormat, Overflow, Share, SyncPoint, Tables},
+        tables::{DeniedPublish, LogFormat, NetworkType, Overflow, Share, SyncPoint, Tables},
     },
     site::{HOSTNAME, NODE_NAME},
     values::{Filters, optional},
 };
 
-/// Default limit of the disk in bytes, unless half of the free space is less.
+/// Default disk limit in bytes. Half of the free space is used instead if that is less.
 const DISK_BYTES: u64 = 4 << 30;
 
-/// Highest limit of bytes that are counted in a `usize`, so that the count can pass the limit without overflow.
+/// Largest byte limit for a `usize` counter, chosen so that the counter can exceed the limit without overflowing.
 const COUNTED_BYTES_MAX: usize = usize::MAX / 2;
 
-/// Default of `cluster.failover_timeout` in a WAN. A modem that changes its cell or dials again is back by then.
+/// Default `cluster.failover_timeout` on a WAN. This is long enough for a modem to switch cells or redial.
 const WAN_TAKE_OVER: Duration = Duration::from_secs(30);
 
-/// Default name of the broker. In a cluster, the name of the machine is used instead, so that nodes have different
-/// names.
+/// Default broker name. In a cluster, the hostname is used instead so that node names are distinct.
 const DEFAULT_NAME: &str = "primer";
 
-/// Options for access control.
+/// Access control options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Access {
-    /// True if clients without a user name may connect.
+    /// True if clients may connect without a username.
     pub allow_anonymous: bool,
-    /// Files with users and their rights.
+    /// Files that define users and their permissions.
     pub files: AccessFiles,
-    /// Listeners with files of their own, by name.
+    /// Access files of the listeners that have their own, keyed by listener name.
     pub realms: BTreeMap<String, AccessFiles>,
-    /// True if the rules about topics apply to bridges.
+    /// True if ACL rules apply to bridges.
     pub restrict_bridges: bool,
-    /// True if a listener is a socket for operators.
+    /// True if any listener is an operator socket.
     pub has_operators_socket: bool,
-    /// Users with their passwords.
+    /// Usernames and their passwords.
     pub users: Vec<(String, String)>,
     /// True if any user may resume a session by its client identifier.
     pub share_sessions: bool,
-    /// Options for tokens, if a key is configured.
+    /// JWT options, if a key is configured.
     pub jwt: Option<JwtOptions>,
-    /// Options of the hook, if its URL is configured.
+    /// Authentication hook options, if its URL is configured.
     pub hook: Option<HookOptions>,
 }
 
-/// Options of the log.
+/// Logging options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Log {
     /// Log level: `error`, `warn`, `info`, `debug` or `trace`.
@@ -87,69 +86,69 @@ pub struct Log {
     pub is_json: bool,
 }
 
-/// Limits for each call of a rule.
+/// Limits for each rule invocation.
 #[derive(Debug, Clone, Copy)]
 pub struct RuleLimits {
-    /// Processor time at stage `queued`.
+    /// CPU time limit in the `queued` stage.
     pub timeout: Duration,
-    /// Processor time at stage `ingress`.
+    /// CPU time limit in the `ingress` stage.
     pub ingress_timeout: Duration,
-    /// Memory.
+    /// Memory limit, in bytes.
     pub memory_bytes: usize,
 }
 
-/// A valid configuration.
+/// A validated configuration.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Options of the broker.
+    /// Broker options.
     pub broker: Options,
-    /// Options for access control.
+    /// Access control options.
     pub access: Access,
-    /// Names and definitions of the bridges, sorted by name.
+    /// Bridge names and definitions, sorted by name.
     pub bridges: Vec<(String, BridgeDefinition)>,
-    /// Options of the device registry; `None` if the registry is off.
+    /// Device registry options, or `None` if the registry is disabled.
     pub devices: Option<devices::Devices>,
-    /// Folder of the mapping rules.
+    /// Directory containing the mapping rules.
     pub rules: Option<PathBuf>,
-    /// Limits for each call of a rule.
+    /// Limits for each rule invocation.
     pub rule_limits: RuleLimits,
-    /// Maximum duration of a graceful stop.
+    /// Maximum time to wait for a graceful shutdown.
     pub drain_timeout: Duration,
-    /// Options of the log.
+    /// Logging options.
     pub log: Log,
-    /// Options of the HTTP server.
+    /// HTTP server options.
     pub http: http::Http,
     /// Values of the built-in variables.
     pub variables: BTreeMap<String, String>,
-    /// Names of the variables that the files have used.
+    /// Names of the variables referenced in the configuration files.
     pub used_variables: BTreeSet<String>,
     /// Problems that do not make the configuration invalid.
     pub warnings: Vec<Problem>,
     /// Effective value and origin of each key.
-    pub effective: Effective,
+    pub effective: EffectiveConfig,
 }
 
-/// Difference between two configurations in one key.
+/// A key that differs between two configurations.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Difference {
-    /// Full name of the key; `listeners.KIND.NAME` for an added or removed listener.
+pub struct SettingChange {
+    /// The key's full name, or `listeners.KIND.NAME` for an added or removed listener.
     pub name: String,
     /// True if a running broker applies the new value.
     pub is_live: bool,
-    /// Old and new value as TOML, without secrets.
+    /// Describes the old and new values as TOML, with secrets hidden.
     pub says: String,
 }
 
-/// Values of all layers, before the checks that combine keys.
+/// The merged values from all layers, before cross-key validation.
 #[derive(Clone, Copy)]
-struct Loaded<'a> {
+struct MergedConfig<'a> {
     tables: &'a Tables,
     listeners: &'a [Listener],
-    /// Origins, for messages, and the definitions of queues, logs and bridges.
-    effective: &'a Effective,
+    /// Value origins for diagnostics, and the queue, log and bridge definitions.
+    effective: &'a EffectiveConfig,
 }
 
-impl Loaded<'_> {
+impl MergedConfig<'_> {
     fn fault(self, problems: &mut Problems, key: &str, says: impl Into<Diagnostic>) {
         problems.fault(&self.effective.origin(key), key, says);
     }
@@ -159,11 +158,11 @@ impl Loaded<'_> {
     }
 }
 
-/// Loads the configuration: the defaults, the file with its included files, the environment, the command line.
+/// Loads the configuration by layering the defaults, the file and its includes, the environment and the command line.
 /// `environment` must include [`HOSTNAME`].
 ///
 /// # Errors
-/// All faults, each in one line with its place.
+/// Returns every error found, one per line with its location.
 pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn Machine) -> Result<Settings, Faults> {
     let used = RefCell::default();
     let read = |node_name: &str| {
@@ -171,7 +170,7 @@ pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn
         variables.insert(NODE_NAME.to_owned(), node_name.to_owned());
         let mut problems = Problems::default();
         let layers = layers::read(flags, Scope { variables: &variables, machine, used: &used }, &mut problems);
-        (Effective::new(layers, &mut problems), problems)
+        (EffectiveConfig::new(layers, &mut problems), problems)
     };
     // Files can refer to the node name, which any layer can set, so a first pass finds that name.
     let host_name = environment.get(HOSTNAME).cloned().unwrap_or_default();
@@ -180,7 +179,7 @@ pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn
     let (effective, mut problems) = read(&node_name);
     let tables = effective.tables();
     let listeners = effective.enabled_listeners();
-    let loaded = Loaded { tables: &tables, listeners: &listeners, effective: &effective };
+    let loaded = MergedConfig { tables: &tables, listeners: &listeners, effective: &effective };
     checks::run_local(loaded, machine, &mut problems);
     // These checks would report the settings of a misspelled table as missing.
     if !problems.has_unknown_table {
@@ -216,34 +215,34 @@ pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn
 }
 
 impl Settings {
-    /// Returns the number of listeners whose addresses come from a file.
+    /// Returns the number of listeners whose addresses are set in a file.
     #[must_use]
-    pub fn listeners_of_file(&self) -> usize {
+    pub fn file_listener_count(&self) -> usize {
         let bind = |(transport, name)| self.effective.origin(&format!("{}.bind", table_of(transport, name)));
         self.effective.listeners().map(bind).filter(|origin| matches!(origin, Origin::File { .. })).count()
     }
 
-    /// Returns true if a password file, users or an authority are configured.
+    /// Returns true if a password file, users, JWT or a hook is configured.
     #[must_use]
-    pub fn asks_for_passwords(&self) -> bool {
+    pub fn has_authentication(&self) -> bool {
         let access = &self.access;
         access.files.has_users() || !access.users.is_empty() || access.jwt.is_some() || access.hook.is_some()
     }
 
     /// Returns true if the configuration sets `access.allow_anonymous`.
     #[must_use]
-    pub fn says_allow_anonymous(&self) -> bool {
+    pub fn sets_allow_anonymous(&self) -> bool {
         self.effective.origin("access.allow_anonymous") != Origin::Default
     }
 
-    /// Returns true if `tcp.default` is the only listener and no layer sets its address.
+    /// Returns true if `tcp.default` is the only listener and its address was not set explicitly.
     #[must_use]
     pub fn has_default_listener(&self) -> bool {
         self.effective.listeners().eq([(Transport::Tcp, "default")])
             && self.effective.origin("listeners.tcp.default.bind") == Origin::Default
     }
 
-    /// Returns the default of a key that is derived from the available memory.
+    /// Returns a key's default if it is derived from the available memory.
     fn memory_default(&self, key: &str) -> Option<u64> {
         match key {
             "node.memory_limit" => Some((self.broker.node.memory_bytes_max * MEMORY_PER_BUDGET_BYTE) as u64),
@@ -253,8 +252,8 @@ impl Settings {
         }
     }
 
-    /// Returns the change of one key, which has `entry` in `new`. A key also changes if its derived default does.
-    fn key_difference(&self, new: &Self, name: String, entry: &Entry) -> Option<Difference> {
+    /// Describes how a key changed, given its `entry` in `new`. A change in its derived default also counts.
+    fn key_difference(&self, new: &Self, name: String, entry: &Entry) -> Option<SettingChange> {
         let before = self.effective.get(&name)?;
         let change = if before.has_value(entry.value.as_ref()) {
             let (from, to) =
@@ -265,13 +264,13 @@ impl Settings {
             format!("changed from {} to {}", shown(before), shown(entry))
         };
         let note = entry.key.reload_note.map(|note| format!("; {note}")).unwrap_or_default();
-        Some(Difference { name, is_live: entry.key.is_live, says: change + &note })
+        Some(SettingChange { name, is_live: entry.key.is_live, says: change + &note })
     }
 
-    /// Returns the differences between this configuration and a new configuration. Definitions are not
-    /// compared, and neither are certificates with unchanged paths.
+    /// Returns the differences between this configuration and `new`. Definitions are not compared, and neither are
+    /// certificates with unchanged paths.
     #[must_use]
-    pub fn differences(&self, new: &Self) -> Vec<Difference> {
+    pub fn differences(&self, new: &Self) -> Vec<SettingChange> {
         let mut differences: Vec<_> =
             new.effective.entries().filter_map(|(name, entry)| self.key_difference(new, name, entry)).collect();
         let old = &self.effective;
@@ -280,14 +279,14 @@ impl Settings {
         for (those, others, says) in listeners {
             for (transport, name) in those.listeners().filter(|it| !others.listeners().any(|other| other == *it)) {
                 let name = table_of(transport, name);
-                differences.push(Difference { name, is_live: true, says: says.to_owned() });
+                differences.push(SettingChange { name, is_live: true, says: says.to_owned() });
             }
         }
         differences
     }
 }
 
-fn access(Loaded { tables, listeners, .. }: Loaded<'_>) -> Access {
+fn access(MergedConfig { tables, listeners, .. }: MergedConfig<'_>) -> Access {
     Access {
         allow_anonymous: allows_anonymous(tables),
         files: access_files(tables),
@@ -309,7 +308,7 @@ fn access_files(tables: &Tables) -> AccessFiles {
     }
 }
 
-/// Returns true if the configuration has users, or an authority that can admit clients.
+/// Returns true if users or an external authenticator (JWT or a hook) are configured.
 fn has_logins(tables: &Tables) -> bool {
     let has_users = !tables.access.users.is_empty() || access_files(tables).has_users();
     has_users || login::jwt(&tables.jwt).is_some() || tables.hook.url.is_some()
@@ -325,7 +324,7 @@ fn by_topic<P: Copy>(lists: [(&Filters, P); 3]) -> Vec<(String, P)> {
     pairs.collect()
 }
 
-fn broker(Loaded { tables, listeners, .. }: Loaded<'_>, machine: &dyn Machine) -> Options {
+fn broker(MergedConfig { tables, listeners, .. }: MergedConfig<'_>, machine: &dyn Machine) -> Options {
     let Tables { node, access, mqtt, sessions, storage, devices, .. } = tables;
     let mut options = Options {
         listeners: listeners.iter().flat_map(listeners::options).collect(),
@@ -350,7 +349,7 @@ fn broker(Loaded { tables, listeners, .. }: Loaded<'_>, machine: &dyn Machine) -
         complex_filters_max: to_usize(*sessions.max_complex_filters),
         queue_qos0: sessions.queue_qos0,
         dialect: if mqtt.emqx_queues { Dialect::Emqx } else { Dialect::Standard },
-        overlap: if mqtt.allow_duplicate_messages { Overlap::CopyEach } else { Overlap::OneCopy },
+        overlap: if mqtt.allow_duplicate_messages { OverlapPolicy::CopyEach } else { OverlapPolicy::OneCopy },
         share: match sessions.share_strategy {
             Share::RoundRobin => ShareStrategy::RoundRobin,
             Share::Sticky => ShareStrategy::StickyByPublisher,
@@ -396,7 +395,7 @@ fn cluster(Tables { cluster, node, .. }: &Tables) -> ClusterOptions {
         addresses: optional(&cluster.advertise).unwrap_or_default(),
         seeds,
         is_witness: cluster.witness,
-        is_wan: cluster.network == Links::Wan,
+        is_wan: cluster.network == NetworkType::Wan,
         has_five_voters: *cluster.voters == 5,
         is_first: false, // the broker knows
         redundancy: Redundancy {
@@ -441,21 +440,21 @@ fn data(Tables { storage, sessions, .. }: &Tables, machine: &dyn Machine) -> Opt
     Some(DataOptions { directory, store })
 }
 
-/// Returns the default limit of the disk: 4 GiB, or half of the free space if that is less. Existing files in the
-/// folder count as free space, so the limit is the same at the next start. The limit is never below the size of these
-/// files: messages are not evicted because another program has filled the disk.
+/// Returns the default disk limit: 4 GiB, or half of the free space if that is less. Existing files in the directory
+/// count as free space, so the limit stays the same across restarts. The limit is never less than the size of those
+/// files, so messages are not evicted just because another program filled the disk.
 #[must_use]
 pub fn disk_bytes(machine: &dyn Machine, folder: &Path) -> u64 {
     let used = machine.used_bytes(folder);
     let Some(free) = machine.free_bytes(folder) else { return DISK_BYTES.max(used.saturating_mul(2)) };
     let half = used.saturating_add(free) / 2;
-    // Logs give up their oldest records to keep an eighth of the limit free.
+    // Logs discard their oldest records to keep an eighth of the limit free.
     let for_logs = used.div_ceil(7).min(machine.log_bytes(folder));
     let kept = used.saturating_add((used / 2).min(free / 4 * 3).max(for_logs));
     half.clamp(storage::BUDGET_BYTES_MIN, DISK_BYTES).max(kept)
 }
 
-// The types of the keys bound the numbers. If a type of this machine is smaller, its maximum means no bound.
+// The key types already bound these numbers. If the target type is narrower, saturating at its maximum means no limit.
 
 fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)

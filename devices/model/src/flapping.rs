@@ -1,7 +1,8 @@
-//! Protection against two devices with one client identifier, which would disconnect each other for ever.
+//! Stops two devices that share a client identifier from disconnecting each other forever.
 //!
-//! After five takeovers between different addresses in a minute, the connected device stays and the other one waits.
-//! The wait doubles while the contest goes on. A device whose old connection is dead is delayed by one wait at most.
+//! After five takeovers between different addresses within a minute, the connected device keeps its connection and the
+//! other must wait. The wait doubles for as long as the conflict continues. A device whose old connection is dead is
+//! delayed by at most one wait.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -9,10 +10,10 @@ use crate::limits::{CONTESTS_MAX, FLAPPING_TAKEOVERS, FLAPPING_WAIT_MS, FLAPPING
 
 /// Recent takeovers of one client identifier.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Contest {
-    /// Addresses of the connected device and of the other one.
+pub struct TakeoverConflict {
+    /// Addresses of the connected device and its competitor.
     pub addresses: (IpAddr, IpAddr),
-    /// End of the wait; 0 before the first wait.
+    /// When the current wait ends, or 0 before the first wait.
     pub until_ms: u64,
     wait_ms: u64,
     /// Times of the takeovers since the last wait.
@@ -20,15 +21,15 @@ pub struct Contest {
     last_ms: u64,
 }
 
-/// Contests by client identifier. Times are in milliseconds of a monotonic clock.
+/// Tracks takeover conflicts by client identifier. Times are monotonic, in milliseconds.
 #[derive(Debug, Default)]
-pub struct Flapping {
-    contests: BTreeMap<Box<str>, Contest>,
+pub struct FlappingDetector {
+    contests: BTreeMap<Box<str>, TakeoverConflict>,
     tidied_ms: u64,
 }
 
-impl Flapping {
-    /// Returns true if a client from `newcomer` may take over the connection from `holder`, and counts the takeover.
+impl FlappingDetector {
+    /// Returns true if a client at `newcomer` may take over the connection from `holder`, and records the takeover.
     pub fn allows(&mut self, now_ms: u64, id: &str, holder: IpAddr, newcomer: IpAddr) -> bool {
         if holder == newcomer {
             return true;
@@ -41,7 +42,7 @@ impl Flapping {
             return true;
         }
         let addresses = (holder, newcomer);
-        let fresh = || Contest { addresses, until_ms: 0, wait_ms: 0, takeovers: Vec::new(), last_ms: now_ms };
+        let fresh = || TakeoverConflict { addresses, until_ms: 0, wait_ms: 0, takeovers: Vec::new(), last_ms: now_ms };
         let contest = self.contests.entry(id.into()).or_insert_with(fresh);
         if contest.is_over(now_ms) {
             *contest = fresh();
@@ -52,7 +53,7 @@ impl Flapping {
             return false;
         }
         contest.takeovers.retain(|at_ms| now_ms < at_ms + FLAPPING_WINDOW_MS);
-        // After a wait, the other device gets one turn, in case the holder is dead.
+        // After a wait, the other device is allowed one takeover, in case the holder is dead.
         if contest.takeovers.len() < if contest.wait_ms == 0 { FLAPPING_TAKEOVERS } else { 1 } {
             contest.takeovers.push(now_ms);
             return true;
@@ -63,14 +64,14 @@ impl Flapping {
         false
     }
 
-    /// Returns the contests in which a device has had to wait.
-    pub fn contests(&self, now_ms: u64) -> impl Iterator<Item = (&str, &Contest)> {
+    /// Returns the ongoing conflicts in which a device has been made to wait.
+    pub fn contests(&self, now_ms: u64) -> impl Iterator<Item = (&str, &TakeoverConflict)> {
         let all = self.contests.iter().map(|(id, contest)| (&**id, contest));
         all.filter(move |(_, contest)| contest.wait_ms > 0 && !contest.is_over(now_ms))
     }
 }
 
-impl Contest {
+impl TakeoverConflict {
     fn is_over(&self, now_ms: u64) -> bool {
         now_ms >= self.last_ms.max(self.until_ms) + FLAPPING_WINDOW_MS
     }
@@ -80,11 +81,11 @@ impl Contest {
 mod tests {
     use super::*;
 
-    /// Two devices that connect again a second after each refusal or takeover.
+    /// Simulates two devices that reconnect one second after each rejection or takeover.
     #[test]
-    fn the_wait_of_a_clone_doubles_to_five_minutes_and_is_forgotten_when_the_clone_is_gone() {
+    fn clone_backoff_doubles_to_five_minutes_then_resets() {
         let mut addresses = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse::<IpAddr>().unwrap());
-        let mut flapping = Flapping::default();
+        let mut flapping = FlappingDetector::default();
         let mut turns = Vec::new();
         for second in 0..1_000 {
             if flapping.allows(second * 1_000, "pump", addresses[0], addresses[1]) {
@@ -100,9 +101,9 @@ mod tests {
     }
 
     #[test]
-    fn a_device_that_moves_now_and_then_or_stays_at_its_address_never_waits() {
+    fn infrequent_or_same_address_takeovers_are_allowed() {
         let [a, b] = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse::<IpAddr>().unwrap());
-        let mut flapping = Flapping::default();
+        let mut flapping = FlappingDetector::default();
         assert!((0..100).all(|turn| flapping.allows(turn * 13_000, "van", a, b)));
         assert!((0..100).all(|_| flapping.allows(1_300_000, "pump", a, a)));
     }

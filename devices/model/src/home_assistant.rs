@@ -1,7 +1,7 @@
-//! Home Assistant's MQTT discovery: the topics of announcements, and the description of the announced device.
+//! Home Assistant MQTT discovery: parses announcement topics and the device descriptions that they carry.
 //!
-//! Source: "MQTT Discovery" in the documentation of Home Assistant's MQTT integration. The module reads no entities
-//! and knows only the default prefix. An empty retained payload withdraws an announcement.
+//! Source: "MQTT Discovery" in the documentation for Home Assistant's MQTT integration. This module ignores entities
+//! and supports only the default prefix. An empty retained payload withdraws an announcement.
 
 use serde_json::Value;
 
@@ -10,13 +10,13 @@ use crate::{
     sparkplug::label,
 };
 
-/// Start of all discovery topics.
+/// Prefix of all discovery topics.
 pub const TOPIC_PREFIX: &str = "homeassistant/";
 
-/// Topic of an announcement: `homeassistant/COMPONENT/[NODE/]OBJECT/config`.
+/// An announcement topic: `homeassistant/COMPONENT/[NODE/]OBJECT/config`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiscoveryTopic<'a> {
-    /// Kind of entity, such as `sensor`; `device` if a single message announces all entities of a device.
+    /// The entity type, such as `sensor`, or `device` if a single message announces all of a device's entities.
     pub component: &'a str,
     /// Optional level for structuring topics, often the name of the device.
     pub node: Option<&'a str>,
@@ -25,8 +25,8 @@ pub struct DiscoveryTopic<'a> {
 }
 
 impl<'a> DiscoveryTopic<'a> {
-    /// Parses the topic of an announcement. Returns `None` for all other topics, and for levels outside of
-    /// `[a-zA-Z0-9_-]+`: Home Assistant ignores such topics.
+    /// Parses an announcement topic. Returns `None` for any other topic, including those with a level that doesn't
+    /// match `[a-zA-Z0-9_-]+`, which Home Assistant ignores.
     pub fn parse(topic: &'a str) -> Option<Self> {
         let (component, rest) = topic.strip_prefix(TOPIC_PREFIX)?.strip_suffix("/config")?.split_once('/')?;
         let (node, object) = rest.split_once('/').map_or((None, rest), |(node, object)| (Some(node), object));
@@ -36,15 +36,16 @@ impl<'a> DiscoveryTopic<'a> {
     }
 }
 
-/// Device in an announcement. Texts are cut to [`crate::limits::LABEL_BYTES_MAX`] bytes.
+/// The device described in an announcement. Strings are truncated to [`crate::limits::LABEL_BYTES_MAX`] bytes.
 ///
-/// Firmware often describes the device in the first announcement only, and repeats just the identifiers in further
-/// announcements. A missing field therefore does not withdraw a known value.
+/// Firmware often describes the device only in the first announcement and repeats just the identifiers in later ones,
+/// so a missing field does not clear a known value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AnnouncedDevice {
-    /// The first [`ANNOUNCED_IDENTIFIERS_MAX`] of `identifiers` or `ids`. Empty if the device has only `connections`.
+    /// The first [`ANNOUNCED_IDENTIFIERS_MAX`] entries of `identifiers` or `ids`. Empty if the device has only
+    /// `connections`.
     pub identifiers: Vec<String>,
-    /// `name` of the device, not of the entity.
+    /// The device's `name`, as opposed to the entity's.
     pub name: Option<String>,
     /// `manufacturer` or `mf`.
     pub manufacturer: Option<String>,
@@ -55,8 +56,8 @@ pub struct AnnouncedDevice {
 }
 
 impl AnnouncedDevice {
-    /// Reads the object `device` or `dev` of a payload, and skips fields of a wrong type. Returns `None` if the payload
-    /// is not JSON, has no device, or exceeds [`ANNOUNCEMENT_BYTES_MAX`] bytes.
+    /// Parses the `device` or `dev` object in a payload, skipping fields of the wrong type. Returns `None` if the
+    /// payload is not JSON, has no device, or exceeds [`ANNOUNCEMENT_BYTES_MAX`] bytes.
     pub fn read(payload: &[u8]) -> Option<Self> {
         if payload.len() > ANNOUNCEMENT_BYTES_MAX {
             return None;
@@ -78,7 +79,7 @@ impl AnnouncedDevice {
     }
 }
 
-/// Returns a string or, as in Home Assistant, a number as text.
+/// Converts a value to a label. As in Home Assistant, numbers are accepted as well as strings.
 fn text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => label(text),
@@ -99,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn topics_have_an_optional_node() {
+    fn discovery_topic_node_is_optional() {
         let parts = |topic| DiscoveryTopic::parse(topic).map(|topic| (topic.component, topic.node, topic.object));
         assert_eq!(parts("homeassistant/sensor/t-1/config"), Some(("sensor", None, "t-1")));
         assert_eq!(parts("homeassistant/binary_sensor/n/config/config"), Some(("binary_sensor", Some("n"), "config")));
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn long_and_short_keys_mean_the_same() {
+    fn abbreviated_keys_match_full_keys() {
         let long = json!({ "identifiers": ["a"], "name": "N", "manufacturer": "F", "model": "M", "sw_version": "2" });
         let short = json!({ "ids": "a", "name": "N", "mf": "F", "mdl": "M", "sw": 2 });
         let [name, manufacturer, model, firmware] = ["N", "F", "M", "2"].map(|text| Some(text.to_owned()));
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_payloads_are_bounded_or_ignored() {
+    fn oversized_or_invalid_payloads_are_truncated_or_ignored() {
         let device = read(&json!({ "dev": { "ids": vec!["a"; 99], "name": "n".repeat(999), "mdl": [] } })).unwrap();
         assert_eq!((device.identifiers.len(), device.model), (ANNOUNCED_IDENTIFIERS_MAX, None));
         assert_eq!(device.name.unwrap().len(), LABEL_BYTES_MAX);

@@ -1,8 +1,9 @@
-//! Model of the device registry: pure functions and state machines, for which text and time are arguments.
+//! The device registry's model: pure functions and state machines that take their input and the time as arguments.
 //!
-//! - [`registration`], [`presence`] and [`claim`] are the rows and rules of the registry.
+//! - [`registration`], [`presence`] and [`claim`] define the registry's rows and rules.
 //! - [`flapping`] computes the delay for clones that compete for one identifier.
-//! - [`twin`] is AWS's device shadow. [`sparkplug`] and [`home_assistant`] read what devices say about themselves.
+//! - [`twin`] implements AWS device shadows. [`sparkplug`] and [`home_assistant`] parse the descriptions that devices
+//!   publish about themselves.
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 

@@ -1,7 +1,7 @@
-//! Presence of a device: a state with a number, and the row that stores the state.
+//! Device presence: a state with a sequence number, and the row that stores it.
 //!
-//! The number rises by one with each change between online and offline, and with nothing else. A connection that
-//! replaces another one changes only the details.
+//! The number is incremented only on transitions between online and offline. When one connection replaces another, only
+//! the details change.
 //!
 //! ```text
 //! row   numbers (LEB128): version 1, number, 1 if online, since, first seen, last seen, node, protocol level, port;
@@ -16,43 +16,43 @@ use serde_json::json;
 
 const VERSION: u64 = 1;
 const SUFFIX: &str = "/presence";
-/// Characters that a level of a topic cannot contain, with their escapes.
+/// Characters that must be escaped in a topic level, and their escapes.
 const ESCAPES: [(&str, &str); 4] = [("%", "%25"), ("/", "%2F"), ("+", "%2B"), ("#", "%23")];
 
-/// Connection of a device.
+/// Details of a device's connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Link {
-    /// Node of the connection; 0 outside of a cluster.
+    /// The node that the device is connected to, or 0 outside a cluster.
     pub node: u64,
-    /// Network address.
+    /// The device's network address, if it has one.
     pub address: Option<SocketAddr>,
-    /// Protocol level of MQTT: 3, 4 or 5.
+    /// MQTT protocol level: 3, 4 or 5.
     pub level: u8,
-    /// User name.
+    /// The username that the device connected with, if any.
     pub user: Option<String>,
 }
 
-/// Presence of a device. Times are in milliseconds since 1970.
+/// A device's presence. Times are in Unix milliseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Presence {
-    /// Number of changes so far.
+    /// Number of transitions between online and offline so far.
     pub number: u64,
-    /// True while the device counts as connected.
+    /// True while the device is considered connected.
     pub is_online: bool,
-    /// Time of the last change.
+    /// Time of the last transition.
     pub since_unix_ms: u64,
     /// Time of the first connection.
     pub first_seen_unix_ms: u64,
-    /// End of the last connection, or the beginning of the present one.
+    /// When the last connection ended, or when the current one began.
     pub last_seen_unix_ms: u64,
-    /// Present or last connection.
+    /// The current or most recent connection.
     pub link: Link,
-    /// Reason for the end of the last connection; empty while the device is online.
+    /// Why the last connection ended. Empty while the device is online.
     pub reason: String,
 }
 
 impl Presence {
-    /// Records a new connection. Returns true if the number has changed.
+    /// Records a new connection. Returns true if the device was offline.
     pub fn connect(&mut self, unix_ms: u64, link: Link) -> bool {
         if self.number == 0 {
             self.first_seen_unix_ms = unix_ms;
@@ -63,7 +63,7 @@ impl Presence {
         self.turn(true, unix_ms)
     }
 
-    /// Records that the device has been gone since `unix_ms`. Returns true if the number has changed.
+    /// Records that the device has been offline since `unix_ms`. Returns true if it was online.
     pub fn disconnect(&mut self, unix_ms: u64, reason: &str) -> bool {
         if self.is_online {
             self.last_seen_unix_ms = self.last_seen_unix_ms.max(unix_ms);
@@ -110,7 +110,7 @@ impl Presence {
         row.0
     }
 
-    /// Decodes a row; `None` if the row is invalid.
+    /// Decodes a row, or returns `None` if it is invalid.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut row = Reader(bytes);
@@ -125,7 +125,8 @@ impl Presence {
         let port = row.number()?.try_into().ok()?;
         let ip = row.bytes()?;
         let ip = <[u8; 4]>::try_from(ip).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(ip).map(IpAddr::from));
-        let link = Link { node, address: ip.ok().map(|ip| SocketAddr::new(ip, port)), level, user: row.text_if_any()? };
+        let link =
+            Link { node, address: ip.ok().map(|ip| SocketAddr::new(ip, port)), level, user: row.optional_text()? };
         Some(Self {
             number,
             is_online,
@@ -138,7 +139,7 @@ impl Presence {
     }
 }
 
-/// Returns the topic of a device's presence. `%`, `/`, `+` and `#` in the identifier are escaped as in a URL.
+/// Returns a device's presence topic. `%`, `/`, `+` and `#` in the identifier are percent-encoded.
 #[must_use]
 pub fn topic(id: &str) -> String {
     if !id.contains(['%', '/', '+', '#']) {
@@ -148,9 +149,9 @@ pub fn topic(id: &str) -> String {
     [DEVICE, &level, SUFFIX].concat()
 }
 
-/// Returns the identifier in the second level of a topic or filter; `None` if that level is a wildcard.
+/// Returns the identifier in the second level of a topic or filter, or `None` if that level is a wildcard.
 #[must_use]
-pub fn id_in(filter: &str) -> Option<String> {
+pub fn parse_device_id(filter: &str) -> Option<String> {
     let level = filter.strip_prefix(DEVICE)?.split('/').next().filter(|level| !["+", "#"].contains(level))?;
     Some(ESCAPES.iter().rev().fold(level.to_owned(), |id, (plain, escape)| id.replace(escape, plain)))
 }
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_change_between_online_and_offline_gets_a_number() {
+    fn number_increments_only_on_state_transition() {
         let mut presence = Presence::default();
         assert!(presence.connect(10, link("10.0.0.1:1")));
         assert!(!presence.connect(21, link("[::1]:2")));
@@ -180,7 +181,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_row_goes_there_and_back(at: u64, address in "(10.0.0.1:80|\\[::1\\]:9|)", reason in ".{0,20}") {
+        fn presence_row_round_trips(at: u64, address in "(10.0.0.1:80|\\[::1\\]:9|)", reason in ".{0,20}") {
             let mut presence = Presence::default();
             presence.connect(at, link(&address));
             presence.disconnect(at, &reason);
@@ -190,11 +191,11 @@ mod tests {
         }
 
         #[test]
-        fn each_identifier_has_a_topic_of_its_own(id in "[a/+#%2F5B]{1,12}") {
+        fn identifier_round_trips_through_topic(id in "[a/+#%2F5B]{1,12}") {
             let topic = topic(&id);
             prop_assert!(primer_core::topic::check_topic(&topic).is_ok());
             prop_assert!(primer_core::topic::matches("$device/+/presence", &topic));
-            prop_assert_eq!(id_in(&topic), Some(id));
+            prop_assert_eq!(parse_device_id(&topic), Some(id));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Registration of a device: its secret, user, groups and tags.
+//! A device's registration: its secret, user, groups and tags.
 //!
 //! ```text
 //! row   numbers (LEB128): version 1, revision, time of creation, stage; with their lengths in front: SHA-256 of the
@@ -19,7 +19,7 @@ use crate::limits::{DEVICE_ID_BYTES_MAX, DEVICE_LABELS_MAX, DEVICE_TEXT_BYTES_MA
 
 const VERSION: u64 = 1;
 
-/// SHA-256 of a secret. A fast hash is enough, because the secrets are random.
+/// SHA-256 hash of a secret. A fast hash is sufficient because the secrets are random.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SecretHash(pub [u8; 32]);
 
@@ -36,44 +36,45 @@ impl SecretHash {
         self.0.ct_eq(&other.0).into()
     }
 
-    /// Returns the first 8 bytes, as the key of an index.
+    /// Returns the first 8 bytes, for use as an index key.
     #[must_use]
     pub fn prefix(&self) -> &[u8] {
         &self.0[..8]
     }
 }
 
-/// Progress of a device that has come by a claim.
+/// Provisioning stage of a device that registers through a claim.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Stage {
-    /// The device has logged in, or an operator has added the device. No claim can get its name.
+pub enum ProvisioningStage {
+    /// The device has logged in or was added by an operator. Its name can no longer be claimed.
     #[default]
     Active,
-    /// The device has asked, and waits for an operator.
+    /// The device has requested registration and is awaiting operator approval.
     Pending,
-    /// The device may have credentials, and has never used them. Its claim may be repeated.
+    /// The device is allowed credentials but has never used them. It may repeat its claim.
     Unused,
 }
 
-/// Registration of a device.
+/// A registered device.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Registration {
-    /// Random number whose lower half changes with the secret, the user and the groups. Logins of other
-    /// revisions are void.
+    /// A random number whose lower half changes whenever the secret, user or groups do. Logins from other revisions are
+    /// invalid.
     pub revision: u32,
-    /// Time of creation, in seconds since 1970.
+    /// Creation time, in Unix seconds.
     pub created_s: u64,
-    /// Progress of a claimed device.
-    pub stage: Stage,
-    /// Hash of the secret; `None` for a device that logs in otherwise.
+    /// Provisioning stage, for a device that registered through a claim.
+    pub stage: ProvisioningStage,
+    /// Hash of the secret, or `None` if the device authenticates some other way.
     pub secret: Option<SecretHash>,
-    /// User name that the device gets with its secret, or has to prove without one. The default is the identifier.
+    /// The username assigned to the device when it logs in with its secret or, if it has none, the one it must
+    /// authenticate as. Defaults to the identifier.
     pub user: Option<String>,
-    /// Key of the claim by which the device has come.
+    /// Key of the claim that the device registered with.
     pub claim: Option<String>,
-    /// Groups of the ACL file.
+    /// The ACL file groups that the device belongs to.
     pub groups: Vec<String>,
-    /// Notes of operators.
+    /// Free-form labels set by operators.
     pub tags: BTreeMap<String, String>,
 }
 
@@ -84,10 +85,10 @@ impl Registration {
         self.secret.is_some() || self.user.is_some()
     }
 
-    /// Checks the limits of the user, the groups and the tags.
+    /// Checks the user, groups and tags against their limits.
     ///
     /// # Errors
-    /// A limit is exceeded.
+    /// Fails if a limit is exceeded.
     pub fn check(&self) -> Result<(), Diagnostic> {
         if self.groups.len().max(self.tags.len()) > DEVICE_LABELS_MAX {
             return Err(
@@ -118,7 +119,7 @@ impl Registration {
         row.0
     }
 
-    /// Decodes a row. An invalid row yields a registration with which no client can log in.
+    /// Decodes a row. An invalid row yields a registration that no client can log in with.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Self {
         Self::try_decode(bytes).unwrap_or_else(|| Self { secret: Some(SecretHash([0; 32])), ..Self::default() })
@@ -130,20 +131,22 @@ impl Registration {
         let revision = row.number()?.try_into().ok()?;
         let created_s = row.number()?;
         let stage = row.number()?;
-        let stage = [Stage::Active, Stage::Pending, Stage::Unused].into_iter().find(|one| *one as u64 == stage)?;
+        let stage = [ProvisioningStage::Active, ProvisioningStage::Pending, ProvisioningStage::Unused]
+            .into_iter()
+            .find(|candidate| *candidate as u64 == stage)?;
         let secret = match row.bytes()? {
             [] => None,
             hash => Some(SecretHash(hash.try_into().ok()?)),
         };
-        let user = row.text_if_any()?;
-        let claim = row.text_if_any()?;
+        let user = row.optional_text()?;
+        let claim = row.optional_text()?;
         let groups = (0..row.number()?).map(|_| row.text().map(str::to_owned)).collect::<Option<_>>()?;
         let tags = (0..row.number()?).map(|_| Some((row.text()?.to_owned(), row.text()?.to_owned())));
         Some(Self { revision, created_s, stage, secret, user, claim, groups, tags: tags.collect::<Option<_>>()? })
     }
 }
 
-/// Returns true if the registry can have a device with this identifier.
+/// Returns true if `id` is a valid device identifier.
 #[must_use]
 pub fn is_id(id: &str) -> bool {
     is_text(id, DEVICE_ID_BYTES_MAX)
@@ -155,17 +158,17 @@ fn is_text(text: &str, bytes_max: usize) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use primer_access::device_secret::secret_of;
+    use primer_access::device_secret::format_secret;
 
     use super::*;
 
     #[test]
-    fn a_row_goes_there_and_back_and_a_damaged_row_admits_nobody() {
-        let secret = secret_of(&[7; 32]);
+    fn row_round_trips_and_corrupt_row_denies_login() {
+        let secret = format_secret(&[7; 32]);
         let registration = Registration {
             revision: u32::MAX,
             created_s: 1_800_000_000,
-            stage: Stage::Unused,
+            stage: ProvisioningStage::Unused,
             secret: Some(SecretHash::of(secret.as_bytes())),
             user: Some("pump".to_owned()),
             claim: Some("line-1".to_owned()),

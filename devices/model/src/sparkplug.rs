@@ -1,17 +1,18 @@
 //! Topics and payloads for a "Sparkplug Aware MQTT Server" (Eclipse Sparkplug 3.0, chapters 4, 6 and 10).
 //!
-//! The caller retains each non-empty birth unchanged under [`SparkplugTopic::certificate_topic`], and delivers an
-//! NDEATH with [`with_timestamp`]. The module reads no data messages and checks no sequence numbers.
+//! The caller retains each non-empty birth unchanged under [`SparkplugTopic::certificate_topic`], and applies
+//! [`with_timestamp`] to an NDEATH before delivering it. This module does not parse data messages or check sequence
+//! numbers.
 
 use primer_core::text;
 use prost::Message;
 
 use crate::limits::LABEL_BYTES_MAX;
 
-/// Start of all Sparkplug B topics.
+/// Prefix of all Sparkplug B topics.
 pub const TOPIC_PREFIX: &str = "spBv1.0/";
 
-/// Start of the topics of retained births.
+/// Prefix of the topics for retained births.
 pub const CERTIFICATE_PREFIX: &str = "$sparkplug/certificates/";
 
 /// Protobuf key of `Payload.timestamp`: field 1, varint.
@@ -20,28 +21,28 @@ const TIMESTAMP_KEY: u64 = 0x08;
 /// Protobuf key of `Payload.metrics`: field 2, length-delimited.
 const METRIC_KEY: u64 = 0x12;
 
-/// Sparkplug's number for the data type Boolean.
+/// Sparkplug's code for the Boolean data type.
 const BOOLEAN: u32 = 11;
 
-/// Change in the life of an edge node or a device.
+/// A lifecycle event of an edge node or device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lifecycle {
     /// NBIRTH or DBIRTH.
     Birth,
-    /// NDEATH or DDEATH. The death of an edge node is also the death of all devices of the node.
+    /// NDEATH or DDEATH. The death of an edge node implies the death of all its devices.
     Death,
 }
 
-/// Topic of a birth or a death: `spBv1.0/GROUP/TYPE/NODE[/DEVICE]`.
+/// A birth or death topic: `spBv1.0/GROUP/TYPE/NODE[/DEVICE]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SparkplugTopic<'a> {
     /// Group identifier.
     pub group: &'a str,
     /// Birth or death.
     pub lifecycle: Lifecycle,
-    /// Identifier of the edge node.
+    /// Edge node identifier.
     pub node: &'a str,
-    /// Identifier of the device; `None` for NBIRTH and NDEATH.
+    /// Device identifier, or `None` for NBIRTH and NDEATH.
     pub device: Option<&'a str>,
 }
 
@@ -62,7 +63,7 @@ impl<'a> SparkplugTopic<'a> {
         is_valid.then_some(Self { group, lifecycle, node, device })
     }
 
-    /// Returns the topic of the retained birth of the node or device, also for the topic of a death
+    /// Returns the topic under which the node's or device's birth is retained, even if this is a death topic
     /// (`tck-id-conformance-mqtt-aware-nbirth-mqtt-topic`, `tck-id-conformance-mqtt-aware-dbirth-mqtt-topic`).
     pub fn certificate_topic(&self) -> String {
         let Self { group, node, .. } = self;
@@ -73,26 +74,26 @@ impl<'a> SparkplugTopic<'a> {
     }
 }
 
-/// Facts in a birth or a death. Texts are cut to [`LABEL_BYTES_MAX`] bytes.
+/// Metadata from a birth or death message. Strings are truncated to [`LABEL_BYTES_MAX`] bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SparkplugFacts {
-    /// Metric `bdSeq`. An NDEATH ends only the session of the NBIRTH with the same number.
+pub struct SparkplugMetadata {
+    /// The `bdSeq` metric. An NDEATH only ends the session whose NBIRTH had the same number.
     pub bd_seq: Option<u64>,
     /// Metric `Properties/Hardware Make`.
     pub manufacturer: Option<String>,
     /// Metric `Properties/Hardware Model`.
     pub model: Option<String>,
-    /// Metric `Properties/FW Version` or `Properties/Firmware Version`; otherwise `Properties/FW` or
-    /// `Properties/OS Version`. The specification prescribes no name.
+    /// The `Properties/FW Version` or `Properties/Firmware Version` metric, falling back to `Properties/FW` or
+    /// `Properties/OS Version`. The specification doesn't prescribe a name.
     pub firmware: Option<String>,
 }
 
-impl SparkplugFacts {
-    /// Reads the facts of a payload, and skips unreadable metrics. Returns `None` if the payload is not protobuf.
+impl SparkplugMetadata {
+    /// Extracts the metadata from a payload, skipping malformed metrics. Returns `None` if the payload is not protobuf.
     pub fn read(mut payload: &[u8]) -> Option<Self> {
         let mut facts = Self::default();
         let mut fallback_firmware = None;
-        // Metrics are decoded singly: a birth can have a hundred thousand metrics.
+        // Decode metrics one at a time, since a birth can have a hundred thousand of them.
         while !payload.is_empty() {
             let (METRIC_KEY, content) = take_field(&mut payload)? else { continue };
             let Some(metric) = Metric::decode(content).ok().filter(|metric| !metric.is_null) else { continue };
@@ -111,8 +112,8 @@ impl SparkplugFacts {
     }
 }
 
-/// Returns the payload with `unix_ms` as the timestamp and all other bytes unchanged
-/// (`tck-id-conformance-mqtt-aware-ndeath-timestamp`). A missing timestamp is added at the start.
+/// Returns the payload with its timestamp set to `unix_ms` and all other bytes unchanged
+/// (`tck-id-conformance-mqtt-aware-ndeath-timestamp`). If there is no timestamp, one is prepended.
 ///
 /// Returns `None` if the payload is not protobuf; the caller then delivers the original.
 pub fn with_timestamp(mut payload: &[u8], unix_ms: u64) -> Option<Vec<u8>> {
@@ -132,9 +133,9 @@ pub fn with_timestamp(mut payload: &[u8], unix_ms: u64) -> Option<Vec<u8>> {
     Some(stamped)
 }
 
-/// Returns the topic and payload of the NCMD `Node Control/Rebirth`; `None` for an invalid identifier.
+/// Returns the topic and payload of a `Node Control/Rebirth` NCMD, or `None` if an identifier is invalid.
 ///
-/// The caller publishes the command with QoS 0 and without the retain flag. The edge node then repeats all births.
+/// The caller publishes the command at QoS 0 without the retain flag. The edge node then resends all its births.
 pub fn rebirth_command(group: &str, node: &str, now_unix_ms: u64) -> Option<(String, Vec<u8>)> {
     let timestamp = Some(now_unix_ms);
     let name = "Node Control/Rebirth".to_owned();
@@ -143,7 +144,7 @@ pub fn rebirth_command(group: &str, node: &str, now_unix_ms: u64) -> Option<(Str
     (is_identifier(group) && is_identifier(node)).then(|| (format!("{TOPIC_PREFIX}{group}/NCMD/{node}"), payload))
 }
 
-/// The used fields of Sparkplug's `Payload`.
+/// The fields of Sparkplug's `Payload` that are used here.
 #[derive(Message)]
 struct Payload {
     #[prost(uint64, optional, tag = "1")]
@@ -152,7 +153,7 @@ struct Payload {
     metrics: Vec<Metric>,
 }
 
-/// The used fields of Sparkplug's `Payload.Metric`.
+/// The fields of Sparkplug's `Payload.Metric` that are used here.
 #[derive(Message)]
 struct Metric {
     #[prost(string, tag = "1")]
@@ -173,7 +174,7 @@ struct Metric {
     string_value: Option<String>,
 }
 
-/// Returns a name or version from a device as clean text of bounded length; `None` for an empty text.
+/// Sanitizes and truncates a device-supplied name or version. Returns `None` if the result is empty.
 pub(crate) fn label(text: &str) -> Option<String> {
     let clean = text::cleaned(text.trim());
     clean.get(..clean.floor_char_boundary(LABEL_BYTES_MAX)).filter(|label| !label.is_empty()).map(str::to_owned)
@@ -183,8 +184,8 @@ fn is_identifier(level: &str) -> bool {
     !level.is_empty() && !level.contains(['/', '+', '#'])
 }
 
-/// Takes a protobuf field from the front, and returns the key and the content (empty for a varint). Decoding and
-/// encoding a whole payload with prost would lose unknown fields.
+/// Splits a protobuf field off the front and returns its key and content (empty for a varint). Round-tripping the whole
+/// payload through prost would lose unknown fields.
 fn take_field<'a>(bytes: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
     let key = take_varint(bytes).filter(|key| key >> 3 != 0)?;
     let length = match key & 7 {
@@ -219,7 +220,7 @@ mod tests {
     const BD_SEQ: &[u8] = b"\x12\x0b\x0a\x05bdSeq\x20\x04\x58\x03";
 
     #[test]
-    fn births_and_deaths_are_recognised() {
+    fn birth_and_death_topics_are_parsed() {
         for (topic, lifecycle, certificate) in [
             ("spBv1.0/g/NBIRTH/n", Lifecycle::Birth, "$sparkplug/certificates/spBv1.0/g/NBIRTH/n"),
             ("spBv1.0/g/NDEATH/n", Lifecycle::Death, "$sparkplug/certificates/spBv1.0/g/NBIRTH/n"),
@@ -235,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn facts_are_read_and_bounded() {
+    fn metadata_is_extracted_and_truncated() {
         let text = |name: &str, value: &str| Metric {
             name: format!("Properties/{name}"),
             string_value: Some(value.to_owned()),
@@ -245,13 +246,13 @@ mod tests {
         let payload = [BD_SEQ, &Payload { timestamp: Some(1), metrics }.encode_to_vec()].concat();
         let model = Some("€".repeat(42));
         let firmware = Some("1.2".to_owned());
-        let expected = SparkplugFacts { bd_seq: Some(3), manufacturer: None, model, firmware };
-        assert_eq!(SparkplugFacts::read(&payload), Some(expected));
-        assert_eq!(SparkplugFacts::read(b"\x12\x05ab"), None);
+        let expected = SparkplugMetadata { bd_seq: Some(3), manufacturer: None, model, firmware };
+        assert_eq!(SparkplugMetadata::read(&payload), Some(expected));
+        assert_eq!(SparkplugMetadata::read(b"\x12\x05ab"), None);
     }
 
     #[test]
-    fn only_the_timestamp_of_a_death_changes() {
+    fn with_timestamp_preserves_other_fields() {
         let old: &[u8] = b"\x08\x01";
         let new: &[u8] = b"\x08\xac\x02";
         let unknown: &[u8] = b"\x35abcd\x18\x80\x00";
@@ -267,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rebirth_is_a_true_boolean_without_a_sequence_number() {
+    fn rebirth_command_encodes_true_without_sequence_number() {
         let payload = b"\x08\x05\x12\x1c\x0a\x14Node Control/Rebirth\x18\x05\x20\x0b\x70\x01".to_vec();
         assert_eq!(rebirth_command("g", "n", 5), Some(("spBv1.0/g/NCMD/n".to_owned(), payload)));
         assert_eq!(rebirth_command("g", "n/d", 5), None);
@@ -275,10 +276,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn stamping_keeps_the_facts_of_any_bytes(tail in proptest::collection::vec(0..40_u8, 0..12), unix_ms: u64) {
+        fn with_timestamp_preserves_metadata_for_any_payload(tail in proptest::collection::vec(0..40_u8, 0..12), unix_ms: u64) {
             let payload = [BD_SEQ, &tail].concat();
             let stamped = with_timestamp(&payload, unix_ms);
-            prop_assert_eq!(stamped.and_then(|stamped| SparkplugFacts::read(&stamped)), SparkplugFacts::read(&payload));
+            prop_assert_eq!(stamped.and_then(|stamped| SparkplugMetadata::read(&stamped)), SparkplugMetadata::read(&payload));
         }
     }
 }

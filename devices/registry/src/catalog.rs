@@ -1,4 +1,4 @@
-//! Registered devices as definitions that a file can contain.
+//! Exposes registered devices as definitions that can be managed in a file.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,11 +7,12 @@ use std::{
 };
 
 use primer::internal::frontend::{
-    Author, Catalog, CatalogChanges, CatalogFuture, DefinitionKey, DefinitionKind, Definitions, parse_definition,
+    Catalog, CatalogChanges, CatalogFuture, DefinitionAuthor, DefinitionKey, DefinitionKind, Definitions,
+    parse_definition,
 };
 use primer_access::device_secret::looks_like_secret;
 use primer_broker::bridging::Bridging;
-use primer_devices::registration::{Registration, SecretHash, Stage};
+use primer_devices::registration::{ProvisioningStage, Registration, SecretHash};
 use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -26,7 +27,7 @@ use crate::{
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DeviceDefinition {
-    /// Secret that `primer device create` has printed. Only its hash is stored.
+    /// The secret printed by `primer device create`. Only its hash is stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     secret: Option<String>,
     /// SHA-256 of the secret, in hexadecimal. Without this or `secret`, an existing secret is kept.
@@ -64,7 +65,7 @@ impl DeviceDefinition {
         Self { secret: None, secret_hash: secret.map(hex), user, groups, tags }
     }
 
-    /// Returns `before` with the fields of this definition.
+    /// Applies this definition's fields to `before`.
     fn update(&self, before: Registration) -> Result<Registration, Diagnostic> {
         let secret = match (&self.secret, &self.secret_hash) {
             (None, None) => before.secret,
@@ -105,18 +106,24 @@ impl Catalog for DeviceCatalog {
         let mut all = Definitions::new();
         self.0.registry.table.for_each(|id, row| {
             let registration = Registration::decode(row);
-            if registration.stage != Stage::Pending {
+            if registration.stage != ProvisioningStage::Pending {
                 all.insert(DefinitionKind::Device.key(id), json!(DeviceDefinition::of(registration)));
             }
         });
         all
     }
 
-    fn resolve(&self, key: &DefinitionKey, wanted: &Value, _: Option<&Value>, _: Author) -> Result<Value, Diagnostic> {
+    fn resolve(
+        &self,
+        key: &DefinitionKey,
+        wanted: &Value,
+        _: Option<&Value>,
+        _: DefinitionAuthor,
+    ) -> Result<Value, Diagnostic> {
         let definition: DeviceDefinition = parse_definition(wanted)?;
         definition.check(&key.name)?;
-        // Whoever has asked for a pending ID must not inherit the definition.
-        let before = self.0.registry.get(&key.name).filter(|known| known.stage != Stage::Pending);
+        // Whoever requested a pending ID must not inherit the definition.
+        let before = self.0.registry.get(&key.name).filter(|known| known.stage != ProvisioningStage::Pending);
         Ok(json!(DeviceDefinition::of(definition.update(before.unwrap_or_default())?)))
     }
 
@@ -152,13 +159,13 @@ impl Catalog for DeviceCatalog {
                     let mut revoked = Registration { revision, created_s, ..Registration::default() };
                     return renew(&mut revoked, false).map(|_| Some(revoked));
                 };
-                let before = known.filter(|known| known.stage != Stage::Pending);
+                let before = known.filter(|known| known.stage != ProvisioningStage::Pending);
                 let base =
                     before.clone().unwrap_or_else(|| Registration { created_s: now_s, ..Registration::default() });
                 let mut after = parse_definition::<DeviceDefinition>(value)?.update(base)?;
                 // Changing only the tags does not disconnect the device.
                 if before.is_none_or(|before| after != Registration { tags: after.tags.clone(), ..before }) {
-                    after.stage = Stage::Active;
+                    after.stage = ProvisioningStage::Active;
                     renew(&mut after, false)?;
                 }
                 Ok::<_, Diagnostic>(Some(after))

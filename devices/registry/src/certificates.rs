@@ -1,11 +1,11 @@
-//! Certificates for devices that send a certificate signing request (RFC 2986) with their claim.
+//! Issues certificates to devices that send a certificate signing request (RFC 2986) with their claim.
 
 use std::{
     fmt,
     path::{Path, PathBuf},
 };
 
-use primer_broker::diagnostics::expiry::Expiry;
+use primer_broker::diagnostics::expiry::CertificateExpiry;
 use primer_diagnostic::{Diagnostic, Hint};
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -16,30 +16,30 @@ use x509_parser::{
     prelude::{FromDer, X509CertificationRequest},
 };
 
-/// Years for which a certificate is valid.
+/// Validity period of issued certificates, in years.
 const YEARS: u64 = 10;
 const YEAR_MS: u64 = 31_556_952_000;
 
-/// Error of a file of the certificate authority.
+/// An error loading one of the CA's files.
 #[derive(Debug, thiserror::Error)]
 #[error("failed to load device CA file {}: {why}", path.display())]
-pub struct AuthorityError {
-    /// Path of the file.
+pub struct CaLoadError {
+    /// The file that failed to load.
     pub path: PathBuf,
-    /// Fault, and its remedy.
+    /// What went wrong, with a hint if there is one.
     pub why: Diagnostic,
 }
 
-impl Hint for AuthorityError {
+impl Hint for CaLoadError {
     fn hint(&self) -> Option<String> {
         self.why.hint.clone()
     }
 }
 
-/// Authority that signs the certificates of devices.
+/// The CA that signs device certificates.
 pub struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
-    pub(crate) expiry: Expiry,
+    pub(crate) expiry: CertificateExpiry,
 }
 
 impl fmt::Debug for CertificateAuthority {
@@ -49,15 +49,15 @@ impl fmt::Debug for CertificateAuthority {
 }
 
 impl CertificateAuthority {
-    /// Reads a certificate and its private key (PKCS #8), both in PEM.
+    /// Loads a PEM certificate and its PEM private key (PKCS #8).
     ///
     /// # Errors
-    /// A file cannot be read or has no such content, or the files do not belong together.
-    pub fn load(certfile: &Path, keyfile: &Path) -> Result<Self, AuthorityError> {
+    /// Fails if a file cannot be read or lacks the expected content, or if the key does not match the certificate.
+    pub fn load(certfile: &Path, keyfile: &Path) -> Result<Self, CaLoadError> {
         let fault =
-            |path: &Path, why: &dyn fmt::Display| AuthorityError { path: path.to_owned(), why: why.to_string().into() };
+            |path: &Path, why: &dyn fmt::Display| CaLoadError { path: path.to_owned(), why: why.to_string().into() };
         let read = |path| std::fs::read_to_string(path).map_err(|error| fault(path, &error));
-        let key = KeyPair::from_pem(&read(keyfile)?).map_err(|_| AuthorityError {
+        let key = KeyPair::from_pem(&read(keyfile)?).map_err(|_| CaLoadError {
             path: keyfile.to_owned(),
             why: Diagnostic::new("no PKCS #8 private key found")
                 .with_hint(format!("convert the key with `openssl pkey -in {}`", keyfile.display())),
@@ -70,12 +70,13 @@ impl CertificateAuthority {
             return Err(fault(keyfile, &format_args!("private key does not match certificate {}", certfile.display())));
         }
         let issuer = Issuer::from_ca_cert_pem(&text, key).map_err(|error| fault(certfile, &error))?;
-        let expiry = Expiry::of_ca_bundle(certfile, &[pem.contents.as_slice().into()]).ok_or_else(no_certificate)?;
+        let expiry =
+            CertificateExpiry::of_ca_bundle(certfile, &[pem.contents.as_slice().into()]).ok_or_else(no_certificate)?;
         Ok(Self { issuer, expiry })
     }
 
-    /// Returns a client certificate in PEM, with `name` as its common name. Only the key comes from the request, and
-    /// is returned too.
+    /// Issues a PEM client certificate with `name` as its common name. Only the public key is taken from the request,
+    /// and it is also returned.
     pub(crate) fn sign(&self, request: &str, name: &str, unix_ms: u64) -> Result<(String, Vec<u8>), &'static str> {
         const WRONG: &str =
             "`csr` must be a PEM certificate request with a P-256, P-384, Ed25519 or RSA (2048+ bits) key";
@@ -90,7 +91,7 @@ impl CertificateAuthority {
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        // The default beginning is in 1975, which suits gateways that start without the time.
+        // The default start of validity is in 1975, which suits gateways that boot without knowing the time.
         params.not_after = date_time_ymd((1971 + unix_ms / YEAR_MS + YEARS).min(9_999) as i32, 1, 1);
         let certificate = params.signed_by(&key, &self.issuer).or(Err("failed to sign the device certificate"))?;
         Ok((certificate.pem(), key.subject_public_key_info()))

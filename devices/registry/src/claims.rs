@@ -1,4 +1,4 @@
-//! Devices that register themselves by a claim.
+//! Device self-registration using claims.
 
 use std::{net::IpAddr, ops::Bound, sync::Arc};
 
@@ -7,35 +7,35 @@ use primer::internal::frontend::KeyedTable;
 use primer_broker::devices::DeviceHost;
 use primer_devices::{
     claim::{Claim, ClaimError, ClaimRequest},
-    registration::{Registration, SecretHash, Stage},
+    registration::{ProvisioningStage, Registration, SecretHash},
 };
 use primer_diagnostic::Diagnostic;
 
 use crate::{
     certificates::CertificateAuthority,
-    presences::Presences,
+    presences::PresenceTracker,
     registry::{Registry, random, renew},
-    write_requests::Saver,
+    write_requests::SaveQueue,
 };
 
-/// Tag with the SHA-256 of the public key in a device's certificate request.
+/// Tag that holds the SHA-256 hash of the public key in a device's certificate request.
 const KEY_TAG: &str = "claim_key_sha256";
-/// Tag with the address from which a device has asked for approval.
+/// Tag that holds the address from which a device requested approval.
 const ADDRESS_TAG: &str = "claim_address";
 
 /// Claims by key.
 #[derive(Debug)]
 pub(crate) struct Claims {
     host: DeviceHost,
-    saver: Arc<Saver>,
+    saver: Arc<SaveQueue>,
     pub(crate) table: KeyedTable,
     pub(crate) authority: Option<CertificateAuthority>,
-    /// Held during a request, so that no claim exceeds its count.
+    /// Serializes requests, so that no claim exceeds its device limit.
     turn: Mutex<()>,
 }
 
 impl Claims {
-    pub(crate) fn new(host: &DeviceHost, saver: &Arc<Saver>, authority: Option<CertificateAuthority>) -> Self {
+    pub(crate) fn new(host: &DeviceHost, saver: &Arc<SaveQueue>, authority: Option<CertificateAuthority>) -> Self {
         let table = host.node().backend().keyed_table("devices/claims");
         let hurries = Arc::clone(saver);
         table.share(move |_, _, _| hurries.hurry());
@@ -46,18 +46,18 @@ impl Claims {
         self.table.get(key, |row| serde_json::from_slice(row).ok())
     }
 
-    /// Returns true if any claim has not ended.
-    pub(crate) fn is_any_open(&self) -> bool {
+    /// Returns true if any claim is unexpired.
+    pub(crate) fn has_unexpired_claim(&self) -> bool {
         let unix_ms = self.host.node().backend().clock().common_unix_ms();
         let is_open = |row: &[u8]| serde_json::from_slice(row).is_ok_and(|claim: Claim| unix_ms < claim.until_unix_ms);
         !self.table.scan(Bound::Unbounded, |_, row| !is_open(row))
     }
 
-    /// Registers the device of a request from `peer`. Returns its name, and its token or certificate.
+    /// Registers a device in response to a request from `peer`. Returns its name and its token or certificate.
     pub(crate) fn redeem(
         &self,
         registry: &Registry,
-        presences: &Presences,
+        presences: &PresenceTracker,
         peer: IpAddr,
         payload: &[u8],
     ) -> Result<(String, String), ClaimError> {
@@ -82,11 +82,11 @@ impl Claims {
         }
         let signed = request.csr.as_deref().map(|csr| self.sign(csr, &name, unix_ms)).transpose()?;
         let (certificate, key_hash) = signed.unzip();
-        // A certificate cannot be taken back, so the name stays with the first key.
+        // An issued certificate cannot be withdrawn, so the name stays bound to the first key.
         if known.as_ref().and_then(|known| known.tags.get(KEY_TAG)).is_some_and(|own| Some(own) != key_hash.as_ref()) {
             return Err(ClaimError::Taken);
         }
-        if stage == Stage::Pending && known.is_some() {
+        if stage == ProvisioningStage::Pending && known.is_some() {
             return Err(ClaimError::Pending);
         }
         registry.check_room().map_err(ClaimError::Failed)?;
@@ -94,20 +94,21 @@ impl Claims {
         let fresh = Registration { created_s, groups: claim.groups, claim: Some(key.clone()), ..Default::default() };
         let mut new = Registration { stage, secret: None, ..known.clone().unwrap_or(fresh) };
         new.tags.extend(key_hash.map(|hash| (KEY_TAG.to_owned(), hash)));
-        new.tags.extend((stage == Stage::Pending).then(|| (ADDRESS_TAG.to_owned(), peer.to_string())));
-        let secret = renew(&mut new, stage != Stage::Pending && certificate.is_none()).map_err(ClaimError::Failed)?;
+        new.tags.extend((stage == ProvisioningStage::Pending).then(|| (ADDRESS_TAG.to_owned(), peer.to_string())));
+        let secret = renew(&mut new, stage != ProvisioningStage::Pending && certificate.is_none())
+            .map_err(ClaimError::Failed)?;
         if secret.is_none() {
             new.user.get_or_insert_with(|| name.clone()); // protects the identifier
         }
         registry.update(&name, |present| if present == known { Ok(Some(new)) } else { Err(ClaimError::Taken) })?;
-        if stage == Stage::Pending {
+        if stage == ProvisioningStage::Pending {
             self.saver.hurry();
             return Err(ClaimError::Pending);
         }
         Ok((name, secret.or(certificate).unwrap_or_default()))
     }
 
-    /// Returns a certificate, and the hash of its key.
+    /// Returns a signed certificate and the hash of its public key.
     fn sign(&self, request: &str, name: &str, unix_ms: u64) -> Result<(String, String), ClaimError> {
         let Some(authority) = &self.authority else {
             let error = Diagnostic::new("certificate signing is not enabled on this broker");

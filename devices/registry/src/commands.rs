@@ -1,4 +1,4 @@
-//! Requests and answers of `$CONTROL/device/v1`. [`status`](crate::status) has the rows of the answers.
+//! Requests and responses for `$CONTROL/device/v1`. The response rows are defined in [`status`](crate::status).
 
 use std::collections::BTreeMap;
 

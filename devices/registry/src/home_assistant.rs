@@ -1,4 +1,4 @@
-//! Products that a device has announced by Home Assistant's discovery, read from the retained messages on demand.
+//! Products that a device has announced through Home Assistant discovery, read on demand from retained messages.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,8 @@ use primer_devices::home_assistant::{AnnouncedDevice, DiscoveryTopic, TOPIC_PREF
 
 use crate::status::Product;
 
-/// Returns the products of a device: those that its client has published, and those that have its identifier in the
-/// topic or among their own identifiers.
+/// Returns a device's products: those published by its client, and those that have its identifier in their topic or
+/// their list of identifiers.
 pub(crate) fn products(host: &DeviceHost, id: &str) -> Vec<Product> {
     let mut products: BTreeMap<Option<String>, Product> = BTreeMap::new();
     host.visit_retained(&format!("{TOPIC_PREFIX}#"), |retained| {
@@ -19,7 +19,7 @@ pub(crate) fn products(host: &DeviceHost, id: &str) -> Vec<Product> {
         if !names.chain(identifiers.iter().map(String::as_str)).any(|name| name == id) {
             return;
         }
-        // Most entities of a product repeat only its identifiers.
+        // Most of a product's entities repeat only its identifiers.
         let known = products.entry(identifiers.into_iter().next()).or_default();
         let fields = [&mut known.name, &mut known.manufacturer, &mut known.model, &mut known.firmware];
         fields

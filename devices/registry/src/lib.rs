@@ -1,15 +1,16 @@
-//! Device registry of the broker: presence, secrets, claims and twins.
+//! The broker's device registry: presence, secrets, claims and twins.
 //!
 #![doc = include_str!("../README.md")]
 //!
 //! # Inside
 //!
-//! The rules are pure functions in `primer-devices`. This crate keeps their rows in keyed tables of the node:
+//! The logic is implemented as pure functions in `primer-devices`. This crate stores the rows in the node's keyed
+//! tables:
 //!
-//! - `presences`: who is online, and the events that wait for their commit;
-//! - `registry`: secrets, groups and tags; `claims` and `certificates`: devices that register themselves;
-//! - `twins`, `sparkplug`, `home_assistant`: the conventions of others;
-//! - `service` answers the broker, and `handler` the commands of operators;
+//! - `presences`: which devices are online, and the events waiting to be committed;
+//! - `registry`: secrets, groups and tags; `claims` and `certificates`: self-registration;
+//! - `twins`, `sparkplug`, `home_assistant`: third-party conventions;
+//! - `service` handles calls from the broker, and `handler` handles operator commands;
 //! - `task` is the only writer to the store. The other modules reach it through `write_requests`.
 
 mod catalog;
@@ -37,7 +38,7 @@ use tokio::task::JoinHandle;
 use self::service::Service;
 pub use self::{
     catalog::DeviceDefinition,
-    certificates::{AuthorityError, CertificateAuthority},
+    certificates::{CaLoadError, CertificateAuthority},
     options::RegistryOptions,
 };
 
@@ -79,7 +80,7 @@ impl DeviceRegistry {
 
     /// Saves all changes. Call this after the last client has gone.
     pub async fn stop(&self) {
-        self.service.presences.note_alive();
+        self.service.presences.record_heartbeat();
         if !self.service.saver.durable().await {
             tracing::warn!("failed to save device registry during shutdown; recent changes may be lost");
         }

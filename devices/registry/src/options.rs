@@ -1,25 +1,24 @@
-//! Options of the registry.
+//! Registry configuration.
 
 use std::time::Duration;
 
 use primer_devices::limits::SHADOW_BYTES_DEFAULT;
 
-/// Options of the registry.
+/// Options for the device registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryOptions {
-    /// Number of unregistered clients that are remembered after their connections: those seen last.
+    /// Maximum number of unregistered clients to keep after they disconnect. The most recently seen are kept.
     pub remembered_max: usize,
-    /// Time that a device has to return after a restart of the broker, or the loss of its node, before it counts as
-    /// offline.
+    /// How long a device has to reconnect after a broker restart or the loss of its node before it is marked offline.
     pub grace: Duration,
-    /// Maximum size of a twin's state in bytes; `None` turns twins off.
+    /// Maximum size of a twin's state in bytes. `None` disables twins.
     pub twin_bytes_max: Option<usize>,
     /// True if the broker is a Sparkplug Aware MQTT Server.
     pub is_sparkplug_aware: bool,
 }
 
 impl RegistryOptions {
-    /// Size of a twin's state at AWS, in bytes.
+    /// AWS's size limit for a twin's state, in bytes.
     pub const TWIN_BYTES: usize = SHADOW_BYTES_DEFAULT;
 }
 

@@ -1,47 +1,49 @@
-//! Registered devices, and their logins.
+//! Registered devices and their authentication.
 
 use std::sync::Arc;
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 use primer::internal::{frontend::KeyedTable, storage::PackedMap};
-use primer_access::device_secret::{looks_like_secret, secret_of};
+use primer_access::device_secret::{format_secret, looks_like_secret};
 use primer_broker::{
     access::{Attempt, Credential, Denial, Grant, Identity, Issuer, ReasonCode},
     devices::{DeviceHost, DeviceLogin},
 };
-use primer_devices::registration::{Registration, SecretHash, Stage};
+use primer_devices::registration::{ProvisioningStage, Registration, SecretHash};
 use primer_diagnostic::Diagnostic;
 
-use crate::{limits::share, write_requests::Saver};
+use crate::{limits::share, write_requests::SaveQueue};
 
 const WRONG_SECRET: Denial = (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "invalid device ID or secret");
 
-/// Bits of a revision that stay until the device is removed. They tell it from a later device with its identifier.
+/// Revision bits that stay fixed until the device is removed. They distinguish it from a later device with the same
+/// identifier.
 const LASTING_BITS: u32 = 0xffff_0000;
 
-/// Data derived from the rows. Locked after the table.
+/// Indexes derived from the rows. Lock this after the table.
 #[derive(Debug, Default)]
-struct Index {
-    /// Identifiers by the beginnings of their secrets' hashes.
+struct RegistryIndex {
+    /// Device identifiers, keyed by secret hash prefix.
     by_secret: PackedMap,
-    /// Number of devices that wait for approval.
+    /// Number of devices awaiting approval.
     pending: usize,
-    /// Numbers of devices by claim.
+    /// Device counts per claim.
     claimed: HashMap<String, u64>,
-    /// Numbers of devices by user, for users that are not the identifiers of their devices.
+    /// Device counts per user, excluding devices whose user equals their identifier.
     users: HashMap<String, u64>,
-    /// Devices whose logins have become void, each with true if the device was removed. `None` during the start.
+    /// Devices whose logins were invalidated, each with a flag that is true if the device was removed. `None` during
+    /// startup.
     changed: Option<Vec<(Box<str>, bool)>>,
 }
 
-impl Index {
+impl RegistryIndex {
     fn change(&mut self, id: &str, before: Option<&Registration>, after: Option<&Registration>) {
         if let Some(before) = before {
             // Another device may have taken over the secret already.
             let own = before.secret.filter(|secret| self.by_secret.get(secret.prefix()) == Some(id.as_bytes()));
             own.map(|secret| self.by_secret.remove(secret.prefix()));
-            self.pending -= usize::from(before.stage == Stage::Pending);
+            self.pending -= usize::from(before.stage == ProvisioningStage::Pending);
             before.claim.iter().for_each(|key| *self.claimed.entry_ref(key).or_insert(1) -= 1);
             if let Some(user) = before.user.as_ref().filter(|user| *user != id)
                 && let Some(count @ 2..) = self.users.remove(user)
@@ -51,7 +53,7 @@ impl Index {
         }
         if let Some(after) = after {
             after.secret.iter().for_each(|secret| self.by_secret.insert(secret.prefix(), id.as_bytes()));
-            self.pending += usize::from(after.stage == Stage::Pending);
+            self.pending += usize::from(after.stage == ProvisioningStage::Pending);
             after.claim.iter().for_each(|key| *self.claimed.entry_ref(key).or_default() += 1);
             after.user.iter().filter(|user| *user != id).for_each(|user| *self.users.entry_ref(user).or_default() += 1);
         }
@@ -63,13 +65,13 @@ impl Index {
 pub(crate) struct Registry {
     host: DeviceHost,
     pub(crate) table: KeyedTable,
-    index: Arc<Mutex<Index>>,
+    index: Arc<Mutex<RegistryIndex>>,
 }
 
 impl Registry {
-    pub(crate) fn new(host: &DeviceHost, saver: &Arc<Saver>) -> Self {
+    pub(crate) fn new(host: &DeviceHost, saver: &Arc<SaveQueue>) -> Self {
         let table = host.node().backend().keyed_table("devices/registry");
-        let index = Arc::<Mutex<Index>>::default();
+        let index = Arc::<Mutex<RegistryIndex>>::default();
         let observed = Arc::clone(&index);
         let saver = Arc::clone(saver);
         table.share(move |id, before, after| {
@@ -77,7 +79,7 @@ impl Registry {
             let after = after.map(Registration::decode);
             let mut index = observed.lock();
             index.change(id, before.as_ref(), after.as_ref());
-            if before.map(|one| one.revision) != after.as_ref().map(|one| one.revision) {
+            if before.map(|row| row.revision) != after.as_ref().map(|row| row.revision) {
                 index.changed.iter_mut().for_each(|changed| changed.push((id.into(), after.is_none())));
             }
             saver.hurry();
@@ -90,17 +92,17 @@ impl Registry {
         self.table.get(id, |row| Some(Registration::decode(row)))
     }
 
-    /// Returns the number of devices that have come by a claim.
+    /// Returns the number of devices registered with a claim.
     pub(crate) fn claimed(&self, key: &str) -> u64 {
         self.index.lock().claimed.get(key).copied().unwrap_or(0)
     }
 
-    /// Returns the number of devices that wait for approval.
+    /// Returns the number of devices awaiting approval.
     pub(crate) fn pending(&self) -> usize {
         self.index.lock().pending
     }
 
-    /// Returns the device that has this secret, and its identifier.
+    /// Returns the registration and identifier of the device that has this secret.
     pub(crate) fn owner(&self, secret: &[u8]) -> Option<(Registration, Arc<str>)> {
         let hash = SecretHash::of(secret);
         let id: Arc<str> = std::str::from_utf8(self.index.lock().by_secret.get(hash.prefix())?).ok()?.into();
@@ -112,7 +114,7 @@ impl Registry {
         self.index.lock().users.contains_key(name)
     }
 
-    /// Checks that the memory and the disk have room for another device.
+    /// Checks that there is enough memory and disk space for another device.
     pub(crate) fn check_room(&self) -> Result<(), Diagnostic> {
         if self.table.bytes() >= share(&self.host.options(), 4) {
             return Err(Diagnostic::new("device registry is full (limited to 25% of the memory or disk limit)")
@@ -121,7 +123,7 @@ impl Registry {
         check_disk(&self.host)
     }
 
-    /// Replaces a registration with the result of `change`. Disconnects a client whose login has become void.
+    /// Replaces a registration with the result of `change`, and disconnects the client if that invalidates its login.
     pub(crate) fn update<E>(
         &self,
         id: &str,
@@ -138,28 +140,28 @@ impl Registry {
             Some(after.as_ref().map(Registration::encode))
         });
         if result.as_ref().is_ok_and(|after| after.as_ref().map(|after| after.revision) != revision) {
-            self.host.check_again(id);
+            self.host.recheck_client(id);
         }
         result
     }
 
-    /// Disconnects the clients whose logins other nodes have made void.
-    pub(crate) fn follow_cluster(&self) {
+    /// Disconnects clients whose logins were invalidated on other nodes.
+    pub(crate) fn apply_cluster_changes(&self) {
         let changed = self.index.lock().changed.replace(Vec::new());
         for (id, is_removed) in changed.into_iter().flatten() {
             if is_removed {
                 let host = self.host.clone();
                 primer::internal::system::spawn(async move {
                     host.end_session(&id).await; // first, because any other end would publish the will
-                    host.check_again(&id);
+                    host.recheck_client(&id);
                 });
             } else {
-                self.host.check_again(&id);
+                self.host.recheck_client(&id);
             }
         }
     }
 
-    /// Judges a login with a secret, which is the password or the user name.
+    /// Authenticates a device by its secret, which is sent as either the password or the username.
     pub(crate) fn log_in(&self, attempt: &Attempt<'_>) -> Option<Result<DeviceLogin, Denial>> {
         let token = attempt.username.filter(|name| looks_like_secret(name));
         let secret = token.map(str::as_bytes).or(attempt.password).unwrap_or_default();
@@ -168,11 +170,12 @@ impl Registry {
             return (is_device || looks_like_secret(attempt.client_id)).then_some(Err(WRONG_SECRET));
         }
         let Some((known, id)) = self.owner(secret) else {
-            // A password of the password file may have this shape. Nobody else is to see the secret of a device.
+            // A password from the password file may look like a device secret. Otherwise, don't fall through, because
+            // no other authenticator should see a device's secret.
             let is_of_user = token.is_none() && attempt.username.is_some_and(|name| self.host.knows_user(name));
             return (!is_of_user).then_some(Err(WRONG_SECRET));
         };
-        // A secret that was copied to a device with another name must not throw out its owner.
+        // A secret copied to a device with a different name must not disconnect its owner.
         if token.is_none() && attempt.client_id != &*id && attempt.username != Some(&id) {
             return Some(Err(WRONG_SECRET));
         }
@@ -187,7 +190,7 @@ impl Registry {
         Credential::new(move || current() == secret)
     }
 
-    /// Ties a login by secret to that secret. Adds the groups of a device that has proven its user name in another way.
+    /// Binds a secret-based login to that secret. For a device that authenticated some other way, adds its groups.
     pub(crate) fn admit(&self, identity: &mut Identity) -> Result<(), Denial> {
         if identity.grant.as_ref().is_some_and(|grant| grant.issuer == Issuer::Registry && grant.revision.is_some()) {
             identity.credential = identity.credential.clone().and(self.credential(&identity.client_id));
@@ -212,10 +215,10 @@ impl Registry {
         }
     }
 
-    /// Returns the identity of a device with its present groups; `None` if the device was removed since its login, has
-    /// another user, or has its rights from a token.
+    /// Returns a device's identity with its current groups. Returns `None` if the device was removed since it logged
+    /// in, has a different user, or gets its permissions from a token.
     pub(crate) fn present_identity(&self, identity: &Identity) -> Option<Identity> {
-        let known = self.get(&identity.client_id).filter(|known| is_its_user(known, identity))?;
+        let known = self.get(&identity.client_id).filter(|known| is_authenticated_as_device_user(known, identity))?;
         let grant =
             identity.grant.as_ref().filter(|grant| matches!(grant.issuer, Issuer::Registry | Issuer::Groups))?;
         if grant.revision? & LASTING_BITS != known.revision & LASTING_BITS {
@@ -227,18 +230,18 @@ impl Registry {
         Some(Identity { grant: Some(Arc::new(grant)), ..identity.clone() })
     }
 
-    /// Records that a device has used its credentials. Returns true if that was the first time.
-    pub(crate) fn note_use(&self, identity: &Identity) -> bool {
+    /// Records that a device has used its credentials. Returns true on first use.
+    pub(crate) fn record_credential_use(&self, identity: &Identity) -> bool {
         let Some(revision) = identity.grant.as_ref().and_then(|grant| grant.revision) else { return false };
         let activate = |known: Option<Registration>| {
-            let unused = known.filter(|known| (known.revision, known.stage) == (revision, Stage::Unused));
-            unused.map(|known| Some(Registration { stage: Stage::Active, ..known })).ok_or(())
+            let unused = known.filter(|known| (known.revision, known.stage) == (revision, ProvisioningStage::Unused));
+            unused.map(|known| Some(Registration { stage: ProvisioningStage::Active, ..known })).ok_or(())
         };
         self.update(&identity.client_id, activate).is_ok()
     }
 }
 
-/// Returns the names and groups of a device that has proven its secret.
+/// Returns the names and groups for a device that authenticated with its secret.
 pub(crate) fn login(id: Arc<str>, known: Registration) -> DeviceLogin {
     let mut grant = Grant::new(Issuer::Registry);
     grant.groups = known.groups;
@@ -247,22 +250,23 @@ pub(crate) fn login(id: Arc<str>, known: Registration) -> DeviceLogin {
     DeviceLogin { names: Some((id, user)), grant }
 }
 
-/// Returns true if a client has proven the user name of a device that has no secret.
+/// Returns true if the device has no secret and the client authenticated as its user.
 fn is_device(known: &Registration, identity: &Identity) -> bool {
-    known.secret.is_none() && is_its_user(known, identity)
+    known.secret.is_none() && is_authenticated_as_device_user(known, identity)
 }
 
-/// Returns true if a client has proven the user name of an approved device.
-fn is_its_user(known: &Registration, identity: &Identity) -> bool {
-    known.stage != Stage::Pending && identity.proven() == Some(known.user.as_deref().unwrap_or(&identity.client_id))
+/// Returns true if the device is approved and the client authenticated as its user.
+fn is_authenticated_as_device_user(known: &Registration, identity: &Identity) -> bool {
+    known.stage != ProvisioningStage::Pending
+        && identity.proven() == Some(known.user.as_deref().unwrap_or(&identity.client_id))
 }
 
-/// Checks that the disk takes changes.
+/// Checks that the disk is accepting writes.
 pub(crate) fn check_disk(host: &DeviceHost) -> Result<(), Diagnostic> {
     host.node().backend().storage().map_or(Ok(()), |storage| storage.admits().map_err(Diagnostic::from))
 }
 
-/// Returns random bytes of the system.
+/// Returns random bytes from the operating system.
 pub(crate) fn random() -> Result<[u8; 32], Diagnostic> {
     let mut bytes = [0; 32];
     primer::internal::system::fill_secret(&mut bytes)
@@ -270,14 +274,14 @@ pub(crate) fn random() -> Result<[u8; 32], Diagnostic> {
     Ok(bytes)
 }
 
-/// Makes all logins of a device void. With `has_secret`, the device gets a new secret, which is returned.
+/// Invalidates all of a device's logins. If `has_secret` is true, also generates and returns a new secret.
 pub(crate) fn renew(registration: &mut Registration, has_secret: bool) -> Result<Option<String>, Diagnostic> {
     let [a, b, c, d, ..] = random()?;
     let random_bits = u32::from_le_bytes([a, b, c, d]);
     let before = if registration.revision == 0 { random_bits } else { registration.revision };
     let step = 1 + random_bits % !LASTING_BITS; // never a whole turn, which would change nothing
     registration.revision = before & LASTING_BITS | before.wrapping_add(step) & !LASTING_BITS;
-    let secret = has_secret.then(random).transpose()?.map(|bytes| secret_of(&bytes));
+    let secret = has_secret.then(random).transpose()?.map(|bytes| format_secret(&bytes));
     secret.iter().for_each(|secret| registration.secret = Some(SecretHash::of(secret.as_bytes())));
     Ok(secret)
 }

@@ -1,4 +1,4 @@
-//! The parts of the registry, and their answers to the broker.
+//! Ties the registry's components together and handles calls from the broker.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use primer::internal::{cluster::Confirmation, frontend::RetainedPage};
 use primer_access::device_secret::looks_like_secret;
 use primer_broker::{
     access::{Attempt, Denial, Grant, Identity, ReasonCode, is_assigned},
-    devices::{Departure, DeviceHost, DeviceLogin, DeviceService, PublishDecision, Take, Totals},
+    devices::{Departure, DeviceHost, DeviceLogin, DeviceService, PublishDecision, RetainedVisitor, Totals},
 };
 use primer_core::{
     address::{DEVICE, PROVISION_REQUEST, PROVISION_RESPONSE, SHADOW},
@@ -16,7 +16,7 @@ use primer_core::{
 };
 use primer_devices::{
     claim::{self, ClaimError},
-    flapping::Flapping,
+    flapping::FlappingDetector,
     presence::Link,
     registration::is_id,
     sparkplug,
@@ -25,20 +25,20 @@ use primer_diagnostic::{Diagnostic, with_inline_hint};
 
 use crate::{
     certificates::CertificateAuthority, claims::Claims, limits::PROVISION_S, options::RegistryOptions,
-    presences::Presences, registry::Registry, sparkplug::Sparkplug, twins::Twins, write_requests::Saver,
+    presences::PresenceTracker, registry::Registry, sparkplug::Sparkplug, twins::Twins, write_requests::SaveQueue,
 };
 
-/// Maximum number of bytes of a user name in a presence row.
+/// Maximum length in bytes of a username in a presence row.
 const USER_BYTES_MAX: usize = 128;
 
 #[derive(Debug)]
 pub(crate) struct Service {
     pub(crate) host: DeviceHost,
-    pub(crate) saver: Arc<Saver>,
+    pub(crate) saver: Arc<SaveQueue>,
     pub(crate) registry: Registry,
-    pub(crate) presences: Presences,
+    pub(crate) presences: PresenceTracker,
     pub(crate) claims: Claims,
-    pub(crate) flapping: Mutex<Flapping>,
+    pub(crate) flapping: Mutex<FlappingDetector>,
     pub(crate) twins: Option<Twins>,
     pub(crate) sparkplug: Option<Sparkplug>,
 }
@@ -48,7 +48,7 @@ impl Service {
         let saver = Arc::default();
         Self {
             registry: Registry::new(&host, &saver),
-            presences: Presences::new(&host, &saver, options),
+            presences: PresenceTracker::new(&host, &saver, options),
             claims: Claims::new(&host, &saver, authority),
             flapping: Mutex::default(),
             twins: options.twin_bytes_max.map(|bytes_max| Twins::new(&host, &saver, bytes_max)),
@@ -58,21 +58,21 @@ impl Service {
         }
     }
 
-    /// Returns the beginnings of the topics that the service handles.
+    /// Returns the topic prefixes that the service handles.
     pub(crate) fn prefixes(&self) -> Vec<&'static str> {
         let of_sparkplug = self.sparkplug.iter().flat_map(|_| [sparkplug::TOPIC_PREFIX, sparkplug::CERTIFICATE_PREFIX]);
         let of_twins = self.twins.iter().map(|_| SHADOW);
         [DEVICE, PROVISION_REQUEST, PROVISION_RESPONSE].into_iter().chain(of_twins).chain(of_sparkplug).collect()
     }
 
-    /// Answers a request for credentials, once the registration is durable.
+    /// Handles a request for credentials, responding once the registration is durable.
     fn provision(&self, identity: &Identity, payload: &[u8]) -> PublishDecision {
         if let Err(why) = self.saver.admits(TenantId::NOBODY) {
             return PublishDecision::Refused(why);
         }
         let result = self.claims.redeem(&self.registry, &self.presences, identity.peer.ip(), payload);
         match &result {
-            Ok((name, _)) => self.host.note_change(identity, &format!("claim {name}")),
+            Ok((name, _)) => self.host.record_change(identity, &format!("claim {name}")),
             Err(error) => {
                 let error = with_inline_hint(&error.clone().into());
                 self.host.note_refusal(identity, &format_args!("device provisioning failed: {error}"));
@@ -94,7 +94,7 @@ impl Service {
             confirmed.confirm(Ok(()));
             Vec::new()
         };
-        // Strangers must not cause commits.
+        // Unauthenticated clients must not be able to trigger commits.
         if has_changed {
             self.saver.then(payload.len(), answer);
         } else {
@@ -103,7 +103,7 @@ impl Service {
         PublishDecision::Taken(confirmation)
     }
 
-    /// Returns true if the registry keeps the presence of a client.
+    /// Returns true if the registry tracks this client's presence.
     fn remembers(&self, client_id: &str) -> bool {
         let is_edge_node = self.sparkplug.is_some() && client_id.starts_with(sparkplug::TOPIC_PREFIX);
         is_id(client_id) && !is_assigned(client_id) && !is_edge_node
@@ -118,7 +118,7 @@ fn link(identity: &Identity, level: u8) -> Link {
 impl DeviceService for Service {
     fn log_in(&self, attempt: &Attempt<'_>) -> Option<Result<DeviceLogin, Denial>> {
         let is_stranger = attempt.username == Some(claim::USER) && attempt.password.is_none_or(<[u8]>::is_empty);
-        if is_stranger && self.claims.is_any_open() {
+        if is_stranger && self.claims.has_unexpired_claim() {
             let grant = Grant::to_provision(self.host.node().backend().clock().unix_ms() / 1_000 + PROVISION_S);
             return Some(Ok(DeviceLogin { names: None, grant }));
         }
@@ -136,7 +136,8 @@ impl DeviceService for Service {
     fn admit(&self, identity: &mut Identity) -> Result<(), Denial> {
         self.registry.admit(identity)?;
         let Link { address, user, .. } = link(identity, 0);
-        // A client of another user cannot take the session, and must not use up the takeovers of the device.
+        // A client with a different user cannot take over the session, so it must not use up the device's allowed
+        // takeovers.
         let holder = self.presences.holder(&identity.client_id).filter(|(_, holder)| *holder == user);
         let Some(((holder, _), address)) = holder.zip(address) else { return Ok(()) };
         match self.flapping.lock().allows(
@@ -154,7 +155,7 @@ impl DeviceService for Service {
         self.registry.may_stay(identity)
     }
 
-    fn login_of(&self, id: &str) -> Option<DeviceLogin> {
+    fn login_for_device(&self, id: &str) -> Option<DeviceLogin> {
         Some(crate::registry::login(id.into(), self.registry.get(id)?))
     }
 
@@ -163,7 +164,7 @@ impl DeviceService for Service {
     }
 
     fn handle_connect(&self, identity: &Identity, protocol_level: u8, totals: Totals) {
-        if self.registry.note_use(identity) {
+        if self.registry.record_credential_use(identity) {
             self.saver.hurry();
         }
         if self.remembers(&identity.client_id) {
@@ -197,7 +198,7 @@ impl DeviceService for Service {
             (.., Some(aware)) if topic.starts_with(sparkplug::TOPIC_PREFIX) => {
                 aware.handle_publish(&self.presences, by, by.map(|by| link(by, 0)).unwrap_or_default(), topic, payload)
             }
-            // Without claims, these are ordinary topics, which a bridge may take to a ThingsBoard.
+            // Without claims, these are ordinary topics that a bridge may forward to ThingsBoard.
             _ if topic.starts_with('/') && (topic != PROVISION_RESPONSE || self.claims.table.is_empty()) => {
                 PublishDecision::Pass(None)
             }
@@ -205,7 +206,13 @@ impl DeviceService for Service {
         }
     }
 
-    fn look_up(&self, filter: &str, after: Option<&str>, steps: &mut usize, take: &mut Take<'_>) -> RetainedPage {
+    fn look_up(
+        &self,
+        filter: &str,
+        after: Option<&str>,
+        steps: &mut usize,
+        take: &mut RetainedVisitor<'_>,
+    ) -> RetainedPage {
         match &self.twins {
             _ if filter.starts_with(DEVICE) => self.presences.look_up(filter, after, steps, take),
             Some(twins) if filter.starts_with("$aws/") => twins.look_up(filter, after, steps, take),

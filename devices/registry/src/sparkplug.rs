@@ -1,6 +1,6 @@
 //! Sparkplug Aware MQTT Server (Eclipse Sparkplug 3.0, section 10.1.4).
 //!
-//! Edge nodes and their devices are in the registry as `spBv1.0/GROUP/NODE` and `spBv1.0/GROUP/NODE/DEVICE`.
+//! Edge nodes and their devices appear in the registry as `spBv1.0/GROUP/NODE` and `spBv1.0/GROUP/NODE/DEVICE`.
 
 use std::{collections::BTreeSet, net::SocketAddr, ops::Bound, sync::Arc};
 
@@ -15,27 +15,27 @@ use primer_core::shares::TenantId;
 use primer_devices::{
     presence::Link,
     registration::is_id,
-    sparkplug::{self, Lifecycle, SparkplugFacts, SparkplugTopic, TOPIC_PREFIX},
+    sparkplug::{self, Lifecycle, SparkplugMetadata, SparkplugTopic, TOPIC_PREFIX},
 };
 
 use crate::{
-    presences::Presences,
+    presences::PresenceTracker,
     status::Product,
-    write_requests::{Continuation, Saver},
+    write_requests::{Continuation, SaveQueue},
 };
 
-/// Births and deaths of edge nodes and devices.
+/// Tracks the births and deaths of edge nodes and devices.
 #[derive(Debug)]
 pub(crate) struct Sparkplug {
     host: DeviceHost,
-    saver: Arc<Saver>,
-    /// `bdSeq` of the births whose certificates are not retained yet.
+    saver: Arc<SaveQueue>,
+    /// The `bdSeq` of each birth whose certificate has not been retained yet.
     born: Arc<Mutex<HashMap<String, Option<u64>>>>,
-    /// Edge nodes and devices by the connection that has published their births.
+    /// Edge nodes and devices, keyed by the connection that published their births.
     by_connection: Mutex<HashMap<Connection, BTreeSet<String>>>,
 }
 
-/// Name of a connection. All clients of a Unix socket have the same address.
+/// Identifies a connection. The address alone is not enough, because all clients on a Unix socket share one.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Connection {
     client_id: Arc<str>,
@@ -49,14 +49,14 @@ impl Connection {
 }
 
 impl Sparkplug {
-    pub(crate) fn new(host: &DeviceHost, saver: &Arc<Saver>) -> Self {
+    pub(crate) fn new(host: &DeviceHost, saver: &Arc<SaveQueue>) -> Self {
         Self { host: host.clone(), saver: Arc::clone(saver), born: Arc::default(), by_connection: Mutex::default() }
     }
 
-    /// Takes a publish below `spBv1.0/`. `link` is the connection of the publisher.
+    /// Handles a publish under `spBv1.0/`. `link` is the publisher's connection.
     pub(crate) fn handle_publish(
         &self,
-        presences: &Presences,
+        presences: &PresenceTracker,
         by: Option<&Identity>,
         link: Link,
         topic: &str,
@@ -65,13 +65,13 @@ impl Sparkplug {
         let Some(parsed) = SparkplugTopic::parse(topic) else { return PublishDecision::Pass(None) };
         let levels = [parsed.group, parsed.node].into_iter().chain(parsed.device);
         let id = format!("{TOPIC_PREFIX}{}", levels.collect::<Vec<_>>().join("/"));
-        let bd_seq = SparkplugFacts::read(payload).and_then(|facts| facts.bd_seq);
+        let bd_seq = SparkplugMetadata::read(payload).and_then(|facts| facts.bd_seq);
         if parsed.lifecycle == Lifecycle::Birth {
             let tenant = by.map_or(TenantId::NOBODY, Identity::tenant);
             if let Err(why) = self.saver.admits(tenant) {
                 return PublishDecision::Refused(why);
             }
-            if is_id(&id) && (presences.has_room_for(&link) || presences.get(&id).is_some()) {
+            if is_id(&id) && (presences.has_capacity_for(&link) || presences.get(&id).is_some()) {
                 if let Some(by) = by {
                     self.by_connection.lock().entry(Connection::of(by)).or_default().insert(id.clone());
                 }
@@ -84,34 +84,40 @@ impl Sparkplug {
             presences.end(&id, "DDEATH");
             return PublishDecision::Pass(None);
         }
-        // The will of an earlier connection may come after the next birth.
+        // An earlier connection's will may arrive after the next birth.
         let pending = self.born.lock().get(&id).copied();
         let born = pending.unwrap_or_else(|| self.facts(&id)?.bd_seq);
         if born.zip(bd_seq).is_none_or(|(born, dead)| born == dead) {
-            devices_of(presences, &id).iter().chain([&id]).for_each(|id| presences.end(id, "NDEATH"));
+            edge_node_devices(presences, &id).iter().chain([&id]).for_each(|id| presences.end(id, "NDEATH"));
         }
         PublishDecision::Pass(sparkplug::with_timestamp(payload, self.host.node().backend().clock().unix_ms()))
     }
 
-    /// Ends the edge nodes and devices that were born on a connection. Not each has a will that says so.
-    pub(crate) fn handle_disconnect(&self, presences: &Presences, identity: &Identity, departure: &Departure<'_>) {
+    /// Marks the edge nodes and devices born on a connection as disconnected, since not all of them have a will that
+    /// does so.
+    pub(crate) fn handle_disconnect(
+        &self,
+        presences: &PresenceTracker,
+        identity: &Identity,
+        departure: &Departure<'_>,
+    ) {
         let born = self.by_connection.lock().remove(&Connection::of(identity));
         for id in born.into_iter().flatten() {
-            // A later birth may have come on another connection.
+            // A later birth may have arrived on another connection.
             if presences.get(&id).is_some_and(|presence| presence.link.address == Some(identity.peer)) {
                 presences.disconnect(&id, Departure { totals: Totals::default(), ..*departure });
             }
         }
     }
 
-    /// Returns the product in the last birth of an edge node or a device.
+    /// Returns the product information from an edge node's or device's last birth.
     pub(crate) fn product(&self, id: &str) -> Option<Product> {
-        let SparkplugFacts { manufacturer, model, firmware, .. } = self.facts(id)?;
+        let SparkplugMetadata { manufacturer, model, firmware, .. } = self.facts(id)?;
         let topic = certificate_topic(id)?;
         Some(Product { name: None, manufacturer, model, firmware, topics: vec![topic] })
     }
 
-    /// Returns the command that makes an edge node repeat its births.
+    /// Returns the command that makes an edge node resend its births.
     pub(crate) fn rebirth(&self, id: &str) -> Option<Message> {
         let mut levels = id.strip_prefix(TOPIC_PREFIX).unwrap_or(id).split('/');
         let command =
@@ -138,16 +144,16 @@ impl Sparkplug {
         self.saver.add(tenant, bytes, Continuation { next, published: None });
     }
 
-    fn facts(&self, id: &str) -> Option<SparkplugFacts> {
-        // A birth can be large, so it is not read under the lock of the retained store.
+    fn facts(&self, id: &str) -> Option<SparkplugMetadata> {
+        // A birth can be large, so parse it outside the retained store's lock.
         let mut birth = None;
-        self.host.visit_retained(&certificate_topic(id)?, |one| birth = Some(one.message.clone()));
-        SparkplugFacts::read(birth?.payload())
+        self.host.visit_retained(&certificate_topic(id)?, |retained| birth = Some(retained.message.clone()));
+        SparkplugMetadata::read(birth?.payload())
     }
 }
 
-/// Returns the devices of an edge node; none for any other identifier.
-pub(crate) fn devices_of(presences: &Presences, id: &str) -> Vec<String> {
+/// Returns an edge node's devices, or nothing for any other identifier.
+pub(crate) fn edge_node_devices(presences: &PresenceTracker, id: &str) -> Vec<String> {
     let prefix = format!("{id}/");
     let mut all = Vec::new();
     if certificate_topic(id).is_some() {

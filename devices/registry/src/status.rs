@@ -1,4 +1,4 @@
-//! Answers of the commands about devices. Times are in milliseconds since 1970.
+//! Responses to device commands. Times are in Unix milliseconds.
 
 use std::collections::BTreeMap;
 

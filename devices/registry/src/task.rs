@@ -1,4 +1,4 @@
-//! The task of the registry: writes the tables to the store, publishes what has become durable, and keeps the time.
+//! The registry's background task: saves the tables, publishes what has become durable, and runs timers.
 
 use std::{sync::Arc, task::Poll, time::Duration};
 
@@ -6,7 +6,7 @@ use primer::{
     Message, Node,
     internal::{
         cluster::Confirmation,
-        frontend::{KeyedTable, Saving},
+        frontend::{KeyedTable, PendingSave},
     },
 };
 use primer_core::commit::Refused;
@@ -20,26 +20,26 @@ use crate::{
     write_requests::Continuation,
 };
 
-/// Interval of the search for expired twins, in milliseconds.
+/// Interval between scans for expired twins, in milliseconds.
 const TIDY_MS: u64 = 3_600_000;
 
-/// Limiter of the saves that nobody waits for.
+/// Rate-limits background saves.
 #[derive(Debug)]
 struct SaveLimiter {
-    /// Saves that may be made at once.
+    /// Number of saves that may be made immediately.
     credit: u64,
     credited_ms: u64,
     saved_ms: u64,
 }
 
 impl SaveLimiter {
-    /// Returns true if it is time for a save: of changed rows, or of the sign that the node still runs.
+    /// Returns true if it is time to save changed rows or a heartbeat.
     fn is_due(&mut self, now_ms: u64, interval_ms: u64, has_changes: bool, has_devices: bool) -> bool {
         if now_ms >= self.credited_ms + interval_ms {
             self.credit = (self.credit + 1).min(SAVE_BURST);
             self.credited_ms = now_ms;
         }
-        // After a power cut, the last save is the "last seen" of the connected devices.
+        // After a power failure, the time of the last save becomes the connected devices' "last seen" time.
         let owes_sign_of_life = has_devices && now_ms >= self.saved_ms + interval_ms.max(ALIVE_INTERVAL_MS);
         let is_due = self.credit > 0 && (has_changes || owes_sign_of_life);
         if is_due {
@@ -71,7 +71,7 @@ pub(crate) async fn run(service: Arc<Service>) {
         let now_ms = node.backend().clock().now_ms();
         let mut is_due = false;
         if is_tick {
-            presences.follow_nodes();
+            presences.handle_node_changes();
             presences.forget(&service.registry);
             tidy(&service, now_ms, &mut tidied_ms);
             let is_used = presences.has_readers() || !service.registry.table.is_empty();
@@ -79,12 +79,12 @@ pub(crate) async fn run(service: Arc<Service>) {
             let has_changes = presences.table.has_unsaved() || tables(&service).any(KeyedTable::has_unsaved);
             is_due = limiter.is_due(now_ms, interval_ms, has_changes, presences.has_connected());
             if is_due {
-                presences.note_alive();
+                presences.record_heartbeat();
             }
         }
-        follow_cluster(&service);
+        apply_cluster_changes(&service);
         if is_tick || has_suspicions_due && !presences.has_events() {
-            has_suspicions_due = !presences.decide_suspicions();
+            has_suspicions_due = !presences.resolve_suspicions();
         }
         let requested = service.saver.take();
         if requested.is_some() || is_due || presences.has_events() {
@@ -93,15 +93,15 @@ pub(crate) async fn run(service: Arc<Service>) {
     }
 }
 
-/// Returns the tables whose changes somebody may wait for.
+/// Returns the tables whose changes a caller may be waiting on.
 fn tables(service: &Service) -> impl Iterator<Item = &KeyedTable> {
     [&service.registry.table, &service.claims.table].into_iter().chain(service.twins.iter().map(|twins| &twins.table))
 }
 
-fn follow_cluster(service: &Service) {
-    service.registry.follow_cluster();
-    service.presences.follow_rows();
-    service.twins.iter().for_each(|twins| twins.follow_cluster());
+fn apply_cluster_changes(service: &Service) {
+    service.registry.apply_cluster_changes();
+    service.presences.handle_remote_changes();
+    service.twins.iter().for_each(|twins| twins.apply_cluster_changes());
 }
 
 fn tidy(service: &Service, now_ms: u64, tidied_ms: &mut u64) {
@@ -111,17 +111,17 @@ fn tidy(service: &Service, now_ms: u64, tidied_ms: &mut u64) {
     }
 }
 
-/// Writes all changes so far. A `requested` save syncs the changes, and then carries out the waiting work.
+/// Writes all pending changes. A `requested` save also syncs them and then runs the continuations.
 async fn save(service: &Service, requested: Option<Vec<Continuation>>) {
-    /// Maximum number of commits for presence rows that keep changing meanwhile.
+    /// Caps the number of commits when presence rows keep changing during the save.
     const COMMITS_MAX: usize = 100;
     let node = service.host.node();
     let mut left: Vec<&KeyedTable> = tables(service).collect();
     let mut is_durable = true;
     for commits in 1.. {
         let mut step = node.transaction();
-        let mut saving = Saving::default();
-        // A draft that the store refuses would fail the messages of publishers in the same commit.
+        let mut saving = PendingSave::default();
+        // If the store rejected the draft, publishers' messages in the same commit would fail too.
         is_durable = check_disk(&service.host).is_ok();
         let (events, has_all_rows) = service
             .presences
@@ -137,11 +137,11 @@ async fn save(service: &Service, requested: Option<Vec<Continuation>>) {
             break;
         }
     }
-    // An earlier save that nobody has waited for may have taken the rows, and has not synced them.
+    // An earlier background save may have written the rows without syncing them.
     is_durable = is_durable && (requested.is_none() || node.sync().await.is_ok());
     let waiting = requested.unwrap_or_default();
-    if let Some(known) = node.cluster().filter(|_| !waiting.is_empty()).and_then(|one| one.routes_known()) {
-        // Nodes never refuse a row.
+    if let Some(known) = node.cluster().filter(|_| !waiting.is_empty()).and_then(|cluster| cluster.routes_known()) {
+        // Nodes never reject a row.
         let _ = known.wait().await;
     }
     for Continuation { next, published } in waiting {
@@ -152,7 +152,7 @@ async fn save(service: &Service, requested: Option<Vec<Continuation>>) {
     }
 }
 
-/// Publishes messages in their order. Returns the confirmation that their receivers keep them.
+/// Publishes messages in order. Returns a confirmation that completes once their receivers have stored them.
 async fn publish_all(node: &Node, messages: Vec<Message>) -> Arc<Confirmation> {
     let kept = Confirmation::of(messages.len());
     for message in messages {
@@ -163,13 +163,13 @@ async fn publish_all(node: &Node, messages: Vec<Message>) -> Arc<Confirmation> {
             continue;
         }
         let kept = Arc::clone(&kept);
-        // Runs up to its wait for the disk, so that the messages keep their order.
+        // Runs inline until it waits for the disk, which keeps the messages in order.
         start(async move { kept.confirm(step.commit().await.or(Err(Refused::DiskFailed))) }).await;
     }
     kept
 }
 
-/// Polls a future once, and lets a task of its own do the rest.
+/// Polls a future once, and spawns it if it is still pending.
 async fn start(future: impl Future<Output = ()> + Send + 'static) {
     let mut future = Box::pin(future);
     if std::future::poll_fn(|cx| Poll::Ready(future.as_mut().poll(cx))).await.is_pending() {
@@ -181,16 +181,16 @@ async fn start(future: impl Future<Output = ()> + Send + 'static) {
 mod tests {
     use super::*;
 
-    fn saves_in_a_day(interval_ms: u64, has_changes: bool, has_devices: bool) -> usize {
+    fn saves_per_day(interval_ms: u64, has_changes: bool, has_devices: bool) -> usize {
         let mut limiter = SaveLimiter { credit: SAVE_BURST, credited_ms: 0, saved_ms: 0 };
         (1..=86_400).filter(|second| limiter.is_due(second * 1_000, interval_ms, has_changes, has_devices)).count()
     }
 
     #[test]
-    fn clients_that_come_and_go_cannot_wear_out_the_flash() {
-        assert_eq!(saves_in_a_day(SAVE_INTERVAL_MS.1, true, true), 10 + 8, "below 1 MB");
-        assert_eq!(saves_in_a_day(SAVE_INTERVAL_MS.0, true, true), 10 + 1_440);
-        assert_eq!(saves_in_a_day(SAVE_INTERVAL_MS.0, false, true), 144, "one sign of life in ten minutes");
-        assert_eq!(saves_in_a_day(SAVE_INTERVAL_MS.0, false, false), 0);
+    fn save_rate_is_bounded_under_client_churn() {
+        assert_eq!(saves_per_day(SAVE_INTERVAL_MS.1, true, true), 10 + 8, "below 1 MB");
+        assert_eq!(saves_per_day(SAVE_INTERVAL_MS.0, true, true), 10 + 1_440);
+        assert_eq!(saves_per_day(SAVE_INTERVAL_MS.0, false, true), 144, "one sign of life in ten minutes");
+        assert_eq!(saves_per_day(SAVE_INTERVAL_MS.0, false, false), 0);
     }
 }

@@ -1,6 +1,6 @@
-//! Twins: the documents of AWS's device shadows in a table, and their messages.
+//! Device twins: AWS device shadow documents stored in a table, and their messages.
 //!
-//! Keys are `THING` for a classic shadow and `THING/NAME` for a named one. No answer leaves before its document is
+//! Keys are `THING` for a classic shadow and `THING/NAME` for a named one. No response is sent until its document is
 //! durable.
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
@@ -13,14 +13,15 @@ use primer::{
         frontend::{KeyedTable, RetainedPage},
     },
 };
-use primer_broker::devices::{DeviceHost, PublishDecision, Take};
+use primer_broker::devices::{DeviceHost, PublishDecision, RetainedVisitor};
 use primer_core::{
     commit::Refused,
     shares::{Shares, TenantId},
     topic,
 };
 use primer_devices::twin::{
-    self, DELTA_SUFFIX, Document, ShadowId, ShadowMessage, ShadowOperation, ShadowOutcome, ShadowRejection, ShadowStamp,
+    self, DELTA_SUFFIX, ShadowDocument, ShadowId, ShadowMessage, ShadowOperation, ShadowOutcome, ShadowRejection,
+    ShadowStamp,
 };
 use tokio::sync::oneshot;
 
@@ -28,35 +29,35 @@ use crate::{
     limits::{SHADOWS_MAX, share},
     presences::message,
     registry::check_disk,
-    write_requests::{Continuation, Saver},
+    write_requests::{Continuation, SaveQueue},
 };
 
-/// Key and encoded document of a twin that another node has replaced.
+/// The key and encoded document of a twin that another node overwrote.
 type Replaced = (Box<str>, Vec<u8>);
 
-/// Twins of all devices.
+/// All devices' twins.
 #[derive(Debug)]
 pub(crate) struct Twins {
     host: DeviceHost,
-    saver: Arc<Saver>,
+    saver: Arc<SaveQueue>,
     bytes_max: usize,
     pub(crate) table: KeyedTable,
     replaced: Arc<Mutex<Vec<Replaced>>>,
-    /// Held during a request, so that the answers have the order of the versions.
-    turn: Mutex<Writers>,
+    /// Held during a request, so that responses are sent in version order.
+    turn: Mutex<TwinUsage>,
 }
 
-/// Users who have last changed the twins at this node, since its start.
+/// Tracks which user last changed each twin on this node since startup.
 #[derive(Debug, Default)]
-struct Writers {
-    /// User and bytes, by the key of the twin.
+struct TwinUsage {
+    /// The user and the bytes charged, by twin key.
     by_key: BTreeMap<Box<str>, (TenantId, usize)>,
     shares: Shares,
 }
 
-impl Writers {
+impl TwinUsage {
     fn charge(&mut self, key: &str, tenant: TenantId, document_bytes: usize) {
-        /// Memory of a row and of its entry here, beside the key and the document.
+        /// Memory used by a row and its entry here, excluding the key and document.
         const OVERHEAD_BYTES: usize = 64;
 
         self.release(key);
@@ -75,7 +76,7 @@ impl Writers {
 }
 
 impl Twins {
-    pub(crate) fn new(host: &DeviceHost, saver: &Arc<Saver>, bytes_max: usize) -> Self {
+    pub(crate) fn new(host: &DeviceHost, saver: &Arc<SaveQueue>, bytes_max: usize) -> Self {
         let table = host.node().backend().keyed_table("devices/twins");
         let replaced = Arc::<Mutex<Vec<_>>>::default();
         let observed = Arc::clone(&replaced);
@@ -87,7 +88,7 @@ impl Twins {
         Self { host: host.clone(), saver: Arc::clone(saver), bytes_max, table, replaced, turn: Mutex::default() }
     }
 
-    /// Takes a publish below `$aws/things/`.
+    /// Handles a publish under `$aws/things/`.
     pub(crate) fn handle_publish(&self, tenant: TenantId, topic: &str, payload: &[u8]) -> PublishDecision {
         let Some((id, operation)) = ShadowId::from_request_topic(topic) else {
             let is_answer = topic.split('/').nth(3) == Some("shadow");
@@ -100,7 +101,7 @@ impl Twins {
         if let Err(why) = self.saver.admits(tenant) {
             return PublishDecision::Refused(why);
         }
-        // One answer is for the document, and one for its messages.
+        // One confirmation for the document, and one for its messages.
         let confirmation = Confirmation::of(2);
         let confirmed = Arc::clone(&confirmation);
         self.request(tenant, id, operation, payload, Some(Arc::clone(&confirmation)), move |outcome, is_durable| {
@@ -110,7 +111,7 @@ impl Twins {
         PublishDecision::Taken(confirmation)
     }
 
-    /// Carries out a request of an operator.
+    /// Executes an operator's request.
     pub(crate) async fn ask(
         &self,
         id: ShadowId<'_>,
@@ -120,7 +121,7 @@ impl Twins {
         let (sender, receiver) = oneshot::channel();
         self.request(TenantId::NOBODY, id, operation, payload, None, move |outcome, _| {
             let messages = outcome.messages_after_http().cloned().collect();
-            // The caller may have given up.
+            // The caller may have stopped waiting.
             let _ = sender.send(outcome);
             messages
         });
@@ -142,7 +143,7 @@ impl Twins {
         let mut writers = self.turn.lock();
         let now = ShadowStamp {
             time: node.backend().clock().cluster_time(),
-            node: node.cluster().map_or(0, |one| one.node().0),
+            node: node.cluster().map_or(0, |cluster| cluster.node().0),
             unix_ms: node.backend().clock().common_unix_ms(),
         };
         let failure = ShadowOutcome::rejected(operation, payload, ShadowRejection::Internal, now.unix_ms);
@@ -153,10 +154,10 @@ impl Twins {
         let may_change = check_disk(&self.host).is_ok() && !(is_new && self.keys_of(id.thing).len() >= SHADOWS_MAX);
         let mut outcome = failure.clone();
         self.table.update(&key, |row| {
-            // A document of a later version must not be overwritten.
-            let stored = row.map(Document::decode).transpose().ok()?;
+            // Never overwrite a document written by a newer version.
+            let stored = row.map(ShadowDocument::decode).transpose().ok()?;
             let applied = twin::apply(id, stored.as_ref(), operation, payload, now, self.bytes_max);
-            let new = applied.document.as_ref().map(Document::encode);
+            let new = applied.document.as_ref().map(ShadowDocument::encode);
             if new.as_ref().is_some_and(|new| !may_change || new.len() > row.map_or(0, <[u8]>::len) + room) {
                 return None;
             }
@@ -168,10 +169,10 @@ impl Twins {
         });
         let base = id.topic("");
         let is_change = outcome.document.is_some();
-        let bytes = outcome.messages().map(|one| base.len() + 2 * one.payload.len()).sum();
+        let bytes = outcome.messages().map(|event| base.len() + 2 * event.payload.len()).sum();
         let next = move |is_durable| {
             let is_fine = is_durable || !is_change;
-            // The change is in effect, and is saved when the disk is back. So the device has to hear of it.
+            // The change has taken effect and will be saved once the disk recovers, so the device must be notified.
             let outcome = if is_fine {
                 outcome
             } else {
@@ -180,31 +181,31 @@ impl Twins {
             let messages = answer(outcome, is_fine);
             messages
                 .into_iter()
-                .map(|one| Message::new(one.payload).topic([&base, one.suffix].concat()).qos(1))
+                .map(|event| Message::new(event.payload).topic([&base, event.suffix].concat()).qos(1))
                 .collect()
         };
         self.saver.add(tenant, bytes, Continuation { next: Box::new(next), published });
     }
 
-    /// Returns the bytes by which the twins may grow.
+    /// Returns how many more bytes the twins may use.
     pub(crate) fn room(&self) -> usize {
         share(&self.host.options(), 4).saturating_sub(self.table.bytes())
     }
 
-    /// Merges what other nodes have replaced without knowing it.
+    /// Merges back local changes that other nodes overwrote without having seen them.
     ///
-    /// The table keeps only the last writer's document. A node whose copy has lost therefore writes the merge as a new
-    /// row. The exchange ends because the merge is idempotent, and a merge without news writes nothing. Until this
-    /// call, the replaced copy is only in memory.
-    pub(crate) fn follow_cluster(&self) {
+    /// The table keeps only the last writer's document, so a node whose copy lost writes the merged result as a new
+    /// row. This converges because merging is idempotent and a merge that changes nothing is not written. Until this is
+    /// called, the replaced copy exists only in memory.
+    pub(crate) fn apply_cluster_changes(&self) {
         let replaced = std::mem::take(&mut *self.replaced.lock());
         for (key, before) in replaced {
             let _turn = self.turn.lock();
             let mut delta = None;
             self.table.update(&key, |row| {
-                let present = Document::decode(row?).ok()?;
+                let present = ShadowDocument::decode(row?).ok()?;
                 let merged =
-                    Some(present.merge(&Document::decode(&before).ok()?)).filter(|merged| *merged != present)?;
+                    Some(present.merge(&ShadowDocument::decode(&before).ok()?)).filter(|merged| *merged != present)?;
                 delta = merged.delta_message(self.host.node().backend().clock().common_unix_ms());
                 Some(Some(merged.encode()))
             });
@@ -214,13 +215,13 @@ impl Twins {
         }
     }
 
-    /// Passes the present deltas that match a filter to `take`.
+    /// Passes the current deltas that match a filter to `take`.
     pub(crate) fn look_up(
         &self,
         filter: &str,
         after: Option<&str>,
         steps: &mut usize,
-        take: &mut Take<'_>,
+        take: &mut RetainedVisitor<'_>,
     ) -> RetainedPage {
         let thing = filter.split('/').nth(2).filter(|level| !["+", "#"].contains(level)).unwrap_or_default();
         let mut last = after.unwrap_or_default().to_owned();
@@ -232,7 +233,7 @@ impl Twins {
             }
             let topic = id(key).topic(DELTA_SUFFIX);
             let unix_ms = self.host.node().backend().clock().common_unix_ms();
-            let document = topic::matches(filter, &topic).then(|| Document::decode(row).ok()).flatten();
+            let document = topic::matches(filter, &topic).then(|| ShadowDocument::decode(row).ok()).flatten();
             let delta = document.and_then(|document| document.delta_message(unix_ms));
             is_paused = *steps == 0 || delta.is_some_and(|delta| !take(message(&topic, &delta)));
             if !is_paused {
@@ -244,15 +245,16 @@ impl Twins {
         if is_paused { RetainedPage::More(last) } else { RetainedPage::End }
     }
 
-    /// Returns the names of a thing's shadows in ascending order; an empty name for the classic shadow.
+    /// Returns a thing's shadow names in ascending order. The classic shadow has an empty name.
     pub(crate) fn names(&self, thing: &str) -> Vec<String> {
-        let is_deleted =
-            |key: &str| self.table.get(key, |row| Document::decode(row).ok()).is_some_and(|one| one.is_deleted());
+        let is_deleted = |key: &str| {
+            self.table.get(key, |row| ShadowDocument::decode(row).ok()).is_some_and(|document| document.is_deleted())
+        };
         let keys = self.keys_of(thing).into_iter().filter(|key| !is_deleted(key));
         keys.map(|key| id(&key).name.unwrap_or_default().to_owned()).collect()
     }
 
-    /// Removes all shadows of a thing. Returns false if there were none.
+    /// Removes all of a thing's shadows. Returns false if it had none.
     pub(crate) fn remove(&self, thing: &str) -> bool {
         let keys = self.keys_of(thing);
         for key in &keys {
@@ -262,27 +264,29 @@ impl Twins {
         !keys.is_empty()
     }
 
-    /// Removes the deleted shadows whose versions need not continue any more.
+    /// Removes deleted shadows whose versions no longer need to be kept.
     pub(crate) fn expire(&self) {
         let clock = self.host.node().backend().clock();
         if !clock.is_agreed() {
             return; // a removal counts at all nodes
         }
         let unix_ms = clock.common_unix_ms();
-        let is_over =
-            |row: &[u8]| Document::decode(row).is_ok_and(|one| one.expires_unix_ms().is_some_and(|end| end <= unix_ms));
+        let is_over = |row: &[u8]| {
+            ShadowDocument::decode(row)
+                .is_ok_and(|document| document.expires_unix_ms().is_some_and(|end| end <= unix_ms))
+        };
         let mut keys = Vec::new();
         self.table.for_each(|key, row| keys.extend(is_over(row).then(|| key.to_owned())));
         keys.iter().for_each(|key| self.table.update(key, |row| row.is_some_and(is_over).then_some(None)));
 
         // Other nodes remove twins too.
-        let Writers { by_key, shares } = &mut *self.turn.lock();
+        let TwinUsage { by_key, shares } = &mut *self.turn.lock();
         for (_, (tenant, bytes)) in by_key.extract_if(.., |key, _| self.table.get(key, |_| Some(())).is_none()) {
             shares.remove(tenant, bytes);
         }
     }
 
-    /// Returns the keys of a thing's shadows, also those of deleted ones.
+    /// Returns the keys of a thing's shadows, including deleted ones.
     fn keys_of(&self, thing: &str) -> Vec<String> {
         let mut keys = Vec::from_iter(self.table.get(thing, |_| Some(thing.to_owned())));
         let prefix = format!("{thing}/");

@@ -83,7 +83,7 @@ struct Worker(Child);
 impl Worker {
     fn spawn(directory: &Path, address: &str, line: &str) -> anyhow::Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
-        // Other users of the machine can read the arguments of a process, but not its environment.
+        // Other users on the machine can read a process's arguments, but not its environment.
         command.arg(directory).arg(address).env("PRIMER_JOIN", line);
         Ok(Self(command.spawn()?))
     }

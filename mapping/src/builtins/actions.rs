@@ -13,7 +13,7 @@ use super::message::{bytes_of, checked_topic, cut, payload_of, priority_of, qos_
 use crate::{
     call::with_call,
     duration::{self, shown},
-    message::{Content, Msg, Stage},
+    message::{MessageContent, Msg, Stage},
     output::{Target, Verdict},
 };
 
@@ -21,9 +21,9 @@ type Fallible<T> = Result<T, Box<EvalAltResult>>;
 
 /// Verdict as a script value.
 #[derive(Debug, Clone)]
-pub(crate) struct Outcome(pub(crate) Verdict);
+pub(crate) struct ScriptVerdict(pub(crate) Verdict);
 
-impl std::fmt::Display for Outcome {
+impl std::fmt::Display for ScriptVerdict {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.0 {
             Verdict::Ok => f.write_str("ok"),
@@ -59,14 +59,14 @@ fn message_of(ctx: &NativeCallContext<'_>, topic: Option<&ImmutableString>, valu
     let payload = payload_of(value)?;
     let topic = topic.cloned().unwrap_or_default();
     with_call(ctx, |call| {
-        Msg::new(Content { topic, payload, qos: 1, origin: call.origin.clone(), ..Content::default() })
+        Msg::new(MessageContent { topic, payload, qos: 1, origin: call.origin.clone(), ..MessageContent::default() })
     })
 }
 
 /// Returns the target of a publish to this topic.
 fn target_of(topic: &ImmutableString) -> Fallible<Target> {
     checked_topic(topic)?;
-    // The topic may be the response topic of a client.
+    // The topic may be a client-supplied response topic.
     if address::Target::parse(topic, u32::MAX).is_ok_and(|target| target.address.is_for_operators()) {
         return Err(format!("cannot publish to internal queue {:?} (hint: use `enqueue` instead)", cut(topic)).into());
     }
@@ -107,9 +107,9 @@ fn unknown_option(name: &str, allowed: &str) -> Box<EvalAltResult> {
     format!("unknown option {:?}, expected one of: {allowed}", cut(name)).into()
 }
 
-fn only_at(ctx: &NativeCallContext<'_>, stage: Stage, outcome: Verdict) -> Fallible<Outcome> {
+fn only_at(ctx: &NativeCallContext<'_>, stage: Stage, outcome: Verdict) -> Fallible<ScriptVerdict> {
     if with_call(ctx, |call| call.stage)? == stage {
-        return Ok(Outcome(outcome));
+        return Ok(ScriptVerdict(outcome));
     }
     let (is, other) = match stage {
         Stage::Queued => ("queued", "ingress"),
@@ -216,7 +216,7 @@ pub(crate) mod output_functions {
         })?
     }
 
-    // Without this overload, Rhai's own would silently append the bytes to the name of the log.
+    // Without this overload, Rhai's built-in `append` would silently append the bytes to the log name.
     #[rhai_fn(name = "append", return_raw)]
     pub fn append_blob(ctx: NativeCallContext, log: ImmutableString, bytes: rhai::Blob) -> Fallible<()> {
         append(ctx, log, bytes.into())
@@ -230,34 +230,34 @@ pub(crate) mod verdict_functions {
 
     /// Redelivers the message after one second. `queued` rules only.
     #[rhai_fn(name = "retry", return_raw)]
-    pub fn retry_soon(ctx: NativeCallContext) -> Fallible<Outcome> {
+    pub fn retry_soon(ctx: NativeCallContext) -> Fallible<ScriptVerdict> {
         only_at(&ctx, Stage::Queued, Verdict::Retry(RETRY_DEFAULT))
     }
 
     /// Redelivers the message after a delay. `queued` rules only.
     #[rhai_fn(name = "retry", return_raw)]
-    pub fn retry_after(ctx: NativeCallContext, delay: Dynamic) -> Fallible<Outcome> {
+    pub fn retry_after(ctx: NativeCallContext, delay: Dynamic) -> Fallible<ScriptVerdict> {
         only_at(&ctx, Stage::Queued, Verdict::Retry(duration::of(&delay)?))
     }
 
     /// Moves the message to the dead-letter queue and stores the reason in the `primer-reason` header. `queued` rules
     /// only.
     #[rhai_fn(return_raw)]
-    pub fn dead_letter(ctx: NativeCallContext, reason: ImmutableString) -> Fallible<Outcome> {
+    pub fn dead_letter(ctx: NativeCallContext, reason: ImmutableString) -> Fallible<ScriptVerdict> {
         only_at(&ctx, Stage::Queued, Verdict::DeadLetter(short(&reason)))
     }
 
     /// Rejects the publish with reason code 0x83. MQTT 3.1.1 has no negative acknowledgment, so those clients are
     /// disconnected. `ingress` rules only.
     #[rhai_fn(name = "refuse", return_raw)]
-    pub fn refuse(ctx: NativeCallContext, reason: ImmutableString) -> Fallible<Outcome> {
+    pub fn refuse(ctx: NativeCallContext, reason: ImmutableString) -> Fallible<ScriptVerdict> {
         only_at(&ctx, Stage::Ingress, Verdict::Refuse(REFUSAL_DEFAULT, short(&reason)))
     }
 
     /// Rejects the publish with the given reason code: 0x80 (unspecified), 0x83 (implementation specific), 0x87 (not
     /// authorized), 0x90 (topic name), 0x97 (quota) or 0x99 (payload format).
     #[rhai_fn(name = "refuse", return_raw)]
-    pub fn refuse_with(ctx: NativeCallContext, reason: ImmutableString, code: i64) -> Fallible<Outcome> {
+    pub fn refuse_with(ctx: NativeCallContext, reason: ImmutableString, code: i64) -> Fallible<ScriptVerdict> {
         match u8::try_from(code).ok().filter(|code| REFUSALS.contains(code)) {
             Some(code) => only_at(&ctx, Stage::Ingress, Verdict::Refuse(code, short(&reason))),
             None => Err(format!("reason code must be 0x80, 0x83, 0x87, 0x90, 0x97 or 0x99, got {code:#04x}").into()),
@@ -266,13 +266,13 @@ pub(crate) mod verdict_functions {
 
     /// Returns true if two verdicts are the same.
     #[rhai_fn(name = "==", pure)]
-    pub fn is_same(one: &mut Outcome, other: Outcome) -> bool {
+    pub fn is_same(one: &mut ScriptVerdict, other: ScriptVerdict) -> bool {
         one.0 == other.0
     }
 
     /// Returns the verdict as text, for `print`.
     #[rhai_fn(name = "to_string", name = "to_debug", pure)]
-    pub fn shown_verdict(outcome: &mut Outcome) -> String {
+    pub fn shown_verdict(outcome: &mut ScriptVerdict) -> String {
         outcome.to_string()
     }
 }

@@ -11,7 +11,7 @@ use rhai::{Array, Blob, Dynamic, EvalAltResult, ImmutableString, Map, plugin::*}
 use crate::{
     call::{charge, observe_payload},
     duration::{self, shown},
-    message::{Content, Msg, Origin},
+    message::{MessageContent, Msg, Origin},
     values,
 };
 
@@ -48,7 +48,7 @@ pub(super) fn payload_of(value: &Dynamic) -> Fallible<Arc<[u8]>> {
 /// The topic is invalid or reserved for the node. The message contains the topic.
 pub(super) fn checked_topic(name: &ImmutableString) -> Fallible<()> {
     topic::check_topic(name).map_err(|error| format!("invalid topic {:?}: {error}", cut(name)))?;
-    // Applies to the topic of a delayed publish as well.
+    // This also applies to the target topic of a delayed publish.
     let own = |topic: &str| {
         let is_own = |prefix: &&str| topic.starts_with(*prefix) || *topic == prefix[..prefix.len() - 1];
         [SYS, CONTROL, SHARE, BROWSE, ACK].into_iter().find(|prefix| is_own(prefix))
@@ -184,7 +184,7 @@ pub(crate) mod message_functions {
             Some(_) => crate::call::with_call(&ctx, |call| Arc::clone(&call.origin))?,
             None => Arc::new(Origin::default()),
         };
-        Ok(Msg::new(Content { topic, payload, qos: 1, origin, ..Content::default() }))
+        Ok(Msg::new(MessageContent { topic, payload, qos: 1, origin, ..MessageContent::default() }))
     }
 
     /// The topic. Writable.

@@ -1,5 +1,5 @@
-//! Script functions for message properties. The properties stay encoded: reading searches for a property, and setting
-//! encodes all properties again.
+//! Script functions for message properties. Properties stay in encoded form, so a read scans for the property and a
+//! write re-encodes all of them.
 
 use std::sync::Arc;
 

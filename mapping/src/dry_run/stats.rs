@@ -1,4 +1,4 @@
-//! Statistics of one rule in a dry run.
+//! Per-rule statistics for a dry run.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,33 +12,33 @@ use crate::{
     output::{Output, Target, Verdict},
 };
 
-/// Maximum number of destinations with a count of their own.
+/// Maximum number of destinations that are counted individually.
 const DESTINATIONS_MAX: usize = 1_000;
 
-/// Longest duration of a call that the histogram tells from longer ones.
+/// The histogram's upper bound on call duration.
 const NANOS_MAX: u64 = 100_000_000_000;
 
-/// Calls of a rule, with their results, outputs and costs.
+/// Statistics on a rule's calls: their results, outputs and cost.
 #[derive(Debug, Clone, Default)]
 pub struct DryRunStats {
-    /// Messages of the run, also those that the rule does not match.
+    /// Number of messages in the run, including those that the rule does not match.
     pub messages: u64,
-    /// Calls of the rule.
+    /// Number of times the rule was called.
     pub calls: u64,
-    /// Calls that changed the message.
+    /// Number of calls that modified the message.
     pub changed: u64,
-    /// Calls by verdict: `ok`, `drop`, `retry`, `dead_letter`, `refuse`.
+    /// Call counts by verdict: `ok`, `drop`, `retry`, `dead_letter`, `refuse`.
     pub verdicts: BTreeMap<&'static str, u64>,
-    /// Failed calls by reason: their number, the first failure and the topic of its message.
+    /// Failed calls by reason: the count, the first failure, and the topic of the message that caused it.
     pub failures: BTreeMap<&'static str, (u64, String, String)>,
-    /// Messages that the rule has made.
+    /// Number of messages that the rule produced.
     pub outputs: u64,
-    /// Outputs by topic or `$queue/NAME`.
+    /// Output counts by topic or `$queue/NAME`.
     pub destinations: BTreeMap<String, u64>,
-    /// Outputs to destinations without a count of their own.
+    /// Number of outputs to destinations that were not counted individually.
     pub destinations_left_out: u64,
     operations: u64,
-    /// Operations of the call with the most.
+    /// The highest number of operations in a single call.
     pub operations_max: u64,
     nanos: u64,
     nanos_max: u64,
@@ -46,7 +46,7 @@ pub struct DryRunStats {
 }
 
 impl DryRunStats {
-    /// Counts a call.
+    /// Records a call.
     pub(super) fn add(&mut self, given: &Msg, called: &CallResult) {
         let nanos = nanos(called.took);
         self.calls += 1;
@@ -85,13 +85,13 @@ impl DryRunStats {
         self.failures.values().map(|(count, ..)| count).sum()
     }
 
-    /// Returns the mean number of operations of a call.
+    /// Returns the mean number of operations per call.
     #[must_use]
     pub fn operations_mean(&self) -> f64 {
         self.mean(self.operations)
     }
 
-    /// Returns the mean duration of a call, the 99th percentile and the longest, in microseconds.
+    /// Returns the mean, 99th percentile and maximum call duration, in microseconds.
     #[must_use]
     pub fn micros(&self) -> [f64; 3] {
         let p99 = self.times.as_ref().map_or(0, |times| times.value_at_quantile(0.99)).min(self.nanos_max);
@@ -102,7 +102,7 @@ impl DryRunStats {
         sum as f64 / (self.calls.max(1)) as f64
     }
 
-    /// Returns the statistics of a rule as JSON.
+    /// Returns a rule's statistics as JSON.
     #[must_use]
     pub fn to_json(&self, rule: &crate::Rule) -> Value {
         let failures = self.failures.iter().map(|(reason, (count, first, topic))| {
@@ -130,7 +130,7 @@ fn nanos(took: Duration) -> u64 {
     u64::try_from(took.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Returns the topic or the queue that an output goes to.
+/// Returns the topic or queue that an output is sent to.
 fn destination(output: &Output) -> String {
     match &output.target {
         Target::Topic => output.message.content().topic.to_string(),

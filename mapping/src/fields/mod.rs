@@ -1,4 +1,4 @@
-//! Reports payload fields that a rule reads but that no message has ever had.
+//! Reports payload fields that a rule reads but that have never appeared in any message.
 //!
 //! A missing field is `()`, and `() > 80` is false, so a misspelled name would go unnoticed forever. Failing the call is
 //! not an option, because devices do omit fields now and then. Instead, each field that the rule reads is looked up in
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use rhai::{AST, Dynamic, Map, Position};
 use serde::{Deserialize, Serialize};
 
-use self::reads::{Path, Step};
+use self::reads::{Path, PathStep};
 
 /// Number of payloads without a field after which it is logged, and may raise an alarm.
 const PAYLOADS_TO_WARN: u64 = 10;
@@ -64,7 +64,7 @@ impl fmt::Display for MissingField {
 
 /// Fields that one version of a rule reads, and whether they have been seen. Shared by all calls of the rule.
 #[derive(Debug, Default)]
-pub(crate) struct FieldWatch {
+pub(crate) struct FieldTracker {
     rule: String,
     fields: Vec<Field>,
 }
@@ -83,13 +83,13 @@ struct Field {
     nearest: Mutex<Option<String>>,
 }
 
-impl FieldWatch {
+impl FieldTracker {
     /// Finds the fields that a rule's function reads. The message is the last of its `parameters`.
     pub(crate) fn new(rule: &str, ast: &AST, function: &str, parameters: usize) -> Self {
         let reads = reads::find(ast, function, parameters);
         let split = |path: &Path| match path.split_last()? {
-            (Step::Key(name), parent) => Some((parent.to_vec(), name.clone())),
-            (Step::Any, _) => None,
+            (PathStep::Key(name), parent) => Some((parent.to_vec(), name.clone())),
+            (PathStep::Any, _) => None,
         };
         let field = |(path, position): (&Path, &Position)| {
             let (parent, name) = split(path)?;
@@ -160,7 +160,7 @@ impl Field {
     }
 
     fn report(&self) -> MissingField {
-        let parent = self.parent.iter().map(|step| if let Step::Key(key) = step { key.as_str() } else { "*" });
+        let parent = self.parent.iter().map(|step| if let PathStep::Key(key) = step { key.as_str() } else { "*" });
         let nearest = self.nearest.lock().clone();
         MissingField {
             field: Vec::from_iter(parent.chain([self.name.as_str()])).join("."),
@@ -173,16 +173,16 @@ impl Field {
 }
 
 /// Calls `visit` with each map at a path.
-fn for_each_map(value: &Dynamic, path: &[Step], visit: &mut impl FnMut(&Map)) {
+fn for_each_map(value: &Dynamic, path: &[PathStep], visit: &mut impl FnMut(&Map)) {
     match (value.as_map_ref(), path) {
         (Ok(map), []) => visit(&map),
-        (Ok(map), [Step::Key(key), rest @ ..]) => {
+        (Ok(map), [PathStep::Key(key), rest @ ..]) => {
             map.get(key.as_str()).into_iter().for_each(|inner| for_each_map(inner, rest, visit));
         }
-        (Ok(map), [Step::Any, rest @ ..]) => {
+        (Ok(map), [PathStep::Any, rest @ ..]) => {
             map.values().take(ELEMENTS_MAX).for_each(|inner| for_each_map(inner, rest, visit));
         }
-        (Err(_), [Step::Any, rest @ ..]) => {
+        (Err(_), [PathStep::Any, rest @ ..]) => {
             if let Ok(array) = value.as_array_ref() {
                 array.iter().take(ELEMENTS_MAX).for_each(|inner| for_each_map(inner, rest, visit));
             }

@@ -1,4 +1,4 @@
-//! Finds the payload fields that a rule reads, from its syntax tree.
+//! Finds the payload fields that a rule reads by analyzing its syntax tree.
 //!
 //! Rhai's hook for a missing property cannot tell a read from an assignment, so the reads are found when the script is
 //! loaded. The payload is followed through variables, loops, the script's functions, and the closures of array methods.
@@ -10,40 +10,40 @@ use rhai::{AST, ASTFlags, ASTNode, Expr, FnCallExpr, FnPtr, Position, Stmt};
 
 use crate::destinations;
 
-/// Maximum number of fields that are checked for one rule.
+/// Maximum number of fields checked per rule.
 const FIELDS_MAX: usize = 256;
-/// Maximum number of function bodies that are analyzed for one rule. It ends the analysis of recursive functions.
+/// Maximum number of function bodies analyzed per rule. Ensures that the analysis of recursive functions terminates.
 const BODIES_MAX: usize = 256;
 
-/// Methods of arrays that call a closure with each element. The element is the closure's first parameter.
+/// Array methods that call a closure with each element as its first parameter.
 const ELEMENT_METHODS: [&str; 9] = ["map", "filter", "some", "all", "find", "find_map", "index_of", "retain", "drain"];
 
-/// Step from a value to a value inside it.
+/// One step into a nested value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Step {
+pub(super) enum PathStep {
     Key(String),
     /// Any element of an array, or any value of a map.
     Any,
 }
 
-/// Steps from the decoded payload to a value.
-pub(super) type Path = Vec<Step>;
+/// The path from the decoded payload to a value.
+pub(super) type Path = Vec<PathStep>;
 
-/// Value of an expression, as far as it is known.
+/// What is statically known about an expression's value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Value {
+enum AbstractValue {
     Message,
     InPayload(Path),
 }
 
-type Variables = BTreeMap<String, Value>;
+type Variables = BTreeMap<String, AbstractValue>;
 
 /// Returns the fields that a rule's function reads, each with the position of its first read. The message is the last
 /// of the function's `parameters`.
 pub(super) fn find(ast: &AST, function: &str, parameters: usize) -> BTreeMap<Path, Position> {
     let mut analysis = Analysis { ast, reads: BTreeMap::new(), written: BTreeSet::new(), visited: BTreeSet::new() };
     let mut arguments = vec![None; parameters - 1];
-    arguments.push(Some(Value::Message));
+    arguments.push(Some(AbstractValue::Message));
     analysis.visit_function(function, arguments);
     let Analysis { mut reads, written, .. } = analysis;
     reads.retain(|path, _| !written.iter().any(|written| path.starts_with(written)));
@@ -53,13 +53,13 @@ pub(super) fn find(ast: &AST, function: &str, parameters: usize) -> BTreeMap<Pat
 struct Analysis<'a> {
     ast: &'a AST,
     reads: BTreeMap<Path, Position>,
-    /// Fields that the script sets itself, and so need not come from a device.
+    /// Fields that the script sets itself, which therefore need not come from a device.
     written: BTreeSet<Path>,
-    visited: BTreeSet<(String, Vec<Option<Value>>)>,
+    visited: BTreeSet<(String, Vec<Option<AbstractValue>>)>,
 }
 
 impl Analysis<'_> {
-    fn visit_function(&mut self, name: &str, arguments: Vec<Option<Value>>) {
+    fn visit_function(&mut self, name: &str, arguments: Vec<Option<AbstractValue>>) {
         let count = arguments.len();
         let function =
             self.ast.iter_functions().find(|function| function.name == name && function.params.len() == count);
@@ -72,7 +72,7 @@ impl Analysis<'_> {
         let mut variables = Variables::from_iter(known);
         for statement in destinations::body(self.ast, name, count) {
             // A variable is bound only after its initializer has been visited, as in `let v = v.inner`.
-            let mut pending = Vec::<(usize, String, Option<Value>)>::new();
+            let mut pending = Vec::<(usize, String, Option<AbstractValue>)>::new();
             statement.walk(&mut Vec::new(), &mut |path| {
                 while let Some((_, name, value)) = pending.pop_if(|(depth, ..)| path.len() <= *depth) {
                     bind(&mut variables, name, value);
@@ -85,7 +85,7 @@ impl Analysis<'_> {
     }
 
     /// Visits the last node of a path. Returns the variable that the node binds, if any.
-    fn visit(&mut self, path: &[ASTNode<'_>], variables: &mut Variables) -> Option<(String, Option<Value>)> {
+    fn visit(&mut self, path: &[ASTNode<'_>], variables: &mut Variables) -> Option<(String, Option<AbstractValue>)> {
         match path.last()? {
             ASTNode::Stmt(Stmt::Var(definition, ..)) => {
                 return Some((definition.0.name.to_string(), self.evaluate(&definition.1, variables)));
@@ -95,12 +95,12 @@ impl Analysis<'_> {
                 if let Expr::Variable(variable, ..) = &sides.lhs {
                     return Some((variable.1.to_string(), self.evaluate(&sides.rhs, variables)));
                 }
-                if let Some(Value::InPayload(written)) = self.evaluate(&sides.lhs, variables) {
+                if let Some(AbstractValue::InPayload(written)) = self.evaluate(&sides.lhs, variables) {
                     self.written.insert(written);
                 }
             }
             ASTNode::Stmt(Stmt::For(each, _)) => {
-                let element = self.evaluate(&each.2.expr, variables).and_then(|array| inside(array, Step::Any));
+                let element = self.evaluate(&each.2.expr, variables).and_then(|array| inside(array, PathStep::Any));
                 bind(variables, each.0.name.to_string(), element);
             }
             ASTNode::Stmt(Stmt::FnCall(call, position)) => drop(self.evaluate_call(call, *position, variables)),
@@ -110,8 +110,8 @@ impl Analysis<'_> {
         None
     }
 
-    /// Returns the value of an expression, and records the fields on the way to it.
-    fn evaluate(&mut self, expression: &Expr, variables: &Variables) -> Option<Value> {
+    /// Evaluates an expression, recording the fields that it reads along the way.
+    fn evaluate(&mut self, expression: &Expr, variables: &Variables) -> Option<AbstractValue> {
         match expression {
             Expr::Variable(variable, ..) => variables.get(variable.1.as_str()).cloned(),
             Expr::Coalesce(alternatives, _) => self.evaluate(alternatives.first()?, variables),
@@ -124,7 +124,7 @@ impl Analysis<'_> {
         }
     }
 
-    fn evaluate_call(&mut self, call: &FnCallExpr, position: Position, variables: &Variables) -> Option<Value> {
+    fn evaluate_call(&mut self, call: &FnCallExpr, position: Position, variables: &Variables) -> Option<AbstractValue> {
         let arguments = Vec::from_iter(call.args.iter().map(|argument| self.evaluate(argument, variables)));
         if call.name == "get" {
             return self.follow_get(arguments.into_iter().next()??, call.args.get(1..)?, position);
@@ -134,7 +134,7 @@ impl Analysis<'_> {
     }
 
     /// Follows the right side of a chain. Rhai nests `a.b[c].d` to the right, as `a.(b[(c.d)])`.
-    fn follow_chain(&mut self, object: Value, chain: &Expr, variables: &Variables) -> Option<Value> {
+    fn follow_chain(&mut self, object: AbstractValue, chain: &Expr, variables: &Variables) -> Option<AbstractValue> {
         let (Expr::Dot(link, flags, _) | Expr::Index(link, flags, _)) = chain else { return Some(object) };
         match &link.rhs {
             Expr::Dot(next, ..) | Expr::Index(next, ..) if !flags.contains(ASTFlags::BREAK) => {
@@ -145,36 +145,36 @@ impl Analysis<'_> {
         }
     }
 
-    fn follow_step(&mut self, object: Value, step: &Expr, variables: &Variables) -> Option<Value> {
+    fn follow_step(&mut self, object: AbstractValue, step: &Expr, variables: &Variables) -> Option<AbstractValue> {
         match (&object, step) {
-            (Value::Message, Expr::Property(property, _)) if property.2 == "json" || property.2 == "cbor" => {
-                Some(Value::InPayload(Path::new()))
+            (AbstractValue::Message, Expr::Property(property, _)) if property.2 == "json" || property.2 == "cbor" => {
+                Some(AbstractValue::InPayload(Path::new()))
             }
-            (Value::Message, Expr::MethodCall(call, _)) if call.name == "json_or" => {
-                Some(Value::InPayload(Path::new()))
+            (AbstractValue::Message, Expr::MethodCall(call, _)) if call.name == "json_or" => {
+                Some(AbstractValue::InPayload(Path::new()))
             }
-            (Value::Message, _) => None,
+            (AbstractValue::Message, _) => None,
             (_, Expr::Property(property, position)) => self.read(object, &property.2, *position),
             (_, Expr::StringConstant(key, position)) => self.read(object, key, *position),
             (_, Expr::MethodCall(call, position)) if call.name == "get" => {
                 self.follow_get(object, &call.args, *position)
             }
             (_, Expr::MethodCall(call, _)) if ELEMENT_METHODS.contains(&call.name.as_str()) => {
-                self.visit_closure(call.args.first()?, inside(object.clone(), Step::Any)?, variables);
+                self.visit_closure(call.args.first()?, inside(object.clone(), PathStep::Any)?, variables);
                 (call.name == "filter").then_some(object)
             }
             (_, Expr::MethodCall(..)) => None,
-            _ => inside(object, Step::Any),
+            _ => inside(object, PathStep::Any),
         }
     }
 
     /// Follows `get(key)`, or `get(path, default)` with dots in the path.
-    fn follow_get(&mut self, object: Value, arguments: &[Expr], position: Position) -> Option<Value> {
+    fn follow_get(&mut self, object: AbstractValue, arguments: &[Expr], position: Position) -> Option<AbstractValue> {
         match arguments {
             [Expr::StringConstant(key, _)] => self.read(object, key, position),
             [Expr::StringConstant(path, _), _] => {
                 path.split('.').try_fold(object, |object, key| match key.parse::<usize>() {
-                    Ok(_) => inside(object, Step::Any),
+                    Ok(_) => inside(object, PathStep::Any),
                     Err(_) => self.read(object, key, position),
                 })
             }
@@ -183,7 +183,7 @@ impl Analysis<'_> {
     }
 
     /// Visits a closure that is called with `element`. The variables that it captures are its first parameters.
-    fn visit_closure(&mut self, closure: &Expr, element: Value, variables: &Variables) {
+    fn visit_closure(&mut self, closure: &Expr, element: AbstractValue, variables: &Variables) {
         let mut name = None;
         let mut arguments = Vec::new();
         closure.walk(&mut Vec::new(), &mut |path| {
@@ -202,22 +202,22 @@ impl Analysis<'_> {
         name.into_iter().for_each(|name| self.visit_function(&name, arguments.clone()));
     }
 
-    fn read(&mut self, object: Value, key: &str, position: Position) -> Option<Value> {
-        let field = inside(object, Step::Key(key.to_owned()))?;
-        if let Value::InPayload(path) = &field {
+    fn read(&mut self, object: AbstractValue, key: &str, position: Position) -> Option<AbstractValue> {
+        let field = inside(object, PathStep::Key(key.to_owned()))?;
+        if let AbstractValue::InPayload(path) = &field {
             self.reads.entry(path.clone()).or_insert(position);
         }
         Some(field)
     }
 }
 
-fn inside(object: Value, step: Step) -> Option<Value> {
-    let Value::InPayload(mut path) = object else { return None };
+fn inside(object: AbstractValue, step: PathStep) -> Option<AbstractValue> {
+    let AbstractValue::InPayload(mut path) = object else { return None };
     path.push(step);
-    Some(Value::InPayload(path))
+    Some(AbstractValue::InPayload(path))
 }
 
-fn bind(variables: &mut Variables, name: String, value: Option<Value>) {
+fn bind(variables: &mut Variables, name: String, value: Option<AbstractValue>) {
     match value {
         Some(value) => variables.insert(name, value),
         None => variables.remove(&name),

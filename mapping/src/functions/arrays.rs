@@ -1,5 +1,5 @@
-//! Replacements for Rhai's array functions that compare elements or call other functions. Their results count towards
-//! the limits while they grow, and exceeding a limit in a called function ends them.
+//! Replacements for Rhai's array functions that compare elements or call other functions. Their results count toward
+//! the limits as they grow, and they abort if a called function exceeds a limit.
 //!
 //! Functions that rearrange an array or a blob in place also return it, as in JavaScript. Rhai's return nothing, so
 //! `values.sort() == [1, 2]` would silently be false.
@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 
 use rhai::{Array, Blob, Dynamic, EvalAltResult, FnPtr, INT, Module, NativeCallContext, plugin::*};
 
-use super::{Outcome, SIZE_A_LOOK, failed, shown};
+use super::{NativeResult, SIZE_A_LOOK, failed, shown};
 use crate::{call::charge, memory_usage, meter, values};
 
 pub(super) fn module() -> Module {
@@ -19,18 +19,18 @@ pub(super) fn module() -> Module {
 struct DeadlineCheck(usize);
 
 impl DeadlineCheck {
-    fn go(&mut self, bytes: usize) -> Outcome<()> {
+    fn go(&mut self, bytes: usize) -> NativeResult<()> {
         self.0 = self.0.saturating_add(bytes).saturating_add(size_of::<Dynamic>());
         if self.0 < SIZE_A_LOOK {
             return Ok(());
         }
         self.0 = 0;
-        meter::look_now()
+        meter::check_deadline_now()
     }
 }
 
 /// Returns true if two values are equal by their `==` operator. Values without such an operator are not equal.
-fn is_same(ctx: &NativeCallContext, one: &mut Dynamic, other: &mut Dynamic) -> Outcome<bool> {
+fn is_same(ctx: &NativeCallContext, one: &mut Dynamic, other: &mut Dynamic) -> NativeResult<bool> {
     match ctx.call_native_fn_raw("==", true, &mut [one, other]) {
         Ok(same) => Ok(same.as_bool().unwrap_or(false)),
         Err(error) if matches!(*error, EvalAltResult::ErrorFunctionNotFound(..)) => Ok(false),
@@ -41,7 +41,7 @@ fn is_same(ctx: &NativeCallContext, one: &mut Dynamic, other: &mut Dynamic) -> O
 /// Returns the index of a value in the array, searching from index `from`. Each comparison copies the value, so its
 /// size counts towards the deadline checks. Without them, the search for an array in itself would copy the array once
 /// per element without any limit.
-fn find(ctx: &NativeCallContext, array: &mut Array, value: &Dynamic, from: usize) -> Outcome<Option<usize>> {
+fn find(ctx: &NativeCallContext, array: &mut Array, value: &Dynamic, from: usize) -> NativeResult<Option<usize>> {
     let bytes = memory_usage::bytes(value);
     let mut check = DeadlineCheck(0);
     for (index, item) in array.iter_mut().enumerate().skip(from) {
@@ -55,7 +55,7 @@ fn find(ctx: &NativeCallContext, array: &mut Array, value: &Dynamic, from: usize
 
 /// Compares two elements with a script function. The function returns a number, or true if the first
 /// element comes first.
-fn compared(ctx: &NativeCallContext, comparer: &FnPtr, one: &Dynamic, other: &Dynamic) -> Outcome<Ordering> {
+fn compared(ctx: &NativeCallContext, comparer: &FnPtr, one: &Dynamic, other: &Dynamic) -> NativeResult<Ordering> {
     let said = comparer.call_raw(ctx, None, [one.clone(), other.clone()])?;
     if let Some(order) = values::compare(&said, &Dynamic::ZERO) {
         return Ok(order);
@@ -70,7 +70,7 @@ fn compared(ctx: &NativeCallContext, comparer: &FnPtr, one: &Dynamic, other: &Dy
 }
 
 /// Compares two numbers of any type, two texts, two characters or two booleans.
-fn natural_order(ctx: &NativeCallContext, one: &Dynamic, other: &Dynamic) -> Outcome<Ordering> {
+fn natural_order(ctx: &NativeCallContext, one: &Dynamic, other: &Dynamic) -> NativeResult<Ordering> {
     let of_texts = || Some(one.as_immutable_string_ref().ok()?.cmp(&*other.as_immutable_string_ref().ok()?));
     let of_characters = || Some(one.as_char().ok()?.cmp(&other.as_char().ok()?));
     let of_booleans = || Some(one.as_bool().ok()?.cmp(&other.as_bool().ok()?));
@@ -79,7 +79,10 @@ fn natural_order(ctx: &NativeCallContext, one: &Dynamic, other: &Dynamic) -> Out
 }
 
 /// Sorts the elements with a stable merge sort. It ends at the first error and tolerates an inconsistent comparer.
-fn sorted(mut items: Array, compare: &mut impl FnMut(&Dynamic, &Dynamic) -> Outcome<Ordering>) -> Outcome<Array> {
+fn sorted(
+    mut items: Array,
+    compare: &mut impl FnMut(&Dynamic, &Dynamic) -> NativeResult<Ordering>,
+) -> NativeResult<Array> {
     if items.len() <= 1 {
         return Ok(items);
     }
@@ -98,7 +101,7 @@ fn sorted(mut items: Array, compare: &mut impl FnMut(&Dynamic, &Dynamic) -> Outc
     Ok(all)
 }
 
-fn dedup_with(array: &mut Array, is_repeat: impl Fn(&Dynamic, &Dynamic) -> Outcome<bool>) -> Outcome<Array> {
+fn dedup_with(array: &mut Array, is_repeat: impl Fn(&Dynamic, &Dynamic) -> NativeResult<bool>) -> NativeResult<Array> {
     let mut check = DeadlineCheck(0);
     let mut kept = Array::with_capacity(array.len());
     for item in array.iter() {
@@ -130,13 +133,13 @@ fn keep_last<T: Clone>(items: &mut Vec<T>, len: INT) -> Vec<T> {
 mod array_functions {
     /// Returns `true` if the array contains the value.
     #[rhai_fn(return_raw, pure)]
-    pub fn contains(ctx: NativeCallContext, array: &mut Array, value: Dynamic) -> Outcome<bool> {
+    pub fn contains(ctx: NativeCallContext, array: &mut Array, value: Dynamic) -> NativeResult<bool> {
         Ok(find(&ctx, array, &value, 0)?.is_some())
     }
 
     /// Returns the index of the first element equal to the value, or -1 if there is none.
     #[rhai_fn(name = "index_of", return_raw, pure)]
-    pub fn index_of(ctx: NativeCallContext, array: &mut Array, value: Dynamic) -> Outcome<INT> {
+    pub fn index_of(ctx: NativeCallContext, array: &mut Array, value: Dynamic) -> NativeResult<INT> {
         let index = find(&ctx, array, &value, 0)?;
         Ok(index.and_then(|index| INT::try_from(index).ok()).unwrap_or(-1))
     }
@@ -144,7 +147,7 @@ mod array_functions {
     /// Returns the index of the first element equal to the value, searching from the index `start`, or -1 if there is
     /// none. A negative `start` counts from the end.
     #[rhai_fn(name = "index_of", return_raw, pure)]
-    pub fn index_of_from(ctx: NativeCallContext, array: &mut Array, value: Dynamic, start: INT) -> Outcome<INT> {
+    pub fn index_of_from(ctx: NativeCallContext, array: &mut Array, value: Dynamic, start: INT) -> NativeResult<INT> {
         let places = usize::try_from(start.unsigned_abs()).unwrap_or(usize::MAX);
         let from = if start < 0 { array.len().saturating_sub(places) } else { places };
         let index = find(&ctx, array, &value, from)?;
@@ -153,14 +156,14 @@ mod array_functions {
 
     /// Returns true if both arrays have the same elements in the same order.
     #[rhai_fn(name = "==", return_raw, pure)]
-    pub fn equals(ctx: NativeCallContext, one: &mut Array, mut other: Array) -> Outcome<bool> {
+    pub fn equals(ctx: NativeCallContext, one: &mut Array, mut other: Array) -> NativeResult<bool> {
         let mut check = DeadlineCheck(0);
         if one.len() != other.len() {
             return Ok(false);
         }
-        for (one, other) in one.iter_mut().zip(&mut other) {
+        for (item, other) in one.iter_mut().zip(&mut other) {
             check.go(0)?;
-            if !is_same(&ctx, one, other)? {
+            if !is_same(&ctx, item, other)? {
                 return Ok(false);
             }
         }
@@ -169,13 +172,13 @@ mod array_functions {
 
     /// Returns true if the arrays differ.
     #[rhai_fn(name = "!=", return_raw, pure)]
-    pub fn differs(ctx: NativeCallContext, one: &mut Array, other: Array) -> Outcome<bool> {
+    pub fn differs(ctx: NativeCallContext, one: &mut Array, other: Array) -> NativeResult<bool> {
         equals(ctx, one, other).map(|same| !same)
     }
 
     /// Calls the function with each element (`|element|`, or `|element, index|`), and returns the results as an array.
     #[rhai_fn(return_raw, pure)]
-    pub fn map(ctx: NativeCallContext, array: &mut Array, function: FnPtr) -> Outcome<Array> {
+    pub fn map(ctx: NativeCallContext, array: &mut Array, function: FnPtr) -> NativeResult<Array> {
         let mut made = Array::with_capacity(array.len());
         for (index, item) in array.iter_mut().enumerate() {
             let index = [INT::try_from(index).unwrap_or(INT::MAX).into()];
@@ -188,27 +191,27 @@ mod array_functions {
 
     /// Returns a sorted copy of an array of numbers or strings, in ascending order.
     #[rhai_fn(return_raw, pure)]
-    pub fn order(ctx: NativeCallContext, array: &mut Array) -> Outcome<Array> {
+    pub fn order(ctx: NativeCallContext, array: &mut Array) -> NativeResult<Array> {
         let mut check = DeadlineCheck(0);
         sorted(array.clone(), &mut |one, other| check.go(0).and_then(|()| natural_order(&ctx, one, other)))
     }
 
     /// Returns a sorted copy of an array of numbers or strings, in descending order.
     #[rhai_fn(return_raw, pure)]
-    pub fn order_desc(ctx: NativeCallContext, array: &mut Array) -> Outcome<Array> {
+    pub fn order_desc(ctx: NativeCallContext, array: &mut Array) -> NativeResult<Array> {
         Ok(order(ctx, array)?.into_iter().rev().collect())
     }
 
     /// Sorts numbers or strings in place, in ascending order, and returns the array.
     #[rhai_fn(return_raw)]
-    pub fn sort(ctx: NativeCallContext, array: &mut Array) -> Outcome<Array> {
+    pub fn sort(ctx: NativeCallContext, array: &mut Array) -> NativeResult<Array> {
         *array = order(ctx, array)?;
         Ok(array.clone())
     }
 
     /// Sorts numbers or strings in place, in descending order, and returns the array.
     #[rhai_fn(return_raw)]
-    pub fn sort_desc(ctx: NativeCallContext, array: &mut Array) -> Outcome<Array> {
+    pub fn sort_desc(ctx: NativeCallContext, array: &mut Array) -> NativeResult<Array> {
         *array = order_desc(ctx, array)?;
         Ok(array.clone())
     }
@@ -216,7 +219,7 @@ mod array_functions {
     /// Sorts the array in place with a comparison function, and returns the array. The function returns a negative,
     /// zero or positive number, or `true` if its first argument comes first.
     #[rhai_fn(name = "sort", name = "sort_by", return_raw)]
-    pub fn sort_by(ctx: NativeCallContext, array: &mut Array, comparer: FnPtr) -> Outcome<Array> {
+    pub fn sort_by(ctx: NativeCallContext, array: &mut Array, comparer: FnPtr) -> NativeResult<Array> {
         *array = sorted(array.clone(), &mut |one, other| compared(&ctx, &comparer, one, other))?;
         Ok(array.clone())
     }
@@ -255,16 +258,16 @@ mod array_functions {
 
     /// Removes consecutive equal elements in place, and returns the array.
     #[rhai_fn(return_raw)]
-    pub fn dedup(ctx: NativeCallContext, array: &mut Array) -> Outcome<Array> {
-        dedup_with(array, |one, other| is_same(&ctx, &mut one.clone(), &mut other.clone()))
+    pub fn dedup(ctx: NativeCallContext, array: &mut Array) -> NativeResult<Array> {
+        dedup_with(array, |previous, other| is_same(&ctx, &mut previous.clone(), &mut other.clone()))
     }
 
     /// Removes repeated elements in place, and returns the array. The function compares an element with the next, and
     /// returns `true` to remove the next one.
     #[rhai_fn(name = "dedup", return_raw)]
-    pub fn dedup_by(ctx: NativeCallContext, array: &mut Array, comparer: FnPtr) -> Outcome<Array> {
-        dedup_with(array, |one, other| {
-            Ok(comparer.call_raw(&ctx, None, [one.clone(), other.clone()])?.as_bool().unwrap_or(false))
+    pub fn dedup_by(ctx: NativeCallContext, array: &mut Array, comparer: FnPtr) -> NativeResult<Array> {
+        dedup_with(array, |previous, other| {
+            Ok(comparer.call_raw(&ctx, None, [previous.clone(), other.clone()])?.as_bool().unwrap_or(false))
         })
     }
 }

@@ -6,7 +6,7 @@ use base64::{
 };
 use rhai::{Blob, Dynamic, Module, NativeCallContext, plugin::*};
 
-use super::{Outcome, array_fits, failed, text_fits, with_bytes};
+use super::{NativeResult, check_array_size, check_string_size, failed, with_bytes};
 
 pub(super) fn module() -> Module {
     exported_module!(encoding_functions)
@@ -34,9 +34,9 @@ fn unhex(text: &str) -> Result<Blob, String> {
     if high.is_some() { Err("odd number of hex digits".to_owned()) } else { Ok(bytes) }
 }
 
-fn decoded(ctx: &NativeCallContext, result: Result<Blob, impl ToString>) -> Outcome<Blob> {
+fn decoded(ctx: &NativeCallContext, result: Result<Blob, impl ToString>) -> NativeResult<Blob> {
     let bytes = result.map_err(|error| failed(ctx, error.to_string()))?;
-    array_fits(ctx, bytes.len())?;
+    check_array_size(ctx, bytes.len())?;
     Ok(bytes)
 }
 
@@ -45,37 +45,37 @@ fn decoded(ctx: &NativeCallContext, result: Result<Blob, impl ToString>) -> Outc
 mod encoding_functions {
     /// Encodes a string or blob in lowercase hexadecimal.
     #[rhai_fn(return_raw)]
-    pub fn hex(ctx: NativeCallContext, data: Dynamic) -> Outcome<String> {
+    pub fn hex(ctx: NativeCallContext, data: Dynamic) -> NativeResult<String> {
         let text = with_bytes(&ctx, &data, hex_of)?;
-        text_fits(&ctx, text.len())?;
+        check_string_size(&ctx, text.len())?;
         Ok(text)
     }
 
     /// Decodes hexadecimal. Spaces, colons and hyphens between the bytes are ignored.
     #[rhai_fn(return_raw)]
-    pub fn from_hex(ctx: NativeCallContext, text: &str) -> Outcome<Blob> {
+    pub fn from_hex(ctx: NativeCallContext, text: &str) -> NativeResult<Blob> {
         decoded(&ctx, unhex(text))
     }
 
     /// Encodes a string or blob in base64.
     #[rhai_fn(return_raw)]
-    pub fn base64(ctx: NativeCallContext, data: Dynamic) -> Outcome<String> {
+    pub fn base64(ctx: NativeCallContext, data: Dynamic) -> NativeResult<String> {
         let text = with_bytes(&ctx, &data, |bytes| STANDARD.encode(bytes))?;
-        text_fits(&ctx, text.len())?;
+        check_string_size(&ctx, text.len())?;
         Ok(text)
     }
 
     /// Encodes a string or blob in URL-safe base64 (`-` and `_`), without padding.
     #[rhai_fn(return_raw)]
-    pub fn base64_url(ctx: NativeCallContext, data: Dynamic) -> Outcome<String> {
+    pub fn base64_url(ctx: NativeCallContext, data: Dynamic) -> NativeResult<String> {
         let text = with_bytes(&ctx, &data, |bytes| URL_SAFE_NO_PAD.encode(bytes))?;
-        text_fits(&ctx, text.len())?;
+        check_string_size(&ctx, text.len())?;
         Ok(text)
     }
 
     /// Decodes standard or URL-safe base64, with or without padding.
     #[rhai_fn(return_raw)]
-    pub fn from_base64(ctx: NativeCallContext, text: &str) -> Outcome<Blob> {
+    pub fn from_base64(ctx: NativeCallContext, text: &str) -> NativeResult<Blob> {
         let of_addresses = text.contains(['-', '_']);
         let engine = if of_addresses { URL_SAFE_PAD_INDIFFERENT } else { STANDARD_PAD_INDIFFERENT };
         decoded(&ctx, engine.decode(text))
@@ -83,8 +83,8 @@ mod encoding_functions {
 
     /// Decodes a blob as a UTF-8 string. Fails on invalid UTF-8.
     #[rhai_fn(return_raw)]
-    pub fn text_of(ctx: NativeCallContext, blob: Blob) -> Outcome<String> {
-        text_fits(&ctx, blob.len())?;
+    pub fn text_of(ctx: NativeCallContext, blob: Blob) -> NativeResult<String> {
+        check_string_size(&ctx, blob.len())?;
         String::from_utf8(blob).map_err(|error| failed(&ctx, error.utf8_error()))
     }
 }

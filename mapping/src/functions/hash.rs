@@ -1,9 +1,9 @@
-//! Script functions for checksums and hashes. The results are the same on every machine and in every version.
+//! Script functions for checksums and hashes. The results are stable across machines and versions.
 
 use rhai::{Dynamic, INT, Module, NativeCallContext, plugin::*};
 use sha2::{Digest, Sha256};
 
-use super::{Outcome, encoding::hex_of, with_bytes};
+use super::{NativeResult, encoding::hex_of, with_bytes};
 
 pub(super) fn module() -> Module {
     exported_module!(hash_functions)
@@ -19,19 +19,19 @@ pub(crate) fn fnv(bytes: &[u8]) -> u64 {
 mod hash_functions {
     /// Returns the SHA-256 hash of a string or blob, in hexadecimal.
     #[rhai_fn(return_raw)]
-    pub fn sha256(ctx: NativeCallContext, data: Dynamic) -> Outcome<String> {
+    pub fn sha256(ctx: NativeCallContext, data: Dynamic) -> NativeResult<String> {
         with_bytes(&ctx, &data, |bytes| hex_of(&Sha256::digest(bytes)))
     }
 
     /// Returns the CRC-32 of a string or blob, as used by Ethernet and zip.
     #[rhai_fn(return_raw)]
-    pub fn crc32(ctx: NativeCallContext, data: Dynamic) -> Outcome<INT> {
+    pub fn crc32(ctx: NativeCallContext, data: Dynamic) -> NativeResult<INT> {
         with_bytes(&ctx, &data, |bytes| INT::from(crc32fast::hash(bytes)))
     }
 
     /// Returns the 64-bit FNV-1a hash of a string or blob, for partitioning and sampling. Not cryptographically secure.
     #[rhai_fn(return_raw)]
-    pub fn hash64(ctx: NativeCallContext, data: Dynamic) -> Outcome<INT> {
+    pub fn hash64(ctx: NativeCallContext, data: Dynamic) -> NativeResult<INT> {
         with_bytes(&ctx, &data, |bytes| INT::from_ne_bytes(fnv(bytes).to_ne_bytes()))
     }
 }

@@ -2,7 +2,7 @@
 
 use rhai::{Dynamic, INT, ImmutableString, Map, Module, NativeCallContext, plugin::*};
 
-use super::{Outcome, failed, shown, text_fits};
+use super::{NativeResult, check_string_size, failed, shown};
 use crate::{
     call::{CallState, with_call},
     values,
@@ -88,10 +88,10 @@ mod influx_functions {
         tags: Map,
         fields: Map,
         time: INT,
-    ) -> Outcome<ImmutableString> {
+    ) -> NativeResult<ImmutableString> {
         let time_unix_ns = with_call(&ctx, |call| point_time(call, time))?;
         let line = line(measurement, &tags, &fields, time_unix_ns).map_err(|why| failed(&ctx, why))?;
-        text_fits(&ctx, line.len())?;
+        check_string_size(&ctx, line.len())?;
         Ok(line.into())
     }
 }

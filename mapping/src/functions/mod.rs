@@ -1,8 +1,8 @@
-//! Script functions beyond Rhai's own, one file per topic. The reference is generated from their doc comments.
+//! The script functions that Primer adds to Rhai's, one file per topic. The reference is generated from their doc
+//! comments.
 //!
-//! Error messages begin with the name of the function, and contain the value given and the values allowed. Results
-//! are within the engine's limits for texts, arrays and maps. Where a result can be large, its size is checked
-//! before it is built.
+//! Error messages start with the function's name and show the offending value and what is allowed. Results stay within
+//! the engine's limits for strings, arrays and maps. If a result can be large, its size is checked before it is built.
 
 mod arrays;
 mod binary;
@@ -27,13 +27,13 @@ use rhai::{Dynamic, EvalAltResult, FLOAT, Module, NativeCallContext, Position};
 pub(crate) use self::hash::fnv;
 use crate::{meter, values};
 
-/// Size of an input or a result (bytes, elements or entries) from which a function triggers a deadline check.
+/// An input or result of at least this size (in bytes, elements or entries) triggers a deadline check.
 const SIZE_A_LOOK: usize = 16 << 10;
 
 /// Result of a native function.
-type Outcome<T> = Result<T, Box<EvalAltResult>>;
+type NativeResult<T> = Result<T, Box<EvalAltResult>>;
 
-/// Returns all function modules with their titles, in the order of the reference.
+/// Returns all function modules with their titles, in the order they appear in the reference.
 pub(crate) fn modules() -> [(&'static str, Module); 12] {
     [
         ("JSON and CBOR", formats::module()),
@@ -51,12 +51,12 @@ pub(crate) fn modules() -> [(&'static str, Module); 12] {
     ]
 }
 
-/// Returns an error that begins with the name of the function.
+/// Returns an error prefixed with the function's name.
 fn failed(ctx: &NativeCallContext, what: impl fmt::Display) -> Box<EvalAltResult> {
     format!("{}: {what}", ctx.fn_name()).into()
 }
 
-/// Returns a value as text for an error message, shortened if it is long.
+/// Formats a value for an error message, truncating it if it is long.
 fn shown(value: &Dynamic) -> String {
     const CHARACTERS: usize = 64;
     let text = json_text(value);
@@ -66,24 +66,24 @@ fn shown(value: &Dynamic) -> String {
     }
 }
 
-/// Returns a value as JSON, or the name of its type if JSON has no such value.
+/// Formats a value as JSON, or returns its type name if JSON cannot represent it.
 fn json_text(value: &Dynamic) -> String {
     values::to_json(value)
         .map_or_else(|_| value.type_name().to_owned(), |json| String::from_utf8_lossy(&json).into_owned())
 }
 
-/// Returns a number of any type as a float.
-fn number(ctx: &NativeCallContext, value: &Dynamic) -> Outcome<FLOAT> {
+/// Converts a number of any type to a float.
+fn number(ctx: &NativeCallContext, value: &Dynamic) -> NativeResult<FLOAT> {
     let advice = if value.is_string() { " (hint: convert the string with `to_number`)" } else { "" };
     let wrong = || failed(ctx, format!("expected a number, got {}{advice}", shown(value)));
     values::as_float(value).ok_or_else(wrong)
 }
 
-/// Calls `act` with the bytes of a text or blob.
-fn with_bytes<R>(ctx: &NativeCallContext, value: &Dynamic, act: impl FnOnce(&[u8]) -> R) -> Outcome<R> {
+/// Calls `act` with the bytes of a string or blob.
+fn with_bytes<R>(ctx: &NativeCallContext, value: &Dynamic, act: impl FnOnce(&[u8]) -> R) -> NativeResult<R> {
     let act = |bytes: &[u8]| {
         if bytes.len() >= SIZE_A_LOOK {
-            meter::look_soon();
+            meter::schedule_deadline_check();
         }
         act(bytes)
     };
@@ -96,25 +96,25 @@ fn with_bytes<R>(ctx: &NativeCallContext, value: &Dynamic, act: impl FnOnce(&[u8
     }
 }
 
-/// Checks the length of a text in bytes before the text is built.
-fn text_fits(ctx: &NativeCallContext, bytes: usize) -> Outcome<()> {
+/// Checks a string's length in bytes before it is built.
+fn check_string_size(ctx: &NativeCallContext, bytes: usize) -> NativeResult<()> {
     fits(ctx, "bytes", bytes, ctx.engine().max_string_size())
 }
 
 /// Checks the length of an array or a blob before it is built.
-fn array_fits(ctx: &NativeCallContext, len: usize) -> Outcome<()> {
+fn check_array_size(ctx: &NativeCallContext, len: usize) -> NativeResult<()> {
     fits(ctx, "elements", len, ctx.engine().max_array_size())
 }
 
-/// Checks the number of entries of a map before the map is built.
-fn map_fits(ctx: &NativeCallContext, len: usize) -> Outcome<()> {
+/// Checks a map's entry count before it is built.
+fn check_map_size(ctx: &NativeCallContext, len: usize) -> NativeResult<()> {
     fits(ctx, "entries", len, ctx.engine().max_map_size())
 }
 
 /// Checks a length against a limit. A limit of 0 means no limit.
-fn fits(ctx: &NativeCallContext, of: &str, len: usize, limit: usize) -> Outcome<()> {
+fn fits(ctx: &NativeCallContext, of: &str, len: usize, limit: usize) -> NativeResult<()> {
     if len >= SIZE_A_LOOK {
-        meter::look_soon();
+        meter::schedule_deadline_check();
     }
     if limit == 0 || len <= limit {
         return Ok(());

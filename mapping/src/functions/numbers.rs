@@ -2,7 +2,7 @@
 
 use rhai::{Dynamic, FLOAT, INT, Module, NativeCallContext, plugin::*};
 
-use super::{Outcome, failed, number, shown};
+use super::{NativeResult, failed, number, shown};
 use crate::values::{self, Number};
 
 /// 0 degrees Celsius in kelvin.
@@ -23,55 +23,55 @@ pub(super) fn module() -> Module {
 mod number_functions {
     /// Converts degrees Celsius to degrees Fahrenheit.
     #[rhai_fn(return_raw)]
-    pub fn c_to_f(ctx: NativeCallContext, celsius: Dynamic) -> Outcome<FLOAT> {
+    pub fn c_to_f(ctx: NativeCallContext, celsius: Dynamic) -> NativeResult<FLOAT> {
         Ok(number(&ctx, &celsius)? * 9.0 / 5.0 + 32.0)
     }
 
     /// Converts degrees Fahrenheit to degrees Celsius.
     #[rhai_fn(return_raw)]
-    pub fn f_to_c(ctx: NativeCallContext, fahrenheit: Dynamic) -> Outcome<FLOAT> {
+    pub fn f_to_c(ctx: NativeCallContext, fahrenheit: Dynamic) -> NativeResult<FLOAT> {
         Ok((number(&ctx, &fahrenheit)? - 32.0) * 5.0 / 9.0)
     }
 
     /// Converts degrees Celsius to kelvin.
     #[rhai_fn(return_raw)]
-    pub fn c_to_k(ctx: NativeCallContext, celsius: Dynamic) -> Outcome<FLOAT> {
+    pub fn c_to_k(ctx: NativeCallContext, celsius: Dynamic) -> NativeResult<FLOAT> {
         Ok(number(&ctx, &celsius)? + KELVIN)
     }
 
     /// Converts kelvin to degrees Celsius.
     #[rhai_fn(return_raw)]
-    pub fn k_to_c(ctx: NativeCallContext, kelvin: Dynamic) -> Outcome<FLOAT> {
+    pub fn k_to_c(ctx: NativeCallContext, kelvin: Dynamic) -> NativeResult<FLOAT> {
         Ok(number(&ctx, &kelvin)? - KELVIN)
     }
 
     /// Converts pounds per square inch to bar.
     #[rhai_fn(return_raw)]
-    pub fn psi_to_bar(ctx: NativeCallContext, psi: Dynamic) -> Outcome<FLOAT> {
+    pub fn psi_to_bar(ctx: NativeCallContext, psi: Dynamic) -> NativeResult<FLOAT> {
         Ok(number(&ctx, &psi)? * BAR_OF_PSI)
     }
 
     /// Converts bar to pounds per square inch.
     #[rhai_fn(return_raw)]
-    pub fn bar_to_psi(ctx: NativeCallContext, bar: Dynamic) -> Outcome<FLOAT> {
+    pub fn bar_to_psi(ctx: NativeCallContext, bar: Dynamic) -> NativeResult<FLOAT> {
         Ok(number(&ctx, &bar)? / BAR_OF_PSI)
     }
 
     /// Converts miles per hour to kilometers per hour, or miles to kilometers.
     #[rhai_fn(return_raw)]
-    pub fn mph_to_kmh(ctx: NativeCallContext, mph: Dynamic) -> Outcome<FLOAT> {
+    pub fn mph_to_kmh(ctx: NativeCallContext, mph: Dynamic) -> NativeResult<FLOAT> {
         Ok(number(&ctx, &mph)? * KM_OF_MILE)
     }
 
     /// Converts kilometers per hour to miles per hour, or kilometers to miles.
     #[rhai_fn(return_raw)]
-    pub fn kmh_to_mph(ctx: NativeCallContext, kmh: Dynamic) -> Outcome<FLOAT> {
+    pub fn kmh_to_mph(ctx: NativeCallContext, kmh: Dynamic) -> NativeResult<FLOAT> {
         Ok(number(&ctx, &kmh)? / KM_OF_MILE)
     }
 
     /// Rounds a number to `digits` decimal places (0 to 15), with ties away from zero. Integers are returned unchanged.
     #[rhai_fn(name = "round", return_raw)]
-    pub fn round_to(ctx: NativeCallContext, x: Dynamic, digits: INT) -> Outcome<Dynamic> {
+    pub fn round_to(ctx: NativeCallContext, x: Dynamic, digits: INT) -> NativeResult<Dynamic> {
         let digits = i32::try_from(digits)
             .ok()
             .filter(|digits| (0..=15).contains(digits))
@@ -88,7 +88,7 @@ mod number_functions {
     /// Divides two integers and rounds down: `div(7, 2)` is 3, whereas `7 / 2` is 3.5. Unlike `floor(a / b)`, it is
     /// exact for all 64-bit integers.
     #[rhai_fn(return_raw)]
-    pub fn div(ctx: NativeCallContext, dividend: INT, divisor: INT) -> Outcome<INT> {
+    pub fn div(ctx: NativeCallContext, dividend: INT, divisor: INT) -> NativeResult<INT> {
         let impossible = || failed(&ctx, format!("cannot divide {dividend} by {divisor}"));
         let towards_zero = dividend.checked_div(divisor).ok_or_else(impossible)?;
         let is_rounded_up = dividend % divisor != 0 && (dividend < 0) != (divisor < 0);
@@ -98,7 +98,7 @@ mod number_functions {
     /// Converts a numeric string such as `"69.8"` to a number. Numbers are returned unchanged. Fails on any other
     /// value.
     #[rhai_fn(return_raw)]
-    pub fn to_number(ctx: NativeCallContext, value: Dynamic) -> Outcome<Dynamic> {
+    pub fn to_number(ctx: NativeCallContext, value: Dynamic) -> NativeResult<Dynamic> {
         if values::as_float(&value).is_some() {
             return Ok(value);
         }
@@ -119,7 +119,7 @@ mod number_functions {
 
     /// Limits a number to the range `min` to `max`.
     #[rhai_fn(return_raw)]
-    pub fn clamp(ctx: NativeCallContext, x: Dynamic, min: Dynamic, max: Dynamic) -> Outcome<Dynamic> {
+    pub fn clamp(ctx: NativeCallContext, x: Dynamic, min: Dynamic, max: Dynamic) -> NativeResult<Dynamic> {
         let value = number(&ctx, &x)?;
         let low = number(&ctx, &min)?;
         let high = number(&ctx, &max)?;
@@ -144,7 +144,7 @@ mod number_functions {
         in_max: Dynamic,
         out_min: Dynamic,
         out_max: Dynamic,
-    ) -> Outcome<FLOAT> {
+    ) -> NativeResult<FLOAT> {
         let value = number(&ctx, &x)?;
         let from = number(&ctx, &in_min)?;
         let to = number(&ctx, &in_max)?;

@@ -1,11 +1,11 @@
-//! Script functions for regular expressions, based on the crate `regex`. The time for a match is linear in the length
-//! of the text for every pattern.
+//! Script functions for regular expressions, built on the `regex` crate. Matching takes time linear in the input length
+//! for every pattern.
 
 use parking_lot::Mutex;
 use regex::{Captures, Regex, RegexBuilder};
 use rhai::{Array, Dynamic, ImmutableString, Map, Module, NativeCallContext, plugin::*};
 
-use super::{Outcome, array_fits, failed, text_fits};
+use super::{NativeResult, check_array_size, check_string_size, failed};
 use crate::meter;
 
 /// Maximum number of compiled patterns in the cache, shared by all rules.
@@ -35,7 +35,7 @@ pub(super) fn module() -> Module {
 }
 
 /// Returns the compiled pattern. Fails if the text or the pattern is too long.
-fn compiled(ctx: &NativeCallContext, pattern: &str, text: &str) -> Outcome<Regex> {
+fn compiled(ctx: &NativeCallContext, pattern: &str, text: &str) -> NativeResult<Regex> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(failed(ctx, format!("input must be at most {TEXT_BYTES_MAX} bytes, got {}", text.len())));
     }
@@ -43,7 +43,7 @@ fn compiled(ctx: &NativeCallContext, pattern: &str, text: &str) -> Outcome<Regex
         return Err(failed(ctx, format!("pattern must be at most {PATTERN_BYTES_MAX} bytes, got {}", pattern.len())));
     }
     if text.len() >= BYTES_A_LOOK {
-        meter::look_soon();
+        meter::schedule_deadline_check();
     }
     let mut patterns = PATTERNS.lock();
     if let Some(place) = patterns.iter().rposition(|regex| regex.as_str() == pattern) {
@@ -51,9 +51,9 @@ fn compiled(ctx: &NativeCallContext, pattern: &str, text: &str) -> Outcome<Regex
         patterns.push(regex.clone());
         return Ok(regex);
     }
-    // Compiling takes long, so the lock is released first.
+    // Compiling is slow, so release the lock first.
     drop(patterns);
-    meter::look_soon();
+    meter::schedule_deadline_check();
     let regex = RegexBuilder::new(pattern)
         .size_limit(COMPILED_BYTES_MAX)
         .dfa_size_limit(COMPILED_BYTES_MAX)
@@ -69,8 +69,8 @@ fn compiled(ctx: &NativeCallContext, pattern: &str, text: &str) -> Outcome<Regex
 
 /// Checks the deadline between two matches. The time for a match is linear in the text, and each character of the
 /// text may be a match.
-fn in_time() -> Outcome<()> {
-    meter::look_now()
+fn in_time() -> NativeResult<()> {
+    meter::check_deadline_now()
 }
 
 fn groups(regex: &Regex, captures: &Captures<'_>) -> Dynamic {
@@ -90,23 +90,23 @@ fn groups(regex: &Regex, captures: &Captures<'_>) -> Dynamic {
 mod pattern_functions {
     /// Returns `true` if the pattern matches anywhere in the text.
     #[rhai_fn(return_raw)]
-    pub fn regex_is_match(ctx: NativeCallContext, text: &str, pattern: &str) -> Outcome<bool> {
+    pub fn regex_is_match(ctx: NativeCallContext, text: &str, pattern: &str) -> NativeResult<bool> {
         Ok(compiled(&ctx, pattern, text)?.is_match(text))
     }
 
     /// Returns the first match of the pattern, or `()` if there is none.
     #[rhai_fn(return_raw)]
-    pub fn regex_find(ctx: NativeCallContext, text: &str, pattern: &str) -> Outcome<Dynamic> {
+    pub fn regex_find(ctx: NativeCallContext, text: &str, pattern: &str) -> NativeResult<Dynamic> {
         let found = compiled(&ctx, pattern, text)?;
         Ok(found.find(text).map_or(Dynamic::UNIT, |found| found.as_str().into()))
     }
 
     /// Returns all matches of the pattern as an array.
     #[rhai_fn(return_raw)]
-    pub fn regex_find_all(ctx: NativeCallContext, text: &str, pattern: &str) -> Outcome<Array> {
+    pub fn regex_find_all(ctx: NativeCallContext, text: &str, pattern: &str) -> NativeResult<Array> {
         let mut all = Array::new();
         for found in compiled(&ctx, pattern, text)?.find_iter(text) {
-            array_fits(&ctx, all.len() + 1)?;
+            check_array_size(&ctx, all.len() + 1)?;
             in_time()?;
             all.push(found.as_str().into());
         }
@@ -116,7 +116,7 @@ mod pattern_functions {
     /// Returns the capture groups of the first match as a map, or `()` if there is no match. Groups are keyed by number
     /// (`"0"` is the whole match) and by name. Unmatched groups are `()`.
     #[rhai_fn(return_raw)]
-    pub fn regex_captures(ctx: NativeCallContext, text: &str, pattern: &str) -> Outcome<Dynamic> {
+    pub fn regex_captures(ctx: NativeCallContext, text: &str, pattern: &str) -> NativeResult<Dynamic> {
         let regex = compiled(&ctx, pattern, text)?;
         Ok(regex.captures(text).map_or(Dynamic::UNIT, |captures| groups(&regex, &captures)))
     }
@@ -129,7 +129,7 @@ mod pattern_functions {
         text: ImmutableString,
         pattern: &str,
         replacement: &str,
-    ) -> Outcome<ImmutableString> {
+    ) -> NativeResult<ImmutableString> {
         if replacement.len() > REPLACEMENT_BYTES_MAX {
             let bytes = replacement.len();
             return Err(failed(
@@ -146,19 +146,19 @@ mod pattern_functions {
             out.push_str(&text[end..found.start()]);
             captures.expand(replacement, &mut out);
             end = found.end();
-            text_fits(&ctx, out.len())?;
+            check_string_size(&ctx, out.len())?;
         }
         out.push_str(&text[end..]);
-        text_fits(&ctx, out.len())?;
+        check_string_size(&ctx, out.len())?;
         Ok(out.into())
     }
 
     /// Splits the text at the matches of the pattern, and returns the parts as an array.
     #[rhai_fn(return_raw)]
-    pub fn regex_split(ctx: NativeCallContext, text: &str, pattern: &str) -> Outcome<Array> {
+    pub fn regex_split(ctx: NativeCallContext, text: &str, pattern: &str) -> NativeResult<Array> {
         let mut parts = Array::new();
         for part in compiled(&ctx, pattern, text)?.split(text) {
-            array_fits(&ctx, parts.len() + 1)?;
+            check_array_size(&ctx, parts.len() + 1)?;
             in_time()?;
             parts.push(part.into());
         }

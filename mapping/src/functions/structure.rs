@@ -3,7 +3,7 @@
 use primer_payload::DEPTH_MAX;
 use rhai::{Array, Dynamic, Identifier, Map, Module, NativeCallContext, plugin::*};
 
-use super::{Outcome, failed, map_fits, text_fits};
+use super::{NativeResult, check_map_size, check_string_size, failed};
 
 pub(super) fn module() -> Module {
     exported_module!(structure_functions)
@@ -20,15 +20,15 @@ fn follow<'a>(value: &Dynamic, mut parts: impl Iterator<Item = &'a str>) -> Opti
 }
 
 /// Flat map under construction.
-struct Flat<'a> {
+struct MapFlattener<'a> {
     ctx: &'a NativeCallContext<'a>,
     separator: &'a str,
     map: Map,
     key_bytes: usize,
 }
 
-impl Flat<'_> {
-    fn add(&mut self, path: &mut String, value: &Dynamic, depth: usize) -> Outcome<()> {
+impl MapFlattener<'_> {
+    fn add(&mut self, path: &mut String, value: &Dynamic, depth: usize) -> NativeResult<()> {
         if depth > DEPTH_MAX {
             return Err(failed(self.ctx, format!("value is nested more than {DEPTH_MAX} levels deep")));
         }
@@ -44,13 +44,13 @@ impl Flat<'_> {
             return places.try_for_each(|(place, value)| self.add_under(path, &place.to_string(), value, depth));
         }
         self.key_bytes += path.len();
-        text_fits(self.ctx, self.key_bytes)?;
-        map_fits(self.ctx, self.map.len() + 1)?;
+        check_string_size(self.ctx, self.key_bytes)?;
+        check_map_size(self.ctx, self.map.len() + 1)?;
         self.map.insert(path.as_str().into(), value.clone());
         Ok(())
     }
 
-    fn add_under(&mut self, path: &mut String, key: &str, value: &Dynamic, depth: usize) -> Outcome<()> {
+    fn add_under(&mut self, path: &mut String, key: &str, value: &Dynamic, depth: usize) -> NativeResult<()> {
         let end = path.len();
         if depth > 0 {
             path.push_str(self.separator);
@@ -99,7 +99,7 @@ fn with_arrays(map: Map, depth: usize) -> Dynamic {
     elements.into_iter().map(|(_, value)| value.clone()).collect::<Array>().into()
 }
 
-fn merged(ctx: &NativeCallContext, mut base: Map, over: Map, depth: usize) -> Outcome<Map> {
+fn merged(ctx: &NativeCallContext, mut base: Map, over: Map, depth: usize) -> NativeResult<Map> {
     if depth > DEPTH_MAX {
         return Err(failed(ctx, format!("maps are nested more than {DEPTH_MAX} levels deep")));
     }
@@ -113,7 +113,7 @@ fn merged(ctx: &NativeCallContext, mut base: Map, over: Map, depth: usize) -> Ou
             (_, new) => new,
         };
         base.insert(key, value);
-        map_fits(ctx, base.len())?;
+        check_map_size(ctx, base.len())?;
     }
     Ok(base)
 }
@@ -148,8 +148,8 @@ mod structure_functions {
     /// Flattens nested maps and arrays into one map, joining keys and array indexes with `separator`. Empty maps and
     /// arrays are kept.
     #[rhai_fn(return_raw)]
-    pub fn flatten(ctx: NativeCallContext, map: Map, separator: &str) -> Outcome<Map> {
-        let mut flat = Flat { ctx: &ctx, separator, map: Map::new(), key_bytes: 0 };
+    pub fn flatten(ctx: NativeCallContext, map: Map, separator: &str) -> NativeResult<Map> {
+        let mut flat = MapFlattener { ctx: &ctx, separator, map: Map::new(), key_bytes: 0 };
         if !map.is_empty() {
             flat.add(&mut String::new(), &map.into(), 0)?;
         }
@@ -158,7 +158,7 @@ mod structure_functions {
 
     /// Reverses `flatten`. Maps with the keys 0, 1, 2 and so on become arrays.
     #[rhai_fn(return_raw)]
-    pub fn unflatten(ctx: NativeCallContext, map: Map, separator: &str) -> Outcome<Dynamic> {
+    pub fn unflatten(ctx: NativeCallContext, map: Map, separator: &str) -> NativeResult<Dynamic> {
         if separator.is_empty() {
             return Err(failed(&ctx, "separator must not be empty"));
         }
@@ -172,14 +172,14 @@ mod structure_functions {
             if !put(&mut out, names.next().unwrap_or_default(), names, value, &mut made) {
                 return Err(failed(&ctx, format!("key {key:?} conflicts with another key")));
             }
-            map_fits(&ctx, made)?;
+            check_map_size(&ctx, made)?;
         }
         Ok(with_arrays(out, 0))
     }
 
     /// Returns `base` with `over` merged into it recursively. In contrast, `+` and `mixin` replace nested maps.
     #[rhai_fn(return_raw)]
-    pub fn merge_deep(ctx: NativeCallContext, base: Map, over: Map) -> Outcome<Map> {
+    pub fn merge_deep(ctx: NativeCallContext, base: Map, over: Map) -> NativeResult<Map> {
         merged(&ctx, base, over, 0)
     }
 }

@@ -1,8 +1,8 @@
-//! Tests of the script functions, through scripts.
+//! Tests that exercise the script functions through scripts.
 
 use crate::testing::Bench;
 
-/// Checks the result of each script as JSON. An expected text that begins with `!` must be part of the error.
+/// Checks each script's result as JSON. An expected value that starts with `!` is instead a substring of the error.
 fn check(cases: &[(&str, &str)]) {
     let bench = Bench::new();
     for (script, expected) in cases {
@@ -15,7 +15,7 @@ fn check(cases: &[(&str, &str)]) {
 }
 
 #[test]
-fn json_and_cbor_are_read_and_written() {
+fn json_and_cbor_encode_and_decode() {
     check(&[
         (r#"json("{\"b\":1,\"a\":[80.0,null]}")"#, r#"{"a":[80,null],"b":1}"#),
         (r#"parse_json("18446744073709551615")"#, "18446744073709551615"),
@@ -33,7 +33,7 @@ fn json_and_cbor_are_read_and_written() {
 
 /// Regression: a checksum over a payload failed with "Function not found: + (i64, u8)".
 #[test]
-fn a_loop_over_a_blob_gets_ordinary_integers() {
+fn blob_iteration_yields_plain_integers() {
     check(&[
         (r#"let sum = 0; for byte in from_hex("41 ff") { sum += byte; } sum"#, "320"),
         (
@@ -44,7 +44,7 @@ fn a_loop_over_a_blob_gets_ordinary_integers() {
 }
 
 #[test]
-fn a_number_is_what_can_be_calculated_with() {
+fn is_number_accepts_only_finite_numbers() {
     check(&[
         (
             r#"json("[0, -1.5, 18446744073709551615, 1e400, \"1\", null, true, [], {}]").map(|v| is_number(v))"#,
@@ -55,7 +55,7 @@ fn a_number_is_what_can_be_calculated_with() {
 }
 
 #[test]
-fn large_numbers_calculate_and_compare() {
+fn large_numbers_support_arithmetic_and_comparison() {
     check(&[
         (r#"json("18446744073709551615") + 1"#, "1.8446744073709552e19"),
         (r#"2.0 * json("18446744073709551615")"#, "3.6893488147419103e19"),
@@ -75,7 +75,7 @@ fn large_numbers_calculate_and_compare() {
 }
 
 #[test]
-fn times_are_read_and_written() {
+fn times_parse_and_format() {
     check(&[
         ("now()", "1000000"),
         (r#"parse_time("2026-11-28T20:15:00.250Z")"#, "1795896900250"),
@@ -98,7 +98,7 @@ fn times_are_read_and_written() {
 }
 
 #[test]
-fn hashes_are_those_of_their_standards() {
+fn hashes_match_standard_test_vectors() {
     check(&[
         (r#"sha256("abc")"#, r#""ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad""#),
         (r#"crc32("123456789")"#, "3421780262"),
@@ -109,7 +109,7 @@ fn hashes_are_those_of_their_standards() {
 }
 
 #[test]
-fn bytes_are_text_and_back() {
+fn hex_base64_and_utf8_encode_and_decode() {
     check(&[
         (r#"hex("AB")"#, r#""4142""#),
         (r#"hex(from_hex("DE:ad be-ef"))"#, r#""deadbeef""#),
@@ -126,7 +126,7 @@ fn bytes_are_text_and_back() {
 }
 
 #[test]
-fn patterns_find_capture_replace_and_split() {
+fn regex_functions_find_capture_replace_and_split() {
     check(&[
         (r#"regex_is_match("pump 7", "[0-9]+")"#, "true"),
         (r#"regex_find("pump 7 of 9", "[0-9]+")"#, "\"7\""),
@@ -147,14 +147,14 @@ fn patterns_find_capture_replace_and_split() {
 }
 
 #[test]
-fn more_patterns_than_are_kept_still_match() {
+fn patterns_match_after_cache_overflow() {
     let bench = Bench::new();
     let script = r#"let n = 0; for i in 0..200 { if regex_is_match(`x${i}x`, `x${i}x`) { n += 1; } } n"#;
     assert_eq!(bench.json(script), "200");
 }
 
 #[test]
-fn texts_are_padded_and_cut() {
+fn string_functions_pad_split_and_join() {
     check(&[
         (r#"pad_start("7", 3, "0")"#, "\"007\""),
         (r#"pad_end("ä", 3, "ö")"#, "\"äöö\""),
@@ -173,13 +173,13 @@ fn texts_are_padded_and_cut() {
         (r#"repeat("ab", 1000)"#, "!exceeds the limit of 1000"),
         (r#"lines("a\r\nb\n")"#, r#"["a","b"]"#),
         (r#"join(["a", 1, 2.5], "/")"#, "\"a/1/2.5\""),
-        // An array in an array was once cut after 64 characters.
+        // Regression test: nested arrays were truncated to 64 characters.
         (r#"let all = []; for n in 0..50 { all.push(n); } join([all], "").len()"#, "141"),
     ]);
 }
 
 #[test]
-fn units_and_scales_are_calculated() {
+fn numeric_functions_convert_round_and_scale() {
     check(&[
         ("c_to_f(100)", "212"),
         ("f_to_c(212.0)", "100"),
@@ -199,7 +199,7 @@ fn units_and_scales_are_calculated() {
 }
 
 #[test]
-fn numbers_in_bytes_are_read_and_written() {
+fn binary_numbers_pack_and_unpack() {
     check(&[
         (
             r#"let b = from_hex("ff85 0001"); [b.unpack(0, "i16be"), b.unpack(0, "u16be"), b.unpack(0, "u16le")]"#,
@@ -230,7 +230,7 @@ fn numbers_in_bytes_are_read_and_written() {
 }
 
 #[test]
-fn structures_are_walked_flattened_and_merged() {
+fn nested_values_support_get_flatten_and_merge() {
     check(&[
         (r#"get(#{a: #{b: [#{c: 7}]}}, "a.b.0.c", 0)"#, "7"),
         (r#"get(#{a: 1}, "a.b.c", 0)"#, "0"),
@@ -253,7 +253,7 @@ fn structures_are_walked_flattened_and_merged() {
 }
 
 #[test]
-fn every_function_has_a_comment() {
+fn every_function_is_documented() {
     let described = |engine: &rhai::Engine| {
         let metadata: serde_json::Value =
             serde_json::from_str(&engine.gen_fn_metadata_to_json(true).expect("metadata")).expect("JSON");
@@ -266,7 +266,7 @@ fn every_function_has_a_comment() {
         ours.iter().filter(|(signature, _)| of_rhai.iter().all(|(known, _)| known != signature)).collect();
     assert!(ours.len() > 90, "{}", ours.len());
     for (signature, function) in &ours {
-        // Operators have no description, and neither have the overloads for numbers, whose types have no names.
+        // Operators have no description, and neither do the numeric overloads, whose types are unnamed.
         let is_operator = !signature[1..].starts_with(char::is_alphabetic);
         if !is_operator && !signature.contains("Number") && !signature.contains("(_") {
             let mut overloads = ours.iter().filter(|(_, other)| other["name"] == function["name"]);

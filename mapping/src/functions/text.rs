@@ -1,15 +1,15 @@
-//! Script functions for strings, where Rhai has no function or checks the size too late.
+//! String functions that Rhai lacks, or for which it checks the size too late.
 
 use rhai::{Array, Dynamic, INT, ImmutableString, Module, NativeCallContext, plugin::*};
 
-use super::{Outcome, array_fits, failed, json_text, text_fits};
+use super::{NativeResult, check_array_size, check_string_size, failed, json_text};
 
 pub(super) fn module() -> Module {
     exported_module!(text_functions)
 }
 
 /// Returns the padding with which a text reaches this number of characters.
-fn filling(ctx: &NativeCallContext, text: &str, characters: INT, fill: &str) -> Outcome<String> {
+fn filling(ctx: &NativeCallContext, text: &str, characters: INT, fill: &str) -> NativeResult<String> {
     let mut letters = fill.chars();
     let (Some(fill), None) = (letters.next(), letters.next()) else {
         return Err(failed(ctx, format!("fill must be a single character, got {fill:?}")));
@@ -17,7 +17,7 @@ fn filling(ctx: &NativeCallContext, text: &str, characters: INT, fill: &str) -> 
     let characters = usize::try_from(characters)
         .map_err(|_| failed(ctx, format!("length must not be negative, got {characters}")))?;
     let missing = characters.saturating_sub(text.chars().count());
-    text_fits(ctx, missing.saturating_mul(fill.len_utf8()).saturating_add(text.len()))?;
+    check_string_size(ctx, missing.saturating_mul(fill.len_utf8()).saturating_add(text.len()))?;
     Ok(std::iter::repeat_n(fill, missing).collect())
 }
 
@@ -30,13 +30,13 @@ fn halves(parts: Option<(&str, &str)>) -> Dynamic {
 mod text_functions {
     /// Left-pads a string with the character `fill` to the given length.
     #[rhai_fn(return_raw)]
-    pub fn pad_start(ctx: NativeCallContext, text: &str, characters: INT, fill: &str) -> Outcome<String> {
+    pub fn pad_start(ctx: NativeCallContext, text: &str, characters: INT, fill: &str) -> NativeResult<String> {
         Ok(filling(&ctx, text, characters, fill)? + text)
     }
 
     /// Right-pads a string with the character `fill` to the given length.
     #[rhai_fn(return_raw)]
-    pub fn pad_end(ctx: NativeCallContext, text: &str, characters: INT, fill: &str) -> Outcome<String> {
+    pub fn pad_end(ctx: NativeCallContext, text: &str, characters: INT, fill: &str) -> NativeResult<String> {
         Ok(format!("{text}{}", filling(&ctx, text, characters, fill)?))
     }
 
@@ -72,23 +72,23 @@ mod text_functions {
 
     /// Returns the string repeated `times` times.
     #[rhai_fn(return_raw)]
-    pub fn repeat(ctx: NativeCallContext, text: &str, times: INT) -> Outcome<String> {
+    pub fn repeat(ctx: NativeCallContext, text: &str, times: INT) -> NativeResult<String> {
         let count =
             usize::try_from(times).map_err(|_| failed(&ctx, format!("count must not be negative, got {times}")))?;
-        text_fits(&ctx, count.saturating_mul(text.len()))?;
+        check_string_size(&ctx, count.saturating_mul(text.len()))?;
         Ok(text.repeat(if text.is_empty() { 0 } else { count }))
     }
 
     /// Returns the lines of a string as an array, without line endings.
     #[rhai_fn(return_raw)]
-    pub fn lines(ctx: NativeCallContext, text: &str) -> Outcome<Array> {
-        array_fits(&ctx, text.lines().count())?;
+    pub fn lines(ctx: NativeCallContext, text: &str) -> NativeResult<Array> {
+        check_array_size(&ctx, text.lines().count())?;
         Ok(text.lines().map(Into::into).collect())
     }
 
     /// Joins the values of an array into one string, with `separator` between them.
     #[rhai_fn(return_raw)]
-    pub fn join(ctx: NativeCallContext, values: Array, separator: &str) -> Outcome<String> {
+    pub fn join(ctx: NativeCallContext, values: Array, separator: &str) -> NativeResult<String> {
         let mut out = String::new();
         for (place, value) in values.iter().enumerate() {
             if place > 0 {
@@ -98,7 +98,7 @@ mod text_functions {
                 Ok(text) => out.push_str(&text),
                 Err(_) => out.push_str(&json_text(value)),
             }
-            text_fits(&ctx, out.len())?;
+            check_string_size(&ctx, out.len())?;
         }
         Ok(out)
     }

@@ -1,15 +1,15 @@
-//! Lookup tables for rules: files of a directory, read again when they change.
+//! Lookup tables for rules, loaded from files in a directory and reloaded when they change.
 //!
-//! - `devices.csv` is the table `devices`. Its first line names the columns, and its first column is the key. Cells
-//!   written like a JSON integer or decimal number are numbers, `true` and `false` are booleans, empty cells are `()`,
-//!   and all other cells are texts, such as `007`.
-//! - `devices.json` is an object of keys and their values, or an array of objects. The key of an object is its member
-//!   `key`, or else `id` or `name`.
-//! - `plant.desc` or `plant.binpb` is a set of descriptors, as `protoc --descriptor_set_out` writes it. It has no rows,
-//!   and gives its message types to the function `protobuf`.
+//! - `devices.csv` defines the table `devices`. Its first line names the columns, and its first column is the key.
+//!   Cells that look like JSON integers or decimals are numbers, `true` and `false` are booleans, and empty cells are
+//!   `()`. Anything else, such as `007`, is a string.
+//! - `devices.json` is either an object that maps keys to values, or an array of objects. In an array, each object's
+//!   key is its `key` member, falling back to `id` or `name`.
+//! - `plant.desc` or `plant.binpb` is a descriptor set, as written by `protoc --descriptor_set_out`. It has no rows,
+//!   and provides message types to the `protobuf` function.
 //!
-//! Reading a file does not block lookups: the new table replaces the old table once it is complete. A file that cannot
-//! be read leaves the old table in place.
+//! Reloading does not block lookups: the new table replaces the old one once it is complete. If a file cannot be read,
+//! the old table stays in place.
 
 #[cfg(feature = "protobuf")]
 mod protobuf;
@@ -44,25 +44,24 @@ pub(crate) const TABLES_MAX: usize = 256;
 
 /// Lookup tables, shared by all rules.
 #[derive(Debug, Default)]
-pub struct Lookups {
+pub struct LookupTables {
     directory: Option<PathBuf>,
-    tables: RwLock<HashMap<String, Arc<Table>>>,
-    files: Mutex<Files>,
+    tables: RwLock<HashMap<String, Arc<LookupTable>>>,
+    files: Mutex<ScannedFiles>,
 }
 
-/// Content of a table.
 #[derive(Debug, Default)]
-pub(crate) struct Table {
+pub(crate) struct LookupTable {
     pub(crate) rows: HashMap<String, Dynamic>,
-    /// Names of the columns; empty for JSON tables.
+    /// Column names. Empty for JSON tables.
     pub(crate) columns: Vec<String>,
-    /// Message types of a file with descriptors.
+    /// The message types from a descriptor file.
     #[cfg(feature = "protobuf")]
     pub(crate) types: prost_reflect::DescriptorPool,
 }
 
-impl Table {
-    fn of_rows(rows: HashMap<String, Dynamic>, columns: Vec<String>) -> Self {
+impl LookupTable {
+    fn from_rows(rows: HashMap<String, Dynamic>, columns: Vec<String>) -> Self {
         Self {
             rows,
             columns,
@@ -72,26 +71,26 @@ impl Table {
     }
 }
 
-/// Result of reading a table file after a change.
+/// The result of reloading a changed table file.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct LookupReload {
     /// Path of the file, or of the directory if the directory cannot be read.
     pub file: PathBuf,
-    /// Name of the table; empty if the directory cannot be read.
+    /// The table's name, or empty if the directory cannot be read.
     pub table: String,
-    /// Number of rows in the new table, `None` if the file was removed, or the error that left the old table in place.
+    /// The number of rows in the new table, or `None` if the file was removed. On error, the old table stays in place.
     pub result: Result<Option<usize>, LookupError>,
 }
 
-/// Error while reading a table.
+/// An error loading a lookup table.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LookupError {
     /// The file or directory cannot be read.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The name is not valid for a table.
+    /// The table name is invalid.
     #[error("invalid table name {0:?}: must be 1 to 128 letters, digits, underscores or hyphens")]
     Name(String),
     /// Another file defines the same table.
@@ -109,12 +108,12 @@ pub enum LookupError {
     /// The content does not match the format given by the file extension.
     #[error("line {line}: {what}")]
     Malformed {
-        /// Line of the error, starting at 1.
+        /// 1-based line number of the error.
         line: u64,
-        /// Description of the error.
+        /// What is wrong with the content.
         what: String,
     },
-    /// The file has no descriptors that can be used.
+    /// The file is not a usable descriptor set.
     #[error("{0}")]
     Descriptors(String),
 }
@@ -132,20 +131,20 @@ impl primer_diagnostic::Hint for LookupError {
 
 /// Table files found by the last scan of the directory.
 #[derive(Debug, Default)]
-struct Files {
+struct ScannedFiles {
     /// Files by table name.
-    known: BTreeMap<String, Found>,
+    known: BTreeMap<String, TableFile>,
     /// True while the directory cannot be read and the error has been reported.
     told: bool,
 }
 
-/// File of a table, as found by the last scan.
+/// A table's file, as found by the last scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Found {
+struct TableFile {
     file: PathBuf,
     format: LookupFormat,
     stamp: Stamp,
-    /// Second file for the same table. While both exist, neither is read.
+    /// A second file that defines the same table. While both exist, neither is read.
     twice: Option<PathBuf>,
 }
 
@@ -161,7 +160,7 @@ pub enum LookupFormat {
 }
 
 impl LookupFormat {
-    /// Returns the format that the extension of a file stands for.
+    /// Returns the format implied by a file's extension.
     pub(crate) fn of(file: &Path) -> Option<Self> {
         match file.extension()?.to_str()? {
             "csv" => Some(Self::Csv),
@@ -172,18 +171,19 @@ impl LookupFormat {
     }
 }
 
-impl Lookups {
-    /// Creates the tables of a directory. No file is read until [`Lookups::reload_if_changed`] is called.
+impl LookupTables {
+    /// Creates a set of tables backed by a directory. No files are read until [`LookupTables::reload_if_changed`] is
+    /// called.
     #[must_use]
     pub fn in_directory(directory: PathBuf) -> Self {
         Self { directory: Some(directory), ..Self::default() }
     }
 
-    /// Sets a table from text, and replaces an existing table of that name. Returns the number of rows.
+    /// Parses `text` into a table, replacing any existing table with that name. Returns the number of rows.
     ///
     /// # Errors
     ///
-    /// The name or the text is invalid, or there are too many tables. All tables are unchanged.
+    /// Fails if the name or content is invalid, or if there are too many tables. No table is changed in that case.
     pub fn set(&self, name: &str, format: LookupFormat, text: &[u8]) -> Result<usize, LookupError> {
         check_name(name)?;
         let table = read::table(format, text)?;
@@ -196,9 +196,9 @@ impl Lookups {
         Ok(rows)
     }
 
-    /// Reads the files that have changed and returns the result for each of them. Usually the list is empty.
+    /// Reloads the files that have changed and returns the result for each. The list is usually empty.
     ///
-    /// An error is returned once, and again only after another change of the file.
+    /// Each error is returned only once, until the file changes again.
     pub fn reload_if_changed(&self) -> Vec<LookupReload> {
         let Some(directory) = &self.directory else { return Vec::new() };
         let mut files = self.files.lock();
@@ -233,7 +233,7 @@ impl Lookups {
     }
 
     /// Returns the current version of a table.
-    pub(crate) fn table(&self, name: &str) -> Option<Arc<Table>> {
+    pub(crate) fn table(&self, name: &str) -> Option<Arc<LookupTable>> {
         self.tables.read().get(name).cloned()
     }
 
@@ -245,7 +245,7 @@ impl Lookups {
         names
     }
 
-    fn read(&self, table: &str, found: &Found) -> Result<usize, LookupError> {
+    fn read(&self, table: &str, found: &TableFile) -> Result<usize, LookupError> {
         if let Some(other) = &found.twice {
             return Err(LookupError::Twice(other.clone()));
         }
@@ -259,19 +259,19 @@ fn check_name(name: &str) -> Result<(), LookupError> {
     if valid { Ok(()) } else { Err(LookupError::Name(name.to_owned())) }
 }
 
-/// Returns the table files of a directory by table name. Other files are ignored.
-fn stamps(directory: &Path) -> io::Result<BTreeMap<String, Found>> {
-    let mut found: BTreeMap<String, Found> = BTreeMap::new();
+/// Returns a directory's table files, keyed by table name. Other files are ignored.
+fn stamps(directory: &Path) -> io::Result<BTreeMap<String, TableFile>> {
+    let mut found: BTreeMap<String, TableFile> = BTreeMap::new();
     for entry in directory.read_dir()? {
         let file = entry?.path();
         let Some(format) = LookupFormat::of(&file) else { continue };
         let Some(table) = file.file_stem().map(|stem| stem.to_string_lossy().into_owned()) else { continue };
-        // The file may be gone by now, and directories are not tables.
+        // The file may have been deleted by now, and directories are not tables.
         let Some(status) = file.metadata().ok().filter(std::fs::Metadata::is_file) else { continue };
         match found.get_mut(&table) {
             Some(first) => first.twice = Some(file),
             None => {
-                found.insert(table, Found { file, format, stamp: Stamp::of(&status), twice: None });
+                found.insert(table, TableFile { file, format, stamp: Stamp::of(&status), twice: None });
             }
         }
     }

@@ -1,33 +1,33 @@
-//! Messages of Protocol Buffers as script values, by the types in descriptor files.
+//! Decodes Protocol Buffers messages into script values, using the types from descriptor files.
 
 use prost::encoding::{self, DecodeContext, WireType};
 use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MapKey, MessageDescriptor, Value};
 use rhai::{Array, Dynamic, INT, Map};
 
-use super::{LookupError, Lookups, Table};
+use super::{LookupError, LookupTable, LookupTables};
 use crate::{meter, values};
 
-/// Memory of a value, which exists twice for a moment: as the decoder's, and as the script's.
+/// Memory per value. Each value briefly exists twice: the decoder's copy and the script's.
 const VALUE_BYTES: usize = 128;
 
-/// Memory of a decoded message, in values. Four bytes on the wire can become such a message.
+/// Memory per decoded message, measured in values. Just four bytes on the wire can produce such a message.
 const MESSAGE_ELEMENTS: usize = 32;
 
-/// Depth of nested messages at which prost gives up.
+/// prost's limit on message nesting depth.
 const DEPTH_MAX: usize = 100;
 
 pub(super) const HOW_TO: &str = "protoc --include_imports --descriptor_set_out=NAME.desc NAME.proto";
 
-pub(super) fn table(bytes: &[u8]) -> Result<Table, LookupError> {
+pub(super) fn table(bytes: &[u8]) -> Result<LookupTable, LookupError> {
     let types = DescriptorPool::decode(bytes);
     let types = types.map_err(|error| LookupError::Descriptors(format!("invalid protobuf descriptor set: {error}")))?;
-    Ok(Table { types, ..Table::default() })
+    Ok(LookupTable { types, ..LookupTable::default() })
 }
 
-pub(super) fn decode(lookups: &Lookups, name: &str, bytes: &[u8]) -> Result<Dynamic, String> {
-    meter::look_soon();
+pub(super) fn decode(lookups: &LookupTables, name: &str, bytes: &[u8]) -> Result<Dynamic, String> {
+    meter::schedule_deadline_check();
     let elements_max = meter::memory_bytes() / VALUE_BYTES;
-    // If several files have the type, the first by name counts at every node.
+    // If several files define the type, use the first by name, so that all nodes agree.
     let found = lookups.names().iter().find_map(|table| lookups.table(table)?.types.get_message_by_name(name));
     let unknown = || {
         format!(
@@ -37,7 +37,7 @@ pub(super) fn decode(lookups: &Lookups, name: &str, bytes: &[u8]) -> Result<Dyna
     };
     let descriptor = found.ok_or_else(unknown)?;
     let mut elements = 0;
-    // The decoder stops at the same fault, and names it.
+    // The decoder will hit the same error and report it.
     let _ = count(&descriptor, &mut &*bytes, 0, &mut elements);
     if elements > elements_max {
         return Err(format!(
@@ -46,12 +46,13 @@ pub(super) fn decode(lookups: &Lookups, name: &str, bytes: &[u8]) -> Result<Dyna
     }
     let message = DynamicMessage::decode(descriptor, bytes);
     let message = message.map_err(|error| format!("invalid {name} message: {error}"))?;
-    Converter { room: elements_max }
+    ProtobufConverter { room: elements_max }
         .message(&message)
         .ok_or_else(|| format!("message has more than {elements_max} values"))
 }
 
-/// Adds the values that decoding would make to `elements`, without making them. Returns `None` at the first fault.
+/// Adds the number of values that decoding would create to `elements`, without creating them. Returns `None` at the
+/// first error.
 fn count(message: &MessageDescriptor, bytes: &mut &[u8], depth: usize, elements: &mut usize) -> Option<()> {
     *elements += MESSAGE_ELEMENTS;
     if depth > DEPTH_MAX {
@@ -66,7 +67,7 @@ fn count(message: &MessageDescriptor, bytes: &mut &[u8], depth: usize, elements:
             (WireType::EndGroup, _) => break,
             (WireType::StartGroup, Some(Kind::Message(inner))) => count(&inner, bytes, depth + 1, elements)?,
             (WireType::StartGroup, _) => {
-                // The decoder keeps an unknown group, with all groups in it.
+                // The decoder keeps an unknown group, including all its nested groups.
                 let before = bytes.len();
                 let skipped = encoding::skip_field(wire_type, number, bytes, DecodeContext::default());
                 *elements += (before - bytes.len()) * MESSAGE_ELEMENTS;
@@ -90,12 +91,12 @@ fn count(message: &MessageDescriptor, bytes: &mut &[u8], depth: usize, elements:
     Some(())
 }
 
-/// Conversion that gives up once it has made too many values. The decoder has bounded the depth.
-struct Converter {
+/// Converts decoded messages, failing once it has created too many values. The decoder has already bounded the depth.
+struct ProtobufConverter {
     room: usize,
 }
 
-impl Converter {
+impl ProtobufConverter {
     fn message(&mut self, message: &DynamicMessage) -> Option<Dynamic> {
         let mut map = Map::new();
         for field in prost_reflect::ReflectMessage::descriptor(message).fields() {
@@ -114,7 +115,7 @@ impl Converter {
             Value::I64(number) => (*number).into(),
             Value::U32(number) => INT::from(*number).into(),
             Value::U64(number) => values::from_unsigned(*number),
-            Value::F32(float) => values::from_single(*float),
+            Value::F32(float) => values::from_f32_shortest(*float),
             Value::F64(float) => (*float).into(),
             Value::String(text) => text.as_str().into(),
             Value::Bytes(bytes) => Dynamic::from_blob(bytes.to_vec()),
@@ -123,17 +124,18 @@ impl Converter {
                 known.map_or_else(|| INT::from(*number).into(), |known| known.name().into())
             }
             Value::Message(message) => self.message(message)?,
-            Value::List(list) => list.iter().map(|one| self.value(one, kind)).collect::<Option<Array>>()?.into(),
+            Value::List(list) => list.iter().map(|item| self.value(item, kind)).collect::<Option<Array>>()?.into(),
             Value::Map(entries) => {
                 let kind = kind.as_message()?.map_entry_value_field().kind();
-                let entries = entries.iter().map(|(key, one)| Some((key_text(key).into(), self.value(one, &kind)?)));
+                let entries =
+                    entries.iter().map(|(key, item)| Some((map_key_to_string(key).into(), self.value(item, &kind)?)));
                 entries.collect::<Option<Map>>()?.into()
             }
         })
     }
 }
 
-fn key_text(key: &MapKey) -> String {
+fn map_key_to_string(key: &MapKey) -> String {
     match key {
         MapKey::Bool(is) => is.to_string(),
         MapKey::I32(number) => number.to_string(),

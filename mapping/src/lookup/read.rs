@@ -5,7 +5,7 @@ use std::{collections::HashMap, fs::File, io::Read, path::Path};
 use primer_payload::JsonError;
 use rhai::{Dynamic, Map};
 
-use super::{FILE_BYTES_MAX, LookupError, LookupFormat, ROWS_MAX, Table};
+use super::{FILE_BYTES_MAX, LookupError, LookupFormat, LookupTable, ROWS_MAX};
 use crate::values::{self, Number, ValueError};
 
 /// Reads a file. The size is checked during the read, because the file may have grown since the scan.
@@ -16,7 +16,7 @@ pub(super) fn file(file: &Path) -> Result<Vec<u8>, LookupError> {
 }
 
 /// Parses a table in the given format.
-pub(super) fn table(format: LookupFormat, text: &[u8]) -> Result<Table, LookupError> {
+pub(super) fn table(format: LookupFormat, text: &[u8]) -> Result<LookupTable, LookupError> {
     match format {
         LookupFormat::Csv => csv(text),
         LookupFormat::Json => json(text),
@@ -27,7 +27,7 @@ pub(super) fn table(format: LookupFormat, text: &[u8]) -> Result<Table, LookupEr
     }
 }
 
-fn csv(text: &[u8]) -> Result<Table, LookupError> {
+fn csv(text: &[u8]) -> Result<LookupTable, LookupError> {
     let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
     let mut reader = csv::ReaderBuilder::new().trim(csv::Trim::All).from_reader(text);
     let columns: Vec<String> = reader.headers().map_err(unreadable)?.iter().map(str::to_owned).collect();
@@ -40,7 +40,7 @@ fn csv(text: &[u8]) -> Result<Table, LookupError> {
         let line = record.position().map_or(0, csv::Position::line);
         let key = record.get(0).unwrap_or_default();
         let cells = columns.iter().zip(record.iter()).skip(1);
-        let mut row: Map = cells.map(|(column, cell)| (column.into(), value_of(cell))).collect();
+        let mut row: Map = cells.map(|(column, cell)| (column.into(), parse_cell(cell))).collect();
         row.insert(key_column.into(), key.into());
         if rows.insert(key.to_owned(), row.into()).is_some() {
             return Err(LookupError::Malformed { line, what: format!("duplicate key {key:?}") });
@@ -49,11 +49,11 @@ fn csv(text: &[u8]) -> Result<Table, LookupError> {
             return Err(LookupError::Rows);
         }
     }
-    Ok(Table::of_rows(rows, columns))
+    Ok(LookupTable::from_rows(rows, columns))
 }
 
-/// Returns the value of a CSV cell, by the rules in the documentation of the module `lookup`.
-fn value_of(cell: &str) -> Dynamic {
+/// Parses a CSV cell according to the rules in the `lookup` module's documentation.
+fn parse_cell(cell: &str) -> Dynamic {
     match cell {
         "" => Dynamic::UNIT,
         "true" => Dynamic::TRUE,
@@ -70,7 +70,7 @@ fn is_number(cell: &str) -> bool {
     cell.len() <= 64 && digits(whole) && digits(fraction) && (whole == "0" || !whole.starts_with('0'))
 }
 
-fn json(text: &[u8]) -> Result<Table, LookupError> {
+fn json(text: &[u8]) -> Result<LookupTable, LookupError> {
     // The file size already limits the number of elements.
     let value = values::from_json_within(text, usize::MAX).map_err(|error| match error {
         ValueError::Json(JsonError { line, column, what }) => {
@@ -87,7 +87,7 @@ fn json(text: &[u8]) -> Result<Table, LookupError> {
             what: format!("expected an object or an array of objects, got {found}"),
         })?)?
     };
-    if rows.len() > ROWS_MAX { Err(LookupError::Rows) } else { Ok(Table::of_rows(rows, Vec::new())) }
+    if rows.len() > ROWS_MAX { Err(LookupError::Rows) } else { Ok(LookupTable::from_rows(rows, Vec::new())) }
 }
 
 fn keyed(elements: Vec<Dynamic>) -> Result<HashMap<String, Dynamic>, LookupError> {
@@ -109,7 +109,7 @@ fn keyed(elements: Vec<Dynamic>) -> Result<HashMap<String, Dynamic>, LookupError
     Ok(rows)
 }
 
-/// Returns a value as the text of a key, or `None` if it is neither a text nor an integer.
+/// Converts a value to a key, or returns `None` if it is neither a string nor an integer.
 pub(super) fn key_of(value: &Dynamic) -> Option<String> {
     if let Ok(text) = value.as_immutable_string_ref() {
         return Some(text.to_string());

@@ -6,12 +6,12 @@ use rhai::{Blob, Dynamic, EvalAltResult, FuncRegistration, Map, Module, NativeCa
 
 #[cfg(feature = "protobuf")]
 use super::protobuf::decode;
-use super::{Lookups, Table, read::key_of};
+use super::{LookupTable, LookupTables, read::key_of};
 
 type Outcome<T> = Result<T, Box<EvalAltResult>>;
 
 /// Returns the functions for reading these tables.
-pub(crate) fn module(lookups: &Arc<Lookups>) -> Module {
+pub(crate) fn module(lookups: &Arc<LookupTables>) -> Module {
     let mut module = Module::new();
     let tables = Arc::clone(lookups);
     declared(&["table: &str", "key: string or INT", "map, value or ()"], &[
@@ -67,7 +67,7 @@ pub(crate) fn module(lookups: &Arc<Lookups>) -> Module {
 pub(super) const NO_PROTOBUF: &str = "this binary was built without the `protobuf` feature";
 
 #[cfg(not(feature = "protobuf"))]
-fn decode(_: &Lookups, _: &str, _: &[u8]) -> Result<Dynamic, String> {
+fn decode(_: &LookupTables, _: &str, _: &[u8]) -> Result<Dynamic, String> {
     Err(NO_PROTOBUF.to_owned())
 }
 
@@ -75,7 +75,7 @@ fn declared(params: &[&str], comments: &[&str]) -> FuncRegistration {
     FuncRegistration::new("lookup").in_global_namespace().with_params_info(params).with_comments(comments)
 }
 
-fn table(ctx: &NativeCallContext, lookups: &Lookups, name: &str) -> Outcome<Arc<Table>> {
+fn table(ctx: &NativeCallContext, lookups: &LookupTables, name: &str) -> Outcome<Arc<LookupTable>> {
     lookups.table(name).ok_or_else(|| {
         let what = match lookups.names().as_slice() {
             [] => "no tables are loaded".to_owned(),
@@ -87,10 +87,10 @@ fn table(ctx: &NativeCallContext, lookups: &Lookups, name: &str) -> Outcome<Arc<
 
 fn with_row<R>(
     ctx: &NativeCallContext,
-    lookups: &Lookups,
+    lookups: &LookupTables,
     name: &str,
     key: &Dynamic,
-    act: impl FnOnce(&Table, &Dynamic) -> Outcome<R>,
+    act: impl FnOnce(&LookupTable, &Dynamic) -> Outcome<R>,
 ) -> Outcome<Option<R>> {
     let table = table(ctx, lookups, name)?;
     let row = match key.as_immutable_string_ref() {
@@ -104,13 +104,13 @@ fn with_row<R>(
     row.map(|row| act(&table, row)).transpose()
 }
 
-fn row(ctx: &NativeCallContext, lookups: &Lookups, name: &str, key: &Dynamic) -> Outcome<Option<Dynamic>> {
+fn row(ctx: &NativeCallContext, lookups: &LookupTables, name: &str, key: &Dynamic) -> Outcome<Option<Dynamic>> {
     with_row(ctx, lookups, name, key, |_, row| Ok(row.clone()))
 }
 
 fn cell(
     ctx: &NativeCallContext,
-    lookups: &Lookups,
+    lookups: &LookupTables,
     name: &str,
     key: &Dynamic,
     column: &str,
@@ -129,7 +129,7 @@ fn cell(
     Ok(cell.flatten().filter(|value| !value.is_unit()))
 }
 
-fn all(ctx: &NativeCallContext, lookups: &Lookups, name: &str) -> Outcome<Map> {
+fn all(ctx: &NativeCallContext, lookups: &LookupTables, name: &str) -> Outcome<Map> {
     let table = table(ctx, lookups, name)?;
     let limit = ctx.engine().max_map_size();
     if limit != 0 && table.rows.len() > limit {

@@ -1,14 +1,14 @@
-//! Tests of lookup tables: parsing and reloading.
+//! Tests for parsing and reloading lookup tables.
 
 use std::fs;
 
 use primer_scratch::ScratchDir;
 
-use super::{FILE_BYTES_MAX, LookupError, LookupFormat, Lookups, ROWS_MAX};
+use super::{FILE_BYTES_MAX, LookupError, LookupFormat, LookupTables, ROWS_MAX};
 use crate::testing::Bench;
 
 /// Reloads the tables and returns the results: `devices 2`, `devices gone`, or the error.
-fn reload(lookups: &Lookups) -> Vec<String> {
+fn reload(lookups: &LookupTables) -> Vec<String> {
     let said = lookups.reload_if_changed().into_iter().map(|reload| match reload.result {
         Ok(Some(rows)) => format!("{} {rows}", reload.table),
         Ok(None) => format!("{} gone", reload.table),
@@ -24,7 +24,7 @@ serial,name,floor,active,offset,note
 ";
 
 #[test]
-fn rows_and_cells_are_looked_up() {
+fn lookup_returns_rows_and_cells() {
     let bench = Bench::new();
     bench.lookups.set("devices", LookupFormat::Csv, DEVICES.as_bytes()).expect("a table");
     bench.lookups.set("limits", LookupFormat::Json, br#"{"t1": 80.5, "t2": {"high": 90}}"#).expect("a table");
@@ -67,8 +67,8 @@ fn rows_and_cells_are_looked_up() {
 
 #[test]
 #[ignore = "slow"]
-fn what_is_no_table_is_an_error_that_says_where() {
-    let lookups = Lookups::default();
+fn malformed_table_error_includes_location() {
+    let lookups = LookupTables::default();
     for (format, text, expected) in [
         (LookupFormat::Csv, "a,b\n1,2\n3\n", "line 3"),
         (LookupFormat::Csv, "a,b\n1,2\n1,3\n", "line 3: duplicate key \"1\""),
@@ -88,9 +88,9 @@ fn what_is_no_table_is_an_error_that_says_where() {
 }
 
 #[test]
-fn a_change_is_read_and_a_broken_file_changes_nothing() {
+fn reload_applies_changes_and_keeps_table_on_error() {
     let directory = ScratchDir::new("lookup");
-    let lookups = Lookups::in_directory(directory.path().to_owned());
+    let lookups = LookupTables::in_directory(directory.path().to_owned());
     directory.replace("devices.csv", "key,name\n1,a\n");
     directory.replace("readme.txt", "no table");
     assert_eq!(reload(&lookups), ["devices 1"]);
@@ -116,9 +116,9 @@ fn a_change_is_read_and_a_broken_file_changes_nothing() {
 }
 
 #[test]
-fn two_files_of_a_table_are_told_and_neither_is_taken() {
+fn duplicate_table_files_are_reported_and_ignored() {
     let directory = ScratchDir::new("lookup");
-    let lookups = Lookups::in_directory(directory.path().to_owned());
+    let lookups = LookupTables::in_directory(directory.path().to_owned());
     directory.replace("t.csv", "key\n1\n");
     assert_eq!(reload(&lookups), ["t 1"]);
     directory.replace("t.json", "{}");
@@ -131,9 +131,9 @@ fn two_files_of_a_table_are_told_and_neither_is_taken() {
 }
 
 #[test]
-fn a_file_that_is_too_long_and_a_bad_name_are_told() {
+fn oversized_file_and_invalid_name_are_reported() {
     let directory = ScratchDir::new("lookup");
-    let lookups = Lookups::in_directory(directory.path().to_owned());
+    let lookups = LookupTables::in_directory(directory.path().to_owned());
     let file = fs::File::create(directory.file("big.json")).expect("a file");
     file.set_len(FILE_BYTES_MAX + 1).expect("long");
     directory.replace("bad name.json", "{}");
@@ -143,9 +143,9 @@ fn a_file_that_is_too_long_and_a_bad_name_are_told() {
 }
 
 #[test]
-fn a_directory_that_is_not_there_is_told_once() {
+fn missing_directory_is_reported_once() {
     let directory = ScratchDir::new("lookup");
-    let lookups = Lookups::in_directory(directory.file("missing"));
+    let lookups = LookupTables::in_directory(directory.file("missing"));
     assert_eq!(reload(&lookups).len(), 1);
     assert!(reload(&lookups).is_empty());
     fs::create_dir(directory.file("missing")).expect("a directory");

@@ -1,4 +1,4 @@
-//! Members of a record, with checks of names, types and ranges.
+//! Access to a record's fields, with validation of names, types and ranges.
 
 use std::sync::Arc;
 
@@ -6,22 +6,22 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use primer_core::queue::name;
 use serde_json::{Map, Value, json};
 
-/// Reason why a JSON value is not a message.
+/// Why a JSON value is not a valid message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecordError {
     /// The value is not an object.
     #[error("message must be a JSON object such as {{\"topic\":\"a/b\",\"payload\":\"21.5\"}}, got {0}")]
     NoObject(String),
-    /// The object has unknown members.
+    /// The object has unknown fields.
     #[error("unknown field {names}, expected one of: {}", allowed.join(", "))]
     Unknown {
-        /// Names of the unknown members.
+        /// Names of the unknown fields.
         names: String,
-        /// Names of the allowed members.
+        /// Names of the allowed fields.
         allowed: &'static [&'static str],
     },
-    /// A required member is missing.
+    /// A required field is missing.
     #[error("missing field {0:?}")]
     Missing(&'static str),
     /// Two mutually exclusive fields are both present.
@@ -30,22 +30,22 @@ pub enum RecordError {
     /// A field is too long for an MQTT property.
     #[error("field {0:?} must be at most 65,535 bytes long")]
     TooLong(&'static str),
-    /// A member has an invalid value.
+    /// A field has an invalid value.
     #[error("field {member:?} must be {allowed}, got {is}")]
     Bad {
-        /// Name of the member.
+        /// The field's name.
         member: &'static str,
-        /// Value of the member.
+        /// The offending value, truncated if it is long.
         is: String,
         /// Description of the allowed values.
         allowed: String,
     },
 }
 
-/// Object with allowed members only.
-pub(super) struct Members<'v>(&'v Map<String, Value>);
+/// A JSON object that contains only allowed fields.
+pub(super) struct RecordFields<'v>(&'v Map<String, Value>);
 
-impl<'v> Members<'v> {
+impl<'v> RecordFields<'v> {
     pub(super) fn of(value: &'v Value, allowed: &'static [&'static str]) -> Result<Self, RecordError> {
         let Value::Object(all) = value else { return Err(RecordError::NoObject(shown(value))) };
         let unknown: Vec<String> =
@@ -84,7 +84,7 @@ impl<'v> Members<'v> {
         STANDARD.decode(text).map(Some).map_err(|error| bad(name, &json!(text), format!("base64 ({error})")))
     }
 
-    /// Returns the bytes of a member: a text under `name`, or base64 under `packed`.
+    /// Returns a field's bytes, from either a string under `name` or base64 under `packed`.
     pub(super) fn bytes(&self, name: &'static str, packed: &'static str) -> Result<Option<Vec<u8>>, RecordError> {
         match (self.text(name)?, self.base64(packed)?) {
             (Some(_), Some(_)) => Err(RecordError::Conflict(name, packed)),
@@ -97,7 +97,7 @@ pub(super) fn bad(member: &'static str, is: &Value, allowed: impl Into<String>) 
     RecordError::Bad { member, is: shown(is), allowed: allowed.into() }
 }
 
-/// Returns a value as text for an error, shortened if it is long.
+/// Formats a value for an error message, truncating it if it is long.
 fn shown(value: &Value) -> String {
     const BYTES_MAX: usize = 100;
     let mut text = value.to_string();

@@ -54,15 +54,15 @@ prop_compose! {
         ttl in option::of(any::<u64>()),
         priority in option::of(0u8..=9),
         origin in origin(),
-    ) -> Content {
+    ) -> MessageContent {
         let ttl = ttl.map(Duration::from_millis);
-        Content { topic: topic.into(), payload, qos, retain, properties, ttl, priority, key, id, origin: origin.into() }
+        MessageContent { topic: topic.into(), payload, qos, retain, properties, ttl, priority, key, id, origin: origin.into() }
     }
 }
 
 proptest! {
     #[test]
-    fn any_message_comes_back(content in message()) {
+    fn message_round_trips_through_json(content in message()) {
         let text = to_json(&Msg::new(content.clone())).to_string();
         let back = from_json(&serde_json::from_str(&text).expect("JSON")).expect("a message");
         prop_assert_eq!(format!("{:?}", back.content()), format!("{content:?}"));
@@ -70,7 +70,7 @@ proptest! {
 }
 
 #[test]
-fn people_write_little_and_payloads_as_they_like() {
+fn from_json_accepts_minimal_records_and_json_payloads() {
     let read = |value: Value| from_json(&value).expect("a message");
     for (payload, wanted) in [
         (json!("plain"), &b"plain"[..]),
@@ -94,7 +94,7 @@ fn people_write_little_and_payloads_as_they_like() {
 }
 
 #[test]
-fn what_is_wrong_is_said_with_what_is_allowed() {
+fn invalid_record_error_lists_allowed_values() {
     let with = |name: &str, value: Value| {
         let mut message = json!({"topic": "a", "payload": "x"});
         message[name] = value;

@@ -1,5 +1,4 @@
-//! Active rules of a node, and their replacement as a whole. If a script has an error, its previous
-//! version stays active.
+//! A node's active rules, which are replaced as a whole. If a script has an error, its previous version stays active.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +13,7 @@ use super::{
     Shared, common_scripts,
     ingress::IngressRules,
     instance::RuleInstance,
-    library::{From, Library},
+    library::{From, ScriptLibrary},
     queued,
     rule_queue::{self, RuleQueue},
 };
@@ -24,63 +23,63 @@ use crate::{
     ruleset::Ruleset,
 };
 
-/// Log message for a change that the script table cannot store.
+/// Log message for a change that could not be saved to the script table.
 pub(crate) const UNKEPT: &str = "failed to save script change; it is in effect now but will be lost on restart";
 
-/// Requested change of a script.
+/// A requested change to a script.
 #[derive(Debug, Clone)]
-pub(crate) struct Candidate {
+pub(crate) struct ScriptCandidate {
     pub(crate) name: String,
     pub(crate) request: ScriptRequest,
 }
 
-/// Requested content of a script.
+/// What a script should be changed to.
 #[derive(Debug, Clone)]
 pub(crate) enum ScriptRequest {
-    /// New text, with its origin.
+    /// New source text, and where it came from.
     Text(String, From),
-    /// Existing version, with its number and text.
+    /// An existing version's number and source text.
     Version(u32, String),
-    /// New text from another node of the cluster.
+    /// New source text from another cluster node.
     Common(String),
-    /// Removal by a command, or because the file was deleted.
+    /// Removed by a command, or because the file was deleted.
     Gone,
-    /// Removal at another node of the cluster.
+    /// Removed on another cluster node.
     CommonGone,
 }
 
-/// Result of a switch to a list of candidates.
+/// The result of activating a list of candidates.
 #[derive(Debug, Default)]
-pub(crate) struct Switched {
-    /// Loaded scripts, with the numbers of their versions.
+pub(crate) struct ActivationReport {
+    /// The loaded scripts and their version numbers.
     pub(crate) loaded: Vec<(String, u32)>,
     pub(crate) removed: Vec<String>,
     pub(crate) failed: Vec<(String, String)>,
-    /// Error while storing a change. The change is active in this process, but lost after a restart.
+    /// The error if a change could not be saved. The change is active in this process but will be lost on restart.
     pub(crate) unkept: Option<TableError>,
 }
 
-/// Active rule set, with its scripts and running rules.
+/// The active rule set, with its scripts and running rules.
 #[derive(Debug)]
-pub(crate) struct Active {
-    pub(crate) library: Library,
+pub(crate) struct ActiveRules {
+    pub(crate) library: ScriptLibrary,
     pub(crate) ruleset: Arc<Ruleset>,
-    runners: BTreeMap<String, Runner>,
-    /// Instances of current rules, and of removed rules whose last batch is still under way. A rule that returns in
-    /// that time has the same state.
+    runners: BTreeMap<String, RuleRunner>,
+    /// Instances of current rules, and of removed rules whose last batch is still in progress. A rule that is re-added
+    /// during that time keeps its state.
     known: BTreeMap<String, Weak<RuleInstance>>,
 }
 
-/// Running rule of stage `queued`.
+/// A running `queued` rule.
 #[derive(Debug)]
-struct Runner {
+struct RuleRunner {
     place: RuleQueue,
     instance: Arc<RuleInstance>,
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
 
-impl Candidate {
+impl ScriptCandidate {
     fn text(&self) -> Option<&str> {
         match &self.request {
             ScriptRequest::Text(text, _) | ScriptRequest::Version(_, text) | ScriptRequest::Common(text) => Some(text),
@@ -89,13 +88,13 @@ impl Candidate {
     }
 }
 
-impl Active {
-    pub(crate) fn new(library: Library) -> Self {
+impl ActiveRules {
+    pub(crate) fn new(library: ScriptLibrary) -> Self {
         Self { library, ruleset: Arc::default(), runners: BTreeMap::new(), known: BTreeMap::new() }
     }
 
-    /// Loads the stored scripts at the start. Scripts that no longer load are left out: they may need functions that
-    /// the program no longer registers.
+    /// Loads the stored scripts at startup. Scripts that no longer load are skipped, since they may need functions that
+    /// the host application no longer registers.
     pub(crate) fn begin(&mut self, shared: &Arc<Shared>) {
         let mut texts = self.library.active();
         let mut left_out = BTreeSet::new();
@@ -116,7 +115,7 @@ impl Active {
                         hint = error.hint,
                         "failed to load stored script; skipping it"
                     );
-                    self.fail_file(&name, &text, &why);
+                    self.record_file_error(&name, &text, &why);
                     left_out.insert(name);
                 }
             }
@@ -132,86 +131,92 @@ impl Active {
         }
     }
 
-    /// Compiles the active scripts together with the candidates, without a switch.
+    /// Compiles the active scripts together with the candidates, without activating them.
     ///
     /// # Errors
-    /// Returns the errors of all scripts.
-    pub(crate) fn check(&self, shared: &Shared, candidates: &[Candidate]) -> Result<Ruleset, LoadErrors> {
-        load(shared, &self.texts_with(candidates))
+    /// Returns every error found in any script.
+    pub(crate) fn check(&self, shared: &Shared, candidates: &[ScriptCandidate]) -> Result<Ruleset, LoadErrors> {
+        load(shared, &self.sources_with(candidates))
     }
 
     /// Activates all candidates that are valid together, and reports the others as failed.
-    pub(crate) fn switch(&mut self, shared: &Arc<Shared>, mut candidates: Vec<Candidate>) -> Switched {
-        let mut switched = Switched::default();
+    pub(crate) fn switch(&mut self, shared: &Arc<Shared>, mut candidates: Vec<ScriptCandidate>) -> ActivationReport {
+        let mut switched = ActivationReport::default();
         let ruleset = loop {
             let errors = match self.check(shared, &candidates) {
                 Ok(ruleset) => break Some(ruleset),
                 Err(errors) => errors,
             };
             let is_wrong =
-                |one: &Candidate| one.text().is_some() && errors.0.iter().any(|error| error.file == one.name);
-            let (wrong, rest): (Vec<Candidate>, Vec<Candidate>) = candidates.into_iter().partition(is_wrong);
+                |one: &ScriptCandidate| one.text().is_some() && errors.0.iter().any(|error| error.file == one.name);
+            let (wrong, rest): (Vec<ScriptCandidate>, Vec<ScriptCandidate>) =
+                candidates.into_iter().partition(is_wrong);
             candidates = rest;
-            for one in &wrong {
-                self.fail(one, told(&errors, &one.name), &mut switched);
+            for candidate in &wrong {
+                self.fail(candidate, told(&errors, &candidate.name), &mut switched);
             }
             if wrong.is_empty() {
-                candidates = self.one_by_one(shared, candidates, &mut switched);
+                candidates = self.accept_individually(shared, candidates, &mut switched);
                 break self.check(shared, &candidates).ok();
             }
         };
         if let Some(ruleset) = ruleset
             && !candidates.is_empty()
         {
-            for one in candidates {
-                self.accept(shared, one, &mut switched);
+            for candidate in candidates {
+                self.accept(shared, candidate, &mut switched);
             }
             self.put(shared, ruleset);
         }
         switched
     }
 
-    /// Returns the candidates that are valid when added one after the other. Used if no error names a candidate.
-    fn one_by_one(&mut self, shared: &Shared, candidates: Vec<Candidate>, switched: &mut Switched) -> Vec<Candidate> {
-        let mut accepted: Vec<Candidate> = Vec::new();
-        for one in candidates {
-            accepted.push(one);
+    /// Returns the candidates that are valid when added one at a time. Used when no error names a candidate.
+    fn accept_individually(
+        &mut self,
+        shared: &Shared,
+        candidates: Vec<ScriptCandidate>,
+        switched: &mut ActivationReport,
+    ) -> Vec<ScriptCandidate> {
+        let mut accepted: Vec<ScriptCandidate> = Vec::new();
+        for candidate in candidates {
+            accepted.push(candidate);
             if let Err(errors) = self.check(shared, &accepted)
-                && let Some(one) = accepted.pop()
+                && let Some(candidate) = accepted.pop()
             {
-                self.fail(&one, errors.to_string(), switched);
+                self.fail(&candidate, errors.to_string(), switched);
             }
         }
         accepted
     }
 
-    fn texts_with(&self, candidates: &[Candidate]) -> BTreeMap<String, String> {
+    fn sources_with(&self, candidates: &[ScriptCandidate]) -> BTreeMap<String, String> {
         let mut texts = self.library.active();
-        for one in candidates {
-            match one.text() {
-                Some(text) => drop(texts.insert(one.name.clone(), text.to_owned())),
-                None => drop(texts.remove(&one.name)),
+        for candidate in candidates {
+            match candidate.text() {
+                Some(text) => drop(texts.insert(candidate.name.clone(), text.to_owned())),
+                None => drop(texts.remove(&candidate.name)),
             }
         }
         texts
     }
 
-    fn fail(&mut self, one: &Candidate, why: String, switched: &mut Switched) {
+    fn fail(&mut self, one: &ScriptCandidate, why: String, switched: &mut ActivationReport) {
         if let ScriptRequest::Text(text, From::File) = &one.request {
             let name = one.name.clone();
             let text = text.clone();
-            self.fail_file(&name, &text, &why);
+            self.record_file_error(&name, &text, &why);
         }
         switched.failed.push((one.name.clone(), why));
     }
 
-    fn accept(&mut self, shared: &Shared, one: Candidate, switched: &mut Switched) {
-        // First, so that a crash in between leaves the new text in the shared table for the next start.
+    fn accept(&mut self, shared: &Shared, one: ScriptCandidate, switched: &mut ActivationReport) {
+        // Do this first, so that after a crash the new text is still in the shared table at the next start.
         let sharing = match one.request {
             ScriptRequest::Common(_) | ScriptRequest::CommonGone => Ok(()),
             _ => common_scripts::share(&shared.node, &one.name, one.text()),
         };
-        let Candidate { name, request } = one;
+        let ScriptCandidate { name, request } = one;
         let (number, kept) = match request {
             ScriptRequest::Common(text) => {
                 let (number, kept) =
@@ -235,9 +240,9 @@ impl Active {
         }
     }
 
-    /// Records the error of an unreadable file.
+    /// Records the error for an unreadable file.
     pub(crate) fn unreadable(&mut self, name: &str, why: &str) {
-        self.fail_file(name, why, why);
+        self.record_file_error(name, why, why);
     }
 
     /// Records that a script's file was deleted.
@@ -246,14 +251,14 @@ impl Active {
         self.note(kept);
     }
 
-    /// Replaces the running rules by the rules of a new set.
+    /// Replaces the running rules with those of a new set.
     fn put(&mut self, shared: &Arc<Shared>, ruleset: Ruleset) {
         let ruleset = Arc::new(ruleset);
         let mut instances = Vec::with_capacity(ruleset.rules().len());
         for rule in ruleset.rules() {
             let known = self.known.get(rule.id()).and_then(Weak::upgrade);
             let instance = known.unwrap_or_else(|| Arc::new(RuleInstance::new(&shared.node, rule)));
-            instance.becomes(rule);
+            instance.replace_rule(rule);
             instances.push(instance);
         }
         instances.iter().for_each(|instance| instance.history.lock().share(instances.len()));
@@ -274,9 +279,9 @@ impl Active {
                     if let Err(error) = place.prepare(&shared.node) {
                         tracing::error!(rule = rule.id(), %error, "failed to update rule queue; keeping old settings");
                     }
-                    Runner { place, ..runner }
+                    RuleRunner { place, ..runner }
                 }
-                None => Runner::start(shared, place, Arc::clone(instance)),
+                None => RuleRunner::start(shared, place, Arc::clone(instance)),
             };
             self.runners.insert(rule.id().to_owned(), runner);
         }
@@ -297,7 +302,7 @@ impl Active {
         self.ruleset = ruleset;
     }
 
-    /// Restarts rules whose queue was deleted, with a new queue.
+    /// Restarts rules whose queue was deleted, giving them a new queue.
     pub(crate) fn revive(&mut self, shared: &Arc<Shared>) {
         let ended: Vec<String> = self
             .runners
@@ -306,13 +311,13 @@ impl Active {
             .map(|(id, _)| id.clone())
             .collect();
         for id in ended {
-            if let Some(Runner { place, instance, .. }) = self.runners.remove(&id) {
-                self.runners.insert(id, Runner::start(shared, place, instance));
+            if let Some(RuleRunner { place, instance, .. }) = self.runners.remove(&id) {
+                self.runners.insert(id, RuleRunner::start(shared, place, instance));
             }
         }
     }
 
-    /// Signals all rules of stage `queued` to stop, and returns their tasks.
+    /// Signals all `queued` rules to stop and returns their tasks.
     pub(crate) fn stop(&mut self) -> Vec<JoinHandle<()>> {
         let runners = std::mem::take(&mut self.runners);
         let stopped = runners.into_values().map(|runner| {
@@ -322,7 +327,7 @@ impl Active {
         stopped.collect()
     }
 
-    fn fail_file(&mut self, name: &str, text: &str, why: &str) {
+    fn record_file_error(&mut self, name: &str, text: &str, why: &str) {
         let kept = self.library.fail(name, text, From::File, why);
         self.note(kept);
     }
@@ -334,7 +339,7 @@ impl Active {
     }
 }
 
-impl Runner {
+impl RuleRunner {
     fn start(shared: &Arc<Shared>, place: RuleQueue, instance: Arc<RuleInstance>) -> Self {
         let (stop, stopped) = watch::channel(false);
         let task = match place.take(&shared.node) {
@@ -363,7 +368,7 @@ impl Runner {
                 let why = format!("failed to consume from queue {:?}: {error}", place.queue);
                 let before = instance.last_failure.lock().replace(why.clone());
                 if before.as_ref() != Some(&why) {
-                    // Logged once, because the start is repeated.
+                    // Log only once, because starting is retried.
                     let rule = &*instance.id;
                     tracing::error!(rule, queue = place.queue, %error, "failed to start rule; retrying");
                 }
@@ -383,13 +388,13 @@ impl Runner {
     }
 }
 
-/// Returns the errors of one script as text.
+/// Formats one script's errors.
 fn told(errors: &LoadErrors, name: &str) -> String {
     let of_it: Vec<LoadError> = errors.0.iter().filter(|error| error.file == name).cloned().collect();
     LoadErrors(of_it).to_string()
 }
 
-/// Compiles the scripts, and checks that each rule of stage `queued` can use its queue.
+/// Compiles the scripts and checks that each `queued` rule can use its queue.
 fn load(shared: &Shared, texts: &BTreeMap<String, String>) -> Result<Ruleset, LoadErrors> {
     let files: Vec<(&String, &String)> = texts.iter().collect();
     let ruleset = Ruleset::load(&shared.host, &files)?;

@@ -1,30 +1,32 @@
-//! Scripts as definitions that a file can contain.
+//! Exposes scripts as definitions that can be managed in a file.
 
 use std::sync::Arc;
 
-use primer::internal::frontend::{Author, Catalog, CatalogChanges, DefinitionKey, DefinitionKind, Definitions};
+use primer::internal::frontend::{
+    Catalog, CatalogChanges, DefinitionAuthor, DefinitionKey, DefinitionKind, Definitions,
+};
 use primer_diagnostic::Diagnostic;
 use serde_json::{Value, json};
 
 use super::{
     Shared,
-    active::{Candidate, ScriptRequest, UNKEPT},
+    active::{ScriptCandidate, ScriptRequest, UNKEPT},
     directory::{self, EXTENSION},
     library::From,
 };
 
 pub(crate) struct ScriptCatalog(pub(crate) Arc<Shared>);
 
-/// Returns the key of a script's definition, whose name has no extension.
+/// Returns a script's definition key, whose name omits the file extension.
 pub(super) fn key_of(script: &str) -> DefinitionKey {
     DefinitionKind::Rule.key(script.strip_suffix(&format!(".{EXTENSION}")).unwrap_or(script))
 }
 
-fn candidates(changes: &CatalogChanges) -> Vec<Candidate> {
+fn candidates(changes: &CatalogChanges) -> Vec<ScriptCandidate> {
     let candidate = |(key, value): (&DefinitionKey, &Option<Value>)| {
         let text = value.as_ref().and_then(|value| value["script"].as_str());
         let request = text.map_or(ScriptRequest::Gone, |text| ScriptRequest::Text(text.to_owned(), From::Applied));
-        Candidate { name: format!("{}.{EXTENSION}", key.name), request }
+        ScriptCandidate { name: format!("{}.{EXTENSION}", key.name), request }
     };
     changes.iter().map(candidate).collect()
 }
@@ -39,7 +41,13 @@ impl Catalog for ScriptCatalog {
         scripts.into_iter().map(|(name, text)| (key_of(&name), json!({ "script": text }))).collect()
     }
 
-    fn resolve(&self, key: &DefinitionKey, wanted: &Value, _: Option<&Value>, _: Author) -> Result<Value, Diagnostic> {
+    fn resolve(
+        &self,
+        key: &DefinitionKey,
+        wanted: &Value,
+        _: Option<&Value>,
+        _: DefinitionAuthor,
+    ) -> Result<Value, Diagnostic> {
         directory::name(&format!("{}.{EXTENSION}", key.name))?;
         let text = wanted["script"].as_str().filter(|text| !text.is_empty());
         Ok(json!({ "script": text.ok_or("`script` must be a non-empty string")? }))

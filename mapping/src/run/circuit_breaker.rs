@@ -1,6 +1,6 @@
-//! Circuit breaker for rules that reach their limits repeatedly. It bounds their cost for the calling threads.
+//! A circuit breaker for rules that repeatedly exceed their limits. It bounds what they cost the calling threads.
 //!
-//! A message can drive a rule to its limits, so a suspension holds only for the client that has sent such messages.
+//! A message can push a rule over its limits, so a suspension only applies to the client that sent such messages.
 
 use std::{
     collections::BTreeMap,
@@ -13,27 +13,27 @@ use primer_core::shares::TenantId;
 
 use crate::message::Origin;
 
-/// Number of consecutive calls ending at a limit or in a panic before a rule is suspended.
+/// Number of consecutive calls that hit a limit or panic before a rule is suspended.
 const STRIKES_MAX: u32 = 5;
 
-/// Duration of a suspension at stage `ingress`, in milliseconds.
+/// How long an `ingress` rule is suspended, in milliseconds.
 const REST_MS: u64 = 10_000;
 
-/// Pause at stage `queued`, as a multiple of the time worked in vain. The rule keeps a fifth of a thread.
+/// How long a `queued` rule pauses, as a multiple of the time it wasted. This leaves the rule a fifth of a thread.
 const GROUP_REST: u32 = 4;
 
-/// Time after which the strikes of a client may be forgotten, in milliseconds.
+/// How long until a client's strikes may be forgotten, in milliseconds.
 const MEMORY_MS: u64 = 600_000;
-/// Number of clients whose strikes a rule remembers.
+/// Maximum number of clients whose strikes are tracked per rule.
 const CLIENTS_MAX: usize = 1_024;
 
-/// Consecutive failures of a rule.
+/// Tracks a rule's consecutive failures.
 #[derive(Debug, Default)]
 pub(crate) struct CircuitBreaker {
-    /// Strikes in a row, whoever has sent the messages.
+    /// Consecutive strikes across all senders.
     in_a_row: AtomicU32,
     by_client: Mutex<BTreeMap<(TenantId, TenantId), Strikes>>,
-    /// True unless `by_client` is empty, so that a sound rule takes no lock.
+    /// True if `by_client` is non-empty. Lets a healthy rule skip the lock.
     has_strikes: AtomicBool,
 }
 
@@ -50,17 +50,18 @@ impl Strikes {
 }
 
 impl CircuitBreaker {
-    /// Records the end of a call. `is_strike` is true for a call that ended at a limit or in a panic. Returns true if
-    /// the rule is suspended for the client from now on.
+    /// Records the outcome of a call. `is_strike` is true if the call hit a limit or panicked. Returns true if this
+    /// suspends the rule for the client.
     pub(crate) fn note(&self, origin: &Origin, is_strike: bool, now_ms: u64) -> bool {
         if !is_strike && !self.has_strikes.load(Ordering::Relaxed) {
             return false;
         }
         let mut by_client = self.by_client.lock();
-        let mut strikes = by_client.remove(&client_of(origin)).unwrap_or_default();
+        let mut strikes = by_client.remove(&client_key(origin)).unwrap_or_default();
         if !is_strike {
             self.in_a_row.store(0, Ordering::Relaxed);
-            // One entry for each call, so that clients that never return do not make a sound rule lock for good.
+            // Expire one entry per call, so that clients that never return don't force a healthy rule to take the lock
+            // forever.
             if let Some(old) = by_client.first_entry().filter(|first| now_ms > first.get().last_ms + MEMORY_MS) {
                 old.remove();
             }
@@ -75,14 +76,14 @@ impl CircuitBreaker {
         if by_client.len() >= CLIENTS_MAX {
             by_client.pop_first();
         }
-        by_client.insert(client_of(origin), strikes);
+        by_client.insert(client_key(origin), strikes);
         is_suspended && !was_suspended
     }
 
     /// Returns true while the rule is suspended for a client. After a suspension, one more strike starts the next.
-    pub(crate) fn is_on_for(&self, origin: &Origin, now_ms: u64) -> bool {
+    pub(crate) fn is_suspended_for(&self, origin: &Origin, now_ms: u64) -> bool {
         self.has_strikes.load(Ordering::Relaxed)
-            && self.by_client.lock().get(&client_of(origin)).is_some_and(|strikes| strikes.is_suspended(now_ms))
+            && self.by_client.lock().get(&client_key(origin)).is_some_and(|strikes| strikes.is_suspended(now_ms))
     }
 
     /// Returns true while the rule is suspended for any client.
@@ -90,7 +91,7 @@ impl CircuitBreaker {
         self.by_client.lock().values().any(|strikes| strikes.is_suspended(now_ms))
     }
 
-    /// Returns the pause before the next batch of a rule of stage `queued`, if the rule has too many strikes.
+    /// Returns how long a `queued` rule should pause before its next batch, if it has too many strikes.
     pub(crate) fn after(&self, worked: Duration) -> Option<Duration> {
         (self.in_a_row.load(Ordering::Relaxed) >= STRIKES_MAX).then(|| worked * GROUP_REST)
     }
@@ -102,8 +103,8 @@ impl CircuitBreaker {
     }
 }
 
-/// The client identifier counts too, because all devices of a site may have one login.
-fn client_of(origin: &Origin) -> (TenantId, TenantId) {
+/// The key includes the client identifier, because all devices at a site may share one login.
+fn client_key(origin: &Origin) -> (TenantId, TenantId) {
     (TenantId::of_user(origin.user.as_deref()), TenantId::named(&origin.client))
 }
 
@@ -112,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn five_strikes_in_a_row_suspend_a_rule_for_one_client_and_ten_seconds() {
+    fn five_strikes_suspend_rule_for_one_client_for_ten_seconds() {
         let [pump, door] = ["pump", "door"].map(|id| Origin { client: Some(id.into()), ..Origin::default() });
         let breaker = CircuitBreaker::default();
         for is_strike in [true, true, true, true, false, true, true, true, true] {
@@ -120,7 +121,7 @@ mod tests {
             assert!(!breaker.note(&door, false, 0));
         }
         assert!(breaker.note(&pump, true, 0));
-        assert!(breaker.is_on_for(&pump, 9_999) && !breaker.is_on_for(&door, 0));
+        assert!(breaker.is_suspended_for(&pump, 9_999) && !breaker.is_suspended_for(&door, 0));
         assert!(!breaker.is_on(10_000));
         assert!(breaker.note(&pump, true, 10_000));
         breaker.forgive();

@@ -1,5 +1,5 @@
-//! Last messages of a rule in the whole cluster (docs/design/operation.md#cluster-wide-queries). Only the node that has
-//! run a rule on a message has that message in its history.
+//! A rule's recent messages across the cluster (docs/design/operation.md#cluster-wide-queries). A message is only in
+//! the history of the node that ran the rule on it.
 
 use std::sync::Arc;
 
@@ -10,39 +10,39 @@ use serde_json::Value;
 use super::Shared;
 use crate::{Msg, record};
 
-/// Maximum size in bytes of the messages that one node sends. The reply shares a link with the messages of devices.
+/// Maximum total size in bytes of the messages in one node's reply, which shares a link with device traffic.
 const REPLY_BYTES_MAX: usize = 256 << 10;
 
-/// Asks a node for the last messages of a rule.
+/// Requests a rule's recent messages from a node.
 #[derive(Clone, Serialize, Deserialize)]
-struct AskHistory {
+struct HistoryRequest {
     rule: String,
     last: usize,
 }
 
-impl Call for AskHistory {
+impl Call for HistoryRequest {
     const CHANNEL: &'static str = "$cluster/rules/history";
     type State = Shared;
     type Reply = Vec<Value>;
 
     async fn answer(self, shared: &Arc<Shared>) -> Option<Self::Reply> {
-        Some(newest_within(&of_this_node(shared, &self.rule, self.last), REPLY_BYTES_MAX))
+        Some(newest_within(&local_history(shared, &self.rule, self.last), REPLY_BYTES_MAX))
     }
 }
 
-/// Lets this node answer the other nodes.
+/// Registers the handler for requests from other nodes.
 pub(super) fn serve(shared: &Arc<Shared>) {
-    shared.node.backend().channels().serve_call::<AskHistory>(shared);
+    shared.node.backend().channels().serve_call::<HistoryRequest>(shared);
 }
 
-/// Returns the last messages of a rule at all nodes that answer, oldest first.
+/// Returns a rule's recent messages from all nodes that respond, oldest first.
 pub(super) async fn of_cluster(shared: &Shared, rule: &str, last: usize) -> Vec<Msg> {
-    let question = AskHistory { rule: rule.to_owned(), last };
+    let question = HistoryRequest { rule: rule.to_owned(), last };
     let replies = shared.node.backend().call_others(&question, |_| true).await;
     let records = replies.by_node.iter().flat_map(|(_, records)| records);
-    let mut others: Vec<Msg> = records.filter_map(|one| record::from_json(one).ok()).collect();
-    let mut all = of_this_node(shared, rule, last);
-    // The history of one node has the order of the calls, even after a step of its clock.
+    let mut others: Vec<Msg> = records.filter_map(|json| record::from_json(json).ok()).collect();
+    let mut all = local_history(shared, rule, last);
+    // A single node's history is already in call order, even if its clock has jumped.
     if !others.is_empty() {
         all.append(&mut others);
         all.sort_by_key(|message| message.content().origin.time_unix_ms);
@@ -50,7 +50,7 @@ pub(super) async fn of_cluster(shared: &Shared, rule: &str, last: usize) -> Vec<
     all.split_off(all.len().saturating_sub(last))
 }
 
-/// Returns the records of the newest messages that fit into `bytes_max`, and at least one, oldest first.
+/// Returns records for the newest messages that fit in `bytes_max`, oldest first. At least one is always included.
 pub(super) fn newest_within(messages: &[Msg], bytes_max: usize) -> Vec<Value> {
     let mut records = Vec::new();
     let mut bytes = 0;
@@ -66,6 +66,6 @@ pub(super) fn newest_within(messages: &[Msg], bytes_max: usize) -> Vec<Value> {
     records
 }
 
-fn of_this_node(shared: &Shared, rule: &str, last: usize) -> Vec<Msg> {
+fn local_history(shared: &Shared, rule: &str, last: usize) -> Vec<Msg> {
     shared.instance(rule).map(|instance| instance.history.lock().last(last)).unwrap_or_default()
 }

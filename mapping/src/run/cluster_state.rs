@@ -1,5 +1,5 @@
-//! Commands about the state of a rule, for the whole cluster (docs/design/operation.md#cluster-wide-queries). A rule
-//! with a replicated queue has one state, at the leader of the queue. Any other rule has a separate state at each node.
+//! Cluster-wide commands for a rule's state (docs/design/operation.md#cluster-wide-queries). A rule with a replicated
+//! queue has a single state, on the queue's leader. Any other rule has separate state on each node.
 
 use std::sync::Arc;
 
@@ -20,14 +20,14 @@ use crate::{
     state,
 };
 
-/// Asks a node for as many entries as fit into `room` bytes.
+/// Requests as many entries from a node as fit in `room` bytes.
 #[derive(Clone, Serialize, Deserialize)]
-struct AskState {
+struct StateRequest {
     rule: String,
     room: usize,
 }
 
-impl Call for AskState {
+impl Call for StateRequest {
     const CHANNEL: &'static str = "$cluster/rules/state";
     type State = Shared;
     type Reply = StateEntries;
@@ -37,7 +37,7 @@ impl Call for AskState {
     }
 }
 
-/// Asks a node to clear a state. The reply is the number of entries.
+/// Asks a node to clear a rule's state. The reply is the number of entries removed.
 #[derive(Clone, Serialize, Deserialize)]
 struct ClearState {
     rule: String,
@@ -53,9 +53,9 @@ impl Call for ClearState {
     }
 }
 
-/// Lets this node answer the other nodes.
+/// Registers the handlers for requests from other nodes.
 pub(super) fn serve(shared: &Arc<Shared>) {
-    shared.node.backend().channels().serve_call::<AskState>(shared);
+    shared.node.backend().channels().serve_call::<StateRequest>(shared);
     shared.node.backend().channels().serve_call::<ClearState>(shared);
 }
 
@@ -65,9 +65,9 @@ pub(super) async fn get(
     context: frontend::CommandContext,
 ) -> Result<StateEntries, CommandError> {
     let instance = shared.instance(&request.rule)?;
-    let only = request.node.or_else(|| only_node(&shared, &instance));
+    let only = request.node.or_else(|| state_owner_node(&shared, &instance));
     let nodes = shared.node.cluster().filter(|_| only.is_none()).map_or(1, |cluster| cluster.peers().len().max(1));
-    let question = AskState { rule: request.rule, room: context.room.saturating_sub(SPARE) / nodes };
+    let question = StateRequest { rule: request.rule, room: context.room.saturating_sub(SPARE) / nodes };
     let Replies { by_node, missing } = shared.node.backend().gather(question, &shared, only.as_deref()).await?;
     let mut parts = by_node.into_iter();
     let (node, mut all) = parts.next().unwrap_or_default();
@@ -81,7 +81,7 @@ pub(super) async fn get(
 
 pub(super) async fn reset(shared: Arc<Shared>, request: ResetState) -> Result<StateCleared, CommandError> {
     let instance = shared.instance(&request.rule)?;
-    let only = request.node.or_else(|| only_node(&shared, &instance));
+    let only = request.node.or_else(|| state_owner_node(&shared, &instance));
     let call = ClearState { rule: request.rule };
     let Replies { by_node, missing } = shared.node.backend().gather(call, &shared, only.as_deref()).await?;
     let entries = by_node.into_iter().try_fold(0, |sum, (_, cleared)| cleared.map(|count| count.saturating_add(sum)));
@@ -90,15 +90,15 @@ pub(super) async fn reset(shared: Arc<Shared>, request: ResetState) -> Result<St
     Ok(StateCleared { entries: entries.map_err(failed)?, missing })
 }
 
-/// Returns the node with the one state of a rule. The local copy stands in if the leader is no broker.
-fn only_node(shared: &Shared, instance: &RuleInstance) -> Option<String> {
+/// Returns the node that holds a rule's single state. Falls back to the local copy if the leader is not a broker.
+fn state_owner_node(shared: &Shared, instance: &RuleInstance) -> Option<String> {
     let cluster = shared.node.cluster()?;
     let leader = shared.node.find_queue(&queue_of(&instance.rule())?)?.info().leader?;
     let broker = cluster.brokers().into_iter().find(|peer| peer.id == leader);
     Some(broker.map_or_else(|| cluster.name().to_owned(), |peer| peer.member.name))
 }
 
-fn read(shared: &Shared, question: &AskState) -> StateEntries {
+fn read(shared: &Shared, question: &StateRequest) -> StateEntries {
     let mut answer = StateEntries::default();
     let Ok(instance) = shared.instance(&question.rule) else { return answer };
     let mut shown_bytes = 0;

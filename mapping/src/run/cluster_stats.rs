@@ -1,4 +1,5 @@
-//! Rules with their statistics, of this node and of the whole cluster (docs/design/operation.md#cluster-wide-queries).
+//! Lists rules and their statistics, for this node or the whole cluster
+//! (docs/design/operation.md#cluster-wide-queries).
 
 use std::sync::Arc;
 
@@ -21,11 +22,11 @@ use crate::{
     message::Stage,
 };
 
-/// Asks a node for its rules.
+/// Requests a node's rules.
 #[derive(Clone, Serialize, Deserialize)]
-struct AskRules {}
+struct RuleListRequest {}
 
-impl Call for AskRules {
+impl Call for RuleListRequest {
     const CHANNEL: &'static str = "$cluster/rules/figures";
     type State = Shared;
     type Reply = Vec<RuleRow>;
@@ -35,17 +36,17 @@ impl Call for AskRules {
     }
 }
 
-/// Lets this node answer the other nodes.
+/// Registers the handler for requests from other nodes.
 pub(super) fn serve(shared: &Arc<Shared>) {
-    shared.node.backend().channels().serve_call::<AskRules>(shared);
+    shared.node.backend().channels().serve_call::<RuleListRequest>(shared);
 }
 
-/// Returns the rules of all nodes, or of the node `only`, and the nodes that are missing.
+/// Returns the rules from all nodes, or just from the node `only`, along with the nodes that did not respond.
 pub(super) async fn of_cluster(
     shared: &Arc<Shared>,
     only: Option<&str>,
 ) -> Result<(Vec<RuleRow>, Vec<String>), CommandError> {
-    let Replies { by_node, missing } = shared.node.backend().gather(AskRules {}, shared, only).await?;
+    let Replies { by_node, missing } = shared.node.backend().gather(RuleListRequest {}, shared, only).await?;
     let mut parts = by_node.into_iter().map(|(_, rows)| rows);
     let mut all = parts.next().unwrap_or_default();
     for row in parts.flatten() {
@@ -58,10 +59,10 @@ pub(super) async fn of_cluster(
 }
 
 fn absorb(all: &mut RuleStatus, other: RuleStatus) {
-    // The nodes have copies of one queue, so a sum would count a message twice.
+    // The nodes hold replicas of the same queue, so summing would count messages twice.
     all.waiting = all.waiting.max(other.waiting);
     all.is_resting |= other.is_resting;
-    // A field is missing only if every node that has run the rule says so.
+    // A field only counts as missing if every node that has run the rule reports it.
     if all.stats.calls == 0 {
         all.missing_fields = other.missing_fields;
     } else if other.stats.calls > 0 {
@@ -74,10 +75,11 @@ fn absorb(all: &mut RuleStatus, other: RuleStatus) {
 fn row(shared: &Shared, instance: &RuleInstance) -> RuleRow {
     let rule = instance.rule();
     let current = Arc::clone(&shared.ingress_rules.current.read());
-    let targets = current.ruleset.destinations.get(&*instance.id).into_iter().flatten().map(|one| match one {
-        Destination::Topic(topic) => topic.clone(),
-        Destination::Queue(queue) => queue_topic(queue),
-    });
+    let targets =
+        current.ruleset.destinations.get(&*instance.id).into_iter().flatten().map(|destination| match destination {
+            Destination::Topic(topic) => topic.clone(),
+            Destination::Queue(queue) => queue_topic(queue),
+        });
     let waiting = RuleQueue::of(&rule).and_then(|place| {
         let info = shared.node.find_queue(&place.queue)?.info();
         let group = info.groups.into_iter().find(|group| group.name == place.group)?;

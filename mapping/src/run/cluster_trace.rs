@@ -1,7 +1,7 @@
-//! Traces of rule calls in the whole cluster (docs/design/operation.md#cluster-wide-queries). A rule runs at the leader
-//! of its queue, or at the node of each publisher, and so rarely at the node that is asked.
+//! Cluster-wide tracing of rule calls (docs/design/operation.md#cluster-wide-queries). A rule runs on its queue's
+//! leader or on each publisher's node, so it rarely runs on the node that receives the request.
 //!
-//! A call to another node is short. A trace is therefore a series of rounds, and misses the calls between two rounds.
+//! Requests between nodes are short-lived, so a trace is a series of rounds and misses any calls in between.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,20 +9,20 @@ use primer::internal::{cluster::Call, frontend::CommandError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Shared, trace::Wanted};
+use super::{Shared, trace::TraceFilter};
 use crate::commands::{RuleCall, RuleCalls};
 
-/// Length of a round.
+/// Duration of a round.
 const ROUND: Duration = Duration::from_secs(1);
 
-/// Maximum size in bytes of the calls that one node sends in a round. They share a link with the messages of devices.
+/// Maximum total size in bytes of the calls that one node sends per round. They share a link with device traffic.
 const ROUND_BYTES_MAX: usize = 256 << 10;
 
-/// Asks a node for the calls of one round.
+/// Requests one round of calls from a node.
 #[derive(Clone, Serialize, Deserialize)]
-struct AskTrace(Wanted);
+struct TraceRoundRequest(TraceFilter);
 
-impl Call for AskTrace {
+impl Call for TraceRoundRequest {
     const CHANNEL: &'static str = "$cluster/rules/trace";
     type State = Shared;
     type Reply = Vec<RuleCall>;
@@ -32,13 +32,17 @@ impl Call for AskTrace {
     }
 }
 
-/// Lets this node answer the other nodes.
+/// Registers the handler for requests from other nodes.
 pub(super) fn serve(shared: &Arc<Shared>) {
-    shared.node.backend().channels().serve_call::<AskTrace>(shared);
+    shared.node.backend().channels().serve_call::<TraceRoundRequest>(shared);
 }
 
-/// Records calls at all nodes until the trace is full or the time is over.
-pub(super) async fn watch(shared: &Shared, mut wanted: Wanted, patience: Duration) -> Result<RuleCalls, CommandError> {
+/// Records calls on all nodes until the trace is full or times out.
+pub(super) async fn watch(
+    shared: &Shared,
+    mut wanted: TraceFilter,
+    patience: Duration,
+) -> Result<RuleCalls, CommandError> {
     let backend = shared.node.backend();
     if shared.node.cluster().is_none() {
         return Ok(RuleCalls { calls: shared.tracers.watch(wanted, patience).await?, missing: Vec::new() });
@@ -47,7 +51,8 @@ pub(super) async fn watch(shared: &Shared, mut wanted: Wanted, patience: Duratio
     let mut all = RuleCalls { calls: Vec::new(), missing: Vec::new() };
     while Instant::now() < end {
         let round_end = Instant::now() + ROUND;
-        let question = AskTrace(Wanted { bytes_max: wanted.bytes_max.min(ROUND_BYTES_MAX), ..wanted.clone() });
+        let question =
+            TraceRoundRequest(TraceFilter { bytes_max: wanted.bytes_max.min(ROUND_BYTES_MAX), ..wanted.clone() });
         let own = shared.tracers.watch(wanted.clone(), ROUND);
         let (own, others) = tokio::join!(biased; own, backend.call_others(&question, |_| true));
         all.missing = others.missing;

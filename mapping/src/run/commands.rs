@@ -1,4 +1,4 @@
-//! Handler of the [commands](crate::commands) about rules.
+//! Handlers for the rule [commands](crate::commands).
 
 use std::{
     sync::{Arc, Weak},
@@ -10,14 +10,14 @@ use primer_core::topic;
 
 use super::{
     Shared,
-    active::{Candidate, ScriptRequest, Switched},
+    active::{ActivationReport, ScriptCandidate, ScriptRequest},
     catalog::key_of,
     cluster_history, cluster_state, cluster_stats, cluster_trace,
-    diff::Trial,
+    diff::ScriptComparison,
     directory, history,
     library::From,
     reload,
-    trace::Wanted,
+    trace::TraceFilter,
 };
 use crate::commands::{
     Applied, ApplyScript, Difference, FailedFile, FunctionList, GetHistory, GetScript, GetStats, ListFunctions,
@@ -50,7 +50,7 @@ pub(super) fn router(shared: Weak<Shared>) -> Router<Arc<Shared>> {
         .on(cluster_state::reset)
 }
 
-/// Runs blocking work, such as compiling scripts, on a thread where it delays no other task.
+/// Runs blocking work, such as compiling scripts, on a thread where it won't stall other tasks.
 pub(super) async fn beside<R: Send + 'static>(
     shared: &Arc<Shared>,
     act: impl FnOnce(&Arc<Shared>) -> R + Send + 'static,
@@ -61,7 +61,7 @@ pub(super) async fn beside<R: Send + 'static>(
 }
 
 /// Activates a single candidate and waits until the change is durable.
-async fn switch(shared: &Arc<Shared>, one: Candidate) -> Result<Switched, CommandError> {
+async fn switch(shared: &Arc<Shared>, one: ScriptCandidate) -> Result<ActivationReport, CommandError> {
     shared.node.backend().definition_files().check_unmanaged(&key_of(&one.name))?;
     let switched = beside(shared, move |shared| shared.active.lock().switch(shared, vec![one])).await?;
     if let Some((_, why)) = switched.failed.first() {
@@ -78,7 +78,7 @@ async fn switch(shared: &Arc<Shared>, one: Candidate) -> Result<Switched, Comman
 
 pub(super) async fn apply(shared: Arc<Shared>, request: ApplyScript) -> Result<Applied, CommandError> {
     let name = directory::name(&request.name)?;
-    let one = Candidate { name: name.clone(), request: ScriptRequest::Text(request.text, From::Applied) };
+    let one = ScriptCandidate { name: name.clone(), request: ScriptRequest::Text(request.text, From::Applied) };
     if request.check == Some(true) {
         let checked = beside(&shared, move |shared| shared.active.lock().check(shared, &[one])).await?;
         let ruleset = checked.map_err(|errors| errors.to_string())?;
@@ -113,8 +113,8 @@ async fn get_script(shared: Arc<Shared>, request: GetScript) -> Result<ScriptTex
     beside(&shared, read).await?
 }
 
-/// Returns the given version, or by default the version before the active version.
-fn older(shared: &Shared, name: &str, version: Option<u32>) -> Result<(u32, String), CommandError> {
+/// Returns the requested version, defaulting to the one before the active version.
+fn rollback_target(shared: &Shared, name: &str, version: Option<u32>) -> Result<(u32, String), CommandError> {
     let active = shared.active.lock();
     let (_, before) = active.library.status(name).ok_or_else(|| unknown(name))?;
     let number = version.or(before);
@@ -126,8 +126,8 @@ fn older(shared: &Shared, name: &str, version: Option<u32>) -> Result<(u32, Stri
 async fn rollback(shared: Arc<Shared>, request: RollbackScript) -> Result<RolledBack, CommandError> {
     let name = directory::name(&request.name)?;
     let wanted = name.clone();
-    let (version, text) = beside(&shared, move |shared| older(shared, &wanted, request.version)).await??;
-    switch(&shared, Candidate { name, request: ScriptRequest::Version(version, text) }).await?;
+    let (version, text) = beside(&shared, move |shared| rollback_target(shared, &wanted, request.version)).await??;
+    switch(&shared, ScriptCandidate { name, request: ScriptRequest::Version(version, text) }).await?;
     Ok(RolledBack { version })
 }
 
@@ -138,12 +138,12 @@ async fn remove(shared: Arc<Shared>, request: RemoveScript) -> Result<Empty, Com
     if status.and_then(|(active, _)| active).is_none() {
         return Err(unknown(&name));
     }
-    switch(&shared, Candidate { name, request: ScriptRequest::Gone }).await?;
+    switch(&shared, ScriptCandidate { name, request: ScriptRequest::Gone }).await?;
     Ok(Empty {})
 }
 
 async fn dry_run(shared: Arc<Shared>, request: TryScript) -> Result<Difference, CommandError> {
-    let mut trial = Trial::new(request)?;
+    let mut trial = ScriptComparison::new(request)?;
     trial.gather(&shared).await;
     Ok(beside(&shared, move |shared| trial.run(shared)).await??)
 }
@@ -205,7 +205,7 @@ async fn stats(shared: Arc<Shared>, request: GetStats) -> Result<StatusByRule, C
     Ok(StatusByRule { rules: rows.into_iter().map(|row| (row.id, row.status)).collect(), missing })
 }
 
-/// Returns the last messages of a rule, as many as fit into the answer.
+/// Returns as many of a rule's recent messages as fit in the response.
 async fn get_history(
     shared: Arc<Shared>,
     request: GetHistory,
@@ -227,6 +227,6 @@ async fn trace(shared: Arc<Shared>, request: TraceRules, context: CommandContext
         topic::check_filter(filter).map_err(|error| format!("invalid topic filter {filter:?}: {error}"))?;
     }
     let bytes_max = context.room.saturating_sub(SPARE);
-    let wanted = Wanted { rule: request.rule, topic: request.topic, calls_max, bytes_max };
+    let wanted = TraceFilter { rule: request.rule, topic: request.topic, calls_max, bytes_max };
     cluster_trace::watch(&shared, wanted, Duration::from_secs(seconds)).await
 }

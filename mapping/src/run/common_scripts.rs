@@ -1,4 +1,4 @@
-//! Scripts, which are the same at all nodes of a cluster.
+//! Keeps scripts in sync across all nodes in a cluster.
 //!
 //! ```text
 //! shared table "rules/active"
@@ -11,21 +11,21 @@ use primer::{Node, Table, TableWatcher, error::TableError};
 
 use super::{
     Shared,
-    active::{Candidate, ScriptRequest},
+    active::{ScriptCandidate, ScriptRequest},
 };
 
-/// Returns the table with the active scripts.
+/// Returns the table of active scripts.
 pub(super) fn table(node: &Node) -> Table {
     node.shared_table("rules/active")
 }
 
-/// Gives a script to all nodes, or removes it there.
+/// Distributes a script, or its removal, to all nodes.
 pub(super) fn share(node: &Node, name: &str, text: Option<&str>) -> Result<(), TableError> {
-    // A removal leaves an entry, because neither a new watcher nor a backup shows a key that is gone.
+    // A removal leaves an empty entry, because a deleted key would be invisible to new watchers and to backups.
     table(node).set(name, Some(text.unwrap_or_default().as_bytes())).map(drop)
 }
 
-/// Takes over the scripts of other nodes until the rules end.
+/// Applies script changes from other nodes until the rules are shut down.
 pub(super) async fn follow(shared: Weak<Shared>, mut changes: TableWatcher) {
     loop {
         let name = changes.next().await.key;
@@ -39,14 +39,14 @@ pub(super) async fn follow(shared: Weak<Shared>, mut changes: TableWatcher) {
 
 fn take_over(shared: &Arc<Shared>, name: &str) {
     let mut active = shared.active.lock();
-    // Read under the lock, so that a later change at this node is not undone.
+    // Read under the lock, so that a later local change is not undone.
     let value = table(&shared.node).get(name).unwrap_or_default();
     let text = String::from_utf8_lossy(&value);
     if active.library.active_text(name).unwrap_or_default() == text {
         return;
     }
     let request = if text.is_empty() { ScriptRequest::CommonGone } else { ScriptRequest::Common(text.into_owned()) };
-    let switched = active.switch(shared, vec![Candidate { name: name.to_owned(), request }]);
+    let switched = active.switch(shared, vec![ScriptCandidate { name: name.to_owned(), request }]);
     match switched.failed.first() {
         Some((_, why)) => {
             let error = crate::load_error::summarize(why);

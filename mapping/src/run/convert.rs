@@ -1,21 +1,21 @@
-//! Conversion between the messages of the node and the messages of rules.
+//! Converts between the node's messages and those that rules use.
 
 use std::{sync::Arc, time::Duration};
 
 use primer::{
     Delivery, Message, NodeId,
-    internal::frontend::{Arriving, Product},
+    internal::frontend::{Arriving, IngressOutput},
 };
 use primer_core::address::DELAYED;
 
 use crate::{
-    message::{Content, Msg, Origin},
+    message::{MessageContent, Msg, Origin},
     output::{Output, Target},
     source::Source,
 };
 
-/// Converts a message of a queue for a rule. See [`Origin::node`] for `node`.
-pub(crate) fn of_delivery(delivery: &Delivery, now_ms: u64, node: Option<NodeId>) -> Msg {
+/// Converts a queue delivery into a rule message. See [`Origin::node`] for `node`.
+pub(crate) fn from_delivery(delivery: &Delivery, now_ms: u64, node: Option<NodeId>) -> Msg {
     let message = delivery.message();
     let item = delivery.envelope();
     let sent = item.sent();
@@ -35,7 +35,7 @@ pub(crate) fn of_delivery(delivery: &Delivery, now_ms: u64, node: Option<NodeId>
     };
     let left_ms = message.expires_at_ms().saturating_sub(now_ms);
     let expires = message.expires_at_ms() != primer_core::message::NEVER_MS;
-    Msg::new(Content {
+    Msg::new(MessageContent {
         topic: message.topic().into(),
         payload: message.payload().into(),
         qos: sent.qos,
@@ -49,8 +49,8 @@ pub(crate) fn of_delivery(delivery: &Delivery, now_ms: u64, node: Option<NodeId>
     })
 }
 
-/// Converts an incoming publish for a rule.
-pub(crate) fn of_arriving(arriving: &Arriving<'_>, unix_ms: u64, position: u64) -> Msg {
+/// Converts an incoming publish into a rule message.
+pub(crate) fn from_incoming_publish(arriving: &Arriving<'_>, unix_ms: u64, position: u64) -> Msg {
     let origin = Origin {
         client: arriving.client.cloned(),
         user: arriving.user.cloned(),
@@ -59,7 +59,7 @@ pub(crate) fn of_arriving(arriving: &Arriving<'_>, unix_ms: u64, position: u64) 
         attempt: 1,
         ..Origin::default()
     };
-    Msg::new(Content {
+    Msg::new(MessageContent {
         topic: arriving.topic.into(),
         payload: arriving.payload.into(),
         qos: arriving.qos,
@@ -73,28 +73,28 @@ pub(crate) fn of_arriving(arriving: &Arriving<'_>, unix_ms: u64, position: u64) 
     })
 }
 
-/// Converts an output of a rule for the node.
-pub(crate) fn product(output: &Output) -> Product {
+/// Converts a rule's output for the node.
+pub(crate) fn product(output: &Output) -> IngressOutput {
     let mut message = message(&output.message);
     match (&output.target, output.delay) {
         (Target::Queue(queue), delay) => {
             if let Some(delay) = delay {
                 message = message.delay(delay);
             }
-            Product { queue: Some(queue.clone()), message }
+            IngressOutput { queue: Some(queue.clone()), message }
         }
-        (Target::Topic, None) => Product { queue: None, message },
+        (Target::Topic, None) => IngressOutput { queue: None, message },
         (Target::Topic, Some(delay)) => {
             let seconds = delay.as_millis().div_ceil(1000);
             let topic = format!("{DELAYED}{seconds}/{}", output.message.content().topic);
-            Product { queue: None, message: message.topic(topic) }
+            IngressOutput { queue: None, message: message.topic(topic) }
         }
     }
 }
 
-/// Converts a message of a rule for the node.
+/// Converts a rule message into a node message.
 pub(crate) fn message(made: &Msg) -> Message {
-    let Content { topic, payload, qos, retain, properties, ttl, priority, key, id, origin } = made.content();
+    let MessageContent { topic, payload, qos, retain, properties, ttl, priority, key, id, origin } = made.content();
     let mut message = Message::new(&payload[..])
         .topic(topic.as_str())
         .properties(properties)
@@ -117,8 +117,8 @@ pub(crate) fn message(made: &Msg) -> Message {
     }
 }
 
-/// Gives a message of the queue the offset and the time of its record, if the rule is on a log.
-pub(crate) fn as_record(source: &Source, mut message: Msg) -> Msg {
+/// If the rule reads from a log, sets the message's position and time to its record's offset and time.
+pub(crate) fn with_record_metadata(source: &Source, mut message: Msg) -> Msg {
     if source.log().is_some() {
         let content = message.content_mut();
         if let Some([offset, unix_ms]) = content.id.take().as_deref().map(|id| id.as_chunks().0) {

@@ -1,4 +1,5 @@
-//! Dry run of a new text beside the active version of a script. Both begin with empty state, and carry out nothing.
+//! Dry-runs an edited script side by side with the active version. Both start with empty state and have no side
+//! effects.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,7 +13,7 @@ use tokio::time::Instant;
 
 use super::{
     Shared,
-    active::{Candidate, ScriptRequest},
+    active::{ScriptCandidate, ScriptRequest},
     cluster_history, directory, history,
     library::From,
     view,
@@ -20,33 +21,33 @@ use super::{
 use crate::{
     Msg, Rule, Ruleset,
     commands::{Difference, DifferingCase, Outcome, RuleCall, RuleDifference, TryScript},
-    dry_run::{DryRun, Given, To},
+    dry_run::{DryRun, DryRunTarget, Given},
     record,
 };
 
-/// Time after which a dry run takes no further messages.
+/// A dry run stops processing messages after this long.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum number of differing calls of a rule in an answer.
+/// Maximum number of differing calls reported per rule.
 const CASES_MAX: usize = 5;
 
-/// Maximum number of outcomes of a rule in an answer.
+/// Maximum number of outcomes reported per rule.
 const OUTCOMES_MAX: usize = 50;
 
-/// Request for a dry run.
-pub(super) struct Trial {
+/// A dry run request.
+pub(super) struct ScriptComparison {
     name: String,
     text: String,
     last: usize,
-    /// Last messages of the active rules of the script, by identifier.
+    /// Recent messages for each of the script's active rules, by identifier.
     histories: BTreeMap<String, Vec<Msg>>,
-    /// Messages for a rule without matching messages in any history.
+    /// Fallback messages for rules that match nothing in any history.
     spare: Vec<Msg>,
-    /// Message that the user has typed, which replaces all others.
+    /// A user-supplied message that replaces all others.
     typed: Option<Msg>,
 }
 
-impl Trial {
+impl ScriptComparison {
     pub(super) fn new(request: TryScript) -> Result<Self, Diagnostic> {
         let spare: Result<_, _> = request.messages.iter().flatten().map(record::from_json).collect();
         let typed = request.message.as_ref().map(record::from_json).transpose();
@@ -60,7 +61,7 @@ impl Trial {
         })
     }
 
-    /// Fetches the last messages of the script's rules from all nodes.
+    /// Fetches the recent messages for the script's rules from all nodes.
     pub(super) async fn gather(&mut self, shared: &Shared) {
         let end = Instant::now() + TIMEOUT;
         for instance in shared.instances() {
@@ -74,7 +75,7 @@ impl Trial {
     pub(super) fn run(&self, shared: &Shared) -> Result<Difference, Diagnostic> {
         let active = shared.active.lock();
         let candidate =
-            Candidate { name: self.name.clone(), request: ScriptRequest::Text(self.text.clone(), From::Applied) };
+            ScriptCandidate { name: self.name.clone(), request: ScriptRequest::Text(self.text.clone(), From::Applied) };
         let old = Arc::clone(&active.ruleset);
         let new = active.check(shared, &[candidate]).map_err(|errors| errors.to_string())?;
         drop(active);
@@ -86,7 +87,7 @@ impl Trial {
         Ok(Difference { rules, is_complete: Instant::now() < end })
     }
 
-    /// Returns the history of a rule. A new rule gets the largest other source of matching messages.
+    /// Returns a rule's history. A new rule uses whichever other source has the most matching messages.
     fn messages(&self, shared: &Shared, rule: &Rule) -> Vec<Msg> {
         if let Some(typed) = &self.typed {
             return vec![typed.clone()];
@@ -101,7 +102,7 @@ impl Trial {
             .chain(self.histories.values().cloned())
             .chain([self.spare.clone()]);
         sources
-            .map(|all| all.into_iter().filter(|one| rule.is_match(one)).take(self.last).collect())
+            .map(|all| all.into_iter().filter(|message| rule.is_match(message)).take(self.last).collect())
             .max_by_key(Vec::len)
             .unwrap_or_default()
     }
@@ -113,13 +114,13 @@ impl Trial {
         let mut tried = 0;
         let mut differing = 0;
         for message in messages.into_iter().take_while(|_| Instant::now() < end) {
-            let given = Given { message, to: To::Rule(id) };
+            let given = Given { message, to: DryRunTarget::Rule(id) };
             let mut calls = [Vec::new(), Vec::new()];
             for side in (0..2).filter(|side| sets[*side].rule(id).is_some_and(|rule| rule.is_match(&given.message))) {
                 runs[side].is_traced = cases.len() < CASES_MAX;
                 runs[side].take(&given, &mut |_, message, called| {
                     let call = view::call(id, message, called, called.trace.as_ref(), Duration::ZERO, view::message);
-                    names_of(&call).for_each(|name| outcomes.entry(name).or_default()[side] += 1);
+                    outcome_labels(&call).for_each(|name| outcomes.entry(name).or_default()[side] += 1);
                     calls[side].push(call);
                 });
             }
@@ -133,7 +134,7 @@ impl Trial {
         }
         let mut outcomes =
             Vec::from_iter(outcomes.into_iter().map(|(name, [before, after])| Outcome { name, before, after }));
-        outcomes.sort_by_key(|one| std::cmp::Reverse(one.before.abs_diff(one.after)));
+        outcomes.sort_by_key(|outcome| std::cmp::Reverse(outcome.before.abs_diff(outcome.after)));
         outcomes.truncate(OUTCOMES_MAX);
         RuleDifference { id: id.to_owned(), messages: tried, differing, outcomes, cases }
     }
@@ -143,8 +144,8 @@ fn has_same_effects((one, other): (&RuleCall, &RuleCall)) -> bool {
     one.verdict == other.verdict && one.changed == other.changed && one.outputs == other.outputs
 }
 
-/// Returns the verdict and the targets of a call, as labels.
-fn names_of(call: &RuleCall) -> impl Iterator<Item = String> {
+/// Returns a call's verdict and targets as labels.
+fn outcome_labels(call: &RuleCall) -> impl Iterator<Item = String> {
     let verdict = call.verdict.split([' ', ':']).next().map(|verdict| format!("Result {verdict:?}"));
     call.outputs.iter().map(|output| format!("Output to {}", output.to)).chain(verdict)
 }

@@ -1,4 +1,4 @@
-//! Directory of scripts and tables, with detection of files that are still being written.
+//! Watches the directory of scripts and tables, and detects files that are still being written.
 
 use std::{
     collections::BTreeMap,
@@ -8,31 +8,31 @@ use std::{
 
 use crate::{file_stamp::Stamp, limits::SCRIPT_BYTES_MAX, lookup::LookupFormat};
 
-/// File extension of scripts.
+/// The file extension for scripts.
 pub(crate) const EXTENSION: &str = "rhai";
 /// Maximum length of a script name in bytes.
 const NAME_BYTES_MAX: usize = 128;
 
-/// Number of scans after which files are read although one of them is still changing.
+/// Number of scans after which the files are read even if one of them is still changing.
 const RESTLESS_LOOKS: u32 = 10;
 
-/// Directory that is scanned periodically.
+/// A directory that is scanned periodically.
 #[derive(Debug)]
-pub(crate) struct Folder {
+pub(crate) struct RulesDirectory {
     directory: PathBuf,
     last: BTreeMap<PathBuf, Stamp>,
     /// True if the current content has been read.
     is_taken: bool,
-    /// Number of consecutive scans that have each found a change.
+    /// Number of consecutive scans that found a change.
     restless: u32,
     /// True while the directory cannot be read and the error has been reported.
     is_told: bool,
 }
 
-/// Scripts of a directory by name, each with its text or the error that prevented reading it.
-pub(crate) type Texts = BTreeMap<String, Result<String, String>>;
+/// A directory's scripts by name, each with its source or the error from reading it.
+pub(crate) type ScriptSources = BTreeMap<String, Result<String, String>>;
 
-impl Folder {
+impl RulesDirectory {
     pub(crate) fn new(directory: PathBuf) -> Self {
         Self { directory, last: BTreeMap::new(), is_taken: false, restless: 0, is_told: false }
     }
@@ -41,11 +41,11 @@ impl Folder {
         &self.directory
     }
 
-    /// Returns true if the directory has changed since it was read, but not since the previous scan: a file that is
-    /// still being written is not read. A file that changes all the time delays the others only briefly.
+    /// Returns true if the directory has changed since it was last read, but not since the previous scan. This avoids
+    /// reading a file that is still being written. A file that changes constantly only delays the others briefly.
     ///
     /// # Errors
-    /// The directory cannot be read. The error is returned once.
+    /// Fails if the directory cannot be read. The error is only returned once.
     pub(crate) fn is_ready(&mut self) -> io::Result<bool> {
         let now = match stamps(&self.directory) {
             Ok(now) => now,
@@ -69,8 +69,8 @@ impl Folder {
     /// Reads all scripts.
     ///
     /// # Errors
-    /// The directory cannot be read.
-    pub(crate) fn read(&mut self) -> io::Result<Texts> {
+    /// Fails if the directory cannot be read.
+    pub(crate) fn read(&mut self) -> io::Result<ScriptSources> {
         self.last = stamps(&self.directory)?;
         self.is_taken = true;
         let scripts = self.last.keys().filter(|file| file.extension().is_some_and(|known| known == EXTENSION));
@@ -84,10 +84,10 @@ impl Folder {
     }
 }
 
-/// Returns the name of a script with its extension. The extension is optional in `text`.
+/// Returns a script's name, adding the extension if `text` lacks it.
 ///
 /// # Errors
-/// The text is not a valid name.
+/// Fails if `text` is not a valid script name.
 pub(crate) fn name(text: &str) -> Result<String, String> {
     let name = match text.strip_suffix(".rhai") {
         Some(_) => text.to_owned(),
@@ -125,7 +125,7 @@ fn stamps(directory: &Path) -> io::Result<BTreeMap<PathBuf, Stamp>> {
         let file = entry?.path();
         let is_hidden = file.file_name().is_some_and(|name| name.to_string_lossy().starts_with('.'));
         let is_ours = file.extension().is_some_and(|known| known == EXTENSION) || LookupFormat::of(&file).is_some();
-        // The file may be gone by now. Directories are ignored, and links are followed.
+        // The file may have been deleted by now. Directories are ignored, and symlinks are followed.
         if let Some(status) = file.metadata().ok().filter(|status| status.is_file() && is_ours && !is_hidden) {
             found.insert(file, Stamp::of(&status));
         }

@@ -7,7 +7,7 @@ const FAILURES_MIN: u64 = 3;
 /// A rule is no longer reported once its latest failure is this old.
 const RECENT_MS: u64 = 60_000;
 
-/// Consecutive failed calls of one rule.
+/// Tracks one rule's consecutive failed calls.
 #[derive(Debug, Default)]
 pub(crate) struct FailureStreak {
     length: AtomicU64,

@@ -1,4 +1,4 @@
-//! Last messages of a rule, for a dry run of its next version.
+//! A rule's recent messages, kept for dry runs of its next version.
 
 use std::collections::VecDeque;
 
@@ -6,20 +6,20 @@ use crate::message::Msg;
 
 /// Maximum number of messages kept for each rule.
 pub(crate) const MESSAGES_MAX: usize = 1_000;
-/// Maximum size in bytes of the messages of one rule, if there are few rules.
+/// Maximum total size in bytes of one rule's messages. Lower if there are many rules.
 const BYTES_MAX: usize = 1 << 20;
-/// Maximum size in bytes of the messages of all rules.
+/// Maximum total size in bytes of all rules' messages.
 const ALL_BYTES_MAX: usize = 32 << 20;
 
-/// Last messages of one rule, limited by number and size.
+/// One rule's recent messages, bounded by count and size.
 #[derive(Debug)]
-pub(crate) struct History {
+pub(crate) struct MessageHistory {
     messages: VecDeque<Msg>,
     bytes: usize,
     bytes_max: usize,
 }
 
-impl Default for History {
+impl Default for MessageHistory {
     fn default() -> Self {
         Self { messages: VecDeque::new(), bytes: 0, bytes_max: BYTES_MAX }
     }
@@ -29,8 +29,8 @@ fn cost(message: &Msg) -> usize {
     message.bytes() + 200
 }
 
-impl History {
-    /// Adds a message. The oldest messages are removed to make room.
+impl MessageHistory {
+    /// Adds a message, evicting the oldest ones if necessary.
     pub(crate) fn add(&mut self, message: &Msg) {
         let bytes = cost(message);
         if bytes > self.bytes_max / 4 {
@@ -41,7 +41,7 @@ impl History {
         self.trim();
     }
 
-    /// Sets the size limit to the share of one rule among `rules` rules.
+    /// Sets the size limit to one rule's share, given that there are `rules` rules.
     pub(crate) fn share(&mut self, rules: usize) {
         self.bytes_max = BYTES_MAX.min(ALL_BYTES_MAX / rules.max(1));
         self.trim();
@@ -58,7 +58,7 @@ impl History {
         self.messages.iter().rfind(|message| *message.content().topic == *topic).cloned()
     }
 
-    /// Returns the last messages, at most `messages_max`, oldest first.
+    /// Returns up to `messages_max` of the most recent messages, oldest first.
     pub(crate) fn last(&self, messages_max: usize) -> Vec<Msg> {
         let skipped = self.messages.len().saturating_sub(messages_max);
         self.messages.iter().skip(skipped).cloned().collect()
@@ -68,17 +68,21 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::Content;
+    use crate::message::MessageContent;
 
     #[test]
-    fn the_oldest_make_room_by_number_and_by_bytes() {
+    fn history_evicts_oldest_by_count_and_size() {
         let message = |bytes: usize| {
-            Msg::new(Content { topic: bytes.to_string().into(), payload: vec![0; bytes].into(), ..Content::default() })
+            Msg::new(MessageContent {
+                topic: bytes.to_string().into(),
+                payload: vec![0; bytes].into(),
+                ..MessageContent::default()
+            })
         };
-        let mut history = History::default();
+        let mut history = MessageHistory::default();
         (0..2_000).for_each(|number| history.add(&message(number % 10)));
         assert_eq!(history.last(5_000).len(), MESSAGES_MAX);
-        assert_eq!(history.last(3).iter().map(|one| one.content().payload.len()).collect::<Vec<_>>(), [7, 8, 9]);
+        assert_eq!(history.last(3).iter().map(|kept| kept.content().payload.len()).collect::<Vec<_>>(), [7, 8, 9]);
         (0..20).for_each(|_| history.add(&message(200_000)));
         assert!(history.bytes <= BYTES_MAX && history.last(100).len() == 5);
         history.add(&message(BYTES_MAX));

@@ -1,5 +1,5 @@
-//! Execution of rules of stage `ingress`. Each incoming publish passes through the rules whose filters match its topic,
-//! in the order of files and lines. Each rule receives the message as the previous rule left it.
+//! Runs `ingress` rules. Each incoming publish passes through the rules whose filters match its topic, ordered by file
+//! and line. Each rule receives the message as modified by the previous one.
 
 use std::sync::{
     Arc,
@@ -36,7 +36,7 @@ pub(crate) struct IngressRules {
 #[derive(Debug, Default)]
 pub(crate) struct SharedIngressRules {
     pub(crate) current: RwLock<Arc<IngressRules>>,
-    /// True if any active rule has stage `ingress`.
+    /// True if there are any active `ingress` rules.
     pub(crate) is_any: AtomicBool,
 }
 
@@ -48,33 +48,33 @@ impl SharedIngressRules {
     }
 }
 
-/// Ingress hook of the node.
+/// The node's ingress hook.
 #[derive(Debug)]
 pub(crate) struct IngressHook {
     pub(crate) clock: Clock,
     pub(crate) ingress_rules: Arc<SharedIngressRules>,
     pub(crate) tracers: Arc<Tracers>,
-    /// Number of publishes that rules have got, which stands in for the position in a queue.
+    /// Number of publishes passed to rules so far, used in place of a queue position.
     pub(crate) admitted: AtomicU64,
 }
 
-/// Results for a publish so far.
-struct Passing {
+/// The accumulated results for one publish.
+struct IngressPass {
     message: Msg,
     is_changed: bool,
     outputs: Vec<Output>,
     draft: Draft,
-    /// State changes of the rules so far, for reverting them if a later rule refuses the publish.
+    /// The state changes made so far, to be reverted if a later rule rejects the publish.
     done: Vec<(Arc<RuleInstance>, Vec<StateChange>)>,
 }
 
-enum Step {
+enum IngressStep {
     On,
     End,
     Refused(u8),
 }
 
-/// Reason code of a publish refused because a rule failed: implementation specific error.
+/// Reason code for a publish that is rejected because a rule failed: Implementation specific error.
 const FAILED: u8 = 0x83;
 
 impl Ingress for IngressHook {
@@ -89,7 +89,7 @@ impl Ingress for IngressHook {
 
     fn dry_run(&self, topic: &str) -> Vec<(bool, String)> {
         let sentence = |instance: &Arc<RuleInstance>| {
-            let (passes, what) = self.try_last(instance, topic);
+            let (passes, what) = self.dry_run_last_message(instance, topic);
             let rule = instance.rule();
             (passes, format!("rule {:?} ({}:{}) {what}", instance.id, rule.file(), rule.line()))
         };
@@ -103,8 +103,8 @@ impl Ingress for IngressHook {
             return Admission::Pass;
         }
         let position = self.admitted.fetch_add(1, Ordering::Relaxed);
-        let mut passing = Passing {
-            message: convert::of_arriving(arriving, self.clock.unix_ms(), position),
+        let mut passing = IngressPass {
+            message: convert::from_incoming_publish(arriving, self.clock.unix_ms(), position),
             is_changed: false,
             outputs: Vec::new(),
             draft: Draft::default(),
@@ -113,13 +113,13 @@ impl Ingress for IngressHook {
         let mut goes_on = true;
         for instance in indexes.into_iter().filter_map(|index| ingress_rules.instances.get(index)) {
             match self.step(instance, &mut passing) {
-                Step::On => {}
-                Step::End => {
+                IngressStep::On => {}
+                IngressStep::End => {
                     goes_on = false;
                     break;
                 }
-                Step::Refused(code) => {
-                    // A refused publish has no effects.
+                IngressStep::Refused(code) => {
+                    // A rejected publish must have no effects.
                     for (instance, changes) in passing.done.iter().rev() {
                         instance.state.lock().revert(changes);
                     }
@@ -137,7 +137,7 @@ impl Ingress for IngressHook {
         let undo = if done.is_empty() {
             Undo::default()
         } else {
-            Undo::new(move || done.iter().rev().for_each(|(instance, changes)| instance.unnote(changes)))
+            Undo::new(move || done.iter().rev().for_each(|(instance, changes)| instance.revert_recorded(changes)))
         };
         Admission::Changed {
             message: goes_on.then(|| convert::message(&passing.message)),
@@ -159,13 +159,13 @@ impl IngressHook {
             .collect()
     }
 
-    fn try_last(&self, instance: &RuleInstance, topic: &str) -> (bool, String) {
+    fn dry_run_last_message(&self, instance: &RuleInstance, topic: &str) -> (bool, String) {
         let rule = instance.rule();
         let now_ms = self.clock.now_ms();
         let Some(message) = instance.history.lock().last_of(topic) else {
             return (true, "has not received a message on this topic recently".to_owned());
         };
-        if instance.breaker.is_on_for(&message.content().origin, now_ms) {
+        if instance.breaker.is_suspended_for(&message.content().origin, now_ms) {
             return (false, "is suspended for the last publisher after repeatedly exceeding its limits".to_owned());
         }
         let how = CallOptions {
@@ -177,7 +177,7 @@ impl IngressHook {
         let called = rule.call(&message, &mut state, how);
         match (called.result, &*called.message.content().topic) {
             (Err(failure), _) => (
-                on_error(&rule, was_cut_short(failure.reason)) == OnError::Pass,
+                on_error(&rule, is_resource_failure(failure.reason)) == OnError::Pass,
                 format!("fails on the most recent message: {failure}"),
             ),
             (Ok(Verdict::Ok), same) if same == topic => (true, "would accept the most recent message".to_owned()),
@@ -187,7 +187,7 @@ impl IngressHook {
         }
     }
 
-    fn step(&self, instance: &Arc<RuleInstance>, passing: &mut Passing) -> Step {
+    fn step(&self, instance: &Arc<RuleInstance>, passing: &mut IngressPass) -> IngressStep {
         let rule = instance.rule();
         let stats = &instance.stats;
         let unix_ms = self.clock.unix_ms();
@@ -195,37 +195,37 @@ impl IngressHook {
         let failed = |is_at_limit| match on_error(&rule, is_at_limit) {
             OnError::Refuse => {
                 Stats::add(&stats.refused, 1);
-                Step::Refused(FAILED)
+                IngressStep::Refused(FAILED)
             }
             OnError::Drop => {
                 Stats::add(&stats.dropped, 1);
-                Step::End
+                IngressStep::End
             }
             _ => {
                 Stats::add(&stats.passed, 1);
-                Step::On
+                IngressStep::On
             }
         };
-        if instance.breaker.is_on_for(&passing.message.content().origin, now_ms) {
+        if instance.breaker.is_suspended_for(&passing.message.content().origin, now_ms) {
             Stats::add(&stats.rested, 1);
             return failed(true);
         }
         let called = if rule.uses_state() {
             instance.call(&rule, &passing.message, &mut instance.state.lock(), unix_ms, now_ms, &self.tracers)
         } else {
-            // Without state, publishers on different threads share no lock.
+            // Stateless rules skip the lock, so publishers on different threads don't contend.
             instance.call(&rule, &passing.message, &mut RuleState::new(0, 0), unix_ms, now_ms, &self.tracers)
         };
         let verdict = match called.result {
             Ok(verdict) => verdict,
-            Err(failure) => return failed(was_cut_short(failure.reason)), // the call has recorded the error
+            Err(failure) => return failed(is_resource_failure(failure.reason)), // the call has recorded the error
         };
         stats.said(&verdict);
         if let Verdict::Refuse(code, why) = verdict {
             let topic = &*passing.message.content().topic;
             tracing::debug!(rule = &*instance.id, topic, reason = why, "publish rejected by rule");
             instance.state.lock().revert(&called.changes);
-            return Step::Refused(code);
+            return IngressStep::Refused(code);
         }
         Stats::add(&stats.outputs, called.outputs.len() as u64);
         passing.outputs.extend(called.outputs);
@@ -236,16 +236,18 @@ impl IngressHook {
             passing.message = called.message;
             passing.is_changed = true;
         }
-        if matches!(verdict, Verdict::Ok) { Step::On } else { Step::End }
+        if matches!(verdict, Verdict::Ok) { IngressStep::On } else { IngressStep::End }
     }
 }
 
-/// Returns true if a call panicked, or lacked time or room. The messages of others may have filled the state.
-fn was_cut_short(reason: FailureReason) -> bool {
+/// Returns true if a call panicked or exhausted a resource. That includes a full state, which other clients' messages
+/// may have filled.
+fn is_resource_failure(reason: FailureReason) -> bool {
     reason.is_limit() || matches!(reason, FailureReason::State | FailureReason::Panic)
 }
 
-/// Returns the policy for a failed call. A message that the rule had no time or room for never passes unchecked.
+/// Returns the policy for a failed call. A message on which the rule ran out of resources is never let through
+/// unchecked.
 fn on_error(rule: &Rule, is_at_limit: bool) -> OnError {
     match rule.options().on_error {
         OnError::Pass if is_at_limit => OnError::Refuse,

@@ -1,4 +1,4 @@
-//! Data of a rule for all versions of its script: state, counters and last messages.
+//! Per-rule data that persists across script versions: state, counters and recent messages.
 
 use std::{
     collections::BTreeSet,
@@ -15,10 +15,10 @@ use tokio::sync::Notify;
 use super::{
     circuit_breaker::CircuitBreaker,
     failure_streak::FailureStreak,
-    history::History,
+    history::MessageHistory,
     sender_delay::SenderDelay,
-    stats::Counted,
-    trace::{Traced, Tracers},
+    stats::ShardedStats,
+    trace::{TracedCall, Tracers},
 };
 use crate::{
     commands::FailingRule,
@@ -30,10 +30,10 @@ use crate::{
     state::{RuleState, StateChange},
 };
 
-/// Name prefix of the tables with the state of rules.
+/// Name prefix for the tables that hold rule state.
 pub(crate) const STATE: &str = "rule/";
 
-/// Rule of a node, with its state, counters and last messages.
+/// A rule on this node, with its state, counters and recent messages.
 #[derive(Debug)]
 pub(crate) struct RuleInstance {
     pub(crate) id: Arc<str>,
@@ -42,19 +42,19 @@ pub(crate) struct RuleInstance {
     pub(crate) state: Mutex<RuleState>,
     /// Held by the task that runs the rule on its queue.
     pub(crate) running: tokio::sync::Mutex<()>,
-    pub(crate) stats: Counted,
+    pub(crate) stats: ShardedStats,
     pub(crate) breaker: CircuitBreaker,
-    pub(crate) history: Mutex<History>,
+    pub(crate) history: Mutex<MessageHistory>,
     pub(crate) last_failure: Mutex<Option<String>>,
     failure_streak: FailureStreak,
     pub(crate) sender_delay: Mutex<SenderDelay>,
-    /// Time of the last log entry about a failure, in milliseconds of the node's clock.
+    /// When a failure was last logged, in milliseconds on the node's clock.
     pub(crate) told_ms: AtomicU64,
-    /// Time of the last tick of the rule's timer, or of the rule's start, in milliseconds since 1970.
+    /// When the rule's timer last ticked, or when the rule started, in Unix milliseconds.
     pub(crate) ticked_unix_ms: AtomicU64,
-    /// Offset from the node's clock to the total running time of the rule, in milliseconds.
+    /// Offset from the node's clock to the rule's total running time, in milliseconds.
     earlier_ms: Mutex<i128>,
-    /// [`Table::foreign_changes`] when the state was read.
+    /// The value of [`Table::foreign_changes`] when the state was read.
     read_at: AtomicU64,
     /// Notified when the rule is replaced by a new version.
     pub(crate) changed: Notify,
@@ -73,7 +73,7 @@ impl RuleInstance {
             table,
             state: Mutex::new(state),
             running: tokio::sync::Mutex::default(),
-            stats: Counted::default(),
+            stats: ShardedStats::default(),
             breaker: CircuitBreaker::default(),
             history: Mutex::default(),
             last_failure: Mutex::default(),
@@ -86,7 +86,7 @@ impl RuleInstance {
         }
     }
 
-    /// Takes over the state from the node that has run the rule so far. Returns false if nothing has changed.
+    /// Reloads the state written by the node that previously ran the rule. Returns false if nothing has changed.
     pub(crate) fn refresh(&self, node: &Node) -> bool {
         let changes = self.table.foreign_changes();
         let has_changed = self.read_at.swap(changes, Ordering::Relaxed) != changes;
@@ -98,13 +98,13 @@ impl RuleInstance {
         has_changed
     }
 
-    /// Returns true if another node has changed the state since this one has read it.
+    /// Returns true if another node has changed the state since this node read it.
     pub(crate) fn is_outdated(&self) -> bool {
         self.read_at.load(Ordering::Relaxed) != self.table.foreign_changes()
     }
 
-    /// Returns the latest state: from the table if another node has run the rule, and otherwise from memory, where a
-    /// call counts before its commit.
+    /// Returns the latest state. It comes from the table if another node has run the rule, and otherwise from memory,
+    /// which includes uncommitted calls.
     pub(crate) fn entries(&self) -> Vec<(String, Vec<u8>)> {
         if self.is_outdated() {
             return self.table.entries("");
@@ -129,18 +129,18 @@ impl RuleInstance {
         Arc::clone(&self.rule.read())
     }
 
-    /// Returns the running time of the rule, added up over restarts, at a time of the node's clock.
+    /// Converts a time on the node's clock to the rule's running time, which accumulates across restarts.
     pub(crate) fn running_ms(&self, now_ms: u64) -> u64 {
         u64::try_from(*self.earlier_ms.lock() + i128::from(now_ms)).unwrap_or(0)
     }
 
     /// Returns true if each message is delivered to the rule at most once.
-    pub(crate) fn has_each_once(&self) -> bool {
-        self.rule.read().has_each_once()
+    pub(crate) fn is_at_most_once(&self) -> bool {
+        self.rule.read().is_at_most_once()
     }
 
-    /// Replaces the rule, starting with the next call.
-    pub(crate) fn becomes(&self, rule: &Arc<Rule>) {
+    /// Replaces the rule, effective from the next call.
+    pub(crate) fn replace_rule(&self, rule: &Arc<Rule>) {
         *self.rule.write() = Arc::clone(rule);
         self.breaker.forgive();
         self.failure_streak.reset();
@@ -164,8 +164,8 @@ impl RuleInstance {
         tracers: &Tracers,
     ) -> CallResult {
         let is_traced = tracers.wants(&self.id, &message.content().topic);
-        // A message is left out if another thread holds the history. Last messages of silent topics are in
-        // the history already.
+        // Skip the message if another thread has the history locked. A silent topic's last message is already in the
+        // history.
         let origin = &message.content().origin;
         if !origin.is_silent
             && !origin.is_tick
@@ -204,7 +204,7 @@ impl RuleInstance {
         }
         if is_traced {
             let trace = called.trace.take();
-            tracers.add(&Traced { rule: Arc::clone(&self.id), message, called: &called, trace, took });
+            tracers.add(&TracedCall { rule: Arc::clone(&self.id), message, called: &called, trace, took });
         }
         called
     }
@@ -219,8 +219,8 @@ impl RuleInstance {
         }
     }
 
-    /// Reverts noted changes that were not stored. Entries changed by another publish in the meantime stay.
-    pub(crate) fn unnote(&self, changes: &[StateChange]) {
+    /// Reverts recorded changes that were not stored. Entries that another publish has since changed are left alone.
+    pub(crate) fn revert_recorded(&self, changes: &[StateChange]) {
         let mut state = self.state.lock();
         for change in changes.iter().rev() {
             if state.get(&change.key) == change.after.as_deref() {
@@ -230,7 +230,7 @@ impl RuleInstance {
         }
     }
 
-    /// Clears the state of the rule. Returns the number of removed entries.
+    /// Clears the rule's state and returns the number of entries removed.
     pub(crate) fn forget(&self) -> usize {
         let mut state = self.state.lock();
         let stored = self.table.entries("").into_iter().map(|(key, _)| key);
@@ -244,8 +244,7 @@ impl RuleInstance {
         keys.len()
     }
 
-    /// Logs a failure, but not more often than every ten seconds, so that a rule failing on each message
-    /// does not fill the log.
+    /// Logs a failure at most once every ten seconds, so that a rule that fails on every message doesn't flood the log.
     fn tell(&self, why: &str, now_ms: u64) {
         use std::sync::atomic::Ordering::Relaxed;
         const PAUSE_MS: u64 = 10_000;

@@ -1,4 +1,4 @@
-//! Scripts of a node and their versions. They survive a restart if the node has a data directory.
+//! A node's scripts and their versions. They survive restarts if the node has a data directory.
 //!
 //! ```text
 //! table "rules"
@@ -16,29 +16,29 @@ use crate::{
     functions::fnv,
 };
 
-/// Maximum number of versions kept for a script. Fewer are kept if the table is full.
+/// Maximum number of versions kept per script. Fewer are kept if the table is full.
 pub(crate) const VERSIONS_MAX: usize = 10;
 
-/// Maximum number of bytes kept of an error.
+/// Stored errors are truncated to this many bytes.
 const ERROR_BYTES_MAX: usize = 4_096;
 
-/// Origin of a version.
+/// Where a version came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum From {
     File,
     Applied,
 }
 
-/// Version of a script.
+/// One version of a script.
 #[derive(Debug, Clone)]
-pub(crate) struct Version {
+pub(crate) struct StoredVersion {
     pub(crate) number: u32,
     pub(crate) text: String,
     pub(crate) unix_ms: u64,
     pub(crate) from: From,
 }
 
-/// Stored data of a script besides its versions.
+/// A script's stored metadata, apart from its versions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct ScriptStatus {
     active: Option<u32>,
@@ -49,18 +49,18 @@ struct ScriptStatus {
 
 #[derive(Debug, Default)]
 struct Script {
-    versions: Vec<Version>,
+    versions: Vec<StoredVersion>,
     status: ScriptStatus,
 }
 
-/// Scripts of a node, stored in a table.
+/// A node's scripts, stored in a table.
 #[derive(Debug)]
-pub(crate) struct Library {
+pub(crate) struct ScriptLibrary {
     table: Table,
     scripts: BTreeMap<String, Script>,
 }
 
-impl Library {
+impl ScriptLibrary {
     /// Loads the scripts from the table.
     pub(crate) fn open(table: Table) -> Self {
         let mut scripts: BTreeMap<String, Script> = BTreeMap::new();
@@ -76,7 +76,7 @@ impl Library {
         Self { table, scripts }
     }
 
-    /// Returns the active scripts with their texts.
+    /// Returns the source of each active script, by name.
     pub(crate) fn active(&self) -> BTreeMap<String, String> {
         let active = self.scripts.iter().filter_map(|(name, script)| {
             let version = script.version(script.status.active?)?;
@@ -85,18 +85,19 @@ impl Library {
         active.collect()
     }
 
-    /// Returns the text of the active version of a script.
+    /// Returns the source of a script's active version.
     pub(crate) fn active_text(&self, name: &str) -> Option<&str> {
         let script = self.scripts.get(name)?;
         script.version(script.status.active?).map(|version| version.text.as_str())
     }
 
-    /// Returns true if the text of a file has changed since it was last read.
+    /// Returns true if a file's contents have changed since it was last read.
     pub(crate) fn is_new(&self, name: &str, text: &str) -> bool {
         self.scripts.get(name).is_none_or(|script| script.status.file != Some(fnv(text.as_bytes())))
     }
 
-    /// Returns the error in the last text of a script. Because of the error, an older version is active, or none.
+    /// Returns the error from the last attempt to load a script. If there is one, either an older version is active or
+    /// none is.
     pub(crate) fn error(&self, name: &str) -> Option<&str> {
         self.scripts.get(name)?.status.error.as_deref()
     }
@@ -107,12 +108,12 @@ impl Library {
         of_files.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Returns the text of a version.
+    /// Returns the source of a specific version.
     pub(crate) fn text(&self, name: &str, number: u32) -> Option<String> {
         self.scripts.get(name)?.version(number).map(|version| version.text.clone())
     }
 
-    /// Returns the number of the active version, and the number of the version before.
+    /// Returns the active version number and the one before it.
     pub(crate) fn status(&self, name: &str) -> Option<(Option<u32>, Option<u32>)> {
         let script = self.scripts.get(name)?;
         let active = script.status.active;
@@ -121,8 +122,8 @@ impl Library {
         Some((active, before))
     }
 
-    /// Activates a text. The text becomes a new version unless it equals the last version. Returns the number of the
-    /// version, and an error if the change will be lost after a restart.
+    /// Activates `text`, adding it as a new version unless it equals the latest one. Returns the version number, and an
+    /// error if the change will be lost on restart.
     pub(crate) fn add(&mut self, name: &str, text: &str, from: From, unix_ms: u64) -> (u32, Result<(), TableError>) {
         let script = self.scripts.entry(name.to_owned()).or_default();
         let last = script.versions.last();
@@ -134,12 +135,12 @@ impl Library {
             script.status.file = Some(fnv(text.as_bytes()));
         }
         if known.is_none() {
-            script.versions.push(Version { number, text: text.to_owned(), unix_ms, from });
+            script.versions.push(StoredVersion { number, text: text.to_owned(), unix_ms, from });
         }
-        (number, self.keep_version(name, number, known.is_some()))
+        (number, self.store_version(name, number, known.is_some()))
     }
 
-    fn keep_version(&mut self, name: &str, number: u32, is_known: bool) -> Result<(), TableError> {
+    fn store_version(&mut self, name: &str, number: u32, is_known: bool) -> Result<(), TableError> {
         while let Some(script) = self.scripts.get_mut(name).filter(|script| script.versions.len() > VERSIONS_MAX) {
             let gone = script.versions.remove(0);
             self.table.set(&version_key(name, gone.number), None)?;
@@ -151,7 +152,7 @@ impl Library {
         self.keep(name)
     }
 
-    /// Activates an existing version, or none.
+    /// Activates an existing version, or deactivates the script if `number` is `None`.
     pub(crate) fn activate(&mut self, name: &str, number: Option<u32>) -> Result<(), TableError> {
         if let Some(script) = self.scripts.get_mut(name) {
             script.status.active = number;
@@ -160,8 +161,7 @@ impl Library {
         self.keep(name)
     }
 
-    /// Records a text that could not be loaded. A file is not tried again until it has changed or a
-    /// reload is requested.
+    /// Records a source that failed to load. A file is not retried until it changes or a reload is requested.
     pub(crate) fn fail(&mut self, name: &str, text: &str, from: From, error: &str) -> Result<(), TableError> {
         let status = &mut self.scripts.entry(name.to_owned()).or_default().status;
         if from == From::File {
@@ -186,7 +186,7 @@ impl Library {
                 Ok(_) => return Ok(()), // the confirmation is awaited elsewhere
                 Err(full @ TableError::Full { .. }) => {
                     let old = self.scripts.iter().flat_map(|(name, script)| {
-                        let idle = move |version: &&Version| Some(version.number) != script.status.active;
+                        let idle = move |version: &&StoredVersion| Some(version.number) != script.status.active;
                         script.versions.iter().filter(idle).map(move |version| (version.unix_ms, name, version.number))
                     });
                     let Some((_, name, number)) = old.min() else { return Err(full) };
@@ -209,7 +209,7 @@ impl Library {
 
     /// Returns all scripts with their versions.
     pub(crate) fn view(&self, file_of: impl Fn(&str) -> Option<String>) -> Vec<commands::Script> {
-        let version = |version: &Version| ScriptVersion {
+        let version = |version: &StoredVersion| ScriptVersion {
             version: version.number,
             from: if version.from == From::File { "file" } else { "applied" }.to_owned(),
             time: version.unix_ms,
@@ -227,7 +227,7 @@ impl Library {
 }
 
 impl Script {
-    fn version(&self, number: u32) -> Option<&Version> {
+    fn version(&self, number: u32) -> Option<&StoredVersion> {
         self.versions.iter().find(|version| version.number == number)
     }
 }
@@ -240,18 +240,18 @@ fn status_key(name: &str) -> String {
     format!("a/{name}")
 }
 
-fn write_version(version: &Version) -> Vec<u8> {
+fn write_version(version: &StoredVersion) -> Vec<u8> {
     let mut value = version.unix_ms.to_le_bytes().to_vec();
     value.push(u8::from(version.from == From::Applied));
     value.extend_from_slice(version.text.as_bytes());
     value
 }
 
-fn read_version(key: &str, value: &[u8]) -> Option<(String, Version)> {
+fn read_version(key: &str, value: &[u8]) -> Option<(String, StoredVersion)> {
     let (name, number) = key.strip_prefix("v/")?.rsplit_once('/')?;
     let (unix_ms, rest) = value.split_first_chunk::<8>()?;
     let (from, text) = rest.split_first()?;
-    let version = Version {
+    let version = StoredVersion {
         number: number.parse().ok()?,
         text: String::from_utf8(text.to_vec()).ok()?,
         unix_ms: u64::from_le_bytes(*unix_ms),
@@ -264,16 +264,16 @@ fn read_version(key: &str, value: &[u8]) -> Option<(String, Version)> {
 mod tests {
     use super::*;
 
-    /// Regression test: a script that could not be stored was active until the next change of any script, and then
-    /// disappeared without an error.
+    /// Regression test: a script that could not be stored stayed active until any script next changed, and then
+    /// silently disappeared.
     #[tokio::test]
-    async fn a_script_that_the_table_has_no_room_for_is_active_in_this_process() {
+    async fn script_stays_active_when_table_is_full() {
         let node = primer::Node::builder().start().await.expect("a node");
         let table = node.table("rules");
         let filling = vec![0; primer::limits::TABLE_VALUE_BYTES_MAX];
         let fits = |number: &usize| table.set(&format!("other/{number}"), Some(&filling)).is_ok();
         assert!((0..).take_while(fits).count() > 10);
-        let mut library = Library::open(table);
+        let mut library = ScriptLibrary::open(table);
         let text = "x".repeat(250 << 10);
         let kept = (0..10).map(|number| library.add(&number.to_string(), &text, From::Applied, number).1);
         let kept: Vec<Result<(), TableError>> = kept.collect();

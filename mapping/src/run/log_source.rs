@@ -1,14 +1,14 @@
-//! Rules on a log. At the head of the log, a group of the rule fills the rule's own queue, a few batches ahead.
-//! While the log is unavailable, each replica continues with the provisional records in its own outbox.
+//! Rules that read from a log. On the log's head, the rule's consumer group fills the rule's own queue a few batches
+//! ahead. While the log is unavailable, each replica continues with the provisional records in its own outbox.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use primer::{GroupOptions, Log, Message, Mode, Node, Order, Start, internal::frontend::unix_ms_of, log::Record};
 use tokio::time::{sleep, timeout};
 
-/// Maximum number of records that are moved at a time.
+/// Maximum number of records moved at a time.
 const PREFETCH: u32 = 512;
-/// Interval at which a node checks whether it should feed the queue, and pause after a refusal.
+/// How often a node checks whether it should feed the queue. Also the pause after a rejected push.
 const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,8 +55,8 @@ impl LogSource {
                 let pushed = queue.push_all(&messages).await;
                 let is_refused = pushed.iter().any(Result::is_err);
                 for (delivery, pushed) in batch.into_iter().zip(pushed) {
-                    // A queue without room is not the fault of a record, and must not make a dead letter of it.
-                    // If the lease is over, the record comes again.
+                    // A full queue is not the record's fault, so it must not be dead-lettered. If the lease has
+                    // expired, the record is redelivered.
                     let _ = if pushed.is_ok() { delivery.ack() } else { delivery.release() };
                 }
                 if is_refused {
@@ -74,7 +74,7 @@ impl LogSource {
     }
 }
 
-/// Returns the message for the queue. Its identifier has the offset and the time of the record.
+/// Converts a record into a queue message, whose identifier encodes the record's offset and time.
 fn message(record: &Record) -> Message {
     let origin = record.origin();
     let id = [record.offset, unix_ms_of(record.time)].map(u64::to_le_bytes).concat();

@@ -1,4 +1,4 @@
-//! Execution of rules on a node.
+//! Runs rules on a node.
 //!
 //! ```text
 //! files, commands -> library (versions) -> active (one rule set) -> ingress: within each publish
@@ -45,26 +45,26 @@ use primer_diagnostic::Diagnostic;
 use tokio::runtime::Handle;
 
 use self::{
-    active::Active,
-    directory::Folder,
+    active::ActiveRules,
+    directory::RulesDirectory,
     ingress::{IngressHook, SharedIngressRules},
     instance::RuleInstance,
-    library::Library,
+    library::ScriptLibrary,
     trace::Tracers,
 };
-pub use self::{reload::Reloaded, stats::RuleStats};
-use crate::{commands::ApplyScript, host::Host, lookup::Lookups};
+pub use self::{reload::ReloadOutcome, stats::RuleStats};
+use crate::{commands::ApplyScript, host::Host, lookup::LookupTables};
 
-/// Name prefix of the queues for rules on topics.
+/// Name prefix for the queues of rules that read from topics.
 pub const OWN_QUEUES: &str = primer_core::queue::name::OF_RULES;
-/// Name of the commands for rules, as in `$CONTROL/rules/v1`.
+/// The handler name for rule commands, as in `$CONTROL/rules/v1`.
 pub const COMMANDS: &str = "rules";
-/// Name of the table with the scripts.
+/// Name of the table that holds the scripts.
 const SCRIPTS: &str = "rules";
-/// Interval between two scans of the directory. A change is loaded once two scans have found the same content.
+/// Interval between directory scans. A change is loaded once two consecutive scans find the same content.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// Rules of a node. Dropping this value ends the rules.
+/// The rules running on a node. Dropping this value stops them.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -88,22 +88,22 @@ const LOOK: Duration = Duration::from_millis(500);
 pub struct Mapping {
     shared: Arc<Shared>,
     watch: tokio::task::JoinHandle<()>,
-    /// Task that takes over the scripts of other nodes.
+    /// The task that applies script changes from other nodes.
     follower: tokio::task::JoinHandle<()>,
 }
 
-/// Data shared by all rules of a node.
+/// Data shared by all rules on a node.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) node: Node,
     host: Host,
-    lookups: Arc<Lookups>,
+    lookups: Arc<LookupTables>,
     /// Errors in table files, by file.
     table_errors: Mutex<BTreeMap<String, String>>,
     pub(crate) tracers: Arc<Tracers>,
     ingress_rules: Arc<SharedIngressRules>,
-    active: Mutex<Active>,
-    folder: Mutex<Option<Folder>>,
+    active: Mutex<ActiveRules>,
+    folder: Mutex<Option<RulesDirectory>>,
     runtime: Handle,
 }
 
@@ -129,23 +129,22 @@ impl Shared {
 }
 
 impl Mapping {
-    /// Activates the scripts stored by the node, then the scripts of the directory, if there is one. Errors in a script
-    /// are reported in the log and by the commands, and the other scripts become active.
+    /// Activates the scripts stored on the node, then those in the directory, if there is one. A script's errors are
+    /// logged and reported by the commands, and don't prevent the other scripts from being activated.
     ///
-    /// Call this function before the node accepts connections, so that rules of stage `ingress`
-    /// receive the first publish.
+    /// Call this before the node accepts connections, so that `ingress` rules see the very first publish.
     ///
     /// # Panics
-    /// Panics outside of a tokio runtime.
+    /// Panics if called outside a Tokio runtime.
     #[must_use]
     pub fn start(node: &Node, host: Host, directory: Option<PathBuf>) -> Self {
         let lookups = match &directory {
-            Some(directory) => Arc::new(Lookups::in_directory(directory.clone())),
+            Some(directory) => Arc::new(LookupTables::in_directory(directory.clone())),
             None => Arc::clone(host.tables()),
         };
         let ingress_rules = Arc::new(SharedIngressRules::default());
         let tracers = Arc::new(Tracers::default());
-        let library = Library::open(node.table(SCRIPTS));
+        let library = ScriptLibrary::open(node.table(SCRIPTS));
         let shared = Arc::new(Shared {
             node: node.clone(),
             host: host.lookups(Arc::clone(&lookups)),
@@ -153,8 +152,8 @@ impl Mapping {
             table_errors: Mutex::default(),
             tracers: Arc::clone(&tracers),
             ingress_rules: Arc::clone(&ingress_rules),
-            active: Mutex::new(Active::new(library)),
-            folder: Mutex::new(directory.map(Folder::new)),
+            active: Mutex::new(ActiveRules::new(library)),
+            folder: Mutex::new(directory.map(RulesDirectory::new)),
             runtime: Handle::current(),
         });
         reload::tables(&shared);
@@ -189,21 +188,21 @@ impl Mapping {
         commands::apply(Arc::clone(&self.shared), request).await.map(drop).map_err(Diagnostic::from)
     }
 
-    /// Reads the directory now. Scripts with errors are tried again.
-    pub async fn reload(&self) -> Reloaded {
+    /// Reloads the directory immediately, retrying any scripts that had errors.
+    pub async fn reload(&self) -> ReloadOutcome {
         let reloaded = reload::beside(&self.shared).await;
         reload::tell(&reloaded);
         reloaded
     }
 
-    /// Stops the rules of stage `queued` once their current batches are committed. Rules of stage `ingress` stay active
-    /// until this value is dropped.
+    /// Stops the `queued` rules once their current batches are committed. `ingress` rules stay active until this value
+    /// is dropped.
     pub async fn stop(&self) {
         self.watch.abort();
         self.follower.abort();
         let stopping = self.shared.active.lock().stop();
         for task in stopping {
-            // The panic handler has reported a panic of the task.
+            // If the task panicked, the panic handler has already reported it.
             let _ = task.await;
         }
     }
@@ -218,7 +217,7 @@ impl Drop for Mapping {
     }
 }
 
-/// Scans the directory periodically until the rules end.
+/// Scans the directory periodically until the rules are shut down.
 async fn watch(shared: Weak<Shared>) {
     loop {
         tokio::time::sleep(LOOK).await;
@@ -227,7 +226,7 @@ async fn watch(shared: Weak<Shared>) {
             if shared.node.backend().is_stopping() {
                 return;
             }
-            reload::tell(&reload::if_changed(&shared));
+            reload::tell(&reload::reload_when_changed(&shared));
             shared.active.lock().revive(&shared);
         });
         if looked.await.is_err() {

@@ -1,16 +1,16 @@
-//! Execution of rules of stage `queued`. A rule takes messages from its queue and calls the script on a separate thread.
-//! Outputs, state changes and acknowledgements are one transaction.
+//! Runs `queued` rules. A rule takes messages from its queue and calls the script on a separate thread. Outputs, state
+//! changes and acknowledgments are committed in one transaction.
 //!
-//! Each rule has one batch at a time. If the disk does not take a batch, the batch has no effects and its messages
+//! Each rule processes one batch at a time. If a batch cannot be written to disk, it has no effects and its messages
 //! are processed again.
 
 use std::{sync::Arc, time::Duration};
 
-use primer::{Consumer, Delivery, Transaction, drops::Reason, error::PublishError, internal::frontend::Product};
+use primer::{Consumer, Delivery, Transaction, drops::Reason, error::PublishError, internal::frontend::IngressOutput};
 use primer_core::commit::Refused;
 use tokio::{sync::watch, time::Instant};
 
-use super::{Shared, convert, instance::RuleInstance, silence::Watch, stats::Stats};
+use super::{Shared, convert, instance::RuleInstance, silence::CheckSchedule, stats::Stats};
 use crate::{
     executor::CallResult, failure::Failure, options::OnError, output::Verdict, rule::Rule, state::StateChange,
 };
@@ -18,14 +18,13 @@ use crate::{
 /// Maximum number of messages in a transaction.
 pub(crate) const BATCH_MAX: usize = 512;
 
-/// Maximum time for processing a batch before the results are committed.
+/// Maximum time spent on a batch before its results are committed.
 pub(crate) const SLICE: Duration = Duration::from_millis(50);
 
-/// Size of the outputs in bytes at which the results are committed. Until then, outputs are in memory twice.
+/// Commit once the outputs reach this many bytes. Until then, they are held in memory twice.
 const MADE_BYTES: usize = 512 << 10;
 
-/// Delay before a message is processed again after a queue refused its outputs, or a whole batch after the disk
-/// refused the commit.
+/// Delay before retrying a message whose outputs a queue rejected, or a whole batch whose commit failed.
 pub(crate) const AGAIN: Duration = Duration::from_millis(500);
 
 /// Runs a rule until its queue is deleted or the rule is stopped.
@@ -35,19 +34,19 @@ pub(crate) async fn run(
     mut consumer: Consumer,
     mut stop: watch::Receiver<bool>,
 ) {
-    // The task of a rule that was removed and restored may still have a batch. If that one committed after a batch of
-    // this task, the stored state would go back.
+    // If the rule was removed and re-added, its old task may still have a batch in progress. Committing that after one
+    // of this task's batches would roll the stored state back.
     let _running = instance.running.lock().await;
-    // Messages taken but not yet processed, in order. They are not returned to the queue, because a rule with
-    // `at_most_once` would lose them.
+    // Messages received but not yet processed, in order. They are not returned to the queue, because an `at_most_once`
+    // rule would lose them.
     let mut backlog: Vec<Delivery> = Vec::new();
     let mut calls_max = usize::MAX;
-    let mut watch = Watch::new();
+    let mut watch = CheckSchedule::new();
     // Opening the table shares it with the other nodes.
     let _ = shared.node.shared_table(instance.table.name());
     let mut is_pipelined = false;
     loop {
-        // Only a message that comes again later can be overtaken.
+        // Only a message that is retried later can be overtaken.
         if is_pipelined == instance.rule().may_retry {
             is_pipelined = !is_pipelined;
             consumer.set_pipelined(is_pipelined);
@@ -69,7 +68,7 @@ pub(crate) async fn run(
         let pause = step(&shared, &instance, &mut backlog, &mut calls_max).await;
         watch.heard(&instance, before - backlog.len().min(before));
         let is_stopped = *stop.borrow() || shared.node.backend().is_stopping();
-        if is_stopped && (!instance.has_each_once() || backlog.len() == before) {
+        if is_stopped && (!instance.is_at_most_once() || backlog.len() == before) {
             break; // the backlog is processed as far as possible with `at_most_once`, otherwise delivered again
         }
         if let Some(pause) = pause.filter(|_| !is_stopped) {
@@ -80,25 +79,25 @@ pub(crate) async fn run(
             }
         }
     }
-    if instance.has_each_once() {
+    if instance.is_at_most_once() {
         shared.node.drops().add(Reason::Abandoned, backlog.len() as u64);
     }
-    give_back(backlog);
+    release_deliveries(backlog);
 }
 
-/// Results of the calls for a batch.
-struct Worked {
+/// The results of the calls for one batch.
+struct BatchResults {
     rule: Arc<Rule>,
     done: Vec<(Delivery, CallResult)>,
     left: Vec<Delivery>,
     took: Duration,
 }
 
-/// Processes the backlog for one time slice and commits the results. Messages left over stay in the backlog. Returns
-/// the pause before the next step.
+/// Processes the backlog for one time slice and commits the results. Unprocessed messages stay in the backlog. Returns
+/// how long to pause before the next step.
 ///
-/// `calls_max` limits the messages in one commit. It is halved after a failure, because the commit may have been too
-/// large for the store, and doubled after a success.
+/// `calls_max` limits the number of messages per commit. It is doubled after a success and halved after a failure,
+/// since the commit may have been too large for the store.
 async fn step(
     shared: &Arc<Shared>,
     instance: &Arc<RuleInstance>,
@@ -109,7 +108,7 @@ async fn step(
     let its_member = Arc::clone(instance);
     let batch: Vec<Delivery> = backlog.drain(..backlog.len().min(*calls_max)).collect();
     let worked = primer::internal::system::spawn_blocking(move || work(&its_shared, &its_member, batch)).await;
-    let Ok(Worked { rule, done, left, took }) = worked else {
+    let Ok(BatchResults { rule, done, left, took }) = worked else {
         tracing::error!("panic while processing batch; messages will be redelivered");
         return Some(AGAIN);
     };
@@ -123,14 +122,14 @@ async fn step(
     let mut rest = done.into_iter();
     while let Some((delivery, mut called)) = rest.next() {
         let made = std::mem::take(&mut called.changes);
-        match end_call(&mut transaction, instance, &rule, delivery, &called) {
-            Ok(CallEnd::Done) => {
+        match finish_call(&mut transaction, instance, &rule, delivery, &called) {
+            Ok(CallDisposition::Done) => {
                 outputs += called.outputs.len();
                 changes.extend(made);
             }
-            Ok(CallEnd::Retry(delivery, delay)) => retries.push((delivery, delay)),
+            Ok(CallDisposition::Retry(delivery, delay)) => retries.push((delivery, delay)),
             Err((delivery, error)) => {
-                // The calls behind this one have seen its state changes, so they are repeated as well.
+                // Later calls have seen this one's state changes, so they must be repeated too.
                 let mut undone = made;
                 let mut behind = Vec::new();
                 behind.extend(refused(instance, &rule, &mut transaction, delivery, &error));
@@ -169,32 +168,32 @@ async fn step(
         }
     }
     for (delivery, delay) in retries {
-        // If the lease has ended, the message comes again anyway.
+        // If the lease has expired, the message is redelivered anyway.
         let _ = delivery.nack(delay);
     }
     pause
 }
 
-/// Begins the transaction for the results of a batch. It is atomic unless the whole batch may be lost in a crash.
+/// Begins the transaction for a batch's results. It is atomic unless the whole batch is allowed to be lost in a crash.
 fn begin_transaction(shared: &Shared, done: &[(Delivery, CallResult)]) -> Transaction {
     let mut transaction = shared.node.transaction();
-    // State that survives a crash must not lose the outputs that belong to it.
+    // If state survives a crash, the outputs that go with it must survive too.
     if done.iter().all(|(delivery, called)| delivery.is_unpromised() && called.changes.is_empty()) {
-        transaction.give_up_atomicity();
+        transaction.relax_atomicity();
     }
     transaction
 }
 
 /// Returns the rest of a batch to the queue in the original order. The delivery does not count as an attempt.
-fn give_back(left: Vec<Delivery>) {
+fn release_deliveries(left: Vec<Delivery>) {
     for delivery in left.into_iter().rev() {
-        // If the lease has ended, the message comes again anyway.
+        // If the lease has expired, the message is redelivered anyway.
         let _ = delivery.release();
     }
 }
 
-/// Calls the script with the messages of a batch until the time slice is over or the outputs are too large.
-fn work(shared: &Shared, instance: &RuleInstance, batch: Vec<Delivery>) -> Worked {
+/// Calls the script on each message in a batch until the time slice runs out or the outputs grow too large.
+fn work(shared: &Shared, instance: &RuleInstance, batch: Vec<Delivery>) -> BatchResults {
     let begun = Instant::now();
     let rule = instance.rule();
     let mut state = instance.state.lock();
@@ -203,10 +202,11 @@ fn work(shared: &Shared, instance: &RuleInstance, batch: Vec<Delivery>) -> Worke
     let mut rest = batch.into_iter();
     for delivery in rest.by_ref() {
         let clock = shared.node.backend().clock();
-        // The output of a rule, or a record from a log, enters this queue on a node that need not be its publisher's.
+        // A rule's output or a log record may enter this queue on a node other than its publisher's.
         let needs_node = rule.silence().is_some() && rule.source().log().is_none() && delivery.sent().hops == 0;
         let node = needs_node.then(|| delivery.origin_node()).flatten();
-        let message = convert::as_record(rule.source(), convert::of_delivery(&delivery, clock.now_ms(), node));
+        let message =
+            convert::with_record_metadata(rule.source(), convert::from_delivery(&delivery, clock.now_ms(), node));
         let (unix_ms, now_ms) = (clock.unix_ms(), clock.now_ms());
         let mut called = instance.call(&rule, &message, &mut state, unix_ms, now_ms, &shared.tracers);
         instance.sender_delay.lock().record(&message.content().origin, unix_ms, called.took, now_ms);
@@ -219,48 +219,48 @@ fn work(shared: &Shared, instance: &RuleInstance, batch: Vec<Delivery>) -> Worke
             break;
         }
     }
-    Worked { rule, done, left: rest.collect(), took: begun.elapsed() }
+    BatchResults { rule, done, left: rest.collect(), took: begun.elapsed() }
 }
 
-enum CallEnd {
+enum CallDisposition {
     Done,
     Retry(Delivery, Duration),
 }
 
-/// Adds the results of a call to the transaction. After an error, the transaction contains none of them.
+/// Adds a call's results to the transaction. On error, none of them are added.
 #[expect(clippy::result_large_err, reason = "the delivery that was moved in goes back to the caller")]
-fn end_call(
+fn finish_call(
     transaction: &mut Transaction,
     instance: &RuleInstance,
     rule: &Rule,
     delivery: Delivery,
     called: &CallResult,
-) -> Result<CallEnd, (Delivery, PublishError)> {
+) -> Result<CallDisposition, (Delivery, PublishError)> {
     let stats = &instance.stats;
     let verdict = match &called.result {
         Ok(verdict) => verdict,
         Err(failure) => return failed(transaction, instance, rule, delivery, failure),
     };
     if let Verdict::Retry(delay) = verdict {
-        if rule.has_each_once() {
+        if rule.is_at_most_once() {
             Stats::add(&stats.dead, 1);
             transaction.dead_letter(delivery, "`retry` is not allowed in an at_most_once rule")?;
-            return Ok(CallEnd::Done);
+            return Ok(CallDisposition::Done);
         }
         stats.said(verdict);
-        return Ok(CallEnd::Retry(delivery, *delay));
+        return Ok(CallDisposition::Retry(delivery, *delay));
     }
-    let products: Vec<Product> = called.outputs.iter().map(convert::product).collect();
+    let products: Vec<IngressOutput> = called.outputs.iter().map(convert::product).collect();
     let why_dead = match verdict {
         Verdict::DeadLetter(why) => Some(why.as_str()),
         _ => None,
     };
     transaction.finish(delivery, &products, why_dead)?;
     stats.said(verdict);
-    Ok(CallEnd::Done)
+    Ok(CallDisposition::Done)
 }
 
-/// Handles the message of a failed call, according to the rule's `on_error`.
+/// Handles a message whose call failed, according to the rule's `on_error`.
 #[expect(clippy::result_large_err, reason = "the delivery that was moved in goes back to the caller")]
 fn failed(
     transaction: &mut Transaction,
@@ -268,7 +268,7 @@ fn failed(
     rule: &Rule,
     delivery: Delivery,
     failure: &Failure,
-) -> Result<CallEnd, (Delivery, PublishError)> {
+) -> Result<CallDisposition, (Delivery, PublishError)> {
     let options = rule.options();
     let stats = &instance.stats;
     match options.on_error {
@@ -278,18 +278,18 @@ fn failed(
         }
         OnError::Retry if delivery.attempt() <= options.retries => {
             Stats::add(&stats.retried, 1);
-            return Ok(CallEnd::Retry(delivery, options.retry_delay));
+            return Ok(CallDisposition::Retry(delivery, options.retry_delay));
         }
         _ => {
             transaction.dead_letter(delivery, &format!("{}:{failure}", rule.file()))?;
             Stats::add(&stats.dead, 1);
         }
     }
-    Ok(CallEnd::Done)
+    Ok(CallDisposition::Done)
 }
 
-/// Handles a message whose outputs were refused by a queue. If the queue may have room later, the message is returned
-/// and waits with the messages behind it. Otherwise the message goes to the dead letters.
+/// Handles a message whose outputs a queue rejected. If the queue may have space later, the message is returned so that
+/// it waits along with those after it. Otherwise it is dead-lettered.
 fn refused(
     instance: &RuleInstance,
     rule: &Rule,

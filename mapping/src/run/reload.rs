@@ -1,4 +1,4 @@
-//! Reload of the directory: new, changed and removed scripts.
+//! Reloads the rules directory, picking up new, changed and removed scripts.
 
 use std::{path::Path, sync::Arc};
 
@@ -7,64 +7,64 @@ use primer_diagnostic::Diagnostic;
 
 use super::{
     Shared,
-    active::{Candidate, ScriptRequest},
+    active::{ScriptCandidate, ScriptRequest},
     catalog::key_of,
-    directory::Texts,
+    directory::ScriptSources,
     library::From,
 };
 
-/// Result of reading the directory.
+/// The result of reloading the rules directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Reloaded {
+pub struct ReloadOutcome {
     /// Scripts loaded from the directory and now active.
     pub loaded: Vec<String>,
-    /// Scripts removed because their files are gone.
+    /// Scripts that were removed because their files were deleted.
     pub removed: Vec<String>,
-    /// Scripts that were not loaded, with their errors. Their previous versions stay active.
+    /// Scripts that failed to load, with their errors. Their previous versions stay active.
     pub failed: Vec<(String, String)>,
 }
 
 /// Reads the directory if it has changed and no file is being written.
-pub(crate) fn if_changed(shared: &Arc<Shared>) -> Reloaded {
+pub(crate) fn reload_when_changed(shared: &Arc<Shared>) -> ReloadOutcome {
     let is_ready = {
         let mut folder = shared.folder.lock();
-        let Some(folder) = folder.as_mut() else { return Reloaded::default() };
+        let Some(folder) = folder.as_mut() else { return ReloadOutcome::default() };
         match folder.is_ready() {
             Ok(is_ready) => is_ready,
             Err(error) => {
                 let file = folder.directory().display().to_string();
-                return Reloaded { failed: vec![(file, error.to_string())], ..Reloaded::default() };
+                return ReloadOutcome { failed: vec![(file, error.to_string())], ..ReloadOutcome::default() };
             }
         }
     };
     if !is_ready {
-        return Reloaded::default();
+        return ReloadOutcome::default();
     }
     tables(shared);
     now(shared, false)
 }
 
 /// Reads the directory. With `again`, an unchanged file is also applied if it failed to load or another node replaced it.
-pub(crate) fn now(shared: &Arc<Shared>, again: bool) -> Reloaded {
+pub(crate) fn now(shared: &Arc<Shared>, again: bool) -> ReloadOutcome {
     let (texts, directory) = {
         let mut folder = shared.folder.lock();
         let Some(folder) = folder.as_mut() else {
-            record_files(shared, Path::new(""), &Texts::new()); // the last process may have had a directory
-            return Reloaded::default();
+            record_files(shared, Path::new(""), &ScriptSources::new()); // the last process may have had a directory
+            return ReloadOutcome::default();
         };
         match folder.read() {
             Ok(texts) => (texts, folder.directory().to_owned()),
             Err(error) => {
                 let file = folder.directory().display().to_string();
-                return Reloaded { failed: vec![(file, error.to_string())], ..Reloaded::default() };
+                return ReloadOutcome { failed: vec![(file, error.to_string())], ..ReloadOutcome::default() };
             }
         }
     };
-    take_in(shared, &directory, texts, again)
+    apply_directory_scripts(shared, &directory, texts, again)
 }
 
-/// Reads tables and scripts on a thread where this delays no other task. Scripts with errors are tried again.
-pub(crate) async fn beside(shared: &Arc<Shared>) -> Reloaded {
+/// Reloads tables and scripts on a blocking thread, retrying any scripts that had errors.
+pub(crate) async fn beside(shared: &Arc<Shared>) -> ReloadOutcome {
     let its = Arc::clone(shared);
     let reloaded = primer::internal::system::spawn_blocking(move || {
         tables(&its);
@@ -72,14 +72,14 @@ pub(crate) async fn beside(shared: &Arc<Shared>) -> Reloaded {
         reloaded.failed.extend(its.table_errors.lock().clone());
         reloaded
     });
-    reloaded.await.unwrap_or_else(|_| Reloaded {
+    reloaded.await.unwrap_or_else(|_| ReloadOutcome {
         failed: vec![(String::new(), "panic while reading rules directory".to_owned())],
-        ..Reloaded::default()
+        ..ReloadOutcome::default()
     })
 }
 
 /// Records which scripts come from the directory, so that commands cannot change them.
-fn record_files(shared: &Shared, directory: &Path, texts: &Texts) {
+fn record_files(shared: &Shared, directory: &Path, texts: &ScriptSources) {
     let source = FileSource::RulesDirectory;
     let file = |name: &String| {
         let path = directory.join(name).display().to_string();
@@ -92,7 +92,12 @@ fn record_files(shared: &Shared, directory: &Path, texts: &Texts) {
     }
 }
 
-fn take_in(shared: &Arc<Shared>, directory: &Path, mut texts: Texts, again: bool) -> Reloaded {
+fn apply_directory_scripts(
+    shared: &Arc<Shared>,
+    directory: &Path,
+    mut texts: ScriptSources,
+    again: bool,
+) -> ReloadOutcome {
     let mut active = shared.active.lock();
     let files = shared.node.backend().definition_files();
     let mut failed = Vec::new();
@@ -108,7 +113,7 @@ fn take_in(shared: &Arc<Shared>, directory: &Path, mut texts: Texts, again: bool
         active.forget_file(&name);
         // The script may have moved to this node's configuration.
         if files.containing(&key_of(&name)).iter().all(|file| file.node.is_some()) {
-            candidates.push(Candidate { name, request: ScriptRequest::Gone });
+            candidates.push(ScriptCandidate { name, request: ScriptRequest::Gone });
         }
     }
     for (name, text) in texts {
@@ -116,7 +121,7 @@ fn take_in(shared: &Arc<Shared>, directory: &Path, mut texts: Texts, again: bool
         let is_replaced = |text: &str| again && active.library.active_text(&name) != Some(text);
         match text {
             Ok(text) if was_wrong || is_replaced(&text) || active.library.is_new(&name, &text) => {
-                candidates.push(Candidate { name, request: ScriptRequest::Text(text, From::File) });
+                candidates.push(ScriptCandidate { name, request: ScriptRequest::Text(text, From::File) });
             }
             Ok(_) => {}
             Err(why) => {
@@ -128,14 +133,18 @@ fn take_in(shared: &Arc<Shared>, directory: &Path, mut texts: Texts, again: bool
         }
     }
     if candidates.is_empty() {
-        return Reloaded { failed, ..Reloaded::default() };
+        return ReloadOutcome { failed, ..ReloadOutcome::default() };
     }
     let switched = active.switch(shared, candidates);
     failed.extend(switched.failed);
-    Reloaded { loaded: switched.loaded.into_iter().map(|(name, _)| name).collect(), removed: switched.removed, failed }
+    ReloadOutcome {
+        loaded: switched.loaded.into_iter().map(|(name, _)| name).collect(),
+        removed: switched.removed,
+        failed,
+    }
 }
 
-/// Reads the tables that have changed.
+/// Reloads the tables that have changed.
 pub(crate) fn tables(shared: &Shared) {
     // An unreadable directory is reported together with the scripts.
     for reload in shared.lookups.reload_if_changed().into_iter().filter(|reload| !reload.table.is_empty()) {
@@ -153,7 +162,7 @@ pub(crate) fn tables(shared: &Shared) {
                     hint,
                     "failed to load lookup table; keeping previous version, if any"
                 );
-                // Stored in the same form as the errors of scripts.
+                // Stored in the same format as script errors.
                 let hint = hint.map(|hint| format!("\nhint: {hint}")).unwrap_or_default();
                 errors.insert(file, format!("{message}{hint}"));
             }
@@ -162,8 +171,8 @@ pub(crate) fn tables(shared: &Shared) {
 }
 
 /// Logs the result of a reload.
-pub(crate) fn tell(reloaded: &Reloaded) {
-    let Reloaded { loaded, removed, failed } = reloaded;
+pub(crate) fn tell(reloaded: &ReloadOutcome) {
+    let ReloadOutcome { loaded, removed, failed } = reloaded;
     if !loaded.is_empty() {
         tracing::info!(scripts = loaded.join(", "), "loaded rule scripts");
     }

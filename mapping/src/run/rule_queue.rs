@@ -1,4 +1,4 @@
-//! Queues and consumer groups for rules of stage `queued`.
+//! Queues and consumer groups for `queued` rules.
 
 use std::time::Duration;
 
@@ -8,15 +8,15 @@ use primer_diagnostic::Diagnostic;
 
 use super::{OWN_QUEUES, log_source::LogSource, queued::BATCH_MAX, view};
 use crate::{
-    options::{Begin, Delivery, KeyBy},
+    options::{Delivery, KeyBy, QueueStart},
     rule::Rule,
     source::Source,
 };
 
-/// Name of a rule's group in the rule's own queue.
+/// Name of the consumer group on a rule's own queue.
 const OWN_GROUP: &str = "rule";
 
-/// Queue and consumer group of a rule.
+/// A rule's queue and consumer group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RuleQueue {
     pub(crate) queue: String,
@@ -24,14 +24,14 @@ pub(crate) struct RuleQueue {
     mode: Mode,
     /// True if a new group skips the messages already in the queue.
     from_now: bool,
-    /// Definition of the rule's own queue; `None` for a rule on another queue.
+    /// Definition of the rule's own queue, or `None` if the rule reads from another queue.
     definition: Option<Definition>,
-    /// Group of the log that feeds the queue.
+    /// The log consumer group that feeds the queue.
     pub(crate) feed: Option<LogSource>,
 }
 
 impl RuleQueue {
-    /// Returns the queue and group of a rule; `None` for a rule of stage `ingress`.
+    /// Returns a rule's queue and group, or `None` for an `ingress` rule.
     pub(crate) fn of(rule: &Rule) -> Option<Self> {
         let options = rule.options();
         let queue = view::queue_of(rule)?;
@@ -39,7 +39,7 @@ impl RuleQueue {
             Delivery::AtLeastOnce => Mode::AtLeastOnce,
             Delivery::AtMostOnce => Mode::AtMostOnce,
         };
-        let from_now = options.from == Begin::Now;
+        let from_now = options.from == QueueStart::Now;
         Some(match rule.source() {
             Source::Topics(_) => {
                 let definition = definition(rule);
@@ -66,7 +66,7 @@ impl RuleQueue {
         })
     }
 
-    /// Returns true if queue, group and mode are the same, so that a running rule can continue.
+    /// Returns true if the queue, group and mode are the same, so that a running rule can continue.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         (&self.queue, &self.group, self.mode) == (&other.queue, &other.group, other.mode)
             && self.feed.as_ref().map(|feed| &feed.log) == other.feed.as_ref().map(|feed| &feed.log)
@@ -75,7 +75,7 @@ impl RuleQueue {
     /// Checks that the rule can use the queue and the group.
     ///
     /// # Errors
-    /// The definition is invalid, or the group exists with another mode. The hint suggests a solution.
+    /// Fails if the definition is invalid or the group exists with a different mode. The hint suggests a fix.
     pub(crate) fn check(&self, node: &Node) -> Result<(), Diagnostic> {
         if let Some(definition) = &self.definition {
             definition.check().map_err(|error| error.to_string())?;
@@ -92,18 +92,18 @@ impl RuleQueue {
         }
     }
 
-    /// Returns the number of unfinished messages of the rule, without delayed messages. For a rule on a log, this
-    /// includes the records that have not reached its queue yet.
+    /// Returns the number of messages that the rule has yet to finish, excluding delayed ones. For a rule on a log,
+    /// this includes the records that have not reached its queue yet.
     pub(crate) fn deliverable(&self, node: &Node) -> usize {
         let group = node.find_queue(&self.queue).and_then(|queue| queue.group(&self.group).ok()?.info());
         let queued = group.map_or(0, |group| group.stats.pending.saturating_sub(group.stats.waiting));
         queued + self.feed.as_ref().map_or(0, |feed| feed.backlog(node))
     }
 
-    /// Creates the queue and the group if they are missing, and starts to consume.
+    /// Creates the queue and group if necessary, and starts consuming.
     ///
     /// # Errors
-    /// The node does not allow the queue or the group.
+    /// Fails if the node does not allow the queue or the group.
     pub(crate) fn take(&self, node: &Node) -> Result<Consumer, QueueError> {
         let queue = self.prepare(node)?;
         let options = GroupOptions { mode: self.mode, ..GroupOptions::default() };
@@ -116,7 +116,7 @@ impl RuleQueue {
         })
     }
 
-    /// Returns the queue. The rule's own queue gets the current definition of the rule.
+    /// Returns the queue. If it is the rule's own, it is created or updated to match the rule's current definition.
     pub(crate) fn prepare(&self, node: &Node) -> Result<Queue, QueueError> {
         let Some(definition) = &self.definition else { return node.queue(&self.queue) };
         match node.find_queue(&self.queue) {
@@ -129,8 +129,8 @@ impl RuleQueue {
         }
     }
 
-    /// Releases the queue after the rule has ended. The rule's own queue is deleted if it is empty; otherwise its
-    /// messages stay for inspection. In another queue, the group of the rule is removed.
+    /// Releases the queue after the rule has stopped. The rule's own queue is deleted if it is empty, and otherwise
+    /// kept for inspection. On any other queue, the rule's group is removed.
     pub(crate) fn leave(&self, node: &Node) {
         let Some(queue) = node.find_queue(&self.queue) else { return };
         match &self.definition {
@@ -187,7 +187,7 @@ fn unbind(node: &Node, queue: &Queue) {
     }
 }
 
-/// Removes queues and groups of rules that were removed while the node was not running.
+/// Removes the queues and groups of rules that were removed while the node was down.
 pub(crate) fn tidy(node: &Node, places: &[&RuleQueue]) {
     let stays = |queue: &str, group: Option<&str>| {
         places.iter().any(|place| place.queue == queue && group.is_none_or(|group| place.group == group))

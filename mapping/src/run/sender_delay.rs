@@ -12,28 +12,28 @@ const DELAY_MIN: Duration = Duration::from_secs(1);
 /// A delay is no longer reported once it is this old.
 const RECENT_MS: u64 = 60_000;
 
-/// User and client ID. The client ID is `None` for all clients of the user together.
+/// User and client ID. A client ID of `None` stands for all of the user's clients.
 type Sender = (Option<Arc<str>>, Option<Arc<str>>);
 
-/// Delays between the senders of one rule.
+/// Tracks how one rule's senders delay each other.
 #[derive(Debug, Default)]
 pub(crate) struct SenderDelay {
     /// Finds one device among many that share a login.
-    by_client: Busiest,
+    by_client: BusiestSender,
     /// Finds a user who spreads the load over many client IDs.
-    by_user: Busiest,
-    /// Time on the node's clock, culprit, and wait of the latest delayed message.
+    by_user: BusiestSender,
+    /// For the most recently delayed message: the time on the node's clock, the culprit, and how long it waited.
     latest: Option<(u64, Sender, Duration)>,
 }
 
 /// The sender that has used more of the rule's time than all others together (Boyer-Moore majority vote).
 #[derive(Debug, Default)]
-struct Busiest {
+struct BusiestSender {
     sender: Sender,
     lead: Duration,
 }
 
-impl Busiest {
+impl BusiestSender {
     /// Records a call. Returns the sender that delayed its message, if there is one.
     fn record(
         &mut self,

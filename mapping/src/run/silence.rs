@@ -1,12 +1,12 @@
-//! Execution of silence rules and of timers. A check runs when the next topic or tick is due. The task that processes
-//! the rule's messages also runs the checks, so a message cannot race with a silence of its topic, or with a tick.
+//! Runs silence rules and timers. A check runs when the next topic or tick is due. Checks run on the same task that
+//! processes the rule's messages, so a message cannot race with its topic's silence or with a tick.
 
 use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
-use primer::{Consumer, internal::frontend::Product};
+use primer::{Consumer, internal::frontend::IngressOutput};
 use tokio::time::Instant;
 
 use super::{
@@ -23,47 +23,46 @@ use crate::{
     state::StateChange,
 };
 
-/// Maximum time between two checks. A check also records the running time of the rule.
+/// Maximum time between checks. A check also records the rule's running time.
 const LOOK_MAX: Duration = Duration::from_secs(60);
 
-/// Delay before a failed call for a silent topic is repeated. The rule may have been fixed by then.
+/// Delay before retrying a failed call for a silent topic. The rule may have been fixed by then.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// Minimum time between two records of the running time, because each is a write. A restart extends a silence by up to
-/// this time, or by an eighth of its length if that is longer.
+/// Minimum interval between saves of the running time, since each is a write. A restart extends a silence by up to this
+/// long, or by an eighth of its length if that is longer.
 const NOTE_MIN: Duration = Duration::from_secs(60);
 
-/// Time between two checks of a rule that has neither a silence nor a timer.
+/// Interval between checks for a rule that has neither a silence nor a timer.
 const IDLE: Duration = Duration::from_secs(3600);
 
-/// Time without messages after which the messages to process before the check are counted again.
+/// If no message arrives for this long, the messages that must be processed before the check are recounted.
 const COUNT_AGAIN: Duration = Duration::from_secs(1);
 
-/// Longest time from the failure of the node that runs a rule until another node takes over, in milliseconds. A tick
-/// from that period is repeated, because the failed node may have missed it.
+/// Maximum time for another node to take over after the node running a rule fails, in milliseconds. A tick from that
+/// period is repeated, because the failed node may have missed it.
 const FAILOVER_MS: u64 = 10_000;
 
-/// Schedule of the checks for silent topics.
+/// Schedules the checks for silent topics.
 #[derive(Debug)]
-pub(crate) struct Watch {
+pub(crate) struct CheckSchedule {
     look_at: Instant,
-    /// Number of messages to process before the check, and the running time when the check was due. The messages were
-    /// already in the queue at that time, so their topics are not silent.
+    /// The number of messages to process before the check, and the running time at which the check became due. Those
+    /// messages were already queued by then, so their topics are not silent.
     first: Option<(usize, u64)>,
-    /// Reachability of the other nodes at the last check of a silence rule.
+    /// The other nodes' reachability as of a silence rule's last check.
     nodes: Reachability,
 }
 
-impl Watch {
+impl CheckSchedule {
     pub(crate) fn new() -> Self {
         Self { look_at: Instant::now(), first: None, nodes: Reachability::default() }
     }
 
-    /// Waits until the next check is due. Returns earlier if the rule has changed, because its silence
-    /// may now be shorter.
+    /// Waits until the next check is due. Returns early if the rule changes, because its silence may now be shorter.
     pub(crate) async fn is_due(&mut self, shared: &Shared, instance: &RuleInstance) {
         let soon = Instant::now() + COUNT_AGAIN;
-        // Another node may run the rule for a while, hear topics, and die.
+        // Another node may run the rule for a while, receive messages on new topics, and then fail.
         let may_move = shared.node.cluster().is_some() && instance.rule().silence().is_some();
         let look_at = match self.first {
             Some(_) => soon,
@@ -78,7 +77,7 @@ impl Watch {
         self.first = None;
     }
 
-    /// Schedules the next check after messages were processed, because their topics may be due first.
+    /// Reschedules the next check after processing messages, because their topics may now be due first.
     pub(crate) fn heard(&mut self, instance: &RuleInstance, messages: usize) {
         if let Some(silence) = instance.rule().silence() {
             self.look_at = self.look_at.min(Instant::now() + silence.after);
@@ -137,7 +136,7 @@ fn reachability(shared: &Shared) -> Reachability {
 async fn look(shared: &Arc<Shared>, instance: &Arc<RuleInstance>, running_ms: u64, nodes: Reachability) -> Duration {
     let its_shared = Arc::clone(shared);
     let its_member = Arc::clone(instance);
-    let Ok(Looked { outages, calls, noted, has_more, ticked_unix_ms }) =
+    let Ok(CheckResults { outages, calls, noted, has_more, ticked_unix_ms }) =
         primer::internal::system::spawn_blocking(move || work(&its_shared, &its_member, running_ms, &nodes)).await
     else {
         tracing::error!("panic during silence or timer check; retrying later");
@@ -158,9 +157,9 @@ async fn look(shared: &Arc<Shared>, instance: &Arc<RuleInstance>, running_ms: u6
             Ok(_) => {}
             Err(_) => pause = pause.min(RETRY), // the error is recorded
         }
-        let products: Vec<Product> = called.outputs.iter().map(convert::product).collect();
+        let products: Vec<IngressOutput> = called.outputs.iter().map(convert::product).collect();
         if let Err(error) = transaction.produce(&products) {
-            // The calls behind this one have seen its state changes, so their topics stay due as well.
+            // Later calls have seen this one's state changes, so their topics stay due as well.
             Stats::add(&instance.stats.outputs_refused, 1);
             *instance.last_failure.lock() = Some(format!("{}: {error}", instance.rule().file()));
             let undone: Vec<StateChange> =
@@ -194,11 +193,11 @@ async fn look(shared: &Arc<Shared>, instance: &Arc<RuleInstance>, running_ms: u6
             instance.ticked_unix_ms.store(unix_ms, Ordering::Relaxed);
         }
     }
-    if goes_on && pause != AGAIN { Duration::ZERO } else { until_next(shared, instance, running_ms, pause) }
+    if goes_on && pause != AGAIN { Duration::ZERO } else { time_until_next_check(shared, instance, running_ms, pause) }
 }
 
-/// Returns the time until the next check. Topics still due after a call wait for `pause`.
-fn until_next(shared: &Shared, instance: &RuleInstance, running_ms: u64, pause: Duration) -> Duration {
+/// Returns the time until the next check. Topics that are still due after a call wait for `pause`.
+fn time_until_next_check(shared: &Shared, instance: &RuleInstance, running_ms: u64, pause: Duration) -> Duration {
     let clock = shared.node.backend().clock();
     let rule = instance.rule();
     let now_ms = instance.running_ms(clock.now_ms());
@@ -208,21 +207,20 @@ fn until_next(shared: &Shared, instance: &RuleInstance, running_ms: u64, pause: 
     silence_ms.or(tick_ms).map_or(pause, |ms| pause.min(Duration::from_millis(ms)))
 }
 
-/// Results of a check.
-struct Looked {
+struct CheckResults {
     /// State changes that pause or resume timers. They precede the calls.
     outages: Vec<StateChange>,
     calls: Vec<CallResult>,
-    /// Record of the rule's running time, if one was made.
+    /// The state change that records the rule's running time, if any.
     noted: Vec<StateChange>,
-    /// True if more topics are due, or if the tick has to come again.
+    /// True if more topics are due or the tick must be repeated.
     has_more: bool,
-    /// Time of the tick among the calls.
+    /// The time of the tick, if one of the calls was a tick.
     ticked_unix_ms: Option<u64>,
 }
 
-/// Calls the rule for topics that are due until the time slice is over.
-fn work(shared: &Shared, instance: &RuleInstance, running_ms: u64, nodes: &Reachability) -> Looked {
+/// Calls the rule for due topics until the time slice runs out.
+fn work(shared: &Shared, instance: &RuleInstance, running_ms: u64, nodes: &Reachability) -> CheckResults {
     let begun = Instant::now();
     let clock = shared.node.backend().clock();
     let rule = instance.rule();
@@ -230,11 +228,11 @@ fn work(shared: &Shared, instance: &RuleInstance, running_ms: u64, nodes: &Reach
     let now = CallOptions { now_unix_ms: clock.unix_ms(), running_ms, is_traced: false };
     let outages = track_outages(&mut state, nodes, now);
     let mut due = if outages.is_some() { rule.silent(&state, running_ms, BATCH_MAX) } else { Vec::new() };
-    // Only the messages up to the time at which the check was due have been processed.
+    // Messages have only been processed up to the time at which the check became due.
     let late_ms = instance.running_ms(clock.now_ms()).saturating_sub(running_ms);
     let due_unix_ms = clock.unix_ms().saturating_sub(late_ms);
     let last_unix_ms = instance.ticked_unix_ms.load(Ordering::Relaxed);
-    // The two clocks round differently, so a time just before the last tick is no jump backwards.
+    // The two clocks round differently, so a time just before the last tick is not a backward jump.
     let is_behind = (1..=1_000).contains(&last_unix_ms.saturating_sub(due_unix_ms));
     let tick = rule.tick(last_unix_ms, due_unix_ms).filter(|_| !is_behind);
     let ticked_unix_ms = tick.as_ref().map(|tick| tick.content().origin.time_unix_ms);
@@ -242,7 +240,7 @@ fn work(shared: &Shared, instance: &RuleInstance, running_ms: u64, nodes: &Reach
     let mut calls = Vec::with_capacity(due.len());
     for message in &due {
         let mut called = instance.call(&rule, message, &mut state, clock.unix_ms(), clock.now_ms(), &shared.tracers);
-        // The call records an error itself.
+        // Errors are recorded by the call itself.
         if let Ok(verdict) = &called.result {
             instance.stats.said(verdict);
         }
@@ -259,9 +257,9 @@ fn work(shared: &Shared, instance: &RuleInstance, running_ms: u64, nodes: &Reach
     let apart = rule.silence().map_or(NOTE_MIN, |silence| (silence.after / 8).max(NOTE_MIN));
     let apart_ms = u64::try_from(apart.as_millis()).unwrap_or(u64::MAX);
     if rule.next_silence_ms(&state, 0).is_some() && running_ms.saturating_sub(state.running_ms()) >= apart_ms {
-        noted = state.note_running(running_ms);
+        noted = state.record_running_time(running_ms);
     }
     let is_tick_unfinished = ticked_unix_ms.is_some() && calls.iter().any(crate::timer::has_more);
     let has_more = calls.len() < due.len() || due.len() == BATCH_MAX || is_tick_unfinished;
-    Looked { outages: outages.unwrap_or_default(), calls, noted, has_more, ticked_unix_ms }
+    CheckResults { outages: outages.unwrap_or_default(), calls, noted, has_more, ticked_unix_ms }
 }

@@ -1,4 +1,4 @@
-//! Counters of rules since the start of the process.
+//! Rule counters since the process started.
 
 use std::{
     collections::BTreeMap,
@@ -110,9 +110,9 @@ impl Stats {
 
 /// Counters of one rule, with a shard per thread so that concurrent calls do not contend.
 #[derive(Debug, Default)]
-pub(crate) struct Counted([Stats; SHARDS]);
+pub(crate) struct ShardedStats([Stats; SHARDS]);
 
-impl std::ops::Deref for Counted {
+impl std::ops::Deref for ShardedStats {
     type Target = Stats;
 
     /// Returns the counters for this thread.
@@ -121,7 +121,7 @@ impl std::ops::Deref for Counted {
     }
 }
 
-impl Counted {
+impl ShardedStats {
     /// Returns the number of all failures.
     pub(crate) fn failures(&self) -> u64 {
         self.0.iter().flat_map(|stats| &stats.failures).map(|counter| counter.load(Ordering::Relaxed)).sum()
@@ -139,8 +139,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn threads_count_beside_each_other_and_are_added_up() {
-        let stats = std::sync::Arc::new(Counted::default());
+    fn counters_sum_across_threads() {
+        let stats = std::sync::Arc::new(ShardedStats::default());
         let threads = (1..=6).map(|number| {
             let stats = std::sync::Arc::clone(&stats);
             std::thread::spawn(move || {

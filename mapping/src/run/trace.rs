@@ -1,5 +1,4 @@
-//! Traces of rule calls. A client waits for the next calls and receives the input, the steps and the
-//! results of each call.
+//! Tracing of rule calls. A client waits for the next calls and receives each one's input, steps and results.
 
 use std::{
     sync::{
@@ -25,9 +24,9 @@ use crate::{
 /// Maximum number of concurrent traces.
 const TRACERS_MAX: usize = 16;
 
-/// Filter and limits of a trace.
+/// A trace's filters and limits.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Wanted {
+pub(crate) struct TraceFilter {
     pub(crate) rule: Option<String>,
     /// Topic filter.
     pub(crate) topic: Option<String>,
@@ -38,7 +37,7 @@ pub(crate) struct Wanted {
 
 #[derive(Debug)]
 struct Tracer {
-    wanted: Wanted,
+    wanted: TraceFilter,
     /// Recorded calls, with their total size in bytes.
     seen: Mutex<(Vec<RuleCall>, usize)>,
     is_full: Notify,
@@ -51,8 +50,8 @@ pub(crate) struct Tracers {
     count: AtomicUsize,
 }
 
-/// Call to be recorded.
-pub(crate) struct Traced<'c> {
+/// A call to be recorded.
+pub(crate) struct TracedCall<'c> {
     pub(crate) rule: Arc<str>,
     pub(crate) message: &'c Msg,
     pub(crate) called: &'c CallResult,
@@ -68,14 +67,14 @@ impl Tracer {
 }
 
 impl Tracers {
-    /// Returns true if a running trace includes the call.
+    /// Returns true if any running trace matches the call.
     pub(crate) fn wants(&self, rule: &str, topic: &str) -> bool {
         self.count.load(Ordering::Relaxed) > 0 && self.all.lock().iter().any(|tracer| tracer.wants(rule, topic))
     }
 
     /// Adds a call to all matching traces.
-    pub(crate) fn add(&self, traced: &Traced<'_>) {
-        let Traced { rule, message, called, trace, took } = traced;
+    pub(crate) fn add(&self, traced: &TracedCall<'_>) {
+        let TracedCall { rule, message, called, trace, took } = traced;
         let shown = view::call(rule, message, called, trace.as_ref(), *took, view::message);
         let len = serde_json::to_vec(&shown).map_or(0, |json| json.len());
         let topic = &message.content().topic;
@@ -92,10 +91,10 @@ impl Tracers {
         }
     }
 
-    /// Records calls until the trace is full or the time is over. Returns the recorded calls.
-    pub(crate) async fn watch(&self, wanted: Wanted, patience: Duration) -> Result<Vec<RuleCall>, Diagnostic> {
-        struct Leaves<'t>(&'t Tracers, Arc<Tracer>);
-        impl Drop for Leaves<'_> {
+    /// Records calls until the trace is full or times out, and returns them.
+    pub(crate) async fn watch(&self, wanted: TraceFilter, patience: Duration) -> Result<Vec<RuleCall>, Diagnostic> {
+        struct TraceGuard<'t>(&'t Tracers, Arc<Tracer>);
+        impl Drop for TraceGuard<'_> {
             fn drop(&mut self) {
                 self.0.all.lock().retain(|other| !Arc::ptr_eq(other, &self.1));
                 self.0.count.fetch_sub(1, Ordering::Relaxed);
@@ -110,7 +109,7 @@ impl Tracers {
             }
             all.push(Arc::clone(&tracer));
             self.count.fetch_add(1, Ordering::Relaxed);
-            Leaves(self, Arc::clone(&tracer))
+            TraceGuard(self, Arc::clone(&tracer))
         };
         // The trace ends when it is full, or when the time is up.
         let _ = tokio::time::timeout(patience, tracer.is_full.notified()).await;

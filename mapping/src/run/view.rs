@@ -1,4 +1,4 @@
-//! Calls and messages, for commands and for `primer rule`.
+//! Formats calls and messages for commands and for `primer rule`.
 
 use std::time::Duration;
 
@@ -84,7 +84,7 @@ fn output(output: &Output, show: fn(&Msg) -> Value) -> RuleOutput {
     RuleOutput { to, delay_ms: output.delay.map(millis), message: show(&output.message) }
 }
 
-/// Returns the verdict or the failure of a call as a short text.
+/// Formats a call's verdict or failure as a short string.
 fn verdict(called: &CallResult) -> String {
     match &called.result {
         Ok(Verdict::Ok) => "ok".to_owned(),
@@ -96,7 +96,7 @@ fn verdict(called: &CallResult) -> String {
     }
 }
 
-/// Returns a call step by step. `show` turns a message into JSON.
+/// Describes a call in detail. `show` converts a message to JSON.
 #[must_use]
 pub fn call(
     rule: &str,
@@ -111,7 +111,7 @@ pub fn call(
         message: show(given),
         verdict: verdict(called),
         changed: (!called.message.is_same(given)).then(|| show(&called.message)),
-        outputs: called.outputs.iter().map(|one| output(one, show)).collect(),
+        outputs: called.outputs.iter().map(|produced| output(produced, show)).collect(),
         state: called.changes.iter().map(|change| change.key.clone()).collect(),
         variables: trace.map(|trace| trace.variables.iter().cloned().collect()),
         prints: trace.map(|trace| trace.prints.clone()),
@@ -120,7 +120,7 @@ pub fn call(
     }
 }
 
-/// Returns the queue consumed by a rule of stage `queued`.
+/// Returns the queue that a `queued` rule consumes from.
 pub(crate) fn queue_of(rule: &Rule) -> Option<String> {
     match (rule.stage(), rule.source()) {
         (Stage::Ingress, _) => None,

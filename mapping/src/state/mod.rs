@@ -1,12 +1,13 @@
-//! State of a rule, kept from call to call: CBOR values under keys, with limits.
+//! A rule's state, which persists between calls: a bounded map from keys to CBOR values.
 //!
-//! This module does not write to the disk. The caller takes the changes after each call, commits them with the other
+//! This module does not write to disk. The caller collects the changes after each call, commits them with the other
 //! results, and reverts them if the commit fails. An empty state uses no memory.
 //!
-//! Publishers often choose the keys, by their topics. Each entry therefore counts for the user whose message has last
-//! changed it, and one user gets four fifths of the room that others leave. Restored entries count for nobody.
+//! Publishers often control the keys through their topics. Each entry is therefore charged to the user whose message
+//! last changed it, and one user may take four fifths of the space that others leave free. Restored entries are not
+//! charged to anyone.
 //!
-//! Entries that look back over a length of time end by themselves. Later writes remove them.
+//! Entries that cover a time window expire automatically, and are removed by later writes.
 
 mod script;
 pub(crate) mod sparkplug;
@@ -24,45 +25,45 @@ use primer_core::shares::{Shares, TenantId};
 
 pub(crate) use self::script::{StateHandle, module, shown};
 
-/// Number of ended entries that each write removes. More than one, so that a burst of keys goes away again.
+/// Number of expired entries removed per write. This is more than one so that a burst of keys eventually drains.
 const REMOVALS_PER_WRITE: usize = 2;
 
-/// Key prefix for the last message of a topic.
+/// Key prefix for a topic's last message.
 pub(crate) const HEARD: &str = "~heard/";
 
-/// Key for the last recorded running time of the rule.
+/// Key for the rule's last recorded running time.
 const RUNNING: &str = "~running";
 
-/// State of one rule.
+/// One rule's key-value state.
 #[derive(Debug, Clone)]
 pub struct RuleState {
-    entries: BTreeMap<Box<str>, Entry>,
-    /// Previous entries of the keys written since [`RuleState::begin`].
-    before: BTreeMap<Box<str>, Option<Entry>>,
-    /// Keys of the entries that end, by their time in milliseconds since 1970.
+    entries: BTreeMap<Box<str>, StateEntry>,
+    /// The previous entries for keys written since [`RuleState::begin`].
+    before: BTreeMap<Box<str>, Option<StateEntry>>,
+    /// The keys of expiring entries, ordered by expiry time in Unix milliseconds.
     by_end: BTreeSet<(u64, Box<str>)>,
-    /// Time of the present call, or of an earlier one.
+    /// The time of the current call, or of an earlier one.
     now_unix_ms: u64,
     /// Total size of keys and values in bytes.
     bytes: usize,
     keys_max: usize,
     bytes_max: usize,
-    /// User of the present call.
+    /// The user that the current call is charged to.
     tenant: TenantId,
     key_shares: Shares,
     byte_shares: Shares,
 }
 
 #[derive(Debug, Clone)]
-struct Entry {
+struct StateEntry {
     value: Arc<[u8]>,
     tenant: TenantId,
 }
 
-/// Change of one key by a call.
+/// A change that a call made to one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StateChange {
-    /// Name of the key.
+    /// The key that changed.
     pub key: String,
     /// Value before the call, if any.
     pub before: Option<Vec<u8>>,
@@ -70,7 +71,7 @@ pub struct StateChange {
     pub after: Option<Vec<u8>>,
 }
 
-/// Reason why a value was not stored. No entry that matters has changed.
+/// Why a value was not stored. No live entry has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum StateFull {
     /// Too many keys.
@@ -79,16 +80,16 @@ pub(crate) enum StateFull {
     /// Too many bytes.
     #[error("state limit reached ({0} bytes)")]
     Bytes(usize),
-    /// The publisher's user has its share of the keys or of the bytes.
+    /// The publisher's user has used up its share of keys or bytes.
     #[error("per-user state limit reached (80% of the space not used by other users)")]
     Share,
-    /// The value is larger than a table of the store allows.
+    /// The value is too large for a table in the store.
     #[error("state value must be at most {TABLE_VALUE_BYTES_MAX} bytes, got {0}")]
     Value(usize),
 }
 
 impl RuleState {
-    /// Creates an empty state with limits for the number of keys, and for the total size of keys and values in bytes.
+    /// Creates an empty state, with limits on the number of keys and on the total size of keys and values in bytes.
     #[must_use]
     pub fn new(keys_max: usize, bytes_max: usize) -> Self {
         Self {
@@ -109,7 +110,7 @@ impl RuleState {
     pub fn restore(&mut self, key: &str, value: &[u8]) -> bool {
         let fits = self.room(key, value.len()).is_ok();
         if fits {
-            self.store(key, Some(Entry { value: value.into(), tenant: TenantId::NOBODY }));
+            self.store(key, Some(StateEntry { value: value.into(), tenant: TenantId::NOBODY }));
         }
         fits
     }
@@ -119,7 +120,7 @@ impl RuleState {
         self.begin_for(None);
     }
 
-    /// Starts a call for the message of a user.
+    /// Starts a call for a message from `user`.
     pub(crate) fn begin_for(&mut self, user: Option<&str>) {
         self.before.clear();
         self.tenant = TenantId::of_user(user);
@@ -147,13 +148,13 @@ impl RuleState {
         changes
     }
 
-    /// Reverts changes whose commit failed. The changes may come from several calls, but must be in their original
-    /// order and without later changes.
+    /// Reverts changes whose commit failed. They may come from several calls, but must be in their original order, and
+    /// nothing may have changed since.
     pub fn revert(&mut self, changes: &[StateChange]) {
         self.before.clear();
         for change in changes.iter().rev() {
             let tenant = self.entries.get(&*change.key).map_or(TenantId::NOBODY, |entry| entry.tenant);
-            self.store(&change.key, change.before.as_deref().map(|value| Entry { value: value.into(), tenant }));
+            self.store(&change.key, change.before.as_deref().map(|value| StateEntry { value: value.into(), tenant }));
         }
     }
 
@@ -162,7 +163,7 @@ impl RuleState {
         *self = Self::new(self.keys_max, self.bytes_max);
     }
 
-    /// Returns the number of keys, including the keys for windows and other functions.
+    /// Returns the number of keys, including those used by windows and other functions.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
@@ -191,24 +192,24 @@ impl RuleState {
 
     pub(crate) fn put(&mut self, key: &str, value: &[u8]) -> Result<(), StateFull> {
         for _ in 0..REMOVALS_PER_WRITE {
-            self.remove_one_ended();
+            self.remove_one_expired();
         }
         while let Err(full) = self.room(key, value.len()).and_then(|()| self.check_share(key, value.len())) {
-            if matches!(full, StateFull::Value(_)) || !self.remove_one_ended() {
+            if matches!(full, StateFull::Value(_)) || !self.remove_one_expired() {
                 return Err(full);
             }
         }
         self.note(key);
-        self.store(key, Some(Entry { value: value.into(), tenant: self.tenant }));
+        self.store(key, Some(StateEntry { value: value.into(), tenant: self.tenant }));
         Ok(())
     }
 
-    /// Replaces the value of an existing key if there is enough space. The entry still counts for the same user.
+    /// Replaces an existing key's value if there is enough space. The entry stays charged to the same user.
     pub(crate) fn replace(&mut self, key: &str, value: &[u8]) {
         let Some(tenant) = self.entries.get(key).map(|entry| entry.tenant) else { return };
         if self.room(key, value.len()).is_ok() {
             self.note(key);
-            self.store(key, Some(Entry { value: value.into(), tenant }));
+            self.store(key, Some(StateEntry { value: value.into(), tenant }));
         }
     }
 
@@ -223,15 +224,15 @@ impl RuleState {
     }
 
     /// Returns the keys with this prefix and their values.
-    pub(crate) fn beginning_with<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a [u8])> {
+    pub(crate) fn entries_with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a [u8])> {
         self.entries
             .range::<str, _>((Bound::Included(prefix), Bound::Unbounded))
             .take_while(move |(key, _)| key.starts_with(prefix))
             .map(|(key, entry)| (&**key, &*entry.value))
     }
 
-    /// Removes the entry that has ended first. Returns false if none has ended.
-    fn remove_one_ended(&mut self) -> bool {
+    /// Removes the entry that expired first. Returns false if none has expired.
+    fn remove_one_expired(&mut self) -> bool {
         let ended = self.by_end.first().filter(|(end_unix_ms, _)| *end_unix_ms <= self.now_unix_ms).cloned();
         ended.is_some_and(|(_, key)| self.remove(&key))
     }
@@ -250,7 +251,7 @@ impl RuleState {
         Ok(())
     }
 
-    /// Checks that the user of the call may add a key, or make a value longer.
+    /// Checks that the call's user may add a key or grow a value.
     fn check_share(&self, key: &str, value_bytes: usize) -> Result<(), StateFull> {
         let present = self.get(key);
         let lacks_keys =
@@ -266,11 +267,11 @@ impl RuleState {
         }
     }
 
-    fn store(&mut self, key: &str, entry: Option<Entry>) {
+    fn store(&mut self, key: &str, entry: Option<StateEntry>) {
         if let Some(end) = self.get(key).and_then(|value| script::end_of(key, value)) {
             self.by_end.remove(&(end, key.into()));
         }
-        if let Some(Entry { value, tenant }) = &entry {
+        if let Some(StateEntry { value, tenant }) = &entry {
             self.by_end.extend(script::end_of(key, value).map(|end| (end, key.into())));
             self.bytes += key.len() + value.len();
             self.key_shares.add(*tenant, 1);
@@ -281,7 +282,7 @@ impl RuleState {
             (Some(entry), None) => self.entries.insert(key.into(), entry),
             (None, _) => self.entries.remove(key),
         };
-        if let Some(Entry { value, tenant }) = replaced {
+        if let Some(StateEntry { value, tenant }) = replaced {
             self.bytes -= key.len() + value.len();
             self.key_shares.remove(tenant, 1);
             self.byte_shares.remove(tenant, key.len() + value.len());
@@ -289,24 +290,24 @@ impl RuleState {
     }
 }
 
-/// Running time of a rule that waits for silence.
+/// Tracks a silence rule's running time.
 impl RuleState {
-    /// Returns the last known running time of the rule in milliseconds.
+    /// Returns the rule's last known running time in milliseconds.
     #[must_use]
     pub fn running_ms(&self) -> u64 {
         let noted = self.get(RUNNING).and_then(|kept| minicbor::decode(kept).ok()).unwrap_or(0);
         heard(self).map(|heard| heard.running_ms).fold(noted, u64::max)
     }
 
-    /// Records the running time of the rule, so that silences continue from there after a restart.
-    pub fn note_running(&mut self, running_ms: u64) -> Vec<StateChange> {
+    /// Records the rule's running time, so that silences resume from there after a restart.
+    pub fn record_running_time(&mut self, running_ms: u64) -> Vec<StateChange> {
         self.begin();
         let noted = minicbor::to_vec(running_ms).is_ok_and(|value| self.put(RUNNING, &value).is_ok());
         if noted { self.changes() } else { Vec::new() }
     }
 }
 
-/// When and where the last message of a topic arrived.
+/// When and where a topic's last message arrived.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LastHeard<'s> {
     pub(crate) topic: &'s str,
@@ -317,7 +318,7 @@ pub(crate) struct LastHeard<'s> {
 
 /// Returns the topics that have not been reported as silent.
 pub(crate) fn heard(state: &RuleState) -> impl Iterator<Item = LastHeard<'_>> {
-    state.beginning_with(HEARD).filter_map(|(key, value)| {
+    state.entries_with_prefix(HEARD).filter_map(|(key, value)| {
         let mut decoder = minicbor::Decoder::new(value);
         decoder.array().ok()?;
         Some(LastHeard {

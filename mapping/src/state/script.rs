@@ -1,7 +1,7 @@
-//! Script functions of `state`.
+//! The script functions on `state`.
 //!
-//! A value set by a script is stored under its key in CBOR, together with the time. Other functions store their data
-//! under `~FUNCTION/KEY`, so each function has separate data for the same key. Keys of scripts do not begin with `~`.
+//! A value set by a script is stored under its key as CBOR, together with a timestamp. Other functions store their data
+//! under `~FUNCTION/KEY`, so each has separate data for the same key. Script keys cannot start with `~`.
 
 use minicbor::{Decoder, Encoder};
 use rhai::{Array, Dynamic, EvalAltResult, FLOAT, INT, Module, NativeCallContext, plugin::*};
@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 
 use super::{
     RuleState, StateFull,
-    windows::{Span, VALUES_MAX, Window},
+    windows::{SlidingWindow, VALUES_MAX, WindowSize},
 };
 use crate::{
     call::{CallState, with_call},
@@ -133,12 +133,12 @@ pub(super) fn length_ms(text: &str) -> Result<u64, StateError> {
     }
 }
 
-fn span(window: &Dynamic) -> Result<Span, StateError> {
+fn span(window: &Dynamic) -> Result<WindowSize, StateError> {
     if let Ok(text) = window.as_immutable_string_ref() {
-        return length_ms(&text).map(Span::Ms);
+        return length_ms(&text).map(WindowSize::Ms);
     }
     match values::as_int(window).and_then(|values| usize::try_from(values).ok()) {
-        Some(values @ 1..=VALUES_MAX) => Ok(Span::Values(values)),
+        Some(values @ 1..=VALUES_MAX) => Ok(WindowSize::Values(values)),
         _ => Err(StateError::Other(format!(
             "window must be a count between 1 and {VALUES_MAX} or a duration such as \"5m\", got {window}"
         ))),
@@ -146,11 +146,11 @@ fn span(window: &Dynamic) -> Result<Span, StateError> {
 }
 
 /// Adds a value to the window of the current function under the key.
-fn take(ctx: &NativeCallContext, key: &str, value: &Dynamic, window: &Dynamic) -> Outcome<Window> {
+fn take(ctx: &NativeCallContext, key: &str, value: &Dynamic, window: &Dynamic) -> Outcome<SlidingWindow> {
     within(ctx, key, |state, now| {
         let span = span(window)?;
         let kept_under = kept_under(ctx.fn_name(), key);
-        let mut window = Window::read(state.get(&kept_under), span);
+        let mut window = SlidingWindow::read(state.get(&kept_under), span);
         window.push(number(value)?, now, span);
         state.put(&kept_under, &window.write(span)?)?;
         Ok(window)
@@ -192,7 +192,7 @@ fn seen(state: &mut RuleState, now: u64, key: &str, id: &Dynamic, length: u64) -
     if is_recent(state, &kept_under, now, length) {
         return Ok(true);
     }
-    // The counter is an upper bound, because it includes identifiers that have ended.
+    // The counter is an upper bound, because it includes expired identifiers.
     let counter = format!("~seen/{key}");
     let mut count = state.get(&counter).and_then(read_timed).unwrap_or(0);
     if count >= SEEN_MAX as u64 {
@@ -208,7 +208,7 @@ fn seen(state: &mut RuleState, now: u64, key: &str, id: &Dynamic, length: u64) -
 /// remaining identifiers.
 fn sweep(state: &mut RuleState, now: u64, under: &str, length: u64) -> usize {
     let mut known: Vec<(u64, String)> =
-        state.beginning_with(under).map(|(key, kept)| (read_timed(kept).unwrap_or(0), key.to_owned())).collect();
+        state.entries_with_prefix(under).map(|(key, kept)| (read_timed(kept).unwrap_or(0), key.to_owned())).collect();
     known.sort_unstable();
     let over = known.iter().take_while(|(time, _)| now.saturating_sub(*time) >= length).count();
     let past = if known.len() - over >= SEEN_MAX { over + SEEN_MAX / 4 } else { over };
@@ -269,7 +269,7 @@ mod state_functions {
                 any |= state.remove(&kept_under(keeper, key));
             }
             let under = identifiers_under(key);
-            let identifiers: Vec<String> = state.beginning_with(&under).map(|(key, _)| key.to_owned()).collect();
+            let identifiers: Vec<String> = state.entries_with_prefix(&under).map(|(key, _)| key.to_owned()).collect();
             for identifier in identifiers {
                 state.remove(&identifier);
             }

@@ -1,7 +1,7 @@
-//! Script function for the payloads of Sparkplug B (Sparkplug 3.0, chapter 6).
+//! The script function that decodes Sparkplug B payloads (Sparkplug 3.0, chapter 6).
 //!
-//! A birth tells the name and the type of each metric, and later messages may have only an alias. What they lack is
-//! kept in the state: under `~sparkplug/GROUP/NODE/DEVICE/#ALIAS`, or for a signed integer without an alias under
+//! A birth declares each metric's name and type, and later messages may carry only an alias. The missing information is
+//! kept in the state under `~sparkplug/GROUP/NODE/DEVICE/#ALIAS` or, for a signed integer without an alias, under
 //! `~sparkplug/GROUP/NODE/DEVICE/=NAME`.
 
 use prost::Message;
@@ -84,7 +84,7 @@ enum Value {
 }
 
 /// Reader of one message.
-struct Reader<'r> {
+struct MetricReader<'r> {
     state: &'r mut RuleState,
     /// `GROUP/NODE`, or `GROUP/NODE/DEVICE`.
     sender: String,
@@ -110,7 +110,7 @@ fn read(state: &mut RuleState, message: &Msg) -> Result<Array, StateError> {
         return Err(StateError::Other(why));
     }
     let payload = Payload::decode(&content.payload[..]).map_err(|error| malformed(&error))?;
-    let mut reader = Reader {
+    let mut reader = MetricReader {
         state,
         sender: [group, node].into_iter().chain(device).collect::<Vec<_>>().join("/"),
         prefix: format!("~sparkplug/{group}/{node}/{}/", device.unwrap_or_default()),
@@ -129,10 +129,10 @@ fn malformed(error: &prost::DecodeError) -> StateError {
     StateError::Other(format!("invalid Sparkplug B payload: {error}"))
 }
 
-impl Reader<'_> {
+impl MetricReader<'_> {
     /// Forgets the last birth, since an alias may now stand for another metric.
     fn forget(&mut self) {
-        let known: Vec<String> = self.state.beginning_with(&self.prefix).map(|(key, _)| key.to_owned()).collect();
+        let known: Vec<String> = self.state.entries_with_prefix(&self.prefix).map(|(key, _)| key.to_owned()).collect();
         for key in known {
             self.state.remove(&key);
         }
@@ -201,7 +201,7 @@ fn script_value(value: Value, datatype: u32) -> Dynamic {
     match value {
         Value::Int(bits) => integer(bits.into()),
         Value::Long(bits) => integer(bits),
-        Value::Float(float) => values::from_single(float),
+        Value::Float(float) => values::from_f32_shortest(float),
         Value::Double(float) => float.into(),
         Value::Boolean(is) => is.into(),
         Value::Text(text) => text.into(),
@@ -227,7 +227,7 @@ mod sparkplug_functions {
     /// The rule must also receive birth messages to resolve aliases; until it does, `name` and `path` are `()`.
     #[rhai_fn(return_raw, pure)]
     pub fn sparkplug(ctx: NativeCallContext, _state: &mut StateHandle, msg: Msg) -> Outcome<Array> {
-        meter::look_soon();
+        meter::schedule_deadline_check();
         with_call(&ctx, |call| read(&mut call.state, &msg))?.map_err(|error| format!("state.sparkplug: {error}").into())
     }
 }

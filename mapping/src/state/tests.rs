@@ -1,4 +1,4 @@
-//! Tests of the state against a model, of windows against their definition, and of the functions of `state`.
+//! Tests for the state (against a model), windows (against their definition), and the `state` functions.
 
 use std::collections::HashMap;
 
@@ -6,7 +6,7 @@ use proptest::{collection, prelude::*, test_runner::Config};
 
 use super::{
     RuleState, StateChange,
-    windows::{PARTS_MAX, Span, Window},
+    windows::{PARTS_MAX, SlidingWindow, WindowSize},
 };
 use crate::testing::Bench;
 
@@ -16,7 +16,7 @@ enum Step {
     Remove(u8),
     Commit,
     Rollback,
-    /// The commit of everything since the last commit fails.
+    /// Simulates a failure to commit everything since the last commit.
     Fail,
 }
 
@@ -32,7 +32,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 type Model = HashMap<String, Vec<u8>>;
 
-fn agree(state: &RuleState, model: &Model) {
+fn assert_matches_model(state: &RuleState, model: &Model) {
     assert_eq!(state.len(), model.len());
     assert_eq!(state.is_empty(), model.is_empty());
     assert_eq!(state.bytes(), model.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>());
@@ -56,7 +56,7 @@ proptest! {
     #![proptest_config(Config::with_cases(300))]
 
     #[test]
-    fn the_state_is_a_map_that_can_be_taken_back(steps in collection::vec(step(), 1..60)) {
+    fn state_matches_map_model_with_rollback(steps in collection::vec(step(), 1..60)) {
         let mut state = RuleState::new(5, 30);
         // Current state, state at the start of the call, and state after the last successful commit.
         let mut model = Model::new();
@@ -108,16 +108,16 @@ proptest! {
                     state.begin();
                 }
             }
-            agree(&state, &model);
+            assert_matches_model(&state, &model);
         }
     }
 
     #[test]
-    fn a_window_of_values_has_the_last_ones(values in collection::vec(-1e6..1e6_f64, 1..80), len in 1..40_usize) {
-        let span = Span::Values(len);
+    fn count_window_keeps_most_recent_values(values in collection::vec(-1e6..1e6_f64, 1..80), len in 1..40_usize) {
+        let span = WindowSize::Values(len);
         let mut kept: Option<Vec<u8>> = None;
         for (place, value) in values.iter().enumerate() {
-            let mut window = Window::read(kept.as_deref(), span);
+            let mut window = SlidingWindow::read(kept.as_deref(), span);
             window.push(*value, 7, span);
             let last = &values[(place + 1).saturating_sub(len)..=place];
             assert_eq!(window.count(), last.len() as u64);
@@ -130,22 +130,22 @@ proptest! {
 
     #[test]
     #[ignore = "slow"]
-    fn a_window_of_time_has_what_is_not_older(
+    fn time_window_keeps_values_within_length(
         steps in collection::vec((0..400_u64, -1e6..1e6_f64), 1..300),
         length in 1..5_000_u64,
     ) {
-        let span = Span::Ms(length);
+        let span = WindowSize::Ms(length);
         let mut kept: Option<Vec<u8>> = None;
         let mut now = 1_000_000;
         let mut all: Vec<(u64, f64)> = Vec::new();
         for (later, value) in steps {
             now += later;
             all.push((now, value));
-            let mut window = Window::read(kept.as_deref(), span);
+            let mut window = SlidingWindow::read(kept.as_deref(), span);
             window.push(value, now, span);
             let within =
                 |length: u64| all.iter().filter(move |(time, _)| now - *time < length).map(|(_, value)| *value);
-            // The oldest part may have expired together with all values that joined it.
+            // The oldest bucket may have expired along with all the values merged into it.
             let most = within(length);
             let least = within(length - length.div_ceil(PARTS_MAX) + 1);
             assert!(window.count() <= most.count() as u64);
@@ -159,18 +159,18 @@ proptest! {
                 assert!((window.sum() - sum).abs() <= 1e-3, "{} {sum}", window.sum());
             }
             kept = Some(window.write(span).expect("CBOR"));
-            assert_eq!(Window::read(kept.as_deref(), span), window);
+            assert_eq!(SlidingWindow::read(kept.as_deref(), span), window);
         }
     }
 
     #[test]
-    fn no_bytes_of_a_window_do_harm(
+    fn window_tolerates_arbitrary_stored_bytes(
         bytes in collection::vec(any::<u8>(), 0..40),
         now in any::<u64>(),
         ms in 1..u64::MAX,
     ) {
-        for span in [Span::Values(3), Span::Ms(ms)] {
-            let mut window = Window::read(Some(&bytes), span);
+        for span in [WindowSize::Values(3), WindowSize::Ms(ms)] {
+            let mut window = SlidingWindow::read(Some(&bytes), span);
             window.push(1.0, now, span);
             assert!(window.write(span).is_ok());
         }
@@ -179,12 +179,12 @@ proptest! {
 
 #[test]
 #[ignore = "slow"]
-fn a_window_of_time_is_bounded() {
-    let span = Span::Ms(60_000);
+fn time_window_size_is_bounded() {
+    let span = WindowSize::Ms(60_000);
     let mut kept = None::<Vec<u8>>;
     let mut count = 0;
     for at in 0..20_000_u64 {
-        let mut window = Window::read(kept.as_deref(), span);
+        let mut window = SlidingWindow::read(kept.as_deref(), span);
         window.push(0.1, at * 5, span);
         count = window.count();
         kept = Some(window.write(span).expect("CBOR"));
@@ -194,9 +194,9 @@ fn a_window_of_time_is_bounded() {
 }
 
 #[test]
-fn a_window_survives_a_clock_that_is_set_back() {
-    let span = Span::Ms(1_000);
-    let mut window = Window::default();
+fn window_survives_backward_clock_jump() {
+    let span = WindowSize::Ms(1_000);
+    let mut window = SlidingWindow::default();
     window.push(1.0, 1_000_000, span);
     window.push(2.0, 999_900, span);
     assert_eq!(window.count(), 2);
@@ -205,7 +205,7 @@ fn a_window_survives_a_clock_that_is_set_back() {
 }
 
 #[test]
-fn what_is_restored_is_within_the_bounds_and_no_change() {
+fn restore_respects_limits_and_records_no_changes() {
     let mut state = RuleState::new(2, 10);
     assert!(state.restore("a", b"1234"));
     assert!(state.restore("b", b"1234"));
@@ -216,9 +216,9 @@ fn what_is_restored_is_within_the_bounds_and_no_change() {
     assert_eq!(state.bytes(), 10);
 }
 
-/// The store would not keep a larger value, and a dump of it could not be restored.
+/// The store would reject a larger value, and a dump containing it could not be restored.
 #[test]
-fn a_value_is_no_longer_than_one_of_a_table() {
+fn value_larger_than_table_limit_is_rejected() {
     let mut state = RuleState::new(2, 1 << 20);
     let value = vec![0; primer::limits::TABLE_VALUE_BYTES_MAX + 1];
     assert!(state.put("a", &value[1..]).is_ok());
@@ -227,7 +227,7 @@ fn a_value_is_no_longer_than_one_of_a_table() {
 }
 
 #[test]
-fn values_are_kept_and_forgotten() {
+fn state_functions_store_and_remove_values() {
     let bench = Bench::new();
     for (script, expected) in [
         (r#"state.get("a")"#, "null"),
@@ -261,7 +261,7 @@ fn values_are_kept_and_forgotten() {
 }
 
 #[test]
-fn time_is_that_of_the_call() {
+fn time_based_functions_use_call_time() {
     let bench = Bench::new();
     let at = |now: u64, script: &str, expected: &str| {
         bench.set_now(now);
@@ -290,7 +290,7 @@ fn time_is_that_of_the_call() {
 }
 
 #[test]
-fn what_is_not_allowed_is_an_error_that_says_what_is() {
+fn invalid_state_calls_report_descriptive_errors() {
     let bench = Bench::with_state(RuleState::new(2, 200));
     for (script, part) in [
         (r#"state.set("", 1)"#, "state.set: invalid key \"\""),
@@ -317,12 +317,12 @@ fn what_is_not_allowed_is_an_error_that_says_what_is() {
 }
 
 #[test]
-fn identifiers_that_were_seen_are_bounded() {
+fn seen_id_count_is_bounded() {
     let bench = Bench::with_state(RuleState::new(10_000, 1 << 20));
     let script = r#"for i in 0..3000 { if state.seen("k", i, "1h") { throw i; } } state.seen("k", 2999, "1h")"#;
     assert_eq!(bench.json(script), "true");
     assert!(bench.with_rule_state(|state| state.len()) <= 1025);
-    // A key with the same beginning is a separate key.
+    // A key that shares a prefix with another is still separate.
     assert_eq!(
         bench.json(r#"[state.seen("k/x", 1, "1h"), state.remove("k"), state.seen("k/x", 1, "1h")]"#),
         "[false,true,true]"
@@ -330,9 +330,9 @@ fn identifiers_that_were_seen_are_bounded() {
     assert_eq!(bench.with_rule_state(|state| state.len()), 2);
 }
 
-/// Regression: a rule with a key for each order failed for good once the state was full.
+/// Regression test: a rule with one key per order failed permanently once the state was full.
 #[test]
-fn entries_whose_time_is_over_make_room() {
+fn expired_entries_are_evicted() {
     let calls = [r#"state.once(key, "1s")"#, r#"state.seen(key, 1, "1s")"#, r#"state.average(key, 1, "1s")"#];
     for call in calls {
         let bench = Bench::with_state(RuleState::new(10, 1 << 20));

@@ -1,7 +1,7 @@
 //! Script functions for tumbling windows (docs/design/queues.md#time-in-rules).
 //!
-//! A window is stored under `~window/END/KEY`, so that windows sort by their end. The *watermark* is the end of the
-//! last window that has closed. No window that ends at or before the watermark is opened again.
+//! A window is stored under `~window/END/KEY`, so that windows sort by end time. The *watermark* is the end of the most
+//! recently closed window. A window that ends at or before the watermark is never reopened.
 
 use primer::internal::cluster::CLOCKS_APART_MS;
 use rhai::{Array, Dynamic, Map, Module, NativeCallContext, plugin::*};
@@ -21,7 +21,7 @@ pub(crate) const CLOSED_MAX: usize = 100;
 
 /// Numbers of one window.
 #[derive(Debug, Clone, Copy, PartialEq)]
-struct Summary {
+struct WindowSummary {
     begin_unix_ms: u64,
     count: u32,
     /// Number of values, included in `count`, whose own window had already closed.
@@ -31,7 +31,7 @@ struct Summary {
     max: f64,
 }
 
-impl Summary {
+impl WindowSummary {
     const fn empty(begin_unix_ms: u64) -> Self {
         Self { begin_unix_ms, count: 0, late: 0, sum: 0.0, min: f64::INFINITY, max: f64::NEG_INFINITY }
     }
@@ -112,7 +112,8 @@ mod tumbling_functions {
             let start_of = |unix_ms: u64| unix_ms - unix_ms % length_ms;
             let begin_unix_ms = start_of(time_unix_ms.max(watermark_unix_ms(state, now_unix_ms)));
             let kept_under = format!("{PREFIX}{:015}/{key}", begin_unix_ms.saturating_add(length_ms));
-            let mut summary = state.get(&kept_under).and_then(Summary::read).unwrap_or(Summary::empty(begin_unix_ms));
+            let mut summary =
+                state.get(&kept_under).and_then(WindowSummary::read).unwrap_or(WindowSummary::empty(begin_unix_ms));
             summary.add(number(&value)?);
             summary.late = summary.late.saturating_add(u32::from(time_unix_ms < begin_unix_ms));
             Ok(state.put(&kept_under, &summary.write().ok_or_else(broken)?)?)
@@ -127,10 +128,10 @@ mod tumbling_functions {
         with_call(&ctx, |call| {
             let time_unix_ms = event_time_unix_ms(call);
             let has_ended = |kept_under: &&str| split(kept_under).is_some_and(|(end, _)| end <= time_unix_ms);
-            let all = call.state.beginning_with(PREFIX).map(|(kept_under, _)| kept_under);
+            let all = call.state.entries_with_prefix(PREFIX).map(|(kept_under, _)| kept_under);
             let ended: Vec<String> = all.take_while(has_ended).take(CLOSED_MAX).map(str::to_owned).collect();
             let take = |kept_under: &String| {
-                let summary = call.state.get(kept_under).and_then(Summary::read);
+                let summary = call.state.get(kept_under).and_then(WindowSummary::read);
                 call.state.remove(kept_under);
                 Some(Dynamic::from_map(summary?.to_map(split(kept_under)?.1)))
             };

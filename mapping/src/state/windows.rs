@@ -1,39 +1,38 @@
-//! Windows of the last values under a key, measured in values or in time.
+//! Sliding windows over a key's recent values, sized by count or by time.
 //!
-//! A time window consists of at most [`PARTS_MAX`] parts. Each part has the number of its values, their sum, minimum
-//! and maximum. A value joins the last part if it arrives within 1/256 of the window length after the beginning of
-//! the part. The size of a window is therefore bounded, and the window is exact except for its oldest 1/256, which
-//! expires all at once.
+//! A time window consists of at most [`PARTS_MAX`] buckets, each holding the count, sum, minimum and maximum of its
+//! values. A value is merged into the last bucket if it arrives within 1/256 of the window length after that bucket
+//! started. This bounds the window's size, and the window is exact except for its oldest 1/256, which expires as a
+//! unit.
 
 use minicbor::{Decoder, Encoder, decode};
 
 use crate::values::{ValueError, write_float};
 
-/// Maximum length of a window measured in values.
+/// Maximum length of a count-based window.
 pub(super) const VALUES_MAX: usize = 512;
 
-/// Maximum number of parts of a time window.
+/// Maximum number of buckets in a time window.
 pub(super) const PARTS_MAX: u64 = 256;
 
-/// Length of a window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Span {
+pub(super) enum WindowSize {
     /// Number of values.
     Values(usize),
     /// Time in milliseconds.
     Ms(u64),
 }
 
-/// Values of a window, oldest first.
+/// A window's values, oldest first.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Window {
-    parts: Vec<Part>,
+pub(super) struct SlidingWindow {
+    parts: Vec<WindowBucket>,
 }
 
-/// One value, or several values that arrived shortly after each other.
+/// One value, or several that arrived close together.
 #[derive(Debug, Clone, Copy, PartialEq)]
-struct Part {
-    /// Arrival time of the first value. Not used in a window measured in values.
+struct WindowBucket {
+    /// Arrival time of the first value. Unused in count-based windows.
     begin_unix_ms: u64,
     count: u64,
     sum: f64,
@@ -41,26 +40,26 @@ struct Part {
     greatest: f64,
 }
 
-impl Window {
-    /// Reads a stored window. Returns an empty window if the data is invalid or was measured in the other way.
-    pub(super) fn read(kept: Option<&[u8]>, span: Span) -> Self {
+impl SlidingWindow {
+    /// Decodes a stored window. Returns an empty window if the data is invalid or belongs to the other kind of window.
+    pub(super) fn read(kept: Option<&[u8]>, span: WindowSize) -> Self {
         let parts = kept.and_then(|kept| read(kept, span).ok()).unwrap_or_default();
         Self { parts }
     }
 
-    /// Encodes the window for the state. It begins with the time at which its last value leaves it, if there is one.
-    pub(super) fn write(&self, span: Span) -> Result<Vec<u8>, ValueError> {
+    /// Encodes the window for storage. The encoding starts with the time at which the last value expires, if it does.
+    pub(super) fn write(&self, span: WindowSize) -> Result<Vec<u8>, ValueError> {
         let mut out = Encoder::new(Vec::with_capacity(16 + self.parts.len() * 9));
         let failed = |error: minicbor::encode::Error<std::convert::Infallible>| ValueError::Type(error.to_string());
         let last_unix_ms = self.parts.last().map_or(0, |last| last.begin_unix_ms);
         let end_ms = match span {
-            Span::Values(_) => None,
-            Span::Ms(length) => Some(last_unix_ms.saturating_add(length)),
+            WindowSize::Values(_) => None,
+            WindowSize::Ms(length) => Some(last_unix_ms.saturating_add(length)),
         };
         out.begin_array().map_err(failed)?.encode(end_ms).map_err(failed)?;
         let mut begin_unix_ms = 0;
         for part in &self.parts {
-            if matches!(span, Span::Ms(_)) {
+            if matches!(span, WindowSize::Ms(_)) {
                 out.u64(part.begin_unix_ms - begin_unix_ms).map_err(failed)?.u64(part.count).map_err(failed)?;
                 begin_unix_ms = part.begin_unix_ms;
             }
@@ -74,17 +73,17 @@ impl Window {
         Ok(out.into_writer())
     }
 
-    /// Adds a value, and removes values that are no longer within the window.
-    pub(super) fn push(&mut self, value: f64, now_unix_ms: u64, span: Span) {
-        let part = Part { begin_unix_ms: now_unix_ms, count: 1, sum: value, least: value, greatest: value };
+    /// Adds a value and evicts those that have fallen out of the window.
+    pub(super) fn push(&mut self, value: f64, now_unix_ms: u64, span: WindowSize) {
+        let part = WindowBucket { begin_unix_ms: now_unix_ms, count: 1, sum: value, least: value, greatest: value };
         match span {
-            Span::Values(values) => {
+            WindowSize::Values(values) => {
                 self.parts.push(part);
                 let past = self.parts.len().saturating_sub(values);
                 self.parts.drain(..past);
             }
-            Span::Ms(length) => {
-                // A part too far in the future dates from before the clock was set back.
+            WindowSize::Ms(length) => {
+                // A bucket too far in the future predates a backward clock adjustment.
                 self.parts.retain(|part| {
                     now_unix_ms.saturating_sub(part.begin_unix_ms) < length
                         && part.begin_unix_ms <= now_unix_ms.saturating_add(length)
@@ -122,7 +121,7 @@ impl Window {
     }
 }
 
-impl Part {
+impl WindowBucket {
     fn join(&mut self, value: f64) {
         self.count = self.count.saturating_add(1);
         self.sum += value;
@@ -131,10 +130,10 @@ impl Part {
     }
 }
 
-fn read(kept: &[u8], span: Span) -> Result<Vec<Part>, decode::Error> {
+fn read(kept: &[u8], span: WindowSize) -> Result<Vec<WindowBucket>, decode::Error> {
     let mut source = Decoder::new(kept);
     source.array()?;
-    if source.decode::<Option<u64>>()?.is_some() != matches!(span, Span::Ms(_)) {
+    if source.decode::<Option<u64>>()?.is_some() != matches!(span, WindowSize::Ms(_)) {
         return Ok(Vec::new());
     }
     let mut parts = Vec::new();
@@ -142,13 +141,13 @@ fn read(kept: &[u8], span: Span) -> Result<Vec<Part>, decode::Error> {
     // The last byte marks the end of the array.
     while source.position() + 1 < kept.len() {
         let mut count = 1;
-        if matches!(span, Span::Ms(_)) {
+        if matches!(span, WindowSize::Ms(_)) {
             begin_unix_ms = begin_unix_ms.saturating_add(source.u64()?);
             count = source.u64()?;
         }
         let sum = source.f64()?;
         let (least, greatest) = if count > 1 { (source.f64()?, source.f64()?) } else { (sum, sum) };
-        parts.push(Part { begin_unix_ms, count, sum, least, greatest });
+        parts.push(WindowBucket { begin_unix_ms, count, sum, least, greatest });
     }
     Ok(parts)
 }

@@ -1,4 +1,4 @@
-//! Tests of outputs, verdicts and built-in constants.
+//! Tests for outputs, verdicts and built-in constants.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use super::{call, failure, load, message, run, run_on, text};
 use crate::{Target, Verdict};
 
 #[test]
-fn outputs_are_what_was_asked_for() {
+fn publish_and_enqueue_produce_expected_outputs() {
     let called = run(r#"publish(msg); publish("t/1", "text"); publish("t/2", #{ a: [1, 2.5, true, ()] });
            publish("t/3", blob(2, 7), #{ qos: 0, retain: true, headers: #{ a: "b" }, ttl: 500 });
            publish("$queue/jobs", 5); publish("t/4", msg);
@@ -45,7 +45,7 @@ fn outputs_are_what_was_asked_for() {
 }
 
 #[test]
-fn what_cannot_be_an_output_is_named() {
+fn invalid_output_error_names_cause() {
     for (body, part) in [
         ("publish(\"a/#\", 1);", "\"a/#\""),
         ("publish(\"$SYS/x\", 1);", "$SYS/"),
@@ -68,7 +68,7 @@ fn what_cannot_be_an_output_is_named() {
 }
 
 #[test]
-fn verdicts() {
+fn return_values_map_to_verdicts() {
     for (body, verdict) in [
         ("ok", Verdict::Ok),
         ("", Verdict::Ok),
@@ -87,7 +87,7 @@ fn verdicts() {
 }
 
 #[test]
-fn refusals_are_for_ingress() {
+fn ingress_rules_allow_refuse_but_not_queued_verdicts() {
     let script = |body: &str| format!("rule(\"r\", \"#\", #{{ stage: \"ingress\" }}, |msg| {{ {body} }});");
     let verdict = |body: &str| call(&load(&script(body)).rules()[0], &message("a", "")).result;
     assert_eq!(verdict("refuse(\"no\")"), Ok(Verdict::Refuse(0x83, "no".into())));
@@ -98,7 +98,7 @@ fn refusals_are_for_ingress() {
 }
 
 #[test]
-fn the_constants_are_there_everywhere() {
+fn builtin_constants_resolve_in_every_scope() {
     let script = r#"
         fn decide(msg) { [1].map(|x| { let s = state; x }); let f = || drop; if msg.qos == 1 { f.call() } else { ok } }
         rule("r", "a", |msg| {
@@ -126,7 +126,7 @@ fn the_constants_are_there_everywhere() {
 }
 
 #[test]
-fn a_file_may_have_constants_functions_and_tables() {
+fn rules_can_use_top_level_definitions() {
     let script = r#"
         const LIMIT = 80.0;
         let names = #{ "7": "boiler", "8": "pump" };
@@ -148,7 +148,7 @@ fn a_file_may_have_constants_functions_and_tables() {
 }
 
 #[test]
-fn a_trace_shows_variables() {
+fn trace_includes_variables() {
     let trace =
         run("let celsius = msg.json.celsius; let n = 1; let n = 2; { let inner = 1; } ok").trace.expect("is there");
     let names: Vec<(&str, &str)> = trace.variables.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect();

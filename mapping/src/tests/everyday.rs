@@ -1,9 +1,9 @@
-//! Tests of rules as people write them for their first devices.
+//! Tests for the kinds of rules that people write for their first devices.
 
 use super::{call, load, load_errors, message, run_on, text};
-use crate::{Content, Msg, Origin};
+use crate::{MessageContent, Msg, Origin};
 
-/// Returns the text of an expression over `v`, a field of the payload, or the failure.
+/// Evaluates an expression over the payload field `v`. Returns the result as a string, or the failure message.
 fn with_field(value: &str, expression: &str) -> String {
     let body = format!("let v = msg.json.v; msg.text = `${{{expression}}}`; ok");
     let called = run_on(&body, &message("a", &format!("{{\"v\":{value}}}")));
@@ -11,7 +11,7 @@ fn with_field(value: &str, expression: &str) -> String {
 }
 
 #[test]
-fn numbers_calculate_as_on_paper() {
+fn arithmetic_is_consistent_across_number_types() {
     for (value, expression, expected) in [
         ("21", "[round(v), floor(v), sqrt(v + 4), ln(v - 20)]", "[21, 21, 5, 0]"),
         ("21", "v / 2", "10.5"),
@@ -31,7 +31,7 @@ fn numbers_calculate_as_on_paper() {
 }
 
 #[test]
-fn a_number_in_a_text_compares_and_any_other_text_names_the_remedy() {
+fn numeric_strings_compare_and_others_suggest_to_number() {
     assert_eq!(with_field("\"69.8\"", "[v > 60.0, 70 > v, v == 69.8, to_number(v) * 10]"), "[true, true, true, 698]");
     assert_eq!(with_field("\"off\"", "[v == 0, to_number(v, -1)]"), "[false, -1]");
     assert_eq!(with_field("\"100.5\"", r#"[v > "80", v < "a", "0" + 5, "1." + 5]"#), r#"[true, true, "05", "1.5"]"#);
@@ -44,7 +44,7 @@ fn a_number_in_a_text_compares_and_any_other_text_names_the_remedy() {
 }
 
 #[test]
-fn a_time_zone_has_its_daylight_saving() {
+fn time_zones_observe_daylight_saving() {
     for (expression, expected) in [
         (r#"format_time(parse_time("2027-01-15T12:00:00Z"), "%H:%M %z", "Europe/Berlin")"#, "13:00 +0100"),
         (r#"time_parts(parse_time("2027-07-15T12:00:00Z"), "Europe/Berlin").hour"#, "14"),
@@ -58,7 +58,7 @@ fn a_time_zone_has_its_daylight_saving() {
 }
 
 #[test]
-fn the_list_of_a_large_home_and_a_batch_of_tags_are_within_the_limits() {
+fn large_realistic_payloads_fit_default_limits() {
     let feature = r#"{"access":7,"description":"On/off state of this light","name":"state","property":"state",
         "type":"binary","values":["ON","OFF","TOGGLE"]}"#;
     let features = vec![feature; 60].join(",");
@@ -75,7 +75,7 @@ fn the_list_of_a_large_home_and_a_batch_of_tags_are_within_the_limits() {
 }
 
 #[test]
-fn several_sources_are_topic_filters() {
+fn multiple_sources_must_be_topic_filters() {
     let rules = load(r#"rule("r", ["solar/+", "meter/power"], |msg| ok);"#);
     let is_match = |topic| rules.rules()[0].is_match(&message(topic, ""));
     assert_eq!(["solar/1", "meter/power", "meter/gas"].map(is_match), [true, true, false]);
@@ -86,11 +86,12 @@ fn several_sources_are_topic_filters() {
 }
 
 #[test]
-fn messages_of_one_millisecond_are_separate_points_for_influxdb() {
+fn line_protocol_separates_points_in_same_millisecond() {
     let rules = load(r#"rule("r", "a", |msg| { msg.text = line_protocol("m", #{}, #{ v: 1 }, msg.time); ok });"#);
     let line = |position| {
         let origin = Origin { time_unix_ms: 1_700_000_000_000, position, ..Origin::default() };
-        let message = Msg::new(Content { topic: "a".into(), origin: origin.into(), ..Content::default() });
+        let message =
+            Msg::new(MessageContent { topic: "a".into(), origin: origin.into(), ..MessageContent::default() });
         text(&call(&rules.rules()[0], &message).message)
     };
     assert_eq!([7, 8].map(line), ["m v=1 1700000000000000007", "m v=1 1700000000000000008"]);

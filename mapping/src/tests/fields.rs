@@ -1,4 +1,4 @@
-//! Fields that a rule reads and that no payload has.
+//! Tests for fields that a rule reads but that no payload contains.
 
 use super::{call, load, message};
 use crate::MissingField;

@@ -1,4 +1,4 @@
-//! Tests of scripts that exceed the limits. Each script fails its message with the right reason and in bounded time.
+//! Tests for scripts that exceed the limits. Each must fail its message with the right reason, in bounded time.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering},
@@ -8,22 +8,22 @@ use std::{
 use rustix::time::{ClockId, clock_gettime};
 
 use super::{call, failure, load, message, run};
-use crate::{Content, Failure, FailureReason, Host, Limits, Msg, Ruleset, Stage, Verdict};
+use crate::{Failure, FailureReason, Host, Limits, MessageContent, Msg, Ruleset, Stage, Verdict};
 
-/// Limits under which memory runs out before time does, although tests run unoptimised on busy machines.
+/// Limits under which memory runs out before time does, even in unoptimized builds on busy machines.
 const PATIENT: Limits = Limits { timeout: Duration::from_secs(60), memory_bytes: 4 << 20, ..Limits::QUEUED };
 
-/// Returns the processor time of this thread. It is the clock of the limit, and other tests do not advance it.
-fn processor_time() -> Duration {
+/// Returns this thread's CPU time. The time limit uses the same clock, and other tests don't advance it.
+fn thread_cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("a time after the start")
 }
 
-/// Returns the failure of a script under [`PATIENT`].
+/// Runs a script under the [`PATIENT`] limits and returns its failure.
 fn slow_failure(body: &str) -> Failure {
-    slow_failure_of(&format!("rule(\"r\", \"#\", #{{ may_loop: true }}, |msg| {{ {body} }});"))
+    slow_script_failure(&format!("rule(\"r\", \"#\", #{{ may_loop: true }}, |msg| {{ {body} }});"))
 }
 
-fn slow_failure_of(script: &str) -> Failure {
+fn slow_script_failure(script: &str) -> Failure {
     slow_result(script, &message("a", "x")).expect_err("fails")
 }
 
@@ -35,7 +35,7 @@ fn slow_result(script: &str, message: &Msg) -> Result<Verdict, Failure> {
 
 #[test]
 #[ignore = "slow"]
-fn each_limit_ends_the_call_with_its_reason() {
+fn each_limit_fails_call_with_matching_reason() {
     for (script, reason) in [
         ("let s = \"x\"; loop { s += s; }", FailureReason::Size),
         ("let a = [1]; a.pad(100000000, 1);", FailureReason::Size),
@@ -56,16 +56,16 @@ fn each_limit_ends_the_call_with_its_reason() {
         ("throw \"enough\";", FailureReason::Error),
         ("msg = 5; ok", FailureReason::Result),
     ] {
-        let before = processor_time();
+        let before = thread_cpu_time();
         let failure = slow_failure(script);
         assert_eq!(failure.reason, reason, "{script}: {failure}");
-        let used = processor_time() - before;
+        let used = thread_cpu_time() - before;
         assert!(used < Duration::from_secs(60), "{script} used {used:?}");
     }
 }
 
 #[test]
-fn an_endless_loop_ends_by_the_clock() {
+fn infinite_loop_times_out() {
     for script in ["loop { }", "let n = 0; while true { n += 1; }", "loop { try { throw 1; } catch { } }"] {
         let failure = failure(script);
         assert_eq!(failure.reason, FailureReason::Time, "{script}: {failure}");
@@ -74,24 +74,24 @@ fn an_endless_loop_ends_by_the_clock() {
 }
 
 #[test]
-fn what_grows_slowly_ends_by_the_clock() {
+fn slowly_growing_values_hit_limit() {
     for script in [
         "let a = []; loop { a.push(1); }",
         "let s = \"\"; loop { s += \"x\"; }",
         "let a = []; loop { a += [a]; }",
         "let m = #{}; let n = 0; loop { n += 1; m[n.to_string()] = 1; }",
     ] {
-        let before = processor_time();
+        let before = thread_cpu_time();
         let failure = failure(script);
         assert!(failure.reason.is_limit(), "{script}: {failure}");
-        let used = processor_time() - before;
+        let used = thread_cpu_time() - before;
         assert!(used < Duration::from_secs(20), "{script} used {used:?}");
     }
 }
 
 /// Dropping and comparing nested values is recursive. A script must not overflow the stack.
 #[test]
-fn values_do_not_get_deeper_than_a_stack() {
+fn deep_nesting_does_not_overflow_stack() {
     let small_stack = std::thread::Builder::new().stack_size(2 << 20);
     let ran = small_stack.spawn(|| {
         let failure = slow_failure("let a = [1]; loop { a = [[[[[[[[a]]]]]]]]; }");
@@ -102,9 +102,9 @@ fn values_do_not_get_deeper_than_a_stack() {
     ran.expect("starts").join().expect("ends");
 }
 
-/// The variables of each function are measured, however short it runs, and so are captured values.
+/// Every function's variables are measured, however briefly it runs, and so are captured values.
 #[test]
-fn functions_do_not_hide_how_deep_values_are() {
+fn nesting_limit_applies_across_function_calls() {
     let small_stack = std::thread::Builder::new().stack_size(2 << 20);
     let ran = small_stack.spawn(|| {
         for script in [
@@ -115,7 +115,7 @@ fn functions_do_not_hide_how_deep_values_are() {
             "fn g(a, b) { 1 } rule(\"r\", \"a\", |msg| { let f = Fn(\"g\"); loop { f = Fn(\"g\").curry(f); } });",
             "rule(\"r\", \"a\", |msg| { let a = []; a.pad(60000, 1); a.reduce(|s, v| [s]); ok });",
         ] {
-            let failure = slow_failure_of(script);
+            let failure = slow_script_failure(script);
             assert_eq!(failure.reason, FailureReason::Size, "{script}: {failure}");
         }
     });
@@ -125,14 +125,14 @@ fn functions_do_not_hide_how_deep_values_are() {
 /// A function that captures itself doubles its size each time.
 #[test]
 #[ignore = "slow"]
-fn what_functions_have_counts() {
+fn curried_values_count_toward_memory_limit() {
     let failure = slow_failure("let f = |a| 1; loop { f = f.curry(f); }");
     assert_eq!(failure.reason, FailureReason::Size, "{failure}");
 }
 
-/// A large text passed to a function repeatedly counts once.
+/// A large string that is passed to a function repeatedly is only counted once.
 #[test]
-fn what_is_read_again_is_not_counted_again() {
+fn repeated_reads_are_not_double_counted() {
     let rules = load(
         "fn f(x) { let n = 0; for i in 0..70 { n += i; } n } \
          rule(\"r\", \"a\", |msg| { let s = repeat(\"x\", 1000000); for i in 0..50 { f(s); } ok });",
@@ -142,7 +142,7 @@ fn what_is_read_again_is_not_counted_again() {
 
 /// A closure stored in a variable that it captures would keep itself alive forever.
 #[test]
-fn what_closures_capture_is_freed() {
+fn self_referencing_closures_do_not_leak() {
     static ALIVE: AtomicUsize = AtomicUsize::new(0);
     #[derive(Debug)]
     struct Counted;
@@ -172,7 +172,7 @@ fn what_closures_capture_is_freed() {
     ] {
         let rules = Ruleset::load(&host, &[("a", script)]).unwrap_or_else(|errors| panic!("{errors}"));
         for _ in 0..3 {
-            // The call may fail, and must only return.
+            // The call may fail. It only needs to return.
             let _ = call(&rules.rules()[0], &message("a", ""));
         }
         assert_eq!(ALIVE.load(Ordering::Relaxed), 0, "{script}");
@@ -182,7 +182,7 @@ fn what_closures_capture_is_freed() {
 /// Captured variables count until the call ends, even if they grow after the capture.
 #[test]
 #[ignore = "slow"]
-fn what_closures_capture_counts() {
+fn captured_variables_count_toward_limits() {
     let many = "for i in 0..10000 { let y = i; let f = [1].filter(|v| v > y); } ok";
     let many = format!("rule(\"r\", \"a\", |msg| {{ {many} }});");
     assert_eq!(slow_result(&many, &message("a", "")), Ok(Verdict::Ok));
@@ -196,9 +196,9 @@ fn what_closures_capture_counts() {
     }
 }
 
-/// Failure messages go to the log and into dead letters.
+/// Failure messages end up in the log and in dead letters.
 #[test]
-fn a_failure_is_short() {
+fn failure_message_is_truncated() {
     let long = "let s = repeat(\"é\", 500000); ";
     for script in
         ["throw s;", "publish(s, 1);", "lookup(s, s);", "state.get(s);", "duration(s);", "regex_find(s, \"(\");"]
@@ -208,9 +208,9 @@ fn a_failure_is_short() {
     }
 }
 
-/// Variables of the file are still available in the next call.
+/// File-level variables are still available in the next call.
 #[test]
-fn what_closures_capture_of_the_file_stays() {
+fn captured_top_level_variables_survive_across_calls() {
     let rules = load(
         r#"let names = #{ a: "alpha" }; let list = ["x", "y"];
            rule("r", "a", |msg| {
@@ -227,7 +227,7 @@ fn what_closures_capture_of_the_file_stays() {
 
 /// Functions whose result is much larger than their input check the size first.
 #[test]
-fn natives_know_what_they_are_about_to_make() {
+fn native_functions_check_result_size_first() {
     for (script, part) in [
         ("let s = repeat(\"x\", 1000000); let t = s; s = s.replace(\"x\", t);", "bytes exceeds the limit"),
         ("let s = repeat(\"x\", 1000000); let t = s; s = s.replace(\"\", t);", "bytes exceeds the limit"),
@@ -250,9 +250,10 @@ fn natives_know_what_they_are_about_to_make() {
 
 /// A single byte of a payload can become an array or a map.
 #[test]
-fn small_elements_do_not_make_large_values() {
+fn payload_with_many_tiny_elements_hits_memory_limit() {
     let cbor = [&[0x9a, 0, 0x10, 0, 0][..], &[0x80; 0x10_0000]].concat();
-    let of_cbor = Msg::new(Content { topic: "a".into(), payload: cbor.as_slice().into(), ..Content::default() });
+    let of_cbor =
+        Msg::new(MessageContent { topic: "a".into(), payload: cbor.as_slice().into(), ..MessageContent::default() });
     for (message, body) in [
         (message("a", &format!("[{}[]]", "[],".repeat(300_000))), "msg.json"),
         (message("a", &format!("[{}0]", "{\"\":1},".repeat(40_000))), "msg.json"),
@@ -269,7 +270,7 @@ fn small_elements_do_not_make_large_values() {
 
 /// Only a few slow native functions run between two deadline checks.
 #[test]
-fn slow_natives_end_by_the_clock() {
+fn slow_native_functions_time_out() {
     for script in [
         "let s = repeat(\"x\", 1000000); loop { sha256(s); }",
         "let s = repeat(\"x\", 1000000); loop { let t = s.to_upper(); }",
@@ -277,17 +278,17 @@ fn slow_natives_end_by_the_clock() {
         "let s = \"[\" + repeat(\"1,\", 30000) + \"1]\"; loop { json(s); }",
         "let a = []; a.pad(60000, \"abc\"); loop { a.sort(); a.reverse(); let b = a == a; }",
     ] {
-        let before = processor_time();
+        let before = thread_cpu_time();
         let failure = failure(script);
         assert_eq!(failure.reason, FailureReason::Time, "{script}: {failure}");
-        let used = processor_time() - before;
+        let used = thread_cpu_time() - before;
         assert!(used < Duration::from_secs(5), "{script} used {used:?}");
     }
 }
 
-/// The variables of calling functions count as well.
+/// The callers' variables count toward the limit too.
 #[test]
-fn what_callers_hold_counts() {
+fn caller_variables_count_toward_memory_limit() {
     let script = r#"
         fn f(n) { let m = []; for i in 0..16 { m.push(blob(60000, i)); } let s = f(n + 1); m.len() + s }
         rule("r", "a", |msg| { f(0); ok });"#;
@@ -299,14 +300,14 @@ fn what_callers_hold_counts() {
 }
 
 #[test]
-fn recursion_ends() {
+fn infinite_recursion_hits_depth_limit() {
     let rules = load("fn f(n) { f(n + 1) } rule(\"r\", \"#\", |msg| { f(0); ok });");
     let failure = call(&rules.rules()[0], &message("a", "")).result.expect_err("fails");
     assert_eq!(failure.reason, FailureReason::Depth, "{failure}");
 }
 
 #[test]
-fn variables_of_all_functions_count_together() {
+fn variable_limit_spans_call_stack() {
     let lets: String = (0..60).map(|n| format!("let v{n} = \"x\".pad(1000000, 'x');")).collect();
     let script = format!(
         "fn f(n) {{ {} f(n + 1) }} rule(\"r\", \"#\", |msg| {{ f(0); ok }});",
@@ -318,7 +319,7 @@ fn variables_of_all_functions_count_together() {
 }
 
 #[test]
-fn bytes_of_native_functions_count() {
+fn native_allocations_count_toward_memory_limit() {
     let big = message("a", &"x".repeat(1 << 19));
     let called = super::run_on("let n = 0; loop { n += msg.payload.len(); }", &big);
     let failure = called.result.expect_err("fails");
@@ -326,7 +327,7 @@ fn bytes_of_native_functions_count() {
 }
 
 #[test]
-fn the_clock_ends_a_call() {
+fn slow_host_function_loop_times_out() {
     let host = Host::new().register(|engine| {
         engine.register_fn("dawdle", || {
             let begun = Instant::now();
@@ -342,7 +343,7 @@ fn the_clock_ends_a_call() {
 }
 
 #[test]
-fn a_panic_of_the_program_fails_the_message_alone() {
+fn host_function_panic_fails_only_that_message() {
     let host = Host::new().register(|engine| {
         engine.register_fn("explode", |n: i64| if n > 1 { panic!("boom {n}") } else { n });
     });
@@ -357,7 +358,7 @@ fn a_panic_of_the_program_fails_the_message_alone() {
 }
 
 #[test]
-fn a_message_that_has_gone_through_too_many_rules_fails() {
+fn message_at_hop_limit_fails() {
     let mut tired = message("a", "x");
     let origin = std::sync::Arc::make_mut(&mut tired.content_mut().origin);
     origin.hops = 16;
@@ -366,7 +367,7 @@ fn a_message_that_has_gone_through_too_many_rules_fails() {
 }
 
 #[test]
-fn nothing_outlives_a_call() {
+fn top_level_variables_do_not_change_between_calls() {
     let script = r#"
         let count = 0;
         let bump = || { count += 1; count };
@@ -388,7 +389,7 @@ fn nothing_outlives_a_call() {
 }
 
 #[test]
-fn the_language_is_closed() {
+fn import_eval_and_sleep_are_disabled() {
     for script in ["import \"x\" as y;", "eval(\"1\");"] {
         let error = super::load_errors(script).0.remove(0);
         assert!(error.message.contains("cannot"), "{error}");
@@ -398,11 +399,11 @@ fn the_language_is_closed() {
     assert_eq!(run("print(msg.topic); debug(1); ok").trace.expect("is asked for").prints.len(), 2);
 }
 
-/// Found by an adversarial test: callbacks of Rhai's functions have a separate operation count, and some functions
-/// ignore the end of the call.
+/// Found by adversarial testing: callbacks from Rhai's functions have a separate operation count, and some functions
+/// ignore the call being aborted.
 #[test]
 #[ignore = "slow"]
-fn functions_that_call_others_end_in_time() {
+fn callback_heavy_functions_hit_limits() {
     let callbacks = "fn f3(x) { 1 } \
          fn f2(x) { let a = []; a.pad(300, 1); a.for_each(|i| f3(this)); 1 } \
          fn f1(x) { let a = []; a.pad(300, 1); a.map(Fn(\"f2\")); 1 }";
@@ -420,18 +421,18 @@ fn functions_that_call_others_end_in_time() {
         "let a = []; a.pad(60000, 1); a.index_of(a, -50000); ok",
     ] {
         let script = format!("{callbacks} rule(\"r\", \"#\", #{{ may_loop: true }}, |msg| {{ {body} }});");
-        let before = processor_time();
+        let before = thread_cpu_time();
         let called = call(&load(&script).rules()[0], &message("a", "x"));
         let failure = called.result.expect_err(body);
         assert!(failure.reason.is_limit(), "{body}: {failure}");
-        let used = processor_time() - before;
+        let used = thread_cpu_time() - before;
         assert!(used < Duration::from_secs(60), "{body} used {used:?}");
     }
 }
 
-/// Found by an adversarial test: one line produced 3.6 GB before the first measurement.
+/// Found by adversarial testing: one line allocated 3.6 GB before the first measurement.
 #[test]
-fn what_map_makes_counts_while_it_is_made() {
+fn map_results_count_toward_limit_incrementally() {
     for body in [
         "let a = []; a.pad(60000, 1); let r = a.map(|v| blob(60000, 1)); ok",
         "let a = []; a.pad(60000, 1); let r = a.map(|v| Fn(\"ok\").curry(blob(60000, 1))); ok",
@@ -443,7 +444,7 @@ fn what_map_makes_counts_while_it_is_made() {
 }
 
 #[test]
-fn arrays_are_searched_and_compared() {
+fn array_search_and_equality_work() {
     for (body, says) in [
         ("[1, 2.5, \"x\", [1, 2], #{ a: 1 }].map(|v| [1, 2.5, \"x\", [1, 2], #{ a: 1 }].index_of(v))", "[0,1,2,3,4]"),
         (
@@ -465,7 +466,7 @@ fn arrays_are_searched_and_compared() {
 }
 
 #[test]
-fn sorting_is_stable_and_says_what_went_wrong() {
+fn sort_is_stable_and_propagates_errors() {
     let called = run("let a = [[2, 1], [1, 2], [2, 3], [1, 4]]; a.sort(|x, y| x[0] - y[0]); publish(\"t\", a); ok");
     assert_eq!(super::text(&called.outputs[0].message), "[[1,2],[1,4],[2,1],[2,3]]");
     let failure = failure("let a = [2, 1]; a.sort(|x, y| { throw \"no\" }); ok");

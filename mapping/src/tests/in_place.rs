@@ -65,7 +65,7 @@ fn unused_string_result_is_error() {
         let errors = load_errors(&format!("rule(\"r\", \"a\", |msg| {{ {body} }});")).to_string();
         assert!(errors.contains("unused result of"), "{body}: {errors}");
     }
-    // Arrays have `truncate` too, so only the call shows what it is for.
+    // Arrays have `truncate` too, so the receiver's type is only known at call time.
     assert!(failure("let s = msg.text; s.truncate(2); ok").message.contains("`s = s.truncate(...)`"));
     assert!(load_errors("let s = \"abc\"; s.truncate(2);").to_string().contains("unused result of"));
     assert_eq!(evaluate("{ let a = [1, 2, 3]; a.truncate(2); a.remove(0); a }", ""), "[2]");
@@ -74,7 +74,7 @@ fn unused_string_result_is_error() {
 
 /// Fails when a new version of Rhai adds a function that modifies a string and returns nothing.
 #[test]
-fn no_string_function_returns_nothing() {
+fn all_in_place_string_functions_are_replaced() {
     let signatures = |engine: &rhai::Engine| {
         engine.collect_fn_metadata(None, |info| Some(info.metadata.clone()), true).into_iter().filter(|function| {
             rhai::is_valid_identifier(&function.name)
@@ -91,7 +91,7 @@ fn no_string_function_returns_nothing() {
     }
 }
 
-/// Rhai writes a property back after a method call on it, which must not encode the payload again.
+/// Rhai writes a property back after a method call on it. That must not re-encode the payload.
 #[test]
 fn reading_through_methods_keeps_payload_bytes() {
     let payload = r#"{ "z": [2.50, 1e2], "name": " x ", "a": {} }"#;

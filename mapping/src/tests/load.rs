@@ -1,14 +1,14 @@
-//! Tests of loading: the errors for invalid files, and valid files without errors.
+//! Tests that invalid files produce the right errors and that valid files load cleanly.
 
 use super::{load, load_errors};
-use crate::{Begin, Delivery, Host, KeyBy, OnError, Ruleset, Source, Stage};
+use crate::{Delivery, Host, KeyBy, OnError, QueueStart, Ruleset, Source, Stage};
 
 fn first(script: &str) -> String {
     load_errors(script).0.remove(0).to_string()
 }
 
 #[test]
-fn an_error_shows_its_place() {
+fn load_error_shows_source_location() {
     let script = "rule(\"a\", \"t\", |msg| {\n    enqueu(\"q\", msg);\n    ok\n});\n";
     assert_eq!(
         first(script),
@@ -18,7 +18,7 @@ fn an_error_shows_its_place() {
 }
 
 #[test]
-fn unknown_names_are_found() {
+fn unknown_names_are_reported_at_load() {
     for (body, part) in [
         ("enqueue(1, 2, 3, 4);", "expected 2 or 3"),
         ("msg.set_lvl(1, \"x\");", "did you mean \"set_level\"?"),
@@ -38,7 +38,7 @@ fn unknown_names_are_found() {
 }
 
 #[test]
-fn a_broad_script_has_no_false_errors() {
+fn valid_script_has_no_false_positives() {
     load(
         r#"
         const FACTOR = 1.8;
@@ -72,7 +72,7 @@ fn a_broad_script_has_no_false_errors() {
 }
 
 #[test]
-fn options_are_read() {
+fn rule_options_are_parsed() {
     let rules = load(
         r#"
         rule("a", "t/#", #{ mode: "at_least_once", on_error: "retry", retries: 5, retry_delay: "2s", key: "machine",
@@ -87,7 +87,7 @@ fn options_are_read() {
     assert_eq!((options.mode, options.on_error, options.retries), (Delivery::AtLeastOnce, OnError::Retry, 5));
     assert_eq!((&options.key, options.may_loop), (&KeyBy::Header("machine".into()), true));
     let options = rules.rules()[1].options();
-    assert_eq!((options.from, options.mode), (Begin::Now, Delivery::AtMostOnce));
+    assert_eq!((options.from, options.mode), (QueueStart::Now, Delivery::AtMostOnce));
     let sources: Vec<&Source> = rules.rules().iter().map(|rule| rule.source()).collect();
     assert_eq!(sources[1], &Source::Queue("jobs".into()));
     assert_eq!(sources[2], sources[1]);
@@ -97,7 +97,7 @@ fn options_are_read() {
 }
 
 #[test]
-fn what_a_rule_says_wrongly_is_named() {
+fn invalid_rule_declarations_are_reported() {
     for (rule, part) in [
         ("rule(\"a b\", \"t\", |msg| ok);", "\"a b\""),
         ("rule(\"\", \"t\", |msg| ok);", "1 to 64"),
@@ -128,7 +128,7 @@ fn what_a_rule_says_wrongly_is_named() {
 }
 
 #[test]
-fn files_are_loaded_together() {
+fn multiple_files_load_as_one_ruleset() {
     let one = "rule(\"a\", \"x/#\", #{ stage: \"ingress\" }, |msg| ok);\nrule(\"b\", \"y\", |msg| ok);";
     let two = "rule(\"c\", \"x/+\", #{ stage: \"ingress\" }, |msg| ok);";
     let rules = Ruleset::load(&Host::new(), &[("2.rhai", two), ("1.rhai", one)]).expect("is valid");
@@ -146,7 +146,7 @@ fn files_are_loaded_together() {
 }
 
 #[test]
-fn loops_are_found() {
+fn message_loops_are_detected() {
     let ring = |options: &str| {
         format!(
             r#"fn forward(m) {{ enqueue("b", m) }}
@@ -165,7 +165,7 @@ fn loops_are_found() {
 
 /// Rules without state are called concurrently on several threads.
 #[test]
-fn it_is_known_which_rules_remember() {
+fn uses_state_detects_state_access() {
     for (script, uses) in [
         ("rule(\"r\", \"a\", |msg| ok);", false),
         ("rule(\"r\", \"a\", |msg| { state.set(\"n\", 1); ok });", true),

@@ -1,9 +1,9 @@
-//! Tests of the message in scripts.
+//! Tests for the message API in scripts.
 
 use super::{failure, message, run, run_on, text};
 use crate::Verdict;
 
-/// Returns the payload of the message after the script.
+/// Returns the message's payload after running the script.
 fn text_of(body: &str) -> String {
     let called = run(body);
     assert_eq!(called.result, Ok(Verdict::Ok), "{body}");
@@ -11,7 +11,7 @@ fn text_of(body: &str) -> String {
 }
 
 #[test]
-fn what_is_known_can_be_read() {
+fn message_properties_are_readable() {
     for (expression, value) in [
         ("msg.topic", "sensors/7/temp"),
         ("msg.level(0)", "sensors"),
@@ -40,14 +40,14 @@ fn what_is_known_can_be_read() {
 }
 
 #[test]
-fn what_is_no_json_need_not_be_an_error() {
+fn json_or_returns_default_for_invalid_json() {
     assert_eq!(text_of("msg.text = msg.json_or(()).unit; ok"), "C");
     assert_eq!(text_of("msg.text = \"{\"; msg.text = `${msg.json_or(5)}`; ok"), "5");
     assert_eq!(text_of("msg.payload = blob(); msg.text = `${msg.json_or(())}`; ok"), "");
 }
 
 #[test]
-fn what_is_set_stays_set() {
+fn message_setters_persist_values() {
     let called = run(r#"msg.topic = "a/b/c"; msg.set_level(1, "x"); msg.set_level(-1, "y"); msg.levels[0] = "z";
            msg.json = #{ a: 1 }; msg.json.b = "two"; msg.qos = 2; msg.retain = true; msg.priority = 7;
            msg.key = "k"; msg.id = 5; msg.ttl = "5s"; msg.content_type = "application/json";
@@ -70,7 +70,7 @@ fn what_is_set_stays_set() {
 }
 
 #[test]
-fn what_cannot_be_is_named() {
+fn invalid_message_operations_report_cause() {
     for (body, part) in [
         ("msg.topic = \"a/+\"; ok", "\"a/+\""),
         ("msg.topic = \"\"; ok", "empty"),
@@ -93,7 +93,7 @@ fn what_cannot_be_is_named() {
 }
 
 #[test]
-fn messages_are_values() {
+fn messages_have_value_semantics() {
     let called = run("let m = msg; m.topic = \"x\"; publish(m); ok");
     assert_eq!(called.message.content().topic, "sensors/7/temp");
     assert_eq!(called.outputs[0].message.content().topic, "x");
@@ -103,7 +103,7 @@ fn messages_are_values() {
 }
 
 #[test]
-fn the_message_goes_on_as_the_rule_leaves_it() {
+fn modified_message_is_returned_from_call() {
     for body in [
         "msg.topic = \"x\"; ok",
         "msg.topic = \"x\";",
@@ -121,7 +121,7 @@ fn the_message_goes_on_as_the_rule_leaves_it() {
 }
 
 #[test]
-fn headers_survive_untouched_properties() {
+fn untouched_properties_survive_republish() {
     let with = run("msg.set_header(\"a\", \"1\"); msg.is_text = true; ok").message;
     let called = run_on("msg.topic = \"x\"; publish(msg); ok", &with);
     assert_eq!(called.outputs[0].message.content().properties, with.content().properties);

@@ -1,4 +1,4 @@
-//! Tests of silence rules. Time is an argument, so the tests do not wait.
+//! Tests for silence rules. Time is passed as an argument, so the tests never sleep.
 
 use super::{load, load_errors, message, text};
 use crate::{
@@ -12,40 +12,52 @@ fn at(minute: u64) -> CallOptions {
     CallOptions { now_unix_ms: 7, running_ms: minute * MINUTE, is_traced: false }
 }
 
-/// Returns the outputs of the calls for topics that are silent after this number of minutes.
-fn told(rule: &Rule, state: &mut RuleState, minute: u64) -> Vec<String> {
+/// Calls the rule for the topics that are silent at `minute`, and returns the outputs.
+fn report_silent_topics(rule: &Rule, state: &mut RuleState, minute: u64) -> Vec<String> {
     let silent: Vec<Msg> = rule.silent(state, minute * MINUTE, 100);
     let called: Vec<CallResult> = silent.iter().map(|last| rule.call(last, state, at(minute))).collect();
     let outputs = called.iter().flat_map(|called| &called.outputs);
     outputs.map(|output| format!("{} {}", output.message.content().topic, text(&output.message))).collect()
 }
 
-fn hear(rule: &Rule, state: &mut RuleState, minute: u64, topic: &str, payload: &str) -> CallResult {
+fn receive_message(rule: &Rule, state: &mut RuleState, minute: u64, topic: &str, payload: &str) -> CallResult {
     let called = rule.call(&message(topic, payload), state, at(minute));
     assert_eq!(called.result, Ok(Verdict::Ok));
     called
 }
 
 #[test]
-fn a_topic_that_sends_nothing_is_told_once_with_its_last_message() {
+fn silent_topic_is_reported_once_with_last_message() {
     let rules =
         load(r#"silence("fridge", "t/+", "10m", |msg| { publish("silent/" + msg.level(1), msg.payload); ok });"#);
     let rule = &rules.rules()[0];
     let mut state = RuleState::new(100, 10_000);
-    assert_eq!((rule.next_silence_ms(&state, 0), told(rule, &mut state, 99).len()), (None, 0), "nobody was heard yet");
-    assert_eq!(hear(rule, &mut state, 100, "t/a", "1").outputs.len(), 0, "a message is no reason to call it");
-    hear(rule, &mut state, 105, "t/a", "2");
-    hear(rule, &mut state, 106, "t/b", "3");
+    assert_eq!(
+        (rule.next_silence_ms(&state, 0), report_silent_topics(rule, &mut state, 99).len()),
+        (None, 0),
+        "nobody was heard yet"
+    );
+    assert_eq!(
+        receive_message(rule, &mut state, 100, "t/a", "1").outputs.len(),
+        0,
+        "a message is no reason to call it"
+    );
+    receive_message(rule, &mut state, 105, "t/a", "2");
+    receive_message(rule, &mut state, 106, "t/b", "3");
     assert_eq!(rule.next_silence_ms(&state, 0), Some(115 * MINUTE));
-    assert_eq!(told(rule, &mut state, 114), Vec::<String>::new());
-    assert_eq!(told(rule, &mut state, 116), ["silent/a 2", "silent/b 3"], "longest silent first");
-    assert_eq!((told(rule, &mut state, 500).len(), state.len()), (0, 0), "once, and nothing is kept of it");
-    hear(rule, &mut state, 501, "t/a", "4");
-    assert_eq!(told(rule, &mut state, 511), ["silent/a 4"], "it has spoken, and is silent again");
+    assert_eq!(report_silent_topics(rule, &mut state, 114), Vec::<String>::new());
+    assert_eq!(report_silent_topics(rule, &mut state, 116), ["silent/a 2", "silent/b 3"], "longest silent first");
+    assert_eq!(
+        (report_silent_topics(rule, &mut state, 500).len(), state.len()),
+        (0, 0),
+        "once, and nothing is kept of it"
+    );
+    receive_message(rule, &mut state, 501, "t/a", "4");
+    assert_eq!(report_silent_topics(rule, &mut state, 511), ["silent/a 4"], "it has spoken, and is silent again");
 }
 
 #[test]
-fn returns_are_told_where_they_are_asked_for() {
+fn returns_option_reports_topic_coming_back() {
     let rules = load(
         r#"silence("presence", "t/+", "10m", #{ returns: true }, |msg| {
             publish("presence/" + msg.level(1), if msg.silent { "offline" } else { "online" });
@@ -54,60 +66,59 @@ fn returns_are_told_where_they_are_asked_for() {
     );
     let rule = &rules.rules()[0];
     let mut state = RuleState::new(100, 10_000);
-    assert_eq!(text(&hear(rule, &mut state, 1, "t/a", "").outputs[0].message), "online");
-    assert_eq!(hear(rule, &mut state, 2, "t/a", "").outputs.len(), 0);
-    assert_eq!(told(rule, &mut state, 12), ["presence/a offline"]);
-    assert_eq!(text(&hear(rule, &mut state, 30, "t/a", "").outputs[0].message), "online");
+    assert_eq!(text(&receive_message(rule, &mut state, 1, "t/a", "").outputs[0].message), "online");
+    assert_eq!(receive_message(rule, &mut state, 2, "t/a", "").outputs.len(), 0);
+    assert_eq!(report_silent_topics(rule, &mut state, 12), ["presence/a offline"]);
+    assert_eq!(text(&receive_message(rule, &mut state, 30, "t/a", "").outputs[0].message), "online");
 }
 
 /// If an alarm could not be sent, the topic stays due.
 #[test]
-fn a_call_that_fails_leaves_the_topic_due() {
+fn failed_call_leaves_topic_due() {
     let rules =
         load(r#"silence("s", "t/+", "10m", |msg| { state.incr("calls"); publish("x", msg.json.celsius + 1); ok });"#);
     let rule = &rules.rules()[0];
     let mut state = RuleState::new(100, 10_000);
-    hear(rule, &mut state, 0, "t/a", "no json");
+    receive_message(rule, &mut state, 0, "t/a", "no json");
     for minute in [10, 11] {
         let silent = rule.silent(&state, minute * MINUTE, 100);
         let called = rule.call(&silent[0], &mut state, at(minute));
         assert_eq!(called.result.expect_err("no JSON").reason, FailureReason::Error);
         assert!(called.changes.is_empty());
     }
-    hear(rule, &mut state, 12, "t/a", r#"{"celsius":4}"#);
-    assert_eq!(told(rule, &mut state, 22), ["x 5"]);
+    receive_message(rule, &mut state, 12, "t/a", r#"{"celsius":4}"#);
+    assert_eq!(report_silent_topics(rule, &mut state, 22), ["x 5"]);
 }
 
 #[test]
-fn topics_beyond_the_bound_are_counted_and_the_others_are_noticed() {
+fn excess_topics_fail_without_affecting_tracked_ones() {
     let rules = load(r#"silence("s", "t/+", "10m", #{ returns: true }, |msg| { publish("x", msg.topic); ok });"#);
     let rule = &rules.rules()[0];
     let mut state = RuleState::new(2, 10_000);
-    hear(rule, &mut state, 0, "t/a", "");
-    hear(rule, &mut state, 0, "t/b", "");
+    receive_message(rule, &mut state, 0, "t/a", "");
+    receive_message(rule, &mut state, 0, "t/b", "");
     let beyond = rule.call(&message("t/c", ""), &mut state, at(0));
     let failure = beyond.result.expect_err("two are there");
     assert_eq!((failure.reason, beyond.outputs.len(), beyond.changes.len()), (FailureReason::State, 0, 0));
     assert!(failure.message.contains("\"t/c\"") && failure.message.contains("2 keys"), "{failure}");
     assert_eq!(rule.options().on_error, crate::OnError::Pass, "the message itself is no dead letter");
-    assert_eq!(told(rule, &mut state, 10), ["x t/a", "x t/b"]);
+    assert_eq!(report_silent_topics(rule, &mut state, 10), ["x t/a", "x t/b"]);
 }
 
-/// The state contains the running time of the rule. It does not depend on the wall clock, which may be
-/// wrong after a start.
+/// The rule's running time is stored in its state and is independent of the wall clock, which may be wrong after boot.
 #[test]
-fn a_restart_goes_on_where_the_rule_was() {
+fn silence_timer_resumes_after_restart() {
     let rules = load(r#"silence("s", "t/+", "10m", |msg| { publish("x", msg.topic); ok });"#);
     let rule = &rules.rules()[0];
     let mut before = RuleState::new(100, 10_000);
-    hear(rule, &mut before, 100, "t/a", "1");
+    receive_message(rule, &mut before, 100, "t/a", "1");
     assert_eq!(before.running_ms(), 100 * MINUTE);
-    assert_eq!(before.note_running(106 * MINUTE).len(), 1);
+    assert_eq!(before.record_running_time(106 * MINUTE).len(), 1);
     let mut after = RuleState::new(100, 10_000);
     assert!(before.entries().all(|(key, value)| after.restore(key, value)));
     assert_eq!(after.running_ms(), 106 * MINUTE);
-    assert_eq!(told(rule, &mut after, 109), Vec::<String>::new());
-    assert_eq!(told(rule, &mut after, 110), ["x t/a"]);
+    assert_eq!(report_silent_topics(rule, &mut after, 109), Vec::<String>::new());
+    assert_eq!(report_silent_topics(rule, &mut after, 110), ["x t/a"]);
 }
 
 fn message_on(node: Option<u64>, minute: u64, topic: &str) -> Msg {
@@ -117,7 +128,7 @@ fn message_on(node: Option<u64>, minute: u64, topic: &str) -> Msg {
     message
 }
 
-fn hear_on(rule: &Rule, state: &mut RuleState, minute: u64, topic: &str, node: Option<u64>) {
+fn receive_on_node(rule: &Rule, state: &mut RuleState, minute: u64, topic: &str, node: Option<u64>) {
     assert_eq!(rule.call(&message_on(node, minute, topic), state, at(minute)).result, Ok(Verdict::Ok));
 }
 
@@ -130,9 +141,9 @@ fn track(state: &mut RuleState, minute: u64, unreachable: &[u64], is_merging: bo
 fn unplugged_node_reports_nothing() {
     let rules = load(r#"silence("s", "t/+", "10m", |msg| { publish("x", msg.topic); ok });"#);
     let (rule, state) = (&rules.rules()[0], &mut RuleState::new(100, 10_000));
-    hear_on(rule, state, 0, "t/a", Some(1));
+    receive_on_node(rule, state, 0, "t/a", Some(1));
     track(state, 1, &[2], false);
-    assert_eq!(told(rule, state, 60), Vec::<String>::new());
+    assert_eq!(report_silent_topics(rule, state, 60), Vec::<String>::new());
     assert!(has_paused_topics(state));
 }
 
@@ -140,16 +151,16 @@ fn unplugged_node_reports_nothing() {
 fn device_that_moved_during_partition_returns_after_merge() {
     let rules = load(r#"silence("s", "t/+", "10m", #{ returns: true }, |msg| { publish("x", msg.silent); ok });"#);
     let (rule, state) = (&rules.rules()[0], &mut RuleState::new(100, 10_000));
-    hear_on(rule, state, 0, "t/a", Some(1));
+    receive_on_node(rule, state, 0, "t/a", Some(1));
     let other_side = &mut state.clone();
     track(state, 1, &[2], false);
-    hear_on(rule, state, 2, "t/a", Some(1));
-    assert_eq!(told(rule, state, 12), ["x true"]);
+    receive_on_node(rule, state, 2, "t/a", Some(1));
+    assert_eq!(report_silent_topics(rule, state, 12), ["x true"]);
 
-    hear_on(rule, other_side, 13, "t/a", Some(2));
+    receive_on_node(rule, other_side, 13, "t/a", Some(2));
     assert!(other_side.entries().all(|(key, value)| state.restore(key, value)));
     track(state, 14, &[], false);
-    assert_eq!(told(rule, state, 22), Vec::<String>::new());
+    assert_eq!(report_silent_topics(rule, state, 22), Vec::<String>::new());
     let outputs =
         [22, 23].map(|minute| rule.call(&message_on(Some(2), minute, "t/a"), state, at(minute)).outputs.len());
     assert_eq!(outputs, [1, 0]);
@@ -162,8 +173,8 @@ fn merge_corrects_timers_from_side_with_lagging_running_time() {
     track(state, 5, &[2], false);
     assert_eq!(rule.call(&message_on(Some(2), 6, "t/a"), state, at(1)).result, Ok(Verdict::Ok));
     track(state, 7, &[], false);
-    assert_eq!(told(rule, state, 15), Vec::<String>::new());
-    assert_eq!(told(rule, state, 16), ["x t/a"]);
+    assert_eq!(report_silent_topics(rule, state, 15), Vec::<String>::new());
+    assert_eq!(report_silent_topics(rule, state, 16), ["x t/a"]);
 }
 
 #[test]
@@ -172,23 +183,27 @@ fn outage_pauses_timers_of_unreachable_node_only() {
     let rule = &rules.rules()[0];
     let mut state = RuleState::new(100, 10_000);
     for (topic, node) in [("t/here", Some(1)), ("t/there", Some(2)), ("t/moved", Some(2)), ("t/unknown", None)] {
-        hear_on(rule, &mut state, 0, topic, node);
+        receive_on_node(rule, &mut state, 0, topic, node);
     }
     track(&mut state, 4, &[2], false);
-    hear_on(rule, &mut state, 5, "t/moved", Some(1));
-    hear_on(rule, &mut state, 6, "t/recent", None);
-    assert_eq!(told(rule, &mut state, 60), ["x t/here", "x t/moved", "x t/recent"]);
+    receive_on_node(rule, &mut state, 5, "t/moved", Some(1));
+    receive_on_node(rule, &mut state, 6, "t/recent", None);
+    assert_eq!(report_silent_topics(rule, &mut state, 60), ["x t/here", "x t/moved", "x t/recent"]);
 
     track(&mut state, 63, &[], true);
     assert!(has_paused_topics(&state));
     track(&mut state, 64, &[], false);
     assert!(!has_paused_topics(&state));
-    assert_eq!(told(rule, &mut state, 70), Vec::<String>::new(), "six minutes were left, plus 30 s of grace");
-    assert_eq!(told(rule, &mut state, 71), ["x t/there", "x t/unknown"]);
+    assert_eq!(
+        report_silent_topics(rule, &mut state, 70),
+        Vec::<String>::new(),
+        "six minutes were left, plus 30 s of grace"
+    );
+    assert_eq!(report_silent_topics(rule, &mut state, 71), ["x t/there", "x t/unknown"]);
 }
 
 #[test]
-fn what_cannot_be_a_silence_is_said_when_the_file_is_loaded() {
+fn invalid_silence_rule_is_rejected_at_load() {
     for (script, words) in [
         (r#"silence("s", "t", "soon", |msg| { ok });"#, "invalid duration \"soon\""),
         (r#"silence("s", "t", 0, |msg| { ok });"#, "must be greater than zero"),

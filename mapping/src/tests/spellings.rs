@@ -1,4 +1,4 @@
-//! Test that every function and operator gives the same result for each spelling of a number.
+//! Tests that every function and operator gives the same result however a number is written.
 
 use std::{any::TypeId, collections::BTreeSet};
 
@@ -9,7 +9,7 @@ use crate::{testing::Bench, values::to_cbor};
 
 const OPERATORS: &str = "+ - * / % ** == != < <= > >= & | ^ << >>";
 
-/// Other places of a number in the language. `A` and `B` stand for two numbers.
+/// Other language constructs that take numbers. `A` and `B` are placeholders for two numbers.
 const CONSTRUCTS: [&str; 14] = [
     "let x = A; -x",
     "let x = A; x += B; x",
@@ -27,12 +27,11 @@ const CONSTRUCTS: [&str; 14] = [
     "state.remove(\"k\"); state.changed(\"k\", A); state.changed(\"k\", B)",
 ];
 
-/// Functions that ask for the type of a value or write its bytes, write to the console, wait, or have no result to
-/// compare.
+/// Functions that inspect a value's type or write its bytes, print, sleep, or have no result to compare.
 const EXEMPT: [&str; 11] =
     ["type_of", "print", "debug", "sleep", "random", "exit", "tag", "set_tag", "range", "write_be", "write_le"];
 
-/// Returns expressions for a number of tenths, as devices and authors of scripts write it.
+/// Returns expressions for `tenths` / 10, in the various ways that devices and script authors write it.
 fn spellings(tenths: i32) -> Vec<String> {
     let value = FLOAT::from(tenths) / 10.0;
     let printed = [format!("{value}"), format!("{value:.3}"), format!("{value:.16e}"), format!("{tenths}E-1")];
@@ -58,17 +57,17 @@ fn argument(parameter: TypeId, index: usize) -> Option<&'static str> {
     known.into_iter().find_map(|(id, text)| (id == parameter).then_some(text))
 }
 
-/// Returns a script for each function that takes a number, for each operator and for each construct.
+/// Returns a script for each function that takes a number, each operator and each construct.
 fn scripts(bench: &Bench) -> BTreeSet<String> {
     let call = |info: rhai::FuncInfo<'_>| {
         let name = info.metadata.name.as_str();
         let is_function = name.starts_with(char::is_alphabetic) && !name.contains('$') && !EXEMPT.contains(&name);
         let types = info.metadata.param_types.iter().enumerate();
-        let arguments = types.map(|(index, one)| argument(*one, index)).collect::<Option<Vec<_>>>()?;
+        let arguments = types.map(|(index, type_id)| argument(*type_id, index)).collect::<Option<Vec<_>>>()?;
         let (first, rest) = arguments.split_first()?;
-        let has_number = arguments.iter().any(|one| ["A", "B"].contains(one));
-        let rest = String::from_iter(rest.iter().map(|one| format!(", {one}")));
-        // The function may change its first argument.
+        let has_number = arguments.iter().any(|arg| ["A", "B"].contains(arg));
+        let rest = String::from_iter(rest.iter().map(|arg| format!(", {arg}")));
+        // The function may modify its first argument.
         (is_function && has_number).then(|| format!("let x = {first}; let y = {name}(x{rest}); [x, y]"))
     };
     let mut all = BTreeSet::from_iter(bench.engine.collect_fn_metadata(None, call, true));
@@ -77,14 +76,14 @@ fn scripts(bench: &Bench) -> BTreeSet<String> {
     all
 }
 
-/// Returns the value of a script as text; `None` if the script fails.
+/// Returns a script's result as a string, or `None` if it fails.
 fn outcome(bench: &Bench, script: &str, numbers: [&str; 2]) -> Option<String> {
     let script =
         format!("let a = {}; let b = {}; {}", numbers[0], numbers[1], script.replace('A', "a").replace('B', "b"));
     match bench.eval(&script) {
         Ok(value) => Some(to_cbor(&value).map_or_else(|_| value.to_string(), |cbor| format!("{cbor:x?}"))),
         Err(error) => {
-            // Some functions take a text as the name of a callback.
+            // Some functions interpret a string as the name of a callback.
             let is_missing = error.to_lowercase().contains("function not found") && !error.contains("some text");
             assert!(!is_missing, "{script}: {error}");
             None
@@ -100,7 +99,7 @@ proptest! {
     #![proptest_config(Config { cases: 12, max_shrink_iters: 0, ..Config::default() })]
 
     #[test]
-    fn a_number_behaves_by_its_value(one in tenths(), other in tenths(), shift in 0..6_usize) {
+    fn number_behavior_is_independent_of_notation(one in tenths(), other in tenths(), shift in 0..6_usize) {
         let bench = Bench::new();
         let scripts = scripts(&bench);
         prop_assert!(scripts.len() > 150, "{}", scripts.len());
@@ -108,10 +107,10 @@ proptest! {
         let mut differences = Vec::new();
         for script in &scripts {
             let expected = outcome(&bench, script, [&ones[0], &others[0]]);
-            for (one, other) in ones.iter().zip(others.iter().cycle().skip(shift)) {
-                let found = outcome(&bench, script, [one, other]);
+            for (spelling, other) in ones.iter().zip(others.iter().cycle().skip(shift)) {
+                let found = outcome(&bench, script, [spelling, other]);
                 if found != expected {
-                    differences.push(format!("{script} with {one} and {other}: {found:?}, not {expected:?}"));
+                    differences.push(format!("{script} with {spelling} and {other}: {found:?}, not {expected:?}"));
                 }
             }
         }

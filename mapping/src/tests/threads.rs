@@ -1,10 +1,10 @@
-//! Tests of concurrent calls of one rule.
+//! Tests for concurrent calls to one rule.
 
 use super::{call, load, message};
 use crate::Verdict;
 
 #[test]
-fn threads_call_a_rule_at_a_time() {
+fn rule_can_be_called_concurrently() {
     let rules = load("rule(\"r\", \"#\", |msg| { msg.topic = `${msg.topic}/${msg.text}`; ok });");
     let rule = &rules.rules()[0];
     std::thread::scope(|scope| {

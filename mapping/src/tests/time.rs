@@ -1,4 +1,4 @@
-//! Tests of the functions that depend on time, with publishers whose clocks differ from the rule's.
+//! Tests for time-dependent functions, with publishers whose clocks differ from the rule's.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -94,7 +94,8 @@ fn rate_limits_and_rates_recover_after_clock_is_set_back() {
     assert_eq!(rule.call("5", 1_000, 1_000)[0].to_string(), "[false,true,3]");
 }
 
-/// Regression: the readings that had waited for a failover were processed milliseconds apart, which inflated the rate.
+/// Regression: readings that had queued up during a failover were processed milliseconds apart, which inflated the
+/// rate.
 #[test]
 fn rate_of_is_unaffected_by_backlog() {
     let mut rule = Running::new(r#"publish("out", [state.rate_of("k", msg.json)]);"#);

@@ -1,20 +1,19 @@
 //! Conversion between script values and CBOR (RFC 8949).
 //!
 //! - Byte strings are blobs. `undefined` and `null` are `()`.
-//! - Tags 2 and 3 (large integers) and 4 (decimal fractions) are numbers. Other tags are dropped, and only their
-//!   content is kept: a time with tag 1 is written back as a plain number.
-//! - Map keys are texts. Integer keys are converted to text (`1` is `"1"`), and other keys are an error.
-//!   So is a duplicate key (RFC 8949, 5.6).
-//! - Floats of 16, 32 and 64 bits are read. Floats are written with 32 bits if this preserves the value,
-//!   otherwise with 64 bits.
-//! - Maps are written in the order of their keys, so equal values have equal bytes.
+//! - Tags 2 and 3 (bignums) and 4 (decimal fractions) are numbers. Other tags are dropped and only their content is
+//!   kept, so a time with tag 1 is written back as a plain number.
+//! - Map keys are strings. Integer keys are converted to strings (`1` becomes `"1"`). Any other key is an error, as is
+//!   a duplicate key (RFC 8949, 5.6).
+//! - 16-, 32- and 64-bit floats can be read. Floats are written as 32-bit if that is lossless, and otherwise as 64-bit.
+//! - Maps are written in key order, so equal values produce identical bytes.
 
 use minicbor::{
     Decoder, Encoder,
     data::{Int, Tag, Type},
     decode,
 };
-use primer_payload::{DEPTH_MAX, NUMBER_BYTES_MAX, Room};
+use primer_payload::{DEPTH_MAX, NUMBER_BYTES_MAX, ParseBudget};
 use rhai::{Array, Dynamic, FLOAT, Identifier, Map};
 
 use super::{Number, ValueError};
@@ -26,24 +25,24 @@ const TAG_DECIMAL: u64 = 4;
 /// Maximum size of an integer in bytes, enough for [`NUMBER_BYTES_MAX`] digits.
 const INTEGER_BYTES_MAX: usize = NUMBER_BYTES_MAX * 5 / 12;
 
-/// Reads a single CBOR value. Bytes after the value are an error.
+/// Decodes a single CBOR value. Trailing bytes are an error.
 pub(crate) fn from_cbor(bytes: &[u8]) -> Result<Dynamic, ValueError> {
     let mut source = Decoder::new(bytes);
-    let value = read(&mut source, &mut Room::new(crate::meter::memory_bytes()), DEPTH_MAX)?;
+    let value = read(&mut source, &mut ParseBudget::new(crate::meter::memory_bytes()), DEPTH_MAX)?;
     if source.position() < bytes.len() {
         return Err(wrong(&source, "trailing data"));
     }
     Ok(value)
 }
 
-/// Writes a value as CBOR.
+/// Encodes a value as CBOR.
 pub(crate) fn to_cbor(value: &Dynamic) -> Result<Vec<u8>, ValueError> {
     let mut out = Encoder::new(Vec::with_capacity(64));
     write(&mut out, value, DEPTH_MAX)?;
     Ok(out.into_writer())
 }
 
-fn read(source: &mut Decoder<'_>, room: &mut Room, depth_left: usize) -> Result<Dynamic, ValueError> {
+fn read(source: &mut Decoder<'_>, room: &mut ParseBudget, depth_left: usize) -> Result<Dynamic, ValueError> {
     let start = source.position();
     let unreadable = |error: decode::Error| unreadable(&error, start);
     Ok(match source.datatype().map_err(unreadable)? {
@@ -76,7 +75,7 @@ fn read_bytes(source: &mut Decoder<'_>) -> Result<Vec<u8>, ValueError> {
     Ok(bytes)
 }
 
-fn read_array(source: &mut Decoder<'_>, room: &mut Room, depth_left: usize) -> Result<Dynamic, ValueError> {
+fn read_array(source: &mut Decoder<'_>, room: &mut ParseBudget, depth_left: usize) -> Result<Dynamic, ValueError> {
     let start = source.position();
     let len = source.array().map_err(|error| unreadable(&error, start))?;
     let mut array = Array::new();
@@ -88,7 +87,7 @@ fn read_array(source: &mut Decoder<'_>, room: &mut Room, depth_left: usize) -> R
     Ok(array.into())
 }
 
-fn read_map(source: &mut Decoder<'_>, room: &mut Room, depth_left: usize) -> Result<Dynamic, ValueError> {
+fn read_map(source: &mut Decoder<'_>, room: &mut ParseBudget, depth_left: usize) -> Result<Dynamic, ValueError> {
     let start = source.position();
     let mut left = source.map().map_err(|error| unreadable(&error, start))?;
     let mut map = Map::new();
@@ -111,7 +110,7 @@ fn read_map(source: &mut Decoder<'_>, room: &mut Room, depth_left: usize) -> Res
     Ok(map.into())
 }
 
-/// Returns true if another element follows. Consumes the end marker of arrays and maps of indefinite length.
+/// Returns true if another element follows. Consumes the end marker of an indefinite-length array or map.
 fn more(source: &mut Decoder<'_>, left: &mut Option<u64>) -> Result<bool, ValueError> {
     if let Some(left) = left {
         let any = *left > 0;
@@ -126,7 +125,7 @@ fn more(source: &mut Decoder<'_>, left: &mut Option<u64>) -> Result<bool, ValueE
     Ok(false)
 }
 
-fn read_tagged(source: &mut Decoder<'_>, room: &mut Room, depth_left: usize) -> Result<Dynamic, ValueError> {
+fn read_tagged(source: &mut Decoder<'_>, room: &mut ParseBudget, depth_left: usize) -> Result<Dynamic, ValueError> {
     let start = source.position();
     let tag = source.tag().map_err(|error| unreadable(&error, start))?.as_u64();
     match tag {
@@ -136,7 +135,7 @@ fn read_tagged(source: &mut Decoder<'_>, room: &mut Room, depth_left: usize) -> 
                 return Err(wrong(source, &format!("integer longer than {INTEGER_BYTES_MAX} bytes")));
             }
             let negative = tag == TAG_INTEGER_NEGATIVE;
-            Ok(Number::read(&decimal_of(&bytes, negative)))
+            Ok(Number::read(&bignum_to_decimal(&bytes, negative)))
         }
         TAG_DECIMAL => {
             let parts = read(source, room, depth_left)?.into_array().unwrap_or_default();
@@ -156,7 +155,7 @@ fn read_tagged(source: &mut Decoder<'_>, room: &mut Room, depth_left: usize) -> 
     }
 }
 
-/// Returns `mantissa` times ten to the `exponent` as text, with a decimal point if the text is short.
+/// Formats `mantissa` times ten to the `exponent`, using a decimal point if the result is short.
 fn fraction(mantissa: &str, exponent: i64) -> String {
     let (sign, digits) = mantissa.strip_prefix('-').map_or(("", mantissa), |digits| ("-", digits));
     match usize::try_from(exponent.unsigned_abs()) {
@@ -169,13 +168,13 @@ fn fraction(mantissa: &str, exponent: i64) -> String {
     }
 }
 
-/// Returns the decimal text of a large integer. Negative integers are encoded as `-1 - value`.
-fn decimal_of(bytes: &[u8], negative: bool) -> String {
-    // Nine digits per element, lowest first.
+/// Formats a bignum in decimal. Negative integers are encoded as `-1 - value`.
+fn bignum_to_decimal(bytes: &[u8], negative: bool) -> String {
+    // Nine digits per element, least significant first.
     const BASE: u64 = 1_000_000_000;
     let mut parts = vec![u64::from(negative)];
     for (place, byte) in bytes.iter().enumerate() {
-        // The 1 of `-1 - value` is added with the last byte.
+        // The 1 in `-1 - value` is added along with the last byte.
         let added = u64::from(*byte) + u64::from(negative && place + 1 == bytes.len());
         let mut carry = added;
         if place == 0 {
@@ -198,8 +197,8 @@ fn decimal_of(bytes: &[u8], negative: bool) -> String {
     text
 }
 
-/// Converts the decimal digits of a large integer to bytes, highest first.
-fn bytes_of(digits: &str, less_one: bool) -> Vec<u8> {
+/// Converts a bignum's decimal digits to big-endian bytes.
+fn decimal_to_bignum(digits: &str, less_one: bool) -> Vec<u8> {
     let mut bytes: Vec<u8> = Vec::with_capacity(digits.len() / 2);
     for digit in digits.bytes().filter(u8::is_ascii_digit) {
         let mut carry = u16::from(digit - b'0');
@@ -271,7 +270,7 @@ fn write(out: &mut Out, value: &Dynamic, depth: usize) -> Result<(), ValueError>
     Err(ValueError::Type(value.type_name().to_owned()))
 }
 
-/// Writes a float, with 32 bits if this preserves the value.
+/// Writes a float, using 32 bits if that is lossless.
 pub(crate) fn write_float(out: &mut Out, float: FLOAT) -> Result<(), ValueError> {
     #[expect(clippy::cast_possible_truncation, reason = "whether anything was lost is what is asked")]
     let short = float as f32;
@@ -290,15 +289,15 @@ fn write_number(out: &mut Out, number: &Number) -> Result<(), ValueError> {
         return done(out.int(int));
     }
     done(out.tag(Tag::new(if negative { TAG_INTEGER_NEGATIVE } else { TAG_INTEGER })))?;
-    done(out.bytes(&bytes_of(&digits, negative)))
+    done(out.bytes(&decimal_to_bignum(&digits, negative)))
 }
 
-/// Converts the result of the encoder, which writes to memory only.
+/// Converts the result of an encoder that only writes to memory.
 fn done<T>(result: Result<&mut T, minicbor::encode::Error<std::convert::Infallible>>) -> Result<(), ValueError> {
     result.map(|_| ()).map_err(|error| ValueError::Type(error.to_string()))
 }
 
-/// Returns the depth that is left inside of an array, a map or a tag.
+/// Returns the remaining depth inside an array, map or tag.
 fn inner(source: &Decoder<'_>, depth_left: usize) -> Result<usize, ValueError> {
     let too_deep = || wrong(source, &format!("nesting deeper than {DEPTH_MAX} levels"));
     depth_left.checked_sub(1).ok_or_else(too_deep)

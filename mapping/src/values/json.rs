@@ -1,14 +1,14 @@
-//! Conversion between script values and JSON. Numbers are read as text and get the type that can hold them.
+//! Conversion between script values and JSON. Numbers are read as text and assigned a type that can hold them.
 
-use primer_payload::{DEPTH_MAX, Tree, read_json};
+use primer_payload::{DEPTH_MAX, JsonTree, read_json};
 use rhai::{Dynamic, Map};
 
 use super::{Number, ValueError, number_text};
 
-/// Value of a script that is being read.
+/// A script value being built by the JSON parser.
 struct Read(Dynamic);
 
-impl Tree for Read {
+impl JsonTree for Read {
     type Members = Map;
 
     fn null() -> Self {
@@ -44,17 +44,17 @@ impl Tree for Read {
     }
 }
 
-/// Reads a single JSON value, within the memory limit of the running call.
+/// Parses a single JSON value within the current call's memory limit.
 pub(crate) fn from_json(text: &[u8]) -> Result<Dynamic, ValueError> {
     from_json_within(text, crate::meter::memory_bytes())
 }
 
-/// Reads a single JSON value that takes at most about this many bytes.
+/// Parses a single JSON value, using at most roughly `memory_bytes` of memory.
 pub(crate) fn from_json_within(text: &[u8], memory_bytes: usize) -> Result<Dynamic, ValueError> {
     Ok(read_json::<Read>(text, memory_bytes)?.0)
 }
 
-/// Writes a value as JSON, without white space. A number that is not finite becomes `null`, as in JavaScript.
+/// Encodes a value as JSON without whitespace. Non-finite numbers become `null`, as in JavaScript.
 pub(crate) fn to_json(value: &Dynamic) -> Result<Vec<u8>, ValueError> {
     let mut out = Vec::with_capacity(128);
     write(&mut out, value, DEPTH_MAX)?;

@@ -1,13 +1,13 @@
-//! Conversion of script values from and to JSON and CBOR. Numbers keep their digits.
+//! Converts script values to and from JSON and CBOR. Numbers keep their full precision.
 //!
-//! Objects are Rhai maps, ordered by key: objects are written in this order, not in their original order. If a key
-//! occurs twice, the last value counts. `null` is `()`.
+//! Objects become Rhai maps, which are ordered by key, so they are written back in that order rather than the original
+//! one. If a key occurs twice, the last value wins. `null` is `()`.
 //!
-//! A number behaves by its value, and not by its spelling:
+//! A number's behavior depends on its value, not on how it is written:
 //!
-//! - The type of a number of JSON follows from its value. A whole number within `i64` is an `INT`, also if it is written
-//!   as `21.0`. A number that an `f64` holds is a `FLOAT`. Any other is a [`Number`], which keeps its digits.
-//! - The [`operators`] give the same result for each type, and the [`overloads`] let each function take each type.
+//! - A JSON number's type is determined by its value. A whole number within `i64` is an `INT`, even if it is written as
+//!   `21.0`. A number that fits in an `f64` is a `FLOAT`. Anything else is a [`Number`], which keeps its digits.
+//! - The [`operators`] give the same result for every type, and the [`overloads`] let every function accept every type.
 //! - A whole `FLOAT` is written without a fraction.
 
 mod cbor;
@@ -29,24 +29,23 @@ pub(crate) use self::{
     operators::compare,
 };
 
-/// Size from which a float does not tell neighbouring integers apart: 2^53.
+/// The magnitude beyond which a float can no longer distinguish adjacent integers: 2^53.
 const EXACT_MAX: FLOAT = 9_007_199_254_740_992.0;
 
-/// Error while reading or writing a value.
+/// An error decoding or encoding a value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ValueError {
-    /// The text is not JSON, or exceeds the limits.
+    /// The input is not valid JSON, or exceeds the limits.
     #[error(transparent)]
     Json(#[from] JsonError),
-    /// The bytes are not CBOR, or exceed the limits.
+    /// The input is not valid CBOR, or exceeds the limits.
     #[error("invalid CBOR: {what} at byte {offset}")]
     Cbor {
-        /// Offset of the error in bytes, starting at 0.
+        /// 0-based byte offset of the error.
         offset: usize,
-        /// Description of the error.
         what: String,
     },
-    /// The value is nested too deeply to be written.
+    /// The value is nested too deeply to encode.
     #[error("value is nested more than {DEPTH_MAX} levels deep")]
     TooDeep,
     /// JSON cannot represent blobs.
@@ -57,7 +56,7 @@ pub(crate) enum ValueError {
     Type(String),
 }
 
-/// Registers the type [`Number`] and the operators of numbers.
+/// Registers the [`Number`] type and the numeric operators.
 pub(crate) fn register(engine: &mut Engine) {
     number::register(engine);
     operators::register(engine);
@@ -68,22 +67,22 @@ pub(crate) fn as_int(value: &Dynamic) -> Option<INT> {
     value.as_int().ok().or_else(|| from_float(value.as_float().ok()?).as_int().ok())
 }
 
-/// Returns the result of a calculation: an `INT` if it is whole and exact, and otherwise a `FLOAT`.
+/// Converts a calculation's result to an `INT` if it is whole and exact, and to a `FLOAT` otherwise.
 pub(crate) fn from_float(float: FLOAT) -> Dynamic {
     if float.fract() == 0.0 && float.abs() <= EXACT_MAX { Dynamic::from_int(float as INT) } else { float.into() }
 }
 
-/// Returns the digits of a number of any type.
+/// Formats a number of any type.
 pub(crate) fn number_text(value: &Dynamic) -> Option<String> {
     if let Some(int) = as_int(value) {
         return Some(int.to_string());
     }
-    // The shortest text that reads as the same float.
+    // The shortest representation that round-trips to the same float.
     let float = value.as_float().ok().map(|float| format!("{float:?}"));
     float.or_else(|| value.read_lock::<Number>().map(|number| number.to_string()))
 }
 
-/// Returns a number, a boolean or a character as a text.
+/// Formats a number, boolean or character as a string.
 pub(crate) fn scalar_text(value: &Dynamic) -> Option<String> {
     number_text(value).or_else(|| (value.is_bool() || value.is_char()).then(|| value.to_string()))
 }
@@ -99,12 +98,12 @@ pub(crate) fn as_float(value: &Dynamic) -> Option<FLOAT> {
     value.read_lock::<Number>().map(|number| number.to_float())
 }
 
-/// Returns a 32-bit float with the digits that its sender has meant: 21.3, and not 21.299999237060547.
-pub(crate) fn from_single(float: f32) -> Dynamic {
+/// Converts a 32-bit float to the value that its sender intended: 21.3 rather than 21.299999237060547.
+pub(crate) fn from_f32_shortest(float: f32) -> Dynamic {
     from_float(float.to_string().parse().unwrap_or(FLOAT::from(float)))
 }
 
-/// Returns an unsigned integer, with all its digits.
+/// Converts an unsigned integer without losing precision.
 pub(crate) fn from_unsigned(number: u64) -> Dynamic {
     Number::from_i128(number.into())
 }

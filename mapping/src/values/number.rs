@@ -10,21 +10,21 @@ use super::from_float;
 /// Number of significant digits that every `f64` in its normal range preserves.
 const FLOAT_DIGITS: usize = 15;
 
-/// Number with its original text, in the grammar of JSON.
+/// A number stored as its original JSON text.
 ///
-/// In calculations, and in comparisons with floats, the number counts as the nearest `f64`. Comparisons with integers
-/// and other numbers use the digits, so large identifiers are distinguished.
+/// In calculations and in comparisons with floats, it is treated as the nearest `f64`. Comparisons with integers and
+/// other such numbers are exact, so large identifiers stay distinct.
 #[derive(Debug, Clone)]
 pub(crate) struct Number(ImmutableString);
 
 impl Number {
-    /// Converts a number in the grammar of JSON to the type that its value calls for.
+    /// Parses a JSON number into the type that suits its value.
     pub(crate) fn read(text: &str) -> Dynamic {
         if let Ok(int) = text.parse::<INT>() {
             return Dynamic::from_int(int);
         }
         let float = text.parse().unwrap_or(FLOAT::NAN);
-        // The usual reading, which is spared the exact comparison. The point is no digit.
+        // Fast path for typical readings, which skips the exact comparison. The decimal point doesn't count as a digit.
         if text.len() <= FLOAT_DIGITS + 1 && !text.contains(['e', 'E']) {
             return from_float(float);
         }
@@ -37,12 +37,12 @@ impl Number {
         }
     }
 
-    /// Returns the number that a text holds, such as `"69.8"` or `" +007 "`.
+    /// Parses a numeric string, such as `"69.8"` or `" +007 "`.
     pub(crate) fn parse(text: &str) -> Option<Dynamic> {
         Decimal::parse(text).map(|exact| Self::read(&exact.to_string()))
     }
 
-    /// Converts an integer that may be beyond `i64`.
+    /// Converts an integer that may not fit in `i64`.
     pub(crate) fn from_i128(value: i128) -> Dynamic {
         match INT::try_from(value) {
             Ok(int) => Dynamic::from_int(int),
@@ -55,13 +55,11 @@ impl Number {
         self.0.parse().unwrap_or(FLOAT::NAN)
     }
 
-    /// Returns the text of the number.
     pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Returns whether the number is negative, its digits as an integer, and the exponent of the power of
-    /// ten for the digits.
+    /// Returns whether the number is negative, its digits as an integer, and the power of ten to multiply them by.
     pub(crate) fn decimal(&self) -> (bool, String, i64) {
         let (mantissa, exponent) = self.0.split_once(['e', 'E']).unwrap_or((&self.0, "0"));
         let exponent = exponent.parse().unwrap_or(if exponent.starts_with('-') { i64::MIN } else { i64::MAX });
@@ -82,10 +80,10 @@ impl fmt::Display for Number {
     }
 }
 
-/// Returns true if the digits say no more than the float does.
+/// Returns true if the digits carry no more information than the float does.
 ///
-/// C prints the float 21.3 as 21.300000000000001 with `%.17g`. A float that needs more digits itself gets no such
-/// leave: one time in 250, a time with nanoseconds looks like its long form by chance, and would lose digits.
+/// With `%.17g`, C prints the float 21.3 as 21.300000000000001. This allowance doesn't extend to floats that themselves
+/// need more digits: one nanosecond timestamp in 250 happens to look like such a long form, and would lose digits.
 fn is_printed_from(exact: &Decimal, float: FLOAT) -> bool {
     let Some(shortest) = Decimal::parse(&format!("{float:e}")) else { return false };
     let decimals = exact.precision().saturating_sub(1);
@@ -93,7 +91,7 @@ fn is_printed_from(exact: &Decimal, float: FLOAT) -> bool {
     shortest == *exact || shortest.precision() <= FLOAT_DIGITS && is_long_form()
 }
 
-/// Registers the type for scripts, and lets a whole float print like an integer.
+/// Registers the type with the engine, and makes whole floats print like integers.
 pub(super) fn register(engine: &mut Engine) {
     engine.register_type_with_name::<Number>("Number");
     engine.register_fn("to_float", |number: Number| number.to_float());

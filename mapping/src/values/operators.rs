@@ -1,5 +1,5 @@
-//! Operators of numbers, whose results depend on the values alone. They replace those of Rhai, in which `21 / 2` is 10
-//! and `"69.8" > 60` is false.
+//! Numeric operators whose results depend only on the values. They replace Rhai's, under which `21 / 2` is 10 and
+//! `"69.8" > 60` is false.
 
 use std::{
     any::TypeId,
@@ -15,28 +15,28 @@ use crate::duration::shown;
 
 type Outcome<T> = Result<T, Box<EvalAltResult>>;
 
-/// Operator of comparison, with the orders for which it is true.
+/// A comparison operator and the orderings for which it is true.
 type Comparison = (&'static str, fn(Ordering) -> bool);
 
-/// Function that rounds, with its name.
+/// A rounding function and its name.
 type Rounding = (&'static str, fn(FLOAT) -> FLOAT);
 
-/// Operator of arithmetic.
+/// An arithmetic operator.
 #[derive(Clone, Copy)]
-struct Arithmetic {
+struct ArithmeticOperator {
     name: &'static str,
-    /// Calculation with integers; `None` if the result is no integer of 64 bits.
+    /// The integer version, which returns `None` if the result is not a 64-bit integer.
     exact: fn(INT, INT) -> Option<INT>,
     float: fn(FLOAT, FLOAT) -> FLOAT,
 }
 
-const ARITHMETIC: [Arithmetic; 6] = [
-    Arithmetic { name: "+", exact: INT::checked_add, float: |a, b| a + b },
-    Arithmetic { name: "-", exact: INT::checked_sub, float: |a, b| a - b },
-    Arithmetic { name: "*", exact: INT::checked_mul, float: |a, b| a * b },
-    Arithmetic { name: "/", exact: |a, b| a.checked_div(b).filter(|_| a % b == 0), float: |a, b| a / b },
-    Arithmetic { name: "%", exact: INT::checked_rem, float: |a, b| a % b },
-    Arithmetic { name: "**", exact: |a, b| a.checked_pow(b.try_into().ok()?), float: FLOAT::powf },
+const ARITHMETIC: [ArithmeticOperator; 6] = [
+    ArithmeticOperator { name: "+", exact: INT::checked_add, float: |a, b| a + b },
+    ArithmeticOperator { name: "-", exact: INT::checked_sub, float: |a, b| a - b },
+    ArithmeticOperator { name: "*", exact: INT::checked_mul, float: |a, b| a * b },
+    ArithmeticOperator { name: "/", exact: |a, b| a.checked_div(b).filter(|_| a % b == 0), float: |a, b| a / b },
+    ArithmeticOperator { name: "%", exact: INT::checked_rem, float: |a, b| a % b },
+    ArithmeticOperator { name: "**", exact: |a, b| a.checked_pow(b.try_into().ok()?), float: FLOAT::powf },
 ];
 
 const COMPARISONS: [Comparison; 6] = [
@@ -48,14 +48,14 @@ const COMPARISONS: [Comparison; 6] = [
     (">=", Ordering::is_ge),
 ];
 
-/// The comparisons that need an order.
+/// The comparisons that require an ordering.
 const ORDERINGS: &[Comparison] = COMPARISONS.split_at(2).1;
 
-/// Functions of Rhai whose result is whole, and so has to serve as an index.
+/// Rhai functions whose result is a whole number, and so must be usable as an index.
 const ROUNDINGS: [Rounding; 4] =
     [("round", FLOAT::round), ("floor", FLOAT::floor), ("ceiling", FLOAT::ceil), ("int", FLOAT::trunc)];
 
-impl Arithmetic {
+impl ArithmeticOperator {
     fn apply(self, left: &Dynamic, right: &Dynamic) -> Outcome<Dynamic> {
         let integers = left.as_int().ok().zip(right.as_int().ok());
         if let Some(exact) = integers.and_then(|(left, right)| (self.exact)(left, right)) {
@@ -69,7 +69,7 @@ impl Arithmetic {
     }
 }
 
-/// Compares two numbers of any type; `None` if one is NaN, or no number.
+/// Compares two numbers of any type. Returns `None` if either is NaN or not a number.
 pub(crate) fn compare(one: &Dynamic, other: &Dynamic) -> Option<Ordering> {
     if let (Ok(one), Ok(other)) = (one.as_int(), other.as_int()) {
         return Some(one.cmp(&other));
@@ -81,13 +81,13 @@ pub(crate) fn compare(one: &Dynamic, other: &Dynamic) -> Option<Ordering> {
     Some(exact(one)?.cmp(&exact(other)?))
 }
 
-/// Compares a number with the number that the text at this index of the operands holds.
-fn compare_with_text(ctx: &NativeCallContext<'_>, operands: &mut [&mut Dynamic], index: usize) -> Outcome<Dynamic> {
+/// Compares a number with the numeric string at `operands[index]`.
+fn compare_with_string(ctx: &NativeCallContext<'_>, operands: &mut [&mut Dynamic], index: usize) -> Outcome<Dynamic> {
     let name = ctx.fn_name();
     let number = operands[index].as_immutable_string_ref().ok().and_then(|text| Number::parse(&text));
     let Some(number) = number else {
         return match name {
-            // A device may send "unavailable" in place of a number, and a rule has to be able to ask for that.
+            // A device may send "unavailable" instead of a number, and a rule must be able to test for that.
             "==" | "!=" => Ok((name == "!=").into()),
             _ => {
                 let text = shown(operands[index]);
@@ -101,15 +101,16 @@ fn compare_with_text(ctx: &NativeCallContext<'_>, operands: &mut [&mut Dynamic],
     ctx.call_native_fn_raw(name, false, &mut copies.each_mut())
 }
 
-/// Orders two texts by their values if both hold numbers, and otherwise by their characters.
-fn compare_texts(one: &str, other: &str) -> Ordering {
-    Decimal::parse(one).zip(Decimal::parse(other)).map_or_else(|| one.cmp(other), |(one, other)| one.cmp(&other))
+/// Compares two strings numerically if both are numbers, and lexicographically otherwise.
+fn compare_strings(one: &str, other: &str) -> Ordering {
+    Decimal::parse(one).zip(Decimal::parse(other)).map_or_else(|| one.cmp(other), |(left, other)| left.cmp(&other))
 }
 
-/// Joins a text and a number, unless the text is a number too, so that a sum may be meant. `"0" + 5` pads a number, and
-/// `"1." + 5` builds a version.
+/// Concatenates a string and a number, unless the string is numeric too, in which case a sum may have been intended.
+/// `"0" + 5` is still allowed for padding a number, and `"1." + 5` for building a version.
 fn join(operands: &[&mut Dynamic]) -> Outcome<String> {
-    let is_reading = |text: &str| text.ends_with(|last: char| last.is_ascii_digit()) && text.contains(|one| one != '0');
+    let is_reading =
+        |text: &str| text.ends_with(|last: char| last.is_ascii_digit()) && text.contains(|digit| digit != '0');
     let mut joined = String::new();
     for operand in operands {
         let Ok(text) = operand.as_immutable_string_ref() else {
@@ -126,7 +127,7 @@ fn join(operands: &[&mut Dynamic]) -> Outcome<String> {
 }
 
 pub(super) fn register(engine: &mut Engine) {
-    // Otherwise Rhai's own operators come first.
+    // Otherwise Rhai's built-in operators take precedence.
     engine.set_fast_operators(false);
     // Otherwise `msg.payload == "ON"` would silently be false.
     for (name, is_equal) in [("==", true), ("!=", false)] {
@@ -143,10 +144,10 @@ pub(super) fn register(engine: &mut Engine) {
             register_arithmetic(engine, [left, right]);
         }
         register_comparisons(engine, left);
-        register_joining(engine, left);
+        register_concatenation(engine, left);
     }
     for (name, holds) in ORDERINGS {
-        engine.register_fn(*name, |one: &str, other: &str| holds(compare_texts(one, other)));
+        engine.register_fn(*name, |one: &str, other: &str| holds(compare_strings(one, other)));
     }
     for not_int in [TypeId::of::<FLOAT>(), TypeId::of::<Number>()] {
         register_ranges(engine, not_int);
@@ -163,7 +164,7 @@ fn register_arithmetic(engine: &mut Engine, types: [TypeId; 2]) {
     }
 }
 
-/// Registers the comparisons of a type of number with a [`Number`], and with a text.
+/// Registers comparisons between one numeric type and a [`Number`] or a string.
 fn register_comparisons(engine: &mut Engine, own: TypeId) {
     let number = TypeId::of::<Number>();
     let text = TypeId::of::<ImmutableString>();
@@ -173,10 +174,10 @@ fn register_comparisons(engine: &mut Engine, own: TypeId) {
                 Ok(compare(operands[0], operands[1]).map_or(name == "!=", holds))
             });
         }
-        engine.register_raw_fn(name, [text, own], |ctx, operands| compare_with_text(&ctx, operands, 0));
-        engine.register_raw_fn(name, [own, text], |ctx, operands| compare_with_text(&ctx, operands, 1));
+        engine.register_raw_fn(name, [text, own], |ctx, operands| compare_with_string(&ctx, operands, 0));
+        engine.register_raw_fn(name, [own, text], |ctx, operands| compare_with_string(&ctx, operands, 1));
     }
-    // Rhai would answer false, so that a rule that forgets the name of a field never raises its alarm.
+    // Rhai would return false, so a rule that forgets a field name would never raise its alarm.
     for other in [TypeId::of::<Array>(), TypeId::of::<Map>(), TypeId::of::<bool>()] {
         for (name, _) in ORDERINGS {
             for types in [[own, other], [other, own]] {
@@ -193,13 +194,13 @@ fn register_comparisons(engine: &mut Engine, own: TypeId) {
     }
 }
 
-fn register_joining(engine: &mut Engine, number: TypeId) {
+fn register_concatenation(engine: &mut Engine, number: TypeId) {
     let text = TypeId::of::<ImmutableString>();
     engine.register_raw_fn("+", [text, number], |_, operands| join(operands));
     engine.register_raw_fn("+", [number, text], |_, operands| join(operands));
 }
 
-/// Lets `21.5 in 0..100` be true.
+/// Makes `21.5 in 0..100` true.
 fn register_ranges(engine: &mut Engine, number: TypeId) {
     let is_from = |number: &Dynamic, start: INT| compare(number, &start.into()).is_some_and(Ordering::is_ge);
     engine.register_raw_fn("contains", [TypeId::of::<Range<INT>>(), number], move |_, operands| {

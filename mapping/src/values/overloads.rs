@@ -1,8 +1,8 @@
-//! Overloads that let every function take every type of number.
+//! Overloads that let every function accept every numeric type.
 //!
-//! Rhai chooses a function by the exact types of its arguments, so `sqrt(21)` is not found although `sqrt(21.5)` is.
-//! Each missing combination of types gets an overload, which converts the numbers and calls the function that exists.
-//! This covers the functions of Rhai, of this crate and of the program.
+//! Rhai resolves functions by exact argument types, so `sqrt(21)` is not found even though `sqrt(21.5)` is. Each
+//! missing combination of types gets an overload that converts the numbers and calls the existing function. This covers
+//! functions from Rhai, this crate and the host application.
 
 use std::{any::TypeId, collections::BTreeMap};
 
@@ -10,25 +10,26 @@ use rhai::{Dynamic, Engine, EvalAltResult, FLOAT, INT, NativeCallContext};
 
 use super::{Number, as_float, as_int, number_text};
 
-/// Types of the parameters of a function.
+/// A function's parameter types.
 type Signature = Vec<TypeId>;
 
-/// Operators on two integers that are a part of Rhai's interpreter, and so are not listed among its functions.
+/// Integer operators that are built into Rhai's interpreter, and so are not listed among its functions.
 const INTEGER_OPERATORS: [&str; 7] = ["&", "|", "^", "<<", ">>", "..", "..="];
 
-/// Maximum number of numeric parameters in a function with overloads. Each triples their number.
+/// Maximum number of numeric parameters to overload per function. Each one triples the number of overloads.
 const NUMBERS_MAX: usize = 4;
 
 pub(super) fn number_types() -> [TypeId; 3] {
     [TypeId::of::<INT>(), TypeId::of::<FLOAT>(), TypeId::of::<Number>()]
 }
 
-/// Adds the overloads for all functions that an engine has so far.
+/// Adds overloads for all functions registered with the engine so far.
 pub(crate) fn register(engine: &mut Engine) {
     for (name, mut known) in signatures(engine) {
         let mut originals = known.clone();
-        // Every number can be a float, and only some can be an integer.
-        originals.sort_by_key(|original| original.iter().filter(|one| **one == TypeId::of::<INT>()).count());
+        // Every number converts to a float, but only some convert to an integer.
+        originals
+            .sort_by_key(|original| original.iter().filter(|parameter| **parameter == TypeId::of::<INT>()).count());
         for original in originals {
             for variant in variants(&original) {
                 if !known.iter().any(|signature| accepts(signature, &variant)) {
@@ -41,7 +42,7 @@ pub(crate) fn register(engine: &mut Engine) {
     }
 }
 
-/// Returns the signatures by name: of functions, properties and indexers, and of the operators that need integers.
+/// Returns the signatures of functions, properties, indexers and integer-only operators, by name.
 fn signatures(engine: &Engine) -> BTreeMap<String, Vec<Signature>> {
     let functions = engine.collect_fn_metadata(
         None,
@@ -59,7 +60,7 @@ fn signatures(engine: &Engine) -> BTreeMap<String, Vec<Signature>> {
     by_name
 }
 
-/// Returns the signatures that have any type of number in each place where the original has `INT` or `FLOAT`.
+/// Returns every signature obtained by substituting each numeric type wherever the original has `INT` or `FLOAT`.
 fn variants(original: &Signature) -> Vec<Signature> {
     let is_numeric = |place: &usize| [TypeId::of::<INT>(), TypeId::of::<FLOAT>()].contains(&original[*place]);
     let mut variants = vec![original.clone()];
@@ -83,14 +84,14 @@ fn call(
     wanted: &Signature,
     arguments: &mut [&mut Dynamic],
 ) -> Result<Dynamic, Box<EvalAltResult>> {
-    // The first argument may be a variable of the script. A function such as `set_bit` changes an integer in place,
-    // while a float has to be a copy: it may lack digits of the variable.
+    // The first argument may be a script variable. Functions such as `set_bit` modify an integer in place, but a float
+    // must be a copy, because it may be less precise than the variable.
     let mut floats = vec![None; wanted.len()];
     for ((argument, parameter), float) in arguments.iter_mut().zip(wanted).zip(&mut floats) {
         if *parameter == TypeId::of::<FLOAT>() {
             *float = as_float(argument).map(Dynamic::from_float);
         } else if *parameter == TypeId::of::<INT>() && !argument.is_int() {
-            **argument = as_int(argument).ok_or_else(|| needs_integer(ctx, argument))?.into();
+            **argument = as_int(argument).ok_or_else(|| integer_required_message(ctx, argument))?.into();
         }
     }
     let pairs = arguments.iter_mut().zip(&mut floats);
@@ -98,7 +99,7 @@ fn call(
     ctx.call_native_fn_raw(ctx.fn_name(), true, &mut converted)
 }
 
-fn needs_integer(ctx: &NativeCallContext<'_>, number: &Dynamic) -> String {
+fn integer_required_message(ctx: &NativeCallContext<'_>, number: &Dynamic) -> String {
     let number = number_text(number).unwrap_or_default();
     format!("`{}` requires a 64-bit integer, got {number} (hint: use `round` or `floor`)", ctx.fn_name())
 }

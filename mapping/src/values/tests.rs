@@ -1,4 +1,5 @@
-//! Tests of reading and writing values: numbers are preserved, and invalid input is an error with its position.
+//! Tests for decoding and encoding values: numbers are preserved, and invalid input produces an error with its
+//! position.
 
 use primer_payload::Decimal;
 use proptest::{collection, prelude::*, test_runner::Config};
@@ -11,7 +12,7 @@ fn again(json: &str) -> String {
     String::from_utf8(to_json(&value).expect("JSON")).expect("UTF-8")
 }
 
-fn by_cbor(json: &str) -> String {
+fn cbor_round_trip(json: &str) -> String {
     let value = from_json(json.as_bytes()).expect("JSON");
     let value = from_cbor(&to_cbor(&value).expect("CBOR")).unwrap_or_else(|error| panic!("{json}: {error}"));
     String::from_utf8(to_json(&value).expect("JSON")).expect("UTF-8")
@@ -28,7 +29,7 @@ fn type_of(json: &str) -> &'static str {
 }
 
 #[test]
-fn a_number_has_the_type_that_holds_it() {
+fn json_number_type_depends_on_value() {
     for (json, expected, written) in [
         ("0", "INT", "0"),
         ("12", "INT", "12"),
@@ -60,7 +61,7 @@ fn a_number_has_the_type_that_holds_it() {
 }
 
 #[test]
-fn a_number_comes_through_cbor() {
+fn numbers_round_trip_through_cbor() {
     for json in [
         "0",
         "-1",
@@ -80,12 +81,12 @@ fn a_number_comes_through_cbor() {
         "85.5",
         "0.1",
     ] {
-        assert_eq!(by_cbor(json), json);
+        assert_eq!(cbor_round_trip(json), json);
     }
 }
 
 #[test]
-fn json_is_read_and_written() {
+fn json_values_round_trip() {
     for json in [
         "null",
         "true",
@@ -97,14 +98,14 @@ fn json_is_read_and_written() {
         "\"\u{1f600}\"",
     ] {
         assert_eq!(again(json), json);
-        assert_eq!(by_cbor(json), json);
+        assert_eq!(cbor_round_trip(json), json);
     }
     assert_eq!(again(" { \"b\" : 1 , \"a\" : \"\\u00e4\\ud83d\\ude00\" } "), r#"{"a":"ä😀","b":1}"#);
     assert_eq!(again(r#"{"a":1,"a":2}"#), r#"{"a":2}"#);
 }
 
 #[test]
-fn what_is_too_deep_is_an_error() {
+fn excessive_nesting_is_rejected() {
     let nested = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
     assert_eq!(again(&nested(DEPTH_MAX)), nested(DEPTH_MAX));
     let error = from_json(nested(DEPTH_MAX + 1).as_bytes()).expect_err("too deep");
@@ -121,21 +122,21 @@ fn what_is_too_deep_is_an_error() {
 }
 
 #[test]
-fn json_has_no_bytes_and_no_infinity() {
+fn json_rejects_blobs_and_writes_non_finite_as_null() {
     assert_eq!(to_json(&Dynamic::from_blob(vec![1])), Err(ValueError::Blob));
     assert_eq!(to_json(&f64::NAN.into()).as_deref(), Ok(&b"null"[..]));
     assert_eq!(to_json(&f64::INFINITY.into()).as_deref(), Ok(&b"null"[..]));
     assert!(matches!(to_json(&Dynamic::from(std::time::Duration::ZERO)), Err(ValueError::Type(_))));
 }
 
-fn of_hex(text: &str) -> Vec<u8> {
+fn bytes_from_hex(text: &str) -> Vec<u8> {
     let digits: Vec<u8> =
         text.chars().filter_map(|digit| digit.to_digit(16)).filter_map(|digit| digit.try_into().ok()).collect();
     digits.chunks(2).map(|pair| pair[0] * 16 + pair[1]).collect()
 }
 
 #[test]
-fn the_examples_of_rfc_8949_are_read() {
+fn rfc_8949_examples_decode() {
     for (hex, json) in [
         ("00", "0"),
         ("1bffffffffffffffff", "18446744073709551615"),
@@ -160,26 +161,26 @@ fn the_examples_of_rfc_8949_are_read() {
         ("c240", "0"),
         ("c340", "-1"),
     ] {
-        let value = from_cbor(&of_hex(hex)).unwrap_or_else(|error| panic!("{hex}: {error}"));
+        let value = from_cbor(&bytes_from_hex(hex)).unwrap_or_else(|error| panic!("{hex}: {error}"));
         assert_eq!(String::from_utf8_lossy(&to_json(&value).expect("JSON")), json, "{hex}");
     }
-    let blob = from_cbor(&of_hex("5f42010243030405ff")).expect("a blob");
+    let blob = from_cbor(&bytes_from_hex("5f42010243030405ff")).expect("a blob");
     assert_eq!(blob.into_blob(), Ok(vec![1, 2, 3, 4, 5]));
-    assert!(from_cbor(&of_hex("f97c00")).expect("infinity").as_float().is_ok_and(f64::is_infinite));
+    assert!(from_cbor(&bytes_from_hex("f97c00")).expect("infinity").as_float().is_ok_and(f64::is_infinite));
 }
 
 #[test]
-fn what_is_no_cbor_is_an_error_that_says_where() {
+fn invalid_cbor_error_includes_offset() {
     for (hex, at) in
         [("", 0), ("8201", 2), ("0000", 1), ("a1f501", 1), ("a18000", 1), ("ff", 0), ("1c", 0), ("61ff", 0)]
     {
-        match from_cbor(&of_hex(hex)) {
+        match from_cbor(&bytes_from_hex(hex)) {
             Err(ValueError::Cbor { offset, .. }) => assert_eq!(offset, at, "{hex}"),
             other => panic!("{hex}: {other:?}"),
         }
     }
     for hex in ["c4820100ff", "c48101", "c4826130", "bf6161ff", "9bffffffffffffffff", "5bffffffffffffffff00"] {
-        assert!(from_cbor(&of_hex(hex)).is_err(), "{hex}");
+        assert!(from_cbor(&bytes_from_hex(hex)).is_err(), "{hex}");
     }
 }
 
@@ -209,18 +210,18 @@ proptest! {
     #![proptest_config(Config::with_cases(400))]
 
     #[test]
-    fn a_number_of_json_keeps_its_value(text in "-?(0|[1-9][0-9]{0,40})(\\.[0-9]{1,40})?([eE][+-]?[0-9]{1,3})?") {
+    fn json_number_keeps_its_value(text in "-?(0|[1-9][0-9]{0,40})(\\.[0-9]{1,40})?([eE][+-]?[0-9]{1,3})?") {
         let written = again(&text);
         let float = |text: &str| text.parse::<f64>().expect("a number");
         prop_assert_eq!(float(&written), float(&text));
-        prop_assert_eq!(Decimal::parse(&by_cbor(&text)), Decimal::parse(&written));
+        prop_assert_eq!(Decimal::parse(&cbor_round_trip(&text)), Decimal::parse(&written));
         if !text.contains(['.', 'e', 'E']) {
             prop_assert_eq!(Decimal::parse(&written), Decimal::parse(&text));
         }
     }
 
     #[test]
-    fn every_float_comes_back(float in any::<f64>().prop_filter("finite", |float| float.is_finite())) {
+    fn any_finite_float_round_trips(float in any::<f64>().prop_filter("finite", |float| float.is_finite())) {
         let json = to_json(&float.into()).expect("JSON");
         let value = from_json(&json).expect("JSON");
         prop_assert_eq!(as_float(&value), Some(float));
@@ -228,23 +229,24 @@ proptest! {
         prop_assert_eq!(as_float(&value), Some(float));
     }
 
-    /// Regression test: two texts of 17 digits stand for this float, and reading and writing chose different ones.
+    /// Regression test: this float has two 17-digit representations, and the parser and the writer picked different
+    /// ones.
     #[test]
-    fn a_float_of_two_shortest_texts_comes_back(bits in 4_820_723_280_709_329_400_u64..4_820_723_280_709_329_500) {
+    fn float_with_two_shortest_forms_round_trips(bits in 4_820_723_280_709_329_400_u64..4_820_723_280_709_329_500) {
         let float = f64::from_bits(bits);
         let value = from_json(&to_json(&float.into()).expect("JSON")).expect("JSON");
         prop_assert_eq!(as_float(&value), Some(float));
     }
 
     #[test]
-    fn every_integer_comes_back(int in any::<i128>()) {
+    fn any_integer_round_trips(int in any::<i128>()) {
         prop_assert_eq!(again(&int.to_string()), int.to_string());
-        prop_assert_eq!(by_cbor(&int.to_string()), int.to_string());
+        prop_assert_eq!(cbor_round_trip(&int.to_string()), int.to_string());
     }
 
     #[test]
-    fn every_value_comes_back(value in value()) {
-        // A large whole float is read as the integer that it is.
+    fn any_value_round_trips(value in value()) {
+        // A large whole float is parsed back as an integer.
         let value = from_json(&to_json(&value).expect("JSON")).expect("JSON");
         let json = to_json(&value).expect("JSON");
         let read = from_json(&json).expect("JSON");
@@ -255,7 +257,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_a_value_or_an_error(bytes in collection::vec(any::<u8>(), 0..64)) {
+    fn arbitrary_bytes_decode_without_panic(bytes in collection::vec(any::<u8>(), 0..64)) {
         if let Ok(value) = from_cbor(&bytes) {
             let written = to_cbor(&value).expect("what was read can be written");
             prop_assert_eq!(to_cbor(&from_cbor(&written).expect("CBOR")).expect("CBOR"), written);

@@ -1,4 +1,4 @@
-//! Property tests: no ready-made rule fails on any message, except as described in its comment.
+//! Property tests: no bundled rule fails on any message, except as described in its comment.
 
 use std::sync::LazyLock;
 
@@ -11,7 +11,7 @@ use super::{
     player::{self, Player},
 };
 
-/// Member names used by the rules, and other names.
+/// Field names that the rules use, plus some that they don't.
 const NAMES: [&str; 24] = [
     "celsius", "percent", "temp_f", "wind_mph", "ampere", "id", "motor", "Time", "POWER1", "Wifi", "RSSI", "Dimmer",
     "action", "state", "update", "battery", "readings", "rounds", "", "a.b", "a/b", "+", "#", "\u{0}",
@@ -76,7 +76,7 @@ proptest! {
 
     #[test]
     #[ignore = "slow"]
-    fn no_ready_rule_fails(messages in collection::vec((0..TOPICS.len(), payload(), 0_u64..100_000), 20)) {
+    fn bundled_rules_never_fail(messages in collection::vec((0..TOPICS.len(), payload(), 0_u64..100_000), 20)) {
         static FILES: LazyLock<Vec<String>> = LazyLock::new(files);
         for file in FILES.iter() {
             let mut player = Player::of(file);
@@ -91,7 +91,7 @@ proptest! {
     }
 }
 
-/// Rule that flattens and unflattens any value. The result is a value or an error, but never a panic.
+/// A rule that flattens and unflattens any value. It may return a value or an error, but must never panic.
 const ROUND: &str = r#"
     rule("round", "a", |msg| {
         let value = msg.json;
@@ -109,8 +109,8 @@ proptest! {
 
     #[test]
     #[ignore = "slow"]
-    fn flat_forms_of_anything_are_values_or_errors(value in value()) {
-        let mut player = Player::of_text("round", ROUND);
+    fn flatten_and_unflatten_never_panic(value in value()) {
+        let mut player = Player::from_script("round", ROUND);
         match player.try_message(&player::publish("a", value.to_string().as_bytes(), 0)) {
             Ok(_) => {}
             Err(failure) => prop_assert!(failure.reason == FailureReason::Error, "{}", failure),

@@ -1,9 +1,9 @@
-//! Tests of the rules for common firmware: tasmota and zigbee2mqtt. The payloads come from real devices.
+//! Tests for the Tasmota and zigbee2mqtt rules. The payloads come from real devices.
 
 use super::player::{ODD, Player};
 
 #[test]
-fn tasmota_telemetry_is_one_message_a_quantity() {
+fn tasmota_telemetry_splits_per_quantity() {
     let mut player = Player::of("tasmota.rhai");
     assert_eq!(
         player.publish(
@@ -34,7 +34,7 @@ fn tasmota_telemetry_is_one_message_a_quantity() {
 }
 
 #[test]
-fn tasmota_states_are_power_brightness_and_reception() {
+fn tasmota_state_yields_power_dimmer_and_signal() {
     let mut player = Player::of("tasmota.rhai");
     assert_eq!(
         player.publish(
@@ -63,7 +63,7 @@ fn tasmota_states_are_power_brightness_and_reception() {
 }
 
 #[test]
-fn tasmota_presence_is_known_and_the_rest_is_not_for_it() {
+fn tasmota_reports_presence_and_ignores_other_topics() {
     let mut player = Player::of("tasmota.rhai");
     assert_eq!(player.publish("tele/plug1/LWT", "Online"), ["devices/plug1/online true (retained)"]);
     assert_eq!(player.publish("tele/plug1/LWT", "Offline"), ["devices/plug1/online false (retained)"]);
@@ -84,7 +84,7 @@ fn tasmota_presence_is_known_and_the_rest_is_not_for_it() {
 }
 
 #[test]
-fn zigbee2mqtt_says_what_has_changed() {
+fn zigbee2mqtt_publishes_only_changed_fields() {
     let mut player = Player::of("zigbee2mqtt.rhai");
     let window = r#"{"battery":97,"contact":false,"linkquality":116,"update":{"state":"idle","installed_version":1}}"#;
     assert_eq!(
@@ -107,9 +107,9 @@ fn zigbee2mqtt_says_what_has_changed() {
     );
 }
 
-/// Two presses of a button are two messages. Version 2.0 of zigbee2mqtt sends no empty `action` in between.
+/// Two button presses produce two messages. zigbee2mqtt 2.0 doesn't send an empty `action` in between.
 #[test]
-fn zigbee2mqtt_tells_each_press() {
+fn zigbee2mqtt_publishes_every_button_press() {
     let mut player = Player::of("zigbee2mqtt.rhai");
     for _ in 0..2 {
         let said = player.publish("zigbee2mqtt/switch", r#"{"action":"single","battery":100}"#);
@@ -120,7 +120,7 @@ fn zigbee2mqtt_tells_each_press() {
 }
 
 #[test]
-fn zigbee2mqtt_knows_who_is_there() {
+fn zigbee2mqtt_reports_availability() {
     let mut player = Player::of("zigbee2mqtt.rhai");
     let online = "devices/kitchen/lamp/online true (retained)";
     assert_eq!(player.publish("zigbee2mqtt/kitchen/lamp/availability", r#"{"state":"online"}"#), [online]);
@@ -131,7 +131,7 @@ fn zigbee2mqtt_knows_who_is_there() {
 }
 
 #[test]
-fn zigbee2mqtt_leaves_out_the_bridge_and_commands() {
+fn zigbee2mqtt_ignores_bridge_and_command_topics() {
     let mut player = Player::of("zigbee2mqtt.rhai");
     for topic in [
         "zigbee2mqtt",
@@ -151,9 +151,9 @@ fn zigbee2mqtt_leaves_out_the_bridge_and_commands() {
     player.ignores("zigbee2mqtt/lamp/brightness", &[b"215"]);
 }
 
-/// The battery of a thermometer fails at night and is replaced later.
+/// A thermometer's battery dies overnight and is later replaced.
 #[test]
-fn silence_says_who_is_online_and_who_is_not_any_more() {
+fn silence_rule_reports_online_and_offline() {
     const MINUTE: u64 = 60_000;
     let mut player = Player::of("silence.rhai");
     let online = player.publish("sensors/fridge/temperature", r#"{"celsius":4.5,"battery":3}"#);

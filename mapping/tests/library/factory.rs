@@ -1,11 +1,11 @@
-//! Tests of the functions for factories, and of the rule that turns Sparkplug into averages.
+//! Tests for the industrial functions, and for the rule that turns Sparkplug metrics into averages.
 
-use primer_mapping::{CallOptions, Host, LookupFormat, Lookups, RuleState, Ruleset};
+use primer_mapping::{CallOptions, Host, LookupFormat, LookupTables, RuleState, Ruleset};
 
 use super::player::{self, BEGIN_MS, Player};
 
-/// Payloads as pysparkplug encodes them. The birth has `bdSeq`, the Float `Pressure` of 4.0 with the alias 1, the Int16
-/// `Temp/In#1` of -5 with the alias 2, and the String `State` with the alias 3. The data has 4.3 and -7, by alias only.
+/// Payloads as encoded by pysparkplug. The birth has `bdSeq`, the Float `Pressure` (4.0, alias 1), the Int16
+/// `Temp/In#1` (-5, alias 2) and the String `State` (alias 3). The data message has 4.3 and -7, by alias only.
 const BIRTH: &[u8] = b"\x08\xa0\xf3\xaf\x9e\xa24\x12\x12\x0a\x05bdSeq\x18\xa0\xf3\xaf\x9e\xa24\x20\x04X\x00\x12\
     \x1a\x0a\x08Pressure\x10\x01\x18\xa0\xf3\xaf\x9e\xa24\x20\x09e\x00\x00\x80\x40\x12\x1a\x0a\x09Temp\x2fIn\x231\
     \x10\x02\x18\xa0\xf3\xaf\x9e\xa24\x20\x02P\xfb\xff\x03\x12\x16\x0a\x05State\x10\x03\x18\xa0\xf3\xaf\x9e\xa24\
@@ -14,7 +14,7 @@ const DATA: &[u8] = b"\x08\xa0\xf3\xaf\x9e\xa24\x12\x0e\x10\x01\x18\xa0\xf3\xaf\
     \x0d\x10\x02\x18\xa0\xf3\xaf\x9e\xa24P\xf9\xff\x03\x18\x02";
 
 #[test]
-fn sparkplug_becomes_averages_by_the_minute_without_a_next_message() {
+fn sparkplug_minute_averages_are_emitted_on_tick() {
     let mut player = Player::of("sparkplug-averages.rhai");
     player.ignores("spBv1.0/plant/DDATA/gw/pump", &[DATA, b"\xFF"]); // before the birth
     player.ignores("spBv1.0/plant/DBIRTH/gw/pump", &[BIRTH]);
@@ -32,9 +32,9 @@ fn sparkplug_becomes_averages_by_the_minute_without_a_next_message() {
 }
 
 #[test]
-fn a_new_birth_ends_the_old_aliases() {
+fn new_birth_clears_old_aliases() {
     let rule = r#"rule("r", "spBv1.0/#", |msg| { for one in state.sparkplug(msg) { publish("m", [one.name]); } ok });"#;
-    let mut player = Player::of_text("r", rule);
+    let mut player = Player::from_script("r", rule);
     player.publish("spBv1.0/g/NBIRTH/n", BIRTH);
     assert_eq!(player.publish("spBv1.0/g/NDATA/n", DATA), [r#"m ["Pressure"]"#, r#"m ["Temp/In#1"]"#]);
     player.publish("spBv1.0/g/NBIRTH/n", b"");
@@ -44,11 +44,11 @@ fn a_new_birth_ends_the_old_aliases() {
 }
 
 #[test]
-fn a_line_for_influxdb_has_its_escapes() {
+fn line_protocol_escapes_special_characters() {
     let rule = r#"rule("r", "a", |msg| {
         publish("line", line_protocol("air, inside", #{ room: "big hall", none: () }, msg.json, 1500)); ok
     });"#;
-    let mut player = Player::of_text("r", rule);
+    let mut player = Player::from_script("r", rule);
     let mut line = |payload: &str| {
         let outputs =
             player.try_message(&player::publish("a", payload.as_bytes(), 0)).map_err(|error| error.to_string())?;
@@ -63,7 +63,7 @@ fn a_line_for_influxdb_has_its_escapes() {
     }
 }
 
-/// The descriptors of the file below, and a message, as Google's library for Python writes them.
+/// The descriptors for the file below, and a message, as written by Google's Python library.
 ///
 /// ```text
 /// syntax = "proto3"; package plant;
@@ -79,8 +79,8 @@ const READING: &[u8] = b"\x0dff\xaaA\x10\x01\x1a\x02\x01\x04\x20\xff\xff\xff\xff
     \x20\x01";
 
 #[test]
-fn protobuf_is_read_by_a_descriptor_file() {
-    let tables = Lookups::default();
+fn protobuf_decodes_using_descriptor_file() {
+    let tables = LookupTables::default();
     let is_built_in = tables.set("plant", LookupFormat::Descriptors, DESCRIPTORS).is_ok();
     assert_eq!(is_built_in, cfg!(feature = "protobuf"));
     let rule = r#"rule("r", "+", |msg| { publish("out/json", protobuf(msg.topic, msg.payload)); ok });"#;
@@ -97,7 +97,7 @@ fn protobuf_is_read_by_a_descriptor_file() {
     let expected =
         format!(r#"out/json {{"celsius":21.3,"last":{last},"mode":"ON","steps":[-1,2],"total":{}}}"#, u64::MAX);
     assert_eq!(call("plant.Reading", READING), expected);
-    // Regression: the values were counted only after all of them had been made.
+    // Regression: values were only counted after they had all been allocated.
     assert!(call("plant.Reading", &b"\x2a\x02\x20\x01".repeat(120_000)).contains("more than 262144 values"));
     assert!(call("Reading", READING).contains("unknown message type"));
     assert!(call("plant.Reading", b"\xFF").contains("invalid plant.Reading message"));

@@ -1,5 +1,5 @@
-//! Tests of the ready-made rules in `config/rules`: each rule behaves as described in its comment, and does not
-//! fail on other messages.
+//! Tests for the bundled rules in `config/rules`: each behaves as described in its comment and does not fail on other
+//! messages.
 
 mod any;
 mod devices;
@@ -22,7 +22,7 @@ fn text_of(file: &str) -> String {
     fs::read_to_string(directory().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"))
 }
 
-/// Returns the file names of all ready-made rules.
+/// Returns the file names of all bundled rules.
 fn files() -> Vec<String> {
     let entries = fs::read_dir(directory()).expect("is there");
     let names = entries.map(|entry| entry.expect("can be read").file_name().to_string_lossy().into_owned());
@@ -32,7 +32,7 @@ fn files() -> Vec<String> {
 }
 
 #[test]
-fn all_load_together_and_none_goes_round_in_circles() {
+fn bundled_rules_load_together_without_loops() {
     let texts: Vec<(String, String)> = files().into_iter().map(|name| (name.clone(), text_of(&name))).collect();
     let rules = Ruleset::load(&Host::new(), &texts).unwrap_or_else(|errors| panic!("{errors}"));
     assert_eq!(rules.warnings(), []);
@@ -42,7 +42,7 @@ fn all_load_together_and_none_goes_round_in_circles() {
 }
 
 #[test]
-fn the_list_names_each_and_no_other() {
+fn readme_lists_exactly_the_bundled_rules() {
     let list = text_of("README.md");
     let listed: Vec<&str> =
         list.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`').map(|(name, _)| name)).collect();
@@ -53,7 +53,7 @@ fn the_list_names_each_and_no_other() {
 }
 
 #[test]
-fn each_says_what_to_change_and_what_comes_of_what() {
+fn bundled_rules_have_standard_header_comment() {
     for name in files() {
         let text = text_of(&name);
         for part in ["\n// Change: ", "\n// In:  ", "\n// Out: "] {

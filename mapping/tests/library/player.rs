@@ -1,9 +1,9 @@
-//! Test helper that passes messages to the rules of one file and returns their outputs.
+//! Test helper that feeds messages to one file's rules and returns their outputs.
 
 use std::collections::BTreeMap;
 
 use primer_mapping::{
-    CallOptions, Content, Failure, Host, Limits, Msg, Origin, Output, RuleState, Ruleset, Stage, Target, Verdict,
+    CallOptions, Failure, Host, Limits, MessageContent, Msg, Origin, Output, RuleState, Ruleset, Stage, Target, Verdict,
 };
 
 use super::text_of;
@@ -11,7 +11,7 @@ use super::text_of;
 /// 2026-11-28T20:15:00Z.
 pub(crate) const BEGIN_MS: u64 = 1_795_896_900_000;
 
-/// Payloads without data for a rule that expects an object with numbers.
+/// Payloads that carry no usable data for a rule that expects an object with numbers.
 pub(crate) const ODD: &[&[u8]] = &[
     b"",
     b"hello",
@@ -29,7 +29,7 @@ pub(crate) const ODD: &[&[u8]] = &[
     b"{\"celsius\":1e400,\"percent\":-1e999,\"ampere\":1e400,\"temp_f\":1e400}",
 ];
 
-/// Rules of a file, with their states and a clock.
+/// One file's rules, with their state and a clock.
 pub(crate) struct Player {
     rules: Ruleset,
     states: BTreeMap<String, RuleState>,
@@ -38,11 +38,12 @@ pub(crate) struct Player {
 
 impl Player {
     pub(crate) fn of(file: &str) -> Self {
-        Self::of_text(file, &text_of(file))
+        Self::from_script(file, &text_of(file))
     }
 
-    pub(crate) fn of_text(file: &str, text: &str) -> Self {
-        let rules = Ruleset::load(&patient_host(), &[(file, text)]).unwrap_or_else(|errors| panic!("{errors}"));
+    pub(crate) fn from_script(file: &str, text: &str) -> Self {
+        let rules =
+            Ruleset::load(&host_with_long_timeout(), &[(file, text)]).unwrap_or_else(|errors| panic!("{errors}"));
         Self { rules, states: BTreeMap::new(), now_ms: BEGIN_MS }
     }
 
@@ -73,7 +74,7 @@ impl Player {
         Ok(outputs)
     }
 
-    /// Publishes a message. Returns a line for each output: target, payload, `(retained)`.
+    /// Publishes a message. Returns one line per output: target, payload and `(retained)` if applicable.
     pub(crate) fn publish(&mut self, topic: &str, payload: impl AsRef<[u8]>) -> Vec<String> {
         let message = publish(topic, payload.as_ref(), self.now_ms);
         let outputs = self.try_message(&message);
@@ -96,7 +97,7 @@ impl Player {
         said
     }
 
-    /// Lets time pass, and returns the outputs for the ticks that are due then.
+    /// Advances the clock and returns the outputs of any ticks that are then due.
     pub(crate) fn tick(&mut self, ms: u64) -> Vec<String> {
         let last_ms = self.now_ms;
         self.now_ms += ms;
@@ -110,7 +111,7 @@ impl Player {
         said
     }
 
-    /// Checks that none of these payloads leads to a failure or an output.
+    /// Asserts that none of these payloads causes a failure or an output.
     pub(crate) fn ignores(&mut self, topic: &str, payloads: &[&[u8]]) {
         for payload in payloads {
             let said = self.publish(topic, payload);
@@ -126,12 +127,12 @@ impl Player {
 
 pub(crate) fn publish(topic: &str, payload: &[u8], time_unix_ms: u64) -> Msg {
     let origin = Origin { client: Some("device".into()), time_unix_ms, attempt: 1, ..Origin::default() };
-    Msg::new(Content {
+    Msg::new(MessageContent {
         topic: topic.into(),
         payload: payload.into(),
         qos: 1,
         origin: origin.into(),
-        ..Content::default()
+        ..MessageContent::default()
     })
 }
 
@@ -145,8 +146,8 @@ pub(crate) fn line(output: &Output) -> String {
     format!("{place} {}{retained}", content.payload.escape_ascii().to_string().replace("\\\"", "\""))
 }
 
-/// Returns a host with the usual limits, except for time: a busy machine must not decide what a rule answers.
-fn patient_host() -> Host {
+/// Returns a host with the default limits except for time, so that a busy machine cannot affect a rule's result.
+fn host_with_long_timeout() -> Host {
     let timeout = std::time::Duration::from_secs(60);
     let host = Host::new().limits(Stage::Queued, Limits { timeout, ..Limits::QUEUED });
     host.limits(Stage::Ingress, Limits { timeout, ..Limits::INGRESS })

@@ -1,4 +1,4 @@
-//! Tests of the rules for repeated messages: dedupe, dead-letters-again.
+//! Tests for the rules that handle repeated messages: dedupe and dead-letters-again.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,7 +7,7 @@ use primer_mapping::Msg;
 use super::player::{self, Player};
 
 #[test]
-fn dedupe_lets_the_same_identifier_through_once() {
+fn dedupe_passes_each_id_once() {
     let mut player = Player::of("dedupe.rhai");
     let mut say = |topic: &str, payload: &str| player.publish(topic, payload);
     assert_eq!(say("gateway/7/up", r#"{"id": "a1", "v": 1}"#), [r#"once/7/up {"id": "a1", "v": 1}"#]);
@@ -21,7 +21,7 @@ fn dedupe_lets_the_same_identifier_through_once() {
 }
 
 #[test]
-fn dedupe_takes_topic_and_payload_where_there_is_no_identifier() {
+fn dedupe_falls_back_to_topic_and_payload() {
     let mut player = Player::of("dedupe.rhai");
     for payload in player::ODD.iter().copied().chain([&br#"{"id":null}"#[..], br#"{"id":""}"#]) {
         assert_eq!(player.publish("gateway/7/up", payload).len(), 1, "{}", payload.escape_ascii());
@@ -32,7 +32,7 @@ fn dedupe_takes_topic_and_payload_where_there_is_no_identifier() {
 
 #[test]
 #[ignore = "slow"]
-fn dedupe_forgets() {
+fn dedupe_expires_old_ids() {
     let mut player = Player::of("dedupe.rhai");
     let say = |player: &mut Player, id: u32| player.publish("gateway/7/up", format!("{{\"id\":{id}}}")).len();
     assert_eq!(say(&mut player, 1), 1);
@@ -42,7 +42,7 @@ fn dedupe_forgets() {
     assert!(player.state_bytes() < 200_000, "{}", player.state_bytes());
 }
 
-/// Returns a dead letter of the queue `orders`.
+/// Returns a dead letter from the `orders` queue.
 fn dead_letter(headers: &[u8]) -> Msg {
     let mut message = player::publish("orders/new", b"\xffsome order", player::BEGIN_MS);
     let content = message.content_mut();
@@ -56,7 +56,7 @@ fn dead_letter(headers: &[u8]) -> Msg {
 }
 
 #[test]
-fn dead_letters_go_back_later_and_later_and_then_to_people() {
+fn dead_letters_retry_with_backoff_then_move_to_failed_queue() {
     let mut player = Player::of("dead-letters-again.rhai");
     let mut message = dead_letter(&[]);
     for (round, wait_s) in [(1, 60), (2, 300), (3, 1_800), (4, 7_200)] {
@@ -76,11 +76,12 @@ fn dead_letters_go_back_later_and_later_and_then_to_people() {
 }
 
 #[test]
-fn a_header_that_is_no_round_counts_as_none() {
+fn invalid_rounds_header_is_ignored() {
     for header in ["-1", "two", "", "1e9", "99999999999999999999", " 1"] {
         let script =
             format!("rule(\"r\", \"a\", |msg| {{ msg.set_header(\"rounds\", \"{header}\"); publish(msg); ok }});");
-        let made = Player::of_text("headers", &script).try_message(&player::publish("a", b"", 0)).expect("ends well");
+        let made =
+            Player::from_script("headers", &script).try_message(&player::publish("a", b"", 0)).expect("ends well");
         let message = dead_letter(&made[0].message.content().properties);
         let outputs = Player::of("dead-letters-again.rhai").try_message(&message);
         let outputs = outputs.unwrap_or_else(|failure| panic!("{header}: {failure}"));

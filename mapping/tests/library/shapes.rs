@@ -1,11 +1,11 @@
-//! Tests of the rules that change the shape of messages: flatten-json, fan-in, fan-out.
+//! Tests for the rules that reshape messages: flatten-json, fan-in and fan-out.
 
 use primer_mapping::FailureReason;
 
 use super::player::{self, ODD, Player};
 
 #[test]
-fn flatten_json_makes_one_flat_object() {
+fn flatten_json_produces_flat_object() {
     let mut player = Player::of("flatten-json.rhai");
     assert_eq!(
         player.publish("nested/pump", r#"{"motor": {"rpm": 1480, "phases": [3.1, 3.0, 3.2]}, "on": true}"#),
@@ -19,7 +19,7 @@ fn flatten_json_makes_one_flat_object() {
 }
 
 #[test]
-fn fan_in_puts_together_what_many_topics_said() {
+fn fan_in_combines_values_from_multiple_topics() {
     let mut player = Player::of("fan-in.rhai");
     assert_eq!(
         player.publish("rooms/kitchen/temperature", "21.5"),
@@ -47,7 +47,7 @@ fn fan_in_puts_together_what_many_topics_said() {
 }
 
 #[test]
-fn fan_out_makes_a_message_of_each_part() {
+fn fan_out_publishes_one_message_per_element() {
     let mut player = Player::of("fan-out.rhai");
     assert_eq!(
         player.publish("batches/line1", r#"{"speed": 1.5, "temperature": 61}"#),
@@ -66,7 +66,7 @@ fn fan_out_makes_a_message_of_each_part() {
 }
 
 #[test]
-fn fan_out_makes_all_parts_or_none() {
+fn fan_out_is_all_or_nothing() {
     let mut player = Player::of("fan-out.rhai");
     let parts = |count: usize| format!("[{}]", vec!["1"; count].join(","));
     assert_eq!(player.publish("batches/a", parts(1_001)).len(), 1_001);

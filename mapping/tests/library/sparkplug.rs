@@ -1,4 +1,4 @@
-//! Tests of the rules for a "Sparkplug Aware MQTT Server".
+//! Tests for the "Sparkplug Aware MQTT Server" rules.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::player::{self, BEGIN_MS, Player};
 const BIRTH: &[u8] = b"\x08\x80\xb0\xa5\xb6\xa2\x34\x12\x0b\x0a\x05bdSeq\x20\x04\x58\x00\x18\x00";
 
 #[test]
-fn births_are_kept_as_they_came() {
+fn births_are_retained_unchanged() {
     let mut player = Player::of("sparkplug-aware.rhai");
     for (topic, kept) in [
         ("spBv1.0/plant/NBIRTH/gateway7", "$sparkplug/certificates/spBv1.0/plant/NBIRTH/gateway7"),
@@ -28,7 +28,7 @@ fn births_are_kept_as_they_came() {
 }
 
 #[test]
-fn other_messages_are_not_kept() {
+fn non_birth_messages_are_not_retained() {
     let mut player = Player::of("sparkplug-aware.rhai");
     for topic in [
         "spBv1.0/plant/NDATA/gateway7",
@@ -55,7 +55,7 @@ fn varint(mut value: u64) -> Vec<u8> {
 }
 
 #[test]
-fn deaths_get_the_time_of_now() {
+fn deaths_get_current_timestamp() {
     let now: Vec<u8> = [8].into_iter().chain(varint(BEGIN_MS)).collect();
     let metric: &[u8] = b"\x12\x0b\x0a\x05bdSeq\x20\x04\x58\x00";
     let old: Vec<u8> = [8].into_iter().chain(varint(1_486_144_502_122)).collect();

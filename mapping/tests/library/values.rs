@@ -1,12 +1,12 @@
-//! Tests of the rules for measured values: threshold-alarm, dead-band, units, downsample.
+//! Tests for the rules that process measurements: threshold-alarm, dead-band, units and downsample.
 
 use super::player::{ODD, Player};
 
-/// Time of the messages from a player.
+/// The initial timestamp of the player's messages.
 const TIME: &str = "2026-11-28T20:15:00Z";
 
 #[test]
-fn threshold_alarm_says_once_that_it_is_too_high_and_once_that_it_is_well() {
+fn threshold_alarm_raises_and_clears_once() {
     let mut player = Player::of("threshold-alarm.rhai");
     let mut say = |celsius: &str| player.publish("sensors/boiler/temperature", format!("{{\"celsius\": {celsius}}}"));
     assert!(say("79.9").is_empty());
@@ -34,7 +34,7 @@ fn threshold_alarm_says_once_that_it_is_too_high_and_once_that_it_is_well() {
 }
 
 #[test]
-fn threshold_alarm_knows_devices_apart_and_ignores_the_rest() {
+fn threshold_alarm_tracks_devices_separately() {
     let mut player = Player::of("threshold-alarm.rhai");
     assert_eq!(player.publish("sensors/a/temperature", r#"{"celsius":99}"#).len(), 1);
     assert_eq!(player.publish("sensors/b/temperature", r#"{"celsius":99}"#).len(), 1);
@@ -48,7 +48,7 @@ fn threshold_alarm_knows_devices_apart_and_ignores_the_rest() {
 }
 
 #[test]
-fn dead_band_passes_on_what_is_far_enough_or_late() {
+fn dead_band_forwards_large_changes_or_after_timeout() {
     let mut player = Player::of("dead-band.rhai");
     let topic = "sensors/hall/humidity";
     assert_eq!(player.publish(topic, r#"{"percent": 41.0}"#), [r#"slow/hall/humidity {"percent": 41.0}"#]);
@@ -66,7 +66,7 @@ fn dead_band_passes_on_what_is_far_enough_or_late() {
 }
 
 #[test]
-fn units_are_converted_and_the_rest_stays() {
+fn units_rule_converts_known_fields_only() {
     let mut player = Player::of("units.rhai");
     assert_eq!(
         player.publish("yard/7", r#"{"temp_f": 186.8, "pressure_psi": 100, "wind_mph": 10, "door": "open"}"#),
@@ -74,7 +74,7 @@ fn units_are_converted_and_the_rest_stays() {
     );
     assert_eq!(player.publish("yard/7", r#"{"temp_f": -40}"#), [r#"metric/yard/7 {"celsius":-40}"#]);
     assert_eq!(player.publish("yard/", r#"{"x":[1,{"temp_f":1}]}"#), [r#"metric/yard/ {"x":[1,{"temp_f":1}]}"#]);
-    // Values that cannot be converted are unchanged, with all digits.
+    // Values that cannot be converted pass through unchanged, at full precision.
     for same in [r#"{"temp_f":null}"#, r#"{"temp_f":"warm","wind_mph":[1]}"#, r#"{"temp_f":1e400}"#, "{}"] {
         assert_eq!(player.publish("yard/7", same), [format!("metric/yard/7 {same}")]);
     }
@@ -82,7 +82,7 @@ fn units_are_converted_and_the_rest_stays() {
 }
 
 #[test]
-fn downsample_says_each_minute_once() {
+fn downsample_emits_one_summary_per_minute() {
     let mut player = Player::of("downsample.rhai");
     let topic = "fast/motor/current";
     for ampere in ["3.1", "2.9", "3.4", "2.8"] {
@@ -110,7 +110,7 @@ fn downsample_says_each_minute_once() {
 
 #[test]
 #[ignore = "slow"]
-fn downsample_takes_little_room() {
+fn downsample_state_stays_small() {
     let mut player = Player::of("downsample.rhai");
     for n in 0..2_000 {
         let _summaries = player.after(7).publish("fast/motor/current", format!("{{\"ampere\":{n}.25}}"));

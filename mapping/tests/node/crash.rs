@@ -1,5 +1,6 @@
-//! Crash tests: the process ends at any moment. Either the outputs of a message are in their queues exactly once, or
-//! the message is delivered again and none of its outputs exist. The state of the rule matches the processed messages.
+//! Crash tests, in which the process may die at any moment. Either a message's outputs are in their queues exactly
+//! once, or the message is redelivered and none of its outputs exist. The rule's state always matches the processed
+//! messages.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use primer_mapping::{Host, Mapping};
 
 use super::{
     consumer, on, publish,
-    sim::{Crashes, Folder, Op, Random, SimDisk, seed},
+    sim::{CrashSimulator, Folder, Op, Random, SimDisk, seed},
     texts, waiting,
 };
 
@@ -59,8 +60,8 @@ async fn record(from: u64, steps: u64) -> Recorded {
     Recorded { log, published }
 }
 
-/// Returns all messages of a queue, in order.
-async fn look(node: &Node, queue: &str) -> Vec<String> {
+/// Returns all messages in a queue, in order.
+async fn drain_queue_texts(node: &Node, queue: &str) -> Vec<String> {
     let count = waiting(node, queue);
     if count == 0 {
         return Vec::new();
@@ -82,9 +83,9 @@ async fn check(folder: Folder, durable: usize, says: &str) {
         assert!(begun.elapsed() < Duration::from_secs(20), "{says}: the rules do not go on");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    let right = look(&node, "right").await;
-    let far = look(&node, "far").await;
-    let twice = look(&node, "twice").await;
+    let right = drain_queue_texts(&node, "right").await;
+    let far = drain_queue_texts(&node, "far").await;
+    let twice = drain_queue_texts(&node, "twice").await;
     assert!(twice.is_empty(), "{says}: came to the second rule twice: {twice:?}, of {far:?} and {right:?}");
     assert_eq!(right, far, "{says}");
     assert!(right.len() >= durable, "{says}: {} of {durable} are there", right.len());
@@ -97,13 +98,13 @@ async fn check(folder: Folder, durable: usize, says: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn outputs_are_there_once_wherever_the_process_ends() {
+async fn outputs_appear_exactly_once_after_any_crash() {
     let mut cuts = 0;
     let mut all = 0;
     for incarnation in 0..2 {
         let from = seed(90 + incarnation);
         let Recorded { log, published } = record(from, 40).await;
-        let mut crashes = Crashes::default();
+        let mut crashes = CrashSimulator::default();
         let mut random = Random::new(from);
         for (at, op) in log.iter().enumerate() {
             if random.below(8) == 0 {

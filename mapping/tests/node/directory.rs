@@ -1,9 +1,9 @@
-//! Tests of rules in files: loaded at the start, after changes, and on request.
+//! Tests for rule files, which are loaded at startup, on change and on request.
 
 use std::{fs, path::Path, time::Duration};
 
 use primer::Node;
-use primer_mapping::{Host, Mapping, Reloaded};
+use primer_mapping::{Host, Mapping, ReloadOutcome};
 use primer_scratch::ScratchDir;
 use serde_json::json;
 
@@ -18,7 +18,7 @@ fn script(word: &str) -> String {
 }
 
 #[tokio::test]
-async fn files_are_read_again_when_they_change() {
+async fn changed_files_are_reloaded() {
     let node = memory().await;
     let folder = ScratchDir::new("rules");
     folder.replace("r.rhai", script("one"));
@@ -45,7 +45,7 @@ async fn files_are_read_again_when_they_change() {
 }
 
 #[tokio::test]
-async fn a_wrong_file_leaves_what_was_there_and_others_are_read() {
+async fn invalid_file_keeps_old_version_and_others_load() {
     let node = memory().await;
     let folder = ScratchDir::new("rules");
     folder.replace("a.rhai", script("one"));
@@ -56,7 +56,7 @@ async fn a_wrong_file_leaves_what_was_there_and_others_are_read() {
     assert_eq!(texts(&mut out, 1).await, ["one x"]);
     folder.replace("a.rhai", "nonsense(");
     folder.replace("b.rhai", r#"rule("b", "b/+", |msg| { enqueue("out", "b"); ok });"#);
-    let Reloaded { loaded, removed, failed } = rules.reload().await;
+    let ReloadOutcome { loaded, removed, failed } = rules.reload().await;
     assert_eq!((&*loaded, removed.len()), (&["b.rhai".to_owned()][..], 0));
     let failed: Vec<&str> = failed.iter().map(|(name, _)| &**name).collect();
     assert_eq!(failed, ["a.rhai", "wrong.rhai"]);
@@ -72,7 +72,7 @@ async fn a_wrong_file_leaves_what_was_there_and_others_are_read() {
     // Two changes that are valid only together: a rule moves from one file to another.
     folder.replace("a.rhai", "// nothing any more");
     folder.replace("0.rhai", script("moved"));
-    let Reloaded { mut loaded, failed, .. } = rules.reload().await;
+    let ReloadOutcome { mut loaded, failed, .. } = rules.reload().await;
     loaded.sort();
     assert_eq!((&*loaded, failed.len()), (&["0.rhai".to_owned(), "a.rhai".to_owned()][..], 1), "{failed:?}");
     publish(&node, "a/1", "x").await;
@@ -80,7 +80,7 @@ async fn a_wrong_file_leaves_what_was_there_and_others_are_read() {
 }
 
 #[tokio::test]
-async fn one_that_is_there_already_is_told_and_the_others_act() {
+async fn duplicate_rule_is_reported_and_others_stay_active() {
     let node = memory().await;
     let folder = ScratchDir::new("rules");
     folder.replace("a.rhai", script("one"));
@@ -88,19 +88,20 @@ async fn one_that_is_there_already_is_told_and_the_others_act() {
     let rules = start(&node, &folder);
     publish(&node, "a/1", "x").await;
     assert_eq!(texts(&mut consumer(&node, "out"), 1).await, ["one x"]);
-    let Reloaded { failed, .. } = rules.reload().await;
+    let ReloadOutcome { failed, .. } = rules.reload().await;
     assert!(failed.len() == 1 && failed[0].1.contains("\"r\" is already defined at a.rhai:1"), "{failed:?}");
     fs::write(folder.file("bytes.rhai"), [0xff, 0xfe]).unwrap();
     fs::write(folder.file("sp ace.rhai"), script("x")).unwrap();
-    let Reloaded { failed, .. } = rules.reload().await;
+    let ReloadOutcome { failed, .. } = rules.reload().await;
     let whys: Vec<&str> = failed.iter().map(|(_, why)| &**why).collect();
     assert!(whys.iter().any(|why| why.contains("invalid UTF-8")), "{whys:?}");
     assert!(whys.iter().any(|why| why.contains("invalid script name")), "{whys:?}");
 }
 
-/// A file that is being written is not read: half of a script may be valid as well, but without the other rules.
+/// A file must not be read while it is being written, because half of a script may be valid too, just without the
+/// remaining rules.
 #[tokio::test]
-async fn a_file_that_is_being_written_is_let_alone() {
+async fn partially_written_file_is_not_loaded() {
     let node = memory().await;
     let folder = ScratchDir::new("rules");
     fs::write(folder.file("r.rhai"), script("one")).unwrap();
@@ -118,14 +119,14 @@ async fn a_file_that_is_being_written_is_let_alone() {
 }
 
 #[tokio::test]
-async fn a_directory_that_is_away_takes_no_rule_with_it() {
+async fn missing_directory_does_not_remove_rules() {
     let node = memory().await;
     let folder = ScratchDir::new("rules");
     folder.replace("r.rhai", script("one"));
     let rules = start(&node, &folder);
     let away = folder.with_extension("away");
     fs::rename(&folder, &away).unwrap();
-    let Reloaded { removed, failed, .. } = rules.reload().await;
+    let ReloadOutcome { removed, failed, .. } = rules.reload().await;
     assert_eq!((removed.len(), failed.len()), (0, 1));
     tokio::time::sleep(Duration::from_millis(1_200)).await;
     publish(&node, "a/1", "x").await;
@@ -136,7 +137,7 @@ async fn a_directory_that_is_away_takes_no_rule_with_it() {
 }
 
 #[tokio::test]
-async fn tables_beside_the_scripts_are_looked_up() {
+async fn lookup_tables_load_from_rules_directory() {
     let node = memory().await;
     let folder = ScratchDir::new("rules");
     folder.replace("devices.csv", "id,room\n7,kitchen\n");
@@ -153,7 +154,7 @@ async fn tables_beside_the_scripts_are_looked_up() {
     rules.reload().await;
     publish(&node, "a/8", "x").await;
     assert_eq!(texts(&mut out, 1).await, ["hall"]);
-    // An invalid table is reported, and the previous table stays.
+    // An invalid table is reported, and the previous version is kept.
     folder.replace("devices.csv", "id,room\n7\n");
     let failed = rules.reload().await.failed;
     assert!(failed.len() == 1 && failed[0].0.ends_with("devices.csv"), "{failed:?}");

@@ -1,4 +1,4 @@
-//! Tests of rules on a node: outcomes of messages, and management of scripts.
+//! Tests for rules running on a node: message outcomes and script management.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -46,7 +46,7 @@ async fn next(consumer: &mut Consumer) -> Delivery {
     tokio::time::timeout(LONG, consumer.next()).await.expect("in time").expect("the node runs")
 }
 
-/// Returns the texts of the next messages and acknowledges them.
+/// Acknowledges the next `count` messages and returns their payloads as strings.
 async fn texts(consumer: &mut Consumer, count: usize) -> Vec<String> {
     let mut texts = Vec::new();
     while texts.len() < count {
@@ -66,7 +66,7 @@ async fn until(what: &str, is_so: impl Fn() -> bool) {
     }
 }
 
-/// Runs a command about rules, as received over MQTT.
+/// Runs a rule command as if it had been received over MQTT.
 async fn ask(node: &Node, command: &str, fields: Value) -> Result<Value, String> {
     let Value::Object(fields) = fields else { panic!("no fields: {fields}") };
     node.backend()

@@ -1,4 +1,4 @@
-//! Tests of message outcomes: each verdict, each kind of failure, and refusals by target queues.
+//! Tests for message outcomes: each verdict, each kind of failure, and rejections by target queues.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use serde_json::json;
 use super::{ask, consumer, memory, next, publish, stats, texts, until, waiting, with_script};
 
 #[tokio::test]
-async fn a_message_that_fails_goes_to_the_dead_letters_with_the_place_in_the_script() {
+async fn failed_message_is_dead_lettered_with_script_location() {
     let node = memory().await;
     let _rules =
         with_script(&node, "rule(\"r\", \"a/+\", |msg| {\n    enqueue(\"out\", msg);\n    msg.json.x.y\n});").await;
@@ -26,7 +26,7 @@ async fn a_message_that_fails_goes_to_the_dead_letters_with_the_place_in_the_scr
 }
 
 #[tokio::test]
-async fn retries_come_again_and_end_in_the_dead_letters() {
+async fn exhausted_retries_are_dead_lettered() {
     let node = memory().await;
     let script = r#"rule("r", "a/+", #{ on_error: "retry", retries: 2, retry_delay: "10ms" }, |msg| {
         enqueue("seen", `${msg.attempt}`);
@@ -55,7 +55,7 @@ async fn retries_come_again_and_end_in_the_dead_letters() {
 }
 
 #[tokio::test]
-async fn a_rule_on_a_queue_is_a_group_of_it_beside_others() {
+async fn rule_on_queue_uses_separate_consumer_group() {
     let node = memory().await;
     let jobs = node.queue("jobs").unwrap();
     let mut others = consumer(&node, "jobs");
@@ -67,7 +67,7 @@ async fn a_rule_on_a_queue_is_a_group_of_it_beside_others() {
     assert_eq!(texts(&mut consumer(&node, "copies"), 2).await, ["before!", "after!"]);
     assert_eq!(texts(&mut consumer(&node, "news"), 1).await, ["after"]);
     assert_eq!(texts(&mut others, 2).await, ["before", "after"]);
-    // A removed rule does not keep messages in the queue.
+    // A removed rule must not keep messages in the queue.
     ask(&node, "removeScript", json!({"name": "test"})).await.unwrap();
     let groups: Vec<String> = jobs.info().groups.into_iter().map(|group| group.name).collect();
     assert_eq!(groups, ["default"]);
@@ -78,7 +78,7 @@ async fn a_rule_on_a_queue_is_a_group_of_it_beside_others() {
 }
 
 #[tokio::test]
-async fn what_a_rule_makes_has_what_it_says() {
+async fn output_carries_options_and_headers() {
     let node = memory().await;
     let script = r#"rule("r", "a/+", |msg| {
         msg.headers["unit"] = "C";
@@ -99,7 +99,7 @@ async fn what_a_rule_makes_has_what_it_says() {
 }
 
 #[tokio::test]
-async fn a_message_that_goes_round_ends_after_its_hops() {
+async fn looping_message_stops_at_hop_limit() {
     let node = memory().await;
     let script = r#"rule("storm", "a/#", #{ may_loop: true }, |msg| {
         publish(msg.topic + "/x", msg);
@@ -110,7 +110,7 @@ async fn a_message_that_goes_round_ends_after_its_hops() {
     let rules = Mapping::start(&node, host, None);
     rules.apply("storm", script).await.unwrap();
     publish(&node, "a", "x").await;
-    // Each message produces two: 2^8 messages with the last hop, and none after that.
+    // Each message produces two, so 2^8 messages reach the last hop and none go further.
     until("the storm is over", || waiting(&node, "$dead/rules/storm") == 1 << 8).await;
     until("all is done with", || waiting(&node, "rules/storm") == 0).await;
     let letter = next(&mut consumer(&node, "$dead/rules/storm")).await;
@@ -119,7 +119,7 @@ async fn a_message_that_goes_round_ends_after_its_hops() {
 }
 
 #[tokio::test]
-async fn a_full_queue_behind_a_rule_holds_up_that_rule_alone() {
+async fn full_target_queue_blocks_only_that_rule() {
     let node = memory().await;
     let one = Definition { max_messages: 1, overflow: Full::Reject, ..Definition::default() };
     let small = node.create_queue("small", one).unwrap();
@@ -136,20 +136,20 @@ async fn a_full_queue_behind_a_rule_holds_up_that_rule_alone() {
 }
 
 #[tokio::test]
-async fn at_most_once_is_done_with_before_the_call() {
+async fn at_most_once_rule_runs_and_mode_cannot_change() {
     let node = memory().await;
     let script = r#"rule("once", "a/+", #{ mode: "at_most_once" }, |msg| { enqueue("out", msg); ok });"#;
     let rules = with_script(&node, script).await;
     publish(&node, "a/1", "x").await;
     assert_eq!(texts(&mut consumer(&node, "out"), 1).await, ["x"]);
     until("it is done with", || waiting(&node, "rules/once") == 0).await;
-    // A group keeps its mode. With another mode, the existing messages would be delivered twice, or not at all.
+    // A group's mode cannot change, or its existing messages would be delivered twice or not at all.
     let why = rules.apply("test", r#"rule("once", "a/+", |msg| ok);"#).await.unwrap_err().message;
     assert!(why.contains("test.rhai:1") && why.contains("cannot change the mode"), "{why}");
 }
 
 #[tokio::test]
-async fn messages_wait_while_the_queue_of_a_rule_is_paused_and_come_in_order() {
+async fn paused_rule_queue_resumes_in_order() {
     let node = memory().await;
     let _rules = with_script(&node, r#"rule("r", "a/+", |msg| { enqueue("out", msg); ok });"#).await;
     let own = node.find_queue("rules/r").unwrap();
@@ -165,7 +165,7 @@ async fn messages_wait_while_the_queue_of_a_rule_is_paused_and_come_in_order() {
 }
 
 #[tokio::test]
-async fn a_rule_whose_queue_somebody_deletes_gets_another() {
+async fn deleted_rule_queue_is_recreated() {
     let node = memory().await;
     let _rules = with_script(&node, r#"rule("r", "a/+", |msg| { enqueue("out", msg); ok });"#).await;
     node.delete_queue("rules/r").unwrap();
@@ -179,7 +179,7 @@ async fn a_rule_whose_queue_somebody_deletes_gets_another() {
 }
 
 #[tokio::test]
-async fn a_trace_shows_a_call_step_by_step() {
+async fn trace_shows_call_details() {
     let node = memory().await;
     let script = r#"rule("r", "a/+", |msg| {
         let double = msg.json.n * 2;
@@ -211,11 +211,11 @@ async fn a_trace_shows_a_call_step_by_step() {
     assert_eq!(ask(&node, "getState", json!({"rule": "r"})).await.unwrap()["entries"], json!({}));
 }
 
-/// Found by an adversarial test: with `at_most_once`, the messages behind a message with refused outputs were lost.
-/// With a data directory, the first of several messages arrived only after ten seconds.
+/// Found by adversarial testing: with `at_most_once`, messages queued behind one whose outputs were rejected were lost.
+/// With a data directory, the first of several messages took ten seconds to arrive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn what_comes_at_most_once_waits_as_well() {
+async fn at_most_once_rule_waits_for_full_queue() {
     let script = r#"rule("once", "a/+", #{ mode: "at_most_once" }, |msg| { enqueue("small", msg); ok });
         rule("again", "b/+", #{ mode: "at_most_once" }, |msg| retry());"#;
     for node in [memory().await, super::on(&super::sim::SimDisk::new()).await] {
@@ -238,10 +238,10 @@ async fn what_comes_at_most_once_waits_as_well() {
     }
 }
 
-/// Found by an adversarial test: a rule that was removed and restored while its last batch was under way started with
-/// the state from before the batch.
+/// Found by adversarial testing: a rule that was removed and re-added while its last batch was in progress started with
+/// the state from before that batch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rule_that_comes_back_at_once_has_its_state() {
+async fn quickly_readded_rule_keeps_its_state() {
     let node = memory().await;
     let script = r#"rule("count", "$queue/in", |msg| {
         for i in 0..2000 { }
@@ -270,11 +270,11 @@ async fn a_rule_that_comes_back_at_once_has_its_state() {
     assert_eq!(distinct.len(), numbers.len(), "a number came twice");
 }
 
-/// A retried message delays only messages with the same key, even if all were taken together.
+/// A retried message only delays messages with the same key, even if they were all fetched in one batch.
 #[tokio::test]
-async fn a_retry_does_not_let_its_key_overtake_it() {
+async fn retry_preserves_per_key_order() {
     let node = memory().await;
-    // The delay must be long enough for a busy machine to handle all messages of the other key.
+    // The delay must be long enough for a busy machine to handle all of the other key's messages.
     let script = r#"rule("r", "a/+", |msg| {
         if msg.attempt == 1 && msg.text == "a/1 0" { return retry("2s"); }
         enqueue("out", msg);
@@ -306,9 +306,9 @@ async fn a_retry_does_not_let_its_key_overtake_it() {
     }
 }
 
-/// A rule waiting for room in a queue does not delay the shutdown of the node.
+/// A rule that is waiting for space in a queue must not delay node shutdown.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rule_that_waits_ends_with_its_node() {
+async fn blocked_rule_does_not_delay_shutdown() {
     for mode in ["at_least_once", "at_most_once"] {
         let node = super::on(&super::sim::SimDisk::new()).await;
         let one = Definition { max_messages: 1, overflow: Full::Reject, ..Definition::default() };

@@ -1,4 +1,4 @@
-//! Tests of scripts that are applied, rolled back, removed or invalid.
+//! Tests for applying, rolling back and removing scripts, and for invalid scripts.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ async fn shown(node: &Node) -> Value {
 }
 
 #[tokio::test]
-async fn a_script_is_applied_and_taken_back() {
+async fn script_can_be_applied_rolled_back_and_removed() {
     let node = memory().await;
     let rules = with_script(&node, &script("one")).await;
     let mut out = consumer(&node, "out");
@@ -52,7 +52,7 @@ async fn a_script_is_applied_and_taken_back() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_changes_nothing_and_says_where() {
+async fn invalid_script_is_rejected_with_location() {
     let node = memory().await;
     let rules = with_script(&node, &script("one")).await;
     for (text, words) in [
@@ -83,7 +83,7 @@ async fn what_is_wrong_changes_nothing_and_says_where() {
 }
 
 #[tokio::test]
-async fn commands_say_what_is_wrong_with_them() {
+async fn invalid_commands_return_descriptive_errors() {
     let node = memory().await;
     let _rules = with_script(&node, &script("one")).await;
     for (command, fields, words) in [
@@ -103,9 +103,9 @@ async fn commands_say_what_is_wrong_with_them() {
     }
 }
 
-/// Scripts, state, waiting messages and positions in queues survive a restart.
+/// Scripts, state, pending messages and queue positions survive a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_of_it_outlives_the_process() {
+async fn scripts_state_and_messages_survive_restart() {
     let disk = SimDisk::new();
     let node = on(&disk).await;
     let counting = r#"rule("count", "a/+", |msg| {
@@ -142,10 +142,10 @@ async fn all_of_it_outlives_the_process() {
     node.shutdown(Duration::from_secs(5)).await;
 }
 
-/// The stored versions of scripts are bounded, whatever is applied.
+/// The stored script versions stay bounded no matter what is applied.
 #[tokio::test]
 #[ignore = "slow"]
-async fn old_versions_make_room() {
+async fn old_script_versions_are_evicted() {
     let node = memory().await;
     let rules = Mapping::start(&node, Host::new(), None);
     let long = format!("//{}", "x".repeat(250 << 10));
@@ -164,9 +164,9 @@ async fn old_versions_make_room() {
     assert!(why.contains("bytes"), "{why}");
 }
 
-/// A script that cannot be stored is an error, because the result of a successful command survives a restart.
+/// Failing to store a script is an error, because a successful command's effect must survive a restart.
 #[tokio::test]
-async fn a_script_that_is_not_kept_is_told() {
+async fn failure_to_store_script_is_reported() {
     let node = memory().await;
     let rules = Mapping::start(&node, Host::new(), None);
     let table = node.table("rules");
@@ -182,7 +182,7 @@ async fn a_script_that_is_not_kept_is_told() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_dropped_with_its_rules_is_gone() {
+async fn dropping_node_and_rules_releases_data_directory() {
     let directory = ScratchDir::new("drop");
     for _ in 0..2 {
         let node = Node::builder().data_dir(&directory).start().await.unwrap();
@@ -191,7 +191,7 @@ async fn a_node_that_is_dropped_with_its_rules_is_gone() {
         publish(&node, "a/1", "x").await;
         node.shutdown(Duration::from_secs(5)).await;
         drop((node, rules));
-        // The data directory is released once the last task has ended.
+        // The data directory is released once the last task has exited.
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

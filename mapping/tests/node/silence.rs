@@ -1,5 +1,5 @@
-//! Tests of silence rules on a node, in real time and over a restart. The silences are short, and no test expects an
-//! event within a certain time.
+//! Tests for silence rules on a node, in real time and across a restart. The silences are short, and no test expects an
+//! event within a specific time.
 
 use primer::Node;
 use serde_json::json;
@@ -8,7 +8,7 @@ use super::*;
 
 const RULE: &str = r#"silence("quiet", "t/+", "300ms", |msg| { enqueue("alarms", msg); ok });"#;
 
-async fn heard(node: &Node, messages: u64) {
+async fn wait_for_calls(node: &Node, messages: u64) {
     let begun = tokio::time::Instant::now();
     while stats(node, "quiet").await["stats"]["calls"].as_u64().is_none_or(|calls| calls < messages) {
         assert!(begun.elapsed() < LONG, "the rule has not heard {messages} messages");
@@ -17,7 +17,7 @@ async fn heard(node: &Node, messages: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_device_that_says_nothing_any_more_is_told_with_its_last_message() {
+async fn silent_device_is_reported_with_last_message() {
     let node = memory().await;
     let mapping = with_script(&node, RULE).await;
     let mut alarms = consumer(&node, "alarms");
@@ -33,16 +33,16 @@ async fn a_device_that_says_nothing_any_more_is_told_with_its_last_message() {
     mapping.stop().await;
 }
 
-/// A topic is not silent while its message waits for the rule. Many messages may wait after a start, or
+/// A topic is not silent while its message is waiting for the rule. Many messages may be waiting after startup or
 /// behind a slow rule.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_topic_whose_message_waits_for_the_rule_is_not_silent() {
+async fn topic_with_queued_message_is_not_silent() {
     let node = memory().await;
     let mapping = with_script(&node, RULE).await;
     let mut alarms = consumer(&node, "alarms");
     publish(&node, "t/fridge", "first").await;
     let own = node.queue("rules/quiet").unwrap();
-    heard(&node, 1).await;
+    wait_for_calls(&node, 1).await;
     own.pause();
     publish(&node, "t/fridge", "second").await;
     tokio::time::sleep(Duration::from_millis(1_000)).await; // three times the silence
@@ -51,14 +51,14 @@ async fn a_topic_whose_message_waits_for_the_rule_is_not_silent() {
     mapping.stop().await;
 }
 
-/// A fridge that fails shortly before the gateway restarts is reported all the same.
+/// A fridge that fails shortly before the gateway restarts is still reported.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silence_goes_on_over_the_end_of_the_process() {
+async fn silence_tracking_survives_restart() {
     let disk = sim::SimDisk::new();
     let node = on(&disk).await;
     let mapping = with_script(&node, &RULE.replace("300ms", "1h")).await;
     publish(&node, "t/fridge", "4.5").await;
-    heard(&node, 1).await;
+    wait_for_calls(&node, 1).await;
     mapping.stop().await;
     node.shutdown(LONG).await;
 
@@ -71,7 +71,7 @@ async fn a_silence_goes_on_over_the_end_of_the_process() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_timer_closes_more_windows_than_one_call_may_put_out() {
+async fn timer_closes_windows_beyond_per_call_limit() {
     const WINDOWS: &str = r#"rule("windows", "t/+", #{ every: "200ms" }, |msg| {
         if msg.tick {
             for window in state.closed() { enqueue("sums", window.key); }
@@ -89,7 +89,7 @@ async fn a_timer_closes_more_windows_than_one_call_may_put_out() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rule_without_messages_is_called_once_at_the_end_of_each_period() {
+async fn timer_rule_runs_once_per_period() {
     let node = memory().await;
     let mut ticks = consumer(&node, "ticks");
     let mapping = with_script(&node, r#"every("clock", "100ms", |msg| { enqueue("ticks", msg.time); ok });"#).await;

@@ -1,4 +1,4 @@
-//! `primer user` and `primer acl`: the users and the ACL rules of a running broker, at all nodes of its cluster.
+//! `primer user` and `primer acl`: manage a running broker's users and ACL rules across its cluster.
 
 use std::path::PathBuf;
 
@@ -343,7 +343,7 @@ fn change(target: &Target, request: &impl Command<Answer = AccessChanged>, done:
 
 fn users(accounts: &AccountList) -> String {
     let mut text: String = accounts.users.iter().map(|name| format!("{name}\n")).collect();
-    text += &remarks(accounts, accounts.users_file.as_deref());
+    text += &access_notes(accounts, accounts.users_file.as_deref());
     if accounts.admits_anonymous {
         text += "Anonymous clients are allowed. Run `primer user require on` to reject them.\n";
     }
@@ -357,7 +357,7 @@ fn rules(accounts: &AccountList) -> String {
         table.row(vec![who.trim_end().to_owned(), rule.access.name().to_owned(), rule.topic.clone()]);
     }
     let mut text = table.print(None);
-    text += &remarks(accounts, accounts.rules_file.as_deref());
+    text += &access_notes(accounts, accounts.rules_file.as_deref());
     if !accounts.applies_rules {
         text += "ACL rules are not enforced. Run `primer acl require on` to enforce them.\n";
     }
@@ -365,7 +365,7 @@ fn rules(accounts: &AccountList) -> String {
 }
 
 /// Returns the lines about the source of a list, and about the access that the list does not show.
-fn remarks(accounts: &AccountList, file: Option<&str>) -> String {
+fn access_notes(accounts: &AccountList, file: Option<&str>) -> String {
     let source = file.map(|file| {
         format!("This node reads these entries from {file}. Run `primer acl import` to share them with the cluster.")
     });

@@ -13,14 +13,14 @@ use flate2::write::MultiGzDecoder;
 use primer_config::Flags;
 use primer_diagnostic::Diagnostic;
 use primer_dump::{
-    Configuration, Dumped, Packed, Secrets,
-    backup::{EndBackup, ReadBackup, StartBackup, Started},
+    Configuration, DumpSummary, MaybeCompressed, Secrets,
+    backup::{BackupStarted, EndBackup, ReadBackup, StartBackup},
 };
 use serde::Serialize;
 
 use crate::{
     config, config_files,
-    control::{self, Control, Target},
+    control::{self, ControlConnection, Target},
     dump::{ProgressLine, to_file},
     report, system_service, units,
 };
@@ -51,7 +51,7 @@ pub(crate) struct Backup {
 
 /// Result of a backup.
 #[derive(Debug, Default, Serialize)]
-struct Outcome {
+struct BackupSummary {
     bytes: u64,
     /// Empty for a stopped broker.
     nodes: Vec<String>,
@@ -64,7 +64,7 @@ struct Outcome {
     warnings: Vec<Diagnostic>,
 }
 
-impl Outcome {
+impl BackupSummary {
     /// Says which kind of backup was written.
     fn kind(&self) -> String {
         match (self.has_secrets, &self.configuration) {
@@ -97,7 +97,7 @@ pub(crate) fn run(Backup { without_secrets, directory, compress, file, target }:
         None => back_up_running(target, *without_secrets, gzip, out),
     };
     let outcome = if is_to_stdout { write(&mut io::stdout().lock()) } else { to_file(file, write) };
-    let mut outcome = Outcome { has_secrets: !without_secrets, ..outcome.context("backup failed")? };
+    let mut outcome = BackupSummary { has_secrets: !without_secrets, ..outcome.context("backup failed")? };
     if is_to_stdout {
         report::note(outcome.kind());
     } else {
@@ -118,11 +118,11 @@ fn back_up_stopped(
     without_secrets: bool,
     gzip: bool,
     out: &mut dyn Write,
-) -> anyhow::Result<Outcome> {
+) -> anyhow::Result<BackupSummary> {
     let secrets =
         if without_secrets { Secrets::LeftOut(primer_bridge::entry_without_secrets) } else { Secrets::Included };
     let mut reading = primer_dump::open(directory)?;
-    let mut outcome = Outcome::default();
+    let mut outcome = BackupSummary::default();
     let configuration = find_configuration(directory).unwrap_or_else(|error| {
         outcome.warnings.extend((!without_secrets).then(|| configuration_warning(report::diagnose(&error))));
         None
@@ -130,10 +130,10 @@ fn back_up_stopped(
     outcome.configuration = configuration.as_ref().filter(|_| !without_secrets).and_then(|found| found.file.clone());
 
     let mut progress = ProgressLine::new("backed up");
-    let mut out = Packed::new(out, gzip);
+    let mut out = MaybeCompressed::new(out, gzip);
     let program = env!("CARGO_PKG_VERSION");
     let show = &mut |done: &_| progress.show(done);
-    let Dumped { left_out, files_damaged, .. } =
+    let DumpSummary { left_out, files_damaged, .. } =
         primer_dump::dump(directory, &mut reading, program, secrets, configuration, &mut out, show)?;
     out.finish().and_then(Write::flush).context("failed to write output")?;
     if left_out > 0 || files_damaged > 0 {
@@ -141,7 +141,7 @@ fn back_up_stopped(
             format!("store is corrupt; skipped {files_damaged} unreadable files and {left_out} unreadable records");
         outcome.warnings.push(Diagnostic::new(message).with_hint("run `primer store check --data DIR` for details"));
     }
-    Ok(Outcome { left_out, ..outcome })
+    Ok(BackupSummary { left_out, ..outcome })
 }
 
 /// Looks in the usual places for the configuration that uses a data directory.
@@ -169,7 +169,7 @@ fn find_configuration(data: &Path) -> anyhow::Result<Option<Configuration>> {
 fn check_replaceable(file: &Path) -> anyhow::Result<()> {
     let mut start = Vec::new();
     if file.is_file() {
-        // If the file is unreadable, writing reports any problem.
+        // If the file is unreadable, any problem will be reported when writing.
         let _ = std::fs::File::open(file).and_then(|file| file.take(1).read_to_end(&mut start));
     }
     // A backup starts with gzip's magic number or with a JSON object.
@@ -185,8 +185,13 @@ fn configuration_warning(error: Diagnostic) -> Diagnostic {
     error.context("backup is missing the configuration").with_hint("run `primer config check`, then repeat the backup")
 }
 
-fn back_up_running(target: &Target, without_secrets: bool, gzip: bool, out: &mut dyn Write) -> anyhow::Result<Outcome> {
-    let mut control = Control::open(target)?;
+fn back_up_running(
+    target: &Target,
+    without_secrets: bool,
+    gzip: bool,
+    out: &mut dyn Write,
+) -> anyhow::Result<BackupSummary> {
+    let mut control = ControlConnection::open(target)?;
     let mut outcome = if gzip {
         download(&mut control, without_secrets, out)?
     } else {
@@ -196,7 +201,7 @@ fn back_up_running(target: &Target, without_secrets: bool, gzip: bool, out: &mut
         plain.finish()?.flush()?;
         outcome
     };
-    // The backup is complete, whatever becomes of the connection.
+    // The backup is complete regardless of what happens to the connection.
     let _ = control.end();
     if !outcome.missing.is_empty() {
         let nodes = outcome.missing.join(", ");
@@ -214,12 +219,16 @@ fn back_up_running(target: &Target, without_secrets: bool, gzip: bool, out: &mut
     Ok(outcome)
 }
 
-fn download(control: &mut Control, without_secrets: bool, out: &mut dyn Write) -> anyhow::Result<Outcome> {
-    let Started { backup, nodes, missing, configuration, configuration_error } =
+fn download(
+    control: &mut ControlConnection,
+    without_secrets: bool,
+    out: &mut dyn Write,
+) -> anyhow::Result<BackupSummary> {
+    let BackupStarted { backup, nodes, missing, configuration, configuration_error } =
         control.call(&StartBackup { without_secrets })?;
     let warnings = configuration_error.map(configuration_warning).into_iter().collect();
-    let mut outcome = Outcome { nodes, missing, configuration, warnings, ..Outcome::default() };
-    let mut bar = Bar::new();
+    let mut outcome = BackupSummary { nodes, missing, configuration, warnings, ..BackupSummary::default() };
+    let mut bar = ProgressBar::new();
     let mut is_last = false;
     while !is_last {
         let chunk = control.call(&ReadBackup { backup: backup.clone() })?;
@@ -228,7 +237,7 @@ fn download(control: &mut Control, without_secrets: bool, out: &mut dyn Write) -
         let share = if is_last { 1.0 } else { chunk.read_bytes as f64 / chunk.total_bytes.max(1) as f64 };
         let data = chunk.into_data();
         if let Err(error) = out.write_all(&data).and_then(|()| out.flush()) {
-            // Otherwise the broker ends the backup after a minute.
+            // Otherwise the broker would only end the backup after a minute.
             let _ = control.call(&EndBackup { backup });
             return Err(error).context("failed to write output");
         }
@@ -239,12 +248,12 @@ fn download(control: &mut Control, without_secrets: bool, out: &mut dyn Write) -
 }
 
 /// Progress bar on a terminal. Prints nothing elsewhere.
-struct Bar {
+struct ProgressBar {
     begun: Instant,
     shown_at: Option<Instant>,
 }
 
-impl Bar {
+impl ProgressBar {
     const WIDTH: usize = 30;
     const PAUSE: Duration = Duration::from_millis(100);
 
@@ -265,7 +274,7 @@ impl Bar {
     }
 }
 
-impl Drop for Bar {
+impl Drop for ProgressBar {
     fn drop(&mut self) {
         if self.shown_at.is_some() {
             eprintln!();

@@ -1,4 +1,4 @@
-//! `primer ban`: clients, users and networks that a running broker refuses.
+//! `primer ban`: manage the clients, users and networks that a running broker rejects.
 
 use std::{net::IpAddr, time::Duration};
 

@@ -1,4 +1,4 @@
-//! `primer client`: the MQTT clients of a running broker, connected or with a waiting session.
+//! `primer client`: manage a running broker's MQTT clients, whether connected or offline with a session.
 
 use clap::{Args, Subcommand};
 use primer_broker::{

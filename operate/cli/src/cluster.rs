@@ -1,5 +1,5 @@
-//! `primer cluster`: commands about the cluster of a running broker. This module contains arguments and tables; the
-//! broker does the work.
+//! `primer cluster`: manage a running broker's cluster. This module only defines the arguments and output; the broker
+//! does the actual work.
 
 use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
@@ -196,8 +196,8 @@ pub(crate) fn run(cluster: Cluster) -> anyhow::Result<ExitCode> {
             })
         }
         Cluster::Forget(asking) => {
-            let Forget { node, force, target, .. } = asking.confirm(|one| {
-                format!("Remove node {:?}? Messages stored only on that node will be lost.", one.node)
+            let Forget { node, force, target, .. } = asking.confirm(|options| {
+                format!("Remove node {:?}? Messages stored only on that node will be lost.", options.node)
             })?;
             show(&target, &cluster::Forget { node, force }, |forgotten| {
                 format!("removed node {:?} from the cluster\n", forgotten.name)
@@ -273,7 +273,7 @@ fn status(Members { nodes, blocked, voters, are_voters_known }: &Members) -> Str
         ("ADDRESSES", Align::Left),
     ]);
     for node in nodes {
-        // A node that answers has some messages on their way all the time.
+        // A responsive node always has some messages in flight.
         let waiting = node.waiting_bytes.filter(|_| node.state != "connected" || node.is_slow);
         let waiting = waiting.map_or_else(String::new, units::bytes);
         let cells = [&node.name, &node.zone, &state(node), &waiting, &node.version, &node.addresses.join(" ")];

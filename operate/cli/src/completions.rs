@@ -1,4 +1,4 @@
-//! Completions for shells, and manual pages.
+//! Shell completions and man pages.
 
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;

@@ -40,10 +40,10 @@ pub(crate) struct Explain {
 
 pub(crate) fn run(what: Config) -> anyhow::Result<ExitCode> {
     match what {
-        Config::Check(flags) => return check(&or_of_service(flags)),
-        Config::Show(flags) => print!("{}", explain::show(&load(&or_of_service(flags))?)),
+        Config::Check(flags) => return check(&with_service_config(flags)),
+        Config::Show(flags) => print!("{}", explain::show(&load(&with_service_config(flags))?)),
         Config::Explain(Explain { all, key, flags }) => {
-            let settings = load(&or_of_service(flags))?;
+            let settings = load(&with_service_config(flags))?;
             match key {
                 None => print!("{}", explain::overview(&settings, all)),
                 Some(name) => match explain::key(&settings, &name) {
@@ -57,7 +57,7 @@ pub(crate) fn run(what: Config) -> anyhow::Result<ExitCode> {
 }
 
 /// Returns the flags, with the file of the system service if they have none.
-fn or_of_service(flags: ConfigFlags) -> Flags {
+fn with_service_config(flags: ConfigFlags) -> Flags {
     let flags = flags.into_flags();
     Flags { config: flags.config.or_else(|| system_service::file(FILE)), ..flags }
 }
@@ -68,7 +68,7 @@ pub(crate) fn check(flags: &Flags) -> anyhow::Result<ExitCode> {
     for warning in &settings.warnings {
         println!("warning: {warning}");
     }
-    for warning in config_files::absent_addresses(&settings) {
+    for warning in config_files::unassigned_address_warnings(&settings) {
         println!("warning: {warning}");
     }
     if let Some(warning) = features::warning(&settings) {
@@ -100,8 +100,8 @@ pub(crate) fn load(flags: &Flags) -> anyhow::Result<Settings> {
 
 /// Like [`load`], but accesses files through `machine`.
 pub(crate) fn load_from(flags: &Flags, machine: &dyn Machine) -> anyhow::Result<Settings> {
-    let settings =
-        primer_config::load(flags, &crate::machine::environment()?, machine).map_err(crate::report::explain_faults)?;
+    let settings = primer_config::load(flags, &crate::machine::environment()?, machine)
+        .map_err(crate::report::config_errors_to_anyhow)?;
     features::check(&settings)?;
     Ok(settings)
 }

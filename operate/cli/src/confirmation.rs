@@ -1,4 +1,4 @@
-//! The question before a command destroys data.
+//! Confirmation prompts for commands that destroy data.
 
 use std::io::{IsTerminal, stderr, stdin};
 

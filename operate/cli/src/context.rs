@@ -1,4 +1,5 @@
-//! `primer context`: saved addresses and logins of brokers. Commands use the current one unless they name a broker.
+//! `primer context`: saved broker addresses and credentials. Commands use the current context unless they specify a
+//! broker.
 
 use std::{
     collections::BTreeMap,
@@ -85,14 +86,14 @@ impl Contexts {
     /// Reads the file. A missing file has no contexts.
     pub(crate) fn load() -> anyhow::Result<Self> {
         let Some(path) = path() else { return Ok(Self::default()) };
-        // A service user may have the HOME of another user.
+        // A service user may be running with another user's HOME.
         let is_absent =
             |kind| matches!(kind, ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::PermissionDenied);
         let text = match fs::read_to_string(&path) {
             Err(error) if is_absent(error.kind()) => return Ok(Self::default()),
             read => read.with_context(|| format!("failed to read {}", path.display()))?,
         };
-        // The error as a whole would show the line, which may have a password.
+        // The full error would quote the line, which may contain a password.
         toml::from_str(&text).map_err(|error| {
             Diagnostic::new(format!("failed to parse {}: {}", path.display(), error.message()))
                 .with_hint("fix or delete the file")
@@ -155,7 +156,7 @@ impl Contexts {
 }
 
 /// Names the context in a connection error. The user may have forgotten that a context is in use.
-pub(crate) fn blame(context: &str, error: anyhow::Error) -> anyhow::Error {
+pub(crate) fn add_context_to_error(context: &str, error: anyhow::Error) -> anyhow::Error {
     const UNSET: &str = "to stop using this context, run `primer context unset`";
     let hint = report::diagnose(&error).hint.map_or_else(|| UNSET.to_owned(), |hint| format!("{hint}; {UNSET}"));
     error.context(Diagnostic::new(format!("failed to connect using context {context:?}")).with_hint(hint))

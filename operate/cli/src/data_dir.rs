@@ -1,4 +1,4 @@
-//! Data directory: its disk budget, its owner, and the log of its recovery.
+//! The data directory's disk budget, ownership and recovery logging.
 
 use std::{
     fs,
@@ -31,9 +31,9 @@ pub(crate) fn budget_bytes(directory: &Path) -> u64 {
     primer_config::disk_bytes(&ThisMachine, directory)
 }
 
-/// Changes the owner of files that root has created in a data directory to the owner of the directory. Otherwise the
-/// owner's broker could not use the files.
-pub(crate) fn leave_to_owner(directory: &Path) {
+/// Changes the owner of files that root created in a data directory to the directory's owner, whose broker could not
+/// use them otherwise.
+pub(crate) fn restore_file_ownership(directory: &Path) {
     let Ok(folder) = fs::metadata(directory) else { return };
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         if entry.metadata().is_ok_and(|file| file.uid() != folder.uid())
@@ -44,7 +44,7 @@ pub(crate) fn leave_to_owner(directory: &Path) {
     }
 }
 
-/// Logs the result and the duration of the recovery.
+/// Logs the result and duration of recovery.
 pub(crate) fn tell(data: &DataOptions, report: &Report, took: Duration) {
     let DataOptions { directory, store, .. } = data;
     tracing::info!(

@@ -13,8 +13,8 @@ use primer_dump::Progress;
 
 use crate::units::count_of;
 
-/// Creates a file that only its owner can read, since it contains keys and payloads. Removes a leftover of an earlier
-/// dump first, and also a link, which would redirect the output.
+/// Creates a file that only its owner can read, since it contains keys and payloads. First removes any leftover from an
+/// earlier dump, or a link that would redirect the output.
 fn begin(part: &Path) -> io::Result<File> {
     match std::fs::remove_file(part) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -22,7 +22,7 @@ fn begin(part: &Path) -> io::Result<File> {
     }
 }
 
-/// Writes a file that gets its name only when it is complete on the disk.
+/// Writes to a temporary file, and renames it to `file` only once it is fully on disk.
 pub(crate) fn to_file<T>(file: &Path, write: impl FnOnce(&mut dyn Write) -> anyhow::Result<T>) -> anyhow::Result<T> {
     let mut name = file.as_os_str().to_owned();
     name.push(".part");
@@ -37,12 +37,12 @@ pub(crate) fn to_file<T>(file: &Path, write: impl FnOnce(&mut dyn Write) -> anyh
         // The file may not exist.
         let _ = std::fs::remove_file(&part);
     }
-    // The name then survives a power cut. Some folders can be written, but not opened.
+    // Sync the directory so that the name survives a power failure. Some directories are writable but cannot be opened.
     let _ = File::open(Path::new(".").join(file).with_file_name(".")).and_then(|folder| folder.sync_all());
     written
 }
 
-/// Lists the numbers of sessions, queues, tables, rows and messages.
+/// Summarizes the session, queue, table, row and message counts.
 pub(crate) fn summary(Progress { sessions, queues, tables, rows, messages, .. }: &Progress) -> String {
     format!(
         "{}, {}, {}, {} and {}",
@@ -54,7 +54,7 @@ pub(crate) fn summary(Progress { sessions, queues, tables, rows, messages, .. }:
     )
 }
 
-/// Progress display on a terminal, which is erased when the value is dropped. Prints nothing elsewhere.
+/// A progress line that is erased on drop. Prints nothing unless stderr is a terminal.
 pub(crate) struct ProgressLine {
     verb: &'static str,
     is_terminal: bool,
@@ -69,7 +69,7 @@ impl ProgressLine {
 
     pub(crate) fn show(&mut self, done: &Progress) {
         const PAUSE: Duration = Duration::from_millis(200);
-        /// Number of messages between two checks of the clock.
+        /// Number of messages between clock checks.
         const LOOK: u64 = 64;
         if self.is_terminal && done.messages.is_multiple_of(LOOK) && self.last.elapsed() >= PAUSE {
             self.last = Instant::now();

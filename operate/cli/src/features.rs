@@ -1,9 +1,9 @@
-//! Parts of the program that a build can leave out (docs/guides/packages.md).
+//! Optional features that can be excluded from a build (docs/guides/packages.md).
 
 use primer_config::Settings;
 use primer_diagnostic::Diagnostic;
 
-/// The cargo features, each with whether this build has it.
+/// The Cargo features, and whether each is enabled in this build.
 const FEATURES: [(&str, bool); 6] = [
     ("http", cfg!(feature = "http")),
     ("kafka", cfg!(feature = "kafka")),
@@ -13,14 +13,14 @@ const FEATURES: [(&str, bool); 6] = [
     ("tools", cfg!(feature = "tools")),
 ];
 
-/// Returns a sentence that names the features that this build lacks, if there are any.
+/// Returns a sentence listing the features missing from this build, if any.
 pub(crate) fn missing() -> Option<String> {
     let missing: Vec<&str> = FEATURES.iter().filter(|(_, is_built)| !is_built).map(|(name, _)| *name).collect();
     (!missing.is_empty())
         .then(|| format!("This binary was built without the following features: {}.", missing.join(", ")))
 }
 
-/// Refuses a configuration whose rules would not run. They may be there to keep messages from their subscribers.
+/// Rejects a configuration whose rules would not run, since they may be there to keep messages away from subscribers.
 pub(crate) fn check(settings: &Settings) -> anyhow::Result<()> {
     anyhow::ensure!(
         cfg!(feature = "rules") || settings.rules.is_none(),
@@ -30,7 +30,7 @@ pub(crate) fn check(settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns a warning if the configuration has an address for an HTTP server that will not start.
+/// Returns a warning if an HTTP address is configured but this build has no HTTP server.
 pub(crate) fn warning(settings: &Settings) -> Option<&'static str> {
     let expects_http = settings.http.bind.is_some() && !settings.http.has_default_address;
     (expects_http && !cfg!(feature = "http"))

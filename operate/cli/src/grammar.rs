@@ -1,5 +1,5 @@
-//! The grammar that all commands share: `primer NOUN VERB NAME`, with the verbs `ls`, `show`, `create`, `update` and
-//! `rm`. This module also has the page of `primer --help`, and suggestions for commonly guessed names.
+//! The grammar shared by all commands: `primer NOUN VERB NAME`, with the verbs `ls`, `show`, `create`, `update` and
+//! `rm`. This module also builds the `primer --help` page and suggests corrections for commonly guessed names.
 
 use std::fmt::Write;
 
@@ -10,7 +10,7 @@ use clap::{
 use primer_config::schema::sections;
 use primer_diagnostic::Diagnostic;
 
-/// Headings of `primer --help`, each with its commands.
+/// The headings in `primer --help` and the commands under each.
 const CHAPTERS: [(&str, &[&str]); 7] = [
     ("Run a broker", &["serve", "init", "demo", "config", "reload", "import"]),
     ("Site files", &["export", "diff", "apply"]),
@@ -24,7 +24,7 @@ const CHAPTERS: [(&str, &[&str]); 7] = [
 /// Aliases that every noun accepts for its verbs.
 const LONG_VERBS: [(&str, &[&str]); 2] = [("ls", &["list"]), ("rm", &["delete", "remove"])];
 
-/// Last words of commands that people are likely to guess, with the words that replace them. The first match wins.
+/// Command suffixes that people are likely to guess, and their replacements. The first match wins.
 const GUESSED_COMMANDS: &[(&str, &str)] = &[
     ("log put", "log append"),
     ("log get", "log read"),
@@ -43,7 +43,7 @@ const GUESSED_COMMANDS: &[(&str, &str)] = &[
 /// Likely guesses for `--count`.
 const GUESSES_FOR_COUNT: [&str; 2] = ["limit", "max"];
 
-/// Options of one noun that people guess for another: the noun, the guess, and the right words.
+/// Options that people carry over from one noun to another: the noun, the guess, and the hint to show.
 const GUESSED_OPTIONS: &[(&str, &str, &str)] = &[
     ("log", "ttl", "use `--max-age`"),
     ("queue", "max_age", "use `--ttl`"),
@@ -53,7 +53,7 @@ const GUESSED_OPTIONS: &[(&str, &str, &str)] = &[
     ("ban", "ttl", "use `--for`"),
 ];
 
-/// Completes the description of the program with the long verbs and the page of `--help`.
+/// Adds the long verb aliases and the `--help` page to the command definition.
 pub(crate) fn complete(program: Command) -> Command {
     let mut page = String::from("{about}\n\n{usage-heading} {usage}\n");
     for (heading, names) in CHAPTERS {
@@ -75,7 +75,8 @@ fn with_long_verbs(command: Command) -> Command {
         .mut_subcommands(with_long_verbs)
 }
 
-/// Returns an error with a suggestion for an unknown command or option, if there is one. `words` follow `primer`.
+/// Returns an error with a suggestion for an unknown command or option, if there is one. `words` are the arguments
+/// after `primer`.
 pub(crate) fn advice(words: &[String], error: &clap::Error) -> Option<Diagnostic> {
     let program = crate::program();
     let command = words.iter().fold(&program, |command, word| command.find_subcommand(word).unwrap_or(command));
@@ -105,7 +106,7 @@ pub(crate) fn advice(words: &[String], error: &clap::Error) -> Option<Diagnostic
                 } else if has_count && GUESSES_FOR_COUNT.contains(&&*name) {
                     "use `--count`".to_owned()
                 } else if matches!(noun, "serve" | "config") {
-                    format!("use `--set {}=VALUE`", key_of_option(&name)?)
+                    format!("use `--set {}=VALUE`", config_key_for_option(&name)?)
                 } else {
                     return None;
                 };
@@ -115,8 +116,8 @@ pub(crate) fn advice(words: &[String], error: &clap::Error) -> Option<Diagnostic
     }
 }
 
-/// Returns the key of the configuration that has this name, with or without its table.
-fn key_of_option(name: &str) -> Option<String> {
+/// Returns the configuration key that has this name, with or without its table prefix.
+fn config_key_for_option(name: &str) -> Option<String> {
     let mut keys = sections().iter().flat_map(|section| section.keys.iter().map(|key| (section.name, key.name)));
     let (table, key) = keys.find(|(table, key)| *key == name || format!("{table}_{key}") == name)?;
     Some(format!("{table}.{key}"))
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_help_has_each_command_under_a_heading_and_on_one_line() {
+    fn help_lists_each_command_under_heading_on_one_line() {
         let program = crate::program();
         program.clone().debug_assert();
         for command in program.get_subcommands().filter(|command| !command.is_hide_set()) {
@@ -142,13 +143,13 @@ mod tests {
     }
 
     #[test]
-    fn all_commands_share_their_verbs_and_the_name_of_their_count() {
+    fn commands_use_consistent_verbs_and_count_option() {
         for command in all_commands(&crate::program()) {
             let name = command.get_name();
             assert!(!["add", "info", "remove", "list", "delete", "edit", "groups"].contains(&name), "{name}");
-            // `pub` and `rr` have mosquitto's meaning of -n.
+            // In `pub` and `rr`, -n has the same meaning as in mosquitto's tools.
             let count =
-                command.get_arguments().find(|one| one.get_short() == Some('n') && !["pub", "rr"].contains(&name));
+                command.get_arguments().find(|arg| arg.get_short() == Some('n') && !["pub", "rr"].contains(&name));
             assert!(count.is_none_or(|count| count.get_long() == Some("count")), "{name}");
         }
     }

@@ -1,4 +1,4 @@
-//! `primer dashboard` and `primer key`: credentials for the HTTP server of a running broker.
+//! `primer dashboard` and `primer key`: credentials for a running broker's HTTP server.
 
 use std::{
     io::IsTerminal,
@@ -28,7 +28,7 @@ const KEY_ROLES: [&str; 5] = ["viewer", "operator", "administrator", "publisher"
 #[command(disable_help_flag = true)]
 pub(crate) struct Dashboard {
     /// Role granted by the link.
-    #[arg(long, default_value = "administrator", value_parser = role_among(&["viewer", "operator", "administrator"]))]
+    #[arg(long, default_value = "administrator", value_parser = role_parser(&["viewer", "operator", "administrator"]))]
     role: Role,
     /// Print the link without opening a browser.
     #[arg(long)]
@@ -46,7 +46,7 @@ pub(crate) enum Key {
         /// Key name.
         name: String,
         /// Role granted to the key.
-        #[arg(long, default_value = "viewer", value_parser = role_among(&KEY_ROLES))]
+        #[arg(long, default_value = "viewer", value_parser = role_parser(&KEY_ROLES))]
         role: Role,
         #[command(flatten)]
         target: Target,
@@ -64,7 +64,7 @@ pub(crate) enum Key {
     },
 }
 
-fn role_among(names: &[&'static str]) -> impl TypedValueParser<Value = Role> {
+fn role_parser(names: &[&'static str]) -> impl TypedValueParser<Value = Role> {
     PossibleValuesParser::new(names.iter().copied()).try_map(|name| Role::parse(&name))
 }
 
@@ -87,7 +87,7 @@ fn open(link: &str) {
         (is_set("DISPLAY") || is_set("WAYLAND_DISPLAY")).then_some("xdg-open")
     };
     if let Some(opener) = opener.filter(|_| !is_set("SSH_CONNECTION")) {
-        // Without a browser, the user has the printed link.
+        // If there is no browser, the user can still use the printed link.
         let _ = Command::new(opener).arg(link).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
     }
 }

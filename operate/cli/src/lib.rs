@@ -1,4 +1,4 @@
-//! The command line of `primer`: parses the arguments, starts the command, and reports errors.
+//! The `primer` command line: parses the arguments, runs the command, and reports errors.
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
@@ -203,7 +203,7 @@ fn program() -> clap::Command {
 /// Runs the command that the arguments of the process name.
 pub fn run() -> ExitCode {
     let words = Vec::from_iter(std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()));
-    // Also an error in the other words has to be JSON, so clap cannot be asked.
+    // Usage errors must be printed as JSON too, so we can't rely on clap to parse this flag.
     let is_json = words.iter().any(|word| word == "--json");
     let report = |code: &str, error: &Diagnostic| match is_json {
         true => report::error_json(code, error),
@@ -223,7 +223,7 @@ pub fn run() -> ExitCode {
     };
     match carry_out(command) {
         Ok(code) => code,
-        // A closed standard output, as after `| head`, is no error.
+        // A closed standard output, as with `| head`, is not an error.
         Err(error) if error.is::<control::Unread>() => ExitCode::SUCCESS,
         Err(error) => {
             let refusal = error.downcast_ref::<control::Refusal>();

@@ -1,4 +1,4 @@
-//! `primer log-level`: the log level of a running broker and its cluster.
+//! `primer log-level`: shows or changes the log level of a running broker and its cluster.
 
 use std::time::Duration;
 
@@ -40,8 +40,8 @@ pub(crate) fn run(log: &Level) -> anyhow::Result<()> {
 fn describe(all: &LogLevels) -> String {
     let rest = |seconds: Option<u64>| seconds.map_or_else(String::new, |seconds| format!(" for {seconds} s"));
     let mut lines = vec![format!("log level: {}{}\n", all.level, rest(all.seconds))];
-    for (node, one) in &all.other_nodes {
-        lines.push(format!("node {}: {}{}\n", plain(node), one.level, rest(one.seconds)));
+    for (node, remote) in &all.other_nodes {
+        lines.push(format!("node {}: {}{}\n", plain(node), remote.level, rest(remote.seconds)));
     }
     lines.push(missing_nodes(&all.missing));
     lines.concat()

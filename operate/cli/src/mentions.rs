@@ -14,17 +14,17 @@ const TEXT_ROOTS: [&str; 5] = ["operate/http/web", "config", "packaging", "READM
 /// Directories that contain tests, build output or third-party code.
 const SKIPPED: [&str; 6] = ["tests", "benches", "fuzz", "target", "node_modules", "operate/http/web/lib"];
 
-/// Stands for a value that is filled in at run time, such as `{name}` or `$HOST`.
+/// Placeholder for a value that is filled in at run time, such as `{name}` or `$HOST`.
 const VARIABLE: &str = "VARIABLE";
 
-/// Separates string literals and doc comments. A command never continues across it.
+/// Separates string literals and doc comments. A command never spans a separator.
 const BREAK: char = '\0';
 
-/// A command, starting with `primer`, and the number of the line on which it starts.
+/// A command starting with `primer`, and the line number where it begins.
 type Mention = (usize, String);
 
-/// Returns the string literals and doc comments of a Rust file without its unit tests, on their original lines.
-fn rust_prose(source: &str) -> String {
+/// Extracts the string literals and doc comments from a Rust file, preserving line numbers and skipping unit tests.
+fn extract_rust_text(source: &str) -> String {
     let mut rest = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
     let mut prose = String::new();
     while let Some(first) = rest.chars().next() {
@@ -70,14 +70,14 @@ fn push_literal(prose: &mut String, source: &str) -> usize {
     source.len()
 }
 
-/// Returns the commands that stand between two delimiters.
+/// Returns the commands enclosed by the given delimiters.
 fn delimited(text: &str, open: &str, close: char) -> Vec<Mention> {
     let mention = |(at, _): (usize, &str)| {
         let rest = &text[at + open.len()..];
         let rest = rest.strip_prefix("sudo ").unwrap_or(rest);
         let is_command = rest.strip_prefix("primer")?.starts_with([' ', '\n']);
         let (command, _) = rest.split_once(close).filter(|(command, _)| is_command && !command.contains(BREAK))?;
-        // A command may wrap within a comment, and a Markdown table escapes its bars.
+        // A command may wrap across comment lines, and pipes are escaped in Markdown tables.
         let command = command.replace("\n#", "\n").replace("\n *", "\n").replace("\\|", "|");
         Some((1 + text[..at].matches('\n').count(), command.trim_end_matches('\\').to_owned()))
     };
@@ -85,7 +85,7 @@ fn delimited(text: &str, open: &str, close: char) -> Vec<Mention> {
 }
 
 /// Returns the commands in `sh` and `console` code blocks.
-fn in_code_blocks(text: &str) -> Vec<Mention> {
+fn commands_in_code_blocks(text: &str) -> Vec<Mention> {
     let mut mentions = Vec::new();
     let mut language = "";
     let mut lines = (1..).zip(text.lines().map(str::trim));
@@ -110,8 +110,8 @@ fn in_code_blocks(text: &str) -> Vec<Mention> {
 
 fn mentions(path: &str, content: &str) -> Vec<Mention> {
     let extension = path.rsplit('.').next().unwrap();
-    let text = if extension == "rs" { rust_prose(content) } else { content.to_owned() };
-    let mut all = [delimited(&text, "`", '`'), in_code_blocks(&text)].concat();
+    let text = if extension == "rs" { extract_rust_text(content) } else { content.to_owned() };
+    let mut all = [delimited(&text, "`", '`'), commands_in_code_blocks(&text)].concat();
     if matches!(extension, "js" | "html") {
         // The dashboard passes commands to its components as plain strings.
         let pairs = [("'", '\''), ("\"", '"'), ("<code>", '<'), ("<pre>", '<')];
@@ -120,7 +120,7 @@ fn mentions(path: &str, content: &str) -> Vec<Mention> {
     all
 }
 
-/// Splits a line of shell into commands and their words, and replaces the variables.
+/// Splits a shell command line into commands and words, replacing variables with a placeholder.
 fn split_commands(script: &str) -> Vec<Vec<String>> {
     let mut commands = vec![Vec::new()];
     let mut word: Option<String> = None;
@@ -147,10 +147,10 @@ fn split_commands(script: &str) -> Vec<Vec<String>> {
             }
             '#' if word.is_none() => break,
             '[' | ']' => {}
-            // A bar within a word separates alternatives.
+            // A pipe inside a word separates alternatives.
             '|' if word.is_some() => word.get_or_insert_default().push(character),
             ' ' | '\n' | '|' | '&' | ';' | '(' | ')' | '<' | '>' => {
-                // The `$` of a command substitution stands for its value, and the `2` of `2>` is not an argument.
+                // The `$` of a command substitution stands in for its value, and the `2` in `2>` is not an argument.
                 let ended = word.take().filter(|word| character != '>' || word != "2");
                 commands.last_mut().unwrap().extend(ended);
                 if !character.is_whitespace() {
@@ -163,7 +163,7 @@ fn split_commands(script: &str) -> Vec<Vec<String>> {
     commands
 }
 
-/// Returns the invocations of `primer` in a line of shell, with one for each alternative in `ls|show`.
+/// Returns the `primer` invocations in a shell command line, expanding alternatives such as `ls|show`.
 fn invocations(script: &str) -> Vec<Vec<String>> {
     let mut all = Vec::new();
     for words in split_commands(script) {
@@ -189,7 +189,7 @@ fn accept_any_value(command: Command) -> Command {
     command.mut_subcommands(accept_any_value)
 }
 
-/// Returns why an invocation does not parse. A bare mention without its required arguments is acceptable.
+/// Returns the parse error for an invocation, if any. Merely omitting required arguments is not an error.
 fn problem(program: &mut Command, words: &[String]) -> Option<String> {
     let error = program.try_get_matches_from_mut(words).err()?;
     let culprit = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
@@ -230,7 +230,7 @@ fn files(root: &Path, directory: &Path) -> Vec<String> {
     all
 }
 
-/// Returns the number of invocations in a file, and a line for each one that does not parse.
+/// Returns the number of invocations in a file, and an error message for each one that fails to parse.
 fn check(program: &mut Command, path: &str, content: &str) -> (usize, Vec<String>) {
     let mut count = 0;
     let mut problems = Vec::new();

@@ -1,9 +1,9 @@
-//! `primer pub`, `sub` and `rr`: the clients of `primer-client`, connected like every other command.
+//! `primer pub`, `sub` and `rr`: the `primer-client` tools, using the same connection options as every other command.
 
 use clap::Args;
 use primer_client::{Broker, Failure, Tool};
 
-use crate::{context::blame, control::Target};
+use crate::{context::add_context_to_error, control::Target};
 
 /// Options of a client. `--key` is mosquitto's name for `--cert-key`.
 #[derive(Debug, Args)]
@@ -18,13 +18,13 @@ pub(crate) struct Client<T: Args> {
 impl<T: Args> Client<T> {
     pub(crate) fn run(self, tool: fn(T) -> Tool) -> anyhow::Result<()> {
         let tool = tool(self.options);
-        // The login of a context must not go to the broker of a URL.
+        // Never send a context's credentials to a broker specified by URL.
         let (connection, context) =
             if tool.has_url() { (self.target.given, None) } else { self.target.connection()? };
         let broker =
             Broker { server: connection.server(), username: connection.username, password: connection.password };
         primer_client::run(&tool, broker, self.target.json).map_err(|failure| match (&failure, context) {
-            (Failure::Link(_) | Failure::Refused { .. }, Some(name)) => blame(&name, failure.into()),
+            (Failure::Link(_) | Failure::Refused { .. }, Some(name)) => add_context_to_error(&name, failure.into()),
             _ => failure.into(),
         })
     }

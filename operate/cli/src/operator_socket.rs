@@ -1,7 +1,7 @@
-//! The operators' socket, at which the kernel proves that a command comes from root or from the broker's own user.
+//! The operator socket, on which the kernel vouches that a command was run by root or by the broker's own user.
 //!
-//! A broker whose configuration names no such socket makes one in the temporary directory, named after its port. The
-//! commands find it by that port, as `psql` finds the socket of PostgreSQL.
+//! If no such socket is configured, the broker creates one in the temporary directory, named after its port. Commands
+//! locate it by port, the same way `psql` finds PostgreSQL's socket.
 
 use std::{
     fs::{self, DirBuilder},
@@ -18,27 +18,28 @@ use primer_broker::options::{Bind, ListenerOptions};
 use primer_config::Settings;
 use rustix::process::geteuid;
 
-/// Socket of the system service and of the container image.
+/// The socket used by the system service and the container image.
 pub(crate) const SERVICE_SOCKET: &str = "/run/primer/primer.sock";
 
-/// Name of the default listener. No configured listener can have it.
+/// The name of the default listener. Configured listeners cannot use this name.
 pub(crate) const LISTENER: &str = "operators";
 
 const MQTT_PORT: u16 = 1883;
 
-/// Only the owner connects. The sticky bit keeps systemd-tmpfiles from removing the socket when it gets old.
+/// Only the owner can connect. The sticky bit stops systemd-tmpfiles from cleaning up the socket as it ages.
 const SOCKET_MODE: u32 = if cfg!(target_os = "linux") { 0o1600 } else { 0o600 };
 
-/// Longest path of a socket. macOS allows 103 bytes and Linux 107, and the path has a suffix while it is being bound.
+/// Maximum length of a socket path. macOS allows 103 bytes and Linux 107, and a suffix is appended while the socket is
+/// being bound.
 const PATH_BYTES_MAX: usize = 95;
 
-/// Returns the listener for a broker with a fixed port that has no socket for operators otherwise.
+/// Returns the default listener if the broker has a fixed port and no other operator socket.
 pub(crate) fn default_listener(settings: &Settings) -> anyhow::Result<Option<ListenerOptions>> {
     let with_ports = settings.broker.listeners.iter().filter_map(|listener| match listener.bind {
         Bind::Tcp(address) if address.port() != 0 => Some((listener, address)),
         _ => None,
     });
-    // The port that a user would give to a command.
+    // Pick the port that a user would pass to a command.
     let main = with_ports.min_by_key(|(listener, address)| {
         (address.port() != MQTT_PORT, listener.name != "tcp:default", listener.tls.is_some())
     });
@@ -59,7 +60,7 @@ pub(crate) fn default_listener(settings: &Settings) -> anyhow::Result<Option<Lis
     Ok(Some(ListenerOptions { trusts_operators: true, ..ListenerOptions::on(LISTENER, bind) }))
 }
 
-/// Returns the sockets that a broker at this machine may have, in the order in which a command tries them.
+/// Returns the sockets a local broker may be listening on, in the order they should be tried.
 pub(crate) fn candidates(port: Option<u16>) -> Vec<PathBuf> {
     let directory = directory();
     let entries = fs::read_dir(&directory).into_iter().flatten().flatten();
@@ -77,14 +78,14 @@ fn directory() -> PathBuf {
     std::env::temp_dir().join(format!("primer-{}", geteuid().as_raw()))
 }
 
-/// Returns true if no other user can have put a socket into the directory.
+/// Returns true if no other user could have placed a socket in the directory.
 fn is_private(directory: &Path) -> bool {
     let is_private =
         |there: fs::Metadata| there.is_dir() && there.uid() == geteuid().as_raw() && there.mode() & 0o022 == 0;
     directory.symlink_metadata().is_ok_and(is_private)
 }
 
-/// Returns the name of a socket. Brokers can share a port if they have other addresses or network namespaces.
+/// Returns the socket's file name. Brokers can share a port if their addresses or network namespaces differ.
 fn name(address: SocketAddr) -> String {
     let prefix = prefix(address.port());
     let ip = address.ip();

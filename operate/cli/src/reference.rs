@@ -1,4 +1,4 @@
-//! Generator of the book's references of commands and of settings. `UPDATE=1 cargo test reference` writes them.
+//! Generates the book's command and settings reference pages. Run `UPDATE=1 cargo test reference` to update them.
 
 use std::{env, fmt::Write, fs, path::Path};
 
@@ -8,7 +8,7 @@ use primer_config::schema::{Default, Section, listener_sections, sections};
 
 const GENERATED: &str = "This page is generated from the source code (`UPDATE=1 cargo test reference`).";
 
-/// Escapes a text for a cell of a table, outside of its spans of code.
+/// Escapes a string for use in a table cell, leaving code spans intact.
 fn cell(text: &str) -> String {
     let escaped = |(index, part): (usize, &str)| match index % 2 {
         0 => part.replace('<', "&lt;").replace('[', "\\[").replace('*', "\\*"),
@@ -21,7 +21,7 @@ fn is_shared(option: &Arg) -> bool {
     option.get_help_heading() == Some("Broker") || ["help", "json"].contains(&option.get_id().as_str())
 }
 
-fn put_options<'a>(page: &mut String, options: impl Iterator<Item = &'a Arg>) {
+fn write_options_table<'a>(page: &mut String, options: impl Iterator<Item = &'a Arg>) {
     let row = |option: &Arg| {
         let short = option.get_short().map(|letter| format!("-{letter}, ")).unwrap_or_default();
         format!("| `{short}{option}` | {} |\n", cell(&option.get_help().map(ToString::to_string).unwrap_or_default()))
@@ -32,17 +32,17 @@ fn put_options<'a>(page: &mut String, options: impl Iterator<Item = &'a Arg>) {
     }
 }
 
-fn put_command(page: &mut String, command: &Command, path: &str) {
+fn write_command_section(page: &mut String, command: &Command, path: &str) {
     let level = if path.matches(' ').count() == 1 { "##" } else { "###" };
     let about = command.get_long_about().or(command.get_about()).unwrap().to_string();
     write!(page, "\n{level} {path}\n\n{}\n", cell(&about)).unwrap();
-    put_options(page, command.get_arguments().filter(|option| !is_shared(option)));
-    put_subcommands(page, command, path);
+    write_options_table(page, command.get_arguments().filter(|option| !is_shared(option)));
+    write_subcommand_sections(page, command, path);
 }
 
-fn put_subcommands(page: &mut String, command: &Command, path: &str) {
-    for one in command.get_subcommands().filter(|one| !one.is_hide_set() && one.get_name() != "help") {
-        put_command(page, one, &format!("{path} {}", one.get_name()));
+fn write_subcommand_sections(page: &mut String, command: &Command, path: &str) {
+    for subcommand in command.get_subcommands().filter(|sub| !sub.is_hide_set() && sub.get_name() != "help") {
+        write_command_section(page, subcommand, &format!("{path} {}", subcommand.get_name()));
     }
 }
 
@@ -53,12 +53,12 @@ fn commands() -> String {
         "# Commands\n\n{GENERATED} [The command line](../guides/command-line.md) explains the conventions.\n\n\
          All commands that connect to a running broker accept these options:\n"
     );
-    put_options(&mut page, program.find_subcommand("status").unwrap().get_arguments());
-    put_subcommands(&mut page, &program, "primer");
+    write_options_table(&mut page, program.find_subcommand("status").unwrap().get_arguments());
+    write_subcommand_sections(&mut page, &program, "primer");
     page
 }
 
-fn put_keys(page: &mut String, section: &Section) {
+fn write_keys_table(page: &mut String, section: &Section) {
     write!(page, "\n{}\n\n| Key | Default | Description |\n|---|---|---|\n", section.doc).unwrap();
     for key in &section.keys {
         let default = match &key.default {
@@ -71,7 +71,7 @@ fn put_keys(page: &mut String, section: &Section) {
     }
 }
 
-fn put_settings<D: Settings>(page: &mut String, noun: &str) {
+fn write_settings_table<D: Settings>(page: &mut String, noun: &str) {
     let about = format!(
         "`primer {noun} create` has an option for each setting, and the REST API accepts the same names and values."
     );
@@ -87,19 +87,19 @@ fn settings() -> String {
     let mut page = format!("# Settings\n\n{GENERATED} Bridges have a [separate reference](bridges.md).\n");
     for section in sections() {
         writeln!(page, "\n## `[{}]`", section.name).unwrap();
-        put_keys(&mut page, section);
+        write_keys_table(&mut page, section);
     }
     page.push_str("\n## `[listeners.KIND.NAME]`\n\nKIND is `tcp`, `ssl`, `ws`, `wss` or `unix`.\n");
     for section in listener_sections() {
-        put_keys(&mut page, &section);
+        write_keys_table(&mut page, &section);
     }
-    put_settings::<Definition>(&mut page, "queue");
-    put_settings::<LogDefinition>(&mut page, "log");
+    write_settings_table::<Definition>(&mut page, "queue");
+    write_settings_table::<LogDefinition>(&mut page, "log");
     page
 }
 
 #[test]
-fn the_references_in_the_book_are_those_of_the_program() {
+fn book_reference_pages_are_up_to_date() {
     for (name, page) in [("commands.md", commands()), ("settings.md", settings())] {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference").join(name);
         if env::var_os("UPDATE").is_some() {

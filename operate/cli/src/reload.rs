@@ -1,4 +1,4 @@
-//! `primer reload`: makes a running broker read its configuration again, and shows the outcome.
+//! `primer reload`: tells a running broker to reload its configuration, and prints the result.
 
 use std::process::ExitCode;
 
@@ -6,7 +6,7 @@ use primer_broker::commands::config::{KeyChange, Reload, Reloaded};
 
 use crate::control::{self, Target};
 
-/// Exits with 1 if a part of the configuration was not applied because of an error.
+/// Exits with status 1 if any part of the configuration failed to apply.
 pub(crate) fn run(target: &Target) -> anyhow::Result<ExitCode> {
     let reloaded = control::call(target, &Reload {})?;
     control::print(target, &reloaded, describe)?;
@@ -14,7 +14,8 @@ pub(crate) fn run(target: &Target) -> anyhow::Result<ExitCode> {
 }
 
 fn describe(reloaded: &Reloaded) -> String {
-    let lines = |changes: &[KeyChange]| changes.iter().map(|one| format!("{}: {}", one.key, one.change)).collect();
+    let lines =
+        |changes: &[KeyChange]| changes.iter().map(|entry| format!("{}: {}", entry.key, entry.change)).collect();
     let sections: [(&str, Vec<String>); 4] = [
         ("Applied", lines(&reloaded.applied)),
         ("Failed", reloaded.failed.clone()),

@@ -37,14 +37,14 @@ pub(crate) fn render(level: &str, Diagnostic { message, hint }: &Diagnostic) -> 
     escape::multiline(text.as_bytes())
 }
 
-/// Returns the message of an error with all its causes, and the outermost hint.
+/// Builds a diagnostic from an error's full cause chain and its outermost hint.
 pub(crate) fn diagnose(error: &anyhow::Error) -> Diagnostic {
     // A value passed to `context` can only be found through the error itself, not through its chain.
     let outer = error.downcast_ref::<Diagnostic>().and_then(|diagnostic| diagnostic.hint.clone());
     Diagnostic { message: format!("{error:#}"), hint: outer.or_else(|| error.chain().find_map(hint_of)) }
 }
 
-/// Returns the hint of one cause. Every type that implements [`Hint`] and can reach the CLI must be listed here,
+/// Returns the hint for a single cause. Every type that implements [`Hint`] and can reach the CLI must be listed here,
 /// because `dyn Error` cannot be downcast to a trait.
 fn hint_of(cause: &(dyn Error + 'static)) -> Option<String> {
     fn of<E: Hint + 'static>(cause: &(dyn Error + 'static)) -> Option<String> {
@@ -79,7 +79,7 @@ fn hint_of(cause: &(dyn Error + 'static)) -> Option<String> {
         of::<primer_login::OptionError>,
         #[cfg(feature = "rules")]
         of::<primer_mapping::LookupError>,
-        of::<primer_registry::AuthorityError>,
+        of::<primer_registry::CaLoadError>,
     ];
     match cause.downcast_ref::<Diagnostic>() {
         Some(diagnostic) => diagnostic.hint.clone(),
@@ -87,8 +87,9 @@ fn hint_of(cause: &(dyn Error + 'static)) -> Option<String> {
     }
 }
 
-/// Converts configuration errors. Several are listed with their hints between them; a single hint gets its own field.
-pub(crate) fn explain_faults(faults: primer_config::Faults) -> anyhow::Error {
+/// Converts configuration errors. Multiple errors are listed with their hints inline; a single error keeps its hint in
+/// a separate field.
+pub(crate) fn config_errors_to_anyhow(faults: primer_config::Faults) -> anyhow::Error {
     match &faults.0[..] {
         [problem] => anyhow::Error::new(Diagnostic::from(problem)),
         _ => faults.into(),

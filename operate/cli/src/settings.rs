@@ -1,4 +1,5 @@
-//! Settings of a queue or a log on the command line. Options and their help come from the fields of the definition.
+//! Command-line options for queue and log settings. The options and their help text are derived from the definition's
+//! fields.
 
 use std::{collections::BTreeMap, marker::PhantomData};
 
@@ -8,13 +9,13 @@ use serde_json::{Value, json};
 
 use crate::table::plain;
 
-/// Settings that a single consumer group can have too.
+/// Settings that can also be set per consumer group.
 const OF_GROUPS: [&str; 4] = ["prefetch", "explicit_ack", "at_most_once", "by_key"];
 
 const SYNTAX: &str = "Durations look like 500ms, 30s, 5m, 2h or 7d, and sizes like 64K, 256M or 1G. Use the value \
                       `default` to reset a setting.";
 
-/// Settings of the definition `D` that the command line gives.
+/// The settings of definition `D` that were specified on the command line.
 #[derive(Debug)]
 pub(crate) struct Given<D> {
     pub(crate) changes: DefinitionChanges,
@@ -78,7 +79,7 @@ fn option<D: Settings>(setting: &Setting) -> Arg {
     option.value_parser(move |text: &str| read::<D>(name, &default, text))
 }
 
-/// Returns the value of a setting as a file would have it.
+/// Parses a setting into the value it would have in a file.
 fn read<D: Settings>(name: &str, default: &Value, text: &str) -> Result<Value, String> {
     let value = match (text, default) {
         ("", Value::Array(_)) => json!([]),
@@ -86,14 +87,14 @@ fn read<D: Settings>(name: &str, default: &Value, text: &str) -> Result<Value, S
         ("default", _) => return Ok(Value::Null),
         _ => serde_json::from_str(text).unwrap_or_else(|_| text.into()),
     };
-    // A group of `null` asks for its removal, which only the broker can judge.
+    // Setting a group to `null` requests its removal, which only the broker can validate.
     if !value.is_object() {
         D::check_setting(name, &value).map_err(|error| error.message)?;
     }
     Ok(value)
 }
 
-/// Returns the settings that have a value, under their names, as the command line takes them.
+/// Returns the name and value of each setting that is set, in command-line syntax.
 pub(crate) fn rows<D: Settings>(definition: &D) -> Vec<(&'static str, String)> {
     let values = json!(definition);
     let row = |setting: Setting| (setting.name, shown(setting.name, &values[setting.name]));
@@ -105,7 +106,7 @@ fn shown(name: &str, value: &Value) -> String {
         Value::Null => String::new(),
         Value::String(text) => plain(text),
         Value::Number(size) if name.ends_with("bytes") => primer_core::quantity::size_text(size.as_u64().unwrap_or(0)),
-        Value::Array(all) => Vec::from_iter(all.iter().map(|one| shown(name, one))).join("  "),
+        Value::Array(all) => Vec::from_iter(all.iter().map(|item| shown(name, item))).join("  "),
         Value::Object(members) if members.is_empty() => String::new(),
         other => plain(&other.to_string()),
     }

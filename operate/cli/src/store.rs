@@ -9,7 +9,7 @@ use std::{
 
 use clap::{Args, Subcommand, ValueEnum};
 use primer_broker::storage::{self, Checked, FileCheck, Folder};
-use primer_dump::Survey;
+use primer_dump::StoreSurvey;
 use serde_json::{Value, json};
 
 use crate::{report, table::plain, units::count_of};
@@ -71,10 +71,10 @@ pub(crate) fn run(what: Store) -> anyhow::Result<ExitCode> {
 
 fn check(place: &StoreArgs) -> anyhow::Result<ExitCode> {
     let StoreArgs { directory, json } = place;
-    primer_dump::look_for(directory)?;
-    let folder = Folder::take_to_read(directory)?;
+    primer_dump::check_store_exists(directory)?;
+    let folder = Folder::take_for_reading(directory)?;
     let checked = storage::check(Arc::new(folder))?;
-    // A record that is sound for the store may still be invalid for the broker.
+    // A record that passes the store's checks may still be invalid for the broker.
     let mut reading = primer_dump::open(directory)?;
     let survey = primer_dump::survey(directory, &mut reading, 0, false).ok();
     let is_sound = checked.is_sound() && survey.as_ref().is_some_and(|survey| survey.records_damaged == 0);
@@ -86,7 +86,7 @@ fn check(place: &StoreArgs) -> anyhow::Result<ExitCode> {
     Ok(if is_sound { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn check_json(checked: &Checked, survey: Option<&Survey>, is_sound: bool) -> Value {
+fn check_json(checked: &Checked, survey: Option<&StoreSurvey>, is_sound: bool) -> Value {
     let file = |file: &FileCheck| {
         json!({
             "name": file.name, "bytes": file.bytes, "rows": file.rows, "messages": file.messages,
@@ -106,7 +106,7 @@ fn check_json(checked: &Checked, survey: Option<&Survey>, is_sound: bool) -> Val
     })
 }
 
-fn print_check(checked: &Checked, survey: Option<&Survey>, is_sound: bool) {
+fn print_check(checked: &Checked, survey: Option<&StoreSurvey>, is_sound: bool) {
     for file in &checked.files {
         let FileCheck { name, bytes, rows, messages, problems, told } = file;
         let says = if *problems == 0 { "ok".to_owned() } else { format!("CORRUPT, {}", count_of(problems, "problem")) };

@@ -1,5 +1,5 @@
-//! Integration with systemd: listening sockets (socket activation), and notifications (`Type=notify-reload`,
-//! `WatchdogSec=`). Without a service manager nothing happens.
+//! systemd integration: socket activation and notifications (`Type=notify-reload`, `WatchdogSec=`). Does nothing
+//! without a service manager.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -11,8 +11,8 @@ use primer_broker::{
 };
 use sd_notify::NotifyState;
 
-/// Returns the sockets that the service manager has opened for the broker, with their names (`FileDescriptorName=`).
-pub(crate) fn given_sockets() -> anyhow::Result<Vec<(String, Bind)>> {
+/// Returns the sockets passed by the service manager, with their names (`FileDescriptorName=`).
+pub(crate) fn activated_sockets() -> anyhow::Result<Vec<(String, Bind)>> {
     let mut given = ListenFd::from_env();
     let names = std::env::var("LISTEN_FDNAMES").unwrap_or_default();
     let mut names = names.split(':');
@@ -31,9 +31,10 @@ pub(crate) fn given_sockets() -> anyhow::Result<Vec<(String, Bind)>> {
     Ok(sockets)
 }
 
-/// Replaces listeners by given sockets with the same name (`tcp.default`, since names of systemd have no colon) or the
-/// same address. Several sockets of one name all belong to that listener. A socket without a matching listener becomes
-/// a new MQTT listener. The default listeners are removed, because the service manager determines the addresses.
+/// Assigns passed sockets to the listeners with the same name (`tcp.default`, since systemd names cannot contain a
+/// colon) or the same address. Sockets that share a name all belong to that listener. A socket with no matching
+/// listener becomes a new MQTT listener. The default listeners are removed, because the service manager determines the
+/// addresses.
 pub(crate) fn give(
     listeners: &mut Vec<ListenerOptions>,
     are_default: bool,
@@ -78,27 +79,28 @@ fn address_of(bind: &Bind) -> anyhow::Result<Option<SocketAddr>> {
 }
 
 /// Notifies the service manager that the broker is ready.
-pub(crate) fn tell_ready(status: &str) {
+pub(crate) fn notify_ready(status: &str) {
     tell(&[NotifyState::Ready, NotifyState::Status(status)]);
 }
 
-/// Notifies the service manager of a reload, which ends with [`tell_ready`].
-pub(crate) fn tell_reloading() {
+/// Notifies the service manager that a reload has started. Call [`notify_ready`] when it finishes.
+pub(crate) fn notify_reloading() {
     match NotifyState::monotonic_usec_now() {
         Ok(now) => tell(&[NotifyState::Reloading, now]),
         Err(error) => tracing::debug!(%error, "failed to read monotonic clock; skipping reload notification"),
     }
 }
 
-/// Notifies the service manager that the broker is stopping, and of the maximum duration.
-pub(crate) fn tell_stopping(at_most: Duration) {
+/// Notifies the service manager that the broker is stopping, and how long that may take.
+pub(crate) fn notify_stopping(at_most: Duration) {
     let micros = u32::try_from(at_most.as_micros()).unwrap_or(u32::MAX);
     tell(&[NotifyState::Stopping, NotifyState::ExtendTimeoutUsec(micros)]);
 }
 
-/// Shows the readiness as the status of the service, and feeds the watchdog, if one is set.
+/// Reports readiness as the service status, and pings the watchdog if one is configured.
 ///
-/// The watchdog starves while the timers or the disk hang. A restart cures no other fault, and would end a drain.
+/// The watchdog is not pinged while the timers or the disk are hung. A restart would not fix any other failure, and
+/// would interrupt a drain.
 pub(crate) async fn feed_watchdog(console: Console) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
@@ -141,11 +143,11 @@ mod tests {
     }
 
     fn named(listeners: &[ListenerOptions]) -> Vec<(&str, bool)> {
-        listeners.iter().map(|one| (one.name.as_str(), matches!(one.bind, Bind::GivenTcp(_)))).collect()
+        listeners.iter().map(|listener| (listener.name.as_str(), matches!(listener.bind, Bind::GivenTcp(_)))).collect()
     }
 
     #[test]
-    fn a_given_socket_takes_the_place_of_the_default_listeners() {
+    fn activated_socket_replaces_default_listeners() {
         let mut listeners = ListenerOptions::local(1883);
         give(&mut listeners, true, Vec::new()).unwrap();
         assert_eq!(named(&listeners), [("local", false), ("local6", false)]);
@@ -154,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_given_socket_is_known_by_its_name_or_its_address() {
+    fn activated_socket_matches_listener_by_name_or_address() {
         let (by_name, _) = socket();
         let (by_address, address) = socket();
         let (other, _) = socket();
@@ -169,9 +171,10 @@ mod tests {
         let all = [("tcp:own", false), ("ssl:default", true), ("tcp:plain", true), ("given", true)];
         assert_eq!(named(&listeners), all);
     }
-    /// A unit with two `ListenStream=` gives both sockets one name; a listener may have several addresses.
+    /// A unit with two `ListenStream=` lines gives both sockets the same name, and a listener may have several
+    /// addresses.
     #[test]
-    fn several_sockets_of_a_name_are_all_that_listener() {
+    fn sockets_with_same_name_share_listener_options() {
         let own = |address: &str| ListenerOptions::on("tcp:default", Bind::Tcp(address.parse().unwrap()));
         let mut listeners = vec![own("127.0.0.1:1883"), own("127.0.0.2:1883")];
         listeners.iter_mut().for_each(|listener| listener.connections_max = 7);

@@ -1,11 +1,10 @@
-//! Text tables for the terminal: aligned columns with a header, as wide as their contents.
+//! Plain-text tables for the terminal, with a header and aligned columns sized to their contents.
 
 use std::fmt::Write as _;
 
 pub(crate) use primer_diagnostic::escape::line as plain;
 use rustix::termios::tcgetwinsize;
 
-/// Alignment of a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Align {
     Left,
@@ -24,7 +23,7 @@ impl Table {
         Self { columns: columns.to_vec(), rows: Vec::new() }
     }
 
-    /// Adds a row, and escapes its cells.
+    /// Adds a row, escaping its cells.
     pub(crate) fn row(&mut self, mut row: Vec<String>) {
         for cell in &mut row {
             *cell = plain(cell);
@@ -32,7 +31,7 @@ impl Table {
         self.rows.push(row);
     }
 
-    /// Returns the text of the table. Lines longer than `width` are cut in the last column.
+    /// Renders the table. Lines longer than `width` are truncated in the last column.
     pub(crate) fn print(&self, width: Option<usize>) -> String {
         let head: Vec<String> = self.columns.iter().map(|(name, _)| (*name).to_owned()).collect();
         let lines: Vec<&Vec<String>> = std::iter::once(&head).chain(&self.rows).collect();
@@ -83,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_aligned_and_lines_cut() {
+    fn columns_are_aligned_and_long_lines_truncated() {
         let mut table = Table::new(&[("NAME", Align::Left), ("N", Align::Right), ("TEXT", Align::Left)]);
         table.row(vec!["a".to_owned(), "12".to_owned(), "short".to_owned()]);
         table.row(vec!["längst".to_owned(), "7".to_owned(), "much too long".to_owned()]);
@@ -92,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_moves_the_cursor() {
+    fn control_characters_are_escaped() {
         assert_eq!(plain("a\nb\t\u{1b}[2J\r\u{9b}"), "a\\nb\\t\\u{1b}[2J\\r\\u{9b}");
         assert_eq!(plain("a\u{202e}b"), "a\\u{202e}b");
     }

@@ -1,4 +1,4 @@
-//! Sizes, counts and times in readable form.
+//! Human-readable sizes, counts and durations.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -24,7 +24,7 @@ pub(crate) fn bytes(bytes: u64) -> String {
     format!("{} {name}", text.strip_suffix(".0").unwrap_or(&text))
 }
 
-/// Formats the time since a moment, or `-` for `None`.
+/// Formats the time elapsed since a timestamp, or `-` for `None`.
 pub(crate) fn age(unix_ms: Option<u64>) -> String {
     unix_ms.map_or_else(|| "-".to_owned(), |then| span(now_unix_ms().saturating_sub(then)))
 }
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_and_counts_are_short() {
+    fn sizes_and_counts_are_human_readable() {
         for (number, wanted) in [
             (0, "0 B"),
             (1023, "1023 B"),
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_written() {
+    fn durations_are_human_readable() {
         for (ms, wanted) in [
             (0, "0 ms"),
             (999, "999 ms"),

@@ -1,4 +1,4 @@
-//! Options of the three clients. Their letters are those of mosquitto_pub, mosquitto_sub and mosquitto_rr.
+//! Options for the three clients. The short flags match those of mosquitto_pub, mosquitto_sub and mosquitto_rr.
 
 use std::{ffi::OsString, path::PathBuf, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Transport of a session: moves bytes between the session and its connection, keeps the connection alive, and
-//! reconnects. Decisions about messages are made elsewhere.
+//! The transport for a session: moves bytes between the session and its connection, keeps the connection alive, and
+//! reconnects. Message handling is left to the caller.
 
 use std::{
     future::poll_fn,
@@ -26,40 +26,39 @@ use tokio::{
 };
 
 use crate::{
-    complain,
     failure::{ENABLE_TLS, Failure, refused},
     limits::{FAREWELL_TIMEOUT, READ_BYTES, RECONNECT_DELAY},
     options::Options,
-    printer,
+    print_warning, printer,
 };
 
-/// A client with its connection.
+/// An MQTT client and its connection.
 pub(crate) struct Client<'a> {
     options: &'a Options,
     tls: Option<tls::Config>,
     session: Session,
     link: Option<Link>,
     buffer: Vec<u8>,
-    /// Number of bytes of the session's output that are written.
+    /// How many bytes of the session's output have been written.
     written: usize,
     is_flushed: bool,
     heard: Instant,
     sent: Instant,
-    /// True while a PINGREQ is unanswered.
+    /// True while waiting for a response to PINGREQ.
     is_asked: bool,
-    /// Earliest time of the next connection attempt.
+    /// The earliest time for the next connection attempt.
     retry_at: Instant,
 }
 
-/// Result of [`Client::next`].
+/// The result of [`Client::next`].
 #[derive(Debug)]
 pub(crate) enum ClientEvent {
     Event(Event),
-    /// The connection is lost. The next call waits one second and reconnects.
+    /// The connection was lost. The next call waits one second and reconnects.
     Lost(Diagnostic),
 }
 
-/// Result of one read or write on the connection.
+/// The result of a single read or write on the connection.
 enum Moved {
     /// Number of bytes read into the buffer.
     Read(usize),
@@ -67,7 +66,7 @@ enum Moved {
 }
 
 impl<'a> Client<'a> {
-    /// Opens the first connection.
+    /// Opens the initial connection.
     ///
     /// # Errors
     /// Returns an error if the connection fails or a TLS file is invalid.
@@ -92,18 +91,19 @@ impl<'a> Client<'a> {
         })
     }
 
-    /// Returns the session, to send packets.
+    /// Returns the session, for sending packets.
     pub(crate) fn session(&mut self) -> &mut Session {
         &mut self.session
     }
 
-    /// Publishes a message with the QoS and the properties of the command line.
+    /// Publishes a message with the QoS and properties from the command line.
     pub(crate) fn publish(&mut self, topic: &str, payload: Vec<u8>, retain: bool) -> Result<u16, PublishError> {
         let properties = self.options.publish_properties.clone();
         self.session.publish(Outgoing { topic: topic.to_owned(), payload, qos: self.options.qos, retain, properties })
     }
 
-    /// Subscribes to filters with the options of the command line, but at QoS 1 at least if one joins a consumer group.
+    /// Subscribes with the options from the command line, raising the QoS to at least 1 if any filter joins a consumer
+    /// group.
     pub(crate) fn subscribe(&mut self, filters: &[impl AsRef<str>]) -> Result<(), EncodeError> {
         let properties = self.options.subscribe_properties.as_properties();
         let mut options = SubscribeOptions::from_qos(self.options.qos);
@@ -111,9 +111,11 @@ impl<'a> Client<'a> {
             options.retain_handling = RetainHandling::Never;
         }
         let mut addresses = filters.iter().filter_map(|filter| FilterAddress::of(filter.as_ref(), Dialect::Standard));
-        if addresses.any(|one| matches!(one, FilterAddress::Queue { .. } | FilterAddress::Log { group: Some(_), .. })) {
+        if addresses
+            .any(|address| matches!(address, FilterAddress::Queue { .. } | FilterAddress::Log { group: Some(_), .. }))
+        {
             if options.qos == QoS::AtMostOnce && io::stderr().is_terminal() {
-                complain(
+                print_warning(
                     self.options,
                     Diagnostic::new("this subscription uses QoS 1 and consumes messages from the consumer group")
                         .with_hint("to view a queue without consuming messages, subscribe to $browse/NAME"),
@@ -124,7 +126,7 @@ impl<'a> Client<'a> {
         self.session.subscribe(filters, options, properties)
     }
 
-    /// Returns the number of bytes that are not written yet.
+    /// Returns the number of bytes that have not been written yet.
     pub(crate) fn unsent(&mut self) -> usize {
         self.session.output().len() - self.written
     }
@@ -156,7 +158,7 @@ impl<'a> Client<'a> {
                     }
                     Ok(Moved::Wrote) => self.sent = Instant::now(),
                     Err(error) => {
-                        let why = self.why_lost(&error);
+                        let why = self.diagnose_connection_loss(&error);
                         return Ok(self.lose(why));
                     }
                 },
@@ -173,11 +175,11 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Sends DISCONNECT and waits until the broker has read it. Without `patience` the whole output is sent, however
-    /// long the broker takes.
+    /// Sends DISCONNECT and waits for the broker to read it. If `patience` is `None`, all pending output is sent,
+    /// however long the broker takes.
     ///
     /// # Errors
-    /// Without `patience`, returns an error if the connection is lost before the whole output is sent.
+    /// If `patience` is `None`, returns an error when the connection is lost before all output is sent.
     pub(crate) async fn goodbye(mut self, reason: ReasonCode, patience: Option<Duration>) -> Result<(), Failure> {
         if self.link.is_none() {
             return Ok(());
@@ -193,15 +195,15 @@ impl<'a> Client<'a> {
         };
         match patience {
             Some(patience) => {
-                // The user ended the run, and the broker had its time.
+                // Ignore the result: the user asked to stop, and the broker has had its grace period.
                 let _ = timeout(patience, sending).await;
             }
             None => {
                 sending.await.map_err(|error| Failure::Lost { place, why: primer_dial::reason(&error) })?;
             }
         }
-        // Closing a connection with unread input resets it, and the broker may lose bytes that it has not read. So the
-        // client waits for the broker to close.
+        // Closing a connection with unread input resets it, which can discard bytes that the broker has not read yet.
+        // Wait for the broker to close it instead.
         let ending = async {
             if let Some(link) = &mut self.link
                 && link.shutdown().await.is_err()
@@ -214,7 +216,7 @@ impl<'a> Client<'a> {
         Ok(())
     }
 
-    /// Writes or reads once, as soon as the connection allows.
+    /// Performs a single read or write as soon as the connection is ready.
     async fn step(&mut self) -> io::Result<Moved> {
         poll_fn(|context| self.poll_step(context)).await
     }
@@ -282,15 +284,15 @@ impl<'a> Client<'a> {
         Ok(())
     }
 
-    /// Returns when the next PINGREQ is due, or when the answer to the last one is overdue.
+    /// Returns the time when the next PINGREQ is due, or when the response to the last one is overdue.
     fn deadline(&self) -> Option<Instant> {
         let seconds = self.options.session.keep_alive;
         (seconds > 0).then(|| self.heard.min(self.sent) + Duration::from_secs(seconds.into()))
     }
 
-    /// Describes a lost connection. OpenSSL closes a TLS port without an alert if the client does not speak TLS, so a
-    /// close before CONNACK gets a hint.
-    fn why_lost(&self, error: &io::Error) -> Diagnostic {
+    /// Explains why the connection was lost. OpenSSL closes the connection without an alert if the client does not
+    /// speak TLS, so a close before CONNACK gets a hint.
+    fn diagnose_connection_loss(&self, error: &io::Error) -> Diagnostic {
         let is_closed = matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset);
         let why = reason(error);
         if is_closed && self.tls.is_none() && !self.session.is_connected() {
@@ -302,7 +304,7 @@ impl<'a> Client<'a> {
 
     fn broken(&self, violation: Violation) -> Failure {
         let place = self.options.server.place();
-        if self.tls.is_none() && self.session.is_answered_by_tls() {
+        if self.tls.is_none() && self.session.received_tls_alert() {
             return Failure::TlsPort { place };
         }
         // An MQTT 3.x broker rejects version 5 with a CONNACK in its own format, which is malformed in MQTT 5.0.
@@ -313,7 +315,7 @@ impl<'a> Client<'a> {
     }
 }
 
-/// Waits until a time, or for ever.
+/// Waits until `deadline`, or forever if it is `None`.
 pub(crate) async fn until(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,

@@ -1,4 +1,4 @@
-//! Errors that end a run: their messages and exit codes.
+//! Fatal client errors, with their messages and exit codes.
 
 use std::io;
 use std::path::PathBuf;
@@ -14,57 +14,57 @@ use primer_mqtt::client::PublishError;
 /// Hint for a client that connects to a TLS port without TLS.
 pub(crate) const ENABLE_TLS: &str = "enable TLS with `--cafile` or `--tls-use-os-certs`";
 
-/// Error that ends a run. The exit codes are those of libmosquitto's errors.
+/// A fatal client error. The exit codes match libmosquitto's error codes.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the message of each variant explains its fields")]
 pub enum Failure {
-    /// Options are missing, or do not go together.
+    /// Options are missing or incompatible.
     #[error("{0}")]
     Options(Diagnostic),
-    /// The time of `-W` is over.
+    /// The `-W` timeout expired.
     #[error("timed out")]
     TimedOut,
-    /// The broker has refused messages.
+    /// The broker rejected one or more messages.
     #[error("the broker rejected {count} {}: {why}", if *count == 1 { "message" } else { "messages" })]
     NotTaken { count: usize, why: String },
-    /// No connection could be opened.
+    /// The connection could not be established.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// The broker refused the connection in CONNACK.
+    /// The broker rejected the connection in its CONNACK.
     #[error("{says}")]
     Refused { code: u8, says: Diagnostic },
-    /// Standard output cannot be written.
+    /// Writing to standard output failed.
     #[error("failed to write to standard output: {0}")]
     Output(io::Error),
-    /// The connection ended before the work was done.
+    /// The connection was lost before the client finished.
     #[error("lost connection to {place}: {why}")]
     Lost { place: String, why: Diagnostic },
-    /// The broker ended the connection, and would end the next one too.
+    /// The broker disconnected the client, and would do so again after a reconnect.
     #[error("disconnected by {place}: {says}")]
     Ended { place: String, says: String },
-    /// The broker sent bytes that violate the protocol.
+    /// The broker violated the protocol.
     #[error("protocol error from {place}: {} [{}]", violation.detail, violation.clause)]
     Protocol { place: String, violation: Violation },
-    /// The broker answered CONNECT with a TLS alert.
+    /// The broker responded to CONNECT with a TLS alert.
     #[error("{place} appears to require TLS")]
     TlsPort { place: String },
     /// The broker does not accept the message.
     #[error("{error}")]
     Publish { error: PublishError },
-    /// A packet cannot be encoded.
+    /// A packet could not be encoded.
     #[error("failed to encode packet")]
     Encode(#[from] EncodeError),
-    /// The file with the payload cannot be read.
+    /// The payload file could not be read.
     #[error("failed to read {}: {why}", path.display())]
     File { path: PathBuf, why: String },
-    /// Standard input cannot be read.
+    /// Reading from standard input failed.
     #[error("failed to read standard input: {0}")]
     Stdin(String),
-    /// Standard input was to be the payload, and is empty.
+    /// The payload was to be read from standard input, but it was empty.
     #[error("standard input is empty")]
     EmptyStdin,
-    /// The runtime cannot wait for signals.
+    /// The runtime failed to listen for signals.
     #[error(transparent)]
     System(#[from] io::Error),
     /// The broker rejected at least one subscription.
@@ -72,7 +72,7 @@ pub enum Failure {
     Denied(Diagnostic),
 }
 
-// With `#[from]`, the error would be a source as well, and its message would be shown twice.
+// With `#[from]`, the error would also be the source, and its message would be shown twice.
 impl From<PublishError> for Failure {
     fn from(error: PublishError) -> Self {
         Self::Publish { error }
@@ -97,7 +97,7 @@ impl Hint for Failure {
 }
 
 impl Failure {
-    /// Returns the exit code.
+    /// Returns the process exit code for this error.
     #[must_use]
     pub const fn exit_code(&self) -> u8 {
         match self {
@@ -130,7 +130,7 @@ pub(crate) fn check_suback(
     Err(Failure::Denied(Diagnostic { message, hint }))
 }
 
-/// Describes why the broker refused the connection, with a remedy.
+/// Explains why the broker rejected the connection, and suggests a fix.
 pub(crate) fn refused(options: &Options, code: u8, why: Option<&str>) -> Failure {
     let is_v5 = options.session.version.is_v5();
     let reason = ReasonCode(code);

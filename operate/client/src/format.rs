@@ -1,4 +1,4 @@
-//! `-F FORMAT` and `--json`: the parts of a message that are printed.
+//! `-F FORMAT` and `--json`: select which parts of a message are printed.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 /// Letters that may follow a `%`.
 const FIELDS: &str = "tpxlqrIUj";
 
-/// Format of a message.
+/// A parsed output format for messages.
 #[derive(Debug, Clone)]
 pub(crate) struct Format(Vec<Part>);
 
@@ -64,7 +64,7 @@ impl Format {
     }
 }
 
-/// Returns a message with the names that an HTTP sink gives its parts.
+/// Converts a message to JSON, using the same field names as an HTTP sink.
 fn object(message: &Message, now: Timestamp) -> Value {
     let Message { topic, payload, qos, retain, properties, .. } = message;
     let mut object = json!({"topic": topic, "time_ms": now.as_millisecond(), "qos": *qos as u8, "retain": retain});
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_field_is_printed_and_any_other_is_refused() {
+    fn format_prints_known_fields_and_rejects_unknown() {
         let mut properties = PropertiesBuf::new();
         properties.push(&Property::UserProperty("unit", "C"));
         let message = Message {

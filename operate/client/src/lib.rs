@@ -1,8 +1,8 @@
-//! MQTT clients for the command line: `primer pub`, `sub` and `rr`, with the common options of mosquitto's clients.
+//! Command-line MQTT clients: `primer pub`, `sub` and `rr`. They support the common options of mosquitto's clients.
 //!
-//! - `arguments` has the options for clap, and `options` checks them.
+//! - `arguments` defines the clap options, and `options` validates them.
 //! - `client` moves bytes between a session and its connection, keeps the connection alive, and reconnects.
-//! - `publish`, `subscribe` and `request` are the three programs; `format` prints messages.
+//! - `publish`, `subscribe` and `request` implement the three commands; `format` prints messages.
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
@@ -28,10 +28,10 @@ pub use self::{
 };
 use crate::options::Options;
 
-/// Broker to connect to, and the login there.
+/// The broker to connect to, and the credentials to use.
 #[derive(Debug)]
 pub struct Broker {
-    /// Address, and the options of TLS.
+    /// Address and TLS options.
     pub server: Server,
     /// User name.
     pub username: Option<String>,
@@ -39,10 +39,10 @@ pub struct Broker {
     pub password: Option<String>,
 }
 
-/// Runs a client to its end. With `is_json`, messages are printed as JSON objects.
+/// Runs a client to completion. If `is_json` is set, messages are printed as JSON objects.
 ///
 /// # Errors
-/// The options do not go together, or the client could not do its work.
+/// Returns an error if the options conflict or the client fails.
 pub fn run(tool: &Tool, broker: Broker, is_json: bool) -> Result<(), Failure> {
     let options = Options::new(tool, broker, is_json).map_err(Failure::Options)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -51,13 +51,13 @@ pub fn run(tool: &Tool, broker: Broker, is_json: bool) -> Result<(), Failure> {
         Tool::Subscribe(arguments) => runtime.block_on(subscribe::run(&options, arguments)),
         Tool::Request(arguments) => runtime.block_on(request::run(&options, arguments)),
     };
-    // A thread may still wait for standard input; the end of the process ends the thread.
+    // A thread may still be blocked on standard input; it ends when the process exits.
     runtime.shutdown_background();
     result
 }
 
 /// Prints a warning and its hint on stderr, unless `--quiet` is set.
-fn complain(options: &Options, warning: impl Into<Diagnostic>) {
+fn print_warning(options: &Options, warning: impl Into<Diagnostic>) {
     if !options.quiet {
         let Diagnostic { message, hint } = warning.into();
         eprintln!("warning: {message}{}", hint.map(|hint| format!("\nhint: {hint}")).unwrap_or_default());

@@ -1,4 +1,4 @@
-//! The connection and the session that the arguments of a client describe.
+//! Builds connection and session options from a client's arguments.
 
 use primer_diagnostic::{Context, Diagnostic};
 use primer_dial::{Server, url::Url};
@@ -18,12 +18,12 @@ use crate::{
     property::PacketProperties,
 };
 
-/// Checked options of a client.
+/// Validated client options.
 #[derive(Debug)]
 pub(crate) struct Options {
     pub(crate) server: Server,
     pub(crate) session: client::Options,
-    /// Topic of a publish, or the filters of the subscriptions.
+    /// The topic to publish to, or the filters to subscribe to.
     pub(crate) topics: Vec<String>,
     pub(crate) qos: QoS,
     pub(crate) publish_properties: PropertiesBuf,
@@ -40,7 +40,7 @@ impl Options {
         output.format = output.format.or_else(|| is_json.then(Format::json));
         if let Some(url) = &common.url {
             topics.extend(url.path.clone());
-            take_url(url, &mut broker)?;
+            apply_url(url, &mut broker)?;
         }
         let only_unsubscribes = matches!(tool, Tool::Subscribe(arguments) if !arguments.unsubscribe.is_empty());
         if topics.is_empty() && !only_unsubscribes {
@@ -58,7 +58,7 @@ impl Options {
             }
         }
         if session.client_id.is_none() && session.version == Version::V31 {
-            // MQTT 3.1 allows no empty identifier.
+            // MQTT 3.1 does not allow an empty client ID.
             session.client_id = Some(format!("primer-{}", random_hex()?));
         }
         // A broker can only report a rejected publish in an MQTT 5.0 acknowledgment, and QoS 0 has none.
@@ -85,7 +85,7 @@ fn topics_and_output(tool: &Tool) -> (Vec<String>, Output) {
     (message.topic_word.iter().chain(&message.topic).cloned().collect(), output)
 }
 
-fn take_url(url: &Url, Broker { server, username, password }: &mut Broker) -> Result<(), Diagnostic> {
+fn apply_url(url: &Url, Broker { server, username, password }: &mut Broker) -> Result<(), Diagnostic> {
     let (is_tls, is_websocket) = match &*url.scheme {
         "mqtt" => (false, false),
         "mqtts" => (true, false),

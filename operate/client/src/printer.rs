@@ -1,4 +1,4 @@
-//! Standard output: messages, and the lines of `-d`.
+//! Writes messages and `-d` debug lines to standard output.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -11,7 +11,7 @@ use crate::{arguments::Output, failure::Failure};
 /// Prints a message. Returns false if the reader has closed the pipe.
 ///
 /// # Errors
-/// Standard output cannot be written for another reason, such as a full disk.
+/// Returns an error if writing to standard output fails for any other reason, such as a full disk.
 pub(crate) fn print(output: &Output, message: &Message) -> Result<bool, Failure> {
     let mut out = Vec::with_capacity(message.payload.len() + 64);
     match &output.format {
@@ -28,7 +28,7 @@ pub(crate) fn print(output: &Output, message: &Message) -> Result<bool, Failure>
     }
 }
 
-/// Prints the lines of `-d`. Errors are ignored: the next message finds them again.
+/// Prints `-d` debug lines. Write errors are ignored here, since they recur when the next message is printed.
 pub(crate) fn print_lines(lines: &[String]) {
     for line in lines {
         let _ = write(format!("{line}\n").as_bytes());

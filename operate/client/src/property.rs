@@ -1,4 +1,4 @@
-//! `-D PACKET PROPERTY VALUE`: properties of MQTT 5.0, by the names of mosquitto_pub.
+//! Parses `-D PACKET PROPERTY VALUE`: MQTT 5.0 properties, named as in mosquitto_pub.
 
 use std::{ffi::OsString, os::unix::ffi::OsStrExt, str::FromStr};
 
@@ -20,7 +20,7 @@ pub(crate) struct PacketProperties {
 }
 
 impl PacketProperties {
-    /// Reads the words behind all `-D`.
+    /// Parses the arguments of all `-D` options.
     pub(crate) fn read(words: &[OsString]) -> Result<Self, Diagnostic> {
         let mut all = Self::default();
         let mut words = words.iter();

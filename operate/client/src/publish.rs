@@ -11,25 +11,24 @@ use tokio::{sync::mpsc::Receiver, time::Instant};
 use crate::{
     arguments::Publish,
     client::{Client, ClientEvent, until},
-    complain,
     failure::{Failure, refused},
     limits::UNSENT_BYTES_MAX,
     options::Options,
-    source,
+    print_warning, source,
 };
 
 /// Lines of standard input.
 type Lines = Receiver<Result<Vec<u8>, String>>;
 
-/// Messages that the broker has refused.
+/// Tracks publishes that the broker rejected.
 #[derive(Default)]
-pub(crate) struct Refusals {
+pub(crate) struct PublishRejections {
     count: usize,
     last_reason: String,
 }
 
-impl Refusals {
-    /// Counts the answer to a publish, if it is a refusal.
+impl PublishRejections {
+    /// Records the response to a publish if it is a rejection.
     pub(crate) fn note(&mut self, event: &Event) {
         if let Event::Published { reason, why, .. } = event
             && reason.is_error()
@@ -44,10 +43,10 @@ impl Refusals {
     }
 }
 
-/// Publishes.
+/// Runs `primer pub`.
 ///
 /// # Errors
-/// Returns an error if a message was not published, not acknowledged, or refused.
+/// Returns an error if a message was not sent, not acknowledged, or rejected.
 pub(crate) async fn run(options: &Options, arguments: &Publish) -> Result<(), Failure> {
     if arguments.lines {
         return publish_lines(options, arguments.retain).await;
@@ -55,9 +54,9 @@ pub(crate) async fn run(options: &Options, arguments: &Publish) -> Result<(), Fa
     publish_one(options, arguments, &source::load(&arguments.message)?).await
 }
 
-/// Publishes one message, `--repeat` times, each after the previous one is done.
+/// Publishes one message `--repeat` times, waiting for each publish to complete before starting the next.
 async fn publish_one(options: &Options, arguments: &Publish, payload: &[u8]) -> Result<(), Failure> {
-    let mut refusals = Refusals::default();
+    let mut refusals = PublishRejections::default();
     let topic = options.topics.first().map_or("", String::as_str);
     let mut client = Client::open(options).await?;
     let mut count = 0;
@@ -80,7 +79,7 @@ async fn publish_one(options: &Options, arguments: &Publish, payload: &[u8]) -> 
                     }
                     next_at = Some(Instant::now() + arguments.repeat_delay);
                 }
-                ClientEvent::Event(event) => stop_for(options, event)?,
+                ClientEvent::Event(event) => fail_on_disconnect(options, event)?,
             },
             () = until(next_at) => {
                 next_at = None;
@@ -94,7 +93,7 @@ async fn publish_one(options: &Options, arguments: &Publish, payload: &[u8]) -> 
 
 /// Publishes each line as a message. After a lost connection, reconnects and resends unacknowledged messages.
 async fn publish_lines(options: &Options, retain: bool) -> Result<(), Failure> {
-    let mut refusals = Refusals::default();
+    let mut refusals = PublishRejections::default();
     let topic = options.topics.first().map_or("", String::as_str);
     let mut client = Client::open(options).await?;
     let mut lines = source::lines();
@@ -106,10 +105,10 @@ async fn publish_lines(options: &Options, retain: bool) -> Result<(), Failure> {
             && client.unsent() < UNSENT_BYTES_MAX;
         tokio::select! {
             event = client.next() => match event? {
-                ClientEvent::Lost(why) => complain_of_loss(options, &with_denial_hint(options, &mut client, why)),
+                ClientEvent::Lost(why) => warn_connection_lost(options, &with_denial_hint(options, &mut client, why)),
                 ClientEvent::Event(Event::Connected) => {}
                 ClientEvent::Event(event @ Event::Published { .. }) => refusals.note(&event),
-                ClientEvent::Event(event) => stop_for(options, event)?,
+                ClientEvent::Event(event) => fail_on_disconnect(options, event)?,
             },
             line = next_line(&mut lines, wants_line) => match line {
                 Some(Ok(line)) => {
@@ -136,17 +135,17 @@ async fn next_line(lines: &mut Lines, is_wanted: bool) -> Option<Result<Vec<u8>,
     if is_wanted { lines.recv().await } else { pending().await }
 }
 
-/// Prints the loss of a connection before the client reconnects.
-pub(crate) fn complain_of_loss(options: &Options, why: &Diagnostic) {
+/// Warns that the connection was lost and that the client is reconnecting.
+pub(crate) fn warn_connection_lost(options: &Options, why: &Diagnostic) {
     let message = format!("lost connection to {}: {why}; reconnecting", options.server.place());
-    complain(options, Diagnostic { message, hint: why.hint.clone() });
+    print_warning(options, Diagnostic { message, hint: why.hint.clone() });
 }
 
-/// Ends the run if the broker refuses the client; ignores all other events.
+/// Fails the run if the broker rejects or disconnects the client; ignores all other events.
 ///
 /// # Errors
-/// Returns an error if the broker refused or ended the connection.
-pub(crate) fn stop_for(options: &Options, event: Event) -> Result<(), Failure> {
+/// Returns an error if the broker rejected or closed the connection.
+pub(crate) fn fail_on_disconnect(options: &Options, event: Event) -> Result<(), Failure> {
     match event {
         Event::Refused { code, why } => Err(refused(options, code, why.as_deref())),
         Event::Ended { reason, why } => {

@@ -11,14 +11,14 @@ use crate::{
     limits::FAREWELL_TIMEOUT,
     options::Options,
     printer,
-    publish::{Refusals, stop_for},
+    publish::{PublishRejections, fail_on_disconnect},
     source,
 };
 
-/// Runs the request.
+/// Runs `primer rr`.
 ///
 /// # Errors
-/// Returns an error if the request was not sent, or no response has come.
+/// Returns an error if the request could not be sent or no response arrived.
 pub(crate) async fn run(options: &Options, arguments: &Request) -> Result<(), Failure> {
     let response_topic = &arguments.response_topic;
     let payload = source::load(&arguments.message)?;
@@ -47,11 +47,11 @@ pub(crate) async fn run(options: &Options, arguments: &Request) -> Result<(), Fa
                     }
                 }
                 ClientEvent::Event(event @ Event::Published { .. }) => {
-                    let mut refusals = Refusals::default();
+                    let mut refusals = PublishRejections::default();
                     refusals.note(&event);
                     refusals.into_result()?;
                 }
-                ClientEvent::Event(event) => stop_for(options, event)?,
+                ClientEvent::Event(event) => fail_on_disconnect(options, event)?,
             },
             () = until(end) => break (Err(Failure::TimedOut), ReasonCode::DISCONNECT_WITH_WILL),
         }
@@ -60,8 +60,8 @@ pub(crate) async fn run(options: &Options, arguments: &Request) -> Result<(), Fa
     result
 }
 
-/// Returns true if a message answers this request: with equal correlation data, or none, since not all
-/// responders return it.
+/// Returns true if the message is a response to this request: its correlation data either matches or is absent, since
+/// not all responders echo it.
 fn is_response(options: &Options, message: &Message) -> bool {
     if message.retain && options.output.no_retained {
         return false;

@@ -1,4 +1,4 @@
-//! Sources of payloads: a text, a file, standard input as a whole or by lines.
+//! Payload sources: a string, a file, or standard input (whole or line by line).
 
 use std::fs;
 use std::io::{self, BufRead, Read};
@@ -39,8 +39,8 @@ fn read(from: impl Read) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// Reads standard input line by line, in a thread of its own since reading may block. The channel closes at the end of
-/// the input; a last line without a line end counts too.
+/// Reads standard input line by line on a dedicated thread, since reads may block. The channel closes at EOF. A final
+/// line without a newline is included.
 pub(crate) fn lines() -> mpsc::Receiver<Result<Vec<u8>, String>> {
     let (sender, receiver) = mpsc::channel(LINES_AHEAD);
     thread::spawn(move || {

@@ -17,40 +17,39 @@ use tokio::{
 use crate::{
     arguments::Subscribe,
     client::{Client, ClientEvent, until},
-    complain,
     failure::{Failure, check_suback},
     limits::FAREWELL_TIMEOUT,
     options::Options,
-    printer,
-    publish::{Refusals, complain_of_loss, stop_for},
+    print_warning, printer,
+    publish::{PublishRejections, fail_on_disconnect, warn_connection_lost},
 };
 
-/// State of the run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Then {
+enum RunState {
     Goes,
-    /// The run ends as soon as its own publishes are finished.
+    /// Exit as soon as the client's own publishes have completed.
     Ends,
 }
 
 /// Subscribes and prints messages until the run ends.
 ///
 /// # Errors
-/// Returns an error if the first connection fails, the broker refuses the client, or the time is over.
+/// Returns an error if the first connection fails, the broker rejects the client, or the timeout expires.
 pub(crate) async fn run(options: &Options, arguments: &Subscribe) -> Result<(), Failure> {
     let mut client = Client::open(options).await?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let refusals = Refusals::default();
-    let mut subscriber = Subscriber { options, arguments, refusals, then: Then::Goes, printed: 0, unsubscribing: 0 };
+    let refusals = PublishRejections::default();
+    let mut subscriber =
+        Subscriber { options, arguments, refusals, then: RunState::Goes, printed: 0, unsubscribing: 0 };
     let end = options.output.timeout.map(|timeout| Instant::now() + timeout);
     let (result, reason) = loop {
-        if subscriber.then == Then::Ends && client.session().underway() == 0 {
+        if subscriber.then == RunState::Ends && client.session().underway() == 0 {
             break (subscriber.refusals.into_result(), ReasonCode::SUCCESS);
         }
         tokio::select! {
             event = client.next() => match event? {
-                ClientEvent::Lost(why) => complain_of_loss(options, &why),
+                ClientEvent::Lost(why) => warn_connection_lost(options, &why),
                 ClientEvent::Event(event) => subscriber.handle(&mut client, event)?,
             },
             _ = interrupt.recv() => break (Ok(()), ReasonCode::DISCONNECT_WITH_WILL),
@@ -62,15 +61,15 @@ pub(crate) async fn run(options: &Options, arguments: &Subscribe) -> Result<(), 
     result
 }
 
-/// State of a subscriber between events.
+/// Subscriber state that persists between events.
 struct Subscriber<'a> {
     options: &'a Options,
     arguments: &'a Subscribe,
-    /// Removals of retained messages that the broker has refused.
-    refusals: Refusals,
-    then: Then,
+    /// Retained message removals that the broker rejected.
+    refusals: PublishRejections,
+    then: RunState,
     printed: u32,
-    /// Number of UNSUBACKs that have not arrived.
+    /// Number of outstanding UNSUBACKs.
     unsubscribing: usize,
 }
 
@@ -91,19 +90,19 @@ impl Subscriber<'_> {
             Event::Unsubscribed => {
                 self.unsubscribing = self.unsubscribing.saturating_sub(1);
                 if self.unsubscribing == 0 && options.topics.is_empty() {
-                    self.then = Then::Ends;
+                    self.then = RunState::Ends;
                 }
             }
             Event::Message(message) => self.handle_message(client, &message)?,
             Event::Published { .. } => self.refusals.note(&event),
-            // A reconnect would take the session from the other client, which would take it back, and so on.
+            // Reconnecting would take the session over from the other client, which would take it back, and so on.
             Event::Ended { reason: ReasonCode::SESSION_TAKEN_OVER, .. } | Event::Refused { .. } => {
-                stop_for(options, event)?;
+                fail_on_disconnect(options, event)?;
             }
             // The connection closes next, and the client reconnects.
             Event::Ended { reason, why } => {
                 let why = describe_reason(reason.name(), why.as_deref());
-                complain(options, format!("disconnected by {}: {why}", options.server.place()));
+                print_warning(options, format!("disconnected by {}: {why}", options.server.place()));
             }
         }
         Ok(())
@@ -112,26 +111,26 @@ impl Subscriber<'_> {
     fn handle_suback(&mut self, codes: &[u8], why: Option<&str>) -> Result<(), Failure> {
         check_suback(self.options, &self.options.topics, codes, why)?;
         if self.arguments.exit_after_sub {
-            self.then = Then::Ends;
+            self.then = RunState::Ends;
         }
         Ok(())
     }
 
-    /// Prints a message. After the last message of `-C` nothing is acknowledged, so a persistent session
-    /// keeps the rest.
+    /// Prints a message. Once the `-C` count is reached, further messages are not acknowledged, so a persistent session
+    /// keeps them.
     fn handle_message(&mut self, client: &mut Client<'_>, message: &Message) -> Result<(), Failure> {
         let Subscribe { retained_only, remove_retained, filter_out, count, output, .. } = self.arguments;
         if *retained_only && !message.retain {
-            self.then = Then::Ends;
+            self.then = RunState::Ends;
         }
-        if self.then == Then::Ends {
+        if self.then == RunState::Ends {
             return Ok(());
         }
         let is_filtered_out = filter_out.iter().any(|filter| matches(filter, &message.topic));
         let is_hidden = is_filtered_out || message.retain && output.no_retained;
         if !is_hidden {
             if !printer::print(&self.options.output, message)? {
-                self.then = Then::Ends;
+                self.then = RunState::Ends;
                 return Ok(());
             }
             if *remove_retained && message.retain {
@@ -139,7 +138,7 @@ impl Subscriber<'_> {
             }
             self.printed = self.printed.saturating_add(1);
             if *count == Some(self.printed) {
-                self.then = Then::Ends;
+                self.then = RunState::Ends;
             }
         }
         client.session().acknowledge(message);

@@ -1,4 +1,4 @@
-//! The binary `primer`. Its commands are in `primer-cli`.
+//! The `primer` binary. Its commands are implemented in `primer-cli`.
 
 #[cfg(all(feature = "jemalloc", target_os = "linux"))]
 mod allocator;

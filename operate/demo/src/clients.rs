@@ -1,4 +1,4 @@
-//! The MQTT clients of the plant. Each goes to the next of its ports when it loses a connection.
+//! The plant's MQTT clients. Each fails over to its next port when it loses the connection.
 
 use std::{
     convert::Infallible,
@@ -27,15 +27,15 @@ use crate::{
     plant::{Device, Reading},
 };
 
-/// User property with the number of a message in the ledger.
+/// User property that carries a message's ledger number.
 const NUMBER: &str = "demo-number";
 const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 const PACKET_BYTES_MAX: u32 = 256 << 20;
-/// Number of unacknowledged messages at a subscriber.
+/// Maximum number of unacknowledged messages per subscriber.
 const RECEIVE_MAX: u16 = 100;
-/// Number of packets that wait for the socket: more than the answers to a full window.
+/// Capacity of the outgoing packet queue; larger than the number of responses to a full window.
 const REQUESTS_MAX: usize = 1_000;
-/// Number of attempts after which a device gives a message up. A capture can have one that no broker takes.
+/// Number of attempts before a device gives up on a message. A capture may contain one that no broker accepts.
 const ATTEMPTS_MAX: usize = 20;
 
 fn options(name: &str, port: u16) -> MqttOptions {
@@ -44,7 +44,7 @@ fn options(name: &str, port: u16) -> MqttOptions {
     options
 }
 
-/// Sends the messages of a device, each after the answer to the last, until the ledger closes.
+/// Publishes a device's messages until the ledger closes, waiting for each acknowledgment before sending the next.
 pub(crate) async fn run_device(device: Device, mut ports: Vec<u16>, ledger: Arc<Mutex<Ledger>>) {
     let connect = |port| AsyncClient::new(options(&device.name, port), REQUESTS_MAX);
     let (mut client, mut events) = connect(ports[0]);
@@ -56,7 +56,7 @@ pub(crate) async fn run_device(device: Device, mut ports: Vec<u16>, ledger: Arc<
         if ledger.lock().is_closing {
             return;
         }
-        // The device returns to its own node, so that the next outage there has something to lose.
+        // Move back to the device's home node, so that the next outage there has traffic to disrupt.
         if ports[0] != home && TcpStream::connect((Ipv4Addr::LOCALHOST, home)).await.is_ok() {
             ports.rotate_left(1);
             (client, events) = connect(ports[0]);
@@ -102,11 +102,11 @@ pub(crate) struct Consumer {
 }
 
 impl Consumer {
-    /// Consumes for ever. `subscribed` hears of the first subscription.
+    /// Consumes forever. `subscribed` is notified after the first successful subscription.
     pub(crate) async fn run(self, ledger: Arc<Mutex<Ledger>>, subscribed: oneshot::Sender<()>) {
         let mut subscribed = Some(subscribed);
         for port in self.ports.iter().cycle() {
-            // The ledger shows what a lost connection has cost.
+            // Any losses caused by a dropped connection show up in the ledger.
             let _ = self.consume(*port, &ledger, &mut subscribed).await;
             sleep(RECONNECT_PAUSE).await;
         }
@@ -134,12 +134,12 @@ impl Consumer {
                         matches!(ack.return_codes[..], [SubscribeReasonCode::Success(_)]),
                         "broker rejected the subscription"
                     );
-                    // Nobody waits any more if the start has failed.
+                    // The receiver is gone if startup failed.
                     let _ = subscribed.take().map(|subscribed| subscribed.send(()));
                 }
                 Event::Incoming(Packet::Publish(message)) => {
                     let mut properties = message.properties.iter().flat_map(|all| &all.user_properties);
-                    // The visitor's own messages have no number.
+                    // Messages published by the user have no number.
                     if let Some(Ok(number)) = properties.find(|(name, _)| name == NUMBER).map(|(_, text)| text.parse())
                     {
                         ledger.lock().deliver(self.route, number);

@@ -1,14 +1,15 @@
-//! The clients' own account of what the brokers have acknowledged, and of what has arrived.
+//! The clients' independent record of which messages the brokers acknowledged and which were delivered.
 
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
 };
 
-/// A message counts as lost once one has arrived that was acknowledged this much later. It may still come.
+/// A message is considered lost once another that was acknowledged this much later has been delivered. It may still
+/// arrive.
 const OVERTAKEN: Duration = Duration::from_secs(30);
 
-/// Way of a message through the brokers.
+/// Path that a message takes through the brokers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Route {
     Worker,
@@ -23,11 +24,12 @@ const ROUTES: [(Route, &str); 3] =
 pub(crate) struct Ledger {
     last_number: u64,
     accounts: [Account; 3],
-    /// True once the visitor has changed the rule. Nobody knows then which messages the worker should get.
+    /// True once the user has edited the rule. After that, the demo cannot predict which messages the worker should
+    /// receive.
     pub(crate) has_own_rule: bool,
-    /// True once the devices are to send nothing new.
+    /// True once the devices should stop publishing new messages.
     pub(crate) is_closing: bool,
-    /// True once nothing more is going to arrive.
+    /// True once no more deliveries are expected.
     pub(crate) is_closed: bool,
 }
 
@@ -36,25 +38,25 @@ struct Account {
     acknowledged: u64,
     delivered: u64,
     repeated: u64,
-    /// Messages that have not arrived, each with the time of its acknowledgement, if it has one.
+    /// Undelivered messages, each with the time it was acknowledged, if any.
     open: BTreeMap<u64, Option<Instant>>,
-    /// Latest acknowledgement among the messages that have arrived.
+    /// Latest acknowledgment time among the delivered messages.
     reached: Option<Instant>,
 }
 
 impl Ledger {
-    /// Returns the number for a new message.
+    /// Allocates a number for a new message.
     pub(crate) fn issue(&mut self, is_job: bool) -> u64 {
         self.last_number += 1;
         let number = self.last_number;
-        for account in self.accounts_of(is_job) {
+        for account in self.accounts_for_message(is_job) {
             account.open.insert(number, None);
         }
         number
     }
 
     pub(crate) fn acknowledge(&mut self, number: u64, is_job: bool, now: Instant) {
-        for account in self.accounts_of(is_job) {
+        for account in self.accounts_for_message(is_job) {
             account.acknowledged += 1;
             match account.open.get_mut(&number) {
                 Some(acknowledged_at) => *acknowledged_at = Some(now),
@@ -75,18 +77,18 @@ impl Ledger {
         }
     }
 
-    /// Returns the number of acknowledged messages that have not arrived, once for each route.
+    /// Returns the number of acknowledged but undelivered messages, summed over the routes.
     pub(crate) fn missing(&self) -> usize {
         let checked = ROUTES.iter().filter(|(route, _)| self.is_checked(*route));
         checked.map(|(route, _)| self.accounts[*route as usize].missing().count()).sum()
     }
 
-    /// Returns true if the brokers have acknowledged nothing, so that no figure proves anything.
+    /// Returns true if the brokers have acknowledged nothing, in which case the counts are meaningless.
     pub(crate) fn is_empty(&self) -> bool {
         self.accounts.iter().all(|account| account.acknowledged == 0)
     }
 
-    /// Returns the lines of a table.
+    /// Renders the ledger as table rows.
     pub(crate) fn table(&self) -> Vec<String> {
         let row = |(route, name): &(Route, &str)| {
             let account = &self.accounts[*route as usize];
@@ -106,7 +108,7 @@ impl Ledger {
         route != Route::Worker || !self.has_own_rule
     }
 
-    fn accounts_of(&mut self, is_job: bool) -> impl Iterator<Item = &mut Account> {
+    fn accounts_for_message(&mut self, is_job: bool) -> impl Iterator<Item = &mut Account> {
         let [worker, historian, cloud] = &mut self.accounts;
         [historian, cloud].into_iter().chain((is_job && !self.has_own_rule).then_some(worker))
     }
@@ -123,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_repetition_does_not_hide_a_loss() {
+    fn duplicate_does_not_mask_lost_message() {
         let mut ledger = Ledger::default();
         let [lost, twice, _never_acknowledged] = [true; 3].map(|is_job| ledger.issue(is_job));
         let now = Instant::now();

@@ -1,7 +1,7 @@
-//! `primer demo`: a small plant of real brokers and MQTT clients, with a ledger of what they lose.
+//! `primer demo`: a small plant with real brokers and MQTT clients, and a ledger that tracks message loss.
 //!
-//! `plant` says what the devices send, `site` runs the brokers, and `clients` write the `ledger`. `scenario` leads
-//! through a run. The demo uses the broker only as a user can: by files, commands and MQTT.
+//! `plant` defines what the devices publish, `site` runs the brokers, `clients` update the `ledger`, and `scenario`
+//! drives the run. The demo interacts with the broker only as a user would: through files, commands and MQTT.
 
 mod cleanup;
 mod clients;
@@ -45,12 +45,12 @@ impl Demo {
     pub fn run(&self) -> anyhow::Result<()> {
         let runtime = tokio::runtime::Runtime::new().context("failed to start async runtime")?;
         let outcome =
-            if self.janitor { runtime.block_on(cleanup::run()) } else { runtime.block_on(self.until_signal()) };
+            if self.janitor { runtime.block_on(cleanup::run()) } else { runtime.block_on(self.run_until_signal()) };
         runtime.shutdown_timeout(Duration::from_secs(1));
         outcome
     }
 
-    async fn until_signal(&self) -> anyhow::Result<()> {
+    async fn run_until_signal(&self) -> anyhow::Result<()> {
         let plant = self.replay.as_deref().map_or_else(|| Ok(Plant::simulated()), Plant::captured)?;
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;

@@ -1,11 +1,12 @@
-//! What the devices send, and what the brokers are to do with it: a simulated factory, or the user's own capture.
+//! Defines what the devices publish and how the brokers process it, from either a simulated factory or the user's own
+//! capture.
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use anyhow::{Context, ensure};
 use primer_diagnostic::Diagnostic;
 
-/// Devices, and the rule for their messages.
+/// The devices, and the rule that processes their messages.
 pub(crate) struct Plant {
     pub(crate) devices: Vec<Device>,
     /// Filters that cover the topics of all devices.
@@ -16,7 +17,7 @@ pub(crate) struct Plant {
     pub(crate) queue: &'static str,
 }
 
-/// Device that sends its messages in a circle.
+/// A device that publishes its messages in a loop.
 pub(crate) struct Device {
     pub(crate) name: String,
     pub(crate) interval: Duration,
@@ -28,7 +29,7 @@ pub(crate) struct Reading {
     pub(crate) topic: String,
     pub(crate) payload: Vec<u8>,
     pub(crate) retain: bool,
-    /// True if the shipped rule gives the message to the worker.
+    /// True if the bundled rule routes the message to the worker.
     pub(crate) is_job: bool,
 }
 
@@ -48,10 +49,10 @@ impl Plant {
         }
     }
 
-    /// Returns a sentence by which the visitor can see whether a capture was understood.
+    /// Returns a one-line summary that lets the user check that a capture was parsed correctly.
     pub(crate) fn summary(&self) -> String {
         let messages = self.devices.iter().flat_map(|device| &device.messages);
-        let topics: BTreeSet<_> = messages.clone().map(|one| &one.topic).collect();
+        let topics: BTreeSet<_> = messages.clone().map(|reading| &reading.topic).collect();
         format!("The devices publish a loop of {} messages on {} topics.", messages.count(), topics.len())
     }
 
@@ -103,7 +104,7 @@ fn oven(number: u32) -> Device {
     Device::new(&format!("plc-{number}"), 1_000, (0..PERIOD).map(reading).collect())
 }
 
-/// Splits a capture into messages. Topics that begin with `$` were those of the other broker, and are left out.
+/// Splits a capture into messages. Topics starting with `$` belong to the captured broker and are skipped.
 fn parse(capture: &[u8]) -> anyhow::Result<Vec<Reading>> {
     let mut all: Vec<Reading> = Vec::new();
     for line in capture.trim_ascii_start().split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
@@ -115,14 +116,14 @@ fn parse(capture: &[u8]) -> anyhow::Result<Vec<Reading>> {
             payload.extend(line);
         }
     }
-    all.retain(|one| !one.topic.starts_with('$'));
+    all.retain(|reading| !reading.topic.starts_with('$'));
     ensure!(!all.is_empty(), "no messages found");
     Ok(all)
 }
 
-/// Returns `None` for a line that continues the payload of an earlier one.
+/// Returns `None` if the line continues the previous message's payload.
 fn parse_line(line: &[u8]) -> Option<Reading> {
-    // Zigbee2MQTT has spaces in its topics, so the beginning of JSON is a better border than the first space.
+    // Zigbee2MQTT topics contain spaces, so the start of the JSON is a better delimiter than the first space.
     let before_json = line.windows(2).position(|pair| matches!(pair, b" {" | b" ["));
     let (topic, rest) = line.split_at(before_json.or_else(|| line.iter().position(|byte| *byte == b' '))?);
     let topic = std::str::from_utf8(topic).ok().filter(|topic| !topic.starts_with([' ', '"', '{', '}', '[', ']']))?;
@@ -136,10 +137,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_capture_may_have_spaces_several_lines_and_empty_payloads() {
+    fn capture_allows_spaces_multiline_and_empty_payloads() {
         let all = parse(b"z/Living room {\n  \"a\": [1]\n}\n$SYS/up 7 seconds\nb on and \xff\nc (null)\n")
             .expect("a capture");
-        let all: Vec<_> = all.iter().map(|one| (&*one.topic, &*one.payload)).collect();
+        let all: Vec<_> = all.iter().map(|reading| (&*reading.topic, &*reading.payload)).collect();
         assert_eq!(all, [("z/Living room", &b"{\n  \"a\": [1]\n}"[..]), ("b", b"on and \xff"), ("c", b"")]);
         assert!(parse(b"21.5\n").is_err() && parse(b"").is_err());
     }

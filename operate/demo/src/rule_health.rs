@@ -1,4 +1,5 @@
-//! Tells from the brokers' statistics whether an edited rule works. A rule that loads can still fail on every message.
+//! Uses the brokers' statistics to determine whether an edited rule works. A rule that loads can still fail on every
+//! message.
 
 use std::collections::BTreeMap;
 
@@ -6,11 +7,11 @@ use serde_json::Value;
 
 use crate::site::{FIRST, SECOND, Site};
 
-/// Number of calls without a failure after which a rule counts as working. A call is counted just before its
-/// failure, so a single call proves nothing.
+/// Number of failure-free calls after which a rule is considered working. A call is counted just before its failure is,
+/// so a single call proves nothing.
 const CALLS_MIN: u64 = 3;
 
-/// Counters of the rules, by process ID and rule. They survive an edit of the rule, but not a restart of the node.
+/// Rule counters, keyed by process ID and rule name. They survive a rule edit but not a node restart.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshot(BTreeMap<(u32, String), Counters>);
 
@@ -22,7 +23,7 @@ struct Counters {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Health {
+pub(crate) enum RuleHealth {
     /// Too few messages have reached the rules.
     Unknown,
     Working,
@@ -33,7 +34,7 @@ pub(crate) enum Health {
 }
 
 impl Snapshot {
-    /// Reads the counters of the running nodes. Each is asked only about itself, so that an outage causes no delay.
+    /// Reads the counters from the running nodes. Each node is queried only about itself, so an outage causes no delay.
     pub(crate) async fn take(site: &Site) -> Self {
         let mut snapshot = Self::default();
         for index in [FIRST, SECOND] {
@@ -60,18 +61,18 @@ impl Snapshot {
         }
     }
 
-    /// Judges the calls that were made after `baseline` was taken.
-    pub(crate) fn health_since(&self, baseline: &Self) -> Health {
+    /// Evaluates the calls made since `baseline` was taken.
+    pub(crate) fn health_since(&self, baseline: &Self) -> RuleHealth {
         let zero = Counters::default();
         let mut calls = 0;
         for (key, now) in &self.0 {
             let before = baseline.0.get(key).unwrap_or(&zero);
             if now.failures > before.failures && !now.last_failure.is_empty() {
-                return Health::Failing { rule: key.1.clone(), error: now.last_failure.clone() };
+                return RuleHealth::Failing { rule: key.1.clone(), error: now.last_failure.clone() };
             }
             calls += now.calls.saturating_sub(before.calls);
         }
-        if calls >= CALLS_MIN { Health::Working } else { Health::Unknown }
+        if calls >= CALLS_MIN { RuleHealth::Working } else { RuleHealth::Unknown }
     }
 }
 
@@ -91,9 +92,9 @@ mod tests {
     #[test]
     fn health_ignores_calls_before_edit() {
         let baseline = snapshot(1, 100, 10);
-        let failing = Health::Failing { rule: "overheat".to_owned(), error: "heat.rhai:2: oops".to_owned() };
-        assert_eq!(snapshot(1, 100, 10).health_since(&baseline), Health::Unknown);
-        assert_eq!(snapshot(1, 105, 10).health_since(&baseline), Health::Working);
+        let failing = RuleHealth::Failing { rule: "overheat".to_owned(), error: "heat.rhai:2: oops".to_owned() };
+        assert_eq!(snapshot(1, 100, 10).health_since(&baseline), RuleHealth::Unknown);
+        assert_eq!(snapshot(1, 105, 10).health_since(&baseline), RuleHealth::Working);
         assert_eq!(snapshot(1, 105, 15).health_since(&baseline), failing);
         assert_eq!(snapshot(2, 1, 1).health_since(&baseline), failing, "a restarted node counts from zero");
     }

@@ -1,4 +1,4 @@
-//! One run of the demo: the start, the outages, and the last count.
+//! A single demo run: startup, outages and the final tally.
 
 use std::{
     fs,
@@ -18,17 +18,17 @@ use crate::{
     clients::{Consumer, run_device},
     ledger::{Ledger, Route},
     plant::Plant,
-    rule_health::{Health, Snapshot},
+    rule_health::{RuleHealth, Snapshot},
     screen::Screen,
     site::{Broker, CLOUD, FIRST, LOG, SECOND, START_TIMEOUT, Site},
 };
 
 const TICK: Duration = Duration::from_millis(250);
-/// Length of an outage: enough for its alarm to appear.
+/// Duration of an outage; long enough to trigger its alarm.
 const OUTAGE: Duration = Duration::from_secs(20);
-/// Time without an arrival after which the last count gives up.
+/// The final tally stops waiting after this long without a delivery.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time between two checks of an edited rule.
+/// Interval between health checks of an edited rule.
 const RULE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const KEYS: &str = "1, 2: kill/restart a node   u: kill/restart the uplink   d: dashboard link   q: quit";
 
@@ -38,17 +38,17 @@ pub(crate) struct Show {
     site: Site,
     screen: Screen,
     ledger: Arc<Mutex<Ledger>>,
-    /// Text of the rule's file at the last look.
+    /// Contents of the rule file when it was last read.
     rule: String,
-    /// The last edit of the rule, until it is reported as failing.
-    edit: Option<Edit>,
+    /// The most recent rule edit, kept until it is reported as failing.
+    edit: Option<RuleEdit>,
     duration: Option<Duration>,
     is_manual: bool,
     /// Process for which the last dashboard link was created.
     dashboard_pid: Option<u32>,
 }
 
-struct Edit {
+struct RuleEdit {
     /// Counters right after the rule was loaded.
     baseline: Snapshot,
     checked_at: Instant,
@@ -82,13 +82,13 @@ impl Show {
             is_manual,
             dashboard_pid: None,
         };
-        show.introduce().await?;
+        show.print_introduction().await?;
         Ok(show)
     }
 
     pub(crate) async fn run(mut self) -> anyhow::Result<()> {
         let begun = Instant::now();
-        // Even a short run has an outage of each kind. The first node stays, because it serves the dashboard.
+        // Even a short run includes one outage of each kind. The first node stays up because it serves the dashboard.
         let outage = self.duration.map_or(OUTAGE, |duration| (duration / 5).clamp(Duration::from_secs(1), OUTAGE));
         let mut victims = [SECOND, CLOUD];
         let mut next_outage = begun + outage;
@@ -99,9 +99,9 @@ impl Show {
                 victims.rotate_left(1);
                 next_outage = Instant::now() + 2 * outage;
             }
-            self.tend_brokers((!self.is_manual).then_some(outage))?;
+            self.supervise_brokers((!self.is_manual).then_some(outage))?;
             self.follow_dashboard().await?;
-            self.notice_edit().await?;
+            self.reload_edited_rule().await?;
             self.check_rule().await?;
             let mut lines = self.ledger.lock().table();
             if self.screen.has_keys() {
@@ -123,7 +123,7 @@ impl Show {
         self.count().await
     }
 
-    async fn introduce(&mut self) -> anyhow::Result<()> {
+    async fn print_introduction(&mut self) -> anyhow::Result<()> {
         let mut lines = vec![String::new()];
         for broker in &self.site.brokers {
             let pid = broker.pid().unwrap_or_default();
@@ -190,8 +190,8 @@ impl Show {
         Ok(self.screen.say(&format!("restarted {}, pid {}", broker.name, broker.pid().unwrap_or_default()))?)
     }
 
-    /// Reports the brokers that somebody else has ended, and restarts those that have been down for `outage`.
-    fn tend_brokers(&mut self, outage: Option<Duration>) -> anyhow::Result<()> {
+    /// Reports brokers that exited unexpectedly, and restarts those that have been down for `outage`.
+    fn supervise_brokers(&mut self, outage: Option<Duration>) -> anyhow::Result<()> {
         for index in 0..self.site.brokers.len() {
             let has_died = self.site.has_died(index);
             let broker = &self.site.brokers[index];
@@ -209,15 +209,15 @@ impl Show {
         Ok(())
     }
 
-    /// Loads an edit of the rule, and tells the visitor whether it compiles.
-    async fn notice_edit(&mut self) -> anyhow::Result<()> {
+    /// Reloads the rule if it was edited, and reports whether it compiles.
+    async fn reload_edited_rule(&mut self) -> anyhow::Result<()> {
         let rule = fs::read_to_string(&self.site.rule_file).unwrap_or_default();
         if rule == self.rule {
             return Ok(());
         }
         self.rule = rule;
         let reloaded = self.site.run(self.site.live_node(), "rule reload").await;
-        // An error that names the file is one in the script, and the nodes keep their rule.
+        // An error that names the file is a script error, in which case the nodes keep their current rule.
         let is_rejected = reloaded.as_ref().is_err_and(|error| error.to_string().contains(".rhai:"));
         self.ledger.lock().has_own_rule |= !is_rejected;
         let news = match reloaded {
@@ -227,11 +227,12 @@ impl Show {
             }
             Ok(_) => {
                 if self.site.live_node() != SECOND {
-                    // Otherwise calls of the old rule on the second node could be counted. That node may be down.
+                    // Reload the second node too, so that its calls to the old rule are not counted. That node may be
+                    // down.
                     let _ = self.site.run(SECOND, "rule reload").await;
                 }
                 let baseline = Snapshot::take(&self.site).await;
-                self.edit = Some(Edit { baseline, checked_at: Instant::now(), is_reported_active: false });
+                self.edit = Some(RuleEdit { baseline, checked_at: Instant::now(), is_reported_active: false });
                 "Loaded your rule; waiting for matching messages...".to_owned()
             }
             Err(error) => format!("Your rule was not loaded:\n{error}"),
@@ -239,7 +240,7 @@ impl Show {
         Ok(self.screen.say(&news)?)
     }
 
-    /// Tells the visitor once that the edited rule handles messages, and once that it fails.
+    /// Reports, at most once each, that the edited rule is handling messages and that it is failing.
     async fn check_rule(&mut self) -> anyhow::Result<()> {
         let Some(edit) = self.edit.as_mut().filter(|edit| edit.checked_at.elapsed() >= RULE_CHECK_INTERVAL) else {
             return Ok(());
@@ -247,29 +248,29 @@ impl Show {
         let health = Snapshot::take(&self.site).await.health_since(&edit.baseline);
         edit.checked_at = Instant::now();
         match health {
-            Health::Failing { rule, error } => {
+            RuleHealth::Failing { rule, error } => {
                 self.edit = None;
                 self.screen.say(&format!("Your rule {rule:?} is failing: {error}"))?;
             }
-            Health::Working if !edit.is_reported_active => {
+            RuleHealth::Working if !edit.is_reported_active => {
                 edit.is_reported_active = true;
                 self.screen.say("Your rule is active")?;
             }
-            Health::Working | Health::Unknown => {}
+            RuleHealth::Working | RuleHealth::Unknown => {}
         }
         Ok(())
     }
 
-    /// Stops the devices, and waits with all brokers running for as long as messages arrive.
+    /// Stops the devices, brings all brokers back up, and waits for as long as messages keep arriving.
     async fn count(mut self) -> anyhow::Result<()> {
         self.screen.say("Stopping the devices and waiting for the remaining messages...")?;
         self.ledger.lock().is_closing = true;
-        // A device without a broker is stopped in the middle of its message.
+        // A device that cannot reach a broker is aborted mid-publish.
         let _ = timeout(Duration::from_secs(3), std::mem::take(&mut self.devices).join_all()).await;
         let mut missing = usize::MAX;
         let mut arrived_at = Instant::now();
         while missing > 0 && arrived_at.elapsed() < SETTLE_TIMEOUT {
-            self.tend_brokers(Some(Duration::from_secs(1)))?;
+            self.supervise_brokers(Some(Duration::from_secs(1)))?;
             sleep(TICK).await;
             let ledger = self.ledger.lock();
             self.screen.show(&ledger.table())?;
@@ -296,7 +297,7 @@ impl Show {
     }
 }
 
-/// Starts the clients at the ends of the routes, and waits until they have subscribed.
+/// Starts the consumer for each route and waits until all have subscribed.
 async fn start_consumers(site: &Site, queue: &str, ledger: &Arc<Mutex<Ledger>>) -> anyhow::Result<JoinSet<()>> {
     let [first, second, cloud] = [FIRST, SECOND, CLOUD].map(|index| site.brokers[index].port);
     let mut tasks = JoinSet::new();

@@ -1,4 +1,5 @@
-//! Output and keys. In a terminal, the ledger stays below the news. Elsewhere it is printed from time to time.
+//! Output and keyboard input. In a terminal, the ledger stays pinned below the status messages. Otherwise it is printed
+//! periodically.
 
 use std::{
     io::{self, IsTerminal, Read, Write},
@@ -8,11 +9,11 @@ use std::{
 use rustix::termios::{self, LocalModes, OptionalActions, Termios};
 use tokio::sync::mpsc;
 
-/// Time between two ledgers without a terminal.
+/// How often the ledger is printed when there is no terminal.
 const PRINT_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Screen {
-    /// Settings of the terminal from before; `None` without a terminal.
+    /// Original terminal settings, or `None` if there is no terminal.
     terminal: Option<Termios>,
     pub(crate) keys: mpsc::Receiver<u8>,
     /// Number of lines that the next output replaces.
@@ -22,7 +23,7 @@ pub(crate) struct Screen {
 
 impl Screen {
     pub(crate) fn open() -> io::Result<Self> {
-        // A job in the background would be stopped for reading keys.
+        // A background job would be suspended if it read from the terminal.
         let is_in_front = termios::tcgetpgrp(io::stdin()).is_ok_and(|group| group == rustix::process::getpgrp());
         let terminal = termios::tcgetattr(io::stdin()).ok().filter(|_| is_in_front && io::stdout().is_terminal());
         let (sender, keys) = mpsc::channel(16);
@@ -38,19 +39,19 @@ impl Screen {
         self.terminal.is_some()
     }
 
-    /// Prints lines that stay.
+    /// Prints lines that will not be overwritten.
     pub(crate) fn say(&mut self, text: &str) -> io::Result<()> {
         match std::mem::take(&mut self.shown_lines) {
             0 => writeln!(io::stdout(), "{text}"),
-            // Up to the first line of the ledger, and erase from there (ECMA-48, CPL and ED).
+            // Move up to the first line of the ledger and erase from there (ECMA-48, CPL and ED).
             lines => writeln!(io::stdout(), "\x1b[{lines}F\x1b[J{text}"),
         }
     }
 
-    /// Shows the lines of the ledger.
+    /// Displays the ledger.
     pub(crate) fn show(&mut self, lines: &[String]) -> io::Result<()> {
         if self.has_keys() {
-            // Wrapping is off meanwhile (DECAWM), so that the number of lines is known in a narrow window too.
+            // Disable wrapping temporarily (DECAWM), so that the line count is correct even in a narrow window.
             self.say(&format!("\n\x1b[?7l{}\x1b[?7h", lines.join("\n")))?;
             self.shown_lines = lines.len() + 1;
         } else if self.printed_at.elapsed() >= PRINT_INTERVAL {
@@ -70,7 +71,7 @@ impl Drop for Screen {
     }
 }
 
-/// Passes on the keys of the terminal. A function key or a paste comes as several bytes, and is ignored.
+/// Forwards key presses from the terminal. Function keys and pasted text arrive as multiple bytes and are ignored.
 fn read_keys(keys: &mpsc::Sender<u8>) {
     let mut bytes = [0; 256];
     while let Ok(len @ 1..) = io::stdin().read(&mut bytes) {

@@ -1,4 +1,4 @@
-//! The brokers of the demo as processes: two nodes of a cluster, and the broker at the far end of their bridge.
+//! The demo's broker processes: a two-node cluster and the remote broker that it bridges to.
 
 use std::{
     fs::{self, File},
@@ -19,18 +19,18 @@ pub(crate) const FIRST: usize = 0;
 pub(crate) const SECOND: usize = 1;
 pub(crate) const CLOUD: usize = 2;
 
-/// Name of the log that keeps all messages of the devices.
+/// Name of the log that stores all device messages.
 pub(crate) const LOG: &str = "history";
 
-/// Time for each step of the start, on a busy machine.
+/// Timeout for each startup step, long enough for a busy machine.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Running brokers. Dropping the value kills them, and removes their files.
+/// The running brokers. Dropping this kills them and removes their files.
 pub(crate) struct Site {
     pub(crate) brokers: Vec<Broker>,
     pub(crate) rule_file: PathBuf,
     program: PathBuf,
-    /// Sockets that keep other programs from the port of a broker while it is down.
+    /// Sockets that stop other processes from taking a broker's port while it is down.
     reserved: Vec<TcpSocket>,
     janitor: Janitor,
 }
@@ -41,12 +41,12 @@ pub(crate) struct Broker {
     /// Working directory, with `primer.toml`, `primer.log` and `data`.
     pub(crate) directory: PathBuf,
     process: Option<Child>,
-    /// Time at which the demo has noticed that the process is gone.
+    /// When the demo noticed that the process had exited.
     pub(crate) down_since: Option<Instant>,
 }
 
 impl Site {
-    /// Starts the brokers, and sets them up with the commands that an operator would give.
+    /// Starts the brokers and configures them with the commands that an operator would run.
     pub(crate) async fn start(plant: &Plant) -> anyhow::Result<Self> {
         let program = std::env::current_exe().context("failed to locate the primer binary")?;
         let janitor = Janitor::start(&program)?;
@@ -82,7 +82,7 @@ impl Site {
         Ok(site)
     }
 
-    /// Starts the process of a broker.
+    /// Spawns a broker process.
     pub(crate) fn spawn(&mut self, index: usize) -> anyhow::Result<()> {
         let mut command = self.command();
         let broker = &mut self.brokers[index];
@@ -95,20 +95,20 @@ impl Site {
         Ok(())
     }
 
-    /// Ends a broker as `kill -9` does.
+    /// Kills a broker, like `kill -9`.
     pub(crate) fn kill(&mut self, index: usize) {
         let broker = &mut self.brokers[index];
         let Some(mut process) = broker.process.take() else { return };
-        // The process may have ended already.
+        // The process may have already exited.
         let _ = process.kill();
         let _ = process.wait();
         broker.down_since = Some(Instant::now());
         self.janitor.watch(self.brokers.iter().filter_map(Broker::pid));
     }
 
-    /// Returns true, once, if a broker has ended without [`kill`](Self::kill).
+    /// Returns true, once, if a broker exited without a call to [`kill`](Self::kill).
     pub(crate) fn has_died(&mut self, index: usize) -> bool {
-        let has_died = self.brokers[index].process.as_mut().is_some_and(|one| !matches!(one.try_wait(), Ok(None)));
+        let has_died = self.brokers[index].process.as_mut().is_some_and(|child| !matches!(child.try_wait(), Ok(None)));
         if has_died {
             self.kill(index);
         }
@@ -120,7 +120,7 @@ impl Site {
         if self.brokers[FIRST].pid().is_some() { FIRST } else { SECOND }
     }
 
-    /// Runs a command of `primer` against a broker, and returns its output.
+    /// Runs a `primer` command against a broker and returns its output.
     pub(crate) async fn run(&self, index: usize, words: &str) -> anyhow::Result<String> {
         let mut command = self.command();
         command.args(words.split(' ')).args(["-p", &self.brokers[index].port.to_string()]);
@@ -130,7 +130,7 @@ impl Site {
         Ok(said(&output.stdout))
     }
 
-    /// Repeats a command until it succeeds.
+    /// Retries a command until it succeeds.
     async fn insist(&mut self, index: usize, words: &str) -> anyhow::Result<String> {
         let end = Instant::now() + START_TIMEOUT;
         loop {
@@ -146,7 +146,7 @@ impl Site {
         }
     }
 
-    /// Starts a new broker, with `more` in its configuration.
+    /// Starts a new broker, appending `more` to its configuration.
     fn add(&mut self, name: &'static str, more: &str) -> anyhow::Result<()> {
         let directory = self.janitor.directory.join(name);
         let port = self.reserve_port()?;
@@ -169,7 +169,7 @@ impl Site {
 
     fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
-        // The visitor's variables may name a real broker, or its data directory.
+        // The user's environment variables may point to a real broker or its data directory.
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"PRIMER_")) {
             command.env_remove(name);
         }

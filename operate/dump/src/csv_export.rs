@@ -1,5 +1,5 @@
-//! Records of a log as CSV (RFC 4180), with the fields of JSON payloads as columns. The caller reads the records twice:
-//! once for the columns, and once for the rows.
+//! Exports log records as CSV (RFC 4180), with a column for each JSON payload field. The caller makes two passes over
+//! the records: one to collect the columns, and one to write the rows.
 
 use std::borrow::Cow;
 
@@ -7,22 +7,22 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use indexmap::IndexSet;
 use serde_json::{Map, Value};
 
-/// Columns for the fields of payloads.
+/// Maximum number of columns for payload fields.
 const CSV_COLUMNS_MAX: usize = 1_000;
 
-/// Size of the name of a column.
+/// Maximum length of a column name.
 const NAME_BYTES_MAX: usize = 1_024;
 
-/// Columns before the fields.
+/// Fixed columns that precede the payload fields.
 const FIRST: [&str; 3] = ["offset", "time", "topic"];
 
-/// Last column, for payloads that the other columns cannot show in full.
+/// The last column, for payloads that the other columns cannot fully represent.
 const PAYLOAD: &str = "payload";
 
-/// Size from which on a whole number does not fit into 64 bits with a sign.
+/// Approximate magnitude at which an integer no longer fits in an `i64`.
 const WHOLE_NUMBER_MAX: f64 = 9.2e18;
 
-/// Columns of an export.
+/// The columns of a CSV export.
 ///
 /// ```
 /// let mut csv = primer_dump::CsvExport::default();
@@ -34,12 +34,12 @@ const WHOLE_NUMBER_MAX: f64 = 9.2e18;
 /// ```
 #[derive(Debug, Default)]
 pub struct CsvExport {
-    /// Paths of the fields, such as `pump.state`, in the order of their first appearance.
+    /// Field paths, such as `pump.state`, in order of first appearance.
     fields: IndexSet<String>,
 }
 
 impl CsvExport {
-    /// Adds a column for each new field of a payload that is a JSON object, up to 1,000 columns.
+    /// If the payload is a JSON object, adds a column for each new field, up to 1,000 columns.
     pub fn add_columns(&mut self, payload: &[u8]) {
         for (path, _) in fields(payload).unwrap_or_default() {
             if self.fields.len() < CSV_COLUMNS_MAX {
@@ -48,7 +48,7 @@ impl CsvExport {
         }
     }
 
-    /// Returns the first line. A field with the name of a fixed column gets the prefix `payload.`.
+    /// Returns the header line. A field whose name clashes with a fixed column is prefixed with `payload.`.
     #[must_use]
     pub fn header(&self) -> Vec<u8> {
         let name = |path: &String| match FIRST.contains(&path.as_str()) || path == PAYLOAD {
@@ -59,15 +59,15 @@ impl CsvExport {
         line(names.chain([PAYLOAD.to_owned()]))
     }
 
-    /// Returns the line of a record. The last column has the whole payload if that is no JSON object, or has a field
-    /// without a column.
+    /// Returns the row for a record. The last column holds the whole payload if it is not a JSON object or has a field
+    /// with no column.
     #[must_use]
     pub fn row(&self, offset: Option<u64>, unix_ms: u64, topic: &str, payload: &[u8]) -> Vec<u8> {
         let fields = fields(payload);
         let mut is_complete = fields.is_some();
         let mut cells = vec![String::new(); self.fields.len()];
         for (path, text) in fields.unwrap_or_default() {
-            // `{"a.b": 1, "a": {"b": 2}}` has two fields for one cell.
+            // In `{"a.b": 1, "a": {"b": 2}}`, two fields map to the same cell.
             match self.fields.get_index_of(&path).and_then(|index| cells.get_mut(index)) {
                 Some(cell) if cell.is_empty() => *cell = text,
                 _ => is_complete = false,
@@ -85,22 +85,22 @@ impl CsvExport {
     }
 }
 
-/// Returns the paths and the texts of the fields of a JSON object; `None` for any other payload.
+/// Returns the path and value of each field in a JSON object, or `None` for any other payload.
 fn fields(payload: &[u8]) -> Option<Vec<(String, String)>> {
     let mut all = Vec::new();
     flatten("", serde_json::from_slice(payload).ok()?, &mut all)?;
     Some(all)
 }
 
-/// Adds the fields of an object. The parser has limited the depth. Returns `None` if a path gets so long that its
-/// copies could take much memory, or if a number has lost digits.
+/// Appends an object's fields to `all`. The parser has already limited the depth. Returns `None` if a path is so long
+/// that its copies could use a lot of memory, or if a number has lost precision.
 fn flatten(prefix: &str, object: Map<String, Value>, all: &mut Vec<(String, String)>) -> Option<()> {
     for (name, value) in object {
         let path = Some(format!("{prefix}{name}")).filter(|path| path.len() <= NAME_BYTES_MAX)?;
         match value {
             Value::Object(inner) if !inner.is_empty() => flatten(&format!("{path}."), inner, all)?,
             Value::String(text) => all.push((path, text)),
-            // The parser has rounded such a number, which is probably an identifier.
+            // The parser has rounded this number, which is probably an ID.
             Value::Number(number) if number.is_f64() && number.as_f64()?.abs() >= WHOLE_NUMBER_MAX => return None,
             Value::Null => all.push((path, String::new())),
             other => all.push((path, other.to_string())),
@@ -112,14 +112,14 @@ fn flatten(prefix: &str, object: Map<String, Value>, all: &mut Vec<(String, Stri
 fn line(cells: impl Iterator<Item = String>) -> Vec<u8> {
     let mut writer = csv::WriterBuilder::new().buffer_capacity(256).from_writer(Vec::new());
     for cell in cells {
-        let _ = writer.write_field(&*without_formula(&cell));
+        let _ = writer.write_field(&*escape_formula(&cell));
     }
     let _ = writer.write_record(None::<&[u8]>);
     writer.into_inner().unwrap_or_default()
 }
 
-/// Keeps a spreadsheet from running a device's text as a formula (OWASP, "CSV injection").
-fn without_formula(cell: &str) -> Cow<'_, str> {
+/// Stops a spreadsheet from evaluating device-supplied text as a formula (OWASP, "CSV injection").
+fn escape_formula(cell: &str) -> Cow<'_, str> {
     let is_formula = cell.starts_with(['=', '+', '-', '@', '\t', '\r']) && cell.parse::<f64>().is_err();
     if is_formula { format!("'{cell}").into() } else { cell.into() }
 }

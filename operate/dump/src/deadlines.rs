@@ -1,26 +1,25 @@
-//! Conversion of deadlines. Stores use [`SteadyTime`], which has no meaning outside the store; dumps use the wall
-//! clock.
+//! Deadline conversion. Stores use [`SteadyTime`], which is meaningless outside the store; dumps use wall-clock time.
 
-use primer::internal::storage::{Stamp, StoreState, stamp_of};
+use primer::internal::storage::{ClockStamp, StoreState, stamp_of};
 use primer_core::time::SteadyTime;
 
-/// Converts the deadlines of one store to the wall clock.
+/// Converts one store's deadlines to wall-clock time.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Deadlines(Option<Stamp>);
+pub(super) struct Deadlines(Option<ClockStamp>);
 
 impl Deadlines {
-    /// Reads the clock stamp of a store. A store that was just restored has none: its deadlines are by the wall clock.
+    /// Reads the store's clock stamp. A newly restored store has none, because its deadlines are in wall-clock time.
     pub(super) fn of(state: &StoreState) -> Self {
         Self(stamp_of(state))
     }
 
-    /// Converts a time of the store to milliseconds since 1970.
+    /// Converts a store time to milliseconds since the Unix epoch.
     pub(super) fn unix_ms(self, time: SteadyTime) -> u64 {
         self.0.map_or(time.as_ms(), |stamp| stamp.to_wall_ms(time))
     }
 }
 
-/// Converts a time of a dump for a new store, whose steady time begins at the wall clock.
-pub(super) const fn in_new_store(unix_ms: u64) -> SteadyTime {
+/// Converts a dump timestamp for use in a new store, whose steady time starts at the wall-clock time.
+pub(super) const fn to_new_store_time(unix_ms: u64) -> SteadyTime {
     SteadyTime::from_ms(unix_ms)
 }

@@ -1,4 +1,4 @@
-//! Writer of dumps from a data directory.
+//! Writes a dump of a data directory.
 
 use std::{
     collections::HashSet,
@@ -10,13 +10,13 @@ use std::{
 
 use primer::internal::{
     log::offline::StoredLog,
-    storage::{Disk, Folder, Image, OpenError, QueueId, Reading, Report, StoreState, Stored},
+    storage::{Disk, Folder, Image, OfflineStore, OpenError, QueueId, Report, StoreState, Stored},
 };
 
 use super::{
     DumpError, Progress,
     deadlines::Deadlines,
-    export::{self, Collector},
+    export::{self, MessageCollector},
     format::{End, FORMAT, FORMAT_OF_PARTS, Header, Line, Message, PartHeader, Row, Session},
     keyed,
     lines::hexadecimal,
@@ -27,22 +27,22 @@ use super::{
 
 /// Result of a dump.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Dumped {
-    /// Amounts written.
+pub struct DumpSummary {
+    /// Totals written.
     pub progress: Progress,
-    /// Number of records that are damaged or invalid, and are not in the dump.
+    /// Number of corrupt or invalid records omitted from the dump.
     pub left_out: u64,
-    /// Number of files that did not open. Data recovered from these files is in the dump.
+    /// Number of files that failed to open. Any data recovered from them is included in the dump.
     pub files_damaged: u64,
 }
 
-/// Function of table, key and value that returns a value without its secrets, or `None` if the value has none.
+/// Given a table, key and value, returns the value with its secrets removed, or `None` if it has no secrets.
 pub type Redact = fn(&str, &str, &[u8]) -> Option<Vec<u8>>;
 
-/// Whether a dump contains the site's CA and the passwords of bridges.
+/// Whether a dump contains the site's CA and bridge passwords.
 ///
-/// No dump contains the node's key, the cluster secret or the member list. A restored node has none of the original's
-/// replication state, so it must not be able to pass for the original.
+/// A dump never contains the node's key, the cluster secret or the member list. A restored node has none of the
+/// original's replication state, so it must not be able to impersonate the original.
 #[derive(Debug, Clone, Copy)]
 pub enum Secrets {
     /// The dump is enough to rebuild the site.
@@ -55,7 +55,7 @@ pub enum Secrets {
 ///
 /// # Errors
 /// Returns [`DumpError::NoStore`] otherwise.
-pub fn look_for(directory: &Path) -> Result<(), DumpError> {
+pub fn check_store_exists(directory: &Path) -> Result<(), DumpError> {
     let is_of_a_store = |name: &str| name.contains(".redb") || name.starts_with("next");
     let has_store = std::fs::read_dir(directory).is_ok_and(|mut entries| {
         entries.any(|entry| entry.is_ok_and(|entry| entry.file_name().to_str().is_some_and(is_of_a_store)))
@@ -66,37 +66,43 @@ pub fn look_for(directory: &Path) -> Result<(), DumpError> {
 /// Opens the store in a data directory for reading.
 ///
 /// # Errors
-/// Returns an error if there is no store, if another process has locked it, or if it does not open.
-pub fn open(directory: &Path) -> Result<Reading, DumpError> {
-    look_for(directory)?;
-    let folder = Arc::new(Folder::take_to_read(directory)?);
-    Reading::open(folder).map_err(|source| DumpError::Open { directory: directory.to_owned(), source })
+/// Returns an error if there is no store, another process has locked it, or it fails to open.
+pub fn open(directory: &Path) -> Result<OfflineStore, DumpError> {
+    check_store_exists(directory)?;
+    let folder = Arc::new(Folder::take_for_reading(directory)?);
+    OfflineStore::open(folder).map_err(|source| DumpError::Open { directory: directory.to_owned(), source })
 }
 
-/// Writes a dump of a store; `program` is the version for the first line.
+/// Writes a dump of a store. `program` is the version to record in the header.
 ///
 /// # Errors
 /// Returns an error if the dump cannot be written or the store cannot be read.
 pub fn dump(
     directory: &Path,
-    reading: &mut Reading,
+    reading: &mut OfflineStore,
     program: &str,
     secrets: Secrets,
     configuration: Option<Configuration>,
     out: &mut dyn Write,
     progress: &mut dyn FnMut(&Progress),
-) -> Result<Dumped, DumpError> {
-    let terms =
-        Terms { program, time: SystemTime::now(), secrets, part: None, configuration: configuration.map(Box::new) };
+) -> Result<DumpSummary, DumpError> {
+    let terms = DumpOptions {
+        program,
+        time: SystemTime::now(),
+        secrets,
+        part: None,
+        configuration: configuration.map(Box::new),
+    };
     write(reading, terms, out, progress).map_err(|error| match error {
         DumpError::Store(source) => DumpError::Open { directory: directory.to_owned(), source },
         other => other,
     })
 }
 
-/// Store of which a dump is written: that of a data directory, or the image of a running one.
-pub(super) trait Contents {
-    /// True if retention goes on, or other nodes have records of the logs. A gap in a log is then no damage.
+/// A store that can be dumped: either a data directory or an image of a running store.
+pub(super) trait DumpableStore {
+    /// True if retention is still running, or other nodes hold some of the log records. In that case, a gap in a log
+    /// does not indicate corruption.
     const IS_RUNNING: bool;
 
     fn state(&self) -> &StoreState;
@@ -105,7 +111,7 @@ pub(super) trait Contents {
     fn visit(&mut self, visit: &mut dyn FnMut(&StoreState, Stored<'_>)) -> Result<(), OpenError>;
 }
 
-impl Contents for Reading {
+impl DumpableStore for OfflineStore {
     const IS_RUNNING: bool = false;
 
     fn state(&self) -> &StoreState {
@@ -125,7 +131,7 @@ impl Contents for Reading {
     }
 }
 
-impl Contents for Image {
+impl DumpableStore for Image {
     const IS_RUNNING: bool = true;
 
     fn state(&self) -> &StoreState {
@@ -145,9 +151,9 @@ impl Contents for Image {
     }
 }
 
-/// First line of a dump, and the treatment of secrets.
+/// The dump's header fields, and how to handle secrets.
 #[derive(Debug)]
-pub(super) struct Terms<'t> {
+pub(super) struct DumpOptions<'t> {
     pub(super) program: &'t str,
     pub(super) time: SystemTime,
     pub(super) secrets: Secrets,
@@ -155,12 +161,12 @@ pub(super) struct Terms<'t> {
     pub(super) configuration: Option<Box<Configuration>>,
 }
 
-pub(super) fn write<C: Contents>(
+pub(super) fn write<C: DumpableStore>(
     store: &mut C,
-    terms: Terms<'_>,
+    terms: DumpOptions<'_>,
     out: &mut dyn Write,
     progress: &mut dyn FnMut(&Progress),
-) -> Result<Dumped, DumpError> {
+) -> Result<DumpSummary, DumpError> {
     let secrets = terms.secrets;
     let number = terms.part.as_ref().map(|part| part.number);
     let mut writer = Writer::new(out, progress);
@@ -169,7 +175,7 @@ pub(super) fn write<C: Contents>(
     let superseded = export::superseded(state);
     let mut left_out =
         writer.sessions(state, &superseded, number) + writer.queues(state) + writer.tables(state, secrets);
-    let mut collector = Collector::new(Deadlines::of(state), number, superseded);
+    let mut collector = MessageCollector::new(Deadlines::of(state), number, superseded);
     let visited = store.visit(&mut |state, stored| {
         if writer.error.is_none() {
             collector.take(state, &stored, &mut |message| writer.message(message));
@@ -183,15 +189,15 @@ pub(super) fn write<C: Contents>(
     let of_logs = logs.and_then(|logs| writer.logs(logs, C::IS_RUNNING, number.is_some()));
     left_out += of_logs.map_err(|error| DumpError::Store(OpenError::Disk(error)))?;
     let progress = writer.end(left_out)?;
-    Ok(Dumped { progress, left_out, files_damaged: store.report().files_damaged() })
+    Ok(DumpSummary { progress, left_out, files_damaged: store.report().files_damaged() })
 }
 
-/// Writes the lines of a dump, and their checksum and counts into the last line.
+/// Writes a dump line by line, and records the checksum and counts in the last line.
 pub(super) struct Writer<'w> {
     out: &'w mut dyn Write,
     line: Vec<u8>,
     crc: u32,
-    /// First write error. Later lines are skipped, since the visit of a store cannot be stopped.
+    /// The first write error. Later lines are skipped, since a visit of the store cannot be aborted.
     error: Option<io::Error>,
     done: Progress,
     progress: &'w mut dyn FnMut(&Progress),
@@ -202,9 +208,9 @@ impl<'w> Writer<'w> {
         Self { out, line: Vec::new(), crc: 0, error: None, done: Progress::default(), progress }
     }
 
-    /// Writes the first line.
-    pub(super) fn begin(&mut self, terms: Terms<'_>, incarnation: u64) {
-        let Terms { program, time, secrets, part, mut configuration } = terms;
+    /// Writes the header.
+    pub(super) fn begin(&mut self, terms: DumpOptions<'_>, incarnation: u64) {
+        let DumpOptions { program, time, secrets, part, mut configuration } = terms;
         let without_secrets = matches!(secrets, Secrets::LeftOut(_));
         if without_secrets {
             configuration = configuration.map(|configuration| Box::new(configuration.without_secrets()));
@@ -220,7 +226,7 @@ impl<'w> Writer<'w> {
         }));
     }
 
-    /// Writes the last line.
+    /// Writes the end marker.
     pub(super) fn end(mut self, left_out: u64) -> Result<Progress, DumpError> {
         let Progress { sessions, queues, tables, rows, messages, .. } = self.done;
         self.write(&Line::End(End {
@@ -283,7 +289,7 @@ impl<'w> Writer<'w> {
         for (mut table, nonsense) in tables::tables_without_hold(state) {
             match secrets {
                 Secrets::Included if table.name == AUTHORITY_TABLE => {}
-                // This also matches the table of the CA.
+                // This also matches the CA table.
                 _ if primer_broker::cluster::is_membership_table(&table.name) => continue,
                 Secrets::Included => {}
                 Secrets::LeftOut(redact) => table.redact(redact),
@@ -305,7 +311,7 @@ impl<'w> Writer<'w> {
         self.write(&Line::Row(row));
     }
 
-    /// Returns the number of missing records. A log whose latest records are at other nodes counts as one more.
+    /// Returns the number of missing records, plus one for each log whose latest records are on other nodes.
     fn logs(&mut self, mut logs: Vec<StoredLog>, is_running: bool, is_part: bool) -> io::Result<u64> {
         let mut left_out = 0;
         logs.sort_by(|a, b| a.header.name.cmp(&b.header.name)); // the parts of a backup are merged in this order
@@ -338,12 +344,13 @@ impl<'w> Writer<'w> {
     }
 }
 
-/// Formats a time as in RFC 3339, in UTC, with milliseconds.
+/// Formats a time as RFC 3339 in UTC, with millisecond precision.
 fn rfc3339(time: SystemTime) -> String {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     let days = (since.as_secs() / 86_400) as i64;
     let second = since.as_secs() % 86_400;
-    // Days to a date, by eras of 400 years that begin on 1 March (H. Hinnant, "chrono-compatible date algorithms").
+    // Convert days to a date using 400-year eras that start on March 1 (H. Hinnant, "chrono-compatible date
+    // algorithms").
     let shifted = days + 719_468;
     let era = shifted.div_euclid(146_097);
     let day_of_era = shifted.rem_euclid(146_097);
@@ -365,7 +372,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_written_as_rfc_3339_has_them() {
+    fn times_are_formatted_as_rfc_3339() {
         for (unix_ms, text) in [
             (0, "1970-01-01T00:00:00.000Z"),
             (951_782_400_001, "2000-02-29T00:00:00.001Z"),

@@ -1,4 +1,4 @@
-//! Conversion from a store to the lines of a dump.
+//! Converts a store's contents to dump lines.
 
 use std::{
     borrow::Cow,
@@ -11,7 +11,7 @@ use primer::internal::{
     log::FoundBatches,
     storage::{QueueId, QueueState, RETAINED, StoreState, Stored, queues},
 };
-use primer_broker::schema::{self, IdentityRecord, Ids, ReplicaNote, SubscriptionRecord, WillRecord};
+use primer_broker::schema::{self, IdentityRecord, ReplicaNote, SubscriptionIds, SubscriptionRecord, WillRecord};
 use primer_core::{message::NEVER_MS, time::SteadyTime, topic};
 use primer_mqtt::{codec::properties, session::SESSION_NEVER_EXPIRES};
 
@@ -21,7 +21,7 @@ use super::{
     queue_export,
 };
 
-/// Returns a session of the store, and its number of invalid entries; `None` if the queue is not a session.
+/// Converts a stored session and counts its invalid entries. Returns `None` if the queue is not a session.
 pub(super) fn session(queue: &QueueState, deadlines: Deadlines) -> Option<(Session<'static>, u64)> {
     // A connection whose session ended with it may still have a will to publish, like an expired session.
     let of_connection = queue.name.strip_prefix(&[schema::CONNECTION]).and_then(|id| std::str::from_utf8(id).ok());
@@ -52,16 +52,18 @@ pub(super) fn session(queue: &QueueState, deadlines: Deadlines) -> Option<(Sessi
             | (_, Some(&schema::DONE)) => Some(()),
             (schema::USER, _) => IdentityRecord::read(value).map(|identity| session.by = Some(identity)),
             (schema::WILL, _) => will(value).map(|will| session.will = Some(will)),
-            (_, Some(&schema::FILTER)) => subscription(&key[1..], value).map(|one| session.subscriptions.extend([one])),
-            (_, Some(&schema::INBOUND)) => schema::packet_id_of(key).map(|id| session.received.push(id.get())),
-            (_, Some(&schema::OUTBOUND)) => schema::packet_id_of(key).map(|id| {
+            (_, Some(&schema::FILTER)) => {
+                subscription(&key[1..], value).map(|entry| session.subscriptions.extend([entry]))
+            }
+            (_, Some(&schema::INBOUND)) => schema::packet_id_from_key(key).map(|id| session.received.push(id.get())),
+            (_, Some(&schema::OUTBOUND)) => schema::packet_id_from_key(key).map(|id| {
                 released.insert(schema::ValueReader(value).u64().unwrap_or(0), id.get());
             }),
             _ => None,
         };
         left_out += u64::from(taken.is_none());
     }
-    // Without its client, a restored will would be published without a check of rights.
+    // Without the client's identity, a restored will would be published without a permission check.
     let has_damaged_identity = session.by.is_none() && queue.entries.get(schema::USER).is_some();
     if has_damaged_identity && session.will.take().is_some() {
         left_out += 1;
@@ -71,8 +73,8 @@ pub(super) fn session(queue: &QueueState, deadlines: Deadlines) -> Option<(Sessi
     Some((session, left_out))
 }
 
-/// Returns the sessions that have ended, although the store still has them beside a newer session of their client.
-/// They hand the messages of shared subscriptions on, or publish a will.
+/// Returns the ended sessions that are still stored alongside a newer session for the same client. They remain in order
+/// to hand off shared subscription messages or publish a will.
 pub(super) fn superseded(state: &StoreState) -> HashSet<QueueId> {
     let mut newest: HashMap<&[u8], QueueId> = HashMap::new();
     let mut superseded = HashSet::new();
@@ -85,8 +87,8 @@ pub(super) fn superseded(state: &StoreState) -> HashSet<QueueId> {
     superseded
 }
 
-/// Returns the client identifier of a [superseded] session in a dump, which has each identifier once. Each node
-/// numbers its own queues, so the name in a backup of a cluster has the number of the part too.
+/// Returns the client ID for a [superseded] session in a dump, where IDs must be unique. Each node numbers its queues
+/// independently, so in a cluster backup the name also includes the part number.
 pub(super) fn superseded_name(part: Option<usize>, queue: QueueId) -> String {
     match part {
         Some(part) => format!("$ended/{part}/{}", queue.0),
@@ -100,13 +102,13 @@ pub(super) fn client_id(queue: &QueueState) -> Option<&str> {
 
 fn subscription(filter: &[u8], value: &[u8]) -> Option<(String, SubscriptionRecord)> {
     let filter = std::str::from_utf8(filter).ok()?.to_owned();
-    // A merge passes the record on without JSON, and a merged log is a new log as well.
+    // A merge passes the record along without going through JSON, and a merged log is also a new log.
     let record = SubscriptionRecord { log: None, anchor: None, ..SubscriptionRecord::read(value)? };
     Some((filter, record))
 }
 
 /// Returns the identifiers of the subscriptions that match a message.
-fn ids_of(queue: &QueueState, stored: &Stored<'_>) -> Option<Vec<u32>> {
+fn matching_subscription_ids(queue: &QueueState, stored: &Stored<'_>) -> Option<Vec<u32>> {
     let message = schema::message(stored.content, NEVER_MS)?;
     let matching = queue.entries.iter().filter_map(|(key, value)| {
         let filter = std::str::from_utf8(key.strip_prefix(&[schema::FILTER])?).ok()?;
@@ -122,14 +124,14 @@ fn will(value: &[u8]) -> Option<Will<'static>> {
         topic: parts.topic.to_owned(),
         payload: Base64(Cow::Owned(parts.payload.to_vec())),
         properties: properties(parts.properties)?.into_owned(),
-        qos: schema::qos_from(qos)? as u8,
+        qos: schema::qos_from_number(qos)? as u8,
         retain,
         delay_s,
         expiry_s,
     })
 }
 
-/// Returns a destination of a record, or `None` if the destination is invalid.
+/// Converts a stored record's destination, or returns `None` if it is invalid.
 pub(super) fn destination(state: &StoreState, stored: &Stored<'_>, deadlines: Deadlines) -> Option<Destination> {
     let queue = state.queue(stored.queue)?;
     let position = stored.position;
@@ -145,7 +147,7 @@ pub(super) fn destination(state: &StoreState, stored: &Stored<'_>, deadlines: De
             let client_id = client_id(queue)?.to_owned();
             let mut note = schema::read_note(stored.note)?;
             if schema::has_many_ids(stored.note) {
-                note.ids = Ids::from_slice(&ids_of(queue, stored)?);
+                note.ids = SubscriptionIds::from_slice(&matching_subscription_ids(queue, stored)?);
             }
             let share = note.share.as_deref();
             Some(Destination::Session {
@@ -162,14 +164,14 @@ pub(super) fn destination(state: &StoreState, stored: &Stored<'_>, deadlines: De
     }
 }
 
-/// Returns the data of a session's replica; `None` outside of a cluster.
+/// Returns a session's replica metadata, or `None` outside a cluster.
 pub(super) fn replica_note(queue: &QueueState) -> Option<ReplicaNote> {
     queue.entries.get(schema::REPLICA).and_then(ReplicaNote::read)
 }
 
-/// Adds the name under which all nodes of a cluster know the message at this destination.
+/// Adds the cluster-wide ID of the message at this destination.
 fn add_identity(to: &mut Destination, queue: &QueueState, stored: &Stored<'_>) {
-    // A message from before the cluster is numbered by its position, under the first writer of its replica.
+    // A message that predates the cluster is identified by its replica's first writer and its position.
     let pair = |message_id: Option<MessageId>, first_writer: Option<u64>| match message_id {
         Some(message_id) => Some((message_id.writer, message_id.number)),
         None => first_writer.map(|writer| (writer, stored.position + 1)),
@@ -188,7 +190,7 @@ fn add_identity(to: &mut Destination, queue: &QueueState, stored: &Stored<'_>) {
     }
 }
 
-/// Returns the message of a record, or `None` if the record is invalid.
+/// Converts a record to a message, or returns `None` if the record is invalid.
 pub(super) fn message(
     sequence: u64,
     expires_unix_ms: Option<u64>,
@@ -210,13 +212,13 @@ pub(super) fn properties(bytes: &[u8]) -> Option<Properties<'_>> {
     properties::Properties::of_message(bytes).ok().map(Properties::of)
 }
 
-/// Collects the destinations of each record, which a store returns one by one.
+/// Groups each record's destinations, which the store yields one at a time.
 #[derive(Default)]
-pub(super) struct Collector {
+pub(super) struct MessageCollector {
     pub(super) of_logs: FoundBatches,
     pub(super) rows: FoundRows,
     deadlines: Deadlines,
-    /// Number of the part, in a backup of a cluster.
+    /// Part number, in a cluster backup.
     part: Option<usize>,
     superseded: HashSet<QueueId>,
     sequence: u64,
@@ -227,12 +229,12 @@ pub(super) struct Collector {
     pub(super) left_out: u64,
 }
 
-impl Collector {
+impl MessageCollector {
     pub(super) fn new(deadlines: Deadlines, part: Option<usize>, superseded: HashSet<QueueId>) -> Self {
         Self { deadlines, part, superseded, ..Self::default() }
     }
 
-    /// Adds a destination. If a new record begins, passes the previous record to `whole`.
+    /// Adds a destination. If it starts a new record, passes the previous record to `whole`.
     pub(super) fn take(&mut self, state: &StoreState, stored: &Stored<'_>, whole: &mut dyn FnMut(Message<'_>)) {
         if self.of_logs.take(state, stored) || self.rows.take(state, stored) {
             return;
@@ -276,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_will_beside_a_damaged_identity_is_left_out() {
+    fn will_is_omitted_if_identity_is_corrupt() {
         let mut queue = QueueState::default();
         queue.name = schema::session_name("c-1");
         let content = WillRecord::content("gone", &[], b"1");

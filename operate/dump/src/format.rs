@@ -1,7 +1,7 @@
-//! JSON lines of a dump (docs/reference/dump-format.md).
+//! The JSON lines that make up a dump (docs/reference/dump-format.md).
 //!
-//! Each line is an object with a single field, the kind of the line. A reader refuses unknown fields: ignoring them
-//! would lose data silently. Later additions raise the format number in the first line.
+//! Each line is an object with a single field that names the line type. Readers reject unknown fields, since ignoring
+//! them would silently lose data. Any future addition must bump the format number in the header.
 
 use std::{borrow::Cow, collections::BTreeMap, fmt};
 
@@ -11,15 +11,15 @@ use primer_mqtt::codec::properties;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::{
-    queue_lines::{Queue, QueuePlace},
+    queue_lines::{Queue, QueuePlacement},
     site::Configuration,
     tables::Table,
 };
 
-/// Format of the dump of one store.
+/// Format number for a single-store dump.
 pub(super) const FORMAT: u32 = 8;
 
-/// Format of the parts in a backup of a cluster.
+/// Format number for the parts of a cluster backup.
 pub(super) const FORMAT_OF_PARTS: u32 = 9;
 
 /// A line of a dump.
@@ -49,9 +49,9 @@ pub(super) enum Line<'a> {
 #[serde(deny_unknown_fields)]
 pub(super) struct Header {
     pub(super) format: u32,
-    /// Version of the program that wrote the dump.
+    /// Version of the binary that wrote the dump.
     pub(super) program: String,
-    /// Time of the dump, as in RFC 3339, in UTC.
+    /// When the dump was taken, as RFC 3339 in UTC.
     pub(super) time: String,
     pub(super) incarnation: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -63,17 +63,17 @@ pub(super) struct Header {
     pub(super) configuration: Option<Box<Configuration>>,
 }
 
-/// Place of a dump in a backup of a cluster.
+/// Identifies a dump as one part of a cluster backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PartHeader {
-    /// Identifier that all parts of a backup have.
+    /// ID shared by all parts of the backup.
     pub(super) backup: String,
     pub(super) node: String,
-    /// Number of the part, from 1 to `of`.
+    /// Part number, from 1 to `of`.
     pub(super) number: usize,
     pub(super) of: usize,
-    /// Nodes without a part.
+    /// Nodes that are missing from the backup.
     pub(super) missing: Vec<String>,
 }
 
@@ -93,24 +93,24 @@ pub(super) struct Row<'a> {
 #[serde(deny_unknown_fields)]
 pub(super) struct Session<'a> {
     pub(super) client_id: String,
-    /// Seconds between the end of the connection and the end of the session; `null` for never.
+    /// Seconds that the session outlives its connection; `null` if it never expires.
     pub(super) expiry_s: Option<u32>,
-    /// End of the last connection; `null` if the client was connected.
+    /// When the last connection closed; `null` if the client was still connected.
     pub(super) gone_unix_ms: Option<u64>,
     /// Identity of the client on its current or last connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) by: Option<IdentityRecord>,
-    /// Subscriptions by topic filter, which `$share/GROUP/` precedes for a shared subscription.
+    /// Subscriptions by topic filter. Shared subscriptions are prefixed with `$share/GROUP/`.
     pub(super) subscriptions: BTreeMap<String, SubscriptionRecord>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     pub(super) will: Option<Will<'a>>,
-    /// QoS 2 publishes of the client that wait for its PUBREL.
+    /// Inbound QoS 2 publishes awaiting PUBREL.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) received: Vec<u16>,
-    /// QoS 2 publishes to the client that wait for its PUBCOMP, in order.
+    /// Outbound QoS 2 publishes awaiting PUBCOMP, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) released: Vec<u16>,
-    /// In a part: epoch of the session, and time of its last connection at this node.
+    /// Cluster backups only: the session's epoch, and the time of its last connection to this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) served: Option<(u64, u64)>,
 }
@@ -133,7 +133,7 @@ pub(super) struct Will<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Message<'a> {
-    /// Sequence number in the dumped store; a higher number is younger.
+    /// Sequence number in the dumped store; higher is newer.
     pub(super) sequence: u64,
     #[serde(borrow)]
     pub(super) topic: Cow<'a, str>,
@@ -152,7 +152,7 @@ pub(super) struct Log<'a> {
     pub(super) name: String,
     pub(super) definition: primer::LogDefinition,
     pub(super) next_offset: u64,
-    /// Epoch of the replica, in a part of a backup.
+    /// Cluster backups only: the replica's epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) epoch: Option<u64>,
     #[serde(borrow)]
@@ -208,18 +208,18 @@ pub(super) enum Destination {
         /// Share group through which the message was routed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         share: Option<Share>,
-        /// Packet identifier of a message in flight, which waits for PUBACK or PUBREC.
+        /// Packet identifier of an in-flight message awaiting PUBACK or PUBREC.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         packet_id: Option<u16>,
-        /// In a part: writer and number, which all copies of the message have.
+        /// Cluster backups only: the writer and number shared by all copies of the message.
         #[serde(default, rename = "dot", skip_serializing_if = "Option::is_none")]
         message_id: Option<(u64, u64)>,
     },
-    Queue(QueuePlace),
+    Queue(QueuePlacement),
     Retained {
         position: u64,
         qos: u8,
-        /// In a part: time of the publish in the cluster, and node.
+        /// Cluster backups only: the cluster time of the publish, and the node.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         stamp: Option<(u64, u64)>,
     },
@@ -240,9 +240,9 @@ pub(super) struct End {
     pub(super) tables: u64,
     pub(super) rows: u64,
     pub(super) messages: u64,
-    /// Number of records that were damaged or invalid, and are not in the dump.
+    /// Number of corrupt or invalid records omitted from the dump.
     pub(super) left_out: u64,
-    /// CRC-32C of all lines before the last one, with their line ends, in hexadecimal.
+    /// CRC-32C of all preceding lines, including their newlines, in hexadecimal.
     pub(super) crc32c: String,
 }
 
@@ -258,7 +258,7 @@ impl<'a> Properties<'a> {
         }
     }
 
-    /// Adds other properties. For those that may occur only once, the existing value is kept.
+    /// Merges in `other`. For single-valued properties, the existing value wins.
     pub(super) fn extend(&mut self, other: Self) {
         self.payload_format = self.payload_format.or(other.payload_format);
         self.content_type = self.content_type.take().or(other.content_type);
@@ -283,7 +283,7 @@ impl<'a> Properties<'a> {
     }
 }
 
-/// Bytes, as base64 (RFC 4648, section 4).
+/// Bytes that serialize as base64 (RFC 4648, section 4).
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Base64<'a>(pub(super) Cow<'a, [u8]>);
 
@@ -317,7 +317,6 @@ impl<'de> Deserialize<'de> for Base64<'_> {
     }
 }
 
-/// Error in a line.
 #[derive(Debug)]
 pub(super) struct LineError {
     pub(super) says: String,

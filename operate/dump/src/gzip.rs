@@ -1,4 +1,4 @@
-//! Compression of dumps with gzip, which every system can decompress.
+//! Dump compression. It uses gzip, which every system can decompress.
 
 use std::{
     fs::File,
@@ -12,18 +12,17 @@ use super::DumpError;
 
 const GZIP: [u8; 2] = [0x1F, 0x8B];
 
-/// Size of the buffers in bytes.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Output of a dump, with or without compression.
-pub enum Packed<W: Write> {
-    /// Without compression.
+/// A dump writer with optional compression.
+pub enum MaybeCompressed<W: Write> {
+    /// Uncompressed.
     Plain(BufWriter<W>),
     /// Compressed with gzip.
     Gzip(GzEncoder<BufWriter<W>>),
 }
 
-impl<W: Write> std::fmt::Debug for Packed<W> {
+impl<W: Write> std::fmt::Debug for MaybeCompressed<W> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Plain(_) => "Plain",
@@ -32,19 +31,19 @@ impl<W: Write> std::fmt::Debug for Packed<W> {
     }
 }
 
-impl<W: Write> Packed<W> {
-    /// Creates the output.
+impl<W: Write> MaybeCompressed<W> {
+    /// Wraps `out`, compressing the data if `gzip` is set.
     pub fn new(out: W, gzip: bool) -> Self {
         let out = BufWriter::with_capacity(BUFFER_BYTES, out);
-        // Twice as fast as the default level, for a few per cent more output: a dump is mostly base64 of
-        // compressed data.
+        // Twice as fast as the default level, for a few percent more output: a dump is mostly base64 of compressed
+        // data.
         if gzip { Self::Gzip(GzEncoder::new(out, Compression::fast())) } else { Self::Plain(out) }
     }
 
-    /// Writes the buffered rest, and returns the destination.
+    /// Flushes any buffered data and returns the underlying writer.
     ///
     /// # Errors
-    /// Returns an error if the rest cannot be written.
+    /// Returns an error if the buffered data cannot be written.
     pub fn finish(self) -> io::Result<W> {
         let out = match self {
             Self::Plain(out) => out,
@@ -54,7 +53,7 @@ impl<W: Write> Packed<W> {
     }
 }
 
-impl<W: Write> Write for Packed<W> {
+impl<W: Write> Write for MaybeCompressed<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Plain(out) => out.write(bytes),
@@ -75,7 +74,8 @@ pub(super) fn open_file(path: &Path) -> Result<Box<dyn BufRead>, DumpError> {
     File::open(path).and_then(unpack).map_err(|source| DumpError::Read { line: 0, source })
 }
 
-/// Returns a reader that decompresses gzip. Other input is passed through; the first bytes decide.
+/// Returns a reader that decompresses the input if it starts with the gzip magic bytes, and otherwise passes it
+/// through.
 ///
 /// # Errors
 /// Returns an error if the input cannot be read.

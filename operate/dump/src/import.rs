@@ -1,7 +1,7 @@
-//! Conversion from the lines of a dump to a new store.
+//! Builds a new store from dump lines.
 //!
-//! In a merge the data directory may contain a queue of the same name. The two queues are united: existing messages
-//! keep their positions, and those of the dump follow.
+//! During a merge, the data directory may already contain a queue with the same name. The two are combined: existing
+//! messages keep their positions, and the dump's messages follow.
 
 use std::{
     borrow::Cow,
@@ -43,18 +43,18 @@ use primer_mqtt::{
 
 use super::{
     DumpError,
-    deadlines::in_new_store,
+    deadlines::to_new_store_time,
     format::{Destination, LineError, Message, Properties, Row, Session, Will, line_error},
-    queue_lines::{GroupLine, Identifier, Queue, QueuePlace, Sent, Text},
+    queue_lines::{DedupId, GroupLine, Queue, QueuePlacement, Sent, Text},
     tables::{Entry, Table, check_entry},
 };
 
-/// Bytes and changes that trigger the submission of a draft, and maximum number of drafts on their way to the disk.
+/// Byte and change counts at which a draft is submitted, and the maximum number of drafts in flight to the disk.
 const DRAFT_BYTES: usize = 256 << 10;
 const DRAFT_CHANGES: usize = 2_000;
 const DRAFTS_MAX: usize = 4;
 
-/// Upper bound of positions. The room above is for the messages of another store.
+/// Upper bound on positions. The range above it is reserved for another store's messages.
 const POSITION_MAX: u64 = 1 << 62;
 
 /// Builds a new store from lines.
@@ -66,14 +66,13 @@ pub(super) struct Importer {
     sessions: HashMap<Box<str>, SessionTarget>,
     /// Named queues.
     queues: HashMap<Box<str>, QueueTarget>,
-    /// Names of tables.
     tables: HashSet<Box<str>>,
     keyed_tables: HashMap<Box<str>, KeyedTarget>,
     retained: QueueId,
-    /// Offset of the positions of retained messages; `own_next` is the lowest free position.
+    /// Offset added to retained message positions; `own_next` is the lowest free position.
     own_from: u64,
     own_next: u64,
-    /// Topics of retained messages; only for a merge.
+    /// Topics of retained messages, tracked only during a merge.
     topics: Option<HashSet<Box<str>>>,
 }
 
@@ -88,7 +87,7 @@ type StoreEntry = (Box<[u8]>, Box<[u8]>);
 
 struct SessionTarget {
     queue: QueueId,
-    /// Lowest position of a message.
+    /// Lowest message position in the session.
     lowest: u64,
 }
 
@@ -121,9 +120,9 @@ impl Importer {
         self.queues.contains_key(name)
     }
 
-    /// Returns the topics of retained messages so far. Later lines belong to another store.
-    pub(super) fn begin_another(&mut self) -> HashSet<Box<str>> {
-        self.queues.values_mut().for_each(QueueTarget::begin_another);
+    /// Switches to importing lines from another store. Returns the retained topics imported so far.
+    pub(super) fn begin_next_store(&mut self) -> HashSet<Box<str>> {
+        self.queues.values_mut().for_each(QueueTarget::begin_next_store);
         self.own_from = self.own_next;
         self.topics.take().unwrap_or_default()
     }
@@ -141,7 +140,7 @@ impl Importer {
         let expiry_s = session.expiry_s.unwrap_or(SESSION_NEVER_EXPIRES);
         entries.push((schema::EXPIRY.into(), expiry_s.to_le_bytes().into()));
         if let Some(gone_unix_ms) = session.gone_unix_ms {
-            entries.push((schema::GONE_AT.into(), in_new_store(gone_unix_ms).to_le_bytes().into()));
+            entries.push((schema::GONE_AT.into(), to_new_store_time(gone_unix_ms).to_le_bytes().into()));
         }
         if let Some(by) = &session.by {
             entries.push((schema::USER.into(), schema::identity(&identity(by)?).into()));
@@ -178,12 +177,12 @@ impl Importer {
         let mut destinations = Destinations::default();
         let ticket = Arc::new(Ticket::new());
         let mut changes = Vec::new();
-        for one in &message.to {
-            let (queue, position, note) = self.destination(one, &mut changes)?;
-            if let Destination::Session { packet_id: Some(id), .. } = one {
+        for dest in &message.to {
+            let (queue, position, note) = self.destination(dest, &mut changes)?;
+            if let Destination::Session { packet_id: Some(id), .. } = dest {
                 changes.push(Change::Lease { queue, position, tag: packet_id(*id)?.get(), ticket: None });
             }
-            if let (Destination::Retained { .. }, Some(topics)) = (one, &mut self.topics) {
+            if let (Destination::Retained { .. }, Some(topics)) = (dest, &mut self.topics) {
                 topics.insert(topic.into());
             }
             ticket.add();
@@ -191,13 +190,13 @@ impl Importer {
         }
         let head = schema::content_head(topic, &properties);
         let parts: [&[u8]; 4] = [&head, topic.as_bytes(), &properties, &message.payload.0];
-        let expires_at = message.expires_unix_ms.map(in_new_store);
+        let expires_at = message.expires_unix_ms.map(to_new_store_time);
         self.draft.message(ticket, &destinations, expires_at.map(SteadyTime::as_ms), &parts);
         changes.into_iter().for_each(|change| self.change(change));
         Ok(())
     }
 
-    /// Returns queue, position and note of a destination. Adds further changes to `changes`.
+    /// Returns a destination's queue, position and note, and appends any additional changes to `changes`.
     fn destination(
         &mut self,
         one: &Destination,
@@ -256,7 +255,7 @@ impl Importer {
         self.draft.change(change);
     }
 
-    /// Submits the draft if it is large enough, and waits while too many drafts are on their way to the disk.
+    /// Submits the draft if it is large enough, and blocks while too many drafts are in flight.
     pub(super) fn write(&mut self) -> Result<(), DumpError> {
         if self.draft.weight() < DRAFT_BYTES && self.changes < DRAFT_CHANGES {
             return Ok(());
@@ -285,14 +284,14 @@ impl Importer {
         Err(DumpError::Refused { says })
     }
 
-    /// Writes the rest, and closes the store.
+    /// Flushes the remaining data and closes the store.
     pub(super) fn finish(mut self, logs: &mut LogImport) -> Result<(), DumpError> {
         self.on_the_way.extend(logs.drafts(&self.store).into_iter().map(|draft| self.store.submit(draft)));
         let sessions = std::mem::take(&mut self.sessions);
         for SessionTarget { queue, lowest } in
             sessions.into_values().filter(|target| (1..u64::MAX).contains(&target.lowest))
         {
-            // Positions below the first message are marked as gone, so that the store does not use them again.
+            // Mark the positions below the first message as gone, so that the store does not reuse them.
             let at = Location::Nowhere;
             self.change(Change::Gone { queue, position: lowest - 1, floor: lowest, at });
             self.write()?;
@@ -311,7 +310,7 @@ impl Importer {
         Ok(())
     }
 
-    /// Checks a queue, together with the existing queue of the same name.
+    /// Validates a queue, taking into account any existing queue with the same name.
     pub(super) fn check_queue(&self, queue: &Queue, there: Option<&Queue>) -> Result<(), LineError> {
         const ONCE: &str = "a valid, unique queue name";
         let of = &queue.name;
@@ -334,7 +333,7 @@ impl Importer {
         check_groups(queue, there)
     }
 
-    /// Creates a queue from the dump, united with the existing queue of the same name.
+    /// Creates a queue from the dump, merging it with any existing queue of the same name.
     pub(super) fn queue(&mut self, queue: &Queue, there: Option<&Queue>) -> Result<(), DumpError> {
         let Some(there) = there else {
             let (id, groups) = self.write_queue(queue)?;
@@ -345,7 +344,7 @@ impl Importer {
             self.queues.insert((*queue.name).into(), target);
             return Ok(());
         };
-        let (united, offset) = unite(there, queue);
+        let (united, offset) = merge_queues(there, queue);
         let (id, groups) = self.write_queue(&united)?;
         let next = united.next;
         let used = RangeSet::default();
@@ -355,7 +354,8 @@ impl Importer {
         Ok(())
     }
 
-    /// Writes the data of a queue without the positions that its groups have settled, and returns its groups.
+    /// Writes a queue's metadata, except for the positions that its groups have settled. Returns the IDs of the queue
+    /// and its groups.
     fn write_queue(&mut self, line: &Queue) -> Result<(QueueId, BTreeMap<String, QueueId>), DumpError> {
         let queue = self.define(queues::queue_name(&line.name));
         let mut entries: Vec<(&[u8], Box<[u8]>)> = Vec::new();
@@ -368,8 +368,8 @@ impl Importer {
         for (key, value) in entries {
             self.change(Change::Put { queue, key: key.into(), value });
         }
-        for Identifier { id, until_unix_ms, position } in &line.ids {
-            let value = queues::IdRecord::new(in_new_store(*until_unix_ms), *position).to_bytes();
+        for DedupId { id, until_unix_ms, position } in &line.ids {
+            let value = queues::IdRecord::new(to_new_store_time(*until_unix_ms), *position).to_bytes();
             self.change(Change::Put { queue, key: queues::id_key(&id.0), value });
             self.write()?;
         }
@@ -392,7 +392,7 @@ impl Importer {
         self.tables.contains(name)
     }
 
-    /// Checks the limits of a table, and that its name and keys are unique.
+    /// Checks that a table is within limits and that its name and keys are unique.
     pub(super) fn check_table(&self, table: &Table<'_>) -> Result<(), LineError> {
         const ONCE: &str = "a unique name of at most 255 bytes";
         let name = &*table.name;
@@ -433,7 +433,7 @@ impl Importer {
         self.keyed_tables.get(&*row.table).is_some_and(|target| target.keys.contains(&*row.key))
     }
 
-    /// Checks the limits of a row and that its key is unique, and adds the row to the new store.
+    /// Checks that a row is within limits and its key is unique, then adds it to the new store.
     pub(super) fn row(&mut self, row: &Row<'_>) -> Result<(), LineError> {
         row.check()?;
         let Row { table, key, value } = row;
@@ -452,37 +452,41 @@ impl Importer {
     }
 }
 
-/// A queue of the new store.
+/// A queue in the new store.
 struct QueueTarget {
     queue: QueueId,
-    /// Offset added to the positions of messages.
+    /// Offset added to message positions.
     offset: u64,
-    /// Next free position. All lower positions are used up.
+    /// Next free position. All lower positions have been used.
     next: u64,
-    /// Positions of messages.
+    /// Positions that hold a message.
     used: RangeSet,
-    /// Positions that groups still have to receive, for the messages of the current store. `wants_later` is for those
-    /// after [`QueueTarget::begin_another`].
-    wants: Vec<Wants>,
-    wants_later: Vec<Wants>,
+    /// Positions that each group has yet to receive, for messages from the current store. `wants_later` applies after
+    /// [`QueueTarget::begin_next_store`].
+    wants: Vec<GroupPending>,
+    wants_later: Vec<GroupPending>,
 }
 
-struct Wants {
+struct GroupPending {
     group: QueueId,
     from: u64,
     done: RangeSet,
 }
 
 impl QueueTarget {
-    /// Switches to the messages of another store.
-    fn begin_another(&mut self) {
+    /// Switches to importing messages from another store.
+    fn begin_next_store(&mut self) {
         self.offset = 0;
         self.wants = std::mem::take(&mut self.wants_later);
     }
 
     /// Adds a message, and returns its queue, position and note. For each group that has settled the message, adds a
     /// change to `changes`.
-    fn take(&mut self, place: &QueuePlace, changes: &mut Vec<Change>) -> Result<(QueueId, u64, Vec<u8>), LineError> {
+    fn take(
+        &mut self,
+        place: &QueuePlacement,
+        changes: &mut Vec<Change>,
+    ) -> Result<(QueueId, u64, Vec<u8>), LineError> {
         const ONCE: &str = "one message per position";
         check_position(place.position)?;
         let position = place.position.saturating_add(self.offset);
@@ -492,7 +496,7 @@ impl QueueTarget {
             return Err(line_error(says, ONCE));
         }
         self.used.insert(position, position);
-        for Wants { group, from, done } in &self.wants {
+        for GroupPending { group, from, done } in &self.wants {
             if place.position < *from || done.contains(place.position) {
                 changes.push(Change::Gone { queue: *group, position, floor: 0, at: Location::Nowhere });
             }
@@ -500,8 +504,8 @@ impl QueueTarget {
         Ok((self.queue, position, note))
     }
 
-    /// Returns the change that prevents the reuse of positions: the last position before `next` is marked as gone
-    /// unless it holds a message, and so are all positions below the first message.
+    /// Returns the change that prevents positions from being reused. It marks as gone all positions below the first
+    /// message, and the position just before `next` unless that holds a message.
     fn end(&self) -> Option<Change> {
         let lowest = self.used.iter().next().map(|(first, _)| first);
         let last_before = self.next.checked_sub(1).filter(|position| !self.used.contains(*position));
@@ -516,7 +520,7 @@ impl QueueTarget {
     }
 }
 
-/// Blocks the thread until a commit is finished. Returns true if the commit is durable.
+/// Blocks the thread until a commit completes. Returns true if it is durable.
 fn is_durable(store: &Store, commit: CommitId) -> bool {
     struct Unpark(Thread);
     impl Wake for Unpark {
@@ -537,7 +541,7 @@ fn is_durable(store: &Store, commit: CommitId) -> bool {
 
 fn qos(number: impl Into<u32>) -> Result<QoS, LineError> {
     let number = number.into();
-    schema::qos_from(number).ok_or_else(|| line_error(format!("invalid QoS {number}"), "0, 1 or 2"))
+    schema::qos_from_number(number).ok_or_else(|| line_error(format!("invalid QoS {number}"), "0, 1 or 2"))
 }
 
 fn packet_id(number: u16) -> Result<PacketId, LineError> {
@@ -575,7 +579,7 @@ fn will(one: &Will<'_>) -> Result<Box<[u8]>, LineError> {
     Ok(record.to_bytes())
 }
 
-/// Checks a topic, and encodes properties.
+/// Validates the topic and encodes the properties.
 pub(super) fn content(topic: &str, given: &Properties<'_>) -> Result<Vec<u8>, LineError> {
     const PROPERTIES: &str = "valid MQTT 5.0 PUBLISH properties";
     if let Err(error) = topic::check_topic(topic) {
@@ -602,9 +606,9 @@ pub(super) fn content(topic: &str, given: &Properties<'_>) -> Result<Vec<u8>, Li
     }
 }
 
-/// Unites two queues: `there` keeps its positions, and `queue` follows. A group that only one of the queues has
-/// receives the messages of the other as if they were newly published.
-fn unite(there: &Queue, queue: &Queue) -> (Queue, u64) {
+/// Merges two queues: `there` keeps its positions, and `queue` follows. A group that exists in only one queue receives
+/// the other's messages as if they were newly published.
+fn merge_queues(there: &Queue, queue: &Queue) -> (Queue, u64) {
     let offset = there.groups.iter().map(|group| group.from).fold(there.next, u64::max);
     let shifted = |position: u64| position.saturating_add(offset);
     let mut groups: Vec<GroupLine> = there.groups.clone();
@@ -625,7 +629,7 @@ fn unite(there: &Queue, queue: &Queue) -> (Queue, u64) {
         *known = (*known).max((id.until_unix_ms, shifted(id.position)));
     }
     let identifier =
-        |(id, (until_unix_ms, position)): (&Text, (u64, u64))| Identifier { id: id.clone(), until_unix_ms, position };
+        |(id, (until_unix_ms, position)): (&Text, (u64, u64))| DedupId { id: id.clone(), until_unix_ms, position };
     let united = Queue {
         name: there.name.clone(),
         definition: there.definition.as_ref().or(queue.definition.as_ref()).cloned(),
@@ -637,14 +641,14 @@ fn unite(there: &Queue, queue: &Queue) -> (Queue, u64) {
     (united, offset)
 }
 
-/// Returns the positions that groups still have to receive.
-fn wants(queue: &Queue, groups: &BTreeMap<String, QueueId>) -> Vec<Wants> {
+/// Returns the positions that each group has yet to receive.
+fn wants(queue: &Queue, groups: &BTreeMap<String, QueueId>) -> Vec<GroupPending> {
     let known = queue.groups.iter().filter_map(|group| Some((groups.get(&group.name).copied()?, group)));
     known
         .map(|(id, group)| {
             let mut done = RangeSet::default();
             group.done.iter().for_each(|(first, last)| done.insert(*first, *last));
-            Wants { group: id, from: group.from, done }
+            GroupPending { group: id, from: group.from, done }
         })
         .collect()
 }
@@ -681,7 +685,7 @@ fn check_position(position: u64) -> Result<(), LineError> {
     Err(line_error(format!("invalid position {position}"), "a position below 2^62"))
 }
 
-fn note(place: &QueuePlace) -> Result<Vec<u8>, LineError> {
+fn note(place: &QueuePlacement) -> Result<Vec<u8>, LineError> {
     if place.priority > PRIORITY_MAX {
         return Err(line_error(format!("invalid priority {}", place.priority), "0 to 9"));
     }
@@ -701,13 +705,13 @@ fn note(place: &QueuePlace) -> Result<Vec<u8>, LineError> {
             died_unix_ms: dead.died_unix_ms,
         })
     });
-    let extra = queues::Extra {
+    let extra = queues::ItemMetadata {
         is_tapped: false,
         publisher: place.publisher.as_deref().map(Into::into),
         key: place.key.as_ref().map(|key| key.0.clone()),
         id: place.id.as_ref().map(|id| id.0.clone()),
-        due_at: place.due_unix_ms.map(in_new_store),
-        expires_at: place.expires_unix_ms.map(in_new_store),
+        due_at: place.due_unix_ms.map(to_new_store_time),
+        expires_at: place.expires_unix_ms.map(to_new_store_time),
         dead: dead.transpose()?,
         user: place.user.as_deref().map(Into::into),
         sent: match place.sent {

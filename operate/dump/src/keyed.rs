@@ -1,5 +1,4 @@
-//! Conversion of keyed tables between a store and the lines of a dump, one line for each row. A dump has neither the
-//! deletions nor the stamps of a cluster.
+//! Converts keyed tables between a store and dump lines, one line per row. Dumps omit a cluster's deletions and stamps.
 
 use primer::{
     internal::{
@@ -11,7 +10,7 @@ use primer::{
 
 use super::format::{Base64, LineError, Row, line_error};
 
-/// Maximum number of bytes of a value. A node with the smallest disk budget can still write such a row.
+/// Maximum value size in bytes. Even a node with the smallest disk budget can write a row this large.
 const VALUE_BYTES_MAX: usize = 1 << 20;
 
 impl Row<'_> {
@@ -37,8 +36,8 @@ impl Row<'_> {
     }
 }
 
-/// Passes the rows of a store to `each`, table by table and in the order of their keys. Returns the number of invalid
-/// records. Rows beyond the limits count as invalid: a dump with such rows could not be restored.
+/// Passes a store's rows to `each`, table by table in key order. Returns the number of invalid records. Rows that
+/// exceed the limits are treated as invalid, since a dump containing them could not be restored.
 pub(super) fn visit(found: &FoundRows, state: &StoreState, each: &mut dyn FnMut(Row<'_>)) -> u64 {
     let mut left_out = found.left_out;
     for (queue, table) in state.queues().filter_map(|(id, queue)| Some((id, read_keyed_name(&queue.name)?))) {
@@ -58,9 +57,9 @@ pub(super) fn visit(found: &FoundRows, state: &StoreState, each: &mut dyn FnMut(
 mod tests {
     use super::*;
 
-    /// The error messages contain the limits as figures.
+    /// The error messages hard-code these limits.
     #[test]
-    fn the_limits_are_those_of_the_messages() {
+    fn limits_match_error_messages() {
         assert_eq!([TABLE_NAME_BYTES_MAX, TABLE_KEY_BYTES_MAX, VALUE_BYTES_MAX], [255, 1_024, 1_048_576]);
     }
 }

@@ -1,12 +1,13 @@
-//! Dumps of a store: files with one JSON object a line, independent of store formats and machines, readable for
-//! people and programs.
+//! Store dumps: files with one JSON object per line that are independent of store format and machine, and readable by
+//! both people and programs.
 //!
-//! [`dump`] writes the contents of a data directory, and [`restore`] creates a data directory from a dump, on which a
-//! broker continues. [`survey`] describes a data directory, [`scan()`] the messages of a dump. All lock the data
-//! directory, so none of them runs beside a broker on the same directory. [`dump`] and [`survey`] change no file there.
-//! [`backup`] makes dumps inside of running brokers. [`CsvExport`] writes the records of a log as CSV.
+//! [`dump`] writes out the contents of a data directory, and [`restore`] turns a dump into a data directory that a
+//! broker can resume from. [`survey`] summarizes a data directory, and [`scan()`] reads the messages in a dump.
+//! Operations on a data directory lock it, so they cannot run while a broker is using it. [`dump`] and [`survey`] do
+//! not modify any of its files. [`backup`] creates dumps inside running brokers. [`CsvExport`] writes log records as
+//! CSV.
 //!
-//! Payloads are streamed: memory holds one message, the state of the store, and the rows of its keyed tables.
+//! Payloads are streamed: only one message, the store's state and the rows of its keyed tables are held in memory.
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 pub mod backup;
@@ -39,16 +40,16 @@ use primer_diagnostic::Hint;
 
 pub use self::{
     csv_export::CsvExport,
-    dump::{Dumped, Redact, Secrets, dump, look_for, open},
-    gzip::{Packed, unpack},
-    mosquitto::{Converted, DatabaseError, convert_mosquitto},
-    restore::{BackupReader, ExistingData, Restore, Restored, Source, Staged, restore},
+    dump::{DumpSummary, Redact, Secrets, check_store_exists, dump, open},
+    gzip::{MaybeCompressed, unpack},
+    mosquitto::{ConvertedDatabase, DatabaseError, convert_mosquitto},
+    restore::{BackupReader, ExistingData, Restore, RestoreSummary, Source, StagedRestore, restore},
     scan::{ScannedMessage, ScannedPlace, scan},
     site::{AUTHORITY_KEY, AUTHORITY_TABLE, Configuration, SavedFile},
-    survey::{File, Oldest, Queue, Survey, Table, survey},
+    survey::{File, OldestMessage, Queue, StoreSurvey, Table, survey},
 };
 
-/// Amounts written or read so far, for a progress display.
+/// Totals written or read so far, for progress reporting.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Progress {
     /// Number of sessions.
@@ -57,19 +58,19 @@ pub struct Progress {
     pub queues: u64,
     /// Number of tables.
     pub tables: u64,
-    /// Number of rows of keyed tables.
+    /// Number of rows in keyed tables.
     pub rows: u64,
     /// Number of messages.
     pub messages: u64,
-    /// Bytes of all lines before compression.
+    /// Total size of all lines in bytes, before compression.
     pub bytes: u64,
 }
 
-/// Error of a dump or a restore. After a failed restore the data directory is unchanged.
+/// An error from a dump or restore. A failed restore leaves the data directory unchanged.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DumpError {
-    /// A merge would have to unite two logs.
+    /// A merge would need to combine two logs with the same name.
     #[error("cannot merge log {name:?} because it exists in both the backup and the data directory")]
     LogTwice {
         /// Name of the log.
@@ -84,18 +85,18 @@ pub enum DumpError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// The store in the data directory does not open.
+    /// The store in the data directory failed to open.
     #[error("failed to open data directory {}", directory.display())]
     Open {
         /// The data directory.
         directory: PathBuf,
-        /// Error of the store.
+        /// The underlying store error.
         source: OpenError,
     },
-    /// A store that is open cannot be read to its end.
+    /// The store was opened but could not be read completely.
     #[error(transparent)]
     Store(OpenError),
-    /// A backup of a cluster comes as a stream, or to a function that reads one dump.
+    /// A cluster backup was passed as a stream, or to a function that reads a single dump.
     #[error("a cluster backup cannot be read as a stream")]
     OfCluster,
     /// The dump cannot be written.
@@ -106,7 +107,7 @@ pub enum DumpError {
     Read {
         /// Number of the last line that was read.
         line: u64,
-        /// Error of the system.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// The file is not a dump.
@@ -115,48 +116,48 @@ pub enum DumpError {
         /// Description of the first line.
         says: String,
     },
-    /// Another version of Primer has written the dump.
+    /// The dump was written by an incompatible version of Primer.
     #[error(
         "unsupported backup format {found} (this version supports formats {} and {})",
         format::FORMAT,
         format::FORMAT_OF_PARTS
     )]
     UnknownFormat {
-        /// Format of the dump.
+        /// The dump's format number.
         found: u64,
     },
     /// A line is invalid.
     #[error("invalid backup at line {line}: {says}; expected {expected}")]
     Line {
-        /// Number of the line, from 1.
+        /// Line number, starting at 1.
         line: u64,
         /// Description of the error.
         says: String,
         /// Description of a valid value.
         expected: String,
     },
-    /// The last line is missing.
+    /// The end marker is missing.
     #[error("backup is truncated after line {line}: end marker is missing")]
     CutOff {
         /// Number of the last line in the file.
         line: u64,
     },
-    /// The checksum of the lines is wrong.
+    /// The checksum does not match.
     #[error("backup is corrupt: checksum is {found}, expected {says}")]
     Altered {
-        /// Checksum of the lines in the file.
+        /// Checksum computed from the file's lines.
         found: String,
-        /// Checksum in the last line.
+        /// Checksum recorded in the end marker.
         says: String,
     },
-    /// The number of lines of a kind is wrong.
+    /// A line count does not match the end marker.
     #[error("backup is corrupt: number of {what} is {found}, expected {says}")]
     Count {
-        /// Kind of the lines.
+        /// The type of line that was counted.
         what: &'static str,
-        /// Number of lines in the file.
+        /// Number of such lines in the file.
         found: u64,
-        /// Number in the last line.
+        /// Count recorded in the end marker.
         says: u64,
     },
     /// The data directory is not empty.
@@ -178,12 +179,12 @@ pub enum DumpError {
         queues: u64,
         /// Number of tables in the directory.
         tables: u64,
-        /// Number of rows of keyed tables in the directory.
+        /// Number of keyed table rows in the directory.
         rows: u64,
         /// Number of messages in the directory.
         messages: u64,
     },
-    /// The existing store is damaged, and a restore would lose the damaged parts.
+    /// The existing store is corrupt, and a restore would discard the corrupt data.
     #[error(
         "store in {} is corrupt, and restoring into it would discard the corrupt data",
         directory.display()
@@ -192,10 +193,10 @@ pub enum DumpError {
         /// The data directory.
         directory: PathBuf,
     },
-    /// The new store accepts no more data.
+    /// The new store rejected a write.
     #[error("failed to write to the new store: {says}")]
     Refused {
-        /// Reason of the refusal.
+        /// Why the write was rejected.
         says: String,
     },
     /// The new store cannot be created, or cannot replace the old one.
@@ -203,7 +204,7 @@ pub enum DumpError {
     Build {
         /// The data directory.
         directory: PathBuf,
-        /// Error of the system.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }

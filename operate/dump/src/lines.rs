@@ -1,4 +1,4 @@
-//! Reader of a dump, line by line, with the checks of the last line.
+//! Reads a dump line by line and verifies it against the end marker.
 
 use std::io::{BufRead, Read};
 
@@ -7,8 +7,8 @@ use super::{
     format::{End, FORMAT, FORMAT_OF_PARTS, Header, Line, PartHeader},
 };
 
-/// Maximum length of a line in bytes. A queue with the maximum number of identifiers, each of maximum length, fits. The
-/// largest message in base64, with as many bytes beside it, takes half.
+/// Maximum line length in bytes. This fits a queue with the maximum number of maximum-length IDs. The largest message
+/// in base64, plus the same amount of other data, uses half of it.
 const LINE_BYTES_MAX: u64 = 1 << 30;
 
 /// Lines of a dump, read one at a time.
@@ -23,13 +23,13 @@ pub(super) struct Lines<R> {
 }
 
 impl<R: BufRead> Lines<R> {
-    /// Reads the first line of a single dump.
+    /// Reads the header of a single dump.
     pub(super) fn begin(input: R) -> Result<(Self, Header), DumpError> {
         let (lines, header) = Self::begin_part(input)?;
         if header.part.is_some() { Err(DumpError::OfCluster) } else { Ok((lines, header)) }
     }
 
-    /// Reads the first line of a single dump, or of a backup of a cluster.
+    /// Reads the header of a single dump or a cluster backup.
     pub(super) fn begin_part(input: R) -> Result<(Self, Header), DumpError> {
         let empty = || DumpError::NoDump { says: "an empty file".to_owned() };
         let (lines, header) = Self::begin_after(input, 0)?.ok_or_else(empty)?;
@@ -39,7 +39,7 @@ impl<R: BufRead> Lines<R> {
         Ok((lines, header))
     }
 
-    /// Goes on after the last line of a part. Returns `None` after the last part.
+    /// Advances past a part's end marker to the next part. Returns `None` after the last part.
     pub(super) fn next_part(self) -> Result<Option<(Self, Header)>, DumpError> {
         let Some(before) = self.part.filter(|part| part.number < part.of) else { return Ok(None) };
         let line = self.number;
@@ -70,13 +70,13 @@ impl<R: BufRead> Lines<R> {
         Ok(self.next()?.map(|line| (line, number)))
     }
 
-    /// Returns the last line that was read once more.
+    /// Returns the most recently read line again.
     pub(super) fn current(&self) -> Result<Line<'_>, DumpError> {
-        serde_json::from_slice(&self.line).map_err(|error| of_json(self.number, &error))
+        serde_json::from_slice(&self.line).map_err(|error| json_line_error(self.number, &error))
     }
 
-    /// Returns the next session, queue, table, row or message; `None` after the last line, once its checksum and
-    /// counts are verified.
+    /// Returns the next session, queue, table, row or message. At the end marker, verifies the checksum and counts and
+    /// returns `None`.
     pub(super) fn next(&mut self) -> Result<Option<Line<'_>>, DumpError> {
         if !self.read()? {
             return Err(DumpError::CutOff { line: self.number });
@@ -88,7 +88,7 @@ impl<R: BufRead> Lines<R> {
         self.count();
         let number = self.number;
         let progress = &mut self.progress;
-        let line = serde_json::from_slice(&self.line).map_err(|error| of_json(number, &error))?;
+        let line = serde_json::from_slice(&self.line).map_err(|error| json_line_error(number, &error))?;
         match &line {
             Line::PrimerDump(_) | Line::End(_) => {
                 let says = "unexpected second header".to_owned();
@@ -100,7 +100,7 @@ impl<R: BufRead> Lines<R> {
         Ok(Some(line))
     }
 
-    /// Reads to the end and checks everything but the meaning of the lines.
+    /// Reads to the end, verifying the dump's integrity without interpreting the lines.
     pub(super) fn check(&mut self) -> Result<(), DumpError> {
         loop {
             if !self.read()? {
@@ -113,7 +113,7 @@ impl<R: BufRead> Lines<R> {
         }
     }
 
-    /// Reads a line. Returns false at the end, and for a line without its line end, which is cut off.
+    /// Reads a line. Returns false at EOF, or if the line is truncated (has no trailing newline).
     fn read(&mut self) -> Result<bool, DumpError> {
         self.line.clear();
         let number = self.number;
@@ -127,7 +127,7 @@ impl<R: BufRead> Lines<R> {
             let expected = format!("at most {LINE_BYTES_MAX} bytes");
             return Err(DumpError::Line { line: number + 1, says, expected });
         }
-        // Only the last line may lack its line end. The kind of the line tells whether it is the last.
+        // Only the last line may omit its newline, and the line type identifies it.
         if read == 0 || (self.line.last() != Some(&b'\n') && number > 0 && !is_end(&self.line)) {
             return Ok(false);
         }
@@ -144,7 +144,7 @@ impl<R: BufRead> Lines<R> {
         let number = self.number;
         let end = match serde_json::from_slice(&self.line) {
             Ok(Line::End(end)) => end,
-            Err(error) if !error.is_eof() => return Err(of_json(number, &error)),
+            Err(error) if !error.is_eof() => return Err(json_line_error(number, &error)),
             _ => return Err(DumpError::CutOff { line: number }),
         };
         let found = hexadecimal(self.crc);
@@ -206,7 +206,7 @@ fn is_end(line: &[u8]) -> bool {
     rest.is_some_and(|rest| rest.starts_with(b"\"end\""))
 }
 
-/// Parses the first line. The format is checked first, since another format may have other fields.
+/// Parses the header. The format number is checked first, since other formats may have different fields.
 fn header(line: &[u8]) -> Result<Header, DumpError> {
     const SHOWN: usize = 40;
     let value: Result<serde_json::Value, _> = serde_json::from_slice(line);
@@ -221,13 +221,13 @@ fn header(line: &[u8]) -> Result<Header, DumpError> {
     match serde_json::from_slice(line) {
         Ok(Line::PrimerDump(header)) => Ok(header),
         Ok(_) => Err(DumpError::NoDump { says: "a different record".to_owned() }),
-        Err(error) => Err(of_json(1, &error)),
+        Err(error) => Err(json_line_error(1, &error)),
     }
 }
 
-/// Converts an error of the JSON parser, which has the finding and the expectation in one sentence, and
-/// always says line 1.
-fn of_json(line: u64, error: &serde_json::Error) -> DumpError {
+/// Converts a JSON parser error, which combines the found and expected values in one sentence and always reports
+/// line 1.
+fn json_line_error(line: u64, error: &serde_json::Error) -> DumpError {
     let text = error.to_string();
     let text = text.rsplit_once(" at line ").map_or(&*text, |(text, _)| text);
     let (says, expected) = match text.split_once(", expected ") {

@@ -1,4 +1,4 @@
-//! Conversion of logs between a data directory and the lines of a dump. The records of a log follow its line.
+//! Converts logs between a data directory and dump lines. A log's records follow the line that defines it.
 
 use std::borrow::Cow;
 
@@ -79,7 +79,7 @@ pub(super) fn write(log_import: &mut LogImport, is_due: bool) -> Result<(), Dump
     log_import.write(is_due).map_err(|error| DumpError::Refused { says: error.to_string() })
 }
 
-/// Keeps a log of the existing store in a merge. Returns the number of records that are left out.
+/// Carries over a log from the existing store during a merge. Returns the number of omitted records.
 pub(super) fn keep(log_import: &mut LogImport, log: &mut StoredLog) -> Result<u64, DumpError> {
     match log_import.begin(log.header.clone()) {
         Err(LogError::Exists(_)) if log.header.next_offset == 0 => return Ok(0),

@@ -1,32 +1,31 @@
-//! Merge of an existing store into a restored one. Existing data is kept if the dump has nothing of the same name;
-//! queues with the same name are united by `import`.
+//! Merges an existing store into a restored one. Existing data is kept unless the dump has an item with the same name;
+//! `import` combines queues that share a name.
 
 use std::collections::{BTreeMap, HashSet};
 
 use primer::internal::{
     frontend::FoundRows,
     log::FoundBatches,
-    storage::{OpenError, Reading, StoreState},
+    storage::{OfflineStore, OpenError, StoreState},
 };
 
 use super::{
     DumpError,
     deadlines::Deadlines,
-    export::{self, Collector},
+    export::{self, MessageCollector},
     format::{Destination, Message},
     import::Importer,
     keyed, queue_export,
     queue_lines::Queue,
-    restore::Restored,
+    restore::RestoreSummary,
     tables,
 };
 
 /// Queues by name.
 pub(super) type Queues = BTreeMap<String, Queue>;
 
-/// Returns the queues of a store, each with the position after its last message, which requires a visit
-/// of all messages.
-pub(super) fn queues_of(existing: &mut Reading, restored: &mut Restored) -> Result<Queues, OpenError> {
+/// Returns a store's queues, each with the position after its last message. This requires visiting every message.
+pub(super) fn queues_of(existing: &mut OfflineStore, restored: &mut RestoreSummary) -> Result<Queues, OpenError> {
     let mut queues = Queues::new();
     for (queue, nonsense) in queue_export::queues(existing.state()) {
         restored.left_out += nonsense;
@@ -41,17 +40,17 @@ pub(super) fn queues_of(existing: &mut Reading, restored: &mut Restored) -> Resu
     Ok(queues)
 }
 
-/// Adds the contents of `existing` to the new store. A session of the dump replaces the session with the same client
-/// identifier and all its messages, a table replaces the table with the same name and all its entries, a row replaces
-/// the row with the same table and key, and a retained message replaces the retained message of the same topic. All
-/// `queues` are kept with their messages, which precede those of the dump. The accounts were united before.
+/// Adds the contents of `existing` to the new store. On a conflict, the dump wins: its sessions replace those with the
+/// same client ID, including their messages; its tables replace those with the same name, including their entries; its
+/// rows replace those with the same table and key; and its retained messages replace those on the same topic. All
+/// `queues` are kept, and their messages precede the dump's. Accounts have already been merged.
 pub(super) fn merge(
-    existing: &mut Reading,
+    existing: &mut OfflineStore,
     queues: &Queues,
     importer: &mut Importer,
-    restored: &mut Restored,
+    restored: &mut RestoreSummary,
 ) -> Result<FoundBatches, DumpError> {
-    let topics = importer.begin_another();
+    let topics = importer.begin_next_store();
     let mut replaced: HashSet<String> = HashSet::new();
     let deadlines = Deadlines::of(existing.state());
     for (_, queue) in existing.state().queues() {
@@ -91,7 +90,7 @@ pub(super) fn merge(
     let mut failed = None;
     let mut take = |mut message: Message<'_>| {
         let is_newer = topics.contains(&*message.topic);
-        message.to.retain(|one| match one {
+        message.to.retain(|destination| match destination {
             Destination::Session { client_id, .. } => !replaced.contains(client_id),
             Destination::Retained { .. } => !is_newer,
             Destination::Queue(_) => true,
@@ -105,7 +104,7 @@ pub(super) fn merge(
         }
         failed = importer.write().err();
     };
-    let mut collector = Collector::new(deadlines, None, HashSet::new());
+    let mut collector = MessageCollector::new(deadlines, None, HashSet::new());
     let visited = existing.visit(&mut |state, stored| collector.take(state, &stored, &mut take));
     collector.end(&mut take);
     restored.left_out += collector.left_out;
@@ -116,12 +115,12 @@ pub(super) fn merge(
     }
 }
 
-/// Adds the existing rows whose keys the dump does not have.
+/// Adds the existing rows whose keys are not in the dump.
 fn keep_rows(
     found: &FoundRows,
     state: &StoreState,
     importer: &mut Importer,
-    restored: &mut Restored,
+    restored: &mut RestoreSummary,
 ) -> Result<(), DumpError> {
     let mut written = Ok(());
     let left_out = keyed::visit(found, state, &mut |row| {

@@ -1,4 +1,4 @@
-//! Conversion of queues from a store to the lines of a dump.
+//! Converts a store's queues to dump lines.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +9,15 @@ use primer::internal::storage::{
 
 use super::{
     deadlines::Deadlines,
-    queue_lines::{Dead, GroupLine, Identifier, Queue, QueuePlace, Sent, Text},
+    queue_lines::{DeadLetterInfo, DedupId, GroupLine, Queue, QueuePlacement, Sent, Text},
 };
 
-/// Returns the name of a named queue; `None` for sessions and other queues of the store.
+/// Returns the name of a named queue, or `None` for sessions and the store's other queues.
 pub(super) fn name(queue: &QueueState) -> Option<&str> {
     std::str::from_utf8(queue.name.strip_prefix(&[queues::QUEUE])?).ok()
 }
 
-/// Returns the named queues of a store, each with its number of invalid entries.
+/// Returns a store's named queues, each with its number of invalid entries.
 pub(super) fn queues(state: &StoreState) -> impl Iterator<Item = (Queue, u64)> {
     let mut groups: BTreeMap<QueueId, Vec<(&str, &QueueState)>> = BTreeMap::new();
     for (_, group) in state.queues() {
@@ -28,11 +28,11 @@ pub(super) fn queues(state: &StoreState) -> impl Iterator<Item = (Queue, u64)> {
     let deadlines = Deadlines::of(state);
     state.queues().filter_map(move |(id, queue)| {
         let name = name(queue)?;
-        Some(queue_of(name, queue, groups.get(&id).map_or(&[][..], Vec::as_slice), deadlines))
+        Some(export_queue(name, queue, groups.get(&id).map_or(&[][..], Vec::as_slice), deadlines))
     })
 }
 
-fn queue_of(name: &str, state: &QueueState, groups: &[(&str, &QueueState)], deadlines: Deadlines) -> (Queue, u64) {
+fn export_queue(name: &str, state: &QueueState, groups: &[(&str, &QueueState)], deadlines: Deadlines) -> (Queue, u64) {
     let next = state.next_free();
     let mut queue = Queue { name: name.to_owned(), next, ..Queue::default() };
     let mut left_out = 0;
@@ -48,7 +48,7 @@ fn queue_of(name: &str, state: &QueueState, groups: &[(&str, &QueueState)], dead
                 let known = IdRecord::read(value);
                 known.map(|known| {
                     let until_unix_ms = deadlines.unix_ms(known.until());
-                    queue.ids.push(Identifier { id: Text(id.into()), until_unix_ms, position: known.position });
+                    queue.ids.push(DedupId { id: Text(id.into()), until_unix_ms, position: known.position });
                 })
             }
             _ => None,
@@ -62,7 +62,7 @@ fn queue_of(name: &str, state: &QueueState, groups: &[(&str, &QueueState)], dead
     for (name, group) in groups {
         let options = group.entries.get(queues::OPTIONS).and_then(GroupRecord::read);
         left_out += u64::from(options.is_none());
-        // A broker uses the default options for a group with a damaged entry.
+        // The broker falls back to the default options if a group's entry is corrupt.
         let GroupRecord { at_most_once, by_key, from } = options.unwrap_or_default();
         queue.groups.push(GroupLine {
             name: (*name).to_owned(),
@@ -76,7 +76,7 @@ fn queue_of(name: &str, state: &QueueState, groups: &[(&str, &QueueState)], dead
     (queue, left_out)
 }
 
-/// Returns the positions from `from` on that the group has settled and the queue still holds.
+/// Returns the positions at or after `from` that the group has settled and the queue still holds.
 fn done(group: &QueueState, from: u64, gone: &RangeSet) -> Vec<(u64, u64)> {
     let below = group.floor().checked_sub(1).map(|last| (0, last));
     let mut done = Vec::new();
@@ -95,17 +95,17 @@ fn done(group: &QueueState, from: u64, gone: &RangeSet) -> Vec<(u64, u64)> {
     done
 }
 
-/// Returns the number of deliveries of each message that the queue and the group still hold.
+/// Returns the delivery count of each message that both the queue and the group still hold.
 fn deliveries(queue: &QueueState, group: &QueueState) -> Vec<(u64, u16)> {
     let known = group.leases.iter().filter(|(position, _)| queue.holds(**position));
     known.map(|(position, deliveries)| (*position, *deliveries)).collect()
 }
 
 /// Returns the position of a message in the queue `name`, or `None` if the message's note is invalid.
-pub(super) fn place(name: &str, stored: &Stored<'_>, deadlines: Deadlines) -> Option<QueuePlace> {
+pub(super) fn place(name: &str, stored: &Stored<'_>, deadlines: Deadlines) -> Option<QueuePlacement> {
     let queues::Note { priority, time_unix_ms, extra, .. } = queues::read_note(stored.note)?;
     let text = |bytes: Box<[u8]>| Text(bytes);
-    Some(QueuePlace {
+    Some(QueuePlacement {
         name: name.to_owned(),
         position: stored.position,
         priority,
@@ -115,7 +115,7 @@ pub(super) fn place(name: &str, stored: &Stored<'_>, deadlines: Deadlines) -> Op
         publisher: extra.publisher.map(|publisher| (*publisher).to_owned()),
         key: extra.key.map(text),
         id: extra.id.map(text),
-        dead: extra.dead.map(|dead| Dead {
+        dead: extra.dead.map(|dead| DeadLetterInfo {
             queue: (*dead.queue).to_owned(),
             group: (*dead.group).to_owned(),
             reason: dead.reason.to_owned(),

@@ -1,4 +1,4 @@
-//! Lines of a dump about queues (docs/reference/dump-format.md).
+//! Dump lines that describe queues (docs/reference/dump-format.md).
 
 use std::fmt;
 
@@ -11,18 +11,18 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 #[serde(deny_unknown_fields)]
 pub(super) struct Queue {
     pub(super) name: String,
-    /// Definition of the queue; absent if a pattern or the default applies.
+    /// The queue's definition; absent if a pattern or the default applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) definition: Option<Definition>,
     pub(super) paused: bool,
-    /// Next free position. All lower positions are used up, with or without a message.
+    /// Next free position. All lower positions have been used, whether or not they still hold a message.
     pub(super) next: u64,
     pub(super) groups: Vec<GroupLine>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) ids: Vec<Identifier>,
+    pub(super) ids: Vec<DedupId>,
 }
 
-/// A group of a queue.
+/// A queue's consumer group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct GroupLine {
@@ -31,18 +31,18 @@ pub(super) struct GroupLine {
     pub(super) by_key: bool,
     /// First position that the group receives.
     pub(super) from: u64,
-    /// Positions from `from` on that the group has settled and the queue still holds: first and last of each range.
+    /// Inclusive ranges of positions, at or after `from`, that the group has settled and the queue still holds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) done: Vec<(u64, u64)>,
-    /// Position of a message, and its number of deliveries to the group.
+    /// Pairs of message position and number of deliveries to the group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) deliveries: Vec<(u64, u16)>,
 }
 
-/// An identifier for duplicate detection.
+/// A message ID used for deduplication.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Identifier {
+pub(super) struct DedupId {
     pub(super) id: Text,
     pub(super) until_unix_ms: u64,
     /// Current or former position of the message.
@@ -52,7 +52,7 @@ pub(super) struct Identifier {
 /// Position of a message in a queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct QueuePlace {
+pub(super) struct QueuePlacement {
     pub(super) name: String,
     pub(super) position: u64,
     pub(super) priority: u8,
@@ -60,7 +60,7 @@ pub(super) struct QueuePlace {
     /// Earliest delivery time of a delayed message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) due_unix_ms: Option<u64>,
-    /// Expiry time in this queue, if earlier than that of the message.
+    /// Expiry time in this queue, if earlier than the message's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) expires_unix_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -70,13 +70,13 @@ pub(super) struct QueuePlace {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) id: Option<Text>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) dead: Option<Dead>,
+    pub(super) dead: Option<DeadLetterInfo>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) user: Option<String>,
     /// Publish options; absent for QoS 1 without the retain flag and without mapping rules.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) sent: Option<Sent>,
-    /// In a part: writer and number, which all copies of the message have.
+    /// Cluster backups only: the writer and number shared by all copies of the message.
     #[serde(default, rename = "dot", skip_serializing_if = "Option::is_none")]
     pub(super) message_id: Option<(u64, u64)>,
 }
@@ -91,12 +91,12 @@ pub(super) struct Sent {
     pub(super) hops: u8,
 }
 
-/// Origin of a dead letter, and the reason why the message was given up.
+/// Where a dead letter came from, and why it was dead-lettered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Dead {
+pub(super) struct DeadLetterInfo {
     pub(super) queue: String,
-    /// Group that gave the message up; empty if the queue did.
+    /// The group that dead-lettered the message; empty if the queue itself did.
     pub(super) group: String,
     pub(super) reason: String,
     pub(super) deliveries: u32,
@@ -104,9 +104,9 @@ pub(super) struct Dead {
 }
 
 impl Queue {
-    /// Returns true if the queue has data besides its name and messages. A queue with only a name is created
-    /// again on first use.
-    pub(super) fn says_something(&self) -> bool {
+    /// Returns true if the queue has state other than its name and messages. A queue with only a name is recreated on
+    /// first use.
+    pub(super) fn has_metadata(&self) -> bool {
         self.definition.is_some() || self.paused || !self.groups.is_empty() || !self.ids.is_empty()
     }
 }
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_texts_and_other_bytes_come_back_as_well() {
+    fn text_round_trips_as_string_or_base64() {
         for (bytes, json) in [
             (&b"customer-3"[..], "\"customer-3\""),
             ("\"\u{1}é".as_bytes(), "\"\\\"\\u0001é\""),

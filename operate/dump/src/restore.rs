@@ -1,5 +1,5 @@
-//! Restore of a dump into a data directory. The new store is built beside the old one, and replaces it once the store
-//! is complete and the dump is verified. Until then, and after any error, the directory is unchanged.
+//! Restores a dump into a data directory. The new store is built alongside the old one, and replaces it only once it is
+//! complete and the dump has been verified. Until then, and after any error, the directory is unchanged.
 
 use std::{
     io::{BufRead, Read},
@@ -14,12 +14,12 @@ use primer::internal::{
         FoundBatches,
         offline::{LogImport, StoredLog},
     },
-    storage::{Building, Disk, Folder, OpenError, Options, Reading},
+    storage::{Disk, Folder, OfflineStore, OpenError, Options, StagedStore},
 };
 
 use super::{
     DumpError, Progress, Redact, Secrets,
-    dump::{self, Terms},
+    dump::{self, DumpOptions},
     export,
     format::{Header, Line},
     gzip::{open_file, unpack},
@@ -31,15 +31,15 @@ use super::{
     queue_export,
     site::Configuration,
     tables,
-    union::{Take, Union},
+    union::{PartMerger, Take},
 };
 use crate::format::LineError;
 
-/// Source of a dump.
+/// Where to read a dump from.
 pub enum Source {
-    /// A file. It is read twice: the whole dump is verified before anything is written.
+    /// A file. It is read twice, so that the whole dump is verified before anything is written.
     File(PathBuf),
-    /// A stream.
+    /// A stream, which is read only once.
     Stream(Box<dyn Read>),
 }
 
@@ -59,21 +59,22 @@ pub enum ExistingData {
     Refuse,
     /// Replace a store that has no sessions, queues, messages or devices, such as that of a new site. Otherwise, fail.
     ReplaceUnused,
-    /// Keep everything that the dump does not have. Queues with the same name are combined.
+    /// Keep everything that is not in the dump. Queues with the same name are combined.
     Merge,
 }
 
-/// Options of a restore.
+/// Options for a restore.
 pub struct Restore {
     /// The data directory, created if missing.
     pub directory: PathBuf,
-    /// Options of the new store.
+    /// Options for the new store.
     pub store: Options,
     /// How to treat an existing store.
     pub existing: ExistingData,
-    /// True if the broker is to connect to no cluster and to no remote until an operator says so.
+    /// If true, the broker does not connect to a cluster or any remote until an operator allows it.
     pub holds: bool,
-    /// Function with which dumps leave out secrets. A merge keeps a value of which the dump has that form.
+    /// The function that dumps use to remove secrets. A merge keeps an existing value if the dump contains its redacted
+    /// form.
     pub redact: Redact,
 }
 
@@ -87,28 +88,28 @@ impl std::fmt::Debug for Restore {
 
 /// Result of a restore.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Restored {
-    /// Amounts read from the dump.
+pub struct RestoreSummary {
+    /// Totals read from the dump.
     pub progress: Progress,
-    /// Number of records missing from the dump because of damage, and of invalid records in the existing store.
+    /// Number of records missing from the dump due to corruption, plus invalid records in the existing store.
     pub left_out: u64,
-    /// Nodes that a backup of a cluster lacks.
+    /// Nodes that are missing from a cluster backup.
     pub missing_nodes: Vec<String>,
     /// Number of existing sessions without a counterpart in the dump.
     pub sessions_kept: u64,
-    /// Number of existing sessions replaced by those of the dump.
+    /// Number of existing sessions replaced by sessions from the dump.
     pub sessions_replaced: u64,
     /// Number of existing queues without a counterpart in the dump.
     pub queues_kept: u64,
-    /// Number of existing queues united with those of the dump.
+    /// Number of existing queues merged with queues from the dump.
     pub queues_united: u64,
     /// Number of existing tables without a counterpart in the dump.
     pub tables_kept: u64,
-    /// Number of existing tables replaced by those of the dump.
+    /// Number of existing tables replaced by tables from the dump.
     pub tables_replaced: u64,
-    /// Number of existing rows of keyed tables without a counterpart in the dump.
+    /// Number of existing keyed table rows without a counterpart in the dump.
     pub rows_kept: u64,
-    /// Number of existing rows replaced by those of the dump.
+    /// Number of existing rows replaced by rows from the dump.
     pub rows_replaced: u64,
     /// Number of existing messages that were kept.
     pub messages_kept: u64,
@@ -117,8 +118,12 @@ pub struct Restored {
 /// Creates a data directory from a dump.
 ///
 /// # Errors
-/// Returns a [`DumpError`]. The data directory is then unchanged.
-pub fn restore(what: Restore, source: Source, progress: &mut dyn FnMut(&Progress)) -> Result<Restored, DumpError> {
+/// Returns a [`DumpError`] on failure, leaving the data directory unchanged.
+pub fn restore(
+    what: Restore,
+    source: Source,
+    progress: &mut dyn FnMut(&Progress),
+) -> Result<RestoreSummary, DumpError> {
     BackupReader::open(source)?.stage(what, progress)?.commit()
 }
 
@@ -130,7 +135,7 @@ pub struct BackupReader {
 
 enum Body {
     Single(Lines<Box<dyn BufRead>>),
-    Cluster(PathBuf, Union),
+    Cluster(PathBuf, PartMerger),
 }
 
 impl std::fmt::Debug for BackupReader {
@@ -140,7 +145,7 @@ impl std::fmt::Debug for BackupReader {
 }
 
 impl BackupReader {
-    /// Opens a backup. A file is verified in full, but a stream only when it is [staged](Self::stage).
+    /// Opens a backup. A file is fully verified here; a stream is verified when it is [staged](Self::stage).
     ///
     /// # Errors
     /// Returns an error if the backup is unreadable or invalid.
@@ -150,7 +155,7 @@ impl BackupReader {
             Source::File(path) => {
                 let (mut lines, header) = Lines::begin_part(open_file(&path)?)?;
                 if header.part.is_some() {
-                    let union = Union::read(&path)?;
+                    let union = PartMerger::read(&path)?;
                     return Ok(Self { header, body: Body::Cluster(path, union) });
                 }
                 lines.check()?;
@@ -175,7 +180,7 @@ impl BackupReader {
 
     /// Returns true if the backup was taken from a running cluster.
     #[must_use]
-    pub const fn is_of_cluster(&self) -> bool {
+    pub const fn is_cluster_backup(&self) -> bool {
         self.header.part.is_some()
     }
 
@@ -188,8 +193,8 @@ impl BackupReader {
     /// Builds the new store next to the existing one.
     ///
     /// # Errors
-    /// Returns a [`DumpError`]. The data directory is then unchanged.
-    pub fn stage(self, what: Restore, progress: &mut dyn FnMut(&Progress)) -> Result<Staged, DumpError> {
+    /// Returns a [`DumpError`] on failure, leaving the data directory unchanged.
+    pub fn stage(self, what: Restore, progress: &mut dyn FnMut(&Progress)) -> Result<StagedRestore, DumpError> {
         let mut done = Progress::default();
         let (mut staged, left_out) = match self.body {
             Body::Single(mut lines) => {
@@ -223,27 +228,27 @@ impl BackupReader {
 }
 
 /// A verified new store that has not replaced the existing one yet. Dropping it abandons the restore.
-pub struct Staged {
+pub struct StagedRestore {
     // Fields are dropped in this order: files are closed before they are deleted, and the lock is released last.
     old_logs: Vec<StoredLog>,
     log_import: LogImport,
     importer: Importer,
-    building: Building,
-    existing: Reading,
+    building: StagedStore,
+    existing: OfflineStore,
     folder: Arc<dyn Disk>,
     directory: PathBuf,
-    restored: Restored,
+    restored: RestoreSummary,
     authority: Option<Vec<u8>>,
     replaced: Option<Vec<u8>>,
 }
 
-impl std::fmt::Debug for Staged {
+impl std::fmt::Debug for StagedRestore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Staged").field("directory", &self.directory).finish_non_exhaustive()
+        f.debug_struct("StagedRestore").field("directory", &self.directory).finish_non_exhaustive()
     }
 }
 
-impl Staged {
+impl StagedRestore {
     /// Returns the CA from the backup, in its stored form.
     #[must_use]
     pub fn authority(&self) -> Option<&[u8]> {
@@ -269,10 +274,10 @@ impl Staged {
     /// Replaces the existing store.
     ///
     /// # Errors
-    /// Returns an error if the new store cannot be completed. The data directory is then unchanged.
-    pub fn commit(mut self) -> Result<Restored, DumpError> {
-        // The certificates next to the existing store were signed by its CA, so a backup without one keeps it.
-        if let Some(authority) = authority_of(&self.existing) {
+    /// Returns an error if the new store cannot be completed, leaving the data directory unchanged.
+    pub fn commit(mut self) -> Result<RestoreSummary, DumpError> {
+        // The certificates next to the existing store were signed by its CA, so keep that CA if the backup has none.
+        if let Some(authority) = stored_authority(&self.existing) {
             self.add_authority(authority)?;
         }
         self.importer.finish(&mut self.log_import)?;
@@ -280,7 +285,7 @@ impl Staged {
         drop(self.existing); // closes the old store before its files are replaced
         self.building.take_place().map_err(|source| DumpError::Build { directory: self.directory, source })?;
         for log in self.old_logs {
-            // The next start reports files that cannot be removed.
+            // Files that cannot be removed are reported at the next startup.
             let _ = log.delete();
         }
         drop(self.folder);
@@ -288,24 +293,24 @@ impl Staged {
     }
 }
 
-fn authority_of(store: &Reading) -> Option<Vec<u8>> {
+fn stored_authority(store: &OfflineStore) -> Option<Vec<u8>> {
     tables::tables(store.state()).find_map(|(table, _)| table.authority())
 }
 
-/// Builds the new store from the lines that `feed` passes on.
+/// Builds the new store from the lines that `feed` supplies.
 fn build(
     what: Restore,
     incarnation: u64,
     feed: impl FnOnce(Take<'_>) -> Result<(), DumpError>,
-) -> Result<Staged, DumpError> {
+) -> Result<StagedRestore, DumpError> {
     let Restore { directory, store, existing: policy, holds, redact } = what;
     let merge = policy == ExistingData::Merge;
     let folder: Arc<dyn Disk> = Arc::new(Folder::take(&directory)?);
     let opened = |source: OpenError| DumpError::Open { directory: directory.clone(), source };
-    let look = || Reading::open(Arc::clone(&folder)).map_err(opened);
-    let mut restored = Restored::default();
+    let look = || OfflineStore::open(Arc::clone(&folder)).map_err(opened);
+    let mut restored = RestoreSummary::default();
     let mut existing = look()?;
-    look_at(&directory, &mut existing, policy)?;
+    check_existing_store(&directory, &mut existing, policy)?;
     let mut there = Queues::new();
     let mut replaced = None;
     // A store can be visited only once, so it is reopened after each visit.
@@ -319,7 +324,7 @@ fn build(
         existing = look()?;
     }
     let failed = |source| DumpError::Build { directory: directory.clone(), source };
-    let building = Building::begin(&directory).map_err(failed)?;
+    let building = StagedStore::begin(&directory).map_err(failed)?;
     let mut importer = Importer::new(new_store(&building, &store, incarnation, &existing).map_err(opened)?, merge);
     let mut log_import = LogImport::new(Arc::clone(&folder));
     let mut authority = None;
@@ -349,31 +354,43 @@ fn build(
     for log in &mut old_logs {
         restored.left_out += logs::keep(&mut log_import, log)?;
     }
-    Ok(Staged { old_logs, log_import, importer, building, existing, folder, directory, restored, authority, replaced })
+    Ok(StagedRestore {
+        old_logs,
+        log_import,
+        importer,
+        building,
+        existing,
+        folder,
+        directory,
+        restored,
+        authority,
+        replaced,
+    })
 }
 
-fn dump_to_memory(store: &mut Reading) -> Result<Vec<u8>, DumpError> {
+fn dump_to_memory(store: &mut OfflineStore) -> Result<Vec<u8>, DumpError> {
     let program = env!("CARGO_PKG_VERSION");
-    let terms = Terms { program, time: SystemTime::now(), secrets: Secrets::Included, part: None, configuration: None };
+    let terms =
+        DumpOptions { program, time: SystemTime::now(), secrets: Secrets::Included, part: None, configuration: None };
     let mut bytes = Vec::new();
     dump::write(store, terms, &mut bytes, &mut |_| {})?;
     Ok(bytes)
 }
 
-/// Creates the new store. When full it refuses messages instead of evicting restored ones, and its incarnation is
-/// higher than that of the dump and of the old store.
+/// Creates the new store. When full, it rejects messages instead of evicting restored ones. Its incarnation is higher
+/// than both the dump's and the old store's.
 fn new_store(
-    building: &Building,
+    building: &StagedStore,
     options: &Options,
     incarnation: u64,
-    existing: &Reading,
+    existing: &OfflineStore,
 ) -> Result<primer::internal::storage::Store, OpenError> {
     let incarnation = incarnation.max(existing.report().incarnation).saturating_add(1);
     building.store(Options { evicts: false, ..options.clone() }, incarnation)
 }
 
 /// Checks that the existing store permits a restore: it must be intact, and contain no more than `policy` allows.
-fn look_at(directory: &Path, existing: &mut Reading, policy: ExistingData) -> Result<(), DumpError> {
+fn check_existing_store(directory: &Path, existing: &mut OfflineStore, policy: ExistingData) -> Result<(), DumpError> {
     if existing.report().files_damaged() > 0 || existing.report().damaged > 0 {
         return Err(DumpError::Damaged { directory: directory.to_owned() });
     }
@@ -385,7 +402,7 @@ fn look_at(directory: &Path, existing: &mut Reading, policy: ExistingData) -> Re
     let mut says_something = false;
     for (queue, nonsense) in queue_export::queues(existing.state()) {
         queues += 1;
-        says_something |= queue.says_something() || nonsense > 0;
+        says_something |= queue.has_metadata() || nonsense > 0;
     }
     let tables = tables::tables_without_hold(existing.state()).count() as u64;
     let mut found = FoundRows::default();
@@ -408,7 +425,7 @@ fn look_at(directory: &Path, existing: &mut Reading, policy: ExistingData) -> Re
     Ok(())
 }
 
-/// Adds a line to the new store. The inner error is a fault of the line.
+/// Adds a line to the new store. The inner error means that the line itself is invalid.
 fn take(
     line: Line<'_>,
     there: &Queues,

@@ -1,4 +1,4 @@
-//! Reader for the queued and retained messages of a dump, without a restore. Memory holds one line.
+//! Reads the queued and retained messages in a dump without restoring it. Only one line is held in memory at a time.
 
 use std::io::BufRead;
 
@@ -8,25 +8,25 @@ use super::{
     DumpError,
     format::{Destination, Line, Properties},
     lines::Lines,
-    queue_lines::{Dead, QueuePlace, Sent},
+    queue_lines::{DeadLetterInfo, QueuePlacement, Sent},
 };
 use crate::format::LineError;
 
-/// A message of a dump.
+/// A message read from a dump.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScannedMessage<'a> {
-    /// Topic of the message.
+    /// The topic that the message was published to.
     pub topic: &'a str,
-    /// Payload of the message.
+    /// The decoded payload.
     pub payload: &'a [u8],
     /// Properties, in the encoding of [`primer_core::properties`].
     pub properties: &'a [u8],
-    /// Expiry time; `None` for never.
+    /// Expiry time, or `None` if the message never expires.
     pub expires_unix_ms: Option<u64>,
     /// QoS of the retained message; `None` if the message is not retained.
     pub retained: Option<u8>,
-    /// Positions in queues.
+    /// The message's position in each queue that holds it.
     pub places: Vec<ScannedPlace>,
 }
 
@@ -40,17 +40,17 @@ pub struct ScannedPlace {
     pub position: u64,
     /// Priority, 0 to 9.
     pub priority: u8,
-    /// Time of the publish.
+    /// When the message was published.
     pub published_unix_ms: u64,
-    /// Expiry time in this queue, if earlier than that of the message.
+    /// Expiry time in this queue, if earlier than the message's own.
     pub expires_unix_ms: Option<u64>,
-    /// Client identifier of the publisher.
+    /// The publisher's client ID.
     pub publisher: Option<String>,
-    /// User name of the publisher.
+    /// The publisher's user name.
     pub user: Option<String>,
     /// Ordering key.
     pub key: Option<Box<[u8]>>,
-    /// Identifier for duplicate detection.
+    /// Message ID used for deduplication.
     pub id: Option<Box<[u8]>>,
     /// Quality of service, 0 to 2.
     pub qos: u8,
@@ -58,15 +58,15 @@ pub struct ScannedPlace {
     pub retain: bool,
     /// Number of mapping rules that the message has passed through.
     pub hops: u8,
-    /// Source queue, reason and number of deliveries of a dead letter.
+    /// For a dead letter: the source queue, the reason and the delivery count.
     pub dead: Option<(String, String, u32)>,
 }
 
-/// Calls `each` for every message, in the order of the dump, until `each` returns false. A truncated or altered dump is
-/// detected only at its end.
+/// Calls `each` for every message in dump order, until it returns false. Truncation or corruption is only detected at
+/// the end of the dump.
 ///
 /// # Errors
-/// Returns an error if the dump is invalid. Messages before the error have been passed to `each`.
+/// Returns an error if the dump is invalid. Earlier messages will already have been passed to `each`.
 pub fn scan(input: impl BufRead, each: &mut dyn FnMut(ScannedMessage<'_>) -> bool) -> Result<(), DumpError> {
     let (mut lines, _) = Lines::begin(input)?;
     loop {
@@ -77,7 +77,7 @@ pub fn scan(input: impl BufRead, each: &mut dyn FnMut(ScannedMessage<'_>) -> boo
         let mut places = Vec::new();
         for to in message.to {
             match to {
-                Destination::Queue(place) => places.push(scanned(place)),
+                Destination::Queue(place) => places.push(to_scanned_place(place)),
                 Destination::Retained { qos, .. } => retained = Some(qos),
                 Destination::Session { .. } => {}
             }
@@ -104,9 +104,19 @@ pub fn scan(input: impl BufRead, each: &mut dyn FnMut(ScannedMessage<'_>) -> boo
     }
 }
 
-fn scanned(place: QueuePlace) -> ScannedPlace {
-    let QueuePlace {
-        name, position, priority, published_unix_ms, expires_unix_ms, publisher, key, id, dead, user, ..
+fn to_scanned_place(place: QueuePlacement) -> ScannedPlace {
+    let QueuePlacement {
+        name,
+        position,
+        priority,
+        published_unix_ms,
+        expires_unix_ms,
+        publisher,
+        key,
+        id,
+        dead,
+        user,
+        ..
     } = place;
     let Sent { qos, retain, hops } = place.sent.unwrap_or(Sent { qos: 1, retain: false, hops: 0 });
     ScannedPlace {
@@ -122,7 +132,7 @@ fn scanned(place: QueuePlace) -> ScannedPlace {
         qos,
         retain,
         hops,
-        dead: dead.map(|Dead { queue, reason, deliveries, .. }| (queue, reason, deliveries)),
+        dead: dead.map(|DeadLetterInfo { queue, reason, deliveries, .. }| (queue, reason, deliveries)),
     }
 }
 
@@ -148,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_of_queues_and_retained_ones_are_given_with_all_that_is_known() {
+    fn scan_yields_queued_and_retained_messages_with_metadata() {
         let dump = concat!(
             r#"{"primer_dump":{"format":8,"program":"0","time":"","incarnation":0}}"#,
             "\n",

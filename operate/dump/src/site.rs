@@ -1,4 +1,5 @@
-//! The parts of a backup that rebuild a site around its data: the node's configuration and the site's CA.
+//! The parts of a backup that are needed to rebuild a site, apart from its data: the node's configuration and the
+//! site's CA.
 
 use std::{fmt, path::PathBuf};
 
@@ -9,7 +10,7 @@ use super::format::Base64;
 /// Shared table that holds the site's CA.
 pub const AUTHORITY_TABLE: &str = "$cluster-authority";
 
-/// The only key of [`AUTHORITY_TABLE`].
+/// The only key in [`AUTHORITY_TABLE`].
 pub const AUTHORITY_KEY: &str = "authority";
 
 /// Configuration of the node that was backed up. All paths are absolute, and refer to the original machine.

@@ -1,51 +1,51 @@
-//! Figures of a data directory, for operators.
+//! Data directory statistics for operators.
 
 use std::{collections::HashMap, path::Path};
 
 use primer::internal::{
     frontend::FoundRows,
     log::FoundBatches,
-    storage::{FileStats, OpenError, QueueId, RETAINED, Reading, StoreState, queues},
+    storage::{FileStats, OfflineStore, OpenError, QueueId, RETAINED, StoreState, queues},
 };
 use primer_broker::schema;
 use serde::Serialize;
 
 use super::{DumpError, deadlines::Deadlines, export, format::Destination, keyed, queue_export, tables};
 
-/// Figures of a store.
+/// Statistics about a store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct Survey {
-    /// Format of the files.
+pub struct StoreSurvey {
+    /// File format version.
     pub format: u8,
-    /// Incarnation of the store.
+    /// The store's incarnation number.
     pub incarnation: u64,
-    /// True if the store was closed properly.
+    /// True if the store was closed cleanly.
     pub was_closed: bool,
     /// Segment files.
     pub files: Vec<File>,
-    /// Bytes of all segments.
+    /// Total size of all segments in bytes.
     pub file_bytes: u64,
-    /// Bytes of live records, which at least one queue still holds.
+    /// Total size in bytes of live records (those still held by at least one queue).
     pub live_bytes: u64,
     /// Number of sessions.
     pub sessions: u64,
-    /// Number of subscriptions of all sessions.
+    /// Number of subscriptions across all sessions.
     pub subscriptions: u64,
     /// Number of messages, each counted once even if several queues hold it.
     pub messages: u64,
-    /// Number of messages that wait for sessions.
+    /// Number of messages queued for sessions.
     pub queued: u64,
-    /// Number of messages sent to sessions and not acknowledged.
+    /// Number of messages sent to sessions but not yet acknowledged.
     pub in_flight: u64,
     /// Number of named queues.
     pub named_queues: u64,
     /// Number of messages in named queues.
     pub in_named_queues: u64,
-    /// Number of tables with entries.
+    /// Number of non-empty tables.
     pub named_tables: u64,
     /// Number of entries in tables.
     pub in_named_tables: u64,
-    /// Bytes of all keys and values in tables.
+    /// Total size in bytes of all table keys and values.
     pub table_bytes: u64,
     /// Number of rows in keyed tables.
     pub rows: u64,
@@ -54,88 +54,88 @@ pub struct Survey {
     /// Number of retained messages.
     pub retained: u64,
     /// The oldest message.
-    pub oldest: Option<Oldest>,
+    pub oldest: Option<OldestMessage>,
     /// The largest queues of all kinds, up to the requested number.
     pub queues: Vec<Queue>,
     /// The largest tables, up to the requested number.
     pub tables: Vec<Table>,
     /// The largest keyed tables, up to the requested number. Their entries are the rows.
     pub keyed_tables: Vec<Table>,
-    /// Number of files that did not open.
+    /// Number of files that failed to open.
     pub files_damaged: u64,
-    /// Number of records that are damaged or invalid.
+    /// Number of corrupt or invalid records.
     pub records_damaged: u64,
 }
 
 /// A segment file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct File {
-    /// Name of the file.
+    /// File name.
     pub name: String,
-    /// Length of the file in bytes.
+    /// File size in bytes.
     pub bytes: u64,
-    /// Bytes of live records, which at least one queue still holds.
+    /// Total size in bytes of live records (those still held by at least one queue).
     pub live_bytes: u64,
     /// Number of live records.
     pub live_records: u64,
 }
 
-/// The oldest message of a store.
+/// The oldest message in a store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Oldest {
+pub struct OldestMessage {
     /// Sequence number in the store.
     pub sequence: u64,
-    /// Topic of the message.
+    /// The topic that the message was published to.
     pub topic: String,
     /// First queue that holds the message.
     pub queue: String,
 }
 
-/// A queue.
+/// Statistics about one queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Queue {
     /// `session CLIENT`, `queue NAME` or `retained`.
     pub name: String,
     /// Number of messages in the queue.
     pub messages: u64,
-    /// Bytes of the messages' records. A message in several queues counts in each.
+    /// Total size of the messages' records in bytes. A message in several queues is counted in each.
     pub bytes: u64,
     /// Sequence number of the oldest message; `None` for an empty queue.
     pub oldest_sequence: Option<u64>,
     /// Number of groups; only for named queues.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub groups: Option<u64>,
-    /// Publish time of the oldest message in milliseconds since 1970; only for named queues.
+    /// Publish time of the oldest message in milliseconds since the Unix epoch; only for named queues.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oldest_unix_ms: Option<u64>,
 }
 
-/// A table: data that a node stores beside its queues, such as rule scripts and their state.
+/// A table: data that a node stores alongside its queues, such as rule scripts and their state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Table {
     /// Name of the table.
     pub name: String,
     /// Number of entries.
     pub entries: u64,
-    /// Bytes of all keys and values.
+    /// Total size of all keys and values in bytes.
     pub bytes: u64,
 }
 
-/// Collects the figures of a store. Lists the `queues_max` largest queues, by messages or by bytes, and as many tables,
-/// by entries or by bytes.
+/// Collects statistics about a store. Lists the `queues_max` largest queues, by message count or size, and the same
+/// number of tables, by entry count or size.
 ///
 /// # Errors
 /// Returns an error if the store cannot be read.
 pub fn survey(
     directory: &Path,
-    reading: &mut Reading,
+    reading: &mut OfflineStore,
     queues_max: usize,
     by_messages: bool,
-) -> Result<Survey, DumpError> {
-    let mut survey = Survey { format: Reading::FORMAT, ..Survey::default() };
-    survey.take_sessions(reading.state());
-    let mut queues = survey.take_queues(reading.state());
-    survey.take_tables(reading.state(), queues_max, by_messages);
+) -> Result<StoreSurvey, DumpError> {
+    let mut survey = StoreSurvey { format: OfflineStore::FORMAT, ..StoreSurvey::default() };
+    survey.collect_sessions(reading.state());
+    let mut queues = survey.collect_queues(reading.state());
+    survey.collect_tables(reading.state(), queues_max, by_messages);
     let mut batches = FoundBatches::default();
     let mut rows = FoundRows::default();
     let mut row_records = 0;
@@ -162,12 +162,12 @@ pub fn survey(
             queue.oldest_unix_ms = least(queue.oldest_unix_ms, place.published_unix_ms);
         }
         if survey.oldest.as_ref().is_none_or(|oldest| stored.sequence < oldest.sequence) {
-            survey.oldest = Some(Oldest { sequence: stored.sequence, topic: topic.to_owned(), queue: name() });
+            survey.oldest = Some(OldestMessage { sequence: stored.sequence, topic: topic.to_owned(), queue: name() });
         }
     });
     visited.map_err(|source| DumpError::Open { directory: directory.to_owned(), source })?;
-    survey.take_report(reading, row_records);
-    survey.take_rows(&rows, reading.state(), queues_max, by_messages);
+    survey.collect_report(reading, row_records);
+    survey.collect_rows(&rows, reading.state(), queues_max, by_messages);
     for (id, queue) in &queues {
         match reading.state().queue(*id).map(|state| &*state.name) {
             Some(RETAINED) => survey.retained += queue.messages,
@@ -204,8 +204,8 @@ fn largest_tables(mut all: Vec<Table>, tables_max: usize, by_entries: bool) -> V
     all
 }
 
-impl Survey {
-    fn take_sessions(&mut self, state: &StoreState) {
+impl StoreSurvey {
+    fn collect_sessions(&mut self, state: &StoreState) {
         for (_, queue) in state.queues().filter(|(_, queue)| export::client_id(queue).is_some()) {
             self.sessions += 1;
             self.in_flight += queue.leases.len() as u64;
@@ -214,8 +214,8 @@ impl Survey {
         }
     }
 
-    /// Collects the named queues, with and without messages.
-    fn take_queues(&mut self, state: &StoreState) -> HashMap<QueueId, Queue> {
+    /// Collects the named queues, including empty ones.
+    fn collect_queues(&mut self, state: &StoreState) -> HashMap<QueueId, Queue> {
         let mut found: HashMap<QueueId, Queue> = HashMap::new();
         for (id, _) in state.queues().filter(|(_, queue)| queue_export::name(queue).is_some()) {
             self.named_queues += 1;
@@ -230,7 +230,7 @@ impl Survey {
         found
     }
 
-    fn take_tables(&mut self, state: &StoreState, tables_max: usize, by_entries: bool) {
+    fn collect_tables(&mut self, state: &StoreState, tables_max: usize, by_entries: bool) {
         let mut all = Vec::new();
         for (table, nonsense) in tables::tables_without_hold(state) {
             self.records_damaged += nonsense;
@@ -245,7 +245,7 @@ impl Survey {
         self.tables = largest_tables(all, tables_max, by_entries);
     }
 
-    fn take_rows(&mut self, found: &FoundRows, state: &StoreState, tables_max: usize, by_entries: bool) {
+    fn collect_rows(&mut self, found: &FoundRows, state: &StoreState, tables_max: usize, by_entries: bool) {
         let mut all: Vec<Table> = Vec::new();
         self.records_damaged += keyed::visit(found, state, &mut |row| {
             let known = all.pop_if(|table| table.name == row.table);
@@ -258,8 +258,8 @@ impl Survey {
         self.keyed_tables = largest_tables(all, tables_max, by_entries);
     }
 
-    /// Copies the figures of the store, which counts the records of keyed tables as messages.
-    fn take_report(&mut self, reading: &Reading, row_records: u64) {
+    /// Copies the statistics from the store's report, which counts keyed table records as messages.
+    fn collect_report(&mut self, reading: &OfflineStore, row_records: u64) {
         let report = reading.report();
         self.incarnation = report.incarnation;
         self.was_closed = !report.was_unclean;

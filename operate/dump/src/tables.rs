@@ -1,4 +1,4 @@
-//! Conversion of tables between a store and the lines of a dump (docs/reference/dump-format.md).
+//! Converts tables between a store and dump lines (docs/reference/dump-format.md).
 
 use std::{borrow::Cow, collections::HashSet};
 
@@ -28,7 +28,6 @@ pub(super) struct Table<'a> {
     pub(super) entries: Vec<Entry<'a>>,
 }
 
-/// An entry of a table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Entry<'a> {
@@ -39,7 +38,7 @@ pub(super) struct Entry<'a> {
 }
 
 impl Table<'_> {
-    /// Returns the table that keeps a restored broker from connecting.
+    /// Returns the table that prevents a restored broker from connecting.
     pub(super) fn hold() -> Self {
         let held = Entry { key: restore_hold::HELD.into(), value: Base64(b"1".into()) };
         Self { name: restore_hold::TABLE.into(), entries: vec![held] }
@@ -82,9 +81,10 @@ impl Table<'_> {
         }
     }
 
-    /// Takes the values of a store in place of their redacted forms.
+    /// Replaces redacted values with the store's matching unredacted ones.
     fn keep_secrets(&mut self, state: &StoreState, redact: Redact) {
-        let Some((_, existing)) = state.queues().find(|(_, one)| read_table_name(&one.name) == Some(&self.name)) else {
+        let Some((_, existing)) = state.queues().find(|(_, queue)| read_table_name(&queue.name) == Some(&self.name))
+        else {
             return;
         };
         for Entry { key, value } in &mut self.entries {
@@ -95,12 +95,12 @@ impl Table<'_> {
         }
     }
 
-    /// Returns true for the table of users and ACL rules, which a merge unites entry by entry.
+    /// Returns true for the table of users and ACL rules, which is merged entry by entry.
     pub(super) fn is_accounts(&self) -> bool {
         self.name == accounts::TABLE
     }
 
-    /// Adds the entries that only the table of the same name in a store has.
+    /// Adds the entries that exist only in the store's table of the same name.
     fn keep_entries(&mut self, state: &StoreState) {
         let Some((existing, _)) = tables(state).find(|(table, _)| table.name == self.name) else { return };
         let known: HashSet<String> = self.entries.iter().map(|entry| entry.key.to_string()).collect();
@@ -109,26 +109,26 @@ impl Table<'_> {
         }
     }
 
-    /// Returns the bytes of all keys and values.
+    /// Returns the total size of all keys and values in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.entries.iter().map(|Entry { key, value }| key.len() + value.0.len()).sum()
     }
 }
 
-/// Returns the tables of a store, each with its number of invalid entries. Tables without entries are skipped, since
-/// the broker creates a table on first use. So is the cluster's table of definitions, which the broker fills from its
-/// queues.
+/// Returns a store's tables, each with its number of invalid entries. Empty tables are skipped, since the broker
+/// creates a table on first use. So is the cluster's queue definition table, which the broker fills from its queues.
 pub(super) fn tables(state: &StoreState) -> impl Iterator<Item = (Table<'_>, u64)> {
     let all = state.queues().filter(|(_, queue)| !queue.entries.is_empty()).filter_map(|(_, queue)| table_of(queue));
     all.filter(|(table, _)| table.name != QUEUE_DEFINITIONS)
 }
 
-/// Returns the tables of a store that have data. The hold of an earlier restore is none.
+/// Returns a store's data tables, excluding the hold left by an earlier restore.
 pub(super) fn tables_without_hold(state: &StoreState) -> impl Iterator<Item = (Table<'_>, u64)> {
     tables(state).filter(|(table, _)| !table.is_hold())
 }
 
-/// Reads a table. Entries beyond the limits count as invalid: a dump with such entries could not be restored.
+/// Reads a table. Entries that exceed the limits are treated as invalid, since a dump containing them could not be
+/// restored.
 fn table_of(queue: &QueueState) -> Option<(Table<'_>, u64)> {
     let name = read_table_name(&queue.name)?;
     let mut table = Table { name: Cow::Borrowed(name), entries: Vec::new() };
@@ -165,7 +165,7 @@ mod tests {
     };
 
     #[test]
-    fn a_table_goes_there_and_back() {
+    fn table_round_trips_through_json() {
         for (bytes, json) in [
             (&b"\x18*"[..], r#"{"name":"rule/heat","entries":[{"key":"n","value":"GCo="}]}"#),
             (b"", r#"{"name":"\"é\"","entries":[{"key":"\u0001","value":""}]}"#),
@@ -178,9 +178,9 @@ mod tests {
         assert_eq!((read_table_name(b"q"), read_table_name(b"t\xFF")), (None, None));
     }
 
-    /// The error messages contain the limits as figures.
+    /// The error messages hard-code these limits.
     #[test]
-    fn an_entry_is_told_what_it_may_be() {
+    fn invalid_entry_error_states_limits() {
         let long = |len: usize| "k".repeat(len);
         let value = vec![0; TABLE_VALUE_BYTES_MAX + 1];
         assert!(check_entry("t", &long(TABLE_KEY_BYTES_MAX), &value[1..]).is_ok());

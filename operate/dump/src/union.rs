@@ -1,7 +1,7 @@
-//! Union of the parts in a backup of a cluster: the lines of one dump, with each replicated thing once.
+//! Merges the parts of a cluster backup into the lines of a single dump, in which each replicated item appears once.
 //!
-//! Each session and each queue is taken from one part, with the positions and the progress that it has there. Messages
-//! that only other parts have follow behind. The file is read three times, and memory holds no payloads.
+//! Each session and queue is taken from a single part, along with its positions and progress in that part. Messages
+//! found only in other parts are appended. The file is read three times, and no payloads are held in memory.
 
 use std::{
     cmp::Reverse,
@@ -20,21 +20,21 @@ use super::{
     queue_lines::Queue,
 };
 
-/// Function that takes a line with its number in the file.
+/// Callback that receives a line and its line number in the file.
 pub(super) type Take<'t> = &'t mut dyn FnMut(Line<'_>, u64) -> Result<(), DumpError>;
 
 type FileLines = Lines<Box<dyn BufRead>>;
 
-/// Choice among the parts of a backup, and the record of the lines that were taken.
+/// Tracks which part supplies each item, and which lines have already been taken.
 #[derive(Default)]
-pub(super) struct Union {
+pub(super) struct PartMerger {
     parts: usize,
-    /// Highest incarnation of all parts.
+    /// Highest incarnation across all parts.
     pub(super) incarnation: u64,
     pub(super) left_out: u64,
     sessions: HashMap<String, Replica>,
     queues: HashMap<String, Replica>,
-    /// Stamp and part of the newest retained message of each topic.
+    /// Stamp and part of the newest retained message on each topic.
     retained: HashMap<String, (Option<(u64, u64)>, usize)>,
     tables: HashSet<String>,
     rows: HashSet<(String, String)>,
@@ -42,30 +42,30 @@ pub(super) struct Union {
     own_next: u64,
 }
 
-/// A session or a queue as one part has it.
+/// One part's copy of a session or queue.
 #[derive(Default)]
 struct Replica {
     part: usize,
-    /// Epoch and time of the last connection; zeros for a queue.
+    /// Epoch and last connection time; both zero for a queue.
     served: (u64, u64),
     messages: u64,
-    /// Position behind all that the part uses.
+    /// First position after all those that the part uses.
     next: u64,
-    /// Numbers of the messages that were taken, by writer.
+    /// Numbers of the messages taken so far, by writer.
     taken: HashMap<u64, RangeSet>,
 }
 
-/// Reader of the logs of one part.
+/// Reads the logs in one part.
 struct LogReader {
     lines: FileLines,
-    /// Name of the present log, and the offset of the present record; `None` for the line of the log itself.
+    /// Name of the current log and offset of the current record. The offset is `None` on the log's own line.
     at: (String, Option<u64>),
     next_offset: u64,
     epoch: Option<u64>,
 }
 
-impl Union {
-    /// Checks all parts of a file, and chooses among their replicas.
+impl PartMerger {
+    /// Verifies all parts of a file and chooses among their replicas.
     pub(super) fn read(path: &Path) -> Result<Self, DumpError> {
         let mut union = Self::default();
         let mut next = Some(Lines::begin_part(open_file(path)?)?);
@@ -79,7 +79,7 @@ impl Union {
         Ok(union)
     }
 
-    /// Passes the lines of the union to `take`.
+    /// Passes the merged lines to `take`.
     pub(super) fn visit(mut self, path: &Path, take: Take<'_>) -> Result<(), DumpError> {
         let mut next = Some(Lines::begin_part(open_file(path)?)?);
         let mut part = 0;
@@ -94,7 +94,7 @@ impl Union {
         }
         let mut readers = Vec::new();
         for part in 0..self.parts {
-            readers.extend(self.visit_rest(part, open_part(path, part)?, take)?);
+            readers.extend(self.visit_missing_messages(part, open_part(path, part)?, take)?);
         }
         visit_logs(readers, take)
     }
@@ -126,18 +126,18 @@ impl Union {
                 _ => {}
             }
         }
-        keep_better(&mut self.sessions, sessions);
-        keep_better(&mut self.queues, queues);
+        keep_best_replicas(&mut self.sessions, sessions);
+        keep_best_replicas(&mut self.queues, queues);
         Ok(())
     }
 
-    /// Reduces a line to the things for which its part was chosen. Returns false if nothing is left.
+    /// Filters a line down to the items for which this part was chosen. Returns false if nothing is left.
     fn take_chosen(&mut self, part: usize, line: &mut Line<'_>) -> bool {
         let is_chosen = |replica: Option<&Replica>| replica.is_some_and(|replica| replica.part == part);
         match line {
             Line::Session(session) => is_chosen(self.sessions.get(&session.client_id)),
             Line::Queue(queue) => is_chosen(self.queues.get(&queue.name)),
-            // All nodes share most tables and rows. Of the others, those of the first node count.
+            // Most tables and rows are the same on all nodes. For the rest, the first node wins.
             Line::Table(table) => self.tables.insert(table.name.to_string()),
             Line::Row(row) => self.rows.insert((row.table.to_string(), row.key.to_string())),
             Line::Message(Message { topic, to, .. }) => {
@@ -166,8 +166,8 @@ impl Union {
         true
     }
 
-    /// Passes on the messages of a part that the chosen replicas lack. Returns the reader of the part's logs.
-    fn visit_rest(
+    /// Emits the part's messages that are missing from the chosen replicas. Returns a reader for the part's logs.
+    fn visit_missing_messages(
         &mut self,
         part: usize,
         mut lines: FileLines,
@@ -193,7 +193,8 @@ impl Union {
         Ok(None)
     }
 
-    /// Moves a destination behind the messages of the chosen replica. Returns false if the replica has the message.
+    /// Repositions a destination after the chosen replica's messages. Returns false if the replica already has the
+    /// message.
     fn take_if_missing(&mut self, part: usize, to: &mut Destination) -> bool {
         let (replica, message_id, position) = match to {
             Destination::Session { client_id, message_id, position, packet_id, .. } => {
@@ -214,7 +215,7 @@ impl Union {
 }
 
 impl Replica {
-    /// Records a message. Returns false if it was taken before. A message without an ID has no copies.
+    /// Records a message. Returns false if it was already taken. A message without an ID has no copies.
     fn take(&mut self, message_id: Option<(u64, u64)>) -> bool {
         let Some((writer, number)) = message_id else { return true };
         let numbers = self.taken.entry(writer).or_default();
@@ -225,7 +226,7 @@ impl Replica {
 }
 
 impl LogReader {
-    /// Goes to the next line. Returns `None` at the end of the part.
+    /// Advances to the next line. Returns `None` at the end of the part.
     fn advance(mut self) -> Result<Option<Self>, DumpError> {
         match self.lines.next()? {
             Some(Line::Log(log)) => {
@@ -239,10 +240,10 @@ impl LogReader {
         Ok(Some(self))
     }
 
-    /// Returns the rank of the present line among the equal lines of other parts. The highest counts.
+    /// Ranks the current line against the corresponding lines in other parts. The highest rank wins.
     ///
-    /// A former head may still have records that were never committed, at offsets that a later chain has used again.
-    /// The line of the log itself is that of the longest replica, so that all records fit.
+    /// A former head may still hold uncommitted records at offsets that a later chain has reused. The log's own line is
+    /// taken from the longest replica, so that all records fit.
     fn rank(&self) -> (Option<u64>, u64) {
         let is_record = self.at.1.is_some();
         (self.epoch.filter(|_| is_record), self.next_offset)
@@ -254,13 +255,14 @@ fn visit_logs(mut readers: Vec<LogReader>, take: Take<'_>) -> Result<(), DumpErr
     while let Some(first) = readers.iter().min_by_key(|reader| (&reader.at, Reverse(reader.rank()))) {
         take(first.lines.current()?, first.lines.number)?;
         let at = first.at.clone();
-        let advanced = readers.into_iter().map(|one| if one.at == at { one.advance() } else { Ok(Some(one)) });
+        let advanced =
+            readers.into_iter().map(|reader| if reader.at == at { reader.advance() } else { Ok(Some(reader)) });
         readers = advanced.filter_map(Result::transpose).collect::<Result<_, _>>()?;
     }
     Ok(())
 }
 
-/// Returns the lines of a part, counted from 0.
+/// Opens the part with the given zero-based index.
 fn open_part(path: &Path, part: usize) -> Result<FileLines, DumpError> {
     let (mut lines, _) = Lines::begin_part(open_file(path)?)?;
     for _ in 0..part {
@@ -278,8 +280,9 @@ fn count(replica: Option<&mut Replica>, position: u64) {
     }
 }
 
-/// Prefers the node of the last connection, which knows the messages in flight, and then the longest backlog.
-fn keep_better(chosen: &mut HashMap<String, Replica>, others: HashMap<String, Replica>) {
+/// Prefers the node that had the last connection, since it knows which messages are in flight, and then the longest
+/// backlog.
+fn keep_best_replicas(chosen: &mut HashMap<String, Replica>, others: HashMap<String, Replica>) {
     let rank = |replica: &Replica| (replica.served, replica.messages);
     for (name, other) in others {
         if chosen.get(&name).is_none_or(|known| rank(&other) > rank(known)) {
@@ -288,7 +291,7 @@ fn keep_better(chosen: &mut HashMap<String, Replica>, others: HashMap<String, Re
     }
 }
 
-/// Returns the first position that every group of a queue will receive as a new message.
+/// Returns the first position that all of a queue's groups will treat as a new message.
 fn first_unused(queue: &Queue) -> u64 {
     let of_groups = queue.groups.iter().flat_map(|group| {
         let done = group.done.iter().map(|(_, last)| *last);

@@ -1,4 +1,4 @@
-//! State that all requests share.
+//! State shared by all requests.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +23,7 @@ use serde_json::{Map, Value};
 use tokio::sync::Semaphore;
 
 use crate::{
-    auth::tokens::{Holder, Tokens},
+    auth::tokens::{TokenHolder, TokenStore},
     error::{Answer, ApiError, Done},
     limits::{BODY_BYTES_MAX, CONNECTIONS_MAX, IDLE_TIME, LINK_TIME, LIVE_VIEWS_MAX, PUBLISHES_MAX, PULLS_MAX},
     monitor::Monitor,
@@ -40,17 +40,17 @@ pub(crate) struct App {
     pub(crate) host_name: String,
     pub(crate) start_unix_ms: u64,
     pub(crate) policy: RwLock<Policy>,
-    pub(crate) links: Tokens,
-    pub(crate) sessions: Tokens,
+    pub(crate) links: TokenStore,
+    pub(crate) sessions: TokenStore,
     pub(crate) monitor: Arc<Monitor>,
-    /// Answers by the first digit of the status, from 2 to 5.
+    /// Response counts by status class, 2xx to 5xx.
     pub(crate) answers: [AtomicU64; 4],
     pub(crate) is_crowded: AtomicBool,
     pub(crate) publishes: Arc<Semaphore>,
     publishes_by_caller: Mutex<BTreeMap<Arc<str>, Arc<Semaphore>>>,
-    /// Bytes for the large bodies of publishes.
+    /// Byte budget for large publish bodies.
     pub(crate) bodies: Arc<Semaphore>,
-    /// Number of permits that `bodies` has got.
+    /// Total number of permits added to `bodies`.
     bodies_bytes: AtomicUsize,
     pub(crate) changes: Arc<Semaphore>,
     pub(crate) views: Arc<Semaphore>,
@@ -69,8 +69,8 @@ impl App {
             address,
             host_name: primer_broker::cluster::host_name(),
             policy: RwLock::new(policy),
-            links: Tokens::new(LINK_TIME),
-            sessions: Tokens::new(IDLE_TIME),
+            links: TokenStore::new(LINK_TIME),
+            sessions: TokenStore::new(IDLE_TIME),
             monitor: Arc::default(),
             answers: Default::default(),
             is_crowded: false.into(),
@@ -85,8 +85,8 @@ impl App {
         }
     }
 
-    /// Returns the maximum size of the body of a publish, whose payload may be in Base64. Gives `bodies` room for such
-    /// a body, because a reload may have raised the limit.
+    /// Returns the maximum body size for a publish, allowing for a Base64 payload. Also grows `bodies` to fit such a
+    /// body, since a reload may have raised the limit.
     pub(crate) fn allow_publish_bytes(&self) -> usize {
         let bytes_max = self.console.options().protocol.packet_bytes_max as usize / 3 * 4 + BODY_BYTES_MAX;
         let before = self.bodies_bytes.fetch_max(bytes_max, Ordering::Relaxed);
@@ -94,27 +94,27 @@ impl App {
         bytes_max
     }
 
-    /// Returns the permits of one caller, who has to leave a fifth of `publishes` to the others.
-    pub(crate) fn publishes_of(&self, name: &Arc<str>) -> Arc<Semaphore> {
+    /// Returns the semaphore for one caller, sized to leave a fifth of `publishes` for other callers.
+    pub(crate) fn caller_publish_permits(&self, name: &Arc<str>) -> Arc<Semaphore> {
         let mut all = self.publishes_by_caller.lock();
         all.retain(|_, permits| Arc::strong_count(permits) > 1);
         Arc::clone(all.entry(Arc::clone(name)).or_insert_with(|| Arc::new(Semaphore::new(PUBLISHES_MAX / 5 * 4))))
     }
 
-    /// Returns a credential that asks the server, and does not keep it in memory.
+    /// Returns a credential that is checked against the server without keeping the server alive.
     pub(crate) fn credential(self: &Arc<Self>, holds: impl Fn(&Self) -> bool + Send + Sync + 'static) -> Credential {
         let app = Arc::downgrade(self);
         Credential::new(move || app.upgrade().is_some_and(|app| holds(&app)))
     }
 
-    /// Returns a link that ends with the login of its maker, as does the session that it opens.
+    /// Returns a sign-in link. Both the link and the session it opens become invalid when their creator's login does.
     pub(crate) fn sign_in_link(&self, role: Role, maker: Option<Arc<dyn frontend::Caller>>) -> String {
         let user = maker.as_ref().and_then(|maker| maker.user());
         let name = user.unwrap_or("sign-in link").into();
-        // Delayed messages that are published from the link's session depend on the same password.
+        // Delayed messages published from the link's session depend on the same password.
         let password = user.map(|user| self.entrance.password_credential(user)).unwrap_or_default();
         let credential = password.and(Credential::new(move || maker.as_ref().is_none_or(|by| by.is_authorized())));
-        format!("{}/login?token={}", self.url(), self.links.issue(Holder { name, role, credential }))
+        format!("{}/login?token={}", self.url(), self.links.issue(TokenHolder { name, role, credential }))
     }
 
     pub(crate) fn url(&self) -> String {
@@ -123,17 +123,18 @@ impl App {
         format!("{scheme}://{}", SocketAddr::new(ip, self.address.port()))
     }
 
-    /// Carries out a command.
+    /// Executes a command.
     pub(crate) async fn call<C: Command>(&self, request: C) -> Answer<C::Answer> {
         Ok(Json(frontend::call(self.console.node(), request, BODY_BYTES_MAX).await?))
     }
 
-    /// Carries out a command, and leaves out its answer.
+    /// Executes a command and discards its response.
     pub(crate) async fn run(&self, request: impl Command) -> Done {
         self.call(request).await.map(|_| StatusCode::NO_CONTENT)
     }
 
-    /// Runs a walk over all sessions or topics beside the runtime's workers. Walks take one core at most.
+    /// Runs a scan of all sessions or topics on a blocking thread. Only one scan runs at a time, so they use at most
+    /// one core.
     pub(crate) async fn walk<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Console) -> T + Send + 'static,
@@ -157,7 +158,7 @@ impl App {
     }
 }
 
-/// Returns the request whose field `field` is in the path, and whose other fields are in the body.
+/// Builds a request from the body, taking `field` from the path.
 pub(crate) fn with_path<C: Command>(mut body: Map<String, Value>, field: &str, value: String) -> Result<C, ApiError> {
     if body.insert(field.to_owned(), value.into()).is_some() {
         return Err(ApiError::bad(format!("`{field}` must be specified in the path, not in the request body")));
@@ -165,7 +166,7 @@ pub(crate) fn with_path<C: Command>(mut body: Map<String, Value>, field: &str, v
     Ok(frontend::read_request(body)?)
 }
 
-/// Returns the name with which a command answers for this node alone, and causes no traffic between nodes.
+/// Returns the node name that limits a command to this node, avoiding traffic between nodes.
 pub(crate) fn this_node(node: &Node) -> Option<String> {
     node.cluster().map(|cluster| cluster.name().to_owned())
 }

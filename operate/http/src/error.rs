@@ -1,4 +1,4 @@
-//! Errors of requests, with the codes of EMQX.
+//! Request errors, with EMQX-compatible codes.
 
 use axum::{
     Json,

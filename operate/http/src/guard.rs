@@ -1,4 +1,4 @@
-//! Checks before a handler: host and origin for all requests, then the role of the route.
+//! Checks that run before a handler: host and origin for every request, then the route's required role.
 
 use std::{
     net::IpAddr,
@@ -21,18 +21,18 @@ use tokio::time::timeout;
 
 use crate::{
     app::{App, AppState},
-    auth::caller::{Caller, Proof},
+    auth::caller::{AuthMethod, Caller},
     error::ApiError,
     limits::{ANSWER_TIME, BODY_BYTES_MAX, HEAD_BYTES_MAX, HEAD_TIME},
     options::Role,
     peer::Peer,
 };
 
-/// Callers of a route.
+/// Who may call a route.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Access {
     Open,
-    /// Viewers, or everybody with `public_metrics`.
+    /// Viewers, or anyone if `public_metrics` is set.
     Metrics,
     Role(Role),
 }
@@ -43,7 +43,7 @@ impl From<Role> for Access {
     }
 }
 
-/// Entry of a request in the log of changes, as an extension of the response. The default is method and path.
+/// Response extension that controls a request's audit log entry. By default, the method and path are logged.
 #[derive(Debug, Clone)]
 pub(crate) enum Audit {
     Nothing,
@@ -61,7 +61,7 @@ pub(crate) async fn every(app: AppState, request: Request, next: Next) -> Respon
         Err(error) => error.into_response(),
     };
     app.answers[usize::from(response.status().as_u16() / 100).clamp(2, 5) - 2].fetch_add(1, Relaxed);
-    // With `Basic`, a browser would ask for a key, and send the key with forged requests.
+    // A `Basic` challenge would make browsers prompt for a key, and then send it with forged requests.
     let challenge = (response.status() == StatusCode::UNAUTHORIZED).then_some((header::WWW_AUTHENTICATE, "Bearer"));
     let defaults = [
         (header::CONTENT_SECURITY_POLICY, "default-src 'none'; frame-ancestors 'none'"),
@@ -79,11 +79,12 @@ pub(crate) async fn every(app: AppState, request: Request, next: Next) -> Respon
     response
 }
 
-/// Refuses pages of other sites, also after DNS rebinding. Only browsers matter, and browsers send `Host`.
+/// Rejects cross-site requests, including those that use DNS rebinding. Only browsers matter here, and they always send
+/// `Host`.
 fn check_site(app: &App, headers: &HeaderMap) -> Result<(), ApiError> {
     let [host, origin] = [header::HOST, header::ORIGIN]
         .map(|name| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).to_lowercase()));
-    if let Some(host) = host.as_deref().filter(|host| !is_own(app, host)) {
+    if let Some(host) = host.as_deref().filter(|host| !is_allowed_host(app, host)) {
         return Err(ApiError::new(
             StatusCode::MISDIRECTED_REQUEST,
             "MISDIRECTED_REQUEST",
@@ -92,12 +93,12 @@ fn check_site(app: &App, headers: &HeaderMap) -> Result<(), ApiError> {
         .with_hint("add the host name to `http.hosts`, or connect by IP address"));
     }
     if origin.is_some_and(|origin| origin.split_once("://").is_none_or(|(_, site)| Some(site) != host.as_deref())) {
-        return Err(foreign());
+        return Err(cross_origin_error());
     }
     Ok(())
 }
 
-fn is_own(app: &App, host: &str) -> bool {
+fn is_allowed_host(app: &App, host: &str) -> bool {
     let name_of = |text: &str| Some(text.parse::<Authority>().ok()?.host().trim_end_matches('.').to_lowercase());
     name_of(host).is_some_and(|name| {
         name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
@@ -107,12 +108,12 @@ fn is_own(app: &App, host: &str) -> bool {
     })
 }
 
-fn foreign() -> ApiError {
+fn cross_origin_error() -> ApiError {
     ApiError::new(StatusCode::FORBIDDEN, "FORBIDDEN", "Origin header is missing or does not match the Host header")
         .with_hint("if you use a reverse proxy, configure it to forward the Host header")
 }
 
-/// Gives axum's own refusals the form of all other errors.
+/// Converts axum's own rejections to the common JSON error format.
 async fn as_json(response: Response) -> Response {
     if !response.status().is_client_error()
         || response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json")
@@ -151,12 +152,12 @@ pub(crate) async fn route(
     peer.is_known.store(true, Relaxed);
     request.extensions_mut().insert(caller.clone());
     if request.method().is_safe() {
-        return Ok(next.run(request).await.map(|body| while_valid(body, caller.credential)));
+        return Ok(next.run(request).await.map(|body| abort_when_revoked(body, caller.credential)));
     }
-    if matches!(caller.proof, Proof::Cookie(_)) && !request.headers().contains_key(header::ORIGIN) {
-        return Err(foreign());
+    if matches!(caller.proof, AuthMethod::Cookie(_)) && !request.headers().contains_key(header::ORIGIN) {
+        return Err(cross_origin_error());
     }
-    // Work on messages is no change for the log, and ends when the caller hangs up.
+    // Publishing and consuming are not audited, and are canceled if the caller disconnects.
     if matches!(role, Role::Publisher | Role::Worker) {
         return Ok(next.run(request).await);
     }
@@ -167,7 +168,7 @@ pub(crate) async fn route(
     let bytes = bytes.map_err(|_| ApiError::too_large())?;
     let query = Query::<Value>::try_from_uri(&head.uri).map(|query| query.0).unwrap_or_default();
     let request = Request::from_parts(head, bytes.clone().into());
-    // In a task, so that a change is completed and logged even if the caller hangs up.
+    // Run in a separate task, so that the change is completed and logged even if the caller disconnects.
     let permit = Arc::clone(&app.changes).acquire_owned().await;
     caller.require_valid()?;
     let change = primer::internal::system::spawn(async move {
@@ -178,9 +179,9 @@ pub(crate) async fn route(
                 app.console.note_refusal(&caller.actor, &format!("{what} failed"));
             }
             Some(Audit::Detail(detail)) => {
-                app.console.note_change(&caller.actor, &with_arguments(&format!("{what} {detail}"), &query, &bytes));
+                app.console.record_change(&caller.actor, &with_arguments(&format!("{what} {detail}"), &query, &bytes));
             }
-            None => app.console.note_change(&caller.actor, &with_arguments(&what, &query, &bytes)),
+            None => app.console.record_change(&caller.actor, &with_arguments(&what, &query, &bytes)),
         }
         app.console.save_audit().await;
         drop(permit);
@@ -199,8 +200,8 @@ fn with_arguments(summary: &str, query: &Value, body: &[u8]) -> String {
     format!("{summary}{}{}", format_arguments(&request, is_named), format_arguments(query, is_named))
 }
 
-/// Cuts a download when the credential of its caller ends.
-fn while_valid(body: Body, credential: Credential) -> Body {
+/// Aborts a download once the caller's credential is no longer valid.
+fn abort_when_revoked(body: Body, credential: Credential) -> Body {
     if body.size_hint().exact().is_some() {
         return body;
     }

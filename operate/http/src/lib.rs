@@ -1,8 +1,8 @@
-//! HTTP server of a broker.
+//! The broker's HTTP server.
 //!
 #![doc = include_str!("../README.md")]
 //!
-//! A request passes `server` (connections), `guard` (host, origin, role), and a handler in `api` or `web`.
+//! A request passes through `server` (connections) and `guard` (host, origin, role) to a handler in `api` or `web`.
 
 mod api;
 mod app;
@@ -29,7 +29,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{app::App, limits::LAST_SAVE_TIME, monitor::archive::Archive};
+use crate::{app::App, limits::LAST_SAVE_TIME, monitor::archive::HistoryArchive};
 pub use crate::{
     auth::{
         commands,
@@ -54,7 +54,7 @@ pub enum StartError {
 #[derive(Debug)]
 pub struct Admin {
     app: Arc<App>,
-    archive: Option<Archive>,
+    archive: Option<HistoryArchive>,
     /// Task that makes the censuses, and saves the history.
     recording: AbortHandle,
     _tasks: JoinSet<()>,
@@ -70,7 +70,7 @@ impl Admin {
         let bound = entrance.bind().and_then(|socket| Ok((socket.local_addr()?, socket)));
         let (address, socket) = bound.map_err(|error| StartError::Bind(options.bind, error))?;
         let app = Arc::new(App::new(console, entrance, address, policy));
-        let archive = Archive::open(&app.console, &app.monitor);
+        let archive = HistoryArchive::open(&app.console, &app.monitor);
         let mut tasks = JoinSet::new();
         api::serve_other_nodes(&app);
         app.console.node().backend().set_commands(commands::HANDLER, Arc::new(commands::router(Arc::downgrade(&app))));
@@ -83,12 +83,12 @@ impl Admin {
         tasks.spawn(async move {
             loop {
                 tokio::time::sleep(limits::REVOCATION_INTERVAL).await;
-                shared.links.end_revoked();
-                shared.sessions.end_revoked();
+                shared.links.remove_revoked();
+                shared.sessions.remove_revoked();
             }
         });
         let shared = Arc::clone(&app);
-        let saving = OptionFuture::from(archive.clone().map(Archive::run));
+        let saving = OptionFuture::from(archive.clone().map(HistoryArchive::run));
         let recording = tasks.spawn(async move {
             tokio::join!(shared.monitor.run(&shared.console), saving);
         });
@@ -124,6 +124,6 @@ impl Admin {
     /// Replaces the policy. Open sessions and live views follow at once.
     pub fn set_policy(&self, policy: Policy) {
         *self.app.policy.write() = policy;
-        self.app.sessions.end_revoked();
+        self.app.sessions.remove_revoked();
     }
 }

@@ -1,63 +1,64 @@
-//! Limits of the HTTP server.
+//! HTTP server limits and timeouts.
 
 use std::time::Duration;
 
-/// Open connections, and running requests. A browser opens up to six connections.
+/// Maximum open connections, and maximum concurrent requests. A browser opens up to six connections.
 pub(crate) const CONNECTIONS_MAX: usize = 64;
-/// Open connections from which on an answer closes its connection, so that idle connections leave room.
+/// With this many connections open, keep-alive is disabled so that idle connections do not use up the limit.
 pub(crate) const KEPT_ALIVE_MAX: usize = 32;
-/// Running publishes. Publishes can wait for long, and have to leave connections for other requests.
+/// Maximum concurrent publishes. They can block for a long time, so they must leave connections for other requests.
 pub(crate) const PUBLISHES_MAX: usize = 40;
-/// Running pulls, and running exports. Both can take long, and have to leave connections for other requests.
+/// Maximum concurrent pulls and exports. Both can run for a long time, so they must leave connections for other
+/// requests.
 pub(crate) const PULLS_MAX: usize = 16;
-/// Time for which a pull waits for a message, by default and at most.
+/// Default and maximum time that a pull waits for a message.
 pub(crate) const PULL_WAIT: Duration = Duration::from_secs(1);
 pub(crate) const PULL_WAIT_MAX: Duration = Duration::from_secs(20);
-/// Size of a piece of an export.
 pub(crate) const CSV_CHUNK_BYTES: usize = 64 << 10;
-/// Time for which a stranger keeps a connection, and a publish waits for its turn, although others wait.
+/// Under contention, how long an unauthenticated peer may keep its connection, and how long a publish waits for its
+/// turn.
 pub(crate) const GRACE: Duration = Duration::from_secs(1);
-/// Time for a stranger during a flood.
+/// Grace period for an unauthenticated peer during a flood.
 pub(crate) const GRACE_MIN: Duration = Duration::from_millis(10);
-/// Size of a name or a topic in a list. Clients choose names of up to 64 KiB.
+/// Maximum length of a name or topic in a list. Clients can choose names of up to 64 KiB.
 pub(crate) const NAME_BYTES_MAX: usize = 1_024;
-/// Open streams of events.
+/// Maximum open event streams.
 pub(crate) const LIVE_VIEWS_MAX: usize = 16;
-/// Size of the head of a request.
+/// Maximum size of a request head.
 pub(crate) const HEAD_BYTES_MAX: usize = 16 << 10;
-/// Time for the TLS handshake, for each head, and for the body of a change.
+/// Timeout for the TLS handshake, for each request head, and for the body of a modifying request.
 pub(crate) const HEAD_TIME: Duration = Duration::from_secs(10);
-/// Size of a body, except for publishes, and of the messages in an answer.
+/// Maximum size of a request body (except for publishes), and of the messages in a response.
 pub(crate) const BODY_BYTES_MAX: usize = 1 << 20;
-/// Size of a body from a stranger.
+/// Maximum body size for an unauthenticated request.
 pub(crate) const OPEN_BODY_BYTES_MAX: usize = 8 << 10;
-/// Time for an answer, and for a peer that does not read.
+/// Timeout for producing a response, and for a peer that stops reading.
 pub(crate) const ANSWER_TIME: Duration = Duration::from_secs(30);
-/// Rows of a page, and items of a bulk request.
+/// Maximum rows per page, and maximum items per bulk request.
 pub(crate) const ROWS_MAX: usize = 1_000;
-/// Names of a bulk request in the log of changes.
+/// Maximum number of names from a bulk request to record in the audit log.
 pub(crate) const AUDITED_NAMES_MAX: usize = 10;
-/// Size of an event.
+/// Maximum size of a server-sent event.
 pub(crate) const FRAME_BYTES_MAX: usize = 16_000;
-/// Queues, and rules, with series of their own.
+/// Maximum number of queues, and of rules, that get their own metric series.
 pub(crate) const LABELS_MAX: usize = 100;
-/// Queues, logs, bridges and rules, each, that have a point of their charts for an interval. The busiest ones win.
+/// Maximum number of queues, logs, bridges and rules (each) that get a chart point per interval. The busiest are kept.
 pub(crate) const CHARTS_MAX: usize = 100;
-/// Bytes that the saves of charts, alarms and incidents may cost a card in a day.
+/// Daily flash write budget for saving charts, alarms and incidents.
 pub(crate) const HISTORY_DAILY_BYTES_MAX: u64 = 4_800_000;
-/// Bytes that are read of the saved history, and of one record after decompression.
+/// Maximum bytes read from the history file, and maximum size of a decompressed record.
 pub(crate) const HISTORY_READ_BYTES_MAX: u64 = 64 << 20;
-/// Incidents of each kind in one save, so that a flood does not delay the next save for long. The newest ones win.
+/// Maximum incidents of each kind per save, so that a flood does not delay the next save for long. The newest are kept.
 pub(crate) const INCIDENTS_APPENDED_MAX: usize = 50;
-/// Incidents of each kind that stay in the file when a running broker rewrites it. A stop saves all.
+/// Maximum incidents of each kind kept when a running broker rewrites the file. All are saved at shutdown.
 pub(crate) const INCIDENTS_REWRITTEN_MAX: usize = 250;
-/// Time for which a stop waits for the last save.
+/// How long shutdown waits for the final save.
 pub(crate) const LAST_SAVE_TIME: Duration = Duration::from_secs(3);
-/// Life of a sign-in link.
+/// Lifetime of a sign-in link.
 pub(crate) const LINK_TIME: Duration = Duration::from_secs(15 * 60);
-/// Life of an unused session.
+/// Idle timeout for a session.
 pub(crate) const IDLE_TIME: Duration = Duration::from_secs(12 * 3600);
-/// Sessions of one user, and unused links. The least recently used gives way.
+/// Maximum sessions per user, and maximum unused links. The least recently used is evicted.
 pub(crate) const TOKENS_MAX: usize = 64;
 
 /// Interval at which credentials are checked between requests.

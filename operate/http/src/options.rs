@@ -1,4 +1,4 @@
-//! Options of the HTTP server.
+//! HTTP server options.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 

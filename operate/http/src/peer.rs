@@ -1,4 +1,4 @@
-//! Other end of a connection.
+//! The remote end of a connection.
 
 use std::{net::SocketAddr, sync::atomic::AtomicBool, time::Instant};
 
@@ -6,7 +6,7 @@ use std::{net::SocketAddr, sync::atomic::AtomicBool, time::Instant};
 pub(crate) struct Peer {
     pub(crate) address: SocketAddr,
     pub(crate) since: Instant,
-    /// True after an authenticated request.
+    /// True once the peer has made an authenticated request.
     pub(crate) is_known: AtomicBool,
 }
 

@@ -1,4 +1,5 @@
-//! Connections. At the limit a stranger gives way, so that slow heads cannot lock out a health check.
+//! Connection handling. At the limit, an unauthenticated connection is evicted, so that slow requests cannot lock out a
+//! health check.
 
 use std::{
     cmp::Reverse,
@@ -33,7 +34,7 @@ use crate::{
 struct Connections {
     tasks: JoinSet<()>,
     open: Vec<(Arc<Peer>, AbortHandle)>,
-    /// Time of the last eviction, and the grace since then. Each eviction halves the grace.
+    /// Time of the last eviction, and the current grace period. Each eviction halves the grace period.
     pressure: (Instant, Duration),
 }
 
@@ -49,7 +50,8 @@ impl Connections {
             match self.victim().filter(|at| self.open[*at].0.since.elapsed() >= grace) {
                 Some(at) => {
                     self.open.swap_remove(at).1.abort();
-                    // An aborted task keeps its socket until it has run, which takes a while on a busy machine.
+                    // An aborted task holds its socket until it is next scheduled, which can take a while on a busy
+                    // machine.
                     while self.tasks.len() >= CONNECTIONS_MAX && self.tasks.join_next().await.is_some() {}
                     self.pressure = (Instant::now(), GRACE_MIN.max(grace / 2));
                 }
@@ -58,7 +60,7 @@ impl Connections {
         }
     }
 
-    /// Returns the oldest stranger of the address with the most strangers.
+    /// Returns the oldest unauthenticated connection from the address that has the most of them.
     fn victim(&self) -> Option<usize> {
         let strangers =
             || self.open.iter().map(|(peer, _)| peer).enumerate().filter(|(_, peer)| !peer.is_known.load(Relaxed));
@@ -80,7 +82,7 @@ pub(crate) async fn run(app: Arc<App>, socket: TcpListener) {
         };
         all.make_room().await;
         app.is_crowded.store(all.open.len() >= KEPT_ALIVE_MAX, Relaxed);
-        // Built late, so that a broker without visitors has no memory for routes.
+        // Build the router lazily, so that it uses no memory if nobody connects.
         let router = router.get_or_insert_with(|| api::router(&app)).clone();
         let peer = Arc::new(Peer::new(address));
         all.open.push((Arc::clone(&peer), all.tasks.spawn(connect(Arc::clone(&app), router, stream, peer))));
@@ -88,10 +90,10 @@ pub(crate) async fn run(app: Arc<App>, socket: TcpListener) {
 }
 
 async fn connect(app: Arc<App>, router: Router, stream: TcpStream, peer: Arc<Peer>) {
-    // Without this option, answers are only slower.
+    // If this fails, responses are merely slower.
     let _ = stream.set_nodelay(true);
     #[cfg(target_os = "linux")]
-    // Without this option, a dead peer is only noticed later.
+    // If this fails, a dead peer just takes longer to detect.
     let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(crate::limits::ANSWER_TIME));
     let Some(tls) = app.entrance.tls() else { return serve(router, Box::new(stream), peer).await };
     let handshake = async {

@@ -1,4 +1,4 @@
-//! Files of the dashboard, and the WebSocket of its test client.
+//! Serves the dashboard's static files and the WebSocket for its test client.
 
 use std::{io::Read, sync::OnceLock};
 
@@ -85,7 +85,7 @@ impl Asset {
         let mut gzip = Vec::new();
         let text = String::from_utf8_lossy(&plain);
         GzEncoder::new(&*plain, Compression::default()).read_to_end(&mut gzip).expect("memory can be read");
-        // An import map has to be inline, so the policy names its hash.
+        // An import map must be inline, so the policy allows it by hash.
         let map = text.split_once(r#"<script type="importmap">"#).and_then(|(_, rest)| rest.split_once("</script>"));
         let hash = map.map_or_else(String::new, |(map, _)| format!(" 'sha256-{}'", digest(map)));
         let policy = format!(
@@ -140,7 +140,7 @@ pub(crate) async fn file(request: Request) -> Result<Response, ApiError> {
     })
 }
 
-/// Hands a WebSocket to the broker, where the page is a client like any other, with a password and rights of its own.
+/// Hands a WebSocket to the broker, which treats the page like any other client, with its own password and permissions.
 pub(crate) async fn mqtt(app: AppState, caller: Extension<Caller>, request: Request) -> Result<Response, ApiError> {
     let mut response = create_response_with_body(&request, Body::empty)
         .map_err(|error| ApiError::bad(format!("invalid WebSocket handshake: {error}")))?;
@@ -148,7 +148,7 @@ pub(crate) async fn mqtt(app: AppState, caller: Extension<Caller>, request: Requ
     primer::internal::system::spawn(async move {
         let Ok(stream) = hyper::upgrade::on(request).await else { return };
         let (near, far) = duplex(HEAD_BYTES_MAX);
-        app.entrance.serve_page(far, caller.actor.peer);
+        app.entrance.serve_websocket(far, caller.actor.peer);
         let signed_out = async {
             while caller.credential.holds() {
                 sleep(REVOCATION_INTERVAL).await;
@@ -172,14 +172,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_dashboard_is_under_150_kb() {
+    fn gzipped_dashboard_is_under_150_kb() {
         let bytes: usize = FILES.iter().map(|(_, text)| Asset::of((*text).into()).gzip.len()).sum();
         println!("{bytes} bytes");
         assert!(bytes < 150_000);
     }
 
     #[test]
-    fn the_libraries_are_unchanged() {
+    fn vendored_libraries_match_checksums() {
         for (name, text) in FILES.iter().filter_map(|(name, text)| Some((name.strip_prefix("lib/")?, text))) {
             let sum: String = Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect();
             assert!(include_str!("../web/lib/SHA256SUMS").contains(&format!("{sum}  {name}")), "{name}");

@@ -1,18 +1,19 @@
-//! Benchmarks of the queue behind a session, and of the memory that messages in flight share.
+//! Benchmarks for a session's queue, and for the memory shared by in-flight messages.
 //!
-//! One message at a time passes through push, lease and acknowledgement, with no or many other messages in flight.
+//! Messages go through push, lease and acknowledgment one at a time, with either none or many others in flight.
 
 use divan::{Bencher, black_box, black_box_drop};
 use primer_core::{
-    backlog::{Backlog, Bounds, Item, OverflowPolicy},
+    backlog::{Backlog, BacklogBounds, Item, OverflowPolicy},
     message::{Message, NEVER_MS, Parts, Run},
 };
 
-const BOUNDS: Bounds = Bounds { messages_max: 1_000_000, bytes_max: 1 << 30, overflow: OverflowPolicy::DropOldest };
+const BOUNDS: BacklogBounds =
+    BacklogBounds { messages_max: 1_000_000, bytes_max: 1 << 30, overflow: OverflowPolicy::DropOldest };
 const PAYLOAD: [u8; 64] = [b'x'; 64];
 
 fn main() {
-    // Enough calls per sample to hide the precision of the clock; `--sample-size` overrides the number.
+    // Use enough calls per sample to mask the clock's resolution; `--sample-size` overrides this.
     divan::Divan::default().sample_size(1000).config_with_args().main();
 }
 
@@ -48,7 +49,7 @@ fn push_lease_ack(bencher: Bencher<'_, '_>, in_flight: usize) {
     bencher.bench_local(turn);
 }
 
-/// Creates a message from received bytes, in memory shared with other messages of the read, and drops the message.
+/// Creates and drops a message whose memory is shared with the other messages from the same read.
 #[divan::bench]
 fn message_in_a_run(bencher: Bencher<'_, '_>) {
     let source = [b"bench/topic".as_slice(), b"id", &PAYLOAD].concat().repeat(40);
@@ -58,7 +59,7 @@ fn message_in_a_run(bencher: Bencher<'_, '_>) {
     bencher.bench_local(|| black_box_drop(run.message(black_box(&parts))));
 }
 
-/// Creates a message in memory of its own, as for a session that is offline.
+/// Copies a message into its own allocation, as is done for an offline session.
 #[divan::bench]
 fn message_of_its_own(bencher: Bencher<'_, '_>) {
     let source = [b"bench/topic".as_slice(), b"id", &PAYLOAD].concat().repeat(40);

@@ -1,9 +1,9 @@
-//! Benchmarks of a queue with consumer groups: the cost of a message from its push to the last acknowledgement.
+//! Benchmarks for a queue with consumer groups: the cost per message from push to final acknowledgment.
 
 use divan::{Bencher, counter::ItemsCount};
 use primer_core::{
     message::{Message, NEVER_MS, Parts},
-    queue::{Content, Credit, Event, GroupId, GroupOptions, Mode, Order, Overflow, Queue, Receipt, Terms, Verdict},
+    queue::{Credit, Event, GroupId, GroupOptions, Mode, Order, Overflow, Queue, QueueItem, Receipt, Terms, Verdict},
 };
 
 const TERMS: Terms = Terms {
@@ -16,7 +16,7 @@ const TERMS: Terms = Terms {
 };
 
 fn main() {
-    // Enough calls per sample to hide the precision of the clock; `--sample-size` overrides the number.
+    // Use enough calls per sample to mask the clock's resolution; `--sample-size` overrides this.
     divan::Divan::default().sample_size(100).config_with_args().main();
 }
 
@@ -26,7 +26,7 @@ struct Letter {
     key: Option<u64>,
 }
 
-impl Content for Letter {
+impl QueueItem for Letter {
     fn cost(&self) -> usize {
         self.message.len()
     }

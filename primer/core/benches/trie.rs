@@ -1,6 +1,6 @@
-//! Benchmarks of the subscription trie: matching in large tables, one filter with many subscribers, and changes.
+//! Benchmarks for the subscription trie: matching in large tables, fan-out from one filter, and updates.
 //!
-//! Measures the trie alone.
+//! Only the trie itself is measured.
 
 use divan::{Bencher, black_box, counter::ItemsCount};
 use primer_core::trie::Trie;
@@ -8,7 +8,7 @@ use primer_core::trie::Trie;
 const FILTERS: u32 = 100_000;
 
 fn main() {
-    // Enough calls per sample to hide the precision of the clock; `--sample-size` overrides the number.
+    // Use enough calls per sample to mask the clock's resolution; `--sample-size` overrides this.
     divan::Divan::default().sample_size(1000).config_with_args().main();
 }
 
@@ -26,7 +26,7 @@ fn count(trie: &Trie<u32, u8>, topic: &str) -> usize {
     found
 }
 
-/// Matches a topic with one of 100,000 literal filters.
+/// Matches a topic against 100,000 literal filters, one of which matches.
 #[divan::bench]
 fn match_one_literal_of_100_000(bencher: Bencher<'_, '_>) {
     let trie = trie_of((0..FILTERS).map(|n| format!("site/{}/device/{n}", n % 100)));
@@ -34,7 +34,7 @@ fn match_one_literal_of_100_000(bencher: Bencher<'_, '_>) {
     bencher.bench_local(|| count(&trie, black_box("site/21/device/54321")));
 }
 
-/// Matches a topic with one of 100,000 filters `a/+/N/#`.
+/// Matches a topic against 100,000 filters of the form `a/+/N/#`, one of which matches.
 #[divan::bench]
 fn match_one_wildcard_of_100_000(bencher: Bencher<'_, '_>) {
     let trie = trie_of((0..FILTERS).map(|n| format!("a/+/{n}/#")));
@@ -42,7 +42,7 @@ fn match_one_wildcard_of_100_000(bencher: Bencher<'_, '_>) {
     bencher.bench_local(|| count(&trie, black_box("a/x/54321/y")));
 }
 
-/// Visits each of the 500 subscribers of one filter.
+/// Visits all 500 subscribers of one filter.
 #[divan::bench]
 fn visit_500_subscribers(bencher: Bencher<'_, '_>) {
     let trie = trie_of((0..500).map(|_| "bench/topic".to_owned()));
@@ -55,7 +55,7 @@ fn visit_500_subscribers(bencher: Bencher<'_, '_>) {
     });
 }
 
-/// Inserts a filter into a table of 100,000 and removes the filter again.
+/// Inserts and then removes a filter in a table of 100,000.
 #[divan::bench]
 fn insert_and_remove_among_100_000(bencher: Bencher<'_, '_>) {
     let mut trie = trie_of((0..FILTERS).map(|n| format!("a/+/{n}/#")));
@@ -66,7 +66,7 @@ fn insert_and_remove_among_100_000(bencher: Bencher<'_, '_>) {
     });
 }
 
-/// Adds a subscriber to a filter with 10,000 others and removes the subscriber again, without a scan of the others.
+/// Adds and then removes a subscriber on a filter with 10,000 others, without scanning them.
 #[divan::bench]
 fn join_and_leave_10_000_subscribers(bencher: Bencher<'_, '_>) {
     let mut trie = trie_of((0..10_000).map(|_| "bench/topic".to_owned()));

@@ -10,8 +10,8 @@
 //! | `$delayed/SECONDS/TOPIC` | the destination of TOPIC, after the delay |
 //! | any other, `$SYS/...` included | subscribers, the retained store, and queues that are bound to the topic |
 //!
-//! Every client, will, program and rule publishes through [`Target::parse`], so a new kind of destination is one more
-//! variant of [`Address`]. Filters have addresses of their own: [`FilterAddress`].
+//! Every publish from a client, will, application or rule goes through [`Target::parse`], so adding a kind of
+//! destination means adding a variant to [`Address`]. Filters have their own address type, [`FilterAddress`].
 
 mod filter;
 mod start;
@@ -22,60 +22,60 @@ pub use self::{
 };
 pub use crate::queue::name::DEAD;
 
-/// Prefix of the topics that name a queue.
+/// Prefix for topics that name a queue.
 pub const QUEUE: &str = "$queue/";
-/// Prefix of the topics that name a log.
+/// Prefix for topics that name a log.
 pub const LOG: &str = "$log/";
-/// Another spelling of [`LOG`], as in EMQX.
+/// EMQX-compatible alias for [`LOG`].
 pub const STREAM: &str = "$stream/";
-/// Prefix of the filters that browse a queue.
+/// Prefix for filters that browse a queue.
 pub const BROWSE: &str = "$browse/";
-/// Prefix of the topics of answers to programs.
+/// Prefix for topics that carry replies to applications.
 pub const REPLY: &str = "$reply/";
-/// Prefix of the topics on which workers answer their deliveries.
+/// Prefix for topics on which workers settle their deliveries.
 pub const ACK: &str = "$ack/";
-/// Prefix of the topics of commands.
+/// Prefix for command topics.
 pub const CONTROL: &str = "$CONTROL/";
-/// Prefix of the topics of delayed publishes.
+/// Prefix for delayed publishes.
 pub const DELAYED: &str = "$delayed/";
-/// Prefix of shared subscriptions (MQTT 5.0, 4.8.2).
+/// Prefix for shared subscriptions (MQTT 5.0, 4.8.2).
 pub const SHARE: &str = "$share/";
-/// Prefix of the topics that the node itself publishes to.
+/// Prefix for topics that the node itself publishes to.
 pub const SYS: &str = "$SYS/";
-/// Prefix of the topics with the presence of devices.
+/// Prefix for device presence topics.
 pub const DEVICE: &str = "$device/";
-/// Prefix of the topics of device shadows, as in AWS IoT.
+/// Prefix for device shadow topics, as in AWS IoT.
 pub const SHADOW: &str = "$aws/things/";
-/// Topic on which a new device asks for credentials, as in ThingsBoard.
+/// Topic on which a new device requests credentials, as in ThingsBoard.
 pub const PROVISION_REQUEST: &str = "/provision/request";
-/// Topic of the answers to [`PROVISION_REQUEST`].
+/// Topic for responses to [`PROVISION_REQUEST`].
 pub const PROVISION_RESPONSE: &str = "/provision/response";
 
-/// Returns true if a queue can be bound to a topic or a filter. Of those with `$`, only some are publishes to topics.
+/// Returns true if a queue can be bound to this topic or filter. Only some `$` topics carry ordinary publishes.
 #[must_use]
 pub fn is_bindable(topic: &str) -> bool {
     !topic.starts_with('$') || [SYS, DEVICE, SHADOW].iter().any(|prefix| topic.starts_with(prefix))
 }
 
-/// Destination that a topic name stands for.
+/// The destination that a topic name refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Address<'a> {
-    /// Subscribers of the topic, its retained message, and the queues that are bound to it.
+    /// The topic's subscribers, its retained message, and the queues bound to it.
     Topic,
-    /// The queue of this name, which may be `$dead/NAME`.
+    /// The queue with this name, which may be `$dead/NAME`.
     Queue(&'a str),
-    /// The log of this name.
+    /// The log with this name.
     Log(&'a str),
-    /// A program that waits for an answer.
+    /// An application that is waiting for a reply.
     Reply,
-    /// Commands of the node.
+    /// The node's command handlers.
     Control,
     /// The lease with this token.
     Lease(&'a str),
 }
 
 impl<'a> Address<'a> {
-    /// Returns the destination of a topic name without a delay.
+    /// Returns the destination of a topic name that has no delay prefix.
     #[must_use]
     pub fn of(topic: &'a str) -> Self {
         if !topic.starts_with('$') {
@@ -98,13 +98,13 @@ impl<'a> Address<'a> {
         }
     }
 
-    /// Returns true for a queue into which no client publishes, whatever its rights are.
+    /// Returns true for a queue that no client may publish to, regardless of its permissions.
     #[must_use]
     pub fn is_for_operators(self) -> bool {
         matches!(self, Self::Queue(name) if crate::queue::name::is_for_operators(name))
     }
 
-    /// Returns true if a publish has a meaning only on the connection of a client. Wills, rules, bridges and delayed
+    /// Returns true if publishing here is only meaningful on a client's connection. Wills, rules, bridges and delayed
     /// messages cannot use such a topic.
     #[must_use]
     pub const fn needs_connection(self) -> bool {
@@ -112,28 +112,28 @@ impl<'a> Address<'a> {
     }
 }
 
-/// Destination of a publish and the delay before it gets there.
+/// The destination of a publish, and an optional delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Target<'a> {
-    /// Topic name without the delay.
+    /// Topic name without the delay prefix.
     pub topic: &'a str,
     /// Destination of `topic`.
     pub address: Address<'a>,
-    /// Delay in seconds; `None` for a publish that takes effect at once.
+    /// Delay in seconds, or `None` if the publish takes effect immediately.
     pub delay_s: Option<u32>,
 }
 
-/// Error for a topic name that cannot be published to: a shared subscription, or a delay without a valid
-/// number or topic.
+/// Error for a topic name that cannot be published to: a shared subscription, or a delayed publish with an invalid
+/// delay or topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("publishing to this topic is not allowed")]
 pub struct TargetError;
 
 impl<'a> Target<'a> {
-    /// Parses the topic name of a publish. `delay_s_max` is the longest delay that is accepted.
+    /// Parses a publish topic. `delay_s_max` is the longest accepted delay.
     ///
     /// # Errors
-    /// The topic name has no destination.
+    /// Returns an error if the topic name has no valid destination.
     pub fn parse(topic: &'a str, delay_s_max: u32) -> Result<Self, TargetError> {
         let Some(rest) = topic.strip_prefix(DELAYED) else {
             let is_shared = topic.starts_with(SHARE);
@@ -149,7 +149,7 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Returns the topic name that publishes into a queue. `$log/NAME` stays as it is.
+/// Returns the topic name for publishing to a queue. `$log/NAME` is returned unchanged.
 #[must_use]
 pub fn queue_topic(queue: &str) -> String {
     if queue.starts_with(LOG) { queue.to_owned() } else { format!("{QUEUE}{queue}") }
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn topic_names_have_one_destination() {
+    fn topic_names_resolve_to_addresses() {
         for (topic, address) in [
             ("a/$queue/b", Address::Topic),
             ("$SYS/broker/uptime", Address::Topic),
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delay_stands_before_any_destination_but_commands() {
+    fn delayed_prefix_requires_valid_delay_and_target() {
         let target = Target { topic: "$queue/a", address: Address::Queue("a"), delay_s: Some(9) };
         assert_eq!(Target::parse("$delayed/9/$queue/a", 9), Ok(target));
         assert_eq!(

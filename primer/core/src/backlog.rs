@@ -1,9 +1,9 @@
-//! The message queue of a single consumer, used by sessions. [`crate::queue`] has the queue with consumer groups.
+//! A single-consumer message queue, used by sessions. See [`crate::queue`] for the queue with consumer groups.
 //!
-//! Messages keep the order in which they were pushed. The consumer leases messages in this order and acknowledges each
-//! one. Leased messages stay in the queue until they are acknowledged, over any number of reconnects. The queue is
-//! bounded in messages and bytes. At a bound, the queue applies its [`OverflowPolicy`] and counts the dropped messages.
-//! There is no clock: callers pass the time.
+//! Messages stay in push order. The consumer leases them in that order and acknowledges each one. Leased messages
+//! remain queued until they are acknowledged, across any number of reconnects. The queue is bounded by message count
+//! and size. When it reaches a bound, it applies its [`OverflowPolicy`] and counts the dropped messages. It does not
+//! read a clock; callers pass in the time.
 
 mod cold;
 pub(crate) mod span;
@@ -13,7 +13,7 @@ use std::{collections::VecDeque, ops::Range, sync::Arc};
 
 use primer_sets::{Bitmap, RangeSet};
 
-use self::cold::{Cold, Departure};
+use self::cold::{ColdBacklog, PendingRemoval};
 pub use self::{
     cold::Left,
     span::{Span, Stub},
@@ -21,27 +21,27 @@ pub use self::{
 };
 use crate::{
     commit::{Accepted, Refused},
-    message::hastened,
-    publishers::{Limit, Measure, Publishers, TrimCause},
+    message::advanced_deadline,
+    publishers::{Limit, Measure, PublisherIndex, TrimCause},
     shares::TenantId,
 };
 
-/// Message that a backlog can hold.
+/// A message that can be held in a backlog.
 pub trait Item {
-    /// Returns the number of bytes that the message is charged with.
+    /// Returns the number of bytes charged for the message.
     fn cost(&self) -> usize;
-    /// Returns the deadline in the node's milliseconds, or [`crate::message::NEVER_MS`].
+    /// Returns the expiry time in milliseconds on the node's clock, or [`crate::message::NEVER_MS`].
     fn expires_at_ms(&self) -> u64;
-    /// Returns true if a store holds the message or is about to. The store then has to be notified when the
-    /// message leaves.
+    /// Returns true if a store holds the message or is about to. If so, the store must be notified when the message is
+    /// removed.
     fn is_durable(&self) -> bool {
         false
     }
-    /// Returns true if the store refused the message after the push. Such a message counts as never pushed.
+    /// Returns true if the store rejected the message after it was pushed. Such a message is treated as never pushed.
     fn is_void(&self) -> bool {
         false
     }
-    /// Returns the store's reference to the message and the stored length in bytes; `None` until the message is stored.
+    /// Returns the store's reference to the message and its stored length in bytes, or `None` if it is not stored yet.
     fn stub(&self) -> Option<(u64, u32)> {
         None
     }
@@ -52,34 +52,35 @@ pub trait Item {
 pub enum OverflowPolicy {
     /// Trims the oldest unleased messages of the [largest users](crate::publishers), down to the low watermark.
     DropOldest,
-    /// Refuses the new message.
+    /// Rejects the new message.
     Reject,
 }
 
-/// Bounds of a queue.
+/// A queue's size limits and overflow policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Bounds {
+pub struct BacklogBounds {
     /// High watermark in messages.
     pub messages_max: usize,
     /// High watermark in bytes.
     pub bytes_max: usize,
-    /// Policy above either watermark.
+    /// What to do when either watermark is reached.
     pub overflow: OverflowPolicy,
 }
 
-impl Bounds {
-    /// Bounds that a queue never reaches. The count of its bytes must be able to pass the limit without an overflow.
+impl BacklogBounds {
+    /// Bounds that are never reached. The byte limit leaves headroom so that the byte count can exceed it without
+    /// overflowing.
     pub const UNLIMITED: Self =
         Self { messages_max: usize::MAX, bytes_max: usize::MAX / 2, overflow: OverflowPolicy::DropOldest };
 
-    /// Returns true if a queue can reach a watermark, and is trimmed there.
+    /// Returns true if the queue has a finite watermark and is trimmed on reaching it.
     #[must_use]
     pub fn trims(&self) -> bool {
         let is_limited = self.messages_max < Self::UNLIMITED.messages_max || self.bytes_max < Self::UNLIMITED.bytes_max;
         is_limited && self.overflow == OverflowPolicy::DropOldest
     }
 
-    /// Returns the low watermark: nine tenths of the high one, so that trimming does not run for every message.
+    /// Returns the low watermark: 90% of the high one, so that trimming does not run for every message.
     const fn low(high: usize) -> usize {
         high - high / 10
     }
@@ -89,69 +90,69 @@ impl Bounds {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position(pub u64);
 
-/// Number of messages that left the queue without a delivery, by reason, since the last [`Backlog::take_dropped`].
+/// Counts of messages that were dropped without being delivered since the last [`Backlog::take_dropped`], by reason.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Dropped {
-    /// Messages whose deadline passed.
+    /// Messages that expired.
     pub expired: u64,
     /// Messages trimmed at the high watermark.
     pub overflow: u64,
-    /// Reason for the first of these trims.
+    /// What caused the first of these trims.
     pub trim_cause: Option<TrimCause>,
-    /// Messages refused at the high watermark.
+    /// Messages rejected at the high watermark.
     pub refused: u64,
-    /// Messages dropped to make room on the disk.
+    /// Messages evicted to free disk space.
     pub evicted: u64,
 }
 
 #[derive(Debug)]
 struct Entry<T> {
     position: u64,
-    /// `None` for a gap: a leased message that was acknowledged, or a message that had expired before its lease. A gap
-    /// is removed at the front of the queue, or by a sweep.
+    /// `None` marks a gap: a leased message that was acknowledged, or one that expired before it could be leased. Gaps
+    /// are removed when they reach the front of the queue, or by a sweep.
     item: Option<T>,
 }
 
-/// Number of gaps kept among the leased messages, in addition to one gap per leased message.
+/// Number of gaps tolerated among the leased entries, in addition to one per leased message.
 const GAPS_MAX: usize = 64;
 
-/// Bounded queue of a single consumer.
+/// A bounded single-consumer queue.
 ///
-/// Leased messages keep their places: the first entries are the leased ones.
+/// Leased messages stay in place, so they form a prefix of the entries.
 ///
-/// Invariants: positions ascend among the leased entries, and among the others; the first entry is not a gap; there are
-/// no gaps behind the leased entries; the counts and sums cover the present messages. Memory grows with the number of
-/// present messages, not with the distance between their positions.
+/// Invariants: positions ascend within the leased entries and within the unleased ones; the first entry is not a gap;
+/// there are no gaps after the leased entries; the counts and totals cover exactly the queued messages. Memory use
+/// grows with the number of queued messages, not with the distance between their positions.
 ///
-/// Unless messages are [inserted](Self::insert) or [leased out of turn](Self::lease_at), positions ascend throughout.
+/// Unless messages are [inserted](Self::insert) or [leased out of order](Self::lease_at), positions ascend throughout.
 #[derive(Debug)]
 pub struct Backlog<T> {
     entries: VecDeque<Entry<T>>,
     /// Number of entries at the front that are leased or gaps.
     leased_entries: usize,
-    /// Position of the next push.
+    /// Position that the next pushed message will get.
     next: u64,
     leased_count: usize,
     leased_bytes: usize,
     ready_bytes: usize,
     /// No unleased message expires before this time.
     soonest_expiry_ms: u64,
-    bounds: Arc<Bounds>,
-    /// Dropped messages that have not been reported yet.
+    bounds: Arc<BacklogBounds>,
+    /// Counts of dropped messages that have not been reported yet.
     dropped: Option<Box<Dropped>>,
-    /// Stored messages and the newer ones behind them.
-    cold: Option<Box<Cold<T>>>,
-    /// Publishers of the waiting messages. Messages that leave stay in the index until the next trim, or until they
-    /// outnumber the others.
-    publishers: Publishers,
-    /// True if [`Self::take_left`] also returns messages that are not durable.
+    /// Paged-out messages, and the newer ones queued after them.
+    cold: Option<Box<ColdBacklog<T>>>,
+    /// Publishers of the waiting messages. Removed messages stay in the index until the next trim, or until they
+    /// outnumber the rest.
+    publishers: PublisherIndex,
+    /// True if [`Self::take_removed`] also returns messages that are not durable.
     reports_all: bool,
 }
 
 impl<T: Item> Backlog<T> {
     /// Creates an empty queue.
     #[must_use]
-    pub fn new(bounds: impl Into<Arc<Bounds>>) -> Self {
+    pub fn new(bounds: impl Into<Arc<BacklogBounds>>) -> Self {
         Self {
             entries: VecDeque::new(),
             leased_entries: 0,
@@ -163,18 +164,17 @@ impl<T: Item> Backlog<T> {
             bounds: bounds.into(),
             dropped: None,
             cold: None,
-            publishers: Publishers::new(),
+            publishers: PublisherIndex::new(),
             reports_all: false,
         }
     }
 
-    /// Returns the proof that the queue exists and accepts messages. The opening of a session is committed
-    /// with this proof.
+    /// Returns proof that the queue exists and accepts messages. Used to commit the opening of a session.
     pub fn confirm(&self) -> Accepted {
         Accepted::new()
     }
 
-    /// Returns true if a message of `cost` bytes fits. Removes expired messages if necessary, but no others.
+    /// Returns true if a message of `cost` bytes fits. Removes expired messages if necessary, but never live ones.
     pub fn fits(&mut self, now_ms: u64, cost: usize) -> bool {
         if !self.has_room(cost) {
             self.expire(now_ms);
@@ -185,11 +185,12 @@ impl<T: Item> Backlog<T> {
     /// Appends a message.
     ///
     /// # Errors
-    /// [`Refused::QueueFull`] if the queue is at its high watermark and its policy is to reject, or if the message is larger than the watermark. Only expired messages have been dropped in this case.
+    /// Returns [`Refused::QueueFull`] if the queue is at its high watermark and its policy is to reject, or if the
+    /// message is larger than the watermark. In that case, only expired messages have been dropped.
     pub fn push(&mut self, now_ms: u64, item: T) -> Result<Accepted, Refused> {
         let cost = item.cost();
         if !self.has_room(cost) && !self.make_room(now_ms, cost) {
-            self.note_dropped().refused += 1;
+            self.dropped_counts_mut().refused += 1;
             return Err(Refused::QueueFull);
         }
         Ok(self.append(item))
@@ -201,7 +202,7 @@ impl<T: Item> Backlog<T> {
         self.len() >= self.bounds.messages_max || self.bytes() >= self.bounds.bytes_max
     }
 
-    /// Appends a message of any size and trims nothing. Callers that check [`Self::is_full`] first exceed the bounds by
+    /// Appends a message of any size without trimming. Callers that check [`Self::is_full`] first exceed the bounds by
     /// at most one message.
     pub fn append(&mut self, item: T) -> Accepted {
         let cost = item.cost();
@@ -216,22 +217,22 @@ impl<T: Item> Backlog<T> {
         Accepted::new()
     }
 
-    /// Records the publisher of a waiting message. Only a queue that may be trimmed needs to know it.
-    pub fn note_publisher(&mut self, position: Position, user: &Arc<str>, cost: u32) {
+    /// Records the publisher of a waiting message. This is only needed for queues that may be trimmed.
+    pub fn record_publisher(&mut self, position: Position, user: &Arc<str>, cost: u32) {
         self.publishers.add(TenantId::of_user(Some(user)), Some(user), &Bitmap::run(position.0, 1), cost.into());
         if self.publishers.len() > 2 * self.len() as u64 + Bitmap::WIDTH_MAX {
             self.update_publishers();
         }
     }
 
-    /// Frees the memory that records the publishers. The present messages then count as those of one user.
+    /// Frees the publisher index. The queued messages are then treated as belonging to a single user.
     pub fn forget_publishers(&mut self) {
-        self.publishers = Publishers::new();
+        self.publishers = PublisherIndex::new();
     }
 
-    /// Trims a tenth of the unleased bytes, to free memory for other sessions. A queue that rejects new messages keeps
-    /// all messages. Returns the number of trimmed messages.
-    pub fn thin_out(&mut self) -> usize {
+    /// Trims a tenth of the unleased bytes to free memory for other sessions. Does nothing if the overflow policy is to
+    /// reject. Returns the number of trimmed messages.
+    pub fn trim_tenth(&mut self) -> usize {
         if self.bounds.overflow == OverflowPolicy::Reject {
             return 0;
         }
@@ -249,7 +250,7 @@ impl<T: Item> Backlog<T> {
             if now_ms > expires_at_ms {
                 let position = Position(entry.position);
                 let item = entry.item.take();
-                self.note_dropped().expired += 1;
+                self.dropped_counts_mut().expired += 1;
                 item.into_iter().for_each(|item| self.leave(position, Left::Item(item)));
                 self.sweep();
                 continue;
@@ -261,13 +262,13 @@ impl<T: Item> Backlog<T> {
         }
     }
 
-    /// Returns a leased message by its position.
+    /// Returns the leased message at `position`.
     #[must_use]
     pub fn get(&self, position: Position) -> Option<&T> {
         self.entries.get(self.find(position)?)?.item.as_ref()
     }
 
-    /// Removes a leased message that the consumer has acknowledged. Returns `None` if the message is gone already.
+    /// Removes a leased message that the consumer has acknowledged. Returns `None` if it was already removed.
     pub fn ack(&mut self, position: Position) -> Option<T> {
         let index = self.find(position)?;
         let item = self.entries.get_mut(index)?.item.take()?;
@@ -278,7 +279,7 @@ impl<T: Item> Backlog<T> {
         Some(item)
     }
 
-    /// Undoes a lease, for a consumer that cannot take the message after all.
+    /// Undoes a lease when the consumer cannot accept the message after all.
     pub fn unlease(&mut self, position: Position) {
         let Some(index) = self.find(position) else { return };
         let Some(item) = self.entries.get_mut(index).and_then(|entry| entry.item.take()) else { return };
@@ -307,13 +308,13 @@ impl<T: Item> Backlog<T> {
         self.soonest_expiry_ms = soonest;
         let expired = (before - self.len()) as u64;
         if expired > 0 {
-            self.note_dropped().expired += expired;
+            self.dropped_counts_mut().expired += expired;
         }
     }
 
-    /// Removes the messages in memory for which `is` returns true. Returns the leased and the ready ones,
-    /// each oldest first.
-    pub fn take_out_where(&mut self, is: impl Fn(&T) -> bool) -> (Vec<T>, Vec<T>) {
+    /// Removes the in-memory messages that match the predicate `is`. Returns the leased and the ready ones separately,
+    /// oldest first.
+    pub fn remove_matching(&mut self, is: impl Fn(&T) -> bool) -> (Vec<T>, Vec<T>) {
         let mut leased = Vec::new();
         let mut ready = Vec::new();
         for index in 0..self.leased_entries {
@@ -350,8 +351,8 @@ impl<T: Item> Backlog<T> {
         (leased, ready)
     }
 
-    /// Changes each leased message in place, for example with [`crate::message::Message::compact`] when a
-    /// connection ends.
+    /// Modifies each leased message in place, for example to call [`crate::message::Message::compact`] when a
+    /// connection closes.
     pub fn for_each_leased(&mut self, change: impl FnMut(&mut T)) {
         self.entries.iter_mut().take(self.leased_entries).filter_map(|entry| entry.item.as_mut()).for_each(change);
     }
@@ -372,8 +373,8 @@ impl<T: Item> Backlog<T> {
         std::mem::take(&mut self.entries).into_iter().filter_map(|entry| entry.item)
     }
 
-    /// Releases memory that an idle queue does not need. Called from time to time and not for every message, because a
-    /// queue that empties and fills would allocate again each time.
+    /// Releases memory that an idle queue does not need. Call this periodically rather than per message, or a queue
+    /// that keeps emptying and refilling would reallocate each time.
     pub fn give_back(&mut self) {
         give_back(&mut self.entries, IDLE_CAPACITY_MAX);
         if !self.has_ready() {
@@ -381,10 +382,10 @@ impl<T: Item> Backlog<T> {
         }
     }
 
-    /// Changes the limits, unless the next push would then trim messages that the queue has accepted under the present
-    /// limits. Returns false in that case; the caller tries again when the queue is shorter.
-    pub fn set_bounds(&mut self, bounds: &Arc<Bounds>) -> bool {
-        // Without trimming, the queue may have stayed above a limit that an earlier change has lowered.
+    /// Changes the limits, unless the next push would then trim messages accepted under the current limits. In that
+    /// case, returns false, and the caller should retry once the queue is shorter.
+    pub fn set_bounds(&mut self, bounds: &Arc<BacklogBounds>) -> bool {
+        // A queue that was not trimming may still be above a limit that an earlier change lowered.
         let begins_to_trim = self.bounds.overflow != OverflowPolicy::DropOldest;
         let allows_fewer = begins_to_trim || bounds.messages_max < self.bounds.messages_max;
         let allows_less = begins_to_trim || bounds.bytes_max < self.bounds.bytes_max;
@@ -397,22 +398,22 @@ impl<T: Item> Backlog<T> {
         true
     }
 
-    /// Returns the limits of the queue.
+    /// Returns the queue's limits.
     #[must_use]
-    pub const fn bounds(&self) -> &Arc<Bounds> {
+    pub const fn bounds(&self) -> &Arc<BacklogBounds> {
         &self.bounds
     }
 
-    /// Returns the dropped messages since the last call.
+    /// Returns and resets the counts of dropped messages.
     pub fn take_dropped(&mut self) -> Dropped {
         self.dropped.take().map(|dropped| *dropped).unwrap_or_default()
     }
 
-    fn note_dropped(&mut self) -> &mut Dropped {
+    fn dropped_counts_mut(&mut self) -> &mut Dropped {
         self.dropped.get_or_insert_default()
     }
 
-    /// Returns the number of messages, leased ones included.
+    /// Returns the number of messages, including leased ones.
     #[must_use]
     pub fn len(&self) -> usize {
         self.leased_count + self.entries.len() - self.leased_entries + self.cold_len()
@@ -424,19 +425,19 @@ impl<T: Item> Backlog<T> {
         self.entries.is_empty() && self.cold_len() == 0
     }
 
-    /// Returns true if the queue has no messages, and its owner has taken all reports about former ones.
+    /// Returns true if the queue is empty and its owner has collected all reports about removed messages.
     #[must_use]
     pub fn is_blank(&self) -> bool {
         self.entries.is_empty() && self.cold.is_none() && self.dropped.is_none()
     }
 
-    /// Returns the bytes of all messages, leased or not, in memory or not.
+    /// Returns the total size of all messages in bytes, including leased and paged-out ones.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.leased_bytes + self.ready_bytes + self.stored_bytes()
     }
 
-    /// Returns the bytes of the leased messages.
+    /// Returns the total size of the leased messages in bytes.
     #[must_use]
     pub const fn leased_bytes(&self) -> usize {
         self.leased_bytes
@@ -452,26 +453,26 @@ impl<T: Item> Backlog<T> {
         self.len() < self.bounds.messages_max && self.bytes() + cost <= self.bounds.bytes_max
     }
 
-    /// Trims expired messages first, then, if the policy allows, the oldest ones down to the low watermark. Returns
-    /// true if a message of `cost` bytes may be added. Leased messages do not keep it out, because a consumer that
-    /// hangs would stop the publishers.
+    /// Drops expired messages and then, if the policy allows, trims the oldest ones down to the low watermark. Returns
+    /// true if a message of `cost` bytes may be added. Leased messages never block it; otherwise a hung consumer would
+    /// stall the publishers.
     fn make_room(&mut self, now_ms: u64, cost: usize) -> bool {
         self.expire(now_ms);
-        let Bounds { messages_max, bytes_max, overflow } = *self.bounds;
+        let BacklogBounds { messages_max, bytes_max, overflow } = *self.bounds;
         let never_fits = messages_max == 0 || cost > bytes_max;
         if self.has_room(cost) || overflow == OverflowPolicy::Reject || never_fits {
             return self.has_room(cost);
         }
-        let messages_low = (Bounds::low(messages_max) - 1).saturating_sub(self.leased_count);
-        let bytes_low = Bounds::low(bytes_max).saturating_sub(self.leased_bytes + cost);
+        let messages_low = (BacklogBounds::low(messages_max) - 1).saturating_sub(self.leased_count);
+        let bytes_low = BacklogBounds::low(bytes_max).saturating_sub(self.leased_bytes + cost);
         for (measure, low) in [(Measure::Messages, messages_low), (Measure::Bytes, bytes_low)] {
             self.trim(Limit::Watermark(measure), measure, low);
         }
         true
     }
 
-    /// Drops the oldest messages of the largest users, until the unleased ones amount to at most `amount_max`. Returns
-    /// the number of dropped messages.
+    /// Drops the largest users' oldest messages until the unleased total is at most `amount_max`. Returns the number of
+    /// dropped messages.
     fn trim(&mut self, limit: Limit, measure: Measure, amount_max: usize) -> usize {
         let total = |queue: &Self| match measure {
             Measure::Messages => (queue.len() - queue.leased_count) as u64,
@@ -484,16 +485,16 @@ impl<T: Item> Backlog<T> {
         while let Some(victims) =
             self.publishers.select_victims(measure, total(self), amount_max as u64, || self.ready_spans())
         {
-            let count = self.drop_among(&victims.positions.iter().cloned().collect());
+            let count = self.drop_at_positions(&victims.positions.iter().cloned().collect());
             victims.positions.iter().for_each(|positions| self.publishers.remove(positions));
-            let dropped = self.note_dropped();
+            let dropped = self.dropped_counts_mut();
             dropped.overflow += count;
             dropped.trim_cause.get_or_insert(TrimCause { limit, user: victims.user });
         }
         before - self.len()
     }
 
-    /// Removes the messages that no longer wait from the index of the publishers.
+    /// Removes messages that are no longer waiting from the publisher index.
     fn update_publishers(&mut self) {
         if self.publishers.len() > 0 {
             let waiting = self.ready_spans().map(|(positions, _)| positions).collect();
@@ -501,7 +502,7 @@ impl<T: Item> Backlog<T> {
         }
     }
 
-    /// Returns the positions and the cost of each unleased message or span, oldest first.
+    /// Returns the positions and cost of each unleased message or span, oldest first.
     fn ready_spans(&self) -> impl Iterator<Item = (Bitmap, u32)> {
         let single = |entry: &Entry<T>| {
             let cost = u32::try_from(entry.item.as_ref()?.cost()).unwrap_or(u32::MAX);
@@ -513,7 +514,7 @@ impl<T: Item> Backlog<T> {
         self.entries.range(self.leased_entries..).filter_map(single).chain(stored).chain(fresh)
     }
 
-    /// Removes the gaps at the front, and all gaps if there are too many.
+    /// Removes gaps from the front, or all gaps if there are too many.
     fn sweep(&mut self) {
         assert!(self.leased_count <= self.leased_entries, "each leased message has an entry");
         while self.leased_entries > 0 && self.entries.front().is_some_and(|entry| entry.item.is_none()) {
@@ -534,7 +535,7 @@ impl<T: Item> Backlog<T> {
         leased.into_iter().rev().for_each(|entry| self.entries.push_front(entry));
     }
 
-    /// Moves the unleased entry at `index` to its place among the leased entries. Returns its new index.
+    /// Moves the unleased entry at `index` to its sorted place among the leased entries. Returns its new index.
     #[inline]
     fn join_leased(&mut self, index: usize) -> Option<usize> {
         let position = self.entries.get(index)?.position;
@@ -547,7 +548,7 @@ impl<T: Item> Backlog<T> {
         self.move_into_order(index, end)
     }
 
-    /// Moves the entry at `index` to its place among the entries before `end`. Returns its new index.
+    /// Moves the entry at `index` to its sorted place among the entries before `end`. Returns its new index.
     #[cold]
     #[inline(never)]
     fn move_into_order(&mut self, index: usize, end: usize) -> Option<usize> {
@@ -557,11 +558,11 @@ impl<T: Item> Backlog<T> {
         Some(place)
     }
 
-    /// Returns the index of a leased message or of its gap.
+    /// Returns the index of a leased message, or of the gap it left.
     #[inline]
     fn find(&self, position: Position) -> Option<usize> {
         let front = self.entries.front()?.position;
-        // The index is the distance to the front, or less if positions are missing in between.
+        // The index equals the distance from the front position, or is lower if some positions in between are missing.
         let guess = usize::try_from(position.0.checked_sub(front)?).unwrap_or(usize::MAX);
         match self.entries.get(guess) {
             Some(entry) if entry.position == position.0 => (guess < self.leased_entries).then_some(guess),
@@ -570,19 +571,20 @@ impl<T: Item> Backlog<T> {
     }
 }
 
-/// Access by position, for a backlog whose messages are also delivered from other nodes. Such messages can arrive late,
-/// and be sent in another order than that of their positions.
+/// Access by position, for a backlog whose messages are also delivered from other nodes. Such messages can arrive late
+/// and be sent out of position order.
 impl<T: Item> Backlog<T> {
-    /// Makes [`Self::take_left`] return all messages that leave without an acknowledgement, durable or not.
+    /// Makes [`Self::take_removed`] return every message that is removed without an acknowledgment, even if it is not
+    /// durable.
     pub const fn report_all(&mut self, reports_all: bool) {
         self.reports_all = reports_all;
     }
 
-    /// Adds a message of any size at a free position, and trims nothing.
+    /// Inserts a message of any size at a free position, without trimming.
     pub fn insert(&mut self, position: Position, item: T) {
         if position.0 >= self.next {
             self.skip_to(position);
-            // The caller has checked the room, and gives its own proof.
+            // The caller has already checked for space and supplies its own proof.
             let _ = self.append(item);
             return;
         }
@@ -592,7 +594,7 @@ impl<T: Item> Backlog<T> {
         self.entries.insert(index, Entry { position: position.0, item: Some(item) });
     }
 
-    /// Leases a message that is in memory, expired or not.
+    /// Leases the in-memory message at `position`, even if it has expired.
     pub fn lease_at(&mut self, position: Position) -> Option<(Position, &T)> {
         let mut index = self.ready_index(position);
         if index.is_none() {
@@ -608,21 +610,21 @@ impl<T: Item> Backlog<T> {
         Some((position, item))
     }
 
-    /// Drops a message that is not leased, and counts it as expired.
+    /// Drops an unleased message and counts it as expired.
     pub fn expire_at(&mut self, position: Position) {
         if self.lose(position) {
-            self.note_dropped().expired += 1;
+            self.dropped_counts_mut().expired += 1;
         }
     }
 
-    /// Removes a message, leased or not, stored or not.
+    /// Removes a message, even if it is leased or paged out.
     pub fn remove(&mut self, position: Position) -> Option<Left<T>> {
         let left = self.ack(position).map(Left::Item).or_else(|| self.remove_ready(position));
         self.warm_up();
         left
     }
 
-    /// Undoes all leases. Returns their positions.
+    /// Undoes all leases and returns their positions.
     pub fn unlease_all(&mut self) -> Vec<Position> {
         let leased: Vec<Position> = self.leased().map(|(position, _)| position).collect();
         self.soonest_expiry_ms =
@@ -635,7 +637,7 @@ impl<T: Item> Backlog<T> {
         leased
     }
 
-    /// Returns a message or its stub, and leaves the queue as it is.
+    /// Returns a message or its stub without modifying the queue.
     #[must_use]
     pub fn peek(&self, position: Position) -> Option<Left<&T>> {
         if let Some(index) = self.ready_index(position).or_else(|| self.find(position)) {
@@ -649,7 +651,7 @@ impl<T: Item> Backlog<T> {
         cold.fresh.get(index)?.item.as_ref().map(Left::Item)
     }
 
-    /// Returns the positions of the messages that are not leased, ascending from `first`.
+    /// Returns the positions of unleased messages in ascending order, starting at `first`.
     pub fn ready_from(&self, first: Position) -> impl Iterator<Item = Position> {
         let mut next = first;
         std::iter::from_fn(move || {
@@ -659,18 +661,18 @@ impl<T: Item> Backlog<T> {
         })
     }
 
-    /// Returns the positions of all messages: the leased ones, and then the others.
+    /// Returns the positions of all messages, leased ones first.
     pub fn positions(&self) -> impl Iterator<Item = Position> {
         self.leased().map(|(position, _)| position).chain(self.ready_from(Position(0)))
     }
 
-    /// Returns the position of the next push.
+    /// Returns the position that the next pushed message will get.
     #[must_use]
     pub const fn next_position(&self) -> Position {
         Position(self.next)
     }
 
-    /// Removes a message that is not leased. The caller has to [warm up](Self::warm_up).
+    /// Removes an unleased message. The caller must then call [`warm_up`](Self::warm_up).
     fn remove_ready(&mut self, position: Position) -> Option<Left<T>> {
         if let Some(stub) = self.cold.as_mut().and_then(|cold| cold.stored.remove(position)) {
             return Some(Left::Stub(stub));
@@ -712,13 +714,13 @@ impl<T: Item> Backlog<T> {
     }
 }
 
-/// Messages that are not in memory: see the module `cold`.
+/// Paging messages in and out of memory; see the `cold` module.
 impl<T: Item> Backlog<T> {
-    /// Restores the stored messages of a previous run, behind the leased ones.
+    /// Restores the stored messages from a previous run, after the leased ones.
     ///
     /// # Panics
-    /// If the queue has stored messages already.
-    pub fn restore(&mut self, stubs: Stubs, publishers: Publishers) {
+    /// Panics if the queue already has stored messages.
+    pub fn restore(&mut self, stubs: Stubs, publishers: PublisherIndex) {
         assert_eq!(self.cold_len(), 0, "stored messages are restored once");
         self.publishers = publishers;
         for span in stubs.spans() {
@@ -730,7 +732,7 @@ impl<T: Item> Backlog<T> {
         }
     }
 
-    /// Restores a leased message of a previous run. Leased messages are restored before all others.
+    /// Restores a leased message from a previous run. Leased messages must be restored before all others.
     pub fn restore_leased(&mut self, position: Position, item: T) {
         self.next = self.next.max(position.0 + 1);
         self.leased_bytes += item.cost();
@@ -739,21 +741,21 @@ impl<T: Item> Backlog<T> {
         self.entries.push_back(Entry { position: position.0, item: Some(item) });
     }
 
-    /// Brings the expiry of some stored messages nearer. `is_meant` gets the reference of each.
+    /// Moves the expiry time of some stored messages earlier. `is_meant` selects them by their store reference.
     pub fn hasten_expiry(&mut self, by_ms: i64, is_meant: impl Fn(u64) -> bool) {
         let spans = self.cold.iter_mut().flat_map(|cold| cold.stored.spans_mut());
         for span in spans.filter(|span| is_meant(span.reference)) {
-            span.expires_at_ms = hastened(span.expires_at_ms, by_ms);
+            span.expires_at_ms = advanced_deadline(span.expires_at_ms, by_ms);
             self.soonest_expiry_ms = self.soonest_expiry_ms.min(span.expires_at_ms);
         }
     }
 
-    /// Advances the position of the next message to `position`, or leaves it unchanged if already higher.
+    /// Advances the next position to `position`, unless it is already higher.
     pub fn skip_to(&mut self, position: Position) {
         self.next = self.next.max(position.0);
     }
 
-    /// Returns a position below which the queue has no message, and no later push puts one.
+    /// Returns a lower bound on the positions of all current messages and future pushes.
     #[must_use]
     pub fn floor(&self) -> Position {
         let position = |entry: Option<&Entry<T>>| entry.map_or(self.next, |entry| entry.position);
@@ -765,21 +767,22 @@ impl<T: Item> Backlog<T> {
         Position(floor)
     }
 
-    /// Returns the position of the message that was pushed last.
+    /// Returns the position of the most recently pushed message.
     #[must_use]
     pub const fn last_position(&self) -> Position {
         Position(self.next.saturating_sub(1))
     }
 
-    /// Returns the bytes of memory that the messages take. [`Self::bytes`] also counts the content of stored messages.
+    /// Returns the memory used by the messages, in bytes. Unlike [`Self::bytes`], this excludes the content of
+    /// paged-out messages.
     #[must_use]
     pub fn memory(&self) -> usize {
         let stubs = self.cold.as_ref().map_or(0, |cold| cold.stored.memory());
         self.leased_bytes + self.ready_bytes + stubs + self.publishers.memory()
     }
 
-    /// Releases the memory of ready messages, up to the first message that is not stored yet. Drops messages
-    /// refused by the store.
+    /// Releases the memory of ready messages, up to the first one that is not stored yet. Drops messages that the store
+    /// rejected.
     pub fn page_out(&mut self) {
         let is_stored =
             |entry: &Entry<T>| entry.item.as_ref().is_some_and(|item| item.stub().is_some() || item.is_void());
@@ -794,7 +797,7 @@ impl<T: Item> Backlog<T> {
             assert!(cold.fresh.is_empty(), "newer messages are apart only while there are stored ones before them");
             cold.fresh = ready.collect();
         } else {
-            // An inserted message may have to stay.
+            // An inserted message may need to stay in memory.
             let (leaving, staying): (Vec<Entry<T>>, Vec<Entry<T>>) = ready.partition(is_stored);
             self.entries.extend(staying);
             for entry in leaving {
@@ -814,7 +817,7 @@ impl<T: Item> Backlog<T> {
         give_back(&mut self.entries, BUSY_CAPACITY_MAX);
     }
 
-    /// Returns the bytes of the messages that are in memory, and not leased.
+    /// Returns the total size in bytes of the unleased messages in memory.
     #[must_use]
     pub const fn ready_bytes(&self) -> usize {
         self.ready_bytes
@@ -826,13 +829,13 @@ impl<T: Item> Backlog<T> {
         self.entries.len() - self.leased_entries
     }
 
-    /// Returns the next stored messages if the next lease requires loading.
+    /// Returns the next stored messages to load, if no ready message is in memory.
     pub fn to_load(&self) -> impl Iterator<Item = Stub> {
         let next = self.cold.iter().filter(|_| self.ready_len() == 0);
         next.flat_map(|cold| cold.stored.iter())
     }
 
-    /// Takes the loaded content of a message. Ignores a message that is leased or gone.
+    /// Supplies the loaded content of a stored message. Does nothing if the message is leased or was removed.
     pub fn fill(&mut self, position: Position, item: T) {
         if self.remove_ready(position).is_some() {
             self.insert(position, item);
@@ -840,7 +843,7 @@ impl<T: Item> Backlog<T> {
         }
     }
 
-    /// Drops a message that could not be loaded. Returns false if the message is leased or gone.
+    /// Drops a message that failed to load. Returns false if the message is leased or was already removed.
     pub fn lose(&mut self, position: Position) -> bool {
         let Some(lost) = self.remove_ready(position) else { return false };
         self.leave(position, lost);
@@ -848,42 +851,42 @@ impl<T: Item> Backlog<T> {
         true
     }
 
-    /// Returns a leased message, for a change that leaves its cost as it is.
+    /// Returns a mutable reference to a leased message. The caller must not change its cost.
     pub fn get_mut(&mut self, position: Position) -> Option<&mut T> {
         let index = self.find(position)?;
         self.entries.get_mut(index)?.item.as_mut()
     }
 
-    /// Drops the messages that the store has selected at its disk limit, unless they are leased.
+    /// Drops the messages that the store selected on reaching its disk limit, except for leased ones.
     pub fn evict(&mut self, expired: &RangeSet, evicted: &RangeSet) {
-        let expired = self.drop_among(expired);
-        // The store has read their deadlines, of which a span knows only the latest.
+        let expired = self.drop_at_positions(expired);
+        // The store has read their exact deadlines, whereas a span only knows the latest one.
         for departure in self.cold.iter_mut().flat_map(|cold| &mut cold.left).filter(|_| expired > 0) {
-            if let Departure::Stored(span) = departure {
+            if let PendingRemoval::Stored(span) = departure {
                 span.expires_at_ms = 0;
             }
         }
-        let evicted = self.drop_among(evicted);
+        let evicted = self.drop_at_positions(evicted);
         if expired + evicted > 0 {
-            self.note_dropped().expired += expired;
-            self.note_dropped().evicted += evicted;
+            self.dropped_counts_mut().expired += expired;
+            self.dropped_counts_mut().evicted += evicted;
         }
     }
 
-    /// Returns the durable messages that have left the queue without an acknowledgement since the last call.
-    pub fn take_left(&mut self) -> impl Iterator<Item = (Position, Left<T>)> + use<T> {
+    /// Returns the durable messages that were removed without an acknowledgment since the last call.
+    pub fn take_removed(&mut self) -> impl Iterator<Item = (Position, Left<T>)> + use<T> {
         let left = self.cold.as_mut().map(|cold| std::mem::take(&mut cold.left));
         self.cold.take_if(|cold| cold.is_empty());
-        left.unwrap_or_default().into_iter().flat_map(Departure::each)
+        left.unwrap_or_default().into_iter().flat_map(PendingRemoval::each)
     }
 
-    /// Removes and returns the stored messages, and the newer ones behind them that are in memory. Both include the
-    /// messages of [`Self::take_left`].
+    /// Removes and returns the stored messages and the newer in-memory ones after them. Both include the messages that
+    /// [`Self::take_removed`] would return.
     pub fn drain_stored(&mut self) -> (Stubs, Vec<T>) {
-        let Cold { mut stored, fresh, left } = *self.cold.take().unwrap_or_default();
+        let ColdBacklog { mut stored, fresh, left } = *self.cold.take().unwrap_or_default();
         let mut items = Vec::new();
-        for (_, one) in left.into_iter().flat_map(Departure::each) {
-            match one {
+        for (_, removed) in left.into_iter().flat_map(PendingRemoval::each) {
+            match removed {
                 Left::Item(item) => items.push(item),
                 Left::Stub(stub) => stored.insert(stub),
             }
@@ -892,7 +895,7 @@ impl<T: Item> Backlog<T> {
         (stored, items)
     }
 
-    /// Returns the number of messages behind the entries.
+    /// Returns the number of messages queued after `entries`.
     fn cold_len(&self) -> usize {
         self.cold.as_ref().map_or(0, |cold| cold.stored.len() + cold.fresh.len())
     }
@@ -904,14 +907,14 @@ impl<T: Item> Backlog<T> {
     fn leave(&mut self, position: Position, left: Left<T>) {
         let departure = match left {
             Left::Item(item) if !item.is_durable() && !self.reports_all => return,
-            Left::Item(item) => Departure::Item(position, item),
-            Left::Stub(stub) => Departure::Stored(stub.into()),
+            Left::Item(item) => PendingRemoval::Item(position, item),
+            Left::Stub(stub) => PendingRemoval::Stored(stub.into()),
         };
         self.cold.get_or_insert_default().left.push(departure);
     }
 
-    /// Removes the messages at some positions that are not leased, and returns their number.
-    fn drop_among(&mut self, positions: &RangeSet) -> u64 {
+    /// Removes the unleased messages at the given positions and returns how many there were.
+    fn drop_at_positions(&mut self, positions: &RangeSet) -> u64 {
         let before = self.len();
         if let Some((_, last)) = positions.run_up_to(u64::MAX) {
             let select = |present: &Bitmap| (present.first() <= last).then(|| positions.intersection(present));
@@ -920,8 +923,8 @@ impl<T: Item> Backlog<T> {
         (before - self.len()) as u64
     }
 
-    /// Removes messages that are not leased, and does not count them. `select` gets the latest deadline and the positions
-    /// of some neighbors, and returns the positions to remove.
+    /// Removes unleased messages without counting them as dropped. `select` receives the latest deadline and the
+    /// positions of a group of neighboring messages, and returns the positions to remove.
     fn drop_ready(&mut self, mut select: impl FnMut(u64, &Bitmap) -> Bitmap) {
         let mut left: Vec<(Position, T)> = Vec::new();
         let mut index = 0;
@@ -940,7 +943,7 @@ impl<T: Item> Backlog<T> {
             cold.fresh.retain_mut(&mut keeps);
             let spans =
                 cold.stored.remove_selected(&self.publishers, |span| select(span.expires_at_ms, &span.positions));
-            cold.left.extend(spans.into_iter().map(Departure::Stored));
+            cold.left.extend(spans.into_iter().map(PendingRemoval::Stored));
         }
         for (position, item) in left {
             self.ready_bytes -= item.cost();
@@ -950,7 +953,7 @@ impl<T: Item> Backlog<T> {
         give_back(&mut self.entries, BUSY_CAPACITY_MAX);
     }
 
-    /// Moves the newer messages to the entries when no stored message is left.
+    /// Moves the newer messages into `entries` once no stored messages are left.
     fn warm_up(&mut self) {
         if let Some(cold) = &mut self.cold
             && cold.stored.is_empty()
@@ -968,7 +971,7 @@ impl<T: Item> Backlog<T> {
     }
 }
 
-/// Returns the first index in `within` whose entry has at least this position, or else the end of `within`.
+/// Returns the first index in `within` whose entry is at or after `position`, or the end of `within` if there is none.
 fn first_from<T>(entries: &VecDeque<Entry<T>>, mut within: Range<usize>, position: Position) -> usize {
     while !within.is_empty() {
         let middle = within.start.midpoint(within.end);
@@ -981,26 +984,26 @@ fn first_from<T>(entries: &VecDeque<Entry<T>>, mut within: Range<usize>, positio
     within.start
 }
 
-/// Returns the index in `within` whose entry has this position.
+/// Returns the index in `within` of the entry at `position`.
 #[inline(never)]
 fn index_of<T>(entries: &VecDeque<Entry<T>>, within: Range<usize>, position: Position) -> Option<usize> {
     let index = first_from(entries, within.clone(), position);
     (within.contains(&index) && entries.get(index)?.position == position.0).then_some(index)
 }
 
-/// Capacity in entries that a queue keeps while busy, and while idle.
+/// Capacity, in entries, that a queue may retain while busy and while idle.
 const BUSY_CAPACITY_MAX: usize = 1024;
 
 const IDLE_CAPACITY_MAX: usize = 16;
 
-/// Releases most of the memory of a list that has become much shorter.
+/// Shrinks a list that is much shorter than its capacity.
 fn give_back<E>(entries: &mut VecDeque<E>, capacity_max: usize) {
     if entries.capacity() > capacity_max && entries.len() < entries.capacity() / 4 {
         entries.shrink_to(entries.len() * 2);
     }
 }
 
-/// Returns the stub of an entry, if its message is stored.
+/// Returns an entry's stub if its message is stored.
 fn stub_of<T: Item>(entry: &Entry<T>) -> Option<Stub> {
     let item = entry.item.as_ref()?;
     let cost = u32::try_from(item.cost()).ok()?;

@@ -1,9 +1,9 @@
-//! Proof of commitment: the only place in Primer that can create a [`Committed`].
+//! Commit proofs. This is the only module in Primer that can create a [`Committed`].
 //!
-//! An acknowledgement to a publisher means that the destinations have accepted the message. A destination confirms this
-//! with an [`Accepted`], which only the state machines of this crate can create. The [`Notifier`] counts the answers
-//! for each publish and releases the outcomes in the order in which the publishes arrived. Writing an acknowledgement
-//! requires a [`Committed`] by value, so that an answer before the commit does not compile:
+//! Acknowledging a publish means that its destinations have accepted the message. Each destination confirms this with
+//! an [`Accepted`], which only this crate's state machines can create. The [`CommitNotifier`] counts the responses for
+//! each publish and releases the outcomes in arrival order. Writing an acknowledgment consumes a [`Committed`], so code
+//! that acknowledges before the commit does not compile:
 //!
 //! ```
 //! // A proof that came out of a notifier can be used up:
@@ -44,24 +44,24 @@ impl Accepted {
         Self { _only_here: () }
     }
 
-    /// Returns the result of a commit in a durable store; `None` while the commit is not written.
+    /// Returns the result of a commit in a durable store, or `None` if it has not been written yet.
     pub fn by<S: Durable>(store: &S, commit: S::CommitId) -> Option<Result<Self, Refused>> {
         Some(store.outcome(commit)?.map(|()| Self::new()))
     }
 }
 
-/// Store that makes changes durable, one commit at a time. The implementation is responsible for the correctness of
-/// [`outcome`](Self::outcome): an acceptance depends on nothing else.
+/// A store that makes changes durable, one commit at a time. Implementations must get [`outcome`](Self::outcome) right,
+/// since acceptance depends on nothing else.
 pub trait Durable {
-    /// Identifier of the changes that become durable together.
+    /// Identifies a set of changes that become durable together.
     type CommitId: Copy;
 
-    /// Returns the result of a commit; `None` while the commit is not written.
+    /// Returns the result of a commit, or `None` if it has not been written yet.
     fn outcome(&self, commit: Self::CommitId) -> Option<Result<(), Refused>>;
 }
 
-/// The reason a destination refused a message. Unless the variant says otherwise, nothing was stored and the publisher
-/// may retry.
+/// Why a destination rejected a message. Unless the variant says otherwise, nothing was stored and the publisher may
+/// retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refused {
@@ -122,10 +122,10 @@ pub enum Refused {
     /// The token in `$ack/TOKEN` does not match a message leased to this client.
     #[error("lease not found: it was already settled, has expired, or belongs to another connection")]
     NoLease,
-    /// A mapping rule refused the message with this MQTT 5.0 reason code.
+    /// A mapping rule rejected the message with this MQTT 5.0 reason code.
     #[error("message rejected by a rule")]
     ByRule(u8),
-    /// Another node refused the message with this MQTT 5.0 reason code.
+    /// Another node rejected the message with this MQTT 5.0 reason code.
     #[error("message rejected by another node")]
     ByNode(u8),
 }
@@ -140,8 +140,8 @@ impl primer_diagnostic::Hint for Refused {
     }
 }
 
-/// Proof that every destination of a publish (or of the opening of a session) has accepted. Not `Clone`: one proof
-/// allows one acknowledgement.
+/// Proof that every destination has accepted a publish (or the opening of a session). Deliberately not `Clone`: each
+/// proof permits one acknowledgment.
 #[derive(Debug)]
 #[must_use = "the publisher keeps waiting unless this is turned into an acknowledgment"]
 pub struct Committed<T> {
@@ -151,19 +151,19 @@ pub struct Committed<T> {
 }
 
 impl<T> Committed<T> {
-    /// Returns the token that was passed to [`Notifier::open`].
+    /// Returns the token that was passed to [`CommitNotifier::open`].
     pub const fn token(&self) -> &T {
         &self.token
     }
 
-    /// Returns true if the publish reached a subscriber or a queue. If not, MQTT 5.0 has the reason code 0x10, no
-    /// matching subscribers.
+    /// Returns true if the publish reached a subscriber or a queue. Otherwise, the MQTT 5.0 reason code is 0x10 (no
+    /// matching subscribers).
     #[must_use]
     pub const fn reached(&self) -> bool {
         self.reached
     }
 
-    /// Returns true if a destination had the message from an earlier publish, and has not stored it again.
+    /// Returns true if a destination already had the message from an earlier publish and did not store it again.
     #[must_use]
     pub const fn is_duplicate(&self) -> bool {
         self.is_duplicate
@@ -180,21 +180,21 @@ impl<T> Committed<T> {
 pub enum Outcome<T> {
     /// All destinations have accepted the message.
     Committed(Committed<T>),
-    /// At least one destination has refused the message.
+    /// At least one destination rejected the message.
     Refused {
-        /// Token of the publish.
+        /// The token that was passed to `CommitNotifier::open`.
         token: T,
-        /// Reason of the first refusal.
+        /// Reason for the first rejection.
         why: Refused,
     },
 }
 
-/// Identifier of a publish that waits for its destinations. Valid in its notifier until the publish is released.
+/// Identifies a publish that is waiting for its destinations. Valid in its notifier until the publish is released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PendingAck(u64);
 
 impl PendingAck {
-    /// Returns the identifier of the `n`th publish after this one.
+    /// Returns the ID of the `n`th publish after this one.
     #[must_use]
     pub const fn after(self, n: usize) -> Self {
         Self(self.0 + n as u64)
@@ -204,7 +204,7 @@ impl PendingAck {
 #[derive(Debug)]
 struct Open<T> {
     token: T,
-    /// Number of outstanding answers.
+    /// Number of outstanding responses.
     waiting: u32,
     refused: Option<Refused>,
     reached: bool,
@@ -212,25 +212,25 @@ struct Open<T> {
     closed: bool,
 }
 
-/// Counts the answers for the messages of one publisher and releases the outcomes in order.
+/// Counts the responses to one publisher's messages and releases the outcomes in order.
 ///
-/// Invariant: an outcome is released only when its publish is closed, no answer is outstanding, and all earlier
+/// Invariant: an outcome is released only once its publish is closed, no responses are outstanding, and all earlier
 /// outcomes have been released.
 #[derive(Debug)]
-pub struct Notifier<T> {
+pub struct CommitNotifier<T> {
     open: VecDeque<Open<T>>,
-    /// Number of the publish at the front of `open`.
+    /// Sequence number of the publish at the front of `open`.
     first: u64,
 }
 
-impl<T> Default for Notifier<T> {
+impl<T> Default for CommitNotifier<T> {
     fn default() -> Self {
         Self { open: VecDeque::new(), first: 0 }
     }
 }
 
-impl<T> Notifier<T> {
-    /// Starts to count for a publish whose destinations are about to be determined.
+impl<T> CommitNotifier<T> {
+    /// Starts tracking a publish whose destinations are about to be determined.
     pub fn open(&mut self, token: T) -> PendingAck {
         self.open.push_back(Open {
             token,
@@ -250,13 +250,13 @@ impl<T> Notifier<T> {
         }
     }
 
-    /// Records the answer of a destination that answers at once.
+    /// Records the response of a destination that responds immediately.
     pub fn record(&mut self, ack: PendingAck, answer: Result<Accepted, Refused>) {
         self.reach(ack);
         self.record_silently(ack, answer);
     }
 
-    /// Records the answer of a destination that is not a subscriber, such as the retained store.
+    /// Records the response of a destination that is not a subscriber, such as the retained store.
     pub fn record_silently(&mut self, ack: PendingAck, answer: Result<Accepted, Refused>) {
         if let (Some(open), Err(why)) = (self.find(ack), answer) {
             open.refused.get_or_insert(why);
@@ -270,8 +270,8 @@ impl<T> Notifier<T> {
         }
     }
 
-    /// Records the answer of an expected destination. If the destination is a subscriber, the caller has called
-    /// [`reach`](Self::reach) before.
+    /// Records the response of an expected destination. If it is a subscriber, the caller must already have called
+    /// [`reach`](Self::reach).
     pub fn answer(&mut self, ack: PendingAck, answer: Result<Accepted, Refused>) {
         if let Some(open) = self.find(ack) {
             assert!(open.waiting > 0, "unexpected answer");
@@ -280,26 +280,26 @@ impl<T> Notifier<T> {
         self.record_silently(ack, answer);
     }
 
-    /// Records the answer of an expected destination of the oldest publish.
+    /// Records the response of an expected destination for the oldest publish.
     pub fn answer_first(&mut self, answer: Result<Accepted, Refused>) {
         self.answer(PendingAck(self.first), answer);
     }
 
-    /// Marks the destinations of the publish as complete.
+    /// Marks the publish as having no further destinations.
     pub fn close(&mut self, ack: PendingAck) {
         if let Some(open) = self.find(ack) {
             open.closed = true;
         }
     }
 
-    /// Records that a destination had the message from an earlier publish.
+    /// Records that a destination already had the message from an earlier publish.
     pub fn mark_duplicate(&mut self, ack: PendingAck) {
         if let Some(open) = self.find(ack) {
             open.is_duplicate = true;
         }
     }
 
-    /// Returns the next outcome, in the order of [`open`](Self::open); `None` while the oldest publish is waiting.
+    /// Returns the next outcome in [`open`](Self::open) order, or `None` if the oldest publish is still waiting.
     pub fn release(&mut self) -> Option<Outcome<T>> {
         let front = self.open.front()?;
         if !front.closed || front.waiting > 0 {
@@ -343,8 +343,8 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_released_before_its_publish_is_closed_and_answered() {
-        let mut notifier = Notifier::default();
+    fn release_waits_for_close_and_all_answers() {
+        let mut notifier = CommitNotifier::default();
         let ack = notifier.open(7);
         notifier.expect(ack);
         assert!(notifier.release().is_none());
@@ -356,8 +356,8 @@ mod tests {
     }
 
     #[test]
-    fn outcomes_leave_in_the_order_in_which_the_publishes_came() {
-        let mut notifier = Notifier::default();
+    fn outcomes_are_released_in_publish_order() {
+        let mut notifier = CommitNotifier::default();
         let slow = notifier.open(1);
         let fast = notifier.open(2);
         notifier.expect(slow);
@@ -371,8 +371,8 @@ mod tests {
     }
 
     #[test]
-    fn one_refusal_outweighs_every_acceptance() {
-        let mut notifier = Notifier::default();
+    fn first_rejection_overrides_acceptances() {
+        let mut notifier = CommitNotifier::default();
         let ack = notifier.open(1);
         notifier.record(ack, Ok(Accepted::new()));
         notifier.record(ack, Err(Refused::QueueFull));
@@ -382,8 +382,8 @@ mod tests {
     }
 
     #[test]
-    fn a_publish_that_nobody_wants_is_committed_and_says_so() {
-        let mut notifier = Notifier::default();
+    fn publish_without_subscribers_commits_as_unreached() {
+        let mut notifier = CommitNotifier::default();
         for reached in [false, true] {
             let ack = notifier.open(());
             if reached {

@@ -1,7 +1,7 @@
 //! A set of deadlines, ordered by time.
 //!
-//! Times are milliseconds of the caller's clock; this module reads no clock. Equal deadlines keep the order in which
-//! they were set, so that a run can be replayed. Nothing is called when a deadline passes: the owner polls the set.
+//! Times are milliseconds on the caller's clock; this module never reads a clock. Equal deadlines are kept in insertion
+//! order, so that a run can be replayed. There are no callbacks: the owner polls for deadlines that have passed.
 
 #[cfg(test)]
 mod tests;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
 
-/// Keys with their deadlines, at most one per key. Each operation costs O(log n).
+/// A set of keys with one deadline each. Every operation is O(log n).
 #[derive(Debug, Clone)]
 pub struct Deadlines<K> {
     order: BTreeMap<Scheduled, K>,
@@ -20,7 +20,7 @@ pub struct Deadlines<K> {
     sequence: u64,
 }
 
-/// A deadline, with a sequence number for the order of equal deadlines.
+/// A deadline, with a sequence number to break ties.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Scheduled {
     at_ms: u64,
@@ -40,8 +40,7 @@ impl<K: Clone + Eq + Hash> Deadlines<K> {
         Self { order: BTreeMap::new(), places: HashMap::default(), sequence: 0 }
     }
 
-    /// Sets the deadline of `key`. An existing deadline is replaced, and the key moves behind others with
-    /// the same deadline.
+    /// Sets the deadline for `key`, replacing any existing one. The key is ordered after others with the same deadline.
     pub fn insert(&mut self, at_ms: u64, key: K) {
         let place = Scheduled { at_ms, sequence: self.sequence };
         self.sequence += 1;
@@ -52,7 +51,7 @@ impl<K: Clone + Eq + Hash> Deadlines<K> {
         assert_eq!(self.order.len(), self.places.len(), "each key has one deadline");
     }
 
-    /// Removes the deadline of `key`. Returns true if there was one.
+    /// Removes the deadline for `key`. Returns true if there was one.
     pub fn cancel(&mut self, key: &K) -> bool {
         match self.places.remove(key) {
             Some(place) => self.order.remove(&place).is_some(),
@@ -83,7 +82,7 @@ impl<K: Clone + Eq + Hash> Deadlines<K> {
         self.order.first_key_value().map(|(place, key)| (place.at_ms, key))
     }
 
-    /// Returns the deadline of `key`, in milliseconds.
+    /// Returns the deadline for `key`, in milliseconds.
     #[must_use]
     pub fn get(&self, key: &K) -> Option<u64> {
         self.places.get(key).map(|place| place.at_ms)

@@ -1,8 +1,8 @@
-//! State machines of Primer: pure state, without clocks, sockets, files, threads or global random sources. (Hash tables
-//! have a random seed per process against crafted collisions; no result depends on the order of a hash table.)
+//! Primer's state machines: pure state, with no clocks, sockets, files, threads or global random sources. (Hash tables
+//! use a random per-process seed to resist crafted collisions, but no result depends on their iteration order.)
 //!
-//! This crate decides what a node does with queues, topics and acknowledgements. `primer` (the node) carries
-//! the decisions out.
+//! This crate decides what a node does with queues, topics and acknowledgments. `primer` (the node) executes those
+//! decisions.
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 

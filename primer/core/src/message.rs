@@ -1,36 +1,37 @@
-//! Messages: topic, properties and payload in one shared piece of memory.
+//! Messages: a topic, properties and payload in a single shared allocation.
 //!
-//! Cloning a message costs a reference count. Small messages that arrive together share one copy of the received bytes
-//! (a *run*), so that a message in flight costs neither an allocation nor a copy of its own. [`Message::compact`]
-//! copies a message to separate memory before long storage, so that a small message cannot pin a run.
+//! Cloning a message only increments a reference count. Small messages that arrive together share one copy of the
+//! received bytes (a *run*), so an in-flight message needs no allocation or copy of its own. Before a message is held
+//! for long, [`Message::compact`] copies it to its own allocation, so that a small message cannot pin a whole run.
 
 use std::{ops::Range, sync::Arc};
 
-/// Size of the memory shared by the messages of one run, in bytes. Limits the memory pinned by a message in flight.
+/// Size in bytes of the allocation shared by a run's messages. This limits the memory that an in-flight message can
+/// pin.
 pub const RUN_BYTES: usize = 4096;
 
-/// Maximum number of bytes between the parts of a message, such as a packet identifier or the length of the properties.
+/// Maximum number of bytes between a message's parts, such as a packet identifier or the property length.
 const GAPS_MAX: usize = 8;
 
 /// Deadline of a message that never expires.
 pub const NEVER_MS: u64 = u64::MAX;
 
-/// Returns a deadline that is nearer by a time, unless it is [`NEVER_MS`]. A negative time postpones it.
+/// Moves a deadline earlier by `by_ms`, unless it is [`NEVER_MS`]. A negative value postpones it.
 #[must_use]
-pub const fn hastened(deadline_ms: u64, by_ms: i64) -> u64 {
+pub const fn advanced_deadline(deadline_ms: u64, by_ms: i64) -> u64 {
     if deadline_ms == NEVER_MS { NEVER_MS } else { deadline_ms.saturating_add_signed(-by_ms) }
 }
 
-/// Range in a message's memory. 32 bits are enough: no packet is longer than 256 MiB.
+/// A byte range in a message's memory. 32 bits are enough, since no packet exceeds 256 MiB.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Stretch {
+struct ByteRange {
     at: u32,
     len: u32,
 }
 
-impl Stretch {
+impl ByteRange {
     /// # Panics
-    /// If the range ends beyond 4 GiB, which no codec accepts.
+    /// Panics if the range ends beyond 4 GiB, which no codec accepts.
     fn new(at: usize, len: usize) -> Self {
         let small = |number| u32::try_from(number).expect("a packet is shorter than 4 GiB");
         small(at + len);
@@ -41,22 +42,22 @@ impl Stretch {
         self.at as usize..self.at as usize + self.len as usize
     }
 
-    /// Returns the same range in a copy that begins at `at`.
+    /// Rebases the range onto a copy that starts at `at`.
     const fn from(self, at: usize) -> Self {
         Self { at: self.at - at as u32, len: self.len }
     }
 }
 
-/// Ranges of the parts of a message in its memory.
+/// Where each part of a message is located in its memory.
 #[derive(Debug, Clone, Copy)]
-struct Places {
-    topic: Stretch,
-    properties: Stretch,
-    payload: Stretch,
+struct PartRanges {
+    topic: ByteRange,
+    properties: ByteRange,
+    payload: ByteRange,
 }
 
-impl Places {
-    /// Returns the range from the first to the last byte of the message. A few other bytes are between the parts, such
+impl PartRanges {
+    /// Returns the range from the message's first byte to its last. This includes a few bytes between the parts, such
     /// as a packet identifier or a length.
     fn span(&self) -> Range<usize> {
         let topic = self.topic.range();
@@ -66,7 +67,7 @@ impl Places {
         topic.start.min(properties.start).min(payload.start)..end
     }
 
-    /// Returns the ranges in a copy of the memory that begins at `at`.
+    /// Rebases the ranges onto a copy of the memory that starts at `at`.
     const fn from(self, at: usize) -> Self {
         Self { topic: self.topic.from(at), properties: self.properties.from(at), payload: self.payload.from(at) }
     }
@@ -74,17 +75,17 @@ impl Places {
 
 /// An immutable message.
 ///
-/// Properties use the property encoding of MQTT 5.0 (2.2.2.2), without properties for one hop only (expiry, alias,
-/// subscription identifiers). [`crate::properties`] reads the encoding.
+/// Properties use the MQTT 5.0 property encoding (2.2.2.2), excluding per-hop properties (expiry, alias, subscription
+/// identifiers). Use [`crate::properties`] to decode them.
 #[derive(Clone)]
 pub struct Message {
     memory: Arc<[u8]>,
-    places: Places,
+    places: PartRanges,
     expires_at_ms: u64,
 }
 
 impl Message {
-    /// Returns topic, properties, payload and expiry.
+    /// Returns the topic, properties, payload and expiry time.
     #[must_use]
     pub fn parts(&self) -> Parts<'_> {
         Parts {
@@ -95,15 +96,15 @@ impl Message {
         }
     }
 
-    /// Creates a message in memory of its own.
+    /// Creates a message in its own allocation.
     ///
     /// # Panics
-    /// If the parts together are longer than 4 GiB, which no codec accepts.
+    /// Panics if the parts total more than 4 GiB, which no codec accepts.
     #[must_use]
     pub fn new(parts: &Parts<'_>) -> Self {
         let topic_len = parts.topic.len();
         let properties_len = parts.properties.len();
-        // The memory is filled in place: a vector would have to be copied.
+        // Fill the allocation in place; going through a `Vec` would cost an extra copy.
         let len = topic_len + properties_len + parts.payload.len();
         let mut memory: Arc<[u8]> = std::iter::repeat_n(0, len).collect();
         if let Some(bytes) = Arc::get_mut(&mut memory) {
@@ -115,10 +116,10 @@ impl Message {
         }
         Self {
             memory,
-            places: Places {
-                topic: Stretch::new(0, topic_len),
-                properties: Stretch::new(topic_len, properties_len),
-                payload: Stretch::new(topic_len + properties_len, parts.payload.len()),
+            places: PartRanges {
+                topic: ByteRange::new(0, topic_len),
+                properties: ByteRange::new(topic_len, properties_len),
+                payload: ByteRange::new(topic_len + properties_len, parts.payload.len()),
             },
             expires_at_ms: parts.expires_at_ms,
         }
@@ -130,7 +131,7 @@ impl Message {
         std::str::from_utf8(self.topic_bytes()).unwrap_or_default()
     }
 
-    /// Returns the bytes of the topic, without the cost of a check for UTF-8.
+    /// Returns the topic as bytes, skipping UTF-8 validation.
     #[must_use]
     pub fn topic_bytes(&self) -> &[u8] {
         self.part(self.places.topic)
@@ -148,7 +149,7 @@ impl Message {
         self.part(self.places.payload)
     }
 
-    /// Returns the deadline in the node's milliseconds, or [`NEVER_MS`].
+    /// Returns the expiry time in milliseconds on the node's clock, or [`NEVER_MS`].
     #[must_use]
     pub const fn expires_at_ms(&self) -> u64 {
         self.expires_at_ms
@@ -160,26 +161,27 @@ impl Message {
         now_ms > self.expires_at_ms
     }
 
-    /// Returns the seconds until the deadline at `now_ms`, rounded up; `None` for a message that does not expire.
+    /// Returns the seconds left until expiry at `now_ms`, rounded up, or `None` if the message never expires.
     #[must_use]
     pub fn seconds_left(&self, now_ms: u64) -> Option<u32> {
         (self.expires_at_ms != NEVER_MS)
             .then(|| u32::try_from(self.expires_at_ms.saturating_sub(now_ms).div_ceil(1000)).unwrap_or(u32::MAX))
     }
 
-    /// Returns the length of topic, properties and payload together, in bytes.
+    /// Returns the combined length of the topic, properties and payload, in bytes.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.places.topic.len as usize + self.places.properties.len as usize + self.places.payload.len as usize
     }
 
-    /// Returns true if the message has no bytes. Never true for a published message: a topic has at least one byte.
+    /// Returns true if the message has no bytes. This is never true for a published message, whose topic has at least
+    /// one byte.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Returns the same message in memory of its own.
+    /// Returns the same message in its own allocation.
     #[must_use]
     pub fn compact(&self) -> Self {
         let span = self.places.span();
@@ -191,21 +193,21 @@ impl Message {
         Self { memory, places, expires_at_ms: self.expires_at_ms }
     }
 
-    /// Returns the same message, in memory of its own if its share of the current memory is more than twice its size.
-    /// All messages in a run have an equal share of the run.
+    /// Returns the same message, moved to its own allocation if its share of the current one is more than twice its
+    /// size. All messages in a run have an equal share.
     #[must_use]
-    pub fn compact_if_alone(&self) -> Self {
+    pub fn compact_if_wasteful(&self) -> Self {
         let share = self.memory.len() / Arc::strong_count(&self.memory);
         if share > 2 * self.places.span().len() { self.compact() } else { self.clone() }
     }
 
-    /// Returns the same message with another deadline.
+    /// Returns the same message with a different expiry time.
     #[must_use]
     pub fn expiring_at(&self, expires_at_ms: u64) -> Self {
         Self { expires_at_ms, ..self.clone() }
     }
 
-    fn part(&self, stretch: Stretch) -> &[u8] {
+    fn part(&self, stretch: ByteRange) -> &[u8] {
         self.memory.get(stretch.range()).unwrap_or_default()
     }
 }
@@ -216,82 +218,82 @@ impl std::fmt::Debug for Message {
     }
 }
 
-/// Parts of a new message.
+/// The parts that make up a new message.
 #[derive(Debug, Clone, Copy)]
 pub struct Parts<'a> {
-    /// Valid topic name.
+    /// A valid topic name.
     pub topic: &'a str,
     /// Encoded properties.
     pub properties: &'a [u8],
-    /// Payload.
+    /// Application data.
     pub payload: &'a [u8],
-    /// Deadline in the node's milliseconds, or [`NEVER_MS`].
+    /// Expiry time in milliseconds on the node's clock, or [`NEVER_MS`].
     pub expires_at_ms: u64,
 }
 
-/// Creates messages from the bytes of one read. Small messages share memory.
+/// Creates messages from the bytes of a single read. Small messages share an allocation.
 #[derive(Debug, Default)]
 pub struct Run<'s> {
     source: &'s [u8],
-    /// Copy of a part of the source, with its offset in the source.
+    /// A copy of part of the source, and its offset in the source.
     shared: Option<(usize, Arc<[u8]>)>,
 }
 
 impl<'s> Run<'s> {
-    /// Creates a run for the bytes of a read. A message in the run pins at most [`RUN_BYTES`], and at most the
-    /// length of the read.
+    /// Creates a run over the bytes of one read. A message in the run pins no more than [`RUN_BYTES`] or the length of
+    /// the read, whichever is smaller.
     #[must_use]
     pub const fn of(source: &'s [u8]) -> Self {
         Self { source, shared: None }
     }
 
-    /// Creates a message. Parts within the bytes of the read are not copied separately: the message refers to its place
-    /// in the run. A large message, or a message with a part from elsewhere, gets memory of its own.
+    /// Creates a message. Parts that lie within the read are not copied individually; the message points into the run
+    /// instead. A large message, or one with a part from elsewhere, gets its own allocation.
     ///
     /// # Panics
-    /// In the same cases as [`Message::new`].
+    /// Panics in the same cases as [`Message::new`].
     pub fn message(&mut self, parts: &Parts<'_>) -> Message {
         let Some(places) = self.find(parts) else { return Message::new(parts) };
         let span = places.span();
         if span.len() > RUN_BYTES / 2 {
-            return self.cut_out(places, parts.expires_at_ms);
+            return self.copy_out(places, parts.expires_at_ms);
         }
         let (at, memory) = self.share(span);
         Message { memory, places: places.from(at), expires_at_ms: parts.expires_at_ms }
     }
 
-    /// Creates a message in memory of its own.
+    /// Creates a message in its own allocation.
     ///
     /// # Panics
-    /// In the same cases as [`Message::new`].
+    /// Panics in the same cases as [`Message::new`].
     #[must_use]
     pub fn own_message(&self, parts: &Parts<'_>) -> Message {
-        self.find(parts).map_or_else(|| Message::new(parts), |places| self.cut_out(places, parts.expires_at_ms))
+        self.find(parts).map_or_else(|| Message::new(parts), |places| self.copy_out(places, parts.expires_at_ms))
     }
 
-    /// Returns the ranges of the parts in the source, if all parts are there and next to each other. The message also
-    /// keeps the bytes between its parts.
+    /// Returns the parts' ranges in the source, if they all lie within it and are adjacent. The message also retains
+    /// the bytes between its parts.
     #[inline(always)]
-    fn find(&self, parts: &Parts<'_>) -> Option<Places> {
+    fn find(&self, parts: &Parts<'_>) -> Option<PartRanges> {
         let topic = self.place(parts.topic.as_bytes())?;
         let properties = if parts.properties.is_empty() { topic } else { self.place(parts.properties)? };
         let payload = if parts.payload.is_empty() { topic } else { self.place(parts.payload)? };
-        let places = Places {
-            topic: Stretch::new(topic, parts.topic.len()),
-            properties: Stretch::new(properties, parts.properties.len()),
-            payload: Stretch::new(payload, parts.payload.len()),
+        let places = PartRanges {
+            topic: ByteRange::new(topic, parts.topic.len()),
+            properties: ByteRange::new(properties, parts.properties.len()),
+            payload: ByteRange::new(payload, parts.payload.len()),
         };
         let len = parts.topic.len() + parts.properties.len() + parts.payload.len();
         (places.span().len() <= len + GAPS_MAX).then_some(places)
     }
 
-    fn cut_out(&self, places: Places, expires_at_ms: u64) -> Message {
+    fn copy_out(&self, places: PartRanges, expires_at_ms: u64) -> Message {
         let span = places.span();
         let memory = self.source.get(span.clone()).unwrap_or_default().into();
         Message { memory, places: places.from(span.start), expires_at_ms }
     }
 
-    /// Returns memory with this range of the source, and its offset in the source.
+    /// Returns an allocation that covers this range of the source, and its offset in the source.
     fn share(&mut self, stretch: Range<usize>) -> (usize, Arc<[u8]>) {
         if let Some((at, memory)) = &self.shared
             && *at <= stretch.start
@@ -305,7 +307,7 @@ impl<'s> Run<'s> {
         (stretch.start, memory)
     }
 
-    /// Returns the offset of a part in the source, if the part is there.
+    /// Returns a part's offset in the source, if it lies within it.
     fn place(&self, part: &[u8]) -> Option<usize> {
         let at = part.as_ptr().addr().checked_sub(self.source.as_ptr().addr())?;
         (at + part.len() <= self.source.len()).then_some(at)
@@ -319,7 +321,7 @@ mod tests {
     /// Regression test: the messages of a burst shared the topic of the first message, and each kept all bytes in
     /// between. 5 MB of small delayed messages took 577 MB.
     #[test]
-    fn parts_that_are_far_apart_do_not_keep_what_lies_between() {
+    fn distant_parts_do_not_pin_bytes_between_them() {
         let source = [&b"topic"[..], &[0; 3000], b"payload"].concat();
         let topic = std::str::from_utf8(&source[..5]).unwrap();
         let parts = Parts { topic, properties: &[], payload: &source[3005..], expires_at_ms: NEVER_MS };
@@ -331,19 +333,19 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_left_to_the_many_and_taken_from_one() {
+    fn run_is_compacted_only_when_sparsely_shared() {
         let source = vec![b'x'; RUN_BYTES];
         let topic = std::str::from_utf8(&source[..1]).unwrap();
         let parts = Parts { topic, properties: &[], payload: &source[1..100], expires_at_ms: NEVER_MS };
         let message = Run::of(&source).message(&parts);
         let many = vec![message.clone(); 30];
-        assert_eq!(message.compact_if_alone().memory.len(), RUN_BYTES);
+        assert_eq!(message.compact_if_wasteful().memory.len(), RUN_BYTES);
         drop(many);
-        assert_eq!(message.compact_if_alone().memory.len(), 100);
+        assert_eq!(message.compact_if_wasteful().memory.len(), 100);
     }
 
     #[test]
-    fn parts_come_back_as_they_went_in() {
+    fn message_parts_round_trip() {
         for payload_len in [0, 1, 60, 2000, 5000] {
             let payload = vec![7; payload_len];
             let source = [&b"head"[..], "é/x".as_bytes(), b"??", b"abc", &payload, b"tail"].concat();
@@ -364,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn small_messages_of_one_read_share_memory_and_pin_no_more_than_a_run() {
+    fn small_messages_share_memory_and_pin_at_most_one_run() {
         let source: Vec<u8> = (0..20_000_u32).map(|n| b'a' + u8::try_from(n % 26).unwrap()).collect();
         let mut run = Run::of(&source);
         let mut memories: Vec<Arc<[u8]>> = Vec::new();
@@ -383,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn time_left_is_rounded_up_and_ends_after_the_last_millisecond() {
+    fn seconds_left_rounds_up_and_expiry_is_exclusive() {
         let message = Message::new(&Parts { topic: "t", properties: &[], payload: b"", expires_at_ms: 10_000 });
         assert_eq!(message.seconds_left(0), Some(10));
         assert_eq!(message.seconds_left(9_001), Some(1));

@@ -1,4 +1,4 @@
-//! Encoding of a message in the store and between nodes:
+//! The message encoding used in the store and between nodes:
 //!
 //! ```text
 //! u16 length of the topic, u32 length of the properties (both little-endian), topic, properties, payload
@@ -6,7 +6,7 @@
 
 use crate::message::{Message, Parts};
 
-/// Returns the header that precedes topic, properties and payload.
+/// Returns the header that precedes the topic, properties and payload.
 #[must_use]
 pub fn head(topic: &str, properties: &[u8]) -> [u8; 6] {
     let mut head = [0; 6];

@@ -1,13 +1,14 @@
-//! Values that wait for commits, such as the acknowledgements of publishes that are not on the disk yet.
+//! Values that are waiting for commits, such as acknowledgments for publishes that are not on disk yet.
 //!
-//! One [`Pending`] belongs to one source of answers: a [`Durable`] store, or a peer that holds a copy. A publish that
-//! needs several sources waits in the list of each, and a [`Notifier`](crate::commit::Notifier) joins the answers.
+//! Each [`Pending`] list belongs to one source of results: a [`Durable`] store, or a peer that holds a copy. A publish
+//! that needs several sources waits in each of their lists, and a [`CommitNotifier`](crate::commit::CommitNotifier)
+//! combines the results.
 
 use std::collections::VecDeque;
 
 use crate::commit::{Durable, Refused};
 
-/// Values in the order of their commits, and of their addition within a commit.
+/// Values ordered by commit, and by insertion order within a commit.
 #[derive(Debug)]
 pub struct Pending<C, T> {
     waiting: VecDeque<(C, T)>,
@@ -20,7 +21,7 @@ impl<C, T> Default for Pending<C, T> {
 }
 
 impl<C: Copy + Ord, T> Pending<C, T> {
-    /// Adds a value that waits for a commit. Threads that share a list can add their commits slightly out of order.
+    /// Adds a value that waits for a commit. Threads that share a list may add their commits slightly out of order.
     #[inline]
     pub fn add(&mut self, commit: C, value: T) {
         let later = self.waiting.iter().rev().take_while(|(other, _)| *other > commit).count();
@@ -45,23 +46,23 @@ impl<C: Copy + Ord, T> Pending<C, T> {
         self.waiting.is_empty()
     }
 
-    /// Takes the oldest value if the result of its commit is known. Returns `None` while it is not, also if the results
-    /// of later commits are known.
+    /// Removes and returns the oldest value if its commit has a result. Otherwise returns `None`, even if later commits
+    /// have results.
     #[inline]
-    pub fn take_decided<S: Durable<CommitId = C>>(&mut self, source: &S) -> Option<Decided<C, T>> {
+    pub fn take_resolved<S: Durable<CommitId = C>>(&mut self, source: &S) -> Option<ResolvedCommit<C, T>> {
         let (commit, _) = self.waiting.front()?;
         let result = source.outcome(*commit)?;
         let (commit, value) = self.waiting.pop_front()?;
-        Some(Decided { commit, value, result })
+        Some(ResolvedCommit { commit, value, result })
     }
 }
 
-/// A value whose commit has ended.
+/// A value whose commit has succeeded or failed.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Decided<C, T> {
-    /// Commit that the value waited for.
+pub struct ResolvedCommit<C, T> {
+    /// The commit that the value was waiting for.
     pub commit: C,
-    /// The value.
+    /// The value that was passed to `Pending::add`.
     pub value: T,
     /// Result of the commit.
     pub result: Result<(), Refused>,
@@ -70,9 +71,9 @@ pub struct Decided<C, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commit::{Accepted, Notifier, Outcome, PendingAck};
+    use crate::commit::{Accepted, CommitNotifier, Outcome, PendingAck};
 
-    /// Source that answers when the test says so. A source that has died refuses whatever it had not accepted.
+    /// A source whose results are controlled by the test. Once dead, it rejects everything that it has not accepted.
     #[derive(Debug, Default)]
     struct Source {
         accepted: Vec<u64>,
@@ -92,10 +93,10 @@ mod tests {
         }
     }
 
-    /// Publishes that need the store and a second source, each of which numbers its commits by itself.
+    /// Publishes that need both the store and a second source, each with its own commit numbering.
     #[derive(Debug, Default)]
     struct Publisher {
-        acks: Notifier<u32>,
+        acks: CommitNotifier<u32>,
         store: (Source, Pending<u64, PendingAck>),
         follower: (Source, Pending<u64, PendingAck>),
     }
@@ -110,10 +111,10 @@ mod tests {
             self.acks.close(ack);
         }
 
-        /// Tokens of the publishes that have an answer now; `Err` for a refusal.
+        /// Returns the tokens of the publishes that are now resolved; `Err` for a rejection.
         fn released(&mut self) -> Vec<Result<u32, (u32, Refused)>> {
             for (source, pending) in [&mut self.store, &mut self.follower] {
-                while let Some(Decided { commit, value: ack, .. }) = pending.take_decided(source) {
+                while let Some(ResolvedCommit { commit, value: ack, .. }) = pending.take_resolved(source) {
                     self.acks.answer(ack, Accepted::by(source, commit).expect("it is decided"));
                 }
             }
@@ -126,24 +127,24 @@ mod tests {
     }
 
     #[test]
-    fn values_leave_in_order_when_their_commits_have_ended() {
+    fn values_are_released_in_commit_order() {
         let mut source = Source::default();
         let mut pending = Pending::default();
         pending.add(2, 'b');
         pending.add(1, 'a');
         pending.add(2, 'c');
         source.accepted.push(2);
-        assert_eq!(pending.take_decided(&source), None, "the second commit has overtaken the first");
+        assert_eq!(pending.take_resolved(&source), None, "the second commit has overtaken the first");
         source.refused.push(1);
         assert_eq!((pending.first(), pending.last()), (Some(1), Some(2)));
-        let all: Vec<_> = std::iter::from_fn(|| pending.take_decided(&source)).collect();
-        let values: Vec<_> = all.iter().map(|one| (one.commit, one.value, one.result)).collect();
+        let all: Vec<_> = std::iter::from_fn(|| pending.take_resolved(&source)).collect();
+        let values: Vec<_> = all.iter().map(|decided| (decided.commit, decided.value, decided.result)).collect();
         assert_eq!(values, [(1, 'a', Err(Refused::DiskFull)), (2, 'b', Ok(())), (2, 'c', Ok(()))]);
         assert!(pending.is_empty());
     }
 
     #[test]
-    fn a_publish_waits_for_a_second_source_that_is_late() {
+    fn publish_waits_for_slow_second_source() {
         let mut publisher = Publisher::default();
         publisher.publish(1, 10, 70);
         publisher.publish(2, 11, 71);
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_by_the_second_source_refuses_only_its_publish() {
+    fn second_source_rejection_affects_only_that_publish() {
         let mut publisher = Publisher::default();
         publisher.publish(1, 10, 70);
         publisher.publish(2, 11, 71);
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_source_that_dies_refuses_what_it_has_not_accepted() {
+    fn dead_second_source_rejects_unaccepted_publishes() {
         let mut publisher = Publisher::default();
         for (token, commit) in [(1, 0), (2, 1), (3, 2)] {
             publisher.publish(token, 10 + commit, 70 + commit);

@@ -1,18 +1,18 @@
-//! Message properties in the encoding of MQTT 5.0 (2.2.2.2): an identifier byte and a value for each, as stored in a
-//! [`crate::message::Message`]. Message headers use this encoding even where MQTT is not involved.
+//! Message properties in the MQTT 5.0 encoding (2.2.2.2), as stored in a [`crate::message::Message`]: an identifier
+//! byte followed by a value. Message headers use this encoding even when MQTT is not involved.
 //!
 //! ```text
 //! 0x01 payload format  byte          0x09 correlation data  u16 length, bytes
 //! 0x03 content type    text          0x26 user property     text, text
 //! 0x08 response topic  text          text: u16 length (big-endian), UTF-8
 //! ```
-//! Properties for one hop only (expiry, alias, subscription identifiers) are not part of a message.
+//! Per-hop properties (expiry, alias, subscription identifiers) are not part of a message.
 
 use std::borrow::Cow;
 
 use crate::text;
 
-/// A property. Texts and data have at most 65,535 bytes.
+/// A message property. Strings and binary data are limited to 65,535 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Property<'a> {
@@ -28,7 +28,7 @@ pub enum Property<'a> {
     User(&'a str, &'a str),
 }
 
-/// Iterator over encoded properties. Ends at the first unknown property.
+/// An iterator over encoded properties. It stops at the first unknown property.
 #[derive(Debug, Clone)]
 pub struct Properties<'a>(&'a [u8]);
 
@@ -48,7 +48,7 @@ impl<'a> Properties<'a> {
         })
     }
 
-    /// Returns the topic for the response.
+    /// Returns the response topic.
     #[must_use]
     pub fn response_topic(&self) -> Option<&'a str> {
         self.clone().find_map(|property| match property {
@@ -102,8 +102,9 @@ impl<'a> Iterator for Properties<'a> {
     }
 }
 
-/// Appends a property. Returns false and appends nothing if a text or the data is too long. Control characters in
-/// texts, which clients would refuse, become U+FFFD: the reason of a dead letter may have several lines.
+/// Appends a property. Returns false without appending if a string or the data is too long. Control characters in
+/// strings, which clients would reject, are replaced with U+FFFD; a dead letter's reason, for example, may span several
+/// lines.
 #[must_use]
 pub fn put(out: &mut Vec<u8>, property: Property<'_>) -> bool {
     let (first, second) = match property {
@@ -134,8 +135,8 @@ pub fn put(out: &mut Vec<u8>, property: Property<'_>) -> bool {
     true
 }
 
-/// Appends a user property whose texts are known to be [clean](text::is_clean), such as a topic or a number. Appends
-/// nothing if a text is longer than 65,535 bytes.
+/// Appends a user property whose strings are known to be [clean](text::is_clean), such as a topic or a number. Does
+/// nothing if either string is longer than 65,535 bytes.
 #[inline]
 pub fn put_clean(out: &mut Vec<u8>, name: &str, value: &str) {
     let (Ok(name_len), Ok(value_len)) = (u16::try_from(name.len()), u16::try_from(value.len())) else { return };
@@ -151,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn properties_come_back_and_bad_bytes_end_them() {
+    fn properties_round_trip_and_stop_at_invalid_bytes() {
         let all = [
             Property::IsText(true),
             Property::ContentType("application/json"),
@@ -174,8 +175,8 @@ mod tests {
         assert!(!put(&mut bytes, Property::User("a", &long)));
     }
 
-    /// Regression test: a reason with a line break was sent to a mosquitto client as a malformed packet,
-    /// again and again.
+    /// Regression test: a reason containing a line break was repeatedly sent to a mosquitto client as a malformed
+    /// packet.
     #[test]
     fn control_characters_do_not_reach_clients() {
         let mut encoded = Vec::new();

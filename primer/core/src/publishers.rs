@@ -1,9 +1,9 @@
-//! The publisher of each message in a queue, and the rule that selects the messages to trim
+//! Tracks the publisher of each message in a queue, and selects which messages to trim
 //! (docs/design/access.md#fair-shares).
 //!
-//! A queue at its limit drops the oldest messages of its largest users. The disk limit follows the same rule. A
-//! [span](crate::backlog::Span) mixes the messages of many users, so a separate index records who published what. It
-//! takes at most a bit per message for each of a few users, however many users there are.
+//! A queue at its limit drops the oldest messages of its largest users, and the disk limit follows the same rule. A
+//! [span](crate::backlog::Span) mixes messages from many users, so a separate index records who published what. It
+//! needs at most one bit per message for each of a few users, regardless of the total number of users.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,40 +14,40 @@ use crate::{
     shares::{Shares, TenantId},
 };
 
-/// Positions in a block of the index.
+/// Number of positions per index block.
 const BLOCK: u64 = Bitmap::WIDTH_MAX;
 
-/// Unit of a limit, and of the amounts that users hold.
+/// The unit in which a limit, and each user's usage, is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Measure {
     /// Number of messages.
     Messages,
-    /// Bytes that the messages are charged with.
+    /// Bytes charged for the messages.
     Bytes,
 }
 
-/// Limit that makes a queue drop messages.
+/// A limit that causes a queue to drop messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Limit {
-    /// A high watermark of the queue.
+    /// One of the queue's high watermarks.
     Watermark(Measure),
-    /// The memory limit of the node.
+    /// The node's memory limit.
     Memory,
-    /// The part of the disk limit that is open to queues which the store cannot evict from.
+    /// The portion of the disk limit available to queues that the store cannot evict from.
     Disk,
 }
 
-/// Reason why messages were trimmed.
+/// Why messages were trimmed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TrimCause {
-    /// Limit that was reached.
+    /// The limit that was reached.
     pub limit: Limit,
-    /// User who held the most; `None` if no named user stood out.
+    /// The user with the largest share, or `None` if no named user stood out.
     pub user: Option<Arc<str>>,
 }
 
 impl TrimCause {
-    /// Returns a sentence for an alarm, given the names of the settings for the two watermarks.
+    /// Returns an alarm message, given the names of the two watermark settings.
     #[must_use]
     pub fn describe(&self, messages_setting: &str, bytes_setting: &str) -> String {
         let limit = match self.limit {
@@ -61,19 +61,19 @@ impl TrimCause {
     }
 }
 
-/// Index of the users who published the messages of a queue. Messages that it does not have count as one more user:
-/// anonymous ones, and those whose publisher was forgotten.
+/// An index of the users who published a queue's messages. Unindexed messages (anonymous ones, and those whose
+/// publisher was forgotten) are treated as one additional user.
 #[derive(Debug, Default)]
-pub struct Publishers(Option<Box<Index>>);
+pub struct PublisherIndex(Option<Box<Index>>);
 
 #[derive(Debug, Default)]
 struct Index {
-    /// Holdings by the number of their block. No block is empty.
+    /// Holdings by block number. No block is empty.
     blocks: BTreeMap<u64, Vec<Holding>>,
     totals: Totals,
 }
 
-/// Sums of all holdings.
+/// Totals across all holdings.
 #[derive(Debug, Default)]
 struct Totals {
     message_shares: Shares,
@@ -83,14 +83,14 @@ struct Totals {
     heap_bytes: usize,
 }
 
-/// Messages of one user in one block.
+/// One user's messages within one block.
 #[derive(Debug, Default)]
 struct Holding {
-    /// [`TenantId::NOBODY`] for the *pool*, which has the smallest users of a block with too many.
+    /// [`TenantId::NOBODY`] for the *pool*, which combines the smallest users when a block has too many.
     tenant: TenantId,
     /// `None` if only the hash is known.
     name: Option<Arc<str>>,
-    /// May include messages that have left the queue. Positions are never reused, so these do no harm.
+    /// May include messages that are no longer in the queue. This is harmless, since positions are never reused.
     positions: Bitmap,
     messages: u64,
     bytes: u64,
@@ -104,22 +104,22 @@ pub(crate) struct Victims {
     pub(crate) user: Option<Arc<str>>,
 }
 
-/// Users who have at least half as much as the largest one.
+/// Users who hold at least half as much as the largest one.
 struct LargeUsers {
-    /// [`TenantId::NOBODY`] stands for the messages that the index does not have.
+    /// [`TenantId::NOBODY`] represents the unindexed messages.
     tenants: Vec<TenantId>,
     largest: TenantId,
     largest_amount: u64,
 }
 
-impl Publishers {
+impl PublisherIndex {
     /// Creates an empty index.
     #[must_use]
     pub const fn new() -> Self {
         Self(None)
     }
 
-    /// Records the publisher of messages that have `bytes` together.
+    /// Records the publisher of the messages at `positions`, whose total size is `bytes`.
     #[inline]
     pub fn add(&mut self, tenant: TenantId, name: Option<&Arc<str>>, positions: &Bitmap, bytes: u64) {
         if tenant == TenantId::NOBODY {
@@ -134,7 +134,7 @@ impl Publishers {
         }
     }
 
-    /// Records that messages have left the queue. Each position must be removed at most once.
+    /// Records that messages were removed from the queue. Each position must be removed at most once.
     #[inline]
     pub(crate) fn remove(&mut self, positions: &Bitmap) {
         let Some(index) = &mut self.0 else { return };
@@ -143,14 +143,14 @@ impl Publishers {
         });
     }
 
-    /// Forgets all messages but those that are `present`.
+    /// Forgets all messages except those in `present`.
     pub(crate) fn retain(&mut self, present: &RangeSet) {
         let Some(index) = &mut self.0 else { return };
         index.shrink_holdings(&Bitmap::ALL, |holding| present.intersection(&holding.positions).len());
         self.shrink();
     }
 
-    /// Frees an empty index.
+    /// Frees the index if it is empty.
     pub(crate) fn shrink(&mut self) {
         self.0.take_if(|index| index.blocks.is_empty());
     }
@@ -160,12 +160,12 @@ impl Publishers {
         self.0.as_ref().map_or(0, |index| index.totals.messages)
     }
 
-    /// Returns an estimate of the allocated bytes.
+    /// Returns the estimated heap usage in bytes.
     pub(crate) fn memory(&self) -> usize {
         self.0.as_ref().map_or(0, |index| index.totals.heap_bytes)
     }
 
-    /// Returns the amounts that the users hold.
+    /// Returns how much each user holds.
     pub(crate) fn shares(&self, measure: Measure) -> &Shares {
         static NONE: Shares = Shares::new();
         self.0.as_ref().map_or(&NONE, |index| match measure {
@@ -174,8 +174,8 @@ impl Publishers {
         })
     }
 
-    /// Estimates the cost of `part` of a span, given the positions and the cost of the whole span. The mean would be
-    /// far off if a camera and a sensor share the span.
+    /// Estimates the cost of `part` of a span, given the whole span's positions and cost. Using the mean would be far
+    /// off if a camera and a sensor shared the span.
     pub(crate) fn cost_of(&self, part: &Bitmap, whole: &Bitmap, whole_cost: u32) -> u32 {
         if part.len() == whole.len() {
             return whole_cost;
@@ -187,10 +187,10 @@ impl Publishers {
         (part_bytes + of_unknown.unwrap_or(0)).min(whole_cost.into()) as u32
     }
 
-    /// Selects the next messages to trim from a queue that holds `total`, and may keep `amount_max`. The caller must
-    /// remove them and ask again, because the ranking of the users changes. Returns `None` if there is nothing to trim.
+    /// Selects the next messages to trim from a queue that holds `total` and may keep `amount_max`. The caller must
+    /// remove them and call this again, because the user ranking changes. Returns `None` if there is nothing to trim.
     ///
-    /// `candidates` returns the positions and the cost of each span, in the order in which they may be dropped.
+    /// `candidates` returns the positions and cost of each span, in the order in which they may be dropped.
     pub(crate) fn select_victims<C: Iterator<Item = (Bitmap, u32)>>(
         &self,
         measure: Measure,
@@ -209,11 +209,11 @@ impl Publishers {
             let positions = take_first(measure, step, candidates().filter_map(large_part))?;
             Some(Victims { positions, user: self.name_of(large.largest) })
         });
-        // Even large users may have nothing to lose, if all their messages are leased.
+        // Large users may have nothing to trim if all their messages are leased.
         of_large_users.or_else(|| Some(Victims { positions: take_first(measure, excess, candidates())?, user: None }))
     }
 
-    /// Returns `None` if no user stands out, so that the oldest messages of all users are trimmed.
+    /// Returns `None` if no user stands out, in which case the oldest messages are trimmed regardless of user.
     fn large_users(&self, measure: Measure, total: u64) -> Option<LargeUsers> {
         let totals = &self.0.as_ref()?.totals;
         let known = if measure == Measure::Messages { totals.messages } else { totals.bytes };
@@ -227,7 +227,7 @@ impl Publishers {
         Some(LargeUsers { tenants: tenants.collect(), largest, largest_amount })
     }
 
-    /// Returns those of some positions whose messages belong to the large users.
+    /// Returns the subset of `positions` that the large users published.
     fn published_by(&self, large: &LargeUsers, positions: &Bitmap) -> Bitmap {
         let mut of_large = Bitmap::default();
         let mut unknown = positions.clone();
@@ -244,7 +244,7 @@ impl Publishers {
         of_large
     }
 
-    /// Returns the number and the bytes of the messages at some positions that the index has.
+    /// Returns the count and total size of the indexed messages among `positions`.
     fn known_among(&self, positions: &Bitmap) -> (u64, u64) {
         self.holdings_near(positions).fold((0, 0), |(messages, bytes), holding| {
             let count = holding.positions.intersection_len(positions);
@@ -277,7 +277,7 @@ impl Index {
         holding.grow(&mut self.totals, positions, positions.len(), bytes);
     }
 
-    /// Lowers the number of messages in each holding near some positions to the result of `messages_left`.
+    /// Reduces the message count of each holding in the blocks covered by `near` to the result of `messages_left`.
     fn shrink_holdings(&mut self, near: &Bitmap, messages_left: impl Fn(&Holding) -> u64) {
         let Self { blocks, totals } = self;
         let mut shrink = |holding: &mut Holding| {
@@ -299,10 +299,10 @@ impl Index {
     }
 }
 
-/// Returns the index of the holding for a user who is new to a block, and brings `bytes`.
+/// Returns the index of the holding to use for a user who is new to a block and is adding `bytes`.
 ///
 /// In a full block, new users go into the pool. Once the pool outgrows the smallest user, a new user takes that user's
-/// place instead. A large user therefore soon gets a place and keeps it, as in the Space-Saving algorithm (Metwally et
+/// slot instead. A large user therefore soon gets a slot and keeps it, as in the Space-Saving algorithm (Metwally et
 /// al., Efficient computation of frequent and top-k elements in data streams, 2005).
 fn admit(holdings: &mut Vec<Holding>, totals: &mut Totals, tenant: TenantId, bytes: u64) -> usize {
     let mut add_empty = |holdings: &mut Vec<Holding>, tenant| {
@@ -326,7 +326,7 @@ fn admit(holdings: &mut Vec<Holding>, totals: &mut Totals, tenant: TenantId, byt
     smallest
 }
 
-/// Returns the first messages of some spans, as many as it takes to reach `amount`; `None` if there are no spans.
+/// Returns just enough messages from the start of `spans` to reach `amount`, or `None` if there are no spans.
 fn take_first(measure: Measure, mut amount: u64, spans: impl Iterator<Item = (Bitmap, u32)>) -> Option<Vec<Bitmap>> {
     let mut taken = Vec::new();
     for (positions, cost) in spans {
@@ -387,9 +387,9 @@ mod tests {
 
     const LEN: u64 = 5 * BLOCK;
 
-    /// Returns the index of a queue whose messages have 100 bytes each.
-    fn index(user_at: impl Fn(u64) -> u64) -> Publishers {
-        let mut publishers = Publishers::new();
+    /// Builds the index for a queue of 100-byte messages.
+    fn index(user_at: impl Fn(u64) -> u64) -> PublisherIndex {
+        let mut publishers = PublisherIndex::new();
         for position in 0..LEN {
             let name = Arc::from(format!("user{}", user_at(position)));
             publishers.add(TenantId::named(&name), Some(&name), &Bitmap::run(position, 1), 100);
@@ -397,14 +397,14 @@ mod tests {
         publishers
     }
 
-    fn trim(publishers: &Publishers, excess: u64) -> (Vec<u64>, Option<Arc<str>>) {
+    fn trim(publishers: &PublisherIndex, excess: u64) -> (Vec<u64>, Option<Arc<str>>) {
         let spans = || (0..LEN).step_by(512).map(|first| (Bitmap::run(first, 512), 51_200));
         let victims = publishers.select_victims(Measure::Messages, LEN, LEN - excess, spans).unwrap();
         (victims.positions.iter().flat_map(Bitmap::iter).collect(), victims.user)
     }
 
     #[test]
-    fn two_large_users_lose_before_a_small_one() {
+    fn large_users_are_trimmed_before_small_one() {
         let publishers = index(|position| if position % 20 == 0 { 2 } else { position % 2 });
         assert_eq!(trim(&publishers, 950).0, Vec::from_iter((0..1_000).filter(|position| position % 20 != 0)));
     }
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_users_lose_their_oldest_messages() {
+    fn equal_users_are_trimmed_oldest_first() {
         for users in [1, 3, 8, 9, 20, 1_000] {
             assert_eq!(trim(&index(|position| position % users), 500).0, Vec::from_iter(0..500), "{users} users");
         }
@@ -428,14 +428,14 @@ mod tests {
 
     #[test]
     fn anonymous_flood_does_not_displace_named_user() {
-        let mut publishers = Publishers::new();
+        let mut publishers = PublisherIndex::new();
         publishers.add(TenantId::named("sensor"), None, &Bitmap::run(0, 100), 10_000);
         assert_eq!(trim(&publishers, 50), (Vec::from_iter(100..150), None));
     }
 
     #[test]
-    fn cost_of_part_follows_message_sizes_of_its_users() {
-        let mut publishers = Publishers::new();
+    fn partial_span_cost_reflects_per_user_sizes() {
+        let mut publishers = PublisherIndex::new();
         publishers.add(TenantId::named("camera"), None, &Bitmap::run(0, 2), 200_000);
         let cost_of = |part: std::ops::Range<u64>| publishers.cost_of(&part.into(), &Bitmap::run(0, 102), 210_000);
         assert_eq!([0..1, 2..52, 0..102].map(cost_of), [100_000, 5_000, 210_000]);
@@ -444,7 +444,7 @@ mod tests {
     proptest! {
         #[test]
         fn totals_follow_additions_and_removals(users in prop::collection::vec(0..20_u64, 1..300), cut in 0..300_u64) {
-            let mut publishers = Publishers::new();
+            let mut publishers = PublisherIndex::new();
             let (first, len) = (BLOCK - 100, users.len() as u64);
             for (position, user) in (first..).zip(users) {
                 publishers.add(TenantId::named(user), None, &Bitmap::run(position, 1), 1 + user);

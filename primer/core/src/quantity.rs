@@ -1,20 +1,20 @@
-//! Parses sizes and times written by people, and formats them in the shortest equal form.
+//! Parses human-written sizes and durations, and formats them in the shortest equivalent form.
 
 use std::time::Duration;
 
 const SIZES: [(char, u64); 3] = [('G', 1 << 30), ('M', 1 << 20), ('K', 1 << 10)];
 const TIMES: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
 
-/// Unit that is read and never written: `14d` is easier to compare with `30d` than `2w` is.
+/// Weeks are accepted as input but never printed, since `14d` is easier to compare with `30d` than `2w` is.
 const WEEK: (&str, u64) = ("w", 604_800_000);
 
-/// Longest time accepted. `Duration` and the clock support longer times.
+/// The longest accepted duration. `Duration` and the clock both support longer ones.
 pub const TIME_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
 
 /// Parses a number of bytes: `1048576`, `1024K`, `1M`, `1MB` or `1MiB`. K, M and G are powers of 1024.
 ///
 /// # Errors
-/// The text has none of these forms, or the number exceeds 64 bits.
+/// Returns an error if the string has none of these forms or the value exceeds 64 bits.
 pub fn size(text: &str) -> Result<u64, String> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit = text.get(digits.len()..).unwrap_or_default().to_ascii_uppercase();
@@ -34,10 +34,10 @@ pub fn size(text: &str) -> Result<u64, String> {
     number.checked_mul(factor).ok_or_else(|| format!("size {text:?} is too large"))
 }
 
-/// Parses a time: a number of seconds, or a text as for [`duration_ms`].
+/// Parses a duration: either a number of seconds, or a string accepted by [`duration_ms`].
 ///
 /// # Errors
-/// The text has none of these forms, or the time exceeds a hundred years.
+/// Returns an error if the string has neither form or the duration exceeds 100 years.
 pub fn time(text: &str) -> Result<Duration, String> {
     let seconds = text.parse::<f64>().ok().map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
     match seconds.or_else(|| duration(text)) {
@@ -47,10 +47,10 @@ pub fn time(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Returns the milliseconds of a text of numbers with units (ms, s, m, h, d, w). Numbers may have a fraction (`1.5h`).
+/// Parses a sequence of numbers with units (ms, s, m, h, d, w) into milliseconds. Numbers may be fractional (`1.5h`).
 ///
-/// This is the one syntax for durations, in options, files, topics and rules: `250ms`, `1h30m`.
-/// Returns `None` for any other text: a missing or unknown unit, or a value beyond `u64`.
+/// This is the duration syntax used everywhere: in options, files, topics and rules (`250ms`, `1h30m`). Returns `None`
+/// for anything else, such as a missing or unknown unit, or a value that overflows `u64`.
 #[must_use]
 pub fn duration_ms(text: &str) -> Option<u64> {
     u64::try_from(duration(text)?.as_millis()).ok()
@@ -80,14 +80,14 @@ fn part(number: &str, unit_ms: u64) -> Option<Duration> {
     Duration::from_millis(whole.checked_mul(unit_ms)?).checked_add(rest)
 }
 
-/// Formats a number of bytes with the largest unit that gives a whole number.
+/// Formats a byte count using the largest unit that divides it evenly.
 #[must_use]
 pub fn size_text(bytes: u64) -> String {
     let unit = SIZES.iter().find(|(_, factor)| bytes > 0 && bytes.is_multiple_of(*factor));
     unit.map_or_else(|| bytes.to_string(), |(name, factor)| format!("{}{name}", bytes / factor))
 }
 
-/// Formats a time with the largest unit that gives a whole number. Fractions of a millisecond are dropped.
+/// Formats a duration using the largest unit that divides it evenly. Fractions of a millisecond are dropped.
 #[must_use]
 pub fn time_text(time: Duration) -> String {
     let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_read_and_written() {
+    fn sizes_parse_and_format() {
         for (text, bytes, short) in [
             ("0", 0, "0"),
             ("1000", 1000, "1000"),
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_of_time_are_read() {
+    fn parses_durations_with_units() {
         for (text, ms) in [
             ("5s", 5_000),
             ("250ms", 250),
@@ -150,14 +150,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_none_is_not_read() {
+    fn invalid_durations_are_rejected() {
         for text in ["", "5", "s", "5 s s", "-5s", "5y", "1..5s", "1.s", "99999999999999999999s", "9999999999999999w"] {
             assert_eq!(duration_ms(text), None, "{text}");
         }
     }
 
     #[test]
-    fn times_are_read_and_written() {
+    fn times_parse_and_format() {
         for (text, ms, short) in [
             ("0", 0, "0s"),
             ("10", 10_000, "10s"),

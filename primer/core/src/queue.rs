@@ -1,22 +1,22 @@
 //! A queue with consumer groups: the state machine behind `$queue/NAME`.
 //!
-//! Every group receives each message, and one consumer of the group handles it. A message stays in the queue until
-//! every group has finished it. While there is no group, messages wait for the first one. A later group starts with the
-//! messages in the queue, or with the next push.
+//! Every group receives each message, and one of the group's consumers handles it. A message stays queued until every
+//! group has finished with it. If there are no groups, messages wait for the first one. A group added later starts
+//! either with the messages already queued or with the next push.
 //!
-//! [`Queue::dispatch`] leases messages to consumers as far as the [`Window`] of each allows. A lease ends with the
-//! consumer's verdict ([`Queue::end_lease`]), at its deadline, or when the consumer leaves. A message that is not
-//! finished is delivered again, until it has failed too often and moves to the dead letters. In an at-most-once group,
-//! a message is finished when it is dispatched.
+//! [`Queue::dispatch`] leases messages to consumers as far as each consumer's [`Window`] allows. A lease ends when the
+//! consumer responds ([`Queue::end_lease`]), when it expires, or when the consumer leaves. An unfinished message is
+//! redelivered until it has failed too many times, and is then dead-lettered. In an at-most-once group, a message is
+//! finished as soon as it is dispatched.
 //!
-//! Each priority has a list of its own. Within a list, messages keep the order in which they were pushed. A group that
-//! keeps keys in order has at most one message of a key in flight, at the consumer that owns the key.
+//! Each priority has its own list, in which messages stay in push order. A key-ordered group has at most one message
+//! per key in flight, always at the consumer that owns the key.
 //!
-//! The state machine belongs to a single node and assigns its own positions. Copies of a message on other nodes
-//! are in other queues. There is no clock. The queue reports everything that its owner has to carry out as
-//! [`Event`]s, in order.
+//! The state machine belongs to a single node and assigns its own positions; copies of a message on other nodes are in
+//! separate queues. It never reads a clock. Everything that the owner must act on is reported as an ordered sequence of
+//! [`Event`]s.
 //!
-//! [`Queue`] applies the policies. Its `tracker` adds and ends messages, and owns the `messages` and the `groups`. A
+//! [`Queue`] applies the policies. Its `tracker` adds and removes messages, and owns the `messages` and `groups`. A
 //! `dispatcher` borrows the tracker to deliver to one group.
 
 mod dedupe;
@@ -46,105 +46,107 @@ use std::sync::Arc;
 use primer_sets::{Bitmap, RangeSet};
 
 pub use self::{
-    dedupe::{Dedupe, id_of_user},
+    dedupe::{Dedupe, user_scoped_id},
     event::{Counts, DeadLetterReason, EndReason, Event},
-    group::{GroupOptions, GroupStats, Idle, Mode, Order},
+    group::{GroupOptions, GroupStats, IdleGroup, Mode, Order},
     occupancy::{Occupancy, Usage},
     options::{Overflow, Role, Terms},
-    peek::{DeliveryState, Peeked},
+    peek::{DeliveryState, PeekedMessage},
     verdict::{Attempts, Verdict},
     window::{Assignment, Credit, LeaseId, OtherConsumers, Window},
 };
-use self::{delays::Waiting, dispatcher::Dispatcher, group::ConsumerGroup, priority_list::Slot, tracker::Tracker};
+use self::{
+    delays::Waiting, dispatcher::Dispatcher, group::ConsumerGroup, priority_list::Slot, tracker::MessageTracker,
+};
 pub use crate::backlog::{Left, Position, Stub};
 use crate::{
     backlog::Span,
     commit::{Accepted, Refused},
     limits::{KEYS_BYTES_MAX, LOAD_WINDOW, PEEK_MAX},
-    publishers::{Limit, Measure, Publishers, TrimCause},
+    publishers::{Limit, Measure, PublisherIndex, TrimCause},
     shares::TenantId,
     time::SteadyTime,
 };
 
-/// Message that a queue can hold. Each delivery clones the message.
-pub trait Content: Clone {
-    /// Returns the number of bytes that the message is charged with.
+/// A message that can be held in a queue. It is cloned for each delivery.
+pub trait QueueItem: Clone {
+    /// Returns the number of bytes charged for the message.
     fn cost(&self) -> usize;
-    /// Returns the deadline in the node's milliseconds, or [`crate::message::NEVER_MS`].
+    /// Returns the expiry time in milliseconds on the node's clock, or [`crate::message::NEVER_MS`].
     fn expires_at_ms(&self) -> u64;
-    /// Returns the hash of the ordering key. Two keys with the same hash wait for each other, which is harmless.
+    /// Returns the hash of the ordering key. Keys with colliding hashes wait for each other, which is harmless.
     fn key(&self) -> Option<u64>;
     /// Returns the name of the user who published the message.
     fn user(&self) -> Option<&Arc<str>> {
         None
     }
-    /// Returns true if the store refused the message after the push. Such a message counts as never pushed.
+    /// Returns true if the store rejected the message after it was pushed. Such a message is treated as never pushed.
     fn is_void(&self) -> bool;
-    /// Returns the store's reference to the message and the stored length in bytes; `None` until the message is stored.
+    /// Returns the store's reference to the message and its stored length in bytes, or `None` if it is not stored yet.
     fn stub(&self) -> Option<(u64, u32)>;
 }
 
-/// Identifier of a group in its queue. Identifiers of removed groups are reused.
+/// Identifies a group within its queue. The IDs of removed groups are reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(u8);
 
-/// Identifier of a consumer in its group; never reused in a queue's life.
+/// Identifies a consumer within its group. Never reused during the queue's lifetime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConsumerId(pub u32);
 
 /// Result of a push.
 #[derive(Debug)]
 pub enum Pushed {
-    /// The message is in the queue.
+    /// The message was added to the queue.
     New(Position, Accepted),
-    /// A message with the same identifier was pushed before, within the window.
+    /// A message with the same ID was already pushed within the deduplication window.
     Duplicate(Position, Accepted),
 }
 
-/// Delivery that a consumer answers.
+/// Identifies the delivery that a consumer is responding to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Receipt {
-    /// Group of the consumer.
+    /// The consumer's group.
     pub group: GroupId,
-    /// Consumer that has received the message.
+    /// The consumer that received the message.
     pub consumer: ConsumerId,
-    /// Position of the message.
+    /// The message's position in the queue.
     pub position: Position,
-    /// Lease of the message.
+    /// The lease under which the message was delivered.
     pub lease: LeaseId,
 }
 
-/// The lease is over, because its time was up or the message is gone. The message has not changed.
+/// The lease has ended, because it expired or the message was removed. The message is unaffected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("message lease has expired")]
-pub struct Stale;
+pub struct StaleLease;
 
-/// Queue with consumer groups.
+/// A queue with consumer groups.
 #[derive(Debug)]
 pub struct Queue<T> {
     terms: Terms,
-    tracker: Tracker<T>,
+    tracker: MessageTracker<T>,
     next_lease: u64,
     dedupe: Option<Box<Dedupe>>,
     is_paused: bool,
     role: Role,
-    /// Occupancy of the replica that dispatches, with the local pushes since, while this replica lacks messages.
+    /// While this replica is missing messages: the dispatching replica's occupancy, plus any local pushes since.
     occupancy_at_leader: Option<Box<Occupancy>>,
     /// Number of active holds; see [`Queue::hold`].
     holds: u32,
     last_trim: Option<Box<TrimCause>>,
-    // Not `usize`, because a node can have a million queues.
+    // `u32` rather than `usize` to save memory, since a node can have a million queues.
     keys_bytes_max: u32,
     windows_bytes_max: u32,
 }
 
-impl<T: Content> Queue<T> {
+impl<T: QueueItem> Queue<T> {
     /// Creates an empty queue.
     #[must_use]
     pub const fn new(terms: Terms) -> Self {
         Self {
             terms,
-            tracker: Tracker::new(),
+            tracker: MessageTracker::new(),
             next_lease: 0,
             dedupe: None,
             is_paused: false,
@@ -157,13 +159,13 @@ impl<T: Content> Queue<T> {
         }
     }
 
-    /// Appends a message. A message with a `due_ms` is not delivered before that time. `id` identifies a message that
-    /// is pushed again. A priority above [`PRIORITY_MAX`](crate::limits::PRIORITY_MAX) is lowered to it.
+    /// Appends a message. If `due_ms` is set, the message is not delivered before that time. `id` is used to detect
+    /// duplicate pushes. The priority is clamped to [`PRIORITY_MAX`](crate::limits::PRIORITY_MAX).
     ///
-    /// Only [`dispatch`](Self::dispatch) delivers messages.
+    /// This does not deliver anything; call [`dispatch`](Self::dispatch) for that.
     ///
     /// # Errors
-    /// [`Refused::QueueFull`] if the queue is at its high watermark and rejects new messages, or if the message
+    /// Returns [`Refused::QueueFull`] if the queue is at its high watermark and rejects new messages, or if the message
     /// is larger than the watermark.
     pub fn push(
         &mut self,
@@ -173,14 +175,14 @@ impl<T: Content> Queue<T> {
         id: Option<&[u8]>,
         item: T,
     ) -> Result<Pushed, Refused> {
-        self.push_under(self.terms.overflow, now_ms, priority, due_ms, id, item)
+        self.push_with_overflow(self.terms.overflow, now_ms, priority, due_ms, id, item)
     }
 
-    /// Like [`push`](Self::push), with an overflow policy for this message alone.
+    /// Like [`push`](Self::push), but overrides the overflow policy for this message.
     ///
     /// # Errors
-    /// As for [`push`](Self::push).
-    pub fn push_under(
+    /// Same as [`push`](Self::push).
+    pub fn push_with_overflow(
         &mut self,
         overflow: Overflow,
         now_ms: u64,
@@ -198,7 +200,7 @@ impl<T: Content> Queue<T> {
         }
         let cost = item.cost();
         let fits = match overflow {
-            // In a queue that trims, the reserve for other users would cost old messages.
+            // In a queue that trims, using the reserve for other users would cause old messages to be dropped.
             Overflow::Reject if self.may_evict() && !self.has_room(cost) => false,
             Overflow::Reject => self.admits(now_ms, TenantId::of_user(item.user().map(|user| &**user)), 1, cost),
             _ => self.has_room(cost) || self.is_trimmed_elsewhere(cost) || self.make_room(overflow, now_ms, cost),
@@ -214,8 +216,8 @@ impl<T: Content> Queue<T> {
         ))
     }
 
-    /// Appends a message regardless of watermarks and duplicates, because another node has accepted the message.
-    /// The identifier comes with the rest of the window, in milliseconds.
+    /// Appends a message that another node has already accepted, ignoring watermarks and duplicates. `id` includes the
+    /// time left in its deduplication window, in milliseconds.
     #[inline]
     pub fn push_accepted(
         &mut self,
@@ -233,9 +235,9 @@ impl<T: Content> Queue<T> {
         Position(position)
     }
 
-    /// Returns true if `messages` messages of a tenant, with `cost` bytes together, fit without trimming. Removes
-    /// expired messages first. What another user has above four fifths of the queue does not count, so that a user
-    /// alone can fill the queue, and still cannot keep the others out.
+    /// Returns true if a tenant's `messages` messages, totaling `cost` bytes, fit without trimming. Removes expired
+    /// messages first. Whatever another user holds beyond four fifths of the queue is ignored, so a single user can
+    /// fill the queue but cannot lock others out.
     pub fn admits(&mut self, now_ms: u64, tenant: TenantId, messages: usize, cost: usize) -> bool {
         if !self.has_room(cost) {
             self.expire(now_ms);
@@ -243,13 +245,13 @@ impl<T: Content> Queue<T> {
         self.occupancy().admits(&self.terms, tenant, messages, cost) && !self.is_full_at_leader(tenant, messages, cost)
     }
 
-    /// Counts a message that was refused without a push.
+    /// Counts a message that was rejected without being pushed.
     pub const fn count_refusal(&mut self) {
         self.tracker.counts.refused += 1;
     }
 
     /// Ends the leases and delays that are due at `now_ms`, and removes expired messages. Call
-    /// [`dispatch`](Self::dispatch) afterwards.
+    /// [`dispatch`](Self::dispatch) afterward.
     pub fn on_time(&mut self, now_ms: u64) {
         for slot in self.tracker.groups.slots() {
             self.end_leases(slot, now_ms);
@@ -264,53 +266,53 @@ impl<T: Content> Queue<T> {
         std::mem::take(&mut self.tracker.events)
     }
 
-    /// Swaps the events since the last call with an empty vector, whose memory is reused.
+    /// Swaps the pending events with an empty vector, reusing its allocation.
     ///
     /// # Panics
-    /// If `events` is not empty.
+    /// Panics if `events` is not empty.
     pub fn swap_events(&mut self, events: &mut Vec<Event<T>>) {
         assert!(events.is_empty(), "all earlier events have been carried out");
         std::mem::swap(&mut self.tracker.events, events);
     }
 
-    /// Removes the events of acknowledgements, which are of no use to the owner of a queue in memory.
+    /// Discards acknowledgment events, which the owner of an in-memory queue does not need.
     pub fn drop_acked_events(&mut self) {
         self.tracker.events.retain(|event| {
             !matches!(event, Event::Gone { fate: EndReason::Acked, .. } | Event::Done { fate: EndReason::Acked, .. })
         });
     }
 
-    /// Changes the bounds and policies. Messages above the new bounds stay until the next push.
+    /// Changes the limits and policies. Messages that exceed the new limits stay until the next push.
     pub fn set_terms(&mut self, terms: Terms) {
         self.terms = terms;
     }
 
-    /// Stops dispatching until [`resume`](Self::resume). Pushes and acknowledgements continue.
+    /// Stops dispatching until [`resume`](Self::resume) is called. Pushes and acknowledgments are still accepted.
     pub fn pause(&mut self) {
         self.is_paused = true;
     }
 
-    /// Ends a [`pause`](Self::pause).
+    /// Resumes dispatching after a [`pause`](Self::pause).
     pub fn resume(&mut self) {
         self.is_paused = false;
     }
 
-    /// Stops dispatching until the matching [`unhold`](Self::unhold). A transaction holds the queue until its messages
-    /// have been handed to the store.
+    /// Stops dispatching until the matching [`release_hold`](Self::release_hold). A transaction holds the queue until
+    /// its messages have been handed to the store.
     pub fn hold(&mut self) {
         self.holds += 1;
     }
 
-    /// Ends one [`hold`](Self::hold).
+    /// Releases one [`hold`](Self::hold).
     ///
     /// # Panics
-    /// If there is no hold.
-    pub fn unhold(&mut self) {
+    /// Panics if there is no active hold.
+    pub fn release_hold(&mut self) {
         assert!(self.holds > 0, "a hold is released as often as it is taken");
         self.holds -= 1;
     }
 
-    /// Returns the proof that the queue exists and accepts messages.
+    /// Returns proof that the queue exists and accepts messages.
     pub fn confirm(&self) -> Accepted {
         Accepted::new()
     }
@@ -321,19 +323,20 @@ impl<T: Content> Queue<T> {
         self.is_paused
     }
 
-    /// Returns the bounds and policies.
+    /// Returns the limits and policies.
     #[must_use]
     pub const fn terms(&self) -> &Terms {
         &self.terms
     }
 
-    /// Returns the number of messages, leased ones included.
+    /// Returns the number of messages, including leased ones.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.tracker.messages.len
     }
 
-    /// Returns true if the queue can be deleted without a loss: no message, group, identifier, pause or hold.
+    /// Returns true if deleting the queue would lose nothing: it has no messages, groups, message IDs or holds, and is
+    /// not paused.
     #[must_use]
     pub fn is_unused(&self) -> bool {
         self.tracker.messages.len == 0
@@ -349,7 +352,7 @@ impl<T: Content> Queue<T> {
         self.tracker.messages.len == 0
     }
 
-    /// Returns the bytes of all messages, in memory or not.
+    /// Returns the total size of all messages in bytes, including those not in memory.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.tracker.messages.bytes
@@ -361,20 +364,20 @@ impl<T: Content> Queue<T> {
         &self.tracker.counts
     }
 
-    /// Returns a position below which the queue has no message, now or later.
+    /// Returns a lower bound on the positions of all current and future messages.
     #[must_use]
     pub fn floor(&self) -> Position {
         self.tracker.messages.floor()
     }
 
-    /// Returns the position of the next push.
+    /// Returns the position that the next pushed message will get.
     #[must_use]
     pub const fn next_position(&self) -> Position {
         Position(self.tracker.messages.next)
     }
 
-    /// Returns the time of the next deadline of a lease, a delay or a message. Until then, [`on_time`](Self::on_time)
-    /// is not needed unless another call changes the queue.
+    /// Returns the next time at which a lease, delay or message expires. There is no need to call
+    /// [`on_time`](Self::on_time) before then, unless another call changes the queue.
     #[must_use]
     pub fn next_deadline_ms(&self) -> Option<u64> {
         let groups = self.tracker.groups.iter().filter_map(|group| group.next_deadline_ms());
@@ -383,11 +386,11 @@ impl<T: Content> Queue<T> {
 }
 
 /// Groups and their consumers.
-impl<T: Content> Queue<T> {
-    /// Adds a group, or returns the existing group with this name, whose options stay the same. A new group starts with
-    /// the messages in the queue, or with the next push if `from_now` is true. The returned flag is true for a new
-    /// group. Returns `None` if there are [`GROUPS_MAX`](crate::limits::GROUPS_MAX) groups; one place is reserved for
-    /// [`DEFAULT_GROUP`](name::DEFAULT_GROUP).
+impl<T: QueueItem> Queue<T> {
+    /// Adds a group, or returns the existing group with this name without changing its options. A new group starts with
+    /// the messages already queued, or with the next push if `from_now` is true. The returned flag is true if the group
+    /// is new. Returns `None` if there are already [`GROUPS_MAX`](crate::limits::GROUPS_MAX) groups; one slot is
+    /// reserved for [`DEFAULT_GROUP`](name::DEFAULT_GROUP).
     pub fn add_group(&mut self, name: &str, options: GroupOptions, from_now: bool) -> Option<(GroupId, bool)> {
         if let Some(known) = self.group_named(name) {
             return Some((known, false));
@@ -398,7 +401,7 @@ impl<T: Content> Queue<T> {
         if from_now {
             group.cursors.fill(self.tracker.messages.next);
         } else {
-            group.pending = self.tracker.messages.want_all(slot);
+            group.pending = self.tracker.messages.mark_all_needed(slot);
         }
         self.tracker.groups.insert(slot, group);
         if is_first && from_now {
@@ -416,8 +419,8 @@ impl<T: Content> Queue<T> {
         }
     }
 
-    /// Removes a group and ends the leases of its consumers. Also removes the messages that no other group needs,
-    /// unless the group is the last one.
+    /// Removes a group and ends its consumers' leases. Unless it is the last group, also removes the messages that no
+    /// other group needs.
     pub fn remove_group(&mut self, group: GroupId) {
         let slot = usize::from(group.0);
         if self.tracker.groups.get(slot).is_none() {
@@ -425,9 +428,9 @@ impl<T: Content> Queue<T> {
         }
         let is_last = self.tracker.groups.mask() == 1 << slot;
         if is_last {
-            // Without a group, messages wait for the next one.
+            // With no groups left, messages wait for the next one.
             self.tracker.groups.remove(slot);
-            self.tracker.messages.want_none();
+            self.tracker.messages.mark_none_needed();
             return;
         }
         for positions in self.tracker.messages.positions(|entry| entry.wanted & (1 << slot) != 0) {
@@ -441,31 +444,31 @@ impl<T: Content> Queue<T> {
         self.tracker.groups.attach(usize::from(group.0), credit)
     }
 
-    /// Changes the credit of a consumer.
+    /// Changes a consumer's credit.
     pub fn set_credit(&mut self, group: GroupId, consumer: ConsumerId, credit: Credit) {
         if let Some(group) = self.tracker.groups.get_mut(usize::from(group.0)) {
             group.with_window(consumer, |window| window.set_credit(credit));
         }
     }
 
-    /// Stops or resumes the deliveries to a consumer. The consumer keeps its credit and its leases.
+    /// Stops or resumes deliveries to a consumer, which keeps its credit and leases.
     pub fn set_standby(&mut self, group: GroupId, consumer: ConsumerId, is_standby: bool) {
         if let Some(group) = self.tracker.groups.get_mut(usize::from(group.0)) {
             group.with_consumer(consumer, |known| known.is_standby = is_standby);
         }
     }
 
-    /// Lets a consumer hold several messages of one key, or ends that. The order then holds only if the consumer is
-    /// the only one of its group, handles its messages in sequence, and returns none for a retry.
+    /// Sets whether a consumer may hold several messages with the same key. If so, ordering is only preserved if it is
+    /// the group's only consumer, handles its messages sequentially, and never returns one for a retry.
     pub fn set_pipelined(&mut self, group: GroupId, consumer: ConsumerId, is_pipelined: bool) {
         if let Some(group) = self.tracker.groups.get_mut(usize::from(group.0)) {
             group.with_consumer(consumer, |known| known.is_pipelined = is_pipelined);
         }
     }
 
-    /// Returns the groups without a consumer. [`Idle::since`] is the time of the first call that found
-    /// the group idle.
-    pub fn idle_groups(&mut self, now: SteadyTime) -> impl Iterator<Item = Idle> {
+    /// Returns the groups that have no consumers. [`IdleGroup::since`] is the time of the first call that found the
+    /// group idle.
+    pub fn idle_groups(&mut self, now: SteadyTime) -> impl Iterator<Item = IdleGroup> {
         self.tracker.groups.idle(now)
     }
 
@@ -476,7 +479,7 @@ impl<T: Content> Queue<T> {
         Some(GroupId(slot as u8))
     }
 
-    /// Returns the name of a group.
+    /// Returns a group's name.
     #[must_use]
     pub fn name_of(&self, group: GroupId) -> Option<&str> {
         Some(&self.tracker.groups.get(usize::from(group.0))?.name)
@@ -487,7 +490,7 @@ impl<T: Content> Queue<T> {
         self.tracker.groups.by_slot().map(|(slot, group)| (GroupId(slot as u8), &*group.name, group.options))
     }
 
-    /// Returns the statistics of a group.
+    /// Returns a group's statistics.
     #[must_use]
     pub fn group_stats(&self, group: GroupId) -> GroupStats {
         let Some(group) = self.tracker.groups.get(usize::from(group.0)) else { return GroupStats::default() };
@@ -499,26 +502,27 @@ impl<T: Content> Queue<T> {
         }
     }
 
-    /// Returns about how many messages of a group wait for another attempt, whether or not their delay has ended.
+    /// Returns the approximate number of a group's messages that are awaiting a retry, whether or not their delay has
+    /// elapsed.
     #[must_use]
     pub fn retry_count(&self, group: GroupId) -> usize {
         let group = self.tracker.groups.get(usize::from(group.0));
         group.map_or(0, |group| group.delays.len() + group.retries.as_ref().map_or(0, |retries| retries.len()))
     }
 
-    /// Limits the memory in which each group keeps its busy keys and the messages that wait for them. At the limit, the
-    /// group reads no further until some are finished.
+    /// Limits the memory that each group uses for its busy keys and the messages waiting on them. At the limit, the
+    /// group stops reading ahead until some are finished.
     pub fn limit_keys(&mut self, bytes_max: usize) {
         self.keys_bytes_max = u32::try_from(bytes_max).unwrap_or(u32::MAX);
     }
 
-    /// Limits the approximate size of the messages that the consumers of one group hold together. Each consumer can
-    /// always hold [`WINDOW_BYTES_MIN`](crate::limits::WINDOW_BYTES_MIN), or one message.
+    /// Limits the approximate total size of the messages held by one group's consumers. Each consumer can always hold
+    /// [`WINDOW_BYTES_MIN`](crate::limits::WINDOW_BYTES_MIN), or one message.
     pub fn limit_windows(&mut self, bytes_max: usize) {
         self.windows_bytes_max = u32::try_from(bytes_max).unwrap_or(u32::MAX);
     }
 
-    /// Returns true if a group has reached the limit of [`limit_keys`](Self::limit_keys).
+    /// Returns true if a group has reached the limit set by [`limit_keys`](Self::limit_keys).
     #[must_use]
     pub fn is_blocked_by_keys(&self, group: GroupId) -> bool {
         let keys = self.tracker.groups.get(usize::from(group.0)).and_then(|group| group.keys.as_ref());
@@ -532,14 +536,14 @@ impl<T: Content> Queue<T> {
         keys.and_then(|keys| keys.busy.get(&key)).map_or(0, keys::Key::len)
     }
 
-    /// Returns the credit of a consumer, with true while the consumer is on standby.
+    /// Returns a consumer's credit, and whether it is on standby.
     #[must_use]
     pub fn credit(&self, group: GroupId, consumer: ConsumerId) -> Option<(Credit, bool)> {
         let known = self.tracker.groups.get(usize::from(group.0))?.consumer(consumer)?;
         Some((known.window.credit(), known.is_standby))
     }
 
-    /// Returns the number of messages that a consumer has.
+    /// Returns the number of messages that a consumer holds.
     #[must_use]
     pub fn has(&self, group: GroupId, consumer: ConsumerId) -> u32 {
         let group = self.tracker.groups.get(usize::from(group.0));
@@ -547,10 +551,10 @@ impl<T: Content> Queue<T> {
     }
 }
 
-/// Deliveries, and the end of leases: by a verdict, by expiry, or because the consumer leaves.
-impl<T: Content> Queue<T> {
-    /// Leases messages to consumers, as long as there are messages and credit. The consumers of a group take turns. Of
-    /// the next two consumers, the one that holds fewer messages gets the message.
+/// Delivering messages and ending leases. A lease ends on a verdict, on expiry, or when the consumer leaves.
+impl<T: QueueItem> Queue<T> {
+    /// Leases messages to consumers until either messages or credit run out. A group's consumers take turns; of the
+    /// next two in line, the one holding fewer messages is chosen.
     pub fn dispatch(&mut self, now_ms: u64) {
         if self.is_paused || self.holds > 0 || self.tracker.messages.len == 0 {
             return;
@@ -578,9 +582,9 @@ impl<T: Content> Queue<T> {
         }
     }
 
-    /// Leases up to `messages_max` messages to one consumer, for consumers that request messages and have no credit
-    /// otherwise. The consumer's credit is ignored and stays the same. Messages that have to be read from the store are
-    /// not included: if [`take_to_load`](Self::take_to_load) returns any, load them and pull again.
+    /// Leases up to `messages_max` messages to one consumer, for pull consumers that otherwise have no credit. The
+    /// consumer's credit is ignored and left unchanged. Messages that must be read from the store are not included: if
+    /// [`take_to_load`](Self::take_to_load) returns any, load them and pull again.
     pub fn pull(&mut self, now_ms: u64, group: GroupId, consumer: ConsumerId, messages_max: u32) {
         let Some(known) = self.tracker.groups.get_mut(usize::from(group.0)) else { return };
         known.with_window(consumer, |window| window.hear(now_ms, |_| true));
@@ -592,11 +596,11 @@ impl<T: Content> Queue<T> {
         self.set_credit(group, consumer, credit);
     }
 
-    /// Frees the credit for one message that a consumer of an at-most-once group has taken.
+    /// Frees the credit for one message that a consumer in an at-most-once group has received.
     pub fn taken(&mut self, now_ms: u64, group: GroupId, consumer: ConsumerId) {
         let Some(group) = self.tracker.groups.get_mut(usize::from(group.0)) else { return };
         let mut assignments = group.consumer(consumer).into_iter().flat_map(|known| known.window.assignments());
-        // A group that has changed its mode can have messages of both kinds.
+        // A group whose mode has changed can have both leased and unleased messages.
         let unleased = assignments.find(|assignment| !group.leases.contains_key(&assignment.position));
         drop(assignments);
         if let Some(assignment) = unleased {
@@ -604,15 +608,15 @@ impl<T: Content> Queue<T> {
         }
     }
 
-    /// Ends a lease with the consumer's verdict. An acknowledgement after the end of the lease still counts, unless
-    /// another consumer has the message.
+    /// Ends a lease with the consumer's verdict. A late acknowledgment is still accepted unless another consumer now
+    /// holds the message.
     ///
     /// # Errors
-    /// [`Stale`] if the lease is over.
-    pub fn end_lease(&mut self, now_ms: u64, receipt: Receipt, verdict: Verdict) -> Result<(), Stale> {
+    /// Returns [`StaleLease`] if the lease has already ended.
+    pub fn end_lease(&mut self, now_ms: u64, receipt: Receipt, verdict: Verdict) -> Result<(), StaleLease> {
         let Receipt { group, consumer, position: Position(position), lease } = receipt;
         let slot = usize::from(group.0);
-        let Some(known) = self.tracker.groups.get_mut(slot) else { return Err(Stale) };
+        let Some(known) = self.tracker.groups.get_mut(slot) else { return Err(StaleLease) };
         let answered = known.with_window(consumer, |window| window.answer(now_ms, lease, verdict));
         if let Some(assignment) = answered.flatten() {
             self.end_assignment(slot, now_ms, assignment, verdict);
@@ -621,23 +625,23 @@ impl<T: Content> Queue<T> {
         let is_elsewhere = known.leases.get(&position).is_some_and(|other| other.consumer != consumer);
         let is_of_group = lease >= known.first_lease;
         if verdict != Verdict::Ack || is_elsewhere || !is_of_group || !self.tracker.messages.wants(slot, position) {
-            return Err(Stale);
+            return Err(StaleLease);
         }
         self.tracker.finish(slot, position, EndReason::Acked, 0);
         Ok(())
     }
 
-    /// Extends a lease: it ends `lease_ms` from now, or after the consumer's usual time.
+    /// Extends a lease to end `lease_ms` from now, or after the consumer's default lease time if `None`.
     ///
     /// # Errors
-    /// [`Stale`] if the lease is over.
-    pub fn extend(&mut self, now_ms: u64, receipt: Receipt, lease_ms: Option<u64>) -> Result<(), Stale> {
-        let Some(group) = self.tracker.groups.get_mut(usize::from(receipt.group.0)) else { return Err(Stale) };
+    /// Returns [`StaleLease`] if the lease has already ended.
+    pub fn extend(&mut self, now_ms: u64, receipt: Receipt, lease_ms: Option<u64>) -> Result<(), StaleLease> {
+        let Some(group) = self.tracker.groups.get_mut(usize::from(receipt.group.0)) else { return Err(StaleLease) };
         let extended = group.with_window(receipt.consumer, |window| window.extend(now_ms, receipt.lease, lease_ms));
-        if extended == Some(true) { Ok(()) } else { Err(Stale) }
+        if extended == Some(true) { Ok(()) } else { Err(StaleLease) }
     }
 
-    /// Takes back all messages of a consumer that has not seen them, and gives the consumer no more.
+    /// Takes back all messages from a consumer that has not seen them, and stops delivering to it.
     pub fn release_all(&mut self, now_ms: u64, group: GroupId, consumer: ConsumerId) {
         let Some(known) = self.tracker.groups.get_mut(usize::from(group.0)) else { return };
         let emptied = known.with_window(consumer, |window| std::mem::replace(window, Window::new(Credit::default())));
@@ -646,7 +650,7 @@ impl<T: Content> Queue<T> {
         }
     }
 
-    /// Removes a consumer from its group. Its messages are delivered again, as [`Window::close`] decides.
+    /// Removes a consumer from its group. Its messages are redelivered as determined by [`Window::close`].
     pub fn detach(&mut self, now_ms: u64, group: GroupId, consumer: ConsumerId) {
         let slot = usize::from(group.0);
         let Some(known) = self.tracker.groups.get_mut(slot) else { return };
@@ -657,7 +661,7 @@ impl<T: Content> Queue<T> {
         }
     }
 
-    /// Ends the leases that have expired.
+    /// Ends expired leases.
     fn end_leases(&mut self, slot: usize, now_ms: u64) {
         let Some(group) = self.tracker.groups.get_mut(slot) else { return };
         let others = OtherConsumers {
@@ -673,7 +677,7 @@ impl<T: Content> Queue<T> {
         }
     }
 
-    /// Ends the delays that have passed.
+    /// Ends elapsed delays.
     fn end_delays(&mut self, slot: usize, now_ms: u64) {
         if let Some(retries) = self.tracker.groups.get_mut(slot).and_then(|group| group.retries.as_mut()) {
             retries.on_time(now_ms);
@@ -690,7 +694,7 @@ impl<T: Content> Queue<T> {
         }
     }
 
-    /// Finishes a message that has left a consumer's window, gives it up, or schedules its next delivery.
+    /// Finishes, dead-letters or reschedules a message that has left a consumer's window.
     fn end_assignment(&mut self, slot: usize, now_ms: u64, assignment: Assignment, verdict: Verdict) {
         let Assignment { position, attempts, .. } = assignment;
         let Some(group) = self.tracker.groups.get_mut(slot) else { return };
@@ -699,9 +703,9 @@ impl<T: Content> Queue<T> {
         let fate = match verdict {
             Verdict::Ack => Some(EndReason::Acked),
             Verdict::Reject => Some(EndReason::Dead(DeadLetterReason::Rejected)),
-            _ => {
-                attempts.is_used_up(self.terms.deliveries_max).then_some(EndReason::Dead(DeadLetterReason::Deliveries))
-            }
+            _ => attempts
+                .has_reached_delivery_limit(self.terms.deliveries_max)
+                .then_some(EndReason::Dead(DeadLetterReason::Deliveries)),
         };
         if let Some(fate) = fate {
             self.tracker.finish(slot, position, fate, attempts.failed);
@@ -712,7 +716,7 @@ impl<T: Content> Queue<T> {
             }
             return;
         }
-        self.tracker.messages.note_expiry(position);
+        self.tracker.messages.recheck_expiry(position);
         let delay_ms = match verdict {
             Verdict::Nack { delay_ms: Some(delay_ms) } => delay_ms,
             Verdict::Nack { delay_ms: None } => self.terms.retry_delay_ms.unwrap_or_else(|| attempts.backoff_ms()),
@@ -731,18 +735,18 @@ impl<T: Content> Queue<T> {
     }
 }
 
-/// Removal of expired, trimmed, evicted and purged messages. Leased messages stay.
-impl<T: Content> Queue<T> {
-    /// Drops expired unleased messages. Scans the queue only if a message may have expired, and scans a long queue so
-    /// rarely that the scans take a small part of the time. Messages that expire between two scans are not delivered.
+/// Removing expired, trimmed, evicted and purged messages. Leased messages are never removed.
+impl<T: QueueItem> Queue<T> {
+    /// Drops expired unleased messages. The queue is only scanned if a message may have expired, and a long queue is
+    /// scanned rarely enough to keep the overhead small. Messages that expire between scans are still never delivered.
     pub fn expire(&mut self, now_ms: u64) {
         if self.tracker.messages.next_expiry_ms().is_some_and(|at_ms| now_ms >= at_ms) {
             self.tracker.expire_all(now_ms);
         }
     }
 
-    /// Trims a tenth of the bytes as at the high watermark, because the node has reached a limit.
-    pub fn thin_out(&mut self, limit: Limit) {
+    /// Trims a tenth of the bytes, in the same way as at the high watermark, because the node has reached `limit`.
+    pub fn trim_tenth(&mut self, limit: Limit) {
         let bytes_max = self.bytes() - self.bytes().div_ceil(10);
         self.trim(EndReason::Trimmed, limit, Measure::Bytes, bytes_max);
     }
@@ -753,8 +757,8 @@ impl<T: Content> Queue<T> {
         self.last_trim.as_deref()
     }
 
-    /// Drops the messages that the store has selected at its disk limit, unless they are leased. A queue that
-    /// [may not evict](Self::may_evict) drops only the expired ones.
+    /// Drops the messages that the store selected on reaching its disk limit, except for leased ones. A queue that [may
+    /// not evict](Self::may_evict) drops only the expired ones.
     pub fn evict(&mut self, expired: &RangeSet, evicted: &RangeSet) {
         self.tracker.end_unleased(expired.bitmaps(), EndReason::Expired);
         if self.may_evict() {
@@ -780,20 +784,20 @@ impl<T: Content> Queue<T> {
         left
     }
 
-    /// Returns what counts against the watermarks.
+    /// Returns the usage that counts against the watermarks.
     #[must_use]
     pub fn occupancy(&self) -> Occupancy {
         self.tracker.messages.occupancy(&self.terms)
     }
 
-    /// Returns true if a tenant other than this one holds more than four fifths of the messages or of their bytes.
+    /// Returns true if another tenant holds more than four fifths of the messages or bytes.
     #[must_use]
     pub fn is_filled_by_another(&self, tenant: TenantId) -> bool {
         self.tracker.messages.is_filled_by_another(tenant)
     }
 
-    /// Returns true if messages can be dropped to make room on the disk. A queue that rejects new messages keeps
-    /// the accepted ones.
+    /// Returns true if messages may be dropped to free disk space. A queue that rejects new messages never drops
+    /// accepted ones.
     #[must_use]
     pub fn may_evict(&self) -> bool {
         self.terms.overflow != Overflow::Reject
@@ -803,11 +807,11 @@ impl<T: Content> Queue<T> {
         self.tracker.messages.has_room(&self.terms, cost)
     }
 
-    /// Removes expired messages first. Then, if the policy allows, trims down to the low watermark, which is nine tenths
-    /// of the high one. Returns true if a message of `cost` bytes may be added.
+    /// Removes expired messages and then, if the policy allows, trims down to the low watermark (90% of the high one).
+    /// Returns true if a message of `cost` bytes may be added.
     ///
-    /// Leased messages cannot be trimmed, and do not keep the new one out: a consumer that hangs would stop the
-    /// publishers. The credit of the consumers bounds the excess.
+    /// Leased messages cannot be trimmed, but they do not block the new message; otherwise a hung consumer would stall
+    /// the publishers. The consumers' credit bounds the excess.
     fn make_room(&mut self, overflow: Overflow, now_ms: u64, cost: usize) -> bool {
         let Some(fate) = overflow.fate() else {
             self.expire(now_ms);
@@ -829,8 +833,8 @@ impl<T: Content> Queue<T> {
         true
     }
 
-    /// Ends unleased messages until the queue holds at most `amount_max`: those of the largest users, lowest priority and
-    /// oldest first.
+    /// Removes unleased messages until the queue holds at most `amount_max`. The largest users' messages go first,
+    /// starting with the lowest priority and the oldest.
     fn trim(&mut self, fate: EndReason, limit: Limit, measure: Measure, amount_max: u64) {
         let mut cause = None;
         while let Some(victims) = self.tracker.select_victims(measure, amount_max) {
@@ -843,34 +847,33 @@ impl<T: Content> Queue<T> {
     }
 }
 
-/// Deduplication by message identifier.
-impl<T: Content> Queue<T> {
-    /// Remembers an identifier until `until_ms`, for example one of a previous run. Identifiers that are restored out
-    /// of order are removed late, but are not recognised any longer than the others.
+/// Deduplication by message ID.
+impl<T: QueueItem> Queue<T> {
+    /// Remembers a message ID until `until_ms`, such as one from a previous run. IDs restored out of order are cleaned
+    /// up late, but still stop matching on time.
     pub fn restore_id(&mut self, until_ms: u64, id: &[u8], position: Position) {
         self.dedupe.get_or_insert_default().insert(until_ms, id, position);
     }
 
-    /// Forgets identifiers before their time, until they take no more than `bytes_max` of memory.
+    /// Evicts message IDs early until they use at most `bytes_max` of memory.
     pub fn limit_ids(&mut self, bytes_max: usize) {
         if let Some(dedupe) = &mut self.dedupe {
             dedupe.limit(bytes_max);
         }
     }
 
-    /// Forgets the identifier of a message that was not accepted after all. Returns true if the identifier was that
-    /// of the message.
-    pub fn unremember(&mut self, id: &[u8], position: Position) -> bool {
+    /// Forgets the ID of a message that was not accepted after all. Returns true if the ID belonged to that message.
+    pub fn forget_dedupe_id(&mut self, id: &[u8], position: Position) -> bool {
         self.dedupe.as_mut().is_some_and(|dedupe| dedupe.remove(id, position))
     }
 
-    /// Returns the identifiers that have been forgotten since the last call. Owners without a store have to call this
-    /// function as well, to release the memory.
+    /// Returns the IDs that were forgotten since the last call. Owners without a store must call this too, to release
+    /// the memory.
     pub fn take_forgotten_ids(&mut self) -> Vec<Box<[u8]>> {
         self.dedupe.as_mut().map(|dedupe| dedupe.take_forgotten()).unwrap_or_default()
     }
 
-    /// Returns the position of the message with an identifier, and the rest of the window in milliseconds.
+    /// Returns the position of the message with this ID, and the time left in its deduplication window in milliseconds.
     #[must_use]
     pub fn known(&self, now_ms: u64, id: &[u8]) -> Option<(Position, u64)> {
         let dedupe = self.dedupe.as_ref().filter(|_| self.terms.dedupe_window_ms > 0)?;
@@ -893,19 +896,19 @@ impl<T: Content> Queue<T> {
         }
     }
 
-    /// Returns true if the store has refused the message at a position.
+    /// Returns true if the store rejected the message at `position`.
     fn is_void(&self, position: Position) -> bool {
         let found = self.tracker.messages.find(position.0);
         found.is_some_and(|(_, entry)| matches!(&entry.place, Slot::Hot(item) if item.is_void()))
     }
 }
 
-/// Messages in a store: releasing their memory, loading them again, and restoring them after a restart.
-impl<T: Content> Queue<T> {
-    /// Returns the messages that have to be loaded before they can be dispatched, since the last call. The owner calls
-    /// [`fill`](Self::fill) or [`lose`](Self::lose) for each of them, and then [`dispatch`](Self::dispatch).
+/// Stored messages: paging them out, loading them back, and restoring them after a restart.
+impl<T: QueueItem> Queue<T> {
+    /// Returns the messages that need to be loaded before they can be dispatched, and clears the list. The owner should
+    /// call [`fill`](Self::fill) or [`lose`](Self::lose) for each, and then [`dispatch`](Self::dispatch).
     pub fn take_to_load(&mut self) -> Vec<Stub> {
-        let Tracker { messages, groups, .. } = &mut self.tracker;
+        let MessageTracker { messages, groups, .. } = &mut self.tracker;
         for group in groups.iter().filter(|group| !group.unloaded.is_empty()) {
             if !group.consumers.is_empty() && group.returned.len() < LOAD_WINDOW {
                 messages.ask_for(group.unloaded.keys().copied(), 2 * LOAD_WINDOW);
@@ -914,8 +917,8 @@ impl<T: Content> Queue<T> {
         messages.take_to_load()
     }
 
-    /// Adds the loaded content of a stored message. Call [`dispatch`](Self::dispatch) before the next
-    /// [`page_out`](Self::page_out), which can release the content again.
+    /// Supplies the loaded content of a stored message. Call [`dispatch`](Self::dispatch) before the next
+    /// [`page_out`](Self::page_out), which may release the content again.
     pub fn fill(&mut self, position: Position, item: T) {
         self.tracker.messages.fill(position, item);
         for slot in self.tracker.groups.slots() {
@@ -929,49 +932,49 @@ impl<T: Content> Queue<T> {
         self.lose_all(&Bitmap::run(position.0, 1));
     }
 
-    /// Removes the messages at some positions that are only in the store, because the store has lost them.
+    /// Removes messages that the store has lost, unless they are also in memory.
     pub fn lose_all(&mut self, positions: &Bitmap) {
         self.tracker.end_where(positions, EndReason::Lost, |_, entry| matches!(entry.place, Slot::Stored { .. }));
     }
 
-    /// Counts messages that a start has not found.
+    /// Counts messages that were missing at startup.
     pub const fn count_lost(&mut self, messages: u64) {
         self.tracker.counts.lost += messages;
     }
 
-    /// Keeps the first [`READY_HOT_MAX`](crate::limits::READY_HOT_MAX) messages in memory and releases the
-    /// memory of the stored messages behind them. Leased messages are released as well, and loaded again if they are
-    /// returned. Of large messages, about [`READY_HOT_BYTES`](crate::limits::READY_HOT_BYTES) stay.
+    /// Keeps the first [`READY_HOT_MAX`](crate::limits::READY_HOT_MAX) messages in memory and pages out the stored
+    /// messages after them. Leased messages are paged out too, and reloaded if they are returned. If the messages are
+    /// large, only about [`READY_HOT_BYTES`](crate::limits::READY_HOT_BYTES) are kept.
     pub fn page_out(&mut self) {
         self.tracker.messages.page_out(&self.tracker.groups);
     }
 
-    /// Like [`page_out`](Self::page_out), once the messages in memory take more than `bytes_max`. At most half of that stays.
-    /// Cheap enough for each turn.
-    pub fn chill_above(&mut self, bytes_max: usize) {
-        // At the disk limit, the store finds the publishers in the records.
+    /// Like [`page_out`](Self::page_out), but only once in-memory messages exceed `bytes_max`. At most half of that is
+    /// kept. Cheap enough to call on every turn.
+    pub fn page_out_above(&mut self, bytes_max: usize) {
+        // At the disk limit, the store reads the publishers from the records instead.
         let is_unlimited = self.terms.messages_max == usize::MAX && self.terms.bytes_max == u64::MAX;
         let tracks_publishers = !(is_unlimited && self.may_evict());
         self.tracker.messages.tracks_publishers = tracks_publishers;
         if !tracks_publishers {
             self.forget_publishers();
         }
-        self.tracker.messages.chill_above(bytes_max, &self.tracker.groups);
+        self.tracker.messages.page_out_above(bytes_max, &self.tracker.groups);
     }
 
-    /// Frees the memory that records the publishers. The present messages then count as those of one user.
+    /// Frees the publisher index. The queued messages are then treated as belonging to a single user.
     pub fn forget_publishers(&mut self) {
-        self.tracker.messages.publishers = Publishers::new();
+        self.tracker.messages.publishers = PublisherIndex::new();
     }
 
     /// Releases memory that an idle queue does not need.
-    pub fn give_back_memory(&mut self) {
+    pub fn release_idle_memory(&mut self) {
         self.tracker.messages.shrink();
         self.tracker.groups.iter_mut().for_each(ConsumerGroup::shrink);
     }
 
-    /// Removes the messages that the store has refused. Returns true if there were any.
-    pub fn end_void(&mut self) -> bool {
+    /// Removes the messages that the store rejected. Returns true if there were any.
+    pub fn remove_rejected(&mut self) -> bool {
         let void = self.tracker.messages.positions(|entry| matches!(&entry.place, Slot::Hot(item) if item.is_void()));
         for positions in &void {
             self.tracker.end(positions.first(), EndReason::Void);
@@ -979,11 +982,11 @@ impl<T: Content> Queue<T> {
         !void.is_empty()
     }
 
-    /// Restores messages of a previous run, in any order. Returns false if one of their positions is taken. The
-    /// groups for which `wants` returns true need the messages. If there are no groups, the messages wait for the first
-    /// one. If there are groups and none needs the messages, they were finished before and are removed. `due_ms` is the
-    /// same as in [`push`](Self::push). Groups have to be restored first. A message that is due later must
-    /// come alone.
+    /// Restores messages from a previous run, in any order. Returns false if one of their positions is already
+    /// occupied. `wants` returns true for the groups that still need the messages. If there are no groups, the messages
+    /// wait for the first one; if there are groups but none needs the messages, they were already finished and are
+    /// removed. `due_ms` is as in [`push`](Self::push). Groups must be restored first, and a message that is due later
+    /// must be restored on its own.
     pub fn restore(
         &mut self,
         priority: u8,
@@ -996,25 +999,25 @@ impl<T: Content> Queue<T> {
     }
 
     /// Restores the state of an idle group after a restart.
-    pub fn restore_idle(&mut self, idle: Idle) {
+    pub fn restore_idle(&mut self, idle: IdleGroup) {
         if let Some(group) = self.tracker.groups.get_mut(usize::from(idle.group.0)) {
             group.restore_idle(idle);
         }
     }
 
-    /// Restores the number of failed deliveries of a message to a group after a restart. The message is a suspect.
+    /// Restores a message's failed delivery count for a group after a restart, and marks the message as a suspect.
     pub fn restore_attempts(&mut self, group: GroupId, position: Position, attempts: u32) {
         if let Some(group) = self.tracker.groups.get_mut(usize::from(group.0)) {
             group.attempts_before.insert(position.0, attempts);
         }
     }
 
-    /// Brings the expiry of the messages below a position nearer.
+    /// Moves the expiry time of all messages before position `below` earlier.
     pub fn hasten_expiry(&mut self, by_ms: i64, below: Position) {
         self.tracker.messages.hasten_expiry(by_ms, below);
     }
 
-    /// Advances the position of the next message to `position`, or leaves it unchanged if already higher.
+    /// Advances the next position to `position`, unless it is already higher.
     pub fn skip_to(&mut self, position: Position) {
         self.tracker.messages.skip_to(position);
     }
@@ -1025,7 +1028,7 @@ impl<T: Content> Queue<T> {
         self.tracker.messages.drain()
     }
 
-    /// Returns the bytes of memory that the messages take.
+    /// Returns the memory used by the messages, in bytes.
     #[must_use]
     pub fn memory(&self) -> usize {
         let of_ids = self.dedupe.as_ref().map_or(0, |dedupe| dedupe.memory());
@@ -1033,15 +1036,15 @@ impl<T: Content> Queue<T> {
         self.tracker.messages.memory() + of_ids + of_keys
     }
 
-    /// Returns the part of that memory which describes the messages on the disk, and the delayed ones.
+    /// Returns the portion of that memory used to index on-disk and delayed messages.
     #[must_use]
     pub fn index_memory(&self) -> usize {
         self.tracker.messages.index_memory()
     }
 }
 
-/// One of several replicas: another node may dispatch, and may end messages.
-impl<T: Content> Queue<T> {
+/// Operating as one of several replicas, where another node may dispatch and settle messages.
+impl<T: QueueItem> Queue<T> {
     /// Sets the role. Unless the queue is a follower, applies the overflow policy to messages above the watermarks.
     pub fn set_role(&mut self, now_ms: u64, role: Role) {
         self.role = role;
@@ -1052,7 +1055,8 @@ impl<T: Content> Queue<T> {
         self.trim_excess(self.terms.overflow, now_ms);
     }
 
-    /// Applies an overflow policy to the copies that have taken the queue above a watermark, unless it is a follower.
+    /// Applies an overflow policy if replicated copies have pushed the queue above a watermark. Does nothing on a
+    /// follower.
     pub fn trim_excess(&mut self, overflow: Overflow, now_ms: u64) {
         let is_above = self.tracker.messages.len > self.terms.messages_max || self.bytes() > self.terms.bytes_max;
         if is_above && self.role != Role::Follower {
@@ -1060,14 +1064,14 @@ impl<T: Content> Queue<T> {
         }
     }
 
-    /// Sets the occupancy of the replica that dispatches; `None` if this replica has all messages. A queue that rejects
-    /// new messages at its high watermark then counts those of the other replica.
+    /// Sets the occupancy of the dispatching replica, or `None` if this replica has all messages. A queue that rejects
+    /// new messages at its high watermark then also checks the other replica's occupancy.
     pub fn set_occupancy_at_leader(&mut self, occupancy: Option<Occupancy>) {
         self.occupancy_at_leader = occupancy.map(Box::new);
     }
 
-    /// Removes the messages at some positions, which other replicas keep. No counter changes. Their identifiers
-    /// are forgotten, because a copy that returns would otherwise look like the duplicate of a finished message.
+    /// Removes messages that other replicas will keep, without changing any counters. Their IDs are forgotten, because
+    /// a copy that comes back would otherwise look like a duplicate of a finished message.
     pub fn give_away(&mut self, positions: &RangeSet) {
         let counts = self.tracker.counts;
         positions.bitmaps().for_each(|positions| self.tracker.end_all(&positions, EndReason::Removed));
@@ -1075,12 +1079,13 @@ impl<T: Content> Queue<T> {
         self.dedupe.iter_mut().for_each(|dedupe| dedupe.forget_messages(|position| positions.contains(position)));
     }
 
-    /// Ends messages that were handled at another node: for one group, or for all groups. Leases stay until their end.
+    /// Settles messages that were handled on another node, for one group or for all. Existing leases remain until they
+    /// end.
     pub fn settle(&mut self, group: Option<GroupId>, positions: &Bitmap) {
         match group {
             Some(group) => {
                 if let Some(keys) = self.tracker.groups.keys_mut(usize::from(group.0)) {
-                    keys.note_ended(positions.len() as usize);
+                    keys.record_removed(positions.len() as usize);
                 }
                 self.tracker.finish_all(usize::from(group.0), positions, EndReason::Acked);
             }
@@ -1088,30 +1093,30 @@ impl<T: Content> Queue<T> {
         }
     }
 
-    /// Removes a group without ending a message. Call [`drop_finished`](Self::drop_finished) after the last change of
-    /// groups, so that the result does not depend on the order of the changes.
+    /// Removes a group without removing any messages. Call [`drop_finished`](Self::drop_finished) after the last group
+    /// change, so that the result does not depend on the order of the changes.
     pub fn abandon_group(&mut self, group: GroupId) {
         let slot = usize::from(group.0);
         if self.tracker.groups.remove(slot) {
-            self.tracker.messages.unwant_all(slot);
+            self.tracker.messages.mark_all_unneeded(slot);
         }
     }
 
-    /// Removes the messages that no group needs, unless there is no group.
+    /// Removes the messages that no group needs. Does nothing if there are no groups.
     pub fn drop_finished(&mut self) {
         if self.tracker.groups.mask() != 0 {
             self.tracker.drop_unwanted();
         }
     }
 
-    /// Changes the delivery guarantee of a group, after two nodes have created the group at once.
+    /// Changes a group's delivery guarantee, after two nodes created the group concurrently.
     pub fn set_mode(&mut self, group: GroupId, mode: Mode) {
         if let Some(group) = self.tracker.groups.get_mut(usize::from(group.0)) {
             group.options.mode = mode;
         }
     }
 
-    /// Returns the role.
+    /// Returns this queue's role among its replicas.
     #[must_use]
     pub const fn role(&self) -> Role {
         self.role
@@ -1135,7 +1140,7 @@ impl<T: Content> Queue<T> {
         self.tracker.messages.wants(usize::from(group.0), position.0)
     }
 
-    /// Returns the time for which the identifier of a message stays known, in milliseconds.
+    /// Returns how much longer a message's ID will be remembered, in milliseconds.
     #[must_use]
     pub fn window_left_ms(&self, now_ms: u64, id: Option<&[u8]>, position: Position) -> u64 {
         id.and_then(|id| self.known(now_ms, id))
@@ -1143,8 +1148,8 @@ impl<T: Content> Queue<T> {
             .map_or(0, |(_, left_ms)| left_ms)
     }
 
-    /// Returns the position of a message with the same identifier as a copy, if both were clearly published within one
-    /// window. `left_ms` is the rest of the copy's window; `doubt_ms` is the longest time on the way.
+    /// Returns the position of a message with the same ID as a copy, if both were definitely published within one
+    /// window. `left_ms` is the time left in the copy's window, and `doubt_ms` is the maximum transit time.
     #[must_use]
     pub fn original(&self, now_ms: u64, id: &[u8], left_ms: u64, doubt_ms: u64) -> Option<Position> {
         let (position, own_ms) = self.known(now_ms, id)?;
@@ -1162,7 +1167,7 @@ impl<T: Content> Queue<T> {
 }
 
 /// Read-only view of the messages.
-impl<T: Content> Queue<T> {
+impl<T: QueueItem> Queue<T> {
     /// Returns a message, or its reference in the store.
     #[must_use]
     pub fn get(&self, position: Position) -> Option<Left<T>> {
@@ -1172,7 +1177,7 @@ impl<T: Content> Queue<T> {
     /// Returns the messages at or after `from`, oldest first, or those at or before `from`, newest first. Returns at
     /// most `messages_max` messages, and at most [`PEEK_MAX`].
     #[must_use]
-    pub fn peek(&self, from: Position, is_backward: bool, messages_max: usize) -> Vec<Peeked<T>> {
+    pub fn peek(&self, from: Position, is_backward: bool, messages_max: usize) -> Vec<PeekedMessage<T>> {
         let mut seen = Vec::new();
         let mut next = Some(from.0);
         while let Some(from) = next.filter(|_| seen.len() < messages_max.min(PEEK_MAX)) {
@@ -1184,7 +1189,7 @@ impl<T: Content> Queue<T> {
             let Some((position, priority, entry)) = nearest else { break };
             let state = self.state(position);
             let left = entry.left(position);
-            seen.extend(left.map(|left| Peeked { position: Position(position), priority, left, state }));
+            seen.extend(left.map(|left| PeekedMessage { position: Position(position), priority, left, state }));
             next = if is_backward { position.checked_sub(1) } else { Some(position + 1) };
         }
         seen

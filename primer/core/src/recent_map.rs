@@ -1,16 +1,17 @@
-//! Bounded map of recent entries by hash, in two generations.
+//! A bounded map of recent entries, keyed by hash and kept in two generations.
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-/// Map that keeps at least the last `entries_max` entries of the last `age_ms_max`, and at most twice as much.
+/// A map that keeps at least the last `entries_max` entries from the last `age_ms_max` milliseconds, and at most twice
+/// as many for twice as long.
 #[derive(Debug)]
 pub struct RecentMap<V> {
     young: HashMap<u64, V, FixedState>,
     old: HashMap<u64, V, FixedState>,
     entries_max: usize,
     age_ms_max: u64,
-    /// Time at which the young generation has begun.
+    /// When the young generation started.
     begun_ms: u64,
 }
 
@@ -21,13 +22,13 @@ impl<V> RecentMap<V> {
         Self { young: HashMap::default(), old: HashMap::default(), entries_max, age_ms_max, begun_ms: 0 }
     }
 
-    /// Returns the entry of a key.
+    /// Returns the entry for a key.
     pub fn get(&mut self, now_ms: u64, key: u64) -> Option<&mut V> {
         self.age(now_ms);
         self.young.get_mut(&key).or_else(|| self.old.get_mut(&key))
     }
 
-    /// Returns the entry of a key, which counts as new from now on. A missing entry is `default`.
+    /// Returns the entry for a key and marks it as new, inserting `default` if it is missing.
     pub fn renew(&mut self, now_ms: u64, key: u64, default: V) -> &mut V {
         self.age(now_ms);
         if self.young.len() >= self.entries_max {
@@ -52,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_stay_for_one_generation_at_least_and_two_at_most() {
+    fn entries_live_one_to_two_generations() {
         let mut recent = RecentMap::new(10, 1_000);
         (0..25).for_each(|key| *recent.renew(0, key, 0) += 1);
         let known = (0..25).filter(|key| recent.get(0, *key).is_some());

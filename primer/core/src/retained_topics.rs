@@ -1,13 +1,13 @@
-//! The retained store: one value per topic, in byte order of the topics.
+//! The retained message store: one value per topic, sorted bytewise by topic.
 //!
-//! [`Retained::next_match`] finds the topics that match a filter in steps. Each call examines a bounded number of
-//! topics and returns the place to continue at, so that a subscription to `#` never blocks the store for long. Topics
-//! can be added and removed between calls; topics that are present throughout are found exactly once. The store does
-//! not validate topics and filters ([`crate::topic`] does), and ignores expiry and the content of the values.
+//! [`Retained::next_match`] finds the topics that match a filter incrementally. Each call examines a bounded number of
+//! topics and returns where to resume, so a subscription to `#` never blocks the store for long. Topics may be added
+//! and removed between calls; those that are present throughout are found exactly once. The store does not validate
+//! topics or filters ([`crate::topic`] does), and knows nothing about expiry or the contents of the values.
 //!
-//! The search skips topics that cannot match. A topic and a filter determine the smallest text after the topic that can
-//! match, and the search continues there. The order is that of bytes, in which space, `-` and `.` come before `/`. The
-//! topics below a level are therefore those from `level/` up to `level0`, `0` being the byte after `/`.
+//! The search skips topics that cannot match. Given a topic and a filter, it computes the smallest later string that
+//! could match, and resumes there. In byte order, space, `-` and `.` sort before `/`, and `0` is the byte right after
+//! `/`. The topics below a level are therefore those from `level/` up to `level0`.
 
 #[cfg(test)]
 mod tests;
@@ -27,11 +27,11 @@ pub struct Retained<V> {
 /// Result of [`Retained::next_match`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step<'s, V> {
-    /// A matching topic and its value. Continue after this topic.
+    /// A matching topic and its value. Resume after this topic.
     Match(&'s str, &'s V),
-    /// No steps are left. Continue after this text, which is not necessarily a topic of the store.
+    /// The step budget ran out. Resume after this string, which is not necessarily a stored topic.
     Pause(String),
-    /// No further topic matches.
+    /// No more topics match.
     End,
 }
 
@@ -56,12 +56,12 @@ impl<V> Retained<V> {
         self.topics.insert(topic.into(), value)
     }
 
-    /// Stores `value` for `topic` on behalf of a publisher, within `topics_max` topics. Returns the proof and the
-    /// previous value.
+    /// Stores `value` for `topic` on behalf of a publisher, subject to a limit of `topics_max` topics. Returns the
+    /// proof of acceptance and the previous value.
     ///
     /// # Errors
-    /// [`Refused::StoreFull`] if the topic is new and the store has `topics_max` topics already. The store
-    /// has not changed.
+    /// Returns [`Refused::StoreFull`], leaving the store unchanged, if the topic is new and the store already has
+    /// `topics_max` topics.
     pub fn keep(&mut self, topic: &str, value: V, topics_max: usize) -> Result<(Accepted, Option<V>), Refused> {
         if self.topics.len() >= topics_max && !self.topics.contains_key(topic) {
             return Err(Refused::StoreFull);
@@ -69,23 +69,23 @@ impl<V> Retained<V> {
         Ok((Accepted::new(), self.set(topic, value)))
     }
 
-    /// Removes the value of `topic` on behalf of a publisher. Returns the proof and the removed value.
+    /// Removes the value for `topic` on behalf of a publisher. Returns the proof of acceptance and the removed value.
     pub fn forget(&mut self, topic: &str) -> (Accepted, Option<V>) {
         (Accepted::new(), self.remove(topic))
     }
 
-    /// Removes and returns the value of `topic`.
+    /// Removes and returns the value for `topic`.
     pub fn remove(&mut self, topic: &str) -> Option<V> {
         self.topics.remove(topic)
     }
 
-    /// Returns the value of `topic`.
+    /// Returns the value for `topic`.
     #[must_use]
     pub fn get(&self, topic: &str) -> Option<&V> {
         self.topics.get(topic)
     }
 
-    /// Returns the value of the first topic at or after a text.
+    /// Returns the value of the first topic at or after `text`.
     #[must_use]
     pub fn first_from(&self, text: &str) -> Option<&V> {
         self.topics.range::<str, _>((Bound::Included(text), Bound::Unbounded)).next().map(|(_, value)| value)
@@ -108,15 +108,15 @@ impl<V> Retained<V> {
         self.topics.iter().map(|(topic, value)| (&**topic, value))
     }
 
-    /// Returns the first topic after `after` (from the start for `None`) that matches `filter`, which has to be valid
-    /// and unshared. Each examined topic takes one from `steps`; at zero the call pauses. Callers that pass at least
-    /// one step and continue after the returned text get each match once, in order.
+    /// Returns the first topic after `after` (or from the start if `None`) that matches `filter`, which must be valid
+    /// and not shared. Each topic examined decrements `steps`, and the call pauses at zero. A caller that passes at
+    /// least one step and resumes after the returned string sees each match once, in order.
     pub fn next_match<'s>(&'s self, filter: &str, after: Option<&str>, steps: &mut usize) -> Step<'s, V> {
         if memchr::memchr2(b'+', b'#', filter.as_bytes()).is_none() {
             return self.next_literal(filter, after, steps);
         }
         let mut seek = String::new();
-        // `after` is judged like an examined topic, so that no skip is lost in a pause.
+        // Compare `after` as if it were an examined topic, so that a skip is not lost across a pause.
         let mut range = match after.map(|after| (after, judge(filter, after, &mut seek))) {
             None => self.topics.range::<str, _>(..),
             Some((after, Verdict::Match | Verdict::Next)) => {
@@ -160,21 +160,21 @@ impl<V> Retained<V> {
     }
 }
 
-/// Result of the comparison of a topic with a filter.
+/// Result of comparing a topic with a filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     /// The topic matches.
     Match,
     /// The topic does not match, but the next topic may.
     Next,
-    /// Neither the topic nor any text before `seek` matches. `seek` is greater than the topic.
+    /// Nothing from this topic up to (but excluding) `seek` matches. `seek` is greater than the topic.
     Seek,
-    /// Neither the topic nor any later topic matches.
+    /// Neither this topic nor any later one matches.
     End,
 }
 
-/// Compares `topic` with `filter` level by level. At the first difference, the smallest greater text that can match is
-/// either below the matching levels, or requires a greater text in the last level that `+` matched.
+/// Compares `topic` with `filter` level by level. At the first difference, the next string that could match is either
+/// below the levels matched so far, or has a greater value in the last level matched by `+`.
 fn judge(filter: &str, topic: &str, seek: &mut String) -> Verdict {
     if topic.starts_with('$') && filter.starts_with(['+', '#']) {
         return seek_to(seek, &["%"]); // the byte after `$` [MQTT-4.7.2-1]
@@ -228,8 +228,7 @@ fn seek_to(seek: &mut String, parts: &[&str]) -> Verdict {
     Verdict::Seek
 }
 
-/// Seeks to the first text after everything below the last level that `+` matched. Without such a level,
-/// nothing is left.
+/// Seeks past everything below the last level matched by `+`. If there is no such level, nothing more can match.
 fn seek_past(seek: &mut String, topic: &str, plus_end: Option<usize>) -> Verdict {
     match plus_end {
         Some(end) => seek_to(seek, &[&topic[..end], "0"]),

@@ -1,11 +1,11 @@
-//! Encoding of the rows of tables: numbers as LEB128, texts with their length in front.
+//! Table row encoding: LEB128 numbers and length-prefixed strings.
 
-/// Writer of a row.
+/// Encodes a row.
 #[derive(Debug, Default)]
 pub struct Writer(pub Vec<u8>);
 
 impl Writer {
-    /// Appends a number.
+    /// Appends a number as LEB128.
     pub fn number(&mut self, mut number: u64) -> &mut Self {
         while number >= 0x80 {
             self.0.push(number as u8 | 0x80);
@@ -15,24 +15,24 @@ impl Writer {
         self
     }
 
-    /// Appends bytes.
+    /// Appends length-prefixed bytes.
     pub fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
         self.number(bytes.len() as u64).0.extend_from_slice(bytes);
         self
     }
 
-    /// Appends a text.
+    /// Appends a length-prefixed string.
     pub fn text(&mut self, text: &str) -> &mut Self {
         self.bytes(text.as_bytes())
     }
 }
 
-/// Reader of a row. The methods return `None` if the bytes are invalid.
+/// Decodes a row. Its methods return `None` if the bytes are invalid.
 #[derive(Debug)]
 pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
-    /// Reads a number.
+    /// Reads an LEB128 number.
     #[inline]
     pub fn number(&mut self) -> Option<u64> {
         let mut number = 0;
@@ -46,20 +46,20 @@ impl<'a> Reader<'a> {
         None
     }
 
-    /// Reads bytes.
+    /// Reads length-prefixed bytes.
     #[inline]
     pub fn bytes(&mut self) -> Option<&'a [u8]> {
         let len = usize::try_from(self.number()?).ok()?;
         self.0.split_off(..len)
     }
 
-    /// Reads a text.
+    /// Reads a length-prefixed string.
     pub fn text(&mut self) -> Option<&'a str> {
         std::str::from_utf8(self.bytes()?).ok()
     }
 
-    /// Reads a text that is `None` if empty.
-    pub fn text_if_any(&mut self) -> Option<Option<String>> {
+    /// Reads a string, mapping an empty one to `None`.
+    pub fn optional_text(&mut self) -> Option<Option<String>> {
         self.text().map(|text| (!text.is_empty()).then(|| text.to_owned()))
     }
 }

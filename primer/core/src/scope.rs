@@ -1,18 +1,18 @@
-//! Topics that a subscriber may read, in a form that needs neither its name nor the access rules of its node.
+//! The topics that a subscriber may read, in a form that requires neither its name nor its node's ACL rules.
 
 use crate::topic;
 
-/// Bytes charged for a rule beside its filter.
+/// Bytes charged per rule, in addition to its filter.
 const RULE_BYTES: usize = 48;
 
-/// Set of topics. The first rule that matches a topic decides, and a topic without a rule is not in the set.
+/// A set of topics. The first matching rule decides; a topic that matches no rule is not in the set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Scope {
-    /// Rules in the order of precedence.
+    /// Rules in order of precedence.
     pub rules: Vec<ScopeRule>,
 }
 
-/// Rule of a [`Scope`].
+/// A rule in a [`Scope`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ScopeRule {
     /// True if the matching topics are in the scope.
@@ -33,7 +33,7 @@ impl Scope {
         self.rules.iter().find(|rule| topic::matches(&rule.filter, topic)).is_some_and(|rule| rule.allows)
     }
 
-    /// Returns the approximate memory of the scope in bytes.
+    /// Returns the scope's approximate memory usage in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         size_of::<Self>() + self.rules.iter().map(|rule| RULE_BYTES + rule.filter.len()).sum::<usize>()

@@ -1,63 +1,63 @@
-//! Shares of tenants in a room that they fill together (docs/design/access.md#fair-shares).
+//! Tracks each tenant's share of a common resource (docs/design/access.md#fair-shares).
 
 use std::collections::BTreeMap;
 
 use crate::{limits::SHARE_FACTOR, stable_hash::stable_hash};
 
-/// User or address to which something in a shared room belongs, as a hash of the name.
+/// The user or address that owns part of a shared resource, identified by a hash of its name.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TenantId(u32);
 
 impl TenantId {
-    /// The tenant of what the node itself or a client without a name has added. It has no share, and no limit.
+    /// The tenant for anything added by the node itself or by an anonymous client. It has no share and no limit.
     pub const NOBODY: Self = Self(0);
 
-    /// Returns the tenant with a name. Two names with the same hash have one share.
+    /// Returns the tenant with the given name. Names with colliding hashes have the same share.
     #[must_use]
     pub fn named(name: impl std::hash::Hash) -> Self {
         let hash = stable_hash(name) as u32;
         Self(hash.max(1))
     }
 
-    /// Returns the tenant for the user name of a client.
+    /// Returns the tenant for a client's user name.
     #[must_use]
     pub fn of_user(user: Option<&str>) -> Self {
         user.map_or(Self::NOBODY, Self::named)
     }
 
-    /// Returns the tenant as a number, for another node.
+    /// Returns the tenant as a number, for sending to another node.
     #[must_use]
     pub const fn to_bits(self) -> u32 {
         self.0
     }
 
-    /// Returns the tenant with a number from [`to_bits`](Self::to_bits).
+    /// Creates a tenant from a number returned by [`to_bits`](Self::to_bits).
     #[must_use]
     pub const fn from_bits(bits: u32) -> Self {
         Self(bits)
     }
 }
 
-/// Amounts that the tenants hold, in messages or in bytes.
+/// How much each tenant holds, in messages or bytes.
 #[derive(Debug, Clone, Default)]
 pub struct Shares(Option<Box<Held>>);
 
-/// Boxed, because most queues never have a message of a tenant.
+/// Boxed because most queues never hold a message from a tenant.
 #[derive(Debug, Clone, Default)]
 struct Held {
     by_tenant: BTreeMap<TenantId, u64>,
-    /// Tenant that held the most when it last added something.
+    /// The tenant that held the most as of its last addition.
     largest: TenantId,
 }
 
 impl Shares {
-    /// Creates the shares of an empty room.
+    /// Creates an empty set of shares.
     #[must_use]
     pub const fn new() -> Self {
         Self(None)
     }
 
-    /// Records that a tenant holds more.
+    /// Adds `amount` to a tenant's usage.
     #[inline]
     pub fn add(&mut self, tenant: TenantId, amount: usize) {
         if tenant == TenantId::NOBODY {
@@ -71,10 +71,10 @@ impl Shares {
         }
     }
 
-    /// Records that a tenant holds less.
+    /// Subtracts `amount` from a tenant's usage.
     ///
     /// # Panics
-    /// Panics if the tenant does not hold that much.
+    /// Panics if the tenant holds less than `amount`.
     #[inline]
     pub fn remove(&mut self, tenant: TenantId, amount: usize) {
         let Some(held) = self.0.as_mut().filter(|_| tenant != TenantId::NOBODY) else { return };
@@ -84,19 +84,19 @@ impl Shares {
         };
     }
 
-    /// Returns each tenant that holds anything, with its amount.
+    /// Returns each tenant that holds anything, with its usage.
     pub fn iter(&self) -> impl Iterator<Item = (TenantId, u64)> {
         self.0.iter().flat_map(|held| &held.by_tenant).map(|(tenant, amount)| (*tenant, *amount))
     }
 
-    /// Returns true if a tenant holds more than its share, while `free` is left.
+    /// Returns true if a tenant holds more than its share, given that `free` capacity remains.
     #[must_use]
     pub fn is_exceeded(&self, tenant: TenantId, free: usize) -> bool {
         self.0.as_ref().is_some_and(|held| held.of(tenant) > (free as u64).saturating_mul(SHARE_FACTOR as u64))
     }
 
-    /// Returns the tenant that holds more than its share of `total`, with the amount beyond that share. A tenant that
-    /// has got there only because others have left is found after its next addition.
+    /// Returns the tenant that holds more than its share of `total`, and by how much. A tenant that became the largest
+    /// only because others shrank is detected on its next addition.
     #[must_use]
     pub fn greedy(&self, total: u64) -> Option<(TenantId, u64)> {
         let held = self.0.as_ref()?;
@@ -112,8 +112,8 @@ impl Held {
     }
 }
 
-/// Returns true if a tenant has its share of `places`. `holders` has the tenant of each place that is taken.
-pub fn has_share_of(tenant: TenantId, places: usize, holders: impl Iterator<Item = TenantId>) -> bool {
+/// Returns true if a tenant has used up its share of `places` slots. `holders` yields the tenant of each occupied slot.
+pub fn has_exceeded_share(tenant: TenantId, places: usize, holders: impl Iterator<Item = TenantId>) -> bool {
     let mut shares = Shares::new();
     let mut free = places;
     for holder in holders {
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_party_can_hold_more_than_32_bits_count() {
+    fn tenant_usage_can_exceed_32_bits() {
         let mut shares = Shares::new();
         let tenant = TenantId::named("x");
         (0..5).for_each(|_| shares.add(tenant, 1 << 30));
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn one_party_leaves_a_fifth_and_the_next_a_fifth_of_that() {
+    fn each_tenant_leaves_one_fifth_of_free_capacity() {
         let mut shares = Shares::new();
         let mut free = 1_000;
         for (name, expected) in [("x", 199), ("z", 39)] {

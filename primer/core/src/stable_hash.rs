@@ -1,21 +1,22 @@
-//! Hash for values that are stored, or sent to other nodes. The hashers of tables differ between processors.
+//! Hashing for values that are stored or sent to other nodes. Hash table hashers are unsuitable because they differ
+//! between CPUs.
 
 use std::hash::{Hash, Hasher};
 
 use siphasher::sip::SipHasher13;
 
-/// Returns SipHash-1-3 with a key of zeros. The value is the same on little-endian processors with 32 and 64 bits.
+/// Returns the SipHash-1-3 hash with an all-zero key. The result is the same on 32-bit and 64-bit little-endian CPUs.
 #[must_use]
 pub fn stable_hash(value: impl Hash) -> u64 {
-    let mut hasher = WideLengths(SipHasher13::new());
+    let mut hasher = PortableHasher(SipHasher13::new());
     value.hash(&mut hasher);
     hasher.finish()
 }
 
-/// Hasher that gives 64 bits to the lengths of slices and to the discriminants of enums.
-struct WideLengths(SipHasher13);
+/// A hasher that widens slice lengths and enum discriminants to 64 bits.
+struct PortableHasher(SipHasher13);
 
-impl Hasher for WideLengths {
+impl Hasher for PortableHasher {
     fn write(&mut self, bytes: &[u8]) {
         self.0.write(bytes);
     }
@@ -33,9 +34,9 @@ impl Hasher for WideLengths {
 mod tests {
     use super::*;
 
-    /// Also fails if a new version of Rust feeds other bytes to a hasher.
+    /// This also fails if a new Rust version changes the bytes that it feeds to a hasher.
     #[test]
-    fn the_hashed_bytes_are_the_same_on_every_processor() {
+    fn hash_input_is_platform_independent() {
         let bytes = b"a/b\xFF\x02\0\0\0\0\0\0\0on\x01\0\0\0\0\0\0\0\x01";
         assert_eq!(stable_hash(("a/b", &b"on"[..], Some(true))), SipHasher13::new().hash(bytes));
     }

@@ -1,21 +1,21 @@
-//! Check for characters that Primer refuses in MQTT texts: control characters and non-characters (MQTT 5.0,
-//! 1.5.4; 3.1.1, 1.5.3).
+//! Detects the characters that Primer rejects in MQTT strings: control characters and noncharacters (MQTT 5.0, 1.5.4;
+//! 3.1.1, 1.5.3).
 //!
-//! U+0000 is forbidden. For the other characters, the specification allows a receiver to close the connection.
-//! Mosquitto, its clients and its bridges do so: one retained message under a topic with a tab causes endless
-//! reconnects. Primer therefore refuses such texts on arrival.
+//! U+0000 is forbidden outright. For the others, the specification allows a receiver to close the connection.
+//! Mosquitto, its clients and its bridges do so, which means that a single retained message with a tab in its topic
+//! causes endless reconnects. Primer therefore rejects such strings on arrival.
 
 use std::borrow::Cow;
 
-/// Returns true if all receivers accept all characters of the text.
+/// Returns true if the string contains only characters that every receiver accepts.
 #[must_use]
 #[inline]
 pub fn is_clean(text: &str) -> bool {
-    // Nearly all texts are printable ASCII: one pass without a branch, several bytes at a time.
+    // Nearly all strings are printable ASCII, so try a branch-free pass that checks several bytes at a time.
     text.bytes().fold(true, |is_plain, byte| is_plain & is_plain_byte(byte)) || text.chars().all(is_clean_char)
 }
 
-/// Returns the text with U+FFFD in place of each character that a receiver may refuse.
+/// Replaces each character that a receiver might reject with U+FFFD.
 #[must_use]
 pub fn cleaned(text: &str) -> Cow<'_, str> {
     if is_clean(text) {
@@ -50,9 +50,9 @@ fn is_clean_char(char: char) -> bool {
 mod tests {
     use super::*;
 
-    /// Mosquitto 2.0 refuses and accepts the same characters, in topics and identifiers of all versions.
+    /// Mosquitto 2.0 rejects and accepts the same characters, in topics and client IDs for all protocol versions.
     #[test]
-    fn what_mosquitto_refuses_is_not_clean() {
+    fn is_clean_matches_mosquitto_validation() {
         let bad = ['\0', '\t', '\n', '\u{1f}', '\u{7f}', '\u{80}', '\u{9f}', '\u{fdd0}', '\u{fdef}', '\u{fffe}'];
         for bad in bad.into_iter().chain(['\u{ffff}', '\u{1fffe}', '\u{10ffff}']) {
             for text in [format!("{bad}"), format!("plant/{bad}/boiler-temperature"), format!("ü{bad}")] {

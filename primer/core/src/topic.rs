@@ -1,6 +1,7 @@
 //! Topic names and topic filters: validation and matching (MQTT 5.0, 4.7; MQTT 3.1.1, 4.7).
 //!
-//! Pure functions on `&str`. The text is valid UTF-8 already. The checks concern what UTF-8 allows and MQTT does not.
+//! These are pure functions on `&str`. The input is already valid UTF-8, so the checks cover only what UTF-8 allows but
+//! MQTT does not.
 
 use crate::{address::SHARE, text};
 
@@ -40,13 +41,13 @@ pub enum TopicError {
 /// Checks that `topic` may be published to.
 ///
 /// # Errors
-/// Returns the rule that the text breaks.
+/// Returns the rule that the topic violates.
 pub fn check_topic(topic: &str) -> Result<(), TopicError> {
-    // The compiler checks the eight bytes of a chunk at once.
+    // The compiler vectorizes this to check all eight bytes of a chunk together.
     let is_plain = |byte: u8| text::is_plain_byte(byte) & (byte != b'+') & (byte != b'#');
     let are_plain = |some: &[u8; 8]| some.iter().fold(true, |all, byte| all & is_plain(*byte));
     let is_usual = match topic.as_bytes().last_chunk() {
-        // The last chunk overlaps the others, so that no single bytes are left.
+        // The last chunk overlaps the others, so that no trailing bytes are left over.
         Some(last) => are_plain(last) && topic.as_bytes().as_chunks().0.iter().all(are_plain),
         None => topic.bytes().all(is_plain),
     };
@@ -56,7 +57,7 @@ pub fn check_topic(topic: &str) -> Result<(), TopicError> {
     check_unusual_topic(topic)
 }
 
-/// Checks a topic that is invalid or not plain ASCII.
+/// Slow path for topics that are invalid or not plain ASCII.
 #[inline(never)]
 fn check_unusual_topic(topic: &str) -> Result<(), TopicError> {
     check_text(topic)?;
@@ -66,10 +67,11 @@ fn check_unusual_topic(topic: &str) -> Result<(), TopicError> {
     Ok(())
 }
 
-/// Checks that `filter` may be subscribed to. A shared filter (`$share/GROUP/FILTER`) is checked with its share name.
+/// Checks that `filter` may be subscribed to. For a shared filter (`$share/GROUP/FILTER`), the share name is checked
+/// too.
 ///
 /// # Errors
-/// Returns the rule that the text breaks.
+/// Returns the rule that the filter violates.
 pub fn check_filter(filter: &str) -> Result<(), TopicError> {
     check_text(filter)?;
     split_shared(filter)?;
@@ -98,10 +100,10 @@ fn check_text(text: &str) -> Result<(), TopicError> {
     Err(if text.contains('\0') { TopicError::Nul } else { TopicError::Character })
 }
 
-/// Splits `$share/GROUP/FILTER` into its group and its filter. Returns `None` for a filter that is not shared.
+/// Splits `$share/GROUP/FILTER` into its group and filter. Returns `None` if the filter is not shared.
 ///
 /// # Errors
-/// [`TopicError::Share`] if the group or the filter is missing, or if the group contains a wildcard (MQTT 5.0, 4.8.2).
+/// Returns [`TopicError::Share`] if the group or filter is missing, or the group contains a wildcard (MQTT 5.0, 4.8.2).
 pub fn split_shared(filter: &str) -> Result<Option<(&str, &str)>, TopicError> {
     let Some(rest) = filter.strip_prefix(SHARE) else {
         return Ok(None);
@@ -121,7 +123,7 @@ pub fn matches(filter: &str, topic: &str) -> bool {
     if topic.starts_with('$') && filter.starts_with(['+', '#']) {
         return false;
     }
-    // Levels are short, and a search for a byte starts much faster than that for a character.
+    // Levels are short, and searching for a byte has much less setup overhead than searching for a `char`.
     let [levels, mut names] = [filter, topic].map(|text| text.as_bytes().split(|byte| *byte == b'/'));
     for level in levels {
         if level == b"#" {
@@ -140,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_forbidden_byte_is_found_at_every_place() {
+    fn forbidden_byte_is_detected_at_any_offset() {
         for (before, after) in (0..20).flat_map(|before| (0..20).map(move |after| (before, after))) {
             let is_valid =
                 |letter| check_topic(&format!("{}{letter}{}", "a".repeat(before), "a".repeat(after))).is_ok();
@@ -149,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_filters_are_told_apart() {
+    fn invalid_topics_and_filters_report_specific_error() {
         for good in ["a", "/", "//", "é", "$é", "a b", "$SYS/x", "a//b"] {
             check_topic(good).unwrap();
             check_filter(good).unwrap();
@@ -175,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn wildcards_match_as_the_specification_says() {
+    fn wildcard_matching_follows_spec() {
         for (filter, topic) in [
             ("sport/tennis/player1/#", "sport/tennis/player1"),
             ("sport/tennis/player1/#", "sport/tennis/player1/score/wimbledon"),

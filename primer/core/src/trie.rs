@@ -1,13 +1,13 @@
-//! The subscription trie, which finds the subscribers of a topic.
+//! The subscription trie, which finds a topic's subscribers.
 //!
-//! The trie holds filters with their direct and shared subscribers, and matches topics without allocating. The trie
-//! does not validate filters ([`crate::topic::check_filter`] does), does not choose a member of a share group, and has
-//! no sessions. An invalid filter is harmless: like any other, it can be stored and removed, and each level is
-//! compared on its own.
+//! The trie holds filters with their direct and shared subscribers, and matches topics without allocating. It does not
+//! validate filters ([`crate::topic::check_filter`] does), choose share group members, or know about sessions. An
+//! invalid filter is harmless: it can be stored and removed like any other, and each of its levels is compared
+//! independently.
 //!
-//! A node is one level of one filter. `+` and `#` are nodes too, linked from fields of their parent.
-//! [`FILTER_LEVELS_MAX`] bounds the depth of the trie and the recursion of [`Trie::matching`]. Each node is visited at
-//! most once per topic. Slots of removed nodes are reused, not released.
+//! Each node represents one level of a filter. `+` and `#` are nodes too, linked from dedicated fields in their parent.
+//! [`FILTER_LEVELS_MAX`] bounds both the depth of the trie and the recursion in [`Trie::matching`]. Each node is
+//! visited at most once per topic. The slots of removed nodes are reused rather than freed.
 
 mod level;
 mod nodes;
@@ -18,24 +18,24 @@ mod tests;
 use core::hash::Hash;
 
 use self::nodes::{NODES_MAX, NodeId, Nodes, split_level};
-pub use self::subscribers::{Direct, KeyMap, ShareGroup, Subscribers};
+pub use self::subscribers::{DirectSubscribers, KeyMap, ShareGroup, Subscribers};
 
-/// Maximum number of levels in a filter. Topics can have any number: matching goes no deeper than the filters do.
+/// Maximum number of levels in a filter. Topics can have any number, since matching goes no deeper than the filters.
 pub const FILTER_LEVELS_MAX: usize = 200;
 
-/// Reason why a filter was not inserted. The trie has not changed.
+/// Why a filter could not be inserted. The trie is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TrieError {
     /// The filter has more than [`FILTER_LEVELS_MAX`] levels.
     #[error("topic filter must have at most {FILTER_LEVELS_MAX} levels")]
     TooDeep,
-    /// The trie has the maximum number of nodes.
+    /// The trie has reached its maximum number of nodes.
     #[error("subscription table is full")]
     Full,
 }
 
-/// Filters with their subscribers. `K` identifies a subscriber, `V` is the data of a subscription.
+/// Maps filters to their subscribers. `K` identifies a subscriber, and `V` is the per-subscription data.
 #[derive(Debug)]
 pub struct Trie<K, V> {
     nodes: Nodes<K, V>,
@@ -56,11 +56,11 @@ impl<K: Copy + Eq + Hash, V> Trie<K, V> {
         Self { nodes: Nodes::new(), subscriptions: 0, shared: 0 }
     }
 
-    /// Subscribes `key` to `filter`, as a member of the group `share` if one is given. `filter` is the inner filter,
-    /// without `$share/GROUP/`. Returns the previous value of the subscription.
+    /// Subscribes `key` to `filter`, as a member of the group `share` if specified. `filter` must not include the
+    /// `$share/GROUP/` prefix. Returns the subscription's previous value.
     ///
     /// # Errors
-    /// Returns the limit that the filter would exceed. The trie has not changed.
+    /// Returns the limit that the filter would exceed, leaving the trie unchanged.
     pub fn insert(&mut self, filter: &str, share: Option<&str>, key: K, value: V) -> Result<Option<V>, TrieError> {
         if memchr::memchr_iter(b'/', filter.as_bytes()).count() >= FILTER_LEVELS_MAX {
             return Err(TrieError::TooDeep);
@@ -83,7 +83,7 @@ impl<K: Copy + Eq + Hash, V> Trie<K, V> {
         Ok(replaced)
     }
 
-    /// Removes the subscription of `key`, with the nodes and the group that become unused. Costs one look-up per level,
+    /// Removes `key`'s subscription, along with any nodes or group that become unused. This costs one lookup per level,
     /// regardless of the number of other subscribers.
     pub fn remove(&mut self, filter: &str, share: Option<&str>, key: K) -> Option<V> {
         let id = self.find(filter)?;
@@ -95,14 +95,14 @@ impl<K: Copy + Eq + Hash, V> Trie<K, V> {
         Some(removed)
     }
 
-    /// Returns the value of the subscription of `key`.
+    /// Returns the value of `key`'s subscription.
     #[must_use]
     pub fn get(&self, filter: &str, share: Option<&str>, key: K) -> Option<&V> {
         self.nodes.get(self.find(filter)?).subscribers.get(share, key)
     }
 
-    /// Calls `f` once for each filter that matches `topic`, with the filter's subscribers, at least one. A subscriber
-    /// with several matching filters is included each time. Wildcards in the first level do not match topics that begin
+    /// Calls `f` once for each filter that matches `topic`, passing the filter's (non-empty) subscribers. A subscriber
+    /// with several matching filters appears once for each. Wildcards in the first level do not match topics that begin
     /// with `$` [MQTT-4.7.2-1].
     pub fn matching<'t>(&'t self, topic: &str, mut f: impl FnMut(&'t Subscribers<K, V>)) {
         if !topic.starts_with('$') {
@@ -115,7 +115,7 @@ impl<K: Copy + Eq + Hash, V> Trie<K, V> {
         }
     }
 
-    /// Returns the number of subscriptions, shared ones included.
+    /// Returns the number of subscriptions, including shared ones.
     #[must_use]
     pub fn len(&self) -> usize {
         self.subscriptions
@@ -127,27 +127,27 @@ impl<K: Copy + Eq + Hash, V> Trie<K, V> {
         self.subscriptions == 0
     }
 
-    /// Returns the number of shared subscriptions: members, not groups.
+    /// Returns the number of shared subscriptions, counting members rather than groups.
     #[must_use]
     pub fn shared_len(&self) -> usize {
         self.shared
     }
 
-    /// Returns the number of nodes in use; 1, the root, for an empty trie.
+    /// Returns the number of nodes in use. An empty trie has one: the root.
     #[must_use]
     pub fn node_count(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Follows literal levels in a loop and recurses for `+` only, so that the call stack is as deep as the filter
-    /// has `+` levels.
+    /// Follows literal levels iteratively and recurses only for `+`, so the stack depth is the number of `+` levels in
+    /// the filter.
     fn walk<'t>(&'t self, from: NodeId, topic: Option<&str>, f: &mut impl FnMut(&'t Subscribers<K, V>)) {
         let mut id = from;
         let mut rest = topic;
         loop {
             let node = self.nodes.get(id);
             if let Some(hash) = node.hash {
-                // Also when no level is left: `a/#` matches `a` (4.7.1.2).
+                // This applies even if no levels are left: `a/#` matches `a` (4.7.1.2).
                 self.emit(hash, f);
             }
             let Some(text) = rest else {

@@ -1,8 +1,8 @@
-//! Typed channels for the requests of one node to another.
+//! Typed channels for requests between nodes.
 //!
-//! A request travels as a message without an audience, with the name of its channel as the topic. It therefore arrives
-//! once, and in order with the messages of its sender, and the receiver confirms it like a message. Whatever needs a
-//! result is a [`CallRequest`].
+//! A request is sent as a message with no audience, using its channel name as the topic. It therefore arrives once and
+//! in order with the sender's other messages, and the receiver confirms it like any message. Use a [`CallRequest`] for
+//! anything that needs a result.
 
 use std::marker::PhantomData;
 
@@ -15,22 +15,22 @@ use crate::{
     log::query::Frame,
     queue::wire::Packet,
     routes::Audience,
-    session::{claim::Connected, wire::Notice},
+    session::{claim::ConnectNotice, wire::Notice},
 };
 
-/// Request of a node to another. Each type has a channel of its own.
+/// A request from one node to another. Each type has its own channel.
 pub trait Request: Sized + 'static {
-    /// Name of the channel, which begins with `$cluster/`. All versions must use the same name.
+    /// The channel name, which starts with `$cluster/`. It must be the same in all versions.
     const CHANNEL: &'static str;
 
-    /// Returns the bytes of the request.
+    /// Encodes the request.
     fn to_bytes(&self) -> Vec<u8>;
 
-    /// Decodes a request. Returns `None` if the bytes are damaged.
+    /// Decodes a request. Returns `None` if the bytes are corrupt.
     fn from_bytes(bytes: &[u8]) -> Option<Self>;
 }
 
-/// Request that is ready to be sent, also more than once.
+/// An encoded request that is ready to be sent, any number of times.
 #[derive(Debug)]
 pub struct Encoded<R>(Message, PhantomData<fn(R)>);
 
@@ -40,13 +40,13 @@ impl<R: Request> Encoded<R> {
         Self::of_bytes(&request.to_bytes())
     }
 
-    /// Takes the bytes of a request.
+    /// Wraps a request that is already encoded.
     #[must_use]
     pub fn of_bytes(payload: &[u8]) -> Self {
         Self(Message::new(&Parts { topic: R::CHANNEL, properties: &[], payload, expires_at_ms: NEVER_MS }), PhantomData)
     }
 
-    /// Returns the length of the request.
+    /// Returns the encoded length in bytes.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         self.0.payload().len()
@@ -55,17 +55,17 @@ impl<R: Request> Encoded<R> {
     /// Returns the request as a message that publishers cannot crowd out.
     #[must_use]
     pub fn parcel(&self) -> Parcel<Forwarded> {
-        Parcel { may_use_reserve: true, ..own_parcel(&self.0) }
+        Parcel { may_use_reserve: true, ..internal_parcel(&self.0) }
     }
 }
 
-/// Returns a message of the node itself, which no subscriber gets.
+/// Wraps a message from the node itself, which is not delivered to any subscriber.
 #[must_use]
-pub fn own_parcel(message: &Message) -> Parcel<Forwarded> {
+pub fn internal_parcel(message: &Message) -> Parcel<Forwarded> {
     Parcel::new(message.len(), Audience::default(), Forwarded { message: message.clone(), qos: 1, retain: false })
 }
 
-impl Request for Connected {
+impl Request for ConnectNotice {
     const CHANNEL: &'static str = "$cluster/connected";
 
     fn to_bytes(&self) -> Vec<u8> {
@@ -83,7 +83,7 @@ impl Request for Connected {
     }
 }
 
-/// The answer comes once the notice is carried out.
+/// The response is sent once the notice has been applied.
 impl Request for Notice {
     const CHANNEL: &'static str = "$cluster/sessions";
 
@@ -96,7 +96,7 @@ impl Request for Notice {
     }
 }
 
-/// The answer comes once the queues have the packet, and opens the sender's congestion window.
+/// The response is sent once the queues have received the packet, and opens the sender's congestion window.
 impl Request for Packet {
     const CHANNEL: &'static str = "$cluster/queues";
 
@@ -105,12 +105,12 @@ impl Request for Packet {
     }
 
     fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        // The messages of the packet share one copy.
+        // All of the packet's messages share this one copy.
         Self::decode(Bytes::copy_from_slice(bytes)).ok()
     }
 }
 
-/// Frames may be lost, so the answer says nothing.
+/// Frames may be lost, so the response carries no information.
 impl Request for Frame {
     const CHANNEL: &'static str = "$cluster/logs";
 
@@ -123,33 +123,34 @@ impl Request for Frame {
     }
 }
 
-/// Request that gets a [`CallReply`]. The receiver confirms it at once, so that a slow reply holds up nothing else.
+/// A request that is answered with a [`CallReply`]. The receiver confirms it immediately, so that a slow reply does not
+/// block anything else.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct CallRequest {
-    /// Node that calls.
+    /// The calling node.
     #[prost(fixed64, tag = "1")]
     pub from: u64,
-    /// Term of the process that is called. Links repeat old requests to the next process of a node, which ignores them.
+    /// Term of the process being called. Links resend old requests to a node's next process, which ignores them.
     #[prost(uint64, tag = "2")]
     pub term: u64,
-    /// Random number, which the reply repeats.
+    /// A random number, echoed in the reply.
     #[prost(fixed64, tag = "3")]
     pub number: u64,
     /// Name of the handler.
     #[prost(string, tag = "4")]
     pub name: String,
-    /// Argument, in the encoding of the handler.
+    /// The argument, in the handler's own encoding.
     #[prost(bytes = "bytes", tag = "5")]
     pub body: Bytes,
 }
 
-/// Reply to a [`CallRequest`]. It takes its turn among the messages, while confirmations overtake them.
+/// The reply to a [`CallRequest`]. It is queued in order with messages, unlike confirmations, which overtake them.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct CallReply {
-    /// Number of the call.
+    /// The number from the request.
     #[prost(fixed64, tag = "1")]
     pub number: u64,
-    /// Result; missing if the node has no such handler, or cannot reply.
+    /// The result; absent if the node has no such handler or cannot reply.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub body: Option<Bytes>,
 }

@@ -1,39 +1,40 @@
-//! Answer of a node to a message of another node: what it has to wait for, and what it says about each share group.
+//! A node's reply to a message from another node: what it must wait for, and what it reports for each share group.
 
 use std::sync::Arc;
 
 use crate::{link::forwards::Reply, routes::Audience, session::admission::NOT_HELD_CODE};
 
-/// Result of a delivery so far. Refusals are reason codes of MQTT 5.0. `W` stands for the answer of a further node.
+/// The result of a delivery so far. Rejections are MQTT 5.0 reason codes. `W` represents a pending response from yet
+/// another node.
 #[derive(Debug, Clone)]
 pub struct Taken<W> {
-    /// Answer for all but the share groups.
+    /// Result for everything except the share groups.
     answer: Result<(), u8>,
-    /// Audience of a message for share groups.
+    /// The message's audience, if it includes share groups.
     audience: Option<Arc<Audience>>,
-    /// Result for each of these groups.
+    /// Result for each of those groups.
     groups: Vec<Outcome>,
-    /// True if the sender holds the message itself when this node cannot store it.
+    /// True if the sender keeps the message itself when this node cannot store it.
     has_stand_in: bool,
-    /// True if the answer waits until the message is durable.
+    /// True if the reply must wait until the message is durable.
     pub awaits_store: bool,
-    /// Answers of further nodes that the answer waits for.
+    /// Responses from other nodes that the reply must wait for.
     pub elsewhere: Vec<W>,
 }
 
-/// Result of a delivery to one subscriber.
+/// The result of a delivery to one subscriber.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// The subscriber does not get the message. For a share group, another node has to serve the group.
+    /// The subscriber does not receive the message. For a share group, another node must serve the group.
     Refused(u8),
-    /// The subscriber has the message.
+    /// The subscriber has received the message.
     Accepted,
-    /// The subscriber has the message only if the store and the further nodes accept it.
+    /// The subscriber receives the message only if the store and the other nodes accept it.
     Pending,
 }
 
 impl<W> Taken<W> {
-    /// Begins the delivery to an audience. A share group that finds no member here is refused with `no_member`.
+    /// Starts a delivery to an audience. A share group with no member on this node is rejected with `no_member`.
     #[must_use]
     pub fn for_audience(audience: &Audience, no_member: u8) -> Self {
         Self {
@@ -46,16 +47,17 @@ impl<W> Taken<W> {
         }
     }
 
-    /// Returns the result for a copy, which names its sessions.
+    /// Creates the result for a copy, which names its sessions explicitly.
     #[must_use]
     pub const fn of_copy(answer: Result<(), u8>, awaits_store: bool) -> Self {
         Self { answer, audience: None, groups: Vec::new(), has_stand_in: true, awaits_store, elsewhere: Vec::new() }
     }
 
-    /// Records the result for a subscriber, who has got the message for the share groups at `places`, or for itself.
+    /// Records the result for a subscriber that received the message for the share groups at indices `places`, or
+    /// directly if `places` is empty.
     ///
     /// # Panics
-    /// Panics if a place is not that of a group in the audience.
+    /// Panics if an index does not refer to a group in the audience.
     pub fn handle_outcome(&mut self, places: &[usize], outcome: Outcome) {
         if let (Outcome::Refused(code), []) = (outcome, places) {
             self.answer = self.answer.and(Err(code));
@@ -65,16 +67,17 @@ impl<W> Taken<W> {
         }
     }
 
-    /// Returns true if the reply has to wait.
+    /// Returns true if the reply must wait for the store or for other nodes.
     #[must_use]
     pub const fn must_wait(&self) -> bool {
         self.awaits_store || !self.elsewhere.is_empty()
     }
 
-    /// Returns what the result of the commit means for this message.
+    /// Translates the commit's result into a result for this message.
     ///
     /// # Errors
-    /// The message needed the commit. For a copy, that is no refusal: the sender stands in.
+    /// Returns an error if the message depended on the commit and it failed. For a copy, this is not a rejection,
+    /// because the sender keeps the message instead.
     pub const fn after_commit(&self, stored: Result<(), u8>) -> Result<(), u8> {
         match stored {
             Err(code) if self.awaits_store => Err(if self.has_stand_in { NOT_HELD_CODE } else { code }),
@@ -82,8 +85,8 @@ impl<W> Taken<W> {
         }
     }
 
-    /// Returns the reply, given the result of what it has waited for. Only members of share groups wait in a message
-    /// that is for such groups, because other persistent sessions get copies that name them.
+    /// Builds the reply, given the result that it was waiting for. In a message for share groups, only group members
+    /// can be waiting, because other persistent sessions receive copies that name them.
     #[must_use]
     pub fn reply(&self, awaited: Result<(), u8>) -> Reply {
         let has_pending_group = self.groups.contains(&Outcome::Pending);

@@ -1,8 +1,8 @@
-//! Detection of a disk that hangs. Such a disk reports no error, so only the lack of progress shows it.
+//! Detects a hung disk. Such a disk reports no errors, so the only symptom is a lack of progress.
 
 use crate::limits::{DISK_STALL_MS, MESH_TICK_MS};
 
-/// Watches the oldest unfinished commit of a store.
+/// Monitors a store's oldest unfinished commit.
 #[derive(Debug)]
 pub struct StallDetector<C> {
     oldest: Option<C>,
@@ -17,10 +17,11 @@ impl<C> Default for StallDetector<C> {
 }
 
 impl<C: PartialEq> StallDetector<C> {
-    /// Returns true if `oldest` has been unfinished for [`DISK_STALL_MS`] beyond `delay_ms`, the time for which the
-    /// store may hold a commit back on purpose. The host calls this at least every second [`MESH_TICK_MS`].
+    /// Returns true if `oldest` has been pending for [`DISK_STALL_MS`] on top of `delay_ms`, the time for which the
+    /// store may deliberately delay a commit. The host must call this at least once every two [`MESH_TICK_MS`]
+    /// intervals.
     pub fn look(&mut self, now_ms: u64, oldest: Option<C>, delay_ms: u64) -> bool {
-        // A longer pause is one of the whole process, and not the fault of the disk.
+        // A longer gap means that the whole process was paused, which is not the disk's fault.
         let passed_ms = now_ms.saturating_sub(self.looked_ms).min(2 * MESH_TICK_MS);
         self.waited_ms = if oldest.is_some() && oldest == self.oldest { self.waited_ms + passed_ms } else { 0 };
         self.oldest = oldest;
@@ -39,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_commit_that_waits_in_a_running_process_is_a_stall() {
+    fn stall_requires_stuck_commit_in_running_process() {
         assert_eq!(first_stall_ms(200, 0, |_| Some(7)), Some(DISK_STALL_MS));
         assert_eq!(first_stall_ms(200, 1_000, |_| Some(7)), Some(DISK_STALL_MS + 1_000));
         assert_eq!(first_stall_ms(200, 0, |_| None), None, "idle");

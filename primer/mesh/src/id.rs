@@ -1,4 +1,4 @@
-//! Identifiers of nodes, and of the rows that nodes write.
+//! IDs for nodes and for the rows that they write.
 
 use core::fmt;
 
@@ -15,52 +15,53 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// A node during one term. A node begins a new term whenever it cannot know the last number that it has used, as after
-/// a crash. Rows of different terms are therefore never confused.
+/// A node during one term. A node starts a new term whenever it cannot know the last row number that it used, such as
+/// after a crash, so rows from different terms are never confused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Origin {
-    /// The node.
+    /// The node's ID.
     pub node: NodeId,
-    /// Term, which the node has never had before. It is higher than the earlier terms that the node remembers.
+    /// A term that the node has never used before. It is higher than any earlier term that the node remembers.
     pub term: u64,
 }
 
-/// Mark of a row: the origin, and the row's number there, from 1. No two rows have the same mark.
+/// Uniquely identifies a row by its origin and its sequence number there, starting at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mark {
-    /// Origin of the row.
+    /// The node and term that wrote the row.
     pub origin: Origin,
-    /// Number of the row.
+    /// The row's sequence number within its origin.
     pub number: u64,
 }
 
-/// Time and writer of a write. Of two values for one key, the value with the higher stamp is valid on every node.
+/// The time and writer of a write. If a key has two values, the one with the higher stamp wins on every node.
 ///
-/// Stamps are totally ordered, so nodes that keep the highest one agree in whatever order the writes arrive. A new
-/// stamp is above the stamp of the value that it replaces. Between writes that do not know of each other, the cluster
-/// time decides ([`Feed::time`](crate::table::Feed::time)).
+/// Stamps are totally ordered, so nodes that keep the highest one converge regardless of the order in which writes
+/// arrive. A new stamp is always higher than that of the value it replaces. Concurrent writes are ordered by cluster
+/// time ([`Feed::time`](crate::table::Feed::time)).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
-    /// Time of the write.
+    /// When the write happened.
     pub time: ClusterTime,
-    /// Writer, which decides between equal times. The bits 16 to 31 also count its writes within one millisecond.
+    /// The writer, which breaks ties. Bits 16 to 31 also count its writes within one millisecond.
     pub node: NodeId,
 }
 
-/// Bits of a stamp's node that count the writes to one key within a millisecond.
+/// The bits in a stamp's node field that count writes to one key within a millisecond.
 const COUNTER: u64 = 0xFFFF_0000;
 
 impl Stamp {
-    /// Returns true if `node` has made the write.
+    /// Returns true if `node` made the write.
     #[must_use]
     pub const fn is_by(self, node: NodeId) -> bool {
         (self.node.0 ^ node.0) & !COUNTER == 0
     }
 
-    /// Returns this stamp if it is above `last`, and otherwise a stamp of the same writer just above `last`.
+    /// Returns this stamp if it is higher than `last`, or else a stamp from the same writer that is just above `last`.
     ///
-    /// A writer that follows itself counts within the millisecond. The stamps of a key with 50,000 writes a second
-    /// would otherwise run ahead of the time, and beat later writes on the other side of a cut.
+    /// A writer that overwrites its own value increments a counter within the millisecond. Otherwise, the stamps of a
+    /// key with 50,000 writes per second would run ahead of the clock, and beat later writes on the other side of a
+    /// partition.
     #[must_use]
     pub fn after(self, last: Self) -> Self {
         if self > last {
@@ -72,8 +73,8 @@ impl Stamp {
         }
     }
 
-    /// Returns the last stamp that the writer has in this millisecond. It marks the deletion of a retained message of
-    /// which subscribers are not told, because a deletion has no value that could say so.
+    /// Returns the writer's last possible stamp in this millisecond. This marks the deletion of a retained message that
+    /// subscribers are not notified of, since a deletion has no value in which to record that.
     #[must_use]
     pub const fn quiet(self) -> Self {
         Self { time: self.time, node: NodeId(self.node.0 | COUNTER) }
@@ -95,7 +96,7 @@ impl Stamp {
         bytes
     }
 
-    /// Decodes a stamp at the beginning of `bytes`. Returns the stamp and the rest.
+    /// Decodes a stamp from the start of `bytes`. Returns it and the remaining bytes.
     #[must_use]
     pub fn read(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let (time, rest) = bytes.split_first_chunk()?;

@@ -1,21 +1,21 @@
-//! State machines of a cluster. Uses no clock, socket, file or random source.
+//! The cluster's state machines. They use no clocks, sockets, files or random sources.
 //!
 #![doc = include_str!("../README.md")]
 //!
 //! # Layers
 //!
-//! Each module imports only those before it.
+//! Each module imports only from those listed before it.
 //!
 //! 1. `limits`, `id`, `wall_clock`, `disk_stall`: constants and small types.
-//! 2. `copies`: the nodes that hold a session, a queue or a log.
-//! 3. `membership`: the nodes that answer.
-//! 4. `table`: the rows that every node has, and their gossip.
-//! 5. `routes`: the nodes with subscribers for a topic.
-//! 6. `link`: connections between nodes, their frames, and the bytes of these.
-//! 7. `retained`, `session`, `delivery`: retained messages, replicated sessions, and the answer to a message.
+//! 2. `copies`: which nodes hold a session, queue or log.
+//! 3. `membership`: which nodes are responding.
+//! 4. `table`: the rows replicated to every node, and the gossip that spreads them.
+//! 5. `routes`: which nodes have subscribers for a topic.
+//! 6. `link`: connections between nodes, their frames, and the wire encoding.
+//! 7. `retained`, `session`, `delivery`: retained messages, replicated sessions, and replies to messages.
 //! 8. `queue`: replicated queues.
 //! 9. `log`: replicated logs.
-//! 10. `channel`: typed requests of one node to another.
+//! 10. `channel`: typed requests between nodes.
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 

@@ -1,8 +1,8 @@
-//! Wall clocks of nodes, which may be wrong, and their comparison.
+//! Comparison of nodes' wall clocks, which may be wrong.
 
 use crate::limits::CLOCKS_APART_MS;
 
-/// Reading of a wall clock that stays valid while time passes: the wall clock minus the local node's own time.
+/// A wall-clock reading that stays valid as time passes, stored as an offset from the local node's own time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WallClock {
     offset_ms: i128,
@@ -17,14 +17,14 @@ impl WallClock {
         (self.offset_ms + i128::from(now_ms)).clamp(0, u64::MAX.into()) as u64
     }
 
-    /// Returns the side on which this clock is far from another clock.
+    /// Returns whether this clock is far ahead of or far behind another, or `None` if they are close.
     pub(crate) fn skew(self, other: Self) -> Option<Skew> {
         let is_apart = self.offset_ms.abs_diff(other.offset_ms) >= u128::from(CLOCKS_APART_MS);
         is_apart.then_some(if self.offset_ms > other.offset_ms { Skew::Ahead } else { Skew::Behind })
     }
 }
 
-/// Side on which a wall clock is [`CLOCKS_APART_MS`] or more away from the local one.
+/// The direction in which a wall clock differs from the local one by [`CLOCKS_APART_MS`] or more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Skew {
     /// The clock shows a later time.
@@ -44,17 +44,17 @@ impl Skew {
     }
 }
 
-/// Time of day in a cluster, in milliseconds since 1970.
+/// A cluster's wall-clock time, in milliseconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WallTime {
-    /// Most members have this time, or had it when they last agreed.
+    /// A majority of members have this time, or had it when they last agreed.
     Agreed(u64),
-    /// No majority has agreed since the start of the node. The time is a guess, by which nothing may be deleted.
+    /// No majority has agreed since the node started. The time is a guess, and must not be used to delete anything.
     InDoubt(u64),
 }
 
 impl WallTime {
-    /// Returns the time, agreed or not.
+    /// Returns the time, whether or not it is agreed.
     #[must_use]
     pub const fn unix_ms(self) -> u64 {
         let (Self::Agreed(unix_ms) | Self::InDoubt(unix_ms)) = self;
@@ -70,7 +70,7 @@ impl WallTime {
         }
     }
 
-    /// Returns true if the members agree that `span_ms` has passed since the time of day `since_unix_ms`.
+    /// Returns true if the members agree that `span_ms` has passed since the wall-clock time `since_unix_ms`.
     #[must_use]
     pub const fn has_passed(self, since_unix_ms: u64, span_ms: u64) -> bool {
         matches!(self, Self::Agreed(unix_ms) if unix_ms.saturating_sub(since_unix_ms) >= span_ms)

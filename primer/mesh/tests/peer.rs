@@ -1,4 +1,5 @@
-//! Bytes of another node, damaged in all ways: the fuzz target of `tests/fuzz` with a bounded number of cases.
+//! Feeds a node arbitrarily corrupted bytes from a peer. This is the fuzz target from `tests/fuzz`, run with a bounded
+//! number of cases.
 
 #[path = "../../../tests/fuzz/src/peer.rs"]
 #[expect(unreachable_pub, reason = "the fuzzer has the same file as a public module")]
@@ -7,10 +8,10 @@ mod peer;
 use primer_mesh::{
     link::{
         frame::Frame,
-        mesh::{ConnectionId, Mesh, Output, Value, Weight},
+        mesh::{ConnectionId, Mesh, MessageWeight, Output, Value},
         wire::Encoder,
     },
-    routes::Reach,
+    routes::DeliveryScope,
 };
 use proptest::prelude::*;
 
@@ -26,7 +27,7 @@ fn frames(mesh: &mut Mesh<Text, Text>) -> Vec<Frame<Value<Text>, Text>> {
     sent.collect()
 }
 
-/// Returns everything that a healthy node sends to another one within a second.
+/// Returns everything that a healthy node sends to another within one second.
 fn conversation() -> Vec<u8> {
     let mut one = node(1);
     let mut other = node(2);
@@ -39,9 +40,9 @@ fn conversation() -> Vec<u8> {
         frames(&mut one).into_iter().for_each(|frame| other.handle_frame(now_ms, CONNECTION, frame));
         other.publish(
             "a/b",
-            &Reach::default(),
+            &DeliveryScope::default(),
             step % 2 == 0,
-            Weight { bytes: 1, ..Weight::default() },
+            MessageWeight { bytes: 1, ..MessageWeight::default() },
             &Text(vec![2]),
         );
         other.write(now_ms, &[step as u8 % 3], Text(vec![3; 40]));
@@ -61,7 +62,7 @@ proptest! {
 
     #[test]
     #[ignore = "slow"]
-    fn damaged_frames_do_no_harm(damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..20)) {
+    fn corrupt_frames_do_not_panic(damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..20)) {
         let mut bytes = conversation();
         for (at, byte) in damage {
             let at = at.index(bytes.len());
@@ -71,9 +72,9 @@ proptest! {
     }
 }
 
-/// The damage has to meet frames that the node would otherwise act on.
+/// The corruption must hit frames that the node would otherwise act on.
 #[test]
-fn the_undamaged_frames_are_understood() {
+fn uncorrupted_frames_decode() {
     let bytes = conversation();
     let mut frames: Vec<Frame<Value<Text>, Text>> = Vec::new();
     primer_mesh::link::wire::Decoder::default().read(0, &bytes, &mut frames).expect("valid frames");

@@ -1,10 +1,10 @@
-//! Benchmarks of embedded queues: `cargo bench -p primer-mq --bench queues`. The results are printed and not
-//! checked, because they depend on the machine.
+//! Benchmarks for embedded queues: `cargo bench -p primer-mq --bench queues`. The results are printed but not checked,
+//! because they depend on the machine.
 //!
-//! - push, consume and acknowledge messages of 100 bytes with 1 and 8 producers and consumers, one by one and in
-//!   batches, in memory and in a directory (`PRIMER_BENCH_DIR`, or the system's temporary directory);
+//! - pushing, consuming and acknowledging 100-byte messages with 1 and 8 producers and consumers, individually and in
+//!   batches, in memory and on disk (in `PRIMER_BENCH_DIR` or the system's temporary directory);
 //! - memory per idle queue, with 100,000 queues;
-//! - latency of a consumer while a million messages are browsed, and while none are.
+//! - consumer latency with and without a million messages being browsed concurrently.
 
 use std::{
     path::PathBuf,
@@ -23,7 +23,7 @@ fn runtime(threads: usize) -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build().expect("a runtime")
 }
 
-/// Returns the CPU seconds of this process, from the system's tick counter.
+/// Returns this process's CPU time in seconds, based on the system's tick counter.
 fn cpu_s() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit(") ").next().unwrap_or_default().split(' ').collect();
@@ -106,7 +106,7 @@ fn throughput(place: &str, directory: Option<&PathBuf>, messages: usize) {
     }
 }
 
-fn at_rest() {
+fn idle_queue_memory() {
     const QUEUES: usize = 100_000;
     let runtime = runtime(1);
     runtime.block_on(async {
@@ -135,7 +135,7 @@ fn percentile(sorted: &[Duration], of_100: usize) -> Duration {
     sorted.get(sorted.len() * of_100 / 100).copied().unwrap_or_default()
 }
 
-/// Measures the time from push to delivery beside a backlog of a million messages, with and without browsing.
+/// Measures push-to-delivery latency alongside a backlog of a million messages, with and without browsing.
 fn browse() {
     const BACKLOG: usize = 1_000_000;
     let runtime = runtime(2);
@@ -204,11 +204,11 @@ fn main() {
         let base = std::env::var_os("PRIMER_BENCH_DIR").map_or_else(std::env::temp_dir, PathBuf::from);
         let directory = base.join(format!("primer-bench-{}", std::process::id()));
         throughput("durable", Some(&directory), 500_000);
-        // A folder that stays behind does no harm.
+        // A leftover directory is harmless.
         let _ = std::fs::remove_dir_all(&directory);
     }
     if is("rest") {
-        at_rest();
+        idle_queue_memory();
     }
     if is("browse") {
         browse();

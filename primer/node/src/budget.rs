@@ -1,6 +1,6 @@
-//! Memory budget of a node, charged with the bytes of queues, buffers and stores.
+//! A node's memory budget, to which queues, buffers and stores are charged.
 //!
-//! The budget only counts. Its users decide what to do when the budget is spent.
+//! The budget only does the accounting. Its users decide what to do when it is exhausted.
 
 use std::sync::{
     Arc,
@@ -9,13 +9,14 @@ use std::sync::{
 
 use primer_core::limits::SHARE_FACTOR;
 
-/// Bytes in use, with a limit.
+/// Tracks the bytes in use against a limit.
 #[derive(Debug)]
 pub struct Budget {
     used: AtomicUsize,
-    /// Part of `used` for messages that wait for a consumer or a replacement: queues and retained messages.
+    /// The part of `used` taken by messages that are waiting to be consumed or replaced, meaning queued and retained
+    /// messages.
     kept: AtomicUsize,
-    /// Bytes on the disk of those messages, as far as they cannot be evicted.
+    /// Disk usage of those messages that cannot be evicted, in bytes.
     stored: AtomicU64,
     peak: AtomicUsize,
     limit: AtomicUsize,
@@ -34,7 +35,7 @@ impl Budget {
         }
     }
 
-    /// Changes the limit. The users of the budget give up bytes if the new limit makes the budget short.
+    /// Changes the limit. If the budget is then short, its users release memory.
     pub fn set_limit(&self, limit: usize) {
         self.limit.store(limit, Ordering::Relaxed);
     }
@@ -51,7 +52,7 @@ impl Budget {
         self.limit().saturating_sub(self.used())
     }
 
-    /// Returns the highest number of bytes ever in use.
+    /// Returns the peak number of bytes in use.
     #[must_use]
     pub fn peak(&self) -> usize {
         self.peak.load(Ordering::Relaxed)
@@ -63,104 +64,107 @@ impl Budget {
         self.limit.load(Ordering::Relaxed)
     }
 
-    /// Returns the bytes by which an owner of `bytes` exceeds its share, which is [`SHARE_FACTOR`] times the free
-    /// bytes. One greedy owner leaves a fifth of the limit free. Several leave less, but always some room for the next
+    /// Returns how far an owner of `bytes` exceeds its share, which is [`SHARE_FACTOR`] times the free bytes. A single
+    /// greedy owner leaves a fifth of the limit free. Several leave less, but there is always some space for the next
     /// owner (after Choudhury and Hahne, Dynamic queue length thresholds for shared-memory packet switches, 1998).
     #[must_use]
     pub fn excess(&self, bytes: usize) -> usize {
         bytes.saturating_sub(self.free().saturating_mul(SHARE_FACTOR))
     }
 
-    /// Returns true if more than four fifths of the limit are in use.
+    /// Returns true if more than four fifths of the limit is in use.
     #[must_use]
     pub fn is_short(&self) -> bool {
         self.excess(self.used()) > 0
     }
 
-    /// Returns true if the node should store no further messages in queues or as retained. All stored messages
-    /// together have one share.
+    /// Returns true if the node should not store any more queued or retained messages. All stored messages together get
+    /// a single share.
     #[must_use]
-    pub fn lacks_room_to_keep(&self) -> bool {
+    pub fn lacks_memory_for_messages(&self) -> bool {
         self.is_spent() || self.excess(self.kept.load(Ordering::Relaxed)) > 0
     }
 
-    /// Returns true if the disk has no room for further messages that cannot be evicted. All messages take `taken`
-    /// bytes on the disk, and may take `room`. Messages that cannot be evicted may take [`SHARE_FACTOR`] times the
-    /// bytes left to all others, used or not.
+    /// Returns true if the disk has no space for more non-evictable messages. All messages together use `taken` bytes
+    /// on disk and may use up to `room`. Non-evictable messages may use [`SHARE_FACTOR`] times the bytes left for all
+    /// others, whether or not those are in use.
     #[must_use]
-    pub fn lacks_disk_to_keep(&self, taken: u64, room: u64) -> bool {
-        // Small messages take more bytes in memory, where `stored` is counted.
+    pub fn lacks_disk_for_messages(&self, taken: u64, room: u64) -> bool {
+        // `stored` is based on in-memory sizes, which are larger than on-disk sizes for small messages.
         let stored = taken.min(self.stored.load(Ordering::Relaxed));
         stored > room.saturating_sub(stored).saturating_mul(SHARE_FACTOR as u64)
     }
 
-    /// Returns true if an owner of `own` of some kind of thing has its share, when `left` more of them fit.
+    /// Returns true if an owner of `own` units of some resource has used up its share, given that `left` more units
+    /// fit.
     #[must_use]
-    pub const fn has_share(own: usize, left: usize) -> bool {
+    pub const fn is_share_exhausted(own: usize, left: usize) -> bool {
         own > left.saturating_mul(SHARE_FACTOR)
     }
 
-    /// Returns the bytes that still fit until the node [lacks room to keep](Self::lacks_room_to_keep) messages.
+    /// Returns how many more bytes fit before the node [runs out of memory for stored
+    /// messages](Self::lacks_memory_for_messages).
     #[must_use]
-    pub fn room_to_keep(&self) -> usize {
+    pub fn memory_left_for_messages(&self) -> usize {
         self.room_of(self.kept())
     }
 
-    /// Returns the bytes on the disk that cannot be evicted.
+    /// Returns the bytes on disk that cannot be evicted.
     pub(crate) fn stored(&self) -> u64 {
         self.stored.load(Ordering::Relaxed)
     }
 
-    /// Returns the bytes of queues and retained messages.
+    /// Returns the bytes used by queues and retained messages.
     pub(crate) fn kept(&self) -> usize {
         self.kept.load(Ordering::Relaxed)
     }
 
-    /// Returns the bytes that an owner of `bytes` can add before it exceeds its share.
+    /// Returns how many more bytes an owner of `bytes` can add before exceeding its share.
     #[must_use]
     pub fn room_of(&self, bytes: usize) -> usize {
-        // Each further byte also takes `SHARE_FACTOR` bytes from the share.
+        // Each additional byte also shrinks the share by `SHARE_FACTOR` bytes.
         self.free().saturating_mul(SHARE_FACTOR).saturating_sub(bytes) / (SHARE_FACTOR + 1)
     }
 
-    /// Returns true if a `backlog` has to be trimmed, so that its owner, who has `owned` bytes, stays below its share.
-    /// This is the rule of the shares once more, within one share: the longest backlogs give way first.
+    /// Returns true if a `backlog` must be trimmed to keep its owner, who has `owned` bytes, within its share. This
+    /// applies the share rule again within a single share, so the longest backlogs are trimmed first.
     #[must_use]
-    pub fn is_crowding(&self, backlog: usize, owned: usize) -> bool {
+    pub fn must_trim_backlog(&self, backlog: usize, owned: usize) -> bool {
         backlog / (2 * SHARE_FACTOR) > self.room_of(owned).saturating_sub(Self::headroom(owned))
     }
 
-    /// Returns the room that the backlogs of an owner leave for its new sessions, subscriptions and retained messages.
+    /// Returns the space that an owner's backlogs must leave for its new sessions, subscriptions and retained messages.
     #[must_use]
     pub const fn headroom(owned: usize) -> usize {
         owned / 16
     }
 
-    /// Returns the bytes that still fit until the node [lacks disk to keep](Self::lacks_disk_to_keep) messages.
+    /// Returns how many more bytes fit before the node [runs out of disk space for stored
+    /// messages](Self::lacks_disk_for_messages).
     #[must_use]
-    pub fn disk_to_keep(&self, taken: u64, room: u64) -> usize {
+    pub fn disk_left_for_messages(&self, taken: u64, room: u64) -> usize {
         let stored = taken.min(self.stored.load(Ordering::Relaxed));
         let share = room / (SHARE_FACTOR as u64 + 1) * SHARE_FACTOR as u64;
         usize::try_from(share.saturating_sub(stored)).unwrap_or(usize::MAX)
     }
 
-    /// Returns true if the node should accept no further data.
+    /// Returns true if the node should not accept any more data.
     #[must_use]
     pub fn is_spent(&self) -> bool {
         self.used() >= self.limit()
     }
 }
 
-/// Amount that counts against a budget until the deposit is dropped.
+/// A guard that charges an amount to a budget until it is dropped.
 #[derive(Debug)]
-pub struct Deposit {
+pub struct BudgetGuard {
     budget: Arc<Budget>,
     charge: Charge,
-    /// Deposit that ends with this one.
+    /// Another deposit that is released along with this one.
     other: Option<Box<Self>>,
 }
 
-impl Deposit {
+impl BudgetGuard {
     /// Charges an amount to a budget.
     #[must_use]
     pub fn new(budget: &Arc<Budget>, amount: usize) -> Self {
@@ -169,7 +173,7 @@ impl Deposit {
         Self { budget: Arc::clone(budget), charge, other: None }
     }
 
-    /// Adds a charge to another budget.
+    /// Adds a charge against another budget.
     #[must_use]
     pub fn and(self, budget: &Arc<Budget>, amount: usize) -> Self {
         let mut both = Self::new(budget, amount);
@@ -178,7 +182,7 @@ impl Deposit {
     }
 }
 
-impl Drop for Deposit {
+impl Drop for BudgetGuard {
     fn drop(&mut self) {
         self.charge.set(&self.budget, 0);
     }
@@ -191,7 +195,7 @@ pub struct Charge {
 }
 
 impl Charge {
-    /// Returns the bytes charged now.
+    /// Returns the bytes currently charged.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
@@ -212,17 +216,17 @@ impl Charge {
     }
 }
 
-/// Charge for messages that wait for a consumer or a replacement.
+/// The charge for messages that are waiting to be consumed or replaced.
 #[derive(Debug, Default)]
-pub(crate) struct KeptCharge {
+pub(crate) struct MessageCharge {
     memory: Charge,
     stored: u64,
 }
 
-impl KeptCharge {
-    /// Sets the charge to `bytes` in memory. `stored` is the number of bytes on the disk that cannot be evicted.
+impl MessageCharge {
+    /// Sets the memory charge to `bytes`. `stored` is the number of bytes on disk that cannot be evicted.
     pub(crate) fn keep(&mut self, budget: &Budget, bytes: usize, stored: u64) {
-        // Adding a difference that has wrapped subtracts.
+        // Adding a wrapped difference subtracts it.
         if bytes != self.memory.bytes {
             budget.kept.fetch_add(bytes.wrapping_sub(self.memory.bytes), Ordering::Relaxed);
         }
@@ -233,7 +237,7 @@ impl KeptCharge {
         self.stored = stored;
     }
 
-    /// Returns the bytes in memory that are charged now.
+    /// Returns the bytes of memory currently charged.
     pub(crate) const fn bytes(&self) -> usize {
         self.memory.bytes
     }
@@ -244,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_charge_follows_its_owner_up_and_down() {
+    fn charge_updates_usage_and_peak() {
         let budget = Budget::new(100);
         let mut a = Charge::default();
         let mut b = Charge::default();
@@ -257,21 +261,21 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_can_hold_more_than_32_bits_count() {
+    fn disk_usage_can_exceed_32_bits() {
         let budget = Budget::new(1000);
-        (0..9).for_each(|_| KeptCharge::default().keep(&budget, 0, 1 << 30));
-        assert!(budget.lacks_disk_to_keep(9 << 30, 10 << 30));
+        (0..9).for_each(|_| MessageCharge::default().keep(&budget, 0, 1 << 30));
+        assert!(budget.lacks_disk_for_messages(9 << 30, 10 << 30));
     }
 
-    /// Regression: messages that can be evicted took part of this share, so 110 messages of 60 kB were refused beside a
+    /// Regression: evictable messages used up part of this share, so 110 messages of 60 kB were rejected alongside a
     /// full session.
     #[test]
-    fn what_is_kept_on_a_disk_leaves_a_fifth_whoever_has_that() {
+    fn non_evictable_messages_may_use_four_fifths_of_disk() {
         let budget = Budget::new(1000);
-        let mut queue = KeptCharge::default();
+        let mut queue = MessageCharge::default();
         let mut lacks = |bytes, taken| {
             queue.keep(&budget, bytes, bytes as u64);
-            budget.lacks_disk_to_keep(taken, 100)
+            budget.lacks_disk_for_messages(taken, 100)
         };
         assert!(!lacks(80, 80));
         assert!(!lacks(80, 100), "others have the rest, and make room of it");

@@ -1,17 +1,19 @@
-//! Clock of a node. State machines receive the time as a number.
+//! A node's clock. State machines are given the time as a number.
 //!
-//! Deadlines run on the monotonic clock. The store contains deadlines in *steady time*: milliseconds since 1970, taken
-//! from the wall clock when the store was new, and advanced by the monotonic clock from then on, also across restarts.
-//! A change of the wall clock therefore moves no deadline of this process, even on a machine without a clock battery,
-//! which starts in 1970. The wall clock only tells how long no process has run ([`Clock::newly_missed_ms`]).
+//! Deadlines use the monotonic clock. The store holds deadlines in *steady time*: milliseconds since 1970, taken from
+//! the wall clock when the store was created and advanced by the monotonic clock from then on, even across restarts.
+//! Changing the wall clock therefore moves none of this process's deadlines, even on a machine that has no clock
+//! battery and boots in 1970. The wall clock is only used to measure the downtime between processes
+//! ([`Clock::newly_missed_ms`]).
 //!
-//! The *cluster time* orders the writes of all nodes. It runs like steady time, and also moves forward to the cluster
-//! time of another node (docs/design/cluster.md#time).
+//! *Cluster time* orders the writes of all nodes. It advances like steady time, and also jumps forward to match another
+//! node's cluster time (docs/design/cluster.md#time).
 //!
-//! Steady time, cluster time and the wall clock are nearly equal while all clocks are right, so ordinary tests miss a
-//! mix-up. The first two therefore have types, [`SteadyTime`] and [`ClusterTime`], and are numbers (`_steady_ms`,
-//! `_cluster_ms`) where they are encoded. A number named `_unix_ms` or `wall_ms` is always the time of day, which
-//! leaves the node as a number anyway. A plain `_ms` is a span, or a time of the monotonic clock.
+//! Steady time, cluster time and the wall clock are nearly equal while all clocks are correct, so ordinary tests do not
+//! catch mixing them up. The first two therefore have their own types, [`SteadyTime`] and [`ClusterTime`], and are only
+//! plain numbers (`_steady_ms`, `_cluster_ms`) where they are encoded. A number named `_unix_ms` or `wall_ms` is always
+//! wall-clock time, which leaves the node as a number anyway. A plain `_ms` is a duration or a time on the monotonic
+//! clock.
 
 use std::{
     sync::{
@@ -29,65 +31,68 @@ use primer_core::{
 use primer_mesh::{limits::CLOCKS_APART_MS, wall_clock::WallTime};
 use prost::Message as _;
 
-/// Longest pause between two processes that counts, in milliseconds. A longer pause means that the wall clock was set.
+/// The longest downtime between two processes that is counted, in milliseconds. Anything longer is taken to mean that
+/// the wall clock was set.
 const OFF_MS_MAX: u64 = primer_mesh::limits::OFF_MS_MAX;
 
-/// Time after the start in which a step of the wall clock counts as its first setting, in milliseconds. A later step
-/// says nothing about the time without a process.
+/// How long after startup a wall-clock step is treated as the clock first being set, in milliseconds. A later step says
+/// nothing about the downtime.
 const SETTING_MS_MAX: u64 = 3600 * 1000;
 
-/// Time of day below which a wall clock has not been set, in milliseconds since 1970: the beginning of 2020.
+/// A wall clock that shows an earlier time than this has not been set. This is the start of 2020, in milliseconds
+/// since 1970.
 const UNSET_BELOW_MS: u64 = 1_577_836_800_000;
 
-/// Ignored difference between steady time and the wall clock, in milliseconds, because the system adjusts the wall
-/// clock slightly all the time.
+/// Differences between steady time and the wall clock up to this many milliseconds are ignored, because the system
+/// constantly makes small adjustments to the wall clock.
 const DRIFT_MS_MAX: u64 = 1000;
 
-/// Monotonic clock that counts milliseconds since the start of the node, with access to the wall clock.
+/// A monotonic clock that counts milliseconds since the node started, and also provides the wall clock.
 #[derive(Debug, Clone)]
 pub struct Clock {
-    /// An instant of tokio, whose time a simulation can control.
+    /// A tokio instant, so that a simulation can control time.
     started: tokio::time::Instant,
     shared: Arc<SharedTimes>,
 }
 
 #[derive(Debug)]
 struct SharedTimes {
-    /// Steady time at the start of the node.
+    /// Steady time when the node started.
     steady_ms: AtomicU64,
-    /// Cluster time at the start of the node.
+    /// Cluster time when the node started.
     cluster_ms: AtomicU64,
-    /// Earliest time that a right wall clock can have shown at the start of the node.
+    /// The earliest time that a correct wall clock could have shown when the node started.
     earliest_wall_ms: AtomicU64,
-    boot: Mutex<Option<Boot>>,
-    /// Time of day in the cluster, with the time of this clock at which it was read; `None` without a cluster.
+    boot: Mutex<Option<BootState>>,
+    /// The cluster's wall-clock time, paired with the time on this clock when it was read. `None` if there is no
+    /// cluster.
     wall_time: Mutex<Option<(WallTime, u64)>>,
 }
 
-/// Start of a process that goes on from an earlier one.
+/// The startup state of a process that resumes from an earlier one.
 #[derive(Debug, Clone, Copy)]
-struct Boot {
-    /// Last stamp of the earlier process.
-    last: Stamp,
-    /// Time that the wall clock has shown at the start of the node.
+struct BootState {
+    /// The earlier process's last stamp.
+    last: ClockStamp,
+    /// The wall-clock time when the node started.
     wall_ms: u64,
 }
 
-/// A moment by all clocks. The next process continues from the stamp in the store.
+/// A reading of all clocks at one moment. The next process resumes from the stamp in the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stamp {
-    /// Steady time.
+pub struct ClockStamp {
+    /// The steady time, in which deadlines are stored.
     pub steady_time: SteadyTime,
-    /// Time of the wall clock, in milliseconds since 1970.
+    /// Wall-clock time, in milliseconds since 1970.
     pub wall_ms: u64,
-    /// Cluster time.
+    /// The cluster time, which orders writes.
     pub cluster_time: ClusterTime,
-    /// Time by which the wall clock is probably late, in milliseconds: it was behind the last stamp at the start, has
-    /// been set back since, or is behind the cluster. Its correction must not count as time without a process.
+    /// How far the wall clock is probably behind, in milliseconds. It lags if it was behind the last stamp at startup,
+    /// has been set back since, or is behind the cluster. Correcting it must not be counted as downtime.
     pub lag_ms: u64,
 }
 
-/// A [`Stamp`] in the store.
+/// The stored form of a [`ClockStamp`].
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 struct StampRecord {
     #[prost(uint64, tag = "1")]
@@ -115,38 +120,39 @@ impl Clock {
         Self { started: tokio::time::Instant::now(), shared: Arc::new(shared) }
     }
 
-    /// Returns the milliseconds since the start.
+    /// Returns the milliseconds since the clock started.
     #[must_use]
     pub fn now_ms(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Converts a time of this clock to an instant for a timer, at most one year from now.
+    /// Converts a time on this clock to an instant for a timer, capped at one year from now.
     #[must_use]
     pub fn instant(&self, at_ms: u64) -> Instant {
         const YEAR_MS: u64 = 365 * 24 * 3600 * 1000;
         self.started.into_std() + Duration::from_millis(at_ms.min(self.now_ms().saturating_add(YEAR_MS)))
     }
 
-    /// Returns the milliseconds since 1970 by the wall clock, for display and for other machines; never for a deadline.
+    /// Returns the wall-clock time in milliseconds since 1970. Use this for display and for other machines, but never
+    /// for a deadline.
     #[must_use]
     pub fn unix_ms(&self) -> u64 {
         wall_ms()
     }
 
-    /// Converts a time of this clock to steady time, as stored; `None` for never.
+    /// Converts a time on this clock to steady time for storage. Returns `None` for "never".
     #[must_use]
     pub fn to_steady(&self, at_ms: u64) -> Option<SteadyTime> {
         (at_ms != NEVER_MS).then(|| self.steady_start().plus_ms(at_ms))
     }
 
-    /// Converts steady time to a time of this clock. Times before the start become 0.
+    /// Converts steady time to a time on this clock. Times before startup become 0.
     #[must_use]
     pub fn from_steady(&self, time: Option<SteadyTime>) -> u64 {
         time.map_or(NEVER_MS, |time| time.ms_since(self.steady_start()))
     }
 
-    /// Returns the present steady time.
+    /// Returns the current steady time.
     #[must_use]
     pub fn steady_time(&self) -> SteadyTime {
         self.stamp().steady_time
@@ -156,19 +162,19 @@ impl Clock {
         SteadyTime::from_ms(self.shared.steady_ms.load(Ordering::Relaxed))
     }
 
-    /// Returns the present cluster time.
+    /// Returns the current cluster time.
     #[must_use]
     pub fn cluster_time(&self) -> ClusterTime {
         ClusterTime::from_ms(self.shared.cluster_ms.load(Ordering::Relaxed)).plus_ms(self.now_ms())
     }
 
-    /// Converts a cluster time to milliseconds since 1970 by the wall clock, for display.
+    /// Converts a cluster time to wall-clock milliseconds since 1970, for display.
     #[must_use]
     pub fn cluster_to_unix_ms(&self, time: ClusterTime) -> u64 {
         wall_ms().saturating_sub(self.cluster_time().ms_since(time))
     }
 
-    /// Returns the time of day on which the cluster agrees. Without a cluster, that is the wall clock.
+    /// Returns the wall-clock time that the cluster agrees on, or the local wall clock if there is no cluster.
     pub(crate) fn wall_time(&self) -> WallTime {
         let own_ms = wall_ms();
         let Some((told, at_ms)) = *self.shared.wall_time.lock() else { return WallTime::Agreed(own_ms) };
@@ -182,49 +188,50 @@ impl Clock {
         }
     }
 
-    /// Returns the milliseconds since 1970 by the clocks of most members, for times that all nodes act on.
+    /// Returns the milliseconds since 1970 according to the majority of members. Use this for times that all nodes act
+    /// on.
     #[must_use]
     pub fn common_unix_ms(&self) -> u64 {
         self.wall_time().unix_ms()
     }
 
-    /// Returns true unless the members disagree about the time of day.
+    /// Returns true unless the members disagree about the wall-clock time.
     #[must_use]
     pub fn is_agreed(&self) -> bool {
         matches!(self.wall_time(), WallTime::Agreed(_))
     }
 
-    /// Records the time of day in the cluster.
+    /// Records the cluster's wall-clock time.
     pub(crate) fn set_wall_time(&self, time: WallTime) {
         *self.shared.wall_time.lock() = Some((time, self.now_ms()));
     }
 
-    /// Moves the cluster time forward, so that it was `start` at the start of the node.
+    /// Advances the cluster time as if it had been `start` when the node started.
     pub(crate) fn advance_cluster_time(&self, start: ClusterTime) {
         self.shared.cluster_ms.fetch_max(start.as_ms(), Ordering::Relaxed);
     }
 
-    /// Returns the cluster time that a start at this moment would assume. It is later than the present one if the wall
-    /// clock was behind at the start, and has been set since.
+    /// Returns the cluster time that the node would assume if it started right now. This is later than the current
+    /// cluster time if the wall clock was behind at startup and has since been set.
     pub(crate) fn cluster_time_by_wall_clock(&self) -> ClusterTime {
-        self.shared.boot.lock().map_or(ClusterTime::ZERO, |Boot { last, .. }| cluster_time_after(last, wall_ms()))
+        self.shared.boot.lock().map_or(ClusterTime::ZERO, |BootState { last, .. }| cluster_time_after(last, wall_ms()))
     }
 
-    /// Returns the cluster time of the last commit of the earlier process.
+    /// Returns the cluster time of the previous process's last commit.
     pub(crate) fn last_cluster_time(&self) -> Option<ClusterTime> {
-        self.shared.boot.lock().map(|Boot { last, .. }| last.cluster_time)
+        self.shared.boot.lock().map(|BootState { last, .. }| last.cluster_time)
     }
 
-    /// Returns the time without a process that the start has missed, beyond `counted_ms`, and adds it to that sum.
+    /// Returns any downtime that was missed at startup beyond `counted_ms`, and adds it to that total.
     ///
-    /// A box without a clock battery starts in 1970, or with the time of its shutdown. It learns how long it was off
-    /// only when its clock is set. The deadlines of earlier processes are then nearer by this time. Those of this
-    /// process are right as they are. The time is negative if the clock was ahead at the start.
+    /// A machine without a clock battery boots in 1970, or at the time it was shut down. It only learns how long it was
+    /// off once its clock is set. Deadlines from earlier processes then move closer by that amount, while this
+    /// process's deadlines are already correct. The result is negative if the clock was ahead at startup.
     pub fn newly_missed_ms(&self, counted_ms: &mut i64) -> Option<i64> {
         let boot = self.shared.boot.lock().filter(|_| self.now_ms() <= SETTING_MS_MAX)?;
         let WallTime::Agreed(agreed_ms) = self.wall_time() else { return None };
-        // The last stamp may have the error of the own clock. The time of the cluster therefore adds no time to the
-        // pause. It can take time back, which at worst lets a message live longer by the length of the pause.
+        // The last stamp may share the local clock's error, so the cluster's time is never used to lengthen the
+        // downtime. It can shorten it, which at worst extends a message's life by the length of the downtime.
         let is_own_late = agreed_ms >= wall_ms().saturating_add(CLOCKS_APART_MS);
         if is_own_late {
             return None;
@@ -240,34 +247,34 @@ impl Clock {
         Some(new_ms)
     }
 
-    /// Returns the time without a process that the start has counted, if a wall clock that is ahead can explain it; 0
-    /// otherwise. A deadline that has passed only by this time must not count for other nodes.
+    /// Returns the downtime counted at startup if it could be explained by a wall clock that is ahead, and 0 otherwise.
+    /// A deadline that has only passed because of this time must not be enforced on other nodes.
     #[must_use]
     pub fn doubtful_off_ms(&self) -> u64 {
         let counted_ms = self.shared.boot.lock().map_or(0, |boot| off_ms(boot.last, boot.wall_ms));
         if counted_ms < CLOCKS_APART_MS { 0 } else { counted_ms }
     }
 
-    /// Returns the last steady time that an earlier process has stored; 0 without one.
+    /// Returns the last steady time stored by an earlier process, or 0 if there was none.
     #[must_use]
     pub fn stored_steady_time(&self) -> SteadyTime {
         self.shared.boot.lock().map_or(SteadyTime::ZERO, |boot| boot.last.steady_time)
     }
 
-    /// Continues the times of an earlier process. Call this before converting any time.
-    pub(crate) fn go_on_from(&self, last: Stamp) {
+    /// Resumes the clocks from an earlier process. Call this before converting any times.
+    pub(crate) fn resume_from(&self, last: ClockStamp) {
         let steady_time = last.steady_time.plus_ms(off_ms(last, wall_ms()));
         let cluster_time = cluster_time_after(last, wall_ms());
         self.shared.steady_ms.store(steady_time.minus_ms(self.now_ms()).as_ms(), Ordering::Relaxed);
         self.shared.cluster_ms.store(cluster_time.minus_ms(self.now_ms()).as_ms(), Ordering::Relaxed);
         let wall_ms = wall_ms().saturating_sub(self.now_ms());
         self.shared.earliest_wall_ms.store(wall_ms.max(last.probable_wall_ms()), Ordering::Relaxed);
-        *self.shared.boot.lock() = Some(Boot { last, wall_ms });
+        *self.shared.boot.lock() = Some(BootState { last, wall_ms });
     }
 
-    /// Returns the current moment by all clocks.
+    /// Returns the current reading of all clocks.
     #[must_use]
-    pub fn stamp(&self) -> Stamp {
+    pub fn stamp(&self) -> ClockStamp {
         let steady_time = self.to_steady(self.now_ms()).unwrap_or(SteadyTime::MAX);
         let wall_ms = wall_ms();
         let now_ms = self.now_ms();
@@ -281,22 +288,22 @@ impl Clock {
             WallTime::InDoubt(_) => None,
         };
         let lag_ms = own_lag_ms.max(behind_cluster_ms.unwrap_or(0));
-        Stamp { steady_time, wall_ms, cluster_time: self.cluster_time(), lag_ms }
+        ClockStamp { steady_time, wall_ms, cluster_time: self.cluster_time(), lag_ms }
     }
 
-    /// Handles a wall clock that was set back from the far future, and perhaps too far. Returns its lag behind the
-    /// cluster time, which has not followed the leap. Later steps back are measured from the corrected time.
+    /// Handles a wall clock that was set back from the far future, possibly too far. Returns how far it lags behind the
+    /// cluster time, which did not follow the leap. Later backward steps are measured from the corrected time.
     fn handle_return_from_future(&self, now_ms: u64, wall_ms: u64) -> u64 {
         let behind_ms = lag_ms(self.cluster_time().as_ms(), wall_ms).unwrap_or(0);
         self.shared.earliest_wall_ms.store((wall_ms + behind_ms).saturating_sub(now_ms), Ordering::Relaxed);
         behind_ms
     }
 
-    /// Returns the number for a start of the node, which no earlier start has had.
+    /// Returns a start number for the node that no earlier start has used.
     ///
-    /// The number is above `last`, the one that the store remembers, and right wall clocks order the starts of all
-    /// nodes. A read-only or restored disk remembers the same number at each start, and the wall clock may show 1970
-    /// each time, so only the random part tells such starts apart.
+    /// The number is greater than `last`, the one in the store, and orders the starts of all nodes as long as their
+    /// wall clocks are correct. A read-only or restored disk has the same stored number at every start, and the wall
+    /// clock may show 1970 each time, so only the random part distinguishes such starts.
     pub(crate) fn start_number(&self, last: u64) -> u64 {
         const NUMBERS_PER_MS: u64 = 1 << 20;
         let random = crate::system::random();
@@ -309,34 +316,35 @@ fn wall_ms() -> u64 {
     unix_ms_of(crate::system::wall_time())
 }
 
-/// Returns the pause between two processes. It counts only if the wall clock is plausible.
-fn off_ms(last: Stamp, wall_ms: u64) -> u64 {
-    // A clock that nobody sets any more still measures a pause, if it has a battery.
+/// Returns the downtime between two processes, or 0 if the wall clock is implausible.
+fn off_ms(last: ClockStamp, wall_ms: u64) -> u64 {
+    // A clock that is never set can still measure downtime, provided that it has a battery.
     let last_wall_ms = if wall_ms < UNSET_BELOW_MS { last.wall_ms } else { last.probable_wall_ms() };
     wall_ms.checked_sub(last_wall_ms).filter(|off_ms| *off_ms <= OFF_MS_MAX).unwrap_or(0)
 }
 
-/// Returns the cluster time after the pause between two processes.
+/// Returns the cluster time after the downtime between two processes.
 ///
-/// A wall clock that was far ahead at the last stamp, and has been set since, cannot measure the pause. The cluster
-/// time then stands in for that stamp, because it is the time of day unless a clock has misled it.
-fn cluster_time_after(last: Stamp, wall_ms: u64) -> ClusterTime {
+/// A wall clock that was far ahead at the last stamp and has since been set cannot measure the downtime. The stamp's
+/// cluster time is used instead, because it matches wall-clock time unless some clock has misled it.
+fn cluster_time_after(last: ClockStamp, wall_ms: u64) -> ClusterTime {
     let was_far_ahead = last.wall_ms > wall_ms.saturating_add(OFF_MS_MAX);
-    let last = if was_far_ahead { Stamp { wall_ms: last.cluster_time.as_ms(), lag_ms: 0, ..last } } else { last };
+    let last = if was_far_ahead { ClockStamp { wall_ms: last.cluster_time.as_ms(), lag_ms: 0, ..last } } else { last };
     last.cluster_time.plus_ms(off_ms(last, wall_ms))
 }
 
-/// Returns the [lag](Stamp::lag_ms) of the wall clock; `None` if the expected time was probably the wrong one.
+/// Returns the wall clock's [lag](ClockStamp::lag_ms), or `None` if it was probably the expected time that was wrong.
 ///
-/// That is so after a step back by more than the longest pause that counts, unless the clock has fallen back to 1970.
+/// That is assumed after a backward step larger than the longest countable downtime, unless the clock has reset
+/// to 1970.
 fn lag_ms(expected_ms: u64, wall_ms: u64) -> Option<u64> {
     let lag_ms = expected_ms.saturating_sub(wall_ms);
     let is_late = lag_ms <= OFF_MS_MAX || wall_ms < UNSET_BELOW_MS;
     is_late.then_some(if lag_ms < DRIFT_MS_MAX { 0 } else { lag_ms })
 }
 
-impl Stamp {
-    /// Decodes a stamp; `None` if the bytes are invalid.
+impl ClockStamp {
+    /// Decodes a stamp, or returns `None` if the bytes are invalid.
     pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
         let StampRecord { steady_ms, wall_ms, cluster_ms, lag_ms } = StampRecord::decode(bytes).ok()?;
         Some(Self {
@@ -347,15 +355,14 @@ impl Stamp {
         })
     }
 
-    /// Encodes the stamp.
     pub(crate) fn to_bytes(self) -> Vec<u8> {
         let Self { steady_time, wall_ms, cluster_time, lag_ms } = self;
         StampRecord { steady_ms: steady_time.as_ms(), wall_ms, cluster_ms: cluster_time.as_ms(), lag_ms }
             .encode_to_vec()
     }
 
-    /// Converts steady time to the wall clock of this stamp, for other machines. A known lag of that clock is added,
-    /// or the deadlines in a backup would have passed already.
+    /// Converts steady time to this stamp's wall-clock time, for use on other machines. Any known lag is added, because
+    /// the deadlines in a backup would otherwise already have passed.
     #[must_use]
     pub const fn to_wall_ms(self, time: SteadyTime) -> u64 {
         time.plus_ms(self.probable_wall_ms()).ms_since(self.steady_time)
@@ -365,8 +372,8 @@ impl Stamp {
         self.wall_ms.saturating_add(self.lag_ms)
     }
 
-    /// Returns true if the wall clock, its lag or the cluster time has jumped between two stamps of one process.
-    pub(crate) const fn is_set_since(self, last: Self) -> bool {
+    /// Returns true if the wall clock, its lag or the cluster time jumped between two stamps from the same process.
+    pub(crate) const fn has_jumped_since(self, last: Self) -> bool {
         let ran_ms = self.steady_time.as_ms().abs_diff(last.steady_time.as_ms());
         last.wall_ms.saturating_add(ran_ms).abs_diff(self.wall_ms) > DRIFT_MS_MAX
             || last.lag_ms.abs_diff(self.lag_ms) >= CLOCKS_APART_MS
@@ -374,19 +381,19 @@ impl Stamp {
     }
 }
 
-/// Converts milliseconds since 1970.
+/// Converts milliseconds since 1970 to a `SystemTime`.
 #[must_use]
 pub fn time_of(unix_ms: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_millis(unix_ms)
 }
 
-/// Returns the milliseconds since 1970; 0 for earlier times.
+/// Converts a time to milliseconds since 1970. Earlier times become 0.
 #[must_use]
 pub fn unix_ms_of(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).map_or(0, millis)
 }
 
-/// Returns the milliseconds of a duration, `u64::MAX` at most.
+/// Converts a duration to milliseconds, saturating at `u64::MAX`.
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -398,8 +405,8 @@ mod tests {
     const HOUR_MS: u64 = 3600 * 1000;
     const TODAY_MS: u64 = 1_790_000_000_000;
 
-    const fn stamp(steady_ms: u64, wall_ms: u64) -> Stamp {
-        Stamp {
+    const fn stamp(steady_ms: u64, wall_ms: u64) -> ClockStamp {
+        ClockStamp {
             steady_time: SteadyTime::from_ms(steady_ms),
             wall_ms,
             cluster_time: ClusterTime::from_ms(steady_ms + 9),
@@ -408,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn time_without_a_process_counts_where_the_wall_clock_can_be_believed() {
+    fn downtime_counts_only_with_plausible_wall_clock() {
         let last = stamp(1000, TODAY_MS);
         assert_eq!(off_ms(last, TODAY_MS + HOUR_MS), HOUR_MS);
         assert_eq!(off_ms(last, TODAY_MS - HOUR_MS), 0, "an hour late");
@@ -416,29 +423,29 @@ mod tests {
         assert_eq!(off_ms(stamp(1000, 5), TODAY_MS), 0, "set since 1970");
     }
 
-    /// Regression: a box was a month ahead, and was set right while it was off. It started in a cut with the cluster
-    /// time of its stop, and its writes lost against earlier ones of the other side.
+    /// Regression: a node's clock was a month ahead and was corrected while it was off. It started during a partition
+    /// with the cluster time from its shutdown, and its writes lost to earlier ones from the other side.
     #[test]
-    fn a_clock_that_was_set_back_from_the_far_future_measures_the_pause_from_the_cluster_time() {
+    fn downtime_uses_cluster_time_after_far_future_clock() {
         let last = stamp(TODAY_MS, TODAY_MS + 4 * OFF_MS_MAX);
         assert_eq!(cluster_time_after(last, TODAY_MS + HOUR_MS), ClusterTime::from_ms(TODAY_MS + HOUR_MS));
         assert_eq!(cluster_time_after(last, 5), last.cluster_time, "1970");
     }
 
-    /// Regression: a box forgot the date while its clock showed 1970. It then started an hour late, and took the
-    /// correction for an hour without a process.
+    /// Regression: a node forgot the date while its clock showed 1970. It then started an hour behind, and mistook the
+    /// correction for an hour of downtime.
     #[test]
-    fn a_clock_in_1970_is_late_however_far_it_has_fallen_back() {
-        let in_1970 = Stamp { lag_ms: lag_ms(TODAY_MS, 5).unwrap(), ..stamp(1000, 5) };
+    fn clock_reset_to_1970_counts_as_lagging() {
+        let in_1970 = ClockStamp { lag_ms: lag_ms(TODAY_MS, 5).unwrap(), ..stamp(1000, 5) };
         assert_eq!(in_1970.probable_wall_ms(), TODAY_MS);
         assert_eq!(off_ms(in_1970, 5 + HOUR_MS), HOUR_MS, "a clock that runs on from 1970");
         assert_eq!(lag_ms(TODAY_MS + 2 * OFF_MS_MAX, TODAY_MS), None, "a clock that was two weeks ahead");
     }
 
     #[test]
-    fn a_deadline_is_the_same_after_the_clock_goes_on_from_an_earlier_one() {
+    fn deadline_is_preserved_across_restart() {
         let clock = Clock::start();
-        clock.go_on_from(stamp(77 * HOUR_MS, 5));
+        clock.resume_from(stamp(77 * HOUR_MS, 5));
         let due_ms = clock.from_steady(Some(SteadyTime::from_ms(78 * HOUR_MS)));
         assert!((HOUR_MS - 1000..=HOUR_MS + 1000).contains(&(due_ms - clock.now_ms())), "{due_ms}");
         assert_eq!(clock.to_steady(due_ms), Some(SteadyTime::from_ms(78 * HOUR_MS)));
@@ -446,17 +453,17 @@ mod tests {
         assert_eq!((clock.to_steady(NEVER_MS), clock.from_steady(None)), (None, NEVER_MS));
     }
 
-    /// Returns a clock whose start has shown the time of the last stamp, five hours ago.
-    fn set_right_after_five_hours_off() -> Clock {
+    /// Returns a clock that, at startup, showed the time of the last stamp from five hours ago.
+    fn clock_corrected_after_five_hours() -> Clock {
         let clock = Clock::start();
         let last = stamp(1000, wall_ms() - 5 * HOUR_MS);
-        *clock.shared.boot.lock() = Some(Boot { last, wall_ms: last.wall_ms });
+        *clock.shared.boot.lock() = Some(BootState { last, wall_ms: last.wall_ms });
         clock
     }
 
     #[tokio::test(start_paused = true)]
-    async fn missed_time_counts_once_and_only_soon_after_the_start() {
-        let clock = set_right_after_five_hours_off();
+    async fn missed_downtime_counts_once_and_only_soon_after_startup() {
+        let clock = clock_corrected_after_five_hours();
         let mut counted_ms = 0;
         assert!(clock.newly_missed_ms(&mut counted_ms).is_some_and(|missed_ms| missed_ms >= 5 * HOUR_MS.cast_signed()));
         counted_ms += HOUR_MS.cast_signed() / 2; // real time passes between the two calls
@@ -466,52 +473,57 @@ mod tests {
         assert_eq!(clock.newly_missed_ms(&mut 0), None);
     }
 
-    /// Regression: a clock that had local time at the start took hours from each stored message for good.
+    /// Regression: a clock that showed local time at startup permanently took hours off every stored message's
+    /// lifetime.
     #[test]
-    fn the_correction_of_a_clock_that_was_ahead_gives_the_time_back() {
+    fn correcting_fast_clock_reverses_counted_downtime() {
         let clock = Clock::start();
         let last = stamp(1000, wall_ms());
-        *clock.shared.boot.lock() = Some(Boot { last, wall_ms: last.wall_ms + 2 * HOUR_MS });
+        *clock.shared.boot.lock() = Some(BootState { last, wall_ms: last.wall_ms + 2 * HOUR_MS });
         assert!(clock.newly_missed_ms(&mut 0).is_some_and(|missed_ms| missed_ms < -HOUR_MS.cast_signed()));
     }
 
-    /// Regression: until somebody set its clock, the leader of a queue ended messages hours early for all nodes.
+    /// Regression: until someone set its clock, a queue's leader expired messages hours early on all nodes.
     #[test]
-    fn the_other_nodes_correct_the_pause_of_a_clock_that_is_ahead() {
+    fn agreed_time_corrects_downtime_from_fast_clock() {
         let clock = Clock::start();
         let true_ms = wall_ms() - 2 * HOUR_MS;
-        clock.go_on_from(stamp(1000, true_ms));
+        clock.resume_from(stamp(1000, true_ms));
         clock.set_wall_time(WallTime::Agreed(true_ms));
         assert!(clock.newly_missed_ms(&mut 0).is_some_and(|missed_ms| missed_ms < -HOUR_MS.cast_signed()));
     }
 
-    /// Regression: each restart of a node whose clock is always an hour late took an hour from its messages.
+    /// Regression: on a node whose clock was always an hour behind, each restart took an hour off its messages'
+    /// lifetimes.
     #[test]
-    fn a_clock_that_stays_late_has_missed_no_time() {
+    fn consistently_slow_clock_adds_no_downtime() {
         let clock = Clock::start();
-        clock.go_on_from(stamp(1000, wall_ms()));
+        clock.resume_from(stamp(1000, wall_ms()));
         clock.set_wall_time(WallTime::Agreed(wall_ms() + HOUR_MS));
         assert_eq!(clock.newly_missed_ms(&mut 0), None);
     }
 
-    /// Regression: a box booted a month ahead, and then an hour late. It believed that time, took the correction for an
-    /// hour without a process, and ended the sessions of the whole cluster.
+    /// Regression: a node booted a month ahead, and then an hour behind. It trusted that time, mistook the correction
+    /// for an hour of downtime, and expired sessions across the whole cluster.
     #[test]
-    fn a_clock_that_comes_back_from_the_far_future_can_be_late() {
+    fn lag_is_detected_after_return_from_far_future() {
         let clock = Clock::start();
         let true_ms = wall_ms() + HOUR_MS;
-        clock.go_on_from(stamp(true_ms, true_ms + 4 * OFF_MS_MAX));
+        clock.resume_from(stamp(true_ms, true_ms + 4 * OFF_MS_MAX));
         assert!(clock.stamp().lag_ms > HOUR_MS / 2, "the first stamp finds the lag");
         assert!(clock.stamp().lag_ms > HOUR_MS / 2, "later stamps keep it");
     }
 
     #[test]
-    fn a_step_of_the_wall_clock_is_seen_and_its_drift_is_not() {
+    fn wall_clock_step_is_detected_but_drift_is_ignored() {
         let last = stamp(HOUR_MS, 5);
         let later = |wall_ms| stamp(2 * HOUR_MS, wall_ms);
-        assert!(!later(HOUR_MS + 500).is_set_since(last));
-        assert!(later(TODAY_MS).is_set_since(last) && later(0).is_set_since(last));
-        assert!(Stamp { lag_ms: HOUR_MS, ..last }.is_set_since(last), "the cluster has shown that the clock is late");
+        assert!(!later(HOUR_MS + 500).has_jumped_since(last));
+        assert!(later(TODAY_MS).has_jumped_since(last) && later(0).has_jumped_since(last));
+        assert!(
+            ClockStamp { lag_ms: HOUR_MS, ..last }.has_jumped_since(last),
+            "the cluster has shown that the clock is late"
+        );
         let stamp = later(TODAY_MS);
         assert_eq!(stamp.to_wall_ms(SteadyTime::from_ms(3 * HOUR_MS)), TODAY_MS + HOUR_MS);
     }

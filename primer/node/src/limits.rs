@@ -19,8 +19,8 @@ pub const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// second.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Size of an allocation that the copies of small messages share on their way to another node.
+/// Size of the buffer shared by copies of small messages that are being sent to another node.
 pub(crate) const COPIES_BUFFER_BYTES: usize = 1024;
 
-/// Usual bytes of such a copy beside its topic, properties and payload.
+/// Typical overhead of such a copy in bytes, beyond its topic, properties and payload.
 pub(crate) const COPY_HEAD_BYTES: usize = 96;

@@ -1,4 +1,4 @@
-//! Services that all parts of a node use, and the handles that keep a node alive.
+//! Services shared by all of a node's components, and the handles that keep a node alive.
 
 use std::{
     any::Any,
@@ -20,10 +20,10 @@ use crate::{
     store::{DiskError, NodeStorage},
 };
 
-/// Clock, memory budget, store and cluster of a node.
+/// A node's clock, memory budget, store and cluster.
 #[derive(Debug)]
 pub(crate) struct Services {
-    /// Owner of all parts of the node. Only its lifetime matters here.
+    /// The owner of all of the node's components. Only its lifetime matters here.
     node: Weak<dyn Any + Send + Sync>,
     pub(crate) clock: Clock,
     pub(crate) budget: Arc<Budget>,
@@ -37,13 +37,13 @@ pub(crate) struct Services {
     is_stopping: AtomicBool,
 }
 
-/// Reference to one part of a node that keeps the whole node alive. A table, for instance, gets the rows of other
-/// nodes only for as long as its node lives.
+/// A reference to one component that keeps the whole node alive. For example, a table only receives rows from other
+/// nodes while its node is alive.
 ///
-/// A part of the node must not store one, or the node would never be freed.
+/// The node's own components must not store one, or the node would never be freed.
 pub(crate) struct Handle<T> {
     part: Arc<T>,
-    /// `None` if the handle was made while the node was being freed.
+    /// `None` if the handle was created while the node was being dropped.
     node: Option<Arc<dyn Any + Send + Sync>>,
 }
 
@@ -64,7 +64,7 @@ impl Services {
         }
     }
 
-    /// Returns a handle of a part of this node.
+    /// Returns a handle to one of this node's components.
     pub(crate) fn handle<T>(&self, part: &Arc<T>) -> Handle<T> {
         Handle { part: Arc::clone(part), node: self.node.upgrade() }
     }
@@ -73,12 +73,12 @@ impl Services {
         self.storage.get()
     }
 
-    pub(crate) fn keep_in(&self, storage: NodeStorage) {
+    pub(crate) fn attach_storage(&self, storage: NodeStorage) {
         // Only the first call has an effect.
         let _ = self.storage.set(storage);
     }
 
-    /// Returns the runtime of the host program once the node is running.
+    /// Returns the application's runtime once the node is running.
     pub(crate) fn runtime(&self) -> Option<&tokio::runtime::Handle> {
         self.runtime.get()
     }
@@ -98,12 +98,12 @@ impl Services {
         let _ = self.cluster.set(cluster);
     }
 
-    /// Returns the nodes with which this one replicates queues; `None` without a cluster.
+    /// Returns the nodes that this one replicates queues with, or `None` without a cluster.
     pub(crate) fn queue_view(&self) -> Option<Arc<View>> {
         Some(Arc::clone(self.cluster()?.membership().queues()))
     }
 
-    /// Returns true if the node is in a cluster, and a member may be missing.
+    /// Returns true if the node is in a cluster and a member may be missing.
     pub(crate) fn lacks_members(&self) -> bool {
         self.cluster().is_some_and(|cluster| !cluster.has_ended() && cluster.membership().lacks_members())
     }
@@ -112,7 +112,7 @@ impl Services {
         self.is_stopping.load(Ordering::Relaxed)
     }
 
-    /// Waits until all changes so far are durable.
+    /// Waits until all previous changes are durable.
     pub(crate) async fn sync(&self) -> Result<(), DiskError> {
         let Some(storage) = self.storage() else { return Ok(()) };
         storage.store().durable(storage.store().flush()).await
@@ -122,7 +122,7 @@ impl Services {
         self.is_stopping.store(true, Ordering::SeqCst);
     }
 
-    /// Returns true if a frontend has messages of its own in the store.
+    /// Returns true if there is a frontend, which has its own messages in the store.
     pub(crate) fn has_frontend(&self) -> bool {
         self.has_frontend.load(Ordering::Acquire)
     }
@@ -146,7 +146,7 @@ impl<T> Deref for Handle<T> {
     }
 }
 
-/// Prints no fields, or a table in a log line would print much of its node.
+/// Omits all fields, since logging a table would otherwise print much of its node.
 impl<T> std::fmt::Debug for Handle<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Handle")

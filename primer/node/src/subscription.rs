@@ -1,4 +1,4 @@
-//! Subscriptions of the host program to topics, with the filters of MQTT (4.7).
+//! The application's topic subscriptions, which use MQTT topic filters (4.7).
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -42,7 +42,7 @@ struct TopicSubscriber {
     messages_max: usize,
 }
 
-/// Subscriptions of the host program.
+/// The application's subscriptions.
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions {
     subscribers: RwLock<Trie<u64, Arc<TopicSubscriber>>>,
@@ -114,7 +114,7 @@ impl Subscriptions {
         true
     }
 
-    /// Returns the filters of all subscriptions, with repetitions.
+    /// Returns every subscription's filter, including duplicates.
     pub(crate) fn filters(&self) -> Vec<Box<str>> {
         self.all.lock().values().map(|subscriber| subscriber.filter.clone()).collect()
     }
@@ -161,7 +161,7 @@ impl Subscription {
     /// This method is cancel safe. Dropping the future only stops waiting.
     pub async fn known_everywhere(&self) {
         if let Some(confirmation) = &self.confirmation {
-            // Nodes never refuse a row.
+            // Nodes never reject a row.
             let _ = confirmation.wait().await;
         }
     }

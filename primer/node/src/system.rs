@@ -1,10 +1,10 @@
-//! Port to the operating system for the wall clock, random numbers and threads. The disk and the network have ports of
-//! their own, and tokio provides the monotonic clock.
+//! The operating system interface for the wall clock, random numbers and threads. The disk and network have their own
+//! interfaces, and tokio provides the monotonic clock.
 //!
-//! All code of a node and of its frontends calls the functions of this module. A simulator that runs nodes on one
-//! thread [enters](enter) a [`System`] of its own before each step of a node. The course of the node then depends on
-//! the simulator's seed alone (docs/design/cluster.md#simulation). Like the paused clock of tokio, the replacement
-//! belongs to the thread, so no function has to pass it on.
+//! All node and frontend code goes through this module. A simulator that runs nodes on one thread [enters](enter) its
+//! own [`System`] before each step of a node, so the node's behavior depends only on the simulator's seed
+//! (docs/design/cluster.md#simulation). Like tokio's paused clock, the override is thread-local, so it doesn't need to
+//! be passed around.
 
 use std::{
     any::Any,
@@ -20,22 +20,22 @@ use std::{
 use foldhash::SharedSeed;
 pub use foldhash::quality::SeedableRandomState as HashState;
 use primer_storage::{
-    Disk, Loader, MetaReader, OpenError, Opened, Options, Report, ScanItem, Store, StoreState, Writer,
+    Disk, Loader, MetaReader, OpenError, OpenedStore, Options, Report, ScanItem, Store, StoreState, Writer,
 };
 use tokio::{
     runtime::Handle,
     task::{JoinError, JoinHandle},
 };
 
-/// Replacement for the operating system in a simulation.
+/// Stands in for the operating system in a simulation.
 pub trait System {
-    /// Returns the time of the wall clock.
+    /// Returns the wall-clock time.
     fn wall_time(&self) -> SystemTime;
 
     /// Returns the next random number.
     fn random(&self) -> u64;
 
-    /// Takes the two step functions of a store that has opened. The simulator calls them in place of threads.
+    /// Receives the two step functions of a newly opened store. The simulator calls them instead of running threads.
     fn run_store(&self, writer: Writer, loader: Loader);
 }
 
@@ -43,55 +43,56 @@ thread_local! {
     static SIMULATED: RefCell<Option<Rc<dyn System>>> = const { RefCell::new(None) };
 }
 
-/// Guard of [`enter`]. Dropping it restores the system that the thread had before.
+/// The guard returned by [`enter`]. Dropping it restores the thread's previous system.
 #[must_use = "dropping the guard restores the previous system"]
-pub struct Entered(Option<Rc<dyn System>>);
+pub struct SystemGuard(Option<Rc<dyn System>>);
 
-impl std::fmt::Debug for Entered {
+impl std::fmt::Debug for SystemGuard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Entered")
     }
 }
 
-impl Drop for Entered {
+impl Drop for SystemGuard {
     fn drop(&mut self) {
         SIMULATED.set(self.0.take());
     }
 }
 
-/// Replaces the operating system for this thread. Only for simulations: secrets then come from [`System::random`].
-pub fn enter(system: Rc<dyn System>) -> Entered {
-    Entered(SIMULATED.replace(Some(system)))
+/// Overrides the operating system for this thread. Use this only in simulations, because secrets then come from
+/// [`System::random`].
+pub fn enter(system: Rc<dyn System>) -> SystemGuard {
+    SystemGuard(SIMULATED.replace(Some(system)))
 }
 
 fn simulated() -> Option<Rc<dyn System>> {
-    // A thread that is ending has no thread-local values any more.
+    // Thread-locals are unavailable while a thread is exiting.
     SIMULATED.try_with(|system| system.borrow().clone()).ok().flatten()
 }
 
-/// Returns the time of the wall clock, which can be wrong and can jump.
+/// Returns the wall-clock time, which may be wrong and may jump.
 #[must_use]
 pub fn wall_time() -> SystemTime {
     simulated().map_or_else(SystemTime::now, |system| system.wall_time())
 }
 
-/// Returns a random number for an identifier or a choice. Secrets come from [`fill_secret`].
+/// Returns a random number for IDs and random choices. Use [`fill_secret`] for secrets.
 #[must_use]
 pub fn random() -> u64 {
     simulated().map_or_else(|| RandomState::new().hash_one(0), |system| system.random())
 }
 
-/// Fills `bytes` from the cryptographic random source of the system.
+/// Fills `bytes` from the operating system's cryptographic random number generator.
 ///
 /// # Errors
-/// Fails if the system provides no random bytes.
+/// Fails if the operating system can't provide random bytes.
 pub fn fill_secret(bytes: &mut [u8]) -> io::Result<()> {
     let Some(system) = simulated() else { return getrandom::fill(bytes).map_err(io::Error::from) };
     bytes.fill_with(|| system.random().to_le_bytes()[0]);
     Ok(())
 }
 
-/// Returns the host name of this machine, without the suffix `.local` that macOS adds for multicast DNS.
+/// Returns this machine's hostname, without the `.local` suffix that macOS adds for multicast DNS.
 #[must_use]
 pub fn host_name() -> String {
     let name = gethostname::gethostname();
@@ -99,7 +100,7 @@ pub fn host_name() -> String {
     Some(name.trim_end_matches(".local")).filter(|name| !name.is_empty()).unwrap_or("localhost").to_owned()
 }
 
-/// Returns a hasher with a random key, for hashes that influence what the node does, such as the order of a table.
+/// Returns a randomly keyed hasher, for hashes that affect the node's behavior, such as a table's iteration order.
 #[must_use]
 pub fn hash_state() -> HashState {
     match simulated() {
@@ -108,17 +109,17 @@ pub fn hash_state() -> HashState {
     }
 }
 
-/// Starts a task like `tokio::spawn`.
+/// Spawns a task, like `tokio::spawn`.
 ///
-/// The future is boxed, so that the program has tokio's code for tasks once for each result and not for each future.
+/// The future is boxed so that tokio's task code is instantiated once per output type rather than once per future.
 ///
 /// # Panics
-/// Panics outside of a tokio runtime.
+/// Panics if called outside a tokio runtime.
 pub fn spawn<R: Send + 'static>(future: impl Future<Output = R> + Send + 'static) -> JoinHandle<R> {
     spawn_on(&Handle::current(), future)
 }
 
-/// Does the same as [`spawn`] on a certain runtime.
+/// Like [`spawn`], but on the given runtime.
 pub fn spawn_on<R: Send + 'static>(
     runtime: &Handle,
     future: impl Future<Output = R> + Send + 'static,
@@ -127,16 +128,16 @@ pub fn spawn_on<R: Send + 'static>(
     runtime.spawn(future)
 }
 
-/// Runs `work` on a thread that may block. In a simulation, the work is an ordinary task that takes no time.
+/// Runs `work` on a blocking thread. In a simulation, it runs as an ordinary task that takes no time.
 ///
-/// The work begins at once, and goes on if the future is dropped. The future fails if the work panics.
+/// The work starts immediately, and continues if the future is dropped. The future fails if the work panics.
 ///
 /// # Panics
-/// Panics outside of a tokio runtime.
+/// Panics if called outside a tokio runtime.
 pub fn spawn_blocking<R: Send + 'static>(
     work: impl FnOnce() -> R + Send + 'static,
 ) -> impl Future<Output = Result<R, JoinError>> + Send {
-    // Both types are erased, so that the program has tokio's code for such tasks only once.
+    // Erase both types so that tokio's code for these tasks is only instantiated once.
     let task = spawn_erased(Box::new(move || Box::new(work())));
     async move { Ok(*task.await?.downcast().expect("the work has returned this type")) }
 }
@@ -145,7 +146,7 @@ fn spawn_erased(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> JoinHa
     if simulated().is_some() { spawn(async move { work() }) } else { tokio::task::spawn_blocking(work) }
 }
 
-/// Opens a store as [`Store::open`] does, and lets the simulator run its steps if there is one.
+/// Like [`Store::open`], but lets the simulator drive the store's steps if there is one.
 pub(crate) fn open_store(
     disk: Arc<dyn Disk>,
     options: Options,
@@ -154,7 +155,7 @@ pub(crate) fn open_store(
 ) -> Result<(Store, StoreState, Report), OpenError> {
     let Some(system) = simulated() else { return Store::open(disk, options, Some(meta_reader), visit) };
     let now = tokio::time::Instant::now().into_std();
-    let Opened { store, writer, loader, state, report } =
+    let OpenedStore { store, writer, loader, state, report } =
         Store::open_without_threads(disk, options, now, Some(meta_reader), visit)?;
     system.run_store(writer, loader);
     Ok((store, state, report))

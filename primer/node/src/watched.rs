@@ -1,7 +1,7 @@
-//! A value for whose changes several tasks can wait.
+//! A value that multiple tasks can watch for changes.
 //!
-//! The `watch` channel of tokio wakes its receivers in an order that depends on tokio's random numbers, which a
-//! simulator cannot seed. Here the tasks wake in the order in which they began to wait.
+//! Tokio's `watch` channel wakes its receivers in an order that depends on tokio's random numbers, which a simulator
+//! can't seed. Here, tasks wake in the order in which they started waiting.
 
 use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
@@ -37,7 +37,7 @@ impl<T> Watched<T> {
     /// Waits until `is_so` returns true for the value.
     pub(crate) async fn wait_for(&self, mut is_so: impl FnMut(&T) -> bool) {
         loop {
-            // Created before the look at the value, so that a change in between is not missed.
+            // Register before checking the value, so that a change in between isn't missed.
             let changed = self.changed.notified();
             if is_so(&self.borrow()) {
                 return;

@@ -1,4 +1,4 @@
-//! Test of a long backlog that is only on the disk, with several groups at different positions.
+//! Tests a long on-disk backlog with several groups at different positions.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -20,15 +20,15 @@ const LONG: Duration = Duration::from_secs(40);
 const COUNT: usize = 20_000;
 const KEYS: usize = 7;
 
-/// Messages received by a group, by key, in the order of delivery.
-type Got = Arc<Mutex<BTreeMap<usize, Vec<usize>>>>;
+/// The messages that a group received, by key, in delivery order.
+type ReceivedByKey = Arc<Mutex<BTreeMap<usize, Vec<usize>>>>;
 
-fn note(got: &Got, job: &Delivery) {
+fn note(got: &ReceivedByKey, job: &Delivery) {
     let number: usize = job.text().unwrap().split(' ').next().unwrap().parse().unwrap();
     got.lock().entry(number % KEYS).or_default().push(number);
 }
 
-fn count(got: &Got) -> usize {
+fn count(got: &ReceivedByKey) -> usize {
     got.lock().values().map(Vec::len).sum()
 }
 
@@ -54,8 +54,8 @@ async fn fill(node: &Node) -> usize {
     before
 }
 
-/// Browses, pauses and redefines the queue until the test is over. Returns the number of rounds.
-async fn meddle(jobs: Queue, is_over: Arc<AtomicBool>) -> usize {
+/// Repeatedly browses, pauses and redefines the queue until the test ends. Returns the number of rounds.
+async fn run_admin_operations(jobs: Queue, is_over: Arc<AtomicBool>) -> usize {
     let mut pages = 0;
     while !is_over.load(Ordering::Relaxed) {
         jobs.pause();
@@ -69,11 +69,11 @@ async fn meddle(jobs: Queue, is_over: Arc<AtomicBool>) -> usize {
     pages
 }
 
-/// Each group receives each message once, in the order of keys where promised, while another task browses, pauses and
-/// redefines the queue. The memory is released afterwards.
+/// Each group receives each message exactly once, in per-key order where that is guaranteed, while another task
+/// browses, pauses and redefines the queue. The memory is released afterward.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow"]
-async fn groups_empty_a_cold_backlog_from_different_places() {
+async fn groups_drain_cold_backlog_from_different_positions() {
     let folder = ScratchDir::new("cold");
     let node = Node::builder().data_dir(&folder).start().await.unwrap();
     let before = fill(&node).await;
@@ -88,7 +88,7 @@ async fn groups_empty_a_cold_backlog_from_different_places() {
     for (name, workers, prefetch, wanted) in
         [("ahead", 2, 40, COUNT - before), ("keys", 3, 5, COUNT), ("once", 1, 700, COUNT)]
     {
-        let got = Got::default();
+        let got = ReceivedByKey::default();
         all.push((name, wanted, Arc::clone(&got)));
         for _ in 0..workers {
             let jobs = jobs.clone();
@@ -104,7 +104,7 @@ async fn groups_empty_a_cold_backlog_from_different_places() {
             }));
         }
     }
-    let meddler = tokio::spawn(meddle(jobs.clone(), Arc::clone(&is_over)));
+    let meddler = tokio::spawn(run_admin_operations(jobs.clone(), Arc::clone(&is_over)));
     let begun = Instant::now();
     for task in tasks {
         if timeout(LONG, task).await.is_err() {

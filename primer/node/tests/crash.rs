@@ -1,9 +1,9 @@
-//! Crash test: cuts the recorded operations of a node at many points, and checks that all confirmed operations hold
-//! after a restart.
+//! Crash test: truncates a node's recorded disk operations at many points, and checks that every confirmed operation
+//! survives a restart.
 //!
-//! A simulated disk logs each operation, together with the requests of the node's user and their confirmations. The
-//! test cuts the log at random points, opens a node on the files that a crash would have left, and consumes all
-//! messages. `PRIMER_SEED` replays a run.
+//! A simulated disk logs each operation, along with the application's requests and their confirmations. The test
+//! truncates the log at random points, opens a node on the files that a crash would have left, and consumes all
+//! messages. Set `PRIMER_SEED` to replay a run.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -13,27 +13,27 @@ use std::{
     time::Duration,
 };
 
-use crate::sim::{Crashes, Folder, Op, Random, SimDisk, seed};
+use crate::sim::{CrashSimulator, Folder, Op, Random, SimDisk, seed};
 use primer::{
     Consumer, Definition, Delivery, Full, GroupOptions, KeyOf, Message, Mode, Node, Order, Queue, internal::storage,
 };
 
 const LONG: Duration = Duration::from_secs(10);
 
-/// Groups of the queue: at least once, by key, at most once.
+/// The queue's groups: at-least-once, by-key and at-most-once.
 const GROUPS: [(&str, Mode, Order); 3] = [
     ("any", Mode::AtLeastOnce, Order::Any),
     ("keys", Mode::AtLeastOnce, Order::ByKey),
     ("once", Mode::AtMostOnce, Order::Any),
 ];
 
-/// Request by the user of the node.
+/// A request made by the application.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Deed {
+enum UserAction {
     Push(u64),
     Ack(&'static str, u64),
     Reject(u64),
-    /// Delivery of a message in the at-most-once group.
+    /// A delivery in the at-most-once group.
     Once(u64),
 }
 
@@ -41,19 +41,19 @@ struct Incarnation {
     disk: SimDisk,
     jobs: Queue,
     consumers: Vec<(&'static str, Consumer)>,
-    begun: Vec<Deed>,
-    confirmed: Vec<Deed>,
+    begun: Vec<UserAction>,
+    confirmed: Vec<UserAction>,
     random: Random,
     next: u64,
 }
 
 impl Incarnation {
-    fn begin(&mut self, deed: Deed) {
+    fn begin(&mut self, deed: UserAction) {
         self.begun.push(deed);
         self.disk.say(Op::Submitted(self.begun.len()));
     }
 
-    fn confirm(&mut self, deed: Deed) {
+    fn confirm(&mut self, deed: UserAction) {
         self.confirmed.push(deed);
         self.disk.say(Op::Durable(self.confirmed.len()));
     }
@@ -64,12 +64,12 @@ impl Incarnation {
         for number in self.next..self.next + count {
             let len = if self.random.below(20) == 0 { 90_000 } else { self.random.below(300) as usize };
             messages.push(Message::new(format!("{number} {}", "x".repeat(len))).key(format!("key {}", number % 5)));
-            self.begin(Deed::Push(number));
+            self.begin(UserAction::Push(number));
         }
         let receipts = self.jobs.push_all(&messages).await;
         for (number, receipt) in (self.next..).zip(receipts) {
             receipt.expect("the disk takes it");
-            self.confirm(Deed::Push(number));
+            self.confirm(UserAction::Push(number));
         }
         self.next += count;
     }
@@ -81,24 +81,24 @@ impl Incarnation {
         let Ok(Some(delivery)) = tokio::time::timeout(Duration::from_millis(2), consumer.next()).await else { return };
         let number = number_of(&delivery);
         if group == "once" {
-            self.begin(Deed::Once(number));
-            self.confirm(Deed::Once(number));
+            self.begin(UserAction::Once(number));
+            self.confirm(UserAction::Once(number));
             return;
         }
         match self.random.below(8) {
             0 => drop(delivery),
             1 if group == "any" => {
-                self.begin(Deed::Reject(number));
+                self.begin(UserAction::Reject(number));
                 let settled = delivery.reject("bad").expect("nobody else has it");
                 if settled.durable().await.is_ok() {
-                    self.confirm(Deed::Reject(number));
+                    self.confirm(UserAction::Reject(number));
                 }
             }
             _ => {
-                self.begin(Deed::Ack(group, number));
+                self.begin(UserAction::Ack(group, number));
                 let settled = delivery.ack().expect("nobody else has it");
                 if self.random.below(3) > 0 && settled.durable().await.is_ok() {
-                    self.confirm(Deed::Ack(group, number));
+                    self.confirm(UserAction::Ack(group, number));
                 }
             }
         }
@@ -117,8 +117,7 @@ async fn open(disk: &SimDisk) -> Node {
     Node::builder().disk(Arc::new(disk.clone())).store(small()).start().await.unwrap()
 }
 
-/// Records two processes, one after the other. At the start of the second, the messages of the first are only on the
-/// disk.
+/// Records two consecutive processes. When the second starts, the first one's messages are only on disk.
 async fn record(from: u64, steps: usize) -> (Vec<Op>, Incarnation) {
     let disk = SimDisk::new().record();
     let mut node = open(&disk).await;
@@ -153,7 +152,7 @@ fn consume(node: &Node) -> (Queue, Vec<(&'static str, Consumer)>) {
     (jobs, consumers)
 }
 
-/// Acknowledges all messages that a group still has to handle, and returns them in order.
+/// Acknowledges all of a group's pending messages, and returns them in order.
 async fn drain(queue: &Queue, name: &str) -> Vec<u64> {
     let group = queue.group(name).unwrap();
     let pending = group.info().unwrap().stats.pending;
@@ -167,7 +166,7 @@ async fn drain(queue: &Queue, name: &str) -> Vec<u64> {
     all
 }
 
-async fn check(folder: Folder, begun: &[Deed], confirmed: &[Deed], says: &str) {
+async fn check(folder: Folder, begun: &[UserAction], confirmed: &[UserAction], says: &str) {
     let node = open(&SimDisk::of(folder)).await;
     let jobs = node.queue("jobs").unwrap();
     let dead: Vec<u64> = match node.find_queue("$dead/jobs") {
@@ -179,11 +178,11 @@ async fn check(folder: Folder, begun: &[Deed], confirmed: &[Deed], says: &str) {
     for (name, ..) in GROUPS.into_iter().filter(|_| exists) {
         found.insert(name, drain(&jobs, name).await);
     }
-    let began = |deed: Deed| begun.contains(&deed);
+    let began = |deed: UserAction| begun.contains(&deed);
     for (group, numbers) in &found {
         let once: BTreeSet<&u64> = numbers.iter().collect();
         assert_eq!(once.len(), numbers.len(), "{says}: {group} got something twice: {numbers:?}");
-        assert!(numbers.iter().all(|number| began(Deed::Push(*number))), "{says}: {group}: a phantom");
+        assert!(numbers.iter().all(|number| began(UserAction::Push(*number))), "{says}: {group}: a phantom");
         for key in 0..5 {
             let its = numbers.iter().filter(|number| **number % 5 == key);
             assert!(*group != "keys" || its.is_sorted(), "{says}: key {key} out of order: {numbers:?}");
@@ -194,35 +193,40 @@ async fn check(folder: Folder, begun: &[Deed], confirmed: &[Deed], says: &str) {
     assert_eq!(once.len(), dead.len(), "{says}: a dead letter twice: {dead:?}");
     for deed in confirmed {
         match deed {
-            Deed::Push(number) => {
+            UserAction::Push(number) => {
                 let number = *number;
-                let is_done = began(Deed::Ack("any", number)) || dead.contains(&number);
+                let is_done = began(UserAction::Ack("any", number)) || dead.contains(&number);
                 assert!(has("any", number) || is_done, "{says}: {number} is lost for any");
-                assert!(has("keys", number) || began(Deed::Ack("keys", number)), "{says}: {number} is lost for keys");
+                assert!(
+                    has("keys", number) || began(UserAction::Ack("keys", number)),
+                    "{says}: {number} is lost for keys"
+                );
             }
-            Deed::Ack(group, number) => {
+            UserAction::Ack(group, number) => {
                 assert!(!has(group, *number), "{says}: {number} was done with in {group} and is there again");
             }
-            Deed::Reject(number) => {
+            UserAction::Reject(number) => {
                 assert!(dead.contains(number) && !has("any", *number), "{says}: {number} was rejected");
             }
-            Deed::Once(number) => assert!(!has("once", *number), "{says}: {number} comes twice where once is enough"),
+            UserAction::Once(number) => {
+                assert!(!has("once", *number), "{says}: {number} comes twice where once is enough");
+            }
         }
     }
     for number in &dead {
-        assert!(began(Deed::Reject(*number)) && !has("any", *number), "{says}: {number} is in two places");
+        assert!(began(UserAction::Reject(*number)) && !has("any", *number), "{says}: {number} is in two places");
     }
     node.shutdown(Duration::ZERO).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn what_was_confirmed_holds_after_a_crash_anywhere() {
+async fn confirmed_operations_survive_crash_at_any_point() {
     let mut cuts = 0;
     for incarnation in 0..3 {
         let from = seed(40 + incarnation);
         let (log, incarnation) = record(from, 240).await;
-        let mut crashes = Crashes::default();
+        let mut crashes = CrashSimulator::default();
         let mut random = Random::new(from);
         assert!(incarnation.confirmed.len() > 100, "little happened");
         for (at, op) in log.iter().enumerate() {
@@ -242,11 +246,11 @@ async fn what_was_confirmed_holds_after_a_crash_anywhere() {
     assert!(cuts > 100, "only {cuts} cuts");
 }
 
-/// Regression: a trimmed message that is only on the disk has to be read before it becomes a dead letter. Meanwhile,
-/// acknowledgements raised the floor of the queue above this message and so deleted it.
+/// Regression: a trimmed message that is only on disk must be loaded before it is dead-lettered. In the meantime,
+/// acknowledgements raised the queue's floor past it, which deleted it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn what_makes_room_is_in_one_of_two_places() {
+async fn overflow_dead_letter_is_in_exactly_one_queue_after_crash() {
     let disk = SimDisk::new().record();
     let definition = Definition { max_messages: 20, overflow: Full::DeadLetter, ..Definition::default() };
     let mut begun = Vec::new();
@@ -256,15 +260,15 @@ async fn what_makes_room_is_in_one_of_two_places() {
         let jobs = node.create_queue("jobs", definition.clone()).unwrap();
         let group = jobs.group("any").unwrap();
         for number in incarnation * 20..incarnation * 20 + 20 {
-            begun.push(Deed::Push(number));
+            begun.push(UserAction::Push(number));
             disk.say(Op::Submitted(begun.len()));
             jobs.push(number.to_string()).await.unwrap();
-            confirmed.push(Deed::Push(number));
+            confirmed.push(UserAction::Push(number));
             disk.say(Op::Durable(confirmed.len()));
             if number % 3 == 0 {
                 for delivery in group.pull(1, Duration::from_secs(1)).await.unwrap() {
                     let number = number_of(&delivery);
-                    begun.push(Deed::Ack("any", number));
+                    begun.push(UserAction::Ack("any", number));
                     disk.say(Op::Submitted(begun.len()));
                     delivery.ack().unwrap();
                 }
@@ -273,7 +277,7 @@ async fn what_makes_room_is_in_one_of_two_places() {
         drop(group);
         node.shutdown(Duration::ZERO).await;
     }
-    let mut crashes = Crashes::default();
+    let mut crashes = CrashSimulator::default();
     let mut random = Random::new(seed(3));
     let mut dead_seen = 0;
     let log = disk.log();
@@ -291,9 +295,9 @@ async fn what_makes_room_is_in_one_of_two_places() {
             };
             dead_seen += dead.len();
             for deed in &confirmed[..crashes.durable] {
-                let Deed::Push(number) = deed else { continue };
+                let UserAction::Push(number) = deed else { continue };
                 let places = [all.contains(number), dead.contains(number)].into_iter().filter(|is| *is).count();
-                let is_done = begun[..crashes.submitted].contains(&Deed::Ack("any", *number));
+                let is_done = begun[..crashes.submitted].contains(&UserAction::Ack("any", *number));
                 assert!(places == 1 || is_done, "{says}: {number} is in {places} places");
             }
             node.shutdown(Duration::ZERO).await;

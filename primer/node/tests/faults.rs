@@ -1,4 +1,4 @@
-//! Failing disks: refused messages are not in their queues, and the node recovers with the disk.
+//! Disk failures: rejected messages don't end up in their queues, and the node recovers when the disk does.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -9,7 +9,7 @@ use primer::{
     Definition, Full, GroupOptions, Message, Mode, Node, Order, Receipt,
     error::{DiskError, Refused},
     internal::{
-        frontend::{OfferOptions, Offered},
+        frontend::{OfferOptions, OfferOutcome},
         storage,
         storage::Ticket,
     },
@@ -30,7 +30,7 @@ fn break_disk(disk: &SimDisk) {
 }
 
 /// Retries a push until the disk accepts it.
-async fn insist(queue: &primer::Queue, message: &Message) -> Receipt {
+async fn push_with_retry(queue: &primer::Queue, message: &Message) -> Receipt {
     let end = tokio::time::Instant::now() + LONG;
     loop {
         match queue.push(message.clone()).await {
@@ -41,10 +41,10 @@ async fn insist(queue: &primer::Queue, message: &Message) -> Receipt {
     }
 }
 
-/// Regression: a message refused by the disk and sent again with the same identifier was acknowledged as a duplicate,
-/// but was in no queue.
+/// Regression: a message rejected by the disk and resent with the same ID was acknowledged as a duplicate, but was not
+/// in any queue.
 #[tokio::test]
-async fn a_message_that_the_disk_refused_is_no_duplicate_when_it_comes_again() {
+async fn retry_after_disk_failure_is_not_duplicate() {
     let disk = SimDisk::new();
     let node = open(&disk).await;
     let jobs = node
@@ -55,7 +55,7 @@ async fn a_message_that_the_disk_refused_is_no_duplicate_when_it_comes_again() {
     let message = Message::new("b").id("b");
     jobs.push(message.clone()).await.unwrap_err();
     disk.set_fault(None);
-    let receipt = insist(&jobs, &message).await;
+    let receipt = push_with_retry(&jobs, &message).await;
     assert!(!receipt.is_duplicate());
     assert!(jobs.push(message.clone()).await.unwrap().is_duplicate());
     assert_eq!(jobs.info().messages, 2);
@@ -67,10 +67,10 @@ async fn a_message_that_the_disk_refused_is_no_duplicate_when_it_comes_again() {
     node.shutdown(Duration::ZERO).await;
 }
 
-/// An at-most-once message is not delivered if the disk refuses to record the delivery. Regression: the consumer never
+/// An at-most-once message is not delivered if the disk fails to record the delivery. Regression: the consumer never
 /// got its credit back.
 #[tokio::test]
-async fn a_consumer_of_messages_that_come_once_survives_the_disk() {
+async fn at_most_once_consumer_recovers_from_disk_failure() {
     let disk = SimDisk::new();
     let node = open(&disk).await;
     let jobs = node.queue("jobs").unwrap();
@@ -85,16 +85,16 @@ async fn a_consumer_of_messages_that_come_once_survives_the_disk() {
         "the disk does not know it"
     );
     disk.set_fault(None);
-    insist(&jobs, &Message::new("c")).await;
+    push_with_retry(&jobs, &Message::new("c")).await;
     let c = tokio::time::timeout(LONG, worker.next()).await.expect("it has room").expect("the node runs");
     assert_eq!(c.text(), Some("c"));
     node.shutdown(Duration::ZERO).await;
 }
 
-/// Regression: a failed transaction returned a message that the disk had refused. A rule tried that message again for
-/// ever, and got no other one.
+/// Regression: a failed transaction returned a message that the disk had rejected. A rule retried that message forever
+/// and never received another.
 #[tokio::test]
-async fn a_failed_transaction_does_not_return_a_message_that_the_disk_has_refused() {
+async fn failed_transaction_omits_unwritten_deliveries() {
     let disk = SimDisk::new();
     let node = open(&disk).await;
     let jobs = node.queue("jobs").unwrap();
@@ -110,16 +110,16 @@ async fn a_failed_transaction_does_not_return_a_message_that_the_disk_has_refuse
     });
     pushed.unwrap_err();
     let again = step.commit().await.unwrap_err().deliveries;
-    assert_eq!(again.iter().map(|one| one.text().unwrap()).collect::<Vec<_>>(), ["stored"]);
+    assert_eq!(again.iter().map(|delivery| delivery.text().unwrap()).collect::<Vec<_>>(), ["stored"]);
     disk.set_fault(None);
-    insist(&jobs, &Message::new("next")).await;
+    push_with_retry(&jobs, &Message::new("next")).await;
     assert_eq!(tokio::time::timeout(LONG, worker.next()).await.unwrap().unwrap().text(), Some("next"));
     node.shutdown(Duration::ZERO).await;
 }
 
-/// Regression: after a failure, a publisher confirmed a number although an earlier message was missing.
+/// Regression: after a failure, a publisher confirmed a sequence number even though an earlier message was missing.
 #[tokio::test]
-async fn a_publisher_confirms_nothing_beyond_a_gap() {
+async fn publisher_does_not_confirm_past_gap() {
     let disk = SimDisk::new();
     let node = open(&disk).await;
     let jobs = node.queue("jobs").unwrap();
@@ -130,16 +130,16 @@ async fn a_publisher_confirms_nothing_beyond_a_gap() {
     publisher.send("2").await.unwrap();
     publisher.flush().await.unwrap_err();
     disk.set_fault(None);
-    insist(&jobs, &Message::new("disk")).await;
+    push_with_retry(&jobs, &Message::new("disk")).await;
     publisher.send("3").await.unwrap();
     publisher.flush().await.unwrap();
     assert_eq!(publisher.confirmed(), 1, "2 is missing");
     node.shutdown(Duration::ZERO).await;
 }
 
-/// Cancelling a flush loses no confirmation.
+/// Canceling a flush doesn't lose any confirmations.
 #[tokio::test]
-async fn a_flush_that_is_cancelled_is_taken_up_again() {
+async fn canceled_flush_loses_no_confirmations() {
     let node = open(&SimDisk::new()).await;
     let jobs = node.queue("jobs").unwrap();
     let mut publisher = jobs.publisher("p", 1, 10);
@@ -148,7 +148,7 @@ async fn a_flush_that_is_cancelled_is_taken_up_again() {
         let cancelled = publisher.flush();
         let mut cancelled = std::pin::pin!(cancelled);
         let cx = &mut std::task::Context::from_waker(std::task::Waker::noop());
-        // The future is pending, because it waits for the disk.
+        // The future is pending because it is waiting for the disk.
         let _pending = Future::poll(cancelled.as_mut(), cx);
     }
     publisher.flush().await.unwrap();
@@ -157,11 +157,11 @@ async fn a_flush_that_is_cancelled_is_taken_up_again() {
     node.shutdown(Duration::ZERO).await;
 }
 
-/// Both queues refuse messages on a full disk. Regression: moved messages had left the first queue by then and were in
-/// neither queue, although the move reported them as still there.
+/// Both queues reject messages when the disk is full. Regression: the messages had already left the source queue and
+/// ended up in neither, although the move reported them as still there.
 #[tokio::test]
 #[ignore = "slow"]
-async fn what_cannot_be_moved_stays_where_it_was() {
+async fn move_on_full_disk_leaves_messages_in_source() {
     async fn open(disk: SimDisk) -> Node {
         let small = storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, evicts: false, ..Default::default() };
         Node::builder().disk(Arc::new(disk)).store(small).start().await.unwrap()
@@ -175,7 +175,7 @@ async fn what_cannot_be_moved_stays_where_it_was() {
         pushed += 1;
     }
     assert!(pushed > 100, "{pushed}");
-    // A queue that rejects leaves a share of the disk to queues that drop their oldest messages. Those take the rest.
+    // A rejecting queue leaves a share of the disk for drop-oldest queues. Use one of those to fill the rest.
     let latest = Definition { overflow: Full::DropOldest, ..Definition::default() };
     let latest = node.create_queue("latest", latest).unwrap();
     while latest.push(vec![b'x'; 60_000]).await.is_ok() {}
@@ -188,8 +188,8 @@ async fn what_cannot_be_moved_stays_where_it_was() {
     assert_eq!(node.queue("later").unwrap().info().messages, 0);
 }
 
-/// Offers a message as a frontend does, without writing the message to the store.
-fn offer_and_forget(queue: &primer::Queue, id: &str) {
+/// Offers a message like a frontend does, but never writes it to the store.
+fn offer_without_writing(queue: &primer::Queue, id: &str) {
     let mut properties = Vec::new();
     assert!(put(&mut properties, Property::User("primer-id", id)));
     let parts = Parts { topic: "$queue/jobs", properties: &properties, payload: b"lost", expires_at_ms: NEVER_MS };
@@ -201,55 +201,55 @@ fn offer_and_forget(queue: &primer::Queue, id: &str) {
             OfferOptions { ticket: Some(&ticket), ..OfferOptions::default() },
         )
         .unwrap();
-    assert!(matches!(offered, Offered::ToStore { .. }));
+    assert!(matches!(offered, OfferOutcome::ToStore { .. }));
 }
 
-async fn killed(disk: &SimDisk) -> (SimDisk, Node) {
+async fn reopen_after_crash(disk: &SimDisk) -> (SimDisk, Node) {
     let disk = SimDisk::of(disk.snapshot());
     let node = open(&disk).await;
     (disk, node)
 }
 
-/// Regression: a group acknowledged a message that never reached the disk. After a restart, the next message got the
-/// same position and was lost for this group at the following start.
+/// Regression: a group acknowledged a message that never reached the disk. After a restart, the next message reused its
+/// position, and the group lost that message at the following restart.
 #[tokio::test]
-async fn no_message_gets_a_position_that_a_group_is_done_with() {
+async fn settled_position_is_not_reused_after_crash() {
     let disk = SimDisk::new();
     let node = open(&disk).await;
     let jobs = node.queue("jobs").unwrap();
     let a = jobs.group("a").unwrap();
     let _b = jobs.group("b").unwrap();
     jobs.push("first").await.unwrap();
-    offer_and_forget(&jobs, "1");
+    offer_without_writing(&jobs, "1");
     for delivery in a.pull(2, LONG).await.unwrap() {
         delivery.ack().unwrap().durable().await.unwrap();
     }
-    let (disk, node) = killed(&disk).await;
+    let (disk, node) = reopen_after_crash(&disk).await;
     let jobs = node.queue("jobs").unwrap();
     jobs.push("second").await.unwrap();
-    let (_disk, node) = killed(&disk).await;
+    let (_disk, node) = reopen_after_crash(&disk).await;
     let pulled = node.queue("jobs").unwrap().group("a").unwrap().pull(2, LONG).await.unwrap();
     assert_eq!(pulled.iter().filter_map(|delivery| delivery.text()).collect::<Vec<_>>(), ["second"]);
 }
 
-/// Regression: the disk had the identifier of a message but not the message itself. The publisher sent it again and was
-/// told that it was a duplicate.
+/// Regression: a message's ID reached the disk but the message didn't. When the publisher resent it, it was reported as
+/// a duplicate.
 #[tokio::test]
-async fn an_identifier_without_its_message_is_not_known_after_a_crash() {
+async fn id_of_unwritten_message_is_forgotten_after_crash() {
     let disk = SimDisk::new();
     let node = open(&disk).await;
     let jobs = node
         .create_queue("jobs", Definition { dedupe_window: Duration::from_millis(60_000), ..Definition::default() })
         .unwrap();
     let group = jobs.group("g").unwrap();
-    offer_and_forget(&jobs, "1");
+    offer_without_writing(&jobs, "1");
     jobs.push(Message::new("other").id("2")).await.unwrap();
-    let (disk, node) = killed(&disk).await;
+    let (disk, node) = reopen_after_crash(&disk).await;
     let jobs = node.queue("jobs").unwrap();
     assert!(!jobs.push(Message::new("again").id("1")).await.unwrap().is_duplicate());
     assert!(jobs.push(Message::new("other").id("2")).await.unwrap().is_duplicate());
     drop(group);
-    let (_disk, node) = killed(&disk).await;
+    let (_disk, node) = reopen_after_crash(&disk).await;
     let jobs = node.queue("jobs").unwrap();
     assert!(jobs.push(Message::new("again").id("1")).await.unwrap().is_duplicate());
     let pulled = jobs.group("g").unwrap().pull(5, LONG).await.unwrap();
@@ -259,7 +259,7 @@ async fn an_identifier_without_its_message_is_not_known_after_a_crash() {
 /// Regression: when one group rejected a message that another group still needed, the store deleted the message, and it
 /// was missing after a restart.
 #[tokio::test]
-async fn what_one_group_gives_up_stays_for_the_others() {
+async fn reject_by_one_group_keeps_message_for_others() {
     for is_cold in [false, true] {
         let disk = SimDisk::new();
         let node = open(&disk).await;
@@ -269,7 +269,7 @@ async fn what_one_group_gives_up_stays_for_the_others() {
         jobs.push("bad").await.unwrap();
         jobs.push("good").await.unwrap();
         drop((a, b));
-        let (disk, node) = if is_cold { killed(&disk).await } else { (disk, node) };
+        let (disk, node) = if is_cold { reopen_after_crash(&disk).await } else { (disk, node) };
         let jobs = node.queue("jobs").unwrap();
         let mut pulled = jobs.group("a").unwrap().pull(1, LONG).await.unwrap();
         let settled = pulled.pop().unwrap().reject("bad").unwrap();
@@ -279,21 +279,21 @@ async fn what_one_group_gives_up_stays_for_the_others() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         jobs.push("later").await.unwrap();
-        let (_disk, node) = killed(&disk).await;
+        let (_disk, node) = reopen_after_crash(&disk).await;
         let jobs = node.queue("jobs").unwrap();
         assert_eq!(jobs.info().messages, 3, "cold: {is_cold}");
         let pulled = jobs.group("b").unwrap().pull(3, LONG).await.unwrap();
-        assert_eq!(pulled.iter().filter_map(|one| one.text()).collect::<Vec<_>>(), ["bad", "good", "later"]);
+        assert_eq!(pulled.iter().filter_map(|delivery| delivery.text()).collect::<Vec<_>>(), ["bad", "good", "later"]);
         let pulled = jobs.group("a").unwrap().pull(3, LONG).await.unwrap();
-        assert_eq!(pulled.iter().filter_map(|one| one.text()).collect::<Vec<_>>(), ["good", "later"]);
+        assert_eq!(pulled.iter().filter_map(|delivery| delivery.text()).collect::<Vec<_>>(), ["good", "later"]);
         assert_eq!(node.dead_letters("jobs").unwrap().info().messages, 1);
     }
 }
 
-/// Regression: the same before the message was written. It was never written, although the publisher got a
-/// confirmation.
+/// Regression: the same bug, but before the message was written. It was never written, even though the publisher
+/// received a confirmation.
 #[tokio::test]
-async fn what_one_group_gives_up_at_once_is_written_for_the_others() {
+async fn reject_before_write_still_stores_message_for_others() {
     let disk = SimDisk::new();
     let gather = storage::Options { gather: Duration::from_millis(300), ..storage::Options::default() };
     let node = Node::builder().disk(Arc::new(disk.clone())).store(gather).start().await.unwrap();
@@ -308,13 +308,13 @@ async fn what_one_group_gives_up_at_once_is_written_for_the_others() {
     drop(worker.next().await.unwrap().reject("bad").unwrap());
     pushing.await.unwrap().unwrap();
     jobs.push("later").await.unwrap();
-    let (_disk, node) = killed(&disk).await;
+    let (_disk, node) = reopen_after_crash(&disk).await;
     let pulled = node.queue("jobs").unwrap().group("b").unwrap().pull(2, LONG).await.unwrap();
-    assert_eq!(pulled.iter().filter_map(|one| one.text()).collect::<Vec<_>>(), ["bad", "later"]);
+    assert_eq!(pulled.iter().filter_map(|delivery| delivery.text()).collect::<Vec<_>>(), ["bad", "later"]);
 }
 
 #[tokio::test]
-async fn a_wait_for_the_disk_says_why_it_has_failed() {
+async fn durability_errors_report_disk_failure() {
     let disk = SimDisk::new();
     let node = open(&disk).await;
     let jobs = node.queue("jobs").unwrap();
@@ -333,7 +333,7 @@ async fn a_wait_for_the_disk_says_why_it_has_failed() {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_told_from_a_broken_one() {
+async fn out_of_space_is_reported_as_disk_full() {
     let disk = SimDisk::new();
     let node = open(&disk).await;
     let settings = node.table("settings");
@@ -343,7 +343,7 @@ async fn a_full_disk_is_told_from_a_broken_one() {
 }
 
 #[tokio::test]
-async fn a_shutdown_reports_unsettled_messages_and_closes_the_store() {
+async fn shutdown_reports_unsettled_messages_and_closes_store() {
     let node = open(&SimDisk::new()).await;
     let jobs = node.queue("jobs").unwrap();
     jobs.push("a").await.unwrap();

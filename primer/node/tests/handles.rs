@@ -1,4 +1,4 @@
-//! Handles that are kept, dropped, shared or cancelled at unusual moments.
+//! Handles that are kept, dropped, shared or canceled at unusual moments.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -38,7 +38,7 @@ async fn open(folder: &Path) -> Node {
 
 /// Regression: removing a group dropped the waker of a waiting consumer, which then waited forever.
 #[tokio::test]
-async fn a_consumer_that_waits_gets_an_end_when_its_group_is_removed() {
+async fn group_removal_ends_waiting_consumer() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();
     let mut worker = jobs.group("g").unwrap().consume(1).unwrap();
@@ -48,9 +48,9 @@ async fn a_consumer_that_waits_gets_an_end_when_its_group_is_removed() {
     assert!(timeout(LONG, waiting).await.expect("it is woken").unwrap());
 }
 
-/// Regression: group identifiers are reused, so a handle of a removed group acted on a later group.
+/// Regression: group IDs are reused, so a handle to a removed group acted on a later group.
 #[tokio::test]
-async fn a_handle_of_a_removed_group_is_none_of_the_next_group() {
+async fn stale_group_handle_does_not_affect_new_group() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();
     let old = jobs.group("old").unwrap();
@@ -65,10 +65,10 @@ async fn a_handle_of_a_removed_group_is_none_of_the_next_group() {
     assert_eq!(new.pull(1, LONG).await.unwrap().len(), 1, "nobody has removed it");
 }
 
-/// Regression: two pulls through one handle shared one membership, so the second took the waker of the first, and later
-/// its credit.
+/// Regression: two pulls on one handle shared a membership, so the second stole the first one's waker, and later its
+/// credit.
 #[tokio::test]
-async fn pulls_by_one_handle_do_not_disturb_each_other() {
+async fn concurrent_pulls_on_one_handle_do_not_interfere() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();
     let group = Arc::new(jobs.group("g").unwrap());
@@ -98,7 +98,7 @@ async fn pulls_by_one_handle_do_not_disturb_each_other() {
 }
 
 #[tokio::test]
-async fn a_pull_that_is_cancelled_gives_everything_back() {
+async fn canceled_pull_holds_no_messages() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();
     let group = jobs.group("g").unwrap();
@@ -114,9 +114,9 @@ async fn a_pull_that_is_cancelled_gives_everything_back() {
     assert_eq!((stats.pending, stats.leased), (0, 0));
 }
 
-/// Regression: a push into a deleted queue returned a receipt, but the message could never be consumed.
+/// Regression: a push to a deleted queue returned a receipt, but the message could never be consumed.
 #[tokio::test]
-async fn a_deleted_queue_takes_nothing_in() {
+async fn deleted_queue_rejects_all_operations() {
     for is_kept in [false, true] {
         let folder = ScratchDir::new("deleted");
         let node = if is_kept { open(&folder).await } else { node().await };
@@ -139,11 +139,10 @@ async fn a_deleted_queue_takes_nothing_in() {
     }
 }
 
-/// Regression: at-most-once messages wait for the disk before their delivery, and separate tasks delivered them out of
-/// order.
+/// Regression: at-most-once messages wait for the disk before delivery, and separate tasks delivered them out of order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow"]
-async fn messages_that_come_once_keep_their_order_over_the_disk() {
+async fn stored_at_most_once_messages_stay_in_order() {
     let folder = ScratchDir::new("once");
     let node = open(&folder).await;
     let jobs = node.queue("jobs").unwrap();
@@ -164,9 +163,9 @@ async fn messages_that_come_once_keep_their_order_over_the_disk() {
     node.shutdown(Duration::ZERO).await;
 }
 
-/// Regression: a queue redefined as durable stayed in memory and acknowledged messages nevertheless.
+/// Regression: a queue redefined as durable stayed in memory, but still acknowledged messages.
 #[tokio::test]
-async fn a_queue_that_is_told_to_be_on_the_disk_is_there() {
+async fn queue_redefined_as_durable_survives_restart() {
     let folder = ScratchDir::new("resync");
     let node = open(&folder).await;
     let memory = Definition { sync: Durability::Memory, ..Definition::default() };
@@ -199,7 +198,7 @@ async fn a_queue_that_is_told_to_be_on_the_disk_is_there() {
 
 /// Regression: a consumer that joined while the node was stopping waited forever.
 #[tokio::test]
-async fn who_comes_late_gets_an_end() {
+async fn consumer_created_after_shutdown_ends_immediately() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();
     let group = jobs.group("g").unwrap();
@@ -212,9 +211,9 @@ async fn who_comes_late_gets_an_end() {
     assert!(matches!(refused, PushError::Refused { why: Refused::Stopping, .. }));
 }
 
-/// Drops the group before the delivery, the queue before the consumer, and the node before all others.
+/// Drops the group before the delivery, the queue before the consumer, and the node before everything else.
 #[tokio::test]
-async fn handles_go_in_any_order() {
+async fn handles_can_be_dropped_in_any_order() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();
     let group = jobs.group("g").unwrap();
@@ -235,7 +234,7 @@ async fn handles_go_in_any_order() {
     next(&mut other).await.ack().unwrap();
 }
 
-/// Deliveries can be dropped after their runtime has ended.
+/// Deliveries can be dropped after their runtime has shut down.
 #[test]
 fn deliveries_outlive_their_runtime() {
     let folder = ScratchDir::new("runtime");
@@ -275,7 +274,7 @@ fn deliveries_outlive_their_runtime() {
 }
 
 #[tokio::test]
-async fn a_directory_belongs_to_one_node() {
+async fn data_directory_is_exclusive_to_one_node() {
     let folder = ScratchDir::new("taken");
     let first = open(&folder).await;
     push(&first.queue("jobs").unwrap(), ["a"]).await;
@@ -292,7 +291,7 @@ async fn a_directory_belongs_to_one_node() {
 }
 
 #[tokio::test]
-async fn a_handler_that_panics_loses_nothing() {
+async fn handler_panic_causes_redelivery() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();
     push(&jobs, ["a"]).await;
@@ -314,7 +313,7 @@ async fn a_handler_that_panics_loses_nothing() {
 /// Many short-lived consumers, groups and queues leave no state behind.
 #[tokio::test]
 #[ignore = "slow"]
-async fn coming_and_going_leaves_nothing_behind() {
+async fn short_lived_groups_and_queues_leave_no_state() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();
     let stays = jobs.group("stays").unwrap();
@@ -341,9 +340,9 @@ async fn coming_and_going_leaves_nothing_behind() {
     assert_eq!(stays.info().unwrap().stats.pending, 1);
 }
 
-/// Errors must not mention brokers or clauses of a protocol specification, which users of embedded queues do not know.
+/// Errors must not mention brokers or protocol specification clauses, which mean nothing to users of embedded queues.
 #[tokio::test]
-async fn errors_speak_of_what_is_there() {
+async fn errors_do_not_mention_mqtt_or_broker() {
     let node = Node::builder().start().await.unwrap();
     let filter = node.subscribe("a/#/b", 1).unwrap_err().to_string();
     let topic = node.publish(primer::Message::new("x").topic("a/+")).await.unwrap_err().to_string();
@@ -355,9 +354,9 @@ async fn errors_speak_of_what_is_there() {
     }
 }
 
-/// Users once had to find `queue` among 64 methods, most of them for frontends. Those belong to `frontend::Backend`.
+/// Users once had to find `queue` among 64 methods, most of them for frontends. Those belong in `frontend::Backend`.
 #[test]
-fn a_node_shows_programs_at_most_25_methods() {
+fn node_has_at_most_25_public_methods() {
     let listing = include_str!("../public-api.txt");
     let of_node = listing.split("\n\n").find(|item| item.starts_with("// primer::Node\n")).unwrap();
     let count = of_node.matches(" fn ").count();

@@ -1,10 +1,10 @@
-//! Logs on a simulated disk: power cuts at any write, and disks that fail.
+//! Logs on a simulated disk, with power loss at any write and disk failures.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::{sync::Arc, time::Duration};
 
-use crate::sim::{Crashes, Error, Fault, SimDisk, What};
+use crate::sim::{CrashSimulator, Error, Fault, SimDisk, What};
 use primer::{
     Durability, Log, LogDefinition, Message, Node, Start, error::LeaseOver, internal::storage::Disk, log::LogError,
 };
@@ -20,7 +20,7 @@ fn message(number: u64) -> Message {
     Message::new(format!("{number:600}")).header("primer-producer", "p").header("primer-seq", &number.to_string())
 }
 
-/// Returns the number of records, each of which has to have its offset as its payload.
+/// Counts the records, checking that each one's payload is its offset.
 async fn count(log: &Log) -> u64 {
     let mut reader = log.read(Start::Earliest).await.unwrap();
     let mut count = 0;
@@ -33,7 +33,7 @@ async fn count(log: &Log) -> u64 {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_power_cut_at_any_step_of_a_move_loses_no_acknowledged_record() {
+async fn acked_records_survive_power_loss_during_move_to_files() {
     let disk = SimDisk::new().record();
     let (node, log) = open(&disk, Durability::Batch).await;
     let mut acknowledged_at = Vec::new();
@@ -43,7 +43,7 @@ async fn a_power_cut_at_any_step_of_a_move_loses_no_acknowledged_record() {
     }
     node.shutdown(Duration::ZERO).await;
     assert!(disk.list().unwrap().iter().any(|name| name.ends_with(".log")), "records have moved");
-    let mut crashes = Crashes::default();
+    let mut crashes = CrashSimulator::default();
     for (step, op) in disk.log().iter().enumerate() {
         crashes.pass(op);
         let (node, log) = open(&SimDisk::of(crashes.cut(crate::sim::seed(step as u64 % 7))), Durability::Batch).await;
@@ -55,7 +55,7 @@ async fn a_power_cut_at_any_step_of_a_move_loses_no_acknowledged_record() {
 }
 
 #[tokio::test]
-async fn a_failing_disk_refuses_appends_and_deletes_nothing() {
+async fn disk_failure_rejects_appends_without_losing_records() {
     let disk = SimDisk::new();
     let (node, log) = open(&disk, Durability::Batch).await;
     for (round, what, error) in [(0, What::Write, Error::NoSpace), (1, What::Sync, Error::Eio)] {
@@ -77,7 +77,7 @@ async fn a_failing_disk_refuses_appends_and_deletes_nothing() {
 }
 
 #[tokio::test]
-async fn a_stop_writes_lazy_appends_and_acknowledgements() {
+async fn shutdown_flushes_lazy_appends_and_acks() {
     let disk = SimDisk::new();
     let (node, log) = open(&disk, Durability::Background).await;
     let mut consumer = log.group("g").consume(10).unwrap();
@@ -98,7 +98,7 @@ async fn a_stop_writes_lazy_appends_and_acknowledgements() {
 }
 
 #[tokio::test]
-async fn a_consumer_takes_bounded_batches_and_learns_that_its_group_is_gone() {
+async fn log_consumer_bounds_batches_and_detects_group_removal() {
     let (node, log) = open(&SimDisk::new(), Durability::Batch).await;
     log.append_all(&[Message::new("1").key("k"), "2".into(), "3".into(), "4".into()]).await;
     let mut consumer = log.group("g").consume(10).unwrap();

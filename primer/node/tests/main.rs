@@ -1,6 +1,6 @@
-//! Tests of a node through its public interface.
+//! Tests a node through its public API.
 //!
-//! They are one test program, because cargo builds and runs each program by itself.
+//! The tests share one binary, because cargo builds and runs each test binary separately.
 
 mod cluster;
 mod cold;

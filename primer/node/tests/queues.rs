@@ -1,4 +1,4 @@
-//! Queues in memory, as used by a program.
+//! In-memory queues, as used by an application.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -33,7 +33,7 @@ async fn next(consumer: &mut primer::Consumer) -> Delivery {
 }
 
 #[tokio::test]
-async fn a_message_stays_until_it_is_acknowledged() {
+async fn message_is_redelivered_until_acked() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();
     push(&jobs, ["a", "b"]).await;
@@ -50,7 +50,7 @@ async fn a_message_stays_until_it_is_acknowledged() {
 }
 
 #[tokio::test]
-async fn groups_get_everything_and_their_consumers_share() {
+async fn each_group_gets_all_messages_split_across_consumers() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();
     let first = jobs.group("first").unwrap();
@@ -71,7 +71,7 @@ async fn groups_get_everything_and_their_consumers_share() {
 }
 
 #[tokio::test]
-async fn what_fails_too_often_or_is_rejected_goes_to_the_dead_letters_and_back() {
+async fn failed_and_rejected_messages_are_dead_lettered_and_requeued() {
     let node = node().await;
     let jobs = node.create_queue("jobs", Definition { max_deliveries: 3, ..Definition::default() }).unwrap();
     push(&jobs, ["poison", "bad"]).await;
@@ -107,7 +107,7 @@ async fn what_fails_too_often_or_is_rejected_goes_to_the_dead_letters_and_back()
 }
 
 #[tokio::test]
-async fn a_lease_ends_with_its_time_unless_it_is_extended() {
+async fn lease_expires_unless_extended() {
     let node = node().await;
     let jobs = node
         .create_queue("jobs", Definition { lease: Some(Duration::from_millis(100)), ..Definition::default() })
@@ -127,7 +127,7 @@ async fn a_lease_ends_with_its_time_unless_it_is_extended() {
 }
 
 #[tokio::test]
-async fn priorities_delays_and_expiry() {
+async fn delivery_respects_priority_delay_and_ttl() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();
     for message in [
@@ -152,7 +152,7 @@ async fn priorities_delays_and_expiry() {
 }
 
 #[tokio::test]
-async fn keys_keep_their_order_at_one_consumer() {
+async fn each_key_is_delivered_in_order_to_one_consumer() {
     let node = node().await;
     let definition = Definition { by_key: true, key: KeyOf::Topic, ..Definition::default() };
     let jobs = node.create_queue("jobs", definition).unwrap();
@@ -177,7 +177,7 @@ async fn keys_keep_their_order_at_one_consumer() {
 }
 
 #[tokio::test]
-async fn a_full_queue_refuses_or_makes_room() {
+async fn full_queue_applies_overflow_policy() {
     let node = node().await;
     let small = |overflow| Definition { max_messages: 10, overflow, ..Definition::default() };
     let rejects = node.create_queue("rejects", small(Full::Reject)).unwrap();
@@ -198,7 +198,7 @@ async fn a_full_queue_refuses_or_makes_room() {
 }
 
 #[tokio::test]
-async fn a_message_that_comes_again_is_there_once() {
+async fn duplicate_id_is_dropped_within_window() {
     let node = node().await;
     let jobs = node
         .create_queue("jobs", Definition { dedupe_window: Duration::from_millis(200), ..Definition::default() })
@@ -212,7 +212,7 @@ async fn a_message_that_comes_again_is_there_once() {
 }
 
 #[tokio::test]
-async fn once_is_enough_for_a_group_that_is_at_most_once() {
+async fn at_most_once_group_does_not_redeliver() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();
     let options = GroupOptions { mode: Mode::AtMostOnce, order: Order::Any };
@@ -226,7 +226,7 @@ async fn once_is_enough_for_a_group_that_is_at_most_once() {
 }
 
 #[tokio::test]
-async fn pause_purge_delete() {
+async fn queue_can_be_paused_purged_and_deleted() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();
     let mut worker = jobs.consume(1).unwrap();
@@ -246,7 +246,7 @@ async fn pause_purge_delete() {
 }
 
 #[tokio::test]
-async fn browsing_changes_nothing_and_finds() {
+async fn browse_pages_and_filters_without_consuming() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();
     for n in 0..25_u8 {
@@ -279,7 +279,7 @@ async fn browsing_changes_nothing_and_finds() {
 }
 
 #[tokio::test]
-async fn a_call_gets_its_answer_or_an_end() {
+async fn call_returns_reply_or_times_out() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();
     let mut worker = jobs.consume(1).unwrap();
@@ -298,7 +298,7 @@ async fn a_call_gets_its_answer_or_an_end() {
 }
 
 #[tokio::test]
-async fn topics_reach_subscribers_and_bound_queues() {
+async fn publish_reaches_subscribers_and_bound_queues() {
     let node = node().await;
     let bound = Definition { bind: vec!["plant/#".to_owned(), "plant/+/x".to_owned()], ..Definition::default() };
     let alarms = node.create_queue("alarms", bound).unwrap();
@@ -320,7 +320,7 @@ async fn topics_reach_subscribers_and_bound_queues() {
 }
 
 #[tokio::test]
-async fn definitions_come_from_the_closest_pattern() {
+async fn definition_comes_from_most_specific_pattern() {
     let of = |deliveries_max| Definition { max_deliveries: deliveries_max, ..Definition::default() };
     let node = Node::builder()
         .queue("jobs/#", of(1))
@@ -338,7 +338,7 @@ async fn definitions_come_from_the_closest_pattern() {
 }
 
 #[tokio::test]
-async fn a_consumer_that_goes_gives_back_what_it_has_not_looked_at() {
+async fn dropped_consumer_returns_unread_messages() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();
     push(&jobs, ["a", "b", "c"]).await;
@@ -359,9 +359,9 @@ async fn a_consumer_that_goes_gives_back_what_it_has_not_looked_at() {
     assert_eq!(group.info().unwrap().stats.consumers, 1);
 }
 
-/// An at-most-once message that its consumer did not take is lost, and counted as dropped.
+/// An at-most-once message that its consumer never read is lost, and counted as dropped.
 #[tokio::test]
-async fn what_a_consumer_was_given_once_and_has_not_taken_is_counted() {
+async fn unread_at_most_once_messages_count_as_dropped() {
     let node = Node::builder().start().await.unwrap();
     let queue = node.queue("once").unwrap();
     let once = GroupOptions { mode: Mode::AtMostOnce, order: Order::Any };
@@ -373,9 +373,9 @@ async fn what_a_consumer_was_given_once_and_has_not_taken_is_counted() {
     node.shutdown(Duration::ZERO).await;
 }
 
-/// A dead letter carries the reason of its latest rejection, and not that of an earlier one.
+/// A dead letter carries the reason for its latest rejection, not an earlier one.
 #[tokio::test]
-async fn the_reason_of_a_rejection_stands_with_the_dead_letter() {
+async fn dead_letter_carries_latest_reject_reason() {
     let node = Node::builder().queue("jobs", Definition { max_deliveries: 1, ..Definition::default() }).start();
     let node = node.await.unwrap();
     let jobs = node.queue("jobs").unwrap();
@@ -396,7 +396,7 @@ async fn the_reason_of_a_rejection_stands_with_the_dead_letter() {
 }
 
 #[tokio::test]
-async fn a_delivery_knows_whether_it_is_the_last_attempt() {
+async fn delivery_reports_last_attempt() {
     let node = Node::builder().queue("jobs", Definition { max_deliveries: 3, ..Definition::default() }).start();
     let node = node.await.unwrap();
     let jobs = node.queue("jobs").unwrap();
@@ -413,7 +413,7 @@ async fn a_delivery_knows_whether_it_is_the_last_attempt() {
 }
 
 #[tokio::test]
-async fn browsing_without_a_word_shows_what_is_there() {
+async fn default_browse_lists_queued_messages() {
     let node = Node::builder().start().await.unwrap();
     let jobs = node.queue("jobs").unwrap();
     jobs.push_all(&["a".into(), "b".into(), "c".into()]).await;

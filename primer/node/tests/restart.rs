@@ -1,4 +1,4 @@
-//! Queues in a data directory, as found by the next process.
+//! Restoring queues from a data directory after a restart.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -33,7 +33,7 @@ fn texts(deliveries: &[Delivery]) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn messages_groups_and_what_they_are_done_with_are_found() {
+async fn messages_and_group_progress_survive_restart() {
     let folder = ScratchDir::new("groups");
     let node = open(&folder).await;
     let jobs = node.queue("jobs").unwrap();
@@ -71,7 +71,7 @@ async fn messages_groups_and_what_they_are_done_with_are_found() {
 }
 
 #[tokio::test]
-async fn attempts_count_on_and_end_in_the_dead_letters_which_last() {
+async fn attempts_accumulate_across_restarts_until_dead_lettered() {
     let folder = ScratchDir::new("attempts");
     let definition = Definition { max_deliveries: 4, ..Definition::default() };
     let node = open(&folder).await;
@@ -83,7 +83,7 @@ async fn attempts_count_on_and_end_in_the_dead_letters_which_last() {
     std::mem::forget(again); // the process ends while it holds the message
     stop(node).await;
 
-    // A restored message may be the cause of the crash, so its deliveries count from the first one on.
+    // A restored message may have caused the crash, so its deliveries are counted starting with the first.
     for attempt in 3..=4 {
         let next = copy(&folder);
         std::fs::remove_dir_all(&folder).unwrap();
@@ -98,14 +98,14 @@ async fn attempts_count_on_and_end_in_the_dead_letters_which_last() {
     let next = copy(&folder);
     let node = open(&next).await;
     let jobs = node.find_queue("jobs").unwrap();
-    assert_eq!(take_any(&jobs).await, 0, "four times is enough");
+    assert_eq!(count_deliveries(&jobs).await, 0, "four times is enough");
     let dead = node.find_queue("$dead/jobs").expect("it was delivered too often");
     assert_eq!((jobs.info().messages, dead.info().messages), (0, 1));
     stop(node).await;
 }
 
-/// Consumes until no more messages arrive. Returns their number.
-async fn take_any(queue: &Queue) -> usize {
+/// Consumes until no more messages arrive, and returns how many did.
+async fn count_deliveries(queue: &Queue) -> usize {
     let mut consumer = queue.consume(10).unwrap();
     let mut taken = 0;
     while let Ok(Some(delivery)) = tokio::time::timeout(Duration::from_millis(300), consumer.next()).await {
@@ -116,7 +116,7 @@ async fn take_any(queue: &Queue) -> usize {
 }
 
 #[tokio::test]
-async fn dead_letters_definitions_pauses_delays_and_identifiers_last() {
+async fn queue_metadata_and_dead_letters_survive_restart() {
     let folder = ScratchDir::new("all");
     let node = open(&folder).await;
     let definition = Definition {
@@ -170,7 +170,7 @@ async fn dead_letters_definitions_pauses_delays_and_identifiers_last() {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_backlog_is_not_in_memory_and_comes_back_in_order() {
+async fn restored_backlog_is_delivered_in_order() {
     const MESSAGES: usize = 20_000;
     let folder = ScratchDir::new("backlog");
     let node = open(&folder).await;
@@ -201,7 +201,7 @@ async fn a_backlog_is_not_in_memory_and_comes_back_in_order() {
 }
 
 #[tokio::test]
-async fn once_is_once_over_a_restart() {
+async fn at_most_once_holds_across_restart() {
     let folder = ScratchDir::new("once");
     let node = open(&folder).await;
     let jobs = node.queue("jobs").unwrap();
@@ -218,7 +218,7 @@ async fn once_is_once_over_a_restart() {
     std::mem::forget(consumer); // for this consumer, the process ends here
     node.shutdown(Duration::ZERO).await;
     drop((group, jobs, node));
-    // Messages delivered but not taken count as handled. The others are delivered now.
+    // Messages that were delivered but never read count as handled. The others are delivered now.
     let folder_again = copy(&folder);
     let node = Node::builder().data_dir(&folder_again).start().await.unwrap();
     let jobs = node.find_queue("jobs").unwrap();
@@ -240,9 +240,9 @@ fn copy(from: &Path) -> ScratchDir {
     to
 }
 
-/// Regression: the store records the expiry of the message itself, and a restart forgot the expiry set by the queue.
+/// Regression: the store records the message's own expiry, so a restart lost the expiry set by the queue.
 #[tokio::test]
-async fn the_time_to_live_of_a_queue_counts_on() {
+async fn queue_ttl_applies_across_restart() {
     let folder = ScratchDir::new("ttl");
     let node = open(&folder).await;
     let brief = Definition { ttl: Some(Duration::from_millis(400)), ..Definition::default() };
@@ -258,9 +258,9 @@ async fn the_time_to_live_of_a_queue_counts_on() {
     stop(node).await;
 }
 
-/// Regression: the timer task held a dropped node, so the data directory stayed in use.
+/// Regression: the timer task kept a dropped node alive, so the data directory stayed locked.
 #[tokio::test]
-async fn a_node_that_is_dropped_lets_go_of_its_directory() {
+async fn dropped_node_releases_data_directory() {
     let folder = ScratchDir::new("dropped");
     let node = open(&folder).await;
     let jobs = node.queue("jobs").unwrap();

@@ -1,5 +1,5 @@
-//! Transactions: the results of a message and its acknowledgement take effect together or not at all, even if the disk
-//! fails or the process crashes.
+//! Transactions: a message's results and its acknowledgement take effect together or not at all, even if the disk fails
+//! or the process crashes.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -8,10 +8,10 @@ use std::{sync::Arc, time::Duration};
 use primer::{
     Consumer, Definition, Message, Node, Queue, Transaction,
     error::{PublishError, Refused},
-    internal::{frontend::Product, storage},
+    internal::{frontend::IngressOutput, storage},
 };
 
-use crate::sim::{Crashes, Error, Fault, Folder, Op, Random, SimDisk, What, seed};
+use crate::sim::{CrashSimulator, Error, Fault, Folder, Op, Random, SimDisk, What, seed};
 
 const LONG: Duration = Duration::from_secs(10);
 
@@ -20,15 +20,15 @@ async fn open(disk: &SimDisk) -> Node {
     Node::builder().disk(Arc::new(disk.clone())).store(small).start().await.unwrap()
 }
 
-fn into(queue: &str, payload: &str) -> Product {
-    Product { queue: Some(queue.to_owned()), message: Message::new(payload) }
+fn into(queue: &str, payload: &str) -> IngressOutput {
+    IngressOutput { queue: Some(queue.to_owned()), message: Message::new(payload) }
 }
 
 async fn next(consumer: &mut Consumer) -> primer::Delivery {
     tokio::time::timeout(LONG, consumer.next()).await.expect("in time").expect("the node runs")
 }
 
-/// Acknowledges all messages that a group still has to handle, and returns their numbers in order.
+/// Acknowledges all of a group's pending messages, and returns their numbers in order.
 async fn drain(node: &Node, name: &str, group: &str) -> Vec<u64> {
     let Some(queue) = node.find_queue(name) else { return Vec::new() };
     let group = queue.group(group).unwrap();
@@ -43,14 +43,14 @@ async fn drain(node: &Node, name: &str, group: &str) -> Vec<u64> {
     all
 }
 
-/// Takes up to five available messages and sends a copy of each to every queue in `to`, in one transaction.
+/// Consumes up to five available messages and sends a copy of each to every queue in `to`, in one transaction.
 async fn step(node: &Node, consumer: &mut Consumer, to: &[&str], counts: bool) {
     let Ok(batch) = tokio::time::timeout(Duration::from_millis(2), consumer.next_batch(5)).await else { return };
     let table = node.table("counts");
     let mut transaction = node.transaction();
     let mut count = table.get("done").map_or(0, |value| String::from_utf8(value).unwrap().parse::<u64>().unwrap());
     for delivery in batch {
-        let products: Vec<Product> = to.iter().map(|to| into(to, delivery.text().unwrap())).collect();
+        let products: Vec<IngressOutput> = to.iter().map(|to| into(to, delivery.text().unwrap())).collect();
         transaction.produce(&products).unwrap();
         transaction.ack(delivery);
         count += 1;
@@ -127,13 +127,13 @@ async fn check(folder: Folder, confirmed: &[u64], says: &str) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn a_crash_anywhere_leaves_each_message_before_or_behind_a_transaction() {
+async fn transaction_is_atomic_at_any_crash_point() {
     let mut cuts = 0;
     let mut processed = 0;
     for incarnation in 0..3 {
         let from = seed(70 + incarnation);
         let Recorded { log, pushed } = record(from, 120).await;
-        let mut crashes = Crashes::default();
+        let mut crashes = CrashSimulator::default();
         let mut random = Random::new(from);
         for (at, op) in log.iter().enumerate() {
             if random.below(10) == 0 {
@@ -152,9 +152,9 @@ fn break_disk(disk: &SimDisk) {
     disk.set_fault(Some(Fault { what: What::Any, after: 0, times: u64::MAX, error: Error::Eio }));
 }
 
-/// A transaction refused by the disk leaves nothing behind: the message is delivered again, and its results are gone.
+/// A transaction that fails on disk leaves nothing behind: the message is redelivered, and its results are removed.
 #[tokio::test]
-async fn a_disk_that_fails_takes_the_whole_transaction_back() {
+async fn disk_failure_rolls_back_whole_transaction() {
     let disk = SimDisk::new();
     let node = open(&disk).await;
     let source = node.queue("in").unwrap();
@@ -164,7 +164,7 @@ async fn a_disk_that_fails_takes_the_whole_transaction_back() {
     let delivery = next(&mut worker).await;
     break_disk(&disk);
     let mut transaction = node.transaction();
-    // Whether the disk's failure shows here or at the commit depends on whether the store has noticed it.
+    // The disk failure surfaces either here or at commit, depending on when the store notices it.
     let table = node.table("counts");
     transaction.produce(&[into("out", "1")]).unwrap();
     transaction.set(&table, "done", Some(b"1".to_vec())).unwrap();
@@ -192,7 +192,7 @@ async fn a_disk_that_fails_takes_the_whole_transaction_back() {
     node.shutdown(Duration::ZERO).await;
 }
 
-async fn refuse_one(node: &Node) -> (Queue, Transaction) {
+async fn transaction_with_rejected_call(node: &Node) -> (Queue, Transaction) {
     let full = node.create_queue("full", Definition { max_messages: 1, ..Definition::default() }).unwrap();
     full.push("x").await.unwrap();
     let mut transaction = node.transaction();
@@ -202,12 +202,12 @@ async fn refuse_one(node: &Node) -> (Queue, Transaction) {
     (node.queue("out").unwrap(), transaction)
 }
 
-/// If a queue refuses a call, the whole call is undone, but earlier calls of the transaction stay valid.
+/// If a queue rejects a message, that whole call is undone, but the transaction's earlier calls remain valid.
 #[tokio::test]
-async fn a_queue_that_refuses_takes_its_call_back_and_no_other() {
+async fn rejected_produce_rolls_back_only_that_call() {
     let disk = SimDisk::new();
     for node in [open(&disk).await, Node::builder().start().await.unwrap()] {
-        let (out, transaction) = refuse_one(&node).await;
+        let (out, transaction) = transaction_with_rejected_call(&node).await;
         assert_eq!(out.info().messages, 1);
         transaction.commit().await.unwrap();
         let mut worker = out.consume(10).unwrap();
@@ -221,7 +221,7 @@ async fn a_queue_that_refuses_takes_its_call_back_and_no_other() {
 
 /// A dropped transaction has no effect.
 #[tokio::test]
-async fn without_a_commit_nothing_has_happened() {
+async fn dropped_transaction_has_no_effect() {
     let disk = SimDisk::new();
     for node in [open(&disk).await, Node::builder().start().await.unwrap()] {
         let source = node.queue("in").unwrap();
@@ -230,7 +230,7 @@ async fn without_a_commit_nothing_has_happened() {
         let mut worker = source.consume(1).unwrap();
         let mut screen = node.subscribe("alarms/+", 10).unwrap();
         let mut transaction = node.transaction();
-        let shown = Product { queue: None, message: Message::new("hot").topic("alarms/kitchen") };
+        let shown = IngressOutput { queue: None, message: Message::new("hot").topic("alarms/kitchen") };
         transaction.produce(&[into("out", "1"), shown]).unwrap();
         transaction.ack(next(&mut worker).await);
         assert_eq!(out.info().messages, 1);
@@ -244,14 +244,14 @@ async fn without_a_commit_nothing_has_happened() {
 
 /// Messages published in a transaction reach subscribers and the queues bound to the topic.
 #[tokio::test]
-async fn publishing_in_a_transaction_reaches_all_who_want_the_topic() {
+async fn transactional_publish_reaches_subscribers_and_bound_queues() {
     let node = Node::builder().start().await.unwrap();
     let bind = vec!["alarms/#".to_owned()];
     let log = node.create_queue("log", Definition { bind, ..Definition::default() }).unwrap();
     let mut screen = node.subscribe("alarms/+", 10).unwrap();
     let mut transaction = node.transaction();
     let message = Message::new("hot").topic("alarms/kitchen").hops(3).qos(2);
-    transaction.produce(&[Product { queue: None, message }]).unwrap();
+    transaction.produce(&[IngressOutput { queue: None, message }]).unwrap();
     transaction.commit().await.unwrap();
     assert_eq!(screen.next().await.unwrap().text(), Some("hot"));
     let kept = next(&mut log.consume(1).unwrap()).await;
@@ -259,9 +259,9 @@ async fn publishing_in_a_transaction_reaches_all_who_want_the_topic() {
     node.shutdown(Duration::ZERO).await;
 }
 
-/// A message given up in a transaction becomes a dead letter with the reason, or is delivered again.
+/// A message dead-lettered in a transaction either becomes a dead letter with the reason, or is redelivered.
 #[tokio::test]
-async fn what_a_transaction_gives_up_is_a_dead_letter_with_its_reason() {
+async fn transactional_dead_letter_keeps_reason() {
     let disk = SimDisk::new();
     let node = open(&disk).await;
     let source = node.queue("in").unwrap();
@@ -282,7 +282,7 @@ async fn what_a_transaction_gives_up_is_a_dead_letter_with_its_reason() {
     let why = dead.dead_letter().unwrap();
     assert_eq!((&*why.queue, &*why.group, why.reason, why.deliveries), ("in", "rule", "rule", 2));
     assert_eq!((dead.header("primer-reason"), dead.header("unit")), (Some("no number"), Some("C")));
-    // A dead letter given up again is deleted, and counted at the commit.
+    // Dead-lettering a dead letter deletes it, which is counted on commit.
     let given_up = || node.drops().get(primer::drops::Reason::RejectedByConsumer);
     let mut transaction = node.transaction();
     transaction.dead_letter(dead, "again").unwrap();
@@ -294,7 +294,7 @@ async fn what_a_transaction_gives_up_is_a_dead_letter_with_its_reason() {
 
 /// `check_room` and a push agree on expired messages.
 #[tokio::test]
-async fn what_has_expired_takes_no_room_from_what_is_asked_for() {
+async fn capacity_check_ignores_expired_messages() {
     let node = Node::builder().start().await.unwrap();
     let one = Definition { max_messages: 1, overflow: primer::Full::Reject, ..Definition::default() };
     let small = node.create_queue("small", one).unwrap();
@@ -306,16 +306,16 @@ async fn what_has_expired_takes_no_room_from_what_is_asked_for() {
     small.push("2").await.unwrap();
 }
 
-/// Regression: a slow transaction that created a queue delayed the record of this queue, so messages that others pushed
-/// into it were lost after a crash.
+/// Regression: a slow transaction that created a queue delayed writing the queue's record, so messages that others
+/// pushed to it were lost in a crash.
 #[tokio::test]
-async fn what_others_push_into_a_new_queue_does_not_wait_for_the_transaction() {
+async fn push_to_queue_created_by_open_transaction_is_durable() {
     let disk = SimDisk::new().record();
     let node = open(&disk).await;
     let mut slow = node.transaction();
     slow.produce(&[into("new", "1")]).unwrap();
     node.queue("new").unwrap().push("2").await.unwrap();
-    let mut crashes = Crashes::default();
+    let mut crashes = CrashSimulator::default();
     disk.log().iter().for_each(|op| crashes.pass(op));
     let after = open(&SimDisk::of(crashes.cut(1))).await;
     assert_eq!(drain(&after, "new", "x").await, [2]);
@@ -327,7 +327,7 @@ async fn what_others_push_into_a_new_queue_does_not_wait_for_the_transaction() {
 /// Tables survive restarts and enforce their limits.
 #[tokio::test]
 #[ignore = "slow"]
-async fn tables_outlive_the_process_and_have_bounds() {
+async fn tables_survive_restart_and_enforce_limits() {
     let disk = SimDisk::new();
     let node = open(&disk).await;
     let table = node.table("settings");
@@ -351,7 +351,7 @@ async fn tables_outlive_the_process_and_have_bounds() {
 /// Messages pushed in a transaction are not delivered before the commit, because a transaction that handles them could
 /// then become durable first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_pushed_is_not_delivered_before_it_is_handed_over() {
+async fn transactional_push_is_not_delivered_before_commit() {
     let node = open(&SimDisk::new()).await;
     let source = node.queue("in").unwrap();
     let left = node.queue("left").unwrap();
@@ -385,7 +385,7 @@ async fn what_is_pushed_is_not_delivered_before_it_is_handed_over() {
 /// crash, both were repeated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn what_comes_of_a_message_is_not_there_without_it() {
+async fn chained_transactions_become_durable_in_order() {
     let mut cuts = 0;
     let mut moved = 0;
     for incarnation in 0..3 {
@@ -413,7 +413,7 @@ async fn what_comes_of_a_message_is_not_there_without_it() {
         two.await.unwrap();
         let log = disk.log();
         node.shutdown(Duration::ZERO).await;
-        let mut crashes = Crashes::default();
+        let mut crashes = CrashSimulator::default();
         let mut random = Random::new(seed(60 + incarnation));
         for (at, op) in log.iter().enumerate() {
             if random.below(12) == 0 {

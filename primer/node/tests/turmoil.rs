@@ -1,4 +1,4 @@
-//! Stress test: many threads use one node at the same time.
+//! Stress test in which many threads use one node concurrently.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -55,7 +55,7 @@ async fn publish(jobs: Queue, publisher: u64) {
     }
 }
 
-/// Consumes with one consumer after the other until the group has handled all messages.
+/// Consumes with a succession of consumers until the group has handled all messages.
 async fn consume(jobs: Queue, name: &'static str, seen: Arc<Mutex<Seen>>, mut step: u64) {
     let group = jobs.group(name).unwrap();
     while seen.lock().all.len() < WANTED {
@@ -76,8 +76,8 @@ async fn consume(jobs: Queue, name: &'static str, seen: Arc<Mutex<Seen>>, mut st
     }
 }
 
-/// Runs all operations of an operator until the test is over. Returns the number of rounds.
-async fn meddle(node: Node, jobs: Queue, is_over: Arc<AtomicBool>) -> usize {
+/// Cycles through all administrative operations until the test ends. Returns the number of rounds.
+async fn run_admin_operations(node: Node, jobs: Queue, is_over: Arc<AtomicBool>) -> usize {
     let mut rounds = 0;
     while !is_over.load(Ordering::Relaxed) {
         jobs.pause();
@@ -92,7 +92,7 @@ async fn meddle(node: Node, jobs: Queue, is_over: Arc<AtomicBool>) -> usize {
         let other = node.queue("other").unwrap();
         // Another task may have deleted the queue.
         let _ = other.push("x").await;
-        // The queue may be gone already.
+        // The queue may already have been deleted.
         let _ = node.delete_queue("other");
         drop(node.infos());
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -101,24 +101,25 @@ async fn meddle(node: Node, jobs: Queue, is_over: Arc<AtomicBool>) -> usize {
     rounds
 }
 
-/// The test ends, every message is handled, and messages with the same key stay in order.
+/// The test terminates, every message is handled, and messages with the same key stay in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow"]
-async fn everything_at_once_ends_and_loses_nothing() {
+async fn concurrent_operations_neither_deadlock_nor_lose_messages() {
     let folder = ScratchDir::new("turmoil");
     let node = Node::builder().data_dir(&folder).start().await.unwrap();
     let jobs = node.create_queue("jobs", definition()).unwrap();
     let by_key = GroupOptions { mode: Mode::AtLeastOnce, order: Order::ByKey };
     drop((jobs.group("any").unwrap(), jobs.group_with("keys", by_key, false).unwrap()));
-    let mut tasks: Vec<_> = (0..PUBLISHERS).map(|one| tokio::spawn(publish(jobs.clone(), one))).collect();
+    let mut tasks: Vec<_> = (0..PUBLISHERS).map(|publisher| tokio::spawn(publish(jobs.clone(), publisher))).collect();
     let any: Arc<Mutex<Seen>> = Arc::default();
     let keys: Arc<Mutex<Seen>> = Arc::default();
     for (name, seen) in [("any", Arc::clone(&any)), ("keys", Arc::clone(&keys))] {
         tasks.extend((0..3).map(|step| tokio::spawn(consume(jobs.clone(), name, Arc::clone(&seen), step))));
     }
     let is_over = Arc::new(AtomicBool::new(false));
-    let meddler = tokio::spawn(meddle(node.clone(), jobs.clone(), Arc::clone(&is_over)));
-    // Each push waits for the disk, so a slow disk needs minutes. Only a lack of progress is a deadlock.
+    let meddler = tokio::spawn(run_admin_operations(node.clone(), jobs.clone(), Arc::clone(&is_over)));
+    // Each push waits for the disk, so this can take minutes on a slow one. Only a lack of progress counts as a
+    // deadlock.
     let handled = || [&any, &keys].map(|seen| seen.lock().all.len());
     for mut task in tasks {
         loop {

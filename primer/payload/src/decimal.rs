@@ -1,24 +1,24 @@
-//! Exact values of decimal numbers, however they are spelled.
+//! Exact decimal values, independent of how they are written.
 
 use std::cmp::Ordering;
 
 use crate::NUMBER_BYTES_MAX;
 
-/// Stand-in for an exponent beyond `i64`. Sums with it do not overflow.
+/// Substitute for exponents that exceed `i64`, small enough that adding to it doesn't overflow.
 const EXPONENT_MAX: i64 = i64::MAX / 4;
 
-/// Decimal number: `0.digits` times ten to the `exponent`. `21`, `21.0` and `2.1e1` are equal.
+/// A decimal number, represented as `0.digits` times ten to the `exponent`. `21`, `21.0` and `2.1e1` are equal.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Decimal {
     is_negative: bool,
     exponent: i64,
-    /// Digits without zeros at either end. Zero has none.
+    /// The digits, without leading or trailing zeros. Empty for zero.
     digits: String,
 }
 
 impl Decimal {
-    /// Reads a number such as `-21.5`, `+007`, `.5` or `1E3`, with any white space around it. Returns `None` for any
-    /// other text, and for more than [`NUMBER_BYTES_MAX`] bytes.
+    /// Parses a number such as `-21.5`, `+007`, `.5` or `1E3`, ignoring surrounding whitespace. Returns `None` for any
+    /// other input, or if it is longer than [`NUMBER_BYTES_MAX`] bytes.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let text = Some(text.trim_end_matches('\0').trim_ascii()).filter(|text| text.len() <= NUMBER_BYTES_MAX)?;
@@ -43,25 +43,25 @@ impl Decimal {
         self.digits.len()
     }
 
-    /// Returns the number of digits before the point; 0 or less for a number below 1.
+    /// Returns the number of digits before the decimal point, which is 0 or less for a number below 1.
     #[must_use]
     pub const fn whole_digits(&self) -> i64 {
         self.exponent
     }
 
-    /// Returns true if the number has no fraction.
+    /// Returns true if the number has no fractional part.
     #[must_use]
     pub const fn is_whole(&self) -> bool {
         self.exponent >= self.digits.len() as i64
     }
 
-    /// Returns the number as an integer; `None` if it has a fraction, or is too large.
+    /// Converts the number to an integer. Returns `None` if it has a fractional part or is too large.
     #[must_use]
     pub fn to_integer(&self) -> Option<i128> {
         self.to_scaled_integer(0).filter(|_| self.is_whole())
     }
 
-    /// Returns the number times ten to the `power`, without its fraction; `None` if that is too large.
+    /// Multiplies the number by ten to the `power` and truncates it. Returns `None` if the result is too large.
     #[must_use]
     pub fn to_scaled_integer(&self, power: i8) -> Option<i128> {
         let sign = if self.is_negative { -1 } else { 1 };
@@ -94,7 +94,7 @@ impl PartialOrd for Decimal {
     }
 }
 
-/// Writes the number in the grammar of JSON, with an exponent.
+/// Formats the number as a JSON number with an exponent.
 impl std::fmt::Display for Decimal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let sign = if self.is_negative { "-" } else { "" };
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn spellings_of_one_value_are_equal() {
+    fn equivalent_notations_compare_equal() {
         for text in ["4896.0", "4.896e3", "+004896", " 4896\r\n", "489600E-2", "4896."] {
             assert_eq!(decimal(text), decimal("4896"), "{text}");
             assert_eq!(decimal(text).to_integer(), Some(4_896), "{text}");
@@ -138,16 +138,16 @@ mod tests {
     }
 
     #[test]
-    fn integers_are_exact_or_missing() {
+    fn integer_conversion_is_exact_or_none() {
         assert_eq!(decimal(&i128::MIN.to_string()).to_integer(), Some(i128::MIN));
         assert_eq!(["21.5", "1e39", "1e99999999999999999999"].map(|text| decimal(text).to_integer()), [None; 3]);
         assert_eq!(decimal("-1700000000.1234567891").to_scaled_integer(9), Some(-1_700_000_000_123_456_789));
     }
 
     #[test]
-    fn numbers_are_ordered_by_value_and_written_as_they_are_read() {
+    fn decimals_sort_by_value_and_round_trip() {
         let all = ["-1e400", "-10", "-9.5", "0", "1e-400", ".5", "9.5", "10", "18446744073709551615"].map(decimal);
-        assert!(all.is_sorted_by(|one, other| one < other));
-        assert_eq!(all.clone().map(|one| decimal(&one.to_string())), all);
+        assert!(all.is_sorted_by(|previous, other| previous < other));
+        assert_eq!(all.clone().map(|number| decimal(&number.to_string())), all);
     }
 }

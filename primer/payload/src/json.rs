@@ -1,4 +1,4 @@
-//! JSON, read into a tree of the caller's choice, within bounds on depth and size.
+//! Parses JSON into a caller-defined tree, with limits on depth and size.
 
 use std::borrow::Cow;
 
@@ -9,39 +9,39 @@ use crate::trim;
 /// Maximum nesting depth of arrays and objects. Reading and writing are recursive.
 pub const DEPTH_MAX: usize = 64;
 
-/// Maximum length of a number's text. The time for calculating with the digits grows with the square of the length.
+/// Maximum length of a number literal. Arithmetic on the digits takes quadratic time.
 pub const NUMBER_BYTES_MAX: usize = 1024;
 
-/// Memory of a value in a tree, in bytes. A single byte of a payload can become a value.
+/// Memory used by one value in a tree, in bytes. A single payload byte can become a value.
 const VALUE_BYTES: usize = 64;
 
-/// Memory of an object with its first member, in bytes. A map makes room for several members at once.
+/// Memory used by an object and its first member, in bytes. A map allocates space for several members at once.
 const FIRST_MEMBER_BYTES: usize = 8 * VALUE_BYTES;
 
-/// Value that is built from JSON.
-pub trait Tree: Sized {
-    /// Members of an object that is being read.
+/// A value that can be built from JSON.
+pub trait JsonTree: Sized {
+    /// The members of an object that is being parsed.
     type Members: Default;
 
-    /// Returns `null`.
+    /// Creates a `null` value.
     fn null() -> Self;
-    /// Returns `true` or `false`.
+    /// Creates a boolean value.
     fn boolean(value: bool) -> Self;
-    /// Returns a number, which is given in the grammar of JSON.
+    /// Creates a number from a JSON number literal.
     fn number(digits: &str) -> Self;
-    /// Returns NaN or an infinity.
+    /// Creates a NaN or infinite number.
     fn not_finite(value: f64) -> Self;
-    /// Returns a string.
+    /// Creates a string value.
     fn text(text: &str) -> Self;
-    /// Returns an array.
+    /// Creates an array from its elements.
     fn array(elements: Vec<Self>) -> Self;
-    /// Adds a member, which replaces an earlier one of the same name.
+    /// Adds a member, replacing any earlier one with the same name.
     fn insert(members: &mut Self::Members, name: &str, value: Self);
-    /// Returns an object.
+    /// Creates an object from its members.
     fn object(members: Self::Members) -> Self;
 }
 
-/// Error of a payload that is no JSON, or is beyond the bounds.
+/// An error returned when a payload is not valid JSON or exceeds the limits.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid JSON: {what} at line {line}, column {column}")]
 pub struct JsonError {
@@ -53,23 +53,23 @@ pub struct JsonError {
     pub what: String,
 }
 
-/// Memory that the values of one payload may still take.
+/// The remaining memory budget for one payload's values.
 #[derive(Debug)]
-pub struct Room {
+pub struct ParseBudget {
     bytes: usize,
 }
 
-impl Room {
-    /// Creates the room for a tree of this many bytes.
+impl ParseBudget {
+    /// Creates a budget of `bytes` for one tree.
     #[must_use]
     pub const fn new(bytes: usize) -> Self {
         Self { bytes }
     }
 
-    /// Takes the room for an element of an array, or a member of an object.
+    /// Reserves memory for an array element or object member.
     ///
     /// # Errors
-    /// There is no room left. The error is a description for the user.
+    /// Returns a user-facing message if the budget is exhausted.
     pub fn take(&mut self, is_first_member: bool) -> Result<(), &'static str> {
         let wanted = if is_first_member { FIRST_MEMBER_BYTES } else { VALUE_BYTES };
         self.bytes = self.bytes.checked_sub(wanted).ok_or("parsed values exceed the memory limit")?;
@@ -77,18 +77,19 @@ impl Room {
     }
 }
 
-/// Reads a payload that has one JSON value. The tree may take about `memory_bytes`, beside its texts.
+/// Parses a payload that contains a single JSON value. The tree may use about `memory_bytes`, not counting its strings.
 ///
 /// # Errors
-/// The payload is no JSON, is nested more than [`DEPTH_MAX`] deep, or has too many values.
-pub fn read_json<T: Tree>(payload: &[u8], memory_bytes: usize) -> Result<T, JsonError> {
-    let read = |text| Reader { source: Jiter::new(text).with_allow_inf_nan(), room: Room::new(memory_bytes) }.all();
+/// Fails if the payload is not valid JSON, is nested more than [`DEPTH_MAX`] levels deep, or has too many values.
+pub fn read_json<T: JsonTree>(payload: &[u8], memory_bytes: usize) -> Result<T, JsonError> {
+    let read =
+        |text| Reader { source: Jiter::new(text).with_allow_inf_nan(), room: ParseBudget::new(memory_bytes) }.all();
     let text = trim(payload);
     let error = match read(text) {
         Ok(tree) => return Ok(tree),
         Err(error) => error,
     };
-    // The parser knows only the words of JavaScript.
+    // The parser only recognizes the JavaScript spellings.
     let as_in_javascript = |value: f64| match (value.is_nan(), value > 0.0) {
         (true, _) => "NaN",
         (false, true) => "Infinity",
@@ -100,8 +101,8 @@ pub fn read_json<T: Tree>(payload: &[u8], memory_bytes: usize) -> Result<T, Json
     }
 }
 
-/// Returns a payload in the form that a strict reader of JSON takes: [trimmed](trim), and with `null` for each number
-/// that is not finite. Nothing else is checked or changed.
+/// Converts a payload to a form that a strict JSON parser accepts, by [trimming](trim) it and replacing non-finite
+/// numbers with `null`. Nothing else is checked or changed.
 #[must_use]
 pub fn to_strict_json(payload: &[u8]) -> Cow<'_, [u8]> {
     replace_not_finite(trim(payload), |_| "null")
@@ -128,7 +129,7 @@ fn replace_not_finite(text: &[u8], replacement: impl Fn(f64) -> &'static str) ->
     Cow::Owned(replaced)
 }
 
-/// Returns the string, the word or the single byte with which a text begins. The text is not empty.
+/// Returns the string literal, word or single byte at the start of `text`, which must not be empty.
 fn first_token(text: &[u8]) -> &[u8] {
     if text[0] != b'"' {
         let is_of_word = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
@@ -142,26 +143,26 @@ fn first_token(text: &[u8]) -> &[u8] {
 }
 
 fn not_finite(word: &[u8]) -> Option<f64> {
-    // Digits can be beyond the range of a float, and stay a number all the same.
+    // A numeric literal may overflow a float, but is still a valid number.
     let word = Some(word).filter(|word| word.last().is_some_and(u8::is_ascii_alphabetic))?;
     std::str::from_utf8(word).ok()?.parse().ok()
 }
 
 struct Reader<'t> {
     source: Jiter<'t>,
-    room: Room,
+    room: ParseBudget,
 }
 
 impl Reader<'_> {
-    fn all<T: Tree>(mut self) -> Result<T, JsonError> {
+    fn all<T: JsonTree>(mut self) -> Result<T, JsonError> {
         let peek = self.source.peek().map_err(|error| self.unreadable(&error))?;
         let tree = self.value(peek, 0)?;
         self.source.finish().map_err(|error| self.unreadable(&error))?;
         Ok(tree)
     }
 
-    /// Reads a value that is within `depth` arrays and objects.
-    fn value<T: Tree>(&mut self, peek: Peek, depth: usize) -> Result<T, JsonError> {
+    /// Parses a value nested inside `depth` arrays and objects.
+    fn value<T: JsonTree>(&mut self, peek: Peek, depth: usize) -> Result<T, JsonError> {
         let scalar = match peek {
             Peek::Object | Peek::Array if depth == DEPTH_MAX => {
                 return Err(self.error_here(&format!("nesting depth exceeds {DEPTH_MAX}")));
@@ -176,7 +177,7 @@ impl Reader<'_> {
         scalar.map_err(|error| self.unreadable(&error))
     }
 
-    fn number<T: Tree>(&mut self) -> Result<T, JsonError> {
+    fn number<T: JsonTree>(&mut self) -> Result<T, JsonError> {
         let token = match self.source.next_number_bytes() {
             Ok(token) => token,
             Err(error) => return Err(self.unreadable(&error)),
@@ -190,7 +191,7 @@ impl Reader<'_> {
         }
     }
 
-    fn array<T: Tree>(&mut self, depth: usize) -> Result<T, JsonError> {
+    fn array<T: JsonTree>(&mut self, depth: usize) -> Result<T, JsonError> {
         let mut elements = Vec::new();
         let mut next = self.source.known_array();
         while let Some(peek) = next.map_err(|error| self.unreadable(&error))? {
@@ -201,7 +202,7 @@ impl Reader<'_> {
         Ok(T::array(elements))
     }
 
-    fn object<T: Tree>(&mut self, depth: usize) -> Result<T, JsonError> {
+    fn object<T: JsonTree>(&mut self, depth: usize) -> Result<T, JsonError> {
         let mut members = T::Members::default();
         let mut name = String::new();
         for index in 0.. {
@@ -238,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_words_outside_of_strings_become_null() {
+    fn non_finite_words_become_null_only_outside_strings() {
         let sent = br#"{"nan":nan,"a\"inf":[-inf,"inf\\",+INF,-nan,Infinity,1e999,true],"info":infinite}"#;
         let strict = br#"{"nan":null,"a\"inf":[null,"inf\\",null,null,null,1e999,true],"info":infinite}"#;
         assert_eq!(*to_strict_json(&[&sent[..], b"\0\0"].concat()), *strict);

@@ -1,17 +1,17 @@
-//! Reader of payloads, which rules and sinks share.
+//! The payload parser shared by rules and sinks.
 //!
-//! Beside JSON (RFC 8259), it takes what devices send and what has only one sensible meaning: a byte order mark, NUL
-//! bytes at the end, and the words that C prints for a float that is not finite. Numbers keep all their digits.
+//! In addition to JSON (RFC 8259), it accepts some unambiguous quirks that devices produce: a byte order mark, trailing
+//! NUL bytes, and the words that C prints for non-finite floats. Numbers keep their full precision.
 
 mod decimal;
 mod json;
 
 pub use self::{
     decimal::Decimal,
-    json::{DEPTH_MAX, JsonError, NUMBER_BYTES_MAX, Room, Tree, read_json, to_strict_json},
+    json::{DEPTH_MAX, JsonError, JsonTree, NUMBER_BYTES_MAX, ParseBudget, read_json, to_strict_json},
 };
 
-/// Returns a text without a byte order mark at its beginning, and without the NUL bytes that end a string in C.
+/// Strips a leading byte order mark and any trailing NUL bytes, which terminate C strings.
 #[must_use]
 pub fn trim(payload: &[u8]) -> &[u8] {
     let mut text = payload.strip_prefix("\u{feff}".as_bytes()).unwrap_or(payload);

@@ -1,4 +1,4 @@
-//! Deferred changes: those that are not worth a separate write, and wait in memory for the next commit.
+//! Deferred changes, which aren't worth a write of their own and wait in memory for the next commit.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +11,14 @@ use crate::{
 /// Changes waiting for the next commit.
 #[derive(Debug, Default)]
 pub(crate) struct DeferredChanges {
-    /// The newest change of each entry.
+    /// The latest change to each entry.
     entries: BTreeMap<(QueueId, Box<[u8]>), Change>,
     others: Vec<Change>,
     bytes: usize,
 }
 
 impl DeferredChanges {
-    /// Takes the changes of a draft with nothing else to write.
+    /// Absorbs the changes from a draft that has nothing else to write.
     pub(crate) fn add(&mut self, draft: &mut Draft) {
         draft.changes_len = 0;
         for change in draft.changes.drain(..) {
@@ -32,7 +32,7 @@ impl DeferredChanges {
         }
     }
 
-    /// Returns true if the changes take too much memory, and have to be written.
+    /// Returns true if the changes use too much memory and must be written.
     pub(crate) const fn is_full(&self) -> bool {
         self.bytes > DEFERRED_BYTES_MAX
     }

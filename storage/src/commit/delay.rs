@@ -1,10 +1,11 @@
-//! Delay before a commit, during which the writer collects more messages.
+//! The commit delay, during which the writer collects more messages.
 //!
-//! Every commit writes tens of kilobytes of overhead, so fewer and larger commits spare the disk. Publishers that wait
-//! for acknowledgements fall into two halves: while the messages of one half are committed, the other half queues, and
-//! each commit has half of its possible size. A delay until the acknowledged publishers return joins the halves. If
-//! they do not return, the delay only costs time. The writer therefore tries a delay now and then, and continues as
-//! long as the groups grow. No delay lasts longer than needed to make the overhead a small part of the commit.
+//! Every commit writes tens of kilobytes of overhead, so fewer, larger commits reduce disk wear. Publishers that wait
+//! for acknowledgements tend to split into two halves: one half queues up while the other's messages are being
+//! committed, so each commit is only half its potential size. Delaying until the acknowledged publishers send again
+//! merges the halves. If they don't, the delay only wastes time. The writer therefore tries a delay occasionally, and
+//! keeps delaying as long as the groups grow. A delay never lasts longer than needed to make the overhead a small
+//! fraction of the commit.
 
 use std::time::Duration;
 
@@ -12,24 +13,24 @@ use crate::limits::{
     COMMIT_DELAY_MAX, COMMIT_DELAY_MESSAGES_MIN, COMMIT_DELAY_PROBE_EVERY, GROUP_BYTES_WORTH, GROUP_MESSAGES_MAX,
 };
 
-/// Policy for commit delays. A pure state machine without clock or I/O.
+/// The commit delay policy. This is a pure state machine with no clock or I/O.
 #[derive(Debug, Default)]
 pub(crate) struct CommitDelay {
-    /// True if the last delay has made its group larger.
+    /// True if the last delay made its group larger.
     pays: bool,
     since_probe: u32,
-    /// Number of messages at the start of the present delay.
+    /// Number of messages at the start of the current delay.
     before: Option<usize>,
 }
 
-/// Messages that wait for the next commit.
+/// The messages waiting for the next commit.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Waiting {
     pub(crate) messages: usize,
     pub(crate) bytes: usize,
 }
 
-/// A delay that ends when `messages` are pending or `patience` has passed.
+/// A delay that ends when `messages` are pending or `patience` has elapsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) messages: usize,
@@ -43,9 +44,10 @@ impl CommitDelay {
         self.since_probe += 1;
         let is_worth_it =
             on_their_way >= COMMIT_DELAY_MESSAGES_MIN && (self.pays || self.since_probe >= COMMIT_DELAY_PROBE_EVERY);
-        // Publishers that are slow to return do not delay a commit.
+        // Don't hold up the commit for stragglers.
         let wanted = (on_their_way - on_their_way / 16).min(waiting.enough()).min(GROUP_MESSAGES_MAX);
-        // Changes alone are never delayed: the next messages may arrive only after the changes are acknowledged.
+        // Never delay a commit that contains only changes, because the next messages may not arrive until those are
+        // acknowledged.
         if !is_worth_it || waiting.messages == 0 || wanted < larger(waiting.messages) {
             return None;
         }
@@ -54,7 +56,7 @@ impl CommitDelay {
         Some(Plan { messages: wanted, patience: (last_commit * 2).min(COMMIT_DELAY_MAX) })
     }
 
-    /// Records the result of a delay: the number of messages that are pending now.
+    /// Records the outcome of a delay, given the number of messages now pending.
     pub(crate) fn learn(&mut self, messages: usize) {
         if let Some(before) = self.before.take() {
             self.pays = messages >= larger(before);
@@ -63,13 +65,13 @@ impl CommitDelay {
 }
 
 impl Waiting {
-    /// Returns the number of messages of this size that make a large group.
+    /// Returns how many messages of this size make up a sufficiently large group.
     fn enough(self) -> usize {
         GROUP_BYTES_WORTH.saturating_mul(self.messages).checked_div(self.bytes).unwrap_or(usize::MAX)
     }
 }
 
-/// Returns the group size from which on a delay was worth its time.
+/// Returns the minimum group size at which a delay has paid off.
 fn larger(messages: usize) -> usize {
     messages + (messages / 4).max(1)
 }
@@ -102,7 +104,7 @@ mod tests {
             }
             commit_delay.learn(there);
             total += there;
-            // During the commit, the publishers that were acknowledged earlier return.
+            // Previously acknowledged publishers send again during the commit.
             std::mem::swap(&mut there, &mut answered);
             if there == 0 {
                 there = answered;
@@ -113,39 +115,39 @@ mod tests {
     }
 
     #[test]
-    fn two_halves_become_one_group() {
+    fn delay_merges_alternating_publishers_into_one_group() {
         let (size, _) = group_size(100, true);
         assert!(size >= 90, "{size}");
     }
 
     #[test]
-    fn nobody_is_waited_for_who_does_not_come() {
+    fn delay_is_only_probed_when_publishers_do_not_return() {
         let (size, waits) = group_size(100, false);
         assert_eq!(size, 50);
         assert!(waits <= 1000 / COMMIT_DELAY_PROBE_EVERY as usize, "{waits}");
     }
 
     #[test]
-    fn who_comes_again_is_waited_for_even_if_one_alone_is_there() {
+    fn single_pending_message_waits_for_returning_publishers() {
         let mut commit_delay = CommitDelay { pays: true, ..CommitDelay::default() };
         assert_eq!(commit_delay.plan(waiting(1), 100, COMMIT).map(|plan| plan.messages), Some(94));
     }
 
-    /// With QoS 2, a publisher sends its next message only after the answer to its PUBREL.
+    /// With QoS 2, a publisher only sends its next message after its PUBREL is answered.
     #[test]
-    fn changes_without_a_message_are_never_kept_waiting() {
+    fn changes_without_messages_are_never_delayed() {
         let mut commit_delay = CommitDelay { pays: true, ..CommitDelay::default() };
         assert_eq!(commit_delay.plan(waiting(0), 100, COMMIT), None);
     }
 
     #[test]
-    fn a_few_publishers_are_never_kept_waiting() {
+    fn few_publishers_are_never_delayed() {
         let mut commit_delay = CommitDelay::default();
         assert!((0..1000).all(|_| commit_delay.plan(waiting(1), COMMIT_DELAY_MESSAGES_MIN - 1, COMMIT).is_none()));
     }
 
     #[test]
-    fn a_large_group_is_not_made_larger() {
+    fn large_group_is_not_delayed() {
         let mut commit_delay = CommitDelay { pays: true, ..CommitDelay::default() };
         let large = GROUP_BYTES_WORTH / 250;
         assert_eq!(commit_delay.plan(waiting(large - 100), 2000, COMMIT), None, "a seventh more is not worth a wait");
@@ -155,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn patience_follows_the_disk_and_has_an_end() {
+    fn delay_scales_with_commit_time_up_to_max() {
         let patience = |commit| {
             let mut commit_delay = CommitDelay { pays: true, ..CommitDelay::default() };
             commit_delay.plan(waiting(50), 100, commit).map(|plan| plan.patience)

@@ -1,4 +1,4 @@
-//! Drafts: records and changes that a publisher submits in one batch. The publisher's own thread encodes them.
+//! Drafts: records and changes that a publisher submits as one batch. They are encoded on the publisher's own thread.
 
 use std::{sync::Arc, task::Waker};
 
@@ -7,37 +7,37 @@ use crate::{
         change::{Change, Move, QueueId},
         cost::row_cost,
         message::{self, Destination, NEVER_STEADY_MS},
-        record::{self, HEADER_BYTES, Kind},
+        record::{self, HEADER_BYTES, RowKind},
         ticket::Ticket,
     },
     limits::PART_BYTES,
     options::Sync,
 };
 
-/// A record that waits for the writer. Its rows are adjacent in the draft's memory.
+/// A record waiting for the writer. Its rows are contiguous in the draft's memory.
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) ticket: Arc<Ticket>,
-    /// End of the last row in the draft's memory. The first row begins at the end of the previous entry.
+    /// End of the last row in the draft's memory. The first row starts where the previous entry ends.
     pub(crate) end: usize,
     /// Number of rows.
     pub(crate) rows: u32,
-    /// Bytes of the payload, the last part of the content.
+    /// Size in bytes of the payload, which is the last part of the content.
     pub(crate) payload: u32,
     /// Number of destinations in the record.
     destinations: u32,
 }
 
-/// Tolerance of a publisher for a later answer. The store does not gather messages if the next message would be
-/// delayed.
+/// How well a publisher tolerates a delayed acknowledgement. The store doesn't batch messages if that would delay the
+/// next one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Patience {
-    /// The publisher waits for the answer before the next message.
+    /// The publisher waits for the acknowledgement before sending its next message.
     Impatient,
-    /// Nothing is known. Such messages wait only for [`Options::gather`](crate::Options::gather).
+    /// The publisher's behavior is unknown. Its messages only wait for [`Options::gather`](crate::Options::gather).
     #[default]
     Unknown,
-    /// The publisher publishes by a timer, like a sensor.
+    /// The publisher sends on a timer, like a sensor.
     Patient,
 }
 
@@ -48,7 +48,7 @@ pub struct Draft {
     pub(crate) entries: Vec<Entry>,
     pub(crate) changes: Vec<Change>,
     pub(crate) moves: Vec<Move>,
-    /// Bytes of the changes and moves.
+    /// Total size of the changes and moves, in bytes.
     pub(crate) changes_len: usize,
     /// Requested durability, if any.
     pub(crate) sync: Option<Sync>,
@@ -57,7 +57,7 @@ pub struct Draft {
     pub(crate) syncs_soon: bool,
 }
 
-/// Destinations of a message.
+/// The queues that a message is stored for.
 #[derive(Debug, Default, Clone)]
 pub struct Destinations {
     count: u32,
@@ -65,10 +65,10 @@ pub struct Destinations {
 }
 
 impl Destinations {
-    /// Adds a destination: a queue, and the position of the message in the queue. The store returns the note
-    /// together with the message.
+    /// Adds a destination, which is a queue and the message's position in it. The store returns `note` along with the
+    /// message.
     pub fn push(&mut self, queue: QueueId, position: u64, note: &[u8]) {
-        /// Maximum bytes of a queue, a position and a length.
+        /// Maximum encoded size of a queue ID, a position and a length.
         const HEAD_BYTES: usize = 20;
         self.count += 1;
         self.bytes.reserve(HEAD_BYTES + note.len());
@@ -89,13 +89,14 @@ impl Destinations {
 }
 
 impl Draft {
-    /// Returns true if the draft has anything to write: a change, or a message with remaining destinations.
+    /// Returns true if the draft has anything to write: a change, or a message that still has destinations.
     pub(crate) fn is_wanted(&self) -> bool {
         self.has_changes() || self.wanted_entries().next().is_some()
     }
 
-    /// Returns true if the draft has only messages to write, and all destinations are prompt.
-    pub(crate) fn is_fleeting(&self) -> bool {
+    /// Returns true if the draft has only messages to write, and all of their destinations are expected to release them
+    /// promptly.
+    pub(crate) fn expects_prompt_release(&self) -> bool {
         let mut wanted = self.wanted_entries().peekable();
         wanted.peek().is_some()
             && wanted.all(|entry| entry.ticket.expected_releases() >= entry.destinations)
@@ -127,7 +128,7 @@ impl Draft {
         self.memory.len()
     }
 
-    /// Returns the maximum bytes of a file that the messages take.
+    /// Returns the maximum file space that the messages occupy, in bytes.
     pub(crate) fn cost(&self) -> u64 {
         let longest = row_cost(HEADER_BYTES + PART_BYTES);
         let mut begin = 0;
@@ -138,8 +139,8 @@ impl Draft {
         self.entries.iter().map(cost).sum()
     }
 
-    /// Withdraws the messages and the moves that depend on them. The changes stay.
-    pub(crate) fn refuse_messages(&mut self) {
+    /// Withdraws the messages and the moves that depend on them, keeping the changes.
+    pub(crate) fn withdraw_messages(&mut self) {
         self.moves.clear();
         self.entries.drain(..).for_each(|entry| entry.ticket.withdraw());
         self.memory.clear();
@@ -147,13 +148,13 @@ impl Draft {
 
     /// Withdraws the messages and removes all changes.
     pub(crate) fn refuse(&mut self) {
-        self.refuse_messages();
+        self.withdraw_messages();
         self.changes.clear();
     }
 
-    /// Withdraws the messages and the moves that depend on them. The changes stay valid and can be submitted.
+    /// Withdraws the messages and the moves that depend on them. The changes remain valid and can still be submitted.
     pub fn withdraw(&mut self) {
-        self.refuse_messages();
+        self.withdraw_messages();
     }
 
     /// Returns the approximate memory use in bytes.
@@ -162,14 +163,14 @@ impl Draft {
         self.memory.len() + self.changes_len
     }
 
-    /// Adds a change of state.
+    /// Adds a state change.
     pub fn change(&mut self, change: Change) {
         self.changes_len += change.len();
         self.changes.push(change);
     }
 
-    /// Appends the content of another draft. This draft alone decides the time of the sync: the other's patience and
-    /// [`sync_soon`](Self::sync_soon) do not count.
+    /// Appends the contents of another draft. This draft alone determines when to sync, so the other's patience and
+    /// [`sync_soon`](Self::sync_soon) are ignored.
     pub fn append(&mut self, other: Self) {
         let begin = self.memory.len();
         self.memory.extend_from_slice(&other.memory);
@@ -177,16 +178,16 @@ impl Draft {
         self.changes.extend(other.changes);
         self.moves.extend(other.moves);
         self.changes_len += other.changes_len;
-        self.asks_for(other.sync);
+        self.request_sync(other.sync);
     }
 
-    /// Requests a durability. The strictest of all requests and the store's option counts.
-    pub fn asks_for(&mut self, sync: Option<Sync>) {
+    /// Requests a durability level. The strictest of all requests and the store's own option applies.
+    pub fn request_sync(&mut self, sync: Option<Sync>) {
         self.sync = self.sync.max(sync);
     }
 
-    /// Asks for a sync right after the write, without a waiting caller. Meant for copies of data acknowledged by
-    /// another node.
+    /// Requests a sync right after the write, even though no caller is waiting. Intended for copies of data that
+    /// another node has acknowledged.
     pub const fn sync_soon(&mut self) {
         self.syncs_soon = true;
     }
@@ -196,15 +197,15 @@ impl Draft {
         self.patience = patience;
     }
 
-    /// Adds a change that takes effect only if the whole group becomes durable. After a failure, the data to be moved
-    /// is still in its old place.
+    /// Adds a change that only takes effect if the whole group becomes durable. After a failure, the data being moved
+    /// is still in its old location.
     pub fn when_durable(&mut self, change: Move) {
         self.changes_len += change.len();
         self.moves.push(change);
     }
 
-    /// Adds a message that belongs to no user. The parts of `content` are returned as one piece; the last part counts
-    /// as the payload. Without `expires_steady_ms`, the message does not expire.
+    /// Adds a message that doesn't belong to any user. The parts of `content` are concatenated when read back, and the
+    /// last part counts as the payload. If `expires_steady_ms` is `None`, the message never expires.
     pub fn message(
         &mut self,
         ticket: Arc<Ticket>,
@@ -215,8 +216,8 @@ impl Draft {
         self.message_from("", ticket, destinations, expires_steady_ms, content);
     }
 
-    /// Like [`message`](Self::message), for a message that a user has published. At the disk limit, the users with the
-    /// most bytes lose their messages first.
+    /// Like [`message`](Self::message), but for a message published by `user`. At the disk limit, the users with the
+    /// most data lose their messages first.
     pub fn message_from(
         &mut self,
         user: &str,
@@ -231,38 +232,38 @@ impl Draft {
         let len_max = user.len() + places.len() + content.iter().map(|part| part.len()).sum::<usize>() + 32;
         let rows = if len_max <= PART_BYTES {
             self.memory.reserve(HEADER_BYTES + len_max);
-            record::begin(&mut self.memory, Kind::Message);
+            record::begin(&mut self.memory, RowKind::Message);
             put_head(&mut self.memory);
             content.iter().for_each(|part| self.memory.extend_from_slice(part));
             1
         } else {
             let mut head = Vec::new();
             put_head(&mut head);
-            self.long_record(&[&[&head[..]], content].concat())
+            self.append_long_record(&[&[&head[..]], content].concat())
         };
         let payload = content.last().map_or(0, |part| part.len() as u32);
         self.entries.push(Entry { ticket, end: self.memory.len(), rows, payload, destinations: destinations.count });
     }
 
-    /// Appends the concatenation of `parts` as one record, and returns its number of rows. All rows but the last are
-    /// full, so that their boundaries can be found again.
-    fn long_record(&mut self, parts: &[&[u8]]) -> u32 {
+    /// Appends the concatenation of `parts` as one record, and returns its row count. All rows but the last are full,
+    /// so their boundaries can be recovered.
+    fn append_long_record(&mut self, parts: &[&[u8]]) -> u32 {
         let len: usize = parts.iter().map(|part| part.len()).sum();
         let rows = if len <= PART_BYTES { 1 } else { (len + 2).div_ceil(PART_BYTES) };
-        // Growing step by step would copy a large message several times, and could leave twice its size allocated.
+        // Growing incrementally would copy a large message several times, and could allocate twice its size.
         self.memory.reserve(rows * HEADER_BYTES + len + 2);
         let mut free = PART_BYTES;
         if rows == 1 {
-            record::begin(&mut self.memory, Kind::Message);
+            record::begin(&mut self.memory, RowKind::Message);
         } else {
-            record::begin(&mut self.memory, Kind::Head);
+            record::begin(&mut self.memory, RowKind::Head);
             self.memory.extend_from_slice(&((rows - 1) as u16).to_le_bytes());
             free -= 2;
         }
         for mut rest in parts.iter().copied() {
             while !rest.is_empty() {
                 if free == 0 {
-                    record::begin(&mut self.memory, Kind::Chunk);
+                    record::begin(&mut self.memory, RowKind::Chunk);
                     free = PART_BYTES;
                 }
                 let (now, later) = rest.split_at(free.min(rest.len()));

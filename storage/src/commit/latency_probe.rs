@@ -1,22 +1,22 @@
-//! Latency probe of a destination: tells whether the writer should wait for the delivery of a message.
+//! A per-destination latency probe, which decides whether the writer should wait for a message to be delivered.
 
 use std::time::Duration;
 
 use crate::format::ticket::Ticket;
 
-/// Observer of a destination, such as a session or a queue. Times a single message at once.
+/// Measures the latency of a destination, such as a session or a queue, by timing one message at a time.
 ///
-/// A late message ends the waiting for the destination, until a later message is quick again.
+/// After a slow message, the store stops waiting for the destination until a later message is fast again.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LatencyProbe {
-    /// Position of the timed message, and the deadline in milliseconds.
+    /// The timed message's position, and its deadline in milliseconds.
     timed: Option<(u64, u64)>,
     is_prompt: bool,
 }
 
 impl LatencyProbe {
-    /// Records the arrival of the message at `position`, for a connected consumer. If the destination is prompt, the
-    /// store waits for the release, instead of writing the message. `wait` is the store's
+    /// Records the arrival of the message at `position` for a connected consumer. If the destination is fast, the store
+    /// waits for the message to be released instead of writing it. `wait` is the store's
     /// [`delivery_wait`](crate::Store::delivery_wait). Must be called before the draft is submitted.
     pub fn on_arrival(&mut self, now_ms: u64, wait: Duration, position: u64, ticket: &Ticket) {
         if self.timed.take_if(|(_, until_ms)| now_ms > *until_ms).is_some() {
@@ -28,7 +28,7 @@ impl LatencyProbe {
         }
     }
 
-    /// Records the end of the message at `position`. `now_ms` is called for timed messages only.
+    /// Records that the message at `position` was settled. `now_ms` is only called for timed messages.
     pub fn on_finished(&mut self, position: u64, now_ms: impl FnOnce() -> u64) {
         if let Some((_, until_ms)) = self.timed.take_if(|(timed, _)| *timed == position) {
             self.is_prompt = now_ms() <= until_ms;
@@ -40,7 +40,8 @@ impl LatencyProbe {
 mod tests {
     use super::*;
 
-    /// Sends a message each second, which takes so many milliseconds. Returns for which messages the store waits.
+    /// Sends one message per second, each taking the given number of milliseconds. Returns whether the store waits for
+    /// each one.
     fn waits(takes_ms: &[Option<u64>]) -> Vec<bool> {
         let mut latency_probe = LatencyProbe::default();
         let one = |(takes_ms, position): (&Option<u64>, u64)| {
@@ -53,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn one_miss_ends_the_waiting_until_the_destination_is_quick_again() {
+    fn missed_deadline_disables_waiting_until_next_fast_delivery() {
         let takes_ms = [Some(1), Some(20), Some(21), Some(90), Some(1), None, None, Some(1), Some(1)];
         assert_eq!(waits(&takes_ms), [false, true, true, false, false, true, false, false, true]);
     }

@@ -1,4 +1,4 @@
-//! Way of a draft to a commit: the wait for other drafts, and the rows that the commit writes. Accesses no files.
+//! The path from draft to commit: waiting for other drafts, and building the rows to write. Performs no file I/O.
 
 pub(crate) mod deferred;
 pub(crate) mod delay;

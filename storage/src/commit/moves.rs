@@ -1,7 +1,7 @@
 //! Moves: changes that take effect only if their commit succeeds.
 //!
-//! Moves are the last rows of a commit, and the state applies them after the commit is durable. A snapshot made
-//! earlier, or after a failure, does not contain them.
+//! Moves are the last rows in a commit, and are applied to the state once the commit is durable. A snapshot taken
+//! before then, or after a failure, doesn't contain them.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -10,33 +10,33 @@ use std::{
 
 use super::draft::Draft;
 use crate::{
-    format::change::{Change, Ended, Location, Move, QueueId, Written},
-    state::{Bodies, StoreState},
+    format::change::{Change, EncodedChange, Location, Move, QueueId, RemovedPositions},
+    state::{RowBodies, StoreState},
 };
 
-/// Moves of one commit.
+/// The moves in one commit.
 #[derive(Debug, Default)]
 pub(crate) struct Moves {
     /// Encoded changes.
     pub(crate) bodies: Vec<Vec<u8>>,
     /// Positions that the moves remove.
-    pub(crate) ended: Vec<Ended>,
+    pub(crate) ended: Vec<RemovedPositions>,
 }
 
-/// Key of an entry, with its queue.
+/// An entry's queue and key.
 type Key = (QueueId, Box<[u8]>);
 
-/// Moves of all drafts in a commit, before anything is written.
+/// The moves from all drafts in a commit, before anything is written.
 #[derive(Debug, Default)]
-pub(crate) struct Gathered {
+pub(crate) struct GatheredMoves {
     gone: Vec<(QueueId, u64, Location)>,
     /// Entries to set, or to remove if the value is `None`.
     entries: BTreeMap<Key, Option<Box<[u8]>>>,
     dropped: Vec<QueueId>,
 }
 
-impl Gathered {
-    /// Takes the moves of the next draft. Its changes override the moves of earlier drafts.
+impl GatheredMoves {
+    /// Collects the next draft's moves. Its changes override the moves from earlier drafts.
     pub(crate) fn take(&mut self, draft: &mut Draft) {
         if !self.entries.is_empty() {
             for change in &draft.changes {
@@ -59,8 +59,8 @@ impl Gathered {
         }
     }
 
-    /// Releases messages that the same commit also moves away, so that they are not written at all. Either both
-    /// steps are durable or none.
+    /// Releases messages that the same commit also moves away, so that they are never written. Either both steps are
+    /// durable or neither is.
     pub(crate) fn release_within(&mut self, drafts: &[Draft]) {
         let is_waiting = |at: &Location| matches!(at, Location::With(ticket) if ticket.written().is_none());
         if !self.gone.iter().any(|(_, _, at)| is_waiting(at)) {
@@ -78,25 +78,25 @@ impl Gathered {
         }
     }
 
-    /// Encodes the moves, after all other changes of the commit were applied. Leaves out messages already removed.
+    /// Encodes the moves after the commit's other changes have been applied. Skips messages that were already removed.
     pub(crate) fn condense(self, state: &StoreState) -> Moves {
         let mut moves = Moves::default();
-        let mut bodies = Bodies::default();
+        let mut bodies = RowBodies::default();
         let held = self.gone.into_iter().filter(|(queue, position, _)| state.holds(*queue, *position));
-        moves.ended.extend(held.map(|(queue, position, at)| Ended::one(queue, position, at)));
+        moves.ended.extend(held.map(|(queue, position, at)| RemovedPositions::one(queue, position, at)));
         moves.ended.sort_by_key(|ended| (ended.queue, ended.positions.first()));
         moves.ended.dedup_by_key(|ended| (ended.queue, ended.positions.first()));
-        Ended::written(&moves.ended).for_each(|written| bodies.add(&written));
+        RemovedPositions::written(&moves.ended).for_each(|written| bodies.add(&written));
         for ((queue, key), value) in &self.entries {
             let queue = *queue;
             bodies.add(&match value {
-                Some(value) => Written::Put { queue, key, value },
-                None => Written::Remove { queue, key },
+                Some(value) => EncodedChange::Put { queue, key, value },
+                None => EncodedChange::Remove { queue, key },
             });
         }
         for queue in self.dropped {
-            bodies.add(&Written::Drop { queue });
-            moves.ended.push(Ended::all(queue, 0..u64::MAX));
+            bodies.add(&EncodedChange::Drop { queue });
+            moves.ended.push(RemovedPositions::all(queue, 0..u64::MAX));
         }
         moves.bodies = bodies.all;
         moves

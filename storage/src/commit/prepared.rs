@@ -1,26 +1,26 @@
-//! Preparation of a commit: assigns sequence numbers, encodes changes as deltas, and updates the ledger.
+//! Prepares a commit: assigns sequence numbers, encodes changes as deltas, and updates the ledger.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     draft::{self, Draft},
-    moves::{Gathered, Moves},
+    moves::{GatheredMoves, Moves},
 };
 use crate::{
     format::{
-        change::{Change, Ended, Location, QueueId, Written},
+        change::{Change, EncodedChange, Location, QueueId, RemovedPositions},
         cost::row_cost,
         message,
-        record::{Kind, Numbered, Seal},
+        record::{NumberedRow, RowKind, Seal},
         ticket::Ticket,
     },
     limits::BODY_BYTES_MAX,
-    state::{Bodies, StoreState, ledger::Ledger},
+    state::{RowBodies, StoreState, ledger::Ledger},
 };
 
 /// A message that will be written.
 #[derive(Debug)]
-struct Placed {
+struct PlacedMessage {
     ticket: Arc<Ticket>,
     sequence: u64,
     len: u32,
@@ -29,39 +29,39 @@ struct Placed {
 
 /// The rows of one commit.
 #[derive(Debug, Default)]
-pub(crate) struct Prepared {
+pub(crate) struct PreparedCommit {
     drafts: Vec<Draft>,
-    /// Rows to write, by draft: sequence number, start and end in the draft's memory.
+    /// The rows to write for each draft, as sequence number, start and end in the draft's memory.
     places: Vec<Vec<(u64, usize, usize)>>,
-    /// Rows after the messages: deltas, and the end of the commit.
+    /// The rows that follow the messages: the deltas and the end of the commit.
     deltas: Vec<(u64, Vec<u8>)>,
-    messages: Vec<Placed>,
+    messages: Vec<PlacedMessage>,
     /// Positions that the changes remove.
-    ended: Vec<Ended>,
+    ended: Vec<RemovedPositions>,
     /// Tickets of removed messages that their owners have not released.
     unreleased: Vec<Arc<Ticket>>,
     moves: Moves,
     pub(crate) skipped: u64,
-    /// True if a draft has [asked](Draft::sync_soon) for an early sync.
+    /// True if a draft has [requested](Draft::sync_soon) an early sync.
     pub(crate) syncs_soon: bool,
-    /// Bytes of a file that all rows take.
+    /// File space used by all rows, in bytes.
     pub(crate) cost: u64,
-    /// Part of `cost` that the deltas take.
+    /// The portion of `cost` used by the deltas.
     pub(crate) deltas_cost: u64,
-    /// Bytes of the payloads of all messages.
+    /// Total size of all message payloads, in bytes.
     pub(crate) payload_bytes: u64,
-    /// First sequence number; `next` is one above the last.
+    /// The first sequence number. `next` is one past the last.
     pub(crate) first: u64,
     pub(crate) next: u64,
 }
 
-impl Prepared {
+impl PreparedCommit {
     /// Numbers and seals the messages that still have destinations, and applies the changes to the state.
     pub(crate) fn new(mut drafts: Vec<Draft>, first: u64, seal: Seal, state: &mut StoreState) -> Self {
         let mut prepared = Self::empty(first);
         prepared.syncs_soon = drafts.iter().any(|draft| draft.syncs_soon && draft.is_wanted());
         let mut changes = Vec::new();
-        let mut moves = Gathered::default();
+        let mut moves = GatheredMoves::default();
         drafts.iter_mut().for_each(|draft| moves.take(draft));
         moves.release_within(&drafts);
         for draft in &mut drafts {
@@ -89,19 +89,19 @@ impl Prepared {
         Self { first, next: first, ..Self::default() }
     }
 
-    /// Adds encoded changes as delta rows. A body that is longer than a row takes several rows.
+    /// Adds encoded changes as delta rows. A body that doesn't fit in one row is split across several.
     pub(crate) fn add_deltas(&mut self, bodies: &[Vec<u8>], seal: Seal) {
         for body in bodies {
             let mut parts = body.chunks(BODY_BYTES_MAX).peekable();
             while let Some(part) = parts.next() {
-                let kind = if parts.peek().is_some() { Kind::More } else { Kind::Delta };
+                let kind = if parts.peek().is_some() { RowKind::More } else { RowKind::Delta };
                 self.add_row(kind, part, seal);
             }
         }
     }
 
-    /// Adds a row that is no part of a message.
-    pub(crate) fn add_row(&mut self, kind: Kind, body: &[u8], seal: Seal) {
+    /// Adds a row that is not part of a message.
+    pub(crate) fn add_row(&mut self, kind: RowKind, body: &[u8], seal: Seal) {
         let row = seal.row(kind, self.next, body);
         self.cost += row_cost(row.len());
         if kind.is_delta() {
@@ -131,42 +131,42 @@ impl Prepared {
             }
             self.payload_bytes += u64::from(entry.payload);
             let len = u32::try_from(entry.end - start).unwrap_or(u32::MAX);
-            self.messages.push(Placed { ticket: Arc::clone(&entry.ticket), sequence, len, rows: entry.rows });
+            self.messages.push(PlacedMessage { ticket: Arc::clone(&entry.ticket), sequence, len, rows: entry.rows });
         }
         assert_eq!(begin, draft.memory.len(), "each byte of a draft belongs to a message");
         places
     }
 
     /// Reduces the changes to their net effect on each queue, applies the result to the state, and encodes it.
-    fn condense(&mut self, changes: &[Change], state: &mut StoreState) -> Bodies {
-        let mut bodies = Bodies::default();
+    fn condense(&mut self, changes: &[Change], state: &mut StoreState) -> RowBodies {
+        let mut bodies = RowBodies::default();
         let mut floors: BTreeMap<QueueId, u64> = BTreeMap::new();
-        let mut gone: Vec<Ended> = Vec::new();
+        let mut gone: Vec<RemovedPositions> = Vec::new();
         let mut leases: BTreeMap<(QueueId, u64), u16> = BTreeMap::new();
         for change in changes {
             let written = match change {
-                Change::Define { queue, name } => Written::Define { queue: *queue, name },
+                Change::Define { queue, name } => EncodedChange::Define { queue: *queue, name },
                 Change::Drop(queue) => {
-                    self.ended.push(Ended::all(*queue, 0..u64::MAX));
-                    Written::Drop { queue: *queue }
+                    self.ended.push(RemovedPositions::all(*queue, 0..u64::MAX));
+                    EncodedChange::Drop { queue: *queue }
                 }
                 Change::Put { queue, key, value } | Change::PutLater { queue, key, value } => {
-                    Written::Put { queue: *queue, key, value }
+                    EncodedChange::Put { queue: *queue, key, value }
                 }
-                Change::Remove { queue, key } => Written::Remove { queue: *queue, key },
+                Change::Remove { queue, key } => EncodedChange::Remove { queue: *queue, key },
                 Change::Gone { queue, position, floor, at } => {
                     if let Location::With(ticket) = at {
                         self.unreleased.extend(ticket.written().is_none().then(|| Arc::clone(ticket)));
                     }
                     raise(&mut floors, *queue, *floor);
                     if position >= floor {
-                        gone.push(Ended::one(*queue, *position, at.clone()));
+                        gone.push(RemovedPositions::one(*queue, *position, at.clone()));
                     }
                     continue;
                 }
                 Change::AllGone { queue, positions, floor } => {
                     raise(&mut floors, *queue, *floor);
-                    gone.push(Ended { queue: *queue, positions: positions.clone(), at: Location::Nowhere });
+                    gone.push(RemovedPositions { queue: *queue, positions: positions.clone(), at: Location::Nowhere });
                     continue;
                 }
                 Change::Lease { .. } if !change.is_wanted() => continue,
@@ -178,25 +178,25 @@ impl Prepared {
             state.apply(&written);
             bodies.add(&written);
         }
-        // Floors come before single removals, and both before leases, so that no lease of a removed message is written.
-        let mut write = |state: &mut StoreState, written: Written<'_>| {
+        // Write floors first, then individual removals, then leases, so that no lease is written for a removed message.
+        let mut write = |state: &mut StoreState, written: EncodedChange<'_>| {
             state.apply(&written);
             bodies.add(&written);
         };
         for (queue, position) in floors {
             if state.queue(queue).is_some_and(|known| known.floor() < position) {
-                write(state, Written::Floor { queue, position });
-                self.ended.push(Ended::all(queue, 0..position));
+                write(state, EncodedChange::Floor { queue, position });
+                self.ended.push(RemovedPositions::all(queue, 0..position));
             }
         }
         gone.retain(|ended| state.queue(ended.queue).is_some_and(|queue| queue.holds_any(&ended.positions)));
         gone.sort_by_key(|ended| (ended.queue, ended.positions.first()));
         gone.dedup_by(|a, b| a.queue == b.queue && a.positions == b.positions);
-        Ended::written(&gone).for_each(|written| write(state, written));
+        RemovedPositions::written(&gone).for_each(|written| write(state, written));
         self.ended.append(&mut gone);
         for ((queue, position), tag) in leases {
             if state.holds(queue, position) {
-                write(state, Written::Lease { queue, position, tag });
+                write(state, EncodedChange::Lease { queue, position, tag });
             }
         }
         bodies
@@ -212,8 +212,8 @@ impl Prepared {
         self.messages.len() as u64
     }
 
-    /// Returns the rows in ascending order of their sequence numbers.
-    pub(crate) fn rows(&self) -> impl Iterator<Item = Numbered<'_>> {
+    /// Returns the rows in sequence number order.
+    pub(crate) fn rows(&self) -> impl Iterator<Item = NumberedRow<'_>> {
         assert_eq!(self.drafts.len(), self.places.len(), "each draft has a list of its rows");
         let messages = self.drafts.iter().zip(&self.places).flat_map(|(draft, places)| {
             places.iter().map(|(sequence, from, to)| (*sequence, draft.memory.get(*from..*to).unwrap_or_default()))
@@ -221,13 +221,13 @@ impl Prepared {
         messages.chain(self.deltas.iter().map(|(sequence, row)| (*sequence, row.as_slice())))
     }
 
-    /// Returns the rows with changes of state.
+    /// Returns the rows that contain state changes.
     pub(crate) fn delta_rows(&self) -> impl Iterator<Item = &[u8]> {
-        self.deltas.iter().map(|(_, row)| row.as_slice()).filter(|row| Kind::of(row).is_some_and(Kind::is_delta))
+        self.deltas.iter().map(|(_, row)| row.as_slice()).filter(|row| RowKind::of(row).is_some_and(RowKind::is_delta))
     }
 
-    /// Completes a commit that was written to the segment `active` or to the journal: updates the tickets, the ledger
-    /// and the state.
+    /// Completes a commit that was written to the segment `active` or to the journal, by updating the tickets, ledger
+    /// and state.
     pub(crate) fn finish(&self, active: u64, ledger: &mut Ledger, state: &mut StoreState) {
         self.release(ledger);
         let mut rows = self.rows().map(|(_, row)| row);
@@ -235,16 +235,16 @@ impl Prepared {
         for message in &self.messages {
             message.ticket.set_written(message.sequence, message.len);
             let mut its_rows = rows.by_ref().take(message.rows as usize);
-            message::read_places(&mut its_rows, &mut held);
+            message::read_destinations(&mut its_rows, &mut held);
             its_rows.for_each(drop);
             held.retain(|(queue, position)| state.holds(*queue, *position));
             ledger.write(active, message.sequence, message.len, &held);
         }
         for body in &self.moves.bodies {
-            // The body was encoded by this commit, and so is valid.
+            // This commit encoded the body, so it is valid.
             let _ = state.apply_all(body);
         }
-        for Ended { queue, positions, at } in &self.moves.ended {
+        for RemovedPositions { queue, positions, at } in &self.moves.ended {
             ledger.remove(*queue, positions, at.len());
             if let Location::With(ticket) = at {
                 ticket.release_unwritten();
@@ -252,7 +252,7 @@ impl Prepared {
         }
     }
 
-    /// Withdraws the messages of a failed commit. Its changes still count.
+    /// Withdraws a failed commit's messages. Its changes still apply.
     pub(crate) fn withdraw(&self, ledger: &mut Ledger) {
         self.messages.iter().for_each(|message| message.ticket.withdraw());
         self.release(ledger);

@@ -1,11 +1,11 @@
-//! Division of a group into commits: most messages share a commit, some require a commit of their own.
+//! Splits a group into commits. Most messages share a commit, but some need their own.
 
 use super::draft::Draft;
 use crate::options::Sync;
 
-/// Returns the commits of a group: a single one, unless messages require commits of their own. `usual` is the
-/// durability of a draft that asks for none.
-pub(crate) fn commits_of(drafts: Vec<Draft>, usual: Sync) -> Vec<Vec<Draft>> {
+/// Splits a group into commits. There is only one, unless some messages need their own. `usual` is the durability for
+/// drafts that don't request one.
+pub(crate) fn split_into_commits(drafts: Vec<Draft>, usual: Sync) -> Vec<Vec<Draft>> {
     let asks = |draft: &Draft| draft.sync.unwrap_or(usual) == Sync::Each;
     if !drafts.iter().any(asks) {
         return vec![drafts];
@@ -18,13 +18,13 @@ pub(crate) fn commits_of(drafts: Vec<Draft>, usual: Sync) -> Vec<Vec<Draft>> {
         while let Some(next) = rest.next_if(|next| asks(next) == is_each) {
             run.push(next);
         }
-        if is_each { commits.extend(one_by_one(run)) } else { commits.push(run) }
+        if is_each { commits.extend(commit_per_message(run)) } else { commits.push(run) }
     }
     commits
 }
 
 /// Returns one commit per message. Changes without a message join the next commit.
-fn one_by_one(drafts: Vec<Draft>) -> Vec<Vec<Draft>> {
+fn commit_per_message(drafts: Vec<Draft>) -> Vec<Vec<Draft>> {
     let mut commits = Vec::new();
     let mut commit = Vec::new();
     for draft in drafts.into_iter().flat_map(split) {
@@ -40,8 +40,8 @@ fn one_by_one(drafts: Vec<Draft>) -> Vec<Vec<Draft>> {
     commits
 }
 
-/// Splits a draft without changes into one draft per message. A draft with changes stays whole: if a QoS 2 publish were
-/// stored without the note of its arrival, a retransmission would be accepted as a new message.
+/// Splits a draft without changes into one draft per message. A draft with changes stays whole, because if a QoS 2
+/// publish were stored without the record of its arrival, a retransmission would be accepted as a new message.
 fn split(draft: Draft) -> Vec<Draft> {
     if !(draft.changes.is_empty() && draft.moves.is_empty()) {
         return vec![draft];

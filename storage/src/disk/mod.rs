@@ -1,4 +1,4 @@
-//! Interface to the disk: a folder of files that redb can write. Tests replace it with a simulated disk.
+//! The disk interface: a directory of files that redb can write to. Tests replace it with a simulated disk.
 
 pub(crate) mod view;
 
@@ -11,15 +11,15 @@ use redb::StorageBackend;
 
 use crate::limits::PAGE_BYTES;
 
-/// A flat folder of files.
+/// A flat directory of files.
 pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
     /// Returns the names of all files, in any order.
     ///
     /// # Errors
-    /// Returns an error if the folder cannot be read.
+    /// Returns an error if the directory cannot be read.
     fn list(&self) -> io::Result<Vec<String>>;
 
-    /// Opens a file. Creates an empty file if `create` is true and the name is free.
+    /// Opens a file. If `create` is true and the file doesn't exist, creates an empty one.
     ///
     /// # Errors
     /// Returns an error if the file cannot be opened or created.
@@ -48,29 +48,29 @@ pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
     /// Makes all file names durable.
     ///
     /// # Errors
-    /// Returns an error if the folder cannot be synced.
+    /// Returns an error if the directory cannot be synced.
     fn sync(&self) -> io::Result<()>;
 
-    /// Called when the store has opened. From then on, the view of a read-only folder refuses writes.
+    /// Called once the store has opened. From then on, a view of a read-only directory rejects writes.
     fn started(&self) {}
 
-    /// Returns the salt for the checksums of a new store: a number that nobody can guess. A simulated disk returns a
-    /// number from its seed, so that a run writes the same bytes again.
+    /// Returns an unguessable salt for a new store's checksums. A simulated disk derives it from its seed, so that a
+    /// rerun writes the same bytes.
     fn new_salt(&self) -> u64 {
         // The hasher's keys come from the system's random source.
         RandomState::new().hash_one(0)
     }
 }
 
-/// Creates a durable file of `len` bytes, or leaves none. The content is random, because some file systems store no
-/// blocks for zeros or compress repeated data.
-pub(crate) fn make_filled(disk: &dyn Disk, name: &str, len: u64) -> io::Result<()> {
+/// Creates a durable file of `len` bytes, leaving nothing behind on failure. The content is random, because some file
+/// systems don't allocate blocks for zeros, or compress repeated data.
+pub(crate) fn create_prefilled_file(disk: &dyn Disk, name: &str, len: u64) -> io::Result<()> {
     let file = disk.open(name, true)?;
     let mut page = [0; PAGE_BYTES as usize];
     let mut word = 0x9E37_79B9_7F4A_7C15_u64;
     let mut fill = || {
         file.set_len(0)?;
-        // One page at a time: after a larger write, the kernel would cache the file in larger units.
+        // Write one page at a time. After a larger write, the kernel would cache the file in larger units.
         for offset in (0..len).step_by(page.len()) {
             for bytes in page.as_chunks_mut().0 {
                 word ^= word << 13;
@@ -90,7 +90,7 @@ pub(crate) fn make_filled(disk: &dyn Disk, name: &str, len: u64) -> io::Result<(
     filled
 }
 
-/// Removes a file on which no data depends.
+/// Removes a file that no data depends on.
 pub(crate) fn remove(disk: &dyn Disk, name: &str) {
     if let Err(error) = disk.remove(name).and_then(|()| disk.sync()) {
         tracing::debug!(%error, file = name, "failed to remove file");

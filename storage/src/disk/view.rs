@@ -1,5 +1,5 @@
-//! View of a folder that keeps all changes in memory. Code that opens a store may repair, rename and remove files,
-//! while the real files stay untouched.
+//! A view of a directory that keeps all changes in memory. Opening a store can then repair, rename and remove files
+//! without touching the real ones.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -20,56 +20,56 @@ const PAGE_BYTES: usize = 4096;
 
 type Page = Box<[u8; PAGE_BYTES]>;
 
-/// A folder with all changes in memory.
+/// A directory whose changes are all kept in memory.
 #[derive(Debug)]
 pub struct View {
     inner: Arc<dyn Disk>,
-    /// True once the view refuses all changes, even in memory, because redb would treat them as durable.
+    /// True once the view rejects all changes, even in memory, because redb would treat them as durable.
     is_sealed: Arc<AtomicBool>,
-    /// True if the view is sealed at the end of the start.
+    /// True if the view should be sealed once startup completes.
     serves: bool,
     /// All files, by their name in the view.
-    files: Mutex<BTreeMap<String, Arc<Sheet>>>,
+    files: Mutex<BTreeMap<String, Arc<FileChanges>>>,
 }
 
 /// Changes to one file.
 #[derive(Debug, Default)]
-struct Sheet {
-    /// Name of the real file; `None` if the file exists only in the view.
+struct FileChanges {
+    /// The real file's name, or `None` if the file only exists in the view.
     name: Option<String>,
     written: Mutex<Written>,
 }
 
 #[derive(Debug, Default)]
 struct Written {
-    /// Length of the file; `None` until the file is opened.
+    /// The file's length, or `None` until it is opened.
     len: Option<u64>,
-    /// Length of the real file that is still valid. Truncation reduces it.
+    /// How much of the real file is still valid. Truncation reduces this.
     real_len: u64,
     pages: HashMap<u64, Page>,
 }
 
 impl View {
-    /// Creates a view of a folder in its present state.
+    /// Creates a view of a directory in its current state.
     ///
     /// # Errors
-    /// Returns an error if the folder cannot be read.
+    /// Returns an error if the directory cannot be read.
     pub fn new(inner: Arc<dyn Disk>) -> io::Result<Self> {
         let names = inner.list()?;
-        let sheet = |name: String| (name.clone(), Arc::new(Sheet { name: Some(name), ..Sheet::default() }));
+        let sheet = |name: String| (name.clone(), Arc::new(FileChanges { name: Some(name), ..FileChanges::default() }));
         let files = Mutex::new(names.into_iter().map(sheet).collect());
         Ok(Self { files, inner, is_sealed: Arc::default(), serves: false })
     }
 
-    /// Creates a view for a store in service. All writes fail once the store is open.
+    /// Creates a view for a live store. All writes fail once the store is open.
     ///
     /// # Errors
-    /// Returns an error if the folder cannot be read.
-    pub fn to_serve(inner: Arc<dyn Disk>) -> io::Result<Self> {
+    /// Returns an error if the directory cannot be read.
+    pub fn for_serving(inner: Arc<dyn Disk>) -> io::Result<Self> {
         Ok(Self { serves: true, ..Self::new(inner)? })
     }
 
-    fn overlay(&self, sheet: Arc<Sheet>) -> io::Result<Overlay> {
+    fn overlay(&self, sheet: Arc<FileChanges>) -> io::Result<Overlay> {
         let inner = sheet.name.as_ref().map(|name| self.inner.open(name, false)).transpose()?;
         Ok(Overlay { is_sealed: Arc::clone(&self.is_sealed), ..Overlay::new(inner, sheet)? })
     }
@@ -126,16 +126,16 @@ impl Disk for View {
     }
 }
 
-/// A real file, covered by its changes.
+/// A real file with in-memory changes layered on top.
 #[derive(Debug)]
 pub(crate) struct Overlay {
     inner: Option<Box<dyn StorageBackend>>,
-    sheet: Arc<Sheet>,
+    sheet: Arc<FileChanges>,
     is_sealed: Arc<AtomicBool>,
 }
 
 impl Overlay {
-    /// Wraps a file with changes that only this overlay contains.
+    /// Wraps a file in an overlay whose changes aren't shared with any other.
     pub(crate) fn alone(inner: Box<dyn StorageBackend>) -> io::Result<Self> {
         Self::new(Some(inner), Arc::default())
     }
@@ -144,7 +144,7 @@ impl Overlay {
         if self.is_sealed.load(Ordering::Relaxed) { Err(sealed()) } else { Ok(()) }
     }
 
-    fn new(inner: Option<Box<dyn StorageBackend>>, sheet: Arc<Sheet>) -> io::Result<Self> {
+    fn new(inner: Option<Box<dyn StorageBackend>>, sheet: Arc<FileChanges>) -> io::Result<Self> {
         let mut written = sheet.written.lock();
         if written.len.is_none() {
             let len = inner.as_ref().map_or(Ok(0), |inner| inner.len())?;
@@ -250,8 +250,8 @@ impl StorageBackend for Overlay {
         self.inner.as_ref().map_or(Ok(()), |inner| inner.close())
     }
 
-    // The file is only read, so a shared lock is enough to keep writers away. An exclusive lock is not possible on a
-    // file that is open for reading.
+    // The file is only read, so a shared lock is enough to keep writers out. A file opened read-only can't be locked
+    // exclusively.
 
     fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
         self.try_lock_shared_range(start, end)
@@ -284,9 +284,9 @@ mod tests {
     use super::*;
     use redb::backends::InMemoryBackend;
 
-    /// Compares random writes, truncations and reads with a plain vector.
+    /// Compares random writes, truncations and reads against a plain vector.
     #[test]
-    fn a_view_reads_as_if_it_had_been_written() {
+    fn overlay_matches_model_without_modifying_file() {
         let inner = InMemoryBackend::new();
         let mut model: Vec<u8> = (0..20_000_u32).map(|n| n as u8).collect();
         inner.set_len(model.len() as u64).unwrap();

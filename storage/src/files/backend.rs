@@ -1,4 +1,4 @@
-//! Storage backend between redb and a file. Counts the traffic and enforces the maximum length of the file.
+//! A storage backend that sits between redb and a file. Counts I/O and enforces the file's maximum length.
 
 use std::{
     io,
@@ -14,30 +14,30 @@ use redb::{BackendError, StorageBackend};
 use crate::stats::Stats;
 
 #[derive(Debug)]
-pub(crate) struct Counting {
+pub(crate) struct CountingBackend {
     inner: Box<dyn StorageBackend>,
     stats: Arc<Stats>,
     size: Arc<FileSize>,
 }
 
-/// Length of a file and its limit, shared by all users of the file.
+/// A file's length and size limit, shared by all of its users.
 #[derive(Debug, Default)]
 pub(crate) struct FileSize {
     pub(crate) len: AtomicU64,
     pub(crate) bound: AtomicU64,
-    /// True if the file was opened for reading. Writes then stay in memory.
+    /// True if the file was opened read-only. Writes then stay in memory.
     pub(crate) is_read_only: AtomicBool,
     /// True once a read-only file is open. Writes then fail, because redb would treat them as durable.
     pub(crate) is_frozen: AtomicBool,
 }
 
-impl Counting {
+impl CountingBackend {
     pub(crate) fn new(inner: Box<dyn StorageBackend>, stats: Arc<Stats>, size: Arc<FileSize>) -> Self {
         size.len.store(inner.len().unwrap_or(0), Relaxed);
         Self { inner, stats, size }
     }
 
-    /// Returns the part of some traffic that reaches the disk.
+    /// Returns how much of `amount` actually reaches the disk.
     fn on_disk(&self, amount: u64) -> u64 {
         if self.size.is_read_only.load(Relaxed) { 0 } else { amount }
     }
@@ -47,7 +47,7 @@ impl Counting {
     }
 }
 
-impl StorageBackend for Counting {
+impl StorageBackend for CountingBackend {
     fn len(&self) -> Result<u64, BackendError> {
         self.inner.len()
     }

@@ -1,4 +1,4 @@
-//! The real disk: a folder of the file system.
+//! The real disk, backed by a file system directory.
 
 #[cfg(unix)]
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -17,10 +17,10 @@ use crate::disk::{
     view::{Overlay, View},
 };
 
-/// A folder of the file system, used by one process at a time.
+/// A file system directory, used by one process at a time.
 pub struct Folder {
     path: PathBuf,
-    /// Lock file, locked while the folder is in use. `None` if the file is missing and cannot be created.
+    /// The lock file, held while the directory is in use. `None` if the file is missing and cannot be created.
     _lock: Option<File>,
     /// True if the file system is read-only, or if the process has no write permission.
     is_read_only: bool,
@@ -56,10 +56,10 @@ impl primer_diagnostic::Hint for FolderError {
 }
 
 impl Folder {
-    /// Takes a folder into use. Creates the folder if it is missing.
+    /// Opens and locks a directory, creating it if necessary.
     ///
     /// # Errors
-    /// Returns an error if the folder cannot be used.
+    /// Returns an error if the directory cannot be used.
     pub fn take(path: &Path) -> Result<Self, FolderError> {
         let unusable = |source| FolderError::Unusable { path: path.to_owned(), source };
         make(path).map_err(unusable)?;
@@ -70,19 +70,19 @@ impl Folder {
         Ok(Self { path: path.to_owned(), _lock: Some(lock), is_read_only: false })
     }
 
-    /// Takes a folder into use, even on a read-only file system, such as a worn memory card. An existing store can then
-    /// be read, and every write fails.
+    /// Opens and locks a directory, even on a read-only file system such as a worn-out memory card. In that case an
+    /// existing store can be read, but every write fails.
     ///
     /// # Errors
-    /// Returns an error if the folder cannot be used.
-    pub fn take_as_it_is(path: &Path) -> Result<Arc<dyn Disk>, FolderError> {
+    /// Returns an error if the directory cannot be used.
+    pub fn take_or_read_only(path: &Path) -> Result<Arc<dyn Disk>, FolderError> {
         match Self::take(path) {
             Err(FolderError::Unusable { source, .. })
                 if source.kind() == io::ErrorKind::ReadOnlyFilesystem && has_store(path) =>
             {
-                let folder = Self::take_to_read(path)?;
+                let folder = Self::take_for_reading(path)?;
                 let unusable = |source| FolderError::Unusable { path: path.to_owned(), source };
-                let view = View::to_serve(Arc::new(folder)).map_err(unusable)?;
+                let view = View::for_serving(Arc::new(folder)).map_err(unusable)?;
                 tracing::error!(
                     path = %path.display(),
                     hint = "replace the disk or make it writable, then restart",
@@ -94,13 +94,14 @@ impl Folder {
         }
     }
 
-    /// Takes a folder into use for inspection. Also accepts read-only file systems and folders of other users.
+    /// Opens and locks a directory for inspection. Also accepts read-only file systems and directories owned by other
+    /// users.
     ///
     /// # Errors
-    /// Returns an error if another process uses the folder, or if the folder cannot be read.
-    pub fn take_to_read(path: &Path) -> Result<Self, FolderError> {
+    /// Returns an error if the directory is in use by another process or cannot be read.
+    pub fn take_for_reading(path: &Path) -> Result<Self, FolderError> {
         match Self::take(path) {
-            Err(FolderError::Unusable { source, .. }) if may_be_read(&source) && path.is_dir() => {}
+            Err(FolderError::Unusable { source, .. }) if is_write_access_error(&source) && path.is_dir() => {}
             taken => return taken,
         }
         let lock = match open(&readable(), &path.join("LOCK")) {
@@ -121,7 +122,7 @@ fn has_store(path: &Path) -> bool {
     names.any(|name| segment::number_of(&name).is_some())
 }
 
-/// Locks the folder against other processes.
+/// Locks the directory against other processes.
 fn hold(lock: &File, path: &Path) -> Result<(), FolderError> {
     lock.try_lock().map_err(|error| match error {
         fs::TryLockError::WouldBlock => FolderError::InUse { path: path.to_owned() },
@@ -129,13 +130,13 @@ fn hold(lock: &File, path: &Path) -> Result<(), FolderError> {
     })
 }
 
-/// Returns true if the folder can probably be read, because the error concerns write access only.
-fn may_be_read(error: &io::Error) -> bool {
+/// Returns true if the error only concerns write access, so the directory can probably still be read.
+fn is_write_access_error(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied)
 }
 
-/// Creates a folder that only its owner can access, because it contains messages. On Windows, the folder and its files
-/// inherit the permissions of the parent instead.
+/// Creates a directory that only its owner can access, because it contains messages. On Windows, the directory and its
+/// files inherit the parent's permissions instead.
 fn make(path: &Path) -> io::Result<()> {
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
@@ -149,7 +150,7 @@ fn make(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns the options for opening a file to write. Only the owner can access a new file.
+/// Returns the options for opening a file for writing. New files are only accessible to their owner.
 fn writable() -> OpenOptions {
     let mut options = readable();
     options.read(false).write(true);
@@ -158,8 +159,8 @@ fn writable() -> OpenOptions {
     options
 }
 
-/// Returns the options for opening a file to read. On Unix, symbolic links are refused: a link could make the
-/// process read or overwrite its own files elsewhere. The folder itself may be a link.
+/// Returns the options for opening a file for reading. On Unix, symbolic links are rejected, because a link could trick
+/// the process into reading or overwriting its own files elsewhere. The directory itself may be a link.
 fn readable() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true);
@@ -168,7 +169,7 @@ fn readable() -> OpenOptions {
     options
 }
 
-/// Opens a file in the folder.
+/// Opens a file in the directory.
 fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
     options.open(path).map_err(|error| match error.raw_os_error() {
         #[cfg(unix)]

@@ -1,23 +1,22 @@
-//! The file `STORE`: identity of the store and the salt of its rows.
+//! The `STORE` file, which holds the store's identity and the salt for its rows.
 //!
 //! ```text
 //!  0  [8]  "PrimerSt"
-//!  8  u8   format, 5
+//!  8  u8   format, 6
 //!  9  [7]  zero
 //! 16  u64  salt
 //! 24  u32  CRC-32C of bytes 0..24
 //! ```
 //!
-//! A second copy at byte 512 protects against one damaged sector. The file is written when the store
-//! is created, under a temporary name and then renamed. Every segment contains the salt as well, so a lost
-//! `STORE` is rebuilt from the segments.
+//! A second copy at byte 512 protects against one corrupt sector. The file is written under a temporary name when the
+//! store is created, and then renamed. Every segment also contains the salt, so a lost `STORE` can be rebuilt from the
+//! segments.
 
 use std::io;
 
 use super::segment::FORMAT;
 use crate::disk::Disk;
 
-/// Name of the file.
 pub(crate) const NAME: &str = "STORE";
 
 const UNFINISHED: &str = "STORE.new";
@@ -26,13 +25,13 @@ const BYTES: usize = 28;
 const COPIES_AT: [usize; 2] = [0, 512];
 const _: () = assert!(COPIES_AT[0] + BYTES <= COPIES_AT[1], "the copies do not overlap");
 
-/// Content of the file.
+/// The file's contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Identity {
     Salt(u64),
-    /// Format of another version that has written the file.
+    /// The file was written by another version, in this format.
     UnknownFormat(u8),
-    /// The file does not exist or has no sound copy.
+    /// The file does not exist or has no intact copy.
     Missing,
 }
 

@@ -1,72 +1,71 @@
-//! The file `JOURNAL`: a write-ahead log in front of the active segment, for small commits.
+//! The `JOURNAL` file: a write-ahead log in front of the active segment, used for small commits.
 //!
-//! A commit of redb writes at least 28 KB. A commit of the journal writes one page. The file has a fixed length and is
-//! filled once: a sync then has no metadata of the file system to write.
+//! A redb commit writes at least 28 KB, whereas a journal commit writes one page. The file has a fixed length and is
+//! prefilled, so a sync doesn't need to write any file system metadata.
 //!
 //! ```text
 //! commit = the rows of the commit, as a segment would have them, then a row of the kind `commit`
 //!          whose body is LEB128: the last sequence number that was durable when the commit was written
 //! ```
 //!
-//! The last page has only a *label*: an empty row of the same kind with the sequence number 0. The label tells an empty
-//! journal from the file of another store, and from a file that was overwritten or cut off.
+//! The last page holds only a *label*: an empty row of the same kind with sequence number 0. The label distinguishes an
+//! empty journal from another store's file, and from a file that was overwritten or truncated.
 //!
-//! The journal continues the stream of the active segment without a gap in the sequence numbers. A *checkpoint* moves
-//! the needed rows to the segment. Rows are overwritten only after a checkpoint, and the first commit after a sync
-//! begins on a fresh page: a torn write never reaches an acknowledged row.
+//! The journal continues the active segment's stream with no gap in the sequence numbers. A *checkpoint* moves the rows
+//! that are still needed to the segment. Rows are only overwritten after a checkpoint, and the first commit after a
+//! sync starts on a fresh page, so a torn write can never affect an acknowledged row.
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Instant};
 
 use parking_lot::RwLock;
 use redb::StorageBackend;
 
-use super::{salvage::salvage, segment::Opener};
+use super::{salvage::salvage, segment::SegmentOpener};
 use crate::{
-    commit::prepared::Prepared,
+    commit::prepared::PreparedCommit,
     disk::{self, Disk},
     format::{
         cost::row_cost,
-        record::{HEADER_BYTES, Kind, Seal},
+        record::{HEADER_BYTES, RowKind, Seal},
         varint::{self, VarintReader},
     },
     limits::{JOURNAL_BYTES, JOURNAL_RETRY_PAUSE, PAGE_BYTES},
     stats::Stats,
 };
 
-/// Name of the file.
 pub(crate) const NAME: &str = "JOURNAL";
 
-/// Maximum length of the last row of a commit.
+/// Maximum length of a commit's last row.
 const END_BYTES_MAX: u64 = HEADER_BYTES as u64 + 10;
 
-/// Offset of the label, and so the end of the room for commits.
+/// Offset of the label, which is also where the space for commits ends.
 const LABEL_AT: u64 = JOURNAL_BYTES - PAGE_BYTES;
 
 /// Rows by sequence number.
 pub(crate) type RowMap = BTreeMap<u64, Vec<u8>>;
 
-/// Rows since the last checkpoint. Each checkpoint begins a new tail. A read in progress keeps the old tail, with the
-/// messages left out by the checkpoint.
+/// The rows written since the last checkpoint. Each checkpoint starts a new tail. A read in progress keeps the old
+/// tail, including any messages that the checkpoint omitted.
 pub(crate) type Tail = Arc<RwLock<RowMap>>;
 
-/// Content of the file at a start.
+/// The journal's contents at startup.
 #[derive(Debug, Default)]
-pub(crate) struct Replayed {
-    /// Rows after the last row of the segments.
+pub(crate) struct ReplayedJournal {
+    /// Rows that follow the last row in the segments.
     pub(crate) tail: RowMap,
-    /// Rows from before the last checkpoint, for the salvage of a damaged segment.
+    /// Rows from before the last checkpoint, used to salvage a corrupt segment.
     pub(crate) older: RowMap,
     /// Number of possible gaps in the durable rows.
     pub(crate) damaged: u64,
     pub(crate) exists: bool,
-    /// True if the file has the label of the store.
+    /// True if the file has this store's label.
     pub(crate) has_label: bool,
 }
 
 /// Reads the journal. `covered` is the last sequence number in the segments.
-pub(crate) fn replay(disk: &dyn Disk, salt: u64, covered: u64) -> io::Result<Replayed> {
+pub(crate) fn replay(disk: &dyn Disk, salt: u64, covered: u64) -> io::Result<ReplayedJournal> {
     let file = match disk.open(NAME, false) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Replayed::default()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(ReplayedJournal::default()),
         opened => opened?,
     };
     let len = file.len()?;
@@ -77,15 +76,15 @@ pub(crate) fn replay(disk: &dyn Disk, salt: u64, covered: u64) -> io::Result<Rep
     let mut older: RowMap = found.rows(0).collect();
     let has_label = older.remove(&0).is_some();
     let mut tail = older.split_off(&(covered + 1));
-    let holes = cut_torn_end(&mut tail, Seal::new(salt), covered);
-    Ok(Replayed { tail, older, damaged: holes + found.unreadable_pages, exists: true, has_label })
+    let holes = truncate_torn_tail(&mut tail, Seal::new(salt), covered);
+    Ok(ReplayedJournal { tail, older, damaged: holes + found.unreadable_pages, exists: true, has_label })
 }
 
-/// Removes the rows after the last whole commit, and returns the number of holes caused by damage. A hole is a torn
-/// write only if no later commit names the missing rows as durable.
-fn cut_torn_end(rows: &mut RowMap, seal: Seal, covered: u64) -> u64 {
+/// Removes the rows after the last complete commit, and returns the number of gaps caused by corruption. A gap only
+/// counts as a torn write if no later commit records the missing rows as durable.
+fn truncate_torn_tail(rows: &mut RowMap, seal: Seal, covered: u64) -> u64 {
     let synced_at = |sequence: u64, bytes: &[u8]| {
-        let row = seal.read(bytes, sequence).filter(|row| row.kind == Kind::Commit)?;
+        let row = seal.read(bytes, sequence).filter(|row| row.kind == RowKind::Commit)?;
         VarintReader::new(row.body).number()
     };
     let durable = rows.iter().filter_map(|(sequence, bytes)| synced_at(*sequence, bytes)).max().unwrap_or(0);
@@ -111,37 +110,37 @@ fn cut_torn_end(rows: &mut RowMap, seal: Seal, covered: u64) -> u64 {
 /// The journal of a running store.
 #[derive(Debug)]
 pub(crate) struct Journal {
-    /// The file; `None` while the disk has no room.
+    /// The file, or `None` while there is not enough disk space for it.
     file: Option<Box<dyn StorageBackend>>,
-    /// Earliest time of the next attempt to make the file.
+    /// Earliest time for the next attempt to create the file.
     make_at: Instant,
     stats: Arc<Stats>,
     pub(crate) tail: Tail,
-    /// Size of the tail's deltas in a segment, in bytes.
+    /// Space that the tail's deltas would occupy in a segment, in bytes.
     pub(crate) deltas_cost: u64,
-    /// Sequence number of the next commit. `None` until a checkpoint has closed a gap in the numbers.
+    /// Sequence number of the next commit. `None` until a checkpoint has closed a gap in the sequence.
     next: Option<u64>,
     /// Last durable sequence number.
     synced: u64,
-    /// Offset of the next commit, and of the first unsynced page.
+    /// Offsets of the next commit and of the first unsynced page.
     offset: u64,
     synced_offset: u64,
-    /// Deadline of the next sync; `None` if all commits are synced.
+    /// Deadline for the next sync, or `None` if all commits are synced.
     pub(crate) sync_at: Option<Instant>,
-    /// True from a failed sync to the next checkpoint. The kernel treats the unwritten pages as written, so that a
-    /// second sync would prove nothing.
+    /// Set from a failed sync until the next checkpoint. The kernel marks the unwritten pages as clean, so a second
+    /// sync would prove nothing.
     is_doubtful: bool,
-    /// The bytes of one commit.
+    /// Buffer for one commit's bytes.
     buffer: Vec<u8>,
 }
 
 impl Journal {
-    /// Opens the journal, with the tail found by the start.
-    pub(crate) fn open(opener: &Opener, tail: RowMap, now: Instant) -> Self {
-        let is_delta = |row: &&Vec<u8>| Kind::of(row).is_some_and(Kind::is_delta);
+    /// Opens the journal with the tail found at startup.
+    pub(crate) fn open(opener: &SegmentOpener, tail: RowMap, now: Instant) -> Self {
+        let is_delta = |row: &&Vec<u8>| RowKind::of(row).is_some_and(RowKind::is_delta);
         let file = opener.disk.open(NAME, false).ok();
         let mut journal = Self {
-            file: file.filter(|file| is_labelled(&**file, opener.seal())),
+            file: file.filter(|file| has_store_label(&**file, opener.seal())),
             make_at: now,
             stats: Arc::clone(&opener.stats),
             deltas_cost: tail.values().filter(is_delta).map(|row| row_cost(row.len())).sum(),
@@ -154,19 +153,19 @@ impl Journal {
             is_doubtful: false,
             buffer: Vec::new(),
         };
-        // After a kill, the rows may be in the kernel's cache only. A checkpoint makes up for a failed sync.
+        // After a kill, the rows may only be in the page cache. If the sync fails, a checkpoint makes up for it.
         let _ = journal.sync();
         journal
     }
 
-    /// Makes a missing file, once the tail is empty.
-    pub(crate) fn make(&mut self, opener: &Opener, now: Instant) {
+    /// Creates the file if it is missing, once the tail is empty.
+    pub(crate) fn make(&mut self, opener: &SegmentOpener, now: Instant) {
         if self.file.is_some() || now < self.make_at || !self.tail.read().is_empty() {
             return;
         }
         self.make_at = now + JOURNAL_RETRY_PAUSE;
         let disk = &*opener.disk;
-        let made = disk::make_filled(disk, NAME, JOURNAL_BYTES);
+        let made = disk::create_prefilled_file(disk, NAME, JOURNAL_BYTES);
         let labelled = made.and_then(|()| disk.open(NAME, false)).and_then(|file| {
             file.write(LABEL_AT, &label(opener.seal()))?;
             file.sync_data()?;
@@ -178,15 +177,15 @@ impl Journal {
         }
     }
 
-    /// Appends a commit, with a deadline for the sync.
+    /// Appends a commit that must be synced by `sync_at`.
     ///
     /// # Panics
-    /// Panics unless the journal [takes](Self::takes) the commit.
-    pub(crate) fn append(&mut self, prepared: &mut Prepared, seal: Seal, sync_at: Instant) -> io::Result<()> {
+    /// Panics unless the journal [accepts](Self::takes) the commit.
+    pub(crate) fn append(&mut self, prepared: &mut PreparedCommit, seal: Seal, sync_at: Instant) -> io::Result<()> {
         assert!(self.takes(prepared), "the journal has neither gaps nor overwritten rows");
         let mut body = Vec::new();
         varint::put(&mut body, self.synced);
-        prepared.add_row(Kind::Commit, &body, seal);
+        prepared.add_row(RowKind::Commit, &body, seal);
         self.buffer.clear();
         prepared.rows().for_each(|(_, row)| self.buffer.extend_from_slice(row));
         let offset = self.offset;
@@ -198,13 +197,13 @@ impl Journal {
         Ok(())
     }
 
-    /// Adds an appended commit to the tail, once the commit cannot fail any more.
-    pub(crate) fn keep(&mut self, prepared: &Prepared) {
+    /// Adds an appended commit to the tail, once it can no longer fail.
+    pub(crate) fn keep(&mut self, prepared: &PreparedCommit) {
         self.deltas_cost += prepared.deltas_cost;
         self.tail.write().extend(prepared.rows().map(|(sequence, row)| (sequence, row.to_vec())));
     }
 
-    /// Makes all appended commits durable. After an error, a checkpoint is needed.
+    /// Makes all appended commits durable. After an error, a checkpoint is required.
     pub(crate) fn sync(&mut self) -> io::Result<()> {
         if self.sync_at.is_none() {
             return Ok(());
@@ -221,21 +220,21 @@ impl Journal {
         Ok(())
     }
 
-    /// Records a checkpoint: a segment now has the needed rows below `next`.
+    /// Records a checkpoint, meaning that a segment now holds all needed rows below `next`.
     pub(crate) fn checkpointed(&mut self, next: u64) {
         self.tail = Tail::default();
         self.deltas_cost = 0;
         self.is_doubtful = false;
         self.next = self.file.is_some().then_some(next);
         self.settle();
-        // The writes go round the whole file, but wrap only here, where no row of the file is needed.
+        // Writes cycle through the whole file, but only wrap around here, when none of its rows are needed.
         if self.offset > JOURNAL_BYTES / 4 * 3 {
             self.offset = 0;
             self.synced_offset = 0;
         }
     }
 
-    /// Marks all commits as durable, and goes on to a fresh page.
+    /// Marks all commits as durable and advances to a fresh page.
     fn settle(&mut self) {
         self.synced = self.next.map_or(0, |next| next - 1);
         self.sync_at = None;
@@ -244,13 +243,13 @@ impl Journal {
         self.synced_offset = self.offset;
     }
 
-    /// Returns true if a commit follows the last commit without a gap, and fits into the rest of the file.
-    pub(crate) fn takes(&self, prepared: &Prepared) -> bool {
-        // Rows take less space here than in a segment.
+    /// Returns true if the commit directly follows the last one and fits in the rest of the file.
+    pub(crate) fn takes(&self, prepared: &PreparedCommit) -> bool {
+        // Rows use less space here than in a segment.
         self.next == Some(prepared.first) && self.offset + prepared.cost + END_BYTES_MAX <= LABEL_AT
     }
 
-    /// Returns true if the store has the file.
+    /// Returns true if the journal file exists.
     pub(crate) const fn exists(&self) -> bool {
         self.file.is_some()
     }
@@ -261,10 +260,10 @@ impl Journal {
 }
 
 fn label(seal: Seal) -> Vec<u8> {
-    seal.row(Kind::Commit, 0, &[])
+    seal.row(RowKind::Commit, 0, &[])
 }
 
-fn is_labelled(file: &dyn StorageBackend, seal: Seal) -> bool {
+fn has_store_label(file: &dyn StorageBackend, seal: Seal) -> bool {
     let mut found = [0; HEADER_BYTES];
     file.read(LABEL_AT, &mut found).is_ok() && found[..] == label(seal)
 }

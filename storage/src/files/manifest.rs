@@ -1,11 +1,11 @@
-//! The file `SEGMENTS`: manifest of all segments, which reveals missing files.
+//! The `SEGMENTS` file: a manifest of all segments, used to detect missing files.
 //!
-//! The file has two slots of one page each, at bytes 0 and 4096, written in turn. The sound slot with
-//! the higher turn is valid:
+//! The file has two one-page slots, at bytes 0 and 4096, which are written alternately. The intact slot with the higher
+//! turn is current:
 //!
 //! ```text
 //!  0  [8]  "PrimerSg"
-//!  8  u8   format, 5
+//!  8  u8   format, 6
 //!  9  [7]  zero
 //! 16  u64  turn
 //! 24  u64  next sequence number at the time of writing
@@ -14,9 +14,10 @@
 //!     u32  CRC-32C of the store's salt (u64), and of all bytes before
 //! ```
 //!
-//! A segment is listed after it is durable, and durably removed from the list before its file is removed. A listed file
-//! that is missing was therefore not removed by the store. A store without a manifest reports no missing segments. If
-//! the manifest cannot be written, the file is removed, which takes no space: no list is better than a wrong one.
+//! A segment is listed once it is durable, and durably delisted before its file is removed. If a listed file is
+//! missing, the store therefore didn't remove it. A store without a manifest reports no missing segments. If the
+//! manifest can't be written, it is deleted, which needs no disk space. Having no list is better than having a wrong
+//! one.
 
 use std::io;
 
@@ -26,7 +27,6 @@ use crate::{
     format::varint::{self, VarintReader},
 };
 
-/// Name of the file.
 pub(crate) const NAME: &str = "SEGMENTS";
 
 const MAGIC: &[u8; 8] = b"PrimerSg";
@@ -35,12 +35,12 @@ const PLACES: u64 = 2;
 const HEAD_BYTES: usize = 34;
 const LIST_BYTES_MAX: usize = PLACE_BYTES - HEAD_BYTES - 4;
 
-/// Length of the file in bytes.
+/// The file's length in bytes.
 pub(crate) const ROSTER_BYTES: u64 = PLACES * PLACE_BYTES as u64;
 
-/// Content of the manifest.
+/// The manifest's contents.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Listed {
+pub(crate) struct ManifestContents {
     turn: u64,
     /// Next sequence number at the time of writing.
     pub(crate) next_sequence: u64,
@@ -48,7 +48,7 @@ pub(crate) struct Listed {
     pub(crate) numbers: Vec<u64>,
 }
 
-/// Writer of the manifest.
+/// Writes the manifest.
 #[derive(Debug, Default)]
 pub(crate) struct Manifest {
     turn: u64,
@@ -57,13 +57,13 @@ pub(crate) struct Manifest {
 
 impl Manifest {
     /// Reads the manifest. Returns an empty list if the file does not exist.
-    pub(crate) fn read(disk: &dyn Disk, salt: u64) -> io::Result<(Self, Listed)> {
+    pub(crate) fn read(disk: &dyn Disk, salt: u64) -> io::Result<(Self, ManifestContents)> {
         let file = match disk.open(NAME, false) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Default::default()),
             Err(error) => return Err(error),
         };
-        let mut listed = Listed::default();
+        let mut listed = ManifestContents::default();
         let mut is_known = true;
         let is_there = file.len()? >= ROSTER_BYTES;
         for place in (0..PLACES).filter(|_| is_there) {
@@ -83,7 +83,7 @@ impl Manifest {
         Ok((Self { turn: listed.turn, is_there }, listed))
     }
 
-    /// Writes the list of segments durably. Removes the file if the list cannot be written.
+    /// Durably writes the segment list. Removes the file if the list cannot be written.
     ///
     /// # Errors
     /// Returns an error if the file cannot be removed either. The list on disk may then be outdated.
@@ -134,8 +134,8 @@ fn encode(turn: u64, next_sequence: u64, numbers: &[u64], salt: u64) -> Vec<u8> 
     bytes
 }
 
-/// Encodes the list. The oldest segments are usually removed first, so nearly all remaining numbers are consecutive. If
-/// the runs do not fit into a page, the last ones are left out.
+/// Encodes the list as runs. The oldest segments are usually removed first, so nearly all remaining numbers are
+/// consecutive. If the runs don't fit in a page, the last ones are omitted.
 fn encode_list(numbers: &[u64]) -> Vec<u8> {
     let mut list = Vec::new();
     let mut next = 0;
@@ -154,11 +154,11 @@ fn encode_list(numbers: &[u64]) -> Vec<u8> {
     list
 }
 
-fn decode(bytes: &[u8; PLACE_BYTES], salt: u64) -> Option<Listed> {
+fn decode(bytes: &[u8; PLACE_BYTES], salt: u64) -> Option<ManifestContents> {
     let number = |at: usize| bytes.get(at..at + 8)?.first_chunk::<8>().map(|bytes| u64::from_le_bytes(*bytes));
     let end = HEAD_BYTES + usize::from(u16::from_le_bytes([bytes[32], bytes[33]]));
     let crc = bytes.get(end..end + 4)?;
-    // A list in an unknown format is ignored. The segments of that format prevent the start anyway.
+    // Ignore a list in an unknown format. Segments in that format prevent startup anyway.
     if !bytes.starts_with(MAGIC) || bytes[8] != FORMAT || checksum(&bytes[..end], salt).to_le_bytes() != *crc {
         return None;
     }
@@ -170,7 +170,7 @@ fn decode(bytes: &[u8; PLACE_BYTES], salt: u64) -> Option<Listed> {
         next = first.checked_add(reader.number()?)?;
         numbers.extend(first..next);
     }
-    Some(Listed { turn: number(16)?, next_sequence: number(24)?, numbers })
+    Some(ManifestContents { turn: number(16)?, next_sequence: number(24)?, numbers })
 }
 
 fn checksum(bytes: &[u8], salt: u64) -> u32 {
@@ -191,13 +191,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_list_comes_back_whole_or_not_at_all(
+        fn manifest_round_trips_and_detects_corruption(
             numbers in proptest::collection::btree_set(0..5_000_u64, 0..300),
             bit in 0..40_000_usize,
         ) {
             let numbers: Vec<u64> = numbers.into_iter().collect();
             let mut bytes = encode(7, 99, &numbers, 5);
-            let listed = Listed { turn: 7, next_sequence: 99, numbers };
+            let listed = ManifestContents { turn: 7, next_sequence: 99, numbers };
             prop_assert_eq!(decode(&place(&bytes), 5), Some(listed));
             prop_assert_eq!(decode(&place(&bytes), 6), None, "another store's");
             let bit = bit % (bytes.len() * 8);
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn more_stretches_than_a_page_has_room_for_are_cut_off() {
+    fn oversized_segment_list_is_truncated() {
         let numbers: Vec<u64> = (0..10_000).map(|number| number * 1_000).collect();
         let listed = decode(&place(&encode(1, 1, &numbers, 0)), 0).expect("a list");
         assert!(listed.numbers.len() > 1_000 && numbers.starts_with(&listed.numbers));

@@ -1,4 +1,4 @@
-//! The files of a data directory, one module for each kind, and the folder that holds them.
+//! The files in a data directory, with one module per kind, and the directory itself.
 
 pub(crate) mod backend;
 pub(crate) mod folder;

@@ -1,9 +1,9 @@
-//! Index of a segment by queue: the rows among which the records of each queue are
+//! A per-queue segment index, which records the rows that may contain each queue's records
 //! (docs/design/storage.md#summaries).
 //!
-//! The index is the second part of a summary's file. Startup reads only its [`Directory`], and the loader reads one page
-//! when it needs it. The newest segments have no summary yet, so their indexes are in memory. An index is a hint: the
-//! loader searches without it for a record that it does not find.
+//! The index is the second part of a summary file. Startup only reads its [`IndexDirectory`], and the loader reads one
+//! page at a time on demand. The newest segments have no summary yet, so their indexes are kept in memory. An index is
+//! only a hint: if the loader doesn't find a record, it searches without the index.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -17,21 +17,21 @@ use crate::{
     limits::{INDEX_CLUSTER_BYTES_MAX, INDEX_GAP_BYTES_MAX, MEMORY_INDEXES_MAX, PAGE_BYTES},
 };
 
-/// Rows that have some records of a queue, and the bounds of their positions.
+/// A range of rows that contains some of a queue's records, and the range of their positions.
 #[derive(Debug, Clone, Default)]
-struct Cluster {
+struct RowCluster {
     rows: Range<u64>,
     positions: Range<u64>,
 }
 
-/// Indexes by the numbers of their segments.
+/// Indexes by segment number.
 #[derive(Debug, Default)]
 pub(crate) struct Indexes {
-    pub(crate) stored: BTreeMap<u64, Directory>,
+    pub(crate) stored: BTreeMap<u64, IndexDirectory>,
     pub(crate) in_memory: BTreeMap<u64, IndexBuilder>,
 }
 
-/// An index in memory.
+/// An in-memory index.
 #[derive(Debug, Default)]
 pub(crate) struct IndexBuilder {
     queues: BTreeMap<QueueId, QueueClusters>,
@@ -43,15 +43,15 @@ pub(crate) struct IndexBuilder {
 struct QueueClusters {
     encoded: Vec<u8>,
     /// Last cluster in `encoded`.
-    closed: Cluster,
-    open: Cluster,
+    closed: RowCluster,
+    open: RowCluster,
     /// Offsets of the records in the open cluster.
     open_bytes: Range<u64>,
 }
 
-/// Places of the pages of an index.
+/// The locations of an index's pages.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Directory {
+pub(crate) struct IndexDirectory {
     /// Offset of the first page in the file.
     pub(crate) offset: u64,
     /// First queue and length of each page, in ascending order.
@@ -59,7 +59,7 @@ pub(crate) struct Directory {
 }
 
 impl Indexes {
-    /// Returns the index of a segment that has no summary, and drops the oldest such index if there are too many.
+    /// Returns the index for a segment that has no summary, evicting the oldest such index if there are too many.
     pub(crate) fn building(&mut self, number: u64) -> &mut IndexBuilder {
         if self.in_memory.len() >= MEMORY_INDEXES_MAX && !self.in_memory.contains_key(&number) {
             self.in_memory.pop_first();
@@ -69,34 +69,34 @@ impl Indexes {
 }
 
 impl IndexBuilder {
-    /// Adds the next record, which has `len` bytes, with the queues and positions that hold it.
+    /// Adds the next record, given its length in bytes and the queues and positions that hold it.
     pub(crate) fn add(&mut self, sequence: u64, len: u64, places: &[(QueueId, u64)]) {
         let bytes = self.offset..self.offset + len;
         self.offset = bytes.end;
         for (queue, position) in places {
-            let single = Cluster { rows: sequence..sequence + 1, positions: *position..position + 1 };
+            let single = RowCluster { rows: sequence..sequence + 1, positions: *position..position + 1 };
             let begin =
                 || QueueClusters { open: single.clone(), open_bytes: bytes.clone(), ..QueueClusters::default() };
             self.queues.entry(*queue).or_insert_with(begin).add(single, bytes.clone());
         }
     }
 
-    /// Adds the rows that may have some positions of a queue to `rows`.
+    /// Adds to `rows` the rows that may contain any of the queue's `positions`.
     pub(crate) fn find_rows(&self, queue: QueueId, positions: &RangeSet, rows: &mut RangeSet) -> Option<()> {
         let Some(clusters) = self.queues.get(&queue) else { return Some(()) };
-        clusters.open.add_rows_if_any(positions, rows)?;
+        clusters.open.add_rows_if_overlapping(positions, rows)?;
         find_in_clusters(&clusters.encoded, positions, rows)
     }
 
-    /// Returns the directory and the pages. A page ends with the queue that fills it, followed by a checksum.
-    pub(crate) fn finish(self) -> (Directory, Vec<u8>) {
-        let mut directory = Directory::default();
+    /// Returns the directory and the pages. Each page ends with the queue that fills it, followed by a checksum.
+    pub(crate) fn finish(self) -> (IndexDirectory, Vec<u8>) {
+        let mut directory = IndexDirectory::default();
         let mut bytes = Vec::new();
         let mut queues = self.queues.into_iter().peekable();
         while let Some((first, _)) = queues.peek() {
             let (first, start) = (*first, bytes.len());
             while let Some((queue, mut clusters)) = queues.next_if(|_| ((bytes.len() - start) as u64) < PAGE_BYTES) {
-                clusters.close(Cluster::default());
+                clusters.close(RowCluster::default());
                 varint::put(&mut bytes, queue.0.into());
                 varint::put_bytes(&mut bytes, &clusters.encoded);
             }
@@ -108,10 +108,10 @@ impl IndexBuilder {
 }
 
 impl QueueClusters {
-    fn add(&mut self, single: Cluster, bytes: Range<u64>) {
-        let Cluster { rows, positions } = &mut self.open;
+    fn add(&mut self, single: RowCluster, bytes: Range<u64>) {
+        let RowCluster { rows, positions } = &mut self.open;
         let limit = (self.open_bytes.end + INDEX_GAP_BYTES_MAX).min(self.open_bytes.start + INDEX_CLUSTER_BYTES_MAX);
-        // Moved records come between newer ones, from which their sequence numbers are far apart.
+        // Moved records are interleaved with newer ones, whose sequence numbers are far from theirs.
         let is_next = (rows.start..rows.end + INDEX_GAP_BYTES_MAX).contains(&single.rows.start);
         if bytes.start <= limit && is_next {
             rows.end = rows.end.max(single.rows.end);
@@ -123,9 +123,9 @@ impl QueueClusters {
         }
     }
 
-    /// Encodes the open cluster as differences from the one before. Negative ones are rare, and wrap around.
-    fn close(&mut self, next: Cluster) {
-        let Cluster { rows, positions } = &self.open;
+    /// Delta-encodes the open cluster against the previous one. Negative deltas are rare, and wrap around.
+    fn close(&mut self, next: RowCluster) {
+        let RowCluster { rows, positions } = &self.open;
         let is_single = rows.end - rows.start == 1 && positions.end - positions.start == 1;
         varint::put(&mut self.encoded, rows.start.wrapping_sub(self.closed.rows.end));
         let step = positions.start.wrapping_sub(self.closed.positions.end);
@@ -139,8 +139,8 @@ impl QueueClusters {
     }
 }
 
-impl Cluster {
-    fn add_rows_if_any(&self, positions: &RangeSet, rows: &mut RangeSet) -> Option<()> {
+impl RowCluster {
+    fn add_rows_if_overlapping(&self, positions: &RangeSet, rows: &mut RangeSet) -> Option<()> {
         if positions.within(self.positions.start, self.positions.end.checked_sub(1)?).next().is_some() {
             rows.insert(self.rows.start, self.rows.end - 1);
         }
@@ -158,8 +158,8 @@ impl Cluster {
     }
 }
 
-impl Directory {
-    /// Returns the bytes of the file that have the page for a queue; `None` if no page can have it.
+impl IndexDirectory {
+    /// Returns the byte range of the page for a queue, or `None` if no page can contain it.
     pub(crate) fn page_of(&self, queue: QueueId) -> Option<Range<u64>> {
         let index = self.pages.partition_point(|(first, _)| *first <= queue).checked_sub(1)?;
         let start = self.offset + self.pages[..index].iter().map(|(_, len)| u64::from(*len)).sum::<u64>();
@@ -182,7 +182,7 @@ impl Directory {
     }
 }
 
-/// Adds the rows that may have some positions of a queue to `rows`. Returns `None` if the page is damaged.
+/// Adds to `rows` the rows that may contain any of the queue's `positions`. Returns `None` if the page is corrupt.
 pub(crate) fn find_rows(page: &[u8], queue: QueueId, positions: &RangeSet, rows: &mut RangeSet) -> Option<()> {
     let (body, crc) = page.split_last_chunk()?;
     if crc32c::crc32c(body) != u32::from_le_bytes(*crc) {
@@ -201,10 +201,10 @@ pub(crate) fn find_rows(page: &[u8], queue: QueueId, positions: &RangeSet, rows:
 
 fn find_in_clusters(encoded: &[u8], positions: &RangeSet, rows: &mut RangeSet) -> Option<()> {
     let mut reader = VarintReader::new(encoded);
-    let mut cluster = Cluster::default();
+    let mut cluster = RowCluster::default();
     while !reader.is_empty() {
         cluster = cluster.decode_next(&mut reader)?;
-        cluster.add_rows_if_any(positions, rows)?;
+        cluster.add_rows_if_overlapping(positions, rows)?;
     }
     Some(())
 }

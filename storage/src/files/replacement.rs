@@ -1,4 +1,4 @@
-//! Steps of the atomic replacement of a store, in the folders of its data directory.
+//! The steps for atomically replacing a store, tracked by subdirectories of its data directory.
 //!
 //! ```text
 //! next.building/  store under construction; removed if it was left behind
@@ -6,7 +6,7 @@
 //! next.moving/    the old files are gone; the new segments are moved up one by one
 //! ```
 //!
-//! The next process to use the folder continues an interrupted replacement ([`finish`]).
+//! The next process to use the directory resumes an interrupted replacement ([`finish`]).
 
 use std::{fs, io, path::Path};
 
@@ -23,7 +23,7 @@ pub(crate) const NEXT: &str = "next";
 
 pub(crate) const MOVING: &str = "next.moving";
 
-/// Completes an interrupted replacement. Removes a store whose construction was interrupted.
+/// Completes an interrupted replacement, and removes any partially built store.
 pub(crate) fn finish(directory: &Path) -> io::Result<()> {
     let next = directory.join(NEXT);
     let moving = directory.join(MOVING);
@@ -50,12 +50,12 @@ pub(crate) fn finish(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns true for a folder, but not for a link to one: the files of an unrelated folder must not be moved.
+/// Returns true for a directory but not for a symlink to one, so that an unrelated directory's files are never moved.
 fn is_folder(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|entry| entry.is_dir())
 }
 
-/// Returns true if the folder contains a store. A user may have created an unrelated folder with the same name.
+/// Returns true if the directory contains a store. A user may have created an unrelated directory with the same name.
 fn is_store(directory: &Path) -> io::Result<bool> {
     let mut has_identity = false;
     let mut has_segment = false;

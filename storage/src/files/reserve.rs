@@ -1,21 +1,19 @@
-//! The file `RESERVE`: disk space that the store gives up on a full disk and takes back later.
+//! The `RESERVE` file: disk space that the store releases when the disk is full and reclaims later.
 //!
-//! Without any free space, the store could neither record acknowledgements nor start the next segment, and so
-//! never remove an old one: the disk would stay full. No messages are accepted until the reserve is back, because
-//! they would use up the space.
+//! Without any free space, the store could neither record acknowledgements nor start a new segment. It could then never
+//! remove an old one, and the disk would stay full. Messages are rejected until the reserve is restored, because they
+//! would use up its space.
 
 use std::time::{Duration, Instant};
 
-use super::segment::{SegmentError, of_io};
+use super::segment::{SegmentError, classify_io_error};
 use crate::{
     disk::{self, Disk},
     limits::{REFILL_PAUSE_MAX, RESERVE_BYTES, RETRY_PAUSE},
 };
 
-/// Name of the file.
 pub(crate) const NAME: &str = "RESERVE";
 
-/// State of the reserve.
 #[derive(Debug)]
 pub(crate) struct Reserve {
     is_there: bool,
@@ -26,8 +24,8 @@ pub(crate) struct Reserve {
 }
 
 impl Reserve {
-    /// Looks for the reserve of an earlier process. If there is none, tries to create the file, so that the writer
-    /// knows of a full disk before its first write.
+    /// Looks for a reserve left by an earlier process. If there is none, tries to create it, so that the writer detects
+    /// a full disk before its first write.
     pub(crate) fn open(disk: &dyn Disk, now: Instant) -> Self {
         let is_there = disk.open(NAME, false).is_ok_and(|file| file.len().is_ok_and(|len| len == RESERVE_BYTES));
         let try_at = (!is_there).then_some(now);
@@ -36,7 +34,7 @@ impl Reserve {
         reserve
     }
 
-    /// Returns true while messages are refused, because they would use the space of the reserve.
+    /// Returns true while messages are rejected because they would use the reserve's space.
     pub(crate) const fn lacks_room(&self) -> bool {
         self.lacks_room
     }
@@ -46,7 +44,7 @@ impl Reserve {
         self.try_at
     }
 
-    /// Gives up the reserve, because the disk is full.
+    /// Releases the reserve because the disk is full.
     pub(crate) fn give_up(&mut self, disk: &dyn Disk, now: Instant) {
         self.lacks_room = true;
         self.try_at = Some(now + RETRY_PAUSE);
@@ -56,8 +54,8 @@ impl Reserve {
         }
     }
 
-    /// Schedules an attempt to create the reserve now, because the store has removed a file.
-    pub(crate) fn room_was_made(&mut self, now: Instant) {
+    /// Schedules an immediate attempt to recreate the reserve, because the store has removed a file.
+    pub(crate) fn on_space_freed(&mut self, now: Instant) {
         self.pause = RETRY_PAUSE;
         if self.try_at.is_some() {
             self.try_at = Some(now);
@@ -69,7 +67,7 @@ impl Reserve {
         if self.try_at.is_none_or(|at| now < at) {
             return;
         }
-        match disk::make_filled(disk, NAME, RESERVE_BYTES) {
+        match disk::create_prefilled_file(disk, NAME, RESERVE_BYTES) {
             Ok(()) => {
                 self.is_there = true;
                 self.lacks_room = false;
@@ -78,7 +76,7 @@ impl Reserve {
             }
             Err(error) => {
                 tracing::debug!(%error, "failed to reserve disk space");
-                self.lacks_room = matches!(of_io(&error), SegmentError::DiskFull);
+                self.lacks_room = matches!(classify_io_error(&error), SegmentError::DiskFull);
                 self.try_at = Some(now + self.pause);
                 self.pause = (self.pause * 2).min(REFILL_PAUSE_MAX);
             }
@@ -86,7 +84,7 @@ impl Reserve {
     }
 }
 
-/// Removes the file. A start on a full disk also does this.
+/// Removes the file. Also used when starting up on a full disk.
 pub(crate) fn remove(disk: &dyn Disk) {
     disk::remove(disk, NAME);
 }

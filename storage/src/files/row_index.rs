@@ -1,7 +1,7 @@
-//! Index of the sound rows in a damaged segment, by which the store reads that file without redb.
+//! An index of the intact rows in a corrupt segment, which lets the store read the file without redb.
 //!
-//! The rows of a page of redb follow each other in the file. The index has one entry for each such run, and so takes
-//! less than a hundredth of the file's length.
+//! The rows in a redb page are contiguous in the file. The index has one entry per such run, so it uses less than 1% of
+//! the file's size.
 
 use std::{
     collections::BTreeMap,
@@ -19,31 +19,31 @@ use crate::{
     limits::RUN_BYTES_MAX,
 };
 
-/// Sound rows that follow each other in the file, with ascending sequence numbers.
+/// Intact rows that are contiguous in the file and have ascending sequence numbers.
 #[derive(Debug, Clone, Copy)]
 struct Run {
     first: u64,
     last: u64,
-    /// Highest `last` of this run and of all before it. Runs overlap where redb has left older copies of a page.
+    /// The highest `last` of this run and all earlier ones. Runs overlap where redb has left stale copies of a page.
     reach: u64,
     offset: u64,
     len: u32,
 }
 
-/// Runs of a file, in the order in which they were found.
+/// A file's runs, in the order they were found.
 #[derive(Debug, Default)]
 pub(crate) struct Runs(Vec<Run>);
 
-/// Sound rows of a file. The default is that of a file that is gone.
+/// A file's intact rows. The default value represents a missing file.
 #[derive(Debug, Default)]
 pub(crate) struct RowIndex {
     file: Option<(Box<dyn StorageBackend>, Seal)>,
-    /// In ascending order of their first rows.
+    /// Sorted by first row.
     runs: Vec<Run>,
 }
 
 impl Runs {
-    /// Adds a sound row at an offset of the file.
+    /// Adds an intact row at the given file offset.
     pub(crate) fn add(&mut self, row: &Row<'_>, offset: u64) {
         let first = block::first_sequence(row);
         let len = (HEADER_BYTES + row.body.len()) as u32;
@@ -70,7 +70,7 @@ impl RowIndex {
         Self { file: Some((file, seal)), runs }
     }
 
-    /// Returns the rows with these keys in ascending order, and an error for each run that cannot be read any more.
+    /// Returns the rows with these keys in ascending order, and an error for each run that is no longer readable.
     pub(crate) fn rows(&self, keys: Range<u64>) -> impl Iterator<Item = io::Result<(u64, Vec<u8>)>> {
         let Range { start, end } = keys;
         let from = self.runs.partition_point(|run| run.reach < start);
@@ -78,7 +78,7 @@ impl RowIndex {
         let mut runs = candidates.filter(move |run| run.last >= start).peekable();
         let mut rows = BTreeMap::new();
         std::iter::from_fn(move || {
-            // The next run may have rows that belong before those that were read.
+            // The next run may contain rows that sort before those already read.
             while let Some(run) = runs.next_if(|run| rows.first_key_value().is_none_or(|(key, _)| *key >= run.first)) {
                 if let Err(error) = self.read(run, &keys, &mut rows) {
                     return Some(Err(error));
@@ -88,7 +88,8 @@ impl RowIndex {
         })
     }
 
-    /// Passes the rows with these keys to `take`, in ascending order. Returns the key at which `take` has broken off.
+    /// Passes the rows with these keys to `take` in ascending order. Returns the key at which `take` broke out, if it
+    /// did.
     pub(crate) fn scan(
         &self,
         keys: Range<u64>,
@@ -103,12 +104,12 @@ impl RowIndex {
         Ok(None)
     }
 
-    /// Returns the highest sequence number; 0 without rows.
+    /// Returns the highest sequence number, or 0 if there are no rows.
     pub(crate) fn last_sequence(&self) -> u64 {
         self.runs.last().map_or(0, |run| run.reach)
     }
 
-    /// Returns the length of the file in bytes.
+    /// Returns the file's length in bytes.
     pub(crate) fn file_len(&self) -> u64 {
         self.file.as_ref().and_then(|(file, _)| file.len().ok()).unwrap_or(0)
     }
@@ -120,7 +121,7 @@ impl RowIndex {
         let mut unpacker = Unpacker::new(*seal);
         let mut rest = &bytes[..];
         while !rest.is_empty() {
-            // The damage has spread, and the file needs another search.
+            // The corruption has spread, so the file needs to be rescanned.
             let row = seal.read_prefix(rest).ok_or(io::ErrorKind::InvalidData)?;
             let (whole, after) = rest.split_at(HEADER_BYTES + row.body.len());
             if row.sequence >= keys.start && block::first_sequence(&row) < keys.end {

@@ -1,4 +1,4 @@
-//! Runs: neighbors in a queue that startup restores together, without reading their records
+//! Runs: neighboring messages in a queue that are restored together at startup, without reading their records
 //! (docs/design/storage.md#summaries).
 
 use primer_sets::{Bitmap, Lane};
@@ -8,60 +8,62 @@ use crate::{
     limits::{RUN_CONTENT_BYTES_MAX, RUN_MESSAGES_MAX, RUN_SLACK_MAX},
 };
 
-/// Function of the owner that returns the metadata of a message in the queue with the given name, or `None` if a start
-/// needs the whole message. The answer for a message must never change.
+/// The owner's callback that returns the metadata of a message in the named queue, or `None` if startup needs the whole
+/// message. The result for a given message must never change.
 pub type MetaReader = fn(&[u8], &Stored<'_>) -> Option<MessageMeta>;
 
-/// Messages that a start shows to the owner.
+/// Messages reported to the owner at startup.
 #[derive(Debug, Clone, Copy)]
 pub enum ScanItem<'a> {
-    /// One whole message. A message with a lease is always whole.
+    /// One whole message. A leased message is always reported whole.
     Message(Stored<'a>),
-    /// Messages that have metadata. Other runs and whole messages may fill its holes, so runs come in no particular order.
+    /// Messages described only by their metadata. Other runs and whole messages may fill a run's holes, so runs are
+    /// reported in no particular order.
     Run(&'a Run),
-    /// [Message IDs](MessageMeta::message_id) by position, before the runs that have these positions. Some of
-    /// them may have been reported before.
+    /// [Message IDs](MessageMeta::message_id) by position, reported before the runs that contain those positions. Some
+    /// may have been reported already.
     MessageIds(QueueId, &'a Lane<(u64, u64)>),
 }
 
-/// All that a start needs of a message that stays on the disk, beside its place and size.
+/// Everything that startup needs to know about a message that stays on disk, apart from its location and size.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MessageMeta {
-    /// Priority in the queue.
+    /// The message's priority in its queue.
     pub priority: u8,
-    /// Number of the user who published the message; 0 for nobody.
+    /// ID of the user who published the message, or 0 for none.
     pub tenant: u32,
-    /// Writer and number of the message in a cluster.
+    /// The message's writer and sequence number in a cluster.
     pub message_id: Option<(u64, u64)>,
     /// Expiry in steady milliseconds.
     pub expires_steady_ms: Option<u64>,
 }
 
-/// Messages of one priority at nearby positions of a queue. The fields do not depend on the order of the messages.
+/// Messages with the same priority at nearby positions in a queue. The fields don't depend on the order of the
+/// messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Run {
-    /// Queue that holds the messages.
+    /// The queue that holds the messages.
     pub queue: QueueId,
-    /// Positions of the messages; never empty.
+    /// The messages' positions. Never empty.
     pub positions: Bitmap,
-    /// Lowest sequence number that the first record can have. The bound rises by one with each position.
+    /// Lower bound for the first record's sequence number. The bound increases by one with each position.
     pub sequence: u64,
-    /// Number of further sequence numbers that each record can have, as in a [`Want`](crate::Want).
+    /// How far each record's sequence number may exceed its lower bound, as in a [`LoadRequest`](crate::LoadRequest).
     pub slack: u32,
     /// Total length of the records, in bytes.
     pub len: u32,
     /// Total length of the contents, in bytes.
     pub content_len: u32,
-    /// Priority of all messages.
+    /// The priority shared by all of the messages.
     pub priority: u8,
-    /// [Publisher](MessageMeta::tenant) of all messages; 0 if there are several.
+    /// The [publisher](MessageMeta::tenant) of all of the messages, or 0 if there are several.
     pub tenant: u32,
-    /// Latest expiry in steady milliseconds; `None` if any message does not expire.
+    /// The latest expiry in steady milliseconds, or `None` if any message never expires.
     pub expires_steady_ms: Option<u64>,
 }
 
 impl Run {
-    /// Creates the run of one message.
+    /// Creates a run containing one message.
     #[must_use]
     pub fn of(stored: &Stored<'_>, meta: MessageMeta) -> Self {
         let Stored { queue, position, sequence, len, .. } = *stored;
@@ -71,13 +73,13 @@ impl Run {
         Self { queue, positions, sequence, slack: 0, len, content_len, priority, tenant, expires_steady_ms }
     }
 
-    /// Returns the lowest sequence number that the record at a position can have.
+    /// Returns the lower bound for the sequence number of the record at `position`.
     #[must_use]
     pub const fn sequence_at(&self, position: u64) -> u64 {
         self.sequence + (position - self.positions.first())
     }
 
-    /// Returns the messages at a subset of the positions, which must not be empty. They count with the mean size.
+    /// Returns the messages at a non-empty subset of the positions. Their sizes are estimated from the mean.
     #[must_use]
     pub fn part(&self, positions: Bitmap) -> Self {
         let share = |sum: u32| scaled(sum.into(), positions.len(), self.positions.len()) as u32;
@@ -85,8 +87,8 @@ impl Run {
         Self { sequence, len: share(self.len), content_len: share(self.content_len), positions, ..*self }
     }
 
-    /// Adds the message of a [single run](Self::of). Returns `None`, and changes nothing, if the message is too far
-    /// away or the run would be too large.
+    /// Adds the message from a [single-message run](Self::of). Returns `None` and changes nothing if the message is too
+    /// far away or the run would get too large.
     pub(crate) fn add(&mut self, single: &Self) -> Option<()> {
         let position = single.positions.first();
         let fits = self.positions.len() < RUN_MESSAGES_MAX && self.positions.is_near(&single.positions);
@@ -111,7 +113,7 @@ impl Run {
     }
 }
 
-/// Returns the later of two expiry times, of which `None` is the latest.
+/// Returns the later of two expiry times, where `None` means never.
 pub(crate) fn latest(one: Option<u64>, other: Option<u64>) -> Option<u64> {
     Some(one?.max(other?))
 }

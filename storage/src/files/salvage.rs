@@ -1,9 +1,9 @@
 //! Salvage: recovers records from a file that redb cannot open.
 //!
-//! The whole file is scanned for the magic of rows. Length and CRC decide whether a row is sound. The body of a sound
-//! row is not scanned, because clients control its content. The scan also finds rows in pages that redb has freed. No
-//! sequence number is used twice, so two rows with the same number are the same row. The rows stay in the file,
-//! and memory has only their [index](RowIndex).
+//! The whole file is scanned for the row magic, and a row is intact if its length and CRC check out. The body of an
+//! intact row is not scanned, because clients control its content. The scan also finds rows in pages that redb has
+//! freed. Sequence numbers are never reused, so two rows with the same number are the same row. The rows stay in the
+//! file, and only their [index](RowIndex) is held in memory.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,19 +16,19 @@ use redb::StorageBackend;
 use super::{
     journal::RowMap,
     row_index::{RowIndex, Runs},
-    segment::{About, snapshot_part},
+    segment::{SegmentHeader, snapshot_part},
 };
 use crate::{
-    format::record::{self, HEADER_BYTES, Kind, MAGIC, Row, Seal},
+    format::record::{self, HEADER_BYTES, MAGIC, Row, RowKind, Seal},
     limits::{BODY_BYTES_MAX, PAGE_BYTES, SALTS_TRIED_MAX, UNREADABLE_SHARE},
 };
 
 const WINDOW: usize = 1 << 20;
 const PAGE: usize = 4096;
 
-/// Search of a running store for the sound rows of a file, in steps.
+/// An incremental scan for a file's intact rows, performed while the store is running.
 #[derive(Debug)]
-pub(crate) struct Search {
+pub(crate) struct SalvageScan {
     file: Box<dyn StorageBackend>,
     seal: Seal,
     /// Offset of the next window.
@@ -38,42 +38,42 @@ pub(crate) struct Search {
     unreadable: Vec<u64>,
 }
 
-/// Data that a start has found in a file.
+/// The data salvaged from a file at startup.
 #[derive(Debug, Default)]
-pub(crate) struct Salvaged {
-    /// Rows of messages, deltas and chunks.
+pub(crate) struct SalvagedFile {
+    /// Message, delta and chunk rows.
     index: RowIndex,
-    /// Rows of the journal that the file should have.
+    /// Journal rows that the file should contain.
     pub(crate) journaled: RowMap,
-    /// Sequence numbers in the headers of rows whose CRC is wrong.
+    /// Sequence numbers from the headers of rows with a bad CRC.
     unsound: BTreeSet<u64>,
-    /// Description of the segment, if found.
-    pub(crate) about: Option<About>,
-    /// Parts of snapshots, by base and part number.
+    /// The segment's description, if found.
+    pub(crate) about: Option<SegmentHeader>,
+    /// Snapshot parts, by base and part number.
     snapshots: BTreeMap<(u64, u32), Vec<u8>>,
-    /// Format of the file, if another version has written it.
+    /// The file's format, if it was written by another version.
     pub(crate) unknown_format: Option<u8>,
     /// Number of pages that could not be read.
     pub(crate) unreadable_pages: u64,
-    /// Total length of all sound rows in bytes.
+    /// Total length of all intact rows, in bytes.
     bytes: u64,
 }
 
-impl Search {
+impl SalvageScan {
     pub(crate) fn new(file: Box<dyn StorageBackend>, seal: Seal) -> Self {
         Self { file, seal, at: 0, runs: Runs::default(), unreadable: Vec::new() }
     }
 
-    /// Reads the next window of the file. Returns true at the end.
+    /// Scans the next window of the file. Returns true at the end.
     ///
     /// # Errors
-    /// Fails if the errors of the disk are not those of a few bad pages. The rows may then be readable later.
+    /// Fails if the disk errors go beyond a few bad pages. In that case, the rows may become readable later.
     pub(crate) fn step(&mut self) -> io::Result<bool> {
         let len = self.file.len()?;
         let Self { file, seal, at, runs, unreadable } = self;
         *at = walk_window(&**file, *at..len, unreadable, |offset, bytes| {
             let row = seal.read_prefix(bytes)?;
-            if !matches!(row.kind, Kind::About | Kind::Snapshot) {
+            if !matches!(row.kind, RowKind::About | RowKind::Snapshot) {
                 runs.add(&row, offset);
             }
             Some(HEADER_BYTES + row.body.len())
@@ -84,12 +84,12 @@ impl Search {
         Ok(self.at >= len)
     }
 
-    /// Returns true if the disk cannot read some pages of the file.
+    /// Returns true if some of the file's pages are unreadable.
     pub(crate) const fn has_bad_pages(&self) -> bool {
         !self.unreadable.is_empty()
     }
 
-    /// Returns true if none of these pages can be read at a further attempt.
+    /// Retries the unreadable pages, and returns true if all of them still fail.
     pub(crate) fn are_pages_still_bad(&self) -> bool {
         self.unreadable.iter().all(|page| self.file.read(*page, &mut [0]).is_err())
     }
@@ -99,8 +99,9 @@ impl Search {
     }
 }
 
-impl Salvaged {
-    /// Returns the rows from a sequence number on, in ascending order. Leaves out those that cannot be read any more.
+impl SalvagedFile {
+    /// Returns the rows starting at sequence number `from` in ascending order, skipping any that are no longer
+    /// readable.
     pub(crate) fn rows(&self, from: u64) -> SortedRows<'_> {
         merge(vec![Box::new(self.index.rows(from..u64::MAX).flatten()), rows_of(&self.journaled, from)])
     }
@@ -111,16 +112,16 @@ impl Salvaged {
         (1..=about.snapshot_rows()).map(|part| self.snapshots.get(&(about.base, part)).cloned()).collect()
     }
 
-    /// Returns the sequence number of the last row. For a segment without rows, that is the number before its base.
+    /// Returns the last row's sequence number. For a segment without rows, this is the number before its base.
     pub(crate) fn last_sequence(&self) -> u64 {
         let before_base = self.about.as_ref().map_or(0, |about| about.base.saturating_sub(1));
         let journaled = self.journaled.last_key_value().map_or(0, |(sequence, _)| *sequence);
         self.index.last_sequence().max(journaled).max(before_base)
     }
 
-    /// Returns the sequence numbers of the damaged rows that have no sound copy, as far as their headers are intact.
+    /// Returns the sequence numbers of corrupt rows that have no intact copy, where their headers survived.
     pub(crate) fn damaged_rows(&self) -> impl Iterator<Item = u64> {
-        // Higher numbers come from bytes that look like a header by chance.
+        // Higher numbers come from bytes that happen to look like a header.
         let after_last = self.last_sequence().saturating_add(1);
         self.unsound
             .range(..=after_last)
@@ -130,12 +131,12 @@ impl Salvaged {
 
     fn take(&mut self, row: &Row<'_>, offset: u64, runs: &mut Runs) {
         match row.kind {
-            Kind::About => match About::decode(row.body) {
+            RowKind::About => match SegmentHeader::decode(row.body) {
                 Ok(Some(about)) => self.about = Some(about),
                 Ok(None) => {}
                 Err(format) => self.unknown_format = Some(format),
             },
-            Kind::Snapshot => {
+            RowKind::Snapshot => {
                 if let Some((part, changes)) = snapshot_part(row.body) {
                     self.snapshots.insert((row.sequence, part), changes.to_vec());
                 }
@@ -145,14 +146,14 @@ impl Salvaged {
     }
 }
 
-/// Rows in ascending order of their sequence numbers.
+/// Rows sorted by sequence number.
 pub(crate) type SortedRows<'r> = Box<dyn Iterator<Item = (u64, Vec<u8>)> + 'r>;
 
 pub(crate) fn rows_of(rows: &RowMap, from: u64) -> SortedRows<'_> {
     Box::new(rows.range(from..).map(|(sequence, row)| (*sequence, row.clone())))
 }
 
-/// Returns the rows of all sources, each sequence number once.
+/// Merges the rows from all sources, yielding each sequence number once.
 pub(crate) fn merge(sources: Vec<SortedRows<'_>>) -> SortedRows<'_> {
     let mut sources: Vec<_> = sources.into_iter().map(Iterator::peekable).collect();
     Box::new(std::iter::from_fn(move || {
@@ -161,15 +162,15 @@ pub(crate) fn merge(sources: Vec<SortedRows<'_>>) -> SortedRows<'_> {
     }))
 }
 
-/// Scans a whole file for the rows of one store. Skips unreadable pages.
-pub(crate) fn salvage(file: Box<dyn StorageBackend>, salt: u64) -> io::Result<Salvaged> {
+/// Scans a whole file for one store's rows, skipping unreadable pages.
+pub(crate) fn salvage(file: Box<dyn StorageBackend>, salt: u64) -> io::Result<SalvagedFile> {
     let (found, runs) = search(&*file, salt)?;
-    Ok(Salvaged { index: RowIndex::new(file, Seal::new(salt), runs), ..found })
+    Ok(SalvagedFile { index: RowIndex::new(file, Seal::new(salt), runs), ..found })
 }
 
-fn search(file: &dyn StorageBackend, salt: u64) -> io::Result<(Salvaged, Runs)> {
+fn search(file: &dyn StorageBackend, salt: u64) -> io::Result<(SalvagedFile, Runs)> {
     let seal = Seal::new(salt);
-    let mut found = Salvaged::default();
+    let mut found = SalvagedFile::default();
     let mut runs = Runs::default();
     let unreadable_pages = walk(file, |offset, bytes| {
         if let Some(row) = seal.read_prefix(bytes) {
@@ -179,21 +180,21 @@ fn search(file: &dyn StorageBackend, salt: u64) -> io::Result<(Salvaged, Runs)> 
             return Some(taken);
         }
         found.unsound.extend(record::claimed_sequence(bytes));
-        let body = record::read_about(bytes, |body| About::salt_of(body).filter(|known| *known == salt))?;
-        found.unknown_format = found.unknown_format.or(About::decode(body).err());
+        let body = record::read_about(bytes, |body| SegmentHeader::salt_of(body).filter(|known| *known == salt))?;
+        found.unknown_format = found.unknown_format.or(SegmentHeader::decode(body).err());
         Some(HEADER_BYTES + body.len())
     })?;
-    Ok((Salvaged { unreadable_pages, ..found }, runs))
+    Ok((SalvagedFile { unreadable_pages, ..found }, runs))
 }
 
-/// Guesses the salt of a file if no other file tells it: the salt that seals the most bytes. A payload may imitate the
-/// start of a segment and rows with a salt of its own. However, the payload is itself part of rows with the true salt,
-/// which therefore seals more bytes. Returns these bytes and the salt.
+/// Guesses a file's salt when no other file provides it, by picking the salt that seals the most bytes. A payload could
+/// imitate the start of a segment and rows with its own salt. However, that payload is itself contained in rows with
+/// the true salt, which therefore seals more bytes. Returns the byte count and the salt.
 pub(crate) fn guess_salt(file: &dyn StorageBackend) -> io::Result<Option<(u64, u64)>> {
     let mut salts: Vec<u64> = Vec::new();
     walk(file, |_, bytes| {
-        let body = record::read_about(bytes, About::salt_of)?;
-        let salt = About::salt_of(body)?;
+        let body = record::read_about(bytes, SegmentHeader::salt_of)?;
+        let salt = SegmentHeader::salt_of(body)?;
         if salts.len() < SALTS_TRIED_MAX && !salts.contains(&salt) {
             salts.push(salt);
         }
@@ -209,8 +210,8 @@ pub(crate) fn guess_salt(file: &dyn StorageBackend) -> io::Result<Option<(u64, u
     Ok(best)
 }
 
-/// Calls `try_row` with the offset of every place where a row may begin. `try_row` returns the length of the row, or
-/// `None`. Returns the number of pages that could not be read.
+/// Calls `try_row` at every offset where a row may start. `try_row` returns the row's length, or `None`. Returns the
+/// number of unreadable pages.
 fn walk(file: &dyn StorageBackend, mut try_row: impl FnMut(u64, &[u8]) -> Option<usize>) -> io::Result<u64> {
     let len = file.len()?;
     let mut at = 0;
@@ -221,8 +222,8 @@ fn walk(file: &dyn StorageBackend, mut try_row: impl FnMut(u64, &[u8]) -> Option
     Ok(unreadable.len() as u64)
 }
 
-/// Like [`walk`], for the first window of the `rest` of a file. Adds the offsets of unreadable pages to a list, and
-/// returns the offset of the next window.
+/// Like [`walk`], but only for the first window of `rest`. Appends the offsets of unreadable pages to `unreadable`, and
+/// returns the next window's offset.
 fn walk_window(
     file: &dyn StorageBackend,
     rest: Range<u64>,
@@ -233,9 +234,9 @@ fn walk_window(
     let at = rest.start;
     let size = usize::try_from(rest.end.saturating_sub(at)).unwrap_or(usize::MAX).min(WINDOW + longest);
     let mut window = vec![0; size];
-    read_what_can_be(file, at, &mut window, unreadable);
-    // A row that begins in the overlap is read with the next window, where it is complete. If a row reaches into
-    // the overlap, the next window begins after the row, and the body is not scanned.
+    read_skipping_bad_pages(file, at, &mut window, unreadable);
+    // A row that starts in the overlap is read with the next window, where it is complete. If a row extends into the
+    // overlap, the next window starts after it, so its body is not scanned.
     let begins = size.min(WINDOW);
     let mut offset = 0;
     while offset < begins {
@@ -249,14 +250,19 @@ fn walk_window(
     at + offset as u64
 }
 
-/// Reads a window of the file. Fills unreadable pages with zeros, and lists each of them once.
-pub(crate) fn read_what_can_be(file: &dyn StorageBackend, at: u64, window: &mut [u8], unreadable: &mut Vec<u64>) {
+/// Reads a window of the file. Unreadable pages are zero-filled, and each is listed once.
+pub(crate) fn read_skipping_bad_pages(
+    file: &dyn StorageBackend,
+    at: u64,
+    window: &mut [u8],
+    unreadable: &mut Vec<u64>,
+) {
     if file.read(at, window).is_ok() {
         return;
     }
     let mut from = 0;
     while from < window.len() {
-        // Pages are aligned to the file, not to the window, which may begin anywhere.
+        // Pages are aligned to the file, not to the window, which may start anywhere.
         let offset = at + from as u64;
         let inside = offset % PAGE as u64;
         let to = (from + PAGE - inside as usize).min(window.len());

@@ -1,68 +1,68 @@
-//! Summaries: a small file beside a sealed segment, which startup reads instead of the segment
+//! Summaries: small files stored next to sealed segments, which startup reads instead of the segments
 //! (docs/design/storage.md#summaries).
 //!
-//! A summary lists the messages that were live when it was made: [runs](Run), and copies of the records that startup
-//! needs whole. The [index by queue](super::queue_index) follows. No data depends on a summary: if it is missing or
-//! damaged, startup reads the segment. `docs/format.md` specifies the bytes.
+//! A summary lists the messages that were live when it was created, as [runs](Run) and as copies of the records that
+//! startup needs in full. The [per-queue index](super::queue_index) follows. No data depends on a summary: if it is
+//! missing or corrupt, startup reads the segment instead. `docs/format.md` specifies the format.
 
 use std::{collections::BTreeMap, io, ops::Range};
 
 use primer_sets::{Lane, RunMap};
 
 use super::{
-    queue_index::{Directory, IndexBuilder},
+    queue_index::{IndexBuilder, IndexDirectory},
     run::{MetaReader, Run, latest},
-    segment::{About, Bounds, Opener, Segment},
-    usage::{Usage, UsageCounter, hash_user},
+    segment::{Segment, SegmentBounds, SegmentHeader, SegmentOpener},
+    usage::{SegmentUsage, UsageCounter, hash_user},
 };
 use crate::{
     format::{
-        block::Weight,
+        block::RowSizes,
         change::QueueId,
         message::{Record, Stored},
-        record::Kind,
+        record::RowKind,
         varint::{self, VarintReader},
     },
     limits::{SUMMARY_BYTES_MAX, SUMMARY_MEMORY_SHARE, SUMMARY_SHARE, UNMIXED_RUN_MIN, UNMIXED_RUNS},
     state::{
         StoreState,
-        ledger::{Ledger, Live},
+        ledger::{Ledger, LiveTotals},
     },
 };
 
 const SUFFIX: &str = ".summary";
 
-/// First byte of each kind of entry.
+/// Tag bytes for each kind of entry.
 const RECORD: u8 = 0;
 const RUN: u8 = 1;
 const EXPIRING_RUN: u8 = 2;
 const MESSAGE_IDS: u8 = 3;
 
-/// Size of the length that precedes the first part of the file.
+/// Size of the length prefix before the first part of the file.
 const PREFIX_BYTES: u64 = 4;
 
-/// Content of a summary.
+/// A summary's contents.
 #[derive(Debug)]
 pub(crate) struct Summary {
-    pub(crate) head: Head,
-    /// Message IDs first, and then the rest in the order of their first records.
+    pub(crate) head: SummaryHeader,
+    /// Message IDs come first, followed by the rest, ordered by their first record.
     pub(crate) entries: Vec<Entry>,
 }
 
-/// Facts about a segment as a whole.
+/// Metadata about the segment as a whole.
 #[derive(Debug, Clone)]
-pub(crate) struct Head {
-    pub(crate) about: About,
-    pub(crate) bounds: Bounds,
-    /// Length of the segment's file.
+pub(crate) struct SummaryHeader {
+    pub(crate) about: SegmentHeader,
+    pub(crate) bounds: SegmentBounds,
+    /// Length of the segment file.
     pub(crate) segment_len: u64,
-    pub(crate) weight: Weight,
-    pub(crate) live: Live,
-    pub(crate) usage: Usage,
-    pub(crate) directory: Directory,
+    pub(crate) weight: RowSizes,
+    pub(crate) live: LiveTotals,
+    pub(crate) usage: SegmentUsage,
+    pub(crate) directory: IndexDirectory,
 }
 
-/// Live messages of a segment.
+/// Describes some of a segment's live messages.
 #[derive(Debug)]
 pub(crate) enum Entry {
     Run(Run),
@@ -70,23 +70,23 @@ pub(crate) enum Entry {
     MessageIds(QueueId, Lane<(u64, u64)>),
 }
 
-/// Builder of a summary, which takes all records of a segment in ascending order.
+/// Builds a summary from all of a segment's records, in ascending order.
 #[derive(Debug)]
 pub(crate) struct Summarizer {
     number: u64,
     meta_reader: Option<MetaReader>,
-    /// `None` if the records are only counted: without a metadata reader, or once the summary is too large.
-    content: Option<Content>,
+    /// `None` if records are only being counted, because there is no metadata reader or the summary grew too large.
+    content: Option<SummaryContent>,
     /// Number of the ledger's positions that were found.
     pub(crate) found: u64,
-    pub(crate) live: Live,
+    pub(crate) live: LiveTotals,
     usage: UsageCounter,
 }
 
 #[derive(Debug)]
-struct Content {
+struct SummaryContent {
     entries: Vec<Entry>,
-    /// Index of the last run of each queue and priority.
+    /// Index of the last run for each queue and priority.
     last_runs: BTreeMap<(QueueId, u8), usize>,
     /// Message IDs by queue and position.
     message_ids: RunMap<(u64, u64), (u64, u64)>,
@@ -98,23 +98,23 @@ struct Content {
 
 /// An encoded summary.
 #[derive(Debug)]
-pub(crate) struct Encoded {
+pub(crate) struct EncodedSummary {
     pub(crate) bytes: Vec<u8>,
-    pub(crate) directory: Directory,
+    pub(crate) directory: IndexDirectory,
 }
 
-/// Returns the file name of the summary of a segment.
+/// Returns the file name of a segment's summary.
 pub(crate) fn name_of(number: u64) -> String {
     format!("{number:010}{SUFFIX}")
 }
 
-/// Returns the segment number in the file name of a summary.
+/// Parses the segment number from a summary's file name.
 pub(crate) fn number_of(name: &str) -> Option<u64> {
     name.strip_suffix(SUFFIX)?.parse().ok().filter(|number| name_of(*number) == name)
 }
 
-/// Reads the summary of a segment, without the pages of its index.
-pub(crate) fn read(opener: &Opener, number: u64) -> io::Result<Summary> {
+/// Reads a segment's summary, without its index pages.
+pub(crate) fn read(opener: &SegmentOpener, number: u64) -> io::Result<Summary> {
     let damaged = || io::Error::other("segment summary is corrupt");
     let prefix = read_bytes(opener, number, 0..PREFIX_BYTES)?;
     let len = prefix.first_chunk().map(|len| u64::from(u32::from_le_bytes(*len))).ok_or_else(damaged)?;
@@ -123,8 +123,8 @@ pub(crate) fn read(opener: &Opener, number: u64) -> io::Result<Summary> {
     Summary::decode(&bytes).filter(is_ours).ok_or_else(damaged)
 }
 
-/// Reads a part of the summary's file.
-pub(crate) fn read_bytes(opener: &Opener, number: u64, range: Range<u64>) -> io::Result<Vec<u8>> {
+/// Reads a byte range from a summary file.
+pub(crate) fn read_bytes(opener: &SegmentOpener, number: u64, range: Range<u64>) -> io::Result<Vec<u8>> {
     let file = opener.disk.open(&name_of(number), false)?;
     let read = file.len().and_then(|len| {
         if len < range.end {
@@ -136,8 +136,8 @@ pub(crate) fn read_bytes(opener: &Opener, number: u64, range: Range<u64>) -> io:
     Ok(file.close().and(read)?)
 }
 
-/// Writes the summary of a segment. A write that is interrupted leaves a damaged summary, which counts as none.
-pub(crate) fn write(opener: &Opener, number: u64, bytes: &[u8]) -> io::Result<()> {
+/// Writes a segment's summary. An interrupted write leaves a corrupt summary, which is treated as missing.
+pub(crate) fn write(opener: &SegmentOpener, number: u64, bytes: &[u8]) -> io::Result<()> {
     let file = opener.disk.open(&name_of(number), true)?;
     file.set_len(bytes.len() as u64)?;
     file.write(0, bytes)?;
@@ -148,7 +148,7 @@ pub(crate) fn write(opener: &Opener, number: u64, bytes: &[u8]) -> io::Result<()
 }
 
 impl Summary {
-    /// Returns true if a message of a run has got a lease since, so that a start needs the whole message.
+    /// Returns true if a message in a run has since been leased, so that startup needs the whole message.
     pub(crate) fn is_outdated(&self, state: &StoreState) -> bool {
         self.entries.iter().any(|entry| {
             let Entry::Run(run) = entry else { return false };
@@ -165,7 +165,7 @@ impl Summary {
         }
         let body = lz4_flex::block::decompress_size_prepended(compressed).ok()?;
         let mut reader = VarintReader::new(&body);
-        let head = Head::decode(&mut reader, PREFIX_BYTES + bytes.len() as u64)?;
+        let head = SummaryHeader::decode(&mut reader, PREFIX_BYTES + bytes.len() as u64)?;
         let mut entries = Vec::new();
         while !reader.is_empty() {
             entries.push(Entry::decode(&mut reader)?);
@@ -174,14 +174,14 @@ impl Summary {
     }
 }
 
-impl Head {
-    /// Returns a lower bound for the sequence numbers of the entries.
+impl SummaryHeader {
+    /// Returns a lower bound for the entries' sequence numbers.
     pub(crate) const fn first_sequence(&self) -> u64 {
         if self.bounds.kept.start < self.bounds.kept.end { self.bounds.kept.start } else { self.about.base }
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
-        let Self { about, bounds: Bounds { last, kept }, segment_len, weight, live, usage, directory } = self;
+        let Self { about, bounds: SegmentBounds { last, kept }, segment_len, weight, live, usage, directory } = self;
         varint::put_bytes(out, &about.encode());
         varint::put(out, last.map_or(0, |(sequence, _)| sequence));
         out.push(last.map_or(0, |(_, kind)| kind as u8));
@@ -193,23 +193,23 @@ impl Head {
     }
 
     fn decode(reader: &mut VarintReader<'_>, index_offset: u64) -> Option<Self> {
-        let about = About::decode(reader.bytes()?).ok()??;
+        let about = SegmentHeader::decode(reader.bytes()?).ok()??;
         let last_sequence = reader.number()?;
-        let last = Kind::from_byte(reader.byte()?).map(|kind| (last_sequence, kind));
+        let last = RowKind::from_byte(reader.byte()?).map(|kind| (last_sequence, kind));
         Some(Self {
             about,
-            bounds: Bounds { last, kept: reader.number()?..reader.number()? },
+            bounds: SegmentBounds { last, kept: reader.number()?..reader.number()? },
             segment_len: reader.number()?,
-            weight: Weight { row_bytes: reader.number()?, file_bytes: reader.number()? },
-            live: Live { records: reader.number()?, bytes: reader.number()? },
-            usage: Usage::decode(reader)?,
-            directory: Directory::decode(reader, index_offset)?,
+            weight: RowSizes { row_bytes: reader.number()?, file_bytes: reader.number()? },
+            live: LiveTotals { records: reader.number()?, bytes: reader.number()? },
+            usage: SegmentUsage::decode(reader)?,
+            directory: IndexDirectory::decode(reader, index_offset)?,
         })
     }
 }
 
 impl Entry {
-    /// Returns a lower bound for the sequence number of the first record.
+    /// Returns a lower bound for the first record's sequence number.
     pub(crate) const fn sequence(&self) -> u64 {
         match self {
             Self::Run(run) => run.sequence,
@@ -271,18 +271,18 @@ impl Entry {
 }
 
 impl Summarizer {
-    pub(crate) fn new(segment: &Segment, weight: Weight, meta_reader: Option<MetaReader>) -> Self {
+    pub(crate) fn new(segment: &Segment, weight: RowSizes, meta_reader: Option<MetaReader>) -> Self {
         Self {
             number: segment.about.number,
             meta_reader,
-            content: meta_reader.map(|_| Content::new(segment.len())),
+            content: meta_reader.map(|_| SummaryContent::new(segment.len())),
             found: 0,
-            live: Live::default(),
+            live: LiveTotals::default(),
             usage: UsageCounter::new(weight.row_bytes),
         }
     }
 
-    /// Takes the next record.
+    /// Processes the next record.
     pub(crate) fn take(&mut self, record: Record<'_>, state: &StoreState, ledger: &Ledger) {
         // One run for each destination that holds the record, unless startup needs the whole record.
         let mut runs = Vec::new();
@@ -292,8 +292,8 @@ impl Summarizer {
             let Stored { queue, position, sequence, .. } = stored;
             let is_here = ledger.is_in(self.number, queue, position);
             self.found += u64::from(is_here);
-            // A refused commit may be on the disk. Startup would find its messages in the segment, so their positions
-            // must be in use after any restart.
+            // A rejected commit may still be on disk. Startup would find its messages in the segment, so their
+            // positions must count as used after any restart.
             let is_refused = || {
                 state.holds(queue, position) && !ledger.has(queue, position) && sequence < ledger.range(self.number).end
             };
@@ -308,7 +308,7 @@ impl Summarizer {
         if places.is_empty() {
             return;
         }
-        self.live.add(Live::of_record(record.len()));
+        self.live.add(LiveTotals::of_record(record.len()));
         self.usage.add(hash_user(record.user()), record.len(), expires_steady_ms);
         let Some(content) = &mut self.content else { return };
         if runs.len() < places.len() {
@@ -320,18 +320,18 @@ impl Summarizer {
         self.content.take_if(|content| content.is_too_large());
     }
 
-    /// Returns the usage of the segment, and the summary unless it would save too little at startup.
-    pub(crate) fn finish(self, segment: &Segment, weight: Weight) -> (Usage, Option<Encoded>) {
+    /// Returns the segment's usage, and its summary unless that would save too little time at startup.
+    pub(crate) fn finish(self, segment: &Segment, weight: RowSizes) -> (SegmentUsage, Option<EncodedSummary>) {
         let usage = self.usage.finish();
         let encoded = self.content.zip(segment.sealed_bounds()).and_then(|(content, bounds)| {
-            let head = Head {
+            let head = SummaryHeader {
                 about: segment.about.clone(),
                 bounds: bounds.clone(),
                 segment_len: segment.len(),
                 weight,
                 live: self.live,
                 usage: usage.clone(),
-                directory: Directory::default(),
+                directory: IndexDirectory::default(),
             };
             content.encode(head)
         });
@@ -339,7 +339,7 @@ impl Summarizer {
     }
 }
 
-impl Content {
+impl SummaryContent {
     fn new(segment_len: u64) -> Self {
         Self {
             entries: Vec::new(),
@@ -355,7 +355,7 @@ impl Content {
         (self.bytes + self.message_ids.heap_bytes()) as u64 > self.segment_len / SUMMARY_MEMORY_SHARE
     }
 
-    /// Adds one message to the last run of its queue and priority, or begins another run.
+    /// Adds a message to the last run for its queue and priority, or starts a new run.
     fn add_message(&mut self, single: Run, message_id: Option<(u64, u64)>) {
         let place = (single.queue.0.into(), single.positions.first());
         if let Some(message_id) = message_id.filter(|_| self.message_ids.get(place).is_none()) {
@@ -364,7 +364,7 @@ impl Content {
         let count = self.entries.len();
         let last = self.last_runs.entry((single.queue, single.priority)).or_insert(count);
         if let Some(Entry::Run(run)) = self.entries.get_mut(*last) {
-            // The messages of a short backlog stay in the shares of their users, and so does a flood.
+            // Keep messages attributed to their users in a short backlog, and in a flood from one user.
             let may_mix = count >= UNMIXED_RUNS && (run.positions.len() < UNMIXED_RUN_MIN || run.tenant == 0);
             let heap_bytes = run.positions.heap_bytes();
             if (may_mix || run.tenant == single.tenant) && run.add(&single).is_some() {
@@ -377,7 +377,7 @@ impl Content {
         self.entries.push(Entry::Run(single));
     }
 
-    fn encode(self, mut head: Head) -> Option<Encoded> {
+    fn encode(self, mut head: SummaryHeader) -> Option<EncodedSummary> {
         let (directory, pages) = self.index.finish();
         head.directory = directory;
         let mut body = Vec::new();
@@ -393,6 +393,6 @@ impl Content {
         }
         head.directory.offset = PREFIX_BYTES + compressed.len() as u64;
         let bytes = [&(compressed.len() as u32).to_le_bytes(), &compressed[..], &pages].concat();
-        Some(Encoded { bytes, directory: head.directory })
+        Some(EncodedSummary { bytes, directory: head.directory })
     }
 }

@@ -1,4 +1,4 @@
-//! Usage of a segment: how much each user has in it, and when much of it has expired
+//! Segment usage: how much data each user has in a segment, and when much of it will have expired
 //! (docs/design/storage.md#the-disk-limit).
 
 use std::collections::BTreeMap;
@@ -8,36 +8,36 @@ use crate::{
     limits::{EXPIRED_SHARE, EXPIRY_SAMPLES, USAGE_USERS_MAX},
 };
 
-/// Hash of a user name. Two users with the same hash count as one.
+/// Hash of a username. Two users with the same hash count as one.
 pub(crate) type UserHash = u32;
 
 pub(crate) fn hash_user(name: &[u8]) -> UserHash {
     crc32c::crc32c(name)
 }
 
-/// Statistics of the live messages in a segment.
+/// Statistics about a segment's live messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Usage {
-    /// Bytes of the largest users.
+pub(crate) struct SegmentUsage {
+    /// Byte totals for the largest users.
     pub(crate) users: Vec<(UserHash, u64)>,
-    /// Most bytes that any other user has.
+    /// The largest byte total among the unlisted users.
     pub(crate) unlisted_bytes_max: u64,
-    /// Steady time after which enough has expired to be worth reading the segment; `u64::MAX` for never.
+    /// Steady time after which enough has expired to make reading the segment worthwhile, or `u64::MAX` for never.
     pub(crate) stale_after_steady_ms: u64,
 }
 
-/// Builder of a [`Usage`].
+/// Builds a [`SegmentUsage`].
 #[derive(Debug)]
 pub(crate) struct UsageCounter {
     users: BTreeMap<UserHash, u64>,
-    /// Expiry times, each of which stands for `sample_bytes`.
+    /// Sampled expiry times, each representing `sample_bytes`.
     samples: Vec<u64>,
     sample_bytes: u64,
     expiring_bytes: u64,
 }
 
 impl UsageCounter {
-    /// Creates a counter for a segment whose rows have about `row_bytes`.
+    /// Creates a counter for a segment whose rows total about `row_bytes`.
     pub(crate) fn new(row_bytes: u64) -> Self {
         let sample_bytes = (row_bytes / EXPIRY_SAMPLES).max(1);
         Self { users: BTreeMap::new(), samples: Vec::new(), sample_bytes, expiring_bytes: 0 }
@@ -52,7 +52,7 @@ impl UsageCounter {
         self.samples.resize(count as usize, expiry);
     }
 
-    pub(crate) fn finish(mut self) -> Usage {
+    pub(crate) fn finish(mut self) -> SegmentUsage {
         let mut users: Vec<(UserHash, u64)> = self.users.into_iter().collect();
         users.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
         let unlisted_bytes_max = users.get(USAGE_USERS_MAX).map_or(0, |(_, bytes)| *bytes);
@@ -60,11 +60,11 @@ impl UsageCounter {
         users.shrink_to_fit();
         self.samples.sort_unstable();
         let stale_after_steady_ms = self.samples.get((EXPIRY_SAMPLES / EXPIRED_SHARE) as usize).copied();
-        Usage { users, unlisted_bytes_max, stale_after_steady_ms: stale_after_steady_ms.unwrap_or(u64::MAX) }
+        SegmentUsage { users, unlisted_bytes_max, stale_after_steady_ms: stale_after_steady_ms.unwrap_or(u64::MAX) }
     }
 }
 
-impl Usage {
+impl SegmentUsage {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let head = [self.stale_after_steady_ms, self.unlisted_bytes_max, self.users.len() as u64];
         let users = self.users.iter().flat_map(|(user, bytes)| [u64::from(*user), *bytes]);

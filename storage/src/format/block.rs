@@ -1,4 +1,4 @@
-//! Blocks: short rows that a segment stores together, compressed, as one row (docs/design/storage.md#long-backlogs).
+//! Blocks: short rows that a segment compresses together and stores as one row (docs/design/storage.md#long-backlogs).
 //!
 //! ```text
 //! LEB128  sequence number of the last row, which is that of the block, minus that of the first
@@ -6,56 +6,56 @@
 //! ...     an LZ4 block. For each row: u8 kind, LEB128 distance to the row before, the body after its length
 //! ```
 //!
-//! A block fits into one page, so that a bad page costs one block. Only this module and the readers of files know
-//! blocks: all other code sees the rows.
+//! A block fits in one page, so a bad page only loses one block. Only this module and the file readers know about
+//! blocks; all other code just sees rows.
 
 use std::ops::{AddAssign, ControlFlow, Range};
 
 use super::{
     cost::{row_cost, scaled},
-    record::{self, HEADER_BYTES, Kind, Numbered, Row, Seal},
+    record::{self, HEADER_BYTES, NumberedRow, Row, RowKind, Seal},
     varint::{self, VarintReader},
 };
 use crate::limits::{BLOCK_RAW_BYTES_MAX, PACKED_ROW_BYTES_MAX, PART_BYTES};
 
-/// Length that a block aims at. The margin spares most blocks a second attempt.
+/// Target length for a block. The margin means that most blocks fit on the first attempt.
 const AIM_BYTES: usize = PART_BYTES / 32 * 31;
 
-/// Bytes of some rows, and the bytes of a file that they take.
+/// The size of some rows in bytes, and the file space they occupy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Weight {
+pub(crate) struct RowSizes {
     pub(crate) row_bytes: u64,
     pub(crate) file_bytes: u64,
 }
 
-impl Weight {
-    /// Returns the bytes of the file that some of the rows take, on average.
-    pub(crate) fn file_bytes_of(self, row_bytes: u64) -> u64 {
+impl RowSizes {
+    /// Estimates the file space used by `row_bytes` of these rows.
+    pub(crate) fn estimate_file_bytes(self, row_bytes: u64) -> u64 {
         scaled(row_bytes, self.file_bytes, self.row_bytes)
     }
 
-    /// Returns the bytes of the rows in a part of the file, on average.
-    pub(crate) fn row_bytes_of(self, file_bytes: u64) -> u64 {
+    /// Estimates the size of the rows in `file_bytes` of the file.
+    pub(crate) fn estimate_row_bytes(self, file_bytes: u64) -> u64 {
         scaled(file_bytes, self.row_bytes, self.file_bytes)
     }
 }
 
-impl AddAssign for Weight {
+impl AddAssign for RowSizes {
     fn add_assign(&mut self, other: Self) {
         self.row_bytes += other.row_bytes;
         self.file_bytes += other.file_bytes;
     }
 }
 
-/// Passes ascending rows to `put`, with short ones in blocks.
+/// Passes ascending rows to `put`, packing short ones into blocks.
 pub(crate) fn pack<E>(
-    mut rows: &[Numbered<'_>],
+    mut rows: &[NumberedRow<'_>],
     seal: Seal,
     mut put: impl FnMut(u64, &[u8]) -> Result<(), E>,
-) -> Result<Weight, E> {
+) -> Result<RowSizes, E> {
     let row_bytes = rows.iter().map(|(_, row)| row.len() as u64).sum();
-    let mut weight = Weight { row_bytes, file_bytes: 0 };
-    // The length after compression is known only afterwards, so each attempt corrects the guess for the next one.
+    let mut weight = RowSizes { row_bytes, file_bytes: 0 };
+    // The compressed length isn't known in advance, so each attempt refines the estimate for the next.
     let mut raw_bytes_max = BLOCK_RAW_BYTES_MAX;
     while let [(sequence, row), rest @ ..] = rows {
         let (short, raw_bytes) = short_rows(rows, raw_bytes_max);
@@ -68,7 +68,7 @@ pub(crate) fn pack<E>(
         let body = encode(short);
         raw_bytes_max = (raw_bytes * AIM_BYTES / body.len()).min(BLOCK_RAW_BYTES_MAX);
         if body.len() <= PART_BYTES {
-            put(*last, &seal.row(Kind::Block, *last, &body))?;
+            put(*last, &seal.row(RowKind::Block, *last, &body))?;
             weight.file_bytes += row_cost(HEADER_BYTES + body.len());
             rows = &rows[short.len()..];
         }
@@ -76,11 +76,12 @@ pub(crate) fn pack<E>(
     Ok(weight)
 }
 
-/// Returns the first rows that may share a block, and their length.
-fn short_rows<'a, 'r>(rows: &'a [Numbered<'r>], bytes_max: usize) -> (&'a [Numbered<'r>], usize) {
+/// Returns the leading rows that can share a block, and their total length.
+fn short_rows<'a, 'r>(rows: &'a [NumberedRow<'r>], bytes_max: usize) -> (&'a [NumberedRow<'r>], usize) {
     let mut bytes = 0;
     for (count, (_, row)) in rows.iter().enumerate() {
-        let is_short = row.len() <= PACKED_ROW_BYTES_MAX && matches!(Kind::of(row), Some(Kind::Message | Kind::Delta));
+        let is_short =
+            row.len() <= PACKED_ROW_BYTES_MAX && matches!(RowKind::of(row), Some(RowKind::Message | RowKind::Delta));
         if !is_short || bytes + row.len() > bytes_max {
             return (&rows[..count], bytes);
         }
@@ -89,12 +90,12 @@ fn short_rows<'a, 'r>(rows: &'a [Numbered<'r>], bytes_max: usize) -> (&'a [Numbe
     (rows, bytes)
 }
 
-fn encode(rows: &[Numbered<'_>]) -> Vec<u8> {
+fn encode(rows: &[NumberedRow<'_>]) -> Vec<u8> {
     let first = rows.first().map_or(0, |(first, _)| *first);
     let mut last = first;
     let mut raw = Vec::with_capacity(BLOCK_RAW_BYTES_MAX);
     for (sequence, row) in rows {
-        raw.push(Kind::of(row).map_or(0, |kind| kind as u8));
+        raw.push(RowKind::of(row).map_or(0, |kind| kind as u8));
         varint::put(&mut raw, sequence - last);
         varint::put_bytes(&mut raw, &row[HEADER_BYTES..]);
         last = *sequence;
@@ -106,13 +107,13 @@ fn encode(rows: &[Numbered<'_>]) -> Vec<u8> {
     body
 }
 
-/// Returns the first sequence number in a row of a file.
+/// Returns the first sequence number contained in a stored row.
 pub(crate) fn first_sequence(row: &Row<'_>) -> u64 {
-    let distance = VarintReader::new(row.body).number().filter(|_| row.kind == Kind::Block);
+    let distance = VarintReader::new(row.body).number().filter(|_| row.kind == RowKind::Block);
     row.sequence.saturating_sub(distance.unwrap_or(0))
 }
 
-/// Reader of the rows of one file. Remembers the last block, because the next read often needs the same one.
+/// Unpacks one file's rows. Caches the last block, because the next read often needs the same one.
 #[derive(Debug)]
 pub(crate) struct Unpacker {
     seal: Seal,
@@ -127,8 +128,8 @@ impl Unpacker {
         Self { seal, block: None, raw: Vec::new(), row: Vec::new() }
     }
 
-    /// Passes the rows that a file has under `key` to `take`, as far as they are `within` a range. A damaged block is
-    /// passed as it is, and so counts as one damaged row. Breaks with the sequence number at which `take` has.
+    /// Passes the rows stored under `key` that are `within` a range to `take`. A corrupt block is passed through
+    /// unchanged, so it counts as one corrupt row. If `take` breaks, so does this, with that row's sequence number.
     pub(crate) fn unpack(
         &mut self,
         key: u64,
@@ -136,7 +137,7 @@ impl Unpacker {
         within: &Range<u64>,
         take: &mut impl FnMut(u64, &[u8]) -> ControlFlow<()>,
     ) -> ControlFlow<u64> {
-        let is_block = Kind::of(bytes) == Some(Kind::Block);
+        let is_block = RowKind::of(bytes) == Some(RowKind::Block);
         let Some(mut sequence) = is_block.then(|| self.decompress(key, bytes)).flatten() else {
             if is_block || within.contains(&key) {
                 return take(key, bytes).map_break(|()| key);
@@ -157,7 +158,7 @@ impl Unpacker {
         ControlFlow::Continue(())
     }
 
-    /// Passes all rows that a file has under `key` to `take`.
+    /// Passes all rows stored under `key` to `take`.
     pub(crate) fn unpack_all(&mut self, key: u64, bytes: &[u8], mut take: impl FnMut(u64, &[u8])) {
         let _ = self.unpack(key, bytes, &(0..u64::MAX), &mut |sequence, row| {
             take(sequence, row);
@@ -165,7 +166,7 @@ impl Unpacker {
         });
     }
 
-    /// Fills `raw`, and returns the first sequence number; `None` for a damaged block.
+    /// Fills `raw` and returns the first sequence number, or `None` if the block is corrupt.
     fn decompress(&mut self, key: u64, bytes: &[u8]) -> Option<u64> {
         if let Some((_, first)) = self.block.filter(|(known, _)| *known == key) {
             return Some(first);
@@ -182,8 +183,8 @@ impl Unpacker {
     }
 }
 
-fn next_row<'a>(reader: &mut VarintReader<'a>) -> Option<(Kind, u64, &'a [u8])> {
-    Some((Kind::from_byte(reader.byte()?)?, reader.number()?, reader.bytes()?))
+fn next_row<'a>(reader: &mut VarintReader<'a>) -> Option<(RowKind, u64, &'a [u8])> {
+    Some((RowKind::from_byte(reader.byte()?)?, reader.number()?, reader.bytes()?))
 }
 
 #[cfg(test)]
@@ -196,8 +197,8 @@ mod tests {
 
     type Rows = Vec<(u64, Vec<u8>)>;
 
-    fn packed(rows: &Rows, seal: Seal) -> (Rows, Weight) {
-        let rows: Vec<Numbered<'_>> = rows.iter().map(|(sequence, row)| (*sequence, row.as_slice())).collect();
+    fn packed(rows: &Rows, seal: Seal) -> (Rows, RowSizes) {
+        let rows: Vec<NumberedRow<'_>> = rows.iter().map(|(sequence, row)| (*sequence, row.as_slice())).collect();
         let mut file = Rows::new();
         let Ok(weight) = pack::<Infallible>(&rows, seal, |key, row| {
             file.push((key, row.to_vec()));
@@ -218,14 +219,14 @@ mod tests {
     fn readings(count: u64, seal: Seal) -> Rows {
         let reading =
             |n: u64| format!(r#"{{"id":"pump-{}","seq":{n},"t":{}.{},"ok":true}}"#, n % 50, n * 7 % 90, n % 9);
-        (0..count).map(|n| (n + 1, seal.row(Kind::Message, n + 1, reading(n).as_bytes()))).collect()
+        (0..count).map(|n| (n + 1, seal.row(RowKind::Message, n + 1, reading(n).as_bytes()))).collect()
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
         #[test]
-        fn rows_come_back(shapes in prop::collection::vec((1..300_u64, 0..1_200_usize, 0..8_u8), 0..120)) {
+        fn packed_rows_round_trip(shapes in prop::collection::vec((1..300_u64, 0..1_200_usize, 0..8_u8), 0..120)) {
             let seal = Seal::new(5);
             let mut random = primer_random::Random::new(1);
             let mut sequence = 0;
@@ -236,7 +237,7 @@ mod tests {
                     if shape % 2 == 0 { random.byte() } else { shape }
                 };
                 let body: Vec<u8> = (0..len).map(|_| byte()).collect();
-                let kind = [Kind::Commit, Kind::Delta].get(usize::from(shape)).copied().unwrap_or(Kind::Message);
+                let kind = [RowKind::Commit, RowKind::Delta].get(usize::from(shape)).copied().unwrap_or(RowKind::Message);
                 rows.push((sequence, seal.row(kind, sequence, &body)));
             }
             let (file, _) = packed(&rows, seal);
@@ -255,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_block_is_one_damaged_row() {
+    fn corrupt_block_unpacks_as_one_corrupt_row() {
         let seal = Seal::new(5);
         let (mut file, _) = packed(&readings(10, seal), seal);
         file[0].1[30] ^= 1;

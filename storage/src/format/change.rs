@@ -1,6 +1,6 @@
-//! Changes of state, in their submitted and in their encoded form.
+//! State changes, in their submitted and encoded forms.
 //!
-//! An encoded change is an operation code and its fields. Numbers are LEB128, and bytes follow their length:
+//! An encoded change is an opcode followed by its fields. Numbers are LEB128, and byte strings are length-prefixed:
 //!
 //! ```text
 //! 1 define  queue, name            creates the queue; an earlier queue with this number is dropped
@@ -24,25 +24,25 @@ use super::{
     varint::{self, VarintReader},
 };
 
-/// Number of a queue in a store. No number is used twice.
+/// Identifies a queue within a store. IDs are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueueId(pub u32);
 
-/// Location of the record of a message.
+/// Where a message's record is stored.
 #[derive(Debug, Clone)]
 pub enum Location {
     /// In the record with this sequence number and length.
     At {
-        /// Sequence number of the record.
+        /// The record's sequence number.
         sequence: u64,
-        /// Length of the record in bytes.
+        /// The record's length in bytes.
         len: u32,
     },
-    /// In the record that the ticket names once the message is written.
+    /// In the record that the ticket will point to once the message is written.
     With(Arc<Ticket>),
-    /// With a ticket released before the write. Other destinations may still want the message written.
+    /// Tracked by a ticket that was released before the write. Other destinations may still need the message written.
     Released(Arc<Ticket>),
-    /// Nowhere: the message was never submitted or is not written.
+    /// Not stored, because the message was never submitted or is not being written.
     Nowhere,
 }
 
@@ -59,14 +59,14 @@ impl Location {
 
 /// Positions that a queue no longer holds.
 #[derive(Debug)]
-pub(crate) struct Ended {
+pub(crate) struct RemovedPositions {
     pub(crate) queue: QueueId,
     pub(crate) positions: Bitmap,
-    /// Location of a single message.
+    /// The location, if this is a single message.
     pub(crate) at: Location,
 }
 
-impl Ended {
+impl RemovedPositions {
     pub(crate) const fn one(queue: QueueId, position: u64, at: Location) -> Self {
         Self { queue, positions: Bitmap::run(position, 1), at }
     }
@@ -75,8 +75,8 @@ impl Ended {
         Self { queue, positions: positions.into(), at: Location::Nowhere }
     }
 
-    /// Returns the changes for positions in ascending order: one for each run, and one for each bitmap with holes.
-    pub(crate) fn written(ended: &[Self]) -> impl Iterator<Item = Written<'static>> {
+    /// Converts ascending positions to changes: one per run, and one per bitmap with holes.
+    pub(crate) fn written(ended: &[Self]) -> impl Iterator<Item = EncodedChange<'static>> {
         let is_continued = |a: &Bitmap, b: &Bitmap| a.end() == b.first() && !a.has_holes() && !b.has_holes();
         let runs = ended.chunk_by(move |a, b| a.queue == b.queue && is_continued(&a.positions, &b.positions));
         runs.filter_map(|run| {
@@ -84,109 +84,109 @@ impl Ended {
                 [single] => single.positions.clone(),
                 _ => (run.first()?.positions.first()..run.last()?.positions.end()).into(),
             };
-            Some(Written::Gone { queue: run.first()?.queue, positions })
+            Some(EncodedChange::Gone { queue: run.first()?.queue, positions })
         })
     }
 }
 
-/// A change of state, as submitted.
+/// A state change, as submitted.
 #[derive(Debug, Clone)]
 pub enum Change {
     /// Creates a queue.
     Define {
-        /// Number of the queue.
+        /// The new queue's ID.
         queue: QueueId,
-        /// Name of the queue, chosen by the owner.
+        /// The queue's name, chosen by the owner.
         name: Box<[u8]>,
     },
-    /// Drops a queue with its messages.
+    /// Drops a queue and its messages.
     Drop(QueueId),
-    /// Sets an entry of a queue.
+    /// Sets an entry in a queue.
     Put {
-        /// Queue of the entry.
+        /// The queue that the entry belongs to.
         queue: QueueId,
-        /// Key of the entry.
+        /// The key to set.
         key: Box<[u8]>,
-        /// Value of the entry.
+        /// The new value.
         value: Box<[u8]>,
     },
-    /// Like [`Change::Put`], for an entry not worth a separate write. The change waits in memory for the next commit
-    /// with other data, and is lost if the process is killed before.
+    /// Like [`Change::Put`], but for an entry that isn't worth a write of its own. The change waits in memory for the
+    /// next commit with other data, and is lost if the process is killed before then.
     PutLater {
-        /// Queue of the entry.
+        /// The queue that the entry belongs to.
         queue: QueueId,
-        /// Key of the entry.
+        /// The key to set.
         key: Box<[u8]>,
-        /// Value of the entry.
+        /// The new value.
         value: Box<[u8]>,
     },
-    /// Removes an entry of a queue.
+    /// Removes an entry from a queue.
     Remove {
-        /// Queue of the entry.
+        /// The queue that the entry belongs to.
         queue: QueueId,
-        /// Key of the entry.
+        /// The key to remove.
         key: Box<[u8]>,
     },
     /// Removes the message at a position from a queue.
     Gone {
-        /// Queue of the message.
+        /// The queue that holds the message.
         queue: QueueId,
-        /// Position of the message in the queue.
+        /// The message's position in the queue.
         position: u64,
-        /// Position below which all messages are removed as well.
+        /// All messages below this position are removed as well.
         floor: u64,
-        /// Location of the message.
+        /// Where the message is stored.
         at: Location,
     },
     /// Removes several written messages from a queue.
     AllGone {
-        /// Queue of the messages.
+        /// The queue that holds the messages.
         queue: QueueId,
-        /// Positions of the messages in the queue.
+        /// The messages' positions in the queue.
         positions: Bitmap,
-        /// Position below which all messages are removed as well.
+        /// All messages below this position are removed as well.
         floor: u64,
     },
     /// Leases the message at a position to a consumer.
     Lease {
-        /// Queue of the message.
+        /// The queue that holds the message.
         queue: QueueId,
-        /// Position of the message in the queue.
+        /// The message's position in the queue.
         position: u64,
-        /// Tag of the lease, chosen by the owner.
+        /// The lease's tag, chosen by the owner.
         tag: u16,
-        /// Ticket of a message not written yet. If the message is never written, the lease is left out.
+        /// The ticket, if the message hasn't been written yet. If it never is, the lease is omitted.
         ticket: Option<Arc<Ticket>>,
     },
 }
 
-/// A change that takes effect only if its draft becomes durable. Used to move data: the old copy is removed only
-/// if the new one is durable.
+/// A change that only takes effect if its draft becomes durable. Used to move data, so that the old copy is only
+/// removed once the new one is durable.
 #[derive(Debug, Clone)]
 pub enum Move {
     /// Removes the message at a position from a queue.
     Gone {
-        /// Queue of the message.
+        /// The queue that holds the message.
         queue: QueueId,
-        /// Position of the message in the queue.
+        /// The message's position in the queue.
         position: u64,
-        /// Location of the message. Its ticket is released after the commit, because the commit may fail.
+        /// Where the message is stored. Its ticket is only released after the commit, because the commit may fail.
         at: Location,
     },
-    /// Removes an entry of a queue, unless a later draft has set the entry again.
+    /// Removes an entry from a queue, unless a later draft has set it again.
     Remove {
-        /// Queue of the entry.
+        /// The queue that the entry belongs to.
         queue: QueueId,
-        /// Key of the entry.
+        /// The key to remove.
         key: Box<[u8]>,
     },
-    /// Sets an entry of a queue, unless a later draft has changed the entry.
+    /// Sets an entry in a queue, unless a later draft has changed it.
     Put {
-        /// Queue of the entry.
+        /// The queue that the entry belongs to.
         queue: QueueId,
-        /// Key of the entry.
+        /// The key to set.
         key: Box<[u8]>,
-        /// Value of the entry.
+        /// The new value.
         value: Box<[u8]>,
     },
     /// Drops a queue.
@@ -208,7 +208,7 @@ impl Move {
 const RESET: u8 = 8;
 
 impl Change {
-    /// Returns false if the change is not worth a separate write, like a change about a message without a record.
+    /// Returns false if the change isn't worth a write of its own, such as one about a message that has no record.
     pub(crate) fn is_wanted(&self) -> bool {
         match self {
             Self::Lease { ticket: Some(ticket), .. } | Self::Gone { at: Location::Released(ticket), .. } => {
@@ -234,7 +234,7 @@ impl Change {
 
 /// A change in its encoded form.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Written<'a> {
+pub(crate) enum EncodedChange<'a> {
     Define { queue: QueueId, name: &'a [u8] },
     Drop { queue: QueueId },
     Put { queue: QueueId, key: &'a [u8], value: &'a [u8] },
@@ -246,7 +246,7 @@ pub(crate) enum Written<'a> {
     Reset,
 }
 
-impl<'a> Written<'a> {
+impl<'a> EncodedChange<'a> {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let (code, queue) = match self {
             Self::Define { queue, .. } => (1, queue),
@@ -315,27 +315,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_come_back() {
+    fn changes_round_trip() {
         let queue = QueueId(300);
         let all = [
-            Written::Define { queue, name: b"client" },
-            Written::Drop { queue },
-            Written::Put { queue, key: b"k", value: b"" },
-            Written::Remove { queue, key: b"k" },
-            Written::Floor { queue, position: u64::MAX },
-            Written::Gone { queue, positions: Bitmap::run(7, 1) },
-            Written::Gone { queue, positions: Bitmap::from_parts(0, 3, &5_u64.to_le_bytes()).expect("valid") },
-            Written::Lease { queue, position: 7, tag: 65_535 },
-            Written::Bounds { queue, positions: 7..300 },
-            Written::Reset,
+            EncodedChange::Define { queue, name: b"client" },
+            EncodedChange::Drop { queue },
+            EncodedChange::Put { queue, key: b"k", value: b"" },
+            EncodedChange::Remove { queue, key: b"k" },
+            EncodedChange::Floor { queue, position: u64::MAX },
+            EncodedChange::Gone { queue, positions: Bitmap::run(7, 1) },
+            EncodedChange::Gone { queue, positions: Bitmap::from_parts(0, 3, &5_u64.to_le_bytes()).expect("valid") },
+            EncodedChange::Lease { queue, position: 7, tag: 65_535 },
+            EncodedChange::Bounds { queue, positions: 7..300 },
+            EncodedChange::Reset,
         ];
         let mut bytes = Vec::new();
         all.iter().for_each(|change| change.encode(&mut bytes));
         let mut reader = VarintReader::new(&bytes);
         for change in all {
-            assert_eq!(Written::decode(&mut reader), Some(change));
+            assert_eq!(EncodedChange::decode(&mut reader), Some(change));
         }
         assert!(reader.is_empty());
-        assert_eq!(Written::decode(&mut VarintReader::new(&[99, 1])), None);
+        assert_eq!(EncodedChange::decode(&mut VarintReader::new(&[99, 1])), None);
     }
 }

@@ -1,17 +1,18 @@
-//! Space that rows take in a redb file.
+//! How much space rows occupy in a redb file.
 
 use super::record::HEADER_BYTES;
 use crate::limits::PART_BYTES;
 
-/// Size of a redb page, the room for entries in a page, and the overhead per entry: the key and the end of the value.
+/// The size of a redb page, the space available for entries in it, and the per-entry overhead (the key and the value's
+/// end offset).
 const PAGE_BYTES: usize = 4096;
 const PAGE_ROOM: usize = PAGE_BYTES - 4;
 const ENTRY_BYTES: usize = 12;
 
 const _: () = assert!(HEADER_BYTES + PART_BYTES + ENTRY_BYTES <= PAGE_ROOM, "a full part of a record fits into a page");
 
-/// Returns the bytes of a file that a row takes. A page holds only whole rows. A row longer than a page takes
-/// a power of two of pages.
+/// Returns the file space that a row occupies, in bytes. A page holds only whole rows, and a row longer than a page
+/// occupies a power-of-two number of pages.
 pub(crate) fn row_cost(len: usize) -> u64 {
     let cost = match PAGE_ROOM / (len + ENTRY_BYTES) {
         0 => (len + ENTRY_BYTES + PAGE_BYTES - PAGE_ROOM).next_power_of_two(),
@@ -20,7 +21,7 @@ pub(crate) fn row_cost(len: usize) -> u64 {
     cost as u64
 }
 
-/// Returns the bytes of a file that a record of `len` bytes takes, unless it is compressed.
+/// Returns the file space that an uncompressed record of `len` bytes occupies, in bytes.
 #[must_use]
 pub fn record_cost(len: u32) -> u64 {
     let longest = HEADER_BYTES + PART_BYTES;
@@ -29,7 +30,7 @@ pub fn record_cost(len: u32) -> u64 {
     full as u64 * row_cost(longest) + if rest > 0 { row_cost(rest) } else { 0 }
 }
 
-/// Returns `value * numerator / denominator`, without an overflow.
+/// Computes `value * numerator / denominator` without overflowing.
 pub(crate) fn scaled(value: u64, numerator: u64, denominator: u64) -> u64 {
     let result = u128::from(value) * u128::from(numerator) / u128::from(denominator.max(1));
     u64::try_from(result).unwrap_or(u64::MAX)
@@ -43,7 +44,7 @@ mod tests {
 
     const TABLE: TableDefinition<'static, u64, &'static [u8]> = TableDefinition::new("stream");
 
-    /// Returns the number of pages that redb takes for rows appended in one commit.
+    /// Returns the number of pages that redb uses for rows appended in one commit.
     fn pages(rows: u64, len: usize) -> u64 {
         let database = Builder::new().create_with_backend(InMemoryBackend::new()).expect("a table in memory");
         let transaction = database.begin_write().expect("a table in memory");
@@ -58,16 +59,16 @@ mod tests {
         transaction.stats().expect("a table in memory").allocated_pages()
     }
 
-    /// Regression: rows of 2,030 bytes, of which a page holds two, were counted as one page each. Half of every file,
-    /// and so half of the budget, stayed unused.
+    /// Regression: 2,030-byte rows were counted as one page each, although two fit in a page. Half of every file, and
+    /// therefore half of the budget, went unused.
     #[test]
     #[ignore = "slow"]
-    fn rows_cost_what_redb_takes_for_them() {
+    fn row_cost_matches_redb_page_usage() {
         const ROWS: u64 = 600;
         for len in [100, 1011, 1012, 1352, 1353, 2028, 2030, 2034, 2035, 4080, 4081, 8176, 8177, 16_368] {
             let taken = pages(ROWS, len) * PAGE_BYTES as u64;
             let said = ROWS * row_cost(len);
-            // In addition to the rows there are branch pages, and partly filled pages at the edges.
+            // Besides the rows, there are branch pages and partly filled pages at the edges.
             assert!(taken >= said && taken < said + said / 16 + 80_000, "{len}: {taken} and not {said}");
         }
     }

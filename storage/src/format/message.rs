@@ -1,4 +1,4 @@
-//! Encoding of a message in the body of its record.
+//! How a message is encoded in its record's body.
 //!
 //! ```text
 //! u8      flags: 1 = an expiry follows, 2 = a user follows
@@ -8,17 +8,17 @@
 //! ...     content, to the end
 //! ```
 //!
-//! The store does not interpret the notes and the content. Both belong to the owner.
+//! The notes and content belong to the owner, and are opaque to the store.
 
 use std::borrow::Cow;
 
 use super::{
     change::QueueId,
-    record::{HEADER_BYTES, Kind, Row, record_len},
+    record::{HEADER_BYTES, Row, RowKind, record_len},
     varint::{self, VarintReader},
 };
 
-/// Expiry of a message that never expires.
+/// The expiry value for a message that never expires.
 pub(crate) const NEVER_STEADY_MS: u64 = u64::MAX;
 
 const EXPIRES: u8 = 1;
@@ -32,28 +32,28 @@ pub(crate) struct Destination<'a> {
     pub(crate) note: &'a [u8],
 }
 
-/// A message that a queue holds.
+/// A stored message, as held by one queue.
 #[derive(Debug, Clone, Copy)]
 pub struct Stored<'a> {
-    /// Queue that holds the message.
+    /// The queue that holds the message.
     pub queue: QueueId,
-    /// Position of the message in the queue.
+    /// The message's position in the queue.
     pub position: u64,
-    /// Sequence number of the record.
+    /// The record's sequence number.
     pub sequence: u64,
-    /// Length of the record in bytes.
+    /// The record's length in bytes.
     pub len: u32,
-    /// Expiry in steady milliseconds; `None` if the message does not expire.
+    /// Expiry in steady milliseconds, or `None` if the message never expires.
     pub expires_steady_ms: Option<u64>,
-    /// Name of the user who published the message; empty if there is none.
+    /// The user who published the message, or empty if there is none.
     pub user: &'a [u8],
-    /// The note of this destination.
+    /// The note stored for this destination.
     pub note: &'a [u8],
-    /// Content of the message.
+    /// The message's content, which is opaque to the store.
     pub content: &'a [u8],
 }
 
-/// A whole record.
+/// A complete record.
 #[derive(Debug)]
 pub(crate) struct Record<'r> {
     /// Sequence number of the first row.
@@ -62,20 +62,21 @@ pub(crate) struct Record<'r> {
     pub(crate) body: Cow<'r, [u8]>,
 }
 
-/// Joiner of ascending rows to records.
+/// Reassembles records from rows in ascending order.
 #[derive(Debug, Default)]
-pub(crate) struct Assembler {
-    /// Beginning of a record with several rows, and the number of chunks that it lacks.
+pub(crate) struct RecordAssembler {
+    /// The start of a multi-row record, and the number of chunks still missing.
     partial: Option<(Record<'static>, u16)>,
 }
 
 impl Record<'_> {
-    /// Returns the length of the rows together.
+    /// Returns the total length of the rows.
     pub(crate) fn len(&self) -> u32 {
         record_len(self.body.len(), self.rows)
     }
 
-    /// Passes the message to `visit` once for each destination, held or not. Returns false for a malformed body.
+    /// Passes the message to `visit` once per destination, whether or not it still holds it. Returns false if the body
+    /// is malformed.
     pub(crate) fn each_destination(&self, mut visit: impl FnMut(Stored<'_>)) -> bool {
         let Some((expires_steady_ms, content)) = split(&self.body, |_| {}) else { return false };
         let expires_steady_ms = (expires_steady_ms != NEVER_STEADY_MS).then_some(expires_steady_ms);
@@ -87,7 +88,7 @@ impl Record<'_> {
         true
     }
 
-    /// Returns the name of the user who published the message; empty if there is none.
+    /// Returns the user who published the message, or an empty slice if there is none.
     pub(crate) fn user(&self) -> &[u8] {
         user_of(&self.body)
     }
@@ -97,17 +98,17 @@ impl Record<'_> {
     }
 }
 
-impl Assembler {
-    /// Takes the next sound row. Returns the record that the row completes.
+impl RecordAssembler {
+    /// Adds the next intact row. Returns the record if the row completes one.
     pub(crate) fn take<'r>(&mut self, row: &Row<'r>) -> Option<Record<'r>> {
         let partial = self.partial.take();
         let (record, missing) = match row.kind {
-            Kind::Message => return Some(Record { sequence: row.sequence, rows: 1, body: row.body.into() }),
-            Kind::Head => {
+            RowKind::Message => return Some(Record { sequence: row.sequence, rows: 1, body: row.body.into() }),
+            RowKind::Head => {
                 let (count, first) = row.body.split_first_chunk()?;
                 (Record { sequence: row.sequence, rows: 1, body: first.to_vec().into() }, u16::from_le_bytes(*count))
             }
-            Kind::Chunk => {
+            RowKind::Chunk => {
                 let is_next =
                     |(record, _): &(Record<'_>, u16)| row.sequence == record.sequence + u64::from(record.rows);
                 let (mut record, missing) = partial.filter(is_next)?;
@@ -132,7 +133,7 @@ pub(crate) fn put_destination(out: &mut Vec<u8>, destination: &Destination<'_>) 
     varint::put_bytes(out, destination.note);
 }
 
-/// Appends the part of the body before the content.
+/// Appends the part of the body that precedes the content.
 pub(crate) fn put_head(out: &mut Vec<u8>, expires_steady_ms: u64, user: &[u8], count: u32, destinations: &[u8]) {
     let expires = expires_steady_ms != NEVER_STEADY_MS;
     out.push(if expires { EXPIRES } else { 0 } | if user.is_empty() { 0 } else { HAS_USER });
@@ -146,7 +147,7 @@ pub(crate) fn put_head(out: &mut Vec<u8>, expires_steady_ms: u64, user: &[u8], c
     out.extend_from_slice(destinations);
 }
 
-/// Returns the user name in a body; empty if there is none.
+/// Returns the username in a body, or an empty slice if there is none.
 pub(crate) fn user_of(body: &[u8]) -> &[u8] {
     read_head(&mut VarintReader::new(body)).map_or(&[], |(_, user)| user)
 }
@@ -158,7 +159,7 @@ fn read_head<'a>(reader: &mut VarintReader<'a>) -> Option<(u64, &'a [u8])> {
     Some((expires_steady_ms, if flags & HAS_USER == 0 { &[] } else { reader.bytes()? }))
 }
 
-/// Passes the destinations of a body to `take`. Returns the expiry and the content, or `None` for a malformed body.
+/// Passes a body's destinations to `take`. Returns the expiry and the content, or `None` if the body is malformed.
 pub(crate) fn split<'a>(bytes: &'a [u8], mut take: impl FnMut(Destination<'a>)) -> Option<(u64, &'a [u8])> {
     let mut reader = VarintReader::new(bytes);
     let (expires_steady_ms, _) = read_head(&mut reader)?;
@@ -169,26 +170,27 @@ pub(crate) fn split<'a>(bytes: &'a [u8], mut take: impl FnMut(Destination<'a>)) 
     Some((expires_steady_ms, reader.rest()))
 }
 
-/// Returns the part of a record's body that a sound row has; `None` unless the row is the first of a record.
+/// Returns the part of a record's body that an intact row contains, or `None` unless it is the record's first row.
 pub(crate) fn beginning(row: &[u8]) -> Option<&[u8]> {
-    match Kind::of(row)? {
-        Kind::Message => row.get(HEADER_BYTES..),
-        Kind::Head => row.get(HEADER_BYTES + 2..),
+    match RowKind::of(row)? {
+        RowKind::Message => row.get(HEADER_BYTES..),
+        RowKind::Head => row.get(HEADER_BYTES + 2..),
         _ => None,
     }
 }
 
-/// Returns the number of rows that follow a sound row in its record.
+/// Returns how many rows follow an intact row within its record.
 pub(crate) fn chunk_count(row: &[u8]) -> u16 {
-    let count = row.get(HEADER_BYTES..).and_then(<[u8]>::first_chunk).filter(|_| Kind::of(row) == Some(Kind::Head));
+    let count =
+        row.get(HEADER_BYTES..).and_then(<[u8]>::first_chunk).filter(|_| RowKind::of(row) == Some(RowKind::Head));
     count.map_or(0, |count| u16::from_le_bytes(*count))
 }
 
-/// Replaces `places` with the queues and positions that the sound rows of one record name.
-pub(crate) fn read_places<'r>(mut rows: impl Iterator<Item = &'r [u8]>, places: &mut Vec<(QueueId, u64)>) {
+/// Replaces `places` with the queues and positions listed in one record's intact rows.
+pub(crate) fn read_destinations<'r>(mut rows: impl Iterator<Item = &'r [u8]>, places: &mut Vec<(QueueId, u64)>) {
     let mut read = |body: &[u8]| {
         places.clear();
-        split(body, |one| places.push((one.queue, one.position))).is_some()
+        split(body, |destination| places.push((destination.queue, destination.position))).is_some()
     };
     let first = rows.next().and_then(beginning).unwrap_or_default();
     if !read(first) {

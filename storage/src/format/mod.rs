@@ -1,4 +1,4 @@
-//! Encodings of what the store writes: rows, blocks of rows, messages and changes. Accesses no files.
+//! Encodings for everything that the store writes: rows, blocks of rows, messages and changes. Performs no file I/O.
 
 pub(crate) mod block;
 pub(crate) mod change;

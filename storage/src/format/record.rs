@@ -1,4 +1,4 @@
-//! Rows: the values in the tables of a segment. Salvage finds rows without the help of redb.
+//! Rows: the values in a segment's tables. Salvage can find them without redb.
 //!
 //! ```text
 //!  0  u16  magic 0x7250 ("Pr")
@@ -13,12 +13,12 @@
 //! Numbers are little-endian. The writer seals each row with its sequence number. Every read checks the magic, version,
 //! length, sequence number and CRC.
 //!
-//! The salt is a random number that is chosen when the store is created and never leaves the folder. Salvage accepts
-//! any bytes with the CRC of a row. Without the salt, a client could publish a payload that passes for a row.
+//! The salt is a random number that is chosen when the store is created and never leaves the directory. Salvage accepts
+//! any bytes that have a valid row CRC, so without the salt, a client could publish a payload that passes for a row.
 
 use crate::limits::BODY_BYTES_MAX;
 
-/// Length of the header before the body.
+/// Length of the header that precedes the body.
 pub(crate) const HEADER_BYTES: usize = 16;
 
 /// First bytes of every row.
@@ -29,41 +29,41 @@ const _: () = assert!(BODY_BYTES_MAX <= u16::MAX as usize, "the length of a body
 const VERSION: u8 = 1;
 const SEQUENCE_BYTES: usize = 6;
 
-/// Kind of a row, which determines the format of its body.
+/// A row's kind, which determines the format of its body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Kind {
+pub(crate) enum RowKind {
     /// A message; see `message`.
     Message = 1,
-    /// Changes of state in one commit; see `change`.
+    /// The state changes in one commit; see `change`.
     Delta = 2,
-    /// First part of a body that is longer than a row: the number of following chunks (u16), then the data.
+    /// The first part of a body that is longer than a row: the number of following chunks (u16), then the data.
     Head = 3,
-    /// Further part of such a body.
+    /// A subsequent part of such a body.
     Chunk = 4,
-    /// Part of the snapshot at the start of a segment: changes that build the state from nothing.
+    /// Part of the snapshot at the start of a segment, which consists of changes that build the state from scratch.
     Snapshot = 5,
-    /// Description of a segment; see `segment`.
+    /// A segment's description; see `segment`.
     About = 6,
-    /// Clean shutdown: the last row that a closed store has written.
+    /// Marks a clean shutdown. This is the last row that a store writes when it is closed.
     Clean = 7,
-    /// Part of a delta that continues in the next row, because one change alone is longer than a row.
+    /// Part of a delta that continues in the next row, because a single change is longer than a row.
     More = 8,
     /// End of a commit in the journal (see `journal`), or in a segment of a store without a journal.
     Commit = 9,
     /// End of a commit in a segment, after which the journal continues the stream.
     Checkpoint = 10,
-    /// Several short rows of a segment, compressed; see `block`.
+    /// Several short rows compressed together in a segment; see `block`.
     Block = 11,
 }
 
-impl Kind {
-    /// Returns the kind of a row that is known to be sound.
+impl RowKind {
+    /// Returns the kind of a row that is known to be intact.
     pub(crate) fn of(row: &[u8]) -> Option<Self> {
         parse(row).map(|(kind, _)| kind)
     }
 
-    /// Returns true for a row with changes of state.
+    /// Returns true for a row that contains state changes.
     pub(crate) const fn is_delta(self) -> bool {
         matches!(self, Self::Delta | Self::More)
     }
@@ -89,26 +89,26 @@ impl Kind {
 /// A row that has passed every check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Row<'a> {
-    pub(crate) kind: Kind,
+    pub(crate) kind: RowKind,
     pub(crate) sequence: u64,
     pub(crate) body: &'a [u8],
 }
 
 /// A sealed row with its sequence number.
-pub(crate) type Numbered<'r> = (u64, &'r [u8]);
+pub(crate) type NumberedRow<'r> = (u64, &'r [u8]);
 
-/// Returns the length of all rows of a record in bytes.
+/// Returns the total length of a record's rows, in bytes.
 pub(crate) fn record_len(body: usize, rows: u32) -> u32 {
     let count = if rows > 1 { 2 } else { 0 };
     u32::try_from(body + count + rows as usize * HEADER_BYTES).unwrap_or(u32::MAX)
 }
 
-/// Seal for the rows of one store: the CRC state after the salt.
+/// Seals one store's rows. Holds the CRC state after the salt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Seal(u32);
 
-/// Begins a row with an empty header. [`Seal::close`] fills the header.
-pub(crate) fn begin(out: &mut Vec<u8>, kind: Kind) {
+/// Starts a row with an empty header, which [`Seal::close`] fills in.
+pub(crate) fn begin(out: &mut Vec<u8>, kind: RowKind) {
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&[kind as u8, VERSION]);
     out.extend_from_slice(&[0; HEADER_BYTES - 4]);
@@ -132,7 +132,7 @@ impl Seal {
     }
 
     /// Returns a complete row with the given body.
-    pub(crate) fn row(self, kind: Kind, sequence: u64, body: &[u8]) -> Vec<u8> {
+    pub(crate) fn row(self, kind: RowKind, sequence: u64, body: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEADER_BYTES + body.len());
         begin(&mut out, kind);
         out.extend_from_slice(body);
@@ -140,16 +140,17 @@ impl Seal {
         out
     }
 
-    /// Reads the row at the beginning of `bytes`; more bytes may follow. Returns `None` if there is no sound row.
+    /// Reads the row at the start of `bytes`, ignoring anything after it. Returns `None` if there is no intact row.
     pub(crate) fn read_prefix(self, bytes: &[u8]) -> Option<Row<'_>> {
         let (kind, row) = parse(bytes)?;
         if row[3] != VERSION || row[4..8] != self.checksum(row).to_le_bytes() {
             return None;
         }
-        Some(Row { kind, sequence: sequence_of(row), body: &row[HEADER_BYTES..] })
+        Some(Row { kind, sequence: header_sequence(row), body: &row[HEADER_BYTES..] })
     }
 
-    /// Reads the row under the key `sequence`. Returns `None` if the row is damaged or has another sequence number.
+    /// Reads the row stored under the key `sequence`. Returns `None` if it is corrupt or has a different sequence
+    /// number.
     pub(crate) fn read(self, bytes: &[u8], sequence: u64) -> Option<Row<'_>> {
         let row = self.read_prefix(bytes)?;
         (row.sequence == sequence && row.body.len() + HEADER_BYTES == bytes.len()).then_some(row)
@@ -162,31 +163,31 @@ impl Seal {
     }
 }
 
-/// Returns the body of the row at the beginning of `bytes` if it is a sound [`Kind::About`] row. `salt_of` finds the
-/// salt of the seal in the body. Accepts every format version, because the layout of this row never changes.
+/// Returns the body of the row at the start of `bytes` if it is an intact [`RowKind::About`] row. `salt_of` extracts
+/// the seal's salt from the body. Accepts every format version, because this row's layout never changes.
 pub(crate) fn read_about(bytes: &[u8], salt_of: impl Fn(&[u8]) -> Option<u64>) -> Option<&[u8]> {
     let (kind, row) = parse(bytes)?;
     let body = &row[HEADER_BYTES..];
-    let is_sound = kind == Kind::About && row[4..8] == Seal::new(salt_of(body)?).checksum(row).to_le_bytes();
+    let is_sound = kind == RowKind::About && row[4..8] == Seal::new(salt_of(body)?).checksum(row).to_le_bytes();
     is_sound.then_some(body)
 }
 
-/// Returns the sequence number that the row at the beginning of `bytes` claims to have. Does not check the CRC.
+/// Returns the sequence number that the row at the start of `bytes` claims to have. Does not check the CRC.
 pub(crate) fn claimed_sequence(bytes: &[u8]) -> Option<u64> {
-    parse(bytes).map(|(_, row)| sequence_of(row))
+    parse(bytes).map(|(_, row)| header_sequence(row))
 }
 
-/// Returns the kind and the bytes of a row by its magic and length. Does not check the CRC.
-fn parse(bytes: &[u8]) -> Option<(Kind, &[u8])> {
+/// Parses a row's kind and bytes using its magic and length. Does not check the CRC.
+fn parse(bytes: &[u8]) -> Option<(RowKind, &[u8])> {
     let header = bytes.first_chunk::<HEADER_BYTES>()?;
     if header[..2] != MAGIC {
         return None;
     }
     let len = usize::from(u16::from_le_bytes([header[14], header[15]]));
-    Some((Kind::from_byte(header[2])?, bytes.get(..HEADER_BYTES + len)?))
+    Some((RowKind::from_byte(header[2])?, bytes.get(..HEADER_BYTES + len)?))
 }
 
-fn sequence_of(row: &[u8]) -> u64 {
+fn header_sequence(row: &[u8]) -> u64 {
     let mut sequence = [0; 8];
     sequence[..SEQUENCE_BYTES].copy_from_slice(&row[8..14]);
     u64::from_le_bytes(sequence)
@@ -197,13 +198,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_comes_back_and_a_flipped_bit_does_not() {
+    fn row_round_trips_and_detects_bit_flips() {
         let seal = Seal::new(77);
         for body in [&b""[..], b"x", &[7; 5_000]] {
-            let sound = seal.row(Kind::Message, 0xFFFF_1234_5678, body);
+            let sound = seal.row(RowKind::Message, 0xFFFF_1234_5678, body);
             assert_eq!(
                 seal.read(&sound, 0xFFFF_1234_5678),
-                Some(Row { kind: Kind::Message, sequence: 0xFFFF_1234_5678, body })
+                Some(Row { kind: RowKind::Message, sequence: 0xFFFF_1234_5678, body })
             );
             assert_eq!(seal.read(&sound, 1), None, "another row's key");
             for bit in 0..sound.len().min(200) * 8 {
@@ -216,16 +217,16 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_found_at_the_beginning_of_more_bytes() {
+    fn only_prefix_read_accepts_trailing_bytes() {
         let seal = Seal::new(1);
-        let bytes = [seal.row(Kind::Delta, 9, b"abc"), vec![1, 2, 3]].concat();
+        let bytes = [seal.row(RowKind::Delta, 9, b"abc"), vec![1, 2, 3]].concat();
         assert_eq!(seal.read_prefix(&bytes).map(|row| row.body), Some(&b"abc"[..]));
         assert_eq!(seal.read(&bytes, 9), None);
     }
 
     #[test]
-    fn a_row_of_another_store_is_none() {
-        let row = Seal::new(1).row(Kind::Delta, 9, b"abc");
+    fn row_with_different_salt_is_rejected() {
+        let row = Seal::new(1).row(RowKind::Delta, 9, b"abc");
         assert!(Seal::new(1).read(&row, 9).is_some());
         assert_eq!(Seal::new(2).read(&row, 9), None);
     }

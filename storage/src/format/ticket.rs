@@ -1,4 +1,5 @@
-//! Tickets of messages on their way to the disk: the number of remaining destinations, then the place in the store.
+//! Tickets track messages on their way to disk: first the number of remaining destinations, then the location in the
+//! store.
 
 use std::{
     sync::{
@@ -12,26 +13,26 @@ use std::{
 const PHASE: u64 = 0b11 << 62;
 /// Phase before the writer takes the message. The other bits count the remaining destinations.
 const WAITING: u64 = 0;
-/// Phase while the writer has the message.
+/// Phase while the writer is processing the message.
 const TAKEN: u64 = 1 << 62;
 /// Phase after the write. The other bits are the sequence number.
 const WRITTEN: u64 = 2 << 62;
-/// Phase of a refused message, which is not stored anywhere.
+/// Phase of a rejected message, which is not stored anywhere.
 const WITHDRAWN: u64 = 3 << 62;
 
-/// Ticket of a message, shared by all queues that hold the message.
+/// Tracks a message's write. Shared by all queues that hold the message.
 #[derive(Debug, Default)]
 pub struct Ticket {
     word: AtomicU64,
     len: AtomicU32,
-    /// Number of destinations that will probably release the message within moments.
+    /// Number of destinations that are expected to release the message shortly.
     expected_releases: AtomicU32,
-    /// Waker of a writer that waits for the last release.
+    /// The writer's waker, if it is waiting for the last release.
     watcher: OnceLock<Waker>,
 }
 
 impl Ticket {
-    /// Creates the ticket of a message without destinations.
+    /// Creates a ticket with no destinations.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -42,29 +43,29 @@ impl Ticket {
         self.word.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Returns the sequence number and the length of the record in bytes, once the message is written. An awaited
-    /// record is synced by then.
+    /// Returns the record's sequence number and length in bytes, once the message is written. An awaited record is also
+    /// synced by then.
     #[must_use]
     pub fn written(&self) -> Option<(u64, u32)> {
         let word = self.word.load(Ordering::Acquire);
         (word & PHASE == WRITTEN).then(|| (word & !PHASE, self.len.load(Ordering::Relaxed)))
     }
 
-    /// Returns true if the store has refused the message after it was queued.
+    /// Returns true if the store rejected the message after it was queued.
     #[must_use]
     pub fn is_withdrawn(&self) -> bool {
         self.word.load(Ordering::Acquire) & PHASE == WITHDRAWN
     }
 
-    /// Returns true if all destinations released the message before it was written. The store then has no record of the
-    /// message, and no change has to mention it.
+    /// Returns true if all destinations released the message before it was written. The store then has no record of it,
+    /// and no change needs to refer to it.
     #[must_use]
     pub fn is_unwanted(&self) -> bool {
         self.word.load(Ordering::Acquire) == 0
     }
 
-    /// Releases one destination before the writer takes the message. Returns false if the writer already has the
-    /// message; the release must then be submitted.
+    /// Releases one destination before the writer takes the message. Returns false if the writer already has it, in
+    /// which case the release must be submitted.
     pub(crate) fn release_unwritten(&self) -> bool {
         let settle = |word: u64| (word & PHASE == WAITING && word > 0).then(|| word - 1);
         let before = self.word.try_update(Ordering::AcqRel, Ordering::Acquire, settle);
@@ -74,7 +75,7 @@ impl Ticket {
         before.is_ok()
     }
 
-    /// Counts a prompt destination: the release will probably follow within moments.
+    /// Counts a fast destination, which is expected to release the message shortly.
     pub(crate) fn expect_release(&self) {
         self.expected_releases.fetch_add(1, Ordering::Relaxed);
     }
@@ -83,15 +84,15 @@ impl Ticket {
         self.expected_releases.load(Ordering::Relaxed)
     }
 
-    /// Wakes `waker` at the last release. Returns false if that has already happened.
+    /// Registers `waker` to be woken on the last release. Returns false if that has already happened.
     pub(crate) fn watch(&self, waker: &Waker) -> bool {
         self.watcher.get_or_init(|| waker.clone());
-        // A write, so that a later release sees the watcher.
+        // Use a read-modify-write, so that a later release sees the watcher.
         self.word.fetch_add(0, Ordering::AcqRel) != 0
     }
 
-    /// Takes the message for the writer and returns the number of remaining destinations. A message without
-    /// destinations is not taken.
+    /// Claims the message for the writer and returns the number of remaining destinations. A message without
+    /// destinations is not claimed.
     pub(crate) fn take(&self) -> u32 {
         let take = |word: u64| (word & PHASE == WAITING && word > 0).then_some(TAKEN | word);
         self.word.try_update(Ordering::AcqRel, Ordering::Acquire, take).map_or(0, |word| word as u32)
@@ -103,7 +104,7 @@ impl Ticket {
         self.word.store(WRITTEN | sequence, Ordering::Release);
     }
 
-    /// Marks the message as refused, unless all destinations have released it or it is durable.
+    /// Marks the message as rejected, unless all destinations have released it or it is durable.
     pub(crate) fn withdraw(&self) {
         let withdraw = |word: u64| (word & PHASE == TAKEN || word & PHASE == WAITING && word > 0).then_some(WITHDRAWN);
         // A message without destinations keeps its phase.
@@ -116,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nobody_wants_any_more_is_not_taken() {
+    fn fully_released_ticket_is_not_taken() {
         let ticket = Ticket::new();
         ticket.add();
         ticket.add();
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn once_taken_the_writer_counts() {
+    fn taken_ticket_ignores_release_and_stays_written() {
         let ticket = Ticket::new();
         ticket.add();
         ticket.add();

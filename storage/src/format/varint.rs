@@ -1,8 +1,8 @@
-//! Encoding of numbers and bytes in all row bodies: unsigned LEB128, and bytes after their length.
+//! The primitives used in all row bodies: unsigned LEB128 numbers and length-prefixed bytes.
 
 use primer_sets::Bitmap;
 
-/// Appends a number with seven bits per byte, the lowest bits first.
+/// Appends a number using seven bits per byte, least significant first.
 pub(crate) fn put(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -11,13 +11,14 @@ pub(crate) fn put(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-/// Appends bytes after their length.
+/// Appends length-prefixed bytes.
 pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 
-/// Reader for encoded numbers and bytes. `None` means the end of the input or invalid data; ignore all later results.
+/// Reads encoded numbers and bytes. `None` indicates the end of the input or invalid data, after which all results must
+/// be ignored.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct VarintReader<'a> {
     rest: &'a [u8],
@@ -74,7 +75,7 @@ impl<'a> VarintReader<'a> {
     }
 }
 
-/// Appends a bitmap that is not empty: its first number, its width, and its bits after their length.
+/// Appends a non-empty bitmap: its first number, its width, and its length-prefixed bits.
 pub(crate) fn put_bitmap(out: &mut Vec<u8>, bitmap: &Bitmap) {
     let (first, width, bits) = bitmap.to_parts();
     put(out, first);
@@ -83,7 +84,7 @@ pub(crate) fn put_bitmap(out: &mut Vec<u8>, bitmap: &Bitmap) {
 }
 
 impl VarintReader<'_> {
-    /// Reads what [`put_bitmap`] has written.
+    /// Reads a bitmap written by [`put_bitmap`].
     pub(crate) fn bitmap(&mut self) -> Option<Bitmap> {
         Bitmap::from_parts(self.number()?, self.number()?, self.bytes()?)
     }
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_come_back_and_nonsense_does_not() {
+    fn varints_round_trip_and_reject_invalid_input() {
         let numbers = [0, 1, 127, 128, 300, u64::from(u32::MAX), u64::MAX - 1, u64::MAX];
         let mut bytes = Vec::new();
         numbers.iter().for_each(|number| put(&mut bytes, *number));

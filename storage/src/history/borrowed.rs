@@ -1,4 +1,4 @@
-//! Disk of a store, as histories use it.
+//! A store's disk, as borrowed by log histories.
 
 use std::{
     io,
@@ -9,7 +9,7 @@ use redb::StorageBackend;
 
 use crate::disk::Disk;
 
-/// Disk that works for as long as its store is open. Does not keep the folder locked after that.
+/// A disk that only works while its store is open, and doesn't keep the directory locked afterward.
 #[derive(Debug)]
 pub struct BorrowedDisk(pub Weak<dyn Disk>);
 

@@ -1,4 +1,4 @@
-//! File of a log's history: blocks, and once the file is complete an index. Numbers are little-endian.
+//! A log history file: a sequence of blocks, followed by an index once the file is complete. Numbers are little-endian.
 //!
 //! ```text
 //! block    header, body compressed with LZ4
@@ -13,15 +13,16 @@ use std::io;
 use redb::StorageBackend;
 
 use super::Block;
-use crate::files::salvage::read_what_can_be;
+use crate::files::salvage::read_skipping_bad_pages;
 
 const MAGIC: &[u8; 4] = b"PLG\x01";
 const HEADER_BYTES: usize = 72;
-/// Maximum number of bytes that are written before a sync, apart from one long block. A start verifies this many.
+/// Maximum number of bytes written before a sync, except for a single long block. This many bytes are verified at
+/// startup.
 pub(super) const UNSYNCED_BYTES_MAX: u64 = 2 << 20;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Header {
+pub(super) struct BlockHeader {
     pub(super) position: u64,
     pub(super) first: u64,
     pub(super) end: u64,
@@ -32,8 +33,8 @@ pub(super) struct Header {
     checksum: u64,
 }
 
-impl Header {
-    /// Appends a block to `out`, whose first byte has the position `base` in the file.
+impl BlockHeader {
+    /// Appends a block to `out`, whose first byte is at position `base` in the file.
     pub(super) fn write_block(log: u64, base: u64, block: &Block, out: &mut Vec<u8>) -> Self {
         let body = lz4_flex::block::compress(&block.body);
         let header = Self {
@@ -51,7 +52,7 @@ impl Header {
         header
     }
 
-    /// Returns the body of the block; `None` if the block is damaged.
+    /// Returns the block's body, or `None` if it is corrupt.
     pub(super) fn read_body(&self, file: &dyn StorageBackend) -> io::Result<Option<Vec<u8>>> {
         if self.next_position() > file.len()? || self.plain_len / 255 > self.len {
             return Ok(None);
@@ -83,27 +84,31 @@ impl Header {
     }
 }
 
-/// Returns the index of a file, to be written at `position`.
-pub(super) fn index(log: u64, position: u64, blocks: &[Header]) -> Vec<u8> {
-    let last = Header { position, len: (blocks.len() * HEADER_BYTES) as u64, ..Header::default() };
+/// Encodes a file's index, to be written at `position`.
+pub(super) fn index(log: u64, position: u64, blocks: &[BlockHeader]) -> Vec<u8> {
+    let last = BlockHeader { position, len: (blocks.len() * HEADER_BYTES) as u64, ..BlockHeader::default() };
     blocks.iter().chain([&last]).flat_map(|header| header.encode(log)).collect()
 }
 
-/// Returns the blocks in the index; `None` without a sound index.
-pub(super) fn read_index(log: u64, file: &dyn StorageBackend) -> io::Result<Option<Vec<Header>>> {
+/// Returns the blocks listed in the index, or `None` if there is no intact index.
+pub(super) fn read_index(log: u64, file: &dyn StorageBackend) -> io::Result<Option<Vec<BlockHeader>>> {
     let len = file.len()?;
     let Some(at) = len.checked_sub(HEADER_BYTES as u64) else { return Ok(None) };
-    let last = Header::decode(log, &read_or_zeros(file, at, HEADER_BYTES as u64, &mut Vec::new()));
+    let last = BlockHeader::decode(log, &read_or_zeros(file, at, HEADER_BYTES as u64, &mut Vec::new()));
     let Some(last) = last.filter(|last| last.end == 0 && last.next_position() == len) else { return Ok(None) };
     Ok(read_or_zeros(file, last.position, last.len, &mut Vec::new())
         .chunks(HEADER_BYTES)
-        .map(|bytes| Header::decode(log, bytes))
+        .map(|bytes| BlockHeader::decode(log, bytes))
         .collect())
 }
 
-/// Finds the blocks of a file without an index. Also returns true if the file has nothing else.
-/// Lists the positions that the disk cannot read.
-pub(super) fn scan(log: u64, file: &dyn StorageBackend, unreadable: &mut Vec<u64>) -> io::Result<(Vec<Header>, bool)> {
+/// Scans a file without an index for blocks. Also returns true if the file contains nothing else. Appends unreadable
+/// positions to `unreadable`.
+pub(super) fn scan(
+    log: u64,
+    file: &dyn StorageBackend,
+    unreadable: &mut Vec<u64>,
+) -> io::Result<(Vec<BlockHeader>, bool)> {
     const SEARCH_BYTES: u64 = 64 << 10;
     let len = file.len()?;
     let mut at = 0;
@@ -117,7 +122,7 @@ pub(super) fn scan(log: u64, file: &dyn StorageBackend, unreadable: &mut Vec<u64
             unreadable,
         );
         let header_at = |(at, bytes)| {
-            Header::decode(log, bytes).filter(|header| header.position == at && header.first < header.end)
+            BlockHeader::decode(log, bytes).filter(|header| header.position == at && header.first < header.end)
         };
         let Some(header) = (at..).zip(bytes.windows(HEADER_BYTES)).find_map(header_at) else {
             at += (bytes.len() - HEADER_BYTES + 1) as u64;
@@ -136,10 +141,10 @@ pub(super) fn scan(log: u64, file: &dyn StorageBackend, unreadable: &mut Vec<u64
     Ok((blocks, is_clean && at == len))
 }
 
-/// Reads bytes, with zeros in the place of unreadable pages. Such a page then costs only its blocks.
+/// Reads bytes, substituting zeros for unreadable pages so that only the blocks in those pages are lost.
 fn read_or_zeros(file: &dyn StorageBackend, position: u64, len: u64, unreadable: &mut Vec<u64>) -> Vec<u8> {
     let mut bytes = vec![0; len as usize];
-    read_what_can_be(file, position, &mut bytes, unreadable);
+    read_skipping_bad_pages(file, position, &mut bytes, unreadable);
     bytes
 }
 

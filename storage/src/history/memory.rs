@@ -1,4 +1,4 @@
-//! Disk in memory, for the history of a node without a data directory.
+//! An in-memory disk, for the log history of a node without a data directory.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -7,7 +7,7 @@ use redb::{BackendError, StorageBackend, backends::InMemoryBackend};
 
 use crate::disk::Disk;
 
-/// Folder of files in memory.
+/// A directory of in-memory files.
 #[derive(Debug, Default)]
 pub struct MemoryDisk(Mutex<BTreeMap<String, MemoryFile>>);
 

@@ -1,9 +1,10 @@
-//! History of a log: committed records in compressed files beside the store, named `log-ID-NUMBER.log`.
+//! A log's history: committed records in compressed files next to the store, named `log-ID-NUMBER.log`.
 //!
-//! Files grow, and are deleted whole, unless the history turns out to be wrong. The history may have holes, which later
-//! files fill. A block that is found damaged becomes a hole. All functions block.
+//! Files are append-only and deleted whole, unless the history turns out to be wrong. The history may have holes, which
+//! later files can fill. A block found to be corrupt becomes a hole. All functions are blocking.
 //!
-//! The file `log-ID.label` says what the records are, in case the store is lost: u32 CRC32C, and the owner's bytes.
+//! The `log-ID.label` file describes the records in case the store is lost. It holds a u32 CRC32C followed by the
+//! owner's bytes.
 
 mod borrowed;
 mod file;
@@ -15,24 +16,24 @@ use std::{collections::BTreeMap, io, ops::Range, sync::Arc};
 
 use primer_sets::RangeSet;
 
-use self::file::{Header, UNSYNCED_BYTES_MAX};
+use self::file::{BlockHeader, UNSYNCED_BYTES_MAX};
 pub use self::{borrowed::BorrowedDisk, memory::MemoryDisk};
 use crate::{disk::Disk, limits::LABEL_BYTES_MAX};
 
 /// Consecutive records, which are compressed and read together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Block {
-    /// Offsets of the records; not empty.
+    /// The records' offsets. Must not be empty.
     pub offsets: Range<u64>,
-    /// Earliest time of any record, in milliseconds since 1970. It may be before the times of earlier blocks.
+    /// The earliest record timestamp, in Unix milliseconds. It may precede the timestamps in earlier blocks.
     pub earliest_unix_ms: u64,
-    /// Upper bound for the times of the records. It never decreases from one block to the next.
+    /// Upper bound for the records' timestamps. It never decreases from one block to the next.
     pub last_unix_ms: u64,
-    /// Records in the encoding of the owner.
+    /// The records, in the owner's encoding.
     pub body: Vec<u8>,
 }
 
-/// Files of one log.
+/// One log's history files.
 #[derive(Debug)]
 pub struct History {
     disk: Arc<dyn Disk>,
@@ -45,16 +46,16 @@ pub struct History {
 #[derive(Debug, Default)]
 struct HistoryFile {
     len: u64,
-    blocks: Vec<Header>,
-    /// Offset behind the last block that the file has had. 0 if that is not known, which keeps retention away.
+    blocks: Vec<BlockHeader>,
+    /// Offset after the last block that the file has ever held. 0 if unknown, which exempts the file from retention.
     end: u64,
     /// True if blocks may be appended.
     is_open: bool,
-    /// True if the start has found bytes that are no sound block. They are damaged, or their write was interrupted.
+    /// True if startup found bytes that aren't an intact block, due to either corruption or an interrupted write.
     has_unsound_parts: bool,
 }
 
-/// Returns the log and the number of a file of a history.
+/// Parses the log ID and file number from a history file's name.
 #[must_use]
 pub fn read_name(name: &str) -> Option<(u64, u64)> {
     let (log, number) = name.strip_prefix("log-")?.strip_suffix(".log")?.split_once('-')?;
@@ -62,8 +63,8 @@ pub fn read_name(name: &str) -> Option<(u64, u64)> {
 }
 
 impl History {
-    /// Opens the files of a log among `names`. Reads their indexes, and the end of files without one. Files that cannot
-    /// be read are logged and left alone.
+    /// Opens the log's files among `names`. Reads their indexes, or the tail of any file without one. Unreadable files
+    /// are logged and left untouched.
     #[must_use]
     pub fn open(disk: Arc<dyn Disk>, log: u64, names: &[String]) -> Self {
         let mut history = Self { disk, log, files: BTreeMap::new(), next_number: 1, damaged: 0 };
@@ -84,10 +85,10 @@ impl History {
         history
     }
 
-    /// Writes blocks in ascending order, and makes them durable. A file is complete at `file_bytes` bytes.
+    /// Durably writes blocks in ascending order. A file is complete once it reaches `file_bytes` bytes.
     ///
     /// # Errors
-    /// Fails if the disk does. [`held`](Self::held) then tells which blocks are durable.
+    /// Fails on a disk error. Use [`held`](Self::held) to find out which blocks are durable.
     pub fn append(&mut self, mut blocks: &[Block], file_bytes: u64) -> io::Result<()> {
         while let Some(mut end) = blocks.first().map(|block| block.offsets.start) {
             let open = self.files.iter().find(|(_, file)| file.is_open && file.end == end);
@@ -100,7 +101,7 @@ impl History {
                     || len + (bytes.len() as u64) < file_bytes
                         && ((bytes.len() + block.body.len()) as u64) < UNSYNCED_BYTES_MAX * 9 / 10)
             {
-                headers.push(Header::write_block(self.log, len, block, &mut bytes));
+                headers.push(BlockHeader::write_block(self.log, len, block, &mut bytes));
                 blocks = rest;
                 end = block.offsets.end;
             }
@@ -116,10 +117,10 @@ impl History {
         Ok(())
     }
 
-    /// Returns the body of the block with an offset; `None` in a hole.
+    /// Returns the body of the block that contains `offset`, or `None` if it falls in a hole.
     ///
     /// # Errors
-    /// Fails if a file does not open, for example for lack of file descriptors. The call may be repeated.
+    /// Fails if a file cannot be opened, for example because file descriptors are exhausted. The call may be retried.
     pub fn read(&mut self, offset: u64) -> io::Result<Option<Vec<u8>>> {
         while let Some((number, header)) = self.locate(offset) {
             let name = self.name(number);
@@ -154,7 +155,7 @@ impl History {
         if offset == u64::MAX {
             self.remove_file(&self.label_name())?;
         }
-        // A file that kept growing could never be deleted.
+        // Close the file, because one that kept growing could never be deleted.
         let cut = self
             .files
             .iter()
@@ -162,10 +163,10 @@ impl History {
         cut.map(|(number, _)| *number).map_or(Ok(()), |number| self.close(number))
     }
 
-    /// Durably removes the blocks that have any record from `offset` on.
+    /// Durably removes the blocks that contain any record at or after `offset`.
     ///
     /// # Errors
-    /// Fails if the disk does. The call may be repeated.
+    /// Fails on a disk error. The call may be retried.
     pub fn truncate(&mut self, offset: u64) -> io::Result<()> {
         let is_longer =
             |file: &HistoryFile| file.end > offset || file.blocks.last().is_some_and(|block| block.end > offset);
@@ -189,10 +190,10 @@ impl History {
         self.disk.sync()
     }
 
-    /// Durably replaces the label, unless it is the same.
+    /// Durably replaces the label if it has changed.
     ///
     /// # Errors
-    /// Fails if the disk does. The old label may then be gone.
+    /// Fails on a disk error, in which case the old label may be lost.
     pub fn set_label(&mut self, label: &[u8]) -> io::Result<()> {
         if self.label().as_deref() == Some(label) {
             return Ok(());
@@ -205,7 +206,7 @@ impl History {
         self.disk.sync()
     }
 
-    /// Returns the label; `None` if it is missing or damaged.
+    /// Returns the label, or `None` if it is missing or corrupt.
     #[must_use]
     pub fn label(&self) -> Option<Vec<u8>> {
         let file = self.open_to_read(&self.label_name()).ok()?;
@@ -226,7 +227,7 @@ impl History {
         held
     }
 
-    /// Returns the first offset of the first block with a record of this time or a later one.
+    /// Returns the starting offset of the first block with a record at or after `unix_ms`.
     #[must_use]
     pub fn seek(&self, unix_ms: u64) -> Option<u64> {
         let blocks = self
@@ -236,7 +237,7 @@ impl History {
         blocks.map(|block| block.first).min()
     }
 
-    /// Returns the first offset of the last block with a record from before this time.
+    /// Returns the starting offset of the last block with a record older than `unix_ms`.
     #[must_use]
     pub fn seek_last_before(&self, unix_ms: u64) -> Option<u64> {
         let blocks =
@@ -244,7 +245,7 @@ impl History {
         blocks.map(|block| block.first).max()
     }
 
-    /// Returns the offset at which [`trim`](Self::trim) leaves at most `bytes` bytes.
+    /// Returns the offset to [`trim`](Self::trim) to so that at most `bytes` bytes remain.
     #[must_use]
     pub fn offset_to_keep(&self, bytes: u64) -> u64 {
         let mut files: Vec<_> = self.files.values().map(|file| (file.end, file.len)).collect();
@@ -257,28 +258,28 @@ impl History {
         first_to_go.map_or(0, |(end, _)| *end)
     }
 
-    /// Returns the offset at which [`trim`](Self::trim) deletes the oldest file.
+    /// Returns the offset to [`trim`](Self::trim) to in order to delete the oldest file.
     #[must_use]
     pub fn oldest_end(&self) -> Option<u64> {
         self.files.values().map(|file| file.end).filter(|end| *end > 0).min()
     }
 
-    /// Returns the length of all files in bytes.
+    /// Returns the total size of all files, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.files.values().map(|file| file.len).sum()
     }
 
-    /// Returns the number of damaged blocks and files that were found.
+    /// Returns the number of corrupt blocks and files found.
     #[must_use]
     pub const fn damaged(&self) -> u64 {
         self.damaged
     }
 
-    /// Returns the offset from which a log that has no other copy can lack records only by damage.
+    /// For a log with no other copy, returns the offset from which records can only be missing due to corruption.
     ///
-    /// Retention deletes the oldest files before the store knows of it. Records before the oldest block are therefore
-    /// missing by right, unless the beginning of a file is unsound.
+    /// Retention deletes the oldest files before the store learns of it. Records before the oldest block are therefore
+    /// expected to be missing, unless the start of a file is corrupt.
     #[must_use]
     pub fn complete_from(&self) -> u64 {
         let begins_unsound =
@@ -289,7 +290,7 @@ impl History {
         self.held().iter().next().map_or(u64::MAX, |(first, _)| first)
     }
 
-    /// Counts damage that the owner has found: records that the files should have are missing.
+    /// Counts corruption detected by the owner, namely records that should be in the files but are missing.
     pub const fn count_damage(&mut self) {
         self.damaged += 1;
     }
@@ -309,8 +310,8 @@ impl History {
         }
     }
 
-    /// Prefers later files, which may repair earlier ones.
-    fn locate(&self, offset: u64) -> Option<(u64, Header)> {
+    /// Finds the block that contains `offset`, preferring later files because they may repair earlier ones.
+    fn locate(&self, offset: u64) -> Option<(u64, BlockHeader)> {
         self.files.iter().rev().find_map(|(number, file)| {
             let block = file.blocks.get(file.blocks.partition_point(|block| block.end <= offset))?;
             (block.first <= offset).then_some((*number, *block))
@@ -328,7 +329,7 @@ impl History {
         if let Some(blocks) = file::read_index(self.log, &*file)? {
             found.blocks = blocks;
         } else {
-            // A process that was killed may have left blocks that are not durable yet.
+            // A killed process may have left blocks that are not durable yet.
             let is_synced = file.sync_data().is_ok() && self.disk.sync().is_ok();
             let (blocks, is_clean) = file::scan(self.log, &*file, &mut unreadable)?;
             found.blocks = blocks;
@@ -354,7 +355,7 @@ impl History {
         self.extend(number, &index).map(drop)
     }
 
-    /// Appends durable bytes to a file, which is not open afterwards.
+    /// Durably appends bytes to a file, and marks it as not open.
     fn extend(&mut self, number: u64, bytes: &[u8]) -> io::Result<&mut HistoryFile> {
         let name = self.name(number);
         let known = self.files.entry(number).or_default();
@@ -371,7 +372,7 @@ impl History {
         });
         if written.is_err() && at == 0 {
             self.files.remove(&number);
-            // The file has no records, so that a leftover does no harm.
+            // The file has no records, so leaving it behind is harmless.
             let _ = disk.remove(&name);
         }
         written?;

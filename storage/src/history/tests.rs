@@ -14,14 +14,14 @@ fn open(disk: &Arc<dyn Disk>) -> History {
     History::open(Arc::clone(disk), 7, &disk.list().expect("a list"))
 }
 
-/// Returns a history of `count` blocks, four in a file.
+/// Returns a history of `count` blocks, four per file.
 fn written(count: u64) -> History {
     let mut history = History::open(Arc::new(MemoryDisk::default()), 7, &[]);
     (0..count).for_each(|number| history.append(&[block(number)], 330).expect("written"));
     history
 }
 
-/// Returns the blocks that are missing. All others have to be right.
+/// Returns the missing blocks, and checks that all others are correct.
 fn missing(history: &mut History, count: u64) -> Vec<Block> {
     let is_missing = |block: &Block| {
         history.read(block.offsets.start + 3).expect("read").inspect(|body| assert_eq!(*body, block.body)).is_none()
@@ -30,7 +30,7 @@ fn missing(history: &mut History, count: u64) -> Vec<Block> {
 }
 
 #[test]
-fn records_are_found_by_offset_and_time_and_go_in_whole_files() {
+fn history_seeks_by_offset_and_time_and_trims_whole_files() {
     let mut history = open(&written(10).disk);
     assert_eq!((history.files.len(), missing(&mut history, 11)), (3, vec![block(10)]));
     assert_eq!([0, 450, 451, 951].map(|unix_ms| history.seek(unix_ms)), [Some(0), Some(40), Some(50), None]);
@@ -40,7 +40,7 @@ fn records_are_found_by_offset_and_time_and_go_in_whole_files() {
 }
 
 #[test]
-fn any_flipped_bit_costs_one_block_at_most_and_can_be_repaired() {
+fn bit_flip_loses_at_most_one_repairable_block() {
     for (number, file) in written(7).files {
         for position in 0..file.len {
             let history = written(7);
@@ -56,9 +56,9 @@ fn any_flipped_bit_costs_one_block_at_most_and_can_be_repaired() {
     }
 }
 
-/// The store lets go of the records that the files claim to have.
+/// The store discards its copy of any record that the files claim to hold.
 #[test]
-fn a_torn_write_claims_no_record_that_it_lacks() {
+fn torn_write_never_reports_missing_records_as_held() {
     let synced = written(1).bytes();
     let whole = written(3).bytes();
     for (position, is_cut) in (synced..whole).flat_map(|position| [(position, true), (position, false)]) {
@@ -75,23 +75,23 @@ fn a_torn_write_claims_no_record_that_it_lacks() {
     }
 }
 
-/// Such a file once counted as the oldest, so that no file was deleted at the disk limit.
+/// Regression: such a file counted as the oldest, so no file was deleted at the disk limit.
 #[test]
-fn a_file_without_blocks_is_not_the_oldest() {
+fn file_without_blocks_does_not_count_as_oldest() {
     let history = written(5);
     history.disk.open(&history.name(2), false).expect("open").set_len(9).expect("torn");
     assert_eq!(open(&history.disk).oldest_end(), Some(40));
 }
 
 #[test]
-fn a_start_reads_only_the_index_of_a_complete_file() {
+fn open_reads_only_index_of_complete_file() {
     let history = written(4);
     history.disk.open(&history.name(1), false).expect("open").write(0, &[0; 330]).expect("erased");
     assert_eq!(open(&history.disk).held().iter().collect::<Vec<_>>(), [(0, 39)]);
 }
 
 #[test]
-fn a_history_that_was_cut_short_goes_on_with_other_records() {
+fn truncated_history_accepts_different_records() {
     let mut history = written(10);
     history.truncate(55).expect("truncated");
     assert_eq!(open(&history.disk).held().iter().collect::<Vec<_>>(), [(0, 49)]);
@@ -101,7 +101,7 @@ fn a_history_that_was_cut_short_goes_on_with_other_records() {
 }
 
 #[test]
-fn a_label_outlives_the_process_and_goes_with_the_log() {
+fn label_survives_reopen_and_is_deleted_with_log() {
     let mut history = written(1);
     history.set_label(b"a long name").and_then(|()| history.set_label(b"short")).expect("written");
     assert_eq!(open(&history.disk).label(), Some(b"short".to_vec()));

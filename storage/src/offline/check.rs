@@ -1,5 +1,5 @@
-//! Check of a store: reads every row of the segments and the journal, verifies every page of redb, and reports the
-//! problems by file. Does not change any file.
+//! Checks a store by reading every row in the segments and journal and verifying every redb page. Reports problems per
+//! file, and doesn't modify anything.
 
 use std::sync::Arc;
 
@@ -9,11 +9,11 @@ use crate::{
         journal,
         manifest::{self, Manifest},
         salvage::{guess_salt, salvage},
-        segment::{ALL, Opener, Part, Segment, SegmentError, is_unfinished, name_of, number_of},
+        segment::{ALL, RecordTable, Segment, SegmentError, SegmentOpener, is_unfinished, name_of, number_of},
     },
     format::{
         message,
-        record::{Kind, Row},
+        record::{Row, RowKind},
     },
     limits::READ_CACHE_BYTES,
     offline::View,
@@ -26,34 +26,34 @@ use crate::{
     stats::Stats,
 };
 
-/// Maximum number of described problems per file. Further problems are only counted.
+/// Maximum number of problems described per file. The rest are only counted.
 const PROBLEMS_TOLD: usize = 20;
 
-/// Result of the check for one file.
+/// The check's result for one file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FileCheck {
-    /// Name of the file.
+    /// The file's name within the data directory.
     pub name: String,
-    /// Length of the file in bytes.
+    /// The file's length in bytes.
     pub bytes: u64,
-    /// Number of rows, sound or damaged.
+    /// Number of rows, whether intact or corrupt.
     pub rows: u64,
     /// Number of message records, live or not.
     pub messages: u64,
-    /// Number of problems; 0 for a sound file.
+    /// Number of problems, which is 0 for an intact file.
     pub problems: u64,
-    /// Descriptions of the first problems, one sentence each.
+    /// Descriptions of the first few problems, one sentence each.
     pub told: Vec<String>,
 }
 
-/// Result of the check for a store.
+/// The result of checking a store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Checked {
-    /// Segments in ascending order of their numbers, and the journal if it has rows or problems.
+    /// The segments in ascending order, followed by the journal if it has rows or problems.
     pub files: Vec<FileCheck>,
     /// Files that were set aside because a broker could not open them.
     pub set_aside: Vec<String>,
-    /// Names of missing files that no broker has removed.
+    /// Names of missing files that were not removed by a broker.
     pub missing: Vec<String>,
     /// Segments whose creation was interrupted. No data depends on them.
     pub unfinished: Vec<String>,
@@ -76,16 +76,16 @@ impl FileCheck {
     }
 }
 
-/// Checks a store.
+/// Checks a store's integrity without modifying it.
 ///
 /// # Errors
-/// Returns an error if the folder cannot be read, or if a file has an unknown format.
+/// Returns an error if the directory cannot be read, or if a file has an unknown format.
 pub fn check(disk: Arc<dyn Disk>) -> Result<Checked, OpenError> {
     let view: Arc<dyn Disk> = Arc::new(View::new(disk).map_err(OpenError::Disk)?);
     let salt = read_salt(&*view)?;
     let stats = Arc::new(Stats::default());
     let len_max = Options::default().segment_bytes();
-    let opener = Opener::new(Arc::clone(&view), stats, len_max, salt.unwrap_or_default());
+    let opener = SegmentOpener::new(Arc::clone(&view), stats, len_max, salt.unwrap_or_default());
     let mut checked = Checked::default();
     let names = view.list().map_err(OpenError::Disk)?;
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| number_of(name)).collect();
@@ -116,7 +116,7 @@ pub fn check(disk: Arc<dyn Disk>) -> Result<Checked, OpenError> {
                     salts.extend(guessed.map(|(_, salt)| salt));
                 }
                 let salt = salts.first().copied().unwrap_or_default();
-                last = check_salvaged(&Opener { salt, ..opener.clone() }, &mut file)?;
+                last = check_salvaged(&SegmentOpener { salt, ..opener.clone() }, &mut file)?;
             }
         }
         checked.files.push(file);
@@ -126,14 +126,14 @@ pub fn check(disk: Arc<dyn Disk>) -> Result<Checked, OpenError> {
         let (_, listed) = Manifest::read(&*view, *salt).map_err(unreadable)?;
         checked.missing = missing(&listed.numbers, &names);
         if last.is_some() {
-            check_journal(&Opener { salt: *salt, ..opener }, last, &mut checked)?;
+            check_journal(&SegmentOpener { salt: *salt, ..opener }, last, &mut checked)?;
         }
     }
     Ok(checked)
 }
 
-/// Checks the rows of the journal that follow the `last` row of the segments.
-fn check_journal(opener: &Opener, last: Option<LastRow>, checked: &mut Checked) -> Result<(), OpenError> {
+/// Checks the journal rows that follow the `last` row in the segments.
+fn check_journal(opener: &SegmentOpener, last: Option<LastRow>, checked: &mut Checked) -> Result<(), OpenError> {
     let mut report = Report::default();
     let tail = read_journal(opener, last, &mut [], &mut report)?;
     let mut file = FileCheck { name: journal::NAME.to_owned(), rows: tail.len() as u64, ..FileCheck::default() };
@@ -141,7 +141,7 @@ fn check_journal(opener: &Opener, last: Option<LastRow>, checked: &mut Checked) 
     if report.damaged > 0 {
         file.problem(format!("committed rows are missing (gaps: {})", report.damaged));
     }
-    let mut open = Open::default();
+    let mut open = PartialRecord::default();
     for row in tail.iter().filter_map(|(sequence, bytes)| opener.seal().read(bytes, *sequence)) {
         check_row(&row, &mut open, &mut file);
     }
@@ -150,9 +150,9 @@ fn check_journal(opener: &Opener, last: Option<LastRow>, checked: &mut Checked) 
     Ok(())
 }
 
-/// Checks a segment file, and returns the segment.
+/// Checks a segment file and returns the segment.
 fn check_file(
-    opener: &Opener,
+    opener: &SegmentOpener,
     number: u64,
     last_base: Option<u64>,
     file: &mut FileCheck,
@@ -168,7 +168,7 @@ fn check_file(
         file.problem(format!("first record {base} overlaps the previous segment"));
     }
     check_snapshot(&segment, file);
-    for part in [Part::Stream, Part::Kept] {
+    for part in [RecordTable::Stream, RecordTable::Kept] {
         if let Err(error) = check_rows(&segment, part, file) {
             file.problem(format!("failed to read {} table: {error}", name(part)));
         }
@@ -176,10 +176,10 @@ fn check_file(
     Ok(segment)
 }
 
-/// Counts the rows that a start would salvage from a file that does not open, and names the damaged ones. Returns
-/// the last row, which the journal may continue; `None` if the file has no sound row.
-fn check_salvaged(opener: &Opener, file: &mut FileCheck) -> Result<Option<LastRow>, OpenError> {
-    // An unreadable file has been reported already.
+/// Counts the rows that startup would salvage from a file that fails to open, and reports the corrupt ones. Returns the
+/// last row, which the journal may continue from, or `None` if the file has no intact rows.
+fn check_salvaged(opener: &SegmentOpener, file: &mut FileCheck) -> Result<Option<LastRow>, OpenError> {
+    // An unreadable file has already been reported.
     let Ok(found) = opener.disk.open(&file.name, false).and_then(|raw| salvage(raw, opener.salt)) else {
         return Ok(None);
     };
@@ -203,10 +203,10 @@ fn check_salvaged(opener: &Opener, file: &mut FileCheck) -> Result<Option<LastRo
     Ok(Some(found.last_sequence()).filter(|last| *last > 0).map(|last| (last, None)))
 }
 
-const fn name(part: Part) -> &'static str {
+const fn name(part: RecordTable) -> &'static str {
     match part {
-        Part::Stream => "stream",
-        Part::Kept => "kept records",
+        RecordTable::Stream => "stream",
+        RecordTable::Kept => "kept records",
     }
 }
 
@@ -224,20 +224,20 @@ fn check_snapshot(segment: &Segment, file: &mut FileCheck) {
     }
 }
 
-/// Incomplete record whose chunks must follow.
+/// An incomplete record whose chunks are expected next.
 #[derive(Default)]
-struct Open {
+struct PartialRecord {
     head: u64,
     next: u64,
     left: u16,
     body: Vec<u8>,
-    /// Collected parts of a delta that continues in the next row.
+    /// The parts collected so far of a delta that continues in the next row.
     delta: Vec<u8>,
 }
 
-fn check_rows(segment: &Segment, part: Part, file: &mut FileCheck) -> Result<(), SegmentError> {
+fn check_rows(segment: &Segment, part: RecordTable, file: &mut FileCheck) -> Result<(), SegmentError> {
     let base = segment.about.base;
-    let mut open = Open::default();
+    let mut open = PartialRecord::default();
     segment.scan_all(part, ALL, |sequence, bytes| {
         file.rows += 1;
         let Some(row) = segment.seal.read(bytes, sequence) else {
@@ -245,11 +245,11 @@ fn check_rows(segment: &Segment, part: Part, file: &mut FileCheck) -> Result<(),
             open.left = 0; // reported once
             return;
         };
-        if open.left > 0 && (row.kind != Kind::Chunk || sequence != open.next) {
+        if open.left > 0 && (row.kind != RowKind::Chunk || sequence != open.next) {
             file.problem(format!("record {} is missing {} of its rows", open.head, open.left));
             open.left = 0;
         }
-        if part == Part::Stream && sequence < base {
+        if part == RecordTable::Stream && sequence < base {
             file.problem(format!("row {sequence} precedes the segment's first row ({base})"));
         }
         check_row(&row, &mut open, file);
@@ -260,13 +260,13 @@ fn check_rows(segment: &Segment, part: Part, file: &mut FileCheck) -> Result<(),
     Ok(())
 }
 
-fn check_row(row: &Row<'_>, open: &mut Open, file: &mut FileCheck) {
+fn check_row(row: &Row<'_>, open: &mut PartialRecord, file: &mut FileCheck) {
     let makes_sense = match row.kind {
-        Kind::Message => {
+        RowKind::Message => {
             file.messages += 1;
             message::split(row.body, |_| {}).is_some()
         }
-        Kind::Head => {
+        RowKind::Head => {
             file.messages += 1;
             let Some((count, first)) = row.body.split_first_chunk::<2>() else {
                 file.problem(format!("row {} is malformed", row.sequence));
@@ -279,25 +279,25 @@ fn check_row(row: &Row<'_>, open: &mut Open, file: &mut FileCheck) {
             open.body.extend_from_slice(first);
             true
         }
-        // The damaged head was already reported, or no queue holds the record any more.
-        Kind::Chunk if open.left == 0 => true,
-        Kind::Chunk => {
+        // Either the corrupt head was already reported, or no queue holds the record anymore.
+        RowKind::Chunk if open.left == 0 => true,
+        RowKind::Chunk => {
             open.left -= 1;
             open.next += 1;
             open.body.extend_from_slice(row.body);
             open.left > 0 || message::split(&open.body, |_| {}).is_some()
         }
-        Kind::More => {
+        RowKind::More => {
             open.delta.extend_from_slice(row.body);
             true
         }
-        Kind::Delta => {
+        RowKind::Delta => {
             let mut delta = std::mem::take(&mut open.delta);
             delta.extend_from_slice(row.body);
             StoreState::default().apply_all(&delta)
         }
-        Kind::Clean | Kind::Commit | Kind::Checkpoint => true,
-        Kind::Snapshot | Kind::About | Kind::Block => false,
+        RowKind::Clean | RowKind::Commit | RowKind::Checkpoint => true,
+        RowKind::Snapshot | RowKind::About | RowKind::Block => false,
     };
     if !makes_sense {
         file.problem(format!("row {} has a valid checksum but is malformed", row.sequence));

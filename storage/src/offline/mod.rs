@@ -1,6 +1,6 @@
-//! Tools for a store that is not in use: inspection, check and replacement.
+//! Tools for inspecting, checking and replacing a store that is not in use.
 //!
-//! Inspection and check do not change any file. A [`View`] keeps the writes of redb and of the recovery in memory.
+//! Inspecting and checking don't modify any files. A [`View`] keeps writes by redb and by recovery in memory.
 
 mod check;
 mod reading;
@@ -8,7 +8,7 @@ mod replace;
 
 pub use self::{
     check::{Checked, FileCheck, check},
-    reading::{FileStats, Reading},
-    replace::Building,
+    reading::{FileStats, OfflineStore},
+    replace::StagedStore,
 };
 pub use crate::disk::view::View;

@@ -1,4 +1,4 @@
-//! Inspection of a store in the state that a broker would find, without changing any file.
+//! Inspects a store in the state that a broker would find it in, without modifying any files.
 
 use std::sync::Arc;
 
@@ -11,49 +11,49 @@ use crate::{
     format::message::Stored,
     offline::View,
     options::Options,
-    recover::{self, OpenError, Recovered, Report},
+    recover::{self, OpenError, RecoveredStore, Report},
     state::StoreState,
     stats::Stats,
 };
 
 /// A store that is open for inspection.
-pub struct Reading {
-    recovered: Recovered,
-    /// Names of the files in the folder. Recovery may have created further files in memory.
+pub struct OfflineStore {
+    recovered: RecoveredStore,
+    /// Names of the files in the directory. Recovery may have created more files in memory.
     names: Vec<String>,
 }
 
-/// Statistics of one segment file.
+/// Statistics for one segment file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileStats {
-    /// Name of the file.
+    /// The file's name within the data directory.
     pub name: String,
-    /// Length of the file in bytes.
+    /// The file's length in bytes.
     pub bytes: u64,
-    /// Bytes of live records, which at least one queue still holds.
+    /// Total bytes of live records, which at least one queue still holds.
     pub live_bytes: u64,
     /// Number of live records.
     pub live_records: u64,
-    /// Lowest sequence number in the stream of the segment.
+    /// The lowest sequence number in the segment's stream.
     pub base: u64,
-    /// Incarnation of the store in which the segment was created.
+    /// The store's incarnation when the segment was created.
     pub incarnation: u64,
 }
 
-impl std::fmt::Debug for Reading {
+impl std::fmt::Debug for OfflineStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Reading").field("report", self.report()).finish_non_exhaustive()
+        f.debug_struct("OfflineStore").field("report", self.report()).finish_non_exhaustive()
     }
 }
 
-impl Reading {
-    /// Newest segment format that this version reads.
+impl OfflineStore {
+    /// The newest segment format that this version can read.
     pub const FORMAT: u8 = FORMAT;
 
-    /// Opens a store for inspection. Damage is not an error: see [`Report`].
+    /// Opens a store for inspection. Corruption is not an error; see [`Report`].
     ///
     /// # Errors
-    /// Returns an error if the folder cannot be read, or if a file has an unknown format.
+    /// Returns an error if the directory cannot be read, or if a file has an unknown format.
     pub fn open(disk: Arc<dyn Disk>) -> Result<Self, OpenError> {
         let view: Arc<dyn Disk> = Arc::new(View::new(disk).map_err(OpenError::Disk)?);
         let names = view.list().map_err(OpenError::Disk)?;
@@ -61,7 +61,7 @@ impl Reading {
         Ok(Self { recovered: gathered.recovered, names })
     }
 
-    /// Returns the files of the folder. Changes stay in memory.
+    /// Returns a view of the directory's files. Changes stay in memory.
     #[must_use]
     pub const fn disk(&self) -> &Arc<dyn Disk> {
         &self.recovered.opener.disk
@@ -73,18 +73,18 @@ impl Reading {
         &self.recovered.state
     }
 
-    /// Returns the report from opening the store. The numbers of messages and damaged rows are complete only
-    /// after [`visit`](Self::visit).
+    /// Returns the report from opening the store. The message and corrupt row counts are only complete after
+    /// [`visit`](Self::visit).
     #[must_use]
     pub const fn report(&self) -> &Report {
         &self.recovered.report
     }
 
-    /// Calls `visit` for every message that a queue holds, once per queue. The calls for one record follow each other.
+    /// Calls `visit` for every message that a queue holds, once per queue. Calls for the same record are consecutive.
     /// Must not be called twice.
     ///
     /// # Errors
-    /// Returns an error if a file cannot be read to its end.
+    /// Returns an error if a file cannot be read to the end.
     pub fn visit(&mut self, visit: &mut dyn FnMut(&StoreState, Stored<'_>)) -> Result<(), OpenError> {
         self.recovered.show(&mut |state, scan_item| {
             let ScanItem::Message(stored) = scan_item else { return }; // only summaries have runs
@@ -92,7 +92,8 @@ impl Reading {
         })
     }
 
-    /// Returns the statistics of all segment files that opened. Only complete after [`visit`](Self::visit).
+    /// Returns statistics for all segment files that were opened successfully. Only complete after
+    /// [`visit`](Self::visit).
     #[must_use]
     pub fn files(&self) -> Vec<FileStats> {
         let opened = self.recovered.segments.values();

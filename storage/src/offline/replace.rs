@@ -1,5 +1,5 @@
-//! Atomic replacement of a store: after a crash, either the old store or the new one is complete.
-//! [`replacement`](crate::files::replacement) has the steps.
+//! Atomic store replacement. After a crash, either the old store or the new one is complete. See
+//! [`replacement`](crate::files::replacement) for the steps.
 
 use std::{
     fs, io,
@@ -14,7 +14,7 @@ use crate::{
         folder::sync_directory,
         identity,
         replacement::{BUILDING, NEXT, finish, remove_all},
-        segment::{About, Opener, Rows},
+        segment::{Rows, SegmentHeader, SegmentOpener},
     },
     limits::ACTIVE_CACHE_BYTES,
     options::Options,
@@ -25,17 +25,17 @@ use crate::{
 
 /// A store under construction. Removed on drop, unless [`take_place`](Self::take_place) was called.
 #[derive(Debug)]
-pub struct Building {
+pub struct StagedStore {
     directory: PathBuf,
     place: PathBuf,
 }
 
-impl Building {
-    /// Creates an empty folder for the new store in a data directory. The caller must
-    /// [hold](Folder::take) the directory.
+impl StagedStore {
+    /// Creates an empty subdirectory for the new store in a data directory. The caller must have [locked](Folder::take)
+    /// the data directory.
     ///
     /// # Errors
-    /// Returns an error if the folder cannot be created.
+    /// Returns an error if the directory cannot be created.
     pub fn begin(directory: &Path) -> io::Result<Self> {
         let place = directory.join(BUILDING);
         remove_all(&place)?;
@@ -43,10 +43,10 @@ impl Building {
         Ok(Self { directory: directory.to_owned(), place })
     }
 
-    /// Returns the folder of the new store.
+    /// Returns the new store's directory.
     ///
     /// # Errors
-    /// Returns an error if the folder cannot be locked.
+    /// Returns an error if the directory cannot be locked.
     pub(crate) fn disk(&self) -> io::Result<Arc<dyn Disk>> {
         Ok(Arc::new(Folder::take(&self.place).map_err(io::Error::other)?))
     }
@@ -54,15 +54,15 @@ impl Building {
     /// Creates and opens the new store with the given incarnation.
     ///
     /// # Errors
-    /// Returns an error if nothing can be written.
+    /// Returns an error if the directory is not writable.
     pub fn store(&self, options: Options, incarnation: u64) -> Result<Store, OpenError> {
         let disk = self.disk().map_err(OpenError::Disk)?;
         let unwritable = |error: String| OpenError::Unwritable(error);
         let salt = disk.new_salt();
         identity::write(&*disk, salt).map_err(|error| unwritable(error.to_string()))?;
         let stats = Arc::new(Stats::default());
-        let opener = Opener::new(Arc::clone(&disk), stats, options.segment_bytes(), salt);
-        let about = About { salt, number: 1, base: 1, parts: Some(0), incarnation, next_queue: 0, damaged: 0 };
+        let opener = SegmentOpener::new(Arc::clone(&disk), stats, options.segment_bytes(), salt);
+        let about = SegmentHeader { salt, number: 1, base: 1, parts: Some(0), incarnation, next_queue: 0, damaged: 0 };
         let made = opener.make(about, &[], Rows::default(), ACTIVE_CACHE_BYTES);
         drop(made.map_err(|error| unwritable(error.to_string()))?);
         Store::open(disk, options, None, &mut |_, _| {}).map(|(store, ..)| store)
@@ -81,7 +81,7 @@ impl Building {
     }
 }
 
-impl Drop for Building {
+impl Drop for StagedStore {
     fn drop(&mut self) {
         if let Err(error) = remove_all(&self.place) {
             tracing::warn!(path = %self.place.display(), %error, "failed to remove incomplete store");
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
     use crate::files::replacement::{MOVING, each_file};
 
-    /// Creates a folder with an old and a new store, as after a crash.
+    /// Creates a directory with an old and a new store, as a crash would leave it.
     fn folder(name: &str, place: Option<&str>, has_old: bool, moved: bool) -> ScratchDir {
         let directory = ScratchDir::new(name);
         fs::write(directory.join("LOCK"), "").unwrap();
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_crash_it_is_the_old_store_or_the_new_one() {
+    fn interrupted_replacement_leaves_old_or_new_store() {
         let of = |names: &[&str], content: &str| -> Vec<(String, String)> {
             names.iter().map(|name| ((*name).to_owned(), content.to_owned())).collect()
         };
@@ -155,9 +155,9 @@ mod tests {
         }
     }
 
-    /// Regression: a folder that a user had created was mistaken for the new store, and the old store was removed.
+    /// Regression: a user-created directory was mistaken for the new store, and the old store was removed.
     #[test]
-    fn a_folder_without_a_store_replaces_nothing() {
+    fn unrelated_staging_directory_does_not_replace_store() {
         let directory = folder("stray", None, true, false);
         for junk in [None, Some("notes.txt"), Some("STORE"), Some("0000000009.redb")] {
             fs::create_dir_all(directory.join(NEXT)).unwrap();

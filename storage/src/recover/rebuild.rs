@@ -1,4 +1,4 @@
-//! Rebuilds the state from files: the newest complete snapshot, and all later deltas in segments and journal.
+//! Rebuilds the state from the newest complete snapshot and all later deltas in the segments and journal.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -6,35 +6,35 @@ use super::Report;
 use crate::{
     files::{
         journal::RowMap,
-        salvage::{self, Salvaged},
-        segment::{About, Part, Segment},
+        salvage::{self, SalvagedFile},
+        segment::{RecordTable, Segment, SegmentHeader},
     },
-    format::record::{Kind, Row, Seal},
+    format::record::{Row, RowKind, Seal},
     state::StoreState,
 };
 
-/// `found` has the rows of files that did not open, and those of the second copy.
+/// `found` holds the rows from files that failed to open, and from the backup copy.
 pub(crate) fn rebuild(
     opened: &BTreeMap<u64, Arc<Segment>>,
-    found: &[&Salvaged],
+    found: &[&SalvagedFile],
     tail: &RowMap,
     seal: Seal,
     report: &mut Report,
 ) -> StoreState {
     let (base, snapshot) = newest_snapshot(opened, found, report);
-    let mut replay = Replay::default();
+    let mut replay = DeltaReplay::default();
     report.damaged += u64::from(!replay.state.apply_all(&snapshot));
     let others = found.iter().map(|file| file.rows(base)).chain([salvage::rows_of(tail, base)]);
     let mut salvaged = salvage::merge(others.collect()).peekable();
     let is_wanted = |segment: &&Arc<Segment>| matches!(segment.last(), Ok(Some((last, _))) if last >= base);
     for segment in opened.values().filter(is_wanted) {
-        // Rows from the base of the next segment on belong to a failed commit. The next segment has the valid part.
+        // Rows at or after the next segment's base belong to a failed commit. The valid part is in the next segment.
         let end = opened.range(segment.about.number + 1..).next().map_or(u64::MAX, |(_, next)| next.about.base);
-        let scanned = segment.scan_all(Part::Stream, base..end, |sequence, bytes| {
+        let scanned = segment.scan_all(RecordTable::Stream, base..end, |sequence, bytes| {
             while let Some((before, row)) = salvaged.next_if(|(key, _)| *key < sequence) {
                 replay.take(seal.read(&row, before));
             }
-            // Salvage may have found the same row in a copy of the file. The copy is used if the row itself is damaged.
+            // Salvage may have found the same row in a copy of the file. Use the copy if the row itself is corrupt.
             let twin = salvaged.next_if(|(key, _)| *key == sequence);
             replay
                 .take(seal.read(bytes, sequence).or_else(|| twin.as_ref().and_then(|(key, row)| seal.read(row, *key))));
@@ -55,17 +55,21 @@ pub(crate) fn rebuild(
     replay.state
 }
 
-/// Returns the newest complete snapshot, and the sequence number from which deltas follow it.
-fn newest_snapshot(opened: &BTreeMap<u64, Arc<Segment>>, found: &[&Salvaged], report: &mut Report) -> (u64, Vec<u8>) {
+/// Returns the newest complete snapshot, and the sequence number at which the deltas that follow it start.
+fn newest_snapshot(
+    opened: &BTreeMap<u64, Arc<Segment>>,
+    found: &[&SalvagedFile],
+    report: &mut Report,
+) -> (u64, Vec<u8>) {
     enum From<'a> {
         Opened(&'a Segment),
-        Salvaged(&'a Salvaged),
+        Salvaged(&'a SalvagedFile),
     }
     let of_opened = opened.values().map(|segment| (&segment.about, From::Opened(segment)));
     let of_found = found.iter().filter_map(|file| Some((file.about.as_ref()?, From::Salvaged(file))));
-    let mut all: Vec<(&About, From<'_>)> =
+    let mut all: Vec<(&SegmentHeader, From<'_>)> =
         of_opened.chain(of_found).filter(|(about, _)| about.parts.is_some()).collect();
-    // Two segments have the same base if no checkpoint came between them. The later one has the newer snapshot.
+    // Two segments have the same base if there was no checkpoint between them. The later one has the newer snapshot.
     all.sort_by_key(|(about, _)| std::cmp::Reverse((about.base, about.number)));
     for (about, from) in all {
         let snapshot = match from {
@@ -81,26 +85,26 @@ fn newest_snapshot(opened: &BTreeMap<u64, Arc<Segment>>, found: &[&Salvaged], re
 }
 
 #[derive(Default)]
-struct Replay {
+struct DeltaReplay {
     state: StoreState,
-    /// Collected parts of a delta with several rows, and the sequence number of the next part.
+    /// The parts collected so far of a multi-row delta, and the next part's sequence number.
     parts: Vec<u8>,
     next: u64,
     undecoded: u64,
 }
 
-impl Replay {
+impl DeltaReplay {
     fn take(&mut self, row: Option<Row<'_>>) {
         let Some(row) = row else { return self.parts.clear() };
         if row.sequence != self.next {
             self.parts.clear();
         }
         match row.kind {
-            Kind::More => {
+            RowKind::More => {
                 self.parts.extend_from_slice(row.body);
                 self.next = row.sequence + 1;
             }
-            Kind::Delta => {
+            RowKind::Delta => {
                 self.parts.extend_from_slice(row.body);
                 self.undecoded += u64::from(!self.state.apply_all(&self.parts));
                 self.parts.clear();

@@ -1,4 +1,4 @@
-//! Rescue at a start: the live records that exist only in files which did not open, a few at a time.
+//! Rescues, in small batches at startup, the live records that exist only in files that failed to open.
 
 use std::{collections::BTreeMap, iter::Peekable, ops::ControlFlow, sync::Arc};
 
@@ -6,35 +6,35 @@ use primer_sets::RangeSet;
 
 use crate::{
     files::{
-        salvage::{self, Salvaged, SortedRows},
-        segment::{ALL, Part, Segment},
+        salvage::{self, SalvagedFile, SortedRows},
+        segment::{ALL, RecordTable, Segment},
     },
     format::{cost::row_cost, message::chunk_count},
     limits::CLEAN_BYTES,
     state::{StoreState, is_wanted},
 };
 
-/// Whole records for one commit.
+/// Complete records for one commit.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) rows: Vec<(u64, Vec<u8>)>,
-    /// Most bytes of a file that the rows take.
+    /// Upper bound on the file space that the rows occupy, in bytes.
     pub(crate) cost: u64,
 }
 
-/// Iterator over the batches.
+/// An iterator over the batches.
 pub(crate) struct Rescue<'f> {
     rows: Peekable<SortedRows<'f>>,
     state: StoreState,
-    /// Segments that have opened.
+    /// The segments that opened successfully.
     sound: Vec<Arc<Segment>>,
-    /// Rows that cleaning has moved to these; `None` until a record is found.
+    /// Rows that cleaning has moved to those segments. `None` until a record is found.
     kept: Option<RangeSet>,
 }
 
 impl<'f> Rescue<'f> {
     pub(crate) fn new(
-        files: impl Iterator<Item = &'f Salvaged>,
+        files: impl Iterator<Item = &'f SalvagedFile>,
         sound: &BTreeMap<u64, Arc<Segment>>,
         state: &StoreState,
     ) -> Self {
@@ -42,14 +42,14 @@ impl<'f> Rescue<'f> {
         Self { rows, state: state.clone(), sound: sound.values().cloned().collect(), kept: None }
     }
 
-    /// Returns true if a sound segment has a sound row with this sequence number.
+    /// Returns true if an intact segment has an intact row with this sequence number.
     fn is_safe(&mut self, sequence: u64) -> bool {
         if self.kept.get_or_insert_with(|| kept_rows(&self.sound)).contains(sequence) {
             return true;
         }
         let Some(home) = self.sound.iter().rfind(|segment| segment.about.base <= sequence) else { return false };
         let mut is_there = false;
-        let read = home.scan(Part::Stream, sequence..sequence + 1, |_, row| {
+        let read = home.scan(RecordTable::Stream, sequence..sequence + 1, |_, row| {
             is_there = home.seal.read(row, sequence).is_some();
             ControlFlow::Break(())
         });
@@ -83,8 +83,8 @@ impl Iterator for Rescue<'_> {
 fn kept_rows(segments: &[Arc<Segment>]) -> RangeSet {
     let mut kept = RangeSet::default();
     for segment in segments {
-        // After an error, a record is only saved once more.
-        let _ = segment.scan_all(Part::Kept, ALL, |sequence, row| {
+        // An error only means that a record is saved a second time.
+        let _ = segment.scan_all(RecordTable::Kept, ALL, |sequence, row| {
             if segment.seal.read(row, sequence).is_some() {
                 kept.insert(sequence, sequence);
             }

@@ -1,7 +1,7 @@
-//! Shows the owner all messages that its queues hold, oldest first, and counts the messages in the ledger.
+//! Reports all messages that the owner's queues hold, oldest first, and counts them in the ledger.
 //!
-//! One cursor reads each table or summary. Their rows are merged by sequence number, so that the records which cleaning
-//! has moved are shown in their original order.
+//! Each table or summary is read by its own cursor. Their rows are merged by sequence number, so records that cleaning
+//! has moved are reported in their original order.
 
 use std::{
     cmp::Reverse,
@@ -17,14 +17,14 @@ use crate::{
         journal::RowMap,
         queue_index::IndexBuilder,
         run::{Run, ScanItem},
-        segment::{Part, Segment, SegmentError},
-        summary::{Entry, Head},
+        segment::{RecordTable, Segment, SegmentError},
+        summary::{Entry, SummaryHeader},
     },
     format::{
-        block::Weight,
+        block::RowSizes,
         change::QueueId,
-        message::{Assembler, Record},
-        record::{Kind, Row, Seal},
+        message::{Record, RecordAssembler},
+        record::{Row, RowKind, Seal},
     },
     limits::CURSOR_BYTES,
     state::{
@@ -33,40 +33,40 @@ use crate::{
     },
 };
 
-/// Place in one table of a segment, in a summary, or in the rows of the journal.
+/// A position in a segment table, a summary, or the journal's rows.
 #[derive(Debug)]
-pub(crate) struct Cursor {
+pub(crate) struct ScanCursor {
     pub(crate) number: u64,
     /// `None` for a summary.
-    part: Option<Part>,
-    /// Entries of the summary that are not shown.
+    part: Option<RecordTable>,
+    /// Summary entries that have not been visited yet.
     entries: VecDeque<Entry>,
-    /// Sequence numbers and lengths of the rows that were read and not shown.
+    /// Sequence numbers and lengths of the rows that have been read but not visited yet.
     rows: VecDeque<(u64, usize)>,
-    /// These rows, from `shown_bytes` on.
+    /// The bytes of those rows, starting at `shown_bytes`.
     bytes: Vec<u8>,
     shown_bytes: usize,
-    /// Sequence numbers that are still to be read from the file.
+    /// Sequence numbers that have yet to be read from the file.
     unread: Range<u64>,
-    /// All rows that were read from the file.
-    pub(crate) weight: Weight,
+    /// Total size of the rows read from the file.
+    pub(crate) weight: RowSizes,
 }
 
-/// Files from which cursors read.
-pub(crate) trait Files {
-    /// Lets a cursor [read](Cursor::read) its next rows.
-    fn fill(&self, cursor: &mut Cursor) -> Result<(), OpenError>;
+/// The files that cursors read from.
+pub(crate) trait CursorSource {
+    /// Makes a cursor [read](ScanCursor::read) its next rows.
+    fn fill(&self, cursor: &mut ScanCursor) -> Result<(), OpenError>;
 
-    /// Learns that no cursor needs a segment any more.
+    /// Called when no cursor needs a segment anymore.
     fn release(&self, _number: u64) {}
 }
 
-impl Cursor {
-    /// Returns the cursors for all segments, and for the rows of the journal, which begin at `end`.
+impl ScanCursor {
+    /// Returns cursors for all segments and for the journal's rows, which start at `end`.
     ///
-    /// The stream of a segment ends at the base of the next one: later rows belong to a failed commit, and the next
-    /// segment has the valid part.
-    pub(crate) fn all(ledger: &Ledger, summaries: &BTreeMap<u64, Head>, tail: &RowMap, end: u64) -> Vec<Self> {
+    /// A segment's stream ends at the next segment's base. Any later rows belong to a failed commit, whose valid part
+    /// is in the next segment.
+    pub(crate) fn all(ledger: &Ledger, summaries: &BTreeMap<u64, SummaryHeader>, tail: &RowMap, end: u64) -> Vec<Self> {
         let mut cursors = Vec::new();
         for number in ledger.segments() {
             if let Some(head) = summaries.get(&number) {
@@ -74,32 +74,32 @@ impl Cursor {
                 continue;
             }
             let range = ledger.range(number);
-            cursors.push(Self::new(number, Some(Part::Kept), 0..end));
-            cursors.push(Self::new(number, Some(Part::Stream), range.start..range.end.min(end)));
+            cursors.push(Self::new(number, Some(RecordTable::Kept), 0..end));
+            cursors.push(Self::new(number, Some(RecordTable::Stream), range.start..range.end.min(end)));
         }
-        let mut journal = Self::new(ledger.segments().last().unwrap_or(0), Some(Part::Stream), end..end);
+        let mut journal = Self::new(ledger.segments().last().unwrap_or(0), Some(RecordTable::Stream), end..end);
         tail.iter().for_each(|(sequence, row)| journal.push(*sequence, row));
         cursors.push(journal);
         cursors
     }
 
-    fn new(number: u64, part: Option<Part>, unread: Range<u64>) -> Self {
+    fn new(number: u64, part: Option<RecordTable>, unread: Range<u64>) -> Self {
         let entries = VecDeque::new();
         let rows = VecDeque::new();
-        Self { number, part, entries, rows, bytes: Vec::new(), shown_bytes: 0, unread, weight: Weight::default() }
+        Self { number, part, entries, rows, bytes: Vec::new(), shown_bytes: 0, unread, weight: RowSizes::default() }
     }
 
-    pub(crate) const fn is_of_summary(&self) -> bool {
+    pub(crate) const fn is_summary_cursor(&self) -> bool {
         self.part.is_none()
     }
 
-    /// Takes all entries of the summary.
+    /// Loads all of the summary's entries.
     pub(crate) fn take_entries(&mut self, entries: Vec<Entry>) {
         self.entries = entries.into();
         self.unread = 0..0;
     }
 
-    /// Reads the next rows, in one short transaction. After an error, the cursor is where it was.
+    /// Reads the next rows in one short transaction. On error, the cursor doesn't move.
     pub(crate) fn read(&mut self, segment: &Segment) -> Result<(), SegmentError> {
         let part = self.part.expect("the cursor is in a table");
         self.bytes.clear();
@@ -129,41 +129,41 @@ impl Cursor {
         Some((sequence, &self.bytes[self.shown_bytes - len..self.shown_bytes]))
     }
 
-    /// Returns a lower bound for the sequence number of the next row; `None` at the end.
+    /// Returns a lower bound for the next row's sequence number, or `None` at the end.
     fn next(&self) -> Option<u64> {
         let of_rows = self.rows.front().map(|(sequence, _)| *sequence);
         of_rows.or(self.entries.front().map(Entry::sequence)).or(self.unread.clone().next())
     }
 }
 
-/// Visitor of all messages in a store.
-pub(crate) struct Visitor<'s> {
+/// Visits all messages in a store.
+pub(crate) struct MessageVisitor<'s> {
     state: &'s StoreState,
-    /// `None` for an image, which only reads.
+    /// `None` for an image, which is read-only.
     ledger: Option<&'s mut Ledger>,
-    /// Segment whose records are indexed, and its index.
+    /// The segment whose records are being indexed, and its index.
     pub(crate) index: Option<(u64, &'s mut IndexBuilder)>,
     report: &'s mut Report,
     visit: &'s mut dyn FnMut(&StoreState, ScanItem<'_>),
-    /// Number of damaged rows, by segment.
+    /// Corrupt row counts, by segment.
     damaged: BTreeMap<u64, u64>,
-    assembler: Assembler,
-    /// Segment in which the present record begins.
+    assembler: RecordAssembler,
+    /// The segment in which the current record starts.
     home: u64,
-    /// Positions that runs have shown.
+    /// Positions already reported as part of a run.
     in_runs: Positions,
     /// Buffer for the destinations that hold a record.
     held: Vec<(QueueId, u64)>,
 }
 
-impl<'s> Visitor<'s> {
+impl<'s> MessageVisitor<'s> {
     pub(crate) fn new(
         state: &'s StoreState,
         ledger: Option<&'s mut Ledger>,
         report: &'s mut Report,
         visit: &'s mut dyn FnMut(&StoreState, ScanItem<'_>),
     ) -> Self {
-        let assembler = Assembler::default();
+        let assembler = RecordAssembler::default();
         let in_runs = Positions::new();
         Self {
             state,
@@ -179,15 +179,15 @@ impl<'s> Visitor<'s> {
         }
     }
 
-    /// Shows all messages in commit order. Returns the number of damaged rows by segment.
+    /// Visits all messages in commit order. Returns the corrupt row counts by segment.
     pub(crate) fn all(
         mut self,
-        cursors: &mut [Cursor],
-        files: &dyn Files,
+        cursors: &mut [ScanCursor],
+        files: &dyn CursorSource,
         seal: Seal,
     ) -> Result<BTreeMap<u64, u64>, OpenError> {
-        // Of two copies of a moved record, that of the later cursor counts: its segment is the newer one.
-        let turn = |index: usize, cursor: &Cursor| Some((cursor.next()?, Reverse(index)));
+        // If there are two copies of a moved record, the later cursor's wins, because its segment is newer.
+        let turn = |index: usize, cursor: &ScanCursor| Some((cursor.next()?, Reverse(index)));
         let mut turns: BTreeSet<_> = (0..).zip(&*cursors).filter_map(|(index, cursor)| turn(index, cursor)).collect();
         let mut last = None;
         while let Some((_, Reverse(index))) = turns.pop_first() {
@@ -233,9 +233,9 @@ impl<'s> Visitor<'s> {
         Ok(self.damaged)
     }
 
-    /// Takes the next sound row. A record with several rows is shown after its last chunk.
+    /// Processes the next intact row. A multi-row record is visited after its last chunk.
     fn take(&mut self, number: u64, row: &Row<'_>) {
-        if row.kind != Kind::Chunk {
+        if row.kind != RowKind::Chunk {
             self.home = number;
         }
         if let Some(record) = self.assembler.take(row) {
@@ -243,11 +243,11 @@ impl<'s> Visitor<'s> {
         }
     }
 
-    /// Shows a whole record and counts it in the ledger.
+    /// Visits a complete record and counts it in the ledger.
     fn record(&mut self, number: u64, record: &Record<'_>) {
         self.held.clear();
         let is_sound = record.each_destination(|stored| {
-            // While a segment is cleaned, a record is in two of them.
+            // While a segment is being cleaned, a record exists in two segments.
             let was_in_run = self.in_runs.get(&stored.queue).is_some_and(|shown| shown.contains(stored.position));
             if self.state.holds(stored.queue, stored.position) && !was_in_run {
                 self.held.push((stored.queue, stored.position));
@@ -262,16 +262,16 @@ impl<'s> Visitor<'s> {
             index.add(record.sequence, record.len().into(), &self.held);
         }
         if let Some(ledger) = &mut self.ledger {
-            // Of two records for one position, the owner takes the first.
+            // If there are two records for one position, the owner uses the first.
             self.held.retain(|(queue, position)| !ledger.has(*queue, *position));
             ledger.write(number, record.sequence, record.len(), &self.held);
         }
     }
 
-    /// Shows the messages of a run that are still held and were not shown before, and counts them in the ledger.
+    /// Visits the messages in a run that are still held and haven't been visited yet, and counts them in the ledger.
     fn run(&mut self, number: u64, run: &Run) {
         let Some((ledger, queue)) = self.ledger.as_mut().zip(self.state.queue(run.queue)) else { return };
-        let positions = ledger.unknown_among(run.queue, queue.held_among(&run.positions));
+        let positions = ledger.untracked_positions(run.queue, queue.held_among(&run.positions));
         if positions.is_empty() {
             return;
         }
@@ -281,7 +281,7 @@ impl<'s> Visitor<'s> {
         ledger.write_all(number, part.sequence, run.queue, part.positions, part.len.into());
     }
 
-    /// Shows the IDs of the messages that are still held.
+    /// Reports the IDs of the messages that are still held.
     fn message_ids(&mut self, id: QueueId, lane: &Lane<(u64, u64)>) {
         let Some(queue) = self.state.queue(id) else { return };
         if let Some(held) = lane.with_keys(&queue.held_among(lane.keys())) {

@@ -1,4 +1,4 @@
-//! Segment files at the start of the store: intact segments, and refused files with the rows salvaged from them.
+//! Opens the segment files at startup, separating intact segments from rejected files and their salvaged rows.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -7,34 +7,34 @@ use crate::{
     disk::view::View,
     files::{
         reserve,
-        salvage::{self, Salvaged},
-        segment::{self, Opener, Segment, SegmentError},
-        summary::Head,
+        salvage::{self, SalvagedFile},
+        segment::{self, Segment, SegmentError, SegmentOpener},
+        summary::SummaryHeader,
     },
     limits::{ACTIVE_CACHE_BYTES, OPEN_RETRIES, READ_CACHE_BYTES},
 };
 
-/// All segment files of the store.
-pub(crate) struct Sources {
+/// All of the store's segment files.
+pub(crate) struct SegmentFiles {
     pub(crate) opened: BTreeMap<u64, Arc<Segment>>,
     pub(crate) refused: Vec<Refused>,
 }
 
-/// A file that cannot be used as it is.
+/// A file that cannot be used as is.
 pub(crate) struct Refused {
     pub(crate) name: String,
     pub(crate) why: String,
-    pub(crate) found: Salvaged,
+    pub(crate) found: SalvagedFile,
 }
 
 pub(crate) fn unknown_format(file: &str, found: u8) -> OpenError {
     OpenError::UnknownFormat { file: file.to_owned(), found, reads: segment::FORMAT }
 }
 
-/// Checks the format of the segments through a view, because redb writes to each file that it opens.
-fn check_formats(opener: &Opener, numbers: &[u64]) -> Result<(), OpenError> {
+/// Checks the segments' formats through a view, because redb writes to every file it opens.
+fn check_formats(opener: &SegmentOpener, numbers: &[u64]) -> Result<(), OpenError> {
     let view = View::new(Arc::clone(&opener.disk)).map_err(OpenError::Disk)?;
-    let opener = Opener::new(Arc::new(view), Arc::default(), opener.len_max, opener.salt);
+    let opener = SegmentOpener::new(Arc::new(view), Arc::default(), opener.len_max, opener.salt);
     for number in numbers {
         if let Err(SegmentError::UnknownFormat { found }) = opener.open_verified(*number, READ_CACHE_BYTES) {
             return Err(unknown_format(&segment::name_of(*number), found));
@@ -43,15 +43,15 @@ fn check_formats(opener: &Opener, numbers: &[u64]) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Verifies all segments but those that have `summaries`, and removes the summaries that do not match their files. Only
-/// the newest segment stays open. Takes the store's salt from the segments if `known` is `None`.
+/// Verifies all segments that don't have `summaries`, and discards summaries that don't match their files. Only the
+/// newest segment stays open. If `known` is `None`, the store's salt is taken from the segments.
 pub(crate) fn open_all(
-    opener: &mut Opener,
+    opener: &mut SegmentOpener,
     known: Option<u64>,
     numbers: &[u64],
-    summaries: &mut BTreeMap<u64, Head>,
-) -> Result<Sources, OpenError> {
-    // The file that has the salt also vouches for the format.
+    summaries: &mut BTreeMap<u64, SummaryHeader>,
+) -> Result<SegmentFiles, OpenError> {
+    // The file that holds the salt also vouches for the format.
     if known.is_none() && !numbers.is_empty() {
         check_formats(opener, numbers)?;
     }
@@ -59,7 +59,8 @@ pub(crate) fn open_all(
     let mut bad: Vec<(String, String)> = Vec::new();
     for number in numbers {
         let name = segment::name_of(*number);
-        // A failed open is no sign of damage: the process may have too many open files, or another user owns the file.
+        // A failed open doesn't indicate corruption. The process may have too many open files, or another user may own
+        // the file.
         let len = with_file(opener, &name, |file| Ok(file.len().ok()))?;
         if let Some(head) = summaries.get(number).filter(|head| Some(head.segment_len) == len) {
             opened.insert(*number, Arc::new(opener.trust(head.about.clone(), head.bounds.clone(), head.segment_len)));
@@ -90,15 +91,15 @@ pub(crate) fn open_all(
                 format!("file name does not match segment number {} in the header", segment.about.number),
             )),
             Err(SegmentError::UnknownFormat { found }) => return Err(unknown_format(&name, found)),
-            // A full disk is not damage. The content of the file must not count as lost.
+            // A full disk is not corruption, so the file's contents must not count as lost.
             Err(error @ SegmentError::DiskFull) => return Err(OpenError::Unwritable(error.to_string())),
-            // A lasting error of the disk may be a bad block in this file, whose other rows can be saved.
+            // A persistent disk error may be a bad block in this file, whose other rows can still be salvaged.
             Err(error) => bad.push((name, error.to_string())),
         }
     }
-    opener.salt = match known.or_else(|| most(opened.values().map(|segment| (1, segment.about.salt)))) {
+    opener.salt = match known.or_else(|| most_common_salt(opened.values().map(|segment| (1, segment.about.salt)))) {
         Some(salt) => salt,
-        None => guess(opener, &bad)?,
+        None => guess_store_salt(opener, &bad)?,
     };
     let salt = opener.salt;
     opened.retain(|number, segment: &mut Arc<Segment>| {
@@ -108,26 +109,26 @@ pub(crate) fn open_all(
         }
         is_ours
     });
-    let refused = bad.into_iter().map(|(name, why)| take_out(opener, name, why));
-    Ok(Sources { opened, refused: refused.collect::<Result<_, _>>()? })
+    let refused = bad.into_iter().map(|(name, why)| salvage_rejected_file(opener, name, why));
+    Ok(SegmentFiles { opened, refused: refused.collect::<Result<_, _>>()? })
 }
 
-/// Returns the salt with the greatest sum of weights.
-fn most(salts: impl Iterator<Item = (u64, u64)>) -> Option<u64> {
+/// Returns the salt with the highest total weight.
+fn most_common_salt(salts: impl Iterator<Item = (u64, u64)>) -> Option<u64> {
     let mut sums: BTreeMap<u64, u64> = BTreeMap::new();
     salts.for_each(|(weight, salt)| *sums.entry(salt).or_default() += weight);
     sums.into_iter().max_by_key(|(_, sum)| *sum).map(|(salt, _)| salt)
 }
 
-fn guess(opener: &Opener, bad: &[(String, String)]) -> Result<u64, OpenError> {
+fn guess_store_salt(opener: &SegmentOpener, bad: &[(String, String)]) -> Result<u64, OpenError> {
     let mut salts = Vec::new();
     for (name, _) in bad {
         salts.extend(with_file(opener, name, salvage::guess_salt)?);
     }
-    Ok(most(salts.into_iter()).unwrap_or_else(|| opener.disk.new_salt()))
+    Ok(most_common_salt(salts.into_iter()).unwrap_or_else(|| opener.disk.new_salt()))
 }
 
-fn take_out(opener: &Opener, name: String, why: String) -> Result<Refused, OpenError> {
+fn salvage_rejected_file(opener: &SegmentOpener, name: String, why: String) -> Result<Refused, OpenError> {
     let found = opener.disk.open(&name, false).and_then(|file| salvage::salvage(file, opener.salt));
     let found = found.map_err(|source| OpenError::Unreadable { file: name.clone(), source })?;
     if let Some(format) = found.unknown_format {
@@ -138,7 +139,7 @@ fn take_out(opener: &Opener, name: String, why: String) -> Result<Refused, OpenE
 }
 
 pub(crate) fn with_file<T>(
-    opener: &Opener,
+    opener: &SegmentOpener,
     name: &str,
     work: impl FnOnce(&dyn redb::StorageBackend) -> io::Result<T>,
 ) -> Result<T, OpenError> {

@@ -1,67 +1,67 @@
-//! Ledger of the live records: says which segment has each position that a queue holds
+//! The ledger of live records, which tracks the segment for each position that a queue holds
 //! (docs/design/storage.md#long-backlogs).
 //!
-//! A record is live while the [state](crate::StoreState) holds one of its destinations. The ledger follows the same
-//! changes as the state, and keeps nearby positions as one *extent*. A backlog therefore takes at most a bit for each
-//! position, and a queue can give up any number of messages in one step.
+//! A record is live while the [state](crate::StoreState) holds one of its destinations. The ledger applies the same
+//! changes as the state, and groups nearby positions into one *extent*. A backlog therefore uses at most one bit per
+//! position, and a queue can release any number of messages in one step.
 
 use std::{collections::BTreeMap, ops::Range};
 
 use primer_sets::{Bitmap, RangeSet};
 
 use crate::format::{
-    block::Weight,
+    block::RowSizes,
     change::QueueId,
     cost::{record_cost, scaled},
 };
 
-/// Stands for the journal in place of the number of a segment.
+/// The pseudo segment number that represents the journal.
 const JOURNAL: u64 = u64::MAX;
 
-/// Positions of messages, by queue.
+/// Message positions, by queue.
 pub type Positions = BTreeMap<QueueId, RangeSet>;
 
-/// Number and bytes of records.
+/// A record count and the records' total size.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Live {
+pub(crate) struct LiveTotals {
     pub(crate) records: u64,
     pub(crate) bytes: u64,
 }
 
-/// Ledger of the live records in all segments.
+/// Tracks the live records in all segments.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    /// Extents by their queues and first positions. Their bounds do not overlap.
+    /// Extents, keyed by queue and first position. Their bounds don't overlap.
     extents: BTreeMap<(QueueId, u64), Extent>,
     /// All segments, by number.
-    segments: BTreeMap<u64, Segment>,
-    /// Records of the journal. They count for the newest segment.
+    segments: BTreeMap<u64, LedgerSegment>,
+    /// The journal's records, which count toward the newest segment.
     journal: Tally,
-    /// First sequence number after the last checkpoint; `None` while all records are in segments.
+    /// The first sequence number after the last checkpoint, or `None` while all records are in segments.
     journal_from: Option<u64>,
-    /// Lowest position that each queue has had in the journal since then.
+    /// Each queue's lowest position in the journal since that checkpoint.
     journaled: BTreeMap<QueueId, u64>,
 }
 
-/// Positions of a queue whose records are in one place.
+/// A set of a queue's positions whose records are all in the same segment or the journal.
 #[derive(Debug, Clone)]
 pub(crate) struct Extent {
     pub(crate) positions: Bitmap,
-    /// Number of the segment, or [`JOURNAL`].
+    /// The segment number, or [`JOURNAL`].
     pub(crate) place: u64,
-    /// Lowest sequence number of the records that the extent has had. It orders extents by age.
+    /// The lowest sequence number that the extent has ever contained. Used to order extents by age.
     pub(crate) sequence: u64,
     /// Total length of the records.
     bytes: u64,
 }
 
 impl Extent {
-    /// Returns the records at some of the positions. They count with the mean length.
+    /// Returns the records at a subset of the positions. Their size is estimated from the mean.
     fn part(&self, positions: Bitmap) -> Self {
         Self { bytes: scaled(self.bytes, positions.len(), self.positions.len()), positions, ..*self }
     }
 
-    /// Removes and returns the records from a position on.
+    /// Removes and returns the records at or after position `from`.
     fn split_off(&mut self, from: u64) -> Self {
         let top = self.part(self.positions.slice(from..u64::MAX));
         self.positions = self.positions.slice(0..from);
@@ -81,24 +81,25 @@ impl Extent {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Segment {
+struct LedgerSegment {
     first_sequence: u64,
-    /// First sequence number of the next segment. Records from there on were never written to this segment.
+    /// The next segment's first sequence number. Records at or after it were never written to this segment.
     end_sequence: u64,
     tally: Tally,
 }
 
-/// Sums of one place. The ledger does not know which destinations share a record, so it keeps two upper bounds.
+/// Totals for a segment or the journal. The ledger doesn't know which destinations share a record, so it tracks two
+/// upper bounds.
 #[derive(Debug, Clone, Copy, Default)]
 struct Tally {
-    /// Live records, counted once for each destination that is held. Exact unless records are shared.
-    held: Live,
-    /// Records that were live when they were last read or written, each counted once.
-    ceiling: Live,
-    weight: Weight,
+    /// Live records, counted once per held destination. Exact unless records are shared.
+    held: LiveTotals,
+    /// Records that were live when last read or written, each counted once.
+    ceiling: LiveTotals,
+    weight: RowSizes,
 }
 
-impl Live {
+impl LiveTotals {
     pub(crate) const fn add(&mut self, other: Self) {
         self.records += other.records;
         self.bytes += other.bytes;
@@ -110,17 +111,17 @@ impl Live {
 }
 
 impl Tally {
-    fn live(&self) -> Live {
+    fn live(&self) -> LiveTotals {
         // Only the exact count may declare a segment dead.
         let records = self.held.records.min(self.ceiling.records.max(1));
-        Live { records, bytes: self.held.bytes.min(self.ceiling.bytes) }
+        LiveTotals { records, bytes: self.held.bytes.min(self.ceiling.bytes) }
     }
 
     fn cost(&self) -> u64 {
-        self.weight.file_bytes_of(self.live().bytes)
+        self.weight.estimate_file_bytes(self.live().bytes)
     }
 
-    fn discount(&mut self, gone: Live) {
+    fn discount(&mut self, gone: LiveTotals) {
         assert!(gone.records <= self.held.records, "each position of an extent is counted");
         self.held.records -= gone.records;
         self.held.bytes = if self.held.records == 0 { 0 } else { self.held.bytes.saturating_sub(gone.bytes) };
@@ -129,23 +130,23 @@ impl Tally {
 }
 
 impl Ledger {
-    /// Adds a segment whose stream begins with this sequence number. The records of the journal now count for the new
-    /// segment.
+    /// Adds a segment whose stream starts at `first_sequence`. The journal's records now count toward the new segment.
     pub(crate) fn add_segment(&mut self, number: u64, first_sequence: u64) {
         if let Some((_, before)) = self.segments.range_mut(..number).next_back() {
             before.end_sequence = before.end_sequence.min(first_sequence);
         }
-        self.segments.insert(number, Segment { first_sequence, end_sequence: u64::MAX, tally: Tally::default() });
+        self.segments.insert(number, LedgerSegment { first_sequence, end_sequence: u64::MAX, tally: Tally::default() });
     }
 
-    /// Removes a segment with the positions that are left in it.
+    /// Removes a segment and any positions still in it.
     pub(crate) fn remove_segment(&mut self, number: u64) {
         if self.segments.remove(&number).is_some_and(|segment| segment.tally.held.records > 0) {
             self.extents.retain(|_, extent| extent.place != number);
         }
     }
 
-    /// Records a checkpoint: segments have all live records below `next`. Later records are in the journal.
+    /// Records a checkpoint, meaning that all live records below `next` are in segments. Later records are in the
+    /// journal.
     pub(crate) fn checkpointed(&mut self, next: u64) {
         self.journal_from = Some(next);
         let Some(mut newest) = self.segments.last_entry() else { return };
@@ -162,13 +163,13 @@ impl Ledger {
         }
     }
 
-    /// Adds the rows that were written to a segment, live or not.
-    pub(crate) fn weigh(&mut self, number: u64, weight: Weight) {
+    /// Accounts for rows written to a segment, whether live or not.
+    pub(crate) fn add_row_sizes(&mut self, number: u64, weight: RowSizes) {
         self.tally(number).into_iter().for_each(|tally| tally.weight += weight);
     }
 
-    /// Counts a record in a segment, or in the journal if the record is newer than the last checkpoint. `held` has the
-    /// destinations that hold it. An older record at one of these positions no longer counts for it.
+    /// Counts a record in a segment, or in the journal if it is newer than the last checkpoint. `held` lists the
+    /// destinations that hold it. It supersedes any older record at those positions.
     pub(crate) fn write(&mut self, number: u64, sequence: u64, len: u32, held: &[(QueueId, u64)]) {
         let is_journaled = self.journal_from.is_some_and(|from| sequence >= from);
         let place = if is_journaled { JOURNAL } else { number };
@@ -176,7 +177,7 @@ impl Ledger {
             return;
         }
         if is_journaled {
-            self.journal.weight += Weight { row_bytes: len.into(), file_bytes: record_cost(len) };
+            self.journal.weight += RowSizes { row_bytes: len.into(), file_bytes: record_cost(len) };
         }
         for (queue, position) in held.iter().copied() {
             let positions = Bitmap::run(position, 1);
@@ -186,29 +187,29 @@ impl Ledger {
                 let lowest = self.journaled.entry(queue).or_insert(position);
                 *lowest = position.min(*lowest);
             }
-            self.tally(place).into_iter().for_each(|tally| tally.held.add(Live::of_record(len)));
+            self.tally(place).into_iter().for_each(|tally| tally.held.add(LiveTotals::of_record(len)));
         }
-        self.tally(place).into_iter().for_each(|tally| tally.ceiling.add(Live::of_record(len)));
+        self.tally(place).into_iter().for_each(|tally| tally.ceiling.add(LiveTotals::of_record(len)));
     }
 
-    /// Counts the records of a segment at free positions of a queue. `bytes` is their total length.
+    /// Counts a segment's records at unoccupied positions in a queue. `bytes` is their total length.
     pub(crate) fn write_all(&mut self, number: u64, sequence: u64, queue: QueueId, positions: Bitmap, bytes: u64) {
-        let live = Live { records: positions.len(), bytes };
+        let live = LiveTotals { records: positions.len(), bytes };
         let Some(tally) = self.tally(number) else { return };
         tally.held.add(live);
         tally.ceiling.add(live);
         self.insert(queue, Extent { positions, place: number, sequence, bytes });
     }
 
-    /// Removes positions that a queue no longer holds. `len` is the length of the record at a single position, if
-    /// known. Other records count with the mean length of their extent.
+    /// Removes positions that a queue no longer holds. For a single position, `len` is the record's length, if known.
+    /// Otherwise, lengths are estimated from the extent's mean.
     pub(crate) fn remove(&mut self, queue: QueueId, positions: &Bitmap, len: Option<u32>) {
         let mut end = positions.end();
         while let Some(first) = self.last_overlapping(queue, positions.first()..end).map(|it| it.positions.first()) {
             let extent = self.extents.remove(&(queue, first)).expect("the extent was just found");
             end = first;
             let gone = extent.positions.intersection(positions);
-            // A wide extent cannot have holes, so only the part between the outermost removals gets them.
+            // A wide extent can't have holes, so confine them to the part between the outermost removals.
             let mut between = extent.positions.slice(gone.first()..gone.end());
             between.subtract(&gone);
             let rest = [extent.positions.slice(0..gone.first()), between, extent.positions.slice(gone.end()..u64::MAX)];
@@ -218,26 +219,26 @@ impl Ledger {
                 self.insert(queue, part);
             }
             if !gone.is_empty() {
-                let gone = Live { records: gone.len(), bytes: len.map_or(bytes, u64::from) };
+                let gone = LiveTotals { records: gone.len(), bytes: len.map_or(bytes, u64::from) };
                 self.tally(extent.place).into_iter().for_each(|tally| tally.discount(gone));
             }
         }
     }
 
-    /// Takes the result of a walk through a segment that gets no more records: all live ones were among those `found`.
-    pub(crate) fn recount(&mut self, number: u64, found: Live) {
+    /// Applies the result of walking a sealed segment. `found` is an upper bound on its live records.
+    pub(crate) fn recount(&mut self, number: u64, found: LiveTotals) {
         let Some(Tally { ceiling, .. }) = self.tally(number) else { return };
         ceiling.records = ceiling.records.min(found.records);
         ceiling.bytes = ceiling.bytes.min(found.bytes);
     }
 
-    /// Returns true if the record at a position of a queue is known.
+    /// Returns true if the ledger knows the record at this queue position.
     pub(crate) fn has(&self, queue: QueueId, position: u64) -> bool {
-        self.extent_of(queue, position).is_some()
+        self.extent_containing(queue, position).is_some()
     }
 
     /// Returns the positions whose records are not known.
-    pub(crate) fn unknown_among(&self, queue: QueueId, mut positions: Bitmap) -> Bitmap {
+    pub(crate) fn untracked_positions(&self, queue: QueueId, mut positions: Bitmap) -> Bitmap {
         let end = positions.end();
         for extent in self.extents_from(queue, positions.first()).take_while(|extent| extent.positions.first() < end) {
             positions.subtract(&extent.positions);
@@ -245,19 +246,19 @@ impl Ledger {
         positions
     }
 
-    /// Returns true if the record at a position of a queue is in this segment.
+    /// Returns true if the record at this queue position is in the given segment.
     pub(crate) fn is_in(&self, number: u64, queue: QueueId, position: u64) -> bool {
-        self.extent_of(queue, position).is_some_and(|extent| extent.place == number)
+        self.extent_containing(queue, position).is_some_and(|extent| extent.place == number)
     }
 
-    /// Returns the extents of a queue that have positions at or after `from`, in ascending order.
+    /// Returns a queue's extents that have positions at or after `from`, in ascending order.
     pub(crate) fn extents_from(&self, queue: QueueId, from: u64) -> impl Iterator<Item = &Extent> {
         let begun = self.last_overlapping(queue, from..from.saturating_add(1));
         let first = begun.map_or(from, |extent| extent.positions.first());
         self.extents.range((queue, first)..=(queue, u64::MAX)).map(|(_, extent)| extent)
     }
 
-    /// Returns the range from the lowest to the highest position of a queue, or `None` if the queue has no records.
+    /// Returns the range from a queue's lowest to its highest position, or `None` if it has no records.
     pub(crate) fn bounds(&self, queue: QueueId) -> Option<Range<u64>> {
         let first = self.extents_from(queue, 0).next()?.positions.first();
         Some(first..self.last_overlapping(queue, first..u64::MAX)?.positions.end())
@@ -284,46 +285,46 @@ impl Ledger {
         totals
     }
 
-    /// Returns the most bytes that the journal's live records take in a segment.
+    /// Returns an upper bound on the space that the journal's live records would use in a segment.
     pub(crate) fn journaled_cost(&self) -> u64 {
         self.journal.cost()
     }
 
-    /// Returns the numbers of all segments, in ascending order.
+    /// Returns all segment numbers in ascending order.
     pub(crate) fn segments(&self) -> impl Iterator<Item = u64> {
         self.segments.keys().copied()
     }
 
-    /// Returns the range of sequence numbers in the stream of a segment.
+    /// Returns the range of sequence numbers in a segment's stream.
     pub(crate) fn range(&self, number: u64) -> Range<u64> {
         self.segments.get(&number).map_or(0..0, |segment| segment.first_sequence..segment.end_sequence)
     }
 
-    /// Returns the live records of a segment. Both numbers are estimates, but `records` is 0 only if none is live.
-    pub(crate) fn live(&self, number: u64) -> Live {
-        let mut live = Live::default();
-        self.tallies_of(number).for_each(|tally| live.add(tally.live()));
+    /// Returns a segment's live records. Both numbers are estimates, but `records` is only 0 if none are live.
+    pub(crate) fn live(&self, number: u64) -> LiveTotals {
+        let mut live = LiveTotals::default();
+        self.segment_tallies(number).for_each(|tally| live.add(tally.live()));
         live
     }
 
-    /// Returns the bytes of a file that a segment's live records take. Cleaning takes as many bytes of another file.
+    /// Returns the file space used by a segment's live records. Cleaning needs the same amount in another file.
     pub(crate) fn cost(&self, number: u64) -> u64 {
-        self.tallies_of(number).map(Tally::cost).sum()
+        self.segment_tallies(number).map(Tally::cost).sum()
     }
 
-    /// Returns the rows of a segment, live or not.
-    pub(crate) fn weight_of(&self, number: u64) -> Weight {
+    /// Returns the size of a segment's rows, whether live or not.
+    pub(crate) fn weight_of(&self, number: u64) -> RowSizes {
         self.segments.get(&number).map(|segment| segment.tally.weight).unwrap_or_default()
     }
 
-    /// Returns the rows of all places, live or not.
-    pub(crate) fn weight(&self) -> Weight {
+    /// Returns the size of all rows in the segments and journal, whether live or not.
+    pub(crate) fn weight(&self) -> RowSizes {
         let mut weight = self.journal.weight;
         self.segments.values().for_each(|segment| weight += segment.tally.weight);
         weight
     }
 
-    /// Returns the number of all positions.
+    /// Returns the total number of positions held.
     pub(crate) fn held(&self) -> u64 {
         self.journal.held.records + self.segments.values().map(|segment| segment.tally.held.records).sum::<u64>()
     }
@@ -333,27 +334,27 @@ impl Ledger {
         self.segments.get(&number).map_or(0, |segment| segment.tally.held.records)
     }
 
-    pub(crate) fn total(&self) -> Live {
+    pub(crate) fn total(&self) -> LiveTotals {
         let mut total = self.journal.live();
         self.segments.values().for_each(|segment| total.add(segment.tally.live()));
         total
     }
 
-    /// Adds free positions, and joins them with their neighbors in the same place.
+    /// Adds unoccupied positions, merging them with neighbors that are in the same segment or the journal.
     fn insert(&mut self, queue: QueueId, mut extent: Extent) {
-        // From the top down, the positions go between other extents, or into their holes.
+        // Working from the top down, fit the positions between other extents or into their holes.
         while let Some(last) = self.last_overlapping(queue, extent.positions.first()..extent.positions.end()) {
             let key = (queue, last.positions.first());
             if last.positions.last() < extent.positions.last() {
                 let top = extent.split_off(last.positions.end());
-                self.insert_apart(queue, top);
+                self.insert_disjoint(queue, top);
                 continue;
             }
             let mut other = self.extents.remove(&key).expect("the extent was just found");
             if other.place == extent.place {
-                // The runs of different priorities fill each other's holes at startup.
+                // At startup, runs with different priorities fill each other's holes.
                 other.add(&extent.split_off(other.positions.first()));
-                self.insert_apart(queue, other);
+                self.insert_disjoint(queue, other);
             } else {
                 let top = other.split_off(extent.positions.end());
                 let parts = [other, top].into_iter().filter(|part| !part.positions.is_empty());
@@ -361,12 +362,12 @@ impl Ledger {
             }
         }
         if !extent.positions.is_empty() {
-            self.insert_apart(queue, extent);
+            self.insert_disjoint(queue, extent);
         }
     }
 
-    /// Adds an extent whose bounds overlap no other.
-    fn insert_apart(&mut self, queue: QueueId, mut extent: Extent) {
+    /// Adds an extent whose bounds don't overlap any other.
+    fn insert_disjoint(&mut self, queue: QueueId, mut extent: Extent) {
         let first = extent.positions.first();
         let next = self.extents.range((queue, first)..=(queue, u64::MAX)).next();
         if let Some(key) = next.filter(|(_, next)| extent.can_add(next)).map(|(key, _)| *key) {
@@ -378,7 +379,7 @@ impl Ledger {
         }
     }
 
-    fn extent_of(&self, queue: QueueId, position: u64) -> Option<&Extent> {
+    fn extent_containing(&self, queue: QueueId, position: u64) -> Option<&Extent> {
         let found = self.last_overlapping(queue, position..position.saturating_add(1));
         found.filter(|extent| extent.positions.contains(position))
     }
@@ -396,7 +397,7 @@ impl Ledger {
         self.segments.get_mut(&place).map(|segment| &mut segment.tally)
     }
 
-    fn tallies_of(&self, number: u64) -> impl Iterator<Item = &Tally> {
+    fn segment_tallies(&self, number: u64) -> impl Iterator<Item = &Tally> {
         let is_newest = self.segments.last_key_value().is_some_and(|(newest, _)| *newest == number);
         let own = self.segments.get(&number).map(|segment| &segment.tally);
         own.into_iter().chain(is_newest.then_some(&self.journal))
@@ -419,18 +420,18 @@ mod tests {
     }
 
     #[test]
-    fn a_record_counts_until_its_last_destination_is_done() {
+    fn record_stays_live_until_last_destination_is_removed() {
         let mut ledger = with_segments(1);
         ledger.write(1, 5, 100, &[(A, 0), (B, 7)]);
-        assert_eq!(ledger.live(1), Live { records: 1, bytes: 100 });
+        assert_eq!(ledger.live(1), LiveTotals { records: 1, bytes: 100 });
         ledger.remove(A, &(0..1).into(), Some(100));
-        assert_eq!(ledger.live(1), Live { records: 1, bytes: 100 });
+        assert_eq!(ledger.live(1), LiveTotals { records: 1, bytes: 100 });
         ledger.remove(B, &(0..u64::MAX).into(), None);
-        assert_eq!(ledger.live(1), Live::default());
+        assert_eq!(ledger.live(1), LiveTotals::default());
     }
 
     #[test]
-    fn a_backlog_is_one_extent_in_each_segment() {
+    fn backlog_uses_one_extent_per_location() {
         let mut ledger = with_segments(2);
         for position in 0..1_000 {
             if position % 10 == 0 {
@@ -440,12 +441,12 @@ mod tests {
         }
         assert_eq!(ledger.extents.len(), 2, "one in the segment, and one in the journal");
         ledger.remove(A, &(0..900).into(), None);
-        assert_eq!(ledger.live(2), Live { records: 100, bytes: 1_000 });
+        assert_eq!(ledger.live(2), LiveTotals { records: 100, bytes: 1_000 });
     }
 
-    /// Regression: startup took 90 MB for four million messages with two priorities.
+    /// Regression: startup used 90 MB for four million messages with two priorities.
     #[test]
-    fn interleaved_runs_join_into_one_extent() {
+    fn interleaved_runs_merge_into_one_extent() {
         let mut ledger = with_segments(1);
         let mut runs: Vec<Bitmap> = Vec::new();
         for is_urgent in [false, true] {
@@ -458,33 +459,33 @@ mod tests {
         }
         runs.sort_by_key(Bitmap::first);
         runs.into_iter().for_each(|run| ledger.write_all(1, 0, A, run.clone(), 10 * run.len()));
-        assert_eq!((ledger.extents.len(), ledger.live(1)), (1, Live { records: 50_000, bytes: 500_000 }));
+        assert_eq!((ledger.extents.len(), ledger.live(1)), (1, LiveTotals { records: 50_000, bytes: 500_000 }));
     }
 
     #[test]
-    fn a_record_that_moved_counts_where_it_is() {
+    fn moved_record_counts_toward_new_segment() {
         let mut ledger = with_segments(2);
         ledger.write(1, 5, 10, &[(A, 0), (B, 0)]);
         ledger.write(2, 100, 20, &[(A, 1)]);
         ledger.write(2, 5, 10, &[(A, 0), (B, 0)]);
-        assert_eq!((ledger.live(1), ledger.live(2)), (Live::default(), Live { records: 2, bytes: 30 }));
+        assert_eq!((ledger.live(1), ledger.live(2)), (LiveTotals::default(), LiveTotals { records: 2, bytes: 30 }));
     }
 
-    /// Regression: cleaning does not move a damaged record, but the owner still releases it later. This release was
-    /// counted against another segment, whose file was then removed together with a live message.
+    /// Regression: cleaning doesn't move a corrupt record, but the owner still releases it later. That release was
+    /// counted against another segment, whose file was then removed along with a live message.
     #[test]
-    fn a_record_of_a_segment_that_is_gone_counts_nowhere() {
+    fn release_from_removed_segment_does_not_affect_others() {
         let mut ledger = with_segments(3);
         ledger.write(1, 5, 10, &[(A, 0)]);
         ledger.write(2, 150, 10, &[(A, 1)]);
         ledger.remove_segment(2);
         ledger.remove(A, &(1..2).into(), Some(10));
-        assert_eq!(ledger.live(1), Live { records: 1, bytes: 10 });
+        assert_eq!(ledger.live(1), LiveTotals { records: 1, bytes: 10 });
     }
 
     proptest! {
         #[test]
-        fn extents_answer_like_a_plain_map(changes in prop::collection::vec((0..4_u64, 0..2_u32, 0..24_u64, 0..5_u64), 0..150)) {
+        fn ledger_matches_plain_map(changes in prop::collection::vec((0..4_u64, 0..2_u32, 0..24_u64, 0..5_u64), 0..150)) {
             let mut ledger = with_segments(2);
             let mut plain = BTreeMap::new();
             for (place, queue, first, count) in changes {
@@ -498,7 +499,7 @@ mod tests {
                 }
                 for number in [1, 2] {
                     let records = plain.values().filter(|place| **place == number).count() as u64;
-                    prop_assert_eq!(ledger.live(number), Live { records, bytes: 10 * records });
+                    prop_assert_eq!(ledger.live(number), LiveTotals { records, bytes: 10 * records });
                 }
                 prop_assert!(plain.iter().all(|((queue, position), place)| ledger.is_in(*place, *queue, *position)));
             }

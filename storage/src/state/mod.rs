@@ -1,4 +1,4 @@
-//! State of the queues: the result of all committed changes. This module accesses no files.
+//! Queue state: the result of applying all committed changes. This module performs no file I/O.
 
 pub(crate) mod ledger;
 pub(crate) mod packed_map;
@@ -13,29 +13,29 @@ use self::{
 };
 use crate::{
     format::{
-        change::{QueueId, Written},
+        change::{EncodedChange, QueueId},
         message::{beginning, split},
-        record::Kind,
+        record::RowKind,
         varint::VarintReader,
     },
     limits::BODY_BYTES_MAX,
 };
 
-/// Maximum bytes of changes in one snapshot row. The rest of the row is for the part number.
+/// Maximum bytes of changes in one snapshot row. The rest of the row holds the part number.
 const PICTURE_BYTES_MAX: usize = BODY_BYTES_MAX - 5;
 
-/// State of one queue.
+/// The state of one queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct QueueState {
-    /// Name from the definition of the queue.
+    /// The name that the queue was defined with.
     pub name: Box<[u8]>,
-    /// Entries of the queue's owner.
+    /// Entries set by the queue's owner.
     pub entries: PackedMap,
-    /// Leased positions, with the tags of their leases.
+    /// Leased positions and their lease tags.
     pub leases: BTreeMap<u64, u16>,
     floor: u64,
     gone: RangeSet,
-    /// Bounds of the positions that had records when the newest segment was started.
+    /// The range of positions that had records when the newest segment was started.
     bounds: Range<u64>,
 }
 
@@ -46,14 +46,14 @@ impl QueueState {
         position >= self.floor && !self.gone.contains(position)
     }
 
-    /// Returns false if all positions between the bounds of a bitmap were removed.
+    /// Returns false if every position within the bitmap's bounds was removed.
     pub(crate) fn holds_any(&self, positions: &Bitmap) -> bool {
         let first = positions.first().max(self.floor);
         let are_all_gone = || self.gone.within(first, positions.last()).next() == Some((first, positions.last()));
         first < positions.end() && !are_all_gone()
     }
 
-    /// Returns those positions of a [`Run`](crate::Run) that were not removed.
+    /// Returns the positions in a [`Run`](crate::Run) that were not removed.
     #[must_use]
     pub fn held_among(&self, positions: &Bitmap) -> Bitmap {
         let mut held = positions.slice(self.floor..u64::MAX);
@@ -69,25 +69,25 @@ impl QueueState {
         self.floor.max(gone).max(leased)
     }
 
-    /// Returns the position below which all messages are removed.
+    /// Returns the position below which all messages have been removed.
     #[must_use]
     pub const fn floor(&self) -> u64 {
         self.floor
     }
 
-    /// Returns the removed positions from the floor on.
+    /// Returns the removed positions at or above the floor.
     #[must_use]
     pub const fn gone(&self) -> &RangeSet {
         &self.gone
     }
 }
 
-/// State of all queues.
+/// The state of all queues.
 #[derive(Debug, Clone, Default)]
 pub struct StoreState {
-    /// In boxes, because ascending numbers leave the nodes of the map half empty.
+    /// Boxed, because inserting ascending IDs leaves the map's nodes half empty.
     queues: BTreeMap<QueueId, Box<QueueState>>,
-    /// One above the highest queue number that was ever defined or dropped.
+    /// One more than the highest queue ID ever defined or dropped.
     next_id: u32,
 }
 
@@ -101,12 +101,12 @@ impl PartialEq for StoreState {
 impl Eq for StoreState {}
 
 impl StoreState {
-    /// Returns all queues with their numbers.
+    /// Returns all queues with their IDs.
     pub fn queues(&self) -> impl Iterator<Item = (QueueId, &QueueState)> {
         self.queues.iter().map(|(id, queue)| (*id, &**queue))
     }
 
-    /// Returns the queue with this number.
+    /// Returns the queue with this ID.
     #[must_use]
     pub fn queue(&self, id: QueueId) -> Option<&QueueState> {
         self.queues.get(&id).map(|queue| &**queue)
@@ -117,49 +117,49 @@ impl StoreState {
         self.queues.get(&queue).is_some_and(|queue| queue.holds(position))
     }
 
-    /// Returns a queue number that no change has used. The numbers of dropped queues stay reserved: the stream may
-    /// still hold their messages, and no other queue may receive them.
+    /// Returns a queue ID that no change has used. Dropped queues' IDs stay reserved, because the stream may still
+    /// contain their messages, which must not end up in another queue.
     pub(crate) const fn next_id(&self) -> u32 {
         self.next_id
     }
 
-    /// Applies a change. A change to a queue that does not exist has no effect.
-    pub(crate) fn apply(&mut self, change: &Written<'_>) {
-        if matches!(change, Written::Reset) {
+    /// Applies a change. Changes to nonexistent queues have no effect.
+    pub(crate) fn apply(&mut self, change: &EncodedChange<'_>) {
+        if matches!(change, EncodedChange::Reset) {
             self.queues.clear();
             return;
         }
-        if let Written::Define { queue, name } = change {
+        if let EncodedChange::Define { queue, name } = change {
             self.next_id = self.next_id.max(queue.0.saturating_add(1));
             self.queues.insert(*queue, Box::new(QueueState { name: (*name).into(), ..QueueState::default() }));
             return;
         }
-        if let Written::Drop { queue } = change {
+        if let EncodedChange::Drop { queue } = change {
             self.next_id = self.next_id.max(queue.0.saturating_add(1));
             self.queues.remove(queue);
             return;
         }
-        let (Written::Put { queue: id, .. }
-        | Written::Remove { queue: id, .. }
-        | Written::Floor { queue: id, .. }
-        | Written::Gone { queue: id, .. }
-        | Written::Bounds { queue: id, .. }
-        | Written::Lease { queue: id, .. }) = change
+        let (EncodedChange::Put { queue: id, .. }
+        | EncodedChange::Remove { queue: id, .. }
+        | EncodedChange::Floor { queue: id, .. }
+        | EncodedChange::Gone { queue: id, .. }
+        | EncodedChange::Bounds { queue: id, .. }
+        | EncodedChange::Lease { queue: id, .. }) = change
         else {
             return;
         };
         let Some(queue) = self.queues.get_mut(id) else { return };
         match *change {
-            Written::Put { key, value, .. } => queue.entries.insert(key, value),
-            Written::Remove { key, .. } => {
+            EncodedChange::Put { key, value, .. } => queue.entries.insert(key, value),
+            EncodedChange::Remove { key, .. } => {
                 queue.entries.remove(key);
             }
-            Written::Floor { position, .. } if position > queue.floor => {
+            EncodedChange::Floor { position, .. } if position > queue.floor => {
                 queue.floor = position;
                 queue.gone.remove(0, position - 1);
                 queue.leases = queue.leases.split_off(&position);
             }
-            Written::Gone { ref positions, .. } => {
+            EncodedChange::Gone { ref positions, .. } => {
                 for (first, last) in positions.runs() {
                     queue.gone.insert(first.max(queue.floor), last);
                     while let Some((&leased, _)) = queue.leases.range(first..=last).next() {
@@ -167,20 +167,21 @@ impl StoreState {
                     }
                 }
             }
-            Written::Bounds { ref positions, .. } => queue.bounds = positions.clone(),
-            Written::Lease { position, tag, .. } if queue.holds(position) => {
+            EncodedChange::Bounds { ref positions, .. } => queue.bounds = positions.clone(),
+            EncodedChange::Lease { position, tag, .. } if queue.holds(position) => {
                 queue.leases.insert(position, tag);
             }
             _ => {}
         }
     }
 
-    /// Notes between which positions each queue has records, so that the next snapshot tells what a lost file had.
-    pub(crate) fn note_bounds(&mut self, ledger: &Ledger) {
+    /// Records the range of positions in which each queue has records, so that the next snapshot can show what a lost
+    /// file contained.
+    pub(crate) fn record_bounds(&mut self, ledger: &Ledger) {
         self.queues.iter_mut().for_each(|(id, queue)| queue.bounds = ledger.bounds(*id).unwrap_or_default());
     }
 
-    /// Returns the held positions that lack a record, although the queue has or had records before and after them.
+    /// Returns the held positions that have no record, even though the queue has or had records on both sides of them.
     pub(crate) fn lost(&self, ledger: &Ledger) -> Positions {
         let lost_of = |(id, queue): (QueueId, &QueueState)| {
             let noted = Some(queue.bounds.clone()).filter(|bounds| !bounds.is_empty());
@@ -194,63 +195,63 @@ impl StoreState {
         self.queues().filter_map(lost_of).collect()
     }
 
-    /// Applies an encoded list of changes. Returns false if a change cannot be decoded. All changes before
-    /// this point stay applied.
+    /// Applies an encoded list of changes. Returns false if one can't be decoded, in which case the earlier ones remain
+    /// applied.
     #[must_use]
     pub(crate) fn apply_all(&mut self, body: &[u8]) -> bool {
         let mut reader = VarintReader::new(body);
         while !reader.is_empty() {
-            let Some(change) = Written::decode(&mut reader) else { return false };
+            let Some(change) = EncodedChange::decode(&mut reader) else { return false };
             self.apply(&change);
         }
         true
     }
 
-    /// Returns the whole state as changes to an empty state, cut into parts that each fit into a row. Readers must join
-    /// the parts before decoding.
+    /// Encodes the whole state as changes to an empty state, split into parts that each fit in a row. Readers must
+    /// concatenate the parts before decoding.
     pub(crate) fn snapshot(&self) -> Vec<Vec<u8>> {
         let cut = |body: &Vec<u8>| body.chunks(PICTURE_BYTES_MAX).map(<[u8]>::to_vec).collect::<Vec<_>>();
-        self.bodies(Bodies::default()).iter().flat_map(cut).collect()
+        self.bodies(RowBodies::default()).iter().flat_map(cut).collect()
     }
 
-    /// Returns the whole state as changes that begin with a reset, for readers that already have an older state.
+    /// Encodes the whole state as changes that start with a reset, for readers that already have an older state.
     pub(crate) fn restatement(&self) -> Vec<Vec<u8>> {
-        let mut bodies = Bodies::default();
-        bodies.add(&Written::Reset);
+        let mut bodies = RowBodies::default();
+        bodies.add(&EncodedChange::Reset);
         self.bodies(bodies)
     }
 
-    fn bodies(&self, mut bodies: Bodies) -> Vec<Vec<u8>> {
+    fn bodies(&self, mut bodies: RowBodies) -> Vec<Vec<u8>> {
         for (id, queue) in self.queues() {
-            bodies.add(&Written::Define { queue: id, name: &queue.name });
+            bodies.add(&EncodedChange::Define { queue: id, name: &queue.name });
             if queue.floor > 0 {
-                bodies.add(&Written::Floor { queue: id, position: queue.floor });
+                bodies.add(&EncodedChange::Floor { queue: id, position: queue.floor });
             }
             if !queue.bounds.is_empty() {
-                bodies.add(&Written::Bounds { queue: id, positions: queue.bounds.clone() });
+                bodies.add(&EncodedChange::Bounds { queue: id, positions: queue.bounds.clone() });
             }
             for positions in queue.gone.bitmaps() {
-                bodies.add(&Written::Gone { queue: id, positions });
+                bodies.add(&EncodedChange::Gone { queue: id, positions });
             }
             for (position, tag) in &queue.leases {
-                bodies.add(&Written::Lease { queue: id, position: *position, tag: *tag });
+                bodies.add(&EncodedChange::Lease { queue: id, position: *position, tag: *tag });
             }
             for (key, value) in queue.entries.iter() {
-                bodies.add(&Written::Put { queue: id, key, value });
+                bodies.add(&EncodedChange::Put { queue: id, key, value });
             }
         }
         bodies.all
     }
 }
 
-/// Encoded changes, grouped into row bodies. A body is longer than a row only if a single change is.
+/// Encoded changes, grouped into row bodies. A body is only longer than a row if a single change is.
 #[derive(Debug, Default)]
-pub(crate) struct Bodies {
+pub(crate) struct RowBodies {
     pub(crate) all: Vec<Vec<u8>>,
 }
 
-impl Bodies {
-    pub(crate) fn add(&mut self, change: &Written<'_>) {
+impl RowBodies {
+    pub(crate) fn add(&mut self, change: &EncodedChange<'_>) {
         if let Some(last) = self.all.last_mut() {
             let before = last.len();
             change.encode(last);
@@ -267,13 +268,14 @@ impl Bodies {
     }
 }
 
-/// Returns true if a sound row begins a record that a queue still holds. Also true for a head whose destinations go on
-/// in the next row.
+/// Returns true if an intact row starts a record that a queue still holds. Also true for a head whose destinations
+/// continue in the next row.
 pub(crate) fn is_wanted(row: &[u8], state: &StoreState) -> bool {
     let Some(body) = beginning(row) else { return false };
     let mut is_held = false;
-    let is_complete = split(body, |one| is_held = is_held || state.holds(one.queue, one.position)).is_some();
-    is_held || (!is_complete && Kind::of(row) == Some(Kind::Head))
+    let is_complete =
+        split(body, |destination| is_held = is_held || state.holds(destination.queue, destination.position)).is_some();
+    is_held || (!is_complete && RowKind::of(row) == Some(RowKind::Head))
 }
 
 #[cfg(test)]
@@ -309,20 +311,22 @@ mod tests {
     fn apply(state: &mut StoreState, act: &Act) {
         let (key, value);
         let change = match *act {
-            Act::Define(q) => Written::Define { queue: QueueId(q), name: b"n" },
-            Act::Drop(q) => Written::Drop { queue: QueueId(q) },
+            Act::Define(q) => EncodedChange::Define { queue: QueueId(q), name: b"n" },
+            Act::Drop(q) => EncodedChange::Drop { queue: QueueId(q) },
             Act::Put(q, k, v) => {
                 key = [k];
                 value = [v];
-                Written::Put { queue: QueueId(q), key: &key, value: &value }
+                EncodedChange::Put { queue: QueueId(q), key: &key, value: &value }
             }
             Act::Remove(q, k) => {
                 key = [k];
-                Written::Remove { queue: QueueId(q), key: &key }
+                EncodedChange::Remove { queue: QueueId(q), key: &key }
             }
-            Act::Floor(q, position) => Written::Floor { queue: QueueId(q), position },
-            Act::Gone(q, first, count) => Written::Gone { queue: QueueId(q), positions: Bitmap::run(first, count) },
-            Act::Lease(q, position, tag) => Written::Lease { queue: QueueId(q), position, tag },
+            Act::Floor(q, position) => EncodedChange::Floor { queue: QueueId(q), position },
+            Act::Gone(q, first, count) => {
+                EncodedChange::Gone { queue: QueueId(q), positions: Bitmap::run(first, count) }
+            }
+            Act::Lease(q, position, tag) => EncodedChange::Lease { queue: QueueId(q), position, tag },
         };
         state.apply(&change);
     }
@@ -330,13 +334,13 @@ mod tests {
     proptest! {
         #[test]
         #[ignore = "slow"]
-        fn a_picture_makes_the_same_state_out_of_nothing(acts in proptest::collection::vec(act(), 0..120)) {
+        fn snapshot_and_restatement_reproduce_state(acts in proptest::collection::vec(act(), 0..120)) {
             let mut state = StoreState::default();
             acts.iter().for_each(|act| apply(&mut state, act));
             let mut copy = StoreState::default();
             prop_assert!(copy.apply_all(&state.snapshot().concat()));
             prop_assert_eq!(&copy, &state);
-            copy.apply(&Written::Define { queue: QueueId(9), name: b"other" });
+            copy.apply(&EncodedChange::Define { queue: QueueId(9), name: b"other" });
             for body in state.restatement() {
                 prop_assert!(copy.apply_all(&body));
             }
@@ -345,7 +349,7 @@ mod tests {
 
         #[test]
         #[ignore = "slow"]
-        fn what_is_gone_is_neither_held_nor_leased(acts in proptest::collection::vec(act(), 0..120)) {
+        fn removed_positions_are_never_leased(acts in proptest::collection::vec(act(), 0..120)) {
             let mut state = StoreState::default();
             acts.iter().for_each(|act| apply(&mut state, act));
             for (_, queue) in state.queues() {
@@ -355,13 +359,13 @@ mod tests {
     }
 
     #[test]
-    fn a_large_picture_is_cut_into_rows() {
+    fn large_snapshot_is_split_into_rows() {
         let mut state = StoreState::default();
-        state.apply(&Written::Define { queue: QueueId(1), name: b"n" });
+        state.apply(&EncodedChange::Define { queue: QueueId(1), name: b"n" });
         for key in 0..5_000_u32 {
-            state.apply(&Written::Put { queue: QueueId(1), key: &key.to_be_bytes(), value: &[1; 100] });
+            state.apply(&EncodedChange::Put { queue: QueueId(1), key: &key.to_be_bytes(), value: &[1; 100] });
         }
-        state.apply(&Written::Put { queue: QueueId(1), key: b"longer than a row", value: &[1; 200_000] });
+        state.apply(&EncodedChange::Put { queue: QueueId(1), key: b"longer than a row", value: &[1; 200_000] });
         let bodies = state.snapshot();
         assert!(bodies.len() > 5 && bodies.iter().all(|body| body.len() <= BODY_BYTES_MAX));
         let mut copy = StoreState::default();
@@ -369,13 +373,12 @@ mod tests {
         assert_eq!(copy, state);
     }
 
-    /// Regression: the number of a dropped queue was given to the next queue, together with the messages
-    /// that remained in the stream.
+    /// Regression: a dropped queue's ID was reused for the next queue, which inherited the messages left in the stream.
     #[test]
-    fn the_number_of_a_dropped_queue_is_not_used_again() {
+    fn dropped_queue_id_is_not_reused() {
         let mut state = StoreState::default();
-        state.apply(&Written::Define { queue: QueueId(3), name: b"n" });
-        state.apply(&Written::Drop { queue: QueueId(3) });
+        state.apply(&EncodedChange::Define { queue: QueueId(3), name: b"n" });
+        state.apply(&EncodedChange::Drop { queue: QueueId(3) });
         assert_eq!(state.next_id(), 4);
     }
 }

@@ -1,9 +1,9 @@
-//! Sorted map for very many small entries.
+//! A sorted map optimized for very large numbers of small entries.
 //!
-//! A `BTreeMap` of boxed bytes takes about 100 bytes for each entry beyond its content: two allocations, and two
-//! pointers in a node that may be half empty. Here neighbouring entries share one allocation of their exact size, the
-//! *page*, as in the listpacks of Redis. An entry takes about 5 bytes beyond its content. The price is a linear search
-//! in the page, and a copy of the page when its size changes.
+//! A `BTreeMap` of boxed bytes has about 100 bytes of overhead per entry: two allocations, and two pointers in a node
+//! that may be half empty. Here, neighboring entries share one exactly sized allocation called a *page*, as in Redis
+//! listpacks, for about 5 bytes of overhead per entry. The tradeoff is a linear search within the page, and copying the
+//! page whenever its size changes.
 //!
 //! ```text
 //! page   entries in the order of their keys; each is a key and a value, with their lengths in front (LEB128)
@@ -17,20 +17,21 @@ use std::{
 
 use crate::format::varint::{self, VarintReader};
 
-/// Size above which a page with several entries is split.
+/// A page with multiple entries is split once it exceeds this size.
 const PAGE_BYTES: usize = 2_048;
 
-/// Map from bytes to bytes, in the order of the keys.
+/// A map from bytes to bytes, sorted by key.
 #[derive(Clone, Default)]
 pub struct PackedMap {
-    /// Page with the lowest keys, which may be empty. A small map needs no other allocation.
+    /// The page with the lowest keys, which may be empty. A small map needs no other allocation.
     first: Box<[u8]>,
-    /// Later pages, each under a key that is at most its first key, and above all keys of earlier pages. None is empty.
+    /// The remaining pages, none of which is empty. Each is stored under a key that is at most its first key and
+    /// greater than all keys in earlier pages.
     later: BTreeMap<Box<[u8]>, Box<[u8]>>,
     len: usize,
 }
 
-/// Maps are equal if their entries are, whatever their pages.
+/// Maps are equal if their entries are, regardless of page layout.
 impl PartialEq for PackedMap {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
@@ -58,14 +59,14 @@ impl PackedMap {
         self.len == 0
     }
 
-    /// Returns the value of a key.
+    /// Returns the value for a key.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
         let next = entries(self.page_of(key)).find(|(other, _)| *other >= key);
         next.filter(|(other, _)| *other == key).map(|(_, value)| value)
     }
 
-    /// Sets the value of a key.
+    /// Inserts a value, replacing any existing one for the key.
     pub fn insert(&mut self, key: &[u8], value: &[u8]) {
         let mut entry = Vec::with_capacity(key.len() + value.len() + 4);
         varint::put_bytes(&mut entry, key);
@@ -82,7 +83,7 @@ impl PackedMap {
         }
     }
 
-    /// Removes a key. Returns false if the map does not have the key.
+    /// Removes a key. Returns false if it was not present.
     pub fn remove(&mut self, key: &[u8]) -> bool {
         let (bound, page) = match self.later.range_mut::<[u8], _>(up_to(key)).next_back() {
             Some((bound, page)) => (Some(bound), page),
@@ -100,12 +101,12 @@ impl PackedMap {
         true
     }
 
-    /// Returns all keys and values.
+    /// Iterates over all entries in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.iter_from(Bound::Unbounded)
     }
 
-    /// Returns the keys and values from `start` on.
+    /// Iterates over the entries in key order, starting at `start`.
     pub fn iter_from<'m>(&'m self, start: Bound<&[u8]>) -> impl Iterator<Item = (&'m [u8], &'m [u8])> + use<'m> {
         let (Bound::Included(key) | Bound::Excluded(key)) = start else { return self.iter_from(Bound::Included(&[])) };
         let page = self.page_of(key);
@@ -115,12 +116,12 @@ impl PackedMap {
         entries(first).chain(later.flat_map(|(_, page)| entries(page)))
     }
 
-    /// Returns the page that has a key, or would have it.
+    /// Returns the page that contains a key, or would contain it.
     fn page_of(&self, key: &[u8]) -> &[u8] {
         self.later.range::<[u8], _>(up_to(key)).next_back().map_or(&self.first, |(_, page)| page)
     }
 
-    /// Adds a later page, as several pages if it is too large.
+    /// Adds a page after the first, splitting it if it is too large.
     fn put_page(&mut self, mut page: Box<[u8]>) {
         while let Some(rest) = split_off_half(&mut page) {
             self.put_page(rest);
@@ -134,7 +135,7 @@ fn split_off_half(page: &mut Box<[u8]>) -> Option<Box<[u8]>> {
     if page.len() <= PAGE_BYTES {
         return None;
     }
-    let (kept, rest) = page.split_at(middle_of(page)?);
+    let (kept, rest) = page.split_at(split_point(page)?);
     let rest = rest.into();
     *page = kept.into();
     Some(rest)
@@ -153,7 +154,7 @@ fn first_key(page: &[u8]) -> Box<[u8]> {
     VarintReader::new(page).bytes().unwrap_or_default().into()
 }
 
-/// Returns the keys of a page, with the bytes that their entries take.
+/// Returns a page's keys with their entries' byte ranges.
 fn places(page: &[u8]) -> impl Iterator<Item = (&[u8], Range<usize>)> {
     let mut reader = VarintReader::new(page);
     std::iter::from_fn(move || {
@@ -163,7 +164,7 @@ fn places(page: &[u8]) -> impl Iterator<Item = (&[u8], Range<usize>)> {
     })
 }
 
-/// Returns the bytes that the entry of a key takes, or the empty range at which the entry would be.
+/// Returns the byte range of a key's entry, or an empty range where it would be inserted.
 fn place_of(page: &[u8], key: &[u8]) -> Range<usize> {
     match places(page).find(|(other, _)| *other >= key) {
         Some((other, place)) if other == key => place,
@@ -172,8 +173,8 @@ fn place_of(page: &[u8], key: &[u8]) -> Range<usize> {
     }
 }
 
-/// Returns the border between two entries that is nearest to the middle; `None` for a page with one entry.
-fn middle_of(page: &[u8]) -> Option<usize> {
+/// Returns the entry boundary closest to the middle, or `None` if the page has only one entry.
+fn split_point(page: &[u8]) -> Option<usize> {
     places(page).skip(1).map(|(_, place)| place.start).min_by_key(|start| start.abs_diff(page.len() / 2))
 }
 
@@ -190,7 +191,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn behaves_like_a_btree_map(
+        fn packed_map_matches_btree_map(
             steps in vec((vec(0..4_u8, 0..4), option::of(lengths())), 0..200),
         ) {
             let mut map = PackedMap::default();
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_are_neither_large_nor_tiny_in_any_order_of_insertion() {
+    fn page_sizes_stay_bounded_for_any_insertion_order() {
         for order in [|n| n, |n| 4_999 - n, |n: u32| n * 2_003 % 5_000] {
             let mut map = PackedMap::default();
             (0..5_000).for_each(|n| map.insert(&order(n).to_be_bytes(), &[0; 60]));

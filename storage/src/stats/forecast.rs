@@ -1,4 +1,4 @@
-//! Forecast of the time until the store is at its high watermark. This module reads no clock.
+//! Forecasts the time until the store reaches its high watermark. This module reads no clock.
 
 use std::{
     collections::VecDeque,
@@ -7,21 +7,21 @@ use std::{
 
 use crate::limits::{FORECAST_INTERVAL, FORECAST_SAMPLES};
 
-/// Bytes of the live records over the last minutes.
+/// Samples of the live record size over the last few minutes.
 #[derive(Debug, Default)]
 pub(crate) struct Forecast {
     samples: VecDeque<(Instant, u64)>,
 }
 
 impl Forecast {
-    /// Takes the bytes of the live records, and those of further records that have room. Returns the time for which
-    /// that room lasts; `None` unless the records grow.
+    /// Records the live bytes and the space remaining for more records. Returns how long that space will last, or
+    /// `None` if the live records aren't growing.
     pub(crate) fn update(&mut self, now: Instant, live_bytes: u64, room_bytes: u64) -> Option<Duration> {
         if self.samples.back().is_none_or(|(at, _)| now >= *at + FORECAST_INTERVAL) {
             self.samples.push_back((now, live_bytes));
         }
         let window = FORECAST_INTERVAL * FORECAST_SAMPLES;
-        // The newest sample from before the window stays, because a store that rests takes none.
+        // Keep the newest sample from before the window, because an idle store doesn't take samples.
         while self.samples.get(1).is_some_and(|(at, _)| *at + window <= now) {
             self.samples.pop_front();
         }
@@ -37,7 +37,8 @@ impl Forecast {
 mod tests {
     use super::*;
 
-    /// Returns the seconds that room for 1,000,000 bytes lasts, after each second with so many live bytes.
+    /// Feeds in one live byte count per second, and returns how many seconds 1,000,000 free bytes would last after
+    /// each.
     fn forecasts(live: impl Iterator<Item = u64>) -> Vec<Option<u64>> {
         let began = Instant::now();
         let mut forecast = Forecast::default();
@@ -46,13 +47,13 @@ mod tests {
     }
 
     #[test]
-    fn a_sensor_that_sends_once_a_minute_gives_a_steady_forecast() {
+    fn forecast_is_stable_for_once_a_minute_writes() {
         let all = forecasts((0..2_000).map(|second| second / 60 * 600));
         assert!(all[400..].iter().all(|left| left.is_some_and(|left| (80_000..130_000).contains(&left))), "{all:?}");
     }
 
     #[test]
-    fn the_forecast_ends_soon_when_a_backlog_drains_and_later_when_it_rests() {
+    fn forecast_clears_when_backlog_drains_or_stops_growing() {
         let growing = || (0..100).map(|second| second * 1_000);
         let draining = forecasts(growing().chain((0..20).map(|second| 99_000 - second * 1_000)));
         assert_eq!((draining[99], draining[119]), (Some(1_000), None));

@@ -1,4 +1,4 @@
-//! Counters and statistics of the store.
+//! Store counters and statistics.
 
 pub(crate) mod forecast;
 pub(crate) mod wear;
@@ -12,21 +12,21 @@ use parking_lot::Mutex;
 
 use self::wear::Wear;
 
-/// Reason why bytes were written.
+/// Why bytes were written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// A publisher waited for the proof for messages.
+    /// A publisher was waiting for its messages to become durable.
     Messages,
-    /// A caller waited for changes of state: a session, a subscription, a step of QoS 2, a definition.
+    /// A caller was waiting for state changes, such as a session, a subscription, a QoS 2 step or a definition.
     State,
-    /// Nobody waited: messages at QoS 0, acknowledgements of consumers, the presence of devices, copies
-    /// for other nodes.
+    /// Nobody was waiting, as with QoS 0 messages, consumer acknowledgements, device presence and copies for other
+    /// nodes.
     Unawaited,
-    /// Checkpoints of the journal, and the start of segments.
+    /// Journal checkpoints and starting new segments.
     Checkpoints,
-    /// Live records that moved out of an old segment.
+    /// Live records moved out of an old segment.
     Cleaning,
-    /// Files of logs, written by the store's owner.
+    /// Log files, written by the store's owner.
     Logs,
 }
 
@@ -35,7 +35,7 @@ impl Cause {
     pub const ALL: [Self; 6] =
         [Self::Messages, Self::State, Self::Unawaited, Self::Checkpoints, Self::Cleaning, Self::Logs];
 
-    /// Returns the name of the cause in topics and metrics.
+    /// Returns the cause's name, as used in topics and metrics.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -49,23 +49,23 @@ impl Cause {
     }
 }
 
-/// Reason why a message has ended without a delivery.
+/// Why a message was discarded without being delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trimmed {
     /// All destinations released the message before it was written.
     Acknowledged,
-    /// The record was damaged.
+    /// The record was corrupt.
     Damaged,
 }
 
-/// Number of latency buckets: powers of two of microseconds, up to half a minute.
+/// Number of latency buckets, which are powers of two in microseconds, up to half a minute.
 const BUCKETS: usize = 26;
 
-/// Counters of the store. The store's threads update them.
+/// The store's counters, updated by its threads.
 #[derive(Debug, Default)]
 pub(crate) struct Stats {
     written_by_cause: [AtomicU64; Cause::ALL.len()],
-    /// Index of the cause of the writer's present work.
+    /// Index of the cause of the writer's current work.
     cause: AtomicUsize,
     pub(crate) wear: Mutex<Wear>,
     pub(crate) read_bytes: AtomicU64,
@@ -80,20 +80,20 @@ pub(crate) struct Stats {
     pub(crate) failed_syncs: AtomicU64,
     pub(crate) cleaned_bytes: AtomicU64,
     pub(crate) live_bytes: AtomicU64,
-    /// Maximum bytes of file space for messages.
+    /// Maximum file space available for messages, in bytes.
     pub(crate) room_bytes: AtomicU64,
-    /// Bytes of file space that messages take.
+    /// File space used by messages, in bytes.
     pub(crate) taken_bytes: AtomicU64,
     pub(crate) live_records: AtomicU64,
     pub(crate) full_in: Mutex<Option<Duration>>,
     latency: [AtomicU64; BUCKETS],
     commit_us: AtomicU64,
-    today: Mutex<Today>,
+    today: Mutex<DailyWrites>,
 }
 
 /// Bytes written since midnight UTC.
 #[derive(Debug, Default)]
-struct Today {
+struct DailyWrites {
     day: u64,
     written_at_midnight: u64,
 }
@@ -103,17 +103,17 @@ impl Stats {
         counter.fetch_add(number, Relaxed);
     }
 
-    /// Names the cause of the writer's next writes.
+    /// Sets the cause that the writer's next writes are attributed to.
     pub(crate) fn set_cause(&self, cause: Cause) {
         self.cause.store(cause as usize, Relaxed);
     }
 
-    /// Counts bytes that the writer has written.
+    /// Counts bytes written by the writer.
     pub(crate) fn count_written(&self, bytes: u64) {
         Self::add(&self.written_by_cause[self.cause.load(Relaxed)], bytes);
     }
 
-    /// Counts bytes that another thread than the writer has written.
+    /// Counts bytes written by a thread other than the writer.
     pub(crate) fn count_written_for(&self, cause: Cause, bytes: u64) {
         Self::add(&self.written_by_cause[cause as usize], bytes);
     }
@@ -132,8 +132,7 @@ impl Stats {
         }
     }
 
-    /// Returns the latency that the given share of commits did not exceed, in microseconds, rounded up
-    /// to the end of the bucket.
+    /// Returns the commit latency at the given quantile in microseconds, rounded up to the bucket's upper bound.
     fn latency_us(&self, share: f64) -> u64 {
         let counts: Vec<u64> = self.latency.iter().map(|count| count.load(Relaxed)).collect();
         let wanted = (counts.iter().sum::<u64>() as f64 * share).ceil() as u64;
@@ -151,7 +150,7 @@ impl Stats {
         let written = self.written_bytes();
         let mut today = self.today.lock();
         if today.day != day {
-            *today = Today { day, written_at_midnight: if today.day == 0 { 0 } else { written } };
+            *today = DailyWrites { day, written_at_midnight: if today.day == 0 { 0 } else { written } };
         }
         written.saturating_sub(today.written_at_midnight)
     }
@@ -187,55 +186,56 @@ impl Stats {
     }
 }
 
-/// Statistics of the store at one moment. Counters start at zero with the process.
+/// A snapshot of the store's statistics. Counters start at zero when the process starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoreStats {
-    /// Bytes written to files, with whole pages for the journal. The file system adds writes of its own.
+    /// Bytes written to files, counting whole pages for the journal. The file system's own writes are not included.
     pub written_bytes: u64,
-    /// The same bytes by their cause, in the order of [`Cause::ALL`].
+    /// The bytes written, broken down by cause in the order of [`Cause::ALL`].
     pub written_by_cause: [u64; Cause::ALL.len()],
-    /// Pace of the writes, compared with the daily write budget.
+    /// The write rate relative to the daily write budget.
     pub wear: Wear,
-    /// Bytes written since midnight UTC, or since the start of the process.
+    /// Bytes written since midnight UTC, or since the process started.
     pub written_today_bytes: u64,
     /// Bytes read from files.
     pub read_bytes: u64,
-    /// Bytes of the payloads of all written messages.
+    /// Total payload bytes of all messages written.
     pub payload_bytes: u64,
-    /// Messages written.
+    /// Number of messages written.
     pub messages: u64,
-    /// Messages that were not written, because all destinations had already released them.
+    /// Number of messages that were not written because all destinations had already released them.
     pub skipped: u64,
-    /// Records that were found to be damaged during a read.
+    /// Number of records found to be corrupt during a read.
     pub damaged: u64,
-    /// Files that were found to be damaged while the store was running.
+    /// Number of files found to be corrupt while the store was running.
     pub damaged_files: u64,
-    /// Calls of fsync.
+    /// Number of fsync calls.
     pub syncs: u64,
-    /// Commits that wrote something, with or without a sync.
+    /// Number of commits that wrote something, with or without a sync.
     pub commits: u64,
-    /// Failed commits.
+    /// Number of commits that failed.
     pub failed_commits: u64,
     /// Median duration of a synced commit in microseconds, rounded up to a power of two.
     pub commit_p50_us: u64,
-    /// 99th percentile of the duration of a commit in microseconds, rounded up to a power of two.
+    /// 99th percentile commit duration in microseconds, rounded up to a power of two.
     pub commit_p99_us: u64,
-    /// Commits by duration. Bucket `n` ends at 2^`n` microseconds, and the last bucket has no end.
+    /// Histogram of commit durations. Bucket `n` ends at 2^`n` microseconds, and the last bucket is unbounded.
     pub commit_buckets: [u64; BUCKETS],
-    /// Duration of all commits in microseconds.
+    /// Total duration of all commits in microseconds.
     pub commit_us: u64,
-    /// Bytes that cleaning has moved.
+    /// Bytes moved by cleaning.
     pub cleaned_bytes: u64,
-    /// Bytes of live records, which at least one queue still holds, without compression. Too high for a while after some
-    /// queues have given up records that they shared with others.
+    /// Uncompressed size of the live records, which at least one queue still holds. Temporarily overestimated after
+    /// some queues release records that they shared with others.
     pub live_bytes: u64,
     /// Number of live records.
     pub live_records: u64,
-    /// Time until the high watermark, at the growth of the last five minutes; `None` unless the live records grow.
+    /// Time until the high watermark is reached, based on growth over the last five minutes. `None` if the live records
+    /// aren't growing.
     pub full_in: Option<Duration>,
     /// Total length of all segment files, in bytes.
     pub file_bytes: u64,
-    /// Maximum length of all files together, in bytes.
+    /// Maximum total size of all files, in bytes.
     pub budget_bytes: u64,
     /// Number of segment files.
     pub segments: u64,

@@ -1,4 +1,4 @@
-//! Pace of the writes, compared with the daily write budget: a leaky bucket. This module reads no clock.
+//! A leaky bucket that compares the write rate with the daily write budget. This module reads no clock.
 
 use std::time::{Duration, Instant};
 
@@ -6,46 +6,46 @@ use crate::limits::{WEAR_AHEAD_GATHER, WEAR_AHEAD_MAX, WEAR_AIM_PERCENT, WEAR_AL
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Pace of the store's writes, compared with the daily write budget.
+/// The store's write rate relative to the daily write budget.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Wear {
-    /// The store writes no faster than three quarters of the budget allow.
+    /// The store is writing at no more than three quarters of the budgeted rate.
     #[default]
     Within,
-    /// The store writes faster, and gathers the messages of patient publishers.
+    /// The store is writing faster than that, and is batching messages from patient publishers.
     Gathering,
-    /// The store has written faster than the whole budget allows for five minutes, despite the gathering.
+    /// The store has exceeded the full budgeted rate for five minutes, despite batching.
     Excessive,
 }
 
-/// Meter of the bytes that a store writes.
+/// Meters the bytes that a store writes.
 #[derive(Debug)]
 pub(crate) struct WearMeter {
     daily_bytes: u64,
-    /// Total of the bytes that were counted.
+    /// Total bytes counted so far.
     counted_bytes: u64,
-    /// Time at which the budget has made up for all counted bytes.
+    /// When the budget will have caught up with all counted bytes.
     paid_at: Instant,
-    /// The same time for the aim of gathering.
+    /// The equivalent of `paid_at` for the lower rate that gathering aims for.
     aim_paid_at: Instant,
-    /// Time since which the writes are far ahead of the budget.
+    /// When writes got far ahead of the budget.
     far_ahead_since: Option<Instant>,
 }
 
 impl WearMeter {
-    /// Creates a meter for a budget in bytes a day; 0 is no budget.
+    /// Creates a meter for a budget in bytes per day, where 0 means no budget.
     pub(crate) const fn new(daily_bytes: u64, written_bytes: u64, now: Instant) -> Self {
         Self { daily_bytes, counted_bytes: written_bytes, paid_at: now, aim_paid_at: now, far_ahead_since: None }
     }
 
-    /// Changes the budget. A new budget starts without the debt of the old one.
+    /// Changes the budget. A new budget doesn't inherit the old one's debt.
     pub(crate) const fn set_budget(&mut self, daily_bytes: u64, now: Instant) {
         if daily_bytes != self.daily_bytes {
             *self = Self::new(daily_bytes, self.counted_bytes, now);
         }
     }
 
-    /// Takes the total of the written bytes, and returns the verdict.
+    /// Records the total bytes written, and returns the wear level.
     pub(crate) fn update(&mut self, written_bytes: u64, now: Instant) -> Wear {
         let new_bytes = written_bytes - std::mem::replace(&mut self.counted_bytes, written_bytes);
         if self.daily_bytes == 0 {
@@ -62,14 +62,14 @@ impl WearMeter {
         }
     }
 
-    /// Returns the time at which the verdict becomes milder if nothing more is written.
+    /// Returns when the wear level will drop if nothing more is written.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
         let milder_at = [self.paid_at.checked_sub(WEAR_AHEAD_MAX / 2), self.aim_paid_at.checked_sub(WEAR_AHEAD_GATHER)];
         milder_at.into_iter().flatten().find(|at| *at > now)
     }
 }
 
-/// Adds the time that the budget needs for some bytes. Returns the lead of the writes over the budget.
+/// Adds the time that the budget needs to cover some bytes. Returns how far writes are ahead of the budget.
 fn charge(paid_at: &mut Instant, price: Duration, now: Instant) -> Duration {
     let ahead = (paid_at.saturating_duration_since(now) + price).min(WEAR_AHEAD_MAX);
     *paid_at = now + ahead;
@@ -80,7 +80,8 @@ fn charge(paid_at: &mut Instant, price: Duration, now: Instant) -> Duration {
 mod tests {
     use super::*;
 
-    /// Returns the verdict after each second in which so many bytes are written, with a budget of 1,000 a second.
+    /// Writes the given number of bytes each second against a budget of 1,000 per second, and returns the wear level
+    /// after each.
     fn verdicts(seconds: impl Iterator<Item = u64>) -> Vec<Wear> {
         let began = Instant::now();
         let mut total = 0;
@@ -93,19 +94,19 @@ mod tests {
     }
 
     #[test]
-    fn a_pace_within_the_budget_raises_no_alarm() {
+    fn rate_within_budget_raises_no_alarm() {
         assert_eq!(verdicts([740; 1_000].into_iter()).into_iter().max(), Some(Wear::Within));
         assert_eq!(verdicts([990; 1_000].into_iter()).into_iter().max(), Some(Wear::Gathering));
     }
 
     #[test]
-    fn a_burst_raises_no_alarm_and_is_forgotten_after_a_minute() {
+    fn burst_raises_no_alarm_and_clears_after_one_minute() {
         let all = verdicts([1 << 30].into_iter().chain([0; 60]));
         assert_eq!((all.iter().max(), all.last()), (Some(&Wear::Gathering), Some(&Wear::Within)));
     }
 
     #[test]
-    fn a_lasting_excess_raises_the_alarm_until_it_ends() {
+    fn sustained_excess_raises_alarm_until_it_stops() {
         let all = verdicts([2_000; 400].into_iter().chain([0; 31]));
         assert_eq!([all[5], all[299], all[399], all[430]], [Wear::Gathering, Wear::Gathering, Wear::Excessive, all[5]]);
     }

@@ -1,4 +1,4 @@
-//! Reason why a commit has failed.
+//! The reasons a commit can fail.
 
 use crate::files::segment::SegmentError;
 

@@ -1,9 +1,9 @@
-//! Images: the content of a running store at one moment, for a backup (docs/design/storage.md#backups).
+//! Images: point-in-time views of a running store, used for backups (docs/design/storage.md#backups).
 //!
-//! Nothing is copied on the disk. The writer copies the state and the journal's rows between two commits. All other
-//! rows never change, so the image reads them from the store's own files, in short transactions. A file that the store
-//! removes in the meantime stays open until the image has read it. The store never waits for an image: if such files
-//! need more room than is free, the image is abandoned.
+//! Nothing is copied on disk. The writer copies the state and the journal's rows between two commits. All other rows
+//! are immutable, so the image reads them from the store's own files in short transactions. A file that the store
+//! removes in the meantime stays open until the image has read it. The store never waits for an image, so if such files
+//! need more space than is free, the image is abandoned.
 
 use std::{
     collections::BTreeMap,
@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend};
 
 use super::{
-    image_hold::{Held, ImageHold},
-    shared::Shared,
+    image_hold::{HeldFiles, ImageHold},
+    shared::SharedState,
     writer::{Job, stream::Stream},
 };
 use crate::{
@@ -31,7 +31,7 @@ use crate::{
     limits::{IMAGE_REREADS, REREAD_PAUSE},
     recover::{
         OpenError, Report,
-        scan::{Cursor, Files, Visitor},
+        scan::{CursorSource, MessageVisitor, ScanCursor},
     },
     state::StoreState,
 };
@@ -40,29 +40,29 @@ const STOPPED: &str = "store is closed";
 
 type Hold = ImageHold<Segment>;
 
-/// Content of a store at one moment: the same that a start would find after a kill at that moment.
+/// A point-in-time view of a store, identical to what startup would find after a kill at that moment.
 #[derive(Debug)]
 pub struct Image {
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     hold: Arc<Hold>,
     seal: Seal,
     state: StoreState,
     report: Report,
-    cursors: Vec<Cursor>,
-    /// Number of positions at which queues hold a record.
+    cursors: Vec<ScanCursor>,
+    /// Number of queue positions that hold a record.
     held: u64,
 }
 
-/// Control over an image that another thread reads. Dropping the handle abandons the image.
+/// Controls an image that another thread is reading. Dropping the handle abandons the image.
 #[derive(Debug)]
 pub struct ImageHandle {
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     hold: Arc<Hold>,
 }
 
-/// Segments of a running store, as an image reads them.
+/// A running store's segments, as read by an image.
 struct RunningFiles<'i> {
-    shared: &'i Shared,
+    shared: &'i SharedState,
     hold: &'i Hold,
 }
 
@@ -84,8 +84,8 @@ impl Image {
             unseen = unseen.saturating_sub(1);
             visit(state, stored);
         };
-        Visitor::new(state, None, report, &mut visit).all(cursors, &RunningFiles { shared, hold }, *seal)?;
-        // A segment under repair shows only its sound rows.
+        MessageVisitor::new(state, None, report, &mut visit).all(cursors, &RunningFiles { shared, hold }, *seal)?;
+        // A segment under repair only exposes its intact rows.
         report.damaged = report.damaged.max(unseen);
         Ok(())
     }
@@ -96,13 +96,13 @@ impl Image {
         &self.state
     }
 
-    /// Returns the incarnation, and after [`visit`](Self::visit) the numbers of messages and of damaged rows.
+    /// Returns the incarnation and, after [`visit`](Self::visit), the message and corrupt row counts.
     #[must_use]
     pub const fn report(&self) -> &Report {
         &self.report
     }
 
-    /// Returns the files of the logs. They may have records that are newer than the image.
+    /// Returns the log files. They may contain records that are newer than the image.
     #[must_use]
     pub fn disk(&self) -> Arc<dyn Disk> {
         Arc::new(LogFiles(Arc::clone(&self.hold)))
@@ -110,24 +110,24 @@ impl Image {
 }
 
 impl ImageHandle {
-    /// Lets the store commit again. Returns false if the store has not paused until now.
+    /// Lets the store resume committing. Returns false if it did not stay paused until now.
     pub fn resume(&self) -> bool {
         let was_paused = self.hold.held.lock().paused_until.take().is_some();
-        self.shared.tell_writer(|_| {});
+        self.shared.notify_writer(|_| {});
         was_paused
     }
 
-    /// Returns the bytes that were read, and an estimate of all bytes.
+    /// Returns the number of bytes read so far, and an estimate of the total.
     #[must_use]
     pub fn progress(&self) -> (u64, u64) {
         let total = self.hold.total_bytes.load(Relaxed);
         (self.hold.read_bytes.load(Relaxed).min(total), total)
     }
 
-    /// Checks that the image was not abandoned.
+    /// Checks that the image has not been abandoned.
     ///
     /// # Errors
-    /// Returns the reason otherwise.
+    /// Returns the reason if it has.
     pub fn check(&self) -> io::Result<()> {
         self.hold.held.lock().check()
     }
@@ -140,29 +140,29 @@ impl Drop for ImageHandle {
     }
 }
 
-/// Takes an image, as [`Store::image`](crate::Store::image) describes.
-pub(super) fn take(shared: &Arc<Shared>, pause: Duration) -> io::Result<(Image, ImageHandle)> {
+/// Takes an image. See [`Store::image`](crate::Store::image).
+pub(super) fn take(shared: &Arc<SharedState>, pause: Duration) -> io::Result<(Image, ImageHandle)> {
     let (answer, answered) = sync_channel(1);
     shared.send_job(Job(Box::new(move |stream| {
-        // The caller waits for the answer.
+        // The caller is waiting for the result.
         let _ = answer.try_send((take_between_commits(stream, pause), Arc::clone(&stream.opener.disk)));
     })));
     let (image, disk) = answered.recv().map_err(|_| io::Error::other(STOPPED))?;
     let handle = ImageHandle { shared: Arc::clone(shared), hold: Arc::clone(&image.hold) };
-    // Records leave the store only after a file has them, so files that are opened later lack none.
+    // Records only leave the store once they are in a log file, so opening the files later doesn't miss any.
     image.hold.open_log_files(&*disk)?;
     Ok((image, handle))
 }
 
 fn take_between_commits(stream: &mut Stream, pause: Duration) -> Image {
     let tail = stream.journal.tail.read();
-    // A later checkpoint writes only some rows of the journal to the segment.
+    // A later checkpoint only writes some of the journal's rows to the segment.
     let end = tail.first_key_value().map_or(stream.next_sequence, |(first, _)| *first);
-    let cursors = Cursor::all(&stream.ledger, &BTreeMap::new(), &tail, end);
+    let cursors = ScanCursor::all(&stream.ledger, &BTreeMap::new(), &tail, end);
     drop(tail);
     let state = stream.state.clone();
     let paused_until = Some(stream.now + pause);
-    let held = Held { unread: stream.ledger.segments().collect(), paused_until, ..Held::nothing() };
+    let held = HeldFiles { unread: stream.ledger.segments().collect(), paused_until, ..HeldFiles::nothing() };
     let total_bytes = stream.ledger.total().bytes.into();
     let hold = Arc::new(Hold { held: Mutex::new(held), total_bytes, read_bytes: 0.into() });
     stream.images.push(Arc::clone(&hold));
@@ -191,8 +191,8 @@ impl Hold {
         Ok(())
     }
 
-    /// Returns a segment; `None` while the writer reopens the segment.
-    fn segment(&self, shared: &Shared, number: u64) -> io::Result<Option<Arc<Segment>>> {
+    /// Returns a segment, or `None` while the writer is reopening it.
+    fn segment(&self, shared: &SharedState, number: u64) -> io::Result<Option<Arc<Segment>>> {
         if shared.pending.lock().is_stopped {
             return Err(io::Error::other(STOPPED));
         }
@@ -203,9 +203,9 @@ impl Hold {
     }
 }
 
-impl Files for RunningFiles<'_> {
-    /// Keeps neither a transaction nor the segment, because the writer reopens segments.
-    fn fill(&self, cursor: &mut Cursor) -> Result<(), OpenError> {
+impl CursorSource for RunningFiles<'_> {
+    /// Doesn't hold on to a transaction or the segment, because the writer may reopen segments.
+    fn fill(&self, cursor: &mut ScanCursor) -> Result<(), OpenError> {
         let mut why = "failed to open segment".to_owned();
         for _ in 0..IMAGE_REREADS {
             let segment = self.hold.segment(self.shared, cursor.number).map_err(OpenError::Disk)?;
@@ -231,7 +231,7 @@ impl Files for RunningFiles<'_> {
     }
 }
 
-/// Files of logs that were open when the image was taken, as a disk that can only be read.
+/// A read-only disk containing the log files that were open when the image was taken.
 #[derive(Debug)]
 struct LogFiles(Arc<Hold>);
 

@@ -1,4 +1,4 @@
-//! State that the image of a store shares with the writer. The module `image` has the rules. `S` is a segment.
+//! State shared between a store image and the writer. See the `image` module for the rules. `S` is the segment type.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,40 +10,40 @@ use std::{
 use parking_lot::Mutex;
 use redb::StorageBackend;
 
-/// Files and progress of one image.
+/// One image's files and progress.
 #[derive(Debug)]
 pub(crate) struct ImageHold<S> {
-    pub(crate) held: Mutex<Held<S>>,
+    pub(crate) held: Mutex<HeldFiles<S>>,
     pub(crate) total_bytes: AtomicU64,
     pub(crate) read_bytes: AtomicU64,
 }
 
-/// Files that an image keeps open, and its demands on the writer.
+/// The files that an image keeps open, and its requests to the writer.
 #[derive(Debug)]
-pub(crate) struct Held<S> {
-    /// Segments that the image has not read to their end.
+pub(crate) struct HeldFiles<S> {
+    /// Segments that the image has not finished reading.
     pub(crate) unread: BTreeSet<u64>,
     /// Unread segments that the store has removed.
     pub(crate) removed: BTreeMap<u64, Arc<S>>,
     pub(crate) log_files: BTreeMap<String, Arc<dyn StorageBackend>>,
-    /// Time until which the writer pauses for the image.
+    /// The writer stays paused for the image until this time.
     pub(crate) paused_until: Option<Instant>,
-    /// Reason why the image cannot be read any more.
+    /// Why the image can no longer be read.
     pub(crate) abandoned: Option<&'static str>,
 }
 
 impl<S> ImageHold<S> {
-    /// Releases all files. The image fails with the first reason that it was given.
+    /// Releases all files. The image fails with the first reason given.
     pub(crate) fn abandon(&self, why: &'static str) {
         let mut held = self.held.lock();
         let abandoned = held.abandoned.or(Some(why));
-        let files = std::mem::replace(&mut *held, Held { abandoned, ..Held::nothing() });
+        let files = std::mem::replace(&mut *held, HeldFiles { abandoned, ..HeldFiles::nothing() });
         drop(held);
         drop(files);
     }
 }
 
-impl<S> Held<S> {
+impl<S> HeldFiles<S> {
     pub(crate) const fn nothing() -> Self {
         Self {
             unread: BTreeSet::new(),

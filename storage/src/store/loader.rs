@@ -1,4 +1,4 @@
-//! The loader: a step function that reads messages back, so that an event loop does not wait for the disk.
+//! The loader: a step function that reads messages back, so that event loops don't block on the disk.
 
 use std::{
     collections::VecDeque,
@@ -10,18 +10,18 @@ use std::{
 
 use primer_sets::RangeSet;
 
-use super::{shared::Shared, steps::Step};
+use super::{shared::SharedState, steps::Step};
 use crate::{
     files::{
         journal::{RowMap, Tail},
         queue_index,
-        segment::{Opener, Part, Segment, SegmentError},
+        segment::{RecordTable, Segment, SegmentError, SegmentOpener},
         summary,
     },
     format::{
         change::QueueId,
         message::{self, NEVER_STEADY_MS},
-        record::{self, Kind, Row, Seal},
+        record::{self, Row, RowKind, Seal},
     },
     limits::{READ_MESSAGES_MAX, REREAD_PAUSE, REREADS, SCAN_SLACK_MAX},
     state::ledger::Positions,
@@ -30,48 +30,48 @@ use crate::{
 
 /// A request for a stored message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Want {
-    /// Lowest sequence number that the record can have.
+pub struct LoadRequest {
+    /// Lower bound for the record's sequence number.
     pub sequence: u64,
-    /// Number of further sequence numbers that it can have; 0 if `sequence` is exact.
+    /// How far the record's sequence number may exceed `sequence`, or 0 if it is exact.
     pub slack: u32,
-    /// Queue that holds the message.
+    /// The queue that holds the message.
     pub queue: QueueId,
-    /// Position of the message in the queue.
+    /// The message's position in the queue.
     pub position: u64,
 }
 
-impl Want {
+impl LoadRequest {
     fn sequences(&self) -> Range<u64> {
         self.sequence..self.sequence.saturating_add(u64::from(self.slack) + 1)
     }
 }
 
-/// Result of a request.
+/// The result of a load request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loaded<M = LoadedMessage> {
-    /// The request.
-    pub want: Want,
-    /// The message. `None` if the record is damaged or lost, or if `is_unreadable` is true.
+    /// The request that this result answers.
+    pub want: LoadRequest,
+    /// The message, or `None` if the record is corrupt or lost, or if `is_unreadable` is true.
     pub message: Option<M>,
-    /// True if the file could not be opened or read. The message may be readable later.
+    /// True if the file could not be opened or read. The message may become readable later.
     pub is_unreadable: bool,
 }
 
-/// A message as submitted.
+/// A loaded message, as it was submitted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoadedMessage<B = Vec<u8>> {
-    /// Sequence number of the record.
+    /// The record's sequence number.
     pub sequence: u64,
-    /// Length of the record in bytes.
+    /// The record's length in bytes.
     pub len: u32,
-    /// Name of the user who published the message; empty if there is none.
+    /// The user who published the message, or empty if there is none.
     pub user: B,
-    /// The note of the destination.
+    /// The note stored for this destination.
     pub note: B,
-    /// Content of the message.
+    /// The message's content, which is opaque to the store.
     pub content: B,
-    /// Expiry in steady milliseconds; `None` if the message does not expire.
+    /// Expiry in steady milliseconds, or `None` if the message never expires.
     pub expires_steady_ms: Option<u64>,
 }
 
@@ -88,51 +88,51 @@ impl LoadedMessage<&[u8]> {
     }
 }
 
-/// Function that gets the index of a request, and its message in the memory of the file's cache.
+/// A callback that receives a request's index and its message, borrowed from the file's cache.
 type Decode<'d, M> = &'d mut dyn FnMut(usize, LoadedMessage<&[u8]>) -> M;
 
-/// One attempt at a request. Returns true if the request is answered. The last attempt always answers.
+/// Makes one attempt at a request, and returns true if it was answered. The last attempt always answers.
 type Job = Box<dyn FnMut(&Loader, bool) -> bool + Send>;
 
-/// Requests that wait for the loader. The owner has at most one request per queue, so their number is bounded.
+/// Requests waiting for the loader. The owner has at most one request per queue, so their number is bounded.
 #[derive(Default)]
-pub(crate) struct Requests {
+pub(crate) struct LoadQueue {
     jobs: VecDeque<Job>,
-    /// Waker of the loader, while the loader waits.
+    /// The loader's waker, while it is waiting.
     waker: Option<Waker>,
     is_closed: bool,
 }
 
-impl Requests {
-    /// Lets the loader stop after the last request. Returns its waker.
+impl LoadQueue {
+    /// Tells the loader to stop after the last request, and returns its waker.
     pub(crate) fn close(&mut self) -> Option<Waker> {
         self.is_closed = true;
         self.waker.take()
     }
 }
 
-impl std::fmt::Debug for Requests {
+impl std::fmt::Debug for LoadQueue {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Requests").field("jobs", &self.jobs.len()).finish_non_exhaustive()
+        f.debug_struct("LoadQueue").field("jobs", &self.jobs.len()).finish_non_exhaustive()
     }
 }
 
-/// The loader of a store. [`Store::open`](crate::Store::open) runs the steps on a separate thread.
+/// Reads messages back from a store. [`Store::open`](crate::Store::open) runs its steps on a separate thread.
 #[derive(Debug)]
 pub struct Loader {
-    shared: Arc<Shared>,
-    opener: Opener,
-    /// Failed attempts at the first request, and the time of the next attempt.
+    shared: Arc<SharedState>,
+    opener: SegmentOpener,
+    /// Number of failed attempts at the first request, and the time of the next attempt.
     rereads: usize,
     reread_at: Option<Instant>,
 }
 
 impl Loader {
-    pub(crate) const fn new(shared: Arc<Shared>, opener: Opener) -> Self {
+    pub(crate) const fn new(shared: Arc<SharedState>, opener: SegmentOpener) -> Self {
         Self { shared, opener, rereads: 0, reread_at: None }
     }
 
-    /// Answers the next request, which may wait for the disk. `waker` is woken when a request arrives.
+    /// Handles the next request, which may block on the disk. `waker` is woken when a request arrives.
     pub fn step(&mut self, now: Instant, waker: &Waker) -> Step {
         if self.reread_at.is_some_and(|at| now < at) {
             return Step::Wait(self.reread_at);
@@ -146,7 +146,7 @@ impl Loader {
         if job(self, self.rereads == REREADS) {
             self.rereads = 0;
         } else {
-            // A segment has returned errors and is being reopened. Its messages are not lost.
+            // A segment returned errors and is being reopened. Its messages are not lost.
             self.shared.requests.lock().jobs.push_front(job);
             self.rereads += 1;
             self.reread_at = Some(now + REREAD_PAUSE);
@@ -154,31 +154,31 @@ impl Loader {
         Step::Again
     }
 
-    /// Reads the messages that are still missing. Returns false if a segment could not be read, and may have some.
+    /// Reads the messages that are still missing. Returns false if an unreadable segment may contain some of them.
     fn read<M>(&self, tail: &Tail, loaded: &mut [Loaded<M>], decode: Decode<'_, M>) -> bool {
         let mut is_complete = true;
         for (some, first) in loaded.chunks_mut(READ_MESSAGES_MAX).zip((0..).step_by(READ_MESSAGES_MAX)) {
             let decode = &mut |index, one: LoadedMessage<&[u8]>| decode(first + index, one);
             // A read from memory cannot fail.
-            let _ = read_from(&Source::Tail(&tail.read(), self.opener.seal()), None, some, &missing(some), decode);
+            let _ = read_from(&RowSource::Tail(&tail.read(), self.opener.seal()), None, some, &missing(some), decode);
             // Cleaning may move a record and remove its segment between the lookup and the read. Try once more.
-            let searches = [Search::Indexed, Search::Complete, Search::Complete];
+            let searches = [SearchMode::Indexed, SearchMode::Complete, SearchMode::Complete];
             let has_erred = searches.into_iter().any(|search| self.search(search, some, decode));
-            some.iter_mut().for_each(|one| one.is_unreadable = has_erred && one.message.is_none());
-            is_complete &= !some.iter().any(|one| one.is_unreadable);
+            some.iter_mut().for_each(|request| request.is_unreadable = has_erred && request.message.is_none());
+            is_complete &= !some.iter().any(|request| request.is_unreadable);
         }
         is_complete
     }
 }
 
-/// Asks the loader for messages. [`Store::load_with`](crate::Store::load_with) describes the arguments.
+/// Asks the loader for messages. See [`Store::load_with`](crate::Store::load_with) for the arguments.
 pub(super) fn request<M: Send + 'static>(
-    shared: &Shared,
-    wants: Vec<Want>,
+    shared: &SharedState,
+    wants: Vec<LoadRequest>,
     mut decode: impl FnMut(usize, LoadedMessage<&[u8]>) -> M + Send + 'static,
     take: impl FnOnce(Vec<Loaded<M>>) + Send + 'static,
 ) {
-    // Taken now, while the owner still wants the messages. A later checkpoint may leave them out.
+    // Capture the tail now, while the owner still wants the messages. A later checkpoint may omit them.
     let tail = Arc::clone(&shared.tail.lock());
     let mut loaded: Vec<_> =
         wants.into_iter().map(|want| Loaded { want, message: None, is_unreadable: false }).collect();
@@ -188,7 +188,7 @@ pub(super) fn request<M: Send + 'static>(
         if !loader.read(&tail, &mut loaded, &mut decode) && !is_last_attempt {
             return false;
         }
-        // A message may have been evicted since the request, and its segment removed. Only the owner knows that.
+        // A message may have been evicted since the request and its segment removed, which only the owner can tell.
         if loader.shared.removed_segments.load(Ordering::Acquire) == removed_before {
             let damaged = loaded.iter().filter(|result| result.message.is_none() && !result.is_unreadable).count();
             Stats::add(&loader.shared.stats.damaged, damaged as u64);
@@ -203,15 +203,15 @@ pub(super) fn request<M: Send + 'static>(
     waker.into_iter().for_each(Waker::wake);
 }
 
-/// Place from which rows are read.
-enum Source<'s> {
-    Segment(&'s Segment, Part),
-    /// Rows that only the journal has.
+/// Where rows are read from.
+enum RowSource<'s> {
+    Segment(&'s Segment, RecordTable),
+    /// Rows that are only in the journal.
     Tail(&'s RowMap, Seal),
 }
 
-impl Source<'_> {
-    /// Passes the sound rows in ascending ranges to `take`, until `take` breaks.
+impl RowSource<'_> {
+    /// Passes the intact rows in the ascending `ranges` to `take`, until it breaks.
     fn scan(
         &self,
         ranges: &[Range<u64>],
@@ -234,32 +234,32 @@ impl Source<'_> {
     }
 }
 
-/// Rows of a segment that are read for a request.
+/// Which of a segment's rows to read for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Search {
-    /// Those that the segment's index names, if that saves work.
+enum SearchMode {
+    /// The rows listed in the segment's index, if that saves work.
     Indexed,
-    /// All that can have the record.
+    /// All rows that could contain the record.
     Complete,
 }
 
-/// Returns the indices of the messages that were not found so far.
+/// Returns the indices of the messages that haven't been found yet.
 fn missing<M>(loaded: &[Loaded<M>]) -> Vec<usize> {
     (0..loaded.len()).filter(|index| loaded[*index].message.is_none()).collect()
 }
 
 impl Loader {
-    /// Reads each missing record from its original segment, or from the segment to which cleaning has moved it. Returns
-    /// true if a complete search could not read a segment.
-    fn search<M>(&self, search: Search, loaded: &mut [Loaded<M>], decode: Decode<'_, M>) -> bool {
+    /// Reads each missing record from its original segment, or from the one that cleaning moved it to. Returns true if
+    /// a complete search failed to read a segment.
+    fn search<M>(&self, search: SearchMode, loaded: &mut [Loaded<M>], decode: Decode<'_, M>) -> bool {
         if loaded.iter().all(|request| request.message.is_some()) {
             return false;
         }
         let shared = &*self.shared;
         let streams = streams(shared);
         let mut has_erred = shared.is_any_broken();
-        let originals = streams.iter().map(|(number, stream)| (*number, Part::Stream, stream.clone()));
-        let moved = streams.iter().rev().map(|(number, stream)| (*number, Part::Kept, 0..stream.start));
+        let originals = streams.iter().map(|(number, stream)| (*number, RecordTable::Stream, stream.clone()));
+        let moved = streams.iter().rev().map(|(number, stream)| (*number, RecordTable::Kept, 0..stream.start));
         for (number, part, keys) in originals.chain(moved) {
             let may_be_here = |index: &usize| overlap(&loaded[*index].want.sequences(), &keys);
             let here: Vec<usize> = missing(loaded).into_iter().filter(may_be_here).collect();
@@ -267,30 +267,32 @@ impl Loader {
                 has_erred |= !self.search_table(search, number, part, loaded, &here, decode);
             }
         }
-        search == Search::Complete && (has_erred || self.suspect_damage(&streams, loaded))
+        search == SearchMode::Complete && (has_erred || self.report_suspect_segment(&streams, loaded))
     }
 
     /// Reads records from one table. Returns false if the segment cannot be read.
     fn search_table<M>(
         &self,
-        search: Search,
+        search: SearchMode,
         number: u64,
-        part: Part,
+        part: RecordTable,
         loaded: &mut [Loaded<M>],
         which: &[usize],
         decode: Decode<'_, M>,
     ) -> bool {
-        // Only the segment that is being read is held, because the writer waits for its readers when it closes one.
+        // Only hold the segment being read, because the writer waits for readers when it closes one.
         let Some(segment) = self.shared.segments.read().get(&number).map(Arc::clone) else { return false };
         let wants = || which.iter().map(|index| loaded[*index].want);
         let uses_index = match (part, segment.sealed_bounds()) {
-            (Part::Stream, _) => wants().any(|want| want.slack > SCAN_SLACK_MAX),
-            (Part::Kept, Some(bounds)) if !wants().any(|want| overlap(&want.sequences(), &bounds.kept)) => return true,
-            // Most segments with moved records do not have these, and the index is cheaper to open.
-            (Part::Kept, _) => true,
+            (RecordTable::Stream, _) => wants().any(|want| want.slack > SCAN_SLACK_MAX),
+            (RecordTable::Kept, Some(bounds)) if !wants().any(|want| overlap(&want.sequences(), &bounds.kept)) => {
+                return true;
+            }
+            // Most segments with moved records don't contain these ones, and the index is cheaper to open.
+            (RecordTable::Kept, _) => true,
         };
-        let rows = (search == Search::Indexed && uses_index).then(|| self.indexed_rows(number, wants())).flatten();
-        let read = read_from(&Source::Segment(&segment, part), rows.as_ref(), loaded, which, decode);
+        let rows = (search == SearchMode::Indexed && uses_index).then(|| self.indexed_rows(number, wants())).flatten();
+        let read = read_from(&RowSource::Segment(&segment, part), rows.as_ref(), loaded, which, decode);
         read.inspect_err(|error| {
             tracing::debug!(%error, segment = number, "failed to read messages");
             self.shared.report_error(number, error);
@@ -298,8 +300,8 @@ impl Loader {
         .is_ok()
     }
 
-    /// Returns the rows of a segment that can have the records; `None` without a usable index.
-    fn indexed_rows(&self, number: u64, wants: impl Iterator<Item = Want>) -> Option<RangeSet> {
+    /// Returns the segment rows that could contain the records, or `None` if there is no usable index.
+    fn indexed_rows(&self, number: u64, wants: impl Iterator<Item = LoadRequest>) -> Option<RangeSet> {
         let mut positions = Positions::new();
         wants.for_each(|want| positions.entry(want.queue).or_default().insert(want.position, want.position));
         let mut rows = RangeSet::new();
@@ -319,14 +321,14 @@ impl Loader {
         Some(rows)
     }
 
-    /// Reports a segment that should have a missing record, and returns true if there is one. A damaged page of the
-    /// tree can hide intact rows without an error, which only a search of the file reveals.
-    fn suspect_damage<M>(&self, streams: &[(u64, Range<u64>)], loaded: &[Loaded<M>]) -> bool {
+    /// Reports a segment that should contain a missing record, and returns true if there is one. A corrupt B-tree page
+    /// can hide intact rows without causing an error, and only scanning the file reveals them.
+    fn report_suspect_segment<M>(&self, streams: &[(u64, Range<u64>)], loaded: &[Loaded<M>]) -> bool {
         let suspect = loaded.iter().filter(|request| request.message.is_none()).find_map(|request| {
             let sequences = request.want.sequences();
             let (number, _) = streams.iter().find(|(_, stream)| stream.contains(&sequences.start))?;
             let home = self.shared.segments.read().get(number).map(Arc::clone)?;
-            should_have(&home, sequences.end - 1).then_some(*number)
+            should_contain_record(&home, sequences.end - 1).then_some(*number)
         });
         suspect.inspect(|number| self.shared.report_error(*number, &SegmentError::damaged_row())).is_some()
     }
@@ -336,21 +338,21 @@ const fn overlap(one: &Range<u64>, other: &Range<u64>) -> bool {
     one.start < other.end && other.start < one.end
 }
 
-/// Returns the number of each segment, with the sequence numbers from its base to that of the next one.
-fn streams(shared: &Shared) -> Vec<(u64, Range<u64>)> {
+/// Returns each segment's number, with the sequence numbers from its base to the next segment's.
+fn streams(shared: &SharedState) -> Vec<(u64, Range<u64>)> {
     let segments = shared.segments.read();
     let ends = segments.values().skip(1).map(|next| next.about.base).chain([u64::MAX]);
     segments.iter().zip(ends).map(|((number, segment), end)| (*number, segment.about.base..end)).collect()
 }
 
-/// Returns true if a record was written to the stream of a segment that is not known to be damaged. The record of a
-/// segment that is gone comes after the last row of the segment before that one.
-fn should_have(segment: &Segment, sequence: u64) -> bool {
+/// Returns true if a record was written to the stream of a segment that is not known to be corrupt. A record from a
+/// removed segment falls after the last row of the preceding one.
+fn should_contain_record(segment: &Segment, sequence: u64) -> bool {
     !segment.is_salvaged() && segment.last().is_ok_and(|last| last.is_some_and(|(last, _)| sequence <= last))
 }
 
-/// Requests that one read answers.
-struct Lookup<'l, 'd, M> {
+/// The requests served by one read.
+struct RecordLookup<'l, 'd, M> {
     loaded: &'l mut [Loaded<M>],
     decode: &'l mut (dyn FnMut(usize, LoadedMessage<&[u8]>) -> M + 'd),
     /// Queue, position and index of each request, in ascending order.
@@ -358,29 +360,29 @@ struct Lookup<'l, 'd, M> {
     unanswered: usize,
 }
 
-impl<M> Lookup<'_, '_, M> {
-    /// Passes the index and the note of each open request that a record answers to `take`. Returns what
-    /// [`message::split`] does.
+impl<M> RecordLookup<'_, '_, M> {
+    /// Passes the index and note of each pending request that the record satisfies to `take`. Returns the result of
+    /// [`message::split`].
     fn answers<'b>(
         &self,
         sequence: u64,
         body: &'b [u8],
         mut take: impl FnMut(usize, &'b [u8]),
     ) -> Option<(u64, &'b [u8])> {
-        message::split(body, |one| {
-            let place = (one.queue, one.position);
+        message::split(body, |destination| {
+            let place = (destination.queue, destination.position);
             let first = self.places.partition_point(|(queue, position, _)| (*queue, *position) < place);
             let same = self.places[first..].iter().take_while(|(queue, position, _)| (*queue, *position) == place);
             for (_, _, index) in same {
                 let request = &self.loaded[*index];
                 if request.message.is_none() && request.want.sequences().contains(&sequence) {
-                    take(*index, one.note);
+                    take(*index, destination.note);
                 }
             }
         })
     }
 
-    /// Returns true if the record of a head may answer a request.
+    /// Returns true if the record that starts with `head` may satisfy a request.
     fn may_need(&self, head: &Row<'_>) -> bool {
         let mut is_needed = false;
         let beginning = head.body.get(2..).unwrap_or_default();
@@ -402,9 +404,9 @@ impl<M> Lookup<'_, '_, M> {
     }
 }
 
-/// Reads the requests with the indices in `which`, from the given `rows` only if there are any.
+/// Reads the requests whose indices are in `which`, restricted to `rows` if provided.
 fn read_from<M>(
-    source: &Source<'_>,
+    source: &RowSource<'_>,
     rows: Option<&RangeSet>,
     loaded: &mut [Loaded<M>],
     which: &[usize],
@@ -427,12 +429,12 @@ fn read_from<M>(
     if ranges.is_empty() {
         return Ok(());
     }
-    let mut lookup = Lookup { loaded, decode, places, unanswered: which.len() };
+    let mut lookup = RecordLookup { loaded, decode, places, unanswered: which.len() };
     let mut heads: Vec<(u64, Vec<u8>)> = Vec::new();
     source.scan(&ranges, |row| {
         match row.kind {
-            Kind::Message => lookup.take(row.sequence, row.body, 1),
-            Kind::Head if lookup.may_need(&row) => heads.push((row.sequence, row.body.to_vec())),
+            RowKind::Message => lookup.take(row.sequence, row.body, 1),
+            RowKind::Head if lookup.may_need(&row) => heads.push((row.sequence, row.body.to_vec())),
             _ => {}
         }
         if lookup.unanswered == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -445,15 +447,15 @@ fn read_from<M>(
     Ok(())
 }
 
-/// Returns the whole body of a record with several rows, and their number; `None` if a part is damaged.
-fn assemble(source: &Source<'_>, sequence: u64, head: &[u8]) -> Result<Option<(Vec<u8>, u32)>, SegmentError> {
+/// Reassembles a multi-row record's body and returns it with the row count, or `None` if a part is corrupt.
+fn assemble(source: &RowSource<'_>, sequence: u64, head: &[u8]) -> Result<Option<(Vec<u8>, u32)>, SegmentError> {
     let Some((count, first)) = head.split_first_chunk::<2>() else { return Ok(None) };
     let count = u16::from_le_bytes(*count);
     let mut body = first.to_vec();
     let mut chunks = 0;
     let keys = sequence + 1..sequence + 1 + u64::from(count);
     source.scan(&[keys], |row| {
-        if row.kind == Kind::Chunk {
+        if row.kind == RowKind::Chunk {
             body.extend_from_slice(row.body);
             chunks += 1;
         }

@@ -1,4 +1,4 @@
-//! Public interface of the store: submit drafts, wait for commits, load messages, close.
+//! The store's public interface: submitting drafts, waiting for commits, loading messages, and closing.
 
 pub(crate) mod error;
 pub(crate) mod eviction;
@@ -22,8 +22,8 @@ use parking_lot::Mutex;
 use self::{
     error::DiskError,
     image::{Image, ImageHandle},
-    loader::{Loaded, LoadedMessage, Loader, Want},
-    shared::{Health, Piggyback, Refusal, Shared},
+    loader::{LoadRequest, Loaded, LoadedMessage, Loader},
+    shared::{Health, Piggyback, Refusal, SharedState},
     writer::Writer,
 };
 use crate::{
@@ -44,55 +44,55 @@ use crate::{
     stats::{Cause, Stats, StoreStats},
 };
 
-/// Identifier of the commit of one draft. Commits end in ascending order of their identifiers.
+/// Identifies one draft's commit. Commits complete in ID order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CommitId(pub(crate) u64);
 
 impl CommitId {
-    /// A commit that is already durable, for callers that do not have to wait.
+    /// A commit that is already durable, for callers that don't need to wait.
     pub const NOW: Self = Self(0);
 }
 
-/// A newly opened store, with the writer and the loader.
+/// A newly opened store, with its writer and loader.
 #[derive(Debug)]
-pub struct Opened {
-    /// The store, which does nothing unless the caller runs the steps of the writer and the loader.
+pub struct OpenedStore {
+    /// The store, which does nothing unless the caller steps the writer and the loader.
     pub store: Store,
-    /// The writer.
+    /// Commits drafts when stepped.
     pub writer: Writer,
-    /// The loader.
+    /// Loads messages when stepped.
     pub loader: Loader,
-    /// State of all queues.
+    /// The recovered state of all queues.
     pub state: StoreState,
-    /// Result of the recovery.
+    /// What recovery found.
     pub report: Report,
 }
 
 /// A running store. Dropping the store [closes](Self::close) it.
 #[derive(Debug)]
 pub struct Store {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedState>,
     writer: Mutex<Option<JoinHandle<()>>>,
     loader: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Store {
-    /// Opens the store, or creates a new one in an empty folder. Calls `visit` with the complete [`StoreState`] for
-    /// every message that a queue holds, once per queue. Whole messages come in commit order.
+    /// Opens the store, or creates one in an empty directory. Calls `visit` with the complete [`StoreState`] for every
+    /// message that a queue holds, once per queue. Whole messages are visited in commit order.
     ///
-    /// With a `meta_reader`, the store keeps summaries of its older files. It shows most messages of these files in
-    /// runs, and does not read them.
+    /// With a `meta_reader`, the store keeps summaries of its older files. Most of the messages in those files are then
+    /// reported as runs, without being read.
     ///
     /// # Errors
-    /// Returns an error if nothing can be read or written, or if the files have an unknown format. Damage is not
-    /// an error: see [`Report`].
+    /// Returns an error if nothing can be read or written, or if the files have an unknown format. Corruption is not an
+    /// error; see [`Report`].
     pub fn open(
         disk: Arc<dyn Disk>,
         options: Options,
         meta_reader: Option<MetaReader>,
         visit: &mut dyn FnMut(&StoreState, ScanItem<'_>),
     ) -> Result<(Self, StoreState, Report), OpenError> {
-        let Opened { store, mut writer, mut loader, state, report } =
+        let OpenedStore { store, mut writer, mut loader, state, report } =
             Self::open_without_threads(disk, options, Instant::now(), meta_reader, visit)?;
         let writing = steps::spawn("primer-store", WRITER_POLL, move |now, waker| writer.step(now, waker));
         *store.writer.lock() = Some(writing.map_err(OpenError::Thread)?);
@@ -101,11 +101,11 @@ impl Store {
         Ok((store, state, report))
     }
 
-    /// Like [`open`](Self::open), but the caller runs the steps of the writer and the loader, for example in a
-    /// simulator. `now` is the time of the caller's clock.
+    /// Like [`open`](Self::open), but the caller steps the writer and the loader, for example in a simulator. `now` is
+    /// the time on the caller's clock.
     ///
     /// # Errors
-    /// The same as for [`open`](Self::open).
+    /// Fails for the same reasons as [`open`](Self::open).
     #[expect(clippy::needless_pass_by_value, reason = "the store keeps it")]
     pub fn open_without_threads(
         disk: Arc<dyn Disk>,
@@ -113,30 +113,30 @@ impl Store {
         now: Instant,
         meta_reader: Option<MetaReader>,
         visit: &mut dyn FnMut(&StoreState, ScanItem<'_>),
-    ) -> Result<Opened, OpenError> {
+    ) -> Result<OpenedStore, OpenError> {
         let stats = Arc::new(Stats::default());
         stats.set_cause(Cause::Checkpoints);
         let recovered = recover::recover(&disk, &options, &stats, meta_reader.is_some(), visit)?;
         disk.started();
-        let shared = Arc::new(Shared::new(options, stats, recovered.next_queue));
+        let shared = Arc::new(SharedState::new(options, stats, recovered.next_queue));
         let state = recovered.state.clone();
         let report = recovered.report.clone();
         let loader = Loader::new(Arc::clone(&shared), recovered.opener.clone());
         let writer = Writer::new(Arc::clone(&shared), recovered, meta_reader, now);
         let store = Self { shared, writer: Mutex::default(), loader: Mutex::default() };
-        Ok(Opened { store, writer, loader, state, report })
+        Ok(OpenedStore { store, writer, loader, state, report })
     }
 
-    /// Returns a queue number that was never used before.
+    /// Allocates a queue ID that has never been used.
     #[must_use]
     pub fn new_queue(&self) -> QueueId {
         QueueId(self.shared.next_queue.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Checks whether the store accepts messages now.
+    /// Checks whether the store is currently accepting messages.
     ///
     /// # Errors
-    /// Returns the reason if messages are refused.
+    /// Returns the reason if messages are being rejected.
     pub fn admits(&self) -> Result<(), Refusal> {
         if let Some(refusal) = Health::refusal(self.shared.health.load(Ordering::Acquire)) {
             return Err(refusal);
@@ -147,19 +147,20 @@ impl Store {
         Ok(())
     }
 
-    /// Returns true while not even changes can be written: the disk has failed, or is full including the reserve.
+    /// Returns true while not even changes can be written, because the disk has failed or is full, including the
+    /// reserve.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.shared.is_read_only()
     }
 
-    /// Returns true if the store is read-only, or has been since the end of a commit.
+    /// Returns true if the store is read-only, or has been at any point since `commit` completed.
     #[must_use]
     pub fn was_read_only_since(&self, commit: CommitId) -> bool {
         self.is_read_only() || commit.0 <= self.shared.last_read_only.load(Ordering::Acquire)
     }
 
-    /// Returns true if publishers should be read more slowly.
+    /// Returns true if publishers should be throttled.
     #[must_use]
     pub fn is_congested(&self) -> bool {
         let soft = (PENDING_BYTES_SOFT as u64).min(self.shared.options.load().segment_bytes() / 2);
@@ -167,17 +168,17 @@ impl Store {
     }
 
     /// Returns true if the pending drafts have grown to twice the size at which the store is
-    /// [congested](Self::is_congested). That takes many concurrent publishers, or large messages.
+    /// [congested](Self::is_congested). This requires many concurrent publishers or large messages.
     #[must_use]
     pub fn is_backed_up(&self) -> bool {
         self.shared.pending_bytes.load(Ordering::Relaxed) > 2 * PENDING_BYTES_SOFT as u64
     }
 
-    /// Returns the maximum bytes for the messages of one draft. The same limit applies to its changes. A longer draft
-    /// is refused, and its group fails.
+    /// Returns the maximum size of one draft's messages in bytes. The same limit applies to its changes. A larger draft
+    /// is rejected, and its group fails.
     #[must_use]
     pub fn draft_bytes_max(&self) -> usize {
-        // A row may take twice its length in a file.
+        // A row may occupy twice its length in a file.
         usize::try_from(self.shared.options.load().draft_cost_max() / 9 * 4).unwrap_or(usize::MAX)
     }
 
@@ -188,31 +189,31 @@ impl Store {
         let _ = self.shared.piggyback.set(Piggyback(Box::new(change)));
     }
 
-    /// Submits a draft and returns the commit. Once the commit has ended, the draft and all earlier drafts are durable.
+    /// Submits a draft and returns its commit. Once the commit completes, the draft and all earlier ones are durable.
     /// With [`Sync::Background`], the returned commit counts as durable immediately.
     pub fn submit(&self, draft: Draft) -> CommitId {
         if draft.is_empty() { self.flush() } else { self.hand_over(draft, Urgency::Everything) }
     }
 
-    /// Like [`submit`](Self::submit), with a proof for the draft's messages alone. If all destinations release the
-    /// messages first, the commit ends without a write. The writer waits for the releases if the destinations are
+    /// Like [`submit`](Self::submit), but the commit only covers the draft's messages. If all destinations release the
+    /// messages first, it completes without a write. The writer waits for those releases if the destinations are
     /// [prompt](crate::LatencyProbe).
     pub fn submit_messages(&self, draft: Draft) -> CommitId {
         if draft.entries.is_empty() { self.submit(draft) } else { self.hand_over(draft, Urgency::Messages) }
     }
 
-    /// Submits an unawaited draft, such as messages at QoS 0. The commit ends when the draft is written and survives
-    /// the end of the process. The draft survives a power cut after the next sync.
+    /// Submits an unawaited draft, such as QoS 0 messages. The commit completes once the draft is written and would
+    /// survive a process crash. It survives a power loss after the next sync.
     pub fn write(&self, draft: Draft) -> CommitId {
         if draft.is_empty() { self.last() } else { self.hand_over(draft, Urgency::Written) }
     }
 
-    /// Like [`write`](Self::write), but the draft may wait 50 ms for others.
+    /// Like [`write`](Self::write), but the draft may wait up to 50 ms to be batched with others.
     pub fn note(&self, draft: Draft) -> CommitId {
         if draft.is_empty() { self.last() } else { self.hand_over(draft, Urgency::Soon) }
     }
 
-    /// Returns a commit for making all earlier drafts durable, regardless of the option [`Sync`].
+    /// Returns a commit that makes all earlier drafts durable, regardless of the [`Sync`] option.
     pub fn flush(&self) -> CommitId {
         let pending = self.shared.pending.lock();
         if pending.ends_with_sync() || self.shared.synced.load(Ordering::Acquire) == pending.last {
@@ -222,7 +223,7 @@ impl Store {
         self.hand_over(Draft { sync: Some(Sync::Batch), ..Draft::default() }, Urgency::Everything)
     }
 
-    /// Returns true if a commit that has not failed is durable.
+    /// Returns true if the commit has been synced. Only meaningful if it did not fail.
     #[must_use]
     pub fn is_synced(&self, commit: CommitId) -> bool {
         commit.0 <= self.shared.synced.load(Ordering::Acquire)
@@ -242,7 +243,7 @@ impl Store {
         let sync = self.shared.sync_of(&draft);
         draft.sync = Some(sync); // the option may change before the writer takes the draft
         let urgency = if sync == Sync::Background { urgency.min(Urgency::Written) } else { urgency };
-        // Commits of other drafts must not decide whether the moves of this draft are made.
+        // Other drafts' commits must not determine whether this draft's moves are applied.
         let is_alone = sync == Sync::Each && !draft.moves.is_empty();
         let waker = pending.add(draft, urgency, is_alone);
         let number = pending.last;
@@ -252,8 +253,8 @@ impl Store {
         if sync == Sync::Background { CommitId::NOW } else { CommitId(number) }
     }
 
-    /// Returns the longest wait of so many messages for more. Meant for an owner with a single commit under way: such
-    /// an owner gathers first, and then submits an [impatient](Patience::Impatient) draft.
+    /// Returns how long this many messages may wait for more. Intended for an owner with a single commit in flight,
+    /// which gathers messages itself and then submits an [impatient](Patience::Impatient) draft.
     #[must_use]
     pub fn gather_time(&self, patience: Patience, messages: usize) -> Duration {
         self.shared.gather_time(patience, messages)
@@ -265,8 +266,8 @@ impl Store {
         self.shared.options.load_full()
     }
 
-    /// Changes the options for further drafts. [`Options::budget_bytes`] stays, because the lengths of the files follow
-    /// from the budget.
+    /// Changes the options for subsequent drafts. [`Options::budget_bytes`] is left unchanged, because file lengths are
+    /// derived from it.
     pub fn set_options(&self, options: &Options) {
         let budget_bytes = self.shared.options.load().budget_bytes;
         self.shared.options.store(Arc::new(Options { budget_bytes, ..options.clone() }));
@@ -278,26 +279,27 @@ impl Store {
         self.shared.options.load().delivery_wait
     }
 
-    /// Returns the next commit to end. A caller that waits for another publisher's message checks again after each
-    /// commit, because the message may be in a later one.
+    /// Returns the next commit to complete. A caller waiting for another publisher's message should check again after
+    /// each commit, because the message may be in a later one.
     #[must_use]
     pub fn next(&self) -> CommitId {
         CommitId(self.shared.done.load(Ordering::Acquire) + 1)
     }
 
-    /// Returns the commit of the last submitted draft. Once this commit has ended, all earlier drafts have ended too.
-    /// They need not be synced: see [`flush`](Self::flush).
+    /// Returns the last submitted draft's commit. Once it completes, so have all earlier drafts. They aren't
+    /// necessarily synced; see [`flush`](Self::flush).
     #[must_use]
     pub fn last(&self) -> CommitId {
         CommitId(self.shared.pending.lock().last)
     }
 
-    /// Ends the waits of all drafts so far, for other drafts and for deliveries, because a caller needs them written.
+    /// Stops all drafts submitted so far from waiting for other drafts or for deliveries, because a caller needs them
+    /// written.
     pub fn hurry(&self) {
-        self.shared.tell_writer(|pending| pending.hurried = pending.last);
+        self.shared.notify_writer(|pending| pending.hurried = pending.last);
     }
 
-    /// Returns the outcome of a commit: `None` while the commit is pending, `Some(false)` if it has failed.
+    /// Returns a commit's outcome: `None` while it is pending, or `Some(false)` if it failed.
     #[must_use]
     pub fn outcome(&self, commit: CommitId) -> Option<bool> {
         if commit.0 > self.shared.done.load(Ordering::Acquire) {
@@ -308,13 +310,13 @@ impl Store {
         Some(is_durable)
     }
 
-    /// Returns the last commit that has failed.
+    /// Returns the last commit that failed.
     #[must_use]
     pub fn last_failed(&self) -> Option<CommitId> {
         self.shared.failed.lock().iter().last().map(|(_, last)| CommitId(last))
     }
 
-    /// Wakes `waker` when the commit has ended. Returns false if the commit has already ended.
+    /// Registers `waker` to be woken when the commit completes. Returns false if it already has.
     #[must_use]
     pub fn wake_when(&self, commit: CommitId, waker: &Waker) -> bool {
         let mut waiters = self.shared.waiters.lock();
@@ -325,7 +327,7 @@ impl Store {
         true
     }
 
-    /// Waits until a commit has ended, and returns true if the commit is durable.
+    /// Waits for a commit to complete, and returns true if it is durable.
     pub async fn ended(&self, commit: CommitId) -> bool {
         std::future::poll_fn(|cx| match self.outcome(commit) {
             Some(is_durable) => std::task::Poll::Ready(is_durable),
@@ -338,13 +340,13 @@ impl Store {
     /// Waits until a commit is durable.
     ///
     /// # Errors
-    /// Returns the reason of the latest failure, which is that of this commit or of a later one.
+    /// Returns the reason for the latest failure, which may belong to this commit or a later one.
     pub async fn durable(&self, commit: CommitId) -> Result<(), DiskError> {
         if self.ended(commit).await { Ok(()) } else { Err(self.shared.last_error.lock().clone()) }
     }
 
-    /// Releases one destination of a message. If the writer has not taken the message yet, the release is
-    /// immediate, and a message without destinations is never written. Returns the location for
+    /// Releases one of a message's destinations. If the writer hasn't taken the message yet, this takes effect
+    /// immediately, and a message with no destinations left is never written. Returns the location for
     /// [`Change::Gone`].
     #[must_use]
     pub fn release(ticket: &Arc<Ticket>) -> Location {
@@ -355,12 +357,12 @@ impl Store {
         }
     }
 
-    /// Sets the waker for eviction requests, failed commits, damage, and changes of the store's health.
+    /// Sets the waker for eviction requests, failed commits, corruption, and changes in the store's health.
     pub fn on_alarm(&self, waker: Waker) {
         *self.shared.alarm.lock() = Some(waker);
     }
 
-    /// Counts bytes that the owner has written to other files of the disk, so that the write budget covers them.
+    /// Counts bytes that the owner wrote to other files on the disk, so that they count toward the write budget.
     pub fn count_written(&self, bytes: u64) {
         self.shared.stats.count_written_for(Cause::Logs, bytes);
     }
@@ -378,17 +380,17 @@ impl Store {
         }
     }
 
-    /// Writes all submitted drafts and stops the store. The next open is fast. Without threads, the caller has to run
-    /// the steps until both have stopped.
+    /// Writes all submitted drafts and stops the store, which makes the next open fast. Without threads, the caller
+    /// must keep stepping the writer and loader until both have stopped.
     pub fn close(&self) {
-        self.shared.tell_writer(|pending| pending.is_closed = true);
+        self.shared.notify_writer(|pending| pending.is_closed = true);
         join(&self.writer);
         let waker = self.shared.requests.lock().close();
         waker.into_iter().for_each(Waker::wake);
         join(&self.loader);
     }
 
-    /// Returns the reason why [`close`](Self::close) could not write the last changes.
+    /// Returns the error that prevented [`close`](Self::close) from writing the last changes, if any.
     #[must_use]
     pub fn close_error(&self) -> Option<&DiskError> {
         self.shared.close_error.get()
@@ -408,9 +410,9 @@ impl Store {
         }
     }
 
-    /// Returns the bytes of file space that messages take, and the maximum.
+    /// Returns the file space used by messages and the maximum available, in bytes.
     #[must_use]
-    pub fn taken_of_room(&self) -> (u64, u64) {
+    pub fn space_usage(&self) -> (u64, u64) {
         let stats = &self.shared.stats;
         (stats.taken_bytes.load(Ordering::Relaxed), stats.room_bytes.load(Ordering::Relaxed))
     }
@@ -418,13 +420,13 @@ impl Store {
 
 /// Images.
 impl Store {
-    /// Takes an image with all commits that have ended. Blocks until the present commit is over.
+    /// Takes an image that includes all completed commits. Blocks until the current commit finishes.
     ///
-    /// The store then commits nothing until [`ImageHandle::resume`], or until `pause` is over. Images of several stores
-    /// show the same moment if all are taken before the first store resumes.
+    /// The store then commits nothing until [`ImageHandle::resume`] is called or `pause` elapses. Images of several
+    /// stores capture the same moment if all are taken before the first store resumes.
     ///
     /// # Errors
-    /// Fails if the store is closed, or if a file of a log does not open.
+    /// Fails if the store is closed, or if a log file cannot be opened.
     pub fn image(&self, pause: Duration) -> io::Result<(Image, ImageHandle)> {
         image::take(&self.shared, pause)
     }
@@ -432,16 +434,16 @@ impl Store {
 
 /// Reading messages back.
 impl Store {
-    /// Reads messages in a step of the loader and passes them to `take`, in the order of `wants`.
-    pub fn load(&self, wants: Vec<Want>, take: impl FnOnce(Vec<Loaded>) + Send + 'static) {
+    /// Reads messages on the loader and passes them to `take`, in the order of `wants`.
+    pub fn load(&self, wants: Vec<LoadRequest>, take: impl FnOnce(Vec<Loaded>) + Send + 'static) {
         self.load_with(wants, |_, message| message.copy(), take);
     }
 
-    /// Like [`load`](Self::load), without copies: `decode` gets the index of each want with its message, in any order.
-    /// `decode` runs within a read transaction, and must not wait.
+    /// Like [`load`](Self::load), but without copying. `decode` is called with each request's index and message, in any
+    /// order. It runs inside a read transaction and must not block.
     pub fn load_with<M: Send + 'static>(
         &self,
-        wants: Vec<Want>,
+        wants: Vec<LoadRequest>,
         decode: impl FnMut(usize, LoadedMessage<&[u8]>) -> M + Send + 'static,
         take: impl FnOnce(Vec<Loaded<M>>) + Send + 'static,
     ) {
@@ -449,21 +451,21 @@ impl Store {
     }
 }
 
-/// Damage under a running store.
+/// Corruption while the store is running.
 impl Store {
-    /// Returns the messages that were lost to damage since the last call; `None` if no repair has ended. The owner
-    /// has to remove them from their queues. The store [wakes](Self::on_alarm) the owner for this.
+    /// Takes the messages lost to corruption since the last call, or returns `None` if no repair has finished. The
+    /// owner must remove them from their queues, and the store [wakes](Self::on_alarm) it to do so.
     #[must_use]
     pub fn take_lost(&self) -> Option<Positions> {
         self.shared.lost.lock().take()
     }
 }
 
-/// Waits for the end of a thread, unless the caller is this thread.
+/// Joins a thread, unless called from that thread.
 fn join(thread: &Mutex<Option<JoinHandle<()>>>) {
     let thread = thread.lock().take();
     if let Some(thread) = thread.filter(|thread| thread.thread().id() != std::thread::current().id()) {
-        // A panic was reported where it happened.
+        // Any panic has already been reported.
         let _ = thread.join();
     }
 }

@@ -1,4 +1,4 @@
-//! State that the callers of the store share with the writer and the loader.
+//! State shared between the store's callers, the writer and the loader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,16 +15,16 @@ use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
 use primer_sets::RangeSet;
 
-use super::{error::DiskError, eviction::Exchange, loader::Requests, writer::Job};
+use super::{error::DiskError, eviction::EvictionExchange, loader::LoadQueue, writer::Job};
 use crate::{
     commit::{
         draft::{Draft, Patience},
-        pending::Pending,
+        pending::PendingDrafts,
     },
     files::{
         journal::Tail,
         queue_index::Indexes,
-        segment::{Segment, SegmentError, Symptoms},
+        segment::{CorruptionSigns, Segment, SegmentError},
     },
     format::change::{Change, QueueId},
     limits::{GATHER_BELOW, GATHER_WINDOW},
@@ -33,25 +33,24 @@ use crate::{
     stats::{Stats, wear::Wear},
 };
 
-/// Reason why the store accepts no messages.
+/// Why the store is not accepting messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The disk budget is used up, and no message may be evicted.
+    /// The disk budget is exhausted, and no messages may be evicted.
     #[error("disk limit reached")]
     BudgetUsedUp,
     /// The disk is full.
     #[error("disk is full")]
     DiskFull,
-    /// The disk does not take writes.
+    /// The disk is not writable.
     #[error("disk is not writable")]
     DiskFailed,
-    /// Messages arrive faster than the disk can write them.
+    /// Messages are arriving faster than the disk can write them.
     #[error("disk cannot keep up with the publish rate")]
     Overloaded,
 }
 
-/// Health of the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Health {
@@ -59,7 +58,7 @@ pub(crate) enum Health {
     BudgetUsedUp = 1,
     DiskFull = 2,
     DiskFailed = 3,
-    /// The disk is full, and has no room for changes either.
+    /// The disk is so full that not even changes fit.
     ReserveUsedUp = 4,
 }
 
@@ -74,43 +73,43 @@ impl Health {
     }
 }
 
-/// State shared by the callers of the store and the writer.
+/// State shared between the store's callers and the writer.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct SharedState {
     pub(crate) options: ArcSwap<Options>,
-    pub(crate) pending: Mutex<Pending>,
-    pub(crate) requests: Mutex<Requests>,
-    /// Jobs for the writer, one for each thread that waits. Locked under `pending`.
+    pub(crate) pending: Mutex<PendingDrafts>,
+    pub(crate) requests: Mutex<LoadQueue>,
+    /// Jobs for the writer, one per waiting thread. Locked while holding `pending`.
     pub(crate) jobs: Mutex<Vec<Job>>,
-    /// Last draft that has ended. All drafts up to this number were written or have failed.
+    /// The last completed draft. All drafts up to this number have been written or have failed.
     pub(crate) done: AtomicU64,
-    /// Last draft up to which the disk has everything that was written.
+    /// The last draft up to which everything written has been synced.
     pub(crate) synced: AtomicU64,
     pub(crate) tail: Mutex<Tail>,
     pub(crate) failed: Mutex<RangeSet>,
     pub(crate) has_failed: AtomicBool,
-    /// Reason of the latest failure. A commit that fails without one has found the writer gone.
+    /// The reason for the latest failure. A commit that fails without one failed because the writer had stopped.
     pub(super) last_error: Mutex<DiskError>,
-    /// Reason why the last checkpoint was not written.
+    /// Why the final checkpoint was not written.
     pub(crate) close_error: OnceLock<DiskError>,
-    /// Last draft refused by a read-only disk.
+    /// The last draft rejected by a read-only disk.
     pub(super) last_read_only: AtomicU64,
     pub(crate) waiters: Mutex<Vec<(u64, Waker)>>,
     pub(crate) segments: RwLock<BTreeMap<u64, Arc<Segment>>>,
     pub(crate) indexes: Mutex<Indexes>,
     /// Segments that returned errors and must be reopened.
     pub(crate) broken: Mutex<BTreeSet<u64>>,
-    /// Signs of damage, by segment. Locked before `broken`.
-    pub(crate) symptoms: Mutex<BTreeMap<u64, Symptoms>>,
-    /// Messages that were lost to damage, until the owner takes them.
+    /// Signs of corruption, by segment. Locked before `broken`.
+    pub(crate) symptoms: Mutex<BTreeMap<u64, CorruptionSigns>>,
+    /// Messages lost to corruption, held until the owner takes them.
     pub(crate) lost: Mutex<Option<Positions>>,
     pub(crate) health: AtomicU8,
-    pub(crate) eviction: Mutex<Exchange>,
-    /// True while publishers wait for an eviction or a compaction.
+    pub(crate) eviction: Mutex<EvictionExchange>,
+    /// True while publishers are waiting for an eviction or compaction.
     pub(crate) is_making_room: AtomicBool,
     /// Number of segments that this process has removed.
     pub(crate) removed_segments: AtomicU64,
-    /// Waker of the owner, for eviction requests, failed commits and changes of health.
+    /// The owner's waker, for eviction requests, failed commits and health changes.
     pub(crate) alarm: Mutex<Option<Waker>>,
     pub(crate) pending_bytes: AtomicU64,
     pub(crate) stats: Arc<Stats>,
@@ -129,8 +128,8 @@ impl std::fmt::Debug for Piggyback {
     }
 }
 
-impl Shared {
-    /// Returns the durability of a draft: the stricter of its own request and the store's option.
+impl SharedState {
+    /// Returns a draft's durability, which is the stricter of its own request and the store's option.
     pub(crate) fn sync_of(&self, draft: &Draft) -> Sync {
         let usual = self.options.load().sync;
         draft.sync.map_or(usual, |asked| asked.max(usual))
@@ -169,7 +168,7 @@ impl Shared {
         }
     }
 
-    /// Returns the time for which the sync of so many messages may wait for more.
+    /// Returns how long a sync of this many messages may wait for more.
     pub(crate) fn gather_time(&self, patience: Patience, messages: usize) -> Duration {
         let is_asked_for = patience >= Patience::Unknown && messages < GATHER_BELOW;
         let asked = if is_asked_for { self.options.load().gather } else { Duration::ZERO };
@@ -177,8 +176,8 @@ impl Shared {
         if spares_budget { asked.max(GATHER_WINDOW) } else { asked }
     }
 
-    /// Changes the pending drafts, and makes the writer plan anew.
-    pub(crate) fn tell_writer(&self, change: impl FnOnce(&mut Pending)) {
+    /// Modifies the pending drafts and wakes the writer to replan.
+    pub(crate) fn notify_writer(&self, change: impl FnOnce(&mut PendingDrafts)) {
         let mut pending = self.pending.lock();
         change(&mut pending);
         let waker = pending.waker.take();
@@ -186,9 +185,9 @@ impl Shared {
         waker.into_iter().for_each(Waker::wake);
     }
 
-    /// Lets the writer run a job between two commits. A writer that has stopped drops the job.
+    /// Queues a job for the writer to run between commits. The job is dropped if the writer has stopped.
     pub(crate) fn send_job(&self, job: Job) {
-        self.tell_writer(|pending| {
+        self.notify_writer(|pending| {
             if !pending.is_stopped {
                 self.jobs.lock().push(job);
                 pending.has_jobs = true;
@@ -210,7 +209,7 @@ impl Shared {
         }
     }
 
-    /// Records why commits fail. Call this before the commits [end](Self::end).
+    /// Records why commits are failing. Call this before they [complete](Self::end).
     pub(crate) fn set_error(&self, error: DiskError) {
         *self.last_error.lock() = error;
     }
@@ -223,7 +222,7 @@ impl Shared {
         }
     }
 
-    /// Marks drafts as ended, and wakes the tasks that wait for them.
+    /// Marks drafts as completed, and wakes the tasks waiting for them.
     pub(crate) fn end(&self, drafts: RangeInclusive<u64>, is_durable: bool) {
         let (first, last) = drafts.into_inner();
         if !is_durable {
@@ -249,23 +248,23 @@ impl Shared {
         !self.broken.lock().is_empty()
     }
 
-    /// Schedules a segment to be reopened. After one error, redb returns only errors until the file is reopened.
+    /// Schedules a segment to be reopened. After one error, redb keeps returning errors until the file is reopened.
     pub(crate) fn report_broken(&self, number: u64) {
         let is_new = self.broken.lock().insert(number);
         if is_new {
-            self.tell_writer(|_| {});
+            self.notify_writer(|_| {});
         }
     }
 
-    /// Refuses all pending drafts and wakes all waiting tasks, because the writer has ended.
+    /// Rejects all pending drafts and wakes all waiting tasks, because the writer has stopped.
     pub(crate) fn stop(&self) {
-        self.end(self.refuse_pending(), false);
+        self.end(self.reject_pending(), false);
     }
 
-    /// Refuses all pending drafts, and returns their numbers. The drafts are marked as failed while they are locked.
-    /// From then on, another thread can end a later draft at any moment, and all earlier drafts without a mark count as
+    /// Rejects all pending drafts and returns their numbers. They are marked as failed while the lock is held, because
+    /// afterward another thread can complete a later draft at any moment, and all earlier unmarked drafts then count as
     /// durable.
-    fn refuse_pending(&self) -> RangeInclusive<u64> {
+    fn reject_pending(&self) -> RangeInclusive<u64> {
         let mut pending = self.pending.lock();
         pending.is_stopped = true;
         self.jobs.lock().clear();
@@ -278,20 +277,20 @@ impl Shared {
     }
 }
 
-/// Damage under a running store.
-impl Shared {
-    /// Reports an error of a segment. The writer reopens the segment, or repairs it.
+/// Corruption while the store is running.
+impl SharedState {
+    /// Reports a segment error, so that the writer reopens or repairs the segment.
     pub(crate) fn report_error(&self, number: u64, error: &SegmentError) {
         let mut all = self.symptoms.lock();
         let symptoms = all.entry(number).or_default();
         symptoms.is_corrupt |= matches!(error, SegmentError::Failed(_));
-        // Until the segment is reopened, redb repeats the error.
+        // redb keeps returning the same error until the segment is reopened.
         symptoms.read_errors += u32::from(!self.broken.lock().contains(&number));
         drop(all);
         self.report_broken(number);
     }
 
-    /// Tells the owner the result of a repair.
+    /// Reports the result of a repair to the owner.
     pub(crate) fn report_lost(&self, positions: Positions) {
         let mut guard = self.lost.lock();
         let lost = guard.get_or_insert_default();
@@ -309,15 +308,16 @@ mod tests {
     use super::*;
     use crate::commit::pending::Urgency;
 
-    /// A thread that submits a draft while the store stops ends its group at once. The groups before it were refused,
-    /// and once counted as durable for a moment: their publishers got acknowledgements for lost messages.
+    /// A thread that submits a draft while the store is stopping completes its group immediately. Regression: the
+    /// rejected groups before it briefly counted as durable, so their publishers received acknowledgements for lost
+    /// messages.
     #[test]
-    fn refused_groups_are_never_durable_while_the_store_stops() {
-        let shared = Shared::new(Options::default(), Arc::default(), 0);
+    fn rejected_drafts_never_appear_durable_during_stop() {
+        let shared = SharedState::new(Options::default(), Arc::default(), 0);
         let mut draft = Draft::default();
         draft.change(Change::Drop(QueueId(1)));
         shared.pending.lock().add(draft, Urgency::Everything, false);
-        let refused = shared.refuse_pending();
+        let refused = shared.reject_pending();
         assert!(refused.contains(&1));
         shared.end(refused.end() + 1..=refused.end() + 1, false); // the other thread is faster
         assert!(shared.done.load(Ordering::Acquire) > 1);

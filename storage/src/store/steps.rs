@@ -1,4 +1,4 @@
-//! Threads for the writer and the loader, which are step functions and do not wait by themselves.
+//! Threads for the writer and the loader, which are step functions and never sleep on their own.
 
 use std::{
     io,
@@ -11,19 +11,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Result of a step of the [`Writer`](crate::Writer) or the [`Loader`](crate::Loader).
+/// The result of one step of the [`Writer`](crate::Writer) or the [`Loader`](crate::Loader).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub enum Step {
-    /// The step has done some work, and more may be waiting.
+    /// The step did some work, and there may be more.
     Again,
-    /// The next step is due when the waker is woken, or at this time. An earlier step does no harm.
+    /// The next step is due when the waker is woken, or at this time. Stepping earlier is harmless.
     Wait(Option<Instant>),
     /// The store is closed, and all work is done.
     Stopped,
 }
 
-/// Wait of a thread between two steps.
+/// Parks a thread between steps.
 struct Parker {
     thread: Thread,
     is_woken: AtomicBool,
@@ -37,7 +37,7 @@ impl Wake for Parker {
 }
 
 impl Parker {
-    /// Waits for the waker or for the deadline. Does not sleep before `awake_until`.
+    /// Waits for the waker or the deadline, spinning rather than sleeping until `awake_until`.
     fn wait(&self, awake_until: Instant, deadline: Option<Instant>) {
         while !self.is_woken.swap(false, Ordering::Acquire) {
             let now = Instant::now();
@@ -51,10 +51,10 @@ impl Parker {
     }
 }
 
-/// Starts a thread that calls `step` with the time of the system, until the result is [`Step::Stopped`].
+/// Spawns a thread that calls `step` with the current time until it returns [`Step::Stopped`].
 ///
-/// After a wait shorter than `poll`, the thread polls for the same time before it sleeps again. To wake a sleeping
-/// thread takes a tenth of the round trip of a publisher with one message in flight, on a fast disk.
+/// After a wait shorter than `poll`, the thread polls for that long before sleeping again. On a fast disk, waking a
+/// sleeping thread accounts for a tenth of the round trip of a publisher with one message in flight.
 pub(crate) fn spawn(
     name: &str,
     poll: Duration,

@@ -1,4 +1,4 @@
-//! Driver for a workload, with a model of the expected content and the comparison with the store.
+//! Workload driver that models the expected contents and compares them with the store.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,8 +8,8 @@ use std::{
 };
 
 use primer_storage::{
-    Change, CommitId, Destinations, Draft, Location, MessageMeta, MetaReader, Move, OpenError, Opened, Options,
-    QueueId, Report, Run, ScanItem, Step, Store, StoreState, Stored, Ticket, Want, Writer,
+    Change, CommitId, Destinations, Draft, LoadRequest, Location, MessageMeta, MetaReader, Move, OpenError,
+    OpenedStore, Options, QueueId, Report, Run, ScanItem, Step, Store, StoreState, Stored, Ticket, Writer,
 };
 
 use super::{Folder, Op, Random, SimDisk};
@@ -24,19 +24,19 @@ pub struct Queue {
     pub floor: u64,
     pub gone: BTreeSet<u64>,
     pub leases: BTreeMap<u64, u16>,
-    /// The driver keeps a model for each commit, and these share the values. Copies would not fit into 32 bits.
+    /// Values are shared between the per-commit models, because copies would not fit in a 32-bit address space.
     pub entries: BTreeMap<Vec<u8>, Arc<[u8]>>,
-    /// Identity and length of the messages in the queue, by position.
+    /// ID and length of each message in the queue, by position.
     pub messages: BTreeMap<u64, (u64, usize)>,
 }
 
-/// Expected content of a store.
+/// Expected contents of a store.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Model {
     pub queues: BTreeMap<u32, Queue>,
 }
 
-/// Actual content of a store.
+/// Actual contents of a store.
 #[derive(Debug)]
 pub struct Found {
     pub state: StoreState,
@@ -44,19 +44,19 @@ pub struct Found {
     /// Messages by queue and position. More than one entry is an error.
     pub messages: BTreeMap<(u32, u64), Vec<What>>,
     pub sequences: Vec<u64>,
-    /// Positions of the whole messages of each queue, in the order in which the store showed them. Runs have no order,
-    /// because one may fill the holes of another.
+    /// Positions of each queue's fully read messages, in scan order. Runs are unordered, because one run may fill the
+    /// holes in another.
     pub order: BTreeMap<u32, Vec<u64>>,
-    /// Number of messages that were shown in runs.
+    /// Number of messages that the scan reported in runs.
     pub in_runs: usize,
-    /// Bytes of segments that the start has read.
+    /// Segment bytes read at startup.
     pub read_bytes: u64,
 }
 
-/// Identity and length of a message, or the reason why the content is invalid.
+/// A message's ID and length, or the reason its content is invalid.
 pub type What = Result<(u64, usize), String>;
 
-/// Returns the content of a message. Short ones do not compress, so that a test knows the room that they take.
+/// Generates a message's content. Short messages are incompressible, so tests know how much space they use.
 pub fn content(identity: u64, len: usize) -> Vec<u8> {
     let mut bytes = vec![identity as u8 ^ 0x5A; len.max(8)];
     if len < 1_000 {
@@ -67,7 +67,7 @@ pub fn content(identity: u64, len: usize) -> Vec<u8> {
     bytes
 }
 
-/// Returns the identity and length of a message, or the reason why the content is invalid.
+/// Returns a message's ID and length, or the reason its content is invalid.
 pub fn identify(bytes: &[u8]) -> What {
     let head = bytes.first_chunk::<8>().ok_or("it is too short")?;
     let identity = u64::from_le_bytes(*head);
@@ -75,13 +75,13 @@ pub fn identify(bytes: &[u8]) -> What {
     if is_whole { Ok((identity, bytes.len())) } else { Err(format!("message {identity} has a wrong content")) }
 }
 
-/// Returns a message that a store without a metadata reader has shown.
+/// Unwraps a message scanned by a store that has no metadata reader.
 pub fn whole(scan_item: ScanItem<'_>) -> Stored<'_> {
     let ScanItem::Message(stored) = scan_item else { panic!("a run needs a metadata reader") };
     stored
 }
 
-/// Lets a start need one short message in 97 whole.
+/// Metadata reader that forces startup to read one in 97 short messages in full.
 pub fn meta(_queue: &[u8], stored: &Stored<'_>) -> Option<MessageMeta> {
     let meta = MessageMeta { expires_steady_ms: stored.expires_steady_ms, ..MessageMeta::default() };
     (stored.position % 97 != 96 || stored.content.len() > 5_000).then_some(meta)
@@ -92,8 +92,8 @@ pub fn open(disk: &SimDisk, options: &Options) -> Result<(Store, Found), OpenErr
     open_with(disk, options, None)
 }
 
-/// Opens a store by its summaries, and then loads the messages of their runs.
-pub fn open_by_summaries(disk: &SimDisk, options: &Options) -> Result<(Store, Found), OpenError> {
+/// Opens a store from its summaries, then loads the messages in their runs.
+pub fn open_from_summaries(disk: &SimDisk, options: &Options) -> Result<(Store, Found), OpenError> {
     open_with(disk, options, Some(meta))
 }
 
@@ -111,7 +111,7 @@ fn open_with(disk: &SimDisk, options: &Options, meta_reader: Option<MetaReader>)
         }
         ScanItem::Run(run) => {
             let Run { queue, slack, .. } = *run;
-            let want = |position| Want { sequence: run.sequence_at(position), slack, queue, position };
+            let want = |position| LoadRequest { sequence: run.sequence_at(position), slack, queue, position };
             wants.extend(run.positions.iter().map(want));
         }
         ScanItem::MessageIds(..) => panic!("no message has an ID"),
@@ -123,9 +123,9 @@ fn open_with(disk: &SimDisk, options: &Options, meta_reader: Option<MetaReader>)
         let (answer, answered) = std::sync::mpsc::sync_channel(1);
         let take = move |loaded| answer.send(loaded).expect("the test waits");
         store.load_with(wants, |_, message| identify(message.content), take);
-        for one in answered.recv().expect("an answer") {
-            let what = one.message.unwrap_or_else(|| Err("it cannot be loaded".to_owned()));
-            messages.entry((one.want.queue.0, one.want.position)).or_default().push(what);
+        for result in answered.recv().expect("an answer") {
+            let what = result.message.unwrap_or_else(|| Err("it cannot be loaded".to_owned()));
+            messages.entry((result.want.queue.0, result.want.position)).or_default().push(what);
         }
     }
     Ok((store, Found { state, report, messages, sequences, order, in_runs, read_bytes }))
@@ -144,16 +144,20 @@ pub fn wait(store: &Store, commit: CommitId) -> bool {
 }
 
 impl Found {
-    /// Checks that every message was submitted, and that the store has it once and in the right place.
-    pub fn assert_true(&self, driver: &Driver, says: &str) {
+    /// Checks that every message was really submitted, and is stored exactly once at the right position.
+    pub fn assert_only_submitted_messages(&self, driver: &Driver, says: &str) {
         for (place, what) in &self.messages {
             let known = driver.ever.get(place).copied();
             assert_eq!(what[..], [known.ok_or_else(|| "never submitted".to_owned())], "{says}: at {place:?}");
         }
     }
 
-    /// Like [`differs`](Self::differs), but accepts refused messages that have become durable.
-    pub fn differs_but_for(&self, model: &Model, refused: &BTreeMap<(u32, u64), (u64, usize)>) -> Option<String> {
+    /// Like [`differs`](Self::differs), but tolerates rejected messages that became durable anyway.
+    pub fn diff_ignoring_rejected(
+        &self,
+        model: &Model,
+        refused: &BTreeMap<(u32, u64), (u64, usize)>,
+    ) -> Option<String> {
         let mut model = model.clone();
         for ((id, position), what) in &self.messages {
             if let [Ok(message)] = what[..]
@@ -204,7 +208,7 @@ impl Found {
         known.next().map(|(place, _)| format!("{place:?} should not be there"))
     }
 
-    /// Checks that the store showed all messages in commit order.
+    /// Checks that the scan returned all messages in commit order.
     pub fn assert_order(&self) {
         assert!(self.sequences.is_sorted(), "not in the order of the commits");
         for (queue, positions) in &self.order {
@@ -218,14 +222,14 @@ impl Found {
 pub struct Profile {
     pub messages: u64,
     pub bytes: usize,
-    /// One in `long_in` messages has several rows.
+    /// One in `long_in` messages spans several rows.
     pub long_in: u64,
     pub long_bytes: usize,
-    /// Number of messages that stay in a queue.
+    /// Number of messages to keep in each queue.
     pub backlog: usize,
 }
 
-/// Old place of a moved message, the message, and its lease.
+/// A moved message's old position, the message itself, and its lease.
 type Moved = ((u32, u64), (u64, usize), Option<u16>);
 
 /// Applies a workload to a store and to the model.
@@ -236,26 +240,26 @@ pub struct Driver {
     /// Models after each submitted draft, starting with the empty model.
     pub models: Vec<Model>,
     pub where_is: BTreeMap<(u32, u64), Arc<Ticket>>,
-    /// Refused messages. They may be durable, because a failed commit may have reached the disk.
+    /// Rejected messages. They may still be durable, because a failed commit can reach the disk.
     pub refused: BTreeMap<(u32, u64), (u64, usize)>,
-    /// All messages that were ever submitted.
+    /// Every message ever submitted.
     pub ever: BTreeMap<(u32, u64), (u64, usize)>,
     /// Messages that the current draft moves.
     moved: Vec<Moved>,
     pub next_position: BTreeMap<u32, u64>,
-    /// Publisher and expiry of the next messages.
+    /// Publisher and expiry to use for subsequent messages.
     pub user: &'static str,
     pub expires_steady_ms: Option<u64>,
     next_identity: u64,
     pub draft: Draft,
     model: Model,
-    /// Writer that the driver runs itself, and its simulated time. `None` if the store has threads.
+    /// The manually stepped writer and its simulated time. `None` if the store runs its own threads.
     stepped: Option<(Writer, Instant)>,
 }
 
 impl Driver {
     pub fn new(disk: &SimDisk, options: &Options) -> Self {
-        let (store, found) = open_by_summaries(disk, options).expect("an empty disk");
+        let (store, found) = open_from_summaries(disk, options).expect("an empty disk");
         assert_eq!(found.messages.len(), 0);
         Self::of(disk, store, None)
     }
@@ -265,7 +269,7 @@ impl Driver {
         let now = Instant::now();
         let opened =
             Store::open_without_threads(Arc::new(disk.clone()), options.clone(), now, Some(meta), &mut |_, _| {});
-        let Opened { store, writer, .. } = opened.expect("an empty disk");
+        let OpenedStore { store, writer, .. } = opened.expect("an empty disk");
         Self::of(disk, store, Some((writer, now)))
     }
 
@@ -341,7 +345,7 @@ impl Driver {
         self.draft.change(Change::Gone { queue: QueueId(id), position, floor, at });
     }
 
-    /// Moves a message to another queue, if the draft becomes durable.
+    /// Moves a message to another queue, provided the draft becomes durable.
     pub fn move_on(&mut self, id: u32, position: u64, to: u32) {
         let queue = self.model.queues.get_mut(&id).expect("it is there");
         let message = queue.messages.remove(&position).expect("it is there");
@@ -376,7 +380,7 @@ impl Driver {
         is_durable
     }
 
-    /// Hands the current draft over in the given way, and returns true if its commit has succeeded.
+    /// Submits the current draft using `how`, and returns true if the commit succeeds.
     pub fn commit(&mut self, how: fn(&Store, Draft) -> CommitId) -> bool {
         let commit = self.hand_over(how);
         if self.stepped.is_some() {
@@ -386,29 +390,29 @@ impl Driver {
         if has_succeeded {
             self.moved.clear();
         } else {
-            self.take_back();
+            self.roll_back_model();
         }
         has_succeeded
     }
 
-    /// Hands the current draft over in the given way, and does not wait.
+    /// Submits the current draft using `how`, without waiting for the commit.
     pub fn hand_over(&mut self, how: fn(&Store, Draft) -> CommitId) -> CommitId {
         self.models.push(self.model.clone());
         self.disk.say(Op::Submitted(self.models.len() - 1));
         how(&self.store, std::mem::take(&mut self.draft))
     }
 
-    /// Runs the writer until a commit has ended. Returns the simulated milliseconds that this took.
+    /// Runs the writer until `commit` completes. Returns the elapsed simulated time in milliseconds.
     pub fn time_until(&mut self, commit: CommitId) -> u64 {
         let has_ended = |waited: &u64| {
-            self.pass_ms(u64::from(*waited > 0));
+            self.advance_clock_ms(u64::from(*waited > 0));
             self.store.outcome(commit).is_some()
         };
         (0..100_000).find(has_ended).expect("the commit ends")
     }
 
-    /// Runs the writer for so many simulated milliseconds, and then until it has to wait.
-    pub fn pass_ms(&mut self, milliseconds: u64) {
+    /// Runs the writer for `milliseconds` of simulated time, and then until it is idle.
+    pub fn advance_clock_ms(&mut self, milliseconds: u64) {
         let (writer, now) = self.stepped.as_mut().expect("a driver without threads");
         let end = *now + Duration::from_millis(milliseconds);
         for _ in 0..1_000_000 {
@@ -421,19 +425,19 @@ impl Driver {
         panic!("the writer never waits");
     }
 
-    /// Runs one step of the writer, which takes the given simulated time.
+    /// Runs one writer step and advances the simulated clock by `takes`.
     pub fn slow_step(&mut self, takes: Duration) {
         let (writer, now) = self.stepped.as_mut().expect("a driver without threads");
         assert!(!matches!(writer.step(*now, Waker::noop()), Step::Stopped));
         *now += takes;
     }
 
-    /// Adapts the model to a refused draft: new messages are gone, and moved messages are back. Changes stay.
-    fn take_back(&mut self) {
+    /// Rolls back the model after a rejected draft: drops new messages and restores moved ones. Changes are kept.
+    fn roll_back_model(&mut self) {
         for ((id, position), message, lease) in std::mem::take(&mut self.moved) {
             let queue = self.model.queues.get_mut(&id).expect("it is there");
             queue.gone.remove(&position);
-            // A message of the same draft was never written.
+            // A message added in the same draft was never written.
             if self.where_is[&(id, position)].written().is_some() {
                 queue.messages.insert(position, message);
             } else {
@@ -449,7 +453,7 @@ impl Driver {
         }
     }
 
-    /// Adds random messages and changes to the current draft. The queue with the lowest number keeps all messages.
+    /// Adds random messages and changes to the current draft. The lowest-numbered queue keeps all its messages.
     pub fn random_step(&mut self, random: &mut Random, profile: &Profile) {
         while self.model.queues.len() < 3 || (self.model.queues.len() < 6 && random.below(12) == 0) {
             self.define();
@@ -494,11 +498,11 @@ impl Driver {
     }
 }
 
-/// Opens the files after a crash. The content must match the model after one of the submitted drafts, not earlier
-/// than the last durable one.
+/// Opens the files left by a crash. The contents must match the model for some submitted draft, no older than the last
+/// durable one.
 pub fn check_crash(folder: Folder, models: &[Model], durable: usize, submitted: usize, says: &str) {
     let disk = SimDisk::of(folder);
-    let (store, found) = open_by_summaries(&disk, &small()).unwrap_or_else(|error| panic!("{says}: {error}"));
+    let (store, found) = open_from_summaries(&disk, &small()).unwrap_or_else(|error| panic!("{says}: {error}"));
     assert!(found.report.files_damaged() == 0 && found.report.damaged == 0, "{says}: {:?}", found.report);
     found.assert_order();
     let mut why = Vec::new();

@@ -1,4 +1,4 @@
-//! Content of one file, in pages that copies share.
+//! Contents of a single file, stored as copy-on-write pages.
 
 use std::{io, sync::Arc};
 
@@ -50,7 +50,7 @@ impl Pages {
         Ok(())
     }
 
-    /// Writes data, and extends the file if necessary.
+    /// Writes `data`, extending the file if necessary.
     pub fn write(&mut self, offset: u64, data: &[u8]) {
         let end = offset + data.len() as u64;
         if end > self.len {
@@ -73,7 +73,7 @@ impl Pages {
         self.pages.iter().flatten().count()
     }
 
-    /// Returns the number of bytes at the start of a write that need at most `free` new pages.
+    /// Returns how many leading bytes of a write fit when at most `free` new pages can be allocated.
     pub fn fitting(&self, offset: u64, len: usize, free: usize) -> usize {
         let offset = offset as usize;
         let is_hole = |page: &usize| self.pages.get(*page).is_none_or(Option::is_none);
@@ -93,7 +93,7 @@ impl Pages {
         bytes
     }
 
-    /// Returns true if the page contains anything but zeros.
+    /// Returns true if the page contains any nonzero byte.
     pub fn is_written(&self, page: usize) -> bool {
         self.pages.get(page).is_some_and(|page| page.as_ref().is_some_and(|page| page.iter().any(|byte| *byte != 0)))
     }

@@ -1,9 +1,9 @@
-//! Simulated disk in memory: a flat folder of files with a log of all operations. A test can cut the log at any point
-//! to see the result of a crash, and can make operations fail.
+//! In-memory simulated disk: a flat directory of files plus a log of all operations. Tests can truncate the log at any
+//! point to simulate a crash, and can inject failures.
 //!
-//! Crash model: all writes before the last successful sync of a file are durable. Each later write may be
-//! complete, missing, or torn at 512 bytes. Changes of names are durable after a sync of the folder; before
-//! that, each may be missing.
+//! Crash model: all writes before a file's last successful sync are durable. Each later write may be complete, lost, or
+//! torn at 512-byte boundaries. Directory changes become durable when the directory is synced; until then, any of them
+//! may be lost.
 
 #![expect(dead_code, unreachable_pub, reason = "each test binary uses a part of it")]
 
@@ -24,12 +24,12 @@ use redb::{BackendError, StorageBackend};
 
 use file::Pages;
 
-/// Returns the seed from `PRIMER_SEED`, or the usual one.
+/// Returns the seed from `PRIMER_SEED`, falling back to `usual`.
 pub fn seed(usual: u64) -> u64 {
     std::env::var("PRIMER_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(usual)
 }
 
-/// Entry of the log: an operation on the disk, or a mark of the test.
+/// A log entry: either a disk operation or a marker added by the test.
 #[derive(Debug, Clone)]
 pub enum Op {
     Write {
@@ -78,7 +78,7 @@ pub enum What {
     Any,
 }
 
-/// A series of operations that fail, counted from the moment at which the fault is set.
+/// A run of failing operations, counted from when the fault is injected.
 #[derive(Debug, Clone, Copy)]
 pub struct Fault {
     pub what: What,
@@ -89,7 +89,7 @@ pub struct Fault {
     pub error: Error,
 }
 
-/// Error of a failed operation.
+/// Error returned by a failing operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Error {
     Eio,
@@ -119,17 +119,17 @@ struct Inner {
     before_log: Folder,
     fault: Option<Fault>,
     failed: u64,
-    /// True if syncs report success without any effect.
+    /// If true, syncs report success but do nothing.
     lies: bool,
-    /// Signal for the syncs that wait while the disk is stalled.
+    /// Wakes syncs that are blocked while the disk is stalled.
     stall: Option<Arc<Condvar>>,
-    /// Number of pages that all files together may store; `None` for a disk that never becomes full.
+    /// Maximum number of pages across all files, or `None` for unlimited.
     capacity: Option<usize>,
-    /// Number of handles by open file. A removed file keeps its pages until its last handle is dropped.
+    /// Handle count for each open file. A removed file keeps its pages until its last handle is dropped.
     handles: BTreeMap<usize, usize>,
-    /// File and number of a page that cannot be read until it is written again.
+    /// File and page number that stay unreadable until overwritten.
     bad_page: Option<(usize, u64)>,
-    /// Salt of a new store; `None` for another one each time.
+    /// Salt for new stores, or `None` for a random one each time.
     salt: Option<u64>,
 }
 
@@ -146,20 +146,20 @@ impl SimDisk {
         Self(Arc::new(Mutex::new(Inner { folder, ..Inner::default() })))
     }
 
-    /// Limits the number of stored pages. As on most file systems, a hole takes no space, and a write that does not fit
-    /// is made in part.
+    /// Limits the number of stored pages. As on most file systems, holes use no space, and a write that does not fit is
+    /// partial.
     pub fn with_capacity(self, pages: usize) -> Self {
         self.0.lock().capacity = Some(pages);
         self
     }
 
-    /// Limits the number of stored pages to so many more than now; `None` ends the limit.
+    /// Limits the disk to `free` more pages than it currently uses. `None` removes the limit.
     pub fn set_free_pages(&self, free: Option<usize>) {
         let mut inner = self.0.lock();
         inner.capacity = free.map(|free| inner.used_pages() + free);
     }
 
-    /// Starts the log.
+    /// Starts logging operations.
     pub fn record(self) -> Self {
         let mut inner = self.0.lock();
         inner.log = Some(Vec::new());
@@ -168,17 +168,17 @@ impl SimDisk {
         self
     }
 
-    /// Returns a [recorded](Self::record) disk as after a power cut now, and the number of operations that were not
-    /// durable. The seed decides about these as in [`Crashes::cut`].
+    /// Simulates a power cut on a [recorded](Self::record) disk. Returns the resulting disk and the number of
+    /// operations that were not yet durable. The seed decides which of those survive, as in [`CrashSimulator::cut`].
     pub fn after_power_cut(&self, seed: u64) -> (Self, usize) {
         let inner = self.0.lock();
-        let mut crashes = Crashes { sure: inner.before_log.clone(), ..Crashes::default() };
+        let mut crashes = CrashSimulator { sure: inner.before_log.clone(), ..CrashSimulator::default() };
         inner.log.as_ref().expect("a recorded disk").iter().for_each(|op| crashes.pass(op));
         (Self::of(crashes.cut(seed)).record(), crashes.open.len())
     }
 
-    /// Drops all but the first entries of the log, so that a power cut comes before the others.
-    pub fn forget_after(&self, entries: usize) {
+    /// Truncates the log to its first `entries` entries, so that a power cut happens before the rest.
+    pub fn truncate_log(&self, entries: usize) {
         self.0.lock().log.as_mut().expect("a recorded disk").truncate(entries);
     }
 
@@ -191,13 +191,13 @@ impl SimDisk {
         self.0.lock().salt = Some(salt);
     }
 
-    /// Returns the number of handles of the file with this name.
+    /// Returns the number of open handles to the named file.
     pub fn handles(&self, name: &str) -> usize {
         let inner = self.0.lock();
         inner.folder.names.get(name).and_then(|file| inner.handles.get(file)).copied().unwrap_or(0)
     }
 
-    /// Makes the syncs of files wait, or lets them continue.
+    /// Blocks or unblocks file syncs.
     pub fn set_stalled(&self, is_stalled: bool) {
         let mut inner = self.0.lock();
         if let Some(ended) = std::mem::replace(&mut inner.stall, is_stalled.then(Arc::default)) {
@@ -213,7 +213,7 @@ impl SimDisk {
         self.0.lock().note(|| op);
     }
 
-    /// Returns the present files, as after a kill of the process.
+    /// Returns the current files, as if the process had been killed.
     pub fn snapshot(&self) -> Folder {
         self.0.lock().folder.clone()
     }
@@ -229,7 +229,7 @@ impl SimDisk {
         self.0.lock().failed
     }
 
-    pub fn set_lies(&self, lies: bool) {
+    pub fn set_lying_syncs(&self, lies: bool) {
         self.0.lock().lies = lies;
     }
 
@@ -244,7 +244,7 @@ impl Folder {
         &mut self.files[file]
     }
 
-    /// Returns each page that has data, and not only the filling of the journal or the reserve.
+    /// Returns every page that holds real data, excluding journal padding and the reserve.
     pub fn pages_with_data(&mut self) -> Vec<(String, u64)> {
         let mut pages = Vec::new();
         for name in self.names.keys().filter(|name| *name != "RESERVE").cloned().collect::<Vec<_>>() {
@@ -284,7 +284,7 @@ impl Inner {
         }
     }
 
-    /// Returns the number of bytes of a write for which the disk has room.
+    /// Returns how many bytes of a write fit on the disk.
     fn room_for(&self, file: usize, offset: u64, len: usize) -> usize {
         let Some(capacity) = self.capacity else { return len };
         self.folder.files[file].fitting(offset, len, capacity.saturating_sub(self.used_pages()))
@@ -452,9 +452,9 @@ impl StorageBackend for SimFile {
     }
 }
 
-/// Replays a log, and returns the files after a crash at any point.
+/// Replays a log to produce the files that a crash at any point would leave.
 #[derive(Debug, Default)]
-pub struct Crashes {
+pub struct CrashSimulator {
     sure: Folder,
     /// Operations that are not durable yet, in their original order.
     open: Vec<Op>,
@@ -462,7 +462,7 @@ pub struct Crashes {
     pub durable: usize,
 }
 
-impl Crashes {
+impl CrashSimulator {
     /// Replays one operation.
     pub fn pass(&mut self, op: &Op) {
         match op {
@@ -495,8 +495,8 @@ impl Crashes {
         }
     }
 
-    /// Returns the files after a crash at this point. Of the operations that are not durable, seed 0 keeps none and
-    /// seed 1 keeps all. Other seeds choose at random.
+    /// Returns the files left by a crash at this point. Seed 0 loses all non-durable operations, seed 1 keeps them all,
+    /// and other seeds choose at random.
     pub fn cut(&self, seed: u64) -> Folder {
         let mut folder = self.sure.clone();
         let mut random = Random::new(seed);
@@ -521,7 +521,7 @@ impl Crashes {
 }
 
 impl Folder {
-    /// Applies an operation. `torn` selects the sectors that a torn write reaches.
+    /// Applies an operation. `torn` picks which sectors of a torn write reach the disk.
     fn apply(&mut self, op: &Op, torn: Option<&mut Random>) {
         match op {
             Op::Write { file, offset, data } => {
@@ -539,12 +539,12 @@ impl Folder {
             }
             Op::SetLen { file, len } => self.of(*file).set_len(*len),
             Op::Create { file, name } => {
-                // Creates the file if it is not there.
+                // Create the file if it doesn't exist.
                 let _ = self.of(*file);
                 self.names.insert(name.clone(), *file);
             }
             Op::Rename { file, from, to } => {
-                // Creates the file if it is not there.
+                // Create the file if it doesn't exist.
                 let _ = self.of(*file);
                 self.names.remove(from);
                 self.names.insert(to.clone(), *file);

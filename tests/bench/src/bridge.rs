@@ -1,5 +1,5 @@
-//! Compares bridges. Each broker runs as an edge that forwards `bench/#` at QoS 1 to a remote inside this program. The
-//! remote counts lost and doubled messages.
+//! Bridge comparison. Each broker runs as an edge that forwards `bench/#` at QoS 1 to an in-process remote, which
+//! counts lost and duplicated messages.
 
 mod remote;
 mod table;
@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use self::remote::Remote;
 use crate::{
-    Load, Loop, Scenario, Stop,
+    Load, LoopMode, Scenario, Stop,
     compare::Contestant,
     error::BenchError,
     limits::{FAR_MESSAGES_MAX, LINGER, LOOK_INTERVAL, SETTLE_MAX, START_MAX},
@@ -22,16 +22,16 @@ use crate::{
     process::Process,
     progress::Progress,
     scenario::plans,
-    stage::Ground,
+    stage::RunContext,
 };
 
-/// Round-trip time of the remote of [`BridgeRow::Far`].
+/// Simulated round-trip time to the remote in [`BridgeRow::Far`].
 const FAR_DELAY: Duration = Duration::from_millis(50);
 
-/// Messages per second of all publishers of [`BridgeRow::Sensors`].
+/// Total messages per second across all publishers in [`BridgeRow::Sensors`].
 const SENSOR_RATE: f64 = 10.0;
 
-/// Load on a bridge. The payloads have 200 bytes and come from ten publishers.
+/// A bridge workload. Ten publishers send 200-byte payloads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BridgeRow {
@@ -39,16 +39,16 @@ pub enum BridgeRow {
     Live,
     /// QoS 1 through an edge with a data directory.
     Durable,
-    /// A backlog that the edge has collected without the remote, and has kept over a restart.
+    /// Drains a backlog that the edge queued while the remote was unreachable and kept across a restart.
     Drain,
-    /// QoS 1 to a remote that answers after 50 ms.
+    /// QoS 1 to a remote that responds after 50 ms.
     Far,
     /// QoS 0 at 10 messages a second, through an edge with a data directory.
     Sensors,
 }
 
 impl BridgeRow {
-    /// All rows, with the names for the command line.
+    /// All rows, with their command-line names.
     pub const ALL: [(&'static str, Self); 5] = [
         ("live", Self::Live),
         ("durable", Self::Durable),
@@ -68,85 +68,85 @@ impl BridgeRow {
     }
 }
 
-/// Edges and loads of a comparison.
+/// Configuration for a bridge comparison.
 #[derive(Debug, Clone)]
-pub struct Bridging {
-    /// Edges. In a command, `{remote}` is the port of the remote, and `{durable}` is `true` if the edge must keep its
-    /// data in `{dir}`, otherwise `false`.
+pub struct BridgeComparison {
+    /// Edge brokers to compare. In each command, `{remote}` expands to the remote's port, and `{durable}` to `true` if
+    /// the edge must persist its data in `{dir}`, otherwise `false`.
     pub contestants: Vec<Contestant>,
-    /// Loads for each edge.
+    /// Workloads to run against each edge.
     pub rows: Vec<BridgeRow>,
-    /// Number of messages of the live rows, 1 to 1,000,000. [`BridgeRow::Far`] has 60,000 at most.
+    /// Number of messages for the live rows, 1 to 1,000,000. [`BridgeRow::Far`] is capped at 60,000.
     pub messages: u64,
-    /// Number of messages of [`BridgeRow::Drain`], 1 to 1,000,000.
+    /// Number of messages for [`BridgeRow::Drain`], 1 to 1,000,000.
     pub backlog: u64,
     /// Duration of [`BridgeRow::Sensors`].
     pub duration: Duration,
-    /// Time without arrivals after which missing messages count as lost.
+    /// How long to wait for more messages before counting the missing ones as lost.
     pub patience: Duration,
-    /// True to print progress on standard error.
+    /// Whether to print progress to stderr.
     pub progress: bool,
-    /// Ends the comparison early, with an error.
+    /// Aborts the comparison with an error.
     pub stop: Stop,
 }
 
-/// Result of one edge under one load.
+/// Result of running one workload against one edge.
 #[derive(Debug, Clone, Default, Serialize)]
-pub struct Crossing {
+pub struct BridgeResult {
     /// Name of the edge.
     pub broker: String,
-    /// Messages that the edge has acknowledged; at QoS 0, messages sent to the edge.
+    /// Messages acknowledged by the edge, or sent to it at QoS 0.
     pub accepted: u64,
-    /// Distinct messages that the remote has received.
+    /// Distinct messages received by the remote.
     pub arrived: u64,
     /// Accepted messages that did not arrive.
     pub lost: u64,
     /// Messages that arrived more than once.
     pub doubled: u64,
-    /// Messages that arrived after a later message of the same publisher.
+    /// Messages that arrived after a later message from the same publisher.
     pub reordered: u64,
     /// Seconds from the first publish (for a backlog, from CONNACK) to the remote's last PUBACK.
     pub seconds: f64,
-    /// Arrived messages per second.
+    /// Messages received per second.
     pub rate: f64,
-    /// CPU seconds of the edge per million arrived messages; `None` if the process was not found.
+    /// The edge's CPU seconds per million messages received, or `None` if its process was not found.
     pub cpu_seconds_per_million: Option<f64>,
-    /// Bytes that the edge has written to storage; `None` if the system does not count writes to `{dir}`.
+    /// Bytes the edge wrote to storage, or `None` if the OS does not count writes to `{dir}`.
     pub written_bytes: Option<u64>,
-    /// Error of a failed run.
+    /// The error, if the run failed.
     pub failure: Option<String>,
 }
 
-/// Results of all edges under one load.
+/// Results for all edges under one workload.
 #[derive(Debug, Clone, Serialize)]
-pub struct CrossingRow {
-    /// The load.
+pub struct BridgeRowResults {
+    /// The workload that was run.
     pub row: BridgeRow,
-    /// Results in the order of the contestants.
-    pub brokers: Vec<Crossing>,
+    /// Results in contestant order.
+    pub brokers: Vec<BridgeResult>,
 }
 
-/// Results of all rows.
+/// Results of a bridge comparison.
 #[derive(Debug, Clone, Serialize)]
-pub struct Crossings {
+pub struct BridgeReport {
     /// Rows in the requested order.
-    pub rows: Vec<CrossingRow>,
+    pub rows: Vec<BridgeRowResults>,
 }
 
-impl Crossings {
+impl BridgeReport {
     /// Returns true if no edge lost a message and no run failed.
     #[must_use]
     pub fn is_clean(&self) -> bool {
-        self.rows.iter().flat_map(|row| &row.brokers).all(|one| one.lost == 0 && one.failure.is_none())
+        self.rows.iter().flat_map(|row| &row.brokers).all(|result| result.lost == 0 && result.failure.is_none())
     }
 }
 
-impl Bridging {
-    /// Runs each row with one edge after the other. A failed run is part of the result.
+impl BridgeComparison {
+    /// Runs each row against each edge in turn. Failed runs are recorded in the result.
     ///
     /// # Errors
-    /// The options are invalid, or a stop was requested.
-    pub fn run(&self) -> Result<Crossings, BenchError> {
+    /// Fails if the options are invalid or a stop was requested.
+    pub fn run(&self) -> Result<BridgeReport, BenchError> {
         self.rows.iter().try_for_each(|row| self.load(*row, 0).check())?;
         let progress = Progress::new(self.progress);
         let mut rows = Vec::new();
@@ -158,12 +158,13 @@ impl Bridging {
                 if self.stop.is_asked() {
                     return Err(BenchError::Interrupted { stage: "bridge" });
                 }
-                let failed = |error: BenchError| Crossing { failure: Some(error.with_causes()), ..Crossing::default() };
-                brokers.push(Crossing { broker: contestant.name.clone(), ..result.unwrap_or_else(failed) });
+                let failed =
+                    |error: BenchError| BridgeResult { failure: Some(error.with_causes()), ..BridgeResult::default() };
+                brokers.push(BridgeResult { broker: contestant.name.clone(), ..result.unwrap_or_else(failed) });
             }
-            rows.push(CrossingRow { row, brokers });
+            rows.push(BridgeRowResults { row, brokers });
         }
-        Ok(Crossings { rows })
+        Ok(BridgeReport { rows })
     }
 
     fn load(&self, row: BridgeRow, port: u16) -> Load {
@@ -180,13 +181,13 @@ impl Bridging {
             BridgeRow::Far => load.messages = self.messages.min(FAR_MESSAGES_MAX),
             BridgeRow::Sensors => {
                 load.qos = QoS::AtMostOnce;
-                load.rhythm = Loop::Open { rate: SENSOR_RATE };
+                load.rhythm = LoopMode::Open { rate: SENSOR_RATE };
             }
         }
         load
     }
 
-    fn measure(&self, row: BridgeRow, contestant: &Contestant) -> Result<Crossing, BenchError> {
+    fn measure(&self, row: BridgeRow, contestant: &Contestant) -> Result<BridgeResult, BenchError> {
         let progress = &Progress::new(false); // the lines of a stage would not show the remote's messages
         let delay = if row == BridgeRow::Far { FAR_DELAY } else { Duration::ZERO };
         let remote = Remote::start(delay).map_err(BenchError::Worker)?;
@@ -195,7 +196,7 @@ impl Bridging {
         let edge = Contestant { command: command.replace("{durable}", &is_durable.to_string()), ..contestant.clone() };
         let mut running = edge.start(&self.stop)?;
         let mut load = self.load(row, running.port());
-        let publish = |ground: &Ground<'_>| plans::bridge(&self.load(row, 0), ground.settings.run).run(ground);
+        let publish = |ground: &RunContext<'_>| plans::bridge(&self.load(row, 0), ground.settings.run).run(ground);
         let mut backlog = None;
         if row == BridgeRow::Drain {
             backlog = Some(publish(&load.ground(progress)?)?);
@@ -205,7 +206,7 @@ impl Bridging {
         }
         let ground = load.ground(progress)?;
         let usage = || (ground.process.and_then(Process::usage), ground.process.and_then(Process::written_bytes));
-        // The writes of the start do not belong to the sensors, but late writes of their messages do.
+        // Exclude startup writes from the sensor measurement, but include delayed writes of the sensors' messages.
         let settle = if row == BridgeRow::Sensors { self.duration.min(SETTLE_MAX) } else { Duration::ZERO };
         let mut before = usage();
         let mut began = self.admit(&remote, &edge)?;
@@ -228,7 +229,7 @@ impl Bridging {
         let faults = remote.faults(&published.answered);
         let seconds = last.map_or(0.0, |last| (last + delay).saturating_duration_since(began).as_secs_f64());
         let cpu_ns = before.0.zip(after.0).map(|(before, after)| after.cpu_ns.saturating_sub(before.cpu_ns));
-        Ok(Crossing {
+        Ok(BridgeResult {
             accepted,
             arrived,
             lost: faults.lost,
@@ -238,11 +239,11 @@ impl Bridging {
             rate: per(float(arrived), seconds),
             cpu_seconds_per_million: cpu_ns.map(|ns| per(float(ns) / 1e3, float(arrived))),
             written_bytes: before.1.zip(after.1).map(|(before, after)| after.saturating_sub(before)),
-            ..Crossing::default()
+            ..BridgeResult::default()
         })
     }
 
-    /// Opens the remote, and returns the time at which the bridge has connected.
+    /// Opens the remote and returns the time at which the bridge connected.
     fn admit(&self, remote: &Remote, edge: &Contestant) -> Result<Instant, BenchError> {
         remote.open();
         let opened = Instant::now();
@@ -255,7 +256,7 @@ impl Bridging {
         Err(BenchError::NoBridge { broker: edge.name.clone(), after: START_MAX })
     }
 
-    /// Waits until all messages have arrived, or the arrivals have stopped.
+    /// Waits until all messages have arrived or no more are arriving.
     fn await_arrivals(&self, remote: &Remote, messages: u64) {
         let began = Instant::now();
         while !self.stop.is_asked() {

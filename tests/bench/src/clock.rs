@@ -1,9 +1,9 @@
-//! Clock and timer of a run. The clock counts nanoseconds since the Unix epoch and never goes back, so `pub` and
-//! `sub` agree on the time on one machine. The timer is finer than the millisecond of `epoll_wait`.
+//! Clock and timer for a run. The clock counts nanoseconds since the Unix epoch and is monotonic, so `pub` and `sub`
+//! agree on the time when run on the same machine. The timer has finer resolution than the 1 ms of `epoll_wait`.
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-/// Monotonic clock, based on the Unix epoch.
+/// Monotonic clock anchored to the Unix epoch.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Clock {
     start: Instant,
@@ -52,7 +52,7 @@ pub(crate) mod timer {
             max
         }
 
-        /// Arms the timer, and replaces an earlier setting.
+        /// Arms the timer, replacing any earlier deadline.
         pub(crate) fn arm(&mut self, in_ns: u64) -> io::Result<()> {
             let value = Timespec {
                 tv_sec: i64::try_from(in_ns / 1_000_000_000).unwrap_or(i64::MAX),
@@ -67,7 +67,7 @@ pub(crate) mod timer {
 
 #[cfg(not(target_os = "linux"))]
 pub(crate) mod timer {
-    //! Timer for mio that shortens the timeout of the poll, which `kevent` accepts in nanoseconds.
+    //! Timer for mio that works by shortening the poll timeout, which `kevent` accepts in nanoseconds.
 
     use std::{
         io,
@@ -95,7 +95,7 @@ pub(crate) mod timer {
             timeout
         }
 
-        /// Arms the timer, and replaces an earlier setting.
+        /// Arms the timer, replacing any earlier deadline.
         pub(crate) fn arm(&mut self, in_ns: u64) -> io::Result<()> {
             self.deadline = Instant::now().checked_add(Duration::from_nanos(in_ns));
             Ok(())

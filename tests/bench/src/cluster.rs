@@ -1,7 +1,7 @@
-//! Gives the same work to clusters of several sizes, and sums up what the nodes have used.
+//! Runs the same workload on clusters of different sizes and totals the nodes' resource usage.
 //!
-//! The work is sessions that are away, and messages that wait in queues. Clients are spread evenly over the nodes. If
-//! more nodes add room, the sums stay the same.
+//! The workload consists of offline sessions and queued messages, with clients spread evenly across the nodes. If
+//! adding nodes adds capacity, the totals stay flat.
 
 use std::{
     fmt, fs, io,
@@ -26,59 +26,59 @@ use crate::{
     wear::client::Client,
 };
 
-/// Number of queues, and of clients that work at a time. The usual sizes of clusters divide it.
+/// Number of queues, and of concurrent clients. Divisible by the usual cluster sizes.
 const CLIENTS: usize = 30;
 
 const PAYLOAD: [u8; 1000] = [b'x'; 1000];
 
-/// Time in which the nodes write what they have only had in memory.
+/// Time allowed for the nodes to flush in-memory data to disk.
 const SETTLING: Duration = Duration::from_secs(2);
 
-/// Clusters and work of a measurement.
+/// Configuration for a cluster scaling benchmark.
 #[derive(Debug, Clone)]
-pub struct Scaling {
-    /// Path of the program `primer`.
+pub struct ScalingBenchmark {
+    /// Path to the `primer` binary.
     pub program: PathBuf,
-    /// Number of nodes of each cluster, at least 1.
+    /// Number of nodes in each cluster, at least 1.
     pub sizes: Vec<usize>,
     /// Number of persistent sessions, each with one subscription.
     pub sessions: usize,
-    /// Number of messages of 1,000 bytes, in 30 queues.
+    /// Number of 1,000-byte messages, spread across 30 queues.
     pub messages: usize,
-    /// True to print progress on standard error.
+    /// Whether to print progress to stderr.
     pub progress: bool,
-    /// Ends the measurement early, with an error.
+    /// Aborts the benchmark with an error.
     pub stop: Stop,
 }
 
-/// Sums over the nodes of one cluster.
+/// Resource usage summed across all nodes in one cluster.
 #[derive(Debug, Clone, Serialize)]
-pub struct Sums {
+pub struct ClusterTotals {
     /// Number of nodes.
     pub nodes: usize,
-    /// Growth of the resident memory by the sessions, in bytes.
+    /// Resident memory added by the sessions, in bytes.
     pub session_memory_bytes: u64,
-    /// Growth of the data directories by the messages, in bytes.
+    /// Data directory growth caused by the messages, in bytes.
     pub queue_disk_bytes: u64,
-    /// Bytes on the loopback interface during the publishes, those of the clients and of other programs included.
+    /// Loopback traffic while publishing, in bytes. Includes traffic from the clients and from other programs.
     pub queue_network_bytes: u64,
-    /// CPU time during the publishes, in seconds.
+    /// CPU time used while publishing, in seconds.
     pub queue_cpu_seconds: f64,
 }
 
-/// Results of a measurement, by size.
+/// Results of a cluster scaling benchmark.
 #[derive(Debug, Clone, Serialize)]
-pub struct Scales {
-    /// Sums of each cluster.
-    pub clusters: Vec<Sums>,
+pub struct ScalingReport {
+    /// Totals for each cluster size.
+    pub clusters: Vec<ClusterTotals>,
 }
 
-impl Scaling {
-    /// Measures one cluster after another.
+impl ScalingBenchmark {
+    /// Measures each cluster in turn.
     ///
     /// # Errors
-    /// A node did not start or has refused a client, or a stop was requested.
-    pub fn run(&self) -> Result<Scales, BenchError> {
+    /// Fails if a node does not start or rejects a client, or if a stop was requested.
+    pub fn run(&self) -> Result<ScalingReport, BenchError> {
         let progress = Progress::new(self.progress);
         let mut clusters = Vec::new();
         for size in &self.sizes {
@@ -89,7 +89,7 @@ impl Scaling {
             }
             clusters.push(sums.map_err(BenchError::Worker)?);
         }
-        Ok(Scales { clusters })
+        Ok(ScalingReport { clusters })
     }
 
     fn start(&self, size: usize) -> Result<Vec<Running>, BenchError> {
@@ -107,7 +107,7 @@ impl Scaling {
         };
         let nodes = seeds.iter().enumerate().map(start_node).collect::<Result<Vec<_>, _>>()?;
         let deadline = Instant::now() + START_MAX;
-        while size > 1 && !nodes.iter().all(|node| self.members_known_at(node) == size) {
+        while size > 1 && !nodes.iter().all(|node| self.known_member_count(node) == size) {
             if Instant::now() > deadline || self.stop.is_asked() {
                 return Err(BenchError::Worker(io::Error::other("nodes failed to form a cluster")));
             }
@@ -116,23 +116,23 @@ impl Scaling {
         Ok(nodes)
     }
 
-    fn members_known_at(&self, node: &Running) -> usize {
+    fn known_member_count(&self, node: &Running) -> usize {
         let port = node.port().to_string();
         let output = Command::new(&self.program).args(["cluster", "status", "--json", "-p", &port]).output();
         let status = output.ok().and_then(|output| serde_json::from_slice::<serde_json::Value>(&output.stdout).ok());
         status.and_then(|status| Some(status.get("nodes")?.as_array()?.len())).unwrap_or(0)
     }
 
-    fn measure(&self, nodes: &[Running]) -> io::Result<Sums> {
+    fn measure(&self, nodes: &[Running]) -> io::Result<ClusterTotals> {
         let empty = Readings::take(nodes)?;
-        self.share_out(nodes, self.sessions, |port, numbers| {
+        self.distribute_work(nodes, self.sessions, |port, numbers| {
             for number in numbers {
                 Client::connect(port, &format!("device-{number}"), false)?.subscribe(&format!("commands/{number}"))?;
             }
             Ok(())
         })?;
         let with_sessions = Readings::take(nodes)?;
-        self.share_out(nodes, self.messages, |port, numbers| {
+        self.distribute_work(nodes, self.messages, |port, numbers| {
             let mut client = Client::connect(port, "", true)?;
             for number in numbers {
                 // Each client publishes to all queues in turn.
@@ -142,7 +142,7 @@ impl Scaling {
             Ok(())
         })?;
         let full = Readings::take(nodes)?;
-        Ok(Sums {
+        Ok(ClusterTotals {
             nodes: nodes.len(),
             session_memory_bytes: with_sessions.memory_bytes.saturating_sub(empty.memory_bytes),
             queue_disk_bytes: full.disk_bytes.saturating_sub(with_sessions.disk_bytes),
@@ -151,8 +151,8 @@ impl Scaling {
         })
     }
 
-    /// Shares the numbers below `count` among the clients, and runs each with the port of its node.
-    fn share_out(
+    /// Distributes `0..count` among the clients, and runs each client with its node's port.
+    fn distribute_work(
         &self,
         nodes: &[Running],
         count: usize,
@@ -166,12 +166,14 @@ impl Scaling {
                 scope.spawn(move || client(port, &mut numbers))
             };
             let clients: Vec<_> = (0..CLIENTS).zip(nodes.iter().cycle()).map(start).collect();
-            clients.into_iter().try_for_each(|one| one.join().map_err(|_| io::Error::other("a client panicked"))?)
+            clients
+                .into_iter()
+                .try_for_each(|handle| handle.join().map_err(|_| io::Error::other("a client panicked"))?)
         })
     }
 }
 
-/// Counters of all nodes at one moment.
+/// A snapshot of the counters, summed across all nodes.
 #[derive(Debug, Default)]
 struct Readings {
     memory_bytes: u64,
@@ -185,7 +187,7 @@ impl Readings {
         thread::park_timeout(SETTLING);
         let mut sum = Self { network_bytes: loopback_bytes()?, ..Self::default() };
         for node in nodes {
-            let usage = Process::of_pid(node.pid()).and_then(Process::usage);
+            let usage = Process::find_by_pid(node.pid()).and_then(Process::usage);
             let Usage { cpu_ns, memory_bytes } = usage.ok_or_else(|| io::Error::other("a node exited unexpectedly"))?;
             sum.memory_bytes += memory_bytes;
             sum.cpu_ns += cpu_ns;
@@ -195,7 +197,7 @@ impl Readings {
     }
 }
 
-/// Returns the room that the files below a folder take on their disk.
+/// Returns the disk space used by the files under a directory.
 fn allocated_bytes(folder: &Path) -> io::Result<u64> {
     const BLOCK_BYTES: u64 = 512;
     let mut bytes = 0;
@@ -214,13 +216,18 @@ fn loopback_bytes() -> io::Result<u64> {
     received.ok_or_else(|| io::Error::other("/proc/net/dev has no loopback interface"))
 }
 
-impl fmt::Display for Scales {
+impl fmt::Display for ScalingReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "| nodes | session memory (MB) | queue disk (MB) | network (MB) | CPU seconds |")?;
         writeln!(f, "|{}", "---:|".repeat(5))?;
-        let figures = |sums: &Sums| {
+        let figures = |sums: &ClusterTotals| {
             let megabytes = |bytes| float(bytes) / 1e6;
-            let Sums { session_memory_bytes: memory, queue_disk_bytes: disk, queue_network_bytes: network, .. } = *sums;
+            let ClusterTotals {
+                session_memory_bytes: memory,
+                queue_disk_bytes: disk,
+                queue_network_bytes: network,
+                ..
+            } = *sums;
             [megabytes(memory), megabytes(disk), megabytes(network), sums.queue_cpu_seconds]
         };
         let pair = self.clusters.iter().find(|sums| sums.nodes == 2).map(figures);

@@ -1,4 +1,4 @@
-//! Compares brokers by medians and ratios. Each broker runs alone and receives the same load several times.
+//! Compares brokers by medians and ratios. Each broker runs on its own and is given the same workload several times.
 
 mod contestant;
 mod row;
@@ -20,69 +20,69 @@ use crate::{
     stop::Stop,
 };
 
-/// Brokers and loads to compare.
+/// Brokers and workloads to compare.
 #[derive(Debug, Clone)]
 pub struct Comparison {
-    /// Brokers. The first broker is compared with each of the others.
+    /// Brokers to run. The first is compared with each of the others.
     pub contestants: Vec<Contestant>,
-    /// Loads for each broker.
+    /// Workloads to run against each broker.
     pub rows: Vec<Row>,
     /// Number of runs per broker and row.
     pub repeats: usize,
-    /// Measured time in seconds, for loads with a fixed duration.
+    /// Measurement time in seconds, for fixed-duration workloads.
     pub seconds: f64,
-    /// Worker threads of the load generator.
+    /// Number of load generator threads.
     pub threads: usize,
-    /// True to print progress on standard error.
+    /// Whether to print progress to stderr.
     pub progress: bool,
-    /// Ends the comparison early, with an error.
+    /// Aborts the comparison with an error.
     pub stop: Stop,
 }
 
-/// Medians of one broker's runs of one row.
+/// Median results for one broker and one row.
 #[derive(Debug, Clone, Serialize)]
-pub struct Median {
+pub struct BrokerMedians {
     /// Name of the broker.
     pub broker: String,
-    /// Messages received per second; for `conn` connections per second, for `away` messages sent per second.
+    /// Messages received per second. For `conn`, connections per second; for `away`, messages sent per second.
     pub rate: f64,
-    /// CPU seconds of the broker per million messages or connections; `None` if its process was not found.
+    /// The broker's CPU seconds per million messages or connections, or `None` if its process was not found.
     pub cpu_seconds_per_million: Option<f64>,
     /// Memory per idle connection in bytes (`conn`).
     pub memory_bytes_per_connection: Option<f64>,
-    /// Median and 99th percentile of the latency in milliseconds, for rows at a steady rate.
+    /// Median and 99th percentile latency in milliseconds, for fixed-rate rows.
     pub latency_ms: Option<(f64, f64)>,
-    /// Lowest and highest rate of the runs.
+    /// Lowest and highest rate across the runs.
     pub rate_range: (f64, f64),
-    /// Total faults of all runs: lost, doubled, reordered, refused, unacknowledged.
+    /// Total faults across all runs: lost, duplicated, reordered, rejected and unacknowledged messages.
     pub faults: u64,
-    /// Total messages of an open loop that were due but never sent.
+    /// Total open-loop messages that were scheduled but never sent.
     pub unsent: u64,
-    /// Errors of failed runs and failed clients.
+    /// Errors from failed runs and failed clients.
     pub failures: Vec<String>,
 }
 
-/// Results of one row for all brokers.
+/// Results for all brokers on one row.
 #[derive(Debug, Clone, Serialize)]
-pub struct Compared {
+pub struct RowComparison {
     /// Name of the row.
     pub row: &'static str,
     /// Title of the row.
     pub title: &'static str,
-    /// Results in the order of the contestants.
-    pub brokers: Vec<Median>,
+    /// Results in contestant order.
+    pub brokers: Vec<BrokerMedians>,
 }
 
-/// Results of all rows.
+/// Results of a broker comparison.
 #[derive(Debug, Clone, Serialize)]
-pub struct Comparing {
+pub struct ComparisonReport {
     /// Rows in the requested order.
-    pub rows: Vec<Compared>,
+    pub rows: Vec<RowComparison>,
     /// Number of runs per broker and row.
     pub repeats: usize,
 }
 
-impl Comparing {
+impl ComparisonReport {
     /// Returns true if all runs ended normally and no client failed.
     #[must_use]
     pub fn is_complete(&self) -> bool {
@@ -91,11 +91,12 @@ impl Comparing {
 }
 
 impl Comparison {
-    /// Runs all rows with all brokers. A failed run is part of the result.
+    /// Runs every row against every broker. Failed runs are recorded in the result.
     ///
     /// # Errors
-    /// The options are invalid, a broker fails its trial start before all runs, or [`stop`](Self::stop) was requested.
-    pub fn run(&self) -> Result<Comparing, BenchError> {
+    /// Fails if the options are invalid, a broker fails its initial trial start, or a [`stop`](Self::stop) was
+    /// requested.
+    pub fn run(&self) -> Result<ComparisonReport, BenchError> {
         let progress = Progress::new(self.progress);
         self.rows.iter().try_for_each(|row| self.load(row, 0).check())?;
         for contestant in &self.contestants {
@@ -119,9 +120,9 @@ impl Comparison {
                 }
             }
             let brokers = self.contestants.iter().zip(runs).map(|(contestant, runs)| medians(contestant, &runs));
-            rows.push(Compared { row: row.name, title: row.title, brokers: brokers.collect() });
+            rows.push(RowComparison { row: row.name, title: row.title, brokers: brokers.collect() });
         }
-        Ok(Comparing { rows, repeats: self.repeats })
+        Ok(ComparisonReport { rows, repeats: self.repeats })
     }
 
     fn load(&self, row: &Row, port: u16) -> crate::Load {
@@ -145,7 +146,7 @@ fn summary(report: &Report) -> String {
     lines.collect::<Vec<_>>().join("\n  ")
 }
 
-fn medians(contestant: &Contestant, runs: &[Result<Report, String>]) -> Median {
+fn medians(contestant: &Contestant, runs: &[Result<Report, String>]) -> BrokerMedians {
     let reports: Vec<&Report> = runs.iter().filter_map(|run| run.as_ref().ok()).collect();
     let of = |value: &dyn Fn(&Report) -> Option<f64>| {
         let values: Vec<f64> = reports.iter().filter_map(|report| value(report)).collect();
@@ -160,7 +161,7 @@ fn medians(contestant: &Contestant, runs: &[Result<Report, String>]) -> Median {
     let rates = || reports.iter().map(|report| rate(report));
     let errors = reports.iter().flat_map(|report| &report.errors);
     let failures = runs.iter().filter_map(|run| run.as_ref().err().cloned());
-    Median {
+    BrokerMedians {
         broker: contestant.name.clone(),
         rate: of(&|report| Some(rate(report))).unwrap_or(0.0),
         cpu_seconds_per_million: of(&|report| Some(report.broker?.cpu_seconds_per_million)),

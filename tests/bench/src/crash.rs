@@ -1,5 +1,5 @@
-//! Tests whether acknowledged messages survive a crash. A broker is killed (signal 9) during a load for an offline
-//! session and started again; the session then returns for the acknowledged messages.
+//! Tests whether acknowledged messages survive a crash. The broker is killed with SIGKILL while messages are being
+//! published to an offline session. After a restart, the session reconnects to collect the acknowledged messages.
 
 mod table;
 
@@ -8,7 +8,7 @@ use std::{net::SocketAddr, time::Instant};
 use serde::Serialize;
 
 use crate::{
-    Load, Loop, Scenario,
+    Load, LoopMode, Scenario,
     compare::Contestant,
     error::BenchError,
     limits::CRASH_PATIENCE,
@@ -16,65 +16,65 @@ use crate::{
     process::Process,
     progress::Progress,
     scenario::plans::{self, CrashStages},
-    stage::{End, Ground, Outcome, Stage},
+    stage::{End, Outcome, RunContext, Stage},
 };
 
-/// Brokers to kill, and the load.
+/// Configuration for a crash test.
 #[derive(Debug, Clone)]
 pub struct Crash {
-    /// Brokers. Their commands must find the stored data when run again.
+    /// Brokers to test. Each command must pick up the stored data when it is rerun.
     pub contestants: Vec<Contestant>,
-    /// Load of [`Scenario::Away`]: publishers, QoS, payload and window.
+    /// The [`Scenario::Away`] workload: publishers, QoS, payload and window.
     pub load: Load,
-    /// Number of answered messages after which the broker is killed.
+    /// Number of acknowledged or rejected messages after which the broker is killed.
     pub answers: u64,
     /// Number of kills per broker.
     pub rounds: usize,
 }
 
-/// Results of one broker over all rounds.
+/// Results for one broker across all rounds.
 #[derive(Debug, Clone, Default, Serialize)]
-pub struct Survival {
+pub struct CrashResult {
     /// Name of the broker.
     pub broker: String,
     /// Messages acknowledged before the kill.
     pub acknowledged: u64,
-    /// Acknowledged messages that did not arrive afterwards.
+    /// Acknowledged messages that were not delivered after the restart.
     pub lost: u64,
     /// Messages received more than once.
     pub doubled: u64,
-    /// Messages received after a later message of the same publisher.
+    /// Messages received after a later message from the same publisher.
     pub reordered: u64,
-    /// Publishes that the broker refused.
+    /// Publishes that the broker rejected.
     pub refused: u64,
     /// Messages acknowledged per second before the kill (median).
     pub acknowledged_per_second: f64,
-    /// CPU seconds per million acknowledged messages (median); `None` if the process of the broker was not found.
+    /// CPU seconds per million acknowledged messages (median), or `None` if the broker's process was not found.
     pub cpu_seconds_per_million: Option<f64>,
     /// Seconds until the broker accepted connections again (median).
     pub seconds_to_serve: f64,
-    /// Errors of failed rounds and failed clients.
+    /// Errors from failed rounds and failed clients.
     pub failures: Vec<String>,
 }
 
-/// Results of all brokers.
+/// Results of a crash test.
 #[derive(Debug, Clone, Serialize)]
-pub struct Survivals {
-    /// Results in the order of the contestants.
-    pub brokers: Vec<Survival>,
+pub struct CrashTestReport {
+    /// Results in contestant order.
+    pub brokers: Vec<CrashResult>,
     /// Number of kills per broker.
     pub rounds: usize,
 }
 
-impl Survivals {
+impl CrashTestReport {
     /// Returns true if no broker lost acknowledged messages and no round failed.
     #[must_use]
     pub fn is_clean(&self) -> bool {
-        self.brokers.iter().all(|one| one.lost == 0 && one.failures.is_empty())
+        self.brokers.iter().all(|result| result.lost == 0 && result.failures.is_empty())
     }
 }
 
-/// Result of one broker and one kill.
+/// Result of killing one broker once.
 struct Round {
     published: Outcome,
     came: Outcome,
@@ -82,7 +82,8 @@ struct Round {
 }
 
 impl Crash {
-    /// Returns a test with the default load: 10 publishers, QoS 1, 200 bytes, killed after 20,000 answers.
+    /// Returns a test with the default workload: 10 publishers, QoS 1, 200-byte payloads, and a kill after 20,000
+    /// responses.
     #[must_use]
     pub fn new(contestants: Vec<Contestant>) -> Self {
         let mut load = Load::new(Scenario::Away);
@@ -92,11 +93,11 @@ impl Crash {
         Self { contestants, load, answers: 20_000, rounds: 3 }
     }
 
-    /// Tests one broker after the other. A failed round is part of the result.
+    /// Tests each broker in turn. Failed rounds are recorded in the result.
     ///
     /// # Errors
-    /// The options are invalid, or a stop was requested.
-    pub fn run(&self) -> Result<Survivals, BenchError> {
+    /// Fails if the options are invalid or a stop was requested.
+    pub fn run(&self) -> Result<CrashTestReport, BenchError> {
         self.check()?;
         let progress = Progress::new(self.load.progress);
         let mut brokers = Vec::new();
@@ -112,7 +113,7 @@ impl Crash {
             }
             brokers.push(survival(&contestant.name, rounds));
         }
-        Ok(Survivals { brokers, rounds: self.rounds })
+        Ok(CrashTestReport { brokers, rounds: self.rounds })
     }
 
     fn check(&self) -> Result<(), BenchError> {
@@ -120,7 +121,7 @@ impl Crash {
         if self.load.scenario != Scenario::Away {
             return wrong("crash test must use the `away` scenario");
         }
-        if matches!(self.load.rhythm, Loop::Open { .. }) {
+        if matches!(self.load.rhythm, LoopMode::Open { .. }) {
             return wrong("crash test must use a closed loop");
         }
         if self.answers == 0 {
@@ -136,15 +137,15 @@ impl Crash {
         let ground = load.ground(progress)?;
         let CrashStages { subscribe, publish, come_back } = plans::crash(&load, ground.settings.run, self.answers);
         subscribe.run(&ground)?;
-        // The load continues while the broker dies.
-        let published = publish.run(&Ground { at_end: Some(&|| running.kill()), ..ground.clone() })?;
+        // Keep publishing while the broker is killed.
+        let published = publish.run(&RunContext { at_end: Some(&|| running.kill()), ..ground.clone() })?;
         let killed = Instant::now();
         let running = contestant.start_again(running, stop)?;
         let seconds_to_serve = killed.elapsed().as_secs_f64();
         // The same run continues on another port.
         let address = SocketAddr::from((ground.address.ip(), running.port()));
-        let ground = Ground { address, process: Process::of_listener(address), ..ground };
-        // Unanswered messages may arrive as well. The stage ends when all messages have arrived or deliveries stop.
+        let ground = RunContext { address, process: Process::of_listener(address), ..ground };
+        // Unacknowledged messages may arrive too. The stage ends when all messages have arrived or deliveries stop.
         let all = answered(&published) + published.unacknowledged;
         let come_back = Stage { sent_before: published.answered.clone(), end: End::Received(all), ..come_back };
         let came = come_back.run(&ground)?;
@@ -152,13 +153,13 @@ impl Crash {
     }
 }
 
-/// Returns the number of messages that the broker acknowledged or refused.
+/// Returns the number of messages that the broker acknowledged or rejected.
 fn answered(published: &Outcome) -> u64 {
     published.answered.iter().map(|sent| sent.messages).sum()
 }
 
-fn survival(broker: &str, rounds: Vec<Result<Round, BenchError>>) -> Survival {
-    let mut survival = Survival { broker: broker.to_owned(), ..Survival::default() };
+fn survival(broker: &str, rounds: Vec<Result<Round, BenchError>>) -> CrashResult {
+    let mut survival = CrashResult { broker: broker.to_owned(), ..CrashResult::default() };
     let mut rates = Vec::new();
     let mut costs = Vec::new();
     let mut starts = Vec::new();

@@ -1,8 +1,8 @@
-//! Errors of benchmark runs.
+//! Benchmark errors.
 
 use std::{io, path::PathBuf, time::Duration};
 
-/// Error that ends a run without a result.
+/// An error that aborts a run without producing a result.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BenchError {
@@ -12,33 +12,33 @@ pub enum BenchError {
     /// The directory to measure is not on a block device with write counters.
     #[error("cannot measure writes in {}: no block device found for its file system", .0.display())]
     NoBlockDevice(PathBuf),
-    /// The host name of the broker has no address.
+    /// The broker's host name could not be resolved.
     #[error("failed to resolve host {host:?}")]
     Host {
         /// Host name given in the options.
         host: String,
-        /// Error reported by the system.
+        /// The underlying OS error.
         source: io::Error,
     },
     /// The process does not exist, or its usage cannot be read.
     #[error("failed to read CPU and memory usage of process {pid}")]
     Process {
-        /// Process identifier given in the options.
+        /// Process ID given in the options.
         pid: u32,
     },
-    /// Clients failed, and the run needs all clients.
+    /// Some clients failed, and the run needs all of them.
     #[error("{stage}: {failed} of {of} clients failed; first error: {why}")]
     Clients {
         /// Current stage of the run.
         stage: &'static str,
         /// Number of failed clients.
         failed: u64,
-        /// Number of all clients.
+        /// Total number of clients.
         of: u64,
-        /// Error of the first failed client.
+        /// Error from the first client that failed.
         why: String,
     },
-    /// The run waits for an event, but makes no progress.
+    /// The run stopped making progress while waiting for an event.
     #[error(
         "{stage}: no progress for {} s ({ready} of {of} clients ready, {sent} messages sent, \
          {answered} acknowledged or refused, {received} received)", after.as_secs_f64()
@@ -50,11 +50,11 @@ pub enum BenchError {
         after: Duration,
         /// Clients that have connected and subscribed.
         ready: u64,
-        /// Number of all clients.
+        /// Total number of clients.
         of: u64,
         /// Messages sent.
         sent: u64,
-        /// Messages acknowledged or refused.
+        /// Messages acknowledged or rejected.
         answered: u64,
         /// Messages received.
         received: u64,
@@ -68,17 +68,17 @@ pub enum BenchError {
     /// The load generator itself failed.
     #[error("load generator failed")]
     Worker(#[source] io::Error),
-    /// A broker did not start.
+    /// A broker failed to start.
     #[error("failed to start broker {broker:?} with `{command}`")]
     Start {
         /// Name of the broker.
         broker: String,
         /// Command that starts the broker.
         command: String,
-        /// Error reported by the system.
+        /// The underlying OS error.
         source: io::Error,
     },
-    /// A broker started, but accepts no connections.
+    /// A broker started but is not accepting connections.
     #[error(
         "broker {broker:?} is not listening on port {port} after {} s (started with `{command}`)", after.as_secs()
     )]
@@ -89,21 +89,21 @@ pub enum BenchError {
         command: String,
         /// Port on which the broker should listen.
         port: u16,
-        /// Time waited for the broker.
+        /// How long the run waited for the broker.
         after: Duration,
     },
-    /// A broker runs, but the bridge does not connect.
+    /// A broker is running, but its bridge did not connect.
     #[error("bridge of broker {broker:?} did not connect to port {{remote}} within {} s", after.as_secs())]
     NoBridge {
         /// Name of the broker.
         broker: String,
-        /// Time waited for the bridge.
+        /// How long the run waited for the bridge.
         after: Duration,
     },
 }
 
 impl BenchError {
-    /// Returns what the user can do about the error, if there is any advice.
+    /// Returns a hint on how to fix the error, if there is one.
     #[must_use]
     pub const fn hint(&self) -> Option<&'static str> {
         match self {
@@ -112,7 +112,7 @@ impl BenchError {
         }
     }
 
-    /// Returns the message with all causes.
+    /// Formats the error with its full chain of causes.
     pub(crate) fn with_causes(&self) -> String {
         let mut text = self.to_string();
         let mut source = std::error::Error::source(self);

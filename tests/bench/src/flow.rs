@@ -1,24 +1,25 @@
-//! Closed loop: a publisher stays within a window of the messages received by its subscribers.
+//! Closed-loop flow control: a publisher may be at most one window ahead of its subscribers.
 //!
-//! Without a window, a QoS 0 publisher would measure how fast a broker drops messages. Publishers and subscribers may
-//! run in different worker threads. A publisher with a full window sets the delivery count at which it resumes.
+//! Without a window, a QoS 0 run would only measure how fast the broker drops messages. Publishers and subscribers may
+//! run on different worker threads. When its window is full, a publisher records the delivery count at which it should
+//! resume.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Value of `resume_at` while the publisher does not wait.
+/// Value of `resume_at` when the publisher is not waiting.
 const NOBODY: u64 = u64::MAX;
 
-/// Deliveries of one publisher's messages to all subscribers. A message overtaken by a later message is no longer in
-/// flight, so a broker that loses messages does not stall its publishers.
+/// Tracks deliveries of one publisher's messages to all subscribers. A message overtaken by a later one no longer
+/// counts as in flight, so a broker that loses messages does not stall its publishers.
 #[derive(Debug)]
 pub(crate) struct Flow {
     delivered: AtomicU64,
     resume_at: AtomicU64,
     /// Deliveries per message.
     fan: u64,
-    /// Window in messages.
+    /// Window size in messages.
     window: u64,
-    /// Worker of the publisher, and index of its client there.
+    /// The publisher's worker, and its client index within that worker.
     pub(crate) worker: usize,
     pub(crate) client: usize,
 }
@@ -28,8 +29,8 @@ impl Flow {
         Self { delivered: AtomicU64::new(0), resume_at: AtomicU64::new(NOBODY), fan, window, worker, client }
     }
 
-    /// Returns the number of messages that a publisher may send after `sent` messages. After a result of 0,
-    /// [`delivered`](Self::delivered) returns true once half of the window is free, which keeps wake-ups rare.
+    /// Returns how many more messages a publisher may send after `sent`. After this returns 0,
+    /// [`delivered`](Self::delivered) returns true only once half of the window is free, which keeps wakeups rare.
     pub(crate) fn room(&self, sent: u64) -> u64 {
         let room = self.room_now(sent);
         if room > 0 {
@@ -48,16 +49,17 @@ impl Flow {
         (self.delivered.load(Ordering::SeqCst) / self.fan + self.window).saturating_sub(sent)
     }
 
-    /// Counts a refused message, which has no deliveries; returns true if the publisher waited. A later message counts
-    /// it again and widens the window, but at QoS 1 and 2 packet identifiers limit the publisher as well.
+    /// Records a rejected message, which will never be delivered, and returns true if the publisher was waiting. A
+    /// later message counts it again and widens the window, but at QoS 1 and 2 the publisher is also limited by packet
+    /// identifiers.
     pub(crate) fn refused(&self) -> bool {
         self.add(self.fan)
     }
 
-    /// Counts `n` deliveries; returns true if the publisher waited and must resume.
+    /// Records `n` deliveries. Returns true if the publisher was waiting and must be resumed.
     #[inline]
     pub(crate) fn delivered(&self, n: u64) -> bool {
-        // The window bounds the sum over all subscribers, so a slow one can have all of it in flight.
+        // The window bounds the total across all subscribers, so one slow subscriber can have all of it in flight.
         self.add(n.min(self.window * self.fan))
     }
 
@@ -73,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_publisher_is_told_once_when_half_of_its_window_is_free() {
+    fn publisher_is_woken_once_when_half_window_is_free() {
         let flow = Flow::new(2, 10, 0, 0);
         assert_eq!(flow.room(0), 10);
         assert_eq!(flow.room(7), 3);
@@ -84,21 +86,23 @@ mod tests {
         assert_eq!(flow.room(10), 6);
     }
 
-    /// With a window of 1, `resume_at` was equal to the current deliveries, and the publisher waited forever.
+    /// Regression: with a window of 1, `resume_at` equaled the current delivery count, and the publisher waited
+    /// forever.
     #[test]
-    fn deliveries_that_come_before_the_mark_are_not_missed() {
+    fn publisher_resumes_with_window_of_one() {
         let flow = Flow::new(1, 1, 0, 0);
         assert_eq!(flow.room(1), 0);
         assert!(flow.delivered(1));
         assert_eq!(flow.room(1), 1);
     }
 
-    /// Only one window of its backlog was counted. The rest stayed in flight for good, and the publisher stalled.
+    /// Regression: only one window of the subscriber's backlog was counted. The rest stayed in flight forever, and the
+    /// publisher stalled.
     #[test]
-    fn a_slow_subscriber_may_catch_up_by_more_than_a_window() {
+    fn slow_subscriber_can_catch_up_by_more_than_one_window() {
         let flow = Flow::new(2, 10, 0, 0);
         let mut sent = 0;
-        // Only the fast subscriber reads. Each message that it gets frees half a place.
+        // Only the fast subscriber reads. Each message it receives frees half a slot.
         while let room @ 1.. = flow.room(sent) {
             sent += room;
             flow.delivered(room);
@@ -109,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_cannot_be_opens_no_more_than_a_window() {
+    fn bogus_delivery_count_frees_at_most_one_window() {
         let flow = Flow::new(1, 10, 0, 0);
         assert_eq!((flow.room(10), flow.delivered(u64::MAX), flow.room(10)), (0, true, 10));
     }

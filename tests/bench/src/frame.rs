@@ -1,4 +1,4 @@
-//! Encodes a publisher's PUBLISH packet once, and then fills in only the fields that differ between messages.
+//! Encodes a publisher's PUBLISH packet once, then patches only the fields that change between messages.
 
 use primer_mqtt::{
     Version,
@@ -10,20 +10,20 @@ use primer_mqtt::{
 
 use crate::stamp::{STAMP_BYTES, Stamp};
 
-/// Topics of a publisher.
+/// Topics that a publisher sends to.
 #[derive(Debug, Clone)]
 pub(crate) enum Topics {
     /// One topic.
     One(String),
-    /// `count` topics whose names differ in a six-digit number, starting at `first`. Consecutive messages are `stride`
-    /// numbers apart, so that neighbours in time are not neighbours in a table.
+    /// `count` topics that differ by a six-digit number, starting at `first`. Consecutive messages are `stride` apart,
+    /// so messages close in time are not adjacent in a lookup table.
     Numbered { before: String, after: String, first: u64, count: u64, stride: u64 },
 }
 
-/// Number of digits of the number in a topic.
+/// Width of a topic's number, in digits.
 pub(crate) const DIGITS: usize = 6;
 
-/// PUBLISH packet with fields to fill in.
+/// A PUBLISH packet template.
 #[derive(Debug)]
 pub(crate) struct Frame {
     bytes: Vec<u8>,
@@ -78,7 +78,7 @@ impl Frame {
         }
     }
 
-    /// Appends the packet of message `stamp.sequence` to `out`.
+    /// Appends the packet for message `stamp.sequence` to `out`.
     #[inline]
     pub(crate) fn write(&mut self, packet_id: u16, stamp: &Stamp, out: &mut Vec<u8>) {
         if let Some(at) = self.packet_id_at {
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_reads_as_the_message_that_was_filled_in() {
+    fn frame_decodes_with_patched_fields() {
         let topics = Topics::Numbered { before: "b/é/".into(), after: "/x".into(), first: 40, count: 10, stride: 7 };
         for version in [Version::V31, Version::V311, Version::V5] {
             for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {

@@ -1,10 +1,10 @@
-//! Load generator for MQTT brokers, and comparison of brokers: the implementation of `primer-bench`.
+//! The library behind `primer-bench`: an MQTT load generator and broker comparison tool.
 //!
-//! Loads are closed loops (a window limits the messages in flight) or open loops (messages are due at a fixed rate
-//! regardless of the broker, and latency counts from the due time). Every message has a sequence number. A run reports
-//! lost, doubled and reordered messages, so a broker gains nothing by losing messages.
+//! Workloads are either closed loop (a window limits the messages in flight) or open loop (messages are due at a fixed
+//! rate regardless of the broker, and latency is measured from the due time). Every message carries a sequence number.
+//! Runs report lost, duplicated and reordered messages, so a broker gains nothing by dropping them.
 //!
-//! The crate uses the codec of `primer-mqtt` and works with any MQTT broker that listens on TCP.
+//! The crate uses the `primer-mqtt` codec and works with any MQTT broker that listens on TCP.
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
@@ -36,6 +36,6 @@ mod worker;
 pub use self::{
     error::BenchError,
     report::{Broker, Latency, Report},
-    scenario::{Load, Loop, Scenario, run},
+    scenario::{Load, LoopMode, Scenario, run},
     stop::Stop,
 };

@@ -1,6 +1,6 @@
-//! Formats numbers for people, and computes medians and ratios.
+//! Number formatting, medians and ratios.
 
-/// Formats a number with commas between thousands.
+/// Formats a number with thousands separators.
 pub(crate) fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
@@ -23,7 +23,7 @@ pub(crate) fn short(number: f64) -> String {
     }
 }
 
-/// Returns the median; 0 for an empty list.
+/// Returns the median, or 0 for an empty list.
 pub(crate) fn median(mut numbers: Vec<f64>) -> f64 {
     numbers.sort_by(f64::total_cmp);
     let half = numbers.len() / 2;
@@ -34,7 +34,7 @@ pub(crate) fn median(mut numbers: Vec<f64>) -> f64 {
     }
 }
 
-/// Returns a ratio; 0 if the divisor is 0.
+/// Divides two numbers, returning 0 if the divisor is 0.
 pub(crate) fn per(number: f64, of: f64) -> f64 {
     if of > 0.0 { number / of } else { 0.0 }
 }
@@ -54,13 +54,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_written_for_people() {
+    fn numbers_are_formatted_for_humans() {
         assert_eq!([0, 999, 1000, 1_234_567].map(grouped), ["0", "999", "1,000", "1,234,567"]);
         assert_eq!([1234.5, 12.34, 1.234, 0.0, 0.0456].map(short), ["1234", "12.3", "1.23", "0.00", "0.046"]);
     }
 
     #[test]
-    fn the_median_is_in_the_middle() {
+    fn median_handles_empty_odd_and_even_lists() {
         assert_eq!([vec![], vec![3.0], vec![9.0, 1.0, 2.0], vec![4.0, 1.0]].map(median), [0.0, 3.0, 2.0, 2.5]);
     }
 }

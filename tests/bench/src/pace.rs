@@ -1,6 +1,6 @@
-//! Open loop: schedules messages regardless of the broker.
+//! Open loop: schedules messages at a fixed rate, however fast the broker is.
 
-/// Steady rate, distributed over the publishers in turn.
+/// A fixed message rate, spread round-robin across the publishers.
 #[derive(Debug, Clone)]
 pub(crate) struct Pace {
     /// Messages per second.
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_missed_is_handed_out_under_its_own_time() {
+    fn overdue_messages_keep_their_due_times() {
         let mut pace = Pace::new(1000.0);
         pace.begin(5_000_000);
         assert_eq!(pace.next_due(4_999_999), None);
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_busy_generator_did_not_hand_out_is_known() {
+    fn missed_counts_overdue_messages() {
         let mut pace = Pace::new(1000.0);
         pace.begin(0);
         assert_eq!(pace.missed(10_000_000), 10);
@@ -71,9 +71,9 @@ mod tests {
         assert_eq!(pace.missed(10_000_000), 9);
     }
 
-    /// With a rate close to zero, the due time of the second message overflowed.
+    /// Regression: with a rate close to zero, the second message's due time overflowed.
     #[test]
-    fn extreme_rates_are_only_slow_or_fast() {
+    fn extreme_rates_do_not_overflow() {
         let mut slow = Pace::new(1e-300);
         slow.begin(5);
         assert_eq!((slow.next_due(5), slow.next_due(u64::MAX - 1)), (Some((0, 5)), None));

@@ -1,4 +1,4 @@
-//! Measures CPU time and memory of the broker's process, using `/proc`.
+//! Measures the broker's CPU time and memory through `/proc`.
 
 use std::{
     fs,
@@ -15,44 +15,44 @@ pub(crate) struct Process {
 /// Resources that a process has used so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
-    /// CPU time of all existing threads, in nanoseconds.
+    /// Total CPU time of all live threads, in nanoseconds.
     pub(crate) cpu_ns: u64,
     /// Resident memory (RSS), in bytes.
     pub(crate) memory_bytes: u64,
 }
 
 impl Process {
-    /// Returns the process with this identifier, if the process exists and its usage can be read.
-    pub(crate) fn of_pid(pid: u32) -> Option<Self> {
+    /// Returns the process with this PID, if it exists and its usage can be read.
+    pub(crate) fn find_by_pid(pid: u32) -> Option<Self> {
         let process = Self { pid };
         process.usage().map(|_| process)
     }
 
-    /// Returns the process that listens on this address, if the process is on this machine and can be inspected.
+    /// Returns the process listening on `address`, if it is local and can be inspected.
     pub(crate) fn of_listener(address: SocketAddr) -> Option<Self> {
-        // Only addresses of this machine can be bound.
+        // Binding succeeds only for local addresses.
         TcpListener::bind((address.ip(), 0)).ok()?;
         let tables = ["/proc/net/tcp", "/proc/net/tcp6"];
         let inode = tables.iter().find_map(|path| listener(&fs::read_to_string(path).ok()?, address.port()))?;
         let socket = format!("socket:[{inode}]");
         let pids = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        pids.filter(|pid| has_open(*pid, &socket)).find_map(Self::of_pid)
+        pids.filter(|pid| has_open(*pid, &socket)).find_map(Self::find_by_pid)
     }
 
     pub(crate) const fn pid(self) -> u32 {
         self.pid
     }
 
-    /// Returns the resources used so far; `None` if the process no longer exists.
+    /// Returns the resources used so far, or `None` if the process has exited.
     pub(crate) fn usage(self) -> Option<Usage> {
         let threads = fs::read_dir(format!("/proc/{}/task", self.pid)).ok()?;
-        let cpu_ns = threads.flatten().filter_map(|thread| cpu_of(&thread.path())).sum();
+        let cpu_ns = threads.flatten().filter_map(|thread| thread_cpu_ns(&thread.path())).sum();
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid)).ok()?;
         Some(Usage { cpu_ns, memory_bytes: resident(&status)? })
     }
 
-    /// Returns the bytes written to storage so far. A broker writes its log or its store at the start, so a count of 0
-    /// means a file system in memory, and gives `None`.
+    /// Returns the bytes written to storage so far. Brokers always write a log or a store at startup, so a count of 0
+    /// indicates an in-memory file system and yields `None`.
     pub(crate) fn written_bytes(self) -> Option<u64> {
         let counts = fs::read_to_string(format!("/proc/{}/io", self.pid)).ok()?;
         let bytes = counts.lines().find_map(|line| line.strip_prefix("write_bytes:"))?;
@@ -60,8 +60,8 @@ impl Process {
     }
 }
 
-/// Returns the CPU time of a thread in nanoseconds: the first number of its `schedstat`.
-fn cpu_of(thread: &Path) -> Option<u64> {
+/// Returns a thread's CPU time in nanoseconds, which is the first field of its `schedstat`.
+fn thread_cpu_ns(thread: &Path) -> Option<u64> {
     fs::read_to_string(thread.join("schedstat")).ok()?.split_ascii_whitespace().next()?.parse().ok()
 }
 
@@ -71,7 +71,7 @@ fn resident(status: &str) -> Option<u64> {
     Some(kib * 1024)
 }
 
-/// Returns the inode of the socket that listens on the port: state 0A in a table of `/proc/net`.
+/// Returns the inode of the socket listening on `port` (state 0A in a `/proc/net` table).
 fn listener(table: &str, port: u16) -> Option<u64> {
     table.lines().skip(1).find_map(|line| {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-    fn the_process_that_listens_is_found_and_uses_memory() {
+    fn listening_process_is_found_with_usage() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let found = Process::of_listener(listener.local_addr().unwrap()).unwrap();
         assert_eq!(found.pid(), std::process::id());
@@ -102,11 +102,11 @@ mod tests {
             work = work.wrapping_mul(31).wrapping_add(1);
         }
         assert!(Process::of_listener("192.0.2.1:1883".parse().unwrap()).is_none(), "not on this machine");
-        assert!(Process::of_pid(u32::MAX).is_none());
+        assert!(Process::find_by_pid(u32::MAX).is_none());
     }
 
     #[test]
-    fn a_listener_is_told_from_a_connection() {
+    fn listener_lookup_skips_established_sockets() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\
                      0: 0100007F:075B 0100007F:C350 01 00000000:00000000 00:00000000 00000000 0 0 11 1\n\
                      1: 00000000:075B 00000000:0000 0A 00000000:00000000 00:00000000 00000000 0 0 22 1\n";

@@ -1,4 +1,4 @@
-//! Prints the progress of a run on standard error, one line per second.
+//! Prints a run's progress to stderr, once per second.
 
 use std::{io::Write, time::Duration};
 
@@ -6,26 +6,25 @@ use parking_lot::Mutex;
 
 use crate::{number::grouped, stage::ns};
 
-/// Interval between two lines.
+/// Interval between progress lines.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, Default)]
-struct Last {
+struct LastProgress {
     at_ns: u64,
     sent: u64,
     received: u64,
 }
 
-/// Printer of progress lines.
 #[derive(Debug)]
 pub(crate) struct Progress {
     is_on: bool,
-    last: Mutex<Last>,
+    last: Mutex<LastProgress>,
 }
 
 impl Progress {
     pub(crate) fn new(is_on: bool) -> Self {
-        Self { is_on, last: Mutex::new(Last::default()) }
+        Self { is_on, last: Mutex::new(LastProgress::default()) }
     }
 
     /// Prints a line if progress is enabled.
@@ -42,7 +41,7 @@ impl Progress {
         }
         let mut last = self.last.lock();
         if sent < last.sent || received < last.received || last.at_ns == 0 {
-            *last = Last { at_ns, sent, received }; // another stage
+            *last = LastProgress { at_ns, sent, received }; // another stage
         }
         let passed_ns = at_ns.saturating_sub(last.at_ns);
         if passed_ns < ns(INTERVAL) {
@@ -54,7 +53,7 @@ impl Progress {
         let failures = if failed > 0 { format!(", {failed} clients failed") } else { String::new() };
         let sends = rate(sent, last.sent);
         let receives = rate(received, last.received);
-        *last = Last { at_ns, sent, received };
+        *last = LastProgress { at_ns, sent, received };
         drop(last);
         self.say(&format!("  {stage}: {clients}{sends} sent/s, {receives} received/s{failures}"));
     }

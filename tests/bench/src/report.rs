@@ -1,4 +1,4 @@
-//! Report of a run, as text and for serialization.
+//! The report of a run, for display and serialization.
 
 use std::fmt;
 
@@ -8,11 +8,11 @@ use serde::Serialize;
 use crate::{
     number::{float, grouped, per, short, whole},
     process::Process,
-    scenario::{Load, Loop, Scenario},
+    scenario::{Load, LoopMode, Scenario},
     stage::Outcome,
 };
 
-/// Latencies in milliseconds, measured from the due time of each message.
+/// Latencies in milliseconds, measured from each message's due time.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub struct Latency {
     /// Number of measured messages.
@@ -32,11 +32,12 @@ pub struct Latency {
 /// Resources used by the broker's process.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub struct Broker {
-    /// Process identifier.
+    /// The broker's process ID.
     pub pid: u32,
-    /// CPU time in the measured period, in seconds.
+    /// CPU time during the measured period, in seconds.
     pub cpu_seconds: f64,
-    /// CPU seconds per million messages received (published, without subscribers; connections for `conn`).
+    /// CPU seconds per million messages received. Counts published messages if there are no subscribers, and
+    /// connections for `conn`.
     pub cpu_seconds_per_million: f64,
     /// Memory at the end of the measured period, in bytes.
     pub memory_bytes: u64,
@@ -47,7 +48,7 @@ pub struct Broker {
 /// Result of a run. Rates cover the measured period; faults cover the whole run.
 #[derive(Debug, Clone, Serialize)]
 pub struct Report {
-    /// Kind of load.
+    /// Name of the scenario.
     pub scenario: &'static str,
     /// MQTT protocol level: 3, 4 or 5.
     pub protocol_level: u8,
@@ -61,7 +62,7 @@ pub struct Report {
     pub subscribers: u32,
     /// Maximum number of messages in flight per publisher, in a closed loop.
     pub window: Option<u16>,
-    /// Messages due per second, in an open loop.
+    /// Target messages per second, in an open loop.
     pub rate: Option<f64>,
     /// Length of the measured period in seconds.
     pub seconds: f64,
@@ -71,7 +72,7 @@ pub struct Report {
     pub connects_per_second: f64,
     /// Messages published.
     pub sent: u64,
-    /// QoS 1 and 2 publishes with a complete exchange.
+    /// QoS 1 and 2 publishes that were fully acknowledged.
     pub acknowledged: u64,
     /// Messages received.
     pub received: u64,
@@ -81,23 +82,23 @@ pub struct Report {
     pub received_per_second: f64,
     /// Latency from due time to receipt; `None` if nothing was measured.
     pub latency: Option<Latency>,
-    /// Latency from due time to the end of the publisher's exchange.
+    /// Latency from due time to the publisher's final acknowledgment.
     pub acknowledgement: Option<Latency>,
     /// Messages that a subscriber did not receive.
     pub lost: u64,
     /// Messages received more than once.
     pub doubled: u64,
-    /// Messages received after a later message of the same publisher.
+    /// Messages received after a later message from the same publisher.
     pub reordered: u64,
-    /// Publishes that the broker refused.
+    /// Publishes that the broker rejected.
     pub refused: u64,
-    /// QoS 1 and 2 publishes without an answer at the end.
+    /// QoS 1 and 2 publishes still unacknowledged at the end of the run.
     pub unacknowledged: u64,
-    /// Messages of an open loop that were due but never sent, because the broker or this machine was too slow.
+    /// Open-loop messages that were scheduled but never sent, because the broker or this machine was too slow.
     pub unsent: u64,
-    /// Messages that do not belong to this run. These messages are not faults.
+    /// Messages from outside this run. They do not count as faults.
     pub foreign: u64,
-    /// Client errors, each with the number of clients.
+    /// Client errors, each with the number of clients affected.
     pub errors: Vec<(String, u64)>,
     /// Resources used by the broker's process, if the process is known.
     pub broker: Option<Broker>,
@@ -106,8 +107,8 @@ pub struct Report {
 impl Report {
     pub(crate) fn new(load: &Load, outcome: &Outcome, process: Option<Process>) -> Self {
         let (window, rate) = match load.rhythm {
-            Loop::Closed { window } => (Some(window), None),
-            Loop::Open { rate } => (None, Some(rate)),
+            LoopMode::Closed { window } => (Some(window), None),
+            LoopMode::Open { rate } => (None, Some(rate)),
         };
         let work = match load.scenario {
             Scenario::Conn => u64::from(load.subscribers),
@@ -136,7 +137,7 @@ impl Report {
             acknowledgement: latency(&outcome.acknowledgements).filter(|_| is_steady),
             lost: outcome.faults.lost,
             doubled: outcome.faults.doubled,
-            // MQTT guarantees no order between retained messages of different topics.
+            // MQTT does not guarantee any order among retained messages on different topics.
             reordered: if load.scenario == Scenario::Retained { 0 } else { outcome.faults.reordered },
             refused: outcome.refused,
             unacknowledged: outcome.unacknowledged,
@@ -147,14 +148,14 @@ impl Report {
         }
     }
 
-    /// Returns true if the broker kept its guarantees and the load was complete: no message was lost, doubled,
-    /// reordered, refused, unacknowledged or unsent, and no client failed.
+    /// Returns true if the broker met its guarantees and the workload completed: no message was lost, duplicated,
+    /// reordered, rejected, unacknowledged or unsent, and no client failed.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.faults() == 0 && self.unsent == 0 && self.errors.is_empty()
     }
 
-    /// Returns the total of lost, doubled, reordered, refused and unacknowledged messages.
+    /// Returns the total number of lost, duplicated, reordered, rejected and unacknowledged messages.
     #[must_use]
     pub const fn faults(&self) -> u64 {
         self.lost + self.doubled + self.reordered + self.refused + self.unacknowledged
@@ -255,7 +256,7 @@ impl fmt::Display for Report {
 
 #[cfg(test)]
 impl Report {
-    /// Returns the report of an empty run.
+    /// Returns a report for an empty run.
     pub(crate) fn empty(load: &Load) -> Self {
         Self::new(load, &Outcome::empty(), None)
     }
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_says_what_was_measured_and_no_more() {
+    fn report_shows_only_measured_values() {
         let mut outcome = Outcome { clients: 4, seconds: 2.0, connect_seconds: 0.5, ..Outcome::empty() };
         outcome.sent = 10_000;
         outcome.received = 9_999;
@@ -296,8 +297,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_unsent_or_fails_is_not_clean() {
-        let load = Load { rhythm: Loop::Open { rate: 1234.5 }, ..Load::new(Scenario::Pub) };
+    fn unsent_messages_or_errors_make_report_unclean() {
+        let load = Load { rhythm: LoopMode::Open { rate: 1234.5 }, ..Load::new(Scenario::Pub) };
         assert!(Report::empty(&load).is_clean());
         let unsent = Report::new(&load, &Outcome { unsent: 1000, ..Outcome::empty() }, None);
         assert!(!unsent.is_clean());
@@ -316,7 +317,7 @@ mod tests {
 
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-    fn the_cost_of_a_connection_is_of_all_of_them() {
+    fn conn_report_computes_per_connection_cost() {
         let usage = |cpu_ns, memory_bytes| Some(Usage { cpu_ns, memory_bytes });
         let outcome = Outcome {
             before: usage(1_000_000_000, 1 << 20),
@@ -325,14 +326,14 @@ mod tests {
             ..Outcome::empty()
         };
         let load = Load { subscribers: 1024, ..Load::new(Scenario::Conn) };
-        let process = Process::of_pid(std::process::id());
+        let process = Process::find_by_pid(std::process::id());
         let broker = Report::new(&load, &outcome, process).broker.unwrap();
         assert!((broker.cpu_seconds - 0.5).abs() < 1e-9, "without the time that they only stayed");
         assert_eq!(broker.memory_bytes_per_connection, Some(4096.0));
     }
 
     #[test]
-    fn it_is_written_as_json() {
+    fn report_serializes_to_json() {
         let json = serde_json::to_value(Report::empty(&Load::new(Scenario::P2p))).unwrap();
         assert_eq!((json["scenario"].as_str(), json["window"].as_u64()), (Some("p2p"), Some(100)));
         assert!(json["latency"].is_null() && json["lost"] == 0 && json["unsent"] == 0);

@@ -1,4 +1,4 @@
-//! Kinds of load: publishers, subscribers and stages of each scenario.
+//! Benchmark scenarios and their publishers, subscribers and stages.
 
 mod check;
 pub(crate) mod plans;
@@ -18,35 +18,35 @@ use crate::{
     process::Process,
     progress::Progress,
     report::Report,
-    stage::Ground,
+    stage::RunContext,
     stop::Stop,
 };
 
-/// A kind of load.
+/// A benchmark scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Scenario {
-    /// Clients connect, subscribe to a topic of their own, and stay connected.
+    /// Clients connect, subscribe to their own topics, and stay connected.
     Conn,
-    /// Only publishers.
+    /// Publishers only.
     Pub,
-    /// Only subscribers; another program publishes.
+    /// Subscribers only; another program publishes.
     Sub,
-    /// Pairs of a publisher and a subscriber, each with a topic of its own.
+    /// Publisher-subscriber pairs, each on its own topic.
     P2p,
-    /// Many publishers, and few subscribers that receive all messages.
+    /// Many publishers and a few subscribers that receive every message.
     FanIn,
-    /// Many publishers, and one share group.
+    /// Many publishers and one shared subscription group.
     Shared,
-    /// Few publishers, and many subscribers that receive all messages.
+    /// A few publishers and many subscribers that receive every message.
     FanOut,
     /// A new subscription to many retained messages.
     Retained,
-    /// A session that reconnects to a queue of messages.
+    /// A session that reconnects and drains its queued messages.
     Backlog,
-    /// Publishers to an offline session. Acknowledged messages wait in its queue.
+    /// Publishers sending to an offline session, which queues the acknowledged messages.
     Away,
-    /// Pairs, with many wildcard filters distributed over the subscribers.
+    /// Publisher-subscriber pairs, with many wildcard filters spread across the subscribers.
     Wildcard,
 }
 
@@ -69,7 +69,7 @@ impl Scenario {
         }
     }
 
-    /// Returns the default numbers of publishers and subscribers.
+    /// Returns the default publisher and subscriber counts.
     #[must_use]
     pub const fn clients(self) -> (u32, u32) {
         match self {
@@ -86,79 +86,80 @@ impl Scenario {
     }
 }
 
-/// Rule that determines when publishers send.
+/// Determines when publishers send.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Loop {
-    /// A publisher sends while fewer of its messages than `window` are in flight, which means not received by all
-    /// subscribers or not acknowledged (1 to 16,384).
+pub enum LoopMode {
+    /// A publisher sends while it has fewer than `window` messages in flight (1 to 16,384). A message is in flight
+    /// until it is acknowledged and all subscribers have received it.
     Closed {
         /// Maximum number of messages in flight.
         window: u16,
     },
-    /// Messages are due at a steady rate over all publishers, regardless of the broker.
+    /// Messages are due at a fixed total rate, however fast the broker is.
     Open {
-        /// Messages per second, above 0.
+        /// Messages per second. Must be greater than 0.
         rate: f64,
     },
 }
 
-/// A load, and the broker that receives it.
+/// A workload and the broker to run it against.
 #[derive(Debug, Clone)]
 pub struct Load {
-    /// Kind of load.
+    /// Scenario to run.
     pub scenario: Scenario,
     /// Host name or address of the broker.
     pub host: String,
     /// Port of the broker.
     pub port: u16,
-    /// MQTT version of all clients.
+    /// MQTT version used by all clients.
     pub version: Version,
-    /// User name of all clients.
+    /// Username for all clients.
     pub username: Option<String>,
-    /// Password of all clients.
+    /// Password for all clients.
     pub password: Option<String>,
-    /// Keep alive of all clients in seconds; 0 disables the keep alive.
+    /// Keep-alive interval for all clients in seconds, or 0 to disable it.
     pub keep_alive_s: u16,
-    /// Prefix of client identifiers.
+    /// Client ID prefix.
     pub client_id: String,
     /// Number of publishers, or of pairs.
     pub publishers: u32,
     /// Number of subscribers, or of clients that only connect.
     pub subscribers: u32,
-    /// QoS of publishes and of subscriptions.
+    /// QoS for publishes and subscriptions.
     pub qos: QoS,
     /// Payload size, from 28 bytes to 64 MiB.
     pub payload_bytes: usize,
-    /// True if `pub` sets the retain flag.
+    /// Whether `pub` sets the retain flag.
     pub retain: bool,
-    /// Prefix of topics. For `pub` and `sub` the whole topic, in which `%i` is the number of the client.
+    /// Topic prefix. For `pub` and `sub`, the full topic, where `%i` is replaced with the client number.
     pub topic: Option<String>,
-    /// Filter of the subscriber of `retained`; by default the topics of this run.
+    /// Topic filter for the `retained` subscriber. Defaults to this run's topics.
     pub filter: Option<String>,
-    /// Rule that determines when publishers send.
-    pub rhythm: Loop,
-    /// Duration of the initial load, which is not measured.
+    /// Determines when publishers send.
+    pub rhythm: LoopMode,
+    /// Duration of the unmeasured warm-up period.
     pub warm_up: Duration,
     /// Measured duration; for `conn`, the time that the clients stay connected.
     pub duration: Duration,
-    /// Time without progress after which missing messages count as lost. A run that needs these messages then fails.
+    /// How long to wait without progress before counting missing messages as lost. A run that depends on those messages
+    /// then fails.
     pub patience: Duration,
-    /// Number of messages of `retained` and `backlog`, or of filters of `wildcard` (1 to 1,000,000).
+    /// Number of messages for `retained` and `backlog`, or of filters for `wildcard` (1 to 1,000,000).
     pub messages: u64,
     /// New connections per second; 0 for no limit.
     pub connect_rate: f64,
-    /// Number of worker threads of the load generator.
+    /// Number of load generator threads.
     pub threads: usize,
-    /// Process of the broker, for reporting CPU time and memory. By default, the process is searched on this machine.
+    /// The broker's PID, used to report CPU time and memory. By default, it is looked up on this machine.
     pub pid: Option<u32>,
-    /// True to print progress on standard error.
+    /// Whether to print progress to stderr.
     pub progress: bool,
     /// Ends the run early.
     pub stop: Stop,
 }
 
 impl Load {
-    /// Returns a load of this kind with default options, for a broker on this machine.
+    /// Returns a workload for `scenario` with default options, targeting a local broker.
     #[must_use]
     pub fn new(scenario: Scenario) -> Self {
         let (publishers, subscribers) = scenario.clients();
@@ -180,7 +181,7 @@ impl Load {
             retain: false,
             topic: None,
             filter: None,
-            rhythm: Loop::Closed { window: 100 },
+            rhythm: LoopMode::Closed { window: 100 },
             warm_up: Duration::from_secs(1),
             duration: Duration::from_secs(if matches!(scenario, Scenario::Conn) { 1 } else { 10 }),
             patience: Duration::from_secs(5),
@@ -197,7 +198,8 @@ impl Load {
         check::check(self)
     }
 
-    /// Returns the broker's address: of several addresses (often for `localhost`), the first that accepts connections.
+    /// Resolves the broker's address. If there are several, as is common for `localhost`, picks the first that accepts
+    /// connections.
     fn address(&self) -> Result<SocketAddr, BenchError> {
         let lost = |source| BenchError::Host { host: self.host.clone(), source };
         let addresses = (self.host.as_str(), self.port).to_socket_addrs().map_err(lost)?.collect::<Vec<_>>();
@@ -209,15 +211,15 @@ impl Load {
         Ok(addresses.iter().find(answers).copied().unwrap_or(first))
     }
 
-    pub(crate) fn ground<'p>(&'p self, progress: &'p Progress) -> Result<Ground<'p>, BenchError> {
+    pub(crate) fn ground<'p>(&'p self, progress: &'p Progress) -> Result<RunContext<'p>, BenchError> {
         let address = self.address()?;
         let process = match self.pid {
-            Some(pid) => Some(Process::of_pid(pid).ok_or(BenchError::Process { pid })?),
+            Some(pid) => Some(Process::find_by_pid(pid).ok_or(BenchError::Process { pid })?),
             None => Process::of_listener(address),
         };
         let inflight = match self.rhythm {
-            Loop::Closed { window } => window,
-            Loop::Open { .. } => WINDOW_MAX,
+            LoopMode::Closed { window } => window,
+            LoopMode::Open { .. } => WINDOW_MAX,
         };
         let settings = Settings {
             version: self.version,
@@ -227,7 +229,7 @@ impl Load {
             run: run_number(),
             inflight,
         };
-        Ok(Ground {
+        Ok(RunContext {
             address,
             settings: Arc::new(settings),
             workers: self.threads,
@@ -241,17 +243,17 @@ impl Load {
     }
 }
 
-/// Returns a number that identifies this run. The clock and the process identifier are random enough for this purpose.
+/// Returns a number that identifies this run. The clock and PID are random enough for this purpose.
 fn run_number() -> u32 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     now.subsec_nanos() ^ std::process::id().rotate_left(16) ^ u32::try_from(now.as_secs() & 0xFFFF_FFFF).unwrap_or(0)
 }
 
-/// Runs a load to its end. Blocks the calling thread, while worker threads do the work.
+/// Runs a workload to completion, blocking the calling thread while worker threads do the work.
 ///
 /// # Errors
-/// The options are invalid, clients cannot connect, or the run makes no progress. Faults of the broker are not errors,
-/// but part of the report.
+/// Fails if the options are invalid, clients cannot connect, or the run stalls. Broker faults are not errors; they
+/// appear in the report.
 pub fn run(load: &Load) -> Result<Report, BenchError> {
     load.check()?;
     let progress = Progress::new(load.progress);
@@ -260,9 +262,9 @@ pub fn run(load: &Load) -> Result<Report, BenchError> {
     let mut report = None;
     let mut fault = None;
     for (stage, part) in plans::stages(load, ground.settings.run) {
-        // The data of the run is removed even if the run has failed or was stopped.
+        // Clean up the run's data even if the run failed or was stopped.
         let result = match part {
-            Part::Clear => stage.run(&Ground { stop: &unstoppable, ..ground.clone() }),
+            Part::Clear => stage.run(&RunContext { stop: &unstoppable, ..ground.clone() }),
             _ if fault.is_some() => continue,
             _ => stage.run(&ground),
         };
@@ -285,7 +287,7 @@ enum Part {
     /// Prepares the broker for the measured stage.
     Prepare,
     Measured,
-    /// Removes the data of the run from the broker.
+    /// Removes the run's data from the broker.
     Clear,
 }
 

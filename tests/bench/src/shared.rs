@@ -1,4 +1,4 @@
-//! State shared by the coordinator and the workers of a run.
+//! State shared between a run's coordinator and workers.
 
 use std::{
     net::SocketAddr,
@@ -26,7 +26,7 @@ pub(crate) enum Phase {
     End = 3,
 }
 
-/// Counts of a worker, read by the coordinator during the run.
+/// A worker's counters, polled by the coordinator during the run.
 #[derive(Debug, Default)]
 pub(crate) struct Totals {
     pub(crate) sent: AtomicU64,
@@ -36,7 +36,7 @@ pub(crate) struct Totals {
     pub(crate) drained: AtomicU64,
 }
 
-/// Publishers of a worker that another worker resumes.
+/// A worker's publishers that other workers have asked to resume.
 #[derive(Debug, Default)]
 pub(crate) struct Mailbox {
     clients: Mutex<Vec<usize>>,
@@ -65,14 +65,14 @@ impl Mailbox {
     }
 }
 
-/// Clients that connect once all clients of the previous waves are ready.
+/// A group of clients that connect once all earlier waves are ready.
 #[derive(Debug, Default)]
 struct Wave {
     size: u64,
     ready: AtomicU64,
 }
 
-/// State shared by the coordinator and the workers.
+/// State shared between the coordinator and the workers.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) address: SocketAddr,
@@ -148,7 +148,7 @@ impl Shared {
         (from_ns.load(Ordering::Acquire), to_ns.load(Ordering::Acquire))
     }
 
-    /// Returns true if a client of the wave may connect now, and counts the connection.
+    /// Returns true, and counts the connection, if a client in `wave` may connect now.
     pub(crate) fn may_connect(&self, wave: usize, now_ns: u64) -> bool {
         let waits = self.waves.iter().take(wave).any(|wave| wave.ready.load(Ordering::Acquire) < wave.size);
         if waits {
@@ -176,7 +176,7 @@ impl Shared {
         }
     }
 
-    pub(crate) fn count_ready(&self, wave: usize, now_ns: u64) {
+    pub(crate) fn record_client_ready(&self, wave: usize, now_ns: u64) {
         self.last_ready_ns.fetch_max(now_ns, Ordering::AcqRel);
         let Some(wave) = self.waves.get(wave) else { return };
         if wave.ready.fetch_add(1, Ordering::AcqRel) + 1 == wave.size {
@@ -198,14 +198,14 @@ impl Shared {
         seconds(self.started_ns, self.last_ready_ns.load(Ordering::Acquire))
     }
 
-    pub(crate) fn count_failed(&self, why: &str) {
+    pub(crate) fn record_client_failure(&self, why: &str) {
         let _ = self.first_failure.set(why.to_owned()); // only the first failure is kept
         self.failed.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Returns the number of failed clients, and the error of the first.
+    /// Returns the number of failed clients and the first error.
     pub(crate) fn failed(&self) -> (u64, &str) {
-        // The count first: a failure that is counted has its error, also if it happens right now.
+        // Read the count first, so that any counted failure has its error set, even one that is happening concurrently.
         let failed = self.failed.load(Ordering::Acquire);
         (failed, self.first_failure.get().map(String::as_str).unwrap_or_default())
     }
@@ -252,18 +252,18 @@ mod tests {
     }
 
     #[test]
-    fn a_wave_connects_when_the_one_before_is_ready() {
+    fn wave_connects_after_previous_wave_is_ready() {
         let shared = shared(&[2, 1], 0.0);
         assert!(shared.may_connect(0, 0) && !shared.may_connect(1, 0));
-        shared.count_ready(0, 5);
+        shared.record_client_ready(0, 5);
         assert!(!shared.may_connect(1, 9));
-        shared.count_ready(0, 7);
+        shared.record_client_ready(0, 7);
         assert!(shared.may_connect(1, 9));
         assert_eq!(shared.ready(), 2);
     }
 
     #[test]
-    fn connections_keep_their_pace() {
+    fn connections_are_rate_limited() {
         let shared = shared(&[10], 0.5);
         let at = |seconds: u64| shared.started_ns() + seconds * 1_000_000_000;
         assert!(shared.may_connect(0, at(0)));
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_is_woken_once_for_all_that_is_in_its_mailbox() {
+    fn worker_is_woken_once_per_mailbox_batch() {
         let shared = shared(&[1], 0.0);
         let mut poll = Poll::new().unwrap();
         shared.mailbox(1).open(mio::Waker::new(poll.registry(), Token(0)).unwrap());
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_load_that_ends_early_ends_there() {
+    fn ending_load_early_shortens_measured_period() {
         let shared = shared(&[1], 0.0);
         shared.measure(10, 100);
         shared.end_load(50);
@@ -300,10 +300,10 @@ mod tests {
     }
 
     #[test]
-    fn the_first_failure_is_kept() {
+    fn only_first_failure_message_is_kept() {
         let shared = shared(&[1], 0.0);
-        shared.count_failed("one");
-        shared.count_failed("two");
+        shared.record_client_failure("one");
+        shared.record_client_failure("two");
         assert_eq!(shared.failed(), (2, "one"));
     }
 }

@@ -1,4 +1,4 @@
-//! Runs one stage: clients connect, load the broker, drain and disconnect, and their results are added up.
+//! Runs one stage: clients connect, generate load, drain and disconnect, and their results are aggregated.
 
 mod course;
 mod outcome;
@@ -16,7 +16,7 @@ use primer_mqtt::codec::packet::QoS;
 pub(crate) use self::outcome::Outcome;
 use self::outcome::sum_up;
 use crate::{
-    client::{Client, ClientPlan, Publishing, Settings},
+    client::{Client, ClientPlan, PublisherState, Settings},
     clock::Clock,
     error::BenchError,
     flow::Flow,
@@ -32,7 +32,7 @@ use crate::{
 
 /// Environment shared by all stages of a run.
 #[derive(Clone)]
-pub(crate) struct Ground<'p> {
+pub(crate) struct RunContext<'p> {
     pub(crate) address: SocketAddr,
     pub(crate) settings: Arc<Settings>,
     pub(crate) workers: usize,
@@ -43,22 +43,22 @@ pub(crate) struct Ground<'p> {
     pub(crate) process: Option<Process>,
     pub(crate) progress: &'p Progress,
     pub(crate) stop: &'p Stop,
-    /// Action on the broker after a stage, before the clients stop.
+    /// Action to perform on the broker at the end of a stage, before the clients stop.
     pub(crate) at_end: Option<&'p dyn Fn()>,
 }
 
 /// Condition that ends a stage.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum End {
-    /// This time has passed since all clients were ready.
+    /// This much time has passed since all clients became ready.
     Ready(Duration),
-    /// The load has lasted for this time. The warm-up is not measured.
+    /// The load has run for this long. The warm-up is not measured.
     After { warm_up: Duration, duration: Duration },
-    /// All publishers have sent their messages and received all acknowledgements.
+    /// All publishers have sent their messages and received all acknowledgments.
     Published,
-    /// The broker has answered this number of messages. The load is cut off, without draining.
+    /// The broker has acknowledged or rejected this many messages. The load stops without draining.
     Answered(u64),
-    /// This number of messages was received.
+    /// This many messages have been received.
     Received(u64),
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct Stage {
     /// Maximum number of messages per publisher that subscribers have not received yet (closed loop).
     pub(crate) window: u64,
     pub(crate) end: End,
-    /// Messages of an earlier stage that this stage must receive, by publisher.
+    /// Messages sent in an earlier stage that this stage must receive, by publisher.
     pub(crate) sent_before: Vec<Sent>,
 }
 
@@ -86,15 +86,14 @@ struct Snapshot {
     usage: Option<Usage>,
 }
 
-/// A running stage.
 struct Running<'g> {
-    ground: &'g Ground<'g>,
+    ground: &'g RunContext<'g>,
     name: &'static str,
     shared: Arc<Shared>,
     workers: Vec<JoinHandle<io::Result<Done>>>,
     clients: u64,
     publishers: u64,
-    /// Total number of messages to send, for publishers with a fixed number.
+    /// Total number of messages to send, for publishers with a fixed count.
     planned: u64,
     /// Deliveries per message.
     fan: u64,
@@ -102,7 +101,7 @@ struct Running<'g> {
 }
 
 impl Snapshot {
-    /// Returns the number of messages that the broker acknowledged or refused.
+    /// Returns the number of messages that the broker acknowledged or rejected.
     const fn answered(&self) -> u64 {
         self.acknowledged + self.refused
     }
@@ -112,24 +111,24 @@ impl Snapshot {
     }
 }
 
-/// Summary of the clients of a stage.
+/// Summary of a stage's clients.
 #[derive(Debug, Default)]
-struct Census {
+struct ClientSummary {
     /// Number of clients per wave.
     waves: Vec<u64>,
     publishers: usize,
-    /// Total number of messages to send, for publishers with a fixed number.
+    /// Total number of messages to send, for publishers with a fixed count.
     planned: u64,
     /// Deliveries per message.
     fan: u64,
     has_acks: bool,
-    /// Windows of the publishers in a closed loop.
+    /// Each publisher's window, in a closed loop.
     flows: Vec<Option<Arc<Flow>>>,
 }
 
 impl Stage {
-    /// Runs the stage to its end.
-    pub(crate) fn run(mut self, ground: &Ground<'_>) -> Result<Outcome, BenchError> {
+    /// Runs the stage to completion.
+    pub(crate) fn run(mut self, ground: &RunContext<'_>) -> Result<Outcome, BenchError> {
         let end = self.end;
         let sent_before = std::mem::take(&mut self.sent_before);
         let before = ground.process.and_then(Process::usage);
@@ -145,8 +144,8 @@ impl Stage {
         Ok(sum_up(ground.settings.run, done, measured?, sent_before, connect_seconds))
     }
 
-    fn census(&self, workers: usize) -> Census {
-        let mut census = Census::default();
+    fn census(&self, workers: usize) -> ClientSummary {
+        let mut census = ClientSummary::default();
         let mut places = vec![0; workers];
         for plan in &self.clients {
             census.waves.resize(census.waves.len().max(plan.wave + 1), 0);
@@ -169,9 +168,9 @@ impl Stage {
         census
     }
 
-    fn start<'g>(self, ground: &'g Ground<'g>) -> Result<Running<'g>, BenchError> {
+    fn start<'g>(self, ground: &'g RunContext<'g>) -> Result<Running<'g>, BenchError> {
         let workers = ground.workers;
-        let Census { waves, publishers, planned, fan, has_acks, flows } = self.census(workers);
+        let ClientSummary { waves, publishers, planned, fan, has_acks, flows } = self.census(workers);
         let Self { name, clients, rate, .. } = self;
         let total = clients.len() as u64;
         let flows: Arc<[Option<Arc<Flow>>]> = flows.into();
@@ -180,7 +179,7 @@ impl Stage {
             let settings = &ground.settings;
             let publishing = plan.publish.as_ref().map(|publish| {
                 let flow = flows.get(publish.publisher as usize).cloned().flatten();
-                Publishing::new(publish, settings.run, settings.version, settings.inflight, flow)
+                PublisherState::new(publish, settings.run, settings.version, settings.inflight, flow)
             });
             shares[plan.worker % workers].push(Client::new(plan, publishing, settings));
         }
@@ -198,8 +197,8 @@ impl Stage {
         };
         for (index, clients) in shares.into_iter().enumerate() {
             let mine = clients.iter().filter(|client| client.publishing.is_some()).count();
-            // Each worker has the part of the rate that matches its part of the publishers.
-            let pace = rate.filter(|_| mine > 0).map(|rate| Pace::new(share_of(rate, mine, publishers)));
+            // Each worker's share of the rate is proportional to its share of the publishers.
+            let pace = rate.filter(|_| mine > 0).map(|rate| Pace::new(proportional_rate(rate, mine, publishers)));
             let tally = Tally::new(ground.settings.run, Arc::clone(&flows));
             let worker = Worker::new(index, clients, tally, pace, &shared);
             let thread = worker
@@ -217,7 +216,7 @@ impl Stage {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "counts of clients are small")]
-fn share_of(rate: f64, mine: usize, all: usize) -> f64 {
+fn proportional_rate(rate: f64, mine: usize, all: usize) -> f64 {
     rate * mine as f64 / all as f64
 }
 

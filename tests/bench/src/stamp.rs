@@ -1,4 +1,4 @@
-//! Stamp at the start of each payload: the sender, the number and the due time of the message.
+//! The stamp at the start of each payload, holding the message's sender, sequence number and due time.
 //!
 //! | bytes | field | |
 //! |---|---|---|
@@ -8,14 +8,13 @@
 //! | 16-23 | due | nanoseconds since the Unix epoch at which the message was due |
 //! | 24-27 | check | hash of all other fields; detects damaged payloads and payloads of other programs |
 //!
-//! The rest of the payload is filler. The stamp has the time at which the message was *due*, not the time at which it
-//! could be sent. If a broker accepts no messages for a second, the delay appears in the latencies of all messages due
-//! in this second (coordinated omission).
+//! The rest of the payload is filler. The stamp records when the message was *due*, not when it was actually sent. If a
+//! broker stalls for a second, the delay shows up in the latency of every message due during that second, which avoids
+//! coordinated omission.
 
-/// Size of a stamp in bytes, and therefore of the smallest payload.
+/// Size of a stamp in bytes, and therefore the minimum payload size.
 pub(crate) const STAMP_BYTES: usize = 28;
 
-/// Stamp of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stamp {
     pub(crate) run: u32,
@@ -69,14 +68,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stamp_comes_back_as_it_went_in() {
+    fn stamp_round_trips() {
         let stamp = Stamp { run: 7, publisher: 0xFFFF_FFFE, sequence: u64::MAX - 1, due_ns: 1 << 60 };
         assert_eq!(Stamp::read(&[&stamp.to_bytes()[..], b"filler"].concat()), Some(stamp));
         assert_eq!(Stamp::read(&stamp.to_bytes()[..STAMP_BYTES - 1]), None);
     }
 
     #[test]
-    fn what_others_wrote_or_a_broker_damaged_is_no_stamp() {
+    fn foreign_or_corrupt_payload_has_no_stamp() {
         assert_eq!(Stamp::read(br#"{"temperature": 21.5, "unit": "celsius"}"#), None);
         assert_eq!(Stamp::read(&[0; 64]), None);
         let bytes = Stamp { run: 1, publisher: 2, sequence: 3, due_ns: 4 }.to_bytes();

@@ -5,20 +5,20 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-/// Ends a run from outside, for example from a Ctrl-C handler. A run at a steady load reports the results so far; any
-/// other run ends with an error. Both remove their data from the broker. Clones stop the same run.
+/// Stops a run from outside, for example from a Ctrl-C handler. A steady-load run reports its results so far; any other
+/// run returns an error. Either way, the run's data is removed from the broker. Clones stop the same run.
 #[derive(Debug, Clone, Default)]
 pub struct Stop {
     is_asked: Arc<AtomicBool>,
 }
 
 impl Stop {
-    /// Requests the end of the run.
+    /// Asks the run to stop.
     pub fn ask(&self) {
         self.is_asked.store(true, Ordering::Release);
     }
 
-    /// Returns true if the end of the run was requested.
+    /// Returns true if a stop has been requested.
     #[must_use]
     pub fn is_asked(&self) -> bool {
         self.is_asked.load(Ordering::Acquire)

@@ -1,15 +1,15 @@
-//! Counts of one worker: messages, latencies and errors.
+//! Per-worker counters for messages, latencies and errors.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use hdrhistogram::Histogram;
 
-use crate::{flow::Flow, track::Bits};
+use crate::{flow::Flow, track::ReceivedBitmap};
 
 /// Largest latency recorded exactly: ten minutes, in nanoseconds.
 const LATENCY_NS_MAX: u64 = 600_000_000_000;
 
-/// Latencies of the messages due in the measured period.
+/// Latencies of messages that were due during the measured period.
 #[derive(Debug)]
 pub(crate) struct Latencies {
     pub(crate) histogram: Histogram<u64>,
@@ -23,7 +23,7 @@ impl Latencies {
         Self { histogram, from_ns: u64::MAX, to_ns: u64::MAX }
     }
 
-    /// Sets the measured period. Only messages due in this period count.
+    /// Sets the measured period. Only messages due within it are recorded.
     pub(crate) const fn measure(&mut self, from_ns: u64, to_ns: u64) {
         self.from_ns = from_ns;
         self.to_ns = to_ns;
@@ -37,31 +37,31 @@ impl Latencies {
     }
 }
 
-/// Counts of one worker.
+/// One worker's counters.
 #[derive(Debug)]
 pub(crate) struct Tally {
     pub(crate) run: u32,
     pub(crate) sent: u64,
     pub(crate) acknowledged: u64,
-    /// Publishes that the broker refused.
+    /// Publishes that the broker rejected.
     pub(crate) refused: u64,
-    /// Messages of this run, without duplicates.
+    /// Messages from this run, excluding duplicates.
     pub(crate) received: u64,
-    /// Messages that do not belong to this run.
+    /// Messages from outside this run.
     pub(crate) foreign: u64,
     /// Open loop: messages that are due but cannot be sent yet.
     pub(crate) late: u64,
     /// Open loop: messages that were due but never sent.
     pub(crate) unsent: u64,
-    /// Publishers whose final PINGREQ is answered, or whose connection is lost.
+    /// Publishers whose final PINGREQ was answered, or whose connection was lost.
     pub(crate) drained: u64,
     pub(crate) latencies: Latencies,
     pub(crate) acknowledgements: Latencies,
-    /// Client errors, each with the number of clients.
+    /// Client errors, each with the number of clients affected.
     pub(crate) errors: BTreeMap<String, u64>,
     /// Messages received by share groups, by publisher.
-    pub(crate) parts: Vec<Bits>,
-    /// Publishers that can resume: worker and client.
+    pub(crate) parts: Vec<ReceivedBitmap>,
+    /// Publishers that can resume, as (worker, client).
     pub(crate) resumed: Vec<(usize, usize)>,
     flows: Arc<[Option<Arc<Flow>>]>,
 }
@@ -87,7 +87,7 @@ impl Tally {
         }
     }
 
-    /// Counts deliveries of a publisher's messages, and records the publisher if it can resume.
+    /// Records deliveries of a publisher's messages, and queues the publisher if it can resume.
     pub(crate) fn delivered(&mut self, publisher: u32, messages: u64) {
         if let Some(Some(flow)) = self.flows.get(publisher as usize)
             && flow.delivered(messages)
@@ -96,11 +96,11 @@ impl Tally {
         }
     }
 
-    /// Records a message received by a member of a share group; returns true if the message is new to the group.
-    pub(crate) fn note_part(&mut self, publisher: u32, sequence: u64) -> bool {
+    /// Records a message received by a share group member. Returns true if the group has not seen it before.
+    pub(crate) fn record_shared_delivery(&mut self, publisher: u32, sequence: u64) -> bool {
         let at = publisher as usize;
         if at >= self.parts.len() {
-            self.parts.resize(at + 1, Bits::default());
+            self.parts.resize(at + 1, ReceivedBitmap::default());
         }
         self.parts[at].note(sequence)
     }

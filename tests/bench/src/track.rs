@@ -1,10 +1,10 @@
-//! Checks sequence numbers for lost, doubled and reordered messages.
+//! Detects lost, duplicated and reordered messages from their sequence numbers.
 //!
-//! A subscriber that expects every message of a publisher has a [`Track`]: the next number, and the holes before it.
-//! Members of a share group receive a part each. The group as a whole keeps one bit per message ([`Bits`]), and each
-//! member only checks that numbers rise.
+//! A subscriber that expects every message from a publisher keeps a [`SequenceTracker`]: the next expected number and
+//! the gaps before it. Members of a share group each receive a subset. The group as a whole keeps one bit per message
+//! ([`ReceivedBitmap`]), and each member only checks that the numbers increase.
 //!
-//! A broker may send any numbers. Memory grows only with received messages, and is bounded.
+//! A broker may send arbitrary numbers. Memory use is bounded and grows only with the messages received.
 
 use std::collections::BTreeMap;
 
@@ -32,23 +32,23 @@ impl Faults {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Sent {
     pub(crate) messages: u64,
-    /// Number of these messages that the broker refused.
+    /// How many of those messages the broker rejected.
     pub(crate) refused: u64,
 }
 
-/// Messages of one publisher, as received by one subscriber.
+/// One publisher's messages, as seen by one subscriber.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Track {
+pub(crate) struct SequenceTracker {
     next: u64,
-    /// Missing numbers below `next`: first to last of each hole.
+    /// Missing numbers below `next`, mapping the first number of each gap to its last.
     holes: BTreeMap<u64, u64>,
-    /// Messages in holes that were dropped because of the limit.
+    /// Messages in gaps that were discarded because of the limit.
     given_up: u64,
     faults: Faults,
 }
 
-impl Track {
-    /// Creates a track that starts with message `first`. Earlier messages do not count as lost.
+impl SequenceTracker {
+    /// Creates a tracker that starts at message `first`. Earlier messages are not counted as lost.
     pub(crate) fn from(first: u64) -> Self {
         Self { next: first, ..Self::default() }
     }
@@ -65,12 +65,12 @@ impl Track {
             self.next = sequence.saturating_add(1);
             return true;
         }
-        self.note_odd(sequence)
+        self.record_out_of_sequence(sequence)
     }
 
-    /// Records a message at a subscriber that receives only a part. The numbers only have to rise.
+    /// Records a message for a subscriber that receives only a subset, so the numbers need only increase.
     #[inline]
-    pub(crate) const fn note_rising(&mut self, sequence: u64) {
+    pub(crate) const fn record_increasing(&mut self, sequence: u64) {
         if sequence >= self.next {
             self.next = sequence.saturating_add(1);
         } else {
@@ -79,7 +79,7 @@ impl Track {
     }
 
     #[cold]
-    fn note_odd(&mut self, sequence: u64) -> bool {
+    fn record_out_of_sequence(&mut self, sequence: u64) -> bool {
         if sequence > self.next {
             self.holes.insert(self.next, sequence - 1);
             self.next = sequence.saturating_add(1);
@@ -106,7 +106,7 @@ impl Track {
         true
     }
 
-    /// Returns the faults if the publisher has sent `sent` messages; `None` if this number is unknown.
+    /// Returns the faults, given that the publisher sent `sent` messages. Pass `None` if the count is unknown.
     pub(crate) fn faults(&self, sent: Option<u64>) -> Faults {
         let holes = self.holes.iter().map(|(first, last)| last - first + 1);
         let tail = sent.unwrap_or(0).saturating_sub(self.next);
@@ -115,18 +115,18 @@ impl Track {
     }
 }
 
-/// Number of messages per page of [`Bits`].
+/// Number of messages per page of [`ReceivedBitmap`].
 const PAGE: u64 = 4096;
 
-/// One bit per message of a publisher, for a group of subscribers that receive a part each.
+/// One bit per message from a publisher, for a group of subscribers that each receive a subset.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Bits {
+pub(crate) struct ReceivedBitmap {
     pages: HashMap<u64, Box<[u64; PAGE as usize / 64]>>,
     count: u64,
     doubled: u64,
 }
 
-impl Bits {
+impl ReceivedBitmap {
     /// Records a message; returns true if the message is new.
     #[inline]
     pub(crate) fn note(&mut self, sequence: u64) -> bool {
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     fn track(numbers: &[u64], sent: u64) -> Faults {
-        let mut track = Track::default();
+        let mut track = SequenceTracker::default();
         for number in numbers {
             track.note(*number);
         }
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_fault_is_counted_as_what_it_is() {
+    fn lost_duplicate_and_reordered_are_counted_separately() {
         assert_eq!(track(&[0, 1, 2], 3), Faults::default());
         assert_eq!(track(&[0, 1, 2], 5), Faults { lost: 2, ..Faults::default() }, "the tail is lost");
         assert_eq!(track(&[0, 5, 6], 7), Faults { lost: 4, ..Faults::default() }, "the middle is lost");
@@ -171,29 +171,29 @@ mod tests {
     }
 
     #[test]
-    fn who_joins_midway_does_not_miss_what_was_before() {
-        let mut track = Track::from(100);
+    fn late_subscriber_does_not_count_earlier_messages_as_lost() {
+        let mut track = SequenceTracker::from(100);
         assert_eq!([100, 101, 103, 101].map(|number| track.note(number)), [true, true, true, false]);
         assert_eq!(track.faults(None), Faults { lost: 1, doubled: 1, reordered: 0 });
     }
 
-    /// Arbitrary numbers from a broker overflowed the sum of the holes, and made a table excessively large.
+    /// Regression: arbitrary numbers from a broker overflowed the sum of the gaps and made a table grow excessively.
     #[test]
-    fn wild_numbers_neither_panic_nor_take_memory() {
+    fn extreme_sequence_numbers_do_not_panic_or_exhaust_memory() {
         assert_eq!(track(&[u64::MAX, u64::MAX - 1, 0], 3).reordered, 2);
-        let mut track = Track::default();
+        let mut track = SequenceTracker::default();
         for number in 0..HOLES_MAX as u64 * 2 {
             track.note(number * 2 + 1);
         }
         assert_eq!((track.holes.len(), track.faults(None).lost), (HOLES_MAX, HOLES_MAX as u64 * 2));
-        let mut bits = Bits::default();
+        let mut bits = ReceivedBitmap::default();
         [u64::MAX, 1 << 50, 3].into_iter().for_each(|number| assert!(bits.note(number)));
         assert_eq!(bits.pages.len(), 3);
     }
 
     #[test]
-    fn a_group_has_seen_each_message_once() {
-        let mut bits = Bits::default();
+    fn share_group_bitmap_detects_duplicates_and_losses() {
+        let mut bits = ReceivedBitmap::default();
         assert_eq!([3, 0, 64, 2, 1, 64].map(|number| bits.note(number)), [true, true, true, true, true, false]);
         assert_eq!(bits.faults(66), Faults { lost: 61, doubled: 1, reordered: 0 });
     }

@@ -1,8 +1,7 @@
-//! Measures the wear of a flash card at the rates of a small site: the bytes and the write requests of the block device
-//! for each message.
+//! Measures flash wear at the message rates of a small site, as block device bytes and write requests per message.
 //!
-//! The measure is the *floor*: a program that appends each message to a file and syncs it. A broker cannot write less
-//! for a kept message, and still give a proof.
+//! The baseline is the *floor*: a program that appends each message to a file and syncs it. No broker can write less
+//! per stored message and still guarantee durability.
 
 pub(crate) mod client;
 mod device;
@@ -32,19 +31,19 @@ use crate::{
 
 const PAYLOAD: [u8; 50] = *br#"{"celsius":21.5,"humidity":40.25,"battery":98.125}"#;
 
-/// Interval between two syncs of unawaited messages.
+/// Interval between syncs of messages that nobody waits for.
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Publishers of a load.
+/// A workload's publishers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Publishers {
-    /// So many sensors, each with a message a second.
+    /// This many sensors, each sending one message per second.
     Sensors(u32),
-    /// A single publisher, sending the next message right after each answer.
+    /// A single publisher that sends its next message as soon as the previous one is acknowledged.
     Single,
 }
 
-/// Persistent session with a subscription to the messages.
+/// A persistent session subscribed to the messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Subscriber {
     None,
@@ -52,7 +51,7 @@ enum Subscriber {
     Online,
 }
 
-/// A load, with the destination of the messages.
+/// A workload and the destination of its messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct WearRow {
     /// Name on the command line.
@@ -61,7 +60,7 @@ pub struct WearRow {
     pub title: &'static str,
     #[serde(skip)]
     publishers: Publishers,
-    /// Topic; `+` stands for the number of the sensor.
+    /// Topic, where `+` is replaced with the sensor number.
     #[serde(skip)]
     topic: &'static str,
     #[serde(skip)]
@@ -105,31 +104,31 @@ impl WearRow {
         Self { name: "single-log", title: "log, 1 in flight", publishers: Publishers::Single, ..LOG },
     ];
 
-    /// Returns true if the row needs queues, logs or rules. Other brokers have none.
+    /// Returns true if the row needs queues, logs or rules, which other brokers lack.
     fn needs_primer(&self) -> bool {
         self.topic != FIVE.topic
     }
 }
 
-/// Brokers and loads of a measurement.
+/// Configuration for a flash wear benchmark.
 #[derive(Debug, Clone)]
-pub struct Wearing {
-    /// Brokers, with `{dir}` as the data directory. The rows of queues, logs and rules need a name beginning with
-    /// `primer`.
+pub struct WearBenchmark {
+    /// Brokers to test, with `{dir}` as the data directory. Rows that use queues, logs or rules run only for brokers
+    /// whose name starts with `primer`.
     pub contestants: Vec<Contestant>,
-    /// Loads for each broker.
+    /// Workloads to run against each broker.
     pub rows: Vec<WearRow>,
-    /// Folder on the card. Nothing else should write to the card meanwhile.
+    /// Directory on the card. Nothing else should write to the card during the benchmark.
     pub directory: PathBuf,
-    /// Duration of each measurement. The warm-up takes another quarter.
+    /// Duration of each measurement. The warm-up adds another quarter of this.
     pub duration: Duration,
-    /// True to print progress on standard error.
+    /// Whether to print progress to stderr.
     pub progress: bool,
-    /// Ends the measurement early, with an error.
+    /// Aborts the benchmark with an error.
     pub stop: Stop,
 }
 
-/// Writes of a program under a load.
+/// What one program wrote under one workload.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Wear {
     /// Name of the broker, or `floor`.
@@ -138,44 +137,44 @@ pub struct Wear {
     pub row: &'static str,
     /// Description of the row.
     pub title: &'static str,
-    /// Messages in the measured time.
+    /// Messages sent during the measured period.
     pub messages: u64,
-    /// Measured time in seconds.
+    /// Length of the measured period in seconds.
     pub seconds: f64,
-    /// Bytes written by the block device.
+    /// Bytes written to the block device.
     pub written_bytes: u64,
-    /// Write requests of the block device, including flushes of the cache.
+    /// Write requests to the block device, including cache flushes.
     pub write_requests: u64,
     /// Longest time from a publish to its PUBACK, in milliseconds.
     pub answer_ms_max: f64,
-    /// Error of a failed run.
+    /// The error, if the run failed.
     pub failure: Option<String>,
 }
 
-/// Results of a measurement, beginning with the floors.
+/// Results of a flash wear benchmark, starting with the floors.
 #[derive(Debug, Clone, Serialize)]
-pub struct Wears {
-    /// Results by row, and within a row by broker.
+pub struct WearReport {
+    /// Results ordered by row, then by broker.
     pub rows: Vec<Wear>,
 }
 
-impl Wears {
-    /// Returns true if no run has failed.
+impl WearReport {
+    /// Returns true if no run failed.
     #[must_use]
     pub fn is_clean(&self) -> bool {
-        self.rows.iter().all(|one| one.failure.is_none())
+        self.rows.iter().all(|result| result.failure.is_none())
     }
 }
 
-/// Function for sending a message and waiting for the answer.
+/// Sends a message and waits for its acknowledgment.
 type Sender<'s> = Box<dyn FnMut() -> io::Result<()> + Send + 's>;
 
-impl Wearing {
-    /// Measures the floors, and then each row with the brokers in turn. A failed run is part of the result.
+impl WearBenchmark {
+    /// Measures the floors, then each row against each broker in turn. Failed runs are recorded in the result.
     ///
     /// # Errors
-    /// The folder is not on a block device, or a stop was requested.
-    pub fn run(&self) -> Result<Wears, BenchError> {
+    /// Fails if the directory is not on a block device or a stop was requested.
+    pub fn run(&self) -> Result<WearReport, BenchError> {
         let device = Device::of(&self.directory)?;
         let progress = Progress::new(self.progress);
         let mut rows = Vec::new();
@@ -199,11 +198,15 @@ impl Wearing {
             add("floor", floor, &|| self.measure_floor(&device, floor).map_err(BenchError::Worker))?;
         }
         for row in &self.rows {
-            for broker in self.contestants.iter().filter(|one| !row.needs_primer() || one.name.starts_with("primer")) {
+            for broker in self
+                .contestants
+                .iter()
+                .filter(|contestant| !row.needs_primer() || contestant.name.starts_with("primer"))
+            {
                 add(&broker.name, row, &|| self.measure_broker(&device, row, broker))?;
             }
         }
-        Ok(Wears { rows })
+        Ok(WearReport { rows })
     }
 
     /// Measures appends to a preallocated file.
@@ -229,7 +232,7 @@ impl Wearing {
     }
 
     fn measure_broker(&self, device: &Device, row: &WearRow, broker: &Contestant) -> Result<Wear, BenchError> {
-        let running = broker.start_below(&self.directory, &self.stop)?;
+        let running = broker.start_under_directory(&self.directory, &self.stop)?;
         let port = running.port();
         let sensor = |number: u32| -> io::Result<Sender<'_>> {
             let mut client = Client::connect(port, &format!("sensor-{number}"), true)?;
@@ -248,7 +251,7 @@ impl Wearing {
         self.measure(device, row, sensor).map_err(BenchError::Worker)
     }
 
-    /// Runs the publishers of a row, and counts the writes of the device after the warm-up.
+    /// Runs a row's publishers and counts the device writes after the warm-up.
     fn measure<'s>(
         &self,
         device: &Device,
@@ -265,7 +268,7 @@ impl Wearing {
         let measured = began + self.duration / 4..began + self.duration / 4 + self.duration;
         thread::scope(|scope| {
             let start = |(send, number): (Sender<'s>, u32)| {
-                // The sensors take turns, so that no two messages share a sync by chance.
+                // Stagger the sensors so that no two messages share a sync by accident.
                 let first = began + period / count * number + period / count / 2;
                 let measured = &measured;
                 scope.spawn(move || self.publish(send, first, period, measured))
@@ -290,8 +293,8 @@ impl Wearing {
         })
     }
 
-    /// Sends a message each `period`. Returns the number of messages in the measured time, and the longest wait for an
-    /// answer.
+    /// Sends a message every `period`. Returns the number sent during the measured period and the longest wait for an
+    /// acknowledgment.
     fn publish(
         &self,
         mut send: Sender<'_>,
@@ -311,7 +314,7 @@ impl Wearing {
             }
             due += period;
         }
-        // The end of a connection is no part of the load.
+        // Keep the disconnect out of the measured period.
         self.sleep_until(measured.end + LOOK_INTERVAL);
         Ok((messages, longest))
     }
@@ -325,7 +328,7 @@ impl Wearing {
 }
 
 impl Wear {
-    /// Returns the device's written bytes for each message.
+    /// Returns the bytes written to the device per message.
     #[must_use]
     pub fn bytes_per_message(&self) -> f64 {
         per(float(self.written_bytes), float(self.messages))

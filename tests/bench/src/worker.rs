@@ -1,7 +1,7 @@
-//! Worker thread with the sockets and the clock for its part of the clients, based on mio.
+//! A mio-based worker thread that owns the sockets and the clock for its share of the clients.
 //!
-//! Each round connects clients, sends due messages, waits, reads, resumes publishers and writes. All decisions about
-//! MQTT are made in `client`.
+//! Each round connects clients, sends due messages, waits, reads, resumes publishers and writes. All MQTT logic lives
+//! in `client`.
 
 mod socket;
 
@@ -25,13 +25,12 @@ use crate::{
     tally::Tally,
 };
 
-/// State of a worker thread.
 pub(crate) struct Worker {
     index: usize,
     poll: Poll,
     timer: Timer,
     slots: Vec<ClientSlot>,
-    /// Indexes of the clients, in the order of their waves.
+    /// Client indexes, in wave order.
     to_connect: std::vec::IntoIter<usize>,
     next_to_connect: Option<usize>,
     connecting: usize,
@@ -43,14 +42,14 @@ pub(crate) struct Worker {
     shared: Arc<Shared>,
     pace: Option<Pace>,
     phase: Phase,
-    /// Time after the load at which publishers give up late messages.
+    /// Deadline, after the load ends, at which publishers abandon late messages.
     give_up_ns: u64,
     next_ping_ns: u64,
     address: SocketAddr,
     clock: Clock,
 }
 
-/// Result of a worker.
+/// A worker's results.
 #[derive(Debug)]
 pub(crate) struct Done {
     pub(crate) tally: Tally,
@@ -127,7 +126,7 @@ impl Worker {
             }
             self.resume();
         }
-        self.say_good_bye();
+        self.disconnect_all_clients();
         self.report();
         Ok(Done { tally: self.tally, clients: self.slots.into_iter().map(|slot| slot.client).collect() })
     }
@@ -135,7 +134,7 @@ impl Worker {
     fn follow_phase(&mut self, now_ns: u64) {
         let phase = self.shared.phase();
         if self.phase == Phase::Drain && phase == Phase::End {
-            // On a busy machine the stage can end first. What is still due has to count as unsent.
+            // On a busy machine, the stage may end first. Anything still due must count as unsent.
             self.give_up_ns = now_ns;
             self.drain(now_ns);
         }
@@ -184,7 +183,7 @@ impl Worker {
             let at = self.publishers[n];
             let ClientSlot { client, failed, .. } = &mut self.slots[at];
             let Some(publishing) = client.publishing.as_mut().filter(|_| !*failed) else { continue };
-            if (is_over || !publishing.is_late()) && publishing.say_farewell(&mut self.tally) {
+            if (is_over || !publishing.is_late()) && publishing.begin_final_ping(&mut self.tally) {
                 client.ping();
                 self.mark(at);
             }
@@ -226,8 +225,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Open loop: sends due messages, and sets the timer for the next message. The number per round is limited, so that
-    /// a rate beyond the capacity of the machine does not block the sockets.
+    /// Open loop: sends due messages and arms the timer for the next one. The number per round is capped, so that a
+    /// rate beyond the machine's capacity does not starve the sockets.
     fn send_due(&mut self, now_ns: u64) -> io::Result<()> {
         let until_ns = match self.phase {
             Phase::Load => now_ns,
@@ -257,7 +256,7 @@ impl Worker {
             slot.counted_ready = true;
             slot.is_connecting = false;
             self.connecting -= 1;
-            self.shared.count_ready(slot.client.plan.wave, now_ns);
+            self.shared.record_client_ready(slot.client.plan.wave, now_ns);
         }
         if slot.client.publishing.is_none() && slot.client.out.len() - slot.written > UNREAD_BYTES_MAX {
             return self.fail(at, "the broker stopped reading acknowledgments");
@@ -288,7 +287,7 @@ impl Worker {
         }
     }
 
-    /// Resumes publishers whose window has room again, in this worker and in other workers.
+    /// Resumes publishers whose window has reopened, on this worker or any other.
     fn resume(&mut self) {
         let now_ns = self.clock.now_ns();
         for (worker, at) in std::mem::take(&mut self.tally.resumed) {
@@ -312,7 +311,7 @@ impl Worker {
     }
 
     fn flush_dirty(&mut self, now_ns: u64) {
-        // A publisher without a window continues in turns, as long as its socket accepts data.
+        // Publishers without a window take turns sending for as long as their sockets accept data.
         for at in std::mem::take(&mut self.dirty) {
             self.slots[at].is_dirty = false;
             self.flush(at, now_ns);
@@ -322,7 +321,7 @@ impl Worker {
         }
     }
 
-    fn say_good_bye(&mut self) {
+    fn disconnect_all_clients(&mut self) {
         for at in 0..self.slots.len() {
             if self.slots[at].stream.is_some() {
                 self.slots[at].client.disconnect();

@@ -1,4 +1,4 @@
-//! libFuzzer program for [`primer_broker::transport::fuzzing::certificate`].
+//! libFuzzer entry point for [`primer_broker::transport::fuzzing::certificate`].
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! libFuzzer program for [`primer_broker::transport::fuzzing::client_hello`].
+//! libFuzzer entry point for [`primer_broker::transport::fuzzing::client_hello`].
 
 #![no_main]
 

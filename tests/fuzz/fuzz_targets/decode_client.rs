@@ -1,4 +1,4 @@
-//! libFuzzer program for [`primer_fuzz::targets::decode_client`].
+//! libFuzzer entry point for [`primer_fuzz::targets::decode_client`].
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! libFuzzer program for [`primer_fuzz::targets::decode_server`].
+//! libFuzzer entry point for [`primer_fuzz::targets::decode_server`].
 
 #![no_main]
 

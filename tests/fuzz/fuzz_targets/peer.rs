@@ -1,4 +1,4 @@
-//! libFuzzer program for [`primer_fuzz::peer::peer`].
+//! libFuzzer entry point for [`primer_fuzz::peer::peer`].
 
 #![no_main]
 

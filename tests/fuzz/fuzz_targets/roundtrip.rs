@@ -1,4 +1,4 @@
-//! libFuzzer program for [`primer_fuzz::targets::roundtrip`].
+//! libFuzzer entry point for [`primer_fuzz::targets::roundtrip`].
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! libFuzzer program for the server of SCRAM. Each line is a message of a client, whose user does not exist.
+//! libFuzzer entry point for the SCRAM server. Each input line is a client message for a nonexistent user.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! libFuzzer program for the URLs of servers.
+//! libFuzzer entry point for server URL parsing.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! libFuzzer program for [`primer_broker::transport::fuzzing::websocket_frames`].
+//! libFuzzer entry point for [`primer_broker::transport::fuzzing::websocket_frames`].
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! libFuzzer program for [`primer_broker::transport::fuzzing::websocket_handshake`].
+//! libFuzzer entry point for [`primer_broker::transport::fuzzing::websocket_handshake`].
 
 #![no_main]
 

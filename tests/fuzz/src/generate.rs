@@ -1,8 +1,8 @@
-//! Generator of valid packets from arbitrary bytes, used by the fuzz targets, the round trips and the
-//! comparison with another codec.
+//! Generates valid packets from arbitrary bytes, for the fuzz targets, round-trip tests and comparisons with another
+//! codec.
 //!
-//! The generator has its own tables of the specification, so that it does not repeat a mistake of the codec. Missing
-//! input bytes read as zero, so every input produces a packet.
+//! The generator keeps its own copy of the specification's tables so that it cannot inherit a codec bug. Missing input
+//! bytes read as zero, so every input produces a packet.
 
 use primer_mqtt::{
     ReasonCode, Version,
@@ -73,7 +73,7 @@ pub fn kinds(sender: Role, version: Version) -> Vec<Kind> {
     kinds
 }
 
-/// Returns the reason codes that `sender` may put into an MQTT 5.0 packet (tables 3-1 and 3-4 to 3-11).
+/// Returns the reason codes that `sender` may use in an MQTT 5.0 packet (tables 3-1 and 3-4 to 3-11).
 #[must_use]
 pub fn reasons(kind: Kind, sender: Role) -> &'static [u8] {
     let is_server = sender == Role::Server;
@@ -97,7 +97,7 @@ pub fn reasons(kind: Kind, sender: Role) -> &'static [u8] {
     }
 }
 
-/// Returns the properties that `sender` may put into a packet (table 2-4 and the sections of the packets).
+/// Returns the properties that `sender` may use in a packet (table 2-4 and each packet's section).
 #[must_use]
 pub fn properties(kind: Kind, sender: Role) -> &'static [u8] {
     match (kind, sender) {
@@ -115,10 +115,10 @@ pub fn properties(kind: Kind, sender: Role) -> &'static [u8] {
     }
 }
 
-/// Properties that a will may have.
+/// Properties allowed in a will.
 pub const WILL_PROPERTIES: &[u8] = &[1, 2, 3, 8, 9, 24, 38];
 
-/// Input bytes that decide the choices of the generator.
+/// Input bytes that drive the generator's choices.
 #[derive(Debug, Clone)]
 pub struct Source<'a> {
     rest: &'a [u8],
@@ -169,8 +169,8 @@ impl<'a> Source<'a> {
         *choices.get(at).expect("the index is below the length")
     }
 
-    /// Returns a length. Most lengths are short. Some need a remaining length of three bytes, but a string of that many
-    /// four-byte characters still fits its field.
+    /// Returns a length, usually a short one. Some lengths need a three-byte remaining length, but a string of that
+    /// many four-byte characters still fits in its field.
     fn len(&mut self) -> usize {
         match self.byte() {
             255 => usize::from(self.u16()) % 16_000,
@@ -191,7 +191,7 @@ impl<'a> Source<'a> {
         (0..len).map(|at| if at < 12 { self.pick(alphabet) } else { last }).collect()
     }
 
-    /// Returns text that is valid in an MQTT string.
+    /// Returns a valid MQTT string.
     pub fn text(&mut self) -> String {
         self.letters(&['a', 'b', '/', 'é', '€', '😀', '\u{A0}', '\u{FFFD}', '\u{FEFF}', ' ', '$', '+', '#'])
     }
@@ -202,7 +202,7 @@ impl<'a> Source<'a> {
         if topic.is_empty() { "t".to_owned() } else { topic }
     }
 
-    /// Returns a topic filter, and true if it is a shared subscription.
+    /// Returns a topic filter and whether it is a shared subscription.
     pub fn filter(&mut self) -> (String, bool) {
         let mut levels: Vec<&str> = (0..=self.below(4)).map(|_| self.pick(&["+", "a", "", "é", "$", "b c"])).collect();
         if self.byte().is_multiple_of(3) {
@@ -265,7 +265,7 @@ pub fn push_property(id: u8, source: &mut Source<'_>, out: &mut PropertiesBuf) {
     });
 }
 
-/// Returns some of the `allowed` properties in any order. Only properties that may occur several times are repeated.
+/// Returns a subset of the `allowed` properties in arbitrary order. Only repeatable properties appear more than once.
 fn some_properties(allowed: &[u8], repeats_subscription_id: bool, source: &mut Source<'_>) -> PropertiesBuf {
     let mut out = PropertiesBuf::new();
     if allowed.is_empty() || source.byte().is_multiple_of(3) {
@@ -282,7 +282,7 @@ fn some_properties(allowed: &[u8], repeats_subscription_id: bool, source: &mut S
     out
 }
 
-/// Parts of a valid packet.
+/// Owned parts of a valid packet.
 #[derive(Debug, Clone)]
 pub struct Sample {
     /// Packet type.

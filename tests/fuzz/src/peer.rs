@@ -1,17 +1,16 @@
-//! Fuzz target for the frames of another node of a cluster. The tests of `primer-mesh` run it as well, with a bounded
-//! number of cases.
+//! Fuzz target for frames from a cluster peer. The `primer-mesh` tests also run it for a bounded number of cases.
 
 use primer_mesh::{
     id::{NodeId, Origin},
     link::{
-        mesh::{ConnectionId, Event, Mesh, Output, Weight},
+        mesh::{ConnectionId, Event, Mesh, MessageWeight, Output},
         wire::{Content, Decoder},
     },
-    routes::Reach,
+    routes::DeliveryScope,
     table::RowValue,
 };
 
-/// Value and message of the fuzzed node.
+/// The fuzzed node's value and message type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Text(pub Vec<u8>);
 
@@ -41,8 +40,8 @@ pub fn node(id: u64) -> Mesh<Text, Text> {
     mesh
 }
 
-/// Passes the bytes of a peer to a node, which publishes and answers meanwhile. Whatever the peer sends, the node goes
-/// on or reports an error.
+/// Feeds a peer's bytes to a node, which publishes and responds along the way. Whatever the peer sends, the node must
+/// either continue or report an error.
 pub fn peer(data: &[u8]) {
     const CONNECTION: ConnectionId = ConnectionId(1);
     let mut mesh = node(1);
@@ -54,7 +53,13 @@ pub fn peer(data: &[u8]) {
         let result = decoder.read(now_ms, bytes, &mut frames);
         for frame in frames {
             mesh.handle_frame(now_ms, CONNECTION, frame);
-            mesh.publish("a/b", &Reach::default(), true, Weight { bytes: 1, ..Weight::default() }, &Text(vec![1]));
+            mesh.publish(
+                "a/b",
+                &DeliveryScope::default(),
+                true,
+                MessageWeight { bytes: 1, ..MessageWeight::default() },
+                &Text(vec![1]),
+            );
             for output in mesh.take_outputs() {
                 if let Output::Event(Event::Arrived { from, number: Some(number), .. }) = output {
                     mesh.answer(from, [(number, Ok(()).into())]);

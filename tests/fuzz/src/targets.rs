@@ -1,5 +1,5 @@
-//! Fuzz targets: plain functions over bytes that panic if the codec is wrong. The tests of the codec run them as well,
-//! with a bounded number of cases.
+//! Fuzz targets: plain functions over bytes that panic on a codec bug. The codec's tests also run them for a bounded
+//! number of cases.
 
 use crate::generate::{Sample, Source, VERSIONS, kinds};
 use primer_mqtt::{
@@ -11,13 +11,13 @@ use primer_mqtt::{
     },
 };
 
-/// Decodes a stream from a client as a server does. The first byte selects the version (or none, before CONNECT), the
-/// second byte the maximum packet size.
+/// Decodes a client stream the way a server would. The first byte selects the version (or none, before CONNECT), and
+/// the second selects the maximum packet size.
 pub fn decode_server(data: &[u8]) {
     decode_stream(data, Role::Server);
 }
 
-/// Decodes a stream from a server as a client does.
+/// Decodes a server stream the way a client would.
 pub fn decode_client(data: &[u8]) {
     decode_stream(data, Role::Client);
 }
@@ -136,7 +136,7 @@ fn check_filters(filters: Filters<'_>) {
     assert!(!filters.is_empty());
 }
 
-/// Checks that the frame that forwards a message has the announced length and decodes to the original message.
+/// Checks that the frame used to forward a message has the predicted length and decodes to the original message.
 fn check_publish(publish: &Publish<'_>, version: Version, receiver: Role, len: usize) {
     check_properties(publish.properties);
     let forward = publish.properties.forwardable().collect::<Vec<_>>().concat();

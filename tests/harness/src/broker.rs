@@ -1,7 +1,7 @@
-//! Broker that runs in its own process for the duration of a test.
+//! A broker that runs in its own process for the duration of a test.
 //!
-//! Every broker has a folder, which also holds its output. Dropping the value kills the process by its id and removes
-//! the folder. If the test fails, the end of the broker's stderr is printed and the folder is kept.
+//! Each broker has its own directory, which also holds its output. Dropping the broker kills the process by PID and
+//! removes the directory. If the test fails, the tail of the broker's stderr is printed and the directory is kept.
 
 use std::{
     fs::{self, File},
@@ -20,10 +20,10 @@ use crate::{
     program, twin,
 };
 
-/// Maximum number of start attempts if other processes take the port first.
+/// Maximum number of start attempts when other processes grab the port first.
 const STARTS_MAX: u32 = 5;
 
-/// Maximum number of bytes of the broker's stderr that are printed when a test fails.
+/// Maximum amount of the broker's stderr, in bytes, to print when a test fails.
 const STDERR_SHOWN_BYTES_MAX: usize = 8 * 1024;
 
 /// Options for starting a broker. The harness picks the port unless `port` sets a fixed one.
@@ -37,7 +37,7 @@ pub struct Launch {
     has_default_http: bool,
 }
 
-/// Broker program to start.
+/// Which broker to start.
 #[derive(Clone, Copy, Debug, Default)]
 enum Kind {
     #[default]
@@ -45,14 +45,14 @@ enum Kind {
     Mosquitto,
 }
 
-/// Running broker process.
+/// A running broker process.
 #[derive(Debug)]
 pub struct Broker {
     launch: Launch,
     child: Child,
     port: u16,
     dir: ScratchDir,
-    /// Second node of the cluster, if the environment asks for one.
+    /// A second cluster node, if the environment requests one.
     twin: Option<Box<Self>>,
 }
 
@@ -76,28 +76,28 @@ impl Launch {
         self
     }
 
-    /// Sets an environment variable. `PRIMER_*` variables of the test's own environment are not passed on.
+    /// Sets an environment variable. The test's own `PRIMER_*` variables are not inherited.
     #[must_use]
     pub fn env(mut self, name: &str, value: &str) -> Self {
         self.env.push((name.to_owned(), value.to_owned()));
         self
     }
 
-    /// Starts another build of `primer` than the one under test.
+    /// Uses a different `primer` build from the one under test.
     #[must_use]
     pub fn program(mut self, path: &Path) -> Self {
         self.program = Some(path.to_owned());
         self
     }
 
-    /// Leaves the address of the HTTP server to the broker. Otherwise the system picks a port.
+    /// Lets the broker use its default HTTP address. Otherwise, the OS picks a port.
     #[must_use]
     pub fn default_http(mut self) -> Self {
         self.has_default_http = true;
         self
     }
 
-    /// Sets a fixed port, for a broker that has to come back at the same address.
+    /// Sets a fixed port, for a broker that must restart on the same address.
     #[must_use]
     pub fn port(mut self, port: u16) -> Self {
         self.port = Some(port);
@@ -117,10 +117,10 @@ impl Launch {
         }
     }
 
-    /// Starts a broker that has to refuse its start. Returns its exit status and its stderr.
+    /// Starts a broker that is expected to fail at startup. Returns its exit status and stderr.
     ///
     /// # Panics
-    /// Panics if the broker still runs after [`TIMEOUT`], or if the process cannot be started.
+    /// Panics if the broker is still running after [`TIMEOUT`], or if the process cannot be started.
     #[must_use]
     #[track_caller]
     pub fn refusal(self) -> String {
@@ -128,7 +128,7 @@ impl Launch {
             Ok(broker) => broker,
             Err(story) => return story,
         };
-        // A broker opens one listener after the other, so an open port does not show that the start has succeeded.
+        // The broker opens its listeners one at a time, so an open port does not prove that startup succeeded.
         let status = broker.wait(TIMEOUT).expect("the broker has started, and should have refused that");
         format!("the broker ended at once with {status}:\n{}", broker.stderr())
     }
@@ -160,7 +160,7 @@ impl Launch {
             let port = self.port.unwrap_or_else(free_port);
             let child = spawn(&self, port, &dir);
             let mut broker = Broker { launch: self.clone(), child, port, dir, twin: None };
-            match broker.wait_until_it_accepts() {
+            match broker.wait_until_listening() {
                 Ok(()) => return Ok(broker),
                 Err(fault) => story = fault,
             }
@@ -173,7 +173,7 @@ impl Launch {
 }
 
 impl Broker {
-    /// Starts a broker without configuration.
+    /// Starts a broker with the default configuration.
     ///
     /// # Panics
     /// Panics in the same cases as [`Launch::start`].
@@ -203,25 +203,25 @@ impl Broker {
         self.start_again();
     }
 
-    /// Starts a new process with the same options, folder and port after the previous process has exited.
+    /// Starts a new process with the same options, directory and port, after the previous one has exited.
     ///
     /// # Panics
     /// Panics in the same cases as [`Launch::start`].
     #[track_caller]
     pub fn start_again(&mut self) {
-        self.begin_again();
-        if let Err(story) = self.wait_until_it_accepts() {
+        self.respawn_without_waiting();
+        if let Err(story) = self.wait_until_listening() {
             panic!("the broker did not come back: {story}");
         }
     }
 
-    /// Does the same as [`Broker::start_again`] but returns before the broker accepts connections, for tests that stop
-    /// a broker during its start.
+    /// Like [`Broker::start_again`], but returns before the broker accepts connections. For tests that stop a broker
+    /// during startup.
     ///
     /// # Panics
     /// Panics if the process cannot be started.
     #[track_caller]
-    pub fn begin_again(&mut self) {
+    pub fn respawn_without_waiting(&mut self) {
         self.child = spawn(&self.launch, self.port, &self.dir);
     }
 
@@ -240,7 +240,7 @@ impl Broker {
         self.launch = std::mem::take(&mut self.launch).args(args);
     }
 
-    /// Kills the process with SIGKILL and waits until the process is gone. A second call does nothing.
+    /// Kills the process with SIGKILL and waits for it to exit. Calling this again does nothing.
     ///
     /// # Panics
     /// Panics if waiting for the process fails.
@@ -250,7 +250,7 @@ impl Broker {
         self.child.wait().expect("a killed process ends");
     }
 
-    /// Sends SIGTERM to stop the process and returns at once. Does nothing if the process has exited.
+    /// Sends SIGTERM and returns immediately. Does nothing if the process has exited.
     ///
     /// # Panics
     /// Panics if the signal cannot be sent.
@@ -259,14 +259,15 @@ impl Broker {
         self.signal(Signal::TERM);
     }
 
-    /// Stops the process with SIGSTOP. Its connections stay open, and nothing answers.
+    /// Suspends the process with SIGSTOP. Its connections stay open, but it stops responding.
     ///
     /// # Panics
     /// Panics if the signal cannot be sent.
     #[track_caller]
     pub fn pause(&mut self) {
         self.signal(Signal::STOP);
-        // The signal takes a moment, in which the process would still answer. A thread first ends its sync.
+        // The signal takes a moment to apply, during which the process could still respond. A thread in the middle of a
+        // sync finishes it first.
         let pid = Pid::from_child(&self.child);
         let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         let is_running = || matches!(waitid(WaitId::Pid(pid), options), Ok(None));
@@ -276,7 +277,7 @@ impl Broker {
         }
     }
 
-    /// Lets a paused process continue.
+    /// Resumes a paused process.
     ///
     /// # Panics
     /// Panics if the signal cannot be sent.
@@ -285,7 +286,8 @@ impl Broker {
         self.signal(Signal::CONT);
     }
 
-    /// Makes all writes of the process to files fail, as on a worn card, or lets them work again. Its log is lost too.
+    /// Makes all of the process's file writes fail, as on a worn-out card, or restores them. Its log output is lost
+    /// too.
     ///
     /// # Panics
     /// Panics if the process has exited, and on systems other than Linux.
@@ -301,7 +303,7 @@ impl Broker {
         panic!("fail_writes({fails}) requires Linux");
     }
 
-    /// Returns the resident memory of the process, in bytes.
+    /// Returns the process's resident memory in bytes.
     ///
     /// # Panics
     /// Panics if the process has exited, and on systems other than Linux.
@@ -321,7 +323,7 @@ impl Broker {
         self.signal(Signal::HUP);
     }
 
-    /// Waits until the process exits. Returns `None` if the process still runs after the timeout.
+    /// Waits for the process to exit. Returns `None` if it is still running after the timeout.
     ///
     /// # Panics
     /// Panics if waiting for the process fails.
@@ -338,7 +340,7 @@ impl Broker {
         }
     }
 
-    /// Waits until a line on stderr or stdout contains the text, and returns the line.
+    /// Waits for a line containing `text` on stderr or stdout, and returns it.
     ///
     /// # Panics
     /// Panics if no such line appears within [`TIMEOUT`].
@@ -356,12 +358,12 @@ impl Broker {
         }
     }
 
-    /// Sends SIGHUP, which makes the broker reload its files, and waits until new output on stderr contains the text.
+    /// Sends SIGHUP to make the broker reload its files, and waits for `text` to appear in new stderr output.
     ///
     /// # Panics
     /// Panics if the text does not appear within [`TIMEOUT`].
     #[track_caller]
-    pub fn hang_up_and_wait(&mut self, text: &str) {
+    pub fn sighup_and_wait_for(&mut self, text: &str) {
         let before = self.stderr().len();
         self.signal(Signal::HUP);
         let deadline = Instant::now() + TIMEOUT;
@@ -387,45 +389,45 @@ impl Broker {
         SocketAddr::from((Ipv4Addr::LOCALHOST, self.port))
     }
 
-    /// Process id of the broker.
+    /// The broker's process ID.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Folder of the broker, in which a test may put files. Removed with the broker unless the test fails.
+    /// The broker's directory, where tests may put files. It is removed with the broker unless the test fails.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Output on stderr of all starts of this broker.
+    /// Everything this broker has written to stderr, across restarts.
     #[must_use]
     pub fn stderr(&self) -> String {
         read_lossy(&self.dir.join("stderr"))
     }
 
-    /// Output on stdout of all starts of this broker.
+    /// Everything this broker has written to stdout, across restarts.
     #[must_use]
     pub fn stdout(&self) -> String {
         read_lossy(&self.dir.join("stdout"))
     }
 
     fn signal(&mut self, signal: Signal) {
-        // The system may have reused the id of a process that has exited.
+        // The OS may have reused the PID of an exited process.
         if self.child.try_wait().expect("the state of the process").is_some() {
             return;
         }
         program::signal(&self.child, signal);
     }
 
-    fn wait_until_it_accepts(&mut self) -> Result<(), String> {
+    fn wait_until_listening(&mut self) -> Result<(), String> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            // The system's socket table is checked first. A test connection would count as the broker's first client.
+            // Prefer the OS socket table, because a probe connection would count as the broker's first client.
             let accepts = is_listening(self.child.id(), self.port)
                 .unwrap_or_else(|| TcpStream::connect_timeout(&self.addr(), Duration::from_secs(1)).is_ok());
-            // Checked after the port: another process may hold the port, in which case this broker exits.
+            // Check this after the port, since another process may hold the port, in which case this broker exits.
             if let Some(status) = self.child.try_wait().expect("the state of the process") {
                 return Err(format!("the broker ended at once with {status}:\n{}", self.stderr()));
             }

@@ -1,5 +1,5 @@
-//! Certificate authorities, certificates, keys and revocation lists for TLS tests. Every test creates new ones, because
-//! stored certificates would expire.
+//! CAs, certificates, keys and revocation lists for TLS tests. Each test generates its own, because checked-in
+//! certificates would expire.
 
 use std::{
     fs,
@@ -12,30 +12,30 @@ use rcgen::{
     SigningKey as _, date_time_ymd,
 };
 
-/// Certificate authority that signs certificates.
+/// A certificate authority (CA).
 #[derive(Debug)]
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// Certificate of the authority itself.
+    /// The CA's own certificate.
     pub certificate_pem: String,
     next_serial: u64,
 }
 
-/// Certificate with its private key.
+/// A certificate and its private key.
 #[derive(Debug)]
-pub struct Issued {
-    /// Certificate in PEM.
+pub struct IssuedCertificate {
+    /// PEM-encoded certificate.
     pub certificate_pem: String,
-    /// Private key in PEM (PKCS#8).
+    /// PEM-encoded private key (PKCS#8).
     pub key_pem: String,
     serial: u64,
 }
 
 impl Authority {
-    /// Creates an authority with this common name.
+    /// Creates a CA with the given common name.
     ///
     /// # Panics
-    /// Panics if the system has no source of randomness, like all functions of this module.
+    /// Panics if the OS has no source of randomness, as do all functions in this module.
     #[must_use]
     pub fn new(name: &str) -> Self {
         let mut params = CertificateParams::new(Vec::new()).expect("no names");
@@ -51,7 +51,7 @@ impl Authority {
     ///
     /// # Panics
     /// Panics if a host is neither a name nor an address.
-    pub fn server(&mut self, hosts: &[&str]) -> Issued {
+    pub fn server(&mut self, hosts: &[&str]) -> IssuedCertificate {
         self.issue(server_params(hosts))
     }
 
@@ -59,18 +59,18 @@ impl Authority {
     ///
     /// # Panics
     /// Panics in the same cases as [`Authority::server`].
-    pub fn expired_server(&mut self, hosts: &[&str]) -> Issued {
+    pub fn expired_server(&mut self, hosts: &[&str]) -> IssuedCertificate {
         let mut params = server_params(hosts);
         params.not_before = date_time_ymd(2001, 1, 1);
         params.not_after = date_time_ymd(2001, 12, 31);
         self.issue(params)
     }
 
-    /// Issues a client certificate with the common name and, if given, the organisation.
+    /// Issues a client certificate with the given common name and optional organization.
     ///
     /// # Panics
     /// Panics in the same cases as [`Authority::new`].
-    pub fn client(&mut self, common_name: &str, organisation: Option<&str>) -> Issued {
+    pub fn client(&mut self, common_name: &str, organisation: Option<&str>) -> IssuedCertificate {
         self.issue(client_params(common_name, organisation))
     }
 
@@ -78,7 +78,7 @@ impl Authority {
     ///
     /// # Panics
     /// Panics in the same cases as [`Authority::new`].
-    pub fn expiring_client(&mut self, common_name: &str, lifetime: std::time::Duration) -> Issued {
+    pub fn expiring_client(&mut self, common_name: &str, lifetime: std::time::Duration) -> IssuedCertificate {
         let mut params = client_params(common_name, None);
         params.not_after = (std::time::SystemTime::now() + lifetime).into();
         self.issue(params)
@@ -88,34 +88,34 @@ impl Authority {
     ///
     /// # Panics
     /// Panics in the same cases as [`Authority::new`].
-    pub fn expired_client(&mut self, common_name: &str) -> Issued {
+    pub fn expired_client(&mut self, common_name: &str) -> IssuedCertificate {
         let mut params = client_params(common_name, None);
         params.not_before = date_time_ymd(2001, 1, 1);
         params.not_after = date_time_ymd(2001, 12, 31);
         self.issue(params)
     }
 
-    /// Issues a client certificate of X.509 version 1, without extensions, as `openssl x509 -req` does.
+    /// Issues an X.509 v1 client certificate without extensions, as `openssl x509 -req` does.
     ///
     /// # Panics
     /// Panics in the same cases as [`Authority::new`].
-    pub fn old_client(&mut self, common_name: &str) -> Issued {
+    pub fn x509_v1_client(&mut self, common_name: &str) -> IssuedCertificate {
         let mut issued = self.client(common_name, None);
         issued.certificate_pem = self.age(&issued.certificate_pem);
         issued
     }
 
-    /// Issues a client certificate of X.509 version 1 that expired at the end of 2001.
+    /// Issues an X.509 v1 client certificate that expired at the end of 2001.
     ///
     /// # Panics
     /// Panics in the same cases as [`Authority::new`].
-    pub fn expired_old_client(&mut self, common_name: &str) -> Issued {
+    pub fn expired_x509_v1_client(&mut self, common_name: &str) -> IssuedCertificate {
         let mut issued = self.expired_client(common_name);
         issued.certificate_pem = self.age(&issued.certificate_pem);
         issued
     }
 
-    /// Removes the version and the extensions from a certificate and signs the result.
+    /// Strips the version and extensions from a certificate and re-signs it.
     fn age(&self, certificate_pem: &str) -> String {
         let certificate = pem::parse(certificate_pem).expect("PEM").into_contents();
         let [to_be_signed, algorithm, ..] = &*parts(&certificate) else { panic!("a certificate has three parts") };
@@ -128,13 +128,13 @@ impl Authority {
         pem::encode(&pem::Pem::new("CERTIFICATE", certificate))
     }
 
-    /// Returns the revocation list (PEM) with these certificates.
+    /// Returns a PEM-encoded revocation list containing these certificates.
     ///
     /// # Panics
     /// Panics in the same cases as [`Authority::new`].
     #[must_use]
-    pub fn revoke(&self, issued: &[&Issued]) -> String {
-        let revoked = |issued: &&Issued| RevokedCertParams {
+    pub fn revoke(&self, issued: &[&IssuedCertificate]) -> String {
+        let revoked = |issued: &&IssuedCertificate| RevokedCertParams {
             serial_number: SerialNumber::from(issued.serial),
             revocation_time: date_time_ymd(2024, 1, 1),
             reason_code: None,
@@ -151,19 +151,19 @@ impl Authority {
         params.signed_by(&self.issuer).expect("a list").pem().expect("PEM")
     }
 
-    fn issue(&mut self, mut params: CertificateParams) -> Issued {
+    fn issue(&mut self, mut params: CertificateParams) -> IssuedCertificate {
         let serial = self.next_serial;
         self.next_serial += 1;
         params.serial_number = Some(SerialNumber::from(serial));
         params.use_authority_key_identifier_extension = true;
         let key = KeyPair::generate().expect("a key");
         let certificate_pem = params.signed_by(&key, &self.issuer).expect("a certificate").pem();
-        Issued { certificate_pem, key_pem: key.serialize_pem(), serial }
+        IssuedCertificate { certificate_pem, key_pem: key.serialize_pem(), serial }
     }
 }
 
-impl Issued {
-    /// Writes `NAME.pem` and `NAME.key` into an existing folder and returns their paths. Overwrites existing files.
+impl IssuedCertificate {
+    /// Writes `NAME.pem` and `NAME.key` to an existing directory and returns their paths. Overwrites existing files.
     ///
     /// # Panics
     /// Panics if a file cannot be written.
@@ -174,7 +174,7 @@ impl Issued {
     }
 }
 
-/// Writes a file into an existing folder and returns its path.
+/// Writes a file to an existing directory and returns its path.
 ///
 /// # Panics
 /// Panics if the file cannot be written.
@@ -197,12 +197,12 @@ fn parts(sequence: &[u8]) -> Vec<&[u8]> {
     parts
 }
 
-/// Number of bytes of the tag and the length.
+/// Returns the size of a value's tag and length fields, in bytes.
 fn head_len(value: &[u8]) -> usize {
     if value[1] < 0x80 { 2 } else { 2 + usize::from(value[1] & 0x7f) }
 }
 
-/// Number of bytes of a value, including its tag and length.
+/// Returns the size of a value in bytes, including its tag and length.
 fn value_len(value: &[u8]) -> usize {
     let head = head_len(value);
     let long = value[2..head].iter().fold(0, |length, byte| length << 8 | usize::from(*byte));
@@ -237,7 +237,7 @@ fn client_params(common_name: &str, organisation: Option<&str>) -> CertificatePa
     params
 }
 
-/// Distinguished name with the organisation before the common name, the usual order in certificates.
+/// Builds a distinguished name with the organization before the common name, as is usual in certificates.
 fn subject(common_name: &str, organisation: Option<&str>) -> DistinguishedName {
     let mut name = DistinguishedName::new();
     if let Some(organisation) = organisation {

@@ -1,4 +1,4 @@
-//! Plain HTTP/1.0 client, which sends exactly the given headers.
+//! A minimal HTTP/1.0 client that sends exactly the given headers.
 
 use std::{
     io::{BufReader, Read, Write},
@@ -10,23 +10,23 @@ use serde_json::Value;
 
 use crate::{Broker, TIMEOUT, eventually, ran};
 
-/// Sender of requests to one broker.
+/// An HTTP client for one broker.
 #[derive(Debug, Clone)]
 pub struct Http {
     /// Address of the server.
     pub address: SocketAddr,
-    /// Header lines of each request.
+    /// Header lines sent with every request.
     pub headers: String,
 }
 
-/// Response.
+/// An HTTP response.
 #[derive(Debug)]
 pub struct Reply {
-    /// Status code.
+    /// HTTP status code.
     pub status: u16,
     /// Status line and headers.
     pub head: String,
-    /// Body.
+    /// Response body.
     pub body: String,
 }
 
@@ -35,7 +35,7 @@ pub struct Reply {
 #[track_caller]
 pub fn link(broker: &Broker) -> String {
     let mut link = String::new();
-    // MQTT opens a moment before HTTP.
+    // The MQTT listener opens slightly before the HTTP one.
     eventually("HTTP runs", || {
         link = ran::against(broker, "dashboard").stdout;
         !link.is_empty()
@@ -44,7 +44,7 @@ pub fn link(broker: &Broker) -> String {
 }
 
 impl Http {
-    /// Returns a sender without credentials.
+    /// Returns a client without credentials.
     #[must_use]
     #[track_caller]
     pub fn of(broker: &Broker) -> Self {
@@ -54,14 +54,14 @@ impl Http {
         }
     }
 
-    /// Returns a sender with a new key, which has the name of its role.
+    /// Returns a client with a new API key, named after its role.
     #[must_use]
     #[track_caller]
     pub fn as_role(broker: &Broker, role: &str) -> Self {
         Self::of(broker).with_key(ran::against(broker, &format!("key create {role} --role {role}")).stdout.trim_end())
     }
 
-    /// Returns a sender with the same credentials for another broker, or after a restart.
+    /// Returns a client with the same credentials for another broker, or for the same broker after a restart.
     #[must_use]
     #[track_caller]
     pub fn to(&self, broker: &Broker) -> Self {
@@ -74,13 +74,13 @@ impl Http {
         Self { address: self.address, headers: format!("{}{line}\r\n", self.headers) }
     }
 
-    /// Adds `KEY:SECRET`.
+    /// Adds `KEY:SECRET` as Basic credentials.
     #[must_use]
     pub fn with_key(&self, pair: &str) -> Self {
         self.with(&format!("Authorization: Basic {}", BASE64_STANDARD.encode(pair)))
     }
 
-    /// Sends `METHOD PATH [BODY]`, and returns the unread response. A relative path is below `/api/v5`.
+    /// Sends `METHOD PATH [BODY]` and returns the unread response. Relative paths are resolved under `/api/v5`.
     #[must_use]
     #[track_caller]
     pub fn open(&self, request: &str) -> BufReader<TcpStream> {
@@ -92,17 +92,17 @@ impl Http {
         let mut stream = TcpStream::connect(self.address).expect("the server listens");
         stream.set_read_timeout(Some(4 * TIMEOUT)).expect("a socket");
         let head = format!("{method} {root}{path} HTTP/1.0\r\n{headers}Content-Type: application/json\r\n");
-        // A refusal can come early.
+        // The server may reject the request before reading all of it.
         let _ = stream.write_all(format!("{head}Content-Length: {length}\r\n\r\n{body}").as_bytes());
         BufReader::new(stream)
     }
 
-    /// Sends a request as [`open`](Self::open) does, and reads the response. The status is 0 without a response.
+    /// Sends a request like [`open`](Self::open) and reads the response. The status is 0 if there is no response.
     #[must_use]
     #[track_caller]
     pub fn send(&self, request: &str) -> Reply {
         let mut bytes = Vec::new();
-        // A reset can follow.
+        // The response may be followed by a connection reset.
         let _ = self.open(request).read_to_end(&mut bytes);
         let text = String::from_utf8_lossy(&bytes);
         let (head, body) = text.split_once("\r\n\r\n").unwrap_or_default();
@@ -113,7 +113,7 @@ impl Http {
         }
     }
 
-    /// Checks the status of the response, and that the head or the body has all words.
+    /// Checks the response status, and that each of `words` appears in the head or the body.
     #[track_caller]
     pub fn expect(&self, request: &str, status: u16, words: &[&str]) -> Reply {
         let reply = self.send(request);
@@ -122,16 +122,16 @@ impl Http {
         reply
     }
 
-    /// Returns the JSON of a successful GET.
+    /// Sends a GET that must succeed, and returns the JSON body.
     #[must_use]
     #[track_caller]
     pub fn get(&self, path: &str) -> Value {
         self.expect(&format!("GET {path}"), 200, &[]).json()
     }
 
-    /// Repeats a GET until the body has all words. A census can take 10 seconds.
+    /// Repeats a GET until the body contains all of `words`. A census can take 10 seconds.
     #[track_caller]
-    pub fn await_words(&self, path: &str, words: &[&str]) {
+    pub fn poll_until_body_contains(&self, path: &str, words: &[&str]) {
         let request = format!("GET {path}");
         for _ in 0..300 {
             let body = self.send(&request).body;
@@ -152,7 +152,7 @@ impl Reply {
         serde_json::from_str(&self.body).unwrap_or_else(|_| panic!("no JSON: {self:?}"))
     }
 
-    /// Returns the value of a header, up to a semicolon.
+    /// Returns a header's value, up to the first semicolon.
     #[must_use]
     #[track_caller]
     pub fn header(&self, name: &str) -> &str {

@@ -1,19 +1,19 @@
-//! Test harness of the workspace: broker processes and MQTT clients that share no code with Primer.
+//! The workspace's test harness: broker processes, and MQTT clients that share no code with Primer.
 //!
-//! - [`Broker`] starts the real program on a free port, collects its output and stops it by its process id.
+//! - [`Broker`] starts the real binary on a free port, captures its output and stops it by PID.
 //! - [`Raw`] sends exact bytes and distinguishes packets, silence and a closed connection.
 //! - [`wire`] builds and parses packets of MQTT 3.1, 3.1.1 and 5.0 as plain bytes, which a test can corrupt.
 //! - [`Client`] is a well-behaved blocking client on top of [`Raw`] and [`wire`].
-//! - [`mqttbytes_client`] uses the crate mqttbytes to generate load and to cross-check the packet format.
-//! - [`http`] sends requests to the HTTP server of a broker.
-//! - [`program`] locates the program, for tests of subcommands other than `serve`.
-//! - [`ScratchDir`] is a temporary directory of a test.
+//! - [`mqttbytes_client`] uses the mqttbytes crate to generate load and cross-check the packet format.
+//! - [`http`] sends requests to a broker's HTTP server.
+//! - [`program`] locates the binary, for testing subcommands other than `serve`.
+//! - [`ScratchDir`] is a temporary directory for a test.
 //! - [`certificates`] creates certificate authorities, certificates and keys for TLS.
 //! - [`peers`] locates the third-party clients that the interop tests run.
-//! - [`tutorial`] runs the commands of a page of the documentation.
+//! - [`tutorial`] runs the commands on a documentation page.
 //!
-//! Failures panic at the line of the test and print the expected and the received value. Every wait has a limit:
-//! [`TIMEOUT`], unless the call takes its own.
+//! Failures panic at the calling line in the test, and print the expected and actual values. Every wait is bounded by
+//! [`TIMEOUT`], unless the call takes its own timeout.
 
 #![expect(clippy::expect_used, clippy::panic, reason = "a test fails by panicking")]
 
@@ -45,7 +45,8 @@ pub use wire::{Packet, Prop, Publish, Version};
 /// Time limit for expected events. The limit is generous because CI has two cores and runs tests in parallel.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time to wait before a test concludes that nothing arrives. Short, because every such check takes the full time.
+/// How long to wait before concluding that nothing will arrive. Kept short, because every such check takes the full
+/// time.
 pub const SILENCE: Duration = Duration::from_millis(200);
 
 /// Repeats a check until it succeeds.

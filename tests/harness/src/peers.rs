@@ -1,10 +1,10 @@
-//! Other people's programs that tests run: clients, brokers, databases, browsers and tools of the system.
+//! Third-party programs that tests run: clients, brokers, databases, browsers and system tools.
 //!
-//! A test that uses one belongs to the slow tier, and has `#[ignore = "needs ..."]`. `.ci/install` installs the
-//! programs, into `target/interop` if they are not system packages.
+//! Tests that use one belong to the slow tier and are marked `#[ignore = "needs ..."]`. `.ci/install` installs the
+//! programs, placing those that are not system packages in `target/interop`.
 //!
 //! # Panics
-//! Each function panics if its program is missing, so that a test never passes without having run.
+//! Each function panics if its program is missing, so a test can never pass without actually running.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,26 +13,27 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::program::workspace;
 
-/// Process that is killed when this value is dropped.
+/// A process that is killed on drop.
 #[derive(Debug)]
 pub struct Running(pub Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // The process may have ended.
+        // The process may have already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Returns a program of the system, such as `mosquitto_pub`, `openssl` or `mount`.
+/// Returns a command for a system program, such as `mosquitto_pub`, `openssl` or `mount`.
 #[must_use]
 #[track_caller]
 pub fn command(program: &str) -> Command {
     Command::new(require(program, on_path(program)))
 }
 
-/// Returns a program of PostgreSQL, such as `initdb` or `psql`. Debian keeps them in a folder for each version.
+/// Returns a command for a PostgreSQL program, such as `initdb` or `psql`. Debian keeps these in per-version
+/// directories.
 #[must_use]
 #[track_caller]
 pub fn postgres(program: &str) -> Command {
@@ -45,7 +46,7 @@ pub fn postgres(program: &str) -> Command {
 #[must_use]
 #[track_caller]
 pub fn python_with(module: &str) -> Command {
-    // The search costs as much as the start of a worker, and tests start hundreds of workers.
+    // Cache the result, because the search costs as much as starting a worker, and tests start hundreds of them.
     static INTERPRETERS: Mutex<BTreeMap<String, Option<PathBuf>>> = Mutex::new(BTreeMap::new());
     let mut interpreters = INTERPRETERS.lock().unwrap_or_else(PoisonError::into_inner);
     let found = interpreters.entry(module.to_owned()).or_insert_with(|| find_python_with(module));
@@ -61,8 +62,8 @@ fn find_python_with(module: &str) -> Option<PathBuf> {
     })
 }
 
-/// Returns a Python interpreter with ThingsBoard's client. The client has a folder of its own, because it brings a fork
-/// of paho-mqtt under the same module name.
+/// Returns a Python interpreter with the ThingsBoard client. The client has its own directory, because it bundles a
+/// fork of paho-mqtt under the same module name.
 #[must_use]
 #[track_caller]
 pub fn python_with_thingsboard() -> Command {
@@ -81,7 +82,7 @@ pub fn node_with_mqtt() -> Command {
     node
 }
 
-/// Returns Node with the modules for browser tests. `CHROMIUM` and `PRIMER_BIN` name the browser and the program.
+/// Returns Node with the modules for browser tests. `CHROMIUM` and `PRIMER_BIN` point to the browser and the binary.
 #[must_use]
 #[track_caller]
 pub fn node_with_browser() -> Command {
@@ -92,7 +93,7 @@ pub fn node_with_browser() -> Command {
     node
 }
 
-/// Returns a tool in `target/interop`. The tool runs at the root of the workspace.
+/// Returns a command for a tool in `target/interop`, set to run in the workspace root.
 #[must_use]
 #[track_caller]
 pub fn tool(name: &str) -> Command {
@@ -103,7 +104,7 @@ pub fn tool(name: &str) -> Command {
     tool
 }
 
-/// Returns the folder with the programs that build and test the Python wheel.
+/// Returns the directory containing the tools that build and test the Python wheel.
 #[must_use]
 #[track_caller]
 pub fn wheel_tools() -> PathBuf {
@@ -119,7 +120,7 @@ pub fn faketime() -> PathBuf {
     require("faketime", libraries.find(|library| library.is_file()))
 }
 
-/// Returns the path of a program. Debian installs servers in `sbin` folders, which are not in a user's `PATH`.
+/// Returns a program's path. Debian installs servers in `sbin` directories, which are not on a regular user's `PATH`.
 fn on_path(program: &str) -> Option<PathBuf> {
     let paths = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&paths)
@@ -132,7 +133,8 @@ fn installed(path: &str) -> Option<PathBuf> {
     Some(interop_dir().join(path)).filter(|path| path.exists())
 }
 
-/// Returns the folder that `.ci/install` fills. It is not in `CARGO_TARGET_DIR`, which differs between shells.
+/// Returns the directory that `.ci/install` populates. It is not under `CARGO_TARGET_DIR`, which differs between
+/// shells.
 fn interop_dir() -> PathBuf {
     workspace().join("target/interop")
 }

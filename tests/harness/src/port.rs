@@ -1,4 +1,4 @@
-//! TCP ports of the local machine: finds a free port, and checks which process listens on a port.
+//! Local TCP ports: finding a free one, and checking which process is listening on one.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
@@ -7,15 +7,16 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
-/// Returns true if the process listens on the port, or `None` on systems without `/proc`.
+/// Returns whether the process is listening on the port, or `None` on systems without `/proc`.
 ///
-/// Another program can take a port after a test has picked it. This check keeps the test from using that program.
+/// Another program can grab a port after a test has picked it. This check keeps the test from talking to that program.
 pub(crate) fn is_listening(pid: u32, port: u16) -> Option<bool> {
     let table = BufReader::new(File::open("/proc/net/tcp").ok()?);
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
     let links = descriptors.filter_map(Result::ok).filter_map(|entry| fs::read_link(entry.path()).ok());
     let sockets: Vec<_> = links.filter(|target| target.to_string_lossy().starts_with("socket:")).collect();
-    // The kernel needs milliseconds to list all connections of a test run, so the table is read only as far as needed.
+    // Listing every connection during a test run takes the kernel milliseconds, so read only as much of the table as
+    // needed.
     if sockets.is_empty() {
         return Some(false);
     }
@@ -23,8 +24,8 @@ pub(crate) fn is_listening(pid: u32, port: u16) -> Option<bool> {
     Some(listener.is_some_and(|listener| sockets.contains(&listener)))
 }
 
-/// Returns the socket of a line as `/proc/PID/fd` names it, if the socket listens on the port. The fields are:
-/// number, local address, remote address, state (0A is LISTEN), and the inode as the tenth field.
+/// If the line describes a socket listening on `port`, returns its name as it appears in `/proc/PID/fd`. The fields
+/// are: number, local address, remote address and state (0A is LISTEN). The inode is the tenth field.
 fn listener_on(line: &str, port: u16) -> Option<PathBuf> {
     let mut fields = line.split_ascii_whitespace();
     let (_, local_port) = fields.nth(1)?.split_once(':')?;
@@ -34,10 +35,10 @@ fn listener_on(line: &str, port: u16) -> Option<PathBuf> {
     fields.nth(5).map(|inode| format!("socket:[{inode}]").into())
 }
 
-/// Returns a port on which nothing listens and that no running test has been given.
+/// Returns a port that nothing is listening on and that no running test has been assigned.
 ///
-/// The port is below the range that the system uses for outgoing connections (32,768 and up on Linux). Otherwise a
-/// client of a parallel test could occupy the port while the broker is down between two starts.
+/// The port is below the ephemeral range (32,768 and up on Linux). Otherwise, a client in a parallel test could take it
+/// while the broker is restarting.
 ///
 /// # Panics
 /// Panics if no port is free.
@@ -53,13 +54,13 @@ pub fn free_port() -> u16 {
     }
 }
 
-/// Reserves ports among all processes that run tests. The lock is a UDP socket on the first port of the block, which
-/// stays open until the process ends.
+/// Reserves a block of ports across all test processes. The lock is a UDP socket on the block's first port, held until
+/// the process exits.
 fn reserve_block() -> Range<u16> {
     const PORTS: Range<u16> = 10_000..32_000;
     const BLOCK: u16 = 50;
     let mut firsts: Vec<u16> = PORTS.step_by(BLOCK.into()).collect();
-    // Clients of a test that has just ended may still be dialling its ports, so each process begins elsewhere.
+    // Clients from a test that just ended may still be dialing its ports, so each process starts at a different block.
     let start = std::process::id() as usize % firsts.len();
     firsts.rotate_left(start);
     for first in firsts {
@@ -78,13 +79,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_are_not_given_twice() {
+    fn free_port_returns_distinct_ports() {
         let ports: HashSet<u16> = (0..50).map(|_| free_port()).collect();
         assert_eq!(ports.len(), 50);
     }
 
     #[test]
-    fn the_listener_of_a_port_is_told_from_others() {
+    fn is_listening_detects_own_listener() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let port = listener.local_addr().expect("its address").port();
         let is_ours = || is_listening(std::process::id(), port);

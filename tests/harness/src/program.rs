@@ -1,8 +1,7 @@
-//! Locates the program `primer`: the path in `PRIMER_BIN`, or a build by cargo in the target directory of the test.
+//! Locates the `primer` binary: either the path in `PRIMER_BIN`, or a cargo build in the test's target directory.
 //!
-//! Cargo passes the path of a binary only to tests in the binary's own package, so the harness runs `cargo build`
-//! itself. The build uses the profile of the test. Each process builds at most once, and only if a source file is
-//! newer than the program.
+//! Cargo passes a binary's path only to tests in the same package, so the harness runs `cargo build` itself, using the
+//! test's profile. Each process builds at most once, and only if a source file is newer than the binary.
 
 use std::ffi::OsString;
 use std::fs;
@@ -18,37 +17,37 @@ use rustix::process::{Pid, kill_process};
 /// Returns a command for `primer` without arguments. `PRIMER_*` variables are removed from the environment.
 ///
 /// # Panics
-/// Panics if the program is not found and cannot be built.
+/// Panics if the binary is not found and cannot be built.
 #[must_use]
 pub fn command() -> Command {
-    without_settings(primer())
+    command_with_clean_env(primer())
 }
 
-/// Returns a command for `primer-bench`, which has to be in the folder of `primer`.
+/// Returns a command for `primer-bench`, which must be in the same directory as `primer`.
 ///
 /// # Panics
-/// Panics if the programs are not found and cannot be built.
+/// Panics if the binaries are not found and cannot be built.
 #[must_use]
 pub fn bench() -> Command {
-    without_settings(&primer().with_file_name("primer-bench"))
+    command_with_clean_env(&primer().with_file_name("primer-bench"))
 }
 
-fn without_settings(program: &Path) -> Command {
+fn command_with_clean_env(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("PRIMER_") {
             command.env_remove(name);
         }
     }
-    // A test neither uses nor changes the contexts of the person who runs it.
+    // Tests must not read or modify the contexts of the user who runs them.
     command.env("XDG_CONFIG_HOME", "/dev/null");
     command
 }
 
-/// Returns the path of the program and builds the program if necessary.
+/// Returns the path to the binary, building it if necessary.
 ///
 /// # Panics
-/// Panics if the program is not found and cannot be built.
+/// Panics if the binary is not found and cannot be built.
 pub(crate) fn primer() -> &'static Path {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
     PATH.get_or_init(|| match find() {
@@ -83,19 +82,19 @@ fn profile_dir() -> Result<PathBuf> {
     Ok(dir.to_owned())
 }
 
-/// Returns true if the program is newer than the manifests and all source files in cargo's dependency file.
+/// Returns true if the binary is newer than the manifests and all source files in cargo's dependency file.
 fn is_fresh(program: &Path) -> bool {
     let Some(built) = modified(program) else { return false };
     let Ok(sources) = fs::read_to_string(program.with_extension("d")) else { return false };
     let manifests = ["Cargo.toml", "Cargo.lock", "operate/cli/Cargo.toml", "operate/daemon/Cargo.toml"]
         .map(|name| workspace().join(name));
-    let sources = sources_of(&sources);
+    let sources = parse_depinfo(&sources);
     !sources.is_empty()
         && sources.iter().chain(&manifests).all(|file| modified(file).is_some_and(|changed| changed <= built))
 }
 
-/// Parses the file names of a `.d` file: `program: file file`, with spaces in names escaped by a backslash.
-fn sources_of(depinfo: &str) -> Vec<PathBuf> {
+/// Parses the file names in a `.d` file: `program: file file`, with spaces in names escaped by a backslash.
+fn parse_depinfo(depinfo: &str) -> Vec<PathBuf> {
     let Some((_, files)) = depinfo.lines().next().and_then(|line| line.split_once(": ")) else { return Vec::new() };
     files
         .replace("\\ ", "\0")
@@ -109,9 +108,9 @@ fn modified(path: &Path) -> Option<SystemTime> {
     fs::metadata(path).ok()?.modified().ok()
 }
 
-/// Builds the program with the features of `cargo test`, which naming one of the tests brings about. With
-/// the features of a release, nearly all crates would be built a second time. Cargo's lock on the target directory
-/// serialises parallel test processes.
+/// Builds the binary with the same features as `cargo test`, by also naming one of the tests. With release features,
+/// nearly all crates would be built a second time. Cargo's lock on the target directory serializes parallel test
+/// processes.
 fn build(profile_dir: &Path) -> Result<()> {
     let profile = match profile_dir.file_name().and_then(|name| name.to_str()) {
         Some("debug") | None => "dev",
@@ -120,7 +119,7 @@ fn build(profile_dir: &Path) -> Result<()> {
     let target_dir = profile_dir.parent().context("the profile's folder lies at the root")?;
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let mut command = Command::new(cargo);
-    // ring watches the variables that cargo sets for a test, and would be built again with all its dependents.
+    // ring watches the variables that cargo sets for a test, so it and all its dependents would be rebuilt.
     let is_of_package = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     for (name, _) in std::env::vars_os().filter(|(name, _)| is_of_package(&name.to_string_lossy())) {
         command.env_remove(name);
@@ -139,13 +138,13 @@ fn build(profile_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Sends a signal to a process for which nobody has waited yet.
+/// Sends a signal to a child process that has not been reaped yet.
 #[track_caller]
 pub fn signal(child: &std::process::Child, signal: Signal) {
     kill_process(Pid::from_child(child), signal).expect("a signal to a child");
 }
 
-/// Returns the root of the workspace, two folders above this package.
+/// Returns the workspace root, two directories above this package.
 #[must_use]
 pub fn workspace() -> PathBuf {
     let mut dir = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
@@ -159,14 +158,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sources_are_read_from_the_depinfo() {
+    fn depinfo_is_parsed_into_source_paths() {
         let depinfo = "/t/debug/primer: /w/a.rs /w/my\\ dir/b.rs\n\n/w/a.rs:\n";
-        assert_eq!(sources_of(depinfo), [PathBuf::from("/w/a.rs"), PathBuf::from("/w/my dir/b.rs")]);
-        assert!(sources_of("").is_empty());
+        assert_eq!(parse_depinfo(depinfo), [PathBuf::from("/w/a.rs"), PathBuf::from("/w/my dir/b.rs")]);
+        assert!(parse_depinfo("").is_empty());
     }
 
     #[test]
-    fn the_workspace_is_where_its_manifest_is() {
+    fn workspace_root_contains_workspace_manifest() {
         let manifest = fs::read_to_string(workspace().join("Cargo.toml")).expect("the manifest of the workspace");
         assert!(manifest.contains("[workspace]"));
     }

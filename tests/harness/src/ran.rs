@@ -1,4 +1,4 @@
-//! Runs the program until it exits and captures its exit code and output.
+//! Runs the binary to completion and captures its exit code and output.
 
 use std::io::Write;
 use std::process::{Child, Stdio};
@@ -7,21 +7,21 @@ use serde_json::Value;
 
 use crate::program;
 
-/// Exit code and output of a finished program.
+/// Exit code and output of a finished process.
 #[derive(Debug)]
 pub struct Ran {
-    /// Exit code; `None` if a signal ended the program.
+    /// Exit code, or `None` if the process was killed by a signal.
     pub code: Option<i32>,
-    /// Standard output.
+    /// Captured standard output.
     pub stdout: String,
-    /// Standard error.
+    /// Captured standard error.
     pub stderr: String,
 }
 
-/// Starts `primer` with the arguments, with pipes for stdin, stdout and stderr.
+/// Starts `primer` with the given arguments and piped stdin, stdout and stderr.
 ///
 /// # Panics
-/// Panics if the program cannot be started.
+/// Panics if the process cannot be started.
 #[must_use]
 #[track_caller]
 pub fn start(arguments: &[&str]) -> Child {
@@ -30,10 +30,10 @@ pub fn start(arguments: &[&str]) -> Child {
     command.spawn().expect("the program starts")
 }
 
-/// Waits until the program exits.
+/// Waits for the process to exit.
 ///
 /// # Panics
-/// Panics if the program has panicked or its output is not UTF-8.
+/// Panics if the process panicked or its output is not UTF-8.
 #[must_use]
 #[track_caller]
 pub fn end(child: Child) -> Ran {
@@ -54,14 +54,14 @@ pub fn run(arguments: &[&str], input: &[u8]) -> Ran {
     let mut child = start(arguments);
     let mut stdin = child.stdin.take().expect("its standard input");
     let input = input.to_vec();
-    // Write errors are ignored: a program that does not read its input may have exited already.
+    // Ignore write errors, since a process that does not read its input may have already exited.
     let writer = std::thread::spawn(move || drop(stdin.write_all(&input)));
     let ran = end(child);
     writer.join().expect("the writer");
     ran
 }
 
-/// Runs a command against a broker. Spaces separate the words.
+/// Runs a command against a broker. `words` is split on spaces.
 #[must_use]
 #[track_caller]
 pub fn against(broker: &crate::Broker, words: &str) -> Ran {
@@ -69,7 +69,7 @@ pub fn against(broker: &crate::Broker, words: &str) -> Ran {
 }
 
 impl Ran {
-    /// Checks the exit code, and that standard output has all words.
+    /// Checks the exit code, and that stdout contains all of `words`.
     #[track_caller]
     pub fn printed(&self, code: i32, words: &[&str]) {
         assert!(
@@ -107,7 +107,7 @@ impl Ran {
         serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("no JSON ({error}): {self:?}"))
     }
 
-    /// Checks the exit code, that stdout is empty and that stderr contains the words.
+    /// Checks the exit code, that stdout is empty, and that stderr contains all of `words`.
     ///
     /// # Panics
     /// Panics if a check fails.
@@ -117,7 +117,7 @@ impl Ran {
         self.said(code, words);
     }
 
-    /// Checks the exit code and that stderr contains the words.
+    /// Checks the exit code, and that stderr contains all of `words`.
     ///
     /// # Panics
     /// Panics if a check fails.
@@ -130,7 +130,7 @@ impl Ran {
     }
 }
 
-/// Returns the lines of the text with each run of whitespace reduced to one space.
+/// Returns the lines of `text`, collapsing each run of whitespace to one space.
 #[must_use]
 pub fn lines(text: &str) -> Vec<String> {
     text.lines().map(|line| line.split_ascii_whitespace().collect::<Vec<_>>().join(" ")).collect()

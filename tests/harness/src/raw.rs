@@ -1,7 +1,6 @@
-//! Connection that sends exact bytes and receives whole packets.
+//! A connection that sends exact bytes and receives whole packets.
 //!
-//! The connection interprets only the fixed header of MQTT, so a test can break any rule of the protocol and observe
-//! how the broker reacts.
+//! Only the MQTT fixed header is interpreted, so a test can break any protocol rule and observe how the broker reacts.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -10,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::wire::{self, Packet};
 use crate::{SILENCE, TIMEOUT};
 
-/// Blocking TCP connection with a time limit on every wait.
+/// A blocking TCP connection with a timeout on every wait.
 #[derive(Debug)]
 pub struct Raw {
     stream: TcpStream,
@@ -78,8 +77,8 @@ impl Raw {
         socket2::SockRef::from(&self.stream).set_recv_buffer_size(4096).expect("SO_RCVBUF");
     }
 
-    /// Limits the bytes that the kernel takes ahead of the peer. A blocked write continues only when a third of the
-    /// buffer is free, and a busy debug build can need longer than [`TIMEOUT`] for a third of the default.
+    /// Limits how many bytes the kernel buffers ahead of the peer. A blocked write resumes only once a third of the
+    /// buffer is free, and a busy debug build can take longer than [`TIMEOUT`] to read a third of the default size.
     ///
     /// # Panics
     /// Panics if the socket option cannot be set.
@@ -87,7 +86,7 @@ impl Raw {
         socket2::SockRef::from(&self.stream).set_send_buffer_size(128 << 10).expect("SO_SNDBUF");
     }
 
-    /// Sets the time limit of `recv_packet`, `expect` and `expect_closed`.
+    /// Sets the timeout for `recv_packet`, `expect` and `expect_closed`.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.timeout = timeout;
     }
@@ -103,10 +102,10 @@ impl Raw {
         }
     }
 
-    /// Sends the bytes, or returns an error if the peer is gone or does not read.
+    /// Sends the bytes, or returns an error if the peer is gone or is not reading.
     ///
     /// # Errors
-    /// Returns the error of the socket; `WouldBlock` or `TimedOut` after [`TIMEOUT`].
+    /// Returns the socket error, which is `WouldBlock` or `TimedOut` after [`TIMEOUT`].
     pub fn try_send(&mut self, bytes: &[u8]) -> std::io::Result<()> {
         self.stream.write_all(bytes)
     }
@@ -150,7 +149,7 @@ impl Raw {
         }
     }
 
-    /// Waits up to `wait` for a packet or the end of the connection.
+    /// Waits up to `wait` for a packet or for the connection to close.
     ///
     /// # Panics
     /// Panics if the received bytes cannot be a packet or the socket fails with an unexpected error.
@@ -170,9 +169,9 @@ impl Raw {
                 return Received::Silence;
             }
             match self.fill(left) {
-                Filled::Some => {}
-                Filled::End => return Received::Closed,
-                Filled::TimedOut => return Received::Silence,
+                ReadOutcome::Some => {}
+                ReadOutcome::End => return Received::Closed,
+                ReadOutcome::TimedOut => return Received::Silence,
             }
         }
     }
@@ -186,7 +185,7 @@ impl Raw {
         let deadline = Instant::now() + self.timeout;
         while self.buffer.len() < bytes.len() && bytes.starts_with(&self.buffer) {
             let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() || self.fill(left) != Filled::Some {
+            if left.is_zero() || self.fill(left) != ReadOutcome::Some {
                 break;
             }
         }
@@ -205,7 +204,7 @@ impl Raw {
         assert!(packets.is_empty(), "awaited a closed connection, received first {packets:02x?}");
     }
 
-    /// Waits until the peer closes or resets the connection, and returns the packets that arrived before.
+    /// Waits until the peer closes or resets the connection, and returns the packets received before that.
     ///
     /// # Panics
     /// Panics if the connection stays open.
@@ -224,8 +223,8 @@ impl Raw {
         }
     }
 
-    /// Waits until the broker closes the connection and returns the reason code of the DISCONNECT or refusing CONNACK
-    /// before, if there was one.
+    /// Waits until the broker closes the connection. Returns the reason code from the preceding DISCONNECT or failed
+    /// CONNACK, if there was one.
     ///
     /// # Panics
     /// Panics if any other packet arrives or the connection stays open.
@@ -254,7 +253,7 @@ impl Raw {
         }
     }
 
-    /// Checks that the broker still serves the connection: sends a PINGREQ and expects the PINGRESP as the next packet.
+    /// Checks that the broker is still serving the connection, by sending a PINGREQ and expecting a PINGRESP next.
     ///
     /// # Panics
     /// Panics if another packet or no packet arrives.
@@ -289,7 +288,7 @@ impl Raw {
         drop(self);
     }
 
-    /// Returns the socket, for options that this type does not offer.
+    /// Returns the socket, for options that this type does not expose.
     #[must_use]
     pub fn stream(&self) -> &TcpStream {
         &self.stream
@@ -297,20 +296,20 @@ impl Raw {
 
     /// Reads from the socket once and appends the bytes to the buffer.
     #[track_caller]
-    fn fill(&mut self, wait: Duration) -> Filled {
+    fn fill(&mut self, wait: Duration) -> ReadOutcome {
         // Zero is not a valid read timeout.
         self.stream.set_read_timeout(Some(wait.max(Duration::from_millis(1)))).expect("a limit on reads");
         let mut chunk = [0; 16 * 1024];
         match self.stream.read(&mut chunk) {
-            Ok(0) => Filled::End,
+            Ok(0) => ReadOutcome::End,
             Ok(count) => {
                 self.buffer.extend_from_slice(&chunk[..count]);
-                Filled::Some
+                ReadOutcome::Some
             }
             Err(error) => match error.kind() {
-                ErrorKind::WouldBlock | ErrorKind::TimedOut => Filled::TimedOut,
-                ErrorKind::Interrupted => Filled::Some,
-                ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::ConnectionAborted => Filled::End,
+                ErrorKind::WouldBlock | ErrorKind::TimedOut => ReadOutcome::TimedOut,
+                ErrorKind::Interrupted => ReadOutcome::Some,
+                ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::ConnectionAborted => ReadOutcome::End,
                 _ => panic!("reading from the broker: {error}"),
             },
         }
@@ -319,7 +318,7 @@ impl Raw {
 
 /// Result of one read.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Filled {
+enum ReadOutcome {
     Some,
     End,
     TimedOut,
@@ -339,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_are_cut_at_their_lengths() {
+    fn stream_is_split_into_packets() {
         let (mut near, mut far) = pair();
         far.send_bytewise(&[0xd0, 0, 0x40, 2, 0, 1, 0xd0]);
         assert_eq!(near.recv_packet(), Some(vec![0xd0, 0]));
@@ -351,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_close_and_a_reset_are_both_an_end() {
+    fn fin_and_rst_both_count_as_closed() {
         let (mut near, far) = pair();
         far.abort();
         assert_eq!(near.recv_packet(), None);
@@ -361,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_tells_its_reason() {
+    fn expect_refused_returns_reason_code() {
         let (mut near, mut far) = pair();
         far.send(&[0xe0, 2, 0x81, 0]);
         far.abort();
@@ -374,7 +373,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "awaited a closed connection")]
-    fn a_packet_before_the_close_is_not_let_pass() {
+    fn expect_closed_panics_on_preceding_packet() {
         let (mut near, mut far) = pair();
         far.send(&[0xd0, 0]);
         far.abort();

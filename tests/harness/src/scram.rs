@@ -3,10 +3,10 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use ring::{digest, hmac, pbkdf2};
 
-/// Name of the mechanism, the Authentication Method of MQTT 5.0.
+/// Mechanism name, used as the MQTT 5.0 Authentication Method.
 pub const METHOD: &str = "SCRAM-SHA-256";
 
-/// Header of a client without channel binding and without another identity.
+/// Header for a client with no channel binding and no authorization identity.
 const HEADER: &str = "n,,";
 
 /// Client side of one exchange.
@@ -15,7 +15,7 @@ pub struct ScramClient {
     first_bare: String,
     password: Vec<u8>,
     nonce: String,
-    /// Last message of a server that knows the password.
+    /// The final message expected from a server that knows the password.
     server_final: Option<String>,
 }
 
@@ -34,15 +34,15 @@ impl ScramClient {
         format!("{HEADER}{}", self.first_bare).into_bytes()
     }
 
-    /// Returns the answer to the server's first message, with the proof of the password.
+    /// Returns the response to the server's first message, including the client proof.
     ///
     /// # Panics
-    /// Panics if the message is malformed, or if the server has added nothing to the nonce.
+    /// Panics if the message is malformed, or if the server did not extend the nonce.
     #[track_caller]
     pub fn proof(&mut self, server_first: &[u8]) -> Vec<u8> {
         let server_first = str::from_utf8(server_first).expect("text");
         let mut attributes = server_first.split(',');
-        let mut next = |name| attributes.next().and_then(|one| one.strip_prefix(name)).expect(server_first);
+        let mut next = |name| attributes.next().and_then(|attribute| attribute.strip_prefix(name)).expect(server_first);
         let nonce = next("r=");
         let salt = STANDARD.decode(next("s=")).expect("a salt in base64");
         let iterations = next("i=").parse().expect("a number of iterations");
@@ -61,7 +61,7 @@ impl ScramClient {
         format!("{without_proof},p={}", STANDARD.encode(proof)).into_bytes()
     }
 
-    /// Returns true if the server's last message proves that the server knows the password.
+    /// Returns true if the server's final message proves that it knows the password.
     #[must_use]
     pub fn trusts(&self, server_final: &[u8]) -> bool {
         self.server_final.as_ref().is_some_and(|expected| expected.as_bytes() == server_final)

@@ -1,4 +1,4 @@
-//! Waiting for values of the broker's `$SYS` topics.
+//! Helpers for waiting on the broker's `$SYS` values.
 
 use std::time::Instant;
 

@@ -1,11 +1,11 @@
-//! Runs the commands of a tutorial with `tests/tutorials/run.py`, which describes the format of the pages.
+//! Runs a tutorial's commands with `tests/tutorials/run.py`, which documents the page format.
 
 use std::ffi::OsStr;
 
 use crate::{peers, program};
 
-/// Runs all commands of `page`, a path in the workspace, and compares their output with the page. `tested` is the
-/// program that the page is about.
+/// Runs all commands on `page`, a path within the workspace, and compares their output with the page. `tested` is the
+/// binary that the page covers.
 ///
 /// # Panics
 /// Panics if a command does not do what the page shows, or if the machine lacks namespaces or a client.

@@ -1,7 +1,7 @@
-//! Second node for every broker of a test, with the variable `PRIMER_TEST_TWIN`.
+//! Adds a second node to every test broker when `PRIMER_TEST_TWIN` is set.
 //!
-//! The clients of a test are then dealt over two nodes of one cluster. Each client identifier stays with its node. A
-//! test that looks at clients alone passes as with one broker.
+//! A test's clients are then spread across the two nodes of one cluster, and each client ID sticks to its node. Tests
+//! that only observe clients pass just as they do with a single broker.
 
 use std::{
     collections::HashMap,
@@ -11,13 +11,13 @@ use std::{
 
 use crate::port::free_port;
 
-/// Second nodes, by the port of the first.
+/// Second nodes, keyed by the first node's port.
 static TWINS: Mutex<Option<HashMap<u16, Twin>>> = Mutex::new(None);
 
 #[derive(Debug)]
 struct Twin {
     port: u16,
-    /// Clients in the order of their first connections.
+    /// Client IDs, in order of first connection.
     clients: Vec<String>,
 }
 
@@ -34,17 +34,18 @@ pub fn has_twins() -> bool {
 /// Returns the arguments that join two nodes into a cluster.
 pub(crate) fn arguments() -> [[String; 4]; 2] {
     let ports = [free_port(), free_port()];
-    // The second node is no seed: it does not start if the test has a data directory, which only one node can lock.
+    // The second node is not a seed, because it fails to start if the test has a data directory, which only one node
+    // can lock.
     let join = format!("a secret for the tests@127.0.0.1:{}", ports[0]);
     ports.map(|port| ["--join".into(), join.clone(), "--cluster-bind".into(), format!("127.0.0.1:{port}")])
 }
 
-/// Records the second node of a broker.
+/// Records a broker's second node.
 pub(crate) fn note(first: u16, second: u16) {
     twins().get_or_insert_default().insert(first, Twin { port: second, clients: Vec::new() });
 }
 
-/// Returns the node for a client: the first one for every other client.
+/// Returns the node that a client should connect to. New clients alternate between the two.
 pub(crate) fn node_for(addr: SocketAddr, id: &str) -> SocketAddr {
     let mut twins = twins();
     let Some(twin) = twins.as_mut().and_then(|twins| twins.get_mut(&addr.port())) else { return addr };

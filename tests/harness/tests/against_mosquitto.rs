@@ -1,4 +1,4 @@
-//! Tests of the harness against a broker other than Primer. A failure here is a bug in the harness.
+//! Tests the harness against a broker other than Primer. A failure here is a bug in the harness.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -33,7 +33,7 @@ fn raw_bytes_are_sent_and_compared() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn messages_of_each_qos_go_round_in_both_versions() {
+fn messages_round_trip_at_every_qos_and_version() {
     let broker = mosquitto();
     for version in Version::BOTH {
         let mut client = Client::connect_with(broker.addr(), version, "round", |c| c);
@@ -53,7 +53,7 @@ fn messages_of_each_qos_go_round_in_both_versions() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn a_session_and_its_properties_come_back() {
+fn session_resumes_and_properties_are_forwarded() {
     let broker = mosquitto();
     let open = |clean| Client::v5_with(broker.addr(), "stay", |c| c.clean(clean).session_expiry(60));
     let mut client = open(true);
@@ -78,7 +78,7 @@ fn a_session_and_its_properties_come_back() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn a_will_is_sent_when_a_client_is_lost() {
+fn will_is_published_on_abrupt_disconnect() {
     let broker = mosquitto();
     let mut watcher = Client::v311(broker.addr(), "watcher");
     watcher.subscribe("gone", 2);
@@ -97,7 +97,7 @@ fn a_will_is_sent_when_a_client_is_lost() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn a_takeover_and_a_refusal_are_told() {
+fn takeover_and_connect_rejection_are_reported() {
     let broker = mosquitto();
     let mut first = Client::v5(broker.addr(), "same");
     let _second = Client::v5(broker.addr(), "same");
@@ -109,7 +109,7 @@ fn a_takeover_and_a_refusal_are_told() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn a_load_arrives_whole() {
+fn load_is_delivered_exactly_once_in_order() {
     let broker = mosquitto();
     for (version, qos) in [(Version::V311, 0), (Version::V311, 1), (Version::V5, 1), (Version::V5, 2)] {
         let mut receiver = LoadClient::connect(broker.addr(), version, "receiver", true);
@@ -125,7 +125,7 @@ fn a_load_arrives_whole() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn a_process_is_ended_restarted_and_read() {
+fn broker_can_be_restarted_terminated_and_inspected() {
     let mut broker = mosquitto();
     let pid = broker.pid();
     let _ = broker.wait_for_line("starting");

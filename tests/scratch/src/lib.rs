@@ -1,4 +1,4 @@
-//! Temporary directories for the tests of the workspace.
+//! Temporary directories for the workspace's tests.
 
 use std::fs;
 use std::io;
@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Temporary directory that is removed on drop, unless the thread is panicking.
 ///
-/// The methods panic with the path if the file system returns an error.
+/// On a file system error, methods panic with the offending path.
 #[derive(Debug)]
 pub struct ScratchDir(PathBuf);
 
 impl ScratchDir {
-    /// Creates an empty directory. Its path contains `name`, and no other directory has the same path.
+    /// Creates an empty directory with a unique path that contains `name`.
     ///
     /// # Panics
     /// Panics if the directory cannot be created.
@@ -22,11 +22,11 @@ impl ScratchDir {
     pub fn new(name: &str) -> Self {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        // The temporary directory of macOS is behind a symbolic link, and leaves little room in a socket's path.
+        // On macOS, the default temporary directory is behind a symlink, and is so long that it leaves little room in a
+        // socket path.
         let parent = if cfg!(target_os = "macos") { "/private/tmp".into() } else { std::env::temp_dir() };
         let path = parent.join(format!("primer-{name}-{}-{number}", std::process::id()));
-        // Removes the directory of an older process with the same id.
-        // Usually no earlier run has left the folder.
+        // Remove any directory left by an earlier process with the same PID. Usually there is none.
         let _ = fs::remove_dir_all(&path);
         or_panic(&path, fs::create_dir_all(&path));
         Self(path)
@@ -44,7 +44,7 @@ impl ScratchDir {
         self.0.join(name)
     }
 
-    /// Returns the path of a file in the directory as text, for command lines and configurations.
+    /// Returns the path of a file in the directory as a string, for command lines and config files.
     ///
     /// # Panics
     /// Panics if the path is not valid UTF-8.
@@ -69,8 +69,8 @@ impl ScratchDir {
         path
     }
 
-    /// Replaces a file atomically, as editors do: writes `NAME.part` and renames it. The new inode makes the change
-    /// visible whatever the resolution of the clock.
+    /// Replaces a file atomically, as editors do, by writing `NAME.part` and renaming it. The new inode makes the
+    /// change detectable regardless of clock resolution.
     ///
     /// # Panics
     /// Panics if the file cannot be written.
@@ -84,7 +84,7 @@ impl ScratchDir {
 impl Drop for ScratchDir {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            // The test may have removed the folder.
+            // The test may have already removed the directory.
             let _ = fs::remove_dir_all(&self.0);
         }
     }
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_test_keeps_its_directory() {
+    fn directory_is_kept_on_panic() {
         let directory = ScratchDir::new("failed");
         let path = directory.path().to_owned();
         let failed = std::thread::spawn(move || {

@@ -1,5 +1,5 @@
-//! Random choices. Each part of a run has a stream of its own, so that a schedule without one of its parts still makes
-//! the same choices in all others.
+//! Random choices. Each part of a run has its own stream, so removing one part from a schedule does not change the
+//! choices made by the others.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use primer_random::Random;
 pub(crate) struct Dice(Random);
 
 impl Dice {
-    /// Returns the stream of a seed for the part with this name.
+    /// Returns the stream for the named part, derived from `seed`.
     pub(crate) fn new(seed: u64, part: &str) -> Self {
         let mix = |state: u64, byte: u8| Random::new(state ^ u64::from(byte)).next_u64();
         Self(Random::new(part.bytes().fold(Random::new(seed).next_u64(), mix)))
@@ -28,7 +28,7 @@ impl Dice {
         range.start + self.below(range.end - range.start)
     }
 
-    /// Returns true once in `times` on average.
+    /// Returns true with probability 1 / `times`.
     pub(crate) fn one_in(&mut self, times: u64) -> bool {
         self.below(times) == 0
     }

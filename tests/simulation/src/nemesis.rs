@@ -1,25 +1,25 @@
-//! Puts the faults of a schedule into effect. The state of each machine follows from the spells that are in force, so
-//! spells may overlap in any way.
+//! Injects a schedule's faults. Each machine's state is derived from the active spells, so spells may overlap
+//! arbitrarily.
 
 use primer::internal::cluster::Peer;
 use serde_json::{Value, json};
 
 use crate::{
-    schedule::{Fault, Schedule, Spell, WrongTime},
+    schedule::{Fault, Schedule, ScheduledFault, WrongTime},
     sim::{self, Error, Folder, What},
     world::{Connection, SECOND, World, request},
 };
 
-/// Steps before a power cut in which the disk finishes nothing, so that commits are under way.
+/// Steps before a power cut during which the disk completes nothing, so that commits are in flight.
 const LAST_GASP: u64 = 8;
 
-/// Steps from one stall to the next. No multiple of a heartbeat, so that the stalls meet each phase of it.
+/// Steps between stalls. Not a multiple of the heartbeat interval, so the stalls hit every phase of it.
 const STALL_PERIOD: u64 = 137;
 
 /// State of a machine at one step.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Condition {
-    /// Fault that keeps the machine off.
+struct MachineCondition {
+    /// Fault that keeps the machine down.
     off: Option<Fault>,
     is_asleep: bool,
     does_disk_hang: bool,
@@ -29,19 +29,24 @@ struct Condition {
 
 pub(crate) struct Nemesis<'s> {
     schedule: &'s Schedule,
-    conditions: Vec<Condition>,
-    /// Image that a disk is going to go back to.
+    conditions: Vec<MachineCondition>,
+    /// Image that a disk will be rolled back to.
     image: Option<Folder>,
-    /// Connections of operators, who do not wait for their answers.
+    /// Operator connections, which do not wait for responses.
     operators: Vec<Connection>,
 }
 
 impl<'s> Nemesis<'s> {
     pub(crate) fn new(schedule: &'s Schedule) -> Self {
-        Self { schedule, conditions: vec![Condition::default(); schedule.nodes], image: None, operators: Vec::new() }
+        Self {
+            schedule,
+            conditions: vec![MachineCondition::default(); schedule.nodes],
+            image: None,
+            operators: Vec::new(),
+        }
     }
 
-    /// Brings the world into the state of its present step.
+    /// Applies the faults for the world's current step.
     pub(crate) fn act(&mut self, world: &mut World) {
         let now = world.steps;
         for spell in &self.schedule.spells {
@@ -66,7 +71,7 @@ impl<'s> Nemesis<'s> {
         }
     }
 
-    fn begin(&mut self, world: &mut World, spell: &Spell) {
+    fn begin(&mut self, world: &mut World, spell: &ScheduledFault) {
         world.note(format!("{:?} at node{} begins", spell.fault, spell.node));
         match spell.fault {
             Fault::Reset => world.network.lock().reset(spell.node),
@@ -99,10 +104,10 @@ impl<'s> Nemesis<'s> {
         }
     }
 
-    fn condition(&self, at: usize, now: u64) -> Condition {
-        let mut condition = Condition::default();
+    fn condition(&self, at: usize, now: u64) -> MachineCondition {
+        let mut condition = MachineCondition::default();
         for spell in self.schedule.spells.iter().filter(|spell| spell.hits(at)) {
-            let off = spell.steps_off();
+            let off = spell.downtime_steps();
             if off.contains(&now) && condition.off != Some(Fault::OldImage) {
                 condition.off = Some(spell.fault);
             }
@@ -113,14 +118,14 @@ impl<'s> Nemesis<'s> {
                 Fault::Stalls => condition.is_asleep |= (now - spell.steps.start) % STALL_PERIOD < SECOND / 2,
                 Fault::DiskHangs => condition.does_disk_hang = true,
                 Fault::BootsWith(time) | Fault::JumpsTo(time) => condition.clock = Some(time),
-                fault if fault.refuses_writes() => condition.disk = Some(fault),
+                fault if fault.rejects_writes() => condition.disk = Some(fault),
                 _ => {}
             }
         }
         condition
     }
 
-    fn change(&mut self, world: &mut World, at: usize, before: Condition) {
+    fn change(&mut self, world: &mut World, at: usize, before: MachineCondition) {
         let condition = self.conditions[at];
         if let Some(fault) = condition.off {
             if world.machines[at].process.is_some() {
@@ -155,8 +160,8 @@ impl<'s> Nemesis<'s> {
     }
 }
 
-/// Returns true once the status of a new node says `connected`. Until then it is a lone broker, and an operator sends
-/// no clients there.
+/// Returns true once a new node's status reports `connected`. Until then it is a standalone broker, and an operator
+/// would not send clients to it.
 fn has_joined(world: &World, at: usize) -> bool {
     let is_connected = |peer: &Peer| peer.is_steady() && peer.link.as_ref().is_some_and(|link| !link.is_syncing);
     world.running().contains(&at) && world.with(at, |node| node.cluster().unwrap().peers().iter().any(is_connected))

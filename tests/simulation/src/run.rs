@@ -1,4 +1,4 @@
-//! One run: the load under the faults of a schedule, a time without faults, and the verdict of the checkers.
+//! One run: the load under a schedule's faults, a fault-free period, and then the checks.
 
 use std::{
     cell::RefCell,
@@ -20,18 +20,18 @@ use crate::{
     world::{Observers, SECOND, TIMEOUT, World, software::LOG},
 };
 
-/// Longest pause of a bridge that has lost its connection to the other side of a partition, in steps.
+/// Longest retry delay, in steps, of a bridge that lost its connection across a partition.
 const BRIDGE_TURN: u64 = 60 * SECOND;
 
-/// Descriptions of what is wrong, by the name of the checker.
+/// Violation descriptions, by checker name.
 pub(crate) type Violations = BTreeMap<&'static str, String>;
 
 thread_local! {
-    /// Panics of the run on this thread; `None` outside of a run. Tokio hides the panics of tasks.
+    /// Panics recorded by the run on this thread, or `None` outside a run. Tokio swallows task panics.
     static PANICS: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
 }
 
-/// Runs a schedule. The result and all that the observers see depend on the schedule alone.
+/// Runs a schedule. The result, and everything that the observers see, depend only on the schedule.
 pub(crate) fn run(schedule: &Schedule, observers: Observers) -> Violations {
     record_panics();
     PANICS.set(Some(Vec::new()));
@@ -80,20 +80,19 @@ fn play(schedule: &Schedule, observers: Observers) -> Violations {
     settle(world, &mut load, &Exemptions::of(schedule))
 }
 
-/// Does what the guide tells an operator once two of three voters are gone: one for good, and one with its damaged
-/// store.
+/// Follows the operator guide for when two of three voters are lost: one permanently, and one to a damaged store.
 fn promote_without_majority(world: &mut World) {
     let is_damaged =
         |at: &usize| world.machines[*at].disk.snapshot().names.keys().any(|name| name.contains(".damaged"));
     let (damaged, sound): (Vec<usize>, Vec<usize>) = world.running().into_iter().partition(is_damaged);
-    // If only two of three nodes run now, the third never returns.
+    // If only two of three nodes are running now, the third never returns.
     if let ([_], [survivor], 3) = (&damaged[..], &sound[..], world.machines.len()) {
         world.command(*survivor, "cluster", &json!({"command": "promote", "accept_loss": true}));
     }
 }
 
-/// Does what the guide tells an operator who has added a node, and has lost the disk of another one: forgets a node
-/// that is gone, and lets the log go on if its voters or its replicas were lost with the disk.
+/// Follows the operator guide for when a node was added and another node's disk was lost: forgets the dead node, and
+/// unblocks the log if its voters or replicas were lost with the disk.
 fn finish_replacing(schedule: &Schedule, world: &mut World, load: &mut Load) {
     world.await_whole();
     world.machines.iter_mut().for_each(|machine| machine.is_in_service = true);
@@ -104,22 +103,22 @@ fn finish_replacing(schedule: &Schedule, world: &mut World, load: &mut Load) {
         world.command(at, "cluster", &json!({"command": "forget", "node": world.machines[loss.node].id.to_string()}));
     }
     load.rest(world, 10 * SECOND);
-    // The node refuses these while enough voters answer, and a replica does.
+    // The node rejects these commands as long as enough voters and a replica respond.
     let response = world.command(at, "cluster", &json!({"command": "promote", "accept_loss": true}));
     world.note(format!("an operator asks for a promotion: {response}"));
     let response = world.command(at, "log", &json!({"command": "forceClose", "name": LOG, "accept_loss": true}));
     world.note(format!("an operator asks for a new range of the log: {response}"));
 }
 
-/// Does what hurts most around the start of each fault.
+/// Performs the riskiest operations around the start of each fault.
 fn provoke(schedule: &Schedule, world: &World, load: &mut Load) {
     for spell in schedule.spells.iter().filter(|spell| spell.fault != Fault::Joins) {
         let start = spell.steps.start;
         if world.has(Workload::Wills) && world.steps + SECOND / 4 == start {
-            load.wills.add_mortals(world, &mut load.numbers, spell.node);
+            load.wills.connect_will_clients(world, &mut load.numbers, spell.node);
         }
         if world.steps == start + 1 {
-            load.wills.end_mortals(world, &mut load.numbers);
+            load.wills.drop_will_clients(world, &mut load.numbers);
         }
         if world.has(Workload::Bulk) && spell.fault.is_split() && world.steps == start + SECOND / 4 {
             load.publish_bulk(world, spell.node);
@@ -127,16 +126,16 @@ fn provoke(schedule: &Schedule, world: &World, load: &mut Load) {
     }
 }
 
-/// Gives a cluster without faults the time to merge and to deliver. Returns what is still wrong after that.
+/// Gives the now fault-free cluster time to merge and deliver. Returns the violations that remain.
 pub(crate) fn settle(world: &mut World, load: &mut Load, exemptions: &Exemptions) -> Violations {
     let patience = if world.has_bridge() { BRIDGE_TURN + 10 * SECOND } else { TIMEOUT };
     let end = world.steps + patience;
-    // The first look comes after all that the last fault can still cause, such as wills.
+    // Delay the first check until all aftereffects of the last fault, such as wills, have happened.
     let mut pause = LOST_MS * SECOND / 1000 + SECOND / 2;
     loop {
         load.rest(world, pause);
         let survey = Survey::take(world, load);
-        // The survey has let time pass, in which the clients of the load have not read.
+        // The survey advanced time while the load's clients were not reading.
         load.rest(world, 1);
         let silence = survey.as_ref().err().cloned();
         let survey = &survey.unwrap_or_default();

@@ -1,40 +1,40 @@
-//! The plan of a run as a value: nodes, workloads and faults. A seed gives a schedule, and smaller schedules are
-//! derived from one that fails.
+//! A run's plan as plain data: nodes, workloads and faults. Each seed yields a schedule, and a failing schedule can be
+//! shrunk into smaller ones.
 
 use std::{collections::BTreeSet, fmt, ops::Range};
 
 use crate::{
     dice::Dice,
-    world::{Links, SECOND, SLOW_BYTES, seconds},
+    world::{LinkFaults, SECOND, SLOW_BYTES, seconds},
 };
 
-/// Step at which the first fault may begin. The load has been set up by then.
+/// Earliest step at which a fault may begin. The load is set up by then.
 pub(crate) const BEGIN: u64 = 8 * SECOND;
 
-/// Steps for which a node is off when it restarts.
+/// Steps for which a node is down during a restart.
 const RESTART: u64 = SECOND / 4;
 
-/// First seed of the crowded schedules, which have few nodes and five faults. Lower seeds can give the same schedules,
-/// but rarely do, and most failures are among these.
+/// First seed of the crowded schedules, which have few nodes and five faults. Lower seeds can produce such schedules
+/// too, but rarely do, and these account for most failures.
 const CROWDED_FROM: u64 = 1_000_000;
 
-/// First seed of the schedules in which a node joins, or departs, or both.
+/// First seed of the schedules in which a node joins, departs, or both.
 pub(crate) const CHANGING_FROM: u64 = 2_000_000;
 
-/// First seed of the schedules of everyday work: two zones, stalls, and the commands of the maintenance guide.
+/// First seed of the routine-operations schedules: two zones, stalls, and the commands from the maintenance guide.
 pub(crate) const EVERYDAY_FROM: u64 = 3_000_000;
 
-/// Bytes in a step at 1 Mbit/s.
+/// Bytes per step at 1 Mbit/s.
 const MEGABIT: usize = 1250;
 
-/// A part of the load, with the parts of the broker that it needs.
+/// One component of the load, along with the broker features it needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Workload {
-    /// Persistent sessions that stay, move or are away, and a share group.
+    /// Persistent sessions that stay put, move or are offline, and a share group.
     Sessions,
     /// A session with an expiry of 5 s, whose client stays connected.
     BriefSession,
-    /// Publishers at QoS 1 beside those at QoS 2.
+    /// QoS 1 publishers in addition to the QoS 2 ones.
     Qos1,
     /// A session that subscribes, unsubscribes and moves.
     Subscriptions,
@@ -53,13 +53,13 @@ pub(crate) enum Workload {
     Devices,
     /// API keys that are added and removed.
     Keys,
-    /// Large retained messages during each split, so that the merge takes long.
+    /// Large retained messages during each partition, so that the merge is slow.
     Bulk,
-    /// A hundred messages a second at QoS 0, of which none may be missing. Only for schedules with nothing but stalls.
+    /// A hundred QoS 0 messages per second, none of which may be lost. Only for schedules whose only faults are stalls.
     Stream,
-    /// The setting `network = "wan"`.
+    /// The `network = "wan"` setting.
     Wan,
-    /// A meter at each node, and rules with windows, a counter and `silence`.
+    /// A meter on each node, and rules that use windows, a counter and `silence`.
     StatefulRules,
     /// Each node's wall clock is off by up to a second, in addition to any [`WrongTime`].
     SkewedClocks,
@@ -86,72 +86,72 @@ impl Workload {
     ];
 }
 
-/// Wrong time of a wall clock.
+/// The way in which a wall clock is wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WrongTime {
-    /// Each boot begins in 1970.
+    /// Every boot starts in 1970.
     Year1970,
     HourLate,
     MonthAhead,
 }
 
-/// State of one node or of its links, for the time of a [`Spell`].
+/// The condition of one node or its links for the duration of a [`ScheduledFault`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     PowerCut,
-    /// A power cut of all nodes.
+    /// All nodes lose power.
     Blackout,
     /// kill -9.
     Kill,
-    /// A power cut after which the node stays off.
+    /// A power cut after which the node stays down.
     NeverReturns,
     /// The process is frozen.
     Sleep,
-    /// The process is frozen for half a second, again and again.
+    /// The process is repeatedly frozen for half a second.
     Stalls,
-    /// Nothing passes between the zones.
+    /// No traffic passes between the zones.
     ZoneCut,
-    /// The node reaches no other node.
+    /// The node cannot reach any other node.
     Isolation,
-    /// The nodes up to this one reach none of the later ones.
+    /// Nodes up to and including this one cannot reach any of the later ones.
     Split,
-    /// Nothing passes from the node to the next one.
+    /// No traffic passes from this node to the next one.
     OneWayCut,
-    /// Large packets from the node to the next one are lost.
+    /// Large packets from this node to the next one are dropped.
     LargePacketsLost,
-    /// The node's connections end at the start of the spell.
+    /// The node's connections are reset at the start of the spell.
     Reset,
-    /// All cables take so many bytes in a step.
+    /// All links are limited to this many bytes per step.
     ThinLinks(usize),
     DiskHangs,
     DiskReadOnly,
-    /// Each write fails for lack of space.
+    /// Every write fails for lack of space.
     DiskFull,
-    /// The file system has so many free pages. What the broker frees can be used again.
+    /// The file system has this many free pages. Space that the broker frees can be reused.
     DiskSmall(usize),
     /// One sync fails.
     SyncFails,
-    /// The disk goes back to its state at the start of the spell, and the node restarts at the end.
+    /// The disk is rolled back to its state at the start of the spell, and the node restarts at the end.
     OldImage,
     /// The node boots with a wrong clock, which is corrected at the end of the spell.
     BootsWith(WrongTime),
-    /// The clock of the running node jumps, and is corrected at the end of the spell.
+    /// The running node's clock jumps, and is corrected at the end of the spell.
     JumpsTo(WrongTime),
-    /// The node, which is the last one, comes into being at the start of the spell.
+    /// The node, which must be the last one, is created at the start of the spell.
     Joins,
-    /// An operator lets the node drain.
+    /// An operator drains the node.
     Drains,
     /// An operator tells another node to forget this one.
     Forgotten,
-    /// An operator tells another node to let this one in again.
+    /// An operator tells another node to readmit this one.
     Readmitted,
-    /// An operator ends the draining.
+    /// An operator cancels the drain.
     Resumes,
-    /// An operator lets the node leave.
+    /// An operator tells the node to leave the cluster.
     Leaves,
-    /// An operator changes the secret.
+    /// An operator rotates the secret.
     Rotates,
-    /// The node begins to stop as for SIGTERM, and starts again at the end of the spell.
+    /// The node begins a graceful shutdown, as on SIGTERM, and restarts at the end of the spell.
     Restarts,
 }
 
@@ -189,18 +189,18 @@ impl Fault {
         if nodes == 1 { dice.pick(&of_one_node) } else { dice.pick(&[&of_one_node[..], &of_clusters].concat()) }
     }
 
-    /// Returns links of 160 kbit/s or of 1 Mbit/s.
+    /// Returns a 160 kbit/s or 1 Mbit/s link limit.
     fn thin_links(dice: &mut Dice) -> Self {
         Self::ThinLinks(dice.pick(&[SLOW_BYTES, MEGABIT]))
     }
 
-    /// Returns true if the node loses what it has synced.
+    /// Returns true if the node loses data that it has synced.
     pub(crate) const fn loses_disk(self) -> bool {
         matches!(self, Self::NeverReturns | Self::OldImage)
     }
 
-    /// Returns true if writes or syncs of the node's disk fail.
-    pub(crate) const fn refuses_writes(self) -> bool {
+    /// Returns true if writes or syncs fail on the node's disk.
+    pub(crate) const fn rejects_writes(self) -> bool {
         matches!(self, Self::DiskReadOnly | Self::DiskFull | Self::DiskSmall(_) | Self::SyncFails)
     }
 
@@ -209,19 +209,19 @@ impl Fault {
     }
 }
 
-/// A fault at a node, for a time.
+/// A fault applied to one node for a range of steps.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Spell {
+pub(crate) struct ScheduledFault {
     pub(crate) fault: Fault,
     pub(crate) node: usize,
     pub(crate) steps: Range<u64>,
 }
 
-impl Spell {
-    /// Shortest spell.
+impl ScheduledFault {
+    /// Minimum length of a spell.
     const STEPS_MIN: u64 = SECOND / 2;
 
-    /// Returns a spell that begins during the last one, just before its end, during the recovery, or well after it.
+    /// Returns a spell that begins during the previous one, just before its end, during recovery, or well after it.
     fn after(last: Option<&Self>, dice: &mut Dice, nodes: usize) -> Self {
         let start = last.map_or(BEGIN + SECOND, |last| match dice.below(4) {
             0 => dice.within(last.steps.clone()),
@@ -229,7 +229,8 @@ impl Spell {
             2 => last.steps.end + dice.below(3 * SECOND / 2),
             _ => last.steps.end + dice.within(2 * SECOND..4 * SECOND),
         });
-        // Less than a node needs to count as silent or as lost, more than that, and more than the status may need.
+        // Durations below the thresholds for a node to count as silent or lost, above them, and above the time the
+        // status may take to update.
         let longest = dice.pick(&[3 * SECOND / 4, 2 * SECOND, 5 * SECOND, 5 * SECOND, 15 * SECOND]);
         let length = dice.within(longest * 3 / 4..longest);
         let node = match last {
@@ -243,7 +244,7 @@ impl Spell {
         Self { fault, node, steps: start..start + length }
     }
 
-    /// Returns the faults of a poor gateway, which last while other faults come and go.
+    /// Returns the chronic faults of a low-quality gateway, which persist while other faults come and go.
     fn lasting(dice: &mut Dice, node: usize, end: u64) -> Vec<Self> {
         let clock = Fault::BootsWith(dice.pick(&[WrongTime::Year1970, WrongTime::Year1970, WrongTime::HourLate]));
         let disk = dice.pick(&[Fault::DiskReadOnly, Fault::DiskReadOnly, Fault::DiskSmall(0)]);
@@ -253,7 +254,7 @@ impl Spell {
         faults.iter().map(|fault| Self { fault: *fault, node, steps: BEGIN + SECOND / 2..end }).collect()
     }
 
-    /// Returns the steps of an operator who takes a node away, and does not wait for the end of its draining.
+    /// Returns the actions of an operator who removes a node without waiting for it to finish draining.
     fn departure(dice: &mut Dice, node: usize, start: u64) -> [Self; 3] {
         let off = start + dice.within(SECOND..8 * SECOND);
         let forgotten = off + dice.within(4 * SECOND..8 * SECOND);
@@ -261,7 +262,7 @@ impl Spell {
         [spell(Fault::Drains, start), spell(Fault::NeverReturns, off), spell(Fault::Forgotten, forgotten)]
     }
 
-    /// Returns the steps of one piece of everyday work, or of an everyday fault.
+    /// Returns the spells for one routine operation or routine fault.
     fn everyday(dice: &mut Dice, node: usize, start: u64) -> Vec<Self> {
         let spell = |fault, seconds: Range<u64>| Self {
             fault,
@@ -282,8 +283,8 @@ impl Spell {
         self.node == node || self.fault == Fault::Blackout
     }
 
-    /// Returns the steps in which the spell keeps its node off.
-    pub(crate) const fn steps_off(&self) -> Range<u64> {
+    /// Returns the steps during which the spell keeps its node down.
+    pub(crate) const fn downtime_steps(&self) -> Range<u64> {
         let Range { start, end } = self.steps;
         match self.fault {
             Fault::PowerCut | Fault::Blackout | Fault::Kill => start..end,
@@ -300,12 +301,12 @@ pub(crate) struct Schedule {
     pub(crate) seed: u64,
     pub(crate) nodes: usize,
     pub(crate) workloads: Workloads,
-    pub(crate) spells: Vec<Spell>,
+    pub(crate) spells: Vec<ScheduledFault>,
 }
 
 impl Schedule {
-    /// Returns the schedule of a seed. Each schedule has only some workloads and a few faults: that finds more than
-    /// runs with everything, in which one fault hides the other (Groce et al., "Swarm Testing", 2012).
+    /// Returns the schedule for a seed. Each schedule has only some of the workloads and a few faults. This finds more
+    /// bugs than enabling everything, where one fault can mask another (Groce et al., "Swarm Testing", 2012).
     pub(crate) fn of(seed: u64) -> Self {
         let mut schedule = Self::draw(seed);
         schedule.workloads.insert(Workload::SkewedClocks);
@@ -333,10 +334,10 @@ impl Schedule {
         let nodes = dice.pick(node_counts);
         let has_all = dice.one_in(8);
         let workloads = Workload::ALL.into_iter().filter(|_| dice.one_in(2) || has_all).collect();
-        let mut spells: Vec<Spell> = Vec::new();
+        let mut spells: Vec<ScheduledFault> = Vec::new();
         for _ in 0..dice.pick(fault_counts) {
-            let spell = Spell::after(spells.last(), &mut dice, nodes);
-            // Two copies of a message do not outlive two disks.
+            let spell = ScheduledFault::after(spells.last(), &mut dice, nodes);
+            // Two copies of a message cannot survive the loss of two disks.
             if spell.fault.loses_disk() && spells.iter().any(|earlier| earlier.fault.loses_disk()) {
                 continue;
             }
@@ -345,12 +346,12 @@ impl Schedule {
             let node = spell.node;
             spells.push(spell);
             if is_merge_slow {
-                spells.push(Spell { fault: Fault::thin_links(&mut dice), node, steps: merge });
+                spells.push(ScheduledFault { fault: Fault::thin_links(&mut dice), node, steps: merge });
             }
         }
         let mut schedule = Self { seed, nodes, workloads, spells };
         if let Some(first) = schedule.spells.first().filter(|_| nodes > 1 && dice.one_in(4)) {
-            let lasting = Spell::lasting(&mut dice, first.node, schedule.end() + 4 * SECOND);
+            let lasting = ScheduledFault::lasting(&mut dice, first.node, schedule.end() + 4 * SECOND);
             schedule.spells.extend(lasting);
         }
         if seed >= CHANGING_FROM {
@@ -359,7 +360,7 @@ impl Schedule {
         schedule
     }
 
-    /// Returns a schedule in which one thing happens after the other.
+    /// Returns a schedule whose events do not overlap.
     fn everyday(seed: u64, dice: &mut Dice) -> Self {
         let nodes = dice.pick(&[2, 3, 3, 3, 4, 5, 6]);
         let workloads = Workload::ALL.into_iter().filter(|_| dice.one_in(2)).collect();
@@ -369,35 +370,39 @@ impl Schedule {
         if dice.one_in(6) {
             schedule.workloads.insert(Workload::Stream);
             let steps = start..start + 8 * SECOND;
-            schedule.spells.push(Spell { fault: Fault::Stalls, node: dice.index(nodes), steps });
+            schedule.spells.push(ScheduledFault { fault: Fault::Stalls, node: dice.index(nodes), steps });
             return schedule;
         }
         for _ in 0..dice.within(1..3) {
             let node = dice.index(nodes);
-            schedule.spells.extend(Spell::everyday(dice, node, start));
+            schedule.spells.extend(ScheduledFault::everyday(dice, node, start));
             start = schedule.end() + dice.within(SECOND..4 * SECOND);
         }
         if dice.one_in(3) {
-            // The box runs on for a while, and its clients keep trying it.
+            // The node keeps running for a while, and its clients keep trying to connect to it.
             let node = dice.index(nodes);
-            let spell = |fault, start| Spell { fault, node, steps: start..start + SECOND };
+            let spell = |fault, start| ScheduledFault { fault, node, steps: start..start + SECOND };
             schedule.spells.extend([spell(Fault::Leaves, start), spell(Fault::NeverReturns, start + 7 * SECOND)]);
         }
         schedule
     }
 
-    /// Adds a join, a departure or both, at any time of the other faults.
+    /// Adds a join, a departure or both, at any point during the other faults.
     fn change_members(&mut self, dice: &mut Dice) {
         let during_faults = BEGIN + SECOND..self.end();
         let departs = dice.one_in(2) && !self.spells.iter().any(|spell| spell.fault.loses_disk());
         if departs {
             let node = dice.index(self.nodes);
             let start = dice.within(during_faults.clone());
-            self.spells.extend(Spell::departure(dice, node, start));
+            self.spells.extend(ScheduledFault::departure(dice, node, start));
         }
         if !departs || dice.one_in(2) {
             let start = dice.within(during_faults);
-            self.spells.push(Spell { fault: Fault::Joins, node: self.nodes, steps: start..start + 3 * SECOND });
+            self.spells.push(ScheduledFault {
+                fault: Fault::Joins,
+                node: self.nodes,
+                steps: start..start + 3 * SECOND,
+            });
             self.nodes += 1;
         }
     }
@@ -412,12 +417,12 @@ impl Schedule {
         self.spells.iter().map(|spell| spell.steps.end).max().unwrap_or(BEGIN + 4 * SECOND) + SECOND
     }
 
-    /// Returns the faults of the network at a step.
-    pub(crate) fn links(&self, now: u64) -> Links {
+    /// Returns the network faults in effect at a step.
+    pub(crate) fn links(&self, now: u64) -> LinkFaults {
         let nodes = self.nodes;
         let pairs = || (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
-        let mut links = Links::default();
-        for &Spell { fault, node, .. } in self.spells.iter().filter(|spell| spell.steps.contains(&now)) {
+        let mut links = LinkFaults::default();
+        for &ScheduledFault { fault, node, .. } in self.spells.iter().filter(|spell| spell.steps.contains(&now)) {
             let next = (node + 1) % nodes;
             match fault {
                 Fault::Isolation => links.cut.extend(pairs().filter(|(from, to)| (*from == node) != (*to == node))),
@@ -435,7 +440,7 @@ impl Schedule {
         links
     }
 
-    /// Returns the schedules that are one step smaller, the most promising first.
+    /// Returns the schedules that are one step smaller, most promising first.
     pub(crate) fn smaller(&self) -> Vec<Self> {
         let mut smaller = Vec::new();
         let mut add = |change: &dyn Fn(&mut Self)| {
@@ -451,13 +456,13 @@ impl Schedule {
                 schedule.spells.remove(index);
             });
         }
-        // A cluster stays a cluster: a single node has other promises.
+        // Never shrink a cluster to a single node, which has different guarantees.
         if self.nodes > 2 && !self.has_join() {
             add(&Self::remove_last_node);
         }
-        for (index, Spell { steps, .. }) in self.spells.iter().enumerate() {
+        for (index, ScheduledFault { steps, .. }) in self.spells.iter().enumerate() {
             let half = (steps.end - steps.start) / 2;
-            if half >= Spell::STEPS_MIN {
+            if half >= ScheduledFault::STEPS_MIN {
                 add(&|schedule| schedule.spells[index].steps.end -= half);
             }
         }
@@ -475,7 +480,7 @@ impl Schedule {
 impl fmt::Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "seed {}: {} nodes, workloads {:?}", self.seed, self.nodes, self.workloads)?;
-        for Spell { fault, node, steps } in &self.spells {
+        for ScheduledFault { fault, node, steps } in &self.spells {
             write!(f, "\n  {} to {}: {fault:?} at node{node}", seconds(steps.start), seconds(steps.end))?;
         }
         Ok(())

@@ -1,9 +1,9 @@
-//! Deterministic simulator of whole brokers in a cluster (docs/design/cluster.md#simulation). The shipped code runs on
-//! one thread, with simulated disks, cables and clocks. A seed decides everything.
+//! Deterministic simulator for clusters of complete brokers (docs/design/cluster.md#simulation). The production code
+//! runs on one thread with simulated disks, links and clocks. A seed determines everything.
 //!
-//! A seed gives a `schedule`. A `run` starts the `world`, and lets the `load` work while the `nemesis` puts the faults
-//! into effect. Then a `survey` asks all nodes for their state, and the `checks` judge. `sweep` has the tests that run
-//! many seeds, and `story` explains a failure. `stories` are scripts in the same world.
+//! A seed yields a `schedule`. A `run` starts the `world` and drives the `load` while the `nemesis` injects the faults.
+//! A `survey` then collects every node's state, and the `checks` evaluate it. `sweep` holds the tests that run many
+//! seeds, and `story` explains a failure. `stories` are scripted scenarios in the same world.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 

@@ -1,4 +1,4 @@
-//! What a person gets for a seed that fails: the smallest schedule that fails alike, and the story of its run.
+//! Explains a failing seed: the smallest schedule that fails in the same way, and the story of its run.
 
 use std::{fmt, sync::Arc};
 
@@ -15,23 +15,23 @@ use crate::{
     world::{Observers, Time, seconds},
 };
 
-/// Runs that the search for a smaller schedule may take.
+/// Maximum number of runs to spend shrinking a schedule.
 const SHRINK_RUNS_MAX: usize = 80;
 
-/// Returns a schedule that violates the same invariant, and from which no single part can be left out.
+/// Returns a schedule that violates the same invariant and from which no single part can be removed.
 pub(crate) fn shrink(schedule: Schedule, fails: impl Fn(&Schedule) -> bool) -> Schedule {
     let mut smallest = schedule;
     let mut next = 0;
     let mut has_shrunk = false;
     for _ in 0..SHRINK_RUNS_MAX {
         match smallest.smaller().into_iter().nth(next) {
-            // The next candidate moves to the same index.
+            // The next candidate shifts into the same index.
             Some(smaller) if fails(&smaller) => {
                 smallest = smaller;
                 has_shrunk = true;
             }
             Some(_) => next += 1,
-            // A part that was needed in the last round may not be needed any more.
+            // A part that was needed in the last round may no longer be needed.
             None if std::mem::take(&mut has_shrunk) => next = 0,
             None => break,
         }
@@ -39,13 +39,13 @@ pub(crate) fn shrink(schedule: Schedule, fails: impl Fn(&Schedule) -> bool) -> S
     smallest
 }
 
-/// Shrinks a schedule for one of its violations. Returns the result, with the faults and the brokers' log lines.
-pub(crate) fn of_failure(schedule: &Schedule, checker: &str) -> String {
+/// Shrinks a schedule for one of its violations. Returns the result along with the faults and the brokers' logs.
+pub(crate) fn explain_failure(schedule: &Schedule, checker: &str) -> String {
     let smallest = shrink(schedule.clone(), |smaller| run(smaller, Observers::default()).contains_key(checker));
     format!("The smallest schedule that violates `{checker}`: {}", tell(&smallest))
 }
 
-/// Runs a schedule, and returns its story. `PRIMER_LOG` selects the log lines, as `RUST_LOG` does elsewhere.
+/// Runs a schedule and returns its story. `PRIMER_LOG` filters the log lines, like `RUST_LOG`.
 pub(crate) fn tell(schedule: &Schedule) -> String {
     let observers = Observers::default();
     let lines = Lines::default();
@@ -56,7 +56,7 @@ pub(crate) fn tell(schedule: &Schedule) -> String {
     format!("{schedule}\n{}{}", String::from_utf8_lossy(&lines.0.lock()), verdict.join("\n"))
 }
 
-/// Returns a subscriber for the brokers' log lines, with the simulated time.
+/// Returns a subscriber that formats the brokers' logs with simulated timestamps.
 pub(crate) fn subscriber<W>(time: &Time, writer: W) -> impl tracing::Subscriber + Send + Sync + use<W>
 where
     W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
@@ -91,10 +91,13 @@ impl std::io::Write for Lines {
 }
 
 #[test]
-fn shrinking_leaves_only_what_a_failure_needs() {
+fn shrink_keeps_only_parts_needed_to_fail() {
     use crate::schedule::Workload;
     let is_large = |schedule: &Schedule| schedule.nodes > 3 && schedule.spells.len() > 2;
-    let large = (0..).map(Schedule::of).find(|one| is_large(one) && one.workloads.contains(&Workload::Log)).unwrap();
+    let large = (0..)
+        .map(Schedule::of)
+        .find(|schedule| is_large(schedule) && schedule.workloads.contains(&Workload::Log))
+        .unwrap();
     let needed = large.spells[1].fault;
     let fails = |schedule: &Schedule| {
         schedule.workloads.contains(&Workload::Log) && schedule.spells.iter().any(|spell| spell.fault == needed)

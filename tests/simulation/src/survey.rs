@@ -1,4 +1,4 @@
-//! The state of each node after the faults, as its clients and operators find it.
+//! Collects each node's state after the faults, as seen by its clients and operators.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use crate::{
         Load,
         client::FAILURE,
         expiry::{FRESH, LATECOMER, PERISHABLE, VISITORS},
-        numbers::{Number, number_in},
+        numbers::{Number, parse_message_number},
         persistent,
         registers::{FICKLE, KEYS, Kind, PRESENT, Register},
     },
@@ -22,20 +22,19 @@ use crate::{
     },
 };
 
-/// Steps in which a node without faults has to answer.
+/// Steps within which a healthy node must respond.
 const TIMEOUT: u64 = 5 * SECOND;
 
-/// Steps without a packet after which a subscriber has got all that was waiting.
+/// Steps without a packet after which a subscriber is assumed to have received everything pending.
 const QUIET: u64 = SECOND / 5;
 
-/// Reason code of a publish without subscribers.
+/// Reason code for a publish with no matching subscribers.
 const NO_SUBSCRIBERS: u8 = 0x10;
 
-/// State of one node.
 #[derive(Debug, Default)]
 pub(crate) struct NodeState {
     pub(crate) zone: usize,
-    /// Queues of which the node is a holder.
+    /// Queues that this node holds.
     pub(crate) held: BTreeSet<&'static str>,
     /// Number of records in the node's replica of the log; `None` if the node is not a replica.
     pub(crate) replica_records: Option<u64>,
@@ -43,25 +42,25 @@ pub(crate) struct NodeState {
     pub(crate) retained: BTreeMap<String, String>,
     /// Values of the registers that exist.
     pub(crate) registers: BTreeMap<Register, usize>,
-    /// Waiting messages by queue.
+    /// Number of pending messages, by queue.
     pub(crate) queued: BTreeMap<&'static str, usize>,
-    /// Records of the log, each with its offset, and the error that has ended the read.
+    /// The log's records with their offsets, and the error that ended the read, if any.
     pub(crate) records: Vec<(u64, Number)>,
     pub(crate) log_error: Option<String>,
-    /// True if a publish at this node finds a subscription of a short session.
+    /// True if a publish to this node matches a short-lived session's subscription.
     pub(crate) has_visitors: bool,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
-    /// Step of the first question.
+    /// Step of the first query.
     pub(crate) step: u64,
-    /// States of the nodes that run.
+    /// States of the running nodes.
     pub(crate) nodes: BTreeMap<usize, NodeState>,
 }
 
 impl Survey {
-    /// Asks all nodes. Returns a sentence if one does not answer.
+    /// Queries all nodes. Returns an error message if one does not respond.
     pub(crate) fn take(world: &mut World, load: &mut Load) -> Result<Self, String> {
         if !world.is_whole() {
             return Err("the nodes do not all hear each other".to_owned());
@@ -83,12 +82,12 @@ impl Survey {
     }
 }
 
-/// Result of a question. The error completes the sentence "the node does not answer".
-type Answered<T> = Result<T, &'static str>;
+/// Result of a query. The error completes the sentence "the node does not answer".
+type QueryResult<T> = Result<T, &'static str>;
 
 impl NodeState {
-    fn of(world: &mut World, at: usize, registers: &BTreeSet<Register>) -> Answered<Self> {
-        if !world.process(at).is_store_well() {
+    fn of(world: &mut World, at: usize, registers: &BTreeSet<Register>) -> QueryResult<Self> {
+        if !world.process(at).is_store_healthy() {
             return Err("with a store that takes messages");
         }
         let mut state = Self { zone: at % world.zones, ..Self::default() };
@@ -115,7 +114,7 @@ impl NodeState {
             let mut read = world.spawn(at, read_log);
             let read = world.within(TIMEOUT, |_| read.try_recv().ok());
             (state.records, state.log_error) = read.unwrap_or_else(|| (Vec::new(), Some("no answer".to_owned())));
-            state.replica_records = world.with(at, records_of_replica);
+            state.replica_records = world.with(at, replica_record_count);
         }
         if world.has(Workload::Expiry) {
             state.has_visitors = publish(world, at, &[VISITORS.to_owned()], "anybody?")? != [NO_SUBSCRIBERS];
@@ -123,7 +122,13 @@ impl NodeState {
         Ok(state)
     }
 
-    fn read_registers(&mut self, world: &mut World, at: usize, kind: Kind, registers: Vec<Register>) -> Answered<()> {
+    fn read_registers(
+        &mut self,
+        world: &mut World,
+        at: usize,
+        kind: Kind,
+        registers: Vec<Register>,
+    ) -> QueryResult<()> {
         let names: Vec<String> = registers.iter().map(|register| register.name()).collect();
         let parsed = |text: &str| text.parse().unwrap();
         let present = |is_present: bool| is_present.then_some(PRESENT);
@@ -153,26 +158,26 @@ impl NodeState {
     }
 }
 
-/// Returns the number of records at a node; `None` unless it is a replica.
-fn records_of_replica(node: &Node) -> Option<u64> {
+/// Returns the number of records on a node, or `None` if it is not a replica.
+fn replica_record_count(node: &Node) -> Option<u64> {
     let log = node.log_infos().into_iter().find(|log| log.name == LOG)?;
-    // A node knows only of itself what is missing.
+    // A node only knows how many records it is missing itself.
     let missing = log.replicas.iter().find_map(|replica| replica.missing)?;
     Some(log.messages - missing)
 }
 
-/// Returns the offsets and numbers in the log, and the error that has ended the read.
+/// Returns the log's offsets and message numbers, and the error that ended the read, if any.
 pub(crate) async fn read_log(node: Node) -> (Vec<(u64, Number)>, Option<String>) {
     let mut records = Vec::new();
     let read = async {
         let mut reader = node.log(LOG)?.provisional().read(Start::Earliest).await?;
         while let Some(record) = reader.next().await {
-            // The checkers see whether a record is missing that has to be there.
+            // The checkers will notice if a required record is missing.
             if matches!(record, Err(primer::log::LogError::Skipped { .. })) {
                 continue;
             }
             let record = record?;
-            records.push((record.offset, number_in(record.payload())));
+            records.push((record.offset, parse_message_number(record.payload())));
         }
         Ok::<_, primer::log::LogError>(())
     };
@@ -180,8 +185,8 @@ pub(crate) async fn read_log(node: Node) -> (Vec<(u64, Number)>, Option<String>)
     (records, error)
 }
 
-/// Returns those of the topics whose messages reach the session with the changing subscriptions.
-fn subscriptions(world: &mut World, at: usize, topics: &[String]) -> Answered<Vec<String>> {
+/// Returns the subset of `topics` that reach the session whose subscriptions change.
+fn subscriptions(world: &mut World, at: usize, topics: &[String]) -> QueryResult<Vec<String>> {
     let mut fickle = connect(world, at, persistent(FICKLE))?;
     let probe = format!("probe at step {}", world.steps);
     publish(world, at, topics, &probe)?;
@@ -189,22 +194,22 @@ fn subscriptions(world: &mut World, at: usize, topics: &[String]) -> Answered<Ve
     Ok(probes.map(|message| message.topic).collect())
 }
 
-fn late_messages(world: &mut World, at: usize) -> Answered<Vec<String>> {
+fn late_messages(world: &mut World, at: usize) -> QueryResult<Vec<String>> {
     publish(world, at, &[PERISHABLE.to_owned()], FRESH)?;
     let mut latecomer = connect(world, at, persistent(LATECOMER))?;
     Ok(messages(world, &mut latecomer).iter().map(Publish::text).collect())
 }
 
-/// Returns for each command whether it has succeeded.
-fn succeed(world: &mut World, at: usize, subject: &str, commands: &[Value]) -> Answered<Vec<bool>> {
+/// Runs the commands and returns whether each one succeeded.
+fn succeed(world: &mut World, at: usize, subject: &str, commands: &[Value]) -> QueryResult<Vec<bool>> {
     let mut operator = connect(world, at, wire::connect(Version::V5, ""))?;
     operator.send(&request(subject, commands));
     let Packet::Publish(answer) = next(world, &mut operator, "a command")? else { return Err("a command") };
     Ok(responses(&answer.payload).iter().map(|response| response.get("error").is_none()).collect())
 }
 
-/// Publishes at QoS 1, and returns the reason codes.
-fn publish(world: &mut World, at: usize, topics: &[String], payload: &str) -> Answered<Vec<u8>> {
+/// Publishes at QoS 1 and returns the reason codes.
+fn publish(world: &mut World, at: usize, topics: &[String], payload: &str) -> QueryResult<Vec<u8>> {
     let mut publisher = connect(world, at, wire::connect(Version::V5, ""))?;
     for (topic, pid) in topics.iter().zip(1..) {
         publisher.send(&wire::publish(Version::V5, topic, payload.as_bytes()).qos(1, pid).build());
@@ -214,17 +219,17 @@ fn publish(world: &mut World, at: usize, topics: &[String], payload: &str) -> An
     topics.iter().map(|_| answer()).collect()
 }
 
-fn connect(world: &mut World, at: usize, connect: Connect) -> Answered<Connection> {
+fn connect(world: &mut World, at: usize, connect: Connect) -> QueryResult<Connection> {
     let mut connection = world.dial(at, connect).ok_or("a CONNECT")?;
     let is_accepted = next(world, &mut connection, "a CONNECT")?.reason() == Some(0);
     if is_accepted { Ok(connection) } else { Err("a CONNECT") }
 }
 
-fn next(world: &mut World, connection: &mut Connection, question: &'static str) -> Answered<Packet> {
+fn next(world: &mut World, connection: &mut Connection, question: &'static str) -> QueryResult<Packet> {
     world.within(TIMEOUT, |_| connection.next()).ok_or(question)
 }
 
-/// Takes and acknowledges messages until none comes any more.
+/// Receives and acknowledges messages until no more arrive.
 fn messages(world: &mut World, connection: &mut Connection) -> Vec<Publish> {
     let mut messages = Vec::new();
     while let Some(Packet::Publish(message)) = world.within(QUIET, |_| connection.next()) {

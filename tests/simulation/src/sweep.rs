@@ -1,4 +1,4 @@
-//! The runs of many seeds, the list of the seeds that are known to fail, and the proof that a seed replays.
+//! Multi-seed runs, the list of known failing seeds, and the check that a seed replays deterministically.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,18 +17,18 @@ use crate::{
     },
 };
 
-/// Number of seeds in the slow tier. `cargo xtask sim` asks for more.
+/// Number of seeds in the slow tier. `cargo xtask sim` runs more.
 const SEEDS: u64 = 150;
 
 const KNOWN_FAILURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/known-failures.txt");
 
-/// Returns the number in an environment variable.
-pub(crate) fn number_from(variable: &str) -> Option<u64> {
+/// Parses a number from an environment variable.
+pub(crate) fn number_from_env(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} takes a number, and not {text:?}")))
 }
 
-/// Runs `work` for each seed, on all cores.
+/// Runs `work` for each seed, using all cores.
 fn for_seeds<T: Send>(seeds: impl Iterator<Item = u64> + Send, work: impl Fn(u64) -> T + Sync) -> BTreeMap<u64, T> {
     let seeds = Mutex::new(seeds);
     let take = || seeds.lock().next();
@@ -40,7 +40,7 @@ fn for_seeds<T: Send>(seeds: impl Iterator<Item = u64> + Send, work: impl Fn(u64
     })
 }
 
-/// Returns the lines of the list, each a seed and a checker.
+/// Returns the entries of the known-failures list, each a seed and a checker.
 fn known_failures() -> BTreeSet<(u64, String)> {
     let text = std::fs::read_to_string(KNOWN_FAILURES).unwrap();
     let entry = |line: &str| {
@@ -50,7 +50,7 @@ fn known_failures() -> BTreeSet<(u64, String)> {
     text.lines().filter(|line| !line.starts_with('#')).map(entry).collect()
 }
 
-/// Replaces the entries of the list, and keeps its comments.
+/// Rewrites the entries of the known-failures list, preserving its comments.
 fn record(failures: &BTreeSet<(u64, String)>) {
     let text = std::fs::read_to_string(KNOWN_FAILURES).unwrap();
     let comments = text.lines().filter(|line| line.starts_with('#')).map(str::to_owned);
@@ -64,7 +64,7 @@ fn replay(seed: u64) {
     println!("{}\n", story::tell(&schedule));
     let violations = run(&schedule, Observers::default());
     for checker in violations.keys() {
-        println!("{}\n", story::of_failure(&schedule, checker));
+        println!("{}\n", story::explain_failure(&schedule, checker));
     }
     let known = known_failures();
     let is_known = violations.keys().all(|checker| known.contains(&(seed, (*checker).to_owned())));
@@ -73,10 +73,10 @@ fn replay(seed: u64) {
     println!("The seed {seed} keeps all invariants.");
 }
 
-/// Returns the seeds that `cargo xtask sim` has asked for, or the usual ones.
+/// Returns the seeds requested by `cargo xtask sim`, or the default ones.
 fn chosen_seeds() -> BTreeSet<u64> {
-    let first = number_from("PRIMER_FIRST_SEED").unwrap_or(0);
-    let count = number_from("PRIMER_SEEDS").unwrap_or(SEEDS);
+    let first = number_from_env("PRIMER_FIRST_SEED").unwrap_or(0);
+    let count = number_from_env("PRIMER_SEEDS").unwrap_or(SEEDS);
     let mut seeds: BTreeSet<u64> = (first..first + count).collect();
     if first == 0 && count >= SEEDS {
         seeds.extend(known_failures().into_iter().map(|(seed, _)| seed));
@@ -84,11 +84,11 @@ fn chosen_seeds() -> BTreeSet<u64> {
     seeds
 }
 
-/// `cargo xtask sim` finds this test by its name.
+/// `cargo xtask sim` looks this test up by name.
 #[test]
 #[ignore = "slow"]
 fn seeds_keep_all_invariants_except_for_the_known_failures() {
-    if let Some(seed) = number_from("PRIMER_SEED") {
+    if let Some(seed) = number_from_env("PRIMER_SEED") {
         return replay(seed);
     }
     let results = for_seeds(chosen_seeds().into_iter(), |seed| run(&Schedule::of(seed), Observers::default()));
@@ -110,18 +110,18 @@ fn seeds_keep_all_invariants_except_for_the_known_failures() {
     }
     let new: Vec<_> = failures.difference(&known).collect();
     if let Some((seed, checker)) = new.first() {
-        println!("{}", story::of_failure(&Schedule::of(*seed), checker));
+        println!("{}", story::explain_failure(&Schedule::of(*seed), checker));
     }
     assert!(new.is_empty(), "these failures are new, and `cargo xtask sim --seed N` replays one: {new:?}");
     let mended: Vec<_> = known.difference(&failures).collect();
     assert!(mended.is_empty(), "these do not fail any more, and `cargo xtask sim --record` says so: {mended:?}");
 }
 
-/// With right clocks, and disks that keep what they have synced, no failure may become a known one.
+/// With correct clocks, and disks that keep what they have synced, no failure may be listed as known.
 #[test]
 #[ignore = "slow"]
 fn power_cuts_splits_and_failing_disks_lose_nothing() {
-    let results = for_seeds(0..number_from("PRIMER_SEEDS").unwrap_or(20), |seed| {
+    let results = for_seeds(0..number_from_env("PRIMER_SEEDS").unwrap_or(20), |seed| {
         let mut schedule = Schedule::of(seed);
         schedule.workloads = USUAL_WORKLOADS.into();
         let is_clock = |fault| matches!(fault, Fault::BootsWith(_) | Fault::JumpsTo(_));
@@ -141,27 +141,27 @@ fn nodes_join_and_depart_under_faults() {
 
 #[test]
 #[ignore = "slow"]
-fn everyday_work_loses_nothing() {
+fn routine_operations_lose_nothing() {
     assert_pass_from(EVERYDAY_FROM);
 }
 
 fn assert_pass_from(first: u64) {
-    let seeds = first..first + number_from("PRIMER_SEEDS").unwrap_or(24);
+    let seeds = first..first + number_from_env("PRIMER_SEEDS").unwrap_or(24);
     let mut results = for_seeds(seeds, |seed| run(&Schedule::of(seed), Observers::default()));
     results.retain(|_, violations| !violations.is_empty());
     assert!(results.is_empty(), "`cargo xtask sim --seed N` replays one of these: {results:#?}");
 }
 
-/// Hash tables have other keys in each run, and tokio has other random numbers, so a dependence on either shows here.
+/// Hash tables and tokio are seeded differently on each run, so any dependence on either shows up here.
 ///
-/// The test also prints a digest of each run. A change that only restructures the code leaves the digests as they are.
+/// The test also prints a digest of each run. A pure refactoring leaves the digests unchanged.
 #[test]
 #[ignore = "slow"]
-fn a_seed_sends_and_writes_the_same_bytes_each_time() {
-    assert_replay(0..number_from("PRIMER_SEEDS").unwrap_or(12));
+fn same_seed_sends_and_writes_identical_bytes() {
+    assert_replay(0..number_from_env("PRIMER_SEEDS").unwrap_or(12));
 }
 
-/// The quick form of the tests above. Unoptimised, even a seed with two nodes takes seconds.
+/// A quick version of the tests above. In an unoptimized build, even a two-node seed takes seconds.
 #[test]
 fn two_small_seeds_keep_all_invariants_and_replay() {
     let is_small = |seed: &u64| Schedule::of(*seed).nodes == 2;

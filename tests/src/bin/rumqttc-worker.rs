@@ -1,9 +1,9 @@
-//! Worker with rumqttc and manual acknowledgements. The tests in `tests/workers` start it.
+//! A worker that uses rumqttc with manual acknowledgments. Started by the tests in `tests/workers`.
 
 use std::io::Write;
 use std::time::Duration;
 
-/// Runs the worker with the types of one protocol version, which have the same names and no common trait.
+/// Runs the worker with one protocol version's types, which share their names but have no common trait.
 macro_rules! run {
     ($client:path, $packets:path, $qos:expr, $port:expr, $filters:expr, $note:expr) => {{
         use $client as client;

@@ -1,4 +1,4 @@
-//! Comparison of access control with mosquitto: clients get the same results from both brokers with the same files.
+//! Compares access control with mosquitto: given the same files, clients get the same results from both brokers.
 
 use std::{fs, os::unix::fs::PermissionsExt};
 
@@ -23,7 +23,7 @@ pattern read mine/%u
 pattern read all
 ";
 
-/// Topics to which the writer publishes. All readers may read the last topic.
+/// Topics that the writer publishes to. Every reader may read the last one.
 const TOPICS: [&str; 14] = [
     "public/a",
     "public/secret",
@@ -41,7 +41,7 @@ const TOPICS: [&str; 14] = [
     "all",
 ];
 
-/// Client that subscribes to everything: client identifier, user name, and the topics that it receives.
+/// A client that subscribes to everything: its client ID, its username, and the topics it should receive.
 type Reader = (&'static str, Option<&'static str>, &'static [&'static str]);
 
 const READERS: [Reader; 3] = [
@@ -54,7 +54,7 @@ const READERS: [Reader; 3] = [
 /// a single topic level.
 const STRICTER: Reader = ("c1/x", Some("bob"), &["mine/bob", "all"]);
 
-/// Writes the files and returns the names of the password file and the ACL file.
+/// Writes the password file and the ACL file, and returns their paths.
 fn files(place: &Place) -> (String, String) {
     let passwords = place.path("users");
     let rules = place.path("acl");
@@ -69,7 +69,7 @@ fn files(place: &Place) -> (String, String) {
     (passwords, rules)
 }
 
-/// Runs a mosquitto client until it exits. Returns true if the client succeeded, and its output lines.
+/// Runs a mosquitto client to completion. Returns whether it succeeded, and its output lines.
 fn client(program: &str, port: u16, user: Option<&str>, arguments: &[&str]) -> (bool, Vec<String>) {
     let mut command = peers::command(program);
     command.args(["-h", "127.0.0.1", "-p", &port.to_string(), "-q", "1"]).args(arguments);
@@ -81,8 +81,8 @@ fn client(program: &str, port: u16, user: Option<&str>, arguments: &[&str]) -> (
     (output.status.success(), lines)
 }
 
-/// Subscribes every reader to everything and disconnects the reader, publishes all topics as the writer, and checks the
-/// messages that the readers receive when they reconnect.
+/// Subscribes each reader to everything and disconnects it, publishes to all topics as the writer, and checks what the
+/// readers receive when they reconnect.
 fn hold(port: u16, readers: &[Reader]) {
     for (id, user, _) in readers.iter().copied() {
         let subscribed = client("mosquitto_sub", port, user, &["-c", "-i", id, "-t", "#", "-E"]);
@@ -105,7 +105,7 @@ fn hold(port: u16, readers: &[Reader]) {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn mosquitto_does_what_is_held_here() {
+fn mosquitto_matches_expected_acl_results() {
     let mosquitto = Launch::mosquitto();
     let place = Place::new();
     let (passwords, rules) = files(&place);
@@ -118,7 +118,7 @@ fn mosquitto_does_what_is_held_here() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn primer_does_the_same() {
+fn primer_matches_expected_acl_results() {
     let place = Place::new();
     let (passwords, rules) = files(&place);
     let broker = Launch::new()

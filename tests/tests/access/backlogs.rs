@@ -1,4 +1,5 @@
-//! Backlogs at their limits, on a site made by `primer init`: whose messages are dropped, and what the alarms say.
+//! Tests backlogs at their limits on a site created by `primer init`: whose messages are dropped, and what the alarms
+//! report.
 
 use std::{collections::BTreeSet, ops::Range};
 
@@ -19,7 +20,7 @@ const QUOTA_EXCEEDED: u8 = 0x97;
 
 const SMALL_DISK: &[&str] = &["--disk-limit", "64M"];
 
-/// Publishes that a device has in flight.
+/// Number of publishes that a device keeps in flight.
 pub(super) const WINDOW: u32 = 100;
 
 /// Starts a site with the queue `jobs` and the offline session `office`, which both collect `plant/#`.
@@ -70,7 +71,7 @@ fn publish(broker: &Broker, user: &str, numbers: Range<u32>, len: usize, props: 
     }
 }
 
-/// Receives messages up to the flood's `last`. Returns the numbers of the sensor's messages, and of the flood's.
+/// Receives messages up to the flood's `last`. Returns the sensor's message numbers and the flood's.
 fn drain(mut consumer: Client, last: u32) -> (Vec<u32>, Vec<u32>) {
     let (mut sensor, mut flood) = (Vec::new(), Vec::new());
     while flood.last() != Some(&last) {
@@ -81,7 +82,7 @@ fn drain(mut consumer: Client, last: u32) -> (Vec<u32>, Vec<u32>) {
     (sensor, flood)
 }
 
-/// Checks that the queue and the session have all 100 messages of the sensor, and only the newest of the flood.
+/// Checks that the queue and the session have all 100 sensor messages, but only the newest flood messages.
 fn assert_flood_was_trimmed(broker: &Broker, flood_len: u32) {
     for consumer in [worker(broker, "$queue/jobs/#"), office(broker)] {
         let (sensor, flood) = drain(consumer, flood_len - 1);
@@ -149,7 +150,7 @@ fn failing_key_blocks_no_other_key_and_raises_alarm() {
     });
 }
 
-/// Regression: retained and delayed messages took the memory that backlogs on the disk were charged with.
+/// Regression: retained and delayed messages used up the memory that on-disk backlogs were charged for.
 #[test]
 #[ignore = "slow"]
 fn retained_and_delayed_messages_at_their_limit_do_not_displace_backlog() {
@@ -174,7 +175,7 @@ fn retained_and_delayed_messages_at_their_limit_do_not_displace_backlog() {
     }
 }
 
-/// Regression: the messages of a missing file were not counted for sessions, or by a backup of the stopped node.
+/// Regression: messages in a missing file were not counted for sessions, or by a backup of the stopped node.
 #[test]
 #[ignore = "slow"]
 fn messages_of_missing_segment_are_counted_at_startup() {
@@ -193,7 +194,7 @@ fn messages_of_missing_segment_are_counted_at_startup() {
         "{lost} were lost: {status}"
     );
     assert_eq!(against(&broker, "queue show jobs --json").json()["messages"], COUNT as usize - lost);
-    // Each message was in the queue and in the session. The file may have had a few rows of the device registry too.
+    // Each message was in both the queue and the session. The file may also have held a few device registry rows.
     assert!(
         (2 * lost..2 * lost + 5).any(|count| backup.stderr.contains(&format!(" {count} unreadable records"))),
         "{backup:?}"
@@ -224,7 +225,7 @@ fn many_bound_queues_do_not_fill_memory() {
     assert!(drain(worker(&broker, "$queue/q79/#"), 2_999).1.into_iter().eq(0..3_000));
 }
 
-/// Regression: the unwritten entries of one read, or of several concurrent publishers, exceeded the memory limit.
+/// Regression: the unwritten entries from one read, or from several concurrent publishers, exceeded the memory limit.
 #[test]
 #[ignore = "slow"]
 fn concurrent_bursts_to_many_offline_sessions_are_accepted() {
@@ -254,7 +255,8 @@ fn concurrent_bursts_to_many_offline_sessions_are_accepted() {
     }
 }
 
-/// Regression: a queue that rejects when full was charged half of its disk space, and pushed out all other messages.
+/// Regression: a queue that rejects when full was charged for only half of its disk space, and crowded out all other
+/// messages.
 #[test]
 #[ignore = "slow"]
 fn queue_that_cannot_be_evicted_leaves_space_to_others() {
@@ -267,10 +269,10 @@ fn queue_that_cannot_be_evicted_leaves_space_to_others() {
     assert_eq!(drain(office(&broker), 0).0, Vec::from_iter(0..100));
 }
 
-/// Regression: a rule retried forever a batch whose outputs were too large for one commit at a small disk limit.
+/// Regression: with a small disk limit, a rule endlessly retried a batch whose outputs were too large for one commit.
 #[test]
 #[ignore = "slow"]
-fn rule_works_off_backlog_of_large_messages() {
+fn rule_drains_backlog_of_large_messages() {
     let place = Place::new();
     let broker = site(&place, SMALL_DISK, "", "");
     write(&place, "copy.rhai", r#"rule("copy", "plant/#", |msg| { for n in 0..3 { enqueue(`copy${n}`, msg); } ok });"#);

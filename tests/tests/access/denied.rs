@@ -1,4 +1,4 @@
-//! Tests of publishes, subscriptions and wills that the ACL denies.
+//! Tests publishes, subscriptions and wills that the ACL denies.
 
 use primer_harness::wire::{Will, connect, prop::user_property, publish};
 use primer_harness::{Client, Launch, ScratchDir, Version};
@@ -12,7 +12,7 @@ fn serve(config: &str) -> primer_harness::Broker {
 
 /// Before MQTT 5.0 the broker cannot report a denied publish, so it closes the connection unless configured otherwise.
 #[test]
-fn a_denied_publish_ends_an_older_connection() {
+fn denied_publish_closes_v311_connection() {
     let broker = serve("");
     let mut client = Client::v311(broker.addr(), "old");
     client.send(b"\x32\x06\0\x01b\0\x07x");
@@ -20,7 +20,7 @@ fn a_denied_publish_ends_an_older_connection() {
 }
 
 #[test]
-fn a_denied_publish_is_acknowledged_and_dropped_where_that_is_wanted() {
+fn denied_publish_is_acked_and_dropped_when_configured() {
     let broker = serve("denied_publish = 'drop'\n");
     let mut watcher = Client::v5(broker.addr(), "watcher");
     watcher.subscribe("#", 2);
@@ -35,10 +35,10 @@ fn a_denied_publish_is_acknowledged_and_dropped_where_that_is_wanted() {
     assert_eq!(Client::v5(broker.addr(), "new").publish("b", "denied", 1), 0x87);
 }
 
-/// The log lists what an ACL file denies, so that its author can check the file. The number of lines is limited,
-/// because a device that retries forever would fill the log.
+/// The log lists what an ACL file denies, so that its author can debug it. The lines are rate limited, because a device
+/// that retries forever would flood the log.
 #[test]
-fn what_is_denied_is_told_in_the_log() {
+fn denials_are_logged_with_rate_limit() {
     let broker = serve("");
     let mut client = Client::v5(broker.addr(), "curious");
     assert_eq!(client.publish("b", "denied", 1), 0x87);
@@ -55,10 +55,10 @@ fn what_is_denied_is_told_in_the_log() {
     assert!(lines <= lines_max, "{lines} lines");
 }
 
-/// The broker refuses a client whose will is denied, and the log names the client. With `denied_publish = 'drop'` the
-/// broker accepts the client without its will.
+/// The broker rejects a client whose will is denied, and logs the client's ID. With `denied_publish = 'drop'`, it
+/// accepts the client without its will.
 #[test]
-fn a_denied_will_refuses_its_client_or_is_dropped() {
+fn denied_will_rejects_client_or_is_dropped() {
     for (config, is_let_in) in [("", false), ("denied_publish = 'drop'\n", true)] {
         let broker = serve(config);
         for version in [Version::V311, Version::V5] {
@@ -71,10 +71,9 @@ fn a_denied_will_refuses_its_client_or_is_dropped() {
     }
 }
 
-/// A refused publish closes the connection of a 3.1.1 client. The log used to report only that the
-/// connection had ended.
+/// A rejected publish closes a 3.1.1 client's connection. The log used to report only that the connection had closed.
 #[test]
-fn a_refused_publish_is_told_with_its_topic_and_why() {
+fn rejected_publish_is_logged_with_topic_and_reason() {
     let broker = serve("");
     for (topic, why) in [("$share/g/x", "publishing to this topic is not allowed"), ("b", "not authorized")] {
         let mut client = Client::v311(broker.addr(), "old");
@@ -85,9 +84,10 @@ fn a_refused_publish_is_told_with_its_topic_and_why() {
     }
 }
 
-/// A message to a queue can carry the topic that its consumers see. A denial because of this topic was once not logged.
+/// A message sent to a queue can carry the topic that its consumers see. Denials caused by that topic used to go
+/// unlogged.
 #[test]
-fn a_denied_topic_of_a_queued_message_is_told_in_the_log() {
+fn denied_topic_of_queued_message_is_logged() {
     let folder = ScratchDir::new("denied-shown");
     folder.write("acl", "topic write $queue/jobs\n");
     folder.write("primer.toml", "[access]\nacl_file = 'acl'\n");
@@ -98,9 +98,9 @@ fn a_denied_topic_of_a_queued_message_is_told_in_the_log() {
     let _line = broker.wait_for_line(line);
 }
 
-/// Node-RED passes on the properties of a job, and with them the job's original topic.
+/// Node-RED forwards a job's properties, including its original topic.
 #[test]
-fn a_worker_may_pass_on_a_job_whose_topic_it_may_not_write() {
+fn worker_can_forward_job_with_unwritable_original_topic() {
     let folder = ScratchDir::new("denied-relay");
     folder.write("acl", "topic read $queue/in\ntopic $queue/out\n");
     folder.write("primer.toml", "[access]\nacl_file = 'acl'\n");

@@ -1,4 +1,4 @@
-//! Tests of the real program with an HTTP service that answers, or is slow, wrong or away.
+//! End-to-end tests with an HTTP authentication service that is healthy, slow, misbehaving or down.
 
 use std::{fs, thread};
 
@@ -31,7 +31,7 @@ fn pump(broker: &Broker) -> u8 {
 }
 
 #[test]
-fn the_service_gets_the_login_and_its_answer_decides() {
+fn hook_receives_login_and_decides_access() {
     let place = Place::new();
     let service = Service::start(allow("a"));
     write(&place, "acl", "group pumps\ntopic g\n");
@@ -79,7 +79,7 @@ fn the_service_gets_the_login_and_its_answer_decides() {
 
 #[test]
 #[ignore = "needs openssl"]
-fn the_hook_is_asked_last() {
+fn hook_is_consulted_last() {
     let place = Place::new();
     let service = Service::start(allow("a"));
     let signer = Signer::with_secret(&place, SECRET);
@@ -97,7 +97,7 @@ fn the_hook_is_asked_last() {
 }
 
 #[test]
-fn a_login_is_remembered_with_its_rights_while_the_service_is_slow_wrong_or_away() {
+fn cached_login_and_permissions_survive_service_outage() {
     let place = Place::new();
     let service = Service::start(allow("wide"));
     let mut broker = start(&place, &config(&service, "timeout = '1s'"));
@@ -133,7 +133,7 @@ fn a_login_is_remembered_with_its_rights_while_the_service_is_slow_wrong_or_away
 }
 
 #[test]
-fn a_login_is_forgotten_after_a_denial_a_new_password_or_its_time() {
+fn cached_login_is_dropped_on_denial_new_password_or_expiry() {
     let place = Place::new();
     let service = Service::start(allow("a"));
     let mut broker = start(&place, &config(&service, ""));
@@ -160,7 +160,7 @@ fn a_login_is_forgotten_after_a_denial_a_new_password_or_its_time() {
 }
 
 #[test]
-fn a_silent_service_gets_a_bounded_number_of_requests_and_delays_no_listed_user() {
+fn hung_service_gets_bounded_requests_and_spares_local_users() {
     let place = Place::new();
     let service = Service::start(Reply::Silence);
     let mut broker = start(&place, &config(&service, "timeout = '1m'\nmax_requests = 2\n[access]\nusers = ['root:r']"));
@@ -175,7 +175,7 @@ fn a_silent_service_gets_a_bounded_number_of_requests_and_delays_no_listed_user(
 }
 
 #[test]
-fn a_service_for_go_auth_is_understood() {
+fn go_auth_style_service_is_supported() {
     let place = Place::new();
     let service = Service::start(Reply::With(200, String::new()));
     let mut broker = start(&place, &config(&service, "style = 'go-auth'"));
@@ -197,7 +197,7 @@ fn a_service_for_go_auth_is_understood() {
 }
 
 #[test]
-fn config_check_names_faults_and_risks() {
+fn config_check_reports_errors_and_warnings() {
     let place = Place::new();
     let check = |config: &str| {
         write(&place, "primer.toml", &format!("[hook]\n{config}"));
@@ -210,13 +210,13 @@ fn config_check_names_faults_and_risks() {
     check("url = 'http://a.example'\nstyle = 'go-auth'\ntimeout = '8s'").printed(0, &risks);
 }
 
-/// Regression: the request waited out its whole time on the dead connection, and the client was refused.
+/// Regression: the request used up its whole timeout on the dead connection, and the client was rejected.
 #[test]
-fn a_dead_idle_connection_refuses_no_login() {
+fn dead_idle_connection_does_not_reject_login() {
     let place = Place::new();
     let service = Service::start(allow("a"));
     let broker = start(&place, &config(&service, "cache_ttl = 0"));
     assert_eq!(pump(&broker), 0);
-    service.forget_connections();
+    service.blackhole_open_connections();
     assert_eq!(code(&broker, &login("other", "valve", PASSWORD)), 0);
 }

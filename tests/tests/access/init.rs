@@ -1,4 +1,4 @@
-//! Sites as `primer init` makes them.
+//! Tests sites created by `primer init`.
 
 use primer_harness::{
     Broker, Client, peers, program,
@@ -16,7 +16,7 @@ fn two_boxes(kind: &str) {
     let place = Place::new();
     write(&place, "two_boxes.sh", include_str!("two_boxes.sh"));
     let mut command = peers::command("unshare");
-    // All processes end with their namespace.
+    // All processes are killed along with their namespace.
     command.args(["--mount-proc", "--pid", "--net", "--kill-child", "timeout", "300", "bash", "two_boxes.sh", kind]);
     command.arg(program::command().get_program()).arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging"));
     let output = command.current_dir(&place.0).output().expect("the script runs");
@@ -25,28 +25,28 @@ fn two_boxes(kind: &str) {
 
 #[test]
 #[ignore = "needs root, network namespaces and mosquitto"]
-fn two_boxes_in_directories_withstand_a_stolen_sensor() {
+fn directory_install_pair_withstands_stolen_sensor() {
     two_boxes("directory");
 }
 
 #[test]
 #[ignore = "needs root, network namespaces and mosquitto"]
-fn two_boxes_with_the_debian_configuration_withstand_a_stolen_sensor() {
+fn debian_install_pair_withstands_stolen_sensor() {
     two_boxes("debian");
 }
 
 #[test]
 #[ignore = "needs root, network namespaces and mosquitto"]
-fn two_boxes_with_the_configuration_of_the_image_withstand_a_stolen_sensor() {
+fn image_install_pair_withstands_stolen_sensor() {
     two_boxes("image");
 }
 
-/// Starts the broker of a new site, without its fixed ports.
+/// Starts a new site's broker, without its fixed ports.
 fn site(place: &Place) -> Broker {
     site_with(place, "")
 }
 
-/// Like [`site`], with more tables in the configuration.
+/// Like [`site`], with extra tables in the configuration.
 pub(super) fn site_with(place: &Place, tables: &str) -> Broker {
     ran::run(&["init", &place.path(".")], b"").said(0, &[]);
     let config = place.read("primer.toml");
@@ -57,9 +57,9 @@ pub(super) fn add_user(broker: &Broker, words: &[&str]) -> ran::Ran {
     ran::run(&[&["user", "create", "-p", &broker.port().to_string()], words].concat(), b"secret")
 }
 
-/// Regression: a load balancer sent devices to such a box, which refused them all.
+/// Regression: a load balancer sent devices to such a node, which rejected them all.
 #[test]
-fn a_box_that_has_lost_its_data_directory_is_not_ready() {
+fn node_that_lost_data_directory_is_not_ready() {
     let place = Place::new();
     let mut broker = site(&place);
     against(&broker, "health").printed(0, &["ready"]);
@@ -70,7 +70,7 @@ fn a_box_that_has_lost_its_data_directory_is_not_ready() {
 }
 
 #[test]
-fn no_file_is_replaced() {
+fn init_does_not_overwrite_existing_files() {
     let place = Place::new();
     write(&place, "server.key", "mine");
     ran::run(&["init", &place.path(".")], b"").failed(1, &["server.key already exists"]);
@@ -78,7 +78,7 @@ fn no_file_is_replaced() {
 }
 
 #[test]
-fn a_new_certificate_keeps_the_authority() {
+fn certificate_renewal_keeps_ca() {
     let place = Place::new();
     let init = |more: &[&str]| ran::run(&[&["init", &place.path(".")], more].concat(), b"");
     init(&[]).said(0, &[]);
@@ -90,9 +90,9 @@ fn a_new_certificate_keeps_the_authority() {
     assert_ne!(place.read("ca.crt"), authority);
 }
 
-/// Regression: the ACL file of `init` let every user do everything, whatever `primer acl` said.
+/// Regression: the ACL file written by `init` allowed every user to do everything, regardless of `primer acl`.
 #[test]
-fn a_new_user_may_do_only_what_its_rules_allow() {
+fn new_user_is_limited_to_its_acl_rules() {
     let place = Place::new();
     let broker = site(&place);
     let created = add_user(&broker, &["bob"]);
@@ -118,7 +118,7 @@ fn a_new_user_may_do_only_what_its_rules_allow() {
 }
 
 #[test]
-fn each_set_of_rights_has_its_bounds() {
+fn permission_sets_grant_expected_topics() {
     let place = Place::new();
     let broker = site(&place);
     for (allowed, set) in ["viewer", "sensor", "device", "app", "admin"].into_iter().enumerate() {
@@ -131,12 +131,13 @@ fn each_set_of_rights_has_its_bounds() {
     add_user(&broker, &["+", "--permissions", "sensor"]).failed(1, &["is not a valid topic level"]);
 }
 
-/// Regression: `init` recommended the set `sensor`, which locked out every Tasmota plug because of its will.
+/// Regression: `init` recommended the `sensor` set, which locked out every Tasmota plug because of its will.
 #[test]
 fn firmware_sets_admit_default_topics_only() {
     let place = Place::new();
     let broker = site(&place);
-    // The set and its options, the topics that the device publishes to (first its will), and its subscriptions.
+    // The permission set and its options, the topics that the device publishes to (will topic first), and its
+    // subscriptions.
     let devices = [
         (
             "tasmota --topic tasmota_A1B2C3",
@@ -192,9 +193,9 @@ fn user_update_replaces_grants_and_keeps_denials() {
     assert_eq!(may_write(&mut plug, topics), [false, true, false]);
 }
 
-/// Regression: `config check` said `ok` beside a broken file.
+/// Regression: `config check` printed `ok` even though the file in the working directory was invalid.
 #[test]
-fn the_file_in_the_working_directory_is_read_and_named() {
+fn config_check_reads_file_in_working_directory() {
     let place = Place::new();
     let check = || program::command().args(["config", "check"]).current_dir(&place.0).output().expect("it runs");
     write(&place, "primer.toml", "[mqtt]\nmax_qso = 1");

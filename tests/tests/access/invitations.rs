@@ -14,7 +14,7 @@ use primer_harness::{
 
 use super::{init::site_with, place::Place};
 
-/// Starts a site made by `primer init`. Returns it with its cluster address.
+/// Starts a site created by `primer init`. Returns the broker and its cluster address.
 fn site(place: &Place) -> (Broker, String) {
     let address = format!("127.0.0.1:{}", free_port());
     (site_with(place, &format!("[cluster]\nbind = {address:?}\n")), address)

@@ -1,4 +1,4 @@
-//! A user with all topics and queues still cannot command the broker, or take what belongs to others.
+//! Even a user with access to all topics and queues cannot manage the broker or take what belongs to others.
 
 use std::{
     io::{Read, Write},
@@ -24,14 +24,15 @@ fn connect(broker: &Broker, user: &str) -> Client {
     Client::open(broker.addr(), &login("", user, "secret"))
 }
 
-/// Returns the most memory that the process has had, in megabytes.
+/// Returns the process's peak memory use, in megabytes.
 fn peak_mb(broker: &Broker) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", broker.pid())).expect("the broker runs");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a line");
     line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") / 1_000
 }
 
-/// Regression: each idle connection that offered compression held a decompressor, outside of the memory limit.
+/// Regression: each idle connection that offered compression held a decompressor that did not count toward the memory
+/// limit.
 #[test]
 fn compression_is_declined_beyond_memory_share() {
     let place = Place::new();
@@ -54,7 +55,7 @@ fn compression_is_declined_beyond_memory_share() {
 }
 
 #[test]
-fn the_loopback_address_proves_nothing_beside_users_or_a_configured_socket() {
+fn loopback_is_not_trusted_with_users_or_operator_socket() {
     let place = Place::new();
     let broker = start(&place, &format!("{USERS}allow_anonymous = true"));
     for who in ["-u eve -P secret", "-h 127.0.0.1"] {
@@ -66,9 +67,9 @@ fn the_loopback_address_proves_nothing_beside_users_or_a_configured_socket() {
     against(&broker, "queue ls -h 127.0.0.1").failed(1, &["permission denied to manage"]);
 }
 
-/// Regression: a device took the acknowledged messages of another one out of an outbox.
+/// Regression: a device consumed another device's acknowledged messages from an outbox.
 #[test]
-fn the_queues_of_bridges_and_rules_are_out_of_reach() {
+fn bridge_and_rule_queues_are_inaccessible_to_clients() {
     let place = Place::new();
     let broker =
         start(&place, &format!("{USERS}[bridges.up]\naddress = 'mqtt://127.0.0.1:1'\nout = [{{ topic = 'a' }}]"));
@@ -106,9 +107,9 @@ fn the_queues_of_bridges_and_rules_are_out_of_reach() {
     against(&broker, "queue browse bridge/up").printed(0, &["reading"]);
 }
 
-/// Regression: five large messages suspended the rule for everybody, and the PINs of others passed.
+/// Regression: five large messages suspended the rule for everyone, so other users' PINs passed through.
 #[test]
-fn an_ingress_rule_rests_only_for_the_client_that_exhausts_it() {
+fn ingress_rule_is_suspended_only_for_offending_client() {
     let place = Place::new();
     let body = r#"let all = msg.json; for one in all.list { one += 1; } all.remove("pin"); msg.json = all; ok"#;
     write(&place, "pin.rhai", &format!(r#"rule("pin", "door", #{{ stage: "ingress" }}, |msg| {{ {body} }});"#));
@@ -124,7 +125,7 @@ fn an_ingress_rule_rests_only_for_the_client_that_exhausts_it() {
 
 #[test]
 #[ignore = "slow"]
-fn one_user_leaves_room_for_the_twins_of_others() {
+fn one_user_cannot_exhaust_twin_capacity() {
     let place = Place::new();
     let broker = start(&place, &format!("{USERS}[node]\nmemory_limit = '16M'\n[devices]\ntwin = true"));
     let is_accepted = |user, thing: u32| {
@@ -140,7 +141,7 @@ fn one_user_leaves_room_for_the_twins_of_others() {
 
 #[test]
 #[ignore = "slow"]
-fn one_user_leaves_room_for_the_groups_of_others() {
+fn one_user_cannot_exhaust_group_capacity() {
     for (source, acknowledges) in [("$log/a", false), ("$log/a", true), ("$queue/a", true)] {
         let place = Place::new();
         let broker = start(&place, &format!("{USERS}[logs.a]\n"));
@@ -149,12 +150,12 @@ fn one_user_leaves_room_for_the_groups_of_others() {
             let mut eve = connect(&broker, "eve");
             if eve.subscribe(&format!("$share/{group}/{source}"), 1) == 1 && acknowledges {
                 assert_eq!(ann.publish(source, "job", 1), 0);
-                // The head of a log can refuse a group after the SUBACK.
+                // The head of a log can reject a group after the SUBACK.
                 let _job = eve.recv_publish(TIMEOUT / 10);
             }
             eve.disconnect();
         }
-        // Groups that were never used make way even for their own creator.
+        // Groups that were never used are evicted even for their own creator.
         let mut worker = connect(&broker, if acknowledges { "ann" } else { "eve" });
         assert_eq!(worker.subscribe(&format!("$share/new/{source}"), 1), 1, "{source}");
         assert_eq!(ann.publish(source, "job", 1), 0);
@@ -164,7 +165,7 @@ fn one_user_leaves_room_for_the_groups_of_others() {
 
 #[test]
 #[ignore = "slow"]
-fn a_topic_alias_does_not_multiply_the_memory_of_a_read() {
+fn topic_alias_does_not_amplify_memory_use() {
     let place = Place::new();
     let broker = start(&place, SMALL);
     let publish = |topic: &str| wire::publish(Version::V5, topic, b"x").retain().props(&[prop::topic_alias(1)]).build();
@@ -179,7 +180,7 @@ fn a_topic_alias_does_not_multiply_the_memory_of_a_read() {
 
 #[test]
 #[ignore = "slow"]
-fn browsing_does_not_multiply_the_memory_of_a_queue() {
+fn browsing_does_not_amplify_memory_use() {
     let place = Place::new();
     let broker = start(&place, SMALL);
     let mut eve = Client::v5(broker.addr(), "eve");
@@ -195,7 +196,7 @@ fn browsing_does_not_multiply_the_memory_of_a_queue() {
 }
 
 #[test]
-fn a_false_database_does_not_get_the_password() {
+fn fake_database_does_not_receive_cleartext_password() {
     let server = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = format!("postgres://primer:hunter2@{}/plant", server.local_addr().expect("an address"));
     let place = Place::new();
@@ -204,7 +205,7 @@ fn a_false_database_does_not_get_the_password() {
     stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
     stream.write_all(b"NR\0\0\0\x08\0\0\0\x03").expect("no TLS, and the password in clear");
     let mut heard = Vec::new();
-    // A bridge that has sent the password waits for an answer.
+    // A bridge that has sent the password waits for a response.
     let _ = stream.read_to_end(&mut heard);
     assert!(!String::from_utf8_lossy(&heard).contains("hunter2"));
     eventually("the bridge says why", || against(&broker, "bridge show up").stdout.contains("cleartext password"));

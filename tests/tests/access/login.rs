@@ -1,4 +1,4 @@
-//! Steps that the tests of tokens and of the hook share.
+//! Helpers shared by the token and hook tests.
 
 use std::{fs, time::Duration};
 
@@ -28,14 +28,14 @@ pub(crate) fn stop(broker: &mut Broker) {
 
 pub(crate) fn reload(place: &Place, broker: &mut Broker, config: &str) {
     write(place, "primer.toml", config);
-    broker.hang_up_and_wait("reloaded configuration access=");
+    broker.sighup_and_wait_for("reloaded configuration access=");
 }
 
 pub(crate) fn login(client_id: &str, user: &str, password: &str) -> Connect {
     connect(Version::V5, client_id).user(user).password(password.as_bytes())
 }
 
-/// Returns the reason code of the CONNACK.
+/// Returns the CONNACK reason code.
 pub(crate) fn code(broker: &Broker, connect: &Connect) -> u8 {
     Client::try_open(broker.addr(), connect).map_or_else(
         |refused| refused.code.expect("a CONNACK"),
@@ -46,7 +46,7 @@ pub(crate) fn code(broker: &Broker, connect: &Connect) -> u8 {
     )
 }
 
-/// Returns true for each topic to which the client may publish.
+/// Returns whether the client may publish to each topic.
 pub(crate) fn may_write<const N: usize>(client: &mut Client, topics: [&str; N]) -> [bool; N] {
     topics.map(|topic| client.publish(topic, "", 1) != NOT_AUTHORIZED)
 }

@@ -1,4 +1,4 @@
-//! The process's memory as the kernel sees it, on a site made by `primer init` with a memory limit of 64M.
+//! Tests process memory as the kernel sees it, on a site created by `primer init` with a 64M memory limit.
 
 use std::{
     collections::BTreeSet,
@@ -58,7 +58,7 @@ fn anonymous_mib(broker: &Broker) -> u64 {
     line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number").div_ceil(1024)
 }
 
-/// Runs `load`, and checks that the broker stays within its limit meanwhile.
+/// Runs `load` and checks that the broker stays within its limit throughout.
 fn assert_within_limit(broker: &Broker, load: impl FnOnce() + Send) {
     let mut peak = 0;
     thread::scope(|scope| {
@@ -72,7 +72,7 @@ fn assert_within_limit(broker: &Broker, load: impl FnOnce() + Send) {
     assert!(peak <= LIMIT_MIB, "the broker used {peak} MiB");
 }
 
-/// Publishes messages that differ in size, priority and expiry until `is_done`. Returns their number.
+/// Publishes messages of varying size, priority and expiry until `is_done`. Returns how many were sent.
 fn publish_mixed(broker: &Broker, user: &str, is_done: &AtomicBool) -> u32 {
     let mut device = connect(broker, user);
     let mut count = 0;
@@ -104,7 +104,7 @@ fn retain(hostile: &mut Client, count: u32, payload: &[u8]) -> usize {
     (0..count).step_by(WINDOW as usize).map(batch).sum()
 }
 
-/// Uses as much memory as one login can: in retained messages, and then in buffers and subscriptions.
+/// Uses as much memory as one login can, first in retained messages and then in buffers and subscriptions.
 fn attack(broker: &Broker) {
     const TOPICS: u32 = 70_000;
     let mut hostile = connect(broker, "flood");
@@ -129,7 +129,7 @@ fn attack(broker: &Broker) {
     assert!(accepted.count() < 100, "subscriptions never reached their limit");
 }
 
-/// Regression: the process used up to three times its limit, and never returned the memory.
+/// Regression: the process used up to three times its limit, and never released the memory.
 #[test]
 #[ignore = "slow"]
 fn mixed_traffic_and_hostile_sensor_stay_within_memory_limit() {
@@ -163,7 +163,7 @@ fn mixed_traffic_and_hostile_sensor_stay_within_memory_limit() {
     eventually("the memory is returned", || anonymous_mib(&broker) <= LIMIT_MIB / 2);
 }
 
-/// Regression: unwritten messages were not limited by the memory limit if each came from a different connection.
+/// Regression: unwritten messages escaped the memory limit if each came from a different connection.
 #[test]
 #[ignore = "slow"]
 fn concurrent_large_messages_stay_within_memory_limit() {

@@ -1,5 +1,5 @@
-//! Tests of authentication and authorisation: `primer user --file` as a process, and the broker with password and ACL files.
-//! Results are compared with mosquitto's programs.
+//! Tests authentication and authorization: the `primer user --file` command, and the broker with password and ACL
+//! files. Results are compared with mosquitto's tools.
 
 mod acl;
 mod backlogs;

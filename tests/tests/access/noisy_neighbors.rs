@@ -1,4 +1,5 @@
-//! Subscription quotas, and the alarms that name a user who slows down others, on a site made by `primer init`.
+//! Tests subscription quotas, and the alarms that identify a user who slows down others, on a site created by
+//! `primer init`.
 
 use std::{ops::Range, time::Duration};
 
@@ -105,7 +106,7 @@ fn devices_sharing_login_subscribe_beyond_filter_quota() {
     assert_eq!(subscribe(&mut connect(&broker, "new", "fleet"), 19..20, share_group), 0, "a new session adds no group");
 }
 
-/// No quota applies to these sessions, because each looks like a device of a fleet.
+/// No quota applies to these sessions, because each looks like one device in a fleet.
 #[test]
 #[ignore = "slow"]
 fn offline_sessions_with_wildcards_raise_alarm() {
@@ -131,7 +132,7 @@ fn offline_sessions_with_wildcards_raise_alarm() {
 fn rule_delay_alarm_names_sender() {
     let place = Place::new();
     let broker = site(&place, "");
-    // Each call for the flood runs until its time limit, so the backlog does not depend on the machine's speed.
+    // Each call for the flood runs until it times out, so the backlog does not depend on the machine's speed.
     let script = r#"rule("watch", "devices/+/state", #{ timeout: "400ms" }, |msg| {
         while msg.json.busy {}
         publish("alarms", msg.topic);
@@ -146,7 +147,7 @@ fn rule_delay_alarm_names_sender() {
     }
     eve.ping();
     door.publish("devices/door/state", r#"{"busy":false}"#, 1);
-    // The time limit counts CPU time, which takes much longer on a busy machine.
+    // The time limit is measured in CPU time, which takes much longer to accumulate on a busy machine.
     assert_eq!(office.recv_publish(Duration::from_secs(60)).expect("an output").text(), "devices/door/state");
     let text = alarm(&broker, "rule_delayed");
     assert!(text.contains("client \"camera\" of user \"eve\"") && text.contains("rule \"watch\""), "{text}");

@@ -1,4 +1,4 @@
-//! Access for operators and consumers at the memory and connection limits, on a site made by `primer init`.
+//! Tests operator and consumer access at the memory and connection limits, on a site created by `primer init`.
 
 use std::net::TcpStream;
 
@@ -66,7 +66,7 @@ fn operators_and_consumers_connect_at_memory_limit() {
     assert_eq!(code(&broker, &login("sensor", "sensor", "secret")), SERVER_BUSY);
     against(&broker, "health").failed(1, &["memory limit reached; rejecting new sessions"]);
 
-    // The reserve is bounded, and a login that exhausts its part does not affect other logins.
+    // The reserve is bounded, and a login that exhausts its share does not affect other logins.
     let _busy: Vec<_> = (0..16).map(|number| connect_consumer(&broker, &format!("busy-{number}"), "hog")).collect();
     assert_eq!(code(&broker, &login("extra", "hog", "secret")), SERVER_BUSY);
 

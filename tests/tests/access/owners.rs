@@ -1,4 +1,4 @@
-//! Tests of session ownership: other users cannot take over a session, end its connection or receive its messages.
+//! Tests session ownership: other users cannot take over a session, close its connection or receive its messages.
 
 use std::fs;
 
@@ -21,8 +21,8 @@ fn write(place: &Place, users: &str, rest: &str) {
     fs::write(place.path("primer.toml"), config).expect("a file");
 }
 
-/// Returns a CONNECT of the user with a persistent session.
-fn comes(version: Version, client_id: &str, user: &str) -> Connect {
+/// Returns a CONNECT for `user` with a persistent session.
+fn connect_as_user(version: Version, client_id: &str, user: &str) -> Connect {
     let connect = connect(version, client_id).clean(false).user(user).password(user.as_bytes());
     if version.is_v5() { connect.session_expiry(600) } else { connect }
 }
@@ -34,76 +34,83 @@ fn refused(broker: &Broker, connect: &Connect) -> Option<u8> {
     }
 }
 
-/// A user was able to take over the session of any other user, with all its queued messages.
+/// Regression: a user could take over any other user's session, along with its queued messages.
 #[test]
-fn another_user_does_not_get_a_session() {
+fn other_user_cannot_take_over_session() {
     let place = Place::new();
     let mut broker = start(&place, "alice mallory", "");
-    let mut alice = Client::open(broker.addr(), &comes(Version::V5, "meter-7", "alice"));
+    let mut alice = Client::open(broker.addr(), &connect_as_user(Version::V5, "meter-7", "alice"));
     alice.subscribe("bills", 1);
-    assert_eq!(refused(&broker, &comes(Version::V5, "meter-7", "mallory")), Some(CLIENT_IDENTIFIER_NOT_VALID));
-    assert_eq!(refused(&broker, &comes(Version::V311, "meter-7", "mallory")), Some(2));
+    assert_eq!(
+        refused(&broker, &connect_as_user(Version::V5, "meter-7", "mallory")),
+        Some(CLIENT_IDENTIFIER_NOT_VALID)
+    );
+    assert_eq!(refused(&broker, &connect_as_user(Version::V311, "meter-7", "mallory")), Some(2));
     let line = broker.wait_for_line(r#"client="meter-7" user="mallory"}: session belongs to another user"#);
     assert!(line.contains(r#"owner="alice""#), "{line}");
     alice.ping(); // the connection was not affected
     alice.disconnect();
-    let mut mallory = Client::open(broker.addr(), &comes(Version::V5, "other", "mallory"));
+    let mut mallory = Client::open(broker.addr(), &connect_as_user(Version::V5, "other", "mallory"));
     assert_eq!(mallory.publish("bills", "12.50", 1), 0);
     for _ in 0..2 {
-        // A clean start, which would end the session, is refused as well.
-        let clean = comes(Version::V5, "meter-7", "mallory").clean(true);
+        // A clean start, which would end the session, is rejected too.
+        let clean = connect_as_user(Version::V5, "meter-7", "mallory").clean(true);
         assert_eq!(refused(&broker, &clean), Some(CLIENT_IDENTIFIER_NOT_VALID));
         broker.restart();
     }
-    let mut alice = Client::open(broker.addr(), &comes(Version::V5, "meter-7", "alice"));
+    let mut alice = Client::open(broker.addr(), &connect_as_user(Version::V5, "meter-7", "alice"));
     assert_eq!(alice.recv().text(), "12.50");
 }
 
-/// A session whose user no longer exists goes to the next user that asks for it, so a site can rename its users.
+/// A session whose user no longer exists passes to the next user who connects to it, so a site can rename its users.
 #[test]
-fn a_session_outlives_its_user_and_goes_to_the_next() {
+fn session_of_removed_user_passes_to_next_user() {
     let place = Place::new();
     let mut broker = start(&place, "shared own", "");
-    let mut device = Client::open(broker.addr(), &comes(Version::V311, "pump-7", "shared"));
+    let mut device = Client::open(broker.addr(), &connect_as_user(Version::V311, "pump-7", "shared"));
     device.subscribe("cmd", 1);
     device.disconnect();
-    assert_eq!(refused(&broker, &comes(Version::V311, "pump-7", "own")), Some(2));
+    assert_eq!(refused(&broker, &connect_as_user(Version::V311, "pump-7", "own")), Some(2));
     write(&place, "own next", "");
-    broker.hang_up_and_wait("reloaded configuration");
-    let device = Client::open(broker.addr(), &comes(Version::V311, "pump-7", "own"));
+    broker.sighup_and_wait_for("reloaded configuration");
+    let device = Client::open(broker.addr(), &connect_as_user(Version::V311, "pump-7", "own"));
     assert!(device.session_present());
     device.disconnect();
-    // With `share_sessions` any user may take over a session. Operators set it while the devices move to new users.
-    assert_eq!(refused(&broker, &comes(Version::V311, "pump-7", "next")), Some(2));
+    // With `share_sessions`, any user may take over a session. Operators enable it while migrating devices to new
+    // users.
+    assert_eq!(refused(&broker, &connect_as_user(Version::V311, "pump-7", "next")), Some(2));
     write(&place, "own next", "share_sessions = true\n");
-    broker.hang_up_and_wait("reloaded configuration");
-    assert!(Client::open(broker.addr(), &comes(Version::V311, "pump-7", "next")).session_present());
+    broker.sighup_and_wait_for("reloaded configuration");
+    assert!(Client::open(broker.addr(), &connect_as_user(Version::V311, "pump-7", "next")).session_present());
 }
 
-/// A client identifier that equals a user name belongs to that user. Another user that connects first with this
-/// identifier does not lock the owner out.
+/// A client ID that equals a username belongs to that user. Another user who connects with it first cannot lock the
+/// owner out.
 #[test]
-fn a_client_identifier_that_is_a_user_s_name_is_that_user_s() {
+fn client_id_matching_username_belongs_to_that_user() {
     let place = Place::new();
     let broker = start(&place, "meter-7 mallory", "");
-    let mut mallory = Client::open(broker.addr(), &comes(Version::V5, "meter-7", "mallory"));
-    let mut meter = Client::open(broker.addr(), &comes(Version::V5, "meter-7", "meter-7"));
+    let mut mallory = Client::open(broker.addr(), &connect_as_user(Version::V5, "meter-7", "mallory"));
+    let mut meter = Client::open(broker.addr(), &connect_as_user(Version::V5, "meter-7", "meter-7"));
     assert_eq!(mallory.expect_closed(), Some(0x8e));
     meter.ping();
-    assert_eq!(refused(&broker, &comes(Version::V5, "meter-7", "mallory")), Some(CLIENT_IDENTIFIER_NOT_VALID));
+    assert_eq!(
+        refused(&broker, &connect_as_user(Version::V5, "meter-7", "mallory")),
+        Some(CLIENT_IDENTIFIER_NOT_VALID)
+    );
 }
 
-/// As in mosquitto, the user name replaces the client identifier.
+/// As in mosquitto, the username replaces the client ID.
 #[test]
-fn a_listener_may_name_clients_by_their_users() {
+fn listener_can_use_username_as_client_id() {
     let place = Place::new();
     let listener = "[listeners.tcp.default]\nbind = '127.0.0.1:0'\nuse_username_as_clientid = true\n";
     let broker = start(&place, "alice bob", &format!("allow_anonymous = true\n{listener}"));
-    let mut alice = Client::open(broker.addr(), &comes(Version::V5, "same", "alice"));
-    let mut bob = Client::open(broker.addr(), &comes(Version::V5, "same", "bob"));
+    let mut alice = Client::open(broker.addr(), &connect_as_user(Version::V5, "same", "alice"));
+    let mut bob = Client::open(broker.addr(), &connect_as_user(Version::V5, "same", "bob"));
     alice.ping();
     bob.ping();
-    let mut again = Client::open(broker.addr(), &comes(Version::V311, "another", "alice"));
+    let mut again = Client::open(broker.addr(), &connect_as_user(Version::V311, "another", "alice"));
     assert_eq!(alice.expect_closed(), Some(0x8e));
     again.ping();
     assert_eq!(refused(&broker, &connect(Version::V5, "nameless")), Some(0x87));
@@ -111,15 +118,15 @@ fn a_listener_may_name_clients_by_their_users() {
 
 const RULES: &str = "user writer\ntopic write #\nuser reader\ntopic read #\n";
 
-/// Wills and delayed messages are published only if the client still has the rights at that time. The broker used to
-/// check the rights only once, on receipt.
+/// Wills and delayed messages are published only if the client still has permission at that time. The broker used to
+/// check only once, on receipt.
 #[test]
-fn rights_that_are_taken_away_count_for_wills_and_delayed_messages() {
+fn revoked_permissions_apply_to_wills_and_delayed_messages() {
     let place = Place::new();
     let rules = |text: &str| fs::write(place.path("acl"), text).expect("a file");
     rules(RULES);
     let mut broker = start(&place, "writer reader", "acl_file = 'acl'\n");
-    let mut reader = Client::open(broker.addr(), &comes(Version::V5, "reader", "reader"));
+    let mut reader = Client::open(broker.addr(), &connect_as_user(Version::V5, "reader", "reader"));
     reader.subscribe("#", 1);
     reader.disconnect();
     let leave = |broker: &Broker, client_id: &str, seconds: u32| {
@@ -137,18 +144,18 @@ fn rights_that_are_taken_away_count_for_wills_and_delayed_messages() {
     drop(connected);
     rules("user writer\ntopic write late/b\nuser reader\ntopic read #\n");
     broker.start_again();
-    let mut reader = Client::open(broker.addr(), &comes(Version::V5, "reader", "reader"));
+    let mut reader = Client::open(broker.addr(), &connect_as_user(Version::V5, "reader", "reader"));
     let mut told: Vec<(String, String)> =
-        reader.recv_publishes(2).iter().map(|one| (one.topic.clone(), one.text())).collect();
+        reader.recv_publishes(2).iter().map(|message| (message.topic.clone(), message.text())).collect();
     told.sort();
     assert_eq!(told, [("late/b".to_owned(), "goes".to_owned()), ("late/b".to_owned(), "stays".to_owned())]);
     reader.expect_no_publish_before_ping();
-    // The same with a reload instead of a restart.
+    // Repeat with a reload instead of a restart.
     rules(RULES);
-    broker.hang_up_and_wait("reloaded configuration");
+    broker.sighup_and_wait_for("reloaded configuration");
     let writer = leave(&broker, "here", 600);
     rules("user writer\ntopic write nothing\nuser reader\ntopic read #\n");
-    broker.hang_up_and_wait("reloaded configuration");
+    broker.sighup_and_wait_for("reloaded configuration");
     writer.abort();
     let _line = broker.wait_for_line(r#"dropping delayed message client="here" topic="late/b""#);
     reader.expect_no_publish_before_ping();

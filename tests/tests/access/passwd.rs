@@ -1,4 +1,4 @@
-//! Tests of `primer user` with `--file`, including the exchange of password files with mosquitto in both directions.
+//! Tests `primer user --file`, including password file compatibility with mosquitto in both directions.
 
 use std::{
     fs,
@@ -9,7 +9,7 @@ use primer_harness::{Launch, peers, ran, ran::Ran};
 
 use crate::access::place::Place;
 
-/// Notice that is printed after each change.
+/// Hint printed after each change.
 const RELOAD: &str = "hint: if the broker is running, apply this change with `primer reload`\n";
 
 /// Runs `primer user` on a file, with a password on standard input.
@@ -19,7 +19,7 @@ fn user(words: &str, file: &str, password: &str) -> Ran {
 }
 
 #[test]
-fn users_are_created_changed_and_removed_and_all_else_stays() {
+fn user_edits_preserve_rest_of_file() {
     let place = Place::new();
     let file = place.path("users");
     let created = user("create alice", &file, "secret\nsecond line\n");
@@ -45,7 +45,7 @@ fn users_are_created_changed_and_removed_and_all_else_stays() {
 }
 
 #[test]
-fn a_link_stays_one_and_its_file_is_changed() {
+fn edit_through_symlink_updates_target() {
     let place = Place::new();
     let link = place.path("link");
     fs::write(place.path("users"), "").expect("a file");
@@ -56,7 +56,7 @@ fn a_link_stays_one_and_its_file_is_changed() {
 }
 
 #[test]
-fn plain_passwords_are_hashed_and_hashes_are_left_alone() {
+fn hash_converts_only_plaintext_passwords() {
     let place = Place::new();
     let file = place.path("users");
     fs::write(&file, "alice:secret\n# bob is next\nbob:pass word\n").expect("a file");
@@ -70,7 +70,7 @@ fn plain_passwords_are_hashed_and_hashes_are_left_alone() {
 }
 
 #[test]
-fn what_cannot_be_done_is_said_and_changes_nothing() {
+fn errors_are_reported_and_leave_file_unchanged() {
     let place = Place::new();
     let file = place.path("users");
     let missing = place.path("nowhere");
@@ -100,7 +100,7 @@ fn what_cannot_be_done_is_said_and_changes_nothing() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn a_file_of_mosquittos_program_is_read_and_changed() {
+fn mosquitto_passwd_file_can_be_read_and_edited() {
     let place = Place::new();
     let file = place.path("users");
     for arguments in [&["-c", "-b"][..], &["-c", "-b", "-H", "sha512"]] {
@@ -116,7 +116,7 @@ fn a_file_of_mosquittos_program_is_read_and_changed() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn mosquitto_lets_in_by_a_file_of_ours() {
+fn mosquitto_accepts_primer_password_file() {
     let place = Place::new();
     let mosquitto = Launch::mosquitto();
     let file = place.path("users");

@@ -1,11 +1,11 @@
-//! Temporary folder for a test.
+//! A temporary directory for access tests.
 
 use std::fs;
 
 use primer_access::Passwords;
 use primer_harness::ScratchDir;
 
-/// Temporary folder with password files.
+/// A temporary directory that holds password files.
 pub(crate) struct Place(pub(crate) ScratchDir);
 
 impl Place {
@@ -25,7 +25,7 @@ impl Place {
         Passwords::parse(self.read(name).as_bytes()).expect("a password file")
     }
 
-    /// Returns the sorted names of all files in the folder.
+    /// Returns the sorted names of all files in the directory.
     pub(crate) fn names(&self) -> Vec<String> {
         let entries = fs::read_dir(&self.0).expect("the folder");
         let mut names: Vec<String> =

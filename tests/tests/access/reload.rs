@@ -1,4 +1,4 @@
-//! Tests of connected clients when a reload changes the users.
+//! Tests what happens to connected clients when a reload changes the users.
 
 use std::fs;
 
@@ -21,10 +21,10 @@ fn connect(broker: &Broker, name: &str, password: &str) -> Client {
     Client::v5_with(broker.addr(), name, |connect| connect.user(name).password(password.as_bytes()))
 }
 
-/// As in mosquitto, a reload disconnects users that were removed. All other users stay connected, even if their line
-/// has changed: a script that rewrites the whole file gives every user a new salt.
+/// As in mosquitto, a reload disconnects users who were removed. All other users stay connected even if their line
+/// changed, since a script that rewrites the whole file gives every user a new salt.
 #[test]
-fn who_would_not_be_let_in_any_more_is_disconnected() {
+fn reload_disconnects_clients_no_longer_authorized() {
     let place = Place::new();
     let users = [line("kept", "1"), line("changed", "2"), line("removed", "3")];
     write(&place, "users = ['listed:4', 'unlisted:5']\n", &users);
@@ -32,11 +32,11 @@ fn who_would_not_be_let_in_any_more_is_disconnected() {
     let names = [("kept", "1"), ("changed", "2"), ("removed", "3"), ("listed", "4"), ("unlisted", "5")];
     let [mut kept_one, mut changed_one, mut removed_one, mut listed_one, mut unlisted_one] =
         names.map(|(name, password)| connect(&broker, name, password));
-    // A 3.1.1 client cannot receive a reason code but is disconnected as well.
+    // A 3.1.1 client cannot receive a reason code, but is disconnected too.
     let mut old = Client::v311_with(broker.addr(), "old", |connect| connect.user("removed").password(b"3"));
 
     write(&place, "users = ['listed:4']\n", &[line("changed", "other"), line("kept", "1")]);
-    broker.hang_up_and_wait("reloaded configuration access=\"2 users");
+    broker.sighup_and_wait_for("reloaded configuration access=\"2 users");
     for gone in [&mut removed_one, &mut unlisted_one, &mut changed_one] {
         assert_eq!(gone.expect_closed(), Some(0x87));
     }
@@ -49,21 +49,21 @@ fn who_would_not_be_let_in_any_more_is_disconnected() {
 }
 
 #[test]
-fn guests_are_disconnected_when_guests_are_not_let_in_any_more() {
+fn disabling_anonymous_access_disconnects_guests() {
     let place = Place::new();
     write(&place, "allow_anonymous = true\n", &[line("alice", "1")]);
     let mut broker = Launch::new().args(&["--config", &place.path("primer.toml")]).start();
     let mut guest = Client::v5(broker.addr(), "guest");
     let mut alice = connect(&broker, "alice", "1");
     write(&place, "allow_anonymous = false\n", &[line("alice", "1")]);
-    broker.hang_up_and_wait("reloaded configuration access=\"1 user");
+    broker.sighup_and_wait_for("reloaded configuration access=\"1 user");
     assert_eq!(guest.expect_closed(), Some(0x87));
     alice.ping();
 }
 
-/// Regression: the clients of a listener that a reload had taken out, or had given an ACL, were bound by no rules.
+/// Regression: after a reload removed a listener or gave it an ACL, no rules applied to its clients.
 #[test]
-fn the_rules_of_a_listener_change_by_a_reload_and_never_go_away_by_one() {
+fn reload_updates_but_never_removes_listener_acl() {
     use crate::access::login::{NOT_AUTHORIZED, start, write};
     let place = Place::new();
     let port = primer_harness::port::free_port();
@@ -75,9 +75,9 @@ fn the_rules_of_a_listener_change_by_a_reload_and_never_go_away_by_one() {
     let mut may_write = |topic| client.publish(topic, "", 1) != NOT_AUTHORIZED;
     assert!(may_write("a") && !may_write("b"));
     write(&place, "own.acl", "topic b\n");
-    broker.hang_up_and_wait("reloaded configuration");
+    broker.sighup_and_wait_for("reloaded configuration");
     assert!(!may_write("a") && may_write("b"));
     write(&place, "primer.toml", &config(""));
-    broker.hang_up_and_wait("requires a restart");
+    broker.sighup_and_wait_for("requires a restart");
     assert!(!may_write("a"));
 }

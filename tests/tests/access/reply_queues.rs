@@ -1,4 +1,4 @@
-//! Memory of emptied reply queues, on a site made by `primer init`.
+//! Tests the memory used by emptied reply queues, on a site created by `primer init`.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use super::{
     login::login,
     place::Place,
 };
-use crate::durable::fixture::await_that;
+use crate::durable::fixture::wait_for_condition;
 
 /// Idle queues are evicted every five seconds.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Starts a site with memory for about 3,300 queues, and connects two different users.
+/// Starts a site with enough memory for about 3,300 queues, and connects two different users.
 fn site(place: &Place) -> (Broker, Client, Client) {
     let queues = "[queues.'reply/#']\nsync = 'memory'\n[queues.'keep/#']\nsync = 'memory'\ngroup_expiry = 'never'\n";
     let mut broker = site_with(place, queues);
@@ -51,7 +51,7 @@ fn emptied_reply_queues_release_memory() {
     assert!(use_queue(&mut other, "orders", Some("billing")));
     for number in 0..3_600 {
         let name = format!("reply/{number}");
-        await_that("a new queue is accepted", PATIENCE, || use_queue(&mut app, &name, Some("caller")));
+        wait_for_condition("a new queue is accepted", PATIENCE, || use_queue(&mut app, &name, Some("caller")));
     }
     assert!(app.publish_retained("state", vec![0; 500_000], 1) < 0x80);
     against(&broker, "queue show orders").printed(0, &["billing"]);
@@ -69,7 +69,7 @@ fn eviction_respects_group_expiry_from_pattern() {
     let (broker, mut app, _) = site(&place);
     assert!(use_queue(&mut app, "keep/0", None));
     assert!((0..600).all(|number| use_queue(&mut app, &format!("reply/{number}"), None)));
-    await_that("a reply queue is evicted", PATIENCE, || against(&broker, "queue show reply/0").code != Some(0));
+    wait_for_condition("a reply queue is evicted", PATIENCE, || against(&broker, "queue show reply/0").code != Some(0));
     against(&broker, "queue show keep/0").printed(0, &["default"]);
 }
 

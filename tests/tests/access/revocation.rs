@@ -1,4 +1,4 @@
-//! What happens to the work that a credential started, once that credential is revoked.
+//! Tests what happens to work started with a credential once that credential is revoked.
 
 use std::{
     io::{Read, Write},
@@ -31,7 +31,7 @@ fn change_password(broker: &Broker, user: &str) {
     ran::run(&["user", "passwd", user, "-p", &broker.port().to_string()], b"new").said(0, &[]);
 }
 
-/// Regression: only the name was checked when a message became due, and API keys were not checked at all.
+/// Regression: only the username was checked when a message became due, and API keys were not checked at all.
 #[test]
 #[ignore = "slow"]
 fn delayed_messages_are_dropped_with_their_credential() {
@@ -65,7 +65,7 @@ fn delayed_messages_are_dropped_with_their_credential() {
     assert_eq!([reader.recv().text(), reader.recv().text()], ["kept", "kept key"]);
 }
 
-/// Regression: a will that was restored from the store no longer depended on its password.
+/// Regression: a will restored from the store was no longer tied to its password.
 #[test]
 #[ignore = "slow"]
 fn password_change_discards_will_after_restart() {

@@ -1,4 +1,4 @@
-//! What the log and the audit trail reveal, and where saved credentials are sent.
+//! Tests what the log and the audit trail reveal, and where saved credentials are sent.
 
 use primer_harness::{
     Broker, Client,

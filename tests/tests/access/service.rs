@@ -1,4 +1,4 @@
-//! HTTP service on a real socket, with answers that a test changes at any time.
+//! A mock HTTP service on a real socket, whose responses a test can change at any time.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -7,12 +7,12 @@ use std::{
     thread,
 };
 
-/// Behaviour of the service for each request.
+/// How the service handles each request.
 #[derive(Debug, Clone)]
 pub(crate) enum Reply {
-    /// Answers with a status and a body.
+    /// Responds with a status and a body.
     With(u16, String),
-    /// Never answers, and keeps the connection open.
+    /// Never responds, and keeps the connection open.
     Silence,
     /// Closes the connection.
     Hangup,
@@ -24,12 +24,12 @@ struct Script {
     /// Head and body of each request.
     requests: Vec<(String, String)>,
     connections: usize,
-    /// Number of first connections on which nothing is answered any more.
+    /// The first this many connections no longer get responses.
     forgotten: usize,
     is_stopped: bool,
 }
 
-/// Running service. Dropping the value closes the port.
+/// A running service. Dropping it closes the port.
 pub(crate) struct Service {
     address: SocketAddr,
     script: Arc<Mutex<Script>>,
@@ -67,8 +67,8 @@ impl Service {
         lock(&self.script).reply = reply;
     }
 
-    /// Lets the open connections die without a word, as a router does that has forgotten them.
-    pub(crate) fn forget_connections(&self) {
+    /// Silently kills the open connections, like a router that has dropped their state.
+    pub(crate) fn blackhole_open_connections(&self) {
         let mut script = lock(&self.script);
         script.forgotten = script.connections;
     }
@@ -96,7 +96,7 @@ fn lock(script: &Mutex<Script>) -> MutexGuard<'_, Script> {
     script.lock().expect("no thread has panicked")
 }
 
-/// Serves requests until the connection ends.
+/// Serves requests until the connection closes.
 fn serve(mut stream: &TcpStream, number: usize, script: &Mutex<Script>) -> Option<()> {
     let mut reader = BufReader::new(stream);
     loop {

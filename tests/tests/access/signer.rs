@@ -1,4 +1,4 @@
-//! Tokens and keys from the `openssl` program, which shares no code with the broker's verifier.
+//! Generates tokens and keys with the `openssl` binary, which shares no code with the broker's verifier.
 
 use std::{
     fs,
@@ -13,12 +13,12 @@ use crate::access::place::Place;
 
 pub(crate) const SECRET: &str = "a-secret-of-more-than-thirty-two-bytes";
 
-/// Key of an issuer, in a file of a test's folder.
+/// An issuer's key, stored in the test's directory.
 pub(crate) struct Signer {
     algorithm: &'static str,
-    /// Path of the private key, or the secret for HS256.
+    /// Path to the private key, or the secret for HS256.
     key: String,
-    /// Path of the file with the text to sign.
+    /// Path to the file that holds the data to sign.
     input: String,
 }
 
@@ -28,7 +28,7 @@ impl Signer {
         Self { algorithm: "HS256", key: secret.to_owned(), input: place.path("signed") }
     }
 
-    /// Returns a signer with the same key for another algorithm of its kind.
+    /// Returns a signer that uses the same key with another algorithm of the same family.
     pub(crate) fn using(&self, algorithm: &'static str) -> Self {
         Self { algorithm, key: self.key.clone(), input: self.input.clone() }
     }
@@ -54,7 +54,7 @@ impl Signer {
         String::from_utf8(openssl(&["req", "-x509", "-subj", "/CN=issuer", "-key", &self.key])).expect("PEM")
     }
 
-    /// Returns the public key as a JWK. The numbers are at the end of the DER.
+    /// Returns the public key as a JWK. Its numbers are at the end of the DER encoding.
     pub(crate) fn jwk(&self, kid: &str) -> Value {
         let der = openssl(&["pkey", "-pubout", "-outform", "DER", "-in", &self.key]);
         let part = |from_end: usize, len: usize| encode(&der[der.len() - from_end..][..len]);
@@ -70,7 +70,7 @@ impl Signer {
         self.token_with(json!({}), claims)
     }
 
-    /// Returns a token with further fields in its header. `alg` is the signer's, unless the header has another.
+    /// Returns a token with extra header fields. `alg` defaults to the signer's algorithm.
     pub(crate) fn token_with(&self, mut header: Value, claims: &Value) -> String {
         header.as_object_mut().expect("an object").entry("alg").or_insert(self.algorithm.into());
         let signed = format!("{}.{}", encode(header.to_string().as_bytes()), encode(claims.to_string().as_bytes()));
@@ -97,7 +97,7 @@ fn encode(bytes: &[u8]) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// Converts an ECDSA signature from DER to two numbers of `len` bytes (RFC 7518, section 3.4).
+/// Converts a DER-encoded ECDSA signature to two `len`-byte numbers (RFC 7518, section 3.4).
 fn fixed(der: &[u8], len: usize) -> Vec<u8> {
     let (r, rest) = der[4..].split_at(der[3].into());
     [r, &rest[2..]].iter().flat_map(|number| [&vec![0; len][..], *number].concat().split_off(number.len())).collect()

@@ -1,4 +1,4 @@
-//! Definitions in files: the configuration, `primer export`, `primer diff` and `primer apply`.
+//! Tests file-based definitions: the configuration, `primer export`, `primer diff` and `primer apply`.
 
 use primer_harness::{
     Broker, Client, Launch,
@@ -17,7 +17,7 @@ use crate::cluster::fixture::{DATA, eventually, pair};
 const SENSOR: &str = "[users.sensor]\npassword = '${UNSET:-secret}'\npermissions = 'device'\n";
 const SCRIPT: &str = r#"rule("copy", "raw/#", |msg| { publish(`copied/${msg.level(1)}`, msg.text); ok });"#;
 
-/// A site made by `primer init`, with more tables in its configuration.
+/// A site created by `primer init`, with extra tables in its configuration.
 pub(super) struct Site {
     pub(super) broker: Broker,
     pub(super) place: Place,
@@ -133,7 +133,7 @@ fn commands_that_conflict_with_configuration_are_rejected() {
     site.with_file("apply", "[queues.q]\nttl = '2h'").failed(1, &["cannot change queues.q", &file]);
     site.with_file("diff", "[queues.q]\nttl = '2h'").printed(3, &[r#"ttl: "1h" -> "2h""#]);
     assert_eq!(site.run("export").text(), before);
-    // The file sets no secret for the device, so a command may.
+    // The file sets no secret for the device, so a command may set one.
     site.run("device update d --new-secret").printed(0, &["pd_"]);
     site.run("reload").printed(0, &["no settings changed"]);
 }
@@ -287,10 +287,10 @@ fn export_rebuilds_busy_site_on_empty_machine() {
     eventually("the rule fills the queue", || new.queue("jobs")["messages"] == 1);
 }
 
-/// Regression: `${HOSTNAME}` passed the check and was never expanded, and all sites with one hostname shared a
+/// Regression: `${HOSTNAME}` passed validation but was never expanded, and all sites with the same hostname shared a
 /// client ID.
 #[test]
-fn sites_with_one_file_get_their_own_topics_and_client_ids() {
+fn sites_sharing_file_get_distinct_topics_and_client_ids() {
     let cloud = Broker::start();
     let mut reader = Client::v5(cloud.addr(), "reader");
     reader.subscribe("#", 1);
@@ -325,7 +325,7 @@ fn sites_with_one_file_get_their_own_topics_and_client_ids() {
 }
 
 #[test]
-fn one_nodes_file_defines_the_whole_cluster() {
+fn config_file_on_one_node_applies_to_whole_cluster() {
     let place = Place::new();
     let file = place.path("primer.toml");
     write(&place, "primer.toml", "");

@@ -6,7 +6,7 @@ use super::site_files::Site;
 
 const SEEDS: u64 = 12;
 
-/// Settings that must be given together, with values that differ from the defaults. `|` separates alternatives.
+/// Settings that must be specified together, with non-default values. `|` separates alternatives.
 type Choices = &'static [&'static str];
 
 const HASH: &str = "password_hash = '$6$c2FsdHNhbHRzYWx0$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=='";
@@ -137,7 +137,7 @@ const TABLES: &[(&str, &str, &[Choices])] = &[
     ("rules.'from.file'", "file = 'script.rhai'", &[]),
 ];
 
-/// Settings that an export writes in another form.
+/// Settings that an export writes in a different form.
 const REWRITTEN: [&str; 4] = ["password", "secret", "topic", "file"];
 
 /// Returns a random file, and the header and setting names of each of its tables.
@@ -145,7 +145,7 @@ fn generate(seed: u64) -> (String, Vec<(String, Vec<&'static str>)>) {
     let mut random = primer_random::Random::new(seed);
     let mut file = format!("[require]\nlogin = {}\nacl = {}\n", random.below(2) == 0, random.below(2) == 0);
     let mut tables = Vec::new();
-    // The first seeds set everything, and use each alternative in turn.
+    // The first seeds set everything and cycle through the alternatives.
     let is_exhaustive = seed < 3;
     for (name, required, optional) in TABLES {
         if !is_exhaustive && random.below(6) == 0 {
@@ -159,7 +159,7 @@ fn generate(seed: u64) -> (String, Vec<(String, Vec<&'static str>)>) {
                 lines.push(alternatives[choice as usize % alternatives.len()]);
             }
         }
-        // A script contains semicolons of its own.
+        // Scripts contain their own semicolons.
         let separator = if name.starts_with("rules.") { "\n" } else { "; " };
         let lines: Vec<&str> = lines.iter().flat_map(|line| line.split(separator)).collect();
         writeln!(file, "[{name}]\n{}", lines.join("\n")).expect("a string");
@@ -175,7 +175,7 @@ fn random_site_survives_export_and_apply() {
     super::login::write(&original.place, "script.rhai", "rule(\"b\", \"y\", |msg| ok);\n");
     let export =
         |site: &Site| site.run(&format!("export --secrets {}", original.place.path("secrets"))).text().to_owned();
-    // Both sites keep their state, so later seeds update and delete what earlier ones have created.
+    // Both sites keep their state, so later seeds update and delete what earlier ones created.
     for seed in 0..SEEDS {
         let (file, tables) = generate(seed);
         println!("seed {seed}:\n{file}");
@@ -195,14 +195,14 @@ fn random_site_survives_export_and_apply() {
         }
         copy.with_file("apply --prune --yes", &exported).text();
         copy.with_file("diff --prune", &exported).printed(0, &["No changes."]);
-        // This compares the values of the secrets too, which an export does not show.
+        // This also compares the secret values, which an export does not show.
         let in_copy = format!("diff --prune {}", original.place.path("site.toml"));
         copy.run(&in_copy).printed(0, &["No changes."]);
         assert_eq!(export(&copy), exported);
     }
 }
 
-/// Fails when a setting is added to a definition, but not to the generator.
+/// Fails if a setting is added to a definition but not to the generator.
 #[test]
 fn generator_covers_every_setting() {
     let site = Site::start("");

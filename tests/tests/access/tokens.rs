@@ -1,4 +1,4 @@
-//! Tests of the real program with tokens that OpenSSL has signed.
+//! End-to-end tests with tokens signed by OpenSSL.
 
 use primer_harness::{
     Broker, Client, Launch, eventually,
@@ -25,7 +25,7 @@ fn root(broker: &Broker) -> Client {
     Client::open(broker.addr(), &login("", "root", "root"))
 }
 
-/// Returns the reason code for a token. Each token has a user name of its own, so the login throttle adds no wait.
+/// Returns the CONNACK reason code for a token. Each token gets its own username, so the login throttle adds no delay.
 fn code_of(broker: &Broker, token: &str) -> u8 {
     code(broker, &login("c", &format!("u{}", token.bytes().map(u32::from).sum::<u32>()), token))
 }
@@ -36,7 +36,7 @@ fn key_set(keys: &[Value]) -> Reply {
 
 #[test]
 #[ignore = "needs openssl"]
-fn each_algorithm_is_verified_with_keys_from_pem_and_from_a_key_set() {
+fn all_algorithms_verify_with_pem_and_jwks_keys() {
     let place = Place::new();
     let shared = Signer::with_secret(&place, SECRET);
     let signers = ["RS256", "ES256", "ES384", "EdDSA"].map(|algorithm| Signer::generate(&place, algorithm, algorithm));
@@ -67,7 +67,7 @@ fn each_algorithm_is_verified_with_keys_from_pem_and_from_a_key_set() {
 
 #[test]
 #[ignore = "needs openssl"]
-fn a_token_cannot_choose_its_algorithm_or_its_key() {
+fn token_cannot_choose_algorithm_or_key() {
     let place = Place::new();
     let [issuer, mallory] = ["issuer", "mallory"].map(|name| Signer::generate(&place, name, "ES256"));
     write(&place, "issuer.pem", &issuer.public_pem());
@@ -89,7 +89,7 @@ fn a_token_cannot_choose_its_algorithm_or_its_key() {
 
 #[test]
 #[ignore = "needs openssl"]
-fn claims_decide_the_user_the_groups_and_the_topics() {
+fn claims_determine_user_groups_and_topics() {
     let place = Place::new();
     let signer = Signer::with_secret(&place, SECRET);
     write(&place, "acl", "user admin\ntopic admin\ngroup pumps\npattern pumps/%u\ntopic deny site/7/vault\n");
@@ -133,7 +133,7 @@ fn claims_decide_the_user_the_groups_and_the_topics() {
 
 #[test]
 #[ignore = "needs openssl"]
-fn a_listener_that_names_clients_by_user_takes_only_the_proven_name() {
+fn username_as_client_id_uses_only_verified_name() {
     let place = Place::new();
     let signer = Signer::with_secret(&place, SECRET);
     let broker = start(&place, &with_secret("[listeners.tcp.default]\nuse_username_as_clientid = true\n"));
@@ -145,7 +145,7 @@ fn a_listener_that_names_clients_by_user_takes_only_the_proven_name() {
 
 #[test]
 #[ignore = "needs openssl"]
-fn why_names_the_rule_of_the_token() {
+fn why_command_shows_token_rule() {
     let place = Place::new();
     let signer = Signer::with_secret(&place, SECRET);
     let broker = start(&place, &with_secret("[access]\nallow_anonymous = true\n"));
@@ -159,7 +159,7 @@ fn why_names_the_rule_of_the_token() {
 
 #[test]
 #[ignore = "needs openssl"]
-fn clocks_may_differ_by_the_leeway() {
+fn clock_skew_is_tolerated_within_leeway() {
     let place = Place::new();
     let signer = Signer::with_secret(&place, SECRET);
     let broker = start(&place, &format!("{}leeway = '10m'", with_secret("")));
@@ -172,7 +172,7 @@ fn clocks_may_differ_by_the_leeway() {
 
 #[test]
 #[ignore = "needs openssl"]
-fn the_expiry_ends_the_connection_but_not_the_session() {
+fn token_expiry_closes_connection_but_keeps_session() {
     let place = Place::new();
     let signer = Signer::with_secret(&place, SECRET);
     let broker = start(&place, &format!("{}leeway = 0", with_secret(ROOT)));
@@ -195,7 +195,7 @@ fn the_expiry_ends_the_connection_but_not_the_session() {
 /// There is no ACL file, so only the stored grant keeps messages out of the session.
 #[test]
 #[ignore = "needs openssl"]
-fn the_rights_of_a_token_bind_an_offline_session_after_a_restart_and_a_restore() {
+fn token_acl_binds_offline_session_after_restart_and_restore() {
     let place = Place::new();
     let signer = Signer::with_secret(&place, SECRET);
     let mut broker = start(&place, &with_secret(ROOT));
@@ -221,7 +221,7 @@ fn the_rights_of_a_token_bind_an_offline_session_after_a_restart_and_a_restore()
     let broker = Launch::new().args(&["--config", &place.path("primer.toml"), "--data", &restored]).start();
     publish(&broker, "restored");
 
-    // The wider token would get the other messages if they had been queued.
+    // The broader token would receive the other messages if they had been queued.
     let mut pump = Client::open(broker.addr(), &comes(&["t/#"]));
     let texts: Vec<String> = pump.recv_publishes(3).iter().map(|message| message.text().to_string()).collect();
     assert_eq!(texts, ["offline", "restarted", "restored"]);
@@ -235,7 +235,7 @@ fn the_rights_of_a_token_bind_an_offline_session_after_a_restart_and_a_restore()
 
 #[test]
 #[ignore = "needs openssl"]
-fn the_rights_of_a_token_bind_the_replica_at_another_node() {
+fn token_acl_applies_to_replica_on_other_node() {
     let place = Place::new();
     let signer = Signer::with_secret(&place, SECRET);
     write(&place, "primer.toml", &with_secret(ROOT));
@@ -261,22 +261,22 @@ fn the_rights_of_a_token_bind_the_replica_at_another_node() {
     publish("both nodes");
     first.kill9();
     publish("survivor");
-    // The wider token would get the other messages if they had been queued.
+    // The broader token would receive the other messages if they had been queued.
     let mut pump = Client::open(second.addr(), &comes("t/#"));
     assert_eq!([0; 2].map(|_| pump.recv().text().to_string()), ["both nodes", "survivor"]);
 }
 
 #[test]
 #[ignore = "needs openssl"]
-fn a_reload_disconnects_the_clients_of_tokens_only_if_their_key_is_gone() {
+fn reload_disconnects_token_clients_only_if_key_is_removed() {
     let place = Place::new();
     let signer = Signer::with_secret(&place, SECRET);
     let mut broker = start(&place, &with_secret(""));
     let mut pump = Client::open(broker.addr(), &login("c", "", &signer.token(&json!({"sub": "pump"}))));
     write(&place, "primer.toml", "");
-    broker.hang_up_and_wait("would allow anonymous access");
+    broker.sighup_and_wait_for("would allow anonymous access");
     write(&place, "primer.toml", "[jwt]\npublic_key = 'primer.toml'");
-    broker.hang_up_and_wait("reloaded configuration with errors");
+    broker.sighup_and_wait_for("reloaded configuration with errors");
     assert_eq!(code(&broker, &login("other", "", &signer.token(&json!({"sub": "pump"})))), 0);
     reload(&place, &mut broker, &with_secret(""));
     pump.ping();
@@ -287,7 +287,7 @@ fn a_reload_disconnects_the_clients_of_tokens_only_if_their_key_is_gone() {
 
 #[test]
 #[ignore = "needs openssl"]
-fn keys_at_a_url_follow_a_rotation_and_outlast_the_service() {
+fn jwks_url_keys_follow_rotation_and_survive_outage() {
     let place = Place::new();
     let [old, new] = ["old", "new"].map(|name| Signer::generate(&place, name, "EdDSA"));
     let token = |signer: &Signer, kid: &str| signer.token_with(json!({"kid": kid}), &json!({"sub": "pump"}));
@@ -327,7 +327,7 @@ fn keys_at_a_url_follow_a_rotation_and_outlast_the_service() {
 
 #[test]
 #[ignore = "needs openssl"]
-fn config_check_names_faults_without_showing_secrets() {
+fn config_check_reports_errors_without_leaking_secrets() {
     let place = Place::new();
     Signer::generate(&place, "private.pem", "EdDSA");
     let run = |command: &str, config: &str| {

@@ -1,6 +1,6 @@
-//! Text that a device controls, on its way to an operator's terminal, log or shell.
+//! Tests device-controlled text that ends up in an operator's terminal, log or shell.
 
-// The options of `script`, which provides the terminal, are those of util-linux.
+// The terminal is provided by `script`, using util-linux options.
 #![cfg(target_os = "linux")]
 
 use std::process::Stdio;

@@ -1,4 +1,4 @@
-//! Tests of `primer-bench bridge` with a sound bridge, and with bridges that lose and double messages.
+//! Tests `primer-bench bridge` with a correct bridge, and with bridges that lose and duplicate messages.
 
 use primer_harness::program;
 
@@ -6,7 +6,7 @@ use crate::bench::fixture::{bench, count, number};
 
 #[test]
 #[ignore = "slow"]
-fn each_row_counts_all_messages_of_a_sound_bridge() {
+fn every_row_counts_all_messages_from_correct_bridge() {
     let ran = bench("bridge --quiet --json --broker primer -n 1500 --backlog 2500 -d 1", &[]);
     assert_eq!(ran.code, Some(0), "{ran:?}");
     let rows = &ran.json()["rows"];
@@ -16,14 +16,14 @@ fn each_row_counts_all_messages_of_a_sound_bridge() {
         let counts = ["accepted", "arrived", "lost", "doubled", "reordered"].map(|name| count(one, name));
         assert_eq!(counts, [messages, messages, 0, 0, 0], "row {at}: {one}");
     }
-    // 1,500 messages need two windows, and each window needs 50 ms.
+    // 1,500 messages need two windows, and each window takes 50 ms.
     assert!(number(rows, "/3/brokers/0/seconds") > 0.09, "{rows}");
 }
 
-/// Two bridges send the messages of nine publishers, and neither sends those of the tenth.
+/// Two bridges both forward nine publishers' messages, and neither forwards the tenth's.
 #[test]
 #[ignore = "slow"]
-fn lost_and_doubled_messages_are_counted() {
+fn lost_and_duplicated_messages_are_counted() {
     let program = program::command().get_program().to_string_lossy().into_owned();
     let bridges = ["one", "two"].map(|name| {
         format!(
@@ -42,7 +42,7 @@ fn lost_and_doubled_messages_are_counted() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn mosquitto_is_known_by_name_and_gets_a_ratio() {
+fn builtin_mosquitto_is_compared_with_ratio() {
     let ran = bench("bridge --quiet --row live,drain -n 300 --backlog 300", &[]);
     assert_eq!(ran.code, Some(0), "{ran:?}");
     let is_compared = |line: &&str| line.contains("| mosquitto | 300 | 0 |") && line.contains(" x; ");

@@ -1,13 +1,13 @@
-//! `primer-bench cluster`.
+//! Tests `primer-bench cluster`.
 
 use primer_harness::program;
 
 use serde_json::Value;
 
-/// With a copy at every node, five nodes would take 2.5 times the disk of two.
+/// With a copy on every node, five nodes would use 2.5 times as much disk as two.
 #[test]
 #[ignore = "slow"]
-fn five_nodes_need_little_more_disk_for_their_queues_than_two() {
+fn five_nodes_use_little_more_queue_disk_than_two() {
     let mut bench = program::bench();
     bench.args(["cluster", "--nodes", "2,5", "--sessions", "30", "-n", "15000", "--json", "--quiet"]);
     let output = bench.output().expect("the program runs");

@@ -1,11 +1,11 @@
-//! Tests of the command line, with the habits of users of other benchmarks in mind.
+//! Tests the command line, with users of other benchmark tools in mind.
 
 use primer_harness::{Broker, Launch};
 
 use crate::bench::fixture::bench;
 
 #[test]
-fn help_is_there_where_one_looks_for_it() {
+fn help_lists_subcommands_and_options() {
     let help = bench("--help", &[]);
     assert_eq!(help.code, Some(0));
     for kind in
@@ -24,7 +24,7 @@ fn help_is_there_where_one_looks_for_it() {
 }
 
 #[test]
-fn the_flags_of_other_benchmarks_mean_the_same() {
+fn flags_match_other_benchmark_tools() {
     let broker = Launch::new().args(&["--user", "ann:secret"]).start();
     let port = broker.port().to_string();
     let words = "pub -h 127.0.0.1 -c 2 -i 1 -I 10 -t bench/%i -s 64 -q 1 -u ann -P secret -V 5 -k 30 -d 0.1 --json";
@@ -35,7 +35,7 @@ fn the_flags_of_other_benchmarks_mean_the_same() {
 }
 
 #[test]
-fn progress_goes_to_stderr_and_the_result_to_stdout() {
+fn progress_goes_to_stderr_and_result_to_stdout() {
     let broker = Broker::start();
     let ran = bench("p2p -c 1 -d 1.3 --warm-up 0 --rate 100 -p", &[&broker.port().to_string()]);
     assert_eq!(ran.code, Some(0), "{ran:?}");
@@ -45,7 +45,7 @@ fn progress_goes_to_stderr_and_the_result_to_stdout() {
 }
 
 #[test]
-fn a_wrong_value_is_named_with_what_it_may_be() {
+fn invalid_values_are_reported_with_valid_range() {
     for (words, code, expected) in [
         ("p2p -q 3", 2, &["--qos", "0..=2"][..]),
         ("p2p -V 4.2", 2, &["--protocol-version", "31, 311 or 5"]),

@@ -1,4 +1,4 @@
-//! Tests of `primer-bench compare` with brokers given by name and by command.
+//! Tests `primer-bench compare` with brokers specified by name and by command.
 
 use primer_harness::{ScratchDir, program};
 use serde_json::Value;
@@ -12,11 +12,11 @@ fn primer(name: &str) -> String {
 
 fn compare(words: &str, brokers: &[&str]) -> Ran {
     let options: Vec<&str> = brokers.iter().flat_map(|broker| ["--broker", *broker]).collect();
-    // A busy machine can deliver nothing for a fraction of a second, and the rate would then be 0.
+    // A busy machine can deliver nothing for a fraction of a second, which would make the rate 0.
     bench(&format!("compare --repeats 1 -d 1 --quiet {words}"), &options)
 }
 
-fn has_run(median: &Value, name: &str) {
+fn assert_ran_cleanly(median: &Value, name: &str) {
     assert_eq!(median["broker"], *name, "{median}");
     assert!(median["rate"].as_f64() > Some(0.0) && median["cpu_seconds_per_million"].as_f64() > Some(0.0), "{median}");
     assert_eq!(
@@ -28,18 +28,18 @@ fn has_run(median: &Value, name: &str) {
 
 #[test]
 #[ignore = "slow"]
-fn two_commands_are_run_in_turn() {
+fn two_custom_brokers_are_compared() {
     let ran = compare("--row p2p-q1 --json", &[&primer("one"), &primer("two")]);
     assert_eq!(ran.code, Some(0), "{ran:?}");
     let rows = ran.json()["rows"].clone();
     assert_eq!((rows.as_array().map(Vec::len), rows[0]["row"].as_str()), (Some(1), Some("p2p-q1")), "{rows}");
-    has_run(&rows[0]["brokers"][0], "one");
-    has_run(&rows[0]["brokers"][1], "two");
+    assert_ran_cleanly(&rows[0]["brokers"][0], "one");
+    assert_ran_cleanly(&rows[0]["brokers"][1], "two");
 }
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn primer_and_mosquitto_are_known_by_name() {
+fn primer_and_mosquitto_are_built_in() {
     let ran = compare("--row p2p-q0", &["primer", "mosquitto"]);
     assert_eq!(ran.code, Some(0), "{ran:?}");
     assert!(
@@ -51,21 +51,21 @@ fn primer_and_mosquitto_are_known_by_name() {
 
 #[test]
 #[ignore = "slow"]
-fn a_folder_is_there_for_the_files_of_a_broker_and_is_removed() {
+fn broker_directory_is_provided_and_removed() {
     let scratch = ScratchDir::new("compare");
     let config = scratch.file("dir");
     let keep = format!("printf '%s' {{dir}} > {}; ", config.display());
     let broker = primer("filed").replace("filed=", &format!("filed={keep}"));
     let ran = compare("--row p2p-q0 --json", &[&broker]);
     assert_eq!(ran.code, Some(0), "{ran:?}");
-    has_run(&ran.json()["rows"][0]["brokers"][0], "filed");
+    assert_ran_cleanly(&ran.json()["rows"][0]["brokers"][0], "filed");
     let folder = std::fs::read_to_string(&config).expect("the command ran");
     assert!(!folder.is_empty() && !std::path::Path::new(&folder).exists(), "{folder} was left behind");
 }
 
-/// The error appears before the runs, which can take hours, and contains the broker's own error message.
+/// The error is reported before the runs, which can take hours, and includes the broker's own error message.
 #[test]
-fn a_broker_that_does_not_start_is_told_before_all_runs() {
+fn startup_failure_is_reported_before_any_run() {
     let broken = "broken=echo 'no such option' {port} >&2; exit 7";
     compare("--row p2p-q0", &[&primer("one"), broken])
         .failed(1, &["failed to start broker \"broken\"", "exit status: 7", "no such option"]);

@@ -1,4 +1,4 @@
-//! Tests of `primer-bench crash` with brokers that keep acknowledged messages and brokers that lose them.
+//! Tests `primer-bench crash` with brokers that keep acknowledged messages and brokers that lose them.
 
 use primer_harness::program;
 use serde_json::Value;
@@ -26,7 +26,7 @@ fn number(survival: &Value, name: &str) -> u64 {
 
 #[test]
 #[ignore = "slow"]
-fn what_was_acknowledged_comes_after_each_crash() {
+fn acked_messages_are_delivered_after_each_crash() {
     for qos in ["1", "2"] {
         let words = format!("-n 500 --rounds 2 -q {qos} --json");
         let ran = crash(&words, &primer("durable", "--data {dir}/data"));
@@ -43,7 +43,7 @@ fn what_was_acknowledged_comes_after_each_crash() {
 
 /// Without a store, a crash loses the session and all messages that were acknowledged for it.
 #[test]
-fn a_broker_that_keeps_nothing_has_lost_all_of_it() {
+fn in_memory_broker_loses_all_acked_messages() {
     let ran = crash("-n 200 --rounds 1 --json", &primer("memory", ""));
     assert_eq!(ran.code, Some(1), "{ran:?}");
     let survival = survival(&ran);
@@ -52,7 +52,7 @@ fn a_broker_that_keeps_nothing_has_lost_all_of_it() {
 }
 
 #[test]
-fn a_broker_that_does_not_come_back_has_failed() {
+fn failed_restart_is_reported() {
     let once = primer("once", "--data {dir}/data").replace("once=", "once=mkdir {dir}/data || exit 9; ");
     let ran = crash("-n 100 --rounds 1", &once);
     assert_eq!(ran.code, Some(1), "{ran:?}");
@@ -62,9 +62,9 @@ fn a_broker_that_does_not_come_back_has_failed() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn primer_and_mosquitto_are_known_by_name_as_those_that_keep() {
+fn durable_primer_and_mosquitto_are_built_in() {
     let ran = bench("crash --quiet -c 2 -n 300 --rounds 1", &[]);
-    // This test does not judge whether mosquitto loses messages.
+    // This test does not check whether mosquitto loses messages.
     assert!(matches!(ran.code, Some(0 | 1)), "{ran:?}");
     let row = |name: &str| ran.stdout.lines().find(|line| line.starts_with(&format!("| {name} |"))).map(str::to_owned);
     let primer = row("primer").unwrap_or_else(|| panic!("{ran:?}"));
@@ -73,7 +73,7 @@ fn primer_and_mosquitto_are_known_by_name_as_those_that_keep() {
 }
 
 #[test]
-fn options_that_make_no_sense_are_refused_in_words() {
+fn invalid_options_are_rejected_with_clear_messages() {
     for (words, says) in [("-n 0", "must be at least 1"), ("-q 0", "0 is not in 1..=2"), ("-s 20", "at least 28")] {
         let ran = crash(words, &primer("none", ""));
         assert_ne!(ran.code, Some(0), "{ran:?}");

@@ -1,43 +1,44 @@
-//! Tests with faulty brokers: the report or the error message, and the exit code, must reveal the fault.
+//! Tests against faulty brokers. The exit code and either the report or the error message must reveal the fault.
 
 use primer_harness::{Broker, Launch};
 
 use crate::bench::fixture::{Ran, bench, count, number, start};
-use crate::bench::odd_broker::{OddBroker, Oddity};
+use crate::bench::odd_broker::{BrokerFault, FaultyBroker};
 
 const QUICK: &str = "--patience 1 --warm-up 0 --json --quiet -s 28";
 
-fn against(oddity: Oddity, words: &str) -> Ran {
+fn against(oddity: BrokerFault, words: &str) -> Ran {
     against_for("0.3", oddity, words)
 }
 
-/// Runs the benchmark with a measured time of `seconds`.
-fn against_for(seconds: &str, oddity: Oddity, words: &str) -> Ran {
-    let broker = OddBroker::start(oddity);
+/// Runs the benchmark, measuring for `seconds`.
+fn against_for(seconds: &str, oddity: BrokerFault, words: &str) -> Ran {
+    let broker = FaultyBroker::start(oddity);
     bench(&format!("{words} -d {seconds} {QUICK}"), &["-p", &broker.port()])
 }
 
 #[test]
-fn the_odd_broker_itself_keeps_its_promises() {
-    let report = against(Oddity::Nothing, "p2p -c 2").clean();
+fn faulty_broker_without_fault_runs_clean() {
+    let report = against(BrokerFault::Nothing, "p2p -c 2").clean();
     assert!(count(&report, "received") > 100, "{report}");
 }
 
 #[test]
-fn lost_messages_are_counted_and_do_not_stop_the_run() {
-    let report = against(Oddity::DropsTenth, "p2p -c 1 --rate 1000").faulty();
+fn lost_messages_are_counted_without_stalling_run() {
+    let report = against(BrokerFault::DropsTenth, "p2p -c 1 --rate 1000").faulty();
     let sent = count(&report, "sent");
     let lost = count(&report, "lost");
     assert!(lost >= 20 && lost <= sent / 10 + 10, "one in ten of 300: {report}");
     assert_eq!((count(&report, "doubled"), count(&report, "reordered")), (0, 0), "{report}");
-    // A closed loop must continue. Lost messages must not fill its window of 10, which would happen after 100 messages.
-    let report = against(Oddity::DropsTenth, "p2p -c 1 --window 10").faulty();
+    // A closed loop must keep going. Lost messages must not fill its window of 10, which would happen after 100
+    // messages.
+    let report = against(BrokerFault::DropsTenth, "p2p -c 1 --window 10").faulty();
     assert!(count(&report, "lost") > 20, "{report}");
 }
 
 #[test]
-fn doubled_messages_are_counted_and_not_received_twice() {
-    let report = against(Oddity::DoublesTenth, "p2p -c 1 --rate 1000").faulty();
+fn duplicates_are_counted_but_not_as_received() {
+    let report = against(BrokerFault::DoublesTenth, "p2p -c 1 --rate 1000").faulty();
     assert!(count(&report, "doubled") >= 20, "{report}");
     assert_eq!((count(&report, "lost"), count(&report, "reordered")), (0, 0), "{report}");
     let sent = count(&report, "sent");
@@ -47,7 +48,7 @@ fn doubled_messages_are_counted_and_not_received_twice() {
 
 #[test]
 fn reordered_messages_are_counted() {
-    let report = against(Oddity::SwapsTenth, "p2p -c 1 --rate 1000").faulty();
+    let report = against(BrokerFault::SwapsTenth, "p2p -c 1 --rate 1000").faulty();
     assert!(count(&report, "reordered") >= 20, "{report}");
     assert_eq!(count(&report, "doubled"), 0, "{report}");
     assert!(count(&report, "lost") <= 1, "the last one may be held back for ever: {report}");
@@ -55,8 +56,8 @@ fn reordered_messages_are_counted() {
 
 /// Coordinated omission: a pause of 300 ms delays every message that was due during the pause, not just one message.
 #[test]
-fn a_pause_shows_in_the_latencies_of_all_that_was_due_meanwhile() {
-    let report = against_for("0.8", Oddity::Pauses, "p2p -c 1 --rate 1000").clean();
+fn pause_affects_latency_of_all_messages_due() {
+    let report = against_for("0.8", BrokerFault::Pauses, "p2p -c 1 --rate 1000").clean();
     assert!(number(&report, "/latency/max_ms") >= 295.0, "{report}");
     assert!(number(&report, "/latency/p99_ms") >= 200.0, "{report}");
     // 300 of 800 messages are late, by 150 ms on average.
@@ -64,26 +65,27 @@ fn a_pause_shows_in_the_latencies_of_all_that_was_due_meanwhile() {
 }
 
 #[test]
-fn clients_that_are_not_let_in_are_an_error() {
-    against(Oddity::Refuses, "p2p -c 3")
+fn rejected_clients_fail_run() {
+    against(BrokerFault::Refuses, "p2p -c 3")
         .failed(1, &["of 6 clients failed; first error: connection refused: not authorized"]);
 }
 
-/// A broker that closes the connection together with its last data causes a single event. The benchmark used to miss
-/// the end of such a connection.
+/// When a broker closes the connection together with its last data, there is only one event. The benchmark used to miss
+/// the close.
 #[test]
-fn a_connection_that_closes_with_its_last_data_is_seen() {
-    against(Oddity::ClosesAtOnce, "p2p -c 1").failed(1, &["of 2 clients failed", "the broker closed the connection"]);
+fn close_arriving_with_last_data_is_detected() {
+    against(BrokerFault::ClosesAtOnce, "p2p -c 1")
+        .failed(1, &["of 2 clients failed", "the broker closed the connection"]);
 }
 
 #[test]
-fn a_broker_that_dies_ends_the_run_with_a_report() {
+fn broker_death_ends_run_with_report() {
     for words in ["p2p -c 2 --threads 2", "p2p -c 2 --rate 1000"] {
-        let report = against_for("600", Oddity::Dies, words).faulty();
+        let report = against_for("600", BrokerFault::Dies, words).faulty();
         let errors = report["errors"].to_string();
         assert!(errors.contains("closed the connection") || errors.contains("reset"), "{report}");
     }
-    // The same with a real broker process that is killed. Both runs end long before their 600 seconds.
+    // Repeat with a real broker process that is killed. Both runs end long before their 600 seconds are up.
     let mut broker = Broker::start();
     let port = broker.port().to_string();
     let mut watcher = primer_harness::Client::v5(broker.addr(), "watcher");
@@ -99,39 +101,39 @@ fn a_broker_that_dies_ends_the_run_with_a_report() {
 }
 
 #[test]
-fn a_broker_that_hangs_ends_the_run_with_a_report() {
-    let report = against(Oddity::Hangs, "p2p -c 1 --rate 1000").faulty();
+fn broker_hang_ends_run_with_report() {
+    let report = against(BrokerFault::Hangs, "p2p -c 1 --rate 1000").faulty();
     assert!(count(&report, "lost") >= 100, "{report}");
 }
 
 #[test]
-fn garbage_and_messages_for_others_are_errors_of_the_client() {
-    let report = against(Oddity::Babbles, "p2p -c 1").faulty();
+fn garbage_and_misrouted_messages_are_client_errors() {
+    let report = against(BrokerFault::Babbles, "p2p -c 1").faulty();
     assert!(report["errors"].to_string().contains("protocol violation"), "{report}");
-    let report = against(Oddity::Misroutes, "p2p -c 2").faulty();
+    let report = against(BrokerFault::Misroutes, "p2p -c 2").faulty();
     assert!(report["errors"].to_string().contains("did not subscribe to"), "{report}");
 }
 
 #[test]
-fn a_damaged_message_is_lost_and_foreign() {
-    let report = against(Oddity::Damages, "p2p -c 1 --rate 1000").faulty();
+fn corrupt_message_counts_as_lost_and_foreign() {
+    let report = against(BrokerFault::Damages, "p2p -c 1 --rate 1000").faulty();
     assert_eq!((count(&report, "lost"), count(&report, "foreign")), (1, 1), "{report}");
 }
 
 #[test]
-fn a_lower_qos_than_asked_for_is_an_error() {
-    against(Oddity::Downgrades, "p2p -c 1 -q 1").failed(1, &["granted QoS 0 instead of the requested QoS 1"]);
+fn qos_downgrade_fails_run() {
+    against(BrokerFault::Downgrades, "p2p -c 1 -q 1").failed(1, &["granted QoS 0 instead of the requested QoS 1"]);
     let broker = Launch::new().args(&["--set", "mqtt.max_qos=1"]).start();
     let port = broker.port().to_string();
     let words = format!("pub -c 1 -q 2 -V 5 -d 0.3 {QUICK} -p {port}");
     bench(&words, &[]).failed(1, &["QoS 2 exceeds the broker's maximum QoS of 1"]);
 }
 
-/// The queue is too short for the backlog. The run must report the dropped messages as lost instead of
-/// ending with only an error.
+/// The queue is too small for the backlog. The run must report the dropped messages as lost, rather than just failing
+/// with an error.
 #[test]
-fn a_backlog_that_was_trimmed_is_lost_messages() {
-    // The first messages can overtake the subscriber's DISCONNECT. Those in flight cannot be trimmed.
+fn trimmed_backlog_counts_as_lost() {
+    // The first messages can overtake the subscriber's DISCONNECT, and in-flight messages cannot be trimmed.
     let broker =
         Launch::new().args(&["--set", "sessions.max_queued_messages=100", "--set", "mqtt.max_inflight=10"]).start();
     let words = format!("backlog -n 1000 -c 2 -d 1 {QUICK} -q 1 -p {}", broker.port());
@@ -139,8 +141,8 @@ fn a_backlog_that_was_trimmed_is_lost_messages() {
     let received = count(&report, "received");
     let lost = count(&report, "lost");
     assert!(received > 0 && received < 1000 && received + lost == 1000, "{report}");
-    // Refused messages are not lost: the broker reports the refusal to the publisher, and the publisher continues.
-    // The queue is far shorter than the window of 100, so that even the fastest subscriber causes refusals.
+    // Rejected messages are not lost: the broker reports the rejection to the publisher, which continues. The queue is
+    // far smaller than the window of 100, so even the fastest subscriber causes rejections.
     let broker =
         Launch::new().args(&["--set", "sessions.max_queued_messages=1", "--set", "sessions.overflow=reject"]).start();
     let words = format!("p2p -c 1 -V 5 -d 0.3 {QUICK} -q 1 -p {}", broker.port());
@@ -151,7 +153,7 @@ fn a_backlog_that_was_trimmed_is_lost_messages() {
 
 #[test]
 #[ignore = "slow"]
-fn a_broker_that_takes_few_at_a_time_is_kept_to() {
+fn broker_receive_and_packet_limits_are_honored() {
     let broker = Launch::new().args(&["--set", "mqtt.receive_maximum=3", "--set", "mqtt.max_packet_size=1000"]).start();
     let port = broker.port().to_string();
     for words in ["p2p -c 2 -q 1", "p2p -c 2 -q 2 --rate 500", "pub -c 2 -q 2"] {
@@ -161,10 +163,10 @@ fn a_broker_that_takes_few_at_a_time_is_kept_to() {
     bench(words, &[&port]).failed(1, &["maximum of 1000 bytes"]);
 }
 
-/// The report counts the messages that were not sent because no broker can sustain the rate.
+/// The report counts the messages that went unsent because no broker can sustain the rate.
 #[test]
 #[ignore = "slow"]
-fn a_rate_that_cannot_be_kept_is_told() {
-    let report = against(Oddity::Hangs, "pub -c 1 --rate 100000000").faulty();
+fn unsustainable_rate_is_reported_as_unsent() {
+    let report = against(BrokerFault::Hangs, "pub -c 1 --rate 100000000").faulty();
     assert!(count(&report, "unsent") > 0, "{report}");
 }

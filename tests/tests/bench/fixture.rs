@@ -9,10 +9,10 @@ use primer_harness::program;
 use primer_harness::program::{Signal, signal};
 use serde_json::Value;
 
-/// Maximum time of a run. Some runs wait 5 s for messages that never arrive.
+/// Maximum duration of a run. Some runs wait 5 s for messages that never arrive.
 const RUN_MAX: Duration = Duration::from_secs(60);
 
-/// Running `primer-bench` process.
+/// A running `primer-bench` process.
 pub(crate) struct Running {
     child: Child,
     stdout: Option<JoinHandle<String>>,
@@ -29,13 +29,12 @@ pub(crate) struct Ran {
     words: String,
 }
 
-/// Runs `primer-bench` with the words of the first argument, followed by the further arguments.
+/// Runs `primer-bench` with `words` split on whitespace, followed by `more`.
 #[track_caller]
 pub(crate) fn bench(words: &str, more: &[&str]) -> Ran {
     start(words, more).end()
 }
 
-/// Starts `primer-bench`.
 #[track_caller]
 pub(crate) fn start(words: &str, more: &[&str]) -> Running {
     let mut command = program::bench();
@@ -90,13 +89,13 @@ impl Drop for Running {
 }
 
 impl Ran {
-    /// Returns the report of a run with `--json`.
+    /// Parses the report of a `--json` run.
     #[track_caller]
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("no JSON ({error}): {self:?}"))
     }
 
-    /// Returns the report of a run without faults.
+    /// Asserts that the run had no faults, and returns its report.
     #[track_caller]
     pub(crate) fn clean(&self) -> Value {
         assert_eq!(self.code, Some(0), "{self:?}");
@@ -108,14 +107,14 @@ impl Ran {
         json
     }
 
-    /// Returns the report of a run with faults.
+    /// Asserts that the run had faults, and returns its report.
     #[track_caller]
     pub(crate) fn faulty(&self) -> Value {
         assert_eq!(self.code, Some(1), "{self:?}");
         self.json()
     }
 
-    /// Checks that the run printed no report and an error with these words.
+    /// Checks that the run printed no report, and an error containing `words`.
     #[track_caller]
     pub(crate) fn failed(&self, code: i32, words: &[&str]) {
         assert_eq!((self.code, self.stdout.as_str()), (Some(code), ""), "{self:?}");

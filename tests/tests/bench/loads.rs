@@ -1,4 +1,4 @@
-//! Tests of each kind of load against Primer, at every QoS and version: no faults, and plausible numbers.
+//! Tests each scenario against Primer at every QoS and version, expecting no faults and plausible numbers.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ fn each_qos_and_version(words: &str, check: impl Fn(&Value)) {
     }
 }
 
-fn has_traffic(report: &Value) {
+fn assert_has_traffic(report: &Value) {
     assert!(count(report, "sent") > 0 && count(report, "received") > 0, "{report}");
     assert!(number(report, "/seconds") >= 0.5 && number(report, "/received_per_second") > 0.0, "{report}");
     let [p50, p99, max] = ["p50_ms", "p99_ms", "max_ms"].map(|name| number(report, &format!("/latency/{name}")));
@@ -41,18 +41,18 @@ fn has_traffic(report: &Value) {
 #[test]
 #[ignore = "slow"]
 fn p2p() {
-    each_qos_and_version("p2p -c 2", has_traffic);
+    each_qos_and_version("p2p -c 2", assert_has_traffic);
 }
 
 #[test]
 #[ignore = "slow"]
-fn p2p_of_several_threads_and_of_a_window_of_one() {
-    each_qos_and_version("p2p -c 3 --threads 2 --window 1", has_traffic);
+fn p2p_works_with_multiple_threads_and_window_of_one() {
+    each_qos_and_version("p2p -c 3 --threads 2 --window 1", assert_has_traffic);
 }
 
 #[test]
 #[ignore = "slow"]
-fn fans_and_groups_of_several_threads() {
+fn fan_shared_and_wildcard_work_with_multiple_threads() {
     let broker = Broker::start();
     for kind in [
         "fan-in -c 4",
@@ -62,7 +62,7 @@ fn fans_and_groups_of_several_threads() {
         "wildcard -c 3 -n 1000",
     ] {
         for (threads, qos, version) in [("1", "2", "311"), ("2", "0", "5")] {
-            has_traffic(&run(&broker, &format!("{kind} --threads {threads} -q {qos} -V {version}")));
+            assert_has_traffic(&run(&broker, &format!("{kind} --threads {threads} -q {qos} -V {version}")));
         }
     }
     let report = run(&broker, "fan-out -c 5");
@@ -75,9 +75,9 @@ fn fans_and_groups_of_several_threads() {
 #[ignore = "slow"]
 fn open_loops_keep_their_rate() {
     each_qos_and_version("p2p -c 3 --rate 400 --threads 2", |report| {
-        has_traffic(report);
+        assert_has_traffic(report);
         assert_eq!((report["rate"].to_string().as_str(), report["window"].is_null()), ("400.0", true), "{report}");
-        // 200 messages are due in 0.5 s, on time or late. A late snapshot contains more messages.
+        // 200 messages are due in 0.5 s, whether sent on time or late. A late snapshot contains more.
         assert!(number(report, "/latency/count") >= 170.0, "{report}");
     });
     let broker = Broker::start();
@@ -86,7 +86,7 @@ fn open_loops_keep_their_rate() {
 }
 
 #[test]
-fn publishers_and_subscribers_in_two_processes() {
+fn pub_and_sub_work_across_processes() {
     let broker = Broker::start();
     let port = broker.port().to_string();
     let listener = start("sub -c 2 -t a/+ -d 600 --warm-up 0 --json --quiet -q 1 -p", &[&port]);
@@ -118,7 +118,7 @@ fn retained_messages_are_read_and_removed() {
 }
 
 #[test]
-fn a_backlog_is_drained_and_its_session_ended() {
+fn backlog_is_drained_and_session_removed() {
     let broker = Broker::start();
     for (qos, version) in [("1", "311"), ("2", "5"), ("1", "31"), ("1", "5")] {
         let report = run(&broker, &format!("backlog -n 100 -c 3 --threads 2 -q {qos} -V {version}"));
@@ -132,7 +132,7 @@ fn a_backlog_is_drained_and_its_session_ended() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-fn connections_cost_memory_and_are_opened_at_their_pace() {
+fn conn_reports_memory_and_honors_interval() {
     let broker = Broker::start();
     let report = run(&broker, "conn -c 50");
     assert_eq!((count(&report, "subscribers"), count(&report, "received")), (50, 0), "{report}");
@@ -144,7 +144,7 @@ fn connections_cost_memory_and_are_opened_at_their_pace() {
 
 #[test]
 #[ignore = "slow"]
-fn messages_larger_than_what_is_read_at_once_go_through() {
+fn messages_larger_than_read_buffer_are_delivered() {
     let broker = Broker::start();
     for (qos, size) in [("0", "131072"), ("1", "200000"), ("2", "1000000")] {
         let report = run(&broker, &format!("p2p -c 2 --window 2 -q {qos} -s {size}"));
@@ -154,7 +154,7 @@ fn messages_larger_than_what_is_read_at_once_go_through() {
 
 #[test]
 #[ignore = "slow"]
-fn the_broker_is_found_by_its_port_and_by_its_pid() {
+fn broker_process_is_found_by_port_or_pid() {
     let broker = Broker::start();
     for words in ["p2p -c 1".to_owned(), format!("p2p -c 1 --pid {}", broker.pid()), "p2p -c 1 -h localhost".to_owned()]
     {
@@ -167,10 +167,10 @@ fn the_broker_is_found_by_its_port_and_by_its_pid() {
     assert_eq!(other["broker"]["pid"], std::process::id());
 }
 
-/// Ctrl-C ends a run with a report of the measurements so far and leaves no retained messages on the broker.
+/// Ctrl-C ends a run with a report of the measurements so far, and leaves no retained messages on the broker.
 #[test]
 #[ignore = "slow"]
-fn an_interrupted_run_reports_and_clears() {
+fn interrupted_run_reports_and_cleans_up() {
     let broker = Broker::start();
     let port = broker.port().to_string();
     let mut watcher = Client::v5(broker.addr(), "watcher");

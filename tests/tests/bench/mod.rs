@@ -1,7 +1,7 @@
-//! Tests of `primer-bench` against Primer, against faulty brokers, and with two brokers side by side.
+//! Tests `primer-bench` against Primer, against faulty brokers, and with two brokers side by side.
 //!
-//! The loads are small and short. The tests check only lower bounds of times, because everything takes
-//! longer on a busy machine.
+//! The workloads are small and short. Timings are only checked against lower bounds, because everything takes longer on
+//! a busy machine.
 
 mod bridge;
 mod cluster;

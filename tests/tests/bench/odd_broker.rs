@@ -1,4 +1,4 @@
-//! MQTT 3.1.1 broker for QoS 0 with a single, selectable fault.
+//! A QoS 0 MQTT 3.1.1 broker with one selectable fault.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
-/// Fault of the broker.
+/// The fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Oddity {
+pub(crate) enum BrokerFault {
     Nothing,
     /// Drops every tenth message.
     DropsTenth,
@@ -18,31 +18,31 @@ pub(crate) enum Oddity {
     SwapsTenth,
     /// Pauses for 300 ms at the hundredth message.
     Pauses,
-    /// Answers CONNECT with code 5 and closes the connection.
+    /// Responds to CONNECT with code 5 and closes the connection.
     Refuses,
     /// Accepts a CONNECT and closes the connection immediately.
     ClosesAtOnce,
     /// Closes all connections at the hundredth message and accepts no new ones.
     Dies,
-    /// Delivers no messages and answers no pings from the hundredth message on.
+    /// Stops delivering messages and responding to pings at the hundredth message.
     Hangs,
     /// Sends an invalid packet in place of the hundredth message.
     Babbles,
     /// Delivers the hundredth message to all subscribers.
     Misroutes,
-    /// Changes the payload of the hundredth message.
+    /// Corrupts the payload of the hundredth message.
     Damages,
     /// Grants QoS 0 for every subscription.
     Downgrades,
 }
 
-use Oddity::{
+use BrokerFault::{
     Babbles, ClosesAtOnce, Damages, Dies, DoublesTenth, Downgrades, DropsTenth, Hangs, Misroutes, Pauses, Refuses,
     SwapsTenth,
 };
 
 struct State {
-    oddity: Oddity,
+    oddity: BrokerFault,
     subscribers: Vec<(Vec<u8>, TcpStream)>,
     connections: Vec<TcpStream>,
     messages: u64,
@@ -50,13 +50,13 @@ struct State {
     is_dead: bool,
 }
 
-/// Broker that runs in threads of the test until the test ends.
-pub(crate) struct OddBroker {
+/// A broker that runs on the test's own threads until the test ends.
+pub(crate) struct FaultyBroker {
     port: u16,
 }
 
-impl OddBroker {
-    pub(crate) fn start(oddity: Oddity) -> Self {
+impl FaultyBroker {
+    pub(crate) fn start(oddity: BrokerFault) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let port = listener.local_addr().expect("its address").port();
         let state =
@@ -81,7 +81,7 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
-/// Serves a connection until the connection ends.
+/// Serves a connection until it closes.
 fn serve(state: &Mutex<State>, mut stream: TcpStream) {
     let mut ours = stream.try_clone().expect("a second handle");
     lock(state).connections.push(stream.try_clone().expect("a second handle"));
@@ -94,7 +94,7 @@ fn serve(state: &Mutex<State>, mut stream: TcpStream) {
         match first >> 4 {
             1 if state.oddity == Refuses => return drop(ours.write_all(&[0x20, 2, 0, 5])),
             1 if state.oddity == ClosesAtOnce => {
-                // Sends the data and the end of the connection together, so that the client sees both in one event.
+                // Send the data and close together, so that the client sees both in one event.
                 let _ = ours.write_all(&[0x20, 2, 0, 0]);
                 let _ = ours.shutdown(Shutdown::Both);
                 return;
@@ -158,7 +158,7 @@ fn write(stream: &mut TcpStream, bytes: &[u8]) {
     let _ = stream.write_all(bytes);
 }
 
-/// Returns the first byte and the body of the next packet. Bodies have at most 127 bytes.
+/// Returns the first byte and the body of the next packet. Bodies are at most 127 bytes.
 fn packet(stream: &mut TcpStream) -> Option<(u8, Vec<u8>)> {
     let mut header = [0; 2];
     stream.read_exact(&mut header).ok()?;

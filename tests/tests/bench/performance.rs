@@ -1,4 +1,4 @@
-//! `tests/scale/performance`, the command that writes the figures of docs/performance.md and of the README.
+//! Tests `tests/scale/performance`, the script that generates the numbers in docs/performance.md and the README.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +7,7 @@ use primer_harness::{ScratchDir, peers, program};
 
 #[test]
 #[ignore = "needs mosquitto, NATS and Node-RED"]
-fn a_smoke_run_measures_every_section_and_writes_the_pages() {
+fn smoke_run_measures_all_sections_and_writes_pages() {
     let scratch = ScratchDir::new("performance");
     let bench = program::bench();
     let programs = Path::new(bench.get_program()).parent().expect("a folder");
@@ -17,7 +17,7 @@ fn a_smoke_run_measures_every_section_and_writes_the_pages() {
     script.arg("--node").arg(peers::node_with_mqtt().get_program());
     script.arg("--results").arg(scratch.file("results"));
     script.arg("--output").arg(scratch.path());
-    // The script passes its environment on to the brokers, which would take the tests' variables for settings.
+    // The script passes its environment on to the brokers, which would mistake the tests' variables for settings.
     for (name, value) in bench.get_envs() {
         match value {
             Some(value) => script.env(name, value),
@@ -31,7 +31,7 @@ fn a_smoke_run_measures_every_section_and_writes_the_pages() {
     let page = read("docs/performance.md");
     assert!(page.contains("from a smoke run") && !page.contains("failed: "), "{page}");
     assert!(!page.contains("Primer had faults"), "{page}");
-    // No build of Primer is as small as mosquitto, so this row is always among the losses.
+    // No Primer build is as small as mosquitto, so this row is always among the losses.
     assert!(page.contains("| Footprint: binary size |"), "{page}");
     assert!(read("README.md").contains("| Acknowledged messages lost to `kill -9` | 0 of "));
     assert!(read("docs/images/performance-throughput.svg").contains("mosquitto"));

@@ -1,6 +1,6 @@
-//! kill -9 of either side while a backlog drains.
+//! Tests `kill -9` of either side while a backlog drains.
 //!
-//! `PRIMER_BACKLOG=750000 PRIMER_FAULTS=100` gives the full size, and `-- --nocapture` shows the figures.
+//! Set `PRIMER_BACKLOG=750000 PRIMER_FAULTS=100` for the full size, and pass `-- --nocapture` to see the statistics.
 
 use std::{
     collections::BTreeSet,
@@ -16,16 +16,16 @@ use primer_harness::{
 
 use crate::bridge::fixture::{Edge, number_of, publish_numbers};
 
-/// Window of a bridge with MQTT 5.0.
+/// In-flight window of an MQTT 5.0 bridge.
 const WINDOW: u32 = 1_000;
 
-/// Returns the number of messages, and the number of kills.
+/// Returns the number of messages and the number of kills.
 fn size() -> (u32, u32) {
     let number = |name, usual| std::env::var(name).map_or(usual, |text| text.parse().expect("a number"));
     (number("PRIMER_BACKLOG", 30_000), number("PRIMER_FAULTS", 4))
 }
 
-/// Counts numbers, which have to arrive for the first time in order.
+/// Counts message numbers, whose first arrivals must be in order.
 #[derive(Debug, Default)]
 struct Tally {
     next: u32,
@@ -41,8 +41,8 @@ impl Tally {
     }
 }
 
-/// Plays a remote that acknowledges at once, until `until` numbers have arrived or the connection has ended. `held` has
-/// the open exchanges of its session.
+/// Acts as a remote that acknowledges immediately, until `until` numbers have arrived or the connection closes. `held`
+/// holds its session's open exchanges.
 fn acknowledge(raw: &mut Raw, tally: &mut Tally, held: &mut BTreeSet<u16>, until: u32) {
     while tally.next < until
         && let Received::Packet(bytes) = raw.recv_within(Duration::from_secs(30))
@@ -67,7 +67,8 @@ fn acknowledge(raw: &mut Raw, tally: &mut Tally, held: &mut BTreeSet<u16>, until
     }
 }
 
-/// Drains a backlog to a remote that knows no marks. Returns the repetitions after each kill of the edge.
+/// Drains a backlog to a remote that does not understand marks. Returns the number of duplicates after each kill of the
+/// edge.
 fn kill_the_edge(count: u32, kills: u32, qos: u8) -> Vec<u32> {
     let port = free_port();
     let mut edge = Edge::to(port, &format!("out = [{{ topic = \"a/#\", qos = {qos} }}]"));
@@ -85,7 +86,7 @@ fn kill_the_edge(count: u32, kills: u32, qos: u8) -> Vec<u32> {
         edge.broker.kill9();
         acknowledge(&mut raw, &mut tally, &mut held, u32::MAX);
         repetitions.push(tally.twice - before);
-        edge.broker.begin_again();
+        edge.broker.respawn_without_waiting();
     }
     assert_eq!(tally.next, count);
     let most = repetitions.iter().max().expect("a kill");
@@ -98,7 +99,7 @@ fn kill_the_edge(count: u32, kills: u32, qos: u8) -> Vec<u32> {
 
 #[test]
 #[ignore = "slow"]
-fn a_killed_edge_loses_nothing_and_repeats_one_window_at_most() {
+fn killed_edge_loses_nothing_and_resends_at_most_one_window() {
     let (count, kills) = size();
     let repetitions = kill_the_edge(count, kills, 1);
     assert!(repetitions.iter().all(|twice| *twice <= WINDOW), "{repetitions:?}");
@@ -106,7 +107,7 @@ fn a_killed_edge_loses_nothing_and_repeats_one_window_at_most() {
 
 #[test]
 #[ignore = "slow"]
-fn a_killed_edge_repeats_nothing_at_qos_2() {
+fn killed_edge_sends_no_duplicates_at_qos_2() {
     let (count, kills) = size();
     assert_eq!(kill_the_edge(count / 10, kills, 2).iter().sum::<u32>(), 0);
 }
@@ -115,7 +116,7 @@ fn resume(broker: &Broker) -> Client {
     Client::v5_with(broker.addr(), "archive", |connect| connect.clean(false).session_expiry(86_400))
 }
 
-/// Drains a backlog from one Primer to another, and kills either. Returns the number of repetitions.
+/// Drains a backlog from one Primer to another while killing either side. Returns the number of duplicates.
 fn kill_either(count: u32, kills: u32, is_inward: bool, qos: u8) -> u32 {
     let port = free_port();
     let mut far =
@@ -132,7 +133,8 @@ fn kill_either(count: u32, kills: u32, is_inward: bool, qos: u8) -> u32 {
         let mut watcher = Client::v5(target.addr(), "");
         watcher.subscribe("a/#", 0);
         let until = u64::from(count - 1) * u64::from(incarnation) / u64::from(kills + 1);
-        while watcher.recv_publish(10 * SILENCE).is_some_and(|one| u64::from(number_of(&one.payload)) < until) {}
+        while watcher.recv_publish(10 * SILENCE).is_some_and(|message| u64::from(number_of(&message.payload)) < until) {
+        }
         if incarnation <= kills {
             if incarnation % 2 == 0 { source.restart() } else { target.restart() }
         }
@@ -158,7 +160,7 @@ fn two_primers_lose_nothing_when_either_is_killed() {
 
 #[test]
 #[ignore = "slow"]
-fn two_primers_repeat_nothing_at_qos_2_when_either_is_killed() {
+fn two_primers_send_no_qos_2_duplicates_when_either_is_killed() {
     let (count, kills) = size();
     for is_inward in [false, true] {
         assert_eq!(kill_either(count / 10, kills, is_inward, 2), 0);

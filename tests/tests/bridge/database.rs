@@ -12,14 +12,14 @@ use std::{
 
 use primer_harness::{ScratchDir, certificates::Authority, eventually, peers, port::free_port};
 
-/// Password of the user `primer`, and the same for a URL.
+/// The `primer` user's password, plain and URL-encoded.
 const PASSWORD: &str = "p@ss/word";
 const ENCODED_PASSWORD: &str = "p%40ss%2Fword";
 
-/// The user `nobody`, since PostgreSQL does not run as root.
+/// The `nobody` user, since PostgreSQL refuses to run as root.
 const NOBODY: u32 = 65_534;
 
-/// Time for a start or for a backlog, on a busy machine.
+/// Timeout for startup or for draining a backlog, allowing for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) struct Database {
@@ -30,7 +30,7 @@ pub(crate) struct Database {
 }
 
 impl Database {
-    /// Starts a server with a new database. `ca.pem` is its authority.
+    /// Starts a server with a new database. Its CA certificate is `ca.pem`.
     pub(crate) fn start() -> Self {
         let mut database = Self { files: ScratchDir::new("postgres"), port: free_port(), server: None, pooler: None };
         let files = &database.files;
@@ -60,15 +60,15 @@ impl Database {
         command
     }
 
-    /// Starts the server, and waits for its recovery. Its default loses commits in a crash, and so the bridge has to
-    /// ask for more.
+    /// Starts the server and waits for recovery. Its default setting loses commits in a crash, so the bridge must
+    /// request stronger durability.
     pub(crate) fn start_again(&mut self) {
         let settings = "-c ssl=on -c ssl_cert_file=../server.pem -c ssl_key_file=../server.key -c shared_buffers=32MB \
                         -c synchronous_commit=off -c unix_socket_directories= -c dynamic_shared_memory_type=mmap";
         let begun = Instant::now();
         while self.try_query("SELECT 1").is_err() {
             assert!(begun.elapsed() < TIMEOUT, "the database does not start: {}", self.log());
-            // A server refuses to start while a process of the last one still ends.
+            // The server refuses to start while a process from the previous one is still exiting.
             if self.server.as_mut().is_none_or(|server| server.try_wait().is_ok_and(|end| end.is_some())) {
                 let log = fs::File::options().create(true).append(true).open(self.files.join("log")).expect("a file");
                 let mut command = self.program("postgres");
@@ -96,7 +96,7 @@ impl Database {
         format!("postgres://primer@127.0.0.1:{port}/postgres")
     }
 
-    /// Kills all processes of the server with SIGKILL.
+    /// Kills all of the server's processes with SIGKILL.
     pub(crate) fn kill9(&mut self) {
         let Some(mut server) = self.server.take() else { return };
         let pid = server.id().to_string();
@@ -125,13 +125,13 @@ impl Database {
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
     }
 
-    /// Returns the rows of a query, a line each, with `|` between the columns.
+    /// Returns a query's rows, one per line, with columns separated by `|`.
     #[track_caller]
     pub(crate) fn query(&self, sql: &str) -> String {
         self.try_query(sql).expect(sql)
     }
 
-    /// Waits until a table has at least a number of rows. Returns the number.
+    /// Waits until a table has at least `least` rows, and returns the count.
     #[track_caller]
     pub(crate) fn await_rows(&self, table: &str, least: u32) -> u32 {
         let begun = Instant::now();
@@ -144,7 +144,7 @@ impl Database {
         }
     }
 
-    /// Checks that the default table has each number below `count` exactly once.
+    /// Checks that the default table contains each number below `count` exactly once.
     #[track_caller]
     pub(crate) fn expect_each_once(&self, count: u32) {
         let found = self.query("SELECT count(*), count(DISTINCT payload::int), max(payload::int) FROM messages");

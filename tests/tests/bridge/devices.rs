@@ -1,4 +1,4 @@
-//! Payloads in the shapes of real devices, through the shipped rules and into typed columns.
+//! Sends realistic device payloads through the shipped rules and into typed columns.
 
 use primer_harness::{Broker, Client, SILENCE, ScratchDir, ran::against};
 
@@ -7,13 +7,13 @@ use crate::bridge::{
     fixture::{Edge, reader},
 };
 
-/// Message of a device, with what becomes of it.
+/// A device's message and its expected results.
 struct Sample {
     topic: &'static str,
     payload: &'static str,
-    /// One of the messages that the shipped rules publish, as its topic and a part of its payload.
+    /// One of the messages that the shipped rules publish, as its topic and part of its payload.
     output: (&'static str, &'static str),
-    /// Columns of its row that are not null.
+    /// The non-null columns of its row.
     row: &'static str,
 }
 
@@ -22,7 +22,7 @@ const COLUMNS: &str = r#"celsius = "json.celsius::float8", dust = "json.SDS0X1.P
     first = "json.0.v::float8", extra = "json.update::jsonb", percent = "json.percent::numeric""#;
 
 const CORPUS: [Sample; 14] = [
-    // Tasmota has a dot in a key, and prints `nan` for a sensor that it could not read.
+    // Tasmota has a dot in a key, and prints `nan` for a sensor that it failed to read.
     Sample {
         topic: "tele/air/SENSOR",
         payload: r#"{"Time":"2027-01-04T08:00:00","SDS0X1":{"PM2.5":12.4,"PM10":20},"DHT11":{"Humidity":nan}}"#,
@@ -41,49 +41,49 @@ const CORPUS: [Sample; 14] = [
         output: ("devices/hall/door/contact", "false"),
         row: r#"{"extra": {"installed_version": -1}, "contact": false}"#,
     },
-    // ArduinoJson leaves out a fraction of zero.
+    // ArduinoJson omits a zero fraction.
     Sample {
         topic: "sensors/a/temperature",
         payload: r#"{"celsius":85,"ts":1799049600}"#,
         output: ("alarms/a", r#""value":85}"#),
         row: r#"{"ts": "2027-01-04T08:00:00+00:00", "celsius": 85}"#,
     },
-    // cJSON prints 17 digits, and a program in C sends the end of its string too.
+    // cJSON prints 17 digits, and a C program also sends its string's NUL terminator.
     Sample {
         topic: "sensors/b/temperature",
         payload: "{\"celsius\":85.299999999999997,\"count\":4896.0}\0",
         output: ("alarms/b", r#""value":85.3}"#),
         row: r#"{"count": 4896, "celsius": 85.3}"#,
     },
-    // A gateway for Modbus makes a text of every value.
+    // A Modbus gateway sends every value as a string.
     Sample {
         topic: "sensors/c/temperature",
         payload: r#"{"celsius":"85.50","count":"0012","contact":"1","ts":"1799049600500"}"#,
         output: ("alarms/c", r#""value":85.5}"#),
         row: r#"{"ts": "2027-01-04T08:00:00.5+00:00", "count": 12, "celsius": 85.5, "contact": true}"#,
     },
-    // Go counts nanoseconds, and Java writes large floats with an exponent.
+    // Go uses nanosecond timestamps, and Java writes large floats with an exponent.
     Sample {
         topic: "sensors/d/temperature",
         payload: r#"{"celsius":8.5E1,"count":1.2345678E7,"ts":1799049600123456000}"#,
         output: ("alarms/d", r#""value":85}"#),
         row: r#"{"ts": "2027-01-04T08:00:00.123456+00:00", "count": 12345678, "celsius": 85}"#,
     },
-    // Python has seconds with a fraction, and its own words for what is no number.
+    // Python uses fractional seconds, and its own spellings for non-finite numbers.
     Sample {
         topic: "sensors/e/temperature",
         payload: r#"{"celsius": 91.30000000000001, "dew": NaN, "lux": -Infinity, "ts": 1799049600.25}"#,
         output: ("alarms/e", r#""value":91.30000000000001}"#),
         row: r#"{"ts": "2027-01-04T08:00:00.25+00:00", "celsius": 91.30000000000001}"#,
     },
-    // PowerShell begins with a byte order mark, and ends with a line break.
+    // PowerShell starts with a byte order mark and ends with a line break.
     Sample {
         topic: "sensors/f/temperature",
         payload: "\u{feff}{\"celsius\":80.0,\"ts\":\"2027-01-04T09:00:00+01:00\"}\r\n",
         output: ("alarms/f", r#""value":80}"#),
         row: r#"{"ts": "2027-01-04T08:00:00+00:00", "celsius": 80}"#,
     },
-    // A PLC has buffers of a fixed size, also for its strings.
+    // A PLC uses fixed-size buffers, even for strings.
     Sample {
         topic: "sensors/g/temperature",
         payload: "{\"celsius\":\"88.25\\u0000\\u0000\",\"contact\":0}\0\0\0",
@@ -126,7 +126,7 @@ fn publish_corpus(broker: &Broker) {
 }
 
 #[test]
-fn the_shipped_rules_take_each_payload() {
+fn shipped_rules_accept_every_sample_payload() {
     let broker = Broker::with_args(&["--rules", concat!(env!("CARGO_MANIFEST_DIR"), "/../config/rules")]);
     let mut listener = reader(broker.addr(), "#");
     publish_corpus(&broker);
@@ -142,7 +142,7 @@ fn the_shipped_rules_take_each_payload() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn typed_columns_take_each_payload_exactly() {
+fn typed_columns_store_every_sample_exactly() {
     let database = Database::start();
     let columns = format!("columns = {{ topic = \"topic\", {} }}", COLUMNS.replace('\n', ""));
     let keys = format!("address = \"{}\"\nout = [{{ topic = \"#\" }}]\n{columns}", database.address());

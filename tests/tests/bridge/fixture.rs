@@ -1,4 +1,4 @@
-//! A broker with one bridge, and numbered messages.
+//! Fixtures: a broker with one bridge, and numbered messages.
 
 use std::{fs, net::SocketAddr, ops::Range};
 
@@ -9,7 +9,7 @@ use primer_harness::{
 };
 use serde_json::Value;
 
-/// Broker with a data directory and the bridge `up`.
+/// A broker with a data directory and a bridge named `up`.
 pub(crate) struct Edge {
     pub(crate) broker: Broker,
     pub(crate) files: ScratchDir,
@@ -23,13 +23,13 @@ fn configure(files: &ScratchDir, keys: &str) -> String {
 }
 
 impl Edge {
-    /// Starts a broker whose bridge connects to a port and has further keys.
+    /// Starts a broker whose bridge connects to `port`, with additional configuration keys.
     #[track_caller]
     pub(crate) fn to(port: u16, keys: &str) -> Self {
         Self::start(ScratchDir::new("edge"), &format!("address = \"mqtt://127.0.0.1:{port}\"\n{keys}"))
     }
 
-    /// Starts a broker whose configuration lies in `files`, and ends with `keys`.
+    /// Starts a broker whose configuration is stored in `files` and ends with `keys`.
     #[track_caller]
     pub(crate) fn start(files: ScratchDir, keys: &str) -> Self {
         Self { broker: Broker::with_args(&["--data", "data", "--config", &configure(&files, keys)]), files }
@@ -76,7 +76,7 @@ pub(crate) fn reader(address: SocketAddr, filter: &str) -> Client {
     client
 }
 
-/// Publishes numbers as payloads of 200 bytes, and waits for all acknowledgements.
+/// Publishes numbers as 200-byte payloads and waits for all acknowledgments.
 #[track_caller]
 pub(crate) fn publish_numbers(address: SocketAddr, topic: &str, numbers: Range<u32>, qos: u8) {
     publish_padded(address, topic, numbers, qos, 200);
@@ -86,7 +86,7 @@ pub(crate) fn publish_numbers(address: SocketAddr, topic: &str, numbers: Range<u
 #[track_caller]
 pub(crate) fn publish_padded(address: SocketAddr, topic: &str, numbers: Range<u32>, qos: u8, len: usize) {
     let mut client = Client::v311(address, "numbers");
-    // mosquitto drops what exceeds its 20 open exchanges.
+    // mosquitto drops messages beyond its limit of 20 open exchanges.
     for some in numbers.collect::<Vec<_>>().chunks(if qos == 2 { 10 } else { 1_000 }) {
         let version = client.version();
         let pids = || (1..).take(some.len());

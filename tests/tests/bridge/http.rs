@@ -1,4 +1,4 @@
-//! HTTP services as remotes.
+//! Tests HTTP services as bridge remotes.
 
 use std::{
     collections::BTreeSet,
@@ -19,9 +19,9 @@ use crate::{
     durable::fixture::figure,
 };
 
-/// Request that waits for its answer.
+/// A request that is waiting for its response.
 struct Post {
-    /// Request line and headers, in lower case.
+    /// Request line and headers, in lowercase.
     head: String,
     body: String,
     stream: TcpStream,
@@ -71,8 +71,8 @@ fn next(posts: &Receiver<Post>) -> Post {
     posts.recv_timeout(TIMEOUT).expect("a request")
 }
 
-/// Answers `status` to each request with the line 7, and accepts all others, until the outbox is empty. Returns the
-/// accepted numbers.
+/// Responds with `status` to each request that contains the line 7, and accepts all others, until the outbox is empty.
+/// Returns the accepted numbers.
 fn reject_seven(edge: &Edge, posts: &Receiver<Post>, status: &str) -> Vec<u32> {
     let mut accepted = Vec::new();
     eventually("the outbox is empty", || {
@@ -87,7 +87,7 @@ fn reject_seven(edge: &Edge, posts: &Receiver<Post>, status: &str) -> Vec<u32> {
 }
 
 #[test]
-fn a_batch_comes_again_until_it_is_accepted_also_after_kill_9() {
+fn batch_is_retried_until_accepted_even_after_kill_9() {
     let (mut edge, posts) = start("body = \"lines\"\nbatch = 3\nheaders = { Authorization = \"Token 4711\" }");
     publish_numbers(edge.addr(), "a/1", 0..3, 1);
     against(&edge.broker, "bridge resume up").text();
@@ -133,7 +133,7 @@ fn qos_0_through_rule_to_sink_is_not_synced() {
 }
 
 #[test]
-fn only_the_bad_line_of_a_batch_becomes_a_dead_letter() {
+fn only_bad_line_in_batch_is_dead_lettered() {
     let (edge, posts) = start("body = \"lines\"");
     publish_numbers(edge.addr(), "a/1", 0..20, 1);
     against(&edge.broker, "bridge resume up").text();
@@ -162,7 +162,7 @@ fn json_and_single_payloads_carry_topic_and_properties() {
 }
 
 #[test]
-fn a_time_out_halves_the_batch_and_a_body_without_an_end_does_not_undo_a_200() {
+fn timeout_halves_batch_and_unfinished_200_counts_as_success() {
     let (edge, posts) = start("body = \"lines\"\nbatch = 8\nack_timeout = \"2s\"");
     publish_numbers(edge.addr(), "a/1", 0..8, 1);
     against(&edge.broker, "bridge resume up").text();
@@ -174,7 +174,7 @@ fn a_time_out_halves_the_batch_and_a_body_without_an_end_does_not_undo_a_200() {
 }
 
 #[test]
-fn a_line_on_which_the_service_crashes_holds_up_no_other_and_an_outage_costs_none() {
+fn poison_line_blocks_no_others_and_outage_loses_nothing() {
     let (edge, posts) = start("body = \"lines\"");
     publish_numbers(edge.addr(), "a/1", 0..20, 1);
     against(&edge.broker, "bridge resume up").text();
@@ -186,12 +186,12 @@ fn a_line_on_which_the_service_crashes_holds_up_no_other_and_an_outage_costs_non
 
 #[test]
 #[ignore = "needs InfluxDB"]
-fn influxdb_keeps_each_point_of_a_burst() {
+fn influxdb_stores_every_point_in_burst() {
     let files = ScratchDir::new("edge");
     let base = format!("127.0.0.1:{}", free_port());
     let mut influxd = peers::command("influxd");
     influxd.args(["-config", "/dev/null"]).env("INFLUXDB_REPORTING_DISABLED", "true");
-    // InfluxDB ignores `HOME`, and would find the points of an earlier run in the user's own folder.
+    // InfluxDB ignores `HOME`, and would find points from an earlier run in the user's home directory.
     for folder in ["INFLUXDB_META_DIR", "INFLUXDB_DATA_DIR", "INFLUXDB_DATA_WAL_DIR"] {
         influxd.env(folder, files.join(folder));
     }

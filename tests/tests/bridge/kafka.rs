@@ -1,4 +1,5 @@
-//! Kafka as a remote. The mock cluster of librdkafka stands in for the server, and `kcat` reads the records back.
+//! Tests Kafka as a bridge remote. librdkafka's mock cluster stands in for the server, and `kcat` reads the records
+//! back.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +20,7 @@ use crate::bridge::fixture::{Edge, number_of, publish_numbers};
 struct Kafka {
     process: Child,
     lines: BufReader<ChildStdout>,
-    /// Addresses of the brokers, with commas.
+    /// Comma-separated broker addresses.
     brokers: String,
 }
 
@@ -27,7 +28,7 @@ struct Kafka {
 struct Record {
     partition: String,
     key: String,
-    /// Headers as `NAME=VALUE`, with commas.
+    /// Comma-separated `NAME=VALUE` headers.
     headers: String,
     value: String,
 }
@@ -60,7 +61,7 @@ impl Kafka {
         String::from_utf8(child.wait_with_output().expect("kcat ends").stdout).expect("text")
     }
 
-    /// Returns all records of a topic, those of each partition in order.
+    /// Returns all of a topic's records, in order within each partition.
     fn records(&self, topic: &str) -> Vec<Record> {
         let text = self.kcat(&format!("-C -e -o beginning -t {topic} -f %p|%k|%h|%s\\n"), "");
         let record = |line: &str| {
@@ -91,7 +92,7 @@ impl Record {
 
 #[test]
 #[ignore = "needs kcat and Python"]
-fn topic_key_partition_and_headers_are_as_other_clients_of_kafka_expect() {
+fn topic_key_partition_and_headers_follow_kafka_conventions() {
     let kafka = Kafka::start(&[]);
     let edge = kafka.edge(r#"out = [{ topic = "a/+/t", key = "{1}" }, { topic = "alarms/+", to = "site/alarms/+" }]"#);
     let mut sensor = Client::v5(edge.addr(), "sensor");
@@ -107,8 +108,9 @@ fn topic_key_partition_and_headers_are_as_other_clients_of_kafka_expect() {
 
     let lines: String = keys.iter().flat_map(|key| [key, ":1\n"]).collect();
     kafka.kcat("-P -t reference -K: -X partitioner=murmur2", &lines);
-    let partitions =
-        |topic| kafka.records(topic).into_iter().map(|one| (one.key, one.partition)).collect::<BTreeMap<_, _>>();
+    let partitions = |topic| {
+        kafka.records(topic).into_iter().map(|record| (record.key, record.partition)).collect::<BTreeMap<_, _>>()
+    };
     assert_eq!(partitions("readings").len(), keys.len());
     assert_eq!(partitions("readings"), partitions("reference"));
 
@@ -119,7 +121,7 @@ fn topic_key_partition_and_headers_are_as_other_clients_of_kafka_expect() {
 
 #[test]
 #[ignore = "needs kcat and Python"]
-fn each_key_keeps_its_order_while_leaders_change_brokers_fail_and_the_edge_is_killed() {
+fn per_key_order_survives_leader_changes_and_crashes() {
     let mut kafka = Kafka::start(&[]);
     let mut edge = kafka.edge("out = [{ topic = \"a/#\" }]\nbatch = 20\nack_timeout = \"4s\"");
     let faults = ["leaders 2", "down 2", "leaders 3", "up 2", "leaders 1", "leaders 2"];
@@ -144,7 +146,7 @@ fn each_key_keeps_its_order_while_leaders_change_brokers_fail_and_the_edge_is_ki
 
 #[test]
 #[ignore = "needs kcat and Python"]
-fn the_bridge_logs_in_over_tls_with_each_mechanism() {
+fn bridge_authenticates_over_tls_with_each_sasl_mechanism() {
     let files = ScratchDir::new("kafka");
     let mut authority = Authority::new("kafka");
     let issued = authority.server(&["localhost"]);
@@ -166,16 +168,16 @@ fn the_bridge_logs_in_over_tls_with_each_mechanism() {
         edge.await_status("backlog", 0);
         against(&edge.broker, "bridge test up").printed(0, &["connected to Kafka"]);
     }
-    let numbers: Vec<u32> = kafka.records("readings").iter().map(|one| number_of(one.value.as_bytes())).collect();
+    let numbers: Vec<u32> = kafka.records("readings").iter().map(|record| number_of(record.value.as_bytes())).collect();
     assert_eq!(numbers, [0, 1, 2]);
 }
 
-/// Regression: each unknown topic was waited for, so six of them delayed all later messages by 20 s.
+/// Regression: the bridge waited for each unknown topic, so six of them delayed all later messages by 20 s.
 #[test]
 #[ignore = "needs kcat and Python"]
 fn unknown_topics_do_not_delay_other_messages() {
     let kafka = Kafka::start(&[]);
-    // Waiting for a topic would take a part of this timeout, which is far longer than the test waits.
+    // Waiting for a topic would use a fraction of this timeout, which is far longer than the test waits.
     let edge = kafka.edge("ack_timeout = \"10m\"\nout = [{ topic = \"a/+\", to = \"alarms/+\" }]");
     for number in 0..6 {
         publish_numbers(edge.addr(), &format!("a/unknown{number}"), 0..1, 1);

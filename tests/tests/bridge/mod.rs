@@ -1,4 +1,4 @@
-//! Bridges between real processes. The scenarios in simulated time are in bridge/src/tests.
+//! Tests bridges between real processes. The simulated-time scenarios are in bridge/src/tests.
 
 mod crashes;
 pub(crate) mod database;

@@ -1,4 +1,4 @@
-//! Tests of the tools for operators: `primer bridge`, bridges in the configuration, and imported bridges.
+//! Tests the operator tools: `primer bridge`, bridges in the configuration, and imported bridges.
 
 use std::{fs, path::Path};
 
@@ -43,13 +43,13 @@ fn assert_next(client: &mut Client, topic: &str, payload: &str) {
     assert_eq!((&*message.topic, &*message.text()), (topic, payload));
 }
 
-/// Runs a command with a text as its standard input.
+/// Runs a command with `input` as its standard input.
 fn with_input(broker: &Broker, words: &str, input: &str) -> Ran {
     ran::run(&format!("{words} -p {}", broker.port()).split(' ').collect::<Vec<_>>(), input.as_bytes())
 }
 
 #[test]
-fn a_bridge_is_created_changed_and_removed_by_commands() {
+fn cli_creates_updates_and_removes_bridge() {
     let mut edge = Broker::with_args(&["--data", "data"]);
     let remote = Broker::start();
     against(&edge, "bridge ls").printed(0, &["no bridges"]);
@@ -85,7 +85,7 @@ fn a_bridge_is_created_changed_and_removed_by_commands() {
 }
 
 #[test]
-fn a_paused_bridge_collects_and_sync_sends_the_retained_messages_again() {
+fn paused_bridge_queues_and_sync_resends_retained() {
     let edge = Broker::start();
     let remote = Broker::start();
     let mut sensor = Client::v5(edge.addr(), "sensor");
@@ -104,7 +104,7 @@ fn a_paused_bridge_collects_and_sync_sends_the_retained_messages_again() {
 }
 
 #[test]
-fn a_bridge_without_its_remote_shows_the_reason_and_the_time_until_it_is_full() {
+fn disconnected_bridge_shows_error_and_time_until_full() {
     let edge = Broker::start();
     let port = free_port();
     against(&edge, &format!("bridge create up mqtt://127.0.0.1:{port} --out a/# --retry [3600]")).text();
@@ -125,7 +125,7 @@ fn a_bridge_without_its_remote_shows_the_reason_and_the_time_until_it_is_full() 
 }
 
 #[test]
-fn the_messages_of_a_removed_bridge_wait_for_its_successor() {
+fn recreated_bridge_inherits_queued_messages() {
     let edge = Broker::start();
     let remote = Broker::start();
     against(&edge, &format!("bridge create up mqtt://127.0.0.1:{} --out a/#", free_port())).text();
@@ -137,7 +137,7 @@ fn the_messages_of_a_removed_bridge_wait_for_its_successor() {
 }
 
 #[test]
-fn a_definition_comes_from_toml_or_json_and_a_wrong_one_is_refused() {
+fn definition_accepts_toml_or_json_and_rejects_invalid() {
     let edge = Broker::start();
     let folder = ScratchDir::new("bridge");
     let toml = "[bridges.up]\naddress = \"mqtts://127.0.0.1:1\"\ncafile = \"ca.crt\"\nrate = 5\nenabled = false";
@@ -163,7 +163,7 @@ fn a_definition_comes_from_toml_or_json_and_a_wrong_one_is_refused() {
 }
 
 #[test]
-fn a_configured_bridge_follows_its_file_and_no_command() {
+fn configured_bridge_follows_file_and_rejects_commands() {
     let remote = Broker::start();
     let folder = ScratchDir::new("bridge");
     let config = |to: &str| {
@@ -178,14 +178,14 @@ fn a_configured_bridge_follows_its_file_and_no_command() {
     against(&edge, "bridge update up --rate 5").failed(1, &["is defined in", "primer.toml"]);
     against(&edge, "bridge rm up").failed(1, &["is defined in", "primer.toml"]);
     config("new");
-    edge.hang_up_and_wait("reloaded configuration");
+    edge.sighup_and_wait_for("reloaded configuration");
     assert!(edge.stderr().contains("setting=bridges.up change=changed out"));
     sensor.publish("a", "2", 1);
     assert_next(&mut there, "new", "2");
 }
 
 #[test]
-fn the_check_of_a_configuration_reads_the_files_of_its_bridges() {
+fn config_check_reads_bridge_files() {
     let folder = ScratchDir::new("bridge");
     let text = "[bridges.up]\naddress = \"mqtts://remote.example\"\ncafile = \"ca.crt\"\npassword_file = \"token\"";
     let file = certificates::write(&folder, "primer.toml", text);
@@ -202,7 +202,7 @@ fn the_check_of_a_configuration_reads_the_files_of_its_bridges() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn an_imported_bridge_runs_against_mosquitto() {
+fn imported_bridge_works_against_mosquitto() {
     let remote = Launch::mosquitto().start();
     let mut there = subscriber(&remote, "site/#");
     let folder = ScratchDir::new("bridge");
@@ -244,9 +244,9 @@ fn an_imported_bridge_runs_against_mosquitto() {
     assert_next(&mut there, "site/online", "0");
 }
 
-/// Regression: a delayed message was dropped when it was due, because the list of users did not have the bridge.
+/// Regression: a delayed message was dropped when it became due, because the bridge was not in the user list.
 #[test]
-fn a_bridge_can_delay_messages_at_a_broker_with_users() {
+fn bridge_can_publish_delayed_messages_with_users_configured() {
     let far = Broker::start();
     let rest = "in = [{ topic = 'down/#', to = '$delayed/1/#' }]\n[access]\nusers = ['a:a']\nallow_anonymous = true";
     let edge = Edge::to(far.port(), rest);
@@ -256,9 +256,9 @@ fn a_bridge_can_delay_messages_at_a_broker_with_users() {
     assert_eq!(here.recv().text(), "on");
 }
 
-/// Regression: the remote reached the local queues through a mapping to `#`, and a local client those of the remote.
+/// Regression: a mapping to `#` let the remote reach the local queues, and let a local client reach the remote's.
 #[test]
-fn a_wildcard_never_makes_a_topic_begin_with_a_dollar() {
+fn wildcard_mapping_never_produces_dollar_topic() {
     let far = Broker::start();
     let edge = Edge::to(far.port(), "in = [{ topic = 'down/#', to = '#' }]\nout = [{ topic = 'up/#', to = '#' }]");
     edge.await_status("state", "connected");

@@ -1,4 +1,5 @@
-//! The outbox and the disk, rules and rights, and local clients beside a dead uplink.
+//! Tests the outbox's disk usage, its interaction with rules and permissions, and local clients while the uplink is
+//! down.
 
 use std::{
     fs,
@@ -13,7 +14,7 @@ use crate::bridge::fixture::{Edge, expect_numbers, number_of, publish_numbers, p
 
 const OUT: &str = "out = [{ topic = \"a/#\" }]";
 
-fn payload_on_disk(edge: &Edge) -> u64 {
+fn store_bytes_written(edge: &Edge) -> u64 {
     std::thread::sleep(12 * SILENCE); // longer than a message waits unwritten
     let mut client = reader(edge.addr(), "$SYS/broker/store/bytes/written");
     client.recv().text().parse().expect("a number")
@@ -21,23 +22,23 @@ fn payload_on_disk(edge: &Edge) -> u64 {
 
 #[test]
 #[ignore = "slow"]
-fn a_healthy_link_writes_no_payload_for_qos_0_or_with_hold() {
+fn healthy_link_skips_disk_for_qos_0_and_held_messages() {
     let far = Broker::start();
     let edge = Edge::to(far.port(), &format!("wait_for_remote = \"5s\"\n{OUT}"));
     let mut there = reader(far.addr(), "a/#");
     edge.await_status("state", "connected");
-    let before = payload_on_disk(&edge);
+    let before = store_bytes_written(&edge);
     let mut sensor = Client::v5(edge.addr(), "");
     for number in 0..100 {
         sensor.publish("a/1", format!("{number:1000}"), u8::from(number % 2 == 0));
         expect_numbers(&mut there, "a/1", number..number + 1);
     }
-    let written = payload_on_disk(&edge) - before;
+    let written = store_bytes_written(&edge) - before;
     assert!(written < 10_000, "{written} bytes for 100,000");
 }
 
 #[test]
-fn qos_0_and_held_messages_that_the_remote_does_not_take_reach_the_disk() {
+fn undelivered_qos_0_and_held_messages_are_persisted() {
     let mut far = Launch::new().port(free_port()).start();
     let mut edge = Edge::to(far.port(), &format!("wait_for_remote = \"100ms\"\n{OUT}"));
     edge.await_status("state", "connected");
@@ -55,7 +56,7 @@ fn qos_0_and_held_messages_that_the_remote_does_not_take_reach_the_disk() {
 
 #[test]
 #[ignore = "slow"]
-fn a_small_disk_keeps_the_newest_messages_and_counts_the_others() {
+fn small_disk_keeps_newest_messages_and_counts_drops() {
     let port = free_port();
     let edge = Edge::to(port, &format!("{OUT}\n[storage]\ndisk_limit = \"40M\""));
     // The store does not compress messages of this size.
@@ -72,7 +73,7 @@ fn a_small_disk_keeps_the_newest_messages_and_counts_the_others() {
 }
 
 #[test]
-fn a_full_queue_here_leaves_the_messages_at_the_remote_until_there_is_room() {
+fn full_local_queue_leaves_messages_on_remote() {
     let far = Broker::start();
     let queue = "[queues.jobs]\nmax_messages = 10\noverflow = \"reject\"";
     let edge = Edge::to(far.port(), &format!("in = [{{ topic = \"jobs\", to = \"$queue/jobs\" }}]\n{queue}"));
@@ -90,7 +91,7 @@ fn a_full_queue_here_leaves_the_messages_at_the_remote_until_there_is_room() {
 }
 
 #[test]
-fn a_rule_fills_the_outbox_and_the_acl_limits_the_bridge() {
+fn rule_feeds_outbox_and_acl_restricts_bridge() {
     let far = Broker::start();
     let files = ScratchDir::new("edge");
     fs::create_dir(files.join("rules")).expect("a folder");
@@ -117,7 +118,7 @@ fn a_rule_fills_the_outbox_and_the_acl_limits_the_bridge() {
 }
 
 #[test]
-fn local_clients_and_a_stop_do_not_wait_for_an_uplink_that_never_answers() {
+fn unresponsive_uplink_does_not_block_clients_or_shutdown() {
     let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let mut edge = Edge::to(silent.local_addr().expect("an address").port(), &format!("ack_timeout = \"1h\"\n{OUT}"));
     let mut here = reader(edge.addr(), "a/#");
@@ -132,7 +133,7 @@ fn local_clients_and_a_stop_do_not_wait_for_an_uplink_that_never_answers() {
 
 #[test]
 #[ignore = "slow"]
-fn large_messages_for_a_remote_that_does_not_read_wait_on_the_disk_and_not_in_memory() {
+fn large_messages_for_stalled_remote_spill_to_disk() {
     let mut far = Broker::start();
     let edge = Edge::to(far.port(), &format!("{OUT}\n[node]\nmemory_limit = \"128M\""));
     edge.await_status("state", "connected");
@@ -145,7 +146,7 @@ fn large_messages_for_a_remote_that_does_not_read_wait_on_the_disk_and_not_in_me
 }
 
 #[test]
-fn a_forged_count_of_rules_does_not_get_a_message_past_the_ingress() {
+fn forged_rule_count_does_not_bypass_ingress_rule() {
     let files = ScratchDir::new("rules");
     fs::write(
         files.join("hide.rhai"),

@@ -1,4 +1,4 @@
-//! A real PostgreSQL as a remote.
+//! Tests a real PostgreSQL server as a bridge remote.
 
 use primer_harness::{
     Client, ScratchDir, eventually,
@@ -17,15 +17,15 @@ fn edge(address: &str, keys: &str) -> Edge {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn each_of_100_000_messages_is_in_the_table_once_after_20_kills_of_each_side() {
+fn messages_are_inserted_exactly_once_across_repeated_kills() {
     let mut database = Database::start();
     let mut edge = edge(&database.address(), "batch = 50");
     let mut rows = database.await_rows("messages", 0);
     let mut round = 0;
-    // Whether a kill comes between a batch's commit and its acknowledgement is a matter of chance.
+    // Whether a kill lands between a batch's commit and its acknowledgment is down to chance.
     while round < 20 || !database.log().contains("duplicate key") {
         assert!(round < 60, "no kill has made a batch come again");
-        // A backlog makes sure that both kills meet a bridge at work.
+        // A backlog ensures that the bridge is busy during both kills.
         database.kill9();
         publish_numbers(edge.addr(), "a/1", round * 5_000..(round + 1) * 5_000, 1);
         database.start_again();
@@ -41,7 +41,7 @@ fn each_of_100_000_messages_is_in_the_table_once_after_20_kills_of_each_side() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn any_payload_fits_into_the_default_table_and_equal_messages_are_rows_of_their_own() {
+fn default_table_accepts_any_payload_and_identical_messages() {
     let database = Database::start();
     let edge = edge(&database.address(), "");
     let mut sensor = Client::v5(edge.addr(), "sensor");
@@ -62,7 +62,7 @@ fn any_payload_fits_into_the_default_table_and_equal_messages_are_rows_of_their_
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn columns_come_from_levels_and_fields_and_a_refused_row_is_a_dead_letter_alone() {
+fn columns_are_mapped_and_only_bad_rows_are_dead_lettered() {
     let database = Database::start();
     database.query(
         "CREATE TABLE readings (id uuid UNIQUE, at timestamptz, room text, unit text,
@@ -99,7 +99,7 @@ fn columns_come_from_levels_and_fields_and_a_refused_row_is_a_dead_letter_alone(
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn a_wrong_login_certificate_or_table_is_told_and_loses_nothing() {
+fn bad_login_certificate_or_table_is_reported_without_loss() {
     let database = Database::start();
     database.query("CREATE TABLE plain (id uuid, time timestamptz, topic text, payload text, payload_bytes bytea)");
     database.query("CREATE TABLE drifting (LIKE plain, at timestamptz DEFAULT now(), PRIMARY KEY (id, at))");
@@ -128,7 +128,7 @@ fn a_wrong_login_certificate_or_table_is_told_and_loses_nothing() {
     database.expect_each_once(10);
     against(&edge.broker, "bridge test up").printed(0, &["the table is writable"]);
     assert!(!format!("{}{}", edge.status(), edge.broker.stderr()).contains("p%40ss"));
-    // A table that goes away is made again.
+    // A dropped table is recreated.
     database.query("DROP TABLE messages");
     publish_numbers(edge.addr(), "a/1", 0..5, 1);
     eventually("the rows", || database.await_rows("messages", 0) == 5);
@@ -136,7 +136,7 @@ fn a_wrong_login_certificate_or_table_is_told_and_loses_nothing() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn a_user_with_few_rights_writes_past_a_policy_and_a_trigger_that_each_refuse_a_row() {
+fn rows_rejected_by_policy_or_trigger_do_not_block_others() {
     let database = Database::start();
     database.query(
         "CREATE TABLE messages (id uuid UNIQUE, time timestamptz, topic text, payload text, payload_bytes bytea);
@@ -174,7 +174,7 @@ fn constraint_that_rejects_every_row_creates_no_dead_letters() {
 }
 
 #[test]
-fn an_address_in_another_form_is_refused_without_its_password() {
+fn invalid_address_is_rejected_without_leaking_password() {
     for address in ["host=h password=SEKRET", "postgres://h/db?user=a@b&password=SEKRET", "postgres://u:SEK?RET@h/db?x"]
     {
         let files = ScratchDir::new("address");
@@ -186,7 +186,7 @@ fn an_address_in_another_form_is_refused_without_its_password() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn bad_rows_of_any_type_cost_no_commit_and_hold_up_no_other_row() {
+fn bad_rows_cause_no_extra_commits_and_block_no_others() {
     let database = Database::start();
     database.query("CREATE EXTENSION ltree");
     let edge = edge(&database.address(), "columns = { path = \"text::ltree\" }");
@@ -210,12 +210,12 @@ fn bad_rows_of_any_type_cost_no_commit_and_hold_up_no_other_row() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn an_upsert_keeps_the_latest_state_of_each_device() {
+fn upsert_keeps_latest_state_per_device() {
     let database = Database::start();
     let columns = r#"columns = { device = "topic.2", time = "time", value = "text::int" }"#;
     let edge = edge(&database.address(), &format!("{columns}\nupsert_key = [\"device\"]"));
     let mut sensor = Client::v5(edge.addr(), "sensor");
-    // Each round is one batch. The second has a bad row, and so is inserted row by row.
+    // Each round is one batch. The second contains a bad row, so it is inserted row by row.
     for (values, expected) in [(["1", "2", "3", "4"], "fan|4\npump|3"), (["5", "6", "bad", "7"], "fan|7\npump|5")] {
         against(&edge.broker, "bridge pause up").printed(0, &[]);
         for (topic, value) in ["a/pump", "a/fan"].iter().cycle().zip(values) {
@@ -229,7 +229,7 @@ fn an_upsert_keeps_the_latest_state_of_each_device() {
 
 #[test]
 #[ignore = "needs PostgreSQL and PgBouncer"]
-fn a_pooler_may_give_each_transaction_another_connection() {
+fn bridge_works_through_transaction_pooler() {
     let mut database = Database::start();
     let address = database.start_pooler();
     let edge = edge(&address, "batch = 7\ncolumns = { payload = \"text::int\" }");

@@ -1,4 +1,4 @@
-//! mosquitto and rumqttd as remotes, and mosquitto's own bridge in a ring with ours.
+//! Tests mosquitto and rumqttd as remotes, and mosquitto's own bridge in a ring with Primer's.
 
 use std::{fs, net::SocketAddr};
 
@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::bridge::fixture::{Edge, expect_numbers, publish_numbers, reader};
 
-/// Starts mosquitto with further lines of configuration.
+/// Starts mosquitto with additional configuration lines.
 fn mosquitto(port: u16, lines: &str) -> Broker {
     let files = ScratchDir::new("mosquitto");
     let head = "allow_anonymous true\nmax_queued_messages 100000";
@@ -24,7 +24,7 @@ fn v311_reader(address: SocketAddr, id: &str, filter: &str) -> Client {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn messages_cross_to_mosquitto_and_back_once_in_each_version_and_at_each_qos() {
+fn mosquitto_bridge_delivers_once_at_each_version_and_qos() {
     for (version, qos) in [("5.0", 0), ("5.0", 1), ("5.0", 2), ("3.1.1", 1), ("3.1.1", 2), ("3.1", 1)] {
         let far = mosquitto(free_port(), "");
         let out = format!("out = [{{ topic = \"a/#\", to = \"site/a/#\", except = [\"a/debug\"], qos = {qos} }}]");
@@ -47,7 +47,7 @@ fn messages_cross_to_mosquitto_and_back_once_in_each_version_and_at_each_qos() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn both_sides_see_the_state_as_with_a_bridge_of_mosquitto() {
+fn both_sides_get_mosquitto_style_state_notifications() {
     let port = free_port();
     let mut edge = Edge::to(port, "notify = \"gateways/7\"\nout = [{ topic = \"a/#\" }]");
     let mut here = reader(edge.addr(), "$SYS/broker/connection/edge/state");
@@ -70,7 +70,7 @@ fn both_sides_see_the_state_as_with_a_bridge_of_mosquitto() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn what_mosquitto_has_kept_for_a_dead_edge_arrives_and_old_filters_end_after_a_restart() {
+fn restarted_edge_gets_queued_messages_and_drops_old_filters() {
     let far = mosquitto(free_port(), "");
     let mut edge = Edge::to(far.port(), "in = [{ topic = \"jobs/#\", to = \"$queue/jobs\" }, { topic = \"old/#\" }]");
     edge.await_status("state", "connected");
@@ -93,7 +93,7 @@ fn what_mosquitto_has_kept_for_a_dead_edge_arrives_and_old_filters_end_after_a_r
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn a_ring_through_the_bridge_of_mosquitto_comes_to_rest() {
+fn loop_through_mosquitto_bridge_terminates() {
     for (version, times_max) in [("mqttv50", 1), ("mqttv311", 64)] {
         let office = Broker::start();
         let port = free_port();
@@ -129,7 +129,7 @@ fn start_rumqttd(_config: serde_json::Value) {
 
 #[test]
 #[ignore = "needs the feature rumqttd"]
-fn rumqttd_gets_everything_and_its_echoes_are_dropped() {
+fn rumqttd_receives_everything_and_echoes_are_dropped() {
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let limits = json!({"connection_timeout_ms": 10_000, "max_payload_size": 10_000, "max_inflight_count": 100});
     let server = json!({"name": "v4", "listen": address, "next_connection_delay_ms": 1, "connections": limits});
@@ -151,7 +151,7 @@ fn rumqttd_gets_everything_and_its_echoes_are_dropped() {
 }
 
 #[test]
-fn two_clones_of_one_card_get_each_others_messages() {
+fn cloned_nodes_receive_each_others_messages() {
     let office = Broker::start();
     let all = "out = [{ topic = \"t/#\" }]";
     let mut first = Edge::to(office.port(), all);
@@ -173,7 +173,7 @@ fn two_clones_of_one_card_get_each_others_messages() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn sync_fetches_a_retained_value_that_has_changed_with_qos_0_in_an_outage() {
+fn sync_fetches_qos_0_retained_value_changed_during_outage() {
     let far = mosquitto(free_port(), "");
     let edge = Edge::to(far.port(), "in = [{ topic = \"a/#\" }]");
     edge.await_status("state", "connected");
@@ -190,12 +190,12 @@ fn sync_fetches_a_retained_value_that_has_changed_with_qos_0_in_an_outage() {
     assert_eq!(here.recv().text(), "eco");
 }
 
-/// Options No Local and Retain As Published at QoS 1, by which the broker recognises a bridge.
+/// The No Local and Retain As Published options at QoS 1, by which the broker recognizes a bridge.
 const AS_A_BRIDGE: u8 = 0b1101;
 
-/// Regression: the plain subscription got the message, and the other one got the marked copy as well.
+/// Regression: the plain subscription received the message, and the other one also received the marked copy.
 #[test]
-fn a_bridge_with_an_overlapping_plain_subscription_gets_one_copy() {
+fn bridge_with_overlapping_plain_subscription_gets_one_copy() {
     let edge = Edge::to(free_port(), "out = [{ topic = \"other/#\" }]");
     let mut bridge = Client::v5(edge.addr(), "gateway");
     bridge.subscribe("t/#", AS_A_BRIDGE);
@@ -207,7 +207,7 @@ fn a_bridge_with_an_overlapping_plain_subscription_gets_one_copy() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn a_mosquitto_that_starts_from_an_old_snapshot_gets_the_present_retained_messages() {
+fn mosquitto_on_old_snapshot_gets_current_retained_messages() {
     let files = ScratchDir::new("snapshot");
     let lines = format!("user root\npersistence true\npersistence_location {}/", files.arg("."));
     let port = free_port();
@@ -232,7 +232,7 @@ fn a_mosquitto_that_starts_from_an_old_snapshot_gets_the_present_retained_messag
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn a_deletion_at_mosquitto_during_an_outage_follows_and_its_loss_of_all_data_does_not() {
+fn remote_deletion_propagates_but_remote_data_loss_does_not() {
     let port = free_port();
     let mut far = mosquitto(port, "");
     let edge = Edge::to(port, "in = [{ topic = \"a/#\", qos = 0 }]");
@@ -263,7 +263,7 @@ fn a_deletion_at_mosquitto_during_an_outage_follows_and_its_loss_of_all_data_doe
 }
 
 #[test]
-fn a_test_of_the_bridge_fails_while_the_remote_does_not_take_a_filter() {
+fn bridge_test_fails_when_remote_rejects_filter() {
     let files = ScratchDir::new("remote");
     files.write("acl", "topic do/#\n");
     files.write("primer.toml", "[access]\nacl_file = 'acl'");
@@ -275,7 +275,7 @@ fn a_test_of_the_bridge_fails_while_the_remote_does_not_take_a_filter() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn retained_values_that_an_outage_has_outdated_are_counted_and_not_sent() {
+fn superseded_retained_values_are_counted_and_not_sent() {
     let port = free_port();
     let edge = Edge::to(port, "out = [{ topic = \"a/#\", qos = 0 }]");
     let mut door = Client::v5(edge.addr(), "door");

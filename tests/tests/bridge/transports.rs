@@ -1,4 +1,4 @@
-//! TLS, WebSocket and proxies, and credentials that change while the broker runs.
+//! Tests TLS, WebSocket, proxies, and credentials that change while the broker is running.
 
 use std::{
     fs,
@@ -24,7 +24,7 @@ fn start_remote(files: &ScratchDir, config: &str) -> Broker {
 
 #[test]
 #[ignore = "slow"]
-fn a_renewed_certificate_counts_at_the_next_attempt_over_tls_and_websocket() {
+fn renewed_certificate_is_used_on_next_tls_or_wss_attempt() {
     for (scheme, kind, path) in [("mqtts", "ssl", ""), ("wss", "wss", "/mqtt")] {
         let files = ScratchDir::new("edge");
         let mut authority = Authority::new("fleet");
@@ -46,7 +46,7 @@ fn a_renewed_certificate_counts_at_the_next_attempt_over_tls_and_websocket() {
 }
 
 #[test]
-fn a_new_password_in_its_file_counts_at_the_next_attempt() {
+fn updated_password_file_is_used_on_next_attempt() {
     let files = ScratchDir::new("edge");
     let far = start_remote(&files, "[access]\nallow_anonymous = true\nusers = [\"van:second\"]");
     fs::write(files.join("van.password"), "first\n").expect("a file");
@@ -57,7 +57,7 @@ fn a_new_password_in_its_file_counts_at_the_next_attempt() {
     edge.await_status("state", "connected");
 }
 
-/// Reads the request to a proxy and grants it. Returns the request as a text.
+/// Reads a proxy request and grants it. Returns the request as a string.
 fn grant(stream: &mut TcpStream, is_socks: bool) -> io::Result<String> {
     if !is_socks {
         let head: Vec<String> =
@@ -72,7 +72,7 @@ fn grant(stream: &mut TcpStream, is_socks: bool) -> io::Result<String> {
 }
 
 #[test]
-fn a_proxy_resolves_the_name_and_carries_the_bridge() {
+fn proxy_resolves_host_and_tunnels_bridge() {
     for (proxy, asked) in [("http://van:secret@", "Basic dmFuOnNlY3JldA=="), ("socks5h://", "office.invalid")] {
         let far = Broker::start();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");

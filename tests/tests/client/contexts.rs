@@ -1,4 +1,4 @@
-//! Contexts, and the grammar that all commands share.
+//! Tests contexts and the syntax that all commands share.
 
 use std::{fs, os::unix::fs::PermissionsExt, process::Stdio};
 
@@ -8,7 +8,7 @@ use primer_harness::{
 };
 use serde_json::{Value, json};
 
-/// Runs a command of a person whose directory of configurations is `home`.
+/// Runs a command as a user whose configuration directory is `home`.
 fn run(home: &ScratchDir, line: &str) -> Ran {
     let mut command = program::command();
     command.args(line.split(' ')).env("XDG_CONFIG_HOME", home.path()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -16,7 +16,7 @@ fn run(home: &ScratchDir, line: &str) -> Ran {
 }
 
 #[test]
-fn every_command_uses_the_current_context_and_its_login_goes_to_no_other_broker() {
+fn commands_use_current_context_without_leaking_its_login() {
     let home = ScratchDir::new("contexts");
     let [van, hall] = ["van", "hall"].map(|name| Broker::with_args(&["--user", &format!("{name}:SEKRET")]));
     for (name, broker) in [("van", &van), ("hall", &hall)] {
@@ -43,7 +43,7 @@ fn every_command_uses_the_current_context_and_its_login_goes_to_no_other_broker(
 }
 
 #[test]
-fn with_json_each_kind_of_error_is_json() {
+fn json_flag_formats_all_errors_as_json() {
     let broker = Broker::start();
     for (line, exit_code, code) in [
         ("queue show nothing", 1, "NOT_FOUND"),
@@ -75,7 +75,7 @@ fn clients_are_listed_shown_and_disconnected() {
 }
 
 #[test]
-fn a_publish_that_the_broker_refuses_is_a_failure() {
+fn rejected_publish_exits_with_error() {
     let broker = Broker::start();
     against(&broker, "queue create small --max-messages 1").text();
     against(&broker, "pub $queue/small one -q 1 -V 5").text();
@@ -83,7 +83,7 @@ fn a_publish_that_the_broker_refuses_is_a_failure() {
 }
 
 #[test]
-fn a_named_context_wins_over_variables_and_manages_the_local_broker() {
+fn named_context_overrides_environment_variables() {
     let home = ScratchDir::new("contexts");
     let [van, hall] = [Broker::start(), Broker::start()];
     run(&home, &format!("context create van -h 127.0.0.1 -p {}", van.port())).text();
@@ -94,7 +94,7 @@ fn a_named_context_wins_over_variables_and_manages_the_local_broker() {
 }
 
 #[test]
-fn a_second_site_leaves_the_context_of_the_first() {
+fn second_init_does_not_overwrite_first_context() {
     let home = ScratchDir::new("contexts");
     for (site, context) in [("a", "Saved context \"box\""), ("b", "Saved context \"box-2\"")] {
         run(&home, &format!("init {} --node box", home.arg(site))).printed(0, &[context]);
@@ -102,7 +102,7 @@ fn a_second_site_leaves_the_context_of_the_first() {
 }
 
 #[test]
-fn words_that_would_do_something_else_than_they_say_are_refused_or_understood() {
+fn misleading_arguments_are_rejected_or_handled_as_intended() {
     let broker = Broker::start();
     against(&broker, "user create alice --password secret").failed(1, &["requires `--username`"]);
     against(&broker, "bridge create up mqtt://127.0.0.1:1 --password secret").failed(1, &["--remote-password"]);

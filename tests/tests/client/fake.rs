@@ -1,17 +1,17 @@
-//! Fake broker with scripted answers.
+//! A fake broker with scripted responses.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 use primer_harness::TIMEOUT;
 
-/// Expected packets, by their first byte, and the answer to each packet.
+/// Expected packets, identified by their first byte, and the response to each.
 pub(crate) type Script = &'static [(u8, &'static [u8])];
 
 pub(crate) const CONNECT: u8 = 0x10;
 pub(crate) const SUBSCRIBE: u8 = 0x82;
 
-/// Serves all connections with the same script, one after the other, until the test ends. Returns the port.
+/// Serves connections one at a time with the same script until the test ends. Returns the port.
 pub(crate) fn broker(script: Script) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("its address").port();
@@ -23,7 +23,7 @@ pub(crate) fn broker(script: Script) -> u16 {
     port
 }
 
-/// Sends the scripted answers, then waits until the client disconnects.
+/// Sends the scripted responses, then waits for the client to disconnect.
 fn serve(mut stream: TcpStream, script: Script) {
     let _ = stream.set_read_timeout(Some(TIMEOUT));
     for (first, answer) in script {

@@ -7,17 +7,17 @@ use std::time::Instant;
 
 use primer_harness::{Broker, Client, TIMEOUT, program};
 
-/// Exit code and output of a client. The output may be arbitrary bytes.
+/// A client's exit code and output. The output may be arbitrary bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Left {
-    /// Exit code; `None` if a signal ended the client.
+    /// Exit code, or `None` if the client was killed by a signal.
     pub(crate) code: Option<i32>,
     pub(crate) stdout: Vec<u8>,
     pub(crate) stderr: String,
 }
 
 impl Left {
-    /// Returns the output of a successful run without error messages.
+    /// Asserts that the run succeeded without error messages, and returns its output.
     #[track_caller]
     pub(crate) fn text(&self) -> &str {
         assert_eq!((self.code, &*self.stderr), (Some(0), ""), "{self:?}");
@@ -59,7 +59,7 @@ pub(crate) fn start(command: &mut Command) -> Child {
 pub(crate) fn end(mut child: Child, input: &[u8]) -> Left {
     let mut stdin = child.stdin.take().expect("its standard input");
     let input = input.to_vec();
-    // Write errors are ignored: a client that does not read its input may have exited already.
+    // Ignore write errors, since a client that does not read its input may have already exited.
     let writer = std::thread::spawn(move || drop(stdin.write_all(&input)));
     let output = child.wait_with_output().expect("its end");
     writer.join().expect("the writer");
@@ -68,7 +68,7 @@ pub(crate) fn end(mut child: Child, input: &[u8]) -> Left {
     Left { code: output.status.code(), stdout: output.stdout, stderr }
 }
 
-/// Runs a client of Primer against the broker.
+/// Runs a Primer client against the broker.
 #[track_caller]
 pub(crate) fn run(broker: &Broker, tool: &str, args: &[&str], input: &[u8]) -> Left {
     end(start(&mut ours(broker.port(), tool, args)), input)
@@ -80,8 +80,8 @@ pub(crate) fn publish(broker: &Broker, args: &[&str]) {
     assert_eq!(run(broker, "pub", args, b"").text(), "");
 }
 
-/// Starts `primer sub` and waits until the client has subscribed. The client also subscribes to a unique topic, whose
-/// messages it does not print. Publishing to this topic with MQTT 5.0 returns 0x10 until the subscription exists.
+/// Starts `primer sub` and waits until it has subscribed. The client also subscribes to a unique topic whose messages
+/// it does not print. An MQTT 5.0 publish to that topic returns 0x10 until the subscription exists.
 #[track_caller]
 pub(crate) fn subscribe(broker: &Broker, args: &[&str]) -> Child {
     let ready = ready_topic();

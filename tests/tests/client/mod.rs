@@ -1,4 +1,4 @@
-//! Tests of `primer pub`, `sub` and `rr` as processes, and of what all commands share.
+//! Tests `primer pub`, `sub` and `rr` as processes, and the behavior that all commands share.
 
 mod contexts;
 mod fake;

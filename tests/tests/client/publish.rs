@@ -1,4 +1,4 @@
-//! Tests of `primer pub`: every source of payloads, and unchanged delivery.
+//! Tests `primer pub` with every payload source, and that payloads are delivered unchanged.
 
 use primer_harness::wire::prop;
 use primer_harness::{Broker, Client};
@@ -12,7 +12,7 @@ fn listener(broker: &Broker) -> Client {
 }
 
 #[test]
-fn each_source_is_published_as_it_is() {
+fn every_payload_source_is_published_unchanged() {
     let broker = Broker::start();
     let mut listener = listener(&broker);
     let file = broker.dir().join("payload");
@@ -34,7 +34,7 @@ fn each_source_is_published_as_it_is() {
 }
 
 #[test]
-fn lines_are_published_in_their_order_at_each_qos() {
+fn lines_are_published_in_order_at_each_qos() {
     let broker = Broker::start();
     let mut listener = listener(&broker);
     let mut input = String::new();
@@ -53,7 +53,7 @@ fn lines_are_published_in_their_order_at_each_qos() {
 
 /// The process that writes the lines may pause between them, so each line must be published as soon as it arrives.
 #[test]
-fn a_line_is_published_when_it_is_there() {
+fn each_line_is_published_immediately() {
     use std::io::Write;
     let broker = Broker::start();
     let mut listener = listener(&broker);
@@ -65,7 +65,7 @@ fn a_line_is_published_when_it_is_there() {
 }
 
 #[test]
-fn a_message_is_repeated() {
+fn repeat_flag_publishes_multiple_times() {
     let broker = Broker::start();
     let mut listener = listener(&broker);
     publish(&broker, &["-t", "r", "-m", "x", "-q", "1", "--repeat", "3", "--repeat-delay", "0.01"]);
@@ -83,7 +83,7 @@ fn retained_messages_are_set_and_removed() {
 }
 
 #[test]
-fn properties_arrive() {
+fn publish_properties_are_delivered() {
     let broker = Broker::start();
     let mut listener = listener(&broker);
     let line = "-t p -m x -D publish user-property unit C -D publish content-type text \
@@ -97,7 +97,7 @@ fn properties_arrive() {
 }
 
 #[test]
-fn a_will_is_published_when_the_client_is_killed() {
+fn will_is_published_when_client_is_killed() {
     let broker = Broker::start();
     let mut listener = listener(&broker);
     let line = "-t w -l --will-topic gone --will-payload bye --will-qos 1 -i dying";
@@ -111,7 +111,7 @@ fn a_will_is_published_when_the_client_is_killed() {
 }
 
 #[test]
-fn lines_go_on_after_the_broker_was_away() {
+fn line_mode_resumes_after_broker_restart() {
     use std::io::Write;
     let mut broker = Broker::start();
     let mut child = start(&mut ours(broker.port(), "pub", &["-t", "l", "-l", "-q", "1", "-r"]));

@@ -1,4 +1,4 @@
-//! Tests of error messages for failed and refused connections: they name the problem, the broker and a remedy.
+//! Tests that errors for failed and rejected connections name the problem, the broker and a fix.
 
 use primer_harness::port::free_port;
 
@@ -6,7 +6,7 @@ use crate::client::fake::{self, CONNECT, SUBSCRIBE};
 use crate::client::fixture::{end, ours, start};
 
 #[test]
-fn a_refusal_says_who_and_why_and_what_helps() {
+fn connack_error_shows_broker_reason_and_hint() {
     for (answer, version, user, code, words) in [
         (
             &b"\x20\x02\x00\x05"[..],
@@ -40,7 +40,7 @@ fn a_refusal_says_who_and_why_and_what_helps() {
 }
 
 #[test]
-fn a_broker_that_is_not_there_is_named() {
+fn unreachable_broker_is_named_in_error() {
     let port = free_port();
     for (tool, args) in
         [("pub", &["-t", "a", "-m", "x"][..]), ("sub", &["-t", "a"]), ("rr", &["-t", "a", "-e", "b", "-n"])]
@@ -52,22 +52,22 @@ fn a_broker_that_is_not_there_is_named() {
 }
 
 #[test]
-fn a_connection_that_is_lost_before_the_work_is_done_is_a_failure() {
-    // The script expects a SUBSCRIBE, so the fake broker closes the connection at the PUBLISH.
+fn connection_lost_before_ack_exits_with_error() {
+    // The script expects a SUBSCRIBE, so the fake broker closes the connection on the PUBLISH.
     let port = fake::broker(&[(CONNECT, b"\x20\x02\x00\x00"), (SUBSCRIBE, b"")]);
     let left = end(start(&mut ours(port, "pub", &["-V", "311", "-t", "a", "-m", "x", "-q", "1"])), b"");
     left.failed(7, &["lost connection to ", "hint: the broker's ACL may deny this publish"]);
 }
 
 #[test]
-fn a_server_that_is_no_broker_is_told() {
+fn non_mqtt_server_reports_protocol_error() {
     let port = fake::broker(&[(CONNECT, b"HTTP/1.1 400 Bad Request\r\n\r\n")]);
     let left = end(start(&mut ours(port, "sub", &["-t", "a"])), b"");
     left.failed(2, &["protocol error from "]);
 }
 
 #[test]
-fn a_port_of_tls_is_told() {
+fn tls_port_is_detected_with_hint() {
     let port = fake::broker(&[(CONNECT, b"\x15\x03\x03\x00\x02\x02\x32")]);
     for (tool, args) in
         [("pub", &["-t", "a", "-m", "x"][..]), ("sub", &["-t", "a"]), ("rr", &["-t", "a", "-e", "b", "-n"])]
@@ -78,7 +78,7 @@ fn a_port_of_tls_is_told() {
 }
 
 #[test]
-fn a_port_that_closes_without_an_answer_may_be_one_of_tls() {
+fn close_before_connack_hints_at_tls() {
     let port = fake::broker(&[(0, b"")]);
     let left = end(start(&mut ours(port, "pub", &["-t", "a", "-m", "x"])), b"");
     left.failed(
@@ -88,7 +88,7 @@ fn a_port_that_closes_without_an_answer_may_be_one_of_tls() {
 }
 
 #[test]
-fn wrong_words_are_said_with_the_way_to_the_help() {
+fn invalid_arguments_are_reported_with_help_hint() {
     let left = end(start(&mut ours(1, "sub", &["-t", "a", "--bogus"])), b"");
     left.failed(2, &["'--bogus'", "--help"]);
     let left = end(start(&mut ours(1, "pub", &["-t", "a", "-n", "--cafile", "/no/ca.pem"])), b"");

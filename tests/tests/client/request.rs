@@ -1,4 +1,4 @@
-//! Tests of `primer rr`: sends a request and recognises its response.
+//! Tests that `primer rr` sends a request and recognizes its response.
 
 use primer_harness::wire::prop;
 use primer_harness::{Broker, Client};
@@ -7,7 +7,7 @@ use crate::client::fake::{self, CONNECT, SUBSCRIBE};
 use crate::client::fixture::{end, ours, start};
 
 #[test]
-fn the_response_with_our_correlation_data_is_the_one() {
+fn response_is_matched_by_correlation_data() {
     let broker = Broker::start();
     let mut responder = Client::v5(broker.addr(), "responder");
     responder.subscribe("ask", 1);
@@ -24,7 +24,7 @@ fn the_response_with_our_correlation_data_is_the_one() {
 }
 
 #[test]
-fn a_response_without_correlation_data_is_one_too() {
+fn response_without_correlation_data_is_accepted() {
     let broker = Broker::start();
     let mut responder = Client::v311(broker.addr(), "responder");
     responder.subscribe("ask", 0);
@@ -39,14 +39,14 @@ fn a_response_without_correlation_data_is_one_too() {
 }
 
 #[test]
-fn no_response_is_told_by_the_code_of_a_timeout() {
+fn missing_response_exits_with_timeout_code() {
     let broker = Broker::start();
     let left = end(start(&mut ours(broker.port(), "rr", &["-t", "ask", "-e", "answer", "-n", "-W", "1"])), b"");
     left.failed(27, &["timed out"]);
 }
 
 #[test]
-fn a_denied_response_topic_is_said() {
+fn denied_response_topic_is_reported() {
     let port = fake::broker(&[(CONNECT, b"\x20\x03\x00\x00\x00"), (SUBSCRIBE, b"\x90\x04\x00\x01\x00\x87")]);
     let left = end(start(&mut ours(port, "rr", &["-t", "ask", "-e", "answer", "-n"])), b"");
     left.failed(1, &["rejected the subscription to \"answer\" (not authorized)"]);

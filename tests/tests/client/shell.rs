@@ -1,9 +1,9 @@
-//! Tests of help, versions and shell completions.
+//! Tests help output, versions and shell completions.
 
 use primer_harness::ran;
 
 #[test]
-fn each_client_has_a_help_with_examples() {
+fn each_client_has_help_with_examples() {
     for (tool, words) in [
         ("pub", &["-t, --topic <TOPIC>", "--will-retain", "vmstat"][..]),
         ("sub", &["-F, --format <FORMAT>", "--retained-only", "status 27"]),
@@ -19,7 +19,7 @@ fn each_client_has_a_help_with_examples() {
 }
 
 #[test]
-fn shells_complete_all_commands_and_the_options_of_the_clients() {
+fn completions_cover_commands_and_client_options() {
     for (shell, words) in [
         ("bash", &["--retained-only", "--will-topic", "serve"][..]),
         ("zsh", &["--retained-only", "--will-topic", "serve"]),

@@ -1,4 +1,4 @@
-//! Tests of `primer sub`: when the client exits, which messages it leaves out, and how it handles a lost broker.
+//! Tests `primer sub`: when it exits, which messages it skips, and how it handles losing the broker.
 
 use primer_harness::program::{Signal, signal};
 use primer_harness::{Broker, Client};
@@ -21,7 +21,7 @@ fn messages_are_printed_at_each_qos_and_version() {
 }
 
 #[test]
-fn binary_payloads_are_printed_as_they_are() {
+fn binary_payloads_are_printed_unchanged() {
     let broker = Broker::start();
     let payload: Vec<u8> = (0..=255).collect();
     run(&broker, "pub", &["-t", "b", "-r", "-s"], &payload).text();
@@ -29,7 +29,7 @@ fn binary_payloads_are_printed_as_they_are() {
 }
 
 #[test]
-fn a_session_that_is_kept_has_what_came_while_its_client_was_away() {
+fn persistent_session_receives_offline_messages() {
     let broker = Broker::start();
     let args = ["-t", "k", "-q", "1", "-c", "-i", "kept"];
     run(&broker, "sub", &[&args[..], &["-E"]].concat(), b"").text();
@@ -42,7 +42,7 @@ fn a_session_that_is_kept_has_what_came_while_its_client_was_away() {
 }
 
 #[test]
-fn an_interrupt_ends_it_cleanly() {
+fn sub_exits_cleanly_on_signal() {
     let broker = Broker::start();
     let mut listener = Client::v5(broker.addr(), "listener");
     listener.subscribe("will", 1);
@@ -59,7 +59,7 @@ fn an_interrupt_ends_it_cleanly() {
 }
 
 #[test]
-fn a_reader_that_goes_ends_it_quietly() {
+fn sub_exits_quietly_on_closed_stdout() {
     let broker = Broker::start();
     let mut child = subscribe(&broker, &["-t", "a"]);
     drop(child.stdout.take());
@@ -69,7 +69,7 @@ fn a_reader_that_goes_ends_it_quietly() {
 }
 
 #[test]
-fn retained_messages_are_removed_but_for_those_filtered_out() {
+fn remove_retained_skips_filtered_out_topics() {
     let broker = Broker::start();
     for topic in ["r/a", "r/b", "r/keep"] {
         publish(&broker, &["-t", topic, "-m", "x", "-r", "-q", "1"]);
@@ -84,17 +84,17 @@ fn retained_messages_are_removed_but_for_those_filtered_out() {
 }
 
 #[test]
-fn retained_only_ends_at_the_first_other_message() {
+fn retained_only_exits_on_first_live_message() {
     let broker = Broker::start();
     publish(&broker, &["-t", "r", "-m", "kept", "-r"]);
     let child = subscribe(&broker, &["-t", "r", "-t", "live", "--retained-only"]);
-    // The probe message of `subscribe` is not retained either and may end the client first.
+    // The probe message sent by `subscribe` is not retained either, and may make the client exit first.
     let left = end(child, b"");
     assert!(matches!(left.text(), "kept\n" | ""), "{left:?}");
 }
 
 #[test]
-fn a_filter_is_given_up() {
+fn unsubscribe_flag_removes_filter() {
     let broker = Broker::start();
     let args = ["-c", "-i", "gone", "-q", "1"];
     run(&broker, "sub", &[&args[..], &["-t", "u/a", "-t", "u/b", "-E"]].concat(), b"").text();
@@ -105,7 +105,7 @@ fn a_filter_is_given_up() {
 }
 
 #[test]
-fn it_subscribes_again_after_the_broker_was_away() {
+fn sub_resubscribes_after_broker_restart() {
     let mut broker = Broker::start();
     let child = subscribe(&broker, &["-t", "again", "-C", "1"]);
     broker.restart();
@@ -117,7 +117,7 @@ fn it_subscribes_again_after_the_broker_was_away() {
 }
 
 #[test]
-fn a_session_that_another_takes_over_is_left_to_it() {
+fn sub_exits_on_session_takeover() {
     let broker = Broker::start();
     let child = subscribe(&broker, &["-V", "5", "-t", "a", "-i", "twin"]);
     let _other = Client::v5(broker.addr(), "twin");
@@ -126,21 +126,21 @@ fn a_session_that_another_takes_over_is_left_to_it() {
 
 #[test]
 #[ignore = "slow"]
-fn a_broker_that_gives_no_sign_of_life_is_left() {
+fn sub_reconnects_when_broker_stops_responding() {
     let port = fake::broker(&[(CONNECT, b"\x20\x02\x00\x00"), (SUBSCRIBE, b"\x90\x03\x00\x01\x00"), (0xC0, b"")]);
     let left = end(start(&mut ours(port, "sub", &["-t", "a", "-k", "5", "-W", "12"])), b"");
     left.failed(27, &["lost connection to ", ": the broker is not responding; reconnecting"]);
 }
 
 #[test]
-fn denied_subscriptions_end_it() {
+fn sub_fails_when_all_subscriptions_are_denied() {
     let port = fake::broker(&[(CONNECT, b"\x20\x02\x00\x00"), (SUBSCRIBE, b"\x90\x04\x00\x01\x80\x80")]);
     let left = end(start(&mut ours(port, "sub", &["-t", "a", "-t", "b"])), b"");
     left.failed(1, &["rejected the subscription to \"a\"", "\"b\""]);
 }
 
 #[test]
-fn one_denied_subscription_of_several_fails() {
+fn sub_fails_when_any_subscription_is_denied() {
     for (version, connack, suback, says) in [
         (
             "311",
@@ -159,7 +159,7 @@ fn one_denied_subscription_of_several_fails() {
 /// A message that cannot be written to the output is not acknowledged, and the client exits with an error.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /dev/full")]
-fn a_disk_that_is_full_is_no_success() {
+fn sub_fails_when_output_disk_is_full() {
     let broker = Broker::start();
     publish(&broker, &["-t", "full", "-m", "x", "-r"]);
     let full = std::fs::File::options().write(true).open("/dev/full").expect("the device");

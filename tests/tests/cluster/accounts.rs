@@ -1,4 +1,4 @@
-//! Users and ACL rules at run time: made at one node, and in force at all nodes.
+//! Tests users and ACL rules managed at runtime: created on one node and enforced on all of them.
 
 use std::{fs::Permissions, os::unix::fs::PermissionsExt, time::Duration};
 
@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::{
     cluster::fixture::{Cluster, DATA, eventually, json, status_of},
-    durable::fixture::await_that,
+    durable::fixture::wait_for_condition,
 };
 
 const WITH_ACL_FILE: &str = "[access]\nacl_file = 'acl'\n";
@@ -26,7 +26,7 @@ pub(super) fn with_password(node: &Broker, command: &str, name: &str, password: 
     ran::run(&["user", command, name, "-p", &node.port().to_string()], password.as_bytes())
 }
 
-/// Connects with a persistent session under the user's name. Returns the reason code of a refusal.
+/// Connects with a persistent session named after the user. Returns the reason code if rejected.
 pub(super) fn log_in(node: &Broker, name: &str, password: &str) -> Result<Client, Option<u8>> {
     let connect = wire::connect(Version::V5, name).user(name).password(password.as_bytes());
     Client::try_open(node.addr(), &connect.clean(false).session_expiry(600)).map_err(|refused| refused.code)
@@ -38,7 +38,7 @@ fn connect_anonymously(node: &Broker) -> Result<Client, Option<u8>> {
 
 #[test]
 #[ignore = "slow"]
-fn an_open_cluster_is_closed_step_by_step_without_a_surprise() {
+fn open_cluster_can_be_locked_down_step_by_step() {
     let cluster = Cluster::start_with(3, DATA);
     let [first, second, third] = &cluster.nodes[..] else { unreachable!() };
     let mut legacy = log_in(third, "legacy", "anything").expect("an open broker");
@@ -77,7 +77,7 @@ fn an_open_cluster_is_closed_step_by_step_without_a_surprise() {
 
 #[test]
 #[ignore = "slow"]
-fn a_deleted_user_stays_deleted_at_a_node_that_was_away() {
+fn user_deletion_reaches_node_that_was_down() {
     let mut cluster = Cluster::start_with(2, DATA);
     for name in ["ann", "bob"] {
         with_password(&cluster.nodes[0], "create", name, "secret").said(0, &[]);
@@ -97,7 +97,7 @@ fn a_deleted_user_stays_deleted_at_a_node_that_was_away() {
 }
 
 #[test]
-fn files_are_the_only_source_until_one_command_takes_them_into_the_cluster() {
+fn access_files_are_authoritative_until_acl_import() {
     let folder = ScratchDir::new("accounts");
     folder.write("acl", "user van\ntopic read orders\nuser office\ntopic write #\npattern deny %u/safe\n");
     folder.write("passwd", "van:secret\noffice:secret\n");
@@ -116,7 +116,7 @@ fn files_are_the_only_source_until_one_command_takes_them_into_the_cluster() {
     against(&broker, "acl import").said(0, &[]);
     against(&broker, "acl import").said(0, &["kept the passwords", "van"]);
     folder.write("acl", "pattern readwrite #\n");
-    broker.hang_up_and_wait("acl is ignored");
+    broker.sighup_and_wait_for("acl is ignored");
     assert_eq!(office.publish("office/safe", "open", 1), NOT_AUTHORIZED);
     assert_eq!(office.subscribe("orders", 1), NOT_AUTHORIZED);
     folder.write("primer.toml", "");
@@ -127,9 +127,9 @@ fn files_are_the_only_source_until_one_command_takes_them_into_the_cluster() {
     assert_eq!(log_in(&broker, "van", "new").expect("the new password").recv().text(), "seven");
 }
 
-/// Regression: a removed and banned administrator kept the session of `primer dashboard`.
+/// Regression: a removed or banned administrator kept their `primer dashboard` session.
 #[test]
-fn whatever_a_password_has_opened_ends_with_it_at_all_nodes() {
+fn revoking_password_ends_its_sessions_on_all_nodes() {
     let cluster = Cluster::start_with(2, DATA);
     let [here, there] = &cluster.nodes[..] else { unreachable!() };
     let stranger = Http::of(there);
@@ -154,7 +154,7 @@ fn whatever_a_password_has_opened_ends_with_it_at_all_nodes() {
 }
 
 #[test]
-fn rest_manages_users_and_rules_and_refuses_bad_ones() {
+fn rest_manages_users_and_rules_and_rejects_invalid_ones() {
     let cluster = Cluster::start_with(2, DATA);
     let http = Http::as_role(&cluster.nodes[0], "administrator");
     http.expect(r#"POST access/users {"name":"ann","password":"hunter2"}"#, 200, &[r#""missing":[]"#]);
@@ -175,7 +175,7 @@ fn rest_manages_users_and_rules_and_refuses_bad_ones() {
 
 #[test]
 #[ignore = "slow"]
-fn nodes_whose_files_differ_raise_one_alarm() {
+fn differing_acl_files_raise_one_alarm() {
     let folder = ScratchDir::new("accounts");
     let rules = "topic #\ntopic $CONTROL/#\n";
     folder.write("acl", rules);
@@ -187,7 +187,7 @@ fn nodes_whose_files_differ_raise_one_alarm() {
         all
     };
     folder.write("acl", format!("{rules}topic deny safe\n"));
-    cluster.nodes[1].hang_up_and_wait("reloaded configuration");
+    cluster.nodes[1].sighup_and_wait_for("reloaded configuration");
     eventually(
         "both nodes raise the alarm",
         || matches!(&alarms(&cluster)[..], [alarm] if alarm["nodes"] == json!(["node0", "node1"])),
@@ -195,13 +195,13 @@ fn nodes_whose_files_differ_raise_one_alarm() {
     let text = "ACL file differs between nodes: one version on node0, one version on node1";
     assert_eq!(alarms(&cluster)[0]["text"], text);
     folder.write("acl", format!("# a comment is no difference\n{rules}topic deny safe\n"));
-    cluster.nodes[0].hang_up_and_wait("reloaded configuration");
+    cluster.nodes[0].sighup_and_wait_for("reloaded configuration");
     eventually("the alarm ends", || alarms(&cluster).is_empty());
 }
 
-/// Regression: one damaged byte took the requirement along, and the broker admitted everybody.
+/// Regression: one corrupt byte wiped out the login requirement, and the broker admitted everyone.
 #[test]
-fn a_broker_that_has_lost_its_store_stays_closed() {
+fn login_requirement_survives_loss_of_store() {
     let mut broker = Broker::with_args(DATA);
     with_password(&broker, "create", "ann", "secret").said(0, &[]);
     against(&broker, "user require on").said(0, &[]);
@@ -219,9 +219,9 @@ fn a_broker_that_has_lost_its_store_stays_closed() {
     let _line = broker.wait_for_line("re-enabling it from its marker file");
 }
 
-/// Regression: the token of a deleted user worked again for a new user of the same name.
+/// Regression: a deleted user's token worked again for a new user with the same name.
 #[test]
-fn a_sign_in_ends_with_the_password() {
+fn sign_in_token_is_revoked_with_user() {
     let folder = ScratchDir::new("accounts");
     folder.write("primer.toml", "[http]\noperators = ['bob']\n");
     let broker = Broker::with_args(&["--config", &folder.arg("primer.toml")]);
@@ -235,9 +235,9 @@ fn a_sign_in_ends_with_the_password() {
     bob.expect("GET clients", 401, &[]);
 }
 
-/// Regression: whoever had signed in with a leaked password stayed in after the file was changed.
+/// Regression: anyone who had signed in with a leaked password stayed signed in after the file was changed.
 #[test]
-fn a_sign_in_ends_with_the_password_in_the_file() {
+fn sign_in_token_is_revoked_by_password_file_change() {
     let folder = ScratchDir::new("accounts");
     let access = "[access]\nallow_anonymous = true\npassword_file = 'passwd'\n";
     folder.write("primer.toml", format!("{access}[http]\noperators = ['ann', 'bob']\n"));
@@ -254,20 +254,20 @@ fn a_sign_in_ends_with_the_password_in_the_file() {
         http.with(&format!("Authorization: Bearer {}", answer["token"].as_str().expect("a token")))
     });
     set("bob", "new");
-    broker.hang_up_and_wait("reloaded configuration");
+    broker.sighup_and_wait_for("reloaded configuration");
     ann.expect("GET clients", 200, &[]);
     bob.expect("GET clients", 401, &[]);
 }
 
-/// Regression: the housekeeper or a CONNECT waited for the fsync of the file that records a requirement.
+/// Regression: the housekeeper or a CONNECT blocked on the fsync of the file that records a requirement.
 #[test]
 #[ignore = "needs strace"]
-fn a_marker_file_that_hangs_holds_up_no_client_and_no_timer() {
+fn hung_marker_file_sync_blocks_no_clients_or_timers() {
     let mut cluster = Cluster::start_with(2, DATA);
     let [first, second] = &mut cluster.nodes[..] else { unreachable!() };
     with_password(first, "create", "ann", "secret").said(0, &[]);
     second.kill9();
-    // The node is to learn of the change from the table alone, and not from the command.
+    // The node must learn of the change from the table alone, not from the command.
     eventually("the node is lost", || status_of(first, 1)["state"] == "lost");
     against(first, "user require on").said(0, &[]);
 
@@ -290,9 +290,9 @@ fn a_marker_file_that_hangs_holds_up_no_client_and_no_timer() {
     assert!(begun.elapsed().as_secs() < 12);
 }
 
-/// Regression: a certificate with the name of a removed user gained what a rule had denied to that name.
+/// Regression: a certificate with a removed user's name gained access that a rule had denied to that name.
 #[test]
-fn removing_a_user_gives_its_name_no_new_right() {
+fn removing_user_keeps_its_deny_rules() {
     let broker = Broker::with_args(DATA);
     with_password(&broker, "create", "van", "secret").said(0, &[]);
     against(&broker, "acl create --user van deny safe").said(0, &[]);
@@ -300,9 +300,9 @@ fn removing_a_user_gives_its_name_no_new_right() {
     against(&broker, "acl ls").printed(0, &["deny", "safe"]);
 }
 
-/// Regression: the logins of a test broker silently worked at all nodes of the site that it joined.
+/// Regression: a test broker's logins silently worked on every node of the site that it joined.
 #[test]
-fn a_broker_brings_its_users_into_a_cluster_only_on_request() {
+fn join_imports_local_users_only_on_request() {
     let cluster = Cluster::start_with(1, DATA);
     let line = json(&cluster.nodes[0], &["cluster", "invite"])["join"].as_str().expect("a line").to_owned();
     let other = Broker::with_args(&["--cluster-bind", "127.0.0.1:0"]);
@@ -312,7 +312,7 @@ fn a_broker_brings_its_users_into_a_cluster_only_on_request() {
 }
 
 #[test]
-fn a_will_ends_with_its_login() {
+fn password_change_discards_will() {
     let broker = Broker::start();
     let mut door = Client::v5(broker.addr(), "door");
     door.subscribe("door", 1);
@@ -326,7 +326,7 @@ fn a_will_ends_with_its_login() {
 }
 
 #[test]
-fn a_request_ends_at_the_command_that_removes_its_login() {
+fn control_request_stops_after_deleting_own_login() {
     let broker = Broker::start();
     with_password(&broker, "create", "eve", "secret").said(0, &[]);
     against(&broker, "acl create --user eve write $CONTROL/#").said(0, &[]);
@@ -357,7 +357,7 @@ fn user_rm_discards_sessions_on_all_nodes() {
     cluster.nodes[1].kill9();
     against(&cluster.nodes[0], "user rm eve").said(0, &[]);
     cluster.nodes[1].start_again();
-    await_that("eve's session is discarded", Duration::from_secs(30), || {
+    wait_for_condition("eve's session is discarded", Duration::from_secs(30), || {
         cluster.nodes.iter().all(|node| has_session(node, "ann") && !has_session(node, "eve"))
     });
     assert!(log_in(&cluster.nodes[1], "ann", "secret").expect("a user").session_present());

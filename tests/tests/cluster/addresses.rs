@@ -1,4 +1,4 @@
-//! The Kubernetes manifest, and pairs whose addresses change. The scenarios are in `addresses.py`.
+//! Tests the Kubernetes manifest, and pairs whose addresses change. The scenarios are in `addresses.py`.
 
 use std::process::Command;
 
@@ -59,7 +59,7 @@ fn gateways_reconnect_by_hostname_after_addresses_change() {
     run_scenario("gateways_find_hostnames");
 }
 
-/// Regression: `cluster join` said to leave first, and `cluster leave` was refused.
+/// Regression: `cluster join` said to leave first, but `cluster leave` was rejected.
 #[test]
 #[ignore = "needs root, for namespaces"]
 fn command_in_alarm_reunites_gateways_without_dns() {
@@ -79,7 +79,7 @@ fn command_in_alarm_renews_certificate_in_new_network() {
     run_scenario("certificate_alarm_in_new_network");
 }
 
-/// Regression: an address from `init --host` never counted as lost, even if it was the machine's own.
+/// Regression: an address from `init --host` was never considered lost, even if it was the machine's own.
 #[test]
 #[ignore = "needs root, for namespaces"]
 fn losing_own_address_from_host_option_raises_alarm() {

@@ -1,4 +1,4 @@
-//! Backlogs that only the disk bounds, alone and in a pair. `tests/scale/backlog.py` measures longer ones.
+//! Tests backlogs bounded only by the disk, on one node and on a pair. `tests/scale/backlog.py` measures longer ones.
 
 use std::{ops::Range, time::Duration};
 
@@ -11,9 +11,9 @@ use primer_harness::{
 use crate::cluster::fixture::{
     Cluster, DATA, await_messages, await_ready, eventually, json, queue_info, resume, subscribe_and_leave, worker,
 };
-use crate::durable::fixture::await_that;
+use crate::durable::fixture::wait_for_condition;
 
-/// An entry of 32 bytes for each of the messages would take more than this memory. The disk has short segments.
+/// A 32-byte entry per message would exceed this memory limit. The disk limit gives short segments.
 const SMALL_BOX: &[&str] = &["--memory-limit", "16M", "--disk-limit", "68M"];
 const MESSAGES: u32 = 300_000;
 const WINDOW: u16 = 500;
@@ -51,10 +51,10 @@ fn read_bytes(node: &Broker) -> u64 {
     figures.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok()).expect("the bytes read")
 }
 
-/// Regression: the outbox kept one message for each 256 bytes of the memory limit, and a start needed an entry for each.
+/// Regression: the outbox kept one message per 256 bytes of the memory limit, and startup needed an entry for each.
 #[test]
 #[ignore = "slow"]
-fn an_outbox_a_queue_and_a_session_keep_more_than_the_memory_could_list() {
+fn outbox_queue_and_session_backlogs_can_exceed_memory() {
     let site = ScratchDir::new("backlog");
     let bridge = "[bridges.office]\naddress = \"mqtt://127.0.0.1:1\"\nout = [{ topic = \"van/#\" }]\n";
     site.write("primer.toml", bridge);
@@ -77,11 +77,11 @@ fn an_outbox_a_queue_and_a_session_keep_more_than_the_memory_could_list() {
     assert_eq!(queue_info(&node, "bridge/office")["messages"], 0);
 }
 
-/// Regression: in one run of two, the empty node becomes the leader. It then trimmed the backlog for lack of memory,
-/// because the copies came faster than its disk took them.
+/// Regression: in half of all runs, the empty node becomes the leader. It then trimmed the backlog for lack of memory,
+/// because the copies arrived faster than its disk could write them.
 #[test]
 #[ignore = "slow"]
-fn a_long_backlog_is_compressed_refills_an_empty_node_and_is_purged_at_both() {
+fn long_backlog_is_compressed_refills_empty_node_and_purges() {
     let mut nodes = Cluster::start_with(2, &[DATA, SMALL_BOX].concat()).nodes;
     json(&nodes[0], &["queue", "create", "q", "--bind", "van/#"]);
     publish_readings(&nodes[0], 0..MESSAGES);
@@ -91,15 +91,17 @@ fn a_long_backlog_is_compressed_refills_an_empty_node_and_is_purged_at_both() {
     nodes[1].kill9();
     std::fs::remove_dir_all(nodes[1].dir().join("data")).expect("a data directory");
     nodes[1].start_again();
-    await_that("the refill", Duration::from_secs(120), || against(&nodes[0], "cluster ready").code == Some(0));
+    wait_for_condition("the refill", Duration::from_secs(120), || against(&nodes[0], "cluster ready").code == Some(0));
     nodes[0].kill9();
-    // The messages then come from the summaries of the refilled node.
+    // The messages are then read from the refilled node's summaries.
     nodes[1].restart();
     expect_readings(worker(&nodes[1], "$queue/q"), 0..MESSAGES / 3);
 
     nodes[0].start_again();
-    // A purge removes what the leader has, and the second kill may have cost its newest copies.
-    await_that("the last copies", Duration::from_secs(60), || against(&nodes[0], "cluster ready").code == Some(0));
+    // A purge removes what the leader has, and the second kill may have lost its newest copies.
+    wait_for_condition("the last copies", Duration::from_secs(60), || {
+        against(&nodes[0], "cluster ready").code == Some(0)
+    });
     await_ready(&nodes[1]);
     json(&nodes[0], &["queue", "purge", "q", "--yes"]);
     await_ready(&nodes[1]);
@@ -107,10 +109,10 @@ fn a_long_backlog_is_compressed_refills_an_empty_node_and_is_purged_at_both() {
     await_messages(&nodes[0], "q", 0);
 }
 
-/// Regression: each message stayed in memory, without a charge, for up to 5 s after its move to the dead letters.
+/// Regression: each message stayed in memory, unaccounted for, for up to 5 s after it was dead-lettered.
 #[test]
 #[ignore = "slow"]
-fn a_flood_of_dead_letters_stays_within_the_memory() {
+fn dead_letter_flood_has_bounded_memory() {
     const FLOOD_MIB: u64 = 200;
     let node = Broker::with_args(&[DATA, &["--memory-limit", "32M"]].concat());
     json(&node, &["queue", "create", "q", "--max-messages", "1", "--overflow", "dead_letter"]);

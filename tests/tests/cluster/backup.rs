@@ -1,4 +1,4 @@
-//! One backup for a cluster in which no node has everything.
+//! Tests a single backup of a cluster in which no node has all the data.
 
 use std::{
     fs,
@@ -13,7 +13,7 @@ use crate::cluster::fixture::{
     subscribe_and_leave, worker,
 };
 
-/// Topics, each with a session, a queue and a log.
+/// Number of topics, each with a session, a queue and a log.
 const TOPICS: usize = 6;
 
 fn start() -> Cluster {
@@ -33,8 +33,8 @@ fn restore(place: &ScratchDir) -> Output {
     program::command().args(words).output().expect("the program runs")
 }
 
-/// Checks that the restored broker has all numbers below `count` in order. A second copy would come among them, or be
-/// counted in a queue.
+/// Checks that the restored broker has all numbers below `count`, in order. A duplicate would appear among them or
+/// inflate a queue's count.
 #[track_caller]
 fn expect_all(place: &ScratchDir, count: u32, count_max: u32) -> Broker {
     let restored = Broker::with_args(&["--data", &place.arg("restored")]);
@@ -54,7 +54,7 @@ fn expect_all(place: &ScratchDir, count: u32, count_max: u32) -> Broker {
 
 #[test]
 #[ignore = "slow"]
-fn a_backup_at_one_node_has_the_messages_of_all_nodes_once() {
+fn backup_contains_messages_from_all_nodes_once() {
     let place = ScratchDir::new("backup");
     let cluster = start();
     let rounds = AtomicU32::new(0);
@@ -84,7 +84,7 @@ fn a_backup_at_one_node_has_the_messages_of_all_nodes_once() {
 
 #[test]
 #[ignore = "slow"]
-fn a_backup_names_the_node_that_it_lacks_and_needs_all_of_its_parts() {
+fn backup_reports_missing_node_and_restore_detects_truncation() {
     let place = ScratchDir::new("backup");
     let file = place.arg("backup");
     let mut cluster = start();

@@ -1,4 +1,4 @@
-//! One node of a cluster runs a bridge, and another one takes over.
+//! One cluster node runs a bridge, and another takes over when it fails.
 
 use std::time::Instant;
 
@@ -12,26 +12,26 @@ use crate::{
     },
 };
 
-/// Returns the bridge as one node sees it; `null` while the node does not know the bridge.
+/// Returns the bridge's status on one node, or `null` if the node does not know about the bridge yet.
 pub(super) fn status_at(nodes: &[Broker], at: usize) -> Value {
     let shown = against(&nodes[at], &format!("bridge show up --json --node node{at}"));
     serde_json::from_str(&shown.stdout).unwrap_or_default()
 }
 
-/// Creates a bridge at the first node. Returns the number of the node that runs the bridge, once all nodes know that.
+/// Creates a bridge on the first node. Returns the index of the node that runs it, once all nodes agree.
 fn create(nodes: &[Broker], far: &Broker, options: &[&str]) -> usize {
     let address = format!("mqtt://{}", far.addr());
     json(&nodes[0], &[&["bridge", "create", "up", &address, "--out", "a/#", "--in", "do/#"], options].concat());
     let all = || (0..nodes.len()).map(|at| status_at(nodes, at)).collect::<Vec<Value>>();
-    eventually("all nodes see the connection", || all().iter().all(|one| one["is_connected"] == true));
-    let states: Vec<_> = all().iter().map(|one| one["state"] == "connected").collect();
+    eventually("all nodes see the connection", || all().iter().all(|status| status["is_connected"] == true));
+    let states: Vec<_> = all().iter().map(|status| status["state"] == "connected").collect();
     assert_eq!(states.iter().filter(|is| **is).count(), 1);
     states.iter().position(|is| *is).expect("a node")
 }
 
 #[test]
 #[ignore = "slow"]
-fn the_messages_of_all_nodes_cross_one_connection_once() {
+fn messages_from_all_nodes_cross_one_bridge_connection_once() {
     let cluster = Cluster::start(3);
     let far = Broker::start();
     create(&cluster.nodes, &far, &[]);
@@ -48,7 +48,7 @@ fn the_messages_of_all_nodes_cross_one_connection_once() {
 
 #[test]
 #[ignore = "slow"]
-fn any_node_shows_the_state_of_a_bridge_and_the_counters_of_all_nodes() {
+fn any_node_shows_bridge_state_and_cluster_wide_counters() {
     let mut cluster = Cluster::start_with(3, DATA);
     let far = Broker::start();
     let first = create(&cluster.nodes, &far, &[]);
@@ -65,16 +65,16 @@ fn any_node_shows_the_state_of_a_bridge_and_the_counters_of_all_nodes() {
     http.expect(&format!("GET bridges/up?node=node{asked}"), 200, &[r#""state":"standby""#]);
     http.expect("GET bridges?node=node9", 404, &[r#"node \"node9\" not found"#]);
     http.expect("GET bridges/up/metrics", 200, &[r#""success":0"#]);
-    http.await_words("/metrics", &["primer_bridge_acked_total{bridge=\"up\"} 0\n"]);
+    http.poll_until_body_contains("/metrics", &["primer_bridge_acked_total{bridge=\"up\"} 0\n"]);
 
-    // The bridge moves, and its first node still has the first ten.
+    // The bridge moves, and its original node keeps the count of the first ten.
     let pinned = (first + 2) % 3;
     json(&cluster.nodes[asked], &["bridge", "update", "up", &format!("--node=node{pinned}")]);
     eventually("the bridge has moved", || status_at(&cluster.nodes, first)["state"] == "standby");
     publish_numbers(&cluster.nodes[asked], "a/1", 10..15);
     eventually("the sum of two nodes", || shown(&cluster)["counters"]["acknowledged"] == 15);
     assert_eq!(shown(&cluster)["node"], format!("node{pinned}"));
-    // Messages whose ends have reached only the killed node would cross again.
+    // Messages whose completion had reached only the killed node would be sent again.
     for node in &cluster.nodes {
         await_messages(node, "bridge/up", 0);
     }
@@ -86,10 +86,10 @@ fn any_node_shows_the_state_of_a_bridge_and_the_counters_of_all_nodes() {
 
 #[test]
 #[ignore = "slow"]
-fn another_node_goes_on_when_the_node_of_the_bridge_loses_power() {
+fn bridge_fails_over_when_its_node_loses_power() {
     let mut cluster = Cluster::start_with(2, DATA);
     let far = Broker::start();
-    // MQTT 3.1.1 has no marks, by which the remote would drop the repetitions.
+    // MQTT 3.1.1 has no marks, which would let the remote drop the duplicates.
     let first = create(&cluster.nodes, &far, &["--remote-version=3.1.1", "--receive-maximum=50", "--rate=1000"]);
     let mut there = worker(&far, "a/#");
     let mut here = worker(&cluster.nodes[1 - first], "do/#");
@@ -113,10 +113,10 @@ fn another_node_goes_on_when_the_node_of_the_bridge_loses_power() {
     cluster.nodes[first].kill9();
 }
 
-/// Regression: the node that won the election after the heal sat out its pause of up to a minute.
+/// Regression: the node that won the election after the heal waited out its backoff of up to a minute.
 #[test]
 #[ignore = "slow"]
-fn the_bridge_goes_on_after_a_split_whichever_side_had_the_session_last() {
+fn bridge_resumes_after_partition_whichever_side_had_session() {
     let sites = Sites::start(2);
     let far = Broker::start();
     let first = create(&sites.nodes, &far, &["--retry=[1,600]"]);
@@ -136,7 +136,7 @@ fn the_bridge_goes_on_after_a_split_whichever_side_had_the_session_last() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn each_message_is_in_the_table_once_although_both_sides_of_a_split_write_it_and_a_node_dies() {
+fn rows_are_inserted_once_despite_partition_and_node_failure() {
     let database = Database::start();
     let mut sites = Sites::start(2);
     let create = ["bridge", "create", "up", &database.address(), "--out", "a/#", "--batch=20", "--rate=500"];

@@ -1,15 +1,14 @@
-//! Clients that connect to several nodes.
+//! Tests clients that connect to several nodes.
 
 use primer_harness::{Client, SILENCE};
 
 use crate::cluster::fixture::{Cluster, eventually};
 
-/// SESSION_TAKEN_OVER
 const TAKEN_OVER: u8 = 0x8E;
 
-/// Of two clients with one identifier the later one stays, at whatever node.
+/// When two clients use the same ID, the later one wins, whichever nodes they connect to.
 #[test]
-fn the_later_client_with_an_identifier_stays() {
+fn later_client_with_same_id_takes_over() {
     let cluster = Cluster::start(3);
     let mut bystander = cluster.client(0, "bystander");
     let mut last: Option<Client> = None;
@@ -30,9 +29,9 @@ fn the_later_client_with_an_identifier_stays() {
     bystander.ping();
 }
 
-/// Events and figures of each node reach subscribers at all nodes.
+/// Each node's events and statistics reach subscribers on all nodes.
 #[test]
-fn every_node_shows_the_clients_of_all() {
+fn sys_topics_reach_subscribers_on_all_nodes() {
     let cluster = Cluster::start_with(2, &["--set", "sys.interval=1"]);
     let mut watcher = cluster.client(0, "watcher");
     watcher.subscribe("$SYS/brokers/node1/clients/+/connected", 0);

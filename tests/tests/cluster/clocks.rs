@@ -1,4 +1,5 @@
-//! Gateways without a battery clock. No acknowledgement, no merge and no deletion may depend on one wall clock.
+//! Tests gateways without a battery-backed clock. No acknowledgment, merge or deletion may depend on a single wall
+//! clock.
 
 use std::{path::Path, process::Command, thread, time::Duration};
 
@@ -12,7 +13,7 @@ use crate::cluster::{
     logs::{await_chain, chains::await_voters, records},
 };
 
-/// Returns a broker whose wall clock follows a file, which has a time in the notation of faketime.
+/// Returns a broker whose wall clock is read from a file, in faketime notation.
 fn with_clock(file: &Path) -> Launch {
     Launch::new()
         .env("LD_PRELOAD", &peers::faketime().to_string_lossy())
@@ -28,7 +29,7 @@ struct ClockedSites {
 }
 
 impl ClockedSites {
-    /// Starts a node for each time in the notation of faketime; `None` on a machine without faketime.
+    /// Starts one node for each time, given in faketime notation.
     fn start(times: &[&str]) -> Self {
         let folder = ScratchDir::new("clocks");
         let launch = |(at, time): (usize, &&str)| {
@@ -42,18 +43,18 @@ impl ClockedSites {
         self.folder.write(&at.to_string(), time);
     }
 
-    /// Waits until a node says that the clock of another node is `ahead`, `behind`, or neither.
+    /// Waits until a node reports another node's clock as `ahead`, `behind`, or neither.
     #[track_caller]
     fn await_skew(&self, at: usize, other: usize, side: Option<&str>) {
         eventually("the status shows the clock", || status_of(&self.sites.nodes[at], other)["clock"].as_str() == side);
     }
 }
 
-/// The number of a start came from the wall clock or from the disk. With an old disk in 1970 it was used twice, and
-/// the other node took all new messages for repetitions: they were acknowledged, and reached nobody.
+/// Regression: the boot number came from the wall clock or the disk. With an old disk in 1970 it was reused, and the
+/// other node treated all new messages as duplicates, so they were acknowledged but never delivered.
 #[test]
 #[ignore = "needs faketime"]
-fn a_node_that_boots_twice_from_one_image_in_1970_still_reaches_the_others() {
+fn node_rebooting_from_same_image_in_1970_reaches_peers() {
     let mut clocked = ClockedSites::start(&["+0", "+0"]);
     clocked.set(1, "@1970-01-01 00:00:10");
     let nodes = &mut clocked.sites.nodes;
@@ -75,10 +76,10 @@ fn a_node_that_boots_twice_from_one_image_in_1970_still_reaches_the_others() {
     }
 }
 
-/// A node kept the time of its start for all its stamps, so that it lost each merge of the next hour.
+/// Regression: a node based all its timestamps on its boot time, so it lost every merge for the next hour.
 #[test]
 #[ignore = "needs faketime"]
-fn the_later_retained_message_wins_at_a_node_that_has_booted_an_hour_late() {
+fn later_retained_message_wins_on_node_booted_hour_behind() {
     let clocked = ClockedSites::start(&["+0", "-1h"]);
     clocked.await_skew(0, 1, Some("behind"));
     clocked.set(1, "+0");
@@ -93,10 +94,10 @@ fn the_later_retained_message_wins_at_a_node_that_has_booted_an_hour_late() {
     }
 }
 
-/// The fields of a twin were stamped by the wall clock, so the node with the late clock lost each merge.
+/// Regression: twin fields were timestamped with the wall clock, so the node whose clock was behind lost every merge.
 #[test]
 #[ignore = "needs faketime"]
-fn the_later_change_of_a_twin_wins_at_a_node_whose_clock_is_an_hour_late() {
+fn later_twin_change_wins_on_node_with_clock_behind() {
     let clocked = ClockedSites::start(&["+0", "-1h"]);
     clocked.await_skew(1, 0, Some("ahead"));
     let sites = &clocked.sites;
@@ -112,10 +113,10 @@ fn the_later_change_of_a_twin_wins_at_a_node_whose_clock_is_an_hour_late() {
     }
 }
 
-/// The end of a claim came from the wall clock of its node, and strangers could register for a month.
+/// Regression: a claim's expiry came from its node's wall clock, so strangers could register for a month.
 #[test]
 #[ignore = "needs faketime"]
-fn a_claim_ends_by_the_time_of_most_nodes() {
+fn claim_expiry_uses_majority_time() {
     let clocked = ClockedSites::start(&["+0", "+0", "+30d"]);
     let until_ms = |at: usize| {
         let claim = json(&clocked.sites.nodes[at], &["device", "claim", "create", "--names", "m-*", "--count", "1"]);
@@ -124,17 +125,17 @@ fn a_claim_ends_by_the_time_of_most_nodes() {
     eventually("the wrong clock is outvoted", || until_ms(2).abs_diff(until_ms(0)) < 3_600_000);
 }
 
-/// Retention followed the wall clock of the head, which deleted all records at all nodes.
+/// Regression: retention followed the head's wall clock, which deleted all records on all nodes.
 #[test]
 #[ignore = "needs faketime"]
-fn a_head_that_boots_a_month_ahead_neither_deletes_records_nor_dates_new_ones() {
+fn head_booted_month_ahead_neither_deletes_nor_postdates_records() {
     let mut clocked = ClockedSites::start(&["+0"; 3]);
     let nodes = &clocked.sites.nodes;
     json(&nodes[0], &["log", "create", "l", "--bind", "t", "--copies", "3", "--max-age", "7d"]);
     await_voters(&nodes[0], 3);
     await_chain(&nodes[0], 3);
     publish_numbers(&nodes[0], "t", 0..100);
-    // Whichever node is the head by then has its turn.
+    // Restart every node in turn, so that whichever one is the head is covered.
     for at in 0..3 {
         clocked.sites.nodes[at].kill9();
         clocked.set(at, "+30d");
@@ -155,10 +156,11 @@ fn a_head_that_boots_a_month_ahead_neither_deletes_records_nor_dates_new_ones() 
     assert_eq!((recent.code, &*recent.stdout), (Some(0), ""), "no record is dated in the future");
 }
 
-/// The node with the late clock wrote its deadlines by that clock, and the restored messages had expired already.
+/// Regression: the node whose clock was behind wrote deadlines using that clock, so the restored messages had already
+/// expired.
 #[test]
 #[ignore = "needs faketime"]
-fn a_backup_at_a_node_with_a_late_clock_keeps_messages_that_expire() {
+fn backup_on_node_with_clock_behind_keeps_expiring_messages() {
     let clocked = ClockedSites::start(&["-2h", "+0", "+0"]);
     clocked.await_skew(0, 1, Some("ahead"));
     clocked.await_skew(0, 2, Some("ahead"));
@@ -172,7 +174,8 @@ fn a_backup_at_a_node_with_a_late_clock_keeps_messages_that_expire() {
     expect_numbers(&mut worker(&restored, "$queue/jobs"), 0..5);
 }
 
-/// Regression: after one record from a boot with a wrong clock, a range returned 1 of its 101 records and exited with 0.
+/// Regression: after one record from a boot with a wrong clock, a range query returned 1 of its 101 records and exited
+/// with 0.
 #[test]
 #[ignore = "needs faketime"]
 fn time_range_returns_all_records_around_wrong_timestamp() {

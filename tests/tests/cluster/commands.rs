@@ -1,4 +1,4 @@
-//! `primer cluster`: brokers that join and leave while they run.
+//! Tests `primer cluster`: brokers joining and leaving at runtime.
 
 use primer_harness::{
     Broker, Client, TIMEOUT,
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::cluster::fixture::{SECRET, cluster_args, eventually, json, primer};
 
-/// Starts a broker that is alone and has a data directory. Returns the broker with its arguments.
+/// Starts a standalone broker with a data directory. Returns the broker and its arguments.
 fn alone(name: &str) -> (Broker, Vec<String>) {
     let args = cluster_args(name, free_port());
     let args: Vec<String> = args.into_iter().chain(["--data".to_owned(), "data".to_owned()]).collect();
@@ -32,7 +32,7 @@ fn fails(node: &Broker, arguments: &[&str], word: &str) {
 
 #[test]
 #[ignore = "slow"]
-fn brokers_join_and_leave_while_they_run() {
+fn brokers_join_and_leave_at_runtime() {
     let (mut one, _) = alone("one");
     let (mut two, _) = alone("two");
     fails(&two, &["cluster", "status"], "not part of a cluster");
@@ -41,7 +41,7 @@ fn brokers_join_and_leave_while_they_run() {
     let secret = json(&one, &["cluster", "secret"]);
     assert_ne!(json(&one, &["cluster", "create"])["join"], invitation, "each invitation is new");
     assert_eq!(json(&one, &["cluster", "secret"]), secret, "the cluster stays the same");
-    // After a wrong secret or address, the broker is still alone and can try again.
+    // After a wrong secret or address, the broker is still standalone and can try again.
     let host = invitation.rsplit_once('@').expect("SECRET@HOST").1;
     fails(&two, &["cluster", "join", &format!("a secret with a mistake@{host}")], "cluster secret mismatch");
     fails(
@@ -62,13 +62,13 @@ fn brokers_join_and_leave_while_they_run() {
     let mut here = Client::v5(two.addr(), "here");
     assert_eq!(here.publish("a", "both", 1), 0);
     assert_eq!(there.recv().text(), "both");
-    // Regression: the clients stayed, and got PUBACKs for messages that never reached the cluster.
+    // Regression: clients stayed connected, and received PUBACKs for messages that never reached the cluster.
     let left = json(&two, &["cluster", "leave"]);
     assert_eq!(here.expect_closed(), Some(0x9C), "use another server");
     assert!(two.wait(TIMEOUT).is_some_and(|status| status.success()));
     eventually("the other node has forgotten it", || states(&one) == ["one here"]);
     there.expect_no_publish_before_ping();
-    // It serves nobody, even if no other node is there to refuse it.
+    // The departed node serves no clients, even if no other node is there to reject it.
     one.pause();
     two.start_again();
     assert!(Client::try_open(two.addr(), &wire::connect(Version::V5, "here")).is_err());
@@ -81,7 +81,7 @@ fn brokers_join_and_leave_while_they_run() {
 }
 
 #[test]
-fn the_only_node_of_a_cluster_leaves_with_its_data() {
+fn last_node_leaves_cluster_with_its_data() {
     let (mut only, _) = alone("only");
     json(&only, &["cluster", "create"]);
     Client::v5(only.addr(), "").publish("$queue/jobs", "kept", 1);
@@ -92,10 +92,10 @@ fn the_only_node_of_a_cluster_leaves_with_its_data() {
     assert_eq!(json(&only, &["queue", "get", "jobs"])[0]["text"], "kept");
 }
 
-/// Regression: after a start with `--join`, the next start without it was alone.
+/// Regression: after starting with `--join`, a broker restarted without it came up standalone.
 #[test]
 #[ignore = "slow"]
-fn a_broker_remembers_the_cluster_that_it_was_started_for() {
+fn broker_remembers_cluster_without_join_flag() {
     let port = free_port();
     let first = cluster_args("first", port);
     let seed = format!("{SECRET}@127.0.0.1:{port}");
@@ -113,9 +113,9 @@ fn a_broker_remembers_the_cluster_that_it_was_started_for() {
     }
 }
 
-/// A node that cannot join says so, once.
+/// A node that cannot join logs the reason once.
 #[test]
-fn a_wrong_secret_is_in_the_log_and_each_new_node_in_the_audit_trail() {
+fn wrong_secret_is_logged_and_joins_are_audited() {
     let port = free_port();
     let seed = |secret: &str| format!("{secret}@127.0.0.1:{port}");
     let start = |name: &str, port: u16, seed: String| {

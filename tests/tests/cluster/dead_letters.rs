@@ -1,4 +1,4 @@
-//! Dead letters of a queue with several consumer groups, on one node and in clusters.
+//! Tests dead letters in a queue with several consumer groups, on one node and in clusters.
 
 use primer_harness::{Broker, ran::against};
 use serde_json::Value;
@@ -7,7 +7,7 @@ use crate::cluster::fixture::{Sites, await_messages, await_ready, json, publish_
 
 const GROUPS: [&str; 3] = ["billing", "shipping", "audit"];
 
-/// Starts a site with the queue `orders`, which has all of [`GROUPS`].
+/// Starts a site with an `orders` queue that has all of [`GROUPS`].
 fn start(nodes: usize, options: &[&str]) -> Sites {
     let sites = Sites::start(nodes);
     json(&sites.nodes[0], &[&["queue", "create", "orders", "--copies", "all"], options].concat());
@@ -15,7 +15,7 @@ fn start(nodes: usize, options: &[&str]) -> Sites {
     sites
 }
 
-/// Takes all messages of a group, and answers them with `verdict`.
+/// Consumes all of a group's messages and settles them with `verdict`.
 fn take(node: &Broker, group: &str, verdict: &str) -> Vec<u32> {
     let ran = against(node, &format!("queue get orders --group {group} {verdict} -n 100 --wait 500ms"));
     let mut numbers = Vec::from_iter(ran.stdout.lines().map(|line| line.parse().expect("a number")));
@@ -27,7 +27,7 @@ fn move_back(node: &Broker) -> Value {
     json(node, &["queue", "move", "orders", "--dead"])
 }
 
-/// Regression: one group acknowledged an order and two rejected it. After the move, all three got it twice more.
+/// Regression: one group acknowledged an order and two rejected it. After the move, all three received it twice more.
 fn dead_letter_returns_only_to_failed_group(nodes: usize) {
     let mut sites = start(nodes, &[]);
     let last = nodes - 1;

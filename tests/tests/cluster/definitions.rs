@@ -1,11 +1,11 @@
-//! Definitions and scripts, which all nodes have.
+//! Tests that definitions and scripts are replicated to all nodes.
 
 use primer_harness::Broker;
 
 use crate::cluster::fixture::{Cluster, eventually, json, primer};
 
 #[test]
-fn a_queue_has_one_definition_at_all_nodes() {
+fn queue_definition_is_shared_by_all_nodes() {
     let cluster = Cluster::start(2);
     let [one, other] = [&cluster.nodes[0], &cluster.nodes[1]];
     json(one, &["queue", "create", "jobs", "--max-deliveries", "7"]);
@@ -22,7 +22,7 @@ fn a_queue_has_one_definition_at_all_nodes() {
 
 #[test]
 #[ignore = "slow"]
-fn a_script_runs_at_all_nodes() {
+fn script_runs_on_all_nodes() {
     let mut cluster = Cluster::start_with(2, &["--data", "data"]);
     let script = cluster.nodes[0].dir().join("heat.rhai");
     let text =
@@ -40,7 +40,7 @@ fn a_script_runs_at_all_nodes() {
     subscriber.subscribe("alarms/#", 1);
     cluster.client(1, "sensor").publish("sensors/7", "81", 1);
     assert_eq!(subscriber.recv().topic, "alarms/first");
-    // A node that was off takes the new text over, and does not bring the old one back.
+    // A node that was down picks up the new script, and does not resurrect the old one.
     cluster.nodes[1].kill9();
     std::fs::write(&script, text("second")).expect("a file");
     json(&cluster.nodes[0], &["rule", "apply", &path]);

@@ -1,4 +1,4 @@
-//! One registry, one presence and one twin in a cluster.
+//! Tests that the registry, presence and twins are shared across a cluster.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::fixture::{Cluster, Pair, eventually, json, pair, resume};
 
-/// Returns a folder with the configuration `devices.toml`.
+/// Returns a directory containing a `devices.toml` configuration.
 pub(super) fn configured(lines: &str) -> ScratchDir {
     let folder = ScratchDir::new("devices");
     std::fs::write(folder.file("devices.toml"), format!("[devices]\n{lines}")).expect("a file");
@@ -37,7 +37,7 @@ pub(super) fn presence(node: &Broker, id: &str) -> Value {
 
 #[test]
 #[ignore = "slow"]
-fn moves_and_the_loss_of_a_node_make_only_the_absent_offline() {
+fn only_absent_devices_go_offline_after_moves_and_node_loss() {
     let folder = configured("grace_period = '4s'");
     let mut cluster = Cluster::start_with(3, &["--data", "data", "--config", &folder.arg("devices.toml")]);
     let mut watcher = watch(&cluster.nodes[2], "$device/#");
@@ -62,7 +62,7 @@ fn moves_and_the_loss_of_a_node_make_only_the_absent_offline() {
 }
 
 #[test]
-fn secrets_and_removals_count_at_all_nodes_also_at_one_that_was_off() {
+fn secrets_and_removals_apply_on_all_nodes_even_if_down() {
     let mut cluster = Cluster::start_with(2, &["--data", "data"]);
     let added = json(&cluster.nodes[0], &["device", "create", "p1", "p2"]);
     let way = |at: usize| connect(Version::V5, "").user(added["devices"][at]["secret"].as_str().expect("a secret"));
@@ -82,7 +82,7 @@ fn secrets_and_removals_count_at_all_nodes_also_at_one_that_was_off() {
 
 #[test]
 #[ignore = "slow"]
-fn after_a_split_the_twin_has_the_changes_of_both_sides_and_presence_is_true_again() {
+fn twin_merges_and_presence_recovers_after_partition() {
     let folder = configured("grace_period = '1s'\ntwin = true");
     let Pair { nodes, relays } = pair(&["--config", &folder.arg("devices.toml")]);
     let desire = |node: usize, state: &str| json(&nodes[node], &["device", "twin", "pump", "--desired", state]);
@@ -106,9 +106,9 @@ fn after_a_split_the_twin_has_the_changes_of_both_sides_and_presence_is_true_aga
     eventually("both agree", || nodes.iter().all(|node| presence(node, "pump") == json!([true, 3, "node0"])));
 }
 
-/// Regression: a node showed no activity of a device that uses the other node.
+/// Regression: a node showed no activity for a device that was using the other node.
 #[test]
-fn the_counters_of_a_device_are_those_of_all_nodes() {
+fn device_counters_are_summed_across_nodes() {
     let mut cluster = Cluster::start(2);
     resume(&cluster.nodes[0], "pump").disconnect();
     let mut pump = resume(&cluster.nodes[1], "pump");

@@ -1,5 +1,5 @@
-//! Nodes that die, stop, or cannot reach each other. After each fault, publishers at every node reach subscribers at
-//! every other node again.
+//! Tests nodes that die, stop, or cannot reach each other. After each fault, publishers on every node must reach
+//! subscribers on every other node again.
 
 use std::time::Duration;
 
@@ -11,9 +11,10 @@ use primer_harness::{
 
 use crate::cluster::fixture::{Cluster, Relay, eventually, pair};
 
-/// Checks that new subscribers with exact, `+`, `#` and shared filters at each node get what is published at each node.
+/// Checks that new subscribers on each node, with exact, `+`, `#` and shared filters, receive what is published on each
+/// node.
 #[track_caller]
-fn reaches_all(nodes: &[&Broker], round: &str) {
+fn assert_full_connectivity(nodes: &[&Broker], round: &str) {
     let topic = format!("after/{round}");
     let filters = [topic.clone(), "after/+".to_owned(), "after/#".to_owned()];
     let mut subscribers: Vec<Client> = Vec::new();
@@ -37,17 +38,18 @@ fn reaches_all(nodes: &[&Broker], round: &str) {
 
 #[test]
 #[ignore = "slow"]
-fn after_kills_and_stops_everybody_is_reached() {
+fn routing_recovers_after_kills_and_pauses() {
     let mut cluster = Cluster::start(3);
-    let check = |cluster: &Cluster, round: &str| reaches_all(&cluster.nodes.iter().collect::<Vec<_>>(), round);
+    let check =
+        |cluster: &Cluster, round: &str| assert_full_connectivity(&cluster.nodes.iter().collect::<Vec<_>>(), round);
     check(&cluster, "start");
     cluster.nodes[1].kill9();
-    reaches_all(&[&cluster.nodes[0], &cluster.nodes[2]], "without one");
+    assert_full_connectivity(&[&cluster.nodes[0], &cluster.nodes[2]], "without one");
     cluster.nodes[1].start_again();
     check(&cluster, "with a new one");
     cluster.nodes[2].pause();
     // A publisher waits less than a second for a node that has stopped.
-    reaches_all(&[&cluster.nodes[0], &cluster.nodes[1]], "with a sleeping one");
+    assert_full_connectivity(&[&cluster.nodes[0], &cluster.nodes[1]], "with a sleeping one");
     std::thread::sleep(Duration::from_secs(3));
     cluster.nodes[2].resume();
     check(&cluster, "awake");
@@ -55,10 +57,10 @@ fn after_kills_and_stops_everybody_is_reached() {
 
 #[test]
 #[ignore = "slow"]
-fn after_a_cut_everybody_is_reached() {
+fn routing_recovers_after_partition() {
     let pair = pair(&[]);
     let both: Vec<&Broker> = pair.nodes.iter().collect();
-    reaches_all(&both, "start");
+    assert_full_connectivity(&both, "start");
     let lost = |node: &Broker| node.stderr().matches("failing over its sessions").count();
     for round in 0..2 {
         let before = both.iter().map(|node| lost(node)).collect::<Vec<_>>();
@@ -70,18 +72,18 @@ fn after_a_cut_everybody_is_reached() {
         }
         eventually("both notice it", || both.iter().zip(&before).all(|(node, before)| lost(node) > *before));
         for node in &both {
-            reaches_all(&[node], &format!("{round}: cut, {}", node.port()));
+            assert_full_connectivity(&[node], &format!("{round}: cut, {}", node.port()));
         }
         pair.relays.iter().for_each(Relay::heal);
         let connected = |node: &Broker| node.stderr().matches("connected to peer").count();
         eventually("both connect again", || both.iter().all(|node| connected(node) > round + 1));
-        reaches_all(&both, &format!("{round}: healed"));
+        assert_full_connectivity(&both, &format!("{round}: healed"));
     }
 }
 
-/// What is published during a cut arrives afterwards, in order and once.
+/// Messages published during a partition arrive afterward, in order and exactly once.
 #[test]
-fn messages_wait_for_the_end_of_a_cut() {
+fn messages_are_delivered_after_partition_heals() {
     let pair = pair(&[]);
     let mut subscriber = Client::v5(pair.nodes[1].addr(), "subscriber");
     subscriber.subscribe("count", 2);
@@ -96,10 +98,10 @@ fn messages_wait_for_the_end_of_a_cut() {
     assert_eq!(arrived, (0..50).map(|n| n.to_string()).collect::<Vec<_>>());
 }
 
-/// Regression: a message that needed more than a second on a slow link was begun again and again, because the
-/// heartbeats behind it were late. Nothing else arrived either.
+/// Regression: a message that took more than a second on a slow link was restarted endlessly, because the heartbeats
+/// behind it were late. Nothing else got through either.
 #[test]
-fn a_large_message_passes_a_slow_link() {
+fn large_message_crosses_slow_link() {
     let pair = pair(&[]);
     let mut subscriber = Client::v5(pair.nodes[1].addr(), "subscriber");
     subscriber.subscribe("picture", 1);
@@ -113,10 +115,10 @@ fn a_large_message_passes_a_slow_link() {
     pair.nodes.iter().for_each(|node| assert_eq!(node.stderr().matches("failing over its sessions").count(), 0));
 }
 
-/// The will of a client whose node has died is published at the next start, for the subscribers at all nodes.
-/// Regression: the node published it before it had connected to the others.
+/// When a client's node dies, its will is published at the next startup, to subscribers on all nodes. Regression: the
+/// node published it before connecting to the others.
 #[test]
-fn wills_of_a_dead_node_reach_the_others() {
+fn wills_from_restarted_node_reach_other_nodes() {
     let mut cluster = Cluster::start_with(2, &["--data", "data"]);
     let mut subscriber = cluster.client(0, "subscriber");
     subscriber.subscribe("offline/#", 1);
@@ -129,7 +131,7 @@ fn wills_of_a_dead_node_reach_the_others() {
 
 #[test]
 #[ignore = "slow"]
-fn messages_for_a_dead_node_are_counted() {
+fn messages_dropped_for_dead_node_are_counted() {
     let mut cluster = Cluster::start_with(2, &["--set", "sys.interval=1"]);
     let mut subscriber = cluster.client(1, "subscriber");
     subscriber.subscribe("a", 0);

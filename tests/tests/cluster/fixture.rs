@@ -1,4 +1,4 @@
-//! Clusters of real processes on loopback, and relays between them that can be cut.
+//! Clusters of real processes on loopback, connected through relays that can be cut.
 
 use std::{
     io::{ErrorKind, Read, Write},
@@ -23,26 +23,26 @@ use serde_json::Value;
 
 pub(crate) const SECRET: &str = "a secret for the tests";
 
-/// Returns the arguments of a broker that listens for other nodes on a port.
+/// Returns the arguments for a broker that listens for other nodes on `port`.
 pub(crate) fn cluster_args(name: &str, port: u16) -> Vec<String> {
     let bind = format!("127.0.0.1:{port}");
     ["--cluster-bind", &bind, "--node", name, "--set", "node.drain_timeout=0"].map(str::to_owned).into()
 }
 
-/// Brokers of one cluster.
+/// The brokers in one cluster.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Broker>,
 }
 
 impl Cluster {
-    /// Starts nodes that know the addresses of all, and waits until each hears all others.
+    /// Starts nodes that all know each other's addresses, and waits until they are fully connected.
     #[track_caller]
     pub(crate) fn start(count: usize) -> Self {
         Self::start_with(count, &[])
     }
 
-    /// Does the same with further arguments for all nodes.
+    /// Like `start`, with additional arguments for all nodes.
     #[track_caller]
     pub(crate) fn start_with(count: usize, args: &[&str]) -> Self {
         let ports: Vec<u16> = (0..count).map(|_| free_port()).collect();
@@ -72,14 +72,14 @@ impl Cluster {
         }
     }
 
-    /// Connects a client of MQTT 5.0 to a node.
+    /// Connects an MQTT 5.0 client to a node.
     #[track_caller]
     pub(crate) fn client(&self, node: usize, id: &str) -> Client {
         Client::v5(self.nodes[node].addr(), id)
     }
 }
 
-/// Runs `primer` with arguments for a node.
+/// Runs `primer` against a node.
 #[track_caller]
 pub(crate) fn primer(node: &Broker, arguments: &[&str]) -> Output {
     let port = node.port().to_string();
@@ -89,7 +89,7 @@ pub(crate) fn primer(node: &Broker, arguments: &[&str]) -> Output {
 #[track_caller]
 pub(crate) fn json(node: &Broker, arguments: &[&str]) -> Value {
     let output = primer(node, &[arguments, &["--json"]].concat());
-    // The status is an answer also while a node is lost.
+    // The status is still valid output while a node is lost.
     let tells_trouble = arguments == ["cluster", "status"] && output.status.code() == Some(3);
     assert!(output.status.success() || tells_trouble, "{}", String::from_utf8_lossy(&output.stderr));
     serde_json::from_slice(&output.stdout).expect("JSON")
@@ -97,20 +97,20 @@ pub(crate) fn json(node: &Broker, arguments: &[&str]) -> Value {
 
 pub(crate) use primer_harness::eventually;
 
-/// Connection between two nodes that can be cut in each direction, as a firewall or a broken cable would.
+/// A connection between two nodes that can be cut in either direction, as by a firewall or a broken cable.
 #[derive(Debug)]
 pub(crate) struct Relay {
     pub(crate) port: u16,
-    ways: Arc<Ways>,
+    ways: Arc<RelayState>,
 }
 
 #[derive(Debug, Default)]
-struct Ways {
-    /// True while no bytes pass from the dialling node, or to it.
+struct RelayState {
+    /// Whether traffic is blocked from the dialing node, and to it.
     cut: [AtomicBool; 2],
     /// Speed in kilobytes per second; 0 for no limit.
     speed: AtomicU32,
-    /// Bytes that have passed in both directions.
+    /// Total bytes relayed in both directions.
     passed: AtomicUsize,
     is_over: AtomicBool,
 }
@@ -119,7 +119,7 @@ impl Relay {
     /// Starts a relay to a port.
     pub(crate) fn to(port: u16) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port for the relay");
-        let ways = Arc::<Ways>::default();
+        let ways = Arc::<RelayState>::default();
         let relay = Self { port: listener.local_addr().expect("an address").port(), ways: Arc::clone(&ways) };
         thread::spawn(move || {
             for stream in listener.incoming() {
@@ -139,27 +139,27 @@ impl Relay {
         relay
     }
 
-    /// Stops the bytes in both directions. Connections stay open, and new ones get no answer.
+    /// Blocks traffic in both directions. Connections stay open, and new ones get no response.
     pub(crate) fn cut(&self) {
         self.ways.cut.iter().for_each(|cut| cut.store(true, Ordering::Relaxed));
     }
 
-    /// Stops the bytes to the node behind the relay, or those that the node sends.
+    /// Blocks traffic either to or from the node behind the relay.
     pub(crate) fn cut_one_way(&self, is_to_node: bool) {
         self.ways.cut[usize::from(!is_to_node)].store(true, Ordering::Relaxed);
     }
 
-    /// Lets no more than `speed` kilobytes pass per second and direction, as a mobile network would; 0 for no limit.
+    /// Limits each direction to `speed` kilobytes per second, like a mobile network. 0 means no limit.
     pub(crate) fn slow_down(&self, speed: u32) {
         self.ways.speed.store(speed, Ordering::Relaxed);
     }
 
-    /// Returns the bytes that have passed in both directions.
+    /// Returns the total bytes relayed in both directions.
     pub(crate) fn passed(&self) -> usize {
         self.ways.passed.load(Ordering::Relaxed)
     }
 
-    /// Lets all bytes pass again.
+    /// Unblocks traffic in both directions.
     pub(crate) fn heal(&self) {
         self.ways.cut.iter().for_each(|cut| cut.store(false, Ordering::Relaxed));
     }
@@ -172,7 +172,7 @@ impl Drop for Relay {
     }
 }
 
-fn pass(ways: &Ways, way: usize, mut from: TcpStream, mut to: TcpStream) {
+fn pass(ways: &RelayState, way: usize, mut from: TcpStream, mut to: TcpStream) {
     from.set_read_timeout(Some(Duration::from_millis(50))).expect("a timeout");
     let mut buffer = vec![0; 64 << 10];
     while !ways.is_over.load(Ordering::Relaxed) {
@@ -192,11 +192,11 @@ fn pass(ways: &Ways, way: usize, mut from: TcpStream, mut to: TcpStream) {
             _ => break,
         }
     }
-    // Both sockets may be closed already.
+    // Both sockets may already be closed.
     let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
 }
 
-/// Two nodes that reach each other through relays only.
+/// Two nodes that can reach each other only through relays.
 pub(crate) struct Pair {
     pub(crate) nodes: [Broker; 2],
     pub(crate) relays: [Relay; 2],
@@ -217,13 +217,13 @@ pub(crate) fn pair(more: &[&str]) -> Pair {
     let pair = Pair { nodes: [start(0), start(1)], relays };
     for (at, node) in pair.nodes.iter().enumerate() {
         let _line = node.wait_for_line(&format!("connected to peer node=\"node{}\"", 1 - at));
-        // A node that is cut off before this line refuses all clients.
+        // A node that is cut off before logging this line rejects all clients.
         let _line = node.wait_for_line("user accounts are in sync with the cluster");
     }
     pair
 }
 
-/// Arguments of a node with a data directory.
+/// Arguments for a node with a data directory.
 pub(crate) const DATA: &[&str] = &["--data", "data"];
 
 /// Connects a client with a persistent session.
@@ -232,7 +232,7 @@ pub(crate) fn resume(node: &Broker, id: &str) -> Client {
     Client::v5_with(node.addr(), id, |connect| connect.clean(false).session_expiry(3600))
 }
 
-/// Leaves a persistent session with a subscription and without a client.
+/// Creates a persistent session with a subscription, then disconnects.
 #[track_caller]
 pub(crate) fn subscribe_and_leave(node: &Broker, id: &str, filter: &str) {
     let mut client = resume(node, id);
@@ -240,7 +240,7 @@ pub(crate) fn subscribe_and_leave(node: &Broker, id: &str, filter: &str) {
     client.disconnect();
 }
 
-/// Publishes numbers at QoS 1, and waits for all acknowledgements.
+/// Publishes numbers at QoS 1 and waits for all acknowledgments.
 #[track_caller]
 pub(crate) fn publish_numbers(node: &Broker, topic: &str, numbers: Range<u32>) {
     let mut client = Client::v5(node.addr(), "");
@@ -262,13 +262,13 @@ pub(crate) fn expect_numbers(client: &mut Client, numbers: Range<u32>) {
     }
 }
 
-/// Waits until the other nodes have copies of all that a node holds.
+/// Waits until the other nodes have copies of everything that a node holds.
 #[track_caller]
 pub(crate) fn await_ready(node: &Broker) {
     eventually("the node may be stopped", || primer(node, &["cluster", "ready"]).status.success());
 }
 
-/// Connects a client, and subscribes at QoS 1.
+/// Connects a client and subscribes at QoS 1.
 #[track_caller]
 pub(crate) fn worker(node: &Broker, filter: &str) -> Client {
     let mut client = Client::v5(node.addr(), "");
@@ -276,18 +276,18 @@ pub(crate) fn worker(node: &Broker, filter: &str) -> Client {
     client
 }
 
-/// Returns a node's figures of a queue; null if the node does not have the queue.
+/// Returns a node's statistics for a queue, or null if it does not have the queue.
 pub(crate) fn queue_info(node: &Broker, queue: &str) -> Value {
     serde_json::from_slice(&primer(node, &["queue", "show", queue, "--json"]).stdout).unwrap_or_default()
 }
 
-/// Waits until a queue has so many messages at a node.
+/// Waits until a node reports `count` messages in a queue.
 #[track_caller]
 pub(crate) fn await_messages(node: &Broker, queue: &str, count: u32) {
     eventually(&format!("{count} messages in {queue}"), || queue_info(node, queue)["messages"] == count);
 }
 
-/// Returns the number of the node that dispatches the messages of a queue.
+/// Returns the index of the node that dispatches a queue's messages.
 #[track_caller]
 pub(crate) fn leader_of(node: &Broker, queue: &str) -> usize {
     let leader = || queue_info(node, queue)["leader"].as_str()?.strip_prefix("node")?.parse().ok();
@@ -303,12 +303,12 @@ pub(crate) fn status_of(node: &Broker, other: usize) -> Value {
         .as_array()
         .into_iter()
         .flatten()
-        .find(|one| one["name"] == format!("node{other}"))
+        .find(|peer| peer["name"] == format!("node{other}"))
         .cloned()
         .unwrap_or_default()
 }
 
-/// Nodes with a relay for each way, so that any set of nodes can be cut off.
+/// Nodes with a relay for each direction, so that any set of nodes can be cut off.
 pub(crate) struct Sites {
     pub(crate) nodes: Vec<Broker>,
     relays: Vec<Vec<Relay>>,
@@ -331,7 +331,7 @@ impl Sites {
             let seeds: Vec<String> = relays[at].iter().map(|relay| format!("127.0.0.1:{}", relay.port)).collect();
             let own = cluster_args(&format!("node{at}"), ports[at]);
             let join = format!("{SECRET}@{}", seeds.join(","));
-            // Nobody listens at the advertised address, which leaves the seeds.
+            // Nothing listens on the advertised address, so nodes can connect only through the seeds.
             let args = own.iter().map(String::as_str).chain([
                 "--join",
                 &join,
@@ -350,7 +350,7 @@ impl Sites {
         sites
     }
 
-    /// Gives each node the number of its side, and waits until all nodes have noticed.
+    /// Partitions the nodes according to `sides`, and waits until all of them have noticed.
     #[track_caller]
     pub(crate) fn split(&self, sides: &[u8]) {
         let pairs = || {
@@ -370,14 +370,15 @@ impl Sites {
         self.split(&vec![0; self.nodes.len()]);
     }
 
-    /// Returns the relays of all connections of a node, each with true if the node is behind the relay.
+    /// Returns the relays for all of a node's connections, each with a flag that is true if the node is behind the
+    /// relay.
     pub(crate) fn relays_of(&self, node: usize) -> impl Iterator<Item = (&Relay, bool)> {
         let others = (0..self.nodes.len()).filter(move |other| *other != node);
         others.flat_map(move |other| [(&self.relays[other][node], true), (&self.relays[node][other], false)])
     }
 }
 
-/// Applies a script with the rule `r`, and waits until all nodes have the rule.
+/// Applies a script that defines rule `r`, and waits until all nodes have it.
 #[track_caller]
 pub(crate) fn apply(nodes: &[Broker], script: &str) {
     let path = nodes[0].dir().join("script.rhai");

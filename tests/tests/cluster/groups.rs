@@ -1,15 +1,15 @@
-//! Share groups with members at several nodes.
+//! Tests share groups with members on several nodes.
 
 use primer_harness::{Client, SILENCE, ScratchDir, wire::prop};
 
 use crate::cluster::fixture::Cluster;
 
-/// NO_MATCHING_SUBSCRIBERS
+/// The "No matching subscribers" reason code.
 const NOBODY: u8 = 0x10;
 
-/// What a member has not acknowledged when it dies goes to a member at another node.
+/// When a member dies, its unacknowledged messages go to a member on another node.
 #[test]
-fn messages_of_a_dead_member_go_on_to_another_node() {
+fn dead_member_messages_move_to_another_node() {
     let cluster = Cluster::start(2);
     let mut dying = cluster.client(0, "dying");
     dying.manual_ack();
@@ -28,10 +28,10 @@ fn messages_of_a_dead_member_go_on_to_another_node() {
     assert_eq!(rest, ["1", "2"]);
 }
 
-/// Each message for a share group goes to one member, wherever the members are. Members at the publisher's node come
-/// first.
+/// Each message for a share group goes to one member, wherever the members are. Members on the publisher's node are
+/// preferred.
 #[test]
-fn a_share_group_has_members_at_several_nodes() {
+fn share_group_spans_nodes_and_prefers_local_members() {
     let cluster = Cluster::start(3);
     let mut members: Vec<_> = (1..3).map(|node| cluster.client(node, &format!("member{node}"))).collect();
     for member in &mut members {
@@ -54,9 +54,9 @@ fn a_share_group_has_members_at_several_nodes() {
     members.iter_mut().for_each(|member| member.expect_no_publish(SILENCE / 4));
 }
 
-/// Regression: two nodes without room sent each message to each other again and again, until a member came back.
+/// Regression: two nodes without capacity bounced each message back and forth until a member came back.
 #[test]
-fn a_message_without_room_anywhere_stays_at_one_node() {
+fn message_does_not_bounce_between_nodes_without_capacity() {
     let cluster = Cluster::start(2);
     let member = |node: usize| {
         let options = |connect: primer_harness::wire::Connect| connect.clean(false).session_expiry(3600);
@@ -82,10 +82,10 @@ fn a_message_without_room_anywhere_stays_at_one_node() {
     assert_eq!(arrived, (0..10).map(|n| n.to_string()).collect::<Vec<_>>());
 }
 
-/// Regression: two nodes whose members may not read a topic were asked in turn for ever, and the publisher got no
-/// PUBACK.
+/// Regression: two nodes whose members could not read a topic were tried in turn forever, and the publisher never
+/// received a PUBACK.
 #[test]
-fn a_message_that_no_member_may_read_is_answered() {
+fn message_unreadable_by_all_members_is_acked() {
     let folder = ScratchDir::new("groups");
     folder.write("acl", "topic write #\ntopic read jobs/open/#\n");
     folder.write("primer.toml", "[access]\nacl_file = 'acl'\n");
@@ -104,9 +104,10 @@ fn a_message_that_no_member_may_read_is_answered() {
     assert_eq!(arrived.map(|message| message.topic).collect::<Vec<_>>(), ["jobs/open/1"]);
 }
 
-/// A refused message goes on to the next node. If no member there may read it, the publisher must hear of the refusal.
+/// A rejected message is passed to the next node. If no member there may read it, the publisher must still see the
+/// rejection.
 #[test]
-fn a_refusal_is_not_forgotten_at_the_next_node() {
+fn rejection_is_reported_after_trying_next_node() {
     let folder = ScratchDir::new("groups");
     folder.write("acl", "topic write #\npattern read jobs/%c\n");
     folder.write("primer.toml", "[access]\nacl_file = 'acl'\n");

@@ -1,4 +1,4 @@
-//! The user `x` tries to hurt the user `y`. The ACL limits each of them to topics of its own.
+//! User `x` tries to harm user `y`. The ACL restricts each of them to their own topics.
 
 use primer_harness::{
     Broker, Client, SILENCE, ScratchDir, TIMEOUT,
@@ -10,11 +10,11 @@ use crate::cluster::fixture::{Cluster, DATA, Pair, Relay, await_ready, eventuall
 
 const QUOTA_EXCEEDED: u8 = 0x97;
 
-/// Clients without a name are the operator's programs. The user `z` may read all devices but `y`.
+/// Anonymous clients are the operator's own programs. User `z` may read all devices except `y`.
 const ACL: &str = "topic #\ntopic $CONTROL/#\ntopic $queue/#\npattern dev/%u/#\npattern $delayed/+/dev/%u/#\n\
                    user z\ntopic read dev/#\ntopic deny dev/y/#\n";
 
-/// Returns a folder with `primer.toml`.
+/// Returns a directory containing `primer.toml`.
 fn site() -> ScratchDir {
     let folder = ScratchDir::new("hostile");
     folder.write("acl", ACL);
@@ -22,35 +22,35 @@ fn site() -> ScratchDir {
     folder
 }
 
-fn comes(user: &str, client_id: &str) -> Connect {
+fn connect_as_user(user: &str, client_id: &str) -> Connect {
     wire::connect(Version::V5, client_id).user(user).password(user.as_bytes())
 }
 
 fn sign_in(node: &Broker, user: &str) -> Client {
-    Client::open(node.addr(), &comes(user, ""))
+    Client::open(node.addr(), &connect_as_user(user, ""))
 }
 
 fn texts(client: &mut Client, count: usize) -> Vec<String> {
     client.recv_publishes(count).iter().map(wire::Publish::text).collect()
 }
 
-/// Sends publishes at QoS 1 without waiting in between. Returns the number that were accepted.
+/// Pipelines QoS 1 publishes and returns how many were accepted.
 fn publish_all(client: &mut Client, publishes: impl Iterator<Item = wire::Publish>) -> usize {
     let packets: Vec<Vec<u8>> = publishes.zip(1..).map(|(publish, pid)| publish.qos(1, pid).build()).collect();
     client.send(&packets.concat());
     (1..).take(packets.len()).filter(|pid| client.await_ack(Ack::Puback, *pid) < 0x80).count()
 }
 
-/// Regression: `x` was the only member at the publisher's node. The messages were acknowledged, and reached nobody.
+/// Regression: `x` was the only member on the publisher's node, so the messages were acknowledged but never delivered.
 #[test]
-fn a_member_that_may_not_read_a_topic_does_not_count() {
+fn member_without_read_permission_is_skipped() {
     let site = site();
     let cluster = Cluster::start_with(2, &["--config", &site.arg("primer.toml")]);
     let mut worker = cluster.client(1, "worker");
     worker.subscribe("$share/workers/dev/#", 1);
     let mut y = sign_in(&cluster.nodes[0], "y");
     for (node, expiry_s) in [(0, 0), (0, 60), (1, 0), (1, 60)] {
-        let mut x = Client::open(cluster.nodes[node].addr(), &comes("x", "x").session_expiry(expiry_s));
+        let mut x = Client::open(cluster.nodes[node].addr(), &connect_as_user("x", "x").session_expiry(expiry_s));
         assert_eq!(x.subscribe("$share/workers/dev/#", 1), 1);
         let numbers: Vec<String> = (0..10).map(|number| number.to_string()).collect();
         let publishes = numbers.iter().map(|number| wire::publish(Version::V5, "dev/y/job", number.as_bytes()));
@@ -60,10 +60,10 @@ fn a_member_that_may_not_read_a_topic_does_not_count() {
     }
 }
 
-/// Regression: each publish crossed the link once for each share group of `x`, and most were refused.
+/// Regression: each publish crossed the link once for each of `x`'s share groups, and most were rejected.
 #[test]
 #[ignore = "slow"]
-fn a_message_crosses_a_link_once_and_only_for_somebody_who_may_read_it() {
+fn message_crosses_link_once_and_only_for_authorized_readers() {
     let site = site();
     let Pair { nodes, relays } = pair(&["--config", &site.arg("primer.toml")]);
     let payload = [7; 200_000];
@@ -89,7 +89,7 @@ fn a_message_crosses_a_link_once_and_only_for_somebody_who_may_read_it() {
 }
 
 #[test]
-fn routes_follow_a_change_of_the_rights() {
+fn routes_follow_acl_changes() {
     let site = site();
     let mut cluster = Cluster::start_with(2, &["--config", &site.arg("primer.toml")]);
     let mut x = sign_in(&cluster.nodes[1], "x");
@@ -97,7 +97,7 @@ fn routes_follow_a_change_of_the_rights() {
     let mut y = sign_in(&cluster.nodes[0], "y");
     assert_eq!(y.publish("dev/y/t", "secret", 1), 0x10, "no matching subscribers");
     site.write("acl", format!("{ACL}user x\ntopic read dev/y/t\n"));
-    cluster.nodes[1].hang_up_and_wait("reloaded configuration");
+    cluster.nodes[1].sighup_and_wait_for("reloaded configuration");
     eventually("the route has arrived", || y.publish("dev/y/t", "shared", 1) == 0);
     assert_eq!(x.recv().text(), "shared");
 }
@@ -109,7 +109,7 @@ fn retained_of_y(node: &Broker) -> Vec<String> {
     all.filter(|message| message.retain).map(|message| message.topic).collect()
 }
 
-/// Sets and clears retained messages with names of 60 KB.
+/// Sets and clears retained messages with 60 KB topic names.
 fn churn(x: &mut Client, topics: usize) {
     for number in 0..topics {
         let topic = format!("dev/x/{number:060000}");
@@ -117,10 +117,10 @@ fn churn(x: &mut Client, topics: usize) {
     }
 }
 
-/// Regression: with a limit of 64 MB, the remembered deletions took hundreds of MB at each node.
+/// Regression: with a 64 MB limit, recorded deletions used hundreds of MB on each node.
 #[test]
 #[ignore = "slow"]
-fn remembered_deletions_stay_within_the_memory_limit() {
+fn recorded_deletions_stay_within_memory_limit() {
     let site = site();
     let config = ["--config", &site.arg("primer.toml"), "--memory-limit", "64M"];
     let mut cluster = Cluster::start_with(2, &[DATA, &config].concat());
@@ -135,10 +135,10 @@ fn remembered_deletions_stay_within_the_memory_limit() {
     }
 }
 
-/// Regression: the churn of `x` made the cluster forget deletions, and the node that was off brought the values back.
+/// Regression: churn from `x` made the cluster forget deletions, and the node that was down resurrected the values.
 #[test]
 #[ignore = "slow"]
-fn a_node_that_has_missed_forgotten_deletions_brings_nothing_back() {
+fn node_that_missed_evicted_deletions_resurrects_nothing() {
     let site = site();
     let config = ["--config", &site.arg("primer.toml"), "--memory-limit", "64M"];
     let mut cluster = Cluster::start_with(2, &[DATA, &config].concat());
@@ -156,7 +156,7 @@ fn a_node_that_has_missed_forgotten_deletions_brings_nothing_back() {
     churn(&mut sign_in(&cluster.nodes[0], "x"), 200); // six times the room for deletions
     cluster.nodes[0].kill9();
 
-    // The node that was off starts alone, and takes a message that nobody has deleted.
+    // The node that was down starts alone, and accepts a message that nobody has deleted.
     cluster.nodes[1].start_again();
     sign_in(&cluster.nodes[1], "y").publish_retained("dev/y/new", "1", 1);
     cluster.nodes[0].start_again();
@@ -167,10 +167,10 @@ fn a_node_that_has_missed_forgotten_deletions_brings_nothing_back() {
     }
 }
 
-/// Regression: the row went, but the node that was cut off kept the message in its store.
+/// Regression: the row was removed, but the partitioned node kept the message in its store.
 #[test]
 #[ignore = "slow"]
-fn a_node_that_was_cut_off_drops_a_retained_message_whose_deletion_is_forgotten() {
+fn partitioned_node_drops_retained_after_deletion_is_evicted() {
     let site = site();
     let Pair { nodes, relays } = pair(&["--config", &site.arg("primer.toml"), "--memory-limit", "64M"]);
     let mut y = sign_in(&nodes[0], "y");
@@ -183,28 +183,32 @@ fn a_node_that_was_cut_off_drops_a_retained_message_whose_deletion_is_forgotten(
     eventually("the deletion holds", || retained_of_y(&nodes[1]).is_empty());
 }
 
-/// Regression: `x` threw `y` out from another node, and locked it out with a persistent session.
+/// Regression: `x` kicked `y` off from another node, and locked it out with a persistent session.
 #[test]
-fn a_session_belongs_to_its_user_at_all_nodes() {
+fn session_ownership_is_enforced_on_all_nodes() {
     let site = site();
     let cluster = Cluster::start_with(2, &["--config", &site.arg("primer.toml")]);
-    let mut y = Client::open(cluster.nodes[0].addr(), &comes("y", "meter"));
-    for thief in [comes("x", "meter"), comes("x", "meter").session_expiry(60), wire::connect(Version::V5, "meter")] {
+    let mut y = Client::open(cluster.nodes[0].addr(), &connect_as_user("y", "meter"));
+    for thief in [
+        connect_as_user("x", "meter"),
+        connect_as_user("x", "meter").session_expiry(60),
+        wire::connect(Version::V5, "meter"),
+    ] {
         let refused = Client::try_open(cluster.nodes[1].addr(), &thief).map(drop).expect_err("a refusal");
         assert_eq!(refused.code, Some(0x85));
     }
     y.ping();
-    let _moved = Client::open(cluster.nodes[1].addr(), &comes("y", "meter"));
+    let _moved = Client::open(cluster.nodes[1].addr(), &connect_as_user("y", "meter"));
     assert_eq!(y.expect_closed(), Some(0x8E));
 }
 
-/// Regression: a large message of `x` held up the refusal. `x` then threw `y` out, and locked it out.
+/// Regression: a large message from `x` delayed the rejection. `x` then kicked `y` off and locked it out.
 #[test]
 #[ignore = "slow"]
-fn a_session_belongs_to_its_user_over_a_thin_link() {
+fn session_ownership_is_enforced_over_slow_link() {
     let site = site();
     let Pair { nodes, relays } = pair(&["--config", &site.arg("primer.toml")]);
-    let mut y = Client::open(nodes[0].addr(), &comes("y", "meter"));
+    let mut y = Client::open(nodes[0].addr(), &connect_as_user("y", "meter"));
     let mut sink = sign_in(&nodes[1], "x");
     sink.subscribe("dev/x/#", 0);
     let mut camera = sign_in(&nodes[0], "x");
@@ -213,28 +217,28 @@ fn a_session_belongs_to_its_user_over_a_thin_link() {
     let before = passed();
     camera.publish("dev/x/picture", vec![7; 400_000], 0);
     eventually("the picture is on its way", || passed() > before + 20_000);
-    let thief = Client::try_open(nodes[1].addr(), &comes("x", "meter").session_expiry(600));
+    let thief = Client::try_open(nodes[1].addr(), &connect_as_user("x", "meter").session_expiry(600));
     relays.iter().for_each(|relay| relay.slow_down(0));
     if let Ok(mut thief) = thief {
         assert_eq!(thief.expect_closed(), Some(0x8E));
     }
     y.ping();
-    eventually("y can move", || Client::try_open(nodes[1].addr(), &comes("y", "meter")).is_ok());
+    eventually("y can move", || Client::try_open(nodes[1].addr(), &connect_as_user("y", "meter")).is_ok());
     assert_eq!(y.expect_closed(), Some(0x8E));
 }
 
-/// Regression: each message of `x` crossed the link with 2.4 MB of names of share groups.
+/// Regression: each message from `x` crossed the link with 2.4 MB of share group names.
 #[test]
-fn the_name_of_a_share_group_is_short() {
+fn share_group_name_length_is_limited() {
     let broker = Broker::with_args(&[]);
     let mut client = Client::v5(broker.addr(), "");
     assert_eq!([256, 257].map(|len| client.subscribe(&format!("$share/{}/a", "n".repeat(len)), 1)), [1, 0x8F]);
 }
 
-/// Regression: `x` used the identifiers of `y` first. The messages of `y` were acknowledged, and dropped.
+/// Regression: `x` used `y`'s message IDs first, so `y`'s messages were acknowledged and dropped.
 #[test]
 #[ignore = "slow"]
-fn each_user_has_identifiers_of_its_own() {
+fn message_ids_are_scoped_per_user() {
     let site = site();
     let cluster = Cluster::start_with(2, &[DATA, &["--config", &site.arg("primer.toml")]].concat());
     json(&cluster.nodes[0], &["queue", "create", "jobs", "--bind", "dev/#", "--dedupe-window", "1h"]);
@@ -250,9 +254,9 @@ fn each_user_has_identifiers_of_its_own() {
     assert_eq!(texts(&mut worker, 3), ["x1", "y1", "y2"]);
 }
 
-/// Regression: `x` filled the room for retained and delayed messages, and those of `y` were refused.
+/// Regression: `x` used up the space for retained and delayed messages, so `y`'s were rejected.
 #[test]
-fn a_user_leaves_room_for_the_retained_and_delayed_messages_of_others() {
+fn one_user_cannot_exhaust_retained_or_delayed_space() {
     let site = site();
     let payload = [7; 50_000];
     for (prefix, retains) in [("", true), ("$delayed/3600/", false)] {
@@ -268,10 +272,10 @@ fn a_user_leaves_room_for_the_retained_and_delayed_messages_of_others() {
     }
 }
 
-/// Regression: `x` took one share for retained messages, and another one for its sessions. Together they left no room
-/// for the retained and delayed messages of `y`, nor for its jobs in a queue that `x` had filled.
+/// Regression: `x` got one share for retained messages and another for its sessions. Together they left no space for
+/// `y`'s retained and delayed messages, or for its jobs in a queue that `x` had filled.
 #[test]
-fn a_user_with_two_shares_leaves_room_for_the_others() {
+fn user_filling_two_shares_leaves_space_for_others() {
     let site = site();
     let node = Broker::with_args(&[
         "--config",
@@ -286,7 +290,7 @@ fn a_user_with_two_shares_leaves_room_for_the_others() {
     let large = |topic: &str| wire::publish(Version::V5, topic, &[7; 50_000]);
     assert_eq!(publish_all(&mut x, (0..20).map(|_| large("dev/x/job"))), 20);
     assert!(publish_all(&mut x, (0..400).map(|number| large(&format!("dev/x/{number}")).retain())) < 400);
-    let mut hoarder = Client::open(node.addr(), &comes("x", "hoarder").clean(false).session_expiry(600));
+    let mut hoarder = Client::open(node.addr(), &connect_as_user("x", "hoarder").clean(false).session_expiry(600));
     hoarder.subscribe("dev/x/hoard", 1);
     hoarder.disconnect();
     assert!(publish_all(&mut x, (0..400).map(|_| large("dev/x/hoard"))) < 400);
@@ -298,10 +302,10 @@ fn a_user_with_two_shares_leaves_room_for_the_others() {
     }
 }
 
-/// Regression: `x` filled the state of a rule with its topics, and the rule then failed for the messages of `y`.
+/// Regression: `x` filled a rule's state with its topics, and the rule then failed for `y`'s messages.
 #[test]
 #[ignore = "slow"]
-fn a_user_leaves_room_in_the_state_of_a_rule() {
+fn one_user_cannot_exhaust_rule_state() {
     let site = site();
     let rules = ScratchDir::new("rules");
     let script = r##"rule("last", "dev/#", #{ stage: "ingress" }, |msg| {
@@ -318,10 +322,10 @@ fn a_user_leaves_room_in_the_state_of_a_rule() {
     assert_eq!(states("y", 100), 100);
 }
 
-/// Regression: `x` filled a queue for all devices. The messages of `y` were then refused, or pushed out.
+/// Regression: `x` filled a queue shared by all devices, so `y`'s messages were rejected or evicted.
 #[test]
 #[ignore = "slow"]
-fn a_user_leaves_room_in_a_queue_for_the_others_also_over_a_restart() {
+fn one_user_cannot_monopolize_queue_across_restart() {
     let site = site();
     for overflow in ["reject", "drop_oldest"] {
         let mut cluster = Cluster::start_with(2, &[DATA, &["--config", &site.arg("primer.toml")]].concat());
@@ -348,9 +352,9 @@ fn a_user_leaves_room_in_a_queue_for_the_others_also_over_a_restart() {
     }
 }
 
-/// Regression: delayed messages and wills had no user, and so were outside the shares.
+/// Regression: delayed messages and wills had no user, so they did not count toward any share.
 #[test]
-fn delayed_messages_and_wills_count_in_the_share_of_their_user() {
+fn delayed_messages_and_wills_count_toward_user_share() {
     let site = site();
     let node = Broker::with_args(&["--config", &site.arg("primer.toml")]);
     json(&node, &["queue", "create", "jobs", "--bind", "dev/#", "--max-messages", "10", "--overflow", "reject"]);
@@ -358,7 +362,7 @@ fn delayed_messages_and_wills_count_in_the_share_of_their_user() {
     watcher.subscribe("dev/x/#", 1);
     for _ in 0..5 {
         assert_eq!(sign_in(&node, "x").publish("$delayed/1/dev/x/job", "later", 1), 0);
-        Client::open(node.addr(), &comes("x", "").will(wire::Will::new("dev/x/job", b"will").qos(1))).abort();
+        Client::open(node.addr(), &connect_as_user("x", "").will(wire::Will::new("dev/x/job", b"will").qos(1))).abort();
     }
     watcher.recv_publishes(10);
     eventually("the queue is full", || json(&node, &["queue", "show", "jobs"])["messages"] == 10);
@@ -366,16 +370,16 @@ fn delayed_messages_and_wills_count_in_the_share_of_their_user() {
     assert_eq!(sign_in(&node, "y").publish("dev/y/job", "now", 1), 0);
 }
 
-/// Regression: the delayed messages of a banned user were still published.
+/// Regression: a banned user's delayed messages were still published.
 #[test]
 #[ignore = "slow"]
-fn a_banned_user_publishes_nothing_more() {
+fn ban_drops_will_and_delayed_messages() {
     let site = site();
     let cluster = Cluster::start_with(2, &["--config", &site.arg("primer.toml")]);
     let node = &cluster.nodes[0];
     let mut watcher = cluster.client(0, "watcher");
     watcher.subscribe("dev/#", 1);
-    let mut x = Client::open(node.addr(), &comes("x", "x").will(wire::Will::new("dev/x/will", b"of x")));
+    let mut x = Client::open(node.addr(), &connect_as_user("x", "x").will(wire::Will::new("dev/x/will", b"of x")));
     assert_eq!(x.publish("$delayed/3/dev/x/later", "of x", 1), 0);
     assert_eq!(sign_in(node, "y").publish("$delayed/4/dev/y/later", "of y", 1), 0);
     json(node, &["ban", "create", "--user", "x"]);
@@ -383,10 +387,10 @@ fn a_banned_user_publishes_nothing_more() {
     assert_eq!(watcher.recv().text(), "of y");
 }
 
-/// Regression: `setLevel error` hid all later changes, and `readmit` was never logged, because it begins with "read".
+/// Regression: `setLevel error` hid all later changes, and `readmit` was never logged because it starts with "read".
 #[test]
 #[ignore = "slow"]
-fn the_audit_trail_has_the_changes_of_all_nodes_and_outlives_them() {
+fn audit_trail_is_cluster_wide_and_survives_restarts() {
     let site = site();
     let mut cluster = Cluster::start_with(2, &[DATA, &["--config", &site.arg("primer.toml")]].concat());
     let trail = |node: &Broker, kind: &str| {
@@ -403,7 +407,7 @@ fn the_audit_trail_has_the_changes_of_all_nodes_and_outlives_them() {
     json(first, &["device", "create", "pump", "valve"]);
     let mut x = sign_in(first, "x");
     (0..3).for_each(|_| assert_eq!(x.publish("dev/y/valve", "open", 1), 0x87));
-    assert!(Client::try_open(first.addr(), &comes("y", "").password(b"guess")).is_err());
+    assert!(Client::try_open(first.addr(), &connect_as_user("y", "").password(b"guess")).is_err());
     let refusals = trail(first, "refusal");
     assert!(refusals[0].starts_with("node0 x 127.0.0.1 ") && refusals[0].ends_with("dev/y/valve 3"), "{refusals:?}");
     assert!(refusals[1].starts_with("node0 y 127.0.0.1 ") && refusals.len() == 2, "{refusals:?}");

@@ -1,15 +1,15 @@
-//! The REST API of one node in a cluster.
+//! Tests one node's REST API in a cluster.
 
 use primer_harness::http::Http;
 
 use crate::cluster::fixture::{Cluster, DATA, eventually, json, resume};
 
 #[test]
-fn changes_over_http_outlive_their_node() {
+fn http_changes_survive_loss_of_their_node() {
     let mut cluster = Cluster::start_with(2, DATA);
     let first = Http::as_role(&cluster.nodes[0], "administrator");
     let second = first.to(&cluster.nodes[1]);
-    second.await_words("nodes", &["node0", "node1"]);
+    second.poll_until_body_contains("nodes", &["node0", "node1"]);
     let mut pest = cluster.client(1, "pest");
     pest.publish_retained("r", "x", 1);
     first.expect(r#"POST banned {"as":"clientid","who":"pest"}"#, 200, &[]);
@@ -24,35 +24,35 @@ fn changes_over_http_outlive_their_node() {
     cluster.nodes[0].kill9();
     assert_eq!(resume(&cluster.nodes[1], "c").recv().text(), "kept");
     second.expect("GET mqtt/retainer/message/r", 404, &[]);
-    second.await_words("/clusterz", &["degraded"]);
+    second.poll_until_body_contains("/clusterz", &["degraded"]);
     second.expect("GET /readyz", 200, &[]);
 }
 
-/// A load balancer sends each request to another node.
+/// A load balancer may send each request to a different node.
 #[test]
-fn a_pulled_message_is_answered_at_any_node() {
+fn pulled_message_can_be_acked_on_any_node() {
     let cluster = Cluster::start_with(2, DATA);
     let first = Http::as_role(&cluster.nodes[0], "operator");
     let second = first.to(&cluster.nodes[1]);
-    second.await_words("nodes", &["node0", "node1"]);
+    second.poll_until_body_contains("nodes", &["node0", "node1"]);
     for (puller, answerer) in [(&first, &second), (&second, &first)] {
         cluster.client(0, "publisher").publish("$queue/jobs", "a", 1);
         let pulled = puller.expect(r#"POST queues/jobs/pull {"wait_ms": 10000}"#, 200, &["token"]).json();
         let ack = format!("POST leases/{}/ack", pulled["data"][0]["token"].as_str().expect("a token"));
         answerer.expect(&ack, 204, &[]);
         answerer.expect(&ack, 404, &["lease not found"]);
-        first.await_words("queues/jobs", &[r#""messages":0"#]);
+        first.poll_until_body_contains("queues/jobs", &[r#""messages":0"#]);
     }
 }
 
 #[test]
-fn a_client_is_found_watched_and_disconnected_from_another_node() {
+fn client_can_be_inspected_and_kicked_from_another_node() {
     let cluster = Cluster::start(2);
     let first = Http::as_role(&cluster.nodes[0], "operator");
     let viewer = Http::as_role(&cluster.nodes[0], "viewer");
     let mut panel = cluster.client(1, "panel");
     panel.subscribe("plant/#", 0);
-    first.await_words("clients/panel", &["node1"]);
+    first.poll_until_body_contains("clients/panel", &["node1"]);
     first.expect("GET clients/panel/subscriptions", 200, &["plant/#"]);
     eventually("the topic is live", || {
         panel.publish("door", "open", 1);
@@ -64,9 +64,9 @@ fn a_client_is_found_watched_and_disconnected_from_another_node() {
     first.expect("GET clients/nobody", 404, &["CLIENTID_NOT_FOUND"]);
 }
 
-/// Regression: the code was chosen by the first words of the error, and was `BAD_REQUEST`.
+/// Regression: the code was derived from the first words of the error message, and came out as `BAD_REQUEST`.
 #[test]
-fn a_name_that_is_taken_has_its_own_code() {
+fn duplicate_name_returns_already_exists() {
     let cluster = Cluster::start(2);
     let http = Http::as_role(&cluster.nodes[0], "administrator");
     for kind in ["queues", "logs"] {
@@ -75,12 +75,12 @@ fn a_name_that_is_taken_has_its_own_code() {
     }
 }
 
-/// Regression: `node` was ignored, and the node that was asked reloaded itself.
+/// Regression: `node` was ignored, and the node that received the request reloaded itself.
 #[test]
-fn another_node_is_reloaded_and_shows_its_own_configuration() {
+fn reload_and_config_honor_node_parameter() {
     let cluster = Cluster::start(2);
     let http = Http::as_role(&cluster.nodes[0], "administrator");
-    http.await_words("config?node=node1", &[r#"\"node1\""#]);
+    http.poll_until_body_contains("config?node=node1", &[r#"\"node1\""#]);
     http.expect("POST reload?node=node1", 200, &["applied"]);
     let _line = cluster.nodes[1].wait_for_line("reloaded configuration");
     assert!(!cluster.nodes[0].stderr().contains("reloaded configuration"));

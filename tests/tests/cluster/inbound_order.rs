@@ -1,4 +1,4 @@
-//! Commands that a pair made by `primer init` receives over a bridge during a partition.
+//! Tests commands that a pair created by `primer init` receives over a bridge during a partition.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ fn bridge_state(node: &Broker) -> String {
     status["state"].as_str().unwrap_or_default().to_owned()
 }
 
-/// Subscribes a valve with a clean MQTT 5.0 session and one with a persistent MQTT 3.1.1 session.
+/// Subscribes two valves: one with a clean MQTT 5.0 session, and one with a persistent MQTT 3.1.1 session.
 fn connect_valves(node: &Broker) -> [Client; 2] {
     [(Version::V5, true), (Version::V311, false)].map(|(version, is_clean)| {
         let id = format!("valve-{}-{is_clean}", node.port());
@@ -27,7 +27,7 @@ fn connect_valves(node: &Broker) -> [Client; 2] {
     })
 }
 
-/// Receives commands until the valve has seen both `old` and `new`, and ends on `new`.
+/// Receives commands until the valve has seen both `old` and `new`, with `new` last.
 fn receive_until_settled(valve: &mut Client, mut received: Vec<Publish>) -> Vec<Publish> {
     let texts = |received: &[Publish]| received.iter().map(Publish::text).collect::<Vec<_>>();
     while !(texts(&received).contains(&"old".to_owned()) && texts(&received).ends_with(&["new".to_owned()])) {
@@ -41,7 +41,7 @@ fn property<'m>(message: &'m Publish, name: &str) -> Option<&'m str> {
     prop::user_properties(&message.props).into_iter().find(|(other, _)| *other == name).map(|(_, value)| value)
 }
 
-/// Regression: after the merge, a valve received the other side's older command, and ended on it.
+/// Regression: after the merge, the last command that a valve received was the other side's older one.
 #[test]
 #[ignore = "slow"]
 fn valves_end_on_newest_command_after_partition() {
@@ -49,7 +49,7 @@ fn valves_end_on_newest_command_after_partition() {
     let nodes = &site.nodes;
     let remote = Broker::start();
     let mut cloud = Client::v5(remote.addr(), "cloud");
-    // The long pause lets the test decide which side has the session.
+    // The long retry delay lets the test decide which side has the session.
     against(&nodes[0], &format!("bridge create down mqtt://{} --in cmd/# --retry=[1,600]", remote.addr())).text();
     eventually("the bridge is connected", || nodes.iter().all(|node| bridge_state(node) == "connected"));
     let mut valves = nodes.each_ref().map(connect_valves);
@@ -67,7 +67,7 @@ fn valves_end_on_newest_command_after_partition() {
     cloud.publish("cmd/valve", "new", 1);
     let new = valves[new_side].each_mut().map(|valve| {
         let first = valve.recv();
-        // The remote resends a command whose acknowledgement it has missed.
+        // The remote resends a command whose acknowledgment it missed.
         if first.text() == "old" { valve.recv() } else { first }
     });
     site.heal();

@@ -1,4 +1,5 @@
-//! Lists and figures of three nodes, asked at the one without clients, also after another one has stopped.
+//! Tests lists and statistics across three nodes, queried on the node without clients, including after another node has
+//! stopped.
 
 use primer_harness::{Client, TIMEOUT, http::Http, ran::against};
 use serde_json::{Value, json};
@@ -8,17 +9,17 @@ use crate::{
     http::history::await_sum,
 };
 
-/// Paths that answer for the cluster, each ready for a further parameter.
+/// Paths that return cluster-wide results, each ready for another query parameter to be appended.
 const PATHS: &str = "clients? clients_v2? subscriptions? topics? stats? stats?aggregate=true& metrics? monitor? \
     monitor_current? charts/queue/jobs? alarms? alarms?activated=false& listeners? nodes? audit? incidents? store? \
     overview? live/topics? rules? bridges?";
 
-/// Returns one field of all rows.
+/// Returns one field from every row.
 fn column(rows: &Value, field: &str) -> Value {
     rows.as_array().expect("rows").iter().map(|row| row[field].clone()).collect()
 }
 
-/// Starts three nodes. The second one has two clients, and the third one has a client and a session that is away.
+/// Starts three nodes. The second has two clients, and the third has one client and an offline session.
 fn site() -> (Cluster, Http, [Client; 3]) {
     let cluster = Cluster::start_with(3, DATA);
     let http = Http::as_role(&cluster.nodes[0], "administrator");
@@ -33,7 +34,7 @@ fn site() -> (Cluster, Http, [Client; 3]) {
 }
 
 #[test]
-fn pages_and_cursors_run_through_all_nodes_and_each_session_counts_once() {
+fn pagination_spans_nodes_and_counts_each_session_once() {
     let (_cluster, http, _clients) = site();
     let page = |query: &str| http.get(&format!("clients_v2?like_clientid=plc&{query}"));
     let all = page("");
@@ -47,7 +48,7 @@ fn pages_and_cursors_run_through_all_nodes_and_each_session_counts_once() {
     }
     assert_eq!(http.get("subscriptions?topic=orders")["meta"]["count"], 4);
     assert_eq!(column(&http.get("topics/orders"), "node"), json!(["node1", "node2"]));
-    http.await_words("stats?aggregate=true", &[r#""sessions.count":4,"#, r#""subscriptions.count":4,"#]);
+    http.poll_until_body_contains("stats?aggregate=true", &[r#""sessions.count":4,"#, r#""subscriptions.count":4,"#]);
     assert_eq!(column(&http.get("nodes"), "connections"), json!([0, 2, 2]));
     assert_eq!(http.get("nodes/node1/stats")["live_connections.count"], 2);
     assert_eq!(column(&http.get("listeners"), "node"), json!(["node0", "node0", "node1", "node1", "node2", "node2"]));
@@ -57,11 +58,11 @@ fn pages_and_cursors_run_through_all_nodes_and_each_session_counts_once() {
 
 #[test]
 #[ignore = "slow"]
-fn sessions_of_other_nodes_are_read_and_changed() {
+fn sessions_on_other_nodes_can_be_read_and_modified() {
     let (cluster, http, [mut first, _, mut third]) = site();
     http.expect(r#"POST clients/plc-van/subscribe {"topic":"route","qos":1}"#, 200, &["node2"]);
     cluster.client(1, "office").publish("route", "north", 1);
-    http.await_words("clients/plc-van/mqueue_messages?payload=plain", &["north"]);
+    http.poll_until_body_contains("clients/plc-van/mqueue_messages?payload=plain", &["north"]);
     http.expect(r#"POST clients/plc-van/unsubscribe {"topic":"route"}"#, 204, &[]);
     http.expect("GET topics/route", 404, &[]);
     http.expect(r#"POST clients/kickout/bulk ["plc-1","plc-3"]"#, 204, &[]);
@@ -70,12 +71,12 @@ fn sessions_of_other_nodes_are_read_and_changed() {
 
 #[test]
 #[ignore = "slow"]
-fn the_audit_trail_has_each_change_once_and_the_sign_ins_of_all_nodes() {
+fn audit_trail_lists_changes_once_and_all_sign_ins() {
     let (mut cluster, http, _clients) = site();
     let second = http.to(&cluster.nodes[1]);
-    second.await_words("me", &["administrator"]);
+    second.poll_until_body_contains("me", &["administrator"]);
     second.expect(r#"POST banned {"as":"clientid","who":"pest"}"#, 200, &[]);
-    http.await_words("audit", &["pest"]);
+    http.poll_until_body_contains("audit", &["pest"]);
     let bans = |query: &str| http.send(&format!("GET audit{query}")).body.matches("pest").count();
     assert_eq!(["", "?node=node1", "?node=node2"].map(bans), [1, 1, 0]);
     let sign_ins = json(&cluster.nodes[2], &["audit", "--kind", "sign_in", "--by", "administrator"]);
@@ -88,11 +89,11 @@ fn the_audit_trail_has_each_change_once_and_the_sign_ins_of_all_nodes() {
 
 #[test]
 #[ignore = "slow"]
-fn each_answer_can_be_narrowed_and_names_a_node_that_has_stopped() {
+fn endpoints_filter_by_node_and_report_missing_nodes() {
     let (mut cluster, http, _clients) = site();
     cluster.nodes[1].kill9();
-    http.await_words("alarms", &[r#""nodes":["node0","node2"]"#]);
-    http.await_words("/clusterz", &["degraded"]);
+    http.poll_until_body_contains("alarms", &[r#""nodes":["node0","node2"]"#]);
+    http.poll_until_body_contains("/clusterz", &["degraded"]);
     for path in PATHS.split_whitespace() {
         http.expect(&format!("GET {path}"), 200, &["x-missing-nodes: node1\r\n"]);
         assert!(!http.expect(&format!("GET {path}node=node2"), 200, &[]).head.contains("x-missing-nodes"), "{path}");
@@ -104,12 +105,15 @@ fn each_answer_can_be_narrowed_and_names_a_node_that_has_stopped() {
         assert!(lines.map_while(Result::ok).take(40).any(|line| line.contains(word)), "{node}");
     }
     cluster.nodes[1].start_again();
-    http.await_words("alarms?activated=false", &[r#"\"node1\" is unreachable"#, r#""nodes":["node0","node2"]"#]);
+    http.poll_until_body_contains(
+        "alarms?activated=false",
+        &[r#"\"node1\" is unreachable"#, r#""nodes":["node0","node2"]"#],
+    );
 }
 
 #[test]
 #[ignore = "slow"]
-fn charts_count_each_message_once_and_outlive_a_restart_of_the_other_nodes() {
+fn charts_count_messages_once_and_survive_peer_restarts() {
     let (mut cluster, http, _clients) = site();
     against(&cluster.nodes[0], "log create records").text();
     for at in [1, 2] {
@@ -117,7 +121,7 @@ fn charts_count_each_message_once_and_outlive_a_restart_of_the_other_nodes() {
         publish_numbers(&cluster.nodes[at], "$log/records", 0..10);
     }
     await_sum(&http, "charts/queue/jobs", "/counts/in", 20);
-    http.await_words("charts/log/records", &[r#""messages":20"#]);
+    http.poll_until_body_contains("charts/log/records", &[r#""messages":20"#]);
     await_sum(&http, "monitor?node=node1", "/received", 20);
     for at in [1, 2] {
         cluster.nodes[at].terminate();
@@ -126,5 +130,5 @@ fn charts_count_each_message_once_and_outlive_a_restart_of_the_other_nodes() {
     }
     await_sum(&http, "monitor?node=node1", "/received", 20);
     await_sum(&http, "charts/queue/jobs", "/counts/in", 20);
-    http.await_words("incidents?client=plc-3", &[r#""node":"node2""#]);
+    http.poll_until_body_contains("incidents?client=plc-3", &[r#""node":"node2""#]);
 }

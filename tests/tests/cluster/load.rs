@@ -1,5 +1,5 @@
-//! Numbered messages from every node to persistent subscribers that never subscribe again, while nodes, links and
-//! disks fail one after another. `PRIMER_FAULTS=N` sets the number of faults; `--nocapture` shows the figures.
+//! Sends numbered messages from every node to persistent subscribers that never resubscribe, while nodes, links and
+//! disks fail one after another. `PRIMER_FAULTS=N` sets the number of faults; `--nocapture` shows the statistics.
 
 mod clients;
 mod faults;
@@ -20,7 +20,7 @@ use crate::cluster::{
     logs::{await_chain, chains::await_voters},
 };
 
-/// Subscribers by client identifier, with filter and QoS. The first word of the identifier names the tally.
+/// Each subscriber's client ID, filter and QoS. The first word of the ID names its tally.
 const SUBSCRIBERS: [(&str, &str, u8); 9] = [
     ("a", "n/+", 1),
     ("b", "n/#", 1),
@@ -33,14 +33,14 @@ const SUBSCRIBERS: [(&str, &str, u8); 9] = [
     ("rule", "$queue/mapped", 1),
 ];
 
-/// Further receivers of all messages.
+/// Optional additional destinations for all messages.
 #[derive(Debug, Clone, Copy, Default)]
 struct Extras {
     has_bridge: bool,
     has_log: bool,
 }
 
-/// Waits until all nodes are connected, and each of them may be stopped.
+/// Waits until all nodes are connected and each is safe to stop.
 fn await_copies(nodes: &[Broker]) {
     for node in nodes {
         let connected = || json(node, &["cluster", "status"]).to_string().matches("\"connected\"").count();
@@ -49,7 +49,7 @@ fn await_copies(nodes: &[Broker]) {
     nodes.iter().for_each(await_ready);
 }
 
-/// Creates the receivers of the load. Returns the broker at the far end of the bridge.
+/// Creates the load's destinations. Returns the broker at the far end of the bridge.
 fn prepare(nodes: &[Broker], extras: Extras) -> Option<Broker> {
     let first = &nodes[0];
     json(first, &["queue", "create", "jobs", "--bind", "n/+", "--overflow", "reject"]);
@@ -57,7 +57,8 @@ fn prepare(nodes: &[Broker], extras: Extras) -> Option<Broker> {
     for (id, filter, qos) in SUBSCRIBERS {
         let mut subscriber = resume(first, id);
         assert_eq!(subscriber.subscribe(filter, qos), qos);
-        // Otherwise the look-up of retained messages can wait for the next connection, and find the first of the load.
+        // Otherwise the retained message lookup can be deferred to the next connection, and pick up the load's first
+        // message.
         subscriber.ping();
     }
     if extras.has_log {
@@ -72,7 +73,7 @@ fn prepare(nodes: &[Broker], extras: Extras) -> Option<Broker> {
     Some(far)
 }
 
-/// Applies `fail` to one node after another, with the numbers of the node and of the fault.
+/// Applies `fail` to each node in turn, passing the node index and the fault number.
 fn run<C>(
     cluster: &mut C,
     nodes: fn(&C) -> &[Broker],
@@ -106,13 +107,13 @@ fn run<C>(
             run.await_messages();
             fail(run, cluster, fault % addresses.len(), fault);
             lock(&run.alive).clone_from(&addresses);
-            run.calmly(|| {
+            run.with_throttled_load(|| {
                 run.probe_routes(nodes(cluster), fault);
                 far.iter().for_each(|_| probes::await_one_bridge(nodes(cluster)));
             });
         }
         run.has_enough.store(true, Relaxed);
-        eventually("the last publishes are answered", || publishers.iter().all(|one| one.is_finished()));
+        eventually("the last publishes are answered", || publishers.iter().all(|publisher| publisher.is_finished()));
         while let lost @ 1.. = run.lost() {
             eventually("the missing messages arrive", || run.lost() != lost);
         }
@@ -136,32 +137,32 @@ fn run<C>(
     }
 }
 
-/// Runs power cuts, sleeps, kills, emptied disks and restarts in turn.
+/// Cycles through power cuts, freezes, kills, wiped disks and restarts.
 fn fail_nodes(count: usize) {
-    // Two nodes have one voter, and their logs stand still while it is away.
+    // Two nodes have a single voter, so their logs stall while it is down.
     let extras = Extras { has_bridge: true, has_log: count > 2 };
     let fail = |run: &Run, cluster: &mut Cluster, at, fault| run.fail(&mut cluster.nodes, at, fault);
     run(&mut Cluster::start_with(count, DATA), |cluster| &cluster.nodes, (5, extras), fail);
 }
 
-/// Runs splits, one-way cuts, slow links, failed disks and full disks in turn.
+/// Cycles through partitions, one-way cuts, slow links, failed disks and full disks.
 fn fail_links_and_disks(count: usize) {
-    // With `drop-oldest`, a full disk may evict acknowledged messages of sessions.
+    // With `drop-oldest`, a full disk may evict acknowledged session messages.
     let mut sites =
         Sites::start_with(count, &Launch::new().args(&["--disk-limit", "40M", "--set", "sessions.overflow=reject"]));
     let harm = |run: &Run, sites: &mut Sites, at, fault| run.harm(sites, at, fault);
     run(&mut sites, |sites| &sites.nodes, (5, Extras { has_bridge: true, has_log: true }), harm);
 }
 
-/// Runs hops and equal client identifiers, a rolling restart, and a cold start that begins with the last node. With two
-/// nodes, a second cold start begins with the first node.
+/// Runs client hops and duplicate client IDs, a rolling restart, and a cold start that begins with the last node. With
+/// two nodes, a second cold start begins with the first node.
 fn operate(count: usize) {
     let step = |run: &Run, cluster: &mut Cluster, _, step: usize| {
         let nodes = &mut cluster.nodes;
         match step {
             0 => {
                 run.probe_hops();
-                run.probe_twins(nodes);
+                run.probe_duplicate_client_ids(nodes);
             }
             _ if step <= count => run.replace_program(&mut nodes[step - 1], None),
             _ => run.start_cold(nodes, (step - 2) % count),
@@ -210,7 +211,7 @@ fn three_nodes_lose_nothing_over_hops_rolling_restarts_and_cold_starts() {
 
 #[test]
 #[ignore = "by hand: needs a second build in PRIMER_OTHER_BIN, as .ci/arm has one"]
-fn nodes_change_to_another_build_and_back_and_lose_nothing() {
+fn rolling_upgrade_and_downgrade_lose_nothing() {
     let other =
         std::fs::canonicalize(std::env::var_os("PRIMER_OTHER_BIN").expect("PRIMER_OTHER_BIN")).expect("a program");
     for count in [2, 3] {

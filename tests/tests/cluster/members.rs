@@ -1,4 +1,4 @@
-//! Nodes that are removed, that come and go, or whose clocks are wrong.
+//! Nodes that are removed, leave and rejoin, or have skewed clocks.
 
 use primer_harness::{Broker, Launch, ScratchDir, TIMEOUT, peers, port::free_port};
 
@@ -12,7 +12,7 @@ use crate::cluster::{
 
 #[test]
 #[ignore = "slow"]
-fn a_removed_node_is_refused_and_says_how_to_come_back() {
+fn removed_node_is_rejected_with_rejoin_hint() {
     let mut cluster = Cluster::start_with(2, DATA);
     eventually("the other node may be stopped", || {
         primer(&cluster.nodes[0], &["cluster", "ready", "node1"]).status.success()
@@ -22,7 +22,7 @@ fn a_removed_node_is_refused_and_says_how_to_come_back() {
     assert_eq!(primer(&cluster.nodes[0], &["cluster", "ready", "node1"]).status.code(), Some(1));
     let id = json(&cluster.nodes[0], &["cluster", "forget", "node1"])["id"].as_str().expect("an identifier").to_owned();
     cluster.nodes[0].restart();
-    cluster.nodes[1].begin_again();
+    cluster.nodes[1].respawn_without_waiting();
     assert_eq!(cluster.nodes[1].wait(TIMEOUT).and_then(|status| status.code()), Some(1));
     assert!(cluster.nodes[1].stderr().contains(&format!("`primer cluster forget --undo {id}`")));
     assert!(status_of(&cluster.nodes[0], 1).is_null());
@@ -31,9 +31,9 @@ fn a_removed_node_is_refused_and_says_how_to_come_back() {
     await_ready(&cluster.nodes[0]);
 }
 
-/// A thief does not stop the node, which then got each new secret.
+/// A stolen node may keep running, and used to receive every new secret.
 #[test]
-fn a_connected_node_is_thrown_out_by_force() {
+fn forget_with_force_removes_connected_node() {
     let mut cluster = Cluster::start_with(3, DATA);
     let refusal = primer(&cluster.nodes[0], &["cluster", "forget", "node2"]);
     assert!(String::from_utf8_lossy(&refusal.stderr).contains("--force"), "{refusal:?}");
@@ -44,13 +44,13 @@ fn a_connected_node_is_thrown_out_by_force() {
     }
 }
 
-/// Members were known only from the rows of running nodes, and so were the wills of clients without a session.
+/// Regression: membership and the wills of sessionless clients were known only from the rows of running nodes.
 #[test]
 #[ignore = "slow"]
-fn a_node_that_stays_off_after_a_power_cut_is_listed_has_its_wills_published_and_can_be_forgotten() {
+fn dead_node_and_its_wills_are_remembered_after_power_cut() {
     let mut cluster = Cluster::start_with(2, DATA);
     let _sensor = device(&cluster.nodes[1], "sensor", 0);
-    // The commit of this publish takes the earlier changes along.
+    // Committing this publish also commits the earlier changes.
     cluster.client(0, "").publish_retained("anything", "x", 1);
     cluster.nodes[0].pause();
     cluster.nodes[1].kill9();
@@ -62,10 +62,10 @@ fn a_node_that_stays_off_after_a_power_cut_is_listed_has_its_wills_published_and
     assert!(status_of(&cluster.nodes[0], 1).is_null());
 }
 
-/// A deletion lasted only in the memory of running nodes, so a node that had missed it brought the entry back.
+/// Regression: deletions were kept only in memory, so a node that had missed one resurrected the entry.
 #[test]
 #[ignore = "slow"]
-fn a_bridge_that_is_deleted_while_a_node_is_off_stays_deleted_over_a_restart() {
+fn offline_node_does_not_resurrect_deleted_bridge() {
     let mut cluster = Cluster::start_with(2, DATA);
     let has_bridge = |node: &Broker, name| primer(node, &["bridge", "show", name]).status.success();
     let create = |node: &Broker, name| json(node, &["bridge", "create", name, "mqtt://127.0.0.1:1", "--out", "a/#"]);
@@ -83,7 +83,7 @@ fn a_bridge_that_is_deleted_while_a_node_is_off_stays_deleted_over_a_restart() {
 
 #[test]
 #[ignore = "slow"]
-fn a_node_that_falls_silent_twice_is_unsteady_and_still_gets_everything() {
+fn flapping_node_is_flagged_and_loses_no_messages() {
     let mut cluster = Cluster::start(2);
     let mut reader = worker(&cluster.nodes[1], "news");
     for round in 0..3 {
@@ -99,7 +99,7 @@ fn a_node_that_falls_silent_twice_is_unsteady_and_still_gets_everything() {
 
 #[test]
 #[ignore = "needs faketime"]
-fn a_clock_that_is_a_year_ahead_raises_an_alarm_and_ends_nothing_early() {
+fn clock_skew_is_reported_and_expires_nothing_early() {
     let library = peers::faketime();
     let ports = [free_port(), free_port()];
     let join = format!("{SECRET}@127.0.0.1:{}", ports[0]);
@@ -121,7 +121,7 @@ fn a_clock_that_is_a_year_ahead_raises_an_alarm_and_ends_nothing_early() {
     publish_numbers(&nodes[0], "$delayed/200000/$queue/jobs", 9..10);
     publish_numbers(&nodes[0], "$queue/jobs", 0..1);
     publish_numbers(&nodes[1], "$delayed/1/$queue/jobs", 1..2);
-    // Regression: after a jump of its clock, a starting node let the messages expire at all nodes.
+    // Regression: a node that started after a clock jump expired the messages on every node.
     nodes[1].kill9();
     folder.write("1", "+366d");
     nodes[1].start_again();

@@ -1,4 +1,4 @@
-//! The memory of a node stays bounded while the other node sleeps. `--nocapture` shows the figures.
+//! A node's memory use stays bounded while its peer is paused. Run with `--nocapture` to see the measurements.
 
 use primer_harness::{
     Broker, Client,
@@ -7,7 +7,8 @@ use primer_harness::{
 
 use crate::cluster::fixture::{Cluster, DATA, apply, eventually, resume, status_of, worker};
 
-/// Topics that get a window of messages in each round, with the filter of the consumer at the waking node, if any.
+/// Topics that receive one window of messages per round, each with the filter of its consumer on the running node, if
+/// any.
 const PATHS: [(&str, Option<&str>); 7] = [
     ("session/here", Some("session/here")),
     ("session/there", None),
@@ -20,7 +21,7 @@ const PATHS: [(&str, Option<&str>); 7] = [
 
 const WINDOW: u16 = 20;
 
-/// Begins and ends a session, a subscription and a retained message, each with a new name.
+/// Creates and removes a session, a subscription and a retained message, using a new name each round.
 fn churn(node: &Broker, round: usize, payload: &[u8]) {
     let name = format!("visitor/{round}");
     let mut visitor = resume(node, &name);
@@ -31,7 +32,7 @@ fn churn(node: &Broker, round: usize, payload: &[u8]) {
 
 #[test]
 #[ignore = "slow"]
-fn a_node_keeps_little_in_memory_for_a_sleeping_node() {
+fn memory_stays_bounded_while_peer_is_paused() {
     let rounds = 80;
     let payload = vec![7; 50_000];
     let mut cluster = Cluster::start_with(2, &[DATA, &["--disk-limit", "2G"]].concat());
@@ -61,7 +62,7 @@ fn a_node_keeps_little_in_memory_for_a_sleeping_node() {
         churn(node, round, &payload);
         sizes.push(node.resident_bytes() as usize);
     }
-    // The peaks count, because a queue releases its memory in steps.
+    // Compare peaks, because a queue releases its memory in steps.
     let [first, second] = [&sizes[..rounds / 2], &sizes[..]].map(|sizes| sizes.iter().copied().max().unwrap_or(0));
     let each_path = rounds / 2 * usize::from(WINDOW) * payload.len();
     println!("peaks of {} and {} MB; each half has {} MB on each path", first >> 20, second >> 20, each_path >> 20);

@@ -1,14 +1,14 @@
-//! Messages between clients at different nodes.
+//! Messaging between clients on different nodes.
 
 use primer_harness::SILENCE;
 
 use crate::cluster::fixture::{Cluster, DATA, eventually, json};
 
-/// NO_MATCHING_SUBSCRIBERS
+/// The NO_MATCHING_SUBSCRIBERS reason code.
 const NOBODY: u8 = 0x10;
 
 #[test]
-fn a_publish_reaches_the_subscribers_at_all_nodes_once() {
+fn publish_reaches_subscribers_on_all_nodes_once() {
     let cluster = Cluster::start(3);
     let mut subscribers: Vec<_> = (0..3).map(|node| cluster.client(node, &format!("subscriber{node}"))).collect();
     for (subscriber, filter) in subscribers.iter_mut().zip(["house/kitchen", "house/+", "#"]) {
@@ -31,7 +31,7 @@ fn a_publish_reaches_the_subscribers_at_all_nodes_once() {
     subscribers.iter_mut().for_each(|subscriber| subscriber.expect_no_publish(SILENCE / 4));
 }
 
-/// A client that has its SUBACK gets whatever any other client publishes from then on.
+/// Once a client has received its SUBACK, it receives everything that any other client publishes afterward.
 #[test]
 #[ignore = "slow"]
 fn suback_means_subscribed_everywhere() {
@@ -49,7 +49,7 @@ fn suback_means_subscribed_everywhere() {
 
 #[test]
 #[ignore = "slow"]
-fn messages_of_a_publisher_stay_in_order() {
+fn per_publisher_order_is_preserved_across_nodes() {
     let cluster = Cluster::start(2);
     let mut subscriber = cluster.client(1, "subscriber");
     subscriber.subscribe("count/#", 2);
@@ -64,8 +64,8 @@ fn messages_of_a_publisher_stay_in_order() {
     }
 }
 
-/// Starts node 0 in a zone of its own, and two nodes in another one.
-fn van_and_depot() -> Cluster {
+/// Starts node 0 in its own zone, and two more nodes in a second zone.
+fn two_zone_cluster() -> Cluster {
     let mut cluster = Cluster::start_with(3, DATA);
     cluster.nodes[0].add_args(&["--set", "cluster.zone=van"]);
     cluster.nodes[0].restart();
@@ -76,8 +76,8 @@ fn van_and_depot() -> Cluster {
 }
 
 #[test]
-fn messages_at_qos_0_reach_all_nodes_of_another_zone_in_order() {
-    let cluster = van_and_depot();
+fn qos_0_messages_cross_zones_in_order() {
+    let cluster = two_zone_cluster();
     let mut subscribers = [1, 2].map(|node| cluster.client(node, &format!("subscriber{node}")));
     for subscriber in &mut subscribers {
         subscriber.subscribe("position", 0);
@@ -93,11 +93,11 @@ fn messages_at_qos_0_reach_all_nodes_of_another_zone_in_order() {
     }
 }
 
-/// The messages wait for rows that come on another connection, and so on another thread.
+/// The messages wait for rows that arrive on a different connection, and therefore on a different thread.
 #[test]
 #[ignore = "slow"]
-fn retained_messages_reach_all_nodes_of_another_zone_in_order() {
-    let cluster = van_and_depot();
+fn retained_messages_cross_zones_in_order() {
+    let cluster = two_zone_cluster();
     let mut subscribers = [1, 2].map(|node| cluster.client(node, &format!("subscriber{node}")));
     for subscriber in &mut subscribers {
         subscriber.subscribe("parcel/+", 1);

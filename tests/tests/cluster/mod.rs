@@ -1,4 +1,4 @@
-//! Clusters of brokers: clients at different nodes behave as if there were one broker.
+//! Broker clusters: to clients on different nodes, the cluster behaves like a single broker.
 
 mod accounts;
 mod addresses;

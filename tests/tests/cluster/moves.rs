@@ -1,4 +1,4 @@
-//! Sessions follow their clients between living nodes: nothing is lost, doubled or out of order.
+//! Sessions follow their clients between live nodes without losing, duplicating or reordering messages.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -20,7 +20,7 @@ fn subscriptions_and_backlog_move_in_order() {
         let cluster = Cluster::start_with(3, args);
         subscribe_and_leave(&cluster.nodes[0], "van", "orders/#");
         for (round, node) in (0..).zip([1, 2, 0, 2]) {
-            // The publisher hops as well.
+            // The publisher moves between nodes too.
             for (part, from) in (3 * round..).zip(&cluster.nodes) {
                 publish_numbers(from, "orders/7", part * 700..(part + 1) * 700);
             }
@@ -38,7 +38,7 @@ fn subscriptions_and_backlog_move_in_order() {
 
 #[test]
 #[ignore = "slow"]
-fn a_client_that_hops_under_load_gets_each_message_once_and_in_order() {
+fn roaming_client_gets_messages_once_in_order_under_load() {
     let cluster = Cluster::start_with(3, DATA);
     subscribe_and_leave(&cluster.nodes[0], "van", "from/+");
     let is_over = AtomicBool::new(false);
@@ -67,8 +67,8 @@ fn a_client_that_hops_under_load_gets_each_message_once_and_in_order() {
     });
 }
 
-/// Leaves one exchange at QoS 2 in each phase at node 0, and checks that node 1 completes them after `between`.
-pub(crate) fn exchanges_go_on(between: impl FnOnce(&mut Cluster)) {
+/// Leaves one QoS 2 exchange in each phase on node 0, runs `between`, and checks that node 1 completes them.
+pub(crate) fn assert_exchanges_resume(between: impl FnOnce(&mut Cluster)) {
     let mut cluster = Cluster::start_with(2, DATA);
     let mut van = resume(&cluster.nodes[0], "van");
     let mut office = cluster.client(1, "office");
@@ -97,12 +97,12 @@ pub(crate) fn exchanges_go_on(between: impl FnOnce(&mut Cluster)) {
 }
 
 #[test]
-fn open_exchanges_move_with_their_packet_identifiers() {
-    exchanges_go_on(|_| ());
+fn qos_2_exchanges_keep_packet_ids_after_move() {
+    assert_exchanges_resume(|_| ());
 }
 
 #[test]
-fn a_clean_start_ends_the_session_at_all_nodes() {
+fn clean_start_discards_session_on_all_nodes() {
     let cluster = Cluster::start_with(3, DATA);
     for expiry_s in [0, 3600] {
         subscribe_and_leave(&cluster.nodes[0], "van", "orders");
@@ -118,7 +118,7 @@ fn a_clean_start_ends_the_session_at_all_nodes() {
 }
 
 #[test]
-fn an_unsubscribe_holds_at_a_node_that_was_off() {
+fn unsubscribe_applies_to_node_that_was_offline() {
     let mut cluster = Cluster::start_with(2, DATA);
     subscribe_and_leave(&cluster.nodes[1], "van", "old");
     cluster.nodes[1].kill9();
@@ -132,7 +132,7 @@ fn an_unsubscribe_holds_at_a_node_that_was_off() {
 }
 
 #[test]
-fn a_refused_message_does_not_come_from_a_follower() {
+fn follower_does_not_deliver_rejected_message() {
     let cluster =
         Cluster::start_with(2, &["--set", "sessions.max_queued_messages=3", "--set", "sessions.overflow=reject"]);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
@@ -143,16 +143,16 @@ fn a_refused_message_does_not_come_from_a_follower() {
     van.expect_no_publish(SILENCE);
 }
 
-/// Regression: the new leader stored all resumed messages under one packet identifier, and sent only one again.
+/// Regression: the new leader stored all resumed messages under one packet identifier and resent only one of them.
 #[test]
-fn messages_in_flight_outlive_a_move_and_a_restart() {
+fn in_flight_messages_survive_move_and_restart() {
     let mut cluster = Cluster::start_with(2, DATA);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
     (0..5).for_each(|n| assert_eq!(cluster.client(0, "").publish("orders", n.to_string(), 2), 0));
     let in_flight = |node: &Broker| {
         let mut van = resume(node, "van");
         van.manual_ack();
-        van.recv_publishes(5).iter().map(|one| (one.pid, one.text())).collect::<Vec<_>>()
+        van.recv_publishes(5).iter().map(|message| (message.pid, message.text())).collect::<Vec<_>>()
     };
     let first = in_flight(&cluster.nodes[0]);
     assert_eq!(in_flight(&cluster.nodes[1]), first);
@@ -160,10 +160,10 @@ fn messages_in_flight_outlive_a_move_and_a_restart() {
     assert_eq!(in_flight(&cluster.nodes[1]), first);
 }
 
-/// Regression: the follower let its copy expire, and so ended the exchange at the leader [MQTT-4.3.3-7].
+/// Regression: the follower expired its copy, which ended the exchange on the leader [MQTT-4.3.3-7].
 #[test]
 #[ignore = "slow"]
-fn a_sent_message_does_not_expire_with_its_copy() {
+fn in_flight_message_survives_replica_expiry() {
     let cluster = Cluster::start_with(2, &["--set", "sys.interval=1"]);
     let mut van = resume(&cluster.nodes[0], "van");
     van.manual_ack();
@@ -174,11 +174,11 @@ fn a_sent_message_does_not_expire_with_its_copy() {
     assert_eq!(resume(&cluster.nodes[0], "van").recv().pid, first.pid);
 }
 
-/// The former leader noted the end of the connection on the claim of the new leader, if that claim arrived at this very
-/// moment. The new leader then took the client for one that had moved on, and disconnected it.
+/// Regression: if the new leader's claim arrived just as the old connection closed, the former leader recorded the
+/// disconnect on that claim. The new leader then concluded that the client had moved again, and disconnected it.
 #[test]
 #[ignore = "slow"]
-fn a_client_that_moves_while_its_last_connection_ends_stays_connected() {
+fn client_stays_connected_when_move_races_disconnect() {
     let cluster = Cluster::start(2);
     for turn in 0..200 {
         let mut van = resume(&cluster.nodes[turn % 2], "van");

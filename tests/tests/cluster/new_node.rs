@@ -1,4 +1,4 @@
-//! A node that has never reached its cluster, and so does not know whether the cluster requires a login.
+//! A node that has never reached its cluster, and therefore doesn't know whether the cluster requires a login.
 
 use std::{
     thread::sleep,
@@ -20,7 +20,7 @@ use crate::cluster::{
 const NOT_AUTHORIZED: u8 = 0x87;
 const SERVER_UNAVAILABLE: u8 = 0x88;
 
-/// Prepares a node at whose advertised address nobody listens, which leaves the seeds.
+/// Prepares a node whose advertised address is unreachable, so connections can only go through the seeds.
 fn node(name: &str, port: u16) -> Launch {
     let own = cluster_args(name, port);
     Launch::new()
@@ -32,15 +32,18 @@ fn joining(seed: u16) -> Launch {
     node("new", free_port()).args(&["--join", &format!("{SECRET}@127.0.0.1:{seed}")])
 }
 
-/// Connects without a login and with a clean start, as the client `van`. Returns the reason code of a refusal.
+/// Connects anonymously as `van` with a clean start. Returns the reason code if the connection is rejected.
 fn refusal(node: &Broker) -> Option<u8> {
-    Client::try_open(node.addr(), &wire::connect(Version::V5, "van")).err().map(|one| one.code.expect("a CONNACK"))
+    Client::try_open(node.addr(), &wire::connect(Version::V5, "van"))
+        .err()
+        .map(|rejection| rejection.code.expect("a CONNACK"))
 }
 
-/// Regression: a stranger took the client identifier of a device, whose acknowledged message was lost in the merge.
+/// Regression: an anonymous client took over a device's client identifier, and the device's acknowledged message was
+/// lost in the merge.
 #[test]
 #[ignore = "slow"]
-fn no_stranger_gets_in_before_the_accounts_have_arrived() {
+fn anonymous_client_is_rejected_until_accounts_sync() {
     let port = free_port();
     let first = node("first", port).args(DATA).env("PRIMER_CLUSTER__SECRET", SECRET).start();
     with_password(&first, "create", "van", "secret").said(0, &[]);
@@ -67,9 +70,10 @@ fn no_stranger_gets_in_before_the_accounts_have_arrived() {
     assert_eq!(log_in(&new, "van", "secret").expect("a user").recv().text(), "seven");
 }
 
-/// Regression: a program on a new box made itself a user there, which then held in the whole closed cluster.
+/// Regression: a program on a new node created a user for itself there, which then became valid across the whole
+/// secured cluster.
 #[test]
-fn only_the_operator_gets_in_with_or_without_a_disk() {
+fn unsynced_node_admits_only_local_operator() {
     for args in [DATA, &[]] {
         let node = joining(free_port()).args(args).start();
         assert_eq!(refusal(&node), Some(SERVER_UNAVAILABLE));
@@ -78,7 +82,8 @@ fn only_the_operator_gets_in_with_or_without_a_disk() {
     }
 }
 
-/// A seed that requires a login stops waiting for the other seeds after 10 seconds. An open one must keep waiting.
+/// A seed that requires a login stops waiting for the other seeds after 10 seconds. A seed that allows anonymous access
+/// must keep waiting.
 #[test]
 #[ignore = "slow"]
 fn lone_seed_starts_cluster_only_if_login_is_required() {
@@ -97,7 +102,7 @@ fn lone_seed_starts_cluster_only_if_login_is_required() {
     assert_eq!([refusal(&open), refusal(&joiner)], [Some(SERVER_UNAVAILABLE); 2]);
 }
 
-/// Regression: two new nodes that reached only each other took themselves for an open cluster.
+/// Regression: two new nodes that could reach only each other concluded that the cluster required no login.
 #[test]
 #[ignore = "slow"]
 fn new_nodes_do_not_vouch_for_each_other() {
@@ -112,7 +117,7 @@ fn new_nodes_do_not_vouch_for_each_other() {
 
 #[test]
 #[ignore = "slow"]
-fn a_node_serves_after_a_restart_while_its_peer_is_dead() {
+fn restarted_node_accepts_clients_while_peer_is_down() {
     let mut cluster = Cluster::start_with(2, DATA);
     cluster.nodes.iter().for_each(await_ready);
     against(&cluster.nodes[0], "queue create jobs").said(0, &[]);

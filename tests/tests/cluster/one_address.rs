@@ -1,11 +1,11 @@
-//! The shipped recipes for one address, with the real HAProxy and keepalived.
+//! The bundled single-address recipes, tested with real HAProxy and keepalived.
 
 use primer_harness::{peers, program};
 
-/// Regression: the recipes did not ask for readiness, and the devices stayed at a box that could not serve them.
+/// Regression: the recipes didn't check readiness, so devices stayed connected to a node that couldn't serve them.
 #[test]
 #[ignore = "slow"]
-fn devices_behind_both_recipes_leave_a_box_whose_disk_hangs() {
+fn both_recipes_fail_over_when_disk_hangs() {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/one-address/measure.py");
     let mut measure = peers::command("unshare");
     measure.args(["--net", "--mount"]).arg(peers::python_with("paho.mqtt").get_program());

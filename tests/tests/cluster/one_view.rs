@@ -1,4 +1,4 @@
-//! Counters of queues, states of rules, reports of partitions and log levels: any node answers for all.
+//! Any node can report queue counters, rule state, partition reports and log levels for the whole cluster.
 
 use primer_harness::{http::Http, ran::against};
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use crate::cluster::fixture::{
 
 #[test]
 #[ignore = "slow"]
-fn each_message_of_a_queue_counts_once_at_any_node() {
+fn queue_counters_are_cluster_wide_without_double_counting() {
     let mut cluster = Cluster::start(3);
     json(&cluster.nodes[0], &["queue", "create", "jobs", "--max-messages", "30", "--overflow", "reject"]);
     cluster.nodes.iter().for_each(|node| publish_numbers(node, "$queue/jobs", 0..10));
@@ -41,7 +41,7 @@ fn each_message_of_a_queue_counts_once_at_any_node() {
 
 #[test]
 #[ignore = "slow"]
-fn the_state_of_a_rule_is_shown_and_cleared_wherever_it_runs() {
+fn rule_state_is_shown_and_reset_from_any_node() {
     let mut cluster = Cluster::start(2);
     let script = r#"rule("gate", "in", #{ stage: "ingress" }, |msg| { state.incr("n"); ok });
         rule("r", "in", |msg| { publish("out", `${state.incr("n")}`); ok });"#;
@@ -68,7 +68,7 @@ fn the_state_of_a_rule_is_shown_and_cleared_wherever_it_runs() {
 
 #[test]
 #[ignore = "slow"]
-fn one_node_lists_the_reports_of_both_sides() {
+fn any_node_lists_heal_reports_from_both_sides() {
     let mut sites = Sites::start(2);
     sites.split(&[0, 1]);
     sites.heal();
@@ -81,7 +81,7 @@ fn one_node_lists_the_reports_of_both_sides() {
 }
 
 #[test]
-fn the_log_level_is_set_at_all_nodes_or_at_one() {
+fn log_level_is_set_cluster_wide_or_per_node() {
     let mut cluster = Cluster::start(2);
     let [first, second] = &cluster.nodes[..] else { unreachable!() };
     let http = Http::as_role(first, "administrator");
@@ -94,9 +94,9 @@ fn the_log_level_is_set_at_all_nodes_or_at_one() {
     against(&cluster.nodes[0], "log-level info").printed(0, &["no response from node1"]);
 }
 
-/// Regression: a queue whose holders were dead looked empty and well.
+/// Regression: a queue whose holders were all down looked empty and healthy.
 #[test]
-fn the_table_of_queues_names_a_dead_node() {
+fn queue_ls_reports_unreachable_node() {
     let mut cluster = Cluster::start(2);
     against(&cluster.nodes[0], "queue create jobs").said(0, &[]);
     cluster.nodes[1].kill9();

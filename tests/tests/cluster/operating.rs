@@ -1,4 +1,4 @@
-//! Planned work on a cluster with persistent sessions: `ready`, `drain`, restarts, joining and leaving.
+//! Planned maintenance on a cluster with persistent sessions: `ready`, `drain`, restarts, joining and leaving.
 
 use std::{ops::Range, process::Command};
 
@@ -16,7 +16,7 @@ use crate::cluster::fixture::{
 
 #[test]
 #[ignore = "slow"]
-fn a_drained_node_has_nothing_that_others_lack() {
+fn drain_hands_over_sessions_and_queues() {
     let mut cluster = Cluster::start_with(2, &["--data", "data", "--set", "cluster.copies=1"]);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
     let mut connected = resume(&cluster.nodes[0], "connected");
@@ -49,7 +49,7 @@ fn a_drained_node_has_nothing_that_others_lack() {
 
 #[test]
 #[ignore = "slow"]
-fn nodes_without_disks_restart_one_after_another() {
+fn rolling_restart_of_diskless_nodes_keeps_messages() {
     let mut cluster = Cluster::start(3);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
     for (round, node) in (0..).zip(&mut cluster.nodes) {
@@ -62,7 +62,7 @@ fn nodes_without_disks_restart_one_after_another() {
     let mut got: Vec<u32> = resume(&cluster.nodes[0], "van")
         .recv_publishes(300)
         .iter()
-        .map(|one| one.text().parse().expect("a number"))
+        .map(|message| message.text().parse().expect("a number"))
         .collect();
     got.sort_by_key(|number| number / 100);
     assert!(got.into_iter().eq(0..300));
@@ -70,7 +70,7 @@ fn nodes_without_disks_restart_one_after_another() {
 
 #[test]
 #[ignore = "slow"]
-fn sessions_from_before_the_cluster_stay_in_it_when_their_node_leaves() {
+fn sessions_predating_cluster_survive_their_node_leaving() {
     let mut nodes = ["first", "second"].map(|name| {
         let args = cluster_args(name, free_port());
         Broker::with_args(&args.iter().map(String::as_str).chain(DATA.iter().copied()).collect::<Vec<_>>())
@@ -95,7 +95,7 @@ fn sessions_from_before_the_cluster_stay_in_it_when_their_node_leaves() {
 
 #[test]
 #[ignore = "slow"]
-fn the_dump_of_a_follower_restores_the_session_at_a_lone_broker() {
+fn follower_backup_restores_session_on_standalone_broker() {
     let mut cluster = Cluster::start_with(2, &["--data", "data", "--set", "cluster.copy_sync=batch"]);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
     publish_numbers(&cluster.nodes[0], "orders", 0..20);
@@ -116,9 +116,9 @@ fn the_dump_of_a_follower_restores_the_session_at_a_lone_broker() {
     assert!(hint.contains("restored from a backup") && hint.contains("cluster join"), "{hint}");
 }
 
-/// Regression: for 0.8 s after its death a node still counted as a copy, and a script wiped the last disk.
+/// Regression: a dead node still counted as a copy for 0.8 s, so a script wiped the last remaining disk.
 #[test]
-fn a_node_is_not_ready_just_after_the_death_of_the_other() {
+fn node_is_not_ready_immediately_after_peer_dies() {
     let mut cluster = Cluster::start(2);
     await_ready(&cluster.nodes[0]);
     cluster.nodes[1].kill9();
@@ -127,7 +127,7 @@ fn a_node_is_not_ready_just_after_the_death_of_the_other() {
 
 #[test]
 #[ignore = "slow"]
-fn backups_restore_one_node_and_the_whole_cluster() {
+fn backups_restore_single_node_or_whole_cluster() {
     let mut cluster = Cluster::start_with(2, DATA);
     let shell = |node: &Broker, line: &str| {
         assert!(Command::new("sh").args(["-c", line]).current_dir(node.dir()).status().expect("a shell").success());

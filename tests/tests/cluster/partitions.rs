@@ -1,4 +1,4 @@
-//! Both sides of a cut network go on with persistent sessions, and merge afterwards.
+//! Both sides of a network partition keep serving persistent sessions, and merge afterward.
 
 use primer_harness::{Client, SILENCE};
 
@@ -9,7 +9,7 @@ use crate::cluster::{
 
 #[test]
 #[ignore = "slow"]
-fn both_sides_go_on_and_merge_with_a_true_report() {
+fn both_sides_keep_serving_and_report_merge_accurately() {
     let pair = pair(DATA);
     let mut devices = [0, 1].map(|at| device(&pair.nodes[at], &format!("device{at}"), 3600));
     let mut watchers = [0, 1].map(|at| Client::v5(pair.nodes[at].addr(), ""));
@@ -45,7 +45,7 @@ fn both_sides_go_on_and_merge_with_a_true_report() {
 }
 
 #[test]
-fn a_client_that_changes_sides_keeps_the_subscriptions_and_messages_of_both() {
+fn client_switching_sides_keeps_state_from_both() {
     let pair = pair(DATA);
     let mut first = resume(&pair.nodes[0], "van");
     pair.relays.iter().for_each(Relay::cut);
@@ -64,9 +64,10 @@ fn a_client_that_changes_sides_keeps_the_subscriptions_and_messages_of_both() {
     }
 }
 
-/// The second SUBSCRIBE changed nothing on its side and was not recorded, so the earlier UNSUBSCRIBE won the merge.
+/// Regression: the second SUBSCRIBE was a no-op on its side and wasn't recorded, so the earlier UNSUBSCRIBE won the
+/// merge.
 #[test]
-fn a_client_that_unsubscribes_on_one_side_and_subscribes_again_on_the_other_stays_subscribed() {
+fn resubscribe_wins_over_earlier_unsubscribe_on_other_side() {
     let pair = pair(DATA);
     let mut first = resume(&pair.nodes[0], "van");
     first.subscribe("orders", 1);
@@ -84,7 +85,7 @@ fn a_client_that_unsubscribes_on_one_side_and_subscribes_again_on_the_other_stay
 
 #[test]
 #[ignore = "slow"]
-fn a_session_that_the_other_side_has_let_expire_goes_on() {
+fn live_session_survives_expiry_on_other_side() {
     let pair = pair(DATA);
     let mut van = Client::v5_with(pair.nodes[0].addr(), "van", |connect| connect.session_expiry(1));
     van.subscribe("orders", 1);
@@ -97,10 +98,10 @@ fn a_session_that_the_other_side_has_let_expire_goes_on() {
     eventually("the client gets messages", || van.recv().text() == "whole");
 }
 
-/// Regression: the will of the far side came after the cut, and was the last word about a connected client.
+/// Regression: the far side's will arrived after the partition healed, and left a connected client marked offline.
 #[test]
 #[ignore = "slow"]
-fn a_late_will_is_withdrawn_at_a_node_that_has_restarted_in_the_cut() {
+fn late_will_is_withdrawn_after_restart_during_partition() {
     let mut pair = pair(DATA);
     subscribe_and_leave(&pair.nodes[0], "watcher", "state/+");
     let _before = device(&pair.nodes[0], "van", 0);

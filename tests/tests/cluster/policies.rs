@@ -1,4 +1,4 @@
-//! Publishes while too few nodes can take a copy.
+//! Publishing while too few nodes can store a copy.
 
 use primer_harness::{
     SILENCE, ScratchDir,
@@ -11,7 +11,7 @@ use crate::cluster::fixture::{
 };
 
 #[test]
-fn topics_and_queues_choose_between_accepting_waiting_and_rejecting() {
+fn under_replicated_policy_accepts_waits_or_rejects() {
     let folder = ScratchDir::new("policies");
     let config = folder.write("primer.toml", "[cluster]\ntopics_wait = ['t/wait']\ntopics_reject = ['t/reject']");
     let mut cluster = Cluster::start_with(2, &["--data", "data", "--config", config.to_str().expect("a path")]);
@@ -21,7 +21,7 @@ fn topics_and_queues_choose_between_accepting_waiting_and_rejecting() {
     }
     cluster.nodes[1].kill9();
     let mut waiting = Vec::new();
-    // The first round meets a node that has just died, the second a node that is known to be gone.
+    // In the first round the peer has only just died. In the second it is known to be down.
     for number in ["0", "1"] {
         for topic in ["t/wait", "$queue/wait"] {
             let mut client = cluster.client(0, "");
@@ -42,17 +42,17 @@ fn topics_and_queues_choose_between_accepting_waiting_and_rejecting() {
     let mut van = resume(&cluster.nodes[1], "van");
     assert!(
         std::iter::repeat_with(|| van.recv())
-            .filter(|one| one.topic == "t/wait")
+            .filter(|message| message.topic == "t/wait")
             .take(2)
-            .map(|one| one.text())
+            .map(|message| message.text())
             .eq(["0", "1"])
     );
 }
 
-/// Regression: the small node is the leader of the queue in one run of three. It then evicted messages at all nodes.
+/// Regression: in one run out of three, the small node leads the queue. It then used to evict messages on every node.
 #[test]
 #[ignore = "slow"]
-fn a_node_with_room_takes_the_place_of_a_full_follower() {
+fn node_with_free_space_replaces_full_follower() {
     let mut cluster = Cluster::start_with(3, DATA);
     cluster.nodes[1].add_args(&["--disk-limit", "40M", "--set", "cluster.zone=preferred"]);
     cluster.nodes[1].restart();
@@ -71,9 +71,9 @@ fn a_node_with_room_takes_the_place_of_a_full_follower() {
     }
 }
 
-/// Regression: the message was acknowledged with its copies, and was rejected when it became due.
+/// Regression: a delayed message was replicated and acknowledged, but then rejected when it became due.
 #[test]
-fn a_due_message_is_not_rejected_for_missing_copies() {
+fn due_message_is_not_rejected_when_under_replicated() {
     let mut cluster = Cluster::start_with(2, &["--set", "cluster.under_replicated=reject"]);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
     for short in ["wait", "reject"] {
@@ -87,10 +87,10 @@ fn a_due_message_is_not_rejected_for_missing_copies() {
     }
 }
 
-/// Regression: full nodes handed over all their queues, and so filled each node that was added for more room.
+/// Regression: full nodes handed over all their queues, which filled up every node that was added for capacity.
 #[test]
 #[ignore = "slow"]
-fn a_full_node_keeps_its_share_when_nodes_are_added() {
+fn full_node_keeps_its_share_when_nodes_are_added() {
     let mut cluster = Cluster::start_with(4, &["--data", "data", "--disk-limit", "40M"]);
     for node in &mut cluster.nodes[2..] {
         node.terminate();

@@ -1,4 +1,4 @@
-//! Programs that embed the crate `primer` alone, in one cluster with `primer serve`.
+//! Programs that embed only the `primer` crate, clustered with `primer serve`.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::cluster::fixture::{
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Member of a cluster inside of the test.
+/// A cluster member that runs inside the test process.
 struct Program {
     node: Node,
     runtime: Runtime,
@@ -22,7 +22,7 @@ struct Program {
 }
 
 impl Program {
-    /// Joins with the line that a broker prints.
+    /// Joins the cluster using an invitation from `broker`.
     fn join(broker: &Broker) -> Self {
         let line = json(broker, &["cluster", "invite"])["join"].as_str().expect("a line").to_owned();
         Self::start(ScratchDir::new("program"), line)
@@ -61,7 +61,7 @@ impl Program {
 
 #[test]
 #[ignore = "slow"]
-fn a_program_and_a_broker_share_queues_logs_and_topics() {
+fn embedded_node_shares_queues_logs_and_topics_with_broker() {
     let cluster = Cluster::start_with(1, DATA);
     let broker = &cluster.nodes[0];
     let program = Program::join(broker);
@@ -92,7 +92,7 @@ fn a_program_and_a_broker_share_queues_logs_and_topics() {
 
 #[test]
 #[ignore = "slow"]
-fn publishes_of_a_program_reach_absent_sessions_and_the_retained_store() {
+fn embedded_publishes_reach_offline_sessions_and_retained_store() {
     let mut cluster = Cluster::start_with(1, DATA);
     subscribe_and_leave(&cluster.nodes[0], "valve", "orders");
     let mut program = Program::join(&cluster.nodes[0]);
@@ -100,7 +100,7 @@ fn publishes_of_a_program_reach_absent_sessions_and_the_retained_store() {
     expect_numbers(&mut resume(&cluster.nodes[0], "valve"), 0..20);
     eventually("the broker has finished them", || program.node.infos().iter().all(|queue| queue.messages == 0));
 
-    // The program remembers over its restart that the cluster has a broker.
+    // After a restart, the embedded node still knows that the cluster has a broker.
     subscribe_and_leave(&cluster.nodes[0], "pump", "later");
     cluster.nodes[0].kill9();
     program = program.restart();
@@ -113,10 +113,10 @@ fn publishes_of_a_program_reach_absent_sessions_and_the_retained_store() {
     assert_eq!(panel.recv().text(), "open");
 }
 
-/// A program that counted as a holder would confirm copies that it does not keep.
+/// If an embedded node counted as a holder, it would acknowledge copies that it doesn't store.
 #[test]
 #[ignore = "slow"]
-fn the_copies_of_sessions_are_at_brokers() {
+fn sessions_are_replicated_only_to_brokers() {
     let mut cluster = Cluster::start_with(2, DATA);
     let _program = Program::join(&cluster.nodes[0]);
     let clients = ["a", "b", "c", "d", "e", "f", "g", "h"];
@@ -127,7 +127,7 @@ fn the_copies_of_sessions_are_at_brokers() {
 }
 
 #[test]
-fn a_wrong_line_and_a_taken_port_say_what_to_do() {
+fn invalid_join_string_and_port_in_use_have_hints() {
     let runtime = Runtime::new().expect("a runtime");
     let refusal = |builder: primer::Builder| {
         let error = primer::Diagnostic::from(runtime.block_on(builder.start()).expect_err("it fails"));
@@ -139,11 +139,11 @@ fn a_wrong_line_and_a_taken_port_say_what_to_do() {
     assert!(refusal(builder.join(&format!("{SECRET}@gate"))).contains("cluster_bind"));
 }
 
-/// Regression: the member with the lowest identifier speaks for a dead broker. If that was a program, which knows no
-/// devices, they stayed online for ever.
+/// Regression: the member with the lowest identifier acts on behalf of a dead broker. If that was an embedded node,
+/// which doesn't track devices, they stayed online forever.
 #[test]
 #[ignore = "slow"]
-fn the_devices_of_a_dead_broker_go_offline_beside_a_program() {
+fn dead_broker_devices_go_offline_despite_embedded_node() {
     let folder = configured("grace_period = '1s'");
     let start = || {
         let cluster = Cluster::start_with(2, &["--data", "data", "--config", &folder.arg("devices.toml")]);
@@ -153,7 +153,7 @@ fn the_devices_of_a_dead_broker_go_offline_beside_a_program() {
         let survivor = cluster.nodes.iter().position(is_above)?;
         Some((cluster, program, survivor))
     };
-    // Identifiers are random, and two attempts in three have the right order.
+    // Identifiers are random, so only two attempts in three produce the required order.
     let (mut cluster, _program, survivor) = (0..30).find_map(|_| start()).expect("a program with a low identifier");
     let _pump = cluster.client(1 - survivor, "pump");
     eventually("the row has arrived", || {

@@ -1,4 +1,4 @@
-//! Queues and delayed messages while nodes die, return, or are cut off.
+//! Queues and delayed messages while nodes die, come back or are partitioned.
 
 use primer_harness::{Broker, Client, SILENCE, TIMEOUT, wire::prop};
 
@@ -9,7 +9,7 @@ use crate::cluster::fixture::{
 
 #[test]
 #[ignore = "slow"]
-fn a_queue_outlives_its_leader_and_fills_an_empty_disk() {
+fn queue_survives_leader_loss_and_resyncs_wiped_node() {
     let mut cluster = Cluster::start_with(2, DATA);
     worker(&cluster.nodes[0], "$share/late/$queue/jobs").disconnect();
     publish_numbers(&cluster.nodes[0], "$queue/jobs", 0..20_000);
@@ -35,7 +35,7 @@ fn a_queue_outlives_its_leader_and_fills_an_empty_disk() {
 
 #[test]
 #[ignore = "slow"]
-fn a_node_that_was_off_brings_back_nothing_that_is_done_or_deleted() {
+fn returning_node_does_not_resurrect_acked_or_deleted_messages() {
     let mut cluster = Cluster::start_with(2, DATA);
     for topic in ["$queue/done", "$queue/deleted", "$queue/again"] {
         publish_numbers(&cluster.nodes[1], topic, 0..10);
@@ -61,7 +61,7 @@ fn a_node_that_was_off_brings_back_nothing_that_is_done_or_deleted() {
 
 #[test]
 #[ignore = "slow"]
-fn three_sides_go_on_and_merge() {
+fn three_way_partition_keeps_serving_and_merges() {
     let sites = Sites::start(3);
     subscribe_and_leave(&sites.nodes[0], "van", "orders");
     json(&sites.nodes[0], &["queue", "create", "jobs", "--bind", "orders"]);
@@ -84,7 +84,7 @@ fn three_sides_go_on_and_merge() {
     sites.split(&[0, 1, 1]); // node 1 passes on the messages of node 0
     let expect_all = |client: &mut Client, count: u16| {
         let mut got: Vec<u16> =
-            client.recv_publishes(count.into()).iter().filter_map(|one| one.text().parse().ok()).collect();
+            client.recv_publishes(count.into()).iter().filter_map(|message| message.text().parse().ok()).collect();
         got.sort_by_key(|number| number / 100);
         assert_eq!(got, Vec::from_iter(0..count));
     };
@@ -97,10 +97,10 @@ fn three_sides_go_on_and_merge() {
 
 #[test]
 #[ignore = "slow"]
-fn an_identifier_counts_once_at_two_nodes_and_over_a_cut() {
+fn message_id_is_deduplicated_across_nodes_and_partition() {
     let sites = Sites::start(2);
     json(&sites.nodes[0], &["queue", "create", "jobs", "--dedupe-window", "10m"]);
-    // Returns the reason code of each node. A node that knows the identifier says 0x10.
+    // Returns each node's reason code. A node that has already seen the identifier responds with 0x10.
     let publish = |id: &str| -> Vec<u8> {
         let headers = [prop::user_property("primer-id", id)];
         sites
@@ -123,7 +123,7 @@ fn an_identifier_counts_once_at_two_nodes_and_over_a_cut() {
 
 #[test]
 #[ignore = "slow"]
-fn at_most_once_holds_over_a_cut_and_goes_on_after_forget() {
+fn at_most_once_holds_during_partition_and_resumes_after_forget() {
     let mut sites = Sites::start(2);
     json(&sites.nodes[0], &["queue", "create", "once", "--at-most-once"]);
     publish_numbers(&sites.nodes[0], "$queue/once", 0..10);
@@ -149,7 +149,7 @@ fn at_most_once_holds_over_a_cut_and_goes_on_after_forget() {
 
 #[test]
 #[ignore = "slow"]
-fn a_delayed_message_comes_once_although_its_node_dies() {
+fn delayed_message_is_delivered_once_after_node_dies() {
     let mut cluster = Cluster::start_with(3, DATA);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
     publish_numbers(&cluster.nodes[0], "$delayed/600/orders", 9..10);

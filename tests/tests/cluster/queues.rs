@@ -1,4 +1,4 @@
-//! Queues, which are one queue at all nodes.
+//! Queues, each of which behaves as a single queue across all nodes.
 
 use primer_harness::{Broker, Client, SILENCE};
 
@@ -9,7 +9,7 @@ use crate::cluster::fixture::{
 
 #[test]
 #[ignore = "slow"]
-fn workers_at_all_nodes_share_the_messages_and_each_group_gets_all() {
+fn workers_share_messages_and_each_group_receives_all() {
     let cluster = Cluster::start_with(3, DATA);
     let mut workers: Vec<Client> = cluster.nodes.iter().map(|node| worker(node, "$queue/jobs")).collect();
     let mut audit = worker(&cluster.nodes[2], "$share/audit/$queue/jobs");
@@ -17,10 +17,10 @@ fn workers_at_all_nodes_share_the_messages_and_each_group_gets_all() {
         publish_numbers(node, "$queue/jobs", at * 100..at * 100 + 100);
     }
     expect_numbers(&mut audit, 0..300);
-    let mut got: Vec<String> = workers.iter_mut().map(|one| one.recv().text()).collect();
+    let mut got: Vec<String> = workers.iter_mut().map(|client| client.recv().text()).collect();
     eventually("all messages are handled", || {
-        for one in &mut workers {
-            got.extend(std::iter::from_fn(|| one.recv_publish(SILENCE / 10)).map(|message| message.text()));
+        for client in &mut workers {
+            got.extend(std::iter::from_fn(|| client.recv_publish(SILENCE / 10)).map(|message| message.text()));
         }
         got.len() >= 300
     });
@@ -30,7 +30,7 @@ fn workers_at_all_nodes_share_the_messages_and_each_group_gets_all() {
 }
 
 #[test]
-fn commands_at_one_node_count_for_all() {
+fn queue_commands_apply_cluster_wide() {
     let cluster = Cluster::start(2);
     let [one, other] = [&cluster.nodes[0], &cluster.nodes[1]];
     publish_numbers(one, "$queue/jobs", 0..10);
@@ -48,10 +48,10 @@ fn commands_at_one_node_count_for_all() {
     expect_numbers(&mut client, 12..14);
 }
 
-/// Regression: the list of a node that is no holder lacked the newest messages.
+/// Regression: the listing on a node that held no copy was missing the newest messages.
 #[test]
 #[ignore = "slow"]
-fn the_lists_of_queues_and_logs_are_the_same_at_each_node() {
+fn queue_and_log_listings_match_on_every_node() {
     let cluster = Cluster::start_with(3, DATA);
     json(&cluster.nodes[0], &["queue", "create", "jobs"]);
     json(&cluster.nodes[0], &["queue", "pause", "jobs"]);
@@ -61,7 +61,8 @@ fn the_lists_of_queues_and_logs_are_the_same_at_each_node() {
     let mut publisher = Client::v5(leader.addr(), "publisher");
     let mut published = 0;
     for node in cluster.nodes.iter().cycle().take(9) {
-        // A client asks sooner than `primer queue ls`, and so before the leader sends its figures by itself.
+        // A raw client is faster than `primer queue ls`, so its request arrives before the leader has pushed its
+        // statistics.
         let mut operator = Client::v5(node.addr(), "");
         assert_eq!(publisher.publish("$log/l", "record", 1), 0);
         (0..2).for_each(|_| assert_eq!(publisher.publish("$queue/jobs", "job", 1), 0));
@@ -78,7 +79,7 @@ fn the_lists_of_queues_and_logs_are_the_same_at_each_node() {
 
 #[test]
 #[ignore = "slow"]
-fn a_queue_is_at_two_of_four_nodes_and_looks_the_same_at_each() {
+fn queue_on_two_of_four_nodes_looks_identical_everywhere() {
     let cluster = Cluster::start_with(4, DATA);
     json(&cluster.nodes[0], &["queue", "create", "jobs"]);
     json(&cluster.nodes[0], &["queue", "create", "news", "--copies", "all"]);
@@ -96,7 +97,7 @@ fn a_queue_is_at_two_of_four_nodes_and_looks_the_same_at_each() {
 }
 
 #[test]
-fn only_the_leader_trims_and_each_dead_letter_exists_once() {
+fn overflow_dead_letters_each_message_once() {
     let cluster = Cluster::start_with(2, DATA);
     json(&cluster.nodes[0], &["queue", "create", "jobs", "--max-messages", "10", "--overflow", "dead_letter"]);
     cluster.nodes.iter().for_each(|node| publish_numbers(node, "$queue/jobs", 0..100));
@@ -109,7 +110,7 @@ fn only_the_leader_trims_and_each_dead_letter_exists_once() {
 }
 
 #[test]
-fn clients_cannot_reach_the_delayed_messages_of_others() {
+fn clients_cannot_access_internal_delayed_queue() {
     let cluster = Cluster::start(2);
     let mut client = cluster.client(0, "curious");
     assert_eq!(client.publish("$delayed/60/door", "open", 1), 0);
@@ -120,9 +121,9 @@ fn clients_cannot_reach_the_delayed_messages_of_others() {
     assert_eq!(queue_info(&cluster.nodes[0], "$delayed")["consumers"], 2, "the two brokers");
 }
 
-/// Regression: `rm` reported 0 messages, and deleted those of all other nodes.
+/// Regression: `rm` reported 0 messages but deleted the messages on all other nodes.
 #[test]
-fn a_local_queue_stays_while_another_node_has_messages() {
+fn local_queue_survives_rm_while_other_node_has_messages() {
     let cluster = Cluster::start(2);
     let [one, other] = [&cluster.nodes[0], &cluster.nodes[1]];
     json(other, &["queue", "create", "video", "--local"]);
@@ -134,18 +135,18 @@ fn a_local_queue_stays_while_another_node_has_messages() {
     expect_numbers(&mut worker(other, "$queue/video"), 0..5);
 }
 
-/// Regression: each copy became a message of its own.
+/// Regression: each copy became a separate message.
 #[test]
-fn a_queue_with_messages_does_not_become_local() {
+fn non_empty_queue_cannot_be_made_local() {
     let cluster = Cluster::start(2);
     publish_numbers(&cluster.nodes[0], "$queue/jobs", 0..1);
     let refused = primer(&cluster.nodes[0], &["queue", "update", "jobs", "--local"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("must be empty before it can be made local"));
 }
 
-/// Regression: the broker took a second window of messages for the client, and dropped them when the client left.
+/// Regression: the broker prefetched a second window of messages for the client, and dropped them when it disconnected.
 #[test]
-fn getting_from_an_at_most_once_queue_takes_no_further_messages() {
+fn at_most_once_get_consumes_only_requested_messages() {
     let cluster = Cluster::start(2);
     json(&cluster.nodes[0], &["queue", "create", "jobs", "--at-most-once"]);
     publish_numbers(&cluster.nodes[0], "$queue/jobs", 0..99);
@@ -155,7 +156,7 @@ fn getting_from_an_at_most_once_queue_takes_no_further_messages() {
 }
 
 #[test]
-fn a_node_that_leaves_under_load_hands_over_all_at_most_once_messages() {
+fn leave_under_load_hands_over_all_at_most_once_messages() {
     let cluster = Cluster::start(2);
     let [leaver, other] = [&cluster.nodes[0], &cluster.nodes[1]];
     json(other, &["queue", "create", "jobs", "--at-most-once"]);
@@ -173,10 +174,10 @@ fn a_node_that_leaves_under_load_hands_over_all_at_most_once_messages() {
     assert_eq!(worker(other, "$queue/jobs").recv().text(), "x");
 }
 
-/// Regression: answers waited behind a megabyte of copies, so that a second node began to dispatch.
+/// Regression: responses were stuck behind a megabyte of copies, so a second node started dispatching.
 #[test]
 #[ignore = "slow"]
-fn a_burst_passes_a_slow_link_once() {
+fn burst_over_slow_link_is_delivered_once() {
     let pair = pair(&[]);
     publish_numbers(&pair.nodes[0], "$queue/jobs", 0..1);
     let leader = leader_of(&pair.nodes[0], "jobs");

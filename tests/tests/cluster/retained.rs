@@ -1,4 +1,4 @@
-//! Retained messages, which are the same at all nodes.
+//! Retained messages, which are identical on all nodes.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,7 +9,7 @@ use primer_harness::{
 
 use crate::cluster::fixture::Cluster;
 
-/// Returns the retained messages of a node as `TOPIC=PAYLOAD`, in the order of their topics.
+/// Returns a node's retained messages as `TOPIC=PAYLOAD`, sorted by topic.
 #[track_caller]
 fn retained(cluster: &Cluster, node: usize, filter: &str, count: usize) -> Vec<String> {
     let mut client = cluster.client(node, "looker");
@@ -19,7 +19,7 @@ fn retained(cluster: &Cluster, node: usize, filter: &str, count: usize) -> Vec<S
     client.disconnect();
     messages.sort_by(|a, b| a.topic.cmp(&b.topic));
     assert!(messages.iter().all(|message| message.retain));
-    messages.iter().map(|one| format!("{}={}", one.topic, String::from_utf8_lossy(&one.payload))).collect()
+    messages.iter().map(|message| format!("{}={}", message.topic, String::from_utf8_lossy(&message.payload))).collect()
 }
 
 fn change(mut client: Client, changes: &[(&str, &str)]) {
@@ -30,7 +30,7 @@ fn change(mut client: Client, changes: &[(&str, &str)]) {
 }
 
 #[test]
-fn the_last_publish_counts_wherever_it_was_made() {
+fn last_retained_publish_wins_across_nodes() {
     let cluster = Cluster::start(2);
     change(cluster.client(0, "a"), &[("lamp/1", "on"), ("lamp/2", "on"), ("lamp/3", "on")]);
     change(cluster.client(1, "b"), &[("lamp/1", "off"), ("lamp/2", "")]);
@@ -41,17 +41,17 @@ fn the_last_publish_counts_wherever_it_was_made() {
     assert_eq!(retained(&cluster, 1, "lamp/#", 1), ["lamp/3=on"]);
 }
 
-/// What was changed and deleted while a node was off is not undone by the node's old data.
+/// A node's stale data doesn't undo updates and deletions that happened while it was offline.
 #[test]
 #[ignore = "slow"]
-fn a_node_that_was_off_brings_nothing_back() {
+fn returning_node_does_not_restore_stale_retained_messages() {
     let mut cluster = Cluster::start_with(2, &["--data", "data"]);
     let all = [("lamp/1", "on"), ("lamp/2", "on"), ("lamp/3", "on")];
     change(cluster.client(0, "a"), &all);
     assert_eq!(retained(&cluster, 1, "lamp/#", 3).len(), 3);
     cluster.nodes[1].kill9();
     change(cluster.client(0, "a"), &[("lamp/1", "off"), ("lamp/2", "")]);
-    // The node that knows about the changes is off while the other one starts.
+    // The node that knows about the changes is down while the other one starts.
     cluster.nodes[0].kill9();
     cluster.nodes[1].start_again();
     assert_eq!(retained(&cluster, 1, "lamp/#", 3), ["lamp/1=on", "lamp/2=on", "lamp/3=on"], "it cannot know better");
@@ -62,10 +62,10 @@ fn a_node_that_was_off_brings_nothing_back() {
     }
 }
 
-/// Regression: the other nodes ignored an equal message, and kept the time at which the first one expires.
+/// Regression: the other nodes ignored an identical message and kept the first one's expiry time.
 #[test]
 #[ignore = "slow"]
-fn an_equal_message_lives_longer_at_all_nodes() {
+fn identical_retained_message_renews_expiry_on_all_nodes() {
     let cluster = Cluster::start(2);
     let mut publisher = cluster.client(0, "publisher");
     for _ in 0..2 {
@@ -78,10 +78,10 @@ fn an_equal_message_lives_longer_at_all_nodes() {
     }
 }
 
-/// Regression: a subscriber got the losing value last, although no link was cut.
+/// Regression: a subscriber received the losing value last, even without a partition.
 #[test]
 #[ignore = "slow"]
-fn a_subscriber_ends_with_the_winner_of_two_simultaneous_publishes() {
+fn subscriber_converges_on_winner_of_concurrent_publishes() {
     const TOPICS: usize = 200;
     let cluster = Cluster::start(2);
     let mut subscriber = cluster.client(0, "subscriber");
@@ -97,7 +97,7 @@ fn a_subscriber_ends_with_the_winner_of_two_simultaneous_publishes() {
     }
     let mut looker = cluster.client(0, "looker");
     looker.subscribe("valve/+", 1);
-    // This client can get the repetitions of the winners as well, which have no retain flag.
+    // This client may also receive the republished winners, which don't have the retain flag set.
     let from_store = std::iter::repeat_with(|| looker.recv()).filter(|message| message.retain).take(TOPICS);
     let stored: BTreeMap<_, _> = from_store.map(|message| (message.topic.clone(), message.text())).collect();
     let mut last = BTreeMap::new();

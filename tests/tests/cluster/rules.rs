@@ -1,4 +1,4 @@
-//! Rules, which run at one node and go on at another.
+//! Rules, which run on one node and fail over to another.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn start(script: &str) -> Cluster {
 
 #[test]
 #[ignore = "slow"]
-fn a_rule_counts_on_at_the_next_node() {
+fn rule_state_survives_failover() {
     let mut cluster = start(r#"rule("r", "in", |msg| { publish("out", `${state.incr("n")}`); ok });"#);
     for round in 0..2 {
         let leader = leader_of(&cluster.nodes[0], "rules/r");
@@ -39,7 +39,7 @@ fn a_rule_counts_on_at_the_next_node() {
 
 #[test]
 #[ignore = "slow"]
-fn any_node_counts_the_calls_of_all_nodes_and_its_metrics_stay_its_own() {
+fn rule_stats_are_cluster_wide_but_metrics_are_per_node() {
     let mut cluster = Cluster::start(3);
     let script = r#"rule("gate", "in", #{ stage: "ingress" }, |msg| { ok }); rule("r", "in", |msg| { ok });"#;
     apply(&cluster.nodes, script);
@@ -57,7 +57,7 @@ fn any_node_counts_the_calls_of_all_nodes_and_its_metrics_stay_its_own() {
     http.expect("GET rules/gate", 200, &[r#""calls":321"#]);
     http.expect("GET rules?node=node2", 200, &[r#""calls":300"#]);
     http.expect("GET rules/gate/metrics", 200, &[r#""matched":1,"#]);
-    http.await_words("/metrics", &["primer_rule_calls_total{rule=\"gate\",verdict=\"ok\"} 1\n"]);
+    http.poll_until_body_contains("/metrics", &["primer_rule_calls_total{rule=\"gate\",verdict=\"ok\"} 1\n"]);
 
     cluster.nodes[2].kill9();
     against(&cluster.nodes[0], "rule stats gate").printed(0, &[" 21\n", "no response from node2"]);
@@ -65,7 +65,7 @@ fn any_node_counts_the_calls_of_all_nodes_and_its_metrics_stay_its_own() {
     http.expect("GET rules?node=node2", 503, &["is not responding"]);
 }
 
-/// Waits for a report while another fridge keeps publishing, which shows the node that it has not been unplugged.
+/// Waits for a report while another fridge keeps publishing, so that the node knows it hasn't been unplugged.
 fn next_report(node: &Broker, reader: &mut Client) -> String {
     let report = (0..50).find_map(|_| {
         publish_numbers(node, "fridge/working", 0..1);
@@ -76,7 +76,7 @@ fn next_report(node: &Broker, reader: &mut Client) -> String {
 
 #[test]
 #[ignore = "slow"]
-fn a_silence_is_told_once_also_by_the_next_node() {
+fn silence_is_reported_once_across_failover() {
     let mut cluster = start(r#"silence("r", "fridge/+", "2s", |msg| { publish("out", msg.level(1)); ok });"#);
     let leader = leader_of(&cluster.nodes[0], "rules/r");
     let mut reader = worker(&cluster.nodes[1 - leader], "out");
@@ -89,10 +89,10 @@ fn a_silence_is_told_once_also_by_the_next_node() {
     reader.expect_no_publish(SILENCE);
 }
 
-/// Regression: a node that had run the rule before slept on, and told a silence up to a minute late.
+/// Regression: a node that had run the rule before didn't wake up, and reported a silence up to a minute late.
 #[test]
 #[ignore = "slow"]
-fn a_silence_is_told_in_time_by_a_node_that_has_run_the_rule_before() {
+fn former_leader_reports_silence_on_time_after_failback() {
     let mut cluster = start(r#"silence("r", "fridge/+", "2s", |msg| { publish("out", msg.level(1)); ok });"#);
     let first = leader_of(&cluster.nodes[0], "rules/r");
     let mut reader = worker(&cluster.nodes[first], "out");
@@ -112,7 +112,7 @@ fn a_silence_is_told_in_time_by_a_node_that_has_run_the_rule_before() {
 
 #[test]
 #[ignore = "slow"]
-fn rules_and_delayed_messages_go_on_at_both_sides_of_a_split() {
+fn rules_and_delayed_messages_run_on_both_sides_of_partition() {
     let sites = Sites::start(2);
     apply(&sites.nodes, r#"rule("r", "in/+", |msg| { publish("out", `${state.incr(msg.level(1))}`); ok });"#);
     let mut readers = [0, 1].map(|at| worker(&sites.nodes[at], "out"));
@@ -141,9 +141,9 @@ fn rules_and_delayed_messages_go_on_at_both_sides_of_a_split() {
     readers.iter_mut().for_each(|reader| (0..2).for_each(|_| expect_numbers(reader, 21..22)));
 }
 
-/// Regression: a trace saw only the calls at the node that was asked.
+/// Regression: a trace showed only the calls on the queried node.
 #[test]
-fn a_trace_shows_the_calls_at_another_node() {
+fn trace_includes_calls_on_other_nodes() {
     let cluster =
         start(r#"rule("gate", "in", #{ stage: "ingress" }, |msg| { ok }); rule("r", "other", |msg| { ok });"#);
     let mut publisher = cluster.client(1, "publisher");

@@ -1,4 +1,4 @@
-//! The secret of a cluster and the identity of a node: in dumps, in copies, and over a rotation.
+//! The cluster secret and node identity in backups, in cloned data directories, and across a rotation.
 
 use std::{process::Command, time::Duration};
 
@@ -14,12 +14,12 @@ fn stop(node: &mut Broker) {
     assert!(node.wait(TIMEOUT).is_some());
 }
 
-fn run_beside(node: &Broker, arguments: &[&str]) {
+fn run_in_node_dir(node: &Broker, arguments: &[&str]) {
     let output = program::command().args(arguments).current_dir(node.dir()).output().expect("the program runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Starts a further broker with a name and arguments.
+/// Starts an additional broker with the given name and arguments.
 fn start(name: &str, arguments: &[&str]) -> Broker {
     let own = cluster_args(name, free_port());
     Broker::with_args(&own.iter().map(String::as_str).chain(arguments.iter().copied()).collect::<Vec<_>>())
@@ -33,10 +33,10 @@ fn node_count(node: &Broker) -> usize {
     json(node, &["cluster", "status"])["nodes"].as_array().expect("a list").len()
 }
 
-/// Regression: a dump that was tried out on a spare machine joined the cluster in place of the original.
+/// Regression: a backup that was test-restored on a spare machine joined the cluster in place of the original node.
 #[test]
 #[ignore = "slow"]
-fn a_restored_broker_has_no_secrets_and_connects_to_nothing_until_it_is_told() {
+fn restored_broker_has_no_secrets_and_does_not_auto_connect() {
     let mut cluster = Cluster::start_with(2, DATA);
     let join = invitation(&cluster.nodes[1], "invite");
     let far = Broker::start();
@@ -48,13 +48,13 @@ fn a_restored_broker_has_no_secrets_and_connects_to_nothing_until_it_is_told() {
     let node = &mut cluster.nodes[0];
     stop(node);
     for (option, has_secrets) in [(&[][..], true), (&["--without-secrets"], false)] {
-        run_beside(node, &[&["backup", "--data", "data", "all.jsonl"], option].concat());
+        run_in_node_dir(node, &[&["backup", "--data", "data", "all.jsonl"], option].concat());
         let dump = std::fs::read_to_string(node.dir().join("all.jsonl")).expect("a dump");
-        // In base64, a text has one of three forms.
+        // A string has three possible base64 encodings, depending on its alignment.
         let has_password = ["aHVudGVy", "h1bnRlcj", "odW50ZXIy"].iter().any(|form| dump.contains(form));
         assert_eq!([has_password, dump.contains(r#""name":"$cluster""#)], [has_secrets, false]);
     }
-    run_beside(node, &["restore", "--data", "spare", "all.jsonl"]);
+    run_in_node_dir(node, &["restore", "--data", "spare", "all.jsonl"]);
     node.start_again();
 
     let data = cluster.nodes[0].dir().join("spare");
@@ -72,10 +72,10 @@ fn a_restored_broker_has_no_secrets_and_connects_to_nothing_until_it_is_told() {
     eventually("it is a node of its own", || node_count(&cluster.nodes[1]) == 3);
 }
 
-/// Regression: the copy took the place of the live node, whose subscribers got no messages from other nodes.
+/// Regression: the clone replaced the live node, whose subscribers then received no messages from other nodes.
 #[test]
 #[ignore = "slow"]
-fn a_copy_of_a_live_node_is_named_and_stays_out() {
+fn clone_of_live_node_is_reported_and_rejected() {
     let mut cluster = Cluster::start_with(2, DATA);
     let join = invitation(&cluster.nodes[1], "secret");
     await_ready(&cluster.nodes[0]);
@@ -104,17 +104,18 @@ fn a_copy_of_a_live_node_is_named_and_stays_out() {
     expect_numbers(&mut reader, 0..5);
 }
 
-/// Regression: the jobs of the dump came a second time, and after a rotation `join` reported success and did nothing.
+/// Regression: the jobs in the backup were delivered a second time, and after a rotation `join` reported success
+/// without doing anything.
 #[test]
 #[ignore = "slow"]
-fn a_restored_broker_says_what_keeps_it_from_joining() {
+fn restored_broker_explains_why_join_fails() {
     let mut cluster = Cluster::start_with(2, DATA);
     let join = invitation(&cluster.nodes[1], "secret");
     let node = &mut cluster.nodes[0];
     Client::v5(node.addr(), "").publish("$queue/jobs", "once", 1);
     stop(node);
-    run_beside(node, &["backup", "--data", "data", "all.jsonl"]);
-    run_beside(node, &["restore", "--data", "spare", "all.jsonl"]);
+    run_in_node_dir(node, &["backup", "--data", "data", "all.jsonl"]);
+    run_in_node_dir(node, &["restore", "--data", "spare", "all.jsonl"]);
     json(&cluster.nodes[1], &["cluster", "rotate"]);
 
     let data = cluster.nodes[0].dir().join("spare");
@@ -127,7 +128,7 @@ fn a_restored_broker_says_what_keeps_it_from_joining() {
 
 #[test]
 #[ignore = "slow"]
-fn the_secret_is_rotated_without_a_stop() {
+fn secret_rotates_without_downtime() {
     let mut cluster = Cluster::start_with(3, DATA);
     let old = invitation(&cluster.nodes[0], "secret");
     await_ready(&cluster.nodes[2]);
@@ -145,7 +146,7 @@ fn the_secret_is_rotated_without_a_stop() {
         String::from_utf8_lossy(&primer(&stranger, &["cluster", "join", &old]).stderr)
             .contains("cluster secret mismatch")
     );
-    // Both have the old secret in their arguments, and one has missed the rotations.
+    // Both nodes still have the old secret on their command line, and one has missed the rotations.
     cluster.nodes[0].restart();
     cluster.nodes[2].start_again();
     let secret_of = |line: &str| line.split_once('@').expect("a line").0.to_owned();
@@ -159,7 +160,7 @@ fn the_secret_is_rotated_without_a_stop() {
 }
 
 #[test]
-fn a_secret_from_the_guides_is_refused() {
+fn example_secret_from_docs_is_rejected() {
     let guide = include_str!("../../../docs/guides/clusters.md");
     let line = guide.lines().find_map(|line| line.trim().strip_prefix("primer init --join ")).expect("an example");
     assert!(Launch::new().args(&["--join", line]).refusal().contains("example from the documentation"));

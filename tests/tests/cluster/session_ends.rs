@@ -1,4 +1,4 @@
-//! Both nodes of a pair made by `primer init` agree on whether a session has ended.
+//! Both nodes of a pair created by `primer init` agree on whether a session has ended.
 
 use std::{thread, time::Duration};
 
@@ -13,7 +13,7 @@ fn login(id: &str, expiry_s: u32) -> Connect {
     connect(Version::V5, id).user("app").password(b"secret").clean(false).session_expiry(expiry_s)
 }
 
-/// Regression: the returning node restarted the expiry interval of the clients that it had when it was killed.
+/// Regression: a restarted node reset the expiry interval of the clients that were connected when it was killed.
 #[test]
 #[ignore = "slow"]
 fn returning_node_reports_ended_sessions_as_absent() {
@@ -24,7 +24,8 @@ fn returning_node_reports_ended_sessions_as_absent() {
     first.kill9();
     let _line = second.wait_for_line("failing over its sessions");
     Client::open(second.addr(), &login("cleaned", 0).clean(true)).disconnect();
-    // Nothing shows the expiry, because the second node keeps the session in case the first is only partitioned.
+    // There is no expiry event to wait for, because the second node keeps the session in case the first is merely
+    // partitioned.
     thread::sleep(Duration::from_secs(8));
 
     first.start_again();

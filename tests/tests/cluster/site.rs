@@ -21,7 +21,7 @@ impl Site {
         Self::start_with(&[Launch::new(), Launch::new()])
     }
 
-    /// Starts a pair whose wall clocks are off by these offsets, in the notation of faketime.
+    /// Starts a pair whose wall clocks are skewed by the given offsets, in faketime notation.
     pub(super) fn with_clocks(offsets: [&str; 2]) -> Self {
         Self::start_with(&offsets.map(|offset| {
             Launch::new()
@@ -85,14 +85,14 @@ impl Site {
         self.nodes.iter().for_each(await_ready);
     }
 
-    /// Returns a node's active alarm with this name.
+    /// Returns the node's active alarm with the given name.
     pub(super) fn alarm(&self, at: usize, name: &str) -> Option<Value> {
         let status: Value = serde_json::from_str(&against(&self.nodes[at], "status --json").stdout).ok()?;
         status["alarms"].as_array()?.iter().find(|alarm| alarm["name"] == name).cloned()
     }
 }
 
-/// Removes the tables with fixed ports, because tests run in parallel.
+/// Removes the tables that use fixed ports, because tests run in parallel.
 fn without_listeners(config: &str) -> String {
     let mut is_kept = true;
     let kept = config.split_inclusive('\n').filter(|line| {

@@ -1,4 +1,4 @@
-//! Rules on a pair give the same results as on one node, and an alarm lists what a pair cannot continue.
+//! Rules produce the same results on a pair as on a single node, and an alarm lists whatever has stalled.
 
 use std::{
     collections::BTreeSet,
@@ -57,7 +57,7 @@ fn windows_close_once_when_clocks_differ() {
 #[ignore = "slow"]
 fn silence_reports_only_stopped_sensors_across_partition() {
     let site = Site::start();
-    // The second rule sees the readings through another rule, which hides the node that they were published on.
+    // The second rule receives the readings through another rule, which hides the node they were published on.
     let script = r#"silence("r", "sensors/+", "4s", |msg| { publish("silent", msg.topic); ok });
         rule("copy", "sensors/+", |msg| { publish("copies/" + msg.level(1), msg.payload); ok });
         silence("chained", "copies/+", "4s", |msg| { publish("silent", msg.topic); ok });"#;
@@ -92,7 +92,7 @@ fn silence_reports_only_stopped_sensors_across_partition() {
     }
 }
 
-/// Regression: the rule processed nothing while the log's only voter was down, although other readers continued.
+/// Regression: the rule processed nothing while the log's only voter was down, even though other readers continued.
 #[test]
 #[ignore = "slow"]
 fn rule_on_log_continues_after_first_node_dies() {
@@ -125,7 +125,7 @@ fn rule_on_log_continues_after_first_node_dies() {
     subscriber.expect_no_publish(SILENCE);
 }
 
-/// Regression: at-most-once queues stopped with their leader, and no alarm named them.
+/// Regression: at-most-once queues stalled when their leader died, and no alarm mentioned them.
 #[test]
 #[ignore = "slow"]
 fn stalled_alarm_lists_everything_and_its_command_resumes_it() {

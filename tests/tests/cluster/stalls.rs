@@ -1,4 +1,4 @@
-//! A node that stalls now and then. The simulator has one thread for each node, and so cannot show their races.
+//! A node that stalls intermittently. The simulator runs each node on a single thread, so it can't expose these races.
 
 use std::{thread, time::Duration};
 
@@ -6,7 +6,7 @@ use crate::cluster::fixture::Cluster;
 
 const MESSAGES: u16 = 4_000;
 
-/// Regression: each stall changed the path, which dropped messages at QoS 0, and reordered those at QoS 1.
+/// Regression: each stall changed the route, which dropped QoS 0 messages and reordered QoS 1 messages.
 #[test]
 #[ignore = "slow"]
 fn stalls_neither_drop_nor_reorder_messages() {
@@ -27,7 +27,7 @@ fn stalls_neither_drop_nor_reorder_messages() {
                 (1..=MESSAGES).for_each(|number| assert_eq!(subscriber.recv().text(), number.to_string()));
             });
         }
-        // The longer stalls still change the path.
+        // The longer stalls still change the route.
         for stall_ms in [500, 1_000].repeat(3) {
             cluster.nodes[1].pause();
             thread::sleep(Duration::from_millis(stall_ms));

@@ -1,4 +1,4 @@
-//! Sessions outlive their node. SIGSTOP stands for a power cut: only a killed process closes its sockets.
+//! Sessions outlive their node. SIGSTOP simulates a power failure, because a killed process would close its sockets.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::cluster::{
 
 #[test]
 #[ignore = "slow"]
-fn acknowledged_messages_outlive_the_leader() {
+fn acked_messages_survive_leader_loss() {
     for (count, args) in [(2, DATA), (3, DATA), (2, &[])] {
         let mut cluster = Cluster::start_with(count, args);
         let clients = ["a", "b", "c", "d"];
@@ -24,14 +24,14 @@ fn acknowledged_messages_outlive_the_leader() {
         for id in clients {
             let mut client = resume(&cluster.nodes[count - 1], id);
             assert!(client.session_present());
-            // The order of each publisher holds.
+            // Each publisher's order is preserved.
             let mut got: Vec<u32> =
-                client.recv_publishes(600).iter().map(|one| one.text().parse().expect("a number")).collect();
+                client.recv_publishes(600).iter().map(|message| message.text().parse().expect("a number")).collect();
             got.sort_by_key(|number| *number >= 300);
             assert!(got.into_iter().eq(0..600));
             client.disconnect();
         }
-        // The old leader brings nothing back.
+        // The old leader doesn't resurrect any messages.
         cluster.nodes[0].restart();
         for id in clients {
             let mut client = resume(&cluster.nodes[0], id);
@@ -42,13 +42,13 @@ fn acknowledged_messages_outlive_the_leader() {
 }
 
 #[test]
-fn exchanges_at_qos_2_outlive_the_leader() {
-    moves::exchanges_go_on(|cluster| cluster.nodes[0].pause());
+fn qos_2_exchanges_survive_leader_loss() {
+    moves::assert_exchanges_resume(|cluster| cluster.nodes[0].pause());
 }
 
 #[test]
 #[ignore = "slow"]
-fn copies_are_made_again_so_that_a_second_node_may_die() {
+fn re_replication_allows_second_node_failure() {
     let mut cluster = Cluster::start_with(3, DATA);
     let clients = ["a", "b", "c", "d", "e", "f"];
     clients.iter().for_each(|id| subscribe_and_leave(&cluster.nodes[0], id, "orders"));
@@ -62,7 +62,7 @@ fn copies_are_made_again_so_that_a_second_node_may_die() {
 
 #[test]
 #[ignore = "slow"]
-fn an_empty_disk_is_filled_without_a_command() {
+fn wiped_node_resyncs_automatically() {
     let mut cluster = Cluster::start_with(2, DATA);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
     publish_numbers(&cluster.nodes[0], "orders", 0..3_000);
@@ -77,7 +77,7 @@ fn an_empty_disk_is_filled_without_a_command() {
 
 #[test]
 #[ignore = "slow"]
-fn after_a_power_cut_of_all_the_follower_serves_alone_and_the_rest_comes_later() {
+fn follower_serves_alone_after_full_outage_then_catches_up() {
     let mut cluster = Cluster::start_with(2, &["--data", "data", "--set", "cluster.copy_sync=batch"]);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
     publish_numbers(&cluster.nodes[0], "orders", 0..50);
@@ -93,7 +93,7 @@ fn after_a_power_cut_of_all_the_follower_serves_alone_and_the_rest_comes_later()
 }
 
 #[test]
-fn the_publishers_node_stores_a_message_if_no_holder_answers() {
+fn publishing_node_stores_message_if_no_holder_responds() {
     let mut cluster = Cluster::start_with(2, &["--data", "data", "--set", "cluster.copies=1"]);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
     cluster.nodes[0].pause();
@@ -105,7 +105,7 @@ fn the_publishers_node_stores_a_message_if_no_holder_answers() {
 }
 
 #[test]
-fn too_few_copies_are_counted_or_refused() {
+fn under_replicated_publish_is_counted_or_rejected() {
     for (policy, code, counter) in [("accept", 0, "cluster/under_replicated"), ("reject", 0x97, "drops/too_few_copies")]
     {
         let mut cluster = Cluster::start_with(
@@ -121,20 +121,20 @@ fn too_few_copies_are_counted_or_refused() {
 
 #[test]
 #[ignore = "slow"]
-fn the_successor_ends_an_expired_session() {
+fn new_leader_removes_expired_session() {
     let mut cluster = Cluster::start(2);
     let mut van = Client::v5_with(cluster.nodes[0].addr(), "van", |connect| connect.session_expiry(1));
     van.subscribe("orders", 1);
     cluster.nodes[0].kill9();
     let mut office = cluster.client(1, "office");
-    // Until then, the client may be connected behind a cut.
+    // Until then, the client might still be connected on the other side of a partition.
     eventually("the node is forgotten", || primer(&cluster.nodes[1], &["cluster", "forget", "node0"]).status.success());
     eventually("nobody subscribes", || office.publish("orders", "x", 1) == 0x10);
     assert!(!resume(&cluster.nodes[1], "van").session_present());
 }
 
 #[test]
-fn an_absent_member_of_a_share_group_gets_messages_only_while_nobody_is_connected() {
+fn offline_share_member_receives_only_if_none_is_connected() {
     let mut cluster = Cluster::start_with(3, DATA);
     subscribe_and_leave(&cluster.nodes[0], "absent", "$share/g/jobs");
     let mut present = resume(&cluster.nodes[2], "present");
@@ -149,10 +149,10 @@ fn an_absent_member_of_a_share_group_gets_messages_only_while_nobody_is_connecte
     expect_numbers(&mut resume(&cluster.nodes[1], "absent"), 50..100);
 }
 
-/// Regression: a node counted the expiry from the last connection that it had seen itself.
+/// Regression: a node measured the expiry from the last connection that it had seen itself.
 #[test]
 #[ignore = "slow"]
-fn a_connection_that_a_node_has_missed_renews_the_expiry() {
+fn connection_missed_by_node_still_renews_session_expiry() {
     const EXPIRY_S: u32 = 6;
     let mut cluster = Cluster::start_with(2, DATA);
     let connect = |node: &Broker| Client::v5_with(node.addr(), "van", |it| it.clean(false).session_expiry(EXPIRY_S));
@@ -166,10 +166,11 @@ fn a_connection_that_a_node_has_missed_renews_the_expiry() {
     assert!(connect(&cluster.nodes[0]).session_present());
 }
 
-/// Regression: the follower evicted old copies for new ones, and the leader took all for complete.
+/// Regression: the follower evicted old copies to store new ones, while the leader considered them all fully
+/// replicated.
 #[test]
 #[ignore = "slow"]
-fn a_follower_without_room_is_no_copy() {
+fn full_follower_does_not_count_as_replica() {
     let mut cluster = Cluster::start_with(2, DATA);
     subscribe_and_leave(&cluster.nodes[0], "van", "pictures");
     cluster.nodes[1].add_args(&["--disk-limit", "40M"]);
@@ -179,7 +180,8 @@ fn a_follower_without_room_is_no_copy() {
     (0..150).for_each(|_| assert_eq!(camera.publish("pictures", vec![7; 300_000], 1), 0));
     let _line = cluster.nodes[0].wait_for_line("messages are under-replicated");
     assert!(!primer(&cluster.nodes[0], &["cluster", "ready"]).status.success());
-    // As the leader, the small node fetched everything, and its evictions deleted the messages at the large node too.
+    // On becoming leader, the small node used to fetch everything, and its evictions also deleted the messages on the
+    // large node.
     resume(&cluster.nodes[1], "van").abort();
     std::thread::sleep(10 * SILENCE);
     let mut van = resume(&cluster.nodes[0], "van");
@@ -187,9 +189,9 @@ fn a_follower_without_room_is_no_copy() {
     let _line = cluster.nodes[0].wait_for_line("messages are fully replicated again");
 }
 
-/// Regression: new messages at the restarted leader went before the messages that the follower had kept for it.
+/// Regression: new messages on the restarted leader overtook the messages that the follower had kept for it.
 #[test]
-fn a_restarted_leader_keeps_the_order() {
+fn restarted_leader_preserves_message_order() {
     let mut cluster = Cluster::start_with(2, DATA);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
     cluster.nodes[0].kill9();
@@ -199,10 +201,10 @@ fn a_restarted_leader_keeps_the_order() {
     expect_numbers(&mut resume(&cluster.nodes[0], "van"), 0..200);
 }
 
-/// Regression: a node that had stood in delivered its own messages before the older messages of the holders.
+/// Regression: a stand-in node delivered its own messages before the holders' older ones.
 #[test]
 #[ignore = "slow"]
-fn a_node_that_has_stood_in_fetches_older_messages_first() {
+fn stand_in_node_fetches_older_messages_first() {
     let mut cluster = Cluster::start_with(2, &["--data", "data", "--set", "cluster.copies=1"]);
     subscribe_and_leave(&cluster.nodes[0], "van", "orders");
     publish_numbers(&cluster.nodes[1], "orders", 0..100);

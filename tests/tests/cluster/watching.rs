@@ -1,11 +1,11 @@
-//! Answers about the whole cluster, always asked at a node that has none of the clients.
+//! Cluster-wide queries, always sent to a node that hosts none of the clients.
 
 use primer_harness::ran::against;
 use serde_json::{Value, json};
 
 use crate::cluster::fixture::{Cluster, await_messages, eventually, json, publish_numbers, subscribe_and_leave};
 
-/// Waits for an overview of the first node that satisfies a condition.
+/// Polls the first node until its overview satisfies a condition.
 #[track_caller]
 fn overview(cluster: &Cluster, what: &str, mut is_so: impl FnMut(&Value) -> bool) -> Value {
     let mut all = Value::Null;
@@ -16,13 +16,13 @@ fn overview(cluster: &Cluster, what: &str, mut is_so: impl FnMut(&Value) -> bool
     all
 }
 
-/// Returns the rows of a list whose field has a value.
+/// Returns the rows of `list` whose `field` equals `value`.
 fn rows<'v>(list: &'v Value, field: &str, value: &str) -> Vec<&'v Value> {
     list.as_array().expect("a list").iter().filter(|row| row[field] == value).collect()
 }
 
 #[test]
-fn each_client_and_each_message_counts_once() {
+fn overview_counts_each_client_and_message_once() {
     let cluster = Cluster::start(3);
     let _panel = cluster.client(1, "panel");
     subscribe_and_leave(&cluster.nodes[2], "van", "orders");
@@ -41,7 +41,7 @@ fn each_client_and_each_message_counts_once() {
 
 #[test]
 #[ignore = "slow"]
-fn a_flow_joins_the_publishers_and_subscribers_of_all_nodes() {
+fn flow_merges_publishers_and_subscribers_from_all_nodes() {
     let cluster = Cluster::start(3);
     let mut historian = cluster.client(2, "historian");
     historian.subscribe("plant/#", 0);
@@ -56,9 +56,9 @@ fn a_flow_joins_the_publishers_and_subscribers_of_all_nodes() {
     assert_eq!(all["flows"][0]["subscribers"], json!(["historian"]));
 }
 
-/// Regression: `why` called a client unknown that was connected to the next node.
+/// Regression: `why` reported a client as unknown if it was connected to another node.
 #[test]
-fn why_finds_a_client_at_any_node_and_names_a_silent_one() {
+fn why_finds_remote_client_and_reports_unreachable_node() {
     let mut cluster = Cluster::start(3);
     let mut panel = cluster.client(1, "panel");
     panel.subscribe("Plant/+", 1);
@@ -71,9 +71,9 @@ fn why_finds_a_client_at_any_node_and_names_a_silent_one() {
     assert_eq!(all["missing"], json!(["node1"]));
 }
 
-/// Regression: such a device raised no alarm.
+/// Regression: a flapping device raised no alarm.
 #[test]
-fn a_device_that_keeps_reconnecting_is_an_alarm() {
+fn flapping_device_raises_alarm() {
     let cluster = Cluster::start(2);
     for _ in 0..12 {
         cluster.client(1, "pump").disconnect();

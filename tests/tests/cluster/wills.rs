@@ -1,4 +1,4 @@
-//! Wills of the clients of a dead node: published once by a survivor, and not for clients that are back in time.
+//! When a node dies, a survivor publishes its clients' wills once, except for clients that reconnect in time.
 
 use primer_harness::{Broker, Client, SILENCE, wire::Will};
 
@@ -15,7 +15,7 @@ pub(crate) fn device(node: &Broker, id: &str, expiry_s: u32) -> Client {
     client
 }
 
-fn wills_come_once(fail: impl FnOnce(&mut Broker), come_back: impl FnOnce(&mut Broker)) {
+fn assert_wills_published_once(fail: impl FnOnce(&mut Broker), come_back: impl FnOnce(&mut Broker)) {
     let mut cluster = Cluster::start_with(3, DATA);
     let devices =
         [("clean", 0), ("kept", 3600), ("quick", 3600)].map(|(id, expiry_s)| device(&cluster.nodes[0], id, expiry_s));
@@ -26,7 +26,7 @@ fn wills_come_once(fail: impl FnOnce(&mut Broker), come_back: impl FnOnce(&mut B
     let _quick = device(&cluster.nodes[2], "quick", 3600);
     drop(devices);
     let mut heard: Vec<String> =
-        watcher.recv_publishes(3).iter().map(|one| format!("{} {}", one.topic, one.text())).collect();
+        watcher.recv_publishes(3).iter().map(|message| format!("{} {}", message.topic, message.text())).collect();
     heard.sort();
     assert_eq!(heard, ["state/clean offline", "state/kept offline", "state/quick online"]);
     come_back(&mut cluster.nodes[0]);
@@ -36,19 +36,19 @@ fn wills_come_once(fail: impl FnOnce(&mut Broker), come_back: impl FnOnce(&mut B
 
 #[test]
 #[ignore = "slow"]
-fn a_restarted_node_does_not_publish_wills_again() {
-    wills_come_once(Broker::pause, Broker::restart);
+fn restarted_node_does_not_republish_wills() {
+    assert_wills_published_once(Broker::pause, Broker::restart);
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_node_that_wakes_up_publishes_neither_its_own_wills_nor_those_of_others() {
-    wills_come_once(Broker::pause, Broker::resume);
+fn resumed_node_publishes_no_wills() {
+    assert_wills_published_once(Broker::pause, Broker::resume);
 }
 
 #[test]
 #[ignore = "slow"]
-fn the_will_of_a_replaced_connection_comes_before_the_first_publish_of_the_next() {
+fn takeover_will_precedes_first_publish_of_new_connection() {
     let cluster = Cluster::start(3);
     let mut watcher = cluster.client(2, "watcher");
     watcher.subscribe("state/+", 1);
@@ -64,17 +64,17 @@ fn the_will_of_a_replaced_connection_comes_before_the_first_publish_of_the_next(
     }
 }
 
-/// Regression: a node that systemd restarted at once published the wills before its clients could return.
+/// Regression: a node that systemd restarted immediately published the wills before its clients could reconnect.
 #[test]
 #[ignore = "slow"]
-fn a_quick_restart_leaves_clients_the_time_to_return() {
-    wills_come_once(Broker::restart, |_| ());
+fn quick_restart_gives_clients_time_to_reconnect() {
+    assert_wills_published_once(Broker::restart, |_| ());
 }
 
-/// Regression: a stall of 3.2 s declared all devices of the node dead, and no setting could change that.
+/// Regression: after a 3.2 s stall, all of the node's devices were declared dead, and no setting could change that.
 #[test]
 #[ignore = "slow"]
-fn a_node_behind_a_wan_may_stall_without_the_wills_of_its_clients() {
+fn wan_node_stall_does_not_trigger_wills() {
     let mut cluster = Cluster::start_with(2, &["--data", "data", "--set", "cluster.network=wan"]);
     let mut pump = device(&cluster.nodes[0], "pump", 3600);
     let mut watcher = cluster.client(1, "watcher");
@@ -86,9 +86,9 @@ fn a_node_behind_a_wan_may_stall_without_the_wills_of_its_clients() {
     assert_eq!(watcher.recv().text(), "still here");
 }
 
-/// Regression: `disconnected` came last, and observers took a connected client for gone.
+/// Regression: `disconnected` arrived last, so observers believed that a connected client was offline.
 #[test]
-fn a_takeover_at_another_node_announces_the_end_of_the_old_connection_first() {
+fn cross_node_takeover_emits_disconnected_before_connected() {
     let cluster = Cluster::start_with(2, &["--set", "sys.interval=10"]);
     for expiry_s in [0, 3600] {
         let id = format!("van{expiry_s}");
@@ -109,9 +109,9 @@ fn a_takeover_at_another_node_announces_the_end_of_the_old_connection_first() {
     }
 }
 
-/// Regression: the new node could not wait for a frozen one, whose late `disconnected` was the last event.
+/// Regression: the new node couldn't wait for a frozen node, whose late `disconnected` became the last event.
 #[test]
-fn the_last_event_of_a_client_that_has_left_a_frozen_node_is_connected() {
+fn connected_is_last_event_after_leaving_frozen_node() {
     let mut cluster = Cluster::start_with(2, &["--set", "sys.interval=10"]);
     let _old = cluster.client(0, "van");
     let mut watcher = cluster.client(1, "");

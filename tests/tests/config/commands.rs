@@ -5,7 +5,7 @@ use crate::config::fixture::Folder;
 const GOOD: &str = "[mqtt]\nmax_qos = 1\n[listeners.tcp.lan]\nbind = ':18830'\n";
 
 #[test]
-fn a_configuration_in_order_is_ok_with_what_is_strange() {
+fn valid_config_passes_with_warnings() {
     let folder = Folder::new(&[("primer.toml", GOOD)]);
     for line in ["config check -c primer.toml", "serve --config primer.toml --test-config"] {
         let said = folder.run(line, &[]);
@@ -17,7 +17,7 @@ fn a_configuration_in_order_is_ok_with_what_is_strange() {
 }
 
 #[test]
-fn all_faults_are_told_and_nothing_starts() {
+fn invalid_config_reports_all_errors_and_does_not_start() {
     let text = "[mqtt]\nmax_qos = 7\n[listeners.ssl.a]\nkeyfile = 'none.key'\n[acess]\n";
     let folder = Folder::new(&[("etc/primer.toml", text)]);
     for line in
@@ -37,7 +37,7 @@ fn all_faults_are_told_and_nothing_starts() {
 }
 
 #[test]
-fn files_that_cannot_be_read_are_named() {
+fn unreadable_config_file_is_named_in_error() {
     let folder = Folder::new(&[("folder/x", ""), ("bad.toml", "a = [1,\n")]);
     std::fs::write(folder.path("binary.toml"), [0xff, 0xfe, 0]).expect("a file");
     folder.run("config check -c none.toml", &[]).refuses(&["--config: failed to read none.toml: No such file"]);
@@ -49,7 +49,7 @@ fn files_that_cannot_be_read_are_named() {
 }
 
 #[test]
-fn a_value_is_explained_with_where_it_comes_from() {
+fn explain_shows_value_and_source() {
     let folder = Folder::new(&[("primer.toml", GOOD)]);
     let explain = |line: &str, environment: &[(&str, &str)]| folder.run(&format!("config explain {line}"), environment);
     explain("-c primer.toml mqtt.max_qos", &[]).says(&["mqtt.max_qos = 1\n", "from      primer.toml:2"]);
@@ -68,7 +68,7 @@ fn a_value_is_explained_with_where_it_comes_from() {
 }
 
 #[test]
-fn what_is_shown_can_be_served_and_has_no_password() {
+fn show_round_trips_and_redacts_passwords() {
     let folder = Folder::new(&[("primer.toml", GOOD), ("q.toml", "[queues.'a/+']\npriority = 7\n")]);
     let said = folder.run("config show -c primer.toml --queues q.toml --data d --set mqtt.max_inflight=9", &[]);
     said.says(&[
@@ -90,7 +90,7 @@ fn what_is_shown_can_be_served_and_has_no_password() {
 }
 
 #[test]
-fn the_samples_are_in_order() {
+fn sample_configs_are_valid() {
     let folder = Folder::new(&[]);
     let sample = |name: &str| format!("{}/../config/{name}", env!("CARGO_MANIFEST_DIR"));
     let line = format!("config check -c {} --queues {}", sample("primer.toml"), sample("queues.toml"));
@@ -98,7 +98,7 @@ fn the_samples_are_in_order() {
 }
 
 #[test]
-fn an_option_that_is_wrong_is_refused_by_its_name() {
+fn invalid_option_is_named_in_error() {
     let folder = Folder::new(&[]);
     for (line, text) in [
         ("serve --set mqtt.max_qos=3", "--set: mqtt.max_qos"),

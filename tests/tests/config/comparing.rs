@@ -1,5 +1,5 @@
-//! Imported configurations beside a real mosquitto: who may log in at each listener, who hears whom, and what each
-//! bridge forwards. The files have the shapes of configurations in public projects.
+//! Compares imported configurations against a real mosquitto: who can log in on each listener, who receives whose
+//! messages, and what each bridge forwards. The configurations are modeled on ones from public projects.
 
 use std::{
     collections::BTreeSet,
@@ -18,7 +18,7 @@ use primer_harness::{
 };
 use serde_json::json;
 
-/// User names and passwords. The last six are unusual: either is empty or missing.
+/// Usernames and passwords. The last six are edge cases in which one of the two is empty or missing.
 const LOGINS: [(Option<&str>, Option<&str>); 11] = [
     (None, None),
     (Some("alice"), Some("alice")),
@@ -50,14 +50,15 @@ topic write sensors/#
 topic read #
 ";
 
-/// Configurations. `{a}` and `{b}` are plain ports, `{tls}` has client certificates, and `{far}` is another broker.
+/// Configuration templates. `{a}` and `{b}` are plain ports, `{tls}` requires client certificates, and `{far}` is
+/// another broker.
 const SHAPES: [&str; 13] = [
-    // A container for development, and a comment behind the port.
+    // A development container, with a trailing comment after the port.
     "listener {a} # localhost\nallow_anonymous true\npersistence false\nlog_dest stdout",
     "port {a}\nallow_anonymous true\npassword_file {dir}/passwords",
     "listener {a} 0.0.0.0\nprotocol mqtt\npassword_file {dir}/passwords\nlistener {b} 127.0.0.1",
     "listener {a}\nallow_anonymous true\npassword_file {dir}/passwords\nacl_file {dir}/acl",
-    // An open local listener beside a public one, in both orders.
+    // An open local listener alongside a public one, in both orders.
     "per_listener_settings true\nlistener {a} 127.0.0.1\nallow_anonymous true\n\
      listener {b}\npassword_file {dir}/passwords\nacl_file {dir}/acl",
     "per_listener_settings true\nlistener {a}\nallow_anonymous false\npassword_file {dir}/passwords\n\
@@ -65,14 +66,14 @@ const SHAPES: [&str; 13] = [
     "listener {a}\nplugin {plugin}\nplugin_opt_config_file {dir}/dynamic.json",
     "allow_anonymous true\nplugin {plugin}\nplugin_opt_config_file {dir}/dynamic.json\nlistener {a}\n{certified}",
     "password_file {dir}/passwords\nacl_file {dir}/acl\nlistener {a}\n{certified}",
-    // A gateway like those of thin-edge.io.
+    // A gateway in the style of thin-edge.io.
     "listener {a}\nallow_anonymous true\nconnection cloud\naddress 127.0.0.1:{far}\nremote_clientid gateway\n\
      notification_topic state/cloud\ntopic sensors/# out 1 \"\" site/\ntopic commands/# in 1 \"\" site/",
     "listener {a}\nallow_anonymous true\nconnection all\naddress 127.0.0.1:{far}\ntopic # both\ncleansession true",
     // The ACL does not apply to a bridge.
     "listener {a}\npassword_file {dir}/passwords\nacl_file {dir}/acl\nconnection up\naddress 127.0.0.1:{far}\n\
      bridge_protocol_version mqttv50\ntopic sensors/+ out 2\ntopic go in 0 commands/ commands/",
-    // A remote with certificates as the manual makes them.
+    // A remote broker whose certificates were generated as the manual describes.
     "listener {a}\nallow_anonymous true\nconnection up\naddress localhost:{far_tls}\nbridge_cafile {dir}/ca.crt\n\
      bridge_certfile {dir}/alice.crt\nbridge_keyfile {dir}/alice.key\ntopic users/# both 1",
 ];
@@ -85,7 +86,7 @@ fn run(mut command: Command, files: &ScratchDir, line: &str) {
     assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Writes the files that the shapes name. The certificates have only a CN and no extensions (mosquitto-tls(7)).
+/// Writes the files that the templates refer to. The certificates have only a CN and no extensions (mosquitto-tls(7)).
 fn write_files() -> ScratchDir {
     let files = ScratchDir::new("shapes");
     for line in ["-c -b passwords alice alice", "-b passwords bob bob", "-c -b bob bob bob"] {
@@ -103,7 +104,7 @@ fn write_files() -> ScratchDir {
     files
 }
 
-/// Returns a file of the dynamic security plugin for the users of a password file.
+/// Returns a dynamic security plugin configuration for the users in a password file.
 fn dynamic_security(passwords: &str) -> String {
     let client = |line: &str| {
         let parts: Vec<&str> = line.split([':', '$']).collect();
@@ -142,7 +143,7 @@ fn dynamic_security(passwords: &str) -> String {
     all.to_string()
 }
 
-/// Returns the path of the dynamic security plugin, which comes with Debian's mosquitto.
+/// Returns the path of the dynamic security plugin that ships with Debian's mosquitto.
 fn plugin() -> String {
     let folders = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
     let mut files = folders.map(|folder| folder.path().join("mosquitto_dynamic_security.so"));
@@ -153,26 +154,27 @@ fn local(port: u16) -> SocketAddr {
     ([127, 0, 0, 1], port).into()
 }
 
-/// One broker with a shape, and the remote of its bridge.
-struct Trial<'t> {
+/// One broker running a configuration template, plus the remote end of its bridge.
+struct ComparisonRun<'t> {
     files: &'t ScratchDir,
     shape: String,
-    /// Ports by their names in the shape.
+    /// Ports by placeholder name.
     ports: [(&'static str, u16); 5],
 }
 
-impl<'t> Trial<'t> {
+impl<'t> ComparisonRun<'t> {
     fn new(files: &'t ScratchDir, shape: &str, plugin: &str) -> Self {
         let shape = shape.replace("{certified}", CERTIFIED).replace("{plugin}", plugin);
         Self { files, shape, ports: ["{a}", "{b}", "{tls}", "{far}", "{far_tls}"].map(|name| (name, free_port())) }
     }
 
-    /// Returns the port of a name, if the shape has it.
+    /// Returns the port for a placeholder, if the template uses it.
     fn port(&self, name: &str) -> Option<u16> {
         self.ports.iter().find(|(known, _)| *known == name && self.shape.contains(name)).map(|(_, port)| *port)
     }
 
-    /// Writes a configuration with its ports. As root, mosquitto would change to a user that cannot read the keys.
+    /// Writes a configuration with the ports filled in. When run as root, mosquitto would otherwise switch to a user
+    /// that can't read the keys.
     fn write(&self, name: &str, text: &str) -> String {
         let text = self.ports.iter().fold(text.to_owned(), |text, (name, port)| text.replace(name, &port.to_string()));
         self.files.write(name, format!("{}\nuser root\n", text.replace("{dir}", &self.files.arg("."))));
@@ -200,7 +202,7 @@ impl<'t> Trial<'t> {
         running
     }
 
-    /// Returns a sentence for each login that is accepted, and for each message that a client hears.
+    /// Returns one line for each accepted login and for each message that a client receives.
     fn observe(&self, is_primer: bool) -> BTreeSet<String> {
         let far_conf = format!("allow_anonymous true\nlistener {{far}}\n{}", CERTIFIED.replace("{tls}", "{far_tls}"));
         let far = Launch::mosquitto().port(self.ports[3].1).args(&["-c", &self.write("far.conf", &far_conf)]).start();
@@ -260,12 +262,12 @@ impl<'t> Trial<'t> {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn an_imported_configuration_behaves_as_it_does_in_mosquitto() {
+fn imported_config_matches_mosquitto_behavior() {
     let files = write_files();
     let plugin = plugin();
     let mut differences = Vec::new();
     for shape in SHAPES {
-        let observe = |is_primer| Trial::new(&files, shape, &plugin).observe(is_primer);
+        let observe = |is_primer| ComparisonRun::new(&files, shape, &plugin).observe(is_primer);
         let original = observe(false);
         let imported = observe(true);
         assert!(original.iter().any(|fact| fact.contains(" hears ")), "{shape} shows nothing");
@@ -279,10 +281,10 @@ fn an_imported_configuration_behaves_as_it_does_in_mosquitto() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn a_remote_with_a_certificate_as_the_manual_makes_it_is_checked_by_its_authority_and_its_common_name() {
+fn cn_only_certificate_is_verified_by_ca_and_common_name() {
     let files = write_files();
     let others = write_files();
-    let trial = Trial::new(&files, "listener {a}\n{certified}", "");
+    let trial = ComparisonRun::new(&files, "listener {a}\n{certified}", "");
     let _remote = trial.start(false);
     let port = trial.port("{tls}").expect("a port");
     let connects = |host: &str, authority: &ScratchDir| {

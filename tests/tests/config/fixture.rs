@@ -1,14 +1,13 @@
-//! Temporary folder with files, in which tests run the program.
+//! A temporary directory of files in which tests run the binary.
 
 use std::fs;
 
 use primer_harness::{ScratchDir, program};
 
-/// Temporary folder in which the program runs.
 pub(crate) struct Folder(ScratchDir);
 
-/// Exit code and output of the program.
-pub(crate) struct Said {
+/// Exit code and output of a `primer` run.
+pub(crate) struct CommandOutput {
     pub(crate) code: Option<i32>,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
@@ -31,20 +30,20 @@ impl Folder {
         fs::read_to_string(self.0.file(name)).expect("a file")
     }
 
-    /// Returns the absolute path of a file, for programs that run in another folder.
+    /// Returns a file's absolute path, for processes that run in a different directory.
     pub(crate) fn path(&self, name: &str) -> String {
         self.0.arg(name)
     }
 
-    /// Runs `primer` in the folder until it exits.
-    pub(crate) fn run(&self, line: &str, environment: &[(&str, &str)]) -> Said {
+    /// Runs `primer` in this directory and waits for it to exit.
+    pub(crate) fn run(&self, line: &str, environment: &[(&str, &str)]) -> CommandOutput {
         let output = program::command()
             .args(line.split_whitespace())
             .envs(environment.iter().copied())
             .current_dir(&self.0)
             .output()
             .expect("the program starts");
-        Said {
+        CommandOutput {
             code: output.status.code(),
             stdout: String::from_utf8(output.stdout).expect("text"),
             stderr: String::from_utf8(output.stderr).expect("text"),
@@ -52,15 +51,15 @@ impl Folder {
     }
 }
 
-impl Said {
-    /// Checks that the program succeeded and that stdout contains the texts.
+impl CommandOutput {
+    /// Asserts that the command succeeded and that stdout contains every string in `texts`.
     #[track_caller]
     pub(crate) fn says(&self, texts: &[&str]) {
         assert_eq!(self.code, Some(0), "{}{}", self.stdout, self.stderr);
         self.prints(texts);
     }
 
-    /// Checks that stdout contains the texts.
+    /// Asserts that stdout contains every string in `texts`.
     #[track_caller]
     pub(crate) fn prints(&self, texts: &[&str]) {
         for text in texts {
@@ -68,7 +67,7 @@ impl Said {
         }
     }
 
-    /// Checks that the program failed and that stderr contains the texts.
+    /// Asserts that the command failed and that stderr contains every string in `texts`.
     #[track_caller]
     pub(crate) fn refuses(&self, texts: &[&str]) {
         assert!(matches!(self.code, Some(1 | 2)), "{:?}: {}{}", self.code, self.stdout, self.stderr);

@@ -13,7 +13,7 @@ bridge_psk 00ff
 ";
 
 #[test]
-fn a_mosquitto_conf_becomes_a_primer_toml() {
+fn import_converts_mosquitto_conf_to_toml() {
     let folder = Folder::new(&[("mosquitto.conf", CONF)]);
     let said = folder.run("import mosquitto.conf", &[]);
     assert_eq!(said.code, Some(3), "the bridge is off, and so behaves differently");
@@ -36,7 +36,7 @@ fn a_mosquitto_conf_becomes_a_primer_toml() {
 }
 
 #[test]
-fn what_is_wrong_is_said_with_its_line() {
+fn import_errors_include_line_numbers() {
     let folder = Folder::new(&[("mosquitto.conf", "\nlistener x\nmax_qos 9\n")]);
     let said = folder.run("import mosquitto.conf", &[]);
     said.refuses(&[
@@ -48,7 +48,7 @@ fn what_is_wrong_is_said_with_its_line() {
 }
 
 #[test]
-fn words_that_no_mosquitto_has_end_it() {
+fn unknown_mosquitto_option_fails_import() {
     let folder = Folder::new(&[("m.conf", "listener 1883\nalow_anonymous true\n")]);
     let said = folder.run("import m.conf", &[]);
     said.refuses(&["m.conf:2: alow_anonymous: unknown mosquitto option\nhint: did you mean `allow_anonymous`?"]);
@@ -56,7 +56,7 @@ fn words_that_no_mosquitto_has_end_it() {
 }
 
 #[test]
-fn a_mosquitto_conf_that_is_served_is_understood() {
+fn serving_mosquitto_conf_suggests_import() {
     let folder = Folder::new(&[("mosquitto.conf", CONF)]);
     let said = folder.run("serve -c mosquitto.conf", &[]);
     let says = "error: mosquitto.conf:1: this looks like a mosquitto.conf, not a TOML file\n\
@@ -65,7 +65,7 @@ fn a_mosquitto_conf_that_is_served_is_understood() {
 }
 
 #[test]
-fn an_import_that_cannot_keep_the_access_rules_says_so_first_and_exits_with_3() {
+fn unsupported_access_rules_are_reported_first_with_exit_code_3() {
     for (lines, words, is_off) in [
         ("plugin /usr/lib/ldap.so", "cannot load this plugin", true),
         ("auth_plugin go-auth.so\nauth_opt_backends postgres", "backend \"postgres\"", true),
@@ -82,7 +82,7 @@ fn an_import_that_cannot_keep_the_access_rules_says_so_first_and_exits_with_3() 
 }
 
 #[test]
-fn the_files_of_plugins_become_those_of_their_listeners() {
+fn plugin_files_become_listener_password_and_acl_files() {
     for lines in [
         "global_plugin /usr/lib/mosquitto_password_file.so\nplugin_opt_password_file users\n\
          global_plugin /usr/lib/mosquitto_acl_file.so\nplugin_opt_acl_file acl\nlistener 1883",

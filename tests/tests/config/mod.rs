@@ -1,5 +1,5 @@
-//! Tests of the configuration: `primer config`, `primer import`, and the effect of files, variables and
-//! options on `primer serve`.
+//! Configuration tests: `primer config`, `primer import`, and how files, environment variables and options affect
+//! `primer serve`.
 
 mod commands;
 mod comparing;

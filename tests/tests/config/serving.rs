@@ -5,7 +5,7 @@ use primer_harness::{Client, Launch, wire::prop};
 use crate::config::fixture::Folder;
 
 #[test]
-fn a_file_sets_what_options_and_variables_do_not() {
+fn options_override_environment_and_environment_overrides_file() {
     let folder = Folder::new(&[("primer.toml", "[mqtt]\nreceive_maximum = 11\ntopic_alias_maximum = 3\n")]);
     let launch = Launch::new()
         .args(&["--config", &folder.path("primer.toml"), "--set", "mqtt.max_keep_alive=20"])
@@ -20,7 +20,7 @@ fn a_file_sets_what_options_and_variables_do_not() {
 }
 
 #[test]
-fn queues_of_the_file_are_there_from_the_start() {
+fn configured_queues_exist_at_startup() {
     let folder = Folder::new(&[("primer.toml", "[queues.jobs]\npriority = 7\n")]);
     let broker = Launch::new().args(&["-c", &folder.path("primer.toml")]).start();
     let info = format!("queue show jobs --json -p {}", broker.port());
@@ -28,7 +28,7 @@ fn queues_of_the_file_are_there_from_the_start() {
 }
 
 #[test]
-fn users_of_a_file_are_the_only_ones() {
+fn users_file_admits_only_listed_users() {
     let folder = Folder::new(&[("secret", "ann:pass:word\n")]);
     let broker = Launch::new().env("PRIMER_ACCESS__USERS_FILE", &folder.path("secret")).start();
     let list = |arguments: &str| folder.run(&format!("queue ls -p {} {arguments}", broker.port()), &[]);
@@ -39,7 +39,7 @@ fn users_of_a_file_are_the_only_ones() {
 }
 
 #[test]
-fn a_reload_takes_what_it_can_and_a_wrong_one_changes_nothing() {
+fn reload_applies_live_settings_and_rejects_invalid_config() {
     let file = "[log]\nlevel = 'info'\n[queues.a]\npriority = 1\n";
     let folder = Folder::new(&[("primer.toml", file)]);
     let mut broker = Launch::new().args(&["-c", &folder.path("primer.toml")]).start();
@@ -64,7 +64,7 @@ fn a_reload_takes_what_it_can_and_a_wrong_one_changes_nothing() {
 }
 
 #[test]
-fn the_log_can_be_json() {
+fn log_format_can_be_json() {
     let broker = Launch::new().env("PRIMER_LOG__FORMAT", "json").start();
     let line = broker.wait_for_line("listening for MQTT");
     let value: serde_json::Value = serde_json::from_str(&line).expect("JSON");

@@ -1,4 +1,4 @@
-//! A consumer that is absent or slow never stops a device, unless the operator has asked for that.
+//! An offline or slow consumer never blocks a device, unless the operator has opted into that.
 
 use primer_harness::{
     Broker, Client, ScratchDir, Version,
@@ -11,14 +11,15 @@ use crate::cluster::fixture::Cluster;
 const QUOTA_EXCEEDED: u8 = 0x97;
 const SMALL: &[&str] = &["--memory-limit", "32M"];
 
-fn forget_session(broker: &Broker, id: &str) {
+fn abandon_session(broker: &Broker, id: &str) {
     let mut client = Client::v311_with(broker.addr(), id, |connect| connect.clean(false));
     assert_eq!(client.subscribe("plant/#", 1), 1);
     client.disconnect();
 }
 
-/// Publishes `count` readings of 20 KB, and checks that a live subscriber gets each, and that the site is still usable.
-fn outlast(broker: &Broker, count: usize) {
+/// Publishes `count` readings of 20 KB. Asserts that a live subscriber receives each one, and that the site is still
+/// usable.
+fn assert_usable_after_flood(broker: &Broker, count: usize) {
     let mut panel = Client::v5(broker.addr(), "panel");
     panel.subscribe("plant/#", 1);
     let mut sensor = Client::v5(broker.addr(), "sensor");
@@ -33,31 +34,31 @@ fn outlast(broker: &Broker, count: usize) {
 }
 
 #[test]
-fn forgotten_sessions_stop_no_sensor() {
+fn abandoned_sessions_do_not_block_publishers() {
     for nodes in [vec![Broker::with_args(SMALL)], Cluster::start_with(2, SMALL).nodes] {
-        (0..20).for_each(|number| forget_session(&nodes[number % nodes.len()], &format!("laptop-{number}")));
-        outlast(&nodes[0], 200);
+        (0..20).for_each(|number| abandon_session(&nodes[number % nodes.len()], &format!("laptop-{number}")));
+        assert_usable_after_flood(&nodes[0], 200);
     }
 }
 
 #[test]
-fn a_subscriber_that_never_acknowledges_stops_no_sensor() {
+fn stuck_subscriber_does_not_block_publishers() {
     let broker = Broker::with_args(&["--set", "sessions.max_queued_bytes=100K"]);
     let mut stuck = Client::v5(broker.addr(), "stuck");
     stuck.subscribe("plant/#", 1);
-    outlast(&broker, 20);
+    assert_usable_after_flood(&broker, 20);
 }
 
 #[test]
-fn a_bound_queue_trims_before_the_memory_is_spent() {
+fn bound_queue_trims_before_memory_runs_out() {
     let broker = Broker::with_args(SMALL);
     against(&broker, "queue create all --bind plant/#").text();
-    outlast(&broker, 1_000);
+    assert_usable_after_flood(&broker, 1_000);
     against(&broker, "status").printed(3, &["memory"]);
 }
 
 #[test]
-fn a_full_queue_trims_for_a_topic_and_refuses_a_push() {
+fn full_queue_trims_for_bound_topic_but_rejects_push() {
     let rules = ScratchDir::new("defaults");
     rules.write("a.rhai", r#"rule("copy", "p/alarm", #{ stage: "ingress" }, |msg| { enqueue("ruled", msg); ok });"#);
     let broker = Broker::with_args(&["--rules", &rules.arg(".")]);
@@ -79,7 +80,7 @@ fn a_full_queue_trims_for_a_topic_and_refuses_a_push() {
 }
 
 #[test]
-fn a_queue_of_jobs_that_fills_the_memory_does_not_empty_a_bound_queue() {
+fn job_queue_filling_memory_does_not_evict_bound_queue() {
     let broker = Broker::with_args(SMALL);
     against(&broker, "queue create all --bind plant/#").text();
     let mut client = Client::v5(broker.addr(), "client");
@@ -93,13 +94,13 @@ fn a_queue_of_jobs_that_fills_the_memory_does_not_empty_a_bound_queue() {
 }
 
 #[test]
-fn a_publish_that_is_refused_for_lack_of_room_reaches_nobody() {
+fn publish_rejected_on_overflow_is_not_delivered() {
     for by_session in [false, true] {
         let broker =
             Broker::with_args(&["--set", "sessions.overflow=reject", "--set", "sessions.max_queued_messages=3"]);
         against(&broker, "queue create roomy --bind plant/#").text();
         if by_session {
-            forget_session(&broker, "laptop");
+            abandon_session(&broker, "laptop");
         } else {
             against(&broker, "queue create strict --bind plant/# --max-messages 3 --overflow reject").text();
         }
@@ -119,7 +120,7 @@ fn a_publish_that_is_refused_for_lack_of_room_reaches_nobody() {
 
 #[test]
 #[ignore = "slow"]
-fn a_rule_goes_on_beside_its_full_queue_at_every_node() {
+fn rule_keeps_running_on_every_node_when_queue_is_full() {
     for stage in ["ingress", "queued"] {
         let rules = ScratchDir::new("defaults");
         let body = r#"enqueue("jobs", msg); publish("seen", msg); ok"#;
@@ -138,10 +139,10 @@ fn a_rule_goes_on_beside_its_full_queue_at_every_node() {
 }
 
 #[test]
-fn a_short_absence_costs_nothing_beside_forgotten_sessions() {
+fn brief_disconnect_loses_nothing_despite_abandoned_sessions() {
     let broker = Broker::with_args(SMALL);
-    (0..20).for_each(|number| forget_session(&broker, &format!("laptop-{number}")));
-    outlast(&broker, 100);
+    (0..20).for_each(|number| abandon_session(&broker, &format!("laptop-{number}")));
+    assert_usable_after_flood(&broker, 100);
     let connect = || Client::v311_with(broker.addr(), "door", |connect| connect.clean(false));
     let mut door = connect();
     door.subscribe("open", 1);

@@ -1,4 +1,4 @@
-//! The mistakes that everybody makes, at the default settings.
+//! Common mistakes, tested with the default settings.
 
 mod absent_consumers;
 mod trouble;

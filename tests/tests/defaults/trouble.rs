@@ -1,4 +1,4 @@
-//! Trouble is told: by alarms, by exit codes, and by MQTT.
+//! Problems are reported through alarms, exit codes and MQTT.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ fn next_text(client: &mut Client) -> String {
 
 #[test]
 #[ignore = "slow"]
-fn a_dead_worker_is_an_alarm_that_a_rule_and_a_bridge_pass_on() {
+fn dead_worker_alarm_is_forwarded_by_rule_and_bridge() {
     let far = Broker::start();
     let mut phone = Client::v5(far.addr(), "phone");
     phone.subscribe("site/#", 1);
@@ -39,7 +39,7 @@ fn a_dead_worker_is_an_alarm_that_a_rule_and_a_bridge_pass_on() {
 
 #[test]
 #[ignore = "slow"]
-fn a_lost_node_changes_the_exit_codes_and_is_a_retained_alarm() {
+fn lost_node_sets_exit_code_and_retained_alarm() {
     let mut nodes = Cluster::start_with(2, DATA).nodes;
     let mut panel = Client::v5(nodes[0].addr(), "panel");
     panel.subscribe("$SYS/brokers/+/alarms/node/#", 1);
@@ -55,7 +55,7 @@ fn a_lost_node_changes_the_exit_codes_and_is_a_retained_alarm() {
 }
 
 #[test]
-fn a_bridge_whose_messages_are_refused_fails_the_check() {
+fn bridge_check_fails_when_messages_are_rejected() {
     let far = Broker::with_args(&["--set", "mqtt.max_packet_size=1K"]);
     let broker = Broker::start();
     against(&broker, &format!("bridge create up mqtt://{} --out a", far.addr())).text();
@@ -65,7 +65,7 @@ fn a_bridge_whose_messages_are_refused_fails_the_check() {
 }
 
 #[test]
-fn the_topics_have_outputs_of_rules_and_retained_messages_and_no_plumbing() {
+fn topic_list_has_rule_output_and_retained_but_not_internal() {
     let rules = ScratchDir::new("defaults");
     rules.write("a.rhai", r#"rule("r", "in", |msg| { publish("out", 1); enqueue("jobs", msg); ok });"#);
     let broker = Broker::with_args(&["--rules", &rules.arg(".")]);

@@ -1,4 +1,4 @@
-//! A look destroys nothing, and a worker needs no settings.
+//! Inspecting a queue never destroys messages, and workers need no configuration.
 
 use std::{io::Write, process::Stdio, time::Duration};
 
@@ -20,7 +20,7 @@ fn waiting(broker: &Broker) -> serde_json::Value {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn mosquitto_sub_without_a_qos_takes_no_job() {
+fn mosquitto_sub_at_qos_0_consumes_no_jobs() {
     let broker = with_jobs(300);
     let words = format!("-p {} -i curious -t $queue/jobs -C 3 -W 10", broker.port());
     peers::command("mosquitto_sub").args(words.split(' ')).output().expect("it runs");
@@ -30,7 +30,7 @@ fn mosquitto_sub_without_a_qos_takes_no_job() {
 }
 
 #[test]
-fn only_a_group_that_can_do_without_puback_takes_qos_0() {
+fn qos_0_is_accepted_only_where_puback_is_not_needed() {
     let broker = with_jobs(30);
     against(&broker, "log create l").text();
     against(&broker, "queue create once --at-most-once").text();
@@ -49,7 +49,7 @@ fn only_a_group_that_can_do_without_puback_takes_qos_0() {
 
 #[test]
 #[ignore = "needs script"]
-fn a_purge_asks_first_at_a_terminal() {
+fn purge_asks_for_confirmation_on_terminal() {
     let broker = with_jobs(1);
     let line = format!("{} queue purge jobs -p {}", program::command().get_program().display(), broker.port());
     for (answer, code, left) in [("\n", 1, 1), ("y\n", 0, 0)] {
@@ -63,7 +63,7 @@ fn a_purge_asks_first_at_a_terminal() {
 }
 
 #[test]
-fn a_worker_that_answers_holds_one_job_however_fast_it_was() {
+fn explicit_ack_worker_holds_one_job_regardless_of_speed() {
     for source in ["$queue/a", "$log/a"] {
         let broker = Broker::start();
         against(&broker, "log create a").text();
@@ -81,7 +81,7 @@ fn a_worker_that_answers_holds_one_job_however_fast_it_was() {
 }
 
 #[test]
-fn a_job_that_keeps_failing_comes_more_and_more_rarely() {
+fn failing_job_is_redelivered_with_backoff() {
     let broker = with_jobs(1);
     let mut worker = Client::v5(broker.addr(), "worker");
     worker.subscribe("$ack/+/$queue/jobs", 1);
@@ -93,7 +93,7 @@ fn a_job_that_keeps_failing_comes_more_and_more_rarely() {
 }
 
 #[test]
-fn a_subscription_that_can_never_deliver_is_refused() {
+fn subscription_that_can_never_deliver_is_rejected() {
     let broker = Broker::start();
     against(&broker, "queue create q --bind plant/#").text();
     let mut client = Client::v5(broker.addr(), "client");

@@ -1,4 +1,4 @@
-//! `primer demo`, as a visitor runs it.
+//! `primer demo`, run the way a visitor would run it.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -26,17 +26,17 @@ impl Demo {
         let mut process = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("the demo starts");
         let output = BufReader::new(process.stdout.take().expect("a pipe"));
         let mut demo = Self { process, output, said: String::new(), temporary };
-        demo.await_words("Dashboard  http://");
+        demo.poll_until_body_contains("Dashboard  http://");
         demo
     }
 
-    fn await_words(&mut self, words: &str) {
+    fn poll_until_body_contains(&mut self, words: &str) {
         while !self.said.contains(words) {
             assert!(self.output.read_line(&mut self.said).expect("text") > 0, "no {words:?}: {}", self.said);
         }
     }
 
-    /// Returns the words that follow each `label`.
+    /// Returns the text that follows each occurrence of `label`.
     fn after(&self, label: &str) -> Vec<&str> {
         self.said.split(label).skip(1).filter_map(|rest| rest.trim_start().split([',', '\n']).next()).collect()
     }
@@ -49,7 +49,7 @@ impl Demo {
         ran::run(&[words, &["--json", "-p", self.after("port ")[0]]].concat(), b"").json()
     }
 
-    /// Waits for the end, checks that nothing is left, and returns the exit code.
+    /// Waits for the demo to exit, asserts that it left nothing behind, and returns the exit code.
     fn end(&mut self) -> Option<i32> {
         self.output.read_to_string(&mut self.said).expect("text");
         let status = self.process.wait().expect("its end");
@@ -58,7 +58,7 @@ impl Demo {
         status.code()
     }
 
-    /// Returns the last figures of a route: acknowledged, delivered, repeated, waiting and lost.
+    /// Returns a route's latest counts: acknowledged, delivered, repeated, waiting and lost.
     fn figures(&self, route: &str) -> Vec<u64> {
         let row = self.after(route).pop().expect("a ledger");
         row.split_whitespace().map(|figure| figure.parse().expect("a number")).collect()
@@ -67,7 +67,7 @@ impl Demo {
 
 impl Drop for Demo {
     fn drop(&mut self) {
-        // The demo has usually ended.
+        // The demo has usually exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
         println!("{}", self.said);
@@ -75,7 +75,7 @@ impl Drop for Demo {
 }
 
 #[test]
-fn the_plant_loses_nothing_to_a_killed_node_and_a_killed_uplink() {
+fn demo_loses_nothing_when_node_and_uplink_are_killed() {
     let mut demo = Demo::start(&["--for", "15s"]);
     assert_eq!(demo.end(), Some(0));
     assert!(demo.said.contains("kill -9 gate-2") && demo.said.contains("kill -9 cloud"));
@@ -86,22 +86,22 @@ fn the_plant_loses_nothing_to_a_killed_node_and_a_killed_uplink() {
     }
 }
 
-/// Regression: the demo said "Your rule is active" about any rule that compiled.
+/// Regression: the demo printed "Your rule is active" for any rule that compiled.
 #[test]
 fn edited_rule_is_reported_as_failing_until_fixed() {
     let mut demo = Demo::start(&["--for", "60s", "--manual"]);
     let rule = demo.after("Edit")[0].to_owned();
     let edit = |body: &str| {
-        // Renamed into place, so that the demo never reads half of the file.
+        // Rename the file into place, so that the demo never reads a partial write.
         let draft = Path::new(&rule).with_file_name("../draft");
         std::fs::write(&draft, format!(r#"rule("overheat", "plant/+/temp", |msg| {{ {body} }});"#)).expect("the file");
         std::fs::rename(&draft, &rule).expect("the rename");
     };
     edit("msg.json.missing.field");
-    demo.await_words("Your rule \"overheat\" is failing: heat.rhai:1");
+    demo.poll_until_body_contains("Your rule \"overheat\" is failing: heat.rhai:1");
     assert!(!demo.said.contains("Your rule is active"));
     edit("ok");
-    demo.await_words("Your rule is active");
+    demo.poll_until_body_contains("Your rule is active");
     assert_eq!(demo.said.matches("is failing").count(), 1);
     Command::new("kill").args(["-INT", &demo.process.id().to_string()]).status().expect("kill runs");
     demo.end();
@@ -113,7 +113,7 @@ fn edited_rule_is_reported_as_failing_until_fixed() {
 fn killing_first_node_prints_sign_in_link_for_second() {
     let mut demo = Demo::start(&["--for", "30s", "--manual"]);
     Command::new("kill").args(["-KILL", demo.after("pid ")[0]]).status().expect("kill runs");
-    demo.await_words("continue on gate-2:\nDashboard  http://");
+    demo.poll_until_body_contains("continue on gate-2:\nDashboard  http://");
     let link = demo.after("Dashboard  http://")[1];
     let (address, path) = link.split_once('/').expect("link has a path");
     let mut stream = TcpStream::connect(address).expect("second node serves HTTP");
@@ -124,7 +124,7 @@ fn killing_first_node_prints_sign_in_link_for_second() {
 
 #[test]
 #[ignore = "slow"]
-fn the_ledger_notices_a_loss() {
+fn ledger_detects_lost_messages() {
     let mut demo = Demo::start(&["--for", "20s", "--manual"]);
     demo.command(&["queue", "pause", "alarms"]);
     eventually("jobs wait", || demo.command(&["queue", "show", "alarms"])["messages"].as_u64() > Some(2));
@@ -136,14 +136,14 @@ fn the_ledger_notices_a_loss() {
 
 #[test]
 #[ignore = "slow"]
-fn a_capture_is_replayed_a_rule_is_edited_and_a_signal_leaves_nothing() {
+fn replay_picks_up_rule_edit_and_cleans_up_on_signal() {
     let folder = ScratchDir::new("demo");
     folder.write("capture", "zigbee/Living room {\"on\":true}\n");
     for signal in ["-INT", "-KILL"] {
         let mut demo = Demo::start(&["--for", "3m", "--manual", "--replay", &folder.arg("capture")]);
         let rule = demo.after("Edit")[0].to_owned();
         std::fs::write(&rule, "rule(").expect("the file");
-        demo.await_words("replay.rhai:1");
+        demo.poll_until_body_contains("replay.rhai:1");
         std::fs::write(&rule, r#"rule("mine", "zigbee/+", |msg| { publish("room", msg.level(1)); ok });"#)
             .expect("the file");
         let mut at_cloud = demo.client(2);

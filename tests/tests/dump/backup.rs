@@ -16,7 +16,7 @@ use crate::dump::fixture::{durable, files, primer, serve, small_store};
 
 const FIRST_SEGMENT: &str = "data/0000000001.redb";
 
-/// Starts a broker whose segments have 4 MB.
+/// Starts a broker with 4 MB segments.
 fn start(disk_limit: &str) -> Broker {
     Broker::with_args(&["--data", "data", "--disk-limit", disk_limit])
 }
@@ -27,7 +27,7 @@ fn subscribe_and_leave(broker: &Broker, id: &str, filter: &str) {
     client.disconnect();
 }
 
-/// Returns 50 kB that begin with a number.
+/// Returns a 50 kB string that starts with `number`.
 fn large(number: u32) -> String {
     format!("{number:<50000}")
 }
@@ -54,7 +54,7 @@ fn command(client: &mut Client, command: &Value) -> Value {
     serde_json::from_str::<Value>(&client.recv().text()).expect("JSON")["responses"][0].take()
 }
 
-/// Reads a backup that was started, to its end or to an error.
+/// Reads a started backup until it completes or fails.
 fn read(client: &mut Client, started: &Value) -> Result<Vec<u8>, String> {
     let mut file = Vec::new();
     for _ in 0..10_000 {
@@ -70,7 +70,7 @@ fn read(client: &mut Client, started: &Value) -> Result<Vec<u8>, String> {
 
 #[test]
 #[ignore = "slow"]
-fn a_backup_under_load_has_every_message_that_was_acknowledged_before() {
+fn backup_under_load_includes_all_acked_messages() {
     let place = ScratchDir::new("backup");
     let file = place.arg("backup.jsonl.gz");
     let broker = start("64M");
@@ -83,7 +83,7 @@ fn a_backup_under_load_has_every_message_that_was_acknowledged_before() {
         scope.spawn(|| {
             let mut publisher = Client::v5(broker.addr(), "publisher");
             for number in (0..900).take_while(|_| !is_over.load(SeqCst)) {
-                // A backlog that is discarded again and again leaves files nearly empty, so that they are cleaned.
+                // Repeatedly discarding a backlog leaves segments nearly empty, which triggers compaction.
                 if number % 20 == 0 {
                     Client::v5(broker.addr(), "churn").disconnect();
                     subscribe_and_leave(&broker, "churn", "churn");
@@ -112,7 +112,7 @@ fn a_backup_under_load_has_every_message_that_was_acknowledged_before() {
 
 #[test]
 #[ignore = "slow"]
-fn a_slow_reader_holds_no_cleaning_up_and_gets_the_moment_of_the_start() {
+fn slow_backup_keeps_snapshot_without_blocking_compaction() {
     let place = ScratchDir::new("backup");
     let broker = start("64M");
     against(&broker, "log create l --bind t --json").json();
@@ -139,7 +139,7 @@ fn a_slow_reader_holds_no_cleaning_up_and_gets_the_moment_of_the_start() {
 
 #[test]
 #[ignore = "slow"]
-fn a_backup_gives_way_when_the_store_needs_the_room_of_its_files() {
+fn backup_is_aborted_to_free_disk_space() {
     let broker = start("36M");
     subscribe_and_leave(&broker, "away", "t");
     let mut publisher = Client::v5(broker.addr(), "publisher");
@@ -155,7 +155,7 @@ fn a_backup_gives_way_when_the_store_needs_the_room_of_its_files() {
 }
 
 #[test]
-fn a_backup_over_rest_restores_and_is_audited() {
+fn rest_backup_is_restorable_and_audited() {
     let place = ScratchDir::new("backup");
     small_store(&place.arg("data"), "away", 3);
     let broker = serve(&place.arg("data"));
@@ -170,7 +170,7 @@ fn a_backup_over_rest_restores_and_is_audited() {
 }
 
 #[test]
-fn a_backup_that_is_cut_off_or_damaged_is_refused_and_changes_nothing() {
+fn truncated_or_corrupt_backup_leaves_store_unchanged() {
     let place = ScratchDir::new("backup");
     let data = place.arg("data");
     let file = place.arg("backup.gz");
@@ -195,7 +195,7 @@ fn a_backup_that_is_cut_off_or_damaged_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn a_backup_that_fails_leaves_the_earlier_file() {
+fn failed_backup_keeps_previous_file() {
     let place = ScratchDir::new("backup");
     let file = place.arg("backup");
     let earlier = r#"{"an earlier": "backup"}"#;

@@ -1,4 +1,4 @@
-//! Tests of a move from one broker to another with a dump: no message is lost, duplicated or changed.
+//! Migrating from one broker to another through a dump: no message is lost, duplicated or changed.
 
 use std::time::{Duration, Instant};
 
@@ -11,9 +11,9 @@ const NO_LOCAL: u8 = 0x04;
 const RETAIN_AS_PUBLISHED: u8 = 0x08;
 const NO_RETAINED: u8 = 0x20;
 
-/// Values of the dumped broker that differ between runs.
-pub(super) struct Left {
-    /// Packet identifiers of the messages in flight: QoS 1, QoS 2, QoS 2 after its PUBREC.
+/// State of the dumped broker that differs between runs.
+pub(super) struct FilledState {
+    /// Packet identifiers of the in-flight messages: QoS 1, QoS 2, and QoS 2 after its PUBREC.
     in_flight: [u16; 3],
     delayed_since: Instant,
 }
@@ -23,7 +23,7 @@ fn large() -> Vec<u8> {
 }
 
 /// Fills the broker with every kind of data that a store can hold.
-pub(super) fn fill(broker: &Broker) -> Left {
+pub(super) fn fill(broker: &Broker) -> FilledState {
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let mut offline = durable(broker, "offline");
     offline.subscribe_with(&[("t/#", 2)], &[prop::subscription_identifier(7)]);
@@ -66,7 +66,8 @@ pub(super) fn fill(broker: &Broker) -> Left {
     let retained = publish(Version::V5, "r/1", b"stays").retain().props(&[prop::user_property("kept", "yes")]);
     publisher.publish_packet(retained, 1);
     publisher.publish_retained("r/\"quoted\"\u{1F600}", "stays too", 0);
-    // On a slow disk the delayed message is due before the other broker starts, so a session has to wait for it.
+    // On a slow disk, the delayed message becomes due before the other broker starts, so a session must already be
+    // subscribed.
     let mut watcher = durable(broker, "watcher");
     watcher.subscribe("d/t", 1);
     watcher.disconnect();
@@ -79,11 +80,11 @@ pub(super) fn fill(broker: &Broker) -> Left {
     publisher.publish("$delayed/3/d/t", "later", 1);
     willed.abort();
     publisher.disconnect();
-    Left { in_flight, delayed_since }
+    FilledState { in_flight, delayed_since }
 }
 
-/// Checks that the other broker has all data.
-fn find(broker: &Broker, left: &Left) {
+/// Asserts that the restored broker has all the data.
+fn find(broker: &Broker, left: &FilledState) {
     let mut watcher = durable(broker, "watcher");
     watcher.subscribe("wills/#", 1);
     let mut offline = durable(broker, "offline");
@@ -108,7 +109,7 @@ fn find(broker: &Broker, left: &Left) {
     assert_eq!(prop::user_properties(with), [("b", "2"), ("a", "1"), ("b", "3")]);
     assert!(prop::number(with, prop::MESSAGE_EXPIRY_INTERVAL).is_some_and(|left| (3400..=3600).contains(&left)));
     offline.expect_no_publish_before_ping();
-    // The subscriptions are restored as well, with their options.
+    // The subscriptions are restored too, including their options.
     let mut publisher = Client::v5(broker.addr(), "publisher");
     publisher.publish_retained("t/one", "new", 1);
     let new = offline.recv();
@@ -123,7 +124,7 @@ fn find(broker: &Broker, left: &Left) {
         (Some(left.in_flight[1]), true, 2, "in flight 1".to_owned()),
     ];
     assert_eq!(got[..2], expected);
-    // The broker may have sent this message before it noticed the end of the connection, so only the text is compared.
+    // The broker may have sent this message before it noticed the disconnect, so compare only the payload.
     assert_eq!(got[2].3, "queued behind");
     let mut twice = durable(broker, "twice");
     twice.send(&publish(Version::V5, "t/twice", b"once only").qos(2, 9).dup().build());
@@ -145,7 +146,7 @@ fn find(broker: &Broker, left: &Left) {
 
 #[test]
 #[ignore = "slow"]
-fn a_broker_on_what_was_restored_goes_on_as_the_one_that_was_dumped() {
+fn restored_broker_resumes_where_original_stopped() {
     let place = ScratchDir::new("dump");
     let first = place.arg("first");
     let second = place.arg("second");
@@ -158,7 +159,7 @@ fn a_broker_on_what_was_restored_goes_on_as_the_one_that_was_dumped() {
     assert!(before == files(&place.file("first")), "a dump changes nothing");
     assert!(dump.stderr.starts_with("note: the backup includes secrets"), "{}", dump.stderr);
     primer_with(&["restore", "--data", &second, "-"], &dump.stdout).good();
-    // The same with compressed files.
+    // Repeat with a compressed file.
     let packed = place.arg("dump.gz");
     primer(&["backup", "--data", &second, &packed]).good();
     assert!(std::fs::read(&packed).expect("the dump").starts_with(&[0x1F, 0x8B]));
@@ -177,9 +178,9 @@ fn a_broker_on_what_was_restored_goes_on_as_the_one_that_was_dumped() {
     stop(broker);
 }
 
-/// Retained messages that are published after a restore do not replace the restored ones.
+/// Retained messages published after a restore don't overwrite the restored ones.
 #[test]
-fn what_comes_after_a_restore_is_kept_beside_it() {
+fn new_retained_messages_coexist_with_restored_ones() {
     let place = ScratchDir::new("dump");
     let first = place.arg("first");
     let second = place.arg("second");
@@ -204,8 +205,8 @@ fn what_comes_after_a_restore_is_kept_beside_it() {
     reader.expect_no_publish_before_ping();
 }
 
-/// Returns the dump that the guide shows.
-pub(super) fn example_of_the_guide() -> String {
+/// Returns the example dump from the guide.
+pub(super) fn guide_example_dump() -> String {
     let guide = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/backup.md"));
     let guide = guide.expect("the guide");
     let (_, example) = guide.split_once("```json\n").expect("the example");
@@ -214,9 +215,9 @@ pub(super) fn example_of_the_guide() -> String {
 }
 
 #[test]
-fn the_example_of_the_guide_is_restored() {
+fn guide_example_dump_round_trips() {
     let place = ScratchDir::new("dump");
-    let example = example_of_the_guide();
+    let example = guide_example_dump();
     let data = place.arg("data");
     primer_with(&["restore", "--data", &data, "-"], example.as_bytes()).good();
     assert_eq!(content(&primer(&["backup", "--data", &data]).good().stdout), content(example.as_bytes()));

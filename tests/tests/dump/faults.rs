@@ -1,4 +1,4 @@
-//! Tests of damaged dumps and of directories that are in use: the program refuses them and changes nothing.
+//! Corrupt dumps and directories that are in use: the command rejects them and changes nothing.
 
 use std::fs;
 use std::path::Path;
@@ -14,19 +14,19 @@ fn dumped(place: &ScratchDir) -> Vec<u8> {
     primer(&["backup", "--data", &data]).good().stdout
 }
 
-/// Checks that a restore into a new directory fails, from a file and from a stream, and leaves no files.
+/// Asserts that restoring into a new directory fails, both from a file and from stdin, and leaves no files behind.
 #[track_caller]
 pub(crate) fn refused(place: &ScratchDir, dump: &[u8], texts: &[&str]) {
     let file = place.arg("bad");
     let target = place.arg("target");
     fs::write(&file, dump).expect("a file");
     primer(&["restore", "--data", &target, &file]).failed_with(texts);
-    assert!(files_of(&place.file("target")).is_empty(), "something was written");
+    assert!(file_paths_in(&place.file("target")).is_empty(), "something was written");
     primer_with(&["restore", "--data", &target, "-"], dump).failed_with(texts);
-    assert!(files_of(&place.file("target")).is_empty(), "something was left");
+    assert!(file_paths_in(&place.file("target")).is_empty(), "something was left");
 }
 
-fn files_of(directory: &Path) -> Vec<std::path::PathBuf> {
+fn file_paths_in(directory: &Path) -> Vec<std::path::PathBuf> {
     if !directory.exists() {
         return Vec::new();
     }
@@ -35,7 +35,7 @@ fn files_of(directory: &Path) -> Vec<std::path::PathBuf> {
 
 #[test]
 #[ignore = "slow"]
-fn a_dump_that_was_cut_off_is_refused_wherever_it_was_cut() {
+fn truncated_dump_is_rejected_at_any_length() {
     let place = ScratchDir::new("dump");
     let dump = dumped(&place);
     let end = dump.len() - 1; // without the line end of the last line, which is optional
@@ -43,7 +43,7 @@ fn a_dump_that_was_cut_off_is_refused_wherever_it_was_cut() {
         refused(&place, &dump[..len], &["is truncated", "copy the file again"]);
     }
     refused(&place, b"", &["not a Primer backup"]);
-    // Cuts between whole lines.
+    // Remove whole lines.
     let lines: Vec<&[u8]> = dump.split_inclusive(|byte| *byte == b'\n').collect();
     refused(&place, &lines[..lines.len() - 1].concat(), &["is truncated", &format!("after line {}", 24 + rows(&dump))]);
     refused(&place, &[&lines[..3], &lines[4..]].concat().concat(), &["is corrupt", "checksum"]);
@@ -52,7 +52,7 @@ fn a_dump_that_was_cut_off_is_refused_wherever_it_was_cut() {
 
 #[test]
 #[ignore = "slow"]
-fn a_dump_that_was_altered_is_refused() {
+fn modified_dump_is_rejected() {
     let place = ScratchDir::new("dump");
     let dump = dumped(&place);
     let text = String::from_utf8(dump.clone()).expect("text");
@@ -74,7 +74,7 @@ fn a_dump_that_was_altered_is_refused() {
 
 #[test]
 #[ignore = "slow"]
-fn bad_lines_are_told_with_their_number_and_what_was_expected() {
+fn invalid_lines_report_line_number_and_expected_value() {
     let place = ScratchDir::new("dump");
     let header = r#"{"primer_dump":{"format":8,"program":"0","time":"","incarnation":0}}"#;
     let session = |id: &str| {
@@ -115,7 +115,7 @@ fn bad_lines_are_told_with_their_number_and_what_was_expected() {
         (vec![header, &message("")], vec!["line 2", "has no destination"]),
         (vec![header, header], vec!["line 2", "second header"]),
     ] {
-        // The last line has the correct checksum, so that only the content of the other lines is wrong.
+        // Give the last line a correct checksum, so that only the content of the other lines is invalid.
         let body = lines.join("\n") + "\n";
         let counts = r#""sessions":0,"queues":0,"tables":0,"rows":0,"messages":0"#;
         let end = format!("{{\"end\":{{{counts},\"left_out\":0,\"crc32c\":\"{:08x}\"}}}}\n", crc32c(body.as_bytes()));
@@ -123,7 +123,7 @@ fn bad_lines_are_told_with_their_number_and_what_was_expected() {
     }
 }
 
-/// Calculates the CRC-32C bit by bit.
+/// Computes the CRC-32C bit by bit.
 pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
     let mut crc = u32::MAX;
     for byte in bytes {
@@ -137,7 +137,7 @@ pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
 
 #[test]
 #[ignore = "slow"]
-fn a_directory_with_a_store_or_a_broker_is_not_restored_into() {
+fn restore_rejects_non_empty_or_locked_directory() {
     let place = ScratchDir::new("dump");
     let dump = dumped(&place);
     let file = place.arg("dump");
@@ -176,9 +176,8 @@ fn a_directory_with_a_store_or_a_broker_is_not_restored_into() {
     assert_eq!(content(&primer(&["backup", "--data", &empty]).good().stdout), content(&dump));
 }
 
-/// A dump that cannot be written leaves no file behind.
 #[test]
-fn a_dump_that_fails_leaves_no_file() {
+fn unwritable_backup_path_and_tiny_disk_limit_are_rejected() {
     let place = ScratchDir::new("dump");
     let _dump = dumped(&place);
     let file = place.arg("missing/dump");

@@ -1,4 +1,4 @@
-//! Runs of the program, and a broker that is shut down gracefully.
+//! Helpers for running the binary and for shutting a broker down gracefully.
 
 use std::fs;
 use std::io::Write;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use primer_harness::{Broker, Client, Launch, program};
 use serde_json::Value;
 
-/// Exit code and output of the program.
+/// Exit code and output of a `primer` run.
 #[derive(Debug)]
 pub(crate) struct Ran {
     pub(crate) code: Option<i32>,
@@ -24,7 +24,7 @@ impl Ran {
         self
     }
 
-    /// Checks that the program failed and that stderr contains the texts.
+    /// Asserts that the command failed and that stderr contains every string in `texts`.
     #[track_caller]
     pub(crate) fn failed_with(self, texts: &[&str]) -> Self {
         assert_ne!(self.code, Some(0), "it did not fail");
@@ -43,7 +43,7 @@ pub(crate) fn command(args: &[&str]) -> Command {
     command
 }
 
-/// Runs `primer` with the arguments.
+/// Runs `primer` with the given arguments.
 #[track_caller]
 pub(crate) fn primer(args: &[&str]) -> Ran {
     let output = command(args).output().expect("the program starts");
@@ -51,15 +51,14 @@ pub(crate) fn primer(args: &[&str]) -> Ran {
     Ran { code: output.status.code(), stdout: output.stdout, stderr }
 }
 
-/// Runs `primer` with the arguments and writes the input to its standard input.
+/// Runs `primer` with the given arguments, piping `input` to its stdin.
 #[track_caller]
 pub(crate) fn primer_with(args: &[&str], input: &[u8]) -> Ran {
     let mut child = command(args).stdin(Stdio::piped()).spawn().expect("the program starts");
     let mut stdin = child.stdin.take().expect("a pipe");
     let input = input.to_vec();
     let writer = std::thread::spawn(move || {
-        // The program may stop reading before the end of the input.
-        // The program may exit before it has read all.
+        // The process may exit before it has read all of its input.
         let _ = stdin.write_all(&input);
     });
     let output = child.wait_with_output().expect("the program ends");
@@ -68,7 +67,7 @@ pub(crate) fn primer_with(args: &[&str], input: &[u8]) -> Ran {
     Ran { code: output.status.code(), stdout: output.stdout, stderr }
 }
 
-/// Starts a broker on the data directory.
+/// Starts a broker on the given data directory.
 pub(crate) fn serve(data: &str) -> Broker {
     Launch::new().args(&["--data", data, "--set", "node.drain_timeout=0"]).start()
 }
@@ -86,7 +85,7 @@ pub(crate) fn durable(broker: &Broker, id: &str) -> Client {
     Client::v5_with(broker.addr(), id, |connect| connect.clean(false).session_expiry(3600))
 }
 
-/// Creates a data directory with one session and the given number of messages for the session.
+/// Creates a data directory containing one session with the given number of queued messages.
 pub(crate) fn small_store(data: &str, id: &str, messages: u32) {
     let broker = serve(data);
     let mut subscriber = durable(&broker, id);
@@ -108,8 +107,8 @@ pub(crate) fn lines(dump: &[u8]) -> Vec<Value> {
     text.lines().map(|line| serde_json::from_str(line).expect("JSON on every line")).collect()
 }
 
-/// Returns the parts that must be equal in two dumps of the same content: all lines except the first and the last,
-/// without sequence numbers.
+/// Returns the parts that must match between two dumps of the same data: every line but the first and last, without
+/// sequence numbers.
 pub(crate) fn content(dump: &[u8]) -> Vec<String> {
     let mut lines: Vec<Value> = lines(dump);
     lines.retain(|line| line.get("primer_dump").is_none() && line.get("end").is_none());
@@ -123,12 +122,12 @@ pub(crate) fn content(dump: &[u8]) -> Vec<String> {
     lines
 }
 
-/// Returns the number of rows in a dump. The registry has rows about the clients that were connected.
+/// Returns the number of rows in a dump. The registry adds rows for the clients that were connected.
 pub(crate) fn rows(dump: &[u8]) -> usize {
     lines(dump).iter().filter(|line| line.get("row").is_some()).count()
 }
 
-/// Returns all files below a directory with their content, except for the lock.
+/// Returns the path and contents of every file under a directory, except the lock file.
 pub(crate) fn files(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).expect("the directory") {

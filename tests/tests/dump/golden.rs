@@ -1,20 +1,20 @@
-//! The data directory and the backup of each release stay readable (docs/reference/stability.md).
+//! Every release's data directory and backup remain readable (docs/reference/stability.md).
 //!
-//! Each archive in `golden` has a folder `data` and its backup, `backup.jsonl`. `PRIMER_WRITE_GOLDEN=1` writes the
-//! archive of the present version. The archive of a version that was released never changes.
+//! Each archive in `golden` contains a `data` directory and its backup, `backup.jsonl`. `PRIMER_WRITE_GOLDEN=1` writes
+//! the archive for the current version. A released version's archive never changes.
 
 use std::{fs, path::Path, process::Command};
 
 use primer_harness::{Client, ScratchDir};
 
 use crate::dump::{
-    cycle::{example_of_the_guide, fill},
+    cycle::{fill, guide_example_dump},
     fixture::{content, lines, primer, primer_with, serve, stop},
 };
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/dump/golden");
 
-/// Types of the lines that a golden backup must have, so that it holds every kind of record.
+/// Line types that a golden backup must contain to cover every kind of record.
 const KINDS: [&str; 7] = ["session", "queue", "table", "message", "row", "log", "record"];
 
 fn tar(mode: &str, archive: &Path, folder: &ScratchDir, members: &[&str]) {
@@ -25,7 +25,7 @@ fn tar(mode: &str, archive: &Path, folder: &ScratchDir, members: &[&str]) {
 fn write_archive() {
     let place = ScratchDir::new("golden");
     let data = place.arg("data");
-    primer_with(&["restore", "--data", &data, "-"], example_of_the_guide().as_bytes()).good();
+    primer_with(&["restore", "--data", &data, "-"], guide_example_dump().as_bytes()).good();
     let broker = serve(&data);
     primer(&["log", "create", "history", "--port", &broker.addr().port().to_string()]).good();
     assert_eq!(Client::v5(broker.addr(), "historian").publish("$log/history", "first record", 1), 0);
@@ -33,16 +33,17 @@ fn write_archive() {
     stop(broker);
     fs::write(place.join("backup.jsonl"), primer(&["backup", "--data", &data]).good().stdout).expect("the backup");
     let archive = Path::new(GOLDEN).join(concat!(env!("CARGO_PKG_VERSION"), ".tar.gz"));
-    // After a clean stop, these two hold only filler that does not compress.
+    // After a clean shutdown, these two files contain only incompressible filler.
     tar("-czf", &archive, &place, &["--exclude=JOURNAL", "--exclude=RESERVE", "data", "backup.jsonl"]);
 }
 
 #[test]
-fn the_data_and_the_backup_of_each_release_are_read() {
+fn data_and_backup_from_every_release_are_readable() {
     if std::env::var_os("PRIMER_WRITE_GOLDEN").is_some() {
         write_archive();
     }
-    let archives: Vec<_> = fs::read_dir(GOLDEN).expect("the folder").map(|one| one.expect("a file").path()).collect();
+    let archives: Vec<_> =
+        fs::read_dir(GOLDEN).expect("the folder").map(|entry| entry.expect("a file").path()).collect();
     assert!(!archives.is_empty());
     for archive in archives {
         let place = ScratchDir::new("golden");

@@ -1,4 +1,4 @@
-//! Tests with many messages: memory use does not depend on the size of the payloads.
+//! Large dumps: memory use doesn't depend on payload size.
 
 use std::fs;
 use std::io::Write;
@@ -9,7 +9,7 @@ use primer_harness::ScratchDir;
 
 use crate::dump::fixture::{command, files, primer};
 
-/// Runs `primer` until it exits. Returns the elapsed time and the peak memory in KiB.
+/// Runs `primer` to completion. Returns the elapsed time and peak memory use in KiB.
 #[track_caller]
 pub(crate) fn measured(args: &[&str]) -> (Duration, u64) {
     let begun = Instant::now();
@@ -31,10 +31,10 @@ pub(crate) fn measured(args: &[&str]) -> (Duration, u64) {
     (took, peak_kib)
 }
 
-/// Returns the peak memory of the process in KiB, as measured by the system.
+/// Returns the process's peak memory use in KiB, as reported by the OS.
 fn memory_kib(child: &Child) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
-    // `spawn` can return a moment before the child has left the memory of this process. Its name changes afterwards.
+    // `spawn` can return while the child still shares this process's memory. The child's name changes only after that.
     if !status.starts_with("Name:\tprimer") {
         return 0;
     }
@@ -68,7 +68,7 @@ fn write_dump(path: &std::path::Path, messages: u64, payload_bytes: usize) {
     put(&format!("{{\"end\":{{{counts},\"left_out\":0,\"crc32c\":\"{value:08x}\"}}}}\n"), false);
 }
 
-/// CRC-32C with a lookup table.
+/// Table-driven CRC-32C.
 struct Crc {
     table: Vec<u32>,
     crc: u32,
@@ -101,7 +101,7 @@ fn size() -> (u64, usize) {
 
 #[test]
 #[ignore = "slow"]
-fn memory_does_not_follow_the_payloads() {
+fn memory_use_is_independent_of_payload_size() {
     let (messages, payload_bytes) = size();
     let place = ScratchDir::new("dump");
     let first = place.arg("first");
@@ -118,7 +118,7 @@ fn memory_does_not_follow_the_payloads() {
     ] {
         let (took, peak_kib) = measured(&args);
         println!("{what:8} {:6.2} s  {:6} KiB of memory at most", took.as_secs_f64(), peak_kib);
-        // Only the ledger of the recovery grows with the number of messages.
+        // Only the recovery ledger grows with the number of messages.
         let allowed_kib = 64 * 1024 + messages / 8;
         assert!(peak_kib > 0, "the memory of {what} was not measured");
         assert!(peak_kib < allowed_kib, "{what} took {peak_kib} KiB of memory, more than {allowed_kib}");
@@ -127,10 +127,10 @@ fn memory_does_not_follow_the_payloads() {
     assert_eq!(count(&first), count(&second));
 }
 
-/// A restore that exceeds the disk limit is refused and leaves no files.
+/// A restore that exceeds the disk limit fails and leaves no files behind.
 #[test]
 #[ignore = "slow"]
-fn a_dump_that_does_not_fit_the_disk_limit_is_refused() {
+fn dump_exceeding_disk_limit_is_rejected() {
     let place = ScratchDir::new("dump");
     write_dump(&place.file("dump"), 12_000, 6_000);
     let dump = place.arg("dump");

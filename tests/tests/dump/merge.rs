@@ -1,4 +1,4 @@
-//! Tests of a restore into a directory with data: data of the same name is replaced, all other data is kept.
+//! Restoring into a non-empty directory: entries with the same name are replaced, and everything else is kept.
 
 use primer_harness::{Client, ScratchDir, ran::against};
 
@@ -6,7 +6,7 @@ use crate::dump::fixture::{durable, primer, primer_with, serve, small_store, sto
 
 #[test]
 #[ignore = "slow"]
-fn a_merge_replaces_sessions_and_retained_messages_of_the_same_name_and_keeps_all_else() {
+fn merge_replaces_only_same_name_sessions_and_retained() {
     let place = ScratchDir::new("dump");
     let from = place.arg("from");
     let into = place.arg("into");
@@ -30,7 +30,7 @@ fn a_merge_replaces_sessions_and_retained_messages_of_the_same_name_and_keeps_al
     primer_with(&["restore", "--data", &into, "-"], &dump).failed_with(&["not empty", "2 sessions"]);
     primer_with(&["restore", "--merge", "--data", &into, "-"], &dump).good();
     primer(&["store", "check", "--data", &into]).good();
-    // A second merge has the same result, because sessions and retained messages are identified by their names.
+    // Merging again gives the same result, because sessions and retained messages are keyed by name.
     primer_with(&["restore", "--merge", "--data", &into, "-"], &dump).good();
     let broker = serve(&into);
     let mut both = durable(&broker, "both");
@@ -49,10 +49,10 @@ fn a_merge_replaces_sessions_and_retained_messages_of_the_same_name_and_keeps_al
     stop(broker);
 }
 
-/// Regression: the users of the directory were gone.
+/// Regression: a merge dropped the target directory's users.
 #[test]
 #[ignore = "slow"]
-fn a_merge_keeps_the_users_and_rules_of_both() {
+fn merge_keeps_users_and_acl_rules_from_both() {
     let place = ScratchDir::new("dump");
     for site in ["from", "into"] {
         let broker = serve(&place.arg(site));

@@ -1,4 +1,4 @@
-//! Tests of `primer backup`, and of the commands for a data directory without a broker: `dump`, `restore` and `store`.
+//! Tests of `primer backup`, and of the offline commands that work on a data directory.
 
 mod backup;
 mod cycle;

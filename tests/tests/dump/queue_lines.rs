@@ -1,12 +1,12 @@
-//! Tests with hand-written lines of queues: invalid lines are reported, valid lines are restored.
+//! Handwritten queue lines in a dump: invalid lines are reported, and valid lines are restored.
 
 use primer_harness::ScratchDir;
 
 use crate::dump::faults::{crc32c, refused};
 use crate::dump::fixture::{content, durable, primer, primer_with, serve, stop};
 
-/// Builds a dump from a header, the lines, and a last line with the given counts.
-pub(crate) fn made_up(body: &[&str], end: &str) -> Vec<u8> {
+/// Builds a dump from a header, the `body` lines, and an end line with the given counts.
+pub(crate) fn handwritten_dump(body: &[&str], end: &str) -> Vec<u8> {
     let header = r#"{"primer_dump":{"format":8,"program":"0","time":"","incarnation":0}}"#;
     let body = [&[header], body].concat().join("\n") + "\n";
     let crc = crc32c(body.as_bytes());
@@ -15,7 +15,7 @@ pub(crate) fn made_up(body: &[&str], end: &str) -> Vec<u8> {
 
 #[test]
 #[ignore = "slow"]
-fn what_is_wrong_with_a_queue_is_told_with_its_line() {
+fn invalid_queue_lines_are_reported_with_line_number() {
     let place = ScratchDir::new("dump");
     let jobs = r#"{"queue":{"name":"jobs","paused":false,"next":0,"groups":[]}}"#;
     let group = r#"{"name":"g","at_most_once":false,"by_key":false,"from":0}"#;
@@ -62,16 +62,20 @@ fn what_is_wrong_with_a_queue_is_told_with_its_line() {
         ),
     ] {
         let lines: Vec<&str> = lines.iter().map(|line| &**line).collect();
-        refused(&place, &made_up(&lines, r#""sessions":0,"queues":0,"tables":0,"rows":0,"messages":0"#), &texts);
+        refused(
+            &place,
+            &handwritten_dump(&lines, r#""sessions":0,"queues":0,"tables":0,"rows":0,"messages":0"#),
+            &texts,
+        );
     }
     let wrong = r#""sessions":0,"queues":2,"tables":0,"rows":0,"messages":0"#;
     let none = r#""sessions":0,"messages":0"#;
-    refused(&place, &made_up(&[jobs], wrong), &["is corrupt", "queues is 1", "expected 2"]);
-    refused(&place, &made_up(&[jobs], none), &["line 3", "missing field `queues`"]);
+    refused(&place, &handwritten_dump(&[jobs], wrong), &["is corrupt", "queues is 1", "expected 2"]);
+    refused(&place, &handwritten_dump(&[jobs], none), &["line 3", "missing field `queues`"]);
 }
 
 #[test]
-fn a_dump_that_another_program_has_written_is_restored() {
+fn third_party_dump_is_restored() {
     let place = ScratchDir::new("dump");
     let lines = [
         r#"{"session":{"client_id":"s","expiry_s":null,"gone_unix_ms":1,"subscriptions":{}}}"#,
@@ -81,7 +85,7 @@ fn a_dump_that_another_program_has_written_is_restored() {
             r#"{"retained":{"position":0,"qos":1}}]}}"#
         ),
     ];
-    let dump = made_up(&lines, r#""sessions":1,"queues":0,"tables":0,"rows":0,"messages":1"#);
+    let dump = handwritten_dump(&lines, r#""sessions":1,"queues":0,"tables":0,"rows":0,"messages":1"#);
     let data = place.arg("data");
     primer_with(&["restore", "--data", &data, "-"], &dump).good();
     assert_eq!(content(&primer(&["backup", "--data", &data]).good().stdout), content(&dump));
@@ -90,9 +94,9 @@ fn a_dump_that_another_program_has_written_is_restored() {
     stop(broker);
 }
 
-/// Keys and identifiers that are not text, and a group that started late, survive a restore and a dump.
+/// Binary keys and identifiers, and a group that started late, survive a restore followed by a dump.
 #[test]
-fn what_no_client_of_mqtt_can_say_is_restored_as_well() {
+fn binary_keys_and_late_groups_round_trip() {
     let place = ScratchDir::new("dump");
     let queue = concat!(
         r#"{"queue":{"name":"q","paused":true,"next":9,"groups":[{"name":"g","at_most_once":true,"by_key":true,"#,
@@ -107,14 +111,17 @@ fn what_no_client_of_mqtt_can_say_is_restored_as_well() {
     let third = message(3, "");
     let sixth = message(6, r#","id":"a""#);
     let fifth = message(5, r#","key":{"base64":"/w=="}"#);
-    let dump = made_up(&[queue, &third, &sixth, &fifth], r#""sessions":0,"queues":1,"tables":0,"rows":0,"messages":3"#);
+    let dump = handwritten_dump(
+        &[queue, &third, &sixth, &fifth],
+        r#""sessions":0,"queues":1,"tables":0,"rows":0,"messages":3"#,
+    );
     let data = place.arg("data");
     let other = place.arg("other");
     primer_with(&["restore", "--data", &data, "-"], &dump).good();
     let again = primer(&["backup", "--data", &data]).good().stdout;
     assert_eq!(content(&again), content(&dump));
-    // A store that contains only a queue is not empty, because a restore would lose the queue.
-    let nothing = made_up(
+    // A store that contains only a queue doesn't count as empty, because a restore would lose the queue.
+    let nothing = handwritten_dump(
         &[&queue.replace("true,\"next", "false,\"next")],
         r#""sessions":0,"queues":1,"tables":0,"rows":0,"messages":0"#,
     );

@@ -1,4 +1,4 @@
-//! Tests of a move of queues with groups to another broker, which must continue exactly like the first.
+//! Migrating queues and their groups to another broker, which must then behave exactly like the original.
 
 use std::time::{Duration, Instant};
 
@@ -6,9 +6,9 @@ use primer_harness::{Broker, Client, ScratchDir};
 use serde_json::{Value, json};
 
 use crate::dump::fixture::{Ran, content, durable, lines, primer, primer_with, serve, stop};
-use crate::dump::queue_lines::made_up;
+use crate::dump::queue_lines::handwritten_dump;
 
-/// Runs `primer queue` against the broker with the given words, followed by the further arguments.
+/// Runs `primer queue` against the broker, passing `words` followed by `more`.
 #[track_caller]
 fn ask(broker: &Broker, words: &str, more: &[&str]) -> Ran {
     let port = broker.port().to_string();
@@ -25,7 +25,7 @@ fn queue(broker: &Broker, words: &str) -> Value {
     ask(broker, &words, &[]).good().json()
 }
 
-/// Returns the texts of the messages that a group receives now.
+/// Returns the payloads that a group receives right now.
 #[track_caller]
 fn got(broker: &Broker, words: &str) -> Vec<String> {
     let wait = if words.contains("--wait") { "" } else { "--wait 1s" };
@@ -40,7 +40,7 @@ fn got(broker: &Broker, words: &str) -> Vec<String> {
     messages.as_array().expect("a list").iter().map(text).collect()
 }
 
-/// Returns the messages in a queue.
+/// Returns the messages in a queue without consuming them.
 #[track_caller]
 fn seen(broker: &Broker, name: &str) -> Vec<Value> {
     let ran = ask(broker, &format!("browse {name} -n 1000 --json"), &[]);
@@ -52,10 +52,10 @@ fn texts(messages: &[Value]) -> Vec<&str> {
     messages.iter().map(|message| message["text"].as_str().unwrap_or("(no text)")).collect()
 }
 
-/// Creates queues in every state. Returns the time at which the delayed messages were added.
+/// Creates queues in every state. Returns the time when the delayed messages were added.
 fn fill(broker: &Broker) -> Instant {
     queue(broker, "create jobs --dedupe-window 1h --max-deliveries 3 --max-messages 500");
-    // A group receives the messages that are in the queue when the group is created, and all later messages.
+    // A group receives the messages that are queued when it is created, plus all later ones.
     assert_eq!((got(broker, "jobs --wait 10ms"), got(broker, "jobs --group audit --wait 10ms")), (vec![], vec![]));
     queue(broker, "create keyed --by-key --key topic");
     queue(broker, "create once --at-most-once");
@@ -93,12 +93,12 @@ fn fill(broker: &Broker) -> Instant {
     delayed_since
 }
 
-/// Lists everything that clients can observe and do, as text.
+/// Exercises the queues and returns a transcript of everything that clients observe.
 fn tell(broker: &Broker, delayed_since: Instant) -> Vec<String> {
     let mut told = Vec::new();
     let list = queue(broker, "ls");
     let names: Vec<String> =
-        list["queues"].as_array().expect("queues").iter().map(|one| one["name"].to_string()).collect();
+        list["queues"].as_array().expect("queues").iter().map(|summary| summary["name"].to_string()).collect();
     for name in &names {
         let name = name.trim_matches('"');
         let info = queue(broker, &format!("show {name}"));
@@ -109,7 +109,7 @@ fn tell(broker: &Broker, delayed_since: Instant) -> Vec<String> {
         told.push(format!("{name}: {messages}, {is_paused}, {definition}"));
         told.extend(groups);
         for mut message in seen(broker, name) {
-            // Each process reads the clocks for itself, so the times can differ by a millisecond.
+            // Each process reads the clocks independently, so the times can differ by a millisecond.
             if let (Some(due), Some(sent)) = (message["due_unix_ms"].as_u64(), message["time_unix_ms"].as_u64()) {
                 message["due_unix_ms"] = json!(format!("{} s later", (due - sent + 500) / 1000));
             }
@@ -133,8 +133,9 @@ fn tell(broker: &Broker, delayed_since: Instant) -> Vec<String> {
     does("audit", got(broker, "jobs --group audit -n 10"));
     does("empty", texts(&seen(broker, "jobs")).into_iter().map(str::to_owned).collect());
     let dead = seen(broker, "jobs --dead");
-    let dead =
-        dead.iter().map(|one| format!("{} {} {}", one["text"], one["dead"]["reason"], one["dead"]["deliveries"]));
+    let dead = dead
+        .iter()
+        .map(|letter| format!("{} {} {}", letter["text"], letter["dead"]["reason"], letter["dead"]["deliveries"]));
     does("dead", dead.collect());
     does("back", vec![queue(broker, "move --dead jobs")["moved"].to_string()]);
     does("again", got(broker, "jobs -n 10"));
@@ -158,7 +159,7 @@ fn tell(broker: &Broker, delayed_since: Instant) -> Vec<String> {
 
 #[test]
 #[ignore = "slow"]
-fn a_broker_on_restored_queues_does_what_the_one_that_was_killed_would_have_done() {
+fn restored_queues_behave_like_originals() {
     let place = ScratchDir::new("dump");
     let first = place.arg("first");
     let second = place.arg("second");
@@ -170,8 +171,8 @@ fn a_broker_on_restored_queues_does_what_the_one_that_was_killed_would_have_done
     primer(&["store", "check", "--data", &first]).good();
     primer(&["store", "check", "--data", &second]).good();
     let again = primer(&["backup", "--data", &second]).good();
-    for (one, other) in content(&dump.stdout).iter().zip(content(&again.stdout)) {
-        assert_eq!(*one, other);
+    for (original, other) in content(&dump.stdout).iter().zip(content(&again.stdout)) {
+        assert_eq!(*original, other);
     }
     assert_eq!(content(&dump.stdout).len(), content(&again.stdout).len());
     let lines = lines(&dump.stdout);
@@ -180,7 +181,7 @@ fn a_broker_on_restored_queues_does_what_the_one_that_was_killed_would_have_done
     let shared = lines.iter().filter(|line| line["message"]["topic"] == "plant/7").collect::<Vec<_>>();
     assert_eq!(shared.len(), 1, "a payload is there once");
     assert_eq!(shared[0]["message"]["to"].as_array().map(Vec::len), Some(3), "{}", shared[0]);
-    // Both brokers run in parallel, because delayed messages wait in both.
+    // Run both brokers in parallel, because both have delayed messages pending.
     let told = std::thread::scope(|scope| {
         let brokers = [&first, &second].map(|data| {
             scope.spawn(move || {
@@ -192,8 +193,8 @@ fn a_broker_on_restored_queues_does_what_the_one_that_was_killed_would_have_done
         });
         brokers.map(|broker| broker.join().expect("what it tells"))
     });
-    for (one, other) in told[0].iter().zip(&told[1]) {
-        assert_eq!(one, other);
+    for (original, other) in told[0].iter().zip(&told[1]) {
+        assert_eq!(original, other);
     }
     assert_eq!(told[0].len(), told[1].len());
     let said = |what: &str| told[1].iter().any(|line| line == what);
@@ -217,9 +218,9 @@ fn a_broker_on_restored_queues_does_what_the_one_that_was_killed_would_have_done
     }
 }
 
-/// Creates a queue `jobs` with the group `default` and another group. Of three messages, `default` has
-/// acknowledged the first.
-fn half_done(broker: &Broker, other_group: &str, of: &str) {
+/// Creates the queue `jobs` with the group `default` and one other group. `default` has acknowledged the first of three
+/// messages.
+fn create_partly_consumed_queue(broker: &Broker, other_group: &str, of: &str) {
     assert_eq!(got(broker, "jobs --wait 10ms"), Vec::<String>::new());
     assert_eq!(got(broker, &format!("jobs --group {other_group} --wait 10ms")), Vec::<String>::new());
     queue(broker, &format!("put jobs -m {of}-0 --id id"));
@@ -232,23 +233,23 @@ fn half_done(broker: &Broker, other_group: &str, of: &str) {
 
 #[test]
 #[ignore = "slow"]
-fn a_merge_puts_the_messages_of_the_dump_behind_those_that_are_there() {
+fn merge_appends_dumped_messages_after_existing_ones() {
     let place = ScratchDir::new("dump");
     let from = place.arg("from");
     let into = place.arg("into");
     let broker = serve(&from);
     queue(&broker, "create jobs --dedupe-window 1h --max-messages 7");
-    half_done(&broker, "backup", "dump");
+    create_partly_consumed_queue(&broker, "backup", "dump");
     queue(&broker, "create only-in-dump --max-messages 8");
     queue(&broker, "pause only-in-dump");
-    // A queue without messages, and a group that waits for messages.
+    // An empty queue with a group that is waiting for messages.
     queue(&broker, "put quiet -m gone");
     assert_eq!(got(&broker, "quiet --group g"), ["gone"]);
     stop(broker);
     let dump = primer(&["backup", "--data", &from]).good().stdout;
     let broker = serve(&into);
     queue(&broker, "create jobs --dedupe-window 1h --max-messages 500");
-    half_done(&broker, "there", "kept");
+    create_partly_consumed_queue(&broker, "there", "kept");
     queue(&broker, "put quiet -m waits-for-a-group");
     queue(&broker, "put only-there -m stays");
     stop(broker);
@@ -269,7 +270,7 @@ fn a_merge_puts_the_messages_of_the_dump_behind_those_that_are_there() {
     assert_eq!(queue(&broker, "show jobs")["definition"]["max_messages"], 500, "what is there says what it is");
     assert_eq!(queue(&broker, "show only-in-dump")["definition"]["max_messages"], 8);
     assert_eq!(queue(&broker, "show only-in-dump")["is_paused"], true);
-    // The message identifiers of both stores are known, so the repeated messages are dropped.
+    // The message identifiers from both stores are known, so the duplicates are dropped.
     for id in ["id", "dump", "kept"] {
         ask(&broker, "put jobs -m again --id", &[id]).good();
     }
@@ -286,15 +287,15 @@ fn a_merge_puts_the_messages_of_the_dump_behind_those_that_are_there() {
     stop(broker);
 }
 
-/// A merge that would give a queue too many groups is refused and changes nothing.
+/// A merge that would give a queue too many groups fails and changes nothing.
 #[test]
-fn a_merge_into_too_many_groups_is_refused() {
+fn merge_exceeding_group_limit_is_rejected() {
     let place = ScratchDir::new("dump");
     let with_groups = |of: &str| {
         let group = |n| format!(r#"{{"name":"{of}-{n}","at_most_once":false,"by_key":false,"from":0}}"#);
         let groups = (0..40).map(group).collect::<Vec<_>>().join(",");
         let queue = format!(r#"{{"queue":{{"name":"q","paused":false,"next":0,"groups":[{groups}]}}}}"#);
-        made_up(&[&queue], r#""sessions":0,"queues":1,"tables":0,"rows":0,"messages":0"#)
+        handwritten_dump(&[&queue], r#""sessions":0,"queues":1,"tables":0,"rows":0,"messages":0"#)
     };
     let data = place.arg("data");
     primer_with(&["restore", "--data", &data, "-"], &with_groups("a")).good();
@@ -306,7 +307,7 @@ fn a_merge_into_too_many_groups_is_refused() {
 }
 
 #[test]
-fn stats_name_queues_beside_sessions() {
+fn store_stats_list_queues_and_sessions() {
     let place = ScratchDir::new("dump");
     let data = place.arg("data");
     let broker = serve(&data);

@@ -1,4 +1,4 @@
-//! Tests of keyed tables, which hold the devices of the registry.
+//! Tests of keyed tables, which store the device registry.
 
 use primer_harness::wire::{Version, connect};
 use primer_harness::{Broker, Client, ScratchDir};
@@ -6,16 +6,16 @@ use serde_json::{Value, json};
 
 use crate::dump::faults::refused;
 use crate::dump::fixture::{content, lines, primer, primer_with, rows, serve, stop};
-use crate::dump::queue_lines::made_up;
+use crate::dump::queue_lines::handwritten_dump;
 
 fn row(table: &str, key: &str, value: &str) -> String {
     json!({ "row": { "table": table, "key": key, "value": value } }).to_string()
 }
 
-/// Returns a dump that has only these rows.
+/// Returns a dump that contains only these rows.
 fn dump_of(rows: &[String]) -> Vec<u8> {
     let end = format!(r#""sessions":0,"queues":0,"tables":0,"rows":{},"messages":0"#, rows.len());
-    made_up(&rows.iter().map(String::as_str).collect::<Vec<_>>(), &end)
+    handwritten_dump(&rows.iter().map(String::as_str).collect::<Vec<_>>(), &end)
 }
 
 fn device(broker: &Broker, command: &str, id: &str) -> Value {
@@ -26,7 +26,7 @@ fn log_in(broker: &Broker, secret: &str) -> Option<Client> {
     Client::try_open(broker.addr(), &connect(Version::V5, "pump-7").user("pump-7").password(secret.as_bytes())).ok()
 }
 
-/// Connects and disconnects the device. Returns its presence numbers: the first one, if any, and one for each change.
+/// Connects and disconnects the device. Returns its presence numbers: the initial one, if any, then one per change.
 fn visit(broker: &Broker, secret: &str, is_known: bool) -> Vec<Value> {
     let mut watcher = Client::v5(broker.addr(), "watcher");
     watcher.subscribe("$device/pump-7/presence", 1);
@@ -40,7 +40,7 @@ fn visit(broker: &Broker, secret: &str, is_known: bool) -> Vec<Value> {
 }
 
 #[test]
-fn a_restored_device_logs_in_with_its_secret_and_keeps_its_presence_number() {
+fn restored_device_keeps_secret_and_presence_number() {
     let place = ScratchDir::new("dump");
     let first = place.arg("first");
     let second = place.arg("second");
@@ -67,7 +67,7 @@ fn a_restored_device_logs_in_with_its_secret_and_keeps_its_presence_number() {
 }
 
 #[test]
-fn a_merge_replaces_rows_one_by_one() {
+fn merge_replaces_rows_individually() {
     let place = ScratchDir::new("dump");
     let data = place.arg("data");
     let kept = row("t", "kept", "AAAA");
@@ -91,7 +91,7 @@ fn a_merge_replaces_rows_one_by_one() {
 
 #[test]
 #[ignore = "slow"]
-fn what_is_wrong_with_a_row_is_told_with_its_line() {
+fn invalid_rows_are_reported_with_line_number() {
     let place = ScratchDir::new("dump");
     let good = row("t", "k", "dg==");
     let longest = "A".repeat(1_398_100);
@@ -105,8 +105,12 @@ fn what_is_wrong_with_a_row_is_told_with_its_line() {
         refused(&place, &dump_of(&lines), &texts);
     }
     let none = r#""sessions":0,"queues":0,"tables":0,"messages":0"#;
-    refused(&place, &made_up(&[&good], none), &["line 3", "missing field `rows`"]);
-    refused(&place, &made_up(&[&good], &format!(r#"{none},"rows":2"#)), &["is corrupt", "rows is 1", "expected 2"]);
+    refused(&place, &handwritten_dump(&[&good], none), &["line 3", "missing field `rows`"]);
+    refused(
+        &place,
+        &handwritten_dump(&[&good], &format!(r#"{none},"rows":2"#)),
+        &["is corrupt", "rows is 1", "expected 2"],
+    );
     let largest = dump_of(&[row("t", "k", &format!("{longest}AA=="))]);
     primer_with(&["restore", "--data", &place.arg("target"), "--disk-limit", "40M", "-"], &largest).good();
 }

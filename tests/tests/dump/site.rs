@@ -51,7 +51,7 @@ fn open_session(broker: &Broker) -> Client {
     Client::open(broker.addr(), &login.clean(false).session_expiry(3600))
 }
 
-/// Publishes as a device does, over TLS and with its own copy of the CA certificate.
+/// Publishes like a device: over TLS, with its own copy of the CA certificate.
 fn publish_over_tls(place: &ScratchDir, port: u16, payload: &str) -> Ran {
     let options = format!("pub -h 127.0.0.1 -p {port} -u pump -P secret -q 1 -t plant/1 -m {payload} --cafile");
     let cafile = place.arg("device-ca.crt");
@@ -65,8 +65,8 @@ fn back_up_stopped(place: &ScratchDir) -> String {
     backup
 }
 
-/// Regression: the default backup omitted the CA, so devices failed at TLS after a restore. The restore also printed
-/// nothing, needed `--data`, and wrote no configuration.
+/// Regression: the default backup omitted the CA, so devices failed the TLS handshake after a restore. The restore also
+/// printed nothing, required `--data`, and wrote no configuration.
 #[test]
 fn tls_device_reconnects_unchanged_after_restore() {
     let place = ScratchDir::new("site");
@@ -157,7 +157,7 @@ fn restore_replaces_unused_site_and_saves_it() {
 }
 
 #[test]
-fn restore_refuses_used_site_and_merge_keeps_its_ca() {
+fn restore_rejects_used_site_and_merge_keeps_its_ca() {
     let (place, other) = (ScratchDir::new("site"), ScratchDir::new("site"));
     init(&other, "");
     let backup = back_up_stopped(&other);
@@ -204,7 +204,7 @@ fn failed_restore_changes_nothing() {
     place.write("old/primer.toml", read(&place, "old/primer.toml") + "\n[rules]\ndirectory = \"rules\"\n");
     let backup = back_up_stopped(&place);
 
-    // A stream is only found to be truncated after the directories have been created.
+    // On a stream, truncation is detected only after the directories have been created.
     let whole = fs::read(&backup).expect("the backup");
     ran::run(&["restore", "-", &place.arg("a/b")], &whole[..whole.len() - 20]).failed(1, &["is truncated"]);
     assert!(!place.file("a").exists());
@@ -232,7 +232,7 @@ fn backup_with_invalid_configuration_is_reported_as_incomplete() {
 /// Regression: `init --join` did not save the cluster port that it was given, so after the README's "Five minutes" both
 /// nodes tried to bind the same port.
 #[test]
-fn joined_node_restarts_without_environment_of_init() {
+fn init_join_persists_cluster_bind_address() {
     let place = ScratchDir::new("site");
     init(&place, &format!("\n[cluster]\nbind = \"127.0.0.1:{}\"\n", free_port()));
     let first = serve(&place, "old");

@@ -1,4 +1,4 @@
-//! Tests of `primer store`: `check` locates damage, and `stats` has correct figures.
+//! Tests of `primer store`: `check` locates corruption, and `stats` reports correct numbers.
 
 use std::{fs, process::Command};
 
@@ -7,7 +7,7 @@ use primer_harness::{Client, ScratchDir, program};
 use crate::dump::fixture::{content, durable, files, primer, rows, serve, small_store, stop};
 
 #[test]
-fn a_flipped_bit_is_found_in_its_file() {
+fn check_locates_flipped_bit() {
     let place = ScratchDir::new("dump");
     let data = place.arg("data");
     small_store(&data, "s", 1_000);
@@ -27,13 +27,13 @@ fn a_flipped_bit_is_found_in_its_file() {
     let json = primer(&["store", "check", "--json", "--data", &data]).json();
     assert_eq!((&json["sound"], &json["files"][0]["name"]), (&false.into(), &"0000000001.redb".into()));
     assert!(before == files(&place.file("data")), "a check changes nothing");
-    // The undamaged data is still dumped, and the exit code reports that the dump is incomplete.
+    // The intact data is still dumped, and the exit code signals that the dump is incomplete.
     let dump = primer(&["backup", "--data", &data]);
     assert_eq!(dump.code, Some(2), "{}", dump.stderr);
     assert!(dump.stderr.contains("store is corrupt"), "{}", dump.stderr);
     let found = content(&dump.stdout).len() - rows(&dump.stdout);
     assert!((500..1_003).contains(&found), "one session and all messages, but for one block: {found}");
-    // Without the file that has the salt of the checksums, the damaged row is still named.
+    // The corrupt row is still identified without the file that holds the checksum salt.
     fs::remove_file(place.file("data").join("STORE")).expect("the identity of the store");
     let without_salt = primer(&["store", "check", "--json", "--data", &data]).json();
     assert_eq!(without_salt["files"][0], json["files"][0]);
@@ -44,12 +44,12 @@ fn a_flipped_bit_is_found_in_its_file() {
     assert!(String::from_utf8_lossy(&found.stdout).contains("0000000001.redb"));
 }
 
-/// Regression: redb followed a damaged page number before it had verified the page, and asked for 4 GiB. On a small
-/// machine, that aborted the process. The check counts the live messages with the code that starts a broker.
+/// Regression: redb followed a corrupt page number before verifying the page, and tried to allocate 4 GiB, which
+/// aborted the process on a small machine. The check counts live messages using the broker's startup code.
 #[test]
-fn a_damaged_page_number_needs_no_huge_memory() {
-    // A branch page of redb has 8 bytes of header, 16 bytes of checksum for each child, and then their page numbers.
-    // The last of the 8 bytes of a page number gives the size of that page.
+fn corrupt_page_number_does_not_cause_huge_allocation() {
+    // A redb branch page has an 8-byte header, a 16-byte checksum per child, and then the children's page numbers. The
+    // last byte of each 8-byte page number encodes that page's size.
     const BRANCH: u8 = 2;
     const SIZE_OF_4_GIB: u8 = 0xA0;
     let place = ScratchDir::new("dump");
@@ -75,7 +75,7 @@ fn find(bytes: &[u8], text: &[u8]) -> Option<usize> {
 }
 
 #[test]
-fn stats_tell_what_was_put_in() {
+fn stats_match_stored_data() {
     let place = ScratchDir::new("dump");
     let data = place.arg("data");
     small_store(&data, "s", 12);
@@ -99,9 +99,9 @@ fn stats_tell_what_was_put_in() {
     assert!(text.contains("session s") && text.contains("incarnation 0"), "{text}");
 }
 
-/// A store that was never closed, and an empty store.
+/// Covers a store that was never closed, and an empty store.
 #[test]
-fn what_was_killed_is_looked_at_as_well() {
+fn offline_commands_read_unclean_and_empty_stores() {
     let place = ScratchDir::new("dump");
     let data = place.arg("data");
     let mut broker = serve(&data);

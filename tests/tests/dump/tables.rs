@@ -1,4 +1,4 @@
-//! Tests of tables, which hold data of a node besides its queues, such as the scripts and the state of mapping rules.
+//! Tests of tables, which hold a node's non-queue data, such as the scripts and state of mapping rules.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::dump::faults::refused;
 use crate::dump::fixture::{content, lines, primer, primer_with, serve, stop};
 use crate::dump::large::measured;
-use crate::dump::queue_lines::made_up;
+use crate::dump::queue_lines::handwritten_dump;
 
 const NOTHING_ELSE: &str = r#""sessions":0,"queues":0,"tables":1,"rows":0,"messages":0"#;
 
@@ -27,14 +27,14 @@ fn counting(output: &str) -> String {
 /// Starts a broker whose rules directory contains the script.
 fn serve_rules(place: &ScratchDir, data: &str, name: &str, script: &str) -> Broker {
     let rules = place.file("rules");
-    // The folder may not exist.
+    // The directory may not exist.
     let _ = fs::remove_dir_all(&rules);
     fs::create_dir_all(&rules).expect("a directory");
     fs::write(rules.join(name), script).expect("a script");
     Launch::new().args(&["--rules", &place.arg("rules"), "--data", data, "--set", "node.drain_timeout=0"]).start()
 }
 
-/// Publishes the given number of messages and receives as many from a queue.
+/// Publishes the given number of messages, then receives the same number from `queue`.
 #[track_caller]
 fn counted(broker: &Broker, messages: usize, queue: &str) -> Vec<String> {
     let mut client = Client::v5(broker.addr(), "client");
@@ -64,7 +64,7 @@ fn table(name: &str, entries: &[(&str, &str)]) -> String {
 
 #[test]
 #[ignore = "slow"]
-fn a_rule_goes_on_counting_where_it_is_restored() {
+fn rule_state_survives_restore() {
     let place = ScratchDir::new("dump");
     let first = place.arg("first");
     let second = place.arg("second");
@@ -78,7 +78,7 @@ fn a_rule_goes_on_counting_where_it_is_restored() {
     assert_eq!((&end["tables"], &end["left_out"]), (&json!(4), &json!(0)), "{end}");
     // Tables come after all other lines except the messages.
     let kinds = lines.iter().map(|line| line.as_object().and_then(|line| line.keys().next()).expect("a kind").as_str());
-    let place_of = |kind| kinds.clone().position(|one| one == kind);
+    let place_of = |kind| kinds.clone().position(|line_kind| line_kind == kind);
     assert!(place_of("queue") < place_of("table"), "{:?}", kinds.collect::<Vec<_>>());
     primer_with(&["restore", "--data", &second, "-"], &dump).good();
     primer(&["store", "check", "--data", &second]).good();
@@ -92,10 +92,10 @@ fn a_rule_goes_on_counting_where_it_is_restored() {
     stop(broker);
 }
 
-/// A merge replaces the whole state of a rule and the whole set of scripts.
+/// A merge replaces a rule's entire state and the entire set of scripts.
 #[test]
 #[ignore = "slow"]
-fn a_merge_replaces_tables_as_a_whole() {
+fn merge_replaces_whole_tables() {
     let place = ScratchDir::new("dump");
     let from = place.arg("from");
     let into = place.arg("into");
@@ -120,7 +120,7 @@ fn a_merge_replaces_tables_as_a_whole() {
     for name in ["rule/count", "rules", "rules/active"] {
         assert_eq!(of(&merged, name), of(&dump, name));
     }
-    // A second merge has the same result.
+    // Merging again gives the same result.
     primer_with(&merge, &dump).good();
     assert_eq!(names(&primer(&["backup", "--data", &into]).good().stdout), names(&merged));
     let broker = serve(&into);
@@ -129,25 +129,26 @@ fn a_merge_replaces_tables_as_a_whole() {
 }
 
 #[test]
-fn a_table_without_entries_is_none() {
+fn empty_table_is_treated_as_absent() {
     let place = ScratchDir::new("dump");
     let data = place.arg("data");
     let restore = ["restore", "--data", &data, "-"];
-    primer_with(&restore, &made_up(&[&table("t", &[])], NOTHING_ELSE)).good();
+    primer_with(&restore, &handwritten_dump(&[&table("t", &[])], NOTHING_ELSE)).good();
     assert!(names(&primer(&["backup", "--data", &data]).good().stdout).is_empty());
-    primer_with(&restore, &made_up(&[&table("t", &[("k", "dg==")])], NOTHING_ELSE)).good();
+    primer_with(&restore, &handwritten_dump(&[&table("t", &[("k", "dg==")])], NOTHING_ELSE)).good();
     assert_eq!(names(&primer(&["backup", "--data", &data]).good().stdout), ["t"]);
-    primer_with(&restore, &made_up(&[&table("u", &[])], NOTHING_ELSE)).failed_with(&["0 messages", "1 table,"]);
-    // In a merge, a table without entries replaces a table with entries.
+    primer_with(&restore, &handwritten_dump(&[&table("u", &[])], NOTHING_ELSE))
+        .failed_with(&["0 messages", "1 table,"]);
+    // In a merge, an empty table replaces a non-empty one.
     let merge = ["restore", "--merge", "--data", &data, "-"];
-    primer_with(&merge, &made_up(&[&table("u", &[("k", "")])], NOTHING_ELSE)).good();
-    primer_with(&merge, &made_up(&[&table("t", &[])], NOTHING_ELSE)).good();
+    primer_with(&merge, &handwritten_dump(&[&table("u", &[("k", "")])], NOTHING_ELSE)).good();
+    primer_with(&merge, &handwritten_dump(&[&table("t", &[])], NOTHING_ELSE)).good();
     assert_eq!(names(&primer(&["backup", "--data", &data]).good().stdout), ["u"]);
 }
 
 #[test]
 #[ignore = "slow"]
-fn what_is_wrong_with_a_table_is_told_with_its_line() {
+fn invalid_tables_are_reported_with_line_number() {
     let place = ScratchDir::new("dump");
     let good = table("t", &[("k", "dg==")]);
     let long = "k".repeat(1_025);
@@ -169,21 +170,25 @@ fn what_is_wrong_with_a_table_is_told_with_its_line() {
         (vec![r#"{"table":{"name":"t"}}"#.to_owned()], vec!["line 2", "missing field `entries`"]),
     ] {
         let lines: Vec<&str> = lines.iter().map(|line| &**line).collect();
-        refused(&place, &made_up(&lines, NOTHING_ELSE), &texts);
+        refused(&place, &handwritten_dump(&lines, NOTHING_ELSE), &texts);
     }
     let keys: Vec<String> = (0..17).map(|n| n.to_string()).collect();
     let many: Vec<(&str, &str)> = keys.iter().map(|key| (&**key, &*too_long)).collect();
     let texts = ["line 2", "table \"t\" is too large (8912903 bytes)", "at most 8,388,608"];
-    refused(&place, &made_up(&[&table("t", &many)], NOTHING_ELSE), &texts);
+    refused(&place, &handwritten_dump(&[&table("t", &many)], NOTHING_ELSE), &texts);
     let none = r#""sessions":0,"queues":0,"messages":0"#;
-    refused(&place, &made_up(&[&good], &NOTHING_ELSE.replace('1', "2")), &["is corrupt", "tables is 1", "expected 2"]);
-    refused(&place, &made_up(&[&good], none), &["line 3", "missing field `tables`"]);
+    refused(
+        &place,
+        &handwritten_dump(&[&good], &NOTHING_ELSE.replace('1', "2")),
+        &["is corrupt", "tables is 1", "expected 2"],
+    );
+    refused(&place, &handwritten_dump(&[&good], none), &["line 3", "missing field `tables`"]);
 }
 
-/// Tables of the maximum size: the program needs memory for one line of the dump in addition to the store's own memory.
+/// With maximum-size tables, the process needs memory for one dump line on top of the store's own memory.
 #[test]
 #[ignore = "slow"]
-fn the_largest_tables_are_restored() {
+fn maximum_size_tables_restore_in_bounded_memory() {
     let place = ScratchDir::new("dump");
     let file = place.arg("dump");
     let data = place.arg("data");
@@ -195,7 +200,7 @@ fn the_largest_tables_are_restored() {
     entries[15].1 = &last;
     let lines: Vec<String> = ["a", "b"].iter().map(|name| table(name, &entries)).collect();
     let lines: Vec<&str> = lines.iter().map(|line| &**line).collect();
-    let dump = made_up(&lines, &NOTHING_ELSE.replace('1', "2"));
+    let dump = handwritten_dump(&lines, &NOTHING_ELSE.replace('1', "2"));
     fs::write(place.file("dump"), &dump).expect("a file");
     for args in [
         vec!["restore", "--data", &data, "--disk-limit", "1G", &file],
@@ -211,13 +216,13 @@ fn the_largest_tables_are_restored() {
 }
 
 #[test]
-fn stats_name_tables() {
+fn store_stats_list_tables() {
     let place = ScratchDir::new("dump");
     let data = place.arg("data");
     let tables =
         [table("small", &[("k", "dg=="), ("l", "")]), table("large", &[("key", "AAAAAAAA")]), table("no", &[])];
     let tables: Vec<&str> = tables.iter().map(|table| &**table).collect();
-    let dump = made_up(&tables, &NOTHING_ELSE.replace('1', "3"));
+    let dump = handwritten_dump(&tables, &NOTHING_ELSE.replace('1', "3"));
     primer_with(&["restore", "--data", &data, "-"], &dump).good();
     let stats = primer(&["store", "stats", "--json", "--data", &data]).good().json();
     for (name, number) in [("named_tables", 2), ("in_named_tables", 3), ("table_bytes", 12), ("records_damaged", 0)] {

@@ -1,5 +1,5 @@
-//! Tests of a wall clock that is wrong at first and set later, as on a gateway without a battery: sessions and messages
-//! do not expire early, and none of them stay forever.
+//! A wall clock that starts out wrong and is corrected later, as on a gateway without a battery. Sessions and messages
+//! must neither expire early nor stay forever.
 
 use std::time::Duration;
 
@@ -8,16 +8,16 @@ use primer_harness::sys::await_sys;
 use primer_harness::wire::{Publish, prop, publish};
 use primer_harness::{Broker, Client, Launch, SILENCE, ScratchDir, Version, peers};
 
-use crate::durable::fixture::{Stop, await_that, bounce, end, fetch, lasting, settle, sleeper, texts};
+use crate::durable::fixture::{Stop, bounce, end, fetch, lasting, settle, sleeper, texts, wait_for_condition};
 
-/// Broker whose wall clock the test sets.
-struct Clocked {
+/// A broker whose wall clock is controlled by the test.
+struct FakeClockBroker {
     broker: Broker,
-    /// Contains the file `time` for libfaketime.
+    /// Contains the `time` file that libfaketime reads.
     folder: ScratchDir,
 }
 
-impl Clocked {
+impl FakeClockBroker {
     fn start(name: &str, offset: &str) -> Self {
         let library = peers::faketime();
         let folder = ScratchDir::new(name);
@@ -53,18 +53,18 @@ fn device(broker: &Broker) -> Client {
     Client::v5_with(broker.addr(), "device", |c| c.clean(false).session_expiry(DAY_S))
 }
 
-/// A gateway boots in 1970, receives a command, and NTP sets the clock. The next start treated the session and the
-/// command as long expired. The same happened with a clock that was an hour slow or fast.
+/// Regression: a gateway booted in 1970, received a command, and then had its clock set by NTP. The next start treated
+/// the session and the command as long expired. The same happened with a clock that was an hour slow or fast.
 #[test]
 #[ignore = "needs faketime"]
-fn nothing_ends_early_when_the_clock_is_set() {
+fn clock_correction_expires_nothing_early() {
     for (name, at_boot, later, at_next_boot) in [
         ("1970", "-20440d", "+0", "+0"),
         ("late", "-1h", "+0", "+0"),
         ("fast", "+1h", "+0", "+0"),
         ("again", "+0", "+0", "-20440d"),
     ] {
-        let mut clocked = Clocked::start(name, at_boot);
+        let mut clocked = FakeClockBroker::start(name, at_boot);
         let mut client = device(&clocked.broker);
         client.subscribe("in", 1);
         client.disconnect();
@@ -85,11 +85,11 @@ fn nothing_ends_early_when_the_clock_is_set() {
     }
 }
 
-/// A message with an expiry of two seconds is gone after two seconds, even if the clock was set back.
+/// A message with a two-second expiry expires after two seconds, even if the clock was set back.
 #[test]
 #[ignore = "needs faketime"]
-fn nothing_stays_when_the_clock_is_set_back() {
-    let mut clocked = Clocked::start("back", "+0");
+fn message_expires_on_time_after_clock_is_set_back() {
+    let mut clocked = FakeClockBroker::start("back", "+0");
     sleeper(clocked.broker.addr(), Version::V5, "away", "in", 1);
     command(&clocked.broker, "brief", 2);
     command(&clocked.broker, "long", 600);
@@ -101,11 +101,11 @@ fn nothing_stays_when_the_clock_is_set_back() {
     assert!(lasting(clocked.broker.addr(), Version::V5, "away").session_present());
 }
 
-/// Time without a broker counts towards the expiry, so that no device carries out a command hours too late.
+/// Downtime counts toward expiry, so that a device never executes a command hours too late.
 #[test]
 #[ignore = "needs faketime"]
-fn time_without_a_broker_counts() {
-    let mut clocked = Clocked::start("off", "+0");
+fn downtime_counts_toward_expiry() {
+    let mut clocked = FakeClockBroker::start("off", "+0");
     let mut client = device(&clocked.broker);
     client.subscribe("in", 1);
     client.disconnect();
@@ -118,13 +118,13 @@ fn time_without_a_broker_counts() {
     assert_eq!(device(&clocked.broker).recv().text(), "later");
 }
 
-/// Regression: a box was off for a while, booted with the time of its shutdown, and was then set right. Commands with
-/// ten minutes to live were still delivered.
+/// Regression: a gateway was off for a while, booted with its clock at the shutdown time, and then had the clock
+/// corrected. Commands with a ten-minute TTL were still delivered.
 #[test]
 #[ignore = "needs faketime"]
-fn time_without_a_broker_counts_once_the_clock_is_set() {
+fn downtime_counts_toward_expiry_after_clock_correction() {
     for (name, at_boot) in [("shutdown", "+0"), ("epoch", "-20440d")] {
-        let mut clocked = Clocked::start(name, "+0");
+        let mut clocked = FakeClockBroker::start(name, "+0");
         let mut client = device(&clocked.broker);
         client.subscribe("in", 1);
         client.disconnect();
@@ -148,7 +148,7 @@ fn time_without_a_broker_counts_once_the_clock_is_set() {
         clocked.set("+30m"); // the session of `settle` lasts for an hour
         await_sys(&clocked.broker, "clients/expired", |count| count == 1);
         let jobs = || against(&clocked.broker, "queue show jobs --json").json()["messages"].take();
-        await_that("the queue has dropped a message", Duration::from_secs(10), || jobs() == 1);
+        wait_for_condition("the queue has dropped a message", Duration::from_secs(10), || jobs() == 1);
 
         assert_eq!(device(&clocked.broker).recv().text(), "since", "{name}");
         assert!(!visitor(&clocked.broker).session_present(), "{name}");
@@ -160,12 +160,12 @@ fn time_without_a_broker_counts_once_the_clock_is_set() {
     }
 }
 
-/// Regression: a box booted an hour late, and lost its power before its clock was set. The next start took the
-/// correction for an hour without a broker.
+/// Regression: a gateway booted with its clock an hour slow, and lost power before the clock was corrected. The next
+/// start mistook the correction for an hour of downtime.
 #[test]
 #[ignore = "needs faketime"]
-fn a_late_clock_that_is_set_between_two_starts_ends_nothing() {
-    let mut clocked = Clocked::start("between", "+0");
+fn slow_clock_corrected_between_starts_expires_nothing() {
+    let mut clocked = FakeClockBroker::start("between", "+0");
     sleeper(clocked.broker.addr(), Version::V5, "away", "in", 1);
     for (at_boot, text) in [("-1h", "first"), ("+0", "second")] {
         command(&clocked.broker, text, 600);

@@ -1,4 +1,4 @@
-//! Bad pages in the files of a real broker: they cost their messages, an alarm says so, and the broker goes on.
+//! Corrupt pages in a real broker's files: their messages are lost, an alarm is raised, and the broker keeps running.
 
 use std::{fs::OpenOptions, os::unix::fs::FileExt, path::Path};
 
@@ -10,8 +10,8 @@ use crate::cluster::fixture::{Cluster, await_ready, eventually, json, primer, qu
 const SMALL_DISK: &[&str] = &["--data", "data", "--disk-limit", "100M"];
 const FIRST_SEGMENT: &str = "data/0000000001.redb";
 
-/// Number of jobs that fill the first segment, and their length. They are too long to be compressed, so that a test
-/// finds them in the file. A page has three of them.
+/// The number of jobs that fill the first segment, and their size. They are too large to be compressed, so a test can
+/// find them in the file. Three fit on a page.
 const JOBS: usize = 7_000;
 const JOB_BYTES: usize = 1_000;
 
@@ -22,7 +22,7 @@ fn publish_jobs(broker: &Broker, topic: &str, count: usize) {
     }
 }
 
-/// Overwrites each page that has the text with zeros.
+/// Zeroes every page that contains `text`.
 fn zero_pages_with(path: &Path, text: &str) {
     let bytes = std::fs::read(path).expect("a file");
     let file = OpenOptions::new().write(true).open(path).expect("a file");
@@ -32,7 +32,7 @@ fn zero_pages_with(path: &Path, text: &str) {
     pages.iter().for_each(|page| file.write_all_at(&[0; 4096], page * 4096).expect("written"));
 }
 
-/// Returns the numbers of the jobs, until the last one has come and the queue is quiet.
+/// Consumes jobs until the last one has arrived and the queue is idle, and returns their numbers.
 fn take_jobs(broker: &Broker) -> Vec<usize> {
     let mut worker = worker(broker, "$queue/jobs");
     let number = |text: String| text.trim_end().trim_matches(['<', '>']).parse().expect("a number");
@@ -44,10 +44,10 @@ fn take_jobs(broker: &Broker) -> Vec<usize> {
     numbers
 }
 
-/// Regression: the queue stood still until a restart, without an alarm, and backups failed.
+/// Regression: the queue stalled until a restart without raising an alarm, and backups failed.
 #[test]
 #[ignore = "slow"]
-fn a_bad_page_under_a_running_broker_costs_its_jobs_and_raises_an_alarm() {
+fn corrupt_page_at_runtime_loses_only_its_jobs_and_is_reported() {
     // A job that is still in memory would not be lost.
     let broker = broker_with(&[SMALL_DISK, &["--memory-limit", "16M"]].concat());
     publish_jobs(&broker, "$queue/jobs", JOBS);
@@ -67,7 +67,7 @@ fn a_bad_page_under_a_running_broker_costs_its_jobs_and_raises_an_alarm() {
 
 #[test]
 #[ignore = "slow"]
-fn with_a_second_node_a_bad_page_costs_nothing_and_the_copy_is_repaired() {
+fn corrupt_page_is_repaired_from_replica() {
     let mut cluster = Cluster::start_with(2, SMALL_DISK);
     let [first, second] = &mut cluster.nodes[..] else { panic!("two nodes") };
     sleeper(second.addr(), Version::V5, "absent", "plant/#", 1);
@@ -88,18 +88,18 @@ fn with_a_second_node_a_bad_page_costs_nothing_and_the_copy_is_repaired() {
     assert_eq!(fetch(first.addr(), Version::V5, "absent", JOBS).len(), JOBS);
 }
 
-/// Regression: such damage cost all users, queues and sessions.
+/// Regression: this kind of corruption lost all users, queues and sessions.
 #[test]
-fn a_bad_page_with_definitions_costs_no_queue_and_no_session() {
+fn corrupt_definition_page_loses_no_queue_or_session() {
     let mut broker = broker_with(&[]);
     sleeper(broker.addr(), Version::V5, "the-sleeper", "plant/#", 1);
     json(&broker, &["queue", "create", "the-queue", "--bind", "plant/#"]);
-    // The journal has wrapped round after so many, and no longer has the first ones.
+    // After this many jobs, the journal has wrapped around and no longer contains the first ones.
     publish_jobs(&broker, "plant/1", 400);
     end(&mut broker, Stop::Term);
     for text in ["the-sleeper", "the-queue", "<50>"] {
         let path = broker.dir().join(FIRST_SEGMENT);
-        // Two of them may be on one page.
+        // Two of them may share a page.
         if String::from_utf8_lossy(&std::fs::read(&path).expect("a file")).contains(text) {
             zero_pages_with(&path, text);
         }

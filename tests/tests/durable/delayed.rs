@@ -7,11 +7,11 @@ use primer_harness::{Broker, Client, SILENCE, Version, ran::against};
 
 use crate::durable::fixture::{Stop, bounce, broker, each, end, fetch, lasting, settle, sleeper, texts};
 
-/// Messages that became due while the broker was down are published at its start, in the order of their due times.
-/// Later messages are published when they are due.
+/// Messages that became due while the broker was down are published at startup, in due-time order. The rest are
+/// published when they become due.
 #[test]
 #[ignore = "slow"]
-fn delayed_messages_come_when_they_are_due_or_with_the_next_start() {
+fn delayed_messages_are_published_when_due_or_at_startup() {
     for (stop, version) in each() {
         let mut broker = broker();
         sleeper(broker.addr(), version, "away", "later/#", 2);
@@ -38,10 +38,10 @@ fn delayed_messages_come_when_they_are_due_or_with_the_next_start() {
     }
 }
 
-/// The order also holds for more messages than one commit takes, and than the queue reads from the disk at once.
+/// The order also holds when there are more messages than fit in one commit or in one read from disk.
 #[test]
 #[ignore = "slow"]
-fn a_backlog_comes_in_the_order_of_its_due_times() {
+fn overdue_backlog_is_published_in_due_time_order() {
     const COUNT: usize = 600;
     const EARLY_DELAY: Duration = Duration::from_secs(2);
     const LATE_DELAY: Duration = Duration::from_secs(4);
@@ -66,9 +66,9 @@ fn a_backlog_comes_in_the_order_of_its_due_times() {
     assert_eq!(numbers, (0..=COUNT).collect::<Vec<_>>());
 }
 
-/// The queue `$delayed` exists only from the first delayed message on.
+/// The `$delayed` queue doesn't exist until the first delayed message arrives.
 #[test]
-fn a_broker_without_delayed_messages_has_no_queue_for_them() {
+fn delayed_queue_is_created_on_first_use() {
     let names = |broker: &Broker| {
         let list = against(broker, "queue ls --json").json();
         list["queues"].as_array().expect("queues").iter().map(|queue| queue["name"].clone()).collect::<Vec<_>>()
@@ -81,17 +81,19 @@ fn a_broker_without_delayed_messages_has_no_queue_for_them() {
     assert_eq!(names(&broker), ["$delayed"]);
 }
 
-/// With other settings, the queue could drop its messages, or take those of clients whose rights nobody has checked.
+/// With different settings, the queue could drop messages, or accept them from clients whose permissions were never
+/// checked.
 #[test]
-fn the_queue_of_delayed_messages_cannot_be_redefined() {
+fn delayed_queue_cannot_be_redefined() {
     let broker = broker();
     assert_eq!(Client::v5(broker.addr(), "publisher").publish("$delayed/600/t", "x", 1), 0);
     against(&broker, "queue update $delayed --bind sensors/#").failed(1, &["$delayed"]);
 }
 
-/// A delayed message moves to the queue in one step, so it is delivered exactly once, whenever the broker is killed.
+/// A delayed message moves to its queue atomically, so it is delivered exactly once no matter when the broker is
+/// killed.
 #[test]
-fn a_delayed_message_comes_once_wherever_the_broker_is_killed() {
+fn delayed_message_is_delivered_once_across_kills() {
     const COUNT: usize = 40;
     let mut broker = broker();
     sleeper(broker.addr(), Version::V5, "away", "once", 2);
@@ -116,7 +118,7 @@ fn a_delayed_message_comes_once_wherever_the_broker_is_killed() {
 /// Properties and the retain flag are restored. A message that expires before it is due is not published.
 #[test]
 #[ignore = "slow"]
-fn a_delayed_message_comes_as_it_was() {
+fn delayed_message_keeps_properties_and_retain_flag() {
     for stop in Stop::BOTH {
         let mut broker = broker();
         sleeper(broker.addr(), Version::V5, "away", "whole/#", 1);

@@ -1,5 +1,5 @@
-//! Tests of the data directory: an unusable directory is refused with one clear error message. The broker sets
-//! unexpected files aside and starts.
+//! Tests of the data directory. An unusable directory is rejected with one clear error message. Unexpected files are
+//! moved aside, and the broker starts.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +10,7 @@ use primer_harness::{Client, Launch, Version, port, program};
 use crate::durable::fixture::{Stop, bounce, broker, broker_with, end, fetch, sleeper, texts};
 use crate::durable::mount::Mount;
 
-/// Returns the error message of `primer serve --data DIR`, which must fail.
+/// Runs `primer serve --data DIR`, which must fail, and returns its error message.
 #[track_caller]
 fn refusal(dir: &Path) -> String {
     let child = program::command()
@@ -29,7 +29,7 @@ fn refusal(dir: &Path) -> String {
     text[text.find(lines[0]).expect("the error")..].to_owned()
 }
 
-/// Waits until the program exits. Kills the program and panics if it serves instead.
+/// Waits for the process to exit. If it keeps running, kills it and panics.
 fn wait_bounded(mut child: std::process::Child) -> Output {
     for _ in 0..500 {
         if child.try_wait().expect("the state of the program").is_some() {
@@ -43,7 +43,7 @@ fn wait_bounded(mut child: std::process::Child) -> Output {
 }
 
 #[test]
-fn a_directory_that_another_broker_uses_is_refused() {
+fn directory_locked_by_another_broker_is_rejected() {
     let mut broker = broker();
     let data = broker.dir().join("data");
     sleeper(broker.addr(), Version::V5, "away", "mine", 1);
@@ -52,14 +52,14 @@ fn a_directory_that_another_broker_uses_is_refused() {
     }
     Client::v5(broker.addr(), "publisher").publish("mine", "the first one goes on", 1);
     end(&mut broker, Stop::Kill);
-    // The lock belongs to the process and ends with the process, although the file remains.
+    // The lock is released when the process dies, even though the file remains.
     assert!(data.join("LOCK").exists());
     broker.start_again();
     assert_eq!(texts(&fetch(broker.addr(), Version::V5, "away", 1)), ["the first one goes on"]);
 }
 
 #[test]
-fn a_file_where_the_directory_should_be_is_refused() {
+fn regular_file_as_data_directory_is_rejected() {
     let broker = broker();
     let file = broker.dir().join("file");
     fs::write(&file, "not a directory").expect("a file");
@@ -70,17 +70,17 @@ fn a_file_where_the_directory_should_be_is_refused() {
 
 #[test]
 #[ignore = "needs root, to mount a file system"]
-fn a_directory_that_cannot_be_written_is_refused() {
+fn unwritable_directory_is_rejected() {
     let mount = Mount::tmpfs("size=1m,ro");
     refusal(mount.path());
     refusal(&mount.path().join("new"));
     refusal(Path::new("/proc/primer-data"));
 }
 
-/// The kernel mounts the file system of a failing card read-only. A dump must work exactly then.
+/// The kernel remounts a failing card read-only, which is exactly when a backup is needed.
 #[test]
 #[ignore = "needs root, to mount a file system"]
-fn what_is_on_a_read_only_disk_can_be_dumped() {
+fn backup_works_on_read_only_disk() {
     let mount = Mount::tmpfs("size=64m");
     let data = mount.path().join("data");
     let place = data.to_str().expect("a path");
@@ -102,9 +102,9 @@ fn what_is_on_a_read_only_disk_can_be_dumped() {
     }
 }
 
-/// The files contain messages, and the salt that distinguishes rows of the store from payloads.
+/// The files contain messages, as well as the salt that distinguishes store rows from payloads.
 #[test]
-fn what_it_holds_is_for_its_owner_alone() {
+fn data_files_are_accessible_only_to_owner() {
     use std::os::unix::fs::PermissionsExt;
     let broker = broker();
     sleeper(broker.addr(), Version::V5, "sleeper", "t", 1);
@@ -117,7 +117,7 @@ fn what_it_holds_is_for_its_owner_alone() {
 }
 
 #[test]
-fn an_impossible_limit_is_refused() {
+fn invalid_disk_limit_is_rejected() {
     for (args, word) in [
         (["--data", "x", "--disk-limit", "1M"], "must be a size of at least"),
         (["--disk-limit", "1G", "-p", "1"], "--data"),
@@ -128,9 +128,9 @@ fn an_impossible_limit_is_refused() {
     }
 }
 
-/// Files that the broker did not create are left alone, and files that look like its own are set aside.
+/// Unrelated files are left alone, and invalid files that are named like the broker's own are moved aside.
 #[test]
-fn strange_files_are_set_aside_or_left_alone() {
+fn unexpected_files_are_moved_aside_or_ignored() {
     let mut broker = broker();
     let data = broker.dir().join("data");
     sleeper(broker.addr(), Version::V5, "away", "strange", 1);
@@ -154,10 +154,10 @@ fn strange_files_are_set_aside_or_left_alone() {
     assert_eq!(fs::read_to_string(data.join("notes.txt")).expect("the file of somebody else"), "mine");
 }
 
-/// With a damaged store file, the broker serves the readable data, reports the damage and accepts new messages.
+/// With a corrupt store file, the broker serves what is readable, reports the corruption and accepts new messages.
 #[test]
 #[ignore = "slow"]
-fn a_damaged_store_is_opened_all_the_same() {
+fn broker_starts_with_corrupt_store() {
     for (name, damage) in [("cut", 0), ("header", 1), ("middle", 2), ("everything", 3)] {
         let mut broker = broker();
         let data = broker.dir().join("data");
@@ -187,9 +187,9 @@ fn a_damaged_store_is_opened_all_the_same() {
     }
 }
 
-/// The messages of a removed store file used to be lost without any report. The broker now reports the file once.
+/// Regression: the messages in a deleted store file were lost silently. The broker now reports the file once.
 #[test]
-fn a_file_that_is_missing_is_told_of() {
+fn missing_store_file_is_reported_once() {
     let mut broker = broker_with(&["--set", "sys.interval=1"]);
     let data = broker.dir().join("data");
     sleeper(broker.addr(), Version::V5, "away", "missing", 1);
@@ -211,9 +211,9 @@ fn a_file_that_is_missing_is_told_of() {
     assert_eq!(texts(&fetch(broker.addr(), Version::V5, "fresh", 1)), ["goes on"]);
 }
 
-/// Missing directories are created, over several levels and with spaces and non-ASCII characters in their names.
+/// Missing directories are created recursively, even with spaces and non-ASCII characters in their names.
 #[test]
-fn a_directory_is_made() {
+fn missing_data_directory_is_created() {
     let mut first = Launch::new().args(&["--data", "a/b c/é"]).start();
     sleeper(first.addr(), Version::V5, "away", "made", 1);
     Client::v5(first.addr(), "publisher").publish("made", "x", 1);

@@ -1,4 +1,4 @@
-//! Tests of a disk that is full before the broker's disk budget is spent, on a small in-memory file system.
+//! A disk that fills up before the broker reaches its disk limit, simulated with a small in-memory file system.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -11,17 +11,17 @@ use primer_harness::wire::Will;
 use primer_harness::{Broker, Client, Version};
 
 use crate::durable::disk_limit::{assert_drains, fill, numbered};
-use crate::durable::fixture::{QUOTA_EXCEEDED, Stop, await_that, bounce, broker_with, end, lasting, sleeper};
+use crate::durable::fixture::{QUOTA_EXCEEDED, Stop, bounce, broker_with, end, lasting, sleeper, wait_for_condition};
 use crate::durable::mount::Mount;
 
-/// Disk of 64 MB that is partly filled with other data, and a broker with a disk limit of 1 GB.
-struct Small {
-    // The fields are dropped in this order: the broker must exit before its disk is unmounted.
+/// A 64 MB disk that is partly filled with other data, and a broker with a 1 GB disk limit.
+struct SmallDisk {
+    // Field order matters: the broker must exit before its disk is unmounted.
     broker: Broker,
     mount: Mount,
 }
 
-impl Small {
+impl SmallDisk {
     #[track_caller]
     fn new(overflow: &str, ballast_bytes: usize) -> Self {
         let mount = Mount::tmpfs("size=64m");
@@ -39,14 +39,14 @@ impl Small {
         self.files().keys().filter(|name| Path::new(name).extension() == Some("redb".as_ref())).count()
     }
 
-    /// Returns the lengths of the broker's files in bytes, by name.
+    /// Returns the size in bytes of each of the broker's files, by name.
     fn files(&self) -> BTreeMap<OsString, u64> {
         let files = fs::read_dir(self.mount.path().join("data")).expect("the data directory").flatten();
         files.map(|file| (file.file_name(), file.metadata().map_or(0, |about| about.len()))).collect()
     }
 
-    /// Fills the disk to the last byte, like another program with a growing log.
-    fn take_all_room(&self) {
+    /// Fills the disk to the last byte, like another program's runaway log.
+    fn exhaust_disk_space(&self) {
         let file = fs::OpenOptions::new().append(true).open(self.mount.path().join("ballast"));
         let written = std::io::copy(&mut std::io::repeat(1), &mut file.expect("the ballast"));
         assert_eq!(written.map_err(|error| error.kind()), Err(std::io::ErrorKind::StorageFull));
@@ -57,7 +57,7 @@ impl Small {
     }
 }
 
-/// Checks that clients that do not need the disk are served.
+/// Asserts that clients that don't need the disk are still served.
 #[track_caller]
 fn assert_served(broker: &Broker) {
     let mut live = Client::v5(broker.addr(), "live");
@@ -73,8 +73,8 @@ fn assert_served(broker: &Broker) {
 /// The broker recovers without a restart when another program frees disk space.
 #[test]
 #[ignore = "needs root, to mount a file system"]
-fn a_full_disk_refuses_and_comes_back_when_there_is_room() {
-    let mut small = Small::new("drop-oldest", 30 << 20);
+fn full_disk_rejects_publishes_until_space_is_freed() {
+    let mut small = SmallDisk::new("drop-oldest", 30 << 20);
     let mut publisher = Client::v5(small.broker.addr(), "publisher");
     let accepted = fill(&mut publisher, "full", 0);
     assert!(accepted.len() > 100, "only {} fit into 34 MB", accepted.len());
@@ -82,7 +82,7 @@ fn a_full_disk_refuses_and_comes_back_when_there_is_room() {
     assert_served(&small.broker);
     await_sys(&small.broker, "drops/disk_full", |count| count > 0);
     small.drop_ballast();
-    await_that("the disk is taken up again", Duration::from_secs(10), || {
+    wait_for_condition("the disk is taken up again", Duration::from_secs(10), || {
         publisher.publish("full", numbered(10_000), 1) == 0
     });
     let more = fill(&mut publisher, "full", 10_001);
@@ -93,13 +93,13 @@ fn a_full_disk_refuses_and_comes_back_when_there_is_room() {
     assert_drains(&small.broker, "sleeper", &wanted);
 }
 
-/// A broker that was stopped on a full disk starts again with all acknowledged messages. After the messages are
-/// fetched, the broker accepts new ones.
+/// A broker that was stopped on a full disk restarts with all acknowledged messages. Once they have been consumed, it
+/// accepts new ones.
 #[test]
 #[ignore = "needs root, to mount a file system"]
-fn a_broker_that_was_killed_on_a_full_disk_starts_on_it_and_has_everything() {
+fn restart_on_full_disk_keeps_acked_messages() {
     for stop in Stop::BOTH {
-        let mut small = Small::new("reject", 20 << 20);
+        let mut small = SmallDisk::new("reject", 20 << 20);
         let mut publisher = Client::v5(small.broker.addr(), "publisher");
         let accepted = fill(&mut publisher, "full", 0);
         bounce(&mut small.broker, stop);
@@ -110,7 +110,7 @@ fn a_broker_that_was_killed_on_a_full_disk_starts_on_it_and_has_everything() {
         assert_drains(&small.broker, "sleeper", &[accepted, more].concat());
         small.drop_ballast();
         let mut publisher = Client::v5(small.broker.addr(), "publisher");
-        await_that("there is room again", Duration::from_secs(10), || {
+        wait_for_condition("there is room again", Duration::from_secs(10), || {
             publisher.publish("full", numbered(20_000), 1) == 0
         });
         bounce(&mut small.broker, stop);
@@ -118,20 +118,23 @@ fn a_broker_that_was_killed_on_a_full_disk_starts_on_it_and_has_everything() {
     }
 }
 
-/// The client whose messages fill the disk fetches them without a restart of the broker. A file is released
-/// only after the next file has been created. A disk without a free byte needs the reserve for that, and used
-/// to stay full without it.
+/// The client whose messages fill the disk can consume them without a broker restart. A file is released only after the
+/// next one has been created. On a completely full disk that requires the reserve, without which the disk used to stay
+/// full.
 #[test]
 #[ignore = "needs root, to mount a file system"]
-fn what_is_fetched_makes_room_on_a_full_disk() {
-    let mut small = Small::new("reject", 2 << 20);
+fn consuming_messages_frees_space_on_full_disk() {
+    let mut small = SmallDisk::new("reject", 2 << 20);
     let mut publisher = Client::v5(small.broker.addr(), "publisher");
     let accepted = fill(&mut publisher, "full", 0);
     assert_drains(&small.broker, "sleeper", &accepted);
-    await_that("there is room again", Duration::from_secs(10), || publisher.publish("full", numbered(7), 1) == 0);
-    // That room may be from a small segment. The store frees the large one in the background, and `fill` ends at once.
+    wait_for_condition("there is room again", Duration::from_secs(10), || {
+        publisher.publish("full", numbered(7), 1) == 0
+    });
+    // That space may have come from a small segment. The store frees the large one in the background, and until then
+    // `fill` would stop immediately.
     let first_segment = small.mount.path().join("data/0000000001.redb");
-    await_that("the first segment is removed", Duration::from_secs(10), || !first_segment.exists());
+    wait_for_condition("the first segment is removed", Duration::from_secs(10), || !first_segment.exists());
     let again = fill(&mut publisher, "full", 10_000);
     assert!(
         again.len() > accepted.len() / 2,
@@ -141,26 +144,26 @@ fn what_is_fetched_makes_room_on_a_full_disk() {
         small.files()
     );
     let reserve = small.mount.path().join("data/RESERVE");
-    await_that("the reserve is given up", Duration::from_secs(10), || !reserve.exists());
+    wait_for_condition("the reserve is given up", Duration::from_secs(10), || !reserve.exists());
     bounce(&mut small.broker, Stop::Kill);
     assert_drains(&small.broker, "sleeper", &[vec![7], again].concat());
-    await_that("the reserve is there again", Duration::from_secs(10), || reserve.exists());
+    wait_for_condition("the reserve is there again", Duration::from_secs(10), || reserve.exists());
 }
 
-/// Regression: after another program had taken the reserve, a client with a will was refused, and one at QoS 2 was
-/// disconnected. Their messages could have made room.
+/// Regression: after another program had used up the reserve, a client with a will was rejected and a QoS 2 client was
+/// disconnected, even though consuming their messages would have freed space.
 #[test]
 #[ignore = "needs root, to mount a file system"]
-fn a_disk_without_any_room_is_read_from() {
+fn completely_full_disk_still_delivers_messages() {
     for stop in Stop::BOTH {
-        let mut small = Small::new("reject", 50 << 20);
+        let mut small = SmallDisk::new("reject", 50 << 20);
         sleeper(small.broker.addr(), Version::V5, "exact", "exact", 2);
         let mut publisher = Client::v5(small.broker.addr(), "publisher");
         assert_eq!(publisher.publish("exact", "once", 2), 0);
         fill(&mut publisher, "full", 0);
-        await_that("the next segment is begun", Duration::from_secs(10), || small.segments() >= 2);
+        wait_for_condition("the next segment is begun", Duration::from_secs(10), || small.segments() >= 2);
         end(&mut small.broker, stop);
-        small.take_all_room();
+        small.exhaust_disk_space();
         small.broker.start_again();
         let will = Will::new("gone", &vec![1; 30_000]);
         let mut client = Client::connect_with(small.broker.addr(), Version::V5, "exact", |connect| {
@@ -170,30 +173,33 @@ fn a_disk_without_any_room_is_read_from() {
         client.ping();
         small.drop_ballast();
         let mut publisher = Client::v5(small.broker.addr(), "publisher");
-        await_that("there is room again", Duration::from_secs(10), || publisher.publish("exact", "next", 2) == 0);
+        wait_for_condition("there is room again", Duration::from_secs(10), || {
+            publisher.publish("exact", "next", 2) == 0
+        });
         assert_eq!(client.recv().text(), "next");
     }
 }
 
-/// Regression: the commit of a subscription found the reserve gone, and the SUBACK was sent as on a read-only disk.
+/// Regression: when the reserve was gone by the time a subscription was committed, the SUBACK was sent as if the disk
+/// were read-only.
 #[test]
 #[ignore = "needs root, to mount a file system"]
-fn a_full_disk_confirms_no_new_subscription() {
-    let small = Small::new("reject", 50 << 20);
+fn full_disk_rejects_new_subscription() {
+    let small = SmallDisk::new("reject", 50 << 20);
     let mut client = lasting(small.broker.addr(), Version::V5, "known");
     assert_eq!(client.subscribe("old", 1), 1);
     fill(&mut Client::v5(small.broker.addr(), "publisher"), "full", 0);
-    await_that("the next segment is begun", Duration::from_secs(10), || small.segments() >= 2);
-    small.take_all_room();
+    wait_for_condition("the next segment is begun", Duration::from_secs(10), || small.segments() >= 2);
+    small.exhaust_disk_space();
     assert_eq!(client.subscribe(&"new".repeat(10_000), 1), QUOTA_EXCEEDED);
 }
 
-/// If the full disk refused a new retained message, the old message of the topic was lost after the next start. The
-/// test uses many topics in turn, so that the disk is full of messages that are still needed.
+/// Regression: if a full disk rejected a new retained message, the topic's previous message was lost after a restart.
+/// The test cycles through many topics, so that the disk fills with live messages.
 #[test]
 #[ignore = "needs root, to mount a file system"]
-fn what_is_retained_stays_when_the_next_one_is_refused() {
-    let mut small = Small::new("reject", 40 << 20);
+fn retained_message_survives_rejected_replacement() {
+    let mut small = SmallDisk::new("reject", 40 << 20);
     let mut publisher = Client::v5(small.broker.addr(), "publisher");
     let mut last = BTreeMap::new();
     for number in 0.. {
@@ -205,7 +211,7 @@ fn what_is_retained_stays_when_the_next_one_is_refused() {
         assert!(number < 10_000, "the disk does not become full");
     }
     for _ in 0..2 {
-        await_that("what was accepted last is retained", Duration::from_secs(10), || {
+        wait_for_condition("what was accepted last is retained", Duration::from_secs(10), || {
             let mut client = Client::v5(small.broker.addr(), "looker");
             client.subscribe("kept/#", 0);
             let found = client.recv_publishes(last.len());
@@ -221,12 +227,12 @@ fn what_is_retained_stays_when_the_next_one_is_refused() {
     }
 }
 
-/// 3.1.1 publishers are disconnected, clients with persistent sessions are accepted or refused with a reason code,
-/// and no client hangs.
+/// 3.1.1 publishers are disconnected, clients with persistent sessions are either accepted or rejected with a reason
+/// code, and no client hangs.
 #[test]
 #[ignore = "needs root, to mount a file system"]
-fn clients_of_every_kind_hear_of_a_full_disk() {
-    let small = Small::new("reject", 40 << 20);
+fn full_disk_is_signaled_to_every_kind_of_client() {
+    let small = SmallDisk::new("reject", 40 << 20);
     let mut publisher = Client::v5(small.broker.addr(), "publisher");
     let mut known = lasting(small.broker.addr(), Version::V5, "known");
     fill(&mut publisher, "full", 0);
@@ -243,7 +249,7 @@ fn clients_of_every_kind_hear_of_a_full_disk() {
         Err(refused) => assert_eq!(refused.code, Some(QUOTA_EXCEEDED)),
     }
     small.drop_ballast();
-    await_that("everything is as before", Duration::from_secs(10), || {
+    wait_for_condition("everything is as before", Duration::from_secs(10), || {
         publisher.publish("full", numbered(3), 1) == 0 && Client::try_open(small.broker.addr(), &new).is_ok()
     });
     assert_eq!(known.subscribe("known", 1), 1);

@@ -12,16 +12,16 @@ use primer_harness::{
     wire::{self, Ack, Packet, publish},
 };
 
-use crate::durable::fixture::{QUOTA_EXCEEDED, Stop, await_that, bounce, broker_with, lasting, sleeper};
+use crate::durable::fixture::{QUOTA_EXCEEDED, Stop, bounce, broker_with, lasting, sleeper, wait_for_condition};
 
-/// Smallest limit that the program accepts.
+/// The smallest limit that the broker accepts.
 const LIMIT: &str = "36M";
 const LIMIT_BYTES: u64 = 36 << 20;
 
-/// Payload size. A record takes 64 KiB of a file; slightly more than a power of two would take twice as much.
+/// A record of this size occupies 64 KiB on disk. Just over a power of two, it would occupy twice as much.
 const PAYLOAD_BYTES: usize = 60_000;
 
-/// Number of messages that is always enough to fill the disk.
+/// Enough messages to always fill the disk.
 const MESSAGES_MAX: u32 = 2_000;
 
 /// Returns the total size of all files in a directory in bytes.
@@ -43,7 +43,7 @@ pub(crate) fn number_of(payload: &[u8]) -> u32 {
     std::str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok()).expect("a message of this test")
 }
 
-/// Publishes numbered messages until one is refused. Returns the numbers that were accepted.
+/// Publishes numbered messages until one is rejected. Returns the numbers that were accepted.
 #[track_caller]
 pub(crate) fn fill(publisher: &mut Client, topic: &str, from: u32) -> Vec<u32> {
     const WINDOW: usize = 8;
@@ -68,19 +68,20 @@ pub(crate) fn fill(publisher: &mut Client, topic: &str, from: u32) -> Vec<u32> {
     }
 }
 
-/// Receives all messages that wait for a client and returns their numbers.
+/// Receives all of a client's queued messages and returns their numbers.
 #[track_caller]
 pub(crate) fn drain(broker: &Broker, id: &str) -> Vec<u32> {
     drain_at_least(broker, id, 0)
 }
 
-/// Checks that exactly these messages wait for a client, and receives them.
+/// Receives a client's queued messages and asserts that they are exactly `wanted`.
 #[track_caller]
 pub(crate) fn assert_drains(broker: &Broker, id: &str, wanted: &[u32]) {
     assert_eq!(drain_at_least(broker, id, wanted.len()), wanted);
 }
 
-/// Takes a pause for the end only after `count` messages: on a full disk, reads wait while a segment is reopened.
+/// Treats a pause as the end only after `count` messages, because on a full disk reads stall while a segment is
+/// reopened.
 #[track_caller]
 fn drain_at_least(broker: &Broker, id: &str, count: usize) -> Vec<u32> {
     let patience =
@@ -96,25 +97,26 @@ fn drain_at_least(broker: &Broker, id: &str, count: usize) -> Vec<u32> {
     numbers
 }
 
-fn rejecting() -> Broker {
+fn rejecting_broker() -> Broker {
     let broker = broker_with(&["--disk-limit", LIMIT, "--set", "sessions.overflow=reject", "--set", "sys.interval=1"]);
     sleeper(broker.addr(), Version::V5, "sleeper", "full", 1);
     broker
 }
 
-/// 5.0 publishers receive an error, and clients that do not need the disk are served. Acknowledged messages survive a
-/// kill. When they are fetched, there is room for new messages.
+/// 5.0 publishers receive an error, while clients that don't need the disk are still served. Acknowledged messages
+/// survive a kill, and consuming them frees space for new ones.
 #[test]
 #[ignore = "slow"]
-fn a_full_disk_budget_refuses_and_comes_back() {
-    let mut broker = rejecting();
+fn disk_limit_rejects_publishes_until_backlog_is_drained() {
+    let mut broker = rejecting_broker();
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let mut accepted = fill(&mut publisher, "full", 0);
-    // Rows of this size take a power of two of pages, and one segment in eight is reserved for changes that free space.
+    // Rows of this size occupy a power-of-two number of pages, and one segment in eight is reserved for changes that
+    // free space.
     assert!(accepted.len() * PAYLOAD_BYTES > LIMIT_BYTES as usize / 3, "only {} fit", accepted.len());
     let size = size_of(&broker.dir().join("data"));
     assert!(size <= LIMIT_BYTES, "{size} bytes of {LIMIT_BYTES}");
-    // A commit that found no room may leave room for a few more messages.
+    // A commit that didn't fit may still leave space for a few more messages.
     let next = MESSAGES_MAX / 2;
     let taken: Vec<u32> = (next..next + 100).take_while(|n| publisher.publish("full", numbered(*n), 2) == 0).collect();
     assert!(taken.len() < 100, "at QoS 2 too");
@@ -135,7 +137,9 @@ fn a_full_disk_budget_refuses_and_comes_back() {
     assert_drains(&broker, "sleeper", &[accepted, more].concat());
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let is_taken = |reason: u8| reason == 0;
-    await_that("there is room again", Duration::from_secs(10), || is_taken(publisher.publish("full", numbered(1), 1)));
+    wait_for_condition("there is room again", Duration::from_secs(10), || {
+        is_taken(publisher.publish("full", numbered(1), 1))
+    });
     let again = fill(&mut publisher, "full", 2);
     assert!(again.len() * PAYLOAD_BYTES > LIMIT_BYTES as usize / 3, "only {} fit again", again.len());
     bounce(&mut broker, Stop::Kill);
@@ -146,8 +150,8 @@ fn a_full_disk_budget_refuses_and_comes_back() {
 /// 3.1.1 has no reason code for this error: the broker sends no PUBACK and closes the connection.
 #[test]
 #[ignore = "slow"]
-fn an_older_publisher_is_disconnected_when_the_disk_budget_is_spent() {
-    let broker = rejecting();
+fn v311_publisher_is_disconnected_at_disk_limit() {
+    let broker = rejecting_broker();
     fill(&mut Client::v5(broker.addr(), "publisher"), "full", 0);
     for qos in [1, 2] {
         let mut older = Client::v311(broker.addr(), "older");
@@ -156,31 +160,33 @@ fn an_older_publisher_is_disconnected_when_the_disk_budget_is_spent() {
         assert_eq!(older.recv_other(Duration::ZERO), None, "no answer to a message that was not kept");
     }
     // The broker still accepts persistent sessions, subscriptions, and messages without subscribers. A new persistent
-    // session is refused only while the store finishes a file, and accepted a moment later.
+    // session is rejected only while the store is finishing a file, and is accepted a moment later.
     let lasting = wire::connect(Version::V311, "older").clean(false);
-    await_that("it is let in", Duration::from_secs(5), || Client::try_open(broker.addr(), &lasting).is_ok());
+    wait_for_condition("it is let in", Duration::from_secs(5), || Client::try_open(broker.addr(), &lasting).is_ok());
     let mut older = Client::open(broker.addr(), &lasting);
     assert_eq!(older.subscribe("other", 1), 1);
     older.publish("nobody", "x", 1);
     older.publish("nobody", "x", 2);
 }
 
-/// The client whose messages fill the disk fetches them without a restart of the broker.
+/// The client whose messages fill the disk can consume them without a broker restart.
 #[test]
 #[ignore = "slow"]
-fn the_client_that_the_disk_is_full_of_can_fetch_it() {
-    let broker = rejecting();
+fn backlog_can_be_drained_at_disk_limit() {
+    let broker = rejecting_broker();
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let accepted = fill(&mut publisher, "full", 0);
     assert_drains(&broker, "sleeper", &accepted);
-    await_that("there is room again", Duration::from_secs(10), || publisher.publish("full", numbered(1), 1) == 0);
+    wait_for_condition("there is room again", Duration::from_secs(10), || {
+        publisher.publish("full", numbered(1), 1) == 0
+    });
 }
 
-/// The oldest messages are evicted and counted. The files never exceed the limit, although several times the limit is
-/// published. The newest messages survive a kill.
+/// The oldest messages are evicted and counted. The files never exceed the limit, even though several times that much
+/// data is published. The newest messages survive a kill.
 #[test]
 #[ignore = "slow"]
-fn dropping_the_oldest_keeps_to_the_limit() {
+fn drop_oldest_stays_within_disk_limit() {
     const TIMES: u64 = 6;
     let mut broker =
         broker_with(&["--disk-limit", LIMIT, "--set", "sessions.overflow=drop_oldest", "--set", "sys.interval=1"]);
@@ -212,11 +218,11 @@ fn dropping_the_oldest_keeps_to_the_limit() {
     assert!(lasting(broker.addr(), Version::V5, "bystander").recv().text() == "x");
 }
 
-/// Publishers with more data in flight than there was free space used to be refused, or disconnected before 5.0, while
-/// the broker evicted messages. They have to wait instead.
+/// Regression: while the broker was evicting messages, publishers with more data in flight than there was free space
+/// were rejected, or disconnected before 5.0. They must wait instead.
 #[test]
 #[ignore = "slow"]
-fn nobody_is_refused_while_the_oldest_go() {
+fn publishes_are_not_rejected_during_eviction() {
     let broker =
         broker_with(&["--disk-limit", LIMIT, "--set", "sessions.overflow=drop_oldest", "--set", "sys.interval=1"]);
     sleeper(broker.addr(), Version::V5, "sleeper", "flood/#", 1);
@@ -238,10 +244,10 @@ fn nobody_is_refused_while_the_oldest_go() {
     await_sys(&broker, "drops/evicted", |count| count > 0);
 }
 
-/// A subscriber that keeps up loses no message, whatever the volume, and its commits do not grow the files.
+/// A subscriber that keeps up loses no messages regardless of volume, and its commits don't grow the files.
 #[test]
 #[ignore = "slow"]
-fn who_keeps_up_loses_nothing() {
+fn subscriber_that_keeps_up_loses_nothing() {
     let mut broker = broker_with(&["--disk-limit", LIMIT, "--set", "sessions.overflow=reject"]);
     let mut subscriber = lasting(broker.addr(), Version::V5, "quick");
     subscriber.subscribe("stream", 2);
@@ -261,11 +267,11 @@ fn who_keeps_up_loses_nothing() {
     assert_eq!(drain(&broker, "quick"), [0; 0]);
 }
 
-/// A broker with a spent disk budget starts and accepts all clients, including new ones.
+/// A broker at its disk limit starts and accepts all clients, including new ones.
 #[test]
 #[ignore = "slow"]
-fn sessions_can_be_opened_while_the_budget_is_spent() {
-    let mut broker = rejecting();
+fn sessions_can_be_opened_at_disk_limit() {
+    let mut broker = rejecting_broker();
     fill(&mut Client::v5(broker.addr(), "publisher"), "full", 0);
     bounce(&mut broker, Stop::Term);
     for version in Version::BOTH {
@@ -279,7 +285,7 @@ fn sessions_can_be_opened_while_the_budget_is_spent() {
 
 /// The alarm text used to contain the number of written bytes, so every commit logged a new error.
 #[test]
-fn the_write_budget_is_one_alarm() {
+fn exceeded_write_budget_is_logged_once() {
     let broker = broker_with(&["--set", "storage.daily_write_budget=1M", "--set", "sys.interval=1"]);
     sleeper(broker.addr(), Version::V5, "sleeper", "t", 1);
     let mut publisher = Client::v5(broker.addr(), "publisher");

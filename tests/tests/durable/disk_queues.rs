@@ -1,4 +1,4 @@
-//! Tests of queues with a spent disk budget and on a full disk.
+//! Queues at the disk limit and on a full disk.
 
 use std::fs;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use primer_harness::{Broker, Client, Version};
 use serde_json::{Value, json};
 
 use crate::durable::disk_limit::{fill, number_of, numbered};
-use crate::durable::fixture::{QUOTA_EXCEEDED, Stop, await_that, bounce, broker_with, sleeper};
+use crate::durable::fixture::{QUOTA_EXCEEDED, Stop, bounce, broker_with, sleeper, wait_for_condition};
 use crate::durable::mount::Mount;
 
 const JOBS: &str = "$queue/jobs";
@@ -29,7 +29,7 @@ fn take_all(broker: &Broker, group: &str, qos: u8) -> Vec<u32> {
     let mut client = Client::connect_with(broker.addr(), Version::V5, group, |c| c);
     assert_eq!(client.subscribe(&format!("$share/{group}/{JOBS}"), qos), qos);
     let mut numbers = Vec::new();
-    // The first message waits for a commit, which takes seconds while other programs write a lot.
+    // The first message waits for a commit, which can take seconds when other programs are writing heavily.
     let mut patience = Duration::from_secs(6);
     while let Some(message) = client.recv_publish(patience) {
         numbers.push(number_of(&message.payload));
@@ -40,7 +40,7 @@ fn take_all(broker: &Broker, group: &str, qos: u8) -> Vec<u32> {
     numbers
 }
 
-/// Creates groups that receive all messages from the first on.
+/// Creates groups that receive every message from the start.
 #[track_caller]
 fn with_groups(broker: &Broker, groups: &[&str]) {
     let mut client = Client::v5(broker.addr(), "groups");
@@ -50,7 +50,7 @@ fn with_groups(broker: &Broker, groups: &[&str]) {
     client.disconnect();
 }
 
-/// Creates the queue.
+/// Creates the queue `jobs`.
 #[track_caller]
 fn make(broker: &Broker, definition: &Value) {
     let mut client = Client::v5(broker.addr(), "operator");
@@ -61,11 +61,11 @@ fn make(broker: &Broker, definition: &Value) {
     client.disconnect();
 }
 
-/// Publishers receive an error when the disk budget is spent. After a kill each group receives all acknowledged
-/// messages, and then there is room for new ones.
+/// Publishers receive an error at the disk limit. After a kill, each group receives all acknowledged messages, which
+/// frees space for new ones.
 #[test]
 #[ignore = "slow"]
-fn a_full_disk_budget_refuses_into_queues_and_comes_back() {
+fn disk_limit_rejects_queue_publishes_until_groups_drain() {
     let mut broker =
         broker_with(&["--disk-limit", "36M", "--set", "sessions.overflow=reject", "--set", "sys.interval=1"]);
     with_groups(&broker, &["a", "b"]);
@@ -79,14 +79,16 @@ fn a_full_disk_budget_refuses_into_queues_and_comes_back() {
     let mut of_b = take_all(&broker, "b", 2);
     of_b.truncate(accepted.len());
     assert_eq!(of_b, accepted);
-    await_that("there is room again", Duration::from_secs(10), || publisher.publish(JOBS, numbered(10), 1) == 0);
+    wait_for_condition("there is room again", Duration::from_secs(10), || {
+        publisher.publish(JOBS, numbered(10), 1) == 0
+    });
 }
 
-/// A queue that rejects new messages, which is the default, keeps its acknowledged messages. The overflow policy of the
-/// sessions used to evict them. Sessions make room as long as they have messages to evict.
+/// A queue that rejects new messages (the default) keeps its acknowledged messages. The sessions' overflow policy used
+/// to evict them. Sessions free up space as long as they have messages to evict.
 #[test]
 #[ignore = "slow"]
-fn what_a_queue_that_rejects_has_acknowledged_makes_no_room() {
+fn rejecting_queue_never_evicts_acked_messages() {
     let mut broker =
         broker_with(&["--disk-limit", "36M", "--set", "sessions.overflow=drop_oldest", "--set", "sys.interval=1"]);
     with_groups(&broker, &["a"]);
@@ -110,7 +112,7 @@ fn what_a_queue_that_rejects_has_acknowledged_makes_no_room() {
 /// The oldest messages are evicted and counted. The eviction applies to all groups and survives a restart.
 #[test]
 #[ignore = "slow"]
-fn the_oldest_of_a_queue_make_room_once_and_for_all() {
+fn eviction_applies_to_all_groups_and_survives_restart() {
     let mut broker =
         broker_with(&["--disk-limit", "36M", "--set", "sessions.overflow=drop_oldest", "--set", "sys.interval=1"]);
     make(&broker, &json!({"overflow": "drop_oldest"}));
@@ -122,7 +124,7 @@ fn the_oldest_of_a_queue_make_room_once_and_for_all() {
     await_sys(&broker, "drops/evicted", |count| count > 100);
     // On a busy machine the evictions continue for a while.
     let mut before = info(&broker);
-    await_that("no more are evicted", Duration::from_secs(20), || {
+    wait_for_condition("no more are evicted", Duration::from_secs(20), || {
         std::thread::sleep(Duration::from_millis(500));
         let earlier = std::mem::replace(&mut before, info(&broker));
         earlier["messages"] == before["messages"] && earlier["counts"] == before["counts"]
@@ -138,11 +140,11 @@ fn the_oldest_of_a_queue_make_room_once_and_for_all() {
     assert_eq!(take_all(&broker, "b", 2), (evicted..900).collect::<Vec<_>>());
 }
 
-/// On a disk without a free byte, consumers still receive messages. Acknowledged messages are not delivered again, and
-/// there is room for new messages afterwards.
+/// Consumers still receive messages on a completely full disk. Acknowledged messages aren't redelivered, and afterward
+/// there is space for new ones.
 #[test]
 #[ignore = "needs root, to mount a file system"]
-fn a_full_disk_lets_consumers_get_on() {
+fn consumers_make_progress_on_full_disk() {
     let mount = Mount::tmpfs("size=64m");
     let data = mount.path().join("data");
     fs::write(mount.path().join("ballast"), vec![1; 30 << 20]).expect("ballast");
@@ -154,7 +156,9 @@ fn a_full_disk_lets_consumers_get_on() {
     assert!(accepted.len() > 100, "only {} fit", accepted.len());
     assert_eq!(take_all(&broker, "a", 1), accepted);
     assert_eq!(take_all(&broker, "b", 1)[..accepted.len()], accepted);
-    await_that("there is room again", Duration::from_secs(20), || publisher.publish(JOBS, numbered(10_000), 1) == 0);
+    wait_for_condition("there is room again", Duration::from_secs(20), || {
+        publisher.publish(JOBS, numbered(10_000), 1) == 0
+    });
     bounce(&mut broker, Stop::Kill);
     let again = take_all(&broker, "a", 1);
     assert!(again.ends_with(&[10_000]) && again.len() < 50, "{again:?}");

@@ -1,23 +1,22 @@
-//! Brokers with a data directory, and the ways to stop them.
+//! Brokers with a data directory, and ways to stop them.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use primer_harness::{Broker, Client, SILENCE, TIMEOUT, Version, sys::await_sys};
 
-/// Subscription option No Local.
+/// The No Local subscription option.
 pub(crate) const NO_LOCAL: u8 = 0x04;
-/// Subscription option Retain As Published.
+/// The Retain As Published subscription option.
 pub(crate) const RETAIN_AS_PUBLISHED: u8 = 0x08;
-/// QUOTA_EXCEEDED
 pub(crate) const QUOTA_EXCEEDED: u8 = 0x97;
 /// NO_MATCHING_SUBSCRIBERS, which is a success code.
 pub(crate) const NOBODY: u8 = 0x10;
 
-/// Way to stop a broker.
+/// How to stop a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
-    /// SIGKILL: the process ends at once.
+    /// SIGKILL: the process dies immediately.
     Kill,
     /// SIGTERM: the broker shuts down gracefully.
     Term,
@@ -27,21 +26,21 @@ impl Stop {
     pub(crate) const BOTH: [Self; 2] = [Self::Kill, Self::Term];
 }
 
-/// Returns all combinations of ways to stop and protocol versions.
+/// Returns every combination of stop method and protocol version.
 pub(crate) fn each() -> impl Iterator<Item = (Stop, Version)> {
     Stop::BOTH.into_iter().flat_map(|stop| Version::BOTH.map(|version| (stop, version)))
 }
 
-/// Starts a broker with its own data directory. The drain timeout is 0, because some tests hold back acknowledgements.
+/// Starts a broker with its own data directory. The drain timeout is 0, because some tests withhold acknowledgments.
 #[track_caller]
 pub(crate) fn broker() -> Broker {
     broker_with(&[])
 }
 
-/// Starts a broker with its own data directory and further arguments.
+/// Starts a broker with its own data directory and extra arguments.
 #[track_caller]
 pub(crate) fn broker_with(args: &[&str]) -> Broker {
-    // The process runs in its own folder, which contains this relative directory.
+    // The path is relative to the process's own working directory.
     let data = if args.contains(&"--data") { &[][..] } else { &["--data", "data"] };
     Broker::with_args(&[data, &["--set", "node.drain_timeout=0"], args].concat())
 }
@@ -53,7 +52,6 @@ pub(crate) fn bounce(broker: &mut Broker, stop: Stop) {
     broker.start_again();
 }
 
-/// Stops the broker.
 #[track_caller]
 pub(crate) fn end(broker: &mut Broker, stop: Stop) {
     match stop {
@@ -72,9 +70,9 @@ pub(crate) fn lasting(addr: SocketAddr, version: Version, id: &str) -> Client {
     Client::connect_with(addr, version, id, |c| c.clean(false).session_expiry(3600))
 }
 
-/// Connects a client with a persistent session and without automatic acknowledgement.
+/// Connects a client with a persistent session and manual acknowledgment.
 #[track_caller]
-pub(crate) fn lasting_manual(addr: SocketAddr, version: Version, id: &str) -> Client {
+pub(crate) fn connect_persistent_manual_ack(addr: SocketAddr, version: Version, id: &str) -> Client {
     let mut client = lasting(addr, version, id);
     client.manual_ack();
     client
@@ -88,8 +86,8 @@ pub(crate) fn sleeper(addr: SocketAddr, version: Version, id: &str, filter: &str
     client.disconnect();
 }
 
-/// Waits until all earlier changes are durable, including changes that the broker does not acknowledge. The SUBACK of a
-/// persistent session follows a commit, and commits keep their order.
+/// Waits until all earlier changes are durable, including those that the broker doesn't acknowledge. This works because
+/// a persistent session's SUBACK follows a commit, and commits are ordered.
 #[track_caller]
 pub(crate) fn settle(broker: &Broker) {
     settle_at(broker.addr());
@@ -102,7 +100,7 @@ fn settle_at(addr: SocketAddr) {
     client.disconnect();
 }
 
-/// Returns the messages for a reconnecting client, and checks that the broker has its session.
+/// Reconnects a client, asserts that its session is still present, and returns its queued messages.
 #[track_caller]
 pub(crate) fn fetch(addr: SocketAddr, version: Version, id: &str, count: usize) -> Vec<primer_harness::Publish> {
     let mut client = lasting(addr, version, id);
@@ -115,14 +113,14 @@ pub(crate) fn fetch(addr: SocketAddr, version: Version, id: &str, count: usize) 
     messages
 }
 
-/// Returns the texts of the messages.
+/// Returns the payloads as strings.
 pub(crate) fn texts(messages: &[primer_harness::Publish]) -> Vec<String> {
     messages.iter().map(primer_harness::Publish::text).collect()
 }
 
-/// Waits until the condition is true.
+/// Polls until the condition holds. Panics after `limit`.
 #[track_caller]
-pub(crate) fn await_that(what: &str, limit: Duration, mut is_it: impl FnMut() -> bool) {
+pub(crate) fn wait_for_condition(what: &str, limit: Duration, mut is_it: impl FnMut() -> bool) {
     let deadline = Instant::now() + limit;
     while !is_it() {
         assert!(Instant::now() < deadline, "{what}: not within {limit:?}");
@@ -130,7 +128,7 @@ pub(crate) fn await_that(what: &str, limit: Duration, mut is_it: impl FnMut() ->
     }
 }
 
-/// Returns a statistic of the store from a report that is made after this call.
+/// Returns a store statistic from a report that is published after this call.
 pub(crate) fn figure(broker: &Broker, name: &str) -> u64 {
     let mut client = Client::v5(broker.addr(), "figures");
     client.subscribe("$SYS/broker/uptime", 0);

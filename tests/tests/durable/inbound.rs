@@ -1,14 +1,14 @@
-//! Tests of QoS 2 publishes that are interrupted by the end of the broker: each message is delivered once.
+//! QoS 2 publishes that are interrupted when the broker stops: each message is delivered once.
 
 use primer_harness::wire::{Ack, publish, pubrel};
 use primer_harness::{Client, SILENCE, Version};
 
 use crate::durable::fixture::{Stop, bounce, broker, each, fetch, lasting, settle, sleeper, texts};
 
-/// The broker stops after its PUBREC. The client has missed the PUBREC and repeats its PUBLISH [MQTT-4.3.3-10].
+/// The broker stops after sending PUBREC. The client misses the PUBREC and resends its PUBLISH [MQTT-4.3.3-10].
 #[test]
 #[ignore = "slow"]
-fn a_publish_that_comes_again_is_not_delivered_again() {
+fn resent_publish_is_not_delivered_twice() {
     for (stop, version) in each() {
         let mut broker = broker();
         sleeper(broker.addr(), version, "away", "in", 2);
@@ -30,11 +30,11 @@ fn a_publish_that_comes_again_is_not_delivered_again() {
     }
 }
 
-/// A device restarts before its PUBREL and begins at packet identifier 1 again. Its next PUBLISH is a new message, not
-/// a repetition, even for a process that has read the exchange from the store.
+/// A device restarts before sending PUBREL and starts over at packet identifier 1. Its next PUBLISH is a new message
+/// rather than a duplicate, even for a process that loaded the exchange from the store.
 #[test]
 #[ignore = "slow"]
-fn a_new_message_under_the_identifier_of_an_unended_exchange_is_delivered() {
+fn new_message_reusing_pending_packet_id_is_delivered() {
     for (stop, version) in each() {
         let mut broker = broker();
         sleeper(broker.addr(), version, "away", "in", 2);
@@ -51,10 +51,10 @@ fn a_new_message_under_the_identifier_of_an_unended_exchange_is_delivered() {
     }
 }
 
-/// The client has received the PUBREC. Its PUBREL is answered by a process that did not send the PUBREC.
+/// The client has received the PUBREC. Its PUBREL is answered by a different process than the one that sent the PUBREC.
 #[test]
 #[ignore = "slow"]
-fn a_pubrel_is_answered_by_the_next_process() {
+fn pubrel_is_answered_after_restart() {
     for (stop, version) in each() {
         let mut broker = broker();
         sleeper(broker.addr(), version, "away", "in", 2);
@@ -73,11 +73,11 @@ fn a_pubrel_is_answered_by_the_next_process() {
     }
 }
 
-/// The exchange is complete, but the client has missed the PUBCOMP and repeats its PUBREL. The broker answers the
-/// PUBREL, and the packet identifier is free for a new message.
+/// The exchange is complete, but the client misses the PUBCOMP and resends its PUBREL. The broker answers it, and the
+/// packet identifier is free for a new message.
 #[test]
 #[ignore = "slow"]
-fn a_released_identifier_is_free_again() {
+fn released_packet_id_can_be_reused() {
     for (stop, version) in each() {
         let mut broker = broker();
         sleeper(broker.addr(), version, "away", "in", 2);
@@ -102,11 +102,10 @@ fn a_released_identifier_is_free_again() {
     }
 }
 
-/// The broker is killed at different moments after a PUBLISH. The publisher repeats the PUBLISH, and the
-/// message arrives once.
+/// The broker is killed at various moments after a PUBLISH. The publisher resends it, and the message arrives once.
 #[test]
 #[ignore = "slow"]
-fn a_publish_cut_off_anywhere_is_delivered_once() {
+fn publish_interrupted_at_any_point_is_delivered_once() {
     for sync in ["batch", "each"] {
         let mut broker = crate::durable::fixture::broker_with(&["--set", &format!("storage.sync={sync}")]);
         sleeper(broker.addr(), Version::V5, "away", "in", 2);
@@ -133,10 +132,9 @@ fn a_publish_cut_off_anywhere_is_delivered_once() {
     }
 }
 
-/// The state of an exchange is stored even if its message is not, because the message has no subscriber with
-/// a persistent session.
+/// An exchange's state is stored even when its message isn't, for lack of a subscriber with a persistent session.
 #[test]
-fn exchanges_are_kept_whoever_the_message_is_for() {
+fn exchange_state_persists_without_persistent_subscriber() {
     for stop in Stop::BOTH {
         let mut broker = broker();
         let mut publisher = lasting(broker.addr(), Version::V5, "publisher");

@@ -7,41 +7,41 @@ use primer_harness::{Client, Packet, Version};
 
 use crate::durable::fixture::{Stop, bounce, broker, each, fetch, lasting, sleeper};
 
-/// Returns bytes that compress badly and whose order matters.
-fn filling(len: usize) -> Vec<u8> {
+/// Returns poorly compressible bytes in which any reordering is detectable.
+fn noise_bytes(len: usize) -> Vec<u8> {
     (0..len as u64).map(|at| (at.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8).collect()
 }
 
 #[test]
 #[ignore = "slow"]
-fn payloads_of_every_size_come_back_as_they_were() {
+fn payloads_of_all_sizes_survive_restart() {
     const SIZES: [usize; 10] = [0, 1, 255, 4096, 65_399, 65_400, 65_401, 200_000, 1 << 20, 10 << 20];
     for stop in Stop::BOTH {
         let mut broker = broker();
         sleeper(broker.addr(), Version::V5, "away", "size/#", 2);
         let mut publisher = Client::v5(broker.addr(), "publisher");
         for (n, size) in SIZES.into_iter().enumerate() {
-            assert_eq!(publisher.publish(&format!("size/{size}"), filling(size), 1 + n as u8 % 2), 0);
+            assert_eq!(publisher.publish(&format!("size/{size}"), noise_bytes(size), 1 + n as u8 % 2), 0);
         }
         bounce(&mut broker, stop);
         for (message, size) in fetch(broker.addr(), Version::V5, "away", SIZES.len()).iter().zip(SIZES) {
             assert_eq!((message.topic.as_str(), message.payload.len()), (format!("size/{size}").as_str(), size));
-            assert!(message.payload == filling(size), "{size} bytes are not those that were sent");
+            assert!(message.payload == noise_bytes(size), "{size} bytes are not those that were sent");
         }
     }
 }
 
-/// Large messages in flight are sent again in full.
+/// Large in-flight messages are resent in full.
 #[test]
 #[ignore = "slow"]
-fn a_large_payload_in_flight_comes_again() {
+fn large_in_flight_payload_is_redelivered() {
     let mut broker = broker();
     let mut subscriber = lasting(broker.addr(), Version::V311, "slow");
     subscriber.manual_ack();
     subscriber.subscribe("large", 2);
     let mut publisher = Client::v311(broker.addr(), "publisher");
-    publisher.publish("large", filling(10 << 20), 1);
-    publisher.publish("large", filling(3 << 20), 2);
+    publisher.publish("large", noise_bytes(10 << 20), 1);
+    publisher.publish("large", noise_bytes(3 << 20), 2);
     let first = subscriber.recv_publishes(2);
     crate::durable::fixture::settle(&broker);
     bounce(&mut broker, Stop::Kill);
@@ -54,7 +54,7 @@ fn a_large_payload_in_flight_comes_again() {
 
 /// All properties that 5.0 forwards are restored in order. A 3.1.1 client receives the message without properties.
 #[test]
-fn properties_are_kept() {
+fn properties_survive_restart() {
     let props = [
         prop::payload_format_indicator(1),
         prop::content_type("text/plain; charset=utf-8"),
@@ -77,11 +77,11 @@ fn properties_are_kept() {
     }
 }
 
-/// The message expiry continues while the broker is down: expired messages are dropped, and the others have less
-/// time left than before.
+/// Message expiry keeps running while the broker is down: expired messages are dropped, and the rest have less time
+/// remaining.
 #[test]
 #[ignore = "slow"]
-fn a_time_to_live_counts_while_the_broker_is_down() {
+fn message_expiry_runs_while_broker_is_down() {
     for stop in Stop::BOTH {
         let mut broker = broker();
         sleeper(broker.addr(), Version::V5, "away", "ttl", 1);
@@ -100,8 +100,8 @@ fn a_time_to_live_counts_while_the_broker_is_down() {
     }
 }
 
-/// Topic aliases belong to a connection. A QoS 2 publish with an alias is stored with its topic, and after the restart
-/// the broker sends the topic to a subscriber with aliases again.
+/// Topic aliases are scoped to a connection. An aliased QoS 2 publish is stored with its full topic, and after the
+/// restart the broker sends that topic again to a subscriber that uses aliases.
 #[test]
 fn topic_aliases_do_not_outlive_their_connection() {
     for stop in Stop::BOTH {
@@ -135,13 +135,13 @@ fn topic_aliases_do_not_outlive_their_connection() {
 
 /// A message that is too large for the reconnecting client is dropped, and the next message is delivered.
 #[test]
-fn a_message_that_is_too_large_for_its_client_by_now_is_dropped() {
+fn message_exceeding_new_maximum_packet_size_is_dropped() {
     for (stop, _) in each().filter(|(_, version)| version.is_v5()) {
         let mut broker = broker();
         sleeper(broker.addr(), Version::V5, "away", "toolarge", 2);
         let mut publisher = Client::v5(broker.addr(), "publisher");
-        publisher.publish("toolarge", filling(2000), 1);
-        publisher.publish("toolarge", filling(3000), 2);
+        publisher.publish("toolarge", noise_bytes(2000), 1);
+        publisher.publish("toolarge", noise_bytes(3000), 2);
         publisher.publish("toolarge", "small", 2);
         bounce(&mut broker, stop);
         let small = [prop::maximum_packet_size(500)];
@@ -156,9 +156,9 @@ fn a_message_that_is_too_large_for_its_client_by_now_is_dropped() {
     }
 }
 
-/// A PUBACK is final: after a restart the broker sends nothing more about the message to the publisher.
+/// A PUBACK is final: after a restart, the broker sends the publisher nothing more about that message.
 #[test]
-fn a_publisher_is_not_told_twice() {
+fn puback_is_not_repeated_after_restart() {
     let mut broker = broker();
     let mut publisher = lasting(broker.addr(), Version::V5, "publisher");
     sleeper(broker.addr(), Version::V5, "away", "told", 1);

@@ -1,4 +1,4 @@
-//! Tests of the data that `primer serve --data DIR` keeps after SIGKILL, after SIGTERM, and on a full disk.
+//! What `primer serve --data DIR` preserves after SIGKILL, after SIGTERM, and on a full disk.
 //!
 //! Each test has its own broker and data directory. `killing` kills a broker under load at random moments. The other
 //! modules stop the broker at a known moment and test one aspect each.

@@ -1,4 +1,4 @@
-//! In-memory file systems, for faults that tests must not cause on the disk of the machine. Mounting needs root.
+//! In-memory file systems, for faults that tests must not inflict on the real disk. Mounting requires root.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use primer_harness::peers;
 
-/// Mounted file system that is unmounted when the value is dropped.
+/// A mounted file system that is unmounted on drop.
 #[derive(Debug)]
 pub(crate) struct Mount {
     path: PathBuf,
-    /// Outer file system, which contains the image file of this one.
+    /// The outer file system that holds this one's image file.
     _below: Option<Box<Self>>,
 }
 
@@ -25,7 +25,7 @@ impl Mount {
         Self { path, _below: None }
     }
 
-    /// Mounts an image file with ext4, like a storage card. The file system becomes read-only at the first error.
+    /// Mounts an ext4 image file to simulate a storage card. The file system becomes read-only on the first error.
     pub(crate) fn card() -> Self {
         Self::card_from(|image| {
             let file = std::fs::File::create(image).and_then(|file| file.set_len(100 << 20));
@@ -36,7 +36,7 @@ impl Mount {
         })
     }
 
-    /// Mounts a copy of a card's image, which lacks all that the kernel has not written to the card yet.
+    /// Mounts a copy of the card's image, which lacks everything that the kernel hasn't yet written to the card.
     #[track_caller]
     pub(crate) fn copy_of_card(&self) -> Self {
         Self::card_from(|image| {
@@ -46,7 +46,7 @@ impl Mount {
         })
     }
 
-    /// Mounts the image that the command returned by `make` writes.
+    /// Runs the command returned by `make` to write an image, then mounts it.
     fn card_from(make: impl FnOnce(&Path) -> Command) -> Self {
         let mount = Self::tmpfs("size=128m");
         let image = mount.path.join("image");
@@ -70,7 +70,7 @@ impl Mount {
         Some(Path::new("/sys/fs/ext4").join(device.trim().strip_prefix("/dev/")?).join("trigger_fs_error"))
     }
 
-    /// Remounts the file system with other options.
+    /// Remounts the file system with different options.
     #[track_caller]
     pub(crate) fn remount(&self, options: &str) {
         let options = format!("remount,{options}");
@@ -84,7 +84,7 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // A lazy unmount, because a broker that a failed test has left behind may still have open files.
+        // Unmount lazily, because a broker left behind by a failed test may still have files open.
         let _ = Command::new("umount").arg("-l").arg(&self.path).status();
         let _ = std::fs::remove_dir(&self.path);
     }

@@ -1,15 +1,15 @@
-//! Tests of messages that wait for an offline client.
+//! Messages queued for an offline client.
 
 use primer_harness::wire::publish;
 use primer_harness::{Client, SILENCE, Version};
 
 use crate::durable::fixture::{Stop, bounce, broker, broker_with, each, fetch, lasting, settle, sleeper, texts};
 
-/// Acknowledged messages are delivered exactly once, in order and with their QoS. They have no dup flag, because they
-/// were never sent before.
+/// Acknowledged messages are delivered exactly once, in order and with their QoS. DUP isn't set, because they were
+/// never sent before.
 #[test]
 #[ignore = "slow"]
-fn messages_for_a_client_that_is_away_are_there_after_a_restart() {
+fn offline_messages_survive_restart() {
     for (stop, version) in each() {
         let mut broker = broker();
         sleeper(broker.addr(), version, "away", "offline/#", 2);
@@ -32,7 +32,7 @@ fn messages_for_a_client_that_is_away_are_there_after_a_restart() {
 
 /// Messages survive several restarts and keep their order.
 #[test]
-fn messages_of_several_incarnations_of_the_broker_come_in_their_order() {
+fn order_is_preserved_across_multiple_restarts() {
     let mut broker = broker();
     sleeper(broker.addr(), Version::V5, "away", "lives", 1);
     for incarnation in 0..6 {
@@ -48,10 +48,10 @@ fn messages_of_several_incarnations_of_the_broker_come_in_their_order() {
     assert_eq!(texts(&messages), wanted);
 }
 
-/// Messages that the client has acknowledged are not delivered again. All others are.
+/// Messages that the client has acknowledged aren't redelivered. All others are.
 #[test]
 #[ignore = "slow"]
-fn acknowledged_messages_do_not_come_again() {
+fn acked_messages_are_not_redelivered() {
     for (stop, version) in each() {
         let mut broker = broker();
         sleeper(broker.addr(), version, "away", "acked", 2);
@@ -74,9 +74,9 @@ fn acknowledged_messages_do_not_come_again() {
     }
 }
 
-/// A message for several offline clients is stored once and stays until each client has received it.
+/// A message for several offline clients is stored once and kept until every client has received it.
 #[test]
-fn a_message_for_several_waits_for_each_of_them() {
+fn shared_message_is_kept_until_all_clients_receive_it() {
     for stop in Stop::BOTH {
         let mut broker = broker();
         for (id, qos) in [("one", 1), ("two", 2), ("three", 1)] {
@@ -98,7 +98,7 @@ fn a_message_for_several_waits_for_each_of_them() {
 /// `sessions.queue_qos0 = true` stores QoS 0 messages like all others. Without it, only connected clients receive them.
 #[test]
 #[ignore = "slow"]
-fn qos_0_messages_are_kept_where_that_is_asked_for() {
+fn qos_0_messages_are_stored_only_with_queue_qos0() {
     for (args, count) in [(&["--set", "sessions.queue_qos0=true"][..], 6), (&[][..], 3)] {
         for stop in Stop::BOTH {
             let mut broker = broker_with(args);
@@ -118,9 +118,9 @@ fn qos_0_messages_are_kept_where_that_is_asked_for() {
     }
 }
 
-/// Messages are kept if the publisher is offline by then or never had a persistent session.
+/// Messages are kept even if the publisher has since gone offline or never had a persistent session.
 #[test]
-fn it_does_not_matter_who_published() {
+fn messages_persist_regardless_of_publisher_session() {
     for stop in Stop::BOTH {
         let mut broker = broker();
         sleeper(broker.addr(), Version::V5, "away", "who", 1);
@@ -136,7 +136,7 @@ fn it_does_not_matter_who_published() {
 
 /// The backlog is larger than one read from the store, and the client acknowledges slowly.
 #[test]
-fn a_long_backlog_comes_whole_and_in_order() {
+fn long_backlog_is_delivered_completely_and_in_order() {
     const COUNT: usize = 1500;
     let mut broker = broker();
     sleeper(broker.addr(), Version::V5, "away", "backlog", 2);

@@ -1,23 +1,23 @@
-//! Tests of messages in flight to a client when the broker stops: the next process resumes each exchange.
+//! Messages that are in flight to a client when the broker stops: the next process resumes each exchange.
 
 use primer_harness::wire::{Ack, prop, pubrec};
 use primer_harness::{Client, Packet, Publish, SILENCE, TIMEOUT, Version};
 
-use crate::durable::fixture::{Stop, bounce, broker, each, fetch, lasting_manual, settle};
+use crate::durable::fixture::{Stop, bounce, broker, connect_persistent_manual_ack, each, fetch, settle};
 
 fn pid(message: &Publish) -> u16 {
     message.pid.unwrap_or_default()
 }
 
 /// Returns the fields that identify each message: packet identifier, text and QoS.
-fn marks(messages: &[Publish]) -> Vec<(u16, String, u8)> {
+fn identifying_fields(messages: &[Publish]) -> Vec<(u16, String, u8)> {
     messages.iter().map(|message| (pid(message), message.text(), message.qos)).collect()
 }
 
-/// Connects a subscriber without automatic acknowledgement and puts a message of each given QoS in flight.
+/// Connects a subscriber with manual acknowledgment and puts one message in flight for each given QoS.
 #[track_caller]
 fn in_flight(addr: std::net::SocketAddr, version: Version, qos: &[u8]) -> (Client, Vec<Publish>) {
-    let mut subscriber = lasting_manual(addr, version, "sub");
+    let mut subscriber = connect_persistent_manual_ack(addr, version, "sub");
     subscriber.subscribe("out", 2);
     let mut publisher = Client::connect_with(addr, version, "pub", |c| c);
     for (number, qos) in qos.iter().enumerate() {
@@ -27,10 +27,10 @@ fn in_flight(addr: std::net::SocketAddr, version: Version, qos: &[u8]) -> (Clien
     (subscriber, messages)
 }
 
-/// Messages are sent again after one restart and after a second [MQTT-4.4.0-1] [MQTT-3.3.1-1] [MQTT-4.6.0-1].
+/// Messages are resent after the first restart and again after a second [MQTT-4.4.0-1] [MQTT-3.3.1-1] [MQTT-4.6.0-1].
 #[test]
 #[ignore = "slow"]
-fn unacknowledged_messages_come_again_with_dup_and_their_identifiers() {
+fn unacked_messages_are_resent_with_dup_and_same_packet_id() {
     for (stop, version) in each() {
         let mut broker = broker();
         let (mut subscriber, first) = in_flight(broker.addr(), version, &[1, 2, 1, 2, 1]);
@@ -39,10 +39,10 @@ fn unacknowledged_messages_come_again_with_dup_and_their_identifiers() {
         settle(&broker);
         for _ in 0..2 {
             bounce(&mut broker, stop);
-            subscriber = lasting_manual(broker.addr(), version, "sub");
+            subscriber = connect_persistent_manual_ack(broker.addr(), version, "sub");
             assert!(subscriber.session_present());
             let again = subscriber.recv_publishes(5);
-            assert_eq!(marks(&again), marks(&first));
+            assert_eq!(identifying_fields(&again), identifying_fields(&first));
             assert!(again.iter().all(|message| message.dup), "{again:?}");
             subscriber.expect_no_publish(SILENCE / 4);
         }
@@ -59,11 +59,11 @@ fn unacknowledged_messages_come_again_with_dup_and_their_identifiers() {
     }
 }
 
-/// A PUBREC completes the PUBLISH: the broker repeats the PUBREL and not the PUBLISH [MQTT-4.3.3-6]. The PUBRELs keep
-/// the order of the PUBRECs [MQTT-4.6.0-4].
+/// A PUBREC completes the PUBLISH, so the broker resends the PUBREL instead [MQTT-4.3.3-6]. PUBRELs are sent in PUBREC
+/// order [MQTT-4.6.0-4].
 #[test]
 #[ignore = "slow"]
-fn after_pubrec_the_pubrel_comes_again_and_the_message_does_not() {
+fn only_pubrel_is_resent_after_pubrec() {
     for (stop, version) in each() {
         let mut broker = broker();
         let (mut subscriber, messages) = in_flight(broker.addr(), version, &[2, 2, 2, 2]);
@@ -74,7 +74,7 @@ fn after_pubrec_the_pubrel_comes_again_and_the_message_does_not() {
         // The PUBREC is durable before the PUBREL is sent, so the broker may stop immediately afterwards.
         for _ in 0..2 {
             bounce(&mut broker, stop);
-            subscriber = lasting_manual(broker.addr(), version, "sub");
+            subscriber = connect_persistent_manual_ack(broker.addr(), version, "sub");
             assert!(subscriber.session_present());
             assert_eq!(releases(&mut subscriber, 3), order);
             let left = subscriber.recv();
@@ -88,7 +88,7 @@ fn after_pubrec_the_pubrel_comes_again_and_the_message_does_not() {
         subscriber.ping();
         settle(&broker);
         bounce(&mut broker, stop);
-        let mut subscriber = lasting_manual(broker.addr(), version, "sub");
+        let mut subscriber = connect_persistent_manual_ack(broker.addr(), version, "sub");
         subscriber.expect_no_publish(SILENCE / 2);
         assert_eq!(subscriber.recv_other(SILENCE / 4), None, "all is done");
     }
@@ -107,19 +107,19 @@ fn releases(subscriber: &mut Client, count: usize) -> Vec<u16> {
     pids
 }
 
-/// The client answers a QoS 2 message with a PUBREC, and the broker is killed immediately, possibly before the PUBREC
-/// is durable. The next process repeats the message with the same packet identifier, or sends the PUBREL. It never
+/// The client answers a QoS 2 message with PUBREC and the broker is killed immediately, possibly before the PUBREC is
+/// durable. The next process either resends the message with the same packet identifier or sends the PUBREL. It never
 /// sends the message as a new one.
 #[test]
 #[ignore = "slow"]
-fn a_pubrec_that_the_broker_lost_does_not_make_the_message_new() {
+fn lost_pubrec_does_not_duplicate_message() {
     for version in Version::BOTH {
         let mut broker = broker();
         for round in 0..6 {
             let (mut subscriber, messages) = in_flight(broker.addr(), version, &[2]);
             subscriber.send(&pubrec(pid(&messages[0])));
             bounce(&mut broker, Stop::Kill);
-            let mut subscriber = lasting_manual(broker.addr(), version, "sub");
+            let mut subscriber = connect_persistent_manual_ack(broker.addr(), version, "sub");
             match subscriber.recv_publish(SILENCE) {
                 None => assert_eq!(releases(&mut subscriber, 1), [pid(&messages[0])], "round {round}"),
                 Some(again) => {
@@ -135,18 +135,18 @@ fn a_pubrec_that_the_broker_lost_does_not_make_the_message_new() {
     }
 }
 
-/// A QoS 2 message that has reached the client keeps its packet identifier, however soon the broker is killed.
+/// Once a QoS 2 message has reached the client, it keeps its packet identifier no matter how soon the broker is killed.
 #[test]
 #[ignore = "slow"]
-fn a_qos_2_message_keeps_its_identifier_from_the_first_copy_on() {
+fn qos_2_packet_id_is_durable_before_first_send() {
     for version in Version::BOTH {
         let mut broker = broker();
         for round in 0..6 {
             let (_, messages) = in_flight(broker.addr(), version, &[2, 2, 2]);
             bounce(&mut broker, Stop::Kill);
-            let mut subscriber = lasting_manual(broker.addr(), version, "sub");
+            let mut subscriber = connect_persistent_manual_ack(broker.addr(), version, "sub");
             let again = subscriber.recv_publishes(3);
-            assert_eq!(marks(&again), marks(&messages), "round {round}");
+            assert_eq!(identifying_fields(&again), identifying_fields(&messages), "round {round}");
             again.iter().for_each(|message| subscriber.ack(message));
             subscriber.ping();
             settle(&broker);
@@ -154,20 +154,20 @@ fn a_qos_2_message_keeps_its_identifier_from_the_first_copy_on() {
     }
 }
 
-/// The same after a reconnect to the same process: the identifier of a repeated message must be durable as well.
+/// After a reconnect to the same process, a resent message's identifier must be durable too.
 #[test]
-fn a_qos_2_message_keeps_its_identifier_over_a_reconnect_and_a_kill() {
+fn qos_2_packet_id_survives_reconnect_and_kill() {
     let mut broker = crate::durable::fixture::broker_with(&["--set", "storage.commit_delay=200ms"]);
     for round in 0..5 {
-        let mut subscriber = lasting_manual(broker.addr(), Version::V5, "sub");
+        let mut subscriber = connect_persistent_manual_ack(broker.addr(), Version::V5, "sub");
         subscriber.subscribe("out", 2);
         let mut publisher = Client::v5(broker.addr(), "pub");
         publisher.publish("out", round.to_string(), 2);
         subscriber.abort(); // before the broker can have sent the PUBLISH
-        let mut subscriber = lasting_manual(broker.addr(), Version::V5, "sub");
+        let mut subscriber = connect_persistent_manual_ack(broker.addr(), Version::V5, "sub");
         let first = subscriber.recv();
         bounce(&mut broker, Stop::Kill);
-        let mut subscriber = lasting_manual(broker.addr(), Version::V5, "sub");
+        let mut subscriber = connect_persistent_manual_ack(broker.addr(), Version::V5, "sub");
         let again = subscriber.recv();
         assert_eq!((again.pid, again.text()), (first.pid, first.text()), "round {round}");
         subscriber.ack(&again);
@@ -176,9 +176,10 @@ fn a_qos_2_message_keeps_its_identifier_over_a_reconnect_and_a_kill() {
     }
 }
 
-/// A client that reconnects with a smaller receive maximum gets no more messages at once than that [MQTT-3.3.4-9].
+/// A client that reconnects with a smaller Receive Maximum never has more than that many messages in flight
+/// [MQTT-3.3.4-9].
 #[test]
-fn what_is_sent_again_keeps_within_a_smaller_window() {
+fn redeliveries_respect_smaller_receive_maximum() {
     let mut broker = broker();
     let (mut subscriber, first) = in_flight(broker.addr(), Version::V5, &[1, 1, 1, 1, 1]);
     subscriber.ping();
@@ -194,12 +195,12 @@ fn what_is_sent_again_keeps_within_a_smaller_window() {
         subscriber.ack(&done);
         again.push(subscriber.recv());
     }
-    assert_eq!(marks(&again), marks(&first));
+    assert_eq!(identifying_fields(&again), identifying_fields(&first));
 }
 
-/// Messages that were in flight come before the rest of the backlog.
+/// Messages that were in flight are delivered before the rest of the backlog.
 #[test]
-fn what_was_in_flight_comes_before_what_waited() {
+fn redeliveries_precede_queued_messages() {
     for stop in Stop::BOTH {
         let mut broker = broker();
         let two = [prop::receive_maximum(2)];

@@ -1,5 +1,5 @@
-//! Real power cuts: the broker writes to ext4 on a loop device, whose image is copied under load and without a sync.
-//! The copy has only what the kernel has sent to the device, like a card that loses its power.
+//! Realistic power cuts: the broker writes to ext4 on a loop device, whose image is copied under load without syncing.
+//! The copy contains only what the kernel has sent to the device, like a card that loses power.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use primer_harness::{Broker, Client, TIMEOUT, Version, ran::against};
 
-use crate::durable::fixture::{await_that, broker_with, lasting, sleeper};
+use crate::durable::fixture::{broker_with, lasting, sleeper, wait_for_condition};
 use crate::durable::mount::Mount;
 
-/// Number of cuts, unless `PRIMER_POWER_CUTS` says otherwise.
+/// Default number of cuts. `PRIMER_POWER_CUTS` overrides it.
 const CUTS: u64 = 20;
 
-/// Number of cuts after which the test begins with a new card, which keeps the checks short.
+/// The test switches to a fresh card after this many cuts, which keeps the checks short.
 const CUTS_PER_CARD: u64 = 20;
 
-/// Topics of the publishers, with the length of their payloads. The last one bypasses the journal.
+/// Each publisher's topic and payload size. The last one bypasses the journal.
 const LOADS: [(&str, usize); 4] = [("cut/small", 50), ("$queue/cut", 1_500), ("$log/cut", 200), ("cut/large", 30_000)];
 
 fn broker_on(card: &Mount) -> Broker {
@@ -26,7 +26,8 @@ fn broker_on(card: &Mount) -> Broker {
     broker_with(&["--data", data.to_str().expect("a path"), "--disk-limit", "60M"])
 }
 
-/// Publishes numbered messages, as many shares as are `allowed`, until that is 0. Counts the acknowledged ones.
+/// Publishes up to `allowed` batches of numbered messages, and stops when `allowed` drops to 0. Counts the acknowledged
+/// messages.
 fn publish(addr: SocketAddr, topic: &str, len: usize, acknowledged: &AtomicU64, allowed: &AtomicU64) {
     let mut client = Client::v5(addr, &format!("publisher-{len}"));
     while let limit @ 1.. = allowed.load(Ordering::Acquire) {
@@ -36,14 +37,14 @@ fn publish(addr: SocketAddr, topic: &str, len: usize, acknowledged: &AtomicU64, 
             std::thread::sleep(Duration::from_millis(2));
             continue;
         }
-        // QoS 0 puts commits without a sync between the others.
+        // QoS 0 publishes interleave unsynced commits with the others.
         client.publish_retained("noise", number.to_string(), 0);
         assert_eq!(client.publish(topic, format!("{len} {number:<len$}"), 1), 0, "{topic}");
         acknowledged.store(number + 1, Ordering::Release);
     }
 }
 
-/// Starts a broker on the copy of a card, and checks that it has all acknowledged messages and reports no damage.
+/// Starts a broker on a card's copy, and asserts that it has all acknowledged messages and reports no corruption.
 fn check(card: &Mount, acknowledged: [u64; LOADS.len()]) {
     let broker = broker_on(card);
     let mut missing: BTreeSet<String> = BTreeSet::new();
@@ -62,7 +63,7 @@ fn check(card: &Mount, acknowledged: [u64; LOADS.len()]) {
 
 #[test]
 #[ignore = "needs root, to mount a file system"]
-fn power_cuts_lose_nothing_that_was_acknowledged() {
+fn power_cuts_lose_no_acked_messages() {
     let cuts = std::env::var("PRIMER_POWER_CUTS").map_or(CUTS, |cuts| cuts.parse().expect("a number of cuts"));
     let mut total = 0;
     for _ in 0..cuts.div_ceil(CUTS_PER_CARD) {
@@ -79,14 +80,14 @@ fn power_cuts_lose_nothing_that_was_acknowledged() {
                 let allowed = &allowed;
                 scope.spawn(move || publish(addr, topic, len, count, allowed));
             }
-            // Ends the publishers, also after a panic.
-            let _ending = Ending(&allowed);
+            // Stops the publishers, even after a panic.
+            let _ending = ZeroOnDrop(&allowed);
             for cut in 1..=CUTS_PER_CARD {
-                // Each cut comes at another moment of its share of the load.
+                // Each cut happens at a different point within its batch.
                 allowed.store(cut, Ordering::Release);
                 let due = (cut - 1) * 100 + 5 + cut * 37 % 60;
-                await_that("the load goes on", Duration::from_secs(60), || counts()[0] >= due);
-                // A copy takes time, and has to show one moment.
+                wait_for_condition("the load goes on", Duration::from_secs(60), || counts()[0] >= due);
+                // Copying takes time, so pause the broker to get a consistent snapshot.
                 broker.pause();
                 let copy = card.copy_of_card();
                 let before = counts();
@@ -99,7 +100,7 @@ fn power_cuts_lose_nothing_that_was_acknowledged() {
     println!("{cuts} cuts, {total} acknowledged messages checked");
 }
 
-/// Returns the numbers of the segments that have a summary, and of those that have none.
+/// Returns the numbers of the segments with a summary, and of those without one.
 fn segments(data: &Path) -> (BTreeSet<String>, BTreeSet<String>) {
     let names = std::fs::read_dir(data).expect("a data directory").flatten().map(|entry| entry.file_name());
     let names: BTreeSet<String> = names.filter_map(|name| name.into_string().ok()).collect();
@@ -107,7 +108,7 @@ fn segments(data: &Path) -> (BTreeSet<String>, BTreeSet<String>) {
     numbers.partition(|number| names.contains(&format!("{number}.summary")))
 }
 
-/// Publishes a backlog between three times as many bytes of retained messages that replace each other.
+/// Publishes a backlog interleaved with three times as many bytes of retained messages that overwrite each other.
 fn publish_with_garbage(addr: SocketAddr, acknowledged: &AtomicU64) {
     let (topic, len) = LOADS[3];
     let mut client = Client::v5(addr, "camera");
@@ -118,7 +119,7 @@ fn publish_with_garbage(addr: SocketAddr, acknowledged: &AtomicU64) {
     }
 }
 
-/// The store removes the summary of a segment when it starts to compact the segment, and the file when it is done.
+/// The store removes a segment's summary when compaction starts, and the segment file when it finishes.
 #[test]
 #[ignore = "needs root, to mount a file system"]
 fn power_cuts_during_compaction_lose_nothing() {
@@ -154,10 +155,10 @@ fn power_cuts_during_compaction_lose_nothing() {
     panic!("only {cuts} of {wanted} cuts came during a compaction");
 }
 
-/// Sets a number to 0 when it is dropped, also by a panic.
-struct Ending<'a>(&'a AtomicU64);
+/// Resets the counter to 0 on drop, including during a panic.
+struct ZeroOnDrop<'a>(&'a AtomicU64);
 
-impl Drop for Ending<'_> {
+impl Drop for ZeroOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(0, Ordering::Release);
     }

@@ -1,5 +1,5 @@
-//! Tests of a storage card that has become read-only: the broker still delivers stored messages, also after a restart,
-//! and refuses requests that need the disk with an error.
+//! A storage card that has become read-only: the broker still delivers stored messages, even after a restart, and
+//! rejects requests that need the disk.
 
 use primer_harness::{Broker, Client, Version, eventually};
 
@@ -8,7 +8,7 @@ use crate::durable::fixture::{
 };
 use crate::durable::mount::Mount;
 
-/// Number of messages; more than a session keeps in memory.
+/// More messages than a session keeps in memory.
 const MESSAGES: usize = 600;
 
 fn filled(card: &Mount) -> (Broker, Vec<String>) {
@@ -47,7 +47,7 @@ fn assert_serves(broker: &Broker, id: &str, sent: &[String]) {
 
 #[test]
 #[ignore = "needs root, to mount a file system"]
-fn a_broker_starts_on_a_read_only_disk_and_delivers_what_is_there() {
+fn broker_starts_on_read_only_disk_and_delivers_backlog() {
     let card = Mount::tmpfs("size=64m");
     for stop in Stop::BOTH {
         let (mut broker, sent) = filled(&card);
@@ -69,7 +69,7 @@ fn a_broker_starts_on_a_read_only_disk_and_delivers_what_is_there() {
 /// The kernel makes the file system read-only while the broker runs, as it does when a card reports errors.
 #[test]
 #[ignore = "needs root, to mount a file system"]
-fn a_disk_that_becomes_read_only_is_read_from() {
+fn backlog_is_delivered_after_disk_turns_read_only() {
     let card = Mount::card();
     let (mut broker, sent) = filled(&card);
     card.fail();
@@ -80,11 +80,11 @@ fn a_disk_that_becomes_read_only_is_read_from() {
     assert_serves(&broker, "away-3", &sent);
 }
 
-/// Regression: after write errors on a file system that stayed writable, the last file did not open again, and its
-/// messages were not delivered. A limit on the size of files even ended the process.
+/// Regression: after write errors on a file system that stayed writable, the last file couldn't be reopened and its
+/// messages weren't delivered. Hitting a file size limit even killed the process.
 #[test]
 #[ignore = "slow"]
-fn a_disk_whose_writes_fail_is_read_from() {
+fn backlog_is_delivered_while_writes_fail() {
     let (broker, sent) = fill(broker());
     broker.fail_writes(true);
     let mut publisher = Client::v5(broker.addr(), "");

@@ -7,7 +7,7 @@ use primer_harness::{Client, SILENCE, Version};
 
 use crate::durable::fixture::{NOBODY, Stop, bounce, broker, each, end, settle, sleeper, texts};
 
-/// Returns the messages that a new subscriber to the filter receives immediately.
+/// Returns the retained messages that a new subscriber to `filter` receives.
 #[track_caller]
 fn kept(broker: &primer_harness::Broker, version: Version, filter: &str, count: usize) -> Vec<primer_harness::Publish> {
     let mut client = Client::connect_with(broker.addr(), version, "looker", |c| c);
@@ -20,10 +20,10 @@ fn kept(broker: &primer_harness::Broker, version: Version, filter: &str, count: 
     messages
 }
 
-/// Topics that are set, replaced, deleted, and deleted and set again.
+/// Covers topics that are set, replaced, deleted, and set again after deletion.
 #[test]
 #[ignore = "slow"]
-fn the_last_message_of_a_topic_is_kept() {
+fn latest_retained_message_survives_restart() {
     for (stop, version) in each() {
         let mut broker = broker();
         let mut publisher = Client::connect_with(broker.addr(), version, "publisher", |c| c);
@@ -58,11 +58,11 @@ fn the_last_message_of_a_topic_is_kept() {
 /// Acknowledged retained messages and acknowledged deletions are durable, with or without subscribers.
 #[test]
 #[ignore = "slow"]
-fn an_acknowledged_change_is_a_promise() {
+fn acked_retained_changes_survive_kill() {
     let mut broker = broker();
     for round in 0..6_u8 {
         let mut publisher = Client::v5(broker.addr(), "publisher");
-        // For QoS 2, `publish` returns the reason code of the PUBCOMP. NO_MATCHING_SUBSCRIBERS is in the PUBREC.
+        // For QoS 2, `publish` returns the PUBCOMP's reason code, but NO_MATCHING_SUBSCRIBERS is in the PUBREC.
         let wanted = if round % 2 == 0 { NOBODY } else { 0 };
         assert_eq!(publisher.publish_retained("promise", round.to_string(), 1 + round % 2), wanted);
         bounce(&mut broker, Stop::Kill);
@@ -76,10 +76,10 @@ fn an_acknowledged_change_is_a_promise() {
     }
 }
 
-/// The message expiry continues while the broker is down, and the remaining time is shorter afterwards.
+/// Message expiry keeps running while the broker is down, so less time remains afterward.
 #[test]
 #[ignore = "slow"]
-fn a_retained_message_expires_while_the_broker_is_down() {
+fn retained_message_expires_while_broker_is_down() {
     for stop in Stop::BOTH {
         let mut broker = broker();
         let mut publisher = Client::v5(broker.addr(), "publisher");
@@ -102,7 +102,7 @@ fn a_retained_message_expires_while_the_broker_is_down() {
 
 /// Properties and payloads of any size are restored.
 #[test]
-fn a_retained_message_comes_back_as_it_was() {
+fn retained_properties_and_large_payload_survive_restart() {
     let mut broker = broker();
     let props = [prop::content_type("x/y"), prop::user_property("a", "1"), prop::user_property("a", "2")];
     let large = vec![7; 3 << 20];
@@ -117,7 +117,7 @@ fn a_retained_message_comes_back_as_it_was() {
 
 /// A retained message is also queued for offline subscribers. Replacing the retained copy does not change the queue.
 #[test]
-fn a_retained_message_waits_for_who_is_away_as_well() {
+fn retained_message_is_also_queued_for_offline_subscribers() {
     for stop in Stop::BOTH {
         let mut broker = broker();
         sleeper(broker.addr(), Version::V5, "away", "both", 1);
@@ -132,9 +132,9 @@ fn a_retained_message_waits_for_who_is_away_as_well() {
     }
 }
 
-/// Many retained messages. Messages of `$SYS` belong to the process and are not stored.
+/// `$SYS` messages belong to the process and aren't stored.
 #[test]
-fn many_retained_messages_come_back() {
+fn many_retained_messages_survive_restart() {
     const COUNT: usize = 1000;
     let mut broker = crate::durable::fixture::broker_with(&["--set", "sys.interval=1"]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
@@ -147,11 +147,11 @@ fn many_retained_messages_come_back() {
     assert!((0..COUNT).all(|n| messages[n].text() == n.to_string()));
 }
 
-/// The first retained message of a topic is replaced after a restart. The removal of the old message must not remove
-/// the new one. The same applies to delayed messages.
+/// A topic's first retained message is replaced after a restart. Removing the old message must not remove the new one.
+/// The same applies to delayed messages.
 #[test]
 #[ignore = "slow"]
-fn the_first_change_after_a_restart_takes_no_other_message_with_it() {
+fn first_change_after_restart_removes_no_other_message() {
     for stop in Stop::BOTH {
         let mut broker = broker();
         sleeper(broker.addr(), Version::V5, "away", "own/later", 1);

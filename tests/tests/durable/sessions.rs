@@ -1,4 +1,4 @@
-//! Tests of the sessions themselves: their existence, their expiry and their end.
+//! Tests of the sessions themselves: presence, expiry and removal.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::durable::fixture::{NOBODY, Stop, bounce, broker, each, end, fetch, la
 /// Session Present is 1 for clients with a persistent session and 0 for all others [MQTT-3.2.2-2] [MQTT-3.2.2-3].
 #[test]
 #[ignore = "slow"]
-fn session_present_tells_the_truth() {
+fn session_present_is_accurate_after_restart() {
     for (stop, version) in each() {
         let mut broker = broker();
         let plain = lasting(broker.addr(), version, "plain");
@@ -29,9 +29,9 @@ fn session_present_tells_the_truth() {
     }
 }
 
-/// A new session is durable before its CONNACK, so the broker may be killed immediately afterwards.
+/// A new session is durable before its CONNACK is sent, so the broker can be killed immediately afterward.
 #[test]
-fn a_connack_is_a_promise() {
+fn session_is_durable_before_connack() {
     let mut broker = broker();
     for round in 0..8 {
         let version = Version::BOTH[round % 2];
@@ -42,11 +42,11 @@ fn a_connack_is_a_promise() {
     }
 }
 
-/// A clean start discards the whole session [MQTT-3.1.2-4] before its CONNACK. The old session does not return if the
-/// broker is killed immediately afterwards.
+/// A clean start discards the whole session [MQTT-3.1.2-4] before the CONNACK is sent. The old session doesn't come
+/// back if the broker is killed immediately afterward.
 #[test]
 #[ignore = "slow"]
-fn a_clean_start_discards_the_session_for_good() {
+fn clean_start_discards_session_permanently() {
     for (stop, version) in each() {
         let mut broker = broker();
         for expiry in [0, 600] {
@@ -70,10 +70,10 @@ fn a_clean_start_discards_the_session_for_good() {
     }
 }
 
-/// The session expiry of a disconnected client continues while the broker is down. If the client was connected when the
-/// broker was killed, the expiry begins at the next start.
+/// A disconnected client's session expiry keeps running while the broker is down. If the client was connected when the
+/// broker was killed, the interval starts at the next startup.
 #[test]
-fn a_session_expires_while_the_broker_is_down() {
+fn session_expires_while_broker_is_down() {
     let mut broker = broker();
     let with = |expiry: u32| move |c: primer_harness::wire::Connect| c.clean(false).session_expiry(expiry);
     for (id, expiry) in [("short", 2), ("long", 600)] {
@@ -97,10 +97,10 @@ fn a_session_expires_while_the_broker_is_down() {
     }
 }
 
-/// A restart does not delay the expiry of a session.
+/// A restart doesn't postpone session expiry.
 #[test]
 #[ignore = "slow"]
-fn a_session_expires_on_time_after_a_restart() {
+fn session_expires_on_time_after_restart() {
     for stop in Stop::BOTH {
         let mut broker = broker();
         let short = |c: primer_harness::wire::Connect| c.clean(false).session_expiry(6);
@@ -118,9 +118,9 @@ fn a_session_expires_on_time_after_a_restart() {
     }
 }
 
-/// The session expiry of a DISCONNECT or of a later CONNECT replaces the earlier value.
+/// A session expiry interval in a DISCONNECT or a later CONNECT replaces the earlier value.
 #[test]
-fn the_last_word_on_the_expiry_counts() {
+fn latest_session_expiry_interval_wins() {
     for stop in Stop::BOTH {
         let mut broker = broker();
         let with = |expiry: u32| move |c: primer_harness::wire::Connect| c.clean(false).session_expiry(expiry);
@@ -131,7 +131,7 @@ fn the_last_word_on_the_expiry_counts() {
         Client::v5_with(broker.addr(), "anew", with(600)).abort();
         // A 3.1.1 session without clean session never expires.
         lasting(broker.addr(), Version::V311, "for-ever").abort();
-        crate::durable::fixture::await_that("the connections end", Duration::from_secs(5), || {
+        crate::durable::fixture::wait_for_condition("the connections end", Duration::from_secs(5), || {
             broker.stderr().matches("for-ever disconnected").count() == 1
         });
         settle(&broker);
@@ -145,9 +145,9 @@ fn the_last_word_on_the_expiry_counts() {
     }
 }
 
-/// A session can continue with another protocol version.
+/// A session can be resumed with a different protocol version.
 #[test]
-fn a_session_may_change_its_version() {
+fn session_resumes_with_different_protocol_version() {
     let mut broker = broker();
     sleeper(broker.addr(), Version::V311, "changes", "change", 2);
     let mut publisher = Client::v5(broker.addr(), "publisher");
@@ -159,9 +159,8 @@ fn a_session_may_change_its_version() {
     fetch(broker.addr(), Version::V311, "changes", 0);
 }
 
-/// Client identifiers of every valid kind.
 #[test]
-fn client_identifiers_of_every_kind_come_back() {
+fn unusual_client_ids_survive_restart() {
     let mut broker = broker();
     let long = "l".repeat(65_535 - 4) + "é!!";
     let ids = ["a", "é/+#$", " ", "s", "r", "d", long.as_str()];
@@ -175,10 +174,10 @@ fn client_identifiers_of_every_kind_come_back() {
     }
 }
 
-/// The start does not read the messages of sessions, so many sessions do not slow it down.
+/// Startup doesn't read the sessions' messages, so a large number of sessions doesn't slow it down.
 #[test]
 #[ignore = "slow"]
-fn many_sessions_come_back() {
+fn many_sessions_survive_restart() {
     const COUNT: usize = 300;
     let mut broker = broker();
     let mut clients: Vec<Client> =
@@ -195,10 +194,10 @@ fn many_sessions_come_back() {
     }
 }
 
-/// `storage.commit_delay` delays only messages. Clients that connected or subscribed used to wait for the gather window
-/// as well, at least twice.
+/// `storage.commit_delay` delays only messages. Clients that connected or subscribed used to wait out the delay as
+/// well, at least twice.
 #[test]
-fn who_connects_does_not_wait_for_messages_of_others() {
+fn connect_and_subscribe_skip_commit_delay() {
     let window = Duration::from_secs(10);
     let broker =
         crate::durable::fixture::broker_with(&["--set", &format!("storage.commit_delay={}ms", window.as_millis())]);

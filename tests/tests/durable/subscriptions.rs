@@ -1,4 +1,4 @@
-//! Tests of subscriptions of persistent sessions: they are active before the first client connects, with all options.
+//! Subscriptions of persistent sessions are restored with all their options before the first client connects.
 
 use primer_harness::wire::prop;
 use primer_harness::{Client, SILENCE, Version};
@@ -10,7 +10,7 @@ use crate::durable::fixture::{
 /// The first client after the restart publishes, and its message reaches the offline subscribers.
 #[test]
 #[ignore = "slow"]
-fn subscriptions_are_live_before_anybody_is_let_in() {
+fn subscriptions_are_restored_before_clients_are_accepted() {
     for (stop, version) in each() {
         let mut broker = broker();
         for n in 0..20 {
@@ -27,10 +27,10 @@ fn subscriptions_are_live_before_anybody_is_let_in() {
     }
 }
 
-/// A subscription is durable before its SUBACK, so the broker may be killed immediately afterwards.
+/// A subscription is durable before its SUBACK is sent, so the broker can be killed immediately afterward.
 #[test]
 #[ignore = "slow"]
-fn a_suback_is_a_promise() {
+fn subscription_is_durable_before_suback() {
     for version in Version::BOTH {
         let mut broker = broker();
         let mut subscriber = lasting(broker.addr(), version, "away");
@@ -49,10 +49,9 @@ fn a_suback_is_a_promise() {
     }
 }
 
-/// An UNSUBACK has the same guarantee.
 #[test]
 #[ignore = "slow"]
-fn an_unsuback_is_a_promise() {
+fn unsubscribe_is_durable_before_unsuback() {
     for (stop, version) in each() {
         let mut broker = broker();
         let mut subscriber = lasting(broker.addr(), version, "away");
@@ -69,7 +68,7 @@ fn an_unsuback_is_a_promise() {
 
 /// A new SUBSCRIBE to a filter replaces the earlier subscription.
 #[test]
-fn a_replaced_subscription_stays_replaced() {
+fn replaced_subscription_stays_replaced_after_restart() {
     for stop in Stop::BOTH {
         let mut broker = broker();
         let mut subscriber = lasting(broker.addr(), Version::V5, "away");
@@ -83,7 +82,7 @@ fn a_replaced_subscription_stays_replaced() {
     }
 }
 
-/// Messages from before and after the restart have the subscription identifiers.
+/// Messages published both before and after the restart carry the subscription identifiers.
 #[test]
 fn subscription_identifiers_are_kept() {
     for stop in Stop::BOTH {
@@ -106,7 +105,7 @@ fn subscription_identifiers_are_kept() {
     }
 }
 
-/// No Local applies to the session, also with a new connection to a new process.
+/// No Local applies to the session, even on a new connection to a new process.
 #[test]
 fn no_local_and_retain_as_published_are_kept() {
     for stop in Stop::BOTH {
@@ -134,7 +133,7 @@ fn no_local_and_retain_as_published_are_kept() {
 /// Each message goes to one member of the group, before and after the restart.
 #[test]
 #[ignore = "slow"]
-fn a_share_group_stays_a_group() {
+fn share_group_survives_restart() {
     for (stop, version) in each() {
         let mut broker = broker();
         for member in ["m1", "m2"] {
@@ -163,9 +162,8 @@ fn a_share_group_stays_a_group() {
     }
 }
 
-/// A session with many filters.
 #[test]
-fn many_subscriptions_come_back() {
+fn many_subscriptions_survive_restart() {
     const FILTERS: usize = 600;
     let mut broker = broker();
     let mut subscriber = lasting(broker.addr(), Version::V311, "many");

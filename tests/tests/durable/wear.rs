@@ -1,4 +1,4 @@
-//! What the broker writes and syncs at slow, ordinary loads.
+//! What the broker writes and syncs under light, everyday loads.
 
 use std::time::Duration;
 
@@ -6,18 +6,18 @@ use primer_harness::sys::await_sys;
 use primer_harness::wire::{self, Ack};
 use primer_harness::{Broker, Client, ScratchDir, Version, eventually, port::free_port, program, ran::against};
 
-use crate::durable::fixture::{Stop, bounce, broker_with, figure, lasting_manual, settle, texts};
+use crate::durable::fixture::{Stop, bounce, broker_with, connect_persistent_manual_ack, figure, settle, texts};
 use crate::durable::mount::Mount;
 
-/// Number of messages of a load.
+/// Number of messages per load.
 const MESSAGES: u64 = 100;
 
-/// Number of messages that must never be written. The first few are written, until the broker knows that their
-/// destination is prompt.
+/// How many messages must never be written. The first few are written, until the broker learns that their consumer
+/// acknowledges promptly.
 const SKIPPED: u64 = MESSAGES - 10;
 
-/// Starts a broker that never syncs by its timer, and reports its figures each second. It waits so long for a
-/// delivery that a busy machine does not make a subscriber late.
+/// Starts a broker that never syncs on its timer and reports statistics every second. Its delivery wait is long enough
+/// that a busy machine can't make a subscriber late.
 fn broker(more: &[&str]) -> Broker {
     broker_with(
         &[&["--set", "sys.interval=1", "--set", "storage.sync_interval=1h", "--set", "storage.delivery_wait=3s"], more]
@@ -25,7 +25,7 @@ fn broker(more: &[&str]) -> Broker {
     )
 }
 
-/// Starts a cluster of two.
+/// Starts a two-node cluster.
 fn pair(more: &[&str]) -> [Broker; 2] {
     let addresses = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
     let join = format!("a secret for the tests@{}", addresses.join(","));
@@ -34,8 +34,8 @@ fn pair(more: &[&str]) -> [Broker; 2] {
     nodes
 }
 
-/// Returns the bytes of the journal that were synced so far. The number of all syncs would also count those with which
-/// redb prepares a quick start, at the first quiet second.
+/// Returns the number of journal bytes synced so far. The total sync count would also include the syncs that redb
+/// performs in the first idle second to prepare for a fast startup.
 fn synced_bytes(broker: &Broker) -> u64 {
     let unawaited = figure(broker, "causes/unawaited");
     unawaited
@@ -45,9 +45,9 @@ fn synced_bytes(broker: &Broker) -> u64 {
             .sum::<u64>()
 }
 
-/// Publishes to a subscriber that needs 3 ms for each message. Returns the subscriber.
+/// Publishes to a subscriber that takes 3 ms per message. Returns the subscriber.
 fn deliver_promptly(node: &Broker, topic: &str) -> Client {
-    let mut subscriber = lasting_manual(node.addr(), Version::V5, "subscriber");
+    let mut subscriber = connect_persistent_manual_ack(node.addr(), Version::V5, "subscriber");
     subscriber.subscribe(topic, 1);
     let mut publisher = Client::v5(node.addr(), "publisher");
     for number in 0..MESSAGES {
@@ -61,33 +61,33 @@ fn deliver_promptly(node: &Broker, topic: &str) -> Client {
     subscriber
 }
 
-/// Checks that nearly all messages of so many loads were never written.
+/// Asserts that almost none of the messages in `loads` loads were written.
 fn assert_unwritten(node: &Broker, loads: u64) {
     await_sys(node, "store/trimmed/acknowledged", |skipped| skipped >= loads * SKIPPED);
     assert!(figure(node, "commits") < MESSAGES * 3 / 4, "changes about these messages were written");
 }
 
-/// Holds the promise to flash cards in the quick tier. Nearly all of its time is waiting.
+/// Checks the flash wear guarantee in the quick test tier. It spends almost all of its time waiting.
 #[test]
-fn a_prompt_subscriber_or_worker_replaces_the_write_and_a_silent_one_does_not() {
+fn write_is_skipped_only_if_consumer_acks_promptly() {
     for topic in ["t", "$queue/jobs"] {
         let mut broker = broker(&[]);
         let _silent = deliver_promptly(&broker, topic);
         assert_unwritten(&broker, 1);
         assert_eq!(Client::v5(broker.addr(), "publisher").publish(topic, "unanswered", 1), 0);
         bounce(&mut broker, Stop::Kill);
-        let mut subscriber = lasting_manual(broker.addr(), Version::V5, "subscriber");
+        let mut subscriber = connect_persistent_manual_ack(broker.addr(), Version::V5, "subscriber");
         assert_eq!(subscriber.recv().text(), "unanswered", "{topic}");
     }
 }
 
 /// Regression: with Nagle's algorithm, as in paho and `mosquitto_sub`, the second PUBACK of a burst waited 40 ms for
-/// TCP's acknowledgement of the first.
+/// the TCP ACK of the first.
 #[test]
-fn a_subscriber_with_nagle_s_algorithm_replaces_the_writes_of_a_burst() {
-    // The wait has to be shorter than those 40 ms. A busy machine may then make a quarter of the deliveries late.
+fn burst_writes_are_skipped_for_subscriber_using_nagle() {
+    // The wait must be shorter than those 40 ms, so a busy machine may make a quarter of the deliveries late.
     let broker = broker_with(&["--set", "sys.interval=1", "--set", "storage.delivery_wait=35ms"]);
-    let mut subscriber = lasting_manual(broker.addr(), Version::V5, "subscriber");
+    let mut subscriber = connect_persistent_manual_ack(broker.addr(), Version::V5, "subscriber");
     subscriber.raw().stream().set_nodelay(false).expect("a socket");
     subscriber.subscribe("t", 1);
     let mut publisher = Client::v5(broker.addr(), "publisher");
@@ -103,8 +103,8 @@ fn a_subscriber_with_nagle_s_algorithm_replaces_the_writes_of_a_burst() {
     await_sys(&broker, "store/trimmed/acknowledged", |skipped| skipped >= MESSAGES * 3 / 4);
 }
 
-/// Delivers a load at each node of a pair, so that one of the loads is not at the leader of a queue.
-fn assert_that_no_node_writes(topic: &str, copy_sync: &str) {
+/// Delivers a load on each node of a pair, so that one load runs on a node that isn't the queue's leader.
+fn assert_no_node_writes(topic: &str, copy_sync: &str) {
     let nodes = pair(&["--set", &format!("cluster.copy_sync={copy_sync}")]);
     for node in &nodes {
         deliver_promptly(node, topic).disconnect();
@@ -116,22 +116,22 @@ fn assert_that_no_node_writes(topic: &str, copy_sync: &str) {
 
 #[test]
 #[ignore = "slow"]
-fn a_follower_does_not_write_a_prompt_delivery_to_a_session() {
-    assert_that_no_node_writes("t", "memory");
-    assert_that_no_node_writes("t", "batch");
+fn follower_skips_write_for_prompt_session_delivery() {
+    assert_no_node_writes("t", "memory");
+    assert_no_node_writes("t", "batch");
 }
 
-/// Regression: with synced copies, the leader of a queue held a delivery back until its copy was written, while the
-/// store waited for the acknowledgement of that delivery. Each message was written, and each second one came late.
+/// Regression: with synced copies, a queue's leader held back a delivery until its copy was written, while the store
+/// waited for that delivery to be acknowledged. Every message was written, and every other one was late.
 #[test]
 #[ignore = "slow"]
-fn a_follower_does_not_write_a_prompt_delivery_to_a_worker() {
-    assert_that_no_node_writes("$queue/jobs", "memory");
-    assert_that_no_node_writes("$queue/jobs", "batch");
+fn follower_skips_write_for_prompt_worker_delivery() {
+    assert_no_node_writes("$queue/jobs", "memory");
+    assert_no_node_writes("$queue/jobs", "batch");
 }
 
 #[test]
-fn a_rule_without_output_writes_nothing_and_its_output_survives_a_kill() {
+fn rule_writes_only_its_output_which_survives_kill() {
     let rules = ScratchDir::new("wear-rules");
     let rule = r#"rule("heat", "t", |msg| { if msg.json > 80 { enqueue("alarms", msg); } ok });"#;
     std::fs::write(rules.file("heat.rhai"), rule).expect("a script");
@@ -141,7 +141,7 @@ fn a_rule_without_output_writes_nothing_and_its_output_survives_a_kill() {
         publisher.publish("t", "20", (number % 2) as u8);
         std::thread::sleep(Duration::from_millis(10));
     }
-    // Those at QoS 0 do not even reach the store.
+    // The QoS 0 messages never even reach the store.
     await_sys(&broker, "store/trimmed/acknowledged", |skipped| skipped >= SKIPPED / 2);
     assert!(figure(&broker, "commits") < MESSAGES / 5, "changes about these messages were written");
     assert_eq!(publisher.publish("t", "81", 1), 0);
@@ -153,7 +153,7 @@ fn a_rule_without_output_writes_nothing_and_its_output_survives_a_kill() {
 
 #[test]
 #[ignore = "slow"]
-fn qos_0_is_not_synced_until_a_log_is_read_and_survives_a_kill() {
+fn qos_0_survives_kill_and_is_synced_only_on_log_read() {
     let mut broker = broker(&[]);
     assert!(against(&broker, "log create records --json").json().is_object());
     settle(&broker);
@@ -181,11 +181,11 @@ fn qos_0_is_not_synced_until_a_log_is_read_and_survives_a_kill() {
     assert_eq!((subscriber.recv().text(), read(&broker)), ("last".to_owned(), records));
 }
 
-/// Regression: the second publish found nothing to clear, and got its PUBACK although a power cut would bring the
-/// retained message back.
+/// Regression: the second publish found nothing to clear and was acknowledged, even though a power cut would have
+/// brought the retained message back.
 #[test]
 #[ignore = "slow"]
-fn an_acknowledgement_that_rests_on_a_message_at_qos_0_syncs_that_message() {
+fn ack_syncs_qos_0_message_it_depends_on() {
     let broker = broker(&[]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     publisher.publish_retained("state", "on", 1);
@@ -195,12 +195,12 @@ fn an_acknowledgement_that_rests_on_a_message_at_qos_0_syncs_that_message() {
     assert!(synced_bytes(&broker) > before);
 }
 
-/// Regression: the follower left these copies to the timer of its syncs, although the client had its answer.
+/// Regression: the follower left these copies for its sync timer, even though the client had already been acknowledged.
 #[test]
 #[ignore = "slow"]
-fn a_follower_syncs_the_copy_of_a_subscription_and_of_an_exchange_at_qos_2() {
+fn follower_syncs_subscriptions_and_qos_2_state() {
     let nodes = pair(&[]);
-    let mut client = lasting_manual(nodes[0].addr(), Version::V5, "client");
+    let mut client = connect_persistent_manual_ack(nodes[0].addr(), Version::V5, "client");
     let before = synced_bytes(&nodes[1]);
     client.subscribe("t", 1);
     let subscribed = synced_bytes(&nodes[1]);
@@ -210,10 +210,10 @@ fn a_follower_syncs_the_copy_of_a_subscription_and_of_an_exchange_at_qos_2() {
     assert!(synced_bytes(&nodes[1]) > subscribed, "the exchange");
 }
 
-/// Regression: each batch of a log counted as one message, and waited for the window at each replica. One window is
-/// as long as the patience of the test's client.
+/// Regression: each log batch counted as one message and waited out the commit delay on every replica. A single delay
+/// is as long as the test client's timeout.
 #[test]
-fn gathering_does_not_slow_down_a_pipelined_publisher() {
+fn commit_delay_does_not_slow_pipelined_publisher() {
     let nodes = pair(&["--set", "storage.commit_delay=10s"]);
     eventually("the log has two copies", || against(&nodes[0], "log create records").code == Some(0));
     let mut publisher = Client::v5(nodes[0].addr(), "publisher");
@@ -226,7 +226,7 @@ fn gathering_does_not_slow_down_a_pipelined_publisher() {
 
 #[test]
 #[ignore = "needs root, to mount a file system"]
-fn the_benchmark_counts_at_the_block_device_and_finds_primer_at_the_floor() {
+fn wear_benchmark_shows_near_minimum_block_writes() {
     let card = Mount::card();
     let mut bench = program::bench();
     bench.args(["wear", "--broker", "primer", "--row", "away,log,fifty", "-d", "8", "--json", "--quiet"]);

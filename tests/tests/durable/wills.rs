@@ -1,12 +1,14 @@
-//! Tests of wills after a restart: of clients whose will delay is running, and of clients that lost their connection
-//! when the broker stopped.
+//! Wills after a restart, both for clients whose will delay is running and for clients that lost their connection when
+//! the broker stopped.
 
 use std::time::{Duration, Instant};
 
 use primer_harness::wire::{Will, prop};
 use primer_harness::{Broker, Client, SILENCE, Version};
 
-use crate::durable::fixture::{Stop, await_that, bounce, broker, each, end, fetch, lasting, settle, sleeper, texts};
+use crate::durable::fixture::{
+    Stop, bounce, broker, each, end, fetch, lasting, settle, sleeper, texts, wait_for_condition,
+};
 
 /// Connects a client with a persistent session and a will.
 #[track_caller]
@@ -16,18 +18,20 @@ fn with_will(broker: &Broker, version: Version, id: &str, expiry: u32, delay: u3
     Client::connect_with(broker.addr(), version, id, |c| c.clean(false).session_expiry(expiry).will(will))
 }
 
-/// Waits until the broker has noticed that the client is gone.
+/// Waits until the broker has noticed the client's disconnect.
 #[track_caller]
-fn await_gone(broker: &Broker, id: &str) {
+fn await_disconnect_logged(broker: &Broker, id: &str) {
     let line = format!("Client {id} disconnected");
-    await_that("the broker sees that the client is gone", Duration::from_secs(5), || broker.stderr().contains(&line));
+    wait_for_condition("the broker sees that the client is gone", Duration::from_secs(5), || {
+        broker.stderr().contains(&line)
+    });
     settle(broker);
 }
 
-/// The connection ended with the broker, without a DISCONNECT.
+/// The connection was closed by the broker stopping, without a DISCONNECT.
 #[test]
 #[ignore = "slow"]
-fn the_will_of_a_client_that_was_connected_is_published() {
+fn connected_client_will_is_published_after_restart() {
     for (stop, version) in each() {
         let mut broker = broker();
         sleeper(broker.addr(), version, "heir", "will/#", 1);
@@ -45,11 +49,11 @@ fn the_will_of_a_client_that_was_connected_is_published() {
     }
 }
 
-/// After a power failure the broker returns and a device does not. The retained state of the device stayed "online"
-/// forever, because its session was clean and its will was lost with the process.
+/// Regression: after a power failure, the broker came back but a device didn't. The device's retained state stayed
+/// "online" forever, because it had a clean session and its will was lost with the process.
 #[test]
 #[ignore = "slow"]
-fn the_will_of_a_clean_session_is_due_when_the_process_is_gone() {
+fn clean_session_will_is_published_after_restart() {
     for (stop, version) in each() {
         let mut broker = broker();
         let open = |id: &str| {
@@ -80,10 +84,10 @@ fn the_will_of_a_clean_session_is_due_when_the_process_is_gone() {
     }
 }
 
-/// A DISCONNECT deletes the will, also for the next process.
+/// A DISCONNECT deletes the will, and it stays deleted after a restart.
 #[test]
 #[ignore = "slow"]
-fn a_will_that_was_taken_back_does_not_come() {
+fn discarded_will_is_not_published_after_restart() {
     for (stop, version) in each() {
         let mut broker = broker();
         sleeper(broker.addr(), version, "heir", "will/#", 1);
@@ -96,9 +100,9 @@ fn a_will_that_was_taken_back_does_not_come() {
     }
 }
 
-/// The latest CONNECT of a session decides, whether it has another will or none.
+/// The session's most recent CONNECT wins, whether it has a different will or none.
 #[test]
-fn the_will_of_the_last_connect_counts() {
+fn will_from_latest_connect_wins() {
     for stop in Stop::BOTH {
         let mut broker = broker();
         sleeper(broker.addr(), Version::V5, "heir", "#", 1);
@@ -116,16 +120,16 @@ fn the_will_of_the_last_connect_counts() {
     }
 }
 
-/// The will delay continues during a restart: the will is published neither before the delay is over nor much later.
+/// The will delay keeps running across a restart: the will is published neither early nor much too late.
 #[test]
 #[ignore = "slow"]
-fn a_delay_runs_on_over_a_restart() {
+fn will_delay_continues_across_restart() {
     for stop in Stop::BOTH {
         let mut broker = broker();
         let client = with_will(&broker, Version::V5, "delayed", 600, 3);
         let gone = Instant::now();
         client.abort();
-        await_gone(&broker, "delayed");
+        await_disconnect_logged(&broker, "delayed");
         bounce(&mut broker, stop);
         let mut heir = Client::v5(broker.addr(), "heir");
         heir.subscribe("will/#", 1);
@@ -142,14 +146,14 @@ fn a_delay_runs_on_over_a_restart() {
 
 /// Wills that become due while the broker is down are published when the broker starts.
 #[test]
-fn a_will_that_is_due_while_the_broker_is_down_comes_with_the_start() {
+fn overdue_will_is_published_at_startup() {
     for stop in Stop::BOTH {
         let mut broker = broker();
         sleeper(broker.addr(), Version::V5, "heir", "will/#", 2);
         with_will(&broker, Version::V5, "due", 600, 1).abort();
         with_will(&broker, Version::V5, "ended", 1, 500).abort(); // the end of the session ends the delay
-        await_gone(&broker, "due");
-        await_gone(&broker, "ended");
+        await_disconnect_logged(&broker, "due");
+        await_disconnect_logged(&broker, "ended");
         end(&mut broker, stop);
         std::thread::sleep(Duration::from_millis(1300));
         broker.start_again();
@@ -162,16 +166,16 @@ fn a_will_that_is_due_while_the_broker_is_down_comes_with_the_start() {
     }
 }
 
-/// A client that reconnects in time cancels its will, whether it left before the restart or lost its connection in it.
+/// A client that reconnects in time cancels its will, whether it disconnected before the restart or because of it.
 #[test]
 #[ignore = "slow"]
-fn a_client_that_comes_back_after_the_restart_cancels_its_will() {
+fn reconnect_after_restart_cancels_will() {
     for stop in Stop::BOTH {
         let mut broker = broker();
         sleeper(broker.addr(), Version::V5, "heir", "will/#", 1);
         let gone = with_will(&broker, Version::V5, "back-1", 600, 4); // a restart on a slow disk needs two seconds
         gone.abort();
-        await_gone(&broker, "back-1");
+        await_disconnect_logged(&broker, "back-1");
         let cut = with_will(&broker, Version::V5, "back-2", 600, 4);
         bounce(&mut broker, stop);
         drop(cut);
@@ -185,10 +189,10 @@ fn a_client_that_comes_back_after_the_restart_cancels_its_will() {
     }
 }
 
-/// A will is published and deleted in one step, so it is published exactly once, whenever the broker is killed.
+/// A will is published and deleted atomically, so it is published exactly once no matter when the broker is killed.
 #[test]
 #[ignore = "slow"]
-fn a_will_comes_once_wherever_the_broker_is_killed() {
+fn will_is_published_once_across_kills() {
     for round in 0..8_u64 {
         let mut broker = broker();
         sleeper(broker.addr(), Version::V5, "heir", "will/#", 2);
@@ -205,7 +209,7 @@ fn a_will_comes_once_wherever_the_broker_is_killed() {
 
 /// A will with the retain flag is stored as a retained message.
 #[test]
-fn a_retained_will_is_kept() {
+fn retained_will_survives_restart() {
     let mut broker = broker();
     let will = Will::new("will/kept", b"state: gone").qos(1).retain();
     let client = Client::v311_with(broker.addr(), "keeper", |c| c.clean(false).will(will));

@@ -1,4 +1,4 @@
-//! The same greedy loads against Primer and then against mosquitto. Prints how long an ordinary client waited at each.
+//! Runs the same greedy loads against Primer and then mosquitto, and prints how long an ordinary client waited on each.
 
 use primer_harness::wire::{Ack, Version, connect, publish, subscribe};
 use primer_harness::{Broker, Client, Launch, Raw};
@@ -6,12 +6,12 @@ use primer_harness::{Broker, Client, Launch, Raw};
 use crate::greedy::neighbour::Neighbour;
 use crate::greedy::subscriptions::{MANY_FILTERS, join_groups};
 
-/// Name of a greedy load, and the function that puts the load on a broker.
+/// A greedy load's name, and the function that applies it to a broker.
 type Load = (&'static str, fn(&Broker));
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn an_ordinary_client_is_served_beside_greedy_ones() {
+fn ordinary_client_is_served_alongside_greedy_ones() {
     let loads: [Load; 3] = [
         ("20 publishes to 10,000 groups", publishes_to_groups),
         ("4,096 filters that match each publish", overlapping_filters),

@@ -1,4 +1,4 @@
-//! Resources that the system limits for a process: open files, and a log pipe without a reader.
+//! Per-process resources that the OS limits: file descriptors, and a log pipe that nobody reads.
 
 use std::io::Read;
 use std::net::{SocketAddr, TcpStream};
@@ -10,10 +10,10 @@ use primer_harness::port::free_port;
 use primer_harness::program::{Signal, signal};
 use primer_harness::{Client, ScratchDir, TIMEOUT, program};
 
-/// A broker whose standard error was a pipe without a reader stopped after 349 connections.
+/// Regression: a broker whose stderr was an unread pipe hung after 349 connections.
 #[test]
 #[ignore = "slow"]
-fn nobody_waits_for_a_log_that_nobody_reads() {
+fn unread_log_pipe_does_not_block_broker() {
     let port = free_port();
     let mut broker = program::command();
     broker.args(["serve", "--port", &port.to_string()]).stdout(Stdio::null()).stderr(Stdio::piped());
@@ -23,7 +23,7 @@ fn nobody_waits_for_a_log_that_nobody_reads() {
     for n in 0..1_500 {
         Client::v5(address, &format!("client-{n}")).disconnect();
     }
-    // Read the pipe now: the broker ends, and the delayed log lines arrive, up to the last one.
+    // Start reading the pipe. The broker should exit, and the delayed log lines should arrive, including the last one.
     let mut pipe = broker.0.stderr.take().expect("its pipe");
     let reader = thread::spawn(move || {
         let mut text = String::new();
@@ -34,11 +34,11 @@ fn nobody_waits_for_a_log_that_nobody_reads() {
     assert!(log.contains("New client connected") && log.contains("broker stopped"), "{log}");
 }
 
-/// Connections without a CONNECT took every file descriptor of the process. The store could not open its next file, and
-/// publishes were refused.
+/// Regression: connections that never sent CONNECT used up all file descriptors. The store couldn't open its next file,
+/// and publishes were rejected.
 #[test]
 #[ignore = "slow"]
-fn connections_leave_files_to_the_store() {
+fn idle_connections_leave_file_descriptors_for_store() {
     let folder = ScratchDir::new("files");
     let port = free_port();
     let mut limited = Command::new("sh");
@@ -57,7 +57,7 @@ fn connections_leave_files_to_the_store() {
     broker.stop();
 }
 
-/// Broker process that ends with its test.
+/// A broker process that is killed when the test ends.
 struct Running(Child);
 
 impl Running {
@@ -69,7 +69,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // The process may have ended.
+        // The process may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

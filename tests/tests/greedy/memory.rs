@@ -1,14 +1,15 @@
-//! Memory that delayed messages and unfinished CONNECTs take.
+//! Memory used by delayed messages and incomplete CONNECT packets.
 
 use primer_harness::wire::{Version, publish};
 use primer_harness::{Broker, Client, Raw};
 
 use crate::greedy::neighbour::Neighbour;
 
-/// Each message of a burst kept the read buffer of the whole burst: 5 MB of delayed messages took 577 MB.
+/// Regression: each message in a burst kept the whole burst's read buffer alive, so 5 MB of delayed messages used 577
+/// MB.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-fn delayed_messages_keep_what_they_have_and_no_more() {
+fn delayed_messages_do_not_pin_read_buffers() {
     let broker = Broker::start();
     let mut client = Client::v311(broker.addr(), "greedy");
     let neighbour = Neighbour::of(&broker);
@@ -23,14 +24,14 @@ fn delayed_messages_keep_what_they_have_and_no_more() {
     neighbour.leave("50,000 delayed messages");
 }
 
-/// 1,500 large CONNECTs without their last byte took 718 MB, whatever the limit was.
+/// Regression: 1,500 large CONNECT packets that lacked their last byte used 718 MB, regardless of the memory limit.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-fn unfinished_connects_take_their_share_and_no_more() {
+fn incomplete_connects_use_bounded_memory() {
     let broker = Broker::with_args(&["--memory-limit", "64M"]);
     let neighbour = Neighbour::of(&broker);
     let before = broker.resident_bytes();
-    // A CONNECT that announces 400 kB and sends 300 kB.
+    // A CONNECT that declares 400 kB but sends only 300 kB.
     let mut connect = vec![0x10, 0x80, 0xb5, 0x18, 0, 4, b'M', b'Q', b'T', b'T', 4, 0x06, 0, 60, 0, 1, b'c'];
     connect.resize(300_000, 0);
     let mut strangers: Vec<Raw> = (0..300).map(|_| Raw::connect(broker.addr())).collect();

@@ -1,5 +1,5 @@
-//! Tests that one greedy client cannot hurt the others. Beside each greedy client runs an ordinary client with a steady
-//! load. None of its requests may be refused, and its longest wait is printed (`--no-capture`).
+//! One greedy client must not hurt the others. Each greedy client runs alongside an ordinary client with a steady load.
+//! None of the ordinary client's requests may be rejected, and its longest wait is printed (`--no-capture`).
 
 mod beside;
 mod descriptors;

@@ -1,4 +1,4 @@
-//! The ordinary client, and measures of the load that a greedy client puts on the broker process.
+//! The ordinary client, and helpers that measure the load a greedy client puts on the broker process.
 
 use std::fs;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use primer_harness::{Broker, Client};
 
-/// Client that publishes to itself and pings up to a hundred times a second, until it is stopped.
+/// A client that publishes to itself and pings up to 100 times per second until it is stopped.
 pub(crate) struct Neighbour {
     is_over: Arc<AtomicBool>,
     thread: JoinHandle<(u32, Duration)>,
@@ -22,8 +22,8 @@ impl Neighbour {
         })
     }
 
-    /// Starts a client that only pings, for brokers with budgets so small that any publish may be refused.
-    pub(crate) fn that_pings(broker: &Broker) -> Self {
+    /// Starts a client that only pings, for brokers whose budgets are so small that any publish may be rejected.
+    pub(crate) fn ping_only(broker: &Broker) -> Self {
         Self::new(broker, |_| ())
     }
 
@@ -49,14 +49,14 @@ impl Neighbour {
         Self { is_over, thread }
     }
 
-    /// Stops the client. Returns the number of rounds and the longest, or an error if a request was refused or too
-    /// slow.
+    /// Stops the client. Returns the number of rounds and the duration of the longest, or an error if a request was
+    /// rejected or too slow.
     pub(crate) fn stop(self) -> thread::Result<(u32, Duration)> {
         self.is_over.store(true, Ordering::Relaxed);
         self.thread.join()
     }
 
-    /// Stops the client and prints its figures. Panics if a request was refused or exceeded the harness's timeout.
+    /// Stops the client and prints its statistics. Panics if a request was rejected or exceeded the harness timeout.
     #[track_caller]
     pub(crate) fn leave(self, beside: &str) {
         let (rounds, longest) = self.stop().expect("the neighbour was served");
@@ -65,7 +65,7 @@ impl Neighbour {
     }
 }
 
-/// Returns the CPU time that all threads of the broker have used.
+/// Returns the total CPU time used by the broker's threads.
 pub(crate) fn cpu_time(broker: &Broker) -> Duration {
     let stat = fs::read_to_string(format!("/proc/{}/stat", broker.pid())).expect("the broker runs");
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
@@ -73,7 +73,7 @@ pub(crate) fn cpu_time(broker: &Broker) -> Duration {
     Duration::from_millis(ticks * 10)
 }
 
-/// Asserts that a broker without work uses hardly any CPU time.
+/// Asserts that an idle broker uses almost no CPU time.
 #[track_caller]
 pub(crate) fn assert_idle(broker: &Broker) {
     let before = cpu_time(broker);

@@ -1,4 +1,4 @@
-//! Password guesses, more than the broker can check.
+//! More password guesses than the broker can verify.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,28 +9,28 @@ use std::time::{Duration, Instant};
 use primer_harness::wire::{Packet, Version, connect, parse};
 use primer_harness::{Broker, Launch, Raw, ScratchDir};
 
-/// Connects with a PROXY header that gives `from` as the client's address, and sends a CONNECT.
-fn come(broker: &Broker, from: &str, client_id: &str, user: &str, password: &str) -> Raw {
+/// Connects with a PROXY header that specifies `from` as the client's address, and sends a CONNECT.
+fn connect_via_proxy(broker: &Broker, from: &str, client_id: &str, user: &str, password: &str) -> Raw {
     let mut raw = Raw::connect(broker.addr());
     let header = format!("PROXY TCP4 {from} 10.0.0.1 40000 1883\r\n").into_bytes();
     let connect = connect(Version::V5, client_id).user(user).password(password.as_bytes()).build();
-    // The broker may have enough.
+    // The broker may already have closed the connection.
     let _ = raw.try_send(&[header, connect].concat());
     raw
 }
 
 /// Returns true if the broker accepts the user within ten seconds.
 fn is_let_in(broker: &Broker, from: &str, user: &str, password: &str) -> bool {
-    let mut raw = come(broker, from, user, user, password);
+    let mut raw = connect_via_proxy(broker, from, user, user, password);
     raw.set_timeout(Duration::from_secs(10));
     raw.recv_packet().is_some_and(|packet| matches!(parse(&packet, true), Packet::Connack { code: 0, .. }))
 }
 
-/// While passwords were guessed, known users waited until the timeout, and new users did not get in at all: neither
-/// from an address of their own nor from an address that guesses came from.
+/// Regression: during password guessing, known users waited until they timed out, and new users couldn't log in at all,
+/// either from their own address or from one that the guesses came from.
 #[test]
 #[ignore = "slow"]
-fn guesses_keep_nobody_out() {
+fn password_guessing_does_not_lock_out_users() {
     let folder = ScratchDir::new("guesses");
     let users: Vec<String> = (0..5).map(|n| format!("'new{n}:right{n}'")).collect();
     let config = format!(
@@ -41,7 +41,7 @@ fn guesses_keep_nobody_out() {
     folder.write("primer.toml", config);
     let broker = Arc::new(Launch::new().args(&["--config", &folder.arg("primer.toml")]).start());
     assert!(is_let_in(&broker, "10.1.0.1", "known", "right"));
-    // Milliseconds between two guesses. At first more guesses arrive than the broker can check. 0 ends the guessing.
+    // Milliseconds between guesses. Initially they arrive faster than the broker can verify them. 0 stops the guessing.
     let pause = Arc::new(AtomicU64::new(5));
     let guesser = {
         let broker = Arc::clone(&broker);
@@ -58,7 +58,7 @@ fn guesses_keep_nobody_out() {
                     0 => (format!("10.2.{}.{}", number >> 8 & 255, number & 255), "known".to_owned()),
                     _ => ("10.3.0.1".to_owned(), format!("user{number}")),
                 };
-                open.push_back(come(&broker, &from, &format!("guess{number}"), &user, "wrong"));
+                open.push_back(connect_via_proxy(&broker, &from, &format!("guess{number}"), &user, "wrong"));
                 if open.len() > 1_000 {
                     open.pop_front();
                 }

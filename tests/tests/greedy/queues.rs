@@ -6,7 +6,7 @@ use primer_harness::{Broker, Client, wire::prop};
 
 use crate::greedy::neighbour::{Neighbour, assert_idle};
 
-/// User properties of a job that no worker has had before.
+/// User properties of a job's first delivery.
 const FIRST_DELIVERY: [(&str, &str); 1] = [("primer-topic", "$queue/jobs")];
 
 fn fill(broker: &Broker, queue: &str, messages: usize) {
@@ -17,11 +17,11 @@ fn fill(broker: &Broker, queue: &str, messages: usize) {
     publisher.disconnect();
 }
 
-/// A full session refused the messages of a queue. The queue took them back and delivered them again at once: this kept
-/// a core busy for good, and no other client was served.
+/// Regression: a full session rejected a queue's messages, and the queue immediately redelivered them. This kept a core
+/// busy forever, and no other client was served.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-fn a_full_session_takes_no_more_from_a_queue() {
+fn full_session_stops_consuming_from_queue() {
     let mut broker = Broker::with_args(&["--set", "sessions.max_queued_messages=10"]);
     fill(&broker, "jobs", 11);
     let neighbour = Neighbour::of(&broker);
@@ -41,10 +41,11 @@ fn a_full_session_takes_no_more_from_a_queue() {
     assert!(broker.wait(Duration::from_secs(10)).is_some_and(|status| status.success()));
 }
 
-/// The same in bytes: unacknowledged messages fill the session, and the queue's next message exceeds the free room.
+/// The same with the byte limit: unacknowledged messages fill the session, and the queue's next message exceeds the
+/// remaining capacity.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-fn a_session_full_of_bytes_takes_no_more_from_a_queue() {
+fn session_at_byte_limit_stops_consuming_from_queue() {
     let broker = Broker::with_args(&["--set", "sessions.max_queued_bytes=1M"]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let neighbour = Neighbour::of(&broker);
@@ -68,9 +69,9 @@ fn a_session_full_of_bytes_takes_no_more_from_a_queue() {
     neighbour.leave("a session full of bytes that reads a queue");
 }
 
-/// A healthy worker got 100 of 400 jobs. The others became dead letters without having been sent.
+/// Regression: a healthy worker received 100 of 400 jobs. The rest became dead letters without ever being sent.
 #[test]
-fn a_worker_with_a_small_session_gets_all_jobs() {
+fn worker_with_small_session_receives_all_jobs() {
     let broker = Broker::with_args(&["--set", "sessions.max_queued_messages=100"]);
     fill(&broker, "jobs", 400);
     let mut worker = Client::v5(broker.addr(), "worker");

@@ -1,7 +1,7 @@
-//! Random actions of clients, in any order, on a broker with limits so small that all of them are reached. The broker
-//! serves other clients all the time, becomes idle when the load ends, and stops on request.
+//! Clients perform random actions against a broker whose limits are so small that all of them are hit. The broker must
+//! keep serving other clients, go idle when the load ends, and stop on request.
 //!
-//! `PRIMER_SEED` sets another seed, and `PRIMER_SECONDS` a longer run.
+//! `PRIMER_SEED` overrides the seed, and `PRIMER_SECONDS` the duration.
 
 use std::time::{Duration, Instant};
 
@@ -43,10 +43,10 @@ fn number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-/// Connects a client, mostly with a session that outlives the connection.
+/// Connects a client, usually with a session that outlives the connection.
 fn open(broker: &Broker, random: &mut Random, name: usize) -> Raw {
     let mut client = Raw::connect(broker.addr());
-    // The broker stops reading from a client that leaves its answers unread.
+    // The broker stops reading from a client that doesn't read its responses.
     client.stream().set_write_timeout(Some(Duration::from_secs(1))).expect("a limit on writes");
     let mut packet = connect(Version::V5, &format!("client-{name}")).clean(random.one_in(4));
     if !random.one_in(4) {
@@ -110,7 +110,7 @@ fn answer(client: &mut Raw, random: &mut Random) -> bool {
 
 fn run(args: &[&str], seed: u64) {
     let mut broker = Broker::with_args(args);
-    let neighbour = Neighbour::that_pings(&broker);
+    let neighbour = Neighbour::ping_only(&broker);
     let mut random = Random::new(seed);
     let mut clients: Vec<Option<Raw>> = (0..CLIENTS).map(|_| None).collect();
     let end = Instant::now() + Duration::from_secs(number("PRIMER_SECONDS", 30));
@@ -140,7 +140,7 @@ fn run(args: &[&str], seed: u64) {
 
 #[test]
 #[ignore = "slow"]
-fn a_broker_with_small_limits_serves_comes_to_rest_and_stops() {
+fn broker_with_small_limits_survives_random_load() {
     let limits =
         ["--set", "sessions.max_queued_messages=10", "--set", "sessions.max_queued_bytes=100K", "--memory-limit", "8M"];
     run(&limits, number("PRIMER_SEED", 1));
@@ -148,7 +148,7 @@ fn a_broker_with_small_limits_serves_comes_to_rest_and_stops() {
 
 #[test]
 #[ignore = "slow"]
-fn a_broker_with_a_small_disk_serves_comes_to_rest_and_stops() {
+fn broker_with_small_disk_survives_random_load() {
     let folder = ScratchDir::new("random");
     let data = folder.arg("data");
     let limits =

@@ -1,11 +1,11 @@
-//! Limits on one client's share of the memory and the disk, so that other clients have room.
+//! Limits on one client's share of memory and disk, which leave capacity for other clients.
 
 use primer_harness::wire::{Ack, Connect, Version, connect, prop, publish, subscribe};
 use primer_harness::{Broker, Client, Launch, Raw, ScratchDir, sys::await_sys};
 
 use crate::greedy::neighbour::Neighbour;
 
-/// Temporary folder with a configuration file.
+/// A temporary directory with a configuration file.
 struct Folder(ScratchDir);
 
 impl Folder {
@@ -26,11 +26,11 @@ fn greedy(client_id: &str) -> Connect {
     connect(Version::V5, client_id).user("greedy").password(b"1")
 }
 
-/// A client that sent 150 MB to its own session pushed all acknowledged messages of another session off the disk: the
-/// broker removed the oldest messages, regardless of their owner.
+/// Regression: a client that sent 150 MB to its own session pushed all of another session's acknowledged messages off
+/// the disk, because the broker evicted the oldest messages regardless of their owner.
 #[test]
 #[ignore = "slow"]
-fn who_fills_the_disk_makes_the_room() {
+fn eviction_targets_user_that_fills_disk() {
     let folder = Folder::new("disk", USERS);
     let data = folder.0.arg("data");
     let broker = folder.start(&["--data", &data, "--disk-limit", "64M"]);
@@ -58,10 +58,11 @@ fn who_fills_the_disk_makes_the_room() {
     assert_eq!(client.recv().payload.len(), 1_000_000, "the newest of the greedy one are there as well");
 }
 
-/// Topics with small retained messages later accepted large ones, which displaced the messages of all other clients.
+/// Regression: topics with small retained messages later accepted large ones, which displaced all other clients'
+/// messages.
 #[test]
 #[ignore = "slow"]
-fn retained_messages_that_grow_have_their_share_of_the_disk() {
+fn growing_retained_messages_are_limited_to_disk_share() {
     let folder = Folder::new("retained", USERS);
     let data = folder.0.arg("data");
     let broker = folder.start(&["--data", &data, "--disk-limit", "64M"]);
@@ -86,10 +87,10 @@ fn retained_messages_that_grow_have_their_share_of_the_disk() {
     assert_eq!(kept, orders);
 }
 
-/// Connections that did not read used up the memory: new clients were refused, and so were all publishers.
+/// Regression: connections that didn't read exhausted the memory, so new clients and all publishers were rejected.
 #[test]
 #[ignore = "slow"]
-fn who_does_not_read_has_its_share_and_no_more() {
+fn non_reading_clients_are_limited_to_memory_share() {
     let folder = Folder::new("memory", USERS);
     let broker = folder.start(&["--memory-limit", "128M"]);
     let neighbour = Neighbour::of(&broker);
@@ -116,16 +117,16 @@ fn who_does_not_read_has_its_share_and_no_more() {
     neighbour.leave("20 connections that do not read 150 MB");
 }
 
-/// Sessions that never expire used up the memory, also across restarts.
+/// Regression: sessions that never expire exhausted the memory, even across restarts.
 #[test]
 #[ignore = "slow"]
-fn sessions_that_never_end_leave_room_for_others() {
+fn non_expiring_sessions_leave_capacity_for_others() {
     let folder = Folder::new("sessions", USERS);
     let data = folder.0.arg("data");
     let args = ["--data", &data, "--memory-limit", "2M"];
     let mut broker = folder.start(&args);
     let lasting = |n: u32| greedy(&format!("{n:0>4000}")).clean(false).session_expiry(u32::MAX);
-    // Opens sessions until the broker refuses one; returns the number of sessions.
+    // Opens sessions until the broker rejects one, and returns the number of sessions.
     let fill = |broker: &Broker, begun: u32| {
         for n in begun..1_500 {
             match Client::try_open(broker.addr(), &lasting(n)) {
@@ -154,10 +155,10 @@ fn sessions_that_never_end_leave_room_for_others() {
     }
 }
 
-/// 25 MB of made-up queue names took 2 GB, and no other client could create a queue.
+/// Regression: 25 MB of made-up queue names used 2 GB, and no other client could create a queue.
 #[test]
 #[ignore = "slow"]
-fn names_that_somebody_makes_up_leave_room_for_others() {
+fn queue_name_flood_leaves_capacity_for_others() {
     let folder = Folder::new("names", USERS);
     let broker = folder.start(&["--memory-limit", "64M"]);
     let neighbour = Neighbour::of(&broker);
@@ -182,10 +183,11 @@ fn names_that_somebody_makes_up_leave_room_for_others() {
     neighbour.leave("50,000 made-up names of queues");
 }
 
-/// A message of 45 bytes took 100 kB on disk, because the identifiers of all its subscriptions were written with it.
+/// Regression: a 45-byte message took up 100 kB on disk, because all of its subscription identifiers were written with
+/// it.
 #[test]
 #[ignore = "slow"]
-fn identifiers_of_many_subscriptions_are_not_written_with_each_message() {
+fn subscription_ids_are_not_stored_per_message() {
     let folder = Folder::new("identifiers", "");
     let data = folder.0.arg("data");
     let mut broker =

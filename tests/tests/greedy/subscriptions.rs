@@ -10,12 +10,12 @@ use crate::greedy::neighbour::Neighbour;
 /// Raises the per-user quota, so that one client can cause a very large fan-out.
 pub(crate) const MANY_FILTERS: [&str; 2] = ["--set", "sessions.max_complex_filters=10000"];
 
-/// Publishes that arrived in one read were processed without a break: with many share groups the broker served no other
-/// client for minutes. The same happened when the messages of a lost member went to the other members, because every
-/// group was searched for each message.
+/// Regression: publishes that arrived in one read were processed without yielding, so with many share groups the broker
+/// served no other client for minutes. The same happened when a lost member's messages were reassigned to the others,
+/// because every group was searched for each message.
 #[test]
 #[ignore = "slow"]
-fn publishes_to_many_groups_keep_nobody_waiting() {
+fn fan_out_to_many_groups_does_not_starve_other_clients() {
     let broker = Broker::with_args(&MANY_FILTERS);
     let mut members = ["one", "other"].map(|name| Client::v311(broker.addr(), name));
     join_groups(&mut members);
@@ -31,10 +31,10 @@ fn publishes_to_many_groups_keep_nobody_waiting() {
     neighbour.leave("200,000 deliveries of one read");
 }
 
-/// Delayed messages, which the broker publishes itself, cause as much work.
+/// Delayed messages, which the broker publishes itself, cause just as much work.
 #[test]
 #[ignore = "slow"]
-fn delayed_messages_to_many_groups_keep_nobody_waiting() {
+fn delayed_fan_out_does_not_starve_other_clients() {
     let broker = Broker::with_args(&MANY_FILTERS);
     let mut members = [Client::v311(broker.addr(), "member")];
     join_groups(&mut members);
@@ -47,7 +47,7 @@ fn delayed_messages_to_many_groups_keep_nobody_waiting() {
     neighbour.leave("3,000,000 deliveries that were delayed");
 }
 
-/// Subscribes each member to ten thousand share groups of one topic.
+/// Subscribes each member to 10,000 share groups on one topic.
 pub(crate) fn join_groups(members: &mut [Client]) {
     for thousand in 0..10 {
         let filters: Vec<String> = (0..1_000).map(|n| format!("$share/{thousand}-{n}/t")).collect();
@@ -56,10 +56,10 @@ pub(crate) fn join_groups(members: &mut [Client]) {
     }
 }
 
-/// Each queue in a SUBSCRIBE was searched for among all queues before it.
+/// Regression: each queue in a SUBSCRIBE was looked up by scanning all the queues before it.
 #[test]
 #[ignore = "slow"]
-fn many_queues_in_one_subscribe_are_too_many() {
+fn excess_queues_in_one_subscribe_are_rejected() {
     let broker = Broker::start();
     let neighbour = Neighbour::of(&broker);
     let mut client = Client::v5(broker.addr(), "greedy");

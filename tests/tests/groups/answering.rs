@@ -1,4 +1,5 @@
-//! Explicit acknowledgement, prefetch and blame, at the level of packets. `tests/tests/workers` has the real clients.
+//! Packet-level tests of explicit acknowledgment, prefetch and failure attribution. `tests/tests/workers` covers real
+//! clients.
 
 use std::time::Duration;
 
@@ -31,7 +32,7 @@ fn queue(broker: &Broker, words: &str) -> serde_json::Value {
 }
 
 #[test]
-fn nobody_answers_for_the_message_of_another_connection() {
+fn ack_token_is_valid_only_on_its_own_connection() {
     let broker = Broker::start();
     push(&broker, JOBS, &["a"]);
     let mut first = worker(&broker, Version::V5, "first", EXPLICIT);
@@ -55,7 +56,7 @@ fn nobody_answers_for_the_message_of_another_connection() {
 }
 
 #[test]
-fn a_group_can_demand_explicit_acknowledgements() {
+fn group_can_require_explicit_ack() {
     let broker = Broker::start();
     let mut early = worker(&broker, Version::V311, "early", "$share/g/$queue/jobs");
     queue(&broker, "create jobs --group g --explicit-ack");
@@ -76,7 +77,7 @@ fn a_group_can_demand_explicit_acknowledgements() {
 }
 
 #[test]
-fn a_client_can_fix_its_prefetch() {
+fn client_can_set_fixed_prefetch() {
     let broker = Broker::start();
     push(&broker, JOBS, &["a", "b", "c", "d"]);
     let connect = |number| wire::connect(Version::V5, "w").props(&[prop::user_property("primer-prefetch", number)]);
@@ -87,10 +88,10 @@ fn a_client_can_fix_its_prefetch() {
     client.expect_no_publish(SILENCE);
 }
 
-/// Regression: `mosquitto_sub -C 1` hangs up without a goodbye if the next job arrives in time, and that job was
-/// blamed.
+/// Regression: `mosquitto_sub -C 1` closes without a DISCONNECT if the next job arrives in time, and that job was
+/// counted as failed.
 #[test]
-fn a_job_that_reaches_a_leaving_client_has_not_failed() {
+fn job_sent_to_departing_client_does_not_count_as_failed() {
     let broker = Broker::start();
     queue(&broker, "create jobs --max-deliveries 1");
     push(&broker, JOBS, &["a", "b"]);
@@ -103,9 +104,9 @@ fn a_job_that_reaches_a_leaving_client_has_not_failed() {
     assert_eq!(worker(&broker, Version::V5, "next", JOBS).recv().text(), "b");
 }
 
-/// The groups of two queues know nothing of each other. Each would see its job fail alone, again and again.
+/// The two queues' groups are unaware of each other, so each would repeatedly see its own job fail alone.
 #[test]
-fn a_crashing_job_spares_the_jobs_of_the_worker_s_other_queues() {
+fn poison_job_does_not_dead_letter_jobs_from_other_queues() {
     for filters in [[JOBS, "$queue/more"], ["$queue/more", JOBS]] {
         let broker = Broker::start();
         ["jobs", "more"].iter().for_each(|name| drop(queue(&broker, &format!("create {name} --max-deliveries 1"))));
@@ -115,7 +116,7 @@ fn a_crashing_job_spares_the_jobs_of_the_worker_s_other_queues() {
             let mut client = Client::v5(broker.addr(), "worker");
             client.manual_ack();
             client.subscribe_with(&filters.map(|filter| (filter, 1)), &[]);
-            // Like paho, the worker runs the next handler before it sends the last acknowledgement.
+            // Like paho, the worker runs the next handler before sending the previous acknowledgment.
             let mut jobs = Vec::new();
             while jobs.iter().all(|job: &Publish| job.text() != "crash") {
                 jobs.drain(..).for_each(|job| client.ack(&job));
@@ -130,7 +131,7 @@ fn a_crashing_job_spares_the_jobs_of_the_worker_s_other_queues() {
 }
 
 #[test]
-fn a_broker_that_stops_waits_for_the_answer_to_a_job_that_is_being_done() {
+fn shutdown_waits_for_explicit_ack_of_running_job() {
     let mut broker = Broker::with_args(&["--data", "data"]);
     push(&broker, JOBS, &["a"]);
     let mut client = worker(&broker, Version::V5, "worker", EXPLICIT);
@@ -145,7 +146,7 @@ fn a_broker_that_stops_waits_for_the_answer_to_a_job_that_is_being_done() {
 }
 
 #[test]
-fn a_publisher_cannot_forge_the_facts_of_a_delivery() {
+fn publisher_cannot_forge_delivery_properties() {
     let broker = Broker::start();
     queue(&broker, "create jobs --bind in/#");
     let forged = ["primer-topic", "primer-ack", "primer-attempt", "own"].map(|name| prop::user_property(name, "7"));
@@ -155,7 +156,7 @@ fn a_publisher_cannot_forge_the_facts_of_a_delivery() {
 }
 
 #[test]
-fn the_puback_of_a_duplicate_says_so() {
+fn puback_reports_duplicate() {
     for arguments in [&[][..], &["--data", "data"]] {
         let broker = Broker::with_args(arguments);
         queue(&broker, "create jobs --dedupe-window 1h");
@@ -169,9 +170,9 @@ fn the_puback_of_a_duplicate_says_so() {
     }
 }
 
-/// Regression: the command sent only PUBACK, so that it printed the same job until that was a dead letter.
+/// Regression: the command sent only a PUBACK, so it printed the same job until that job became a dead letter.
 #[test]
-fn the_command_line_answers_a_queue_that_demands_answers() {
+fn queue_get_sends_explicit_ack_when_required() {
     let broker = Broker::start();
     queue(&broker, "create jobs --explicit-ack");
     push(&broker, JOBS, &["a", "b", "c"]);
@@ -183,9 +184,9 @@ fn the_command_line_answers_a_queue_that_demands_answers() {
     });
 }
 
-/// Regression: the second attempt was stored as failed in advance, and a stop in good order did not take that back.
+/// Regression: the second attempt was recorded as failed in advance, and a graceful shutdown didn't undo that.
 #[test]
-fn a_stop_of_the_broker_is_no_failure() {
+fn graceful_shutdown_does_not_count_as_failed_attempt() {
     let mut broker = Broker::with_args(&["--data", "data", "--set", "node.drain_timeout=0"]);
     queue(&broker, "create jobs --max-deliveries 2");
     push(&broker, JOBS, &["a"]);
@@ -199,9 +200,10 @@ fn a_stop_of_the_broker_is_no_failure() {
     assert_eq!(user(&worker(&broker, Version::V5, "second", JOBS).recv(), "primer-attempt"), Some("2"));
 }
 
-/// Regression: a long job that had company after its pause took the blame for each crash of the other job.
+/// Regression: a long job that was delivered alongside another after its pause was blamed for each crash that the other
+/// job caused.
 #[test]
-fn a_suspect_in_company_has_not_failed() {
+fn suspect_job_is_not_blamed_while_others_are_in_flight() {
     let broker = Broker::start();
     queue(&broker, "create jobs --max-deliveries 2");
     push(&broker, JOBS, &["long"]);
@@ -215,10 +217,11 @@ fn a_suspect_in_company_has_not_failed() {
     assert_eq!(user(&worker(&broker, Version::V5, "last", JOBS).recv(), "primer-attempt"), None);
 }
 
-/// Regression: each queue ran the lease of its own oldest job, although the jobs of all queues waited in one line.
+/// Regression: each queue ran the lease timer for its own oldest job, even though the worker handled the jobs from all
+/// queues in sequence.
 #[test]
 #[ignore = "slow"]
-fn a_job_that_waits_behind_jobs_of_other_queues_keeps_its_lease() {
+fn job_waiting_behind_other_queues_keeps_its_lease() {
     let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "worker");
     for name in 0..8 {
@@ -233,9 +236,9 @@ fn a_job_that_waits_behind_jobs_of_other_queues_keeps_its_lease() {
     assert_eq!(queue(&broker, "ls")["queues"].as_array().map(Vec::len), Some(8), "there are no dead letters");
 }
 
-/// Regression: the leases ended before the answers were read, which had waited in the sockets.
+/// Regression: the leases expired before the broker read the acknowledgments that were waiting in its sockets.
 #[test]
-fn a_frozen_broker_blames_no_worker_that_has_answered_in_time() {
+fn broker_freeze_does_not_expire_leases_acked_in_time() {
     let mut broker = Broker::start();
     queue(&broker, "create jobs --lease 2s --max-deliveries 1");
     let mut workers: Vec<Client> = (0..10).map(|id| worker(&broker, Version::V5, &id.to_string(), EXPLICIT)).collect();

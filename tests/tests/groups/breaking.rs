@@ -1,4 +1,4 @@
-//! Consumers and commands that arrive at a bad moment, and unusual loads.
+//! Badly timed consumers and commands, and unusual loads.
 
 use std::{
     collections::BTreeSet,
@@ -15,10 +15,10 @@ use serde_json::{Value, json};
 const JOBS: &str = "$queue/jobs";
 /// Reason code QUOTA_EXCEEDED.
 const FULL: u8 = 0x97;
-/// Reason code for a message that the queue has had already.
+/// Reason code for a message that the queue has already seen.
 const DUPLICATE: u8 = 0x10;
 
-/// Sends a command to the broker and returns the data of its response.
+/// Sends a command to the broker and returns the response's `data`.
 #[track_caller]
 fn command(broker: &Broker, command: &Value) -> Value {
     let mut client = Client::v5(broker.addr(), "operator");
@@ -40,7 +40,7 @@ fn info(broker: &Broker) -> Value {
     command(broker, &json!({"command": "getQueue", "name": "jobs"}))
 }
 
-/// Connects a worker that holds many messages without an answer.
+/// Connects a worker that can hold many unacknowledged messages.
 fn worker(broker: &Broker, id: &str, filter: &str, qos: u8) -> Client {
     let mut client = Client::v5_with(broker.addr(), id, |connect| connect.props(&[prop::prefetch(1_000)]));
     client.manual_ack();
@@ -56,13 +56,13 @@ fn push(broker: &Broker, texts: &[&str]) {
     publisher.disconnect();
 }
 
-/// Checks that the queue is empty. A second node hears of an acknowledgement a moment later.
+/// Asserts that the queue is empty. A second node learns of an acknowledgment slightly later.
 #[track_caller]
 fn expect_empty(broker: &Broker) {
     if primer_harness::has_twins() { await_empty(broker) } else { assert_eq!(info(broker)["messages"], 0) }
 }
 
-/// Waits until the queue is empty. The broker notices the end of a connection on another thread, a moment later.
+/// Waits until the queue is empty. The broker notices a closed connection slightly later, on another thread.
 #[track_caller]
 fn await_empty(broker: &Broker) {
     let end = Instant::now() + TIMEOUT;
@@ -76,12 +76,12 @@ fn texts(messages: &[Publish]) -> Vec<String> {
     messages.iter().map(Publish::text).collect()
 }
 
-/// A message that was too large for one consumer went back to the queue and to the same consumer at once, again and
-/// again, while the session was locked. Without a limit on deliveries, as for dead letters, this never ended. With a
-/// limit the message became a dead letter before another consumer had seen it.
+/// Regression: a message that was too large for a consumer bounced between the queue and that consumer in a tight loop
+/// while the session was locked. Without a delivery limit, as for dead letters, this never ended. With a limit, the
+/// message became a dead letter before any other consumer had seen it.
 #[test]
 #[ignore = "slow"]
-fn a_message_that_is_too_large_for_one_consumer_stalls_nobody() {
+fn oversized_message_goes_to_another_consumer() {
     for deliveries_max in [0, 20] {
         let broker = Broker::start();
         create(&broker, &json!({ "max_deliveries": deliveries_max }));
@@ -99,7 +99,7 @@ fn a_message_that_is_too_large_for_one_consumer_stalls_nobody() {
 
 /// A consumer keeps its subscription when the queue is deleted, and consumes from the next queue of that name.
 #[test]
-fn a_consumer_outlives_its_queue() {
+fn consumer_survives_queue_deletion() {
     for version in Version::BOTH {
         let broker = Broker::start();
         push(&broker, &["a"]);
@@ -115,9 +115,10 @@ fn a_consumer_outlives_its_queue() {
     }
 }
 
-/// Messages in flight when their queue is deleted no longer belong to a queue: acknowledging them has no effect.
+/// Messages that are in flight when their queue is deleted no longer belong to any queue, so acknowledging them has no
+/// effect.
 #[test]
-fn acknowledgements_to_a_deleted_queue_are_let_be() {
+fn ack_for_deleted_queue_is_ignored() {
     for qos in 1..=2 {
         let broker = Broker::start();
         let mut client = worker(&broker, "worker", JOBS, qos);
@@ -135,7 +136,7 @@ fn acknowledgements_to_a_deleted_queue_are_let_be() {
 }
 
 #[test]
-fn a_full_queue_refuses_and_says_so_as_the_version_can() {
+fn full_queue_rejects_v5_and_disconnects_v311() {
     for data in [&[][..], &["--data", "data", "--set", "node.drain_timeout=0"]] {
         for qos in 1..=2 {
             let broker = Broker::with_args(data);
@@ -162,12 +163,12 @@ fn a_full_queue_refuses_and_says_so_as_the_version_can() {
     }
 }
 
-/// The new connection starts without the messages of the old one, which have gone back to the queue exactly once.
+/// The new connection doesn't inherit the old one's messages, which return to the queue exactly once.
 #[test]
-fn a_takeover_gives_everything_back_once() {
+fn takeover_requeues_in_flight_messages_once() {
     for qos in 1..=2 {
         let broker = Broker::start();
-        // Without a limit of deliveries, returned messages are not dispatched one at a time.
+        // Without a delivery limit, requeued messages aren't dispatched one at a time.
         create(&broker, &json!({"prefetch": 10, "max_deliveries": 0}));
         push(&broker, &["a", "b", "c"]);
         for round in 1..=5 {
@@ -185,7 +186,7 @@ fn a_takeover_gives_everything_back_once() {
 }
 
 #[test]
-fn a_session_that_ends_with_messages_out_gives_them_back() {
+fn expired_session_requeues_in_flight_messages() {
     let broker = Broker::start();
     let mut first = Client::v5_with(broker.addr(), "first", |c| c.clean(false).session_expiry(1));
     first.manual_ack();
@@ -199,9 +200,9 @@ fn a_session_that_ends_with_messages_out_gives_them_back() {
     assert_eq!(worker(&broker, "second", "$share/g/$queue/jobs", 1).recv().text(), "a");
 }
 
-/// A consumer with a receive maximum of 1 gets one message at a time, in order, at each QoS.
+/// A consumer with a Receive Maximum of 1 receives one message at a time, in order, at every QoS.
 #[test]
-fn one_at_a_time() {
+fn receive_maximum_of_one_delivers_in_order() {
     for qos in 0..=2 {
         let broker = Broker::start();
         create(&broker, &json!({"at_most_once": qos == 0}));
@@ -220,10 +221,10 @@ fn one_at_a_time() {
     }
 }
 
-/// A consumer that does not read gets as many large messages as fit; the other consumers get the rest.
+/// A consumer that doesn't read receives only as many large messages as fit. The other consumers receive the rest.
 #[test]
 #[ignore = "slow"]
-fn large_messages_wait_for_who_reads() {
+fn stalled_consumer_does_not_hoard_large_messages() {
     let broker = Broker::start();
     let mut stuck = Client::v5(broker.addr(), "stuck");
     stuck.raw().shrink_receive_buffer();
@@ -258,7 +259,7 @@ fn large_messages_wait_for_who_reads() {
 
 #[test]
 #[ignore = "slow"]
-fn thousands_consume_from_one_queue() {
+fn many_consumers_share_one_queue_fairly() {
     const CONSUMERS: usize = 1_500;
     let broker = Broker::start();
     let mut clients: Vec<Client> = (0..CONSUMERS)
@@ -306,9 +307,9 @@ fn one_client_consumes_from_thousands_of_queues() {
     println!("500 messages, one at a time, in {:?}", begun.elapsed());
 }
 
-/// A lease over MQTT that expires: the message goes to another consumer, and a late acknowledgement has no effect.
+/// When a lease expires over MQTT, the message goes to another consumer and a late acknowledgment has no effect.
 #[test]
-fn a_lease_that_ends_goes_to_another_and_the_late_word_is_let_be() {
+fn expired_lease_is_reassigned_and_late_ack_is_ignored() {
     for qos in 1..=2 {
         let broker = Broker::start();
         create(&broker, &json!({"lease": "300ms"}));
@@ -324,7 +325,7 @@ fn a_lease_that_ends_goes_to_another_and_the_late_word_is_let_be() {
         other.ack(&again);
         other.ping();
         expect_empty(&broker);
-        // Both consumers still get new messages.
+        // Both consumers still receive new messages.
         push(&broker, &["b", "c"]);
         let got = [slow.recv().text(), other.recv().text()];
         assert_eq!(got.iter().map(String::as_str).collect::<BTreeSet<_>>(), BTreeSet::from(["b", "c"]));
@@ -332,7 +333,7 @@ fn a_lease_that_ends_goes_to_another_and_the_late_word_is_let_be() {
 }
 
 #[test]
-fn what_fails_waits_as_the_definition_says() {
+fn failed_message_waits_for_retry_delay() {
     let broker = Broker::start();
     create(&broker, &json!({"retry_delay": "700ms"}));
     let mut client = worker(&broker, "worker", JOBS, 1);
@@ -345,9 +346,9 @@ fn what_fails_waits_as_the_definition_says() {
     assert!(begun.elapsed() > Duration::from_millis(650));
 }
 
-/// With the memory spent, publishers are refused and consumers continue. After a purge there is room again.
+/// When memory is exhausted, publishers are rejected while consumers continue. A purge frees memory again.
 #[test]
-fn spent_memory_refuses_and_recovers() {
+fn memory_limit_rejects_publishes_until_purge() {
     let broker = Broker::with_args(&["--memory-limit", "16M"]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let payload = vec![b'x'; 100_000];
@@ -364,9 +365,9 @@ fn spent_memory_refuses_and_recovers() {
     assert_eq!(client.recv().text(), "a");
 }
 
-/// A graceful stop waits for the acknowledgement of queue messages in flight, and delivers no new ones.
+/// A graceful shutdown waits for in-flight queue messages to be acknowledged, and delivers no new ones.
 #[test]
-fn a_graceful_end_waits_for_acknowledgements() {
+fn graceful_shutdown_waits_for_acks() {
     for qos in 1..=2 {
         let mut broker = Broker::with_args(&["--data", "data", "--set", "node.drain_timeout=10"]);
         let mut client = Client::v5_with(broker.addr(), "worker", |c| c.props(&[prop::receive_maximum(1)]));
@@ -389,7 +390,7 @@ fn a_graceful_end_waits_for_acknowledgements() {
 
 /// A message with a known identifier is acknowledged once the original message is durable.
 #[test]
-fn duplicates_are_acknowledged_over_the_disk() {
+fn duplicates_are_acked_and_detected_across_restart() {
     for qos in 1..=2 {
         let mut broker = Broker::with_args(&["--data", "data", "--set", "node.drain_timeout=0"]);
         create(&broker, &json!({"dedupe_window": "1m", "bind": ["t"]}));
@@ -397,7 +398,7 @@ fn duplicates_are_acknowledged_over_the_disk() {
             let mut publisher = Client::v5(broker.addr(), "publisher");
             let headers = [prop::user_property("primer-id", "7")];
             let codes = [JOBS, "t", JOBS].map(|topic| publisher.publish_with(topic, "a", qos, &headers));
-            // At QoS 2 the harness returns the code of PUBCOMP.
+            // At QoS 2, the harness returns the PUBCOMP's reason code.
             assert_eq!(codes, if qos == 1 { [first, DUPLICATE, DUPLICATE] } else { [0; 3] });
             publisher.disconnect();
             assert_eq!(info(&broker)["messages"], 1);
@@ -406,9 +407,9 @@ fn duplicates_are_acknowledged_over_the_disk() {
     }
 }
 
-/// Consumers of a removed group get no more messages. A new subscription creates the group again.
+/// Consumers of a removed group receive no more messages. Subscribing again recreates the group.
 #[test]
-fn a_removed_group_ends_for_its_consumers() {
+fn removed_group_stops_delivering_until_resubscribe() {
     let broker = Broker::start();
     let filter = "$share/g/$queue/jobs";
     let mut client = worker(&broker, "worker", filter, 1);
@@ -436,7 +437,7 @@ fn publish_until(end: Instant, addr: SocketAddr, number: u8) -> u64 {
     count
 }
 
-/// Consumes until `end` over a series of connections and leaves some messages unanswered. Returns the number of
+/// Consumes until `end` over a series of connections, leaving some messages unacknowledged. Returns the number of
 /// acknowledged messages.
 fn consume_until(end: Instant, addr: SocketAddr, number: u8) -> u64 {
     let filter = if number.is_multiple_of(2) { JOBS } else { "$share/g/$queue/jobs" };
@@ -473,8 +474,8 @@ fn consume_until(end: Instant, addr: SocketAddr, number: u8) -> u64 {
 fn command_until(end: Instant, broker: &Broker) -> u64 {
     let mut rounds = 0;
     while Instant::now() < end {
-        for one in ["pauseQueue", "resumeQueue", "purgeQueue"] {
-            command(broker, &json!({"command": one, "name": "jobs"}));
+        for command_name in ["pauseQueue", "resumeQueue", "purgeQueue"] {
+            command(broker, &json!({"command": command_name, "name": "jobs"}));
         }
         let definition = json!({"max_messages": 1_000_000 - rounds, "bind": ["load/#"]});
         command(broker, &json!({"command": "updateQueue", "name": "jobs", "definition": definition}));
@@ -491,10 +492,10 @@ fn command_until(end: Instant, broker: &Broker) -> u64 {
     rounds
 }
 
-/// Commands of all kinds under load do not disturb the broker or the queue.
+/// Running every kind of command under load doesn't break the broker or the queue.
 #[test]
 #[ignore = "slow"]
-fn commands_of_all_kinds_under_load() {
+fn queue_survives_admin_commands_under_load() {
     let broker = Broker::with_args(&["--data", "data", "--set", "node.drain_timeout=0"]);
     create(&broker, &json!({"bind": ["load/#"]}));
     let addr = broker.addr();
@@ -508,7 +509,7 @@ fn commands_of_all_kinds_under_load() {
         println!("{published} published, {consumed} acknowledged, {rounds} rounds of commands");
     });
     command(&broker, &json!({"command": "resumeQueue", "name": "jobs"}));
-    // A purge spares leased messages, and the broker may not have seen the end of each connection yet.
+    // A purge skips leased messages, and the broker may not have noticed every disconnect yet.
     eventually("no message is leased", || {
         info(&broker)["groups"].as_array().expect("groups").iter().all(|group| group["leased"] == 0)
     });

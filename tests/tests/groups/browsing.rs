@@ -1,4 +1,4 @@
-//! Browsing of a queue without consuming from it: `$browse/NAME`.
+//! Browsing a queue without consuming from it: `$browse/NAME`.
 
 use primer_harness::wire::prop;
 use primer_harness::{Broker, Client, Publish, SILENCE, Version};
@@ -13,7 +13,7 @@ fn look(broker: &Broker, version: Version, filter: &str, count: usize) -> Vec<Pu
 }
 
 #[test]
-fn a_look_shows_everything_and_changes_nothing() {
+fn browse_does_not_modify_queue() {
     for version in Version::BOTH {
         let broker = Broker::start();
         let mut publisher = Client::v5(broker.addr(), "publisher");
@@ -49,7 +49,7 @@ fn a_look_shows_everything_and_changes_nothing() {
 }
 
 #[test]
-fn a_long_queue_is_shown_in_parts() {
+fn browse_paginates_long_queue() {
     let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "publisher");
     for n in 0..1100 {
@@ -65,7 +65,7 @@ fn a_long_queue_is_shown_in_parts() {
 }
 
 #[test]
-fn a_look_may_begin_at_a_time() {
+fn browse_can_start_at_timestamp() {
     let broker = Broker::start();
     Client::v5(broker.addr(), "publisher").publish("$queue/jobs", "a", 1);
     assert_eq!(look(&broker, Version::V311, "$browse/jobs/from/2026-01-01T00:00:00Z", 1).len(), 1);
@@ -73,7 +73,7 @@ fn a_look_may_begin_at_a_time() {
 }
 
 #[test]
-fn a_look_into_nothing_shows_nothing() {
+fn browsing_unknown_queue_returns_nothing() {
     let broker = Broker::start();
     look(&broker, Version::V5, "$browse/nothing", 0);
     look(&broker, Version::V311, "$browse/$dead/nothing", 0);

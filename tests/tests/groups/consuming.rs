@@ -1,4 +1,4 @@
-//! Distribution of a queue's messages, and redelivery after a consumer fails, disconnects or refuses a message.
+//! How a queue distributes its messages, and redelivers them after a consumer fails, disconnects or rejects one.
 
 use std::collections::BTreeSet;
 
@@ -43,9 +43,10 @@ fn user<'p>(message: &'p Publish, name: &str) -> Option<&'p str> {
     prop::user_properties(&message.props).into_iter().find(|(known, _)| *known == name).map(|(_, value)| value)
 }
 
-/// Messages wait for the first consumer and arrive in order, at each QoS and version. Acknowledged messages are gone.
+/// Messages wait for the first consumer and arrive in order, for every QoS and protocol version. Acknowledged messages
+/// are removed.
 #[test]
-fn a_queue_keeps_messages_until_they_are_acknowledged() {
+fn queue_keeps_messages_until_acked() {
     for version in Version::BOTH {
         for qos in 0..=2 {
             let broker = Broker::start();
@@ -65,9 +66,9 @@ fn a_queue_keeps_messages_until_they_are_acknowledged() {
     }
 }
 
-/// The unacknowledged messages of a lost connection go to the other consumers, oldest first, with their delivery count.
+/// A lost connection's unacknowledged messages go to the other consumers, oldest first, with their delivery count.
 #[test]
-fn what_a_lost_consumer_had_goes_to_the_others() {
+fn lost_consumer_messages_are_redelivered_to_others() {
     for version in Version::BOTH {
         for qos in 1..=2 {
             let broker = with_prefetch();
@@ -88,10 +89,10 @@ fn what_a_lost_consumer_had_goes_to_the_others() {
     }
 }
 
-/// Client libraries send PUBREC before their program has seen the message; the program gets the message at PUBREL. A
-/// worker that died in between lost its messages.
+/// Client libraries send PUBREC before the application has seen the message, and hand it over at PUBREL. A worker that
+/// died in between used to lose its messages.
 #[test]
-fn a_message_of_qos_2_is_done_with_when_its_exchange_is() {
+fn qos_2_message_is_acked_only_at_pubcomp() {
     for version in Version::BOTH {
         let broker = with_prefetch();
         let lasting = |c: primer_harness::wire::Connect| c.clean(false).session_expiry(600);
@@ -119,9 +120,10 @@ fn a_message_of_qos_2_is_done_with_when_its_exchange_is() {
     }
 }
 
-/// A client that unsubscribed and disconnected with unacknowledged messages held them until its session ended.
+/// Regression: a client that unsubscribed and disconnected with unacknowledged messages held them until its session
+/// ended.
 #[test]
-fn what_was_unsubscribed_from_goes_back_with_the_connection() {
+fn disconnect_after_unsubscribe_requeues_messages() {
     let broker = Broker::start();
     let mut first = Client::v5_with(broker.addr(), "first", |c| c.clean(false).session_expiry(600));
     first.manual_ack();
@@ -134,9 +136,9 @@ fn what_was_unsubscribed_from_goes_back_with_the_connection() {
     assert_eq!(second.recv().text(), "a");
 }
 
-/// A session without a connection holds no messages of a queue: they go to other consumers.
+/// A disconnected session holds no queue messages. They go to other consumers.
 #[test]
-fn a_session_that_is_away_holds_nothing_of_a_queue() {
+fn offline_session_holds_no_queue_messages() {
     let broker = Broker::start();
     let lasting = |c: primer_harness::wire::Connect| c.clean(false).session_expiry(600);
     let mut first = Client::v5_with(broker.addr(), "first", lasting);
@@ -152,7 +154,7 @@ fn a_session_that_is_away_holds_nothing_of_a_queue() {
     second.ack(&again);
     let taken = second.recv();
     assert_eq!([again.text(), taken.text()], ["a", "b"]);
-    // The first client returns with its subscription, and gets messages that arrive from now on.
+    // The first client reconnects with its subscription intact, and receives new messages.
     let mut first = Client::v5_with(broker.addr(), "first", lasting);
     assert!(first.session_present());
     first.expect_no_publish(SILENCE);
@@ -162,9 +164,9 @@ fn a_session_that_is_away_holds_nothing_of_a_queue() {
     assert_eq!(first.recv().text(), "c");
 }
 
-/// After an error code in PUBACK or PUBREC the message is delivered again, and in the end it becomes a dead letter.
+/// An error code in PUBACK or PUBREC causes a redelivery, and the message eventually becomes a dead letter.
 #[test]
-fn a_message_that_fails_too_often_goes_to_the_dead_letters() {
+fn message_is_dead_lettered_after_max_deliveries() {
     for qos in 1..=2 {
         let broker = Broker::start();
         against(&broker, "queue create jobs --retry-delay 0").text();
@@ -189,7 +191,7 @@ fn a_message_that_fails_too_often_goes_to_the_dead_letters() {
 }
 
 #[test]
-fn every_group_gets_everything_and_its_members_share() {
+fn each_group_receives_all_messages_split_among_members() {
     let broker = with_prefetch();
     let mut a = ["a1", "a2"].map(|id| worker(&broker, Version::V5, id, "$share/a/$queue/jobs", 1));
     let mut b = worker(&broker, Version::V311, "b", "$share/b/$queue/jobs", 1);
@@ -200,9 +202,9 @@ fn every_group_gets_everything_and_its_members_share() {
     assert_eq!(texts(&b.recv_publishes(10)), all);
 }
 
-/// A queue delivers no more unacknowledged messages than the client's receive maximum; other consumers get the rest.
+/// A queue never has more messages in flight than the client's Receive Maximum. Other consumers receive the rest.
 #[test]
-fn the_receive_maximum_limits_the_prefetch() {
+fn receive_maximum_limits_prefetch() {
     let broker = with_prefetch();
     let mut slow = Client::v5_with(broker.addr(), "slow", |c| c.props(&[prop::receive_maximum(2)]));
     slow.manual_ack();
@@ -221,7 +223,7 @@ fn the_receive_maximum_limits_the_prefetch() {
     slow.expect_no_publish(SILENCE);
 }
 
-/// Messages of queues and of topics share one session, one window and one sequence of packet identifiers.
+/// Queue and topic messages share one session, one window and one sequence of packet identifiers.
 #[test]
 fn queues_and_topics_share_a_session() {
     let broker = with_prefetch();
@@ -249,7 +251,7 @@ fn queues_and_topics_share_a_session() {
 }
 
 #[test]
-fn filters_that_name_nothing_are_refused() {
+fn invalid_queue_filters_are_rejected() {
     let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "wrong");
     for filter in ["$queue/", "$share/g/$queue/a/+/#", "$share/g/$queue/a//b", "$dead/a/+", "$browse/a/from/x"] {

@@ -41,11 +41,11 @@ fn check(args: &[&str], is_killed: bool) {
 }
 
 #[test]
-fn what_a_session_has_no_room_for_goes_to_the_dead_letters() {
+fn session_overflow_is_dead_lettered() {
     check(&[], false);
 }
 
 #[test]
-fn it_is_there_after_kill_9() {
+fn overflow_dead_letters_survive_kill() {
     check(&["--data", "data"], true);
 }

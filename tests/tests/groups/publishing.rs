@@ -1,4 +1,4 @@
-//! Publishing into a queue: options in user properties, and the meaning of the acknowledgement.
+//! Publishing to a queue: options in user properties, and what the acknowledgment means.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use primer_harness::{Broker, Client, SILENCE, Version};
 const INVALID: u8 = 0x90;
 
 #[test]
-fn a_publish_into_a_queue_is_acknowledged_with_each_qos_and_goes_nowhere_else() {
+fn queue_publish_at_any_qos_reaches_only_queue() {
     for version in Version::BOTH {
         let broker = Broker::start();
         let mut all = Client::v5(broker.addr(), "all");
@@ -29,7 +29,7 @@ fn a_publish_into_a_queue_is_acknowledged_with_each_qos_and_goes_nowhere_else() 
 }
 
 #[test]
-fn names_that_are_none_are_refused_and_the_connection_stays() {
+fn invalid_queue_name_is_rejected_without_disconnect() {
     let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "publisher");
     for topic in ["$queue/", "$queue/a//b", "$queue//a", "$queue/$x", "$dead/"] {
@@ -41,7 +41,7 @@ fn names_that_are_none_are_refused_and_the_connection_stays() {
 
 /// User properties set priority, key, identifier and delay. Application properties pass through unchanged.
 #[test]
-fn user_properties_say_how_a_message_is_queued() {
+fn user_properties_set_priority_and_delay() {
     let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let mut push = |text: &str, name: &str, value: &str| {
@@ -64,7 +64,7 @@ fn user_properties_say_how_a_message_is_queued() {
 }
 
 #[test]
-fn messages_expire_in_a_queue_and_say_how_long_they_have() {
+fn queued_messages_expire_and_report_remaining_ttl() {
     let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "publisher");
     for (text, seconds) in [("short", 1), ("long", 600)] {
@@ -80,9 +80,9 @@ fn messages_expire_in_a_queue_and_say_how_long_they_have() {
     worker.expect_no_publish(SILENCE);
 }
 
-/// The queue itself holds the delayed message and has acknowledged it; a full queue would refuse it.
+/// The queue itself holds and acknowledges the delayed message, so a full queue would reject it.
 #[test]
-fn a_delayed_publish_into_a_queue_is_the_queue_s() {
+fn delayed_queue_publish_is_held_until_due() {
     let broker = Broker::start();
     let mut worker = Client::v311(broker.addr(), "worker");
     worker.subscribe("$queue/jobs", 1);
@@ -96,7 +96,7 @@ fn a_delayed_publish_into_a_queue_is_the_queue_s() {
 
 /// Wills and delayed messages may be addressed to a queue.
 #[test]
-fn a_will_may_go_into_a_queue() {
+fn will_can_target_queue() {
     let broker = Broker::start();
     let client = Client::v5_with(broker.addr(), "mortal", |c| {
         let topic = "$queue/deaths".to_owned();

@@ -1,4 +1,5 @@
-//! With `mqtt.emqx_queues = true`, `$queue/FILTER` is as in EMQX 4: a shared subscription, unless the filter names a queue.
+//! With `mqtt.emqx_queues = true`, `$queue/FILTER` behaves as in EMQX 4: it is a shared subscription unless the filter
+//! names a queue.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,7 @@ fn shared(members: &mut [Client; 2], each: usize) -> BTreeSet<String> {
 
 /// Plain publishes are shared if the filter has a wildcard, or if there is no queue of that name.
 #[test]
-fn plain_publishes_are_shared_where_there_is_no_queue() {
+fn filter_acts_as_shared_subscription_without_queue() {
     for (filter, topic) in [("$queue/a/+", "a/b"), ("$queue/#", "a/b"), ("$queue/a/b", "a/b")] {
         let broker = Broker::with_args(&["--set", "mqtt.emqx_queues=true"]);
         let mut members = members(&broker, filter);
@@ -38,18 +39,18 @@ fn plain_publishes_are_shared_where_there_is_no_queue() {
     }
 }
 
-/// The same subscribers consume from the queue as soon as a message is published into it.
+/// The same subscribers start consuming from the queue as soon as a message is published to it.
 #[test]
-fn the_queue_is_consumed_as_soon_as_there_is_one() {
+fn subscribers_consume_queue_once_it_exists() {
     let broker = Broker::with_args(&["--set", "mqtt.emqx_queues=true"]);
     let mut members = members(&broker, "$queue/a");
     let all = publish(&broker, "$queue/a", 6);
     assert_eq!(shared(&mut members, 3), all);
 }
 
-/// If the queue exists, the filter means the queue and nothing else.
+/// If the queue exists, the filter refers only to the queue.
 #[test]
-fn a_queue_that_exists_is_meant() {
+fn existing_queue_takes_precedence_over_topic() {
     let broker = Broker::with_args(&["--set", "mqtt.emqx_queues=true"]);
     publish(&broker, "$queue/a", 1);
     let mut client = Client::v5(broker.addr(), "worker");

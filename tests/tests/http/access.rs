@@ -1,4 +1,4 @@
-//! Credentials, roles, and pages of other sites.
+//! Credentials, roles and cross-site requests.
 
 use std::io::{BufRead, Read};
 
@@ -18,7 +18,8 @@ fn login(name: &str, password: &str) -> String {
     format!(r#"POST login {{"username":"{name}","password":"{password}"}}"#)
 }
 
-/// Returns the number of the lowest role for a route, from the words of the design and not from the document.
+/// Returns the rank of the lowest role that may use a route. It is derived from the design, independently of the
+/// OpenAPI document.
 fn rank(method: &str, path: &str) -> usize {
     let has = |words: &str| words.split(' ').any(|word| path.contains(word));
     match method {
@@ -36,7 +37,7 @@ fn rank(method: &str, path: &str) -> usize {
 
 #[test]
 #[ignore = "slow"]
-fn every_route_is_tried_with_every_role() {
+fn every_route_enforces_its_minimum_role() {
     let broker = Broker::start();
     let [viewer, operator, administrator, publisher, worker] =
         ["viewer", "operator", "administrator", "publisher", "worker"].map(|role| Http::as_role(&broker, role));
@@ -67,7 +68,7 @@ fn every_route_is_tried_with_every_role() {
 }
 
 #[test]
-fn no_answer_shows_a_payload_to_a_viewer() {
+fn viewer_never_sees_payloads() {
     let (broker, http) = start_with_twin();
     bridge_to_nowhere(&http);
     let viewer = Http::as_role(&broker, "viewer");
@@ -84,7 +85,9 @@ fn no_answer_shows_a_payload_to_a_viewer() {
             })
             .is_some_and(|line| !line.contains("secret"))
     );
-    ["overview", "rules", "why?client=x&topic=x"].iter().for_each(|path| http.await_words(path, &["secret"]));
+    ["overview", "rules", "why?client=x&topic=x"]
+        .iter()
+        .for_each(|path| http.poll_until_body_contains(path, &["secret"]));
     for path in http.get("/api-docs")["paths"].as_object().expect("paths").keys() {
         let path: Vec<_> = path.split('/').map(|part| if part.starts_with('{') { "x" } else { part }).collect();
         let reply = viewer.send(&format!("GET {}?client=x&topic=x&like_topic=x&watch=", path.join("/")));
@@ -95,7 +98,7 @@ fn no_answer_shows_a_payload_to_a_viewer() {
 }
 
 #[test]
-fn a_link_works_once_and_its_cookie_only_for_this_site() {
+fn sign_in_link_is_single_use_and_cookie_is_same_site() {
     let broker = configured("[http]\nhosts = ['Gate.example']", &[]);
     let stranger = Http::of(&broker).with("Host: gate.example:81");
     let path = format!("/{}", link(&broker).rsplit('/').next().expect("a path"));
@@ -120,7 +123,7 @@ fn a_link_works_once_and_its_cookie_only_for_this_site() {
 }
 
 #[test]
-fn a_user_needs_a_role_and_loses_the_session_with_a_reload() {
+fn login_requires_role_and_reload_revokes_removed_user() {
     let mut broker = configured(USERS, &[]);
     let stranger = Http::of(&broker);
     for (name, password) in [("admin", "public"), ("device", "d"), ("alice", "")] {
@@ -133,16 +136,16 @@ fn a_user_needs_a_role_and_loses_the_session_with_a_reload() {
     assert!(broker.wait_for_line("DELETE /clients/x").contains("alice"));
     let mut live = alice.open("GET live");
     assert!(live.by_ref().lines().take(30).any(|line| line.expect("a line") == "event: figures"));
-    // The role stays, and a broker without users takes any password.
+    // The role is still configured, and a broker without users accepts any password.
     let _path = write(broker.dir(), "primer.toml", &USERS.replace("users =", "#"));
-    broker.hang_up_and_wait("reloaded configuration");
+    broker.sighup_and_wait_for("reloaded configuration");
     assert!(live.lines().take(100).count() < 100);
     alice.expect("GET me", 401, &["BAD_TOKEN"]);
     stranger.expect(&login("alice", "a"), 401, &[]);
 }
 
 #[test]
-fn keys_come_from_a_file_or_a_command() {
+fn api_keys_come_from_file_or_cli() {
     let mut broker = configured(
         "[storage]\ndirectory = 'data'\n[http]\nkeys_file = 'keys'\npublic_metrics = false",
         &[("keys", "# EMQX\nall:s1\n\nlook:s2:viewer\n")],
@@ -164,13 +167,13 @@ fn keys_come_from_a_file_or_a_command() {
     against(&broker, "key rm made").printed(0, &[]);
     http.expect("GET me", 401, &[]);
     let _path = write(broker.dir(), "keys", "all:s1\nlook:s2:boss");
-    broker.hang_up_and_wait("line 2: role must be");
+    broker.sighup_and_wait_for("line 2: role must be");
     assert!(!broker.stderr().contains(&made[5..]));
 }
 
-/// Regression: the answer to a command showed in a trace if it had a response topic of its own.
+/// Regression: a command's response appeared in traces if the command had a custom response topic.
 #[test]
-fn a_trace_shows_no_new_secret() {
+fn trace_does_not_reveal_new_key_secret() {
     let (broker, http) = start();
     let mut lines = http.open("GET live?watch=trace:c").lines().map_while(Result::ok).take(100);
     lines.next();
@@ -185,7 +188,7 @@ fn a_trace_shows_no_new_secret() {
 
 /// Regression: a banned user could still sign in.
 #[test]
-fn a_ban_ends_the_sign_ins_of_a_user_and_the_audit_trail_has_all_of_it() {
+fn ban_revokes_sign_ins_and_is_audited() {
     let broker = configured(USERS, &[]);
     let administrator = Http::as_role(&broker, "administrator");
     let stranger = Http::of(&broker);

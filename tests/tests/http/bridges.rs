@@ -11,7 +11,7 @@ fn create(http: &Http, name: &str, definition: &Value) -> String {
 }
 
 #[test]
-fn a_backlog_is_shown_and_drains_after_resume() {
+fn bridge_backlog_is_reported_and_drains_after_resume() {
     let (broker, http) = start();
     let remote = Broker::start();
     let mut here = Client::v5(broker.addr(), "here");
@@ -20,24 +20,27 @@ fn a_backlog_is_shown_and_drains_after_resume() {
     assert_eq!(http.get("bridges"), json!([]));
     let out = json!([{"topic": "t/#", "to": "site/#"}]);
     create(&http, "office", &json!({"address": format!("mqtt://{}", remote.addr()), "out": out}));
-    http.await_words("bridges", &[r#""status":"connected""#]);
+    http.poll_until_body_contains("bridges", &[r#""status":"connected""#]);
     http.expect("POST bridges/office/test", 200, &[r#""is_fine":true"#, "bridge is already connected"]);
 
     http.expect("POST bridges/office/pause", 204, &[]);
-    http.await_words("bridges", &[r#""status":"stopped""#, r#""state":"paused""#]);
+    http.poll_until_body_contains("bridges", &[r#""status":"stopped""#, r#""state":"paused""#]);
     for at in 0..3 {
         here.publish_retained("t/a", at.to_string(), 1);
     }
     assert!(http.get("bridges/office")["oldest_ms"].is_u64());
     assert_eq!(http.get("bridges/mqtt:office/metrics")["metrics"]["queuing"], 3);
     let series = |name: &str, value: u64| format!("\nprimer_bridge_{name}{{bridge=\"office\"}} {value}\n");
-    http.await_words("/metrics", &[&series("messages", 3), &series("paused", 1), &series("down", 0)]);
+    http.poll_until_body_contains("/metrics", &[&series("messages", 3), &series("paused", 1), &series("down", 0)]);
 
     http.expect("POST bridges/office/resume", 204, &[]);
     assert_eq!([(); 3].map(|()| there.recv().text()), ["0", "1", "2"]);
     http.expect("POST bridges/office/sync", 200, &[r#"{"queued":1}"#]);
     assert_eq!(there.recv().text(), "2");
-    http.await_words("/metrics", &[&series("messages", 0), &series("acked_total", 4), &series("connected", 1)]);
+    http.poll_until_body_contains(
+        "/metrics",
+        &[&series("messages", 0), &series("acked_total", 4), &series("connected", 1)],
+    );
     http.expect("GET incidents", 200, &["POST /bridges office", "POST /bridges/office/pause"]);
 
     http.expect("DELETE bridges/office", 204, &[]);
@@ -49,28 +52,34 @@ fn a_backlog_is_shown_and_drains_after_resume() {
 
 #[test]
 #[ignore = "slow"]
-fn a_missing_remote_and_a_full_outbox_raise_alarms() {
+fn unreachable_remote_and_full_outbox_raise_alarms() {
     let (broker, http) = start();
     let alarm = |name: &str, value: u64| format!("primer_alarm{{name=\"bridge_{name}\"}} {value}\n");
-    http.await_words("/metrics", &[&alarm("refused", 0), &alarm("loop", 0), &alarm("down", 0), &alarm("full", 0)]);
+    http.poll_until_body_contains(
+        "/metrics",
+        &[&alarm("refused", 0), &alarm("loop", 0), &alarm("down", 0), &alarm("full", 0)],
+    );
     bridge_to_nowhere(&http);
     http.expect(r#"PUT bridges/x {"max_messages":10}"#, 200, &[r#""max_messages":10"#]);
     http.expect(r#"PUT bridges/x {"rate":"fast"}"#, 400, &["rate: "]);
     http.expect("POST bridges/x/test", 200, &[r#""is_fine":false"#]);
     http.expect("POST bridges/x/retry?dead_letters=true", 200, &[r#"{"moved":0}"#]);
-    http.await_words("/metrics", &[&alarm("down", 1), "primer_bridge_down{bridge=\"x\"} 1\n"]);
+    http.poll_until_body_contains("/metrics", &[&alarm("down", 1), "primer_bridge_down{bridge=\"x\"} 1\n"]);
     let mut client = Client::v5(broker.addr(), "c");
     for _ in 0..50 {
         client.publish("x", "", 1);
     }
-    http.await_words("alarms", &[r#"bridge \"x\" has been disconnected"#, r#"outbox of bridge \"x\" is full"#]);
-    http.await_words("/metrics", &[&alarm("full", 1), "primer_bridge_full_seconds{bridge=\"x\"} 0"]);
+    http.poll_until_body_contains(
+        "alarms",
+        &[r#"bridge \"x\" has been disconnected"#, r#"outbox of bridge \"x\" is full"#],
+    );
+    http.poll_until_body_contains("/metrics", &[&alarm("full", 1), "primer_bridge_full_seconds{bridge=\"x\"} 0"]);
     let metrics = &http.get("bridges/x/metrics")["metrics"];
     assert_eq!(metrics["queuing"].as_u64().zip(metrics["dropped"].as_u64()).map(|(kept, lost)| kept + lost), Some(50));
 }
 
 #[test]
-fn no_answer_has_a_secret_of_a_bridge() {
+fn responses_never_reveal_bridge_secrets() {
     let file = "[bridges.file]\naddress = 'mqtt://127.0.0.1:1'\nusername = 'van'\npassword = 'hush'\n\
                 out = [{ topic = 'x' }]";
     let broker = configured(file, &[]);
@@ -84,7 +93,7 @@ fn no_answer_has_a_secret_of_a_bridge() {
     ];
     Client::v5(broker.addr(), "c").publish("x", "", 1);
     for name in ["file", "web", "url"] {
-        http.await_words(&format!("bridges/{name}"), &[r#""error":""#]);
+        http.poll_until_body_contains(&format!("bridges/{name}"), &[r#""error":""#]);
         answers.push(http.expect(&format!("POST bridges/{name}/test"), 200, &[]).body);
         answers.push(http.get(&format!("bridges/{name}")).to_string());
         assert_eq!(operator.get(&format!("bridges/{name}"))["definition"], json!({"out": out}));

@@ -1,4 +1,4 @@
-//! The dashboard in Chromium, and the OpenAPI document under other people's tools.
+//! Tests the dashboard in Chromium, and the OpenAPI document with third-party tools.
 
 use primer_harness::{certificates::write, peers, ran::against};
 
@@ -10,7 +10,7 @@ fn play(script: &str) {
 
 #[test]
 #[ignore = "needs Chromium and Playwright"]
-fn twelve_questions_are_answered_at_a_node_without_the_trouble() {
+fn dashboard_answers_twelve_questions_from_unaffected_node() {
     play("questions");
 }
 
@@ -22,31 +22,31 @@ fn all_screens_fit_and_are_accessible() {
 
 #[test]
 #[ignore = "needs Chromium and Playwright"]
-fn three_nodes_are_watched_from_one() {
+fn dashboard_monitors_three_nodes_from_one() {
     play("cluster");
 }
 
 #[test]
 #[ignore = "needs Chromium and Playwright"]
-fn handling_of_the_pages() {
+fn dashboard_interactions_work() {
     play("handling");
 }
 
 #[test]
 #[ignore = "needs Chromium and Playwright"]
-fn a_bridge_is_watched_and_steered() {
+fn dashboard_monitors_and_controls_bridge() {
     play("bridges");
 }
 
 #[test]
 #[ignore = "needs Chromium and Playwright"]
-fn a_device_is_managed_from_its_registration_to_its_removal() {
+fn dashboard_manages_device_lifecycle() {
     play("devices");
 }
 
 #[test]
 #[ignore = "needs openapi-typescript"]
-fn the_pages_use_the_types_of_the_document() {
+fn dashboard_type_checks_against_openapi_document() {
     let mut generator = peers::tool("openapi-typescript");
     let mut checker = peers::tool("tsc");
     let (broker, http) = start();
@@ -61,7 +61,7 @@ fn the_pages_use_the_types_of_the_document() {
 /// `PRIMER_EXAMPLES=N` sets the number of random requests for each operation and role.
 #[test]
 #[ignore = "needs schemathesis"]
-fn schemathesis_gets_only_documented_answers() {
+fn schemathesis_finds_no_undocumented_responses() {
     let examples = std::env::var("PRIMER_EXAMPLES").unwrap_or_else(|_| "5".to_owned());
     let checks = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance";
     let existing =
@@ -83,7 +83,7 @@ fn schemathesis_gets_only_documented_answers() {
             "-n",
             &examples,
         ]);
-        // A stream has no end, a trace waits, and guesses are slowed down on purpose.
+        // Streams never end, traces block, and login attempts are deliberately throttled.
         tool.args(
             "--seed 1 --phases fuzzing --suppress-health-check all --exclude-path-regex /(live|trace|login)$"
                 .split(' '),

@@ -1,4 +1,4 @@
-//! Clients, subscriptions and bans, in the shapes of EMQX.
+//! Clients, subscriptions and bans, in EMQX-compatible formats.
 
 use primer_harness::{Client, Version, eventually, http::Http, wire};
 use serde_json::json;
@@ -11,7 +11,7 @@ fn clients_are_filtered_and_paged() {
     let _old = Client::v311(broker.addr(), "plc/1");
     let _new = Client::v5(broker.addr(), "plc/2");
     resume(&broker, "plc/3").disconnect();
-    http.await_words("clients/plc%2F3", &[r#""connected":false"#]);
+    http.poll_until_body_contains("clients/plc%2F3", &[r#""connected":false"#]);
     let page = |query: &str| http.get(&format!("clients_v2?like_clientid=plc&fields=clientid&{query}"));
     for (query, count) in [
         ("conn_state=connected", 2),
@@ -37,7 +37,7 @@ fn clients_are_filtered_and_paged() {
 }
 
 #[test]
-fn a_session_is_subscribed_read_and_ended_from_outside() {
+fn api_subscribes_inspects_and_discards_session() {
     let (mut broker, http) = start();
     let mut client = resume(&broker, "c");
     let mut sensor = Client::v5(broker.addr(), "sensor");
@@ -74,7 +74,7 @@ fn a_session_is_subscribed_read_and_ended_from_outside() {
 }
 
 #[test]
-fn a_subscription_from_outside_has_the_limits_of_the_client() {
+fn api_subscription_obeys_client_restrictions() {
     let broker = configured("[access]\nacl_file = 'acl'", &[("acl", "topic readwrite $CONTROL/#\ntopic read a/#")]);
     let http = Http::as_role(&broker, "operator");
     let _client = resume(&broker, "c");
@@ -90,7 +90,7 @@ fn a_subscription_from_outside_has_the_limits_of_the_client() {
 
 #[test]
 #[ignore = "slow"]
-fn a_ban_disconnects_outlives_a_restart_and_ends() {
+fn ban_disconnects_survives_restart_and_expires() {
     let (mut broker, http) = start();
     let mut pest = Client::v5(broker.addr(), "pest");
     let address = broker.addr();
@@ -112,9 +112,10 @@ fn a_ban_disconnects_outlives_a_restart_and_ends() {
     assert_eq!(http.get("banned")["data"], json!([]));
 }
 
-/// Regression: the group began only when the client came back, and other groups had finished the messages by then.
+/// Regression: the group was created only when the client reconnected, and by then other groups had finished the
+/// messages.
 #[test]
-fn a_queue_keeps_messages_for_an_absent_client_that_was_subscribed() {
+fn queue_keeps_messages_for_offline_client_subscribed_via_api() {
     let (broker, http) = start();
     let mut worker = Client::v5(broker.addr(), "worker");
     worker.subscribe("$queue/q", 1);

@@ -28,7 +28,7 @@ fn ids(http: &Http, query: &str) -> String {
 }
 
 #[test]
-fn a_device_is_added_found_changed_banned_and_removed() {
+fn device_is_created_listed_updated_banned_and_deleted() {
     let (broker, [http, operator, viewer]) = start("");
     let added = http.expect(r#"POST devices {"ids":["a/1","a/2","b"],"groups":["pumps"]}"#, 201, &[]).json();
     let old = &added["devices"][0]["secret"];
@@ -36,7 +36,7 @@ fn a_device_is_added_found_changed_banned_and_removed() {
     http.expect(r#"PUT devices/b {"groups":[],"tags":{"floor":"2"}}"#, 200, &[r#""secret":null"#]);
     let _device = sign_in(&broker, "a/1", old).expect("a login");
     let _guest = Client::v5(broker.addr(), "guest");
-    viewer.await_words("devices/guest", &[r#""online":true"#, r#""enrolment":"seen""#]);
+    viewer.poll_until_body_contains("devices/guest", &[r#""online":true"#, r#""enrolment":"seen""#]);
     viewer.expect("GET devices/a%2F1", 200, &[r#""online":true"#, r#""connects":1"#]);
     viewer.expect("GET devices_count", 200, &[r#""registered":3"#, r#""has_twins":false"#]);
     viewer.expect("GET devices?limit=2", 200, &[r#""next":"a/2""#]);
@@ -71,7 +71,7 @@ fn a_device_is_added_found_changed_banned_and_removed() {
 }
 
 #[test]
-fn a_claim_brings_a_device_that_an_operator_approves() {
+fn claimed_device_is_provisioned_after_operator_approval() {
     let (broker, [http, operator, viewer]) = start("");
     let claim = http.expect(r#"POST claims {"key":"k","names":"p-*","count":1,"approve":"manual"}"#, 201, &[]).json();
     let request = json!({"provisionDeviceKey": "k", "provisionDeviceSecret": claim["secret"], "deviceName": "p-1"});
@@ -93,7 +93,7 @@ fn a_claim_brings_a_device_that_an_operator_approves() {
 }
 
 #[test]
-fn shadows_have_the_statuses_and_errors_of_aws() {
+fn shadow_api_matches_aws_status_codes_and_errors() {
     let (broker, [_, operator, viewer]) = start(TWINS);
     let mut device = Client::v5(broker.addr(), "t");
     device.subscribe("$aws/things/t/shadow/update/delta", 0);
@@ -120,7 +120,7 @@ fn shadows_have_the_statuses_and_errors_of_aws() {
 }
 
 #[test]
-fn a_rebirth_reaches_the_edge_node() {
+fn rebirth_command_reaches_edge_node() {
     let broker = configured("[devices]\nsparkplug = true", &[]);
     let mut node = Client::v5(broker.addr(), "n");
     node.subscribe("spBv1.0/g/NCMD/n", 0);
@@ -129,7 +129,7 @@ fn a_rebirth_reaches_the_edge_node() {
 }
 
 #[test]
-fn a_broker_without_a_registry_says_so() {
+fn disabled_registry_returns_404_with_hint() {
     let broker = configured("[devices]\nregistry = false", &[]);
     let http = Http::as_role(&broker, "administrator");
     for request in ["GET devices", "GET devices_count", "DELETE devices/a", "GET claims", "GET /things/a/shadow"] {

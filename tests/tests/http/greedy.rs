@@ -1,4 +1,4 @@
-//! Slow, large and many requests, and a broker with much to list.
+//! Slow, large and numerous requests, and a broker with very long listings.
 
 use std::{
     io::{BufRead, Read, Write},
@@ -11,7 +11,7 @@ use crate::http::fixture::{configured, resume};
 
 #[test]
 #[ignore = "slow"]
-fn slow_heads_end_and_lock_nobody_out() {
+fn slow_headers_time_out_without_blocking_other_clients() {
     let broker = Broker::start();
     let http = Http::as_role(&broker, "viewer");
     let mut live = http.open("GET live").lines();
@@ -30,7 +30,7 @@ fn slow_heads_end_and_lock_nobody_out() {
 }
 
 #[test]
-fn heads_bodies_and_live_views_have_limits() {
+fn headers_bodies_and_live_views_are_limited() {
     let broker = Broker::start();
     let http = Http::as_role(&broker, "administrator");
     let text = "x".repeat(1 << 20);
@@ -49,7 +49,7 @@ fn heads_bodies_and_live_views_have_limits() {
 
 #[test]
 #[ignore = "slow"]
-fn of_10_000_guesses_few_are_answered() {
+fn password_guessing_is_throttled() {
     let broker = configured("[access]\nallow_anonymous = true\nusers = ['a:right']\n[http]\nviewers = ['a']", &[]);
     let http = Http::of(&broker);
     let login = |password: &str| format!(r#"POST login {{"username":"a","password":"{password}"}}"#);
@@ -75,7 +75,7 @@ fn of_10_000_guesses_few_are_answered() {
 
 #[test]
 #[ignore = "slow"]
-fn answers_stay_small_with_10_000_queues_and_100_000_topics() {
+fn responses_stay_small_with_10_000_queues_and_100_000_topics() {
     let broker = Broker::start();
     let http = Http::as_role(&broker, "operator");
     let mut client = Client::v5(broker.addr(), "c");
@@ -86,7 +86,7 @@ fn answers_stay_small_with_10_000_queues_and_100_000_topics() {
     for at in 0..10_000 {
         client.publish(&format!("$queue/{at}{}", "q".repeat(100 + at % 50)), "\"".repeat(200), 0);
     }
-    http.await_words("/metrics", &["primer_queue_messages{queue=\"...\"} 9900\n"]);
+    http.poll_until_body_contains("/metrics", &["primer_queue_messages{queue=\"...\"} 9900\n"]);
     assert!(http.send("GET /metrics").body.lines().filter(|line| !line.starts_with('#')).count() < 1_900);
     for (path, count) in [("queues", 10_000), ("mqtt/retainer/messages", 100_000)] {
         let page = http.get(&format!("{path}?limit=99999"));
@@ -96,7 +96,8 @@ fn answers_stay_small_with_10_000_queues_and_100_000_topics() {
     assert!(live.lines().take(28).all(|line| line.expect("a line").len() < 16_384));
 }
 
-/// Regression: 64 busy connections kept their places for ever, and idle ones were cut under their next request.
+/// Regression: 64 busy connections held their slots forever, and idle ones were closed just as their next request
+/// arrived.
 #[test]
 #[ignore = "slow"]
 fn two_hundred_persistent_connections_are_all_served() {
@@ -123,10 +124,10 @@ fn two_hundred_persistent_connections_are_all_served() {
     std::thread::scope(|scope| (0..200).for_each(|_| drop(scope.spawn(ask))));
 }
 
-/// Regression: waiting publishes took all connections, and all turns for changes.
+/// Regression: pending publishes used up all connections and all slots for mutating requests.
 #[test]
 #[ignore = "slow"]
-fn unfinished_publishes_leave_room_for_other_requests() {
+fn stalled_publishes_do_not_starve_other_requests() {
     let broker = Broker::start();
     let http = Http::as_role(&broker, "administrator");
     let _stuck: Vec<_> = (0..70).map(|_| http.with("Content-Length: 9999\r\n").open("POST publish")).collect();
@@ -135,9 +136,9 @@ fn unfinished_publishes_leave_room_for_other_requests() {
     http.with("Content-Length: 9999\r\n").expect("PUT log", 400, &["waiting for the request body"]);
 }
 
-/// Regression: a page had 130 MB, and the client could not be banned.
+/// Regression: one page was 130 MB, and the client couldn't be banned.
 #[test]
-fn a_huge_name_is_cut_and_can_be_banned() {
+fn huge_client_id_is_truncated_and_can_be_banned() {
     let broker = Broker::start();
     let http = Http::as_role(&broker, "administrator");
     let mut client = Client::v5(broker.addr(), &"x".repeat(65_000));
@@ -150,7 +151,7 @@ fn a_huge_name_is_cut_and_can_be_banned() {
 
 #[test]
 #[ignore = "slow"]
-fn a_page_stays_small_with_100_000_sessions() {
+fn page_stays_small_with_100_000_sessions() {
     let broker = Launch::new().env("PRIMER_LOG", "warn").args(&["--set", "sys.interval=0"]).start();
     std::thread::scope(|scope| {
         for part in 0..4 {
@@ -159,7 +160,7 @@ fn a_page_stays_small_with_100_000_sessions() {
         }
     });
     let http = Http::as_role(&broker, "viewer");
-    http.await_words("/metrics", &["primer_sessions{state=\"away\"} 100000\n"]);
+    http.poll_until_body_contains("/metrics", &["primer_sessions{state=\"away\"} 100000\n"]);
     assert!(http.expect("GET clients?like_clientid=c-&limit=100000", 200, &[r#""count":100000"#]).body.len() < 1 << 20);
     assert!(http.send("GET overview").body.len() < 50_000);
 }

@@ -1,4 +1,4 @@
-//! Charts, past alarms and incidents over a restart.
+//! Charts, past alarms and incidents across a restart.
 
 use std::{fs, path::PathBuf, thread::sleep};
 
@@ -15,7 +15,7 @@ fn file(broker: &Broker) -> PathBuf {
     broker.dir().join("data/HISTORY")
 }
 
-/// Waits until a figure has a sum over all points of a chart. The newest point is up to 20 seconds old.
+/// Waits until a metric sums to `wanted` over all points of a chart. The newest point can be up to 20 seconds old.
 #[track_caller]
 pub(crate) fn await_sum(http: &Http, path: &str, pointer: &str, wanted: u64) {
     let sum = || {
@@ -39,7 +39,7 @@ fn publish(broker: &Broker, client: &str, topic: &str, count: usize) {
     client.disconnect();
 }
 
-/// Starts a broker whose wall clock the file `time` sets, in the notation of faketime.
+/// Starts a broker whose wall clock is set by the file `time`, in faketime notation.
 fn with_clock(folder: &ScratchDir, fakes_monotonic: bool) -> (Broker, Http) {
     let broker = Launch::new()
         .env("LD_PRELOAD", &peers::faketime().to_string_lossy())
@@ -54,7 +54,7 @@ fn with_clock(folder: &ScratchDir, fakes_monotonic: bool) -> (Broker, Http) {
 
 #[test]
 #[ignore = "slow"]
-fn charts_alarms_and_incidents_survive_a_stop_to_the_last_second() {
+fn shutdown_saves_latest_charts_alarms_and_incidents() {
     let (mut broker, http) = start();
     bridge_to_nowhere(&http);
     against(&broker, "log create records --bind x").text();
@@ -62,9 +62,9 @@ fn charts_alarms_and_incidents_survive_a_stop_to_the_last_second() {
     for _ in 0..10 {
         publish(&broker, "pump", "x", 1);
     }
-    http.await_words("alarms", &["reconnects"]);
+    http.poll_until_body_contains("alarms", &["reconnects"]);
     publish(&broker, "valve", "x", 2);
-    http.await_words("queues/jobs", &[r#""messages":12"#]);
+    http.poll_until_body_contains("queues/jobs", &[r#""messages":12"#]);
     stop(&mut broker);
     broker.start_again();
     let http = http.to(&broker);
@@ -74,12 +74,12 @@ fn charts_alarms_and_incidents_survive_a_stop_to_the_last_second() {
     assert!(!http.send("GET alarms").body.contains("reconnects"), "old incidents raise no alarm");
     await_sum(&http, "charts/queue/jobs", "/counts/in", 12);
     await_sum(&http, "charts/rule/copy?latest=86400", "/counts/calls", 12);
-    http.await_words("charts/log/records", &[r#""messages":12"#]);
-    http.await_words("charts/bridge/x", &[r#""backlog":12"#]);
+    http.poll_until_body_contains("charts/log/records", &[r#""messages":12"#]);
+    http.poll_until_body_contains("charts/bridge/x", &[r#""backlog":12"#]);
 }
 
-/// Lets the clocks leap by an hour twice, in place of the wait for a census and for the save after it.
-fn leap(folder: &ScratchDir, http: &Http, from_hours: u32) {
+/// Advances the clocks by an hour twice, instead of waiting for a census and the save that follows it.
+fn advance_clocks(folder: &ScratchDir, http: &Http, from_hours: u32) {
     for hours in [from_hours + 1, from_hours + 2] {
         folder.write("time", format!("+{hours}h"));
         for _ in 0..20 {
@@ -95,17 +95,17 @@ fn file_bytes(broker: &Broker) -> u64 {
 
 #[test]
 #[ignore = "needs faketime"]
-fn a_running_broker_saves_nothing_while_idle_and_little_of_a_flood() {
+fn history_is_not_written_when_idle_and_is_capped_in_flood() {
     let folder = ScratchDir::new("leap");
     let (mut broker, http) = with_clock(&folder, true);
     publish(&broker, "first", "$queue/jobs", 3);
-    leap(&folder, &http, 0);
+    advance_clocks(&folder, &http, 0);
     let before = file_bytes(&broker);
-    leap(&folder, &http, 2);
+    advance_clocks(&folder, &http, 2);
     assert!(before > 0 && file_bytes(&broker) == before, "an idle broker writes nothing");
     (0..500).for_each(|at| publish(&broker, &format!("flood-{at}"), "x", 0));
     publish(&broker, "last", "$queue/jobs", 4);
-    leap(&folder, &http, 4);
+    advance_clocks(&folder, &http, 4);
     broker.restart();
     let http = http.to(&broker);
     let saved = http.expect("GET incidents?kind=ending&limit=1000", 200, &["first", "last"]);
@@ -115,7 +115,7 @@ fn a_running_broker_saves_nothing_while_idle_and_little_of_a_flood() {
 
 #[test]
 #[ignore = "needs faketime"]
-fn a_file_with_a_torn_end_is_read_and_replaced_by_the_next_save() {
+fn torn_history_file_is_read_and_rewritten_on_next_save() {
     let folder = ScratchDir::new("torn");
     let (mut broker, http) = with_clock(&folder, true);
     publish(&broker, "first", "$queue/jobs", 3);
@@ -125,7 +125,7 @@ fn a_file_with_a_torn_end_is_read_and_replaced_by_the_next_save() {
     broker.start_again();
     let _warning = broker.wait_for_line("file is truncated or corrupt");
     publish(&broker, "second", "$queue/jobs", 4);
-    leap(&folder, &http.to(&broker), 0);
+    advance_clocks(&folder, &http.to(&broker), 0);
     broker.restart();
     let http = http.to(&broker);
     http.expect("GET incidents?kind=ending", 200, &["first", "second"]);
@@ -134,7 +134,7 @@ fn a_file_with_a_torn_end_is_read_and_replaced_by_the_next_save() {
 
 #[test]
 #[ignore = "needs faketime"]
-fn boots_in_1970_and_in_the_future_leave_the_history_as_it_was() {
+fn history_survives_boots_with_wrong_clock() {
     let folder = ScratchDir::new("clock");
     let (mut broker, http) = with_clock(&folder, false);
     publish(&broker, "pump", "$queue/jobs", 5);
@@ -149,7 +149,7 @@ fn boots_in_1970_and_in_the_future_leave_the_history_as_it_was() {
 
 #[test]
 #[ignore = "slow"]
-fn of_many_queues_the_busiest_have_charts_and_the_file_stays_small() {
+fn busiest_queues_keep_charts_and_history_file_stays_small() {
     let (mut broker, http) = start();
     let mut client = Client::v5(broker.addr(), "c");
     for at in 0..2_000 {

@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::http::fixture::{apply, fill, resume, start};
 
 #[test]
-fn the_answer_to_a_publish_is_a_proof() {
+fn publish_is_durable_before_response() {
     let mut broker = Broker::with_args(&["--data", "data", "--set", "storage.commit_delay=500ms"]);
     let http = Http::as_role(&broker, "publisher");
     let mut client = resume(&broker, "c");
@@ -25,7 +25,7 @@ fn the_answer_to_a_publish_is_a_proof() {
 }
 
 #[test]
-fn a_refused_publish_has_its_reason() {
+fn rejected_publish_reports_reason_code() {
     let (_broker, http) = start();
     apply(&http, r#"rule("x", "locked", #{ stage: "ingress" }, |msg| refuse("no", 0x99));"#);
     http.expect(r#"POST queues {"name":"q","definition":{"max_messages":1}}"#, 201, &[]);
@@ -46,7 +46,7 @@ fn a_refused_publish_has_its_reason() {
 }
 
 #[test]
-fn a_retained_message_keeps_its_publisher_and_is_deleted_quietly() {
+fn retained_message_keeps_publisher_and_is_deleted_silently() {
     let (mut broker, http) = start();
     let mut app = Client::v5(broker.addr(), "app");
     for topic in ["a/b", "a/b/c", "a/b/d", "a/b-", "a/b0", "a//x", "b"] {
@@ -69,7 +69,7 @@ fn a_retained_message_keeps_its_publisher_and_is_deleted_quietly() {
 }
 
 #[test]
-fn queues_and_rules_are_managed() {
+fn api_manages_queues_and_rules() {
     let (broker, http) = start();
     let _client = fill(&broker, &http);
     let dry_run = format!("POST scripts/x/dry-run {}", json!({"text": r#"rule("x", "x", |msg| drop);"#}));
@@ -107,33 +107,33 @@ fn queues_and_rules_are_managed() {
 }
 
 #[test]
-fn alarms_begin_and_end() {
+fn alarms_activate_and_deactivate() {
     let (broker, http) = start();
     let mut client = Client::v5(broker.addr(), "c");
     apply(&http, r#"rule("x", "x", #{ stage: "ingress" }, |msg| { loop {} });"#);
     http.expect(r#"POST queues {"name":"q","definition":{"max_messages":1}}"#, 201, &[]);
     client.publish("$queue/q", "x", 1);
-    http.await_words("alarms", &[r#"queue \"q\" is full"#]);
+    http.poll_until_body_contains("alarms", &[r#"queue \"q\" is full"#]);
     http.expect("POST queues/q/purge", 200, &[]);
-    http.await_words("alarms?activated=false", &["queue_full", "deactivate_at"]);
+    http.poll_until_body_contains("alarms?activated=false", &["queue_full", "deactivate_at"]);
     assert!((0..1_000).any(|_| {
         client.publish("x", "", 1);
         http.get("rules/x")["is_resting"] == true
     }));
-    http.await_words("overview", &["rule_suspended"]);
+    http.poll_until_body_contains("overview", &["rule_suspended"]);
 }
 
 #[test]
-fn a_sample_has_the_answer_that_its_publisher_got() {
+fn sample_includes_rejection_reason() {
     let (broker, http) = start();
     let mut client = Client::v5(broker.addr(), "c");
     http.expect(r#"POST queues {"name":"q","definition":{"max_messages":1}}"#, 201, &[]);
     let _sampling = http.get("overview");
     assert_eq!(["first", "second"].map(|text| client.publish("$queue/q", text, 1)), [0, 0x97]);
-    http.await_words("overview", &[r#""refusal":"queue_full""#, r#""refusal":null"#]);
+    http.poll_until_body_contains("overview", &[r#""refusal":"queue_full""#, r#""refusal":null"#]);
 }
 
-/// Regression: records on their way to a log's files counted as growth that would fill the disk.
+/// Regression: records in transit to a log's files were counted as growth that would fill the disk.
 #[test]
 #[ignore = "slow"]
 fn disk_forecast_ignores_logs_but_not_queues() {
@@ -148,17 +148,17 @@ fn disk_forecast_ignores_logs_but_not_queues() {
         }
         http.get("overview")["store"]["full_in_ms"].as_u64()
     };
-    // The 10 kB a second would fill the disk within days. The store's own bookkeeping grows a little too.
+    // 10 kB per second would fill the disk within days. The store's own bookkeeping also grows slightly.
     let month_ms = 30 * 24 * 3_600_000;
     assert!(forecast_after_publishing_to("plant/1").is_none_or(|full_in_ms| full_in_ms > month_ms));
     assert_eq!(http.get("logs/l")["messages"], 80);
     assert!(forecast_after_publishing_to("$queue/q").is_some_and(|full_in_ms| full_in_ms < month_ms));
 }
 
-/// Regression: a scrape just after a census saw no growth, and ended the alarm.
+/// Regression: a scrape right after a census saw no growth and cleared the alarm.
 #[test]
 #[ignore = "slow"]
-fn the_alarm_of_a_slowly_growing_queue_stays() {
+fn slowly_growing_queue_alarm_stays_active() {
     let (broker, http) = start();
     let mut client = Client::v5(broker.addr(), "c");
     http.expect(r#"POST queues {"name":"q","definition":{"max_messages":100}}"#, 201, &[]);
@@ -169,5 +169,5 @@ fn the_alarm_of_a_slowly_growing_queue_stays() {
         assert_eq!(http.get("alarms?activated=false")["data"], json!([]));
         std::thread::sleep(primer_harness::SILENCE);
     }
-    http.await_words("alarms", &["queue_filling"]);
+    http.poll_until_body_contains("alarms", &["queue_filling"]);
 }

@@ -1,4 +1,4 @@
-//! Metrics under three sets of names, and the files in `packaging` that use them.
+//! Metrics under three naming schemes, and the files in `packaging` that use them.
 
 use std::fs::File;
 
@@ -17,7 +17,7 @@ fn counters_are_exact() {
         client.recv();
     }
     client.publish("$SYS/x", "", 1);
-    http.await_words(
+    http.poll_until_body_contains(
         "/metrics",
         &[
             "primer_publishes_received_total{qos=\"2\"} 300\n",
@@ -36,7 +36,7 @@ fn counters_are_exact() {
     let text = http.expect("GET /metrics", 200, &["version=0.0.4", "ack_seconds_count{qos=\"2\"}"]).body;
     assert!(!text.contains("ack_seconds_count{qos=\"2\"} 0"));
     http.with("Accept: application/openmetrics-text").expect("GET /metrics", 200, &["# EOF"]);
-    http.await_words(
+    http.poll_until_body_contains(
         "/metrics?names=mosquitto",
         &[
             "\nbroker_clients_connected 2",
@@ -58,11 +58,11 @@ fn counters_are_exact() {
 
 #[test]
 #[ignore = "needs promtool"]
-fn promtool_accepts_metrics_and_rules_and_all_their_names_exist() {
+fn packaged_rules_pass_promtool_and_use_existing_metrics() {
     let (broker, http) = start();
     bridge_to_nowhere(&http);
     let _client = fill(&broker, &http);
-    http.await_words("/metrics", &["queue=\"x\"", "bridge=\"x\""]);
+    http.poll_until_body_contains("/metrics", &["queue=\"x\"", "bridge=\"x\""]);
     let text = http.send("GET /metrics").body;
     let board = include_str!("../../../packaging/grafana/primer.json");
     let files = [board, include_str!("../../../packaging/prometheus/alerts.yml")].concat();
@@ -70,7 +70,7 @@ fn promtool_accepts_metrics_and_rules_and_all_their_names_exist() {
         .split(|letter: char| !letter.is_ascii_lowercase() && letter != '_')
         .filter(|word| word.starts_with("primer_") || word.starts_with("process_"))
     {
-        // A forecast has a series only while an outbox grows or shrinks.
+        // A forecast has a series only while an outbox is growing or shrinking.
         let is_forecast = name.starts_with("primer_bridge_") && (name.contains("_drain") || name.contains("_full"));
         let is_described = is_forecast && text.contains(&format!("# TYPE {name} gauge"));
         assert!(is_described || text.lines().any(|line| line.split([' ', '{']).next() == Some(name)), "{name}");
@@ -93,15 +93,15 @@ fn promtool_accepts_metrics_and_rules_and_all_their_names_exist() {
 /// Regression: each of three nodes fired two alerts.
 #[test]
 #[ignore = "needs promtool"]
-fn one_bridge_that_is_down_is_one_alert() {
+fn bridge_outage_fires_single_alert() {
     let mut promtool = peers::tool("promtool");
     succeed(promtool.args(["test", "rules", "tests/tests/http/alerts.test.yml"]));
 }
 
-/// The exporter is written in Go, which refuses a fraction in place of an integer.
+/// The exporter is written in Go, which rejects a fractional number where it expects an integer.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-fn the_calls_of_emqx_exporter_are_answered() {
+fn api_serves_emqx_exporter_requests() {
     let (broker, http) = start();
     let _client = fill(&broker, &http);
     bridge_to_nowhere(&http);
@@ -130,14 +130,14 @@ fn the_calls_of_emqx_exporter_are_answered() {
     );
 }
 
-/// `UPDATE=1 cargo test reference` writes the page.
+/// `UPDATE=1 cargo test reference` regenerates the page.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-fn the_reference_has_the_metrics_of_a_running_broker() {
+fn metrics_reference_matches_running_broker() {
     let (broker, http) = start();
     let _client = fill(&broker, &http);
     bridge_to_nowhere(&http);
-    http.await_words("/metrics", &["primer_bridge_", "primer_devices", "primer_rule_calls_total{"]);
+    http.poll_until_body_contains("/metrics", &["primer_bridge_", "primer_devices", "primer_rule_calls_total{"]);
     let scrape = http.expect("GET /metrics", 200, &[]).body;
     let mut page = String::from(
         "# Metrics\n\nThis page is generated from a running broker (`UPDATE=1 cargo test reference`). \

@@ -1,4 +1,4 @@
-//! The HTTP server of the real program: health, metrics, REST, limits, and the dashboard in a browser.
+//! The real binary's HTTP server: health checks, metrics, REST, limits, and the dashboard in a browser.
 
 mod access;
 mod bridges;

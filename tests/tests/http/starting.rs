@@ -14,7 +14,7 @@ use primer_harness::{
 use crate::http::fixture::{configured, resume};
 
 #[test]
-fn a_taken_port_is_a_warning_by_default_and_a_fault_if_configured() {
+fn port_in_use_warns_by_default_and_fails_if_configured() {
     let brokers = [(); 2].map(|()| {
         let broker = Launch::new().default_http().start();
         let line = broker.wait_for_line("127.0.0.1:18083");
@@ -30,7 +30,7 @@ fn a_taken_port_is_a_warning_by_default_and_a_fault_if_configured() {
 }
 
 #[test]
-fn metrics_need_a_key_on_the_network() {
+fn metrics_require_key_on_public_address() {
     let broker = Broker::with_args(&["--http-bind", ":0"]);
     let _warning = broker.wait_for_line("unencrypted");
     Http::of(&broker).expect("GET /metrics", 401, &[]);
@@ -39,7 +39,7 @@ fn metrics_need_a_key_on_the_network() {
 
 #[test]
 #[ignore = "needs curl"]
-fn https_takes_a_new_certificate_while_running() {
+fn https_reloads_certificate_without_restart() {
     let mut authority = Authority::new("ca");
     let old = authority.expired_server(&["127.0.0.1"]);
     let broker = configured(
@@ -65,7 +65,7 @@ fn https_takes_a_new_certificate_while_running() {
 
 #[test]
 #[ignore = "slow"]
-fn a_full_or_stopping_broker_is_live_and_not_ready() {
+fn full_or_stopping_broker_is_live_but_not_ready() {
     let mut broker = Broker::with_args(&["--data", "data", "--disk-limit", "40M", "--set", "sessions.overflow=reject"]);
     let http = Http::as_role(&broker, "operator");
     assert_eq!(
@@ -78,12 +78,12 @@ fn a_full_or_stopping_broker_is_live_and_not_ready() {
     stuck.publish("t", "x", 1);
     let request = format!(r#"POST publish {{"topic":"$queue/q","qos":1,"payload":"{}"}}"#, "x".repeat(200_000));
     assert!((0..500).any(|_| http.send(&request).status == 503));
-    http.await_words("alarms", &["have used up their disk space"]);
+    http.poll_until_body_contains("alarms", &["have used up their disk space"]);
     assert!((0..500).any(|_| http.send(&request.replace("$queue/q", "t")).status == 503));
-    http.await_words("/readyz?verbose", &["[+]listeners ok", "[-]store failed"]);
-    http.await_words("alarms", &[r#""name":"store""#]);
+    http.poll_until_body_contains("/readyz?verbose", &["[+]listeners ok", "[-]store failed"]);
+    http.poll_until_body_contains("alarms", &[r#""name":"store""#]);
     broker.terminate();
-    http.await_words("/readyz?verbose", &["[-]shutdown"]);
+    http.poll_until_body_contains("/readyz?verbose", &["[-]shutdown"]);
     assert_eq!(http.expect("GET /readyz", 503, &[]).body, "unready\n");
     http.expect("GET /livez", 200, &[]);
 }
@@ -99,7 +99,7 @@ fn files_are_compressed_and_cached() {
 }
 
 #[test]
-fn a_log_level_goes_back_by_itself() {
+fn temporary_log_level_reverts_automatically() {
     let broker = Broker::start();
     let is_debug = |mark: &str| {
         let before = broker.stderr().len();

@@ -1,4 +1,4 @@
-//! Workers that pull over HTTP, and readers of parts of a log.
+//! Workers that pull over HTTP, and filtered log reads.
 
 use primer_harness::{Client, http::Http, ran::against};
 use serde_json::Value;
@@ -18,7 +18,7 @@ fn answer(http: &Http, message: &Value, words: &str, status: u16) {
 
 #[test]
 #[ignore = "slow"]
-fn a_worker_pulls_from_a_queue_or_a_log_and_gives_the_four_answers() {
+fn pulled_messages_support_ack_nack_reject_and_extend() {
     let (broker, http) = start();
     let other = Http::as_role(&broker, "operator");
     for kind in ["queue", "log"] {
@@ -41,21 +41,21 @@ fn a_worker_pulls_from_a_queue_or_a_log_and_gives_the_four_answers() {
         answer(&http, &jobs[1], r#"nack {"delay": 5}"#, 400);
         answer(&http, &jobs[1], r#"nack {"delay_ms": 5}"#, 204);
         answer(&http, &jobs[2], r#"reject {"reason": "no such pump"}"#, 204);
-        // The second pull is never answered, so its lease runs out. That of the long job does not.
+        // The second pull is never acknowledged, so its lease expires. The long job's lease doesn't.
         for attempt in [2, 3] {
             let again = pull(&other, &source, r#"{"max": 9, "wait_ms": 10000}"#);
             assert_eq!((again.len(), &again[0]["text"], &again[0]["attempt"]), (1, &"fails".into(), &attempt.into()));
         }
         answer(&http, &jobs[3], "ack", 204);
         let dead = if kind == "log" { "$dead%2F$log%2Fx" } else { "$dead%2Fx" };
-        http.await_words(&format!("queues/{dead}/messages"), &["no such pump"]);
+        http.poll_until_body_contains(&format!("queues/{dead}/messages"), &["no such pump"]);
     }
     http.expect("POST logs/none/pull", 404, &[r#"log \"none\" not found"#]);
     http.expect(r#"POST queues/x/pull {"max": 0}"#, 400, &["between 1 and 1000"]);
 }
 
 #[test]
-fn a_log_is_read_by_topic_and_exported() {
+fn log_is_filtered_by_topic_and_exported_as_csv() {
     let (broker, http) = start();
     against(&broker, "log create l --bind p/#").text();
     let mut publisher = Client::v5(broker.addr(), "");
@@ -63,7 +63,7 @@ fn a_log_is_read_by_topic_and_exported() {
         assert_eq!(publisher.publish(topic, payload, 1), 0);
     }
     let offsets = |page: Value| {
-        page["records"].as_array().into_iter().flatten().map(|one| one["offset"].clone()).collect::<Vec<_>>()
+        page["records"].as_array().into_iter().flatten().map(|record| record["offset"].clone()).collect::<Vec<_>>()
     };
     assert_eq!(offsets(http.get("logs/l/records?topic=p/8")), [0, 2]);
     assert_eq!(offsets(http.get("logs/l/last")), [1, 2]);
@@ -75,9 +75,9 @@ fn a_log_is_read_by_topic_and_exported() {
     http.expect("GET logs/l/csv?topic=%23/a", 400, &["invalid topic filter"]);
 }
 
-/// Regression: a worker needed the role that can purge every queue.
+/// Regression: a worker needed a role that could also purge every queue.
 #[test]
-fn a_worker_can_only_work() {
+fn worker_role_is_limited_to_pull_and_ack() {
     let broker = primer_harness::Broker::start();
     let [worker, publisher] = ["worker", "publisher"].map(|role| Http::as_role(&broker, role));
     publisher.expect(r#"POST publish {"topic":"$queue/jobs","payload":"a"}"#, 200, &[]);

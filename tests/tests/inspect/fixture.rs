@@ -1,8 +1,8 @@
-//! Brokers, clients and commands of the suite.
+//! Brokers, clients and commands for this suite.
 
 use primer_harness::{Broker, Client};
 
-/// Starts a broker with files in its directory, given by name and text.
+/// Starts a broker whose directory contains `files`, given as name and contents.
 pub(crate) fn with_files(option: [&str; 2], files: &[(&str, &str)]) -> Broker {
     let mut broker = Broker::start();
     for (name, text) in files {

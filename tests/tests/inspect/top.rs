@@ -8,7 +8,7 @@ use crate::inspect::fixture::{primer, subscriber};
 
 #[test]
 #[ignore = "slow"]
-fn the_busiest_client_and_its_flow_are_shown() {
+fn top_shows_busiest_client_and_its_flow() {
     let broker = Broker::with_args(&["--data", "data"]);
     primer(&broker, "queue create archive --bind plant/#").printed(0, &[]);
     let mut plc = Client::v5(broker.addr(), "plc");
@@ -27,7 +27,7 @@ fn the_busiest_client_and_its_flow_are_shown() {
 
 #[test]
 #[ignore = "needs the program script"]
-fn keys_at_a_terminal_disconnect_a_client() {
+fn interactive_top_can_disconnect_client() {
     let broker = Broker::start();
     let mut client = subscriber(&broker, "plc", "a");
     let line = format!(

@@ -1,4 +1,4 @@
-//! Traces of packets and of topics.
+//! Packet and topic traces.
 
 use std::io::{BufRead, BufReader};
 
@@ -9,7 +9,7 @@ use primer_harness::{
 
 use crate::inspect::fixture::{primer, with_acl};
 
-/// Returns the lines of a command while a client connects and gets a message.
+/// Returns a command's output while a client connects and receives a message.
 fn lines(command: &[&str]) -> String {
     let broker = Broker::start();
     let mut child = ran::start(&[command, &["--for", "30", "-p", &broker.port().to_string()]].concat());
@@ -25,14 +25,14 @@ fn lines(command: &[&str]) -> String {
 }
 
 #[test]
-fn a_trace_shows_packets_without_passwords_and_control_characters() {
+fn trace_omits_passwords_and_control_characters() {
     let text = lines(&["trace", "panel"]);
     assert!(["CONNECT", "SUBACK", "PUBLISH"].iter().all(|word| text.contains(word)), "{text}");
     assert!(!text.contains("hunter2") && !text.contains('\x1b'), "{text}");
 }
 
 #[test]
-fn a_message_is_followed_from_its_publisher() {
+fn why_follow_tracks_message_from_publisher() {
     let text = lines(&["why", "panel", "a", "--follow"]);
     assert!(text.contains("published by plc") && text.contains("PUBLISH") && !text.contains("SUBACK"), "{text}");
 }
@@ -57,7 +57,7 @@ fn trace_and_log_name_denied_will_topic() {
 }
 
 #[test]
-fn a_trace_ends_by_itself() {
+fn trace_stops_after_duration() {
     primer(&Broker::start(), "trace a --for 100ms").printed(0, &["tracing a"]);
 }
 

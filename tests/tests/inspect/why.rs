@@ -1,4 +1,4 @@
-//! Each cause of a missing message is named.
+//! `primer why` identifies each cause of a missing message.
 
 use primer_harness::{
     Broker, Client,
@@ -8,7 +8,7 @@ use primer_harness::{
 use crate::inspect::fixture::{primer, subscriber, with_acl, with_files};
 
 #[test]
-fn slips_in_identifiers_and_filters() {
+fn why_detects_typos_in_client_ids_and_filters() {
     let broker = Broker::start();
     let _client = subscriber(&broker, "panel", "plant/+/Temp");
     primer(&broker, "why panel plant/7/Temp").printed(0, &["panel on plant/7/Temp: no problems found"]);
@@ -18,7 +18,7 @@ fn slips_in_identifiers_and_filters() {
 }
 
 #[test]
-fn denials_with_their_lines() {
+fn why_cites_acl_line_of_denial() {
     let broker = with_acl("topic readwrite #\ntopic deny secret\ntopic readwrite $CONTROL/#\ntopic read $SYS/#\n");
     let _clients = [subscriber(&broker, "wide", "#"), subscriber(&broker, "exact", "secret")];
     primer(&broker, "why wide secret").printed(1, &["not authorized to read", "line 2"]);
@@ -26,7 +26,7 @@ fn denials_with_their_lines() {
 }
 
 #[test]
-fn only_operators_may_look() {
+fn inspection_requires_operator_permissions() {
     let broker = with_acl("topic readwrite #\n");
     for command in ["why a", "top", "trace a"] {
         primer(&broker, &format!("{command} -h 127.0.0.1")).failed(1, &["$CONTROL/#"]);
@@ -34,7 +34,7 @@ fn only_operators_may_look() {
 }
 
 #[test]
-fn a_rule_that_renames() {
+fn why_reports_rule_that_redirects_topic() {
     let broker = with_files(
         ["--rules", "."],
         &[("a.rhai", r#"rule("move", "old", #{ stage: "ingress" }, |msg| { msg.topic = "new"; });"#)],
@@ -46,7 +46,7 @@ fn a_rule_that_renames() {
 }
 
 #[test]
-fn two_devices_with_one_identifier() {
+fn why_reports_duplicate_client_id() {
     let broker = Broker::start();
     let mut last = subscriber(&broker, "esp", "a");
     for _ in 0..5 {
@@ -57,7 +57,7 @@ fn two_devices_with_one_identifier() {
 }
 
 #[test]
-fn share_groups_and_paused_queues() {
+fn why_reports_share_groups_and_paused_queues() {
     let broker = Broker::start();
     let _clients = [("one", "$share/g/a"), ("two", "$share/g/a"), ("worker", "$queue/jobs")]
         .map(|(id, filter)| subscriber(&broker, id, filter));
@@ -69,7 +69,7 @@ fn share_groups_and_paused_queues() {
 }
 
 #[test]
-fn a_worker_that_does_not_answer() {
+fn why_reports_worker_at_prefetch_limit() {
     let broker = Broker::start();
     let mut worker = subscriber(&broker, "worker", "$ack/+/$queue/jobs");
     for _ in 0..3 {
@@ -80,7 +80,7 @@ fn a_worker_that_does_not_answer() {
 }
 
 #[test]
-fn a_client_that_does_not_acknowledge() {
+fn why_reports_client_at_receive_maximum() {
     let broker = Broker::with_args(&["--set", "mqtt.max_inflight=2", "--set", "sessions.max_queued_messages=5"]);
     let _stuck = subscriber(&broker, "stuck", "a");
     let mut publisher = Client::v5(broker.addr(), "plc");
@@ -99,7 +99,7 @@ fn alarms(broker: &Broker) -> Vec<String> {
     overview["alarms"].as_array().unwrap().iter().map(|alarm| alarm["text"].as_str().unwrap().to_owned()).collect()
 }
 
-/// Regression: every reading was rejected, and `why` reported that the plug would get messages.
+/// Regression: every reading was rejected, yet `why` reported that the plug would receive messages.
 #[test]
 fn why_reports_rejected_publishes_by_client_id_or_user() {
     let broker = with_acl(TELEMETRY_ACL);
@@ -147,7 +147,7 @@ fn why_suggests_similar_filters_and_topics() {
     primer(&broker, "why panel plant/7/temp").printed(0, &["similar topics: \"plant/7/Temp\""]);
 }
 
-/// Regression: one alarm listed both clients with the first one's cause, and nothing named the will topic.
+/// Regression: a single alarm listed both clients with the first one's cause, and nothing mentioned the will topic.
 #[test]
 fn alarms_and_why_name_each_rejected_will_topic() {
     let broker = with_acl(TELEMETRY_ACL);

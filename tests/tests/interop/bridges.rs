@@ -1,4 +1,4 @@
-//! Bridges of mosquitto with default settings, to a Primer that has replaced a mosquitto.
+//! mosquitto bridges with default settings, connecting to a Primer that has replaced a mosquitto.
 
 use std::fs;
 use std::time::Instant;
@@ -8,10 +8,10 @@ use primer_harness::{Broker, Client, Launch, ScratchDir, TIMEOUT, peers};
 
 use crate::interop::support::Program;
 
-/// All protocol versions, by their names in `bridge_protocol_version`.
+/// All protocol versions, as spelled in `bridge_protocol_version`.
 const VERSIONS: [&str; 3] = ["mqttv31", "mqttv311", "mqttv50"];
 
-/// Mosquitto that bridges all topics in both directions to several brokers.
+/// A mosquitto that bridges all topics in both directions to several brokers.
 struct Gateway {
     mosquitto: Program,
     port: u16,
@@ -39,7 +39,7 @@ impl Gateway {
         Self { mosquitto, port }
     }
 
-    /// Connects a client to the mosquitto and subscribes to all topics.
+    /// Connects a client to mosquitto and subscribes to all topics.
     #[track_caller]
     fn client(&self) -> Client {
         let mut client = Client::v311(([127, 0, 0, 1], self.port).into(), "local");
@@ -48,7 +48,7 @@ impl Gateway {
     }
 }
 
-/// Waits until a bridge has subscribed: from then on a publish has a subscriber.
+/// Waits until a bridge has subscribed, which shows when a publish has a matching subscriber.
 #[track_caller]
 fn wait_for_bridge(broker: &Broker) {
     let mut prober = Client::v5(broker.addr(), "prober");
@@ -78,10 +78,10 @@ fn topics_until(client: &mut Client, last: &str) -> Vec<String> {
     topics
 }
 
-/// The broker refused the CONNECT of a bridge, because its will and its retained state are below `$SYS`.
+/// Regression: the broker rejected a bridge's CONNECT, because its will and retained state are under `$SYS`.
 #[test]
 #[ignore = "needs mosquitto"]
-fn a_bridge_connects_and_its_state_can_be_read() {
+fn mosquitto_bridge_connects_and_publishes_state() {
     for version in VERSIONS {
         let broker = Broker::start();
         let mut watcher = Client::v5(broker.addr(), "watcher");
@@ -103,10 +103,10 @@ fn a_bridge_connects_and_its_state_can_be_read() {
     }
 }
 
-/// Local subscribers got each message twice, and retained messages were not retained on the other side.
+/// Regression: local subscribers received each message twice, and retained messages weren't retained on the other side.
 #[test]
 #[ignore = "needs mosquitto"]
-fn a_bridge_both_ways_brings_each_message_once() {
+fn bidirectional_bridge_delivers_each_message_once() {
     for settings in VERSIONS.map(|version| format!("bridge_protocol_version {version}")) {
         let broker = Broker::start();
         let gateway = Gateway::start(&[&broker], &settings);
@@ -126,7 +126,7 @@ fn a_bridge_both_ways_brings_each_message_once() {
 /// Two sites, joined by a gateway.
 #[test]
 #[ignore = "needs mosquitto"]
-fn two_brokers_that_a_mosquitto_joins_do_not_loop() {
+fn brokers_joined_by_mosquitto_do_not_loop() {
     let brokers = [Broker::start(), Broker::start()];
     let gateway = Gateway::start(&[&brokers[0], &brokers[1]], "");
     let mut local = gateway.client();
@@ -150,10 +150,10 @@ fn with_acl(acl: &str) -> Broker {
     Launch::new().args(&["--config", &folder.arg("primer.toml")]).start()
 }
 
-/// Few ACL files of mosquitto have a rule for the state of bridges. Others drop the state, and the bridge works.
+/// Few mosquitto ACL files have a rule for bridge state. Without one, the state is dropped but the bridge still works.
 #[test]
 #[ignore = "needs mosquitto"]
-fn a_bridge_works_with_an_acl_file_and_its_state_if_a_rule_allows_it() {
+fn bridge_works_with_acl_and_publishes_state_if_allowed() {
     let rule = "pattern write $SYS/broker/connection/%c/state\n";
     for (rule, has_state) in [(rule, true), ("", false)] {
         for version in VERSIONS {

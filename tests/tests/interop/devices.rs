@@ -1,11 +1,11 @@
-//! AWS's shadow clients and ThingsBoard's provisioning client, unmodified: the checks of
-//! `tests/interop/aws_shadow_checks.py` and `tests/interop/thingsboard_checks.py`.
+//! Runs the checks in `tests/interop/aws_shadow_checks.py` and `tests/interop/thingsboard_checks.py` with the
+//! unmodified AWS shadow clients and ThingsBoard provisioning client.
 
 use primer_harness::{Broker, Launch, peers, ran};
 
 use crate::interop::support::run_check;
 
-/// Beginning of every secret that the broker makes.
+/// Prefix of every secret that the broker generates.
 const SECRET_PREFIX: &str = "pd_";
 const CLAIM_KEY: &str = "meters";
 const CLAIM_SECRET: &str = "0f6e3c1d9a8b47e2b5c4";
@@ -43,48 +43,48 @@ fn check_claim(name: &str) {
 
 #[test]
 #[ignore = "needs the device SDKs of AWS"]
-fn the_aws_sdk_gets_updates_and_deletes_its_shadow() {
+fn aws_sdk_gets_updates_and_deletes_shadow() {
     check_shadow("classic_shadow");
 }
 
 #[test]
 #[ignore = "needs the device SDKs of AWS"]
-fn the_aws_sdk_keeps_a_named_shadow_apart() {
+fn aws_sdk_named_shadow_is_independent() {
     check_shadow("named_shadow");
 }
 
 #[test]
 #[ignore = "needs the device SDKs of AWS"]
-fn the_aws_sdk_is_told_of_a_version_conflict() {
+fn aws_sdk_receives_version_conflict() {
     check_shadow("version_conflict");
 }
 
 #[test]
 #[ignore = "needs the device SDKs of AWS"]
-fn the_aws_sdk_gets_the_present_delta_when_it_subscribes() {
+fn aws_sdk_receives_current_delta_on_subscribe() {
     check_shadow("delta_after_return");
 }
 
 #[test]
 #[ignore = "needs the device SDKs of AWS"]
-fn the_aws_sdk_is_refused_with_a_wrong_secret() {
+fn aws_sdk_is_rejected_with_wrong_secret() {
     check_shadow("wrong_secret");
 }
 
 #[test]
 #[ignore = "needs the device SDKs of AWS"]
-fn the_old_aws_sdk_uses_its_shadow() {
+fn legacy_aws_sdk_can_use_shadow() {
     check_shadow("old_sdk");
 }
 
 #[test]
 #[ignore = "needs ThingsBoard's client"]
-fn a_thingsboard_device_claims_a_token_and_sends_telemetry() {
+fn thingsboard_device_claims_token_and_sends_telemetry() {
     check_claim("telemetry");
 }
 
 #[test]
 #[ignore = "needs ThingsBoard's client"]
-fn a_thingsboard_device_understands_refusals() {
+fn thingsboard_device_handles_rejections() {
     check_claim("refusals");
 }

@@ -1,4 +1,4 @@
-//! gmqtt for Python: the checks of `tests/interop/gmqtt_checks.py`.
+//! Runs the checks in `tests/interop/gmqtt_checks.py` with gmqtt for Python.
 
 use primer_harness::{Broker, peers};
 
@@ -18,7 +18,7 @@ fn check_in_both_versions(name: &str) {
 
 #[test]
 #[ignore = "needs Python with gmqtt"]
-fn messages_of_each_qos_go_through() {
+fn messages_are_delivered_at_every_qos() {
     check_in_both_versions("pubsub");
 }
 
@@ -30,18 +30,18 @@ fn retained_messages_are_replaced_and_removed() {
 
 #[test]
 #[ignore = "needs Python with gmqtt"]
-fn a_session_is_resumed_without_a_loss() {
+fn session_resumes_without_message_loss() {
     check_in_both_versions("session");
 }
 
 #[test]
 #[ignore = "needs Python with gmqtt"]
-fn a_will_comes_for_a_broken_connection() {
+fn will_is_published_on_connection_loss() {
     check_in_both_versions("will");
 }
 
 #[test]
 #[ignore = "needs Python with gmqtt"]
-fn properties_and_share_groups_do_what_they_say() {
+fn v5_properties_and_share_groups_work() {
     check("properties", "5");
 }

@@ -1,4 +1,4 @@
-//! Home Assistant, Zigbee2MQTT and similar programs: the checks of `tests/interop/home_checks.py`.
+//! Runs the checks in `tests/interop/home_checks.py`, which cover Home Assistant, Zigbee2MQTT and similar programs.
 
 use primer_harness::{Broker, Launch, peers, program};
 
@@ -15,10 +15,10 @@ fn check(name: &str) {
     }
 }
 
-/// The best-known complaint in home automation is that all entities are unavailable after a restart of the broker.
+/// The best-known complaint in home automation is that all entities become unavailable after a broker restart.
 #[test]
 #[ignore = "needs paho-mqtt"]
-fn all_entities_are_there_again_after_kill_9() {
+fn entities_are_available_after_broker_kill() {
     for version in ["4", "5"] {
         let mut broker = Launch::new().args(&["--data", "data"]).start();
         run(&broker, "announce", version);
@@ -29,24 +29,24 @@ fn all_entities_are_there_again_after_kill_9() {
 
 #[test]
 #[ignore = "needs paho-mqtt"]
-fn both_sides_know_when_the_other_goes_and_comes() {
+fn availability_is_tracked_in_both_directions() {
     check("availability");
 }
 
 #[test]
 #[ignore = "needs paho-mqtt"]
-fn an_empty_discovery_message_removes_an_entity() {
+fn empty_discovery_message_removes_entity() {
     check("removal");
 }
 
 #[test]
 #[ignore = "needs paho-mqtt"]
-fn an_explorer_gets_all_that_is_retained() {
+fn explorer_receives_all_retained_messages() {
     check("explorer");
 }
 
-/// Regression: Home Assistant reads one packet each time its socket is readable. It got only the first of the packets
-/// that shared a TLS record, and the others up to a minute later.
+/// Regression: Home Assistant reads one packet each time its socket is readable. When several packets shared a TLS
+/// record, it received only the first, and the rest up to a minute later.
 #[test]
 #[ignore = "needs paho-mqtt"]
 fn event_loop_client_receives_whole_burst_over_tls() {

@@ -1,4 +1,4 @@
-//! Primer at its limits: the excess is refused, slowed or counted, and all other clients continue.
+//! Primer at its limits: the excess is rejected, throttled or counted, and all other clients are unaffected.
 
 mod connections;
 mod descriptors;
@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use primer_harness::{Broker, Client};
 
-/// Runs `action` while another client pings and publishes to itself continuously. Returns the result of `action` and
-/// the longest round of that client.
+/// Runs `action` while another client continuously pings and publishes to itself. Returns the result of `action` and
+/// that client's longest round trip.
 fn longest_stall_during<T>(broker: &Broker, id: &str, action: impl FnOnce() -> T) -> (T, Duration) {
     let mut client = Client::v5(broker.addr(), id);
     let topic = format!("stall/{id}");
@@ -22,7 +22,7 @@ fn longest_stall_during<T>(broker: &Broker, id: &str, action: impl FnOnce() -> T
         let (stop, stopped) = std::sync::mpsc::sync_channel::<()>(1);
         let prober = scope.spawn(move || {
             let mut longest = Duration::ZERO;
-            // The loop ends when the sender is dropped, also by a panic.
+            // The loop ends when the sender is dropped, including during a panic.
             while stopped.recv_timeout(Duration::from_millis(5)) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
                 let begun = Instant::now();
                 client.ping();
@@ -38,7 +38,7 @@ fn longest_stall_during<T>(broker: &Broker, id: &str, action: impl FnOnce() -> T
     })
 }
 
-/// Returns the resident memory of the broker without the pages of the program, in megabytes.
+/// Returns the broker's resident memory in megabytes, excluding the binary's own pages.
 #[track_caller]
 fn resident_megabytes(broker: &Broker) -> usize {
     resident_bytes(broker) / (1024 * 1024)

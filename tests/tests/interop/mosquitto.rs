@@ -1,4 +1,4 @@
-//! Command-line clients of mosquitto, with MQTT 3.1, 3.1.1 and 5.0.
+//! mosquitto's command-line clients, with MQTT 3.1, 3.1.1 and 5.0.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -8,10 +8,10 @@ use primer_harness::{Broker, Client, SILENCE, TIMEOUT, peers};
 
 use crate::interop::support::{Output, PROGRAM_TIMEOUT, Program};
 
-/// All protocol versions, by their names for `-V`.
+/// All protocol versions, as spelled for `-V`.
 const VERSIONS: [&str; 3] = ["mqttv31", "mqttv311", "mqttv5"];
 
-/// Exit code of `mosquitto_sub` when its time limit (`-W`) is over.
+/// Exit code of `mosquitto_sub` when its timeout (`-W`) expires.
 const TIMED_OUT: i32 = 27;
 
 fn program(broker: &Broker, name: &str, args: &[&str]) -> Command {
@@ -33,14 +33,14 @@ fn publish_lines(broker: &Broker, args: &[&str], input: &str) {
     Program::start_with_input(&mut command, input.as_bytes()).succeed();
 }
 
-/// Runs `mosquitto_sub` to its end; it must succeed.
+/// Runs `mosquitto_sub` to completion and asserts that it succeeds.
 #[track_caller]
 fn run_sub(broker: &Broker, args: &[&str]) -> Output {
     Program::start(&mut program(broker, "mosquitto_sub", args)).succeed()
 }
 
-/// Starts `mosquitto_sub` and waits for its subscription. The client also subscribes to a separate topic, without
-/// printing it. The broker answers a publish to that topic with 0x10 while there is no subscriber.
+/// Starts `mosquitto_sub` and waits until it has subscribed. To detect that, it also subscribes to a probe topic that
+/// it doesn't print. The broker answers a publish to that topic with 0x10 until there is a subscriber.
 #[track_caller]
 fn start_sub(broker: &Broker, args: &[&str]) -> Program {
     static NUMBER: AtomicU32 = AtomicU32::new(0);
@@ -57,48 +57,48 @@ fn start_sub(broker: &Broker, args: &[&str]) -> Program {
 }
 
 #[track_caller]
-fn lines_of(sub: Program) -> Vec<String> {
+fn wait_for_output_lines(sub: Program) -> Vec<String> {
     sub.succeed().lines()
 }
 
-fn one_version_delivers_at_each_qos(version: &str) {
+fn check_delivery_at_each_qos(version: &str) {
     let broker = Broker::start();
     for qos in ["0", "1", "2"] {
         let sub = start_sub(&broker, &["-V", version, "-q", qos, "-t", "a/b", "-C", "3", "-F", "%t %q %r %p"]);
         publish_lines(&broker, &["-V", version, "-q", qos, "-t", "a/b", "-l"], "one\ntwo\nthree\n");
         let wanted = ["one", "two", "three"].map(|text| format!("a/b {qos} 0 {text}"));
-        assert_eq!(lines_of(sub), wanted, "{version} at QoS {qos}");
+        assert_eq!(wait_for_output_lines(sub), wanted, "{version} at QoS {qos}");
     }
 }
 
 #[test]
 #[ignore = "needs mosquitto"]
 fn version_31_delivers_at_each_qos() {
-    one_version_delivers_at_each_qos("mqttv31");
+    check_delivery_at_each_qos("mqttv31");
 }
 
 #[test]
 #[ignore = "needs mosquitto"]
 fn version_311_delivers_at_each_qos() {
-    one_version_delivers_at_each_qos("mqttv311");
+    check_delivery_at_each_qos("mqttv311");
 }
 
 #[test]
 #[ignore = "needs mosquitto"]
 fn version_5_delivers_at_each_qos() {
-    one_version_delivers_at_each_qos("mqttv5");
+    check_delivery_at_each_qos("mqttv5");
 }
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn the_lower_qos_of_publisher_and_subscriber_holds_across_versions() {
+fn lower_qos_applies_across_protocol_versions() {
     let broker = Broker::start();
     for (from, to) in [("mqttv31", "mqttv5"), ("mqttv5", "mqttv31"), ("mqttv311", "mqttv5")] {
         for (published, subscribed, wanted) in [("2", "1", "1"), ("0", "2", "0"), ("1", "2", "1")] {
             let args = ["-V", to, "-q", subscribed, "-t", "x", "-C", "1", "-F", "%q %p"];
             let sub = start_sub(&broker, &args);
             publish(&broker, &["-V", from, "-q", published, "-t", "x", "-m", "hi"]);
-            let lines = lines_of(sub);
+            let lines = wait_for_output_lines(sub);
             assert_eq!(lines, [format!("{wanted} hi")], "{from} at {published} to {to} at {subscribed}");
         }
     }
@@ -106,7 +106,7 @@ fn the_lower_qos_of_publisher_and_subscriber_holds_across_versions() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn a_retained_message_waits_and_can_be_removed() {
+fn retained_message_is_replaced_and_removed() {
     let broker = Broker::start();
     for version in VERSIONS {
         let publish_retained = |args: &[&str]| {
@@ -129,23 +129,23 @@ fn a_retained_message_waits_and_can_be_removed() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn wildcards_take_what_they_name_and_no_more() {
+fn wildcards_match_only_expected_topics() {
     let broker = Broker::start();
     for version in VERSIONS {
         let filters = ["-t", "a/+/c", "-t", "b/#", "-t", "+/one"];
         let head = ["-V", version, "-q", "1", "-C", "6", "-F", "%t"];
         let sub = start_sub(&broker, &[&head[..], &filters].concat());
-        // The last topic ends the subscriber, and comes after the topics that must not match.
+        // The last topic makes the subscriber exit, so it comes after the topics that must not match.
         for topic in ["a/c", "a/b/c", "a//c", "a/b/c/d", "b", "b/x/y", "c/one", "one", "$b/one", "a/c/c"] {
             publish(&broker, &["-V", version, "-q", "1", "-t", topic, "-m", "x"]);
         }
-        assert_eq!(lines_of(sub), ["a/b/c", "a//c", "b", "b/x/y", "c/one", "a/c/c"], "{version}");
+        assert_eq!(wait_for_output_lines(sub), ["a/b/c", "a//c", "b", "b/x/y", "c/one", "a/c/c"], "{version}");
     }
 }
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn a_will_is_published_for_a_killed_client_and_not_for_one_that_says_goodbye() {
+fn will_is_published_on_kill_but_not_on_normal_disconnect() {
     let broker = Broker::start();
     for version in VERSIONS {
         let mut watcher = Client::v5(broker.addr(), "watcher");
@@ -175,7 +175,7 @@ fn a_will_is_published_for_a_killed_client_and_not_for_one_that_says_goodbye() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn a_persistent_session_keeps_messages_for_its_client() {
+fn persistent_session_queues_messages_while_offline() {
     let broker = Broker::start();
     for version in VERSIONS {
         for qos in ["1", "2"] {
@@ -195,7 +195,7 @@ fn a_persistent_session_keeps_messages_for_its_client() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn properties_of_version_5_go_through_unchanged() {
+fn v5_properties_are_forwarded_unchanged() {
     let broker = Broker::start();
     let format = "%C|%R|%D|%E|%P|%F|%p";
     let sub = start_sub(&broker, &["-V", "mqttv5", "-q", "1", "-t", "props", "-C", "2", "-F", format]);
@@ -215,7 +215,7 @@ fn properties_of_version_5_go_through_unchanged() {
     let head = ["-V", "mqttv5", "-q", "1", "-t", "props", "-m", "payload"];
     publish(&broker, &[&head, &properties[..]].concat());
     publish(&broker, &["-V", "mqttv311", "-q", "1", "-t", "props", "-m", "plain"]);
-    let lines = lines_of(sub);
+    let lines = wait_for_output_lines(sub);
     let users = "key:value key:zweiter Wert ü :";
     let wanted = format!("text/plain; charset=utf-8|answers/here|c0ffee|3600|{users}|1|payload");
     assert_eq!(lines, [wanted, "||||||plain".to_owned()]);
@@ -223,7 +223,7 @@ fn properties_of_version_5_go_through_unchanged() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn a_request_is_answered_through_its_response_topic() {
+fn request_is_answered_via_response_topic() {
     let broker = Broker::start();
     let mut server = Client::v5(broker.addr(), "server");
     server.subscribe("ask", 1);
@@ -237,12 +237,12 @@ fn a_request_is_answered_through_its_response_topic() {
     assert_eq!(asker.succeed().lines(), ["4"]);
 }
 
-/// Returns pseudo-random bytes, which are not text.
+/// Returns pseudo-random binary data.
 fn noise(length: usize) -> Vec<u8> {
     primer_random::Random::new(1).bytes(length)
 }
 
-fn a_large_payload_comes_back(version: &str, qos: &str, megabytes: usize) {
+fn check_large_payload_round_trip(version: &str, qos: &str, megabytes: usize) {
     let broker = Broker::start();
     let payload = noise(megabytes * 1024 * 1024);
     let file = broker.dir().join("payload");
@@ -259,35 +259,35 @@ fn a_large_payload_comes_back(version: &str, qos: &str, megabytes: usize) {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn five_megabytes_come_back() {
-    a_large_payload_comes_back("mqttv311", "2", 5);
-    a_large_payload_comes_back("mqttv5", "0", 5);
+fn five_megabyte_payload_round_trips() {
+    check_large_payload_round_trip("mqttv311", "2", 5);
+    check_large_payload_round_trip("mqttv5", "0", 5);
 }
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn fifteen_megabytes_come_back() {
-    a_large_payload_comes_back("mqttv5", "1", 15);
-    a_large_payload_comes_back("mqttv31", "0", 15);
+fn fifteen_megabyte_payload_round_trips() {
+    check_large_payload_round_trip("mqttv5", "1", 15);
+    check_large_payload_round_trip("mqttv31", "0", 15);
 }
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn ten_thousand_lines_come_in_order() {
+fn ten_thousand_lines_arrive_in_order() {
     let broker = Broker::start();
     for (version, qos) in [("mqttv311", "0"), ("mqttv5", "1"), ("mqttv31", "2")] {
         let wanted: Vec<String> = (0..10_000).map(|number| format!("line {number}")).collect();
         let sub = start_sub(&broker, &["-V", version, "-q", qos, "-t", "lines", "-C", "10000"]);
         publish_lines(&broker, &["-V", version, "-q", qos, "-t", "lines", "-l"], &wanted.join("\n"));
-        let lines = lines_of(sub);
+        let lines = wait_for_output_lines(sub);
         assert!(lines == wanted, "{version} at QoS {qos}: {} lines, or not in order", lines.len());
     }
 }
 
-/// Two groups consume from a queue. A worker of the first group is killed again and again with messages in flight.
+/// Two groups consume from a queue. A worker in the first group is killed repeatedly with messages in flight.
 #[test]
 #[ignore = "needs mosquitto"]
-fn a_killed_worker_s_part_of_a_queue_goes_to_its_group() {
+fn killed_worker_messages_are_redelivered_to_its_group() {
     const COUNT: usize = 2_000;
     for (version, qos) in [("mqttv311", "1"), ("mqttv311", "2"), ("mqttv5", "1"), ("mqttv5", "2")] {
         let broker = Broker::start();
@@ -297,7 +297,7 @@ fn a_killed_worker_s_part_of_a_queue_goes_to_its_group() {
             let mut command = program(&broker, "mosquitto_sub", &[&args[..], more].concat());
             Program::start(&mut command)
         };
-        // Create both groups before the messages: a later group starts with the messages that are left.
+        // Create both groups before publishing, because a group created later starts with only the remaining messages.
         let mut groups = Client::v5(broker.addr(), "groups");
         assert_eq!(groups.subscribe_with(&[("$share/a/$queue/jobs", 1), ("$share/b/$queue/jobs", 1)], &[]), [1, 1]);
         groups.disconnect();

@@ -1,4 +1,4 @@
-//! MQTT.js over TCP: the checks of `tests/interop/mqttjs_checks.js`.
+//! Runs the checks in `tests/interop/mqttjs_checks.js` with MQTT.js over TCP.
 
 use primer_harness::{Broker, peers};
 
@@ -18,19 +18,19 @@ fn check_in_both_versions(name: &str) {
 
 #[test]
 #[ignore = "needs MQTT.js"]
-fn messages_of_each_qos_go_through() {
+fn messages_are_delivered_at_every_qos() {
     check_in_both_versions("pubsub");
 }
 
 #[test]
 #[ignore = "needs MQTT.js"]
-fn a_thousand_messages_at_once_come_in_order() {
+fn burst_of_1000_messages_arrives_in_order() {
     check_in_both_versions("many");
 }
 
 #[test]
 #[ignore = "needs MQTT.js"]
-fn a_will_comes_for_a_broken_connection() {
+fn will_is_published_on_connection_loss() {
     check_in_both_versions("will");
 }
 
@@ -42,12 +42,12 @@ fn retained_messages_are_replaced_and_removed() {
 
 #[test]
 #[ignore = "needs MQTT.js"]
-fn a_session_is_resumed_without_a_loss() {
+fn session_resumes_without_message_loss() {
     check_in_both_versions("session");
 }
 
 #[test]
 #[ignore = "needs MQTT.js"]
-fn topic_aliases_stand_for_their_topics_both_ways() {
+fn topic_aliases_work_in_both_directions() {
     check("aliases", "5");
 }

@@ -1,7 +1,7 @@
-//! rumqttc's clients for MQTT 3.1.1 and 5.0: sequences of thousands of messages, and broken connections.
+//! rumqttc's MQTT 3.1.1 and 5.0 clients: sequences of thousands of messages, and dropped connections.
 //!
-//! Connections break at QoS 1 only. rumqttc 0.25 forgets received QoS 2 messages when a connection ends, and treats the
-//! PUBREL that follows as an error. The tests of paho and MQTT.js break connections at QoS 2.
+//! Connections are dropped only at QoS 1. rumqttc 0.25 forgets received QoS 2 messages when a connection closes, and
+//! treats the following PUBREL as an error. The paho and MQTT.js tests cover dropped connections at QoS 2.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use tokio::time::timeout;
 /// Number of messages in a sequence.
 const COUNT: u32 = 5_000;
 
-/// Time limit of one test, which takes a second or two on an idle machine.
+/// Timeout for one test, which takes a second or two on an idle machine.
 const LIMIT: Duration = Duration::from_secs(40);
 
-/// Events of a client, as far as the tests need them.
+/// The client events that the tests care about.
 #[derive(Debug, PartialEq, Eq)]
-enum Heard {
+enum RumqttcEvent {
     Connected {
         session_present: bool,
     },
@@ -26,22 +26,22 @@ enum Heard {
         number: u32,
         qos: u8,
     },
-    /// The broker has completely acknowledged a publish of the client.
+    /// The broker has fully acknowledged one of the client's publishes.
     Acknowledged,
     Other,
 }
 
-/// Client of rumqttc for either protocol version.
-trait Peer: Sized {
-    /// Creates a client with a persistent session. The client connects at the first `next`.
+/// A rumqttc client for either protocol version.
+trait RumqttcClient: Sized {
+    /// Creates a client with a persistent session. It connects on the first call to `next`.
     fn open(broker: &Broker, id: &str) -> Self;
     /// Returns the next event. Reconnects after `cut`.
-    async fn next(&mut self) -> Heard;
+    async fn next(&mut self) -> RumqttcEvent;
     /// Drops the connection without a DISCONNECT.
     fn cut(&mut self);
     /// Requests a subscription.
     fn subscribe(&self, filter: &str, qos: u8);
-    /// Publishes the numbers of a sequence in a task of its own.
+    /// Publishes a sequence of numbers from a separate task.
     fn publish_sequence(&self, topic: &'static str, qos: u8);
 }
 
@@ -53,31 +53,31 @@ macro_rules! peer {
             events: $root::$($path::)*EventLoop,
         }
 
-        impl Peer for $name {
+        impl RumqttcClient for $name {
             fn open(broker: &Broker, id: &str) -> Self {
                 let mut $options = $root::$($path::)*MqttOptions::new(id, "127.0.0.1", broker.port());
                 $options.set_keep_alive(Duration::from_secs(30));
                 $session;
-                // According to rumqttc, a request channel without capacity loses no requests when a connection ends.
+                // According to rumqttc, a zero-capacity request channel loses no requests when a connection closes.
                 let (client, events) = $root::$($path::)*AsyncClient::new($options, 0);
                 Self { client, events }
             }
 
-            async fn next(&mut self) -> Heard {
+            async fn next(&mut self) -> RumqttcEvent {
                 use $packets as Packet;
                 use $root::$($path::)*Event;
                 match self.events.poll().await.expect("the connection goes on") {
                     Event::Incoming(Packet::ConnAck(connack)) => {
-                        Heard::Connected { session_present: connack.session_present }
+                        RumqttcEvent::Connected { session_present: connack.session_present }
                     }
-                    Event::Incoming(Packet::SubAck(_)) => Heard::Subscribed,
-                    Event::Incoming(Packet::PubAck(_) | Packet::PubComp(_)) => Heard::Acknowledged,
+                    Event::Incoming(Packet::SubAck(_)) => RumqttcEvent::Subscribed,
+                    Event::Incoming(Packet::PubAck(_) | Packet::PubComp(_)) => RumqttcEvent::Acknowledged,
                     Event::Incoming(Packet::Publish(publish)) => {
                         let text = std::str::from_utf8(&publish.payload).expect("text");
                         assert!(publish.topic == "sequence" || publish.topic == "$queue/jobs", "{:?}", publish.topic);
-                        Heard::Message { number: text.parse().expect("a number"), qos: publish.qos as u8 }
+                        RumqttcEvent::Message { number: text.parse().expect("a number"), qos: publish.qos as u8 }
                     }
-                    Event::Incoming(_) | Event::Outgoing(_) => Heard::Other,
+                    Event::Incoming(_) | Event::Outgoing(_) => RumqttcEvent::Other,
                 }
             }
 
@@ -108,26 +108,26 @@ macro_rules! peer {
 peer!(V4, rumqttc::{}, rumqttc::Packet, |options| options.set_clean_session(false));
 peer!(V5, rumqttc::{v5}, rumqttc::v5::mqttbytes::v5::Packet, |options| {
     options.set_clean_start(false);
-    // A Receive Maximum makes the broker wait for acknowledgements now and then.
+    // A Receive Maximum makes the broker wait for acknowledgments periodically.
     options.set_session_expiry_interval(Some(3600)).set_receive_maximum(Some(100))
 });
 
 /// Returns a client that has subscribed.
-async fn subscribed<P: Peer>(broker: &Broker, id: &str, qos: u8) -> P {
+async fn subscribed<P: RumqttcClient>(broker: &Broker, id: &str, qos: u8) -> P {
     let mut peer = P::open(broker, id);
-    assert_eq!(peer.next().await, Heard::Connected { session_present: false });
+    assert_eq!(peer.next().await, RumqttcEvent::Connected { session_present: false });
     peer.subscribe("sequence", qos);
-    while peer.next().await != Heard::Subscribed {}
+    while peer.next().await != RumqttcEvent::Subscribed {}
     peer
 }
 
-/// Publishes the sequence and waits for `COUNT` acknowledgements. Cuts the connection at the counts in `cuts`.
-async fn publish_all<P: Peer>(mut peer: P, qos: u8, cuts: &[u32]) {
-    assert!(matches!(peer.next().await, Heard::Connected { .. }));
+/// Publishes the sequence and waits for `COUNT` acknowledgments. Drops the connection at each count in `cuts`.
+async fn publish_all<P: RumqttcClient>(mut peer: P, qos: u8, cuts: &[u32]) {
+    assert!(matches!(peer.next().await, RumqttcEvent::Connected { .. }));
     peer.publish_sequence("sequence", qos);
     let mut acknowledged = 0;
     while acknowledged < COUNT {
-        if peer.next().await == Heard::Acknowledged {
+        if peer.next().await == RumqttcEvent::Acknowledged {
             acknowledged += 1;
             if cuts.contains(&acknowledged) {
                 peer.cut();
@@ -136,7 +136,7 @@ async fn publish_all<P: Peer>(mut peer: P, qos: u8, cuts: &[u32]) {
     }
 }
 
-async fn a_sequence_comes_in_order<P: Peer + Send + 'static>(qos: u8) {
+async fn check_sequence_order<P: RumqttcClient + Send + 'static>(qos: u8) {
     let broker = Broker::start();
     let mut taker: P = subscribed(&broker, "taker", qos).await;
     let sender = P::open(&broker, "sender");
@@ -144,7 +144,7 @@ async fn a_sequence_comes_in_order<P: Peer + Send + 'static>(qos: u8) {
     let taking = async {
         let mut wanted = 0;
         while wanted < COUNT {
-            if let Heard::Message { number, qos: got } = taker.next().await {
+            if let RumqttcEvent::Message { number, qos: got } = taker.next().await {
                 assert_eq!((number, got), (wanted, qos));
                 wanted += 1;
             }
@@ -153,9 +153,9 @@ async fn a_sequence_comes_in_order<P: Peer + Send + 'static>(qos: u8) {
     timeout(LIMIT, async { tokio::join!(sending, taking) }).await.expect("both ends are done in time");
 }
 
-/// The subscriber drops its connection and reconnects. Unacknowledged messages come again, none is lost, and none comes
-/// for the first time out of order.
-async fn a_subscriber_comes_back<P: Peer>() {
+/// The subscriber drops its connection and reconnects. Unacknowledged messages are redelivered, none is lost, and first
+/// deliveries stay in order.
+async fn check_subscriber_reconnect<P: RumqttcClient>() {
     let broker = Broker::start();
     let mut taker: P = subscribed(&broker, "taker", 1).await;
     let sending = publish_all(P::open(&broker, "sender"), 1, &[]);
@@ -164,7 +164,7 @@ async fn a_subscriber_comes_back<P: Peer>() {
         let mut received = 0;
         while wanted < COUNT {
             match taker.next().await {
-                Heard::Message { number, .. } => {
+                RumqttcEvent::Message { number, .. } => {
                     assert!(number <= wanted, "{number} came before {wanted}");
                     wanted += u32::from(number == wanted);
                     received += 1;
@@ -172,7 +172,7 @@ async fn a_subscriber_comes_back<P: Peer>() {
                         taker.cut();
                     }
                 }
-                Heard::Connected { session_present } => assert!(session_present),
+                RumqttcEvent::Connected { session_present } => assert!(session_present),
                 _ => {}
             }
         }
@@ -180,8 +180,8 @@ async fn a_subscriber_comes_back<P: Peer>() {
     timeout(LIMIT, async { tokio::join!(sending, taking) }).await.expect("both ends are done in time");
 }
 
-/// The publisher drops its connection and reconnects. It sends unacknowledged messages again, and none is lost.
-async fn a_publisher_comes_back<P: Peer>() {
+/// The publisher drops its connection and reconnects. It resends unacknowledged messages, and none is lost.
+async fn check_publisher_reconnect<P: RumqttcClient>() {
     let broker = Broker::start();
     let mut taker: P = subscribed(&broker, "taker", 1).await;
     let sender = P::open(&broker, "sender");
@@ -189,7 +189,7 @@ async fn a_publisher_comes_back<P: Peer>() {
     let taking = async {
         let mut missing: BTreeSet<u32> = (0..COUNT).collect();
         while !missing.is_empty() {
-            if let Heard::Message { number, .. } = taker.next().await {
+            if let RumqttcEvent::Message { number, .. } = taker.next().await {
                 missing.remove(&number);
             }
         }
@@ -197,9 +197,9 @@ async fn a_publisher_comes_back<P: Peer>() {
     timeout(LIMIT, async { tokio::join!(sending, taking) }).await.expect("both ends are done in time");
 }
 
-/// Two groups of a queue get the whole sequence, although a worker in each group repeatedly drops its connection with
-/// messages in flight, and consumes again after it has reconnected.
-async fn groups_of_a_queue_lose_nothing<P: Peer + Send + 'static>() {
+/// Both groups of a queue receive the whole sequence, even though a worker in each group repeatedly drops its
+/// connection with messages in flight and resumes after reconnecting.
+async fn check_queue_groups<P: RumqttcClient + Send + 'static>() {
     let broker = Broker::start();
     let mut operator = primer_harness::Client::v5(broker.addr(), "operator");
     let create = r#"{"commands":[{"command":"createQueue","name":"jobs","definition":{"bind":["sequence"]}}]}"#;
@@ -208,9 +208,9 @@ async fn groups_of_a_queue_lose_nothing<P: Peer + Send + 'static>() {
     let mut workers = Vec::new();
     for (group, id) in [("a", "a1"), ("a", "a2"), ("b", "b1"), ("b", "b2")] {
         let mut peer = P::open(&broker, id);
-        assert_eq!(peer.next().await, Heard::Connected { session_present: false });
+        assert_eq!(peer.next().await, RumqttcEvent::Connected { session_present: false });
         peer.subscribe(&format!("$share/{group}/$queue/jobs"), 1);
-        while peer.next().await != Heard::Subscribed {}
+        while peer.next().await != RumqttcEvent::Subscribed {}
         workers.push((group, id, peer));
     }
     let sending = publish_all(P::open(&broker, "sender"), 1, &[]);
@@ -222,7 +222,7 @@ async fn groups_of_a_queue_lose_nothing<P: Peer + Send + 'static>() {
             let mut received = 0;
             loop {
                 match peer.next().await {
-                    Heard::Message { number, .. } => {
+                    RumqttcEvent::Message { number, .. } => {
                         if tell.send((group, number)).is_err() {
                             return;
                         }
@@ -231,7 +231,7 @@ async fn groups_of_a_queue_lose_nothing<P: Peer + Send + 'static>() {
                             peer.cut();
                         }
                     }
-                    Heard::Connected { session_present } => assert!(session_present),
+                    RumqttcEvent::Connected { session_present } => assert!(session_present),
                     _ => {}
                 }
             }
@@ -259,7 +259,7 @@ async fn groups_of_a_queue_lose_nothing<P: Peer + Send + 'static>() {
     timeout(LIMIT, async { tokio::join!(sending, consuming) }).await.expect("both ends are done in time");
 }
 
-/// Generates a test for each of these functions and versions.
+/// Generates a test for each function and version.
 macro_rules! tests {
     ($($name:ident: $body:expr;)+) => {
         $(
@@ -272,14 +272,14 @@ macro_rules! tests {
 }
 
 tests! {
-    a_sequence_of_qos_1_comes_in_order_v4: a_sequence_comes_in_order::<V4>(1);
-    a_sequence_of_qos_2_comes_in_order_v4: a_sequence_comes_in_order::<V4>(2);
-    a_sequence_of_qos_1_comes_in_order_v5: a_sequence_comes_in_order::<V5>(1);
-    a_sequence_of_qos_2_comes_in_order_v5: a_sequence_comes_in_order::<V5>(2);
-    a_subscriber_comes_back_v4: a_subscriber_comes_back::<V4>();
-    a_subscriber_comes_back_v5: a_subscriber_comes_back::<V5>();
-    groups_of_a_queue_lose_nothing_v4: groups_of_a_queue_lose_nothing::<V4>();
-    groups_of_a_queue_lose_nothing_v5: groups_of_a_queue_lose_nothing::<V5>();
-    a_publisher_comes_back_v4: a_publisher_comes_back::<V4>();
-    a_publisher_comes_back_v5: a_publisher_comes_back::<V5>();
+    qos_1_sequence_arrives_in_order_v4: check_sequence_order::<V4>(1);
+    qos_2_sequence_arrives_in_order_v4: check_sequence_order::<V4>(2);
+    qos_1_sequence_arrives_in_order_v5: check_sequence_order::<V5>(1);
+    qos_2_sequence_arrives_in_order_v5: check_sequence_order::<V5>(2);
+    subscriber_reconnect_loses_nothing_v4: check_subscriber_reconnect::<V4>();
+    subscriber_reconnect_loses_nothing_v5: check_subscriber_reconnect::<V5>();
+    queue_groups_lose_nothing_v4: check_queue_groups::<V4>();
+    queue_groups_lose_nothing_v5: check_queue_groups::<V5>();
+    publisher_reconnect_loses_nothing_v4: check_publisher_reconnect::<V4>();
+    publisher_reconnect_loses_nothing_v5: check_publisher_reconnect::<V5>();
 }

@@ -1,4 +1,4 @@
-//! Third-party programs as child processes with a time limit, and checks that several modules share.
+//! Runs third-party programs as child processes with a timeout, and provides checks that several modules share.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use primer_harness::program::{Signal, signal};
 use primer_harness::{ScratchDir, eventually};
 
-/// Time limit of a third-party program. Its start alone may take a second on a busy machine.
+/// Timeout for a third-party program. Startup alone can take a second on a busy machine.
 pub(crate) const PROGRAM_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Running program, killed on drop. The output goes to files, because a full pipe would stall the program.
+/// A running program that is killed on drop. Its output goes to files, because a full pipe would block it.
 #[derive(Debug)]
 pub(crate) struct Program {
     name: String,
@@ -19,10 +19,10 @@ pub(crate) struct Program {
     folder: ScratchDir,
 }
 
-/// Exit code and output of a program.
+/// A program's exit code and output.
 #[derive(Debug)]
 pub(crate) struct Output {
-    /// Exit code; `None` if a signal ended the program.
+    /// `None` if the program was killed by a signal.
     pub(crate) code: Option<i32>,
     pub(crate) stdout: Vec<u8>,
     pub(crate) stderr: String,
@@ -46,7 +46,7 @@ impl Program {
         Self { name: format!("{command:?}"), child, folder }
     }
 
-    /// Waits until the program ends.
+    /// Waits for the program to exit.
     #[track_caller]
     pub(crate) fn wait(mut self, timeout: Duration) -> Output {
         let deadline = Instant::now() + timeout;
@@ -65,7 +65,7 @@ impl Program {
         Output { code: status.code(), stdout, stderr: self.read_lossy("err") }
     }
 
-    /// Waits until the program ends; it must succeed.
+    /// Waits for the program to exit and asserts that it succeeded.
     #[track_caller]
     pub(crate) fn succeed(self) -> Output {
         let name = self.name.clone();
@@ -74,12 +74,11 @@ impl Program {
         output
     }
 
-    /// Returns the process ID.
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Kills the program with SIGKILL, like a crash.
+    /// Kills the program with SIGKILL to simulate a crash.
     #[track_caller]
     pub(crate) fn kill9(mut self) {
         self.child.kill().expect("SIGKILL");
@@ -105,7 +104,7 @@ impl Program {
         eventually("the program is idle", || fs::read_to_string(&status).is_ok_and(|text| text.contains("State:\tS")));
     }
 
-    /// Requests an orderly end with SIGTERM.
+    /// Requests a graceful shutdown with SIGTERM.
     #[track_caller]
     pub(crate) fn terminate(&self) {
         signal(&self.child, Signal::TERM);
@@ -128,18 +127,19 @@ impl Drop for Program {
 }
 
 impl Output {
-    /// Returns the output as text.
+    /// Returns stdout as a string.
     pub(crate) fn text(&self) -> String {
         String::from_utf8_lossy(&self.stdout).into_owned()
     }
 
-    /// Returns the lines of the output.
+    /// Returns the lines of stdout.
     pub(crate) fn lines(&self) -> Vec<String> {
         self.text().lines().map(str::to_owned).collect()
     }
 }
 
-/// Runs one check of a script in `tests/interop`: `SCRIPT PORT CHECK ARGUMENTS`. The exit code reports a failure.
+/// Runs one check from a script in `tests/interop`, as `SCRIPT PORT CHECK ARGUMENTS`. The script reports failure
+/// through its exit code.
 #[track_caller]
 pub(crate) fn run_check(mut command: Command, script: &str, port: u16, check: &str, arguments: &[&str]) {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("interop").join(script);
@@ -147,7 +147,7 @@ pub(crate) fn run_check(mut command: Command, script: &str, port: u16, check: &s
     Program::start(&mut command).succeed();
 }
 
-/// Returns the end of a long text.
+/// Returns the tail of a long string.
 fn tail(text: &str) -> &str {
     const SHOWN_BYTES: usize = 4096;
     let mut start = text.len().saturating_sub(SHOWN_BYTES);

@@ -1,4 +1,4 @@
-//! Import of the sessions and messages of a real mosquitto: `primer import mosquitto.db`.
+//! Importing a real mosquitto's sessions and messages with `primer import mosquitto.db`.
 
 use std::{fs, net::SocketAddr, process::Command};
 
@@ -10,9 +10,9 @@ use primer_harness::{
     ran,
 };
 
-use super::{Place, Running, peers};
+use super::{MosquittoSite, Running, peers};
 
-/// Number of commands for a sleeping device.
+/// Number of commands queued for an offline device.
 const COMMANDS: usize = 1_500;
 
 fn resume(address: SocketAddr, version: Version, id: &str) -> Client {
@@ -20,8 +20,8 @@ fn resume(address: SocketAddr, version: Version, id: &str) -> Client {
     Client::connect_with(address, version, id, options)
 }
 
-/// Runs mosquitto with three sessions that have messages waiting, and stops it.
-fn fill(place: &Place) -> String {
+/// Runs mosquitto until three sessions have queued messages, then stops it.
+fn fill(place: &MosquittoSite) -> String {
     let mut mosquitto = peers::command("mosquitto");
     mosquitto.args(["-c", &place.arg("mosquitto.conf")]);
     let mut running = Running::start(mosquitto, place, "mosquitto.log");
@@ -53,13 +53,13 @@ fn fill(place: &Place) -> String {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn sleeping_devices_get_the_messages_from_before_and_after_the_move() {
-    let place = Place::new();
+fn offline_devices_get_messages_from_before_and_after_import() {
+    let place = MosquittoSite::new();
     let data = place.arg("primer-data");
     let summary = format!("3 sessions (3 subscriptions, {} queued messages) and 1 retained", COMMANDS + 2);
     let import = ["import", &fill(&place), "--data", &data];
     ran::run(&import, b"").printed(0, &[&summary]);
-    // A second import would replace what has come since the first.
+    // A second import would overwrite whatever has arrived since the first.
     ran::run(&import, b"").failed(1, &["nothing was imported", "--merge"]);
 
     let primer = Broker::with_args(&["--data", &data]);
@@ -84,15 +84,15 @@ fn sleeping_devices_get_the_messages_from_before_and_after_the_move() {
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn a_damaged_or_unknown_database_changes_nothing() {
-    let place = Place::new();
+fn corrupt_or_unsupported_database_is_not_imported() {
+    let place = MosquittoSite::new();
     let sound = fs::read(fill(&place)).unwrap();
     let data = place.folder.file("primer-data");
     let import = |bytes: &[u8]| {
         fs::write(place.folder.file("other.db"), bytes).unwrap();
         ran::run(&["import", &place.arg("other.db"), "--data", &place.arg("primer-data")], b"")
     };
-    // The version follows 15 bytes of magic and 4 of an unused checksum.
+    // The version follows 15 magic bytes and an unused 4-byte checksum.
     let of_the_future = [&sound[..19], &[0, 0, 0, 99], &sound[23..]].concat();
     let with_zeroed_page = [&sound[..4096], &[0; 4096], &sound[8192..]].concat();
     for (bytes, words) in

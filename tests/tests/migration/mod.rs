@@ -1,6 +1,6 @@
-//! Migration from mosquitto to Primer as described in `docs/guides/from-mosquitto.md`. mosquitto runs with TLS,
-//! passwords and an ACL; then Primer replaces it, with a configuration imported from mosquitto's own. The same clients
-//! with the same arguments get the same results.
+//! Migration from mosquitto to Primer, as described in `docs/guides/from-mosquitto.md`. mosquitto runs with TLS,
+//! passwords and an ACL. Primer then replaces it, using a configuration imported from mosquitto's. The same clients
+//! with the same arguments must get the same results.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 use primer_harness::certificates::{Authority, write};
 use primer_harness::{ScratchDir, TIMEOUT, peers, port::free_port, program, ran};
 
-/// Folder of an installation: certificates, passwords, ACL, and mosquitto's configuration.
-struct Place {
+/// An installation directory with certificates, passwords, an ACL and mosquitto's configuration.
+struct MosquittoSite {
     folder: ScratchDir,
     plain: u16,
     secure: u16,
@@ -47,7 +47,7 @@ const RIGHTS: &str = "# Everybody, with or without a name\n\
     pattern readwrite clients/%c/#\n\
     pattern write users/%u/state\n";
 
-impl Place {
+impl MosquittoSite {
     fn new() -> Self {
         let folder = ScratchDir::new("migration");
         let mut authority = Authority::new("plant");
@@ -66,14 +66,14 @@ impl Place {
             let status = command.arg("-b").arg(&file).args([name, password]).stdout(Stdio::null()).status().unwrap();
             assert!(status.success());
         }
-        open_to_all(&folder);
+        make_world_readable(&folder);
         let [plain, secure, certified, web] = [(); 4].map(|()| free_port());
         let place = Self { folder, plain, secure, certified, web };
         let _path = write(&place.folder, "mosquitto.conf", &place.mosquitto_conf());
         place
     }
 
-    /// Returns a typical configuration of mosquitto 2.
+    /// Returns a typical mosquitto 2 configuration.
     fn mosquitto_conf(&self) -> String {
         let path = self.folder.display();
         let Self { plain, secure, certified, web, .. } = self;
@@ -115,8 +115,8 @@ impl Place {
     }
 }
 
-/// Makes the files readable for all users: mosquitto, started by root, drops its privileges before reading them.
-fn open_to_all(path: &Path) {
+/// Makes the files world-readable, because mosquitto drops root privileges before reading them.
+fn make_world_readable(path: &Path) {
     use std::os::unix::fs::PermissionsExt;
     fs::create_dir_all(path.join("kept")).unwrap();
     fs::set_permissions(path.join("kept"), fs::Permissions::from_mode(0o777)).unwrap();
@@ -128,11 +128,11 @@ fn open_to_all(path: &Path) {
     }
 }
 
-/// Running broker, which is killed on drop.
+/// A running broker that is killed on drop.
 struct Running(Child);
 
 impl Running {
-    fn start(mut command: Command, place: &Place, log: &str) -> Self {
+    fn start(mut command: Command, place: &MosquittoSite, log: &str) -> Self {
         let log = fs::File::create(place.folder.file(log)).unwrap();
         let copy = log.try_clone().unwrap();
         let child = command.stdin(Stdio::null()).stdout(log).stderr(copy).spawn().unwrap();
@@ -150,13 +150,13 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // The process may have ended.
+        // The process may already have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Result of a mosquitto client: description, exit code and output.
+/// The result of a mosquitto client run: description, exit code and output.
 type Answer = (String, Option<i32>, String);
 
 /// Runs a mosquitto client.
@@ -164,7 +164,8 @@ fn client(program: &str, words: &[&str]) -> Answer {
     let mut command = peers::command(program);
     let output = command.args(words).stdin(Stdio::null()).output().unwrap();
     let name = format!("{program} {}", words.join(" "));
-    // Primer answers a wrong password with 0x86, as MQTT 5.0 defines, and mosquitto with 0x87, as without a password.
+    // Primer rejects a wrong password with 0x86, as MQTT 5.0 specifies. mosquitto uses 0x87, the same as for a missing
+    // password.
     let code = output.status.code().map(|code| if code == 0x86 { 0x87 } else { code });
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     // The line is `Warning: Publish 1 failed: Not authorized.`
@@ -184,7 +185,7 @@ fn arrives(publish: &[&str], subscribe: &[&str], filter: &str, topic: &str) -> A
         .unwrap();
     std::thread::sleep(Duration::from_millis(700)); // its output is buffered, so there is nothing to wait for
     let (_, code, _) = client("mosquitto_pub", &[publish, &["-V", "5", "-q", "1", "-t", topic, "-m", "x"]].concat());
-    // A subscriber that may not read the message gets this one instead.
+    // A subscriber that isn't allowed to read the message receives this one instead.
     let mark = ["-p", publish[1], "-u", "marker", "-P", "marks"];
     // The subscriber ends when this is dropped.
     let _subscriber = client("mosquitto_pub", &[&mark[..], &["-q", "1", "-t", "public/mark", "-m", ""]].concat());
@@ -195,8 +196,8 @@ fn arrives(publish: &[&str], subscribe: &[&str], filter: &str, topic: &str) -> A
     (name, code, got.collect::<Vec<_>>().join("\n"))
 }
 
-/// Runs all clients of the plant and returns their results.
-fn day_of_the_plant(place: &Place) -> Vec<Answer> {
+/// Runs all of the plant's clients and returns their results.
+fn run_plant_clients(place: &MosquittoSite) -> Vec<Answer> {
     let [plain, secure, certified] = [place.plain, place.secure, place.certified].map(|port| port.to_string());
     let ca = place.arg("ca.crt");
     let van = place.arg("van7.pem");
@@ -253,8 +254,8 @@ fn day_of_the_plant(place: &Place) -> Vec<Answer> {
     answers
 }
 
-/// Runs clients that need retained messages, and messages queued for an offline session.
-fn keep(place: &Place) -> Vec<Answer> {
+/// Runs the clients that rely on retained messages and on messages queued for an offline session.
+fn keep(place: &MosquittoSite) -> Vec<Answer> {
     let port = place.plain.to_string();
     let reader = ["-p", &*port, "-i", "keeper", "-u", "reader", "-P", "all of it", "-c", "-q", "1"];
     let boiler = ["-p", &*port, "-u", "boiler", "-P", "hot", "-q", "1"];
@@ -270,28 +271,29 @@ fn keep(place: &Place) -> Vec<Answer> {
     answers
 }
 
-/// Adds the user that publishes the marks of [`arrives`], so that the ACL under test does not affect them.
-fn add_marker(place: &Place) {
+/// Adds the user that publishes the marker messages for [`arrives`], so that the ACL under test doesn't affect them.
+fn add_marker(place: &MosquittoSite) {
     let mut command = peers::command("mosquitto_passwd");
     let status = command.arg("-b").arg(place.arg("passwords")).args(["marker", "marks"]).stdout(Stdio::null()).status();
     assert!(status.unwrap().success());
     let mut acl = fs::OpenOptions::new().append(true).open(place.folder.file("acl")).unwrap();
     acl.write_all(b"user marker\ntopic write public/mark\n").unwrap();
-    open_to_all(&place.folder);
+    make_world_readable(&place.folder);
 }
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn primer_takes_mosquitto_s_place() {
-    let place = Place::new();
+fn primer_is_drop_in_replacement_for_mosquitto() {
+    let place = MosquittoSite::new();
     add_marker(&place);
     let mut mosquitto = peers::command("mosquitto");
     mosquitto.args(["-c", &place.arg("mosquitto.conf")]);
     let broker = Running::start(mosquitto, &place, "mosquitto.log");
-    let before = (day_of_the_plant(&place), keep(&place));
+    let before = (run_plant_clients(&place), keep(&place));
     drop(broker);
 
-    // The five minutes of the guide: one command creates the configuration, one checks it, one serves.
+    // The guide's five-minute migration: one command creates the configuration, one checks it, and one starts the
+    // broker.
     let imported = ran::run(&["import", &place.arg("mosquitto.conf")], b"");
     assert_eq!(imported.code, Some(0), "{imported:?}");
     let _path = write(&place.folder, "primer.toml", &imported.stdout);
@@ -301,15 +303,15 @@ fn primer_takes_mosquitto_s_place() {
     let mut primer = program::command();
     primer.args(["serve", "--config", &config]);
     let broker = Running::start(primer, &place, "primer.log");
-    let after = (day_of_the_plant(&place), keep(&place));
+    let after = (run_plant_clients(&place), keep(&place));
     drop(broker);
 
     let log = fs::read_to_string(place.folder.file("primer.log")).unwrap();
-    for (one, other) in before.0.iter().chain(&before.1).zip(after.0.iter().chain(&after.1)) {
-        assert_eq!(one, other, "mosquitto, Primer; its log:\n{log}");
+    for (expected, other) in before.0.iter().chain(&before.1).zip(after.0.iter().chain(&after.1)) {
+        assert_eq!(expected, other, "mosquitto, Primer; its log:\n{log}");
     }
     assert_eq!((before.0.len(), before.1.len()), (after.0.len(), after.1.len()));
-    // The comparison is only meaningful if some actions succeed and some are refused.
+    // The comparison is meaningful only if some actions succeed and some are rejected.
     let (through, refused): (Vec<&Answer>, Vec<&Answer>) =
         before.0.iter().partition(|(_, code, text)| *code == Some(0) && text != "REFUSED");
     assert!(through.len() >= 8 && refused.len() >= 8, "{through:?}\n{refused:?}");

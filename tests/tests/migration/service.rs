@@ -1,20 +1,20 @@
-//! Replacement of the system's mosquitto by the Primer service: `primer import --install`.
+//! Replacing the system's mosquitto with the Primer service: `primer import --install`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use primer_harness::{program, ran};
 
-use super::{Place, Running};
+use super::{MosquittoSite, Running};
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn an_imported_site_is_a_service_s_and_its_operator_s() {
-    let place = Place::new();
+fn import_install_sets_up_service_files_and_operator_socket() {
+    let place = MosquittoSite::new();
     let etc = place.folder.file("etc");
     fs::create_dir(&etc).unwrap();
     fs::write(etc.join("primer.toml"), "# the package's\n").unwrap();
-    // Root copies files that only mosquitto's user may read, and makes them readable for the group of the folder.
+    // Root copies files that only the mosquitto user can read, and makes them readable by the directory's group.
     for name in ["passwords", "server.key"] {
         fs::set_permissions(place.folder.file(name), fs::Permissions::from_mode(0o600)).unwrap();
     }
@@ -29,7 +29,7 @@ fn an_imported_site_is_a_service_s_and_its_operator_s() {
     }
     assert_eq!(read("passwords"), fs::read_to_string(place.folder.file("passwords")).unwrap());
 
-    // The configuration names the system folders of the service; replace them with folders of the test.
+    // The configuration points to the service's system directories, so replace them with test directories.
     let config = read("primer.toml");
     assert!(config.contains("\"/var/lib/primer\"") && config.contains("\"/run/primer/primer.sock\""), "{config}");
     let socket = place.arg("primer.sock");
@@ -40,7 +40,8 @@ fn an_imported_site_is_a_service_s_and_its_operator_s() {
     primer.args(["serve", "--config"]).arg(etc.join("primer.toml"));
     let _broker = Running::start(primer, &place, "primer.log");
 
-    // The ACL of the devices has no rule for commands: only the operator may send them, and others learn what to add.
+    // The devices' ACL has no rule for commands. Only the operator can send them, and other users are told which rule
+    // to add.
     let made = ran::run(&["queue", "create", "jobs", "--unix", &socket], b"");
     assert_eq!(made.code, Some(0), "{made:?}");
     let port = place.plain.to_string();

@@ -1,6 +1,6 @@
-//! Debian package: dpkg installs, upgrades, removes and purges it in a disposable copy of this machine.
+//! The Debian package: dpkg installs, upgrades, removes and purges it in a disposable copy of this machine.
 //!
-//! The copy is an overlay over the root folder, in a mount and network namespace of its own. It needs root, permission
+//! The copy is an overlay on the root directory, in its own mount and network namespaces. It requires root, permission
 //! from the kernel, and Debian's tools.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 
 use primer_harness::{ScratchDir, peers, program};
 
-/// Script that creates the copy and runs a command in it. Its arguments are the test's folder and the command.
+/// A script that creates the copy and runs a command in it. Its arguments are the test directory and the command.
 const OUTSIDE: &str = r#"
 folder=$1
 shift
@@ -40,14 +40,15 @@ ip link set lo up
 exec chroot "$root" "$@"
 "#;
 
-/// Arguments of lintian: errors fail the test. The hundred generated manual pages would take longer than the rest.
+/// lintian arguments. Errors fail the test. The hundred generated man pages are skipped, because they would take longer
+/// than everything else.
 const LINTIAN: [&str; 5] = ["--allow-root", "--fail-on", "error", "--dont-check-part", "documentation/manual"];
 
 fn succeeds(command: &mut Command) -> bool {
     command.stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok_and(|status| status.success())
 }
 
-/// Builds a package of the tested program, without debug symbols.
+/// Builds a package from the binary under test, without debug symbols.
 fn package(folder: &Path) -> PathBuf {
     let bin = folder.join("primer");
     let built = program::command().get_program().to_owned();
@@ -78,7 +79,7 @@ fn package(folder: &Path) -> PathBuf {
 
 #[test]
 #[ignore = "needs root, dpkg, lintian, systemd and mosquitto"]
-fn a_package_is_installed_upgraded_removed_and_purged() {
+fn package_installs_upgrades_removes_and_purges() {
     let folder = ScratchDir::new("package");
     fs::create_dir(folder.file("copy")).unwrap();
     let package = package(&folder);
@@ -96,11 +97,11 @@ fn a_package_is_installed_upgraded_removed_and_purged() {
     let output = namespaces.output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && said.ends_with("all is well\n"), "{output:#?}");
-    move_a_site(&folder);
+    follow_migration_guide(&folder);
 }
 
-/// Follows the migration guide from mosquitto word by word, under the system's own systemd.
-fn move_a_site(folder: &Path) {
+/// Follows the mosquitto migration guide to the letter, under the system's own systemd.
+fn follow_migration_guide(folder: &Path) {
     let mut namespaces = Command::new("timeout");
     namespaces.args(["-k", "5", "300", "unshare", "-mnpf", "--cgroup", "sh", "-eu", "-c", OUTSIDE, "sh"]).arg(folder);
     let systemd = ["env", "container=test", "/lib/systemd/systemd", "--system", "--unit=site.target"];

@@ -1,10 +1,10 @@
-//! The Python wheel as a user gets it: built, installed, and then tested. Its suite includes the tutorial's examples.
+//! Builds, installs and tests the Python wheel as a user would get it. Its suite includes the tutorial's examples.
 
 use std::process::Command;
 
 use primer_harness::{ScratchDir, peers, program};
 
-/// The arguments are the folder of the tools, and an empty folder.
+/// The arguments are the tools directory and an empty directory.
 const SCRIPT: &str = r#"
 PATH=$1:$PATH
 pip wheel --quiet --no-index --no-deps --no-build-isolation --wheel-dir "$2" .
@@ -18,7 +18,7 @@ pytest --quiet
 
 #[test]
 #[ignore = "needs pytest, mypy and ruff"]
-fn the_wheel_passes_its_own_tests() {
+fn wheel_passes_its_own_tests() {
     let folder = ScratchDir::new("wheel");
     let mut shell = Command::new("sh");
     shell.args(["-euc", SCRIPT, "sh"]).arg(peers::wheel_tools()).arg(folder.path());

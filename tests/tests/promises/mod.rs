@@ -1,7 +1,7 @@
-//! The main path and the promises of the README, each once, with real processes.
+//! Covers the main path and each guarantee in the README once, with real processes.
 //!
-//! These tests stay in the quick tier however long they take. The promise to flash cards is in `durable/wear.rs`,
-//! and that of replay in `tests/simulation/src/sweep.rs`.
+//! These tests stay in the quick tier no matter how long they take. The flash wear guarantee is tested in
+//! `durable/wear.rs`, and the replay guarantee in `tests/simulation/src/sweep.rs`.
 
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ use crate::cluster::fixture::{
     subscribe_and_leave, worker,
 };
 
-/// Expects the numbers in their order. A number may come again, as QoS 1 allows after the loss of a node.
+/// Expects the numbers in order. Duplicates are allowed, as QoS 1 permits after losing a node.
 #[track_caller]
 fn expect_at_least_once(worker: &mut Client, numbers: Range<u32>) {
     let mut next = numbers.start;
@@ -24,7 +24,7 @@ fn expect_at_least_once(worker: &mut Client, numbers: Range<u32>) {
 }
 
 #[test]
-fn readings_pass_two_nodes_a_rule_and_a_queue_and_reach_the_worker_over_kill_9() {
+fn readings_reach_worker_through_rule_and_queue_despite_kill() {
     let mut cluster = Cluster::start_with(2, DATA);
     let nodes = &mut cluster.nodes;
     json(&nodes[0], &["queue", "create", "jobs"]);
@@ -38,7 +38,7 @@ fn readings_pass_two_nodes_a_rule_and_a_queue_and_reach_the_worker_over_kill_9()
     publish_numbers(&nodes[survivor], "plant/boiler", 100..200);
     await_messages(&nodes[survivor], "rules/r", 0);
 
-    // The second hundred is now only on the disk of the survivor.
+    // The second hundred now exist only on the survivor's disk.
     nodes[survivor].restart();
     nodes[killed].start_again();
     nodes.iter().for_each(await_ready);
@@ -46,7 +46,7 @@ fn readings_pass_two_nodes_a_rule_and_a_queue_and_reach_the_worker_over_kill_9()
 }
 
 #[test]
-fn an_acknowledged_message_outlives_kill_9() {
+fn acked_message_survives_kill() {
     let mut broker = Broker::with_args(DATA);
     json(&broker, &["queue", "create", "jobs", "--bind", "plant/#"]);
     subscribe_and_leave(&broker, "archive", "plant/#");
@@ -56,9 +56,10 @@ fn an_acknowledged_message_outlives_kill_9() {
     expect_numbers(&mut worker(&broker, "$queue/jobs"), 0..100);
 }
 
-/// With `cluster.under_replicated = "wait"`, the silence of the second node does not end the wait, so the test does not race a timer.
+/// With `cluster.under_replicated = "wait"`, an unresponsive second node doesn't end the wait, so the test doesn't race
+/// a timer.
 #[test]
-fn an_acknowledgement_waits_for_the_copy_at_the_second_node() {
+fn ack_waits_for_replica_on_second_node() {
     let mut cluster = Cluster::start_with(2, &["--data", "data", "--set", "cluster.under_replicated=wait"]);
     let [first, second] = &mut cluster.nodes[..] else { unreachable!() };
     json(first, &["queue", "create", "jobs"]);
@@ -75,7 +76,7 @@ fn an_acknowledgement_waits_for_the_copy_at_the_second_node() {
 }
 
 #[test]
-fn two_boxes_accept_messages_during_a_split_and_merge_them() {
+fn partitioned_nodes_accept_and_merge_messages() {
     let sites = Sites::start(2);
     let [first, second] = &sites.nodes[..] else { unreachable!() };
     json(first, &["queue", "create", "jobs", "--bind", "plant/#"]);

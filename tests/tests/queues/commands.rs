@@ -1,4 +1,4 @@
-//! Management commands for queues: output for people and for programs, and error messages.
+//! Queue management commands: human- and machine-readable output, and error messages.
 
 use primer_harness::{Broker, Client, ran::lines};
 use serde_json::json;
@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::queues::fixture::{queue, run};
 
 #[test]
-fn a_queue_is_made_changed_shown_and_ended() {
+fn queue_is_created_updated_shown_and_deleted() {
     let broker = Broker::start();
     let empty = queue(&broker, "ls", &[]);
     assert!(empty.text().contains("primer queue create"), "{empty:?}");
@@ -43,7 +43,7 @@ fn a_queue_is_made_changed_shown_and_ended() {
 }
 
 #[test]
-fn a_paused_queue_gives_nothing_and_a_purged_one_has_nothing() {
+fn pause_stops_delivery_and_purge_empties_queue() {
     let broker = Broker::start();
     queue(&broker, "put jobs -m one -m two", &[]).text();
     queue(&broker, "pause jobs", &[]).text();
@@ -56,7 +56,7 @@ fn a_paused_queue_gives_nothing_and_a_purged_one_has_nothing() {
 }
 
 #[test]
-fn groups_are_shown_and_ended() {
+fn groups_are_listed_and_removed() {
     let broker = Broker::start();
     assert!(queue(&broker, "create jobs", &[]).code == Some(0));
     assert!(queue(&broker, "group ls jobs", &[]).text().contains("no consumer groups"));
@@ -76,7 +76,7 @@ fn groups_are_shown_and_ended() {
 }
 
 #[test]
-fn what_is_wrong_is_said_with_what_is_allowed() {
+fn errors_state_problem_and_allowed_values() {
     let broker = Broker::start();
     for command in ["show", "rm", "purge", "pause", "resume", "browse", "group ls", "update --ttl 5"] {
         queue(&broker, &format!("{command} nothing"), &[]).failed(1, &["queue \"nothing\" not found"]);
@@ -99,7 +99,7 @@ fn what_is_wrong_is_said_with_what_is_allowed() {
 }
 
 #[test]
-fn a_broker_that_is_not_there_is_named() {
+fn unreachable_broker_error_includes_address() {
     let port = primer_harness::port::free_port().to_string();
     run(&["ls", "-p", &port], b"")
         .failed(1, &["failed to connect to 127.0.0.1", &port, "hint: start the broker", "primer serve"]);
@@ -107,7 +107,7 @@ fn a_broker_that_is_not_there_is_named() {
 }
 
 #[test]
-fn users_are_let_in_by_password() {
+fn commands_authenticate_with_password() {
     let broker = Broker::with_args(&["--user", "ada:lovelace"]);
     primer_harness::ran::against(&broker, "acl create --user ada write $CONTROL/#").said(0, &[]);
     queue(&broker, "ls -h 127.0.0.1", &[]).failed(1, &["not authorized", "-u NAME -P PASSWORD"]);
@@ -116,7 +116,7 @@ fn users_are_let_in_by_password() {
 }
 
 #[test]
-fn help_is_there_where_one_looks_for_it() {
+fn every_subcommand_has_help() {
     let help = run(&["--help"], b"");
     for word in ["ls", "show", "create", "update", "rm", "put", "get", "browse", "purge", "move", "pause", "resume"] {
         assert!(help.text().contains(&format!("  {word} ")), "{word}: {help:?}");
@@ -125,7 +125,7 @@ fn help_is_there_where_one_looks_for_it() {
     }
 }
 
-/// Regression: `queue show` reported both settings, but the group of a worker that had subscribed ignored them.
+/// Regression: `queue show` reported both settings, but the group of an already subscribed worker ignored them.
 #[test]
 fn update_applies_to_subscribed_worker_or_is_rejected() {
     let broker = Broker::start();

@@ -11,7 +11,7 @@ use crate::queues::fixture::{ask, responses, run, texts};
 const TOPIC: &str = "$CONTROL/queue/v1";
 
 #[test]
-fn commands_are_answered_in_their_order_each_for_itself() {
+fn batched_commands_are_answered_in_order_and_independently() {
     let broker = Broker::start();
     for version in Version::BOTH {
         let mut client = Client::connect_with(broker.addr(), version, "c", |c| c);
@@ -40,7 +40,7 @@ fn commands_are_answered_in_their_order_each_for_itself() {
 }
 
 #[test]
-fn fields_that_are_wrong_are_named_with_what_is_allowed() {
+fn invalid_fields_are_reported_with_allowed_values() {
     let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "c");
     let browse = |field: &str, value: Value| json!({"command": "browse", "name": "a", field: value});
@@ -69,7 +69,7 @@ fn fields_that_are_wrong_are_named_with_what_is_allowed() {
 }
 
 #[test]
-fn browsing_goes_on_where_the_last_page_ended() {
+fn browse_resumes_from_cursor() {
     let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "c");
     (0..3).for_each(|number| assert_eq!(client.publish("$queue/a", number.to_string(), 1), 0));
@@ -87,7 +87,7 @@ fn browsing_goes_on_where_the_last_page_ended() {
 }
 
 #[test]
-fn any_qos_will_do_and_requests_that_are_none_are_answered() {
+fn any_qos_is_accepted_and_malformed_requests_get_errors() {
     let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "c");
     for qos in 0..=2 {
@@ -108,7 +108,7 @@ fn any_qos_will_do_and_requests_that_are_none_are_answered() {
 }
 
 #[test]
-fn the_answer_goes_to_the_response_topic_with_its_correlation() {
+fn response_uses_response_topic_and_correlation_data() {
     let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "c");
     let props = [prop::response_topic("answers/c"), prop::correlation_data(b"\0\x01")];
@@ -123,7 +123,7 @@ fn the_answer_goes_to_the_response_topic_with_its_correlation() {
 }
 
 #[test]
-fn nobody_else_hears_of_commands_and_nothing_is_retained() {
+fn commands_are_neither_forwarded_nor_retained() {
     let broker = Broker::start();
     let mut listener = Client::v5(broker.addr(), "listener");
     for filter in ["#", "+/#", "$CONTROL/#", "$CONTROL/queue/v1", "$CONTROL/queue/v1/response", "answers/#"] {
@@ -141,14 +141,14 @@ fn nobody_else_hears_of_commands_and_nothing_is_retained() {
     let mut late = Client::v5(broker.addr(), "late");
     late.subscribe("$CONTROL/#", 1);
     late.expect_no_publish_before_ping();
-    // Other topics do not lead to the commands either.
+    // The commands can't be reached through other topics either.
     assert_eq!(client.publish("$delayed/0/$CONTROL/queue/v1", &body, 1), 0x90);
     assert_eq!(client.publish("$CONTROL/dynamic-security/v1", &body, 1), 0x90);
     client.expect_no_publish(SILENCE / 4);
 }
 
 #[test]
-fn an_answer_that_a_client_does_not_take_is_told_in_short() {
+fn oversized_response_is_replaced_by_short_error() {
     let broker = Broker::start();
     let small = prop::maximum_packet_size(400);
     let mut client = Client::v5_with(broker.addr(), "c", |c| c.props(&[small]));
@@ -160,7 +160,7 @@ fn an_answer_that_a_client_does_not_take_is_told_in_short() {
 }
 
 #[test]
-fn lists_come_page_by_page() {
+fn queue_list_is_paginated() {
     let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "c");
     let make = |number: u32| json!({"command": "createQueue", "name": format!("q/{number:02}")});
@@ -179,10 +179,10 @@ fn lists_come_page_by_page() {
     assert_eq!(names, (0..25).map(|number| json!(format!("q/{number:02}"))).collect::<Vec<_>>());
 }
 
-/// A client outside this machine's loopback may not send commands.
+/// Only clients on the loopback interface may send commands.
 #[test]
 #[ignore = "needs a network address beside the loopback"]
-fn commands_of_others_are_refused() {
+fn remote_client_commands_are_rejected() {
     let outward = || -> Option<SocketAddr> {
         let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
         socket.connect("192.0.2.1:9").ok()?; // nothing is sent
@@ -194,7 +194,7 @@ fn commands_of_others_are_refused() {
     let port = broker.port().to_string();
     let refused = run(&["ls", "-h", &ip, "-p", &port], b"");
     refused.failed(1, &["permission denied to manage", "on the broker's machine", "not authorized"]);
-    // Every client may still publish and consume messages.
+    // Any client can still publish and consume messages.
     assert_eq!(run(&["put", "q", "-m", "x", "-h", &ip, "-p", &port], b"").code, Some(0));
     assert_eq!(run(&["get", "q", "-h", &ip, "-p", &port], b"").text(), "x\n");
     assert_eq!(run(&["ls", "-p", &port], b"").code, Some(0));

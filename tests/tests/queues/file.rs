@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::queues::fixture::queue;
 
 #[test]
-fn queues_are_what_the_file_says() {
+fn queues_use_definitions_from_file() {
     let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/../config/queues.toml");
     let broker = Broker::with_args(&["--queues", sample]);
     let list = queue(&broker, "ls --json", &[]).json();
@@ -24,7 +24,7 @@ fn queues_are_what_the_file_says() {
 }
 
 #[test]
-fn a_file_that_is_wrong_ends_the_start_with_its_line() {
+fn invalid_queue_file_fails_startup_with_line_number() {
     let folder = ScratchDir::new("queues");
     let file = folder.write("queues.toml", "[queues.jobs]\noverflow = \"drop\"\n");
     let name = file.to_str().expect("a name");

@@ -1,16 +1,16 @@
-//! Helpers that run `primer queue` as a process, against a test's own broker.
+//! Helpers that run `primer queue` as a process against the test's broker.
 
 use primer_harness::ran::{self, Ran};
 use primer_harness::{Broker, Client};
 use serde_json::{Value, json};
 
-/// Runs `primer queue` against a broker, with the arguments in `words` and then those in `more`.
+/// Runs `primer queue` against a broker, passing `words` followed by `more`.
 #[track_caller]
 pub(crate) fn queue(broker: &Broker, words: &str, more: &[&str]) -> Ran {
     queue_with(broker, words, more, b"")
 }
 
-/// Runs `primer queue` like [`queue`], with `input` on standard input.
+/// Like [`queue`], with `input` on stdin.
 #[track_caller]
 pub(crate) fn queue_with(broker: &Broker, words: &str, more: &[&str], input: &[u8]) -> Ran {
     let port = broker.port().to_string();
@@ -24,21 +24,21 @@ pub(crate) fn run(arguments: &[&str], input: &[u8]) -> Ran {
     ran::run(&[&["queue"], arguments].concat(), input)
 }
 
-/// Returns the texts of messages.
+/// Returns the `text` field of each message.
 #[track_caller]
 pub(crate) fn texts(messages: &Value) -> Vec<&str> {
     let messages = messages.as_array().unwrap_or_else(|| panic!("no list: {messages}"));
-    messages.iter().map(|one| one["text"].as_str().unwrap_or("(no text)")).collect()
+    messages.iter().map(|message| message["text"].as_str().unwrap_or("(no text)")).collect()
 }
 
-/// Sends commands as any client can, and returns the responses.
+/// Sends commands over MQTT and returns the responses.
 #[track_caller]
 pub(crate) fn ask(client: &mut Client, commands: &Value) -> Vec<Value> {
     assert_eq!(client.publish("$CONTROL/queue/v1", json!({"commands": commands}).to_string(), 1), 0);
     responses(client)
 }
 
-/// Returns the next responses.
+/// Receives the next batch of responses.
 #[track_caller]
 pub(crate) fn responses(client: &mut Client) -> Vec<Value> {
     let answer = client.recv();

@@ -1,4 +1,4 @@
-//! Commands for messages: put, browse, get, reject and move.
+//! Message commands: put, browse, get, reject and move.
 
 use primer_harness::{Broker, Client, ran::lines};
 use serde_json::json;
@@ -22,7 +22,7 @@ fn payloads_come_from_arguments_files_lines_and_standard_input() {
 }
 
 #[test]
-fn what_is_said_of_a_message_reaches_queue_and_consumer() {
+fn put_options_reach_queue_and_consumer() {
     let broker = Broker::start();
     queue(&broker, "create q --dedupe-window 1h", &[]).text();
     queue(&broker, "put q -m late --delay 1h", &[]).text();
@@ -50,7 +50,7 @@ fn what_is_said_of_a_message_reaches_queue_and_consumer() {
 }
 
 #[test]
-fn a_refused_message_says_why() {
+fn rejected_put_reports_reason() {
     let broker = Broker::start();
     queue(&broker, "create small --max-messages 2", &[]).text();
     let refused = queue_with(&broker, "put small --lines", &[], b"a\nb\nc\nd\n");
@@ -60,7 +60,7 @@ fn a_refused_message_says_why() {
 }
 
 #[test]
-fn a_look_shows_what_is_wanted_and_changes_nothing() {
+fn browse_filters_messages_without_consuming() {
     let broker = Broker::start();
     queue(&broker, "put q -m a1 --topic a/1 --header kind=x", &[]).text();
     queue(&broker, "put q -m b1 --topic b/1 --header kind=y", &[]).text();
@@ -88,7 +88,7 @@ fn a_look_shows_what_is_wanted_and_changes_nothing() {
 }
 
 #[test]
-fn a_look_goes_on_over_pages_and_large_payloads_are_cut() {
+fn browse_paginates_and_truncates_large_payloads() {
     let broker = Broker::start();
     let many: String = (0..450).map(|number| format!("{number}\n")).collect();
     queue_with(&broker, "put q --lines", &[], many.as_bytes()).text();
@@ -97,7 +97,7 @@ fn a_look_goes_on_over_pages_and_large_payloads_are_cut() {
     assert_eq!((all.len(), all[449], &seen["next"]), (450, "449", &json!(null)));
     let backward = queue(&broker, "browse q -n 440 --from newest --json", &[]).json();
     assert_eq!((texts(&backward["messages"])[439], &backward["next"]), ("10", &json!({"before": 10})));
-    // Three payloads of a megabyte do not fit into one response, which therefore has a part of each.
+    // Three 1 MB payloads don't fit in one response, so each is truncated.
     for _ in 0..3 {
         queue_with(&broker, "put large", &[], &vec![b'x'; 1 << 20]).text();
     }
@@ -108,7 +108,7 @@ fn a_look_goes_on_over_pages_and_large_payloads_are_cut() {
 }
 
 #[test]
-fn messages_are_taken_given_back_and_given_up() {
+fn get_acks_nacks_and_rejects_messages() {
     let broker = Broker::start();
     queue(&broker, "create q --retry-delay 0", &[]).text();
     queue(&broker, "put q -m one -m two -m three", &[]).text();
@@ -144,7 +144,7 @@ fn messages_are_moved_to_another_queue() {
 
 #[test]
 #[ignore = "slow"]
-fn more_than_the_window_is_taken_and_no_more_than_wanted() {
+fn get_consumes_exact_count_larger_than_window() {
     let broker = Broker::start();
     let many: String = (0..2500).map(|number| format!("{number}\n")).collect();
     queue_with(&broker, "put q --lines", &[], many.as_bytes()).text();
@@ -153,12 +153,12 @@ fn more_than_the_window_is_taken_and_no_more_than_wanted() {
     let info = queue(&broker, "show q --json", &[]).json();
     assert_eq!((&info["messages"], &info["counts"]["acked"]), (&json!(100), &json!(2400)));
     assert_eq!(queue(&broker, "get q --json", &[]).json()[0]["text"], "2400");
-    // No message was delivered beyond the number requested: the next consumer gets its message as a first delivery.
+    // Nothing was delivered beyond the requested count, so the next consumer's message is a first delivery.
     assert_eq!(queue(&broker, "show q --json", &[]).json()["counts"]["redelivered"], 0);
 }
 
 #[test]
-fn a_bound_queue_has_what_clients_publish() {
+fn bound_queue_captures_matching_publishes() {
     let broker = Broker::start();
     queue(&broker, "create q --bind sensors/+", &[]).text();
     let mut client = Client::v311(broker.addr(), "sensor");

@@ -1,4 +1,4 @@
-//! Queues from the operator's side: `primer queue`, the MQTT commands behind it, and the file that
+//! Queues from the operator's perspective: `primer queue`, the MQTT commands behind it, and the file that
 //! `primer serve --queues` reads.
 
 mod commands;

@@ -1,4 +1,4 @@
-//! State of queues that survives kill -9, in a broker with a data directory.
+//! Queue state that survives kill -9 on a broker with a data directory.
 
 use primer_harness::Broker;
 use serde_json::json;
@@ -7,12 +7,12 @@ use crate::queues::fixture::{queue, queue_with, texts};
 
 /// Starts a broker with a data directory.
 fn broker() -> Broker {
-    // The process runs in a folder of its own, where this directory is created.
+    // The path is relative to the process's own working directory.
     Broker::with_args(&["--data", "data", "--set", "node.drain_timeout=0"])
 }
 
 #[test]
-fn a_queue_and_what_was_said_of_it_outlive_kill_9() {
+fn queue_and_its_settings_survive_kill() {
     let mut broker = broker();
     queue(&broker, "create jobs --max-messages 50 --bind a/+", &[]).text();
     queue(&broker, "put jobs -m one -m two -m three", &[]).text();
@@ -35,9 +35,9 @@ fn a_queue_and_what_was_said_of_it_outlive_kill_9() {
     assert_eq!(queue(&broker, "get jobs -n 3", &[]).text(), "two\nthree\nshown\n");
 }
 
-/// Regression: a message that was only on the disk had no age.
+/// Regression: a message that existed only on disk had no age.
 #[test]
-fn the_oldest_message_has_its_age_after_a_restart() {
+fn oldest_message_age_survives_restart() {
     let mut broker = broker();
     queue(&broker, "put jobs -m one -m two", &[]).text();
     let published = queue(&broker, "browse jobs --json", &[]).json()["messages"][0]["time_unix_ms"].clone();
@@ -48,7 +48,7 @@ fn the_oldest_message_has_its_age_after_a_restart() {
 }
 
 #[test]
-fn what_was_moved_is_where_it_was_moved_to() {
+fn moved_messages_survive_restart() {
     let mut broker = broker();
     let many: String = (0..300).map(|number| format!("{number}\n")).collect();
     queue_with(&broker, "put jobs --lines", &[], many.as_bytes()).text();

@@ -1,4 +1,4 @@
-//! The answer of `primer reload` and of `POST /api/v5/reload`.
+//! The output of `primer reload` and the response to `POST /api/v5/reload`.
 
 use std::net::TcpListener;
 
@@ -8,7 +8,7 @@ use serde_json::json;
 use super::fixture::{Site, tcp};
 
 #[test]
-fn the_answer_says_what_is_applied_what_has_failed_and_what_needs_a_restart() {
+fn reload_reports_applied_failed_and_restart_required() {
     let site = Site::start("");
     against(&site.broker, "reload").printed(0, &["no settings changed"]);
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -24,7 +24,9 @@ fn the_answer_says_what_is_applied_what_has_failed_and_what_needs_a_restart() {
     assert_eq!(answer["needs_restart"], json!([{"key": "mqtt.emqx_queues", "change": "changed from false to true"}]));
 
     let settings = http.get("config");
-    let value = |key: &str| settings.as_array().unwrap().iter().find(|one| one["key"] == key).map(|one| &one["value"]);
+    let value = |key: &str| {
+        settings.as_array().unwrap().iter().find(|setting| setting["key"] == key).map(|setting| &setting["value"])
+    };
     assert_eq!(value("mqtt.max_qos"), Some(&json!("1")));
     assert_eq!(value("mqtt.emqx_queues"), Some(&json!("false")));
     assert_eq!(value("listeners.tcp.a.bind"), None);
@@ -35,9 +37,9 @@ fn the_answer_says_what_is_applied_what_has_failed_and_what_needs_a_restart() {
     http.expect("POST reload", 200, &[r#""failed":[]"#]);
 }
 
-/// Regression: all commands failed, among them the reload that would have raised the limit again.
+/// Regression: every command failed, including the reload that would have raised the limit again.
 #[test]
-fn commands_work_at_a_broker_without_acknowledgements() {
+fn commands_work_with_max_qos_0() {
     let site = Site::start("[mqtt]\nmax_qos = 0\n");
     against(&site.broker, "queue create jobs").said(0, &[]);
     against(&site.broker, "queue put jobs -m one").failed(1, &["`mqtt.max_qos` is 0"]);
@@ -52,7 +54,7 @@ fn reload_is_logged_with_its_trigger() {
     let line = site.broker.wait_for_line("configuration reload (command), mqtt.max_qos");
     assert!(!line.contains("http_api"), "{line}");
     against(&site.broker, "audit").printed(0, &["(broker)", "configuration reload (command), mqtt.max_qos"]);
-    site.broker.hang_up_and_wait("configuration reload (SIGHUP)");
+    site.broker.sighup_and_wait_for("configuration reload (SIGHUP)");
 }
 
 /// Regression: the report did not mention that a lower memory limit also lowers the packet size.

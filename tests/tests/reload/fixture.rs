@@ -1,4 +1,4 @@
-//! A broker whose configuration the tests rewrite. The harness's own listener stays as it is, and takes the commands.
+//! A broker whose configuration the tests rewrite. The harness's own listener never changes and receives the commands.
 
 use std::net::{SocketAddr, TcpStream};
 
@@ -50,7 +50,7 @@ pub(super) fn free_address() -> SocketAddr {
     ([127, 0, 0, 1], primer_harness::port::free_port()).into()
 }
 
-/// Returns the table of a TCP listener.
+/// Returns the TOML table for a TCP listener.
 pub(super) fn tcp(name: &str, address: SocketAddr, keys: &str) -> String {
     format!("[listeners.tcp.{name}]\nbind = '{address}'\n{keys}\n")
 }
@@ -59,7 +59,8 @@ pub(super) fn is_open(address: SocketAddr) -> bool {
     TcpStream::connect(address).is_ok()
 }
 
-/// Returns the code with which an anonymous client is refused; `None` for a connection that is closed unread.
+/// Returns the reason code that an anonymous client is rejected with, or `None` if the connection is closed without
+/// being read.
 #[track_caller]
 pub(super) fn refusal(address: SocketAddr) -> Option<u8> {
     let stream = TcpStream::connect(address).unwrap();

@@ -1,4 +1,4 @@
-//! Limits that a reload changes.
+//! Changing limits with a reload.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ fn resume(site: &Site) -> Client {
     Client::v5_with(site.broker.addr(), "away", |connect| connect.clean(false).session_expiry(600))
 }
 
-/// Leaves a session without a connection that subscribes to `t`.
+/// Leaves behind an offline session that is subscribed to `t`.
 fn leave_session(site: &Site) {
     let mut away = resume(site);
     away.subscribe("t", 1);
@@ -28,7 +28,7 @@ fn publish_numbers(publisher: &mut Client, numbers: std::ops::Range<usize>) {
     numbers.for_each(|number| assert_eq!(publisher.publish("t", number.to_string(), 1), 0));
 }
 
-/// Takes all messages of the session, and leaves it again.
+/// Consumes all of the session's messages, then disconnects again.
 fn take_numbers(site: &Site, last: usize) -> Vec<usize> {
     let mut client = resume(site);
     let mut numbers = Vec::new();
@@ -41,7 +41,7 @@ fn take_numbers(site: &Site, last: usize) -> Vec<usize> {
 }
 
 #[test]
-fn new_clients_hear_the_new_limits_and_connected_ones_keep_those_they_have_heard() {
+fn new_limits_apply_only_to_new_connections() {
     let site = Site::start("");
     let mut old = site.client("old");
     site.reload("[mqtt]\nmax_packet_size = 1000\nmax_qos = 1\nreceive_maximum = 7\nretain_available = false\n");
@@ -54,7 +54,7 @@ fn new_clients_hear_the_new_limits_and_connected_ones_keep_those_they_have_heard
 }
 
 #[test]
-fn a_larger_packet_size_holds_for_publishes_over_http() {
+fn raised_packet_size_applies_to_http_publishes() {
     let site = Site::start("[mqtt]\nmax_packet_size = 1000\n");
     let http = Http::as_role(&site.broker, "administrator");
     let request = format!(r#"POST publish {{"topic":"t","payload":"{}"}}"#, "x".repeat(3 << 20));
@@ -67,51 +67,51 @@ fn a_larger_packet_size_holds_for_publishes_over_http() {
 }
 
 #[test]
-fn a_lower_limit_of_connections_refuses_new_clients_only() {
+fn lowered_connection_limit_rejects_only_new_clients() {
     let mut site = Site::start("");
     let mut clients = ["1", "2", "3"].map(|id| site.client(id));
     site.reload("[mqtt]\nmax_connections = 2\n");
     assert_eq!(refusal(site.broker.addr()), None);
     clients.iter_mut().for_each(Client::ping);
     site.write("primer.toml", "");
-    site.broker.hang_up_and_wait("setting=mqtt.max_connections change=changed from 2 to 1000000");
+    site.broker.sighup_and_wait_for("setting=mqtt.max_connections change=changed from 2 to 1000000");
     site.client("4").ping();
 }
 
 #[test]
-fn a_new_quota_counts_the_clients_that_are_connected() {
+fn new_quota_counts_existing_connections() {
     let mut site = Site::start("");
     let mut clients = ["1", "2", "3"].map(|id| site.client(id));
     site.write("primer.toml", "[devices]\nconnection_quotas = ['address *=2']\n");
-    site.broker.hang_up_and_wait("reloaded configuration");
+    site.broker.sighup_and_wait_for("reloaded configuration");
     clients.iter_mut().for_each(Client::ping);
     assert_eq!(refusal(site.broker.addr()), Some(QUOTA_EXCEEDED));
     site.write("primer.toml", "[devices]\nconnection_quotas = ['address *=4']\n");
-    site.broker.hang_up_and_wait("reloaded configuration");
+    site.broker.sighup_and_wait_for("reloaded configuration");
     clients.iter_mut().for_each(Client::ping);
     let _fourth = site.client("4");
     assert_eq!(refusal(site.broker.addr()), Some(QUOTA_EXCEEDED));
 }
 
 #[test]
-fn a_rate_slows_a_connected_client_down_and_its_end_frees_the_client() {
+fn rate_limit_changes_apply_to_connected_client() {
     let mut site = Site::start("");
     let mut reader = site.client("reader");
     reader.subscribe("t", 0);
     let mut flooder = site.client("flooder");
     site.reload("[mqtt]\nmax_byte_rate = 1000\n");
-    // The broker handles this packet, and then reads nothing for about ten minutes.
+    // The broker handles this packet and then stops reading for about ten minutes.
     flooder.publish("t", vec![0; 600_000], 0);
     assert_eq!(reader.recv().payload.len(), 600_000);
     flooder.publish("t", "held back", 0);
     reader.expect_no_publish(Duration::from_millis(300));
     site.write("primer.toml", "");
-    site.broker.hang_up_and_wait("reloaded configuration");
+    site.broker.sighup_and_wait_for("reloaded configuration");
     assert_eq!(reader.recv().text(), "held back");
 }
 
 #[test]
-fn a_lower_limit_of_queues_drops_nothing_and_holds_once_the_queue_is_short() {
+fn lowered_queue_limit_drops_nothing_and_applies_after_drain() {
     let site = Site::start("[storage]\ndirectory = 'data'\nsync = 'background'\n");
     let config = |max: usize| {
         format!("[storage]\ndirectory = 'data'\nsync = 'background'\n[sessions]\nmax_queued_messages = {max}\n")
@@ -131,7 +131,7 @@ fn a_lower_limit_of_queues_drops_nothing_and_holds_once_the_queue_is_short() {
 }
 
 #[test]
-fn a_queue_that_rejects_now_keeps_what_it_has() {
+fn switching_overflow_to_reject_keeps_backlog() {
     let site = Site::start("");
     leave_session(&site);
     let mut publisher = site.client("publisher");
@@ -141,10 +141,10 @@ fn a_queue_that_rejects_now_keeps_what_it_has() {
     assert_eq!(take_numbers(&site, 19), Vec::from_iter(0..20));
 }
 
-/// The store evicts old messages only under the policy `drop_oldest`, so the store has to hear of the change.
+/// The store evicts old messages only under the `drop_oldest` policy, so it must be notified of the change.
 #[test]
 #[ignore = "slow"]
-fn a_full_disk_evicts_nothing_once_the_policy_is_to_reject() {
+fn full_disk_evicts_nothing_after_switch_to_reject() {
     let storage = "[storage]\ndirectory = 'data'\ndisk_limit = '36M'\n";
     let site = Site::start(storage);
     leave_session(&site);
@@ -158,7 +158,7 @@ fn a_full_disk_evicts_nothing_once_the_policy_is_to_reject() {
 }
 
 #[test]
-fn the_memory_limit_rises_and_does_not_fall_below_what_is_in_use() {
+fn memory_limit_can_rise_but_not_fall_below_usage() {
     let config = |limit: &str| format!("[node]\nmemory_limit = '{limit}'\n[sessions]\noverflow = 'reject'\n");
     let mut site = Site::start(&config("8M"));
     leave_session(&site);
@@ -166,9 +166,9 @@ fn the_memory_limit_rises_and_does_not_fall_below_what_is_in_use() {
     let mut fill = |count: usize| (0..count).take_while(|_| publisher.publish("t", vec![0; 50_000], 1) == 0).count();
     let first = fill(200);
     assert!(first < 200);
-    // This address has its share of the memory, so the command could not connect.
+    // This address has used up its share of memory, so the command wouldn't be able to connect.
     site.write("primer.toml", &config("128M"));
-    site.broker.hang_up_and_wait("reloaded configuration");
+    site.broker.sighup_and_wait_for("reloaded configuration");
     assert_eq!(fill(200), 200);
     site.try_reload(&config("8M")).printed(1, &["keeping current limits", "could cause message loss"]);
     assert_eq!(fill(10), 10);
@@ -178,7 +178,7 @@ fn the_memory_limit_rises_and_does_not_fall_below_what_is_in_use() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: prlimit")]
-fn acknowledgements_wait_for_the_disk_once_a_reload_says_so() {
+fn acks_wait_for_disk_after_sync_mode_reload() {
     for keys in ["sync = 'batch'", "sync = 'background'\ntopics_batch = ['t']"] {
         let site = Site::start("[storage]\ndirectory = 'data'\nsync = 'background'\n");
         leave_session(&site);
@@ -191,7 +191,7 @@ fn acknowledgements_wait_for_the_disk_once_a_reload_says_so() {
 }
 
 #[test]
-fn sys_begins_and_ends_with_a_reload() {
+fn reload_enables_and_disables_sys_topics() {
     let site = Site::start("[sys]\ninterval = 0\n");
     let mut watcher = site.client("watcher");
     watcher.subscribe("$SYS/broker/version", 0);

@@ -1,4 +1,4 @@
-//! Listeners that a reload adds, removes and changes.
+//! Adding, removing and changing listeners with a reload.
 
 use std::{
     net::{SocketAddr, TcpListener},
@@ -13,14 +13,14 @@ use primer_harness::{
 };
 
 use super::fixture::{ADMINISTRATIVE_ACTION, Site, free_address, is_open, refusal, tcp};
-use crate::transports::fixture::{goes_through, stays_out};
+use crate::transports::fixture::{assert_client_rejected, assert_publish_delivered};
 
 fn ssl(address: SocketAddr, keys: &str) -> String {
     format!("[listeners.ssl.safe]\nbind = '{address}'\nkeyfile = 'server.key'\n{keys}\n")
 }
 
 #[test]
-fn a_signal_adds_and_removes_a_listener_and_the_clients_of_others_stay() {
+fn sighup_adds_and_removes_listener_without_affecting_others() {
     let [kept, added] = [free_address(), free_address()];
     let mut site = Site::start(&tcp("kept", kept, ""));
     let http = Http::as_role(&site.broker, "viewer");
@@ -28,7 +28,7 @@ fn a_signal_adds_and_removes_a_listener_and_the_clients_of_others_stay() {
     stays.subscribe("t", 1);
 
     site.write("primer.toml", &(tcp("kept", kept, "") + &tcp("added", added, "")));
-    site.broker.hang_up_and_wait("reloaded configuration");
+    site.broker.sighup_and_wait_for("reloaded configuration");
     let mut goes = Client::v5_with(added, "goes", |connect| connect.clean(false).session_expiry(600));
     goes.subscribe("later", 1);
     goes.publish("t", "through the new one", 1);
@@ -36,7 +36,7 @@ fn a_signal_adds_and_removes_a_listener_and_the_clients_of_others_stay() {
     http.expect("GET listeners", 200, &["tcp:added", &added.to_string()]);
 
     site.write("primer.toml", &tcp("kept", kept, ""));
-    site.broker.hang_up_and_wait("closed listener listener=tcp:added");
+    site.broker.sighup_and_wait_for("closed listener listener=tcp:added");
     assert_eq!(goes.expect_closed(), ADMINISTRATIVE_ACTION);
     assert!(!is_open(added));
     assert!(!http.send("GET listeners").body.contains("tcp:added"));
@@ -47,7 +47,7 @@ fn a_signal_adds_and_removes_a_listener_and_the_clients_of_others_stay() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback addresses other than 127.0.0.1")]
-fn a_listener_moves_to_another_port_and_to_all_addresses_of_that_port() {
+fn listener_rebinds_to_new_port_and_wildcard_address() {
     let [first, second] = [free_address(), free_address()];
     let site = Site::start(&tcp("moves", first, ""));
     let mut client = Client::v5(first, "c");
@@ -63,13 +63,13 @@ fn a_listener_moves_to_another_port_and_to_all_addresses_of_that_port() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback addresses other than 127.0.0.1")]
-fn a_listener_that_cannot_be_bound_leaves_all_listeners_serving_until_the_port_is_free() {
+fn bind_failure_keeps_current_listeners() {
     let [old, added] = [free_address(), free_address()];
     let site = Site::start(&tcp("a", old, ""));
     let mut client = Client::v5(old, "c");
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let wanted = taken.local_addr().unwrap();
-    // `a` has to close its socket for the wider one, before `z` fails.
+    // `a` must close its socket to bind the wildcard address before `z` fails.
     let config = tcp("a", ([0, 0, 0, 0], old.port()).into(), "") + &tcp("b", added, "") + &tcp("z", wanted, "");
     let words = ["keeping current listeners", &format!("failed to bind listener \"tcp:z\" to {wanted}"), "ss -tlnp"];
     site.try_reload(&config).printed(1, &words);
@@ -83,7 +83,7 @@ fn a_listener_that_cannot_be_bound_leaves_all_listeners_serving_until_the_port_i
 }
 
 #[test]
-fn an_address_that_the_machine_lacks_does_not_replace_one_that_serves() {
+fn unassigned_address_does_not_replace_working_listener() {
     let address = free_address();
     let site = Site::start(&tcp("a", address, ""));
     let mistyped = SocketAddr::from(([198, 51, 100, 7], address.port()));
@@ -93,7 +93,7 @@ fn an_address_that_the_machine_lacks_does_not_replace_one_that_serves() {
 
 #[test]
 #[ignore = "slow"]
-fn a_port_changes_to_tls_only_with_a_good_certificate_which_is_then_watched() {
+fn switch_to_tls_requires_valid_certificate_and_watches_it() {
     let address = free_address();
     let site = Site::start(&tcp("plain", address, ""));
     let mut plain = Client::v5(address, "plain");
@@ -104,19 +104,19 @@ fn a_port_changes_to_tls_only_with_a_good_certificate_which_is_then_watched() {
     site.reload(&ssl(address, "certfile = 'server.pem'"));
     assert_eq!(plain.expect_closed(), ADMINISTRATIVE_ACTION);
     let port = address.port().to_string();
-    goes_through(&site.broker, &["-h", "127.0.0.1", "-p", &port, "--cafile", &site.place.arg("ca.pem")]);
-    stays_out(&["-h", "127.0.0.1", "-p", &port]);
+    assert_publish_delivered(&site.broker, &["-h", "127.0.0.1", "-p", &port, "--cafile", &site.place.arg("ca.pem")]);
+    assert_client_rejected(&["-h", "127.0.0.1", "-p", &port]);
 
     let mut fresh = primer_harness::certificates::Authority::new("fresh");
     let _paths = fresh.expired_server(&["localhost"]).write(site.place.path(), "server");
     let http = Http::as_role(&site.broker, "viewer");
-    http.await_words("alarms", &["listener ssl:safe: certificate", "server.pem has expired"]);
+    http.poll_until_body_contains("alarms", &["listener ssl:safe: certificate", "server.pem has expired"]);
     site.reload("");
     primer_harness::eventually("the alarm ends", || !http.send("GET alarms").body.contains("ssl:safe"));
 }
 
 #[test]
-fn a_client_over_tls_stays_for_another_certificate_of_the_server_and_goes_for_a_stricter_rule() {
+fn tls_client_survives_new_certificate_but_not_stricter_auth() {
     const DISMISSED: &str = "listener was removed or reconfigured";
     let address = free_address();
     let site = Site::start(&ssl(address, "certfile = 'server.pem'"));
@@ -139,18 +139,18 @@ fn a_client_over_tls_stays_for_another_certificate_of_the_server_and_goes_for_a_
 
     site.reload(&ssl(address, "certfile = 'other.pem'\ncafile = 'ca.pem'\nrequire_certificate = true"));
     let _line = site.broker.wait_for_line(DISMISSED);
-    stays_out(&words[6..]);
+    assert_client_rejected(&words[6..]);
 }
 
 #[test]
-fn a_listener_that_wants_passwords_now_keeps_only_the_clients_that_have_given_one() {
+fn requiring_passwords_disconnects_only_anonymous_clients() {
     let address = free_address();
     let config =
         |keys| format!("[access]\nusers = ['van:secret']\nallow_anonymous = true\n{}", tcp("a", address, keys));
     let site = Site::start(&config(""));
     let mut user = Client::v5_with(address, "user", |connect| connect.user("van").password(b"secret"));
     let mut anonymous = Client::v5(address, "anonymous");
-    // This client is accepted now, and sends its CONNECT only after the reload.
+    // This connection is accepted now, but sends its CONNECT only after the reload.
     let slow = Raw::connect(address);
     Client::v5(address, "behind-the-slow-one").ping();
     site.reload(&config("allow_anonymous = false"));
@@ -164,7 +164,7 @@ fn a_listener_that_wants_passwords_now_keeps_only_the_clients_that_have_given_on
 }
 
 #[test]
-fn a_lower_limit_of_a_listener_counts_its_present_clients_and_keeps_them() {
+fn lowered_listener_limit_counts_and_keeps_existing_clients() {
     let address = free_address();
     let site = Site::start(&tcp("a", address, ""));
     let mut clients = ["1", "2", "3"].map(|id| Client::v5(address, id));
@@ -176,7 +176,7 @@ fn a_lower_limit_of_a_listener_counts_its_present_clients_and_keeps_them() {
 }
 
 #[test]
-fn a_listener_comes_with_its_own_rules_or_not_at_all() {
+fn listener_opens_only_if_its_acl_loads() {
     let address = free_address();
     let site = Site::start("");
     let own = tcp("own", address, "acl_file = 'own.acl'");
@@ -196,7 +196,7 @@ fn a_listener_comes_with_its_own_rules_or_not_at_all() {
 }
 
 #[test]
-fn a_listener_that_gets_rules_of_its_own_admits_its_clients_anew() {
+fn adding_listener_acl_forces_clients_to_reconnect() {
     let address = free_address();
     let site = Site::start(&tcp("a", address, ""));
     let mut client = Client::v5(address, "c");
@@ -207,7 +207,7 @@ fn a_listener_that_gets_rules_of_its_own_admits_its_clients_anew() {
 }
 
 #[test]
-fn a_unix_socket_comes_changes_its_mode_and_goes() {
+fn reload_adds_chmods_and_removes_unix_socket() {
     let site = Site::start("");
     let path = site.place.path().join("s");
     for mode in [0o660, 0o600] {
@@ -220,7 +220,7 @@ fn a_unix_socket_comes_changes_its_mode_and_goes() {
 }
 
 #[test]
-fn a_websocket_listener_takes_a_new_path() {
+fn reload_changes_websocket_path() {
     let address = free_address();
     let config = |path: &str| format!("[listeners.ws.web]\nbind = '{address}'\npath = '{path}'\n");
     let site = Site::start(&config("/old"));
@@ -237,7 +237,7 @@ fn a_websocket_listener_takes_a_new_path() {
     assert!(status_of("/old").contains("404"));
 }
 
-/// Gives the listening socket of the test to the broker, as descriptor 3.
+/// Passes the test's listening socket to the broker as file descriptor 3.
 const ACTIVATE: &str = "import os, sys\n\
     os.dup2(0, 3)\n\
     os.set_inheritable(3, True)\n\
@@ -246,7 +246,7 @@ const ACTIVATE: &str = "import os, sys\n\
 
 #[test]
 #[ignore = "needs Python"]
-fn a_socket_of_the_service_manager_serves_on_and_takes_new_options() {
+fn activated_socket_keeps_serving_and_applies_new_options() {
     let place = crate::transports::fixture::Place::new();
     let write = |config: &str| std::fs::write(place.path().join("primer.toml"), config).unwrap();
     let socket = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -273,7 +273,7 @@ fn a_socket_of_the_service_manager_serves_on_and_takes_new_options() {
     Client::v5(given, "new").ping();
     reload(&format!("{others}[listeners.tcp.given]\nallow_anonymous = false\n")).printed(0, &[]);
     assert_eq!(client.expect_closed(), ADMINISTRATIVE_ACTION);
-    // Without its table, the socket would admit everybody.
+    // Without its table, the socket would accept everyone.
     reload(&others).printed(1, &["socket-activated listener \"tcp:given\""]);
     assert_eq!(refusal(given), Some(0x87));
 }

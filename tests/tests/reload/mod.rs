@@ -1,4 +1,4 @@
-//! A reload of a running broker changes its listeners and its limits.
+//! Reloading a running broker changes its listeners and limits.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 

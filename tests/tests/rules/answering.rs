@@ -1,5 +1,5 @@
-//! Fake broker that supports only the commands about rules and returns the answers that a test defines. Tests check the
-//! requests of `primer rule`, and its output for the answers.
+//! A fake broker that supports only the rule commands and returns canned responses. Tests use it to check what
+//! `primer rule` sends, and what it prints for each response.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -12,14 +12,14 @@ use serde_json::{Value, json};
 
 const TOPIC: &str = "$CONTROL/rules/v1";
 
-/// Fake broker, which runs in threads of the test until the test ends.
-pub(crate) struct Answering {
+/// A fake broker that runs on background threads until the test ends.
+pub(crate) struct FakeRulesBroker {
     port: u16,
     asked: Arc<Mutex<Vec<Value>>>,
 }
 
-impl Answering {
-    /// Starts the broker. `answers` has the data, or the `{"error":...}`, for each command.
+impl FakeRulesBroker {
+    /// Starts the broker. `answers` maps each command to its data or to an `{"error":...}` object.
     pub(crate) fn start(answers: Value) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let port = listener.local_addr().expect("its address").port();

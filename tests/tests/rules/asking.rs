@@ -1,4 +1,4 @@
-//! `primer rule` against a real broker, from the first script to its removal.
+//! `primer rule` against a real broker, from applying the first script to removing it.
 
 use primer_harness::ran::{Ran, end, lines, start};
 use primer_harness::{Broker, Client};
@@ -22,7 +22,7 @@ fn ask(broker: &Broker, words: &[&str]) -> Ran {
 
 #[test]
 #[ignore = "slow"]
-fn a_script_is_applied_watched_changed_and_ended() {
+fn script_is_applied_traced_updated_and_removed() {
     let broker = Broker::start();
     let place = Place::new();
     let first = place.file("heat.rhai", HEAT);
@@ -48,7 +48,7 @@ fn a_script_is_applied_watched_changed_and_ended() {
     assert_eq!(state["entries"]["last"]["value"], json!(81.5));
     assert_eq!(ask(&broker, &["show", "heat"]).text(), HEAT);
 
-    // Try the next version with messages that the rule has received, then apply it.
+    // Test the next version against messages that the rule has received, then apply it.
     let second = place.file("next/heat.rhai", &HEAT.replace("80.0", "20.0").replace("alarms", "warnings"));
     let tried = ask(&broker, &["test", &second, "--last", "10", "--json"]);
     assert_eq!(tried.code, Some(1), "one of the messages fails: {tried:?}");

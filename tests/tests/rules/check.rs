@@ -1,4 +1,4 @@
-//! Errors in a file of rules are reported with their position, before any broker loads the file.
+//! Errors in a rules file are reported with their position, before any broker loads the file.
 
 use primer_harness::ran::lines;
 use serde_json::json;
@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::rules::fixture::{Place, rules};
 
 #[test]
-fn good_files_are_listed_with_their_rules() {
+fn check_lists_rules_of_valid_files() {
     let place = Place::new();
     let file =
         place.file("set/a.rhai", "rule(\"a\", \"x/+\", #{ stage: \"ingress\", timeout: \"5ms\" }, |msg| { ok });");
@@ -24,7 +24,7 @@ fn good_files_are_listed_with_their_rules() {
 
 #[test]
 #[ignore = "slow"]
-fn what_is_wrong_is_shown_where_it_is() {
+fn check_reports_errors_with_position() {
     let place = Place::new();
     for (name, script, words) in [
         ("syntax", "rule(\"a\", \"t\", |msg| {\n  let = 1;\n});", &["syntax.rhai:2:6", "let = 1;", "^"][..]),
@@ -57,7 +57,7 @@ fn what_is_wrong_is_shown_where_it_is() {
 }
 
 #[test]
-fn files_that_cannot_be_read_are_named() {
+fn check_reports_unreadable_files() {
     let place = Place::new();
     rules(&["check"], "").said(2, &["<FILE>"]);
     rules(&["check", &place.arg("missing.rhai")], "").said(1, &["failed to read ", "missing.rhai", "No such file"]);

@@ -1,14 +1,14 @@
-//! Requests that `primer rule` sends to a broker, and its output for the answers.
+//! The requests that `primer rule` sends to a broker, and what it prints for the responses.
 
 use primer_harness::ran::{Ran, lines};
 use serde_json::{Value, json};
 
-use crate::rules::answering::Answering;
+use crate::rules::answering::FakeRulesBroker;
 use crate::rules::fixture::{Place, rules};
 
 /// Runs a command against the broker; also returns the requests that the broker received.
 #[track_caller]
-fn run(broker: &Answering, words: &[&str]) -> (Ran, Vec<Value>) {
+fn run(broker: &FakeRulesBroker, words: &[&str]) -> (Ran, Vec<Value>) {
     let ran = rules(&[words, &["-p", &broker.port()]].concat(), "");
     (ran, broker.asked())
 }
@@ -25,10 +25,10 @@ fn rule(id: &str) -> Value {
 }
 
 #[test]
-fn scripts_are_applied_shown_and_taken_back() {
+fn scripts_are_applied_shown_and_rolled_back() {
     let place = Place::new();
     let file = place.file("units.rhai", "rule(\"units\", \"yard/+\", |msg| { ok });");
-    let broker = Answering::start(json!({
+    let broker = FakeRulesBroker::start(json!({
         "applyScript": {"version": 3, "rules": ["units"], "warnings": ["two rules see it"]},
         "getScript": {"name": "units.rhai", "version": 3, "text": "// nothing"},
         "rollbackScript": {"version": 2},
@@ -59,17 +59,17 @@ fn scripts_are_applied_shown_and_taken_back() {
 }
 
 #[test]
-fn what_the_broker_refuses_is_said() {
+fn broker_error_is_printed() {
     let place = Place::new();
     let file = place.file("units.rhai", "rule(");
-    let broker = Answering::start(json!({"applyScript": {"error": "units.rhai:1:6: no\n  |\n1 | rule("}}));
+    let broker = FakeRulesBroker::start(json!({"applyScript": {"error": "units.rhai:1:6: no\n  |\n1 | rule("}}));
     let (ran, _) = run(&broker, &["apply", &file]);
     ran.said(1, &["error: units.rhai:1:6: no\n  |\n1 | rule("]);
 }
 
 #[test]
-fn rules_are_listed_and_counted() {
-    let broker = Answering::start(json!({
+fn ls_stats_and_state_print_broker_data() {
+    let broker = FakeRulesBroker::start(json!({
         "listRules": {"rules": [rule("units")], "scripts": [{"name": "units.rhai", "active": 1, "error": null,
             "versions": [{"version": 1, "from": "applied", "time": 0, "bytes": 40}]}],
             "tables": ["devices"], "table_errors": [], "warnings": [], "directory": null},
@@ -106,7 +106,7 @@ fn calls_are_traced() {
         "rule": "units", "message": {"topic": "yard/7", "payload": "1", "qos": 1}, "verdict": "ok", "changed": null,
         "outputs": [], "state": ["k"], "variables": {"x": "7"}, "prints": ["hot"], "operations": 4, "micros": 12,
     });
-    let broker = Answering::start(json!({"trace": {"calls": [call]}}));
+    let broker = FakeRulesBroker::start(json!({"trace": {"calls": [call]}}));
     let (ran, asked) = run(&broker, &["trace", "units", "--topic", "yard/#", "-n", "3", "--seconds", "1.5"]);
     let wanted = json!({"command": "trace", "rule": "units", "topic": "yard/#", "calls": 3, "seconds": 2});
     assert_eq!(asked, [wanted]);
@@ -120,20 +120,20 @@ fn calls_are_traced() {
         "",
     ];
     assert_eq!(lines(ran.text()), wanted);
-    let broker = Answering::start(json!({"trace": {"calls": []}}));
+    let broker = FakeRulesBroker::start(json!({"trace": {"calls": []}}));
     let (ran, asked) = run(&broker, &["trace"]);
     ran.said(1, &["no matching rule calls within 30 s"]);
     assert_eq!(asked, [json!({"command": "trace", "calls": 10, "seconds": 30})]);
 }
 
 #[test]
-fn the_last_messages_of_a_broker_are_tried_on_its_rules_alone() {
+fn dry_run_replays_history_only_for_deployed_rules() {
     let place = Place::new();
     let script = "rule(\"units\", \"yard/+\", |msg| { publish(\"n\", state.incr(\"n\")); });\n\
                   rule(\"new\", \"yard/+\", |msg| { ok });";
     let file = place.file("units.rhai", script);
     let message = |payload: &str| json!({"topic": "yard/7", "payload": payload, "time": 5, "queue": "rules/units"});
-    let broker = Answering::start(json!({
+    let broker = FakeRulesBroker::start(json!({
         "listRules": {"rules": [rule("units"), rule("other")], "scripts": [], "tables": [], "table_errors": [],
             "warnings": []},
         "history": {"messages": [message("a"), message("b")]},

@@ -1,4 +1,4 @@
-//! Figures and output of a dry run with messages from standard input.
+//! Statistics and output of a dry run that reads messages from stdin.
 
 use primer_harness::ran::lines;
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ rule("units", "yard/+", |msg| {
 "#;
 
 #[test]
-fn a_message_is_shown_with_what_would_come_of_it() {
+fn dry_run_shows_changes_and_outputs() {
     let place = Place::new();
     let file = place.file("units.rhai", UNITS);
     let input =
@@ -51,7 +51,7 @@ fn a_message_is_shown_with_what_would_come_of_it() {
 }
 
 #[test]
-fn failures_are_counted_by_reason_and_are_no_success() {
+fn failures_are_counted_by_reason_and_exit_nonzero() {
     let place = Place::new();
     let script = r#"rule("f", "+", #{ timeout: 20 }, |msg| {
   if msg.text == "loop" { loop {} }
@@ -77,7 +77,7 @@ fn failures_are_counted_by_reason_and_are_no_success() {
 }
 
 #[test]
-fn state_goes_on_and_the_clock_is_that_of_the_messages() {
+fn state_persists_and_clock_follows_message_times() {
     let place = Place::new();
     let script = "rule(\"s\", \"a\", |msg| { if !state.once(\"k\", \"1h\") { return drop; } publish(\"n\", now()); });";
     let file = place.file("s.rhai", script);
@@ -95,7 +95,7 @@ fn state_goes_on_and_the_clock_is_that_of_the_messages() {
 }
 
 #[test]
-fn tables_come_from_the_directory_of_the_file_or_another() {
+fn tables_load_from_script_directory_or_option() {
     let place = Place::new();
     let file =
         place.file("set/t.rhai", "rule(\"t\", \"a\", |msg| { publish(\"b\", lookup(\"devices\", msg.text).room); });");
@@ -112,7 +112,7 @@ fn tables_come_from_the_directory_of_the_file_or_another() {
 }
 
 #[test]
-fn cases_are_as_many_as_are_wanted_and_rules_that_are_named() {
+fn options_limit_cases_and_select_rules() {
     let place = Place::new();
     let file = place.file("two.rhai", "rule(\"a\", \"t\", |msg| { ok }); rule(\"b\", \"t\", |msg| { ok });");
     let input = "1\n".repeat(20);
@@ -131,7 +131,7 @@ fn cases_are_as_many_as_are_wanted_and_rules_that_are_named() {
 }
 
 #[test]
-fn arguments_and_lines_that_are_wrong_are_said() {
+fn invalid_arguments_and_input_lines_are_reported() {
     let place = Place::new();
     let file = place.file("a.rhai", "rule(\"a\", \"t/+\", |msg| { ok });");
     rules(&["test", &file], "").said(2, &["--last", "--dump", "--stdin", "--live"]);

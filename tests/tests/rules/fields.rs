@@ -1,4 +1,4 @@
-//! Reports of misspelled field names.
+//! Reporting of misspelled field names.
 
 use primer_harness::{Broker, Client, eventually, ran::against};
 

@@ -1,9 +1,9 @@
-//! Directory with files of rules, and a function that runs the program.
+//! A directory of rule files, and a helper that runs the binary.
 
 use primer_harness::ScratchDir;
 use primer_harness::ran::{self, Ran};
 
-/// Temporary directory whose paths are arguments of the program.
+/// A temporary directory whose paths are passed to the binary as arguments.
 #[derive(Debug)]
 pub(crate) struct Place(ScratchDir);
 
@@ -19,7 +19,7 @@ impl Place {
         place
     }
 
-    /// Replaces a file atomically, as careful programs do.
+    /// Replaces a file atomically.
     pub(crate) fn put(&self, name: &str, text: &str) {
         self.0.replace(name, text);
     }
@@ -28,7 +28,7 @@ impl Place {
         self.0.to_str().expect("a path in UTF-8")
     }
 
-    /// Returns the path of a file in the directory, as an argument.
+    /// Returns the path of a file in the directory, for use as an argument.
     pub(crate) fn arg(&self, name: &str) -> String {
         self.0.arg(name)
     }

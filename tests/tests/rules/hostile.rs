@@ -1,4 +1,4 @@
-//! Malicious scripts: each fails its own messages, and other clients do not notice.
+//! Malicious scripts: each one fails on its own messages without affecting other clients.
 
 use std::time::{Duration, Instant};
 
@@ -7,13 +7,13 @@ use primer_harness::Client;
 use crate::rules::fixture::Place;
 use crate::rules::serving::{serve, stats, until};
 
-/// Name and body of each script, and the reason of its failure. An empty reason stands for any.
+/// Each script's name, body and expected failure reason. An empty reason matches any.
 const HARM: [(&str, &str, &str); 10] = [
     ("loop", "loop { }", "time"),
     ("text", "let s = \"x\"; loop { s += s; }", "size"),
     ("map", "let m = #{}; let s = \"x\"; s.pad(500000, 'x'); let n = 0; loop { n += 1; m[`${n}`] = s + n; }", ""),
     ("array", "let a = [1]; a.pad(100000000, 1);", "size"),
-    // The speed of the machine decides whether the size or the time comes first.
+    // Whether the size limit or the time limit is hit first depends on the machine's speed.
     ("doubling", "let a = [1]; loop { a = [a, a]; }", "size or time"),
     ("deep", "let a = [1]; loop { a = [[[[[[[[a]]]]]]]]; }", ""),
     ("recursion", "fn_f(0)", "depth"),
@@ -35,7 +35,7 @@ fn rules(stage: &str) -> String {
     text
 }
 
-fn others_go_on(stage: &str, feeds: usize) {
+fn assert_other_clients_unaffected(stage: &str, feeds: usize) {
     let folder = Place::with("harm.rhai", &rules(stage));
     let broker = serve(&folder);
     let mut sub = Client::v5(broker.addr(), "sub");
@@ -45,7 +45,7 @@ fn others_go_on(stage: &str, feeds: usize) {
     let mut longest = Duration::ZERO;
     for round in 0..feeds {
         for (name, ..) in HARM {
-            // At QoS 0, because this test does not depend on the acknowledgement.
+            // Use QoS 0, because this test doesn't depend on the acknowledgment.
             harmed.publish(&format!("harm/{name}"), "x", 0);
         }
         for number in 0..20 {
@@ -64,7 +64,8 @@ fn others_go_on(stage: &str, feeds: usize) {
             let failures = &stats(&mut client, name)["stats"]["failures"];
             failures.as_object().is_some_and(|all| {
                 all.iter().any(|(why, count)| {
-                    (reason.is_empty() || reason.split(" or ").any(|one| one == why)) && count.as_u64() > Some(0)
+                    (reason.is_empty() || reason.split(" or ").any(|expected| expected == why))
+                        && count.as_u64() > Some(0)
                 })
             })
         });
@@ -73,12 +74,12 @@ fn others_go_on(stage: &str, feeds: usize) {
 
 #[test]
 #[ignore = "slow"]
-fn groups_of_harmful_rules_do_not_hold_others_up() {
-    others_go_on("queued", 20);
+fn hostile_queued_rules_do_not_block_other_clients() {
+    assert_other_clients_unaffected("queued", 20);
 }
 
 #[test]
 #[ignore = "slow"]
-fn harmful_rules_of_stage_ingress_rest() {
-    others_go_on("ingress", 20);
+fn hostile_ingress_rules_do_not_block_other_clients() {
+    assert_other_clients_unaffected("ingress", 20);
 }

@@ -1,5 +1,5 @@
-//! Rules of stage `ingress` between real clients: subscribers, retained messages and the publisher see the publish as
-//! the rules have changed it.
+//! `ingress` rules between real clients: subscribers, retained messages and the publisher all see the publish as the
+//! rules modified it.
 
 use primer_harness::wire::prop::{self, user_properties};
 use primer_harness::{Client, Launch, Version};
@@ -34,7 +34,7 @@ rule("second", "chain", #{ stage: "ingress" }, |msg| { msg.text += "2"; enqueue(
 "#;
 
 #[test]
-fn a_publish_is_rewritten_before_anybody_sees_it() {
+fn publish_is_rewritten_before_delivery_and_retention() {
     let folder = Place::with("rules.rhai", RULES);
     let mut at = Vec::new();
     let broker = serve(&folder);
@@ -60,7 +60,7 @@ fn a_publish_is_rewritten_before_anybody_sees_it() {
 }
 
 #[test]
-fn a_publish_is_split_dropped_or_refused() {
+fn publish_is_split_dropped_or_rejected() {
     let folder = Place::with("rules.rhai", RULES);
     let broker = serve(&folder);
     let mut sub = Client::v5(broker.addr(), "sub");
@@ -73,7 +73,7 @@ fn a_publish_is_split_dropped_or_refused() {
     assert_eq!(client.publish("locked/door", "open", 2), 0x87);
     assert_eq!(client.publish_with("locked/door", "open", 1, &[prop::user_property("key", "sesame")]), 0);
     assert_eq!(sub.recv().topic, "locked/door");
-    // Versions before 5.0 have no reason code for a refusal.
+    // Versions before 5.0 have no reason code for a rejection.
     let mut old = Client::v311(broker.addr(), "old");
     old.send(&primer_harness::wire::publish(Version::V311, "locked/door", b"open").qos(1, 7).build());
     old.expect_closed();
@@ -82,7 +82,7 @@ fn a_publish_is_split_dropped_or_refused() {
 }
 
 #[test]
-fn a_rule_that_fails_does_as_it_says() {
+fn failing_rule_follows_on_error_policy() {
     let folder = Place::with("rules.rhai", RULES);
     let broker = serve(&folder);
     let mut sub = Client::v5(broker.addr(), "sub");
@@ -99,7 +99,7 @@ fn a_rule_that_fails_does_as_it_says() {
 }
 
 #[test]
-fn rules_act_in_their_order_and_their_outputs_are_part_of_the_publish() {
+fn rules_run_in_order_and_emit_outputs_with_publish() {
     let folder = Place::with("rules.rhai", RULES);
     let broker = serve(&folder);
     let mut sub = Client::v5(broker.addr(), "sub");
@@ -113,11 +113,11 @@ fn rules_act_in_their_order_and_their_outputs_are_part_of_the_publish() {
     assert_eq!(listed["data"]["rules"].as_array().map(Vec::len), Some(8), "{listed}");
 }
 
-/// Found by an adversarial test: a refused publish left some of its outputs and state behind. The rule took the
-/// repeated publish for a duplicate, so the message was acknowledged and lost.
+/// Found by an adversarial test: a rejected publish left some of its outputs and state behind. The rule mistook the
+/// retry for a duplicate, so the message was acknowledged and lost.
 #[test]
 #[ignore = "slow"]
-fn a_publish_that_is_refused_has_not_happened() {
+fn rejected_publish_leaves_no_outputs_or_state() {
     let folder = Place::with(
         "rules.rhai",
         r#"rule("once", "in/x", #{ stage: "ingress" }, |msg| {
@@ -154,10 +154,10 @@ fn a_publish_that_is_refused_has_not_happened() {
     sub.expect_no_publish_before_ping();
 }
 
-/// The same if the message itself does not fit, because the queue bound to its topic is full.
+/// Outputs are also discarded if the message itself doesn't fit, because the queue bound to its topic is full.
 #[test]
 #[ignore = "slow"]
-fn a_message_that_finds_no_room_leaves_none_of_its_outputs() {
+fn message_rejected_by_full_queue_leaves_no_outputs() {
     let folder = Place::with(
         "rules.rhai",
         r#"rule("copy", "in/x", #{ stage: "ingress" }, |msg| { enqueue("roomy", msg); publish("side/x", msg); ok });"#,
@@ -177,7 +177,7 @@ fn a_message_that_finds_no_room_leaves_none_of_its_outputs() {
 }
 
 #[test]
-fn a_rule_may_send_a_publish_later_and_not_to_what_is_the_nodes_own() {
+fn rule_can_redirect_to_delayed_but_not_sys_topics() {
     let folder = Place::with(
         "rules.rhai",
         r#"rule("later", "in/later", #{ stage: "ingress" }, |msg| { msg.topic = "$delayed/1/out/later"; ok });
@@ -196,9 +196,9 @@ fn a_rule_may_send_a_publish_later_and_not_to_what_is_the_nodes_own() {
     assert_eq!(stats(&mut client, "own")["stats"]["failures"]["error"], 1);
 }
 
-/// A rule on wills can see which client died.
+/// A rule that matches wills can see which client died.
 #[test]
-fn a_will_comes_by_the_rules_with_its_client() {
+fn will_passes_through_rules_with_client_id() {
     let folder = Place::with(
         "rules.rhai",
         r#"rule("will", "will/+", #{ stage: "ingress" }, |msg| { msg.text += " " + msg.client; ok });
@@ -214,12 +214,12 @@ fn a_will_comes_by_the_rules_with_its_client() {
     assert_eq!(drain(&broker, "dead"), ["pump-7"]);
 }
 
-/// The disk refuses a message after its rule has accepted it. The rule's state must be rolled back before the publisher
-/// gets the answer: otherwise the repeated message counts as a duplicate and is lost. The same holds for a full queue
-/// in memory.
+/// The disk rejects a message after its rule has accepted it. The rule's state must be rolled back before the publisher
+/// gets its response. Otherwise the retry counts as a duplicate and is lost. The same applies to a full in-memory
+/// queue.
 #[test]
 #[ignore = "slow"]
-fn what_a_rule_remembers_of_a_refused_publish_is_forgotten() {
+fn rule_state_is_rolled_back_for_rejected_publish() {
     const RULE: &str = r#"rule("once", "in/x", #{ stage: "ingress" }, |msg| {
         if state.seen("ids", "the same", "1h") { return drop; }
         ok
@@ -237,7 +237,7 @@ fn what_a_rule_remembers_of_a_refused_publish_is_forgotten() {
     };
     queue(&broker, &[]);
     let mut client = Client::v5(broker.addr(), "pub");
-    // No segment has room for this message.
+    // This message doesn't fit in any segment.
     assert!(client.publish("in/x", vec![b'x'; 8 << 20], 1) >= 0x80);
     assert_eq!(client.publish("in/x", "small", 1), 0);
     assert_eq!(drain(&broker, "kept"), ["small"]);

@@ -1,6 +1,6 @@
-//! Broker that is killed again and again while rules enqueue messages. Each acknowledged message has its outputs
-//! exactly once in their queues, also behind two rules, and the state of a rule matches its outputs. `PRIMER_KILL_SEED`
-//! replays the timing of a run, `PRIMER_KILL_ROUNDS` sets the number of kills.
+//! A broker is killed repeatedly while rules enqueue messages. The outputs of each acknowledged message reach their
+//! queues exactly once, even through two chained rules, and each rule's state matches its outputs. `PRIMER_KILL_SEED`
+//! reproduces a run's timing, and `PRIMER_KILL_ROUNDS` sets the number of kills.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -33,7 +33,7 @@ rule("count", "in/+", #{ stage: "ingress" }, |msg| {
 });
 "#;
 
-/// Number of messages in flight of one publisher.
+/// Number of in-flight messages per publisher.
 const WINDOW: u64 = 20;
 
 fn env(name: &str, usual: u64) -> u64 {
@@ -88,7 +88,7 @@ fn publish(addr: SocketAddr, id: &str, is_over: &AtomicBool, acknowledged: &Mute
     }
 }
 
-/// Returns how often each text occurs.
+/// Counts the occurrences of each string.
 fn counted(texts: &[String]) -> BTreeMap<&str, usize> {
     let mut all = BTreeMap::new();
     for text in texts {
@@ -99,7 +99,7 @@ fn counted(texts: &[String]) -> BTreeMap<&str, usize> {
 
 #[test]
 #[ignore = "slow"]
-fn outputs_are_there_once_after_kills() {
+fn outputs_appear_exactly_once_after_kills() {
     let rounds = env("PRIMER_KILL_ROUNDS", 15);
     let seed = env("PRIMER_KILL_SEED", 11);
     let folder = Place::with("rules.rhai", RULES);
@@ -125,7 +125,7 @@ fn outputs_are_there_once_after_kills() {
     let mut control = Client::v5(addr, "control");
     let killed = begun.elapsed();
     for rule in ["split", "on"] {
-        // On a busy machine the rules need a while. The test only fails if they make no progress.
+        // The rules can take a while on a busy machine, so fail only if they make no progress.
         let mut last = u64::MAX;
         let mut since = Instant::now();
         loop {

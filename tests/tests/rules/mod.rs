@@ -1,4 +1,4 @@
-//! Mapping rules as their authors see them, with `primer rule` as a process, and as clients see them: rules from
+//! Mapping rules from the author's perspective, using `primer rule` as a process, and from the client's: rules from
 //! files, real clients, kills, reloads under load, and malicious scripts.
 
 mod answering;

@@ -1,4 +1,5 @@
-//! Rules replaced under load: no message is lost or duplicated, and from some message on the new script applies.
+//! Replacing rules under load: no message is lost or duplicated, and the new script takes over at a single point in the
+//! stream.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,7 +12,8 @@ use crate::rules::serving::{ask, drain, serve, stats, until};
 
 const VERSIONS: u64 = 12;
 
-/// Messages of each publisher after each change. A count, because a slow disk takes few messages in a fixed time.
+/// Messages per publisher after each change. This is a count rather than a duration, because a slow disk accepts few
+/// messages in a fixed time.
 const MESSAGES_PER_VERSION: u64 = 10;
 
 fn script(version: u64) -> String {
@@ -56,7 +58,7 @@ fn reloads(change: impl Fn(u64, &Place, &mut Client), uses_commands: bool) {
         is_over.store(true, Ordering::Relaxed);
         publishers.into_iter().map(|(id, publisher)| (id, publisher.join().expect("no fault"))).collect()
     });
-    // On a slow disk the rule may be far behind, so the time limit applies to each step and not to the whole backlog.
+    // The rule may be far behind on a slow disk, so the timeout applies to each step rather than to the whole backlog.
     let mut waiting = u64::MAX;
     while waiting > 0 {
         let before = waiting;
@@ -98,7 +100,7 @@ fn await_version(version: u64, control: &mut Client) {
 
 #[test]
 #[ignore = "slow"]
-fn files_change_under_load() {
+fn rule_file_changes_under_load_lose_nothing() {
     reloads(
         |version, folder, control| {
             folder.put("stamp.rhai", &script(version));
@@ -110,7 +112,7 @@ fn files_change_under_load() {
 
 #[test]
 #[ignore = "slow"]
-fn scripts_are_applied_under_load() {
+fn applying_scripts_under_load_loses_nothing() {
     reloads(
         |version, _, control| {
             let apply = json!({"command": "applyScript", "name": "stamp", "text": script(version)});
@@ -126,7 +128,7 @@ fn scripts_are_applied_under_load() {
 }
 
 #[test]
-fn a_hangup_signal_has_the_directory_read_at_once() {
+fn sighup_reloads_rules_directory() {
     let folder = Place::with("stamp.rhai", &script(0));
     let mut broker = serve(&folder);
     let mut control = Client::v5(broker.addr(), "control");
@@ -135,9 +137,10 @@ fn a_hangup_signal_has_the_directory_read_at_once() {
     broker.hang_up();
     await_version(7, &mut control);
     let listed = ask(&mut control, &json!({"command": "listRules"}));
-    let wrong = listed["data"]["scripts"].as_array().and_then(|all| all.iter().find(|one| one["name"] == "wrong.rhai"));
+    let wrong =
+        listed["data"]["scripts"].as_array().and_then(|all| all.iter().find(|entry| entry["name"] == "wrong.rhai"));
     assert!(
-        wrong.is_some_and(|one| one["error"].as_str().is_some_and(|why| why.contains("wrong.rhai:1:"))),
+        wrong.is_some_and(|entry| entry["error"].as_str().is_some_and(|why| why.contains("wrong.rhai:1:"))),
         "{listed}"
     );
     assert_eq!(control.publish("in/x", "x 0", 1), 0);

@@ -1,4 +1,4 @@
-//! Broker with a directory of rules, and helpers that query it.
+//! A broker with a rules directory, and helpers that query it.
 
 use std::time::{Duration, Instant};
 
@@ -7,19 +7,19 @@ use serde_json::{Value, json};
 
 use crate::rules::fixture::Place;
 
-/// Starts a broker in memory with the rules of a folder.
+/// Starts an in-memory broker with the rules in `folder`.
 pub(crate) fn serve(folder: &Place) -> Broker {
     Launch::new().args(&["--rules", folder.path()]).start()
 }
 
-/// Returns the figures of a rule.
+/// Returns a rule's statistics.
 #[track_caller]
 pub(crate) fn stats(client: &mut Client, rule: &str) -> Value {
     let answer = ask(client, &json!({"command": "stats", "rule": rule}));
     answer["data"]["rules"][rule].clone()
 }
 
-/// Sends one command about rules and returns the response.
+/// Sends one rule command and returns the response.
 #[track_caller]
 pub(crate) fn ask(client: &mut Client, command: &Value) -> Value {
     assert_eq!(client.publish("$CONTROL/rules/v1", json!({"commands": [command]}).to_string(), 1), 0);
@@ -39,7 +39,7 @@ pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     }
 }
 
-/// Consumes all messages of a queue until none has arrived for two seconds; returns their texts.
+/// Consumes from a queue until nothing has arrived for two seconds. Returns the payloads.
 pub(crate) fn drain(broker: &Broker, queue: &str) -> Vec<String> {
     let mut client = Client::v5(broker.addr(), &format!("drain-{queue}"));
     assert!(client.subscribe(&format!("$queue/{queue}"), 1) < 0x80);

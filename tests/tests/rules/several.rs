@@ -1,11 +1,11 @@
-//! Rules with several sources, and the order and the cost of the main path.
+//! Rules with multiple sources, and ordering and cost on the main path.
 
 use primer_harness::{Broker, Client, SILENCE, eventually, ran::against, sys::await_sys, wire};
 
 use crate::rules::{fixture::Place, serving::serve};
 
 #[test]
-fn one_rule_adds_two_meters_and_hears_presence_and_alarms() {
+fn multi_source_rules_receive_topics_presence_and_alarms() {
     let script = r#"
         rule("total", ["solar/power", "meter/power"], |msg| {
             state.set(msg.level(0), msg.json);
@@ -33,7 +33,7 @@ fn one_rule_adds_two_meters_and_hears_presence_and_alarms() {
 }
 
 #[test]
-fn messages_of_a_topic_keep_their_order_also_through_a_retry() {
+fn per_topic_order_is_preserved_across_retries() {
     for retry in ["", "if msg.json % 100 == 7 && msg.attempt == 1 { return retry(5); }"] {
         let folder = Place::with("r.rhai", &format!(r#"rule("r", "a", |msg| {{ {retry} enqueue("out", msg); ok }});"#));
         let broker = serve(&folder);
@@ -48,7 +48,7 @@ fn messages_of_a_topic_keep_their_order_also_through_a_retry() {
 
 #[test]
 #[ignore = "slow"]
-fn qos_0_through_a_rule_to_a_prompt_worker_is_not_written() {
+fn qos_0_rule_output_to_prompt_worker_is_not_written() {
     let script = r#"rule("r", "a", |msg| { if msg.text.len() > 5 { enqueue("out", msg); } ok });"#;
     let folder = Place::with("r.rhai", script);
     let broker = Broker::with_args(&["--data", "data", "--rules", folder.path(), "--set", "sys.interval=1"]);
@@ -69,9 +69,9 @@ fn qos_0_through_a_rule_to_a_prompt_worker_is_not_written() {
     assert!(written < 10_000, "{written} bytes for 100,000");
 }
 
-/// Regression: the QoS that a script had set passed for the promise to the publisher.
+/// Regression: the QoS that a script had set was mistaken for the guarantee given to the publisher.
 #[test]
-fn the_output_for_an_acknowledged_publish_survives_a_kill_whatever_qos_a_script_sets() {
+fn acked_publish_output_survives_kill_despite_lowered_qos() {
     let script = r#"rule("lower", "a", #{ stage: "ingress" }, |msg| { msg.qos = 0; ok });
         rule("first", "a", |msg| { publish("b", msg.text, #{ qos: 0 }); ok });
         rule("second", "b", |msg| { enqueue("bridge/up", msg); ok });"#;

@@ -1,4 +1,4 @@
-//! Rules that report a silent sensor, in a dry run and in a broker that is killed meanwhile.
+//! Rules that report a silent sensor, in a dry run and on a broker that is killed during the silence.
 
 use primer_harness::{Client, Launch};
 use serde_json::{Value, json};
@@ -14,9 +14,9 @@ const RULE: &str = r#"silence("quiet", "sensors/+/temp", "10m", |msg| {
 });
 "#;
 
-/// A dry run takes the time as an argument, so hours pass in a moment.
+/// A dry run takes the time as input, so hours pass instantly.
 #[test]
-fn a_dry_run_lets_time_pass_between_messages_and_after_them() {
+fn dry_run_advances_time_between_and_after_messages() {
     let place = Place::new();
     let file = place.file("quiet.rhai", RULE);
     let line = |sensor: &str, minute: u64| {
@@ -37,10 +37,10 @@ fn a_dry_run_lets_time_pass_between_messages_and_after_them() {
     assert!(listed.text().contains("sensors/+/temp silent for 10 m"), "{listed:?}");
 }
 
-/// The gateway loses its power just after the sensor: the alarm still comes.
+/// The gateway loses power right after the sensor does, and the alarm still fires.
 #[test]
 #[ignore = "slow"]
-fn a_silence_is_told_though_the_broker_was_killed_in_it() {
+fn silence_is_reported_after_broker_kill() {
     let place = Place::new();
     let data = Place::new();
     place.put("quiet.rhai", &RULE.replace("10m", "3s"));

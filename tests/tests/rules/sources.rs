@@ -1,4 +1,4 @@
-//! Messages for a dry run that come from a dump, or from a running broker.
+//! Dry runs that take their messages from a dump or from a running broker.
 
 use std::io::Read;
 use std::time::Duration;
@@ -42,7 +42,7 @@ fn payloads(data: &Value, rule: &str) -> Vec<Value> {
 }
 
 #[test]
-fn a_dump_gives_the_messages_of_queues_and_retained_ones() {
+fn dry_run_reads_queued_and_retained_messages_from_dump() {
     let place = Place::new();
     let data = filled(&place);
     let file = place.file("r.rhai", RULES);
@@ -52,7 +52,7 @@ fn a_dump_gives_the_messages_of_queues_and_retained_ones() {
         assert_eq!(run(&["backup", "--data", &data, dump], b"").code, Some(0));
         let json = rules(&["test", &file, "--dump", dump, "--json"], "").json_with(0);
         assert_eq!(payloads(&json, "dead"), [json!("rejected")]);
-        // The dead letter also matches by the topic of its publish.
+        // The dead letter also matches on its original topic.
         assert_eq!(payloads(&json, "state"), [json!("bad"), json!("on")]);
         let [done] = &payloads(&json, "jobs")[..] else { panic!("{json}") };
         assert!(done.as_str().is_some_and(|done| done.contains("\"k\":\"k\",\"p\":7")), "{done}");
@@ -74,7 +74,7 @@ fn a_dump_gives_the_messages_of_queues_and_retained_ones() {
 }
 
 #[test]
-fn what_is_published_while_it_lasts_is_tried() {
+fn live_dry_run_uses_only_new_publishes() {
     let place = Place::new();
     let broker = Broker::start();
     let file = place.file("r.rhai", RULES);
@@ -83,7 +83,7 @@ fn what_is_published_while_it_lasts_is_tried() {
     let port = broker.port().to_string();
     let arguments = ["rule", "test", &file, "--live", "3", "--all", "--json", "-p", &port];
     let mut child = start(&arguments);
-    // The dry run subscribes at an unknown time, so the messages are published repeatedly until it ends.
+    // There is no way to know when the dry run subscribes, so keep publishing until it exits.
     let mut stdout = child.stdout.take().expect("its output");
     let reader = std::thread::spawn(move || {
         let mut text = String::new();
@@ -101,14 +101,14 @@ fn what_is_published_while_it_lasts_is_tried() {
     let json: Value = serde_json::from_str(&text).expect("JSON");
     let seen = payloads(&json, "state");
     assert!(!seen.is_empty() && seen.iter().all(|payload| payload == "now"), "{json}");
-    // The dry run has published nothing.
+    // The dry run didn't publish anything.
     assert_eq!(client.publish("copy/nobody", "", 0), 0);
     rules(&["test", &file, "--live", "1", "--rule", "jobs", "-p", &port], "")
         .said(1, &["requires at least one rule with a topic filter"]);
 }
 
 #[test]
-fn a_broker_that_is_not_there_is_said() {
+fn unreachable_broker_is_reported() {
     let place = Place::new();
     let file = place.file("r.rhai", RULES);
     let port = primer_harness::port::free_port().to_string();

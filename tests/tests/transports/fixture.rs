@@ -1,4 +1,4 @@
-//! Folder with certificates and a configuration, a broker that uses it, and Primer's own clients.
+//! A directory with certificates and a configuration, a broker that uses it, and Primer's own clients.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -7,7 +7,7 @@ use primer_harness::certificates::{Authority, write};
 use primer_harness::ran::{self, Ran};
 use primer_harness::{Broker, Launch, ScratchDir};
 
-/// Temporary folder with the files of a broker.
+/// A temporary directory for a broker's files.
 #[derive(Debug)]
 pub(crate) struct Place(ScratchDir);
 
@@ -16,8 +16,8 @@ impl Place {
         Self(ScratchDir::new("transports"))
     }
 
-    /// Creates a folder with the certificate of an authority in `ca.pem`, a server certificate for this machine in
-    /// `server.pem` and `server.key`, and a client certificate for van7 in `van.pem` and `van.key`.
+    /// Creates a directory with a CA certificate in `ca.pem`, a server certificate for this machine in `server.pem` and
+    /// `server.key`, and a client certificate for van7 in `van.pem` and `van.key`.
     pub(crate) fn with_certificates() -> (Self, Authority) {
         let place = Self::new();
         let mut authority = Authority::new("tests");
@@ -31,7 +31,7 @@ impl Place {
         &self.0
     }
 
-    /// Returns the path of a file, as an argument.
+    /// Returns a file's path, for use as an argument.
     pub(crate) fn arg(&self, name: &str) -> String {
         self.0.arg(name)
     }
@@ -48,7 +48,7 @@ impl Place {
     }
 }
 
-/// Returns the address of a listener, as the broker logs it.
+/// Returns a listener's address, as logged by the broker.
 #[track_caller]
 pub(crate) fn address(broker: &Broker, listener: &str) -> SocketAddr {
     let line = broker.wait_for_line(&format!("listening for MQTT connections listener={listener} "));
@@ -61,15 +61,16 @@ pub(crate) fn port(broker: &Broker, listener: &str) -> String {
     address(broker, listener).port().to_string()
 }
 
-/// Runs the program with these arguments until it ends.
+/// Runs the binary with these arguments and waits for it to exit.
 #[track_caller]
 pub(crate) fn run(arguments: &[&str]) -> Ran {
     ran::run(arguments, b"")
 }
 
-/// Publishes with these arguments; asserts that this succeeds and a subscriber on the plain listener gets the message.
+/// Publishes with these arguments. Asserts that this succeeds and that a subscriber on the plain listener receives the
+/// message.
 #[track_caller]
-pub(crate) fn goes_through(broker: &Broker, arguments: &[&str]) {
+pub(crate) fn assert_publish_delivered(broker: &Broker, arguments: &[&str]) {
     let mut sub = primer_harness::Client::v5(broker.addr(), "sub");
     sub.subscribe("through/#", 1);
     let words = [&["pub", "-q", "1", "-t", "through/1", "-m", "here"][..], arguments].concat();
@@ -79,9 +80,9 @@ pub(crate) fn goes_through(broker: &Broker, arguments: &[&str]) {
     assert_eq!((&*got.topic, &*got.payload), ("through/1", &b"here"[..]));
 }
 
-/// Asserts that a client with these arguments is refused.
+/// Asserts that a client with these arguments is rejected.
 #[track_caller]
-pub(crate) fn stays_out(arguments: &[&str]) -> Ran {
+pub(crate) fn assert_client_rejected(arguments: &[&str]) -> Ran {
     let ran = run(&[&["pub", "-q", "1", "-t", "through/1", "-m", "x"][..], arguments].concat());
     assert_ne!(ran.code, Some(0), "{arguments:?}: {ran:?}");
     ran

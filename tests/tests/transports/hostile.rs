@@ -1,5 +1,5 @@
-//! Connections that send little, nothing or nonsense, on every transport. The broker closes them in time, their memory
-//! is bounded, and other clients are served meanwhile.
+//! Connections that send too little, nothing or garbage, on every transport. The broker closes them in time, their
+//! memory use is bounded, and other clients are still served.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -15,9 +15,9 @@ const CONFIG: &str = "[mqtt]\nconnect_timeout = '2s'\n\
     [listeners.wss.default]\nbind = '127.0.0.1:0'\ncertfile = 'server.pem'\nkeyfile = 'server.key'\n\
     [listeners.tcp.behind]\nbind = '127.0.0.1:0'\nproxies = ['127.0.0.1']\n";
 
-/// Returns the first bytes of a connection on each transport, cut off before their end.
-fn beginnings(broker: &Broker) -> Vec<(&'static str, SocketAddr, Vec<u8>)> {
-    // A TLS record that announces more bytes than follow.
+/// Returns a truncated handshake for each transport.
+fn truncated_handshakes(broker: &Broker) -> Vec<(&'static str, SocketAddr, Vec<u8>)> {
+    // A TLS record that declares more bytes than follow.
     let hello = [&[0x16, 3, 1, 1, 0, 1, 0, 0, 0xfc, 3, 3][..], &[7; 60]].concat();
     let request = b"GET /mqtt HTTP/1.1\r\nHost: here\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n".to_vec();
     vec![
@@ -49,11 +49,11 @@ fn closes(stream: &mut TcpStream, within: Duration) -> bool {
 }
 
 #[test]
-fn a_beginning_without_an_end_is_closed_and_others_are_served() {
+fn incomplete_handshake_times_out_while_others_are_served() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(CONFIG);
     let mut held = Vec::new();
-    for (name, address, beginning) in beginnings(&broker) {
+    for (name, address, beginning) in truncated_handshakes(&broker) {
         for length in [0, 1, beginning.len()] {
             for _ in 0..20 {
                 let mut stream = TcpStream::connect(address).unwrap();
@@ -72,12 +72,13 @@ fn a_beginning_without_an_end_is_closed_and_others_are_served() {
     client.ping();
 }
 
-/// Single bytes do not keep a connection open: one time limit covers everything before the session.
+/// Trickling single bytes doesn't keep a connection open, because one timeout covers everything before the session
+/// starts.
 #[test]
-fn slow_bytes_do_not_help() {
+fn trickled_bytes_do_not_extend_timeout() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(CONFIG);
-    let slow = beginnings(&broker).into_iter().map(|(name, address, beginning)| {
+    let slow = truncated_handshakes(&broker).into_iter().map(|(name, address, beginning)| {
         std::thread::spawn(move || {
             let mut stream = TcpStream::connect(address).unwrap();
             let deadline = Instant::now() + TIMEOUT;
@@ -97,11 +98,11 @@ fn slow_bytes_do_not_help() {
 
 #[test]
 #[ignore = "slow"]
-fn noise_is_closed_on_every_transport() {
+fn garbage_closes_connection_on_every_transport() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(CONFIG);
     let mut random = primer_random::Random::new(1);
-    for (name, address, _) in beginnings(&broker) {
+    for (name, address, _) in truncated_handshakes(&broker) {
         for length in [1, 2, 7, 100, 20_000] {
             let mut stream = TcpStream::connect(address).unwrap();
             // The broker may have closed the connection.
@@ -120,10 +121,10 @@ fn resident(broker: &Broker) -> u64 {
     line.split_ascii_whitespace().nth(1).unwrap().parse::<u64>().unwrap() * 1024
 }
 
-/// A frame may claim any length: the broker only buffers packets that are allowed. Headers have a maximum size, too.
+/// A frame can claim any length, but the broker only buffers packets of an allowed size. Headers have a size limit too.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-fn what_is_claimed_costs_nothing() {
+fn claimed_frame_length_allocates_no_memory() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(CONFIG);
     let ws = address(&broker, "ws:default");
@@ -141,7 +142,7 @@ fn what_is_claimed_costs_nothing() {
         let mut answer = [0; 12];
         stream.read_exact(&mut answer).unwrap();
         assert_eq!(&answer, b"HTTP/1.1 101");
-        // A frame of 2^40 bytes with a CONNECT, followed by a PUBLISH that claims 256 MB.
+        // A 2^40-byte frame containing a CONNECT, followed by a PUBLISH that claims 256 MB.
         stream.write_all(&[0x82, 0xff, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0]).unwrap();
         stream.write_all(b"\x10\x0c\0\x04MQTT\x04\x02\0\x3c\0\0").unwrap();
         stream.write_all(b"\x30\xff\xff\xff\x7f\0\x01a").unwrap();
@@ -167,7 +168,7 @@ fn what_is_claimed_costs_nothing() {
 
 /// A few wrong passwords delay further attempts from that address only. The right password is still accepted.
 #[test]
-fn who_guesses_passwords_has_to_wait() {
+fn failed_logins_throttle_only_their_address() {
     let place = Place::new();
     let config = "[access]\nallow_anonymous = false\nusers = ['van:secret']\n\
                   [listeners.tcp.behind]\nbind = '127.0.0.1:0'\nproxies = ['127.0.0.1']\n";
@@ -195,7 +196,7 @@ fn who_guesses_passwords_has_to_wait() {
     assert_eq!(try_it("192.0.2.66", "secret"), 0, "and the right password is let in after the wait");
 }
 
-/// Sends a CONNECT with a user name and a password. Returns the code of the CONNACK, or `None` without a CONNACK.
+/// Sends a CONNECT with a username and password. Returns the CONNACK code, or `None` if there was no CONNACK.
 fn connect(address: SocketAddr, head: &str, user: &str, password: &str) -> Option<u8> {
     let text = |text: &str| [&u16::try_from(text.len()).unwrap().to_be_bytes()[..], text.as_bytes()].concat();
     let rest = [&b"\0\x04MQTT\x04\xc2\0\x3c"[..], &text("c"), &text(user), &text(password)].concat();
@@ -207,11 +208,11 @@ fn connect(address: SocketAddr, head: &str, user: &str, password: &str) -> Optio
     stream.read_exact(&mut connack).ok().map(|()| connack[3])
 }
 
-/// Several devices share one address, and one of them tries an old password forever. Other devices are accepted at
-/// once, even with the same user name after an earlier success. The success of one device does not excuse the guesses
-/// of another.
+/// Several devices share one address, and one of them keeps retrying an old password. The others are accepted
+/// immediately, even with the same username if it has succeeded before. One device's success doesn't reset another's
+/// failures.
 #[test]
-fn who_guesses_keeps_nobody_else_waiting() {
+fn failed_logins_do_not_delay_others_on_same_address() {
     let place = Place::new();
     let broker = place.serve("[access]\nallow_anonymous = false\nusers = ['van:secret', 'boat:other']\n");
     let try_it = |user: &str, password: &str| connect(broker.addr(), "", user, password);
@@ -228,7 +229,7 @@ fn who_guesses_keeps_nobody_else_waiting() {
 
 /// An aborted exchange does not count as a correct password, and does not reset the count of wrong ones.
 #[test]
-fn a_broken_off_exchange_is_no_success() {
+fn aborted_auth_exchange_does_not_reset_failures() {
     let place = Place::new();
     let broker = place.serve("[access]\nallow_anonymous = false\nusers = ['van:secret']\n");
     for _ in 0..4 {
@@ -250,16 +251,17 @@ fn a_broken_off_exchange_is_no_success() {
     let _line = broker.wait_for_line("delaying login");
 }
 
-/// Many simultaneous connections allow no more attempts than a single one.
+/// Opening many connections in parallel allows no more attempts than a single one.
 #[test]
 #[ignore = "slow"]
-fn many_connections_are_no_help() {
+fn parallel_connections_do_not_bypass_login_throttle() {
     let place = Place::new();
     let broker = place.serve("[access]\nallow_anonymous = false\nusers = ['van:secret']\n");
     let address = broker.addr();
     let guesses = (0..60).map(|_| std::thread::spawn(move || connect(address, "", "van", "wrong!")));
-    let answers: Vec<Option<u8>> = guesses.collect::<Vec<_>>().into_iter().map(|one| one.join().unwrap()).collect();
-    // Five attempts at a time until five have failed, then one after a second, two, four: as many as ten seconds allow.
+    let answers: Vec<Option<u8>> = guesses.collect::<Vec<_>>().into_iter().map(|guess| guess.join().unwrap()).collect();
+    // Five attempts run concurrently until five have failed. Then one runs after 1 s, 2 s, 4 s and so on, for ten
+    // seconds.
     let looked_at = answers.iter().filter(|answer| **answer == Some(4)).count();
     assert!((5..=16).contains(&looked_at), "{looked_at} were looked at");
 }

@@ -1,10 +1,10 @@
-//! Listen addresses that the machine does not have yet when the broker starts.
+//! Listen addresses that aren't yet assigned to the machine when the broker starts.
 
 use primer_harness::{certificates::write, peers, program};
 
 use crate::transports::fixture::{Place, run};
 
-/// Script for a separate network namespace, which has only the loopback address at first, and a second address later.
+/// A script for a separate network namespace that starts with only the loopback address and gains a second one later.
 const SCRIPT: &str = r#"
 ip link set lo up
 "$1" serve --config "$2" 2>"$3" &
@@ -21,10 +21,11 @@ wait_for "$1" pub -h 198.51.100.7 -p 2883 -t x -m y -q 1
 echo served
 "#;
 
-/// When a gateway boots, its VPN or DHCP lease comes up shortly after the broker. The other listeners serve meanwhile.
+/// When a gateway boots, its VPN or DHCP lease comes up shortly after the broker. The other listeners keep serving in
+/// the meantime.
 #[test]
 #[ignore = "needs network namespaces"]
-fn a_listener_waits_for_its_address_while_the_others_serve() {
+fn listener_waits_for_address_while_others_serve() {
     let place = Place::new();
     let config = "[listeners.tcp.here]\nbind = '127.0.0.1:2883'\n[listeners.tcp.vpn]\nbind = '198.51.100.7:2883'\n";
     let config = write(place.path(), "primer.toml", config);
@@ -37,14 +38,14 @@ fn a_listener_waits_for_its_address_while_the_others_serve() {
     assert!(log.contains("address is now available; listener started listener=\"tcp:vpn\""), "{log}");
 }
 
-/// Without any listener the start fails at once, and the service manager tries again.
+/// With no usable listener, startup fails immediately and the service manager retries.
 #[test]
-fn an_only_listener_without_its_address_ends_the_start() {
+fn startup_fails_if_only_listener_has_no_address() {
     let place = Place::new();
     let config = "[listeners.tcp.vpn]\nbind = '198.51.100.7:2883'\n";
     let _path = write(place.path(), "primer.toml", config);
     run(&["serve", "--config", &place.arg("primer.toml")]).failed(1, &["use one of this machine's addresses"]);
-    // The check only reports the problem, because the address may exist once the broker starts.
+    // The check only warns, because the address may exist by the time the broker starts.
     let checked = run(&["config", "check", "--config", &place.arg("primer.toml")]);
     assert!(
         checked.text().contains("listener \"tcp:vpn\": address 198.51.100.7 is not assigned to this machine"),

@@ -1,4 +1,4 @@
-//! Log lines of connections that fail, and of connections that come again and again.
+//! Logging of failed connections and of reconnect storms.
 
 use std::net::TcpStream;
 
@@ -6,10 +6,10 @@ use primer_harness::{Broker, Client, Launch, Raw};
 
 use crate::transports::fixture::{Place, address};
 
-/// The probe of a load balancer connects and then closes or resets the connection. fail2ban looks for `denied:`, and
-/// locked the balancer out.
+/// A load balancer's probe connects and then closes or resets the connection. fail2ban looks for `denied:`, and used to
+/// lock the balancer out.
 #[test]
-fn a_probe_is_not_a_denied_client() {
+fn health_probe_is_not_logged_as_denied() {
     let (place, _) = Place::with_certificates();
     let tls = "certfile = 'server.pem'\nkeyfile = 'server.key'";
     let config = format!(
@@ -34,9 +34,9 @@ fn a_probe_is_not_a_denied_client() {
     assert!(!broker.stderr().contains("denied"), "{}", broker.stderr());
 }
 
-/// A silent probe is closed in time, and not logged as denied either. A client that sends anything else is.
+/// A silent probe times out and isn't logged as denied either. A client that sends something other than MQTT is.
 #[test]
-fn silence_is_not_denied_and_noise_is() {
+fn garbage_is_logged_as_denied_but_silence_is_not() {
     let broker = Launch::new().args(&["--set", "mqtt.connect_timeout=1", "-v"]).start();
     let silent = TcpStream::connect(broker.addr()).unwrap();
     let _line = broker.wait_for_line(&format!("any data was received peer={}", silent.local_addr().unwrap()));
@@ -50,10 +50,11 @@ fn lines(broker: &Broker, text: &str) -> usize {
     broker.stderr().lines().filter(|line| line.contains(text)).count()
 }
 
-/// Two devices with one client identifier disconnect each other endlessly, which wrote 11,000 log lines a second.
+/// Two devices with the same client identifier disconnect each other endlessly, which used to write 11,000 log lines
+/// per second.
 #[test]
 #[ignore = "slow"]
-fn a_storm_of_clones_does_not_fill_the_log() {
+fn takeover_storm_does_not_flood_log() {
     let broker = Broker::start();
     let mut last = Client::v311(broker.addr(), "clone");
     for _ in 0..200 {
@@ -63,7 +64,7 @@ fn a_storm_of_clones_does_not_fill_the_log() {
     // This client marks the end.
     let _marker = Client::v311(broker.addr(), "other");
     let _line = broker.wait_for_line("as other");
-    // Ten lines a minute; the test may span two minutes.
+    // The limit is ten lines per minute, and the test may span two minutes.
     assert!((10..=20).contains(&lines(&broker, "as clone (")), "{}", broker.stderr());
     assert!(lines(&broker, "Client clone disconnected") <= 22, "{}", broker.stderr());
 }

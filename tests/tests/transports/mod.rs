@@ -1,5 +1,5 @@
-//! Layers between a socket and MQTT: TLS, WebSocket, Unix sockets, proxies and inherited sockets. Each is tested with
-//! the real program and, if available, with third-party clients.
+//! The layers between a socket and MQTT: TLS, WebSocket, Unix sockets, proxies and inherited sockets. Each is tested
+//! with the real binary and, where available, with third-party clients.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 

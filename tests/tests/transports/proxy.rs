@@ -1,13 +1,13 @@
-//! PROXY headers, in which a proxy states the address of a client.
+//! PROXY protocol headers, which a proxy uses to pass on the client's address.
 
 use primer_harness::Raw;
 
-use crate::transports::fixture::{Place, address, stays_out};
+use crate::transports::fixture::{Place, address, assert_client_rejected};
 
 const CONNECT: &[u8] = b"\x10\x10\0\x04MQTT\x04\x02\0\x3c\0\x04test";
 
 #[test]
-fn a_proxy_says_where_a_client_comes_from() {
+fn proxy_header_sets_client_address() {
     let place = Place::new();
     let broker = place.serve("[listeners.tcp.behind]\nbind = '127.0.0.1:0'\nproxies = ['127.0.0.1']\n");
     let address = address(&broker, "tcp:behind");
@@ -30,7 +30,7 @@ fn a_proxy_says_where_a_client_comes_from() {
 
 /// Otherwise any client could claim to be on this machine.
 #[test]
-fn only_the_proxies_that_are_named_may_say_so() {
+fn proxy_header_is_accepted_only_from_trusted_proxies() {
     let place = Place::new();
     let broker = place.serve("[listeners.tcp.behind]\nbind = '127.0.0.1:0'\nproxies = ['192.0.2.0/24']\n");
     let mut client = Raw::connect(address(&broker, "tcp:behind"));
@@ -44,15 +44,15 @@ fn only_the_proxies_that_are_named_may_say_so() {
     let _line = broker.wait_for_line("expected MQTT, but received a PROXY protocol header");
 }
 
-/// The header precedes the TLS handshake, as proxies that pass TLS through send it.
+/// Proxies in TLS passthrough mode send the header before the TLS handshake.
 #[test]
-fn the_header_stands_before_tls() {
+fn proxy_header_precedes_tls_handshake() {
     let (place, _) = Place::with_certificates();
     let config = "[listeners.ssl.behind]\nbind = '127.0.0.1:0'\ncertfile = 'server.pem'\nkeyfile = 'server.key'\n\
                   proxies = ['127.0.0.0/8']\n";
     let broker = place.serve(config);
     let inner = address(&broker, "ssl:behind");
-    // A proxy for one connection.
+    // A proxy that handles a single connection.
     let outer = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = outer.local_addr().unwrap().port().to_string();
     let proxy = std::thread::spawn(move || {
@@ -71,11 +71,11 @@ fn the_header_stands_before_tls() {
         let _ = a.shutdown(std::net::Shutdown::Both);
         up.join().unwrap();
     });
-    crate::transports::fixture::goes_through(
+    crate::transports::fixture::assert_publish_delivered(
         &broker,
         &["-h", "localhost", "-p", &port, "--cafile", &place.arg("ca.pem")],
     );
     let _line = broker.wait_for_line("New client connected from 198.51.100.3:5");
     proxy.join().unwrap();
-    stays_out(&["-h", "localhost", "-p", &inner.port().to_string(), "--cafile", &place.arg("ca.pem")]);
+    assert_client_rejected(&["-h", "localhost", "-p", &inner.port().to_string(), "--cafile", &place.arg("ca.pem")]);
 }

@@ -1,15 +1,16 @@
-//! Files that change while the broker runs: new clients get the new content, and connected clients stay.
+//! Files that change while the broker is running: new clients see the new contents, and existing clients stay
+//! connected.
 
 use primer_harness::Client;
 use primer_harness::certificates::{Authority, write};
 
-use crate::transports::fixture::{Place, goes_through, port, run, stays_out};
+use crate::transports::fixture::{Place, assert_client_rejected, assert_publish_delivered, port, run};
 
 const CONFIG: &str = "[listeners.ssl.default]\nbind = '127.0.0.1:0'\ncertfile = 'server.pem'\nkeyfile = 'server.key'\n";
 
 #[test]
 #[ignore = "slow"]
-fn a_certificate_that_changes_is_taken_without_a_word_and_nobody_is_cut() {
+fn changed_certificate_is_reloaded_without_disconnects() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(CONFIG);
     let port = port(&broker, "ssl:default");
@@ -17,7 +18,7 @@ fn a_certificate_that_changes_is_taken_without_a_word_and_nobody_is_cut() {
     let mut sub = Client::v5(broker.addr(), "watcher");
     sub.subscribe("stays", 1);
     let tls = ["-h", "localhost", "-p", &*port, "--cafile", &*old];
-    // A client that stays connected during the change: it reads lines and publishes each of them.
+    // This client stays connected during the change, publishing each line that it reads.
     let mut stays = primer_harness::ran::start(&[&["pub", "-l", "-q", "1", "-t", "stays"][..], &tls].concat());
     let mut stdin = stays.stdin.take().unwrap();
     std::io::Write::write_all(&mut stdin, b"before\n").unwrap();
@@ -27,23 +28,23 @@ fn a_certificate_that_changes_is_taken_without_a_word_and_nobody_is_cut() {
     let new = write(place.path(), "new-ca.pem", &fresh.certificate_pem);
     let _paths = fresh.server(&["localhost"]).write(place.path(), "server");
     let _line = broker.wait_for_line("reloaded TLS certificates");
-    goes_through(&broker, &["-h", "localhost", "-p", &port, "--cafile", new.to_str().unwrap()]);
-    stays_out(&tls);
+    assert_publish_delivered(&broker, &["-h", "localhost", "-p", &port, "--cafile", new.to_str().unwrap()]);
+    assert_client_rejected(&tls);
 
     std::io::Write::write_all(&mut stdin, b"after\n").unwrap();
     assert_eq!(&*sub.recv().payload, b"after");
     drop(stdin);
     assert_eq!(primer_harness::ran::end(stays).code, Some(0));
 
-    // A file that cannot be used is reported in the log, and the previous certificate stays in use.
+    // An unusable file is logged, and the previous certificate stays in use.
     std::fs::write(place.path().join("server.pem"), "no certificate").unwrap();
     let _line = broker.wait_for_line("failed to reload TLS certificates");
-    goes_through(&broker, &["-h", "localhost", "-p", &port, "--cafile", new.to_str().unwrap()]);
+    assert_publish_delivered(&broker, &["-h", "localhost", "-p", &port, "--cafile", new.to_str().unwrap()]);
 }
 
-/// SIGHUP reloads passwords and rights. A file with one bad line changes nothing.
+/// SIGHUP reloads passwords and permissions. A file with one invalid line changes nothing.
 #[test]
-fn passwords_and_rights_change_with_a_signal_and_nobody_is_cut() {
+fn sighup_reloads_passwords_and_acl_without_disconnects() {
     let place = Place::new();
     let user = |name: &str, password: &str| {
         let file = place.arg("passwords");
@@ -64,17 +65,17 @@ fn passwords_and_rights_change_with_a_signal_and_nobody_is_cut() {
     };
     assert_ne!(publish("a/1").code, Some(0), "there is no such user yet");
     user("van", "secret");
-    broker.hang_up_and_wait("reloaded configuration");
+    broker.sighup_and_wait_for("reloaded configuration");
     assert_eq!(publish("a/1").code, Some(0));
     assert_eq!(watcher.recv().topic, "a/1");
     write_acl(&place, "user watcher\ntopic read b/#\nuser van\ntopic write b/#\n");
-    broker.hang_up_and_wait("reloaded configuration");
+    broker.sighup_and_wait_for("reloaded configuration");
     assert!(publish("a/1").stderr.to_lowercase().contains("not authori"));
     assert_eq!(publish("b/1").code, Some(0));
     assert_eq!(watcher.recv().topic, "b/1");
 
     write_acl(&place, "user van\ntopic write #\nnonsense\n");
-    broker.hang_up_and_wait("line 3: \"nonsense\"");
+    broker.sighup_and_wait_for("line 3: \"nonsense\"");
     assert!(publish("a/1").stderr.to_lowercase().contains("not authori"), "the old rights hold");
     assert_eq!(publish("b/2").code, Some(0));
     assert_eq!(watcher.recv().topic, "b/2");
@@ -85,36 +86,35 @@ fn write_acl(place: &Place, text: &str) {
     let _path = write(place.path(), "acl", text);
 }
 
-/// An invalid configuration does not change a running broker.
 #[test]
-fn a_wrong_configuration_leaves_a_running_broker_as_it_was() {
+fn invalid_config_leaves_running_broker_unchanged() {
     let place = Place::new();
     let mut broker = place.serve("[mqtt]\nmax_qos = 2\n");
     let _path = write(place.path(), "primer.toml", "[mqtt]\nmax_qso = 2\n");
-    broker.hang_up_and_wait("primer.toml:2");
-    goes_through(&broker, &["-p", &broker.port().to_string()]);
+    broker.sighup_and_wait_for("primer.toml:2");
+    assert_publish_delivered(&broker, &["-p", &broker.port().to_string()]);
     // The log names settings that need a restart.
     let _path = write(place.path(), "primer.toml", "[mqtt]\nemqx_queues = true\n");
-    broker.hang_up_and_wait("requires a restart setting=mqtt.emqx_queues change=changed from false to true");
+    broker.sighup_and_wait_for("requires a restart setting=mqtt.emqx_queues change=changed from false to true");
 }
 
-/// A full disk, or an editor in the middle of a write, must not open the broker to everybody.
+/// A full disk, or an editor in the middle of a write, must not open the broker to everyone.
 #[test]
-fn a_configuration_that_lost_its_users_opens_nothing() {
+fn emptied_config_does_not_enable_anonymous_access() {
     let place = Place::new();
     let mut broker = place.serve("[access]\nusers = ['van:secret']\n");
     let _path = write(place.path(), "primer.toml", "");
-    broker.hang_up_and_wait("has no users");
+    broker.sighup_and_wait_for("has no users");
     let port = broker.port().to_string();
-    stays_out(&["-p", &port]);
+    assert_client_rejected(&["-p", &port]);
     let _path = write(place.path(), "primer.toml", "[access]\nallow_anonymous = true\n");
-    broker.hang_up_and_wait("reloaded configuration");
-    goes_through(&broker, &["-p", &port]);
+    broker.sighup_and_wait_for("reloaded configuration");
+    assert_publish_delivered(&broker, &["-p", &port]);
 }
 
-/// The broker does not wait for a pipe that has replaced a file.
+/// The broker doesn't block on a FIFO that has replaced a file.
 #[test]
-fn a_pipe_in_the_place_of_a_file_is_refused() {
+fn fifo_in_place_of_file_is_rejected() {
     let place = Place::new();
     write_acl(&place, "topic #\n");
     let mut broker = place.serve("[access]\nacl_file = 'acl'\n");
@@ -122,9 +122,9 @@ fn a_pipe_in_the_place_of_a_file_is_refused() {
         std::fs::remove_file(place.path().join(name)).unwrap();
         let made = std::process::Command::new("mkfifo").arg(place.path().join(name)).status().unwrap();
         assert!(made.success());
-        broker.hang_up_and_wait("not a regular file");
+        broker.sighup_and_wait_for("not a regular file");
     }
-    goes_through(&broker, &["-p", &broker.port().to_string()]);
+    assert_publish_delivered(&broker, &["-p", &broker.port().to_string()]);
     broker.terminate();
     assert!(broker.wait(primer_harness::TIMEOUT).is_some_and(|status| status.success()));
 }

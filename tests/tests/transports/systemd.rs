@@ -1,15 +1,15 @@
-//! The service manager: its notifications, sockets and unit file.
+//! Service manager integration: notifications, sockets and the unit file.
 
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
 use primer_harness::{Launch, TIMEOUT, peers};
 
-use crate::transports::fixture::{Place, goes_through};
+use crate::transports::fixture::{Place, assert_publish_delivered};
 
-/// Reads notifications until one has a line that begins with this word.
+/// Reads notifications until one contains a line that starts with `word`.
 #[track_caller]
-fn hears(socket: &UnixDatagram, word: &str) {
+fn expect_notification(socket: &UnixDatagram, word: &str) {
     let mut buffer = [0; 4096];
     let mut heard = Vec::new();
     for _ in 0..1000 {
@@ -24,27 +24,27 @@ fn hears(socket: &UnixDatagram, word: &str) {
 }
 
 #[test]
-fn the_service_manager_hears_how_the_broker_is() {
+fn broker_notifies_service_manager_of_state() {
     let place = Place::new();
     let socket = UnixDatagram::bind(place.path().join("notify")).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut broker = Launch::new().env("NOTIFY_SOCKET", &place.arg("notify")).env("WATCHDOG_USEC", "300000").start();
-    hears(&socket, "READY=1");
-    hears(&socket, "WATCHDOG=1");
-    hears(&socket, "WATCHDOG=1");
+    expect_notification(&socket, "READY=1");
+    expect_notification(&socket, "WATCHDOG=1");
+    expect_notification(&socket, "WATCHDOG=1");
     broker.hang_up();
-    hears(&socket, "RELOADING=1");
-    hears(&socket, "READY=1");
+    expect_notification(&socket, "RELOADING=1");
+    expect_notification(&socket, "READY=1");
     broker.terminate();
-    hears(&socket, "STOPPING=1");
+    expect_notification(&socket, "STOPPING=1");
     assert!(broker.wait(Duration::from_secs(10)).is_some_and(|status| status.success()));
 }
 
-/// Socket activation in the way of `systemd-socket-activate`: descriptor 3 listens already, and LISTEN_PID names the
+/// Socket activation as done by `systemd-socket-activate`: descriptor 3 is already listening, and LISTEN_PID names the
 /// process.
 #[test]
 #[ignore = "needs Python"]
-fn a_socket_that_was_given_is_served() {
+fn activated_socket_is_served() {
     let place = Place::new();
     let script = "import os, socket, sys\n\
                   s = socket.socket(); s.bind(('127.0.0.1', 0)); s.listen(16)\n\
@@ -82,11 +82,11 @@ fn a_socket_that_was_given_is_served() {
     assert_eq!(ran.code, Some(0), "{ran:?}");
 }
 
-/// The installed systemd supports the unit file. Debian 12's systemd ignored a service type that it did not support,
-/// and then did not wait for the broker.
+/// The installed systemd must support the unit file. Debian 12's systemd ignored an unsupported service type, and then
+/// didn't wait for the broker.
 #[test]
 #[ignore = "needs systemd-analyze"]
-fn the_unit_is_understood() {
+fn unit_file_passes_systemd_analyze() {
     let place = Place::new();
     let unit = include_str!("../../../packaging/primer.service");
     let program = primer_harness::program::command();
@@ -97,7 +97,7 @@ fn the_unit_is_understood() {
 }
 
 #[test]
-fn without_a_service_manager_nothing_is_missed() {
+fn missing_notify_socket_is_harmless() {
     let broker = Launch::new().env("NOTIFY_SOCKET", "/nonexistent/notify").start();
-    goes_through(&broker, &["-p", &broker.port().to_string()]);
+    assert_publish_delivered(&broker, &["-p", &broker.port().to_string()]);
 }

@@ -1,4 +1,4 @@
-//! TLS: versions, client certificates and their names, server names, and refused connections.
+//! TLS: versions, client certificates and their names, server names, and rejected connections.
 
 use std::{
     io::{Read, Write},
@@ -13,39 +13,42 @@ use primer_harness::{
     wire::{connect, subscribe},
 };
 
-use crate::transports::fixture::{Place, address, goes_through, port, run, stays_out};
+use crate::transports::fixture::{Place, address, assert_client_rejected, assert_publish_delivered, port, run};
 
 const PLAIN: &str = "[listeners.ssl.default]\nbind = '127.0.0.1:0'\ncertfile = 'server.pem'\nkeyfile = 'server.key'\n";
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback addresses other than 127.0.0.1")]
-fn clients_come_in_by_tls_of_both_versions() {
+fn clients_connect_with_tls_1_2_and_1_3() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(PLAIN);
     let port = port(&broker, "ssl:default");
     let authority = place.arg("ca.pem");
     for version in ["tlsv1.2", "tlsv1.3"] {
-        goes_through(&broker, &["-h", "localhost", "-p", &port, "--cafile", &authority, "--tls-version", version]);
+        assert_publish_delivered(
+            &broker,
+            &["-h", "localhost", "-p", &port, "--cafile", &authority, "--tls-version", version],
+        );
     }
     let foreign = Authority::new("somebody else");
     let foreign = write(place.path(), "foreign.pem", &foreign.certificate_pem);
-    stays_out(&["-h", "localhost", "-p", &port, "--cafile", foreign.to_str().unwrap()]);
-    stays_out(&["-h", "127.0.0.2", "-p", &port, "--cafile", &authority]); // not a host of the certificate
+    assert_client_rejected(&["-h", "localhost", "-p", &port, "--cafile", foreign.to_str().unwrap()]);
+    assert_client_rejected(&["-h", "127.0.0.2", "-p", &port, "--cafile", &authority]); // not a host of the certificate
 }
 
 #[test]
-fn only_tls_1_3_where_that_is_said() {
+fn tls_1_3_only_listener_rejects_tls_1_2() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(&format!("{PLAIN}tls_version = '1.3'\n"));
     let port = port(&broker, "ssl:default");
     let authority = place.arg("ca.pem");
-    goes_through(&broker, &["-h", "localhost", "-p", &port, "--cafile", &authority]);
-    stays_out(&["-h", "localhost", "-p", &port, "--cafile", &authority, "--tls-version", "tlsv1.2"]);
+    assert_publish_delivered(&broker, &["-h", "localhost", "-p", &port, "--cafile", &authority]);
+    assert_client_rejected(&["-h", "localhost", "-p", &port, "--cafile", &authority, "--tls-version", "tlsv1.2"]);
 }
 
 #[test]
 #[ignore = "needs mosquitto"]
-fn mosquitto_s_clients_come_in_with_and_without_a_certificate() {
+fn mosquitto_clients_connect_with_and_without_certificate() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(&format!("{PLAIN}cafile = 'ca.pem'\nuse_identity_as_username = true\n"));
     let port = port(&broker, "ssl:default");
@@ -63,9 +66,9 @@ fn mosquitto_s_clients_come_in_with_and_without_a_certificate() {
     assert!(broker.wait_for_line("u'van7'").contains("New client connected"));
 }
 
-/// Commands about queues and rules use the same connections as the clients.
+/// Queue and rule commands use the same connections as ordinary clients.
 #[test]
-fn commands_go_over_tls_with_a_client_certificate() {
+fn commands_work_over_tls_with_client_certificate() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(&format!("{PLAIN}cafile = 'ca.pem'\nrequire_certificate = true\n"));
     let port = port(&broker, "ssl:default");
@@ -100,9 +103,9 @@ fn expiring_client_certificate_raises_alarm() {
     assert!(top.stdout.contains(r#"client \"CN=pump\": certificate expires in 3 days"#), "{top:?}");
 }
 
-/// The name in a client's certificate is its user name, to which the ACL applies. A password cannot give that name.
+/// The name in a client's certificate becomes its username for the ACL. That name can't be claimed with a password.
 #[test]
-fn a_certificate_says_who_a_client_is() {
+fn client_certificate_determines_username() {
     let (place, mut authority) = Place::with_certificates();
     let _path = write(place.path(), "acl", "user van7\ntopic through/#\nuser boat\ntopic boats/#\n");
     let config = format!(
@@ -128,7 +131,7 @@ fn a_certificate_says_who_a_client_is() {
     assert_eq!(publish(&certified("van"), "through/1").code, Some(0));
     let denied = publish(&certified("van"), "boats/1");
     assert!(denied.stderr.to_lowercase().contains("not authori"), "{denied:?}");
-    stays_out(&base);
+    assert_client_rejected(&base);
     let _paths = authority.expired_client("van7").write(place.path(), "old");
     assert_ne!(publish(&certified("old"), "through/1").code, Some(0));
     let mut foreign = Authority::new("somebody else");
@@ -138,19 +141,22 @@ fn a_certificate_says_who_a_client_is() {
 }
 
 #[test]
-fn the_whole_subject_can_be_the_user_name() {
+fn certificate_subject_can_be_username() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(&format!("{PLAIN}cafile = 'ca.pem'\nuse_subject_as_username = true\n"));
     let port = port(&broker, "ssl:default");
     let ca = place.arg("ca.pem");
     let cert = place.arg("van.pem");
     let key = place.arg("van.key");
-    goes_through(&broker, &["-h", "localhost", "-p", &port, "--cafile", &ca, "--cert", &cert, "--key", &key]);
+    assert_publish_delivered(
+        &broker,
+        &["-h", "localhost", "-p", &port, "--cafile", &ca, "--cert", &cert, "--key", &key],
+    );
     let _line = broker.wait_for_line("u'CN=van7,O=Vans'");
 }
 
 #[test]
-fn a_revoked_certificate_counts_no_more() {
+fn revoked_certificate_is_rejected_and_disconnected() {
     let (place, mut authority) = Place::with_certificates();
     let good = authority.client("good", None);
     let bad = authority.client("bad", None);
@@ -167,23 +173,23 @@ fn a_revoked_certificate_counts_no_more() {
     };
     let good = with("good");
     let good: Vec<&str> = base.iter().copied().chain(good.iter().map(String::as_str)).collect();
-    goes_through(&broker, &good);
+    assert_publish_delivered(&broker, &good);
     let bad = with("bad");
     let bad: Vec<&str> = base.iter().copied().chain(bad.iter().map(String::as_str)).collect();
-    stays_out(&bad);
+    assert_client_rejected(&bad);
 
-    // Regression: a connection outlasted its certificate.
+    // Regression: a connection stayed open after its certificate was revoked.
     let mut stolen = primer_harness::ran::start(&[&["sub", "-i", "stolen", "-t", "a", "-W", "60"][..], &good].concat());
     let _line = broker.wait_for_line("stolen");
     let _path = write(place.path(), "revoked.pem", &both_revoked);
-    broker.hang_up_and_wait("client is no longer authorized to connect");
+    broker.sighup_and_wait_for("client is no longer authorized to connect");
     stolen.kill().expect("a signal");
     stolen.wait().expect("its end");
 }
 
-/// A listener with several certificates sends the one for the server name that the client requests.
+/// A listener with several certificates presents the one that matches the server name the client requested.
 #[test]
-fn server_names_have_certificates_of_their_own() {
+fn sni_selects_certificate() {
     let (place, _) = Place::with_certificates();
     let mut other = Authority::new("another");
     let _path = write(place.path(), "other-ca.pem", &other.certificate_pem);
@@ -191,18 +197,19 @@ fn server_names_have_certificates_of_their_own() {
     let config = format!("{PLAIN}certificates = [{{ certfile = 'other.pem', keyfile = 'other.key' }}]\n");
     let broker = place.serve(&config);
     let port = port(&broker, "ssl:default");
-    goes_through(&broker, &["-h", "localhost", "-p", &port, "--cafile", &place.arg("ca.pem")]);
+    assert_publish_delivered(&broker, &["-h", "localhost", "-p", &port, "--cafile", &place.arg("ca.pem")]);
     let other = place.arg("other-ca.pem");
-    stays_out(&["-h", "localhost", "-p", &port, "--cafile", &other]);
-    // Names below localhost resolve to this machine if the resolver supports RFC 6761.
+    assert_client_rejected(&["-h", "localhost", "-p", &port, "--cafile", &other]);
+    // Subdomains of localhost resolve to this machine if the resolver supports RFC 6761.
     if std::net::ToSocketAddrs::to_socket_addrs(&("a.localhost", 1)).is_ok() {
-        goes_through(&broker, &["-h", "a.localhost", "-p", &port, "--cafile", &other]);
+        assert_publish_delivered(&broker, &["-h", "a.localhost", "-p", &port, "--cafile", &other]);
     }
 }
 
-/// Large messages in both directions, more than a socket takes at once: the data that TLS buffers is flushed.
+/// Sends messages in both directions that are larger than a socket accepts in one write, to check that data buffered by
+/// TLS is flushed.
 #[test]
-fn large_messages_go_through_tls() {
+fn large_messages_round_trip_over_tls() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(PLAIN);
     let port = port(&broker, "ssl:default");
@@ -221,20 +228,20 @@ fn large_messages_go_through_tls() {
 }
 
 #[test]
-fn what_is_not_tls_is_told_so_in_the_log() {
+fn tls_and_plaintext_mismatch_is_logged() {
     let (place, _) = Place::with_certificates();
     let broker = place.serve(PLAIN);
     let mut plain = primer_harness::Raw::connect(address(&broker, "ssl:default"));
     plain.send(b"\x10\x10\0\x04MQTT\x04\x02\0\x3c\0\x04test");
     let _line = broker.wait_for_line("TLS handshake failed:");
-    stays_out(&["-h", "localhost", "-p", &broker.port().to_string(), "--cafile", &place.arg("ca.pem")]);
+    assert_client_rejected(&["-h", "localhost", "-p", &broker.port().to_string(), "--cafile", &place.arg("ca.pem")]);
     let _line = broker.wait_for_line("expected MQTT, but received a TLS handshake");
 }
 
-/// On a listener that takes user names from certificates, a client without a certificate has no user name, whatever it
-/// claims. A client whose certificate has no name is refused.
+/// On a listener that takes usernames from certificates, a client without a certificate has no username, whatever it
+/// claims. A client whose certificate has no name is rejected.
 #[test]
-fn nobody_is_somebody_by_saying_so() {
+fn claimed_username_is_ignored_without_certificate() {
     let (place, mut authority) = Place::with_certificates();
     let _path = write(place.path(), "acl", "topic read through/#\ntopic write through/#\nuser van7\ntopic vans/van7\n");
     let _paths = authority.client("", Some("Vans")).write(place.path(), "nameless");
@@ -257,11 +264,11 @@ fn nobody_is_somebody_by_saying_so() {
     let _line = broker.wait_for_line("has no name");
 }
 
-/// A device with 1 KiB for a record ended its connection when small retained messages arrived together in one record.
-/// Such a device states its limit (Maximum Fragment Length, RFC 6066).
+/// Regression: a device with a 1 KiB record buffer closed its connection when several small retained messages arrived
+/// in one record. Such a device advertises its limit (Maximum Fragment Length, RFC 6066).
 #[test]
 #[ignore = "needs openssl"]
-fn records_are_no_larger_than_a_small_device_takes() {
+fn records_respect_max_fragment_length() {
     let mut openssl = peers::command("openssl");
     let (place, _) = Place::with_certificates();
     let broker = place.serve(PLAIN);
@@ -285,7 +292,7 @@ fn records_are_no_larger_than_a_small_device_takes() {
     }
     device.kill().unwrap();
     device.wait().unwrap();
-    // openssl prints `<<< TLS 1.2, RecordHeader [length 0005]`, and in the next line `    17 03 03 04 00`.
+    // openssl prints `<<< TLS 1.2, RecordHeader [length 0005]`, followed by a line like `    17 03 03 04 00`.
     let text = String::from_utf8_lossy(&output);
     let mut lines = text.lines();
     let mut lengths = Vec::new();

@@ -4,28 +4,28 @@ use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 
-use crate::transports::fixture::{Place, goes_through};
+use crate::transports::fixture::{Place, assert_publish_delivered};
 
 const CONFIG: &str = "[listeners.unix.local]\nbind = 'primer.sock'\nmode = '0660'\n";
 
 #[test]
-fn clients_come_in_by_a_unix_socket_which_goes_with_the_broker() {
+fn unix_socket_accepts_clients_and_is_removed_on_exit() {
     let place = Place::new();
     let mut broker = place.serve(CONFIG);
     let path = place.arg("primer.sock");
-    goes_through(&broker, &["--unix", &path]);
+    assert_publish_delivered(&broker, &["--unix", &path]);
     let mode = std::fs::metadata(&path).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o660);
     broker.restart(); // kill -9 leaves the socket, and the next start replaces it
-    goes_through(&broker, &["--unix", &path]);
+    assert_publish_delivered(&broker, &["--unix", &path]);
     broker.terminate();
     assert!(broker.wait(primer_harness::TIMEOUT).is_some_and(|status| status.success()));
     assert!(!std::path::Path::new(&path).exists());
 }
 
-/// A client that reaches the socket is on this machine, and may send commands.
+/// A client that can reach the socket is local, so it may send commands.
 #[test]
-fn commands_are_taken_by_a_unix_socket() {
+fn unix_socket_accepts_commands() {
     let place = Place::new();
     let broker = place.serve(CONFIG);
     let mut stream = UnixStream::connect(place.arg("primer.sock")).unwrap();
@@ -46,7 +46,7 @@ fn commands_are_taken_by_a_unix_socket() {
 }
 
 #[test]
-fn a_file_in_the_way_is_left_alone() {
+fn regular_file_at_socket_path_is_not_replaced() {
     let place = Place::new();
     std::fs::write(place.path().join("primer.sock"), "mine").unwrap();
     let story = place.launch(CONFIG).refusal();

@@ -5,7 +5,7 @@ use tungstenite::client::IntoClientRequest;
 use tungstenite::protocol::frame::coding::CloseCode;
 use tungstenite::{Error, Message};
 
-use crate::transports::fixture::{Place, address, goes_through, port};
+use crate::transports::fixture::{Place, address, assert_publish_delivered, port};
 
 const CONFIG: &str = "[listeners.ws.default]\nbind = '127.0.0.1:0'\n";
 const CONNECT: &[u8] = b"\x10\x10\0\x04MQTT\x04\x02\0\x3c\0\x04test";
@@ -45,11 +45,11 @@ fn bytes(socket: &mut Socket, count: usize) -> Vec<u8> {
 
 #[test]
 #[ignore = "needs MQTT.js"]
-fn clients_come_in_by_websocket_and_secure_websocket() {
+fn clients_connect_over_ws_and_wss() {
     let (place, _) = Place::with_certificates();
     let tls = "certfile = 'server.pem'\nkeyfile = 'server.key'\n";
     let broker = place.serve(&format!("{CONFIG}[listeners.wss.default]\nbind = '127.0.0.1:0'\npath = '/x'\n{tls}"));
-    goes_through(&broker, &["--ws", "-p", &port(&broker, "ws:default")]);
+    assert_publish_delivered(&broker, &["--ws", "-p", &port(&broker, "ws:default")]);
     let secure = port(&broker, "wss:default");
     let mut node = peers::node_with_mqtt();
     let script = "const mqtt = require('mqtt'); const fs = require('fs');\
@@ -65,9 +65,9 @@ fn clients_come_in_by_websocket_and_secure_websocket() {
     assert_eq!(&*sub.recv().payload, b"secure");
 }
 
-/// Packets need not begin and end with frames [MQTT-6.0.0-2].
+/// Packets don't need to be aligned with frame boundaries [MQTT-6.0.0-2].
 #[test]
-fn packets_come_in_any_frames() {
+fn packets_may_span_frames() {
     let place = Place::new();
     let broker = place.serve(CONFIG);
     let mut socket = open(&broker, &[("sec-websocket-protocol", "chat, mqtt")]).expect("a WebSocket");
@@ -90,9 +90,9 @@ fn packets_come_in_any_frames() {
     assert_eq!(got, b"\xd0\0\xd0\0\xd0\0");
 }
 
-/// Data frames of another type end the connection [MQTT-6.0.0-1].
+/// Non-binary data frames close the connection [MQTT-6.0.0-1].
 #[test]
-fn a_text_frame_ends_the_connection() {
+fn text_frame_closes_connection() {
     let place = Place::new();
     let broker = place.serve(CONFIG);
     let mut socket = connected(&broker);
@@ -104,7 +104,7 @@ fn a_text_frame_ends_the_connection() {
 
 /// The client must offer the subprotocol `mqtt`, and the server confirms it [MQTT-6.0.0-3] [MQTT-6.0.0-4].
 #[test]
-fn a_request_that_is_none_of_ours_is_answered_with_what_to_do() {
+fn invalid_upgrade_request_gets_http_error() {
     let place = Place::new();
     let broker = place.serve(&format!("{CONFIG}origins = ['https://plant.example']\n"));
     let status = |headers: &[(&'static str, &str)]| match open(&broker, headers) {
@@ -125,9 +125,9 @@ fn a_request_that_is_none_of_ours_is_answered_with_what_to_do() {
     let _line = broker.wait_for_line("evil.example");
 }
 
-/// Dashboards written for mosquitto request `/`, `/mqtt` or `/ws`; an imported listener accepts any path.
+/// Dashboards written for mosquitto request `/`, `/mqtt` or `/ws`, so an imported listener accepts any path.
 #[test]
-fn a_listener_that_takes_any_path_does_so() {
+fn wildcard_path_accepts_any_path() {
     let place = Place::new();
     let broker = place.serve(&format!("{CONFIG}path = '*'\n"));
     for path in ["", "/", "/ws", "/mqtt", "/a/b?c=d"] {
@@ -138,9 +138,9 @@ fn a_listener_that_takes_any_path_does_so() {
     }
 }
 
-/// The session of a browser that disappears without a DISCONNECT.
+/// Simulates a browser that disappears without a DISCONNECT.
 #[test]
-fn a_will_comes_for_a_websocket_that_is_cut() {
+fn will_is_published_when_websocket_drops() {
     let place = Place::new();
     let broker = place.serve(CONFIG);
     let mut sub = Client::v5(broker.addr(), "sub");
@@ -168,13 +168,13 @@ fn check_with_mqttjs(name: &str) {
 
 #[test]
 #[ignore = "needs MQTT.js"]
-fn mqttjs_sends_and_gets_messages_of_each_qos() {
+fn mqttjs_sends_and_receives_at_every_qos() {
     check_with_mqttjs("pubsub");
 }
 
 #[test]
 #[ignore = "needs MQTT.js"]
-fn mqttjs_gets_a_thousand_messages_in_order() {
+fn mqttjs_receives_1000_messages_in_order() {
     check_with_mqttjs("many");
 }
 
@@ -186,7 +186,7 @@ fn mqttjs_resumes_a_session() {
 
 #[test]
 #[ignore = "needs MQTT.js"]
-fn mqttjs_has_a_will() {
+fn mqttjs_will_is_published() {
     check_with_mqttjs("will");
 }
 
@@ -210,10 +210,10 @@ fn paho_speaks_websocket() {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// A web page that a browser on this machine shows may come from anywhere, so it may not send commands. Nor may the
-/// client of a proxy on this machine.
+/// A web page in a local browser can come from anywhere, so it may not send commands. Neither may a client behind a
+/// local proxy.
 #[test]
-fn a_page_or_a_proxy_may_not_give_commands() {
+fn browser_and_proxied_clients_cannot_send_commands() {
     let place = Place::new();
     let broker = place.serve(CONFIG);
     let request = br#"{"commands":[{"command":"listQueues"}]}"#;

@@ -1,4 +1,4 @@
-//! The commands of the README and the tutorials. `examples/tests/run.rs` has the tutorial about embedding.
+//! Runs the commands in the README and the tutorials. `examples/tests/run.rs` covers the embedding tutorial.
 
 use primer_harness::{program, tutorial};
 
@@ -9,25 +9,25 @@ fn follow(page: &str) {
 
 #[test]
 #[ignore = "needs namespaces, mosquitto and paho-mqtt"]
-fn the_readme_works_as_written() {
+fn readme_works_as_written() {
     follow("README.md");
 }
 
 #[test]
 #[ignore = "needs namespaces, mosquitto and paho-mqtt"]
-fn the_home_assistant_tutorial_works_as_written() {
+fn home_assistant_tutorial_works_as_written() {
     follow("docs/tutorials/home-assistant.md");
 }
 
 #[test]
 #[ignore = "needs namespaces, mosquitto and paho-mqtt"]
-fn the_factory_tutorial_works_as_written() {
+fn factory_tutorial_works_as_written() {
     follow("docs/tutorials/factory.md");
 }
 
 #[test]
 #[ignore = "needs namespaces, mosquitto and paho-mqtt"]
-fn the_van_tutorial_works_as_written() {
+fn van_tutorial_works_as_written() {
     follow("docs/tutorials/van.md");
 }
 
@@ -39,11 +39,12 @@ fn fleet_tutorial_works_as_written() {
 
 #[test]
 #[ignore = "needs namespaces, mosquitto and paho-mqtt"]
-fn the_python_jobs_tutorial_works_as_written() {
+fn python_jobs_tutorial_works_as_written() {
     follow("docs/tutorials/python-jobs.md");
 }
 
-/// Regression: the HTTP guide's `curl` lines and Prometheus job failed on such a site, because it uses TLS.
+/// Regression: the HTTP guide's `curl` commands and Prometheus job failed on a site created by `primer init`, because
+/// it uses TLS.
 #[test]
 #[ignore = "needs namespaces, curl, jq, mosquitto and Prometheus"]
 fn guide_examples_work_on_init_site() {

@@ -1,4 +1,4 @@
-//! Bridge flag in the protocol level (0x83, 0x84). Bridges of mosquitto set it, although no specification defines it.
+//! The bridge flag in the protocol level (0x83, 0x84). mosquitto bridges set it, although no specification defines it.
 
 use primer_harness::wire::Will;
 use primer_harness::{Broker, Client, Launch, Version};
@@ -7,10 +7,10 @@ use crate::v311::fixture::broker;
 
 const MARKED: [Version; 2] = [Version::V31, Version::V311];
 
-/// A bridge for `#` in both directions got back the messages that it had published, so that local subscribers had each
-/// message twice. Messages to the bridge had lost their retain flag.
+/// Regression: a bidirectional bridge for `#` received its own messages back, so local subscribers got each message
+/// twice. Messages sent to the bridge also lost their retain flag.
 #[test]
-fn a_bridge_does_not_get_its_own_messages_and_sees_which_are_retained() {
+fn bridge_flag_implies_no_local_and_retain_as_published() {
     let broker = broker();
     for version in MARKED {
         let topic = |name: &str| format!("bridge/{}/{name}", version.level());
@@ -23,7 +23,7 @@ fn a_bridge_does_not_get_its_own_messages_and_sees_which_are_retained() {
         other.publish_retained(&topic("kept"), "on", 1);
         let got = bridge.recv();
         assert_eq!((got.topic, got.retain), (topic("kept"), true), "{version:?}");
-        // As with mosquitto, a new subscription gets all retained messages, including the bridge's own.
+        // As in mosquitto, a new subscription receives all retained messages, including the bridge's own.
         bridge.publish_retained(&topic("own-kept"), "on", 1);
         bridge.subscribe(&topic("#"), 1);
         let got: Vec<String> = bridge.recv_publishes(2).into_iter().map(|message| message.topic).collect();
@@ -36,9 +36,9 @@ fn a_bridge_does_not_get_its_own_messages_and_sees_which_are_retained() {
     }
 }
 
-/// A subscription restored after a restart still belongs to a bridge, before the bridge subscribes again.
+/// A subscription restored after a restart keeps its bridge semantics, even before the bridge subscribes again.
 #[test]
-fn the_subscription_of_a_bridge_stays_one_over_a_restart() {
+fn bridge_subscription_options_survive_restart() {
     let mut broker = Launch::new().args(&["--data", "data"]).start();
     let connect = |broker: &Broker| {
         Client::v311_with(broker.addr(), "lasting", |c| c.bridge().clean(false).will(Will::new("will", b"gone").qos(1)))
@@ -54,7 +54,7 @@ fn the_subscription_of_a_bridge_stays_one_over_a_restart() {
     assert_eq!((&*got.topic, got.retain), ("kept", true));
     bridge.expect_no_publish_before_ping();
 
-    // The will of a bridge is its own message, too.
+    // A bridge's will also counts as its own message.
     other.subscribe("will", 1);
     bridge.abort();
     assert_eq!(other.recv().text(), "gone");

@@ -1,9 +1,9 @@
-//! Client identifiers (3.1.3.1): accepted identifiers, and the sessions that they name.
+//! Client identifiers (3.1.3.1): which ones are accepted, and the sessions they identify.
 
 use primer_harness::wire::{connect, publish, subscribe};
 use primer_harness::{Client, SILENCE};
 
-use crate::v311::fixture::{ACCEPTED, V, broker, durable, knock, opened};
+use crate::v311::fixture::{ACCEPTED, V, broker, durable, open_and_send_connect, opened};
 
 /// Identifiers of 1 to 23 letters and digits are accepted [MQTT-3.1.3-5]: all lengths, all 62 characters.
 #[test]
@@ -12,16 +12,16 @@ fn identifiers_of_1_to_23_letters_and_digits_are_accepted() {
     let characters: String = ('0'..='9').chain('a'..='z').chain('A'..='Z').collect();
     let ids = (1..=23).map(|length| &characters[..length]).chain([&characters[23..46], &characters[39..62]]);
     for id in ids {
-        let mut raw = knock(broker.addr(), &connect(V, id));
+        let mut raw = open_and_send_connect(broker.addr(), &connect(V, id));
         raw.expect(&ACCEPTED);
         raw.expect_alive();
     }
 }
 
-/// Longer identifiers and other characters are accepted too, which the standard leaves to the server. All of their
-/// characters are significant [MQTT-3.1.3-2].
+/// Longer identifiers and other characters are also accepted, which the standard leaves up to the server. Every
+/// character is significant [MQTT-3.1.3-2].
 #[test]
-fn longer_identifiers_and_other_characters_are_told_apart() {
+fn long_and_non_alphanumeric_ids_are_distinguished() {
     let broker = broker();
     let long = "x".repeat(10_000);
     for id in [format!("{long}a"), format!("{long}b"), "é/+ #".to_owned(), "é/+ $".to_owned()] {
@@ -34,11 +34,11 @@ fn longer_identifiers_and_other_characters_are_told_apart() {
 /// An empty identifier with a clean session is accepted, and each such client is separate [MQTT-3.1.3-6]
 /// [MQTT-3.1.3-7].
 #[test]
-fn an_empty_identifier_with_a_clean_session_is_a_client_of_its_own() {
+fn empty_id_with_clean_session_is_distinct_client() {
     let broker = broker();
-    let mut first = knock(broker.addr(), &connect(V, ""));
+    let mut first = open_and_send_connect(broker.addr(), &connect(V, ""));
     first.expect(&ACCEPTED);
-    let mut second = knock(broker.addr(), &connect(V, ""));
+    let mut second = open_and_send_connect(broker.addr(), &connect(V, ""));
     second.expect(&ACCEPTED);
     first.send(&subscribe(V, 1, &[("id/empty", 0)]));
     first.expect(&[0x90, 3, 0, 1, 0]);
@@ -51,21 +51,21 @@ fn an_empty_identifier_with_a_clean_session_is_a_client_of_its_own() {
 /// An empty identifier without a clean session gets code 2, and the connection is closed [MQTT-3.1.3-7] [MQTT-3.1.3-8]
 /// [MQTT-3.1.3-9] [MQTT-3.2.2-4] [MQTT-3.2.2-5].
 #[test]
-fn an_empty_identifier_without_a_clean_session_is_refused_with_code_2() {
+fn empty_id_without_clean_session_is_rejected_with_code_2() {
     let broker = broker();
-    let mut raw = knock(broker.addr(), &connect(V, "").clean(false));
+    let mut raw = open_and_send_connect(broker.addr(), &connect(V, "").clean(false));
     raw.expect(&[0x20, 2, 0, 2]);
     raw.expect_closed();
-    knock(broker.addr(), &connect(V, "").clean(true)).expect(&ACCEPTED);
+    open_and_send_connect(broker.addr(), &connect(V, "").clean(true)).expect(&ACCEPTED);
 }
 
-/// Only the identifier names the session [MQTT-3.1.3-2]: a client with another identifier gets another session, and a
-/// client with the same identifier disconnects the first [MQTT-3.1.4-2].
+/// The identifier alone determines the session [MQTT-3.1.3-2]: a client with a different identifier gets a different
+/// session, and a client with the same identifier disconnects the first [MQTT-3.1.4-2].
 #[test]
-fn a_client_with_the_same_identifier_pushes_the_first_one_out() {
+fn same_client_id_takes_over_existing_connection() {
     let broker = broker();
     let mut bystander = opened(broker.addr(), "id-bystander");
-    let mut first = knock(broker.addr(), &connect(V, "id-twin").clean(false));
+    let mut first = open_and_send_connect(broker.addr(), &connect(V, "id-twin").clean(false));
     first.expect(&ACCEPTED);
     first.send(&subscribe(V, 1, &[("id/twin", 1)]));
     first.expect(&[0x90, 3, 0, 1, 1]);

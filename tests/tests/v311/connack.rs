@@ -1,14 +1,14 @@
-//! CONNACK (3.2): its place as the first packet, and its session present flag.
+//! CONNACK (3.2): that it is sent first, and its session present flag.
 
 use primer_harness::wire::{connect, publish, subscribe};
 use primer_harness::{Client, Raw};
 
-use crate::v311::fixture::{ACCEPTED, RESUMED, V, broker, durable, knock};
+use crate::v311::fixture::{ACCEPTED, RESUMED, V, broker, durable, open_and_send_connect};
 
-/// CONNACK comes before all other packets [MQTT-3.2.0-1], even if the session has queued messages and the client does
-/// not wait for CONNACK.
+/// CONNACK precedes all other packets [MQTT-3.2.0-1], even if the session has queued messages and the client doesn't
+/// wait for CONNACK.
 #[test]
-fn connack_is_the_first_packet_to_a_client() {
+fn connack_is_first_packet_sent() {
     let broker = broker();
     let mut subscriber = durable(broker.addr(), "first-ack");
     subscriber.subscribe("first-ack/t", 1);
@@ -33,7 +33,7 @@ fn connack_is_the_first_packet_to_a_client() {
 /// [MQTT-3.2.2-3] and 1 with a stored session [MQTT-3.2.2-2]. The code is 0 each time [MQTT-3.1.4-4], and the broker
 /// acts on the clean session flag each time [MQTT-3.1.4-3].
 #[test]
-fn session_present_tells_whether_there_was_a_session() {
+fn session_present_reflects_stored_session() {
     let broker = broker();
     for (clean, answer) in [
         (false, ACCEPTED),
@@ -46,23 +46,24 @@ fn session_present_tells_whether_there_was_a_session() {
         (true, ACCEPTED),
         (false, ACCEPTED),
     ] {
-        let mut raw = knock(broker.addr(), &connect(V, "present").clean(clean));
+        let mut raw = open_and_send_connect(broker.addr(), &connect(V, "present").clean(clean));
         raw.expect(&answer);
         raw.send(&[0xe0, 0]);
         raw.expect_closed();
     }
 }
 
-/// The same holds if the first connection is still open and is taken over [MQTT-3.1.4-2] [MQTT-3.2.2-1] [MQTT-3.2.2-2]
+/// Session present is also correct when the first connection is still open and is taken over [MQTT-3.1.4-2]
+/// [MQTT-3.2.2-1] [MQTT-3.2.2-2]
 /// [MQTT-3.2.2-3].
 #[test]
-fn session_present_is_right_for_who_pushes_another_out() {
+fn session_present_is_correct_on_takeover() {
     let broker = broker();
     let mut before: Option<Raw> = None;
     for (clean, answer) in
         [(false, ACCEPTED), (false, RESUMED), (true, ACCEPTED), (false, ACCEPTED), (false, RESUMED), (true, ACCEPTED)]
     {
-        let mut raw = knock(broker.addr(), &connect(V, "push-present").clean(clean));
+        let mut raw = open_and_send_connect(broker.addr(), &connect(V, "push-present").clean(clean));
         raw.expect(&answer);
         if let Some(mut pushed_out) = before.replace(raw) {
             pushed_out.expect_closed();

@@ -7,12 +7,12 @@ use crate::v311::fixture::{V, broker, durable, opened, unique};
 
 /// A message goes to every client with a matching subscription, connected or not, and to no other [MQTT-4.5.0-1].
 #[test]
-fn a_message_goes_to_every_client_that_subscribes() {
+fn message_reaches_every_matching_subscriber() {
     let broker = broker();
     let mut away = durable(broker.addr(), "all-away");
     away.subscribe("all/own", 1);
     away.disconnect();
-    // Other tests publish to the same broker: `+/t` would match their messages.
+    // Other tests publish to the same broker, and `+/t` would match their messages.
     let filters = ["all/own", "all/+", "all/#", "+/own"];
     let mut here: Vec<Client> = filters
         .iter()
@@ -36,7 +36,7 @@ fn a_message_goes_to_every_client_that_subscribes() {
 
 /// A QoS 0 message is sent once, with QoS 0 and DUP clear [MQTT-4.3.1-1], and is not acknowledged.
 #[test]
-fn qos_0_goes_out_once() {
+fn qos_0_is_sent_once() {
     let broker = broker();
     let mut subscriber = Client::v311(broker.addr(), "zero-sub");
     subscriber.manual_ack();
@@ -48,10 +48,10 @@ fn qos_0_goes_out_once() {
     subscriber.expect_no_publish(SILENCE / 2);
 }
 
-/// The broker holds a QoS 1 message until its PUBACK [MQTT-4.3.2-1]. It is sent with DUP clear and a free identifier,
-/// and again on the next connection if no PUBACK came.
+/// The broker holds a QoS 1 message until its PUBACK [MQTT-4.3.2-1]. It is sent with DUP clear and an unused
+/// identifier, and resent on the next connection if no PUBACK arrived.
 #[test]
-fn qos_1_is_held_until_its_puback() {
+fn qos_1_is_held_until_puback() {
     let broker = broker();
     let mut subscriber = durable(broker.addr(), "held");
     subscriber.manual_ack();
@@ -73,10 +73,10 @@ fn qos_1_is_held_until_its_puback() {
     durable(broker.addr(), "held").expect_no_publish(SILENCE);
 }
 
-/// After its PUBACK the identifier of a QoS 1 PUBLISH is free: the next PUBLISH with it is a new message, with or
-/// without DUP [MQTT-4.3.2-2].
+/// A QoS 1 identifier is free again after its PUBACK: the next PUBLISH that uses it is a new message, with or without
+/// DUP [MQTT-4.3.2-2].
 #[test]
-fn qos_1_takes_the_next_use_of_an_identifier_as_a_new_message() {
+fn reused_qos_1_packet_id_is_new_message() {
     let broker = broker();
     let mut subscriber = Client::v311(broker.addr(), "next-sub");
     subscriber.subscribe("next/t", 1);
@@ -91,11 +91,11 @@ fn qos_1_takes_the_next_use_of_an_identifier_as_a_new_message() {
     assert_eq!(got, ["a", "a", "b", "b"]);
 }
 
-/// The broker sends PUBACK once it owns the message [MQTT-4.3.2-2]: a publisher that loses its connection right
-/// afterwards has lost nothing. Of the two methods for QoS 2 that the standard allows (figure 4.3), Primer uses the one
-/// that forwards the message before PUBREC.
+/// The broker sends PUBACK once it owns the message [MQTT-4.3.2-2], so a publisher that loses its connection right
+/// afterward loses nothing. Of the two QoS 2 methods that the standard allows (figure 4.3), Primer uses the one that
+/// forwards the message before PUBREC.
 #[test]
-fn what_was_acknowledged_is_delivered() {
+fn acked_message_is_delivered_after_publisher_reset() {
     let broker = broker();
     let mut away = durable(broker.addr(), "own");
     away.subscribe("own/t", 2);

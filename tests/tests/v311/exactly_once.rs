@@ -5,10 +5,10 @@ use primer_harness::{Client, Packet, SILENCE};
 
 use crate::v311::fixture::{V, broker, durable, durable_manual, opened};
 
-/// A PUBLISH that is repeated before its PUBREL gets a PUBREC each time, and is delivered once. PUBREL gets a PUBCOMP,
-/// and may be repeated too [MQTT-4.3.3-2] [MQTT-2.3.1-6].
+/// A PUBLISH that is resent before its PUBREL gets a PUBREC each time but is delivered once. PUBREL gets a PUBCOMP and
+/// may also be resent [MQTT-4.3.3-2] [MQTT-2.3.1-6].
 #[test]
-fn a_repeated_publish_is_delivered_once() {
+fn resent_publish_is_delivered_once() {
     let broker = broker();
     let mut subscriber = Client::v311(broker.addr(), "once-sub");
     subscriber.subscribe("once/t", 2);
@@ -23,7 +23,7 @@ fn a_repeated_publish_is_delivered_once() {
         raw.send(&pubrel(9));
         raw.expect(&[0x70, 2, 0, 9]);
     }
-    // From here on the identifier is free again, with DUP too.
+    // The identifier is now free again, even with DUP set.
     raw.send(&publish(V, "once/t", b"second").qos(2, 9).dup().build());
     raw.expect(&[0x50, 2, 0, 9]);
     raw.send(&pubrel(9));
@@ -33,10 +33,10 @@ fn a_repeated_publish_is_delivered_once() {
     subscriber.expect_no_publish(SILENCE / 4);
 }
 
-/// A subscriber gets a PUBLISH with DUP clear and a free identifier, a PUBREL after its PUBREC, and nothing more after
-/// its PUBCOMP [MQTT-4.3.3-1].
+/// A subscriber receives a PUBLISH with DUP clear and an unused identifier, a PUBREL after its PUBREC, and nothing more
+/// after its PUBCOMP [MQTT-4.3.3-1].
 #[test]
-fn the_broker_sends_each_step_of_qos_2() {
+fn broker_follows_qos_2_handshake() {
     let broker = broker();
     let mut subscriber = durable_manual(broker.addr(), "steps");
     subscriber.subscribe("steps/t", 2);
@@ -64,7 +64,7 @@ fn the_broker_sends_each_step_of_qos_2() {
 /// The broker holds the message until PUBREC, and PUBREL until PUBCOMP, across connections. After PUBREC the PUBLISH is
 /// never sent again [MQTT-4.3.3-1] [MQTT-4.4.0-1].
 #[test]
-fn after_pubrec_only_pubrel_comes_again() {
+fn only_pubrel_is_resent_after_pubrec() {
     let broker = broker();
     let mut subscriber = durable_manual(broker.addr(), "rel");
     subscriber.subscribe("rel/t", 2);
@@ -94,9 +94,9 @@ fn after_pubrec_only_pubrel_comes_again() {
     assert_eq!(subscriber.recv_other(SILENCE / 4), None);
 }
 
-/// The broker sends PUBRELs in the order of their PUBRECs [MQTT-4.6.0-4], also when it sends them again.
+/// The broker sends PUBRELs in the order of their PUBRECs [MQTT-4.6.0-4], including when it resends them.
 #[test]
-fn pubrels_go_out_in_the_order_of_their_pubrecs() {
+fn pubrels_are_sent_in_pubrec_order() {
     let broker = broker();
     let mut subscriber = durable_manual(broker.addr(), "rels");
     subscriber.subscribe("rels/t", 2);
@@ -128,7 +128,7 @@ fn pubrels(client: &mut Client, count: usize) -> Vec<u16> {
 /// An exchange that the client has started belongs to its session, and can be completed over the next connection
 /// [MQTT-4.3.3-2] [MQTT-4.4.0-1].
 #[test]
-fn an_exchange_is_ended_over_the_next_connection() {
+fn exchange_completes_on_next_connection() {
     let broker = broker();
     let mut subscriber = Client::v311(broker.addr(), "over-sub");
     subscriber.subscribe("over/t", 2);

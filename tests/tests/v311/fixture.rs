@@ -1,6 +1,6 @@
-//! Shared broker of the tests, and the steps with which most of them begin.
+//! The shared test broker, and common setup steps.
 //!
-//! Tests on a shared broker use different client identifiers and topics, which begin with the test's subject.
+//! Tests on the shared broker use distinct client identifiers and topics, prefixed with the test's subject.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use primer_harness::wire::{Connect, connect};
 use primer_harness::{Broker, Client, Raw, Version};
 
-/// Protocol version of all of these tests.
+/// The protocol version for all of these tests.
 pub(crate) const V: Version = Version::V311;
 
 /// CONNACK: accepted, no session present.
@@ -17,8 +17,8 @@ pub(crate) const ACCEPTED: [u8; 4] = [0x20, 2, 0, 0];
 /// CONNACK: accepted, session present.
 pub(crate) const RESUMED: [u8; 4] = [0x20, 2, 1, 0];
 
-/// Returns a broker without options, shared by all tests that run at the same time. The broker ends with the last test
-/// that uses it: a static value is never dropped, and would leave the process behind.
+/// Returns a broker with default options, shared by all concurrently running tests. It stops with the last test that
+/// uses it. A plain static would never be dropped, and would leave the process running.
 pub(crate) fn broker() -> Arc<Broker> {
     static SHARED: Mutex<Weak<Broker>> = Mutex::new(Weak::new());
     let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -41,7 +41,7 @@ pub(crate) fn durable(addr: SocketAddr, id: &str) -> Client {
     Client::v311_with(addr, id, |c| c.clean(false))
 }
 
-/// Connects a client whose session outlives its connection, and that does not acknowledge automatically.
+/// Connects a client whose session outlives its connection, with manual acknowledgment.
 #[track_caller]
 pub(crate) fn durable_manual(addr: SocketAddr, id: &str) -> Client {
     let mut client = durable(addr, id);
@@ -51,7 +51,7 @@ pub(crate) fn durable_manual(addr: SocketAddr, id: &str) -> Client {
 
 /// Opens a connection and sends this CONNECT.
 #[track_caller]
-pub(crate) fn knock(addr: SocketAddr, connect: &Connect) -> Raw {
+pub(crate) fn open_and_send_connect(addr: SocketAddr, connect: &Connect) -> Raw {
     let mut raw = Raw::connect(addr);
     raw.send(&connect.build());
     raw
@@ -60,12 +60,12 @@ pub(crate) fn knock(addr: SocketAddr, connect: &Connect) -> Raw {
 /// Returns an accepted connection with a clean session, for tests that send exact bytes.
 #[track_caller]
 pub(crate) fn opened(addr: SocketAddr, name: &str) -> Raw {
-    let mut raw = knock(addr, &connect(V, &unique(name)));
+    let mut raw = open_and_send_connect(addr, &connect(V, &unique(name)));
     raw.expect(&ACCEPTED);
     raw
 }
 
-/// Asserts that these bytes make the broker close an accepted connection without an answer.
+/// Asserts that these bytes make the broker close an accepted connection without a response.
 #[track_caller]
 pub(crate) fn assert_closes(addr: SocketAddr, bytes: &[u8]) {
     let mut raw = opened(addr, "breach");
@@ -74,9 +74,9 @@ pub(crate) fn assert_closes(addr: SocketAddr, bytes: &[u8]) {
     assert!(answers.is_empty(), "{bytes:02x?} was answered with {answers:02x?}");
 }
 
-/// Asserts that the broker accepts these bytes: it sends these answers, and the connection stays open.
+/// Asserts that the broker accepts these bytes: it responds with `answers` and keeps the connection open.
 #[track_caller]
-pub(crate) fn assert_takes(addr: SocketAddr, bytes: &[u8], answers: &[u8]) {
+pub(crate) fn assert_accepts_bytes(addr: SocketAddr, bytes: &[u8], answers: &[u8]) {
     let mut raw = opened(addr, "taken");
     raw.send(bytes);
     raw.expect(answers);

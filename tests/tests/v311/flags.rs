@@ -3,9 +3,11 @@
 use primer_harness::wire::{Will, connect, disconnect, frame, publish, subscribe, unsubscribe};
 use primer_harness::{Client, Raw, SILENCE};
 
-use crate::v311::fixture::{ACCEPTED, V, assert_closes, assert_no_connack, assert_takes, broker, opened, unique};
+use crate::v311::fixture::{
+    ACCEPTED, V, assert_accepts_bytes, assert_closes, assert_no_connack, broker, opened, unique,
+};
 
-/// Returns each packet with fixed flags that a client may send on an open connection, with its answer.
+/// Returns each fixed-flags packet that a client may send on an open connection, paired with its response.
 fn packets() -> Vec<(Vec<u8>, Vec<u8>)> {
     vec![
         (vec![0x40, 2, 0, 9], vec![]),
@@ -18,14 +20,14 @@ fn packets() -> Vec<(Vec<u8>, Vec<u8>)> {
     ]
 }
 
-/// Flags other than the listed ones [MQTT-2.2.2-1] close the connection [MQTT-2.2.2-2], also for PUBREL [MQTT-3.6.1-1],
-/// SUBSCRIBE [MQTT-3.8.1-1], UNSUBSCRIBE [MQTT-3.10.1-1] and DISCONNECT [MQTT-3.14.1-1]. With the listed flags each
-/// packet is accepted, and the broker's answer has its listed flags.
+/// Flags other than the listed ones [MQTT-2.2.2-1] close the connection [MQTT-2.2.2-2], including for PUBREL
+/// [MQTT-3.6.1-1], SUBSCRIBE [MQTT-3.8.1-1], UNSUBSCRIBE [MQTT-3.10.1-1] and DISCONNECT [MQTT-3.14.1-1]. With the
+/// listed flags, each packet is accepted and the broker's response has the correct flags.
 #[test]
 fn reserved_flags_must_be_as_listed() {
     let broker = broker();
     for (packet, answer) in packets() {
-        assert_takes(broker.addr(), &packet, &answer);
+        assert_accepts_bytes(broker.addr(), &packet, &answer);
         let right = packet[0] & 0x0f;
         for wrong in [0x00, 0x01, 0x02, 0x04, 0x08, 0x0f].into_iter().filter(|flags| *flags != right) {
             let mut damaged = packet.clone();
@@ -43,7 +45,7 @@ fn reserved_flags_must_be_as_listed() {
 /// A DISCONNECT with a reserved bit is a violation [MQTT-3.14.1-1] [MQTT-2.2.2-2]: the connection is closed, and the
 /// will is published. With the right flags the will is not published.
 #[test]
-fn a_disconnect_with_reserved_bits_is_no_farewell() {
+fn disconnect_with_reserved_bits_publishes_will() {
     let broker = broker();
     let mut watcher = Client::v311(broker.addr(), "flags-watch");
     watcher.subscribe("flags/will", 0);
@@ -62,7 +64,7 @@ fn a_disconnect_with_reserved_bits_is_no_farewell() {
 
 /// Types 0 and 15 are forbidden, and so are the packets that only a server sends [MQTT-4.8.0-1].
 #[test]
-fn packets_that_no_client_may_send_close_the_connection() {
+fn forbidden_packet_types_close_connection() {
     let broker = broker();
     for packet in [
         vec![0x00, 0],
@@ -79,7 +81,7 @@ fn packets_that_no_client_may_send_close_the_connection() {
 
 /// A packet that is longer or shorter than its fields closes the connection [MQTT-4.8.0-1].
 #[test]
-fn packets_with_a_wrong_length_close_the_connection() {
+fn wrong_packet_length_closes_connection() {
     let broker = broker();
     for packet in [
         vec![0xc0, 1, 0],
@@ -97,14 +99,14 @@ fn packets_with_a_wrong_length_close_the_connection() {
     }
 }
 
-/// The remaining length has one to four bytes; a fifth closes the connection [MQTT-4.8.0-1].
+/// The remaining length is one to four bytes long. A fifth byte closes the connection [MQTT-4.8.0-1].
 #[test]
-fn a_remaining_length_has_at_most_four_bytes() {
+fn remaining_length_is_at_most_four_bytes() {
     let broker = broker();
     for length in [127, 128, 16_383, 16_384, 2_097_151, 2_097_152] {
         let topic_bytes = 2 + "flags/len".len();
         let packet = publish(V, "flags/len", &vec![b'x'; length - topic_bytes - 2]).qos(1, 5).build();
-        assert_takes(broker.addr(), &packet, &[0x40, 2, 0, 5]);
+        assert_accepts_bytes(broker.addr(), &packet, &[0x40, 2, 0, 5]);
     }
     for packet in [&[0x30, 0x80, 0x80, 0x80, 0x80][..], &[0x30, 0xff, 0xff, 0xff, 0xff, 0x01]] {
         assert_closes(broker.addr(), packet);
@@ -114,9 +116,9 @@ fn a_remaining_length_has_at_most_four_bytes() {
     raw.expect_closed();
 }
 
-/// Packets may arrive in any pieces: byte by byte, or many at once.
+/// Packets may arrive byte by byte, or many at once.
 #[test]
-fn packets_may_come_in_any_pieces() {
+fn packets_may_be_split_or_coalesced() {
     let broker = broker();
     let packets = [
         connect(V, "flags-pieces").build(),
@@ -125,7 +127,7 @@ fn packets_may_come_in_any_pieces() {
         vec![0xc0, 0],
     ]
     .concat();
-    // The specification does not order the answers to different requests, except that CONNACK comes first.
+    // The specification doesn't order the responses to different requests, except that CONNACK comes first.
     let mut answers = [&b"\x90\x03\x00\x01\x00"[..], b"\x30\x0f\x00\x0cflags/piecesx", b"\xd0\x00"];
     answers.sort_unstable();
     for bytewise in [false, true] {

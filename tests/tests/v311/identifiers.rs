@@ -1,16 +1,16 @@
-//! Packet identifiers (2.3.1): the packets that have an identifier, the invalid value zero, and the answers.
+//! Packet identifiers (2.3.1): which packets have one, the invalid value zero, and the responses.
 
 use std::collections::{HashSet, VecDeque};
 
 use primer_harness::wire::{Ack, puback, publish, pubrel, subscribe, unsubscribe};
 use primer_harness::{Client, Packet, Raw};
 
-use crate::v311::fixture::{V, assert_closes, assert_takes, broker, opened};
+use crate::v311::fixture::{V, assert_accepts_bytes, assert_closes, broker, opened};
 
 /// SUBSCRIBE, UNSUBSCRIBE and PUBLISH above QoS 0 close the connection if their identifier is zero [MQTT-2.3.1-1]. The
-/// lowest and the highest valid identifier get an answer, which repeats the identifier [MQTT-2.3.1-6] [MQTT-2.3.1-7].
+/// lowest and highest valid identifiers are echoed in the response [MQTT-2.3.1-6] [MQTT-2.3.1-7].
 #[test]
-fn identifier_zero_closes_the_connection() {
+fn packet_id_zero_closes_connection() {
     let broker = broker();
     let requests = |pid: u16| {
         let [high, low] = pid.to_be_bytes();
@@ -25,14 +25,14 @@ fn identifier_zero_closes_the_connection() {
         assert_closes(broker.addr(), &request);
     }
     for (request, answer) in requests(1).into_iter().chain(requests(u16::MAX)) {
-        assert_takes(broker.addr(), &request, &answer);
+        assert_accepts_bytes(broker.addr(), &request, &answer);
     }
 }
 
-/// PUBACK, PUBREC and PUBREL repeat the identifier of their PUBLISH, whatever else is in flight [MQTT-2.3.1-6]
+/// PUBACK, PUBREC and PUBREL echo the identifier of their PUBLISH, whatever else is in flight [MQTT-2.3.1-6]
 /// [MQTT-3.3.4-1].
 #[test]
-fn acknowledgements_repeat_the_identifier_of_their_publish() {
+fn acks_echo_publish_packet_id() {
     let broker = broker();
     let mut raw = opened(broker.addr(), "pid-acks");
     raw.send(&publish(V, "pid/acks", b"a").qos(2, 0x0102).build());
@@ -59,10 +59,10 @@ fn acknowledgements_repeat_the_identifier_of_their_publish() {
     }
 }
 
-/// SUBACK and UNSUBACK repeat the identifier of the request, even if several are in flight [MQTT-2.3.1-7]
+/// SUBACK and UNSUBACK echo the request's identifier, even if several requests are in flight [MQTT-2.3.1-7]
 /// [MQTT-3.8.4-2] [MQTT-3.10.4-4].
 #[test]
-fn suback_and_unsuback_repeat_the_identifier_of_the_request() {
+fn suback_and_unsuback_echo_request_packet_id() {
     let broker = broker();
     let mut raw = opened(broker.addr(), "pid-sub");
     let requests = [
@@ -79,7 +79,7 @@ fn suback_and_unsuback_repeat_the_identifier_of_the_request() {
 
 /// A QoS 0 PUBLISH has no identifier: the payload follows the topic, in both directions [MQTT-2.3.1-5] [MQTT-4.3.1-1].
 #[test]
-fn a_qos_0_publish_has_no_identifier() {
+fn qos_0_publish_has_no_packet_id() {
     let broker = broker();
     let mut raw = opened(broker.addr(), "pid-none");
     raw.send(&subscribe(V, 1, &[("pid/none", 2)]));
@@ -91,11 +91,11 @@ fn a_qos_0_publish_has_no_identifier() {
     raw.expect_alive();
 }
 
-/// The broker's identifiers are never zero and never in use, even after all 65,535 have been used once while one of
-/// them was never freed [MQTT-2.3.1-4] [MQTT-4.3.2-1].
+/// The broker never assigns zero or an identifier that is in use, even after cycling through all 65,535 while one stays
+/// unacknowledged [MQTT-2.3.1-4] [MQTT-4.3.2-1].
 #[test]
 #[ignore = "slow"]
-fn identifiers_of_the_broker_are_never_zero_and_never_in_use() {
+fn broker_packet_ids_are_nonzero_and_unused() {
     const BATCH: u16 = 200;
     const BATCHES: u16 = 330;
     let broker = broker();
@@ -111,7 +111,7 @@ fn identifiers_of_the_broker_are_never_zero_and_never_in_use() {
         let batch: Vec<u8> = (1..=BATCH).flat_map(|pid| publish(V, "pid/turn", b"").qos(1, pid).build()).collect();
         sender.send(&batch);
         for _ in 0..BATCH {
-            let pid = pid_of_next(&mut receiver);
+            let pid = recv_publish_pid(&mut receiver);
             assert!(pid != 0 && Some(pid) != held && !in_use.contains(&pid), "{pid} is not free");
             seen.insert(pid);
             if held.is_none() {
@@ -130,7 +130,7 @@ fn identifiers_of_the_broker_are_never_zero_and_never_in_use() {
 }
 
 #[track_caller]
-fn pid_of_next(raw: &mut Raw) -> u16 {
+fn recv_publish_pid(raw: &mut Raw) -> u16 {
     match raw.recv(false) {
         Packet::Publish(message) => message.pid.unwrap_or(0),
         other => panic!("awaited a PUBLISH, received {other:02x?}"),

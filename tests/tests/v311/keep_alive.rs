@@ -6,18 +6,18 @@ use std::time::{Duration, Instant};
 use primer_harness::Client;
 use primer_harness::wire::{Will, connect, pingreq, publish};
 
-use crate::v311::fixture::{ACCEPTED, V, broker, knock, opened};
+use crate::v311::fixture::{ACCEPTED, V, broker, open_and_send_connect, opened};
 
 /// The broker disconnects a client that is silent for one and a half keep alives, as if the network had failed
 /// [MQTT-3.1.2-24]: not sooner, and the will is published.
 #[test]
-fn a_silent_client_is_cut_off_after_one_and_a_half_keep_alives() {
+fn silent_client_is_disconnected_after_1_5_keep_alives() {
     let broker = broker();
     let mut watcher = Client::v311(broker.addr(), "silent-watch");
     watcher.subscribe("silent/will", 0);
     let packet = connect(V, "silent").keep_alive(1).will(Will::new("silent/will", b"silent"));
     let start = Instant::now();
-    let mut raw = knock(broker.addr(), &packet);
+    let mut raw = open_and_send_connect(broker.addr(), &packet);
     raw.expect(&ACCEPTED);
     raw.expect_closed();
     let silent_for = start.elapsed();
@@ -26,10 +26,10 @@ fn a_silent_client_is_cut_off_after_one_and_a_half_keep_alives() {
     assert_eq!(watcher.recv().text(), "silent");
 }
 
-/// Every packet of the client restarts the keep alive [MQTT-3.1.2-24], packets of the broker do not. A client with keep
-/// alive 0 may be silent.
+/// Every packet from the client resets the keep alive timer [MQTT-3.1.2-24], but packets from the broker don't. A
+/// client with keep alive 0 may stay silent.
 #[test]
-fn each_packet_of_the_client_starts_the_keep_alive_anew() {
+fn every_client_packet_resets_keep_alive() {
     let broker = broker();
     let mut client = Client::v311_with(broker.addr(), "lively", |c| c.keep_alive(1));
     let mut silent = Client::v311_with(broker.addr(), "lively-silent", |c| c.keep_alive(1));

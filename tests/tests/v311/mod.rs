@@ -1,7 +1,7 @@
-//! Conformance of the broker to MQTT 3.1.1, and a little to MQTT 3.1.
+//! The broker's conformance to MQTT 3.1.1, plus some coverage of MQTT 3.1.
 //!
-//! `tests/conformance/mqtt-3.1.1.toml` lists the statements of the specification with their tests. Each test here is
-//! named after the behaviour that it verifies, and its comment names the statements.
+//! `tests/conformance/mqtt-3.1.1.toml` maps the specification's statements to their tests. Each test here is named
+//! after the behavior it verifies, and its comment cites the statements.
 
 mod bridge;
 mod client_id;

@@ -5,10 +5,10 @@ use primer_harness::{Client, Publish};
 
 use crate::v311::fixture::{V, broker, durable, opened, unique};
 
-/// Each subscriber gets a publisher's messages of one topic and QoS in the order of their arrival [MQTT-4.6.0-6]; every
-/// topic is ordered [MQTT-4.6.0-5].
+/// Each subscriber receives a publisher's messages for one topic and QoS in arrival order [MQTT-4.6.0-6]. Every topic
+/// is ordered [MQTT-4.6.0-5].
 #[test]
-fn messages_of_one_topic_and_qos_come_in_their_order() {
+fn order_is_preserved_per_topic_and_qos() {
     const COUNT: u16 = 300;
     let broker = broker();
     let mut subscribers: Vec<Client> = (0..=2)
@@ -41,15 +41,15 @@ fn messages_of_one_topic_and_qos_come_in_their_order() {
     }
 }
 
-/// Returns the numbers of the messages of this topic that were published with this QoS.
+/// Returns the numbers of the messages that were published to `topic` at `qos`.
 fn numbers(messages: &[Publish], topic: &str, qos: u8) -> Vec<u16> {
     let stream = messages.iter().filter(|m| m.topic == topic && m.payload[0] == qos);
     stream.map(|m| u16::from_be_bytes([m.payload[1], m.payload[2]])).collect()
 }
 
-/// The order holds while a client is offline: queued messages arrive in order and before later ones [MQTT-4.6.0-6].
+/// Order is preserved while a client is offline: queued messages arrive in order, ahead of later ones [MQTT-4.6.0-6].
 #[test]
-fn the_order_holds_across_an_absence() {
+fn order_is_preserved_across_reconnects() {
     let broker = broker();
     let mut subscriber = durable(broker.addr(), "order-absent");
     subscriber.subscribe("order-absent/t", 1);
@@ -66,7 +66,7 @@ fn the_order_holds_across_an_absence() {
         }
         subscriber.abort();
         subscriber = durable(broker.addr(), "order-absent");
-        // The connection may have ended before an acknowledgement arrived; messages that come again have DUP.
+        // The connection may have closed before an acknowledgment arrived. Redelivered messages have DUP set.
         while expected < (round + 1) * 20 {
             let message = subscriber.recv();
             if message.payload[0] < expected {

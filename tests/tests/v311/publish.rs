@@ -1,25 +1,25 @@
-//! PUBLISH (3.3): its flags, its topic, and its acknowledgement.
+//! PUBLISH (3.3): its flags, its topic, and its acknowledgment.
 
 use primer_harness::wire::{Ack, frame, publish, subscribe};
 use primer_harness::{Broker, Client, Launch, Packet, Raw, SILENCE};
 
-use crate::v311::fixture::{V, assert_closes, assert_takes, broker, durable, opened};
+use crate::v311::fixture::{V, assert_accepts_bytes, assert_closes, broker, durable, opened};
 
 /// A QoS 0 PUBLISH with DUP closes the connection [MQTT-3.3.1-2] [MQTT-4.3.1-1] [MQTT-4.8.0-1].
 #[test]
-fn qos_0_with_dup_closes_the_connection() {
+fn qos_0_with_dup_closes_connection() {
     let broker = broker();
     assert_closes(broker.addr(), &publish(V, "dup/zero", b"x").dup().build());
     assert_closes(broker.addr(), &publish(V, "dup/zero", b"x").dup().retain().build());
-    assert_takes(broker.addr(), &publish(V, "dup/zero", b"x").build(), &[]);
-    assert_takes(broker.addr(), &publish(V, "dup/one", b"x").qos(1, 1).dup().build(), &[0x40, 2, 0, 1]);
-    assert_takes(broker.addr(), &publish(V, "dup/two", b"x").qos(2, 1).dup().build(), &[0x50, 2, 0, 1]);
+    assert_accepts_bytes(broker.addr(), &publish(V, "dup/zero", b"x").build(), &[]);
+    assert_accepts_bytes(broker.addr(), &publish(V, "dup/one", b"x").qos(1, 1).dup().build(), &[0x40, 2, 0, 1]);
+    assert_accepts_bytes(broker.addr(), &publish(V, "dup/two", b"x").qos(2, 1).dup().build(), &[0x50, 2, 0, 1]);
 }
 
 /// The first delivery to a subscriber has DUP clear, whatever the publisher's DUP was [MQTT-3.3.1-3] [MQTT-3.3.1-2]
 /// [MQTT-4.3.1-1] [MQTT-4.3.2-1] [MQTT-4.3.3-1].
 #[test]
-fn dup_of_the_publisher_is_not_passed_on() {
+fn publisher_dup_flag_is_not_propagated() {
     let broker = broker();
     let mut subscriber = Client::v311(broker.addr(), "dup-sub");
     subscriber.subscribe_with(&[("dup/pass/0", 0), ("dup/pass/1", 1), ("dup/pass/2", 2)], &[]);
@@ -36,7 +36,7 @@ fn dup_of_the_publisher_is_not_passed_on() {
 
 /// QoS 3 closes the connection [MQTT-3.3.1-4], with or without an identifier, and with or without DUP.
 #[test]
-fn qos_3_closes_the_connection() {
+fn qos_3_closes_connection() {
     let broker = broker();
     let mut watcher = Client::v311(broker.addr(), "qos3-watch");
     watcher.subscribe("qos3", 0);
@@ -50,7 +50,7 @@ fn qos_3_closes_the_connection() {
 /// The topic name comes first [MQTT-3.3.2-1], has no wildcards [MQTT-3.3.2-2] [MQTT-4.7.1-1], and is not empty
 /// [MQTT-4.7.3-1].
 #[test]
-fn a_topic_name_with_wildcards_or_without_characters_closes_the_connection() {
+fn empty_or_wildcard_topic_name_closes_connection() {
     let broker = broker();
     for topic in ["", "#", "+", "name/#", "name/+", "+/name", "name/+/x", "name#", "na+me", "#/name"] {
         for qos in 0..=2 {
@@ -61,14 +61,14 @@ fn a_topic_name_with_wildcards_or_without_characters_closes_the_connection() {
         }
     }
     for topic in ["/", "name", "/name", "name//x", " ", "name/$x", "n*m"] {
-        assert_takes(broker.addr(), &publish(V, topic, b"x").qos(1, 1).build(), &[0x40, 2, 0, 1]);
+        assert_accepts_bytes(broker.addr(), &publish(V, topic, b"x").qos(1, 1).build(), &[0x40, 2, 0, 1]);
     }
 }
 
-/// Subscribers get the published topic name, which matches their filter, not the filter [MQTT-3.3.2-3]. The payload
-/// arrives unchanged.
+/// Subscribers receive the published topic name that matched their filter, rather than the filter itself
+/// [MQTT-3.3.2-3]. The payload arrives unchanged.
 #[test]
-fn subscribers_get_the_topic_and_the_payload_as_published() {
+fn topic_and_payload_are_delivered_unchanged() {
     let broker = broker();
     let mut subscriber = Client::v311(broker.addr(), "as-sub");
     subscriber.subscribe_with(&[("as/+/x/#", 1), ("as//#", 1)], &[]);
@@ -85,10 +85,10 @@ fn subscribers_get_the_topic_and_the_payload_as_published() {
     assert_eq!(subscriber.recv().text(), "match");
 }
 
-/// QoS 0 gets no answer, QoS 1 a PUBACK, and QoS 2 a PUBREC [MQTT-3.3.4-1] [MQTT-4.3.2-2] [MQTT-4.3.3-2], with or
+/// QoS 0 gets no response, QoS 1 a PUBACK, and QoS 2 a PUBREC [MQTT-3.3.4-1] [MQTT-4.3.2-2] [MQTT-4.3.3-2], with or
 /// without subscribers.
 #[test]
-fn each_qos_has_its_answer() {
+fn each_qos_gets_matching_ack() {
     let broker = broker();
     let mut subscriber = Client::v311(broker.addr(), "answer-sub");
     subscriber.subscribe("answer/heard", 2);
@@ -107,9 +107,9 @@ fn each_qos_has_its_answer() {
     assert_eq!(subscriber.recv_publishes(3).len(), 3);
 }
 
-/// Asserts that a forbidden PUBLISH gets this acknowledgement or ends the connection.
+/// Asserts that a forbidden PUBLISH either gets this acknowledgment or closes the connection.
 #[track_caller]
-fn ends_acknowledged_or_closed(raw: &mut Raw, ack: &[u8]) {
+fn assert_acked_or_closed(raw: &mut Raw, ack: &[u8]) {
     match raw.recv_packet() {
         Some(packet) => assert_eq!(packet, ack),
         None => return,
@@ -117,10 +117,10 @@ fn ends_acknowledged_or_closed(raw: &mut Raw, ack: &[u8]) {
     raw.expect_alive();
 }
 
-/// A forbidden PUBLISH is acknowledged as usual or ends the connection [MQTT-3.3.5-2], and in both cases reaches no
-/// subscriber: `$SYS` belongs to the broker.
+/// A forbidden PUBLISH is either acknowledged as usual or closes the connection [MQTT-3.3.5-2]. Either way it reaches
+/// no subscriber. The test publishes to `$SYS`, which belongs to the broker.
 #[test]
-fn a_publish_that_is_not_allowed_is_acknowledged_or_ends_the_connection() {
+fn forbidden_publish_is_acked_or_closes_connection() {
     let broker = broker();
     let mut watcher = Client::v311(broker.addr(), "forbidden-watch");
     watcher.subscribe("$SYS/forbidden/#", 2);
@@ -131,16 +131,17 @@ fn a_publish_that_is_not_allowed_is_acknowledged_or_ends_the_connection() {
     ] {
         let mut raw = opened(broker.addr(), "forbidden");
         raw.send(&packet.build());
-        ends_acknowledged_or_closed(&mut raw, &ack);
+        assert_acked_or_closed(&mut raw, &ack);
     }
     watcher.expect_no_publish(SILENCE);
     watcher.subscribe("$SYS/forbidden/+", 2);
     watcher.expect_no_publish(SILENCE / 4);
 }
 
-/// The same holds if the operator has disabled QoS 2 or retained messages, for which 3.1.1 has no code [MQTT-3.3.5-2].
+/// The same applies if the operator has disabled QoS 2 or retained messages, for which 3.1.1 has no return code
+/// [MQTT-3.3.5-2].
 #[test]
-fn a_publish_that_the_operator_turned_off_is_acknowledged_or_ends_the_connection() {
+fn publish_using_disabled_feature_is_acked_or_closes_connection() {
     let broker = Broker::with_args(&["--set", "mqtt.max_qos=1", "--set", "mqtt.retain_available=false"]);
     let mut watcher = Client::v311(broker.addr(), "off-watch");
     watcher.subscribe("off/#", 1);
@@ -150,7 +151,7 @@ fn a_publish_that_the_operator_turned_off_is_acknowledged_or_ends_the_connection
     ] {
         let mut raw = opened(broker.addr(), "off");
         raw.send(&packet.build());
-        ends_acknowledged_or_closed(&mut raw, &ack);
+        assert_acked_or_closed(&mut raw, &ack);
     }
     let mut raw = opened(broker.addr(), "off");
     raw.send(&publish(V, "off/allowed", b"x").qos(1, 6).build());
@@ -162,11 +163,11 @@ fn a_publish_that_the_operator_turned_off_is_acknowledged_or_ends_the_connection
     late.expect_alive();
 }
 
-/// A temporary error, here the full queue of an offline subscriber, closes the publisher's connection instead of
+/// A transient error, in this case an offline subscriber's full queue, closes the publisher's connection instead of
 /// acknowledging the PUBLISH [MQTT-4.8.0-2] [MQTT-3.3.5-2]. All other connections stay open, and acknowledged messages
 /// are delivered.
 #[test]
-fn a_publish_that_finds_a_full_queue_is_not_acknowledged() {
+fn publish_to_full_queue_is_not_acked() {
     let broker =
         Launch::new().args(&["--set", "sessions.overflow=reject", "--set", "sessions.max_queued_messages=3"]).start();
     let mut subscriber = durable(broker.addr(), "full");
@@ -195,9 +196,9 @@ fn a_publish_that_finds_a_full_queue_is_not_acknowledged() {
     assert_eq!(subscriber.recv().text(), "room");
 }
 
-/// Acknowledgements of unused identifiers do no harm.
+/// Acknowledgments for unused identifiers are harmless.
 #[test]
-fn stray_acknowledgements_do_no_harm() {
+fn stray_acks_are_harmless() {
     let broker = broker();
     let mut client = Client::v311(broker.addr(), "stray");
     for kind in [Ack::Puback, Ack::Pubcomp, Ack::Pubrel, Ack::Pubrec] {

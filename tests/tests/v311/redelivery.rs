@@ -1,18 +1,18 @@
-//! Redelivery when a client returns to its session (4.4).
+//! Redelivery when a client resumes its session (4.4).
 
 use primer_harness::wire::Ack;
 use primer_harness::{Client, Publish, SILENCE};
 
 use crate::v311::fixture::{broker, durable, durable_manual};
 
-fn essence(messages: &[Publish]) -> Vec<(Option<u16>, u8, String)> {
+fn identifying_fields(messages: &[Publish]) -> Vec<(Option<u16>, u8, String)> {
     messages.iter().map(|m| (m.pid, m.qos, m.text())).collect()
 }
 
-/// Unacknowledged PUBLISHes come again with their identifiers [MQTT-4.4.0-1] [MQTT-2.3.1-4], with DUP [MQTT-3.3.1-1],
-/// in order [MQTT-4.6.0-1] and before new ones, on each connection until they are acknowledged.
+/// Unacknowledged PUBLISH packets are resent with their original identifiers [MQTT-4.4.0-1] [MQTT-2.3.1-4], with DUP
+/// set [MQTT-3.3.1-1], in order [MQTT-4.6.0-1] and ahead of new ones, on every connection until they are acknowledged.
 #[test]
-fn unacknowledged_publishes_come_again_in_their_order() {
+fn unacked_publishes_are_resent_in_order() {
     let broker = broker();
     let mut subscriber = durable_manual(broker.addr(), "again");
     subscriber.subscribe("again/t", 2);
@@ -33,21 +33,21 @@ fn unacknowledged_publishes_come_again_in_their_order() {
         assert!(subscriber.session_present());
         let again = subscriber.recv_publishes(6);
         assert!(again.iter().all(|message| message.dup), "{again:?}");
-        assert_eq!(essence(&again), essence(&left));
+        assert_eq!(identifying_fields(&again), identifying_fields(&left));
         subscriber.expect_no_publish_before_ping();
     }
     subscriber.disconnect();
     sender.publish("again/t", "new", 1);
     let mut subscriber = durable(broker.addr(), "again");
     let all = subscriber.recv_publishes(7);
-    assert_eq!(essence(&all[..6]), essence(&left));
+    assert_eq!(identifying_fields(&all[..6]), identifying_fields(&left));
     assert_eq!((all[6].text().as_str(), all[6].dup), ("new", false));
     assert!(left.iter().all(|old| old.pid != all[6].pid), "the identifier was still in use");
 }
 
-/// PUBRELs are sent again as well [MQTT-4.4.0-1], except those of completed exchanges.
+/// PUBRELs are resent too [MQTT-4.4.0-1], except for completed exchanges.
 #[test]
-fn unanswered_pubrels_come_again() {
+fn unanswered_pubrels_are_resent() {
     let broker = broker();
     let mut subscriber = durable_manual(broker.addr(), "pubrel");
     subscriber.subscribe("pubrel/t", 2);
@@ -69,9 +69,9 @@ fn unanswered_pubrels_come_again() {
     assert_eq!(subscriber.recv_other(SILENCE / 20), None);
 }
 
-/// Nothing is sent again on the same connection, only after a return to the session [MQTT-4.4.0-1].
+/// Packets are resent only when the session is resumed, never on the same connection [MQTT-4.4.0-1].
 #[test]
-fn nothing_comes_again_on_the_same_connection() {
+fn nothing_is_resent_on_same_connection() {
     let broker = broker();
     let mut subscriber = Client::v311(broker.addr(), "same");
     subscriber.manual_ack();
@@ -85,7 +85,7 @@ fn nothing_comes_again_on_the_same_connection() {
 /// Messages beyond the window wait, and arrive over the next connection in order, after the unacknowledged ones
 /// [MQTT-4.6.0-1] [MQTT-4.6.0-6].
 #[test]
-fn what_was_never_sent_comes_behind_what_comes_again() {
+fn redeliveries_precede_unsent_messages() {
     let broker = primer_harness::Broker::with_args(&["--set", "mqtt.max_inflight=5"]);
     let mut subscriber = durable_manual(broker.addr(), "window");
     subscriber.subscribe("window/t", 1);

@@ -6,7 +6,7 @@ use primer_harness::{Client, Publish, SILENCE};
 
 use crate::v311::fixture::{broker, durable, unique};
 
-/// Returns the first message that a new subscriber gets, if any.
+/// Returns the first message that a new subscriber receives, if any.
 fn kept(addr: SocketAddr, filter: &str) -> Option<Publish> {
     let mut late = Client::v311(addr, &unique("late"));
     late.subscribe(filter, 2);
@@ -14,7 +14,7 @@ fn kept(addr: SocketAddr, filter: &str) -> Option<Publish> {
 }
 
 #[track_caller]
-fn assert_kept(addr: SocketAddr, topic: &str, text: &str, qos: u8) {
+fn assert_retained_message(addr: SocketAddr, topic: &str, text: &str, qos: u8) {
     let message = kept(addr, topic).map(|m| (m.topic.clone(), m.text(), m.qos, m.retain));
     assert_eq!(message, Some((topic.to_owned(), text.to_owned(), qos, true)));
 }
@@ -22,7 +22,7 @@ fn assert_kept(addr: SocketAddr, topic: &str, text: &str, qos: u8) {
 /// A PUBLISH with RETAIN is stored with its QoS [MQTT-3.3.1-5]. Later subscribers get the message with RETAIN set
 /// [MQTT-3.3.1-8] and with the lower of the published and the granted QoS [MQTT-3.8.4-6].
 #[test]
-fn a_retained_message_goes_to_later_subscribers_with_its_qos() {
+fn retained_message_reaches_later_subscribers_with_its_qos() {
     let broker = broker();
     let mut sender = Client::v311(broker.addr(), "ret-qos");
     for qos in 0..=2 {
@@ -30,7 +30,7 @@ fn a_retained_message_goes_to_later_subscribers_with_its_qos() {
         sender.publish_retained(&topic, "kept", qos);
         sender.ping(); // QoS 0 has no acknowledgement
 
-        assert_kept(broker.addr(), &topic, "kept", qos);
+        assert_retained_message(broker.addr(), &topic, "kept", qos);
         for granted in 0..=2 {
             let mut late = Client::v311(broker.addr(), &unique("ret-late"));
             assert_eq!(late.subscribe(&topic, granted), granted);
@@ -42,7 +42,7 @@ fn a_retained_message_goes_to_later_subscribers_with_its_qos() {
 
 /// A new subscription gets the retained message of every matching topic [MQTT-3.3.1-6], and of no other.
 #[test]
-fn a_new_subscription_gets_the_retained_message_of_every_topic_that_matches() {
+fn new_subscription_gets_all_matching_retained_messages() {
     let broker = broker();
     let mut sender = Client::v311(broker.addr(), "ret-many");
     for topic in ["ret/many", "ret/many/a", "ret/many/a/x", "ret/many/b/x", "ret/other/a"] {
@@ -67,22 +67,22 @@ fn a_new_subscription_gets_the_retained_message_of_every_topic_that_matches() {
 
 /// A retained message replaces the previous message of its topic, even at QoS 0 [MQTT-3.3.1-7].
 #[test]
-fn a_new_retained_message_takes_the_place_of_the_old_one() {
+fn new_retained_message_replaces_old_one() {
     let broker = broker();
     let mut sender = Client::v311(broker.addr(), "ret-new");
     sender.publish_retained("ret/new", "first", 1);
-    assert_kept(broker.addr(), "ret/new", "first", 1);
+    assert_retained_message(broker.addr(), "ret/new", "first", 1);
     sender.publish_retained("ret/new", "second", 0);
     sender.ping();
     // The standard allows a broker to discard a retained QoS 0 message at any time; Primer keeps it.
-    assert_kept(broker.addr(), "ret/new", "second", 0);
+    assert_retained_message(broker.addr(), "ret/new", "second", 0);
     sender.publish_retained("ret/new", "third", 2);
-    assert_kept(broker.addr(), "ret/new", "third", 2);
+    assert_retained_message(broker.addr(), "ret/new", "third", 2);
 }
 
 /// An existing subscription gets the message with RETAIN clear [MQTT-3.3.1-9], whether the client is connected or not.
 #[test]
-fn a_standing_subscription_gets_retain_clear() {
+fn existing_subscription_receives_retain_flag_clear() {
     let broker = broker();
     let mut subscriber = durable(broker.addr(), "ret-standing");
     subscriber.subscribe("ret/standing", 2);
@@ -102,7 +102,7 @@ fn a_standing_subscription_gets_retain_clear() {
 /// An empty retained message is delivered as usual, deletes the stored message [MQTT-3.3.1-10], and is not stored
 /// itself [MQTT-3.3.1-11].
 #[test]
-fn an_empty_retained_message_wipes_the_kept_one() {
+fn empty_retained_message_deletes_stored_one() {
     let broker = broker();
     let mut subscriber = Client::v311(broker.addr(), "ret-wipe-sub");
     subscriber.subscribe("ret/wipe/+", 2);
@@ -111,7 +111,7 @@ fn an_empty_retained_message_wipes_the_kept_one() {
         let topic = format!("ret/wipe/{qos}");
         sender.publish_retained(&topic, "kept", 1);
         assert_eq!(subscriber.recv().text(), "kept");
-        assert_kept(broker.addr(), &topic, "kept", 1);
+        assert_retained_message(broker.addr(), &topic, "kept", 1);
         sender.publish_retained(&topic, "", qos);
         let wipe = subscriber.recv();
         assert_eq!((wipe.topic.as_str(), wipe.payload.len(), wipe.retain), (topic.as_str(), 0, false));
@@ -123,7 +123,7 @@ fn an_empty_retained_message_wipes_the_kept_one() {
 
 /// A PUBLISH without RETAIN, even an empty one, is not stored and does not change the stored message [MQTT-3.3.1-12].
 #[test]
-fn a_message_without_retain_does_not_touch_the_kept_one() {
+fn non_retained_publish_keeps_retained_message() {
     let broker = broker();
     let mut sender = Client::v311(broker.addr(), "ret-touch");
     sender.publish_retained("ret/touch", "kept", 1);
@@ -133,13 +133,13 @@ fn a_message_without_retain_does_not_touch_the_kept_one() {
         sender.publish("ret/untouched", "passing", qos);
     }
     sender.ping();
-    assert_kept(broker.addr(), "ret/touch", "kept", 1);
+    assert_retained_message(broker.addr(), "ret/touch", "kept", 1);
     assert_eq!(kept(broker.addr(), "ret/untouched"), None);
 }
 
-/// A return to a session is not a new subscription: the retained message is not sent again [MQTT-3.3.1-6].
+/// Resuming a session isn't a new subscription, so the retained message isn't sent again [MQTT-3.3.1-6].
 #[test]
-fn a_return_to_a_session_brings_no_retained_messages() {
+fn session_resume_does_not_resend_retained_messages() {
     let broker = broker();
     let mut sender = Client::v311(broker.addr(), "ret-return-pub");
     sender.publish_retained("ret/return", "kept", 1);

@@ -8,7 +8,7 @@ use crate::v311::fixture::{V, broker, durable, durable_manual};
 /// Without CleanSession the broker creates a session [MQTT-3.1.2-4], which outlives the connection [MQTT-4.1.0-1] and
 /// keeps the client's subscriptions.
 #[test]
-fn a_kept_session_has_its_subscriptions_after_each_end_of_the_connection() {
+fn subscriptions_survive_every_kind_of_disconnect() {
     let broker = broker();
     let mut sender = Client::v311(broker.addr(), "keep-sender");
     let mut client = durable(broker.addr(), "keep");
@@ -26,7 +26,7 @@ fn a_kept_session_has_its_subscriptions_after_each_end_of_the_connection() {
         sender.publish("keep/2", "two", 2);
         let got: Vec<_> = client.recv_publishes(2).into_iter().map(|m| (m.text(), m.qos)).collect();
         assert_eq!(got, [("one".to_owned(), 1), ("two".to_owned(), 0)]);
-        // A reset may discard data that the broker has not read yet, here the acknowledgement.
+        // A reset may discard data that the broker hasn't read yet, in this case the acknowledgment.
         client.ping();
     }
     client.unsubscribe("keep/2");
@@ -40,7 +40,7 @@ fn a_kept_session_has_its_subscriptions_after_each_end_of_the_connection() {
 /// While a client is offline, matching QoS 1 and 2 messages are stored and wait in order [MQTT-3.1.2-5] [MQTT-4.5.0-1]
 /// [MQTT-4.6.0-6].
 #[test]
-fn messages_wait_for_a_client_that_is_away() {
+fn messages_are_queued_for_offline_client() {
     let broker = broker();
     let mut client = durable(broker.addr(), "away");
     client.subscribe("away/t", 2);
@@ -60,7 +60,7 @@ fn messages_wait_for_a_client_that_is_away() {
 /// CleanSession discards the old session with its subscriptions and queued messages. The new session ends with its
 /// connection [MQTT-3.1.2-6] [MQTT-3.1.4-3].
 #[test]
-fn a_clean_session_begins_with_nothing_and_leaves_nothing() {
+fn clean_session_starts_empty_and_is_not_stored() {
     let broker = broker();
     let mut sender = Client::v311(broker.addr(), "clean-sender");
     let mut client = durable(broker.addr(), "clean");
@@ -82,10 +82,10 @@ fn a_clean_session_begins_with_nothing_and_leaves_nothing() {
     client.expect_no_publish(SILENCE / 2);
 }
 
-/// A clean session discards unfinished exchanges too [MQTT-3.1.2-6]: an unacknowledged message is not sent again, and a
-/// QoS 2 identifier of the client is free.
+/// A clean session also discards unfinished exchanges [MQTT-3.1.2-6]: an unacknowledged message isn't resent, and the
+/// client's QoS 2 identifier is free again.
 #[test]
-fn a_clean_session_forgets_unfinished_exchanges() {
+fn clean_session_discards_unfinished_exchanges() {
     let broker = broker();
     let mut watcher = Client::v311(broker.addr(), "unfinished-watch");
     watcher.subscribe("unfinished/up", 2);
@@ -107,9 +107,9 @@ fn a_clean_session_forgets_unfinished_exchanges() {
 }
 
 /// An exchange that the client has started belongs to its session [MQTT-3.1.2-4] [MQTT-4.1.0-1] [MQTT-4.4.0-1]. A
-/// PUBLISH that is repeated after a reconnect is not delivered a second time, and PUBREL ends the exchange.
+/// PUBLISH that is resent after a reconnect isn't delivered twice, and PUBREL completes the exchange.
 #[test]
-fn a_kept_session_has_the_exchanges_that_the_client_began() {
+fn persistent_session_keeps_inbound_qos_2_state() {
     let broker = broker();
     let mut watcher = Client::v311(broker.addr(), "begun-watch");
     watcher.subscribe("begun/t", 2);
@@ -143,10 +143,10 @@ fn retained_messages_outlive_the_session() {
     }
 }
 
-/// A session lasts at least as long as its connection [MQTT-4.1.0-2]: a clean session has all of its state while
+/// A session lasts at least as long as its connection [MQTT-4.1.0-2]: a clean session keeps all of its state while
 /// connected.
 #[test]
-fn a_clean_session_lasts_as_long_as_its_connection() {
+fn clean_session_keeps_state_while_connected() {
     let broker = broker();
     let mut client = Client::v311(broker.addr(), "lasts");
     client.manual_ack();

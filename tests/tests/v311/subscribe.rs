@@ -3,34 +3,34 @@
 use primer_harness::wire::{frame, publish, subscribe};
 use primer_harness::{Client, SILENCE};
 
-use crate::v311::fixture::{V, assert_closes, assert_takes, broker, opened, unique};
+use crate::v311::fixture::{V, assert_accepts_bytes, assert_closes, broker, opened, unique};
 
 /// A SUBSCRIBE without a filter closes the connection [MQTT-3.8.3-3].
 #[test]
-fn a_subscribe_without_a_filter_closes_the_connection() {
+fn subscribe_without_filter_closes_connection() {
     let broker = broker();
     assert_closes(broker.addr(), &frame(0x82, &[0, 1]));
-    assert_takes(broker.addr(), &subscribe(V, 1, &[("sub/one", 0)]), &[0x90, 3, 0, 1, 0]);
+    assert_accepts_bytes(broker.addr(), &subscribe(V, 1, &[("sub/one", 0)]), &[0x90, 3, 0, 1, 0]);
 }
 
 /// Reserved bits in the QoS byte and QoS 3 close the connection [MQTT-3.8.3-4], whichever filter has them, and the
 /// broker subscribes to none of the packet's filters.
 #[test]
-fn reserved_bits_and_qos_3_close_the_connection() {
+fn reserved_bits_and_qos_3_close_connection() {
     let broker = broker();
     for options in [0x03, 0x04, 0x05, 0x08, 0x10, 0x20, 0x40, 0x80, 0xfc, 0xff] {
         assert_closes(broker.addr(), &subscribe(V, 1, &[("sub/bits", options)]));
         assert_closes(broker.addr(), &subscribe(V, 1, &[("sub/bits", 1), ("sub/bits2", options), ("sub/bits3", 0)]));
     }
     for options in 0..=2 {
-        assert_takes(broker.addr(), &subscribe(V, 1, &[("sub/bits", options)]), &[0x90, 3, 0, 1, options]);
+        assert_accepts_bytes(broker.addr(), &subscribe(V, 1, &[("sub/bits", options)]), &[0x90, 3, 0, 1, options]);
     }
 }
 
-/// A filter with a misplaced wildcard [MQTT-4.7.1-2] [MQTT-4.7.1-3] or an empty filter [MQTT-4.7.3-1] is not
-/// subscribed: the connection is closed, or the filter gets 0x80.
+/// A filter with a misplaced wildcard [MQTT-4.7.1-2] [MQTT-4.7.1-3] or an empty filter [MQTT-4.7.3-1] is rejected:
+/// either the connection is closed or the filter gets 0x80.
 #[test]
-fn a_filter_that_is_none_is_not_subscribed() {
+fn invalid_filter_is_rejected() {
     let broker = primer_harness::Broker::start(); // messages of other tests could come before the SUBACK for `#`
     for filter in ["", "sub#", "sub/#/x", "#/sub", "##", "sub/##", "sub+", "+sub", "sub/+x/y", "sub/x+", "++", "+#"] {
         let mut raw = opened(broker.addr(), "sub-wrong");
@@ -49,9 +49,9 @@ fn a_filter_that_is_none_is_not_subscribed() {
     }
 }
 
-/// Wildcards are supported: no filter is refused because of them [MQTT-3.8.3-2].
+/// Wildcards are supported, so no filter is rejected for containing them [MQTT-3.8.3-2].
 #[test]
-fn filters_with_wildcards_are_served() {
+fn wildcard_filters_are_supported() {
     let broker = broker();
     let mut client = Client::v311(broker.addr(), "sub-wild");
     assert_eq!(client.subscribe_with(&[("sub/wild/+/a", 1), ("sub/wild/deep/#", 2)], &[]), [1, 2]);
@@ -66,7 +66,7 @@ fn filters_with_wildcards_are_served() {
 /// Every SUBSCRIBE gets a SUBACK [MQTT-3.8.4-1] with its identifier [MQTT-3.8.4-2] and one code for each filter
 /// [MQTT-3.8.4-5], in their order [MQTT-3.9.3-1]. The codes are 0, 1, 2 and 0x80 [MQTT-3.9.3-2].
 #[test]
-fn a_suback_has_one_code_for_each_filter_in_their_order() {
+fn suback_has_one_code_per_filter_in_order() {
     let broker = broker();
     let mut raw = opened(broker.addr(), "sub-codes");
     let filters = [("sub/c/1", 2), ("sub/c/2", 0), ("sub/c/3", 1), ("sub/c/2", 1), ("sub/c/#", 2), ("sub/c/4", 0)];
@@ -81,10 +81,10 @@ fn a_suback_has_one_code_for_each_filter_in_their_order() {
     assert_eq!(codes, filters.iter().map(|(_, qos)| *qos).collect::<Vec<_>>());
 }
 
-/// A refused filter gets 0x80, even if the broker has a more precise reason for clients of 5.0 [MQTT-3.9.3-2]
-/// [MQTT-3.8.4-5], for example for a share without a name or a filter.
+/// A rejected filter gets 0x80, even if the broker has a more specific reason for 5.0 clients [MQTT-3.9.3-2]
+/// [MQTT-3.8.4-5]. One example is a shared subscription without a name or a filter.
 #[test]
-fn a_refused_filter_gets_0x80() {
+fn rejected_filter_gets_0x80() {
     let broker = broker();
     for filter in ["$share//x", "$share/a", "$share/a/", "$share/a+/x", "$share/#/x"] {
         let mut raw = opened(broker.addr(), "sub-refused");
@@ -100,9 +100,9 @@ fn a_refused_filter_gets_0x80() {
     }
 }
 
-/// Many filters work like many SUBSCRIBEs, with one SUBACK for all [MQTT-3.8.4-4].
+/// A SUBSCRIBE with several filters behaves like several SUBSCRIBEs with a single SUBACK [MQTT-3.8.4-4].
 #[test]
-fn many_filters_act_like_many_subscribes() {
+fn multiple_filters_act_like_multiple_subscribes() {
     let broker = broker();
     let mut sender = Client::v311(broker.addr(), "sub-multi-pub");
     sender.publish_retained("sub/multi/3", "kept", 1);
@@ -117,10 +117,10 @@ fn many_filters_act_like_many_subscribes() {
     }
 }
 
-/// A repeated SUBSCRIBE replaces the subscription with its QoS, and does not add another. Retained messages are sent
-/// again [MQTT-3.8.4-3].
+/// A repeated SUBSCRIBE replaces the subscription, including its QoS, instead of adding another. Retained messages are
+/// sent again [MQTT-3.8.4-3].
 #[test]
-fn to_subscribe_again_replaces_the_subscription() {
+fn resubscribe_replaces_subscription() {
     let broker = broker();
     let mut sender = Client::v311(broker.addr(), "sub-again-pub");
     sender.publish_retained("sub/again/kept", "kept", 2);
@@ -136,9 +136,9 @@ fn to_subscribe_again_replaces_the_subscription() {
     subscriber.expect_no_publish(SILENCE / 2);
 }
 
-/// A repeated SUBSCRIBE loses nothing: each message of a stream that continues meanwhile arrives once [MQTT-3.8.4-3].
+/// A repeated SUBSCRIBE loses nothing: each message in an ongoing stream arrives once [MQTT-3.8.4-3].
 #[test]
-fn to_subscribe_again_interrupts_no_stream() {
+fn resubscribe_does_not_interrupt_delivery() {
     let broker = broker();
     let mut subscriber = Client::v311(broker.addr(), "sub-stream");
     subscriber.subscribe("sub/stream", 1);
@@ -155,7 +155,7 @@ fn to_subscribe_again_interrupts_no_stream() {
 
 /// A message is delivered with the lower of the published and the granted QoS [MQTT-3.8.4-6].
 #[test]
-fn delivery_has_the_lower_qos_of_the_two() {
+fn delivery_uses_lower_of_published_and_granted_qos() {
     let broker = broker();
     let mut sender = Client::v311(broker.addr(), "sub-lower-pub");
     for granted in 0..=2 {
@@ -168,9 +168,9 @@ fn delivery_has_the_lower_qos_of_the_two() {
     }
 }
 
-/// With overlapping subscriptions a message has the highest QoS among the matching ones [MQTT-3.3.5-1].
+/// With overlapping subscriptions, a message is delivered at the highest matching QoS [MQTT-3.3.5-1].
 #[test]
-fn overlapping_subscriptions_deliver_with_the_highest_qos() {
+fn overlapping_subscriptions_deliver_at_highest_qos() {
     let broker = broker();
     let mut sender = Client::v311(broker.addr(), "sub-overlap-pub");
     for filters in [

@@ -1,13 +1,13 @@
-//! A client that reconnects before the broker has noticed the end of its earlier connection.
+//! A client that reconnects before the broker has noticed that its previous connection closed.
 
 use primer_harness::wire::{Will, connect, disconnect, publish};
 use primer_harness::{Broker, Client, Raw, Version};
 
 use crate::v311::fixture::broker;
 
-/// A DISCONNECT drops the will, even if the next CONNECT arrives before the broker has read it [MQTT-3.14.4-3].
+/// A DISCONNECT discards the will, even if the next CONNECT arrives before the broker has read it [MQTT-3.14.4-3].
 #[test]
-fn what_was_sent_before_a_new_connection_counts() {
+fn packets_sent_before_takeover_are_processed() {
     const ROUNDS: usize = 300;
     let broker = broker();
     let mut reader = Client::v311(broker.addr(), "reader");
@@ -28,13 +28,13 @@ fn what_was_sent_before_a_new_connection_counts() {
     reader.expect_no_publish_before_ping();
 }
 
-/// Of several connections of one client the last one stays, whichever the broker handles first [MQTT-3.1.4-2].
+/// When one client opens several connections, the last one wins, whichever the broker handles first [MQTT-3.1.4-2].
 #[test]
-fn the_last_of_several_connections_stays() {
+fn last_of_concurrent_connections_wins() {
     let mut broker = Broker::start();
     for round in 0..50 {
-        // All CONNECTs are there before the broker looks. On a busy machine, the first one can otherwise reach the
-        // broker after it has answered the last one, and is then rightly the newest.
+        // Make sure that all CONNECTs have arrived before the broker reads any. Otherwise, on a busy machine, the first
+        // could reach the broker after it has answered the last, and would then rightly be the newest.
         broker.pause();
         let connect = connect(Version::V311, &format!("clones{round}")).clean(false).build();
         let mut clones: Vec<_> = (0..8).map(|_| Raw::connect(broker.addr())).collect();

@@ -1,9 +1,9 @@
-//! Strings (1.5.3), in every field that is a string: valid UTF-8, no U+0000, and no byte changed.
+//! Strings (1.5.3) in every string field: valid UTF-8, no U+0000, and no bytes altered.
 
 use primer_harness::wire::{binary, frame, publish, subscribe};
 use primer_harness::{Client, Raw};
 
-use crate::v311::fixture::{ACCEPTED, V, assert_closes, assert_no_connack, assert_takes, broker};
+use crate::v311::fixture::{ACCEPTED, V, assert_accepts_bytes, assert_closes, assert_no_connack, broker};
 
 /// Returns a CONNECT with a clean session, a will and a user name. Its strings may be any bytes.
 fn connect_with(id: &[u8], will_topic: &[u8], user: &[u8]) -> Vec<u8> {
@@ -15,8 +15,9 @@ fn connect_with(id: &[u8], will_topic: &[u8], user: &[u8]) -> Vec<u8> {
     frame(0x10, &body)
 }
 
-/// Returns a QoS 1 PUBLISH, a SUBSCRIBE and an UNSUBSCRIBE with these bytes as their string, each with its answer.
-fn requests_of(text: &[u8]) -> [(Vec<u8>, Vec<u8>); 3] {
+/// Returns a QoS 1 PUBLISH, a SUBSCRIBE and an UNSUBSCRIBE that use these bytes as their string, each paired with its
+/// response.
+fn requests_with_string(text: &[u8]) -> [(Vec<u8>, Vec<u8>); 3] {
     let text = binary(text);
     [
         (frame(0x32, &[&text[..], &[0, 7], b"x"].concat()), vec![0x40, 2, 0, 7]),
@@ -30,16 +31,17 @@ fn assert_refused_everywhere(text: &[u8]) {
     assert_no_connack(broker.addr(), &connect_with(text, b"text/will", b"user"));
     assert_no_connack(broker.addr(), &connect_with(b"text-refused", text, b"user"));
     assert_no_connack(broker.addr(), &connect_with(b"text-refused", b"text/will", text));
-    for (request, _) in requests_of(text) {
+    for (request, _) in requests_with_string(text) {
         assert_closes(broker.addr(), &request);
     }
 }
 
-/// A string that is not well-formed UTF-8 ends the connection [MQTT-1.5.3-1]: as client identifier [MQTT-3.1.3-4], will
-/// topic [MQTT-3.1.3-10], user name [MQTT-3.1.3-11], topic name [MQTT-3.3.2-1], and as filter of SUBSCRIBE
-/// [MQTT-3.8.3-1] and UNSUBSCRIBE [MQTT-3.10.3-1].
+/// A string that isn't well-formed UTF-8 closes the connection [MQTT-1.5.3-1], whether it is the client identifier
+/// [MQTT-3.1.3-4], will topic [MQTT-3.1.3-10], user name [MQTT-3.1.3-11], topic name [MQTT-3.3.2-1], or a filter in
+/// SUBSCRIBE
+/// [MQTT-3.8.3-1] or UNSUBSCRIBE [MQTT-3.10.3-1].
 #[test]
-fn ill_formed_utf8_is_refused_in_every_field() {
+fn ill_formed_utf8_is_rejected_in_every_field() {
     let lone_byte = b"a\xff".as_slice();
     let cut_short = b"a\xe2\x82".as_slice();
     let overlong = b"\xc0\xaf".as_slice();
@@ -50,19 +52,20 @@ fn ill_formed_utf8_is_refused_in_every_field() {
     }
 }
 
-/// A string with U+0000 ends the connection [MQTT-1.5.3-2], in topic names and filters too [MQTT-4.7.3-2].
+/// A string that contains U+0000 closes the connection [MQTT-1.5.3-2], including in topic names and filters
+/// [MQTT-4.7.3-2].
 #[test]
-fn the_null_character_is_refused_in_every_field() {
+fn null_character_is_rejected_in_every_field() {
     for text in [b"\x00".as_slice(), b"a\x00b", b"a/\x00"] {
         assert_refused_everywhere(text);
     }
 }
 
-/// Control characters and non-characters end the connection, as with mosquitto. The specification leaves them to the
-/// receiver (1.5.3), and clients that use mosquitto's library refuse them: one retained message under a topic with a
-/// tab made `mosquitto_sub -t '#'` and bridges reconnect forever.
+/// Control characters and non-characters close the connection, as in mosquitto. The specification leaves this to the
+/// receiver (1.5.3), and clients built on mosquitto's library reject them: a single retained message with a tab in its
+/// topic made `mosquitto_sub -t '#'` and bridges reconnect forever.
 #[test]
-fn control_characters_and_non_characters_are_refused_in_every_field() {
+fn control_and_non_characters_are_rejected_in_every_field() {
     for bad in ['\t', '\n', '\u{1}', '\u{1f}', '\u{7f}', '\u{80}', '\u{9f}', '\u{fdd0}', '\u{fffe}', '\u{10ffff}'] {
         assert_refused_everywhere(format!("text/{bad}/x").as_bytes());
     }
@@ -71,7 +74,7 @@ fn control_characters_and_non_characters_are_refused_in_every_field() {
 /// Well-formed UTF-8 of every length is accepted in the same fields [MQTT-1.5.3-1] [MQTT-3.1.3-4] [MQTT-3.1.3-10]
 /// [MQTT-3.1.3-11] [MQTT-3.3.2-1] [MQTT-3.8.3-1] [MQTT-3.10.3-1].
 #[test]
-fn well_formed_utf8_is_taken_in_every_field() {
+fn well_formed_utf8_is_accepted_in_every_field() {
     let broker = broker();
     for text in ["text/é", "text/€", "text/\u{10fffd}", "text/\u{d7ff}\u{e000}"] {
         let text = text.as_bytes();
@@ -85,16 +88,16 @@ fn well_formed_utf8_is_taken_in_every_field() {
             raw.expect(&ACCEPTED);
             raw.expect_alive();
         }
-        for (request, answer) in requests_of(text) {
-            assert_takes(broker.addr(), &request, &answer);
+        for (request, answer) in requests_with_string(text) {
+            assert_accepts_bytes(broker.addr(), &request, &answer);
         }
     }
 }
 
-/// The bytes EF BB BF are U+FEFF, and part of the string in any position [MQTT-1.5.3-3]: a name with them differs from
-/// the name without them, and the three bytes arrive unchanged.
+/// The bytes EF BB BF are U+FEFF and are part of the string wherever they appear [MQTT-1.5.3-3]. A name with them
+/// differs from the name without them, and all three bytes arrive unchanged.
 #[test]
-fn a_byte_order_mark_is_kept() {
+fn byte_order_mark_is_preserved() {
     let broker = broker();
     let mut marked = Client::v311(broker.addr(), "\u{feff}text-bom");
     let mut plain = Client::v311(broker.addr(), "text-bom");
@@ -109,9 +112,10 @@ fn a_byte_order_mark_is_kept() {
     marked.raw().expect_alive();
 }
 
-/// A field may have up to 65,535 bytes, and a topic cannot have more, because its length has two bytes [MQTT-4.7.3-3].
+/// A field can be up to 65,535 bytes long. A topic can't be longer, because its length prefix is two bytes
+/// [MQTT-4.7.3-3].
 #[test]
-fn a_topic_may_have_65535_bytes() {
+fn topic_may_be_65535_bytes_long() {
     let broker = broker();
     let longest = format!("long/{}", "x".repeat(65_530));
     let mut client = Client::v311(broker.addr(), "text-long");
@@ -120,12 +124,13 @@ fn a_topic_may_have_65535_bytes() {
     let message = client.recv();
     assert_eq!((message.topic.len(), message.text().as_str()), (65_535, "whole"));
     assert_eq!(message.topic, longest);
-    // A longer string is read as other fields: the byte after the first 65,535 is not a valid options byte.
+    // The excess of a longer string is parsed as the next field, and the byte after the first 65,535 isn't a valid
+    // options byte.
     let mut body = vec![0, 1];
     body.extend([0xff, 0xff]);
     body.extend(std::iter::repeat_n(b'x', 65_536));
     body.push(0);
     assert_closes(broker.addr(), &frame(0x82, &body));
-    assert_takes(broker.addr(), &publish(V, "text/after", b"").build(), &[]);
-    assert_takes(broker.addr(), &subscribe(V, 1, &[("text/after", 0)]), &[0x90, 3, 0, 1, 0]);
+    assert_accepts_bytes(broker.addr(), &publish(V, "text/after", b"").build(), &[]);
+    assert_accepts_bytes(broker.addr(), &subscribe(V, 1, &[("text/after", 0)]), &[0x90, 3, 0, 1, 0]);
 }

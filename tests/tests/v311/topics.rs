@@ -4,7 +4,7 @@ use primer_harness::{Client, SILENCE};
 
 use crate::v311::fixture::{broker, unique};
 
-/// Asserts that a subscriber to the filter gets the messages of `topics`, and none of `others`.
+/// Asserts that a subscriber to `filter` receives the messages on `topics`, and none on `others`.
 #[track_caller]
 fn assert_matches(filter: &str, topics: &[&str], others: &[&str]) {
     let broker = broker();
@@ -36,7 +36,7 @@ fn wildcards_match_levels() {
 /// A filter that begins with a wildcard does not match a topic that begins with `$` [MQTT-4.7.2-1]. A filter that names
 /// the level does.
 #[test]
-fn a_leading_wildcard_does_not_match_a_dollar() {
+fn leading_wildcard_does_not_match_dollar_topics() {
     assert_matches("+/dollar/x", &["a/dollar/x"], &["$a/dollar/x", "$/dollar/x"]);
     assert_matches("$b/dollar/+", &["$b/dollar/x"], &["b/dollar/x"]);
     assert_matches("dollar/+/x", &["dollar/$c/x", "dollar/c/x"], &[]);
@@ -59,9 +59,9 @@ fn a_leading_wildcard_does_not_match_a_dollar() {
     assert_eq!((all.recv().topic, plus.recv().topic), ("plain".to_owned(), "plain".to_owned()));
 }
 
-/// The same holds for retained messages [MQTT-4.7.2-1].
+/// A leading wildcard doesn't match retained messages on `$` topics either [MQTT-4.7.2-1].
 #[test]
-fn a_leading_wildcard_does_not_match_a_retained_dollar() {
+fn leading_wildcard_does_not_match_retained_dollar_topics() {
     let broker = broker();
     let mut client = Client::v311(broker.addr(), "top-kept");
     client.publish_retained("$kept/top-kept", "x", 1);
@@ -73,9 +73,10 @@ fn a_leading_wildcard_does_not_match_a_retained_dollar() {
     assert_eq!(client.recv().text(), "x");
 }
 
-/// Topics are compared without normalization [MQTT-4.7.3-4]: case, slashes, spaces and composed characters all count.
+/// Topics are compared without normalization [MQTT-4.7.3-4]: case, slashes, spaces and composed characters are all
+/// significant.
 #[test]
-fn topics_are_compared_as_they_are() {
+fn topics_are_compared_without_normalization() {
     assert_matches("norm/a", &["norm/a"], &["norm/A", "norm/a/", "/norm/a", "norm//a", "norm/a ", " norm/a"]);
     let composed = "norm/\u{e9}";
     let decomposed = "norm/e\u{301}";

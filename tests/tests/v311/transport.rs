@@ -1,11 +1,11 @@
-//! Conformance as a whole (7): a lossless ordered transport, and no required extension.
+//! General conformance (7): an ordered, lossless transport, and no required extensions.
 
 use primer_harness::wire::{Ack, connect, publish, subscribe};
 use primer_harness::{Client, Raw};
 
 use crate::v311::fixture::{ACCEPTED, V, broker};
 
-/// TCP is supported, and loses and reorders nothing [MQTT-7.1.1-1]: a payload larger than all buffers on the way
+/// TCP is supported, and nothing is lost or reordered [MQTT-7.1.1-1]: a payload larger than every buffer along the way
 /// arrives unchanged.
 #[test]
 fn tcp_carries_large_payloads_in_order() {
@@ -18,7 +18,7 @@ fn tcp_carries_large_payloads_in_order() {
     assert!(message.payload == payload, "{} bytes came, not as sent", message.payload.len());
 }
 
-/// A minimal CONNECT, and packets with nothing but the mandatory content, are enough to be served [MQTT-7.0.0-2].
+/// A minimal CONNECT and packets with only their mandatory content are enough to use the broker [MQTT-7.0.0-2].
 #[test]
 fn no_extension_is_needed() {
     let broker = broker();

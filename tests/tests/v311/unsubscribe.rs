@@ -3,21 +3,22 @@
 use primer_harness::wire::{Ack, binary, frame, unsubscribe};
 use primer_harness::{Client, SILENCE};
 
-use crate::v311::fixture::{V, assert_closes, assert_takes, broker, durable_manual, opened};
+use crate::v311::fixture::{V, assert_accepts_bytes, assert_closes, broker, durable_manual, opened};
 
 /// An UNSUBSCRIBE without a filter closes the connection [MQTT-3.10.3-2].
 #[test]
-fn an_unsubscribe_without_a_filter_closes_the_connection() {
+fn unsubscribe_without_filter_closes_connection() {
     let broker = broker();
     assert_closes(broker.addr(), &frame(0xa2, &[0, 1]));
-    assert_takes(broker.addr(), &unsubscribe(V, 1, &["uns/one"]), &[0xb0, 2, 0, 1]);
+    assert_accepts_bytes(broker.addr(), &unsubscribe(V, 1, &["uns/one"]), &[0xb0, 2, 0, 1]);
 }
 
-/// The filters follow each other directly [MQTT-3.10.3-1]. Many filters work like many UNSUBSCRIBEs with one UNSUBACK
-/// for all [MQTT-3.10.4-6], which has the identifier [MQTT-3.10.4-4] and is also sent if no subscription was removed
+/// The filters are packed contiguously [MQTT-3.10.3-1]. Several filters behave like several UNSUBSCRIBEs with a single
+/// UNSUBACK [MQTT-3.10.4-6], which echoes the identifier [MQTT-3.10.4-4] and is sent even if no subscription was
+/// removed
 /// [MQTT-3.10.4-5].
 #[test]
-fn one_unsuback_answers_for_many_filters() {
+fn multiple_filters_get_single_unsuback() {
     let broker = broker();
     let mut client = Client::v311(broker.addr(), "uns-many");
     client.subscribe_with(&[("uns/m/1", 1), ("uns/m/2", 1), ("uns/m/3", 1)], &[]);
@@ -35,9 +36,9 @@ fn one_unsuback_answers_for_many_filters() {
     raw.expect_alive();
 }
 
-/// Only subscriptions whose filter is equal character for character are removed [MQTT-3.10.4-1].
+/// Only subscriptions whose filter matches character for character are removed [MQTT-3.10.4-1].
 #[test]
-fn only_equal_filters_are_removed() {
+fn only_identical_filters_are_removed() {
     let broker = broker();
     let mut client = Client::v311(broker.addr(), "uns-equal");
     client.subscribe("uns/e/+", 1);
@@ -51,9 +52,9 @@ fn only_equal_filters_are_removed() {
     client.expect_no_publish(SILENCE);
 }
 
-/// The subscription of another client to the same filter stays.
+/// Another client's subscription to the same filter is unaffected.
 #[test]
-fn the_same_filter_of_another_client_stays() {
+fn unsubscribe_does_not_affect_other_clients() {
     let broker = broker();
     let mut first = Client::v311(broker.addr(), "uns-first");
     let mut second = Client::v311(broker.addr(), "uns-second");
@@ -68,7 +69,7 @@ fn the_same_filter_of_another_client_stays() {
 /// After an unsubscribe no new message arrives [MQTT-3.10.4-2], and deliveries in progress are completed
 /// [MQTT-3.10.4-3], even over a new connection.
 #[test]
-fn deliveries_that_were_begun_are_finished_after_an_unsubscribe() {
+fn in_flight_deliveries_complete_after_unsubscribe() {
     let broker = broker();
     let mut client = durable_manual(broker.addr(), "uns-begun");
     client.subscribe("uns/begun", 2);

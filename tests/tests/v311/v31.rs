@@ -3,12 +3,12 @@
 use primer_harness::wire::{connect, publish};
 use primer_harness::{Client, Version};
 
-use crate::v311::fixture::{broker, knock};
+use crate::v311::fixture::{broker, open_and_send_connect};
 
-/// A client of 3.1 (`MQIsdp`, level 3) is accepted, and exchanges messages with clients of 3.1.1 in both directions.
-/// Its CONNACK has no session present flag.
+/// A 3.1 client (`MQIsdp`, level 3) is accepted and exchanges messages with 3.1.1 clients in both directions. Its
+/// CONNACK has no session present flag.
 #[test]
-fn a_client_of_mqtt_3_1_is_served() {
+fn mqtt_3_1_client_is_supported() {
     let broker = broker();
     let mut newer = Client::v311(broker.addr(), "v31-newer");
     newer.subscribe("v31/up", 2);
@@ -28,22 +28,22 @@ fn a_client_of_mqtt_3_1_is_served() {
     assert_eq!(older.recv().text(), "waited");
 }
 
-/// MQTT 3.1 does not allow empty client identifiers: code 2.
+/// MQTT 3.1 doesn't allow empty client identifiers, so they get code 2.
 #[test]
-fn mqtt_3_1_has_no_empty_client_identifier() {
+fn mqtt_3_1_rejects_empty_client_id() {
     let broker = broker();
     for clean in [true, false] {
-        let mut raw = knock(broker.addr(), &connect(Version::V31, "").clean(clean));
+        let mut raw = open_and_send_connect(broker.addr(), &connect(Version::V31, "").clean(clean));
         raw.expect(&[0x20, 2, 0, 2]);
         raw.expect_closed();
     }
 }
 
-/// A repeated SUBSCRIBE or PUBREL of 3.1 may have DUP set, which 3.1.1 no longer allows.
+/// In 3.1, a resent SUBSCRIBE or PUBREL may have DUP set, which 3.1.1 no longer allows.
 #[test]
-fn mqtt_3_1_may_repeat_with_dup() {
+fn mqtt_3_1_allows_dup_on_subscribe_and_pubrel() {
     let broker = broker();
-    let mut raw = knock(broker.addr(), &connect(Version::V31, "v31-dup"));
+    let mut raw = open_and_send_connect(broker.addr(), &connect(Version::V31, "v31-dup"));
     raw.expect(&[0x20, 2, 0, 0]);
     raw.send(b"\x8a\x0b\x00\x01\x00\x06v31dup\x01");
     raw.expect(&[0x90, 3, 0, 1, 1]);

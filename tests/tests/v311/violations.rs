@@ -1,14 +1,14 @@
-//! Errors (4.8): a violation ends the connection on which it arrives, and no other.
+//! Errors (4.8): a violation closes only the connection that it arrived on.
 
 use primer_harness::wire::{frame, publish, subscribe};
 use primer_harness::{Client, SILENCE};
 
 use crate::v311::fixture::{V, broker, durable, opened};
 
-/// A violation closes its connection [MQTT-4.8.0-1] without a packet, because 3.1.1 has none for it. All other
-/// connections stay open, and earlier packets on the same connection take effect.
+/// A violation closes its connection [MQTT-4.8.0-1] without any packet, because 3.1.1 has none for this. All other
+/// connections stay open, and earlier packets on the same connection still take effect.
 #[test]
-fn a_violation_closes_its_own_connection_only() {
+fn violation_closes_only_its_own_connection() {
     let broker = broker();
     let mut watcher = Client::v311(broker.addr(), "vio-watch");
     watcher.subscribe("vio/#", 1);
@@ -36,9 +36,9 @@ fn a_violation_closes_its_own_connection_only() {
     watcher.expect_no_publish(SILENCE / 2);
 }
 
-/// The session of a client that violated the protocol is kept, as after any other end [MQTT-4.8.0-1] [MQTT-4.1.0-1].
+/// A client that violates the protocol keeps its session, as after any other disconnect [MQTT-4.8.0-1] [MQTT-4.1.0-1].
 #[test]
-fn a_violation_does_not_cost_the_session() {
+fn session_survives_protocol_violation() {
     let broker = broker();
     let mut client = durable(broker.addr(), "vio-session");
     client.subscribe("vio-session/t", 1);

@@ -1,4 +1,4 @@
-//! The will (3.1.2.5 to 3.1.2.7): its publication, its removal, and its content.
+//! The will (3.1.2.5 to 3.1.2.7): when it is published or discarded, and what it contains.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use primer_harness::{Broker, Client, SILENCE};
 
 use crate::v311::fixture::{V, broker, durable, unique};
 
-/// Connects a client that subscribes to the topics below `name`.
+/// Connects a client that subscribes to all topics under `name`.
 fn watcher(addr: SocketAddr, name: &str) -> Client {
     let mut watcher = Client::v311(addr, &format!("{name}-watch"));
     watcher.subscribe(&format!("{name}/#"), 2);
@@ -15,35 +15,35 @@ fn watcher(addr: SocketAddr, name: &str) -> Client {
 }
 
 /// Connects a client with this will.
-fn mortal(addr: SocketAddr, name: &str, will: Will) -> Client {
+fn client_with_will(addr: SocketAddr, name: &str, will: Will) -> Client {
     Client::v311_with(addr, &unique(name), |c| c.will(will))
 }
 
 /// The broker stores the will of the CONNECT, and publishes it when the connection ends without a DISCONNECT
 /// [MQTT-3.1.2-8]: closed by the client, reset, or closed by the broker for a violation. Its topic and message are
-/// those of the payload [MQTT-3.1.2-9].
+/// taken from the CONNECT payload [MQTT-3.1.2-9].
 #[test]
-fn the_will_is_published_when_the_connection_is_lost() {
+fn will_is_published_on_connection_loss() {
     let broker = broker();
     let mut watcher = watcher(broker.addr(), "lost");
     let binary = [0, 0xff, 0xfe, b'x'];
-    let client = mortal(broker.addr(), "lost", Will::new("lost/closed", &binary));
+    let client = client_with_will(broker.addr(), "lost", Will::new("lost/closed", &binary));
     watcher.expect_no_publish(SILENCE / 4);
     client.abort();
     let message = watcher.recv();
     assert_eq!((message.topic.as_str(), &message.payload[..]), ("lost/closed", &binary[..]));
-    mortal(broker.addr(), "lost", Will::new("lost/reset", b"")).abort_rst();
+    client_with_will(broker.addr(), "lost", Will::new("lost/reset", b"")).abort_rst();
     let message = watcher.recv();
     assert_eq!((message.topic.as_str(), message.payload.len()), ("lost/reset", 0));
-    let mut client = mortal(broker.addr(), "lost", Will::new("lost/violation", b"x"));
+    let mut client = client_with_will(broker.addr(), "lost", Will::new("lost/violation", b"x"));
     client.send(&subscribe(V, 0, &[("lost/t", 0)]));
     client.expect_closed();
     assert_eq!(watcher.recv().topic, "lost/violation");
 }
 
-/// A client that is taken over has not sent a DISCONNECT: its will is published [MQTT-3.1.2-8].
+/// A client that is taken over hasn't sent a DISCONNECT, so its will is published [MQTT-3.1.2-8].
 #[test]
-fn the_will_of_a_client_that_is_pushed_out_is_published() {
+fn will_is_published_on_takeover() {
     let broker = broker();
     let mut watcher = watcher(broker.addr(), "pushed");
     let mut first = Client::v311_with(broker.addr(), "pushed", |c| c.will(Will::new("pushed/will", b"first")));
@@ -54,10 +54,10 @@ fn the_will_of_a_client_that_is_pushed_out_is_published() {
     watcher.expect_no_publish(SILENCE);
 }
 
-/// The will is dropped after a DISCONNECT [MQTT-3.1.2-10] [MQTT-3.14.4-3], and after its publication [MQTT-3.1.2-10]:
-/// the next end of a connection of that client publishes nothing.
+/// The will is discarded after a DISCONNECT [MQTT-3.1.2-10] [MQTT-3.14.4-3] and once it has been published
+/// [MQTT-3.1.2-10], so the client's next connection loss publishes nothing.
 #[test]
-fn the_will_is_forgotten_after_disconnect_and_after_its_publication() {
+fn will_is_discarded_after_disconnect_or_publication() {
     let broker = broker();
     let mut watcher = watcher(broker.addr(), "forgotten");
     let with_will = |text: &str| {
@@ -65,7 +65,7 @@ fn the_will_is_forgotten_after_disconnect_and_after_its_publication() {
         Client::v311_with(broker.addr(), "forgotten", |c| c.clean(false).will(will))
     };
     with_will("said farewell").disconnect();
-    // The DISCONNECT counts, not the end of the socket after it.
+    // Only the DISCONNECT matters, not how the socket is closed afterward.
     let mut client = with_will("said farewell, then reset");
     client.send(&disconnect());
     client.abort();
@@ -78,7 +78,7 @@ fn the_will_is_forgotten_after_disconnect_and_after_its_publication() {
 
 /// Without the will flag nothing is published, however the connection ends [MQTT-3.1.2-12].
 #[test]
-fn without_a_will_nothing_is_published() {
+fn nothing_is_published_without_will() {
     let broker = Broker::with_args(&["--set", "sys.interval=0"]);
     let mut watcher = Client::v311(broker.addr(), "watch");
     watcher.subscribe("#", 0);
@@ -91,25 +91,25 @@ fn without_a_will_nothing_is_published() {
 /// The will is published with its QoS, and delivered with the lower of the published and the granted QoS [MQTT-3.1.2-8]
 /// [MQTT-3.8.4-6].
 #[test]
-fn the_will_has_its_qos() {
+fn will_is_published_with_its_qos() {
     let broker = broker();
     let mut watcher = watcher(broker.addr(), "will-qos");
     for qos in 0..=2 {
-        mortal(broker.addr(), "will-qos", Will::new("will-qos/t", b"x").qos(qos)).abort();
+        client_with_will(broker.addr(), "will-qos", Will::new("will-qos/t", b"x").qos(qos)).abort();
         assert_eq!(watcher.recv().qos, qos);
     }
 }
 
-/// A will without will retain is an ordinary message [MQTT-3.1.2-16]: later subscribers do not get it, and the retained
-/// message of its topic stays. A will with will retain is retained [MQTT-3.1.2-17].
+/// A will without Will Retain is an ordinary message [MQTT-3.1.2-16]: later subscribers don't receive it, and its
+/// topic's retained message is unchanged. A will with Will Retain is retained [MQTT-3.1.2-17].
 #[test]
-fn the_will_is_retained_only_with_will_retain() {
+fn will_is_retained_only_with_will_retain() {
     let broker = broker();
     let mut watcher = watcher(broker.addr(), "will-retain");
     let publish_will = |will: Will, watcher: &mut Client| {
         Client::v311_with(broker.addr(), "will-retain-mortal", |c| c.will(will)).abort();
         let live = watcher.recv();
-        // The next CONNACK comes after the will has reached all nodes, so that no later subscriber gets it live.
+        // The next CONNACK is sent after the will has reached all nodes, so no later subscriber receives it live.
         Client::v311(broker.addr(), "will-retain-mortal").disconnect();
         assert!(!live.retain, "a standing subscription gets the will with RETAIN clear");
     };

@@ -4,13 +4,13 @@ use primer_harness::wire::{Ack, ack_with, frame, prop, puback, publish, pubrec, 
 use primer_harness::{Client, Version};
 
 use crate::v5::fixture::{
-    MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_taken, broker, durable, manual, unique,
+    MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_packet_accepted, broker, durable, manual, unique,
 };
 
 /// A publish without a matching subscription gets 0x10, and a publish that is queued for a session, online or not, gets
 /// 0x00 [MQTT-3.4.2-1] [MQTT-3.5.2-1]. PUBCOMP has 0x00 [MQTT-3.7.2-1].
 #[test]
-fn acknowledgements_tell_whether_a_subscription_matched() {
+fn acks_report_whether_subscription_matched() {
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), "ackcode-pub");
     let codes = |publisher: &mut Client| {
@@ -30,7 +30,7 @@ fn acknowledgements_tell_whether_a_subscription_matched() {
 
 /// Only the server may send 0x10, and PUBACK has no 0x92 [MQTT-3.4.2-1] [MQTT-3.5.2-1] [MQTT-3.6.2-1] [MQTT-3.7.2-1].
 #[test]
-fn an_acknowledgement_with_a_code_of_another_packet_is_refused() {
+fn ack_with_reason_code_of_other_packet_is_rejected() {
     let addr = broker().addr();
     for (kind, code) in [
         (Ack::Puback, 0x92),
@@ -44,13 +44,13 @@ fn an_acknowledgement_with_a_code_of_another_packet_is_refused() {
         assert_closed_with(addr, &ack_with(kind, 1, code, Some(&[])), &[MALFORMED, PROTOCOL_ERROR]);
     }
     for (kind, code) in [(Ack::Puback, 0x80), (Ack::Pubrec, 0x99), (Ack::Pubrel, 0x92), (Ack::Pubcomp, 0x92)] {
-        assert_taken(addr, &ack_with(kind, 1, code, Some(&[])));
+        assert_packet_accepted(addr, &ack_with(kind, 1, code, Some(&[])));
     }
 }
 
 /// PUBREL and PUBCOMP for an unused identifier have code 0x92 [MQTT-3.6.2-1] [MQTT-3.7.2-1].
 #[test]
-fn unknown_identifiers_are_answered_with_0x92() {
+fn unknown_packet_ids_get_0x92() {
     let broker = broker();
     let mut client = manual(broker.addr(), "unknownid");
     client.send(&pubrec(77));
@@ -63,16 +63,16 @@ fn unknown_identifiers_are_answered_with_0x92() {
 
 /// [MQTT-3.6.1-1]
 #[test]
-fn a_pubrel_with_other_flags_is_malformed() {
+fn pubrel_with_wrong_flags_is_malformed() {
     for flags in [0x0, 0x1, 0x3, 0x6, 0xa] {
         assert_closed_with(broker().addr(), &frame(0x60 | flags, &[0, 1]), &[MALFORMED]);
     }
-    assert_taken(broker().addr(), &frame(0x62, &[0, 1]));
+    assert_packet_accepted(broker().addr(), &frame(0x62, &[0, 1]));
 }
 
-/// Each form frees the place in a window of one message, so the next message arrives [MQTT5-3.4.2.1].
+/// Each form frees the only slot in a one-message window, so the next message arrives [MQTT5-3.4.2.1].
 #[test]
-fn short_and_long_acknowledgements_of_a_receiver_mean_the_same() {
+fn short_and_long_subscriber_acks_are_equivalent() {
     let broker = broker();
     let mut subscriber = Client::v5_with(broker.addr(), "ackform-sub", |c| c.props(&[prop::receive_maximum(1)]));
     subscriber.manual_ack();
@@ -110,7 +110,7 @@ fn short_and_long_acknowledgements_of_a_receiver_mean_the_same() {
 
 /// [MQTT5-3.4.2.1]
 #[test]
-fn short_and_long_pubrels_of_a_sender_mean_the_same() {
+fn short_and_long_pubrels_are_equivalent() {
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), "relform-pub");
     let forms = [
@@ -129,9 +129,9 @@ fn short_and_long_pubrels_of_a_sender_mean_the_same() {
     assert_closed_with(broker.addr(), &cut, &[MALFORMED]);
 }
 
-/// Acknowledgements with a property of another packet, or with two reason strings, are refused [MQTT-3.4.2-1].
+/// Acknowledgments with another packet's property, or with two reason strings, are rejected [MQTT-3.4.2-1].
 #[test]
-fn foreign_and_repeated_properties_in_acknowledgements_are_refused() {
+fn invalid_or_duplicate_ack_properties_are_rejected() {
     for kind in [Ack::Puback, Ack::Pubrec, Ack::Pubrel, Ack::Pubcomp] {
         let twice = [prop::reason_string("a"), prop::reason_string("b")];
         assert_closed_with(broker().addr(), &ack_with(kind, 1, 0, Some(&twice)), &[PROTOCOL_ERROR]);
@@ -142,7 +142,7 @@ fn foreign_and_repeated_properties_in_acknowledgements_are_refused() {
 
 /// A PUBACK for a QoS 2 message is a protocol error, as is a PUBREC for a QoS 1 message.
 #[test]
-fn an_acknowledgement_of_the_other_qos_is_a_protocol_error() {
+fn ack_for_wrong_qos_is_protocol_error() {
     let broker = broker();
     for (qos, wrong) in [(1, Ack::Pubrec), (2, Ack::Puback)] {
         let id = unique("wrongack");

@@ -1,4 +1,4 @@
-//! Topic aliases (3.3.2.3.4) of clients and of the server.
+//! Client and server topic aliases (3.3.2.3.4).
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ fn maximum(client: &Client) -> u16 {
     u16::try_from(maximum).unwrap_or(u16::MAX)
 }
 
-/// Returns the topic of a message, with its alias resolved. Records the aliases that the server sets.
+/// Returns a message's topic with its alias resolved, and records any alias that the server sets.
 fn resolve(known: &mut BTreeMap<u32, String>, message: &Publish) -> String {
     match prop::number(&message.props, prop::TOPIC_ALIAS) {
         None => assert_ne!(message.topic, "", "no topic and no alias"),
@@ -34,7 +34,7 @@ fn resolve(known: &mut BTreeMap<u32, String>, message: &Publish) -> String {
 
 /// [MQTT-3.3.2-8] [MQTT-3.3.2-9] [MQTT5-3.3.2.3.4]
 #[test]
-fn an_alias_of_0_or_above_the_stated_maximum_is_invalid() {
+fn alias_of_0_or_above_maximum_is_invalid() {
     let broker = broker();
     let maximum = maximum(&Client::v5(broker.addr(), "aliasmax"));
     for alias in [0, maximum + 1, u16::MAX] {
@@ -46,7 +46,7 @@ fn an_alias_of_0_or_above_the_stated_maximum_is_invalid() {
 
 /// [MQTT-3.3.2-12]
 #[test]
-fn each_alias_up_to_the_stated_maximum_is_taken() {
+fn every_alias_up_to_maximum_is_accepted() {
     let broker = Broker::with_args(&["--set", "mqtt.topic_alias_maximum=300"]);
     let mut subscriber = Client::v5(broker.addr(), "sub");
     subscriber.subscribe("all/+", 0);
@@ -65,13 +65,13 @@ fn each_alias_up_to_the_stated_maximum_is_taken() {
 
 /// [MQTT5-3.3.2.3.4-2]
 #[test]
-fn an_alias_that_was_not_set_is_a_protocol_error() {
+fn unknown_alias_is_protocol_error() {
     assert_closed_with(broker().addr(), &with_alias("", 1).build(), &[PROTOCOL_ERROR, ALIAS_INVALID]);
 }
 
 /// [MQTT5-3.3.2.3.4-3]
 #[test]
-fn an_alias_with_a_topic_is_set_anew() {
+fn alias_with_topic_is_remapped() {
     let broker = broker();
     let mut subscriber = Client::v5(broker.addr(), "anew-sub");
     subscriber.subscribe("anew/+", 1);
@@ -87,7 +87,7 @@ fn an_alias_with_a_topic_is_set_anew() {
 
 /// Neither the client's aliases nor the server's outlive the connection, even if the session does [MQTT-3.3.2-7].
 #[test]
-fn aliases_end_with_their_connection() {
+fn aliases_do_not_outlive_connection() {
     let broker = broker();
     let open = || {
         Client::v5_with(broker.addr(), "aliasend", |c| {
@@ -108,9 +108,9 @@ fn aliases_end_with_their_connection() {
     assert!(matches!(client.expect_closed(), Some(PROTOCOL_ERROR | ALIAS_INVALID)));
 }
 
-/// The aliases of one client do not affect another [MQTT-3.3.2-7].
+/// One client's aliases don't affect another's [MQTT-3.3.2-7].
 #[test]
-fn aliases_of_two_connections_do_not_mix() {
+fn aliases_are_scoped_per_connection() {
     let broker = broker();
     let mut subscriber = Client::v5(broker.addr(), "aliasmix-sub");
     subscriber.subscribe("aliasmix/+", 1);
@@ -126,7 +126,7 @@ fn aliases_of_two_connections_do_not_mix() {
 
 /// A client without a topic alias maximum in CONNECT gets no aliases [MQTT-3.3.2-11].
 #[test]
-fn a_client_that_states_no_maximum_gets_no_aliases() {
+fn client_without_alias_maximum_gets_no_aliases() {
     let broker = broker();
     let mut client = durable(broker.addr(), "aliasnone");
     client.subscribe("aliasnone/long/topic", 1);
@@ -140,7 +140,7 @@ fn a_client_that_states_no_maximum_gets_no_aliases() {
 
 /// The server uses the aliases that the client allows [MQTT-3.3.2-11]: frequent topics are sent by alias alone.
 #[test]
-fn the_server_gives_the_most_frequent_topics_aliases_within_the_clients_maximum() {
+fn server_aliases_frequent_topics_within_client_maximum() {
     let broker = broker();
     let mut client = Client::v5_with(broker.addr(), "aliasout", |c| c.props(&[prop::topic_alias_maximum(2)]));
     client.subscribe("aliasout/#", 0);
@@ -167,9 +167,9 @@ fn the_server_gives_the_most_frequent_topics_aliases_within_the_clients_maximum(
     client.expect_no_publish(SILENCE / 4);
 }
 
-/// Messages that are retained, delayed or queued under an alias have the topic of that alias.
+/// Messages that are published by alias and then retained, delayed or queued keep the alias's full topic.
 #[test]
-fn kept_and_delayed_messages_have_the_topic_of_their_alias() {
+fn retained_and_delayed_messages_store_resolved_topic() {
     let broker = broker();
     let mut offline = durable(broker.addr(), "aliaskept-off");
     offline.subscribe("aliaskept/#", 1);
@@ -190,9 +190,9 @@ fn kept_and_delayed_messages_have_the_topic_of_their_alias() {
     assert_eq!(topics, ["aliaskept/kept", "aliaskept/kept", "aliaskept/later", "aliaskept/later"]);
 }
 
-/// Messages sent again on a new connection name their topic, whatever alias they had before [MQTT-3.3.2-7].
+/// Messages resent on a new connection include their topic, whatever alias they had before [MQTT-3.3.2-7].
 #[test]
-fn messages_sent_again_do_not_lean_on_aliases_of_the_old_connection() {
+fn redeliveries_do_not_use_aliases_from_old_connection() {
     let broker = broker();
     let open = || {
         let mut client = Client::v5_with(broker.addr(), "aliasagain", |c| {

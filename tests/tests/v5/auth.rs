@@ -14,7 +14,7 @@ const NOT_AUTHORIZED: u8 = 0x87;
 const BAD_METHOD: u8 = 0x8c;
 
 /// Returns the shared broker with the users `user` and `other`.
-fn guarded() -> Arc<Broker> {
+fn password_protected_broker() -> Arc<Broker> {
     static GUARDED: Shared = Shared::new(&["--user", "user:pencil", "--user", "other:paper"]);
     GUARDED.get()
 }
@@ -23,7 +23,7 @@ fn scram(user: &str, password: &str) -> ScramClient {
     ScramClient::new(user, password.as_bytes(), &unique("nonce"))
 }
 
-fn method_and(data: &[u8]) -> [Prop; 2] {
+fn scram_props(data: &[u8]) -> [Prop; 2] {
     [prop::authentication_method(METHOD), prop::authentication_data(data)]
 }
 
@@ -42,7 +42,7 @@ fn method(packet: &Packet) -> Option<&str> {
 #[track_caller]
 fn begin(broker: &Broker, id: &str, scram: &ScramClient) -> (Raw, Packet) {
     let mut raw = Raw::connect(broker.addr());
-    raw.send(&wire::connect(Version::V5, id).props(&method_and(&scram.first())).build());
+    raw.send(&wire::connect(Version::V5, id).props(&scram_props(&scram.first())).build());
     let packet = raw.recv(true);
     assert!(matches!(packet, Packet::Auth { .. }), "{packet:02x?}");
     (raw, packet)
@@ -53,28 +53,29 @@ fn begin(broker: &Broker, id: &str, scram: &ScramClient) -> (Raw, Packet) {
 fn log_in(broker: &Broker, id: &str) -> (Raw, Packet) {
     let mut scram = scram("user", "pencil");
     let (mut raw, first) = begin(broker, id, &scram);
-    raw.send(&auth(CONTINUE, Some(&method_and(&scram.proof(&data(&first))))));
+    raw.send(&auth(CONTINUE, Some(&scram_props(&scram.proof(&data(&first))))));
     let connack = raw.recv(true);
     assert!(matches!(connack, Packet::Connack { code: 0, .. }), "{connack:02x?}");
     assert!(scram.trusts(&data(&connack)), "the server knows the password too");
     (raw, connack)
 }
 
-/// Asserts that the server ends the connection with a DISCONNECT of one of these codes, and sends no packet before it.
+/// Asserts that the server's next packet is a DISCONNECT with one of these codes, and that it closes the connection.
 #[track_caller]
 fn assert_ended(raw: &mut Raw, codes: &[u8]) {
     let code = raw.expect_refused(true);
     assert!(code.is_some_and(|code| codes.contains(&code)), "{code:02x?}");
 }
 
-/// The server continues the exchange with 0x18 [MQTT-4.12.0-2], and all its packets name the method [MQTT-4.12.0-5].
+/// The server continues the exchange with 0x18 [MQTT-4.12.0-2], and all of its packets include the method
+/// [MQTT-4.12.0-5].
 #[test]
-fn a_client_proves_its_password_by_scram() {
-    let broker = guarded();
+fn client_authenticates_with_scram() {
+    let broker = password_protected_broker();
     let mut scram = scram("user", "pencil");
     let (mut raw, first) = begin(&broker, &unique("scram"), &scram);
     assert_eq!((first.reason(), method(&first)), (Some(CONTINUE), Some(METHOD)));
-    raw.send(&auth(CONTINUE, Some(&method_and(&scram.proof(&data(&first))))));
+    raw.send(&auth(CONTINUE, Some(&scram_props(&scram.proof(&data(&first))))));
     let connack = raw.recv(true);
     assert_eq!((connack.reason(), method(&connack)), (Some(0), Some(METHOD)));
     assert!(scram.trusts(&data(&connack)));
@@ -83,8 +84,8 @@ fn a_client_proves_its_password_by_scram() {
 
 /// [MQTT-4.12.0-1]
 #[test]
-fn an_unknown_method_is_refused() {
-    for broker in [guarded(), broker()] {
+fn unknown_method_is_rejected() {
+    for broker in [password_protected_broker(), broker()] {
         for name in ["SCRAM-SHA-1", "GS2-KRB5", "", "scram-sha-256"] {
             let connect = wire::connect(Version::V5, &unique("method"));
             let mut raw = Raw::connect(broker.addr());
@@ -95,31 +96,32 @@ fn an_unknown_method_is_refused() {
     }
 }
 
-/// A wrong password, an unknown user and nonsense get the same refusal in CONNACK, and a close [MQTT-4.12.0-4].
+/// A wrong password, an unknown user and garbage all get the same rejection in CONNACK, followed by a close
+/// [MQTT-4.12.0-4].
 #[test]
-fn a_failed_exchange_is_refused_in_connack() {
-    let broker = guarded();
+fn failed_exchange_is_rejected_in_connack() {
+    let broker = password_protected_broker();
     for (user, password) in [("user", "wrong"), ("nobody", "pencil"), ("other", "pencil")] {
         let mut scram = scram(user, password);
         let (mut raw, first) = begin(&broker, &unique("wrong"), &scram);
-        raw.send(&auth(CONTINUE, Some(&method_and(&scram.proof(&data(&first))))));
+        raw.send(&auth(CONTINUE, Some(&scram_props(&scram.proof(&data(&first))))));
         let answer = raw.recv(true);
         assert!(matches!(answer, Packet::Connack { code: NOT_AUTHORIZED, .. }), "{answer:02x?}");
         raw.expect_closed();
     }
     let mut raw = Raw::connect(broker.addr());
-    raw.send(&wire::connect(Version::V5, &unique("wrong")).props(&method_and(b"nonsense")).build());
+    raw.send(&wire::connect(Version::V5, &unique("wrong")).props(&scram_props(b"nonsense")).build());
     assert_eq!(raw.expect_refused(true), Some(NOT_AUTHORIZED));
 }
 
 /// During the exchange a client may only send AUTH 0x18 [MQTT-4.12.0-3] with the same method [MQTT-4.12.0-5].
 #[test]
-fn another_packet_in_the_middle_of_an_exchange_is_refused() {
-    let broker = guarded();
+fn unexpected_packet_during_exchange_is_rejected() {
+    let broker = password_protected_broker();
     let other_method = [prop::authentication_method("GS2-KRB5"), prop::authentication_data(b"x")];
     for make in [
-        |data: &[u8]| auth(RE_AUTHENTICATE, Some(&method_and(data))),
-        |data: &[u8]| auth(0, Some(&method_and(data))),
+        |data: &[u8]| auth(RE_AUTHENTICATE, Some(&scram_props(data))),
+        |data: &[u8]| auth(0, Some(&scram_props(data))),
         |_: &[u8]| wire::pingreq(),
         |_: &[u8]| wire::publish(Version::V5, "auth/early", b"x").build(),
     ] {
@@ -136,10 +138,10 @@ fn another_packet_in_the_middle_of_an_exchange_is_refused() {
     assert!(raw.expect_refused(true).is_none_or(|code| code >= 0x80), "a client may leave");
 }
 
-/// Without a method in CONNECT the server sends no AUTH and names no method [MQTT-4.12.0-6], not even in a refusal.
+/// If CONNECT has no method, the server sends no AUTH and includes no method [MQTT-4.12.0-6], not even in a rejection.
 #[test]
-fn without_a_method_there_is_no_auth() {
-    let broker = guarded();
+fn server_sends_no_auth_without_method() {
+    let broker = password_protected_broker();
     let connect =
         |password: &str| wire::connect(Version::V5, &unique("plain")).user("user").password(password.as_bytes());
     let mut client = Client::open(broker.addr(), &connect("pencil"));
@@ -157,19 +159,19 @@ fn without_a_method_there_is_no_auth() {
 
 /// [MQTT-4.12.0-7]
 #[test]
-fn an_auth_without_a_method_in_connect_is_a_protocol_error() {
+fn auth_without_method_in_connect_is_protocol_error() {
     for code in [CONTINUE, RE_AUTHENTICATE] {
-        assert_closed_with(broker().addr(), &auth(code, Some(&method_and(b"x"))), &[PROTOCOL_ERROR]);
+        assert_closed_with(broker().addr(), &auth(code, Some(&scram_props(b"x"))), &[PROTOCOL_ERROR]);
     }
 }
 
 /// [MQTT-3.15.1-1]
 #[test]
-fn an_auth_with_other_flags_is_malformed() {
-    let broker = guarded();
+fn auth_with_wrong_flags_is_malformed() {
+    let broker = password_protected_broker();
     for flags in [1, 2, 8] {
         let (mut raw, _) = log_in(&broker, &unique("flags"));
-        let mut bytes = auth(RE_AUTHENTICATE, Some(&method_and(&scram("user", "pencil").first())));
+        let mut bytes = auth(RE_AUTHENTICATE, Some(&scram_props(&scram("user", "pencil").first())));
         bytes[0] |= flags;
         raw.send(&bytes);
         assert_ended(&mut raw, &[MALFORMED]);
@@ -178,13 +180,13 @@ fn an_auth_with_other_flags_is_malformed() {
 
 /// An AUTH without a code means 0x00 [MQTT5-3.15.2.1], which only the server may send [MQTT-3.15.2-1].
 #[test]
-fn an_auth_with_a_code_that_is_not_a_clients_is_refused() {
-    let broker = guarded();
+fn auth_with_non_client_reason_code_is_rejected() {
+    let broker = password_protected_broker();
     for bytes in [
         frame(0xf0, &[]),
-        auth(0, Some(&method_and(b"x"))),
-        auth(0x01, Some(&method_and(b"x"))),
-        auth(0x87, Some(&method_and(b"x"))),
+        auth(0, Some(&scram_props(b"x"))),
+        auth(0x01, Some(&scram_props(b"x"))),
+        auth(0x87, Some(&scram_props(b"x"))),
     ] {
         let (mut raw, _) = log_in(&broker, &unique("code"));
         raw.send(&bytes);
@@ -194,8 +196,8 @@ fn an_auth_with_a_code_that_is_not_a_clients_is_refused() {
 
 /// [MQTT5-3.15.2.2.2] [MQTT5-3.15.2.2.3]
 #[test]
-fn an_auth_without_a_method_or_with_a_property_twice_is_a_protocol_error() {
-    let broker = guarded();
+fn missing_method_or_duplicate_property_is_protocol_error() {
+    let broker = password_protected_broker();
     let method = prop::authentication_method(METHOD);
     let data = prop::authentication_data(&scram("user", "pencil").first());
     let reason = prop::reason_string("why");
@@ -212,20 +214,21 @@ fn an_auth_without_a_method_or_with_a_property_twice_is_a_protocol_error() {
     }
 }
 
-/// A client authenticates again while other traffic continues [MQTT-4.12.1-1]. The last AUTH has 0x00 [MQTT-3.15.2-1].
+/// A client re-authenticates while other traffic continues [MQTT-4.12.1-1]. The final AUTH has code 0x00
+/// [MQTT-3.15.2-1].
 #[test]
-fn a_client_authenticates_again_while_messages_go_on() {
-    let broker = guarded();
+fn reauthentication_does_not_interrupt_traffic() {
+    let broker = password_protected_broker();
     let (mut raw, _) = log_in(&broker, &unique("again"));
     for _ in 0..2 {
         let mut scram = scram("user", "pencil");
-        let props = [&method_and(&scram.first())[..], &[prop::user_property("k", "v")]].concat();
+        let props = [&scram_props(&scram.first())[..], &[prop::user_property("k", "v")]].concat();
         raw.send(&auth(RE_AUTHENTICATE, Some(&props)));
         let first = raw.recv(true);
         assert_eq!((first.reason(), method(&first)), (Some(CONTINUE), Some(METHOD)));
         raw.send(&wire::publish(Version::V5, "auth/meanwhile", b"x").qos(1, 1).build());
         assert!(matches!(raw.recv(true), Packet::Ack { pid: 1, reason: 0x10, .. }));
-        raw.send(&auth(CONTINUE, Some(&method_and(&scram.proof(&data(&first))))));
+        raw.send(&auth(CONTINUE, Some(&scram_props(&scram.proof(&data(&first))))));
         let last = raw.recv(true);
         assert!(matches!(last, Packet::Auth { reason: 0, .. }), "{last:02x?}");
         assert_eq!(method(&last), Some(METHOD));
@@ -236,32 +239,32 @@ fn a_client_authenticates_again_while_messages_go_on() {
 
 /// [MQTT-4.12.1-1]
 #[test]
-fn authenticating_again_with_another_method_is_refused() {
-    let broker = guarded();
+fn reauthentication_with_different_method_is_rejected() {
+    let broker = password_protected_broker();
     let (mut raw, _) = log_in(&broker, &unique("othermethod"));
     let props = [prop::authentication_method("GS2-KRB5"), prop::authentication_data(b"x")];
     raw.send(&auth(RE_AUTHENTICATE, Some(&props)));
     assert_ended(&mut raw, &[PROTOCOL_ERROR, BAD_METHOD, NOT_AUTHORIZED]);
 }
 
-/// A failed re-authentication closes the connection, and so does one as another user [MQTT-4.12.1-2].
+/// A failed re-authentication closes the connection, and so does re-authenticating as a different user [MQTT-4.12.1-2].
 #[test]
-fn authenticating_again_in_vain_closes_the_connection() {
-    let broker = guarded();
+fn failed_reauthentication_closes_connection() {
+    let broker = password_protected_broker();
     for (user, password) in [("user", "wrong"), ("other", "paper")] {
         let (mut raw, _) = log_in(&broker, &unique("invain"));
         let mut scram = scram(user, password);
-        raw.send(&auth(RE_AUTHENTICATE, Some(&method_and(&scram.first()))));
+        raw.send(&auth(RE_AUTHENTICATE, Some(&scram_props(&scram.first()))));
         let first = raw.recv(true);
-        raw.send(&auth(CONTINUE, Some(&method_and(&scram.proof(&data(&first))))));
+        raw.send(&auth(CONTINUE, Some(&scram_props(&scram.proof(&data(&first))))));
         assert_ended(&mut raw, &[NOT_AUTHORIZED]);
     }
 }
 
 /// An AUTH 0x18 without an exchange to continue is a protocol error [MQTT-4.12.0-3].
 #[test]
-fn an_auth_that_continues_nothing_is_a_protocol_error() {
-    let (mut raw, _) = log_in(&guarded(), &unique("nothing"));
-    raw.send(&auth(CONTINUE, Some(&method_and(b"x"))));
+fn auth_continue_without_exchange_is_protocol_error() {
+    let (mut raw, _) = log_in(&password_protected_broker(), &unique("nothing"));
+    raw.send(&auth(CONTINUE, Some(&scram_props(b"x"))));
     assert_ended(&mut raw, &[PROTOCOL_ERROR]);
 }

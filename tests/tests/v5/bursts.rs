@@ -1,4 +1,5 @@
-//! Publishes that arrive in one piece: the broker routes those of one topic and QoS together, unnoticed by clients.
+//! Publishes that arrive in a single read: the broker batches those with the same topic and QoS, transparently to
+//! clients.
 
 use std::{
     collections::BTreeMap,
@@ -12,12 +13,12 @@ use primer_harness::{
 
 use crate::v5::fixture::{NO_LOCAL, broker, durable, durable_manual, unique};
 
-/// Returns QoS 1 publishes to a topic, with identifiers from 1 on and their number as payload.
+/// Returns QoS 1 publishes to a topic, numbered from 1. Each number is both the packet identifier and the payload.
 fn burst(topic: &str, count: u16) -> Vec<u8> {
     (1..=count).flat_map(|n| publish(Version::V5, topic, n.to_string().as_bytes()).qos(1, n).build()).collect()
 }
 
-/// Returns the reason codes of the next acknowledgements, which arrive in the order of the publishes.
+/// Returns the reason codes of the next acknowledgments, which arrive in publish order.
 #[track_caller]
 fn answers(client: &mut Client, count: u16) -> Vec<u8> {
     let answer = |n| match client.await_other(|packet| matches!(packet, Packet::Ack { .. })) {
@@ -31,10 +32,10 @@ fn numbers(messages: &[Publish]) -> Vec<u16> {
     messages.iter().map(|message| message.text().parse().expect("a number")).collect()
 }
 
-/// One queue becomes full halfway: earlier publishes are acknowledged and later ones refused, each separately.
-/// Subscribers with room get all of them.
+/// One queue fills up midway: earlier publishes are acknowledged and later ones rejected, each individually. Other
+/// subscribers receive all the accepted ones.
 #[test]
-fn each_publish_is_answered_for_itself() {
+fn each_publish_in_burst_is_acked_individually() {
     let broker = Broker::with_args(&["--set", "sessions.max_queued_messages=10", "--set", "sessions.overflow=reject"]);
     let mut away = durable(broker.addr(), "away");
     away.subscribe("t", 1);
@@ -51,9 +52,9 @@ fn each_publish_is_answered_for_itself() {
     away.expect_no_publish_before_ping();
 }
 
-/// Without subscribers, or with only the publisher itself and No Local, each publish of the burst gets 0x10.
+/// With no subscribers, or only the publisher itself with No Local, every publish in the burst gets 0x10.
 #[test]
-fn each_publish_that_nobody_gets_hears_so() {
+fn each_unmatched_publish_in_burst_gets_0x10() {
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), &unique("burst-nobody"));
     publisher.send(&burst("burst/nobody", 20));
@@ -64,10 +65,10 @@ fn each_publish_that_nobody_gets_hears_so() {
     publisher.expect_no_publish_before_ping();
 }
 
-/// A burst entered the queue as a whole before any of it was sent, and its first messages were dropped although the
+/// Regression: a whole burst was queued before any of it was sent, so its first messages were dropped even though the
 /// client's window was open.
 #[test]
-fn what_can_be_sent_at_once_is_not_trimmed() {
+fn burst_that_fits_window_is_not_trimmed() {
     let broker = Broker::with_args(&["--set", "sessions.max_queued_messages=10"]);
     let mut subscriber = Client::v5(broker.addr(), "sub");
     subscriber.manual_ack();
@@ -83,15 +84,15 @@ fn what_can_be_sent_at_once_is_not_trimmed() {
 
 const TOPICS: [&str; 2] = ["burst/whole/a-topic", "burst/whole/b-topic"];
 
-/// Payloads of each topic and QoS, in order.
+/// The payloads for each topic and QoS, in order.
 type Payloads = BTreeMap<(String, u8), Vec<Vec<u8>>>;
 
-/// Returns the index of the topic, and the QoS, of the message with this number.
+/// Returns the topic index and QoS of the message with this number.
 fn kind(number: usize) -> (usize, u8) {
     (number / 7 % 2, u8::try_from(number / 3 % 3).expect("0 to 2"))
 }
 
-/// Returns publishes of all sizes, QoS and properties to two alternating topics, by name and by alias.
+/// Returns publishes with varied sizes, QoS levels and properties, alternating between two topics by name and by alias.
 fn mixed(count: usize, large: usize) -> (Vec<u8>, Payloads) {
     let mut bytes = Vec::new();
     let mut sent = Payloads::new();
@@ -129,7 +130,8 @@ fn mixed(count: usize, large: usize) -> (Vec<u8>, Payloads) {
     (bytes, sent)
 }
 
-/// Connects subscribers to both topics: one of 3.1.1, at QoS 0, with defaults, an alias, and overlapping filters.
+/// Connects five subscribers to both topics: one with 3.1.1, one at QoS 0, one with defaults, one with an alias, and
+/// one with overlapping filters.
 fn readers(broker: &Broker, id: &str) -> [Client; 5] {
     let mut readers = [
         Client::v311(broker.addr(), &format!("{id}-0")),
@@ -146,9 +148,9 @@ fn readers(broker: &Broker, id: &str) -> [Client; 5] {
     readers
 }
 
-/// Asserts that a message has the properties of its publish, and those that its subscription adds.
+/// Asserts that a message has its publish's properties, plus those that its subscription adds.
 #[track_caller]
-fn assert_is_whole(reader: usize, message: &Publish, number: usize) {
+fn assert_message_intact(reader: usize, message: &Publish, number: usize) {
     let (which, published) = kind(number);
     let granted = [2, 0, 2, 2, if which == 0 { 2 } else { 1 }][reader];
     assert_eq!((message.topic.as_str(), message.qos), (TOPICS[which], published.min(granted)), "message {number}");
@@ -162,10 +164,10 @@ fn assert_is_whole(reader: usize, message: &Publish, number: usize) {
     }
 }
 
-/// However a burst is combined and cut, each subscriber gets each message once, complete, and in the order of its topic
-/// and QoS.
+/// However a burst is batched and split, each subscriber receives each message once, intact, and in order per topic and
+/// QoS.
 #[test]
-fn what_is_routed_together_arrives_as_if_it_came_alone() {
+fn batched_routing_is_transparent_to_subscribers() {
     let broker = broker();
     for (piece, count, large) in [(1, 60, 99), (13, 400, 99), (1400, 400, 80_000), (70_000, 400, 80_000)] {
         let id = unique("burst-whole");
@@ -184,7 +186,7 @@ fn what_is_routed_together_arrives_as_if_it_came_alone() {
                 }
                 let text = message.text();
                 let number = text.split_once(':').and_then(|(number, _)| number.parse().ok()).expect("a number");
-                assert_is_whole(reader, &message, number);
+                assert_message_intact(reader, &message, number);
                 got.entry((message.topic, kind(number).1)).or_default().push(message.payload);
             }
             client.expect_no_publish_before_ping();
@@ -193,9 +195,9 @@ fn what_is_routed_together_arrives_as_if_it_came_alone() {
     }
 }
 
-/// Members of a group have small windows, and one of them leaves halfway together with its session: no message is lost.
+/// The group's members have small windows, and one of them disconnects midway, ending its session. No message is lost.
 #[test]
-fn a_share_group_loses_nothing_of_a_burst_when_a_member_goes() {
+fn share_group_loses_nothing_when_member_leaves_mid_burst() {
     let broker = broker();
     let mut members: Vec<Client> = (0..3)
         .map(|n| {
@@ -227,9 +229,9 @@ fn a_share_group_loses_nothing_of_a_burst_when_a_member_goes() {
     assert_eq!(got, (1..=300).collect::<Vec<_>>());
 }
 
-/// A session that is taken over repeatedly during bursts gets each message, and first copies in order.
+/// A session that is taken over repeatedly during bursts receives every message, with first deliveries in order.
 #[test]
-fn a_session_taken_over_amid_bursts_gets_everything_in_order() {
+fn takeover_during_bursts_preserves_messages_and_order() {
     let broker = broker();
     let mut subscriber = durable(broker.addr(), "burst-over");
     subscriber.subscribe("burst/over", 1);

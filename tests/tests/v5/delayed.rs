@@ -7,9 +7,9 @@ use primer_harness::{Client, SILENCE, Version};
 
 use crate::v5::fixture::broker;
 
-/// A delayed message arrives under its topic, not before its time, with its QoS and properties.
+/// A delayed message arrives on its target topic once it is due, with its QoS and properties.
 #[test]
-fn a_delayed_message_comes_under_its_topic_when_its_time_is_over() {
+fn delayed_message_arrives_on_target_topic_when_due() {
     let broker = broker();
     let mut subscriber = Client::v5(broker.addr(), "delayed-sub");
     subscriber.subscribe("delayed/#", 2);
@@ -29,9 +29,10 @@ fn a_delayed_message_comes_under_its_topic_when_its_time_is_over() {
     subscriber.expect_no_publish(SILENCE / 4);
 }
 
-/// Clients that subscribe after the publish get the message, and a retained message is stored when its time has come.
+/// Clients that subscribe after the publish still receive the message, and a retained message is stored only when it is
+/// due.
 #[test]
-fn a_delayed_message_is_routed_and_kept_when_its_time_is_over() {
+fn delayed_message_is_routed_and_retained_when_due() {
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), "delaykeep-pub");
     let packet = publish(Version::V5, "$delayed/1/delaykeep", b"later").retain();
@@ -47,9 +48,8 @@ fn a_delayed_message_is_routed_and_kept_when_its_time_is_over() {
     assert_eq!((kept.text().as_str(), kept.retain), ("later", true));
 }
 
-/// Delayed messages arrive in the order of their times.
 #[test]
-fn delayed_messages_come_in_the_order_of_their_times() {
+fn delayed_messages_arrive_in_due_time_order() {
     let broker = broker();
     let mut subscriber = Client::v5(broker.addr(), "delayorder");
     subscriber.subscribe("delayorder", 1);
@@ -61,9 +61,9 @@ fn delayed_messages_come_in_the_order_of_their_times() {
     assert_eq!(got, ["first", "second", "third"]);
 }
 
-/// A topic without a valid time or without a topic name is refused.
+/// A topic without a valid delay or without a topic name is rejected.
 #[test]
-fn a_delayed_topic_without_time_or_topic_is_refused() {
+fn invalid_delayed_topic_is_rejected() {
     let mut publisher = Client::v5(broker().addr(), "delaybad");
     for topic in ["$delayed/", "$delayed/5", "$delayed/5/", "$delayed/x/t", "$delayed/-1/t", "$delayed/99999999999/t"] {
         assert_eq!(publisher.publish(topic, "x", 1), 0x90, "{topic}");

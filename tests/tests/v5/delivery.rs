@@ -1,4 +1,4 @@
-//! The exchanges of QoS 1 and 2 (4.3) on one connection, in both directions.
+//! QoS 1 and 2 exchanges (4.3) on a single connection, in both directions.
 
 use std::collections::BTreeSet;
 
@@ -11,22 +11,22 @@ fn pid(message: &Publish) -> u16 {
     message.pid.unwrap_or_default()
 }
 
-/// Returns a new message of the topic `name/t` with an identifier.
+/// Returns a new message for topic `name/t` with the given packet identifier.
 fn message(name: &str, qos: u8, pid: u16) -> Publish {
     publish(Version::V5, &format!("{name}/t"), pid.to_string().as_bytes()).qos(qos, pid)
 }
 
-/// Connects a subscriber that does not acknowledge automatically, and a publisher.
+/// Connects a subscriber with manual acknowledgment, and a publisher.
 fn pair(name: &str, addr: std::net::SocketAddr) -> (Client, Client) {
     let mut subscriber = manual(addr, &format!("{name}-sub"));
     subscriber.subscribe(&format!("{name}/t"), 2);
     (subscriber, Client::v5(addr, &format!("{name}-pub")))
 }
 
-/// Messages of both QoS have free identifiers above zero [MQTT-4.3.2-1] [MQTT-4.3.3-1], and are first sent with DUP
+/// QoS 1 and 2 messages get unused, nonzero identifiers [MQTT-4.3.2-1] [MQTT-4.3.3-1], and are first sent with DUP
 /// clear [MQTT-4.3.2-2] [MQTT-4.3.3-2].
 #[test]
-fn messages_under_way_have_identifiers_of_their_own() {
+fn in_flight_messages_have_unique_packet_ids() {
     let broker = broker();
     let (mut subscriber, mut publisher) = pair("ownpid", broker.addr());
     for n in 0..200_u32 {
@@ -46,10 +46,11 @@ fn messages_under_way_have_identifiers_of_their_own() {
     assert!(old.is_disjoint(&new) && new.len() == 100, "identifiers in use were given again");
 }
 
-/// With more messages than identifiers, identifiers are used again, but never while they are in use [MQTT-4.3.2-1].
+/// When there are more messages than identifiers, identifiers are reused, but never while they are in use
+/// [MQTT-4.3.2-1].
 #[test]
 #[ignore = "slow"]
-fn identifiers_that_come_round_pass_over_those_in_use() {
+fn packet_id_wraparound_skips_ids_in_use() {
     const TURN: usize = 65_535;
     let broker = broker();
     let (mut subscriber, mut publisher) = pair("roundpid", broker.addr());
@@ -74,7 +75,7 @@ fn identifiers_that_come_round_pass_over_those_in_use() {
 
 /// [MQTT-4.3.2-4] [MQTT-4.3.2-5]
 #[test]
-fn after_its_puback_an_identifier_begins_a_new_message() {
+fn packet_id_reused_after_puback_is_new_message() {
     let broker = broker();
     let (mut subscriber, mut publisher) = pair("again1", broker.addr());
     for dup in [false, true, true] {
@@ -91,7 +92,7 @@ fn after_its_puback_an_identifier_begins_a_new_message() {
 
 /// [MQTT-4.3.3-8] [MQTT-4.3.3-10] [MQTT-4.3.3-11] [MQTT-4.3.3-12]
 #[test]
-fn a_repeated_qos_2_publish_is_delivered_once_until_its_exchange_ends() {
+fn resent_qos_2_publish_is_deduplicated_until_pubrel() {
     let broker = broker();
     let (mut subscriber, mut publisher) = pair("again2", broker.addr());
     let packet = message("again2", 2, 0x8001);
@@ -120,7 +121,7 @@ fn a_repeated_qos_2_publish_is_delivered_once_until_its_exchange_ends() {
 
 /// Two clients may use the same identifier at the same time [MQTT-4.3.3-12].
 #[test]
-fn identifiers_of_two_clients_do_not_mix() {
+fn packet_ids_are_scoped_per_client() {
     let broker = broker();
     let (mut subscriber, mut one) = pair("twoids", broker.addr());
     let mut two = Client::v5(broker.addr(), "twoids-pub2");
@@ -131,9 +132,9 @@ fn identifiers_of_two_clients_do_not_mix() {
     subscriber.recv_publishes(2);
 }
 
-/// A refused PUBLISH leaves its identifier free [MQTT-4.3.3-9].
+/// A rejected PUBLISH leaves its identifier free [MQTT-4.3.3-9].
 #[test]
-fn after_a_refusing_pubrec_an_identifier_begins_a_new_message() {
+fn packet_id_reused_after_error_pubrec_is_new_message() {
     let broker = broker();
     let (mut subscriber, mut publisher) = pair("refused2", broker.addr());
     publisher.send(&publish(Version::V5, "$delayed/never/refused2/t", b"x").qos(2, 6).build());
@@ -147,7 +148,7 @@ fn after_a_refusing_pubrec_an_identifier_begins_a_new_message() {
 
 /// Each PUBREC below 0x80 gets a PUBREL [MQTT-4.3.3-4]. A PUBREC of 0x80 or above gets none, and ends the exchange.
 #[test]
-fn a_pubrec_is_answered_by_pubrel_with_the_same_identifier() {
+fn pubrec_gets_pubrel_with_same_packet_id() {
     let broker = broker();
     let (mut subscriber, mut publisher) = pair("release", broker.addr());
     publisher.publish("release/t", "x", 2);
@@ -164,9 +165,9 @@ fn a_pubrec_is_answered_by_pubrel_with_the_same_identifier() {
     assert_eq!(subscriber.recv_other(SILENCE / 4), None, "a refusal is not answered");
 }
 
-/// Unacknowledged messages are not sent again on the same connection [MQTT-4.4.0-1].
+/// Unacknowledged messages aren't resent on the same connection [MQTT-4.4.0-1].
 #[test]
-fn nothing_is_sent_again_on_the_same_connection() {
+fn nothing_is_resent_on_same_connection() {
     let broker = broker();
     let (mut subscriber, mut publisher) = pair("noretry", broker.addr());
     publisher.publish("noretry/t", "1", 1);
@@ -181,7 +182,7 @@ fn nothing_is_sent_again_on_the_same_connection() {
 
 /// An exchange completes even without a subscriber [MQTT-4.3.3-8] [MQTT-4.3.3-11].
 #[test]
-fn messages_without_subscribers_are_acknowledged_in_full() {
+fn exchanges_complete_without_subscribers() {
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), "nosub");
     let topic = unique("nosub");

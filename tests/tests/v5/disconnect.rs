@@ -12,7 +12,7 @@ const TAKEN_OVER: u8 = 0x8e;
 
 /// [MQTT-3.14.0-1]
 #[test]
-fn no_disconnect_comes_before_a_connack_of_success() {
+fn disconnect_is_never_sent_before_successful_connack() {
     let broker = broker();
     for first in [publish(Version::V5, "t", b"x").build(), wire::pingreq(), wire::disconnect(), vec![0, 0]] {
         let mut raw = Raw::connect(broker.addr());
@@ -30,7 +30,7 @@ fn no_disconnect_comes_before_a_connack_of_success() {
 
 /// [MQTT-3.14.1-1]
 #[test]
-fn a_disconnect_with_reserved_bits_is_malformed() {
+fn disconnect_with_reserved_bits_is_malformed() {
     for first_byte in [0xe1, 0xe2, 0xe8] {
         assert_closed_with(broker().addr(), &frame(first_byte, &[]), &[MALFORMED]);
         assert_closed_with(broker().addr(), &frame(first_byte, &[0, 0]), &[MALFORMED]);
@@ -39,7 +39,7 @@ fn a_disconnect_with_reserved_bits_is_malformed() {
 
 /// [MQTT-3.14.2-1]
 #[test]
-fn a_disconnect_with_a_code_that_is_not_a_clients_is_refused() {
+fn disconnect_with_non_client_reason_code_is_rejected() {
     for code in [0x01, 0x02, 0x10, 0x8b, 0x8e, 0x9d] {
         assert_closed_with(broker().addr(), &disconnect_with(code, Some(&[])), &[MALFORMED, PROTOCOL_ERROR]);
     }
@@ -50,9 +50,9 @@ fn a_disconnect_with_a_code_that_is_not_a_clients_is_refused() {
     }
 }
 
-/// After a DISCONNECT in any form [MQTT5-3.14.2.1] the server closes the connection without an answer [MQTT-3.14.4-2].
+/// After any form of DISCONNECT [MQTT5-3.14.2.1], the server closes the connection without a response [MQTT-3.14.4-2].
 #[test]
-fn a_disconnect_closes_the_connection_without_an_answer() {
+fn disconnect_closes_connection_without_response() {
     let properties = [prop::reason_string("enough"), prop::user_property("k", "v")];
     for bytes in [
         wire::disconnect(),
@@ -68,7 +68,7 @@ fn a_disconnect_closes_the_connection_without_an_answer() {
 
 /// [MQTT-3.14.4-1]
 #[test]
-fn what_follows_a_disconnect_is_not_heard() {
+fn packets_after_disconnect_are_ignored() {
     let broker = broker();
     let mut subscriber = Client::v5(broker.addr(), "behind-sub");
     subscriber.subscribe("behind", 1);
@@ -82,9 +82,9 @@ fn what_follows_a_disconnect_is_not_heard() {
     subscriber.expect_no_publish(SILENCE / 2);
 }
 
-/// A session expiry interval in DISCONNECT replaces that of CONNECT [MQTT5-3.14.2.2.2-2].
+/// A session expiry interval in DISCONNECT overrides the one from CONNECT [MQTT5-3.14.2.2.2-2].
 #[test]
-fn a_session_expiry_interval_in_disconnect_replaces_that_of_connect() {
+fn disconnect_overrides_session_expiry_from_connect() {
     let broker = broker();
     let open = |seconds| Client::v5_with(broker.addr(), "newexpiry", |c| c.clean(false).session_expiry(seconds));
     open(60).disconnect_with(0, &[prop::session_expiry_interval(0)]);
@@ -100,7 +100,7 @@ fn a_session_expiry_interval_in_disconnect_replaces_that_of_connect() {
 
 /// [MQTT5-3.14.2.2.2]
 #[test]
-fn a_session_expiry_interval_where_connect_had_none_is_a_protocol_error() {
+fn raising_zero_session_expiry_is_protocol_error() {
     let later = disconnect_with(0, Some(&[prop::session_expiry_interval(10)]));
     assert_closed_with(broker().addr(), &later, &[PROTOCOL_ERROR]);
     let mut subscriber = Client::v5(broker().addr(), "noexpiry-sub");
@@ -115,9 +115,9 @@ fn a_session_expiry_interval_where_connect_had_none_is_a_protocol_error() {
     client.raw().expect_closed();
 }
 
-/// A DISCONNECT with a repeated property, or with a property of another packet, is refused.
+/// A DISCONNECT with a duplicate property, or with another packet's property, is rejected.
 #[test]
-fn foreign_and_repeated_properties_in_disconnect_are_refused() {
+fn invalid_or_duplicate_disconnect_properties_are_rejected() {
     let twice = [prop::reason_string("a"), prop::reason_string("a")];
     for props in [&twice[..], &[prop::topic_alias(1)], &[prop::content_type("t")]] {
         let bytes = disconnect_with(0, Some(props));
@@ -125,11 +125,11 @@ fn foreign_and_repeated_properties_in_disconnect_are_refused() {
     }
 }
 
-/// The first of two connections of one client gets 0x8E. A DISCONNECT from the server has a code of its own
+/// When a client connects twice, the first connection gets 0x8E. A server DISCONNECT has a valid reason code
 /// [MQTT-3.14.2-1] and no session expiry interval [MQTT-3.14.2-2], and the connection is closed after it
 /// [MQTT-3.14.4-2], even if the session continues.
 #[test]
-fn a_session_that_is_taken_over_is_told_so() {
+fn takeover_disconnects_old_connection_with_0x8e() {
     let broker = broker();
     let mut first = Client::v5_with(broker.addr(), "takeover", |c| c.clean(false).session_expiry(60));
     first.subscribe("takeover", 1);
@@ -145,10 +145,10 @@ fn a_session_that_is_taken_over_is_told_so() {
     assert_eq!(second.expect_closed(), Some(TAKEN_OVER));
 }
 
-/// On SIGTERM the server sends 0x8B to clients of 5.0, closes all connections, and exits [MQTT-3.14.2-1]
+/// On SIGTERM, the server sends 0x8B to 5.0 clients, closes all connections, and exits [MQTT-3.14.2-1]
 /// [MQTT-3.14.2-2] [MQTT-3.14.4-2].
 #[test]
-fn a_server_that_shuts_down_says_so() {
+fn shutdown_disconnects_clients_with_0x8b() {
     let mut broker = Broker::start();
     let mut new = Client::v5_with(broker.addr(), "new", |c| c.clean(false).session_expiry(60));
     let mut idle = Client::v5(broker.addr(), "idle");
@@ -165,9 +165,9 @@ fn a_server_that_shuts_down_says_so() {
     assert!(status.is_some_and(|status| status.success()), "{status:?}");
 }
 
-/// Of many simultaneous connections with one identifier, each is accepted and one remains.
+/// When many connections use the same identifier at once, all are accepted and exactly one remains.
 #[test]
-fn of_many_connections_with_one_identifier_the_last_remains() {
+fn concurrent_takeovers_leave_exactly_one_connection() {
     let broker = broker();
     let addr = broker.addr();
     let connects: Vec<_> = (0..6)
@@ -180,7 +180,7 @@ fn of_many_connections_with_one_identifier_the_last_remains() {
     let mut clients: Vec<_> = connects.into_iter().flat_map(|thread| thread.join().expect("all are let in")).collect();
     let mut open = 0;
     for client in &mut clients {
-        // The send may fail on a closed connection; the received packet decides.
+        // The send may fail on a closed connection, so rely on the received packet instead.
         let _ = client.raw().try_send(&wire::pingreq());
         match client.raw().recv(true) {
             Packet::Pingresp => open += 1,

@@ -1,4 +1,4 @@
-//! Malformed packets and protocol errors (4.13), with their DISCONNECT and close; and PINGREQ (3.12).
+//! Malformed packets and protocol errors (4.13), which cause a DISCONNECT and a close. Also covers PINGREQ (3.12).
 
 use primer_harness::wire::{self, Will, frame, prop, puback, publish, subscribe};
 use primer_harness::{Client, Raw, SILENCE, Version};
@@ -7,7 +7,7 @@ use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, broker, 
 
 /// [MQTT-3.12.4-1]
 #[test]
-fn a_pingreq_gets_a_pingresp() {
+fn pingreq_gets_pingresp() {
     let broker = broker();
     let mut client = Client::v5(broker.addr(), "ping");
     for _ in 0..3 {
@@ -24,7 +24,7 @@ fn a_pingreq_gets_a_pingresp() {
 
 /// [MQTT-4.13.1-1] [MQTT-4.13.2-1] [MQTT5-4.13.1]
 #[test]
-fn a_malformed_packet_gets_a_disconnect_0x81_and_a_close() {
+fn malformed_packet_disconnects_with_0x81() {
     let addr = broker().addr();
     let mut short_properties =
         publish(Version::V5, "malformed", b"").qos(1, 1).props(&[prop::content_type("t")]).build();
@@ -47,7 +47,7 @@ fn a_malformed_packet_gets_a_disconnect_0x81_and_a_close() {
 
 /// [MQTT-4.13.1-1] [MQTT-4.13.2-1] [MQTT5-4.13.1]
 #[test]
-fn a_protocol_error_gets_a_disconnect_0x82_and_a_close() {
+fn protocol_error_disconnects_with_0x82() {
     let addr = broker().addr();
     let second_connect = wire::connect(Version::V5, "second").build();
     let from_a_server =
@@ -64,7 +64,7 @@ fn a_protocol_error_gets_a_disconnect_0x82_and_a_close() {
 /// Packets before the error take effect, packets after it do not, and nothing follows the DISCONNECT [MQTT-4.13.1-1]
 /// [MQTT-3.14.4-1].
 #[test]
-fn a_fault_ends_the_stream_where_it_stands() {
+fn processing_stops_at_first_malformed_packet() {
     let broker = broker();
     let mut subscriber = Client::v5(broker.addr(), "faultend-sub");
     subscriber.subscribe("faultend", 1);
@@ -81,9 +81,9 @@ fn a_fault_ends_the_stream_where_it_stands() {
     subscriber.expect_no_publish(SILENCE / 2);
 }
 
-/// A client that is disconnected for an error has not sent a DISCONNECT: its will is published [MQTT-4.13.1-1].
+/// A client that is disconnected for an error hasn't sent a DISCONNECT, so its will is published [MQTT-4.13.1-1].
 #[test]
-fn a_fault_publishes_the_will() {
+fn malformed_packet_triggers_will() {
     let broker = broker();
     let mut subscriber = Client::v5(broker.addr(), "faultwill-sub");
     subscriber.subscribe("faultwill", 1);
@@ -95,7 +95,7 @@ fn a_fault_publishes_the_will() {
 
 /// A CONNACK of 0x80 or above is the last packet [MQTT-4.13.2-1].
 #[test]
-fn a_refused_connect_is_closed() {
+fn rejected_connect_closes_connection() {
     let mut raw = Raw::connect(broker().addr());
     let connect = wire::connect(Version::V5, &unique("refused"));
     raw.send(&connect.props(&[prop::authentication_method("none such")]).build());
@@ -104,7 +104,7 @@ fn a_refused_connect_is_closed() {
 
 /// A DISCONNECT of 0x80 or above from a client closes the connection too [MQTT-4.13.2-1].
 #[test]
-fn a_disconnect_with_an_error_from_a_client_is_a_close() {
+fn client_error_disconnect_closes_connection() {
     let mut client = Client::v5(broker().addr(), &unique("clienterror"));
     client.send(&wire::disconnect_with(0x82, Some(&[])));
     client.raw().expect_closed();

@@ -1,4 +1,5 @@
-//! Delivery guarantees from end to end while connections break: QoS 2 exactly once, QoS 1 at least once, both in order.
+//! End-to-end delivery guarantees across dropped connections: exactly once at QoS 2, at least once at QoS 1, and in
+//! order for both.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,7 +10,7 @@ use primer_harness::{Client, TIMEOUT, Version};
 
 use crate::v5::fixture::{broker, durable, durable_manual};
 
-/// Publisher at QoS 2 that keeps its state across broken connections, as section 4.4 requires.
+/// A QoS 2 publisher that keeps its state across dropped connections, as section 4.4 requires.
 struct Publisher {
     addr: SocketAddr,
     id: &'static str,
@@ -22,7 +23,7 @@ impl Publisher {
         assert!(self.client.session_present());
     }
 
-    /// Publishes one message. `n` determines whether and where the connection breaks.
+    /// Publishes one message. `n` determines whether and where the connection drops.
     fn publish(&mut self, topic: &str, n: u16) {
         let pid = n % 5 + 1;
         let packet = publish(Version::V5, topic, n.to_string().as_bytes()).qos(2, pid);
@@ -45,7 +46,7 @@ impl Publisher {
     }
 }
 
-/// Subscriber at QoS 2 that keeps its state across broken connections.
+/// A QoS 2 subscriber that keeps its state across dropped connections.
 struct Subscriber {
     addr: SocketAddr,
     id: &'static str,
@@ -55,7 +56,7 @@ struct Subscriber {
 }
 
 impl Subscriber {
-    /// Reads packets until `count` messages have arrived, and breaks the connection at every fifth packet.
+    /// Reads packets until `count` messages have arrived, dropping the connection on every fifth packet.
     fn take(&mut self, count: usize) {
         let mut packets = 0;
         while self.got.len() < count || !self.unreleased.is_empty() {
@@ -69,7 +70,8 @@ impl Subscriber {
                 self.unreleased.remove(&pid);
                 self.client.send(&pubcomp(pid));
             }
-            // After the last message only PUBRELs are missing, which are read while the client waits for a message.
+            // After the last message only PUBRELs are outstanding, and those are read while the client waits for a
+            // message.
             let wait = if self.got.len() < count { TIMEOUT } else { Duration::from_millis(20) };
             if let Some(message) = self.client.recv_publish(wait) {
                 let pid = message.pid.unwrap_or_default();
@@ -89,9 +91,9 @@ impl Subscriber {
     }
 }
 
-/// All of these together: [MQTT-4.3.3-3] [MQTT-4.3.3-6] [MQTT-4.3.3-10] [MQTT-4.4.0-1] [MQTT-4.6.0-1].
+/// Covers these statements in combination: [MQTT-4.3.3-3] [MQTT-4.3.3-6] [MQTT-4.3.3-10] [MQTT-4.4.0-1] [MQTT-4.6.0-1].
 #[test]
-fn qos_2_messages_come_exactly_once_and_in_order_while_connections_break() {
+fn qos_2_is_exactly_once_and_ordered_across_reconnects() {
     const MESSAGES: u16 = 120;
     let broker = broker();
     let addr = broker.addr();
@@ -113,7 +115,7 @@ fn qos_2_messages_come_exactly_once_and_in_order_while_connections_break() {
 /// A subscriber that is taken over repeatedly misses nothing, and new messages arrive in order [MQTT-4.3.2-3]
 /// [MQTT-4.4.0-1] [MQTT-4.5.0-1].
 #[test]
-fn qos_1_messages_come_at_least_once_and_in_order_while_the_subscriber_is_taken_over() {
+fn qos_1_is_at_least_once_and_ordered_across_takeovers() {
     const MESSAGES: u32 = 300;
     let broker = broker();
     let addr = broker.addr();

@@ -1,4 +1,4 @@
-//! Message expiry (3.3.2.3.3): expired messages are not delivered, and others carry the rest of their interval.
+//! Message expiry (3.3.2.3.3): expired messages aren't delivered, and others carry their remaining interval.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -8,12 +8,12 @@ use primer_harness::{Client, SILENCE, Version};
 
 use crate::v5::fixture::{broker, durable, durable_manual};
 
-/// Time after which a message with an interval of one second has expired.
+/// Long enough for a message with a one-second interval to expire.
 const EXPIRED: Duration = Duration::from_millis(1300);
 
 /// An expired message is dropped [MQTT-3.3.2-5]; others carry their interval minus the waiting time [MQTT-3.3.2-6].
 #[test]
-fn expiry_is_counted_down_while_a_message_is_queued() {
+fn expiry_counts_down_while_message_is_queued() {
     let broker = broker();
     let mut subscriber = durable(broker.addr(), "expqueue");
     subscriber.subscribe("expqueue/t", 1);
@@ -39,7 +39,7 @@ fn expiry_is_counted_down_while_a_message_is_queued() {
 
 /// A message that waits behind a full window expires, too [MQTT-3.3.2-5].
 #[test]
-fn a_message_that_waits_for_the_window_expires() {
+fn message_blocked_by_full_window_expires() {
     let broker = broker();
     let mut subscriber = Client::v5_with(broker.addr(), "expwindow", |c| c.props(&[prop::receive_maximum(1)]));
     subscriber.manual_ack();
@@ -54,9 +54,9 @@ fn a_message_that_waits_for_the_window_expires() {
     assert_eq!(subscriber.recv().text(), "stays");
 }
 
-/// The same holds for retained messages [MQTT-3.3.2-5] [MQTT-3.3.2-6].
+/// Retained messages expire and count down in the same way [MQTT-3.3.2-5] [MQTT-3.3.2-6].
 #[test]
-fn expiry_is_counted_down_while_a_message_is_kept() {
+fn expiry_counts_down_while_message_is_retained() {
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), "expkept-pub");
     for (topic, seconds) in [("expkept/short", 1), ("expkept/long", 100)] {
@@ -73,9 +73,9 @@ fn expiry_is_counted_down_while_a_message_is_kept() {
     subscriber.expect_no_publish(SILENCE / 4);
 }
 
-/// A QoS 2 message that has been sent is sent again even after its expiry [MQTT-4.3.3-7].
+/// Once a QoS 2 message has been sent, it is resent even after its expiry [MQTT-4.3.3-7].
 #[test]
-fn a_qos_2_message_that_was_sent_does_not_expire() {
+fn in_flight_qos_2_message_does_not_expire() {
     let broker = broker();
     let mut subscriber = durable_manual(broker.addr(), "expsent");
     subscriber.subscribe("expsent/t", 2);
@@ -93,7 +93,7 @@ fn a_qos_2_message_that_was_sent_does_not_expire() {
 
 /// [MQTT-4.3.3-13]
 #[test]
-fn a_qos_2_exchange_goes_through_after_the_message_has_expired() {
+fn qos_2_exchange_completes_after_message_expiry() {
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), "expexchange-pub");
     let packet = publish(Version::V5, "expexchange/t", b"x").qos(2, 3).props(&[prop::message_expiry_interval(1)]);
@@ -106,9 +106,9 @@ fn a_qos_2_exchange_goes_through_after_the_message_has_expired() {
     assert_eq!(publisher.await_ack(Ack::Pubcomp, 3), 0);
 }
 
-/// A message that is delivered at once carries its whole interval [MQTT-3.3.2-6].
+/// A message that is delivered immediately carries its full interval [MQTT-3.3.2-6].
 #[test]
-fn a_message_that_does_not_wait_keeps_its_interval() {
+fn immediate_delivery_keeps_full_expiry_interval() {
     let broker = broker();
     let mut subscriber = Client::v5(broker.addr(), "exponline");
     subscriber.subscribe("exponline", 2);

@@ -1,6 +1,6 @@
-//! Shared brokers of the tests, and the steps with which most of them begin.
+//! The shared test brokers, and common setup steps.
 //!
-//! Tests on a shared broker use different client identifiers and topics, which begin with the test's subject.
+//! Tests on a shared broker use distinct client identifiers and topics, prefixed with the test's subject.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -13,18 +13,18 @@ use primer_harness::{Broker, Client};
 pub(crate) const MALFORMED: u8 = 0x81;
 /// Reason code PROTOCOL_ERROR.
 pub(crate) const PROTOCOL_ERROR: u8 = 0x82;
-/// Subscription option No Local.
+/// The No Local subscription option.
 pub(crate) const NO_LOCAL: u8 = 0x04;
-/// Subscription option Retain As Published.
+/// The Retain As Published subscription option.
 pub(crate) const RETAIN_AS_PUBLISHED: u8 = 0x08;
 
 thread_local! {
-    /// Shared brokers that this thread, and therefore this test, uses.
+    /// The shared brokers in use by this thread, and therefore by this test.
     static HELD: RefCell<Vec<Arc<Broker>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Broker shared by all tests that run at the same time. The broker ends with the last test that uses it: a static
-/// value is never dropped, and would leave the process behind.
+/// A broker shared by all concurrently running tests. It stops with the last test that uses it. A plain static would
+/// never be dropped, and would leave the process running.
 pub(crate) struct Shared {
     running: Mutex<Weak<Broker>>,
     args: &'static [&'static str],
@@ -49,7 +49,7 @@ impl Shared {
     }
 }
 
-/// Returns the shared broker without options.
+/// Returns the shared broker with default options.
 pub(crate) fn broker() -> Arc<Broker> {
     static PLAIN: Shared = Shared::new(&[]);
     PLAIN.get()
@@ -67,7 +67,7 @@ pub(crate) fn durable(addr: SocketAddr, id: &str) -> Client {
     Client::v5_with(addr, id, |c| c.clean(false).session_expiry(60))
 }
 
-/// Connects a client whose session outlives its connection, and that does not acknowledge automatically.
+/// Connects a client whose session outlives its connection, with manual acknowledgment.
 #[track_caller]
 pub(crate) fn durable_manual(addr: SocketAddr, id: &str) -> Client {
     let mut client = durable(addr, id);
@@ -75,7 +75,7 @@ pub(crate) fn durable_manual(addr: SocketAddr, id: &str) -> Client {
     client
 }
 
-/// Connects a client that does not acknowledge automatically.
+/// Connects a client with manual acknowledgment.
 #[track_caller]
 pub(crate) fn manual(addr: SocketAddr, id: &str) -> Client {
     let mut client = Client::v5(addr, id);
@@ -83,7 +83,7 @@ pub(crate) fn manual(addr: SocketAddr, id: &str) -> Client {
     client
 }
 
-/// Sends bytes on a new accepted connection. Returns the reason of the DISCONNECT before the broker's close.
+/// Sends bytes on a newly accepted connection. Returns the reason code of the DISCONNECT that precedes the close.
 #[track_caller]
 pub(crate) fn closed_after(addr: SocketAddr, bytes: &[u8]) -> Option<u8> {
     let mut client = Client::v5(addr, &unique("breach"));
@@ -91,7 +91,8 @@ pub(crate) fn closed_after(addr: SocketAddr, bytes: &[u8]) -> Option<u8> {
     client.expect_closed()
 }
 
-/// Asserts that the broker answers these bytes with a DISCONNECT of one of these reasons, and a close.
+/// Asserts that the broker responds to these bytes with a DISCONNECT that has one of these reason codes, and then
+/// closes the connection.
 #[track_caller]
 pub(crate) fn assert_closed_with(addr: SocketAddr, bytes: &[u8], reasons: &[u8]) {
     let reason = closed_after(addr, bytes);
@@ -101,9 +102,10 @@ pub(crate) fn assert_closed_with(addr: SocketAddr, bytes: &[u8], reasons: &[u8])
     );
 }
 
-/// Asserts that the broker accepts these bytes, the correct counterpart of refused ones: the connection stays open.
+/// Asserts that the broker accepts these bytes and keeps the connection open. Used for the valid counterpart of
+/// rejected input.
 #[track_caller]
-pub(crate) fn assert_taken(addr: SocketAddr, bytes: &[u8]) {
+pub(crate) fn assert_packet_accepted(addr: SocketAddr, bytes: &[u8]) {
     let mut client = Client::v5(addr, &unique("taken"));
     client.send(bytes);
     client.ping();

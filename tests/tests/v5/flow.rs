@@ -11,7 +11,7 @@ fn pid(message: &Publish) -> u16 {
     message.pid.unwrap_or_default()
 }
 
-/// Connects a subscriber with a Receive Maximum that does not acknowledge automatically, and a publisher.
+/// Connects a subscriber with the given Receive Maximum and manual acknowledgment, and a publisher.
 fn pair(broker: &Broker, name: &str, maximum: u16) -> (Client, Client) {
     let mut subscriber =
         Client::v5_with(broker.addr(), &format!("{name}-sub"), |c| c.props(&[prop::receive_maximum(maximum)]));
@@ -22,7 +22,7 @@ fn pair(broker: &Broker, name: &str, maximum: u16) -> (Client, Client) {
 
 /// The quota starts at the client's maximum and is never exceeded [MQTT-3.3.4-9] [MQTT-4.9.0-1] [MQTT-4.9.0-2].
 #[test]
-fn the_server_has_no_more_messages_unacknowledged_than_the_client_allows() {
+fn server_respects_client_receive_maximum() {
     let broker = broker();
     for maximum in [1, 2, 7] {
         let name = unique("window");
@@ -44,10 +44,10 @@ fn the_server_has_no_more_messages_unacknowledged_than_the_client_allows() {
     }
 }
 
-/// PUBREC alone frees no place [MQTT-4.9.0-2]; PUBCOMP, PUBACK and a PUBREC of 0x80 or above do [MQTT5-4.9]. A repeated
-/// acknowledgement frees no second place.
+/// PUBREC alone doesn't free a slot [MQTT-4.9.0-2], but PUBCOMP, PUBACK and a PUBREC of 0x80 or above do [MQTT5-4.9]. A
+/// duplicate acknowledgment doesn't free a second slot.
 #[test]
-fn each_end_of_an_exchange_gives_one_place_back_and_no_more() {
+fn completed_exchange_frees_exactly_one_slot() {
     let broker = broker();
     let (mut subscriber, mut publisher) = pair(&broker, "giveback", 1);
     for (n, qos) in [(0, 2), (1, 2), (2, 1), (3, 1), (4, 1)] {
@@ -76,7 +76,7 @@ fn each_end_of_an_exchange_gives_one_place_back_and_no_more() {
 
 /// A full window holds back only QoS 1 and 2 messages, in both directions [MQTT-3.3.4-10] [MQTT-4.9.0-3].
 #[test]
-fn a_full_window_holds_back_nothing_but_messages() {
+fn full_window_blocks_only_qos_1_and_2_publishes() {
     let broker = broker();
     let (mut subscriber, mut publisher) = pair(&broker, "fullwin", 1);
     publisher.publish("fullwin/t", "fills", 1);
@@ -93,9 +93,9 @@ fn a_full_window_holds_back_nothing_but_messages() {
     assert_eq!(subscriber.recv().text(), "waits");
 }
 
-/// The quota starts again with each connection, and messages sent again count against it [MQTT-4.9.0-1] [MQTT-4.9.0-2].
+/// The quota resets on each connection, and resent messages count against it [MQTT-4.9.0-1] [MQTT-4.9.0-2].
 #[test]
-fn messages_sent_again_count_against_the_new_window() {
+fn redeliveries_count_against_new_window() {
     let broker = broker();
     let open = |maximum| {
         let mut client = Client::v5_with(broker.addr(), "newwin", |c| {
@@ -127,7 +127,7 @@ fn messages_sent_again_count_against_the_new_window() {
 
 /// [MQTT-3.3.4-7] [MQTT5-3.3.4] [MQTT-4.9.0-2]
 #[test]
-fn a_client_with_more_messages_under_way_than_allowed_is_disconnected_with_0x93() {
+fn exceeding_receive_maximum_disconnects_with_0x93() {
     let broker = Broker::with_args(&["--set", "mqtt.receive_maximum=3"]);
     let open = |pids: std::ops::RangeInclusive<u16>| {
         let mut client = Client::v5(broker.addr(), &unique("over"));
@@ -154,9 +154,9 @@ fn a_client_with_more_messages_under_way_than_allowed_is_disconnected_with_0x93(
     assert_eq!(client.publish("over", "x", 2), 0);
 }
 
-/// PUBACK and a refusing PUBREC free the place of the client's message [MQTT5-4.9].
+/// A PUBACK or an error PUBREC frees the slot used by the client's message [MQTT5-4.9].
 #[test]
-fn answered_messages_of_a_client_take_no_place() {
+fn acked_client_messages_free_their_slot() {
     let broker = Broker::with_args(&["--set", "mqtt.receive_maximum=1"]);
     let mut client = Client::v5(broker.addr(), "free");
     for _ in 0..20 {
@@ -167,9 +167,9 @@ fn answered_messages_of_a_client_take_no_place() {
     }
 }
 
-/// `mqtt.max_inflight` limits the messages in flight to a client that states no maximum of its own.
+/// `mqtt.max_inflight` limits the messages in flight to a client that specifies no maximum of its own.
 #[test]
-fn the_servers_own_bound_holds_too() {
+fn max_inflight_limits_client_without_receive_maximum() {
     let broker = Broker::with_args(&["--set", "mqtt.max_inflight=4"]);
     let mut subscriber = manual(broker.addr(), "inflight");
     subscriber.subscribe("t", 1);

@@ -1,9 +1,9 @@
-//! Conformance of the broker to MQTT 5.0 from PUBLISH on (chapters 3.3 to 3.15, 4), and behaviour that users expect
-//! beyond it.
+//! The broker's conformance to MQTT 5.0 from PUBLISH onward (chapters 3.3 to 3.15, 4), and further behavior that users
+//! expect.
 //!
-//! `tests/conformance/mqtt-5.0.toml` lists the statements of the specification with their tests. Each test here is
-//! named after the behaviour that it verifies, and its comment names the statements. The tests of CONNECT, CONNACK and
-//! the data types are in `v5_connect`.
+//! `tests/conformance/mqtt-5.0.toml` maps the specification's statements to their tests. Each test here is named after
+//! the behavior it verifies, and its comment cites the statements. The tests for CONNECT, CONNACK and the data types
+//! are in `v5_connect`.
 
 mod acks;
 mod aliases;

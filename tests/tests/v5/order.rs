@@ -5,10 +5,10 @@ use primer_harness::{Client, Publish, TIMEOUT, Version};
 
 use crate::v5::fixture::{broker, durable};
 
-/// Each subscriber gets a publisher's messages of one topic and QoS in order [MQTT-4.6.0-5], on every topic that is not
-/// shared [MQTT-4.6.0-6].
+/// Each subscriber receives a publisher's messages for one topic and QoS in order [MQTT-4.6.0-5], on every non-shared
+/// topic [MQTT-4.6.0-6].
 #[test]
-fn messages_of_one_publisher_topic_and_qos_keep_their_order() {
+fn order_is_preserved_per_publisher_topic_and_qos() {
     const ROUNDS: u32 = 150;
     let broker = broker();
     let mut subscribers: Vec<_> = (0..3).map(|n| durable(broker.addr(), &format!("order-{n}"))).collect();
@@ -54,9 +54,9 @@ fn messages_of_one_publisher_topic_and_qos_keep_their_order() {
     }
 }
 
-/// The broker reads a stream that arrives in any pieces, and loses nothing of it [MQTT-4.2.0-1].
+/// The broker reads the stream without loss, however it is fragmented [MQTT-4.2.0-1].
 #[test]
-fn the_stream_is_read_in_whatever_pieces_it_comes() {
+fn fragmented_stream_is_reassembled() {
     let broker = broker();
     let mut subscriber = Client::v5(broker.addr(), "stream-sub");
     subscriber.subscribe("stream", 1);
@@ -72,9 +72,9 @@ fn the_stream_is_read_in_whatever_pieces_it_comes() {
     assert_eq!(got, (1..=20).cycle().take(60).collect::<Vec<u8>>());
 }
 
-/// Acknowledgements arrive in the order of their publishes, and clients may rely on that.
+/// Acknowledgments arrive in publish order, and clients may rely on that.
 #[test]
-fn acknowledgements_come_in_the_order_of_their_publishes() {
+fn acks_arrive_in_publish_order() {
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), "ackorder");
     let pids = [9, 3, 700, 1, 0xffff];
@@ -87,9 +87,9 @@ fn acknowledgements_come_in_the_order_of_their_publishes() {
     }
 }
 
-/// Payloads of many sizes, up to 3 MiB, arrive complete and in order, online and from a queue [MQTT-4.2.0-1].
+/// Payloads of many sizes, up to 3 MiB, arrive intact and in order, both live and from a queue [MQTT-4.2.0-1].
 #[test]
-fn payloads_of_all_sizes_arrive_whole() {
+fn payloads_of_all_sizes_arrive_intact() {
     let broker = broker();
     let mut online = Client::v5(broker.addr(), "sizes-on");
     online.subscribe("sizes", 2);

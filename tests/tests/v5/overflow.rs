@@ -1,4 +1,4 @@
-//! Full queues: refused messages get an error code, and acknowledged messages are delivered.
+//! Full queues: rejected messages get an error code, and acknowledged messages are delivered.
 
 use primer_harness::wire::{Ack, publish, pubrel};
 use primer_harness::{Broker, Client, Publish, Version};
@@ -9,16 +9,16 @@ fn texts(messages: &[Publish]) -> Vec<String> {
     messages.iter().map(Publish::text).collect()
 }
 
-/// Creates a session without a connection that subscribes to `t`.
+/// Creates an offline session that is subscribed to `t`.
 fn away(broker: &Broker) {
     let mut subscriber = durable(broker.addr(), "sub");
     subscriber.subscribe("t", 2);
     subscriber.disconnect();
 }
 
-/// `sessions.overflow = "reject"`: PUBACK and PUBREC have 0x97, and exactly the accepted messages arrive.
+/// With `sessions.overflow = "reject"`, PUBACK and PUBREC carry 0x97, and exactly the accepted messages arrive.
 #[test]
-fn a_full_queue_refuses_with_0x97_and_loses_nothing_that_it_took() {
+fn full_queue_rejects_with_0x97_and_keeps_accepted_messages() {
     let broker = Broker::with_args(&["--set", "sessions.max_queued_messages=10", "--set", "sessions.overflow=reject"]);
     away(&broker);
     let mut publisher = Client::v5(broker.addr(), "pub");
@@ -42,9 +42,9 @@ fn a_full_queue_refuses_with_0x97_and_loses_nothing_that_it_took() {
     assert_eq!(subscriber.recv().text(), "later");
 }
 
-/// MQTT 3.1.1 has no code for a refusal: the connection is closed without an acknowledgement.
+/// MQTT 3.1.1 has no code for a rejection, so the connection is closed without an acknowledgment.
 #[test]
-fn a_full_queue_closes_the_connection_of_a_3_1_1_publisher_without_an_acknowledgement() {
+fn full_queue_disconnects_v311_publisher_without_ack() {
     let broker = Broker::with_args(&["--set", "sessions.max_queued_messages=10", "--set", "sessions.overflow=reject"]);
     away(&broker);
     let mut publisher = Client::v311(broker.addr(), "pub");
@@ -59,16 +59,18 @@ fn a_full_queue_closes_the_connection_of_a_3_1_1_publisher_without_an_acknowledg
     publisher.raw().expect_closed();
     let mut subscriber = durable(broker.addr(), "sub");
     assert_eq!(texts(&subscriber.recv_publishes(10)), (0..10).map(|n| n.to_string()).collect::<Vec<_>>());
-    // The subscriber's acknowledgements travel on another connection. The answered ping shows that they have made room.
+    // The subscriber's acknowledgments travel on a different connection. The ping response shows that they have been
+    // processed and freed space.
     subscriber.expect_no_publish_before_ping();
     let mut publisher = Client::v311(broker.addr(), "pub");
     publisher.publish_packet(last.dup(), 1);
     assert_eq!(subscriber.recv().text(), "refused", "sent again, it is taken");
 }
 
-/// By default the oldest messages are dropped, up to a tenth more than necessary, so that this is not done each time.
+/// By default the oldest messages are dropped. Up to 10% more than necessary are dropped, so that trimming doesn't run
+/// on every publish.
 #[test]
-fn a_full_queue_drops_the_oldest_by_default() {
+fn full_queue_drops_oldest_by_default() {
     let broker = Broker::with_args(&["--set", "sessions.max_queued_messages=10"]);
     away(&broker);
     let mut publisher = Client::v5(broker.addr(), "pub");
@@ -85,9 +87,9 @@ fn a_full_queue_drops_the_oldest_by_default() {
     subscriber.expect_no_publish_before_ping();
 }
 
-/// A limit in bytes works like a limit in messages.
+/// A byte limit behaves like a message limit.
 #[test]
-fn a_queue_that_is_full_by_bytes_refuses_too() {
+fn queue_at_byte_limit_rejects_publishes() {
     let broker = Broker::with_args(&["--set", "sessions.max_queued_bytes=20K", "--set", "sessions.overflow=reject"]);
     away(&broker);
     let mut publisher = Client::v5(broker.addr(), "pub");
@@ -99,9 +101,9 @@ fn a_queue_that_is_full_by_bytes_refuses_too() {
     subscriber.expect_no_publish_before_ping();
 }
 
-/// QoS 0 messages are not queued for a session without a connection, unless `sessions.queue_qos0 = true` is set.
+/// QoS 0 messages aren't queued for an offline session unless `sessions.queue_qos0 = true`.
 #[test]
-fn qos_0_is_queued_only_where_asked() {
+fn qos_0_is_queued_only_if_configured() {
     for (args, wanted) in
         [(&[][..], &["kept"][..]), (&["--set", "sessions.queue_qos0=true"], &["live", "kept", "last"])]
     {

@@ -1,4 +1,4 @@
-//! Overlapping subscriptions of one client (3.3.4): number of copies, QoS, and subscription identifiers.
+//! A client's overlapping subscriptions (3.3.4): number of copies, QoS, and subscription identifiers.
 
 use primer_harness::wire::prop;
 use primer_harness::{Broker, Client, Prop, Publish, SILENCE};
@@ -24,7 +24,7 @@ fn subscribe(client: &mut Client, filter: &str, options: u8, id: Option<u32>) {
 
 /// [MQTT-3.3.4-2] [MQTT-3.3.4-3] [MQTT-3.3.4-4]
 #[test]
-fn one_copy_comes_at_the_highest_qos_with_all_identifiers() {
+fn single_copy_has_highest_qos_and_all_subscription_ids() {
     let broker = broker();
     let mut client = Client::v5(broker.addr(), "overlap");
     subscribe(&mut client, "overlap/#", 0, Some(1));
@@ -46,7 +46,7 @@ fn one_copy_comes_at_the_highest_qos_with_all_identifiers() {
 
 /// A message has no identifier if no matching subscription has one [MQTT-3.3.4-3].
 #[test]
-fn a_message_for_subscriptions_without_identifiers_has_none() {
+fn subscription_id_is_omitted_if_no_match_has_one() {
     let broker = broker();
     let mut client = Client::v5(broker.addr(), "noid");
     subscribe(&mut client, "noid/#", 1, None);
@@ -80,9 +80,9 @@ fn each_client_gets_its_own_identifiers() {
     }
 }
 
-/// Retained and queued messages have the identifier of the subscription as well [MQTT-3.3.4-3].
+/// Retained and queued messages also carry the subscription identifier [MQTT-3.3.4-3].
 #[test]
-fn kept_and_queued_messages_have_the_identifier_too() {
+fn retained_and_queued_messages_carry_subscription_id() {
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), "idkept-pub");
     publisher.publish_retained("idkept/t", "kept", 1);
@@ -96,9 +96,9 @@ fn kept_and_queued_messages_have_the_identifier_too() {
     assert_eq!(ids(&client.recv()), [77]);
 }
 
-/// The single copy keeps the flag if any matching subscription has Retain As Published.
+/// The single copy keeps the retain flag if any matching subscription has Retain As Published.
 #[test]
-fn one_copy_keeps_the_flag_if_a_subscription_asks() {
+fn single_copy_keeps_retain_flag_if_any_subscription_asks() {
     let broker = broker();
     let mut client = Client::v5(broker.addr(), "flagcopy");
     subscribe(&mut client, "flagcopy/#", 1, None);
@@ -111,7 +111,7 @@ fn one_copy_keeps_the_flag_if_a_subscription_asks() {
 /// With `mqtt.allow_duplicate_messages = true` each copy has the QoS and the identifier of its subscription
 /// [MQTT-3.3.4-5], and one of them has the highest QoS [MQTT-3.3.4-2].
 #[test]
-fn a_copy_for_each_subscription_has_its_qos_and_identifier() {
+fn per_subscription_copies_have_own_qos_and_identifier() {
     let broker = Broker::with_args(&["--set", "mqtt.allow_duplicate_messages=true"]);
     let mut client = Client::v5(broker.addr(), "each");
     subscribe(&mut client, "each/#", 0, Some(1));
@@ -126,7 +126,7 @@ fn a_copy_for_each_subscription_has_its_qos_and_identifier() {
 
 /// Regression: Node-RED acknowledged and discarded each message that matched two of its `mqtt in` nodes.
 #[test]
-fn node_red_gets_a_copy_for_each_identifier() {
+fn node_red_gets_one_copy_per_subscription_id() {
     for (id, options) in [("nodered5f3a", 1), ("line-7", 1 | RETAIN_AS_PUBLISHED)] {
         let broker = Broker::start();
         let mut client = Client::v5(broker.addr(), id);

@@ -1,11 +1,13 @@
-//! PUBLISH (3.3): its flags, its topic, the properties that subscribers get, and its acknowledgement.
+//! PUBLISH (3.3): its flags, its topic, the properties that subscribers receive, and its acknowledgment.
 
 use primer_harness::wire::{self, Ack, Packet, Will, frame, prop, publish, string};
 use primer_harness::{Client, Prop, Version};
 
-use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_taken, broker, durable, manual};
+use crate::v5::fixture::{
+    MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_packet_accepted, broker, durable, manual,
+};
 
-/// Returns properties that every subscriber gets unchanged.
+/// Returns the properties that every subscriber receives unchanged.
 fn forwarded() -> Vec<Prop> {
     vec![
         prop::payload_format_indicator(1),
@@ -29,7 +31,7 @@ fn sorted(props: &[Prop]) -> Vec<Prop> {
 /// DUP is not passed on [MQTT-3.3.1-3], and the first delivery has it clear [MQTT-4.3.1-1] [MQTT-4.3.2-2]
 /// [MQTT-4.3.3-2] [MQTT-3.3.1-2].
 #[test]
-fn a_first_delivery_has_dup_clear_whatever_the_publisher_set() {
+fn publisher_dup_flag_is_not_propagated() {
     let broker = broker();
     let mut subscriber = Client::v5(broker.addr(), "dup-sub");
     subscriber.subscribe("dup/t", 2);
@@ -46,10 +48,10 @@ fn a_first_delivery_has_dup_clear_whatever_the_publisher_set() {
 
 /// [MQTT-3.3.1-2]
 #[test]
-fn a_qos_0_publish_with_dup_is_refused() {
+fn qos_0_publish_with_dup_is_rejected() {
     let bytes = publish(Version::V5, "dup/0", b"x").dup().build();
     assert_closed_with(broker().addr(), &bytes, &[MALFORMED, PROTOCOL_ERROR]);
-    assert_taken(broker().addr(), &publish(Version::V5, "dup/0", b"x").build());
+    assert_packet_accepted(broker().addr(), &publish(Version::V5, "dup/0", b"x").build());
 }
 
 /// [MQTT-3.3.1-4]
@@ -58,9 +60,10 @@ fn qos_3_is_malformed() {
     assert_closed_with(broker().addr(), &publish(Version::V5, "qos3", b"x").qos(3, 1).build(), &[MALFORMED]);
 }
 
-/// The topic name is the first field, is well-formed UTF-8 [MQTT-3.3.2-1], and reaches subscribers in the same place.
+/// The topic name is the first field and is well-formed UTF-8 [MQTT-3.3.2-1]. Subscribers receive it in the same
+/// position.
 #[test]
-fn a_topic_name_is_a_utf8_string_that_comes_first() {
+fn topic_name_is_first_field_and_valid_utf8() {
     let broker = broker();
     let mut subscriber = Client::v5(broker.addr(), "utf8topic-sub");
     subscriber.subscribe("utf8topic/#", 0);
@@ -79,7 +82,7 @@ fn a_topic_name_is_a_utf8_string_that_comes_first() {
 
 /// [MQTT-3.3.2-2] [MQTT-4.7.0-1]
 #[test]
-fn a_topic_name_with_a_wildcard_is_refused() {
+fn topic_name_with_wildcard_is_rejected() {
     let broker = broker();
     let mut all = Client::v5(broker.addr(), "wild-sub");
     all.subscribe("wild/#", 0);
@@ -97,14 +100,14 @@ fn a_topic_name_with_a_wildcard_is_refused() {
 
 /// An empty topic name without an alias is a protocol error [MQTT5-3.3.2.1] [MQTT-4.7.3-1].
 #[test]
-fn an_empty_topic_name_without_an_alias_is_a_protocol_error() {
+fn empty_topic_without_alias_is_protocol_error() {
     assert_closed_with(broker().addr(), &publish(Version::V5, "", b"x").build(), &[PROTOCOL_ERROR]);
 }
 
 /// Properties reach subscribers unchanged [MQTT-3.3.2-4] [MQTT-3.3.2-15] [MQTT-3.3.2-16] [MQTT-3.3.2-17]
 /// [MQTT-3.3.2-18] [MQTT-3.3.2-20], and the strings among them are UTF-8 [MQTT-3.3.2-13] [MQTT-3.3.2-19].
 #[test]
-fn properties_reach_subscribers_as_they_came_and_in_their_order() {
+fn properties_are_forwarded_unchanged_and_in_order() {
     let broker = broker();
     let mut online = Client::v5(broker.addr(), "props-on");
     online.subscribe("props/+", 2);
@@ -130,7 +133,7 @@ fn properties_reach_subscribers_as_they_came_and_in_their_order() {
 
 /// A message without properties arrives without properties [MQTT-3.3.2-4].
 #[test]
-fn a_message_without_properties_arrives_without_properties() {
+fn broker_adds_no_properties_to_plain_message() {
     let broker = broker();
     let mut subscriber = Client::v5(broker.addr(), "noprops-sub");
     subscriber.subscribe("noprops", 1);
@@ -138,9 +141,9 @@ fn a_message_without_properties_arrives_without_properties() {
     assert_eq!(subscriber.recv().props, []);
 }
 
-/// The properties of a will reach its subscribers too [MQTT-3.3.2-4] [MQTT-3.3.2-17].
+/// A will's properties reach its subscribers too [MQTT-3.3.2-4] [MQTT-3.3.2-17].
 #[test]
-fn properties_of_a_will_reach_subscribers_as_they_came() {
+fn will_properties_are_forwarded_unchanged() {
     let broker = broker();
     let mut subscriber = Client::v5(broker.addr(), "willprops-sub");
     subscriber.subscribe("willprops", 1);
@@ -151,7 +154,7 @@ fn properties_of_a_will_reach_subscribers_as_they_came() {
 
 /// [MQTT-3.3.2-13] [MQTT-3.3.2-19]
 #[test]
-fn a_response_topic_or_content_type_that_is_not_utf8_is_malformed() {
+fn non_utf8_response_topic_or_content_type_is_malformed() {
     for id in [prop::RESPONSE_TOPIC, prop::CONTENT_TYPE] {
         let packet = |text: &[u8]| {
             let mut props = vec![id];
@@ -162,13 +165,13 @@ fn a_response_topic_or_content_type_that_is_not_utf8_is_malformed() {
         };
         assert_closed_with(broker().addr(), &packet(&[b'a', 0xfe]), &[MALFORMED]);
         assert_closed_with(broker().addr(), &packet(&[0xed, 0xbf, 0xbf]), &[MALFORMED]);
-        assert_taken(broker().addr(), &packet("é".as_bytes()));
+        assert_packet_accepted(broker().addr(), &packet("é".as_bytes()));
     }
 }
 
 /// [MQTT-3.3.2-14]
 #[test]
-fn a_response_topic_with_a_wildcard_is_a_protocol_error() {
+fn response_topic_with_wildcard_is_protocol_error() {
     for topic in ["a/+", "#", "a/#"] {
         let packet = publish(Version::V5, "response", b"x").props(&[prop::response_topic(topic)]);
         assert_closed_with(broker().addr(), &packet.build(), &[MALFORMED, PROTOCOL_ERROR, 0x90]);
@@ -177,8 +180,8 @@ fn a_response_topic_with_a_wildcard_is_a_protocol_error() {
 
 /// [MQTT5-3.3.2.3]
 #[test]
-fn a_property_given_twice_is_a_protocol_error() {
-    for one in [
+fn duplicate_publish_property_is_protocol_error() {
+    for property in [
         prop::payload_format_indicator(0),
         prop::message_expiry_interval(9),
         prop::topic_alias(1),
@@ -186,17 +189,17 @@ fn a_property_given_twice_is_a_protocol_error() {
         prop::correlation_data(b"c"),
         prop::content_type("t"),
     ] {
-        let packet = |times: usize| publish(Version::V5, "twice", b"x").props(&vec![one.clone(); times]).build();
+        let packet = |times: usize| publish(Version::V5, "twice", b"x").props(&vec![property.clone(); times]).build();
         assert_closed_with(broker().addr(), &packet(2), &[PROTOCOL_ERROR]);
-        assert_taken(broker().addr(), &packet(1));
+        assert_packet_accepted(broker().addr(), &packet(1));
     }
     let user = publish(Version::V5, "twice", b"x").props(&vec![prop::user_property("k", "v"); 2]);
-    assert_taken(broker().addr(), &user.build());
+    assert_packet_accepted(broker().addr(), &user.build());
 }
 
 /// [MQTT-3.3.4-1]
 #[test]
-fn each_publish_is_answered_as_its_qos_asks() {
+fn each_qos_gets_matching_ack() {
     let broker = broker();
     let mut client = manual(broker.addr(), "answer");
     client.send(&publish(Version::V5, "answer/t", b"x").build());
@@ -214,14 +217,14 @@ fn each_publish_is_answered_as_its_qos_asks() {
 
 /// [MQTT-3.3.4-6]
 #[test]
-fn a_subscription_identifier_from_a_publisher_is_a_protocol_error() {
+fn subscription_id_from_publisher_is_protocol_error() {
     let packet = publish(Version::V5, "subid", b"x").props(&[prop::subscription_identifier(1)]);
     assert_closed_with(broker().addr(), &packet.build(), &[PROTOCOL_ERROR]);
 }
 
 /// A message arrives with its published topic, which matches the filter [MQTT-3.3.2-3].
 #[test]
-fn a_message_arrives_under_a_topic_that_matches_the_filter() {
+fn delivered_topic_matches_filter() {
     let broker = broker();
     let mut subscriber = Client::v5(broker.addr(), "matches-sub");
     subscriber.subscribe("matches/+/c", 1);
@@ -236,9 +239,10 @@ fn a_message_arrives_under_a_topic_that_matches_the_filter() {
     subscriber.expect_no_publish_before_ping();
 }
 
-/// Clients of different versions exchange messages. Properties are left out for older versions, all else arrives.
+/// Clients with different protocol versions can exchange messages. Properties are omitted for older versions, and
+/// everything else arrives.
 #[test]
-fn messages_go_between_clients_of_different_versions() {
+fn messages_flow_between_protocol_versions() {
     let broker = broker();
     let mut new = Client::v5(broker.addr(), "versions-5");
     let mut old = Client::v311(broker.addr(), "versions-4");

@@ -1,4 +1,4 @@
-//! Redelivery when a client returns to its session (4.4): unacknowledged packets, and nothing else.
+//! Redelivery when a client resumes its session (4.4): only unacknowledged packets are resent.
 
 use primer_harness::wire::{Ack, ack_with, publish, pubrel};
 use primer_harness::{Client, Publish, Version};
@@ -9,17 +9,18 @@ fn pid(message: &Publish) -> u16 {
     message.pid.unwrap_or_default()
 }
 
-/// Connects a subscriber with a persistent session that does not acknowledge automatically, and a publisher.
+/// Connects a subscriber with a persistent session and manual acknowledgment, and a publisher.
 fn pair(name: &str, addr: std::net::SocketAddr) -> (Client, Client) {
     let mut subscriber = durable_manual(addr, &format!("{name}-sub"));
     subscriber.subscribe(&format!("{name}/t"), 2);
     (subscriber, Client::v5(addr, &format!("{name}-pub")))
 }
 
-/// Unacknowledged QoS 1 and 2 messages are sent again with DUP [MQTT-3.3.1-1], with their identifiers [MQTT-4.4.0-1]
-/// and in order [MQTT-4.6.0-1]. The broker holds them until PUBACK or PUBREC [MQTT-4.3.2-3] [MQTT-4.3.3-3].
+/// Unacknowledged QoS 1 and 2 messages are resent with DUP set [MQTT-3.3.1-1], with their original identifiers
+/// [MQTT-4.4.0-1] and in order [MQTT-4.6.0-1]. The broker holds them until PUBACK or PUBREC [MQTT-4.3.2-3]
+/// [MQTT-4.3.3-3].
 #[test]
-fn unacknowledged_messages_come_again_with_dup_in_their_order() {
+fn unacked_messages_are_resent_in_order_with_dup() {
     let broker = broker();
     let (mut subscriber, mut publisher) = pair("again", broker.addr());
     for n in 0..6 {
@@ -46,9 +47,9 @@ fn unacknowledged_messages_come_again_with_dup_in_their_order() {
     assert!(left.iter().all(|(old, _, _)| *old != pid(&new)), "the identifiers are still in use");
 }
 
-/// The same holds after a DISCONNECT, and new messages come after the old ones [MQTT-4.4.0-1] [MQTT-4.6.0-1].
+/// Messages are also resent after a DISCONNECT, and new messages follow the old ones [MQTT-4.4.0-1] [MQTT-4.6.0-1].
 #[test]
-fn messages_sent_before_come_before_those_that_were_queued() {
+fn redeliveries_precede_queued_messages() {
     let broker = broker();
     let (mut subscriber, mut publisher) = pair("oldfirst", broker.addr());
     publisher.publish("oldfirst/t", "sent 1", 1);
@@ -63,10 +64,10 @@ fn messages_sent_before_come_before_those_that_were_queued() {
     assert_eq!(got, wanted.map(|(text, dup)| (text.to_owned(), dup)));
 }
 
-/// After PUBREC the broker holds the PUBREL until PUBCOMP [MQTT-4.3.3-5] and sends it again [MQTT-4.4.0-1], but never
-/// the PUBLISH [MQTT-4.3.3-6]. PUBRELs have the order of the PUBRECs, the first time and again [MQTT-4.6.0-4].
+/// After PUBREC, the broker holds the PUBREL until PUBCOMP [MQTT-4.3.3-5] and resends it [MQTT-4.4.0-1], but never the
+/// PUBLISH [MQTT-4.3.3-6]. PUBRELs are sent and resent in PUBREC order [MQTT-4.6.0-4].
 #[test]
-fn pubrels_come_again_in_the_order_of_their_pubrecs() {
+fn pubrels_are_resent_in_pubrec_order() {
     let broker = broker();
     let (mut subscriber, mut publisher) = pair("relagain", broker.addr());
     for n in 0..4 {
@@ -106,7 +107,7 @@ fn pubrels_come_again_in_the_order_of_their_pubrecs() {
 
 /// [MQTT-4.4.0-2]
 #[test]
-fn messages_refused_by_their_receiver_are_not_sent_again() {
+fn messages_rejected_by_receiver_are_not_resent() {
     let broker = broker();
     let (mut subscriber, mut publisher) = pair("refusedend", broker.addr());
     publisher.publish("refusedend/t", "1", 1);
@@ -122,9 +123,9 @@ fn messages_refused_by_their_receiver_are_not_sent_again() {
     subscriber.expect_no_publish_before_ping();
 }
 
-/// The broker recognizes a QoS 2 message that is repeated after a lost connection [MQTT-4.3.3-10] [MQTT-4.4.0-1].
+/// The broker recognizes a QoS 2 message that is resent after a lost connection [MQTT-4.3.3-10] [MQTT-4.4.0-1].
 #[test]
-fn a_publisher_that_comes_back_finishes_its_exchange_without_a_second_delivery() {
+fn reconnected_publisher_completes_exchange_without_duplicate() {
     let broker = broker();
     let (mut subscriber, _) = pair("pubback", broker.addr());
     let packet = publish(Version::V5, "pubback/t", b"once").qos(2, 11);
@@ -143,7 +144,7 @@ fn a_publisher_that_comes_back_finishes_its_exchange_without_a_second_delivery()
 
 /// A clean start discards the messages in flight [MQTT-4.4.0-1].
 #[test]
-fn a_clean_start_gets_nothing_again() {
+fn clean_start_discards_in_flight_messages() {
     let broker = broker();
     let (mut subscriber, mut publisher) = pair("cleanagain", broker.addr());
     publisher.publish("cleanagain/t", "1", 1);
@@ -156,7 +157,7 @@ fn a_clean_start_gets_nothing_again() {
 
 /// A clean start also discards the identifiers that the client had in use [MQTT-4.3.3-12].
 #[test]
-fn a_clean_start_forgets_the_exchanges_of_a_publisher() {
+fn clean_start_discards_inbound_qos_2_state() {
     let broker = broker();
     let (mut subscriber, _) = pair("cleanpub", broker.addr());
     let packet = publish(Version::V5, "cleanpub/t", b"x").qos(2, 21);

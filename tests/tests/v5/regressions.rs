@@ -1,4 +1,4 @@
-//! Faults that a review of the server found before any test did. Each comment describes the fault.
+//! Bugs that a review of the server found before any test did. Each comment describes the original bug.
 
 use std::time::{Duration, Instant};
 
@@ -9,10 +9,10 @@ use primer_harness::{
 
 use crate::v5::fixture::{broker, durable, unique};
 
-/// A lookup of retained messages waited for room in the buffer, and nothing resumed it after the buffer was written:
-/// the client got 64 KiB with each of its PINGREQs, and nothing in between.
+/// A retained message lookup waited for buffer space, and nothing resumed it once the buffer had been flushed. The
+/// client received 64 KiB per PINGREQ, and nothing in between.
 #[test]
-fn kept_messages_that_fill_the_buffer_come_without_a_word_of_the_client() {
+fn retained_delivery_resumes_after_buffer_flush() {
     const KEPT: usize = 600;
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), &unique("wide-pub"));
@@ -24,11 +24,11 @@ fn kept_messages_that_fill_the_buffer_come_without_a_word_of_the_client() {
     assert_eq!(client.recv_publishes(KEPT).len(), KEPT);
 }
 
-/// Each filter of a SUBSCRIBE searched the lookups of all filters before it while the session was locked: 65,535
+/// Each filter in a SUBSCRIBE scanned the lookups of all preceding filters while the session was locked, so 65,535
 /// filters blocked the whole broker for seconds.
 #[test]
 #[ignore = "slow"]
-fn a_subscribe_with_sixty_thousand_filters_holds_nobody_up() {
+fn subscribe_with_60_000_filters_does_not_stall_others() {
     let broker = broker();
     let mut other = Client::v5(broker.addr(), &unique("many-other"));
     let mut many = Client::v5_with(broker.addr(), &unique("many"), |c| c.keep_alive(0));
@@ -53,9 +53,9 @@ fn a_subscribe_with_sixty_thousand_filters_holds_nobody_up() {
     }
 }
 
-/// A client that sent more than 1,024 SUBSCRIBEs without waiting had all further ones refused.
+/// When a client pipelined more than 1,024 SUBSCRIBEs, all further ones were rejected.
 #[test]
-fn subscriptions_may_come_without_waiting_for_each_other() {
+fn pipelined_subscribes_are_all_accepted() {
     let broker = broker();
     let mut client = Client::v5(broker.addr(), &unique("pipelined"));
     let mut bytes = Vec::new();
@@ -69,7 +69,8 @@ fn subscriptions_may_come_without_waiting_for_each_other() {
     }
 }
 
-/// Subscriptions were charged a small fixed amount, not the memory that they took: one client could take all memory.
+/// Subscriptions were charged a small fixed amount instead of their actual size, so one client could exhaust the
+/// memory.
 #[test]
 fn subscriptions_count_against_the_memory_limit() {
     let broker = Broker::with_args(&["--memory-limit", "8M"]);
@@ -80,9 +81,10 @@ fn subscriptions_count_against_the_memory_limit() {
     other.ping();
 }
 
-/// A pause of the rate limiter was longer than the keep alive: the broker took the unread client for dead.
+/// A rate limiter pause lasted longer than the keep alive, so the broker considered the client it wasn't reading from
+/// dead.
 #[test]
-fn a_pause_of_the_rate_limit_is_not_held_against_the_client() {
+fn rate_limit_pause_does_not_trigger_keep_alive_timeout() {
     let broker = Broker::with_args(&["--set", "mqtt.max_publish_rate=20", "--set", "mqtt.max_keep_alive=60"]);
     let mut client = Client::v5_with(broker.addr(), "paused", |c| c.keep_alive(1));
     let mut bytes = Vec::new();
@@ -95,10 +97,10 @@ fn a_pause_of_the_rate_limit_is_not_held_against_the_client() {
     client.ping();
 }
 
-/// A will that was due when its client reconnected was published after the first message on the new connection: the
-/// client stayed "offline" although it was online.
+/// A will that was due when its client reconnected was published after the new connection's first message, so the
+/// client appeared "offline" while it was online.
 #[test]
-fn the_will_of_the_old_connection_comes_before_the_word_of_the_new_one() {
+fn old_will_precedes_first_publish_of_new_connection() {
     let broker = broker();
     let id = unique("presence");
     let mut watcher = Client::v5(broker.addr(), &unique("presence-watcher"));
@@ -130,9 +132,9 @@ fn the_will_of_the_old_connection_comes_before_the_word_of_the_new_one() {
     }
 }
 
-/// Delayed messages that had expired before their time were still sent, and retained.
+/// Delayed messages that expired before they were due were still sent and retained.
 #[test]
-fn a_delayed_message_that_expires_before_its_hour_is_not_sent() {
+fn delayed_message_expiring_before_due_is_dropped() {
     let broker = broker();
     let mut client = Client::v5(broker.addr(), &unique("late"));
     client.subscribe("late/#", 0);
@@ -142,9 +144,10 @@ fn a_delayed_message_that_expires_before_its_hour_is_not_sent() {
     client.expect_no_publish_before_ping();
 }
 
-/// A refused publish of a 3.1.1 client hid the results of the publishes after it: their QoS 2 exchanges never ended.
+/// A rejected publish from a 3.1.1 client masked the results of the publishes after it, so their QoS 2 exchanges never
+/// completed.
 #[test]
-fn what_stands_behind_a_refused_publish_is_settled() {
+fn exchanges_after_rejected_publish_still_complete() {
     let broker = Broker::with_args(&["--set", "sessions.max_queued_bytes=2K", "--set", "sessions.overflow=reject"]);
     let mut sleeper = durable(broker.addr(), "behind-sleeper");
     sleeper.subscribe("behind/#", 2);
@@ -169,9 +172,9 @@ fn what_stands_behind_a_refused_publish_is_settled() {
     sleeper.expect_no_publish_before_ping();
 }
 
-/// PINGRESP was sent before the answers to packets that had arrived before the PINGREQ.
+/// PINGRESP was sent before the responses to packets that had arrived before the PINGREQ.
 #[test]
-fn a_ping_is_answered_after_what_came_before_it() {
+fn pingresp_follows_responses_to_earlier_packets() {
     let broker = broker();
     let mut client = Client::v5(broker.addr(), &unique("barrier"));
     let mut bytes = wire::subscribe(Version::V5, 9, &[("barrier", 0)]);
@@ -190,9 +193,9 @@ fn a_ping_is_answered_after_what_came_before_it() {
     assert_eq!(order.len(), 4, "{order:?}");
 }
 
-/// A will to a topic with a special meaning was accepted, and was later dropped without being counted.
+/// A will addressed to a special topic was accepted, and later dropped without being counted.
 #[test]
-fn a_will_that_could_not_be_published_is_refused_at_connect() {
+fn unpublishable_will_is_rejected_at_connect() {
     let broker = broker();
     for topic in ["$delayed/1/x", "$delayed/soon/x", "$share/g/x", "$SYS/x"] {
         let connect = wire::connect(Version::V5, &unique("odd-will")).will(wire::Will::new(topic, b"x"));
@@ -201,9 +204,9 @@ fn a_will_that_could_not_be_published_is_refused_at_connect() {
     }
 }
 
-/// Values of `$SYS` were refused by the retained store while the memory was spent, and were never published again.
+/// The retained store rejected `$SYS` values while memory was exhausted, and they were never published again.
 #[test]
-fn sys_is_right_again_after_the_memory_was_spent() {
+fn sys_values_recover_after_memory_exhaustion() {
     let broker =
         Broker::with_args(&["--memory-limit", "4M", "--set", "sys.interval=1", "--set", "sessions.overflow=reject"]);
     let mut sleeper = durable(broker.addr(), "pressed");
@@ -224,9 +227,9 @@ fn sys_is_right_again_after_the_memory_was_spent() {
     assert!(said >= accepted, "{said} of {accepted}");
 }
 
-/// At a stop, delayed wills were published only after all subscribers had been disconnected.
+/// During shutdown, delayed wills were published only after all subscribers had been disconnected.
 #[test]
-fn a_delayed_will_reaches_who_is_connected_when_the_broker_stops() {
+fn delayed_will_reaches_subscribers_on_shutdown() {
     let mut broker = Broker::start();
     let mut watcher = Client::v5(broker.addr(), "stop-watcher");
     watcher.subscribe("stop/will", 1);
@@ -241,7 +244,7 @@ fn a_delayed_will_reaches_who_is_connected_when_the_broker_stops() {
 
 /// A comma in a password split one user into two.
 #[test]
-fn a_password_may_hold_a_comma() {
+fn password_may_contain_comma() {
     let broker = Broker::with_args(&["--user", "alice:a,b:c"]);
     let connect = |user: &str, password: &[u8]| {
         let connect = wire::connect(Version::V5, user).user(user).password(password);
@@ -252,9 +255,9 @@ fn a_password_may_hold_a_comma() {
     assert_eq!(connect("b", b"c"), Err(Some(0x86)));
 }
 
-/// A connection without a CONNECT made every stop last for the whole drain timeout.
+/// A connection that never sent CONNECT made every shutdown last the full drain timeout.
 #[test]
-fn a_socket_without_connect_does_not_hold_a_stop_up() {
+fn socket_without_connect_does_not_delay_shutdown() {
     let mut broker = Broker::with_args(&["--set", "node.drain_timeout=60"]);
     let _idle = primer_harness::Raw::connect(broker.addr());
     Client::v5(broker.addr(), "after-idle").disconnect(); // by now the idle connection is accepted

@@ -7,7 +7,7 @@ use primer_harness::{Broker, Client, SILENCE};
 
 use crate::v5::fixture::{RETAIN_AS_PUBLISHED, broker, unique};
 
-/// Returns the texts of the retained messages that a new subscription to the filter gets.
+/// Returns the payloads of the retained messages that a new subscription to `filter` receives.
 fn kept(broker: &Broker, filter: &str) -> Vec<String> {
     let mut client = Client::v5(broker.addr(), &unique("kept"));
     client.subscribe(filter, 2);
@@ -23,7 +23,7 @@ fn kept(broker: &Broker, filter: &str) -> Vec<String> {
 
 /// [MQTT-3.3.1-5]
 #[test]
-fn a_retained_message_replaces_the_one_before() {
+fn retained_message_replaces_previous_one() {
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), "replace");
     for qos in 0..3 {
@@ -40,7 +40,7 @@ fn a_retained_message_replaces_the_one_before() {
 /// An empty retained message is delivered as usual, deletes the stored message [MQTT-3.3.1-6], and is not stored itself
 /// [MQTT-3.3.1-7].
 #[test]
-fn an_empty_retained_message_is_delivered_and_wipes_the_kept_one() {
+fn empty_retained_message_is_delivered_and_deletes_stored_one() {
     let broker = broker();
     let mut subscriber = Client::v5(broker.addr(), "wipe-sub");
     subscriber.subscribe("wipe/t", 1);
@@ -54,15 +54,15 @@ fn an_empty_retained_message_is_delivered_and_wipes_the_kept_one() {
     assert_eq!(kept(&broker, "wipe/#"), ["other"]);
     publisher.publish_retained("wipe/other", "", 0);
     publisher.ping();
-    // Over two nodes, the empty message may still be on its way to the subscription that has just ended. A message at
-    // QoS 1 takes the same way, and is acknowledged at its end.
+    // With two nodes, the empty message may still be in transit to the subscription that just ended. A QoS 1 message
+    // follows the same path and is acknowledged only once it arrives.
     publisher.publish("wipe/other", "not kept", 1);
     assert!(kept(&broker, "wipe/#").is_empty());
 }
 
 /// [MQTT-3.3.1-8]
 #[test]
-fn a_message_without_retain_leaves_the_kept_one_alone() {
+fn non_retained_publish_keeps_retained_message() {
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), "untouched");
     publisher.publish("untouched/t", "live", 1);
@@ -73,9 +73,9 @@ fn a_message_without_retain_leaves_the_kept_one_alone() {
     assert_eq!(kept(&broker, "untouched/t"), ["kept"]);
 }
 
-/// Retain handling 0 sends retained messages [MQTT-3.3.1-9], also for a repeated subscription [MQTT-3.8.4-4].
+/// Retain handling 0 sends retained messages [MQTT-3.3.1-9], even for a repeated subscription [MQTT-3.8.4-4].
 #[test]
-fn retain_handling_0_sends_what_is_kept_each_time() {
+fn retain_handling_0_always_sends_retained_messages() {
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), "handling0-pub");
     for topic in ["a", "b", "c/d"] {
@@ -93,7 +93,7 @@ fn retain_handling_0_sends_what_is_kept_each_time() {
 
 /// [MQTT-3.3.1-10]
 #[test]
-fn retain_handling_1_sends_what_is_kept_to_a_new_subscription_alone() {
+fn retain_handling_1_sends_only_for_new_subscription() {
     let broker = broker();
     Client::v5(broker.addr(), "handling1-pub").publish_retained("handling1/t", "kept", 1);
     let mut client = Client::v5(broker.addr(), "handling1");
@@ -109,7 +109,7 @@ fn retain_handling_1_sends_what_is_kept_to_a_new_subscription_alone() {
 
 /// [MQTT-3.3.1-11]
 #[test]
-fn retain_handling_2_sends_nothing_that_is_kept() {
+fn retain_handling_2_never_sends_retained_messages() {
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), "handling2-pub");
     publisher.publish_retained("handling2/t", "kept", 1);
@@ -121,9 +121,10 @@ fn retain_handling_2_sends_nothing_that_is_kept() {
     assert_eq!(client.recv().text(), "live");
 }
 
-/// Without Retain As Published the flag is clear [MQTT-3.3.1-12], with it the flag is the publisher's [MQTT-3.3.1-13].
+/// Without Retain As Published, the flag is cleared [MQTT-3.3.1-12]. With it, the publisher's flag is preserved
+/// [MQTT-3.3.1-13].
 #[test]
-fn the_flag_of_forwarded_messages_follows_the_subscription() {
+fn retain_flag_follows_retain_as_published_option() {
     let broker = broker();
     let mut plain = Client::v5(broker.addr(), "asis-plain");
     plain.subscribe("asis/t", 2);
@@ -144,7 +145,7 @@ fn the_flag_of_forwarded_messages_follows_the_subscription() {
 
 /// A client that subscribes through several filters gets a retained message for each of them [MQTT-3.3.1-9].
 #[test]
-fn kept_messages_come_for_each_new_subscription_with_the_lower_qos() {
+fn each_subscription_gets_retained_message_at_lower_qos() {
     let broker = broker();
     Client::v5(broker.addr(), "keptqos-pub").publish_retained("keptqos/t", "kept", 2);
     let mut client = Client::v5(broker.addr(), "keptqos");
@@ -158,7 +159,7 @@ fn kept_messages_come_for_each_new_subscription_with_the_lower_qos() {
 
 /// All retained messages arrive once, however many there are and however small the client's window is [MQTT-3.3.1-9].
 #[test]
-fn many_kept_messages_all_come_once_under_a_small_window() {
+fn many_retained_messages_arrive_once_with_small_window() {
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), "manykept-pub");
     for n in 0..300 {
@@ -175,7 +176,7 @@ fn many_kept_messages_all_come_once_under_a_small_window() {
 /// A repeated subscription replaces the earlier one even while retained messages are still being sent [MQTT-3.8.4-3]:
 /// all of them are sent again for the new subscription [MQTT-3.8.4-4].
 #[test]
-fn kept_messages_of_a_replaced_subscription_come_for_the_new_one() {
+fn resubscribe_restarts_retained_delivery() {
     const KEPT: usize = 60;
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), "keptagain-pub");
@@ -202,9 +203,9 @@ fn kept_messages_of_a_replaced_subscription_come_for_the_new_one() {
     assert!(of_old < KEPT / 2, "{of_old} more messages came for the subscription that was replaced");
 }
 
-/// A client that subscribes while retained messages are replaced gets the newest message of each topic last.
+/// A client that subscribes while retained messages are being replaced receives each topic's newest message last.
 #[test]
-fn a_kept_message_never_comes_after_a_newer_one() {
+fn stale_retained_message_never_follows_newer_one() {
     const TOPICS: usize = 200;
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), "newest-pub");

@@ -1,4 +1,4 @@
-//! Session state (4.1): it is kept while the connection is open, and discarded after the expiry interval.
+//! Session state (4.1) is kept while the connection is open, and discarded after the expiry interval.
 
 use std::time::{Duration, Instant};
 
@@ -7,9 +7,9 @@ use primer_harness::{Client, TIMEOUT, Version};
 
 use crate::v5::fixture::{broker, durable};
 
-/// The expiry interval runs only without a connection [MQTT-4.1.0-1].
+/// The expiry interval runs only while the client is disconnected [MQTT-4.1.0-1].
 #[test]
-fn session_state_stays_while_the_connection_is_open() {
+fn session_does_not_expire_while_connected() {
     let broker = broker();
     let mut client = Client::v5_with(broker.addr(), "stays", |c| c.session_expiry(1));
     client.subscribe("stays/t", 2);
@@ -28,7 +28,7 @@ fn session_state_stays_while_the_connection_is_open() {
 
 /// Subscriptions and messages are discarded with the session [MQTT-4.1.0-2].
 #[test]
-fn session_state_is_dropped_when_its_time_is_over() {
+fn session_state_is_discarded_on_expiry() {
     let broker = broker();
     let open = |seconds| Client::v5_with(broker.addr(), "ends", |c| c.clean(false).session_expiry(seconds));
     let mut publisher = Client::v5(broker.addr(), "ends-pub");
@@ -56,7 +56,7 @@ fn session_state_is_dropped_when_its_time_is_over() {
 
 /// [MQTT-4.5.0-1]
 #[test]
-fn a_message_goes_into_the_session_of_every_client_that_matches() {
+fn message_is_added_to_every_matching_session() {
     let broker = broker();
     let mut online: Vec<_> = (0..4).map(|n| Client::v5(broker.addr(), &format!("every-on-{n}"))).collect();
     for (n, client) in online.iter_mut().enumerate() {
@@ -82,9 +82,9 @@ fn a_message_goes_into_the_session_of_every_client_that_matches() {
     }
 }
 
-/// A session survives a change of the protocol version, with its queued messages and its messages in flight.
+/// A session survives a protocol version change, including its queued and in-flight messages.
 #[test]
-fn a_session_outlives_a_change_of_the_version() {
+fn session_survives_protocol_version_change() {
     let broker = broker();
     let mut client = crate::v5::fixture::durable_manual(broker.addr(), "change");
     client.subscribe_with(&[("change/t", 2)], &[prop::subscription_identifier(7)]);

@@ -1,13 +1,16 @@
-//! Shared subscriptions (4.8.2): their filters, the distribution of messages, and the messages of a lost member.
+//! Shared subscriptions (4.8.2): their filters, how messages are distributed, and what happens to a lost member's
+//! messages.
 
 use std::collections::BTreeSet;
 
 use primer_harness::wire::{Ack, ack_with, prop, subscribe};
 use primer_harness::{Broker, Client, Publish, SILENCE, Version};
 
-use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_taken, broker, durable_manual, manual};
+use crate::v5::fixture::{
+    MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_packet_accepted, broker, durable_manual, manual,
+};
 
-/// Connects two members of a group with QoS 2 that do not acknowledge automatically.
+/// Connects two QoS 2 group members with manual acknowledgment.
 fn members(broker: &Broker, name: &str) -> (Client, Client) {
     let filter = format!("$share/g/{name}/t");
     let mut first = manual(broker.addr(), &format!("{name}-1"));
@@ -23,19 +26,19 @@ fn texts(messages: &[Publish]) -> BTreeSet<String> {
 
 /// [MQTT-4.8.2-1] [MQTT-4.8.2-2]
 #[test]
-fn a_shared_filter_without_a_proper_share_name_and_filter_is_refused() {
+fn invalid_shared_filter_is_rejected() {
     for filter in ["$share/", "$share//t", "$share/g", "$share/g/", "$share/a+/t", "$share/#/t", "$share/+/t"] {
         let bytes = subscribe(Version::V5, 1, &[(filter, 0)]);
         assert_closed_with(broker().addr(), &bytes, &[MALFORMED, PROTOCOL_ERROR, 0x8f]);
     }
     for filter in ["$share/g/t", "$share/g//t", "$share/é/#", "$share/g/+/t", "$shared/t"] {
-        assert_taken(broker().addr(), &subscribe(Version::V5, 1, &[(filter, 0)]));
+        assert_packet_accepted(broker().addr(), &subscribe(Version::V5, 1, &[(filter, 0)]));
     }
 }
 
 /// Each message goes to one member of each group, and to direct subscribers as well [MQTT-4.8.2-1].
 #[test]
-fn each_group_gets_each_message_once_and_direct_subscribers_get_it_too() {
+fn each_group_and_direct_subscriber_gets_message_once() {
     let broker = broker();
     let mut clients: Vec<_> =
         [("a", "$share/a/once/t"), ("a2", "$share/a/once/t"), ("b", "$share/b/once/#"), ("d", "once/t")]
@@ -60,7 +63,7 @@ fn each_group_gets_each_message_once_and_direct_subscribers_get_it_too() {
 
 /// [MQTT-4.8.2-3]
 #[test]
-fn a_shared_delivery_has_the_qos_granted_to_its_member() {
+fn shared_delivery_uses_qos_granted_to_member() {
     let broker = broker();
     let mut members: Vec<_> = (0..3)
         .map(|qos| {
@@ -103,7 +106,8 @@ fn members_take_turns() {
     assert_eq!(all.len(), 30);
 }
 
-/// Sticky: all messages of one publisher go to one member, in order. Different publishers are spread over the members.
+/// Sticky: all of a publisher's messages go to one member, in order. Different publishers are spread across the
+/// members.
 #[test]
 fn sticky_groups_keep_a_publisher_with_one_member() {
     let broker = Broker::with_args(&["--set", "sessions.share_strategy=sticky"]);
@@ -137,7 +141,7 @@ fn sticky_groups_keep_a_publisher_with_one_member() {
 
 /// Unacknowledged QoS 1 messages go to the other members when a member's session has ended.
 #[test]
-fn qos_1_messages_of_a_dead_member_go_on_to_another() {
+fn dead_member_qos_1_messages_are_reassigned() {
     let broker = broker();
     let (mut first, mut second) = members(&broker, "dead1");
     let mut publisher = Client::v5(broker.addr(), "dead1-pub");
@@ -158,9 +162,9 @@ fn qos_1_messages_of_a_dead_member_go_on_to_another() {
     assert!(got.iter().all(|message| !message.dup), "each is the first delivery to this member");
 }
 
-/// The same holds if the session ends later than the connection, and for messages that were never sent.
+/// Messages are also reassigned if the session ends later than the connection, including ones that were never sent.
 #[test]
-fn qos_1_messages_of_an_expired_session_go_on_to_another() {
+fn expired_session_qos_1_messages_are_reassigned() {
     let broker = broker();
     let mut gone = Client::v5_with(broker.addr(), "dead2-1", |c| c.clean(false).session_expiry(1));
     gone.subscribe("$share/g/dead2", 1);
@@ -176,7 +180,7 @@ fn qos_1_messages_of_an_expired_session_go_on_to_another() {
 
 /// [MQTT-4.8.2-5]
 #[test]
-fn qos_2_messages_of_a_dead_member_go_to_nobody_else() {
+fn dead_member_qos_2_messages_are_not_reassigned() {
     let broker = broker();
     let (mut first, mut second) = members(&broker, "dead3");
     let mut publisher = Client::v5(broker.addr(), "dead3-pub");
@@ -194,7 +198,7 @@ fn qos_2_messages_of_a_dead_member_go_to_nobody_else() {
 
 /// [MQTT-4.8.2-4]
 #[test]
-fn a_qos_2_delivery_cut_short_is_finished_with_the_same_member() {
+fn interrupted_qos_2_delivery_resumes_with_same_member() {
     let broker = broker();
     let mut first = durable_manual(broker.addr(), "cut-1");
     first.subscribe("$share/g/cut", 2);
@@ -222,7 +226,7 @@ fn a_qos_2_delivery_cut_short_is_finished_with_the_same_member() {
 
 /// [MQTT-4.8.2-6]
 #[test]
-fn a_shared_delivery_that_its_member_refuses_goes_to_nobody_else() {
+fn rejected_shared_delivery_is_not_reassigned() {
     let broker = broker();
     let (mut first, mut second) = members(&broker, "refuse");
     let mut publisher = Client::v5(broker.addr(), "refuse-pub");
@@ -240,7 +244,7 @@ fn a_shared_delivery_that_its_member_refuses_goes_to_nobody_else() {
 
 /// [MQTT5-4.8.2]
 #[test]
-fn a_shared_subscription_gets_no_retained_messages() {
+fn shared_subscription_gets_no_retained_messages() {
     let broker = broker();
     Client::v5(broker.addr(), "shareret-pub").publish_retained("shareret", "kept", 1);
     let mut member = Client::v5(broker.addr(), "shareret-1");
@@ -252,7 +256,7 @@ fn a_shared_subscription_gets_no_retained_messages() {
 
 /// A member that has left its group gets no more messages, and the others get all of them.
 #[test]
-fn a_member_that_unsubscribes_is_passed_over() {
+fn unsubscribed_member_is_skipped() {
     let broker = broker();
     let (mut first, mut second) = members(&broker, "leave");
     assert_eq!(first.unsubscribe("$share/g/leave/t"), 0);
@@ -264,9 +268,9 @@ fn a_member_that_unsubscribes_is_passed_over() {
     first.expect_no_publish_before_ping();
 }
 
-/// A member with a full window or without a connection is skipped while another member can take the message.
+/// A member that is offline or has a full window is skipped as long as another member can accept the message.
 #[test]
-fn a_member_that_can_take_a_message_comes_first() {
+fn member_with_capacity_is_preferred() {
     let broker = broker();
     let mut full = Client::v5_with(broker.addr(), "credit-full", |c| c.props(&[prop::receive_maximum(1)]));
     full.manual_ack();
@@ -286,9 +290,9 @@ fn a_member_that_can_take_a_message_comes_first() {
     away.expect_no_publish_before_ping();
 }
 
-/// A shared delivery has the identifier of its subscription [MQTT-3.3.4-3].
+/// A shared delivery carries its subscription's identifier [MQTT-3.3.4-3].
 #[test]
-fn a_shared_delivery_has_its_subscription_identifier() {
+fn shared_delivery_carries_subscription_id() {
     let broker = broker();
     let mut member = Client::v5(broker.addr(), "shareid");
     member.subscribe_with(&[("$share/g/shareid", 1)], &[prop::subscription_identifier(300)]);
@@ -299,9 +303,9 @@ fn a_shared_delivery_has_its_subscription_identifier() {
     }
 }
 
-/// A shared subscription of a session without a connection keeps messages if there is no other member.
+/// An offline session's shared subscription queues messages if there is no other member.
 #[test]
-fn a_group_without_a_connected_member_keeps_its_messages() {
+fn group_without_connected_member_queues_messages() {
     let broker = broker();
     let mut only = durable_manual(broker.addr(), "sharekeep");
     only.subscribe("$share/g/sharekeep", 2);
@@ -317,9 +321,9 @@ fn a_group_without_a_connected_member_keeps_its_messages() {
     only.expect_no_publish_before_ping();
 }
 
-/// A sticky group continues with another member when the chosen one is gone.
+/// A sticky group switches to another member when the chosen one leaves.
 #[test]
-fn a_sticky_group_goes_on_when_its_member_is_gone() {
+fn sticky_group_fails_over_when_member_leaves() {
     let broker = Broker::with_args(&["--set", "sessions.share_strategy=sticky"]);
     let mut members: Vec<_> = (0..3).map(|n| Client::v5(broker.addr(), &format!("member-{n}"))).collect();
     for member in &mut members {

@@ -1,4 +1,4 @@
-//! Maximum packet size in both directions: omitted properties, messages that are not sent, and refused packets.
+//! Maximum packet size in both directions: omitted properties, skipped messages and rejected packets.
 
 use primer_harness::wire::{self, Ack, Packet, auth, prop, publish, subscribe, unsubscribe};
 use primer_harness::{Broker, Client, Raw, Received, SILENCE, TIMEOUT, Version};
@@ -17,7 +17,7 @@ fn limited(broker: &Broker, bytes: u32) -> Raw {
     raw
 }
 
-/// Sends these bytes. Returns the length and the content of the server's single answer.
+/// Sends these bytes. Returns the length and contents of the server's single response.
 fn answer(raw: &mut Raw, bytes: &[u8]) -> (usize, Packet) {
     raw.send(bytes);
     match raw.recv_within(TIMEOUT) {
@@ -26,12 +26,12 @@ fn answer(raw: &mut Raw, bytes: &[u8]) -> (usize, Packet) {
     }
 }
 
-/// The server omits optional properties from an answer that would be too large with them: PUBACK [MQTT-3.4.2-2]
+/// The server omits optional properties from a response if they would make it too large: PUBACK [MQTT-3.4.2-2]
 /// [MQTT-3.4.2-3], PUBREC [MQTT-3.5.2-2] [MQTT-3.5.2-3], PUBREL [MQTT-3.6.2-2] [MQTT-3.6.2-3], PUBCOMP [MQTT-3.7.2-2]
 /// [MQTT-3.7.2-3], SUBACK [MQTT-3.9.2-1] [MQTT-3.9.2-2], UNSUBACK [MQTT-3.11.2-1] [MQTT-3.11.2-2] and DISCONNECT
 /// [MQTT-3.14.2-3] [MQTT-3.14.2-4].
 #[test]
-fn answers_leave_out_what_would_make_them_too_large() {
+fn responses_omit_properties_that_do_not_fit() {
     const BYTES: u32 = 20;
     let broker = broker();
     let too_deep = "a/".repeat(5000);
@@ -64,9 +64,9 @@ fn answers_leave_out_what_would_make_them_too_large() {
     assert!(said_more >= 4, "reason strings are there for clients that take them: {said_more}");
 }
 
-/// A client that requests no problem information gets no reason strings in the answers to its publishes.
+/// A client that opts out of problem information gets no reason strings in the responses to its publishes.
 #[test]
-fn answers_without_problem_information_have_no_reason_string() {
+fn reason_string_is_omitted_without_problem_information() {
     let broker = broker();
     let mut client = Client::v5_with(broker.addr(), "noproblem", |c| c.props(&[prop::request_problem_information(0)]));
     client.send(&publish(Version::V5, "$delayed/never/t", b"x").qos(1, 1).build());
@@ -76,7 +76,7 @@ fn answers_without_problem_information_have_no_reason_string() {
 
 /// AUTH packets respect the client's maximum packet size [MQTT-3.15.2-2] [MQTT-3.15.2-3].
 #[test]
-fn auth_packets_keep_to_the_clients_maximum_packet_size() {
+fn auth_packets_respect_client_maximum_packet_size() {
     const BYTES: u32 = 150;
     let broker = Broker::with_args(&["--user", "u:p"]);
     let connect = wire::connect(Version::V5, "small").props(&[
@@ -97,9 +97,10 @@ fn auth_packets_keep_to_the_clients_maximum_packet_size() {
     assert!(length <= BYTES as usize && packet.reason().is_some_and(|code| code >= 0x80), "{packet:02x?}");
 }
 
-/// A message that is too large for one client is not sent to that client and counts as delivered; other clients get it.
+/// A message that is too large for one client is skipped for that client and counts as delivered. Other clients still
+/// receive it.
 #[test]
-fn a_message_too_large_for_a_client_is_passed_over() {
+fn message_too_large_for_client_is_skipped() {
     let broker = broker();
     let mut small = Client::v5_with(broker.addr(), "sizesmall", |c| {
         c.clean(false).session_expiry(60).props(&[prop::maximum_packet_size(100)])
@@ -123,9 +124,9 @@ fn a_message_too_large_for_a_client_is_passed_over() {
     small.expect_no_publish(SILENCE / 4);
 }
 
-/// A message of exactly the maximum size arrives, and a message with one byte more does not.
+/// A message of exactly the maximum size is delivered, but one that is a byte larger isn't.
 #[test]
-fn the_clients_maximum_is_exact() {
+fn client_maximum_packet_size_is_exact() {
     let broker = broker();
     let mut client = Client::v5_with(broker.addr(), "exact", |c| c.props(&[prop::maximum_packet_size(60)]));
     client.subscribe("exact/t", 1);
@@ -137,9 +138,9 @@ fn the_clients_maximum_is_exact() {
     client.expect_no_publish_before_ping();
 }
 
-/// The server states its maximum, and closes the connection with 0x95 as soon as the remaining length exceeds it.
+/// The server advertises its maximum, and closes the connection with 0x95 as soon as the remaining length exceeds it.
 #[test]
-fn a_packet_above_the_servers_maximum_is_refused() {
+fn packet_above_server_maximum_is_rejected() {
     let broker = Broker::with_args(&["--set", "mqtt.max_packet_size=1000"]);
     let mut client = Client::v5(broker.addr(), "toolarge");
     assert_eq!(prop::number(client.connack_props(), prop::MAXIMUM_PACKET_SIZE), Some(1000));
@@ -155,9 +156,9 @@ fn a_packet_above_the_servers_maximum_is_refused() {
     assert_eq!(client.expect_closed(), Some(TOO_LARGE));
 }
 
-/// An answer that cannot be made small enough is not sent. The server may close the connection instead [MQTT-3.1.2-24].
+/// A response that can't be made small enough isn't sent. The server may close the connection instead [MQTT-3.1.2-24].
 #[test]
-fn no_answer_is_larger_than_the_client_takes() {
+fn responses_never_exceed_client_maximum() {
     let broker = broker();
     let filters: Vec<_> = (0..40).map(|n| format!("sizeanswer/{n}")).collect();
     let wanted: Vec<_> = filters.iter().map(|filter| (filter.as_str(), 0)).collect();

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use primer_harness::wire::{self, Packet, frame, prop, subscribe, subscribe_with};
 use primer_harness::{Client, TIMEOUT, Version};
 
-use crate::v5::fixture::{MALFORMED, NO_LOCAL, PROTOCOL_ERROR, assert_closed_with, assert_taken, broker, unique};
+use crate::v5::fixture::{
+    MALFORMED, NO_LOCAL, PROTOCOL_ERROR, assert_closed_with, assert_packet_accepted, broker, unique,
+};
 
 /// Returns the body of a SUBSCRIBE with one filter, which may be any bytes.
 fn with_filter(filter: &[u8]) -> Vec<u8> {
@@ -17,25 +19,25 @@ fn with_filter(filter: &[u8]) -> Vec<u8> {
 
 /// [MQTT-3.8.1-1]
 #[test]
-fn a_subscribe_with_other_flags_is_malformed() {
+fn subscribe_with_wrong_flags_is_malformed() {
     for flags in [0x0, 0x1, 0x3, 0x6, 0xa] {
         assert_closed_with(broker().addr(), &frame(0x80 | flags, &with_filter(b"subflags")), &[MALFORMED]);
     }
-    assert_taken(broker().addr(), &frame(0x82, &with_filter(b"subflags")));
+    assert_packet_accepted(broker().addr(), &frame(0x82, &with_filter(b"subflags")));
 }
 
 /// [MQTT-3.8.3-1]
 #[test]
-fn a_filter_that_is_not_utf8_is_malformed() {
+fn non_utf8_subscribe_filter_is_malformed() {
     for filter in [&[0xff][..], &[b'a', 0xc0, 0x80], &[0xed, 0xa0, 0x80]] {
         assert_closed_with(broker().addr(), &frame(0x82, &with_filter(filter)), &[MALFORMED]);
     }
-    assert_taken(broker().addr(), &frame(0x82, &with_filter("é".as_bytes())));
+    assert_packet_accepted(broker().addr(), &frame(0x82, &with_filter("é".as_bytes())));
 }
 
 /// [MQTT-3.8.3-2]
 #[test]
-fn a_subscribe_without_a_filter_or_without_options_is_refused() {
+fn subscribe_without_filter_or_options_is_rejected() {
     assert_closed_with(broker().addr(), &subscribe(Version::V5, 1, &[]), &[PROTOCOL_ERROR]);
     let mut body = with_filter(b"a");
     body.pop();
@@ -58,25 +60,25 @@ fn qos_3_and_retain_handling_3_are_protocol_errors() {
         let bytes = subscribe(Version::V5, 1, &[("three", 0), ("three", options)]);
         assert_closed_with(broker().addr(), &bytes, &[PROTOCOL_ERROR]);
     }
-    assert_taken(broker().addr(), &subscribe(Version::V5, 1, &[("three", 0x2e)]));
+    assert_packet_accepted(broker().addr(), &subscribe(Version::V5, 1, &[("three", 0x2e)]));
 }
 
 /// [MQTT5-3.8.2.1.2]
 #[test]
-fn a_subscription_identifier_of_0_or_given_twice_is_a_protocol_error() {
+fn zero_or_duplicate_subscription_id_is_protocol_error() {
     let with = |ids: &[u32]| {
         let props: Vec<_> = ids.iter().map(|&id| prop::subscription_identifier(id)).collect();
         subscribe_with(Version::V5, 1, &[("ids", 0)], &props)
     };
     assert_closed_with(broker().addr(), &with(&[0]), &[PROTOCOL_ERROR]);
     assert_closed_with(broker().addr(), &with(&[1, 2]), &[PROTOCOL_ERROR]);
-    assert_taken(broker().addr(), &with(&[1]));
-    assert_taken(broker().addr(), &with(&[268_435_455]));
+    assert_packet_accepted(broker().addr(), &with(&[1]));
+    assert_packet_accepted(broker().addr(), &with(&[268_435_455]));
 }
 
 /// [MQTT-3.8.3-3]
 #[test]
-fn no_local_keeps_a_clients_own_messages_from_it_and_no_others() {
+fn no_local_suppresses_only_own_messages() {
     let broker = broker();
     let mut client = Client::v5(broker.addr(), "nolocal");
     client.subscribe("nolocal/quiet", 2 | NO_LOCAL);
@@ -95,7 +97,7 @@ fn no_local_keeps_a_clients_own_messages_from_it_and_no_others() {
 
 /// [MQTT-3.8.3-3]
 #[test]
-fn no_local_with_an_overlapping_filter_holds_for_its_own_filter_alone() {
+fn no_local_does_not_affect_overlapping_filter() {
     let broker = broker();
     let mut client = Client::v5(broker.addr(), "nolocal2");
     client.subscribe("nolocal2/#", 1 | NO_LOCAL);
@@ -108,16 +110,16 @@ fn no_local_with_an_overlapping_filter_holds_for_its_own_filter_alone() {
 
 /// [MQTT-3.8.3-4]
 #[test]
-fn no_local_on_a_shared_subscription_is_a_protocol_error() {
+fn no_local_on_shared_subscription_is_protocol_error() {
     let bytes = subscribe(Version::V5, 1, &[("$share/g/nolocal", 1 | NO_LOCAL)]);
     assert_closed_with(broker().addr(), &bytes, &[PROTOCOL_ERROR]);
-    assert_taken(broker().addr(), &subscribe(Version::V5, 1, &[("$share/g/nolocal", 1)]));
+    assert_packet_accepted(broker().addr(), &subscribe(Version::V5, 1, &[("$share/g/nolocal", 1)]));
 }
 
-/// One SUBACK has the identifier [MQTT-3.8.4-1] [MQTT-3.8.4-2] and a code for each filter in order, the QoS granted or
-/// the failure [MQTT-3.8.4-5] [MQTT-3.8.4-6] [MQTT-3.8.4-7] [MQTT-3.9.3-1] [MQTT-3.9.3-2].
+/// A single SUBACK carries the identifier [MQTT-3.8.4-1] [MQTT-3.8.4-2] and one code per filter, in order: either the
+/// granted QoS or a failure [MQTT-3.8.4-5] [MQTT-3.8.4-6] [MQTT-3.8.4-7] [MQTT-3.9.3-1] [MQTT-3.9.3-2].
 #[test]
-fn a_suback_has_the_identifier_and_a_code_for_each_filter_in_order() {
+fn suback_has_packet_id_and_one_code_per_filter() {
     let broker = broker();
     let mut client = Client::v5(broker.addr(), "suback");
     let too_deep = "a/".repeat(60_000 / 2);
@@ -137,9 +139,9 @@ fn a_suback_has_the_identifier_and_a_code_for_each_filter_in_order() {
     client.expect_no_publish_before_ping();
 }
 
-/// The later subscription determines the QoS and the identifier, and there is one copy [MQTT-3.8.4-3].
+/// The later subscription determines the QoS and the identifier, and only one copy is delivered [MQTT-3.8.4-3].
 #[test]
-fn subscribing_again_replaces_the_subscription() {
+fn resubscribe_replaces_subscription() {
     let broker = broker();
     let mut client = Client::v5(broker.addr(), "resub");
     client.subscribe_with(&[("resub/t", 2)], &[prop::subscription_identifier(5)]);
@@ -158,9 +160,9 @@ fn subscribing_again_replaces_the_subscription() {
     client.expect_no_publish_before_ping();
 }
 
-/// No message is lost or duplicated while a client subscribes again and again [MQTT-3.8.4-4].
+/// No message is lost or duplicated while a client resubscribes repeatedly [MQTT-3.8.4-4].
 #[test]
-fn subscribing_again_loses_no_message() {
+fn resubscribe_loses_no_messages() {
     const MESSAGES: u32 = 400;
     let broker = broker();
     let mut client = Client::v5(broker.addr(), "resublose");
@@ -185,7 +187,7 @@ fn subscribing_again_loses_no_message() {
 
 /// [MQTT-3.8.4-8]
 #[test]
-fn a_message_comes_with_the_lower_of_its_qos_and_the_granted_one() {
+fn delivery_uses_lower_of_published_and_granted_qos() {
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), "minqos-pub");
     for granted in 0..3 {
@@ -199,9 +201,9 @@ fn a_message_comes_with_the_lower_of_its_qos_and_the_granted_one() {
     }
 }
 
-/// Many filters in one SUBSCRIBE work like many SUBSCRIBEs [MQTT-3.8.4-5].
+/// A SUBSCRIBE with several filters behaves like several SUBSCRIBEs [MQTT-3.8.4-5].
 #[test]
-fn a_thousand_filters_in_one_subscribe_all_work() {
+fn subscribe_with_1000_filters_works() {
     let broker = broker();
     let mut client = Client::v5(broker.addr(), "many");
     let filters: Vec<_> = (0..1000).map(|n| format!("many/{n}")).collect();

@@ -1,4 +1,4 @@
-//! Status that the broker publishes: `$SYS` with mosquitto's names, and client events in EMQX's format.
+//! The status that the broker publishes: `$SYS` topics with mosquitto's names, and client events in EMQX's format.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::v5::fixture::broker;
 
-/// Names of mosquitto(8), below `$SYS/broker/`.
+/// The topic names from mosquitto(8), relative to `$SYS/broker/`.
 const NAMES: [&str; 33] = [
     "bytes/received",
     "bytes/sent",
@@ -59,9 +59,9 @@ fn collect(client: &mut Client, is_enough: impl Fn(&BTreeMap<String, String>) ->
     values
 }
 
-/// Every name has a value, and the values are right.
+/// Every topic has a value, and the values are correct.
 #[test]
-fn sys_has_the_names_of_mosquitto() {
+fn sys_publishes_mosquitto_topics() {
     let broker = Broker::with_args(&["--set", "sys.interval=1"]);
     let _others: Vec<_> = (0..3).map(|n| Client::v5(broker.addr(), &format!("other-{n}"))).collect();
     let mut client = Client::v5(broker.addr(), "watcher");
@@ -84,9 +84,9 @@ fn sys_has_the_names_of_mosquitto() {
     assert!(value("uptime").ends_with(" seconds"), "{}", value("uptime"));
 }
 
-/// Regression: the retained topics of each queue that had ever existed stayed until a restart.
+/// Regression: the retained topics of every queue that had ever existed remained until a restart.
 #[test]
-fn sys_forgets_a_queue_that_is_deleted() {
+fn sys_clears_topics_of_deleted_queue() {
     let broker = Broker::with_args(&["--set", "sys.interval=1"]);
     let mut client = Client::v5(broker.addr(), "watcher");
     let topic = "$SYS/broker/queues/order-1/messages";
@@ -108,9 +108,9 @@ fn sys_can_be_turned_off() {
     client.expect_no_publish(SILENCE);
 }
 
-/// Events in EMQX's format: clients that connect and disconnect, with the reason.
+/// Connect and disconnect events use EMQX's format, and include the disconnect reason.
 #[test]
-fn events_of_clients_are_published() {
+fn client_events_are_published() {
     let broker = broker();
     let mut watcher = Client::v5(broker.addr(), "event-watch");
     watcher.subscribe("$SYS/brokers/primer/clients/event-seen/+", 0);

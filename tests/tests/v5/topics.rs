@@ -1,11 +1,11 @@
-//! Topic names and topic filters (4.7): refused names, matching, and comparison without normalization.
+//! Topic names and topic filters (4.7): invalid names, matching, and comparison without normalization.
 
 use primer_harness::wire::{frame, publish, string, subscribe, unsubscribe};
 use primer_harness::{Broker, Client, Version};
 
-use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_taken, broker, unique};
+use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_packet_accepted, broker, unique};
 
-/// Returns those of the topics that a subscriber to the filter gets.
+/// Returns the subset of `topics` that a subscriber to `filter` receives.
 fn matched<'t>(broker: &Broker, filter: &str, topics: &[&'t str]) -> Vec<&'t str> {
     let mut subscriber = Client::v5(broker.addr(), &unique("match-sub"));
     subscriber.subscribe(filter, 1);
@@ -23,14 +23,14 @@ fn matched<'t>(broker: &Broker, filter: &str, topics: &[&'t str]) -> Vec<&'t str
 
 /// [MQTT-4.7.1-1] [MQTT-4.7.1-2]
 #[test]
-fn a_misplaced_wildcard_in_a_filter_is_refused() {
+fn misplaced_wildcard_in_filter_is_rejected() {
     for filter in ["bad/a#", "bad/#/a", "#/bad", "##", "bad/+a", "bad/a+", "++", "bad/++/a", "bad/#a"] {
         for bytes in [subscribe(Version::V5, 1, &[("fine", 0), (filter, 0)]), unsubscribe(Version::V5, 1, &[filter])] {
             assert_closed_with(broker().addr(), &bytes, &[MALFORMED, PROTOCOL_ERROR, 0x8f]);
         }
     }
     for filter in ["#", "+", "+/+", "/#", "+/fine/#", "/+", "+//+"] {
-        assert_taken(broker().addr(), &subscribe(Version::V5, 1, &[(filter, 0)]));
+        assert_packet_accepted(broker().addr(), &subscribe(Version::V5, 1, &[(filter, 0)]));
     }
 }
 
@@ -50,7 +50,7 @@ fn wildcards_match_whole_levels() {
 
 /// [MQTT-4.7.2-1]
 #[test]
-fn a_filter_that_begins_with_a_wildcard_matches_no_topic_that_begins_with_a_dollar() {
+fn leading_wildcard_does_not_match_dollar_topics() {
     let broker = Broker::start();
     let topics = ["$dollar/t", "dollar/t", "dollar/$t"];
     assert_eq!(matched(&broker, "#", &topics), ["dollar/t", "dollar/$t"]);
@@ -62,9 +62,9 @@ fn a_filter_that_begins_with_a_wildcard_matches_no_topic_that_begins_with_a_doll
     assert_eq!(matched(&broker, "$share/g/#", &topics), ["dollar/t", "dollar/$t"]);
 }
 
-/// The same holds for retained messages [MQTT-4.7.2-1].
+/// A leading wildcard doesn't match retained messages on `$` topics either [MQTT-4.7.2-1].
 #[test]
-fn kept_messages_under_a_dollar_come_only_to_filters_that_name_it() {
+fn leading_wildcard_does_not_match_retained_dollar_topics() {
     let broker = broker();
     Client::v5(broker.addr(), "dollarkept-pub").publish_retained("$kept/dollarkept", "x", 1);
     let mut client = Client::v5(broker.addr(), "dollarkept");
@@ -76,7 +76,7 @@ fn kept_messages_under_a_dollar_come_only_to_filters_that_name_it() {
 
 /// [MQTT-4.7.3-1]
 #[test]
-fn an_empty_filter_is_refused() {
+fn empty_filter_is_rejected() {
     for bytes in [subscribe(Version::V5, 1, &[("", 0)]), unsubscribe(Version::V5, 1, &[""])] {
         assert_closed_with(broker().addr(), &bytes, &[MALFORMED, PROTOCOL_ERROR, 0x8f]);
     }
@@ -84,7 +84,7 @@ fn an_empty_filter_is_refused() {
 
 /// [MQTT-4.7.3-2]
 #[test]
-fn a_topic_or_filter_with_u0000_is_malformed() {
+fn topic_or_filter_with_u0000_is_malformed() {
     for bytes in [
         publish(Version::V5, "nul/\0", b"x").build(),
         subscribe(Version::V5, 1, &[("nul/\0", 0)]),
@@ -94,9 +94,9 @@ fn a_topic_or_filter_with_u0000_is_malformed() {
     }
 }
 
-/// The longest name has 65,535 bytes, and works both as a topic and as a filter [MQTT-4.7.3-3].
+/// The longest possible name is 65,535 bytes, and works both as a topic and as a filter [MQTT-4.7.3-3].
 #[test]
-fn the_longest_topic_works() {
+fn maximum_length_topic_works() {
     let broker = broker();
     let topic = "long".repeat(65_532 / 4) + "end";
     assert_eq!(topic.len(), 65_535);
@@ -111,7 +111,7 @@ fn the_longest_topic_works() {
 
 /// [MQTT-4.7.3-4]
 #[test]
-fn topics_are_compared_as_they_are() {
+fn topics_are_compared_without_normalization() {
     let broker = broker();
     // Composed and decomposed é, Å as a letter and as the Ångström sign, upper and lower case, spaces, slashes.
     let topics =

@@ -3,7 +3,9 @@
 use primer_harness::wire::{self, Ack, Packet, frame, unsubscribe};
 use primer_harness::{Client, SILENCE, TIMEOUT, Version};
 
-use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_taken, broker, durable_manual};
+use crate::v5::fixture::{
+    MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_packet_accepted, broker, durable_manual,
+};
 
 fn with_filter(filter: &[u8]) -> Vec<u8> {
     let mut body = vec![0, 1, 0];
@@ -13,29 +15,29 @@ fn with_filter(filter: &[u8]) -> Vec<u8> {
 
 /// [MQTT-3.10.1-1]
 #[test]
-fn an_unsubscribe_with_other_flags_is_malformed() {
+fn unsubscribe_with_wrong_flags_is_malformed() {
     for flags in [0x0, 0x1, 0x3, 0x6, 0xa] {
         assert_closed_with(broker().addr(), &frame(0xa0 | flags, &with_filter(b"a")), &[MALFORMED]);
     }
-    assert_taken(broker().addr(), &frame(0xa2, &with_filter(b"a")));
+    assert_packet_accepted(broker().addr(), &frame(0xa2, &with_filter(b"a")));
 }
 
 /// [MQTT-3.10.3-1]
 #[test]
-fn a_filter_to_remove_that_is_not_utf8_is_malformed() {
+fn non_utf8_unsubscribe_filter_is_malformed() {
     assert_closed_with(broker().addr(), &frame(0xa2, &with_filter(&[b'a', 0xff])), &[MALFORMED]);
 }
 
 /// [MQTT-3.10.3-2]
 #[test]
-fn an_unsubscribe_without_a_filter_is_a_protocol_error() {
+fn unsubscribe_without_filter_is_protocol_error() {
     assert_closed_with(broker().addr(), &unsubscribe(Version::V5, 1, &[]), &[PROTOCOL_ERROR]);
 }
 
-/// Only a filter that is equal character for character is removed [MQTT-3.10.4-1], and no more messages arrive for it
+/// Only a filter that matches character for character is removed [MQTT-3.10.4-1], and no more messages arrive for it
 /// [MQTT-3.10.4-2].
 #[test]
-fn only_the_equal_filter_is_removed() {
+fn only_identical_filter_is_removed() {
     let broker = broker();
     let mut client = Client::v5(broker.addr(), "unsubeq");
     client.subscribe_with(&[("unsubeq/+", 1), ("unsubeq/B", 1)], &[]);
@@ -54,7 +56,7 @@ fn only_the_equal_filter_is_removed() {
 
 /// [MQTT-3.10.4-4] [MQTT-3.10.4-5] [MQTT-3.10.4-6] [MQTT-3.11.3-1] [MQTT-3.11.3-2]
 #[test]
-fn an_unsuback_has_the_identifier_and_a_code_for_each_filter_in_order() {
+fn unsuback_has_packet_id_and_one_code_per_filter() {
     let broker = broker();
     let mut client = Client::v5(broker.addr(), "unsuback");
     client.subscribe_with(&[("unsuback/a", 1), ("unsuback/b", 1), ("$share/g/unsuback/c", 1)], &[]);
@@ -76,9 +78,9 @@ fn an_unsuback_has_the_identifier_and_a_code_for_each_filter_in_order() {
     );
 }
 
-/// The next connection completes the QoS 2 exchange, and gets the QoS 1 message again [MQTT-3.10.4-3].
+/// The next connection completes the QoS 2 exchange and receives the QoS 1 message again [MQTT-3.10.4-3].
 #[test]
-fn deliveries_that_had_begun_are_brought_to_their_end() {
+fn in_flight_deliveries_complete_after_unsubscribe() {
     let broker = broker();
     let mut client = durable_manual(broker.addr(), "unsubmid");
     client.subscribe("unsubmid/t", 2);
@@ -101,10 +103,10 @@ fn deliveries_that_had_begun_are_brought_to_their_end() {
     client.expect_no_publish_before_ping();
 }
 
-/// Retained messages that are not queued yet are no longer sent after an unsubscribe [MQTT-3.10.4-2]. Queued ones may
-/// still arrive.
+/// Retained messages that haven't been queued yet aren't sent after an unsubscribe [MQTT-3.10.4-2]. Those already
+/// queued may still arrive.
 #[test]
-fn kept_messages_that_were_not_queued_yet_stop_with_the_subscription() {
+fn unsubscribe_stops_pending_retained_delivery() {
     let broker = broker();
     let mut publisher = Client::v5(broker.addr(), "unsubkept-pub");
     for n in 0..100 {

@@ -1,4 +1,4 @@
-//! Effect of DISCONNECT and the will delay on wills (3.14.4, 3.1.3.2.2).
+//! How DISCONNECT and the will delay affect wills (3.14.4, 3.1.3.2.2).
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use primer_harness::{Client, SILENCE, Version};
 
 use crate::v5::fixture::{broker, unique};
 
-/// Connects a subscriber to the topic, and a client with a will to it.
+/// Connects a subscriber to `topic`, and a client whose will is addressed to it.
 fn pair(topic: &str, delay: Option<u32>, expiry: u32) -> (Client, Client) {
     let broker = broker();
     let mut subscriber = Client::v5(broker.addr(), &unique("will-sub"));
@@ -17,9 +17,10 @@ fn pair(topic: &str, delay: Option<u32>, expiry: u32) -> (Client, Client) {
     (subscriber, Client::v5_with(broker.addr(), topic, |c| c.session_expiry(expiry).will(will)))
 }
 
-/// A DISCONNECT with 0x00 drops the will [MQTT-3.14.4-3], and a DISCONNECT without a code means 0x00 [MQTT5-3.14.2.1].
+/// A DISCONNECT with 0x00 discards the will [MQTT-3.14.4-3], and a DISCONNECT without a code means 0x00
+/// [MQTT5-3.14.2.1].
 #[test]
-fn a_disconnect_0x00_drops_the_will() {
+fn normal_disconnect_discards_will() {
     for (n, bytes) in [disconnect(), disconnect_with(0, None), disconnect_with(0, Some(&[]))].iter().enumerate() {
         let (mut subscriber, mut client) = pair(&format!("willdrop-{n}"), None, 0);
         client.send(bytes);
@@ -28,9 +29,9 @@ fn a_disconnect_0x00_drops_the_will() {
     }
 }
 
-/// The will is dropped for good, not only delayed until the session ends [MQTT-3.14.4-3].
+/// The will is discarded permanently, rather than postponed until the session ends [MQTT-3.14.4-3].
 #[test]
-fn a_dropped_will_does_not_come_with_the_end_of_the_session() {
+fn discarded_will_is_not_published_on_session_expiry() {
     let (mut subscriber, client) = pair("willexpiry", Some(1), 1);
     client.disconnect();
     subscriber.expect_no_publish(Duration::from_millis(1500));
@@ -38,7 +39,7 @@ fn a_dropped_will_does_not_come_with_the_end_of_the_session() {
 
 /// The will is published after a DISCONNECT with 0x04 [MQTT5-3.14.2.1-2], and after one with an error code.
 #[test]
-fn a_disconnect_0x04_leaves_the_will_to_be_published() {
+fn disconnect_with_0x04_or_error_publishes_will() {
     for code in [0x04, 0x80, 0x98] {
         let (mut subscriber, client) = pair(&format!("willsent-{code}"), None, 0);
         client.disconnect_with(code, &[]);
@@ -47,9 +48,9 @@ fn a_disconnect_0x04_leaves_the_will_to_be_published() {
     }
 }
 
-/// A connection that ends without a DISCONNECT publishes the will, after a close or a reset.
+/// The will is published when a connection is closed or reset without a DISCONNECT.
 #[test]
-fn a_connection_that_breaks_publishes_the_will() {
+fn will_is_published_on_connection_loss() {
     let (mut subscriber, client) = pair("willclose", None, 0);
     client.abort();
     assert_eq!(subscriber.recv().text(), "gone");
@@ -58,9 +59,8 @@ fn a_connection_that_breaks_publishes_the_will() {
     assert_eq!(subscriber.recv().text(), "gone");
 }
 
-/// The will is published after its delay.
 #[test]
-fn a_will_waits_for_its_delay() {
+fn will_is_published_after_its_delay() {
     let (mut subscriber, client) = pair("willdelay", Some(1), 60);
     let broken = Instant::now();
     client.abort();
@@ -68,9 +68,9 @@ fn a_will_waits_for_its_delay() {
     assert!(broken.elapsed() >= Duration::from_millis(950), "after {:?}", broken.elapsed());
 }
 
-/// The will is dropped if the client reconnects before the delay is over.
+/// The will is discarded if the client reconnects before the delay has elapsed.
 #[test]
-fn a_delayed_will_is_dropped_when_the_client_comes_back() {
+fn reconnect_cancels_delayed_will() {
     let (mut subscriber, client) = pair("willback", Some(1), 60);
     client.abort();
     std::thread::sleep(SILENCE / 4);
@@ -79,9 +79,9 @@ fn a_delayed_will_is_dropped_when_the_client_comes_back() {
     subscriber.expect_no_publish(Duration::from_millis(1400));
 }
 
-/// The end of the session also ends the delay: by expiry, with an interval of 0, or by a clean start.
+/// Ending the session also ends the delay, whether by expiry, an interval of 0, or a clean start.
 #[test]
-fn the_end_of_the_session_publishes_a_delayed_will() {
+fn session_end_publishes_delayed_will() {
     let (mut subscriber, client) = pair("willends-0", Some(600), 0);
     client.abort();
     assert_eq!(subscriber.recv().text(), "gone");
@@ -94,9 +94,9 @@ fn the_end_of_the_session_publishes_a_delayed_will() {
     assert_eq!(subscriber.recv().text(), "gone");
 }
 
-/// A takeover publishes the will of the old connection, unless its delay gives the new connection time to drop it.
+/// A takeover publishes the old connection's will, unless a will delay gives the new connection time to cancel it.
 #[test]
-fn a_takeover_publishes_a_will_without_delay() {
+fn takeover_publishes_will_only_if_not_delayed() {
     let again = |id: &str| Client::v5_with(broker().addr(), id, |c| c.clean(false).session_expiry(60));
     let (mut subscriber, _first) = pair("willtaken-1", None, 60);
     let _second = again("willtaken-1");
@@ -108,7 +108,7 @@ fn a_takeover_publishes_a_will_without_delay() {
 
 /// The will reaches clients of both versions.
 #[test]
-fn a_will_reaches_clients_of_3_1_1() {
+fn will_reaches_v311_subscribers() {
     let mut old = Client::connect_with(broker().addr(), Version::V311, "willold-sub", |c| c);
     old.subscribe("willold", 1);
     let (_subscriber, client) = pair("willold", None, 0);

@@ -1,4 +1,4 @@
-//! Client identifiers (3.1.3.1): accepted identifiers, the sessions that they name, and identifiers that the broker
+//! Client identifiers (3.1.3.1): which ones are accepted, the sessions they identify, and those that the broker
 //! assigns.
 
 use std::net::SocketAddr;
@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use primer_harness::wire::{connect, prop};
 use primer_harness::{Client, Version};
 
-use crate::v5_connect::fixture::{V, broker, opened_with};
+use crate::v5_connect::fixture::{V, accepted_connection_with, broker};
 
 /// Identifiers of 1 to 23 letters and digits are accepted [MQTT-3.1.3-5]: all lengths, all 62 characters. The broker
 /// assigns no identifier to a client that has one.
@@ -16,16 +16,16 @@ fn identifiers_of_1_to_23_letters_and_digits_are_accepted() {
     let characters: String = ('0'..='9').chain('a'..='z').chain('A'..='Z').collect();
     let ids = (1..=23).map(|length| &characters[..length]).chain([&characters[23..46], &characters[39..62]]);
     for id in ids {
-        let (mut raw, _, props) = opened_with(broker.addr(), &connect(V, id));
+        let (mut raw, _, props) = accepted_connection_with(broker.addr(), &connect(V, id));
         assert_eq!(prop::text(&props, prop::ASSIGNED_CLIENT_IDENTIFIER), None);
         raw.expect_alive();
     }
 }
 
-/// The identifier names the session [MQTT-3.1.3-2], whatever the client's protocol version, and all of its characters
-/// are significant.
+/// The identifier determines the session [MQTT-3.1.3-2] regardless of the client's protocol version, and every
+/// character is significant.
 #[test]
-fn the_identifier_names_the_session() {
+fn client_id_identifies_session() {
     let broker = broker();
     let long = "x".repeat(10_000);
     for id in ["id-name", "id-name2", "id-Name", &long, &format!("{long}2"), "id é/+ #"] {
@@ -49,7 +49,7 @@ fn assigned(addr: SocketAddr, clean: bool) -> (Client, String) {
 /// A client with an empty identifier gets a unique identifier [MQTT-3.1.3-6] [MQTT-3.2.2-16] in its CONNACK
 /// [MQTT-3.1.3-7], with or without a clean start.
 #[test]
-fn an_empty_identifier_gets_one_that_no_other_client_has() {
+fn empty_client_id_is_assigned_unique_id() {
     let broker = broker();
     let mut clients: Vec<(Client, String)> = [true, false, true, false].map(|c| assigned(broker.addr(), c)).into();
     let mut ids: Vec<&str> = clients.iter().map(|(_, id)| id.as_str()).collect();
@@ -63,10 +63,10 @@ fn an_empty_identifier_gets_one_that_no_other_client_has() {
     }
 }
 
-/// An assigned identifier works as if the client had sent it [MQTT-3.1.3-7]: it leads back to the session, and takes
-/// over an open connection.
+/// An assigned identifier works as if the client had sent it [MQTT-3.1.3-7]: it resumes the session and takes over an
+/// open connection.
 #[test]
-fn the_assigned_identifier_leads_back_to_the_session() {
+fn assigned_client_id_resumes_session() {
     let broker = broker();
     let (mut client, id) = assigned(broker.addr(), true);
     client.subscribe("id-assigned", 1);
@@ -81,10 +81,10 @@ fn the_assigned_identifier_leads_back_to_the_session() {
     second.ping();
 }
 
-/// A second client with the same identifier disconnects the first with 0x8E and a close [MQTT-3.1.4-3], and no other
-/// client.
+/// A second client with the same identifier disconnects the first with 0x8E [MQTT-3.1.4-3]. Other clients are
+/// unaffected.
 #[test]
-fn a_client_with_the_same_identifier_pushes_the_first_one_out() {
+fn same_client_id_takes_over_existing_connection() {
     let broker = broker();
     let mut bystander = Client::v5(broker.addr(), "id-bystander");
     let mut first = Client::v5(broker.addr(), "id-twin");

@@ -1,16 +1,16 @@
-//! Limits that a client states: maximum packet size (3.1.2.11.4) and topic alias maximum (3.1.2.11.5).
+//! Limits that a client specifies: maximum packet size (3.1.2.11.4) and topic alias maximum (3.1.2.11.5).
 
 use std::collections::HashMap;
 
 use primer_harness::wire::{connect, prop, publish, subscribe, unsubscribe};
 use primer_harness::{Broker, Client, Packet, Raw, Received, SILENCE};
 
-use crate::v5_connect::fixture::{V, broker, knock};
+use crate::v5_connect::fixture::{V, broker, open_and_send_connect};
 
 /// A message that is too large for a client is dropped and counts as delivered [MQTT-3.1.2-25]. Later messages are not
 /// held up, whether live, queued or retained. No packet is larger than the client's maximum [MQTT-3.1.2-24].
 #[test]
-fn messages_too_large_for_a_client_are_dropped_and_hold_nothing_up() {
+fn oversized_messages_are_dropped_without_blocking_others() {
     let broker = broker();
     let mut sender = Client::v5(broker.addr(), "large-pub");
     let open = || {
@@ -51,9 +51,9 @@ fn messages_too_large_for_a_client_are_dropped_and_hold_nothing_up() {
     client.expect_no_publish_before_ping();
 }
 
-/// A message for two clients is compared with the maximum of each [MQTT-3.1.2-25].
+/// A message for two clients is checked against each client's own maximum [MQTT-3.1.2-25].
 #[test]
-fn a_message_too_large_for_one_client_goes_to_the_other() {
+fn message_too_large_for_one_client_reaches_others() {
     let broker = broker();
     let mut small = Client::v5_with(broker.addr(), "two-small", |c| c.props(&[prop::maximum_packet_size(50)]));
     let mut large = Client::v5(broker.addr(), "two-large");
@@ -68,7 +68,7 @@ fn a_message_too_large_for_one_client_goes_to_the_other() {
 /// No packet of any type is larger than the client's maximum [MQTT-3.1.2-24]: CONNACK, SUBACK, UNSUBACK, and the
 /// DISCONNECT that ends a connection.
 #[test]
-fn no_packet_is_larger_than_the_client_takes() {
+fn no_packet_exceeds_client_maximum() {
     let broker = Broker::with_args(&["--set", "mqtt.max_session_expiry=10", "--set", "mqtt.max_keep_alive=30"]);
     let filters: Vec<String> = (0..60).map(|n| format!("size/{n}")).collect();
     let subscribed: Vec<(&str, u8)> = filters.iter().map(|filter| (filter.as_str(), 1)).collect();
@@ -82,8 +82,8 @@ fn no_packet_is_larger_than_the_client_takes() {
             publish(V, "$SYS/size", b"x").qos(1, 1).build(),
             publish(V, "size/#", b"x").build(),
         ] {
-            let mut raw = knock(broker.addr(), &packet.build());
-            // The broker may close the connection without an answer if the CONNACK does not fit.
+            let mut raw = open_and_send_connect(broker.addr(), &packet.build());
+            // The broker may close the connection without a response if the CONNACK doesn't fit.
             let _ = raw.try_send(&[&request[..], &[0xe0, 0]].concat());
             for packet in raw.recv_until_closed() {
                 assert!(
@@ -96,14 +96,14 @@ fn no_packet_is_larger_than_the_client_takes() {
     }
 }
 
-/// A refusing CONNACK omits its reason string if the packet would be too large with it [MQTT-3.2.2-19], and also user
-/// properties [MQTT-3.2.2-20] [MQTT-3.1.2-24]. The code is always present.
+/// An error CONNACK omits its reason string [MQTT-3.2.2-19] and user properties [MQTT-3.2.2-20] [MQTT-3.1.2-24] if they
+/// would make the packet too large. The reason code is always present.
 #[test]
-fn a_refusing_connack_leaves_out_what_does_not_fit() {
+fn error_connack_omits_properties_that_do_not_fit() {
     let broker =
         Broker::with_args(&["--user", "ann:secret", "--set", "mqtt.max_qos=0", "--set", "mqtt.retain_available=false"]);
     for maximum in 1..=60_u32 {
-        // The broker would delay more wrong passwords than these.
+        // Any more wrong passwords would trigger login throttling.
         let is_tried = [1, 4, 5, 20, 60].contains(&maximum);
         let wrong_password = is_tried.then(|| connect(V, "refused-size").user("ann").password(b"wrong"));
         let others = [
@@ -113,7 +113,7 @@ fn a_refusing_connack_leaves_out_what_does_not_fit() {
         ];
         for packet in others.into_iter().chain(wrong_password) {
             let packet = packet.props(&[prop::maximum_packet_size(maximum)]);
-            let packets = knock(broker.addr(), &packet.build()).recv_until_closed();
+            let packets = open_and_send_connect(broker.addr(), &packet.build()).recv_until_closed();
             assert!(packets.iter().all(|bytes| bytes.len() <= maximum as usize), "{maximum}: {packets:02x?}");
             if maximum >= 5 {
                 assert!(packets.len() == 1 && packets[0][3] >= 0x80, "{maximum}: {packets:02x?}");
@@ -147,13 +147,13 @@ fn resolve(raw: &mut Raw, count: usize) -> (Vec<String>, Vec<u32>) {
 /// No topic alias is 0 or above the client's topic alias maximum [MQTT-3.1.2-26]. A client whose maximum is 0 or absent
 /// gets none [MQTT-3.1.2-27]. The resolved topics are always right.
 #[test]
-fn topic_aliases_stay_within_the_clients_maximum() {
+fn topic_aliases_stay_within_client_maximum() {
     let broker = broker();
     let mut sender = Client::v5(broker.addr(), "alias-pub");
     for maximum in [None, Some(0), Some(1), Some(3), Some(u16::MAX)] {
         let mut packet = connect(V, "alias");
         packet = maximum.map_or(packet.clone(), |maximum| packet.props(&[prop::topic_alias_maximum(maximum)]));
-        let mut raw = knock(broker.addr(), &packet.build());
+        let mut raw = open_and_send_connect(broker.addr(), &packet.build());
         assert_eq!(raw.recv(true).reason(), Some(0));
         raw.send(&subscribe(V, 1, &[("alias/#", 0)]));
         raw.expect(&[0x90, 4, 0, 1, 0, 0]);

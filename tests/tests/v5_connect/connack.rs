@@ -1,20 +1,20 @@
-//! CONNACK (3.2): its place as the first packet, its session present flag, and its codes.
+//! CONNACK (3.2): that it is sent first, its session present flag, and its reason codes.
 
 use primer_harness::wire::{Will, connect, prop, publish, subscribe};
 use primer_harness::{Broker, Client, Packet, Raw};
 
-use crate::v5_connect::fixture::{V, broker, knock, opened_with};
+use crate::v5_connect::fixture::{V, accepted_connection_with, broker, open_and_send_connect};
 
-/// Codes that CONNACK may have (table 3-1).
+/// Valid CONNACK reason codes (table 3-1).
 const CODES: [u8; 22] = [
     0x00, 0x80, 0x81, 0x82, 0x83, 0x84, 0x85, 0x86, 0x87, 0x88, 0x89, 0x8a, 0x8c, 0x90, 0x95, 0x97, 0x99, 0x9a, 0x9b,
     0x9c, 0x9d, 0x9f,
 ];
 
-/// CONNACK comes before all other packets [MQTT-3.2.0-1] and only once [MQTT-3.2.0-2], even if the session has queued
-/// messages and the client does not wait for CONNACK. The accepted CONNECT gets 0x00 [MQTT-3.1.4-5].
+/// CONNACK precedes all other packets [MQTT-3.2.0-1] and is sent only once [MQTT-3.2.0-2], even if the session has
+/// queued messages and the client doesn't wait for CONNACK. The accepted CONNECT gets 0x00 [MQTT-3.1.4-5].
 #[test]
-fn connack_is_the_first_packet_to_a_client() {
+fn connack_is_first_packet_sent() {
     let broker = broker();
     let packet = connect(V, "first-ack").clean(false).session_expiry(60);
     let mut subscriber = Client::open(broker.addr(), &packet);
@@ -28,7 +28,7 @@ fn connack_is_the_first_packet_to_a_client() {
         subscribe(V, 7, &[("first-ack/retained", 0)]),
         publish(V, "first-ack/t", b"own").qos(1, 9).build(),
     ];
-    let mut raw = knock(broker.addr(), &hasty.concat());
+    let mut raw = open_and_send_connect(broker.addr(), &hasty.concat());
     assert!(matches!(raw.recv(true), Packet::Connack { session_present: true, code: 0, .. }));
     let mut kinds: Vec<u8> = (0..5).filter_map(|_| raw.recv_packet()).map(|packet| packet[0] >> 4).collect();
     kinds.sort_unstable();
@@ -39,7 +39,7 @@ fn connack_is_the_first_packet_to_a_client() {
 /// [MQTT-3.2.2-3]. The other acknowledge flags are 0 [MQTT-3.2.2-1]. The broker acts on the clean start flag each time
 /// [MQTT-3.1.4-4] [MQTT-3.1.4-5].
 #[test]
-fn session_present_tells_whether_there_was_a_session() {
+fn session_present_reflects_stored_session() {
     let broker = broker();
     let mut before: Option<Raw> = None;
     // The last value is true if the connection stays open until the next one takes over.
@@ -53,7 +53,8 @@ fn session_present_tells_whether_there_was_a_session() {
         (true, 0, true),
         (false, 1, false),
     ] {
-        let mut raw = knock(broker.addr(), &connect(V, "present").clean(clean).session_expiry(60).build());
+        let mut raw =
+            open_and_send_connect(broker.addr(), &connect(V, "present").clean(clean).session_expiry(60).build());
         let packet = raw.recv_packet().unwrap_or_default();
         assert_eq!((packet[0], packet[2], packet[3]), (0x20, present, 0), "{packet:02x?}");
         if let Some(mut pushed_out) = before.take() {
@@ -68,10 +69,10 @@ fn session_present_tells_whether_there_was_a_session() {
     }
 }
 
-/// Each refusal has one of the codes of CONNACK [MQTT-3.2.2-8], session present 0 [MQTT-3.2.2-6] and the other
+/// Every rejection has a valid CONNACK reason code [MQTT-3.2.2-8], session present 0 [MQTT-3.2.2-6] and the other
 /// acknowledge flags 0 [MQTT-3.2.2-1], and the connection is closed [MQTT-3.2.2-7].
 #[test]
-fn refusals_have_a_code_of_connack_and_are_followed_by_a_close() {
+fn rejections_use_valid_connack_code_and_close_connection() {
     let broker =
         Broker::with_args(&["--user", "ann:secret", "--set", "mqtt.max_qos=0", "--set", "mqtt.retain_available=false"]);
     let right = |id| connect(V, id).user("ann").password(b"secret");
@@ -90,7 +91,7 @@ fn refusals_have_a_code_of_connack_and_are_followed_by_a_close() {
         right("codes").flags(0xc3),
     ];
     for packet in refused {
-        let packets = knock(broker.addr(), &packet.build()).recv_until_closed();
+        let packets = open_and_send_connect(broker.addr(), &packet.build()).recv_until_closed();
         match packets.first().map(Vec::as_slice) {
             None => {}
             Some([0x20, _, 0, code, ..]) if *code >= 0x80 => {
@@ -100,5 +101,5 @@ fn refusals_have_a_code_of_connack_and_are_followed_by_a_close() {
             Some(other) => panic!("{packet:?} was answered with {other:02x?}"),
         }
     }
-    opened_with(broker.addr(), &right("codes")).0.expect_alive();
+    accepted_connection_with(broker.addr(), &right("codes")).0.expect_alive();
 }

@@ -1,9 +1,9 @@
-//! Authentication of clients (3.1.4), and packets that arrive before its result.
+//! Client authentication (3.1.4), and packets that arrive before it completes.
 
 use primer_harness::wire::{Will, auth, connect, disconnect, prop, publish, subscribe};
 use primer_harness::{Broker, Client, Packet, Raw, SILENCE};
 
-use crate::v5_connect::fixture::{V, assert_refused, opened_with};
+use crate::v5_connect::fixture::{V, accepted_connection_with, assert_refused};
 
 const BAD_USER_NAME_OR_PASSWORD: u8 = 0x86;
 
@@ -15,10 +15,10 @@ fn broker_with_users() -> Broker {
 /// otherwise [MQTT-3.1.2-16] [MQTT-3.1.2-18]. A client that fails the check gets a CONNACK of 0x80 or more
 /// [MQTT-3.2.2-7], and its connection is closed [MQTT-3.1.4-2].
 #[test]
-fn only_the_right_user_name_and_password_are_let_in() {
+fn only_correct_credentials_are_accepted() {
     let broker = broker_with_users();
     let right = connect(V, "let-in").user("ann").password(b"secret");
-    opened_with(broker.addr(), &right).0.expect_alive();
+    accepted_connection_with(broker.addr(), &right).0.expect_alive();
     for wrong in [
         connect(V, "let-in"),
         connect(V, "let-in").user("ann"),
@@ -35,9 +35,9 @@ fn only_the_right_user_name_and_password_are_let_in() {
     }
 }
 
-/// Packets after a refused CONNECT are ignored [MQTT-3.1.4-6]: no publish, no retained message, no will, no session.
+/// Packets after a rejected CONNECT are ignored [MQTT-3.1.4-6]: no publish, no retained message, no will, no session.
 #[test]
-fn what_follows_a_refused_connect_is_ignored() {
+fn packets_after_rejected_connect_are_ignored() {
     let broker = broker_with_users();
     let mut watcher = Client::v5_with(broker.addr(), "watch", |c| c.user("ann").password(b"secret"));
     watcher.subscribe("refused/#", 0);
@@ -57,10 +57,10 @@ fn what_follows_a_refused_connect_is_ignored() {
     assert!(!Client::open(broker.addr(), &right).session_present(), "a refused client left a session");
 }
 
-/// A CONNACK with another code than 0x00 has session present 0, even if there is a session [MQTT-3.2.2-6]. The
-/// connection is closed [MQTT-3.2.2-7], and neither the session nor its own connection is affected.
+/// A CONNACK with a nonzero code has session present 0, even if a session exists [MQTT-3.2.2-6]. The connection is
+/// closed [MQTT-3.2.2-7], and the existing session and its connection are unaffected.
 #[test]
-fn a_refusal_has_session_present_clear_and_harms_no_session() {
+fn rejection_clears_session_present_and_keeps_session() {
     let broker = broker_with_users();
     let right = connect(V, "owner").clean(false).user("ann").password(b"secret").session_expiry(60);
     let mut owner = Client::open(broker.addr(), &right);
@@ -74,8 +74,8 @@ fn a_refusal_has_session_present_clear_and_harms_no_session() {
     assert!(Client::open(broker.addr(), &right).session_present());
 }
 
-/// Starts an enhanced authentication and returns the connection after the broker's AUTH. No other packet is sent to a
-/// client before its CONNACK [MQTT-3.2.0-1].
+/// Starts enhanced authentication and returns the connection after the broker's AUTH. That is the only packet a client
+/// may receive before CONNACK [MQTT-3.2.0-1].
 #[track_caller]
 fn half_authenticated(broker: &Broker) -> Raw {
     let props = [prop::authentication_method("SCRAM-SHA-256"), prop::authentication_data(b"n,,n=ann,r=clientnonce")];
@@ -91,9 +91,9 @@ fn half_authenticated(broker: &Broker) -> Raw {
 }
 
 /// Between a CONNECT with an authentication method and its CONNACK a client may only send AUTH and DISCONNECT
-/// [MQTT-3.1.2-30]. Any other packet is refused and has no effect [MQTT-3.2.0-1].
+/// [MQTT-3.1.2-30]. Any other packet is rejected and has no effect [MQTT-3.2.0-1].
 #[test]
-fn only_auth_may_come_before_the_connack_of_an_enhanced_authentication() {
+fn only_auth_is_allowed_during_enhanced_authentication() {
     let broker = broker_with_users();
     let mut watcher = Client::v5_with(broker.addr(), "watch", |c| c.user("ann").password(b"secret"));
     watcher.subscribe("half/#", 0);

@@ -1,6 +1,6 @@
-//! Shared broker of the tests, and the steps with which most of them begin.
+//! The shared test broker, and common setup steps.
 //!
-//! Tests on a shared broker use different client identifiers and topics, which begin with the test's subject.
+//! Tests on the shared broker use distinct client identifiers and topics, prefixed with the test's subject.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -9,15 +9,15 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use primer_harness::wire::{self, Connect, connect};
 use primer_harness::{Broker, Packet, Prop, Raw, Version};
 
-/// Protocol version of these tests.
+/// The protocol version for these tests.
 pub(crate) const V: Version = Version::V5;
 /// Reason code MALFORMED_PACKET.
 pub(crate) const MALFORMED: u8 = 0x81;
 /// Reason code PROTOCOL_ERROR.
 pub(crate) const PROTOCOL_ERROR: u8 = 0x82;
 
-/// Returns a broker without options, shared by all tests that run at the same time. The broker ends with the last test
-/// that uses it: a static value is never dropped, and would leave the process behind.
+/// Returns a broker with default options, shared by all concurrently running tests. It stops with the last test that
+/// uses it. A plain static would never be dropped, and would leave the process running.
 pub(crate) fn broker() -> Arc<Broker> {
     static SHARED: Mutex<Weak<Broker>> = Mutex::new(Weak::new());
     let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -36,7 +36,7 @@ pub(crate) fn unique(name: &str) -> String {
 
 /// Opens a connection and sends these bytes.
 #[track_caller]
-pub(crate) fn knock(addr: SocketAddr, bytes: &[u8]) -> Raw {
+pub(crate) fn open_and_send_connect(addr: SocketAddr, bytes: &[u8]) -> Raw {
     let mut raw = Raw::connect(addr);
     raw.send(bytes);
     raw
@@ -45,34 +45,34 @@ pub(crate) fn knock(addr: SocketAddr, bytes: &[u8]) -> Raw {
 /// Returns an accepted connection, for tests that send exact bytes.
 #[track_caller]
 pub(crate) fn opened(addr: SocketAddr, name: &str) -> Raw {
-    opened_with(addr, &connect(V, &unique(name))).0
+    accepted_connection_with(addr, &connect(V, &unique(name))).0
 }
 
-/// Connects with this CONNECT. Returns the connection, its session present flag, and the properties of the CONNACK.
+/// Connects with this CONNECT. Returns the connection, its session present flag, and the CONNACK properties.
 #[track_caller]
-pub(crate) fn opened_with(addr: SocketAddr, packet: &Connect) -> (Raw, bool, Vec<Prop>) {
-    let mut raw = knock(addr, &packet.build());
+pub(crate) fn accepted_connection_with(addr: SocketAddr, packet: &Connect) -> (Raw, bool, Vec<Prop>) {
+    let mut raw = open_and_send_connect(addr, &packet.build());
     match raw.recv(true) {
         Packet::Connack { session_present, code: 0, props } => (raw, session_present, props),
         other => panic!("{packet:?} was answered with {other:02x?}"),
     }
 }
 
-/// Asserts that a connection that begins with these bytes is refused: the broker closes it, with one of these codes in
-/// a CONNACK or without a CONNACK.
+/// Asserts that a connection starting with these bytes is rejected: the broker closes it, either without a CONNACK or
+/// with one of these codes.
 #[track_caller]
-pub(crate) fn assert_not_let_in(addr: SocketAddr, bytes: &[u8], codes: &[u8]) {
-    let code = knock(addr, bytes).expect_refused(true);
+pub(crate) fn assert_connection_rejected(addr: SocketAddr, bytes: &[u8], codes: &[u8]) {
+    let code = open_and_send_connect(addr, bytes).expect_refused(true);
     assert!(code.is_none_or(|code| codes.contains(&code)), "{code:02x?} is none of {codes:02x?}: {bytes:02x?}");
 }
 
-/// Asserts that a CONNECT is refused with this code, and the connection closed.
+/// Asserts that a CONNECT is rejected with this code and that the connection is closed.
 #[track_caller]
 pub(crate) fn assert_refused(addr: SocketAddr, packet: &Connect, code: u8) {
-    assert_eq!(knock(addr, &packet.build()).expect_refused(true), Some(code), "{packet:02x?}");
+    assert_eq!(open_and_send_connect(addr, &packet.build()).expect_refused(true), Some(code), "{packet:02x?}");
 }
 
-/// Asserts that these bytes make the broker end an accepted connection with a DISCONNECT of this reason.
+/// Asserts that these bytes make the broker close an accepted connection with this DISCONNECT reason code.
 #[track_caller]
 pub(crate) fn assert_closes(addr: SocketAddr, bytes: &[u8], reason: u8) {
     let mut raw = opened(addr, "breach");
@@ -80,9 +80,9 @@ pub(crate) fn assert_closes(addr: SocketAddr, bytes: &[u8], reason: u8) {
     assert_eq!(raw.expect_refused(true), Some(reason), "{bytes:02x?}");
 }
 
-/// Asserts that the broker accepts these bytes, whatever its answer: the connection stays open.
+/// Asserts that the broker accepts these bytes and keeps the connection open, whatever it responds.
 #[track_caller]
-pub(crate) fn assert_takes(addr: SocketAddr, bytes: &[u8]) {
+pub(crate) fn assert_accepts_bytes(addr: SocketAddr, bytes: &[u8]) {
     let mut raw = opened(addr, "taken");
     raw.send(&[bytes, &wire::pingreq()].concat());
     loop {

@@ -3,7 +3,7 @@
 use primer_harness::wire::{connect, subscribe, unsubscribe};
 
 use crate::v5_connect::fixture::{
-    MALFORMED, PROTOCOL_ERROR, V, assert_closes, assert_not_let_in, assert_takes, broker, opened,
+    MALFORMED, PROTOCOL_ERROR, V, assert_accepts_bytes, assert_closes, assert_connection_rejected, broker, opened,
 };
 
 /// Flags other than the listed ones are malformed [MQTT-2.1.3-1]. With the listed flags each packet is accepted.
@@ -23,7 +23,7 @@ fn reserved_flags_must_be_as_listed() {
     for packet in packets {
         let right = packet[0] & 0x0f;
         if packet[0] != 0xe0 {
-            assert_takes(broker.addr(), &packet);
+            assert_accepts_bytes(broker.addr(), &packet);
         }
         for wrong in [0x00, 0x01, 0x02, 0x04, 0x08, 0x0f].into_iter().filter(|flags| *flags != right) {
             let mut damaged = packet.clone();
@@ -34,13 +34,13 @@ fn reserved_flags_must_be_as_listed() {
     for first_byte in [0x11, 0x12, 0x14, 0x18] {
         let mut packet = connect(V, "flags-connect").build();
         packet[0] = first_byte;
-        assert_not_let_in(broker.addr(), &packet, &[MALFORMED]);
+        assert_connection_rejected(broker.addr(), &packet, &[MALFORMED]);
     }
 }
 
-/// Packets of the broker have the listed flags [MQTT-2.1.3-1].
+/// The broker's own packets have the listed flags [MQTT-2.1.3-1].
 #[test]
-fn the_broker_sends_the_listed_flags() {
+fn broker_sends_correct_fixed_header_flags() {
     let broker = broker();
     let mut raw = opened(broker.addr(), "flags-sent");
     raw.send(&subscribe(V, 9, &[("flags/sent", 1)]));
@@ -60,7 +60,7 @@ fn the_broker_sends_the_listed_flags() {
 
 /// Type 0 is forbidden, and so are the packets that only a server sends [MQTT-2.1.3-1].
 #[test]
-fn packets_that_no_client_may_send_close_the_connection() {
+fn forbidden_packet_types_close_connection() {
     let broker = broker();
     for packet in
         [vec![0x00, 0], vec![0x20, 3, 0, 0, 0], vec![0x90, 4, 0, 1, 0, 0], vec![0xb0, 4, 0, 1, 0, 0], vec![0xd0, 0]]

@@ -5,12 +5,14 @@ use std::collections::HashSet;
 use primer_harness::wire::{Ack, binary, frame, publish, pubrel, subscribe, unsubscribe};
 use primer_harness::{Client, Packet, Received};
 
-use crate::v5_connect::fixture::{MALFORMED, PROTOCOL_ERROR, V, assert_not_let_in, assert_takes, broker, opened};
+use crate::v5_connect::fixture::{
+    MALFORMED, PROTOCOL_ERROR, V, assert_accepts_bytes, assert_connection_rejected, broker, opened,
+};
 
 /// SUBSCRIBE, UNSUBSCRIBE and PUBLISH above QoS 0 close the connection if their identifier is zero [MQTT-2.2.1-3].
-/// Valid identifiers, up to the highest, get an answer, which repeats the identifier [MQTT-2.2.1-5] [MQTT-2.2.1-6].
+/// Valid identifiers, up to the highest, are echoed in the response [MQTT-2.2.1-5] [MQTT-2.2.1-6].
 #[test]
-fn identifier_zero_closes_the_connection() {
+fn packet_id_zero_closes_connection() {
     let broker = broker();
     let requests = |pid: u16| {
         [
@@ -36,10 +38,10 @@ fn identifier_zero_closes_the_connection() {
     }
 }
 
-/// PUBACK, PUBREC, PUBREL and PUBCOMP repeat the identifier of their PUBLISH [MQTT-2.2.1-5], and SUBACK and UNSUBACK
-/// the identifier of the request [MQTT-2.2.1-6], whatever else is in flight.
+/// PUBACK, PUBREC, PUBREL and PUBCOMP echo the identifier of their PUBLISH [MQTT-2.2.1-5], and SUBACK and UNSUBACK echo
+/// that of their request [MQTT-2.2.1-6], whatever else is in flight.
 #[test]
-fn answers_repeat_the_identifier() {
+fn responses_echo_packet_id() {
     let broker = broker();
     let mut raw = opened(broker.addr(), "pid-acks");
     let requests = [
@@ -77,10 +79,10 @@ fn answers_repeat_the_identifier() {
     }
 }
 
-/// The broker gives each new PUBLISH above QoS 0 a free identifier other than zero [MQTT-2.2.1-4]. The identifiers of
-/// the two directions are independent.
+/// The broker assigns each new PUBLISH above QoS 0 an unused, nonzero identifier [MQTT-2.2.1-4]. Identifiers are
+/// independent in each direction.
 #[test]
-fn identifiers_of_the_broker_are_free_and_not_zero() {
+fn broker_packet_ids_are_nonzero_and_unused() {
     const COUNT: u16 = 300;
     let broker = broker();
     let mut receiver = Client::v5(broker.addr(), "pid-free");
@@ -96,7 +98,7 @@ fn identifiers_of_the_broker_are_free_and_not_zero() {
 
 /// A QoS 0 PUBLISH has no identifier: the properties follow the topic, in both directions [MQTT-2.2.1-2].
 #[test]
-fn a_qos_0_publish_has_no_identifier() {
+fn qos_0_publish_has_no_packet_id() {
     let broker = broker();
     let mut raw = opened(broker.addr(), "pid-none");
     raw.send(&subscribe(V, 1, &[("pid/none", 2)]));
@@ -106,10 +108,10 @@ fn a_qos_0_publish_has_no_identifier() {
     raw.expect_alive();
 }
 
-/// A packet without properties has a property length of zero [MQTT-2.2.2-1]: the broker writes the length, and a
-/// client's packet without it is malformed.
+/// A packet without properties has a property length of zero [MQTT-2.2.2-1]. The broker writes that length, and a
+/// client packet that omits it is malformed.
 #[test]
-fn a_packet_without_properties_has_their_length() {
+fn property_length_is_required_without_properties() {
     let broker = broker();
     let mut raw = opened(broker.addr(), "plen");
     raw.send(&subscribe(V, 1, &[("plen/t", 1)]));
@@ -131,8 +133,11 @@ fn a_packet_without_properties_has_their_length() {
     }
     let id = binary(b"plen-connect");
     let head = b"\x00\x04MQTT\x05\x02\x00\x3c";
-    assert_not_let_in(broker.addr(), &frame(0x10, &[&head[..], &id].concat()), &[MALFORMED]);
-    let mut raw = crate::v5_connect::fixture::knock(broker.addr(), &frame(0x10, &[&head[..], &[0], &id].concat()));
+    assert_connection_rejected(broker.addr(), &frame(0x10, &[&head[..], &id].concat()), &[MALFORMED]);
+    let mut raw = crate::v5_connect::fixture::open_and_send_connect(
+        broker.addr(),
+        &frame(0x10, &[&head[..], &[0], &id].concat()),
+    );
     assert!(matches!(raw.recv_within(primer_harness::TIMEOUT), Received::Packet(packet) if packet[3] == 0));
-    assert_takes(broker.addr(), b"\x30\x09\x00\x06plen/t\x00");
+    assert_accepts_bytes(broker.addr(), b"\x30\x09\x00\x06plen/t\x00");
 }

@@ -1,11 +1,12 @@
-//! Properties (2.2.2.2, 3.1.2.11, 3.1.3.2): the packets that may have them, how often, and with which values.
+//! Properties (2.2.2.2, 3.1.2.11, 3.1.3.2): which packets may carry them, how often, and with which values.
 
 use primer_harness::Prop;
 use primer_harness::wire::{Ack, Value, Will, ack_with, connect, disconnect_with, prop};
 use primer_harness::wire::{publish, subscribe_with, unsubscribe_with};
 
 use crate::v5_connect::fixture::{
-    MALFORMED, PROTOCOL_ERROR, V, assert_closes, assert_refused, assert_takes, broker, opened_with, unique,
+    MALFORMED, PROTOCOL_ERROR, V, accepted_connection_with, assert_accepts_bytes, assert_closes, assert_refused,
+    broker, unique,
 };
 
 /// Returns one of each property, with a value that is valid where the property is allowed.
@@ -51,45 +52,47 @@ fn those(allowed: &[u8]) -> impl Iterator<Item = Prop> {
     all().into_iter().filter(move |prop| allowed.contains(&prop.id))
 }
 
-/// Properties of CONNECT, except the two of enhanced authentication, which need a method that the broker supports.
+/// CONNECT properties, except the two for enhanced authentication, which need a method that the broker supports.
 const OF_CONNECT: [u8; 7] = [0x11, 0x17, 0x19, 0x21, 0x22, 0x26, 0x27];
 const OF_WILL: [u8; 7] = [0x01, 0x02, 0x03, 0x08, 0x09, 0x18, 0x26];
 const OF_PUBLISH: [u8; 7] = [0x01, 0x02, 0x03, 0x08, 0x09, 0x23, 0x26];
 
-/// A property that does not belong to CONNECT makes the packet malformed [MQTT5-2.2.2.2] [MQTT-3.1.4-1]. Properties of
-/// CONNECT are accepted.
+/// A property that isn't valid for CONNECT makes the packet malformed [MQTT5-2.2.2.2] [MQTT-3.1.4-1]. CONNECT's own
+/// properties are accepted.
 #[test]
-fn connect_has_its_own_properties_only() {
+fn connect_accepts_only_connect_properties() {
     let broker = broker();
     for prop in others(&[&OF_CONNECT[..], &[0x15, 0x16]].concat()) {
         assert_refused(broker.addr(), &connect(V, "props").props(&[prop]), MALFORMED);
     }
     for prop in those(&OF_CONNECT) {
-        opened_with(broker.addr(), &connect(V, "props").props(&[prop])).0.expect_alive();
+        accepted_connection_with(broker.addr(), &connect(V, "props").props(&[prop])).0.expect_alive();
     }
-    opened_with(broker.addr(), &connect(V, "props").props(&those(&OF_CONNECT).collect::<Vec<_>>())).0.expect_alive();
+    accepted_connection_with(broker.addr(), &connect(V, "props").props(&those(&OF_CONNECT).collect::<Vec<_>>()))
+        .0
+        .expect_alive();
 }
 
-/// The same holds for the will [MQTT5-2.2.2.2].
+/// A property that isn't valid for a will makes the packet malformed [MQTT5-2.2.2.2].
 #[test]
-fn a_will_has_its_own_properties_only() {
+fn will_accepts_only_will_properties() {
     let broker = broker();
     let with = |prop: Prop| connect(V, &unique("props-will")).will(Will::new("props/will", b"x").props(&[prop]));
     for prop in others(&OF_WILL) {
         assert_refused(broker.addr(), &with(prop), MALFORMED);
     }
     for prop in those(&OF_WILL) {
-        opened_with(broker.addr(), &with(prop)).0.expect_alive();
+        accepted_connection_with(broker.addr(), &with(prop)).0.expect_alive();
     }
 }
 
-/// The same holds for the packets that follow [MQTT5-2.2.2.2].
+/// The packets after CONNECT also accept only their own properties [MQTT5-2.2.2.2].
 #[test]
-fn later_packets_have_their_own_properties_only() {
+fn other_packets_accept_only_their_own_properties() {
     let broker = broker();
     type Build = fn(&[Prop]) -> Vec<u8>;
     let packets: [(&[u8], &[u8], Build); 5] = [
-        // A subscription identifier is a property of PUBLISH, but not of a client's PUBLISH.
+        // A subscription identifier is a valid PUBLISH property, but not from a client.
         (&OF_PUBLISH, &[0x0b], |props| publish(V, "props/t", b"x").props(props).build()),
         (&[0x0b, 0x26], &[], |props| subscribe_with(V, 1, &[("props/s", 0)], props)),
         (&[0x26], &[], |props| unsubscribe_with(V, 1, &["props/s"], props)),
@@ -101,7 +104,7 @@ fn later_packets_have_their_own_properties_only() {
             assert_closes(broker.addr(), &build(&[prop]), MALFORMED);
         }
         for prop in those(allowed) {
-            assert_takes(broker.addr(), &build(&[prop]));
+            assert_accepts_bytes(broker.addr(), &build(&[prop]));
         }
     }
     for prop in others(&[0x11, 0x1f, 0x26, 0x1c]) {
@@ -109,10 +112,10 @@ fn later_packets_have_their_own_properties_only() {
     }
 }
 
-/// A value that does not have the property's type makes the packet malformed [MQTT5-2.2.2.2]. Here the value is
-/// truncated, or longer than the property length.
+/// A value that doesn't match the property's type makes the packet malformed [MQTT5-2.2.2.2]. Here the value is either
+/// truncated or longer than the property length.
 #[test]
-fn a_value_of_the_wrong_type_is_malformed() {
+fn property_value_of_wrong_type_is_malformed() {
     let broker = broker();
     for raw in [
         &[0x21, 0x01][..],
@@ -126,13 +129,12 @@ fn a_value_of_the_wrong_type_is_malformed() {
     }
 }
 
-/// A property of CONNECT that is allowed once and occurs twice is a protocol error: session expiry
-/// [MQTT5-3.1.2.11.2-2], receive maximum [MQTT5-3.1.2.11.3], maximum packet size [MQTT5-3.1.2.11.4], topic alias
-/// maximum [MQTT5-3.1.2.11.5], request response information [MQTT5-3.1.2.11.6], request problem information
-/// [MQTT5-3.1.2.11.7], authentication method [MQTT5-3.1.2.11.9] and data [MQTT5-3.1.2.11.10]. User properties may occur
-/// any number of times.
+/// Repeating a CONNECT property that is allowed only once is a protocol error: session expiry [MQTT5-3.1.2.11.2-2],
+/// receive maximum [MQTT5-3.1.2.11.3], maximum packet size [MQTT5-3.1.2.11.4], topic alias maximum [MQTT5-3.1.2.11.5],
+/// request response information [MQTT5-3.1.2.11.6], request problem information [MQTT5-3.1.2.11.7], authentication
+/// method [MQTT5-3.1.2.11.9] and data [MQTT5-3.1.2.11.10]. User properties may occur any number of times.
 #[test]
-fn properties_of_connect_come_once() {
+fn duplicate_connect_property_is_protocol_error() {
     let broker = broker();
     for prop in those(&[&OF_CONNECT[..], &[0x15]].concat()).filter(|prop| prop.id != prop::USER_PROPERTY) {
         let twice = [prop.clone(), prop];
@@ -142,29 +144,29 @@ fn properties_of_connect_come_once() {
     let props = [prop::authentication_method("SCRAM-SHA-256"), data.clone(), data];
     assert_refused(broker.addr(), &connect(V, "props-twice").props(&props), PROTOCOL_ERROR);
     let user = prop::user_property("k", "v");
-    opened_with(broker.addr(), &connect(V, "props-twice").props(&[user.clone(), user])).0.expect_alive();
+    accepted_connection_with(broker.addr(), &connect(V, "props-twice").props(&[user.clone(), user])).0.expect_alive();
 }
 
 /// A will property that occurs twice is a protocol error, except for user properties [MQTT5-3.1.3.2].
 #[test]
-fn properties_of_a_will_come_once() {
+fn duplicate_will_property_is_protocol_error() {
     let broker = broker();
     for prop in those(&OF_WILL) {
         let will = Will::new("props/will-twice", b"x").props(&[prop.clone(), prop.clone()]);
         let packet = connect(V, "props-will-twice").will(will);
         if prop.id == prop::USER_PROPERTY {
-            opened_with(broker.addr(), &packet).0.expect_alive();
+            accepted_connection_with(broker.addr(), &packet).0.expect_alive();
         } else {
             assert_refused(broker.addr(), &packet, PROTOCOL_ERROR);
         }
     }
 }
 
-/// Values of the right type that are not allowed are protocol errors: a receive maximum of 0 [MQTT5-3.1.2.11.3], a
-/// maximum packet size of 0 [MQTT5-3.1.2.11.4], and requests for information other than 0 and 1 [MQTT5-3.1.2.11.6]
-/// [MQTT5-3.1.2.11.7]. The nearest allowed values are accepted.
+/// Well-typed but disallowed values are protocol errors: a receive maximum of 0 [MQTT5-3.1.2.11.3], a maximum packet
+/// size of 0 [MQTT5-3.1.2.11.4], and information requests other than 0 and 1 [MQTT5-3.1.2.11.6] [MQTT5-3.1.2.11.7]. The
+/// nearest allowed values are accepted.
 #[test]
-fn values_of_connect_properties_are_checked() {
+fn connect_property_values_are_validated() {
     let broker = broker();
     for prop in [
         prop::receive_maximum(0),
@@ -187,13 +189,13 @@ fn values_of_connect_properties_are_checked() {
         prop::request_response_information(0),
         prop::request_problem_information(0),
     ] {
-        opened_with(broker.addr(), &connect(V, "props-value").props(&[prop])).0.expect_alive();
+        accepted_connection_with(broker.addr(), &connect(V, "props-value").props(&[prop])).0.expect_alive();
     }
 }
 
 /// Authentication data without a method is a protocol error [MQTT5-3.1.2.11.10].
 #[test]
-fn authentication_data_need_a_method() {
+fn authentication_data_requires_method() {
     let broker = broker();
     let packet = connect(V, "props-auth").props(&[prop::authentication_data(b"d")]);
     assert_refused(broker.addr(), &packet, PROTOCOL_ERROR);

@@ -1,4 +1,4 @@
-//! Sessions (3.1.2.4, 3.1.2.11.2): clean start, expiry, and the expiry that the broker states.
+//! Sessions (3.1.2.4, 3.1.2.11.2): clean start, expiry, and the expiry interval that the broker returns.
 
 use std::net::SocketAddr;
 use std::thread::sleep;
@@ -21,7 +21,7 @@ fn open(addr: SocketAddr, id: &str, clean: bool, expiry: Option<u32>) -> Client 
 /// Clean start discards the old session and creates a new one [MQTT-3.1.2-4] [MQTT-3.1.4-4]: subscriptions and queued
 /// messages are gone.
 #[test]
-fn a_clean_start_begins_with_nothing() {
+fn clean_start_discards_previous_session() {
     let broker = broker();
     let mut sender = Client::v5(broker.addr(), "clean-pub");
     let mut client = open(broker.addr(), "clean", false, Some(60));
@@ -32,7 +32,7 @@ fn a_clean_start_begins_with_nothing() {
     assert!(!client.session_present());
     sender.publish("clean/t", "unsubscribed", 1);
     client.expect_no_publish(SILENCE / 2);
-    // The client can return to the new session.
+    // The new session can be resumed.
     client.subscribe("clean/t", 1);
     client.disconnect();
     let mut client = open(broker.addr(), "clean", false, Some(60));
@@ -44,7 +44,7 @@ fn a_clean_start_begins_with_nothing() {
 /// Without clean start the broker resumes the stored session [MQTT-3.1.2-5], which was kept because its expiry was
 /// above 0 [MQTT-3.1.2-23]. Without a stored session it creates a new one [MQTT-3.1.2-6].
 #[test]
-fn without_a_clean_start_the_session_is_taken_up_again() {
+fn session_is_resumed_without_clean_start() {
     let broker = broker();
     let mut sender = Client::v5(broker.addr(), "resume-pub");
     let mut client = open(broker.addr(), "resume", false, Some(60));
@@ -65,14 +65,14 @@ fn without_a_clean_start_the_session_is_taken_up_again() {
         assert_eq!(got, [(1, 1), (2, 2)]);
         sender.publish("resume/t", "live", 1);
         assert_eq!(client.recv().text(), "live");
-        // A reset may discard data that the broker has not read yet, here the acknowledgement.
+        // A reset may discard data that the broker hasn't read yet, in this case the acknowledgment.
         client.ping();
     }
 }
 
 /// A session whose expiry is absent or 0 ends with its connection [MQTT5-3.1.2.11.2], whatever its expiry was before.
 #[test]
-fn a_session_without_expiry_ends_with_its_connection() {
+fn session_without_expiry_ends_on_disconnect() {
     let broker = broker();
     for expiry in [None, Some(0)] {
         let mut client = open(broker.addr(), "ends", true, expiry);
@@ -92,13 +92,13 @@ fn a_session_without_expiry_ends_with_its_connection() {
 /// [MQTT5-3.1.2.11.2].
 #[test]
 #[ignore = "slow"]
-fn a_session_expires_when_its_time_is_over() {
+fn session_expires_after_its_interval() {
     let broker = broker();
     for (id, expiry) in [("expires-not", 600), ("expires-never", u32::MAX)] {
         open(broker.addr(), id, true, Some(expiry)).disconnect();
     }
     let short = open(broker.addr(), "expires", true, Some(2));
-    // The interval starts at the end of the connection.
+    // The interval starts when the connection closes.
     sleep(Duration::from_millis(2200));
     short.disconnect();
     let short = open(broker.addr(), "expires", false, Some(2));
@@ -110,10 +110,10 @@ fn a_session_expires_when_its_time_is_over() {
     assert!(open(broker.addr(), "expires-never", false, Some(u32::MAX)).session_present());
 }
 
-/// A broker that shortens the requested expiry states the new value in CONNACK and applies it [MQTT5-3.2.2.3.2]. A
-/// client that requests no more than the maximum gets no other value.
+/// A broker that shortens the requested expiry returns the new value in CONNACK and enforces it [MQTT5-3.2.2.3.2].
+/// Requests within the maximum are left unchanged.
 #[test]
-fn a_shortened_expiry_is_told_and_kept_to() {
+fn capped_session_expiry_is_advertised_and_enforced() {
     let broker = Broker::with_args(&["--set", "mqtt.max_session_expiry=2"]);
     let told = |client: &Client| prop::number(client.connack_props(), prop::SESSION_EXPIRY_INTERVAL);
     for asked in [3, 3600, u32::MAX] {

@@ -1,9 +1,11 @@
-//! Strings and string pairs (1.5.4, 1.5.7) in every field: valid UTF-8, no U+0000, and no byte changed.
+//! Strings and string pairs (1.5.4, 1.5.7) in every field: valid UTF-8, no U+0000, and no bytes altered.
 
 use primer_harness::wire::{binary, connect, frame, prop, varint};
 use primer_harness::{Client, Prop};
 
-use crate::v5_connect::fixture::{MALFORMED, V, assert_closes, assert_not_let_in, assert_takes, broker, opened_with};
+use crate::v5_connect::fixture::{
+    MALFORMED, V, accepted_connection_with, assert_accepts_bytes, assert_closes, assert_connection_rejected, broker,
+};
 
 /// Reason code that an invalid topic name may get instead of `MALFORMED`. Filters have a similar one.
 const TOPIC_NAME_INVALID: u8 = 0x90;
@@ -21,7 +23,7 @@ fn bad_texts() -> Vec<&'static [u8]> {
         b"\xed\xa0\xb4\xed\xb4\x9e",
         b"\x00",
         b"a\x00b",
-        // Left to the receiver (1.5.4). mosquitto and its clients refuse these, in all of the fields.
+        // The specification leaves these to the receiver (1.5.4). mosquitto and its clients reject them in every field.
         b"a\tb",
         b"\x1f",
         b"\x7f",
@@ -53,20 +55,20 @@ fn publish_with(props: &[u8]) -> Vec<u8> {
     frame(0x30, &[&binary(b"text/t")[..], &length, props, b"x"].concat())
 }
 
-/// In CONNECT the client identifier [MQTT-3.1.3-4], will topic [MQTT-3.1.3-11] and user name [MQTT-3.1.3-12] are
-/// well-formed UTF-8 [MQTT-1.5.4-1] without U+0000 [MQTT-1.5.4-2]. Anything else is refused [MQTT-3.1.3-8]
+/// In CONNECT, the client identifier [MQTT-3.1.3-4], will topic [MQTT-3.1.3-11] and user name [MQTT-3.1.3-12] must be
+/// well-formed UTF-8 [MQTT-1.5.4-1] without U+0000 [MQTT-1.5.4-2]. Anything else is rejected [MQTT-3.1.3-8]
 /// [MQTT-3.1.4-1].
 #[test]
-fn strings_of_connect_are_utf8_without_null() {
+fn connect_strings_must_be_utf8_without_null() {
     let broker = broker();
     for text in bad_texts() {
         let id = connect_with(text, b"text/will", b"user");
-        assert_not_let_in(broker.addr(), &id, &[MALFORMED, CLIENT_IDENTIFIER_NOT_VALID]);
+        assert_connection_rejected(broker.addr(), &id, &[MALFORMED, CLIENT_IDENTIFIER_NOT_VALID]);
         let will_topic = connect_with(b"text-bad", text, b"user");
-        assert_not_let_in(broker.addr(), &will_topic, &[MALFORMED, TOPIC_NAME_INVALID]);
-        assert_not_let_in(broker.addr(), &connect_with(b"text-bad", b"text/will", text), &[MALFORMED]);
+        assert_connection_rejected(broker.addr(), &will_topic, &[MALFORMED, TOPIC_NAME_INVALID]);
+        assert_connection_rejected(broker.addr(), &connect_with(b"text-bad", b"text/will", text), &[MALFORMED]);
         let props = connect(V, "text-bad").raw_props(&pair(text, b"v"));
-        assert_not_let_in(broker.addr(), &props.build(), &[MALFORMED]);
+        assert_connection_rejected(broker.addr(), &props.build(), &[MALFORMED]);
     }
     for text in ["é", "€", "\u{10fffd}", "\u{d7ff}\u{e000}"] {
         let text = text.as_bytes();
@@ -76,7 +78,7 @@ fn strings_of_connect_are_utf8_without_null() {
             connect_with(plain, text, b"user"),
             connect_with(plain, b"text/will", text),
         ] {
-            let mut raw = crate::v5_connect::fixture::knock(broker.addr(), &packet);
+            let mut raw = crate::v5_connect::fixture::open_and_send_connect(broker.addr(), &packet);
             assert_eq!(raw.recv(true).reason(), Some(0));
         }
     }
@@ -105,15 +107,15 @@ fn topic_names_and_filters_are_utf8_without_null() {
     }
     for text in ["text/é", "text/€", "text/\u{10fffd}"] {
         for (request, _) in requests(text.as_bytes()) {
-            assert_takes(broker.addr(), &request);
+            assert_accepts_bytes(broker.addr(), &request);
         }
     }
 }
 
-/// Both halves of a string pair are strings [MQTT-1.5.7-1], in each packet that has user properties. The same holds for
+/// Both halves of a string pair must be valid strings [MQTT-1.5.7-1], in every packet that has user properties. So must
 /// the other string properties [MQTT-1.5.4-1] [MQTT-1.5.4-2].
 #[test]
-fn strings_of_properties_are_utf8_without_null() {
+fn property_strings_must_be_utf8_without_null() {
     let broker = broker();
     for text in bad_texts() {
         for bad in [pair(text, b"v"), pair(b"k", text), [pair(b"k", b"v"), pair(b"k", text)].concat()] {
@@ -126,14 +128,14 @@ fn strings_of_properties_are_utf8_without_null() {
         assert_closes(broker.addr(), &publish_with(&content_type), MALFORMED);
     }
     for good in [pair("é".as_bytes(), b""), pair(b"", "\u{10fffd}".as_bytes()), pair(b"", b"")] {
-        assert_takes(broker.addr(), &publish_with(&good));
+        assert_accepts_bytes(broker.addr(), &publish_with(&good));
     }
 }
 
 /// Both halves of a pair arrive unchanged and in order [MQTT-1.5.7-1], and EF BB BF is U+FEFF in any position
 /// [MQTT-1.5.4-3].
 #[test]
-fn a_byte_order_mark_is_kept() {
+fn byte_order_mark_is_preserved() {
     let broker = broker();
     let mut marked = Client::v5(broker.addr(), "\u{feff}text-bom");
     let mut plain = Client::v5(broker.addr(), "text-bom");
@@ -148,6 +150,6 @@ fn a_byte_order_mark_is_kept() {
     assert_eq!(prop::text(&message.props, prop::CONTENT_TYPE), Some("\u{feff}"));
     assert_eq!(plain.recv().text(), "plain");
     plain.expect_no_publish_before_ping();
-    let (mut raw, ..) = opened_with(broker.addr(), &connect(V, "text-alive"));
+    let (mut raw, ..) = accepted_connection_with(broker.addr(), &connect(V, "text-alive"));
     raw.expect_alive();
 }

@@ -3,7 +3,9 @@
 use primer_harness::wire::{binary, connect, frame, publish, varint};
 use primer_harness::{Client, Raw};
 
-use crate::v5_connect::fixture::{MALFORMED, V, assert_closes, assert_not_let_in, assert_takes, broker, opened};
+use crate::v5_connect::fixture::{
+    MALFORMED, V, assert_accepts_bytes, assert_closes, assert_connection_rejected, broker, opened,
+};
 
 /// A remaining length, property length or subscription identifier with more bytes than necessary is malformed
 /// [MQTT-1.5.5-1].
@@ -18,12 +20,12 @@ fn padded_integers_are_malformed() {
     assert_closes(broker.addr(), &frame(0x30, b"\x00\x01t\x80\x00x"), MALFORMED);
     assert_closes(broker.addr(), &frame(0x82, b"\x00\x01\x80\x00\x00\x01t\x00"), MALFORMED);
     assert_closes(broker.addr(), &frame(0x82, b"\x00\x01\x03\x0b\x81\x00\x00\x01t\x00"), MALFORMED);
-    assert_takes(broker.addr(), &frame(0x30, b"\x00\x01t\x00x"));
-    assert_takes(broker.addr(), &frame(0x82, b"\x00\x01\x02\x0b\x01\x00\x01t\x00"));
+    assert_accepts_bytes(broker.addr(), &frame(0x30, b"\x00\x01t\x00x"));
+    assert_accepts_bytes(broker.addr(), &frame(0x82, b"\x00\x01\x02\x0b\x01\x00\x01t\x00"));
 
     let right = connect(V, "varint").build();
     let padded = [&[0x10, right[1] | 0x80, 0x00], &right[2..]].concat();
-    assert_not_let_in(broker.addr(), &padded, &[MALFORMED]);
+    assert_connection_rejected(broker.addr(), &padded, &[MALFORMED]);
     let mut raw = Raw::connect(broker.addr());
     raw.send(&right);
     assert_eq!(raw.recv(true).reason(), Some(0));
@@ -31,20 +33,24 @@ fn padded_integers_are_malformed() {
 
 /// An integer with more than four bytes is malformed [MQTT5-1.5.5].
 #[test]
-fn integers_of_five_bytes_are_malformed() {
+fn five_byte_integers_are_malformed() {
     let broker = broker();
     assert_closes(broker.addr(), &[0x30, 0x80, 0x80, 0x80, 0x80, 0x01], MALFORMED);
     assert_closes(broker.addr(), &[0x30, 0xff, 0xff, 0xff, 0xff, 0xff], MALFORMED);
     assert_closes(broker.addr(), &frame(0x30, b"\x00\x01t\x80\x80\x80\x80\x01x"), MALFORMED);
     assert_closes(broker.addr(), &frame(0x82, b"\x00\x01\x06\x0b\xff\xff\xff\xff\x01\x00\x01t\x00"), MALFORMED);
-    assert_not_let_in(broker.addr(), &[0x10, 0xff, 0xff, 0xff, 0xff, 0x01], &[MALFORMED]);
-    assert_not_let_in(broker.addr(), &frame(0x10, b"\x00\x04MQTT\x05\x02\x00\x3c\x80\x80\x80\x80\x01"), &[MALFORMED]);
+    assert_connection_rejected(broker.addr(), &[0x10, 0xff, 0xff, 0xff, 0xff, 0x01], &[MALFORMED]);
+    assert_connection_rejected(
+        broker.addr(),
+        &frame(0x10, b"\x00\x04MQTT\x05\x02\x00\x3c\x80\x80\x80\x80\x01"),
+        &[MALFORMED],
+    );
 }
 
-/// The broker writes the shortest form at each boundary between two lengths [MQTT-1.5.5-1]: for the remaining length,
-/// and for the subscription identifiers and the property length of a PUBLISH.
+/// The broker writes the shortest form at every length boundary [MQTT-1.5.5-1], for the remaining length as well as a
+/// PUBLISH's subscription identifiers and property length.
 #[test]
-fn the_broker_writes_the_shortest_form() {
+fn broker_writes_shortest_encoding() {
     let broker = broker();
     let mut raw = opened(broker.addr(), "varint-short");
     for id in [1, 127, 128, 16_383, 16_384, 2_097_151, 2_097_152, 268_435_455] {

@@ -1,4 +1,4 @@
-//! The will (3.1.2.5 to 3.1.2.7, 3.1.3.2): its publication, its removal, and its content.
+//! The will (3.1.2.5 to 3.1.2.7, 3.1.3.2): when it is published or discarded, and what it contains.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -8,23 +8,23 @@ use primer_harness::{Client, SILENCE};
 
 use crate::v5_connect::fixture::{broker, unique};
 
-/// Connects a client that subscribes to the topics below `name`.
+/// Connects a client that subscribes to all topics under `name`.
 fn watcher(addr: SocketAddr, name: &str) -> Client {
     let mut watcher = Client::v5(addr, &format!("{name}-watch"));
     watcher.subscribe(&format!("{name}/#"), 2);
     watcher
 }
 
-/// Connects a client with a will of this delay, whose session outlives its connection by `expiry` seconds.
-fn mortal(addr: SocketAddr, id: &str, clean: bool, expiry: u32, will: Will, delay: u32) -> Client {
+/// Connects a client with the given will and will delay, whose session outlives its connection by `expiry` seconds.
+fn client_with_will(addr: SocketAddr, id: &str, clean: bool, expiry: u32, will: Will, delay: u32) -> Client {
     let will = will.props(&[prop::will_delay_interval(delay)]);
     Client::v5_with(addr, id, |c| c.clean(clean).session_expiry(expiry).will(will))
 }
 
-/// The will is published after the connection has ended in any other way than with DISCONNECT 0x00 [MQTT-3.1.2-8],
-/// which drops it [MQTT-3.1.2-10]. Topic and payload are those of CONNECT [MQTT-3.1.2-9].
+/// The will is published when the connection ends in any way other than DISCONNECT 0x00 [MQTT-3.1.2-8], which discards
+/// it [MQTT-3.1.2-10]. Its topic and payload come from CONNECT [MQTT-3.1.2-9].
 #[test]
-fn the_will_is_published_unless_the_client_says_farewell() {
+fn will_is_published_unless_disconnect_is_normal() {
     let broker = broker();
     let mut watcher = watcher(broker.addr(), "end");
     type End = fn(Client);
@@ -47,13 +47,13 @@ fn the_will_is_published_unless_the_client_says_farewell() {
     }
 }
 
-/// The will is stored with the session [MQTT-3.1.2-7], published after its delay and not sooner [MQTT-3.1.2-8], and
-/// then dropped [MQTT-3.1.2-10].
+/// The will is stored with the session [MQTT-3.1.2-7], published only after its delay [MQTT-3.1.2-8], and then
+/// discarded [MQTT-3.1.2-10].
 #[test]
-fn a_delayed_will_waits_for_its_delay() {
+fn will_is_published_once_after_its_delay() {
     let broker = broker();
     let mut watcher = watcher(broker.addr(), "delay");
-    let client = mortal(broker.addr(), "delay", true, 60, Will::new("delay/will", b"x"), 1);
+    let client = client_with_will(broker.addr(), "delay", true, 60, Will::new("delay/will", b"x"), 1);
     let start = Instant::now();
     client.abort();
     assert_eq!(watcher.recv().text(), "x");
@@ -65,46 +65,46 @@ fn a_delayed_will_waits_for_its_delay() {
     watcher.expect_no_publish(SILENCE);
 }
 
-/// The end of the session also ends the delay [MQTT-3.1.2-8]: at the end of the connection, at a later expiry, or by a
-/// clean start.
+/// Ending the session also ends the delay [MQTT-3.1.2-8], whether on disconnect, on a later expiry, or by a clean
+/// start.
 #[test]
-fn a_delayed_will_is_published_when_the_session_ends() {
+fn session_end_publishes_delayed_will() {
     let broker = broker();
     let mut watcher = watcher(broker.addr(), "session-end");
-    mortal(broker.addr(), "session-end", true, 0, Will::new("session-end/will", b"at once"), 60).abort();
+    client_with_will(broker.addr(), "session-end", true, 0, Will::new("session-end/will", b"at once"), 60).abort();
     assert_eq!(watcher.recv().text(), "at once");
     let start = Instant::now();
-    mortal(broker.addr(), "session-end", true, 1, Will::new("session-end/will", b"expired"), 60).abort();
+    client_with_will(broker.addr(), "session-end", true, 1, Will::new("session-end/will", b"expired"), 60).abort();
     assert_eq!(watcher.recv().text(), "expired");
     assert!(start.elapsed() >= Duration::from_millis(950), "the session ended after {:?}", start.elapsed());
-    mortal(broker.addr(), "session-end", true, 60, Will::new("session-end/will", b"cleaned"), 60).abort();
+    client_with_will(broker.addr(), "session-end", true, 60, Will::new("session-end/will", b"cleaned"), 60).abort();
     watcher.expect_no_publish(SILENCE / 2);
     Client::v5(broker.addr(), "session-end").disconnect();
     assert_eq!(watcher.recv().text(), "cleaned");
 }
 
-/// A client that returns to its session before the delay is over cancels the will [MQTT-3.1.3-9] [MQTT-3.1.2-8].
+/// A client that resumes its session before the delay has elapsed cancels the will [MQTT-3.1.3-9] [MQTT-3.1.2-8].
 #[test]
-fn a_return_before_the_delay_is_over_spares_the_will() {
+fn reconnect_cancels_delayed_will() {
     let broker = broker();
     let mut watcher = watcher(broker.addr(), "back");
-    mortal(broker.addr(), "back", true, 60, Will::new("back/will", b"x"), 2).abort();
+    client_with_will(broker.addr(), "back", true, 60, Will::new("back/will", b"x"), 2).abort();
     let mut back = Client::v5_with(broker.addr(), "back", |c| c.clean(false).session_expiry(60));
     assert!(back.session_present());
     watcher.expect_no_publish(Duration::from_millis(2500));
     back.ping();
 }
 
-/// A takeover ends the first connection, and its will is handled as after any other end [MQTT5-3.1.4]. Without a delay
-/// it is published at once. With a delay it is dropped by a return to the session, and published at once if the new
-/// connection discards the session with a clean start.
+/// A takeover closes the first connection, and its will is handled as after any other connection loss [MQTT5-3.1.4].
+/// Without a delay, it is published immediately. With a delay, it is discarded if the session is resumed, and published
+/// immediately if the new connection discards the session with a clean start.
 #[test]
-fn the_will_of_a_client_that_is_taken_over_is_handled_as_any_other() {
+fn takeover_follows_normal_will_rules() {
     let broker = broker();
     let mut watcher = watcher(broker.addr(), "over");
     for (delay, clean, is_published) in [(0, false, true), (0, true, true), (60, false, false), (60, true, true)] {
         let id = unique("over");
-        let mut first = mortal(broker.addr(), &id, true, 60, Will::new("over/will", id.as_bytes()), delay);
+        let mut first = client_with_will(broker.addr(), &id, true, 60, Will::new("over/will", id.as_bytes()), delay);
         let mut second = Client::v5_with(broker.addr(), &id, |c| c.clean(clean).session_expiry(60));
         assert_eq!(first.expect_closed(), Some(0x8e));
         assert_eq!(second.session_present(), !clean);
@@ -120,7 +120,7 @@ fn the_will_of_a_client_that_is_taken_over_is_handled_as_any_other() {
 /// A will without will retain is an ordinary message [MQTT-3.1.2-14]. A will with will retain is retained
 /// [MQTT-3.1.2-15]. Both have their QoS [MQTT-3.1.2-12].
 #[test]
-fn the_will_is_retained_only_with_will_retain() {
+fn will_is_retained_only_with_will_retain() {
     let broker = broker();
     let mut watcher = watcher(broker.addr(), "keep");
     for qos in 0..=2 {
@@ -138,10 +138,10 @@ fn the_will_is_retained_only_with_will_retain() {
     }
 }
 
-/// The user properties of the will are published in order [MQTT-3.1.3-10], together with its other properties except
-/// the delay, which is not a property of PUBLISH.
+/// The will's user properties are published in order [MQTT-3.1.3-10], along with its other properties. The exception is
+/// the will delay, which isn't a PUBLISH property.
 #[test]
-fn properties_of_the_will_go_out_in_their_order() {
+fn will_properties_are_published_in_order() {
     let broker = broker();
     let mut watcher = watcher(broker.addr(), "props");
     let pairs = [("b", "1"), ("a", "2"), ("b", "3"), ("", ""), ("a", "2")];

@@ -1,4 +1,4 @@
-//! Ways in which common clients lost or spoiled jobs, on a broker without any fault.
+//! Ways in which common clients used to lose or wrongly fail jobs, even on a healthy broker.
 
 use std::collections::BTreeSet;
 
@@ -10,13 +10,13 @@ use crate::workers::worker::{Kind, Worker, mosquitto_options, script};
 const PLAIN: &str = "$queue/jobs";
 const EXPLICIT: &str = "$ack/+/$queue/jobs";
 
-/// Returns true if a client goes through a case with explicit acknowledgements.
-pub(crate) fn needs_answers(kind: Kind, case: &str) -> bool {
+/// Returns true if the client needs explicit acknowledgments for this case.
+pub(crate) fn needs_explicit_acks(kind: Kind, case: &str) -> bool {
     let is_about_reading = ["topics", "one_sensor", "producer"].contains(&case);
     case == "answers" || kind.acknowledges_on_receipt() && !is_about_reading
 }
 
-/// Returns the filter with which a client is a safe worker.
+/// Returns the filter that makes this client a safe worker.
 pub(crate) const fn safe_filter(kind: Kind) -> &'static str {
     if kind.acknowledges_on_receipt() { EXPLICIT } else { PLAIN }
 }
@@ -25,12 +25,12 @@ fn names(numbers: impl IntoIterator<Item = u32>) -> BTreeSet<String> {
     numbers.into_iter().map(|number| number.to_string()).collect()
 }
 
-/// Waits until the workers have begun as many jobs as `wanted` has. Each is the name of a job and its topic.
+/// Waits until the workers have started the jobs in `wanted`. Each entry is a job name and its topic.
 #[track_caller]
-fn expect_begun(site: &Site, wanted: &[&str]) {
+fn expect_jobs_started(site: &Site, wanted: &[&str]) {
     let begun = || site.lines_of("ledger", "begin");
     site.until("all messages have arrived", || begun().len() >= wanted.len());
-    // mosquitto_sub notes the whole job.
+    // mosquitto_sub records the whole job payload.
     let mut got: Vec<String> = begun().iter().map(|line| line.replacen(" 0 ", " ", 1)).collect();
     let mut wanted = wanted.to_vec();
     got.sort();
@@ -38,7 +38,7 @@ fn expect_begun(site: &Site, wanted: &[&str]) {
     assert_eq!(got, wanted);
 }
 
-/// Deliveries had their original topics. Node-RED and paho's callbacks acknowledged them, and threw them away.
+/// Regression: deliveries used their original topics, so Node-RED and paho's callbacks acknowledged and discarded them.
 pub(crate) fn topics(site: &Site, kind: Kind) {
     site.folder.write("heat.rhai", RULE);
     site.primer(&format!("rule apply {}", site.folder.arg("heat.rhai")));
@@ -53,7 +53,7 @@ pub(crate) fn topics(site: &Site, kind: Kind) {
     let filters =
         ["$queue/alarms", "$share/guards/$queue/doors/#", "$log/telemetry/from/earliest", "$dead/bad", "$browse/kept"];
     let _worker = site.hire(kind, &filters);
-    expect_begun(
+    expect_jobs_started(
         site,
         &[
             "a $queue/alarms",
@@ -68,8 +68,8 @@ pub(crate) fn topics(site: &Site, kind: Kind) {
     site.until("the alarms are acknowledged", || site.waiting("alarms") == 0);
 }
 
-/// Twenty runs of `mosquitto_sub -C 1` finished 20 jobs of 300, and made dead letters of the 280 that were prefetched.
-/// Here a single failure would make a dead letter.
+/// Regression: twenty runs of `mosquitto_sub -C 1` finished 20 of 300 jobs, and dead-lettered the 280 that were
+/// prefetched. In this test, a single failure would create a dead letter.
 pub(crate) fn one_job(site: &Site, kind: Kind) {
     site.primer("queue create jobs --max-deliveries 1");
     site.publish(PLAIN, (0..300).map(|number| format!("{number} 0 leave")));
@@ -90,7 +90,7 @@ pub(crate) fn one_job(site: &Site, kind: Kind) {
     assert_eq!((site.waiting("jobs"), site.dead()), (300 - runs, names([])));
 }
 
-/// A job that crashed its worker took all prefetched jobs to the dead letters.
+/// Regression: a job that crashed its worker caused all prefetched jobs to be dead-lettered.
 pub(crate) fn crash(site: &Site, kind: Kind) {
     let bad: &[u32] = if kind == Kind::NodeRed { &[25] } else { &[0, 25] };
     site.primer("queue create jobs --max-deliveries 2");
@@ -106,9 +106,10 @@ pub(crate) fn crash(site: &Site, kind: Kind) {
     assert_eq!(BTreeSet::from_iter(site.done()), names((0..50).filter(|n| !bad.contains(n))));
 }
 
-/// Leases ran out while jobs waited in the prefetch of a healthy worker. Jobs ran three times, and became dead letters.
+/// Regression: leases expired while jobs waited in a healthy worker's prefetch buffer. Jobs ran three times and became
+/// dead letters.
 pub(crate) fn lease(site: &Site, kind: Kind) {
-    // paho has the figures of the report. The others show that a fixed prefetch is safe as well.
+    // paho uses the numbers from the original report. The other clients show that a fixed prefetch is safe too.
     let (count, prefetch) = if kind == Kind::Paho { (30, "auto") } else { (10, "10") };
     site.primer(&format!("queue create jobs --lease 2s --max-deliveries 3 --prefetch {prefetch}"));
     let _worker = site.hire(kind, &[safe_filter(kind)]);
@@ -119,16 +120,16 @@ pub(crate) fn lease(site: &Site, kind: Kind) {
     assert_eq!(site.dead(), names([]));
 }
 
-/// The first worker prefetched a backlog of 200, and a second worker got nothing.
+/// Regression: the first worker prefetched a backlog of 200, leaving nothing for a second worker.
 pub(crate) fn second_worker(site: &Site, kind: Kind) {
     site.publish(PLAIN, (0..200).map(|number| format!("{number} 250")));
     let _first = site.hire(kind, &[safe_filter(kind)]);
     site.until("the first worker is at work", || site.done().len() >= 5);
-    let _second = site.hire_for(kind, &[safe_filter(kind)], "second");
+    let _second = site.spawn_worker_with_ledger(kind, &[safe_filter(kind)], "second");
     site.until("the second worker has done five jobs", || site.lines_of("second", "done").len() >= 5);
 }
 
-/// A worker that acknowledges on receipt, and died in the first of 200 jobs, lost all of them.
+/// Regression: a worker that acknowledges on receipt died during the first of 200 jobs, and lost all of them.
 pub(crate) fn killed(site: &Site, kind: Kind) {
     site.primer("queue create jobs --prefetch 200");
     site.publish(PLAIN, (0..200).map(|number| format!("{number} {}", if number == 0 { 2_000 } else { 0 })));
@@ -140,7 +141,7 @@ pub(crate) fn killed(site: &Site, kind: Kind) {
     assert_eq!((BTreeSet::from_iter(site.done()), site.dead()), (names(0..200), names([])));
 }
 
-/// No common client could send a negative acknowledgement, and none could extend a lease.
+/// Regression: no common client could send a negative acknowledgment or extend a lease.
 pub(crate) fn answers(site: &Site, kind: Kind) {
     site.primer("queue create jobs --lease 2s --max-deliveries 2");
     let _worker = site.hire(kind, &[EXPLICIT]);
@@ -158,14 +159,14 @@ pub(crate) fn answers(site: &Site, kind: Kind) {
     );
 }
 
-/// The only way to the records of one sensor was to read the whole log.
+/// Regression: the only way to get one sensor's records was to read the whole log.
 pub(crate) fn one_sensor(site: &Site, kind: Kind) {
     site.primer("log create telemetry --bind plant/#");
     for (topic, job) in [("7/temp", "a"), ("8/temp", "b"), ("7/temp", "c"), ("7/door", "d"), ("8/temp", "e")] {
         site.publish(&format!("plant/{topic}"), [format!("{job} 0")]);
     }
     let _worker = site.hire(kind, &["$log/telemetry/from/1h/plant/7/#", "$log/telemetry/from/last/plant/+/temp"]);
-    expect_begun(
+    expect_jobs_started(
         site,
         &[
             "a $log/telemetry/from/1h/plant/7/temp",
@@ -177,7 +178,8 @@ pub(crate) fn one_sensor(site: &Site, kind: Kind) {
     );
 }
 
-/// A producer that began at 1 again had its records dropped behind ordinary PUBACKs.
+/// Regression: a producer that restarted its numbering at 1 had its records dropped, but still received ordinary
+/// PUBACKs.
 pub(crate) fn producer(site: &Site, kind: Kind) {
     if site.version != 5 {
         return; // a producer needs user properties

@@ -1,4 +1,4 @@
-//! Workers of all kinds at one queue, which are killed at random.
+//! Workers of every kind share one queue and are killed at random.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -12,16 +12,17 @@ const JOBS: usize = 1_000;
 const BAD: [usize; 5] = [0, 199, 200, 640, 999];
 const KILL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The queue has its default settings. mosquitto_sub takes no part: it acknowledges on receipt, and cannot answer.
+/// The queue uses its default settings. mosquitto_sub is excluded, because it acknowledges on receipt and can't send
+/// explicit acknowledgments.
 #[test]
 #[ignore = "needs paho-mqtt"]
-fn of_1000_jobs_exactly_the_five_that_crash_their_workers_become_dead_letters() {
+fn only_poison_jobs_are_dead_lettered_despite_random_kills() {
     let seed =
         std::env::var("PRIMER_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(u64::from(std::process::id()));
     println!("PRIMER_SEED={seed}");
     let site = Site::start(5, 2);
     site.primer("queue create jobs");
-    // Each kind has workers of both versions at both nodes.
+    // Each kind has workers with both protocol versions, on both nodes.
     let hire = |index: usize| {
         let kind = KINDS[index / 3];
         let version = if index.is_multiple_of(3) { 4 } else { 5 };

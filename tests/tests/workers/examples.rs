@@ -1,11 +1,11 @@
-//! The workers in `examples/workers`, as they are.
+//! Runs the workers in `examples/workers` unmodified.
 
 use std::path::Path;
 
 use crate::workers::site::Site;
 use crate::workers::worker::{Kind, Worker};
 
-/// Gives an example a good job and an empty one, and then another after a restart of the broker.
+/// Sends an example worker a valid job and an empty one, then another job after a broker restart.
 fn check(kind: Kind, name: &str) {
     let mut command = kind.interpreter();
     let mut site = Site::start(4, 1);

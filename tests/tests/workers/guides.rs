@@ -1,4 +1,5 @@
-//! The subscriptions in the README and the guides, with clients that match topics against filters.
+//! Tests the subscriptions in the README and the guides, using clients that match incoming topics against their
+//! filters.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -8,7 +9,7 @@ use primer_core::topic;
 use crate::workers::site::{RULE, Site};
 use crate::workers::worker::Kind;
 
-/// Topics that the examples publish to. Each filter of an example has to get a message from one of them.
+/// Topics that the examples publish to. Every example filter must receive a message from one of them.
 const PUBLISHED: [&str; 11] = [
     "$queue/jobs",
     "$delayed/1/jobs",
@@ -23,7 +24,7 @@ const PUBLISHED: [&str; 11] = [
     "$dead/jobs",
 ];
 
-/// Returns the filters of all examples with `mosquitto_sub` or `primer sub`.
+/// Returns the filters from all examples that use `mosquitto_sub` or `primer sub`.
 fn filters() -> BTreeSet<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let guides = std::fs::read_dir(root.join("docs/guides")).expect("the guides").flatten().map(|entry| entry.path());
@@ -48,9 +49,10 @@ fn check(kind: Kind) {
     site.publish("$queue/jobs", ["to-browse 0"]);
     let filters = filters();
     assert!(filters.len() >= 15, "{filters:?}");
-    // A filter at a time would show no more, and each start of Node-RED takes seconds. A look comes before consumers.
+    // Testing one filter at a time would reveal nothing more, and Node-RED takes seconds to start. Browse filters run
+    // before the consumers.
     let (looks, others): (Vec<&str>, Vec<&str>) =
-        filters.iter().map(String::as_str).partition(|one| one.starts_with("$browse/"));
+        filters.iter().map(String::as_str).partition(|filter| filter.starts_with("$browse/"));
     for filters in [looks, others] {
         let _worker = site.hire(kind, &filters);
         for filter in &filters {
@@ -66,12 +68,12 @@ fn check(kind: Kind) {
 
 #[test]
 #[ignore = "needs paho-mqtt"]
-fn paho_gets_a_message_for_each_example() {
+fn paho_receives_message_for_each_example() {
     check(Kind::Paho);
 }
 
 #[test]
 #[ignore = "needs Node-RED"]
-fn node_red_gets_a_message_for_each_example() {
+fn node_red_receives_message_for_each_example() {
     check(Kind::NodeRed);
 }

@@ -1,7 +1,7 @@
-//! Queues and logs with the clients that people have, each unmodified and in a process of its own.
+//! Queues and logs with real-world clients, each unmodified and in its own process.
 //!
-//! The matrix below makes the tests, and also the table in `docs/guides/queues.md`. Each cell runs with MQTT 3.1.1 at
-//! one node, and with 5.0 at two.
+//! The matrix below generates both the tests and the table in `docs/guides/queues.md`. Each cell runs with MQTT 3.1.1
+//! on one node, and with 5.0 on two.
 
 mod cases;
 mod chaos;
@@ -12,7 +12,7 @@ mod worker;
 
 use worker::Kind;
 
-/// Headings of the table, by the name of the case.
+/// Table row headings, by case name.
 const CASES: [(&str, &str); 9] = [
     ("topics", "gets queues, dead letters and logs"),
     ("one_job", "takes one job and leaves"),
@@ -25,14 +25,14 @@ const CASES: [(&str, &str); 9] = [
     ("producer", "sees a dropped repetition (MQTT 5)"),
 ];
 
-/// Makes a test of each case for each client, and the list `MATRIX`.
+/// Generates a test for each case and client, as well as the `MATRIX` list.
 macro_rules! matrix {
     ($($module:ident, $kind:ident, $reason:literal: $($case:ident)*;)*) => {
         $(mod $module {
             $(#[test]
             #[ignore = $reason]
             fn $case() {
-                crate::workers::site::at_all_sites(crate::workers::Kind::$kind, crate::workers::cases::$case);
+                crate::workers::site::run_on_all_sites(crate::workers::Kind::$kind, crate::workers::cases::$case);
             })*
         })*
         const MATRIX: &[(Kind, &[&str])] = &[$((Kind::$kind, &[$(stringify!($case)),*])),*];
@@ -49,13 +49,13 @@ matrix! {
 }
 
 #[test]
-fn the_guide_has_the_table_of_these_tests() {
+fn guide_table_matches_test_matrix() {
     let names: Vec<&str> = MATRIX.iter().map(|(kind, _)| kind.name()).collect();
     let mut table = format!("| | {} |\n|---|{}\n", names.join(" | "), "---|".repeat(names.len()));
     for (case, heading) in CASES {
         let cell = |(kind, cases): &(Kind, &[&str])| match cases.contains(&case) {
             false => "-",
-            true if cases::needs_answers(*kind, case) => "`$ack/+/`",
+            true if cases::needs_explicit_acks(*kind, case) => "`$ack/+/`",
             true => "yes",
         };
         table += &format!("| {heading} | {} |\n", MATRIX.iter().map(cell).collect::<Vec<_>>().join(" | "));

@@ -1,4 +1,5 @@
-//! One or two brokers with their workers' ledger. With two, jobs are pushed at the first, and workers use the second.
+//! One or two brokers, plus their workers' ledger. With two, jobs are pushed to the first and workers connect to the
+//! second.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -8,24 +9,24 @@ use serde_json::{Value, json};
 
 use crate::workers::worker::{Kind, Worker};
 
-/// Time limit of each wait. Node-RED needs seconds for its start on a busy machine.
+/// Timeout for each wait. Node-RED takes seconds to start on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Arguments of each node.
+/// Arguments for every node.
 const ALONE: [&str; 4] = ["--data", "data", "--set", "sys.interval=1"];
 
-/// The rule of the README.
+/// The rule from the README.
 pub(crate) const RULE: &str = r#"rule("overheat", "sensors/+/temp", |msg| { enqueue("alarms", msg); ok });"#;
 
 pub(crate) struct Site {
     pub(crate) nodes: Vec<Broker>,
-    /// Protocol level of the workers: 4 or 5.
+    /// The workers' protocol level: 4 or 5.
     pub(crate) version: u8,
     pub(crate) folder: ScratchDir,
 }
 
-/// Runs a case with MQTT 3.1.1 at one node and with MQTT 5.0 at two, both at once.
-pub(crate) fn at_all_sites(kind: Kind, case: fn(&Site, Kind)) {
+/// Runs a case concurrently with MQTT 3.1.1 on one node and with MQTT 5.0 on two.
+pub(crate) fn run_on_all_sites(kind: Kind, case: fn(&Site, Kind)) {
     std::thread::scope(|scope| {
         for (version, nodes) in [(4, 1), (5, 2)] {
             let thread = std::thread::Builder::new().name(format!("{kind:?}, level {version}, {nodes} nodes"));
@@ -51,18 +52,18 @@ impl Site {
         site
     }
 
-    /// Returns the node of the workers.
+    /// Returns the node that the workers connect to.
     pub(crate) fn entrance(&self) -> &Broker {
         self.nodes.last().expect("a node")
     }
 
-    /// Runs `primer` at the first node, and returns its JSON.
+    /// Runs `primer` against the first node and returns its JSON output.
     #[track_caller]
     pub(crate) fn primer(&self, words: &str) -> Value {
         against(&self.nodes[0], &format!("{words} --json")).json()
     }
 
-    /// Publishes at the first node.
+    /// Publishes to the first node.
     #[track_caller]
     pub(crate) fn publish(&self, topic: &str, payloads: impl IntoIterator<Item = impl AsRef<[u8]>>) {
         let mut publisher = Client::v5(self.nodes[0].addr(), "");
@@ -72,27 +73,27 @@ impl Site {
     }
 
     pub(crate) fn hire(&self, kind: Kind, filters: &[&str]) -> Worker {
-        self.hire_for(kind, filters, "ledger")
+        self.spawn_worker_with_ledger(kind, filters, "ledger")
     }
 
-    /// Starts a worker with a ledger of its own.
-    pub(crate) fn hire_for(&self, kind: Kind, filters: &[&str], ledger: &str) -> Worker {
+    /// Starts a worker that writes to the named ledger.
+    pub(crate) fn spawn_worker_with_ledger(&self, kind: Kind, filters: &[&str], ledger: &str) -> Worker {
         Worker::start(kind, self.entrance().port(), self.version, filters, &self.folder.file(ledger))
     }
 
-    /// Returns the lines of a ledger that begin with a word, without this word.
+    /// Returns the ledger lines that start with `word`, with that word removed.
     pub(crate) fn lines_of(&self, ledger: &str, word: &str) -> Vec<String> {
         let text = std::fs::read_to_string(self.folder.file(ledger)).unwrap_or_default();
         let whole = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
         whole.filter_map(|line| Some(line.strip_prefix(word)?.trim_start().to_owned())).collect()
     }
 
-    /// Returns the names of the finished jobs, with repetitions.
+    /// Returns the names of the finished jobs, including duplicates.
     pub(crate) fn done(&self) -> Vec<String> {
         self.lines_of("ledger", "done")
     }
 
-    /// Returns the figures of a queue at the first node. Tests poll them, so this starts no process.
+    /// Returns a queue's statistics from the first node. Tests poll this, so it avoids spawning a process.
     pub(crate) fn queue(&self, name: &str) -> Value {
         let mut operator = Client::v5(self.nodes[0].addr(), "");
         let request = json!({"commands": [{"command": "getQueue", "name": name}]});
@@ -108,13 +109,13 @@ impl Site {
         self.queue(queue)["messages"].as_u64().expect("a count")
     }
 
-    /// Returns the names of the jobs among the dead letters of `jobs`.
+    /// Returns the names of the dead-lettered jobs from `jobs`.
     pub(crate) fn dead(&self) -> BTreeSet<String> {
         if self.primer("queue show jobs")["dead_letters"] == 0 {
             return BTreeSet::new();
         }
         let page = self.primer("queue browse jobs --dead -n 1000");
-        let texts = page["messages"].as_array().into_iter().flatten().filter_map(|one| one["text"].as_str());
+        let texts = page["messages"].as_array().into_iter().flatten().filter_map(|message| message["text"].as_str());
         texts.filter_map(|text| text.split(' ').next()).map(str::to_owned).collect()
     }
 

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use primer_harness::{ScratchDir, peers};
 use serde_json::{Value, json};
 
-/// Client of a worker.
+/// The MQTT client that a worker uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Mosquitto,
@@ -18,7 +18,7 @@ pub(crate) enum Kind {
     Rumqttc,
 }
 
-/// Running program, killed on drop. If the test fails, its output is printed.
+/// A running process that is killed on drop. Its output is printed if the test fails.
 pub(crate) struct Worker {
     child: Child,
     folder: ScratchDir,
@@ -36,7 +36,8 @@ impl Kind {
         }
     }
 
-    /// Returns true if the client sends PUBACK before its program has the message, and can answer with a publish.
+    /// Returns true if the client sends PUBACK before the application sees the message, but can acknowledge with a
+    /// publish instead.
     pub(crate) const fn acknowledges_on_receipt(self) -> bool {
         matches!(self, Self::Aiomqtt | Self::NodeRed)
     }
@@ -75,7 +76,7 @@ impl Worker {
         Self::of(command)
     }
 
-    /// Starts any program.
+    /// Starts an arbitrary command as a worker.
     pub(crate) fn of(command: Command) -> Self {
         Self::spawn(command, ScratchDir::new("worker"), None)
     }
@@ -92,12 +93,12 @@ impl Worker {
         self.child.try_wait().expect("the state of the worker").is_some()
     }
 
-    /// Returns all that the program has printed.
+    /// Returns everything that the process has printed.
     pub(crate) fn output(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(self.folder.file("output")).unwrap_or_default()).into_owned()
     }
 
-    /// Starts `mosquitto_sub`, whose output is the ledger. It takes the whole payload for the name of a job.
+    /// Starts `mosquitto_sub`, whose output serves as the ledger. It treats the whole payload as the job name.
     fn mosquitto_sub(mut command: Command, port: u16, version: u8, filters: &[&str], ledger: &Path) -> Self {
         command.args(mosquitto_options(port, version)).args(["-F", "begin %p %t"]);
         command.args(filters.iter().flat_map(|filter| ["-t", filter]));
@@ -114,7 +115,7 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        // The process may have ended.
+        // The process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {
@@ -123,13 +124,13 @@ impl Drop for Worker {
     }
 }
 
-/// Returns the options of mosquitto's clients for a broker, at QoS 1.
+/// Returns the options that connect mosquitto's clients to a broker at QoS 1.
 pub(crate) fn mosquitto_options(port: u16, version: u8) -> [String; 8] {
     ["-h", "127.0.0.1", "-p", &port.to_string(), "-V", if version == 5 { "5" } else { "311" }, "-q", "1"]
         .map(String::from)
 }
 
-/// Returns a flow with one `mqtt in` node for each filter, at the QoS 2 that the editor proposes.
+/// Returns a flow with one `mqtt in` node per filter, at QoS 2 as the editor suggests.
 fn flow(port: u16, version: u8, filters: &[&str]) -> Value {
     let function = std::fs::read_to_string(script("node_red_function.js")).expect("the function");
     let mut nodes = vec![

@@ -1,4 +1,4 @@
-//! Finds faults in the manifest: duplicate statements, missing tests, and statements without a test or a reason.
+//! Finds errors in the manifest: duplicate statements, missing tests, and statements with neither a test nor a reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use crate::rust_source::RustSource;
 /// Maximum number of lines between a function and the start of its attributes.
 const ATTRIBUTE_LINES_MAX: usize = 8;
 
-/// Returns all faults, one sentence each. `read` returns the text of a file of the workspace.
+/// Returns one sentence per error. `read` returns the contents of a workspace file.
 pub(super) fn find(statements: &[Statement], read: impl Fn(&str) -> Option<String>) -> Vec<String> {
     let mut faults = Vec::new();
     let mut seen = BTreeSet::new();
@@ -45,7 +45,7 @@ fn missing_parts(statement: &Statement) -> Vec<&'static str> {
     parts
 }
 
-/// Returns the fault of a named test; `None` if the test exists.
+/// Returns what is wrong with a test reference, or `None` if the test exists.
 fn test_fault(
     test: &str,
     sources: &mut BTreeMap<String, Option<RustSource>>,
@@ -61,7 +61,7 @@ fn test_fault(
     }
 }
 
-/// Returns true if the file has this function with a test attribute: `#[test]`, `#[tokio::test]` and so on.
+/// Returns true if the file defines this function with a test attribute, such as `#[test]` or `#[tokio::test]`.
 fn has_test(source: &RustSource, function: &str) -> bool {
     let lines: Vec<&str> = source.lines().map(|(_, line)| line.code.trim()).collect();
     let is_it = |line: &str| {
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_test_a_reason_or_a_client_is_enough() {
+    fn tested_open_or_client_only_statement_is_valid() {
         assert_eq!(faults("concerns = \"server\"\ntests = [\"t/a.rs::plain\"]"), Vec::<String>::new());
         assert_eq!(faults("concerns = \"both\"\ntests = [\"t/a.rs::module::run\"]"), Vec::<String>::new());
         assert_eq!(faults("concerns = \"server\"\nopen = \"needs a clock\""), Vec::<String>::new());
@@ -106,21 +106,21 @@ mod tests {
     }
 
     #[test]
-    fn a_demand_without_test_or_reason_is_a_fault() {
+    fn server_statement_needs_either_test_or_reason() {
         assert_eq!(faults("concerns = \"server\"").len(), 1);
         assert_eq!(faults("concerns = \"both\"\nopen = \" \"").len(), 1);
         assert_eq!(faults("concerns = \"server\"\ntests = [\"t/a.rs::plain\"]\nopen = \"why\"").len(), 1);
     }
 
     #[test]
-    fn a_test_that_is_not_there_is_a_fault() {
+    fn missing_test_is_reported() {
         for test in ["t/a.rs::gone", "t/a.rs::helper", "t/a.rs::pla", "t/b.rs::plain", "plain"] {
             assert_eq!(faults(&format!("concerns = \"server\"\ntests = [\"{test}\"]")).len(), 1, "{test}");
         }
     }
 
     #[test]
-    fn an_id_is_there_once_a_version() {
+    fn id_must_be_unique_per_version() {
         let one = |version| {
             format!(
                 "[[statement]]\nid = \"MQTT-1\"\nversion = \"{version}\"\nlevel = \"MAY\"\nconcerns = \"client\"\n\

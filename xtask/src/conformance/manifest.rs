@@ -1,4 +1,4 @@
-//! Format of the manifest: normative statements with their tests.
+//! The manifest format: normative statements and their tests.
 //!
 //! ```toml
 //! [[statement]]
@@ -12,7 +12,7 @@
 
 use serde::Deserialize;
 
-/// A file of the manifest.
+/// One manifest file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Manifest {
@@ -24,19 +24,19 @@ pub(super) struct Manifest {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Statement {
-    /// Identifier in the standard.
+    /// The statement's identifier in the standard.
     pub(super) id: String,
     pub(super) version: Version,
     pub(super) level: Level,
     pub(super) concerns: Concerns,
-    /// Content of the statement, in our own words.
+    /// What the statement says, in our own words.
     pub(super) says: String,
-    /// Tests as `file::function`, with the path of the file relative to the root of the workspace.
+    /// Tests in `file::function` form, with the path relative to the workspace root.
     #[serde(default)]
     pub(super) tests: Vec<String>,
-    /// Reason why there is no test.
+    /// Why there is no test.
     pub(super) open: Option<String>,
-    /// File of the manifest that contains the statement.
+    /// The manifest file that contains the statement.
     #[serde(skip)]
     pub(super) file: String,
 }
@@ -79,7 +79,7 @@ impl Statement {
     }
 
     /// Returns true if a server that ignores the statement violates the standard.
-    pub(super) fn binds_a_server(&self) -> bool {
+    pub(super) fn is_server_requirement(&self) -> bool {
         self.concerns != Concerns::Client && matches!(self.level, Level::Must | Level::MustNot)
     }
 }

@@ -1,4 +1,4 @@
-//! Checks the conformance manifest, which maps the requirements of MQTT to tests.
+//! Checks the conformance manifest, which maps MQTT requirements to tests.
 //!
 //! Each file in `tests/conformance/` lists normative statements. Every test that the manifest names must exist and be a
 //! test. Every statement that concerns servers needs a test, or a reason why there is none.

@@ -1,4 +1,4 @@
-//! Counts per version, as a readable table.
+//! Formats the per-version counts as a table.
 
 use std::fmt::Write;
 
@@ -10,11 +10,11 @@ pub(super) fn table(statements: &[Statement]) -> String {
     for version in [Version::V311, Version::V5] {
         let of_version: Vec<_> = statements.iter().filter(|statement| statement.version == version).collect();
         let count = |is_it: fn(&Statement) -> bool| of_version.iter().filter(|statement| is_it(statement)).count();
-        let musts = count(Statement::binds_a_server);
-        let tested = count(|statement| statement.binds_a_server() && !statement.tests.is_empty());
+        let musts = count(Statement::is_server_requirement);
+        let tested = count(|statement| statement.is_server_requirement() && !statement.tests.is_empty());
         let open = count(|statement| statement.open.is_some());
         let client_only = count(|statement| statement.concerns == Concerns::Client);
-        // Writing to a String does not fail.
+        // Writing to a String can't fail.
         let _ = writeln!(
             out,
             "MQTT {:<5} {:>4} statements: {tested} of {musts} server MUSTs tested, {open} open with a reason, \
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_version_has_its_counts() {
+    fn table_shows_counts_per_version() {
         let statement = |id: u8, rest: &str| {
             format!("[[statement]]\nid = \"MQTT-{id}\"\nversion = \"5.0\"\nsays = \"x\"\n{rest}\n")
         };

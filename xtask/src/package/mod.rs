@@ -10,29 +10,28 @@ use anyhow::{Context, Result, bail};
 use self::{program::Program, tree::Tree};
 use crate::{build::Processor, workspace::Workspace};
 
-/// Options of the task.
 #[derive(Debug, Default)]
 struct Options {
-    /// Program to package. By default, the task builds the program.
+    /// The binary to package. By default, the task builds it.
     bin: Option<PathBuf>,
-    /// Program that runs on this machine, for the manual and the completions; `bin` by default.
+    /// A binary that runs on this machine, used to generate the man pages and completions. Defaults to `bin`.
     native: Option<PathBuf>,
-    /// Folder for the package.
+    /// Output directory for the package.
     out: Option<PathBuf>,
 }
 
 /// Builds the package.
 pub(crate) fn run(workspace: &Workspace, args: &[&str]) -> Result<()> {
     let options = read(args)?;
-    let bin = options.bin.map_or_else(|| Processor::of_this_machine()?.build(workspace, "dist", &[]), Ok)?;
+    let bin = options.bin.map_or_else(|| Processor::for_host()?.build(workspace, "dist", &[]), Ok)?;
     let out = options.out.unwrap_or(workspace.target_directory()?.join("package"));
     let package = pack(workspace, &bin, options.native.as_deref().unwrap_or(&bin), &out)?;
     println!("{}", package.display());
     Ok(())
 }
 
-/// Packs the program `bin` into the folder `out`, and returns the path of the package. The program `native` writes
-/// the manual and the completions.
+/// Packages `bin` into the directory `out` and returns the package's path. `native` generates the man pages and
+/// completions.
 pub(crate) fn pack(workspace: &Workspace, bin: &Path, native: &Path, out: &Path) -> Result<PathBuf> {
     let program = Program::read(bin)?;
     let version = version(workspace)?;
@@ -59,7 +58,7 @@ fn read(args: &[&str]) -> Result<Options> {
     Ok(options)
 }
 
-/// Returns the version of the workspace.
+/// Returns the workspace version.
 pub(crate) fn version(workspace: &Workspace) -> Result<String> {
     let manifest: toml::Table = workspace.read("Cargo.toml")?.parse().context("Cargo.toml")?;
     let version = manifest.get("workspace").and_then(|it| it.get("package")).and_then(|it| it.get("version"));
@@ -71,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_have_paths() {
+    fn options_and_version_are_parsed() {
         let options = read(&["--bin", "a", "--out", "b"]).unwrap();
         assert_eq!((options.bin, options.out, options.native), (Some("a".into()), Some("b".into()), None));
         assert!(read(&["--bin"]).is_err() && read(&["--nothing", "x"]).is_err());

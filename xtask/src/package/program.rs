@@ -1,23 +1,23 @@
-//! Reads the architecture and the required libraries from a program file.
+//! Reads the architecture and required libraries from a binary.
 
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 
-/// Number of bytes at the start of a program that are searched for libraries.
+/// How many bytes at the start of a binary are searched for libraries.
 const BEGINNING_BYTES: usize = 1 << 20;
 
-/// A program to package.
+/// A binary to package.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Program {
-    /// Architecture of the program, in Debian's terms.
+    /// The Debian architecture name.
     pub(super) architecture: &'static str,
-    /// Debian packages with the required libraries.
+    /// The Debian packages that provide the required libraries.
     pub(super) depends: Vec<String>,
 }
 
 impl Program {
-    /// Reads a program file. The program does not have to run on this machine.
+    /// Inspects a binary. It doesn't need to be runnable on this machine.
     pub(super) fn read(path: &Path) -> Result<Self> {
         let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
         Self::of(&bytes).with_context(|| path.display().to_string())
@@ -34,7 +34,7 @@ impl Program {
             Some([40, 0]) => "armhf",
             other => bail!("it is for a processor that no package is made for: {other:?}"),
         };
-        // The names and versions of libraries are at the start, where linkers put the data that is read first.
+        // Library names and versions are near the start, where linkers put the data that is read first.
         let bytes = bytes.get(..BEGINNING_BYTES).unwrap_or(bytes);
         if find(bytes, b"/ld-linux").next().is_some() && glibc(bytes).is_none() {
             bail!("it is linked to glibc, and does not say to which version");
@@ -47,7 +47,7 @@ impl Program {
     }
 }
 
-/// Returns the newest version of glibc (2.N) whose symbols the program uses; `None` for a statically linked program.
+/// Returns N for the newest glibc 2.N whose symbols the binary uses, or `None` if it is statically linked.
 fn glibc(bytes: &[u8]) -> Option<u32> {
     const VERSION: &[u8] = b"GLIBC_2.";
     let minor = |at: usize| {
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_says_what_it_needs() {
+    fn architecture_and_dependencies_are_read_from_elf() {
         let mut bytes = b"\x7fELF".to_vec();
         bytes.resize(18, 0);
         bytes.extend_from_slice(&[183, 0]);

@@ -1,4 +1,4 @@
-//! Files of a package, arranged as in the installed system.
+//! A package's files, laid out as on the installed system.
 
 use std::{
     fmt::Write as _,
@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail};
 use super::program::Program;
 use crate::{build::Processor, licences, workspace::Workspace};
 
-/// Files of the repository, with their paths in the package.
+/// Repository files and their paths in the package.
 const FILES: &[(&str, &str)] = &[
     ("packaging/primer.service", "lib/systemd/system/primer.service"),
     ("packaging/primer.toml", "etc/primer/primer.toml"),
@@ -29,7 +29,7 @@ const PACKED: &[(&str, &str)] = &[
     ("docs/guides/from-mosquitto.md", "usr/share/doc/primer/from-mosquitto.md"),
 ];
 
-/// Shells, with the paths of their completions.
+/// Each shell and the path of its completion script.
 const COMPLETIONS: &[(&str, &str)] = &[
     ("bash", "usr/share/bash-completion/completions/primer"),
     ("zsh", "usr/share/zsh/vendor-completions/_primer"),
@@ -47,12 +47,12 @@ const ABOUT: &str = "Description: MQTT broker and message queue for the network'
  the configuration, passwords and ACL of a mosquitto.
 ";
 
-/// Folder with the files of a package.
+/// A staging directory for a package's files.
 #[derive(Debug)]
 pub(super) struct Tree(PathBuf);
 
 impl Tree {
-    /// Creates an empty folder. Removes the files of an earlier package.
+    /// Creates an empty directory, removing any files from an earlier package.
     pub(super) fn begin(root: PathBuf) -> Result<Self> {
         if root.exists() {
             fs::remove_dir_all(&root).with_context(|| root.display().to_string())?;
@@ -61,7 +61,7 @@ impl Tree {
         Ok(Self(root))
     }
 
-    /// Adds all files except licences and metadata. `native` is a program that runs on this machine.
+    /// Adds all files except licenses and metadata. `native` is a binary that runs on this machine.
     pub(super) fn fill(&self, workspace: &Workspace, bin: &Path, native: &Path) -> Result<()> {
         let program = self.place("usr/bin/primer")?;
         fs::copy(bin, &program).with_context(|| bin.display().to_string())?;
@@ -85,7 +85,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Adds the licence of Primer, and those of the crates in the program for a processor.
+    /// Adds Primer's license, and the licenses of the crates in the binary for this architecture.
     pub(super) fn add_licences(&self, workspace: &Workspace, processor: &Processor) -> Result<()> {
         let own = workspace.read("packaging/debian/copyright")? + &as_field("Expat", &workspace.read("LICENSE-MIT")?);
         self.write("usr/share/doc/primer/copyright", own.as_bytes())?;
@@ -96,7 +96,7 @@ impl Tree {
 
     /// Adds the metadata that dpkg reads.
     pub(super) fn describe(&self, workspace: &Workspace, version: &str, program: &Program) -> Result<()> {
-        let maker = Maker::find(workspace);
+        let maker = MaintainerInfo::find(workspace);
         let news = "See CHANGELOG.md.gz beside this file.";
         let changelog =
             format!("primer ({version}) stable; urgency=medium\n\n  * {news}\n\n -- {}  {}\n", maker.name, maker.time);
@@ -107,7 +107,7 @@ impl Tree {
             "Package: primer\nVersion: {version}\nArchitecture: {}\nMaintainer: {}\n",
             program.architecture, maker.name
         );
-        let _ = writeln!(control, "Installed-Size: {}", kib(&self.0)?);
+        let _ = writeln!(control, "Installed-Size: {}", installed_size_kib(&self.0)?);
         let _ = writeln!(control, "Depends: {}\nSection: net\nPriority: optional", depends.join(", "));
         control.push_str(ABOUT);
         self.write("DEBIAN/control", control.as_bytes())?;
@@ -122,9 +122,9 @@ impl Tree {
         self.write("DEBIAN/md5sums", &sums.stdout)
     }
 
-    /// Builds the package from the folder.
+    /// Builds the package from the directory.
     pub(super) fn pack(&self, package: &Path) -> Result<()> {
-        // The umask of this machine must not affect the package.
+        // This machine's umask must not affect the package.
         let status = Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(&self.0).status().context("chmod")?;
         if !status.success() {
             bail!("chmod: {status}");
@@ -138,7 +138,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Returns the path of a file, and creates its parent folders.
+    /// Returns a file's path, creating its parent directories.
     fn place(&self, name: &str) -> Result<PathBuf> {
         let path = self.0.join(name);
         if let Some(folder) = path.parent() {
@@ -153,7 +153,7 @@ impl Tree {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).with_context(|| path.display().to_string())
     }
 
-    /// Compresses a file as Debian requires: without its name and time, so that builds are reproducible.
+    /// Compresses a file as Debian requires, omitting its name and timestamp so that builds are reproducible.
     fn gzip(&self, name: &str) -> Result<()> {
         let status = Command::new("gzip").args(["-9", "-n", "-f"]).arg(self.0.join(name)).status().context("gzip")?;
         if !status.success() {
@@ -163,14 +163,14 @@ impl Tree {
     }
 }
 
-/// Maintainer of the package, and time of the last change to the source.
-struct Maker {
+/// The package maintainer, and the time of the last source change.
+struct MaintainerInfo {
     name: String,
     time: String,
 }
 
-impl Maker {
-    /// Reads the maintainer like Debian's tools: from `DEBFULLNAME` and `DEBEMAIL`, or else from git.
+impl MaintainerInfo {
+    /// Determines the maintainer the way Debian's tools do: from `DEBFULLNAME` and `DEBEMAIL`, falling back to git.
     fn find(workspace: &Workspace) -> Self {
         let git = |args: &[&str]| {
             let output = Command::new("git").args(args).current_dir(workspace.root()).output().ok();
@@ -182,7 +182,7 @@ impl Maker {
     }
 }
 
-/// Returns the output of a program.
+/// Runs a program and returns its stdout.
 fn output(program: &Path, args: &[&str]) -> Result<Vec<u8>> {
     let says = || format!("{} {}: a program for this machine is named by --native", program.display(), args.join(" "));
     let output = Command::new(program).args(args).stderr(Stdio::inherit()).output().with_context(says)?;
@@ -192,7 +192,7 @@ fn output(program: &Path, args: &[&str]) -> Result<Vec<u8>> {
     Ok(output.stdout)
 }
 
-/// Formats a licence as a paragraph of Debian's copyright file.
+/// Formats a license as a paragraph of a Debian copyright file.
 fn as_field(name: &str, text: &str) -> String {
     let mut field = format!("License: {name}\n");
     for line in text.trim().lines() {
@@ -201,13 +201,13 @@ fn as_field(name: &str, text: &str) -> String {
     field
 }
 
-/// Returns the size of a folder in KiB, as dpkg counts it.
-fn kib(folder: &Path) -> Result<u64> {
+/// Returns a directory's size in KiB, as dpkg counts it.
+fn installed_size_kib(folder: &Path) -> Result<u64> {
     let mut total = 0;
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let about = entry.metadata()?;
-        total += if about.is_dir() { 1 + kib(&entry.path())? } else { about.len().div_ceil(1024) };
+        total += if about.is_dir() { 1 + installed_size_kib(&entry.path())? } else { about.len().div_ceil(1024) };
     }
     Ok(total)
 }

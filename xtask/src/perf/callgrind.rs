@@ -1,7 +1,7 @@
 //! Counts the instructions of one path with valgrind's callgrind.
 //!
-//! Each path runs with a number of messages, and again with twice as many. The difference is the cost of the messages:
-//! both runs include the start, the connections and the subscriptions.
+//! Each path runs twice, the second time with twice as many messages. Both runs include startup, connections and
+//! subscriptions, so the difference is the cost of the messages alone.
 
 use std::{io::ErrorKind, path::Path, process::Command};
 
@@ -24,10 +24,11 @@ pub(super) fn version() -> Result<String> {
 pub(super) fn count(program: &Path, counted: &CountedPath, folder: &Path) -> Result<u64> {
     let shorter = run(program, counted.name, counted.messages, &folder.join(format!("{}.short.out", counted.name)))?;
     let longer = run(program, counted.name, 2 * counted.messages, &folder.join(format!("{}.out", counted.name)))?;
-    for_each_delivery(shorter, longer, counted.messages * counted.deliveries).with_context(|| counted.name.to_owned())
+    instructions_per_delivery(shorter, longer, counted.messages * counted.deliveries)
+        .with_context(|| counted.name.to_owned())
 }
 
-/// Returns the instructions of one run.
+/// Returns the instruction count for one run.
 fn run(program: &Path, name: &str, messages: u64, profile: &Path) -> Result<u64> {
     let output = Command::new("valgrind")
         .arg("--tool=callgrind")
@@ -52,8 +53,8 @@ fn instructions(profile: &str) -> Result<u64> {
     total.parse().with_context(|| format!("the profile's total is {total:?}"))
 }
 
-/// Returns the difference of two runs, rounded, per delivery that only the longer run made.
-fn for_each_delivery(shorter: u64, longer: u64, deliveries: u64) -> Result<u64> {
+/// Returns the difference between two runs per additional delivery, rounded.
+fn instructions_per_delivery(shorter: u64, longer: u64, deliveries: u64) -> Result<u64> {
     let difference = longer.checked_sub(shorter).context("twice the messages took fewer instructions")?;
     ensure!(deliveries > 0, "no messages were counted");
     Ok((difference + deliveries / 2) / deliveries)
@@ -84,14 +85,14 @@ totals: 44917966
 ";
 
     #[test]
-    fn the_total_of_a_profile_is_found() {
+    fn profile_total_is_parsed() {
         assert_eq!(instructions(PROFILE).unwrap(), 44_917_966);
         let without_totals = PROFILE.replace("totals: 44917966\n", "");
         assert_eq!(instructions(&without_totals).unwrap(), 44_917_965);
     }
 
     #[test]
-    fn a_profile_of_something_else_is_refused() {
+    fn invalid_profile_is_rejected() {
         assert!(instructions("").is_err());
         assert!(instructions("events: Ir\n").is_err());
         assert!(instructions(&PROFILE.replace("events: Ir", "events: Ir Dr Dw")).is_err());
@@ -99,10 +100,10 @@ totals: 44917966
     }
 
     #[test]
-    fn a_delivery_costs_the_rounded_difference() {
-        assert_eq!(for_each_delivery(1_000, 3_500, 1_000).unwrap(), 3);
-        assert_eq!(for_each_delivery(1_000, 3_499, 1_000).unwrap(), 2);
-        assert!(for_each_delivery(3_000, 1_000, 1_000).is_err());
-        assert!(for_each_delivery(1, 2, 0).is_err());
+    fn cost_per_delivery_is_rounded_difference() {
+        assert_eq!(instructions_per_delivery(1_000, 3_500, 1_000).unwrap(), 3);
+        assert_eq!(instructions_per_delivery(1_000, 3_499, 1_000).unwrap(), 2);
+        assert!(instructions_per_delivery(3_000, 1_000, 1_000).is_err());
+        assert!(instructions_per_delivery(1, 2, 0).is_err());
     }
 }

@@ -1,8 +1,8 @@
-//! Comparison of current and recorded counts, as a table for the terminal.
+//! Compares current and recorded counts in a table for the terminal.
 
 use std::fmt;
 
-/// Larger changes than this are marked, in both directions.
+/// Changes larger than this in either direction are highlighted.
 const NOTABLE_PERCENT: u64 = 5;
 
 struct Row {
@@ -12,7 +12,7 @@ struct Row {
 }
 
 impl Row {
-    /// Returns the change in per cent; `None` if there is no recorded count.
+    /// Returns the change in percent, or `None` if there is no recorded count.
     fn change_percent(&self) -> Option<f64> {
         let recorded = self.recorded.filter(|&recorded| recorded > 0)?;
         Some((self.now as f64 - recorded as f64) * 100.0 / recorded as f64)
@@ -34,7 +34,7 @@ impl Comparison {
         self.rows.push(Row { name, recorded, now });
     }
 
-    /// Returns the names of the paths with their current counts.
+    /// Returns each path's name and current count.
     pub(super) fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
         self.rows.iter().map(|row| (row.name, row.now))
     }
@@ -66,21 +66,21 @@ mod tests {
     }
 
     #[test]
-    fn more_than_five_per_cent_is_notable_both_ways() {
+    fn change_above_five_percent_is_notable_in_both_directions() {
         for (now, expected) in [(1050, false), (1051, true), (950, false), (949, true), (1000, false)] {
             assert_eq!(row(Some(1000), now).is_notable(), expected, "{now}");
         }
     }
 
     #[test]
-    fn what_is_not_recorded_is_not_notable() {
+    fn unrecorded_path_is_not_notable() {
         assert!(!row(None, 7).is_notable());
         assert_eq!(row(None, 7).change_percent(), None);
         assert_eq!(row(Some(0), 7).change_percent(), None);
     }
 
     #[test]
-    fn the_table_shows_the_change_and_marks_it() {
+    fn table_shows_changes_and_marks_notable_ones() {
         let mut comparison = Comparison::default();
         comparison.add("p2p-qos0", Some(2000), 2020);
         comparison.add("p2p-qos1", Some(4000), 4400);

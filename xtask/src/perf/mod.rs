@@ -1,7 +1,7 @@
 //! Counts instructions per message on the three main paths, and compares the counts with the recorded ones.
 //!
-//! A count does not depend on the load of the machine, so it reveals small changes that a time measurement would hide.
-//! This task is not a gate: it shows the changes, and the author justifies an intended change in the commit.
+//! Instruction counts don't depend on machine load, so they reveal small changes that timing would hide. This task
+//! isn't a gate: it shows the changes, and the author justifies an intended one in the commit message.
 
 mod callgrind;
 mod comparison;
@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail};
 use self::{comparison::Comparison, record::DOCUMENT};
 use crate::workspace::Workspace;
 
-/// Path to count, named as in `broker/server/benches/callgrind`.
+/// A path to measure, named as in `broker/server/benches/callgrind`.
 struct CountedPath {
     name: &'static str,
     /// Number of messages that the shorter of the two runs publishes.
@@ -30,7 +30,7 @@ const PATHS: [CountedPath; 3] = [
     CountedPath { name: "fanout-qos0", messages: 400, deliveries: 500 },
 ];
 
-/// Selects whether the counts are recorded.
+/// Whether to record the counts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
     Compare,

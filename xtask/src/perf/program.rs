@@ -1,4 +1,5 @@
-//! Builds the program for valgrind with the settings of the shipped program: cargo's bench profile inherits `dist`.
+//! Builds the benchmark for valgrind with the same settings as the shipped binary, since cargo's bench profile inherits
+//! `dist`.
 
 use std::{path::PathBuf, process::Stdio};
 
@@ -9,9 +10,9 @@ use crate::workspace::Workspace;
 
 const BENCH: &str = "callgrind";
 
-/// A JSON message of cargo. Most messages lack these fields.
+/// A JSON message from cargo. Most messages don't have these fields.
 #[derive(Deserialize)]
-struct Line {
+struct CargoMessage {
     target: Option<Target>,
     executable: Option<PathBuf>,
 }
@@ -37,7 +38,7 @@ pub(super) fn build(workspace: &Workspace) -> Result<PathBuf> {
 }
 
 fn executable(report: &str) -> Option<PathBuf> {
-    let lines = report.lines().filter_map(|line| serde_json::from_str::<Line>(line).ok());
+    let lines = report.lines().filter_map(|line| serde_json::from_str::<CargoMessage>(line).ok());
     lines
         .filter(|line| line.target.as_ref().is_some_and(|target| target.name == BENCH))
         .find_map(|line| line.executable)
@@ -48,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_program_is_found_in_cargo_s_report() {
+    fn executable_is_found_in_cargo_output() {
         let report = r#"
 {"reason":"compiler-artifact","target":{"name":"primer_broker","kind":["lib"]},"executable":null}
 {"reason":"compiler-artifact","target":{"name":"callgrind","kind":["bench"]},"executable":"/t/callgrind-1","fresh":true}

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
 
-/// Document with the recorded counts.
+/// The document that holds the recorded counts.
 pub(super) const DOCUMENT: &str = "docs/internals/benchmarks.md";
 
 const BEGIN: &str = "<!-- counts: written by `cargo xtask perf --record` -->\n";
 const END: &str = "<!-- counts end -->\n";
 
-/// Returns the recorded counts by path; empty before the first record.
+/// Returns the recorded counts by path. The map is empty if nothing has been recorded yet.
 pub(super) fn read(document: &str) -> Result<BTreeMap<String, u64>> {
     let (_, recorded, _) = split(document)?;
     let mut counts = BTreeMap::new();
@@ -26,7 +26,7 @@ pub(super) fn read(document: &str) -> Result<BTreeMap<String, u64>> {
     Ok(counts)
 }
 
-/// Returns the document with new counts. `stamp` has the date and the tools of the measurement.
+/// Returns the document with new counts. `stamp` gives the date of the measurement and the tool versions.
 pub(super) fn write<'n>(document: &str, stamp: &str, counts: impl Iterator<Item = (&'n str, u64)>) -> Result<String> {
     let (before, _, after) = split(document)?;
     let rows: String = counts.map(|(name, count)| format!("| {name} | {} |\n", with_commas(count))).collect();
@@ -43,7 +43,7 @@ fn split(document: &str) -> Result<(&str, &str, &str)> {
     parts.with_context(|| format!("{DOCUMENT} lacks the lines between which counts stand:\n{BEGIN}{END}"))
 }
 
-/// Formats a number with commas between thousands.
+/// Formats a number with thousands separators.
 fn with_commas(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn counts_round_trip() {
         let counts = [("p2p-qos0", 2_220), ("fanout-qos0", 313), ("p2p-qos1", 1_234_567)];
         let first = write(&document(""), "2026-11-28, rustc 1.95.0, valgrind-3.19.0", counts.into_iter()).unwrap();
         assert!(first.contains("| p2p-qos0 | 2,220 |\n| fanout-qos0 | 313 |\n| p2p-qos1 | 1,234,567 |\n"));
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_of_the_document_stays() {
+    fn write_preserves_rest_of_document() {
         let written = write(&document("old\n"), "now", [("a", 1)].into_iter()).unwrap();
         assert!(written.starts_with("# Performance\n\n<!-- counts"));
         assert!(written.ends_with("end -->\n\nMore.\n\n| other | 7 |\n"));
@@ -85,12 +85,12 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_recorded_at_first() {
+    fn empty_section_has_no_counts() {
         assert!(read(&document("")).unwrap().is_empty());
     }
 
     #[test]
-    fn a_document_without_markers_and_a_row_without_a_count_are_told() {
+    fn missing_markers_and_invalid_count_are_reported() {
         assert!(read("# Performance\n").unwrap_err().to_string().contains(END));
         assert!(read(&document("| p2p-qos0 | many |\n")).unwrap_err().to_string().contains("many"));
     }

@@ -1,4 +1,4 @@
-//! Checks of the documents: links lead to existing files and headings, and the book lists all pages.
+//! Documentation checks: links point to existing files and headings, and the book lists every page.
 
 use anyhow::Result;
 
@@ -20,7 +20,7 @@ pub(super) fn check(workspace: &Workspace) -> Result<Vec<Finding>> {
     }
     for file in workspace.files_ending(".rs").chain(workspace.files_ending(".toml")) {
         let text = workspace.read(file)?;
-        // Code names a page by its path from the root, as a link in the README would.
+        // Code refers to a page by its path from the root, like a link in the README.
         findings.extend(dead_references(file, &text, |target| exists(workspace, "README.md", target)));
     }
     Ok(findings)
@@ -35,7 +35,7 @@ fn exists(workspace: &Workspace, page: &str, target: &str) -> bool {
     }
 }
 
-/// Returns the anchors that GitHub and mdBook give to the headings of a page.
+/// Returns the anchors that GitHub and mdBook generate for a page's headings.
 fn anchors(text: &str) -> impl Iterator<Item = String> {
     let headings = prose_lines(text).filter_map(|(_, line)| line.strip_prefix('#'));
     headings.map(|heading| {
@@ -67,10 +67,10 @@ fn dead_links(file: &str, text: &str, exists: impl Fn(&str) -> bool) -> Vec<Find
     findings
 }
 
-/// Returns the targets of the links in a line, relative to the file of the line: `[text](file "title")` and
+/// Returns the targets of the links in a line, relative to the line's file. Handles `[text](file "title")` and
 /// `[text](file#part)`.
 fn link_targets(line: &str) -> Vec<String> {
-    // Every second part between backticks is code.
+    // When split on backticks, every other part is code.
     let prose: String = line.split('`').step_by(2).collect::<Vec<_>>().join("code");
     prose
         .split("](")
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_are_followed_in_prose_alone() {
+    fn links_in_code_are_not_checked() {
         let text =
             "[a](here.md) and [b](gone.md#part)\n```\n[c](code.md)\n```\n`[d](code.md)` [e](https://x/y) [f](#g)\n";
         let found = dead_links("docs/x.md", text, |target| target == "here.md" || target == "#g");
@@ -112,17 +112,17 @@ mod tests {
     }
 
     #[test]
-    fn a_heading_has_an_anchor_and_a_comment_in_code_has_none() {
+    fn anchors_come_from_headings_not_code_comments() {
         assert!(anchors("## TLS, and `copy_sync`\n```sh\n# comment\n```\n").eq(["tls-and-copy_sync"]));
     }
 
     #[test]
-    fn titles_and_brackets_are_no_part_of_a_file() {
+    fn link_target_excludes_title_and_angle_brackets() {
         assert_eq!(link_targets("[a](b.md \"title\") ![c](<d.png>)"), ["b.md", "d.png"]);
     }
 
     #[test]
-    fn a_comment_that_names_a_missing_heading_is_found() {
+    fn reference_to_missing_heading_is_reported() {
         let text = format!("//! See {DESIGN}a.md#here.\n//! Reasons ({DESIGN}a.md#gone).\n");
         let found = dead_references("x.rs", &text, |target| target.ends_with("/a.md#here"));
         assert_eq!(found, [Finding::new("x.rs", 2, format!("the reference leads nowhere: {DESIGN}a.md#gone"))]);

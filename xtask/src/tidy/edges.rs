@@ -1,13 +1,13 @@
-//! Check of the dependencies between the crates of the workspace against a table of allowed edges.
+//! Checks the dependencies between workspace crates against a table of allowed edges.
 //!
-//! The table applies to normal and build dependencies. Dev-dependencies are free, because tests may use crates
-//! that the code under test must not use. The crates at the top are an exception: only the binary and the package
-//! of the tests may use them.
+//! The table applies to normal and build dependencies. Dev-dependencies are unrestricted, because tests may use crates
+//! that the code under test must not. The top-level crates are an exception: only the binary and the tests package may
+//! use them.
 
 use super::Finding;
 use crate::workspace::{Dependency, Package};
 
-/// Workspace crates on which a crate may depend.
+/// The workspace crates that a crate may depend on.
 enum Allowed {
     These(&'static [&'static str]),
     Anything,
@@ -84,7 +84,7 @@ const TABLE: &[(&str, Allowed)] = &[
 /// Crates that only the binary and the tests may use.
 const TOP: &[&str] = &["primer-admin", "primer-cli", "primer-config", "primer-daemon"];
 
-/// Crate that every other crate may use.
+/// A crate that every other crate may use.
 const SHARED: &str = "primer-diagnostic";
 
 /// Location of the table, for error messages.
@@ -156,13 +156,13 @@ mod tests {
     }
 
     #[test]
-    fn an_edge_of_the_table_passes() {
+    fn listed_edge_is_allowed() {
         assert!(findings("primer-mqtt", &[("primer-core", None), ("primer-harness", Some("dev"))]).is_empty());
         assert!(findings("primer-tests", &[("primer-daemon", Some("dev")), ("primer-mqtt", None)]).is_empty());
     }
 
     #[test]
-    fn a_new_edge_fails_and_says_where_the_table_is() {
+    fn unlisted_edge_fails_and_points_to_table() {
         let found = findings("primer-core", &[("primer-mqtt", None)]);
         assert_eq!(found.len(), 1);
         assert!(found[0].contains("primer-core: depends on primer-mqtt") && found[0].contains("edges.rs"));
@@ -170,12 +170,12 @@ mod tests {
     }
 
     #[test]
-    fn nothing_imports_the_top_not_even_for_tests() {
+    fn top_crate_is_rejected_as_dev_dependency() {
         assert_eq!(findings("primer-broker", &[("primer-daemon", Some("dev"))]).len(), 1);
     }
 
     #[test]
-    fn the_table_and_the_workspace_are_the_same_crates() {
+    fn table_must_match_workspace_crates() {
         let found = findings("primer-new", &[]);
         assert!(found[0].contains("primer-new: the crate is not in the table"), "{found:?}");
         let found: Vec<_> = check(&[package("primer-core", &[])]).iter().map(ToString::to_string).collect();
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crate_from_elsewhere_is_none_of_its_business() {
+    fn external_dependencies_are_ignored() {
         let mut outside = package("primer-core", &[("bytes", None)]);
         outside.dependencies[0].path = None;
         let others = TABLE.iter().filter(|(name, _)| *name != "primer-core").map(|(other, _)| package(other, &[]));

@@ -1,27 +1,27 @@
-//! Check that the imports within a crate run one way. Modules that import each other cannot be read, tested or moved on
-//! their own.
+//! Checks that imports within a crate go in one direction. Modules that import each other can't be read, tested or
+//! moved independently.
 //!
-//! A large crate lists its modules under the heading `# Layers` of its `lib.rs`, and each module imports only those
-//! before it. In other crates, a ring of imports may have four modules. A module is a file or a whole folder directly
-//! under `src`. Its imports are the `use` trees and paths that begin with `crate`, `self` or `super`. Tests are
-//! excluded.
+//! A large crate lists its modules under a `# Layers` heading in its `lib.rs`, and each module may import only those
+//! before it. In other crates, an import cycle may contain at most four modules. A module is a file or a whole
+//! directory directly under `src`. Its imports are the `use` trees and paths that begin with `crate`, `self` or
+//! `super`. Tests are excluded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Finding;
 use crate::rust_source::RustSource;
 
-/// Most modules in a ring, in a crate without layers.
+/// Maximum number of modules in an import cycle, for a crate without layers.
 const RING_MODULES_MAX: usize = 4;
 
 const REMEDY: &str = "have one take what it needs as an argument, or move what both need to an earlier module";
 
 type Path = Vec<String>;
 
-/// Code of a crate's files, by module path.
+/// The code of each file in a crate, by module path.
 type Files = BTreeMap<Path, String>;
 
-/// Files and layers of all crates, by the folder of the crate.
+/// The files and layers of all crates, by crate directory.
 #[derive(Debug, Default)]
 pub(super) struct Imports {
     crates: BTreeMap<String, Files>,
@@ -29,7 +29,7 @@ pub(super) struct Imports {
 }
 
 impl Imports {
-    /// Adds a file if the file is in a crate's `src`. `source` is the code of `text`.
+    /// Adds a file if it is in a crate's `src`. `source` is `text` with its comments and strings stripped.
     pub(super) fn read(&mut self, file: &str, text: &str, source: &RustSource) {
         let Some((name, inside)) = file.split_once("/src/") else { return };
         let mut path: Path = inside.trim_end_matches(".rs").split('/').map(str::to_owned).collect();
@@ -49,8 +49,8 @@ impl Imports {
         let mut findings = Vec::new();
         for (name, files) in &self.crates {
             let faults = match self.layers.get(name) {
-                Some(layers) => faults_of_layers(files, layers),
-                None => fault_of_ring(files).into_iter().collect(),
+                Some(layers) => layer_violations(files, layers),
+                None => cycle_violation(files).into_iter().collect(),
             };
             findings.extend(faults.into_iter().map(|says| Finding::new(&format!("{name}/src"), 0, says)));
         }
@@ -58,7 +58,7 @@ impl Imports {
     }
 }
 
-/// Returns the modules in the numbered list under the heading `# Layers`. An item names them before its colon.
+/// Returns the modules in the numbered list under the `# Layers` heading. Each item names them before its colon.
 fn layers_in(text: &str) -> Option<Vec<String>> {
     let (_, section) = text.split_once("//! # Layers\n")?;
     let lines = section.lines().map_while(|line| line.strip_prefix("//!")).map(str::trim);
@@ -68,7 +68,7 @@ fn layers_in(text: &str) -> Option<Vec<String>> {
     Some(quoted.map(str::to_owned).collect())
 }
 
-fn faults_of_layers(files: &Files, layers: &[String]) -> BTreeSet<String> {
+fn layer_violations(files: &Files, layers: &[String]) -> BTreeSet<String> {
     let level = |module: &str| layers.iter().position(|layer| layer == module);
     let gone = layers.iter().filter(|layer| !files.keys().any(|path| path[0] == **layer));
     let mut faults: BTreeSet<String> = gone.map(|layer| format!("the layer {layer} in lib.rs is no module")).collect();
@@ -93,14 +93,14 @@ fn faults_of_layers(files: &Files, layers: &[String]) -> BTreeSet<String> {
     faults
 }
 
-fn fault_of_ring(files: &Files) -> Option<String> {
-    let ring = largest_ring(files);
+fn cycle_violation(files: &Files) -> Option<String> {
+    let ring = largest_cycle(files);
     let says = format!("{} import each other in a ring, {RING_MODULES_MAX} at most: {REMEDY}", ring.join(", "));
     (ring.len() > RING_MODULES_MAX).then_some(says)
 }
 
-/// Returns the modules of the largest ring, in the order of their names.
-fn largest_ring(files: &Files) -> Vec<&str> {
+/// Returns the modules in the largest import cycle, sorted by name.
+fn largest_cycle(files: &Files) -> Vec<&str> {
     let mut imports: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (path, code) in files {
         let module = path[0].as_str();
@@ -180,7 +180,7 @@ fn read_tree<'t>(mut text: &'t str, prefix: &mut Path, paths: &mut Vec<Path>) ->
     }
 }
 
-/// Returns the module that a path points into: the longest prefix of the path that is a module.
+/// Returns the module that a path points into, which is the path's longest prefix that is a module.
 fn resolve<'m>(modules: &'m Files, from: &Path, path: &[String]) -> Option<&'m Path> {
     let mut base = from.clone();
     let mut names = path.iter().peekable();
@@ -211,7 +211,7 @@ mod tests {
     }
 
     fn ring(files: &[(&str, &str)]) -> usize {
-        largest_ring(&imports(files).crates["x"]).len()
+        largest_cycle(&imports(files).crates["x"]).len()
     }
 
     fn faults(files: &[(&str, &str)]) -> String {
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_is_found_through_trees_and_paths() {
+    fn cycle_is_detected_through_use_trees_and_paths() {
         let a = ("x/src/a.rs", "use crate::{\n    b::{self, Thing as Other},\n    d,\n};\n");
         let b = ("x/src/b/mod.rs", "fn f() { crate::c::g(); }\n");
         assert_eq!(ring(&[a, b, ("x/src/c.rs", "use super::a::Name;\n"), ("x/src/d.rs", "")]), 3);
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_counts_as_one_module() {
+    fn directory_counts_as_one_module() {
         let inner = ("x/src/a/inner.rs", "use super::Thing;\nuse crate::b::Name;\n");
         let outer = ("x/src/a/mod.rs", "use self::inner::Part;\n");
         assert_eq!(ring(&[inner, outer, ("x/src/b.rs", "")]), 0);
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_of_five_is_too_large() {
+    fn cycle_of_five_modules_is_rejected() {
         let tail = [
             ("x/src/b.rs", "use crate::c::X;"),
             ("x/src/c.rs", "use crate::d::X;"),
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_module_imports_only_earlier_layers() {
+    fn module_may_import_only_earlier_layers() {
         let lib =
             ("x/src/lib.rs", "//! # Layers\n//!\n//! 1. `a`, `b`: unlike `c`.\n//! 2. `c`: the rest.\n\nmod a;\n");
         let c = ("x/src/c/mod.rs", "use crate::b::X;");

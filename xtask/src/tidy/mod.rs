@@ -1,4 +1,4 @@
-//! Checks of the architecture, of the replay of seeds, and of the links in the documents.
+//! Checks the architecture, seed reproducibility, and the links in the documentation.
 
 mod documents;
 mod edges;
@@ -13,14 +13,14 @@ use anyhow::{Result, bail};
 use crate::rust_source::RustSource;
 use crate::workspace::Workspace;
 
-/// Maximum number of lines with code in a shipped file, without its tests.
+/// Maximum number of lines of code in a shipped file, excluding its tests.
 const FILE_LINES_MAX: usize = 1_000;
 
-/// Violation of a house rule.
+/// A violation of a project rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Finding {
     file: String,
-    /// Line number, starting at 1; 0 stands for the whole file.
+    /// The 1-based line number, or 0 for the whole file.
     line: usize,
     says: String,
 }
@@ -72,8 +72,8 @@ fn check_size(file: &str, lines: usize) -> Option<Finding> {
     (lines > FILE_LINES_MAX).then(|| Finding::new(file, 0, says))
 }
 
-/// Returns true if the file is part of the product or of the workspace's tools, not of tests, benches,
-/// examples or fuzz targets.
+/// Returns true if the file is part of the product or the workspace's tools, as opposed to tests, benches, examples or
+/// fuzz targets.
 pub(crate) fn is_shipped(file: &str) -> bool {
     let mut parts = file.split('/').rev();
     let name = parts.next().unwrap_or(file);
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tests_are_told_from_what_is_shipped() {
+    fn test_files_are_distinguished_from_shipped_files() {
         for file in ["primer/core/src/lib.rs", "xtask/src/main.rs", "broker/server/src/testing.rs"] {
             assert!(is_shipped(file), "{file}");
         }
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_finding_is_a_place_and_a_sentence() {
+    fn finding_displays_location_and_message() {
         assert_eq!(Finding::new("a.rs", 3, "it is so").to_string(), "a.rs:3: it is so");
         assert_eq!(Finding::new("a.rs", 0, "it is so").to_string(), "a.rs: it is so");
     }

@@ -1,16 +1,17 @@
-//! Check that the code of a broker takes nothing from the operating system that the simulator cannot replace, so that
-//! a seed replays (docs/design/cluster.md#simulation).
+//! Checks that broker code uses nothing from the operating system that the simulator can't replace, so that seeds
+//! replay deterministically (docs/design/cluster.md#simulation).
 
 use super::Finding;
 use crate::rust_source::RustSource;
 
-/// Folders whose code the simulator runs. The store and the pure crates have no access to `primer::internal::system`.
+/// Directories whose code runs in the simulator. The store and the pure crates have no access to
+/// `primer::internal::system`.
 const SIMULATED: [&str; 5] = ["primer/node/", "broker/server/", "bridge/", "devices/registry/", "mapping/"];
 
-/// The one file that asks the operating system.
+/// The only file that may call the operating system directly.
 const PORT: &str = "primer/node/src/system.rs";
 
-/// Calls, each with its replacement in `primer::internal::system`.
+/// Banned calls, each with its replacement in `primer::internal::system`.
 const BANNED: [(&str, &str); 5] = [
     ("SystemTime::now", "wall_time"),
     ("RandomState::new", "random"),
@@ -47,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_and_an_unbiased_select_are_found_in_simulated_code_only() {
+    fn clock_and_unbiased_select_are_flagged_only_in_simulated_code() {
         let text = "let now = SystemTime::now();\ntokio::select! {\n    () = stop => {}\n}\n";
         assert_eq!(lines_found("bridge/src/runner.rs", text), [1, 2]);
         assert_eq!(lines_found("operate/daemon/src/main.rs", text), [0; 0]);
@@ -55,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_biased_select_passes() {
+    fn biased_select_is_allowed() {
         assert_eq!(lines_found("bridge/src/runner.rs", "select! {\n    // Why.\n    biased;\n}\n"), [0; 0]);
     }
 }

@@ -1,11 +1,11 @@
-//! Check that the folders at the top are a stack, so that no two of them import each other.
+//! Checks that the top-level directories form a stack, so that no two of them import each other.
 
 use std::path::Path;
 
 use super::Finding;
 use crate::workspace::Package;
 
-/// Folders at the top. Each may use those before it. `docs/ARCHITECTURE.md` lists them in the same order.
+/// The top-level directories. Each may use those before it. `docs/ARCHITECTURE.md` lists them in the same order.
 const STACK: [&str; 13] = [
     "diagnostic",
     "sets",
@@ -30,7 +30,7 @@ pub(super) fn check(root: &Path, packages: &[Package]) -> Vec<Finding> {
             findings.push(Finding::new(&package.name, 0, "its folder is not in the stack: xtask/src/tidy/stack.rs"));
             continue;
         };
-        // The tests of any crate may use the harness.
+        // Any crate's tests may use the harness.
         let shipped = package.dependencies.iter().filter(|dependency| dependency.kind.as_deref() != Some("dev"));
         for dependency in shipped {
             if dependency.path.as_deref().and_then(level) > Some(own) {
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_uses_itself_and_those_before_it() {
+    fn directory_may_use_only_itself_and_earlier_ones() {
         assert!(is_allowed("devices/registry", "broker/server", None));
         assert!(is_allowed("broker/server", "broker/access", None));
         assert!(is_allowed("broker/server", "tests/harness", Some("dev")));

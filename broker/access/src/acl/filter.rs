@@ -1,5 +1,5 @@
-//! Relations between two topic filters. [`primer_core::topic::matches`] compares a filter with a topic. As there, a
-//! filter that begins with a wildcard does not match topics that begin with `$`.
+//! Compares two topic filters. To match a filter against a topic, use [`primer_core::topic::matches`]. In both cases, a
+//! filter that starts with a wildcard does not match topics that start with `$`.
 //!
 //! The functions use loops instead of recursion, because client names can produce filters of any depth.
 
@@ -45,8 +45,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filters_overlap_where_a_topic_matches_both() {
-        for (one, other) in [
+    fn filters_overlap_if_some_topic_matches_both() {
+        for (filter, other) in [
             ("a", "a"),
             ("a/+", "+/b"),
             ("a/#", "a"),
@@ -55,7 +55,7 @@ mod tests {
             ("$SYS/#", "$SYS/+/x"),
             ("+/#", "#"),
         ] {
-            assert!(overlap(one, other) && overlap(other, one), "{one} {other}");
+            assert!(overlap(filter, other) && overlap(other, filter), "{filter} {other}");
         }
         for (one, other) in
             [("a", "b"), ("a/+", "a"), ("a/b", "+"), ("#", "$SYS/x"), ("+/x", "$SYS/x"), ("a/b/#", "a/c/#")]
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_covers_what_matches_no_more() {
+    fn rule_covers_equal_or_narrower_filters() {
         for (rule, filter) in [
             ("a", "a"),
             ("a/#", "a"),

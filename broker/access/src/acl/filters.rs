@@ -1,9 +1,10 @@
-//! Set of topic filters, stored as a tree of levels, so that a lookup in ten thousand rules costs as much as in a few.
+//! A set of topic filters stored as a tree of levels, so that a lookup is as fast with ten thousand rules as with a
+//! few.
 
 use std::collections::BTreeMap;
 use std::str::Split;
 
-/// A set of valid filters from an ACL file, which limits their depth and therefore the recursion.
+/// A set of valid filters from an ACL file. Validation limits their depth, which bounds the recursion.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Filters(Node);
 
@@ -14,9 +15,9 @@ struct Node {
     next: BTreeMap<Box<str>, Node>,
 }
 
-/// Relation of a filter in the set to another filter.
+/// How a filter in the set relates to another filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Lies {
+enum FilterRelation {
     /// Some topic matches both filters.
     Overlaps,
     /// The filter in the set matches every topic that the other filter matches.
@@ -40,12 +41,12 @@ impl Filters {
 
     /// Returns true if a single filter in the set matches every topic that `filter` matches.
     pub(super) fn cover(&self, filter: &str) -> bool {
-        self.0.lies(filter.split('/'), true, Lies::Covers)
+        self.0.lies(filter.split('/'), true, FilterRelation::Covers)
     }
 
     /// Returns true if some topic matches both `filter` and a filter in the set.
     pub(super) fn overlap(&self, filter: &str) -> bool {
-        self.0.lies(filter.split('/'), true, Lies::Overlaps)
+        self.0.lies(filter.split('/'), true, FilterRelation::Overlaps)
     }
 
     /// Returns all filters in the set.
@@ -57,7 +58,7 @@ impl Filters {
 }
 
 impl Node {
-    /// Appends the filters below this node, which has the levels `path` above it.
+    /// Appends the filters under this node, whose prefix is `path`.
     fn collect<'n>(&'n self, path: &mut Vec<&'n str>, all: &mut Vec<String>) {
         if self.ends {
             all.push(path.join("/"));
@@ -69,18 +70,20 @@ impl Node {
         }
     }
 
-    /// Returns true if a filter below this node has the relation `how` to the remaining levels of the other filter.
-    fn lies(&self, mut levels: Split<'_, char>, is_first: bool, how: Lies) -> bool {
+    /// Returns true if a filter under this node has the relation `how` to the other filter's remaining levels.
+    fn lies(&self, mut levels: Split<'_, char>, is_first: bool, how: FilterRelation) -> bool {
         let has_rest = self.next.contains_key("#");
         let Some(level) = levels.next() else { return self.ends || has_rest };
         let goes_on = |node: &Self| node.lies(levels.clone(), false, how);
         // Filters that begin with a wildcard do not match topics that begin with `$` [MQTT-4.7.2-1].
         let is_apart = |name: &str| is_first && name.starts_with('$');
         match (level, how) {
-            ("#", Lies::Covers) => has_rest,
+            ("#", FilterRelation::Covers) => has_rest,
             // `#` also matches the parent level (`a/#` matches `a`), and every level below.
-            ("#", Lies::Overlaps) => self.ends || self.next.keys().any(|name| !is_apart(name)),
-            ("+", Lies::Overlaps) => has_rest || self.next.iter().any(|(name, node)| !is_apart(name) && goes_on(node)),
+            ("#", FilterRelation::Overlaps) => self.ends || self.next.keys().any(|name| !is_apart(name)),
+            ("+", FilterRelation::Overlaps) => {
+                has_rest || self.next.iter().any(|(name, node)| !is_apart(name) && goes_on(node))
+            }
             _ => {
                 let by_wildcard = || has_rest || self.next.get("+").is_some_and(goes_on);
                 (level != "+" && self.next.get(level).is_some_and(goes_on)) || (!is_apart(level) && by_wildcard())

@@ -1,4 +1,4 @@
-//! Tests of the ACL rules against mosquitto's manual and against a brute-force evaluation.
+//! Checks the ACL rules against mosquitto's manual and against a brute-force implementation.
 
 use proptest::prelude::*;
 
@@ -15,14 +15,14 @@ fn of<'a>(client_id: &'a str, username: &'a str) -> Client<'a> {
     Client { client_id, username: Some(username), groups: &[] }
 }
 
-/// Returns the rights as `rw`, `r-`, `-w` or `--`.
+/// Returns the permissions as `rw`, `r-`, `-w` or `--`.
 fn may(acl: &Acl, client: Client<'_>, topic: &str) -> String {
     let [read, write] = [acl.may_read(client, topic), acl.may_write(client, topic)];
     format!("{}{}", if read { 'r' } else { '-' }, if write { 'w' } else { '-' })
 }
 
 #[test]
-fn rules_below_a_group_apply_to_its_members_only() {
+fn group_rules_apply_only_to_members() {
     let acl = acl("group pumps\ntopic read mode\npattern write pumps/%u\npattern read news\npattern deny all/%u\n\
                    user pumps\ntopic own\npattern all/#");
     let groups = ["other".to_owned(), "pumps".to_owned()];
@@ -32,7 +32,7 @@ fn rules_below_a_group_apply_to_its_members_only() {
     assert_eq!(rights(ALICE), ["--", "--", "--", "rw", "--"]);
     assert_eq!(rights(of("c", "pumps")), ["--", "--", "--", "rw", "rw"], "a user name is no membership");
     assert_eq!(rights(NOBODY), ["--", "--", "--", "rw", "--"]);
-    assert_eq!([member, ALICE].map(|client| acl.reading(client, "all/#")), [Reading::Some, Reading::All]);
+    assert_eq!([member, ALICE].map(|client| acl.reading(client, "all/#")), [ReadCoverage::Some, ReadCoverage::All]);
     assert_eq!(
         [member, ALICE].map(|it| acl.covering_line(it, Access::Deny, "all/alice")?.in_file.clone()),
         [Some((5, "pattern deny all/%u".into())), None]
@@ -41,7 +41,7 @@ fn rules_below_a_group_apply_to_its_members_only() {
 }
 
 #[test]
-fn rules_are_those_of_the_user_above_and_the_first_of_nobody() {
+fn topic_rules_apply_to_preceding_user_or_anonymous() {
     let acl = acl("topic read public/#\nuser alice\ntopic a\ntopic read b\ntopic write c\ntopic readwrite d\n\
                    user bob\ntopic e\nuser alice\ntopic f\n");
     for (topic, nobody, alice) in [
@@ -60,7 +60,7 @@ fn rules_are_those_of_the_user_above_and_the_first_of_nobody() {
 }
 
 #[test]
-fn deny_wins_wherever_it_stands() {
+fn deny_wins_regardless_of_order() {
     let text = "user alice\ntopic deny a/secret\ntopic a/#\ntopic deny a/+/x\npattern deny b/no\ntopic b/#\n\
                 pattern deny c/%u\ntopic c/+\n";
     let acl = acl(text);
@@ -79,7 +79,7 @@ fn deny_wins_wherever_it_stands() {
 }
 
 #[test]
-fn patterns_are_for_everybody_with_their_names() {
+fn patterns_substitute_names_for_all_clients() {
     let acl = acl("user alice\npattern write sensor/%u/data\npattern read dev/%c/#\npattern x-%c-%u-%c/%d%\n\
                    pattern read all\n");
     assert_eq!(may(&acl, of("id", "bob"), "sensor/bob/data"), "-w");
@@ -94,7 +94,7 @@ fn patterns_are_for_everybody_with_their_names() {
 }
 
 #[test]
-fn a_name_never_makes_a_pattern_wider() {
+fn special_characters_in_names_cannot_widen_pattern() {
     let acl = acl("pattern dev/%c/#\npattern user/%u\npattern read all\npattern %c/#\npattern deny no/%c/x\n\
                    pattern write no/#\n");
     for id in ["+", "#", "a/b", "a+", "x#", "/"] {
@@ -103,7 +103,7 @@ fn a_name_never_makes_a_pattern_wider() {
         }
         assert_eq!(may(&acl, of(id, "bob"), "user/bob"), "rw", "the other name is as it should be");
         assert_eq!(may(&acl, of(id, "bob"), "all"), "r-");
-        assert_eq!(acl.reading(of(id, "bob"), "dev/#"), Reading::None, "{id}");
+        assert_eq!(acl.reading(of(id, "bob"), "dev/#"), ReadCoverage::None, "{id}");
         assert_eq!(may(&acl, of("c", id), "user/x"), "--", "{id}");
     }
     assert_eq!(may(&acl, of("+", "bob"), "no/a/x"), "--", "what is denied may become more");
@@ -111,37 +111,37 @@ fn a_name_never_makes_a_pattern_wider() {
     assert_eq!(may(&acl, of("a", "bob"), "no/b/x"), "-w");
     for id in ["$SYS", "$queue"] {
         assert_eq!(may(&acl, of(id, "bob"), &format!("{id}/x")), "--", "a name does not make a topic of the broker");
-        assert_eq!(acl.reading(of(id, "bob"), &format!("{id}/#")), Reading::None);
+        assert_eq!(acl.reading(of(id, "bob"), &format!("{id}/#")), ReadCoverage::None);
     }
 }
 
-/// A client identifier may have 64 KiB of slashes.
+/// A client ID can contain 64 KiB of slashes.
 #[test]
-fn a_deep_name_is_no_deep_recursion() {
+fn deeply_nested_client_id_does_not_overflow_stack() {
     let acl = acl("pattern deny a/%c/b\npattern read #\n");
     let id = "/".repeat(65_000);
     assert!(acl.may_read(of(&id, "bob"), "a/b"));
-    assert_eq!(acl.reading(of(&id, "bob"), &format!("{id}/#")), Reading::All);
+    assert_eq!(acl.reading(of(&id, "bob"), &format!("{id}/#")), ReadCoverage::All);
 }
 
 #[test]
-fn topics_of_the_broker_need_a_rule_of_their_own() {
+fn dollar_topics_require_explicit_rule() {
     let open = acl("topic #\ntopic +/x\n");
     for topic in ["$SYS/broker/uptime", "$SYS/x", "$queue/jobs", "$CONTROL/queue/v1"] {
         assert_eq!(may(&open, NOBODY, topic), "--", "{topic}");
     }
-    assert_eq!(open.reading(NOBODY, "#"), Reading::All, "`#` is none of them");
-    assert_eq!(open.reading(NOBODY, "$SYS/#"), Reading::None);
+    assert_eq!(open.reading(NOBODY, "#"), ReadCoverage::All, "`#` is none of them");
+    assert_eq!(open.reading(NOBODY, "$SYS/#"), ReadCoverage::None);
     let own = acl("topic read $SYS/#\ntopic write $queue/+\npattern write $up/%c\n");
     assert_eq!(may(&own, NOBODY, "$SYS/x"), "r-");
     assert_eq!(may(&own, NOBODY, "$queue/jobs"), "-w");
     assert_eq!(may(&own, NOBODY, "$up/c"), "-w");
-    assert_eq!(own.reading(NOBODY, "$SYS/#"), Reading::All);
-    assert_eq!(own.reading(NOBODY, "#"), Reading::None);
+    assert_eq!(own.reading(NOBODY, "$SYS/#"), ReadCoverage::All);
+    assert_eq!(own.reading(NOBODY, "#"), ReadCoverage::None);
 }
 
 #[test]
-fn how_it_is_written_does_not_matter_where_it_does_not_to_mosquitto() {
+fn parser_tolerates_same_formatting_as_mosquitto() {
     let acl = acl("\u{feff}# comment\r\n\r\n   \r\n  topic   read   a b/c d  \r\n#topic x\r\n\ttopic\tread\tt\r\n\
                    user  two words \r\ntopic read\r\ntopic # \r\n  # indented\r\n");
     assert_eq!(may(&acl, NOBODY, "a b/c d"), "r-");
@@ -153,15 +153,15 @@ fn how_it_is_written_does_not_matter_where_it_does_not_to_mosquitto() {
 }
 
 #[test]
-fn an_empty_file_allows_nothing() {
+fn empty_file_denies_everything() {
     for text in ["", "\n", "# nothing\n", "user alice\n"] {
         assert_eq!(may(&acl(text), NOBODY, "a"), "--");
-        assert_eq!(acl(text).reading(ALICE, "#"), Reading::None);
+        assert_eq!(acl(text).reading(ALICE, "#"), ReadCoverage::None);
     }
 }
 
 #[test]
-fn a_line_that_is_wrong_refuses_the_file_and_says_where_and_what_is_allowed() {
+fn invalid_line_reports_position_and_expected_syntax() {
     let deep = format!("topic {}", "a/".repeat(RULE_LEVELS_MAX));
     for (line, words) in [
         (&b"topics a"[..], &["line 2", "\"topics a\"", "`user`, `group`, `topic`, `pattern`"][..]),
@@ -184,29 +184,29 @@ fn a_line_that_is_wrong_refuses_the_file_and_says_where_and_what_is_allowed() {
 }
 
 #[test]
-fn a_filter_is_read_all_some_or_none() {
+fn filter_is_classified_as_fully_partly_or_not_readable() {
     let acl = acl("user alice\ntopic read a/#\ntopic deny a/x/#\ntopic write b/#\ntopic read c/+\n\
                    pattern read d/%c\npattern deny c/%u\n");
     for (filter, wanted) in [
-        ("a/b/#", Reading::All),
-        ("a/b", Reading::All),
-        ("a", Reading::All),
-        ("a/#", Reading::Some),
-        ("a/x/#", Reading::None),
-        ("a/x/y", Reading::None),
-        ("+/b", Reading::Some),
-        ("#", Reading::Some),
-        ("b/#", Reading::None),
-        ("c/+", Reading::Some),
-        ("c/1", Reading::All),
-        ("c/alice", Reading::None),
-        ("d/+", Reading::Some),
-        ("d/c", Reading::All),
-        ("d/e", Reading::None),
+        ("a/b/#", ReadCoverage::All),
+        ("a/b", ReadCoverage::All),
+        ("a", ReadCoverage::All),
+        ("a/#", ReadCoverage::Some),
+        ("a/x/#", ReadCoverage::None),
+        ("a/x/y", ReadCoverage::None),
+        ("+/b", ReadCoverage::Some),
+        ("#", ReadCoverage::Some),
+        ("b/#", ReadCoverage::None),
+        ("c/+", ReadCoverage::Some),
+        ("c/1", ReadCoverage::All),
+        ("c/alice", ReadCoverage::None),
+        ("d/+", ReadCoverage::Some),
+        ("d/c", ReadCoverage::All),
+        ("d/e", ReadCoverage::None),
     ] {
         assert_eq!(acl.reading(ALICE, filter), wanted, "{filter}");
     }
-    assert_eq!(acl.reading(NOBODY, "c/+"), Reading::None, "of others");
+    assert_eq!(acl.reading(NOBODY, "c/+"), ReadCoverage::None, "of others");
 }
 
 /// Returns all topics of one to three levels over a small alphabet.
@@ -222,7 +222,7 @@ fn topics() -> Vec<String> {
     all.filter(|topic| topic::check_topic(topic).is_ok()).collect()
 }
 
-fn some_filter() -> impl Strategy<Value = String> {
+fn arb_filter() -> impl Strategy<Value = String> {
     let level = prop_oneof![Just("a"), Just("b"), Just("$s"), Just(""), Just("+"), Just("%c"), Just("%u")];
     (prop::collection::vec(level, 1..4), any::<bool>()).prop_map(|(mut levels, has_rest)| {
         if has_rest {
@@ -233,18 +233,18 @@ fn some_filter() -> impl Strategy<Value = String> {
     })
 }
 
-fn some_rules() -> impl Strategy<Value = String> {
+fn arb_rules() -> impl Strategy<Value = String> {
     let word = prop_oneof![Just("topic"), Just("pattern")];
     let access = prop_oneof![3 => Just("read"), 2 => Just("readwrite"), 1 => Just("write"), 2 => Just("deny")];
-    let rule = (word, access, some_filter()).prop_filter("valid", |(.., filter)| topic::check_filter(filter).is_ok());
+    let rule = (word, access, arb_filter()).prop_filter("valid", |(.., filter)| topic::check_filter(filter).is_ok());
     prop::collection::vec(rule, 0..7).prop_map(|rules| {
         let lines = rules.iter().map(|(word, access, filter)| format!("{word} {access} {filter}\n"));
         format!("user u\n{}", lines.collect::<String>())
     })
 }
 
-/// Returns true if the client may read the topic. Evaluates the rules one by one, without the optimisations.
-fn by_hand(text: &str, client: Client<'_>, topic: &str) -> bool {
+/// Reference implementation of the read check, which evaluates the rules one by one without optimizations.
+fn reference_may_read(text: &str, client: Client<'_>, topic: &str) -> bool {
     let mut allowed = false;
     for line in text.lines().skip(1) {
         let [word, access, filter] = line.split(' ').collect::<Vec<_>>().try_into().unwrap();
@@ -269,7 +269,7 @@ fn by_hand(text: &str, client: Client<'_>, topic: &str) -> bool {
 proptest! {
     /// Files may contain arbitrary bytes.
     #[test]
-    fn no_bytes_make_a_reader_panic(
+    fn parsers_do_not_panic_on_arbitrary_input(
         bytes in prop::collection::vec(any::<u8>(), 0..200),
         words in prop::collection::vec(prop_oneof![
             Just("topic "), Just("pattern"), Just("user"), Just("deny "), Just("\n"), Just("#"), Just("%c"), Just(":"),
@@ -288,9 +288,9 @@ proptest! {
     /// `All` means that every topic is readable, `None` that no topic is, and `may_read` agrees with the rules.
     #[test]
     #[ignore = "slow"]
-    fn reading_holds_for_every_topic(
-        text in some_rules(),
-        filter in some_filter(),
+    fn read_checks_match_reference_implementation(
+        text in arb_rules(),
+        filter in arb_filter(),
         id in prop_oneof![Just("a"), Just("b"), Just("$s"), Just("+"), Just("#"), Just("a/b")],
         user in prop_oneof![4 => Just("u"), 1 => Just("+")],
     ) {
@@ -300,15 +300,15 @@ proptest! {
         let reading = acl.reading(client, &filter);
         for topic in topics() {
             let may = acl.may_read(client, &topic);
-            prop_assert_eq!(may, by_hand(&text, client, &topic), "{} in {}", topic, text);
+            prop_assert_eq!(may, reference_may_read(&text, client, &topic), "{} in {}", topic, text);
             if topic::matches(&filter, &topic) {
-                prop_assert!(reading != Reading::All || may, "{} is not readable: {}", topic, text);
-                prop_assert!(reading != Reading::None || !may, "{} is readable: {}", topic, text);
+                prop_assert!(reading != ReadCoverage::All || may, "{} is not readable: {}", topic, text);
+                prop_assert!(reading != ReadCoverage::None || !may, "{} is readable: {}", topic, text);
             }
         }
         if !filter.contains(['+', '#']) {
-            prop_assert_eq!(reading == Reading::All, acl.may_read(client, &filter), "one topic is all or nothing");
-            prop_assert!(reading != Reading::Some);
+            prop_assert_eq!(reading == ReadCoverage::All, acl.may_read(client, &filter), "one topic is all or nothing");
+            prop_assert!(reading != ReadCoverage::Some);
         }
     }
 }

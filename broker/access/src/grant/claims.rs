@@ -1,5 +1,5 @@
-//! Reader of the fields that EMQX 5 accepts in a token and in the answer of a service: `is_superuser`, `acl` and
-//! `client_attrs`. `groups` is Primer's addition. The caller reads the expiry, which has two names.
+//! Parses the fields that EMQX 5 accepts in a token or service response: `is_superuser`, `acl` and `client_attrs`.
+//! `groups` is a Primer extension. The caller parses the expiry, which goes by two names.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use serde_json::{Map, Value};
 use super::{Grant, GrantError, GrantError::Field, GrantRule, Issuer, Operation};
 use crate::limits::{GRANT_BYTES_MAX, GRANT_RULES_MAX};
 
-/// Beginning of the name of a placeholder for an attribute.
+/// Prefix of placeholders that refer to an attribute.
 pub(super) const ATTRIBUTE: &str = "client_attrs.";
 
-/// Fields of a rule. Ignoring another field, such as `ipaddr`, would widen the rule.
+/// Known rule fields. Ignoring any other field, such as `ipaddr`, would widen the rule.
 const RULE_FIELDS: [&str; 6] = ["permission", "action", "topic", "topics", "qos", "retain"];
 
-/// Reads a grant; see [`Grant::from_claims`].
+/// Parses a grant; see [`Grant::from_claims`].
 pub(super) fn read(issuer: Issuer, claims: &Map<String, Value>) -> Result<Grant, GrantError> {
     let mut grant = Grant::new(issuer);
     if let Some(value) = field(claims, "is_superuser") {
@@ -34,7 +34,7 @@ pub(super) fn read(issuer: Issuer, claims: &Map<String, Value>) -> Result<Grant,
     if is_small { Ok(grant) } else { Err(GrantError::TooLarge) }
 }
 
-/// Splits a text at the first `${NAME}` into the text before, the name, and the text after.
+/// Splits a string at the first `${NAME}` into the text before it, the name and the text after it.
 pub(super) fn placeholder(text: &str) -> Option<(&str, &str, &str)> {
     let (before, rest) = text.split_once("${")?;
     let (name, after) = rest.split_once('}')?;
@@ -45,7 +45,7 @@ fn field<'v>(object: &'v Map<String, Value>, name: &str) -> Option<&'v Value> {
     object.get(name).filter(|value| !value.is_null())
 }
 
-/// Returns the items of a list. A single value counts as a list of one item.
+/// Returns the items in a list. A single value is treated as a one-item list.
 fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
@@ -54,7 +54,7 @@ fn texts(value: Option<&Value>) -> Option<Vec<&str>> {
     value.map(items).unwrap_or_default().iter().map(Value::as_str).collect()
 }
 
-/// Returns a string, a number or a boolean as text.
+/// Converts a string, number or boolean to a string.
 fn scalar(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
@@ -77,7 +77,7 @@ fn attributes(value: &Value) -> Result<BTreeMap<String, String>, GrantError> {
     pairs.collect::<Option<_>>().ok_or(Field("`client_attrs` values must be strings, numbers or booleans"))
 }
 
-/// Reads the form of EMQX before 5.5: lists of allowed topics.
+/// Parses the format used before EMQX 5.5: lists of allowed topics.
 fn allowed_topics(lists: &Map<String, Value>) -> Result<Vec<GrantRule>, GrantError> {
     let mut rules = Vec::new();
     for name in lists.keys() {
@@ -89,7 +89,7 @@ fn allowed_topics(lists: &Map<String, Value>) -> Result<Vec<GrantRule>, GrantErr
     Ok(rules)
 }
 
-/// Reads the form of EMQX since 5.5: a list in which the first matching rule decides.
+/// Parses the format used since EMQX 5.5: a list in which the first matching rule wins.
 fn ordered_rules(list: &[Value]) -> Result<Vec<GrantRule>, GrantError> {
     let mut rules = Vec::new();
     for item in list {
@@ -110,7 +110,7 @@ fn ordered_rules(list: &[Value]) -> Result<Vec<GrantRule>, GrantError> {
         let retain = retain.map(|value| boolean(value).ok_or(Field("`retain` in an `acl` rule must be true or false")));
         let retain = retain.transpose()?;
         let topics =
-            texts(field(item, "topic")).zip(texts(field(item, "topics"))).map(|(one, more)| [one, more].concat());
+            texts(field(item, "topic")).zip(texts(field(item, "topics"))).map(|(single, more)| [single, more].concat());
         for topic in topics.filter(|all| !all.is_empty()).ok_or(Field("each rule in `acl` must have a topic"))? {
             rules.push(GrantRule { qos_bits, retain, ..rule(allows, action, topic)? });
         }

@@ -1,20 +1,19 @@
-//! Changes to the text of a password file. Comments, the order and the lines of other users are preserved.
+//! Edits the text of a password file, preserving comments, order and other users' lines.
 
 use super::{Hash, HashError, LineError, PasswordFileError, entry, split};
 
-/// Returns the file with the hash of this user, either in place of the user's existing line or in
-/// a new line at the end.
+/// Returns the file with this user's hash set, either replacing the user's existing line or appending a new one.
 ///
 /// # Errors
-/// The first line that is not an entry. Hashes of other users are not checked.
+/// Returns an error for the first malformed line. Other users' hashes are not validated.
 pub fn set(file: &str, user: &str, hash: &Hash) -> Result<String, PasswordFileError> {
     let mut is_there = false;
     let mut text = change(file, |name, _| {
         if name != user {
-            return Ok(Line::Same);
+            return Ok(LineEdit::Same);
         }
         is_there = true;
-        Ok(Line::New(format!("{user}:{hash}")))
+        Ok(LineEdit::New(format!("{user}:{hash}")))
     })?;
     if !is_there {
         if !text.is_empty() && !text.ends_with('\n') {
@@ -25,27 +24,27 @@ pub fn set(file: &str, user: &str, hash: &Hash) -> Result<String, PasswordFileEr
     Ok(text)
 }
 
-/// Returns the file without this user, or `None` if the file does not have the user.
+/// Returns the file with this user removed, or `None` if the user is not in it.
 ///
 /// # Errors
-/// Like [`set`].
+/// Same as [`set`].
 pub fn remove(file: &str, user: &str) -> Result<Option<String>, PasswordFileError> {
     let mut was_there = false;
     let text = change(file, |name, _| {
         if name != user {
-            return Ok(Line::Same);
+            return Ok(LineEdit::Same);
         }
         was_there = true;
-        Ok(Line::None)
+        Ok(LineEdit::None)
     })?;
     Ok(was_there.then_some(text))
 }
 
-/// Returns the file with each plain-text password replaced by a hash from `make`, and the number of replaced passwords.
-/// A password that begins with `$` but is not a known hash is an error, because it may be the hash of another program.
+/// Returns the file with each plaintext password replaced by a hash from `make`, and the number of passwords replaced.
+/// A password that starts with `$` but is not a known hash is an error, because it may be another program's hash.
 ///
 /// # Errors
-/// The first line that is invalid, or whose password `make` cannot hash.
+/// Returns an error for the first line that is invalid or whose password `make` fails to hash.
 pub fn hash_plain(
     file: &str,
     mut make: impl FnMut(&[u8]) -> Result<Hash, HashError>,
@@ -54,27 +53,29 @@ pub fn hash_plain(
     let text = change(file, |name, password| {
         let wrong = |why| LineError::Hash { name: name.to_owned(), why };
         match Hash::parse(password) {
-            Ok(_) => return Ok(Line::Same),
+            Ok(_) => return Ok(LineEdit::Same),
             Err(HashError::Plain) => {}
             Err(why) => return Err(wrong(why)),
         }
         hashed += 1;
         let hash = make(password.as_bytes()).map_err(wrong)?;
-        Ok(Line::New(format!("{name}:{hash}")))
+        Ok(LineEdit::New(format!("{name}:{hash}")))
     })?;
     Ok((text, hashed))
 }
 
 /// Change to a line.
-enum Line {
+enum LineEdit {
     Same,
     New(String),
     None,
 }
 
-/// Returns the file with the changes from `to`, which is called for each entry with the user name
-/// and the text after the colon.
-fn change(file: &str, mut to: impl FnMut(&str, &str) -> Result<Line, LineError>) -> Result<String, PasswordFileError> {
+/// Rewrites the file by calling `to` for each entry, with the user name and the text after the colon.
+fn change(
+    file: &str,
+    mut to: impl FnMut(&str, &str) -> Result<LineEdit, LineError>,
+) -> Result<String, PasswordFileError> {
     let mut text = String::with_capacity(file.len() + 128);
     for (index, line) in file.split_inclusive('\n').enumerate() {
         let Some(found) = entry(line, index) else {
@@ -83,12 +84,12 @@ fn change(file: &str, mut to: impl FnMut(&str, &str) -> Result<Line, LineError>)
         };
         let changed = split(found).and_then(|(name, rest)| to(name, rest));
         match changed.map_err(|why| PasswordFileError::Line { line: index + 1, why })? {
-            Line::Same => text.push_str(line),
-            Line::New(new) => {
+            LineEdit::Same => text.push_str(line),
+            LineEdit::New(new) => {
                 text.push_str(&new);
                 text.push('\n');
             }
-            Line::None => {}
+            LineEdit::None => {}
         }
     }
     Ok(text)
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn all_else_stays_as_it_is() {
+    fn edits_preserve_other_lines() {
         let one = hash(b"1").unwrap();
         let two = hash(b"2").unwrap();
         let file = format!("# users\r\n\nbob:{one}\r\n# the next one\nalice:{one}");
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn passwords_are_hashed_and_hashes_stay() {
+    fn hash_plain_only_replaces_plaintext_passwords() {
         let file = format!("# users\na:secret: with a colon \nb:{}\nc:\n", hash(b"x").unwrap());
         let (text, hashed) = hash_plain(&file, hash).unwrap();
         assert_eq!(hashed, 2);
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_no_entry_changes_nothing() {
+    fn malformed_line_fails_every_edit() {
         for error in [
             set("a:b\nnothing\n", "c", &hash(b"1").unwrap()).unwrap_err(),
             remove("a:b\nnothing\n", "a").unwrap_err(),

@@ -6,7 +6,7 @@
 //! PBKDF2$sha512$ITERATIONS$SALT$HASH             the same, as mosquitto-go-auth writes it; 32 to 64 bytes
 //! $argon2id$v=19$m=KIB,t=PASSES,p=LANES$SALT$HASH   Argon2id (RFC 9106), as a PHC string
 //! ```
-//! Salt and hash are base64, with padding except in the last format. The first two formats are mosquitto's.
+//! The salt and hash are base64, padded in all but the last format. The first two formats are mosquitto's.
 
 use std::fmt;
 
@@ -45,7 +45,7 @@ pub enum Kind {
         /// Number of iterations, 1 to [`ITERATIONS_MAX`].
         iterations: u32,
     },
-    /// `$argon2id$`: needs memory as well as time.
+    /// `$argon2id$`: costs memory as well as time.
     Argon2id {
         /// Memory in KiB, from 8 per lane to [`ARGON2_MEMORY_KIB_MAX`].
         memory_kib: u32,
@@ -70,20 +70,20 @@ impl Kind {
     }
 }
 
-/// Reason for refusing a hash.
+/// Why a hash was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HashError {
-    /// The text does not begin with `$`, so it is a plain-text password.
+    /// The string does not start with `$`, so it is a plaintext password.
     #[error("password is not hashed")]
     Plain,
-    /// The text begins with `$`, but the algorithm is unknown.
+    /// The string starts with `$`, but the algorithm is unknown.
     #[error("unsupported password hash type, expected $6$, $7$ or $argon2id$")]
     Unknown,
     /// A part is missing or invalid.
     #[error("malformed password hash: {0}")]
     Damaged(&'static str),
-    /// Checking the hash would take too much time or memory.
+    /// Verifying the hash would take too much time or memory.
     #[error("password hash parameter out of range: {0}")]
     Absurd(String),
     /// Argon2 returned an error.
@@ -103,7 +103,8 @@ impl Hash {
     /// Hashes a password. The salt should be random and [`salt_bytes`](Kind::salt_bytes) long.
     ///
     /// # Errors
-    /// A parameter of `kind` is out of range, or the salt is too long or too short (Argon2 needs at least 8 bytes).
+    /// Returns an error if a parameter of `kind` is out of range, or if the salt is too long or too short (Argon2 needs
+    /// at least 8 bytes).
     pub fn new(kind: Kind, password: &[u8], salt: &[u8]) -> Result<Self, HashError> {
         check_kind(kind)?;
         check_salt(salt)?;
@@ -115,7 +116,7 @@ impl Hash {
     /// Parses a hash from a password file.
     ///
     /// # Errors
-    /// The first error in the text.
+    /// Returns the first error found in `text`.
     pub fn parse(text: &str) -> Result<Self, HashError> {
         let rest = text.strip_prefix('$').or(text.strip_prefix("PBKDF2$")).ok_or(HashError::Plain)?;
         let (id, rest) = rest.split_once('$').ok_or(HashError::Unknown)?;
@@ -148,7 +149,7 @@ impl Hash {
         Ok(Self { kind, salt: salt.into(), hash: hash.into() })
     }
 
-    /// Returns true if `password` is correct. The check takes the same time for wrong passwords.
+    /// Returns true if `password` is correct. Takes the same time whether it is or not.
     #[must_use]
     pub fn verify(&self, password: &[u8]) -> bool {
         let hash = compute(self.kind, password, &self.salt, self.hash.len());
@@ -161,14 +162,14 @@ impl Hash {
         self.kind
     }
 
-    /// Returns a hash without a password, which takes as long to check as this one.
+    /// Returns a hash that matches no password but takes as long to verify as this one.
     pub(super) fn decoy(&self) -> Self {
         Self { kind: self.kind, salt: vec![0; self.salt.len()].into(), hash: vec![0; self.hash.len()].into() }
     }
 }
 
 impl fmt::Display for Hash {
-    /// Writes the hash in the format of a password file.
+    /// Formats the hash as it appears in a password file.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.kind {
             Kind::Sha512 => write!(f, "$6${}${}", STANDARD.encode(&self.salt), STANDARD.encode(&self.hash)),
@@ -191,7 +192,7 @@ impl fmt::Debug for Hash {
     }
 }
 
-/// Parses `v=19$m=..,t=..,p=..`, and returns the remaining text.
+/// Parses `v=19$m=..,t=..,p=..` and returns the remaining text.
 fn argon2id(rest: &str) -> Result<(Kind, &str), HashError> {
     let rest = rest.strip_prefix("v=19$").ok_or(HashError::Damaged("Argon2 version must be 19"))?;
     let (numbers, rest) = rest.split_once('$').ok_or(HashError::Damaged("unexpected end of input"))?;
@@ -215,7 +216,7 @@ fn argon2id(rest: &str) -> Result<(Kind, &str), HashError> {
     }
 }
 
-/// Parses a number. A number too large for its type is reported as above `max`.
+/// Parses a number. One that overflows is reported as exceeding `max`.
 fn number(text: &str, what: &'static str, max: u32) -> Result<u32, HashError> {
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(HashError::Damaged("invalid numeric parameter"));
@@ -223,7 +224,7 @@ fn number(text: &str, what: &'static str, max: u32) -> Result<u32, HashError> {
     text.parse().map_err(|_| HashError::Absurd(format!("{what} must be at most {max}, got {text}")))
 }
 
-/// Checks that the parameters are in their ranges.
+/// Checks that the parameters are in range.
 fn check_kind(kind: Kind) -> Result<(), HashError> {
     let within = |number: u32, what: &str, min: u32, max: u32| {
         let is_within = (min..=max).contains(&number);
@@ -273,7 +274,7 @@ mod tests {
     const ARGON2: Kind = Kind::Argon2id { memory_kib: 16, passes: 1, lanes: 2 };
 
     #[test]
-    fn what_mosquittos_tool_writes_is_read() {
+    fn mosquitto_passwd_hashes_verify_and_round_trip() {
         for (password, text) in [
             (
                 "secret",
@@ -300,7 +301,7 @@ mod tests {
 
     /// Reference output of the official Argon2 command-line tool.
     #[test]
-    fn what_the_reference_of_argon2_writes_is_read() {
+    fn argon2_reference_hash_verifies_and_round_trips() {
         let text = "$argon2id$v=19$m=256,t=2,p=1$c29tZXNhbHQ$nf65EOgLrQMR/uIPnA4rEsF5h7TKyQwu9U1bMCHGi/4";
         let hash = Hash::parse(text).unwrap();
         assert_eq!(hash.kind(), Kind::Argon2id { memory_kib: 256, passes: 2, lanes: 1 });
@@ -310,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn any_bytes_may_be_a_password() {
+    fn password_may_contain_arbitrary_bytes() {
         for kind in [Kind::Sha512, Kind::Pbkdf2 { iterations: 2 }, ARGON2] {
             for password in [&b""[..], b"\0", b"\xff\xfe:$\n", &[7; 70_000]] {
                 let hash = Hash::new(kind, password, b"0123456789abcdef").unwrap();
@@ -323,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn the_salt_counts() {
+    fn different_salts_produce_different_hashes() {
         for kind in [Kind::Sha512, Kind::Pbkdf2 { iterations: 2 }, ARGON2] {
             let [a, b] = [b"0123456789abcdef", b"0123456789abcdeg"].map(|salt| Hash::new(kind, b"x", salt).unwrap());
             assert_ne!(a.hash, b.hash);
@@ -331,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_hash_is_refused_and_says_why() {
+    fn invalid_hash_is_rejected_with_reason() {
         let long = "A".repeat(172);
         for (text, why) in [
             ("secret", "not hashed"),
@@ -369,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_does_not_get_the_hash() {
+    fn debug_output_omits_salt_and_hash() {
         let hash = Hash::new(Kind::Sha512, b"x", b"saltsalt").unwrap();
         assert_eq!(format!("{hash:?}"), "Hash { kind: Sha512, .. }");
     }

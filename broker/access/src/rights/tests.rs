@@ -1,4 +1,4 @@
-//! Tests of grants: the examples of EMQX's manual, hostile names, and the promises about subscriptions.
+//! Grant tests: examples from the EMQX manual, malicious names, and the guarantees about subscriptions.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -14,8 +14,8 @@ fn grant(claims: &Value) -> Grant {
     read(claims).unwrap().bind("c7", Some("alice")).unwrap()
 }
 
-fn rights<'a>(grant: &'a Grant, acl: Option<&'a Acl>) -> Rights<'a> {
-    Rights { acl, client: Client { client_id: "c7", username: Some("alice"), groups: &grant.groups }, grant }
+fn rights<'a>(grant: &'a Grant, acl: Option<&'a Acl>) -> ClientPermissions<'a> {
+    ClientPermissions { acl, client: Client { client_id: "c7", username: Some("alice"), groups: &grant.groups }, grant }
 }
 
 fn rule(permission: &str, action: &str, topic: &str) -> Value {
@@ -23,7 +23,7 @@ fn rule(permission: &str, action: &str, topic: &str) -> Value {
 }
 
 #[test]
-fn the_first_matching_rule_of_a_list_decides_and_the_file_decides_the_rest() {
+fn first_matching_grant_rule_wins_with_acl_file_fallback() {
     let grant = grant(&json!({"acl": [
         rule("allow", "publish", "t/${clientid}"),
         rule("allow", "subscribe", "eq e/#"),
@@ -51,14 +51,17 @@ fn the_first_matching_rule_of_a_list_decides_and_the_file_decides_the_rest() {
         assert_eq!(may, [Some(with_file), Some(without)], "{topic} {qos} {retain}");
     }
     let readings = ["e/#", "e/1", "t/+", "t/3", "vault"].map(|filter| both.reading(filter).unwrap());
-    assert_eq!(readings, [Reading::All, Reading::None, Reading::Some, Reading::None, Reading::None]);
+    assert_eq!(
+        readings,
+        [ReadCoverage::All, ReadCoverage::None, ReadCoverage::Some, ReadCoverage::None, ReadCoverage::None]
+    );
     assert_eq!(both.explain("t/3", true).unwrap(), "rule from the token: deny all t/3");
     assert_eq!(alone.explain("x", false).unwrap(), "no rule from the token grants read access");
     assert_eq!([both.explain("vault", true), both.explain("x", true)], [None, None]);
 }
 
 #[test]
-fn lists_of_topics_are_complete() {
+fn topic_lists_do_not_fall_back_to_acl_file() {
     let grant = grant(&json!({"acl": {"pub": ["p/${username}"], "sub": ["s/#"], "all": ["a"]}}));
     let acl = Acl::parse(b"pattern #").unwrap();
     let rights = rights(&grant, Some(&acl));
@@ -68,7 +71,7 @@ fn lists_of_topics_are_complete() {
 }
 
 #[test]
-fn a_grant_without_rules_gives_groups_and_a_superuser_needs_no_rule() {
+fn grant_assigns_groups_and_superuser_bypasses_rules() {
     let acl = Acl::parse(b"group a\ntopic a\ngroup b\ntopic b\ngroup c\ntopic c\ntopic deny vault").unwrap();
     let member = grant(&json!({"groups": ["a"], "client_attrs": {"group": "b"}, "acl": null}));
     assert_eq!(["a", "b", "c"].map(|it| rights(&member, Some(&acl)).may_read(it).unwrap()), [true, true, false]);
@@ -78,7 +81,7 @@ fn a_grant_without_rules_gives_groups_and_a_superuser_needs_no_rule() {
 }
 
 #[test]
-fn names_never_widen_a_rule() {
+fn placeholder_values_cannot_widen_rule() {
     let claims = json!({
         "client_attrs": {"site": "+", "line": 4},
         "acl": {"all": ["${clientid}/#", "u/${username}", "s/${client_attrs.site}", "l/${client_attrs.line}"]},
@@ -92,7 +95,7 @@ fn names_never_widen_a_rule() {
 }
 
 #[test]
-fn rights_with_an_invalid_part_are_refused() {
+fn invalid_claims_are_rejected() {
     let with = |name: &str, value: Value| {
         let mut rule = rule("allow", "all", "a");
         rule[name] = value;
@@ -121,7 +124,7 @@ fn rights_with_an_invalid_part_are_refused() {
 }
 
 #[test]
-fn an_unreadable_stored_grant_allows_nothing() {
+fn unreadable_stored_grant_denies_everything() {
     let acl = Acl::parse(b"pattern #").unwrap();
     for text in ["", r#"{"issuer":"token","is_superuser":true,"only_on":"mondays"}"#] {
         assert_eq!(rights(&Grant::from_stored(text), Some(&acl)).may_read("a"), Some(false));
@@ -133,9 +136,9 @@ fn filters() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    /// The broker checks no message of a subscription that is readable as a whole.
+    /// The broker skips per-message checks for a subscription that is fully readable.
     #[test]
-    fn promises_about_subscriptions_hold_for_each_topic_and_after_storing(
+    fn grant_round_trips_and_filter_checks_match_topic_checks(
         rules in prop::collection::vec(("allow|deny", "publish|subscribe|all", "(eq )?", filters()), 0..5),
         lines in prop::collection::vec(("read|deny", filters()), 0..3),
         filter in filters(),
@@ -150,8 +153,8 @@ proptest! {
         let topics = ["a", "b", "c", "a/a", "a/b", "b/a", "b/b", "c/c", "a/a/a", "a/b/a", "b/a/b", "b/b/c"];
         for topic in topics.into_iter().filter(|topic| topic::matches(&filter, topic)) {
             match rights.reading(&filter).unwrap() {
-                Reading::All => prop_assert_eq!(rights.may_read(topic), Some(true), "{}", topic),
-                Reading::None if !has_eq => prop_assert_eq!(rights.may_read(topic), Some(false), "{}", topic),
+                ReadCoverage::All => prop_assert_eq!(rights.may_read(topic), Some(true), "{}", topic),
+                ReadCoverage::None if !has_eq => prop_assert_eq!(rights.may_read(topic), Some(false), "{}", topic),
                 _ => {}
             }
         }

@@ -1,11 +1,11 @@
-//! TLS errors as messages for users; those of rustls are written for programmers.
+//! User-facing messages for TLS errors. rustls's own messages are written for programmers.
 
 use std::path::Path;
 
 use primer_diagnostic::Diagnostic;
 use rustls::{AlertDescription, CertificateError, Error, InconsistentKeys};
 
-/// Error of webpki without a variant in rustls, which passes it on as text. Hastily made certificates cause it.
+/// A webpki error that has no rustls variant and is passed through as text. It is typical of hastily made certificates.
 const AUTHORITY: &str = "CaUsedAsEndEntity";
 
 /// Hint for a server that does not seem to use TLS.
@@ -42,7 +42,7 @@ pub(super) fn own(error: &Error, cert: &Path, key: &Path) -> Diagnostic {
     }
 }
 
-/// Describes why a certificate of `--cafile` cannot be used.
+/// Describes why a certificate in `--cafile` cannot be used.
 pub(super) fn authority(error: &Error) -> Diagnostic {
     match error {
         Error::InvalidCertificate(why) => certificate("CA certificate", why),
@@ -60,12 +60,12 @@ fn certificate(subject: &str, why: &CertificateError) -> Diagnostic {
             ("is not valid yet", Some("check the system clock"))
         }
         CertificateError::Revoked => ("has been revoked", None),
-        // A bad signature means another authority with the same name.
+        // A bad signature indicates a different CA with the same name.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             ("is not signed by a trusted CA", Some("specify the CA certificate with `--cafile`"))
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
-            return other_name(subject, &expected.to_str(), presented.is_empty());
+            return name_mismatch(subject, &expected.to_str(), presented.is_empty());
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             ("does not include serverAuth in its extendedKeyUsage", None)
@@ -84,19 +84,20 @@ fn certificate(subject: &str, why: &CertificateError) -> Diagnostic {
                      `--cafile`",
                 ),
             ),
-            name => return format!("{subject} is invalid: {}", spaced(name)).into(),
+            name => return format!("{subject} is invalid: {}", split_camel_case(name)).into(),
         },
-        other => return format!("{subject} is invalid: {}", spaced(&format!("{other:?}"))).into(),
+        other => return format!("{subject} is invalid: {}", split_camel_case(&format!("{other:?}"))).into(),
     };
     Diagnostic { message: format!("{subject} {problem}"), hint: hint.map(str::to_owned) }
 }
 
-/// Returns true if the only fault is the use of an authority's certificate. webpki has checked the dates before.
-pub(super) fn is_authority(error: &Error) -> bool {
+/// Returns true if the only problem is that a CA certificate was used as the server's. webpki has already checked the
+/// dates at that point.
+pub(super) fn is_ca_used_as_leaf(error: &Error) -> bool {
     matches!(error, Error::InvalidCertificate(CertificateError::Other(other)) if other.to_string() == AUTHORITY)
 }
 
-fn other_name(subject: &str, host: &str, has_none: bool) -> Diagnostic {
+fn name_mismatch(subject: &str, host: &str, has_none: bool) -> Diagnostic {
     const SKIP: &str = "or skip host name verification with `--insecure`";
     let kind = if host.parse::<std::net::IpAddr>().is_ok() { "IP" } else { "DNS" };
     if has_none {
@@ -108,7 +109,7 @@ fn other_name(subject: &str, host: &str, has_none: bool) -> Diagnostic {
     }
 }
 
-/// Describes the alert with which the server ended TLS.
+/// Describes a fatal alert from the server.
 fn alert(alert: AlertDescription) -> Diagnostic {
     const CHECK_CERT: Option<&str> = Some("check the certificate specified with `--cert`");
     let (message, hint) = match alert {
@@ -116,7 +117,7 @@ fn alert(alert: AlertDescription) -> Diagnostic {
             ("server requires a client certificate", Some("specify one with `--cert` and `--key`"))
         }
         AlertDescription::UnknownCA => ("server does not trust the CA that issued the client certificate", CHECK_CERT),
-        // Servers send this alert for a wrong signature.
+        // Servers send this alert for an invalid signature.
         AlertDescription::DecryptError => (
             "server could not verify the client certificate's signature",
             Some("the certificate in `--cert` may have been issued by a different CA with the same name"),
@@ -139,13 +140,13 @@ fn alert(alert: AlertDescription) -> Diagnostic {
             ("server does not support the requested ALPN protocol", Some("check `--tls-alpn`"))
         }
         AlertDescription::UnrecognisedName => ("server does not recognize the requested host name (SNI)", None),
-        other => return format!("server sent a fatal TLS alert: {}", spaced(&format!("{other:?}"))).into(),
+        other => return format!("server sent a fatal TLS alert: {}", split_camel_case(&format!("{other:?}"))).into(),
     };
     Diagnostic { message: message.to_owned(), hint: hint.map(str::to_owned) }
 }
 
-/// Splits a name of the source into words: "InternalError" becomes "internal error".
-fn spaced(name: &str) -> String {
+/// Splits an identifier into words: "InternalError" becomes "internal error".
+fn split_camel_case(name: &str) -> String {
     let mut words = String::new();
     for letter in name.chars() {
         if letter.is_uppercase() && words.ends_with(char::is_lowercase) {
@@ -161,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn alerts_are_said_in_words() {
+    fn alerts_have_readable_messages() {
         for (received, says) in [
             (
                 AlertDescription::CertificateRequired,
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_still_in_words() {
+    fn unrecognized_errors_have_readable_messages() {
         let why = describe(&Error::InvalidCertificate(CertificateError::UnknownRevocationStatus));
         assert_eq!(why.message, "server certificate is invalid: unknown revocation status");
         let misbehaved = rustls::PeerMisbehaved::TooMuchEarlyDataReceived;

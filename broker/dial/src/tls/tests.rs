@@ -1,4 +1,4 @@
-//! Tests of TLS, against a server within the test and with certificates made here.
+//! TLS tests against an in-process server, using generated certificates.
 
 use std::fs;
 use std::path::PathBuf;
@@ -18,13 +18,13 @@ use tokio_rustls::TlsAcceptor;
 use super::*;
 use crate::{open, tests::with_hint};
 
-/// A server, with a folder of certificates for the server and its client.
+/// A server, and a directory of certificates for it and its client.
 struct Rig {
     folder: ScratchDir,
     server: Server,
 }
 
-/// Starts a server with a certificate for `name`, which sends "hi" to each client that it accepts.
+/// Starts a server that has a certificate for `name` and sends "hi" to every client it accepts.
 async fn rig(test: &str, name: &str, wants_client: bool) -> Rig {
     let folder = ScratchDir::new(test);
     let mut params = CertificateParams::new(Vec::new()).unwrap();
@@ -56,7 +56,7 @@ async fn rig(test: &str, name: &str, wants_client: bool) -> Rig {
     Rig { folder, server }
 }
 
-/// Starts a server with a certificate, and returns its port.
+/// Starts a server with the given certificate and returns its port.
 async fn serve(builder: ConfigBuilder<ServerConfig, WantsServerCert>, cert: &Certificate, key: &KeyPair) -> u16 {
     let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
     let config = builder.with_single_cert(vec![cert.der().clone()], key).unwrap();
@@ -78,7 +78,7 @@ async fn serve(builder: ConfigBuilder<ServerConfig, WantsServerCert>, cert: &Cer
 }
 
 /// Starts a server with a self-signed certificate.
-async fn alone(test: &str, change: impl FnOnce(&mut CertificateParams)) -> Rig {
+async fn self_signed_rig(test: &str, change: impl FnOnce(&mut CertificateParams)) -> Rig {
     let folder = ScratchDir::new(test);
     let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -104,7 +104,7 @@ async fn greet(server: &Server) -> Result<String, String> {
 }
 
 #[tokio::test]
-async fn a_server_of_a_trusted_authority_is_connected_to() {
+async fn server_signed_by_trusted_ca_is_accepted() {
     let mut rig = rig("trusted", "localhost", false).await;
     assert_eq!(greet(&rig.server).await.as_deref(), Ok("hi"));
     rig.server.tls.version = Some(12);
@@ -116,7 +116,7 @@ async fn a_server_of_a_trusted_authority_is_connected_to() {
 }
 
 #[tokio::test]
-async fn a_certificate_for_another_name_is_refused_and_insecure_accepts_it() {
+async fn hostname_mismatch_is_rejected_unless_insecure() {
     let mut rig = rig("name", "elsewhere.example", false).await;
     let why = greet(&rig.server).await.expect_err("another name");
     assert!(why.contains("not valid for \"localhost\"") && why.contains("--insecure"), "{why}");
@@ -125,7 +125,7 @@ async fn a_certificate_for_another_name_is_refused_and_insecure_accepts_it() {
 }
 
 #[tokio::test]
-async fn insecure_still_wants_a_trusted_authority() {
+async fn insecure_still_requires_trusted_ca() {
     let mut rig = rig("authority", "localhost", false).await;
     let other = self::rig("other-authority", "localhost", false).await;
     rig.server.tls.cafile = Some(other.folder.file("ca.pem"));
@@ -137,7 +137,7 @@ async fn insecure_still_wants_a_trusted_authority() {
 }
 
 #[tokio::test]
-async fn a_client_shows_its_certificate() {
+async fn client_presents_configured_certificate() {
     let mut rig = rig("client", "localhost", true).await;
     let why = greet(&rig.server).await.expect_err("no certificate");
     assert_eq!(why, "server requires a client certificate (hint: specify one with `--cert` and `--key`)");
@@ -147,7 +147,7 @@ async fn a_client_shows_its_certificate() {
 }
 
 #[tokio::test]
-async fn a_client_of_another_authority_is_told_so() {
+async fn client_certificate_from_other_ca_gets_hint() {
     let mut rig = rig("stranger", "localhost", true).await;
     let other = self::rig("other-stranger", "localhost", true).await;
     rig.server.tls.cert = Some(other.folder.file("client.pem"));
@@ -157,8 +157,8 @@ async fn a_client_of_another_authority_is_told_so() {
 }
 
 #[tokio::test]
-async fn a_self_signed_certificate_of_the_cafile_is_taken() {
-    let mut rig = alone("alone", |_| ()).await;
+async fn self_signed_certificate_in_cafile_is_accepted() {
+    let mut rig = self_signed_rig("alone", |_| ()).await;
     assert_eq!(greet(&rig.server).await.as_deref(), Ok("hi"));
     rig.server.host = Some("127.0.0.1".to_owned());
     let why = greet(&rig.server).await.expect_err("another name");
@@ -168,9 +168,9 @@ async fn a_self_signed_certificate_of_the_cafile_is_taken() {
 }
 
 #[tokio::test]
-async fn a_self_signed_certificate_that_is_not_in_the_cafile_is_refused() {
-    let mut rig = alone("unknown", |_| ()).await;
-    let other = alone("known", |_| ()).await;
+async fn self_signed_certificate_not_in_cafile_is_rejected() {
+    let mut rig = self_signed_rig("unknown", |_| ()).await;
+    let other = self_signed_rig("known", |_| ()).await;
     rig.server.tls.cafile = Some(other.folder.file("server.pem"));
     for insecure in [false, true] {
         rig.server.tls.insecure = insecure;
@@ -180,18 +180,18 @@ async fn a_self_signed_certificate_that_is_not_in_the_cafile_is_refused() {
 }
 
 #[tokio::test]
-async fn a_self_signed_certificate_has_to_be_in_time() {
+async fn self_signed_certificate_must_be_within_validity_period() {
     let past = |params: &mut CertificateParams| params.not_after = rcgen::date_time_ymd(2001, 1, 1);
-    let why = greet(&alone("past", past).await.server).await.expect_err("in the past");
+    let why = greet(&self_signed_rig("past", past).await.server).await.expect_err("in the past");
     assert!(why.ends_with("server certificate has expired"), "{why}");
     let future = |params: &mut CertificateParams| params.not_before = rcgen::date_time_ymd(4000, 1, 1);
-    let why = greet(&alone("future", future).await.server).await.expect_err("in the future");
+    let why = greet(&self_signed_rig("future", future).await.server).await.expect_err("in the future");
     assert!(why.contains("server certificate is not valid yet"), "{why}");
 }
 
 #[tokio::test]
-async fn a_certificate_without_names_is_told_from_one_with_others() {
-    let mut rig = alone("nameless", |params| params.subject_alt_names.clear()).await;
+async fn missing_subject_alt_name_gets_specific_hint() {
+    let mut rig = self_signed_rig("nameless", |params| params.subject_alt_names.clear()).await;
     let why = greet(&rig.server).await.expect_err("no names");
     assert!(why.contains("has no subjectAltName") && why.contains("-addext subjectAltName=DNS:localhost"), "{why}");
     rig.server.host = Some("127.0.0.1".to_owned());
@@ -200,7 +200,7 @@ async fn a_certificate_without_names_is_told_from_one_with_others() {
 }
 
 #[tokio::test]
-async fn a_server_without_tls_is_told_from_one_with() {
+async fn plaintext_server_gets_port_hint() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let rig = rig("plain", "localhost", false).await;
     let port = Some(listener.local_addr().unwrap().port());
@@ -216,7 +216,7 @@ async fn a_server_without_tls_is_told_from_one_with() {
 }
 
 #[test]
-fn files_that_are_not_what_they_should_be_are_named() {
+fn invalid_tls_files_are_named_in_errors() {
     let folder = ScratchDir::new("files");
     let write = |name: &str, content: &str| Some(folder.write(name, content));
     let locked = "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";

@@ -1,5 +1,5 @@
-//! Verification of the server's certificate: as in webpki, plus cases that OpenSSL accepts and users of
-//! mosquitto rely on.
+//! Verifies the server's certificate as webpki does, but also accepts some cases that OpenSSL allows and mosquitto
+//! users rely on.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -17,21 +17,21 @@ use x509_parser::extensions::GeneralName;
 
 use super::{
     error_text,
-    version1::{self, Version1},
+    version1::{self, X509V1Verifier},
 };
 
 #[derive(Debug)]
-pub(super) struct Verifier {
+pub(super) struct ServerVerifier {
     pub(super) inner: Arc<WebPkiServerVerifier>,
-    /// Has the certificates of `--cafile` and `--capath`. A server may present one of them as its own: `openssl req
-    /// -x509` makes a server's certificate that is also an authority's.
-    pub(super) named: Version1,
-    /// True with `--insecure`: the name is not checked, all else is.
+    /// Holds the certificates from `--cafile` and `--capath`. A server may present one of them as its own, since
+    /// `openssl req -x509` creates a server certificate that is also a CA certificate.
+    pub(super) named: X509V1Verifier,
+    /// Set by `--insecure`, which skips the name check but nothing else.
     pub(super) takes_any_name: bool,
 }
 
-impl Verifier {
-    /// Verifies a certificate. The name is checked last, so one with a wrong name has passed all other checks.
+impl ServerVerifier {
+    /// Verifies a certificate. The name is checked last, so a name mismatch implies that all other checks passed.
     fn verify(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -46,10 +46,11 @@ impl Verifier {
             return Err(nameless.into());
         }
         match self.inner.verify_server_cert(end_entity, intermediates, name, &[], now) {
-            // The certificate equals a trusted one byte for byte, and its dates are valid; only the name is left to
-            // check. The signature of the handshake proves that the server has the private key.
+            // The certificate is identical to a trusted one and its dates are valid, so only the name is left to check.
+            // The handshake signature proves that the server has the private key.
             Err(error)
-                if error_text::is_authority(&error) && self.named.authorities.iter().any(|one| one == end_entity) =>
+                if error_text::is_ca_used_as_leaf(&error)
+                    && self.named.authorities.iter().any(|trusted| trusted == end_entity) =>
             {
                 verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)
             }
@@ -58,24 +59,24 @@ impl Verifier {
     }
 }
 
-/// Returns true if the certificate lists no host names, and has the name as its common name (RFC 6125, section 6.4.4).
+/// Returns true if the certificate lists no hostnames and its common name matches `name` (RFC 6125, section 6.4.4).
 fn has_common_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
     let Some(certificate) = version1::parse(certificate) else { return false };
     let Ok(listed) = certificate.subject_alternative_name() else { return false };
     let mut listed = listed.iter().flat_map(|extension| &extension.value.general_names);
-    if listed.any(|one| matches!(one, GeneralName::DNSName(_))) {
+    if listed.any(|entry| matches!(entry, GeneralName::DNSName(_))) {
         return false;
     }
     let host = name.to_str();
     let parent = host.split_once('.').filter(|_| host.parse::<IpAddr>().is_err()).map(|(_, parent)| parent);
-    let mut common_names = certificate.subject().iter_common_name().filter_map(|one| one.as_str().ok());
+    let mut common_names = certificate.subject().iter_common_name().filter_map(|attribute| attribute.as_str().ok());
     common_names.any(|common| match common.strip_prefix("*.") {
         Some(domain) => parent.is_some_and(|parent| parent.eq_ignore_ascii_case(domain)),
         None => common.eq_ignore_ascii_case(&host),
     })
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -84,7 +85,7 @@ impl ServerCertVerifier for Verifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        // Public authorities always list the names, so the common name counts only beside an authority of the operator.
+        // Public CAs always list the names, so only fall back to the common name if the operator has configured a CA.
         let is_named_otherwise = || !self.named.authorities.is_empty() && has_common_name(end_entity, server_name);
         match self.verify(end_entity, intermediates, server_name, now) {
             Err(Error::InvalidCertificate(
@@ -119,7 +120,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// Verifier for a connection that is encrypted, and whose server may be anybody.
+/// A verifier that accepts any server. The connection is encrypted but not authenticated.
 #[derive(Debug)]
 pub(super) struct Unverified(pub(super) Vec<SignatureScheme>);
 

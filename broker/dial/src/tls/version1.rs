@@ -1,8 +1,8 @@
-//! Certificates of X.509 version 1, which webpki does not support.
+//! X.509 version 1 certificates, which webpki does not support.
 //!
-//! `openssl x509 -req` creates them by default, and so do the instructions in mosquitto's manual, so many servers and
-//! devices have such certificates. They have no extensions, and can therefore be no authorities. A version 1
-//! certificate is accepted if an authority that the operator has named has signed it directly.
+//! `openssl x509 -req` creates them by default, as do the instructions in mosquitto's manual, so many servers and
+//! devices use them. They have no extensions and therefore cannot be CAs. A version 1 certificate is accepted if it is
+//! signed directly by a CA that the operator has configured.
 
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, PeerMisbehaved, ProtocolVersion, SignatureScheme,
@@ -15,25 +15,25 @@ use x509_parser::{
     certificate::X509Certificate, prelude::FromDer as _, revocation_list::CertificateRevocationList, x509::X509Version,
 };
 
-/// Verifier of version 1 certificates. Its methods return `None` for all other certificates, which webpki verifies.
+/// Verifies version 1 certificates. Its methods return `None` for all other certificates, which are left to webpki.
 #[derive(Debug)]
-pub struct Version1 {
-    /// Trusted authorities.
+pub struct X509V1Verifier {
+    /// Trusted CA certificates.
     pub authorities: Vec<CertificateDer<'static>>,
     /// Revocation lists; empty if revocation is not checked.
     pub revoked: Vec<CertificateRevocationListDer<'static>>,
-    /// Trusted algorithms of signatures.
+    /// Accepted signature algorithms.
     pub algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Version1 {
-    /// Checks the issuer, the dates and the revocation of a certificate. Does not check its name.
+impl X509V1Verifier {
+    /// Checks a certificate's issuer, validity period and revocation status. Does not check its name.
     #[must_use]
     pub fn verify(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> Option<Result<(), Error>> {
-        Some(self.check(&of_version1(certificate)?, now).map_err(Error::from))
+        Some(self.check(&parse_version1(certificate)?, now).map_err(Error::from))
     }
 
-    /// Checks that the peer has the key of its certificate.
+    /// Checks that the peer holds its certificate's private key.
     #[must_use]
     pub fn verify_handshake(
         &self,
@@ -42,8 +42,8 @@ impl Version1 {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Option<Result<HandshakeSignatureValid, Error>> {
-        let certificate = of_version1(certificate)?;
-        if protocol == ProtocolVersion::TLSv1_3 && !is_of_tls13(signature.scheme) {
+        let certificate = parse_version1(certificate)?;
+        if protocol == ProtocolVersion::TLSv1_3 && !is_allowed_in_tls13(signature.scheme) {
             return Some(Err(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into()));
         }
         Some(self.check_handshake(message, &certificate, signature))
@@ -70,7 +70,7 @@ impl Version1 {
         self.check_revocation(certificate, signer)
     }
 
-    /// Checks the revocation lists. If there are any, one must be from the certificate's authority, as with webpki.
+    /// Checks the revocation lists. As with webpki, if there are any, one must come from the certificate's issuer.
     fn check_revocation(
         &self,
         certificate: &X509Certificate<'_>,
@@ -91,8 +91,7 @@ impl Version1 {
         if is_listed { Ok(()) } else { Err(CertificateError::UnknownRevocationStatus) }
     }
 
-    /// Returns true if the signature over these bytes was made with the authority's key, by any algorithm that the
-    /// provider trusts.
+    /// Returns true if these bytes were signed with the CA's key, using any algorithm that the provider accepts.
     fn has_signed(&self, authority: &X509Certificate<'_>, signed: &[u8], signature: &[u8]) -> bool {
         let key = SubjectPublicKeyInfoDer::from(authority.public_key().raw);
         RawPublicKeyEntity::try_from(&key).is_ok_and(|key| {
@@ -123,13 +122,14 @@ pub(super) fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certi
     rest.is_empty().then_some(certificate)
 }
 
-/// Returns the certificate if it has version 1 and no extensions.
-fn of_version1<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+/// Parses the certificate, returning it only if it is version 1 and has no extensions.
+fn parse_version1<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     parse(certificate).filter(|parsed| parsed.version() == X509Version::V1 && parsed.extensions().is_empty())
 }
 
-/// Returns true if TLS 1.3 allows the signature scheme in a handshake: not PKCS#1 v1.5 (RFC 8446, section 4.2.3).
-fn is_of_tls13(scheme: SignatureScheme) -> bool {
+/// Returns true if TLS 1.3 allows the signature scheme in a handshake, which excludes PKCS#1 v1.5 (RFC 8446, section
+/// 4.2.3).
+fn is_allowed_in_tls13(scheme: SignatureScheme) -> bool {
     use SignatureScheme::{RSA_PKCS1_SHA256, RSA_PKCS1_SHA384, RSA_PKCS1_SHA512};
     !matches!(scheme, RSA_PKCS1_SHA256 | RSA_PKCS1_SHA384 | RSA_PKCS1_SHA512)
 }

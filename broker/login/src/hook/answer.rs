@@ -1,4 +1,4 @@
-//! Meaning of the status and the body that a service returns, for EMQX 5 and for mosquitto-go-auth.
+//! Interprets a service's response status and body, following EMQX 5 or mosquitto-go-auth.
 
 use hyper::StatusCode;
 use primer_access::{Grant, GrantError, Issuer};
@@ -7,18 +7,18 @@ use serde_json::{Map, Value};
 
 use crate::options::HookStyle;
 
-/// Bound of `expire_at`, in the year 5138. A larger value is in milliseconds, and would never end a connection.
+/// Upper bound on `expire_at`, in the year 5138. A larger value must be in milliseconds, and would never expire.
 const EXPIRY_UNIX_S_MAX: u64 = 100_000_000_000;
 
-/// Answer of the service about a login.
+/// The service's verdict on a login.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Answer {
     Allow(Grant),
     Deny,
     Ignore,
-    /// The service allows the login, with rights that the broker cannot read.
+    /// The service allows the login, but with permissions that the broker cannot parse.
     Invalid(&'static str),
-    /// The answer says nothing about the login: an error, an overload, or a page of a proxy or a captive portal.
+    /// The response says nothing about the login: an error, an overload, or a page from a proxy or captive portal.
     Unusable(Diagnostic),
 }
 
@@ -42,7 +42,7 @@ impl Answer {
                 Some("allow" | "ignore") => Self::Ignore,
                 _ => lacks("result"),
             },
-            // A service for another style that is asked by mistake must not admit everybody.
+            // If a service that uses a different style is configured by mistake, it must not admit everyone.
             (HookStyle::GoAuthStatus, _) => {
                 allow_if(is_ok != Some(false) && !matches!(result, Some("deny" | "ignore")))
             }
@@ -69,7 +69,7 @@ mod tests {
     use super::{HookStyle::*, *};
 
     #[test]
-    fn only_a_clear_yes_admits_and_only_a_clear_no_refuses() {
+    fn only_unambiguous_responses_allow_or_deny() {
         for (style, status, body, wanted) in [
             (Emqx, 200, r#"{"result":"allow","expire_at":1900000000}"#, "Allow"),
             (Emqx, 204, "", "Allow"),

@@ -1,12 +1,12 @@
-//! Logins that the hook has allowed, in a table of the node, for the time when the service is away.
+//! Caches logins that the hook has allowed in a node table, for use while the service is unavailable.
 //!
 //! ```text
 //! key     digest of the URL and the user name, "/", digest of the client identifier
 //! value   JSON: steady time of the answer in milliseconds, salted Argon2id hash of the password's digest, grant
 //! ```
 //!
-//! A single thread computes the hashes and changes the table, in the order of the answers. A login that the service
-//! allows does not wait for the thread.
+//! A single thread computes the hashes and updates the table, in response order. A login that the service allows does
+//! not wait for that thread.
 
 use std::{
     collections::HashMap,
@@ -31,27 +31,27 @@ use crate::{
 
 const TABLE: &str = "hook_logins";
 
-/// Bytes of each of the two digests in a key.
+/// Length in bytes of each of the two digests in a key.
 const DIGEST_BYTES: usize = 15;
 
-/// Handle of the thread that remembers the logins of one broker. Clones share the thread. Give the same handle to the
-/// hook of each reload, so that a denial cannot overtake an earlier answer.
+/// Handle to the thread that caches one broker's logins. Clones share the thread. Pass the same handle to the hook
+/// after each reload, so that a denial cannot overtake an earlier response.
 #[derive(Debug, Clone, Default)]
-pub struct HookMemory(Arc<OnceLock<Option<Jobs>>>);
+pub struct LoginCache(Arc<OnceLock<Option<Jobs>>>);
 
-/// Queue of the thread, which starts with the first job.
-type Jobs = mpsc::Sender<(Login, Job)>;
+/// The thread's job queue. The thread starts with the first job.
+type Jobs = mpsc::Sender<(CachedLoginKey, LoginCacheJob)>;
 
-/// Key of an entry, with the password of an attempt.
-pub(super) struct Login {
+/// A cache key, together with the attempt's password.
+pub(super) struct CachedLoginKey {
     key: String,
-    /// Digest of the password. A job outlives its connection, and a client chooses the size of its password.
+    /// Digest of the password, since a job outlives its connection and the client controls the password's size.
     password: String,
-    /// Age from which entries are too old, by the options of the asking hook.
+    /// Maximum entry age, from the requesting hook's options.
     keep_ms: u64,
 }
 
-enum Job {
+enum LoginCacheJob {
     Remember(Grant),
     Forget(oneshot::Sender<()>),
     Recall(oneshot::Sender<(bool, Grant)>),
@@ -71,8 +71,8 @@ impl Entry {
     }
 }
 
-impl Login {
-    /// Creates the login of a client. An answer may depend on the client identifier, so the key includes both names.
+impl CachedLoginKey {
+    /// Builds a client's login. A response may depend on the client ID, so the key includes both names.
     pub(super) fn new(url: &ServiceUrl, user: &str, client_id: &str, password: &str, keep: Duration) -> Self {
         let [user, client] = [&format!("{}\0{user}", url.whole()), client_id].map(|text| {
             BASE64_URL_SAFE_NO_PAD.encode(&digest::digest(&digest::SHA256, text.as_bytes()).as_ref()[..DIGEST_BYTES])
@@ -83,28 +83,33 @@ impl Login {
     }
 }
 
-impl HookMemory {
-    /// Records an allowed login. If the thread is too far behind, the earlier login is removed instead, because the
-    /// password or the rights may have changed.
-    pub(super) fn remember(&self, node: &Node, login: Login, grant: Grant) {
+impl LoginCache {
+    /// Records an allowed login. If the thread is too far behind, the earlier entry is removed instead, because the
+    /// password or permissions may have changed.
+    pub(super) fn remember(&self, node: &Node, login: CachedLoginKey, grant: Grant) {
         let key = login.key.clone();
-        if self.jobs(node).is_none_or(|jobs| jobs.try_send((login, Job::Remember(grant))).is_err()) {
+        if self.jobs(node).is_none_or(|jobs| jobs.try_send((login, LoginCacheJob::Remember(grant))).is_err()) {
             remove(node, &key);
         }
     }
 
-    /// Removes a login that the service has refused. An entry with another password stays: otherwise any client could
-    /// erase the login of a device.
-    pub(super) async fn forget(&self, node: &Node, login: Login) {
-        self.ask(node, login, Job::Forget).await;
+    /// Removes a login that the service has rejected. An entry with a different password is kept; otherwise any client
+    /// could erase a device's cached login.
+    pub(super) async fn forget(&self, node: &Node, login: CachedLoginKey) {
+        self.ask(node, login, LoginCacheJob::Forget).await;
     }
 
-    /// Returns the grant of a remembered login, with true if the password is the same.
-    pub(super) async fn recall(&self, node: &Node, login: Login) -> Option<(bool, Grant)> {
-        self.ask(node, login, Job::Recall).await
+    /// Returns whether the password matches a cached login, along with that login's grant.
+    pub(super) async fn recall(&self, node: &Node, login: CachedLoginKey) -> Option<(bool, Grant)> {
+        self.ask(node, login, LoginCacheJob::Recall).await
     }
 
-    async fn ask<T>(&self, node: &Node, login: Login, job: impl FnOnce(oneshot::Sender<T>) -> Job) -> Option<T> {
+    async fn ask<T>(
+        &self,
+        node: &Node,
+        login: CachedLoginKey,
+        job: impl FnOnce(oneshot::Sender<T>) -> LoginCacheJob,
+    ) -> Option<T> {
         let (sender, answer) = oneshot::channel();
         self.jobs(node)?.send((login, job(sender))).await.ok()?;
         answer.await.ok()
@@ -112,7 +117,7 @@ impl HookMemory {
 
     fn jobs(&self, node: &Node) -> Option<&Jobs> {
         let start = || {
-            let mut keeper = Keeper::new(node)?;
+            let mut keeper = LoginCacheWorker::new(node)?;
             let (sender, mut jobs) = mpsc::channel(JOBS_MAX);
             let run = move || {
                 while let Some((login, job)) = jobs.blocking_recv() {
@@ -129,17 +134,18 @@ impl HookMemory {
     }
 }
 
-/// State of the thread.
-struct Keeper {
+/// State of the cache thread.
+struct LoginCacheWorker {
     node: Node,
     keep_ms: u64,
-    /// Fast MAC of a password that matches a hash, by hash. Saves Argon2 at each reconnect, and is never stored.
+    /// For each hash, a fast MAC of the password that matches it. This avoids running Argon2 on every reconnect, and is
+    /// never persisted.
     proofs: HashMap<String, hmac::Tag>,
     proof_key: hmac::Key,
     purged_at: Option<Instant>,
 }
 
-impl Keeper {
+impl LoginCacheWorker {
     fn new(node: &Node) -> Option<Self> {
         Some(Self {
             node: node.clone(),
@@ -150,7 +156,7 @@ impl Keeper {
         })
     }
 
-    fn handle(&mut self, login: &Login, job: Job) {
+    fn handle(&mut self, login: &CachedLoginKey, job: LoginCacheJob) {
         let is_changed = std::mem::replace(&mut self.keep_ms, login.keep_ms) != login.keep_ms;
         if is_changed || self.purged_at.is_none_or(|at| at.elapsed() >= PURGE_INTERVAL) {
             self.purge();
@@ -158,22 +164,22 @@ impl Keeper {
         let value = self.node.backend().find_table(TABLE).and_then(|table| table.get(&login.key));
         let entry = value.and_then(|value| self.read(&value));
         match (job, entry) {
-            (Job::Remember(grant), entry) if self.keep_ms > 0 => {
-                // An earlier entry must not stay in place of an answer that cannot be stored.
+            (LoginCacheJob::Remember(grant), entry) if self.keep_ms > 0 => {
+                // If the new response cannot be stored, the old entry must not remain in its place.
                 self.remember(login, grant, entry).unwrap_or_else(|| remove(&self.node, &login.key));
             }
-            (Job::Forget(_done), Some(entry)) if self.matches(&entry.hash, &login.password) => {
+            (LoginCacheJob::Forget(_done), Some(entry)) if self.matches(&entry.hash, &login.password) => {
                 remove(&self.node, &login.key);
             }
-            (Job::Recall(answer), Some(entry)) if !answer.is_closed() => {
-                // The client may have left meanwhile.
+            (LoginCacheJob::Recall(answer), Some(entry)) if !answer.is_closed() => {
+                // The client may have disconnected in the meantime.
                 let _ = answer.send((self.matches(&entry.hash, &login.password), entry.grant));
             }
             _ => {}
         }
     }
 
-    fn remember(&mut self, login: &Login, grant: Grant, known: Option<Entry>) -> Option<()> {
+    fn remember(&mut self, login: &CachedLoginKey, grant: Grant, known: Option<Entry>) -> Option<()> {
         let now = self.now();
         let hash = match known.filter(|known| self.matches(&known.hash, &login.password)) {
             // A device that reconnects all day must not wear out the flash memory.
@@ -186,7 +192,7 @@ impl Keeper {
             None => {
                 let salt: [u8; ARGON2_SALT_BYTES] = rand::generate(&SystemRandom::new()).ok()?.expose();
                 let hash = Hash::new(Kind::DEFAULT, login.password.as_bytes(), &salt).ok()?.to_string();
-                self.note_proof(&hash, &login.password);
+                self.cache_proof(&hash, &login.password);
                 hash
             }
         };
@@ -204,19 +210,19 @@ impl Keeper {
         }
         let is_right = Hash::parse(hash).is_ok_and(|hash| hash.verify(password.as_bytes()));
         if is_right {
-            self.note_proof(hash, password);
+            self.cache_proof(hash, password);
         }
         is_right
     }
 
-    fn note_proof(&mut self, hash: &str, password: &str) {
+    fn cache_proof(&mut self, hash: &str, password: &str) {
         if self.proofs.len() >= PROOFS_MAX {
             self.proofs.clear();
         }
         self.proofs.insert(hash.to_owned(), hmac::sign(&self.proof_key, password.as_bytes()));
     }
 
-    /// Removes the entries that are too old.
+    /// Removes expired entries.
     fn purge(&mut self) {
         self.purged_at = Some(Instant::now());
         for (key, value) in self.node.backend().find_table(TABLE).iter().flat_map(|table| table.entries("")) {
@@ -233,14 +239,14 @@ impl Keeper {
         evicted.iter().for_each(|key| remove(&self.node, key));
     }
 
-    /// Decodes an entry; `None` if the entry is too old.
+    /// Decodes an entry, or returns `None` if it has expired.
     fn read(&self, value: &[u8]) -> Option<Entry> {
         serde_json::from_slice(value)
             .ok()
             .filter(|entry: &Entry| self.now().ms_since(entry.answered_at()) < self.keep_ms)
     }
 
-    /// Returns the steady time, because a gateway without a network often has a wrong wall clock.
+    /// Returns the steady time, because an offline gateway's wall clock is often wrong.
     fn now(&self) -> SteadyTime {
         self.node.backend().clock().steady_time()
     }
@@ -248,13 +254,13 @@ impl Keeper {
 
 fn remove(node: &Node, key: &str) {
     if let Some(table) = node.backend().find_table(TABLE).filter(|table| table.get(key).is_some()) {
-        // A removal needs no room, and is never refused.
+        // A removal needs no space, so it never fails.
         let _ = table.set(key, None);
     }
 }
 
-/// Chooses the keys to remove from a full table: first the old entries of the users with the most entries. A user with
-/// ever new client identifiers then displaces no other user.
+/// Chooses the keys to evict from a full table, starting with the oldest entries of the users that have the most. A
+/// user who keeps changing client IDs therefore cannot displace other users.
 fn evicted(mut entries: Vec<(String, SteadyTime)>) -> Vec<String> {
     let count = entries.len().div_ceil(EVICTED_SHARE);
     entries.sort_by_key(|(_, answered_at)| std::cmp::Reverse(*answered_at));
@@ -274,15 +280,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_waiting_login_has_a_fixed_size() {
+    fn queued_login_stores_fixed_size_password_digest() {
         let url: ServiceUrl = "http://localhost/".parse().unwrap();
-        let digest_of = |password: &str| Login::new(&url, "u", "c", password, Duration::ZERO).password;
+        let digest_of = |password: &str| CachedLoginKey::new(&url, "u", "c", password, Duration::ZERO).password;
         assert_eq!(digest_of(&"p".repeat(65_535)).len(), 43);
         assert_ne!(digest_of("a"), digest_of("b"));
     }
 
     #[test]
-    fn the_user_with_the_most_entries_gives_up_the_oldest() {
+    fn eviction_removes_oldest_entries_of_heaviest_user() {
         let devices = (0..10).map(|number| (format!("device{number}/c"), SteadyTime::from_ms(number)));
         let churn = (0..10).map(|number| (format!("script/{number}"), SteadyTime::from_ms(100 + number)));
         assert_eq!(evicted(devices.clone().chain(churn).collect()), ["script/0", "script/1"]);

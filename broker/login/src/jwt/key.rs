@@ -1,6 +1,6 @@
-//! Keys that verify signatures, from a secret, from PEM, or from a JSON Web Key Set (RFC 7517, RFC 8037).
+//! Signature verification keys, loaded from a secret, from PEM, or from a JSON Web Key Set (RFC 7517, RFC 8037).
 //!
-//! The type of a key determines its algorithms. A token can therefore not have a public key used as a secret.
+//! A key's type determines its algorithms, so a token cannot cause a public key to be used as an HMAC secret.
 
 use jsonwebtoken::{
     Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind,
@@ -19,10 +19,10 @@ const OID_ED25519: &str = "1.3.101.112";
 
 const TOO_MANY: &str = "too many keys (limit is 64)";
 
-/// Key that verifies signatures.
+/// A signature verification key.
 #[derive(Debug)]
 pub(super) struct Key {
-    /// Identifier (`kid`), if any.
+    /// Key ID (`kid`), if any.
     pub(super) id: Option<String>,
     /// Algorithms for which the key may be used.
     pub(super) algorithms: Vec<Algorithm>,
@@ -30,12 +30,12 @@ pub(super) struct Key {
 }
 
 impl Key {
-    /// Returns a key for HMAC; `None` for an empty secret.
+    /// Returns an HMAC key, or `None` if the secret is empty.
     pub(super) fn secret(bytes: &[u8]) -> Option<Self> {
         Self::new(DecodingKey::from_secret(bytes).ok()?)
     }
 
-    /// Returns `None` for a key of an unsupported size. The size of a point tells its curve (SEC 1, section 2.3.3).
+    /// Returns `None` for an unsupported key size. A point's size identifies its curve (SEC 1, section 2.3.3).
     fn new(material: DecodingKey) -> Option<Self> {
         let bytes = match material.kind() {
             DecodingKeyKind::SecretOrDer(bytes) => bytes.len(),
@@ -64,7 +64,7 @@ impl Key {
     }
 }
 
-/// Reads public keys and certificates. A certificate only carries its key: dates and issuer are not checked.
+/// Parses public keys and certificates. Only a certificate's key is used; its dates and issuer are not checked.
 pub(super) fn from_pem(file: &[u8]) -> Result<Vec<Key>, Diagnostic> {
     let mut keys = Vec::new();
     for block in Pem::iter_from_buffer(file) {
@@ -83,8 +83,8 @@ pub(super) fn from_pem(file: &[u8]) -> Result<Vec<Key>, Diagnostic> {
     if keys.len() > KEYS_MAX { Err(TOO_MANY.into()) } else { Ok(keys) }
 }
 
-/// Reads a key set, and skips keys for other algorithms or purposes (RFC 7517, section 5). Secrets count only with
-/// `is_private`: any client could read a secret in a published set.
+/// Parses a key set, skipping keys for other algorithms or purposes (RFC 7517, section 5). Secrets are only accepted if
+/// `is_private` is set, since any client could read a secret in a published set.
 pub(super) fn from_jwks(document: &[u8], is_private: bool) -> Result<Vec<Key>, Diagnostic> {
     let set: Value = serde_json::from_slice(document).map_err(|_| "JWKS is not valid JSON")?;
     let listed = set.get("keys").and_then(Value::as_array).ok_or("JWKS must contain a `keys` array")?;
@@ -113,7 +113,7 @@ fn from_jwk(jwk: &Value, is_private: bool) -> Option<Key> {
     Some(Key { id: jwk.common.key_id, ..key })
 }
 
-/// Removes the padding that some issuers put behind the Base64 of a key, against RFC 7515.
+/// Removes the Base64 padding that some issuers add to keys, in violation of RFC 7515.
 fn without_padding(mut jwk: Value) -> Value {
     for name in ["k", "n", "e", "x", "y"] {
         if let Some(Value::String(text)) = jwk.get_mut(name) {

@@ -1,7 +1,8 @@
-//! Key set at a URL. Logins fetch the set when it is too old, or lacks the key of a token; no task runs in between.
+//! A key set fetched from a URL. A login refetches the set if it is stale or lacks the token's key; there is no
+//! background task.
 //!
-//! The last valid set stays in use while the service is away. A table of the node keeps a copy for the next reload and
-//! the next start.
+//! The last valid set remains in use while the service is unavailable. A copy is kept in a node table to survive
+//! reloads and restarts.
 
 use std::{
     path::Path,
@@ -20,27 +21,27 @@ use super::{
 use crate::{
     limits::{FETCH_PAUSE, FETCH_RETRY, FETCH_TIMEOUT},
     options::OptionError,
-    service::{Service, ServiceUrl},
+    service::{ServiceClient, ServiceUrl},
 };
 
 /// Table with a single entry: the SHA-256 of the URL, followed by the key set as fetched.
 const TABLE: &str = "jwks";
 const ENTRY: &str = "set";
 
-/// Keys from a URL.
+/// Keys fetched from a URL.
 #[derive(Debug)]
 pub(super) struct RemoteKeys {
-    service: Service,
+    service: ServiceClient,
     refresh: Duration,
-    last: Mutex<Option<Fetch>>,
-    /// Held during a fetch, so that simultaneous logins cause a single request.
+    last: Mutex<Option<FetchedKeys>>,
+    /// Held during a fetch, so that concurrent logins trigger only one request.
     fetching: tokio::sync::Mutex<()>,
 }
 
 /// Outcome of a fetch.
 #[derive(Debug, Clone)]
-struct Fetch {
-    /// Fetched keys, or the earlier keys after a failure.
+struct FetchedKeys {
+    /// The fetched keys, or the previous keys if the fetch failed.
     keys: Arc<[Key]>,
     has_succeeded: bool,
     ended_at: Instant,
@@ -48,11 +49,11 @@ struct Fetch {
 
 impl RemoteKeys {
     pub(super) fn new(url: &ServiceUrl, cafile: Option<&Path>, refresh: Duration) -> Result<Self, OptionError> {
-        let service = Service::new(url, cafile, "jwt.jwks_cafile")?;
+        let service = ServiceClient::new(url, cafile, "jwt.jwks_cafile")?;
         Ok(Self { service, refresh, last: Mutex::default(), fetching: tokio::sync::Mutex::default() })
     }
 
-    /// Returns the keys, and true if the last fetch has succeeded.
+    /// Returns the keys and whether the last fetch succeeded.
     pub(super) async fn keys_for(&self, node: &Node, token: &Token<'_>) -> (Arc<[Key]>, bool) {
         let seen = self.last.lock().clone();
         if let Some(seen) = seen.as_ref().filter(|seen| !self.is_due(seen, token)) {
@@ -71,14 +72,14 @@ impl RemoteKeys {
         (fetch.keys, fetch.has_succeeded)
     }
 
-    fn is_due(&self, last: &Fetch, token: &Token<'_>) -> bool {
+    fn is_due(&self, last: &FetchedKeys, token: &Token<'_>) -> bool {
         let age = last.ended_at.elapsed();
         age >= self.refresh
             || !last.has_succeeded && age >= FETCH_RETRY
-            || age >= FETCH_PAUSE && token.misses_key(&last.keys)
+            || age >= FETCH_PAUSE && token.may_need_newer_keys(&last.keys)
     }
 
-    async fn fetch(&self, node: &Node, last: Option<Fetch>) -> Fetch {
+    async fn fetch(&self, node: &Node, last: Option<FetchedKeys>) -> FetchedKeys {
         let url = &self.service.url;
         let had_succeeded = last.as_ref().map(|last| last.has_succeeded);
         let (keys, has_succeeded) = match self.download(node).await {
@@ -102,7 +103,7 @@ impl RemoteKeys {
                 (keys, false)
             }
         };
-        Fetch { keys, has_succeeded, ended_at: Instant::now() }
+        FetchedKeys { keys, has_succeeded, ended_at: Instant::now() }
     }
 
     async fn download(&self, node: &Node) -> Result<Vec<Key>, Diagnostic> {

@@ -1,4 +1,5 @@
-//! Tests of signatures with the examples of the RFCs, and of claims. `tests/tests/access` has tokens from OpenSSL.
+//! Signature tests based on the RFC examples, and claim tests. `tests/tests/access` covers tokens generated with
+//! OpenSSL.
 
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ fn options(checks: &[(&str, &str)]) -> JwtOptions {
     }
 }
 
-/// Returns the proven user of the client `c7` with the user name `alice`, at second 1000.
+/// Returns the authenticated user for client `c7` with user name `alice`, at second 1000.
 fn admit(checks: &[(&str, &str)], claims: &Value) -> Result<Option<String>, &'static str> {
     let attempt = Attempt {
         client_id: "c7",
@@ -38,15 +39,15 @@ fn admit(checks: &[(&str, &str)], claims: &Value) -> Result<Option<String>, &'st
         allow_anonymous: None,
         is_operator: false,
     };
-    match Tokens::load(&options(checks)).unwrap().admit(claims.as_object().unwrap(), &attempt, 1_000_000)? {
+    match JwtAuthority::load(&options(checks)).unwrap().admit(claims.as_object().unwrap(), &attempt, 1_000_000)? {
         AuthDecision::Yes { user, .. } => Ok(user.as_deref().map(str::to_owned)),
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn the_example_of_the_rfc_is_valid_and_no_change_of_a_character_is() {
-    let keys = Tokens::load(&options(&[])).unwrap().keys;
+fn rfc_example_verifies_and_any_tampering_fails() {
+    let keys = JwtAuthority::load(&options(&[])).unwrap().keys;
     let claims = |token: &[u8]| Token::parse(token)?.verified_claims(&keys);
     assert_eq!(claims(HS256.as_bytes()).unwrap()["iss"], "joe");
     for index in 0..HS256.len() {
@@ -59,13 +60,13 @@ fn the_example_of_the_rfc_is_valid_and_no_change_of_a_character_is() {
 /// A process has only one provider, and it belongs to the program that embeds the broker.
 #[test]
 fn verification_does_not_install_crypto_provider() {
-    let keys = Tokens::load(&options(&[])).unwrap().keys;
+    let keys = JwtAuthority::load(&options(&[])).unwrap().keys;
     assert!(Token::parse(HS256.as_bytes()).unwrap().verified_claims(&keys).is_some());
     assert!(jsonwebtoken::crypto::CryptoProvider::try_get_default().is_none());
 }
 
 #[test]
-fn a_key_set_yields_only_keys_for_supported_signatures() {
+fn jwks_skips_unsupported_keys() {
     let count = |more: Value, is_private| {
         let mut jwk = json!({"kty": "oct", "k": HS256_KEY});
         jwk.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
@@ -82,7 +83,7 @@ fn a_key_set_yields_only_keys_for_supported_signatures() {
 }
 
 #[test]
-fn a_token_is_valid_from_nbf_until_before_exp() {
+fn token_is_valid_from_nbf_until_exp() {
     for claims in [json!({}), json!({"nbf": 1000, "exp": 1001}), json!({"exp": 1e300})] {
         assert_eq!(admit(&[], &claims), Ok(None), "{claims}");
     }
@@ -94,7 +95,7 @@ fn a_token_is_valid_from_nbf_until_before_exp() {
 }
 
 #[test]
-fn the_user_name_of_connect_counts_only_if_a_claim_confirms_it() {
+fn connect_username_is_trusted_only_if_claim_confirms_it() {
     let claims = json!({"sub": "pump", "name": "alice", "id": "c7", "both": "alicec7", "aud": ["web", "mqtt"], "v": 2});
     let user = |checks| admit(checks, &claims).map(Option::unwrap);
     assert_eq!(user(&[("id", "${clientid}"), ("aud", "mqtt"), ("v", "2")]).unwrap(), "pump");
@@ -105,11 +106,11 @@ fn the_user_name_of_connect_counts_only_if_a_claim_confirms_it() {
         assert!(admit(&[check], &claims).is_err(), "{check:?}");
     }
     assert!(admit(&[], &json!({"sub": ""})).is_err());
-    assert_eq!(Tokens::load(&options(&[("a", "${peerhost}")])).unwrap_err().key, "jwt.verify_claims");
+    assert_eq!(JwtAuthority::load(&options(&[("a", "${peerhost}")])).unwrap_err().key, "jwt.verify_claims");
 }
 
 #[test]
-fn the_secret_of_the_sample_configuration_is_refused() {
+fn sample_config_secret_is_rejected() {
     let sample = Secret("REPLACE-WITH-32-OR-MORE-RANDOM-CHARACTERS-0".to_owned());
     assert!(secret_key(&sample, false).is_err());
 }

@@ -1,5 +1,5 @@
-//! Token in a password, and the choice of the keys that may have signed it. `jsonwebtoken` parses it, `ring`
-//! verifies its signature, and the parent module checks its claims.
+//! A token in a password, and the selection of keys that may have signed it. `jsonwebtoken` parses it, `ring` verifies
+//! its signature, and the parent module checks its claims.
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use jsonwebtoken::{AlgorithmFamily, Header};
@@ -7,39 +7,39 @@ use serde_json::{Map, Value};
 
 use super::{key::Key, signature};
 
-/// Token that is not verified yet.
+/// A token that has not been verified yet.
 pub(super) struct Token<'p> {
-    /// Keys that a header brings along or points to (`jwk`, `jku`, `x5c`, `x5u`) are never used.
+    /// Keys embedded in or referenced by the header (`jwk`, `jku`, `x5c`, `x5u`) are never used.
     header: Header,
     text: &'p [u8],
 }
 
 impl<'p> Token<'p> {
-    /// Returns `None` if the password does not have the form of a token with a known algorithm.
+    /// Returns `None` if the password doesn't look like a token with a known algorithm.
     pub(super) fn parse(password: &'p [u8]) -> Option<Self> {
         Some(Self { header: jsonwebtoken::decode_header(password).ok()?, text: password })
     }
 
-    /// Returns true if the header names an algorithm with a public key.
+    /// Returns true if the header specifies a public-key algorithm.
     pub(super) fn needs_public_key(&self) -> bool {
         self.header.alg.family() != AlgorithmFamily::Hmac
     }
 
-    /// Returns true if the header names an algorithm of the key, and no other key identifier.
+    /// Returns true if the key supports the header's algorithm and the header doesn't specify a different key ID.
     pub(super) fn fits(&self, key: &Key) -> bool {
         let names_another = self.header.kid.as_ref().zip(key.id.as_ref()).is_some_and(|(named, own)| named != own);
         key.algorithms.contains(&self.header.alg) && !names_another
     }
 
-    /// Returns true if the keys may be outdated: no key has the token's identifier, or else has signed the token.
-    pub(super) fn misses_key(&self, keys: &[Key]) -> bool {
+    /// Returns true if the keys may be outdated: none has the token's key ID, and none has signed the token.
+    pub(super) fn may_need_newer_keys(&self, keys: &[Key]) -> bool {
         let is_named = |key: &Key| self.header.kid.is_some() && key.id == self.header.kid;
         !keys.iter().any(is_named) && self.verified_claims(keys).is_none()
     }
 
-    /// Returns the claims if one of the keys has signed the token.
+    /// Returns the claims if the token is signed by one of the keys.
     pub(super) fn verified_claims(&self, keys: &[Key]) -> Option<Map<String, Value>> {
-        // No extension is supported (RFC 7515, section 4.1.11), including unencoded payloads (RFC 7797).
+        // No extensions are supported (RFC 7515, section 4.1.11), including unencoded payloads (RFC 7797).
         if self.header.crit.is_some() || self.header.extras.get::<bool>("b64").ok()? == Some(false) {
             return None;
         }

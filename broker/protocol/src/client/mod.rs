@@ -1,8 +1,8 @@
-//! Client role of MQTT: a session without IO, as the command line clients, bridges and tests drive it.
+//! The MQTT client role: a sans-I/O session driven by the command-line clients, bridges and tests.
 //!
-//! [`Session::received`] takes the bytes of the broker, [`Session::output`] holds the bytes to send, and
-//! [`Session::next_event`] returns the events. A session outlives its connections: [`Session::begin`] starts the next
-//! connection, and unfinished publishes are sent again.
+//! [`Session::received`] accepts bytes from the broker, [`Session::output`] holds the bytes to send, and
+//! [`Session::next_event`] returns events. A session outlives its connections: [`Session::begin`] starts the next
+//! connection, on which incomplete publishes are resent.
 
 mod in_flight;
 mod packets;
@@ -14,7 +14,7 @@ use std::{
 
 pub use self::packets::{connect_packet, publish_packet};
 use self::{
-    in_flight::{Flight, Flights, Stage},
+    in_flight::{PendingPublish, PendingPublishes, PublishStage},
     packets::{options_byte, packet_id},
 };
 use crate::{
@@ -29,45 +29,45 @@ use crate::{
     limits::PACKET_BYTES_MAX,
 };
 
-/// Will of a client.
+/// A client's will message.
 #[derive(Debug, Clone)]
 pub struct Will {
-    /// Topic of the will.
+    /// Topic to publish the will to.
     pub topic: String,
-    /// Payload of the will.
+    /// Payload of the will message.
     pub payload: Vec<u8>,
-    /// QoS of the will.
+    /// QoS to publish the will with.
     pub qos: QoS,
-    /// Retain flag of the will.
+    /// Whether the will is retained.
     pub retain: bool,
-    /// Properties of the will (MQTT 5.0).
+    /// Will properties (MQTT 5.0).
     pub properties: PropertiesBuf,
 }
 
-/// Options of a session, which hold for all of its connections.
+/// Session options, which apply to all of its connections.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Version of MQTT.
+    /// MQTT protocol version.
     pub version: Version,
     /// Client identifier; the broker assigns one if this is `None` or empty.
     pub client_id: Option<String>,
     /// True if each connection starts with an empty session.
     pub clean_start: bool,
-    /// Keep alive in seconds; 0 turns it off.
+    /// Keep alive in seconds; 0 disables it.
     pub keep_alive: u16,
-    /// User name.
+    /// User name to send in CONNECT.
     pub username: Option<String>,
-    /// Password.
+    /// Password to send in CONNECT.
     pub password: Option<Vec<u8>>,
-    /// Will.
+    /// Message that the broker publishes if the connection is lost.
     pub will: Option<Will>,
-    /// Maximum number of publishes of QoS 1 and 2 in flight. The broker's Receive Maximum counts as well.
+    /// Maximum number of QoS 1 and 2 publishes in flight. The broker's Receive Maximum also applies.
     pub inflight_max: u16,
-    /// Properties of CONNECT (MQTT 5.0).
+    /// CONNECT properties (MQTT 5.0).
     pub connect_properties: PropertiesBuf,
-    /// Properties of DISCONNECT (MQTT 5.0).
+    /// DISCONNECT properties (MQTT 5.0).
     pub disconnect_properties: PropertiesBuf,
-    /// True if the session records a line for each packet, in the format of mosquitto's clients.
+    /// True to record a trace line for each packet, in the same format as mosquitto's clients.
     pub is_traced: bool,
 }
 
@@ -89,103 +89,103 @@ impl Default for Options {
     }
 }
 
-/// Message to be published.
+/// A message to publish.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Outgoing {
-    /// Topic name.
+    /// Topic to publish to.
     pub topic: String,
-    /// Payload.
+    /// Message payload.
     pub payload: Vec<u8>,
-    /// QoS.
+    /// QoS to publish with.
     pub qos: QoS,
-    /// Retain flag.
+    /// Whether the broker should retain the message.
     pub retain: bool,
-    /// Properties (MQTT 5.0). With a topic alias, the topic is sent once per connection.
+    /// PUBLISH properties (MQTT 5.0). With a topic alias, the topic is only sent once per connection.
     pub properties: PropertiesBuf,
 }
 
 /// A received message.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Message {
-    /// Topic name.
+    /// Topic name, with any alias resolved.
     pub topic: String,
-    /// Payload.
+    /// Message payload.
     pub payload: Vec<u8>,
-    /// QoS of the delivery.
+    /// QoS at which the message was delivered.
     pub qos: QoS,
-    /// Retain flag.
+    /// Whether the retain flag was set.
     pub retain: bool,
-    /// Properties (MQTT 5.0).
+    /// PUBLISH properties (MQTT 5.0).
     pub properties: PropertiesBuf,
     /// Packet identifier; 0 for QoS 0.
     pub mid: u16,
 }
 
-/// Event of a session.
+/// An event reported by a session.
 #[derive(Debug, PartialEq)]
 pub enum Event {
-    /// The broker has accepted the connection.
+    /// The broker accepted the connection.
     Connected,
-    /// The broker has refused the connection. The code depends on the version: 1 to 5, or a reason code of MQTT 5.0.
+    /// The broker rejected the connection. Depending on the version, the code is 1 to 5 or an MQTT 5.0 reason code.
     Refused {
         /// Return code or reason code.
         code: u8,
-        /// Reason String of the broker.
+        /// The broker's Reason String, if any.
         why: Option<String>,
     },
-    /// A message has arrived. The caller confirms it with [`Session::acknowledge`].
+    /// A message arrived. The caller acknowledges it with [`Session::acknowledge`].
     Message(Message),
-    /// A publish is done: written to the output for QoS 0, otherwise acknowledged.
+    /// A publish completed: it was written to the output (QoS 0) or acknowledged (QoS 1 and 2).
     Published {
         /// Packet identifier.
         mid: u16,
-        /// Reason code; an error if the broker has refused the message.
+        /// Reason code, which is an error code if the broker rejected the message.
         reason: ReasonCode,
-        /// Reason String of the broker.
+        /// The broker's Reason String, if any.
         why: Option<String>,
     },
-    /// The broker has answered SUBSCRIBE.
+    /// The broker responded to SUBSCRIBE.
     Subscribed {
         /// Packet identifier.
         mid: u16,
         /// Reason codes, one for each filter.
         codes: Vec<u8>,
-        /// Reason String of the broker.
+        /// The broker's Reason String, if any.
         why: Option<String>,
     },
-    /// The broker has answered UNSUBSCRIBE.
+    /// The broker responded to UNSUBSCRIBE.
     Unsubscribed,
-    /// The broker ends the connection (MQTT 5.0).
+    /// The broker is closing the connection (MQTT 5.0).
     Ended {
-        /// Reason code of DISCONNECT.
+        /// The DISCONNECT reason code.
         reason: ReasonCode,
-        /// Reason String of the broker.
+        /// The broker's Reason String, if any.
         why: Option<String>,
     },
 }
 
-/// Error of a publish. The session is unchanged.
+/// Why a message could not be published. The session is unchanged.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PublishError {
-    /// The QoS exceeds the Maximum QoS of CONNACK.
+    /// The QoS exceeds the Maximum QoS in CONNACK.
     #[error("QoS exceeds the broker's maximum of {max}")]
     QoS {
-        /// Maximum QoS of the broker.
+        /// The broker's maximum QoS.
         max: u8,
     },
-    /// CONNACK excludes retained messages.
+    /// CONNACK said that retained messages are not supported.
     #[error("the broker does not support retained messages")]
     Retain,
-    /// The packet exceeds the Maximum Packet Size of CONNACK.
+    /// The packet exceeds the Maximum Packet Size in CONNACK.
     #[error("packet size of {bytes} bytes exceeds the broker's maximum of {max} bytes")]
     TooLarge {
         /// Size of the packet in bytes.
         bytes: usize,
-        /// Maximum Packet Size of the broker.
+        /// The broker's Maximum Packet Size.
         max: u32,
     },
-    /// The message has no encoding in MQTT.
+    /// The message cannot be encoded as an MQTT packet.
     #[error("failed to encode message: {0}")]
     Encode(#[from] EncodeError),
 }
@@ -195,28 +195,28 @@ pub enum PublishError {
 pub struct Session {
     options: Options,
     unread: Vec<u8>,
-    /// Number of bytes of `unread` that are decoded.
+    /// Number of bytes of `unread` that have already been decoded.
     taken: usize,
     output: Vec<u8>,
     events: VecDeque<Event>,
     /// Trace lines; `None` without [`Options::is_traced`].
     trace: Option<Vec<String>>,
-    /// Client identifier in trace lines.
+    /// Client ID shown in trace lines.
     shown_id: String,
     mid: u16,
-    flights: Flights,
-    /// Messages of QoS 2 that wait for PUBREL, by packet identifier.
+    flights: PendingPublishes,
+    /// QoS 2 messages awaiting PUBREL, by packet ID.
     arrived: BTreeMap<u16, Message>,
     /// Topic aliases that the broker has set on this connection.
     aliases: BTreeMap<u16, String>,
-    server: Server,
-    /// Topics that the broker knows by an alias of the client, on the current connection.
+    server: BrokerCapabilities,
+    /// Topic aliases that the client has set on this connection.
     named: BTreeMap<u16, String>,
 }
 
-/// Capabilities of the broker, from CONNACK.
+/// The broker's capabilities, from CONNACK.
 #[derive(Debug, Clone, Copy)]
-struct Server {
+struct BrokerCapabilities {
     is_connected: bool,
     receive_max: u16,
     qos_max: u8,
@@ -224,7 +224,7 @@ struct Server {
     packet_bytes_max: u32,
 }
 
-impl Server {
+impl BrokerCapabilities {
     const UNKNOWN: Self = Self {
         is_connected: false,
         receive_max: u16::MAX,
@@ -235,7 +235,7 @@ impl Server {
 }
 
 impl Session {
-    /// Creates a session before its first connection.
+    /// Creates a session that has not connected yet.
     #[must_use]
     pub fn new(options: Options) -> Self {
         let shown_id = options.client_id.clone().filter(|id| !id.is_empty()).unwrap_or_else(|| "(null)".to_owned());
@@ -248,24 +248,24 @@ impl Session {
             events: VecDeque::new(),
             shown_id,
             mid: 0,
-            flights: Flights::default(),
+            flights: PendingPublishes::default(),
             arrived: BTreeMap::new(),
             aliases: BTreeMap::new(),
-            server: Server::UNKNOWN,
+            server: BrokerCapabilities::UNKNOWN,
             named: BTreeMap::new(),
         }
     }
 
-    /// Begins a connection: resets the output to a CONNECT packet.
+    /// Starts a connection, replacing any pending output with a CONNECT packet.
     ///
     /// # Errors
-    /// Returns an error if the packet cannot be encoded, for example because a text is too long.
+    /// Returns an error if the packet cannot be encoded, for example because a string is too long.
     pub fn begin(&mut self) -> Result<(), EncodeError> {
         self.unread.clear();
         self.taken = 0;
         self.output.clear();
         self.aliases.clear();
-        self.server = Server::UNKNOWN;
+        self.server = BrokerCapabilities::UNKNOWN;
         self.named.clear();
         self.note(|id| format!("Client {id} sending CONNECT"));
         codec::encode(&connect_packet(&self.options), self.options.version, &mut self.output)
@@ -274,7 +274,7 @@ impl Session {
     /// Sends a message, or queues it behind the publishes in flight. Returns its packet identifier.
     ///
     /// # Errors
-    /// Returns an error if the broker would end the connection because of the message.
+    /// Returns an error if the message would make the broker close the connection.
     pub fn publish(&mut self, message: Outgoing) -> Result<u16, PublishError> {
         if message.qos as u8 > self.server.qos_max {
             return Err(PublishError::QoS { max: self.server.qos_max });
@@ -289,7 +289,7 @@ impl Session {
             return Ok(mid);
         }
         self.check_size(&message)?;
-        self.flights.push(Flight { mid, message, stage: Stage::Waiting });
+        self.flights.push(PendingPublish { mid, message, stage: PublishStage::Waiting });
         self.send_waiting();
         Ok(mid)
     }
@@ -339,12 +339,13 @@ impl Session {
         codec::encode(&packet, self.options.version, &mut self.output)
     }
 
-    /// Acknowledges a message, so that the broker does not send it again.
+    /// Acknowledges a message so that the broker does not resend it.
     pub fn acknowledge(&mut self, message: &Message) {
         self.answer(message.qos, message.mid, ReasonCode::SUCCESS);
     }
 
-    /// Acknowledges a message with a reason code (MQTT 5.0). An error reports that the message was not handled.
+    /// Acknowledges a message with a reason code (MQTT 5.0). An error code indicates that the message was not
+    /// processed.
     pub fn answer(&mut self, qos: QoS, mid: u16, reason: ReasonCode) {
         let kind = match qos {
             QoS::AtMostOnce => return,
@@ -367,7 +368,7 @@ impl Session {
     /// Sends DISCONNECT, the last packet of the connection.
     ///
     /// # Errors
-    /// Returns an error if the packet cannot be encoded, for example because a text is too long.
+    /// Returns an error if the packet cannot be encoded, for example because a string is too long.
     pub fn disconnect(&mut self, reason: ReasonCode) -> Result<(), EncodeError> {
         self.note(|id| format!("Client {id} sending DISCONNECT"));
         let properties = self.options.disconnect_properties.as_properties();
@@ -407,7 +408,7 @@ impl Session {
 
     /// Returns true if the broker answered CONNECT with a TLS alert (RFC 8446, 5.1).
     #[must_use]
-    pub fn is_answered_by_tls(&self) -> bool {
+    pub fn received_tls_alert(&self) -> bool {
         !self.server.is_connected && self.unread.starts_with(&[0x15, 0x03])
     }
 
@@ -416,19 +417,19 @@ impl Session {
         &mut self.output
     }
 
-    /// Takes the trace lines since the last call.
+    /// Returns the trace lines recorded since the last call.
     pub fn take_trace(&mut self) -> Vec<String> {
         self.trace.as_mut().map(mem::take).unwrap_or_default()
     }
 
-    /// Returns the number of unfinished publishes of QoS 1 and 2.
+    /// Returns the number of incomplete QoS 1 and 2 publishes.
     #[must_use]
     pub fn underway(&self) -> usize {
         self.flights.len()
     }
 
-    /// Returns true if publishes wait for others to finish, because of [`Options::inflight_max`] or the broker's
-    /// Receive Maximum.
+    /// Returns true if publishes are waiting for others to complete, because of [`Options::inflight_max`] or the
+    /// broker's Receive Maximum.
     #[must_use]
     pub fn is_window_full(&self) -> bool {
         self.flights.has_waiting()
@@ -462,10 +463,10 @@ impl Session {
     }
 }
 
-/// Sending of publishes, within the window and the broker's limits.
+/// Sending publishes within the window and the broker's limits.
 impl Session {
-    /// Sends as many publishes as the window allows. A publish that the broker would not accept is finished with
-    /// an error event.
+    /// Sends as many publishes as the window allows. A publish that the broker would not accept completes with an error
+    /// event.
     fn send_waiting(&mut self) {
         let window = usize::from(self.options.inflight_max.min(self.server.receive_max));
         while self.server.is_connected
@@ -512,7 +513,8 @@ impl Session {
     }
 
     pub(super) fn check_size(&self, message: &Outgoing) -> Result<(), PublishError> {
-        // Up to 5 bytes of fixed header, 2 of topic length, 2 of packet identifier, 1 of property length.
+        // Up to 5 bytes for the fixed header, 2 for the topic length, 2 for the packet ID and 1 for the property
+        // length.
         let properties = message.properties.as_properties().as_bytes().len();
         let bytes = message.payload.len() + message.topic.len() + properties + 5 + 2 + 2 + 1;
         let max = self.server.packet_bytes_max;
@@ -523,7 +525,7 @@ impl Session {
     }
 }
 
-/// Handling of the broker's packets: changes of the session, and answers.
+/// Handling packets from the broker: session updates and responses.
 impl Session {
     pub(super) fn handle(&mut self, packet: &Packet<'_>) -> Result<(), Violation> {
         if self.server.is_connected == matches!(packet, Packet::ConnAck(_)) && !matches!(packet, Packet::Auth(_)) {
@@ -535,8 +537,8 @@ impl Session {
         match packet {
             Packet::ConnAck(ack) => self.handle_connack(ack),
             Packet::Publish(publish) => return self.handle_publish(publish),
-            Packet::PubAck(ack) => self.handle_done(ack, "PUBACK", QoS::AtLeastOnce),
-            Packet::PubComp(ack) => self.handle_done(ack, "PUBCOMP", QoS::ExactlyOnce),
+            Packet::PubAck(ack) => self.handle_final_ack(ack, "PUBACK", QoS::AtLeastOnce),
+            Packet::PubComp(ack) => self.handle_final_ack(ack, "PUBCOMP", QoS::ExactlyOnce),
             Packet::PubRec(ack) => self.handle_pubrec(ack),
             Packet::PubRel(ack) => self.handle_pubrel(ack),
             Packet::SubAck(SubAck { packet_id, codes, properties }) => {
@@ -572,7 +574,7 @@ impl Session {
             self.events.push_back(Event::Refused { code, why });
             return;
         }
-        self.server = Server {
+        self.server = BrokerCapabilities {
             is_connected: true,
             receive_max: properties.receive_maximum().unwrap_or(u16::MAX),
             qos_max: properties.maximum_qos().unwrap_or(2),
@@ -586,8 +588,8 @@ impl Session {
         self.resume(ack.session_present);
     }
 
-    /// Resends unfinished publishes. If the broker has lost the session, all start again, except messages that it had
-    /// received (PUBREC): those are finished.
+    /// Resends incomplete publishes. If the broker lost the session, they all start over, except for those that it had
+    /// already received (PUBREC), which are treated as complete.
     fn resume(&mut self, session_present: bool) {
         for flight in self.flights.rewind(session_present) {
             self.events.push_back(Event::Published { mid: flight, reason: ReasonCode::SUCCESS, why: None });
@@ -645,7 +647,7 @@ impl Session {
         self.note(|id| format!("Client {id} received PUBREL (Mid: {mid})"));
         match self.arrived.remove(&mid) {
             Some(message) => self.events.push_back(Event::Message(message)),
-            // An earlier connection delivered the message.
+            // The message was already delivered on an earlier connection.
             None => {
                 self.note(|id| format!("Client {id} sending PUBCOMP (m{mid})"));
                 let reason = ReasonCode::SUCCESS;
@@ -665,7 +667,7 @@ impl Session {
         }
     }
 
-    fn handle_done(&mut self, ack: &Ack<'_>, name: &str, qos: QoS) {
+    fn handle_final_ack(&mut self, ack: &Ack<'_>, name: &str, qos: QoS) {
         let mid = ack.packet_id.get();
         let code = ack.reason.0;
         self.note(|id| format!("Client {id} received {name} (Mid: {mid}, RC:{code})"));

@@ -1,4 +1,4 @@
-//! Packets of a client, built from its options and messages.
+//! Builds a client's packets from its options and messages.
 
 use super::{Options, Outgoing};
 use crate::{
@@ -6,7 +6,7 @@ use crate::{
     codec::packet::{Connect, Packet, PacketId, Publish, SubscribeOptions, Will},
 };
 
-/// Builds CONNECT.
+/// Builds a CONNECT packet.
 #[must_use]
 pub fn connect_packet(options: &Options) -> Packet<'_> {
     Packet::Connect(Box::new(Connect {
@@ -28,7 +28,7 @@ pub fn connect_packet(options: &Options) -> Packet<'_> {
     }))
 }
 
-/// Builds PUBLISH.
+/// Builds a PUBLISH packet.
 #[must_use]
 pub fn publish_packet(message: &Outgoing, packet_id: Option<PacketId>, version: Version) -> Publish<'_> {
     let properties = message.properties.as_properties();
@@ -46,7 +46,7 @@ pub fn publish_packet(message: &Outgoing, packet_id: Option<PacketId>, version: 
     }
 }
 
-/// Returns the options byte of SUBSCRIBE, without the QoS.
+/// Returns the SUBSCRIBE options byte, without the QoS.
 pub(super) fn options_byte(options: SubscribeOptions) -> u8 {
     (options.retain_handling as u8) << 4 | u8::from(options.retain_as_published) << 3
 }

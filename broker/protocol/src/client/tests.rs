@@ -1,4 +1,4 @@
-//! Tests of the session against a broker's packets, without a connection.
+//! Tests the session by feeding it broker packets, without a connection.
 
 use super::*;
 use crate::{
@@ -10,17 +10,17 @@ use crate::{
     },
 };
 
-/// Session with the QoS and the properties of its publishes.
-struct Given {
+/// Session options, plus the QoS and properties for its publishes.
+struct PublisherFixture {
     options: Options,
     qos: QoS,
     properties: PropertiesBuf,
 }
 
-/// Reads options in the form of the command line clients: -q QoS, -M inflight, -V 5, -c, -d.
-fn publisher(line: &str) -> Given {
+/// Parses options in the style of the command-line clients: -q QoS, -M inflight, -V 5, -c, -d.
+fn publisher(line: &str) -> PublisherFixture {
     let options = Options { version: Version::V311, client_id: Some("me".to_owned()), ..Options::default() };
-    let mut given = Given { options, qos: QoS::AtMostOnce, properties: PropertiesBuf::new() };
+    let mut given = PublisherFixture { options, qos: QoS::AtMostOnce, properties: PropertiesBuf::new() };
     let mut words = line.split_whitespace();
     while let Some(word) = words.next() {
         let options = &mut given.options;
@@ -42,7 +42,7 @@ fn publisher(line: &str) -> Given {
     given
 }
 
-impl Given {
+impl PublisherFixture {
     fn session(&self) -> Session {
         Session::new(self.options.clone())
     }
@@ -55,7 +55,7 @@ impl Given {
     }
 }
 
-/// Takes the packets of the output, each as its kind and its distinguishing fields.
+/// Drains the output and summarizes each packet as its type and key fields.
 #[track_caller]
 fn sent(session: &mut Session) -> Vec<String> {
     let version = session.options.version;
@@ -87,7 +87,7 @@ fn sent(session: &mut Session) -> Vec<String> {
     list
 }
 
-fn hand(session: &mut Session, packet: &Packet<'_>) {
+fn feed_packet(session: &mut Session, packet: &Packet<'_>) {
     let mut bytes = Vec::new();
     codec::encode(packet, session.options.version, &mut bytes).unwrap();
     session.received(&bytes);
@@ -115,7 +115,7 @@ fn connect(session: &mut Session, session_present: bool) {
 #[track_caller]
 fn connect_with(session: &mut Session, session_present: bool, properties: Properties<'_>) {
     session.begin().unwrap();
-    hand(session, &connack(session_present, properties));
+    feed_packet(session, &connack(session_present, properties));
     assert_eq!(session.next_event().unwrap(), Some(Event::Connected));
 }
 
@@ -143,7 +143,7 @@ fn from_broker(qos: QoS, mid: u16, topic: &'static str) -> Packet<'static> {
 }
 
 #[test]
-fn qos_0_is_done_when_it_is_in_the_output() {
+fn qos0_publish_completes_when_written() {
     let options = publisher("");
     let mut session = options.session();
     connect(&mut session, false);
@@ -154,28 +154,28 @@ fn qos_0_is_done_when_it_is_in_the_output() {
 }
 
 #[test]
-fn qos_1_and_2_are_done_when_the_broker_says_so() {
+fn qos1_and_qos2_publishes_complete_on_ack() {
     let options = publisher("-q 1");
     let mut session = options.session();
     connect(&mut session, false);
     session.publish(options.message("a", "x", false)).unwrap();
     assert_eq!((events(&mut session), session.underway()), (vec![], 1));
-    hand(&mut session, &Packet::PubAck(ack(1, ReasonCode::SUCCESS)));
+    feed_packet(&mut session, &Packet::PubAck(ack(1, ReasonCode::SUCCESS)));
     assert_eq!((events(&mut session), session.underway()), (vec![done(1)], 0));
 
     let options = publisher("-q 2");
     let mut session = options.session();
     connect(&mut session, false);
     session.publish(options.message("a", "x", false)).unwrap();
-    hand(&mut session, &Packet::PubRec(ack(1, ReasonCode::SUCCESS)));
+    feed_packet(&mut session, &Packet::PubRec(ack(1, ReasonCode::SUCCESS)));
     assert_eq!(events(&mut session), []);
-    hand(&mut session, &Packet::PubComp(ack(1, ReasonCode::SUCCESS)));
+    feed_packet(&mut session, &Packet::PubComp(ack(1, ReasonCode::SUCCESS)));
     assert_eq!(events(&mut session), [done(1)]);
     assert_eq!(sent(&mut session), ["connect clean=true", "publish 1 dup=0 \"a\" x", "pubrel 1"]);
 }
 
 #[test]
-fn a_refused_publish_is_done_too_and_says_why() {
+fn rejected_publish_completes_with_reason() {
     let options = publisher("-q 2 -V 5");
     let mut session = options.session();
     connect(&mut session, false);
@@ -183,26 +183,26 @@ fn a_refused_publish_is_done_too_and_says_why() {
     let mut properties = PropertiesBuf::new();
     properties.push(&Property::ReasonString("no"));
     let refusal = Ack { properties: properties.as_properties(), ..ack(1, ReasonCode::NOT_AUTHORIZED) };
-    hand(&mut session, &Packet::PubRec(refusal));
+    feed_packet(&mut session, &Packet::PubRec(refusal));
     let reason = ReasonCode::NOT_AUTHORIZED;
     assert_eq!(events(&mut session), [Event::Published { mid: 1, reason, why: Some("no".to_owned()) }]);
     assert_eq!(session.underway(), 0);
 }
 
 #[test]
-fn an_answer_to_nothing_is_passed_over() {
+fn unexpected_ack_is_ignored() {
     let options = publisher("-q 1");
     let mut session = options.session();
     connect(&mut session, false);
-    hand(&mut session, &Packet::PubAck(ack(9, ReasonCode::SUCCESS)));
-    hand(&mut session, &Packet::PubRec(ack(9, ReasonCode::SUCCESS)));
+    feed_packet(&mut session, &Packet::PubAck(ack(9, ReasonCode::SUCCESS)));
+    feed_packet(&mut session, &Packet::PubRec(ack(9, ReasonCode::SUCCESS)));
     session.publish(options.message("a", "x", false)).unwrap();
-    hand(&mut session, &Packet::PubComp(ack(1, ReasonCode::SUCCESS)));
+    feed_packet(&mut session, &Packet::PubComp(ack(1, ReasonCode::SUCCESS)));
     assert_eq!((events(&mut session), session.underway()), (vec![], 1));
 }
 
 #[test]
-fn no_more_are_underway_than_either_side_wants() {
+fn in_flight_window_respects_both_limits() {
     let mut properties = PropertiesBuf::new();
     properties.push(&Property::ReceiveMaximum(2));
     for (line, receive_max) in [("-q 1 -M 2 -V 5", Properties::EMPTY), ("-q 1 -V 5", properties.as_properties())] {
@@ -215,38 +215,38 @@ fn no_more_are_underway_than_either_side_wants() {
         assert!(session.is_window_full());
         let first = ["connect clean=true", "publish 1 dup=0 \"a\" x", "publish 2 dup=0 \"a\" x"];
         assert_eq!(sent(&mut session), first);
-        hand(&mut session, &Packet::PubAck(ack(1, ReasonCode::SUCCESS)));
+        feed_packet(&mut session, &Packet::PubAck(ack(1, ReasonCode::SUCCESS)));
         assert_eq!(events(&mut session), [done(1)]);
         assert_eq!(sent(&mut session), ["publish 3 dup=0 \"a\" x"]);
     }
 }
 
 #[test]
-fn what_was_underway_is_sent_again_to_a_broker_that_knows_the_session() {
+fn resumed_session_resends_in_flight_publishes() {
     let options = publisher("-q 2 -c -M 2");
     let mut session = options.session();
     connect(&mut session, false);
     for text in ["one", "two", "three"] {
         session.publish(options.message("a", text, false)).unwrap();
     }
-    hand(&mut session, &Packet::PubRec(ack(1, ReasonCode::SUCCESS)));
+    feed_packet(&mut session, &Packet::PubRec(ack(1, ReasonCode::SUCCESS)));
     assert_eq!(events(&mut session), []);
     connect(&mut session, true);
     assert_eq!(sent(&mut session), ["connect clean=false", "pubrel 1", "publish 2 dup=1 \"a\" two"]);
-    hand(&mut session, &Packet::PubComp(ack(1, ReasonCode::SUCCESS)));
+    feed_packet(&mut session, &Packet::PubComp(ack(1, ReasonCode::SUCCESS)));
     assert_eq!(events(&mut session), [done(1)]);
     assert_eq!(sent(&mut session), ["publish 3 dup=0 \"a\" three"]);
 }
 
 #[test]
-fn a_broker_that_lost_the_session_gets_all_anew_but_what_it_had() {
+fn lost_session_restarts_publishes_without_pubrec() {
     let options = publisher("-q 2");
     let mut session = options.session();
     connect(&mut session, false);
     for text in ["one", "two"] {
         session.publish(options.message("a", text, false)).unwrap();
     }
-    hand(&mut session, &Packet::PubRec(ack(1, ReasonCode::SUCCESS)));
+    feed_packet(&mut session, &Packet::PubRec(ack(1, ReasonCode::SUCCESS)));
     assert_eq!(events(&mut session), []);
     connect(&mut session, false);
     assert_eq!(events(&mut session), [done(1)]);
@@ -254,19 +254,19 @@ fn a_broker_that_lost_the_session_gets_all_anew_but_what_it_had() {
 }
 
 #[test]
-fn what_is_published_without_a_connection_waits_for_it() {
+fn publish_while_disconnected_waits_for_connack() {
     let options = publisher("-q 1");
     let mut session = options.session();
     session.publish(options.message("a", "x", false)).unwrap();
     session.begin().unwrap();
     assert_eq!(sent(&mut session), ["connect clean=true"]);
-    hand(&mut session, &connack(false, Properties::EMPTY));
+    feed_packet(&mut session, &connack(false, Properties::EMPTY));
     assert_eq!(events(&mut session), [Event::Connected]);
     assert_eq!(sent(&mut session), ["publish 1 dup=0 \"a\" x"]);
 }
 
 #[test]
-fn the_limits_of_the_broker_are_held() {
+fn publish_respects_broker_limits() {
     let mut properties = PropertiesBuf::new();
     properties.push(&Property::MaximumQos(1));
     properties.push(&Property::RetainAvailable(false));
@@ -289,7 +289,7 @@ fn the_limits_of_the_broker_are_held() {
 }
 
 #[test]
-fn a_topic_alias_stands_for_the_topic_from_the_second_publish_of_a_connection() {
+fn topic_alias_replaces_topic_after_first_publish() {
     let mut options = publisher("-V 5");
     options.properties.push(&Property::TopicAlias(3));
     let mut session = options.session();
@@ -305,14 +305,14 @@ fn a_topic_alias_stands_for_the_topic_from_the_second_publish_of_a_connection() 
 }
 
 #[test]
-fn messages_are_acknowledged_when_they_were_looked_at() {
+fn messages_are_acked_only_on_acknowledge() {
     let options = publisher("-q 2");
     let mut session = options.session();
     connect(&mut session, false);
     sent(&mut session);
-    hand(&mut session, &from_broker(QoS::AtMostOnce, 0, "zero"));
-    hand(&mut session, &from_broker(QoS::AtLeastOnce, 5, "one"));
-    hand(&mut session, &from_broker(QoS::ExactlyOnce, 6, "two"));
+    feed_packet(&mut session, &from_broker(QoS::AtMostOnce, 0, "zero"));
+    feed_packet(&mut session, &from_broker(QoS::AtLeastOnce, 5, "one"));
+    feed_packet(&mut session, &from_broker(QoS::ExactlyOnce, 6, "two"));
     let topics = |events: &[Event]| -> Vec<String> {
         let topic = |event: &Event| match event {
             Event::Message(message) => message.topic.clone(),
@@ -328,19 +328,19 @@ fn messages_are_acknowledged_when_they_were_looked_at() {
         session.acknowledge(message);
     }
     assert_eq!(sent(&mut session), ["puback 5"]);
-    hand(&mut session, &from_broker(QoS::ExactlyOnce, 6, "two"));
-    hand(&mut session, &Packet::PubRel(ack(6, ReasonCode::SUCCESS)));
+    feed_packet(&mut session, &from_broker(QoS::ExactlyOnce, 6, "two"));
+    feed_packet(&mut session, &Packet::PubRel(ack(6, ReasonCode::SUCCESS)));
     let came = events(&mut session);
     assert_eq!(topics(&came), ["two"], "once, although it came twice");
     let [Event::Message(message)] = &came[..] else { panic!("{came:?}") };
     session.acknowledge(message);
-    hand(&mut session, &Packet::PubRel(ack(6, ReasonCode::SUCCESS)));
+    feed_packet(&mut session, &Packet::PubRel(ack(6, ReasonCode::SUCCESS)));
     assert_eq!(events(&mut session), []);
     assert_eq!(sent(&mut session), ["pubrec 6", "pubcomp 6", "pubcomp 6"]);
 }
 
 #[test]
-fn subscriptions_are_asked_for_as_the_options_say() {
+fn subscribe_sends_options_and_reports_codes() {
     let options = publisher("-V 5");
     let mut session = options.session();
     connect(&mut session, false);
@@ -354,12 +354,12 @@ fn subscriptions_are_asked_for_as_the_options_say() {
     session.subscribe(&["a", "b/#"], wanted, Properties::EMPTY).unwrap();
     assert_eq!(sent(&mut session), [format!("subscribe {:?}", [("a", wanted), ("b/#", wanted)])]);
     let answer = SubAck { packet_id: packet_id(1), properties: Properties::EMPTY, codes: &[1, 0x87] };
-    hand(&mut session, &Packet::SubAck(answer));
+    feed_packet(&mut session, &Packet::SubAck(answer));
     assert_eq!(events(&mut session), [Event::Subscribed { mid: 1, codes: vec![1, 0x87], why: None }]);
 }
 
 #[test]
-fn aliases_of_the_broker_are_of_one_connection() {
+fn broker_aliases_reset_on_reconnect() {
     let options = publisher("-V 5");
     let mut session = options.session();
     let aliased = |topic, alias| {
@@ -384,7 +384,7 @@ fn aliases_of_the_broker_are_of_one_connection() {
 }
 
 #[test]
-fn packets_may_come_in_any_pieces() {
+fn fragmented_packets_are_reassembled() {
     let options = publisher("");
     let mut session = options.session();
     session.begin().unwrap();
@@ -400,24 +400,24 @@ fn packets_may_come_in_any_pieces() {
 }
 
 #[test]
-fn a_refusal_is_told_and_anything_before_connack_is_a_fault() {
+fn connack_refusal_is_reported_and_order_is_enforced() {
     let options = publisher("");
     let mut session = options.session();
     session.begin().unwrap();
     let refusal = ConnAck { session_present: false, reason: ReasonCode(5), properties: Properties::EMPTY };
-    hand(&mut session, &Packet::ConnAck(refusal));
+    feed_packet(&mut session, &Packet::ConnAck(refusal));
     assert_eq!(events(&mut session), [Event::Refused { code: 5, why: None }]);
     assert!(!session.is_connected());
     session.begin().unwrap();
-    hand(&mut session, &Packet::PingResp);
+    feed_packet(&mut session, &Packet::PingResp);
     assert_eq!(session.next_event().unwrap_err().clause, "MQTT-3.2.0-1");
     connect(&mut session, false);
-    hand(&mut session, &connack(false, Properties::EMPTY));
+    feed_packet(&mut session, &connack(false, Properties::EMPTY));
     assert_eq!(session.next_event().unwrap_err().clause, "MQTT-3.2.0-1");
 }
 
 #[test]
-fn numbers_in_use_are_not_given_again() {
+fn packet_ids_in_use_are_not_reused() {
     let options = publisher("-q 1 -M 65535");
     let mut session = options.session();
     connect(&mut session, false);
@@ -427,12 +427,12 @@ fn numbers_in_use_are_not_given_again() {
 }
 
 #[test]
-fn what_is_sent_and_received_is_told_as_mosquitto_tells_it() {
+fn trace_matches_mosquitto_format() {
     let options = publisher("-q 1 -d");
     let mut session = options.session();
     connect(&mut session, false);
     session.publish(options.message("a", "x", false)).unwrap();
-    hand(&mut session, &Packet::PubAck(ack(1, ReasonCode::SUCCESS)));
+    feed_packet(&mut session, &Packet::PubAck(ack(1, ReasonCode::SUCCESS)));
     events(&mut session);
     session.disconnect(ReasonCode::SUCCESS).unwrap();
     let wanted = [

@@ -12,16 +12,16 @@ use super::{
 };
 use crate::{ReasonCode, Version, Violation};
 
-/// The type of an acknowledgement.
+/// The type of an acknowledgment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AckKind {
-    /// Ends a delivery of QoS 1.
+    /// Completes a QoS 1 delivery.
     PubAck,
-    /// First answer to a delivery of QoS 2.
+    /// First response to a QoS 2 delivery.
     PubRec,
-    /// Sender's release of a delivery of QoS 2.
+    /// The sender's release of a QoS 2 delivery.
     PubRel,
-    /// Ends a delivery of QoS 2.
+    /// Completes a QoS 2 delivery.
     PubComp,
 }
 
@@ -36,7 +36,7 @@ impl AckKind {
     }
 }
 
-/// Appends an acknowledgement without properties: 5 bytes with a reason code (5.0, unless the reason is
+/// Appends an acknowledgment without properties: 5 bytes with a reason code (5.0, unless the reason is
 /// [`ReasonCode::SUCCESS`]), otherwise 4 bytes.
 #[inline]
 pub fn encode_ack(kind: AckKind, packet_id: PacketId, reason: ReasonCode, version: Version, out: &mut Vec<u8>) {

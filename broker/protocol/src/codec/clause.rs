@@ -1,11 +1,11 @@
-//! Clauses of MQTT 3.1.1 and MQTT 5.0 enforced by the codec, by number.
+//! The MQTT 3.1.1 and MQTT 5.0 clauses that the codec enforces, by number.
 //!
-//! `MQTT-x.y.z-n` is a numbered normative statement; `MQTT3 x.y.z` and `MQTT5 x.y.z` are sections, for rules without a
-//! number. MQTT 3.1 has no numbers, so its violations cite the clauses of 3.1.1.
+//! `MQTT-x.y.z-n` is a numbered normative statement; `MQTT3 x.y.z` and `MQTT5 x.y.z` refer to sections, for rules
+//! without a number. MQTT 3.1 has no numbered statements, so its violations cite the 3.1.1 clauses.
 
 use crate::{ReasonCode, Version, Violation};
 
-/// A rule with its clause in each specification.
+/// A rule and its clause in each specification.
 #[derive(Clone, Copy)]
 pub(super) struct Clause {
     v3: &'static str,
@@ -17,7 +17,7 @@ impl Clause {
         Self { v3, v5 }
     }
 
-    /// Returns the clause of a rule that only MQTT 5.0 has.
+    /// Creates a clause for a rule that only exists in MQTT 5.0.
     pub(super) const fn v5(v5: &'static str) -> Self {
         Self { v3: v5, v5 }
     }
@@ -103,7 +103,7 @@ clauses! {
     FILTER_SINGLE = "MQTT-4.7.1-3", "MQTT-4.7.1-2";
     FILTER_SHARE = "MQTT3 4.7.2", "MQTT-4.8.2-1";
 
-    // SUBSCRIBE, UNSUBSCRIBE and their acknowledgements
+    // SUBSCRIBE, UNSUBSCRIBE and their acknowledgments
     SUBSCRIBE_EMPTY = "MQTT-3.8.3-3", "MQTT-3.8.3-2";
     SUBSCRIBE_OPTIONS = "MQTT-3.8.3-4", "MQTT-3.8.3-5";
     SUBSCRIBE_QOS = "MQTT-3.8.3-4", "MQTT5 3.8.3.1";

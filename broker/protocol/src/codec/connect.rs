@@ -1,9 +1,9 @@
 //! CONNECT (3.1), the packet that declares the protocol version.
 //!
-//! The decoder accepts client identifiers of any length. The session decides whether an empty identifier is
-//! allowed, and answers with a CONNACK. For MQTT 3.1 the decoder follows the text of that version: it ignores the
-//! reserved flag, and the will's QoS and retain flags if there is no will, and it accepts a missing user name or
-//! password although the flag is set.
+//! The decoder accepts client identifiers of any length. The session decides whether an empty identifier is allowed and
+//! responds with a CONNACK. For MQTT 3.1, the decoder follows that version's specification: it ignores the reserved
+//! flag, ignores the will QoS and retain flags if there is no will, and accepts a missing user name or password even if
+//! its flag is set.
 
 use super::{
     EncodeError, clause,
@@ -20,17 +20,18 @@ const WILL: u8 = 0x04;
 const WILL_RETAIN: u8 = 0x20;
 const PASSWORD: u8 = 0x40;
 const USER_NAME: u8 = 0x80;
-/// Bit in the protocol level with which bridges of MQTT 3.1 and 3.1.1 mark themselves; not part of the level.
+/// Bit in the protocol level byte that MQTT 3.1 and 3.1.1 bridges set to identify themselves. It is not part of the
+/// level.
 const BRIDGE: u8 = 0x80;
 
-/// Decodes the body. `is_minimal` is true if the remaining length has its shortest form, which only 5.0 requires.
+/// Decodes the body. `is_minimal` is true if the remaining length was minimally encoded, which only 5.0 requires.
 pub(super) fn decode(body: &[u8], is_minimal: bool) -> Result<Connect<'_>, Violation> {
     let (version, is_bridge, rest) = version(body)?;
     if version.is_v5() && !is_minimal {
         return Err(clause::VARINT_MINIMAL.malformed(version, "remaining length is not minimally encoded"));
     }
     let mut reader = PacketReader::new(rest, version);
-    let flags = Flags::read(&mut reader)?;
+    let flags = ConnectFlags::read(&mut reader)?;
     let keep_alive = reader.u16()?;
     let (properties, found) = properties::read(&mut reader, PropertyPlace::Connect)?;
     if found.has_auth_data && !found.has_auth_method {
@@ -48,8 +49,8 @@ pub(super) fn decode(body: &[u8], is_minimal: bool) -> Result<Connect<'_>, Viola
     Ok(Connect { version, is_bridge, clean_start, keep_alive, client_id, will, username, password, properties })
 }
 
-/// Returns true if a user name or password may be missing although its flag is set: "Server implementations must allow
-/// for the possibility that the User Name flag is set, but the User Name string is missing" (MQTT 3.1, CONNECT);
+/// Returns true if a user name or password may be missing even though its flag is set: "Server implementations must
+/// allow for the possibility that the User Name flag is set, but the User Name string is missing" (MQTT 3.1, CONNECT);
 /// likewise for the password.
 fn may_be_missing(reader: &PacketReader<'_>) -> bool {
     reader.version() == Version::V31 && reader.is_empty()
@@ -63,7 +64,7 @@ pub(super) fn level(body: &[u8]) -> Option<u8> {
     matches!(name, b"MQTT" | b"MQIsdp").then_some(level & !BRIDGE)
 }
 
-/// Returns the version, true for a bridge, and the remaining bytes.
+/// Returns the version, whether the bridge bit is set, and the remaining bytes.
 fn version(body: &[u8]) -> Result<(Version, bool, &[u8]), Violation> {
     let mut reader = PacketReader::new(body, Version::V311);
     let name = reader.binary()?;
@@ -87,15 +88,15 @@ fn version(body: &[u8]) -> Result<(Version, bool, &[u8]), Violation> {
     Ok((version, level & BRIDGE != 0 && !version.is_v5(), reader.rest()))
 }
 
-struct Flags {
+struct ConnectFlags {
     clean_start: bool,
-    /// QoS and retain flag of the will.
+    /// The will's QoS and retain flag.
     will: Option<(QoS, bool)>,
     has_username: bool,
     has_password: bool,
 }
 
-impl Flags {
+impl ConnectFlags {
     fn read(reader: &mut PacketReader<'_>) -> Result<Self, Violation> {
         let flags = reader.u8()?;
         let version = reader.version();

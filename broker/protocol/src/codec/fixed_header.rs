@@ -1,8 +1,8 @@
-//! Fixed header of a packet, two to five bytes (MQTT 5.0, 2.1; MQTT 3.1.1, 2.2).
+//! A packet's fixed header, two to five bytes long (MQTT 5.0, 2.1; MQTT 3.1.1, 2.2).
 //!
-//! Refuses a packet as soon as its first byte is wrong: a reserved type, a type that the peer may not send or may not
-//! send yet, or wrong flags. In MQTT 3.1 only the flags of PUBLISH are checked, because that version leaves the flags
-//! of most packets unused and allows DUP on a retransmission.
+//! A packet is rejected as soon as its first byte is invalid: a reserved type, a type that the peer may not send (at
+//! all, or yet), or invalid flags. In MQTT 3.1, only the PUBLISH flags are checked, because that version leaves most
+//! packets' flags unused and allows DUP on a retransmission.
 
 use super::{
     Role, Rules,
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{ReasonCode, Version, Violation};
 
-/// The type of a control packet, with its number (table 2.1).
+/// Control packet types and their numbers (table 2.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Kind {
@@ -32,7 +32,7 @@ pub(super) enum Kind {
     Auth = 15,
 }
 
-/// A fixed header whose type, flags and size are allowed.
+/// A fixed header whose type, flags and size have been validated.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FixedHeader {
     pub(super) kind: Kind,
@@ -42,8 +42,8 @@ pub(super) struct FixedHeader {
     pub(super) header_len: usize,
     /// Length of the rest of the packet in bytes.
     pub(super) remaining_len: usize,
-    /// True if the remaining length has its shortest form. CONNECT checks this later, because its
-    /// version is in the body.
+    /// True if the remaining length is minimally encoded. For CONNECT, this is checked later, because the version is in
+    /// the body.
     pub(super) is_minimal: bool,
 }
 
@@ -90,7 +90,7 @@ fn too_large(rules: &Rules, detail: &'static str) -> Violation {
     clause.with(rules.version.unwrap_or(Version::V311), ReasonCode::PACKET_TOO_LARGE, detail)
 }
 
-/// Returns the packet type, if the peer may send packets of this type now.
+/// Returns the packet type if the peer is currently allowed to send it.
 #[inline]
 fn kind(number: u8, rules: &Rules) -> Result<Kind, Violation> {
     let kind = match number {

@@ -1,8 +1,8 @@
-//! Decoder and encoder for the packets of MQTT 3.1, 3.1.1 and 5.0, for servers and for clients.
+//! Decoder and encoder for MQTT 3.1, 3.1.1 and 5.0 packets, for both servers and clients.
 //!
-//! [`decode`] checks every statement of the specifications that needs no session state, and returns a packet borrowed
-//! from the buffer. The caller checks the packet identifiers in use, the limits announced in CONNECT or CONNACK (except
-//! the packet size, which is in [`Rules`]) and the permissions.
+//! [`decode`] enforces every normative statement that requires no session state, and returns a packet that borrows from
+//! the buffer. The caller checks which packet identifiers are in use, the limits announced in CONNECT or CONNACK
+//! (except the packet size, which is in [`Rules`]) and permissions.
 
 pub mod ack;
 mod clause;
@@ -28,7 +28,7 @@ pub use publish::PublishFrame;
 pub use subscribe::FiltersBuf;
 use writer::Writer;
 
-/// Local end of the connection. A server decodes the packets that clients may send and refuses all others; a client
+/// The local end of the connection. A server decodes the packets that clients may send and rejects all others; a client
 /// decodes the packets that servers may send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
@@ -38,13 +38,13 @@ pub enum Role {
     Client,
 }
 
-/// Parameters of the connection for [`decode`].
+/// Connection parameters for [`decode`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rules {
-    /// Local end of the connection.
+    /// Whether the local end is the server or the client.
     pub role: Role,
-    /// Version of the connection. `None` until CONNECT, when no other packet is allowed; afterwards a second CONNECT
-    /// is refused [MQTT-3.1.0-2].
+    /// The connection's protocol version. It is `None` until CONNECT, and no other packet is allowed until then.
+    /// Afterward, a second CONNECT is rejected [MQTT-3.1.0-2].
     pub version: Option<Version>,
     /// Largest accepted packet in bytes, including its fixed header.
     pub max_packet_size: u32,
@@ -57,33 +57,33 @@ pub enum Decoded<'a> {
     Packet {
         /// The packet, borrowed from the buffer.
         packet: Packet<'a>,
-        /// Number of bytes that the packet takes in the buffer.
+        /// Number of bytes that the packet occupies in the buffer.
         len: usize,
     },
-    /// An incomplete packet, without a violation so far.
+    /// An incomplete packet that is valid so far.
     Incomplete {
         /// Length of the whole packet in bytes, once the fixed header is complete.
         need: Option<usize>,
     },
 }
 
-/// Reason why a packet cannot be encoded. Nothing is appended to the output.
+/// Why a packet cannot be encoded. Nothing is appended to the output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EncodeError {
     /// A string or binary field is longer than 65,535 bytes.
     #[error("packet field exceeds 65,535 bytes")]
     FieldTooLong,
-    /// The packet is longer than the largest remaining length.
+    /// The packet exceeds the maximum remaining length.
     #[error("packet exceeds 268,435,455 bytes")]
     PacketTooLong,
-    /// The version has no such packet, or the packet is for another version.
+    /// The packet type doesn't exist in this version, or the packet is for another version.
     #[error("packet is not valid in this MQTT version")]
     NotInVersion,
     /// A packet identifier is missing (QoS 1 and 2).
     #[error("missing packet identifier")]
     NoPacketId,
-    /// SUBSCRIBE or UNSUBSCRIBE without a filter, or an acknowledgement without a reason code.
+    /// SUBSCRIBE or UNSUBSCRIBE without a filter, or an acknowledgment without a reason code.
     #[error("packet must contain at least one topic filter or reason code")]
     Empty,
 }
@@ -91,8 +91,9 @@ pub enum EncodeError {
 /// Decodes the packet at the start of `buf`.
 ///
 /// # Errors
-/// The first rule that the bytes break, as early as possible: the type and the flags are checked with the first byte,
-/// the size with the fixed header, and the rest when the packet is complete. The connection must end after an error.
+/// Returns the first rule that the bytes violate, as early as possible: the type and flags are checked after the first
+/// byte, the size after the fixed header, and the rest once the packet is complete. The connection must be closed after
+/// an error.
 pub fn decode<'a>(buf: &'a [u8], rules: &Rules) -> Result<Decoded<'a>, Violation> {
     let Some(header) = fixed_header::read(buf, rules)? else {
         return Ok(Decoded::Incomplete { need: None });
@@ -129,11 +130,11 @@ fn decode_body<'a>(header: &FixedHeader, body: &'a [u8], rules: &Rules) -> Resul
     })
 }
 
-/// Returns the protocol level requested by a CONNECT at the start of `buf`, supported or not, without the
-/// bridge bit (0x80). A server uses the level to choose the format of the refusing CONNACK: the format of
-/// 5.0 for level 5 and above.
+/// Returns the protocol level requested by a CONNECT at the start of `buf`, whether supported or not, without the
+/// bridge bit (0x80). A server uses it to choose the format of the CONNACK that rejects the connection: the 5.0 format
+/// for level 5 and above.
 ///
-/// Returns `None` if the bytes end before the level or are not a CONNECT of MQTT.
+/// Returns `None` if the bytes end before the level or are not an MQTT CONNECT.
 #[must_use]
 pub fn connect_level(buf: &[u8]) -> Option<u8> {
     let (&first, rest) = buf.split_first()?;
@@ -157,15 +158,15 @@ pub fn last_packet_len(mut packets: &[u8]) -> usize {
     packets.len()
 }
 
-/// Appends the encoding of `packet` to `out`. Before 5.0, properties are omitted, and reason codes too
-/// where the packet has none.
+/// Appends the encoded `packet` to `out`. Before 5.0, properties are omitted, as are reason codes for packets that have
+/// none.
 ///
-/// The packet is not validated: a wildcard in a topic or a reason code that the sender may not use is written
-/// unchanged, although [`decode`] refuses it at the other end. PUBLISH takes its properties from `properties`;
-/// `topic_alias` and `expiry` are ignored, because they are copies.
+/// The packet is not validated: a wildcard in a topic, or a reason code that the sender may not use, is written as is,
+/// even though [`decode`] rejects it at the other end. PUBLISH takes its properties from `properties`; `topic_alias`
+/// and `expiry` are ignored because they are copies.
 ///
 /// # Errors
-/// The packet has no encoding. Nothing is appended to `out`.
+/// Returns an error if the packet cannot be encoded, in which case nothing is appended to `out`.
 pub fn encode(packet: &Packet<'_>, version: Version, out: &mut Vec<u8>) -> Result<(), EncodeError> {
     let start = out.len();
     let result = encode_packet(packet, &mut Writer::new(out, version));

@@ -1,6 +1,6 @@
-//! Control packets, borrowed from the buffer that holds their bytes.
+//! Control packets that borrow from the buffer holding their bytes.
 //!
-//! Packets returned by [`super::decode`] have passed every check that needs no session state.
+//! Packets returned by [`super::decode`] have passed every check that requires no session state.
 
 use crate::{ReasonCode, Version, codec::properties::Properties};
 
@@ -11,11 +11,11 @@ pub type PacketId = std::num::NonZeroU16;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum QoS {
-    /// At most once.
+    /// QoS 0: the message may be lost.
     AtMostOnce = 0,
-    /// At least once.
+    /// QoS 1: the message may be duplicated.
     AtLeastOnce = 1,
-    /// Exactly once.
+    /// QoS 2: the message is delivered exactly once.
     ExactlyOnce = 2,
 }
 
@@ -57,14 +57,15 @@ pub enum Packet<'a> {
 /// CONNECT (MQTT 5.0, 3.1).
 #[derive(Debug, Clone, PartialEq)]
 pub struct Connect<'a> {
-    /// Protocol version of the client.
+    /// The client's protocol version.
     pub version: Version,
-    /// True if the protocol level has the bridge bit (0x83, 0x84), by which MQTT 3.1 and 3.1.1 mark a client that
-    /// carries messages of another broker. Always `false` in MQTT 5.0, where bridges use subscription options instead.
+    /// True if the protocol level has the bridge bit set (0x83, 0x84), which in MQTT 3.1 and 3.1.1 identifies a client
+    /// that forwards another broker's messages. Always `false` in MQTT 5.0, where bridges use subscription options
+    /// instead.
     pub is_bridge: bool,
     /// Clean start (5.0) or clean session (3.x).
     pub clean_start: bool,
-    /// Keep alive in seconds; 0 turns the keep alive off.
+    /// Keep alive in seconds; 0 disables it.
     pub keep_alive: u16,
     /// Client identifier; may be empty.
     pub client_id: &'a str,
@@ -72,20 +73,20 @@ pub struct Connect<'a> {
     pub will: Option<Will<'a>>,
     /// User name; may be empty.
     pub username: Option<&'a str>,
-    /// Password: any bytes.
+    /// Password, which may contain arbitrary bytes.
     pub password: Option<&'a [u8]>,
     /// Properties (empty before 5.0).
     pub properties: Properties<'a>,
 }
 
-/// The will in CONNECT.
+/// The will message in a CONNECT.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Will<'a> {
     /// The will's QoS.
     pub qos: QoS,
-    /// True if the server retains the will message.
+    /// True if the server should retain the will message.
     pub retain: bool,
-    /// Topic of the will, a valid topic name.
+    /// The will's topic, which is a valid topic name.
     pub topic: &'a str,
     /// The will's payload.
     pub payload: &'a [u8],
@@ -93,10 +94,10 @@ pub struct Will<'a> {
     pub properties: Properties<'a>,
 }
 
-/// CONNACK. Before 5.0 `reason` holds the return code, 0 to 5, unchanged.
+/// CONNACK. Before 5.0, `reason` holds the raw return code, 0 to 5.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct ConnAck<'a> {
-    /// True if the server has resumed a session.
+    /// True if the server resumed an existing session.
     pub session_present: bool,
     /// Reason code (5.0) or return code (3.x).
     pub reason: ReasonCode,
@@ -123,8 +124,8 @@ pub struct Publish<'a> {
     pub expiry: Option<u32>,
     /// All properties, including the topic alias and the expiry (empty before 5.0).
     pub properties: Properties<'a>,
-    /// True if `properties` holds only properties that a server forwards unchanged: payload format, content type,
-    /// response topic, correlation data and user properties. The bytes can then be copied.
+    /// True if `properties` only holds properties that a server forwards unchanged: payload format, content type,
+    /// response topic, correlation data and user properties. The bytes can then be copied as is.
     pub forwards_unchanged: bool,
     /// The application message.
     pub payload: &'a [u8],
@@ -144,7 +145,7 @@ pub struct Ack<'a> {
 /// SUBSCRIBE (3.8).
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Subscribe<'a> {
-    /// Packet identifier, repeated in SUBACK.
+    /// Packet identifier, echoed in SUBACK.
     pub packet_id: PacketId,
     /// Subscription identifier, 1 to 268,435,455.
     pub subscription_id: Option<u32>,
@@ -157,7 +158,7 @@ pub struct Subscribe<'a> {
 /// UNSUBSCRIBE (3.10).
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Unsubscribe<'a> {
-    /// Packet identifier, repeated in UNSUBACK.
+    /// Packet identifier, echoed in UNSUBACK.
     pub packet_id: PacketId,
     /// Properties (empty before 5.0).
     pub properties: Properties<'a>,
@@ -172,7 +173,7 @@ pub struct SubAck<'a> {
     pub packet_id: PacketId,
     /// Properties (empty before 5.0).
     pub properties: Properties<'a>,
-    /// Reason codes, one per filter, in the order of the request.
+    /// Reason codes, one per filter, in request order.
     pub codes: &'a [u8],
 }
 
@@ -185,14 +186,14 @@ pub struct Outcome<'a> {
     pub properties: Properties<'a>,
 }
 
-/// Options of a subscription in SUBSCRIBE (3.8.3.1).
+/// Subscription options in SUBSCRIBE (3.8.3.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SubscribeOptions {
-    /// Highest QoS for messages of this subscription.
+    /// Maximum QoS for messages delivered on this subscription.
     pub qos: QoS,
     /// True if the client does not receive its own messages.
     pub no_local: bool,
-    /// True if forwarded messages keep the retain flag of their publisher.
+    /// True if forwarded messages keep the retain flag that they were published with.
     pub retain_as_published: bool,
     /// When the server sends retained messages.
     pub retain_handling: RetainHandling,
@@ -202,26 +203,26 @@ pub struct SubscribeOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum RetainHandling {
-    /// At every SUBSCRIBE.
+    /// On every SUBSCRIBE.
     Always = 0,
     /// Only if the subscription is new.
     IfNew = 1,
-    /// Never.
+    /// Never on SUBSCRIBE.
     Never = 2,
 }
 
 impl SubscribeOptions {
-    /// Returns the options for a subscription of MQTT 3.1.1, which has only a QoS.
+    /// Returns the options for an MQTT 3.1.1 subscription, which only has a QoS.
     #[must_use]
     pub const fn from_qos(qos: QoS) -> Self {
         Self { qos, no_local: false, retain_as_published: false, retain_handling: RetainHandling::Always }
     }
 }
 
-/// The checked filters of a SUBSCRIBE or UNSUBSCRIBE, still encoded.
+/// The validated filters of a SUBSCRIBE or UNSUBSCRIBE, still in encoded form.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Filters<'a> {
-    /// The checked payload of the packet.
+    /// The packet's validated payload.
     pub(crate) bytes: &'a [u8],
     /// True if an options byte follows each filter (SUBSCRIBE).
     pub(crate) with_options: bool,

@@ -1,7 +1,7 @@
 //! PUBLISH (3.3), the most frequent packet.
 //!
-//! Decoding is one pass without allocation; encoding is one reservation and copies. The session checks the topic
-//! aliases and the packet identifiers in flight.
+//! Decoding takes a single pass and doesn't allocate; encoding reserves once and then copies. The session checks topic
+//! aliases and in-flight packet identifiers.
 
 use super::{
     EncodeError, Role, clause,
@@ -17,15 +17,15 @@ use primer_core::topic::{self, TopicError};
 const FIRST_BYTE: u8 = 0x30;
 const DUP: u8 = 0x08;
 const RETAIN: u8 = 0x01;
-/// Length of the identifier and the value.
+/// Encoded length of the property, including its identifier.
 const TOPIC_ALIAS_BYTES: usize = 3;
 const EXPIRY_BYTES: usize = 5;
 
-/// A PUBLISH to send, split into fields that differ by receiver and bytes that are copied unchanged.
+/// A PUBLISH to send, split into fields that vary by receiver and bytes that are copied unchanged.
 ///
-/// [`Self::encode`] appends nothing and [`Self::encoded_len`] returns 0 for a frame without an encoding: a topic
-/// over 65,535 bytes, a packet over 268,435,455 bytes, QoS 1 or 2 without `packet_id`, or a subscription
-/// identifier over 268,435,455.
+/// [`Self::encode`] appends nothing and [`Self::encoded_len`] returns 0 if the frame cannot be encoded: a topic over
+/// 65,535 bytes, a packet over 268,435,455 bytes, QoS 1 or 2 without `packet_id`, or a subscription identifier over
+/// 268,435,455.
 #[derive(Debug, Clone, Copy)]
 pub struct PublishFrame<'a> {
     /// Set on a retransmission; omitted with QoS 0.
@@ -52,7 +52,7 @@ pub struct PublishFrame<'a> {
 
 /// The two length fields of a PUBLISH.
 #[derive(Clone, Copy)]
-struct Lengths {
+struct PublishLengths {
     properties: u32,
     remaining: u32,
 }
@@ -62,10 +62,10 @@ impl PublishFrame<'_> {
     #[must_use]
     #[inline]
     pub fn encoded_len(&self, version: Version) -> usize {
-        self.lengths(version).map_or(0, Lengths::total)
+        self.lengths(version).map_or(0, PublishLengths::total)
     }
 
-    /// Appends the packet.
+    /// Appends the encoded packet to `out`.
     #[inline]
     pub fn encode(&self, version: Version, out: &mut Vec<u8>) {
         let (Some(lengths), Ok(topic_len)) = (self.lengths(version), u16::try_from(self.topic.len())) else {
@@ -85,7 +85,7 @@ impl PublishFrame<'_> {
         out.extend_from_slice(self.payload);
     }
 
-    /// Appends the fixed header and the length of the topic. For a short packet, that is a single write.
+    /// Appends the fixed header and the topic length, in a single write for short packets.
     #[inline]
     fn encode_start(&self, remaining: u32, topic_len: u16, out: &mut Vec<u8>) {
         let [high, low] = topic_len.to_be_bytes();
@@ -122,7 +122,7 @@ impl PublishFrame<'_> {
     }
 
     #[inline]
-    fn lengths(&self, version: Version) -> Option<Lengths> {
+    fn lengths(&self, version: Version) -> Option<PublishLengths> {
         if self.topic.len() > limits::FIELD_BYTES_MAX {
             return None;
         }
@@ -138,7 +138,7 @@ impl PublishFrame<'_> {
             remaining += varint::len(properties) + usize::try_from(properties).ok()?;
         }
         let remaining = u32::try_from(remaining.checked_add(self.payload.len())?).ok()?;
-        (remaining <= limits::REMAINING_LENGTH_MAX).then_some(Lengths { properties, remaining })
+        (remaining <= limits::REMAINING_LENGTH_MAX).then_some(PublishLengths { properties, remaining })
     }
 
     #[inline]
@@ -156,10 +156,10 @@ impl PublishFrame<'_> {
     }
 }
 
-impl Lengths {
+impl PublishLengths {
     #[inline]
     fn total(self) -> usize {
-        // The remaining length has 28 bits, which fit into usize on every target of this crate.
+        // The remaining length has 28 bits, which fits in a usize on every supported target.
         1 + varint::len(self.remaining) + usize::try_from(self.remaining).unwrap_or(usize::MAX - 5)
     }
 }
@@ -175,7 +175,7 @@ pub(super) fn decode(flags: u8, body: &[u8], version: Version, role: Role) -> Re
     let mut reader = PacketReader::new(body, version);
     let topic = reader.utf8()?;
     if !topic.is_empty() || !version.is_v5() {
-        topic::check_topic(topic).map_err(|error| wrong_topic(error, version))?;
+        topic::check_topic(topic).map_err(|error| invalid_topic_violation(error, version))?;
     }
     let packet_id = match (qos, role) {
         (QoS::AtMostOnce, _) => None,
@@ -201,7 +201,7 @@ pub(super) fn decode(flags: u8, body: &[u8], version: Version, role: Role) -> Re
 }
 
 #[cold]
-fn wrong_topic(error: TopicError, version: Version) -> Violation {
+fn invalid_topic_violation(error: TopicError, version: Version) -> Violation {
     const INVALID: ReasonCode = ReasonCode::TOPIC_NAME_INVALID;
     match error {
         TopicError::Nul => clause::NUL.malformed(version, "topic name contains a null character"),

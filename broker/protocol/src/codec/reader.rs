@@ -1,7 +1,7 @@
 //! Cursor over the bytes of one packet, for the data types of MQTT 5.0, 1.5.
 //!
-//! Never reads past the packet and never panics: a field that does not fit is a violation. The version only selects
-//! the clauses in violations.
+//! It never reads past the end of the packet and never panics: a truncated field is a violation. The version only
+//! determines which clauses violations cite.
 
 use super::{
     clause::{self, Clause},
@@ -11,7 +11,7 @@ use super::{
 use crate::{Version, Violation};
 use primer_core::text::is_clean;
 
-/// Unread bytes of a packet or of a property block.
+/// The unread bytes of a packet or property block.
 #[derive(Clone, Copy)]
 pub(super) struct PacketReader<'a> {
     rest: &'a [u8],
@@ -26,7 +26,7 @@ impl<'a> PacketReader<'a> {
     #[inline]
     pub(super) fn take(&mut self, len: usize) -> Result<&'a [u8], Violation> {
         let Some((head, rest)) = self.rest.split_at_checked(len) else {
-            return Err(self.ends_early());
+            return Err(self.truncated_violation());
         };
         self.rest = rest;
         Ok(head)
@@ -35,7 +35,7 @@ impl<'a> PacketReader<'a> {
     #[inline]
     fn array<const N: usize>(&mut self) -> Result<[u8; N], Violation> {
         let Some((head, rest)) = self.rest.split_first_chunk::<N>() else {
-            return Err(self.ends_early());
+            return Err(self.truncated_violation());
         };
         self.rest = rest;
         Ok(*head)
@@ -57,7 +57,7 @@ impl<'a> PacketReader<'a> {
         Ok(u32::from_be_bytes(self.array()?))
     }
 
-    /// Reads a variable byte integer, which must have its shortest form.
+    /// Reads a variable byte integer, which must be minimally encoded.
     #[inline]
     pub(super) fn varint(&mut self) -> Result<u32, Violation> {
         match varint::read(self.rest) {
@@ -68,7 +68,7 @@ impl<'a> PacketReader<'a> {
             varint::Read::Value { .. } => {
                 Err(clause::VARINT_MINIMAL.malformed(self.version, "variable byte integer is not minimally encoded"))
             }
-            varint::Read::Incomplete => Err(self.ends_early()),
+            varint::Read::Incomplete => Err(self.truncated_violation()),
             varint::Read::TooLong => {
                 Err(clause::VARINT.malformed(self.version, "variable byte integer exceeds 4 bytes"))
             }
@@ -90,12 +90,12 @@ impl<'a> PacketReader<'a> {
         std::str::from_utf8(bytes).map_err(|_| clause::UTF8.malformed(self.version, "string is not valid UTF-8"))
     }
 
-    /// Reads a UTF-8 string without U+0000, control characters and non-characters.
+    /// Reads a UTF-8 string, rejecting U+0000, control characters and noncharacters.
     #[inline]
     pub(super) fn string(&mut self) -> Result<&'a str, Violation> {
         let text = self.utf8()?;
         if !is_clean(text) {
-            return Err(self.wrong_character(text));
+            return Err(self.invalid_character_violation(text));
         }
         Ok(text)
     }
@@ -132,7 +132,7 @@ impl<'a> PacketReader<'a> {
     }
 
     #[cold]
-    fn wrong_character(&self, text: &str) -> Violation {
+    fn invalid_character_violation(&self, text: &str) -> Violation {
         if text.contains('\0') {
             return clause::NUL.malformed(self.version, "string contains a null character");
         }
@@ -140,7 +140,7 @@ impl<'a> PacketReader<'a> {
     }
 
     #[cold]
-    fn ends_early(&self) -> Violation {
+    fn truncated_violation(&self) -> Violation {
         clause::LENGTH.malformed(self.version, "unexpected end of packet")
     }
 }

@@ -1,4 +1,4 @@
-//! Reason codes allowed in each packet of MQTT 5.0, by sender, and the return codes of CONNACK and SUBACK before 5.0.
+//! The reason codes allowed in each MQTT 5.0 packet, by sender, and the CONNACK and SUBACK return codes before 5.0.
 //!
 //! The codes are from the "sent by" columns and from tables 3-1 and 3-4 to 3-11 of the specification.
 
@@ -25,8 +25,8 @@ const UNSUBACK: &[u8] = &[0x00, 0x11, 0x80, 0x83, 0x87, 0x8F, 0x91];
 /// DISCONNECT (table 3-10).
 const DISCONNECT_BY_CLIENT: &[u8] =
     &[0x00, 0x04, 0x80, 0x81, 0x82, 0x83, 0x90, 0x93, 0x94, 0x95, 0x96, 0x97, 0x98, 0x99];
-/// DISCONNECT (table 3-10). The table allows 0x00 only for the client. Servers may use it here too: no statement
-/// forbids the code, the short form implies it, and other brokers send it.
+/// DISCONNECT (table 3-10). The table only allows 0x00 from the client, but we accept it from servers too: no normative
+/// statement forbids it, the short form implies it, and other brokers send it.
 const DISCONNECT_BY_SERVER: &[u8] = &[
     0x00, 0x80, 0x81, 0x82, 0x83, 0x87, 0x89, 0x8B, 0x8D, 0x8E, 0x8F, 0x90, 0x93, 0x94, 0x95, 0x96, 0x97, 0x98, 0x99,
     0x9A, 0x9B, 0x9C, 0x9D, 0x9E, 0x9F, 0xA0, 0xA1, 0xA2,
@@ -35,12 +35,12 @@ const DISCONNECT_BY_SERVER: &[u8] = &[
 const AUTH_BY_CLIENT: &[u8] = &[0x18, 0x19];
 const AUTH_BY_SERVER: &[u8] = &[0x00, 0x18];
 
-/// Return codes of CONNACK before 5.0 (3.1.1, table 3.1).
+/// CONNACK return codes before 5.0 (3.1.1, table 3.1).
 const CONNACK_V3: &[u8] = &[0, 1, 2, 3, 4, 5];
-/// Return codes of SUBACK before 5.0 (3.1.1, 3.9.3).
+/// SUBACK return codes before 5.0 (3.1.1, 3.9.3).
 const SUBACK_V3: &[u8] = &[0x00, 0x01, 0x02, 0x80];
 
-/// Checks the reason code of an acknowledgement of 5.0 received by `receiver`.
+/// Checks the reason code of an MQTT 5.0 acknowledgment received by `receiver`.
 pub(super) fn check_ack(kind: AckKind, code: u8, receiver: Role) -> Result<ReasonCode, Violation> {
     let published = match receiver {
         Role::Server => PUBLISHED_BY_CLIENT,
@@ -60,18 +60,18 @@ pub(super) fn check_connack(code: u8, version: Version) -> Result<ReasonCode, Vi
     check(code, if version.is_v5() { CONNACK } else { CONNACK_V3 }, clause::CONNACK_CODE, version)
 }
 
-/// Checks each reason code of a SUBACK.
+/// Checks each reason code in a SUBACK.
 pub(super) fn check_suback(codes: &[u8], version: Version) -> Result<(), Violation> {
     let allowed = if version.is_v5() { SUBACK } else { SUBACK_V3 };
     check_all(codes, allowed, clause::SUBACK_CODE, version)
 }
 
-/// Checks each reason code of an UNSUBACK of 5.0.
+/// Checks each reason code in an MQTT 5.0 UNSUBACK.
 pub(super) fn check_unsuback(codes: &[u8]) -> Result<(), Violation> {
     check_all(codes, UNSUBACK, clause::UNSUBACK_CODE, Version::V5)
 }
 
-/// Checks the reason code of a DISCONNECT of 5.0 received by `receiver`.
+/// Checks the reason code of an MQTT 5.0 DISCONNECT received by `receiver`.
 pub(super) fn check_disconnect(code: u8, receiver: Role) -> Result<ReasonCode, Violation> {
     let allowed = match receiver {
         Role::Server => DISCONNECT_BY_CLIENT,

@@ -1,6 +1,6 @@
 //! SUBACK and UNSUBACK (3.9, 3.11).
 //!
-//! The sender of the request has to compare the number of reason codes with the number of its filters.
+//! The sender of the request must check that the number of reason codes matches the number of filters.
 
 use super::{
     EncodeError, clause,
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{Version, Violation};
 
-/// The only failure code of a SUBACK before 5.0 (3.1.1, 3.9.3).
+/// The only SUBACK failure code before 5.0 (3.1.1, 3.9.3).
 const FAILURE_V3: u8 = 0x80;
 
 pub(super) fn decode_suback(body: &[u8], version: Version) -> Result<SubAck<'_>, Violation> {

@@ -1,7 +1,7 @@
 //! SUBSCRIBE and UNSUBSCRIBE (3.8, 3.10): lists of topic filters, with options in SUBSCRIBE.
 //!
-//! The filters are checked once and stay encoded. `$share/` has no meaning before 5.0, so an older client may use a
-//! filter with that prefix and without a group or a filter; it is an ordinary topic filter.
+//! The filters are validated once and stay encoded. `$share/` has no special meaning before 5.0, so for older clients,
+//! a filter with that prefix but no group or filter is an ordinary topic filter.
 
 use super::{
     EncodeError,
@@ -33,7 +33,7 @@ pub(super) fn decode_unsubscribe(body: &[u8], version: Version) -> Result<Unsubs
     Ok(Unsubscribe { packet_id, properties, filters })
 }
 
-/// Checks all remaining bytes as filters. `empty` is the clause that requires at least one filter.
+/// Validates all remaining bytes as filters. `empty` is the clause that requires at least one filter.
 fn read_filters<'a>(rest: &PacketReader<'a>, with_options: bool, empty: Clause) -> Result<Filters<'a>, Violation> {
     let mut reader = *rest;
     let version = reader.version();
@@ -148,7 +148,7 @@ pub(super) fn encode_unsubscribe(unsubscribe: &Unsubscribe<'_>, writer: &mut Wri
 }
 
 impl<'a> Filters<'a> {
-    /// Returns the filters with their options, in their order. Filters of an UNSUBSCRIBE have the default options.
+    /// Returns the filters and their options, in order. Filters in an UNSUBSCRIBE have the default options.
     pub fn iter(self) -> impl Iterator<Item = (&'a str, SubscribeOptions)> {
         let mut reader = PacketReader::new(self.bytes, Version::V5);
         std::iter::from_fn(move || {
@@ -171,7 +171,7 @@ impl<'a> Filters<'a> {
     }
 }
 
-/// Builder for the filters of a client's request.
+/// Builder for the filters in a client's request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FiltersBuf {
     bytes: Vec<u8>,

@@ -6,16 +6,15 @@
 /// Result of reading an integer from the start of a buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Read {
-    /// A complete integer.
     Value {
-        /// Value, at most 268,435,455.
+        /// At most 268,435,455.
         value: u32,
         /// Length of the encoding, 1 to 4 bytes.
         len: usize,
         /// True if no shorter encoding exists.
         is_minimal: bool,
     },
-    /// The bytes end before the integer does.
+    /// The buffer ends before the integer does.
     Incomplete,
     /// The integer has more than four bytes.
     TooLong,
@@ -35,7 +34,7 @@ pub(super) fn read(bytes: &[u8]) -> Read {
     if bytes.len() < 4 { Read::Incomplete } else { Read::TooLong }
 }
 
-/// Returns the length of the encoding of `value` in bytes, or 5 if `value` is too large.
+/// Returns the encoded length of `value` in bytes, or 5 if it is too large.
 #[inline]
 pub(super) const fn len(value: u32) -> usize {
     match value {
@@ -47,7 +46,7 @@ pub(super) const fn len(value: u32) -> usize {
     }
 }
 
-/// Appends `value`, at most [`crate::limits::VARINT_MAX`].
+/// Appends `value`, which must not exceed [`crate::limits::VARINT_MAX`].
 #[inline]
 pub(super) fn write(value: u32, out: &mut Vec<u8>) {
     debug_assert!(value <= crate::limits::VARINT_MAX, "variable byte integer must fit in 28 bits");
@@ -68,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn borders_take_the_bytes_of_table_1_1() {
+    fn boundary_values_match_spec_table() {
         for (value, bytes) in [
             (0, &[0x00][..]),
             (127, &[0x7F]),
@@ -89,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fifth_byte_is_too_long_and_padding_is_told() {
+    fn overlong_and_padded_encodings_are_detected() {
         assert_eq!(read(&[0x80, 0x80, 0x80, 0x80]), Read::TooLong);
         assert_eq!(read(&[0xFF, 0xFF, 0xFF, 0xFF, 0x01]), Read::TooLong);
         assert_eq!(read(&[0x81, 0x00]), Read::Value { value: 1, len: 2, is_minimal: false });

@@ -1,12 +1,12 @@
 //! Writer for one packet: the fixed header and the data types of MQTT 5.0, 1.5.
 //!
-//! The writer computes the remaining length after writing the body. PUBLISH and the acknowledgements, the most frequent
-//! packets, have faster encoders of their own.
+//! The writer computes the remaining length after writing the body. PUBLISH and the acknowledgments, which are the most
+//! frequent packets, have their own faster encoders.
 
 use super::{EncodeError, properties::Properties, varint};
 use crate::{Version, limits};
 
-/// Output buffer and protocol version of a packet.
+/// The output buffer and protocol version for a packet.
 pub(super) struct Writer<'a> {
     out: &'a mut Vec<u8>,
     version: Version,

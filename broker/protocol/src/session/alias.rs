@@ -1,13 +1,14 @@
-//! Topic aliases of one connection, in both directions (MQTT 5.0, 3.3.2.3.4).
+//! A connection's topic aliases, in both directions (MQTT 5.0, 3.3.2.3.4).
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{ReasonCode, violation::Violation};
 
-/// Minimum length in bytes of a topic with an alias. The alias property itself takes three bytes.
+/// Minimum topic length in bytes for an alias to pay off. The alias property itself takes three bytes.
 const TOPIC_BYTES_WORTH_AN_ALIAS: usize = 4;
 
-/// Maximum score of a topic. The clock hand must lower the score to 0 before another topic can take over the alias.
+/// Maximum score for a topic. The clock hand must bring the score down to 0 before another topic can take over the
+/// alias.
 const SCORE_MAX: u8 = 8;
 
 /// Topic aliases set by the client.
@@ -23,12 +24,12 @@ impl AliasesIn {
         Self { maximum, topics: None }
     }
 
-    /// Returns the total length in bytes of the topics with an alias.
+    /// Returns the total length in bytes of all aliased topics.
     pub(super) fn bytes(&self) -> usize {
         self.topics.as_ref().map_or(0, |topics| topics.values().map(|topic| topic.len()).sum())
     }
 
-    /// Resolves or sets `alias`. Returns `None` if the topic is in the packet.
+    /// Resolves or sets `alias`. Returns `None` if the packet carries the topic itself.
     pub(super) fn resolve(&mut self, alias: u16, topic: &str) -> Result<Option<Arc<str>>, Violation> {
         if alias == 0 || alias > self.maximum {
             let detail = "topic alias exceeds the server's Topic Alias Maximum";
@@ -46,14 +47,14 @@ impl AliasesIn {
     }
 }
 
-/// Topic and alias to write for a publish.
+/// Whether a publish should carry the topic, an alias or both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AliasUse {
-    /// The topic without an alias.
+    /// Send the topic without an alias.
     None,
-    /// The topic with a new alias.
+    /// Send the topic with a new alias.
     Set(u16),
-    /// The alias without the topic.
+    /// Send only the alias.
     Known(u16),
 }
 
@@ -65,13 +66,13 @@ struct Slot {
 
 /// Topic aliases set by the server, for the most frequent topics on this connection.
 ///
-/// The aliases are replaced by a clock algorithm. A topic gains a point each time it is used. A topic without an alias
-/// takes a free alias. If there is none, the slot under the clock hand loses a point, or is replaced if its score is 0,
+/// Aliases are replaced using a clock algorithm. A topic gains a point each time it is used. A topic without an alias
+/// takes a free one. If there is none, the slot under the clock hand loses a point, or is replaced if its score is 0,
 /// so rare topics do not evict frequent ones.
 #[derive(Debug, Default)]
 pub struct AliasesOut {
     maximum: u16,
-    /// Allocated on first use, so clients without aliases need no memory.
+    /// Allocated on first use, so clients that don't use aliases cost no memory.
     clock: Option<Box<Clock>>,
 }
 
@@ -117,7 +118,7 @@ impl Clock {
 }
 
 impl AliasesOut {
-    /// Creates the aliases of a connection whose receiver allows `maximum` aliases.
+    /// Creates the alias table for a connection whose receiver allows `maximum` aliases.
     #[must_use]
     pub const fn new(maximum: u16) -> Self {
         Self { maximum, clock: None }
@@ -142,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_alias_stands_for_the_last_topic_it_was_set_to() {
+    fn alias_resolves_to_most_recent_topic() {
         let mut aliases = AliasesIn::new(2);
         assert_eq!(aliases.resolve(1, "").unwrap_err().reason, ReasonCode::PROTOCOL_ERROR);
         assert_eq!(aliases.resolve(1, "a").unwrap(), None);
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frequent_topic_keeps_its_alias_among_rare_ones() {
+    fn rare_topics_do_not_evict_frequent_alias() {
         let mut aliases = AliasesOut::new(2);
         assert_eq!(aliases.choose("frequent"), AliasUse::Set(1));
         let mut full = 0;
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_known_to_the_peer_and_to_us_never_differs() {
+    fn alias_table_stays_in_sync_with_peer() {
         let mut aliases = AliasesOut::new(3);
         let mut peer: BTreeMap<u16, String> = BTreeMap::new();
         for n in 0..5000_u32 {

@@ -1,24 +1,23 @@
-//! Table of exchanges by packet identifier, in the order in which the identifiers were assigned.
+//! A table of exchanges keyed by packet ID, in the order in which the IDs were assigned.
 //!
-//! Identifiers increase by one and restart after 65,535, and acknowledgements mostly arrive in the order of the
-//! publishes. An exchange is therefore found by the distance of its identifier from the oldest one, without hashing,
-//! and consecutive exchanges are adjacent in memory. An exchange that is still open when the identifiers have wrapped
-//! around moves to a map of stragglers.
+//! IDs increase by one and wrap after 65,535, and acknowledgments mostly arrive in publish order. An exchange can
+//! therefore be found without hashing, by its ID's distance from the oldest one, and consecutive exchanges are adjacent
+//! in memory. An exchange that is still open when the IDs wrap around moves to a map of stragglers.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::codec::packet::PacketId;
 
-/// Number by which ended exchanges may exceed open exchanges in the table before they are removed.
+/// How many more completed exchanges than open ones the table may hold before it is compacted.
 const GAPS_MAX: usize = 64;
 
-/// Number of exchanges for which an idle session keeps memory.
+/// Number of exchanges that an idle session keeps capacity for.
 const IDLE_CAPACITY_MAX: usize = 16;
 
 #[derive(Debug)]
 struct Slot<E> {
     packet_id: PacketId,
-    /// `None` once the exchange has ended.
+    /// `None` once the exchange has completed.
     exchange: Option<E>,
 }
 
@@ -48,18 +47,18 @@ fn distance(from: PacketId, to: PacketId) -> usize {
 }
 
 impl<E> ByPacketId<E> {
-    /// Adds an exchange. `packet_id` must be free and must be the latest assigned identifier.
+    /// Adds an exchange. `packet_id` must be unused and must be the most recently assigned ID.
     pub(super) fn insert(&mut self, packet_id: PacketId, exchange: E) {
         while let (Some(first), Some(last)) = (self.slots.front(), self.slots.back()) {
             if distance(first.packet_id, packet_id) > distance(first.packet_id, last.packet_id) {
                 break;
             }
-            // The identifiers have wrapped around, so distances from the oldest exchange no longer give the order.
+            // The IDs have wrapped around, so distance from the oldest exchange no longer reflects the order.
             if let Some(Slot { packet_id, exchange: Some(exchange) }) = self.slots.pop_front() {
                 self.open -= 1;
                 self.stragglers.insert(packet_id, exchange);
             }
-            self.drop_ended();
+            self.drop_completed();
         }
         self.slots.push_back(Slot { packet_id, exchange: Some(exchange) });
         self.open += 1;
@@ -82,7 +81,7 @@ impl<E> ByPacketId<E> {
         let Some(index) = self.find(packet_id) else { return self.stragglers.remove(&packet_id) };
         let exchange = self.slots.get_mut(index)?.exchange.take()?;
         self.open -= 1;
-        self.drop_ended();
+        self.drop_completed();
         if self.slots.len() > 2 * self.open + GAPS_MAX {
             self.slots.retain(|slot| slot.exchange.is_some());
         }
@@ -110,7 +109,7 @@ impl<E> ByPacketId<E> {
         }
     }
 
-    fn drop_ended(&mut self) {
+    fn drop_completed(&mut self) {
         while self.slots.front().is_some_and(|slot| slot.exchange.is_none()) {
             self.slots.pop_front();
         }
@@ -120,10 +119,10 @@ impl<E> ByPacketId<E> {
     fn find(&self, packet_id: PacketId) -> Option<usize> {
         let first = self.slots.front()?.packet_id;
         let wanted = distance(first, packet_id);
-        // Without gaps the distance is the index; with gaps the index is smaller or equal.
+        // Without gaps, the distance is the index; with gaps, the index is at most the distance.
         match self.slots.get(wanted) {
             Some(slot) if slot.packet_id == packet_id => Some(wanted),
-            // Usually the next identifier to be assigned.
+            // This is usually the next ID to be assigned.
             _ if wanted > distance(first, self.slots.back()?.packet_id) => None,
             _ => self.search(first, wanted),
         }
@@ -154,11 +153,11 @@ mod tests {
         }
     }
 
-    /// Exchanges end in any order, and some never, while the identifiers wrap around many times:
-    /// the table behaves like a map.
+    /// The table behaves like a map when exchanges complete in any order, or never, while the IDs wrap around many
+    /// times.
     #[test]
     #[ignore = "slow"]
-    fn it_is_a_map_whatever_ends_when() {
+    fn behaves_like_map_under_random_completion() {
         for (seed, window) in [(1_u64, 1), (2, 10), (3, 512), (4, 60_000)] {
             let mut table = ByPacketId::default();
             let mut model: BTreeMap<PacketId, u64> = BTreeMap::new();
@@ -170,7 +169,8 @@ mod tests {
                     table.insert(packet_id, turn);
                     assert_eq!(model.insert(packet_id, turn), None, "{packet_id} was in use");
                 }
-                // Mostly ends the oldest exchange and sometimes a random one; one exchange in a thousand never ends.
+                // Usually complete the oldest exchange, and sometimes a random one. One exchange in a thousand never
+                // completes.
                 let from = if random.one_in(8) { u16::try_from(random.below(1 << 16)).unwrap() } else { 0 };
                 let ends = id(from.max(1));
                 let ends = model.range(ends..).map(|(id, turn)| (*id, *turn)).find(|(_, turn)| turn % 1000 != 7);
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_stuck_for_a_whole_turn_of_the_identifiers_is_still_found() {
+    fn stuck_exchange_survives_id_wraparound() {
         let mut table = ByPacketId::default();
         let mut last = 0;
         let stuck = next(&table, &mut last);

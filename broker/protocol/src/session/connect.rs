@@ -1,4 +1,4 @@
-//! Negotiation of a connection: CONNECT to terms, and terms to CONNACK.
+//! Connection negotiation: derives the terms from CONNECT, and CONNACK from the terms.
 //!
 //! This module applies the specification and the server's options. The caller authenticates the
 //! client and looks up the session.
@@ -13,25 +13,25 @@ use crate::{
     },
 };
 
-/// Session expiry of a session that never expires.
+/// Session expiry value meaning that the session never expires.
 pub const SESSION_NEVER_EXPIRES: u32 = u32::MAX;
 
-/// Terms of one connection, as set by CONNECT and the server's options.
+/// The terms negotiated for one connection, from CONNECT and the server's options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Terms {
     /// The protocol version.
     pub version: Version,
-    /// True if the client declares itself a bridge ([`Connect::is_bridge`]).
+    /// True if the client identifies itself as a bridge ([`Connect::is_bridge`]).
     pub is_bridge: bool,
-    /// True if an existing session must be deleted.
+    /// True if any existing session must be discarded.
     pub clean_start: bool,
-    /// Seconds for which the session outlives the connection; [`SESSION_NEVER_EXPIRES`] means no limit.
+    /// How many seconds the session outlives the connection; [`SESSION_NEVER_EXPIRES`] means no limit.
     pub session_expiry_s: u32,
-    /// Maximum number of seconds between two packets of the client; 0 means no limit.
+    /// Maximum number of seconds between two packets from the client; 0 means no limit.
     pub keep_alive_s: u16,
-    /// Maximum number of unacknowledged publishes to the client: its Receive Maximum, limited by the server's options.
+    /// Maximum number of unacknowledged publishes to the client: its Receive Maximum, capped by the server's options.
     pub window: u16,
-    /// Maximum packet size of the client in bytes.
+    /// The client's maximum packet size in bytes.
     pub packet_bytes_max: u32,
     /// Maximum number of topic aliases that the server may set.
     pub alias_out_maximum: u16,
@@ -41,7 +41,7 @@ pub struct Terms {
     pub wants_response_information: bool,
     /// True if the client sent no client identifier, so the server must assign one and announce it in CONNACK (5.0).
     pub assign_client_id: bool,
-    /// Method of the enhanced authentication, if any.
+    /// The enhanced authentication method, if any.
     pub authentication_method: Option<Box<str>>,
     /// True if CONNECT requested a session that ends with the connection.
     pub(super) asked_for_no_expiry: bool,
@@ -51,7 +51,7 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// Makes the session a new one that ends with the connection, whatever the client has asked for.
+    /// Forces a clean session that ends with the connection, regardless of what the client requested.
     pub const fn end_with_connection(&mut self) {
         self.shortened_expiry |= self.session_expiry_s > 0;
         self.clean_start = true;
@@ -62,7 +62,7 @@ impl Terms {
     /// Derives the terms from a CONNECT.
     ///
     /// # Errors
-    /// The reason code with which CONNACK refuses the connection, and a sentence for the log.
+    /// Returns the CONNACK reason code to reject the connection with, and a message for the log.
     pub fn negotiate(connect: &Connect<'_>, options: &ServerOptions) -> Result<Self, (ReasonCode, &'static str)> {
         let v5 = connect.version.is_v5();
         let properties = connect.properties;
@@ -117,25 +117,25 @@ impl Terms {
     }
 }
 
-/// Token for the opening of a session. [`accept`](super::Session::accept) requires the token in a `Committed`.
+/// Token for opening a session. [`accept`](super::Session::accept) requires it wrapped in a `Committed`.
 #[derive(Debug)]
 pub struct Opening {
-    /// True if the client resumes an earlier session.
+    /// True if the client is resuming an earlier session.
     pub session_present: bool,
 }
 
-/// Values of CONNACK that are not part of the terms.
+/// CONNACK values that are not part of the terms.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct ConnAckOptions<'a> {
     /// Client identifier assigned by the server.
     pub assigned_client_id: Option<&'a str>,
-    /// Last data of the enhanced authentication.
+    /// Final data of the enhanced authentication exchange.
     pub authentication_data: Option<&'a [u8]>,
     /// Name and value of a user property.
     pub user_property: Option<(&'a str, &'a str)>,
 }
 
-/// Writes the CONNACK that refuses a connection, with the closest return code before 5.0. Omits the reason string if
+/// Writes a CONNACK that rejects the connection, using the closest return code before 5.0. Omits the reason string if
 /// the packet would exceed the client's maximum packet size [MQTT-3.2.2-19].
 pub fn refuse_connect(version: Version, reason: ReasonCode, why: &str, packet_bytes_max: u32, out: &mut Vec<u8>) {
     let start = out.len();
@@ -158,8 +158,8 @@ pub fn refuse_connect(version: Version, reason: ReasonCode, why: &str, packet_by
     out.truncate(start); // even the reason code does not fit: the server only closes the connection
 }
 
-/// Encodes a packet built by this crate. Packets without an encoding are omitted; the only possible cause is a text
-/// of more than 65,535 bytes.
+/// Encodes a packet built by this crate. A packet that cannot be encoded is omitted; the only possible cause is a
+/// string longer than 65,535 bytes.
 pub(super) fn write(packet: &Packet<'_>, version: Version, out: &mut Vec<u8>) {
     let encoded = codec::encode(packet, version, out);
     debug_assert!(encoded.is_ok(), "failed to encode {packet:?}: {encoded:?}");

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{connect::write, link::Link};
+use super::{connect::write, link::ConnectionState};
 use crate::{
     ReasonCode,
     codec::{
@@ -16,12 +16,12 @@ use crate::{
     violation::Violation,
 };
 
-/// Topic of a publish, from the packet or from a topic alias.
+/// A publish's topic, taken from the packet or from a topic alias.
 #[derive(Debug, Clone)]
 pub enum TopicRef<'a> {
     /// Topic name in the packet.
     Packet(&'a str),
-    /// Topic name set earlier for the alias in the packet.
+    /// Topic name previously set for the packet's alias.
     Alias(Arc<str>),
 }
 
@@ -36,18 +36,18 @@ impl std::ops::Deref for TopicRef<'_> {
     }
 }
 
-/// A publish accepted by the session, but not acknowledged yet.
+/// A publish that the session has accepted but not yet acknowledged.
 #[derive(Debug, Clone)]
 pub struct Incoming<'a> {
     /// Topic name, with any alias resolved.
     pub topic: TopicRef<'a>,
-    /// QoS of the publish.
+    /// QoS that the message was published with.
     pub qos: QoS,
-    /// Retain flag of the publish.
+    /// Whether the publisher set the retain flag.
     pub retain: bool,
     /// Message expiry interval in seconds.
     pub expiry_s: Option<u32>,
-    /// All properties.
+    /// All of the packet's properties.
     pub properties: Properties<'a>,
     /// True if all properties can be forwarded unchanged.
     pub forwards_unchanged: bool,
@@ -55,7 +55,7 @@ pub struct Incoming<'a> {
     pub payload: &'a [u8],
 }
 
-/// Identifies a QoS 1 or 2 publish of one connection until its acknowledgement.
+/// Identifies a QoS 1 or 2 publish on one connection until it is acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PublishToken {
     pub(super) packet_id: PacketId,
@@ -63,12 +63,12 @@ pub struct PublishToken {
     pub(super) epoch: u32,
     /// Distinguishes a QoS 2 exchange from an earlier one with the same packet identifier.
     pub(super) serial: u32,
-    /// Checksum of topic and payload; 0 for QoS 1.
+    /// Checksum of the topic and payload; 0 for QoS 1.
     pub(super) fingerprint: u32,
 }
 
 impl PublishToken {
-    /// Token of a publish without a connection, for a caller that reads the outcome itself.
+    /// Token for a publish that has no connection, for callers that read the outcome themselves.
     pub const DETACHED: Self =
         Self { packet_id: PacketId::MIN, qos: QoS::AtLeastOnce, epoch: 0, serial: 0, fingerprint: 0 };
 
@@ -79,7 +79,7 @@ impl PublishToken {
         (self.qos == QoS::ExactlyOnce).then_some(self.packet_id)
     }
 
-    /// Returns the checksum of topic and payload, which distinguishes a retransmitted QoS 2 publish from a new
+    /// Returns the checksum of the topic and payload, which distinguishes a retransmitted QoS 2 publish from a new
     /// publish with the same identifier.
     #[must_use]
     pub const fn fingerprint(&self) -> u32 {
@@ -92,9 +92,9 @@ pub(super) struct Exchange {
     pub(super) serial: u32,
     /// `None` if the exchange was restored from a dump, which has no fingerprints.
     pub(super) fingerprint: Option<u32>,
-    /// Connection on which the client last sent the publish and waits for the PUBREC.
+    /// The connection on which the client last sent the publish and is waiting for PUBREC.
     pub(super) epoch: u32,
-    /// Connection on which the publish took a place of the Receive Maximum.
+    /// The connection on which the publish was counted against the Receive Maximum.
     pub(super) counted: u32,
     /// True once all destinations have accepted the message, so that PUBREC may be sent.
     pub(super) is_committed: bool,
@@ -117,7 +117,7 @@ impl Inbound {
     }
 }
 
-pub(super) fn take_place(link: &mut Link) -> Result<(), Violation> {
+pub(super) fn take_place(link: &mut ConnectionState) -> Result<(), Violation> {
     if !link.take_place() {
         let detail = "in-flight messages exceed the server's Receive Maximum";
         return Err(Violation::with(ReasonCode::RECEIVE_MAXIMUM_EXCEEDED, "MQTT-3.3.4-9", detail));
@@ -126,24 +126,24 @@ pub(super) fn take_place(link: &mut Link) -> Result<(), Violation> {
 }
 
 impl Inbound {
-    /// Returns true if the publish is a retransmission, and then repeats the PUBREC if the message is committed.
+    /// Returns true if the publish is a retransmission. If so, and the message is committed, resends the PUBREC.
     ///
-    /// A different message with the same identifier is a new publish: the client has restarted its identifiers, like
-    /// a device that restarts before its PUBREL, and will not end the old exchange. The DUP flag is not reliable:
-    /// some clients never set it, and a client that restarts and loses its connection again sets it for a message
-    /// that the server has not received.
-    pub(super) fn is_repeated(
+    /// A different message with the same identifier is a new publish: the client has restarted its identifiers, as a
+    /// device does if it reboots before its PUBREL, and will never complete the old exchange. The DUP flag is not
+    /// reliable: some clients never set it, and a client that restarts and then loses its connection again sets it on a
+    /// message that the server has never received.
+    pub(super) fn is_retransmission(
         &mut self,
         packet_id: PacketId,
         fingerprint: u32,
-        link: &mut Link,
+        link: &mut ConnectionState,
         epoch: u32,
         out: &mut Vec<u8>,
     ) -> Result<bool, Violation> {
         let Some(exchange) = self.received.get_mut(&packet_id) else { return Ok(false) };
         if exchange.fingerprint.is_some_and(|known| known != fingerprint) {
             if exchange.counted == epoch {
-                link.give_place(true);
+                link.release_receive_quota(true);
             }
             return Ok(false);
         }
@@ -171,23 +171,29 @@ impl Inbound {
         serial
     }
 
-    /// Marks a QoS 2 publish as committed. Returns the connection on which the client waits for the PUBREC.
+    /// Marks a QoS 2 publish as committed. Returns the connection on which the client is waiting for PUBREC.
     pub(super) fn commit(&mut self, token: PublishToken) -> Option<u32> {
         let exchange = self.received.get_mut(&token.packet_id).filter(|exchange| exchange.serial == token.serial)?;
         exchange.is_committed = true;
         Some(exchange.epoch)
     }
 
-    /// Removes and returns the QoS 2 exchange of `token`.
+    /// Removes and returns the QoS 2 exchange for `token`.
     pub(super) fn forget(&mut self, token: PublishToken) -> Option<Exchange> {
         self.received.get(&token.packet_id).filter(|exchange| exchange.serial == token.serial)?;
         self.received.remove(&token.packet_id)
     }
 }
 
-/// Writes a PUBACK or PUBREC of MQTT 5.0 with a reason string, if the client takes one.
+/// Writes an MQTT 5.0 PUBACK or PUBREC, with a reason string if the client accepts one.
 #[cold]
-pub(super) fn write_explained(link: &Link, token: PublishToken, reason: ReasonCode, why: &str, out: &mut Vec<u8>) {
+pub(super) fn write_ack_with_reason(
+    link: &ConnectionState,
+    token: PublishToken,
+    reason: ReasonCode,
+    why: &str,
+    out: &mut Vec<u8>,
+) {
     let mut properties = PropertiesBuf::new();
     if link.problem_information {
         properties.push(&Property::ReasonString(why));

@@ -1,4 +1,4 @@
-//! State of a session that ends with the connection.
+//! Session state that ends with the connection.
 
 use super::{
     alias::{AliasesIn, AliasesOut},
@@ -9,21 +9,21 @@ use crate::{Version, codec::packet::QoS};
 
 /// State of one connection.
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct ConnectionState {
     pub(super) version: Version,
     pub(super) is_bridge: bool,
-    /// True if an acknowledgement may say that no subscriber has matched: only a server of 5.0 may (3.4.2.1).
+    /// True if an acknowledgment may report that no subscriber matched, which only an MQTT 5.0 server may do (3.4.2.1).
     pub(super) tells_no_match: bool,
     /// Maximum number of unacknowledged publishes to the client.
     pub(super) window: u16,
     /// Number of unacknowledged publishes to the client on this connection.
     pub(super) unacked: u16,
-    /// Number of publishes from the client on this connection without a final answer. Negative if the client gained
-    /// places through PUBCOMPs for exchanges of earlier connections (4.9).
+    /// Number of publishes from the client on this connection that have no final response yet. Negative if the client
+    /// gained quota through PUBCOMPs for exchanges from earlier connections (4.9).
     pub(super) unanswered: i32,
     pub(super) receive_maximum: u16,
-    /// Number of answers that may still free a place although their publish was not counted on this connection; the
-    /// client counts these answers too (4.9). Limits how far `unanswered` can fall.
+    /// Number of responses that may still free quota even though their publish was not counted on this connection; the
+    /// client counts these responses too (4.9). Bounds how far `unanswered` can fall.
     pub(super) grace: u16,
     pub(super) packet_bytes_max: u32,
     pub(super) problem_information: bool,
@@ -36,7 +36,7 @@ pub(super) struct Link {
     pub(super) aliases_out: AliasesOut,
 }
 
-impl Link {
+impl ConnectionState {
     pub(super) fn new(terms: &Terms, options: &ServerOptions) -> Self {
         Self {
             version: terms.version,
@@ -45,7 +45,7 @@ impl Link {
             window: terms.window,
             unacked: 0,
             unanswered: 0,
-            // Clients before 5.0 cannot receive a Receive Maximum, so no limit applies.
+            // Clients before 5.0 cannot be sent a Receive Maximum, so no limit applies.
             receive_maximum: if terms.version.is_v5() { options.receive_maximum } else { u16::MAX },
             grace: options.receive_maximum,
             packet_bytes_max: terms.packet_bytes_max,
@@ -60,16 +60,16 @@ impl Link {
     }
 }
 
-impl Link {
-    /// Takes a place for a publish from the client. Returns false if no place is free.
+impl ConnectionState {
+    /// Counts a publish from the client against the Receive Maximum. Returns false if the quota is exhausted.
     pub(super) fn take_place(&mut self) -> bool {
         let has_place = self.unanswered < i32::from(self.receive_maximum);
         self.unanswered += i32::from(has_place);
         has_place
     }
 
-    /// Frees the place of a publish after its final answer, also if the publish was not counted on this connection.
-    pub(super) fn give_place(&mut self, was_counted: bool) {
+    /// Releases a publish's quota after its final response, even if the publish was not counted on this connection.
+    pub(super) fn release_receive_quota(&mut self, was_counted: bool) {
         if was_counted {
             self.unanswered -= 1;
         } else if self.grace > 0 {

@@ -1,12 +1,12 @@
-//! Session state machine of the server: packets in, effects and bytes out. No socket, no clock, no lock.
+//! The server's session state machine: packets in, effects and bytes out. It uses no sockets, clocks or locks.
 //!
 //! A [`Session`] belongs to one client identifier and outlives its connections: a connection begins with
-//! [`Session::accept`] and ends with [`Session::detach`]. [`Session::handle`] takes the packets of the client, writes
-//! the answers that need nothing else (PINGRESP, PUBREL, PUBCOMP), and returns all other work as a [`Step`]. The caller
-//! keeps the queue of messages for the client. The session reports how many messages may be sent ([`Session::credit`]),
-//! writes the messages, and reports their delivery.
+//! [`Session::accept`] and ends with [`Session::detach`]. [`Session::handle`] processes the client's packets, writes
+//! the responses that need nothing else (PINGRESP, PUBREL, PUBCOMP), and returns all other work as a [`SessionStep`].
+//! The caller owns the client's message queue. The session reports how many messages may be sent ([`Session::credit`]),
+//! writes them, and reports their delivery.
 //!
-//! **No path in [`Session::handle`] writes a PUBACK or a successful PUBREC of a new message**: only
+//! **No path in [`Session::handle`] writes a PUBACK or a successful PUBREC for a new message**: only
 //! [`Session::acknowledge`] does, and it requires a `Committed`.
 
 mod alias;
@@ -30,9 +30,9 @@ pub use self::{
 };
 use self::{
     connect::{announce, write},
-    inbound::{Exchange, Inbound, take_place, write_explained},
-    link::Link,
-    outbound::{InFlight, Outbound, Phase, write_publish},
+    inbound::{Exchange, Inbound, take_place, write_ack_with_reason},
+    link::ConnectionState,
+    outbound::{InFlight, Outbound, OutboundPhase, write_publish},
 };
 use crate::{
     ReasonCode, Version,
@@ -46,13 +46,13 @@ use crate::{
     violation::Violation,
 };
 
-/// Reason string for a publish that a destination had already.
+/// Reason string for a publish that a destination has already stored.
 const DUPLICATE: &str = "duplicate: a message with this primer-seq or primer-id was already stored";
 
-/// All that is left of a [`Session`] without exchanges: its connection, if any, and the numbers that it goes on from.
+/// The compact form of a [`Session`] with no open exchanges: its connection, if any, and the counters it resumes from.
 #[derive(Debug, Default)]
 pub struct HibernatedSession {
-    link: Option<Box<Link>>,
+    link: Option<Box<ConnectionState>>,
     epoch: u32,
     serials: u32,
     last_packet_id: u16,
@@ -67,37 +67,36 @@ impl From<HibernatedSession> for Session {
     }
 }
 
-/// Work for the caller that results from a packet.
+/// What the caller must do in response to a packet.
 #[derive(Debug, Clone)]
-pub enum Step<'a> {
-    /// No work.
+pub enum SessionStep<'a> {
+    /// Nothing to do.
     Nothing,
-    /// The send window has a free place.
+    /// A slot in the send window has been freed.
     Credit,
-    /// Route this publish. If there is a token, return the token to the session when the publish
-    /// is committed or refused.
+    /// Route this publish. If there is a token, pass it back to the session once the publish is committed or rejected.
     Publish {
         /// The publish to route.
         incoming: Incoming<'a>,
         /// `Some` for QoS 1 and 2.
         token: Option<PublishToken>,
     },
-    /// The client has received the message at `position`, or has refused the message if `reason` is an error.
+    /// The client has received the message at `position`, or has rejected it if `reason` is an error.
     Delivered {
         /// Position of the message in the queue.
         position: Position,
         /// Reason code sent by the client.
         reason: ReasonCode,
     },
-    /// Subscribe, then answer with [`Session::answer_subscribe`].
+    /// Subscribe, then respond with [`Session::answer_subscribe`].
     Subscribe(Subscribe<'a>),
-    /// Unsubscribe, then answer with [`Session::answer_unsubscribe`].
+    /// Unsubscribe, then respond with [`Session::answer_unsubscribe`].
     Unsubscribe(Unsubscribe<'a>),
-    /// A step of a re-authentication with the method of CONNECT.
+    /// A re-authentication step, using the method from CONNECT.
     Authenticate(Outcome<'a>),
-    /// The client disconnects.
+    /// The client is disconnecting.
     Disconnect {
-        /// True if the will is published nevertheless (any reason code but 0x00).
+        /// True if the will must still be published (any reason code other than 0x00).
         with_will: bool,
         /// New session expiry in seconds.
         session_expiry_s: Option<u32>,
@@ -107,36 +106,38 @@ pub enum Step<'a> {
 /// Protocol state of one client's session, across its connections.
 #[derive(Debug, Default)]
 pub struct Session {
-    link: Option<Box<Link>>,
-    /// Number of connections so far. Distinguishes answers to earlier connections from answers to the present one.
+    link: Option<Box<ConnectionState>>,
+    /// Number of connections so far. Distinguishes responses meant for earlier connections from those for the current
+    /// one.
     epoch: u32,
     inbound: Inbound,
     outbound: Outbound,
 }
 
 impl Session {
-    /// Handles a packet that the codec has decoded.
+    /// Handles a decoded packet.
     ///
     /// # Errors
-    /// The client broke the protocol. The connection must end with the reason of the violation.
+    /// Returns an error if the client violated the protocol. The connection must then be closed with the violation's
+    /// reason code.
     #[expect(clippy::needless_pass_by_value, reason = "a packet is handled once")]
-    pub fn handle<'a>(&mut self, packet: Packet<'a>, out: &mut Vec<u8>) -> Result<Step<'a>, Violation> {
+    pub fn handle<'a>(&mut self, packet: Packet<'a>, out: &mut Vec<u8>) -> Result<SessionStep<'a>, Violation> {
         match packet {
             Packet::Publish(publish) => self.handle_publish(publish, out),
             Packet::PubAck(ack) => self.handle_puback(&ack),
             Packet::PubRec(ack) => self.handle_pubrec(&ack, out),
             Packet::PubRel(ack) => {
                 self.handle_pubrel(&ack, out)?;
-                Ok(Step::Nothing)
+                Ok(SessionStep::Nothing)
             }
             Packet::PubComp(ack) => self.handle_pubcomp(&ack),
-            Packet::Subscribe(subscribe) => Ok(Step::Subscribe(subscribe)),
-            Packet::Unsubscribe(unsubscribe) => Ok(Step::Unsubscribe(unsubscribe)),
+            Packet::Subscribe(subscribe) => Ok(SessionStep::Subscribe(subscribe)),
+            Packet::Unsubscribe(unsubscribe) => Ok(SessionStep::Unsubscribe(unsubscribe)),
             Packet::PingReq => {
                 if let Some(link) = &self.link {
                     write(&Packet::PingResp, link.version, out);
                 }
-                Ok(Step::Nothing)
+                Ok(SessionStep::Nothing)
             }
             Packet::Disconnect(outcome) => self.handle_disconnect(&outcome),
             Packet::Auth(outcome) => self.handle_auth(outcome),
@@ -147,19 +148,19 @@ impl Session {
         }
     }
 
-    /// Ends the connection. Exchanges in flight stay for the next connection.
+    /// Ends the connection. In-flight exchanges are kept for the next connection.
     pub fn detach(&mut self) {
         self.link = None;
     }
 
-    /// Removes every exchange, for a clean start or at the end of the session.
+    /// Removes every exchange, for a clean start or when the session ends.
     pub fn clear(&mut self) {
         self.inbound.clear();
         self.outbound.clear();
     }
 
-    /// Writes the SUBACK, with one reason code per filter, in the order of the filters [MQTT-3.9.3-1]. Returns false
-    /// and writes nothing if the packet exceeds the client's maximum packet size; the connection must then end (0x95).
+    /// Writes a SUBACK with one reason code per filter, in filter order [MQTT-3.9.3-1]. Returns false and writes
+    /// nothing if the packet exceeds the client's maximum packet size; the connection must then be closed (0x95).
     pub fn answer_subscribe(
         &mut self,
         packet_id: PacketId,
@@ -170,13 +171,13 @@ impl Session {
         self.answer(packet_id, codes, why, out, Packet::SubAck)
     }
 
-    /// Writes the UNSUBACK, with one reason code per filter, or without codes before 5.0. Returns false like
-    /// [`answer_subscribe`](Self::answer_subscribe).
+    /// Writes an UNSUBACK with one reason code per filter, or with no codes before 5.0. Returns false under the same
+    /// conditions as [`answer_subscribe`](Self::answer_subscribe).
     pub fn answer_unsubscribe(&mut self, packet_id: PacketId, codes: &[u8], out: &mut Vec<u8>) -> bool {
         self.answer(packet_id, codes, None, out, Packet::UnsubAck)
     }
 
-    /// Writes the DISCONNECT with which the server ends a connection. Writes nothing before 5.0.
+    /// Writes a server-initiated DISCONNECT. Writes nothing before 5.0.
     pub fn disconnect(&self, reason: ReasonCode, why: Option<&str>, out: &mut Vec<u8>) {
         if let Some(link) = self.link.as_ref().filter(|link| link.version.is_v5()) {
             let why = why.filter(|_| link.problem_information);
@@ -193,15 +194,15 @@ impl Session {
         write_auth(reason, method, data, link.version, out);
     }
 
-    /// Returns the protocol version of the current connection.
+    /// Returns the current connection's protocol version.
     #[must_use]
     pub fn version(&self) -> Option<Version> {
         self.link.as_ref().map(|link| link.version)
     }
 
-    /// Returns the options that apply to a subscription. Bridges of MQTT 3.1 and 3.1.1 always have No Local and Retain
-    /// As Published, which they cannot request: otherwise a bridge would receive its own messages, and could not
-    /// recognise retained messages.
+    /// Returns the options that apply to a subscription. MQTT 3.1 and 3.1.1 bridges always get No Local and Retain As
+    /// Published, which they have no way to request. Otherwise, a bridge would receive its own messages and could not
+    /// recognize retained ones.
     #[must_use]
     pub fn effective_options(&self, asked: SubscribeOptions) -> SubscribeOptions {
         let is_bridge = self.link.as_ref().is_some_and(|link| link.is_bridge);
@@ -212,7 +213,7 @@ impl Session {
         }
     }
 
-    /// Returns the method of the current connection's enhanced authentication.
+    /// Returns the current connection's enhanced authentication method.
     #[must_use]
     pub fn authentication_method(&self) -> Option<&str> {
         self.link.as_ref()?.authentication_method.as_deref()
@@ -224,7 +225,7 @@ impl Session {
         self.inbound.is_empty() && self.outbound.is_empty()
     }
 
-    /// Returns the small form of the session.
+    /// Converts the session to its compact form.
     ///
     /// # Panics
     /// Panics unless the session [is idle](Self::is_idle).
@@ -263,7 +264,7 @@ impl Session {
         fits
     }
 
-    fn handle_disconnect(&self, outcome: &Outcome<'_>) -> Result<Step<'static>, Violation> {
+    fn handle_disconnect(&self, outcome: &Outcome<'_>) -> Result<SessionStep<'static>, Violation> {
         let session_expiry_s = outcome.properties.session_expiry();
         let ends = self.link.as_ref().is_some_and(|link| link.ends_with_connection);
         if ends && session_expiry_s.is_some_and(|seconds| seconds > 0) {
@@ -271,25 +272,25 @@ impl Session {
             return Err(Violation::protocol("MQTT-3.14.2-2", detail));
         }
         // Only 0x00 discards the will [MQTT-3.14.4-3]; the client may also disconnect with an error.
-        Ok(Step::Disconnect { with_will: outcome.reason != ReasonCode::SUCCESS, session_expiry_s })
+        Ok(SessionStep::Disconnect { with_will: outcome.reason != ReasonCode::SUCCESS, session_expiry_s })
     }
 
-    fn handle_auth<'a>(&self, outcome: Outcome<'a>) -> Result<Step<'a>, Violation> {
+    fn handle_auth<'a>(&self, outcome: Outcome<'a>) -> Result<SessionStep<'a>, Violation> {
         match self.authentication_method() {
             None => Err(Violation::protocol("MQTT-4.12.0-7", "unexpected AUTH: CONNECT had no authentication method")),
             Some(method) if outcome.properties.authentication_method() != Some(method) => {
                 let detail = "authentication method in AUTH must match CONNECT";
                 Err(Violation::with(ReasonCode::BAD_AUTHENTICATION_METHOD, "MQTT-4.12.0-5", detail))
             }
-            Some(_) => Ok(Step::Authenticate(outcome)),
+            Some(_) => Ok(SessionStep::Authenticate(outcome)),
         }
     }
 }
 
-/// Negotiation of a connection.
+/// Connection negotiation.
 impl Session {
-    /// Begins a connection under `terms` and writes the successful CONNACK. `proof` guarantees that the session is
-    /// stored as its policy requires.
+    /// Starts a connection under `terms` and writes a successful CONNACK. `proof` guarantees that the session is stored
+    /// as its policy requires.
     ///
     /// Returns false and writes nothing if the CONNACK exceeds the client's maximum packet size. The connection must
     /// then be closed without a packet [MQTT-3.1.2-24].
@@ -304,7 +305,7 @@ impl Session {
         let start = out.len();
         let session_present = proof.into_token().session_present;
         self.epoch = self.epoch.wrapping_add(1);
-        self.link = Some(Box::new(Link::new(terms, options)));
+        self.link = Some(Box::new(ConnectionState::new(terms, options)));
         let properties = if terms.version.is_v5() { announce(terms, options, greeting) } else { PropertiesBuf::new() };
         let packet = Packet::ConnAck(ConnAck {
             session_present: session_present && terms.version != Version::V31,
@@ -321,8 +322,8 @@ impl Session {
         true
     }
 
-    /// Begins a connection that this side has opened to another broker, to receive publishes. `options` has the limits
-    /// that CONNECT has announced.
+    /// Starts an outgoing connection to another broker, on which this side receives publishes. `options` holds the
+    /// limits announced in CONNECT.
     pub fn receive_from_server(&mut self, version: Version, options: &ServerOptions) {
         let terms = Terms {
             version,
@@ -342,7 +343,7 @@ impl Session {
             server_keep_alive: false,
         };
         self.epoch = self.epoch.wrapping_add(1);
-        self.link = Some(Box::new(Link { tells_no_match: false, ..Link::new(&terms, options) }));
+        self.link = Some(Box::new(ConnectionState { tells_no_match: false, ..ConnectionState::new(&terms, options) }));
     }
 }
 
@@ -357,7 +358,7 @@ impl Session {
         self.inbound.received.insert(packet_id, Exchange { serial, fingerprint, epoch, counted, is_committed: true });
     }
 
-    /// Returns the committed QoS 2 publishes that wait for their PUBREL, each with its fingerprint.
+    /// Returns the committed QoS 2 publishes that are awaiting PUBREL, each with its fingerprint.
     pub fn received(&self) -> impl Iterator<Item = (PacketId, Option<u32>)> {
         let committed = self.inbound.received.iter().filter(|(_, exchange)| exchange.is_committed);
         committed.map(|(packet_id, exchange)| (*packet_id, exchange.fingerprint))
@@ -367,9 +368,9 @@ impl Session {
         &mut self,
         publish: Publish<'a>,
         out: &mut Vec<u8>,
-    ) -> Result<Step<'a>, Violation> {
+    ) -> Result<SessionStep<'a>, Violation> {
         let epoch = self.epoch;
-        let Some(link) = &mut self.link else { return Ok(Step::Nothing) };
+        let Some(link) = &mut self.link else { return Ok(SessionStep::Nothing) };
         if publish.qos > link.qos_max {
             let detail = "QoS exceeds the server's Maximum QoS";
             return Err(Violation::with(ReasonCode::QOS_NOT_SUPPORTED, "MQTT-3.2.2-11", detail));
@@ -389,8 +390,8 @@ impl Session {
             None => None,
             Some(packet_id) if publish.qos == QoS::ExactlyOnce => {
                 let fingerprint = crc32c::crc32c_append(crc32c::crc32c(topic.as_bytes()), publish.payload);
-                if self.inbound.is_repeated(packet_id, fingerprint, link, epoch, out)? {
-                    return Ok(Step::Nothing);
+                if self.inbound.is_retransmission(packet_id, fingerprint, link, epoch, out)? {
+                    return Ok(SessionStep::Nothing);
                 }
                 take_place(link)?;
                 let serial = self.inbound.begin(packet_id, fingerprint, epoch);
@@ -401,7 +402,7 @@ impl Session {
                 Some(PublishToken { packet_id, qos: publish.qos, epoch, serial: 0, fingerprint: 0 })
             }
         };
-        Ok(Step::Publish {
+        Ok(SessionStep::Publish {
             incoming: Incoming {
                 topic,
                 qos: publish.qos,
@@ -415,10 +416,10 @@ impl Session {
         })
     }
 
-    /// Answers a publish with PUBACK or PUBREC, and consumes the proof. No other function writes a successful answer,
-    /// except for [`discard`](Self::discard) on a bridge before 5.0.
+    /// Acknowledges a publish with PUBACK or PUBREC, consuming the proof. No other function writes a successful
+    /// acknowledgment, except [`discard`](Self::discard) on a bridge before 5.0.
     ///
-    /// With a proof the code compiles:
+    /// With a proof, the code compiles:
     ///
     /// ```
     /// use primer_core::commit::Committed;
@@ -429,7 +430,7 @@ impl Session {
     /// }
     /// ```
     ///
-    /// With only the token of the publish, which exists before anything is stored, the code does not compile:
+    /// With only the publish's token, which exists before anything is stored, it does not:
     ///
     /// ```compile_fail,E0308
     /// use primer_core::commit::Committed;
@@ -440,7 +441,7 @@ impl Session {
     /// }
     /// ```
     ///
-    /// A proof cannot be used for two answers:
+    /// A proof cannot be used twice:
     ///
     /// ```compile_fail,E0382
     /// use primer_core::commit::Committed;
@@ -464,11 +465,11 @@ impl Session {
         // Five bytes always fit: a client with a smaller maximum packet size could not receive its CONNACK.
         let reason = if link.tells_no_match { reason } else { ReasonCode::SUCCESS };
         if token.qos == QoS::AtLeastOnce {
-            link.give_place(true);
+            link.release_receive_quota(true);
         }
         if is_duplicate && link.version.is_v5() {
-            // A retry has succeeded, so the code is no error. It is the only one besides 0 that says so.
-            write_explained(link, token, ReasonCode::NO_MATCHING_SUBSCRIBERS, DUPLICATE, out);
+            // The retry succeeded, so the code must not be an error. This is the only success code besides 0.
+            write_ack_with_reason(link, token, ReasonCode::NO_MATCHING_SUBSCRIBERS, DUPLICATE, out);
         } else if token.qos == QoS::AtLeastOnce {
             encode_ack(AckKind::PubAck, token.packet_id, reason, link.version, out);
         } else {
@@ -476,10 +477,11 @@ impl Session {
         }
     }
 
-    /// Answers a publish that was refused, and of which nothing was stored.
+    /// Responds to a publish that was rejected and not stored anywhere.
     ///
     /// # Errors
-    /// Clients before 5.0 cannot receive a refusal. Their connection must end, so that they send the message again.
+    /// Returns an error for clients before 5.0, which cannot be sent a rejection. Their connection must be closed so
+    /// that they resend the message.
     pub fn refuse(
         &mut self,
         token: PublishToken,
@@ -500,25 +502,25 @@ impl Session {
                 "publish rejected, and MQTT 3.x has no negative acknowledgment",
             ));
         }
-        link.give_place(counted == Some(self.epoch));
-        write_explained(link, token, reason, why, out);
+        link.release_receive_quota(counted == Some(self.epoch));
+        write_ack_with_reason(link, token, reason, why, out);
         Ok(())
     }
 
-    /// Answers a publish of another broker that will never be accepted, so that it does not come again. Before 5.0, the
-    /// only such answer is an acknowledgement; the caller has counted the loss.
+    /// Responds to another broker's publish that will never be accepted, so that it is not resent. Before 5.0, the only
+    /// way to do that is to acknowledge it; the caller has already counted the loss.
     pub fn discard(&mut self, token: PublishToken, reason: ReasonCode, out: &mut Vec<u8>) {
         if self.refuse(token, reason, "", out).is_err()
             && let Some(link) = &mut self.link
         {
-            link.give_place(true);
+            link.release_receive_quota(true);
             let kind = if token.qos == QoS::AtLeastOnce { AckKind::PubAck } else { AckKind::PubRec };
             encode_ack(kind, token.packet_id, ReasonCode::SUCCESS, link.version, out);
         }
     }
 
-    /// Removes a publish that will not be completed because its connection ends. A retransmission by the client
-    /// then counts as a new publish.
+    /// Forgets a publish that will not be completed because its connection is closing. A retransmission from the client
+    /// is then treated as a new publish.
     pub fn abandon(&mut self, token: PublishToken) {
         if token.qos == QoS::ExactlyOnce {
             self.inbound.forget(token);
@@ -533,14 +535,14 @@ impl Session {
                 return Err(Violation::protocol("MQTT-4.3.3-3", "received PUBREL before PUBREC was sent"));
             }
             Some(exchange) => {
-                link.give_place(exchange.counted == self.epoch);
+                link.release_receive_quota(exchange.counted == self.epoch);
                 self.inbound.received.remove(&ack.packet_id);
             }
             None => {
                 if link.version.is_v5() {
                     reason = ReasonCode::PACKET_IDENTIFIER_NOT_FOUND;
                 }
-                link.give_place(false); // the client gains a place with each PUBCOMP, also one with an error (4.9)
+                link.release_receive_quota(false); // the client gains a place with each PUBCOMP, also one with an error (4.9)
             }
         }
         encode_ack(AckKind::PubComp, ack.packet_id, reason, link.version, out);
@@ -556,8 +558,8 @@ impl Session {
         self.link.as_ref().map_or(0, |link| link.aliases_in.bytes())
     }
 
-    /// Returns the number of new QoS 1 and 2 publishes that may be sent now. The number is 0 without a connection and
-    /// while retransmissions are pending, and never exceeds the client's Receive Maximum [MQTT-3.3.4-7].
+    /// Returns how many new QoS 1 and 2 publishes may be sent now. This is 0 without a connection or while
+    /// retransmissions are pending, and never exceeds the client's Receive Maximum [MQTT-3.3.4-7].
     #[must_use]
     pub fn credit(&self) -> usize {
         match &self.link {
@@ -566,8 +568,8 @@ impl Session {
         }
     }
 
-    /// Releases memory that an idle session does not need. Call this occasionally, not for every message: otherwise a
-    /// window that empties and fills would reallocate each time.
+    /// Releases memory that an idle session does not need. Call this occasionally rather than for every message;
+    /// otherwise a window that keeps emptying and filling would reallocate each time.
     pub fn give_back(&mut self) {
         self.outbound.give_back();
     }
@@ -578,16 +580,16 @@ impl Session {
         !self.outbound.resend.is_empty()
     }
 
-    /// Returns the number of open exchanges to the client.
+    /// Returns the number of open outbound exchanges.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.outbound.in_flight.len()
     }
 
-    /// Returns the protocol version if this connection can take a frame shared by all connections of its version: the
-    /// client allows no topic aliases, and the frame does not exceed the maximum packet size.
+    /// Returns the protocol version if this connection can use a frame shared by all connections of that version. That
+    /// requires that the client allows no topic aliases and that the frame fits its maximum packet size.
     #[must_use]
-    pub fn takes_plain(&self, frame_bytes: usize) -> Option<Version> {
+    pub fn shared_frame_version(&self, frame_bytes: usize) -> Option<Version> {
         let link = self.link.as_ref()?;
         (link.aliases_out.is_off() && frame_bytes <= link.packet_bytes_max as usize).then_some(link.version)
     }
@@ -623,14 +625,14 @@ impl Session {
         let sent = write_publish(link, delivery, false, held, Some(packet_id), out);
         if sent == Sent::Written {
             link.unacked = link.unacked.saturating_add(1);
-            self.outbound.begin(packet_id, Phase::first(delivery.qos), position, true);
+            self.outbound.begin(packet_id, OutboundPhase::first(delivery.qos), position, true);
         } else {
             self.outbound.last_packet_id = before;
         }
         sent
     }
 
-    /// Writes a publish that another server has sent before: with the same packet identifier, and with DUP. `held` is
+    /// Writes a publish that another server has already sent, with the same packet identifier and DUP set. `held` is
     /// true for a packet that is [held back](Self::send_held). The caller must have checked [`credit`](Self::credit).
     ///
     /// # Panics
@@ -648,12 +650,12 @@ impl Session {
         let sent = write_publish(link, delivery, true, held, Some(packet_id), out);
         if sent == Sent::Written {
             link.unacked = link.unacked.saturating_add(1);
-            self.outbound.begin(packet_id, Phase::first(delivery.qos), position, true);
+            self.outbound.begin(packet_id, OutboundPhase::first(delivery.qos), position, true);
         }
         sent
     }
 
-    /// Returns true if no exchange to the client has the packet identifier.
+    /// Returns true if no outbound exchange is using the packet identifier.
     #[must_use]
     pub fn is_free(&self, packet_id: PacketId) -> bool {
         !self.outbound.in_flight.contains(packet_id)
@@ -662,9 +664,9 @@ impl Session {
     /// Returns the publishes waiting for a PUBACK or a PUBREC.
     pub fn unacknowledged(&mut self) -> impl Iterator<Item = (PacketId, QoS, Position)> {
         self.outbound.in_flight.iter_mut().filter_map(|(packet_id, entry)| match entry.phase {
-            Phase::AtLeastOnce => Some((packet_id, QoS::AtLeastOnce, entry.position)),
-            Phase::ExactlyOnce => Some((packet_id, QoS::ExactlyOnce, entry.position)),
-            Phase::Released => None,
+            OutboundPhase::AtLeastOnce => Some((packet_id, QoS::AtLeastOnce, entry.position)),
+            OutboundPhase::ExactlyOnce => Some((packet_id, QoS::ExactlyOnce, entry.position)),
+            OutboundPhase::Released => None,
         })
     }
 
@@ -672,7 +674,7 @@ impl Session {
     pub fn released(&mut self) -> Vec<PacketId> {
         let mut released = Vec::new();
         for (packet_id, entry) in self.outbound.in_flight.iter_mut() {
-            if matches!(entry.phase, Phase::Released) {
+            if matches!(entry.phase, OutboundPhase::Released) {
                 released.push((entry.order, packet_id));
             }
         }
@@ -680,17 +682,17 @@ impl Session {
         released.into_iter().map(|(_, packet_id)| packet_id).collect()
     }
 
-    /// Makes new packet identifiers begin after `last`.
+    /// Makes new packet identifiers start after `last`.
     pub const fn set_last_packet_id(&mut self, last: u16) {
         self.outbound.last_packet_id = last;
     }
 
-    /// Makes the next new publish take a free packet identifier of `range` that is not reserved. Returns false, and
-    /// changes nothing, if there is none.
+    /// Makes the next new publish use a free, unreserved packet identifier from `range`. Returns false and changes
+    /// nothing if there is none.
     pub fn choose_packet_id(&mut self, range: RangeInclusive<u16>, is_reserved: impl Fn(PacketId) -> bool) -> bool {
         let first = usize::from(*range.start());
         let len = range.len();
-        // Counts on in a circle, also from an identifier outside of the range.
+        // Continue cyclically through the range, even if the last identifier was outside it.
         let next = usize::from(self.outbound.last_packet_id) + 1 + first * len.saturating_sub(1);
         let mut ids = (next..next + len).filter_map(|number| PacketId::new((first + number % len) as u16));
         let Some(id) = ids.find(|id| self.is_free(*id) && !is_reserved(*id)) else { return false };
@@ -708,7 +710,7 @@ impl Session {
         while let Some(packet_id) = self.outbound.resend.pop_front() {
             // The exchange may have received a late PUBREC; its PUBLISH must not be sent again [MQTT-4.3.3-6].
             if let Some(entry) = self.outbound.find(packet_id)
-                && matches!(entry.phase, Phase::AtLeastOnce | Phase::ExactlyOnce)
+                && matches!(entry.phase, OutboundPhase::AtLeastOnce | OutboundPhase::ExactlyOnce)
             {
                 return Some(Resend { packet_id, position: entry.position });
             }
@@ -716,7 +718,7 @@ impl Session {
         None
     }
 
-    /// Retransmits a publish with the same packet identifier and with DUP [MQTT-3.3.1-1].
+    /// Retransmits a publish with the same packet identifier and DUP set [MQTT-3.3.1-1].
     pub fn send_again(&mut self, resend: Resend, delivery: &Delivery<'_>, out: &mut Vec<u8>) -> Sent {
         let Some(link) = &mut self.link else { return Sent::Offline };
         let sent = write_publish(link, delivery, true, false, Some(resend.packet_id), out);
@@ -733,27 +735,31 @@ impl Session {
         sent
     }
 
-    /// Returns a publish to the front of the retransmissions, because its message is not loaded.
+    /// Puts a publish back at the front of the retransmission queue because its message is not loaded.
     pub fn postpone(&mut self, resend: Resend) {
         self.outbound.resend.push_front(resend.packet_id);
     }
 
-    /// Restores a publish that was in flight before the server restarted. Call this in the order of the transmissions.
+    /// Restores a publish that was in flight before the server restarted. Call this in transmission order.
     pub fn restore_in_flight(&mut self, packet_id: PacketId, qos: QoS, position: Position) {
         let order = self.outbound.next_order;
-        self.restore(packet_id, InFlight { phase: Phase::first(qos), position, order, counted: false });
+        self.restore(packet_id, InFlight { phase: OutboundPhase::first(qos), position, order, counted: false });
     }
 
-    /// Restores a QoS 2 publish that was waiting for its PUBCOMP. `order` is the order of the PUBRECs.
+    /// Restores a QoS 2 publish that was waiting for its PUBCOMP. `order` is its position in PUBREC order.
     pub fn restore_released(&mut self, packet_id: PacketId, order: u64) {
-        self.restore(packet_id, InFlight { phase: Phase::Released, position: Position(0), order, counted: false });
+        self.restore(
+            packet_id,
+            InFlight { phase: OutboundPhase::Released, position: Position(0), order, counted: false },
+        );
     }
 
-    /// Continues an exchange at QoS 2 with its PUBREL, because another server may have received the PUBREC. The packet
-    /// identifier must be free, or waiting for a PUBREC. Without a connection, the next connection writes the PUBREL.
+    /// Resumes a QoS 2 exchange at its PUBREL, because another server may have received the PUBREC. The packet
+    /// identifier must be free or waiting for a PUBREC. If there is no connection, the PUBREL is written on the next
+    /// one.
     pub fn send_release(&mut self, packet_id: PacketId, out: &mut Vec<u8>) {
         self.end_exchange(packet_id);
-        self.outbound.begin(packet_id, Phase::Released, Position(0), self.link.is_some());
+        self.outbound.begin(packet_id, OutboundPhase::Released, Position(0), self.link.is_some());
         if let Some(link) = &mut self.link {
             link.unacked = link.unacked.saturating_add(1);
             encode_ack(AckKind::PubRel, packet_id, ReasonCode::SUCCESS, link.version, out);
@@ -768,13 +774,13 @@ impl Session {
         }
     }
 
-    /// Returns the order of a PUBREC that has just been handled, for storage across restarts.
+    /// Returns the order of the PUBREC that was just handled, so that it can be persisted across restarts.
     #[must_use]
     pub const fn last_pubrec(&self) -> u64 {
         self.outbound.next_order.saturating_sub(1)
     }
 
-    /// Returns the latest assigned packet identifier.
+    /// Returns the most recently assigned packet identifier.
     #[must_use]
     pub const fn last_packet_id(&self) -> u16 {
         self.outbound.last_packet_id
@@ -785,44 +791,48 @@ impl Session {
         self.outbound.finish(resend.packet_id);
     }
 
-    fn handle_puback(&mut self, ack: &Ack<'_>) -> Result<Step<'static>, Violation> {
+    fn handle_puback(&mut self, ack: &Ack<'_>) -> Result<SessionStep<'static>, Violation> {
         match self.outbound.find(ack.packet_id).map(|entry| (entry.phase, entry.position)) {
-            Some((Phase::AtLeastOnce, position)) => {
+            Some((OutboundPhase::AtLeastOnce, position)) => {
                 self.end_exchange(ack.packet_id);
-                Ok(Step::Delivered { position, reason: ack.reason })
+                Ok(SessionStep::Delivered { position, reason: ack.reason })
             }
             Some(_) => Err(Violation::protocol("MQTT-4.3.3-1", "received PUBACK for a QoS 2 message")),
-            None => Ok(Step::Nothing),
+            None => Ok(SessionStep::Nothing),
         }
     }
 
-    pub(super) fn handle_pubrec(&mut self, ack: &Ack<'_>, out: &mut Vec<u8>) -> Result<Step<'static>, Violation> {
-        let Some(version) = self.link.as_ref().map(|link| link.version) else { return Ok(Step::Nothing) };
+    pub(super) fn handle_pubrec(
+        &mut self,
+        ack: &Ack<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<SessionStep<'static>, Violation> {
+        let Some(version) = self.link.as_ref().map(|link| link.version) else { return Ok(SessionStep::Nothing) };
         let order = self.outbound.next_order;
         let mut reason = ReasonCode::SUCCESS;
         let step = match self.outbound.find(ack.packet_id) {
             Some(entry) => match entry.phase {
-                Phase::ExactlyOnce if ack.reason.is_error() => {
+                OutboundPhase::ExactlyOnce if ack.reason.is_error() => {
                     let position = entry.position;
                     self.end_exchange(ack.packet_id);
-                    return Ok(Step::Delivered { position, reason: ack.reason });
+                    return Ok(SessionStep::Delivered { position, reason: ack.reason });
                 }
-                Phase::ExactlyOnce => {
-                    entry.phase = Phase::Released;
+                OutboundPhase::ExactlyOnce => {
+                    entry.phase = OutboundPhase::Released;
                     entry.order = order;
                     let position = entry.position;
                     self.outbound.next_order += 1;
-                    Step::Delivered { position, reason: ack.reason }
+                    SessionStep::Delivered { position, reason: ack.reason }
                 }
-                Phase::AtLeastOnce => {
+                OutboundPhase::AtLeastOnce => {
                     return Err(Violation::protocol("MQTT-4.3.2-1", "received PUBREC for a QoS 1 message"));
                 }
-                Phase::Released => Step::Nothing,
+                OutboundPhase::Released => SessionStep::Nothing,
             },
-            None if ack.reason.is_error() => return Ok(Step::Nothing),
+            None if ack.reason.is_error() => return Ok(SessionStep::Nothing),
             None => {
                 reason = ReasonCode::PACKET_IDENTIFIER_NOT_FOUND;
-                Step::Nothing
+                SessionStep::Nothing
             }
         };
         let reason = if version.is_v5() { reason } else { ReasonCode::SUCCESS };
@@ -830,18 +840,18 @@ impl Session {
         Ok(step)
     }
 
-    fn handle_pubcomp(&mut self, ack: &Ack<'_>) -> Result<Step<'static>, Violation> {
+    fn handle_pubcomp(&mut self, ack: &Ack<'_>) -> Result<SessionStep<'static>, Violation> {
         match self.outbound.find(ack.packet_id).map(|entry| entry.phase) {
-            Some(Phase::Released) => {
+            Some(OutboundPhase::Released) => {
                 self.end_exchange(ack.packet_id);
-                Ok(Step::Credit)
+                Ok(SessionStep::Credit)
             }
             Some(_) => Err(Violation::protocol("MQTT-4.3.3-6", "received PUBCOMP before PUBREL was sent")),
-            None => Ok(Step::Nothing),
+            None => Ok(SessionStep::Nothing),
         }
     }
 
-    /// Ends an exchange and frees its place in the window.
+    /// Ends an exchange and frees its slot in the window.
     fn end_exchange(&mut self, packet_id: PacketId) {
         let counted = self.outbound.in_flight.remove(packet_id).is_some_and(|entry| entry.counted);
         if let Some(link) = self.link.as_mut().filter(|_| counted) {
@@ -850,8 +860,8 @@ impl Session {
     }
 }
 
-/// Writes a DISCONNECT of the server. Omits the reason string if the packet would exceed the client's maximum
-/// packet size [MQTT-3.14.2-3].
+/// Writes a server DISCONNECT. Omits the reason string if the packet would exceed the client's maximum packet size
+/// [MQTT-3.14.2-3].
 pub fn write_disconnect(reason: ReasonCode, why: Option<&str>, packet_bytes_max: u32, out: &mut Vec<u8>) {
     let start = out.len();
     let mut properties = PropertiesBuf::new();
@@ -868,7 +878,7 @@ pub fn write_disconnect(reason: ReasonCode, why: Option<&str>, packet_bytes_max:
     out.extend_from_slice(&[0xE0, 0x02, reason.0, 0x00]);
 }
 
-/// Writes an AUTH of the server.
+/// Writes a server AUTH packet.
 pub fn write_auth(reason: ReasonCode, method: &str, data: Option<&[u8]>, version: Version, out: &mut Vec<u8>) {
     let mut properties = PropertiesBuf::new();
     properties.push(&Property::AuthenticationMethod(method));

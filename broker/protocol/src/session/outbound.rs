@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use primer_core::backlog::Position;
 
-use super::{alias::AliasUse, by_packet_id::ByPacketId, link::Link};
+use super::{alias::AliasUse, by_packet_id::ByPacketId, link::ConnectionState};
 use crate::{
     ReasonCode, Version,
     codec::{
@@ -25,7 +25,7 @@ pub struct Delivery<'m> {
     pub topic: &'m str,
     /// Encoded properties, forwarded unchanged.
     pub forward: &'m [u8],
-    /// Payload.
+    /// The application message.
     pub payload: &'m [u8],
     /// Remaining message expiry in seconds.
     pub expiry_s: Option<u32>,
@@ -40,9 +40,9 @@ pub struct Delivery<'m> {
 /// Result of sending a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sent {
-    /// The packet is in the buffer.
+    /// The packet was written to the buffer.
     Written,
-    /// The packet exceeds the client's maximum packet size. The message counts as delivered [MQTT-3.1.2-25].
+    /// The packet exceeds the client's maximum packet size. The message is treated as delivered [MQTT-3.1.2-25].
     TooLarge,
     /// There is no connection.
     Offline,
@@ -57,7 +57,7 @@ pub struct Resend {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum OutboundPhase {
     /// QoS 1, waiting for PUBACK.
     AtLeastOnce,
     /// QoS 2, waiting for PUBREC.
@@ -66,7 +66,7 @@ pub(super) enum Phase {
     Released,
 }
 
-impl Phase {
+impl OutboundPhase {
     pub(super) fn first(qos: QoS) -> Self {
         if qos == QoS::ExactlyOnce { Self::ExactlyOnce } else { Self::AtLeastOnce }
     }
@@ -74,7 +74,7 @@ impl Phase {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct InFlight {
-    pub(super) phase: Phase,
+    pub(super) phase: OutboundPhase,
     pub(super) position: Position,
     /// Rank among the exchanges of the same phase. Publishes are retransmitted in the order of their first transmission
     /// [MQTT-4.6.0-1], and PUBRELs in the order of the PUBRECs [MQTT-4.6.0-4].
@@ -83,7 +83,7 @@ pub(super) struct InFlight {
     pub(super) counted: bool,
 }
 
-/// Exchanges in flight to the client, by packet identifier. They outlive the connection.
+/// Outbound exchanges in flight, by packet identifier. They outlive the connection.
 #[derive(Debug, Default)]
 pub(super) struct Outbound {
     pub(super) in_flight: ByPacketId<InFlight>,
@@ -102,16 +102,16 @@ impl Outbound {
         self.in_flight.is_empty()
     }
 
-    /// Resumes the exchanges on a new connection: writes the PUBRELs again and schedules the unacknowledged publishes
-    /// for retransmission [MQTT-4.4.0-1].
+    /// Resumes the exchanges on a new connection: resends the PUBRELs and schedules unacknowledged publishes for
+    /// retransmission [MQTT-4.4.0-1].
     pub(super) fn resume(&mut self, version: Version, out: &mut Vec<u8>) {
         let mut releases = Vec::new();
         let mut publishes = Vec::new();
         for (packet_id, entry) in self.in_flight.iter_mut() {
             entry.counted = false;
             match entry.phase {
-                Phase::Released => releases.push((entry.order, packet_id)),
-                Phase::AtLeastOnce | Phase::ExactlyOnce => publishes.push((entry.order, packet_id)),
+                OutboundPhase::Released => releases.push((entry.order, packet_id)),
+                OutboundPhase::AtLeastOnce | OutboundPhase::ExactlyOnce => publishes.push((entry.order, packet_id)),
             }
         }
         releases.sort_unstable();
@@ -122,8 +122,8 @@ impl Outbound {
         }
     }
 
-    /// Adds an exchange behind all others.
-    pub(super) fn begin(&mut self, packet_id: PacketId, phase: Phase, position: Position, counted: bool) {
+    /// Adds an exchange after all existing ones.
+    pub(super) fn begin(&mut self, packet_id: PacketId, phase: OutboundPhase, position: Position, counted: bool) {
         self.in_flight.insert(packet_id, InFlight { phase, position, order: self.next_order, counted });
         self.next_order += 1;
     }
@@ -157,7 +157,7 @@ impl Outbound {
 
 #[inline(always)]
 pub(super) fn write_publish(
-    link: &mut Link,
+    link: &mut ConnectionState,
     delivery: &Delivery<'_>,
     dup: bool,
     held: bool,
@@ -178,8 +178,8 @@ pub(super) fn write_publish(
     };
     let mut may_alias = !held && !link.aliases_out.is_off();
     if may_alias || link.packet_bytes_max != u32::MAX {
-        // Checked before an alias is chosen, because a chosen alias must be sent. Length 0 means that no
-        // packet can hold the message.
+        // Check the size before choosing an alias, because a chosen alias must be sent. A length of 0 means that the
+        // message doesn't fit in any packet.
         let len = frame.encoded_len(link.version);
         let max = link.packet_bytes_max.min(PACKET_BYTES_MAX) as usize;
         if len == 0 || len > max {

@@ -1,4 +1,4 @@
-//! Tests of the session state machine: each clause, a simulated client on an unreliable connection, and random packets.
+//! Session state machine tests: individual clauses, a simulated client on an unreliable connection, and random packets.
 
 #![expect(clippy::expect_used, reason = "tests fail by panicking")]
 

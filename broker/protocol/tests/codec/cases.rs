@@ -1,4 +1,4 @@
-//! Format and evaluation of named test cases. The cases are in `cases_v4` and `cases_v5`.
+//! Harness for named test cases. The cases themselves are in `cases_v4` and `cases_v5`.
 
 use primer_mqtt::{
     ReasonCode, Version,
@@ -6,7 +6,7 @@ use primer_mqtt::{
 };
 
 /// Expected result of a case.
-pub(crate) enum Is {
+pub(crate) enum ExpectedResult {
     Legal,
     /// An error with this reason code and clause.
     Bad(ReasonCode, &'static str),
@@ -18,9 +18,9 @@ pub(crate) const NAME: ReasonCode = ReasonCode::TOPIC_NAME_INVALID;
 pub(crate) const FILTER: ReasonCode = ReasonCode::TOPIC_FILTER_INVALID;
 
 /// A test case: its name, the bytes of a packet, and the expected result.
-pub(crate) struct Case(pub(crate) &'static str, pub(crate) Vec<u8>, pub(crate) Is);
+pub(crate) struct Case(pub(crate) &'static str, pub(crate) Vec<u8>, pub(crate) ExpectedResult);
 
-/// Returns a packet: the first byte, the remaining length and the body.
+/// Builds a packet from its first byte and body, inserting the remaining length.
 pub(crate) fn packet(first: u8, body: &[&[u8]]) -> Vec<u8> {
     let body = body.concat();
     let mut out = vec![first];
@@ -58,7 +58,7 @@ pub(crate) fn decode_one(
     }
 }
 
-/// Checks the cases. CONNECT is decoded without a version, every other packet with `version`.
+/// Runs the cases. CONNECT is decoded without a version, and every other packet with `version`.
 pub(crate) fn judge(cases: Vec<Case>, role: Role, version: Version) {
     let mut wrong = Vec::new();
     for Case(name, bytes, is) in cases {
@@ -66,8 +66,8 @@ pub(crate) fn judge(cases: Vec<Case>, role: Role, version: Version) {
         let version = if is_connect { None } else { Some(version) };
         let got = decode_one(&bytes, role, version);
         let is_right = match (&got, &is) {
-            (Ok(len), Is::Legal) => *len == bytes.len(),
-            (Err((reason, clause)), Is::Bad(wanted, named)) => reason == wanted && clause == named,
+            (Ok(len), ExpectedResult::Legal) => *len == bytes.len(),
+            (Err((reason, clause)), ExpectedResult::Bad(wanted, named)) => reason == wanted && clause == named,
             _ => false,
         };
         if !is_right {
@@ -82,7 +82,7 @@ fn server(version: Option<Version>) -> Rules {
 }
 
 #[test]
-fn the_level_of_a_refused_connect_is_known() {
+fn connect_level_is_reported_for_unsupported_versions() {
     for (name, level, supported) in [
         ("MQTT", 4, true),
         ("MQTT", 5, true),
@@ -115,7 +115,7 @@ fn the_level_of_a_refused_connect_is_known() {
 }
 
 #[test]
-fn before_connect_nothing_else_is_allowed_and_after_it_no_second_one() {
+fn connect_must_be_first_and_only_once() {
     let connect = packet(0x10, &[&field("MQTT"), &[4, 2, 0, 0], &field("c")]);
     for first in [0x20, 0x30, 0x40, 0x50, 0x62, 0x70, 0x82, 0x90, 0xA2, 0xB0, 0xC0, 0xD0, 0xE0, 0xF0_u8] {
         let got = decode(&[first], &server(None)).unwrap_err();
@@ -130,7 +130,7 @@ fn before_connect_nothing_else_is_allowed_and_after_it_no_second_one() {
 }
 
 #[test]
-fn a_packet_is_refused_by_its_size_before_it_is_read() {
+fn oversized_packet_is_rejected_from_fixed_header() {
     for (role, clause) in [(Role::Server, "MQTT-3.2.2-15"), (Role::Client, "MQTT-3.1.2-24")] {
         let rules = Rules { role, version: Some(Version::V5), max_packet_size: 100 };
         let got = decode(&[0x30, 99], &rules).unwrap_err();
@@ -147,7 +147,7 @@ fn a_packet_is_refused_by_its_size_before_it_is_read() {
 }
 
 #[test]
-fn what_the_first_byte_shows_is_refused_at_the_first_byte() {
+fn invalid_first_byte_is_rejected_immediately() {
     for (first, version, clause) in [
         (0x00, Version::V311, "MQTT3 2.2.1"),
         (0x00, Version::V5, "MQTT5 2.1.2"),
@@ -169,10 +169,10 @@ fn what_the_first_byte_shows_is_refused_at_the_first_byte() {
     }
 }
 
-/// MQTT 3.1 leaves the flags of most packets unused and sets DUP on retransmissions (2.1 of its text), ignores the
-/// will's flags without a will, and allows a missing user name or password although the flag is set.
+/// MQTT 3.1 leaves most packets' flags unused and sets DUP on retransmissions (2.1 of its specification), ignores the
+/// will flags if there is no will, and allows a missing user name or password even if its flag is set.
 #[test]
-fn what_only_mqtt_3_1_allows() {
+fn mqtt_3_1_tolerates_flags_that_3_1_1_rejects() {
     let v31 = Some(Version::V31);
     for bytes in
         [packet(0x6A, &[&[0, 1]]), packet(0x8A, &[&[0, 1], &field("a"), &[1]]), packet(0xAA, &[&[0, 1], &field("a")])]

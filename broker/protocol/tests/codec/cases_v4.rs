@@ -1,9 +1,9 @@
 //! Named test cases for MQTT 3.1.1.
 
 use crate::cases::{
-    Case, FILTER,
-    Is::{self, Bad, Legal},
-    MALFORMED, NAME, PROTOCOL, field, judge, packet,
+    Case,
+    ExpectedResult::{self, Bad, Legal},
+    FILTER, MALFORMED, NAME, PROTOCOL, field, judge, packet,
 };
 use primer_mqtt::{Version, codec::Role};
 
@@ -19,7 +19,7 @@ fn subscribe(filter: impl AsRef<[u8]>, options: u8) -> Vec<u8> {
     packet(0x82, &[&[0, 1], &field(filter), &[options]])
 }
 
-fn malformed(clause: &'static str) -> Is {
+fn malformed(clause: &'static str) -> ExpectedResult {
     Bad(MALFORMED, clause)
 }
 
@@ -146,7 +146,7 @@ fn subscribe_cases() {
 }
 
 #[test]
-fn other_cases() {
+fn ack_ping_and_disconnect_cases() {
     let mut cases = vec![
         Case("v4 PUBREL flags 0x60", packet(0x60, &[&[0, 1]]), malformed("MQTT-3.6.1-1")),
         Case("v4 PINGREQ", packet(0xC0, &[]), Legal),
@@ -169,7 +169,7 @@ fn other_cases() {
 }
 
 #[test]
-fn cases_from_a_server() {
+fn server_to_client_cases() {
     let cases = vec![
         Case("v4 CONNACK", packet(0x20, &[&[1, 0]]), Legal),
         Case("v4 CONNACK refused", packet(0x20, &[&[0, 5]]), Legal),

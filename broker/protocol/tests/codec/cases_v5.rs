@@ -1,9 +1,9 @@
 //! Named test cases for MQTT 5.0.
 
 use crate::cases::{
-    Case, FILTER,
-    Is::{self, Bad, Legal},
-    MALFORMED, NAME, PROTOCOL, field, judge, packet,
+    Case,
+    ExpectedResult::{self, Bad, Legal},
+    FILTER, MALFORMED, NAME, PROTOCOL, field, judge, packet,
 };
 use primer_mqtt::{ReasonCode, Version, codec::Role};
 
@@ -28,11 +28,11 @@ fn subscribe(properties: &[u8], filter: &str, options: u8) -> Vec<u8> {
     packet(0x82, &[&[0, 1], &block(properties), &field(filter), &[options]])
 }
 
-fn malformed(clause: &'static str) -> Is {
+fn malformed(clause: &'static str) -> ExpectedResult {
     Bad(MALFORMED, clause)
 }
 
-fn protocol(clause: &'static str) -> Is {
+fn protocol(clause: &'static str) -> ExpectedResult {
     Bad(PROTOCOL, clause)
 }
 
@@ -66,7 +66,7 @@ fn connect_cases() {
 }
 
 #[test]
-fn connect_cases_that_are_bad() {
+fn invalid_connect_cases() {
     let c = field("c");
     let data = [&[0x16][..], &field([0xFF, 0])].concat();
     let cases = vec![
@@ -271,7 +271,7 @@ fn disconnect_and_auth_cases() {
 }
 
 #[test]
-fn cases_from_a_server() {
+fn server_to_client_cases() {
     let method = block(&[&[0x15][..], &field("M")].concat());
     let cases = vec![
         Case("v5 PUBLISH 3 sub ids, server→client", publish("a", &[0x0B, 1, 0x0B, 0x80, 1, 0x0B, 1]), Legal),

@@ -1,4 +1,4 @@
-//! Tests of the encoder: exact bytes, packets without an encoding, and the fast paths compared with the general one.
+//! Encoder tests: exact bytes, unencodable packets, and the fast paths compared with the general one.
 
 use primer_mqtt::{
     ReasonCode, Version,
@@ -40,7 +40,7 @@ fn encoded(packet: &Packet<'_>, version: Version) -> Vec<u8> {
 }
 
 #[test]
-fn a_frame_is_these_bytes() {
+fn publish_frame_encodes_to_expected_bytes() {
     let mut out = Vec::new();
     let full = PublishFrame {
         dup: true,
@@ -66,7 +66,7 @@ fn a_frame_is_these_bytes() {
 }
 
 #[test]
-fn the_length_of_a_frame_is_exact_at_the_borders_of_its_lengths() {
+fn encoded_len_is_exact_at_varint_boundaries() {
     for payload in [0, 1, 120, 121, 122, 123, 16_376, 16_377, 16_378, 16_379, 16_380, 2_097_145, 2_097_147, 2_097_150] {
         for forward in [0, 126, 127, 128, 129, 16_383, 16_384] {
             let payload = vec![0; payload];
@@ -84,7 +84,7 @@ fn the_length_of_a_frame_is_exact_at_the_borders_of_its_lengths() {
 }
 
 #[test]
-fn a_frame_that_cannot_be_said_appends_nothing() {
+fn unencodable_frame_appends_nothing() {
     let long = "x".repeat(65_536);
     let large = vec![0; 268_435_456];
     for frame in [
@@ -106,7 +106,7 @@ fn a_frame_that_cannot_be_said_appends_nothing() {
 }
 
 #[test]
-fn short_acknowledgements_are_the_same_on_both_paths() {
+fn fast_and_general_ack_encoders_agree() {
     for (kind, first) in
         [(AckKind::PubAck, 0x40), (AckKind::PubRec, 0x50), (AckKind::PubRel, 0x62), (AckKind::PubComp, 0x70)]
     {
@@ -132,7 +132,7 @@ fn short_acknowledgements_are_the_same_on_both_paths() {
 }
 
 #[test]
-fn packets_without_a_body_and_disconnect_are_these_bytes() {
+fn ping_and_disconnect_encode_to_expected_bytes() {
     let ended = Packet::Disconnect(Outcome { reason: ReasonCode::SUCCESS, properties: Properties::EMPTY });
     for version in VERSIONS {
         assert_eq!(encoded(&Packet::PingReq, version), [0xC0, 0]);
@@ -145,7 +145,7 @@ fn packets_without_a_body_and_disconnect_are_these_bytes() {
 }
 
 #[test]
-fn what_an_older_version_does_not_have_is_left_out() {
+fn v5_fields_are_omitted_in_older_versions() {
     let mut buf = PropertiesBuf::new();
     assert!(buf.push(&Property::ReasonString("why")));
     let properties = buf.as_properties();
@@ -168,7 +168,7 @@ fn what_an_older_version_does_not_have_is_left_out() {
 }
 
 #[test]
-fn what_has_no_encoding_is_an_error_and_appends_nothing() {
+fn unencodable_packet_fails_and_appends_nothing() {
     let properties = Properties::EMPTY;
     let long = "x".repeat(65_536);
     let connect = |username, password, client_id| {
@@ -223,7 +223,7 @@ fn what_has_no_encoding_is_an_error_and_appends_nothing() {
 }
 
 #[test]
-fn builders_leave_out_what_cannot_be_said() {
+fn builders_reject_oversized_values() {
     let long = "x".repeat(65_536);
     let mut properties = PropertiesBuf::new();
     assert!(!properties.push(&Property::ReasonString(&long)));
@@ -238,9 +238,9 @@ fn builders_leave_out_what_cannot_be_said() {
     assert!(filters.as_filters().is_empty());
 }
 
-/// The remaining length of a SUBSCRIBE has room for more filters than the counter allows.
+/// A SUBSCRIBE's remaining length allows more filters than the counter can hold.
 #[test]
-fn more_filters_than_are_counted_are_refused() {
+fn too_many_filters_are_rejected() {
     let body = [&[0, 1][..], &[0, 1, b'a', 0].repeat(65_535)].concat();
     let bytes = crate::cases::packet(0x82, &[&body]);
     assert_eq!(decode_one(&bytes, Role::Server, Some(Version::V311)), Ok(bytes.len()));
@@ -250,7 +250,7 @@ fn more_filters_than_are_counted_are_refused() {
 }
 
 #[test]
-fn the_getters_find_their_property_behind_any_other() {
+fn property_getters_skip_preceding_properties() {
     let all = [
         Property::UserProperty("k", "v"),
         Property::PayloadFormat(1),

@@ -1,4 +1,4 @@
-//! Round trips: every packet of every version and sender is decoded unchanged, and every shorter prefix is incomplete.
+//! Round trips: every packet, for every version and sender, decodes unchanged, and every proper prefix is incomplete.
 
 use crate::{
     generate::{Kind, Sample, Source, VERSIONS, kinds},

@@ -1,5 +1,5 @@
-//! Runs the fuzz targets on a limited number of inputs: the committed corpus, mutated packets, and random bytes.
-//! `tests/fuzz` runs the same targets without a limit, under cargo-fuzz.
+//! Runs the fuzz targets on a limited number of inputs: the committed corpus, mutated packets and random bytes.
+//! `tests/fuzz` runs the same targets without a limit under cargo-fuzz.
 
 #![expect(clippy::disallowed_methods, reason = "the corpus is files; the crate under test reads none")]
 
@@ -17,7 +17,7 @@ use std::{env, fs, path::PathBuf};
 
 const MUTATIONS: usize = 30_000;
 
-/// Applies one to four small changes: flips a bit, replaces a byte, or removes, repeats or truncates a part.
+/// Applies one to four small mutations: flipping a bit, replacing a byte, or removing, repeating or truncating a range.
 fn mutate(random: &mut Random, bytes: &mut Vec<u8>) {
     for _ in 0..=random.index(4) {
         if bytes.is_empty() {
@@ -57,7 +57,7 @@ fn choice(version: Version, bytes: &[u8]) -> u8 {
     }
 }
 
-/// Returns a stream of one to three valid packets of `sender`.
+/// Returns a stream of one to three valid packets from `sender`.
 fn stream(sender: Role, version: Version, random: &mut Random) -> Vec<u8> {
     let mut bytes = Vec::new();
     for _ in 0..=random.index(3) {
@@ -84,7 +84,7 @@ fn mutated_packets_never_panic() {
 }
 
 #[test]
-fn noise_never_panics() {
+fn random_bytes_never_panic() {
     let mut random = Random::new(2);
     for _ in 0..MUTATIONS {
         let len = random.index(80);
@@ -99,7 +99,7 @@ fn corpus(target: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../tests/fuzz/corpus").join(target)
 }
 
-/// Returns the seeds of the corpus: one small packet per type, version and sender.
+/// Returns the corpus seeds: one small packet per type, version and sender.
 fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     let mut seeds = Vec::new();
     let mut random = Random::new(3);
@@ -126,7 +126,7 @@ fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
 
 /// Checks that the corpus contains the current seeds. `PRIMER_WRITE_CORPUS=1` writes the seeds first.
 #[test]
-fn the_corpus_has_the_seeds() {
+fn corpus_contains_current_seeds() {
     for (target, name, bytes) in seeds() {
         let path = corpus(target).join(name);
         if env::var_os("PRIMER_WRITE_CORPUS").is_some() {
@@ -138,7 +138,7 @@ fn the_corpus_has_the_seeds() {
 }
 
 #[test]
-fn the_corpus_never_panics() {
+fn corpus_inputs_never_panic() {
     for name in ["decode_server", "decode_client", "roundtrip"] {
         let target = match name {
             "decode_server" => targets::decode_server,

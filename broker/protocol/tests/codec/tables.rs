@@ -1,5 +1,5 @@
-//! Checks every reason code and every property in every packet against the tables of the generator, which were written
-//! from the specification independently of the codec's tables.
+//! Checks every reason code and property in every packet against the generator's tables, which were written from the
+//! specification independently of the codec's.
 
 use crate::{
     cases::{decode_one, field, packet},
@@ -13,7 +13,7 @@ use primer_mqtt::{
 const ALL_PROPERTIES: [u8; 27] =
     [1, 2, 3, 8, 9, 11, 17, 18, 19, 21, 22, 23, 24, 25, 26, 28, 31, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42];
 
-/// Returns a packet of MQTT 5.0 with this reason code and these properties.
+/// Builds an MQTT 5.0 packet with this reason code and these properties.
 fn bytes(kind: Kind, reason: u8, properties: &[u8]) -> Vec<u8> {
     let block = [vec![u8::try_from(properties.len()).unwrap()], properties.to_vec()].concat();
     let id = [0, 1];
@@ -48,7 +48,7 @@ fn property(id: u8) -> Vec<u8> {
 }
 
 #[test]
-fn every_reason_code_is_allowed_where_the_tables_say_and_nowhere_else() {
+fn allowed_reason_codes_match_spec_tables() {
     let mut checked = 0;
     for sender in [Role::Client, Role::Server] {
         for kind in kinds(sender, Version::V5) {
@@ -70,7 +70,7 @@ fn every_reason_code_is_allowed_where_the_tables_say_and_nowhere_else() {
 }
 
 #[test]
-fn every_property_is_allowed_where_table_2_4_says_and_nowhere_else() {
+fn allowed_properties_match_spec_table() {
     for sender in [Role::Client, Role::Server] {
         for kind in kinds(sender, Version::V5) {
             if matches!(kind, Kind::PingReq | Kind::PingResp) {
@@ -96,7 +96,7 @@ fn every_property_is_allowed_where_table_2_4_says_and_nowhere_else() {
 }
 
 #[test]
-fn every_property_of_a_will_is_allowed_where_table_2_4_says_and_nowhere_else() {
+fn allowed_will_properties_match_spec_table() {
     for id in ALL_PROPERTIES {
         let block = [vec![u8::try_from(property(id).len()).unwrap()], property(id)].concat();
         let will = [block, field("w"), field("")].concat();
@@ -106,7 +106,7 @@ fn every_property_of_a_will_is_allowed_where_table_2_4_says_and_nowhere_else() {
 }
 
 #[test]
-fn nothing_stands_twice_but_user_properties_and_a_servers_subscription_identifiers() {
+fn only_user_properties_and_subscription_ids_may_repeat() {
     for sender in [Role::Client, Role::Server] {
         for kind in kinds(sender, Version::V5) {
             for &id in properties(kind, sender) {

@@ -1,7 +1,8 @@
-//! Clients as scripted byte streams. They need only a few instructions per message, so the broker dominates the count.
+//! Clients implemented as scripted byte streams. They need only a few instructions per message, so the broker dominates
+//! the count.
 //!
-//! The clients write MQTT 3.1.1. Of the broker's output, they check only the length, and read the packet identifiers.
-//! Any unexpected output causes a panic.
+//! The clients speak MQTT 3.1.1. They only check the length of the broker's output and read its packet identifiers. Any
+//! unexpected output causes a panic.
 
 use std::{
     io,
@@ -30,8 +31,8 @@ const TOPIC: &str = "bench/topic";
 const PAYLOAD: [u8; 64] = [b'x'; 64];
 const VERSION: Version = Version::V311;
 
-/// Number of messages that the broker gets from one read. The broker reads four times per turn, so a subscriber gets 64
-/// messages in one write. This is the load of a busy broker, and still includes the cost of a read and of a wake-up.
+/// Number of messages that the broker gets per read. The broker reads four times per turn, so a subscriber gets 64
+/// messages in one write. This models a busy broker while still including the cost of a read and a wakeup.
 const MESSAGES_PER_READ: usize = 16;
 
 /// Maximum number of unacknowledged QoS 1 messages from the publisher; a multiple of [`MESSAGES_PER_READ`].
@@ -39,10 +40,10 @@ const WINDOW: u64 = 64;
 
 const CONNACK: [u8; 4] = [0x20, 2, 0, 0];
 const PUBACK_BYTES: usize = 4;
-/// Position of the packet identifier in a PUBLISH: after the fixed header and the topic.
+/// Offset of the packet identifier in a PUBLISH, after the fixed header and the topic.
 const PACKET_ID_AT: usize = 2 + 2 + TOPIC.len();
 
-/// Counter that wakes a waiting task at zero.
+/// A counter that wakes a waiting task when it reaches zero.
 pub(crate) struct Countdown {
     left: AtomicU64,
     over: Notify,
@@ -69,7 +70,7 @@ impl Countdown {
     }
 }
 
-/// Bytes for the broker to read, and the waker of the broker's task while it waits for them.
+/// Bytes for the broker to read, and the broker task's waker while it is waiting for them.
 #[derive(Default)]
 struct Pipe {
     bytes: Vec<u8>,
@@ -124,7 +125,7 @@ impl Publisher {
         }
     }
 
-    /// Adds the messages of the next read to the pipe, as far as the window allows.
+    /// Adds the messages for the next read to the pipe, as far as the window allows.
     fn publish(&mut self) {
         let window = if self.qos == QoS::AtMostOnce { u64::MAX } else { WINDOW - self.unacknowledged };
         let count = self.unsent.min(window).min(MESSAGES_PER_READ as u64);
@@ -153,7 +154,7 @@ impl Publisher {
     }
 }
 
-/// Subscribes to the topic, receives messages, and acknowledges them with QoS 1.
+/// Subscribes to the topic and receives messages, acknowledging them at QoS 1.
 pub(crate) struct Subscriber {
     pipe: Pipe,
     publish_bytes: usize,
@@ -163,7 +164,7 @@ pub(crate) struct Subscriber {
     delivered: Arc<Countdown>,
 }
 
-/// Packet for which a subscriber waits.
+/// The packet that a subscriber is waiting for.
 enum Stage {
     ConnAck,
     SubAck,
@@ -195,11 +196,11 @@ impl Subscriber {
                 self.subscribed.down(1);
                 self.stage = Stage::Publishes;
             }
-            Stage::Publishes => self.take_publishes(bytes),
+            Stage::Publishes => self.receive_publishes(bytes),
         }
     }
 
-    fn take_publishes(&mut self, bytes: &[u8]) {
+    fn receive_publishes(&mut self, bytes: &[u8]) {
         assert_eq!(bytes.len() % self.publish_bytes, 0, "the broker writes whole packets");
         if self.qos != QoS::AtMostOnce {
             for publish in bytes.chunks_exact(self.publish_bytes) {
@@ -226,7 +227,7 @@ impl AsyncRead for Subscriber {
     }
 }
 
-/// Implements `AsyncWrite` for a client that takes all bytes at once.
+/// Implements `AsyncWrite` for a client that always accepts the whole buffer.
 macro_rules! takes_all {
     ($client:ty) => {
         impl AsyncWrite for $client {
@@ -280,7 +281,7 @@ fn subscribe(qos: QoS) -> Vec<u8> {
     }))
 }
 
-/// Returns a PUBLISH, with packet identifier 1 for QoS 1. Those from the broker have the same length.
+/// Returns a PUBLISH, with packet identifier 1 for QoS 1. The broker's publishes have the same length.
 fn publish(qos: QoS) -> Vec<u8> {
     let frame = PublishFrame {
         dup: false,

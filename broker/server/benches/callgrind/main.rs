@@ -1,8 +1,8 @@
-//! Instruction counts for the three main paths through the whole broker. `cargo xtask perf` runs them in callgrind.
+//! Instruction counts for the three main paths through the whole broker. `cargo xtask perf` runs them under callgrind.
 //!
-//! Everything between reading from a socket and writing to one is the real broker. The clients are scripted streams
-//! (`client.rs`) in the same thread. The program measures no time, opens no socket, and makes the same calls in every
-//! run. When started by hand, the program takes a path and a number of messages.
+//! Everything between the socket read and the socket write is the real broker. The clients are scripted streams
+//! (`client.rs`) on the same thread. The benchmark measures no time, opens no sockets, and makes the same calls on
+//! every run. When run by hand, it takes a path name and a message count.
 
 mod client;
 
@@ -59,8 +59,8 @@ fn chosen(args: &[String]) -> Option<(Path, u64)> {
     Some((path, messages.parse().ok().filter(|&messages| messages > 0)?))
 }
 
-/// Publishes `messages` messages. Waits until every subscriber has received all of them, and, with QoS 1, until the
-/// publisher has all acknowledgements.
+/// Publishes `messages` messages. Waits until every subscriber has received all of them and, at QoS 1, until the
+/// publisher has received all acknowledgments.
 async fn run(path: Path, messages: u64) {
     let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, ..Options::default() };
     let broker = Broker::start(options, Anonymous, Open).expect("a broker without listeners starts");

@@ -1,4 +1,4 @@
-//! Port for authorities: issuers of tokens and services that admit clients which the broker's own files do not know.
+//! Interface for authorities: token issuers and services that admit clients that are not in the broker's own files.
 
 use std::{fmt::Debug, pin::Pin, sync::Arc};
 
@@ -8,37 +8,37 @@ use primer_mqtt::ReasonCode;
 
 use super::Attempt;
 
-/// Pending answer of an authority.
+/// An authority's pending decision.
 pub type PendingDecision<'a> = Pin<Box<dyn Future<Output = AuthDecision> + Send + 'a>>;
 
-/// Answer of an authority to a login attempt.
+/// An authority's decision on a login attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AuthDecision {
     /// The client is admitted.
     Yes {
-        /// Proven user name, in place of the name in CONNECT. With `None`, the client has no user name.
+        /// The authenticated user name, which replaces the one in CONNECT. If `None`, the client has no user name.
         user: Option<Arc<str>>,
-        /// Groups and rights, not yet bound to the names of the client.
+        /// Groups and permissions, not yet bound to the client's names.
         grant: Grant,
     },
-    /// The client is refused.
+    /// The client is rejected.
     No(Denial),
-    /// The next authority is asked. The first denial applies if no authority decides.
+    /// Defers to the next authority. If none decides, the first denial applies.
     NotMine(Option<Denial>),
 }
 
-/// Reason code for CONNACK, and a text for the client and the log. Only 0x86 counts as a guessed password.
+/// A CONNACK reason code, and a message for the client and the log. Only 0x86 counts as a failed password attempt.
 pub type Denial = (ReasonCode, &'static str);
 
-/// Source of logins beside the password file.
+/// A source of logins in addition to the password file.
 pub trait Authority: Debug + Send + Sync + 'static {
-    /// Returns the issuer in the grants of this authority.
+    /// Returns the issuer recorded in this authority's grants.
     fn issuer(&self) -> Issuer;
 
-    /// Judges a login attempt without blocking the thread. `node` has the clock, and tables for durable state.
+    /// Decides on a login attempt without blocking the thread. `node` provides the clock, and tables for durable state.
     fn ask<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> PendingDecision<'a>;
 
-    /// Returns true if a key in the configuration has signed this password. Such a login ends with the key.
+    /// Returns true if this password is signed by a configured key. Such a login ends when the key is removed.
     fn has_signed(&self, _password: &[u8]) -> bool {
         false
     }

@@ -1,15 +1,15 @@
-//! The tie between a login and the secret that has opened it.
+//! Ties a login to the secret that it was authenticated with.
 
 use std::{fmt, sync::Arc};
 
 use primer::Node;
 use primer_access::fingerprint;
 
-/// Password, certificate, token or key that somebody has presented, as a check that can be repeated.
+/// A password, certificate, token or key that a client presented, in the form of a repeatable check.
 ///
-/// Each connection and each session of the dashboard keeps its credential, and ends once the check fails. The default
-/// value always holds. The check cannot be stored, so stored wills and delayed messages keep the credential's
-/// [`SecretRef`] instead. Credentials play no part in the comparison of identities.
+/// Every connection and dashboard session keeps its credential, and ends once the check fails. The default value always
+/// holds. The check cannot be persisted, so stored wills and delayed messages keep the credential's [`SecretRef`]
+/// instead. Credentials are ignored when comparing identities.
 #[derive(Clone, Default)]
 pub struct Credential(Option<Arc<Check<dyn Fn() -> bool + Send + Sync>>>);
 
@@ -50,7 +50,7 @@ fn version_of(value: &[u8]) -> String {
 }
 
 impl Credential {
-    /// Creates a credential. `holds` is called under the lock of a session, so it must not wait.
+    /// Creates a credential. `holds` is called under a session's lock, so it must not block.
     pub fn new(holds: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         Self::with_secret(None, holds)
     }
@@ -60,7 +60,7 @@ impl Credential {
         Self(Some(Arc::new(Check { secret: secret.map(Box::new), holds })))
     }
 
-    /// Returns a credential that ends with either of two. If both have a secret, it records the first.
+    /// Returns a credential that holds only as long as both do. If both have a secret, the first one is recorded.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         match (&self.0, &other.0) {

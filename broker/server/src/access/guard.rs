@@ -1,8 +1,8 @@
-//! Access control by the [accounts](crate::accounts) of the cluster or by mosquitto's files, with a list of further
-//! users, and with authorities for all others. A listener can have files of its own.
+//! Access control based on the cluster's [accounts](crate::accounts) or mosquitto-style files, plus a list of
+//! additional users, and authorities for everyone else. A listener can have its own files.
 //!
-//! The files are read only by [`Guard::load`] and the reload functions, so changes to a file have no effect until then.
-//! A reload with a faulty file changes nothing.
+//! The files are only read by [`AccessGuard::load`] and the reload functions, so changes have no effect until then. If
+//! any file is invalid, a reload changes nothing.
 
 mod realm;
 
@@ -18,100 +18,100 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use primer::{Node, Table};
-use primer_access::{Accounts, AclError, DynamicSecurityError, Issuer, PasswordFileError, Reading};
+use primer_access::{Accounts, AclError, DynamicSecurityError, Issuer, PasswordFileError, ReadCoverage};
 use primer_core::address::{Address, rule_topic};
 use primer_diagnostic::Hint;
 use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
 pub(crate) use self::realm::{Fingerprints, Realm};
 use super::{
-    Action, Attempt, Authenticator, Authority, Credential, Decider, Identity, Open, PendingDecision, Scope,
-    Verification, is_its, is_sys,
+    Action, Attempt, Authenticator, Authority, Authorizer, Credential, Identity, Open, PendingDecision, Scope,
+    Verification, is_sys, owns_session,
 };
 
-/// Files with users and their rights.
+/// Files that define users and their permissions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AccessFiles {
-    /// Users and their password hashes, in the format of mosquitto's tools and `primer user create --file`.
+    /// Users and their password hashes, in the format used by mosquitto's tools and `primer user create --file`.
     pub password_file: Option<PathBuf>,
-    /// Topics that users may read and write, in mosquitto's format. Without this file and the next one, the rules of
-    /// [`Open`] apply.
+    /// Topics that users may read and write, in mosquitto's format. If neither this nor the dynamic security file is
+    /// set, the rules of [`Open`] apply.
     pub acl_file: Option<PathBuf>,
-    /// Users, groups and roles of mosquitto's dynamic security plugin. Takes precedence over the other two files.
+    /// Users, groups and roles from mosquitto's dynamic security plugin. Takes precedence over the other two files.
     pub dynamic_security_file: Option<PathBuf>,
 }
 
 impl AccessFiles {
-    /// Returns true if a file has users.
+    /// Returns true if a file that defines users is configured.
     #[must_use]
     pub const fn has_users(&self) -> bool {
         self.password_file.is_some() || self.dynamic_security_file.is_some()
     }
 
-    /// Returns true if a listener with these files accepts clients without a user name, unless it says so itself.
-    /// `in_general` is the setting of the whole broker: an ACL file alone must not open a listener.
+    /// Returns true if a listener with these files accepts anonymous clients, unless its own setting overrides that.
+    /// `in_general` is the broker-wide setting: an ACL file alone must not open up a listener.
     #[must_use]
     pub fn allows_anonymous(&self, in_general: bool) -> bool {
         !self.has_users() && (self.acl_file.is_none() || in_general)
     }
 }
 
-/// Options of a [`Guard`].
+/// Options for a [`AccessGuard`].
 #[derive(Debug, Clone, Default)]
 pub struct AccessOptions {
-    /// True if clients without a user name may connect. The setting of a listener takes precedence.
+    /// True if anonymous clients may connect. A listener's own setting takes precedence.
     pub allow_anonymous: bool,
     /// Files for all listeners that are not in `realms`.
     pub files: AccessFiles,
-    /// Listeners with files of their own, by name. Neither `files` nor `users` nor `authorities` apply to them.
+    /// Listeners that have their own files, by name. `files`, `users` and `authorities` do not apply to them.
     pub realms: BTreeMap<String, AccessFiles>,
-    /// True if no rule restricts the bridges of this broker, as in mosquitto.
+    /// True if this broker's own bridges bypass all rules, as in mosquitto.
     pub exempts_bridges: bool,
-    /// True if the configuration has a socket for operators. Other programs of the machine then give no commands, even
-    /// if the broker has no users.
+    /// True if an operator socket is configured. Other local programs then cannot issue commands, even if the broker
+    /// has no users.
     pub has_operators_socket: bool,
-    /// Further users, who can also authenticate with SCRAM-SHA-256. Takes precedence over the password file.
+    /// Additional users, who can also authenticate with SCRAM-SHA-256. Takes precedence over the password file.
     pub users: Vec<(String, Credentials)>,
-    /// True if every client with the right client identifier may take over a session, and not only its user.
+    /// True if any client with the same client ID may take over a session, not just the session's user.
     pub shares_sessions: bool,
-    /// Authorities for clients without a certificate or a known user name, in the order in which they are asked.
+    /// Authorities for clients without a certificate or a known user name, in the order in which they are consulted.
     pub authorities: Vec<Arc<dyn Authority>>,
 }
 
-/// Error in a password or ACL file. The files that were loaded before stay in effect.
+/// An error in a password or ACL file. The previously loaded files remain in effect.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AccessError {
-    /// A file cannot be read.
+    /// A file could not be read.
     #[error("failed to read {}", path.display())]
     Read {
         /// Path of the file.
         path: PathBuf,
-        /// Error from the operating system.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The password file has a faulty line.
+    /// The password file has an invalid line.
     #[error("invalid password file {}", path.display())]
     Passwords {
         /// Path of the file.
         path: PathBuf,
-        /// Fault, with its line number.
+        /// The parse error, with its line number.
         source: PasswordFileError,
     },
-    /// The ACL file has a faulty line.
+    /// The ACL file has an invalid line.
     #[error("invalid ACL file {}", path.display())]
     Acl {
         /// Path of the file.
         path: PathBuf,
-        /// Fault, with its line number.
+        /// The parse error, with its line number.
         source: AclError,
     },
-    /// The file of the dynamic security plugin is faulty.
+    /// The dynamic security file is invalid.
     #[error("invalid dynamic security file {}", path.display())]
     DynamicSecurity {
         /// Path of the file.
         path: PathBuf,
-        /// Fault.
+        /// The parse error.
         source: DynamicSecurityError,
     },
 }
@@ -130,9 +130,9 @@ impl Hint for AccessError {
 /// Summary of the loaded files, for the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Loaded {
-    /// Number of users in all files; `None` without a file.
+    /// Total number of users in all files, or `None` if there is no file.
     pub users: Option<usize>,
-    /// Number of rules in all ACL files; `None` without a file.
+    /// Total number of rules in all ACL files, or `None` if there is no file.
     pub rules: Option<usize>,
 }
 
@@ -149,58 +149,61 @@ impl fmt::Display for Loaded {
     }
 }
 
-/// Authenticator and decider with a password file, an ACL file and a list of users. Clones share their state.
+/// An authenticator and authorizer backed by a password file, an ACL file and a list of users. Clones share their
+/// state.
 #[derive(Debug, Clone)]
-pub struct Guard(Arc<Shared>);
+pub struct AccessGuard(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    present: RwLock<Arc<Present>>,
-    /// True if any file has rules. Read for each burst of publishes, so that no lock is taken without rules.
+    present: RwLock<Arc<AccessSnapshot>>,
+    /// True if any file has rules. Checked for each burst of publishes, so that no lock is taken when there are no
+    /// rules.
     has_rules: AtomicBool,
-    /// [`Table::foreign_changes`] when the accounts were read. The lock is held while `present` is replaced.
+    /// Value of [`Table::foreign_changes`] when the accounts were last read. The lock is held while `present` is
+    /// replaced.
     accounts_read_at: Mutex<u64>,
 }
 
-/// Loaded files and their options, replaced as a whole.
+/// The loaded files and their options, replaced atomically.
 #[derive(Debug, Clone)]
-struct Present {
+struct AccessSnapshot {
     options: AccessOptions,
-    /// The general realm as the configuration alone has it.
+    /// The general realm as defined by the configuration alone.
     configured: Realm,
     general: Realm,
     realms: BTreeMap<String, Realm>,
 }
 
-impl Guard {
-    /// Reads the files.
+impl AccessGuard {
+    /// Loads the files.
     ///
     /// # Errors
-    /// A file cannot be read or has a faulty line. The error names the file and the line.
+    /// Returns an error if a file cannot be read or has an invalid line. The error names the file and the line.
     pub fn load(options: AccessOptions) -> Result<Self, AccessError> {
-        let present = Present::read(options)?;
+        let present = AccessSnapshot::read(options)?;
         let has_rules = AtomicBool::new(present.all().any(Realm::has_rules));
         let present = RwLock::new(Arc::new(present));
         Ok(Self(Arc::new(Shared { present, has_rules, accounts_read_at: Mutex::new(0) })))
     }
 
-    /// Reads the files again. All changes take effect together, or none. Call
-    /// [`Broker::access_changed`](crate::Broker::access_changed) afterwards, because the broker does not check existing
-    /// subscriptions again by itself.
+    /// Reloads the files. The changes take effect atomically or not at all. Call
+    /// [`Broker::access_changed`](crate::Broker::access_changed) afterward, because the broker does not recheck
+    /// existing subscriptions automatically.
     ///
     /// # Errors
-    /// As for [`load`](Self::load). The files that were loaded before stay in effect.
+    /// Same as [`load`](Self::load). The previously loaded files remain in effect.
     pub fn reload(&self) -> Result<Loaded, AccessError> {
         let options = self.now().options.clone();
         self.reload_with(options)
     }
 
-    /// Reads the files again, with other options.
+    /// Reloads the files with new options.
     ///
     /// # Errors
-    /// As for [`load`](Self::load). The files that were loaded before stay in effect.
+    /// Same as [`load`](Self::load). The previously loaded files remain in effect.
     pub fn reload_with(&self, options: AccessOptions) -> Result<Loaded, AccessError> {
-        let present = Present::read(options)?;
+        let present = AccessSnapshot::read(options)?;
         let _replacing = self.0.accounts_read_at.lock();
         self.replace(present, self.now().general.accounts.clone());
         Ok(self.loaded())
@@ -212,22 +215,22 @@ impl Guard {
         self.now().loaded()
     }
 
-    /// Returns true if a command has made a login necessary at the listeners without settings of their own.
+    /// Returns true if a command has made login mandatory on listeners without their own settings.
     #[must_use]
     pub fn requires_login(&self) -> bool {
         self.now().general.requires_login()
     }
 
-    /// Returns a warning if a file decides in the place of users that the cluster has.
+    /// Returns a warning if a file overrides the cluster's users.
     pub(crate) fn unused_accounts(&self) -> Option<String> {
         let file = self.in_force().users_file.filter(|_| self.accounts().users.users().len() > 0)?;
         Some(format!("users managed with `primer user` are ignored because {} takes precedence", file.display()))
     }
 
-    /// Returns a warning for each configured file in whose place the accounts of the cluster decide.
+    /// Returns a warning for each configured file that the cluster's accounts override.
     #[must_use]
     pub fn unused_files(&self) -> Vec<String> {
-        let Present { configured, general, .. } = &*self.now();
+        let AccessSnapshot { configured, general, .. } = &*self.now();
         let of_users = configured.users_file.as_ref().filter(|_| general.users_file.is_none());
         let of_rules = configured.rules_file.as_ref().filter(|_| general.rules_file.is_none());
         let warning = |path: &PathBuf, what| format!("{} is ignored because {what} take precedence", path.display());
@@ -235,18 +238,18 @@ impl Guard {
         of_users.into_iter().chain(of_rules.map(|path| warning(path, "rules managed with `primer acl`"))).collect()
     }
 
-    fn replace(&self, mut present: Present, accounts: Option<Arc<Accounts>>) {
+    fn replace(&self, mut present: AccessSnapshot, accounts: Option<Arc<Accounts>>) {
         present.general = present.configured.clone().with_accounts(accounts);
         let mut held = self.0.present.write();
         self.0.has_rules.store(present.all().any(Realm::has_rules), Ordering::Release);
         *held = Arc::new(present);
     }
 
-    fn now(&self) -> Arc<Present> {
+    fn now(&self) -> Arc<AccessSnapshot> {
         Arc::clone(&self.0.present.read())
     }
 
-    /// Returns the decision of the client's realm; `None` if no rule applies to the client.
+    /// Returns the decision of the client's realm, or `None` if no rules apply to the client.
     fn decide<T>(&self, identity: &Identity, ask: impl FnOnce(&Realm) -> Option<T>) -> Option<T> {
         if identity.is_operator || identity.grant.is_none() && !self.restricts_reading() {
             return None;
@@ -260,13 +263,13 @@ impl Guard {
 }
 
 /// # For the accounts
-impl Guard {
-    /// Reads the accounts from their table. Does not read the files again.
+impl AccessGuard {
+    /// Loads the accounts from their table, without reloading the files.
     pub(crate) fn set_accounts(&self, table: &Table) {
         let mut read_at = self.0.accounts_read_at.lock();
         *read_at = table.foreign_changes();
         let accounts = Accounts::read(&table.entries(""));
-        self.replace(Present::clone(&self.now()), Some(Arc::new(accounts)));
+        self.replace(AccessSnapshot::clone(&self.now()), Some(Arc::new(accounts)));
     }
 
     /// Returns true if another node has changed the table since the accounts were read.
@@ -278,12 +281,12 @@ impl Guard {
         self.now().general.accounts.clone().unwrap_or_default()
     }
 
-    /// Returns the users and rules in force at the listeners without files of their own.
+    /// Returns the users and rules in effect on listeners without their own files.
     pub(crate) fn in_force(&self) -> Realm {
         self.now().general.clone()
     }
 
-    /// Returns the users and rules of the configuration, in force or not.
+    /// Returns the configured users and rules, whether or not they are in effect.
     pub(crate) fn configured(&self) -> Realm {
         self.now().configured.clone()
     }
@@ -293,7 +296,7 @@ impl Guard {
         self.now().all().any(|realm| realm.knows(name))
     }
 
-    /// Returns true if [`AccessOptions::users`] has a user.
+    /// Returns true if [`AccessOptions::users`] contains the user.
     pub(crate) fn lists_user(&self, name: &str) -> bool {
         self.now().general.users.contains_key(name)
     }
@@ -317,16 +320,17 @@ impl Guard {
         self.now().allows_anonymous(None, None)
     }
 
-    /// Returns true if anonymous clients are rejected, also by the listeners that have access files of their own.
+    /// Returns true if anonymous clients are rejected everywhere, including on listeners that have their own access
+    /// files.
     pub(crate) fn rejects_anonymous_everywhere(&self) -> bool {
         let present = self.now();
         let mut realms = present.options.realms.keys().map(|listener| Some(listener.as_str())).chain([None]);
         realms.all(|listener| !present.allows_anonymous(listener, None))
     }
 
-    /// Returns true if there is a user or an authority, or if clients need no name.
+    /// Returns true if there is a user or an authority, or if anonymous clients are allowed.
     pub(crate) fn has_logins(&self) -> bool {
-        let Present { options, general, realms, .. } = &*self.now();
+        let AccessSnapshot { options, general, realms, .. } = &*self.now();
         general.has_users() || !realms.is_empty() || !options.authorities.is_empty() || options.allow_anonymous
     }
 
@@ -341,7 +345,7 @@ impl Guard {
     }
 }
 
-impl Present {
+impl AccessSnapshot {
     fn read(options: AccessOptions) -> Result<Self, AccessError> {
         let general = Realm::read(&options.files)?.with_logins(&options);
         let read = |(name, files): (&String, &AccessFiles)| Ok((name.clone(), Realm::read(files)?));
@@ -357,7 +361,7 @@ impl Present {
         self.realms.get(listener).unwrap_or(&self.general)
     }
 
-    /// Returns the realm in which a client has logged in, or the general one if this node has no such listener.
+    /// Returns the realm that a client logged in to, or the general realm if this node has no such listener.
     fn realm_of(&self, identity: &Identity) -> &Realm {
         listener_of(identity).map_or(&self.general, |listener| self.realm(listener))
     }
@@ -367,7 +371,7 @@ impl Present {
         Loaded { users: sum(Realm::users_in_files), rules: sum(Realm::acl_rules) }
     }
 
-    /// Returns true for a broker that has no way to tell its operator from the other programs of its machine.
+    /// Returns true if the broker has no way to distinguish its operator from other local programs.
     fn trusts_loopback(&self) -> bool {
         !self.can_authenticate() && self.allows_anonymous(None, None) && !self.options.has_operators_socket
     }
@@ -376,10 +380,10 @@ impl Present {
         self.all().any(|realm| realm.has_users() || !realm.authorities.is_empty())
     }
 
-    /// Returns true if a client may give commands while no rules restrict it.
-    fn may_command(&self, identity: &Identity, topic: &str) -> bool {
+    /// Returns true if a client that is not restricted by any rules may issue commands.
+    fn may_issue_commands(&self, identity: &Identity, topic: &str) -> bool {
         let is_trusted_program = identity.is_local && identity.proven().is_none() && self.trusts_loopback();
-        identity.is_operator || is_trusted_program || self.realm_of(identity).has_rule_to_write(identity, topic)
+        identity.is_operator || is_trusted_program || self.realm_of(identity).has_write_rule(identity, topic)
     }
 
     fn allows_anonymous(&self, listener: Option<&str>, by_listener: Option<bool>) -> bool {
@@ -390,13 +394,13 @@ impl Present {
     }
 }
 
-impl Authenticator for Guard {
+impl Authenticator for AccessGuard {
     fn authenticate(&self, attempt: &Attempt<'_>) -> Result<Verification, ReasonCode> {
         let present = self.now();
         let realm = present.realm(attempt.listener);
         match attempt.username {
             Some(_) if attempt.is_certified => Ok(Verification::Proven),
-            Some(username) if realm.checks_name(username) => match attempt.password {
+            Some(username) if realm.requires_authentication(username) => match attempt.password {
                 Some(password) if realm.is_right(username, password) && realm.admits(username, attempt.client_id) => {
                     Ok(Verification::Proven)
                 }
@@ -450,16 +454,16 @@ impl Authenticator for Guard {
             if grant.issuer == Issuer::Registry {
                 return true; // the broker asks the registry as well
             }
-            // The expiry does not count here, so that the session still belongs to its user afterwards.
+            // Ignore the expiry here, so that the session still belongs to its user afterward.
             return realm.authorities.iter().any(|authority| authority.issuer() == grant.issuer)
                 && !identity.proven().is_some_and(|user| realm.knows(user));
         }
         match (&identity.username, identity.verification) {
             _ if identity.is_certified || identity.is_operator => true,
-            (Some(username), verification) if realm.checks_name(username) => {
+            (Some(username), verification) if realm.requires_authentication(username) => {
                 verification == Verification::Proven && realm.admits(username, &identity.client_id)
             }
-            // A deleted user must not keep the rights of the name, although the broker admits clients without a login.
+            // A deleted user must not keep the name's permissions, even if the broker admits clients without a login.
             (Some(_), Verification::Proven) if realm.accounts.is_some() => false,
             _ => present.allows_anonymous(listener_of(identity), identity.allow_anonymous),
         }
@@ -467,16 +471,16 @@ impl Authenticator for Guard {
 
     fn may_take_over(&self, owner: &Identity, newcomer: &Identity) -> bool {
         let present = self.now();
-        // Without users, no client can prove a name that was proven by a password.
+        // If there are no users, no client can authenticate as a name that was originally verified by password.
         let is_nobodys = !present.general.has_users() && !owner.is_certified && owner.grant.is_none();
-        present.options.shares_sessions || is_nobodys || is_its(owner, newcomer) || !self.may_stay(owner)
+        present.options.shares_sessions || is_nobodys || owns_session(owner, newcomer) || !self.may_stay(owner)
     }
 
     fn knows_user(&self, name: &str) -> bool {
         self.now().all().any(|realm| realm.names(name))
     }
 
-    fn guard(&self) -> Option<&Guard> {
+    fn guard(&self) -> Option<&AccessGuard> {
         Some(self)
     }
 
@@ -493,7 +497,7 @@ impl Authenticator for Guard {
     }
 }
 
-impl Decider for Guard {
+impl Authorizer for AccessGuard {
     fn explain(&self, identity: &Identity, topic: &str, action: Action) -> String {
         let is_ruled = action == Action::Read || !is_sys(topic);
         let rule = self.now().realm_of(identity).explain(identity, &rule_topic(topic), action);
@@ -509,13 +513,13 @@ impl Decider for Guard {
     fn may_publish(&self, identity: &Identity, topic: &str, qos: QoS, retain: bool) -> bool {
         match self.decide(identity, |realm| realm.may_write(identity, &rule_topic(topic), qos as u8, retain)) {
             Some(may) => may && !is_sys(topic),
-            None if Address::of(topic) == Address::Control => self.now().may_command(identity, topic),
+            None if Address::of(topic) == Address::Control => self.now().may_issue_commands(identity, topic),
             None => Open.may_publish(identity, topic, qos, retain),
         }
     }
 
-    fn may_subscribe(&self, identity: &Identity, filter: &str) -> Reading {
-        self.decide(identity, |realm| realm.reading(identity, filter)).unwrap_or(Reading::All)
+    fn may_subscribe(&self, identity: &Identity, filter: &str) -> ReadCoverage {
+        self.decide(identity, |realm| realm.reading(identity, filter)).unwrap_or(ReadCoverage::All)
     }
 
     fn may_read(&self, identity: &Identity, topic: &str) -> bool {
@@ -531,7 +535,7 @@ impl Decider for Guard {
     }
 }
 
-/// Returns the listener of a client, if that has files of its own.
+/// Returns a client's listener if that listener has its own files.
 fn listener_of(identity: &Identity) -> Option<&str> {
     identity.grant.as_ref()?.realm.as_deref()
 }

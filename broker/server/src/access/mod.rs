@@ -1,6 +1,8 @@
-//! Access control: an [`Authenticator`] verifies who a client is, and a [`Decider`] which topics the client may use.
+//! Access control: an [`Authenticator`] verifies who a client is, and a [`Authorizer`] determines which topics it may
+//! use.
 //!
-//! [`Guard`] is both, with a password file and an ACL file. [`Anonymous`], [`Users`] and [`Open`] need no files.
+//! [`AccessGuard`] implements both, using a password file and an ACL file. [`Anonymous`], [`Users`] and [`Open`] need
+//! no files.
 
 mod authority;
 mod credential;
@@ -21,55 +23,55 @@ pub(crate) use self::guard::{Fingerprints, Realm};
 pub use self::{
     authority::{AuthDecision, Authority, Denial, PendingDecision},
     credential::{Credential, SecretRef},
-    guard::{AccessError, AccessFiles, AccessOptions, Guard, Loaded},
+    guard::{AccessError, AccessFiles, AccessGuard, AccessOptions, Loaded},
 };
 
-/// Name of the replicated table with the users and ACL rules.
+/// Name of the replicated table that holds the users and ACL rules.
 pub(crate) const ACCOUNTS_TABLE: &str = "access";
 use crate::limits::cut;
-pub use primer_access::{Grant, Issuer, Reading};
+pub use primer_access::{Grant, Issuer, ReadCoverage};
 pub use primer_core::scope::Scope;
 pub use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
-/// Beginning of the client identifier under which a bridge publishes.
+/// Prefix of the client ID that a bridge publishes under.
 pub(crate) const BRIDGE_PREFIX: &str = "$bridge/";
 
-/// Creates the span of a connection whose client is not known yet. It has the error level, so that it is enabled at
-/// every log level, and no parent, so that it replaces the span of another connection instead of nesting in it.
+/// Creates the span for a connection whose client is not known yet. It uses the error level so that it is enabled at
+/// every log level, and has no parent so that it replaces another connection's span instead of nesting in it.
 pub(crate) fn connection_span(peer: SocketAddr) -> Span {
     tracing::error_span!(parent: None, "connection", %peer, client = Empty, user = Empty)
 }
 
-/// Identity of a client.
+/// A client's identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     /// Client identifier.
     pub client_id: Arc<str>,
     /// User name, if any.
     pub username: Option<Arc<str>>,
-    /// Network address of the client.
+    /// The client's network address.
     pub peer: SocketAddr,
-    /// Verification status of the user name.
+    /// Whether the user name has been verified.
     pub verification: Verification,
     /// True if the client is a program on this machine. False for web pages in a local browser, and for clients behind
     /// a proxy that does not report their address.
     pub is_local: bool,
     /// True if the user name comes from a verified client certificate.
     pub is_certified: bool,
-    /// Setting of the listener for clients without a user name, if any.
+    /// The listener's setting for anonymous clients, if any.
     pub allow_anonymous: Option<bool>,
     /// True if the client runs as root or as the broker's own user, sent no user name, and uses a listener with
     /// [`trusts_operators`](crate::options::ListenerOptions::trusts_operators). Such a client may do everything that
     /// any client may do.
     pub is_operator: bool,
-    /// Groups and rights from an [`Authority`], if an authority has admitted the client.
+    /// Groups and permissions, if the client was admitted by an [`Authority`].
     pub grant: Option<Arc<Grant>>,
-    /// Secret with which the client has logged in.
+    /// The secret that the client logged in with.
     pub credential: Credential,
 }
 
 impl Identity {
-    /// Returns the identity of a client at another machine, which has proven its user name if it has one.
+    /// Returns the identity of a client on another machine. Its user name, if any, is treated as verified.
     #[must_use]
     pub fn remote(client_id: Arc<str>, username: Option<Arc<str>>, peer: SocketAddr) -> Self {
         Self {
@@ -109,63 +111,64 @@ impl Identity {
         self.names_len() + self.grant.as_deref().map_or(0, Grant::bytes)
     }
 
-    /// Returns true for a bridge of this broker. A client can choose its names, but has an address.
+    /// Returns true for one of this broker's own bridges. A client can choose the same names, but unlike a bridge, it
+    /// has a real address.
     pub(crate) fn is_bridge(&self) -> bool {
         let has_names = self.client_id.starts_with(BRIDGE_PREFIX) && self.proven() == self.client_id.get(1..);
         has_names && self.peer.ip().is_unspecified()
     }
 
-    /// Returns true for a device without credentials, which may only ask for them.
+    /// Returns true for a device without credentials, which may do nothing but request them.
     #[must_use]
     pub fn is_provisioning(&self) -> bool {
-        self.grant.as_deref().is_some_and(Grant::is_to_provision)
+        self.grant.as_deref().is_some_and(Grant::is_provisioning_grant)
     }
 
-    /// Returns true if the grant has ended at this time, in milliseconds since 1970.
+    /// Returns true if the grant has expired by `unix_ms`, in milliseconds since the Unix epoch.
     pub(crate) fn is_expired(&self, unix_ms: u64) -> bool {
         self.grant.as_ref().is_some_and(|grant| grant.is_expired(unix_ms))
     }
 
-    /// Returns true if neither identity has a grant, or if both grants give the same rights.
-    pub(crate) fn has_grant_of(&self, other: &Self) -> bool {
+    /// Returns true if neither identity has a grant, or if both grants confer the same permissions.
+    pub(crate) fn has_same_grant(&self, other: &Self) -> bool {
         match (&self.grant, &other.grant) {
-            (Some(own), Some(other)) => own.has_rights_of(other),
+            (Some(own), Some(other)) => own.has_same_permissions(other),
             (own, other) => own.is_none() && other.is_none(),
         }
     }
 
-    /// Returns the length in bytes of the names, which the client chooses.
+    /// Returns the total length in bytes of the client-chosen names.
     pub(crate) fn names_len(&self) -> usize {
         self.client_id.len() + self.username.as_deref().map_or(0, str::len)
     }
 
-    /// Returns the tenant that pays for what the client leaves in a shared room.
+    /// Returns the tenant that is charged for the client's use of shared capacity.
     #[must_use]
     pub fn tenant(&self) -> TenantId {
         TenantId::of_user(self.proven())
     }
 
-    /// Returns the user name if it was proven.
+    /// Returns the user name if it has been verified.
     #[must_use]
     pub fn proven(&self) -> Option<&str> {
         self.username.as_deref().filter(|_| self.verification == Verification::Proven)
     }
 }
 
-/// Verification status of a user name.
+/// Whether a user name has been verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verification {
-    /// Proven by a password or a certificate.
+    /// Verified by a password or a certificate.
     Proven,
-    /// Stated by the client, and not verified.
+    /// Claimed by the client, but not verified.
     Claimed,
 }
 
-/// Beginning of the client identifiers of the command line. A node that sends devices away still admits such a client,
-/// under the same users and rules.
+/// Prefix of the CLI's client IDs. A node that is turning devices away still admits such a client, subject to the same
+/// users and rules.
 pub const COMMAND_LINE_PREFIX: &str = "primer-cli-";
 
-/// Returns true if the broker or the command line has made up a client identifier.
+/// Returns true if the client ID was generated by the broker or the CLI.
 #[must_use]
 pub fn is_assigned(client_id: &str) -> bool {
     client_id.starts_with(COMMAND_LINE_PREFIX)
@@ -177,49 +180,50 @@ pub(crate) fn is_loopback(peer: SocketAddr) -> bool {
     peer.ip().to_canonical().is_loopback()
 }
 
-/// Login attempt: the contents of a CONNECT packet and its origin.
+/// A login attempt: the contents of a CONNECT packet and where it came from.
 #[derive(Debug, Clone, Copy)]
 pub struct Attempt<'a> {
     /// Client identifier, assigned by the server if the client sent none.
     pub client_id: &'a str,
-    /// User name.
+    /// User name from CONNECT or from the client certificate.
     pub username: Option<&'a str>,
-    /// Password.
+    /// Password from CONNECT.
     pub password: Option<&'a [u8]>,
-    /// Network address of the client.
+    /// The client's network address.
     pub peer: SocketAddr,
     /// Name of the listener.
     pub listener: &'a str,
-    /// True if the user name comes from a verified client certificate. No password is required then.
+    /// True if the user name comes from a verified client certificate, in which case no password is required.
     pub is_certified: bool,
-    /// Setting of the listener for clients without a user name, if any.
+    /// The listener's setting for anonymous clients, if any.
     pub allow_anonymous: Option<bool>,
-    /// True if root or the broker's own user connects, on a listener that trusts operators.
+    /// True if the client runs as root or as the broker's own user, on a listener that trusts operators.
     pub is_operator: bool,
 }
 
 /// Verifies the identity of clients.
 pub trait Authenticator: Send + Sync + 'static {
-    /// Admits a client and returns how far its user name is verified, or refuses it with the reason code for CONNACK.
+    /// Admits a client and returns whether its user name is verified, or rejects it with a CONNACK reason code.
     ///
     /// # Errors
-    /// 0x86 for a wrong user name or password, 0x87 for a client that is not allowed to connect.
+    /// Returns 0x86 for a wrong user name or password, and 0x87 for a client that is not allowed to connect.
     fn authenticate(&self, attempt: &Attempt<'_>) -> Result<Verification, ReasonCode>;
 
-    /// Asks the [authorities](Authority) about a client. Returns `None`, or yields `NotMine(None)`, to leave the
-    /// decision to [`authenticate`](Self::authenticate). The [`Decider`] has to enforce the grant, as [`Guard`] does.
+    /// Consults the [authorities](Authority) about a client. Return `None`, or yield `NotMine(None)`, to leave the
+    /// decision to [`authenticate`](Self::authenticate). The [`Authorizer`] must enforce the grant, as [`AccessGuard`]
+    /// does.
     fn consult<'a>(&'a self, _: &'a Node, _: &'a Attempt<'a>) -> Option<PendingDecision<'a>> {
         None
     }
 
-    /// Returns the credential of a login, which counts if the login succeeds. Called before the password is checked, so
-    /// that a change during the check ends the login too.
+    /// Returns the credential to attach to a login if it succeeds. This is called before the password is checked, so
+    /// that a change during the check also ends the login.
     fn credential(&self, _listener: &str, _username: Option<&str>, _password: &[u8]) -> Credential {
         Credential::default()
     }
 
-    /// Returns true if a listener has users and rules of its own. Its clients then get a grant with its name as the
-    /// [`realm`](Grant::realm), which stays with their sessions and wills.
+    /// Returns true if a listener has its own users and rules. Its clients then get a grant with the listener's name as
+    /// the [`realm`](Grant::realm), which stays with their sessions and wills.
     fn is_realm(&self, _listener: &str) -> bool {
         false
     }
@@ -230,39 +234,39 @@ pub trait Authenticator: Send + Sync + 'static {
         true
     }
 
-    /// Returns true if `newcomer` may take over the session of `owner`, which has the same client identifier. Otherwise
-    /// `newcomer` is refused (0x85).
+    /// Returns true if `newcomer` may take over the session of `owner`, which has the same client identifier.
+    /// Otherwise, `newcomer` is rejected (0x85).
     ///
-    /// By default, a session belongs to its user as long as the user exists. Other users can neither end its connection
-    /// nor receive its messages. A session without a proven user name is open to every client. A client identifier that
-    /// equals a user name belongs to that user, so that nobody can block it by connecting first.
+    /// By default, a session belongs to its user for as long as that user exists. Other users can neither close its
+    /// connection nor receive its messages. A session without a verified user name is open to any client. A client
+    /// identifier that equals a user name belongs to that user, so that nobody can block it by connecting first.
     fn may_take_over(&self, owner: &Identity, newcomer: &Identity) -> bool {
-        is_its(owner, newcomer) || !self.may_stay(owner)
+        owns_session(owner, newcomer) || !self.may_stay(owner)
     }
 
-    /// Returns true if a user of this name exists or has rights. A device cannot claim such a name.
+    /// Returns true if a user with this name exists or has permissions. A device cannot claim such a name.
     fn knows_user(&self, _name: &str) -> bool {
         false
     }
 
-    /// Returns the guard behind this authenticator. Only with a guard does the broker accept the commands about users
-    /// and ACL rules ([`accounts`](crate::accounts)).
-    fn guard(&self) -> Option<&Guard> {
+    /// Returns the guard behind this authenticator. The broker only accepts user and ACL commands
+    /// ([`accounts`](crate::accounts)) if there is one.
+    fn guard(&self) -> Option<&AccessGuard> {
         None
     }
 
-    /// Returns true if [`authenticate`](Self::authenticate) computes or waits for a long time. It then runs on a thread
-    /// for blocking work, for a few clients at a time.
+    /// Returns true if [`authenticate`](Self::authenticate) is CPU-intensive or may block. It then runs on a blocking
+    /// thread, for a few clients at a time.
     fn is_slow(&self) -> bool;
 
-    /// Returns the SCRAM-SHA-256 credentials of a user; `None` for an unknown user.
+    /// Returns a user's SCRAM-SHA-256 credentials, or `None` for an unknown user.
     fn credentials(&self, username: &str) -> Option<Credentials>;
 
     /// Returns true if clients may authenticate with SCRAM-SHA-256 (enhanced authentication).
     fn offers_scram(&self) -> bool;
 }
 
-/// Use of a topic.
+/// The kind of access to a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     /// Subscribing or receiving.
@@ -272,32 +276,33 @@ pub enum Action {
 }
 
 /// Decides which topics clients may use.
-pub trait Decider: Send + Sync + 'static {
+pub trait Authorizer: Send + Sync + 'static {
     /// Returns true if `identity` may publish to `topic`.
     fn may_publish(&self, identity: &Identity, topic: &str, qos: QoS, retain: bool) -> bool;
 
-    /// Returns the extent to which `identity` may read the topics that match `filter`. [`Reading::None`] refuses the
-    /// subscription; with [`Reading::Some`], the broker calls [`may_read`](Self::may_read) for each message.
+    /// Returns the extent to which `identity` may read the topics that match `filter`. [`ReadCoverage::None`] rejects
+    /// the subscription; with [`ReadCoverage::Some`], the broker calls [`may_read`](Self::may_read) for each message.
     ///
-    /// The filter of a shared subscription comes without its prefix. A queue has its own name (`$queue/NAME`,
-    /// `$dead/NAME`), and browsing a queue is `$browse/NAME`; both require [`Reading::All`].
-    fn may_subscribe(&self, identity: &Identity, filter: &str) -> Reading;
+    /// A shared subscription's filter is passed without its prefix. A queue is checked under its own name
+    /// (`$queue/NAME`, `$dead/NAME`), and browsing a queue under `$browse/NAME`; both require [`ReadCoverage::All`].
+    fn may_subscribe(&self, identity: &Identity, filter: &str) -> ReadCoverage;
 
-    /// Returns true if `identity` may receive messages that are published to `topic`.
+    /// Returns true if `identity` may receive messages published to `topic`.
     fn may_read(&self, identity: &Identity, topic: &str) -> bool;
 
-    /// Returns the topics of `filter` that `identity` may read, or more. Other nodes of a cluster then send no other
-    /// messages for the subscription. With `None`, they send all messages that match the filter.
+    /// Returns the topics under `filter` that `identity` may read, or a superset of them. Other cluster nodes then
+    /// forward only those messages for the subscription. With `None`, they forward every message that matches the
+    /// filter.
     fn scope(&self, _identity: &Identity, _filter: &str) -> Option<Scope> {
         None
     }
 
-    /// Returns the rule behind a denial, for an operator. `topic` can be a filter. May take some milliseconds.
+    /// Describes the rule behind a denial, for an operator. `topic` may be a filter. This may take a few milliseconds.
     fn explain(&self, _identity: &Identity, _topic: &str, _action: Action) -> String {
         "denied by the embedding application's access rules".to_owned()
     }
 
-    /// Returns false if every client without a grant may read every topic. The broker then skips the checks.
+    /// Returns false if every client without a grant may read every topic, which lets the broker skip the checks.
     fn restricts_reading(&self) -> bool {
         true
     }
@@ -308,13 +313,13 @@ pub trait Decider: Send + Sync + 'static {
     }
 }
 
-/// Returns true if `newcomer` may use the session of `owner` by default: see [`Authenticator::may_take_over`].
-fn is_its(owner: &Identity, newcomer: &Identity) -> bool {
+/// The default policy for whether `newcomer` may use the session of `owner`; see [`Authenticator::may_take_over`].
+fn owns_session(owner: &Identity, newcomer: &Identity) -> bool {
     let Some(user) = owner.proven() else { return true };
     newcomer.is_operator || newcomer.proven().is_some_and(|name| name == user || name == &*newcomer.client_id)
 }
 
-/// Authenticator that admits every client.
+/// An authenticator that admits every client.
 #[derive(Debug, Default)]
 pub struct Anonymous;
 
@@ -340,7 +345,7 @@ impl Authenticator for Anonymous {
     }
 }
 
-/// Authenticator with a fixed list of users. Stores only SCRAM credentials, not passwords.
+/// An authenticator with a fixed list of users. It stores only SCRAM credentials, not passwords.
 #[derive(Debug, Default)]
 pub struct Users {
     users: BTreeMap<Box<str>, Credentials>,
@@ -382,13 +387,13 @@ impl Authenticator for Users {
     }
 }
 
-/// Decider that allows every client to publish and subscribe to all topics, with two exceptions. Only the broker
-/// publishes to `$SYS`, except for the branch of bridges. Commands (`$CONTROL/...`) are accepted only from this
-/// machine; otherwise every client on the network could delete queues.
+/// An authorizer that allows every client to publish and subscribe to all topics, with two exceptions. Only the broker
+/// may publish to `$SYS`, apart from the bridge state branch. Commands (`$CONTROL/...`) are only accepted from this
+/// machine; otherwise, any client on the network could delete queues.
 #[derive(Debug, Default)]
 pub struct Open;
 
-impl Decider for Open {
+impl Authorizer for Open {
     fn explain(&self, _: &Identity, topic: &str, _: Action) -> String {
         if is_sys(topic) {
             "only the broker can publish to $SYS topics"
@@ -405,8 +410,8 @@ impl Decider for Open {
         !is_sys(topic)
     }
 
-    fn may_subscribe(&self, _: &Identity, _: &str) -> Reading {
-        Reading::All
+    fn may_subscribe(&self, _: &Identity, _: &str) -> ReadCoverage {
+        ReadCoverage::All
     }
 
     fn may_read(&self, _: &Identity, _: &str) -> bool {
@@ -418,33 +423,35 @@ impl Decider for Open {
     }
 }
 
-/// Branch of `$SYS` to which mosquitto's bridges publish their connection state. By default, their will and a retained
+/// The branch of `$SYS` where mosquitto's bridges publish their connection state. By default, their will and a retained
 /// message go to `$SYS/broker/connection/CLIENT/state`.
 const BRIDGES: &str = "$SYS/broker/connection/";
 
-/// Returns true for the topics of `$SYS` that describe one node. Subscribers at all nodes of a cluster see the others.
-pub(crate) fn is_of_one_node(topic: &str) -> bool {
+/// Returns true for `$SYS` topics that describe a single node. The others are visible to subscribers on every cluster
+/// node.
+pub(crate) fn is_node_local_sys_topic(topic: &str) -> bool {
     is_sys(topic) && !topic.starts_with("$SYS/brokers/")
 }
 
 /// Returns true if only the broker may publish to the topic.
 pub(crate) fn is_sys(topic: &str) -> bool {
-    (topic.starts_with("$SYS/") || topic == "$SYS") && !is_of_bridges(topic)
+    (topic.starts_with("$SYS/") || topic == "$SYS") && !is_bridge_state_topic(topic)
 }
 
-/// Returns true if bridges publish their connection state to the topic.
-pub(crate) fn is_of_bridges(topic: &str) -> bool {
+/// Returns true if this is a topic where bridges publish their connection state.
+pub(crate) fn is_bridge_state_topic(topic: &str) -> bool {
     topic.strip_prefix(BRIDGES).is_some_and(|rest| !rest.is_empty())
 }
 
-/// Returns a name for logs. Devices send their secrets as user names, and some as client identifiers too.
+/// Redacts a name for logging if it looks like a secret. Devices send their secrets as user names, and some as client
+/// IDs too.
 pub(crate) fn without_secret(name: &str) -> &str {
     let is_jwt = name.starts_with("eyJ") && name.split('.').count() == 3;
     if looks_like_secret(name) || is_jwt { "(secret)" } else { name }
 }
 
-/// Returns the address that stands for one customer: an IPv4 address, or the /64 prefix of an IPv6 address.
-pub(crate) fn network_of(ip: IpAddr) -> IpAddr {
+/// Returns the address that represents one customer: an IPv4 address, or the /64 prefix of an IPv6 address.
+pub(crate) fn customer_network(ip: IpAddr) -> IpAddr {
     match ip.to_canonical() {
         IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
         ip => ip,
@@ -456,7 +463,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_are_taken_from_this_machine_alone() {
+    fn commands_are_only_accepted_from_loopback() {
         let may = |peer: &str, topic: &str| {
             let peer: SocketAddr = peer.parse().unwrap();
             let verification = Verification::Claimed;

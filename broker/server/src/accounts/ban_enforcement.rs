@@ -1,4 +1,4 @@
-//! Changes of bans, and their effect on sessions.
+//! Updates bans and applies them to sessions.
 
 use primer::error::TableError;
 
@@ -8,10 +8,10 @@ use crate::{
     session::{authorization, hub::Hub},
 };
 
-/// Sets or lifts a ban, and removes the ended bans.
+/// Sets or lifts a ban, and removes expired bans.
 pub(crate) fn set(hub: &Hub, kind: BanKind, who: &str, ban: Option<&Ban>) -> Result<(), TableError> {
     let table = hub.plane.node.shared_table(TABLE);
-    // A removal counts at all nodes, so one wrong clock must not decide.
+    // A removal affects all nodes, so a single wrong clock must not trigger one.
     let has_ended = |value: &[u8]| hub.plane.clock.is_agreed() && in_force(&hub.plane.node, value).is_none();
     for (key, _) in table.entries("").iter().filter(|(_, value)| has_ended(value)) {
         table.set(key, None)?;
@@ -21,8 +21,8 @@ pub(crate) fn set(hub: &Hub, kind: BanKind, who: &str, ban: Option<&Ban>) -> Res
     Ok(())
 }
 
-/// Enforces the new bans of other nodes. `known` is the number of their changes at the last call.
-pub(crate) fn follow_cluster(hub: &Hub, known: &mut u64) {
+/// Enforces new bans from other nodes. `known` is their change count at the previous call.
+pub(crate) fn apply_cluster_changes(hub: &Hub, known: &mut u64) {
     let changes = hub.plane.node.backend().find_shared_table(TABLE).map_or(0, |table| table.foreign_changes());
     if std::mem::replace(known, changes) != changes {
         blocking::run(true, || authorization::check_logins(hub));

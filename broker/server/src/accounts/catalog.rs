@@ -1,4 +1,4 @@
-//! Users, ACL rules and requirements as definitions that a file can contain.
+//! Exposes users, ACL rules and requirements as definitions that can be managed from a file.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,7 +7,8 @@ use std::{
 
 use primer::internal::{
     frontend::{
-        Author, Catalog, CatalogChanges, CatalogFuture, DefinitionKey, DefinitionKind, Definitions, parse_definition,
+        Catalog, CatalogChanges, CatalogFuture, DefinitionAuthor, DefinitionKey, DefinitionKind, Definitions,
+        parse_definition,
     },
     system,
 };
@@ -19,9 +20,9 @@ use primer_access::{
 use primer_diagnostic::{Context, Diagnostic};
 use serde_json::{Value, json};
 
-use super::{TABLE, apply, follow_cluster, markers};
+use super::{TABLE, apply, apply_cluster_changes, markers};
 use crate::{
-    access::Guard,
+    access::AccessGuard,
     commands::access::Requirement,
     limits::{MANAGED_RULES_MAX, MANAGED_USERS_MAX, USER_NAME_BYTES_MAX},
     session::hub::Hub,
@@ -33,11 +34,11 @@ const PASSWORD_HASH: &str = "password_hash";
 /// One catalog covers all four kinds, so that a rule can move from a user to a group without a gap.
 pub(crate) struct AccountCatalog {
     pub(crate) hub: Arc<Hub>,
-    pub(crate) guard: Guard,
+    pub(crate) guard: AccessGuard,
 }
 
 /// Returns the definition that contains a rule.
-pub(crate) fn key_of_rule(rule: &AclRule) -> DefinitionKey {
+pub(crate) fn rule_definition_key(rule: &AclRule) -> DefinitionKey {
     let name = rule.name.as_deref().unwrap_or_default();
     match rule.who {
         AclSubject::User => DefinitionKind::User.key(name),
@@ -46,15 +47,16 @@ pub(crate) fn key_of_rule(rule: &AclRule) -> DefinitionKey {
     }
 }
 
-pub(crate) fn key_of_requirement(requirement: Requirement) -> DefinitionKey {
+pub(crate) fn requirement_definition_key(requirement: Requirement) -> DefinitionKey {
     DefinitionKind::Requirement.key(match requirement {
         Requirement::Login => "login",
         Requirement::Rule => "acl",
     })
 }
 
-/// Rejects a change of users or rules that would have no effect, because this node reads them from mosquitto's files.
-pub(crate) fn check_source(guard: &Guard, requirement: Requirement) -> Result<(), Diagnostic> {
+/// Rejects a change to users or rules that would have no effect because this node reads them from mosquitto-style
+/// files.
+pub(crate) fn check_source(guard: &AccessGuard, requirement: Requirement) -> Result<(), Diagnostic> {
     let realm = guard.in_force();
     let (file, what) = match requirement {
         Requirement::Login => (realm.users_file, "users"),
@@ -125,10 +127,10 @@ fn resolve_hash(wanted: &Value, stored: Option<&Value>) -> Result<Option<Hash>, 
 }
 
 /// Returns the table entries that store a definition.
-fn entries_of(key: &DefinitionKey, value: Option<&Value>) -> Result<BTreeMap<String, String>, Diagnostic> {
+fn table_entries_for(key: &DefinitionKey, value: Option<&Value>) -> Result<BTreeMap<String, String>, Diagnostic> {
     let Some(value) = value else { return Ok(BTreeMap::new()) };
     if key.kind == DefinitionKind::Requirement {
-        let entry = if *key == key_of_requirement(Requirement::Login) { REQUIRE_LOGIN } else { REQUIRE_RULE };
+        let entry = if *key == requirement_definition_key(Requirement::Login) { REQUIRE_LOGIN } else { REQUIRE_RULE };
         return Ok((*value == true).then(|| (entry.to_owned(), PRESENT.to_owned())).into_iter().collect());
     }
     let rules = rules_of(key, value)?.into_iter().map(|rule| (rule.key(), PRESENT.to_owned()));
@@ -142,16 +144,16 @@ impl AccountCatalog {
         let stored = self.list();
         let mut edits = Vec::new();
         for (key, value) in changes {
-            let before = entries_of(key, stored.get(key))?;
-            let after = entries_of(key, value.as_ref())?;
+            let before = table_entries_for(key, stored.get(key))?;
+            let after = table_entries_for(key, value.as_ref())?;
             for entry in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
                 if before.get(entry) != after.get(entry) {
                     edits.push((entry.clone(), after.get(entry).cloned()));
                 }
             }
         }
-        // Additions come before removals, and enforcement starts last, so that no node denies anything in between that
-        // both the old and the new definitions allow.
+        // Apply additions before removals, and start enforcement last, so that no node temporarily denies something
+        // that both the old and new definitions allow.
         let is_requirement = |entry: &str| [REQUIRE_LOGIN, REQUIRE_RULE].contains(&entry);
         edits.sort_by_key(|(entry, value)| (value.is_none() != is_requirement(entry), is_requirement(entry)));
         Ok(edits)
@@ -164,16 +166,16 @@ impl Catalog for AccountCatalog {
     }
 
     fn list(&self) -> Definitions {
-        follow_cluster(&self.hub);
+        apply_cluster_changes(&self.hub);
         let accounts = self.guard.accounts();
         let mut rules: BTreeMap<DefinitionKey, Vec<AclRule>> = BTreeMap::new();
-        accounts.rules().for_each(|rule| rules.entry(key_of_rule(rule)).or_default().push(rule.clone()));
+        accounts.rules().for_each(|rule| rules.entry(rule_definition_key(rule)).or_default().push(rule.clone()));
         let mut all: Definitions = rules.into_iter().map(|(key, its)| (key, json!(Permissions::of(&its)))).collect();
         for (name, hash) in accounts.users.users() {
             all.entry(DefinitionKind::User.key(name)).or_default()[PASSWORD_HASH] = hash.to_string().into();
         }
-        all.insert(key_of_requirement(Requirement::Login), accounts.requires_login.into());
-        all.insert(key_of_requirement(Requirement::Rule), accounts.requires_rule.into());
+        all.insert(requirement_definition_key(Requirement::Login), accounts.requires_login.into());
+        all.insert(requirement_definition_key(Requirement::Rule), accounts.requires_rule.into());
         all
     }
 
@@ -182,13 +184,14 @@ impl Catalog for AccountCatalog {
         key: &DefinitionKey,
         wanted: &Value,
         stored: Option<&Value>,
-        author: Author,
+        author: DefinitionAuthor,
     ) -> Result<Value, Diagnostic> {
-        // The configuration is checked against itself, because a reload may be removing mosquitto's files.
-        let check_source = |what| if author == Author::Client { check_source(&self.guard, what) } else { Ok(()) };
+        // The configuration is checked against itself, because a reload may be removing the mosquitto-style files.
+        let check_source =
+            |what| if author == DefinitionAuthor::Client { check_source(&self.guard, what) } else { Ok(()) };
         if key.kind == DefinitionKind::Requirement {
             let requirement =
-                [Requirement::Login, Requirement::Rule].into_iter().find(|it| key_of_requirement(*it) == *key);
+                [Requirement::Login, Requirement::Rule].into_iter().find(|it| requirement_definition_key(*it) == *key);
             let requirement = requirement.ok_or("name must be `login` or `acl`")?;
             if stored != Some(wanted) {
                 check_source(requirement)?;
@@ -203,7 +206,7 @@ impl Catalog for AccountCatalog {
         if let Some(hash) = resolve_hash(wanted, stored)? {
             check_username(&key.name)?;
             check_source(Requirement::Login)?;
-            if self.guard.lists_user(&key.name) && author == Author::Client {
+            if self.guard.lists_user(&key.name) && author == DefinitionAuthor::Client {
                 return Err(
                     Diagnostic::new("user is already defined in `access.users`").with_hint("remove one of them")
                 );

@@ -1,7 +1,7 @@
-//! Comparison of the password and ACL files of the nodes. A client that moves between nodes with different files is
-//! refused at one of them, or loses messages that it may read at the other.
+//! Compares the nodes' password and ACL files. A client that moves between nodes with different files may be rejected
+//! by one of them, or lose messages that it may read on the other.
 //!
-//! Each node writes the fingerprints of its files into a shared table, and only when they change.
+//! Each node writes its files' fingerprints to a shared table, but only when they change.
 
 use primer::internal::cluster::Peer;
 
@@ -14,7 +14,7 @@ use crate::{
 
 const TABLE: &str = "access_files";
 
-/// Tells the other nodes the fingerprints of this node's files, if these have changed.
+/// Publishes this node's file fingerprints to the other nodes if they have changed.
 pub(crate) fn announce(plane: &Plane, access: &AccessControl) {
     let node = &plane.node;
     let Some((guard, cluster)) = access.authenticator.guard().zip(node.cluster()) else { return };
@@ -27,12 +27,12 @@ pub(crate) fn announce(plane: &Plane, access: &AccessControl) {
     let key = cluster.node().to_string();
     let value = serde_json::to_vec(&own).ok();
     if table.get(&key) != value {
-        // The table has room for thousands of nodes.
+        // The table has capacity for thousands of nodes.
         let _ = table.set(&key, value.as_deref());
     }
 }
 
-/// Returns the alarms about files that have no effect, or that differ between the nodes.
+/// Returns alarms for files that have no effect or that differ between nodes.
 pub(crate) fn alarms(plane: &Plane, access: &AccessControl) -> Vec<Finding> {
     let unused = access.authenticator.guard().into_iter().flat_map(|guard| guard.unused_files());
     let advice = "remove the file's setting from `[access]`; to keep its contents, run `primer acl import` first";
@@ -43,7 +43,7 @@ pub(crate) fn alarms(plane: &Plane, access: &AccessControl) -> Vec<Finding> {
     unused.chain(overridden).chain(differences(plane, access)).collect()
 }
 
-/// Returns an alarm for each file that differs between this node and a node that answers.
+/// Returns an alarm for each file that differs between this node and a reachable node.
 fn differences(plane: &Plane, access: &AccessControl) -> Vec<Finding> {
     let node = &plane.node;
     let Some((table, cluster)) = node.backend().find_shared_table(TABLE).zip(node.cluster()) else { return Vec::new() };
@@ -55,13 +55,14 @@ fn differences(plane: &Plane, access: &AccessControl) -> Vec<Finding> {
     let mut nodes: Vec<_> = serving.filter_map(with_files).collect();
     nodes.sort();
     let own = access.authenticator.guard().map(|guard| guard.fingerprints()).unwrap_or_default();
-    own.keys().filter_map(|file| of_file(file, &nodes)).collect()
+    own.keys().filter_map(|file| version_mismatch_alarm(file, &nodes)).collect()
 }
 
-/// Returns an alarm if the nodes have several versions of a file. All nodes use the same words, so it is one alarm.
-fn of_file(file: &str, nodes: &[(String, Fingerprints)]) -> Option<Finding> {
+/// Returns an alarm if the nodes have different versions of a file. All nodes produce the same text, so it appears as a
+/// single alarm.
+fn version_mismatch_alarm(file: &str, nodes: &[(String, Fingerprints)]) -> Option<Finding> {
     let mut versions: Vec<(&Option<String>, Vec<&str>)> = Vec::new();
-    // A node that lacks a listener has no entry for its files.
+    // A node that doesn't have a listener has no entry for that listener's files.
     for (name, fingerprint) in nodes.iter().filter_map(|(name, files)| Some((name, files.get(file)?))) {
         match versions.iter_mut().find(|(known, _)| *known == fingerprint) {
             Some((_, names)) => names.push(name),

@@ -1,7 +1,7 @@
-//! A second record of the two requirements: an empty file in the data directory for each one that is on.
+//! A backup record of the two requirements: an empty file in the data directory for each one that is enabled.
 //!
-//! A missing entry of the table means that a requirement is off. Without these files, a damaged store, or a dump that
-//! is restored over it, would open the broker to everybody.
+//! A missing table entry means that a requirement is disabled. Without these files, a corrupt store, or a dump restored
+//! over it, would open the broker to everyone.
 
 use std::{
     fs::{self, File},
@@ -18,10 +18,10 @@ use crate::{
     settings::Settings,
 };
 
-/// Keys of the table, each with the name of its file.
+/// Table keys and their marker file names.
 const MARKERS: [(&str, &str); 2] = [(REQUIRE_LOGIN, "REQUIRE_LOGIN"), (REQUIRE_RULE, "REQUIRE_RULE")];
 
-/// Waits until the files agree with the table. One thread at a time writes them, so a hung disk holds up no client.
+/// Waits until the files match the table. Only one thread writes them at a time, so a hung disk doesn't stall clients.
 pub(crate) async fn saved(hub: &Arc<Hub>) {
     let turn = Arc::clone(&hub.access.marker_writer).lock_owned().await;
     let hub = Arc::clone(hub);
@@ -29,11 +29,11 @@ pub(crate) async fn saved(hub: &Arc<Hub>) {
         save(&hub.settings, &hub.plane.node.table(super::TABLE));
         drop(turn);
     });
-    // The task is cancelled only when the process ends.
+    // The task is only canceled when the process exits.
     let _ = saving.await;
 }
 
-/// Makes the files agree with the table. Blocks.
+/// Updates the files to match the table. This blocks.
 pub(super) fn save(settings: &Settings, table: &Table) {
     let Some(directory) = directory(settings) else { return };
     for (key, name) in MARKERS {
@@ -44,8 +44,8 @@ pub(super) fn save(settings: &Settings, table: &Table) {
     }
 }
 
-/// Turns on each requirement that has its file, and that the store has lost. Called before the node joins its cluster,
-/// so that every change in the cluster wins against these entries.
+/// Re-enables each requirement that has a marker file but is missing from the store. Called before the node joins its
+/// cluster, so that any change in the cluster wins over these entries.
 pub(super) fn restore(settings: &Settings, plane: &Plane, table_name: &str) {
     let Some(directory) = directory(settings) else { return };
     for (key, name) in MARKERS.into_iter().filter(|(_, name)| directory.join(name).exists()) {
@@ -62,7 +62,7 @@ pub(super) fn restore(settings: &Settings, plane: &Plane, table_name: &str) {
     }
 }
 
-/// Returns the data directory, unless the host program has a disk of its own.
+/// Returns the data directory, unless the host program supplies its own disk.
 fn directory(settings: &Settings) -> Option<PathBuf> {
     let options = settings.options();
     let data = options.data.as_ref().filter(|_| options.ports.disk.is_none())?;

@@ -1,6 +1,5 @@
-//! Users and ACL rules that commands manage at run time, once for the whole cluster
-//! (docs/design/access.md#users-and-rules). They are the entries of a shared table, which this module passes to the
-//! broker's [`Guard`].
+//! Cluster-wide users and ACL rules, managed by commands at runtime (docs/design/access.md#users-and-rules). They are
+//! stored in a shared table, which this module passes to the broker's [`AccessGuard`].
 
 pub(crate) mod ban_enforcement;
 pub(crate) mod catalog;
@@ -11,7 +10,7 @@ pub(crate) mod new_node;
 use std::sync::Arc;
 
 use crate::{
-    access::Guard,
+    access::AccessGuard,
     blocking,
     session::{
         authorization,
@@ -19,10 +18,10 @@ use crate::{
     },
 };
 
-/// Name of the table with the accounts.
+/// Name of the accounts table.
 pub const TABLE: &str = crate::access::ACCOUNTS_TABLE;
 
-/// Name of the table with the keys of the REST API.
+/// Name of the table of REST API keys.
 pub const KEYS_TABLE: &str = "api_keys";
 
 /// Returns true if the node has a user, a rule, a requirement or an API key.
@@ -31,8 +30,8 @@ pub(crate) fn exist(plane: &Plane) -> bool {
     tables.any(|table| !table.entries("").is_empty())
 }
 
-/// Gives the guard the accounts of the store. Must be called before the sessions are restored, because their messages
-/// and wills are dropped if their rights are missing.
+/// Loads the stored accounts into the guard. Must be called before the sessions are restored, because their messages
+/// and wills are dropped if their permissions are missing.
 pub(crate) fn restore(hub: &Hub) {
     markers::restore(&hub.settings, &hub.plane, TABLE);
     if let Some((guard, table)) = hub.access.authenticator.guard().zip(hub.plane.node.backend().find_table(TABLE)) {
@@ -42,7 +41,7 @@ pub(crate) fn restore(hub: &Hub) {
 }
 
 /// Applies the changes that other nodes have made since the last call.
-pub(crate) fn follow_cluster(hub: &Arc<Hub>) {
+pub(crate) fn apply_cluster_changes(hub: &Arc<Hub>) {
     let Some((guard, table)) = hub.access.authenticator.guard().zip(hub.plane.node.backend().find_shared_table(TABLE))
     else {
         return;
@@ -54,8 +53,8 @@ pub(crate) fn follow_cluster(hub: &Arc<Hub>) {
     }
 }
 
-/// Applies the present table to new clients, and to all sessions.
-pub(crate) fn apply(hub: &Hub, guard: &Guard) {
+/// Applies the current table to new clients and to all existing sessions.
+pub(crate) fn apply(hub: &Hub, guard: &AccessGuard) {
     blocking::run(true, || {
         let table = hub.plane.node.shared_table(TABLE);
         guard.set_accounts(&table);
@@ -63,7 +62,7 @@ pub(crate) fn apply(hub: &Hub, guard: &Guard) {
     });
 }
 
-/// Checks every session against the present users and rights.
+/// Rechecks every session against the current users and permissions.
 pub(crate) fn check_sessions(hub: &Hub) {
     hub.access.count_change();
     for session in hub.registry.all() {
@@ -71,7 +70,7 @@ pub(crate) fn check_sessions(hub: &Hub) {
     }
 }
 
-/// Returns true if a change of this shared table decides about clients, and so must be applied at once.
-pub(crate) fn decides_access(name: &str) -> bool {
+/// Returns true if changes to this shared table affect client access and must therefore be applied immediately.
+pub(crate) fn affects_access(name: &str) -> bool {
     name == TABLE || name == crate::bans::TABLE
 }

@@ -1,8 +1,8 @@
-//! A node that has never had the accounts of its cluster, and therefore admits nobody but its operator.
+//! Handles a node that has never received its cluster's accounts, and therefore admits only its operator.
 //!
-//! The wait ends when the node has the same accounts as a node that does not wait. If all nodes are new, it ends when
-//! each has reached all its seeds: until then, the one that is missing may be the one that requires a login.
-//! A seed whose own configuration requires a login waits only for a limited time, so that it can start a cluster alone.
+//! The wait ends when the node has the same accounts as a node that is not waiting. If all nodes are new, it ends when
+//! each has reached all its seeds, since until then a missing node might be the one that requires a login. A seed whose
+//! own configuration requires a login only waits for a limited time, so that it can start a cluster on its own.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -20,7 +20,7 @@ use crate::{
     session::hub::{Hub, Plane},
 };
 
-/// Key in the node's own table that is present once the wait is over.
+/// Key in the node's own table that is set once the wait is over.
 pub(crate) const HAS_ACCOUNTS: &str = "has_accounts";
 
 pub(crate) const REFUSAL: &str = "this node has not received the cluster's users yet (hint: start its seed \
@@ -29,12 +29,12 @@ pub(crate) const REFUSAL: &str = "this node has not received the cluster's users
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Serialize, Deserialize)]
-struct GetKnowledge;
+struct GetAccountsState;
 
-impl Call for GetKnowledge {
+impl Call for GetAccountsState {
     const CHANNEL: &'static str = "$cluster/access/knowledge";
     type State = Hub;
-    type Reply = Knowledge;
+    type Reply = AccountsState;
 
     async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
         Some(knowledge(hub))
@@ -42,20 +42,20 @@ impl Call for GetKnowledge {
 }
 
 #[derive(PartialEq, Serialize, Deserialize)]
-enum Knowledge {
+enum AccountsState {
     /// The node has the accounts with this fingerprint.
     Accounts(String),
-    /// The node waits, and has the rows of all nodes that it has heard of.
+    /// The node is waiting, and has the rows of every node that it has heard of.
     MetAll,
     Nothing,
 }
 
-/// Answers the questions of other new nodes.
+/// Registers the handler for queries from other new nodes.
 pub(crate) fn serve(hub: &Arc<Hub>) {
-    hub.plane.node.backend().channels().serve_call::<GetKnowledge>(hub);
+    hub.plane.node.backend().channels().serve_call::<GetAccountsState>(hub);
 }
 
-/// Begins the wait if the node is new to its cluster.
+/// Starts waiting if the node is new to its cluster.
 pub(crate) fn start(hub: &Arc<Hub>) {
     let node = &hub.plane.node;
     let Some(cluster) = node.cluster().filter(|_| hub.access.authenticator.guard().is_some()).cloned() else { return };
@@ -74,25 +74,25 @@ pub(crate) fn start(hub: &Arc<Hub>) {
     hub.access.lacks_accounts.store(true, Ordering::Release);
     let hub = Arc::clone(hub);
     primer::internal::system::spawn(async move {
-        while !have_arrived(&hub, &cluster).await {
+        while !accounts_have_arrived(&hub, &cluster).await {
             if hub.shutdown.is_stopping() {
                 return;
             }
             sleep(POLL_INTERVAL).await;
         }
-        super::follow_cluster(&hub);
+        super::apply_cluster_changes(&hub);
         remember(&hub.plane);
         hub.access.lacks_accounts.store(false, Ordering::Release);
     });
 }
 
-/// Returns true while the node admits nobody.
+/// Returns true while the node is rejecting all clients.
 pub(crate) fn is_waiting(plane: &Plane, access: &AccessControl) -> bool {
     access.lacks_accounts.load(Ordering::Acquire) && plane.node.cluster().is_some_and(|cluster| !cluster.has_ended())
 }
 
-/// Applies the accounts that have arrived, before a login. Returns false if the node has none yet. Waits a moment for
-/// accounts that are on their way, so that a client just after a join is not refused in vain.
+/// Applies any accounts that have arrived, ahead of a login. Returns false if the node has none yet. Waits briefly for
+/// accounts in transit, so that a client connecting just after a join is not rejected needlessly.
 pub(crate) async fn has_accounts(hub: &Arc<Hub>) -> bool {
     let Some(cluster) = hub.plane.node.cluster() else { return true };
     let end = Instant::now() + ACCOUNTS_TIMEOUT;
@@ -102,11 +102,11 @@ pub(crate) async fn has_accounts(hub: &Arc<Hub>) -> bool {
         }
         sleep(REPLICA_TICK).await;
     }
-    super::follow_cluster(hub);
+    super::apply_cluster_changes(hub);
     true
 }
 
-/// Returns true once the node expects no further seeds to answer.
+/// Returns true once the node no longer expects any more seeds to respond.
 fn has_finished_search(hub: &Hub, cluster: &Cluster) -> bool {
     cluster.has_met_all() || cluster.has_waited_for_seeds() && requires_login(hub)
 }
@@ -119,35 +119,36 @@ fn requires_login(hub: &Hub) -> bool {
     })
 }
 
-async fn have_arrived(hub: &Hub, cluster: &Cluster) -> bool {
+async fn accounts_have_arrived(hub: &Hub, cluster: &Cluster) -> bool {
     let plane = &hub.plane;
-    // Asked before the call, so that the rows with bans and devices are in their tables after it.
+    // Check this before the call, so that the ban and device rows are in their tables once it returns.
     let has_met_all = has_finished_search(hub, cluster);
-    if cluster.has_ended() || !(has_met_all || cluster.has_rows_of_a_peer()) {
+    if cluster.has_ended() || !(has_met_all || cluster.has_synced_any_peer()) {
         return false;
     }
-    let replies = plane.node.backend().call_others(&GetKnowledge, |_| true).await;
+    let replies = plane.node.backend().call_others(&GetAccountsState, |_| true).await;
     let others = || replies.by_node.iter().map(|(_, knowledge)| knowledge);
     let own = accounts(plane);
-    let are_all_new = has_met_all && replies.missing.is_empty() && others().all(|other| *other == Knowledge::MetAll);
+    let are_all_new =
+        has_met_all && replies.missing.is_empty() && others().all(|other| *other == AccountsState::MetAll);
     are_all_new || others().any(|other| *other == own)
 }
 
-fn knowledge(hub: &Hub) -> Knowledge {
+fn knowledge(hub: &Hub) -> AccountsState {
     if !is_waiting(&hub.plane, &hub.access) {
         return accounts(&hub.plane);
     }
     let has_met_all = hub.plane.node.cluster().is_some_and(|cluster| has_finished_search(hub, cluster));
-    if has_met_all { Knowledge::MetAll } else { Knowledge::Nothing }
+    if has_met_all { AccountsState::MetAll } else { AccountsState::Nothing }
 }
 
-fn accounts(plane: &Plane) -> Knowledge {
+fn accounts(plane: &Plane) -> AccountsState {
     let entries = plane.node.backend().find_table(super::TABLE).map(|table| table.entries("")).unwrap_or_default();
-    Knowledge::Accounts(fingerprint(&serde_json::to_vec(&entries).unwrap_or_default()))
+    AccountsState::Accounts(fingerprint(&serde_json::to_vec(&entries).unwrap_or_default()))
 }
 
 fn remember(plane: &Plane) {
     tracing::info!("user accounts are in sync with the cluster");
-    // A node whose disk loses the entry only waits once more.
+    // If the disk loses this entry, the node just waits once more.
     let _ = plane.node.table(OWN_TABLE).set(HAS_ACCOUNTS, Some(b"1"));
 }

@@ -1,5 +1,5 @@
-//! Execution of the commands about users and ACL rules. A change is answered once it is durable and in force at every
-//! node that answers.
+//! Handlers for the user and ACL commands. A change is acknowledged once it is durable and in effect on every reachable
+//! node.
 
 use std::{path::Path, sync::Arc};
 
@@ -20,8 +20,8 @@ use tokio::time::timeout;
 
 use super::effective_rights;
 use crate::{
-    access::Guard,
-    accounts::{TABLE, apply, catalog, follow_cluster, markers, new_node},
+    access::AccessGuard,
+    accounts::{TABLE, apply, apply_cluster_changes, catalog, markers, new_node},
     commands::access::{
         AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, EffectiveRights,
         GetAccess, GetRights, HANDLER, ImportFiles, Preset, RemoveAclRule, Requirement, SetPassword, SetRequirement,
@@ -34,13 +34,13 @@ use crate::{
 const RULES_ARE_OFF: &str =
     "ACL rules are not enforced yet, so all clients can access all topics (hint: run `primer acl require on`)";
 
-/// State of one command.
+/// Context for one command.
 struct Context {
     hub: Arc<Hub>,
-    guard: Guard,
+    guard: AccessGuard,
 }
 
-/// Asks a node to apply and store the table as soon as an entry has a value.
+/// Asks a node to apply and persist the table as soon as an entry has the given value.
 #[derive(Clone, Serialize, Deserialize)]
 struct AwaitEntry {
     key: String,
@@ -57,7 +57,7 @@ impl Call for AwaitEntry {
     }
 }
 
-/// Registers the commands, unless the host program has an authenticator of its own.
+/// Registers the commands, unless the host program supplies its own authenticator.
 pub(crate) fn serve(hub: &Arc<Hub>) {
     new_node::serve(hub);
     let Some(guard) = hub.access.authenticator.guard().cloned() else { return };
@@ -87,18 +87,18 @@ async fn await_entry(hub: &Arc<Hub>, AwaitEntry { key, value }: &AwaitEntry) -> 
     while table.get(key).as_deref() != value.as_deref().map(str::as_bytes) {
         changes.next().await;
     }
-    follow_cluster(hub);
+    apply_cluster_changes(hub);
     user_removal::finish(hub).await;
     frontend::stored(&hub.plane.node).await?;
     markers::saved(hub).await;
     Ok(())
 }
 
-/// Key of an entry of the table, and its new value.
+/// A table entry's key and its new value.
 type Entry = (String, Option<String>);
 
 impl Context {
-    /// Sets or removes entries at all nodes, in their order.
+    /// Sets or removes entries on all nodes, in order.
     async fn change(&self, mut entries: Vec<Entry>, warning: Option<String>) -> Result<AccessChanged, CommandError> {
         let node = &self.hub.plane.node;
         let table = node.shared_table(TABLE);
@@ -114,7 +114,7 @@ impl Context {
         user_removal::finish(&self.hub).await;
         frontend::stored(node).await?;
         markers::saved(&self.hub).await;
-        // Nodes remove their discard requests, so they cannot wait for one.
+        // Nodes delete their own discard requests, so they can't wait for one to appear.
         entries.retain(|(key, _)| !key.starts_with(user_removal::PREFIX));
         let missing = match entries.pop() {
             Some((key, value)) => node.backend().call_after_changes(&AwaitEntry { key, value }).await.missing,
@@ -131,7 +131,7 @@ impl Context {
         self.hub.plane.node.backend().definition_files()
     }
 
-    fn check_source_of_user(&self, name: &str) -> Result<(), CommandError> {
+    fn check_user_source(&self, name: &str) -> Result<(), CommandError> {
         if self.guard.lists_user(name) {
             return Err(CommandError::exists(format!("user {name:?} is defined in the configuration"))
                 .with_hint("edit `access.users` instead"));
@@ -140,7 +140,7 @@ impl Context {
     }
 
     fn check_user_exists(&self, name: &str) -> Result<(), CommandError> {
-        self.check_source_of_user(name)?;
+        self.check_user_source(name)?;
         if self.guard.accounts().users.knows(name) {
             return Ok(());
         }
@@ -148,7 +148,7 @@ impl Context {
     }
 
     /// Returns the rules that grant access to one user by name.
-    fn grants_of(&self, name: &str) -> Vec<AclRule> {
+    fn user_grant_rules(&self, name: &str) -> Vec<AclRule> {
         let is_of_user = |rule: &&AclRule| rule.who == AclSubject::User && rule.name.as_deref() == Some(name);
         self.guard.accounts().rules().filter(is_of_user).filter(|rule| rule.access != Access::Deny).cloned().collect()
     }
@@ -158,8 +158,8 @@ impl Context {
         catalog::check_limits(accounts.users.users().len() + new_users, accounts.acl.rules() + new_rules)
     }
 
-    /// Returns the reason why a rule makes no difference, if any.
-    fn why_idle(&self, rule: &AclRule) -> Option<String> {
+    /// Returns the reason why a rule has no effect, if any.
+    fn no_effect_reason(&self, rule: &AclRule) -> Option<String> {
         let accounts = self.guard.accounts();
         if let Some(other) = accounts.overriding(rule) {
             return Some(format!("rule has no effect because another rule overrides it: {other}"));
@@ -168,7 +168,7 @@ impl Context {
             return Some(RULES_ARE_OFF.to_owned());
         }
         let is_device =
-            |name| self.hub.access.devices.service().is_some_and(|service| service.login_of(name).is_some());
+            |name| self.hub.access.devices.service().is_some_and(|service| service.login_for_device(name).is_some());
         match (rule.who, rule.name.as_deref()) {
             (AclSubject::Anonymous, _) if !self.guard.admits_anonymous() => {
                 Some("anonymous clients can only connect to listeners with `allow_anonymous = true`".to_owned())
@@ -230,14 +230,14 @@ async fn import_files(context: Context, _: ImportFiles) -> Result<AccessChanged,
             .with_hint("change `topic` to `pattern` on that line, then run `primer reload`"));
     }
     let accounts = context.guard.accounts();
-    // A file that is out of use must not bring back an old password.
+    // A file that is no longer in use must not bring back an old password.
     let is_new = |name: &str| !(accounts.requires_login && accounts.users.knows(name));
     let users = files.passwords.iter().flat_map(|file| file.users()).filter(|(name, _)| is_new(name));
     let mut entries: Vec<Entry> = users.map(|(name, hash)| (user_key(name), Some(hash.to_string()))).collect();
     context.check_room(entries.len(), lines.len())?;
     entries.extend(lines.iter().map(|line| present(line.rule.key())));
 
-    // The requirements come last, so that no node leaves its files before it has their content.
+    // Write the requirements last, so that no node stops using its files before it has their contents.
     if files.passwords.is_some() && !context.guard.admits_anonymous() {
         entries.push(present(REQUIRE_LOGIN));
     }
@@ -247,7 +247,7 @@ async fn import_files(context: Context, _: ImportFiles) -> Result<AccessChanged,
     let names = files.passwords.iter().flat_map(|file| file.users()).map(|(name, _)| name);
     let (added, skipped): (Vec<_>, Vec<_>) = names.partition(|name| is_new(name));
     let new_rules = lines.iter().filter(|line| accounts.rules().all(|known| *known != line.rule)).count();
-    // An old file may bring back what was removed since its first import.
+    // An old file may bring back entries that were removed after it was first imported.
     let warning = (accounts.requires_login || accounts.requires_rule).then(|| {
         let new_rules = primer_core::humanize::count_of(new_rules, "rule");
         format!("imported {new_rules} and users {added:?}; kept the passwords of existing users {skipped:?}")
@@ -268,7 +268,7 @@ async fn create_user(context: Context, request: CreateUser) -> Result<AccessChan
         return Err("`topic` requires `permissions`".into());
     }
     let hash = hash_of(request).await?;
-    context.check_source_of_user(&name)?;
+    context.check_user_source(&name)?;
     if context.guard.accounts().users.knows(&name) {
         return Err(CommandError::exists(format!("user {name:?} already exists"))
             .with_hint(format!("run `primer user passwd {name}` to change the password")));
@@ -302,12 +302,12 @@ async fn set_password(context: Context, SetPassword(request): SetPassword) -> Re
     let name = request.name.clone();
     let hash = hash_of(request).await?;
     context.files().check_secret_unmanaged(&DefinitionKind::User.key(&name))?;
-    // A user from a site file can have permissions, but no password yet.
-    if context.grants_of(&name).is_empty() || context.guard.accounts().users.knows(&name) {
+    // A user from a site file can have permissions but no password yet.
+    if context.user_grant_rules(&name).is_empty() || context.guard.accounts().users.knows(&name) {
         context.check_user_exists(&name)?;
     } else {
         catalog::check_username(&name)?;
-        context.check_source_of_user(&name)?;
+        context.check_user_source(&name)?;
         context.check_room(1, 0)?;
     }
     context.change(vec![(user_key(&name), Some(hash.to_string()))], None).await
@@ -321,9 +321,9 @@ async fn set_rights(context: Context, request: SetRights) -> Result<AccessChange
         return Err(user_not_found(&name));
     }
     let rules = rules_of(permissions, &name, topic.as_deref())?;
-    let obsolete = Vec::from_iter(context.grants_of(&name).into_iter().filter(|rule| !rules.contains(rule)));
+    let obsolete = Vec::from_iter(context.user_grant_rules(&name).into_iter().filter(|rule| !rules.contains(rule)));
     context.check_room(0, rules.len().saturating_sub(obsolete.len()))?;
-    // The new rules come first, so that no node denies a topic in between that both sets allow.
+    // Add the new rules first, so that no node temporarily denies a topic that both sets allow.
     let added = rules.iter().map(|rule| present(rule.key()));
     let entries = added.chain(obsolete.iter().map(|rule| (rule.key(), None))).collect();
     let removed = Vec::from_iter(obsolete.iter().map(|rule| format!("{} {}", rule.access.name(), rule.topic)));
@@ -334,7 +334,7 @@ async fn set_rights(context: Context, request: SetRights) -> Result<AccessChange
     context.change(entries, warning).await
 }
 
-/// Returns the rules of a permission set for a user.
+/// Expands a permission preset into rules for a user.
 fn rules_of(preset: Preset, name: &str, topic: Option<&str>) -> Result<Vec<AclRule>, Diagnostic> {
     let rules = preset.rules(name, topic).context("invalid permission preset")?;
     rules.iter().try_for_each(AclRule::check).context("invalid ACL rule")?;
@@ -344,10 +344,10 @@ fn rules_of(preset: Preset, name: &str, topic: Option<&str>) -> Result<Vec<AclRu
 async fn delete_user(context: Context, DeleteUser { name }: DeleteUser) -> Result<AccessChanged, CommandError> {
     context.files().check_unmanaged(&DefinitionKind::User.key(&name))?;
     context.check_user_exists(&name)?;
-    // A device or a certificate may have the same name, and must not gain what a rule denies it.
-    let grants = context.grants_of(&name);
+    // Keep the deny rules: a device or certificate may have the same name, and must not gain access that they deny.
+    let grants = context.user_grant_rules(&name);
     let keys = std::iter::once(user_key(&name)).chain(grants.iter().map(AclRule::key));
-    // The requests come last, because a node ignores them while the user exists.
+    // Write the discard requests last, because nodes ignore them while the user exists.
     let discards = user_removal::keys(&context.hub, &name).into_iter().map(present);
     let entries = keys.map(|key| (key, None)).chain(discards).collect();
     context.change(entries, None).await
@@ -357,11 +357,11 @@ async fn add_rule(context: Context, AddAclRule(rule): AddAclRule) -> Result<Acce
     rule.check().context("invalid ACL rule")?;
     context.check_source(Requirement::Rule)?;
     if !context.guard.accounts().rules().any(|known| *known == rule) {
-        context.files().check_unmanaged(&catalog::key_of_rule(&rule))?;
+        context.files().check_unmanaged(&catalog::rule_definition_key(&rule))?;
     }
     context.check_room(0, 1)?;
-    // Also a rule that exists is written again, so that it wins against an earlier removal beyond a split.
-    context.change(vec![present(rule.key())], context.why_idle(&rule)).await
+    // Write the rule even if it already exists, so that it wins over an earlier removal across a partition.
+    context.change(vec![present(rule.key())], context.no_effect_reason(&rule)).await
 }
 
 async fn remove_rule(context: Context, RemoveAclRule(rule): RemoveAclRule) -> Result<AccessChanged, CommandError> {
@@ -370,9 +370,9 @@ async fn remove_rule(context: Context, RemoveAclRule(rule): RemoveAclRule) -> Re
         return Err(CommandError::not_found(format!("ACL rule not found: {rule}"))
             .with_hint("run `primer acl ls` to list rules"));
     }
-    context.files().check_unmanaged(&catalog::key_of_rule(&rule))?;
+    context.files().check_unmanaged(&catalog::rule_definition_key(&rule))?;
     let changed = context.change(vec![(rule.key(), None)], None).await?;
-    Ok(AccessChanged { warning: context.why_idle(&rule), ..changed })
+    Ok(AccessChanged { warning: context.no_effect_reason(&rule), ..changed })
 }
 
 async fn set_requirement(context: Context, request: SetRequirement) -> Result<AccessChanged, CommandError> {
@@ -384,9 +384,9 @@ async fn set_requirement(context: Context, request: SetRequirement) -> Result<Ac
         Requirement::Rule => (REQUIRE_RULE, accounts.requires_rule, accounts.acl.rules() == 0),
     };
     if request.is_on != was_on {
-        context.files().check_unmanaged(&catalog::key_of_requirement(request.name))?;
+        context.files().check_unmanaged(&catalog::requirement_definition_key(request.name))?;
     }
-    // This slip would stop a running plant.
+    // This mistake would bring a running plant to a halt.
     if request.is_on && !was_on && is_empty && guard.in_force().authorities.is_empty() {
         return Err(match request.name {
             Requirement::Login => CommandError::invalid("cannot require a login because no users exist")
@@ -408,7 +408,7 @@ async fn set_requirement(context: Context, request: SetRequirement) -> Result<Ac
     Ok(AccessChanged { warning: warning.map(str::to_owned), ..changed })
 }
 
-/// Returns the hash that a request has, or computes it beside the runtime's workers.
+/// Returns the hash supplied in the request, or computes it on a blocking thread.
 async fn hash_of(request: CreateUser) -> Result<Hash, CommandError> {
     let password = match (request.password, request.password_hash) {
         (None, Some(hash)) => {

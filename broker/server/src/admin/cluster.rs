@@ -1,4 +1,4 @@
-//! Handler of the [commands](crate::commands::cluster) about the cluster.
+//! Handlers for the cluster [commands](crate::commands::cluster).
 
 use std::{
     sync::{Arc, Weak},
@@ -25,7 +25,7 @@ use crate::{
     restore_hold,
     session::{
         hub::{Hub, Plane},
-        registry::Registry,
+        registry::SessionRegistry,
     },
     settings::Settings,
 };
@@ -46,7 +46,7 @@ fn already_configured() -> Diagnostic {
     )
 }
 
-fn has_own_accounts() -> Diagnostic {
+fn own_accounts_error() -> Diagnostic {
     Diagnostic::new("broker has its own users, ACL rules or API keys, which would apply to all nodes").with_hint(
         "to add a new node, run `primer init --join SECRET@HOST` in an empty directory; to merge the accounts, pass \
          `--with-accounts` (if usernames or CAs conflict, only one of each is kept)",
@@ -78,10 +78,10 @@ pub(crate) fn router(hub: Weak<Hub>) -> Router<Arc<Hub>> {
         .on(promote)
 }
 
-/// Returns the cluster, or the reason why the broker is alone.
+/// Returns the cluster, or the reason why the broker is not in one.
 fn cluster(plane: &Plane) -> Result<&Cluster, Diagnostic> {
     let why_alone = if restore_hold::holds_cluster(&plane.node) { not_rejoined } else { not_in_cluster };
-    plane.node.cluster().filter(|one| !one.has_ended()).ok_or_else(why_alone)
+    plane.node.cluster().filter(|cluster| !cluster.has_ended()).ok_or_else(why_alone)
 }
 
 async fn leave(hub: Arc<Hub>, _: Leave) -> Result<Left, CommandError> {
@@ -90,15 +90,15 @@ async fn leave(hub: Arc<Hub>, _: Leave) -> Result<Left, CommandError> {
     if was_alone {
         crate::cluster::dissolve(&hub).await?;
     } else {
-        check_nothing_stays(&hub.plane)?;
+        check_no_local_messages(&hub.plane)?;
         leaving::drain_on_request(&hub).await?;
-        check_nothing_stays(&hub.plane)?; // clients could publish until the drain
+        check_no_local_messages(&hub.plane)?; // clients could publish until the drain
         crate::cluster::leave(&hub, cluster).await?;
     }
     Ok(Left { id: cluster.node().to_string(), was_alone })
 }
 
-fn check_nothing_stays(plane: &Plane) -> Result<(), Diagnostic> {
+fn check_no_local_messages(plane: &Plane) -> Result<(), Diagnostic> {
     match only_here(plane) {
         0 => Ok(()),
         count => Err(Diagnostic::new(format!(
@@ -140,15 +140,15 @@ async fn heals(hub: Arc<Hub>, ListHeals { node }: ListHeals) -> Result<Heals, Co
     heal_reports::of_cluster(&hub, node.as_deref()).await
 }
 
-/// Returns the number of messages that are never copied. The outbox of a log is local too, but a drain empties it.
+/// Returns the number of messages that are never replicated. A log's outbox is local too, but draining empties it.
 fn only_here(plane: &Plane) -> usize {
     let infos = plane.node.infos().into_iter();
     let local = infos.filter(|queue| queue.definition.local && !queue.name.starts_with(OUTBOX));
     local.map(|queue| queue.messages).sum()
 }
 
-/// Returns true if any message waits in a queue or a session.
-fn has_messages(plane: &Plane, registry: &Registry) -> bool {
+/// Returns true if any queue or session holds a message.
+fn has_messages(plane: &Plane, registry: &SessionRegistry) -> bool {
     plane.node.infos().iter().any(|queue| queue.messages > 0)
         || registry.all().iter().any(|session| !session.lock().active.queue.is_empty())
 }
@@ -203,7 +203,7 @@ async fn join(hub: Arc<Hub>, request: Join) -> Result<Joined, CommandError> {
             let invitation = line.parse::<Invitation>().map_err(|error| error.to_string())?;
             invitation.secret.check_unpublished().map_err(CommandError::invalid)?;
             if !with_accounts && hub.plane.node.cluster().is_none() && accounts::exist(&hub.plane) {
-                return Err(has_own_accounts().into());
+                return Err(own_accounts_error().into());
             }
             crate::cluster::join_now(&hub, &invitation).await?;
             invitation
@@ -223,7 +223,7 @@ async fn join(hub: Arc<Hub>, request: Join) -> Result<Joined, CommandError> {
 
 async fn reconnect(hub: Arc<Hub>, Reconnect { address }: Reconnect) -> Result<Reconnected, CommandError> {
     if !tls::is_host(&address) {
-        // The value is not shown, because it may be SECRET@HOST.
+        // Don't echo the value, because it may be SECRET@HOST.
         return Err(CommandError::invalid("address must be HOST or HOST:PORT, without a secret"));
     }
     Ok(Reconnected { name: cluster(&hub.plane)?.reconnect(&address).await? })
@@ -235,7 +235,7 @@ async fn rotate(hub: Arc<Hub>, _: Rotate) -> Result<Rotated, CommandError> {
     let given = crate::cluster::invitation(&hub.settings, &hub.plane).ok_or_else(not_in_cluster)?.secret;
     tls::rotate_secret(node, cluster.node(), &given, &new_secret()?).context("failed to rotate cluster secret")?;
     if let Some(known) = cluster.routes_known() {
-        // A node that does not answer gets the secret when it returns.
+        // An unreachable node receives the secret when it comes back.
         let _ = known.wait().await;
     }
     stored(node).await?;

@@ -1,4 +1,4 @@
-//! What somebody may really do. The decisions come from the functions that judge connected clients.
+//! A user's effective permissions. The decisions come from the same functions that authorize connected clients.
 
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
@@ -7,7 +7,7 @@ use primer_core::topic;
 
 use super::inspect::why;
 use crate::{
-    access::{Action, Authenticator, Guard, Identity, QoS, Reading, Realm},
+    access::{AccessGuard, Action, Authenticator, Identity, QoS, ReadCoverage, Realm},
     access_control::AccessControl,
     bans,
     commands::access::{Access, AccessDecision, EffectiveRights, GetRights},
@@ -16,7 +16,7 @@ use crate::{
     settings::Settings,
 };
 
-pub(super) fn of(hub: &Hub, guard: &Guard, request: &GetRights) -> Result<EffectiveRights, CommandError> {
+pub(super) fn of(hub: &Hub, guard: &AccessGuard, request: &GetRights) -> Result<EffectiveRights, CommandError> {
     let realm = guard.in_force();
     let identity = identity(&hub.access, request.user.as_deref());
     let rules = realm.rules_for(&identity);
@@ -54,9 +54,9 @@ pub(super) fn of(hub: &Hub, guard: &Guard, request: &GetRights) -> Result<Effect
     Ok(EffectiveRights { summary, rules, may_do_nothing, decisions })
 }
 
-/// Returns a sentence for each setting of this node that gives access beside the users and rules.
-pub(crate) fn exceptions(settings: &Settings, guard: &Guard) -> Vec<String> {
-    // A set, because a listener has an entry for each of its addresses.
+/// Describes each setting on this node that grants access beyond the users and rules.
+pub(crate) fn exceptions(settings: &Settings, guard: &AccessGuard) -> Vec<String> {
+    // Use a set, because a listener has one entry per address.
     let mut all = BTreeSet::new();
     for listener in &settings.options().listeners {
         let name = &listener.name;
@@ -75,10 +75,10 @@ pub(crate) fn exceptions(settings: &Settings, guard: &Guard) -> Vec<String> {
     Vec::from_iter(all)
 }
 
-/// Returns the identity of a device, or of a user whose client identifier is the user name.
+/// Returns the identity of a device, or of a user whose client ID equals the user name.
 pub(super) fn identity(access: &AccessControl, name: Option<&str>) -> Identity {
     let nowhere = (Ipv4Addr::UNSPECIFIED, 0).into();
-    match name.and_then(|id| access.devices.service()?.login_of(id)) {
+    match name.and_then(|id| access.devices.service()?.login_for_device(id)) {
         Some(DeviceLogin { names: Some((id, user)), grant }) => {
             Identity { grant: Some(Arc::new(grant)), ..Identity::remote(id, Some(user), nowhere) }
         }
@@ -91,7 +91,7 @@ fn decide(hub: &Hub, realm: &Realm, identity: &Identity, topic: &str, action: Ac
     if let Some(reason) = why::denial(&hub.settings, &hub.access, identity, topic, action) {
         return AccessDecision { access, is_allowed: false, reason };
     }
-    let is_partial = action == Action::Read && hub.access.decider.may_subscribe(identity, topic) == Reading::Some;
+    let is_partial = action == Action::Read && hub.access.decider.may_subscribe(identity, topic) == ReadCoverage::Some;
     let reason = match realm.covering_rule(identity, access, topic) {
         _ if is_partial => "partially allowed; ACL rules are checked for each matching topic".to_owned(),
         Some(rule) => rule,

@@ -1,4 +1,4 @@
-//! Operation of a running broker: the console for other frontends, inspection, and the handlers of commands.
+//! Administration of a running broker: the console for other frontends, inspection, and the command handlers.
 
 pub(crate) mod accounts;
 pub(crate) mod cluster;

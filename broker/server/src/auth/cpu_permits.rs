@@ -1,9 +1,9 @@
-//! Permits for CPU-intensive work. The next permit goes to the address that has had none for the longest time, and
-//! there to the newest request.
+//! Permits for CPU-intensive work. The next permit goes to the address that has gone longest without one, and within
+//! that address, to the newest request.
 //!
-//! If there are more requests than can be served, and every client gives up after a while, first come, first served
-//! would make all clients wait until just before they give up. With this order, most clients do not wait at all, and an
-//! address with endless requests does not delay other addresses.
+//! When there are more requests than can be served and every client eventually times out, FIFO order would make every
+//! client wait until just before it gives up. With this order, most clients don't wait at all, and an address that
+//! floods requests does not delay other addresses.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -13,14 +13,14 @@ use tokio::sync::oneshot;
 
 /// A fixed number of permits.
 #[derive(Debug)]
-pub(crate) struct NewestFirst(Mutex<PermitState>);
+pub(crate) struct CpuPermits(Mutex<PermitState>);
 
 #[derive(Debug)]
 struct PermitState {
     free: usize,
     /// Waiting requests in order of arrival.
-    waiting: Vec<(IpAddr, oneshot::Sender<Permit>)>,
-    /// Time of the last permit of each address, as a count of all permits.
+    waiting: Vec<(IpAddr, oneshot::Sender<CpuPermit>)>,
+    /// When each address last received a permit, measured in permits issued.
     served: HashMap<IpAddr, u64>,
     count: u64,
 }
@@ -38,10 +38,10 @@ impl PermitState {
     }
 
     /// Removes the next request from the queue.
-    fn next(&mut self) -> Option<oneshot::Sender<Permit>> {
-        self.waiting.retain(|(_, one)| !one.is_closed()); // cancelled requests
+    fn next(&mut self) -> Option<oneshot::Sender<CpuPermit>> {
+        self.waiting.retain(|(_, sender)| !sender.is_closed()); // cancelled requests
         let last = |address: &IpAddr| self.served.get(address).copied().unwrap_or(0);
-        // Of requests with the same age of the last permit, the newest is next.
+        // If several requests tie on the age of their address's last permit, the newest goes first.
         let next = self.waiting.iter().enumerate().rev().min_by_key(|(_, (address, _))| last(address));
         let (address, next) = self.waiting.remove(next?.0);
         self.note(address);
@@ -49,24 +49,24 @@ impl PermitState {
     }
 }
 
-/// A permit, which is returned when dropped.
+/// A permit, released when dropped.
 #[derive(Debug)]
-pub(crate) struct Permit(Arc<NewestFirst>);
+pub(crate) struct CpuPermit(Arc<CpuPermits>);
 
-impl NewestFirst {
+impl CpuPermits {
     pub(crate) fn new(permits: usize) -> Arc<Self> {
         Arc::new(Self(Mutex::new(PermitState { free: permits, waiting: Vec::new(), served: HashMap::new(), count: 0 })))
     }
 
-    /// Waits for a permit. The caller limits the time.
-    pub(crate) async fn permit(self: &Arc<Self>, address: IpAddr) -> Permit {
+    /// Waits for a permit. The caller must apply a timeout.
+    pub(crate) async fn permit(self: &Arc<Self>, address: IpAddr) -> CpuPermit {
         loop {
             let asked = {
                 let mut state = self.0.lock();
                 if state.free > 0 {
                     state.free -= 1;
                     state.note(address);
-                    return Permit(Arc::clone(self));
+                    return CpuPermit(Arc::clone(self));
                 }
                 let (asker, asked) = oneshot::channel();
                 state.waiting.push((address, asker));
@@ -79,7 +79,7 @@ impl NewestFirst {
     }
 }
 
-impl Drop for Permit {
+impl Drop for CpuPermit {
     fn drop(&mut self) {
         let mut state = self.0.0.lock();
         let Some(next) = state.next() else {
@@ -87,7 +87,7 @@ impl Drop for Permit {
             return;
         };
         drop(state);
-        // If the request is cancelled at this moment, the permit is dropped and returned.
+        // If the request was just canceled, the permit is dropped and thereby released.
         let _ = next.send(Self(Arc::clone(&self.0)));
     }
 }
@@ -101,8 +101,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_newest_has_the_next_and_who_gives_up_takes_none() {
-        let permits = NewestFirst::new(1);
+    async fn permits_go_to_starved_address_then_newest_live_request() {
+        let permits = CpuPermits::new(1);
         let [here, there] = [1, 2].map(|last| IpAddr::from([192, 0, 2, last]));
         let first = permits.permit(here).await;
         let order = Arc::new(Mutex::new(Vec::new()));

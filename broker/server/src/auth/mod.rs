@@ -1,4 +1,4 @@
-//! Authentication at CONNECT: passwords, SCRAM, and the limits on guesses. `access` has the users and the rules.
+//! Authentication at CONNECT: passwords, SCRAM and login throttling. The users and rules are in `access`.
 
 pub(crate) mod cpu_permits;
 pub(crate) mod login_throttle;

@@ -1,4 +1,4 @@
-//! Check of the user name and password of a CONNECT: by the device registry, the authorities, or the authenticator.
+//! Checks the username and password in a CONNECT against the device registry, the auth providers, or the authenticator.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::{
     transport::origin::Origin,
 };
 
-/// Contents of a CONNECT that an authenticator needs.
+/// The CONNECT fields that an authenticator needs.
 pub(crate) struct Login {
     pub(crate) client_id: Arc<str>,
     pub(crate) username: Option<Arc<str>>,
@@ -24,7 +24,7 @@ pub(crate) struct Login {
 
 /// Result of a successful login.
 pub(crate) struct Admission {
-    /// Identifier of a registered device, in place of the client's own.
+    /// The registered device's ID, which replaces the client ID in the CONNECT.
     pub(crate) client_id: Option<Arc<str>>,
     pub(crate) username: Option<Arc<str>>,
     pub(crate) verification: Verification,
@@ -32,7 +32,7 @@ pub(crate) struct Admission {
 }
 
 impl Login {
-    /// Admits or refuses the client.
+    /// Accepts or rejects the client.
     pub(crate) async fn check(
         self,
         plane: &Plane,
@@ -42,7 +42,7 @@ impl Login {
         let username = self.username.clone();
         let attempt = self.attempt();
         let registry = access.devices.service().filter(|_| !attempt.is_certified);
-        if let Some(DeviceLogin { names, grant }) = registry.and_then(|one| one.log_in(&attempt)).transpose()? {
+        if let Some(DeviceLogin { names, grant }) = registry.and_then(|devices| devices.log_in(&attempt)).transpose()? {
             let verification = if names.is_some() { Verification::Proven } else { Verification::Claimed };
             let (client_id, username) = names.map_or((None, username), |(id, user)| (Some(id), Some(user)));
             return Ok(Admission { client_id, username, verification, grant: Some(grant) });
@@ -54,7 +54,7 @@ impl Login {
         match decision {
             AuthDecision::Yes { user, grant } => {
                 let verification = if user.is_some() { Verification::Proven } else { Verification::Claimed };
-                // Rules, events and operators would take an unproven name for the user of that name.
+                // Drop an unverified username: rules, events and operators would mistake it for the real user.
                 Ok(Admission { client_id: None, username: user, verification, grant: Some(grant) })
             }
             AuthDecision::No(denial) | AuthDecision::NotMine(Some(denial)) => Err(denial),
@@ -65,8 +65,8 @@ impl Login {
         }
     }
 
-    /// Calls the authenticator. If it is slow, the call runs on a thread of its own, and only a few at a time, so that
-    /// other work can continue.
+    /// Calls the authenticator. Slow authenticators run on a blocking thread, with limited concurrency, so they don't
+    /// stall other work.
     async fn authenticate(
         self,
         access: &AccessControl,
@@ -102,8 +102,8 @@ impl Login {
     }
 }
 
-/// Returns true if the registry will find the secret of a device in a login. The secret is the user name, if that has
-/// the shape of one, and else the password.
+/// Returns true if the login contains a device secret known to the registry. The username is used if it looks like a
+/// secret; otherwise the password is.
 pub(crate) fn is_device(access: &AccessControl, username: &str, password: &[u8]) -> bool {
     let secret = if looks_like_secret(username) { username.as_bytes() } else { password };
     access.devices.service().is_some_and(|registry| registry.is_secret(secret))

@@ -9,13 +9,13 @@ use primer_mqtt::{
 
 use crate::{access_control::AccessControl, limits::AUTHENTICATION_STEPS_MAX};
 
-/// Number of PBKDF2 iterations for SCRAM credentials. Credentials with another number reveal that a user exists,
-/// because unknown users appear to have this one. RFC 7677 recommends at least 4096.
+/// PBKDF2 iteration count for SCRAM credentials. Unknown users appear to use this count, so credentials with a
+/// different one reveal that the user exists. RFC 7677 recommends at least 4096.
 pub const SCRAM_ITERATIONS: u32 = 4096;
 
 /// State of an authentication exchange.
 #[derive(Debug)]
-pub(crate) struct Exchange {
+pub(crate) struct ScramExchange {
     scram: ScramServer,
     steps: usize,
 }
@@ -25,15 +25,15 @@ pub(crate) struct Exchange {
 pub(crate) enum Reply {
     /// AUTH 0x18 with this data.
     Continue(Vec<u8>),
-    /// The client is authenticated. Contains its user name and the data of the last packet.
+    /// Authentication succeeded. Holds the username and the data for the final packet.
     Done(Arc<str>, Vec<u8>),
 }
 
-impl Exchange {
-    /// Begins an exchange with an authentication method.
+impl ScramExchange {
+    /// Starts an exchange using the given authentication method.
     ///
     /// # Errors
-    /// 0x8C if the method is not offered, 0x80 if the system provides no random bytes.
+    /// Returns 0x8C if the method is not supported, or 0x80 if random bytes are unavailable.
     pub(crate) fn begin(access: &AccessControl, method: &str) -> Result<Self, ReasonCode> {
         if method != METHOD || !access.authenticator.offers_scram() {
             return Err(ReasonCode::BAD_AUTHENTICATION_METHOD);
@@ -49,7 +49,8 @@ impl Exchange {
     /// Processes data from the client.
     ///
     /// # Errors
-    /// Reason code of the CONNACK or DISCONNECT that ends the attempt. The code does not reveal which part was wrong.
+    /// Returns the reason code for the CONNACK or DISCONNECT that ends the attempt. The code does not reveal which part
+    /// was wrong.
     pub(crate) fn step(&mut self, access: &AccessControl, data: &[u8]) -> Result<Reply, ReasonCode> {
         self.steps += 1;
         if self.steps > AUTHENTICATION_STEPS_MAX {

@@ -1,5 +1,5 @@
-//! Messages from the remote of a bridge, on the path of a client's publish: rights, rules, destinations,
-//! commit, copies, proof.
+//! Handles messages from a bridge's remote. They follow the same path as a client publish: permissions, rules, routing,
+//! commit, replication and acknowledgement.
 
 use std::{
     collections::VecDeque,
@@ -15,7 +15,7 @@ use primer_core::{
     address::Address,
     backlog::Backlog,
     commit::{Accepted, Outcome, PendingAck, Refused},
-    pending::{Decided, Pending},
+    pending::{Pending, ResolvedCommit},
 };
 use primer_mqtt::{
     ReasonCode,
@@ -28,7 +28,7 @@ use crate::{
     access::{BRIDGE_PREFIX, Identity},
     inbound_order::{INLET, Stamper},
     listener::readiness,
-    loops::Trust,
+    loops::MarkTrust,
     publish::{
         ack_collector::Acks,
         batch::Batch,
@@ -39,20 +39,21 @@ use crate::{
     session::{SharedSession, hub::Hub},
 };
 
-/// Publish of a remote.
+/// A publish received from the remote.
 #[derive(Debug)]
 pub struct IncomingPublish<'a> {
-    /// Message with the local topic; `None` to acknowledge only.
+    /// The message with its topic mapped to the local one, or `None` to only acknowledge it.
     pub incoming: Option<Incoming<'a>>,
-    /// True if a queue or a log of the remote has dispatched the message. The message is wanted even if it began here.
+    /// True if the message was dispatched by a queue or log on the remote. It is then accepted even if it originated
+    /// here.
     pub is_dispatched: bool,
-    /// Token of a publish at QoS 1 or 2.
+    /// Identifies a QoS 1 or 2 publish.
     pub token: Option<PublishToken>,
-    /// Change of the store that becomes durable together with the message.
+    /// A store change that is committed atomically with the message.
     pub note: Option<Move>,
 }
 
-/// Entrance for the messages of one connection to a remote.
+/// Receives the messages from one connection to a remote.
 #[derive(Debug)]
 pub struct Inlet {
     hub: Arc<Hub>,
@@ -66,7 +67,7 @@ pub struct Inlet {
 }
 
 impl Inlet {
-    /// Opens the entrance for a connection.
+    /// Creates the inlet for a connection.
     #[must_use]
     pub fn new(bridging: &Bridging, identity: Arc<Identity>, remote: BrokerName) -> Self {
         let hub = Arc::clone(&bridging.0);
@@ -78,16 +79,16 @@ impl Inlet {
         Self { hub, identity, session, remote, stamper, acks, stored, copied }
     }
 
-    /// Lets the broker remember outgoing messages from now on, if the remote can return messages without marks.
-    pub fn expect_messages(&self) {
+    /// Makes the broker start tracking outgoing messages if the remote may send them back without loop marks.
+    pub fn enable_echo_detection(&self) {
         self.hub.loops.watches_rings.fetch_or(self.remote.is_foreign(), Ordering::Relaxed);
     }
 
-    /// Publishes messages in order. Returns the number of dropped messages by [`Repeat`](super::Repeat).
+    /// Publishes messages in order. Returns the number dropped, indexed by [`DuplicateReason`](super::DuplicateReason).
     pub fn publish<'a>(&mut self, messages: impl IntoIterator<Item = IncomingPublish<'a>>) -> [u64; 3] {
         let hub = &*self.hub;
         let mut repeats = [0; 3];
-        let mut batch = Batch::of_read(hub, Arc::clone(&self.identity), &[]);
+        let mut batch = Batch::for_read(hub, Arc::clone(&self.identity), &[]);
         let session = &self.session;
         let identity = &self.identity;
         let bridge = Some(self.remote);
@@ -95,11 +96,12 @@ impl Inlet {
             session,
             identity,
             queue: None,
-            is_late: readiness::takes_no_publishes(&hub.plane, &hub.shutdown),
+            is_late: readiness::rejects_publishes(&hub.plane, &hub.shutdown),
             bridge,
         };
         for IncomingPublish { incoming, is_dispatched, token, note } in messages {
-            let Some(incoming) = incoming.as_ref().filter(|one| !Address::of(&one.topic).needs_connection()) else {
+            let Some(incoming) = incoming.as_ref().filter(|message| !Address::of(&message.topic).needs_connection())
+            else {
                 token.into_iter().for_each(|token| bridged::acknowledge(&mut self.acks, token));
                 continue;
             };
@@ -112,7 +114,7 @@ impl Inlet {
             let properties = stamped.as_deref().and_then(|bytes| Properties::of_message(bytes).ok());
             let properties = properties.unwrap_or(incoming.properties);
             let incoming = &Incoming { properties, ..incoming.clone() };
-            let trust = if is_dispatched { Trust::None } else { Trust::Number };
+            let trust = if is_dispatched { MarkTrust::None } else { MarkTrust::Number };
             let screened =
                 bridged::publish(hub, &mut batch, &mut self.acks, &from, trust, &[Arrival { incoming, token }]);
             repeats.iter_mut().zip(screened.repeats).for_each(|(sum, count)| *sum += count);
@@ -133,37 +135,37 @@ impl Inlet {
                 self.session.lock().active.settle_mark(&outcome);
                 return Poll::Ready(outcome);
             }
-            if !self.take_answers(cx) {
+            if !self.apply_commit_results(cx) {
                 return Poll::Pending;
             }
         }
     }
 
-    /// Returns the number of publishes without an outcome.
+    /// Returns the number of publishes still awaiting an outcome.
     #[must_use]
     pub fn open(&self) -> usize {
         self.acks.len()
     }
 
-    /// Returns true if the remote should not be read until the next outcome.
+    /// Returns true if reading from the remote should pause until the next outcome.
     #[must_use]
     pub fn is_congested(&self) -> bool {
         !self.stored.is_empty() && self.hub.plane.storage().is_some_and(|storage| storage.store().is_congested())
     }
 
-    /// Returns the reason code for a refusal.
+    /// Returns the reason code for a rejected publish.
     #[must_use]
     pub fn code_of(&self, why: Refused) -> ReasonCode {
         refusal::code_of(&self.hub.settings, why)
     }
 
-    /// Applies the answers of the store and of other nodes. Returns false if the task has to wait for the next answer.
-    fn take_answers(&mut self, cx: &Context<'_>) -> bool {
+    /// Applies results from the store and from other nodes. Returns false if none are ready yet.
+    fn apply_commit_results(&mut self, cx: &Context<'_>) -> bool {
         let mut has_some = false;
         if let Some(storage) = self.hub.plane.storage() {
-            while let Some(Decided { commit, value, result }) = self.stored.take_decided(storage) {
+            while let Some(ResolvedCommit { commit, value, result }) = self.stored.take_resolved(storage) {
                 if result.is_err() {
-                    self.hub.uncommitted.take_back_remembered(storage);
+                    self.hub.uncommitted.roll_back_rule_state(storage);
                 }
                 let answer = || Accepted::by(storage, commit).unwrap_or(Err(Refused::DiskFailed));
                 value.into_iter().for_each(|ack| self.acks.answer(ack, answer()));
@@ -171,7 +173,9 @@ impl Inlet {
             }
             has_some |= self.stored.first().is_some_and(|commit| !storage.store().wake_when(commit, cx.waker()));
         }
-        while let Some((confirmation, ack)) = self.copied.pop_front_if(|(one, _)| !one.wake_when_complete(cx.waker())) {
+        while let Some((confirmation, ack)) =
+            self.copied.pop_front_if(|(pending, _)| !pending.wake_when_complete(cx.waker()))
+        {
             self.acks.answer(ack, Accepted::by(&*confirmation, ()).unwrap_or(Err(Refused::TooFewCopies)));
             has_some = true;
         }

@@ -1,7 +1,7 @@
-//! Interface for bridges to other brokers, which the crate `primer-bridge` runs.
+//! The interface that `primer-bridge` uses to run bridges to other brokers.
 //!
-//! An [`Outlet`] collects publishes in queues. An [`Inlet`] takes the messages of a remote on the path of a client's
-//! publish, and returns the same proof.
+//! An [`Outlet`] collects outgoing publishes in queues. An [`Inlet`] feeds a remote's messages through the same path as
+//! client publishes, with the same acknowledgement guarantees.
 
 mod inlet;
 
@@ -19,21 +19,21 @@ use primer_mqtt::codec::packet::QoS;
 
 pub use self::inlet::{IncomingPublish, Inlet};
 use crate::{
-    access::{Action, BRIDGE_PREFIX, Identity, Reading, Verification},
+    access::{Action, BRIDGE_PREFIX, Identity, ReadCoverage, Verification},
     certificate_renewal::CertificateRenewer,
     limits::SWEEP_SLICE,
-    loops::{Exit, Passage},
+    loops::{BridgeOrigin, EgressContext},
     options::Options,
-    publication::{Publication, qos_of, targets::undelayed},
+    publication::{Publication, qos_of, targets::strip_delay_prefix},
     publish::{batch::Batch, bridged, pipeline},
     session::hub::Hub,
 };
 pub use crate::{
     bridge_routes::{Outlet, OutletRoute, OutletState},
-    loops::{BrokerName, Mark, Repeat, VIA, WANTS_MARKS},
+    loops::{BrokerName, DuplicateReason, LoopMark, VIA, WANTS_MARKS},
 };
 
-/// Handle of a broker for bridges. Cheap to clone.
+/// A handle to the broker for use by bridges. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Bridging(pub(crate) Arc<Hub>);
 
@@ -44,7 +44,7 @@ impl Bridging {
         let _ = self.0.certificate_renewal.renewer.set(renewer);
     }
 
-    /// Returns the identity of a bridge: the user `bridge/NAME`.
+    /// Returns a bridge's identity, whose username is `bridge/NAME`.
     #[must_use]
     pub fn identity(name: &str) -> Arc<Identity> {
         Arc::new(Identity {
@@ -61,13 +61,13 @@ impl Bridging {
         })
     }
 
-    /// Returns the node.
+    /// Returns the broker's node.
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.0.plane.node
     }
 
-    /// Returns a number that stays the same across restarts, and differs between machines and node names.
+    /// Returns a fingerprint of the machine and node name that is stable across restarts.
     #[must_use]
     pub fn machine_fingerprint(&self) -> u64 {
         let machine_id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
@@ -77,32 +77,32 @@ impl Bridging {
             .fold(0, |hash: u64, byte| hash.wrapping_mul(31) ^ u64::from(byte))
     }
 
-    /// Returns false while a new node waits for the users and devices of its cluster.
+    /// Returns false while a new node is waiting to receive the cluster's users and devices.
     #[must_use]
     pub fn has_accounts(&self) -> bool {
         !crate::accounts::new_node::is_waiting(&self.0.plane, &self.0.access)
     }
 
-    /// Returns the catalog of users and ACL rules, or `None` if the host program has its own authenticator.
+    /// Returns the catalog of users and ACL rules, or `None` if the host application supplies its own authenticator.
     #[must_use]
     pub fn account_catalog(&self) -> Option<Arc<dyn primer::internal::frontend::Catalog>> {
         let guard = self.0.access.authenticator.guard()?.clone();
         Some(Arc::new(crate::accounts::catalog::AccountCatalog { hub: Arc::clone(&self.0), guard }))
     }
 
-    /// Returns the options of the broker.
+    /// Returns the broker's current options.
     #[must_use]
     pub fn options(&self) -> Arc<Options> {
         Arc::clone(&self.0.settings.options())
     }
 
-    /// Returns the name of this broker in marks.
+    /// Returns the name that identifies this broker in loop marks.
     #[must_use]
     pub fn name(&self) -> BrokerName {
         self.0.loops.name(&self.0.plane.node, self.0.plane.clock.now_ms())
     }
 
-    /// Returns true if the broker answers the requests for twins.
+    /// Returns true if the broker serves device twin requests.
     #[must_use]
     pub fn has_twins(&self) -> bool {
         self.0.access.devices.serves(primer_core::address::SHADOW)
@@ -113,19 +113,19 @@ impl Bridging {
         self.0.outlets.set(outlets);
     }
 
-    /// Returns the reason if the ACL keeps a bridge from reading a filter, or from writing a topic.
+    /// Returns the reason if the ACL denies a bridge read access to a filter or write access to a topic.
     #[must_use]
     pub fn denial(&self, identity: &Identity, topic: &str, action: Action) -> Option<String> {
         let decider = &self.0.access.decider;
-        let topic = if action == Action::Write { undelayed(topic) } else { topic };
+        let topic = if action == Action::Write { strip_delay_prefix(topic) } else { topic };
         let may = match action {
-            Action::Read => decider.may_subscribe(identity, topic) != Reading::None,
+            Action::Read => decider.may_subscribe(identity, topic) != ReadCoverage::None,
             Action::Write => decider.may_publish(identity, topic, QoS::AtLeastOnce, false),
         };
         (!may).then(|| decider.explain(identity, topic, action))
     }
 
-    /// Returns the retained message of a topic.
+    /// Returns the retained message for a topic.
     #[must_use]
     pub fn retained(&self, topic: &str) -> Option<RetainedMessage> {
         let mut found = self.0.plane.retained.get(topic);
@@ -133,12 +133,12 @@ impl Bridging {
             self.0
                 .access
                 .devices
-                .look_up(topic, None, &mut { SWEEP_SLICE }, |one| found.replace(one.clone()).is_none());
+                .look_up(topic, None, &mut { SWEEP_SLICE }, |retained| found.replace(retained.clone()).is_none());
         }
         found
     }
 
-    /// Returns false if certainly no retained message matches a filter.
+    /// Returns false only if no retained message can match the filter.
     #[must_use]
     pub fn may_have_retained(&self, filter: &str) -> bool {
         let plane = &self.0.plane;
@@ -146,8 +146,8 @@ impl Bridging {
         !matches!(plane.retained.look_up(filter, None, &mut steps, plane.clock.now_ms(), |_| false), RetainedPage::End)
     }
 
-    /// Returns the topics below a filter whose retained messages a bridge has brought since a time, in seconds since
-    /// 1970.
+    /// Returns the topics matching `filter` whose retained message came from `bridge` at or after the given Unix time,
+    /// in seconds.
     #[must_use]
     pub fn retained_by(&self, bridge: &Identity, filter: &str, since_unix_s: u64) -> Vec<String> {
         let plane = &self.0.plane;
@@ -167,14 +167,14 @@ impl Bridging {
         }
     }
 
-    /// Puts the retained messages of a route into the route's queue. Returns the number of messages once durable,
-    /// and `None` if the disk has failed.
+    /// Copies a route's retained messages into its queue. Returns the count once they are durable, or `None` if the
+    /// disk has failed.
     pub async fn copy_retained(&self, outlet: &Outlet, route: &OutletRoute) -> Option<usize> {
         let hub = &*self.0;
         let mut after = None;
         let mut count = 0;
         loop {
-            let mut batch = Batch::of_task(hub);
+            let mut batch = Batch::for_task(hub);
             let mut found = Vec::new();
             let take = |one: &RetainedMessage| {
                 found.push(one.clone());
@@ -182,11 +182,14 @@ impl Bridging {
             };
             let page =
                 hub.plane.retained.look_up(&route.filter, after.as_deref(), &mut { SWEEP_SLICE }, batch.now_ms, take);
-            found.retain(|one| outlet.route_of(one.message.topic()).is_some_and(|first| std::ptr::eq(first, route)));
-            for one in &found {
-                let publication = Publication::of_message(&one.message, qos_of(one.qos.max(1)), true, batch.now_ms);
-                let publication = Publication { publisher: one.publisher.as_ref(), ..publication };
-                count += usize::from(bridged::give_again(hub, &mut batch, &publication, outlet));
+            found.retain(|retained| {
+                outlet.route_of(retained.message.topic()).is_some_and(|first| std::ptr::eq(first, route))
+            });
+            for retained in &found {
+                let publication =
+                    Publication::of_message(&retained.message, qos_of(retained.qos.max(1)), true, batch.now_ms);
+                let publication = Publication { publisher: retained.publisher.as_ref(), ..publication };
+                count += usize::from(bridged::enqueue_retained_in_outlet(hub, &mut batch, &publication, outlet));
             }
             batch.finish(hub);
             if hub.plane.node.sync().await.is_err() {
@@ -198,20 +201,20 @@ impl Bridging {
         }
     }
 
-    /// Appends the properties for a message that was pushed into an outbox directly, and so begins at this broker.
-    pub fn mark_anew(&self, message: &Parts<'_>, rules: u8, out: &mut Vec<u8>) {
+    /// Appends the loop marks for a message that was pushed directly into an outbox, and so originates at this broker.
+    pub fn mark_as_origin(&self, message: &Parts<'_>, rules: u8, out: &mut Vec<u8>) {
         let now_ms = self.0.plane.clock.now_ms();
-        let exit = Exit {
+        let exit = EgressContext {
             now_ms,
             own: self.0.loops.name(&self.0.plane.node, now_ms),
-            passage: Passage::ANEW,
+            passage: BridgeOrigin::ANEW,
             rules,
             exits: 1,
         };
         self.0.loops.handle_exit(exit, message, out);
     }
 
-    /// Returns the milliseconds for which bridges have to send nothing, because the broker probes for a ring.
+    /// Returns how long bridges must pause sending while the broker probes for a loop, in milliseconds.
     #[must_use]
     pub fn held_ms(&self) -> u64 {
         match self.0.loops.held_until_ms.load(Ordering::Relaxed) {
@@ -220,31 +223,31 @@ impl Bridging {
         }
     }
 
-    /// Returns the number of messages that were dropped for a reason, from all bridges and clients.
+    /// Returns the number of messages dropped for the given reason, across all bridges and clients.
     #[must_use]
-    pub fn repeats(&self, repeat: Repeat) -> u64 {
+    pub fn repeats(&self, repeat: DuplicateReason) -> u64 {
         self.0.loops.repeats[repeat as usize].load(Ordering::Relaxed)
     }
 
-    /// Returns true if another broker connects to this one by a bridge of its own, as far as clients have shown it.
+    /// Returns true if a client has been identified as another broker's bridge.
     #[must_use]
     pub fn has_bridge_clients(&self) -> bool {
         self.0.loops.has_bridge_clients.load(Ordering::Relaxed)
     }
 
-    /// Publishes a retained message in the name of a bridge, which keeps the message out of the bridge's own outbox.
-    /// An empty payload deletes the message.
+    /// Publishes a retained message on behalf of a bridge, so it bypasses that bridge's outbox. An empty payload clears
+    /// the retained message.
     pub fn retain_as(&self, bridge: &Identity, topic: &str, payload: &str) {
         let mut batch = Batch::begin(&self.0);
         let message =
             Message::new(&Parts { topic, properties: &[], payload: payload.as_bytes(), expires_at_ms: NEVER_MS });
         let publication = Publication::of_message(&message, QoS::AtLeastOnce, true, batch.now_ms);
         let publication = Publication { publisher: Some(&bridge.client_id), ..publication };
-        pipeline::publish_unacknowledged(&self.0, &mut batch, &publication, pipeline::Via::Destinations);
+        pipeline::publish_unacknowledged(&self.0, &mut batch, &publication, pipeline::PublishRoute::Destinations);
         batch.finish(&self.0);
     }
 
-    /// Publishes a retained message of the broker itself. An empty payload deletes the message.
+    /// Publishes a retained message as the broker itself. An empty payload clears the retained message.
     pub fn publish_state(&self, topic: &str, payload: &str) {
         let mut batch = Batch::begin(&self.0);
         pipeline::publish_text(&self.0, &mut batch, topic, payload.as_bytes(), true);

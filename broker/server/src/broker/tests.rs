@@ -1,4 +1,4 @@
-//! Streams of the host program, which are served like sockets.
+//! Tests for host-provided streams, which are served like sockets.
 
 mod access;
 mod admission;
@@ -42,7 +42,7 @@ fn broker(change: impl FnOnce(&mut Options)) -> Broker {
     Broker::start(options, Anonymous, Open).unwrap()
 }
 
-/// A client of the broker at the other end of a pipe.
+/// A client connected to the broker over an in-memory pipe.
 struct Client {
     stream: DuplexStream,
     unread: Vec<u8>,
@@ -91,7 +91,7 @@ impl Client {
         self.stream.write_all(&bytes).await.unwrap();
     }
 
-    /// Returns the next packet as a short text; `closed` at the end of the stream.
+    /// Returns a short description of the next packet, or `closed` at EOF.
     async fn read(&mut self) -> String {
         let rules = Rules { role: Role::Client, version: Some(Version::V311), max_packet_size: u32::MAX };
         loop {
@@ -123,7 +123,7 @@ fn describe(packet: &Packet<'_>) -> String {
 
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_connection_becomes_idle_after_a_burst_without_a_further_packet() {
+async fn connection_goes_idle_after_burst_without_more_traffic() {
     let broker = broker(|_| ());
     let mut client = Client::connected(&broker, "camera").await;
     let session = broker.hub.registry.get("camera").unwrap();
@@ -147,7 +147,7 @@ async fn a_connection_becomes_idle_after_a_burst_without_a_further_packet() {
 }
 
 #[tokio::test]
-async fn a_stream_of_the_host_is_a_client() {
+async fn host_stream_can_publish_and_subscribe() {
     let broker = broker(|_| ());
     let mut reader = Client::connected(&broker, "reader").await;
     let mut filters = FiltersBuf::subscribe();
@@ -182,7 +182,7 @@ async fn a_stream_of_the_host_is_a_client() {
 }
 
 #[tokio::test]
-async fn a_stream_counts_as_a_connection_and_is_shed_like_one() {
+async fn host_stream_is_subject_to_connection_limit() {
     let broker = broker(|options| options.connections_max = 1);
     let first = Client::connected(&broker, "first").await;
     let mut second = Client::of(&broker);
@@ -203,17 +203,17 @@ async fn a_stream_counts_as_a_connection_and_is_shed_like_one() {
 }
 
 #[tokio::test]
-async fn a_stop_ends_a_stream_of_the_host() {
+async fn shutdown_closes_host_stream() {
     let broker = broker(|_| ());
     let mut client = Client::connected(&broker, "client").await;
     assert_eq!(broker.shutdown(TIMEOUT).await, 0);
     assert_eq!(client.read().await, "closed");
 }
 
-/// Regression: the keep alive check of a closed connection kept the client identifier for up to a minute, without a
-/// charge. Identifiers of 60 KB could take any amount of memory.
+/// Regression: the keep-alive check for a closed connection held the client ID for up to a minute without accounting
+/// for it, so 60 KB IDs could consume unbounded memory.
 #[tokio::test]
-async fn nothing_is_kept_of_a_client_that_is_gone() {
+async fn client_id_is_freed_after_disconnect() {
     let broker = broker(|_| ());
     let mut client = Client::of(&broker);
     client.connect_for("brief", 60).await;
@@ -229,10 +229,10 @@ async fn nothing_is_kept_of_a_client_that_is_gone() {
     .expect("its identifier is still held");
 }
 
-/// Regression: the broker published the end of a client to the client's own subscription to `$SYS/#`, and counted the
-/// message as lost.
+/// Regression: the broker published a client's disconnect event to that client's own `$SYS/#` subscription, and counted
+/// the message as dropped.
 #[tokio::test]
-async fn who_leaves_after_looking_at_the_figures_has_lost_nothing() {
+async fn sys_subscriber_disconnect_counts_no_drops() {
     let broker = broker(|options| options.sys_interval = Duration::from_secs(3600));
     let mut client = Client::connected(&broker, "looker").await;
     let mut filters = FiltersBuf::subscribe();
@@ -253,9 +253,9 @@ async fn who_leaves_after_looking_at_the_figures_has_lost_nothing() {
     assert_eq!(broker.hub.plane.drops.get(primer::drops::Reason::Offline), 0);
 }
 
-/// Stream that accepts every write. Each write publishes another message to the client, so that there is always more to
-/// write. A PINGREQ can be read after the second write.
-struct Flooded {
+/// A stream that accepts every write and publishes another message to the client each time, so there is always more to
+/// write. A PINGREQ becomes readable after the second write.
+struct FloodedStream {
     hub: Arc<Hub>,
     to_read: Vec<u8>,
     written: Vec<u8>,
@@ -263,7 +263,7 @@ struct Flooded {
     done: Option<tokio::sync::oneshot::Sender<usize>>,
 }
 
-impl AsyncRead for Flooded {
+impl AsyncRead for FloodedStream {
     fn poll_read(mut self: Pin<&mut Self>, _: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.to_read.is_empty() {
             return Poll::Pending;
@@ -273,7 +273,7 @@ impl AsyncRead for Flooded {
     }
 }
 
-impl AsyncWrite for Flooded {
+impl AsyncWrite for FloodedStream {
     fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         const WRITES_MAX: usize = 10_000;
         self.writes += 1;
@@ -301,10 +301,10 @@ impl AsyncWrite for Flooded {
     }
 }
 
-/// Regression: a connection wrote as long as there was something to write. When others published faster than the
-/// connection wrote, it stopped reading, and its client counted as silent.
+/// Regression: a connection kept writing as long as it had output. If others published faster than it could write, it
+/// stopped reading and its client appeared silent.
 #[tokio::test]
-async fn a_client_that_is_flooded_is_still_heard() {
+async fn continuous_writes_do_not_starve_reads() {
     let broker = broker(|_| ());
     let mut to_read = Vec::new();
     let mut filters = FiltersBuf::subscribe();
@@ -332,7 +332,7 @@ async fn a_client_that_is_flooded_is_still_heard() {
     }
     let (done, writes) = tokio::sync::oneshot::channel();
     let hub = Arc::clone(&broker.hub);
-    let stream = Flooded { hub, to_read, written: Vec::new(), writes: 0, done: Some(done) };
+    let stream = FloodedStream { hub, to_read, written: Vec::new(), writes: 0, done: Some(done) };
     broker.serve_stream(stream, HERE);
     let writes = timeout(TIMEOUT, writes).await.expect("the broker is silent").unwrap();
     assert!(writes < 1000, "its PINGREQ was not read during {writes} writes");
@@ -354,7 +354,7 @@ fn command(qos: QoS) -> Packet<'static> {
 }
 
 #[tokio::test]
-async fn more_commands_than_are_carried_out_at_a_time_are_refused_with_a_word() {
+async fn commands_over_concurrency_limit_get_error_response() {
     let broker = broker(|_| ());
     let mut client = Client::connected(&broker, "c").await;
     let all = u32::try_from(crate::limits::CONTROL_TASKS_MAX).unwrap();
@@ -371,7 +371,7 @@ async fn more_commands_than_are_carried_out_at_a_time_are_refused_with_a_word() 
 }
 
 #[tokio::test]
-async fn commands_from_elsewhere_are_refused_and_counted() {
+async fn remote_commands_are_rejected_and_counted() {
     let broker = broker(|_| ());
     let mut client = Client::from(&broker, SocketAddr::from(([192, 0, 2, 7], 4711)));
     client.connect("stranger").await;

@@ -1,10 +1,10 @@
-//! Delivery of messages from other nodes to the subscribers of this one.
+//! Delivers messages from other nodes to local subscribers.
 
 use std::sync::Arc;
 
 use primer::internal::{
     cluster::{
-        Arrived, Audience, Cluster, Confirmation, Forwarded, ReplyTo, UnderReplicated,
+        Audience, Cluster, Confirmation, Forwarded, InboundMessage, ReplyTo, UnderReplicated,
         delivery::{self, Outcome},
         last_values::Recipient,
     },
@@ -16,23 +16,23 @@ use primer_mqtt::{ReasonCode, codec::packet::QoS};
 use crate::{
     publication::{Burst, Publication, qos_of},
     publish::{batch::Batch, fanout, holder, refusal, retained_in_cluster},
-    session::{delivery::Delivered, hub::Hub},
+    session::{delivery::DeliveryResult, hub::Hub},
 };
 
-/// Delivers messages, and answers those that need an answer: at once, or when they are durable.
-pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
+/// Delivers messages and replies to those that require it, either immediately or once they are durable.
+pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[InboundMessage]) {
     let Some(cluster) = hub.plane.node.cluster() else { return };
     let marked = mark_stale(hub, messages);
     let messages = marked.as_deref().unwrap_or(messages);
-    let mut batch = Batch::of_other_node(hub);
+    let mut batch = Batch::for_peer_node(hub);
     let mut answers = Vec::new();
     let mut waiting = Vec::new();
-    // These answers wait even for a disk that hangs, because no copy may be missing.
+    // These replies wait even if the disk hangs, because every copy is required.
     let mut needing_all_copies = Vec::new();
     for same in messages.chunk_by(is_burst) {
         let taken = match same.first() {
-            Some(Arrived { audience: Audience { addressees: Some(_), .. }, .. }) => {
-                same.iter().map(|one| hold(hub, &mut batch, one)).collect()
+            Some(InboundMessage { audience: Audience { addressees: Some(_), .. }, .. }) => {
+                same.iter().map(|arrived| hold(hub, &mut batch, arrived)).collect()
             }
             _ => deliver_burst(hub, &mut batch, same),
         };
@@ -54,14 +54,14 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
     if waiting.iter().chain(&needing_all_copies).any(|(_, taken)| taken.awaits_store) {
         commit = batch.submit_awaited(hub);
     } else if let Some(storage) = hub.plane.storage().filter(|_| !batch.draft.is_empty() && batch.moved.is_empty()) {
-        // A copy that is done before the next commit never touches the flash.
+        // A copy that is completed before the next commit is never written to flash.
         storage.store().note(std::mem::take(&mut batch.draft));
     }
     batch.finish(hub);
     cluster.answer(&answers);
     for (messages, may_give_up) in [(needing_all_copies, false), (waiting, true)] {
         if !messages.is_empty() {
-            primer::internal::system::spawn(answer_later(
+            primer::internal::system::spawn(reply_when_durable(
                 Arc::clone(hub),
                 cluster.clone(),
                 commit,
@@ -72,14 +72,14 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[Arrived]) {
     }
 }
 
-/// Returns a copy of the messages in which stale messages from bridges are marked, or `None` if there are none.
-fn mark_stale(hub: &Hub, messages: &[Arrived]) -> Option<Vec<Arrived>> {
-    let copy = |arrived: &Arrived| Arrived {
+/// Returns a copy of `messages` with stale bridge messages marked, or `None` if none are stale.
+fn mark_stale(hub: &Hub, messages: &[InboundMessage]) -> Option<Vec<InboundMessage>> {
+    let copy = |arrived: &InboundMessage| InboundMessage {
         forwarded: arrived.forwarded.clone(),
         audience: arrived.audience.clone(),
         ..*arrived
     };
-    let mut marked: Option<Vec<Arrived>> = None;
+    let mut marked: Option<Vec<InboundMessage>> = None;
     for (index, arrived) in messages.iter().enumerate() {
         if let Some(stale) = hub.replication.inbound_order.handle_arrival(&hub.plane.node, &arrived.forwarded.message) {
             hub.stats.counters.totals.inbound_stale.add(1);
@@ -89,31 +89,32 @@ fn mark_stale(hub: &Hub, messages: &[Arrived]) -> Option<Vec<Arrived>> {
     marked
 }
 
-/// Returns true if two messages are routed together, like consecutive publishes of one client.
-fn is_burst(one: &Arrived, next: &Arrived) -> bool {
-    let key = |arrived: &Arrived| (arrived.forwarded.qos, arrived.forwarded.retain);
+/// Returns true if two messages can be routed together, like consecutive publishes from one client.
+fn is_burst(one: &InboundMessage, next: &InboundMessage) -> bool {
+    let key = |arrived: &InboundMessage| (arrived.forwarded.qos, arrived.forwarded.retain);
     !one.forwarded.retain
         && key(one) == key(next)
         && one.audience == next.audience
         && one.forwarded.message.topic() == next.forwarded.message.topic()
 }
 
-/// Result of a delivery, with the answers of further nodes that it waits for.
+/// The result of a delivery, along with the confirmations it still needs from other nodes.
 type Taken = delivery::Taken<Arc<Confirmation>>;
 
-/// Holds a message for the sessions that its sender has named.
-fn hold(hub: &Hub, batch: &mut Batch<'_>, arrived: &Arrived) -> Taken {
+/// Holds a message for the sessions named by its sender.
+fn hold(hub: &Hub, batch: &mut Batch<'_>, arrived: &InboundMessage) -> Taken {
     let addressees = arrived.audience.addressees.as_deref().unwrap_or_default();
     let holding = holder::receive(hub, batch, &arrived.forwarded.message, addressees);
     let answer = holding.answer().map(drop).map_err(|why| refusal::code_of(&hub.settings, why).0);
     Taken::of_copy(answer, holding.awaits_store)
 }
 
-fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<Taken> {
+fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[InboundMessage]) -> Vec<Taken> {
     let now_ms = batch.now_ms;
-    let publications = messages.iter().map(|Arrived { forwarded: Forwarded { message, qos, retain }, .. }| {
-        Publication::of_message(message, qos_of(*qos), *retain, now_ms)
-    });
+    let publications =
+        messages.iter().map(|InboundMessage { forwarded: Forwarded { message, qos, retain }, .. }| {
+            Publication::of_message(message, qos_of(*qos), *retain, now_ms)
+        });
     let publications: Vec<Publication<'_>> = publications.collect();
     let (Some(burst), Some(first)) = (Burst::new(&publications), messages.first()) else { return Vec::new() };
     batch.next_burst();
@@ -121,20 +122,20 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
     let mut elsewhere = Vec::new();
     let Publication { topic, payload, qos, retain, .. } = *burst.first();
     let is_retained = retain && first.audience.has_subscribers;
-    // At a higher QoS, persistent sessions get a copy that names them.
+    // At QoS 1 and 2, persistent sessions get a separate copy addressed to them.
     let recipients = if qos == QoS::AtMostOnce { Recipient::LIVE } else { &[Recipient::Transient] };
     if is_retained {
         hub.replication.before_retained(recipients, topic);
     }
-    fanout::route_foreign(hub, batch, burst, &first.audience, |index, places, delivered| {
+    fanout::route_from_peer(hub, batch, burst, &first.audience, |index, places, delivered| {
         let taken = &mut taken[index];
         let mut result = Outcome::Pending;
         match delivered {
-            Delivered::Gone => return,
-            Delivered::Queued(Ok(_)) => result = Outcome::Accepted,
-            Delivered::Queued(Err(why)) => result = Outcome::Refused(refusal::code_of(&hub.settings, why).0),
-            Delivered::Stored => taken.awaits_store = true,
-            Delivered::Elsewhere(Some(number)) => elsewhere.push((index, number)),
+            DeliveryResult::Gone => return,
+            DeliveryResult::Queued(Ok(_)) => result = Outcome::Accepted,
+            DeliveryResult::Queued(Err(why)) => result = Outcome::Refused(refusal::code_of(&hub.settings, why).0),
+            DeliveryResult::Stored => taken.awaits_store = true,
+            DeliveryResult::Elsewhere(Some(number)) => elsewhere.push((index, number)),
             _ => {}
         }
         taken.handle_outcome(places, result);
@@ -155,9 +156,9 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[Arrived]) -> Vec<
     taken
 }
 
-/// Answers messages once they are durable, and once all further nodes have answered. With `may_give_up`, a disk
-/// that hangs counts as failed.
-async fn answer_later(
+/// Replies to messages once they are durable and all downstream nodes have confirmed. If `may_give_up` is set, a hung
+/// disk is treated as failed.
+async fn reply_when_durable(
     hub: Arc<Hub>,
     cluster: Cluster,
     commit: Option<CommitId>,

@@ -1,4 +1,4 @@
-//! Questions to another node: may the node be stopped, and does it take a worker's answer to one of its pulls?
+//! Calls to other nodes, to check whether a node is safe to stop and to forward a worker's response to a pull.
 
 use std::sync::Arc;
 
@@ -23,26 +23,26 @@ impl Call for PullAnswer {
     }
 }
 
-/// Question whether the receiver may be stopped now. The reply is an objection, if there is one.
+/// Asks whether the receiver is safe to stop now. The reply is the reason if it is not.
 #[derive(Clone, Serialize, Deserialize)]
-struct MayStop;
+struct StopCheckRequest;
 
-impl Call for MayStop {
+impl Call for StopCheckRequest {
     const CHANNEL: &'static str = "$cluster/ready";
     type State = Hub;
     type Reply = Option<String>;
 
     async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
-        Some(own_objection(hub).await)
+        Some(local_stop_objection(hub).await)
     }
 }
 
 pub(crate) fn serve(hub: &Arc<Hub>) {
     hub.plane.node.backend().channels().serve_call::<PullAnswer>(hub);
-    hub.plane.node.backend().channels().serve_call::<MayStop>(hub);
+    hub.plane.node.backend().channels().serve_call::<StopCheckRequest>(hub);
 }
 
-/// Passes the answer of a worker to the node that has served its pull.
+/// Forwards a worker's response to the node that served its pull.
 pub(crate) async fn pass_on(cluster: &Cluster, node: NodeId, answer: &PullAnswer) -> Result<(), PullError> {
     if !cluster.peers().iter().any(|peer| peer.id == node) {
         return Err(PullError::NoLease);
@@ -54,21 +54,21 @@ pub(crate) async fn pass_on(cluster: &Cluster, node: NodeId, answer: &PullAnswer
     }
 }
 
-/// Returns the reason why a node must not be stopped now.
+/// Returns the reason a node is not safe to stop now, if any.
 pub(crate) async fn objection(hub: &Hub, cluster: &Cluster, node: NodeId) -> Option<String> {
     if node == cluster.node() {
-        return own_objection(hub).await;
+        return local_stop_objection(hub).await;
     }
     if cluster.brokers().iter().all(|broker| broker.id != node) {
         return Some("node is embedded in an application, which hands over its queues in `Node::shutdown`".to_owned());
     }
     cluster
-        .call(node, &MayStop)
+        .call(node, &StopCheckRequest)
         .await
         .unwrap_or_else(|| Some("node is not responding (hint: run the command on that node)".to_owned()))
 }
 
-async fn own_objection(hub: &Hub) -> Option<String> {
+async fn local_stop_objection(hub: &Hub) -> Option<String> {
     let objection = leaving::objection(hub).await?;
     Some(with_inline_hint(&leaving::explain(&hub.plane, objection)))
 }

@@ -1,9 +1,10 @@
-//! CONNECT in a cluster: moves the session to the node of the client, and tells all nodes about the connection.
+//! Handles CONNECT in a cluster: moves the session to the client's node and announces the connection to all nodes.
 //!
-//! 1. The node claims the session. From then on new messages come to the local node, and are parked.
-//! 2. All steady nodes answer the claim; the former leader answers after its connection has ended.
-//! 3. All steady nodes report which messages are done, and which exchanges are open.
-//! 4. The session is opened as without a cluster. Older messages are fetched meanwhile, and go before the parked ones.
+//! 1. The node claims the session. From then on, new messages are routed to this node and parked.
+//! 2. All steady nodes acknowledge the claim. The previous leader does so after its connection has closed.
+//! 3. All steady nodes report which messages are complete and which exchanges are still open.
+//! 4. The session is opened as on a standalone broker. Meanwhile, older messages are fetched and placed ahead of the
+//!    parked ones.
 
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ use super::{client_ids, reconcile, reports};
 use crate::{
     access::Identity,
     limits::{CONNECTION_ROW_BYTES, MODEST_BYTES_MAX, MOVE_TIMEOUT, OPEN_AFTER_MOVE_MS, REPLICA_TICK},
-    replication::{exchanges, replicas, rows::Rows},
+    replication::{exchanges, replicas, rows::SessionRows},
     session::{
         SessionState, SharedSession,
         hub::{Hub, Plane},
@@ -36,10 +37,11 @@ use crate::{
     timers::Timer,
 };
 
-/// Waits until a node that starts or wakes up knows the others, whose subscribers the client's publishes have to reach.
+/// Waits until a node that is starting or waking up has discovered its peers, so the client's publishes can reach their
+/// subscribers.
 ///
-/// Returns false if the client has closed its connection meanwhile. Such a client is probably at another node, and its
-/// old CONNECT would take the session away from there. `rest` has the bytes behind the CONNECT.
+/// Returns false if the client closed its connection in the meantime. It has probably connected to another node, and
+/// its stale CONNECT would steal the session from there. `rest` holds the bytes that follow the CONNECT.
 pub(crate) async fn await_nodes(
     plane: &Plane,
     replication: &Replication,
@@ -55,41 +57,42 @@ pub(crate) async fn await_nodes(
     !(may_be_gone && matches!(timeout(REPLICA_TICK, stream.read_buf(rest)).await, Ok(Ok(0) | Err(_))))
 }
 
-/// Charges the user of a client with the rows about the connection. Large rows wait for the user's share of the links.
-pub(crate) async fn use_links(plane: &Plane, tenants: &Tenants, identity: &Identity, will: Option<&Will>) {
+/// Charges the connection's rows against the user's share of the cluster links. Large rows wait until that share is
+/// available.
+pub(crate) async fn charge_link_usage(plane: &Plane, tenants: &Tenants, identity: &Identity, will: Option<&Will>) {
     let Some(cluster) = plane.node.cluster() else { return };
     let share = tenants.link_share(identity);
-    // The will crosses twice: in its row, and when it is published.
+    // The will is sent twice: once in its row, and again when it is published.
     let will_bytes = will.map_or(0, |will| 2 * will.bytes());
     let bytes = CONNECTION_ROW_BYTES + identity.client_id.len() + will_bytes;
     while bytes > MODEST_BYTES_MAX
         && let Some(renewed) = cluster.await_share(&share)
     {
-        // Room on a link is never refused.
+        // Waiting for link capacity cannot fail.
         let _ = renewed.wait().await;
     }
     cluster.charge(&share, bytes);
 }
 
-/// Moves the persistent session of a client to the local node, if there is such a session elsewhere.
+/// Moves the client's persistent session to this node, if it exists elsewhere.
 pub(crate) async fn fetch_session(hub: &Arc<Hub>, identity: &Identity, terms: &Terms) {
     hub.replication.awake(&hub.plane.clock).await;
     let Some(session) = begin_move(hub, identity) else { return };
     session.until(|state| state.replica.as_ref().is_none_or(|replica| replica.ownership.moving().is_none())).await;
     if terms.clean_start && session.lock().subscriptions.filters().any(|filter| filter.starts_with(SHARE)) {
-        // The session is about to end, and hands its messages to other members.
+        // The session is about to end and hand its messages over to other group members.
         let has_all =
             session.until(|state| state.replica.as_ref().is_none_or(|replica| !replica.messages.is_catching_up()));
-        // Messages that are still missing end with the session.
+        // Any messages still missing are discarded with the session.
         let _ = timeout(MOVE_TIMEOUT, has_all).await;
     }
 }
 
-/// Claims a session unless its last connection was here. Returns the session that the client has to wait for.
+/// Claims a session unless its last connection was on this node. Returns the session that the client must wait for.
 ///
-/// The waits of `finish_move` spare the client duplicates, and may time out without a loss of messages.
+/// The waits in `finish_move` only prevent duplicates, so they can time out without losing messages.
 fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>> {
-    let rows = Rows::lock(hub)?;
+    let rows = SessionRows::lock(hub)?;
     let client_id = &*identity.client_id;
     let (row, stamp) = rows.session(client_id)?;
     reconcile::session(&rows, client_id);
@@ -102,7 +105,7 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
         replica.messages.catch_up();
         let view = hub.replication.view();
         let now_ms = hub.plane.clock.now_ms();
-        let is_pending = |will: &Will| wills::moves_along(now_ms, &row, will.delay_s, &replica.ownership, &view);
+        let is_pending = |will: &Will| wills::moves_with_session(now_ms, &row, will.delay_s, &replica.ownership, &view);
         let will = row.will.clone().filter(|stored| Will::from_stored(stored).is_some_and(|will| is_pending(&will)));
         let absent_ms = replica.ownership.absent_ms(now_ms).unwrap_or(0);
         let is_in_time = absent_ms < u64::from(row.expiry_s) * 1000;
@@ -111,7 +114,7 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
         let claimed =
             SessionRow { leader: rows.own.0, is_connected: false, will, absent_ms, is_presumed: false, ..row };
         rows.write(client_id, Some(&claimed.encode_to_vec()), claim);
-        // A task of its own, because the client may give up.
+        // Run in a separate task, because the client may disconnect.
         primer::internal::system::spawn(finish_move(
             Arc::clone(hub),
             Arc::clone(&session),
@@ -127,16 +130,17 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
 /// `is_in_time` is true if the session had not expired when the CONNECT arrived.
 async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option<Arc<Confirmation>>, is_in_time: bool) {
     if let Some(claimed) = claimed {
-        // A node that does not answer in time merges its state later.
+        // A node that doesn't respond in time merges its state later.
         let _ = timeout(MOVE_TIMEOUT, claimed.wait()).await;
     }
-    // Waits for the end of an earlier connection at this node, but not for long.
+    // Wait briefly for any earlier connection on this node to close.
     let _ = timeout(MOVE_TIMEOUT, session.until(SessionState::is_free)).await;
     reconcile::changed(&hub, &[Box::from(&*session.client_id)]);
     session.lock().replica.iter_mut().for_each(|replica| replica.ownership.handle_claimed());
     reports::poll(&hub, [Arc::clone(&session)]);
-    let all_have_answered = session.until(|state| state.replica.as_ref().is_none_or(|one| !one.messages.is_asking()));
-    // A node that does not answer in time merges its state later.
+    let all_have_answered =
+        session.until(|state| state.replica.as_ref().is_none_or(|replica| !replica.messages.has_pending_requests()));
+    // A node that doesn't respond in time merges its state later.
     let _ = timeout(MOVE_TIMEOUT, all_have_answered).await;
     let mut state = session.lock();
     let claimed_at = state.claim.as_ref().map_or(ClusterTime::ZERO, |claim| claim.time);
@@ -148,7 +152,7 @@ async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option
             exchanges::adopt(&hub.plane, &hub.replication, &mut state);
             replicas::store_note(&mut state);
             hub.stats.counters.sessions_moved.add(1);
-            // The wait for other nodes must not cost the client its session.
+            // Don't let the session expire because of the time spent waiting for other nodes.
             let earliest_end_ms = hub.plane.clock.now_ms() + OPEN_AFTER_MOVE_MS;
             if is_in_time && state.lifetime.expiry_s() > 0 && state.lifetime.ends_at_ms() < earliest_end_ms {
                 state.lifetime.set_ends_at_ms(earliest_end_ms);
@@ -160,9 +164,9 @@ async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option
     session.changed.notify_waiters();
 }
 
-/// Tells all nodes about a new connection. The CONNACK waits until the nodes know the session and the will.
+/// Announces a new connection to all nodes. The CONNACK is held until they have the session and the will.
 pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Identity, terms: &Terms) {
-    let Some(rows) = Rows::lock(hub) else {
+    let Some(rows) = SessionRows::lock(hub) else {
         if let Some(cluster) = hub.plane.node.cluster() {
             let claim = cluster.stamp();
             session.lock().claim = Some(Box::new(claim));
@@ -177,7 +181,7 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
     if state.replica.is_some() && row.is_none_or(|row| row.leader != rows.own.0) {
         // The client has connected to another node since the move.
         state.will.set(None);
-        replicas::yield_to_later(hub, &mut state);
+        replicas::yield_to_newer_connection(hub, &mut state);
         return hub.replication.defer(client_id);
     }
     let claim = rows.cluster.next_claim(client_id);
@@ -203,12 +207,12 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
     if !client_ids::is_fresh(identity, terms) {
         client_ids::tell(rows.cluster, claim, identity);
     }
-    let new = rows.row_of(&state);
+    let new = rows.encode_session_row(&state);
     if new.is_some() || row.is_some() {
         rows.write(client_id, new.as_deref(), claim);
     }
     if new.is_some() || before.is_some() {
-        // After a crash, the stored end of an earlier session would end this one.
+        // Otherwise, after a crash, the stored record that an earlier session ended would end this one.
         let stored = (is_new && before.is_some()).then(|| when_stored(&hub.plane));
         state.attachment.add_gate(rows.barrier([client_id.to_owned()]).into_iter().chain(stored));
     }
@@ -218,13 +222,13 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
     }
 }
 
-/// Returns a confirmation that is complete once all earlier changes are stored.
+/// Returns a confirmation that completes once all earlier changes are stored.
 fn when_stored(plane: &Plane) -> Arc<Confirmation> {
     let node = plane.node.clone();
     let stored = Confirmation::of(1);
     let confirmation = Arc::clone(&stored);
     primer::internal::system::spawn(async move {
-        // If the commit fails, a later commit repeats its changes.
+        // If the commit fails, a later commit retries its changes.
         let _ = node.sync().await;
         stored.confirm(Ok(()));
     });

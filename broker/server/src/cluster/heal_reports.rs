@@ -1,4 +1,4 @@
-//! Reports about network partitions, from all nodes (docs/design/operation.md#cluster-wide-queries).
+//! Collects network partition reports from all nodes (docs/design/operation.md#cluster-wide-queries).
 
 use std::sync::Arc;
 
@@ -15,9 +15,9 @@ use crate::{
 
 /// Asks a node for its reports.
 #[derive(Clone, Serialize, Deserialize)]
-struct AskHeals {}
+struct ListHealsRequest {}
 
-impl Call for AskHeals {
+impl Call for ListHealsRequest {
     const CHANNEL: &'static str = "$cluster/heals/list";
     type State = Hub;
     type Reply = Vec<Heal>;
@@ -27,14 +27,14 @@ impl Call for AskHeals {
     }
 }
 
-/// Lets this node answer the other nodes.
+/// Registers the handler for queries from other nodes.
 pub(crate) fn serve(hub: &Arc<Hub>) {
-    hub.plane.node.backend().channels().serve_call::<AskHeals>(hub);
+    hub.plane.node.backend().channels().serve_call::<ListHealsRequest>(hub);
 }
 
-/// Returns the reports of all nodes, or of the node `only`.
+/// Returns the reports from all nodes, or only from the node named by `only`.
 pub(crate) async fn of_cluster(hub: &Arc<Hub>, only: Option<&str>) -> Result<Heals, CommandError> {
-    let Replies { by_node, missing } = hub.plane.node.backend().gather(AskHeals {}, hub, only).await?;
+    let Replies { by_node, missing } = hub.plane.node.backend().gather(ListHealsRequest {}, hub, only).await?;
     let mut heals = Vec::new();
     for (node, reports) in by_node {
         heals.extend(reports.into_iter().map(|report| Heal { node: Some(node.clone()), ..report }));

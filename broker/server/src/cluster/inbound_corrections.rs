@@ -4,7 +4,7 @@
 use primer::internal::cluster::Cluster;
 
 use crate::{
-    inbound_order::{self, Correction, Stream},
+    inbound_order::{self, Correction, InboundStream},
     limits::{INBOUND_KEPT_MS, INBOUND_QUIET_MS, INBOUND_WAIT_MS, SWEEP_SLICE},
     publication::{Burst, Publication, qos_of},
     publish::{batch::Batch, fanout},
@@ -15,7 +15,7 @@ use crate::{
 pub(super) fn tick(hub: &Hub, cluster: &Cluster, now_ms: u64) {
     let node = &hub.plane.node;
     let order = &hub.replication.inbound_order;
-    // A correction has to be queued behind all stale messages.
+    // A correction must be queued behind all stale messages.
     if cluster.has_backlog() || hub.replication.membership().is_merging(now_ms) {
         return;
     }
@@ -41,7 +41,7 @@ pub(super) fn tick(hub: &Hub, cluster: &Cluster, now_ms: u64) {
 }
 
 /// Returns true if the newest message was resent.
-fn resend(hub: &Hub, stream: Stream, correction: Correction, now_ms: u64) -> bool {
+fn resend(hub: &Hub, stream: InboundStream, correction: Correction, now_ms: u64) -> bool {
     let node = &hub.plane.node;
     let order = &hub.replication.inbound_order;
     let Some(newest) = stream.newest(node) else { return false };
@@ -58,9 +58,9 @@ fn resend(hub: &Hub, stream: Stream, correction: Correction, now_ms: u64) -> boo
     if message.is_expired(now_ms) {
         return false;
     }
-    let mut batch = Batch::of_task(hub);
+    let mut batch = Batch::for_task(hub);
     let publication = Publication::of_message(&message, qos_of(qos), false, now_ms);
-    fanout::route_to_some(hub, &mut batch, Burst::one(&publication), |subscription| {
+    fanout::route_to_selected(hub, &mut batch, Burst::one(&publication), |subscription| {
         let client_id = &subscription.session.client_id;
         correction.sessions.as_ref().is_none_or(|sessions| sessions.contains(client_id))
     });

@@ -1,11 +1,11 @@
-//! A node that is about to stop, or to leave its cluster, and hands its sessions to the other nodes.
+//! Hands this node's sessions over to the others before it stops or leaves the cluster.
 
 use std::time::Duration;
 
 use primer::internal::{
     cluster::{
         Cluster, Peer,
-        session::stop_checks::{Findings, Objection},
+        session::stop_checks::{StopFindings, StopObjection},
     },
     frontend::CommandError,
 };
@@ -16,30 +16,30 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::{
     access::{COMMAND_LINE_PREFIX, Identity},
     limits::{DRAIN_TIMEOUT, MOVE_TIMEOUT, REPLICA_TICK},
-    replication::rows::Rows,
+    replication::rows::SessionRows,
     session::{
         hub::{Hub, Plane},
-        registry::Registry,
+        registry::SessionRegistry,
         replication_state::Replication,
     },
 };
 
-/// Returns true if another node answers and is not draining.
+/// Returns true if another node is responsive and not draining.
 pub(crate) fn has_successor(replication: &Replication) -> bool {
     replication.view().staying().next().is_some()
 }
 
-/// Begins or ends the draining of the local node.
+/// Starts or stops draining this node.
 pub(crate) fn set_draining(plane: &Plane, replication: &Replication, is_draining: bool) {
     if let Some(cluster) = plane.node.cluster().filter(|_| replication.is_on()) {
         cluster.set_draining(is_draining);
     }
 }
 
-/// Drains for an operator.
+/// Drains this node at an operator's request.
 pub(crate) async fn drain_on_request(hub: &Hub) -> Result<(), CommandError> {
     if !has_successor(&hub.replication) {
-        return Err(explain(&hub.plane, Objection::NoSuccessor).into());
+        return Err(explain(&hub.plane, StopObjection::NoSuccessor).into());
     }
     if drain(hub, DRAIN_TIMEOUT).await {
         return Ok(());
@@ -47,19 +47,19 @@ pub(crate) async fn drain_on_request(hub: &Hub) -> Result<(), CommandError> {
     if !hub.replication.is_draining() {
         return Err("drain was canceled by `primer cluster resume`".into());
     }
-    let why = explain(&hub.plane, objection(hub).await.unwrap_or(Objection::SessionsNotCopied));
+    let why = explain(&hub.plane, objection(hub).await.unwrap_or(StopObjection::SessionsNotCopied));
     Err(still_draining(why))
 }
 
-/// Builds the error for a drain that timed out. The hint of the cause comes first.
+/// Builds the error for a drain that timed out. The cause's hint comes first.
 fn still_draining(cause: Diagnostic) -> CommandError {
     const NEXT_STEP: &str = "run `primer cluster drain` again to keep waiting, or `primer cluster resume` to cancel";
     let hint = cause.hint.as_ref().map_or_else(|| NEXT_STEP.to_owned(), |hint| format!("{hint}; {NEXT_STEP}"));
     CommandError::unavailable(cause.context("node is still draining")).with_hint(hint)
 }
 
-/// Returns an objection in words, with the other nodes that may be its cause.
-pub(crate) fn explain(plane: &Plane, objection: Objection) -> Diagnostic {
+/// Describes an objection, naming the other nodes that may be causing it.
+pub(crate) fn explain(plane: &Plane, objection: StopObjection) -> Diagnostic {
     let trouble = |peer: &Peer| {
         let state = match &peer.member {
             _ if !peer.is_steady() => "is not responding",
@@ -76,7 +76,7 @@ pub(crate) fn explain(plane: &Plane, objection: Objection) -> Diagnostic {
     Diagnostic { message, hint: objection.hint().map(str::to_owned) }
 }
 
-/// Hands over what cannot wait for the next start, for `patience` at most. Other nodes take over the rest later.
+/// Spends up to `patience` handing over whatever cannot wait for a restart. Other nodes take over the rest later.
 pub(crate) async fn before_stop(hub: &Hub, cluster: &Cluster, patience: Duration) {
     if hub.plane.storage().is_some() && !hub.replication.is_draining() {
         cluster.change_member(|member| {
@@ -87,17 +87,17 @@ pub(crate) async fn before_stop(hub: &Hub, cluster: &Cluster, patience: Duration
     drain(hub, patience).await;
 }
 
-/// Sends the clients away, and waits until other nodes have the sessions and their messages.
-/// Returns false if that takes longer than `patience`, if there is no other node, or after a `resume`.
+/// Disconnects clients and waits until other nodes have their sessions and messages. Returns false if that takes longer
+/// than `patience`, if there is no other node, or after a `resume`.
 pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
     let end = Instant::now() + patience;
     set_draining(&hub.plane, &hub.replication, true);
-    // A stop goes on without the answer.
+    // Shutdown proceeds even without a response.
     let _ = timeout(patience, check_view(hub)).await;
     let view = hub.replication.view();
     let is_restarting = view.get(view.own).is_some_and(|own| own.is_restarting);
     while has_successor(&hub.replication) && hub.replication.is_draining() {
-        let mut is_drained = send_clients_away(&hub.registry) == 0;
+        let mut is_drained = redirect_clients(&hub.registry) == 0;
         is_drained &=
             timeout_at(end, hub.plane.node.backend().queues_at_risk()).await.is_ok_and(|queues| queues.is_empty());
         is_drained &= timeout_at(end, hub.plane.node.backend().are_logs_safe()).await == Ok(true);
@@ -116,27 +116,28 @@ pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
     false
 }
 
-/// Waits until each node has answered or left the view. A dead node stays in the view for 0.8 s, with its copies.
+/// Waits until every node has responded or left the view. A dead node, and the copies it holds, stay in the view for
+/// 0.8 s.
 async fn check_view(hub: &Hub) {
-    let answers = Rows::lock(hub).and_then(|rows| rows.barrier([]));
+    let answers = SessionRows::lock(hub).and_then(|rows| rows.barrier([]));
     if let Some(answers) = answers {
-        // Nodes never refuse a notice.
+        // Nodes never reject a notice.
         let _ = answers.wait().await;
     }
 }
 
-/// Returns the first objection against a stop of the local node.
-pub(crate) async fn objection(hub: &Hub) -> Option<Objection> {
-    // Both questions can wait for a disk that hangs.
+/// Returns the first reason this node is not safe to stop.
+pub(crate) async fn objection(hub: &Hub) -> Option<StopObjection> {
+    // Both checks can block on a hung disk.
     let at_risk = timeout(MOVE_TIMEOUT, hub.plane.node.backend().queues_at_risk()).await;
     let are_logs_safe = timeout(MOVE_TIMEOUT, hub.plane.node.backend().are_logs_safe()).await == Ok(true);
-    // On a thin link, the question waits behind all messages.
+    // On a slow link, the request is queued behind all messages.
     let is_answered = timeout(MOVE_TIMEOUT, check_view(hub)).await.is_ok();
     let are_queues_copied = at_risk.is_ok_and(|queues| queues.is_empty());
     let are_sessions_copied = hub.replication.is_in_step();
     let peers = hub.plane.node.cluster().map(|cluster| cluster.peers()).unwrap_or_default();
     let are_logs_placed = hub.plane.node.backend().are_logs_placed();
-    let findings = Findings { are_logs_placed, are_sessions_copied, are_queues_copied, are_logs_safe, is_answered };
+    let findings = StopFindings { are_logs_placed, are_sessions_copied, are_queues_copied, are_logs_safe, is_answered };
     findings.objection(&hub.replication.view(), &peers)
 }
 
@@ -144,9 +145,9 @@ pub(crate) fn is_command_line(identity: &Identity, session_expiry_s: u32) -> boo
     session_expiry_s == 0 && identity.client_id.starts_with(COMMAND_LINE_PREFIX)
 }
 
-/// Ends the connections of all devices with 0x9C, "Use another server". Returns the number of those that are still open,
-/// apart from clients that wait for the answer to a command: that may be the command to drain.
-pub(crate) fn send_clients_away(registry: &Registry) -> usize {
+/// Disconnects all devices with 0x9C, "Use another server". Returns the number of connections still open, excluding
+/// clients waiting for a command response, since that command may be the drain itself.
+pub(crate) fn redirect_clients(registry: &SessionRegistry) -> usize {
     let mut open = 0;
     for session in registry.all() {
         let mut state = session.lock();
@@ -170,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn drain_timeout_keeps_hint_of_cause() {
+    fn drain_timeout_preserves_underlying_hint() {
         let error = still_draining(Diagnostic::new("a log is still moving").with_hint("see `primer log ls`"));
         assert_eq!(error.message, "node is still draining: a log is still moving");
         let hint = error.hint.unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Remembers across a restart which nodes this one had lost contact with (docs/design/replication.md#session-expiry).
+//! Persists the set of nodes this one has lost contact with across restarts
+//! (docs/design/replication.md#session-expiry).
 //!
 //! To the other nodes, a power failure and a partition look the same. Only this node can tell whether it was still
 //! serving clients after they last heard from it.
@@ -30,7 +31,8 @@ impl LostContacts {
         Self { inherited: stored.clone(), stored }
     }
 
-    /// Stores the list if it has changed. `absent` has the nodes that this process has lost, until their merge is over.
+    /// Stores the list if it has changed. `absent` yields the nodes this process has lost contact with, until their
+    /// merge completes.
     pub(super) fn update(&mut self, hub: &Hub, now_ms: u64, absent: impl Iterator<Item = NodeId>) {
         let membership = hub.replication.membership();
         self.inherited.retain(|node| {
@@ -47,7 +49,7 @@ impl LostContacts {
         if let Ok(receipt) = hub.plane.node.table(OWN_TABLE).set(KEY, (!bytes.is_empty()).then_some(&bytes)) {
             self.stored = nodes;
             primer::internal::system::spawn(async move {
-                // If the commit fails, a later commit repeats its changes.
+                // If the commit fails, a later commit retries its changes.
                 let _ = receipt.durable().await;
             });
         }

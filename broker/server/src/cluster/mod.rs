@@ -1,11 +1,11 @@
-//! The broker as a node of a cluster: joining, leaving, and delivery of the messages of other nodes.
+//! Cluster support for the broker: joining, leaving, and delivering messages from other nodes.
 //!
-//! `publish/pipeline.rs` sends messages to the other nodes, as one destination of a publish. `subscription`
-//! tells them about subscriptions.
+//! `publish/pipeline.rs` forwards messages to other nodes as one of a publish's destinations. `subscription` announces
+//! subscriptions to them.
 //!
-//! `reconcile` keeps the node's sessions equal to the rows of `replication`, and `reports` carries the reports of
-//! replicas between nodes. `connecting` moves a session to the node of its client, `take_over` away from a lost node,
-//! and `leaving` away from this one. `ticks` is the task that keeps the time.
+//! `reconcile` keeps the node's sessions in sync with the rows in `replication`, and `reports` exchanges replica
+//! reports between nodes. `connecting` moves a session to its client's node, `take_over` moves it off a lost node, and
+//! `leaving` moves it off this one. `ticks` runs the periodic work.
 
 mod arrivals;
 pub(crate) mod calls;
@@ -46,22 +46,22 @@ use crate::{
 };
 pub use primer::internal::{
     system::host_name,
-    tls::{CLUSTER_PORT, Invitation, NoInvitation, SECRET_CHARS_MIN, Secret, ShortSecret, is_host},
+    tls::{CLUSTER_PORT, InvalidInvitation, Invitation, SECRET_CHARS_MIN, Secret, ShortSecret, is_host},
 };
 
-/// Key of the invitation, if the cluster was created or joined while the broker was running.
+/// Key that stores the invitation if the cluster was created or joined at runtime.
 const INVITATION: &str = "join";
 
-/// Key that only the node has that has created the cluster.
+/// Key that is set only on the node that created the cluster.
 const CREATED: &str = "created";
 
-/// Returns the error of a node that stops before it has left its cluster.
-pub(crate) fn still_member() -> Diagnostic {
+/// Returns the error for a node that stops before it has left its cluster.
+pub(crate) fn still_member_error() -> Diagnostic {
     Diagnostic::new("failed to leave the cluster: node is shutting down, but is still a member and holds messages")
         .with_hint("start the node and run `primer cluster leave` again")
 }
 
-/// Returns true for a table with the identity of a node, the secret of its cluster, or the other members.
+/// Returns true for tables that hold the node's identity, the cluster secret or the member list.
 #[must_use]
 pub fn is_membership_table(name: &str) -> bool {
     name.strip_prefix(OWN_TABLE).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
@@ -86,12 +86,12 @@ pub(crate) fn own_address(settings: &Settings) -> String {
     advertised.unwrap_or_else(|| tls::own_address(settings.options().cluster.bind))
 }
 
-/// Returns true if the broker is in the cluster after its next start as well.
+/// Returns true if the broker's cluster membership survives a restart.
 pub(crate) fn is_kept(settings: &Settings, plane: &Plane) -> bool {
     settings.options().cluster.secret.is_some() || plane.storage().is_some()
 }
 
-/// Sets the handlers for the requests of other brokers.
+/// Registers the handlers for requests from other brokers.
 pub(crate) fn serve(hub: &Arc<Hub>) {
     heal_reports::serve(hub);
     on(hub, |hub, connected, responder| {
@@ -100,7 +100,7 @@ pub(crate) fn serve(hub: &Arc<Hub>) {
     });
     on(hub, |hub, notice: Notice, responder| {
         if let Some(client_id) = &notice.disconnected {
-            events::repeat_connected(&hub, client_id);
+            events::republish_connected(&hub, client_id);
         }
         match reports::handle(&hub, notice) {
             Some(carried_out) => carried_out.then(|_| responder.confirm()),
@@ -108,17 +108,17 @@ pub(crate) fn serve(hub: &Arc<Hub>) {
         }
     });
     calls::serve(hub);
-    on_call(hub, client_ids::MAY_CONNECT, client_ids::answer);
-    on_call(hub, handover::TAKE_WILL, handover::handle);
+    register_call_handler(hub, client_ids::MAY_CONNECT, client_ids::answer);
+    register_call_handler(hub, handover::TAKE_WILL, handover::handle);
 }
 
-/// Sets the handler of a call that replies at once.
-fn on_call(hub: &Arc<Hub>, name: &'static str, reply: fn(&Hub, &[u8]) -> Option<Vec<u8>>) {
+/// Registers a call handler that replies immediately.
+fn register_call_handler(hub: &Arc<Hub>, name: &'static str, reply: fn(&Hub, &[u8]) -> Option<Vec<u8>>) {
     let weak = Arc::downgrade(hub);
     hub.plane.node.backend().channels().serve_bytes(name, move |body| Some(ready(reply(&*weak.upgrade()?, &body))));
 }
 
-/// Sets a handler that does not keep the broker in memory.
+/// Registers a handler that holds only a weak reference to the broker.
 pub(crate) fn on<R: Request>(hub: &Arc<Hub>, handle: fn(Arc<Hub>, R, Responder)) {
     let weak = Arc::downgrade(hub);
     hub.plane.node.backend().channels().serve(move |request, responder| {
@@ -128,7 +128,7 @@ pub(crate) fn on<R: Request>(hub: &Arc<Hub>, handle: fn(Arc<Hub>, R, Responder))
     });
 }
 
-/// Redeems the token in the options, unless an earlier start has done so. Blocks until the inviting node answers.
+/// Redeems the configured token, unless an earlier run already did. Blocks until the inviting node responds.
 pub(crate) fn redeem_configured(hub: &Hub) -> Result<(), Diagnostic> {
     let node = &hub.plane.node;
     let Some(invitation) = invitation(&hub.settings, &hub.plane) else { return Ok(()) };
@@ -159,7 +159,7 @@ pub(crate) fn join(hub: &Hub) -> io::Result<()> {
     }
     let transport = match &hub.settings.options().ports.transport {
         Some(transport) => Arc::clone(transport),
-        None => announced(listen(hub, &invitation)?),
+        None => log_transport_address(listen(hub, &invitation)?),
     };
     prepare(hub, &invitation, transport);
     if tls::newest_secret(&hub.plane.node, &invitation.secret).check_unpublished().is_err() {
@@ -173,7 +173,7 @@ pub(crate) fn join(hub: &Hub) -> io::Result<()> {
     Ok(())
 }
 
-/// Starts the tasks of a broker in a cluster.
+/// Starts the broker's background cluster tasks.
 pub(crate) fn start(hub: &Arc<Hub>) {
     new_node::start(hub);
     ticks::start(hub);
@@ -195,8 +195,8 @@ fn listen(hub: &Hub, invitation: &Invitation) -> io::Result<TlsTransport> {
     )
 }
 
-/// Logs the address of a transport that the node is going to use.
-fn announced(transport: TlsTransport) -> Arc<dyn Transport> {
+/// Logs the address of the transport the node is about to use.
+fn log_transport_address(transport: TlsTransport) -> Arc<dyn Transport> {
     tracing::info!(address = %transport.address(), "listening for cluster connections");
     Arc::new(transport)
 }
@@ -217,8 +217,8 @@ fn prepare(hub: &Hub, invitation: &Invitation, transport: Arc<dyn Transport>) {
     hub.replication.turn_on(cluster);
 }
 
-/// Joins a cluster while clients are connected, and remembers it for the next start. Without seeds, the cluster begins
-/// with this node. If no seed answers, nothing has changed.
+/// Joins a cluster at runtime and persists the membership. If there are no seeds, this node starts a new cluster. If no
+/// seed responds, nothing changes.
 pub(crate) async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), Diagnostic> {
     let (invitation, transport) = listen_now(hub, invitation).await?;
     let table = hub.plane.node.table(OWN_TABLE);
@@ -233,10 +233,10 @@ pub(crate) async fn join_now(hub: &Arc<Hub>, invitation: &Invitation) -> Result<
     run_now(hub, &known, transport).await
 }
 
-/// Joins the cluster that a restored broker has stayed away from. Its other nodes need not be running.
+/// Rejoins the cluster that a restored broker has been held back from. The other nodes need not be running.
 pub(crate) async fn rejoin(hub: &Arc<Hub>, invitation: &Invitation) -> Result<(), Diagnostic> {
     let (invitation, transport) = listen_now(hub, invitation).await?;
-    if let Some(why) = transport.find_refusal(&invitation.seeds).await {
+    if let Some(why) = transport.find_secret_rejection(&invitation.seeds).await {
         let hint = "get the current secret with `primer cluster secret` on another node; \
                     if the configuration contains the old one, update it and restart the broker";
         return Err(why.with_hint(hint));
@@ -244,7 +244,8 @@ pub(crate) async fn rejoin(hub: &Arc<Hub>, invitation: &Invitation) -> Result<()
     run_now(hub, &invitation, transport).await
 }
 
-/// Redeems the invitation if necessary, and opens the cluster port. The returned invitation has the cluster secret.
+/// Redeems the invitation if necessary, and opens the cluster port. The returned invitation contains the cluster
+/// secret.
 async fn listen_now(hub: &Hub, invitation: &Invitation) -> Result<(Invitation, TlsTransport), Diagnostic> {
     if hub.plane.node.cluster().is_some() {
         return Err(Diagnostic::new("broker is already a member of a cluster").with_hint(
@@ -260,7 +261,7 @@ async fn listen_now(hub: &Hub, invitation: &Invitation) -> Result<(Invitation, T
 }
 
 async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTransport) -> Result<(), Diagnostic> {
-    prepare(hub, invitation, announced(transport));
+    prepare(hub, invitation, log_transport_address(transport));
     start(hub);
     for session in hub.registry.all() {
         session.lock().announce_all(hub);
@@ -268,7 +269,7 @@ async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTranspor
     retained_in_cluster::announce(&hub.plane);
     restore_hold::release_cluster(&hub.plane.node).context("failed to save cluster membership")?;
     hub.plane.node.backend().run_cluster();
-    // A node whose configuration has the secret must be alone again once the operator has removed it there.
+    // Don't persist a secret that comes from the configuration: removing it there must make the node standalone again.
     let saved = hub.settings.options().cluster.secret.is_none().then(|| invitation.to_string());
     let table = hub.plane.node.table(OWN_TABLE);
     let receipt =
@@ -279,22 +280,22 @@ async fn run_now(hub: &Arc<Hub>, invitation: &Invitation, transport: TlsTranspor
     })
 }
 
-/// Stops a drained node, and lets the cluster forget it.
+/// Stops a drained node and removes it from the cluster.
 pub(crate) async fn leave(hub: &Hub, cluster: &Cluster) -> Result<(), CommandError> {
-    // Commands, HTTP and bridges could publish until now. Their last messages need their copies too.
+    // Commands, HTTP and bridges could still publish up to this point. Their last messages must be replicated too.
     hub.shutdown.begin_stop();
     let is_drained = leaving::drain(hub, DRAIN_TIMEOUT).await;
     if is_drained {
         cluster.leave().await;
         tracing::info!("left the cluster");
     }
-    // The other nodes refuse this one even if its own disk loses the news.
+    // The other nodes will reject this one even if it fails to persist its departure.
     let _ = tokio::time::timeout(STORE_TIMEOUT, hub.plane.node.sync()).await;
     hub.shutdown.request();
-    if is_drained { Ok(()) } else { Err(CommandError::unavailable(still_member())) }
+    if is_drained { Ok(()) } else { Err(CommandError::unavailable(still_member_error())) }
 }
 
-/// Ends a cluster whose only member is this node, and stops. The next start is that of a lone broker with its data.
+/// Dissolves a cluster whose only member is this node, and stops. The broker then restarts standalone with its data.
 pub(crate) async fn dissolve(hub: &Hub) -> Result<(), CommandError> {
     if hub.settings.options().cluster.secret.is_some() {
         return Err(CommandError::invalid("cannot leave: this is the only node, and its cluster secret is configured")

@@ -1,4 +1,4 @@
-//! End of a network partition: withdraws the wills of clients that were connected all the time, and writes a report.
+//! Handles the end of a network partition: withdraws the wills of clients that stayed connected, and writes a report.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,14 +15,14 @@ use crate::{
     publication::{Publication, qos_of},
     publish::{
         batch::Batch,
-        pipeline::{self, Via},
+        pipeline::{self, PublishRoute},
         retained_in_cluster,
     },
     session::hub::{Hub, Plane},
     stats::Stats,
 };
 
-/// Counters of the node at one moment.
+/// A snapshot of the node's counters.
 #[derive(Debug, Clone)]
 pub(super) struct Counters {
     all: [(&'static str, u64); 8],
@@ -44,17 +44,17 @@ pub(super) fn tick(hub: &Hub, absences: &mut Absences<Counters>, cluster: &Clust
         return; // wills may still be on their way to subscribers
     }
     withdraw_wills(hub, cluster);
-    let is_complete = hub.replication.is_in_step() && hub.plane.node.backend().are_queues_in_step();
-    if let Some(heal) = absences.take_heal(now_ms, is_complete) {
+    let is_complete = hub.replication.is_in_step() && hub.plane.node.backend().are_queues_in_sync();
+    if let Some(heal) = absences.take_healed_partition(now_ms, is_complete) {
         for stream in inbound_order::split_streams(&hub.plane.node) {
             let (bridge, topic) = stream.bridge_and_topic();
-            hub.replication.note_conflict(json!({"bridge": bridge, "incoming": topic}));
+            hub.replication.record_conflict(json!({"bridge": bridge, "incoming": topic}));
         }
         report(hub, cluster, &heal, is_complete);
     }
 }
 
-/// Publishes the retained messages again that the wills of connected clients have replaced.
+/// Restores retained messages that were overwritten by the wills of clients that are still connected.
 fn withdraw_wills(hub: &Hub, cluster: &Cluster) {
     let replaced = hub.replication.retained_wills.lock().take_replaced();
     for (topic, before) in replaced {
@@ -62,13 +62,14 @@ fn withdraw_wills(hub: &Hub, cluster: &Cluster) {
         if !hub.replication.retained_wills.lock().is_will(&topic, present.as_ref()) {
             continue; // a later publish, which stays
         }
-        let mut batch = Batch::of_task(hub);
+        let mut batch = Batch::for_task(hub);
         let publication = Publication::of_message(&before.message, qos_of(before.qos), true, batch.now_ms);
         let stamp = cluster.next_retained_stamp(&topic);
-        let is_refused = pipeline::publish_unacknowledged(hub, &mut batch, &publication, Via::Destinations);
+        let is_refused = pipeline::publish_unacknowledged(hub, &mut batch, &publication, PublishRoute::Destinations);
         batch.finish(hub);
         if is_refused {
-            // A bad disk here must not leave the client offline at the other nodes. Nobody awaits the confirmation.
+            // A failed local disk must not leave the client marked offline on other nodes. Nothing waits for the
+            // confirmation.
             let _ = cluster.retain(&before, stamp);
             retained_in_cluster::store_later(&hub.plane, &hub.replication, &topic);
         }
@@ -87,7 +88,7 @@ fn report(hub: &Hub, cluster: &Cluster, heal: &Heal<Counters>, is_complete: bool
     let after = Counters::now(&hub.plane, &hub.stats);
     let merged = after.merged_by_queue.iter();
     let merged = merged.map(|(name, all)| (name.to_string(), all - before.merged_by_queue.get(name).unwrap_or(&0)));
-    // In the order of `of_cluster`.
+    // Same order as `of_cluster`.
     let [
         short,
         all_merged,
@@ -116,12 +117,12 @@ fn report(hub: &Hub, cluster: &Cluster, heal: &Heal<Counters>, is_complete: bool
         conflicts,
         changed_on_both_sides: std::mem::take(&mut *hub.replication.conflicts.lock()),
     };
-    // Readers of `$SYS` may have no right to the topics.
+    // `$SYS` readers may not have permission to see these topics.
     let mut public = json!(report);
     public.as_object_mut().and_then(|all| all.remove("changed_on_both_sides"));
     tracing::info!(nodes = report.other_side.join(", "), report = %public, "network partition healed");
     let topic = |id: u64| format!("$SYS/broker/cluster/heal/{id}");
-    let mut batch = Batch::of_task(hub);
+    let mut batch = Batch::for_task(hub);
     pipeline::publish_text(hub, &mut batch, &topic(report.id), public.to_string().as_bytes(), true);
     let mut heals = hub.replication.heals.lock();
     heals.push_back(report);

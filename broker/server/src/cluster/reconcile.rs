@@ -1,5 +1,5 @@
-//! Reconciliation of the sessions of a node with the rows of the cluster. Each function reads the present row, so that
-//! late and repeated calls do no harm. [`ownership`] makes the decisions.
+//! Reconciles a node's sessions with the cluster's rows. Each function reads the current row, so late or repeated calls
+//! are harmless. The decisions are made by [`ownership`].
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use primer::internal::cluster::{
     NodeId, Stamp,
     session::{
         MessageIdSet, claim,
-        ownership::{self, Followed, LocalConnection, SubscriptionStep, Verdict, subscription_row},
+        ownership::{self, LocalConnection, RowEffect, SubscriptionStep, Verdict, subscription_row},
         wire::{Message as _, SessionRow},
     },
 };
@@ -17,55 +17,56 @@ use super::client_ids;
 use crate::{
     lifecycle::end,
     limits::SWEEP_PAUSE_MS,
-    replication::{exchanges, replicas, rows::Rows},
+    replication::{exchanges, replicas, rows::SessionRows},
     schema::{self, subscription_key},
     session::{SessionState, SharedSession, authorization, hub::Hub, will::Will},
     subscription::stored,
     timers::Timer,
 };
 
-/// Carries out rows that other nodes have changed.
+/// Applies rows that other nodes have changed.
 pub(crate) fn changed(hub: &Hub, keys: &[Box<str>]) {
     let (subscriptions, sessions): (Vec<&Box<str>>, _) = keys.iter().partition(|key| key.contains('\0'));
     for key in sessions.into_iter().chain(subscriptions) {
-        let Some(rows) = Rows::lock(hub) else { return };
+        let Some(rows) = SessionRows::lock(hub) else { return };
         match key.split_once('\0') {
             Some((client_id, whole)) => {
-                hub.registry.get(client_id).iter().for_each(|one| subscription(&rows, one, whole));
+                hub.registry.get(client_id).iter().for_each(|local| subscription(&rows, local, whole));
             }
             None => session(&rows, key),
         }
     }
 }
 
-/// Makes the sessions of a starting or joining node known. Rows of the cluster win over sessions from before.
-pub(crate) fn begin(rows: &Rows<'_>) {
+/// Announces the sessions of a node that is starting or joining. The cluster's rows take precedence over existing local
+/// sessions.
+pub(crate) fn begin(rows: &SessionRows<'_>) {
     let hub = rows.hub;
     let first = claim::of(rows.cluster.first_stamp());
-    for one in hub.registry.all() {
-        let mut state = one.lock();
+    for local in hub.registry.all() {
+        let mut state = local.lock();
         if state.replica.is_none() && state.lifetime.expiry_s() > 0 {
             replicas::replicate(&hub.plane, &mut state, None, MessageIdSet::default(), |_| None);
         }
-        state.claim = Some(Box::new(rows.session(&one.client_id).map_or(first, |(_, stamp)| claim::of(stamp))));
-        if let Some(row) = rows.row_of(&state).filter(|_| rows.session(&one.client_id).is_none()) {
-            rows.write(&one.client_id, Some(&row), first);
+        state.claim = Some(Box::new(rows.session(&local.client_id).map_or(first, |(_, stamp)| claim::of(stamp))));
+        if let Some(row) = rows.encode_session_row(&state).filter(|_| rows.session(&local.client_id).is_none()) {
+            rows.write(&local.client_id, Some(&row), first);
         }
         if state.will.is_some() && !state.is_connected() {
-            // After a quick restart, the client has as much time to return as after the loss of the node.
+            // After a quick restart, give the client as long to reconnect as it would have if the node were lost.
             let due_ms = state.will.due_ms().max(hub.replication.lost_at_ms(hub.plane.clock.now_ms(), rows.own));
-            state.will.schedule(&hub.timers, &one.client_id, due_ms);
+            state.will.schedule(&hub.timers, &local.client_id, due_ms);
         }
         state.announce_all(hub);
         drop(state);
-        session(rows, &one.client_id);
-        subscriptions(rows, &one);
+        session(rows, &local.client_id);
+        subscriptions(rows, &local);
     }
     rows.cluster.session_keys("").iter().filter(|key| !key.contains('\0')).for_each(|key| session(rows, key));
 }
 
-/// Carries out the row of a session.
-pub(crate) fn session(rows: &Rows<'_>, client_id: &str) {
+/// Applies a session's row.
+pub(crate) fn session(rows: &SessionRows<'_>, client_id: &str) {
     let hub = rows.hub;
     let is_partial = rows.cluster.is_partial();
     let (row, stamp) = rows.session(client_id).unzip();
@@ -84,7 +85,9 @@ pub(crate) fn session(rows: &Rows<'_>, client_id: &str) {
     if let Some(local) = hub.registry.get(client_id) {
         let mut state = local.lock();
         if state.is_connected() {
-            return stamp.into_iter().for_each(|stamp| while_connected(rows, &local, &mut state, row.as_ref(), stamp));
+            return stamp
+                .into_iter()
+                .for_each(|stamp| reconcile_connected(rows, &local, &mut state, row.as_ref(), stamp));
         }
         if !state.is_free() || stamp.is_none() && (is_partial || rows.cluster.is_partial()) {
             return hub.replication.defer(client_id);
@@ -96,11 +99,11 @@ pub(crate) fn session(rows: &Rows<'_>, client_id: &str) {
             }
         }
     }
-    // After a start on an older disk, other nodes tell of connections that have ended with the last process.
+    // After starting from an outdated disk, other nodes may report connections that ended with the previous process.
     if let Some((row, stamp)) = row.as_ref().zip(stamp)
         && row.leader == rows.own.0
         && row.is_connected
-        && !rows.keeps_will(client_id, stamp)
+        && !rows.is_publishing_will(client_id, stamp)
     {
         hub.replication.sweep_at(hub.plane.clock.now_ms() + SWEEP_PAUSE_MS);
     }
@@ -109,9 +112,9 @@ pub(crate) fn session(rows: &Rows<'_>, client_id: &str) {
     }
 }
 
-/// Carries out a row while the client is connected to the local node.
-fn while_connected(
-    rows: &Rows<'_>,
+/// Applies a row while the client is connected to this node.
+fn reconcile_connected(
+    rows: &SessionRows<'_>,
     session: &SharedSession,
     state: &mut SessionState,
     row: Option<&SessionRow>,
@@ -128,14 +131,14 @@ fn while_connected(
         Verdict::Keep => {}
         Verdict::Yield if client_ids::defend(&hub.plane, &hub.replication, state, stamp) => {}
         Verdict::Yield => {
-            replicas::yield_to_later(hub, state);
+            replicas::yield_to_newer_connection(hub, state);
             if let Some((replica, row)) = state.replica.as_mut().zip(row) {
                 replica.ownership.handle_yield(NodeId(row.leader));
                 replica.forget_placement(); // also if the session returns before the next message
             }
             hub.replication.defer(client_id);
         }
-        Verdict::Replace => rows.write(client_id, rows.row_of(state).as_deref(), claim),
+        Verdict::Replace => rows.write(client_id, rows.encode_session_row(state).as_deref(), claim),
         Verdict::CancelWill => {
             state.cancel_will(&hub.replication);
             hub.replication.defer(client_id);
@@ -143,13 +146,13 @@ fn while_connected(
         Verdict::Wait => hub.replication.defer(client_id),
         Verdict::TakeBack => {
             if row.is_none() {
-                // The other node has ended the session, and has deleted its subscriptions too.
+                // The other node ended the session and deleted its subscriptions too.
                 for whole in state.subscriptions.filters().all() {
                     hub.replication.defer(&subscription_key(client_id, &whole));
                 }
             }
-            // A session without a will that ends with its connection needs no row.
-            let Some(row) = rows.row_of(state) else { return };
+            // A session that has no will and ends with its connection needs no row.
+            let Some(row) = rows.encode_session_row(state) else { return };
             rows.revise(client_id, Some(&row), stamp);
             state.replica.iter_mut().for_each(|replica| replica.forget_placement()); // the successor had other holders
             replicas::place(hub, state);
@@ -157,8 +160,8 @@ fn while_connected(
     }
 }
 
-/// Makes a session without a connection equal to its row.
-fn follow(rows: &Rows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp: Stamp) {
+/// Updates a disconnected session to match its row.
+fn follow(rows: &SessionRows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp: Stamp) {
     let hub = rows.hub;
     let mut guard = session.lock();
     let state = &mut *guard;
@@ -183,15 +186,15 @@ fn follow(rows: &Rows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp
         return self::session(rows, &session.client_id);
     }
     let followed = replica.ownership.handle_row(now_ms, row, stamp, known_claim);
-    if followed == Followed::Known {
+    if followed == RowEffect::Known {
         return;
     }
     let has_new_epoch = std::mem::replace(&mut replica.note.epoch, row.epoch) != row.epoch;
     state.claim = Some(Box::new(claim::of(stamp)));
-    // Such a will is from a disk that has missed the DISCONNECT, or the publication of the will.
+    // Such a will comes from a disk that missed the DISCONNECT or the will's publication.
     let has_stale_will = state.will.is_some() && row.will.is_none() && !row.is_connected;
-    if followed == Followed::NewTerms || has_stale_will {
-        take_terms(hub, session, state, row);
+    if followed == RowEffect::NewTerms || has_stale_will {
+        apply_row_terms(hub, session, state, row);
     }
     replicas::store_note(state);
     replicas::place(hub, state);
@@ -203,8 +206,8 @@ fn follow(rows: &Rows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp
     }
 }
 
-/// Takes over expiry, identity and will. Only the leader has a will and timers.
-fn take_terms(hub: &Hub, session: &SharedSession, state: &mut SessionState, row: &SessionRow) {
+/// Applies the row's expiry, identity and will. Only the leader holds the will and timers.
+fn apply_row_terms(hub: &Hub, session: &SharedSession, state: &mut SessionState, row: &SessionRow) {
     let Some(replica) = &state.replica else { return };
     let is_leader = replica.ownership.is_leader();
     let now_ms = hub.plane.clock.now_ms();
@@ -227,8 +230,8 @@ fn take_terms(hub: &Hub, session: &SharedSession, state: &mut SessionState, row:
     state.store_terms(&hub.plane, absent_ms);
 }
 
-/// Carries out the rows of all subscriptions of a session.
-pub(crate) fn subscriptions(rows: &Rows<'_>, session: &Arc<SharedSession>) {
+/// Applies the rows for all of a session's subscriptions.
+pub(crate) fn subscriptions(rows: &SessionRows<'_>, session: &Arc<SharedSession>) {
     let prefix = subscription_key(&session.client_id, "");
     let mut all = session.lock().subscriptions.filters().all();
     all.extend(rows.cluster.session_keys(&prefix).iter().filter_map(|key| key.strip_prefix(&prefix)).map(Box::from));
@@ -237,8 +240,8 @@ pub(crate) fn subscriptions(rows: &Rows<'_>, session: &Arc<SharedSession>) {
     all.iter().for_each(|whole| subscription(rows, session, whole));
 }
 
-/// Carries out the row of a subscription.
-fn subscription(rows: &Rows<'_>, session: &Arc<SharedSession>, whole: &str) {
+/// Applies a subscription's row.
+fn subscription(rows: &SessionRows<'_>, session: &Arc<SharedSession>, whole: &str) {
     let Some(epoch) = session.lock().replica.as_ref().map(|replica| replica.note.epoch) else { return };
     let session_row = rows.session(&session.client_id).and_then(|(row, _)| row);
     if !ownership::continues(session_row.as_ref(), epoch) {

@@ -1,11 +1,11 @@
-//! Exchange of notices with other nodes: reports of replicas, and rows for which a client waits.
+//! Exchanges notices with other nodes. They carry replica reports, and rows that a client is waiting on.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use primer::internal::cluster::{
     Confirmation, NodeId, Stamp,
     session::{
-        Purpose, Report,
+        Report, ReportPurpose,
         wire::{Notice, SessionReport, UrgentRow},
     },
 };
@@ -14,11 +14,11 @@ use tokio::time::timeout;
 use super::reconcile;
 use crate::{
     limits::{NODES_TIMEOUT, SWEEP_PAUSE_MS},
-    replication::{exchanges, fetches, replicas, rows::Rows},
+    replication::{exchanges, fetches, replicas, rows::SessionRows},
     session::{SessionState, SharedSession, hub::Hub},
 };
 
-/// Lets replicas act, and sends each node its reports in one notice.
+/// Polls the replicas, and sends each node its reports in a single notice.
 pub(crate) fn poll(hub: &Arc<Hub>, sessions: impl IntoIterator<Item = Arc<SharedSession>>) {
     let mut all: BTreeMap<NodeId, Vec<SessionReport>> = BTreeMap::new();
     for session in sessions {
@@ -32,9 +32,9 @@ pub(crate) fn poll(hub: &Arc<Hub>, sessions: impl IntoIterator<Item = Arc<Shared
 fn send(hub: &Arc<Hub>, node: NodeId, reports: Vec<SessionReport>) {
     let Some(cluster) = hub.plane.node.cluster().filter(|_| !reports.is_empty()) else { return };
     let hub = Arc::clone(hub);
-    let clients = reports.iter().map(|one| one.client_id.clone()).collect::<Vec<_>>();
+    let clients = reports.iter().map(|report| report.client_id.clone()).collect::<Vec<_>>();
     cluster.send_notice(node, Notice { reports, ..Notice::default() }).then(move |answer| {
-        // An offer repeats everything that the node may have missed.
+        // An offer resends everything the node may have missed.
         for session in clients.iter().filter(|_| answer.is_none()).filter_map(|id| hub.registry.get(id)) {
             let mut state = session.lock();
             let at_ms = hub.plane.clock.now_ms() + SWEEP_PAUSE_MS;
@@ -44,40 +44,40 @@ fn send(hub: &Arc<Hub>, node: NodeId, reports: Vec<SessionReport>) {
     });
 }
 
-/// Carries out a notice. Returns the confirmation that the answer has to wait for.
+/// Handles a notice. Returns the confirmation that the reply must wait for.
 pub(crate) fn handle(hub: &Arc<Hub>, notice: Notice) -> Option<Arc<Confirmation>> {
     let Notice { from, rows, reports, taken_over, .. } = notice;
     let from = NodeId(from);
     let mut merged = Vec::new();
     let mut unknown = Vec::new();
-    for one in reports {
-        let Some(report) = one.report() else { continue };
-        match merge(hub, from, &one, &report) {
-            Some(session) if report.purpose == Purpose::Fetch => {
+    for session_report in reports {
+        let Some(report) = session_report.report() else { continue };
+        match merge(hub, from, &session_report, &report) {
+            Some(session) if report.purpose == ReportPurpose::Fetch => {
                 drop(primer::internal::system::spawn(fetches::serve(Arc::clone(hub), session, from, report.held)));
             }
             Some(session) => merged.push(session),
-            None => unknown.extend(answer_for_nothing(&one, report.purpose)),
+            None => unknown.extend(unknown_session_reply(&session_report, report.purpose)),
         }
     }
     send(hub, from, unknown);
     poll(hub, merged);
-    // Most clients had no connection here, and need no further round of notices.
+    // Most clients had no connection here, so they don't need another round of notices.
     let taken_over = taken_over.filter(|_| hub.replication.has_just_yielded(hub.plane.clock.now_ms()));
     let ended = taken_over.map(|client_id| when_ended(hub, client_id.into()));
-    Confirmation::all(rows.iter().filter_map(|row| carry_out(hub, row)).chain(ended))
+    Confirmation::all(rows.iter().filter_map(|row| apply_urgent_row(hub, row)).chain(ended))
 }
 
-/// Merges a report into the replica of the same epoch; `None` without such a replica.
+/// Merges a report into the replica with the same epoch. Returns `None` if there is no such replica.
 ///
-/// Another epoch is another session with the same client identifier, whose messages and exchanges must not mix with
-/// these.
+/// A different epoch means a different session with the same client ID, whose messages and exchanges must be kept
+/// separate.
 fn merge(hub: &Hub, from: NodeId, whole: &SessionReport, report: &Report) -> Option<Arc<SharedSession>> {
     let session = hub.registry.get(&whole.client_id)?;
     let mut state = session.lock();
     state.replica.as_ref().filter(|replica| replica.note.epoch == whole.epoch)?;
-    // Each move of a client asks all nodes. A stub has nothing to say, and needs nothing until it becomes a holder.
-    if matches!(report.purpose, Purpose::Ask(_)) && state.is_stub() {
+    // Every client move queries all nodes. A stub has nothing to report, and needs nothing until it becomes a holder.
+    if matches!(report.purpose, ReportPurpose::Ask(_)) && state.is_stub() {
         return None;
     }
     replicas::ensure_stored(&hub.plane, &hub.registry, &mut state);
@@ -85,7 +85,7 @@ fn merge(hub: &Hub, from: NodeId, whole: &SessionReport, report: &Report) -> Opt
     let orphans = std::mem::take(&mut told.orphans);
     let has_new_orphans = exchanges::learn(&hub.plane, &hub.replication, &mut state, told);
     replicas::merge(hub, &mut state, from, report);
-    exchanges::take_orphans(&hub.plane, &mut state, orphans);
+    exchanges::adopt_orphans(&hub.plane, &mut state, orphans);
     if has_new_orphans {
         exchanges::offer_orphans(&hub.replication, &mut state);
     }
@@ -93,19 +93,19 @@ fn merge(hub: &Hub, from: NodeId, whole: &SessionReport, report: &Report) -> Opt
     Some(session)
 }
 
-/// Returns the answer about a session that the local node does not have, so that the other node does not wait.
-fn answer_for_nothing(asked: &SessionReport, purpose: Purpose) -> Option<SessionReport> {
+/// Builds an empty reply for a session this node doesn't have, so the other node doesn't keep waiting.
+fn unknown_session_reply(asked: &SessionReport, purpose: ReportPurpose) -> Option<SessionReport> {
     let purpose = match purpose {
-        Purpose::Ask(round) => Purpose::Answer(round),
-        Purpose::Fetch => Purpose::Fetched,
+        ReportPurpose::Ask(round) => ReportPurpose::Answer(round),
+        ReportPurpose::Fetch => ReportPurpose::Fetched,
         _ => return None,
     };
     Some(SessionReport::new(&asked.client_id, asked.epoch, &Report::empty(purpose), None))
 }
 
-/// Carries out a row. If the row ends a connection here, returns a confirmation for the time at which all nodes have
-/// the will of that connection. The first publishes of the new connection then come after the will.
-fn carry_out(hub: &Arc<Hub>, row: &UrgentRow) -> Option<Arc<Confirmation>> {
+/// Applies a row. If that closes a local connection, returns a confirmation that completes once all nodes have the
+/// connection's will, so the new connection's publishes are ordered after it.
+fn apply_urgent_row(hub: &Arc<Hub>, row: &UrgentRow) -> Option<Arc<Confirmation>> {
     hub.plane.node.cluster()?.put_session_row(&row.key, row.value.as_deref(), Stamp::read(&row.stamp)?.0);
     reconcile::changed(hub, &[Box::from(&*row.key)]);
     let ends_connection = hub.registry.get(&row.key).is_some_and(|session| is_ending(&session.lock()));
@@ -116,7 +116,7 @@ const fn is_ending(state: &SessionState) -> bool {
     state.attachment.close_reason().is_some()
 }
 
-/// Returns a confirmation for the time at which a closing connection has ended, and all nodes have its last messages.
+/// Returns a confirmation that completes once a closing connection has ended and all nodes have its last messages.
 fn when_ended(hub: &Arc<Hub>, client_id: Box<str>) -> Arc<Confirmation> {
     let hub = Arc::clone(hub);
     let released = Confirmation::of(1);
@@ -127,7 +127,7 @@ fn when_ended(hub: &Arc<Hub>, client_id: Box<str>) -> Arc<Confirmation> {
             let _ = timeout(NODES_TIMEOUT, session.until(|state| !is_ending(state))).await;
         }
         reconcile::changed(&hub, &[client_id]);
-        match Rows::lock(&hub).and_then(|rows| rows.barrier([])) {
+        match SessionRows::lock(&hub).and_then(|rows| rows.barrier([])) {
             Some(sent) => sent.then(move |_| released.confirm(Ok(()))),
             None => released.confirm(Ok(())),
         }

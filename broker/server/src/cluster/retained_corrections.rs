@@ -1,5 +1,5 @@
-//! Repetition of a retained message for the subscribers that a merge has left with another value.
-//! [`LastValues`](primer::internal::cluster::last_values::LastValues) knows them.
+//! Resends a retained message to subscribers that a merge left with a different value.
+//! [`LastValues`](primer::internal::cluster::last_values::LastValues) tracks those subscribers.
 
 use primer::internal::cluster::{Cluster, QUIET_MS, last_values::Recipient};
 
@@ -7,12 +7,12 @@ use crate::{
     limits::SWEEP_SLICE,
     publication::{Burst, Publication},
     publish::{batch::Batch, fanout, retained_in_cluster},
-    session::{hub::Hub, registry::Registry, replication_state::hash},
+    session::{hub::Hub, registry::SessionRegistry, replication_state::hash},
 };
 
 /// Sends the corrections that are due.
 pub(super) fn send_due(hub: &Hub, cluster: &Cluster, now_ms: u64) {
-    // A backlog may bring the value by itself. After it, other nodes need a moment to withdraw wills.
+    // A backlog may deliver the value anyway. Once it has drained, other nodes need a moment to withdraw wills.
     if cluster.has_backlog() || hub.replication.membership().is_healing(now_ms.saturating_sub(QUIET_MS)) {
         return;
     }
@@ -23,14 +23,14 @@ pub(super) fn send_due(hub: &Hub, cluster: &Cluster, now_ms: u64) {
         if hash(message.payload()) == value || message.is_expired(now_ms) {
             continue;
         }
-        if has_more_to_come(&hub.registry, &recipient) {
+        if may_still_receive_value(&hub.registry, &recipient) {
             last_values.lock().add(now_ms, recipient, &topic, value);
             continue;
         }
-        let mut batch = Batch::of_task(hub);
+        let mut batch = Batch::for_task(hub);
         let publication = Publication::of_message(&message, qos, true, now_ms);
-        fanout::route_to_some(hub, &mut batch, Burst::one(&publication), |one| {
-            retained_in_cluster::is_among(&recipient, one, qos)
+        fanout::route_to_selected(hub, &mut batch, Burst::one(&publication), |subscription| {
+            retained_in_cluster::matches_recipient(&recipient, subscription, qos)
         });
         batch.finish(hub);
         // A newer publish may have overtaken the correction on another thread.
@@ -38,8 +38,8 @@ pub(super) fn send_due(hub: &Hub, cluster: &Cluster, now_ms: u64) {
     }
 }
 
-/// Returns true for a session at this node whose queue may still bring the retained value.
-fn has_more_to_come(registry: &Registry, recipient: &Recipient) -> bool {
+/// Returns true for a local session whose queue may still deliver the retained value.
+fn may_still_receive_value(registry: &SessionRegistry, recipient: &Recipient) -> bool {
     let Recipient::Session(client_id) = recipient else { return false };
     let Some(session) = registry.get(client_id) else { return false };
     let state = session.lock();

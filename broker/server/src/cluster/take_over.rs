@@ -1,9 +1,9 @@
-//! Carries out the take-over of sessions and wills, which [`Situation`] decides.
+//! Takes over sessions and wills, as decided by [`TakeoverContext`].
 
 use primer::internal::cluster::{
     Stamp,
     session::{
-        take_over::{LocalSession, Situation, TakeOver},
+        take_over::{LocalSession, TakeoverAction, TakeoverContext},
         wire::{Message as _, SessionRow},
     },
 };
@@ -11,14 +11,14 @@ use primer::internal::cluster::{
 use super::reconcile;
 use crate::{
     publish::batch::Batch,
-    replication::{replicas, rows::Rows},
+    replication::{replicas, rows::SessionRows},
     schema,
-    session::will::{Due, StoredWill, Will},
+    session::will::{DueWill, StoredWill, Will},
     will::due,
 };
 
-/// Takes over a session if the local node is the successor of its leader, and places the replica for the present view.
-pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
+/// Takes over a session if this node is its leader's successor, and places the replica according to the current view.
+pub(super) fn look_at(rows: &SessionRows<'_>, client_id: &str) {
     let hub = rows.hub;
     let now_ms = hub.plane.clock.now_ms();
     let Some((Some(row), stamp)) = rows.session(client_id) else { return };
@@ -29,16 +29,16 @@ pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
         let absent_ms = state.replica.as_ref().and_then(|replica| replica.ownership.absent_ms(now_ms));
         LocalSession { is_free: state.is_free(), absent_ms }
     });
-    if rows.keeps_will(client_id, stamp) {
+    if rows.is_publishing_will(client_id, stamp) {
         return;
     }
     let lost_at_ms = |node| hub.replication.lost_at_ms(now_ms, node);
-    let situation = Situation { client_id, row: &row, local, lost_at_ms };
+    let situation = TakeoverContext { client_id, row: &row, local, lost_at_ms };
     match situation.decide(now_ms, &hub.replication.view()) {
-        TakeOver::Nothing => {}
-        TakeOver::WaitUntil(at_ms) => hub.replication.sweep_at(at_ms),
-        TakeOver::ReportEnd => session.iter().for_each(|session| rows.update(session)),
-        TakeOver::Adopt => {
+        TakeoverAction::Nothing => {}
+        TakeoverAction::WaitUntil(at_ms) => hub.replication.sweep_at(at_ms),
+        TakeoverAction::ReportEnd => session.iter().for_each(|session| rows.update(session)),
+        TakeoverAction::Adopt => {
             hub.stats.counters.wills_adopted.add(u64::from(row.will.is_some()));
             hub.stats.counters.sessions_adopted.add(1);
             let absent_ms = local.and_then(|local| local.absent_ms).unwrap_or(0);
@@ -47,28 +47,28 @@ pub(super) fn look_at(rows: &Rows<'_>, client_id: &str) {
             rows.revise(client_id, Some(&adopted.encode_to_vec()), stamp);
             reconcile::session(rows, client_id);
         }
-        TakeOver::PublishWill => {
+        TakeoverAction::PublishWill => {
             hub.stats.counters.wills_adopted.add(u64::from(row.will.is_some() && row.leader != rows.own.0));
             publish_will(rows, client_id, &row, stamp);
         }
     }
 }
 
-/// Publishes the will of a client whose session has ended with its connection.
+/// Publishes the will of a client whose session ended with its connection.
 ///
-/// The row goes last. If this node dies before, the next successor still finds the will.
-fn publish_will(rows: &Rows<'_>, client_id: &str, row: &SessionRow, stamp: Stamp) {
+/// The row is deleted last, so the next successor still finds the will if this node dies first.
+fn publish_will(rows: &SessionRows<'_>, client_id: &str, row: &SessionRow, stamp: Stamp) {
     let hub = rows.hub;
     if let Some(will) = Will::from_row(row) {
         if schema::read_identity(&row.identity).is_none_or(|identity| will.is_allowed(&hub.access, &identity)) {
-            let mut batch = Batch::of_task(hub);
-            due::publish(Due::new(client_id.into(), Some(Box::new(will)), StoredWill::Nothing), hub, &mut batch);
+            let mut batch = Batch::for_task(hub);
+            due::publish(DueWill::new(client_id.into(), Some(Box::new(will)), StoredWill::Nothing), hub, &mut batch);
             batch.finish(hub);
         } else {
             will.give_up(&hub.plane, &hub.stats, client_id);
         }
     }
-    if !rows.keeps_will(client_id, stamp) {
+    if !rows.is_publishing_will(client_id, stamp) {
         rows.revise(client_id, None, stamp);
     }
 }

@@ -1,4 +1,4 @@
-//! Task that keeps the time of the replicated sessions: sends their reports, and looks for lost leaders.
+//! The periodic task for replicated sessions, which sends their reports and checks for lost leaders.
 
 use std::sync::Arc;
 
@@ -16,14 +16,14 @@ use super::{
 };
 use crate::{
     limits::{IDLE_TICK, INBOUND_QUIET_MS, REPLICA_TICK, REPLICAS_PER_NOTICE_MAX, SWEEP_SLICE},
-    replication::rows::Rows,
+    replication::rows::SessionRows,
     session::{hub::Hub, replication_state::Replication},
     will::in_cluster,
 };
 
-/// Makes the node's sessions known to its cluster, if there is one, and starts the task.
+/// Announces the node's sessions to its cluster, if any, and starts the task.
 pub(crate) fn start(hub: &Arc<Hub>) {
-    let Some(rows) = Rows::lock(hub) else { return };
+    let Some(rows) = SessionRows::lock(hub) else { return };
     hub.replication.set_lost_before_start(lost_contacts::load(&hub.plane));
     reconcile::begin(&rows);
     update_packet_ids(&hub.replication, rows.cluster); // before the first client
@@ -38,7 +38,7 @@ pub(crate) fn start(hub: &Arc<Hub>) {
             hub.replication.sweep_at(0); // the panic may have ended a sweep
             sleep(IDLE_TICK).await;
         }
-        answer_awaiting(&hub.replication, usize::MAX, Err(Refused::TooFewCopies));
+        resolve_awaiting_copies(&hub.replication, usize::MAX, Err(Refused::TooFewCopies));
     });
 }
 
@@ -66,12 +66,12 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
         }
         let begun = Instant::now();
         let is_in_step = poll_busy(&hub).await;
-        replication.set_in_step(view, is_in_step);
+        replication.set_in_sync(view, is_in_step);
         if !replication.expects_copies() {
             hub.plane.node.backend().set_frontend_under_replicated(false);
         }
         if awaiting > 0 && has_all_copies(&hub.replication) {
-            answer_awaiting(&hub.replication, awaiting, Ok(()));
+            resolve_awaiting_copies(&hub.replication, awaiting, Ok(()));
         }
         check_copies(&hub, &mut alarm, now_ms);
         partition_heal::tick(&hub, &mut absences, &cluster, now_ms);
@@ -84,7 +84,7 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
         sleep(begun.elapsed().clamp(REPLICA_TICK, IDLE_TICK)).await; // many busy replicas leave time for clients
         let has_busy_replicas = replication.agenda.lock().is_busy();
         if !has_busy_replicas && replication.kept_wills.lock().is_empty() {
-            // New work and the end of the pause both lead to the next tick.
+            // Either new work or the timeout starts the next tick.
             let _ = timeout(IDLE_TICK, replication.has_work.notified()).await;
         }
     }
@@ -99,13 +99,13 @@ fn has_all_copies(replication: &Replication) -> bool {
     replication.view().has_enough_nodes() && replication.is_in_step()
 }
 
-/// Answers the first publishers that wait for copies.
-fn answer_awaiting(replication: &Replication, count: usize, answer: Result<(), Refused>) {
+/// Responds to the first `count` publishers that are waiting for replication.
+fn resolve_awaiting_copies(replication: &Replication, count: usize, answer: Result<(), Refused>) {
     let first = replication.agenda.lock().take_awaiting(count);
     first.iter().for_each(|copied| copied.confirm(answer));
 }
 
-/// Lets the busy replicas act. Returns true if all are in step.
+/// Polls the busy replicas. Returns true if all are in sync.
 async fn poll_busy(hub: &Arc<Hub>) -> bool {
     let busy = hub.replication.agenda.lock().take_busy();
     let mut is_in_step = true;
@@ -125,17 +125,17 @@ async fn poll_busy(hub: &Arc<Hub>) -> bool {
 async fn sweep(hub: &Hub, cluster: &Cluster) {
     for keys in cluster.session_keys("").chunks(SWEEP_SLICE) {
         for client_id in keys.iter().filter(|key| !key.contains('\0') && !cluster.has_ended()) {
-            Rows::lock(hub).iter().for_each(|rows| take_over::look_at(rows, client_id));
+            SessionRows::lock(hub).iter().for_each(|rows| take_over::look_at(rows, client_id));
         }
         tokio::task::yield_now().await;
     }
 }
 
-/// Logs the beginning and the end of a lack of copies.
+/// Logs when under-replication begins and ends.
 fn check_copies(hub: &Hub, alarm: &mut UnderReplicationAlarm, now_ms: u64) {
     let backend = hub.plane.node.backend();
     let short = hub.stats.counters.short.get() + backend.queue_copies().short;
-    match alarm.update(now_ms, short, has_all_copies(&hub.replication) && backend.are_queues_in_step()) {
+    match alarm.update(now_ms, short, has_all_copies(&hub.replication) && backend.are_queues_in_sync()) {
         Some(true) => {
             tracing::warn!(hint = "run `primer cluster status` and check the disks", "messages are under-replicated");
         }

@@ -1,4 +1,4 @@
-//! Requests and answers of `$CONTROL/access/v1`: users and ACL rules at run time.
+//! Requests and responses for `$CONTROL/access/v1`, which manages users and ACL rules at runtime.
 
 use serde::{Deserialize, Serialize};
 

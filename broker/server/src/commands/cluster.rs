@@ -1,4 +1,4 @@
-//! Requests and answers of `$CONTROL/cluster/v1`.
+//! Requests and responses for `$CONTROL/cluster/v1`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The command of `$CONTROL/config/v1`. The program that has read the configuration carries the command out.
+//! The `$CONTROL/config/v1` command. It is implemented by the application that loaded the configuration.
 
 use serde::{Deserialize, Serialize};
 

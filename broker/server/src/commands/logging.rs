@@ -1,4 +1,4 @@
-//! Requests and answers of `$CONTROL/logging/v1`. The program that owns the log serves them.
+//! Requests and responses for `$CONTROL/logging/v1`. They are served by the application that owns the logger.
 
 use std::collections::BTreeMap;
 

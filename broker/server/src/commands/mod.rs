@@ -1,4 +1,5 @@
-//! Requests and answers of the commands below `$CONTROL`, as plain data. `admin` and the program carry them out.
+//! Plain data types for the requests and responses under `$CONTROL`. The commands are implemented by `admin` and the
+//! host application.
 
 pub mod access;
 pub mod cluster;

@@ -1,4 +1,4 @@
-//! The commands of `$CONTROL/site/v1`, which export, compare and apply a site's definitions.
+//! The `$CONTROL/site/v1` commands, which export, compare and apply a site's definitions.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,6 @@ use primer::internal::frontend::DefinitionKey;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Topic of the commands.
 pub(crate) const TOPIC: &str = "$CONTROL/site/v1";
 
 primer::internal::commands! {

@@ -1,5 +1,5 @@
-//! Input, output and answers that a connection has in progress. An idle connection has none, and no memory for them
-//! (docs/design/broker.md#idle-connections).
+//! A connection's in-progress input, output and acknowledgements. An idle connection has none, and allocates no memory
+//! for them (docs/design/broker.md#idle-connections).
 
 use std::{
     collections::VecDeque,
@@ -18,51 +18,51 @@ use tokio::time::Sleep;
 
 use super::{input::InputCharges, memory::MemoryWait};
 use crate::{
-    auth::scram::Exchange,
+    auth::scram::ScramExchange,
     limits::LAST_BYTES_MAX,
     publish::{ack_collector::Acks, batch::Batch},
     subscription::held_suback::HeldSuback,
 };
 
-/// Work in progress of a connection.
+/// A connection's work in progress.
 #[derive(Debug, Default)]
-pub(super) struct Activity {
-    /// Received bytes that are not handled yet, usually the start of an incomplete packet.
+pub(super) struct ConnectionActivity {
+    /// Received bytes that have not been processed yet, usually the start of an incomplete packet.
     pub(super) pending: Vec<u8>,
     /// Output taken from the session, partly written.
     pub(super) writing: Vec<u8>,
     pub(super) written: usize,
-    /// Length of the last packet in `writing` if that packet is written separately, and otherwise 0.
+    /// Length of the last packet in `writing` if it is written separately, or 0 otherwise.
     pub(super) last_packet_len: usize,
-    /// Answers of other nodes that `writing` waits for.
+    /// Confirmation from other nodes that `writing` is waiting for.
     pub(super) gate: Option<Arc<Confirmation>>,
     /// True if the stream may still buffer written bytes.
     pub(super) is_unflushed: bool,
     pub(super) is_blocked: bool,
-    /// Reason why the socket cannot be written to any more.
+    /// Why the socket is no longer writable.
     pub(super) lost_because: Option<String>,
     pub(super) acks: Acks,
-    /// Acknowledgements that wait for the store, by the commit of their publishes.
+    /// Acknowledgements waiting for the store, keyed by their publishes' commit.
     pub(super) awaiting: Pending<CommitId, Vec<PendingAck>>,
-    /// Publishes and subscriptions that wait for other nodes; `None` if there are none.
-    pub(super) unconfirmed: Option<Box<Unconfirmed>>,
-    pub(super) exchange: Option<Box<Exchange>>,
-    /// True if `pending` may have complete packets, received with the CONNECT or deferred in favour of
-    /// other connections.
+    /// Publishes and subscriptions waiting for other nodes, if any.
+    pub(super) unconfirmed: Option<Box<PendingConfirmations>>,
+    pub(super) exchange: Option<Box<ScramExchange>>,
+    /// True if `pending` may hold complete packets, either received with the CONNECT or deferred in favor of other
+    /// connections.
     pub(super) has_rest: bool,
-    /// Bytes that may still be read once the connection has to end.
+    /// How many more bytes may be read once the connection must close.
     pub(super) last_bytes: usize,
-    /// Timer for the last input of a client that has connected again, or seems silent.
+    /// Timeout for the final input from a client that has reconnected or appears silent.
     pub(super) last_wait: Option<Pin<Box<Sleep>>>,
-    /// Charges for `pending`; `None` as long as each read has ended with a whole packet.
+    /// Memory charges for `pending`, or `None` while every read has ended on a packet boundary.
     pub(super) charges: Option<Box<InputCharges>>,
     pub(super) memory_wait: Option<Box<MemoryWait>>,
-    /// True if the last messages for the store need no commit, because of QoS 0 or background sync.
+    /// True if the most recently stored messages don't wait for a commit, because of QoS 0 or background sync.
     pub(super) is_unthrottled: bool,
 }
 
-impl Activity {
-    /// Takes over the publishes of a batch that wait for other nodes.
+impl ConnectionActivity {
+    /// Takes the batch's publishes that are waiting for other nodes.
     #[inline]
     pub(super) fn await_nodes(&mut self, batch: &mut Batch<'_>) {
         if let Some((publishes, pause)) = batch.take_unconfirmed() {
@@ -72,30 +72,32 @@ impl Activity {
         }
     }
 
-    /// Stops reading the client until a confirmation is complete.
+    /// Pauses reading from the client until a confirmation completes.
     pub(super) fn pause_until(&mut self, confirmation: Arc<Confirmation>) {
         self.unconfirmed.get_or_insert_default().pause.get_or_insert(confirmation);
     }
 
-    /// Holds a SUBACK until all nodes know the subscriptions.
+    /// Holds a SUBACK until the subscriptions have reached all nodes.
     pub(super) fn hold_suback(&mut self, held: HeldSuback) {
         self.unconfirmed.get_or_insert_default().subacks.push_back(held);
     }
 
-    /// Returns true while the client is not read, because a SUBACK waits, or a log or a link is congested.
+    /// Returns true while reading is paused because a SUBACK is pending, or a log or link is congested.
     #[inline]
-    pub(super) fn is_held_up(&self) -> bool {
-        self.unconfirmed.as_ref().is_some_and(|one| one.pause.is_some() || !one.subacks.is_empty())
+    pub(super) fn is_reading_paused(&self) -> bool {
+        self.unconfirmed
+            .as_ref()
+            .is_some_and(|unconfirmed| unconfirmed.pause.is_some() || !unconfirmed.subacks.is_empty())
     }
 
-    /// Returns true while a SUBACK waits. The client is not read meanwhile, so that its packets are answered in order.
+    /// Returns true while a SUBACK is pending. Reading is paused in the meantime so packets are answered in order.
     #[inline]
     pub(super) fn awaits_suback(&self) -> bool {
         self.unconfirmed.as_ref().is_some_and(|unconfirmed| !unconfirmed.subacks.is_empty())
     }
 
-    /// Applies complete confirmations to the waiting acknowledgements. Returns true if there were any.
-    pub(super) fn count_confirmed(&mut self) -> bool {
+    /// Applies completed confirmations to the pending acknowledgements. Returns true if there were any.
+    pub(super) fn apply_confirmations(&mut self) -> bool {
         let Some(unconfirmed) = &mut self.unconfirmed else { return false };
         let mut has_some = false;
         while let Some((confirmation, ack)) =
@@ -112,15 +114,15 @@ impl Activity {
         has_some
     }
 
-    /// Wakes the connection at its next confirmation. Returns false if a confirmation has arrived already, so that the
+    /// Registers `waker` for the next confirmation. Returns false if one has already arrived, in which case the
     /// connection must not sleep.
     pub(super) fn may_sleep_until_confirmed(&self, waker: &Waker) -> bool {
         self.unconfirmed.as_ref().is_none_or(|unconfirmed| unconfirmed.wake_when_confirmed(waker))
     }
 
-    /// Returns true if a new activity could take the place of this one.
+    /// Returns true if no work is in progress, so this activity could be replaced by a fresh one.
     pub(super) fn is_finished(&self) -> bool {
-        // All fields are named, so that a new one cannot be forgotten.
+        // Destructure exhaustively so a new field cannot be overlooked.
         let Self {
             pending,
             writing,
@@ -151,16 +153,21 @@ impl Activity {
     }
 }
 
-/// Place for the [`Activity`] of a connection. It is filled throughout each turn, and vacant while the connection is
+/// Holds a connection's [`ConnectionActivity`]. It is filled throughout each turn and vacant while the connection is
 /// idle.
 #[derive(Debug)]
-pub(super) struct ActivitySlot(Option<Box<Activity>>);
+pub(super) struct ActivitySlot(Option<Box<ConnectionActivity>>);
 
 impl ActivitySlot {
-    /// Creates a filled slot. `pending` is input that is not handled yet.
+    /// Creates a filled slot. `pending` is input that has not been processed yet.
     pub(super) fn new(pending: Vec<u8>) -> Self {
         let has_rest = !pending.is_empty();
-        Self(Some(Box::new(Activity { pending, has_rest, last_bytes: LAST_BYTES_MAX, ..Activity::default() })))
+        Self(Some(Box::new(ConnectionActivity {
+            pending,
+            has_rest,
+            last_bytes: LAST_BYTES_MAX,
+            ..ConnectionActivity::default()
+        })))
     }
 
     /// Drops the activity, which must be finished.
@@ -181,32 +188,33 @@ impl ActivitySlot {
 }
 
 impl Deref for ActivitySlot {
-    type Target = Activity;
+    type Target = ConnectionActivity;
 
     #[inline]
-    fn deref(&self) -> &Activity {
+    fn deref(&self) -> &ConnectionActivity {
         self.0.as_ref().expect("the slot is filled during a turn")
     }
 }
 
 impl DerefMut for ActivitySlot {
     #[inline]
-    fn deref_mut(&mut self) -> &mut Activity {
+    fn deref_mut(&mut self) -> &mut ConnectionActivity {
         self.0.as_mut().expect("the slot is filled during a turn")
     }
 }
 
-/// Everything of a connection that waits for other nodes, in order.
+/// Everything a connection is waiting on other nodes for, in order.
 #[derive(Debug, Default)]
-pub(super) struct Unconfirmed {
+pub(super) struct PendingConfirmations {
     pub(super) publishes: VecDeque<(Arc<Confirmation>, PendingAck)>,
     pub(super) subacks: VecDeque<HeldSuback>,
-    /// Confirmation until which the client is not read: of a record for a congested log, or of room on the links.
+    /// Reading is paused until this completes. It confirms either a record for a congested log or capacity on the
+    /// links.
     pub(super) pause: Option<Arc<Confirmation>>,
 }
 
-impl Unconfirmed {
-    /// Wakes the connection when the first of its confirmations is complete. Returns false if one is complete already.
+impl PendingConfirmations {
+    /// Registers `waker` for the first confirmation to complete. Returns false if one already has.
     fn wake_when_confirmed(&self, waker: &Waker) -> bool {
         let publish = self.publishes.front().map(|(confirmation, _)| confirmation);
         let suback = self.subacks.front().map(|held| &held.confirmation);

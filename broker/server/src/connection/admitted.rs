@@ -1,25 +1,25 @@
-//! Result of a handshake, from which a connection begins.
+//! The result of a successful handshake, used to start a connection.
 
 use std::sync::Arc;
 
 use primer_mqtt::session::Terms;
 
-use crate::{access::Identity, quotas::Permit, session::SharedSession};
+use crate::{access::Identity, quotas::QuotaPermit, session::SharedSession};
 
-/// Session and terms of a client that has been admitted.
+/// An admitted client's session and negotiated terms.
 #[derive(Debug)]
-pub(crate) struct Admitted {
+pub(crate) struct AdmittedClient {
     pub(crate) session: Arc<SharedSession>,
     pub(crate) identity: Arc<Identity>,
     pub(crate) terms: Terms,
-    /// Maximum size of a packet, as the CONNACK announces it.
+    /// Maximum packet size, as announced in the CONNACK.
     pub(crate) packet_bytes_max: u32,
-    /// Value of [`Settings::reloads`](crate::settings::Settings::reloads) before the client was judged.
+    /// Value of [`Settings::reloads`](crate::settings::Settings::reloads) before the client was checked.
     pub(crate) reloads: u16,
-    /// Place of the client in its quotas.
-    pub(crate) permit: Option<Permit>,
+    /// The client's slot in its quotas.
+    pub(crate) permit: Option<QuotaPermit>,
     /// Bytes received after the CONNECT.
     pub(crate) rest: Vec<u8>,
-    /// True if the client compresses its further packets once the broker has accepted that.
+    /// True if the client offers to compress subsequent packets.
     pub(crate) offers_deflate: bool,
 }

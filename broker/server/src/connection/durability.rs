@@ -1,9 +1,10 @@
-//! Publishes and acknowledgments of a connection that wait for the store, and the backpressure that this causes.
+//! Tracks a connection's publishes and acknowledgments while they wait for the store, and applies the resulting
+//! backpressure.
 
 use std::sync::Arc;
 
 use primer::internal::{frontend::NodeStorage, storage::CommitId};
-use primer_core::{commit::Accepted, pending::Decided};
+use primer_core::{commit::Accepted, pending::ResolvedCommit};
 use primer_mqtt::ReasonCode;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -14,7 +15,7 @@ use super::Connection;
 use crate::{
     limits::STORE_TIMEOUT,
     publish::{batch::Batch, pipeline},
-    session::{SessionState, disconnect_reason::Ending},
+    session::{SessionState, disconnect_reason::ConnectionEnd},
     subscription::retained_replay,
 };
 
@@ -28,17 +29,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Writes the acknowledgements of publishes whose commits have ended, and releases the packets held for
-    /// these commits.
-    pub(super) fn take_durable(&mut self) -> Result<(), Ending> {
+    /// Writes acknowledgements for publishes whose commits have finished, and releases the packets held for those
+    /// commits.
+    pub(super) fn process_durable_commits(&mut self) -> Result<(), ConnectionEnd> {
         if self.activity.awaiting.is_empty() && self.queue.is_none() {
             return Ok(());
         }
         let hub = Arc::clone(&self.hub);
         let Some(storage) = hub.plane.storage() else { return Ok(()) };
-        let has_acks = self.count_durable(storage);
+        let has_acks = self.apply_finished_commits(storage);
         if has_acks {
-            self.note_answer();
+            self.record_response_time();
         } else if self.queue.is_none() {
             return Ok(());
         }
@@ -58,29 +59,29 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let can_resume_replay = !could_replay && retained_replay::can_advance(state);
         drop(guard);
         settled.map_err(|violation| self.violated(&violation))?;
-        released.map_err(|why| Ending::told(ReasonCode::IMPLEMENTATION_SPECIFIC, Some(why.to_string())))?;
+        released.map_err(|why| ConnectionEnd::told(ReasonCode::IMPLEMENTATION_SPECIFIC, Some(why.to_string())))?;
         if can_resume_replay {
             self.replay_retained();
         }
         Ok(())
     }
 
-    /// Records the time of answers from the store or from other nodes.
-    pub(super) fn note_answer(&mut self) {
+    /// Records when the store or another node last responded.
+    pub(super) fn record_response_time(&mut self) {
         if let Some(pattern) = &mut self.pattern {
             pattern.on_answer(self.hub.plane.clock.now_ms());
         }
     }
 
-    /// Applies the results of ended commits to the waiting acknowledgements. Returns true if there were any.
-    fn count_durable(&mut self, storage: &NodeStorage) -> bool {
+    /// Applies the results of finished commits to the pending acknowledgements. Returns true if there were any.
+    fn apply_finished_commits(&mut self, storage: &NodeStorage) -> bool {
         let mut has_some = false;
-        while let Some(Decided { commit, value: acks, result }) = self.activity.awaiting.take_decided(storage) {
+        while let Some(ResolvedCommit { commit, value: acks, result }) = self.activity.awaiting.take_resolved(storage) {
             if result.is_err() {
-                self.hub.uncommitted.take_back_remembered(storage);
+                self.hub.uncommitted.roll_back_rule_state(storage);
             }
             for ack in acks {
-                // One proof for each publish. The outcome of an ended commit never changes.
+                // Each publish needs its own proof. The outcome of a finished commit never changes.
                 if let Some(answer) = Accepted::by(storage, commit) {
                     self.activity.acks.answer(ack, answer);
                     has_some = true;
@@ -91,15 +92,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Returns true if reading from the client must pause until the store has caught up.
-    pub(super) fn is_ahead_of_the_store(&self) -> bool {
+    pub(super) fn is_ahead_of_store(&self) -> bool {
         let plane = &self.hub.plane;
-        // An unwritten message takes memory in each of its destinations, which can be far more than its record takes.
+        // An unwritten message uses memory in each of its destinations, which can add up to far more than its record.
         let lacks_memory = || plane.budget.used() > plane.budget.limit() / 2;
         !self.activity.awaiting.is_empty()
             && (lacks_memory() || plane.storage().is_some_and(|storage| storage.store().is_congested()))
     }
 
-    /// Returns the first commit that the connection or its session waits for.
+    /// Returns the earliest commit that the connection or its session is waiting for.
     pub(super) fn waits_for(&self, state: &SessionState) -> Option<CommitId> {
         if self.activity.awaiting.is_empty() && state.durable.is_none() {
             return None;
@@ -109,20 +110,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         mine.into_iter().chain(of_session).min()
     }
 
-    /// Waits for the store's answer to the last publishes of an ending connection. The next connection then finds a
-    /// session without open publishes.
+    /// Waits for the store to finish a closing connection's last publishes, so the next connection finds none
+    /// outstanding in the session.
     pub(super) async fn await_store(&mut self) {
         let hub = Arc::clone(&self.hub);
         let (Some(commit), Some(storage)) = (self.activity.awaiting.last(), hub.plane.storage()) else { return };
-        // The connection ends even without the answer.
+        // The connection closes even if the store doesn't respond.
         tokio::select! {
             biased;
             _ = timeout(STORE_TIMEOUT, storage.store().ended(commit)) => {}
             () = storage.hung() => {}
         }
-        if self.count_durable(storage) {
+        if self.apply_finished_commits(storage) {
             let mut guard = self.session.lock();
-            // The connection is ending, so that a refusal needs no DISCONNECT.
+            // The connection is already closing, so a rejection needs no DISCONNECT.
             let _ = pipeline::write_acks(&hub, &mut self.activity.acks, &mut guard);
         }
     }

@@ -1,4 +1,4 @@
-//! Use of the links to other nodes by a connection. A user who has spent the [`LinkShare`] is not read for a while.
+//! Tracks a connection's use of the cluster links. Reading pauses for a user who has exhausted their [`LinkShare`].
 
 use std::sync::Arc;
 
@@ -11,47 +11,47 @@ use crate::{
 };
 
 #[derive(Debug)]
-pub(super) struct LinkUse {
+pub(super) struct LinkUsage {
     share: Arc<LinkShare>,
-    /// Last busy period in which this connection has added to the links, and the bytes that it has sent in it.
+    /// The last busy period in which this connection used the links, and the bytes it sent during that period.
     period: u64,
     bytes: usize,
-    /// True if the last read has ended at a packet that waits for the share.
+    /// True if the last read stopped at a packet that is waiting for the share.
     is_waiting: bool,
-    /// True once the connection has to end, and cannot wait any more.
+    /// True once the connection must close and can no longer wait.
     is_cut_short: bool,
 }
 
-impl LinkUse {
+impl LinkUsage {
     pub(super) const fn new(share: Arc<LinkShare>) -> Self {
         Self { share, period: 0, bytes: 0, is_waiting: false, is_cut_short: false }
     }
 
-    /// Returns the terms for a read of `len` bytes, and tells the batch whose share it uses.
-    pub(super) fn admit(&mut self, cluster: &Cluster, batch: &mut Batch<'_>, len: usize) -> Admission {
+    /// Decides how to handle a read of `len` bytes, and assigns the user's share to the batch.
+    pub(super) fn admit(&mut self, cluster: &Cluster, batch: &mut Batch<'_>, len: usize) -> LinkAdmission {
         self.is_waiting = false;
         batch.link_share = Some(Arc::clone(&self.share));
         let is_modest = |period| self.bytes_in(period) + len <= MODEST_BYTES_MAX;
         let is_share_spent = cluster.spent_period(&self.share).is_some_and(|period| !is_modest(period));
         let is_cut_short = self.is_cut_short;
-        Admission { is_share_spent: is_share_spent || is_cut_short, is_cut_short, busy_bytes: cluster.busy_bytes() }
+        LinkAdmission { is_share_spent: is_share_spent || is_cut_short, is_cut_short, busy_bytes: cluster.busy_bytes() }
     }
 
-    /// Notes that a packet waits. Returns the confirmation that the user has a share again.
+    /// Records that a packet is waiting. Returns a confirmation that completes when the user's share is renewed.
     pub(super) fn wait(&mut self, cluster: &Cluster) -> Option<Arc<Confirmation>> {
         self.is_waiting = true;
         cluster.await_share(&self.share)
     }
 
-    /// Gives up the publishes of an ending connection if they wait for the share. None of them has an acknowledgement.
-    /// The other packets are still handled, because a DISCONNECT cancels the will. Returns true if packets wait.
+    /// Abandons a closing connection's publishes that are waiting for the share. None of them has been acknowledged.
+    /// Other packets are still processed, because a DISCONNECT cancels the will. Returns true if packets are waiting.
     pub(super) const fn stop_waiting(&mut self) -> bool {
         self.is_cut_short |= self.is_waiting;
         self.is_waiting
     }
 
-    /// Charges the user with what `len` bytes of input have added to busy links.
-    pub(super) fn charge(&mut self, cluster: &Cluster, admission: Admission, len: usize) {
+    /// Charges the user for the traffic that `len` bytes of input added to busy links.
+    pub(super) fn charge(&mut self, cluster: &Cluster, admission: LinkAdmission, len: usize) {
         // Other threads add bytes too.
         let added = (cluster.busy_bytes() - admission.busy_bytes).min((len * LINK_BYTES_PER_BYTE_MAX) as u64);
         if added > 0 {
@@ -66,18 +66,19 @@ impl LinkUse {
     }
 }
 
-/// Terms on which the packets of one read are handled.
+/// Determines how the packets from one read are handled.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Admission {
+pub(super) struct LinkAdmission {
     is_share_spent: bool,
-    /// True if the packets that would have to wait are dropped.
+    /// True if packets that would have to wait are dropped instead.
     pub(super) is_cut_short: bool,
     /// [`Cluster::busy_bytes`](primer::internal::cluster::Cluster::busy_bytes) before the read.
     busy_bytes: u64,
 }
 
-impl Admission {
-    /// Returns true if a packet has to wait, with all behind it. Acknowledgements and pings before it pass.
+impl LinkAdmission {
+    /// Returns true if this packet, and everything after it, must wait. Acknowledgements and pings ahead of it are
+    /// processed.
     pub(super) const fn holds_back(self, packet: &Packet<'_>) -> bool {
         self.is_share_spent && matches!(packet, Packet::Publish(_) | Packet::Subscribe(_) | Packet::Unsubscribe(_))
     }

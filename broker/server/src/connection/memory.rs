@@ -1,4 +1,4 @@
-//! Bounds the memory that input takes, by leaving data in the socket until there is space for it.
+//! Limits the memory used by input, by leaving data in the socket until there is space for it.
 //!
 //! A packet that doesn't fit into the worker's read buffer is charged in full before its body is read. If buffers grew
 //! with the received bytes instead, concurrent senders could fill the memory with packets that none of them can finish.
@@ -21,10 +21,10 @@ use tokio::{
 use super::{Connection, input::poll_read};
 use crate::{
     limits::{BACKED_UP_READ_BYTES, MEMORY_RETRY, MEMORY_WAIT, READ_BUFFER_BYTES},
-    session::disconnect_reason::Ending,
+    session::disconnect_reason::ConnectionEnd,
 };
 
-/// The wait of a connection's next packet for memory.
+/// State for a connection whose next packet is waiting for memory.
 #[derive(Debug)]
 pub(super) struct MemoryWait {
     deadline: Instant,
@@ -39,7 +39,7 @@ fn copy_bytes(budget: &Budget, packet_bytes: usize) -> usize {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Reads more of the packet in `pending`, and handles the packet once it is complete.
-    pub(super) fn read_large(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, Ending>> {
+    pub(super) fn read_large(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, ConnectionEnd>> {
         let carried = self.activity.pending.len();
         let packet_bytes = match codec::decode(&self.activity.pending, &self.rules) {
             Ok(Decoded::Incomplete { need: Some(need) }) => need,
@@ -62,7 +62,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         };
         self.activity.pending.truncate(carried + n);
         self.hub.stats.counters.totals.received_bytes.add(n as u64);
-        Poll::Ready(self.work_on_pending().map(|()| n))
+        Poll::Ready(self.process_pending_input().map(|()| n))
     }
 
     /// Updates the charge for input. A large packet counts twice, and until it is acknowledged, because neither its
@@ -92,7 +92,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Waits until the user's share of the memory can hold a packet of `bytes`, and the copies that routing it creates.
     /// After [`MEMORY_WAIT`], space for the packet alone is enough.
-    fn poll_memory(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<Result<(), Ending>> {
+    fn poll_memory(&mut self, cx: &mut Context<'_>, bytes: usize) -> Poll<Result<(), ConnectionEnd>> {
         let budget = &self.hub.plane.budget;
         let charges = self.activity.charges.get_or_insert_default();
         if !charges.tenant.has_tenant() {
@@ -113,7 +113,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return Poll::Ready(Ok(()));
         }
         let why = "not enough memory to receive packet".to_owned();
-        Poll::Ready(Err(Ending::told(ReasonCode::QUOTA_EXCEEDED, Some(why))))
+        Poll::Ready(Err(ConnectionEnd::told(ReasonCode::QUOTA_EXCEEDED, Some(why))))
     }
 
     /// Returns false if the disk hangs, because waiting for it would stall clients that can do without it.
@@ -148,8 +148,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if wait.retry.as_mut().poll(cx).is_ready() {
             cx.waker().wake_by_ref();
         }
-        // The keep-alive must not expire while the client is not being read.
-        self.session.set_heard(self.hub.plane.clock.now_ms());
+        // The keep-alive must not expire while reading is paused.
+        self.session.set_last_heard(self.hub.plane.clock.now_ms());
         Poll::Pending
     }
 

@@ -1,8 +1,8 @@
-//! Connection with a session, polled by hand: no `select!`, and no cancellation on the hot path.
+//! An established client connection. It is polled by hand, with no `select!` and no cancellation on the hot path.
 //!
-//! One turn: write the pending output; read a few times; pass each read to the session machine and carry out the steps
-//! (`work`); look up retained messages; write again; sleep. Other connections deliver into the session, and the
-//! session's waker wakes the connection.
+//! Each turn writes pending output, reads a few times, feeds each read to the session state machine and executes the
+//! resulting steps (`work`), looks up retained messages, writes again, and sleeps. Other connections deliver into the
+//! session, whose waker then wakes this connection.
 
 mod activity;
 pub(crate) mod admitted;
@@ -33,7 +33,7 @@ use primer_mqtt::{
         self, Decoded, Role, Rules,
         packet::{Outcome, Packet},
     },
-    session::Step,
+    session::SessionStep,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf},
@@ -42,15 +42,15 @@ use tokio::{
 
 use self::{
     activity::ActivitySlot,
-    admitted::Admitted,
-    input::{lets_others_first, poll_read},
-    limiter::Limiter,
-    link_use::{Admission, LinkUse},
-    steps::{Parsed, STEPS, Tally, arrival, awaits_answers, burst_len, recycle},
+    admitted::AdmittedClient,
+    input::{poll_read, should_yield_to_others},
+    limiter::ConnectionLimiter,
+    link_use::{LinkAdmission, LinkUsage},
+    steps::{PacketTally, ParseResult, STEPS, arrival, awaits_answers, burst_len, recycle},
 };
 use crate::{
     access::Identity,
-    auth::scram::{Exchange, Reply},
+    auth::scram::{Reply, ScramExchange},
     blocking,
     lifecycle::{end, events},
     limits::{
@@ -66,21 +66,21 @@ use crate::{
     replication::replicas,
     session::{
         SessionState, SharedSession, buffers, consume,
-        disconnect_reason::{Ending, WillAction},
+        disconnect_reason::{ConnectionEnd, WillAction},
         hub::Hub,
     },
     stats::traffic::AckTimer,
     subscription::{retained_replay, subscribe},
     timers::keep_alive,
-    transport::{linger::drain, origin::Counted},
+    transport::{linger::drain, origin::ConnectionSlot},
 };
 
 thread_local! {
-    /// Read buffer of a worker thread. Idle connections have no read buffer.
+    /// Per-worker read buffer. Idle connections don't have one of their own.
     static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BUFFER_BYTES]);
 }
 
-/// Connection with a session. `S` is the byte stream of the listener.
+/// A client connection with an open session. `S` is the listener's byte stream.
 #[derive(Debug)]
 pub(crate) struct Connection<S> {
     pub(crate) hub: Arc<Hub>,
@@ -89,34 +89,34 @@ pub(crate) struct Connection<S> {
     identity: Arc<Identity>,
     rules: Rules,
     activity: ActivitySlot,
-    /// Longest permitted silence of the client in milliseconds; 0 for no limit. The housekeeper wakes the connection
-    /// for the check.
+    /// Maximum time the client may stay silent, in milliseconds, or 0 for no limit. The housekeeper wakes the
+    /// connection to check it.
     silence_ms_max: u32,
-    /// True if data was read since the last check for silence.
+    /// True if data has been read since the last keep-alive check.
     has_heard: bool,
-    limiter: Option<Box<Limiter>>,
-    /// Use of the links to other nodes; `None` without a cluster.
-    link_use: Option<Box<LinkUse>>,
-    /// Pattern of the client's publishes; `None` without a store, and until a publish needs an answer.
+    limiter: Option<Box<ConnectionLimiter>>,
+    /// Usage of the cluster links, or `None` outside a cluster.
+    link_use: Option<Box<LinkUsage>>,
+    /// The client's publish pattern. `None` if there is no store, or until a publish needs an acknowledgement.
     pattern: Option<Box<publish_pattern::PublishPattern>>,
-    /// Queue of the session in the store; `None` unless the session is persistent.
+    /// The session's queue in the store, or `None` if the session is not persistent.
     queue: Option<QueueId>,
-    /// Name for the broker behind a client that has set the bridge bit.
+    /// Name of the remote broker, if the client set the bridge bit.
     bridge: Option<BrokerName>,
     /// True if the connection went to sleep in its last turn.
     was_asleep: bool,
     has_let_go: bool,
-    /// Value of [`Settings::reloads`](crate::settings::Settings::reloads) that the connection has followed.
+    /// The last value of [`Settings::reloads`](crate::settings::Settings::reloads) that this connection applied.
     reloads: u16,
-    /// Place of the connection in the counts of the broker and of its listener.
-    counted: Counted,
+    /// Keeps this connection included in the broker's and the listener's connection counts.
+    counted: ConnectionSlot,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    pub(crate) fn new(hub: Arc<Hub>, stream: S, admitted: Admitted, counted: Counted) -> Self {
-        let Admitted { session, identity, terms, packet_bytes_max, reloads, permit, mut rest, .. } = admitted;
+    pub(crate) fn new(hub: Arc<Hub>, stream: S, admitted: AdmittedClient, counted: ConnectionSlot) -> Self {
+        let AdmittedClient { session, identity, terms, packet_bytes_max, reloads, permit, mut rest, .. } = admitted;
         rest.shrink_to_fit(); // usually empty, and the buffer of the handshake is not kept
-        let limiter = Limiter::of(&hub.settings, &hub.plane, permit);
+        let limiter = ConnectionLimiter::of(&hub.settings, &hub.plane, permit);
         let (silence_ms_max, queue) = {
             let state = session.lock();
             (state.attachment.silence_ms_max(), state.durable.as_ref().map(|durable| durable.queue))
@@ -130,7 +130,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Self {
             bridge: terms
                 .is_bridge
-                .then(|| hub.loops.name_behind(&hub.plane.node, hub.plane.clock.now_ms(), &identity.client_id)),
+                .then(|| hub.loops.bridge_client_name(&hub.plane.node, hub.plane.clock.now_ms(), &identity.client_id)),
             stream,
             session,
             identity,
@@ -150,27 +150,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Takes one turn. Returns an error when the connection has to end.
-    fn drive(&mut self, cx: &mut Context<'_>) -> Result<(), Ending> {
+    /// Runs one turn. Returns an error when the connection must close.
+    fn drive(&mut self, cx: &mut Context<'_>) -> Result<(), ConnectionEnd> {
         if self.activity.is_vacant() {
             self.leave_idle();
         }
         if self.reloads != self.hub.settings.reloads() {
-            self.follow_reload();
+            self.apply_reload();
         }
         if self.activity.unconfirmed.is_some() {
-            self.take_confirmed()?;
+            self.process_confirmations()?;
         }
-        self.take_durable()?;
+        self.process_durable_commits()?;
         self.release_acknowledged();
         self.flush(cx);
-        if !self.hear_out(cx)? {
+        if !self.drain_before_close(cx)? {
             return Ok(());
         }
         let is_first_turn = self.was_asleep;
         let wants_more = self.read_some(cx)?;
         self.release_acknowledged();
-        self.check_silence(cx)?;
+        self.check_keep_alive(cx)?;
         let state = self.session.lock();
         let may_pull = !state.active.replays.is_empty() || state.consuming.is_some();
         let has_output = !state.active.outbox.is_empty() || state.active.may_pump();
@@ -184,9 +184,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.flush(cx);
         }
         let is_lost = self.activity.lost_because.is_some();
-        let is_done = self.go_to_sleep(cx);
+        let is_done = self.prepare_to_sleep(cx);
         self.was_asleep = !wants_more && is_done && !is_lost;
-        // A publish that `lets_others_first` must go behind the tasks that are ready. Only a plain wake promises that.
+        // A publish that `should_yield_to_others` must be scheduled behind the tasks that are already ready. Only a
+        // plain wake guarantees that.
         if wants_more && !is_first_turn {
             wake_after_others(cx);
         } else if !self.was_asleep {
@@ -195,7 +196,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Ok(())
     }
 
-    /// Takes back the memory that the connection and its session have given up while they were idle.
+    /// Reallocates the memory that the connection and its session released while idle.
     #[cold]
     fn leave_idle(&mut self) {
         self.activity = ActivitySlot::new(Vec::new());
@@ -204,15 +205,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Looks up retained messages for new subscriptions, as far as the connection has room.
+    /// Looks up retained messages for new subscriptions, as long as the connection has capacity.
     ///
-    /// A message that is published before the look-up reaches its topic arrives twice: live and retained. The look-up
-    /// therefore begins before the SUBACK is written to the socket.
+    /// A message published before the lookup reaches its topic is delivered twice, once live and once retained. The
+    /// lookup therefore starts before the SUBACK is written to the socket.
     fn replay_retained(&self) {
         retained_replay::advance(&self.hub, &self.session);
     }
 
-    /// Takes messages from the queues that the client consumes.
+    /// Pulls messages from the queues that the client consumes.
     fn consume(&self, cx: &Context<'_>) {
         let mut state = self.session.lock();
         if state.consuming.is_some() {
@@ -221,16 +222,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Writes the session's output until nothing is left, the socket is full, or it is time to read again. In the last
-    /// case, the rest is found when the connection is about to sleep. A write error does not end the connection here,
-    /// because a DISCONNECT that the client sent before closing still has to be read.
+    /// Writes the session's output until it is empty, the socket is full, or it is time to read again. In the last
+    /// case, the remainder is picked up just before the connection sleeps. A write error does not close the connection
+    /// here, because a DISCONNECT that the client sent before closing must still be read.
     fn flush(&mut self, cx: &mut Context<'_>) {
         let mut taken = 0;
         while self.activity.lost_because.is_none() {
             match self.write_out(cx) {
                 Poll::Pending => {
-                    self.forget_written();
-                    self.note_blocked();
+                    self.discard_written();
+                    self.mark_write_blocked();
                     return;
                 }
                 Poll::Ready(Ok(())) => {}
@@ -243,7 +244,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.activity.writing.clear();
             self.activity.written = 0;
             let mut state = self.session.lock();
-            state.attachment.note_unwritten(0, false);
+            state.attachment.set_unwritten(0, false);
             if state.active.outbox.is_empty() {
                 if !state.active.may_pump() {
                     return;
@@ -260,8 +261,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             taken += 1;
             std::mem::swap(&mut state.active.outbox, &mut self.activity.writing);
             let bytes = self.activity.writing.len();
-            state.attachment.note_unwritten(bytes, false);
-            state.attachment.note_traffic(bytes);
+            state.attachment.set_unwritten(bytes, false);
+            state.attachment.record_traffic(bytes);
             state.traffic.bytes += bytes as u64;
             self.activity.gate = replicas::take_gate(&self.hub, &mut state);
             drop(state);
@@ -272,7 +273,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Adds packets for the client to its traces.
+    /// Records outgoing packets in the client's traces.
     #[inline]
     fn trace(&self, bytes: &[u8]) {
         if self.hub.diagnostics.watch.is_tracing() {
@@ -281,16 +282,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Writes the taken output completely, including bytes that a stream may buffer (TLS does, a socket does not).
+    /// Writes all of the output taken from the session, and flushes any bytes the stream has buffered (TLS buffers; a
+    /// plain socket does not).
     fn write_out(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let activity = &mut *self.activity;
         if activity.gate.as_ref().is_some_and(|gate| gate.wake_when_complete(cx.waker())) {
             return Poll::Pending;
         }
         while let Some(rest) = activity.writing.get(activity.written..).filter(|rest| !rest.is_empty()) {
-            // Clients such as Home Assistant read one packet each time their socket is readable. Once TLS has read a
-            // record, the packets in it no longer make the socket readable. A write of its own gives the last packet a
-            // record of its own, which stays in the socket until the client has handled all others.
+            // Clients such as Home Assistant read one packet each time their socket becomes readable, but once TLS has
+            // read a record, the packets in it no longer make the socket readable. Writing the last packet separately
+            // puts it in its own record, which stays in the socket until the client has handled all the others.
             let before_last = rest.len().saturating_sub(activity.last_packet_len);
             let part = if before_last > 0 { &rest[..before_last] } else { rest };
             match ready!(Pin::new(&mut self.stream).poll_write(cx, part))? {
@@ -309,9 +311,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Removes written bytes while the rest waits, because only the rest is charged. Moves the rest only if the written
-    /// part is longer.
-    fn forget_written(&mut self) {
+    /// Discards already written bytes while the rest is pending, because only the rest is charged. The remainder is
+    /// moved only if it is shorter than the written part.
+    fn discard_written(&mut self) {
         let activity = &mut *self.activity;
         if activity.written > activity.writing.len() / 2 {
             activity.writing.drain(..activity.written);
@@ -319,22 +321,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    fn note_blocked(&mut self) {
-        self.session.lock().attachment.note_unwritten(self.activity.writing.len() - self.activity.written, true);
+    fn mark_write_blocked(&mut self) {
+        self.session.lock().attachment.set_unwritten(self.activity.writing.len() - self.activity.written, true);
         self.activity.is_blocked = true;
     }
 
-    /// Reads and handles input, a few times at most. Returns true if there may be more.
-    fn read_some(&mut self, cx: &mut Context<'_>) -> Result<bool, Ending> {
-        if self.activity.is_held_up() || self.is_ahead_of_the_store() {
+    /// Reads and handles input a bounded number of times. Returns true if there may be more.
+    fn read_some(&mut self, cx: &mut Context<'_>) -> Result<bool, ConnectionEnd> {
+        if self.activity.is_reading_paused() || self.is_ahead_of_store() {
             return Ok(false);
         }
         if std::mem::take(&mut self.activity.has_rest) {
-            self.work_on_pending()?;
+            self.process_pending_input()?;
         }
         let mut begun_ms = None;
         for _ in 0..READS_PER_TURN_MAX {
-            if self.is_paused(cx) || self.is_ahead_of_the_store() || self.activity.is_held_up() {
+            if self.is_paused(cx) || self.is_ahead_of_store() || self.activity.is_reading_paused() {
                 return Ok(false);
             }
             if self.activity.has_rest {
@@ -347,7 +349,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Poll::Pending => return Ok(false),
                 Poll::Ready(done) => drop(done?),
             }
-            // Each read notes its time, so that this check needs no look at the clock.
+            // Each read records its time, so this check doesn't need to read the clock.
             let read_ms = self.session.heard_at_ms();
             if read_ms > *begun_ms.get_or_insert(read_ms) + TURN_MS_MAX {
                 break;
@@ -357,7 +359,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Reads once and handles the input. Returns the number of bytes read.
-    fn read_once(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, Ending>> {
+    fn read_once(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, ConnectionEnd>> {
         if self.activity.pending.len() > READ_BUFFER_BYTES / 2 {
             return self.read_large(cx);
         }
@@ -375,8 +377,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             };
             self.hub.stats.counters.totals.received_bytes.add(n as u64);
             let bytes = scratch.get(..carried + n).unwrap_or_default();
-            if std::mem::take(&mut self.was_asleep) && carried == 0 && lets_others_first(bytes) {
-                self.session.set_heard(self.hub.plane.clock.now_ms());
+            if std::mem::take(&mut self.was_asleep) && carried == 0 && should_yield_to_others(bytes) {
+                self.session.set_last_heard(self.hub.plane.clock.now_ms());
                 self.has_heard = true;
                 self.carry(bytes);
                 self.activity.has_rest = true;
@@ -388,7 +390,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         })
     }
 
-    fn work_on_pending(&mut self) -> Result<(), Ending> {
+    fn process_pending_input(&mut self) -> Result<(), ConnectionEnd> {
         let bytes = std::mem::take(&mut self.activity.pending);
         let used = self.work(&bytes)?;
         if used == 0 {
@@ -403,7 +405,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Ok(())
     }
 
-    /// Keeps the start of a packet for the next read, and charges the bytes.
+    /// Saves a partial packet for the next read, and charges for its bytes.
     fn carry(&mut self, rest: &[u8]) {
         let is_charged = self.activity.charges.as_ref().is_some_and(|charges| charges.node.bytes() > 0);
         if !rest.is_empty() || !self.activity.pending.is_empty() || is_charged {
@@ -416,37 +418,37 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let Some(limiter) = &mut self.limiter else { return false };
         if limiter.is_paused && limiter.pause.as_mut().poll(cx).is_ready() {
             limiter.is_paused = false;
-            self.session.set_heard(self.hub.plane.clock.now_ms());
+            self.session.set_last_heard(self.hub.plane.clock.now_ms());
         }
         limiter.is_paused
     }
 
-    fn check_silence(&mut self, cx: &mut Context<'_>) -> Result<(), Ending> {
+    fn check_keep_alive(&mut self, cx: &mut Context<'_>) -> Result<(), ConnectionEnd> {
         if std::mem::take(&mut self.has_heard) || !self.is_silent() {
             self.activity.last_wait = None;
             return Ok(());
         }
-        // After a pause of the process, timers fire before the runtime has seen the pings that wait in the sockets.
-        if self.waits_for_last(cx) {
+        // After the process has been suspended, timers fire before the runtime sees the pings waiting in the sockets.
+        if self.poll_input_grace(cx) {
             return Ok(());
         }
-        Err(Ending::told(ReasonCode::KEEP_ALIVE_TIMEOUT, None))
+        Err(ConnectionEnd::told(ReasonCode::KEEP_ALIVE_TIMEOUT, None))
     }
 
-    /// Returns true if the client has been silent for too long. Silence does not count while the client is not read.
+    /// Returns true if the client has been silent for too long. Time during which reading is paused doesn't count.
     fn is_silent(&self) -> bool {
         if self.silence_ms_max == 0 {
             return false;
         }
         let is_paused = self.limiter.as_ref().is_some_and(|limiter| limiter.is_paused);
-        if is_paused || self.is_ahead_of_the_store() || self.activity.is_held_up() {
+        if is_paused || self.is_ahead_of_store() || self.activity.is_reading_paused() {
             return false;
         }
         keep_alive::has_timed_out(self.session.heard_at_ms(), self.silence_ms_max, self.hub.plane.clock.now_ms())
     }
 
-    /// Ends the turn, and leaves the waker in the session. Returns false if there is work to do already.
-    fn go_to_sleep(&mut self, cx: &Context<'_>) -> bool {
+    /// Ends the turn and stores the waker in the session. Returns false if there is already more work to do.
+    fn prepare_to_sleep(&mut self, cx: &Context<'_>) -> bool {
         let mut state = self.session.lock();
         if let Some(connected) = state.attachment.connected_mut() {
             connected.waker = Some(cx.waker().clone());
@@ -458,7 +460,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return false; // loaded while there was no waker
         }
         if !self.activity.is_blocked {
-            // Checked after the flush, which may have made room for the next retained messages.
+            // Checked after the flush, which may have freed space for more retained messages.
             if !state.active.outbox.is_empty() || retained_replay::can_advance(&state) || consume::can_advance(&state) {
                 return false;
             }
@@ -470,7 +472,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             buffers::shrink(&mut self.activity.writing);
         }
         state.account(&self.hub.plane);
-        self.session.note_room(&state);
+        self.session.update_capacity(&state);
         let waits_for = self.waits_for(&state);
         if state.must_close(&self.hub.shutdown).is_some() {
             return false;
@@ -494,22 +496,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 }
 
-/// End of a connection: handles the remaining input, releases the session, and closes the socket so that the last
-/// packet still arrives.
+/// Connection teardown: handles the remaining input, releases the session, and closes the socket without losing the
+/// last packet.
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Ends the connection if its end was requested or the socket cannot be written to any more. First handles
-    /// everything that the client had sent until then: a publish, or a DISCONNECT that cancels the will. Returns false
-    /// while there may be more input.
-    fn hear_out(&mut self, cx: &mut Context<'_>) -> Result<bool, Ending> {
+    /// Ends the connection if a close was requested or the socket is no longer writable. Everything the client has
+    /// already sent is handled first, such as a publish or a DISCONNECT that cancels the will. Returns false while
+    /// there may be more input.
+    fn drain_before_close(&mut self, cx: &mut Context<'_>) -> Result<bool, ConnectionEnd> {
         let close = self.session.lock().must_close(&self.hub.shutdown);
         let is_ending = close.is_some() || self.activity.lost_because.is_some();
         if (is_ending || self.hub.shutdown.is_stopping()) && self.activity.last_bytes > 0 {
-            if !self.read_last(cx)? {
+            if !self.read_final_input(cx)? {
                 cx.waker().wake_by_ref();
                 return Ok(false);
             }
             // A busy system may deliver the new CONNECT before the last packets of this connection.
-            if close == Some(ReasonCode::SESSION_TAKEN_OVER) && self.waits_for_last(cx) {
+            if close == Some(ReasonCode::SESSION_TAKEN_OVER) && self.poll_input_grace(cx) {
                 return Ok(false);
             }
             self.activity.last_bytes = 0;
@@ -524,27 +526,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
                 let is_expired =
                     reason == ReasonCode::NOT_AUTHORIZED && self.identity.is_expired(self.hub.plane.clock.unix_ms());
-                Err(Ending::told(reason, is_expired.then(|| "credentials expired".to_owned())))
+                Err(ConnectionEnd::told(reason, is_expired.then(|| "credentials expired".to_owned())))
             }
-            (None, Some(why)) => Err(Ending::lost(why.clone())),
+            (None, Some(why)) => Err(ConnectionEnd::lost(why.clone())),
             (None, None) => Ok(true),
         }
     }
 
-    /// Returns true for a short time, in which input that the system has received can still reach the connection.
-    fn waits_for_last(&mut self, cx: &mut Context<'_>) -> bool {
+    /// Returns true during a short grace period, so input already received by the OS can still reach the connection.
+    fn poll_input_grace(&mut self, cx: &mut Context<'_>) -> bool {
         let wait = self.activity.last_wait.get_or_insert_with(|| Box::pin(sleep(LAST_WAIT)));
         wait.as_mut().poll(cx).is_pending()
     }
 
-    /// Reads and handles the input that has arrived, regardless of the rate limit. Returns true if there is no more
-    /// input, or after as many bytes as a socket holds, so that a client cannot keep its session by sending more.
-    fn read_last(&mut self, cx: &mut Context<'_>) -> Result<bool, Ending> {
+    /// Reads and handles the input that has already arrived, ignoring the rate limit. Returns true once there is no
+    /// more, or after a socket buffer's worth of bytes, so a client cannot hold on to its session by continuing to
+    /// send.
+    fn read_final_input(&mut self, cx: &mut Context<'_>) -> Result<bool, ConnectionEnd> {
         for _ in 0..READS_PER_TURN_MAX {
             if std::mem::take(&mut self.activity.has_rest) {
-                self.work_on_pending()?;
+                self.process_pending_input()?;
             }
-            if self.link_use.as_deref_mut().is_some_and(LinkUse::stop_waiting) || self.activity.has_rest {
+            if self.link_use.as_deref_mut().is_some_and(LinkUsage::stop_waiting) || self.activity.has_rest {
                 continue; // the next read may find the end of the stream, so the packets that wait come first
             }
             match self.read_once(cx) {
@@ -557,9 +560,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Ends the connection. Releases the session before writing the last bytes, so that a slow socket does not delay
     /// the next connection.
-    async fn finish(mut self, ending: Ending) {
+    async fn finish(mut self, ending: ConnectionEnd) {
         if self.hub.plane.node.cluster().is_some() {
-            // After a pause of the process, another node may have published the will.
+            // If the process was suspended, another node may have published the will.
             self.session.lock().attachment.request_close(ReasonCode::UNSPECIFIED_ERROR);
             self.hub.replication.awake(&self.hub.plane.clock).await;
         }
@@ -589,7 +592,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let gate = self.activity.gate.take();
         let close = async {
             if let Some(gate) = gate {
-                // Nodes never refuse a notice.
+                // Nodes never reject a notice.
                 let _ = gate.wait().await;
             }
             stream.write_all(unwritten).await?;
@@ -600,7 +603,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             io::Result::Ok(())
         };
-        // A socket that is lost, or too slow for the last packet, is closed anyway.
+        // Close the socket even if it is broken or too slow to accept the last packet.
         let linger = if self.hub.shutdown.is_stopping() { LINGER_AT_STOP } else { LINGER };
         if let Ok(Err(error)) = timeout(linger, close).await {
             tracing::trace!(%error, "failed to flush connection before closing");
@@ -608,35 +611,36 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 }
 
-/// Use of the links to other nodes by a connection.
+/// Cluster link accounting.
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Returns the terms for a read of `len` bytes, and tells the batch whose share it uses.
-    fn admit_to_links(&mut self, batch: &mut Batch<'_>, len: usize) -> Admission {
-        let Some(cluster) = self.hub.plane.node.cluster() else { return Admission::default() };
-        let first_use = || Box::new(LinkUse::new(self.hub.tenants.link_share(&self.identity)));
+    /// Decides how to handle a read of `len` bytes, and assigns the user's share to the batch.
+    fn admit_to_links(&mut self, batch: &mut Batch<'_>, len: usize) -> LinkAdmission {
+        let Some(cluster) = self.hub.plane.node.cluster() else { return LinkAdmission::default() };
+        let first_use = || Box::new(LinkUsage::new(self.hub.tenants.link_share(&self.identity)));
         self.link_use.get_or_insert_with(first_use).admit(cluster, batch, len)
     }
 
-    /// Stops reading until the user has a share again.
+    /// Pauses reading until the user's share is renewed.
     fn await_link_share(&mut self) {
         let Some((cluster, own)) = self.hub.plane.node.cluster().zip(self.link_use.as_mut()) else { return };
         own.wait(cluster).into_iter().for_each(|renewed| self.activity.pause_until(renewed));
     }
 }
 
-/// Effects of a reload on an open connection. The limits that its CONNACK has announced stay.
+/// Applies reloads to an open connection. The limits announced in its CONNACK don't change.
 impl<S> Connection<S> {
-    /// Takes the present rates and quotas, and ends the connection if its listener might refuse the client now.
+    /// Applies the current rate limits and quotas, and closes the connection if its listener might now reject the
+    /// client.
     #[cold]
-    fn follow_reload(&mut self) {
+    fn apply_reload(&mut self) {
         let hub = &*self.hub;
         self.reloads = hub.settings.reloads(); // first, so that a further reload is not missed
         let permit = hub.access.quotas.keep(&hub.settings.options(), &self.identity);
-        let has_other_rules = self.counted.listener().has_other_rules(&hub.access, &self.identity);
+        let has_other_rules = self.counted.listener().has_realm_changed(&hub.access, &self.identity);
         if self.limiter.as_ref().is_some_and(|limiter| limiter.is_paused) {
-            self.session.set_heard(hub.plane.clock.now_ms()); // the client was not read, so it was not silent
+            self.session.set_last_heard(hub.plane.clock.now_ms()); // the client was not read, so it was not silent
         }
-        self.limiter = Limiter::of(&hub.settings, &hub.plane, permit);
+        self.limiter = ConnectionLimiter::of(&hub.settings, &hub.plane, permit);
         if has_other_rules {
             self.activity.last_bytes = 0; // rules that were never meant for this client would judge its last packets
         }
@@ -650,11 +654,11 @@ impl<S> Connection<S> {
     }
 }
 
-/// Publishes and subscriptions of a connection that wait for other nodes.
+/// Publishes and subscriptions that are waiting for other nodes.
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Answers the publishes and subscriptions that all nodes have confirmed.
-    fn take_confirmed(&mut self) -> Result<(), Ending> {
-        let has_acks = self.activity.count_confirmed();
+    /// Acknowledges the publishes and subscriptions that all nodes have confirmed.
+    fn process_confirmations(&mut self) -> Result<(), ConnectionEnd> {
+        let has_acks = self.activity.apply_confirmations();
         let hub = Arc::clone(&self.hub);
         let mut guard = self.session.lock();
         let state = &mut *guard;
@@ -677,7 +681,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         drop(guard);
         if has_acks {
-            self.note_answer();
+            self.record_response_time();
         }
         written.map_err(|violation| self.violated(&violation))?;
         if has_suback {
@@ -686,43 +690,43 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Ok(())
     }
 
-    /// Waits for the other nodes' answers to the last publishes of an ending connection, so that the next connection
-    /// finds a session without open publishes.
+    /// Waits for other nodes to confirm a closing connection's last publishes, so the next connection finds none
+    /// outstanding in the session.
     async fn await_last_confirmation(&mut self) {
         let Some(unconfirmed) = &self.activity.unconfirmed else { return };
         let all: Vec<Arc<Confirmation>> =
             unconfirmed.publishes.iter().map(|(confirmation, _)| Arc::clone(confirmation)).collect();
         let all_answers = async {
             for confirmation in all {
-                // The outcome is counted below.
+                // The outcome is handled below.
                 let _ = confirmation.wait().await;
             }
         };
-        // The connection ends even if this takes longer.
+        // The connection closes even if this times out.
         let _ = timeout(NODES_TIMEOUT, all_answers).await;
-        if self.activity.count_confirmed() {
+        if self.activity.apply_confirmations() {
             let hub = Arc::clone(&self.hub);
             let mut guard = self.session.lock();
-            // The connection is ending, so that a refusal needs no DISCONNECT.
+            // The connection is already closing, so a rejection needs no DISCONNECT.
             let _ = pipeline::write_acks(&hub, &mut self.activity.acks, &mut guard);
         }
     }
 }
 
-/// Handling of one read.
+/// Input processing.
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Handles all complete packets. Returns their length in bytes.
-    fn work(&mut self, bytes: &[u8]) -> Result<usize, Ending> {
+    /// Handles all complete packets. Returns the number of bytes consumed.
+    fn work(&mut self, bytes: &[u8]) -> Result<usize, ConnectionEnd> {
         let hub = Arc::clone(&self.hub);
-        let mut batch = Batch::of_read(&hub, Arc::clone(&self.identity), bytes);
+        let mut batch = Batch::for_read(&hub, Arc::clone(&self.identity), bytes);
         let admission = self.admit_to_links(&mut batch, bytes.len());
-        self.session.set_heard(batch.now_ms);
+        self.session.set_last_heard(batch.now_ms);
         self.has_heard = true;
         let mut used = 0;
-        let mut tally = Tally::default();
+        let mut tally = PacketTally::default();
         let result = loop {
             let mut steps = recycle(STEPS.take());
-            let answerable_before = tally.answerable();
+            let answerable_before = tally.ackable_publishes();
             let rest = bytes.get(used..).unwrap_or_default();
             let parsed = self.parse(rest, admission, &mut steps, &mut tally, batch.now_ms);
             if hub.diagnostics.watch.is_on() {
@@ -736,11 +740,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
             }
             used += parsed.used;
-            // The flush makes TCP acknowledge the input, for which the client's next packet may wait.
+            // Flushing makes TCP acknowledge the input, which the client's next packet may be waiting for.
             self.activity.is_unflushed |= parsed.awaits_answers;
-            self.observe_pattern(&mut batch, tally.answerable() - answerable_before);
+            self.observe_pattern(&mut batch, tally.ackable_publishes() - answerable_before);
             let is_overdue = used > parsed.used && batch.is_overdue(&hub.plane);
-            let mut result = blocking::run(is_overdue, || self.carry_out(&mut batch, &steps));
+            let mut result = blocking::run(is_overdue, || self.execute_steps(&mut batch, &steps));
             STEPS.set(recycle(steps));
             if result.is_ok()
                 && let Some(violation) = parsed.violation
@@ -772,11 +776,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         hub.stats.counters.totals.packets_sent.add(tally.answers);
         hub.stats.counters.publishes_received.add(tally.publishes);
         hub.stats.counters.totals.payload_received_bytes.add(tally.payload_bytes);
-        self.slow_down(tally.publishes.iter().sum(), used as u64);
+        self.apply_rate_limits(tally.publishes.iter().sum(), used as u64);
         result.map(|()| used)
     }
 
-    /// Sets the patience of the batch, after `new` publishes at QoS 1 and 2. Only a store needs the patience.
+    /// Updates the batch's patience after `new` QoS 1 and 2 publishes. This only matters if there is a store.
     fn observe_pattern(&mut self, batch: &mut Batch<'_>, new: u64) {
         if new > 0 && self.hub.plane.storage().is_some() {
             let pattern = self.pattern.get_or_insert_default();
@@ -789,12 +793,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn parse<'b>(
         &self,
         bytes: &'b [u8],
-        admission: Admission,
-        steps: &mut Vec<Step<'b>>,
-        tally: &mut Tally,
+        admission: LinkAdmission,
+        steps: &mut Vec<SessionStep<'b>>,
+        tally: &mut PacketTally,
         now_ms: u64,
-    ) -> Parsed {
-        let mut parsed = Parsed::default();
+    ) -> ParseResult {
+        let mut parsed = ParseResult::default();
         let mut guard = self.session.lock();
         let state = &mut *guard;
         state.ensure_buffer();
@@ -828,14 +832,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             tally.count(&packet);
             match state.handle(&self.hub, packet) {
-                Ok(Step::Nothing) => {}
-                Ok(Step::Credit) => got_credit = true,
+                Ok(SessionStep::Nothing) => {}
+                Ok(SessionStep::Credit) => got_credit = true,
                 Ok(step) => {
-                    // What the client has sent after a SUBSCRIBE is handled after the SUBACK, which may wait for
-                    // others.
-                    let is_last = matches!(step, Step::Disconnect { .. })
-                        || matches!(step, Step::Subscribe(_)) && self.hub.plane.node.cluster().is_some();
-                    tally.topic_bytes += arrival(&step).map_or(0, |one| one.incoming.topic.len());
+                    // Packets after a SUBSCRIBE are handled after the SUBACK, which may have to wait for other nodes.
+                    let is_last = matches!(step, SessionStep::Disconnect { .. })
+                        || matches!(step, SessionStep::Subscribe(_)) && self.hub.plane.node.cluster().is_some();
+                    tally.topic_bytes += arrival(&step).map_or(0, |arrived| arrived.incoming.topic.len());
                     steps.push(step);
                     if is_last {
                         break;
@@ -852,29 +855,29 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         if got_credit {
             state.pump(&self.hub, now_ms); // also submits the session's changes to the store
-            self.session.note_room(state);
+            self.session.update_capacity(state);
         }
         parsed.awaits_answers = awaits_answers(state);
         state.account_aliases(&self.hub.plane);
-        state.attachment.note_traffic(parsed.used);
+        state.attachment.record_traffic(parsed.used);
         state.traffic.add_read(parsed.used, tally.publishes.iter().sum::<u64>() - publishes);
-        if tally.answerable() > 0 {
-            self.time_an_answer(state, steps);
+        if tally.ackable_publishes() > 0 {
+            self.sample_ack_latency(state, steps);
         }
-        parsed.violation = parsed.violation.or_else(|| self.check_reading(state));
+        parsed.violation = parsed.violation.or_else(|| self.check_slow_reader(state));
         parsed
     }
 
-    /// Begins to measure the time until the acknowledgement of one of the publishes, unless a measurement is running.
-    fn time_an_answer(&self, state: &mut SessionState, steps: &[Step<'_>]) {
+    /// Starts measuring the acknowledgement latency of one of the publishes, unless a measurement is already running.
+    fn sample_ack_latency(&self, state: &mut SessionState, steps: &[SessionStep<'_>]) {
         if let Some(connected) = state.attachment.connected_mut().filter(|connected| connected.ack_timer.is_none()) {
             connected.ack_timer = AckTimer::sample(steps, self.activity.acks.len());
         }
     }
 
-    /// Returns the violation of a client that does not read its answers.
-    fn check_reading(&self, state: &SessionState) -> Option<Violation> {
-        state.never_reads(&self.hub.settings).then(|| {
+    /// Returns a violation if the client is not reading its responses.
+    fn check_slow_reader(&self, state: &SessionState) -> Option<Violation> {
+        state.has_unread_overflow(&self.hub.settings).then(|| {
             self.hub.stats.counters.totals.slow_closed.add(1);
             let detail = "client is sending requests without reading the responses";
             Violation::with(ReasonCode::QUOTA_EXCEEDED, "MQTT5 4.13.1", detail)
@@ -883,7 +886,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Routes publishes and changes subscriptions without the session's lock, then writes the acknowledgements
     /// that are ready.
-    fn carry_out(&mut self, batch: &mut Batch<'_>, steps: &[Step<'_>]) -> Result<(), Ending> {
+    fn execute_steps(&mut self, batch: &mut Batch<'_>, steps: &[SessionStep<'_>]) -> Result<(), ConnectionEnd> {
         let mut ending = None;
         let mut rest = steps;
         let mut count = 0_usize;
@@ -895,7 +898,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             count += 1;
             is_overdue |= count.is_multiple_of(STEPS_PER_CLOCK_READ) && batch.is_overdue(&self.hub.plane);
             match step {
-                Step::Publish { .. } => {
+                SessionStep::Publish { .. } => {
                     let mut arrivals = Vec::with_capacity(burst); // a filter hides the length
                     arrivals.extend(rest.iter().take(burst).filter_map(arrival));
                     let is_late = self.activity.last_bytes == 0 && self.hub.shutdown.is_stopping();
@@ -909,24 +912,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     let acks = &mut self.activity.acks;
                     blocking::run(is_overdue, || pipeline::publish(&self.hub, batch, acks, &from, &arrivals));
                 }
-                Step::Subscribe(packet) => {
+                SessionStep::Subscribe(packet) => {
                     let is_heavy = is_overdue || packet.filters.iter().nth(FILTERS_PER_TURN_MAX).is_some();
                     let held = blocking::run(is_heavy, || {
                         subscribe::subscribe(&self.hub, &self.session, &self.identity, packet)
                     });
                     held.into_iter().for_each(|held| self.activity.hold_suback(held));
                 }
-                Step::Unsubscribe(packet) => {
+                SessionStep::Unsubscribe(packet) => {
                     let is_heavy = is_overdue || packet.filters.iter().nth(FILTERS_PER_TURN_MAX).is_some();
                     blocking::run(is_heavy, || subscribe::unsubscribe(&self.hub, &self.session, packet));
                 }
-                Step::Authenticate(outcome) => ending = self.authenticate_again(outcome).err(),
-                Step::Disconnect { with_will, session_expiry_s } => {
+                SessionStep::Authenticate(outcome) => ending = self.reauthenticate(outcome).err(),
+                SessionStep::Disconnect { with_will, session_expiry_s } => {
                     let will_action = if *with_will { WillAction::WithWill } else { WillAction::Clean };
                     let why = "client sent DISCONNECT".to_owned();
-                    ending = Some(Ending { will_action, tell: None, why, session_expiry_s: *session_expiry_s });
+                    ending = Some(ConnectionEnd { will_action, tell: None, why, session_expiry_s: *session_expiry_s });
                 }
-                Step::Nothing | Step::Credit | Step::Delivered { .. } => {}
+                SessionStep::Nothing | SessionStep::Credit | SessionStep::Delivered { .. } => {}
             }
             rest = rest.get(burst..).unwrap_or_default();
         }
@@ -941,27 +944,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         ending.map_or(Ok(()), Err)
     }
 
-    /// Abandons the steps that are left when the connection ends. Their publishes count as never received.
-    fn abandon(&self, steps: &[Step<'_>]) {
+    /// Abandons the remaining steps when the connection closes. Their publishes are treated as never received.
+    fn abandon(&self, steps: &[SessionStep<'_>]) {
         for step in steps {
-            if let Step::Publish { token: Some(token), .. } = step {
+            if let SessionStep::Publish { token: Some(token), .. } = step {
                 self.session.lock().active.machine.abandon(*token);
             }
         }
     }
 
-    fn violated(&self, violation: &Violation) -> Ending {
+    fn violated(&self, violation: &Violation) -> ConnectionEnd {
         self.hub.stats.counters.totals.violations.add(1);
-        Ending::told(violation.reason, Some(format!("{} [{}]", violation.detail, violation.clause)))
+        ConnectionEnd::told(violation.reason, Some(format!("{} [{}]", violation.detail, violation.clause)))
     }
 
     /// Handles a step of a re-authentication (MQTT 5.0, 4.12.1). Other packets are still handled in the meantime.
-    fn authenticate_again(&mut self, outcome: &Outcome<'_>) -> Result<(), Ending> {
-        let ended = |reason| Ending::told(reason, Some("re-authentication failed".to_owned()));
+    fn reauthenticate(&mut self, outcome: &Outcome<'_>) -> Result<(), ConnectionEnd> {
+        let ended = |reason| ConnectionEnd::told(reason, Some("re-authentication failed".to_owned()));
         let method = self.session.lock().active.machine.authentication_method().unwrap_or_default().to_owned();
         match outcome.reason {
             ReasonCode::RE_AUTHENTICATE => {
-                self.activity.exchange = Some(Box::new(Exchange::begin(&self.hub.access, &method).map_err(ended)?));
+                self.activity.exchange =
+                    Some(Box::new(ScramExchange::begin(&self.hub.access, &method).map_err(ended)?));
             }
             ReasonCode::CONTINUE_AUTHENTICATION if self.activity.exchange.is_some() => {}
             _ => return Err(ended(ReasonCode::PROTOCOL_ERROR)),
@@ -984,13 +988,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Ok(())
     }
 
-    /// Charges a read to the rate limits of the connection, and pauses reading if a limit is exceeded.
-    fn slow_down(&mut self, publishes: u64, bytes: u64) {
+    /// Charges a read against the connection's rate limits, and pauses reading if one is exceeded.
+    fn apply_rate_limits(&mut self, publishes: u64, bytes: u64) {
         let Some(limiter) = &mut self.limiter else { return };
         let now_ms = self.hub.plane.clock.now_ms();
         let wait_ms = limiter.publishes.spend(publishes, now_ms).max(limiter.bytes.spend(bytes, now_ms));
-        // A client that only acknowledges or pings does not pay for the others.
-        let shared_ms = limiter.permit.as_ref().filter(|_| publishes > 0).map(|one| one.spend(publishes, now_ms));
+        // A client that only sends acks or pings is not throttled for other clients' traffic.
+        let shared_ms = limiter.permit.as_ref().filter(|_| publishes > 0).map(|permit| permit.spend(publishes, now_ms));
         let wait_ms = wait_ms.max(shared_ms.unwrap_or(0));
         if wait_ms > 0 {
             limiter.is_paused = true;
@@ -1000,8 +1004,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 }
 
 impl<S> Drop for Connection<S> {
-    /// Releases the session of a connection that is dropped early, because the runtime ends or the task panics.
-    /// Otherwise no connection could open the session again.
+    /// Releases the session if the connection is dropped early, because the runtime shut down or the task panicked.
+    /// Otherwise the session could never be reopened.
     fn drop(&mut self) {
         if let Some(mut charges) = self.activity.take_charges() {
             charges.node.set(&self.hub.plane.budget, 0);
@@ -1009,16 +1013,22 @@ impl<S> Drop for Connection<S> {
         }
         if !self.has_let_go {
             let report = || {
-                events::departed(&self.hub.access, &self.hub.shutdown, &self.session, &self.identity, events::CLOSED);
+                events::notify_device_disconnect(
+                    &self.hub.access,
+                    &self.hub.shutdown,
+                    &self.session,
+                    &self.identity,
+                    events::CLOSED,
+                );
             };
             end::let_go(&self.hub, &self.session, WillAction::WithWill, None, report);
         }
     }
 }
 
-/// Wakes the task after the runtime has looked at the other sockets. A task that wakes itself gets dozens of turns
-/// before that.
+/// Wakes the task after the runtime has polled the other sockets. A task that wakes itself directly gets dozens of
+/// turns before that happens.
 fn wake_after_others(cx: &mut Context<'_>) {
-    // The first poll hands the waker to the scheduler, and is never ready.
+    // The first poll hands the waker to the scheduler and always returns `Pending`.
     let _ = std::pin::pin!(tokio::task::yield_now()).poll(cx);
 }

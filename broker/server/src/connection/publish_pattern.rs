@@ -1,65 +1,66 @@
-//! Pattern of a publisher: tells whether a later acknowledgement would delay the next message. If so, the store must
-//! not gather the publisher's messages. The time is an argument.
+//! Detects whether delaying an acknowledgement would delay a publisher's next message. If so, the store must not hold
+//! that publisher's messages for batching. The current time is passed in by the caller.
 //!
-//! A sensor publishes by a timer: a later answer shortens the pause before the next message. A waiting publisher has
-//! the same pause after each answer, however late the answer is.
+//! A sensor publishes on a timer, so a later ack shortens the pause before its next message. A publisher that waits for
+//! each ack pauses for the same time afterward, however late the ack is.
 
 use primer::internal::storage::Patience;
 use primer_core::backoff::Backoff;
 
-/// Shortest pause after an answer for a publisher to count as slow enough for any delay.
+/// A publisher that pauses at least this long after an ack is slow enough to tolerate any delay.
 const SLOW_PAUSE_MS: u64 = 500;
 
-/// Longest pause of a publisher reacting at once to the last answer or message.
+/// A pause shorter than this means the publisher reacted immediately to the last ack or message.
 const PROMPT_PAUSE_MS: u64 = 3;
 
-/// Number of unanswered messages marking the start of a slow publisher's backlog.
+/// Number of unacknowledged messages that indicates a slow publisher has started sending a backlog.
 const BURST_MESSAGES: usize = 10;
 
 /// The store never delays its sync for a publisher with this many unacknowledged messages. They justify a sync of their
 /// own, and the publisher's window may be full.
 const STREAM_MESSAGES: usize = 100;
 
-/// Smallest delay of an answer with an effect above the jitter.
+/// The smallest ack delay whose effect can be distinguished from jitter.
 const TELLING_DELAY_MS: u32 = 30;
 
-/// Number of delayed messages in a row for a publisher to count as waiting. A single delay may be chance.
+/// Number of consecutive delayed messages after which a publisher is assumed to wait for acks. A single delay may be a
+/// coincidence.
 const DELAYED_MAX: u8 = 3;
 
-/// Interval between two measurements of the publisher's own cycle, each with an ungathered message.
+/// Interval between measurements of the publisher's natural cycle. Each one uses an unbatched message.
 const MEASURE_INTERVAL_MS: u64 = 30_000;
 
-/// Time without gathering for a waiting publisher, in milliseconds.
+/// How long batching is suspended for a publisher that waits for acks, in milliseconds.
 const RESPITE_MS: Backoff<u64> = Backoff { first: 10_000, max: 2_560_000 };
 
-/// Time from a publisher's last message to the answer, and to the next message, in milliseconds.
+/// Time from a publisher's last message to its ack, and to the next message, in milliseconds.
 #[derive(Debug, Clone, Copy)]
-struct Cycle {
+struct PublishCycle {
     answer_ms: u32,
     next_ms: u32,
 }
 
-impl Cycle {
-    /// Returns the time from the answer to the next message.
+impl PublishCycle {
+    /// Returns the time from the ack to the next message.
     fn pause_ms(self) -> u64 {
         self.next_ms.saturating_sub(self.answer_ms).into()
     }
 }
 
-/// Observer of a connection's publishes at QoS 1 and 2.
+/// Tracks the timing of a connection's QoS 1 and 2 publishes.
 #[derive(Debug, Default)]
 pub(super) struct PublishPattern {
     /// Time of the last publish; `None` before the first.
     published_ms: Option<u64>,
-    /// Time from the last publish to the last answer.
+    /// Time from the last publish to the last ack.
     answer_ms: u32,
-    /// Cycle after an ungathered message; `None` until such a message was answered before the next.
-    own_cycle: Option<Cycle>,
-    /// True if the last message was not gathered: the present cycle is then the publisher's own.
+    /// The cycle after an unbatched message. `None` until such a message is acknowledged before the next one arrives.
+    own_cycle: Option<PublishCycle>,
+    /// True if the last message was not batched, so the current cycle is the publisher's natural one.
     is_measuring: bool,
-    /// True if the unanswered messages have followed a long pause.
+    /// True if the unacknowledged messages followed a long pause.
     is_slow: bool,
-    /// Number of cycles in a row made longer by a late answer.
+    /// Number of consecutive cycles that were lengthened by a late ack.
     delayed: u8,
     respites: u8,
     measure_at_ms: u64,
@@ -67,17 +68,17 @@ pub(super) struct PublishPattern {
 }
 
 impl PublishPattern {
-    /// Records the time of an answer.
+    /// Records the time of an ack.
     pub(super) fn on_answer(&mut self, now_ms: u64) {
         self.answer_ms = self.published_ms.map_or(0, |at_ms| span(at_ms, now_ms));
     }
 
-    /// Records `new` publishes behind `unanswered` earlier publishes. Returns the publisher's patience.
+    /// Records `new` publishes that follow `unanswered` unacknowledged ones. Returns the publisher's patience.
     pub(super) fn on_publishes(&mut self, now_ms: u64, unanswered: usize, new: usize) -> Patience {
         let Some(last_ms) = self.published_ms.replace(now_ms) else {
             return if new < BURST_MESSAGES { Patience::Unknown } else { Patience::Impatient };
         };
-        let cycle = Cycle { answer_ms: std::mem::take(&mut self.answer_ms), next_ms: span(last_ms, now_ms) };
+        let cycle = PublishCycle { answer_ms: std::mem::take(&mut self.answer_ms), next_ms: span(last_ms, now_ms) };
         if unanswered == 0 {
             self.is_slow = cycle.pause_ms() >= SLOW_PAUSE_MS;
         }
@@ -92,15 +93,15 @@ impl PublishPattern {
             self.measure_at_ms = now_ms + MEASURE_INTERVAL_MS;
         }
         self.is_measuring = is_due || now_ms < self.respite_until_ms;
-        // One longer pause of a publisher that is always prompt is only a hiccup of its machine.
+        // One longer pause from a normally prompt publisher is just a hiccup on its machine.
         let is_prompt = self.own_cycle.into_iter().chain([cycle]).any(|cycle| cycle.pause_ms() < PROMPT_PAUSE_MS);
-        // The gaps between the reads of a stream measure the broker's own work, and say nothing about the publisher.
+        // When streaming, the gaps between reads reflect the broker's own work and say nothing about the publisher.
         let is_streaming = unanswered + new >= STREAM_MESSAGES;
         if self.is_measuring || is_prompt || is_streaming { Patience::Impatient } else { Patience::Patient }
     }
 
-    /// Compares a cycle with the publisher's own.
-    fn learn(&mut self, now_ms: u64, cycle: Cycle) {
+    /// Compares a cycle with the publisher's natural one.
+    fn learn(&mut self, now_ms: u64, cycle: PublishCycle) {
         if self.is_measuring {
             self.own_cycle = Some(cycle);
         }
@@ -110,7 +111,7 @@ impl PublishPattern {
         let was_delayed = delay_ms >= TELLING_DELAY_MS && growth_ms > delay_ms / 2;
         self.delayed = if was_delayed { self.delayed + 1 } else { 0 };
         if self.delayed == DELAYED_MAX {
-            // A publisher that fails again soon after its respite has not just been unlucky.
+            // If the publisher is delayed again soon after batching resumes, it was not a coincidence.
             let is_relapse = now_ms < self.respite_until_ms + RESPITE_MS.first;
             self.respites = if is_relapse { self.respites.saturating_add(1) } else { 0 };
             self.respite_until_ms = now_ms + RESPITE_MS.nth(self.respites.into());
@@ -131,8 +132,8 @@ mod tests {
     const SYNC_MS: u64 = 10;
     const GATHER_MS: u64 = 150;
 
-    /// Runs a publisher for an hour against a store that gathers. `next_ms` returns the time of the next message, from
-    /// the times of the last one and of its answer. Returns the numbers of messages and of syncs.
+    /// Simulates a publisher for an hour against a batching store. `next_ms` computes the time of the next message from
+    /// the times of the last message and its ack. Returns the message and sync counts.
     fn run(next_ms: impl Fn(u64, u64) -> u64) -> (u64, u64) {
         let mut pattern = PublishPattern::default();
         let mut now_ms = 0;
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_publisher_that_waits_for_each_answer_keeps_its_rate() {
+    fn publisher_waiting_for_acks_keeps_its_rate() {
         for round_trip_ms in [0, 1, 5, 40, 300] {
             let (messages, _) = run(|_, answer_ms| answer_ms + round_trip_ms);
             let unhindered = HOUR_MS / (SYNC_MS + round_trip_ms);
@@ -167,7 +168,7 @@ mod tests {
 
     /// Regression: after each hiccup, the next message waited 150 ms. That cost a sixth of the rate on a fast disk.
     #[test]
-    fn a_hiccup_does_not_make_a_prompt_publisher_patient() {
+    fn hiccup_does_not_enable_batching_for_prompt_publisher() {
         let pause_ms = |answer_ms: u64| if answer_ms % 1_000 == 500 { 10 } else { 0 };
         let (messages, _) = run(|_, answer_ms| answer_ms + pause_ms(answer_ms));
         assert_eq!(messages, HOUR_MS / SYNC_MS - HOUR_MS / 1_000);
@@ -183,8 +184,8 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_with_fifty_messages_a_second_shares_its_syncs() {
-        // A message that happens to follow an answer at once gets a sync of its own.
+    fn steady_publisher_shares_syncs_between_messages() {
+        // A message that happens to arrive right after an ack gets its own sync.
         for period_ms in 15..25 {
             let (messages, syncs) = run(|sent_ms, _| sent_ms + period_ms);
             assert!(syncs * 3 < messages, "{period_ms} ms: {syncs} syncs for {messages} messages");
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn sensors_with_timers_of_their_own_are_patient() {
+    fn timer_driven_publishers_are_batched() {
         for period_ms in [200, 1_000, 60_000] {
             let mut pattern = PublishPattern::default();
             let mut patient = 0;
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sensor_that_begins_to_send_a_backlog_is_not_kept_waiting() {
+    fn backlog_from_slow_publisher_is_not_delayed() {
         let mut pattern = PublishPattern::default();
         pattern.on_publishes(0, 0, 1);
         assert_eq!(pattern.on_publishes(1_000, 0, 3), Patience::Patient);

@@ -1,8 +1,8 @@
-//! Steps that the packets of one read give: their buffer, their bursts, and their counts.
+//! Buffering, burst grouping and counting for the steps produced by one read.
 
 use std::cell::RefCell;
 
-use primer_mqtt::{Violation, codec::packet::Packet, session::Step};
+use primer_mqtt::{Violation, codec::packet::Packet, session::SessionStep};
 
 use crate::{
     limits::{BURST_MAX, TOPIC_BYTES_PER_TURN_MAX},
@@ -11,30 +11,30 @@ use crate::{
 };
 
 thread_local! {
-    /// Memory for the steps of a batch, reused by all batches of a worker. Always empty between batches.
-    pub(super) static STEPS: RefCell<Vec<Step<'static>>> = const { RefCell::new(Vec::new()) };
+    /// Step buffer shared by all batches on a worker. Always empty between batches.
+    pub(super) static STEPS: RefCell<Vec<SessionStep<'static>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Returns an empty list that reuses the memory of `steps`.
-pub(super) fn recycle<'b>(mut steps: Vec<Step<'_>>) -> Vec<Step<'b>> {
+/// Returns an empty vector that reuses the allocation of `steps`.
+pub(super) fn recycle<'b>(mut steps: Vec<SessionStep<'_>>) -> Vec<SessionStep<'b>> {
     steps.clear();
-    // Nothing is converted: collecting in place changes the lifetime of the allocation without `unsafe`.
-    steps.into_iter().map(|_| Step::Nothing).collect()
+    // The closure never runs. Collecting in place changes the allocation's lifetime without `unsafe`.
+    steps.into_iter().map(|_| SessionStep::Nothing).collect()
 }
 
-pub(super) const fn arrival<'s, 'a>(step: &'s Step<'a>) -> Option<Arrival<'s, 'a>> {
+pub(super) const fn arrival<'s, 'a>(step: &'s SessionStep<'a>) -> Option<Arrival<'s, 'a>> {
     match step {
-        Step::Publish { incoming, token } => Some(Arrival { incoming, token: *token }),
+        SessionStep::Publish { incoming, token } => Some(Arrival { incoming, token: *token }),
         _ => None,
     }
 }
 
-/// Returns the number of steps at the front that are routed together: publishes with the same topic and QoS. A retained
-/// publish is routed alone, because the retained store has to change before this message is routed, and after the
-/// previous one was.
-pub(super) fn burst_len(steps: &[Step<'_>]) -> usize {
+/// Returns the number of leading steps that are routed together, meaning publishes with the same topic and QoS. A
+/// retained publish is routed alone, because the retained store must be updated after the previous message is routed
+/// and before this one is.
+pub(super) fn burst_len(steps: &[SessionStep<'_>]) -> usize {
     let Some(first) = steps.first().and_then(arrival).map(|arrival| arrival.incoming) else { return 1 };
-    let goes_along = |step: &&Step<'_>| {
+    let goes_along = |step: &&SessionStep<'_>| {
         arrival(step).is_some_and(|Arrival { incoming, .. }| {
             !incoming.retain && incoming.qos == first.qos && *incoming.topic == *first.topic
         })
@@ -44,36 +44,37 @@ pub(super) fn burst_len(steps: &[Step<'_>]) -> usize {
 }
 
 #[derive(Default)]
-pub(super) struct Parsed {
+pub(super) struct ParseResult {
     pub(super) used: usize,
     /// True if no complete packet is left.
     pub(super) is_drained: bool,
-    /// True if the broker waits for further answers of the client.
+    /// True if the broker is waiting for more acknowledgements from the client.
     pub(super) awaits_answers: bool,
-    /// True if the next packet waits until the user has a share of the links again.
+    /// True if the next packet must wait until the user's link share is renewed.
     pub(super) needs_share: bool,
     pub(super) violation: Option<Violation>,
 }
 
-/// Returns true if the store or a queue waits for further answers of the client, and the client gets no output now.
+/// Returns true if the store or a queue is waiting for more acknowledgements from the client, and there is no output to
+/// send it.
 pub(super) fn awaits_answers(state: &SessionState) -> bool {
     let has_deliveries = state.consuming.is_some() || state.durable.is_some() && state.active.machine.in_flight() > 0;
     has_deliveries && state.active.outbox.is_empty()
 }
 
 #[derive(Default)]
-pub(super) struct Tally {
+pub(super) struct PacketTally {
     pub(super) packets: u64,
     /// Publishes by QoS.
     pub(super) publishes: [u64; 3],
     pub(super) payload_bytes: u64,
-    /// Bytes of the topics of publishes, with aliases resolved.
+    /// Total length of the published topics in bytes, with aliases resolved.
     pub(super) topic_bytes: usize,
     /// Number of packets that the session machine answered immediately.
     pub(super) answers: u64,
 }
 
-impl Tally {
+impl PacketTally {
     pub(super) fn count(&mut self, packet: &Packet<'_>) {
         self.packets += 1;
         match packet {
@@ -90,8 +91,8 @@ impl Tally {
         self.topic_bytes >= TOPIC_BYTES_PER_TURN_MAX
     }
 
-    /// Returns the number of publishes at QoS 1 and 2.
-    pub(super) const fn answerable(&self) -> u64 {
+    /// Returns the number of QoS 1 and 2 publishes.
+    pub(super) const fn ackable_publishes(&self) -> u64 {
         self.publishes[1] + self.publishes[2]
     }
 }

@@ -1,4 +1,4 @@
-//! Task of a connection, from its first byte to its end.
+//! The task that runs a connection from its first byte until it closes.
 
 use std::{
     pin::Pin,
@@ -10,13 +10,13 @@ use tracing::Instrument;
 
 use super::Connection;
 
-/// Future of a connection's task.
+/// The future that drives a connection.
 ///
-/// An `async` block would be larger than the [`Connection`], and tokio rounds the size of a task up to a multiple of
-/// 128 bytes. Opening and closing are boxed, so that an open connection uses no memory for them. For the same reason,
-/// only these two phases run in the connection's span.
+/// An `async` block would be larger than the [`Connection`], and tokio rounds task sizes up to a multiple of 128 bytes.
+/// The opening and closing phases are boxed so an open connection uses no memory for them. For the same reason, only
+/// those two phases run in the connection's span.
 pub(crate) enum ConnectionTask<S> {
-    /// The handshake, which gives `None` if there is nothing to serve.
+    /// The handshake, which resolves to `None` if there is nothing to serve.
     Opening(Pin<Box<dyn Future<Output = Option<Connection<S>>> + Send>>),
     Open(Connection<S>),
     Closing(Pin<Box<dyn Future<Output = ()> + Send>>),

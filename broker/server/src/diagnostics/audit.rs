@@ -1,8 +1,8 @@
-//! Audit trail: who changed what, from where and when, and who has signed in or was refused.
+//! The audit trail, which records who changed what, from where and when, as well as sign-ins and rejections.
 //!
-//! Each kind of entry has a keyed table, in the order of the times. All nodes of a cluster have all changes. Sign-ins
-//! and refusals stay at their node. In a full table, the most frequent entries lose their oldest, so that no flood
-//! wipes out the traces of others, or of another command.
+//! Each kind of entry has its own keyed table, ordered by time. Changes are replicated to every node in a cluster,
+//! while sign-ins and rejections stay local. When a table is full, the oldest entries of the most frequent categories
+//! are evicted, so a flood cannot erase the records of other users or commands.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -13,54 +13,53 @@ use std::{
 use parking_lot::Mutex;
 use primer::{
     Node,
-    internal::frontend::{KeyedTable, Saving},
+    internal::frontend::{KeyedTable, PendingSave},
 };
 use tokio::time::timeout;
 
 use super::model::{AuditEntry, AuditKind};
 use crate::{
-    access::network_of,
+    access::customer_network,
     limits::{
         AUDIT_ENTRIES_KEPT, AUDIT_ENTRIES_MAX, AUDIT_REPEAT_MS, AUDIT_SERIES_MAX, AUDIT_SERIES_OF_ADDRESS_MAX,
         AUDIT_TIMEOUT,
     },
 };
 
-/// Writer of the audit trail.
 #[derive(Debug, Default)]
-pub(crate) struct Audit {
+pub(crate) struct AuditTrail {
     state: Mutex<AuditState>,
-    /// Held during a save, because a table takes part in one at a time.
+    /// Held during a save, because a table can only take part in one save at a time.
     saving: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
 struct AuditState {
-    /// Time in the last key. Keys ascend, also if the clock is set back.
+    /// Timestamp of the last key. Keys keep increasing even if the clock is set back.
     last_key_unix_ms: u64,
-    /// Sign-ins and refusals since `series_since_ms`, each with the key of its row.
-    series: HashMap<(AuditKind, Series), (String, AuditEntry)>,
+    /// Sign-ins and rejections since `series_since_ms`, each with its row key.
+    series: HashMap<(AuditKind, AuditSeries), (String, AuditEntry)>,
     series_since_ms: u64,
-    /// Number of these series by kind: for one address, and under `None` for all.
+    /// Number of series by kind and address. The `None` address holds the total.
     series_counts: HashMap<(AuditKind, Option<IpAddr>), usize>,
 }
 
 /// Events that share an entry.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-enum Series {
+enum AuditSeries {
     Repetitions {
         from: IpAddr,
         user: Option<String>,
         reason: String,
     },
-    /// All further events of an address that has its number of series.
+    /// All further events from an address that has reached its series limit.
     RestOf(IpAddr),
-    /// All further events of a node that has its number of series.
+    /// All further events once the node has reached its series limit.
     Rest,
 }
 
-impl Audit {
-    /// Shares the changes with the cluster. Call this once the store is open.
+impl AuditTrail {
+    /// Starts replicating changes to the cluster. Call this once the store is open.
     pub(crate) fn start(&self, node: &Node) {
         table(node, AuditKind::Change).share(|_, _, _| ());
         let mut state = self.state.lock();
@@ -79,27 +78,27 @@ impl Audit {
             drop(state); // a shared table calls the cluster
             return write(node, &key, &entry);
         }
-        let series = state.series_of(&entry, reason);
+        let series = state.series_for_entry(&entry, reason);
         if let Some((_, first)) = state.series.get_mut(&(kind, series.clone())) {
             first.count += 1;
             return;
         }
         match series {
-            Series::Repetitions { .. } => {}
-            Series::RestOf(_) => {
+            AuditSeries::Repetitions { .. } => {}
+            AuditSeries::RestOf(_) => {
                 entry.what = format!("too many events from this address to list; first event: {}", entry.what);
             }
-            Series::Rest => entry.what = format!("too many events to list; first event: {}", entry.what),
+            AuditSeries::Rest => entry.what = format!("too many events to list; first event: {}", entry.what),
         }
         let key = state.next_key(&entry);
         write(node, &key, &entry);
-        for whose in [None, Some(network_of(entry.from))] {
+        for whose in [None, Some(customer_network(entry.from))] {
             *state.series_counts.entry((kind, whose)).or_insert(0) += 1;
         }
         state.series.insert((kind, series), (key, entry));
     }
 
-    /// Ends the series that are an hour old, and makes room in the tables. Returns true if there is anything to save.
+    /// Ends series that are an hour old, and trims the tables. Returns true if there is anything to save.
     pub(crate) fn tidy(&self, node: &Node) -> bool {
         let is_over = node.backend().clock().now_ms() >= self.state.lock().series_since_ms + AUDIT_REPEAT_MS;
         if is_over {
@@ -110,7 +109,7 @@ impl Audit {
         node.backend().storage().is_some() && tables.iter().any(KeyedTable::has_unsaved)
     }
 
-    /// Writes the numbers of the repetitions, which have cost no write so far.
+    /// Writes the repeat counts, which so far have only been kept in memory.
     pub(crate) fn end_series(&self, node: &Node) {
         let mut state = self.state.lock();
         state.series_since_ms = node.backend().clock().now_ms();
@@ -118,17 +117,17 @@ impl Audit {
         state.series.drain().for_each(|(_, (key, entry))| write(node, &key, &entry));
     }
 
-    /// Waits until the entries are durable, but not for a disk that hangs. Unsaved entries go with the next save.
+    /// Waits until the entries are durable, unless the disk hangs. Unsaved entries are included in the next save.
     pub(crate) async fn save(&self, node: &Node) {
         let save = async {
             let _turn = self.saving.lock().await;
             let unsaved: Vec<KeyedTable> = tables(node).into_iter().filter(KeyedTable::has_unsaved).collect();
-            // A draft that the store refuses would fail the messages of publishers in the same commit.
-            if unsaved.is_empty() || node.backend().storage().is_none_or(|storage| storage.takes_writes().is_err()) {
+            // A draft that the store rejects would also fail publishers' messages in the same commit.
+            if unsaved.is_empty() || node.backend().storage().is_none_or(|storage| storage.check_writable().is_err()) {
                 return;
             }
             let mut step = node.transaction();
-            let mut saving = Saving::default();
+            let mut saving = PendingSave::default();
             for table in &unsaved {
                 saving.add(table, [], &mut step.joint().draft);
             }
@@ -140,7 +139,7 @@ impl Audit {
         let _ = timeout(AUDIT_TIMEOUT, save).await;
     }
 
-    /// Returns the entries for which `is_wanted` returns true, newest first. Each has its key.
+    /// Returns the entries that match `is_wanted`, with their keys, newest first.
     pub(crate) fn entries(&self, node: &Node, is_wanted: impl Fn(&AuditEntry) -> bool) -> Vec<(String, AuditEntry)> {
         let mut all: BTreeMap<String, AuditEntry> = tables(node).iter().flat_map(rows).collect();
         all.extend(self.state.lock().series.values().cloned());
@@ -154,16 +153,16 @@ impl AuditState {
         format!("{:015}/{}", self.last_key_unix_ms, entry.node)
     }
 
-    fn series_of(&self, entry: &AuditEntry, reason: &str) -> Series {
-        let from = network_of(entry.from);
+    fn series_for_entry(&self, entry: &AuditEntry, reason: &str) -> AuditSeries {
+        let from = customer_network(entry.from);
         let count = |whose| self.series_counts.get(&(entry.kind, whose)).copied().unwrap_or(0);
-        let own = Series::Repetitions { from, user: entry.user.clone(), reason: reason.to_owned() };
+        let own = AuditSeries::Repetitions { from, user: entry.user.clone(), reason: reason.to_owned() };
         if self.series.contains_key(&(entry.kind, own.clone())) {
             own
         } else if count(Some(from)) >= AUDIT_SERIES_OF_ADDRESS_MAX {
-            Series::RestOf(from)
+            AuditSeries::RestOf(from)
         } else if count(None) >= AUDIT_SERIES_MAX {
-            Series::Rest
+            AuditSeries::Rest
         } else {
             own
         }
@@ -186,7 +185,7 @@ fn write(node: &Node, key: &str, entry: &AuditEntry) {
     table(node, entry.kind).set(key, serde_json::to_vec(entry).ok());
 }
 
-/// Returns the entries of a table with their keys, oldest first.
+/// Returns a table's entries with their keys, oldest first.
 fn rows(table: &KeyedTable) -> Vec<(String, AuditEntry)> {
     let mut rows = Vec::new();
     table.scan(Bound::Unbounded, |key, value| {
@@ -196,7 +195,7 @@ fn rows(table: &KeyedTable) -> Vec<(String, AuditEntry)> {
     rows
 }
 
-/// Removes entries from a full table: those that have the most newer ones of their sort.
+/// Evicts entries from a full table, starting with those that have the most newer entries in the same category.
 fn make_room(table: &KeyedTable) {
     if table.len() <= AUDIT_ENTRIES_MAX {
         return;
@@ -204,7 +203,7 @@ fn make_room(table: &KeyedTable) {
     let mut counts: HashMap<(String, String), usize> = HashMap::new();
     let mut ranked = Vec::new();
     for (key, entry) in rows(table).into_iter().rev() {
-        let newer = counts.entry(sort_of(entry)).or_insert(0);
+        let newer = counts.entry(entry_category(entry)).or_insert(0);
         ranked.push((*newer, key));
         *newer += 1;
     }
@@ -212,10 +211,10 @@ fn make_room(table: &KeyedTable) {
     ranked.iter().skip(AUDIT_ENTRIES_KEPT).for_each(|(_, key)| table.set(key, None));
 }
 
-/// Returns the author of an entry, and for a change its command, or its method with the first part of its path.
-fn sort_of(AuditEntry { kind, user, from, what, .. }: AuditEntry) -> (String, String) {
-    // The name in a refusal is not proven.
-    let author = user.filter(|_| kind != AuditKind::Refusal).unwrap_or_else(|| network_of(from).to_string());
+/// Returns an entry's category: its author and, for a change, its command or its method and first path segment.
+fn entry_category(AuditEntry { kind, user, from, what, .. }: AuditEntry) -> (String, String) {
+    // The username in a rejection is unverified.
+    let author = user.filter(|_| kind != AuditKind::Refusal).unwrap_or_else(|| customer_network(from).to_string());
     let (verb, object) = what.split_once(' ').unwrap_or((&what, ""));
     let resource = object.strip_prefix('/').and_then(|path| path.split(['/', ' ']).next()).unwrap_or_default();
     (author, if kind == AuditKind::Change { format!("{verb} {resource}") } else { String::new() })
@@ -233,9 +232,9 @@ mod tests {
 
     #[tokio::test]
     #[ignore = "slow"]
-    async fn a_flood_of_changes_pushes_out_only_its_own_entries() {
+    async fn change_flood_evicts_only_its_own_entries() {
         let node = Node::builder().start().await.unwrap();
-        let audit = Audit::default();
+        let audit = AuditTrail::default();
         audit.note(&node, "", entry(AuditKind::Change, "alice", 1));
         (0..2 * AUDIT_ENTRIES_MAX).for_each(|_| audit.note(&node, "", entry(AuditKind::Change, "x", 2)));
         audit.tidy(&node);
@@ -244,9 +243,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn guesses_from_one_address_take_few_entries_and_are_all_counted() {
+    async fn failed_logins_from_one_address_are_aggregated() {
         let node = Node::builder().start().await.unwrap();
-        let audit = Audit::default();
+        let audit = AuditTrail::default();
         (0..10_000).for_each(|guess| audit.note(&node, "login", entry(AuditKind::Refusal, &guess.to_string(), 2)));
         audit.note(&node, "login", entry(AuditKind::Refusal, "bob", 1));
         audit.end_series(&node);

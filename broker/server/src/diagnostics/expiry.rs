@@ -12,14 +12,14 @@ const DAY_S: i64 = 24 * 3600;
 
 /// The time at which a certificate file stops working.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Expiry {
+pub struct CertificateExpiry {
     /// Description of the file, such as `CA certificate /etc/primer/ca.crt`.
     pub file: String,
     /// Seconds since the Unix epoch.
     pub unix_s: i64,
 }
 
-impl Expiry {
+impl CertificateExpiry {
     /// Returns the expiry of a chain, which is that of its shortest-lived certificate.
     #[must_use]
     pub fn of_chain(path: &Path, chain: &[CertificateDer<'_>]) -> Option<Self> {
@@ -84,7 +84,7 @@ impl ClientExpiries {
         let mut expiries = Vec::from_iter(&self.0);
         expiries.sort_by_key(|(_, unix_s)| **unix_s);
         let alarms = expiries.into_iter().take(count_max).filter_map(|(subject, &unix_s)| {
-            let expiry = Expiry { file: "certificate".to_owned(), unix_s };
+            let expiry = CertificateExpiry { file: "certificate".to_owned(), unix_s };
             let alarm = expiry.alarm(&format!("client {subject:?}"), now_unix_ms)?;
             Some(Finding { hint: "install a new certificate on the device and reconnect it".to_owned(), ..alarm })
         });
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn alarm_starts_two_weeks_before_expiry() {
-        let expiry = Expiry { file: "certificate a.pem".to_owned(), unix_s: 100 * DAY_S };
+        let expiry = CertificateExpiry { file: "certificate a.pem".to_owned(), unix_s: 100 * DAY_S };
         let alarm_at = |unix_s: i64| {
             expiry.alarm("listener", unix_s.cast_unsigned() * 1_000).map(|alarm| (alarm.severity, alarm.text))
         };

@@ -1,4 +1,4 @@
-//! Last drops, refusals, endings and changes, so that an operator can ask afterwards.
+//! Keeps recent drops, rejections, disconnects and changes for operators to query later.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -17,20 +17,20 @@ use crate::{
     limits::{INCIDENTS_MAX, SHOWN_BYTES_MAX},
 };
 
-/// Reason of a denied PUBLISH.
+/// Reason for a denied PUBLISH.
 pub(crate) const MAY_NOT_WRITE: &str = "not_authorized";
-/// Reason of a denied SUBSCRIBE.
+/// Reason for a denied SUBSCRIBE.
 pub(crate) const MAY_NOT_SUBSCRIBE: &str = "subscribe_denied";
-/// Reason of a SUBSCRIBE that is allowed, and cannot be served.
+/// Reason for a SUBSCRIBE that is allowed but cannot be served.
 pub(crate) const CANNOT_SUBSCRIBE: &str = "subscribe_refused";
-/// Reason of a refused CONNECT.
+/// Reason for a rejected CONNECT.
 pub(crate) const CONNECT_REFUSED: &str = "connect_refused";
-/// Reason of an ending by a later connection with the same client identifier.
+/// Reason for a disconnect caused by a newer connection with the same client ID.
 pub(crate) const TAKEN_OVER: &str = "takenover";
 
-/// Incident at the moment of its event. Nothing is copied for a repetition.
+/// A borrowed view of an incident as it happens, so nothing is copied for a repeat.
 #[derive(Clone, Copy)]
-pub(crate) struct Event<'e> {
+pub(crate) struct IncidentEvent<'e> {
     pub(crate) kind: Kind,
     pub(crate) client: &'e str,
     pub(crate) identity: Option<&'e Identity>,
@@ -40,28 +40,28 @@ pub(crate) struct Event<'e> {
     pub(crate) count: u64,
 }
 
-impl<'e> Event<'e> {
+impl<'e> IncidentEvent<'e> {
     pub(crate) fn of(kind: Kind, identity: &'e Identity, reason: &'e str, detail: &'e dyn Display) -> Self {
         Self { kind, client: &identity.client_id, identity: Some(identity), topic: "", reason, detail, count: 1 }
     }
 
-    /// Returns true if a client was not let in, or has lacked a right.
+    /// Returns true if a client was denied a connection or lacked a permission.
     pub(crate) fn is_denial(&self) -> bool {
         self.kind == Kind::Refusal && [MAY_NOT_WRITE, MAY_NOT_SUBSCRIBE, CONNECT_REFUSED].contains(&self.reason)
     }
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Entry {
+pub(crate) struct IncidentEntry {
     pub(crate) incident: Incident,
-    /// Time by the node's clock, which no operator sets; `None` for an incident of an earlier process.
+    /// Time on the node's clock, which operators cannot set. `None` for an incident from an earlier process.
     at_ms: Option<u64>,
-    /// Client and action of a denial, to find the rule later.
+    /// The client and action that were denied, used to look up the rule later.
     pub(crate) denied: Option<Box<(Identity, Action)>>,
 }
 
-impl Entry {
-    /// Returns true if this process has had the incident within the last `span_ms`.
+impl IncidentEntry {
+    /// Returns true if the incident occurred in this process within the last `span_ms`.
     pub(crate) fn is_within(&self, span_ms: u64, now_ms: u64) -> bool {
         self.at_ms.is_some_and(|at_ms| now_ms < at_ms + span_ms)
     }
@@ -75,12 +75,12 @@ impl Entry {
 }
 
 impl Incident {
-    /// Returns the weight of lost messages. Drops that a client or a rule asks for are fine.
+    /// Returns the severity of the message loss. Drops requested by a client or a rule are not a problem.
     pub(crate) fn severity(&self) -> Severity {
         match self.kind {
             _ if [Reason::Offline, Reason::Expired, Reason::DroppedByRule]
                 .iter()
-                .any(|one| one.name() == self.reason) =>
+                .any(|benign| benign.name() == self.reason) =>
             {
                 Severity::Fine
             }
@@ -93,28 +93,28 @@ impl Incident {
 
 #[derive(Debug, Default)]
 pub(crate) struct Incidents {
-    rings: [Mutex<Ring>; 4],
+    rings: [Mutex<IncidentRing>; 4],
     hasher: foldhash::fast::RandomState,
 }
 
 #[derive(Debug, Default)]
-struct Ring {
-    entries: VecDeque<Entry>,
+struct IncidentRing {
+    entries: VecDeque<IncidentEntry>,
     second: u64,
-    /// Order of the present second's entries, by the hash of client and reason.
+    /// Position of each of the current second's entries, keyed by a hash of the client and reason.
     fresh: HashMap<u64, usize, foldhash::fast::RandomState>,
 }
 
 impl Incidents {
-    /// Records an event, or counts it as a repetition. Each change is an incident of its own.
-    pub(crate) fn note(&self, now_ms: u64, unix_ms: impl FnOnce() -> u64, event: &Event<'_>) {
-        let Event { kind, client, identity, topic, reason, detail, count } = *event;
+    /// Records an event, or counts it as a repeat. Every change is a separate incident.
+    pub(crate) fn note(&self, now_ms: u64, unix_ms: impl FnOnce() -> u64, event: &IncidentEvent<'_>) {
+        let IncidentEvent { kind, client, identity, topic, reason, detail, count } = *event;
         let ring = &mut *self.rings[kind as usize].lock();
         if now_ms / 1_000 > ring.second {
             ring.second = now_ms / 1_000;
             ring.fresh.clear();
         }
-        let from = identity.map(|one| one.peer);
+        let from = identity.map(|identity| identity.peer);
         let key = self.hasher.hash_one((
             cut(client),
             reason,
@@ -138,8 +138,8 @@ impl Incidents {
             MAY_NOT_SUBSCRIBE => Some(Action::Read),
             _ => None,
         };
-        let denied = action.zip(identity).filter(|(_, one)| one.names_len().max(topic.len()) <= SHOWN_BYTES_MAX);
-        let user = identity.and_then(|one| Some(cut(one.username.as_deref()?).to_owned()));
+        let denied = action.zip(identity).filter(|(_, who)| who.names_len().max(topic.len()) <= SHOWN_BYTES_MAX);
+        let user = identity.and_then(|who| Some(cut(who.username.as_deref()?).to_owned()));
         let [client, topic, reason, detail] =
             [client, topic, reason, &detail.to_string()].map(|text| cut(text).to_owned());
         let incident = Incident {
@@ -154,36 +154,36 @@ impl Incidents {
             detail,
             count,
         };
-        ring.entries.push_back(Entry {
+        ring.entries.push_back(IncidentEntry {
             incident,
             at_ms: Some(now_ms),
-            denied: denied.map(|(action, one)| Box::new((one.clone(), action))),
+            denied: denied.map(|(action, who)| Box::new((who.clone(), action))),
         });
     }
 
-    /// Adds incidents of earlier processes, given newest first, as far as there is room.
+    /// Adds incidents from earlier processes, newest first, while there is space.
     pub(crate) fn restore(&self, incidents: impl Iterator<Item = Incident>) {
         for incident in incidents {
             let mut ring = self.rings[incident.kind as usize].lock();
             if ring.entries.len() < INCIDENTS_MAX {
-                ring.entries.push_front(Entry { incident, at_ms: None, denied: None });
+                ring.entries.push_front(IncidentEntry { incident, at_ms: None, denied: None });
             }
         }
     }
 
-    /// Returns the last incidents of each kind within a period of the node's clock, newest first. A period that begins
-    /// with `None` includes earlier processes.
+    /// Returns the latest incidents of each kind within a period on the node's clock, newest first. A period that
+    /// starts at `None` includes earlier processes.
     pub(crate) fn during(&self, period: &Range<Option<u64>>, each_max: usize) -> Vec<Incident> {
-        self.last(each_max, |one| period.contains(&one.at_ms)).into_iter().map(|one| one.incident).collect()
+        self.last(each_max, |entry| period.contains(&entry.at_ms)).into_iter().map(|entry| entry.incident).collect()
     }
 
-    /// Returns the last entries of each kind for which `is_wanted` returns true, newest first.
-    pub(crate) fn last(&self, each_max: usize, is_wanted: impl Fn(&Entry) -> bool) -> Vec<Entry> {
-        let mut all: Vec<Entry> = Vec::new();
+    /// Returns the latest entries of each kind that match `is_wanted`, newest first.
+    pub(crate) fn last(&self, each_max: usize, is_wanted: impl Fn(&IncidentEntry) -> bool) -> Vec<IncidentEntry> {
+        let mut all: Vec<IncidentEntry> = Vec::new();
         for ring in &self.rings {
-            all.extend(ring.lock().entries.iter().rev().filter(|one| is_wanted(one)).take(each_max).cloned());
+            all.extend(ring.lock().entries.iter().rev().filter(|entry| is_wanted(entry)).take(each_max).cloned());
         }
-        all.sort_by_key(|one| std::cmp::Reverse((one.at_ms, one.incident.unix_ms)));
+        all.sort_by_key(|entry| std::cmp::Reverse((entry.at_ms, entry.incident.unix_ms)));
         all
     }
 }
@@ -196,21 +196,25 @@ mod tests {
         incidents.note(
             now_ms,
             || now_ms,
-            &Event { kind, client, identity: None, topic: "t", reason: "r", detail: &"", count: 2 },
+            &IncidentEvent { kind, client, identity: None, topic: "t", reason: "r", detail: &"", count: 2 },
         );
     }
 
     #[test]
-    fn a_storm_is_bounded_and_leaves_other_kinds_alone() {
+    fn incident_flood_is_bounded_and_spares_other_kinds() {
         let incidents = Incidents::default();
         note(&incidents, 0, Kind::Refusal, &"é".repeat(30_000));
         (0..9_000).for_each(|number| note(&incidents, number / 3, Kind::Drop, &number.to_string()));
         for (now_ms, client) in [(5_000, "a"), (5_001, "b"), (5_999, "a"), (6_000, "a")] {
             note(&incidents, now_ms, Kind::Drop, client);
         }
-        let all: Vec<Incident> = incidents.last(usize::MAX, |_| true).into_iter().map(|one| one.incident).collect();
+        let all: Vec<Incident> = incidents.last(usize::MAX, |_| true).into_iter().map(|entry| entry.incident).collect();
         assert_eq!(all.len(), INCIDENTS_MAX + 1);
         assert_eq!(all[INCIDENTS_MAX].client.len(), SHOWN_BYTES_MAX);
-        assert!(all.iter().take(3).map(|one| (&*one.client, one.count)).eq([("a", 2), ("b", 2), ("a", 4)]));
+        assert!(all.iter().take(3).map(|incident| (&*incident.client, incident.count)).eq([
+            ("a", 2),
+            ("b", 2),
+            ("a", 4)
+        ]));
     }
 }

@@ -1,6 +1,6 @@
-//! Records for operators, which connections write as things happen: incidents, the audit trail, traces and samples.
+//! Diagnostics that connections record for operators as events happen: incidents, the audit trail, traces and samples.
 //!
-//! [`model`] has the answers of `$CONTROL/broker/v1` (docs/design/operation.md#inspection).
+//! [`model`] defines the responses for `$CONTROL/broker/v1` (docs/design/operation.md#inspection).
 
 mod arguments;
 pub(crate) mod audit;
@@ -26,29 +26,29 @@ use primer::{
 
 pub use self::arguments::format_arguments;
 use self::{
-    audit::Audit,
-    expiry::{ClientExpiries, Expiry},
-    incidents::{CONNECT_REFUSED, Event, Incidents},
+    audit::AuditTrail,
+    expiry::{CertificateExpiry, ClientExpiries},
+    incidents::{CONNECT_REFUSED, IncidentEvent, Incidents},
     model::{AuditEntry, AuditKind, Kind, cut},
     sampled_alarm::SampledAlarm,
     topics::RecentTopics,
-    trace::Watch,
+    trace::TrafficMonitor,
 };
 use crate::access::{Identity, without_secret};
 
-/// Records of one node.
+/// One node's diagnostic records.
 pub(crate) struct Diagnostics {
     node: Node,
     clock: Clock,
-    /// Name of the node while it is in no cluster.
+    /// The node's name while it is standalone.
     lone_name: String,
     pub(crate) incidents: Incidents,
-    pub(crate) audit: Audit,
-    pub(crate) watch: Watch,
+    pub(crate) audit: AuditTrail,
+    pub(crate) watch: TrafficMonitor,
     pub(crate) topics: RecentTopics,
     pub(crate) subscription_load: SampledAlarm,
-    /// Expiries of the certificate files of each listener.
-    pub(crate) certificates: Mutex<BTreeMap<String, Vec<Expiry>>>,
+    /// Certificate file expiry times, by listener.
+    pub(crate) certificates: Mutex<BTreeMap<String, Vec<CertificateExpiry>>>,
     pub(crate) client_certificates: Mutex<ClientExpiries>,
     report: OnceLock<Report>,
 }
@@ -60,8 +60,8 @@ impl Diagnostics {
             clock,
             lone_name,
             incidents: Incidents::default(),
-            audit: Audit::default(),
-            watch: Watch::default(),
+            audit: AuditTrail::default(),
+            watch: TrafficMonitor::default(),
             topics: RecentTopics::default(),
             subscription_load: SampledAlarm::default(),
             certificates: Mutex::default(),
@@ -70,7 +70,7 @@ impl Diagnostics {
         }
     }
 
-    /// Returns the name of this node in topics. Nodes of a cluster have the names of their machines by default.
+    /// Returns this node's name as used in topics. Cluster nodes default to their host name.
     pub(crate) fn node_name(&self) -> String {
         match self.node.cluster() {
             Some(cluster) => cluster.name().replace(['/', '+', '#'], "_"),
@@ -80,10 +80,10 @@ impl Diagnostics {
 
     /// Records an incident.
     #[cold]
-    pub(crate) fn note(&self, event: &Event<'_>) {
+    pub(crate) fn note(&self, event: &IncidentEvent<'_>) {
         let now_ms = self.clock.now_ms();
         self.incidents.note(now_ms, || self.clock.unix_ms(), event);
-        self.watch.tell_event(now_ms, event);
+        self.watch.trace_event(now_ms, event);
         if let Some(identity) = event.identity.filter(|_| event.is_denial()) {
             // The detail of a rejected CONNECT already names the will topic.
             let what = if event.topic.is_empty() || event.reason == CONNECT_REFUSED {
@@ -91,28 +91,28 @@ impl Diagnostics {
             } else {
                 format!("{}: {}", event.detail, cut(event.topic))
             };
-            // An attempt to give commands must not pass for a repetition of a harmless refusal.
+            // An attempt to run commands must not be counted as a repeat of a harmless rejection.
             let reason = if event.topic.starts_with("$CONTROL") { cut(event.topic) } else { event.reason };
             self.audit_as(AuditKind::Refusal, identity, reason, &what);
         }
     }
 
     /// Records a change in the log, in the audit trail, and as an incident.
-    pub(crate) fn note_change(&self, by: &Identity, reason: &str, what: &str) {
+    pub(crate) fn record_change(&self, by: &Identity, reason: &str, what: &str) {
         // No connection span: its client ID and username are whatever the client claimed.
         let author = by.proven().map_or(if by.is_operator { "(operator)" } else { "(anonymous)" }, cut);
-        let change = cut_change(what);
+        let change = truncate_change(what);
         tracing::info!(parent: None, author, peer = %by.peer, change, "applied administrative change");
-        self.note(&Event::of(Kind::Change, by, reason, &what));
+        self.note(&IncidentEvent::of(Kind::Change, by, reason, &what));
         self.audit(AuditKind::Change, by, what);
     }
 
-    /// Like [`note_change`](Self::note_change), for a configuration reload. The broker performs it, so there is no
+    /// Like [`record_change`](Self::record_change), for a configuration reload. The broker performs it, so there is no
     /// client. A command or HTTP request that triggers a reload is recorded separately, with its caller.
     pub(crate) fn note_reload(&self, what: &str) {
         tracing::info!(change = cut(what), "applied administrative change");
         let broker = Identity::remote("".into(), Some("(broker)".into()), (Ipv4Addr::LOCALHOST, 0).into());
-        self.note(&Event { identity: None, ..Event::of(Kind::Change, &broker, "reload", &what) });
+        self.note(&IncidentEvent { identity: None, ..IncidentEvent::of(Kind::Change, &broker, "reload", &what) });
         self.audit(AuditKind::Change, &broker, what);
     }
 
@@ -121,7 +121,7 @@ impl Diagnostics {
         self.audit_as(kind, by, cut(what), what);
     }
 
-    /// Adds an entry about another node, which has connected to the cluster port.
+    /// Adds an entry for another node that connected to the cluster port.
     pub(crate) fn audit_node(&self, kind: AuditKind, node: NodeId, from: IpAddr, what: &str) {
         let entry = AuditEntry {
             unix_ms: self.clock.unix_ms(),
@@ -133,12 +133,12 @@ impl Diagnostics {
             what: format!("node {node} {what}"),
             count: 1,
         };
-        // A stranger can have a new identifier at each attempt.
+        // An unknown peer can use a new ID on every attempt.
         let reason = if kind == AuditKind::Refusal { what.to_owned() } else { entry.what.clone() };
         self.audit.note(&self.node, &reason, entry);
     }
 
-    /// Returns the result of opening the store.
+    /// Returns the report from opening the store.
     pub(crate) fn report(&self) -> Option<&Report> {
         self.report.get()
     }
@@ -149,10 +149,10 @@ impl Diagnostics {
     }
 
     fn audit_as(&self, kind: AuditKind, by: &Identity, reason: &str, what: &str) {
-        // Only a refusal shows a name that is not proven, which may be a secret in the wrong field.
+        // Only rejections show an unverified name, which may be a secret entered in the wrong field.
         let user = if kind == AuditKind::Refusal { by.username.as_deref().map(without_secret) } else { by.proven() };
         let user = user.or(by.is_operator.then_some("(operator)"));
-        let kept = if kind == AuditKind::Change { cut_change(what) } else { cut(what) };
+        let kept = if kind == AuditKind::Change { truncate_change(what) } else { cut(what) };
         let rest = if kept.len() < what.len() { "…" } else { "" };
         let entry = AuditEntry {
             unix_ms: self.clock.unix_ms(),
@@ -169,7 +169,7 @@ impl Diagnostics {
 }
 
 /// Truncates the description of a change, which needs more space than other text because it lists the arguments.
-fn cut_change(what: &str) -> &str {
+fn truncate_change(what: &str) -> &str {
     const CHARS_MAX: usize = 1_024;
     what.char_indices().nth(CHARS_MAX).map_or(what, |(end, _)| what.split_at(end).0)
 }

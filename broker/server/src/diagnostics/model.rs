@@ -16,7 +16,7 @@ pub struct Overview {
     /// Name of the node that handled the request.
     pub node: String,
     /// Nodes included in these statistics, sorted by name.
-    pub nodes: Vec<NodeShare>,
+    pub nodes: Vec<NodeStats>,
     /// Nodes that did not respond in time.
     pub missing: Vec<String>,
     /// Uptime of the node that handled the request.
@@ -53,7 +53,7 @@ pub struct Overview {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Selection {
     /// Order of the clients.
-    pub sort: Sort,
+    pub sort: ClientSort,
     /// Part of a name, in any case.
     pub filter: String,
     /// Maximum number of rows in each list.
@@ -65,7 +65,7 @@ pub struct Selection {
 /// Statistics of one node.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct NodeShare {
+pub struct NodeStats {
     /// Name.
     pub name: String,
     /// Connected clients.
@@ -99,7 +99,7 @@ pub struct TopicRow {
     /// Messages per second.
     pub rate: f64,
     /// Latest message, with up to 1 KiB of its payload.
-    pub last: Passed,
+    pub last: SampledMessage,
 }
 
 /// A client and its session.
@@ -156,15 +156,15 @@ pub struct Flow {
     /// True if the rates are estimated from samples.
     pub is_estimate: bool,
     /// Recent drops and rejections. These are exact counts, not samples.
-    pub losses: Vec<Loss>,
+    pub losses: Vec<FlowLoss>,
     /// Last sampled messages, newest first.
-    pub samples: Vec<Passed>,
+    pub samples: Vec<SampledMessage>,
 }
 
 /// Messages of a flow that were dropped or rejected.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Loss {
+pub struct FlowLoss {
     /// Most recently affected client: the subscriber for a drop, or the publisher for a rejection.
     pub client: String,
     /// Stable name of the reason.
@@ -178,7 +178,7 @@ pub struct Loss {
 /// Sampled message.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Passed {
+pub struct SampledMessage {
     /// Time of the publish, in milliseconds since the start of its node.
     pub at_ms: u64,
     /// Time since the publish.
@@ -291,7 +291,7 @@ pub struct StoreRow {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-pub enum Sort {
+pub enum ClientSort {
     /// Messages from the client.
     #[default]
     In,
@@ -490,7 +490,7 @@ impl AuditEntry {
 /// New lines of a trace.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Traced {
+pub struct TraceOutput {
     /// Trace ID to pass in the next request.
     pub trace: u64,
     /// Lines, each with the time in Unix milliseconds.
@@ -516,7 +516,7 @@ impl Finding {
             name if name.starts_with("node") || name.starts_with("log_") => Some(&*self.text),
             _ => self.queue.as_deref().or(self.bridge.as_deref()),
         };
-        // A queue that lags, loses its worker and then fills has one trouble.
+        // A queue that lags, loses its worker and then fills up is a single problem.
         let is_backlog = self.queue.is_some() && self.name.starts_with("queue_");
         (if is_backlog { "queue" } else { &self.name }, about)
     }

@@ -1,4 +1,4 @@
-//! Packets as lines for people. Passwords and data of authentication never appear.
+//! Formats packets as human-readable lines. Passwords and authentication data are never included.
 
 use std::fmt::Write;
 
@@ -35,7 +35,7 @@ pub(crate) fn line(packet: &Packet<'_>) -> String {
         Packet::PubRec(ack) => ("PUBREC", ack),
         Packet::PubRel(ack) => ("PUBREL", ack),
         Packet::PubComp(ack) => ("PUBCOMP", ack),
-        Packet::Publish(publish) => return of_publish(publish),
+        Packet::Publish(publish) => return format_publish(publish),
         Packet::Connect(_) => return "CONNECT".to_owned(),
         Packet::ConnAck(ack) => {
             return format!("CONNACK, {} session", if ack.session_present { "resumed" } else { "new" });
@@ -62,19 +62,24 @@ pub(crate) fn line(packet: &Packet<'_>) -> String {
     format!("{name} #{} {}", ack.packet_id.get(), ack.reason)
 }
 
-fn of_publish(publish: &Publish<'_>) -> String {
+fn format_publish(publish: &Publish<'_>) -> String {
     let id = publish.packet_id.map_or_else(String::new, |id| format!(" #{}", id.get()));
     let mut line = format!("PUBLISH{id} {} QoS {}", cut(publish.topic), publish.qos as u8);
     for (is_set, flag) in [(publish.retain, ", retained"), (publish.dup, ", duplicate")] {
         line.push_str(if is_set { flag } else { "" });
     }
     if !publish.properties.is_empty() {
-        let _ = write!(line, ", {}", list(publish.properties.iter().map(|one| cut(&format!("{one:?}")).to_owned())));
+        let _ = write!(
+            line,
+            ", {}",
+            list(publish.properties.iter().map(|property| cut(&format!("{property:?}")).to_owned()))
+        );
     }
     format!("{line}, {}", payload(publish.topic, publish.payload))
 }
 
-/// Returns the size and the beginning of a payload. Commands, claims and their answers can contain secrets.
+/// Returns a payload's size and a preview. Commands, claims and their responses get no preview, because they can
+/// contain secrets.
 pub(crate) fn payload(topic: &str, payload: &[u8]) -> String {
     let len = payload.len();
     let head = payload.get(..SHOWN_BYTES_MAX).unwrap_or(payload);

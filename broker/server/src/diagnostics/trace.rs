@@ -1,4 +1,4 @@
-//! Samples of publishes, and traces of clients. Both run only for some seconds after an operator's last request.
+//! Publish sampling and client tracing. Both run only for a few seconds after an operator's last request.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -15,24 +15,24 @@ use primer_mqtt::{
         Role, Rules,
         packet::{Packet, PacketId, QoS},
     },
-    session::Step,
+    session::SessionStep,
 };
 
 use super::{
-    incidents::Event,
+    incidents::IncidentEvent,
     model::{Kind, cut},
     packets,
 };
 use crate::{
     limits::{SAMPLE_WINDOW_MS, SAMPLES_A_SECOND, SHOWN_BYTES_MAX, TRACE_LINES_MAX, TRACES_MAX, WATCH_LEASE_MS},
-    stats::traffic::Answer,
+    stats::traffic::AckSample,
 };
 
 const SAMPLING: u8 = 1;
 const TRACING: u8 = 2;
 
 #[derive(Debug, Default)]
-pub(crate) struct Watch {
+pub(crate) struct TrafficMonitor {
     modes: AtomicU8,
     /// Number of steps until the next sample.
     gap: AtomicI64,
@@ -40,9 +40,9 @@ pub(crate) struct Watch {
     traces: RwLock<BTreeMap<u64, Trace>>,
 }
 
-/// Publish that stands for `weight` publishes.
+/// A sampled publish that represents `weight` publishes.
 #[derive(Debug)]
-pub(crate) struct Sample {
+pub(crate) struct PublishSample {
     pub(crate) at_ms: u64,
     pub(crate) client: String,
     pub(crate) topic: String,
@@ -52,43 +52,43 @@ pub(crate) struct Sample {
     pub(crate) weight: u64,
     /// Beginning of the payload.
     pub(crate) head: Box<[u8]>,
-    pub(crate) answer: Option<Answer>,
+    pub(crate) answer: Option<AckSample>,
 }
 
 #[derive(Debug, Default)]
 struct Sampler {
-    samples: VecDeque<Arc<Sample>>,
+    samples: VecDeque<Arc<PublishSample>>,
     since_ms: u64,
     until_ms: u64,
     one_in: u64,
-    /// Beginning of the present second, with the numbers of samples and of publishes since then.
+    /// Start of the current second, and the numbers of samples and publishes since then.
     second: (u64, u64, u64),
 }
 
 #[derive(Debug)]
 struct Trace {
     client: String,
-    /// Topic whose messages are followed to the client; `None` for all packets of the client.
+    /// The topic to trace through to the client, or `None` to trace all of the client's packets.
     topic: Option<String>,
-    lines: Mutex<Lines>,
+    lines: Mutex<TraceLines>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Lines {
-    /// Lines with the time of the node's clock.
+pub(crate) struct TraceLines {
+    /// The lines, timestamped with the node's clock.
     pub(crate) all: Vec<(u64, String)>,
     pub(crate) left_out: u64,
-    /// True once a message of the followed topic was published or sent.
+    /// True once a message on the traced topic has been published or sent.
     pub(crate) has_met: bool,
     until_ms: u64,
-    /// Present second, with its number of lines.
+    /// The current second and its line count.
     second: (u64, usize),
-    /// Packet identifiers and topic alias of the followed messages.
+    /// Packet IDs and topic alias of the traced messages.
     in_flight: BTreeSet<PacketId>,
     alias: Option<u16>,
 }
 
-impl Watch {
+impl TrafficMonitor {
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
         self.modes.load(Relaxed) != 0
@@ -99,8 +99,8 @@ impl Watch {
         self.modes.load(Relaxed) & TRACING != 0
     }
 
-    /// Looks at the input of a client, as bytes and as the steps that the bytes have caused.
-    /// Returns the last sampled step with an acknowledgement, and the place for the answer.
+    /// Observes a client's input, as raw bytes and as the resulting steps. Returns the last sampled step that needs an
+    /// acknowledgement, and the slot for its result.
     #[inline(never)]
     pub(crate) fn read(
         &self,
@@ -108,8 +108,8 @@ impl Watch {
         client: &str,
         bytes: &[u8],
         rules: &Rules,
-        steps: &[Step<'_>],
-    ) -> Option<(usize, Answer)> {
+        steps: &[SessionStep<'_>],
+    ) -> Option<(usize, AckSample)> {
         let mut last = None;
         if self.is_tracing() {
             self.trace_publishes(now_ms, client, steps);
@@ -120,12 +120,13 @@ impl Watch {
             && let gap = self.gap.fetch_sub(count, Relaxed)
             && (0..count).contains(&gap)
         {
-            // Other threads find the gap below 0 meanwhile. Their share of samples comes from this read.
+            // Meanwhile, other threads see a negative gap. Their share of the samples is taken from this read.
             let mut sampler = self.sampler.lock();
             let mut at = gap;
             loop {
                 let index = (at % count) as usize;
-                let answer = matches!(steps[index], Step::Publish { token: Some(_), .. }).then(Answer::default);
+                let answer =
+                    matches!(steps[index], SessionStep::Publish { token: Some(_), .. }).then(AckSample::default);
                 let next = sampler.take(now_ms, client, &steps[index], answer.clone());
                 last = answer.map(|answer| (index, answer)).or(last);
                 at += next;
@@ -137,7 +138,7 @@ impl Watch {
         last
     }
 
-    /// Adds packets to the traces of a client. The role in `rules` is that of the receiver.
+    /// Adds packets to a client's traces. The role in `rules` is the receiver's.
     #[cold]
     pub(crate) fn trace(&self, now_ms: u64, client: &str, bytes: &[u8], rules: &Rules) {
         let way = if rules.role == Role::Server { "from" } else { "to  " };
@@ -151,7 +152,7 @@ impl Watch {
         }
     }
 
-    /// Adds a line to the traces of a client, and to the traces that follow a topic.
+    /// Adds a line to the traces for this client or this topic.
     pub(crate) fn tell(&self, now_ms: u64, client: &str, topic: &str, line: impl Fn() -> String) {
         if self.is_tracing() {
             let is_its = |trace: &&Trace| trace.client == client || trace.topic.as_deref() == Some(topic);
@@ -159,7 +160,7 @@ impl Watch {
         }
     }
 
-    pub(crate) fn tell_event(&self, now_ms: u64, event: &Event<'_>) {
+    pub(crate) fn trace_event(&self, now_ms: u64, event: &IncidentEvent<'_>) {
         let what = match event.kind {
             Kind::Drop => "dropped",
             Kind::Refusal => "rejected",
@@ -171,30 +172,30 @@ impl Watch {
         });
     }
 
-    /// Begins or prolongs the sampling. Returns the samples, and the time that the samples cover.
-    pub(crate) fn samples(&self, now_ms: u64) -> (Vec<Arc<Sample>>, u64) {
-        self.prolong(now_ms);
+    /// Starts or extends sampling. Returns the samples and the time span they cover.
+    pub(crate) fn samples(&self, now_ms: u64) -> (Vec<Arc<PublishSample>>, u64) {
+        self.extend_sampling(now_ms);
         let sampler = self.sampler.lock();
         (sampler.samples.iter().cloned().collect(), now_ms.saturating_sub(sampler.since_ms).clamp(1, SAMPLE_WINDOW_MS))
     }
 
-    /// Begins or prolongs the sampling.
-    pub(crate) fn prolong(&self, now_ms: u64) {
+    /// Starts or extends sampling.
+    pub(crate) fn extend_sampling(&self, now_ms: u64) {
         let mut sampler = self.sampler.lock();
         if self.modes.fetch_or(SAMPLING, Relaxed) & SAMPLING == 0 {
             *sampler = Sampler { since_ms: now_ms, second: (now_ms, 0, 0), ..Sampler::default() };
         }
         sampler.until_ms = now_ms + WATCH_LEASE_MS;
-        sampler.forget_old(now_ms);
+        sampler.discard_expired(now_ms);
         if sampler.samples.back().is_none_or(|last| now_ms >= last.at_ms + 500) {
-            // After a flood, the next sample of a slow publisher would be hours away.
+            // Otherwise, after a flood, the next sample from a slow publisher would be hours away.
             sampler.one_in = 1;
             self.gap.fetch_min(0, Relaxed);
         }
     }
 
-    /// Begins or prolongs a trace, and takes its lines. Returns `None` if there are too many traces.
-    pub(crate) fn take_lines(&self, now_ms: u64, number: u64, client: &str, topic: Option<&str>) -> Option<Lines> {
+    /// Starts or extends a trace and takes its lines. Returns `None` if there are too many traces.
+    pub(crate) fn take_lines(&self, now_ms: u64, number: u64, client: &str, topic: Option<&str>) -> Option<TraceLines> {
         self.end_leases(now_ms);
         let mut traces = self.traces.write();
         if traces.len() >= TRACES_MAX && !traces.contains_key(&number) {
@@ -204,15 +205,15 @@ impl Watch {
         let new = || Trace { client: client.to_owned(), topic: topic.map(str::to_owned), lines: Mutex::default() };
         let lines = traces.entry(number).or_insert_with(new).lines.get_mut();
         lines.until_ms = now_ms + WATCH_LEASE_MS;
-        Some(Lines {
+        Some(TraceLines {
             all: std::mem::take(&mut lines.all),
             left_out: std::mem::take(&mut lines.left_out),
             has_met: lines.has_met,
-            ..Lines::default()
+            ..TraceLines::default()
         })
     }
 
-    /// Ends the sampling and the traces without a recent request.
+    /// Stops any sampling and traces that have not been requested recently.
     pub(crate) fn end_leases(&self, now_ms: u64) {
         let mut traces = self.traces.write();
         let mut sampler = self.sampler.lock();
@@ -226,10 +227,10 @@ impl Watch {
         }
     }
 
-    fn trace_publishes(&self, now_ms: u64, client: &str, steps: &[Step<'_>]) {
+    fn trace_publishes(&self, now_ms: u64, client: &str, steps: &[SessionStep<'_>]) {
         for (trace, topic) in self.traces.read().values().filter_map(|trace| Some((trace, trace.topic.as_deref()?))) {
             for step in steps {
-                if let Step::Publish { incoming, .. } = step
+                if let SessionStep::Publish { incoming, .. } = step
                     && *incoming.topic == *topic
                 {
                     let mut lines = trace.lines.lock();
@@ -249,15 +250,16 @@ impl Watch {
 }
 
 impl Sampler {
-    /// Takes a sample. Returns the distance to the next sample, which is random, so that no period of a device matches.
-    fn take(&mut self, now_ms: u64, client: &str, step: &Step<'_>, answer: Option<Answer>) -> i64 {
+    /// Takes a sample and returns the distance to the next one. The distance is random so it can't line up with a
+    /// device's period.
+    fn take(&mut self, now_ms: u64, client: &str, step: &SessionStep<'_>, answer: Option<AckSample>) -> i64 {
         let weight = self.one_in.max(1);
-        self.forget_old(now_ms);
-        if let Step::Publish { incoming, .. } = step
+        self.discard_expired(now_ms);
+        if let SessionStep::Publish { incoming, .. } = step
             && !Address::of(&incoming.topic).needs_connection()
         {
             let [client, topic] = [client, &incoming.topic].map(|text| cut(text).to_owned());
-            self.samples.push_back(Arc::new(Sample {
+            self.samples.push_back(Arc::new(PublishSample {
                 at_ms: now_ms,
                 client,
                 topic,
@@ -282,12 +284,12 @@ impl Sampler {
         1 + (primer::internal::system::random() % (2 * self.one_in.max(1) - 1)) as i64
     }
 
-    fn forget_old(&mut self, now_ms: u64) {
+    fn discard_expired(&mut self, now_ms: u64) {
         while self.samples.pop_front_if(|first| first.at_ms + SAMPLE_WINDOW_MS <= now_ms).is_some() {}
     }
 }
 
-impl Lines {
+impl TraceLines {
     fn add(&mut self, now_ms: u64, line: impl FnOnce() -> String) {
         self.second =
             if now_ms / 1_000 > self.second.0 { (now_ms / 1_000, 1) } else { (self.second.0, self.second.1 + 1) };
@@ -298,7 +300,7 @@ impl Lines {
         }
     }
 
-    /// Returns true for a message of the topic to the client, and for the client's answer.
+    /// Returns true for a message on the topic sent to the client, and for the client's acknowledgement of it.
     fn follows(&mut self, topic: &str, packet: &Packet<'_>, receiver: Role) -> bool {
         match (packet, receiver) {
             (Packet::Publish(publish), Role::Client) => {
@@ -322,8 +324,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn traces_are_bounded_and_everything_ends_without_a_viewer() {
-        let watch = Watch::default();
+    fn traces_are_bounded_and_expire_without_viewer() {
+        let watch = TrafficMonitor::default();
         assert_eq!((0..99).filter_map(|number| watch.take_lines(0, number, "c", None)).count(), TRACES_MAX);
         (0..3_000).for_each(|now_ms| watch.tell(now_ms, "c", "", String::new));
         let lines = watch.take_lines(3_000, 0, "c", None).unwrap();

@@ -1,7 +1,7 @@
-//! Order in which bytes arrive at the broker, regardless of when the tasks of their connections run.
+//! Tracks the order in which bytes arrive at the broker, regardless of when each connection's task runs.
 //!
-//! Connections that become readable together are polled in any order and by several threads. The event loop calls their
-//! wakers in the order of the bytes, so the wakers take the numbers, from the moment when a connection is accepted.
+//! Connections that become readable together are polled in any order, on several threads. The event loop calls their
+//! wakers in arrival order, though, so the wakers assign the sequence numbers, starting when a connection is accepted.
 
 use std::{
     future::poll_fn,
@@ -13,33 +13,33 @@ use std::{
     task::{Context, Poll, Wake, Waker},
 };
 
-/// Last number in the order of arrival.
+/// The last sequence number assigned.
 #[derive(Debug, Default)]
-pub(crate) struct Order(AtomicU64);
+pub(crate) struct ArrivalCounter(AtomicU64);
 
-impl Order {
-    /// Returns the number of an event that happens now.
+impl ArrivalCounter {
+    /// Returns the sequence number for an event happening now.
     pub(crate) fn next(&self) -> u64 {
         self.0.fetch_add(1, Ordering::Relaxed) + 1
     }
 }
 
-/// Numbers of a connection in the order of arrival. Later events have higher numbers.
+/// A connection's arrival sequence numbers. Later events have higher numbers.
 #[derive(Debug)]
 pub(crate) struct Arrival {
-    order: Arc<Order>,
-    /// Number of the connection itself.
+    order: Arc<ArrivalCounter>,
+    /// The sequence number assigned when the connection was accepted.
     pub(crate) accepted: u64,
     last: AtomicU64,
 }
 
-/// Waker that records when it is called.
-struct Noting {
+/// A waker that records when it is called.
+struct RecordingWaker {
     arrival: Arc<Arrival>,
     task: Waker,
 }
 
-impl Wake for Noting {
+impl Wake for RecordingWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -51,13 +51,13 @@ impl Wake for Noting {
 }
 
 impl Arrival {
-    /// Numbers a connection that was just accepted.
-    pub(crate) fn new(order: &Arc<Order>) -> Arc<Self> {
+    /// Assigns a sequence number to a newly accepted connection.
+    pub(crate) fn new(order: &Arc<ArrivalCounter>) -> Arc<Self> {
         let accepted = order.next();
         Arc::new(Self { order: Arc::clone(order), accepted, last: AtomicU64::new(accepted) })
     }
 
-    /// Returns the number of the response to CONNECT, which is sent now.
+    /// Returns the sequence number for a CONNECT response being sent now.
     pub(crate) fn answered(&self) -> u64 {
         self.order.next()
     }
@@ -66,25 +66,25 @@ impl Arrival {
         self.last.store(self.order.next(), Ordering::Relaxed);
     }
 
-    /// Returns the number of the last bytes for which a read has waited.
+    /// Returns the sequence number of the last bytes that a read waited for.
     pub(crate) fn last(&self) -> u64 {
         self.last.load(Ordering::Relaxed)
     }
 
     /// Records when a stream becomes readable before its task runs.
-    pub(crate) fn note_when<T>(self: &Arc<Self>, is_readable: impl FnOnce(&mut Context<'_>) -> Poll<T>) {
-        let waker = Waker::from(Arc::new(Noting { arrival: Arc::clone(self), task: Waker::noop().clone() }));
+    pub(crate) fn record_when_readable<T>(self: &Arc<Self>, is_readable: impl FnOnce(&mut Context<'_>) -> Poll<T>) {
+        let waker = Waker::from(Arc::new(RecordingWaker { arrival: Arc::clone(self), task: Waker::noop().clone() }));
         // The poll registers the waker; its result does not matter.
         let _ = is_readable(&mut Context::from_waker(&waker));
     }
 
-    /// Runs a future that reads, and records when the awaited bytes arrive.
-    pub(crate) async fn note_in<F: Future>(self: &Arc<Self>, reads: F) -> F::Output {
+    /// Runs a read future, and records when the bytes it is waiting for arrive.
+    pub(crate) async fn record_arrivals_during<F: Future>(self: &Arc<Self>, reads: F) -> F::Output {
         let mut reads = pin!(reads);
-        let mut noting: Option<Arc<Noting>> = None;
+        let mut noting: Option<Arc<RecordingWaker>> = None;
         poll_fn(|cx| {
             let known = noting.take().filter(|noting| noting.task.will_wake(cx.waker()));
-            let anew = || Arc::new(Noting { arrival: Arc::clone(self), task: cx.waker().clone() });
+            let anew = || Arc::new(RecordingWaker { arrival: Arc::clone(self), task: cx.waker().clone() });
             let waker = Waker::from(Arc::clone(noting.insert(known.unwrap_or_else(anew))));
             reads.as_mut().poll(&mut Context::from_waker(&waker))
         })
@@ -101,10 +101,10 @@ mod tests {
 
     use super::*;
 
-    /// Tasks may run in another order than they were woken. Their numbers follow the order of the bytes.
+    /// Tasks may not run in the order they were woken, but their sequence numbers follow the order of the bytes.
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn places_go_by_the_order_of_the_bytes() {
-        let order = Arc::new(Order::default());
+    async fn sequence_numbers_follow_byte_arrival_order() {
+        let order = Arc::new(ArrivalCounter::default());
         let mut writers = Vec::new();
         let mut readers = Vec::new();
         for _ in 0..5 {
@@ -112,7 +112,7 @@ mod tests {
             let arrival = Arrival::new(&order);
             writers.push(near);
             readers.push(tokio::spawn(async move {
-                arrival.note_in(far.read_u8()).await.unwrap();
+                arrival.record_arrivals_during(far.read_u8()).await.unwrap();
                 arrival.last()
             }));
         }

@@ -1,6 +1,7 @@
-//! End of a session's connection, and end of a session.
+//! Handles the end of a session's connection, and of the session itself.
 //!
-//! `session_expiry_max_s` caps the expiry that a DISCONNECT sets here. `primer_mqtt::session` caps that of a CONNECT.
+//! This module applies `session_expiry_max_s` to the expiry in a DISCONNECT. `primer_mqtt::session` applies it to the
+//! one in a CONNECT.
 
 use std::sync::Arc;
 
@@ -13,24 +14,24 @@ use crate::{
     blocking,
     limits::{DELIVERIES_PER_TURN_MAX, FILTERS_PER_TURN_MAX},
     publish::{batch::Batch, share_handover},
-    replication::rows::Rows,
+    replication::rows::SessionRows,
     schema,
     session::{
         SharedSession,
-        consume::lease::Leaving,
+        consume::lease::DisconnectCause,
         disconnect_reason::WillAction,
         hub::Hub,
         state::attachment::Attachment,
-        will::{Due, StoredWill},
+        will::{DueWill, StoredWill},
     },
     subscription::subscribe,
     timers::Timer,
     will::{delay, due},
 };
 
-/// Releases the session at the end of a connection. Calls `told` to announce the end, publishes or schedules the will,
-/// and ends the session or schedules its expiry. Another connection can open the session only afterwards, so that the
-/// effects of this connection come first.
+/// Releases the session when its connection closes. Calls `told` to announce the disconnect, publishes or schedules the
+/// will, and ends the session or schedules its expiry. Only then can another connection open the session, so this
+/// connection's effects come first.
 pub(crate) fn let_go(
     hub: &Hub,
     session: &Arc<SharedSession>,
@@ -46,26 +47,26 @@ pub(crate) fn let_go(
         state.lifetime.set_expiry_s(seconds.min(hub.settings.options().protocol.session_expiry_max_s));
     }
     let leaving = match will_action {
-        _ if hub.shutdown.is_stopping() => Leaving::Dismissed,
-        WillAction::Clean => Leaving::Goodbye,
-        WillAction::WithWill => Leaving::Lost,
+        _ if hub.shutdown.is_stopping() => DisconnectCause::Dismissed,
+        WillAction::Clean => DisconnectCause::Goodbye,
+        WillAction::WithWill => DisconnectCause::Lost,
     };
     state.detach(hub, now_ms, leaving);
-    session.note_room(state);
+    session.update_capacity(state);
     let expiry_s = state.lifetime.expiry_s();
     let due = delay::take_or_schedule(&hub.timers, state, &session.client_id, will_action, now_ms);
     let queue = state.durable.as_ref().map(|durable| durable.queue);
     let is_over = will_action == WillAction::Clean || due.is_some();
     drop(guard);
     told();
-    let mut batch = Batch::of_task(hub);
+    let mut batch = Batch::for_task(hub);
     if due.is_some() {
-        // If the session ends as well, its end and the will are one commit.
+        // If the session ends too, do that in the same commit as the will.
         if expiry_s == 0 {
             session.lock().will.set(due);
         } else {
             let store = queue.map_or(StoredWill::Nothing, StoredWill::Will);
-            due::publish(Due::new(Arc::clone(&session.client_id), due, store), hub, &mut batch);
+            due::publish(DueWill::new(Arc::clone(&session.client_id), due, store), hub, &mut batch);
         }
     } else if let Some(queue) = queue.filter(|_| is_over) {
         batch.draft.change(Change::Remove { queue, key: schema::WILL.into() });
@@ -77,29 +78,29 @@ pub(crate) fn let_go(
     } else if expiry_s != primer_mqtt::session::SESSION_NEVER_EXPIRES {
         hub.timers.arm(now_ms + u64::from(expiry_s) * 1000, Timer::SessionEnd(Arc::clone(&session.client_id)));
     }
-    Rows::lock(hub).iter().for_each(|rows| rows.update(session));
+    SessionRows::lock(hub).iter().for_each(|rows| rows.update(session));
     session.lock().attachment = Attachment::Free;
     session.changed.notify_waiters();
 }
 
-/// Ends a session without a connection. Removes the subscriptions, publishes the will, and hands undelivered messages
-/// of share groups on to other members, except for QoS 2 [MQTT-4.8.2-5]. Returns the commit that ends the session in
-/// the store, if it was stored.
+/// Ends a disconnected session. Removes its subscriptions, publishes its will, and hands undelivered share group
+/// messages over to other members, except at QoS 2 [MQTT-4.8.2-5]. Returns the commit that removes the session from the
+/// store, if it was stored.
 pub(crate) fn end_session(hub: &Hub, session: &Arc<SharedSession>) -> Option<CommitId> {
     let is_heavy = {
         let state = session.lock();
         state.active.queue.len() > DELIVERIES_PER_TURN_MAX || state.subscriptions.filters().len() > FILTERS_PER_TURN_MAX
     };
-    blocking::run(is_heavy, || end_in(hub, session, Batch::of_task(hub)))
+    blocking::run(is_heavy, || end_session_in_batch(hub, session, Batch::for_task(hub)))
 }
 
-/// Like [`end_session`], but may be called from outside of the broker's own tasks.
+/// Like [`end_session`], but safe to call from outside the broker's own tasks.
 pub(crate) fn end_session_now(hub: &Hub, session: &Arc<SharedSession>) -> Option<CommitId> {
-    end_in(hub, session, Batch::begin(hub))
+    end_session_in_batch(hub, session, Batch::begin(hub))
 }
 
-fn end_in(hub: &Hub, session: &Arc<SharedSession>, mut batch: Batch<'_>) -> Option<CommitId> {
-    let rows = Rows::lock(hub);
+fn end_session_in_batch(hub: &Hub, session: &Arc<SharedSession>, mut batch: Batch<'_>) -> Option<CommitId> {
+    let rows = SessionRows::lock(hub);
     let (queue, (left, stored), subscriptions, will, will_queue) = {
         let mut state = session.lock();
         if state.has_ended() || state.is_connected() {
@@ -111,22 +112,22 @@ fn end_in(hub: &Hub, session: &Arc<SharedSession>, mut batch: Batch<'_>) -> Opti
     };
     let rest = stored.and_then(|stored| share_handover::end(&hub.plane, &mut batch.draft, stored));
     unregister(hub, session, subscriptions);
-    share_handover::hand_on_from_memory(hub, &mut batch, left);
+    share_handover::reassign_from_memory(hub, &mut batch, left);
     if will.is_some() {
-        // In one commit: if the process ends before it, the next process finds both the session and its will.
+        // Use a single commit, so that if the process exits first, the next one finds both the session and its will.
         let store = match (&rest, queue.or(will_queue)) {
             (Some(rest), _) => StoredWill::Will(rest.queue),
             (None, Some(queue)) => StoredWill::Session(queue),
             (None, None) => StoredWill::Nothing,
         };
-        due::publish(Due::new(Arc::clone(&session.client_id), will, store), hub, &mut batch);
+        due::publish(DueWill::new(Arc::clone(&session.client_id), will, store), hub, &mut batch);
     } else if let (Some(queue), Some(storage)) = (will_queue, hub.plane.storage()) {
         let mut draft = Draft::default();
         draft.change(Change::Drop(queue)); // the client has disconnected cleanly
         storage.store().note(draft);
     }
     rows.into_iter().for_each(|rows| rows.end(session));
-    // The end of a persistent session is synced, because a client may be told of it.
+    // Sync the end of a persistent session, because it may be reported to a client.
     let commit = if queue.is_some() { batch.submit_awaited(hub) } else { None };
     batch.finish(hub);
     if let Some(rest) = rest {
@@ -135,13 +136,13 @@ fn end_in(hub: &Hub, session: &Arc<SharedSession>, mut batch: Batch<'_>) -> Opti
     commit
 }
 
-/// Drops the replica of a session that another node has ended. Returns false if a connection has the session.
+/// Drops the replica of a session that another node has ended. Returns false if a connection is using the session.
 pub(crate) fn discard(hub: &Hub, session: &SharedSession) -> bool {
     let mut state = session.lock();
     if !state.is_free() {
         return false;
     }
-    // The node that has ended the session has counted the messages that it knew of.
+    // The node that ended the session already counted the messages it knew about.
     if state.replica.as_ref().is_some_and(|replica| replica.ownership.is_leader() || !replica.messages.is_in_step()) {
         hub.plane.drops.add(Reason::SessionEnded, state.active.queue.len() as u64);
     }

@@ -1,7 +1,8 @@
-//! Events of clients, in the log and on `$SYS/brokers/NODE/clients/CLIENTID/...` in EMQX's format.
+//! Reports client events in the log, and on `$SYS/brokers/NODE/clients/CLIENTID/...` in EMQX's format.
 //!
 //! The log lines for connected, disconnected and denied clients follow mosquitto's format, because scripts and fail2ban
-//! parse them (docs/guides/from-mosquitto.md). They have their values in the message, and are not part of any span.
+//! parse them (docs/guides/from-mosquitto.md). Their values are inlined in the message, and they are not part of any
+//! span.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -18,14 +19,14 @@ use crate::{
     device_service::Departure,
     diagnostics::{
         Diagnostics,
-        incidents::{Event, TAKEN_OVER},
+        incidents::{IncidentEvent, TAKEN_OVER},
         model::{Kind, cut},
     },
     publish::{batch::Batch, pipeline},
     replication::event_order,
     session::{
         SharedSession,
-        disconnect_reason::{Ending, WillAction},
+        disconnect_reason::{ConnectionEnd, WillAction},
         hub::Hub,
         state::attachment::Connected,
     },
@@ -34,10 +35,10 @@ use crate::{
     stats::Stats,
 };
 
-/// Reason for a connection that has ended without a DISCONNECT.
+/// Reason for a connection that closed without a DISCONNECT.
 pub(crate) const CLOSED: &str = "tcp_closed";
 
-/// Payload of `connected`, with the field names of EMQX.
+/// Payload of the `connected` event, using EMQX's field names.
 #[derive(Serialize)]
 struct ConnectedEvent<'a> {
     clean_start: bool,
@@ -51,7 +52,7 @@ struct ConnectedEvent<'a> {
     username: Option<&'a str>,
 }
 
-/// Payload of `disconnected`, with the field names of EMQX.
+/// Payload of the `disconnected` event, using EMQX's field names.
 #[derive(Serialize)]
 struct DisconnectedEvent<'a> {
     clientid: &'a str,
@@ -62,7 +63,7 @@ struct DisconnectedEvent<'a> {
     username: Option<&'a str>,
 }
 
-/// Reports that a client has its session.
+/// Reports that a client has opened its session.
 pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity, terms: &Terms) {
     if let Some(service) = hub.access.devices.service() {
         let totals = session.lock().traffic.totals();
@@ -92,9 +93,9 @@ pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity,
     publish_connected(hub, session);
 }
 
-/// Publishes `connected` again if the client is connected here, because another node has published `disconnected` for
-/// an earlier connection since. Observers go by the last event.
-pub(crate) fn repeat_connected(hub: &Hub, client_id: &str) {
+/// Republishes `connected` if the client is connected here, after another node has published `disconnected` for an
+/// earlier connection. Observers rely on the last event they see.
+pub(crate) fn republish_connected(hub: &Hub, client_id: &str) {
     let _order_guard = hub.replication.event_order.lock();
     let Some(session) = hub.registry.get(client_id) else { return };
     let is_announced_and_open = |one: &Connected| one.is_announced && one.close.is_none();
@@ -131,8 +132,8 @@ fn publish_connected(hub: &Hub, session: &SharedSession) {
     publish(hub, &identity.client_id, "connected", &payload);
 }
 
-/// Reports the end of a client's connection.
-pub(crate) fn disconnected(hub: &Hub, session: &SharedSession, identity: &Identity, ending: &Ending) {
+/// Reports that a client has disconnected.
+pub(crate) fn disconnected(hub: &Hub, session: &SharedSession, identity: &Identity, ending: &ConnectionEnd) {
     let Identity { client_id, username, peer, .. } = identity;
     if !hub.stats.arrivals.is_quiet(&**client_id) {
         tracing::info!(parent: None, "Client {} disconnected: {}.", client_id.escape_debug(), ending.why);
@@ -145,10 +146,11 @@ pub(crate) fn disconnected(hub: &Hub, session: &SharedSession, identity: &Identi
         Some((reason, _)) => reason.name(),
     };
     hub.stats.counters.disconnects.add(reason);
-    departed(&hub.access, &hub.shutdown, session, identity, reason);
-    // Nobody asks for a client without a name that has said goodbye, as each command does.
+    notify_device_disconnect(&hub.access, &hub.shutdown, session, identity, reason);
+    // Don't record a clean disconnect by a client with an assigned ID. Every command produces one, and nobody looks
+    // them up.
     if reason != "normal" || !is_assigned(client_id) {
-        hub.diagnostics.note(&Event::of(Kind::Ending, identity, reason, &ending.why));
+        hub.diagnostics.note(&IncidentEvent::of(Kind::Ending, identity, reason, &ending.why));
     }
     let ts = hub.plane.clock.unix_ms();
     let event = DisconnectedEvent {
@@ -164,12 +166,12 @@ pub(crate) fn disconnected(hub: &Hub, session: &SharedSession, identity: &Identi
     publish(hub, client_id, "disconnected", &event);
     drop(order_guard);
     if is_watched {
-        event_order::tell_successor(hub, client_id);
+        event_order::announce_disconnect(hub, client_id);
     }
 }
 
-/// Tells the device service about the end of a connection.
-pub(crate) fn departed(
+/// Notifies the device service of a disconnect.
+pub(crate) fn notify_device_disconnect(
     access: &AccessControl,
     shutdown: &Shutdown,
     session: &SharedSession,
@@ -181,16 +183,16 @@ pub(crate) fn departed(
         let state = session.lock();
         (state.traffic.totals(), state.attachment.close_reason())
     };
-    // A client that moves may close its old socket before the broker does.
+    // A client that is moving may close its old socket before the broker does.
     let is_moving = reason == TAKEN_OVER || close == Some(ReasonCode::SESSION_TAKEN_OVER);
     let is_sent_away =
-        [ReasonCode::USE_ANOTHER_SERVER, ReasonCode::SERVER_MOVED].iter().any(|one| one.name() == reason);
+        [ReasonCode::USE_ANOTHER_SERVER, ReasonCode::SERVER_MOVED].iter().any(|code| code.name() == reason);
     let is_interruption = is_moving || is_sent_away || shutdown.is_stopping() && reason != "normal";
     service.handle_disconnect(identity, Departure { reason, is_interruption, totals });
 }
 
-/// Logs a connection that has ended without a session, in mosquitto's format, for which fail2ban searches. A peer that
-/// has sent nothing, such as the probe of a load balancer, does not count as denied.
+/// Logs a connection that closed without opening a session, in the mosquitto format that fail2ban matches. A peer that
+/// sent nothing, such as a load balancer probe, is not logged as denied.
 pub(crate) fn turned_away(stats: &Stats, peer: SocketAddr, has_spoken: bool, why: &Diagnostic) {
     if !has_spoken {
         tracing::debug!(parent: None, %peer, "connection closed before any data was received");
@@ -199,8 +201,8 @@ pub(crate) fn turned_away(stats: &Stats, peer: SocketAddr, has_spoken: bool, why
     }
 }
 
-/// Logs, for the last minute, how many connections of each client and address have no line in the log.
-pub(crate) fn tell_repeats(stats: &Stats, now_ms: u64) {
+/// Logs how many connection log lines were suppressed for each client and address in the last minute.
+pub(crate) fn log_suppressed_lines(stats: &Stats, now_ms: u64) {
     for (client_id, more) in stats.arrivals.end_minute(now_ms) {
         tracing::warn!(
             client = &*client_id,
@@ -214,26 +216,26 @@ pub(crate) fn tell_repeats(stats: &Stats, now_ms: u64) {
     }
 }
 
-/// Returns true if the client can have had a connection at another node, and anybody subscribes to its events.
+/// Returns true if the client may have been connected to another node and anyone is subscribed to its events.
 pub(crate) fn is_watched_in_cluster(hub: &Hub, client_id: &str) -> bool {
     let Some(cluster) = hub.plane.node.cluster().filter(|_| !is_assigned(client_id)) else { return false };
-    let topic = topic_of(&hub.settings, &hub.diagnostics, client_id, "connected");
+    let topic = event_topic(&hub.settings, &hub.diagnostics, client_id, "connected");
     topic.is_some_and(|topic| hub.has_subscribers(&topic) || cluster.has_subscribers(&topic))
 }
 
-/// Returns the topic of an event; `None` if there are no events about this client.
-fn topic_of(settings: &Settings, diagnostics: &Diagnostics, client_id: &str, what: &str) -> Option<String> {
+/// Returns an event's topic, or `None` if no events are published for this client.
+fn event_topic(settings: &Settings, diagnostics: &Diagnostics, client_id: &str, what: &str) -> Option<String> {
     if settings.options().sys_interval.is_zero() {
         return None;
     }
-    // A client identifier may contain characters that a topic may not.
+    // A client ID may contain characters that are not allowed in a topic.
     let client_id = client_id.replace('+', "%2B").replace('#', "%23");
     let topic = format!("$SYS/brokers/{}/clients/{client_id}/{what}", diagnostics.node_name());
     primer_core::topic::check_topic(&topic).is_ok().then_some(topic)
 }
 
 fn publish(hub: &Hub, client_id: &str, what: &str, event: &impl Serialize) {
-    let Some(topic) = topic_of(&hub.settings, &hub.diagnostics, client_id, what) else { return };
+    let Some(topic) = event_topic(&hub.settings, &hub.diagnostics, client_id, what) else { return };
     let payload = serde_json::to_vec(event).expect("texts and numbers have a JSON form");
     let mut batch = Batch::begin(hub);
     pipeline::publish_text(hub, &mut batch, &topic, &payload, false);

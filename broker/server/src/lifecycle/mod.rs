@@ -1,4 +1,4 @@
-//! Life of a session: its opening for a connection, its expiry and end, and the events that announce connections.
+//! The session lifecycle: opening, expiry and ending, and the events that announce connections.
 
 pub(crate) mod arrival_order;
 pub(crate) mod end;

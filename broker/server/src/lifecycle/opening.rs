@@ -1,14 +1,15 @@
-//! Opening of a session for a connection.
+//! Opens a session for a connection.
 //!
-//! The terms arrive negotiated: `primer_mqtt::session` has capped the session expiry at `session_expiry_max_s`.
+//! The terms have already been negotiated: `primer_mqtt::session` has capped the session expiry at
+//! `session_expiry_max_s`.
 //!
-//! A session has one connection at a time. A new connection requests the end of the current one, and waits until the
-//! session is released, so that all changes to a session happen one after another. If several connections wait, the
-//! newest gets the session at once. An older connection gets the session first only if its client has sent more than a
-//! CONNECT, so that these packets are handled.
+//! A session has one connection at a time. A new connection asks the current one to close and waits for the session to
+//! be released, which serializes all changes to it. If several connections are waiting, the newest gets the session
+//! immediately. An older one goes first only if its client has sent more than a CONNECT, so that those packets are
+//! handled.
 //!
 //! A connection is newer than another if its CONNECT arrived after the other's CONNACK was sent. Among simultaneous
-//! connections, the last accepted is the newest, because the order in which their bytes arrived is not reliable.
+//! connections, the last one accepted is the newest, because the order in which their bytes arrived is unreliable.
 
 use std::{sync::Arc, task::Poll, time::Duration};
 
@@ -19,7 +20,7 @@ use primer::internal::{
 };
 use primer_core::{
     backlog::Backlog,
-    commit::{Committed, Notifier, Outcome},
+    commit::{CommitNotifier, Committed, Outcome},
 };
 use primer_mqtt::{
     ReasonCode,
@@ -35,61 +36,63 @@ use crate::{
         SessionState, SharedSession, authorization, consume,
         delivery::Queued,
         hub::{Hub, Plane},
-        registry::Registry,
+        registry::SessionRegistry,
         shared::SessionGuard,
-        state::{active::Active, attachment::Attachment, durable::Durable},
+        state::{active::ActiveSession, attachment::Attachment, durable::DurableSession},
         will::Will,
     },
-    stats::traffic::Visit,
+    stats::traffic::LastConnection,
     timers::{Timer, keep_alive::KeepAliveCheck},
 };
 
-/// Time limit for a connection to release a session that another connection has requested.
+/// How long a connection has to release a session that another connection has requested.
 const LET_GO: Duration = Duration::from_secs(5);
 
-/// Reason why a connection did not get its session.
+/// Why a connection failed to open its session.
 #[derive(Debug)]
-pub(crate) enum NotOpened {
-    /// A newer connection of the client has the session. The packets accept the client and then report the take-over,
-    /// as if the connection had held the session for a moment.
+pub(crate) enum OpenSessionError {
+    /// A newer connection from the client has the session. Holds packets that accept the client and then report the
+    /// takeover, as if this connection had briefly held the session.
     Overtaken(Vec<u8>),
-    /// Reason code for the client, and a text for the client and the log.
+    /// The reason code for the client, and a message for the client and the log.
     Refused(ReasonCode, &'static str),
 }
 
-const NOT_STORED: NotOpened = NotOpened::Refused(ReasonCode::QUOTA_EXCEEDED, "failed to write session to disk");
+const NOT_STORED: OpenSessionError =
+    OpenSessionError::Refused(ReasonCode::QUOTA_EXCEEDED, "failed to write session to disk");
 
-pub(crate) const ANOTHERS: NotOpened =
-    NotOpened::Refused(ReasonCode::CLIENT_IDENTIFIER_NOT_VALID, "client ID is in use by another user");
+pub(crate) const ANOTHERS: OpenSessionError =
+    OpenSessionError::Refused(ReasonCode::CLIENT_IDENTIFIER_NOT_VALID, "client ID is in use by another user");
 
-const STOPPING: NotOpened = NotOpened::Refused(ReasonCode::SERVER_SHUTTING_DOWN, "broker is shutting down");
+const STOPPING: OpenSessionError =
+    OpenSessionError::Refused(ReasonCode::SERVER_SHUTTING_DOWN, "broker is shutting down");
 
-const HELD: NotOpened = NotOpened::Refused(
+const HELD: OpenSessionError = OpenSessionError::Refused(
     ReasonCode::SERVER_UNAVAILABLE,
     "timed out waiting for the previous connection to release the session",
 );
 
-/// Connection that requests a session.
+/// A connection's request to open a session.
 pub(crate) struct SessionRequest<'e> {
     pub(crate) hub: &'e Hub,
     pub(crate) identity: &'e Arc<Identity>,
     pub(crate) terms: &'e Terms,
-    /// Limits that the CONNACK announces.
+    /// The limits announced in the CONNACK.
     pub(crate) limits: &'e ServerOptions,
     pub(crate) will: Option<&'e Will>,
     pub(crate) greeting: ConnAckOptions<'e>,
-    /// Number of unanswered messages that the client wants from each queue, if it has named one.
+    /// How many unacknowledged messages the client wants from each queue, if it specified a number.
     pub(crate) prefetch: Option<u32>,
-    /// Arrival of the connection and of its CONNECT.
+    /// Arrival order of the connection and its CONNECT.
     pub(crate) arrival: &'e Arrival,
     /// True if the client has sent more than the CONNECT.
     pub(crate) has_more: bool,
 }
 
-/// Waits until the runtime has looked at the sockets, and the tasks that are ready have had a turn.
+/// Waits until the runtime has polled the sockets and every ready task has had a turn.
 async fn let_others_run() {
     tokio::task::yield_now().await;
-    // The runtime can end that wait early, ahead of the others. A task that wakes itself goes behind them.
+    // The runtime can resume a yielded task ahead of the others. A task that wakes itself is queued behind them.
     let mut has_yielded = false;
     std::future::poll_fn(|cx| {
         if std::mem::replace(&mut has_yielded, true) {
@@ -102,28 +105,28 @@ async fn let_others_run() {
 }
 
 /// Outcome of one attempt to open a session.
-enum Attempt {
+enum OpenAttempt {
     Opened,
-    /// The session has ended or is about to, and the next one has to be looked up.
+    /// The session has ended or is about to, so it must be looked up again.
     Again,
-    /// Another connection has the session for now.
+    /// Another connection currently holds the session.
     Held,
     /// The session belongs to another user.
     Anothers,
     Overtaken(Vec<u8>),
     /// The session can be opened once this commit is durable.
     Stored(CommitId),
-    /// The earlier session is gone once this commit is durable. A new session can then be opened.
+    /// A new session can be opened once this commit, which removes the previous one, is durable.
     Ended(CommitId),
 }
 
-/// Place among the connections that wait for a session, until dropped.
-struct Waiter<'c> {
+/// A guard that registers a connection as waiting for a session.
+struct SessionWaiter<'c> {
     session: &'c SharedSession,
     accepted: u64,
 }
 
-impl<'c> Waiter<'c> {
+impl<'c> SessionWaiter<'c> {
     fn new(session: &'c SharedSession, accepted: u64) -> Self {
         session.lock().connections.add_waiting(accepted);
         session.changed.notify_waiters(); // older connections give up
@@ -131,22 +134,21 @@ impl<'c> Waiter<'c> {
     }
 }
 
-impl Drop for Waiter<'_> {
+impl Drop for SessionWaiter<'_> {
     fn drop(&mut self) {
         self.session.lock().connections.remove_waiting(self.accepted);
         self.session.changed.notify_waiters();
     }
 }
 
-/// Reservation of a session while a connection waits for the store. If the connection gives up, others may
-/// open the session.
-struct Reserved<'c> {
+/// Reserves a session while a connection waits for the store. If the connection gives up, others may open the session.
+struct SessionReservation<'c> {
     hub: &'c Hub,
     session: &'c Arc<SharedSession>,
     is_kept: bool,
 }
 
-impl Drop for Reserved<'_> {
+impl Drop for SessionReservation<'_> {
     fn drop(&mut self) {
         if self.is_kept {
             return;
@@ -168,25 +170,29 @@ impl SessionRequest<'_> {
     /// Opens the session and writes the CONNACK into its buffer.
     ///
     /// # Errors
-    /// A newer connection of the client has or requests the session, the earlier one did not release it in time, the
-    /// session belongs to another user, the store did not accept the session, or the broker is stopping.
-    pub(crate) async fn open(&self) -> Result<Arc<SharedSession>, NotOpened> {
+    /// Fails if a newer connection from the client holds or has requested the session, the previous one did not release
+    /// it in time, the session belongs to another user, the store rejected the session, or the broker is stopping.
+    pub(crate) async fn open(&self) -> Result<Arc<SharedSession>, OpenSessionError> {
         let deadline = tokio::time::Instant::now() + LET_GO;
         loop {
             let session = self.hub.registry.get_or_create(&self.hub.settings.queue_bounds(), &self.identity.client_id);
-            if self.open_this(&session, deadline).await? {
+            if self.open_existing(&session, deadline).await? {
                 return Ok(session);
             }
             tokio::task::yield_now().await;
         }
     }
 
-    /// Returns false if the session has ended before it could be opened.
-    async fn open_this(&self, session: &Arc<SharedSession>, deadline: tokio::time::Instant) -> Result<bool, NotOpened> {
-        if authorization::is_anothers(self.hub, &session.lock(), self.identity) {
+    /// Returns false if the session ended before it could be opened.
+    async fn open_existing(
+        &self,
+        session: &Arc<SharedSession>,
+        deadline: tokio::time::Instant,
+    ) -> Result<bool, OpenSessionError> {
+        if authorization::is_owned_by_other_user(self.hub, &session.lock(), self.identity) {
             return Err(ANOTHERS); // before connections that wait are affected
         }
-        let _waiter = Waiter::new(session, self.arrival.accepted);
+        let _waiter = SessionWaiter::new(session, self.arrival.accepted);
         let_others_run().await; // lets simultaneous connections add their claims
         loop {
             if self.hub.shutdown.is_stopping() {
@@ -196,18 +202,18 @@ impl SessionRequest<'_> {
             tokio::pin!(changed);
             changed.as_mut().enable(); // no change is missed from here on
             match self.try_open(session) {
-                Attempt::Opened => return Ok(true),
-                Attempt::Again => return Ok(false),
-                Attempt::Anothers => return Err(ANOTHERS),
-                Attempt::Overtaken(will_action) => return Err(NotOpened::Overtaken(will_action)),
-                Attempt::Held => {
+                OpenAttempt::Opened => return Ok(true),
+                OpenAttempt::Again => return Ok(false),
+                OpenAttempt::Anothers => return Err(ANOTHERS),
+                OpenAttempt::Overtaken(will_action) => return Err(OpenSessionError::Overtaken(will_action)),
+                OpenAttempt::Held => {
                     if tokio::time::timeout_at(deadline, changed).await.is_err() {
                         return Err(HELD);
                     }
                 }
-                Attempt::Stored(commit) => {
+                OpenAttempt::Stored(commit) => {
                     // The session is reserved for this connection in the meantime.
-                    let mut reserved = Reserved { hub: self.hub, session, is_kept: false };
+                    let mut reserved = SessionReservation { hub: self.hub, session, is_kept: false };
                     let is_durable = self.is_durable(commit).await;
                     let state = session.lock();
                     if state.has_ended() {
@@ -221,11 +227,11 @@ impl SessionRequest<'_> {
                         return Err(NOT_STORED);
                     }
                     if self.is_overtaken(&state) {
-                        let will_action = self.greet_and_leave(&state);
+                        let will_action = self.accept_then_disconnect(&state);
                         drop(state);
-                        return Err(NotOpened::Overtaken(will_action));
+                        return Err(OpenSessionError::Overtaken(will_action));
                     }
-                    if self.is_after_others(&state) {
+                    if self.has_earlier_waiter(&state) {
                         continue; // drops the reservation
                     }
                     self.attach(session, state);
@@ -233,7 +239,7 @@ impl SessionRequest<'_> {
                     return Ok(true);
                 }
                 // Until this commit is durable, a restarted broker would find the old session.
-                Attempt::Ended(commit) => {
+                OpenAttempt::Ended(commit) => {
                     let is_gone = self.is_durable(commit).await || self.is_read_only();
                     return if is_gone { Ok(false) } else { Err(NOT_STORED) };
                 }
@@ -252,7 +258,7 @@ impl SessionRequest<'_> {
         self.hub.plane.storage().is_some_and(NodeStorage::is_read_only)
     }
 
-    /// Returns true if a newer connection has the session, or requests the session while this connection has no other
+    /// Returns true if a newer connection holds the session, or is requesting it while this connection has no other
     /// packets to handle.
     fn is_overtaken(&self, state: &SessionState) -> bool {
         let accepted = self.arrival.accepted;
@@ -261,9 +267,9 @@ impl SessionRequest<'_> {
         is_before_holder || !(is_last || self.has_more)
     }
 
-    /// Returns the packets for a connection that loses its session at once. The will is not published, because the
-    /// client is connected.
-    fn greet_and_leave(&self, state: &SessionState) -> Vec<u8> {
+    /// Returns the packets for a connection that loses its session immediately. The will is not published, because the
+    /// client is still connected.
+    fn accept_then_disconnect(&self, state: &SessionState) -> Vec<u8> {
         let Self { hub, terms, greeting, .. } = *self;
         let mut machine = Session::default();
         let mut packets = Vec::new();
@@ -275,52 +281,52 @@ impl SessionRequest<'_> {
     }
 
     /// Returns true if an earlier connection is still waiting, because its client has sent more than a CONNECT.
-    fn is_after_others(&self, state: &SessionState) -> bool {
+    fn has_earlier_waiter(&self, state: &SessionState) -> bool {
         state.connections.has_earlier_waiting(self.arrival.accepted)
     }
 
-    fn try_open(&self, session: &Arc<SharedSession>) -> Attempt {
+    fn try_open(&self, session: &Arc<SharedSession>) -> OpenAttempt {
         let Self { hub, terms, will, .. } = *self;
         let now_ms = hub.plane.clock.now_ms();
         let mut guard = session.lock();
         let state = &mut *guard;
         if state.has_ended() {
-            return Attempt::Again;
+            return OpenAttempt::Again;
         }
-        if authorization::is_anothers(hub, state, self.identity) {
-            return Attempt::Anothers;
+        if authorization::is_owned_by_other_user(hub, state, self.identity) {
+            return OpenAttempt::Anothers;
         }
         if self.is_overtaken(state) {
-            return Attempt::Overtaken(self.greet_and_leave(state));
+            return OpenAttempt::Overtaken(self.accept_then_disconnect(state));
         }
-        if self.is_after_others(state) {
-            return Attempt::Held;
+        if self.has_earlier_waiter(state) {
+            return OpenAttempt::Held;
         }
         if state.is_connected() {
             state.attachment.force_close(ReasonCode::SESSION_TAKEN_OVER);
             state.attachment.wake();
-            return Attempt::Held;
+            return OpenAttempt::Held;
         }
         if !state.is_free() {
-            return Attempt::Held;
+            return OpenAttempt::Held;
         }
         if state.is_established()
-            && (terms.clean_start || state.is_expired(now_ms) || state.rights.is_planted(&hub.access, self.identity))
+            && (terms.clean_start || state.is_expired(now_ms) || state.rights.is_squatted(&hub.access, self.identity))
         {
             drop(guard);
-            return end::end_session(hub, session).map_or(Attempt::Again, Attempt::Ended);
+            return end::end_session(hub, session).map_or(OpenAttempt::Again, OpenAttempt::Ended);
         }
         if let Some(commit) = store_opening(&hub.plane, &hub.registry, session, state, self.identity, terms, will) {
             state.attachment = Attachment::Reserved;
-            return Attempt::Stored(commit);
+            return OpenAttempt::Stored(commit);
         }
         self.attach(session, guard);
-        Attempt::Opened
+        OpenAttempt::Opened
     }
 
-    /// Starts the connection and gives it the session. `guard` has to be the lock under which the session was found
-    /// free. If the lock were released in between, two connections could get the session, and one of them would never
-    /// get its CONNACK.
+    /// Starts the connection and attaches it to the session. `guard` must be the lock under which the session was found
+    /// to be free. If it were released in between, two connections could get the session, and one would never receive
+    /// its CONNACK.
     fn attach(&self, session: &Arc<SharedSession>, mut guard: SessionGuard<'_>) {
         let Self { hub, identity, terms, will, greeting, arrival, .. } = *self;
         let now_ms = hub.plane.clock.now_ms();
@@ -330,9 +336,9 @@ impl SessionRequest<'_> {
         state.memory.join(&hub.tenants, identity, state.subscriptions.filters());
         let is_another = state.rights.set_reader(identity);
         state.attach(Arc::clone(identity), terms, will.cloned().map(Box::new));
-        state.visit = Some(Visit::begin(hub.plane.clock.unix_ms(), terms));
+        state.visit = Some(LastConnection::begin(hub.plane.clock.unix_ms(), terms));
         authorization::check_subscriptions(hub, state, is_another);
-        let Active { machine, outbox, .. } = &mut *state.active;
+        let ActiveSession { machine, outbox, .. } = &mut *state.active;
         if !machine.accept(proof, terms, self.limits, greeting, outbox) {
             state.attachment.force_close(ReasonCode::PACKET_TOO_LARGE);
         }
@@ -340,8 +346,8 @@ impl SessionRequest<'_> {
         consume::begin(hub, state, self.prefetch);
         state.pump(hub, now_ms);
         session.set_online(true);
-        session.set_heard(now_ms);
-        session.note_room(state);
+        session.set_last_heard(now_ms);
+        session.update_capacity(state);
         let connection = state.connections.current();
         let silence_ms_max = state.attachment.silence_ms_max();
         drop(guard);
@@ -355,11 +361,11 @@ impl SessionRequest<'_> {
     }
 }
 
-/// Stores the changes that have to be durable before the session may be opened. Returns `None` if there is nothing to
-/// wait for: the store is up to date, or the session does not outlive the process.
+/// Stores the changes that must be durable before the session can be opened. Returns `None` if there is nothing to wait
+/// for, because the store is up to date or the session does not outlive the process.
 fn store_opening(
     plane: &Plane,
-    registry: &Registry,
+    registry: &SessionRegistry,
     session: &Arc<SharedSession>,
     state: &mut SessionState,
     identity: &Identity,
@@ -369,17 +375,17 @@ fn store_opening(
     let storage = plane.storage()?;
     replicas::ensure_stored(plane, registry, state);
     if state.durable.is_none() && terms.session_expiry_s == 0 {
-        state.will.set_queue(will.map(|will| keep_will(storage, identity, will)));
+        state.will.set_queue(will.map(|will| store_transient_will(storage, identity, will)));
         return None;
     }
     let mut is_new = false;
     if state.durable.is_none() {
         is_new = true;
-        state.durable = Some(Box::new(Durable::define(storage, session)));
+        state.durable = Some(Box::new(DurableSession::define(storage, session)));
     }
     let has_will = state.will.is_some();
     let is_established = state.is_established();
-    let has_new_rights = state.rights.reader().is_some_and(|reader| !reader.has_grant_of(identity));
+    let has_new_rights = state.rights.reader().is_some_and(|reader| !reader.has_same_grant(identity));
     let durable = state.durable.as_mut()?;
     let has_changed = is_new
         || !is_established
@@ -393,7 +399,7 @@ fn store_opening(
     durable.put(schema::USER.into(), schema::identity(identity).into());
     match will {
         Some(will) => durable.put(schema::WILL.into(), will.to_stored()),
-        // In a cluster, the store may still have a will that is published.
+        // In a cluster, the store may still hold a will that has already been published.
         None if has_will || state.replica.is_some() => durable.remove(schema::WILL.into()),
         None => {}
     }
@@ -404,9 +410,9 @@ fn store_opening(
     None
 }
 
-/// Stores the will of a session that ends with its connection, in case the process ends before the client disconnects.
-/// At QoS 0 nobody waits for the commit, because no publish of the client is durable before it.
-fn keep_will(storage: &NodeStorage, identity: &Identity, will: &Will) -> QueueId {
+/// Stores the will of a session that ends with its connection, in case the process exits before the client disconnects.
+/// At QoS 0 nothing waits for the commit, because none of the client's publishes can become durable before it.
+fn store_transient_will(storage: &NodeStorage, identity: &Identity, will: &Will) -> QueueId {
     let queue = storage.store().new_queue();
     let mut draft = Draft::default();
     draft.change(Change::Define { queue, name: schema::connection_name(&identity.client_id) });
@@ -416,14 +422,14 @@ fn keep_will(storage: &NodeStorage, identity: &Identity, will: &Will) -> QueueId
     queue
 }
 
-/// Makes the CONNACK wait until the will of a session that ends with its connection is durable, at QoS 1 and 2. A
-/// failed disk does not refuse the client. A hung disk does not delay the client while another node has the will.
+/// For a session that ends with its connection, holds the CONNACK until its QoS 1 or 2 will is durable. A failed disk
+/// does not cause the client to be rejected, and a hung disk does not delay it as long as another node has the will.
 pub(crate) fn await_stored_will(hub: &Arc<Hub>, session: &SharedSession) {
     let mut state = session.lock();
     if !state.will.has_queue() || !state.will.get().is_some_and(Will::is_at_least_once) {
         return;
     }
-    let Some(commit) = hub.plane.storage().and_then(NodeStorage::sync_unless_never) else { return };
+    let Some(commit) = hub.plane.storage().and_then(NodeStorage::flush_unless_background) else { return };
     let stored = Confirmation::of(1);
     state.attachment.add_gate([Arc::clone(&stored)]);
     let hub = Arc::clone(hub);
@@ -442,7 +448,7 @@ pub(crate) fn await_stored_will(hub: &Arc<Hub>, session: &SharedSession) {
 
 /// Returns the proof required for CONNACK: the session's queue exists and accepts messages.
 fn commit_opening(session_present: bool, queue: &Backlog<Queued>) -> Committed<Opening> {
-    let mut notifier = Notifier::default();
+    let mut notifier = CommitNotifier::default();
     let ack = notifier.open(Opening { session_present });
     notifier.record(ack, Ok(queue.confirm()));
     notifier.close(ack);

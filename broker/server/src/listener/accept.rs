@@ -1,9 +1,9 @@
-//! Listeners, which accept connections within the limits and start a task for each.
+//! Accepts connections, subject to the limits, and spawns a task for each.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use primer_diagnostic::Diagnostic;
-use primer_dial::deflate::{ACCEPTANCE, Inflating};
+use primer_dial::deflate::{ACCEPTANCE, InflateStream};
 use primer_mqtt::ReasonCode;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -11,10 +11,10 @@ use tokio::{
 };
 use tracing::Instrument;
 
-use super::{Acceptor, admission::CONNECTION_LIMIT, connect_packet::Refusal, handshake, overflow::Ticket};
+use super::{Acceptor, admission::CONNECTION_LIMIT, connect_packet::Refusal, handshake, overflow::HandshakeTicket};
 use crate::{
-    access::{Guard, connection_span},
-    connection::{Connection, admitted::Admitted, task::ConnectionTask},
+    access::{AccessGuard, connection_span},
+    connection::{Connection, admitted::AdmittedClient, task::ConnectionTask},
     lifecycle::events,
     limits,
     options::CertificateName,
@@ -22,7 +22,7 @@ use crate::{
     session::{authorization, hub::Hub},
     transport::{
         Tls,
-        origin::{Counted, Listener, Origin, Stream},
+        origin::{ConnectionSlot, Listener, Origin, Stream},
         silent_peers::{ActivityFlag, ActivityStream},
     },
 };
@@ -30,7 +30,7 @@ use crate::{
 const DAY_S: u64 = 24 * 3600;
 
 /// Logs a warning for each certificate of the listener that has expired or is about to.
-fn warn_of_expiry(hub: &Hub, listener: &Listener) {
+fn warn_about_expiry(hub: &Hub, listener: &Listener) {
     for expiry in listener.tls().map(Tls::expiries).unwrap_or_default() {
         if let Some(alarm) = expiry.alarm(&format!("listener {}", listener.name()), hub.plane.clock.unix_ms()) {
             tracing::warn!(reason = alarm.text, hint = alarm.hint, "TLS certificate needs renewal");
@@ -38,7 +38,7 @@ fn warn_of_expiry(hub: &Hub, listener: &Listener) {
     }
 }
 
-/// Lets the host program renew the listeners' certificates. Returns the remaining problems, by listener name.
+/// Lets the host application renew the listeners' certificates. Returns the remaining problems, by listener name.
 async fn renew_certificates(hub: &Hub, listeners: Vec<Arc<Listener>>) -> BTreeMap<String, Diagnostic> {
     let renewer = hub.certificate_renewal.renewer.get().cloned();
     let Some(renewer) = renewer.filter(|_| listeners.iter().any(|listener| listener.tls().is_some())) else {
@@ -55,7 +55,7 @@ async fn renew_certificates(hub: &Hub, listeners: Vec<Arc<Listener>>) -> BTreeMa
     primer::internal::system::spawn_blocking(renew).await.unwrap_or_default()
 }
 
-/// Replaces the problems of the listeners in `reported` with `current`, and logs the new ones.
+/// Replaces the problems recorded for the listeners in `reported` with `current`, and logs the new ones.
 fn report_problems(hub: &Hub, reported: &mut Vec<String>, current: BTreeMap<String, Diagnostic>) {
     let mut problems = hub.certificate_renewal.problems.lock();
     for (listener, Diagnostic { message, hint }) in &current {
@@ -68,16 +68,16 @@ fn report_problems(hub: &Hub, reported: &mut Vec<String>, current: BTreeMap<Stri
     problems.extend(current);
 }
 
-/// Loads or renews certificates that have changed, for new connections. `present` returns the listeners.
+/// Reloads or renews changed certificates for use by new connections. `present` returns the current listeners.
 pub(crate) async fn watch_certificates(hub: Arc<Hub>, present: impl Fn() -> Vec<Arc<Listener>>) {
     let mut warn_at = Instant::now();
     let mut reported = Vec::new();
     loop {
-        // The listeners are read under the lock, so that no listener returns that a reload has just removed.
+        // Read the listeners under the lock, so one that a reload has just removed is not added back.
         hub.diagnostics.certificates.lock().extend(present().iter().filter_map(|listener| listener.expiries()));
         if Instant::now() >= warn_at {
             warn_at += Duration::from_secs(DAY_S);
-            present().iter().for_each(|listener| warn_of_expiry(&hub, listener));
+            present().iter().for_each(|listener| warn_about_expiry(&hub, listener));
         }
         report_problems(&hub, &mut reported, renew_certificates(&hub, present()).await);
         sleep(limits::CERTIFICATE_LOOK_INTERVAL).await;
@@ -105,7 +105,7 @@ pub(crate) async fn watch_certificates(hub: Arc<Hub>, present: impl Fn() -> Vec<
     }
 }
 
-/// Starts a connection. If the listener has a PROXY header, TLS or WebSocket, these layers come first.
+/// Starts a connection, first handling the listener's PROXY header, TLS and WebSocket layers, if any.
 pub(crate) fn enter<S>(acceptor: &Arc<Acceptor>, stream: S, mut origin: Origin)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -122,7 +122,7 @@ where
     let stream = ActivityStream::new(stream, heard.clone());
     primer::internal::system::spawn(async move {
         let arrival = Arc::clone(&origin.arrival);
-        let entering = arrival.note_in(async {
+        let entering = arrival.record_arrivals_during(async {
             tokio::select! {
                 biased;
                 entered = timeout_at(deadline, origin.pass(stream, &heard)) => entered,
@@ -138,7 +138,7 @@ where
     });
 }
 
-/// Starts the task of a byte stream. A stream that gets no [`Ticket`] is dropped unread.
+/// Spawns the task for a byte stream. A stream that gets no [`HandshakeTicket`] is dropped unread.
 pub(crate) fn admit<S>(acceptor: &Arc<Acceptor>, stream: S, mut origin: Origin)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -150,32 +150,38 @@ where
 }
 
 /// Counts a connection. At the connection limit, returns `None` unless the client may turn out to be an administrator.
-fn count(acceptor: &Acceptor, origin: &mut Origin) -> Option<Ticket> {
+fn count(acceptor: &Acceptor, origin: &mut Origin) -> Option<HandshakeTicket> {
     let hub = &acceptor.hub;
     hub.stats.counters.totals.accepted.add(1);
-    if let Some(counted) = Counted::new(hub, origin) {
-        return Some(Ticket::WithinLimit(counted));
+    if let Some(counted) = ConnectionSlot::new(hub, origin) {
+        return Some(HandshakeTicket::WithinLimit(counted));
     }
     hub.stats.counters.totals.shed.add(1);
     origin.is_over_limit = true;
-    let can_authenticate = hub.access.authenticator.guard().is_some_and(Guard::can_authenticate)
+    let can_authenticate = hub.access.authenticator.guard().is_some_and(AccessGuard::can_authenticate)
         || origin.listener.options().certificate_name != CertificateName::Unused;
     can_authenticate.then(|| acceptor.overflow.enter(origin.peer.ip()))?
 }
 
-/// Starts the task that serves a byte stream from its CONNECT to its end.
-fn serve<S: Stream + 'static>(acceptor: Arc<Acceptor>, stream: S, origin: Origin, ticket: Ticket, deadline: Instant) {
+/// Spawns the task that serves a byte stream from CONNECT until it closes.
+fn serve<S: Stream + 'static>(
+    acceptor: Arc<Acceptor>,
+    stream: S,
+    origin: Origin,
+    ticket: HandshakeTicket,
+    deadline: Instant,
+) {
     let span = connection_span(origin.peer);
     let opening = Box::pin(open(acceptor, stream, origin, ticket, deadline).instrument(span));
     tokio::spawn(ConnectionTask::Opening(opening));
 }
 
-/// Opens the session of a byte stream. Returns `None` if the handshake fails, or if another task takes the connection.
+/// Opens the session for a byte stream. Returns `None` if the handshake fails or the connection moves to another task.
 async fn open<S: Stream + 'static>(
     acceptor: Arc<Acceptor>,
     mut stream: S,
     origin: Origin,
-    ticket: Ticket,
+    ticket: HandshakeTicket,
     deadline: Instant,
 ) -> Option<Connection<S>> {
     let hub = &acceptor.hub;
@@ -186,7 +192,7 @@ async fn open<S: Stream + 'static>(
     let mut first = Vec::with_capacity(512);
     let has_spoken = tokio::select! {
         biased;
-        read = timeout_at(deadline, origin.arrival.note_in(stream.read_buf(&mut first))) => matches!(read, Ok(Ok(1..))),
+        read = timeout_at(deadline, origin.arrival.record_arrivals_during(stream.read_buf(&mut first))) => matches!(read, Ok(Ok(1..))),
         () = ticket.evicted() => false,
         () = hub.shutdown.begun() => return None,
     };
@@ -196,7 +202,7 @@ async fn open<S: Stream + 'static>(
     }
     let shaken = tokio::select! {
         biased;
-        shaken = timeout_at(deadline, handshake::shake(&acceptor, &mut stream, &origin, first)) => shaken,
+        shaken = timeout_at(deadline, handshake::perform_handshake(&acceptor, &mut stream, &origin, first)) => shaken,
         () = ticket.evicted() => Ok(Err(Refusal::Refused(ReasonCode::SERVER_BUSY, CONNECTION_LIMIT.into()))),
         () = hub.shutdown.begun() => return None,
     };
@@ -216,18 +222,18 @@ async fn open<S: Stream + 'static>(
         }
     };
     let counted = match ticket {
-        Ticket::WithinLimit(counted) => counted,
-        Ticket::OverLimit(handshake) => {
+        HandshakeTicket::WithinLimit(counted) => counted,
+        HandshakeTicket::OverLimit(handshake) => {
             drop(handshake);
-            Counted::reserved(hub, &origin)
+            ConnectionSlot::reserved(hub, &origin)
         }
     };
     let Some(deposit) = admitted.offers_deflate.then(|| acceptor.reserve_decompressor()).flatten() else {
         return Some(begin(hub, stream, admitted, counted).await);
     };
-    // The connection notices by itself if the stream has failed.
+    // The connection will detect a failed stream on its own.
     let _ = timeout_at(deadline, async { stream.write_all(&[ACCEPTANCE]).await.and(stream.flush().await) }).await;
-    let stream: Box<dyn Stream> = Box::new(Inflating::new(stream));
+    let stream: Box<dyn Stream> = Box::new(InflateStream::new(stream));
     let task = ConnectionTask::Open(begin(hub, stream, admitted, counted).await);
     tokio::spawn(async move {
         task.await;
@@ -236,12 +242,18 @@ async fn open<S: Stream + 'static>(
     None
 }
 
-/// Creates the connection of an admitted client, and announces it.
-pub(crate) async fn begin<S: Stream>(hub: &Arc<Hub>, stream: S, admitted: Admitted, counted: Counted) -> Connection<S> {
+/// Creates and announces the connection for an admitted client.
+pub(crate) async fn begin<S: Stream>(
+    hub: &Arc<Hub>,
+    stream: S,
+    admitted: AdmittedClient,
+    counted: ConnectionSlot,
+) -> Connection<S> {
     let identity = Arc::clone(&admitted.identity);
     let terms = admitted.terms.clone();
     let session = Arc::clone(&admitted.session);
-    // `connected` must not overtake the `disconnected` of a takeover. Without subscribers, no CONNACK waits for that.
+    // `connected` must not overtake the `disconnected` from a takeover. If there are no subscribers, the CONNACK
+    // needn't wait for it.
     if events::is_watched_in_cluster(hub, &identity.client_id) {
         Box::pin(event_order::await_predecessor(&hub.plane, &hub.replication, &identity.client_id)).await;
     }

@@ -1,23 +1,23 @@
-//! Admission of an authenticated client at CONNECT: bans, the device registry, the rights of its will, and quotas.
+//! Admission checks for an authenticated client at CONNECT: bans, the device registry, will permissions and quotas.
 
 use std::{borrow::Cow, sync::Arc};
 
 use primer_mqtt::ReasonCode;
 
-use super::connect_packet::Request;
+use super::connect_packet::ConnectRequest;
 use crate::{
     access::{Denial, Grant, Identity, Issuer, Verification},
     bans,
     diagnostics::model::cut,
-    quotas::Permit,
+    quotas::QuotaPermit,
     session::{hub::Hub, will::Will},
     transport::origin::Origin,
 };
 
 pub(super) const CONNECTION_LIMIT: &str = "connection limit reached";
 
-/// Reason why a CONNECT is rejected.
-pub(super) struct Rejection {
+/// Why a CONNECT was rejected.
+pub(super) struct ConnectRejection {
     pub(super) reason: ReasonCode,
     /// Explanation for the client, the log and the incident.
     pub(super) why: Cow<'static, str>,
@@ -25,31 +25,31 @@ pub(super) struct Rejection {
     pub(super) topic: String,
 }
 
-impl Rejection {
+impl ConnectRejection {
     pub(super) fn new(reason: ReasonCode, why: impl Into<Cow<'static, str>>) -> Self {
         Self { reason, why: why.into(), topic: String::new() }
     }
 
-    fn of_will(topic: &str) -> Self {
+    fn will_not_authorized(topic: &str) -> Self {
         let why = format!("not authorized to publish to will topic {:?}", cut(topic));
         Self { topic: topic.to_owned(), ..Self::new(ReasonCode::NOT_AUTHORIZED, why) }
     }
 }
 
-impl From<Denial> for Rejection {
+impl From<Denial> for ConnectRejection {
     fn from((reason, why): Denial) -> Self {
         Self::new(reason, why)
     }
 }
 
-/// Returns the identity of an admitted client, or an error if the client may not have the session that it requests.
+/// Returns the admitted client's identity, or an error if it may not open the requested session.
 pub(super) fn judge(
     hub: &Hub,
-    request: &mut Request,
+    request: &mut ConnectRequest,
     origin: &Origin,
     verification: Verification,
     mut grant: Option<Grant>,
-) -> Result<(Arc<Identity>, Option<Permit>), Rejection> {
+) -> Result<(Arc<Identity>, Option<QuotaPermit>), ConnectRejection> {
     if origin.listener.names_clients_by_user() && grant.as_ref().is_none_or(|grant| grant.issuer != Issuer::Registry) {
         let why = "username required because this listener uses it as the client ID";
         request.client_id = request.username.clone().ok_or((ReasonCode::NOT_AUTHORIZED, why))?;
@@ -64,17 +64,20 @@ pub(super) fn judge(
         .map_err(|_| (ReasonCode::NOT_AUTHORIZED, "client ID or username is too long for the access rules"))?
         .map(Arc::new);
     if !origin.listener.keeps(&identity) {
-        return Err(Rejection::new(ReasonCode::SERVER_UNAVAILABLE, "listener was reconfigured during the handshake"));
+        return Err(ConnectRejection::new(
+            ReasonCode::SERVER_UNAVAILABLE,
+            "listener was reconfigured during the handshake",
+        ));
     }
     if bans::is_banned(&hub.plane.node, &identity) {
-        return Err(Rejection::new(ReasonCode::BANNED, "client ID, username or IP address is banned"));
+        return Err(ConnectRejection::new(ReasonCode::BANNED, "client ID, username or IP address is banned"));
     }
     hub.access.devices.service().map_or(Ok(()), |service| service.admit(&mut identity))?;
     if !Will::admit(hub, &identity, &mut request.will) {
-        return Err(Rejection::of_will(request.will.as_ref().map_or("", |will| will.topic())));
+        return Err(ConnectRejection::will_not_authorized(request.will.as_ref().map_or("", |will| will.topic())));
     }
     if origin.is_over_limit && !hub.reserve.admit_connection(hub, &identity) {
-        return Err(Rejection::new(ReasonCode::SERVER_BUSY, CONNECTION_LIMIT));
+        return Err(ConnectRejection::new(ReasonCode::SERVER_BUSY, CONNECTION_LIMIT));
     }
     let identity = Arc::new(identity);
     check_memory(hub, &identity)?;
@@ -97,7 +100,7 @@ fn check_memory(hub: &Hub, identity: &Arc<Identity>) -> Result<(), Denial> {
     if has_session || hub.reserve.admit(hub, identity) { Ok(()) } else { Err(denial) }
 }
 
-pub(crate) fn identity(request: &Request, origin: &Origin, verification: Verification) -> Identity {
+pub(crate) fn identity(request: &ConnectRequest, origin: &Origin, verification: Verification) -> Identity {
     Identity {
         client_id: Arc::clone(&request.client_id),
         username: request.username.clone(),
@@ -112,7 +115,7 @@ pub(crate) fn identity(request: &Request, origin: &Origin, verification: Verific
     }
 }
 
-/// An operator who gives a user name has the rights of that user.
-pub(crate) const fn is_operator(request: &Request, origin: &Origin) -> bool {
+/// An operator who provides a username gets that user's permissions instead.
+pub(crate) const fn is_operator(request: &ConnectRequest, origin: &Origin) -> bool {
     origin.is_operator && request.username.is_none()
 }

@@ -1,4 +1,4 @@
-//! Listening sockets: bound by the broker, or passed to the process.
+//! Listening sockets, either bound by the broker or inherited by the process.
 
 use std::{
     io::{self, ErrorKind},
@@ -12,14 +12,13 @@ use tokio::net::{TcpListener, UnixListener, UnixStream};
 
 use crate::{limits, options::Bind};
 
-/// A listening socket.
 #[derive(Debug)]
-pub(crate) enum Listening {
+pub(crate) enum ListeningSocket {
     Tcp(TcpListener),
     Unix(UnixListener, SocketPath),
 }
 
-impl Listening {
+impl ListeningSocket {
     /// Returns the address of a TCP socket.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         match self {
@@ -28,7 +27,7 @@ impl Listening {
         }
     }
 
-    /// Returns true if the kernel reports that the program at the other end runs as root or as the socket's owner.
+    /// Returns true if the kernel reports that the peer process is running as root or as the socket's owner.
     pub(crate) fn is_of_an_operator(&self, stream: &UnixStream) -> bool {
         const ROOT: u32 = 0;
         let Self::Unix(_, path) = self else { return false };
@@ -44,7 +43,7 @@ impl Listening {
     }
 }
 
-/// Path of a Unix socket. Dropping it removes the socket if this process has created it.
+/// The path of a Unix socket. Dropping it removes the socket if this process created it.
 #[derive(Debug)]
 pub(crate) struct SocketPath {
     path: PathBuf,
@@ -69,36 +68,36 @@ impl Drop for SocketPath {
     }
 }
 
-/// Binds a socket, or takes the socket that was passed. Returns `None` if the address is optional and the machine does
-/// not have it. `before` is the port of the previous listener.
-pub(crate) fn bind(bind: &Bind, before: Option<u16>) -> io::Result<Option<Listening>> {
+/// Binds a socket, or uses an inherited one. Returns `None` if the address is optional and not available on this
+/// machine. `before` is the previous listener's port.
+pub(crate) fn bind(bind: &Bind, before: Option<u16>) -> io::Result<Option<ListeningSocket>> {
     match bind {
-        Bind::Tcp(address) => bind_tcp(*address).map(|listener| Some(Listening::Tcp(listener))),
+        Bind::Tcp(address) => bind_tcp(*address).map(|listener| Some(ListeningSocket::Tcp(listener))),
         Bind::IfPresent(address) => {
             let mut address = *address;
             let follows = address.port() == 0 && before.is_some();
             address.set_port(before.filter(|_| follows).unwrap_or(address.port()));
             match tcp(address) {
-                Ok(listener) => Ok(Some(Listening::Tcp(listener))),
+                Ok(listener) => Ok(Some(ListeningSocket::Tcp(listener))),
                 Err(error) if is_absent(&error) || (follows && error.kind() == ErrorKind::AddrInUse) => Ok(None),
                 Err(error) => Err(error),
             }
         }
         Bind::Unix { path, mode } => {
             let listener = unix(path, *mode)?;
-            Ok(Some(Listening::Unix(listener, SocketPath::new(path.clone(), true))))
+            Ok(Some(ListeningSocket::Unix(listener, SocketPath::new(path.clone(), true))))
         }
         Bind::GivenTcp(listener) => {
             let listener = listener.try_clone()?;
             listener.set_nonblocking(true)?;
-            TcpListener::from_std(listener).map(|listener| Some(Listening::Tcp(listener)))
+            TcpListener::from_std(listener).map(|listener| Some(ListeningSocket::Tcp(listener)))
         }
         Bind::GivenUnix(listener) => {
             let listener = listener.try_clone()?;
             listener.set_nonblocking(true)?;
             let path = listener.local_addr().ok().and_then(|address| address.as_pathname().map(Path::to_path_buf));
             let listener = UnixListener::from_std(listener)?;
-            Ok(Some(Listening::Unix(listener, SocketPath::new(path.unwrap_or_default(), false))))
+            Ok(Some(ListeningSocket::Unix(listener, SocketPath::new(path.unwrap_or_default(), false))))
         }
     }
 }
@@ -132,23 +131,23 @@ pub(crate) fn is_absent(error: &io::Error) -> bool {
         || error.raw_os_error() == Some(NO_SUCH_FAMILY)
 }
 
-/// Returns true if no process listens on the socket any more. Any other error than a refusal, such as a full backlog,
-/// means that the socket is in use.
-fn is_left_behind(path: &Path) -> io::Result<bool> {
+/// Returns true if no process is listening on the socket anymore. Any error other than a refused connection, such as a
+/// full backlog, means the socket is in use.
+fn is_stale_socket(path: &Path) -> io::Result<bool> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
     let connected = socket.connect(&socket2::SockAddr::unix(path)?);
     Ok(connected.is_err_and(|error| matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound)))
 }
 
-/// Binds next to the path, sets the mode, and then moves the socket to the path. No client can connect before the mode
-/// is set, and a stale socket is replaced atomically.
+/// Binds to a temporary path, sets the mode, and then renames the socket into place. No client can connect before the
+/// mode is set, and a stale socket is replaced atomically.
 fn unix(path: &Path, mode: u32) -> io::Result<UnixListener> {
     match std::fs::symlink_metadata(path) {
         Ok(there) if !there.file_type().is_socket() => {
             return Err(io::Error::new(ErrorKind::AlreadyExists, "file exists and is not a socket"));
         }
-        Ok(_) if !is_left_behind(path)? => return Err(ErrorKind::AddrInUse.into()),
+        Ok(_) if !is_stale_socket(path)? => return Err(ErrorKind::AddrInUse.into()),
         _ => {}
     }
     let mut beside = path.as_os_str().to_owned();
@@ -164,7 +163,7 @@ fn unix(path: &Path, mode: u32) -> io::Result<UnixListener> {
             std::fs::rename(&beside, path)
         })();
         if let Err(error) = made {
-            // The file is of no use any more, and a leftover does no harm.
+            // Best-effort cleanup. A leftover file is harmless.
             let _ = std::fs::remove_file(&beside);
             return Err(error);
         }
@@ -182,7 +181,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_unix_socket_has_its_mode_replaces_one_left_behind_and_goes_with_its_listener() {
+    async fn unix_bind_sets_mode_replaces_stale_socket_and_cleans_up() {
         let folder = ScratchDir::new("bind");
         let path = folder.file("s");
         let how = Bind::Unix { path: path.clone(), mode: 0o640 };
@@ -202,7 +201,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_that_the_machine_has_not_is_left_out_where_that_is_allowed() {
+    async fn unavailable_optional_address_is_skipped() {
         let absent: SocketAddr = "[2001:db8::1]:0".parse().unwrap();
         assert!(bind(&Bind::IfPresent(absent), None).unwrap().is_none());
         assert!(bind(&Bind::Tcp(absent), None).is_err());
@@ -210,10 +209,10 @@ mod tests {
 
     #[tokio::test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback addresses other than 127.0.0.1")]
-    async fn the_second_loopback_address_has_the_port_of_the_first() {
+    async fn second_loopback_address_reuses_first_port() {
         let first = bind(&Bind::Tcp("127.0.0.1:0".parse().unwrap()), None).unwrap().unwrap();
         let port = first.address().unwrap().port();
-        // 127.0.0.2 stands for ::1, which not every machine has. Linux always has 127.0.0.2.
+        // 127.0.0.2 stands in for ::1, which not every machine has. Linux always has 127.0.0.2.
         let second = bind(&Bind::IfPresent("127.0.0.2:0".parse().unwrap()), Some(port)).unwrap().unwrap();
         assert_eq!(second.address().unwrap().port(), port);
         let taken = bind(&Bind::IfPresent("127.0.0.2:0".parse().unwrap()), Some(port)).unwrap();

@@ -1,4 +1,4 @@
-//! Contents of a CONNECT, and the refusals that come before any login.
+//! Parses a CONNECT, and handles the rejections that come before authentication.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -18,7 +18,7 @@ use crate::{
     access::{Credential, without_secret},
     access_control::AccessControl,
     diagnostics::{
-        incidents::{CONNECT_REFUSED, Event},
+        incidents::{CONNECT_REFUSED, IncidentEvent},
         model::Kind,
     },
     limits::{ASSIGNED_ID_BYTES, CONNECT_BYTES_MAX},
@@ -29,7 +29,7 @@ use crate::{
 
 pub(super) const NO_IDENTIFIER: &str = "failed to generate a client ID";
 
-/// Reason why a connection gets no session. The client has been informed as far as its protocol allows.
+/// Why a connection was not given a session. The client has been notified as far as its protocol allows.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error("connection lost: {0}")]
@@ -57,52 +57,55 @@ impl Hint for Refusal {
 }
 
 /// Contents of a CONNECT packet, copied from the read buffer.
-pub(crate) struct Request {
+pub(crate) struct ConnectRequest {
     pub(super) terms: Terms,
-    /// Limits of the connection, from one version of the options.
+    /// The connection's limits, taken from a single snapshot of the options.
     pub(crate) limits: ServerOptions,
     /// Value of [`Settings::reloads`](crate::settings::Settings::reloads) before any option was read for the client.
     pub(super) reloads: u16,
     pub(crate) client_id: Arc<str>,
     pub(crate) username: Option<Arc<str>>,
     pub(super) will: Option<Box<Will>>,
-    /// Data of the enhanced authentication.
+    /// Enhanced authentication data.
     pub(crate) data: Option<Vec<u8>>,
     pub(crate) password: Option<Vec<u8>>,
     /// Password or token, once the client is admitted.
     pub(crate) credential: Credential,
-    /// Name of this broker, if the client is the bridge of another Primer.
+    /// This broker's name, if the client is another Primer's bridge.
     pub(super) own_name: Option<BrokerName>,
     /// True if the client offers to compress all further packets.
     pub(super) offers_deflate: bool,
-    /// Number of unanswered messages that the client wants from each queue.
+    /// How many unacknowledged messages the client wants from each queue.
     pub(super) prefetch: Option<u32>,
 }
 
-/// A refusal, with the bytes that report it to the client.
-pub(super) struct Answer {
+/// A rejection, along with the bytes that report it to the client.
+pub(super) struct RejectionResponse {
     pub(crate) bytes: Vec<u8>,
     pub(crate) refusal: Refusal,
 }
 
-pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
+pub(super) fn parse_connect(hub: &Hub, buffer: &[u8]) -> Result<ConnectRequest, RejectionResponse> {
     let rules = Rules { role: Role::Server, version: None, max_packet_size: CONNECT_BYTES_MAX };
-    if let Some(error) = transport::looks_like(buffer) {
-        return Err(Answer { bytes: Vec::new(), refusal: Refusal::NotMqtt(error) });
+    if let Some(error) = transport::detect_other_protocol(buffer) {
+        return Err(RejectionResponse { bytes: Vec::new(), refusal: Refusal::NotMqtt(error) });
     }
     let connect = match codec::decode(buffer, &rules) {
         Ok(Decoded::Packet { packet: Packet::Connect(connect), .. }) => connect,
         Ok(_) => {
             let violation = Violation::protocol("MQTT-3.1.0-1", "first packet must be CONNECT");
-            return Err(Answer { bytes: Vec::new(), refusal: Refusal::Violation(violation) });
+            return Err(RejectionResponse { bytes: Vec::new(), refusal: Refusal::Violation(violation) });
         }
         Err(violation) => {
-            return Err(Answer { bytes: answer_to(&violation, buffer), refusal: Refusal::Violation(violation) });
+            return Err(RejectionResponse {
+                bytes: malformed_connect_response(&violation, buffer),
+                refusal: Refusal::Violation(violation),
+            });
         }
     };
     let refused = |reason, why: &'static str| {
         let detail = &format!("{reason}: {why}");
-        hub.diagnostics.note(&Event {
+        hub.diagnostics.note(&IncidentEvent {
             kind: Kind::Refusal,
             client: without_secret(connect.client_id),
             identity: None,
@@ -115,7 +118,7 @@ pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
         let told = connect.properties.request_problem_information().unwrap_or(true);
         let bytes_max = connect.properties.maximum_packet_size().unwrap_or(u32::MAX);
         refuse_connect(connect.version, reason, if told { why } else { "" }, bytes_max, &mut bytes);
-        Answer { bytes, refusal: Refusal::Refused(reason, why.into()) }
+        RejectionResponse { bytes, refusal: Refusal::Refused(reason, why.into()) }
     };
     if hub.shutdown.is_stopping() {
         return Err(refused(ReasonCode::SERVER_SHUTTING_DOWN, "broker is shutting down"));
@@ -127,8 +130,9 @@ pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
         "" => assigned_id().map_err(|reason| refused(reason, NO_IDENTIFIER))?,
         given => given.into(),
     };
-    let prefetch = prefetch_of(connect.properties).map_err(|why| refused(ReasonCode::IMPLEMENTATION_SPECIFIC, why))?;
-    Ok(Request {
+    let prefetch =
+        parse_prefetch(connect.properties).map_err(|why| refused(ReasonCode::IMPLEMENTATION_SPECIFIC, why))?;
+    Ok(ConnectRequest {
         prefetch,
         client_id,
         username: connect.username.and_then(|given| user_name(&hub.access, given)).map(Into::into),
@@ -137,24 +141,25 @@ pub(super) fn understand(hub: &Hub, buffer: &[u8]) -> Result<Request, Answer> {
         password: connect.password.map(<[u8]>::to_vec),
         credential: Credential::default(),
         own_name: is_marked(connect.properties).then(|| hub.loops.name(&hub.plane.node, hub.plane.clock.now_ms())),
-        offers_deflate: connect.properties.user_properties().any(|one| one == primer_dial::deflate::OFFER),
+        offers_deflate: connect.properties.user_properties().any(|property| property == primer_dial::deflate::OFFER),
         terms,
         limits,
         reloads,
     })
 }
 
-/// Returns the name of the user. An empty one is none, as in mosquitto: many libraries send it for an unset option.
+/// Returns the username. As in mosquitto, an empty one is treated as absent, because many libraries send it when the
+/// option is unset.
 ///
-/// A broker with twins removes the metrics that AWS's SDKs append to the name.
+/// If the broker serves twins, it strips the metrics that AWS's SDKs append to the name.
 fn user_name<'n>(access: &AccessControl, given: &'n str) -> Option<&'n str> {
     let with_metrics = given.split_once("?SDK=").filter(|_| access.devices.serves(SHADOW));
     let name = with_metrics.map_or(given, |(name, _)| name);
     Some(name).filter(|name| !name.is_empty())
 }
 
-/// Reads the user property `primer-prefetch` of a CONNECT.
-fn prefetch_of(properties: Properties<'_>) -> Result<Option<u32>, &'static str> {
+/// Parses the `primer-prefetch` user property in a CONNECT.
+fn parse_prefetch(properties: Properties<'_>) -> Result<Option<u32>, &'static str> {
     let given = properties.iter().find_map(|property| match property {
         Property::UserProperty("primer-prefetch", text) => Some(text.parse().ok().filter(|number| *number > 0)),
         _ => None,
@@ -164,7 +169,7 @@ fn prefetch_of(properties: Properties<'_>) -> Result<Option<u32>, &'static str> 
 
 /// Returns the response to a CONNECT that cannot be decoded. Before MQTT 5.0 there is none [MQTT-3.1.4-1], except for
 /// an unknown protocol version [MQTT-3.1.2-2].
-fn answer_to(violation: &Violation, buffer: &[u8]) -> Vec<u8> {
+fn malformed_connect_response(violation: &Violation, buffer: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     match codec::connect_level(buffer) {
         Some(level) if violation.reason == ReasonCode::UNSUPPORTED_PROTOCOL_VERSION => {
@@ -177,10 +182,10 @@ fn answer_to(violation: &Violation, buffer: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Returns a new client identifier that no other client has.
+/// Generates a unique client ID.
 pub(super) fn assigned_id() -> Result<Arc<str>, ReasonCode> {
     let mut random = [0_u8; ASSIGNED_ID_BYTES];
-    // Without random bytes from the system, the identifier could be in use, and its session would be taken over.
+    // Without random bytes, the ID could collide with another client's and take over its session.
     primer::internal::system::fill_secret(&mut random).map_err(|_| ReasonCode::SERVER_UNAVAILABLE)?;
     let mut id = String::from("auto-");
     for byte in random {

@@ -1,5 +1,5 @@
-//! The socket of a listener, with the task that accepts its connections. A reload can close the socket at once, or
-//! keep the socket and replace the listener.
+//! A listener's socket and its accept task. A reload can either close the socket immediately, or keep it and replace
+//! the listener.
 
 use std::{
     future::poll_fn,
@@ -20,7 +20,7 @@ use tokio::{
 use super::{
     Acceptor,
     accept::enter,
-    bind::{self, Listening},
+    bind::{self, ListeningSocket},
 };
 use crate::{
     diagnostics::model::ListenerRow,
@@ -31,7 +31,7 @@ use crate::{
     },
 };
 
-/// One opening of a socket. A closed endpoint is never opened again.
+/// A single lifetime of a socket. A closed endpoint is never reopened.
 #[derive(Debug)]
 pub(super) struct Endpoint {
     listener: Mutex<Arc<Listener>>,
@@ -41,29 +41,32 @@ pub(super) struct Endpoint {
 
 #[derive(Debug)]
 enum SocketState {
-    /// The machine does not have the address yet. A bridge, a VPN or DHCP may add the address after the boot.
+    /// The machine doesn't have the address yet. A network bridge, VPN or DHCP may add it after boot.
     Awaited,
-    Open(Listening),
-    /// Contains the former place, which the console shows while the broker stops.
+    Open(ListeningSocket),
+    /// Holds the former address, which the console shows during shutdown.
     Closed(Option<String>),
 }
 
-/// An accepted stream.
-enum Accepted {
+enum AcceptedStream {
     Tcp(TcpStream, SocketAddr),
     Unix { stream: UnixStream, is_of_an_operator: bool },
 }
 
 impl Endpoint {
-    /// Starts to accept connections. Without a socket, the endpoint first waits for its address.
-    pub(super) fn start(acceptor: &Arc<Acceptor>, listener: Arc<Listener>, socket: Option<Listening>) -> Arc<Self> {
+    /// Starts accepting connections. If there is no socket, first waits for the address to become available.
+    pub(super) fn start(
+        acceptor: &Arc<Acceptor>,
+        listener: Arc<Listener>,
+        socket: Option<ListeningSocket>,
+    ) -> Arc<Self> {
         let state = Mutex::new(socket.map_or(SocketState::Awaited, SocketState::Open));
         let endpoint = Arc::new(Self { listener: Mutex::new(listener), state, closed: Notify::new() });
         primer::internal::system::spawn(Arc::clone(&endpoint).run(Arc::clone(acceptor)));
         endpoint
     }
 
-    /// Returns the listener of new connections.
+    /// Returns the listener that handles new connections.
     pub(crate) fn listener(&self) -> Arc<Listener> {
         Arc::clone(&self.listener.lock())
     }
@@ -72,14 +75,14 @@ impl Endpoint {
         *self.listener.lock() = listener;
     }
 
-    /// Closes the socket, so that its address is free when the call returns. Connections stay.
+    /// Closes the socket, so its address is free when this returns. Existing connections stay open.
     pub(super) fn close(&self) {
         let place = self.place();
         *self.state.lock() = SocketState::Closed(place);
         self.closed.notify_one();
     }
 
-    /// Returns the bound address or path; `None` while the machine lacks the address.
+    /// Returns the bound address or path, or `None` while the address is unavailable.
     pub(crate) fn place(&self) -> Option<String> {
         match &*self.state.lock() {
             SocketState::Awaited => None,
@@ -100,7 +103,7 @@ impl Endpoint {
     async fn run(self: Arc<Self>, acceptor: Arc<Acceptor>) {
         let serving = async {
             self.await_address().await;
-            self.accept_all(&acceptor).await;
+            self.accept_loop(&acceptor).await;
         };
         tokio::select! {
             biased; // a flood of connections must not put off the end
@@ -109,7 +112,7 @@ impl Endpoint {
         }
     }
 
-    /// Retries the address until the machine has it.
+    /// Retries binding until the address becomes available.
     async fn await_address(&self) {
         let mut told = io::ErrorKind::AddrNotAvailable;
         while self.place().is_none() {
@@ -137,12 +140,12 @@ impl Endpoint {
         }
     }
 
-    async fn accept_all(&self, acceptor: &Arc<Acceptor>) {
+    async fn accept_loop(&self, acceptor: &Arc<Acceptor>) {
         let reserve = &acceptor.hub.reserve;
         let is_for_operators = || self.listener().options().trusts_operators;
         loop {
             let accepting = poll_fn(|cx| {
-                // The spares come first, or a waiting device would take the descriptor that an operator has just freed.
+                // Refill the spares first, or a waiting device would take the descriptor that an operator just freed.
                 if !is_for_operators() {
                     reserve.refill_spare_files();
                 }
@@ -156,7 +159,7 @@ impl Endpoint {
                         sleep(Duration::from_millis(wait_ms)).await; // further connections wait in the kernel's queue
                     }
                 }
-                Err(error) if is_of_the_peer(&error) => {}
+                Err(error) if is_connection_error(&error) => {}
                 Err(_) if is_for_operators() && reserve.close_spare_file(0) => {}
                 Err(error) => {
                     // No file descriptors or memory left. Existing connections continue, and new ones wait.
@@ -167,26 +170,26 @@ impl Endpoint {
         }
     }
 
-    /// Stays pending for a closed socket, whose task ends by [`Self::closed`].
-    fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<Accepted>> {
+    /// Stays pending for a closed socket. Its task is ended through [`Self::closed`].
+    fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<AcceptedStream>> {
         let state = self.state.lock();
         let SocketState::Open(listening) = &*state else { return Poll::Pending };
         let accepted = match listening {
-            Listening::Tcp(socket) => {
+            ListeningSocket::Tcp(socket) => {
                 let (stream, peer) = ready!(socket.poll_accept(cx))?;
                 // IPv4 clients of a listener on `::` appear with their IPv4 address.
-                Accepted::Tcp(stream, SocketAddr::new(peer.ip().to_canonical(), peer.port()))
+                AcceptedStream::Tcp(stream, SocketAddr::new(peer.ip().to_canonical(), peer.port()))
             }
-            Listening::Unix(socket, ..) => {
+            ListeningSocket::Unix(socket, ..) => {
                 let (stream, _) = ready!(socket.poll_accept(cx))?;
-                Accepted::Unix { is_of_an_operator: listening.is_of_an_operator(&stream), stream }
+                AcceptedStream::Unix { is_of_an_operator: listening.is_of_an_operator(&stream), stream }
             }
         };
         Poll::Ready(Ok(accepted))
     }
 }
 
-impl Accepted {
+impl AcceptedStream {
     fn enter(self, acceptor: &Arc<Acceptor>, listener: Arc<Listener>) {
         match self {
             Self::Tcp(stream, peer) => {
@@ -194,21 +197,21 @@ impl Accepted {
                     tracing::debug!(%error, %peer, "failed to set TCP_NODELAY");
                 }
                 let origin = Origin::new(&acceptor.order, peer, listener);
-                origin.arrival.note_when(|cx| stream.poll_read_ready(cx));
+                origin.arrival.record_when_readable(|cx| stream.poll_read_ready(cx));
                 enter(acceptor, Socket::new(stream), origin);
             }
             Self::Unix { stream, is_of_an_operator } => {
-                let origin = Origin::of_unix(&acceptor.order, is_of_an_operator, listener);
-                origin.arrival.note_when(|cx| stream.poll_read_ready(cx));
-                // Boxed like TLS and WebSocket, with which it then shares the code of a connection.
+                let origin = Origin::from_unix_socket(&acceptor.order, is_of_an_operator, listener);
+                origin.arrival.record_when_readable(|cx| stream.poll_read_ready(cx));
+                // Boxed like TLS and WebSocket streams, so they all share one instantiation of the connection code.
                 enter::<Box<dyn Stream>>(acceptor, Box::new(stream), origin);
             }
         }
     }
 }
 
-/// Returns true if the accepted connection itself caused the error. The next accept may succeed.
-fn is_of_the_peer(error: &io::Error) -> bool {
+/// Returns true if the error is specific to the connection being accepted, so the next accept may succeed.
+fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionReset, Interrupted};
     matches!(error.kind(), ConnectionAborted | ConnectionReset | Interrupted)
 }

@@ -1,11 +1,11 @@
-//! Handshake from an accepted byte stream to an open session: CONNECT, authentication, CONNACK.
+//! The handshake that turns an accepted byte stream into an open session: CONNECT, authentication and CONNACK.
 //!
-//! Plain sequential code with one time limit. The hot path begins afterwards, in `connection`.
+//! This is plain sequential code with a single timeout. The hot path starts afterward, in `connection`.
 
 use std::{hash::BuildHasher, sync::Arc};
 
 use primer::internal::frontend::Charge;
-use primer_access::Guess;
+use primer_access::HashedCredentials;
 use primer_mqtt::{
     ReasonCode, Version,
     auth::scram::METHOD,
@@ -16,8 +16,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{
     Acceptor,
-    admission::{Rejection, identity, is_operator, judge},
-    connect_packet::{Answer, NO_IDENTIFIER, Refusal, Request, assigned_id, understand},
+    admission::{ConnectRejection, identity, is_operator, judge},
+    connect_packet::{ConnectRequest, NO_IDENTIFIER, Refusal, RejectionResponse, assigned_id, parse_connect},
     readiness,
 };
 use crate::{
@@ -27,18 +27,18 @@ use crate::{
     auth::{
         login_throttle::LoginAttempt,
         password::{Admission, Login, is_device},
-        scram::{Exchange, Reply},
+        scram::{Reply, ScramExchange},
     },
     cluster::{client_ids, connecting},
-    connection::admitted::Admitted,
+    connection::admitted::AdmittedClient,
     diagnostics::{
-        incidents::{CONNECT_REFUSED, Event},
+        incidents::{CONNECT_REFUSED, IncidentEvent},
         model::Kind,
     },
-    lifecycle::opening::{self, NotOpened, SessionRequest},
+    lifecycle::opening::{self, OpenSessionError, SessionRequest},
     limits::{CONNECT_BYTES_MAX, LINGER, STRANGER_BYTES_FREE},
     loops::VIA,
-    quotas::Permit,
+    quotas::QuotaPermit,
     session::{
         SharedSession, authorization,
         hub::{Hub, Plane},
@@ -50,18 +50,18 @@ use crate::{
     },
 };
 
-/// Carries out the whole handshake. `buffer` contains the first bytes. The caller limits the time.
-pub(crate) async fn shake(
+/// Performs the whole handshake. `buffer` holds the first bytes. The caller applies the timeout.
+pub(crate) async fn perform_handshake(
     acceptor: &Acceptor,
     stream: &mut dyn Stream,
     origin: &Origin,
     mut buffer: Vec<u8>,
-) -> Result<Admitted, Refusal> {
+) -> Result<AdmittedClient, Refusal> {
     let hub = &*acceptor.hub;
-    let used = origin.arrival.note_in(read_packet(acceptor, stream, &mut buffer, None)).await?;
-    let mut request = match understand(hub, &buffer) {
+    let used = origin.arrival.record_arrivals_during(read_packet(acceptor, stream, &mut buffer, None)).await?;
+    let mut request = match parse_connect(hub, &buffer) {
         Ok(request) => request,
-        Err(answer) => return refuse_packet(&hub.stats, stream, answer).await,
+        Err(answer) => return reject_first_packet(&hub.stats, stream, answer).await,
     };
     hub.stats.counters.totals.packets_received.add(1);
     buffer.drain(..used);
@@ -74,14 +74,14 @@ pub(crate) async fn shake(
         return Err(Refusal::Abandoned);
     }
     if !is_operator(&request, origin) && !new_node::has_accounts(&acceptor.hub).await {
-        let rejection = Rejection::new(ReasonCode::SERVER_UNAVAILABLE, new_node::REFUSAL);
+        let rejection = ConnectRejection::new(ReasonCode::SERVER_UNAVAILABLE, new_node::REFUSAL);
         return refuse(hub, stream, &request, origin, rejection).await;
     }
     let asked_at = hub.access.changes();
 
     let mut last_data = None;
     let mut admission = (Verification::Proven, None);
-    let turn = wait_for_turn(acceptor, &request, origin).await;
+    let turn = wait_for_login_slot(acceptor, &request, origin).await;
     if request.terms.authentication_method.is_none() {
         match admit(&hub.plane, &hub.access, &mut request, origin, turn).await {
             Ok(admitted) => admission = admitted,
@@ -89,18 +89,19 @@ pub(crate) async fn shake(
         }
     } else if hub.access.authenticator.is_realm(origin.listener.name()) {
         let why = "this listener only supports password authentication";
-        return refuse(hub, stream, &request, origin, Rejection::new(ReasonCode::BAD_AUTHENTICATION_METHOD, why)).await;
+        let rejection = ConnectRejection::new(ReasonCode::BAD_AUTHENTICATION_METHOD, why);
+        return refuse(hub, stream, &request, origin, rejection).await;
     } else {
         match authenticate(acceptor, stream, &mut buffer, &request).await {
             Ok((username, data)) => {
-                end_turn(turn, Ok(()), ReasonCode::NOT_AUTHORIZED);
+                record_login_outcome(turn, Ok(()), ReasonCode::NOT_AUTHORIZED);
                 request.credential = hub.access.authenticator.credential(origin.listener.name(), Some(&username), &[]);
                 request.username = Some(username);
                 last_data = Some(data);
             }
             Err(Refusal::Refused(reason, why)) => {
-                end_turn(turn, Err(reason), ReasonCode::NOT_AUTHORIZED);
-                return refuse(hub, stream, &request, origin, Rejection::new(reason, why)).await;
+                record_login_outcome(turn, Err(reason), ReasonCode::NOT_AUTHORIZED);
+                return refuse(hub, stream, &request, origin, ConnectRejection::new(reason, why)).await;
             }
             Err(other) => return Err(other), // an aborted exchange reveals nothing about the password
         }
@@ -110,55 +111,58 @@ pub(crate) async fn shake(
         Ok(admitted) => admitted,
         Err(rejection) => return refuse(hub, stream, &request, origin, rejection).await,
     };
-    let opened = open(&acceptor.hub, &identity, &request, origin, last_data.as_deref(), !buffer.is_empty()).await;
-    match opened {
+    match open(&acceptor.hub, &identity, &request, origin, last_data.as_deref(), !buffer.is_empty()).await {
         Ok(session) => {
-            // An update of all sessions or a ban in the meantime may have missed this connection.
+            // A sweep over all sessions, or a ban, may have missed this connection in the meantime.
             if hub.access.changes() != asked_at {
                 authorization::access_changed(hub, &mut session.lock());
             }
             Ok(admitted(request, session, identity, permit, buffer))
         }
-        Err(NotOpened::Refused(reason, why)) => {
-            refuse(hub, stream, &request, origin, Rejection::new(reason, why)).await
+        Err(OpenSessionError::Refused(reason, why)) => {
+            refuse(hub, stream, &request, origin, ConnectRejection::new(reason, why)).await
         }
-        Err(NotOpened::Overtaken(will_action)) => {
-            say_last(stream, &will_action).await?;
+        Err(OpenSessionError::Overtaken(will_action)) => {
+            send_final_packet(stream, &will_action).await?;
             Err(Refusal::Overtaken)
         }
     }
 }
 
-/// Answers a first packet that is refused before any login.
-async fn refuse_packet(stats: &Stats, stream: &mut dyn Stream, answer: Answer) -> Result<Admitted, Refusal> {
-    let Answer { bytes, refusal } = answer;
+/// Responds to a first packet that is rejected before authentication.
+async fn reject_first_packet(
+    stats: &Stats,
+    stream: &mut dyn Stream,
+    answer: RejectionResponse,
+) -> Result<AdmittedClient, Refusal> {
+    let RejectionResponse { bytes, refusal } = answer;
     let reason = if let Refusal::Refused(reason, _) = refusal { reason } else { ReasonCode::PROTOCOL_ERROR };
     stats.counters.refused_connects.add(reason.name());
-    say_last(stream, &bytes).await?;
+    send_final_packet(stream, &bytes).await?;
     Err(refusal)
 }
 
 fn admitted(
-    request: Request,
+    request: ConnectRequest,
     session: Arc<SharedSession>,
     identity: Arc<Identity>,
-    permit: Option<Permit>,
+    permit: Option<QuotaPermit>,
     rest: Vec<u8>,
-) -> Admitted {
-    let Request { terms, limits, reloads, offers_deflate, .. } = request;
+) -> AdmittedClient {
+    let ConnectRequest { terms, limits, reloads, offers_deflate, .. } = request;
     let offers_deflate = offers_deflate && rest.is_empty();
     let packet_bytes_max = limits.packet_bytes_max;
-    Admitted { session, identity, terms, packet_bytes_max, reloads, permit, rest, offers_deflate }
+    AdmittedClient { session, identity, terms, packet_bytes_max, reloads, permit, rest, offers_deflate }
 }
 
 async fn open(
     hub: &Arc<Hub>,
     identity: &Arc<Identity>,
-    request: &Request,
+    request: &ConnectRequest,
     origin: &Origin,
     data: Option<&[u8]>,
     has_more: bool,
-) -> Result<Arc<SharedSession>, NotOpened> {
+) -> Result<Arc<SharedSession>, OpenSessionError> {
     let greeting = ConnAckOptions {
         user_property: request.own_name.as_ref().map(|name| (VIA, name.as_str())),
         assigned_client_id: request.terms.assign_client_id.then_some(&*request.client_id),
@@ -169,11 +173,11 @@ async fn open(
     let arrival = &*origin.arrival;
     if hub.plane.node.cluster().is_some() {
         if let Some(why) = readiness::refusal(hub, identity, terms.session_expiry_s) {
-            return Err(NotOpened::Refused(ReasonCode::SERVER_UNAVAILABLE, why));
+            return Err(OpenSessionError::Refused(ReasonCode::SERVER_UNAVAILABLE, why));
         }
-        Box::pin(connecting::use_links(&hub.plane, &hub.tenants, identity, will)).await;
+        Box::pin(connecting::charge_link_usage(&hub.plane, &hub.tenants, identity, will)).await;
         if !client_ids::is_fresh(identity, terms)
-            && Box::pin(client_ids::is_anothers_elsewhere(&hub.plane, &hub.registry, identity)).await
+            && Box::pin(client_ids::is_owned_by_other_user_remotely(&hub.plane, &hub.registry, identity)).await
         {
             return Err(opening::ANOTHERS);
         }
@@ -191,28 +195,29 @@ async fn open(
 async fn refuse(
     hub: &Hub,
     stream: &mut dyn Stream,
-    request: &Request,
+    request: &ConnectRequest,
     origin: &Origin,
-    Rejection { reason, why, topic }: Rejection,
-) -> Result<Admitted, Refusal> {
+    ConnectRejection { reason, why, topic }: ConnectRejection,
+) -> Result<AdmittedClient, Refusal> {
     let terms = &request.terms;
     let mut shown = identity(request, origin, Verification::Claimed);
     shown.client_id = without_secret(&shown.client_id).into();
     shown.username = shown.username.as_deref().map(|name| without_secret(name).into());
     let detail = format!("{reason}: {why}");
-    hub.diagnostics.note(&Event { topic: &topic, ..Event::of(Kind::Refusal, &shown, CONNECT_REFUSED, &detail) });
+    hub.diagnostics
+        .note(&IncidentEvent { topic: &topic, ..IncidentEvent::of(Kind::Refusal, &shown, CONNECT_REFUSED, &detail) });
     hub.access.devices.service().inspect(|service| service.handle_refusal(&request.client_id));
     hub.stats.counters.refused_connects.add(reason.name());
     let mut bytes = Vec::new();
     let reason_string = if terms.problem_information { &*why } else { "" };
     refuse_connect(terms.version, reason, reason_string, terms.packet_bytes_max, &mut bytes);
-    say_last(stream, &bytes).await?;
+    send_final_packet(stream, &bytes).await?;
     Err(Refusal::Refused(reason, why))
 }
 
-/// Writes the last packet and waits until the client has closed, because a TCP reset could discard the packet. The
-/// caller limits the time.
-async fn say_last(stream: &mut dyn Stream, bytes: &[u8]) -> std::io::Result<()> {
+/// Writes the final packet and waits for the client to close, because a TCP reset could discard the packet. The caller
+/// applies the timeout.
+async fn send_final_packet(stream: &mut dyn Stream, bytes: &[u8]) -> std::io::Result<()> {
     if bytes.is_empty() {
         return Ok(());
     }
@@ -221,8 +226,8 @@ async fn say_last(stream: &mut dyn Stream, bytes: &[u8]) -> std::io::Result<()> 
     tokio::time::timeout(LINGER, drain(stream)).await.unwrap_or(Ok(()))
 }
 
-/// Reads until the buffer begins with a complete packet, and returns the packet's length. An invalid packet counts as
-/// complete; the caller finds the fault when decoding.
+/// Reads until the buffer starts with a complete packet, and returns its length. An invalid packet is treated as
+/// complete; the caller detects the error when decoding it.
 async fn read_packet(
     acceptor: &Acceptor,
     stream: &mut dyn Stream,
@@ -230,7 +235,7 @@ async fn read_packet(
     version: Option<Version>,
 ) -> Result<usize, Refusal> {
     let rules = Rules { role: Role::Server, version, max_packet_size: CONNECT_BYTES_MAX };
-    let mut gathered = Gathered { acceptor, charges: Default::default() };
+    let mut gathered = HandshakeBufferCharge { acceptor, charges: Default::default() };
     loop {
         if !buffer.is_empty() {
             match codec::decode(buffer, &rules) {
@@ -251,15 +256,15 @@ async fn read_packet(
     }
 }
 
-/// Memory for a large packet from a client that is not authenticated yet. Dropping it releases the memory from the
-/// budgets, even if the packet never arrives completely.
-struct Gathered<'a> {
+/// Accounts for the memory used by a large packet from an unauthenticated client. Dropping it releases the charges,
+/// even if the packet never fully arrives.
+struct HandshakeBufferCharge<'a> {
     acceptor: &'a Acceptor,
-    /// Charges on the node's budget, and on the part of it for unauthenticated clients.
+    /// Charges against the node's budget, and against its share for unauthenticated clients.
     charges: [Charge; 2],
 }
 
-impl Gathered<'_> {
+impl HandshakeBufferCharge<'_> {
     fn charge(&mut self, bytes: usize) {
         for (charge, budget) in self.charges.iter_mut().zip([&self.acceptor.hub.plane.budget, &self.acceptor.strangers])
         {
@@ -268,14 +273,19 @@ impl Gathered<'_> {
     }
 }
 
-impl Drop for Gathered<'_> {
+impl Drop for HandshakeBufferCharge<'_> {
     fn drop(&mut self) {
         self.charge(0);
     }
 }
 
-/// Waits until the address may try a password; `None` if there is no password to check. The caller limits the time.
-async fn wait_for_turn<'h>(acceptor: &'h Acceptor, request: &Request, origin: &Origin) -> Option<LoginAttempt<'h>> {
+/// Waits until the address may attempt a password. Returns `None` if there is no password to check. The caller applies
+/// the timeout.
+async fn wait_for_login_slot<'h>(
+    acceptor: &'h Acceptor,
+    request: &ConnectRequest,
+    origin: &Origin,
+) -> Option<LoginAttempt<'h>> {
     let method = request.terms.authentication_method.as_deref();
     if method.is_some_and(|method| method != METHOD) {
         return None; // the method does not exist, so there is nothing to check
@@ -289,42 +299,42 @@ async fn wait_for_turn<'h>(acceptor: &'h Acceptor, request: &Request, origin: &O
             if is_device(&acceptor.hub.access, name, password) {
                 return None;
             }
-            Guess { user: hash(name.as_bytes()), password: hash(password) }
+            HashedCredentials { user: hash(name.as_bytes()), password: hash(password) }
         }
-        // The exchange contains the user name, but never the password. The address identifies known clients instead.
-        None if has_method => Guess {
-            user: hash(name_of_exchange(request.data.as_deref().unwrap_or_default())),
-            password: acceptor.hub.hasher.hash_one(origin.guesses_as()),
+        // The exchange contains the username but never the password, so the address identifies known clients instead.
+        None if has_method => HashedCredentials {
+            user: hash(scram_username(request.data.as_deref().unwrap_or_default())),
+            password: acceptor.hub.hasher.hash_one(origin.throttle_address()),
         },
         None => return None,
     };
-    Some(acceptor.login_throttle.wait(&acceptor.hub.plane.clock, origin.guesses_as(), guess).await)
+    Some(acceptor.login_throttle.wait(&acceptor.hub.plane.clock, origin.throttle_address(), guess).await)
 }
 
-/// Returns the user name in the first message of an exchange (RFC 5802, section 7), without decoding it.
-fn name_of_exchange(message: &[u8]) -> &[u8] {
+/// Returns the undecoded username from the first message of an exchange (RFC 5802, section 7).
+fn scram_username(message: &[u8]) -> &[u8] {
     message.split(|byte| *byte == b',').find_map(|part| part.strip_prefix(b"n=")).unwrap_or_default()
 }
 
-/// Records a correct or a wrong password. Refusals for other reasons are not recorded.
-fn end_turn(turn: Option<LoginAttempt<'_>>, outcome: Result<(), ReasonCode>, wrong: ReasonCode) {
+/// Records whether the password was correct. Rejections for other reasons are not recorded.
+fn record_login_outcome(turn: Option<LoginAttempt<'_>>, outcome: Result<(), ReasonCode>, wrong: ReasonCode) {
     match (turn, outcome) {
-        (Some(turn), Ok(())) => turn.was_right(),
-        (Some(turn), Err(reason)) if reason == wrong => turn.was_wrong(),
+        (Some(turn), Ok(())) => turn.record_success(),
+        (Some(turn), Err(reason)) if reason == wrong => turn.record_failure(),
         _ => {}
     }
 }
 
-/// Checks the user name and the password, and records the outcome for the login throttle.
+/// Checks the username and password, and records the outcome for the login throttle.
 pub(super) async fn admit(
     plane: &Plane,
     access: &AccessControl,
-    request: &mut Request,
+    request: &mut ConnectRequest,
     origin: &Origin,
     turn: Option<LoginAttempt<'_>>,
 ) -> Result<(Verification, Option<Grant>), Denial> {
     let username = request.username.clone();
-    // An authority has to judge the client identifier that the session will have.
+    // An auth provider must check the client ID that the session will actually use.
     let by_user = username.clone().filter(|_| origin.listener.names_clients_by_user());
     let client_id = by_user.unwrap_or_else(|| Arc::clone(&request.client_id));
     if origin.certified.is_none() {
@@ -333,9 +343,10 @@ pub(super) async fn admit(
     }
     let login = Login { client_id, username, password: request.password.take(), origin: origin.clone() };
     let admitted = login.check(plane, access, turn.as_ref()).await;
-    let is_stranger = admitted.as_ref().is_ok_and(|one| one.grant.as_ref().is_some_and(Grant::is_to_provision));
+    let is_stranger =
+        admitted.as_ref().is_ok_and(|login| login.grant.as_ref().is_some_and(Grant::is_provisioning_grant));
     let outcome = admitted.as_ref().map(drop).map_err(|denial| denial.0);
-    end_turn(turn.filter(|_| !is_stranger), outcome, ReasonCode::BAD_USER_NAME_OR_PASSWORD);
+    record_login_outcome(turn.filter(|_| !is_stranger), outcome, ReasonCode::BAD_USER_NAME_OR_PASSWORD);
     let Admission { client_id, username, verification, grant } = admitted?;
     request.username = username;
     if is_stranger {
@@ -353,12 +364,12 @@ async fn authenticate(
     acceptor: &Acceptor,
     stream: &mut dyn Stream,
     buffer: &mut Vec<u8>,
-    request: &Request,
+    request: &ConnectRequest,
 ) -> Result<(Arc<str>, Vec<u8>), Refusal> {
     let hub = &*acceptor.hub;
     let refused = |reason| Refusal::Refused(reason, "enhanced authentication failed".into());
     let method = request.terms.authentication_method.as_deref().unwrap_or_default();
-    let mut exchange = Exchange::begin(&hub.access, method).map_err(refused)?;
+    let mut exchange = ScramExchange::begin(&hub.access, method).map_err(refused)?;
     let mut data = request.data.clone().unwrap_or_default();
     loop {
         match exchange.step(&hub.access, &data).map_err(refused)? {

@@ -1,6 +1,6 @@
-//! Connections before they have a session: the listening sockets, the handshake, and the admission of a client.
+//! Everything that happens before a connection has a session: listening sockets, the handshake and client admission.
 //!
-//! [`Acceptor`] is the state that listeners and handshakes share.
+//! [`Acceptor`] holds the state shared by listeners and handshakes.
 
 pub(crate) mod accept;
 pub(crate) mod admission;
@@ -15,36 +15,36 @@ pub(crate) mod set;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use primer::internal::frontend::{Budget, Deposit};
+use primer::internal::frontend::{Budget, BudgetGuard};
 use primer_dial::deflate::INFLATING_BYTES;
 
-use self::{overflow::Overflow, set::Listeners};
+use self::{overflow::OverflowHandshakes, set::Listeners};
 use crate::{
     auth::login_throttle::LoginThrottle,
-    lifecycle::arrival_order::Order,
+    lifecycle::arrival_order::ArrivalCounter,
     limits::{DECOMPRESSORS_SHARE, STRANGERS_SHARE},
     session::hub::Hub,
-    token_bucket::Bucket,
+    token_bucket::TokenBucket,
 };
 
-/// State that listeners and handshakes share. Connections with a session need only the [`Hub`].
+/// State shared by listeners and handshakes. Connections with a session only need the [`Hub`].
 pub(crate) struct Acceptor {
     pub(crate) hub: Arc<Hub>,
     pub(crate) listeners: Listeners,
     /// Order in which connections and their CONNECT packets arrived.
-    pub(crate) order: Arc<Order>,
-    pub(crate) accept_rate: Mutex<Bucket>,
-    /// Memory for large packets of clients that are not authenticated yet.
+    pub(crate) order: Arc<ArrivalCounter>,
+    pub(crate) accept_rate: Mutex<TokenBucket>,
+    /// Memory budget for large packets from unauthenticated clients.
     pub(crate) strangers: Budget,
     /// Memory used by the decompressors of all connections.
     decompressors: Arc<Budget>,
     pub(crate) login_throttle: LoginThrottle,
-    overflow: Overflow,
+    overflow: OverflowHandshakes,
 }
 
 impl Acceptor {
     pub(crate) fn new(hub: Arc<Hub>) -> Self {
-        let accept_rate = Mutex::new(Bucket::new(hub.settings.options().connection_rate_max));
+        let accept_rate = Mutex::new(TokenBucket::new(hub.settings.options().connection_rate_max));
         let strangers = Budget::new(hub.plane.budget.limit() / STRANGERS_SHARE);
         let login_throttle = LoginThrottle::new(hub.plane.budget.limit());
         Self {
@@ -55,21 +55,21 @@ impl Acceptor {
             strangers,
             decompressors: Arc::new(Budget::new(usize::MAX)),
             login_throttle,
-            overflow: Overflow::default(),
+            overflow: OverflowHandshakes::default(),
         }
     }
 
     /// Reserves memory for one connection's decompressor. Returns `None` if the connection must stay uncompressed.
-    fn reserve_decompressor(&self) -> Option<Deposit> {
+    fn reserve_decompressor(&self) -> Option<BudgetGuard> {
         let budget = &self.hub.plane.budget;
-        let deposit = Deposit::new(&self.decompressors, INFLATING_BYTES).and(budget, INFLATING_BYTES);
+        let deposit = BudgetGuard::new(&self.decompressors, INFLATING_BYTES).and(budget, INFLATING_BYTES);
         (self.decompressors.used() <= budget.limit() / DECOMPRESSORS_SHARE && !budget.is_short()).then_some(deposit)
     }
 
-    /// Applies new limits of the hub.
-    pub(crate) fn follow_options(&self) {
+    /// Applies the hub's current limits.
+    pub(crate) fn apply_current_limits(&self) {
         let hub = &self.hub;
-        *self.accept_rate.lock() = Bucket::new(hub.settings.options().connection_rate_max);
+        *self.accept_rate.lock() = TokenBucket::new(hub.settings.options().connection_rate_max);
         self.strangers.set_limit(hub.plane.budget.limit() / STRANGERS_SHARE);
     }
 }

@@ -13,7 +13,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::{access::network_of, transport::origin::Counted};
+use crate::{access::customer_network, transport::origin::ConnectionSlot};
 
 const HANDSHAKES_MAX: usize = 16;
 
@@ -22,12 +22,12 @@ const CLOSING_MAX: usize = 8;
 
 /// Permission for a new connection to start its handshake.
 #[derive(Debug)]
-pub(crate) enum Ticket {
-    WithinLimit(Counted),
-    OverLimit(Arc<Handshake>),
+pub(crate) enum HandshakeTicket {
+    WithinLimit(ConnectionSlot),
+    OverLimit(Arc<OverflowHandshake>),
 }
 
-impl Ticket {
+impl HandshakeTicket {
     /// Completes when the connection must close in favor of a newer one.
     pub(crate) async fn evicted(&self) {
         match self {
@@ -38,7 +38,7 @@ impl Ticket {
 }
 
 #[derive(Debug)]
-pub(crate) struct Handshake {
+pub(crate) struct OverflowHandshake {
     network: IpAddr,
     is_evicted: AtomicBool,
     eviction: Notify,
@@ -46,12 +46,12 @@ pub(crate) struct Handshake {
 
 /// Handshakes in progress beyond the connection limit, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Overflow(Mutex<Vec<Weak<Handshake>>>);
+pub(crate) struct OverflowHandshakes(Mutex<Vec<Weak<OverflowHandshake>>>);
 
-impl Overflow {
+impl OverflowHandshakes {
     /// Adds a handshake. If there are too many, evicts the oldest one from the address that has the most, so that idle
     /// sockets cannot lock anyone out. Returns `None` if connections arrive faster than evicted ones close.
-    pub(crate) fn enter(&self, peer: IpAddr) -> Option<Ticket> {
+    pub(crate) fn enter(&self, peer: IpAddr) -> Option<HandshakeTicket> {
         let mut all = self.0.lock();
         all.retain(|handshake| handshake.strong_count() > 0);
         if all.len() >= HANDSHAKES_MAX + CLOSING_MAX {
@@ -66,9 +66,12 @@ impl Overflow {
             victim.is_evicted.store(true, Relaxed);
             victim.eviction.notify_one();
         }
-        let handshake =
-            Arc::new(Handshake { network: network_of(peer), is_evicted: false.into(), eviction: Notify::new() });
+        let handshake = Arc::new(OverflowHandshake {
+            network: customer_network(peer),
+            is_evicted: false.into(),
+            eviction: Notify::new(),
+        });
         all.push(Arc::downgrade(&handshake));
-        Some(Ticket::OverLimit(handshake))
+        Some(HandshakeTicket::OverLimit(handshake))
     }
 }

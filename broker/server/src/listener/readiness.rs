@@ -1,8 +1,8 @@
-//! The one meaning of *ready*: a device that connects to this node now is served.
+//! Defines readiness: a node is *ready* if a device that connects to it now will be served.
 //!
-//! `/readyz`, `primer health`, the metrics and systemd all show these checks. Other nodes do not count in them, because
-//! each side of a partition goes on. They decide only whether a node with a failing store sends its clients away: a
-//! poor service is better than none.
+//! `/readyz`, `primer health`, the metrics and systemd all report these checks. The state of other nodes doesn't affect
+//! them, because each side of a partition keeps running. It only determines whether a node with a failing store
+//! redirects its clients, since degraded service is better than none.
 
 use std::{
     sync::{Arc, Weak, atomic::Ordering},
@@ -23,7 +23,7 @@ use crate::{
     access::Identity,
     access_control::AccessControl,
     accounts::new_node,
-    cluster::leaving::{is_command_line, send_clients_away},
+    cluster::leaving::{is_command_line, redirect_clients},
     options::{CertificateName, ListenerOptions},
     session::{
         hub::{Hub, Plane},
@@ -34,12 +34,13 @@ use crate::{
     transport::origin::connections_max,
 };
 
-/// Time without a turn of the timers after which the broker is stuck, in milliseconds.
+/// The broker is considered stalled if the timers have not run for this long, in milliseconds.
 const STUCK_MS: u64 = 30_000;
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Number of looks in a row after which a trouble lasts: 2 seconds. A store gets over a single fault sooner.
+/// Number of consecutive checks after which a problem is considered persistent (2 seconds). A store recovers from a
+/// single fault sooner than that.
 const LASTING_LOOKS: u32 = 5;
 
 const NO_LOGINS: &str = "no users are configured, so clients cannot log in (hint: run `primer user create NAME`, \
@@ -55,15 +56,15 @@ primer::internal::requests! {
     CheckHealth {}
 }
 
-/// Readiness of a node.
+/// The result of a readiness check.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Health {
     /// Reasons why the node is not ready; empty if it is.
     pub faults: Vec<String>,
 }
 
-/// Checks by name, each with the reason of its failure.
-pub type Checks = [(&'static str, Option<String>); 8];
+/// Named checks, each with its failure reason if it failed.
+pub type ReadinessChecks = [(&'static str, Option<String>); 8];
 
 pub(crate) fn router(acceptor: Weak<Acceptor>) -> Router<Arc<Acceptor>> {
     Router::new(move || acceptor.upgrade()).on(check_health)
@@ -73,15 +74,15 @@ async fn check_health(acceptor: Arc<Acceptor>, _: CheckHealth) -> Result<Health,
     Ok(Health { faults: check(&acceptor).into_iter().filter_map(|(_, fault)| fault).collect() })
 }
 
-pub(crate) fn check(acceptor: &Acceptor) -> Checks {
+pub(crate) fn check(acceptor: &Acceptor) -> ReadinessChecks {
     let hub = &*acceptor.hub;
     let lacks_address = acceptor.listeners.rows().iter().any(|listener| !listener.is_open);
     let is_full = hub.stats.connections.get() >= connections_max(hub);
     [
         ("listeners", lacks_address.then(|| "a listener is waiting for its address to become available".to_owned())),
-        ("logins", admits_nobody(&hub.settings, &hub.access).then(|| NO_LOGINS.to_owned())),
+        ("logins", rejects_all_logins(&hub.settings, &hub.access).then(|| NO_LOGINS.to_owned())),
         ("timers", (!is_live(hub)).then(|| "timer task has been stalled for 30 seconds".to_owned())),
-        ("store", fault_of_store(&hub.plane)),
+        ("store", store_fault(&hub.plane)),
         ("memory", hub.plane.budget.is_spent().then(|| "memory limit reached; rejecting new sessions".to_owned())),
         ("connections", is_full.then(|| "connection limit reached; rejecting new connections".to_owned())),
         ("cluster", out_of_service(hub).or_else(|| not_yet_in_service(hub)).map(str::to_owned)),
@@ -89,18 +90,18 @@ pub(crate) fn check(acceptor: &Acceptor) -> Checks {
     ]
 }
 
-/// Returns true if the timers run, or the broker is stopping.
+/// Returns true if the timers are running or the broker is stopping.
 pub(crate) fn is_live(hub: &Hub) -> bool {
     hub.shutdown.is_stopping() || hub.plane.clock.now_ms() < hub.timers.last_turn_ms() + STUCK_MS
 }
 
-/// Returns true if the broker is stopping, or has left its cluster. No other node would get a new message.
-pub(crate) fn takes_no_publishes(plane: &Plane, shutdown: &Shutdown) -> bool {
+/// Returns true if the broker is stopping or has left its cluster, so a new message would not reach other nodes.
+pub(crate) fn rejects_publishes(plane: &Plane, shutdown: &Shutdown) -> bool {
     shutdown.is_stopping() || plane.node.cluster().is_some_and(Cluster::has_left)
 }
 
-/// Returns true if no login can succeed, as on a box that has kept its configuration and lost its data directory.
-fn admits_nobody(settings: &Settings, access: &AccessControl) -> bool {
+/// Returns true if no login can succeed, such as on a machine that kept its configuration but lost its data directory.
+fn rejects_all_logins(settings: &Settings, access: &AccessControl) -> bool {
     let needs_no_user = |listener: &ListenerOptions| {
         listener.allow_anonymous == Some(true) || listener.certificate_name != CertificateName::Unused
     };
@@ -109,17 +110,17 @@ fn admits_nobody(settings: &Settings, access: &AccessControl) -> bool {
         && !access.devices.service().is_some_and(|devices| devices.has_logins())
 }
 
-fn fault_of_store(plane: &Plane) -> Option<String> {
+fn store_fault(plane: &Plane) -> Option<String> {
     let storage = plane.storage()?;
     match storage.admits() {
         _ if storage.is_hung() => Some("disk is not responding to writes".to_owned()),
-        // A burst would only move on with its publisher, and overload the next node.
+        // A burst would just follow its publisher and overload the next node.
         Ok(()) | Err(Refused::Overloaded) => None,
         Err(why) => Some(why.to_string()),
     }
 }
 
-/// Returns the reason why an operator wants no devices at this node.
+/// Returns the reason if an operator has taken this node out of service for devices.
 fn out_of_service(hub: &Hub) -> Option<&'static str> {
     if hub.plane.node.cluster()?.has_left() {
         Some("this node has left the cluster (hint: connect to another node)")
@@ -138,46 +139,47 @@ fn not_yet_in_service(hub: &Hub) -> Option<&'static str> {
     (!is_awake).then_some("this node has just started or resumed and is waiting for the other nodes")
 }
 
-/// Returns the reason why a client has to use another node.
+/// Returns the reason if a client must use another node.
 pub(crate) fn refusal(hub: &Hub, identity: &Identity, session_expiry_s: u32) -> Option<&'static str> {
     if is_command_line(identity, session_expiry_s) && !hub.plane.node.cluster()?.has_left() {
         return None;
     }
-    let yields = hub.replication.yields_clients.load(Ordering::Relaxed) && fault_of_store(&hub.plane).is_some();
+    let yields = hub.replication.yields_clients.load(Ordering::Relaxed) && store_fault(&hub.plane).is_some();
     out_of_service(hub).or(yields.then_some("this node cannot write messages to disk (hint: connect to another node)"))
 }
 
-/// Watches the disk, tells the other nodes about the state of this one, and sends clients away. Runs until the stop.
+/// Monitors the disk, reports this node's state to the others, and redirects clients when necessary. Runs until
+/// shutdown.
 pub(crate) async fn watch(acceptor: Arc<Acceptor>) {
     let hub = &*acceptor.hub;
     let mut failing_looks = 0;
     let mut misplaced_looks = 0;
     while !hub.shutdown.is_stopping() {
         if let Some(storage) = hub.plane.storage() {
-            storage.look_for_hang();
+            storage.detect_stall();
         }
         if let Some(cluster) = hub.plane.node.cluster().filter(|_| hub.replication.is_on()) {
-            failing_looks = if fault_of_store(&hub.plane).is_some() { failing_looks + 1 } else { 0 };
+            failing_looks = if store_fault(&hub.plane).is_some() { failing_looks + 1 } else { 0 };
             misplaced_looks = if is_placed(&hub.plane, &hub.replication) { 0 } else { misplaced_looks + 1 };
             let is_unready = check(&acceptor).iter().any(|(_, fault)| fault.is_some());
-            tell_others(cluster, is_unready, misplaced_looks > LASTING_LOOKS);
+            advertise_readiness(cluster, is_unready, misplaced_looks > LASTING_LOOKS);
             yield_clients(
                 hub,
-                failing_looks > LASTING_LOOKS && is_another_ready(cluster) && !needs_consumers(&hub.plane),
+                failing_looks > LASTING_LOOKS && has_ready_peer(cluster) && !needs_consumers(&hub.plane),
             );
         }
         tokio::time::sleep(WATCH_INTERVAL).await;
     }
 }
 
-/// Returns true if the sessions, queues and logs of this node have their copies where they should be.
+/// Returns true if this node's sessions, queues and logs are replicated to the right places.
 fn is_placed(plane: &Plane, replication: &Replication) -> bool {
     let backend = plane.node.backend();
-    let is_copied = replication.is_in_step() && backend.are_queues_in_step() && backend.are_logs_placed();
-    is_copied && !replication.view().passes_over_zone()
+    let is_copied = replication.is_in_step() && backend.are_queues_in_sync() && backend.are_logs_placed();
+    is_copied && !replication.view().skips_full_zone()
 }
 
-fn tell_others(cluster: &Cluster, is_unready: bool, is_rebalancing: bool) {
+fn advertise_readiness(cluster: &Cluster, is_unready: bool, is_rebalancing: bool) {
     let is_told = |own: &Peer| own.member.is_unready == is_unready && own.member.is_rebalancing == is_rebalancing;
     if !cluster.peers().first().is_some_and(is_told) {
         cluster.change_member(|member| {
@@ -187,12 +189,12 @@ fn tell_others(cluster: &Cluster, is_unready: bool, is_rebalancing: bool) {
     }
 }
 
-fn is_another_ready(cluster: &Cluster) -> bool {
+fn has_ready_peer(cluster: &Cluster) -> bool {
     let is_ready = |peer: &Peer| peer.is_steady() && !peer.member.is_draining && !peer.member.is_unready;
     cluster.brokers().iter().any(|peer| peer.id != cluster.node() && is_ready(peer))
 }
 
-/// Returns true if the disk is full, and has messages that no consumer at another node can take away.
+/// Returns true if the disk is full and holds messages that consumers on other nodes cannot drain.
 fn needs_consumers(plane: &Plane) -> bool {
     let refusal = plane.storage().and_then(|storage| storage.admits().err());
     let has_local_messages = || plane.node.infos().iter().any(|queue| queue.definition.local && queue.messages > 0);
@@ -205,8 +207,8 @@ fn yield_clients(hub: &Hub, yields: bool) {
         (true, false) => tracing::info!("accepting clients again"),
         _ => {}
     }
-    // Each time, because a handshake may have been under way.
+    // Repeat this every time, because a handshake may have been in progress.
     if yields || out_of_service(hub).is_some() {
-        send_clients_away(&hub.registry);
+        redirect_clients(&hub.registry);
     }
 }

@@ -1,7 +1,7 @@
-//! All listeners of a broker, and the change from one set of listeners to another (docs/design/operation.md#reload).
+//! Manages a broker's set of listeners, and changes to it (docs/design/operation.md#reload).
 //!
-//! A change has two steps. The first does everything that can fail: it reads the files and binds the sockets. The
-//! second cannot fail. The start of a broker is the change from no listeners to the first ones.
+//! A change has two steps. The first does everything that can fail, namely reading files and binding sockets. The
+//! second cannot fail. Startup is simply a change from the empty set.
 
 use std::{io, net::SocketAddr, sync::Arc};
 
@@ -10,7 +10,7 @@ use primer_diagnostic::Hint;
 
 use super::{
     Acceptor,
-    bind::{self, Listening, is_absent},
+    bind::{self, ListeningSocket, is_absent},
     endpoint::Endpoint,
 };
 use crate::{
@@ -19,26 +19,26 @@ use crate::{
     transport::{TlsError, origin::Listener},
 };
 
-/// Error of a listener that cannot serve. All listeners are as they were before.
+/// An error setting up a listener. All listeners are left unchanged.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ListenerError {
-    /// The socket cannot be bound.
+    /// The socket could not be bound.
     #[error("failed to bind listener {listener:?} to {place}")]
     Bind {
         /// Name of the listener.
         listener: String,
         /// Address and port, or path.
         place: String,
-        /// Error of the system.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A TLS file cannot be used.
+    /// A TLS file could not be loaded.
     #[error("failed to configure TLS for listener {listener:?}")]
     Tls {
         /// Name of the listener.
         listener: String,
-        /// File and reason.
+        /// The file and what is wrong with it.
         source: TlsError,
     },
 }
@@ -52,7 +52,7 @@ impl Hint for ListenerError {
     }
 }
 
-/// Returns advice for a socket that cannot be bound.
+/// Returns a hint for a bind error.
 pub(crate) fn bind_hint(error: &io::Error) -> Option<String> {
     let hint = match error.kind() {
         io::ErrorKind::AddrInUse => "stop the process that is using the port (see `ss -tlnp`), or choose another port",
@@ -66,22 +66,22 @@ pub(crate) fn bind_hint(error: &io::Error) -> Option<String> {
     Some(hint.to_owned())
 }
 
-/// Endpoint to which clients connect.
+/// An endpoint that clients connect to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entrance {
+pub struct ListenerEndpoint {
     /// Name of the listener.
     pub name: String,
     /// Address and port, or path.
     pub place: String,
-    /// Transport below MQTT: `TLS`, `WebSocket`, `secure WebSocket`, or an empty string.
+    /// The transport that carries MQTT: `TLS`, `WebSocket`, `secure WebSocket`, or an empty string.
     pub over: &'static str,
 }
 
-/// Listeners of a broker, in the order of their options.
+/// A broker's listeners, in configuration order.
 #[derive(Debug, Default)]
 pub(crate) struct Listeners {
     endpoints: Mutex<Vec<Arc<Endpoint>>>,
-    /// Locked during a change, which waits for the disk. Readers of `endpoints` do not wait with it.
+    /// Held during a change, which waits for the disk. A separate lock keeps readers of `endpoints` from blocking.
     changing: Mutex<()>,
 }
 
@@ -98,41 +98,43 @@ impl Listeners {
         self.endpoints.lock().iter().filter_map(|endpoint| endpoint.address()).collect()
     }
 
-    pub(crate) fn entrances(&self) -> Vec<Entrance> {
+    pub(crate) fn entrances(&self) -> Vec<ListenerEndpoint> {
         let entrance = |endpoint: &Arc<Endpoint>| {
             let listener = endpoint.listener();
-            Some(Entrance { name: listener.name().to_owned(), place: endpoint.place()?, over: listener.over() })
+            Some(ListenerEndpoint { name: listener.name().to_owned(), place: endpoint.place()?, over: listener.over() })
         };
         self.endpoints.lock().iter().filter_map(entrance).collect()
     }
 
-    /// Closes all sockets. Connections stay.
+    /// Closes all sockets. Existing connections stay open.
     pub(crate) fn close(&self) {
         self.endpoints.lock().iter().for_each(|endpoint| endpoint.close());
     }
 }
 
-/// Opens the first listeners. A missing address is an error only if no other listener can serve devices: at boot, an
-/// address may appear a little later than the broker.
-pub(crate) fn open_first(acceptor: &Arc<Acceptor>, wanted: &[ListenerOptions]) -> Result<(), ListenerError> {
+/// Opens the initial listeners. An unavailable address is an error only if no other listener can serve devices, because
+/// at boot an address may come up slightly after the broker.
+pub(crate) fn open_initial_listeners(
+    acceptor: &Arc<Acceptor>,
+    wanted: &[ListenerOptions],
+) -> Result<(), ListenerError> {
     let mut change = ListenerChange::begin(acceptor);
     let mut absent = None;
     for options in wanted {
         let listener = Arc::new(load(options, None)?);
         match change.bind(&options.bind) {
             Ok(None) => {}
-            Ok(socket) => change.planned.push(Planned::New(listener, socket)),
+            Ok(socket) => change.planned.push(PlannedListener::New(listener, socket)),
             Err(error) if is_absent(&error) => {
-                change.planned.push(Planned::New(listener, None));
+                change.planned.push(PlannedListener::New(listener, None));
                 absent.get_or_insert(bind_error(options, error));
             }
             Err(error) => return Err(bind_error(options, error)),
         }
     }
-    let has_socket = change
-        .planned
-        .iter()
-        .any(|planned| matches!(planned, Planned::New(listener, Some(_)) if !listener.options().trusts_operators));
+    let has_socket = change.planned.iter().any(
+        |planned| matches!(planned, PlannedListener::New(listener, Some(_)) if !listener.options().trusts_operators),
+    );
     if let Some(error) = absent.filter(|_| !has_socket) {
         return Err(error);
     }
@@ -148,27 +150,26 @@ pub(crate) fn open_first(acceptor: &Arc<Acceptor>, wanted: &[ListenerOptions]) -
     Ok(())
 }
 
-/// A prepared change of all listeners: the files are read, and the new sockets are bound. Dropping the change leaves
-/// the listeners as they were.
+/// A prepared listener change, with its files read and new sockets bound. Dropping it leaves the listeners unchanged.
 #[derive(Debug)]
 #[must_use = "only `commit` changes the listeners"]
 pub struct ListenerChange<'b> {
     acceptor: &'b Arc<Acceptor>,
-    planned: Vec<Planned>,
-    /// Present endpoints that no planned listener keeps.
+    planned: Vec<PlannedListener>,
+    /// Current endpoints that no planned listener keeps.
     leaving: Vec<Arc<Endpoint>>,
-    /// Leaving endpoints that are closed already, because a new socket needs their port, each with its former address.
+    /// Outgoing endpoints that were closed early because a new socket needs their port, each with its former address.
     displaced: Vec<(Arc<Endpoint>, Bind)>,
     _changing: MutexGuard<'b, ()>,
 }
 
-/// A listener after the change.
+/// A listener as it will be after the change.
 #[derive(Debug)]
-enum Planned {
-    /// The listener takes over the socket of a present endpoint.
+enum PlannedListener {
+    /// The listener takes over an existing endpoint's socket.
     Kept(Arc<Listener>, Arc<Endpoint>),
-    /// The listener has a new socket, or waits for its address.
-    New(Arc<Listener>, Option<Listening>),
+    /// The listener has a new socket, or is waiting for its address.
+    New(Arc<Listener>, Option<ListeningSocket>),
 }
 
 impl<'b> ListenerChange<'b> {
@@ -180,25 +181,25 @@ impl<'b> ListenerChange<'b> {
 
     pub(crate) fn prepare(acceptor: &'b Arc<Acceptor>, wanted: &[ListenerOptions]) -> Result<Self, ListenerError> {
         let mut change = Self::begin(acceptor);
-        // All files come first, so that a bad file does not close a socket even for a moment.
+        // Load all files first, so a bad file never closes a socket even briefly.
         let mut loaded = Vec::new();
         for options in wanted {
-            let kept = change.take_endpoint_of(options);
+            let kept = change.take_matching_endpoint(options);
             let before = kept.as_ref().map(|endpoint| endpoint.listener());
             loaded.push((Arc::new(load(options, before.as_deref())?), kept));
         }
         for ((listener, kept), options) in loaded.into_iter().zip(wanted) {
             if let Some(endpoint) = kept {
-                change.planned.push(Planned::Kept(listener, endpoint));
+                change.planned.push(PlannedListener::Kept(listener, endpoint));
             } else if let Some(socket) = change.bind(&options.bind).map_err(|error| bind_error(options, error))? {
-                change.planned.push(Planned::New(listener, Some(socket)));
+                change.planned.push(PlannedListener::New(listener, Some(socket)));
             }
         }
         Ok(change)
     }
 
-    /// Lets the new listeners serve. Disconnects (0x98) the clients of sockets that are closed, and the clients that
-    /// the new options of their listener might refuse. Visits every session, so it blocks.
+    /// Activates the new listeners. Disconnects (0x98) clients on closed sockets, and clients that their listener's new
+    /// options might reject. Blocks while it visits every session.
     pub fn commit(mut self) {
         let acceptor = self.acceptor;
         self.displaced.clear();
@@ -207,12 +208,12 @@ impl<'b> ListenerChange<'b> {
             endpoint.listener().retire();
         }
         let start = |planned| match planned {
-            Planned::Kept(listener, endpoint) => {
+            PlannedListener::Kept(listener, endpoint) => {
                 listener.succeed();
                 endpoint.set_listener(listener);
                 endpoint
             }
-            Planned::New(listener, socket) => Endpoint::start(acceptor, listener, socket),
+            PlannedListener::New(listener, socket) => Endpoint::start(acceptor, listener, socket),
         };
         let endpoints = std::mem::take(&mut self.planned).into_iter().map(start).collect();
         let before = acceptor.listeners.all();
@@ -229,8 +230,8 @@ impl<'b> ListenerChange<'b> {
         acceptor.hub.note_reload();
     }
 
-    /// Returns the present endpoint with the name and the address of a listener. The endpoint stays.
-    fn take_endpoint_of(&mut self, wanted: &ListenerOptions) -> Option<Arc<Endpoint>> {
+    /// Returns the existing endpoint with the same name and address as `wanted`, and marks it to be kept.
+    fn take_matching_endpoint(&mut self, wanted: &ListenerOptions) -> Option<Arc<Endpoint>> {
         let is_same = |endpoint: &Arc<Endpoint>| {
             let listener = endpoint.listener();
             listener.name() == wanted.name && listener.options().bind == wanted.bind
@@ -239,26 +240,26 @@ impl<'b> ListenerChange<'b> {
         Some(self.leaving.remove(index))
     }
 
-    /// Binds the socket of the next listener. Returns `None` for an optional address that the machine lacks.
-    fn bind(&mut self, wanted: &Bind) -> io::Result<Option<Listening>> {
+    /// Binds the next listener's socket. Returns `None` for an optional address that is unavailable.
+    fn bind(&mut self, wanted: &Bind) -> io::Result<Option<ListeningSocket>> {
         let address_before = match self.planned.last() {
-            Some(Planned::Kept(_, endpoint)) => endpoint.address(),
-            Some(Planned::New(_, socket)) => socket.as_ref().and_then(Listening::address),
+            Some(PlannedListener::Kept(_, endpoint)) => endpoint.address(),
+            Some(PlannedListener::New(_, socket)) => socket.as_ref().and_then(ListeningSocket::address),
             None => None,
         };
         let port_before = address_before.map(|address| address.port());
         match bind::bind(wanted, port_before) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                self.make_way_for(wanted);
+                self.close_conflicting_sockets(wanted);
                 bind::bind(wanted, port_before)
             }
             bound => bound,
         }
     }
 
-    /// Closes the leaving sockets with the port or the path of a new one: the system does not bind 0.0.0.0:1883 while
-    /// 127.0.0.1:1883 listens.
-    fn make_way_for(&mut self, wanted: &Bind) {
+    /// Closes outgoing sockets that use a new socket's port or path. The OS won't bind 0.0.0.0:1883 while
+    /// 127.0.0.1:1883 is listening.
+    fn close_conflicting_sockets(&mut self, wanted: &Bind) {
         for endpoint in &self.leaving {
             let is_displaced = self.displaced.iter().any(|(closed, _)| Arc::ptr_eq(closed, endpoint));
             let present = match endpoint.listener().options().bind.clone() {

@@ -1,11 +1,11 @@
-//! The machine of the broker.
+//! Identifies the machine the broker runs on.
 
 use std::{fs, path::Path};
 
 use primer::internal::system::host_name;
 
-/// Returns a text that tells this broker from a clone of the data: the name of the machine, the address of the first
-/// network adapter, and the path of the data directory.
+/// Returns a string that distinguishes this broker from a clone of its data. It combines the host name, the first
+/// network adapter's address and the data directory path.
 pub(crate) fn place(directory: Option<&Path>) -> String {
     let adapters = fs::read_dir("/sys/class/net").into_iter().flatten().flatten().map(|entry| entry.path());
     let first = adapters.filter(|adapter| adapter.join("device").exists()).min();

@@ -5,7 +5,7 @@
 //!                                 NUMBER       decimal, unique for the origin; ends with four check digits
 //!                                 ;RULES       number of rules that have made the message; left out for 0
 //! ```
-//! The name of a Primer begins with a small letter, and the name that stands for a foreign broker with a capital.
+//! A Primer's name starts with a lowercase letter, and the name assigned to a foreign broker with an uppercase one.
 
 use std::fmt;
 
@@ -18,15 +18,15 @@ pub const VIA: &str = "primer-via";
 const NAME_CHARS: usize = 8;
 /// Length of a slash and a name.
 const HOP_CHARS: usize = 1 + NAME_CHARS;
-/// Number of hops beyond which a message counts as looping, whatever the names are.
+/// Hop count beyond which a message is treated as looping, regardless of the names.
 const HOPS_MAX: usize = 64;
 
-/// Name of a broker, or of a whole cluster.
+/// The name of a broker, or of a whole cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BrokerName([u8; NAME_CHARS]);
 
 impl BrokerName {
-    /// Reads a name.
+    /// Parses a name.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         Self::of_bytes(text.as_bytes().try_into().ok()?)
@@ -36,14 +36,14 @@ impl BrokerName {
         bytes.iter().all(u8::is_ascii_alphanumeric).then_some(Self(bytes))
     }
 
-    /// Derives the name of a Primer.
-    pub(crate) fn of_primer(parts: &[&[u8]]) -> Self {
+    /// Derives the name of a Primer broker.
+    pub(crate) fn derive_primer(parts: &[&[u8]]) -> Self {
         Self::derive(parts, b'a')
     }
 
     /// Derives a name for a broker that has none.
     #[must_use]
-    pub fn of_foreign(parts: &[&[u8]]) -> Self {
+    pub fn derive_foreign(parts: &[&[u8]]) -> Self {
         Self::derive(parts, b'A')
     }
 
@@ -59,13 +59,13 @@ impl BrokerName {
         Self(std::array::from_fn(char_at))
     }
 
-    /// Returns true if the name stands for a broker that writes no marks.
+    /// Returns true if the name belongs to a broker that doesn't write marks.
     #[must_use]
     pub const fn is_foreign(self) -> bool {
         self.0[0].is_ascii_uppercase()
     }
 
-    /// Returns the name as text.
+    /// Returns the name as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         std::str::from_utf8(&self.0).unwrap_or_default()
@@ -78,22 +78,22 @@ impl fmt::Debug for BrokerName {
     }
 }
 
-/// Value of `primer-via`.
+/// A parsed `primer-via` value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Mark<'a> {
+pub struct LoopMark<'a> {
     pub(crate) origin: BrokerName,
     pub(crate) number: u64,
-    /// Hops after the origin, each with a slash in front.
+    /// The hops after the origin, each prefixed with a slash.
     pub(super) path: &'a str,
     pub(crate) rules: u8,
 }
 
-impl<'a> Mark<'a> {
+impl<'a> LoopMark<'a> {
     pub(crate) const fn new(origin: BrokerName, number: u64) -> Self {
         Self { origin, number, path: "", rules: 0 }
     }
 
-    /// Returns the mark among the encoded properties of a message. A malformed mark counts as none.
+    /// Extracts the mark from a message's encoded properties. A malformed mark is treated as absent.
     #[must_use]
     pub fn of(properties: &'a [u8]) -> Option<Self> {
         let text = Properties::of(properties).user(VIA)?;
@@ -107,7 +107,7 @@ impl<'a> Mark<'a> {
         Some(Self { origin: BrokerName::parse(origin)?, number: number.parse().ok()?, path, rules })
     }
 
-    /// Returns true if the message has passed a broker, or more brokers than any topology has in a row.
+    /// Returns true if the message has passed through `broker`, or has made more hops than any real topology needs.
     #[must_use]
     pub fn has_passed(&self, broker: BrokerName) -> bool {
         self.origin == broker
@@ -121,7 +121,7 @@ impl<'a> Mark<'a> {
         if self.path.is_empty() { self.origin == broker } else { self.path.as_bytes().ends_with(&broker.0) }
     }
 
-    /// Returns true if the message has begun at `broker`, and has passed no other broker.
+    /// Returns true if the message originated at `broker` and has passed through no other broker.
     #[must_use]
     pub fn is_fresh_from(&self, broker: BrokerName) -> bool {
         self.origin == broker && self.path.is_empty()
@@ -135,8 +135,8 @@ impl<'a> Mark<'a> {
 
     /// Appends `properties` to `out`, without any mark.
     pub fn strip(properties: &[u8], out: &mut Vec<u8>) {
-        for property in Properties::of(properties).filter(|one| !matches!(one, Property::User(VIA, _))) {
-            // The property was encoded before, and so fits.
+        for property in Properties::of(properties).filter(|property| !matches!(property, Property::User(VIA, _))) {
+            // The property was already encoded once, so it fits.
             let _ = put(out, property);
         }
     }
@@ -151,7 +151,7 @@ impl<'a> Mark<'a> {
         out: &'o mut Vec<u8>,
     ) -> &'o [u8] {
         Self::strip(properties, out);
-        // The value is written in place, and its length afterwards.
+        // Write the value in place, then fill in its length.
         let before = out.len();
         // An empty value always fits.
         let _ = put(out, Property::User(VIA, ""));
@@ -190,39 +190,39 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_grows_by_each_broker_once_and_other_properties_stay() {
+    fn mark_adds_each_hop_once_and_keeps_other_properties() {
         let [first, second, third] = ["aaaaaaaa", "bbbbbbbb", "cccccccc"].map(|name| BrokerName::parse(name).unwrap());
         let before = properties(&[(VIA, "aaaaaaaa.17/bbbbbbbb;2"), ("unit", "C")]);
         let mut after = Vec::new();
-        let mark = Mark::of(&before).unwrap();
+        let mark = LoopMark::of(&before).unwrap();
         assert!(mark.has_passed(first) && mark.ends_with(second) && !mark.has_passed(third));
         assert_eq!(mark.write([second, third], &before, &mut after), b"/bbbbbbbb/cccccccc");
         assert_eq!(after, properties(&[("unit", "C"), (VIA, "aaaaaaaa.17/bbbbbbbb/cccccccc;2")]));
     }
 
     #[test]
-    fn a_mark_that_has_no_room_to_grow_is_left_out() {
+    fn oversized_mark_is_omitted() {
         let text = format!("aaaaaaaa.1{}", "/bbbbbbbb".repeat(7_280));
         let before = properties(&[("unit", "C"), (VIA, &text)]);
         let mut after = Vec::new();
-        Mark { number: u64::MAX, ..Mark::of(&before).unwrap() }.write([], &before, &mut after);
+        LoopMark { number: u64::MAX, ..LoopMark::of(&before).unwrap() }.write([], &before, &mut after);
         assert_eq!(after, properties(&[("unit", "C")]));
     }
 
     #[test]
-    fn a_malformed_mark_is_none() {
+    fn malformed_mark_is_ignored() {
         for text in ["", "aaaaaaaa", "aaaaaaaa.", "short.1", "aaaaaaaa.1/", "aaaaaaaa.1/b", "aaaaaaaa.1;300", "ääää.1"]
         {
-            assert_eq!(Mark::of(&properties(&[(VIA, text)])), None, "{text}");
+            assert_eq!(LoopMark::of(&properties(&[(VIA, text)])), None, "{text}");
         }
     }
 
     #[test]
-    fn derived_names_are_valid_and_tell_primers_from_others() {
-        let own = BrokerName::of_primer(&[b"x"]);
-        let foreign = BrokerName::of_foreign(&[b"x"]);
+    fn derived_names_are_valid_and_identify_foreign_brokers() {
+        let own = BrokerName::derive_primer(&[b"x"]);
+        let foreign = BrokerName::derive_foreign(&[b"x"]);
         assert!(!own.is_foreign() && foreign.is_foreign());
         assert_eq!(BrokerName::parse(own.as_str()), Some(own));
-        assert_ne!(BrokerName::of_primer(&[b"ab", b"c"]), BrokerName::of_primer(&[b"a", b"bc"]));
+        assert_ne!(BrokerName::derive_primer(&[b"ab", b"c"]), BrokerName::derive_primer(&[b"a", b"bc"]));
     }
 }

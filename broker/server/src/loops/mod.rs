@@ -1,8 +1,8 @@
-//! Protection against loops and duplicates between bridged brokers (docs/reference/bridges.md).
+//! Loop and duplicate protection for bridged brokers (docs/reference/bridges.md).
 //!
-//! A message that leaves for another broker gets a [`Mark`]. A broker drops a message that has its name in the mark,
-//! so that a message passes each Primer once at most. A broker also drops a message whose number it has seen, so that
-//! meshes deliver once. `rings` finds the loops that lose marks on the way.
+//! A message sent to another broker gets a [`LoopMark`]. A broker drops any message whose mark contains its own name,
+//! so a message passes through each Primer at most once. It also drops messages whose number it has already seen, so
+//! meshes deliver only once. `rings` detects loops that strip marks along the way.
 
 pub(crate) mod machine;
 mod mark;
@@ -23,137 +23,136 @@ use primer::Node;
 use primer_core::{message::Parts, stable_hash::stable_hash};
 use primer_mqtt::codec::properties::Properties;
 
-pub use self::mark::{BrokerName, Mark, VIA};
+pub use self::mark::{BrokerName, LoopMark, VIA};
 use self::{
-    rings::{LoopVerdict, Rings},
-    seen::Seen,
+    rings::{LoopVerdict, RingDetector},
+    seen::SeenMessages,
 };
 
-/// Subscription identifier with which a Primer's bridge asks another Primer for marks.
+/// The subscription identifier that a Primer bridge uses to ask another Primer for marks.
 pub const WANTS_MARKS: u32 = 268_435_001;
 
-/// Shared table with the seed of the cluster's name.
+/// Shared table that holds the seed for the cluster's name.
 const TABLE: &str = "$via";
-/// Time after which the name is looked up again, in milliseconds. The broker may have joined a cluster.
+/// How long the name is cached, in milliseconds. It can change if the broker joins a cluster.
 const NAME_MS: u64 = 1_000;
-/// Number of marked messages whose content is remembered, to tell answers from loops.
+/// Number of marked messages whose content hashes are kept, to distinguish replies from loops.
 const CONTENTS: usize = 1 << 15;
-/// Number of rules and answers in a row beyond which a message is looping across brokers.
+/// Number of consecutive rules and replies beyond which a message is considered to be looping across brokers.
 const RULES_MAX: u8 = 64;
 
 /// Modulus of the check digits at the end of a mark's number, which bind the mark to its message.
 const CHECK: u64 = 10_000;
 
-/// Reason why a message from another broker is acknowledged and not delivered.
+/// Why a message from another broker is acknowledged but not delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Repeat {
-    /// The message has passed this broker before.
+pub enum DuplicateReason {
+    /// The message has already passed through this broker.
     Looped,
-    /// The message has arrived on another path.
+    /// The message already arrived by another path.
     Seen,
-    /// The message has come round a ring that loses marks.
+    /// The message came back around a ring that strips marks.
     Ring,
 }
 
-/// Origin of a message, for the mark on the way out.
+/// Where a message came from, used to build its outgoing mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Passage {
-    /// Broker that has sent the message, if a bridge has brought the message.
+pub(crate) struct BridgeOrigin {
+    /// The broker that sent the message, if it arrived over a bridge.
     pub(crate) came_from: Option<BrokerName>,
     /// True if the message has a mark.
     pub(crate) is_marked: bool,
     /// True if the number in the mark can be trusted.
     pub(crate) is_believed: bool,
-    /// True if the message is new, whatever mark it has copied: an output of a rule, or an answer of a program.
+    /// True if the message is new regardless of any mark it copied, such as a rule's output or an application's reply.
     pub(crate) is_anew: bool,
-    /// True if the message begins a probe for a ring.
+    /// True if the message starts a ring probe.
     pub(crate) begins_hold: bool,
 }
 
-impl Passage {
-    /// Passage of a message that has come from no other broker.
+impl BridgeOrigin {
+    /// For a message that did not come from another broker.
     pub(crate) const NONE: Self =
         Self { came_from: None, is_marked: false, is_believed: false, is_anew: false, begins_hold: false };
 
-    /// Passage of a new message, whatever mark it has copied.
+    /// For a new message, regardless of any mark it copied.
     pub(crate) const ANEW: Self = Self { is_anew: true, ..Self::NONE };
 }
 
-/// Sender of a message.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Source<'s> {
+pub(crate) struct MessageSender<'s> {
     pub(crate) client_id: &'s str,
     pub(crate) came_from: Option<BrokerName>,
-    pub(crate) trust: Trust,
+    pub(crate) trust: MarkTrust,
 }
 
-/// Parts of a mark for which a message may be dropped.
+/// Which parts of a mark are trusted enough to drop a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Trust {
+pub(crate) enum MarkTrust {
     None,
     Path,
     /// The path and the number.
     Number,
 }
 
-/// Circumstances in which messages leave for other brokers.
+/// Context for messages being sent to other brokers.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Exit {
+pub(crate) struct EgressContext {
     pub(crate) now_ms: u64,
     /// Name of this broker.
     pub(crate) own: BrokerName,
-    pub(crate) passage: Passage,
-    /// Number of rules that the messages have passed.
+    pub(crate) passage: BridgeOrigin,
+    /// Number of rules the messages have passed through.
     pub(crate) rules: u8,
-    /// Number of brokers that get the messages.
+    /// Number of brokers that receive the messages.
     pub(crate) exits: u32,
 }
 
-/// Reservation of a message's number until the message is committed. Dropping the reservation lets the message in
-/// again.
+/// Reserves a message's number until the message is committed. Dropping it unconfirmed allows the message to be
+/// accepted again.
 #[derive(Debug)]
-pub(crate) struct Reservation {
-    loops: Arc<Loops>,
+pub(crate) struct DedupReservation {
+    loops: Arc<LoopDetector>,
     key: u64,
     is_confirmed: bool,
 }
 
-impl Reservation {
+impl DedupReservation {
     pub(crate) fn confirm(mut self) {
         self.is_confirmed = true;
     }
 }
 
-impl Drop for Reservation {
+impl Drop for DedupReservation {
     fn drop(&mut self) {
         self.loops.state.lock().seen.settle(self.key, self.is_confirmed);
     }
 }
 
-/// State of a broker against loops.
+/// A broker's loop detection state.
 #[derive(Debug, Default)]
-pub(crate) struct Loops {
+pub(crate) struct LoopDetector {
     state: Mutex<LoopState>,
-    /// Name, with the time of the next look-up.
+    /// The cached name and when to refresh it.
     name: Mutex<Option<(BrokerName, u64)>>,
     place: String,
-    /// Next number. Begins at random, so that neither a restart nor another node repeats a number.
+    /// The next message number. Starts at a random value so that restarts and other nodes don't reuse numbers.
     number: AtomicU64,
-    /// True once messages can arrive with lost marks.
+    /// True once messages can arrive with their marks stripped.
     pub(crate) watches_rings: AtomicBool,
-    /// True once a client has behaved like the bridge of another broker, which is a way back into this one.
+    /// True once a client has behaved like another broker's bridge, which provides a path back into this broker.
     pub(crate) has_bridge_clients: AtomicBool,
-    /// Time until which bridges send nothing, because of a probe.
+    /// Bridges are paused for a probe until this time.
     pub(crate) held_until_ms: AtomicU64,
-    /// Counters by [`Repeat`].
+    /// Counters, indexed by [`DuplicateReason`].
     pub(crate) repeats: [AtomicU64; 3],
 }
 
 #[derive(Debug, Default)]
 struct LoopState {
-    seen: Seen,
-    rings: Rings,
-    /// Hashes of mark, topic and payload of recent messages, by the hash of the mark.
+    seen: SeenMessages,
+    rings: RingDetector,
+    /// Hashes of the mark, topic and payload of recent messages, indexed by the mark's hash.
     contents: Vec<[u32; 3]>,
 }
 
@@ -165,8 +164,8 @@ fn hash(value: impl Hash) -> u64 {
     foldhash::quality::FixedState::default().hash_one(value)
 }
 
-/// Returns the number for a mark: a count, followed by check digits of the local topic and the payload. The origin can
-/// tell from them that a mark has returned on another message, also after a restart or at another node.
+/// Returns the number for a mark: a counter followed by check digits over the local topic and the payload. These let
+/// the origin detect that a mark has come back on a different message, even after a restart or on another node.
 fn bound(count: u64, message: &Parts<'_>) -> u64 {
     let mut sum = crc32fast::Hasher::new(); // unlike `hash`, the same in every version and on every machine
     sum.update(message.topic.as_bytes());
@@ -174,25 +173,26 @@ fn bound(count: u64, message: &Parts<'_>) -> u64 {
     (count * CHECK).saturating_add(u64::from(sum.finalize()) % CHECK)
 }
 
-impl Loops {
+impl LoopDetector {
     pub(crate) fn new(random: &[u8], directory: Option<&Path>) -> Self {
-        let number = AtomicU64::new(hash(BrokerName::of_primer(&[random])) >> 18);
+        let number = AtomicU64::new(hash(BrokerName::derive_primer(&[random])) >> 18);
         Self { number, place: machine::place(directory), ..Self::default() }
     }
 
-    /// Returns a name for the broker behind a client with the bridge bit.
-    pub(crate) fn name_behind(&self, node: &Node, now_ms: u64, client_id: &str) -> BrokerName {
-        BrokerName::of_foreign(&[self.name(node, now_ms).as_str().as_bytes(), client_id.as_bytes()])
+    /// Returns a name for the broker behind a client that set the bridge bit.
+    pub(crate) fn bridge_client_name(&self, node: &Node, now_ms: u64, client_id: &str) -> BrokerName {
+        BrokerName::derive_foreign(&[self.name(node, now_ms).as_str().as_bytes(), client_id.as_bytes()])
     }
 
-    /// Returns the name of this broker. A lone broker adds the [place](machine::place): SD cards get copied.
+    /// Returns this broker's name. A standalone broker mixes in its [place](machine::place), because SD cards get
+    /// cloned.
     pub(crate) fn name(&self, node: &Node, now_ms: u64) -> BrokerName {
         let mut known = self.name.lock();
         if let Some((name, _)) = known.filter(|(_, until_ms)| now_ms < *until_ms) {
             return name;
         }
         let table = node.shared_table(TABLE);
-        // The oldest seed counts, so that a new node does not rename the cluster.
+        // The oldest seed wins, so a new node doesn't rename the cluster.
         let seed = table.entries("").into_iter().map(|(seed, _)| seed).min().unwrap_or_else(|| {
             let seed = format!("{:020}.{}", node.backend().clock().unix_ms(), self.next_number());
             // The next commit makes the row durable.
@@ -200,32 +200,34 @@ impl Loops {
             seed
         });
         let machine = if node.cluster().is_none() { &*self.place } else { "" };
-        let name = BrokerName::of_primer(&[seed.as_bytes(), machine.as_bytes()]);
+        let name = BrokerName::derive_primer(&[seed.as_bytes(), machine.as_bytes()]);
         *known = Some((name, now_ms + NAME_MS));
         name
     }
 
-    /// Decides about a message with a mark, or from a bridge. Returns the passage, the count of rules, and the
+    /// Screens a message that has a mark or came from a bridge. Returns the passage, the rule count, and the
     /// reservation to confirm once the message is committed.
     pub(crate) fn handle_entry(
         self: &Arc<Self>,
         now_ms: u64,
         own: BrokerName,
-        source: Source<'_>,
+        source: MessageSender<'_>,
         message: &Parts<'_>,
         is_acknowledged: bool,
-    ) -> Result<(Passage, u8, Option<Reservation>), Repeat> {
-        let mut mark = Mark::of(message.properties);
+    ) -> Result<(BridgeOrigin, u8, Option<DedupReservation>), DuplicateReason> {
+        let mut mark = LoopMark::of(message.properties);
         let mut state = self.state.lock();
-        // Bridges change topics, so only a broker that has sent the mark out knows the topic that belongs to it.
+        // Bridges rewrite topics, so only a broker that sent the mark out knows which topic belongs to it.
         let knows_topic = mark.is_some_and(|mark| source.came_from.is_none() || mark.has_passed(own));
-        let is_misplaced = |mark: &Mark<'_>| mark.origin == own && mark.number != bound(mark.number / CHECK, message);
+        let is_misplaced =
+            |mark: &LoopMark<'_>| mark.origin == own && mark.number != bound(mark.number / CHECK, message);
         let rules = mark.map_or(0, |mark| mark.rules);
         let is_anew = mark.take_if(|mark| is_misplaced(mark) || state.is_answer(mark, message, knows_topic)).is_some();
         let rules = rules.saturating_add(is_anew.into());
         let came_from = source.came_from;
-        let is_believed = source.trust == Trust::Number;
-        let mut passage = Passage { came_from, is_marked: mark.is_some(), is_believed, is_anew, begins_hold: false };
+        let is_believed = source.trust == MarkTrust::Number;
+        let mut passage =
+            BridgeOrigin { came_from, is_marked: mark.is_some(), is_believed, is_anew, begins_hold: false };
         // A copy at QoS 0 misses offline sessions, and so must not stand in for a copy at QoS 1.
         let key = mark
             .filter(|_| is_believed)
@@ -233,13 +235,13 @@ impl Loops {
         let origin = mark.filter(|_| is_believed).map(|mark| mark.origin);
         let unmarked_at = origin.or(came_from).filter(|name| name.is_foreign());
         let repeat = if rules > RULES_MAX {
-            Some(Repeat::Looped)
-        } else if source.trust == Trust::None {
+            Some(DuplicateReason::Looped)
+        } else if source.trust == MarkTrust::None {
             None
         } else if mark.is_some_and(|mark| mark.has_passed(own)) {
-            Some(Repeat::Looped)
+            Some(DuplicateReason::Looped)
         } else if key.is_some_and(|key| state.seen.has(key)) {
-            Some(Repeat::Seen)
+            Some(DuplicateReason::Seen)
         } else if let Some(name) = unmarked_at {
             self.watches_rings.store(true, Ordering::Relaxed);
             let content = hash((message.topic, message.payload));
@@ -248,7 +250,7 @@ impl Loops {
                 self.held_until_ms.store(until_ms, Ordering::Relaxed);
                 passage.begins_hold = true;
             }
-            (verdict == LoopVerdict::Drop).then_some(Repeat::Ring)
+            (verdict == LoopVerdict::Drop).then_some(DuplicateReason::Ring)
         } else {
             None
         };
@@ -258,16 +260,16 @@ impl Loops {
         }
         mark.iter().for_each(|mark| state.remember(mark, message));
         key.into_iter().for_each(|key| state.seen.reserve(key));
-        let reservation = key.map(|key| Reservation { loops: Arc::clone(self), key, is_confirmed: false });
+        let reservation = key.map(|key| DedupReservation { loops: Arc::clone(self), key, is_confirmed: false });
         Ok((passage, rules, reservation))
     }
 
-    /// Appends the properties with which a message leaves for other brokers.
-    pub(crate) fn handle_exit(&self, exit: Exit, message: &Parts<'_>, out: &mut Vec<u8>) {
-        let Exit { now_ms, own, passage, rules, exits } = exit;
+    /// Appends the properties for a message being sent to other brokers.
+    pub(crate) fn handle_exit(&self, exit: EgressContext, message: &Parts<'_>, out: &mut Vec<u8>) {
+        let EgressContext { now_ms, own, passage, rules, exits } = exit;
         let came_from = passage.came_from.filter(|_| !passage.is_anew);
-        let known = Mark::of(message.properties).filter(|_| !passage.is_anew);
-        let mut mark = known.unwrap_or_else(|| Mark::new(came_from.unwrap_or(own), 0));
+        let known = LoopMark::of(message.properties).filter(|_| !passage.is_anew);
+        let mut mark = known.unwrap_or_else(|| LoopMark::new(came_from.unwrap_or(own), 0));
         if known.is_none() {
             mark.number = bound(self.next_number(), message);
         } else if !passage.is_believed {
@@ -276,18 +278,18 @@ impl Loops {
         mark.rules = rules;
         let path = mark.write(came_from.into_iter().chain([own]), message.properties, out);
         let mut state = self.state.lock();
-        state.remember(&Mark { path: std::str::from_utf8(path).unwrap_or_default(), ..mark }, message);
+        state.remember(&LoopMark { path: std::str::from_utf8(path).unwrap_or_default(), ..mark }, message);
         if self.watches_rings.load(Ordering::Relaxed) {
             state.rings.handle_exit(now_ms, hash((message.topic, message.payload)), exits, mark.origin == own);
         }
     }
 
-    /// Returns the client identifiers through which rings come back.
+    /// Returns the client IDs through which rings feed back.
     pub(crate) fn rings(&self, now_ms: u64) -> Vec<Box<str>> {
         self.state.lock().rings.found(now_ms)
     }
 
-    /// Reads the numbers that the last process has seen.
+    /// Loads the numbers seen by the previous process.
     pub(crate) fn restore(&self, node: &Node) {
         self.state.lock().seen.restore(node);
     }
@@ -303,20 +305,20 @@ impl Loops {
 }
 
 impl LoopState {
-    fn content(mark: &Mark<'_>, message: &Parts<'_>) -> (usize, [u32; 3]) {
+    fn content(mark: &LoopMark<'_>, message: &Parts<'_>) -> (usize, [u32; 3]) {
         let id = hash((mark.origin, mark.number, mark.path));
         (id as usize % CONTENTS, [id >> 32, hash(message.topic), hash(message.payload)].map(|hash| hash as u32))
     }
 
-    fn remember(&mut self, mark: &Mark<'_>, message: &Parts<'_>) {
+    fn remember(&mut self, mark: &LoopMark<'_>, message: &Parts<'_>) {
         let (slot, content) = Self::content(mark, message);
         self.contents.resize(CONTENTS, [0; 3]);
         self.contents[slot] = content;
     }
 
-    /// Returns true if the very same mark has passed with another message. Some programs, such as Node-RED, copy the
-    /// user properties of a request into the answer.
-    fn is_answer(&self, mark: &Mark<'_>, message: &Parts<'_>, knows_topic: bool) -> bool {
+    /// Returns true if the same mark was already seen on a different message. Some applications, such as Node-RED, copy
+    /// a request's user properties into the reply.
+    fn is_answer(&self, mark: &LoopMark<'_>, message: &Parts<'_>, knows_topic: bool) -> bool {
         let (slot, [id, topic, payload]) = Self::content(mark, message);
         let known = self.contents.get(slot).filter(|known| known[0] == id);
         known.is_some_and(|known| known[2] != payload || knows_topic && known[1] != topic)

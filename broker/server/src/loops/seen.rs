@@ -1,7 +1,7 @@
-//! Messages that other brokers have delivered here, as hashes of origin, number and topic.
+//! Tracks messages received from other brokers, as hashes of origin, number and topic.
 //!
-//! The newest hashes are also in the table `$seen`: a ring of entries `0` to `127`, each with up to 256 hashes (u64,
-//! little-endian), and the entry `next` with the key to write next.
+//! The newest hashes are also stored in the `$seen` table, as a ring of entries `0` to `127` with up to 256 hashes each
+//! (u64, little-endian). The `next` entry holds the key to write next.
 
 use std::collections::VecDeque;
 
@@ -10,25 +10,25 @@ use primer::{Node, internal::storage::Draft};
 use primer_core::recent_map::RecentMap;
 
 const TABLE: &str = "$seen";
-/// Number of hashes of a generation: the capacity of a hash table of 9 MiB.
+/// Number of hashes per generation, which is the capacity of a 9 MiB hash table.
 const HASHES_MAX: usize = 7 << 17;
 const CHUNK_HASHES: usize = 256;
 const CHUNKS: u8 = 128;
 
 #[derive(Debug)]
-pub(super) struct Seen {
+pub(super) struct SeenMessages {
     committed: RecentMap<()>,
-    /// Messages on the way to the destinations.
+    /// Messages that are still being routed.
     claimed: HashSet<u64>,
-    /// Hashes from the start of the table's next entry on.
+    /// The hashes for the table's next entry and beyond.
     unsaved: VecDeque<u64>,
     is_changed: bool,
     next_chunk: u8,
-    /// Number of messages that the store had written at the last save.
+    /// Number of messages the store had written as of the last save.
     stored_messages: u64,
 }
 
-impl Default for Seen {
+impl Default for SeenMessages {
     fn default() -> Self {
         let committed = RecentMap::new(HASHES_MAX, u64::MAX);
         let claimed = HashSet::new();
@@ -37,7 +37,7 @@ impl Default for Seen {
     }
 }
 
-impl Seen {
+impl SeenMessages {
     pub(super) fn has(&mut self, key: u64) -> bool {
         self.claimed.contains(&key) || self.committed.get(0, key).is_some()
     }
@@ -46,7 +46,7 @@ impl Seen {
         self.claimed.insert(key);
     }
 
-    /// Ends a reservation. Only committed messages are remembered, so that a crash cannot make a lost message a
+    /// Ends a reservation. Only committed messages are recorded, so a crash cannot make a lost message look like a
     /// duplicate.
     pub(super) fn settle(&mut self, key: u64, is_committed: bool) {
         self.claimed.remove(&key);
@@ -71,7 +71,7 @@ impl Seen {
         }
     }
 
-    /// Writes new hashes if the store is writing messages anyway, or for the last time.
+    /// Writes new hashes if the store is writing messages anyway, or if this is the final save.
     pub(super) fn save(&mut self, node: &Node, is_last: bool) {
         let Some(store) = node.backend().storage().map(|storage| storage.store()).filter(|_| self.is_changed) else {
             return;

@@ -1,4 +1,4 @@
-//! Options of a broker in a cluster.
+//! Cluster configuration.
 
 use std::{
     net::{Ipv6Addr, SocketAddr},
@@ -11,22 +11,23 @@ use primer::internal::{
 };
 use primer_core::topic;
 
-/// Options of a broker in a cluster.
+/// A broker's cluster options.
 #[derive(Debug, Clone)]
 pub struct ClusterOptions {
-    /// Secret that all nodes of the cluster share, or the token of an invitation; `None` for a standalone broker.
+    /// The secret shared by all nodes in the cluster, or an invitation token. `None` for a standalone broker.
     pub secret: Option<Secret>,
-    /// True if the broker remembers the cluster for later starts, which may come without a secret.
+    /// True if the broker persists its membership, so later starts don't need the secret.
     pub is_remembered: bool,
-    /// Address for connections from other nodes.
+    /// Address to listen on for connections from other nodes.
     pub bind: SocketAddr,
-    /// Name, copies, addresses, and addresses of other nodes. The default name is that of the machine.
+    /// The node's name, replication settings, addresses and seeds. The name defaults to the host name.
     pub node: primer::internal::cluster::ClusterOptions,
-    /// Treatment of messages for sessions with too few copies, by topic filter. The strictest matching entry counts.
+    /// How to handle under-replicated session messages, by topic filter. The strictest matching entry applies.
     pub short_by_topic: Vec<(String, UnderReplicated)>,
-    /// Topic filters whose copies for sessions count once they are on the disk.
+    /// Topic filters for which session replicas only count once they are on disk.
     pub synced_topics: Vec<String>,
-    /// Silence of a node after which another one publishes the wills of its clients. Default and minimum: 3 seconds.
+    /// How long a node must be silent before another publishes its clients' wills. The default and minimum is 3
+    /// seconds.
     pub failover_timeout: Duration,
 }
 

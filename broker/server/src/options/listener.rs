@@ -1,4 +1,4 @@
-//! Options of a listener: its address, the layers below MQTT, and the rules for its clients.
+//! Listener configuration: the address, transport layers and client rules.
 
 use std::{
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -8,13 +8,13 @@ use std::{
 
 use ipnet::IpNet;
 
-/// Address or socket of a listener.
+/// The address or socket that a listener uses.
 #[derive(Debug, Clone)]
 pub enum Bind {
     /// A TCP address and port. `::` includes IPv4; with port 0, the system chooses the port.
     Tcp(SocketAddr),
-    /// Like `Tcp`, but the listener is left out if the machine does not have the address, such as `::1` without IPv6.
-    /// With port 0, the listener uses the port of the previous listener, and is left out if that port is taken.
+    /// Like `Tcp`, but the listener is skipped if the machine doesn't have the address, such as `::1` without IPv6.
+    /// With port 0, it uses the previous listener's port, and is skipped if that port is taken.
     IfPresent(SocketAddr),
     /// A Unix socket.
     Unix {
@@ -30,7 +30,7 @@ pub enum Bind {
 }
 
 impl Bind {
-    /// Returns true if the system may refuse one of the two sockets while the other listens.
+    /// Returns true if the OS may refuse to bind one of the two sockets while the other is listening.
     pub(crate) fn may_collide_with(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Tcp(one) | Self::IfPresent(one), Self::Tcp(other) | Self::IfPresent(other)) => {
@@ -66,29 +66,30 @@ impl std::fmt::Display for Bind {
     }
 }
 
-/// TLS options of a listener. All files are in PEM format.
+/// A listener's TLS options. All files are in PEM format.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TlsOptions {
-    /// Certificate of the listener, followed by the intermediate certificates.
+    /// The listener's certificate, followed by any intermediate certificates.
     pub certificates: PathBuf,
-    /// Private key of the certificate: PKCS#8, PKCS#1 or SEC1, not encrypted.
+    /// The certificate's unencrypted private key, in PKCS#8, PKCS#1 or SEC1 format.
     pub key: PathBuf,
-    /// Further certificates with their keys, selected by server name (SNI). Clients that request none of their names
-    /// get the certificate in `certificates`.
+    /// Additional certificates and their keys, selected by server name (SNI). Clients that request none of their names
+    /// get the one in `certificates`.
     pub others: Vec<(PathBuf, PathBuf)>,
-    /// Authorities that sign client certificates. `None` requests no certificates from clients.
+    /// CAs that sign client certificates. If `None`, clients are not asked for a certificate.
     pub client_authorities: Option<PathBuf>,
     /// Revocation lists for client certificates.
     pub revoked: Option<PathBuf>,
-    /// True if clients must have a certificate.
+    /// True if clients must present a certificate.
     pub requires_certificate: bool,
-    /// True if TLS 1.2 is refused.
+    /// True if TLS 1.2 is rejected.
     pub only_tls13: bool,
 }
 
 impl TlsOptions {
-    /// Returns true if every client passes that `before` has let pass. The server's own certificates do not matter.
-    fn passes_clients_of(&self, before: &Self) -> bool {
+    /// Returns true if these options accept every client that `before` accepted. The server's own certificates are
+    /// irrelevant.
+    fn accepts_all_clients_of(&self, before: &Self) -> bool {
         let asks_for_more = self.requires_certificate && !before.requires_certificate;
         let is_newer = self.only_tls13 && !before.only_tls13;
         let may_revoke = self.revoked.is_some() && self.revoked != before.revoked;
@@ -99,20 +100,21 @@ impl TlsOptions {
 /// Value of [`WebSocketOptions::path`] that accepts every path.
 pub const ANY_PATH: &str = "*";
 
-/// WebSocket options of a listener.
+/// A listener's WebSocket options.
 #[derive(Debug, Clone)]
 pub struct WebSocketOptions {
     /// Path of the WebSocket endpoint. [`ANY_PATH`] accepts every path, as mosquitto does.
     pub path: String,
-    /// Origins of web pages that may connect, such as `https://example.org`; empty for any. Clients that send no origin
-    /// are not browsers, and may always connect.
+    /// Origins of web pages that may connect, such as `https://example.org`. If empty, any origin is allowed. Clients
+    /// that send no origin are not browsers, and may always connect.
     pub origins: Vec<String>,
 }
 
 impl WebSocketOptions {
-    /// Returns true if every client passes that `before` has let pass.
-    fn passes_clients_of(&self, before: &Self) -> bool {
-        let lists_former = !before.origins.is_empty() && before.origins.iter().all(|one| self.origins.contains(one));
+    /// Returns true if these options accept every client that `before` accepted.
+    fn accepts_all_clients_of(&self, before: &Self) -> bool {
+        let lists_former =
+            !before.origins.is_empty() && before.origins.iter().all(|origin| self.origins.contains(origin));
         (self.path == ANY_PATH || self.path == before.path) && (self.origins.is_empty() || lists_former)
     }
 }
@@ -123,19 +125,19 @@ impl Default for WebSocketOptions {
     }
 }
 
-/// Use of the name in a client certificate.
+/// How the name in a client certificate is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum CertificateName {
-    /// The name is ignored. Clients authenticate with user name and password.
+    /// The name is ignored. Clients authenticate with a username and password.
     #[default]
     Unused,
-    /// The common name is the user name. No password is required.
+    /// The common name is the username. No password is required.
     Common,
-    /// The whole subject (RFC 4514) is the user name. No password is required.
+    /// The whole subject (RFC 4514) is the username. No password is required.
     Subject,
 }
 
-/// Options of one listener.
+/// Options for one listener.
 #[derive(Debug, Clone)]
 pub struct ListenerOptions {
     /// Name of the listener in logs and errors.
@@ -146,32 +148,32 @@ pub struct ListenerOptions {
     pub tls: Option<TlsOptions>,
     /// WebSocket options; `None` carries MQTT directly in the byte stream.
     pub websocket: Option<WebSocketOptions>,
-    /// Proxies that begin each connection with a PROXY header (version 1 or 2), which contains the client's address.
-    /// Entries are addresses, or networks such as 10.0.0.0/8. If there are any, TCP connections from other peers are
-    /// refused. Empty for a listener without proxies.
+    /// Proxies that start each connection with a PROXY header (version 1 or 2) containing the client's address. Entries
+    /// are addresses, or networks such as 10.0.0.0/8. If any are set, TCP connections from other peers are rejected.
+    /// Leave empty if the listener is not behind a proxy.
     pub proxies: Vec<IpNet>,
-    /// Use of the name in client certificates.
+    /// How the name in a client certificate is used.
     pub certificate_name: CertificateName,
-    /// True if the user name replaces the client identifier, so that no user can end another user's session. Clients
-    /// without a user name are refused.
+    /// True if the username replaces the client ID, so no user can take over another's session. Clients without a
+    /// username are rejected.
     pub names_clients_by_user: bool,
-    /// Permission for clients without a user name; `None` applies the setting of the authenticator.
+    /// Whether clients without a username are allowed. `None` uses the authenticator's setting.
     pub allow_anonymous: Option<bool>,
-    /// True if root and the owner of the Unix socket may do everything without a password, regardless of the ACL. Both
-    /// can read the broker's files anyway. Not for sockets to which a proxy forwards clients.
+    /// True if root and the Unix socket's owner get full access without a password, regardless of the ACL. Both can
+    /// read the broker's files anyway. Don't enable this on a socket that a proxy forwards clients to.
     pub trusts_operators: bool,
-    /// Maximum number of simultaneous connections of this listener.
+    /// Maximum number of concurrent connections on this listener.
     pub connections_max: usize,
 }
 
 impl ListenerOptions {
-    /// Returns a listener for plain TCP.
+    /// Creates options for a plain TCP listener.
     #[must_use]
     pub fn tcp(address: SocketAddr) -> Self {
         Self::on(format!("tcp:{address}"), Bind::Tcp(address))
     }
 
-    /// Returns a listener for MQTT directly in the byte stream, with defaults for all other options.
+    /// Creates options for a listener that speaks MQTT directly on the byte stream, with defaults for everything else.
     #[must_use]
     pub fn on(name: impl Into<String>, bind: Bind) -> Self {
         Self {
@@ -197,15 +199,16 @@ impl ListenerOptions {
         ]
     }
 
-    /// Returns true if every connection that has passed the layers of `before` passes these layers as well, and gets
-    /// the same names. The broker does not keep how a client has passed, so any stricter layer counts for all clients.
-    pub(crate) fn passes_clients_of(&self, before: &Self) -> bool {
+    /// Returns true if every connection accepted by the transport layers of `before` would also be accepted by these,
+    /// with the same names. The broker doesn't record how each client was accepted, so any stricter layer affects all
+    /// clients.
+    pub(crate) fn accepts_all_clients_of(&self, before: &Self) -> bool {
         let passes_tls = match (&self.tls, &before.tls) {
-            (Some(now), Some(before)) => now.passes_clients_of(before),
+            (Some(now), Some(before)) => now.accepts_all_clients_of(before),
             (now, before) => now.is_none() && before.is_none(),
         };
         let passes_websocket = match (&self.websocket, &before.websocket) {
-            (Some(now), Some(before)) => now.passes_clients_of(before),
+            (Some(now), Some(before)) => now.accepts_all_clients_of(before),
             (now, before) => now.is_none() && before.is_none(),
         };
         let is_trusted = |proxy: &IpNet| self.proxies.iter().any(|network| network.contains(proxy));

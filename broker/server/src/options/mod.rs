@@ -1,4 +1,4 @@
-//! Options of the broker. The field names contain the units.
+//! Broker options. Field names include their units.
 
 pub(crate) mod cluster;
 mod listener;
@@ -13,7 +13,7 @@ use primer::{
 
 pub use ipnet::IpNet;
 pub use primer::{Definition, StoreOptions, internal::frontend::NodeOptions};
-pub use primer_core::backlog::{Bounds, OverflowPolicy};
+pub use primer_core::backlog::{BacklogBounds, OverflowPolicy};
 pub use primer_mqtt::{codec::packet::QoS, session::ServerOptions};
 
 pub use self::cluster::ClusterOptions;
@@ -27,9 +27,9 @@ pub use self::quota::{Quota, QuotaScope};
 /// for the store's caches, messages in transit, password checks, threads and heap fragmentation.
 pub const MEMORY_PER_BUDGET_BYTE: usize = 2;
 
-/// Delivery of messages that match several subscriptions of one client (MQTT 5.0, 3.3.4).
+/// How to deliver a message that matches several of a client's subscriptions (MQTT 5.0, 3.3.4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Overlap {
+pub enum OverlapPolicy {
     /// One copy, with the highest QoS and all subscription identifiers. Node-RED, which discards such a message, gets
     /// one copy per subscription.
     OneCopy,
@@ -37,100 +37,101 @@ pub enum Overlap {
     CopyEach,
 }
 
-/// Selection of the group member that receives a message of a shared subscription.
+/// How to choose the group member that receives a message from a shared subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShareStrategy {
-    /// Round robin, with preference for members that can take a message immediately.
+    /// Round robin, preferring members that can accept a message immediately.
     RoundRobin,
-    /// The same member for all messages of a publisher, until members join, leave, connect or disconnect.
+    /// All messages from a publisher go to the same member, until members join, leave, connect or disconnect.
     StickyByPublisher,
 }
 
-/// Durable storage.
+/// Options for durable storage.
 #[derive(Debug, Clone)]
 pub struct DataOptions {
-    /// Directory of the store. Created if it is missing.
+    /// The store's directory. Created if it doesn't exist.
     pub directory: PathBuf,
-    /// Options of the store.
+    /// Options passed to the store.
     pub store: StoreOptions,
 }
 
-/// Disk and network that the host program implements, such as simulated ones for tests.
+/// Disk and network implementations supplied by the host application, such as simulated ones for tests.
 #[derive(Debug, Clone, Default)]
 pub struct Ports {
-    /// Disk for the store, in place of [`DataOptions::directory`]. Has no effect without [`Options::data`].
+    /// Disk to use for the store instead of [`DataOptions::directory`]. Has no effect without [`Options::data`].
     pub disk: Option<Arc<dyn storage::Disk>>,
-    /// Connections to the other nodes, in place of TLS over TCP. Has no effect without [`ClusterOptions::secret`], and
+    /// Transport to use between nodes instead of TLS over TCP. Has no effect without [`ClusterOptions::secret`], and
     /// does not check that secret.
     pub transport: Option<Arc<dyn Transport>>,
 }
 
-/// Options of the broker.
+/// The broker's configuration.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Storage of sessions, queues and retained messages; `None` keeps everything in memory.
+    /// Storage for sessions, queues and retained messages. `None` keeps everything in memory.
     pub data: Option<DataOptions>,
-    /// Replacements for the disk and the network of the machine.
+    /// Replacements for the real disk and network.
     pub ports: Ports,
-    /// Point at which publishes are acknowledged, by topic filter. If several filters match, the strictest value
-    /// applies; if none matches, [`Sync`](storage::Sync) of the store. Queues have their own setting,
-    /// [`Definition::sync`]. Has no effect without a store.
+    /// When publishes are acknowledged, by topic filter. If several filters match, the strictest value applies; if none
+    /// matches, the store's [`Sync`](storage::Sync) setting does. Queues have their own setting, [`Definition::sync`].
+    /// Has no effect without a store.
     pub durability: Vec<(String, storage::Sync)>,
-    /// True if a denied publish is acknowledged and dropped before MQTT 5.0, as in other brokers. If false, the
-    /// connection is closed, because these versions have no reason code for a refusal. Clients of MQTT 5.0 receive a
-    /// reason code in both cases.
+    /// If true, a denied publish from a pre-5.0 client is acknowledged and dropped, as in other brokers. If false, the
+    /// connection is closed, because those versions have no reason code for a rejection. MQTT 5.0 clients get a reason
+    /// code either way.
     pub drops_denied: bool,
-    /// True if denied requests from clients of MQTT 5.0 get 0x87 (not authorized); false for 0x80 (unspecified error).
+    /// If true, denied requests from MQTT 5.0 clients get 0x87 (not authorized). If false, they get 0x80 (unspecified
+    /// error).
     pub reveals_denials: bool,
-    /// Definitions of queues, by name pattern.
+    /// Queue definitions, by name pattern.
     pub queues: Vec<(String, Definition)>,
-    /// Meaning of the filters that name queues and logs, and the topics of their deliveries.
+    /// How filters that name queues and logs are interpreted, and which topics their deliveries use.
     pub dialect: Dialect,
-    /// Logs that are created or changed at the start, by name.
+    /// Logs to create or update at startup, by name.
     pub logs: Vec<(String, LogDefinition)>,
-    /// Listeners of the broker.
+    /// The listeners to open.
     pub listeners: Vec<ListenerOptions>,
-    /// Name of the node in `$SYS/brokers/NAME/...`.
+    /// The node's name in `$SYS/brokers/NAME/...`.
     pub node_name: String,
-    /// Protocol limits, which the broker announces to clients and enforces. [`ServerOptions`] has their defaults,
-    /// such as the largest packet and the cap on the session expiry.
+    /// Protocol limits that the broker announces to clients and enforces, such as the maximum packet size and session
+    /// expiry. See [`ServerOptions`] for the defaults.
     pub protocol: ServerOptions,
-    /// Limits of the node.
+    /// Node-wide resource limits.
     pub node: NodeOptions,
-    /// Maximum number of simultaneous connections.
+    /// Maximum number of concurrent connections.
     pub connections_max: usize,
-    /// Maximum number of new connections per second on all listeners together; 0 disables the limit.
+    /// Maximum number of new connections per second across all listeners; 0 disables the limit.
     pub connection_rate_max: u32,
-    /// Maximum time from accepting a connection to the end of its authentication.
+    /// Maximum time from accepting a connection to completing its authentication.
     pub connect_timeout: Duration,
-    /// Publishes per second above which a connection is read more slowly; 0 disables the limit.
+    /// Publishes per second above which a connection is throttled; 0 disables the limit.
     pub publish_rate_max: u32,
-    /// Bytes per second above which a connection is read more slowly; 0 disables the limit.
+    /// Bytes per second above which a connection is throttled; 0 disables the limit.
     pub byte_rate_max: u32,
-    /// Maximum numbers of connections of users, groups and networks. Further clients are refused (0x97).
+    /// Connection limits for users, groups and networks. Further clients are rejected (0x97).
     pub connection_quotas: Vec<Quota>,
-    /// Publishes per second of users, groups and networks, above which their connections are read more slowly.
+    /// Publish rate limits for users, groups and networks, per second. Connections that exceed them are throttled.
     pub publish_quotas: Vec<Quota>,
-    /// Maximum number of bytes that wait for a slow connection. Above it, QoS 0 messages are dropped and counted, and
+    /// Maximum number of bytes buffered for a slow connection. Beyond this, QoS 0 messages are dropped and counted, and
     /// QoS 1 and 2 messages wait in the session's queue.
     pub outbox_bytes_max: usize,
-    /// True if a consumer that is too slow is disconnected (0x97). If false, it only loses QoS 0 messages.
+    /// If true, a consumer that is too slow is disconnected (0x97). If false, it only loses QoS 0 messages.
     pub disconnect_slow_consumers: bool,
     /// Maximum number of topic filters per user that are shared or have more than three `+` levels.
     pub complex_filters_max: usize,
-    /// Limits of each session's queue.
-    pub queue: Bounds,
+    /// Limits for each session's queue.
+    pub queue: BacklogBounds,
     /// True if messages that do not fit into a session's queue become dead letters in `$dead/sessions`.
     pub overflow_to_dead_letters: bool,
-    /// True if QoS 0 messages are queued for sessions without a connection.
+    /// True if QoS 0 messages are queued for offline sessions.
     pub queue_qos0: bool,
-    /// Delivery to overlapping subscriptions.
-    pub overlap: Overlap,
-    /// Selection of the receiver in shared subscriptions.
+    /// How to deliver to overlapping subscriptions.
+    pub overlap: OverlapPolicy,
+    /// How to choose the receiver in a shared subscription.
     pub share: ShareStrategy,
-    /// Interval between publications of `$SYS`; zero disables them.
+    /// Interval between `$SYS` updates; zero disables them.
     pub sys_interval: Duration,
-    /// Cluster of the broker.
+    /// Cluster settings.
     pub cluster: ClusterOptions,
 }
 
@@ -159,10 +160,10 @@ impl Default for Options {
             outbox_bytes_max: 16 * 1024 * 1024,
             disconnect_slow_consumers: false,
             complex_filters_max: 1_000,
-            queue: Bounds::UNLIMITED,
+            queue: BacklogBounds::UNLIMITED,
             overflow_to_dead_letters: false,
             queue_qos0: false,
-            overlap: Overlap::OneCopy,
+            overlap: OverlapPolicy::OneCopy,
             share: ShareStrategy::RoundRobin,
             sys_interval: Duration::from_secs(10),
             cluster: ClusterOptions::default(),

@@ -1,23 +1,23 @@
-//! Limits for all connections of a user, a group or a network together.
+//! Limits shared by all connections from a user, group or network.
 
 use std::{net::IpAddr, str::FromStr};
 
 use ipnet::IpNet;
 
-/// Clients that share a quota. `None` gives a quota of its own to each user, group or address that no other quota
-/// names.
+/// The clients that share a quota. `None` gives a separate quota to each user, group or address not named by another
+/// quota.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QuotaScope {
-    /// Clients that have proven this user name.
+    /// Clients authenticated as this user.
     User(Option<String>),
     /// Members of a group.
     Group(Option<String>),
-    /// Clients in a network. With `None`, IPv6 addresses count by their /64 prefix.
+    /// Clients in a network. With `None`, IPv6 addresses are grouped by /64 prefix.
     Address(Option<IpNet>),
 }
 
-/// Limit for several clients together, at each node. The text form is `user NAME=N`, `group NAME=N` or
-/// `address NETWORK=N`, with `*` for each.
+/// A per-node limit shared by several clients. The string form is `user NAME=N`, `group NAME=N` or `address NETWORK=N`,
+/// where `*` applies the limit to each one separately.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Quota {
     /// Clients that share the limit.

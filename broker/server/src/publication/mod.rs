@@ -1,4 +1,4 @@
-//! Publications, and bursts of them.
+//! Publications and bursts.
 
 pub(crate) mod targets;
 
@@ -8,9 +8,9 @@ use primer::internal::frontend::SubscriberKey;
 use primer_core::message::{Message, NEVER_MS, Parts};
 use primer_mqtt::codec::packet::QoS;
 
-use crate::loops::Passage;
+use crate::loops::BridgeOrigin;
 
-/// A publish on its way to its destinations, in the bytes in which it arrived.
+/// A publish being routed, borrowing the bytes it arrived in.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Publication<'a> {
     pub(crate) topic: &'a str,
@@ -21,47 +21,47 @@ pub(crate) struct Publication<'a> {
     pub(crate) retain: bool,
     pub(crate) expires_at_ms: u64,
     pub(crate) expiry_s: Option<u32>,
-    /// Session of the publisher, for No Local and sticky share groups.
+    /// The publisher's session, for No Local and sticky share groups.
     pub(crate) from: Option<SubscriberKey>,
-    /// Client identifier of the publisher, for queues.
+    /// The publisher's client ID, for queues.
     pub(crate) publisher: Option<&'a Arc<str>>,
-    /// User name of the publisher, for queues.
+    /// The publisher's username, for queues.
     pub(crate) user: Option<&'a Arc<str>>,
     /// Retain flag of the frame that subscribers share.
     pub(crate) shared_retain: bool,
     pub(crate) provenance: &'a Provenance,
 }
 
-/// Way on which a publication has come to its destinations. The publications of a burst share it.
+/// How a publication got here. All publications in a burst share it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Provenance {
-    /// Way from other brokers.
-    pub(crate) passage: Passage,
-    /// Number of rules that have made the publication.
+    /// The path through other brokers.
+    pub(crate) passage: BridgeOrigin,
+    /// Number of rules that led to this publication.
     pub(crate) hops: u8,
-    /// True if rules have made the publication from a publish at QoS 0.
+    /// True if rules derived this publication from a QoS 0 publish.
     pub(crate) is_from_qos_0: bool,
-    /// Cause of the publication, if it is retained.
+    /// Why the retained message is changing, if this publication is retained.
     pub(crate) retained_change: RetainedChange,
 }
 
 impl Provenance {
-    /// Provenance of a publish that has passed no other broker and no rule.
+    /// For a publish that has not passed through any other broker or rule.
     pub(crate) const DIRECT: Self =
-        Self { passage: Passage::NONE, hops: 0, is_from_qos_0: false, retained_change: RetainedChange::Published };
+        Self { passage: BridgeOrigin::NONE, hops: 0, is_from_qos_0: false, retained_change: RetainedChange::Published };
 
-    /// Provenance of a will from the store or from a row.
+    /// For a will recovered from the store or from a row.
     pub(crate) const RECOVERED_WILL: Self = Self { retained_change: RetainedChange::RecoveredWill, ..Self::DIRECT };
 }
 
-/// Cause of a change of a retained message.
+/// Why a retained message changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RetainedChange {
-    /// A publish, which subscribers get as well.
+    /// A publish, which is also delivered to subscribers.
     Published,
     /// A will from the store or from a row, which may have been due long ago.
     RecoveredWill,
-    /// An operator's deletion, of which subscribers are not told.
+    /// A deletion by an operator. Subscribers are not notified.
     Quiet,
 }
 
@@ -70,17 +70,17 @@ pub(crate) fn expires_at_ms(now_ms: u64, expiry_s: Option<u32>) -> u64 {
     expiry_s.map_or(NEVER_MS, |seconds| now_ms + u64::from(seconds) * 1000)
 }
 
-/// Publications that are routed together. Invariant: at least one publication; the same topic, QoS, publisher and
-/// provenance for all; the retain flag only in a burst of one.
+/// Publications that are routed together. A burst is never empty, and all its publications have the same topic, QoS,
+/// publisher and provenance. Only a burst of one may have the retain flag.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Burst<'p, 'a>(&'p [Publication<'a>]);
 
 impl<'p, 'a> Burst<'p, 'a> {
-    /// Creates a burst; `None` without publications.
+    /// Creates a burst, or returns `None` if `publications` is empty.
     pub(crate) fn new(publications: &'p [Publication<'a>]) -> Option<Self> {
         let first = publications.first()?;
         debug_assert!(publications.iter().all(|other| (other.topic, other.qos) == (first.topic, first.qos)));
-        debug_assert!(publications.len() == 1 || publications.iter().all(|one| !one.retain));
+        debug_assert!(publications.len() == 1 || publications.iter().all(|publication| !publication.retain));
         Some(Self(publications))
     }
 
@@ -88,7 +88,7 @@ impl<'p, 'a> Burst<'p, 'a> {
         Self(std::slice::from_ref(publication))
     }
 
-    /// Returns the first publication. Its topic, QoS and publisher are those of all publications.
+    /// Returns the first publication. The others share its topic, QoS and publisher.
     pub(crate) fn first(self) -> &'p Publication<'a> {
         &self.0[0]
     }
@@ -107,7 +107,7 @@ impl<'p, 'a> Burst<'p, 'a> {
 }
 
 impl<'a> Publication<'a> {
-    /// Creates the publication of an existing message.
+    /// Creates a publication from an existing message.
     pub(crate) fn of_message(message: &'a Message, qos: QoS, retain: bool, now_ms: u64) -> Self {
         Self {
             topic: message.topic(),
@@ -125,7 +125,7 @@ impl<'a> Publication<'a> {
         }
     }
 
-    /// Returns the bytes of topic, properties and payload.
+    /// Returns the combined length of the topic, properties and payload in bytes.
     pub(crate) const fn len(&self) -> usize {
         self.topic.len() + self.forward.len() + self.payload.len()
     }
@@ -135,15 +135,15 @@ impl<'a> Publication<'a> {
     }
 }
 
-/// Creates the publication of a message that did not arrive in a packet.
-pub(crate) fn of_program<'a>(built: &'a Message, message: &primer::Message, now_ms: u64) -> Publication<'a> {
+/// Creates a publication for a message that did not arrive in a packet.
+pub(crate) fn from_app_message<'a>(built: &'a Message, message: &primer::Message, now_ms: u64) -> Publication<'a> {
     let sent = message.sent();
     let publication = Publication::of_message(built, qos_of(sent.qos), sent.retain, now_ms);
     let expiry_s = publication.expiry_s.filter(|_| built.expires_at_ms() != NEVER_MS);
     Publication { expiry_s, ..publication }
 }
 
-/// Converts the number of a quality of service.
+/// Converts a numeric QoS level.
 pub(crate) const fn qos_of(qos: u8) -> QoS {
     match qos {
         0 => QoS::AtMostOnce,

@@ -1,20 +1,19 @@
-//! Topic names of publishes: destinations and delays.
+//! Parses publish topic names into destinations and delays.
 
 use primer_core::{address::Target, commit::Refused};
 
 use crate::limits::DELAY_MAX_S;
 
-/// Parses the topic name of a publish.
 pub(crate) fn target(topic: &str) -> Result<Target<'_>, Refused> {
     Target::parse(topic, DELAY_MAX_S).map_err(|_| Refused::InvalidTopic)
 }
 
 /// Returns the topic name without the delay prefix, if any.
-pub(crate) fn undelayed(topic: &str) -> &str {
+pub(crate) fn strip_delay_prefix(topic: &str) -> &str {
     target(topic).map_or(topic, |target| target.topic)
 }
 
-/// Returns true if a will may have this topic name. Delays are excluded, because a will has its own delay.
+/// Returns true if a will may use this topic name. Delays are not allowed, because a will has its own.
 pub(crate) fn is_plain(topic: &str) -> bool {
     target(topic).is_ok_and(|target| {
         target.delay_s.is_none() && !target.address.needs_connection() && !target.address.is_for_operators()

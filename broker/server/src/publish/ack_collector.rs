@@ -1,49 +1,49 @@
-//! Answers of the destinations to the publishes of a burst. The notifier gets an answer at once, or from the store
-//! after the commit.
+//! Collects the destinations' results for the publishes in a burst. Each result reaches the notifier either
+//! immediately, or from the store after the commit.
 
 use primer::internal::storage::{CommitId, Sync};
-use primer_core::commit::{Accepted, Notifier, PendingAck, Refused};
+use primer_core::commit::{Accepted, CommitNotifier, PendingAck, Refused};
 use primer_mqtt::{codec::packet::QoS, session::PublishToken};
 
 use super::batch::Batch;
 use crate::{
     publication::{Burst, targets},
-    session::{delivery::Delivered, hub::Plane},
+    session::{delivery::DeliveryResult, hub::Plane},
     settings::Settings,
 };
 
-/// Notifier of a connection, which acknowledges the publishes of one client.
-pub(crate) type Acks = Notifier<PublishToken>;
+/// A connection's notifier, which acknowledges one client's publishes.
+pub(crate) type Acks = CommitNotifier<PublishToken>;
 
-/// Collects the answers of destinations for the acknowledgements of a burst, which were opened one after another.
-/// Publishes at QoS 0 have no acknowledgement.
+/// Collects destination results for a burst's acknowledgements, which were opened consecutively. QoS 0 publishes have
+/// no acknowledgement.
 pub(crate) struct AckCollector<'v> {
     acks: &'v mut Acks,
     first: Option<PendingAck>,
     /// Offset of the current burst from the first acknowledgement. Added to each index.
     pub(crate) base: usize,
-    /// Indices of the publications that wait for the store, with repetitions.
+    /// Indices of the publications waiting for the store. May contain duplicates.
     stored: Vec<usize>,
-    /// Indices of the publications that wait for the store whatever the durability of the topic, because a queue
+    /// Indices of the publications that wait for the store regardless of the topic's durability, because a queue
     /// requires it.
     of_queues: Vec<usize>,
     /// True if a publication is a duplicate. The original may not be durable yet.
     has_duplicate: bool,
-    /// Publications that wait for other nodes, each with the number of its confirmation.
+    /// Publications waiting for other nodes, each with its confirmation number.
     nodes: Vec<(u32, PendingAck)>,
-    /// Number of refusals.
+    /// Number of rejections.
     pub(crate) refused: usize,
-    /// Reason of the first refusal.
+    /// Reason for the first rejection.
     pub(crate) why: Option<Refused>,
 }
 
 impl<'v> AckCollector<'v> {
-    /// Creates the collector of a publish without an acknowledgement.
-    pub(crate) const fn of_nobody(acks: &'v mut Acks) -> Self {
+    /// Creates a collector for a publish that needs no acknowledgement.
+    pub(crate) const fn without_acks(acks: &'v mut Acks) -> Self {
         Self::of(acks, None)
     }
 
-    /// Creates the collector of publishes whose acknowledgements begin with `first`.
+    /// Creates a collector for publishes whose acknowledgements start at `first`.
     pub(crate) const fn of(acks: &'v mut Acks, first: Option<PendingAck>) -> Self {
         Self {
             acks,
@@ -58,23 +58,23 @@ impl<'v> AckCollector<'v> {
         }
     }
 
-    /// Returns true if no acknowledgement stands for a burst, or for the publishes from which rules have made it.
+    /// Returns true if no acknowledgement covers this burst, or the publishes that rules derived it from.
     pub(crate) fn is_unpromised(&self, burst: Burst<'_, '_>) -> bool {
         let first = burst.first();
         first.provenance.is_from_qos_0 || first.qos == QoS::AtMostOnce && !self.is_awaited()
     }
 
-    /// Records the answer of one destination to the publication `index` of the burst. A message that was sent at once
-    /// to a subscriber, for a publisher without an acknowledgement, is the path of every fan-out at QoS 0.
+    /// Records one destination's result for the publication at `index` in the burst. The fast path is a live delivery
+    /// that needs no acknowledgement, which every QoS 0 fan-out hits.
     #[inline(always)]
-    pub(crate) fn count(&mut self, index: usize, delivered: Delivered) {
-        if self.first.is_some() || !matches!(delivered, Delivered::Live) {
-            self.count_answer(index, delivered);
+    pub(crate) fn count(&mut self, index: usize, delivered: DeliveryResult) {
+        if self.first.is_some() || !matches!(delivered, DeliveryResult::Live) {
+            self.record_delivery_result(index, delivered);
         }
     }
 
-    fn count_answer(&mut self, index: usize, delivered: Delivered) {
-        if let Delivered::Queued(Err(why)) = &delivered {
+    fn record_delivery_result(&mut self, index: usize, delivered: DeliveryResult) {
+        if let DeliveryResult::Queued(Err(why)) = &delivered {
             self.refused += 1;
             self.why.get_or_insert(*why);
         }
@@ -82,18 +82,18 @@ impl<'v> AckCollector<'v> {
         let index = self.base + index;
         let ack = first.after(index);
         match delivered {
-            Delivered::Gone => {}
-            Delivered::Live => self.acks.reach(ack),
-            Delivered::Queued(answer) => self.acks.record(ack, answer),
-            Delivered::Elsewhere(confirmation) => {
+            DeliveryResult::Gone => {}
+            DeliveryResult::Live => self.acks.reach(ack),
+            DeliveryResult::Queued(answer) => self.acks.record(ack, answer),
+            DeliveryResult::Elsewhere(confirmation) => {
                 self.acks.reach(ack);
                 self.await_node(confirmation, ack);
             }
-            Delivered::Stored => {
+            DeliveryResult::Stored => {
                 self.acks.reach(ack);
                 self.stored.push(index);
             }
-            Delivered::Duplicate(accepted) => {
+            DeliveryResult::Duplicate(accepted) => {
                 self.acks.reach(ack);
                 self.acks.mark_duplicate(ack);
                 self.has_duplicate = true;
@@ -102,22 +102,22 @@ impl<'v> AckCollector<'v> {
         }
     }
 
-    /// Records the answer of the retained store, which is not a subscriber: an accepted message does not count as
-    /// having reached a subscriber.
-    pub(crate) fn store(&mut self, delivered: Delivered) {
-        if let Delivered::Queued(Err(why)) = &delivered {
+    /// Records the retained store's result. The store is not a subscriber, so an accepted message doesn't count as
+    /// having reached one.
+    pub(crate) fn store(&mut self, delivered: DeliveryResult) {
+        if let DeliveryResult::Queued(Err(why)) = &delivered {
             self.why.get_or_insert(*why);
         }
         let Some(ack) = self.first.map(|first| first.after(self.base)) else { return };
         match delivered {
-            Delivered::Queued(answer) => self.acks.record_silently(ack, answer),
-            Delivered::Stored | Delivered::Duplicate(_) => self.stored.push(self.base),
-            Delivered::Elsewhere(confirmation) => self.await_node(confirmation, ack),
-            Delivered::Gone | Delivered::Live => {}
+            DeliveryResult::Queued(answer) => self.acks.record_silently(ack, answer),
+            DeliveryResult::Stored | DeliveryResult::Duplicate(_) => self.stored.push(self.base),
+            DeliveryResult::Elsewhere(confirmation) => self.await_node(confirmation, ack),
+            DeliveryResult::Gone | DeliveryResult::Live => {}
         }
     }
 
-    /// Not inline, because every delivery would pay for the size of its caller.
+    /// Not inlined, because every delivery would pay for the larger caller.
     #[cold]
     #[inline(never)]
     fn await_node(&mut self, confirmation: Option<u32>, ack: PendingAck) {
@@ -126,25 +126,25 @@ impl<'v> AckCollector<'v> {
         }
     }
 
-    /// Makes the publication `index` of the burst wait for the store as well.
+    /// Makes the publication at `index` in the burst also wait for the store.
     pub(crate) fn await_store(&mut self, index: usize) {
         self.stored.push(index);
     }
 
-    /// Returns true if a publisher waits for the answers.
+    /// Returns true if a publisher is waiting for the results.
     pub(crate) const fn is_awaited(&self) -> bool {
         self.first.is_some()
     }
 
-    /// Records the answer of a queue, which counts whatever the durability of the topic.
-    pub(crate) fn count_queue(&mut self, index: usize, delivered: Delivered) {
+    /// Records a queue's result, which applies regardless of the topic's durability.
+    pub(crate) fn record_queue_result(&mut self, index: usize, delivered: DeliveryResult) {
         let before = self.stored.len();
         self.count(index, delivered);
         self.of_queues.extend(self.stored.drain(before..));
     }
 
-    /// Ends the burst after the last destination. The store answers when the batch is durable, or at once if the topic
-    /// does not wait for the store.
+    /// Finishes the burst after its last destination. The store's result arrives when the batch is durable, or
+    /// immediately if the topic doesn't wait for the store.
     pub(crate) fn close(&mut self, settings: &Settings, plane: &Plane, batch: &mut Batch<'_>, burst: Burst<'_, '_>) {
         let Some(first) = self.first else { return };
         if self.has_duplicate {
@@ -157,10 +157,10 @@ impl<'v> AckCollector<'v> {
         let sync = if batch.options.durability.is_empty() {
             None
         } else {
-            settings.sync_of(targets::undelayed(burst.first().topic))
+            settings.sync_of(targets::strip_delay_prefix(burst.first().topic))
         };
         if sync != Some(Sync::Background) {
-            batch.draft.asks_for(sync);
+            batch.draft.request_sync(sync);
             self.of_queues.append(&mut self.stored);
         }
         for index in self.stored.drain(..) {

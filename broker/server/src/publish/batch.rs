@@ -1,5 +1,5 @@
-//! Work of a connection that results from one read: new messages, shared frames, and connections to wake. Each
-//! destination gets one write and one wake-up per batch.
+//! The work produced by one read from a connection: new messages, shared frames, and connections to wake. Each
+//! destination gets one write and one wakeup per batch.
 //!
 //! Consecutive publications with the same topic and QoS form a *burst*: the burst is routed once, and each destination
 //! is locked once for all of its publications.
@@ -10,7 +10,7 @@ use std::{sync::Arc, task::Waker};
 
 use arc_swap::Guard;
 use primer::internal::{
-    cluster::{Cluster, Confirmation, Forwarded, LinkShare, Reach, Receivers, UnderReplicated},
+    cluster::{Cluster, Confirmation, DeliveryScope, Forwarded, LinkShare, Receivers, UnderReplicated},
     frontend::JointCommit,
     storage::{CommitId, Destinations, Draft, Patience, QueueId, Store, Ticket},
 };
@@ -21,7 +21,7 @@ use primer_core::{
 };
 use primer_mqtt::codec::packet::QoS;
 
-use self::frames::Frames;
+use self::frames::SharedFrames;
 use crate::{
     access::Identity,
     limits::{
@@ -31,77 +31,77 @@ use crate::{
     publication::{Burst, Publication},
     schema,
     session::{
-        delivery::{Delivered, DeliveryOptions},
+        delivery::{DeliveryOptions, DeliveryResult},
         hub::{Hub, Plane},
-        uncommitted::{Moved, Uncommitted},
+        uncommitted::{Moved, UncommittedMoves},
     },
 };
 
-/// Work of a connection that results from one read. Borrows the bytes of the read for new messages.
+/// The work produced by one read from a connection. New messages borrow the read's bytes.
 #[derive(Debug)]
 pub(crate) struct Batch<'b> {
     pub(crate) now_ms: u64,
     /// Options in effect when the batch began.
     pub(crate) options: Guard<Arc<Options>>,
     pub(crate) wakers: Vec<Waker>,
-    pub(crate) frames: Frames,
-    sender: Sender,
-    /// Share of the publisher in the links to other nodes.
+    pub(crate) frames: SharedFrames,
+    sender: BatchSender,
+    /// The publisher's share of the cluster links.
     pub(crate) link_share: Option<Arc<LinkShare>>,
-    /// True if heavy work may run beside the runtime's workers. False in calls of the host program.
+    /// True if heavy work may move off the runtime's worker pool. False in calls from the host application.
     may_step_aside: bool,
     deliveries: usize,
-    /// Entries of sessions and queues that stay in memory until the draft is written.
+    /// Number of session and queue entries that stay in memory until the draft is written.
     unwritten_entries: usize,
-    /// True if the current burst may have several destinations, so that messages are worth keeping.
+    /// True if the current burst may have several destinations, so its messages are worth caching.
     has_many: bool,
     run: Run<'b>,
-    /// Messages of the current burst in memory of their own, as far as a destination needed them.
+    /// Owned copies of the current burst's messages, created when a destination needs them.
     own: Vec<Option<Message>>,
     sent: u64,
     sent_bytes: u64,
-    /// Data of the current burst for the store, by publication.
-    stored: Vec<ForStore>,
+    /// Store data for the current burst, by publication.
+    stored: Vec<PendingStoreEntry>,
     note: Vec<u8>,
-    /// Data of the whole batch for the store.
+    /// Store data for the whole batch.
     pub(crate) draft: Draft,
     /// Acknowledgements that wait until the draft is durable.
     awaiting: Vec<PendingAck>,
-    /// True if an answer also depends on earlier drafts, like the answer to a duplicate.
+    /// True if a result also depends on earlier drafts, as it does for a duplicate.
     awaits_earlier: bool,
-    /// Patience of the publisher.
+    /// Whether the publisher can tolerate a delayed commit.
     pub(crate) patience: Patience,
     /// Messages for other nodes; `None` if there are none, which is the usual case.
-    elsewhere: Option<Box<Elsewhere>>,
-    /// Numbers of the moves to revert if the draft does not become durable.
+    elsewhere: Option<Box<RemoteDeliveries>>,
+    /// IDs of the moves to revert if the draft does not become durable.
     pub(crate) moved: Vec<u64>,
 }
 
-/// Origin of all messages of a batch.
+/// The sender of all messages in a batch.
 #[derive(Debug)]
-enum Sender {
-    /// The broker itself or the host program: wills, delayed messages, events.
+enum BatchSender {
+    /// The broker itself or the host application, for wills, delayed messages and events.
     Broker,
     Client(Arc<Identity>),
     OtherNode,
 }
 
-/// Acknowledgement with the confirmation that it waits for.
-type Awaited = (Arc<Confirmation>, PendingAck);
+/// An acknowledgement and the confirmation it is waiting for.
+type AwaitedAck = (Arc<Confirmation>, PendingAck);
 
-/// Messages of a batch for other nodes.
+/// A batch's messages for other nodes.
 #[derive(Debug, Default)]
-struct Elsewhere {
+struct RemoteDeliveries {
     confirmations: Vec<Arc<Confirmation>>,
-    /// Acknowledgements, each with the number of its confirmation.
+    /// Acknowledgements, each with its confirmation number.
     acks: Vec<(u32, PendingAck)>,
-    /// Confirmation until which the publisher is not read.
+    /// Reading from the publisher is paused until this completes.
     pause: Option<Arc<Confirmation>>,
 }
 
-/// A publication on its way to the store.
+/// A publication waiting to be stored.
 #[derive(Debug, Default)]
-struct ForStore {
+struct PendingStoreEntry {
     ticket: Option<Arc<Ticket>>,
     destinations: Destinations,
 }
@@ -114,41 +114,41 @@ fn unwritten_entries_max(plane: &Plane) -> usize {
 }
 
 impl<'b> Batch<'b> {
-    /// Begins a batch in code that the host program may call.
+    /// Begins a batch in code that the host application may call.
     pub(crate) fn begin(hub: &'b Hub) -> Self {
-        let mut batch = Self::of_task(hub);
+        let mut batch = Self::for_task(hub);
         batch.may_step_aside = false;
         batch
     }
 
-    /// Like [`begin`](Self::begin), for the publishes of a client without a connection.
+    /// Like [`begin`](Self::begin), for publishes from a client without a connection.
     pub(crate) fn begin_as(hub: &'b Hub, client: Arc<Identity>) -> Self {
-        let mut batch = Self::of_read(hub, client, &[]);
+        let mut batch = Self::for_read(hub, client, &[]);
         batch.may_step_aside = false;
         batch
     }
 
     /// Begins a batch in one of the broker's own tasks.
-    pub(crate) fn of_task(hub: &'b Hub) -> Self {
-        Self::new(hub, Sender::Broker, &[])
+    pub(crate) fn for_task(hub: &'b Hub) -> Self {
+        Self::new(hub, BatchSender::Broker, &[])
     }
 
-    /// Begins a batch for the messages that another node has sent.
-    pub(crate) fn of_other_node(hub: &'b Hub) -> Self {
-        Self::new(hub, Sender::OtherNode, &[])
+    /// Begins a batch for messages from another node.
+    pub(crate) fn for_peer_node(hub: &'b Hub) -> Self {
+        Self::new(hub, BatchSender::OtherNode, &[])
     }
 
-    /// Begins a batch for the bytes that a connection has read.
-    pub(crate) fn of_read(hub: &'b Hub, client: Arc<Identity>, bytes: &'b [u8]) -> Self {
-        Self::new(hub, Sender::Client(client), bytes)
+    /// Begins a batch for bytes read from a connection.
+    pub(crate) fn for_read(hub: &'b Hub, client: Arc<Identity>, bytes: &'b [u8]) -> Self {
+        Self::new(hub, BatchSender::Client(client), bytes)
     }
 
-    fn new(hub: &'b Hub, sender: Sender, bytes: &'b [u8]) -> Self {
+    fn new(hub: &'b Hub, sender: BatchSender, bytes: &'b [u8]) -> Self {
         Self {
             now_ms: hub.plane.clock.now_ms(),
             options: hub.settings.options(),
             wakers: Vec::new(),
-            frames: Frames::default(),
+            frames: SharedFrames::default(),
             has_many: true,
             sender,
             link_share: None,
@@ -170,48 +170,48 @@ impl<'b> Batch<'b> {
         }
     }
 
-    /// Returns the treatment of a message for a session with too few copies.
+    /// Returns the under-replication policy for a session message on `topic`.
     pub(crate) fn short(&self, topic: &str) -> UnderReplicated {
         if self.has_publisher() { self.options.cluster.short(topic) } else { UnderReplicated::Accept }
     }
 
-    /// Returns false for wills, delayed messages and outputs of rules. No client would repeat such a message.
+    /// Returns false for wills, delayed messages and rule outputs, which no client would retry.
     pub(crate) const fn has_publisher(&self) -> bool {
-        !matches!(self.sender, Sender::Broker)
+        !matches!(self.sender, BatchSender::Broker)
     }
 
-    /// Returns the identity of the publisher, if a client of this node has sent the batch.
+    /// Returns the publisher's identity if the batch came from a client of this node.
     pub(crate) fn client(&self) -> Option<&Identity> {
         match &self.sender {
-            Sender::Client(identity) => Some(identity),
-            Sender::Broker | Sender::OtherNode => None,
+            BatchSender::Client(identity) => Some(identity),
+            BatchSender::Broker | BatchSender::OtherNode => None,
         }
     }
 
-    /// Begins a new burst, which reuses nothing of the last one.
+    /// Starts a new burst, discarding the previous one's cached data.
     pub(crate) fn next_burst(&mut self) {
         self.frames.clear();
         self.own.clear();
         self.has_many = true;
     }
 
-    /// Notes the number of subscribers of the current burst. The messages for a single one are not kept for others.
+    /// Sets the current burst's subscriber count. With only one subscriber, messages are not cached for reuse.
     pub(crate) const fn expect_subscribers(&mut self, count: usize) {
         self.has_many = count > 1;
     }
 
-    /// Counts deliveries that are about to be made. Returns true if they have to run beside the runtime's workers.
+    /// Counts deliveries that are about to be made. Returns true if they must move off the runtime's worker pool.
     pub(crate) const fn is_heavy_with(&mut self, deliveries: usize) -> bool {
         self.deliveries += deliveries;
         self.may_step_aside && self.is_heavy()
     }
 
-    /// Returns true if the batch has taken so long that its further work has to run beside the runtime's workers.
+    /// Returns true if the batch has run so long that its remaining work must move off the runtime's worker pool.
     pub(crate) fn is_overdue(&self, plane: &Plane) -> bool {
         self.may_step_aside && plane.clock.now_ms() > self.now_ms + TURN_MS_MAX
     }
 
-    /// Returns true if the batch exceeds the work of one turn.
+    /// Returns true if the batch is more than one turn's worth of work.
     pub(crate) const fn is_heavy(&self) -> bool {
         self.deliveries > DELIVERIES_PER_TURN_MAX
     }
@@ -231,13 +231,14 @@ impl<'b> Batch<'b> {
         (unwritten_entries_max(&hub.plane) / destinations.max(1)).clamp(1, BATCH_PACKETS_MAX)
     }
 
-    /// Returns the publication as a message in the memory of the run. Meant for messages that are sent at once.
+    /// Returns the publication as a message backed by the run's shared buffer. Use this for messages that are sent
+    /// immediately.
     pub(crate) fn message(&mut self, publication: &Publication<'_>) -> Message {
         self.run.message(&publication.parts())
     }
 
-    /// Returns a publication of the current burst as a message in memory of its own, shared by all destinations. Meant
-    /// for messages that are kept.
+    /// Returns a publication in the current burst as a separately allocated message, shared by all destinations. Use
+    /// this for messages that are kept.
     pub(crate) fn own_message(&mut self, burst: Burst<'_, '_>, index: usize) -> Message {
         if let Some(Some(message)) = self.own.get(index) {
             return message.clone();
@@ -251,10 +252,10 @@ impl<'b> Batch<'b> {
         message
     }
 
-    /// Returns the ticket of a publication of the current burst, shared by all destinations in the store.
+    /// Returns the ticket for a publication in the current burst, shared by all its stored destinations.
     pub(crate) fn ticket(&mut self, index: usize) -> Arc<Ticket> {
         if self.stored.len() <= index {
-            self.stored.resize_with(index + 1, ForStore::default);
+            self.stored.resize_with(index + 1, PendingStoreEntry::default);
         }
         let ticket = self.stored[index].ticket.get_or_insert_with(|| {
             let ticket = Ticket::new();
@@ -264,7 +265,7 @@ impl<'b> Batch<'b> {
         Arc::clone(ticket)
     }
 
-    /// Adds a session's queue to the destinations of a publication. The session has already added itself to the ticket.
+    /// Adds a session's queue to a publication's destinations. The session has already added itself to the ticket.
     pub(crate) fn destination(
         &mut self,
         index: usize,
@@ -284,7 +285,7 @@ impl<'b> Batch<'b> {
         }
     }
 
-    /// Adds a queue to the destinations of a publication. The queue has already added itself to the ticket.
+    /// Adds a queue to a publication's destinations. The queue has already added itself to the ticket.
     pub(crate) fn add_destination(&mut self, index: usize, queue: QueueId, position: u64, note: &[u8]) {
         if let Some(stored) = self.stored.get_mut(index) {
             stored.destinations.push(queue, position, note);
@@ -292,7 +293,7 @@ impl<'b> Batch<'b> {
         }
     }
 
-    /// Adds an internal queue of the node to the destinations of a publication, and to the ticket.
+    /// Adds one of the node's internal queues to a publication's destinations and to its ticket.
     pub(crate) fn own_destination(&mut self, index: usize, queue: QueueId, position: u64, note: &[u8]) {
         let ticket = self.ticket(index);
         ticket.add();
@@ -305,18 +306,18 @@ impl<'b> Batch<'b> {
     pub(crate) fn store(&mut self, plane: &Plane, burst: Burst<'_, '_>) {
         let Some(storage) = plane.storage() else { return };
         let is_of_client = self.client().is_some();
-        for (one, stored) in burst.iter().zip(self.stored.drain(..)) {
+        for (publication, stored) in burst.iter().zip(self.stored.drain(..)) {
             if let Some(ticket) = stored.ticket.filter(|_| !stored.destinations.is_empty()) {
-                // The batch has held the ticket, but is no destination: no change has to record the release.
+                // The batch held the ticket but is not a destination, so the release doesn't need to be recorded.
                 let _ = Store::release(&ticket);
-                // Another node has acknowledged the message, or its publisher is gone.
-                if !is_of_client && one.qos != QoS::AtMostOnce {
+                // Another node has already acknowledged the message, or its publisher is gone.
+                if !is_of_client && publication.qos != QoS::AtMostOnce {
                     self.draft.sync_soon();
                 }
-                let head = schema::content_head(one.topic, one.forward);
-                let content = [&head[..], one.topic.as_bytes(), one.forward, one.payload];
-                let expires_at = storage.to_steady(one.expires_at_ms);
-                let user = one.user.map_or("", |user| user);
+                let head = schema::content_head(publication.topic, publication.forward);
+                let content = [&head[..], publication.topic.as_bytes(), publication.forward, publication.payload];
+                let expires_at = storage.to_steady(publication.expires_at_ms);
+                let user = publication.user.map_or("", |user| user);
                 self.draft.message_from(
                     user,
                     ticket,
@@ -329,7 +330,7 @@ impl<'b> Batch<'b> {
     }
 
     /// Records a move that depends on the commit of the batch's draft.
-    pub(crate) fn moves(&mut self, uncommitted: &Uncommitted, moved: Moved) {
+    pub(crate) fn moves(&mut self, uncommitted: &UncommittedMoves, moved: Moved) {
         let id = uncommitted.lock().add(moved);
         self.moved.push(id);
     }
@@ -339,20 +340,20 @@ impl<'b> Batch<'b> {
         self.awaiting.push(ack);
     }
 
-    /// Makes the commit of the draft cover all earlier drafts, because an answer depends on a message in one of them.
+    /// Makes this draft's commit cover all earlier drafts, because a result depends on a message in one of them.
     pub(crate) const fn await_earlier_drafts(&mut self) {
         self.awaits_earlier = true;
     }
 
     /// Records the result of a publish to other nodes.
-    pub(crate) fn elsewhere(&mut self, receivers: Receivers) -> Delivered {
+    pub(crate) fn elsewhere(&mut self, receivers: Receivers) -> DeliveryResult {
         match receivers {
-            Receivers::None => Delivered::Gone,
-            Receivers::Some => Delivered::Elsewhere(None),
+            Receivers::None => DeliveryResult::Gone,
+            Receivers::Some => DeliveryResult::Elsewhere(None),
             Receivers::Awaited(confirmation) => {
                 let confirmations = &mut self.elsewhere.get_or_insert_default().confirmations;
                 confirmations.push(confirmation);
-                Delivered::Elsewhere(u32::try_from(confirmations.len() - 1).ok())
+                DeliveryResult::Elsewhere(u32::try_from(confirmations.len() - 1).ok())
             }
         }
     }
@@ -362,8 +363,8 @@ impl<'b> Batch<'b> {
         &mut self,
         cluster: &Cluster,
         burst: Burst<'_, '_>,
-        reach: &Reach,
-        mut answer: impl FnMut(usize, Delivered),
+        reach: &DeliveryScope,
+        mut answer: impl FnMut(usize, DeliveryResult),
     ) {
         let forwarded = burst.iter().enumerate().map(|(index, Publication { qos, retain, .. })| Forwarded {
             message: self.own_message(burst, index),
@@ -377,12 +378,12 @@ impl<'b> Batch<'b> {
         }
     }
 
-    /// Returns the confirmation with a number from [`elsewhere`](Self::elsewhere).
+    /// Returns the confirmation for a number assigned by [`elsewhere`](Self::elsewhere).
     pub(crate) fn confirmation(&self, number: u32) -> Option<Arc<Confirmation>> {
         self.confirmations().get(number as usize).map(Arc::clone)
     }
 
-    /// Returns all confirmations of the batch so far, by their numbers.
+    /// Returns the batch's confirmations so far, indexed by number.
     pub(crate) fn confirmations(&self) -> &[Arc<Confirmation>] {
         self.elsewhere.as_ref().map_or(&[], |elsewhere| &elsewhere.confirmations)
     }
@@ -396,17 +397,18 @@ impl<'b> Batch<'b> {
         self.elsewhere.get_or_insert_default().pause = Some(confirmation);
     }
 
-    /// Takes the acknowledgements that wait for other nodes or for logs, and the end of a pause.
+    /// Takes the acknowledgements waiting for other nodes or logs, and the confirmation that ends a pause.
     #[inline]
     pub(crate) fn take_unconfirmed(
         &mut self,
-    ) -> Option<(impl Iterator<Item = Awaited> + use<>, Option<Arc<Confirmation>>)> {
-        let Elsewhere { confirmations, acks, pause, .. } = *self.elsewhere.take()?;
+    ) -> Option<(impl Iterator<Item = AwaitedAck> + use<>, Option<Arc<Confirmation>>)> {
+        let RemoteDeliveries { confirmations, acks, pause, .. } = *self.elsewhere.take()?;
         let all = acks.into_iter();
         Some((all.filter_map(move |(number, ack)| Some((Arc::clone(confirmations.get(number as usize)?), ack))), pause))
     }
 
-    /// Submits the draft. Returns the commit and the waiting acknowledgements. Without any, the draft is not synced.
+    /// Submits the draft. Returns the commit and the acknowledgements waiting for it. If there are none, the draft is
+    /// not synced.
     pub(crate) fn submit(&mut self, hub: &Hub) -> Option<(CommitId, Vec<PendingAck>)> {
         let awaiting = std::mem::take(&mut self.awaiting);
         if self.draft.is_empty() && awaiting.is_empty() {
@@ -415,7 +417,7 @@ impl<'b> Batch<'b> {
         Some((self.hand_over(hub, !awaiting.is_empty())?, awaiting))
     }
 
-    /// Submits the draft for a waiting caller. Returns the commit; `None` without a store.
+    /// Submits the draft for a caller that will wait for it. Returns the commit, or `None` if there is no store.
     pub(crate) fn submit_awaited(&mut self, hub: &Hub) -> Option<CommitId> {
         self.patience = Patience::Impatient;
         self.hand_over(hub, true)
@@ -431,7 +433,7 @@ impl<'b> Batch<'b> {
             (true, true) => storage.store().submit(draft),
         };
         if !self.moved.is_empty() {
-            hub.uncommitted.handed_over(hub, storage, std::mem::take(&mut self.moved), commit);
+            hub.uncommitted.track_commit(hub, storage, std::mem::take(&mut self.moved), commit);
         }
         Some(commit)
     }
@@ -446,11 +448,11 @@ impl<'b> Batch<'b> {
             return;
         }
         let hub = Arc::downgrade(hub);
-        joint.when_handed_over(move |commit| {
+        joint.on_submitted(move |commit| {
             if let Some(hub) = hub.upgrade()
                 && let Some(storage) = hub.plane.storage()
             {
-                hub.uncommitted.handed_over(&hub, storage, moved, commit);
+                hub.uncommitted.track_commit(&hub, storage, moved, commit);
             }
         });
     }
@@ -460,7 +462,7 @@ impl<'b> Batch<'b> {
         self.sent_bytes += payload_bytes as u64;
     }
 
-    /// Submits the draft, wakes each connection that got something once, and updates the counters.
+    /// Submits the draft, wakes each connection that received something exactly once, and updates the counters.
     pub(crate) fn finish(&mut self, hub: &Hub) {
         // No acknowledgement depends on the commit.
         let _ = self.submit(hub);
@@ -471,7 +473,7 @@ impl<'b> Batch<'b> {
 }
 
 impl Drop for Batch<'_> {
-    /// Wakes the connections that got something, even if a panic has ended the batch early.
+    /// Wakes the connections that received something, even if a panic ended the batch early.
     fn drop(&mut self) {
         self.wakers.drain(..).for_each(Waker::wake);
     }

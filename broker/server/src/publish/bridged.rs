@@ -1,4 +1,4 @@
-//! Publishes between brokers: the check of messages that bridges bring, and the marked copy of messages that leave.
+//! Publishes between brokers: screens messages that arrive over bridges, and marks the copies that are sent out.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -6,7 +6,7 @@ use primer::{
     drops::Reason,
     internal::{
         cluster::Confirmation,
-        frontend::{Deferral, InTransit},
+        frontend::{Deferral, TransitOptions},
     },
 };
 use primer_core::{
@@ -18,7 +18,7 @@ use primer_mqtt::{codec::packet::QoS, session::PublishToken};
 use super::{
     ack_collector::{AckCollector, Acks},
     batch::Batch,
-    fanout::{self, Marking},
+    fanout::{self, BridgeSubscribers},
     pipeline::{self, Arrival, Publisher},
     to_queue,
 };
@@ -26,7 +26,7 @@ use crate::{
     access::Identity,
     access_control::AccessControl,
     bridge_routes::{Outlet, OutletRoute},
-    loops::{Exit, Loops, Source, Trust},
+    loops::{EgressContext, LoopDetector, MarkTrust, MessageSender},
     publication::{Burst, Provenance, Publication},
     session::{
         SharedSession,
@@ -34,40 +34,46 @@ use crate::{
     },
 };
 
-/// A client's numbers count only if the client may write any of these topics.
+/// A client's mark numbers are trusted only if it may write to one of these topics.
 const BELIEVED: [&str; 2] = ["$CONTROL/bridge", "$CONTROL/bridge/v1"];
 
-/// Result of the publishes of a bridge.
+/// The result of processing a bridge's publishes.
 #[derive(Debug, Default)]
-pub(crate) struct Screened {
-    /// Number of dropped messages by [`Repeat`](crate::loops::Repeat).
+pub(crate) struct ScreeningResult {
+    /// Number of dropped messages, indexed by [`DuplicateReason`](crate::loops::DuplicateReason).
     pub(crate) repeats: [u64; 3],
-    /// True if a destination has refused a message.
+    /// True if a destination rejected a message.
     pub(crate) has_refusal: bool,
 }
 
-/// Decides on a client's marks. A forged number can suppress the messages of others, so with an ACL that takes a right.
-pub(crate) fn trust(access: &AccessControl, identity: &Identity) -> Trust {
+/// Determines how far to trust a client's marks. A forged number can suppress other clients' messages, so under an ACL,
+/// trusting numbers requires a permission.
+pub(crate) fn trust(access: &AccessControl, identity: &Identity) -> MarkTrust {
     let may_write = |topic: &&str| access.decider.may_publish(identity, topic, QoS::AtMostOnce, false);
-    if !access.decider.restricts(identity) || BELIEVED.iter().any(may_write) { Trust::Number } else { Trust::Path }
+    if !access.decider.restricts(identity) || BELIEVED.iter().any(may_write) {
+        MarkTrust::Number
+    } else {
+        MarkTrust::Path
+    }
 }
 
-/// Processes a burst that may have passed other brokers. Messages that this broker has had are only acknowledged.
+/// Processes a burst that may have passed through other brokers. Messages this broker has already seen are only
+/// acknowledged.
 #[inline(never)]
 pub(crate) fn publish(
     hub: &Hub,
     batch: &mut Batch<'_>,
     acks: &mut Acks,
     from: &Publisher<'_>,
-    trust: Trust,
+    trust: MarkTrust,
     arrivals: &[Arrival<'_, '_>],
-) -> Screened {
-    let source = Source { client_id: &from.identity.client_id, came_from: from.bridge, trust };
+) -> ScreeningResult {
+    let source = MessageSender { client_id: &from.identity.client_id, came_from: from.bridge, trust };
     let own = hub.loops.name(&hub.plane.node, batch.now_ms);
-    let mut screened = Screened::default();
+    let mut screened = ScreeningResult::default();
     let mut claims = Vec::new();
     let mut begin = 0;
-    // Provenance of the arrivals from `begin` on, which are not routed yet.
+    // Provenance of the arrivals starting at `begin`, which have not been routed yet.
     let mut provenance = Provenance::DIRECT;
     for (index, arrival) in arrivals.iter().enumerate() {
         let incoming = arrival.incoming;
@@ -111,7 +117,7 @@ pub(crate) fn publish(
     screened
 }
 
-/// Records the messages that a bridge of this node has received, once permissions and rules have accepted them.
+/// Records the messages received by one of this node's bridges, once permissions and rules have accepted them.
 #[inline(never)]
 pub(super) fn record_order(hub: &Hub, burst: Burst<'_, '_>) {
     for publication in burst.iter() {
@@ -119,25 +125,25 @@ pub(super) fn record_order(hub: &Hub, burst: Burst<'_, '_>) {
     }
 }
 
-/// Acknowledges a publish that needs no destination, in its turn.
+/// Acknowledges, in order, a publish that needs no destination.
 pub(crate) fn acknowledge(acks: &mut Acks, token: PublishToken) {
     let ack = acks.open(token);
     acks.reach(ack);
     acks.close(ack);
 }
 
-/// Gives a marked copy of a burst to the local outboxes, and to the bridges of other brokers that the
-/// fan-out has left out. All get the same number.
+/// Delivers a marked copy of a burst to the local outboxes, and to other brokers' bridges that the fan-out skipped. All
+/// of them get the same number.
 #[inline(never)]
-pub(crate) fn give_to_bridges(
+pub(crate) fn deliver_to_bridges(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
-    marking: Option<Marking>,
+    marking: Option<BridgeSubscribers>,
     collector: &mut AckCollector<'_>,
 ) {
     let outlets = hub.outlets.all();
-    let routes: Vec<_> = outlets.iter().filter_map(|one| Some((&**one, route_of(hub, burst, one)?))).collect();
+    let routes: Vec<_> = outlets.iter().filter_map(|outlet| Some((&**outlet, route_of(hub, burst, outlet)?))).collect();
     let exits = routes.len() as u32 + marking.as_ref().map_or(0, |marking| marking.subscribers.len() as u32);
     if exits == 0 {
         return;
@@ -149,25 +155,37 @@ pub(crate) fn give_to_bridges(
             });
         }
         for (outlet, route) in routes {
-            give_to_outbox(&hub.plane, batch, marked, outlet, route, collector);
+            enqueue_in_outbox(&hub.plane, batch, marked, outlet, route, collector);
         }
     });
 }
 
-/// Gives a retained message to one outlet, as a new message. Returns true if the outlet wants the message.
-pub(crate) fn give_again(hub: &Hub, batch: &mut Batch<'_>, publication: &Publication<'_>, outlet: &Outlet) -> bool {
+/// Enqueues a retained message in one outlet as a new message. Returns true if the outlet accepts it.
+pub(crate) fn enqueue_retained_in_outlet(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    publication: &Publication<'_>,
+    outlet: &Outlet,
+) -> bool {
     let burst = Burst::one(publication);
     let Some(route) = route_of(hub, burst, outlet) else { return false };
     with_marks(&hub.plane, &hub.loops, batch, burst, 1, |batch, marked| {
-        give_to_outbox(&hub.plane, batch, marked, outlet, route, &mut AckCollector::of_nobody(&mut Acks::default()));
+        enqueue_in_outbox(
+            &hub.plane,
+            batch,
+            marked,
+            outlet,
+            route,
+            &mut AckCollector::without_acks(&mut Acks::default()),
+        );
     });
     true
 }
 
-/// Calls `give` with the marked copy of a burst, and then stores the copy.
+/// Calls `give` with a marked copy of the burst, then stores the copy.
 fn with_marks(
     plane: &Plane,
-    loops: &Loops,
+    loops: &LoopDetector,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     exits: u32,
@@ -175,16 +193,19 @@ fn with_marks(
 ) {
     let own = loops.name(&plane.node, batch.now_ms);
     let Provenance { passage, hops, .. } = *burst.first().provenance;
-    let exit = Exit { now_ms: batch.now_ms, own, passage, rules: hops, exits };
+    let exit = EgressContext { now_ms: batch.now_ms, own, passage, rules: hops, exits };
     let mut properties = Vec::with_capacity(64 * burst.len());
     let mut ends = Vec::with_capacity(burst.len());
-    for one in burst.iter() {
-        loops.handle_exit(exit, &one.parts(), &mut properties);
+    for publication in burst.iter() {
+        loops.handle_exit(exit, &publication.parts(), &mut properties);
         ends.push(properties.len());
     }
     let mut begin = 0;
     let marked: Vec<Publication<'_>> = (burst.iter().zip(ends))
-        .map(|(one, end)| Publication { forward: &properties[std::mem::replace(&mut begin, end)..end], ..*one })
+        .map(|(publication, end)| Publication {
+            forward: &properties[std::mem::replace(&mut begin, end)..end],
+            ..*publication
+        })
         .collect();
     let Some(marked) = Burst::new(&marked) else { return };
     batch.next_burst();
@@ -192,7 +213,7 @@ fn with_marks(
     batch.store(plane, marked);
 }
 
-/// Returns the route on which an outlet takes a burst. Counts the messages that the outlet wants and does not get.
+/// Returns the outlet's route for a burst. Counts messages that match a route but are withheld.
 fn route_of<'o>(hub: &Hub, burst: Burst<'_, '_>, outlet: &'o Outlet) -> Option<&'o OutletRoute> {
     let first = burst.first();
     let count = burst.len() as u64;
@@ -204,14 +225,14 @@ fn route_of<'o>(hub: &Hub, burst: Burst<'_, '_>, outlet: &'o Outlet) -> Option<&
         outlet.state.denied.fetch_add(count, Ordering::Relaxed);
         return None;
     }
-    if route.lasting_queue(first.retain).is_none() && !outlet.state.is_connected.load(Ordering::Relaxed) {
+    if route.offline_queue(first.retain).is_none() && !outlet.state.is_connected.load(Ordering::Relaxed) {
         hub.plane.drops.add(Reason::Offline, count);
         return None;
     }
     Some(route)
 }
 
-fn give_to_outbox(
+fn enqueue_in_outbox(
     plane: &Plane,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
@@ -223,23 +244,23 @@ fn give_to_outbox(
     let deferral = if collector.is_unpromised(burst) {
         Some(Deferral::QOS_0)
     } else {
-        // The state of a QoS 2 exchange has to be in the same commit as its message.
+        // The state of a QoS 2 exchange must be in the same commit as its message.
         let may_hold = outlet.hold_ms > 0 && is_connected && burst.first().qos == QoS::AtLeastOnce;
         (may_hold && collector.is_awaited()).then_some(Deferral { delay_ms: outlet.hold_ms, is_awaited: true })
     };
     let priority = PRIORITY_DEFAULT - u8::from(route.is_live_first && !is_connected);
-    let terms = InTransit { priority, ttl_ms: route.ttl_ms, deferral };
-    let queue = route.lasting_queue(burst.first().retain).unwrap_or(&route.queue);
+    let terms = TransitOptions { priority, ttl_ms: route.ttl_ms, deferral };
+    let queue = route.offline_queue(burst.first().retain).unwrap_or(&route.queue);
     to_queue::enqueue_in_transit(plane, batch, burst, queue, terms, |index, delivered| {
         if !route.is_live_only {
-            collector.count_queue(index, delivered);
+            collector.record_queue_result(index, delivered);
         }
     });
 }
 
-/// Holds the output of another broker's bridge during a probe for a ring.
+/// Pauses output to another broker's bridge during a ring probe.
 #[cold]
-pub(super) fn hold_output(loops: &Loops, session: &SharedSession, now_ms: u64) {
+pub(super) fn hold_output(loops: &LoopDetector, session: &SharedSession, now_ms: u64) {
     let left = Duration::from_millis(loops.held_until_ms.load(Ordering::Relaxed).saturating_sub(now_ms));
     let gate = Confirmation::of(1);
     session.lock().attachment.add_gate([gate.clone()]);

@@ -1,7 +1,7 @@
-//! A look at the destinations that reject when they are full, before any destination gets a publish.
+//! Checks the destinations that reject when full, before a publish is delivered to any of them.
 //!
-//! A device repeats a refused publish, so the other destinations would get it again and again. Nothing is reserved:
-//! a destination that fills after the look, or that is at another node, still refuses by itself.
+//! A device retries a rejected publish, so the other destinations would otherwise receive it repeatedly. No space is
+//! reserved: a destination that fills up after the check, or that is on another node, can still reject the publish.
 
 use primer::drops::reason_of;
 use primer_core::{backlog::OverflowPolicy, commit::Refused};
@@ -13,7 +13,7 @@ use crate::{
     session::hub::Hub,
 };
 
-/// Checks that the whole burst fits. The refusal of a single message is counted.
+/// Checks that the whole burst fits. A rejection is counted only for a single message.
 pub(super) fn check(hub: &Hub, batch: &Batch<'_>, burst: Burst<'_, '_>) -> Result<(), Refused> {
     let refusals = u64::from(burst.len() == 1);
     check_queues(hub, burst).inspect_err(|why| hub.plane.drops.add(reason_of(*why), refusals))?;

@@ -1,19 +1,18 @@
-//! Commands over MQTT: publishes to `$CONTROL/NAME/v1`, in the format of mosquitto's dynamic security plugin. The
-//! handlers belong to the node ([`Commands`]), so that other frontends reach the same commands.
+//! Commands over MQTT, sent as publishes to `$CONTROL/NAME/v1` in the format of mosquitto's dynamic security plugin.
+//! The handlers belong to the node ([`Commands`]), so other frontends can use the same commands.
 //!
 //! ```text
 //! {"commands":[{"command":"getQueue","name":"jobs","correlationData":7}, ...]}
 //! {"responses":[{"command":"getQueue","correlationData":7,"data":{...}}, {"command":"...","error":"why"}, ...]}
 //! ```
-//! The answer goes to the client that has sent the request and to no other client, at QoS 0, whatever the client has
-//! subscribed to. Its topic is the response topic of the request, with the correlation data of the request (MQTT 5.0),
-//! or `$CONTROL/NAME/v1/response`. The broker sends the answer when all commands are done and their changes are
-//! durable; the acknowledgement of the publish confirms only that the request was accepted. The commands of a request
-//! are executed one after another and independently: a refused command changes nothing, and the next commands are still
-//! executed.
+//! The response is sent only to the requesting client, at QoS 0, regardless of its subscriptions. It uses the request's
+//! response topic and correlation data (MQTT 5.0), or else `$CONTROL/NAME/v1/response`. It is sent once all commands
+//! have finished and their changes are durable; the publish acknowledgement only confirms that the request was
+//! accepted. The commands in a request run sequentially and independently: a rejected command changes nothing, and the
+//! rest still run.
 //!
-//! Every client that may publish to the topic may use all of its commands: see [`crate::access::Decider`]. Records of
-//! logs are shown only if the client may read their topics.
+//! Any client that may publish to the topic may use all of its commands; see [`crate::access::Authorizer`]. Log records
+//! are shown only if the client may read their topics.
 
 use std::sync::Arc;
 
@@ -25,7 +24,7 @@ use primer_core::{
 };
 use serde_json::{Value, json};
 
-use super::direct_messages::Direct;
+use super::direct_messages::DirectSender;
 use crate::{
     access::{Identity, QoS},
     diagnostics::{Diagnostics, format_arguments, model::AuditKind},
@@ -37,10 +36,10 @@ use crate::{
     },
 };
 
-/// Maximum bytes of a PUBLISH beside topic, properties and payload: fixed header and lengths.
+/// Maximum PUBLISH overhead in bytes beyond the topic, properties and payload: the fixed header and length fields.
 const FRAME_BYTES_MAX: usize = 16;
 
-/// Fields of a command that name what it changes. None of them has a secret.
+/// Command fields that identify what is being changed. None of them holds a secret.
 #[rustfmt::skip]
 const OBJECTS: [&str; 14] = [
     "id", "name", "key", "names", "as", "who", "client", "node", "group", "level", "role", "permissions", "access",
@@ -50,12 +49,12 @@ const OBJECTS: [&str; 14] = [
 /// Maximum number of IDs listed in one audit entry, which leaves space for the other arguments.
 const AUDITED_IDS_MAX: usize = 20;
 
-/// Returns the handler that a topic names.
+/// Returns the handler for a topic.
 fn handler(plane: &Plane, topic: &str) -> Option<Arc<dyn Commands>> {
     plane.node.backend().commands(topic.strip_prefix(CONTROL)?.strip_suffix("/v1")?)
 }
 
-/// Accepts a request from an authorised client, and starts a task that executes the request.
+/// Accepts a request from an authorized client, and spawns a task to execute it.
 ///
 /// # Errors
 /// Fails if the topic has no handler, or if the broker is stopping.
@@ -67,7 +66,7 @@ pub(crate) fn take_in(
 ) -> Result<(), Refused> {
     let commands = handler(&hub.plane, publication.topic).ok_or(Refused::InvalidTopic)?;
     let hub = hub.me().ok_or(Refused::Stopping)?;
-    let answering = Answering::new(&hub, session, publication);
+    let answering = ResponseTarget::new(&hub, session, publication);
     let len = publication.payload.len();
     let max = commands.request_bytes_max();
     if len > max {
@@ -90,10 +89,10 @@ pub(crate) fn take_in(
         [crate::commands::access::TOPIC, crate::commands::cluster::TOPIC, crate::commands::site::TOPIC]
             .contains(&publication.topic);
     if may_end_connection {
-        answering.direct.set_awaits_answer(true);
+        answering.direct.set_awaiting_response(true);
     }
     primer::internal::system::spawn(async move {
-        let caller = Arc::new(Rights { hub: Arc::clone(&hub), identity: identity.clone(), topic });
+        let caller = Arc::new(CallerPermissions { hub: Arc::clone(&hub), identity: identity.clone(), topic });
         let answers = frontend::execute(&*commands, Some(caller), &body, CONTROL_RESPONSE_BYTES_MAX).await;
         if audit(&hub.diagnostics, &identity, &*commands, &body, &answers) {
             hub.diagnostics.audit.save(&hub.plane.node).await;
@@ -102,22 +101,22 @@ pub(crate) fn take_in(
             answering.send(&answers);
         }
         if may_end_connection {
-            answering.direct.set_awaits_answer(false);
+            answering.direct.set_awaiting_response(false);
         }
         drop(permit);
     });
     Ok(())
 }
 
-/// Rights of the client that has sent a request.
-struct Rights {
+/// The permissions of the client that sent a request.
+struct CallerPermissions {
     hub: Arc<Hub>,
     identity: Identity,
-    /// Topic of the request.
+    /// The topic the request was published to.
     topic: String,
 }
 
-impl Caller for Rights {
+impl Caller for CallerPermissions {
     fn may_read(&self, topic: &str) -> bool {
         self.hub.access.decider.may_read(&self.identity, &rule_topic(topic))
     }
@@ -134,13 +133,13 @@ impl Caller for Rights {
     }
 }
 
-impl std::fmt::Debug for Rights {
+impl std::fmt::Debug for CallerPermissions {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.identity.fmt(f)
     }
 }
 
-/// Records the commands of a request that change anything. Returns false if none has succeeded.
+/// Audits the mutating commands in a request. Returns false if none succeeded.
 fn audit(
     diagnostics: &Diagnostics,
     identity: &Identity,
@@ -170,28 +169,28 @@ fn audit(
             what += &format_arguments(asked, |name, value| {
                 ["command", "correlationData", "ids"].contains(&name) || OBJECTS.contains(&name) && value.is_string()
             });
-            diagnostics.note_change(identity, command, &what);
+            diagnostics.record_change(identity, command, &what);
             has_change = true;
         }
     }
     has_change
 }
 
-/// Destination of the answer.
-struct Answering {
-    direct: Direct,
+/// Where to send the response.
+struct ResponseTarget {
+    direct: DirectSender,
     topic: String,
     properties: Vec<u8>,
 }
 
-impl Answering {
+impl ResponseTarget {
     fn new(hub: &Arc<Hub>, session: &Arc<SharedSession>, publication: &Publication<'_>) -> Self {
         let asked = Properties::of(publication.forward);
         let default_topic = || format!("{}/response", publication.topic);
         let topic = asked.response_topic().map_or_else(default_topic, str::to_owned);
         let mut properties = Vec::new();
         let mut add = |property| {
-            // A property that came in a packet fits into a packet.
+            // A property that arrived in a packet always fits in one.
             let _ = put(&mut properties, property);
         };
         add(Property::IsText(true));
@@ -199,7 +198,7 @@ impl Answering {
         if let Some(data) = asked.correlation_data() {
             add(Property::CorrelationData(data));
         }
-        Self { direct: Direct::to(hub, session), topic, properties }
+        Self { direct: DirectSender::to(hub, session), topic, properties }
     }
 
     fn send(&self, answers: &[Value]) {

@@ -1,13 +1,14 @@
-//! Messages for replicated sessions at the publisher's node, in the order of the steps:
+//! Handles messages for replicated sessions on the publisher's node, in three steps:
 //!
-//! 1. [`address`], under the lock of each session: numbers the messages, chooses their holders, and holds the copy of
-//!    the local node. The fan-out collects the returned copies for the other holders.
-//! 2. [`send`], after the fan-out: sends each holder its copies in *bundles*, each with one frame and one answer.
-//!    [`holder`] has the steps at the other end.
-//! 3. [`settle`], when a holder has answered: releases the acknowledgement. If the holder falls silent or has no room,
-//!    the local node first [holds the message instead](stand_in), and offers it until the holders have it.
+//! 1. [`address`] runs under each session's lock. It numbers the messages, chooses their holders, and holds the local
+//!    node's copy. The fan-out collects the returned copies for the other holders.
+//! 2. [`send`] runs after the fan-out. It sends each holder its copies in *bundles*, each with one frame and one reply.
+//!    [`holder`] implements the receiving side.
+//! 3. [`settle`] runs when a holder replies, and releases the acknowledgement. If the holder stops responding or is out
+//!    of space, the local node first [holds the message instead](stand_in), and keeps offering it until the holders
+//!    have it.
 //!
-//! [`primer::internal::cluster::session::admission`] makes the decisions.
+//! The decisions are made by [`primer::internal::cluster::session::admission`].
 
 use std::{
     ops::Range,
@@ -21,9 +22,9 @@ use primer::{
         cluster::{
             Confirmation, NodeId, Receivers, UnderReplicated,
             session::{
-                DeliveryPath, MessageId, Purpose, Report,
+                DeliveryPath, MessageId, Report, ReportPurpose,
                 admission::NOT_HELD,
-                bundles::{self, Addressing, Bundles, Piece},
+                bundles::{self, AddressedRange, Bundles, BurstSegment},
                 wire::{Addressee, Addressees, Notice, SessionReport},
             },
         },
@@ -39,7 +40,7 @@ use primer_mqtt::codec::packet::QoS;
 
 use super::{
     batch::Batch,
-    holder::{self, Held},
+    holder::{self, HeldMessage},
 };
 use crate::{
     access,
@@ -49,7 +50,7 @@ use crate::{
     schema,
     session::{
         SessionState,
-        delivery::{Delivered, DeliveryOptions, Source},
+        delivery::{DeliveryOptions, DeliveryResult, Source},
         hub::{Hub, Plane},
     },
 };
@@ -65,19 +66,20 @@ pub(crate) fn address(
     options: &DeliveryOptions<'_>,
     burst: Burst<'_, '_>,
     which: impl Iterator<Item = usize>,
-    answer: &mut impl FnMut(usize, Delivered),
-) -> Option<Vec<Addressing>> {
+    answer: &mut impl FnMut(usize, DeliveryResult),
+) -> Option<Vec<AddressedRange>> {
     let first = burst.first();
     let is_leader = state.replica.as_ref().is_some_and(|replica| replica.ownership.is_leader());
     let options = DeliveryOptions { qos: options.qos.min(first.qos), ..*options };
     let queues_qos0 = batch.options.queue_qos0;
     let is_kept = |qos| qos != QoS::AtMostOnce || queues_qos0;
-    let is_addressed = is_kept(first.qos) && options.source != Source::Direct && !access::is_of_one_node(first.topic);
-    // Another node has addressed its message to the session by name, and has routed it here for other subscribers.
+    let is_addressed =
+        is_kept(first.qos) && options.source != Source::Direct && !access::is_node_local_sys_topic(first.topic);
+    // The other node addressed the session directly, and only routed this message here for other subscribers.
     let is_foreign = options.source == Source::OtherNode;
     let is_elsewhere = if is_addressed { is_foreign && options.share.is_none() } else { !is_leader };
     if is_elsewhere {
-        which.for_each(|index| answer(index, Delivered::Gone));
+        which.for_each(|index| answer(index, DeliveryResult::Gone));
         return Some(Vec::new());
     }
     if !is_addressed || is_leader && !is_kept(options.qos) {
@@ -87,7 +89,8 @@ pub(crate) fn address(
     let mut note = Vec::new();
     schema::note(&mut note, options.qos, options.retain, options.ids, options.share.map(|share| &**share));
     schema::set_was_retained(&mut note, first.retain);
-    let (epoch, placement) = state.replica.as_ref().map_or((0, 0), |one| (one.note.epoch, one.messages.placement()));
+    let (epoch, placement) =
+        state.replica.as_ref().map_or((0, 0), |replica| (replica.note.epoch, replica.messages.placement()));
     let addressee =
         Addressee { client_id: state.client_id.to_string(), epoch, note, placement, ..Addressee::default() };
     let mut copies = Vec::new();
@@ -98,9 +101,9 @@ pub(crate) fn address(
             let is_under_replicated = state
                 .replica
                 .as_ref()
-                .is_some_and(|one| one.messages.holders().len() < batch.options.cluster.node.redundancy.copies);
+                .is_some_and(|replica| replica.messages.holders().len() < batch.options.cluster.node.redundancy.copies);
             if is_under_replicated
-                && !matches!(delivered, Delivered::Queued(Err(_)))
+                && !matches!(delivered, DeliveryResult::Queued(Err(_)))
                 && first.qos != QoS::AtMostOnce
                 && batch.short(first.topic) == UnderReplicated::Wait
             {
@@ -110,18 +113,18 @@ pub(crate) fn address(
         } else if let Some(replica) = &state.replica {
             if replica.ownership.is_connected() {
                 let node = replica.ownership.leader();
-                copies.push(Addressing { node, indexes: index..index + 1, addressee: addressee.clone() });
+                copies.push(AddressedRange { node, indexes: index..index + 1, addressee: addressee.clone() });
             } else {
                 state.count_drops(hub, Reason::Offline, 1);
             }
-            answer(index, Delivered::Live);
+            answer(index, DeliveryResult::Live);
         }
     }
     copies.extend(bundles.into_addressings(&addressee));
     Some(copies)
 }
 
-/// Numbers a message, holds a copy if the local node is a holder, and adds it to the bundles of the other holders.
+/// Numbers a message, holds a copy if the local node is a holder, and adds it to the other holders' bundles.
 fn number(
     hub: &Hub,
     batch: &mut Batch<'_>,
@@ -130,9 +133,9 @@ fn number(
     index: usize,
     options: DeliveryOptions<'_>,
     bundles: &mut Bundles,
-) -> Delivered {
+) -> DeliveryResult {
     let (Some(replica), Some(cluster)) = (&mut state.replica, hub.plane.node.cluster()) else {
-        return Delivered::Gone;
+        return DeliveryResult::Gone;
     };
     let own = cluster.node();
     let short = batch.short(burst.first().topic);
@@ -140,7 +143,7 @@ fn number(
         Ok(message) => message,
         Err(why) => {
             state.count_drops(hub, Reason::TooFewCopies, 1);
-            return Delivered::Queued(Err(why));
+            return DeliveryResult::Queued(Err(why));
         }
     };
     let message_id = message.message_id;
@@ -148,65 +151,69 @@ fn number(
         !replica.ownership.is_served_in(&hub.replication.view())
             && hub.replication.membership().may_miss_clients(batch.now_ms)
     };
-    let mut delivered = Delivered::Live;
+    let mut delivered = DeliveryResult::Live;
     if message.holders.contains(&own) {
-        // The own messages of a node have no backlog.
+        // A node's own messages never have a backlog.
         let path = DeliveryPath::Published { is_merging: false };
         let is_first = message.first == Some(own);
-        delivered = holder::hold(hub, batch, state, &Held { burst, index, options, message_id, path, is_first });
+        delivered = holder::hold(hub, batch, state, &HeldMessage { burst, index, options, message_id, path, is_first });
     } else if may_be_cut_off() {
-        // The next cut may leave this node with the client and without the holders. Its new messages would then
-        // overtake this one. The acknowledgement does not depend on the spare copy.
+        // The next partition may leave this node with the client but without the holders, and its new messages would
+        // then overtake this one. The acknowledgement does not depend on the spare copy.
         holder::hold(
             hub,
             batch,
             state,
-            &Held { burst, index, options, message_id, path: DeliveryPath::Spare, is_first: false },
+            &HeldMessage { burst, index, options, message_id, path: DeliveryPath::Spare, is_first: false },
         );
     }
-    if let (Delivered::Queued(Err(_)), Some(replica)) = (&delivered, &mut state.replica) {
+    if let (DeliveryResult::Queued(Err(_)), Some(replica)) = (&delivered, &mut state.replica) {
         if replica.messages.handle_own_refusal(own, &mut message) {
             return delivered;
         }
-        delivered = Delivered::Live;
+        delivered = DeliveryResult::Live;
     }
     hub.count_under_replicated(u64::from(message.counts_as_under_replicated()));
     bundles.add(own, index, &message);
     delivered
 }
 
-/// Sends the copies of a burst that [`address`] has returned for all of its sessions.
+/// Sends the copies that [`address`] returned for all of a burst's sessions.
 #[cold]
 pub(crate) fn send(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
-    copies: Vec<Addressing>,
-    answer: &mut dyn FnMut(usize, Delivered),
+    copies: Vec<AddressedRange>,
+    answer: &mut dyn FnMut(usize, DeliveryResult),
 ) {
     let Some(hub) = hub.me() else { return };
-    for Piece { node, indexes: Range { start, end }, all } in bundles::cut_at_borders(copies) {
-        // One answer could not tell that a single message is refused: by the first holder, or for a missing copy.
-        let may_refuse =
-            || all.iter().any(|one| one.is_first) || batch.short(burst.first().topic) == UnderReplicated::Reject;
+    for BurstSegment { node, indexes: Range { start, end }, all } in bundles::split_at_boundaries(copies) {
+        // A single reply can't report that just one message was rejected, whether by the first holder or for a missing
+        // copy.
+        let may_refuse = || {
+            all.iter().any(|addressee| addressee.is_first)
+                || batch.short(burst.first().topic) == UnderReplicated::Reject
+        };
         let is_bundled = end - start > 1 && !may_refuse();
         let mut index = start;
         while index < end {
             let (count, more_payloads) = pack_bundle(burst, index..if is_bundled { end } else { index + 1 });
-            let all = all.iter().map(|one| one.later(index - start)).collect();
+            let all = all.iter().map(|addressee| addressee.later(index - start)).collect();
             let user = burst.first().user.map(ToString::to_string).unwrap_or_default();
             let addressees = Addressees { all, is_repair: false, more_payloads, user };
             let message = batch.own_message(burst, index);
             let settled = send_bundle(&hub, batch, node, message, addressees);
-            if let Delivered::Elsewhere(number) = batch.elsewhere(Receivers::Awaited(settled)) {
-                (index..index + count).for_each(|index| answer(index, Delivered::Elsewhere(number)));
+            if let DeliveryResult::Elsewhere(number) = batch.elsewhere(Receivers::Awaited(settled)) {
+                (index..index + count).for_each(|index| answer(index, DeliveryResult::Elsewhere(number)));
             }
             index += count;
         }
     }
 }
 
-/// Returns the number of publications in the bundle that begins with the first of `indexes`, and the further payloads.
+/// Returns the number of publications in the bundle that starts at the first of `indexes`, and the payloads after the
+/// first.
 fn pack_bundle(burst: Burst<'_, '_>, indexes: Range<usize>) -> (usize, Vec<u8>) {
     let first = burst.get(indexes.start);
     let mut payloads = Writer::default();
@@ -214,7 +221,7 @@ fn pack_bundle(burst: Burst<'_, '_>, indexes: Range<usize>) -> (usize, Vec<u8>) 
     let mut count = 1;
     for next in indexes.skip(1).map(|index| burst.get(index)) {
         let is_alike = next.forward == first.forward && next.expires_at_ms == first.expires_at_ms;
-        // Each message counts whole, because the receiver stores topic and properties with each.
+        // Count each message's full size, because the receiver stores the topic and properties with each one.
         if !is_alike || (count + 1) * first.len().max(next.len()) > BUNDLE_BYTES_MAX {
             break;
         }
@@ -239,13 +246,13 @@ fn send_bundle(
     let confirmation = Confirmation::of(1);
     let settled = Arc::clone(&confirmation);
     sent.then(move |answer| {
-        let reaction = Reaction::to(answer, short, addressees.all.iter().any(Addressee::needs_copy));
+        let reaction = HolderReplyAction::to(answer, short, addressees.all.iter().any(Addressee::needs_copy));
         settle(&hub, reaction, SentBundle { node, message, addressees, short }, settled);
     });
     confirmation
 }
 
-/// Message or bundle that a holder has to answer.
+/// A message or bundle awaiting a holder's reply.
 struct SentBundle {
     node: NodeId,
     message: Message,
@@ -253,25 +260,25 @@ struct SentBundle {
     short: UnderReplicated,
 }
 
-/// Work of the publisher's node after the answer of a holder.
+/// What the publisher's node does after a holder replies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reaction {
+enum HolderReplyAction {
     /// Count the copy.
     Confirm,
-    /// Refuse the publish, and end the message at the followers.
+    /// Reject the publish, and discard the message on the followers.
     Withdraw(Refused),
-    /// Refuse the publish, because a copy is missing.
+    /// Reject the publish because a copy is missing.
     Reject,
     /// Hold the message in place of the holder.
     StandIn,
 }
 
-impl Reaction {
-    /// Returns the reaction to the answer of a holder; `answer` is `None` if the holder has fallen silent.
-    /// `needs_copy` is false for a message that is only passed on to a connected client.
+impl HolderReplyAction {
+    /// Returns the action for a holder's reply. `answer` is `None` if the holder stopped responding. `needs_copy` is
+    /// false for a message that is only forwarded to a connected client.
     ///
-    /// Only the first holder can refuse a message. Silence and [`NOT_HELD`] leave a copy missing. If a silent holder
-    /// has the message after all, the ID makes both copies one message.
+    /// Only the first holder can reject a message. No reply and [`NOT_HELD`] both leave a copy missing. If an
+    /// unresponsive holder has the message after all, the copies are deduplicated by ID.
     fn to(answer: Option<Result<(), Refused>>, short: UnderReplicated, needs_copy: bool) -> Self {
         match answer {
             Some(Ok(())) => Self::Confirm,
@@ -282,42 +289,42 @@ impl Reaction {
     }
 }
 
-/// Answers the publishers of a bundle, after the holder has answered or has fallen silent.
-fn settle(hub: &Arc<Hub>, reaction: Reaction, bundle: SentBundle, settled: Arc<Confirmation>) {
+/// Responds to a bundle's publishers once the holder has replied or stopped responding.
+fn settle(hub: &Arc<Hub>, reaction: HolderReplyAction, bundle: SentBundle, settled: Arc<Confirmation>) {
     let SentBundle { node, message, addressees, short } = bundle;
-    if matches!(reaction, Reaction::Reject | Reaction::StandIn) {
-        let undelivered = addressees.all.iter().filter(|one| !one.needs_copy()).count();
+    if matches!(reaction, HolderReplyAction::Reject | HolderReplyAction::StandIn) {
+        let undelivered = addressees.all.iter().filter(|addressee| !addressee.needs_copy()).count();
         hub.plane.drops.add(Reason::NodeBehind, undelivered as u64);
     }
     match reaction {
-        Reaction::Confirm => settled.confirm(Ok(())),
-        Reaction::Withdraw(why) => {
+        HolderReplyAction::Confirm => settled.confirm(Ok(())),
+        HolderReplyAction::Withdraw(why) => {
             withdraw(&hub.plane, node, &addressees);
             settled.confirm(Err(why));
         }
-        Reaction::Reject => {
+        HolderReplyAction::Reject => {
             hub.plane.drops.add(Reason::TooFewCopies, 1);
             settled.confirm(Err(Refused::TooFewCopies));
         }
-        Reaction::StandIn => stand_in(hub, &message, addressees, short, settled),
+        HolderReplyAction::StandIn => stand_in(hub, &message, addressees, short, settled),
     }
 }
 
-/// Lets the first holder end a refused message at the followers, which have accepted it.
+/// Asks the first holder to discard a rejected message on the followers, which have already accepted it.
 fn withdraw(plane: &Plane, node: NodeId, addressees: &Addressees) {
     let report = |one: &Addressee| {
         let held = MessageId { writer: one.writer, number: one.number }.into();
-        let report = Report { held, ..Report::empty(Purpose::Withdraw) };
+        let report = Report { held, ..Report::empty(ReportPurpose::Withdraw) };
         SessionReport::new(&one.client_id, one.epoch, &report, None)
     };
-    let reports = addressees.all.iter().filter(|one| one.is_first).map(report).collect();
+    let reports = addressees.all.iter().filter(|addressee| addressee.is_first).map(report).collect();
     if let Some(cluster) = plane.node.cluster() {
         // No acknowledgement depends on the confirmation.
         let _ = cluster.send_notice(node, Notice { reports, ..Notice::default() });
     }
 }
 
-/// Holds a message in place of a holder, and answers the publisher once the message is stored.
+/// Holds a message in place of a holder, and responds to the publisher once it is stored.
 fn stand_in(
     hub: &Arc<Hub>,
     message: &Message,
@@ -349,7 +356,7 @@ fn stand_in(
     }
 }
 
-/// Confirms with the outcome of a commit. Needs no runtime, because the host program may publish from any thread.
+/// Confirms with a commit's outcome. Doesn't need a runtime, because the host application may publish from any thread.
 fn confirm_when_stored(hub: &Arc<Hub>, commit: CommitId, settled: Arc<Confirmation>) {
     struct Stored(Arc<Hub>, CommitId, Arc<Confirmation>);
     impl Wake for Stored {
@@ -373,11 +380,14 @@ mod tests {
     const FAILED: Refused = Refused::DiskFailed;
 
     #[test]
-    fn the_publishers_node_stands_in_unless_every_copy_is_required() {
+    fn publisher_node_stands_in_unless_all_copies_required() {
         for answer in [None, Some(Err(NOT_HELD))] {
-            assert_eq!(Reaction::to(answer, UnderReplicated::Wait, true), Reaction::StandIn);
-            assert_eq!(Reaction::to(answer, UnderReplicated::Reject, true), Reaction::Reject);
+            assert_eq!(HolderReplyAction::to(answer, UnderReplicated::Wait, true), HolderReplyAction::StandIn);
+            assert_eq!(HolderReplyAction::to(answer, UnderReplicated::Reject, true), HolderReplyAction::Reject);
         }
-        assert_eq!(Reaction::to(Some(Err(FAILED)), UnderReplicated::Accept, true), Reaction::Withdraw(FAILED));
+        assert_eq!(
+            HolderReplyAction::to(Some(Err(FAILED)), UnderReplicated::Accept, true),
+            HolderReplyAction::Withdraw(FAILED)
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Intake of publishes to `$delayed/SECONDS/TOPIC`.
+//! Accepts publishes to `$delayed/SECONDS/TOPIC`.
 
 use std::sync::Arc;
 
@@ -12,24 +12,24 @@ use crate::{
     schema,
     session::{
         hub::Hub,
-        user_budget::kept_messages::{KeptAccount, Pool},
+        user_budget::kept_messages::{KeptAccount, KeptPool},
     },
 };
 
-/// Delay of a publish, and the identity whose rights are checked when the publish is due. Messages created by a rule
-/// have no such identity.
+/// A publish's delay, and the identity whose permissions are checked when it is due. Messages created by a rule have no
+/// such identity.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Delay<'p> {
+pub(crate) struct PublishDelay<'p> {
     pub(crate) seconds: u32,
     pub(crate) by: Option<&'p Arc<Identity>>,
 }
 
-/// Keeps a publication until it is due, if its publisher has not used up its share.
+/// Holds a publication until it is due, unless its publisher has exhausted its share.
 pub(super) fn hold(
     hub: &Hub,
     batch: &mut Batch<'_>,
     publication: &Publication<'_>,
-    delay: Delay<'_>,
+    delay: PublishDelay<'_>,
 ) -> to_queue::Answers {
     hold_within_share(hub, batch, publication, delay).unwrap_or_else(|why| to_queue::refusal(&hub.plane, why))
 }
@@ -38,15 +38,15 @@ fn hold_within_share(
     hub: &Hub,
     batch: &mut Batch<'_>,
     publication: &Publication<'_>,
-    delay: Delay<'_>,
+    delay: PublishDelay<'_>,
 ) -> Result<to_queue::Answers, Refused> {
     let account = KeptAccount::of(&hub.tenants, delay.by.map(|by| &**by));
     let pool =
-        account.as_ref().map_or(Ok(Pool::Share), |account| account.find_pool_to_delay(hub, publication.len()))?;
+        account.as_ref().map_or(Ok(KeptPool::Share), |account| account.find_pool_to_delay(hub, publication.len()))?;
     let delay_ms = u64::from(delay.seconds) * 1000;
     let note = schema::delayed_note(publication.qos, publication.retain, delay.by.map(|by| &**by));
-    // The other holders of the queue know no reserve, and would refuse their copies.
-    let has_reserve = pool == Pool::Reserve && hub.plane.node.cluster().is_none();
+    // The queue's other holders don't know about the reserve, and would reject their copies.
+    let has_reserve = pool == KeptPool::Reserve && hub.plane.node.cluster().is_none();
     let how = OfferOptions { delay_ms: Some(delay_ms), note: Some(note), has_reserve, ..OfferOptions::default() };
     let answers = to_queue::enqueue_delayed(hub, batch, publication, how)?;
     if let Some(account) = account {

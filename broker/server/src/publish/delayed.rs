@@ -1,5 +1,5 @@
-//! Publication of delayed messages, which wait in the queue `$delayed`. In a cluster, one node publishes them, and
-//! programs without a broker put their publishes into the same queue, without a delay.
+//! Publishes delayed messages from the `$delayed` queue. In a cluster, a single node publishes them, and applications
+//! without a broker put their publishes in the same queue with no delay.
 //!
 //! Like any queue, `$delayed` is neither listed nor stored before its first message.
 
@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     batch::Batch,
-    pipeline::{self, Via},
+    pipeline::{self, PublishRoute},
 };
 use crate::{
     accounts::new_node,
@@ -28,17 +28,17 @@ use crate::{
 /// Maximum number of messages in one commit.
 const BATCH_MAX: usize = 256;
 
-/// Maximum number of overdue messages that are sorted together. Each acknowledgement out of turn costs time in
-/// proportion to the number of leases.
+/// Maximum number of overdue messages that are sorted together. Each out-of-order acknowledgement takes time
+/// proportional to the number of leases.
 const SORTED_MAX: usize = 65_536;
 
-/// Divisor of the free memory for the messages that are sorted together.
+/// The messages being sorted may use up to the free memory divided by this.
 const SORTED_MEMORY_PART: usize = 4;
 
-/// Time for which due messages wait for further ones that the queue reads from the disk.
+/// How long due messages wait for more to be read from disk.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Pause after a failure, or after the deletion of the queue.
+/// Retry delay after a failure, or after the queue is deleted.
 const AGAIN: Duration = Duration::from_secs(1);
 
 /// Runs until the broker stops.
@@ -75,7 +75,7 @@ async fn serve(hub: &Arc<Hub>) -> Result<(), QueueError> {
             // The next leader has the remaining messages as well.
             if !is_published || due.len() > 0 && !consumer.is_active() {
                 drop(consumer);
-                // A lease may have ended meanwhile.
+                // The lease may already have ended.
                 due.for_each(|delivery| drop(delivery.release()));
                 return Ok(());
             }
@@ -83,15 +83,15 @@ async fn serve(hub: &Arc<Hub>) -> Result<(), QueueError> {
     }
 }
 
-/// Adds all further messages that are due, because the queue delivers a backlog in the order of arrival.
+/// Adds all other due messages, because the queue delivers a backlog in arrival order.
 async fn add_overdue(plane: &Plane, queue: &Queue, consumer: &mut Consumer, due: &mut Vec<Delivery>) {
     if count_due(queue) <= due.len() {
         return;
     }
     let bytes_max = plane.budget.free() / SORTED_MEMORY_PART;
-    let mut bytes = bytes_of(due);
+    let mut bytes = total_bytes(due);
     while due.len() < SORTED_MAX && bytes < bytes_max {
-        // With more credit, the queue also finds out which of the following messages are not due yet.
+        // With more credit, the queue also discovers which of the following messages are not due yet.
         consumer.set_prefetch((due.len() + BATCH_MAX) as u32);
         if count_due(queue) <= due.len() {
             break;
@@ -100,13 +100,13 @@ async fn add_overdue(plane: &Plane, queue: &Queue, consumer: &mut Consumer, due:
         if more.is_empty() {
             break;
         }
-        bytes += bytes_of(&more);
+        bytes += total_bytes(&more);
         due.extend(more);
     }
     consumer.set_prefetch(BATCH_MAX as u32);
 }
 
-/// Returns the number of messages that do not wait for their time. Only the leader of the queue knows; others get 0.
+/// Returns the number of messages that are no longer delayed. Only the queue's leader knows this; other nodes return 0.
 fn count_due(queue: &Queue) -> usize {
     let info = queue.info();
     if info.leader != queue.node().cluster().map(Cluster::node) {
@@ -116,11 +116,12 @@ fn count_due(queue: &Queue) -> usize {
     group.map_or(0, |group| group.stats.pending.saturating_sub(group.stats.waiting))
 }
 
-fn bytes_of(deliveries: &[Delivery]) -> usize {
+fn total_bytes(deliveries: &[Delivery]) -> usize {
     deliveries.iter().map(|delivery| delivery.message().len()).sum()
 }
 
-/// Sorts messages by their due times. A message that was due on arrival has none, and overtakes no earlier message.
+/// Sorts messages by due time. A message that was already due on arrival has no due time, and never overtakes an
+/// earlier one.
 fn by_due_time(due: Vec<Delivery>) -> Vec<Delivery> {
     let mut latest = SteadyTime::ZERO;
     let mut timed = Vec::with_capacity(due.len());
@@ -133,10 +134,10 @@ fn by_due_time(due: Vec<Delivery>) -> Vec<Delivery> {
     timed.into_iter().map(|(_, delivery)| delivery).collect()
 }
 
-/// Publishes the next messages, up to the work of one turn. They leave the queue with the returned transaction.
+/// Publishes up to one turn's worth of messages. The returned transaction removes them from the queue.
 pub(crate) fn publish_turn(hub: &Arc<Hub>, due: impl Iterator<Item = Delivery>) -> Transaction {
     let mut transaction = hub.plane.node.transaction();
-    let mut batch = Batch::of_task(hub);
+    let mut batch = Batch::for_task(hub);
     for delivery in due.take(BATCH_MAX) {
         publish(hub, &mut batch, &delivery);
         transaction.ack(delivery);
@@ -149,7 +150,7 @@ pub(crate) fn publish_turn(hub: &Arc<Hub>, due: impl Iterator<Item = Delivery>) 
     transaction
 }
 
-/// Publishes a message, unless it has expired or its publisher has lost the right to publish it.
+/// Publishes a message, unless it has expired or its publisher is no longer authorized.
 fn publish(hub: &Hub, batch: &mut Batch<'_>, delivery: &Delivery) {
     let Some((qos, retain, by)) = delivery.key().and_then(schema::read_delayed_note) else {
         return hub.plane.drops.add(Reason::Damaged, 1);
@@ -167,5 +168,5 @@ fn publish(hub: &Hub, batch: &mut Batch<'_>, delivery: &Delivery) {
     }
     let user = by.as_ref().and_then(|by| by.username.as_ref());
     let publication = Publication { user, ..Publication::of_message(message, qos, retain, batch.now_ms) };
-    pipeline::publish_unacknowledged(hub, batch, &publication, Via::Destinations);
+    pipeline::publish_unacknowledged(hub, batch, &publication, PublishRoute::Destinations);
 }

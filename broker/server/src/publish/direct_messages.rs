@@ -1,5 +1,5 @@
-//! Messages from the broker to a single client, independent of subscriptions: the messages of a browsed queue, and
-//! answers to commands. Sent with QoS 0, in order, and no faster than the client reads.
+//! Sends messages to a single client regardless of its subscriptions, for queue browsing and command responses. They
+//! are sent at QoS 0, in order, and no faster than the client reads.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,26 +16,27 @@ use crate::{
     },
 };
 
-/// Time that the broker waits for a client that does not read.
+/// How long the broker waits for a client that isn't reading.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Client on its current connection. [`Self::has_room`] returns false once another connection has the session.
+/// A handle to a client's current connection. [`Self::has_room`] returns false once another connection has taken over
+/// the session.
 #[derive(Debug, Clone)]
-pub(crate) struct Direct {
+pub(crate) struct DirectSender {
     hub: Arc<Hub>,
     session: Arc<SharedSession>,
     connection: u32,
 }
 
-impl Direct {
+impl DirectSender {
     pub(crate) fn to(hub: &Arc<Hub>, session: &Arc<SharedSession>) -> Self {
         let connection = session.lock().connections.current();
         Self { hub: Arc::clone(hub), session: Arc::clone(session), connection }
     }
 
-    /// Waits until the client has read most of its output. Returns false if the client does not read, or is gone.
+    /// Waits until the client has read most of its output. Returns false if it isn't reading or has disconnected.
     pub(crate) async fn has_room(&self) -> bool {
         let end = tokio::time::Instant::now() + TIMEOUT;
         while tokio::time::Instant::now() < end {
@@ -48,16 +49,16 @@ impl Direct {
         false
     }
 
-    /// Returns true if there is room for more output now; `None` if the client is gone.
+    /// Returns whether there is space for more output now, or `None` if the client has disconnected.
     fn room(&self) -> Option<bool> {
         let state = self.session.lock();
         let is_there = state.is_connected() && !state.has_ended() && state.connections.current() == self.connection;
         is_there.then(|| !state.holds_packets() && state.backlog() < self.hub.settings.options().outbox_bytes_max / 4)
     }
 
-    /// Says whether the connection has to stay open for the answer to a command that may end it. A connection whose end
-    /// is requested already cannot gain time with further commands.
-    pub(crate) fn set_awaits_answer(&self, awaits: bool) {
+    /// Sets whether the connection must stay open for the response to a command that may close it. A connection that
+    /// has already been asked to close cannot buy time with further commands.
+    pub(crate) fn set_awaiting_response(&self, awaits: bool) {
         let mut state = self.session.lock();
         let is_same = state.connections.current() == self.connection;
         let Some(connected) = state.attachment.connected_mut().filter(|_| is_same) else { return };

@@ -1,9 +1,9 @@
-//! Routing of a burst to sessions: matching, overlapping subscriptions, No Local.
+//! Routes a burst to sessions, handling topic matching, overlapping subscriptions and No Local.
 
 use std::collections::BTreeSet;
 
 use primer::internal::{
-    cluster::{Audience, session::bundles::Addressing},
+    cluster::{Audience, session::bundles::AddressedRange},
     frontend::SubscriberKey,
 };
 use primer_core::trie::Subscribers;
@@ -14,7 +14,7 @@ use crate::{
     blocking,
     limits::COPIES_EACH_MAX,
     loops::WANTS_MARKS,
-    options::Overlap,
+    options::OverlapPolicy,
     publication::Burst,
     publish::{
         batch::Batch,
@@ -23,7 +23,7 @@ use crate::{
     },
     session::{
         SharedSession, Subscription,
-        delivery::{Delivered, DeliveryOptions, Source},
+        delivery::{DeliveryOptions, DeliveryResult, Source},
         hub::Hub,
     },
 };
@@ -32,57 +32,57 @@ type Node = Subscribers<SubscriberKey, Subscription>;
 
 /// Work that the fan-out leaves for later destinations.
 #[derive(Debug, Default)]
-pub(super) struct Routed {
+pub(super) struct FanOutResult {
     /// Bridges among the subscribers, which get a marked copy.
-    pub(super) marking: Option<Marking>,
+    pub(super) marking: Option<BridgeSubscribers>,
     pub(super) groups: ServedGroups,
 }
 
-/// Sessions of other brokers' bridges that the fan-out has left out.
+/// Sessions belonging to other brokers' bridges, which the fan-out skipped.
 #[derive(Debug)]
-pub(crate) struct Marking {
-    /// True if all subscriptions that look like those of bridges count, and not only those that ask for marks.
+pub(crate) struct BridgeSubscribers {
+    /// True to include every subscription that looks like a bridge's, not just those that ask for marks.
     is_for_all: bool,
     pub(super) subscribers: BTreeSet<SubscriberKey>,
 }
 
-/// Gives a burst of this node, which the batch has [begun](Batch::next_burst), to every session that subscribes to its
-/// topic. Calls `answer` with the result of each publication at each session.
+/// Delivers a local burst, which the batch has [begun](Batch::next_burst), to every session subscribed to its topic.
+/// Calls `answer` with the result for each publication and session.
 pub(super) fn route(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
-    mut answer: impl FnMut(usize, Delivered),
-) -> Routed {
+    mut answer: impl FnMut(usize, DeliveryResult),
+) -> FanOutResult {
     let trie = hub.plane.routes.read();
-    let mut matching = Matching::default();
+    let mut matching = MatchingNodes::default();
     trie.matching(burst.first().topic, |node| matching.add(node));
     if matching.is_empty() {
-        return Routed::default();
+        return FanOutResult::default();
     }
     let mut fan_out = FanOut::new(hub, batch, burst, Source::ThisNode);
     let is_heavy = fan_out.count_deliveries(&matching);
     let groups = blocking::run(is_heavy, || {
-        fan_out.give_to_subscribers(&matching, &mut answer);
-        share_groups::give_own(&mut fan_out, matching.groups(), &mut answer)
+        fan_out.deliver_to_subscribers(&matching, &mut answer);
+        share_groups::deliver_local_burst(&mut fan_out, matching.groups(), &mut answer)
     });
     drop(trie);
     let marking = fan_out.marking.take();
     fan_out.send_copies(answer);
-    Routed { marking, groups }
+    FanOutResult { marking, groups }
 }
 
-/// Like [`route`], for a burst of another node, which goes only to its audience. `answer` also gets the places in the
-/// audience of the share groups that a result is about.
-pub(crate) fn route_foreign(
+/// Like [`route`], but for a burst from another node, which is delivered only to its audience. `answer` also receives
+/// the audience indices of the share groups that a result applies to.
+pub(crate) fn route_from_peer(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     audience: &Audience,
-    mut answer: impl FnMut(usize, &[usize], Delivered),
+    mut answer: impl FnMut(usize, &[usize], DeliveryResult),
 ) {
     let trie = hub.plane.routes.read();
-    let mut matching = Matching::default();
+    let mut matching = MatchingNodes::default();
     trie.matching(burst.first().topic, |node| matching.add(node));
     if matching.is_empty() {
         return;
@@ -91,47 +91,50 @@ pub(crate) fn route_foreign(
     let is_heavy = fan_out.count_deliveries(&matching);
     blocking::run(is_heavy, || {
         if audience.has_subscribers {
-            fan_out.give_to_subscribers(&matching, &mut |index, delivered| answer(index, &[], delivered));
+            fan_out.deliver_to_subscribers(&matching, &mut |index, delivered| answer(index, &[], delivered));
         }
-        share_groups::give_foreign(&mut fan_out, matching.groups(), audience, &mut answer);
+        share_groups::deliver_peer_burst(&mut fan_out, matching.groups(), audience, &mut answer);
     });
     drop(trie);
     fan_out.send_copies(|index, delivered| answer(index, &[], delivered));
 }
 
-/// Gives the marked copy of a burst to the sessions that [`route`] has left out, whatever options they have by now.
+/// Delivers a burst's marked copy to the sessions that [`route`] skipped, even if their options have since changed.
 pub(crate) fn route_to_bridges(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
-    marking: &Marking,
-    mut answer: impl FnMut(usize, Delivered),
+    marking: &BridgeSubscribers,
+    mut answer: impl FnMut(usize, DeliveryResult),
 ) {
     let trie = hub.plane.routes.read();
     let mut matches = Vec::new();
     trie.matching(burst.first().topic, |node| {
         matches.extend(node.direct().filter(|(key, _)| marking.subscribers.contains(key)));
     });
-    if batch.options.overlap == Overlap::CopyEach {
-        // The other subscriptions of a session have got their copies.
+    if batch.options.overlap == OverlapPolicy::CopyEach {
+        // The session's other subscriptions have already received their copies.
         let is_marked = |&(key, subscription): &(SubscriberKey, &Subscription)| {
-            gets_mark(burst, key, subscription, marking.is_for_all)
+            needs_marked_copy(burst, key, subscription, marking.is_for_all)
         };
-        let marked: BTreeSet<SubscriberKey> = matches.iter().filter(|one| is_marked(one)).map(|one| one.0).collect();
-        matches.retain(|one| is_marked(one) || !marked.contains(&one.0));
+        let marked: BTreeSet<SubscriberKey> =
+            matches.iter().filter(|matched| is_marked(matched)).map(|matched| matched.0).collect();
+        matches.retain(|matched| is_marked(matched) || !marked.contains(&matched.0));
     }
     if burst.first().provenance.passage.begins_hold {
-        matches.iter().for_each(|(_, one)| bridged::hold_output(&hub.loops, &one.session, batch.now_ms));
+        matches
+            .iter()
+            .for_each(|(_, subscription)| bridged::hold_output(&hub.loops, &subscription.session, batch.now_ms));
     }
     let is_heavy = batch.is_heavy_with(0);
     let mut fan_out = FanOut::new(hub, batch, burst, Source::ThisNode);
-    blocking::run(is_heavy, || fan_out.give_to_sessions(matches, &mut answer));
+    blocking::run(is_heavy, || fan_out.deliver_to_sessions(matches, &mut answer));
     drop(trie);
     fan_out.send_copies(answer);
 }
 
-/// Gives a burst to the matching subscriptions that `is_wanted` selects, and to no share group.
-pub(crate) fn route_to_some(
+/// Delivers a burst to the matching subscriptions selected by `is_wanted`, skipping share groups.
+pub(crate) fn route_to_selected(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
@@ -140,24 +143,26 @@ pub(crate) fn route_to_some(
     batch.next_burst();
     let trie = hub.plane.routes.read();
     let mut matches = Vec::new();
-    trie.matching(burst.first().topic, |node| matches.extend(node.direct().filter(|(_, one)| is_wanted(one))));
-    // No publisher waits for the answers.
+    trie.matching(burst.first().topic, |node| {
+        matches.extend(node.direct().filter(|(_, subscription)| is_wanted(subscription)));
+    });
+    // No publisher is waiting for the results.
     let mut ignore = |_, _| ();
     let mut fan_out = FanOut::new(hub, batch, burst, Source::ThisNode);
-    fan_out.give_to_sessions(matches, &mut ignore);
+    fan_out.deliver_to_sessions(matches, &mut ignore);
     drop(trie);
     fan_out.send_copies(ignore);
     batch.store(&hub.plane, burst);
 }
 
-/// Nodes of the routing table whose filters match a topic. Allocates only if filters overlap.
+/// The routing table nodes whose filters match a topic. Allocates only if filters overlap.
 #[derive(Default)]
-struct Matching<'n> {
+struct MatchingNodes<'n> {
     first: Option<&'n Node>,
     others: Vec<&'n Node>,
 }
 
-impl<'n> Matching<'n> {
+impl<'n> MatchingNodes<'n> {
     fn add(&mut self, node: &'n Node) {
         match self.first {
             None => self.first = Some(node),
@@ -178,17 +183,18 @@ impl<'n> Matching<'n> {
     }
 }
 
-/// One burst on its way to sessions. Ends with [`send_copies`](Self::send_copies), after the routing table is unlocked.
+/// The delivery of one burst to sessions. Finish it with [`send_copies`](Self::send_copies) after unlocking the routing
+/// table.
 pub(super) struct FanOut<'f, 'b> {
     pub(crate) hub: &'f Hub,
     pub(crate) batch: &'f mut Batch<'b>,
     pub(super) burst: Burst<'f, 'f>,
     source: Source,
-    /// True if several subscribers get the burst, so that its encoded frames are worth keeping.
+    /// True if several subscribers receive the burst, so its encoded frames are worth caching.
     shares_frames: bool,
-    marking: Option<Marking>,
-    /// Copies for the other holders of the replicated sessions so far.
-    copies: Vec<Addressing>,
+    marking: Option<BridgeSubscribers>,
+    /// Copies collected so far for the other holders of replicated sessions.
+    copies: Vec<AddressedRange>,
 }
 
 impl<'f, 'b> FanOut<'f, 'b> {
@@ -196,12 +202,12 @@ impl<'f, 'b> FanOut<'f, 'b> {
         Self { hub, batch, burst, source, shares_frames: false, marking: None, copies: Vec::new() }
     }
 
-    /// Gives the publications that `which` selects to the session of one subscription.
-    pub(super) fn give_to_one(
+    /// Delivers the publications selected by `which` to one subscription's session.
+    pub(super) fn deliver_to_subscription(
         &mut self,
         which: impl ExactSizeIterator<Item = usize> + Clone,
         subscription: &Subscription,
-        answer: impl FnMut(usize, Delivered),
+        answer: impl FnMut(usize, DeliveryResult),
     ) {
         let options = DeliveryOptions {
             qos: subscription.options.qos,
@@ -215,63 +221,69 @@ impl<'f, 'b> FanOut<'f, 'b> {
         self.deliver(&subscription.session, &options, which, answer);
     }
 
-    /// Sends the collected copies to their holders. Calls `answer` with the confirmation that each has to wait for.
-    pub(super) fn send_copies(self, mut answer: impl FnMut(usize, Delivered)) {
+    /// Sends the collected copies to their holders. Calls `answer` with the confirmation that each must wait for.
+    pub(super) fn send_copies(self, mut answer: impl FnMut(usize, DeliveryResult)) {
         if !self.copies.is_empty() {
             copies::send(self.hub, self.batch, self.burst, self.copies, &mut answer);
         }
     }
 
-    /// Tells the batch the number of deliveries. Returns true if they have to run beside the runtime's workers.
-    fn count_deliveries(&mut self, matching: &Matching<'_>) -> bool {
+    /// Reports the number of deliveries to the batch. Returns true if they must move off the runtime's worker pool.
+    fn count_deliveries(&mut self, matching: &MatchingNodes<'_>) -> bool {
         let destinations: usize = matching.nodes().map(Subscribers::destinations).sum();
         fanout_check::sample(self.hub, self.batch.now_ms, self.burst.first().topic, matching.nodes());
         self.batch.expect_subscribers(destinations);
         self.batch.is_heavy_with(destinations * self.burst.len())
     }
 
-    fn give_to_subscribers(&mut self, matching: &Matching<'_>, answer: &mut impl FnMut(usize, Delivered)) {
-        if matching.others.is_empty() || self.batch.options.overlap == Overlap::CopyEach {
+    fn deliver_to_subscribers(&mut self, matching: &MatchingNodes<'_>, answer: &mut impl FnMut(usize, DeliveryResult)) {
+        if matching.others.is_empty() || self.batch.options.overlap == OverlapPolicy::CopyEach {
             for node in matching.nodes() {
-                self.give_to_each(node, answer);
+                self.deliver_per_subscription(node, answer);
             }
         } else {
-            self.give_to_each_once(matching, answer);
+            self.deliver_once_per_session(matching, answer);
         }
     }
 
-    fn give_to_each(&mut self, node: &Node, answer: &mut impl FnMut(usize, Delivered)) {
+    fn deliver_per_subscription(&mut self, node: &Node, answer: &mut impl FnMut(usize, DeliveryResult)) {
         self.shares_frames = node.direct_len() > 1;
         for (key, subscription) in node.direct() {
-            if subscription.options.no_local && self.leaves_out(key, subscription) {
+            if subscription.options.no_local && self.skips_no_local(key, subscription) {
                 continue;
             }
-            self.give_to_one(0..self.burst.len(), subscription, &mut *answer);
+            self.deliver_to_subscription(0..self.burst.len(), subscription, &mut *answer);
         }
     }
 
-    /// Gives each session one copy, at the highest QoS of its matching subscriptions, with all their identifiers
+    /// Delivers one copy to each session, at the highest QoS of its matching subscriptions and with all their
+    /// identifiers
     /// [MQTT-3.3.4-2].
-    fn give_to_each_once(&mut self, matching: &Matching<'_>, answer: &mut impl FnMut(usize, Delivered)) {
+    fn deliver_once_per_session(
+        &mut self,
+        matching: &MatchingNodes<'_>,
+        answer: &mut impl FnMut(usize, DeliveryResult),
+    ) {
         let all = matching.nodes().flat_map(Subscribers::direct);
-        let mut matches: Vec<_> =
-            all.filter(|&(key, one)| !(one.options.no_local && self.leaves_out(key, one))).collect();
+        let mut matches: Vec<_> = all
+            .filter(|&(key, subscription)| !(subscription.options.no_local && self.skips_no_local(key, subscription)))
+            .collect();
         if let Some(marking) = &self.marking {
             matches.retain(|(key, _)| !marking.subscribers.contains(key));
         }
-        self.give_to_sessions(matches, answer);
+        self.deliver_to_sessions(matches, answer);
     }
 
-    fn give_to_sessions(
+    fn deliver_to_sessions(
         &mut self,
         mut matches: Vec<(SubscriberKey, &Subscription)>,
-        answer: &mut impl FnMut(usize, Delivered),
+        answer: &mut impl FnMut(usize, DeliveryResult),
     ) {
         let first = self.burst.first();
         matches.sort_by_key(|(key, _)| *key);
         self.shares_frames = matches.len() > 1;
         let sessions = matches.chunk_by(|a, b| a.0 == b.0);
-        for same in sessions.flat_map(|all| all.chunks(if needs_copy_each(all) { 1 } else { all.len() })) {
+        for same in sessions.flat_map(|all| all.chunks(if needs_separate_copies(all) { 1 } else { all.len() })) {
             let [(_, one), ..] = same else { continue };
             let ids: Vec<u32> = same.iter().filter_map(|(_, subscription)| subscription.id).collect();
             let options = DeliveryOptions {
@@ -293,7 +305,7 @@ impl<'f, 'b> FanOut<'f, 'b> {
         session: &SharedSession,
         options: &DeliveryOptions<'_>,
         which: impl ExactSizeIterator<Item = usize> + Clone,
-        answer: impl FnMut(usize, Delivered),
+        answer: impl FnMut(usize, DeliveryResult),
     ) {
         if let Some(copies) = to_session::deliver(self.hub, self.batch, session, options, self.burst, which, answer) {
             self.copies.extend(copies);
@@ -302,23 +314,26 @@ impl<'f, 'b> FanOut<'f, 'b> {
 
     /// Returns true if a subscription with No Local is the publisher's own, or gets the marked copy instead.
     #[inline(never)]
-    fn leaves_out(&mut self, key: SubscriberKey, subscription: &Subscription) -> bool {
+    fn skips_no_local(&mut self, key: SubscriberKey, subscription: &Subscription) -> bool {
         let is_for_all = match &self.marking {
             Some(marking) => marking.is_for_all,
             None => self.hub.outlets.is_any() || self.burst.first().provenance.passage.is_marked,
         };
-        if self.source == Source::ThisNode && gets_mark(self.burst, key, subscription, is_for_all) {
+        if self.source == Source::ThisNode && needs_marked_copy(self.burst, key, subscription, is_for_all) {
             self.hub.loops.has_bridge_clients.store(true, std::sync::atomic::Ordering::Relaxed);
-            self.marking.get_or_insert(Marking { is_for_all, subscribers: BTreeSet::new() }).subscribers.insert(key);
+            self.marking
+                .get_or_insert(BridgeSubscribers { is_for_all, subscribers: BTreeSet::new() })
+                .subscribers
+                .insert(key);
             return true;
         }
         self.burst.first().from == Some(key)
     }
 }
 
-/// Returns true for the subscription of a bridge that has not brought the burst. No Local together with Retain As
-/// Published is the sign of a bridge.
-fn gets_mark(
+/// Returns true if the subscription belongs to a bridge other than the one the burst came from. A bridge is recognized
+/// by its use of No Local together with Retain As Published.
+fn needs_marked_copy(
     burst: Burst<'_, '_>,
     key: SubscriberKey,
     Subscription { options, id, .. }: &Subscription,
@@ -329,16 +344,17 @@ fn gets_mark(
     options.no_local && options.retain_as_published && (asks || is_for_all) && !is_own
 }
 
-/// Returns true if each of the matching subscriptions of a session gets a copy of its own [MQTT-3.3.4-5].
+/// Returns true if each of a session's matching subscriptions gets its own copy [MQTT-3.3.4-5].
 ///
-/// Node-RED gives each subscription an identifier, and acknowledges and discards a message that has several. Its signs
-/// are its default client identifier and its default of Retain As Published. A client that is mistaken for it gets the
+/// Node-RED gives each subscription an identifier, and acknowledges but discards any message that has several. It is
+/// recognized by its default client ID or its default of Retain As Published. A client mistaken for it gets the same
 /// copies that mosquitto would send.
-fn needs_copy_each(matching: &[(SubscriberKey, &Subscription)]) -> bool {
+fn needs_separate_copies(matching: &[(SubscriberKey, &Subscription)]) -> bool {
     let is_like_node_red = |Subscription { id, options, session, .. }: &Subscription| {
         let has_sign = options.retain_as_published || session.client_id.starts_with("nodered");
-        // No Local is the sign of a bridge, which would pass each copy on.
+        // No Local indicates a bridge, which would forward every copy.
         id.is_some() && has_sign && !options.no_local
     };
-    (2..=COPIES_EACH_MAX).contains(&matching.len()) && matching.iter().all(|(_, one)| is_like_node_red(one))
+    (2..=COPIES_EACH_MAX).contains(&matching.len())
+        && matching.iter().all(|(_, subscription)| is_like_node_red(subscription))
 }

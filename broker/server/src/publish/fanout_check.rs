@@ -16,17 +16,17 @@ use crate::{
 
 type Node = Subscribers<SubscriberKey, Subscription>;
 
-/// Matching subscriptions of one user.
+/// One user's matching subscriptions.
 #[derive(Default)]
-struct Tally<'n> {
+struct MatchTally<'n> {
     idle: usize,
     connected_clients: usize,
     sessions: usize,
-    /// The session with the most idle matches, and their number.
+    /// The session with the most idle matches, and how many it has.
     worst: Option<(&'n SharedSession, usize)>,
 }
 
-/// Raises the `subscription_load` alarm if `topic` has too many idle matches. Looks at one topic per second at most.
+/// Raises the `subscription_load` alarm if `topic` has too many idle matches. Checks at most one topic per second.
 #[inline]
 pub(super) fn sample<'n>(hub: &Hub, now_ms: u64, topic: &str, nodes: impl Iterator<Item = &'n Node> + Clone) {
     let members = |node: &Node| node.groups().map(|(_, group)| group.members().len()).sum::<usize>();
@@ -52,7 +52,7 @@ fn inspect<'n>(hub: &Hub, topic: &str, nodes: impl Iterator<Item = &'n Node>) ->
         }
     }
     matches.sort_unstable_by_key(|(session, _)| session.key);
-    let mut by_user = BTreeMap::<_, Tally<'_>>::new();
+    let mut by_user = BTreeMap::<_, MatchTally<'_>>::new();
     for of_session in matches.chunk_by(|a, b| a.0.key == b.0.key) {
         let session = of_session[0].0;
         let state = session.lock();

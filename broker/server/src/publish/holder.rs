@@ -1,11 +1,12 @@
-//! Copies of messages at a holder of a replicated session, in the order of the steps:
+//! Handles message copies on a holder of a replicated session, in three steps:
 //!
-//! 1. [`receive`] decodes the sessions that the publisher's node has named.
+//! 1. [`receive`] decodes the sessions named by the publisher's node.
 //! 2. [`hold_all`] unpacks the bundle, and locks each of these sessions.
 //! 3. [`hold`] adds one message to the queue of one session, and to the batch for the store.
 //!
-//! `cluster/arrivals.rs` then commits the batch and answers. The publisher's node enters at step 3 if it is a holder
-//! itself, and at step 2 if it stands in for one. [`primer::internal::cluster::session::admission`] makes the decisions.
+//! `cluster/arrivals.rs` then commits the batch and replies. The publisher's node enters at step 3 if it is a holder
+//! itself, and at step 2 if it stands in for one. The decisions are made by
+//! [`primer::internal::cluster::session::admission`].
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use primer::{
             last_values::Recipient,
             session::{
                 DeliveryPath, MessageId,
-                admission::{Arrival, Holding, Intake, Storage},
+                admission::{Arrival, HoldResult, IntakeAction, StorageTarget},
                 wire::{Addressee, Addressees, Message as _},
             },
         },
@@ -35,20 +36,20 @@ use crate::{
     limits::{BUNDLE_BYTES_MAX, READY_KEPT_MAX},
     publication::{Burst, Publication},
     replication::replicas,
-    schema::{self, Ids},
+    schema::{self, SubscriptionIds},
     session::{
         SessionState,
-        delivery::{self, Delivered, DeliveryOptions, Queued, Source},
+        delivery::{self, DeliveryOptions, DeliveryResult, Queued, Source},
         hub::{Hub, Plane},
         state::{durable::disk_health, loading::ids_of},
     },
     stats::Stats,
 };
 
-/// Holds a message of another node for the sessions that the node has named.
-pub(crate) fn receive(hub: &Hub, batch: &mut Batch<'_>, message: &Message, addressees: &[u8]) -> Holding {
+/// Holds a message from another node for the sessions that node named.
+pub(crate) fn receive(hub: &Hub, batch: &mut Batch<'_>, message: &Message, addressees: &[u8]) -> HoldResult {
     let Ok(addressees) = Addressees::decode(addressees) else {
-        return Holding { is_partial: true, ..Holding::default() };
+        return HoldResult { is_partial: true, ..HoldResult::default() };
     };
     let is_repair = addressees.is_repair;
     let is_merging = hub.replication.membership().is_merging(batch.now_ms);
@@ -65,12 +66,12 @@ pub(super) fn hold_all(
     message: &Message,
     addressees: &Addressees,
     path: DeliveryPath,
-) -> Holding {
-    let was_retained = addressees.all.iter().any(|one| schema::was_retained(&one.note));
-    // Retained messages travel alone, as they do in bursts. The lengths at most double the bytes of a bundle.
+) -> HoldResult {
+    let was_retained = addressees.all.iter().any(|addressee| schema::was_retained(&addressee.note));
+    // Retained messages are never bundled, just as in bursts. Length prefixes at most double a bundle's size.
     let bytes_max = if was_retained { 0 } else { 2 * BUNDLE_BYTES_MAX };
     let Some(more) = addressees.read_more_payloads(bytes_max) else {
-        return Holding { is_partial: true, ..Holding::default() };
+        return HoldResult { is_partial: true, ..HoldResult::default() };
     };
     let user = (!addressees.user.is_empty()).then(|| addressees.user.as_str().into());
     let first = Publication::of_message(message, QoS::ExactlyOnce, was_retained, batch.now_ms);
@@ -79,12 +80,12 @@ pub(super) fn hold_all(
     let publications: Vec<Publication<'_>> = std::iter::once(first).chain(further).collect();
     let burst = Burst::new(&publications).expect("a bundle has a first message");
     batch.next_burst();
-    let is_unqueued_value = was_retained && addressees.all.iter().any(|one| !one.needs_copy());
+    let is_unqueued_value = was_retained && addressees.all.iter().any(|addressee| !addressee.needs_copy());
     if is_unqueued_value {
         hub.replication.before_retained(&[Recipient::Unqueued], first.topic);
     }
-    let mut intake = BundleIntake { hub, burst, path, holding: Holding::default() };
-    addressees.all.iter().for_each(|one| intake.hold_for(batch, one));
+    let mut intake = BundleIntake { hub, burst, path, holding: HoldResult::default() };
+    addressees.all.iter().for_each(|addressee| intake.hold_for_session(batch, addressee));
     if is_unqueued_value {
         retained_in_cluster::after_arrival(
             &hub.plane,
@@ -99,20 +100,20 @@ pub(super) fn hold_all(
     intake.holding
 }
 
-/// Bundle of messages at a holder, with the result so far.
+/// A bundle being processed on a holder, with the result so far.
 struct BundleIntake<'r> {
     hub: &'r Hub,
     burst: Burst<'r, 'r>,
     path: DeliveryPath,
-    holding: Holding,
+    holding: HoldResult,
 }
 
 impl BundleIntake<'_> {
     /// Holds the messages for one session.
     ///
-    /// A session that is unknown here, or of another epoch, makes the result partial and is no refusal. Either node may
-    /// be the one that lacks the latest row, so the sender keeps the messages.
-    fn hold_for(&mut self, batch: &mut Batch<'_>, one: &Addressee) {
+    /// A session that is unknown here, or has a different epoch, makes the result partial rather than a rejection.
+    /// Either node may be missing the latest row, so the sender keeps the messages.
+    fn hold_for_session(&mut self, batch: &mut Batch<'_>, one: &Addressee) {
         let Self { hub, burst, path, ref mut holding } = *self;
         let stands_in = path == DeliveryPath::Spare;
         let topic = burst.first().topic;
@@ -121,7 +122,7 @@ impl BundleIntake<'_> {
             return;
         };
         if schema::has_many_ids(&one.note) {
-            note.ids = Ids::from_slice(&ids_of(&hub.plane, &session, topic));
+            note.ids = SubscriptionIds::from_slice(&ids_of(&hub.plane, &session, topic));
         }
         let ids = note.ids.as_slice();
         let share = note.share.as_ref();
@@ -137,7 +138,7 @@ impl BundleIntake<'_> {
         let message_id_of =
             |index: usize| MessageId { writer: one.writer, number: one.number.saturating_add(index as u64) };
         // The sender may not know yet that the disk has failed, and will hold the message itself.
-        let may_decide = || stands_in || hub.plane.storage().is_none_or(|storage| storage.takes_writes().is_ok());
+        let may_decide = || stands_in || hub.plane.storage().is_none_or(|storage| storage.check_writable().is_ok());
         let is_first = one.is_first && may_decide();
         let mut state = session.lock();
         replicas::place(hub, &mut state);
@@ -152,7 +153,7 @@ impl BundleIntake<'_> {
         } else if one.needs_copy() && path.is_new() {
             replica.messages.check_placement(batch.now_ms, one.placement);
         }
-        // A message for the last process of this node is stale, and must not be parked between new messages.
+        // A message meant for this node's previous process is stale, and must not be parked among new messages.
         let is_stale = path.is_new()
             && one.placement != replica.messages.placement()
             && hub.replication.membership().is_starting(batch.now_ms);
@@ -161,11 +162,11 @@ impl BundleIntake<'_> {
         if one.needs_copy() {
             let needs_sync = is_first || hub.settings.options().cluster.syncs_copies(topic);
             for index in 0..burst.len() {
-                let held = Held { burst, index, options, message_id: message_id_of(index), path, is_first };
+                let held = HeldMessage { burst, index, options, message_id: message_id_of(index), path, is_first };
                 match hold(hub, batch, &mut state, &held) {
-                    Delivered::Queued(Err(why)) if is_first && !is_stale => holding.refused = Some(why),
-                    Delivered::Queued(Err(_)) | Delivered::Gone => holding.is_partial = true,
-                    Delivered::Stored => holding.awaits_store |= needs_sync,
+                    DeliveryResult::Queued(Err(why)) if is_first && !is_stale => holding.refused = Some(why),
+                    DeliveryResult::Queued(Err(_)) | DeliveryResult::Gone => holding.is_partial = true,
+                    DeliveryResult::Stored => holding.awaits_store |= needs_sync,
                     _ => {}
                 }
             }
@@ -173,58 +174,63 @@ impl BundleIntake<'_> {
             to_session::send_now(hub, batch, &mut state, &options, burst, 0..burst.len());
         }
         state.schedule(&hub.replication);
-        session.note_room(&state);
+        session.update_capacity(&state);
         state.touch(&hub.plane, &mut batch.wakers);
     }
 }
 
-/// Message for the queue of one holder.
+/// A message for one holder's queue.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Held<'h> {
+pub(super) struct HeldMessage<'h> {
     pub(super) burst: Burst<'h, 'h>,
     pub(super) index: usize,
-    /// Options of the delivery, with the final QoS.
+    /// Delivery options, with the final QoS.
     pub(super) options: DeliveryOptions<'h>,
     pub(crate) message_id: MessageId,
     pub(super) path: DeliveryPath,
-    /// True if the local node decides about the message by the overflow policy. Other holders only need room.
+    /// True if this node applies the overflow policy to the message. Other holders only need space for it.
     pub(super) is_first: bool,
 }
 
-/// Adds a message to the queue, unless the message is held or done.
-pub(super) fn hold(hub: &Hub, batch: &mut Batch<'_>, state: &mut SessionState, held: &Held<'_>) -> Delivered {
+/// Adds a message to the queue, unless it is already held or complete.
+pub(super) fn hold(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    state: &mut SessionState,
+    held: &HeldMessage<'_>,
+) -> DeliveryResult {
     replicas::ensure_stored(&hub.plane, &hub.registry, state);
     state.page_out_if_offline(&hub.plane);
     let arrival = Arrival { message_id: held.message_id, path: held.path, is_first: held.is_first };
     let short = || hub.settings.options().cluster.short(held.burst.first().topic);
     let storage = arrival.storage(disk_health(&hub.plane, state.durable.as_deref()), state.is_connected(), short);
     let room = check_room(&hub.plane, state, held).and_then(|()| match storage {
-        Storage::Disk => check_disk(&hub.plane, state, held),
-        Storage::Memory(_) => Ok(()),
-        Storage::Nowhere(why) => Err(why),
+        StorageTarget::Disk => check_disk(&hub.plane, state, held),
+        StorageTarget::Memory(_) => Ok(()),
+        StorageTarget::Nowhere(why) => Err(why),
     });
     if let Some(replica) = &mut state.replica
         && let Some(replaced) = replica.messages.replace_spare(arrival, room.is_ok())
     {
         state.remove_all(&[replaced]);
     }
-    let Some(replica) = &mut state.replica else { return Delivered::Gone };
+    let Some(replica) = &mut state.replica else { return DeliveryResult::Gone };
     replica.expect_copy(&hub.replication, batch.now_ms, held.path == DeliveryPath::Spare);
     let decision = replica.messages.take_in(batch.now_ms, arrival, room, state.active.queue.next_position().0);
-    let refusal = storage.refusal().map(|why| Delivered::Queued(Err(why)));
+    let refusal = storage.refusal().map(|why| DeliveryResult::Queued(Err(why)));
     let delivered = match decision {
-        // A repetition is confirmed like the first copy, which may still be on its way to the disk.
-        Intake::Known => {
+        // Confirm a duplicate like the first copy, which may not have reached the disk yet.
+        IntakeAction::Known => {
             batch.await_earlier_drafts();
-            refusal.unwrap_or(if state.durable.is_some() { Delivered::Stored } else { Delivered::Live })
+            refusal.unwrap_or(if state.durable.is_some() { DeliveryResult::Stored } else { DeliveryResult::Live })
         }
-        Intake::Miss(why) => Delivered::Queued(Err(why)),
-        Intake::Keep(position) => {
-            let is_stored = state.durable.is_some() && storage == Storage::Disk;
+        IntakeAction::Miss(why) => DeliveryResult::Queued(Err(why)),
+        IntakeAction::Keep(position) => {
+            let is_stored = state.durable.is_some() && storage == StorageTarget::Disk;
             let delivered = hold_copy(&hub.plane, &hub.stats, batch, state, held, Position(position), is_stored);
             refusal.unwrap_or(delivered)
         }
-        Intake::ByPolicy(position) => hold_by_policy(hub, batch, state, held, Position(position)),
+        IntakeAction::ByPolicy(position) => hold_by_policy(hub, batch, state, held, Position(position)),
     };
     state.store_spares(&hub.plane);
     if !arrival.decides() && state.is_connected() {
@@ -234,9 +240,9 @@ pub(super) fn hold(hub: &Hub, batch: &mut Batch<'_>, state: &mut SessionState, h
     delivered
 }
 
-/// Checks that a message fits without dropping another message. A follower has twice the room of the leader,
-/// because a follower hears late of acknowledgements.
-fn check_room(plane: &Plane, state: &SessionState, held: &Held<'_>) -> Result<(), Refused> {
+/// Checks that a message fits without dropping another. A follower has twice the leader's capacity, because it learns
+/// of acknowledgements late.
+fn check_room(plane: &Plane, state: &SessionState, held: &HeldMessage<'_>) -> Result<(), Refused> {
     let Some(replica) = &state.replica else { return Ok(()) };
     let is_follower = !replica.ownership.is_leader() && !held.is_first;
     let bounds = state.active.queue.bounds();
@@ -245,13 +251,13 @@ fn check_room(plane: &Plane, state: &SessionState, held: &Held<'_>) -> Result<()
     if state.active.queue.len() / share >= bounds.messages_max || bytes / share > bounds.bytes_max {
         return Err(Refused::QueueFull);
     }
-    let must_trim = held.is_first && bounds.overflow == OverflowPolicy::DropOldest && state.must_make_way(plane);
+    let must_trim = held.is_first && bounds.overflow == OverflowPolicy::DropOldest && state.must_trim_backlog(plane);
     if must_trim || state.memory.is_exhausted(&plane.budget) { Err(Refused::MemoryFull) } else { Ok(()) }
 }
 
-/// Checks that the store has room. A copy that makes the store evict other messages is worse than a copy that is
+/// Checks that the store has space. A copy that forces the store to evict other messages is worse than one that is
 /// known to be missing.
-fn check_disk(plane: &Plane, state: &SessionState, held: &Held<'_>) -> Result<(), Refused> {
+fn check_disk(plane: &Plane, state: &SessionState, held: &HeldMessage<'_>) -> Result<(), Refused> {
     let Some(storage) = plane.storage() else { return Ok(()) };
     // On such a disk, a page is requested only when the client has nothing else to receive.
     let is_requested = held.path == DeliveryPath::Repaired;
@@ -262,17 +268,17 @@ fn check_disk(plane: &Plane, state: &SessionState, held: &Held<'_>) -> Result<()
     storage.admits()
 }
 
-/// Queues a message as a broker without a cluster does.
+/// Queues a message the way a standalone broker would.
 fn hold_by_policy(
     hub: &Hub,
     batch: &mut Batch<'_>,
     state: &mut SessionState,
-    held: &Held<'_>,
+    held: &HeldMessage<'_>,
     position: Position,
-) -> Delivered {
+) -> DeliveryResult {
     state.active.queue.skip_to(position);
-    let mut delivered = Delivered::Gone;
-    // Recorded first, because the message may be sent, and be done, at once.
+    let mut delivered = DeliveryResult::Gone;
+    // Record it first, because the message may be sent and completed immediately.
     if let Some(replica) = &mut state.replica {
         replica.messages.insert(position.0, held.message_id);
     }
@@ -281,27 +287,27 @@ fn hold_by_policy(
     to_session::enqueue(hub, batch, state, options, held.burst, which, &mut |_, answer| delivered = answer);
     if let Some(replica) = state.replica.as_mut().filter(|_| state.active.queue.next_position() == position) {
         match delivered {
-            Delivered::Queued(Err(_)) => replica.messages.remove(position.0),
+            DeliveryResult::Queued(Err(_)) => replica.messages.remove(position.0),
             _ => replica.messages.finish(position.0), // a dead letter
         }
     }
     delivered
 }
 
-/// Queues a message for which there is room.
+/// Queues a message that is known to fit.
 fn hold_copy(
     plane: &Plane,
     stats: &Stats,
     batch: &mut Batch<'_>,
     state: &mut SessionState,
-    held: &Held<'_>,
+    held: &HeldMessage<'_>,
     position: Position,
     is_stored: bool,
-) -> Delivered {
-    let Some(replica) = &mut state.replica else { return Delivered::Gone };
-    let Held { burst, index, options, message_id, .. } = *held;
+) -> DeliveryResult {
+    let Some(replica) = &mut state.replica else { return DeliveryResult::Gone };
+    let HeldMessage { burst, index, options, message_id, .. } = *held;
     let publication = burst.get(index);
-    let ids = Ids::from_slice(options.ids);
+    let ids = SubscriptionIds::from_slice(options.ids);
     let cost = delivery::cost(publication.len(), &ids);
     let expires_at_ms = publication.expires_at_ms;
     let qos = options.qos;
@@ -319,15 +325,15 @@ fn hold_copy(
     state.active.queue.insert(position, item);
     assert!(replica.messages.insert(position.0, message_id), "an admitted message is new");
     let is_connected_elsewhere = replica.ownership.is_connected() && !replica.ownership.is_leader();
-    state.note_publisher(position, publication.user, cost);
+    state.record_publisher(position, publication.user, cost);
     stats.counters.repaired.add(u64::from(matches!(held.path, DeliveryPath::Stale | DeliveryPath::Repaired)));
     if state.active.queue.ready_len() > READY_KEPT_MAX || state.attachment.connected().is_none() {
         state.active.queue.page_out();
     }
     let Some(durable) = state.durable.as_mut().filter(|_| is_stored) else {
-        return Delivered::Queued(Ok(state.active.queue.confirm()));
+        return DeliveryResult::Queued(Ok(state.active.queue.confirm()));
     };
-    // The node with the connection reports the client's acknowledgement, which then spares the write here.
+    // The node with the connection will report the client's acknowledgement, which can make the write here unnecessary.
     if qos == QoS::AtLeastOnce
         && is_connected_elsewhere
         && let Some(storage) = plane.storage()
@@ -337,5 +343,5 @@ fn hold_copy(
     }
     let options = DeliveryOptions { message_id: Some(message_id), ..options };
     batch.destination(index, durable.queue, position.0, &options, was_retained);
-    Delivered::Stored
+    DeliveryResult::Stored
 }

@@ -1,45 +1,44 @@
-//! Mapping rules (the node's ingress) in the path of a publish: the publish continues unchanged or changed, with
-//! additional messages, or ends. All results are destinations of the publish, and the acknowledgement waits for all of
-//! them.
+//! Applies mapping rules (the node's ingress) to a publish. A rule can pass it through, change it, add messages, or
+//! drop it. Every result counts as a destination of the publish, and the acknowledgement waits for all of them.
 
 use std::sync::Arc;
 
 use primer::{
     Message,
     drops::Reason,
-    internal::frontend::{Admission, Arriving, Ingress, Product},
+    internal::frontend::{Admission, Arriving, Ingress, IngressOutput},
 };
 use primer_core::{address::Target, commit::Refused};
 
-use super::{ack_collector::AckCollector, batch::Batch, delay_intake::Delay, pipeline, to_queue};
+use super::{ack_collector::AckCollector, batch::Batch, delay_intake::PublishDelay, pipeline, to_queue};
 use crate::{
     blocking,
-    diagnostics::{incidents::Event, model::Kind},
-    publication::{Provenance, Publication, of_program, targets::target},
+    diagnostics::{incidents::IncidentEvent, model::Kind},
+    publication::{Provenance, Publication, from_app_message, targets::target},
     session::{
-        delivery::Delivered,
+        delivery::DeliveryResult,
         hub::{Hub, Plane},
         uncommitted::Moved,
     },
 };
 
-/// Passes publications of one topic through the ingress, and then to their destinations, after a delay if there is one.
+/// Passes publications on one topic through the ingress and on to their destinations, after any delay.
 pub(crate) fn commit(
     hub: &Hub,
     batch: &mut Batch<'_>,
     ingress: &Arc<dyn Ingress>,
     publications: &[Publication<'_>],
     collector: &mut AckCollector<'_>,
-    delay: Option<Delay<'_>>,
+    delay: Option<PublishDelay<'_>>,
 ) {
-    // Consecutive unchanged publications continue together.
+    // Consecutive unchanged publications are routed together.
     let mut passed = 0;
-    for (index, one) in publications.iter().enumerate() {
-        let admission = blocking::run(batch.is_overdue(&hub.plane), || ingress.admit(&arriving(one)));
+    for (index, publication) in publications.iter().enumerate() {
+        let admission = blocking::run(batch.is_overdue(&hub.plane), || ingress.admit(&arriving(publication)));
         if matches!(admission, Admission::Pass) {
             continue;
         }
-        go_on(hub, batch, publications, passed..index, collector, delay);
+        route_unchanged(hub, batch, publications, passed..index, collector, delay);
         passed = index + 1;
         collector.base = index;
         match admission {
@@ -54,24 +53,25 @@ pub(crate) fn commit(
                         let reason = Reason::DroppedByRule;
                         hub.plane.drops.add(reason, 1);
                         if let Some(by) = batch.client() {
-                            hub.diagnostics.note(&Event {
-                                topic: one.topic,
-                                ..Event::of(Kind::Drop, by, reason.name(), &reason.text())
+                            hub.diagnostics.note(&IncidentEvent {
+                                topic: publication.topic,
+                                ..IncidentEvent::of(Kind::Drop, by, reason.name(), &reason.text())
                             });
                         }
-                        collector.count(0, Delivered::Live); // the rule has handled the message
+                        collector.count(0, DeliveryResult::Live); // the rule has handled the message
                     }
-                    let goes_on = message.map(|message| (Product { queue: None, message }, delay, false));
-                    // Queues first: a queue may still refuse, and the publisher then sends the whole publish again.
-                    let (queued, shown): (Vec<Product>, Vec<Product>) =
+                    let goes_on = message.map(|message| (IngressOutput { queue: None, message }, delay, false));
+                    // Queues go first, because a queue may still reject its message, and the publisher would then
+                    // resend the whole publish.
+                    let (queued, shown): (Vec<IngressOutput>, Vec<IngressOutput>) =
                         products.into_iter().partition(|product| product.queue.is_some());
-                    let anew = |one| (one, None, true);
+                    let anew = |output| (output, None, true);
                     let all = queued.into_iter().map(anew).chain(goes_on).chain(shown.into_iter().map(anew));
                     for (product, delay, is_anew) in all {
-                        let mut provenance = *one.provenance;
+                        let mut provenance = *publication.provenance;
                         provenance.passage.is_anew |= is_anew;
                         provenance.hops = provenance.hops.saturating_add(product.message.sent().hops);
-                        produce(hub, batch, one, &provenance, &product, collector, delay);
+                        produce(hub, batch, publication, &provenance, &product, collector, delay);
                     }
                 }
                 if collector.refused > refused {
@@ -85,15 +85,15 @@ pub(crate) fn commit(
             }
         }
     }
-    go_on(hub, batch, publications, passed..publications.len(), collector, delay);
+    route_unchanged(hub, batch, publications, passed..publications.len(), collector, delay);
     collector.base = 0;
 }
 
-/// Checks that the destination queues, selected by name or by topic, have room for the messages.
-fn check_room(plane: &Plane, message: Option<&Message>, products: &[Product]) -> Result<(), Refused> {
+/// Checks that the destination queues, selected by name or topic, have space for the messages.
+fn check_room(plane: &Plane, message: Option<&Message>, products: &[IngressOutput]) -> Result<(), Refused> {
     let node = &plane.node;
     let goes_on = message.map(|message| (&None, message));
-    let all = goes_on.into_iter().chain(products.iter().map(|Product { queue, message }| (queue, message)));
+    let all = goes_on.into_iter().chain(products.iter().map(|IngressOutput { queue, message }| (queue, message)));
     all.into_iter().try_for_each(|(queue, message)| {
         let queues = match queue {
             Some(name) => node.find_queue(name).into_iter().collect(),
@@ -105,13 +105,13 @@ fn check_room(plane: &Plane, message: Option<&Message>, products: &[Product]) ->
     })
 }
 
-fn go_on(
+fn route_unchanged(
     hub: &Hub,
     batch: &mut Batch<'_>,
     publications: &[Publication<'_>],
     range: std::ops::Range<usize>,
     collector: &mut AckCollector<'_>,
-    delay: Option<Delay<'_>>,
+    delay: Option<PublishDelay<'_>>,
 ) {
     collector.base = range.start;
     pipeline::commit_now_or_later(hub, batch, &publications[range], collector, delay);
@@ -132,23 +132,23 @@ fn arriving<'a>(publication: &Publication<'a>) -> Arriving<'a> {
 
 fn refuse(plane: &Plane, collector: &mut AckCollector<'_>, why: Refused) {
     plane.drops.add(primer::drops::reason_of(why), 1);
-    collector.count(0, Delivered::Queued(Err(why)));
+    collector.count(0, DeliveryResult::Queued(Err(why)));
 }
 
-/// Gives a message that a rule has created to its topic or its queue.
+/// Delivers a message created by a rule to its topic or queue.
 fn produce(
     hub: &Hub,
     batch: &mut Batch<'_>,
     source: &Publication<'_>,
     provenance: &Provenance,
-    product: &Product,
+    product: &IngressOutput,
     collector: &mut AckCollector<'_>,
-    delay: Option<Delay<'_>>,
+    delay: Option<PublishDelay<'_>>,
 ) {
-    let Product { queue, message } = product;
+    let IngressOutput { queue, message } = product;
     if let Some(queue) = queue {
         let answers = to_queue::enqueue_product(&hub.plane, batch, queue, message, source.qos);
-        return answers.into_iter().for_each(|answer| collector.count_queue(0, answer));
+        return answers.into_iter().for_each(|answer| collector.record_queue_result(0, answer));
     }
     let Ok(built) = message.stored(batch.now_ms, "") else {
         return refuse(&hub.plane, collector, Refused::InvalidTopic);
@@ -159,17 +159,16 @@ fn produce(
         Ok(Target { topic, delay_s: Some(more), .. }) => (topic, Some(before.unwrap_or(0).saturating_add(more))),
         Err(why) => return refuse(&hub.plane, collector, why),
     };
-    // The client's rights are checked for the topic to which the client has published. Other topics are the rule's
-    // choice.
+    // The client's permissions are checked only for the topic it published to. Other topics are chosen by the rule.
     let by = delay.and_then(|delay| delay.by).filter(|_| topic == source.topic);
-    let delay = seconds.map(|seconds| Delay { seconds, by });
+    let delay = seconds.map(|seconds| PublishDelay { seconds, by });
     let publication = Publication {
         topic,
         from: source.from,
         publisher: source.publisher,
         user: source.user,
         provenance,
-        ..of_program(&built, message, batch.now_ms)
+        ..from_app_message(&built, message, batch.now_ms)
     };
     pipeline::commit_now_or_later(hub, batch, &[publication], collector, delay);
 }

@@ -1,7 +1,7 @@
-//! Path of a publish: rights, mapping rules, destinations, commit, acknowledgement.
+//! The publish path: permissions, mapping rules, routing, commit and acknowledgement.
 //!
-//! `pipeline` has the order of the steps. `fanout` finds the subscribers, and each `to_*` serves one destination.
-//! In a cluster, `copies` sends the messages of a session to its other nodes, where `holder` queues them.
+//! `pipeline` sequences the steps. `fanout` finds the subscribers, and each `to_*` module handles one kind of
+//! destination. In a cluster, `copies` sends a session's messages to its other nodes, where `holder` queues them.
 
 pub(crate) mod ack_collector;
 pub(crate) mod batch;

@@ -1,13 +1,14 @@
-//! Path of a publish: authorisation, destinations, commit, and finally the proof as its acknowledgement.
+//! The publish pipeline: authorization, routing, commit, and finally the acknowledgement, which requires proof of the
+//! commit.
 //!
-//! Only [`write_acks`] writes acknowledgements, for the outcomes that the notifier releases.
+//! Only [`write_acks`] writes acknowledgements, and only for outcomes released by the notifier.
 
 use std::{borrow::Cow, sync::Arc};
 
 use primer::{
     drops::reason_of,
     internal::{
-        cluster::{Cluster, Reach, last_values::Recipient},
+        cluster::{Cluster, DeliveryScope, last_values::Recipient},
         storage::{Change, QueueId},
     },
 };
@@ -26,11 +27,11 @@ use super::{
     ack_collector::{AckCollector, Acks},
     batch::Batch,
     bridged, capacity,
-    delay_intake::{Delay, hold},
-    fanout::{self, Routed},
+    delay_intake::{PublishDelay, hold},
+    fanout::{self, FanOutResult},
     ingress,
-    refusal::{code_of, note_refusal, tell_denied},
-    requests::{is_v5, take_answers, take_commands},
+    refusal::{code_of, log_rejected_publish, note_refusal},
+    requests::{handle_control_requests, is_v5, take_answers},
     share_groups::ServedGroups,
     to_devices, to_log, to_queue,
     to_retained::{self, RetainedOutcome},
@@ -42,41 +43,40 @@ use crate::{
     loops::{BrokerName, is_marked},
     publication::{
         Burst, Provenance, Publication, expires_at_ms,
-        targets::{target, undelayed},
+        targets::{strip_delay_prefix, target},
     },
     schema,
     session::{
         SessionState, SharedSession,
-        delivery::Delivered,
+        delivery::DeliveryResult,
         hub::{Hub, Plane},
-        registry::Registry,
+        registry::SessionRegistry,
         replication_state::Replication,
     },
     settings::Settings,
 };
 
-/// A publish of a client, as returned by the session machine.
+/// A client's publish, as returned by the session state machine.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Arrival<'s, 'a> {
     pub(crate) incoming: &'s Incoming<'a>,
     pub(crate) token: Option<PublishToken>,
 }
 
-/// Client that publishes.
+/// The publishing client.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Publisher<'p> {
     pub(crate) session: &'p Arc<SharedSession>,
     pub(crate) identity: &'p Arc<Identity>,
-    /// Queue of the session in the store, if the session is stored.
+    /// The session's queue in the store, if the session is stored.
     pub(crate) queue: Option<QueueId>,
-    /// True if the client has sent the publish after the broker began to stop. An accepted message would be lost with
-    /// the process.
+    /// True if the client sent the publish after shutdown began. If accepted, it would be lost when the process exits.
     pub(crate) is_late: bool,
-    /// Name of the broker behind the client, if the client is known to be a bridge.
+    /// Name of the remote broker, if the client is known to be a bridge.
     pub(crate) bridge: Option<BrokerName>,
 }
 
-/// Processes publishes of a client that form a burst. `acks` releases the answers.
+/// Processes a burst of publishes from a client. Their outcomes are released through `acks`.
 pub(crate) fn publish(
     hub: &Hub,
     batch: &mut Batch<'_>,
@@ -92,7 +92,7 @@ pub(crate) fn publish(
     }
 }
 
-/// Gives a burst to its destinations. Returns true if a destination has refused a message at once.
+/// Routes a burst to its destinations. Returns true if a destination rejected a message immediately.
 pub(crate) fn route(
     hub: &Hub,
     batch: &mut Batch<'_>,
@@ -109,11 +109,7 @@ pub(crate) fn route(
     }
     let mut forwards: Vec<Cow<'_, [u8]>> = arrivals.iter().map(|arrival| forwarded(arrival.incoming)).collect();
     if hub.replication.is_on() && session.key != INLET {
-        for forward in &mut forwards {
-            if let Some(stripped) = without_stamps(forward) {
-                *forward = Cow::Owned(stripped);
-            }
-        }
+        forwards.iter_mut().for_each(strip_stamps);
     }
     let both = arrivals.iter().zip(&forwards);
     let publications: Vec<Publication<'_>> =
@@ -123,31 +119,33 @@ pub(crate) fn route(
     if let Some(queue) = queue
         && burst.first().qos == QoS::ExactlyOnce
     {
-        note_received(batch, queue, arrivals, &mut collector);
+        record_qos2_packet_ids(batch, queue, arrivals, &mut collector);
     }
     match admit(&hub.settings, &hub.access, identity, burst.first(), is_late) {
         Err(why) => {
             hub.plane.drops.add(reason_of(why), burst.len() as u64);
             if why == Refused::NotAuthorized {
-                tell_denied(&hub.stats, batch.now_ms, identity, burst.first(), Refused::NotAuthorized);
+                log_rejected_publish(&hub.stats, batch.now_ms, identity, burst.first(), Refused::NotAuthorized);
             }
             if why == Refused::NotAuthorized && hub.settings.drops_denied(burst.first().topic) && !is_v5(session) {
                 note_refusal(&hub.diagnostics, identity, burst, why, burst.len());
                 collector.close(&hub.settings, &hub.plane, batch, burst);
                 return false; // the message is dropped
             }
-            (0..burst.len()).for_each(|index| collector.count(index, Delivered::Queued(Err(why))));
+            (0..burst.len()).for_each(|index| collector.count(index, DeliveryResult::Queued(Err(why))));
         }
-        Ok(Target { address: Address::Control, .. }) => take_commands(hub, from, &publications, &mut collector),
+        Ok(Target { address: Address::Control, .. }) => {
+            handle_control_requests(hub, from, &publications, &mut collector);
+        }
         Ok(Target { address: Address::Lease(token), .. }) => take_answers(hub, from, token, burst, &mut collector),
         Ok(Target { address: Address::Queue(_), delay_s: None, .. })
-            if publications.iter().any(|one| to_queue::shown_topic(one).is_some()) =>
+            if publications.iter().any(|publication| to_queue::shown_topic(publication).is_some()) =>
         {
-            push_shown(hub, batch, from, &publications, &mut collector);
+            enqueue_with_shown_topic(hub, batch, from, &publications, &mut collector);
         }
-        // A client that has proven nothing reaches neither the rules nor the queue of delayed messages.
-        Ok(_) if identity.is_provisioning() => to_devices::serve(hub, batch, burst, &mut collector, give_to_topic),
-        Ok(Target { delay_s: None, .. }) => pass_on(hub, batch, &publications, &mut collector, None),
+        // An unauthenticated client must not reach the rules or the delayed message queue.
+        Ok(_) if identity.is_provisioning() => to_devices::serve(hub, batch, burst, &mut collector, deliver_to_topic),
+        Ok(Target { delay_s: None, .. }) => route_via_ingress(hub, batch, &publications, &mut collector, None),
         Ok(Target { address: Address::Queue(_), delay_s: Some(seconds), .. }) => {
             to_queue::push_delayed(
                 &hub.plane,
@@ -159,43 +157,44 @@ pub(crate) fn route(
             );
         }
         Ok(Target { delay_s: Some(seconds), .. }) => {
-            let delay = Delay { seconds, by: Some(identity) };
-            pass_on(hub, batch, &without_delay(&publications), &mut collector, Some(delay));
+            let delay = PublishDelay { seconds, by: Some(identity) };
+            route_via_ingress(hub, batch, &without_delay(&publications), &mut collector, Some(delay));
         }
     }
     collector.close(&hub.settings, &hub.plane, batch, burst);
     if let Some(why) = collector.why {
         note_refusal(&hub.diagnostics, identity, burst, why, collector.refused);
-        // Before 5.0, the client gets no reason. A denial is logged already.
+        // Before MQTT 5.0 the client gets no reason code. Denials have already been logged.
         if why != Refused::NotAuthorized && !is_v5(session) {
-            tell_denied(&hub.stats, batch.now_ms, identity, burst.first(), why);
+            log_rejected_publish(&hub.stats, batch.now_ms, identity, burst.first(), why);
         }
     }
     collector.why.is_some()
 }
 
-/// Passes publications of one topic and QoS through the ingress, if selected for the topic, and to their destinations.
-fn pass_on(
+/// Passes publications with one topic and QoS through the ingress, if it applies to the topic, and on to their
+/// destinations.
+fn route_via_ingress(
     hub: &Hub,
     batch: &mut Batch<'_>,
     publications: &[Publication<'_>],
     collector: &mut AckCollector<'_>,
-    delay: Option<Delay<'_>>,
+    delay: Option<PublishDelay<'_>>,
 ) {
-    let ingress = publications.first().and_then(|first| hub.plane.node.backend().ingress_of(first.topic));
+    let ingress = publications.first().and_then(|first| hub.plane.node.backend().ingress_for_topic(first.topic));
     match ingress {
         Some(ingress) => ingress::commit(hub, batch, ingress, publications, collector, delay),
         None => commit_now_or_later(hub, batch, publications, collector, delay),
     }
 }
 
-/// Gives publications of one topic and QoS to their destinations, or holds them until the delay is over.
+/// Delivers publications with one topic and QoS to their destinations, or holds them until the delay has elapsed.
 pub(crate) fn commit_now_or_later(
     hub: &Hub,
     batch: &mut Batch<'_>,
     publications: &[Publication<'_>],
     collector: &mut AckCollector<'_>,
-    delay: Option<Delay<'_>>,
+    delay: Option<PublishDelay<'_>>,
 ) {
     let Some(delay) = delay else {
         if let Some(burst) = Burst::new(publications) {
@@ -203,43 +202,47 @@ pub(crate) fn commit_now_or_later(
         }
         return;
     };
-    for (index, one) in publications.iter().enumerate() {
-        hold(hub, batch, one, delay).into_iter().for_each(|answer| collector.count(index, answer));
+    for (index, publication) in publications.iter().enumerate() {
+        hold(hub, batch, publication, delay).into_iter().for_each(|answer| collector.count(index, answer));
     }
 }
 
-/// Returns the publications without the delay prefix of their topics.
+/// Returns the publications with the delay prefix stripped from their topics.
 fn without_delay<'a>(publications: &[Publication<'a>]) -> Vec<Publication<'a>> {
-    publications.iter().map(|one| Publication { topic: undelayed(one.topic), ..*one }).collect()
+    publications
+        .iter()
+        .map(|publication| Publication { topic: strip_delay_prefix(publication.topic), ..*publication })
+        .collect()
 }
 
-/// Pushes publications that set the topic shown to consumers into a queue. The publisher needs the right to publish to
-/// that topic as well.
-fn push_shown(
+/// Enqueues publications that override the topic shown to consumers. The publisher also needs permission to publish to
+/// that topic.
+fn enqueue_with_shown_topic(
     hub: &Hub,
     batch: &mut Batch<'_>,
     &Publisher { identity, session, .. }: &Publisher<'_>,
     publications: &[Publication<'_>],
     collector: &mut AckCollector<'_>,
 ) {
-    for (index, one) in publications.iter().enumerate() {
-        let shown = Publication { topic: to_queue::shown_topic(one).unwrap_or(one.topic), ..*one };
+    for (index, publication) in publications.iter().enumerate() {
+        let shown =
+            Publication { topic: to_queue::shown_topic(publication).unwrap_or(publication.topic), ..*publication };
         let answers = if hub.access.decider.may_publish(identity, shown.topic, shown.qos, shown.retain) {
-            to_queue::enqueue_shown(&hub.plane, &hub.registry, batch, one.topic, &shown)
+            to_queue::enqueue_shown(&hub.plane, &hub.registry, batch, publication.topic, &shown)
         } else if session.lock().consuming.is_some() {
-            // Node-RED passes on the properties of a job that it has received, and has acknowledged the job already.
-            to_queue::enqueue_shown(&hub.plane, &hub.registry, batch, one.topic, one)
+            // Node-RED forwards the properties of a job it received, and has already acknowledged that job.
+            to_queue::enqueue_shown(&hub.plane, &hub.registry, batch, publication.topic, publication)
         } else {
-            tell_denied(&hub.stats, batch.now_ms, identity, &shown, Refused::NotAuthorized);
+            log_rejected_publish(&hub.stats, batch.now_ms, identity, &shown, Refused::NotAuthorized);
             to_queue::refusal(&hub.plane, Refused::NotAuthorized)
         };
-        answers.into_iter().for_each(|answer| collector.count_queue(index, answer));
+        answers.into_iter().for_each(|answer| collector.record_queue_result(index, answer));
     }
 }
 
-/// Stores the packet identifiers of QoS 2 publishes. Until the PUBREL, the next process has to recognise a repeated
-/// publish as well.
-fn note_received(
+/// Stores the packet identifiers of QoS 2 publishes, so a retransmission before the PUBREL is recognized even after a
+/// restart.
+fn record_qos2_packet_ids(
     batch: &mut Batch<'_>,
     queue: QueueId,
     arrivals: &[Arrival<'_, '_>],
@@ -254,6 +257,12 @@ fn note_received(
             batch.draft.change(Change::Put { queue, key, value });
             collector.await_store(index);
         }
+    }
+}
+
+fn strip_stamps(properties: &mut Cow<'_, [u8]>) {
+    if let Some(stripped) = without_stamps(properties) {
+        *properties = Cow::Owned(stripped);
     }
 }
 
@@ -282,51 +291,57 @@ fn publication<'p>(
     }
 }
 
-/// Path of a publication for which no connection waits.
+/// How to route a publication that no connection is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Via {
-    /// Through the mapping rules first, like the publishes of connected clients. Used for wills.
+pub(crate) enum PublishRoute {
+    /// Through the mapping rules first, like a connected client's publishes. Used for wills.
     Ingress,
-    /// Directly to the destinations. Used for events, `$SYS`, and delayed messages, which have passed the rules on
-    /// arrival.
+    /// Directly to the destinations. Used for events, `$SYS`, and delayed messages, which already passed through the
+    /// rules on arrival.
     Destinations,
-    /// To the destinations that the node does not serve by itself. Used for messages that the host program publishes to
-    /// the node.
+    /// Only to the destinations that the node doesn't handle itself. Used for messages that the host application
+    /// publishes to the node.
     Program,
 }
 
-/// Publishes for a sender without an acknowledgement. Refusals are counted. Returns true if a destination at this node
-/// has refused the message.
+/// Publishes without an acknowledgement. Rejections are counted. Returns true if a local destination rejected the
+/// message.
 pub(crate) fn publish_unacknowledged(
     hub: &Hub,
     batch: &mut Batch<'_>,
     publication: &Publication<'_>,
-    via: Via,
+    via: PublishRoute,
 ) -> bool {
     let mut nobody = Acks::default();
-    let mut collector = AckCollector::of_nobody(&mut nobody);
+    let mut collector = AckCollector::without_acks(&mut nobody);
     match via {
-        Via::Ingress => pass_on(hub, batch, std::slice::from_ref(publication), &mut collector, None),
-        Via::Destinations => commit(hub, batch, Burst::one(publication), &mut collector),
-        Via::Program => {
+        PublishRoute::Ingress => route_via_ingress(hub, batch, std::slice::from_ref(publication), &mut collector, None),
+        PublishRoute::Destinations => commit(hub, batch, Burst::one(publication), &mut collector),
+        PublishRoute::Program => {
             let Ok(Target { topic, address, delay_s }) = target(publication.topic) else { return false };
             if address.needs_connection() {
                 return false; // the program calls the node directly
             }
             if let Some(seconds) = delay_s {
                 let later = Publication { topic, ..*publication };
-                let answers = hold(hub, batch, &later, Delay { seconds, by: None });
+                let answers = hold(hub, batch, &later, PublishDelay { seconds, by: None });
                 answers.into_iter().for_each(|answer| collector.count(0, answer));
             } else {
                 batch.next_burst();
-                give_to_all(hub, batch, Burst::one(publication), &mut collector, Wanted::BeyondNode);
+                deliver_to_destinations(
+                    hub,
+                    batch,
+                    Burst::one(publication),
+                    &mut collector,
+                    DestinationScope::BeyondNode,
+                );
             }
         }
     }
     collector.why.is_some()
 }
 
-/// Publishes a message of the broker itself, at QoS 0.
+/// Publishes a QoS 0 message as the broker itself.
 pub(crate) fn publish_text(hub: &Hub, batch: &mut Batch, topic: &str, payload: &[u8], retain: bool) {
     let publication = Publication {
         topic,
@@ -342,33 +357,35 @@ pub(crate) fn publish_text(hub: &Hub, batch: &mut Batch, topic: &str, payload: &
         shared_retain: false,
         provenance: &Provenance::DIRECT,
     };
-    publish_unacknowledged(hub, batch, &publication, Via::Destinations);
+    publish_unacknowledged(hub, batch, &publication, PublishRoute::Destinations);
 }
 
-/// Destinations that a publish to a plain topic has to reach.
+/// Which destinations a publish to a plain topic must reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wanted {
+enum DestinationScope {
     All,
-    /// All but queues, logs and the host program. The node serves those by itself when the program publishes.
+    /// Everything except queues, logs and the host application. The node handles those itself when the application
+    /// publishes.
     BeyondNode,
 }
 
-/// Gives a burst to the destinations of a plain topic, one after another. Each answer counts for the acknowledgement.
-fn give_to_all(
+/// Delivers a burst to each of a plain topic's destinations in turn. Every result counts toward the acknowledgement.
+fn deliver_to_destinations(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     collector: &mut AckCollector<'_>,
-    wanted: Wanted,
+    wanted: DestinationScope,
 ) {
     let mut routed = burst;
     let unretained;
     if burst.first().retain {
-        match to_retained::give_to_retained(hub, batch, burst, collector, burst.first().provenance.retained_change) {
+        match to_retained::deliver_to_retained(hub, batch, burst, collector, burst.first().provenance.retained_change) {
             RetainedOutcome::Done => {}
             RetainedOutcome::NoRoom => return,
             RetainedOutcome::OlderStays => {
-                // With its flag, the message would pass for the loser of a merge, and the older value would follow it.
+                // With the retain flag set, the message would look like the loser of a merge, and the older value would
+                // be sent after it.
                 unretained = Publication { retain: false, ..*burst.first() };
                 routed = Burst::one(&unretained);
             }
@@ -378,68 +395,68 @@ fn give_to_all(
         bridged::record_order(hub, burst);
     }
     hub.diagnostics.topics.note(batch.now_ms, burst);
-    let Routed { marking, groups } =
+    let FanOutResult { marking, groups } =
         fanout::route(hub, batch, routed, |index, delivered| collector.count(index, delivered));
-    if wanted == Wanted::All {
-        give_to_queues_and_logs(&hub.plane, &hub.registry, batch, routed, collector);
-        give_to_program(&hub.plane, batch, routed, collector);
+    if wanted == DestinationScope::All {
+        deliver_to_queues_and_logs(&hub.plane, &hub.registry, batch, routed, collector);
+        deliver_to_host_app(&hub.plane, batch, routed, collector);
     }
     if let Some(cluster) = hub.plane.node.cluster() {
-        give_to_other_nodes(&hub.plane, &hub.replication, cluster, batch, routed, groups, collector);
+        deliver_to_other_nodes(&hub.plane, &hub.replication, cluster, batch, routed, groups, collector);
     }
     batch.store(&hub.plane, burst);
     if marking.is_some() || hub.outlets.is_any() {
-        bridged::give_to_bridges(hub, batch, burst, marking, collector);
+        bridged::deliver_to_bridges(hub, batch, burst, marking, collector);
     }
 }
 
-/// Gives a burst to all destinations of its topic. A publish that is refused for lack of room reaches none.
-fn give_to_topic(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
-    // At QoS 0 nobody hears of a refusal, and only the full destination misses the message.
+/// Delivers a burst to all of its topic's destinations. A publish rejected for lack of space reaches none of them.
+fn deliver_to_topic(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
+    // At QoS 0 the publisher never learns of a rejection, so only the full destination misses the message.
     let room = if collector.is_awaited() { capacity::check(hub, batch, burst) } else { Ok(()) };
     match room {
-        Ok(()) => give_to_all(hub, batch, burst, collector, Wanted::All),
-        Err(why) if burst.len() == 1 => collector.count(0, Delivered::Queued(Err(why))),
+        Ok(()) => deliver_to_destinations(hub, batch, burst, collector, DestinationScope::All),
+        Err(why) if burst.len() == 1 => collector.count(0, DeliveryResult::Queued(Err(why))),
         Err(_) => {
             let base = collector.base;
             for index in 0..burst.len() {
                 collector.base = base + index;
                 batch.next_burst();
-                give_to_topic(hub, batch, Burst::one(burst.get(index)), collector);
+                deliver_to_topic(hub, batch, Burst::one(burst.get(index)), collector);
             }
             collector.base = base;
         }
     }
 }
 
-/// Gives a burst to the queue that its topic names, or to the queues and logs that are bound to the topic.
-fn give_to_queues_and_logs(
+/// Delivers a burst to the queue named by its topic, or to the queues and logs bound to the topic.
+fn deliver_to_queues_and_logs(
     plane: &Plane,
-    registry: &Registry,
+    registry: &SessionRegistry,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     collector: &mut AckCollector<'_>,
 ) {
     to_queue::enqueue(plane, registry, batch, burst, None, collector);
     if plane.node.backend().has_bound_logs() {
-        to_log::give_to_logs(plane, batch, burst, collector);
+        to_log::deliver_to_logs(plane, batch, burst, collector);
     }
 }
 
-/// Gives a burst to the subscribers of the host program.
-fn give_to_program(plane: &Plane, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
+/// Delivers a burst to the host application's subscribers.
+fn deliver_to_host_app(plane: &Plane, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
     if plane.node.backend().has_subscribers() {
         for index in 0..burst.len() {
             let message = batch.own_message(burst, index);
             if plane.node.backend().deliver(&message) {
-                collector.count(index, Delivered::Live);
+                collector.count(index, DeliveryResult::Live);
             }
         }
     }
 }
 
-/// Gives a burst to the subscribers at other nodes. Most of `$SYS` describes this node alone.
-fn give_to_other_nodes(
+/// Delivers a burst to subscribers on other nodes. Most of `$SYS` is local to this node.
+fn deliver_to_other_nodes(
     plane: &Plane,
     replication: &Replication,
     cluster: &Cluster,
@@ -449,46 +466,47 @@ fn give_to_other_nodes(
     collector: &mut AckCollector<'_>,
 ) {
     if let Publication { retain: true, topic, payload, .. } = *burst.first() {
-        // The local subscribers have the message by now, perhaps after a later one from another node.
+        // Local subscribers have received the message by now, possibly after a newer one from another node.
         replication.after_retained(&plane.node, batch.now_ms, Recipient::LIVE, topic, payload);
     }
     let has_receivers = !groups.full.is_empty() || cluster.has_routes();
-    if !has_receivers || access::is_of_one_node(burst.first().topic) {
+    if !has_receivers || access::is_node_local_sys_topic(burst.first().topic) {
         return;
     }
-    let reach = Reach::All { served: groups.served.into_iter().collect(), full: groups.full.into_iter().collect() };
+    let reach =
+        DeliveryScope::All { served: groups.served.into_iter().collect(), full: groups.full.into_iter().collect() };
     batch.send_to_nodes(cluster, burst, &reach, |index, delivered| collector.count(index, delivered));
 }
 
-/// Gives a burst to the destinations of its topic.
+/// Delivers a burst to its topic's destinations.
 fn commit(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
     batch.next_burst();
     match Address::of(burst.first().topic) {
         Address::Topic if hub.access.devices.serves(burst.first().topic) => {
-            to_devices::serve(hub, batch, burst, collector, give_to_topic);
+            to_devices::serve(hub, batch, burst, collector, deliver_to_topic);
         }
-        Address::Topic => give_to_topic(hub, batch, burst, collector),
+        Address::Topic => deliver_to_topic(hub, batch, burst, collector),
         Address::Queue(_) => {
-            give_to_queues_and_logs(&hub.plane, &hub.registry, batch, burst, collector);
+            deliver_to_queues_and_logs(&hub.plane, &hub.registry, batch, burst, collector);
             batch.store(&hub.plane, burst);
         }
-        Address::Log(_) => to_log::give_to_logs(&hub.plane, batch, burst, collector),
-        Address::Reply => answer_calls(&hub.plane, batch, burst, collector),
+        Address::Log(_) => to_log::deliver_to_logs(&hub.plane, batch, burst, collector),
+        Address::Reply => deliver_call_replies(&hub.plane, batch, burst, collector),
         Address::Control | Address::Lease(_) => {} // these need a connected client, which a will does not have
     }
 }
 
-/// Answers calls of the host program.
-fn answer_calls(plane: &Plane, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
+/// Delivers replies to the host application's calls.
+fn deliver_call_replies(plane: &Plane, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
     for index in 0..burst.len() {
         let message = batch.own_message(burst, index);
         if plane.node.backend().answer(&message) {
-            collector.count(index, Delivered::Live);
+            collector.count(index, DeliveryResult::Live);
         }
     }
 }
 
-/// Checks the right to publish to a topic, and returns the destination.
+/// Checks permission to publish to a topic, and returns the destination.
 fn admit<'a>(
     settings: &Settings,
     access: &AccessControl,
@@ -498,7 +516,7 @@ fn admit<'a>(
 ) -> Result<Target<'a>, Refused> {
     let Publication { topic, qos, retain, .. } = *publication;
     let target = target(topic)?;
-    // A worker can only answer its own deliveries, and a broker that stops waits for such answers.
+    // A worker can only respond to its own deliveries, and a stopping broker waits for those responses.
     if matches!(target.address, Address::Lease(_)) {
         return Ok(target);
     }
@@ -514,11 +532,12 @@ fn admit<'a>(
     Ok(target)
 }
 
-/// Writes the acknowledgements of completed publishes. No other function turns a proof into an acknowledgement.
+/// Writes acknowledgements for completed publishes. This is the only function that turns a proof into an
+/// acknowledgement.
 ///
 /// # Errors
-/// Fails if the client's protocol cannot express a refusal, and the connection has to end. All outcomes are processed
-/// nevertheless.
+/// Fails if the client's protocol version cannot express a rejection, so the connection must close. All outcomes are
+/// still processed.
 pub(crate) fn write_acks(hub: &Hub, acks: &mut Acks, state: &mut SessionState) -> Result<(), Violation> {
     let before = acks.len();
     let mut result = Ok(());

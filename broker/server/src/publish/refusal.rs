@@ -1,4 +1,4 @@
-//! Refused publishes: their reason codes, incidents and log lines.
+//! Reason codes, incidents and log lines for rejected publishes.
 
 use primer::drops::reason_of;
 use primer_core::commit::Refused;
@@ -7,13 +7,13 @@ use primer_mqtt::ReasonCode;
 
 use crate::{
     access::Identity,
-    diagnostics::{Diagnostics, incidents::Event, model::Kind},
+    diagnostics::{Diagnostics, incidents::IncidentEvent, model::Kind},
     publication::{Burst, Publication},
     settings::Settings,
     stats::Stats,
 };
 
-/// Returns the reason code for a refusal.
+/// Returns the reason code for a rejection.
 pub(crate) fn code_of(settings: &Settings, why: Refused) -> ReasonCode {
     match why {
         Refused::ByRule(code) | Refused::ByNode(code) => ReasonCode(code),
@@ -39,11 +39,14 @@ pub(super) fn note_refusal(
 ) {
     let topic = burst.first().topic;
     let count = count.clamp(1, burst.len()) as u64;
-    diagnostics.note(&Event { topic, count, ..Event::of(Kind::Refusal, identity, reason_of(why).name(), &why) });
+    diagnostics.note(&IncidentEvent {
+        topic,
+        count,
+        ..IncidentEvent::of(Kind::Refusal, identity, reason_of(why).name(), &why)
+    });
 }
 
-/// Logs a rejected publish.
-pub(super) fn tell_denied(
+pub(super) fn log_rejected_publish(
     stats: &Stats,
     now_ms: u64,
     identity: &Identity,

@@ -1,4 +1,4 @@
-//! Publishes that address the broker and reach no subscriber: commands, and the answers of workers.
+//! Publishes addressed to the broker rather than to subscribers: commands and worker responses.
 
 use primer::drops::reason_of;
 use primer_mqtt::Version;
@@ -9,12 +9,12 @@ use crate::{
     publish::{
         ack_collector::AckCollector,
         pipeline::Publisher,
-        refusal::{note_refusal, tell_denied},
+        refusal::{log_rejected_publish, note_refusal},
     },
-    session::{SharedSession, consume, delivery::Delivered, hub::Hub},
+    session::{SharedSession, consume, delivery::DeliveryResult, hub::Hub},
 };
 
-pub(super) fn take_commands(
+pub(super) fn handle_control_requests(
     hub: &Hub,
     from: &Publisher<'_>,
     requests: &[Publication<'_>],
@@ -25,11 +25,11 @@ pub(super) fn take_commands(
         if let Err(why) = taken {
             hub.plane.drops.add(reason_of(why), 1);
         }
-        collector.count(index, taken.map_or_else(|why| Delivered::Queued(Err(why)), |()| Delivered::Live));
+        collector.count(index, taken.map_or_else(|why| DeliveryResult::Queued(Err(why)), |()| DeliveryResult::Live));
     }
 }
 
-/// Carries out the answers of a worker to one of its deliveries.
+/// Applies a worker's responses to one of its deliveries.
 #[inline(never)]
 pub(super) fn take_answers(
     hub: &Hub,
@@ -41,14 +41,15 @@ pub(super) fn take_answers(
     for index in 0..burst.len() {
         let answered = consume::answer(&mut from.session.lock(), token, burst.get(index).payload);
         let Err(why) = answered else {
-            collector.count(index, Delivered::Live);
+            collector.count(index, DeliveryResult::Live);
             continue;
         };
         hub.plane.drops.add(reason_of(why), 1);
-        tell_denied(&hub.stats, hub.plane.clock.now_ms(), from.identity, burst.first(), why);
-        // Before 5.0 a refusal ends the connection, and the client would repeat the answer on each new one.
+        log_rejected_publish(&hub.stats, hub.plane.clock.now_ms(), from.identity, burst.first(), why);
+        // Before MQTT 5.0 a rejection closes the connection, and the client would resend the response on every
+        // reconnect.
         if is_v5(from.session) {
-            collector.count(index, Delivered::Queued(Err(why)));
+            collector.count(index, DeliveryResult::Queued(Err(why)));
         } else {
             note_refusal(&hub.diagnostics, from.identity, burst, why, 1);
         }

@@ -1,8 +1,7 @@
-//! Retained messages, which are the same at all nodes of a cluster.
+//! Keeps retained messages consistent across all nodes in a cluster.
 //!
-//! The last publish counts, wherever it was made. Its time is in the store, so that a message that was replaced or
-//! deleted while a node was off does not come back with that node. The replicated table remembers the
-//! deletions.
+//! The last publish wins, whichever node it was made on. Its timestamp is stored, so a message that was replaced or
+//! deleted while a node was down doesn't reappear when that node returns. The replicated table records deletions.
 
 use std::sync::Arc;
 
@@ -25,38 +24,38 @@ use crate::{
     schema,
     session::{
         Subscription,
-        delivery::Delivered,
+        delivery::DeliveryResult,
         hub::{Hub, Plane},
         replication_state::Replication,
-        retained_notes::Notes,
+        retained_notes::RetainedRetries,
     },
     settings::Settings,
 };
 
-/// Maximum number of refused messages that are tried again at once.
+/// Maximum number of rejected messages retried at a time.
 const AGAIN_MAX: usize = 1024;
 
-/// Maximum length of a payload in the report of a partition.
+/// Maximum length of a payload in a partition report.
 const SHOWN_CHARS_MAX: usize = 200;
 
 /// Result of a retained publish.
-pub(crate) struct Retention {
-    /// Answer of the local store.
-    pub(crate) kept: Delivered,
-    /// True if the publish has changed the row of its topic.
+pub(crate) struct RetainResult {
+    /// The local store's result.
+    pub(crate) kept: DeliveryResult,
+    /// True if the publish changed its topic's row.
     pub(crate) has_row: bool,
     /// Confirmation that the publisher waits for.
     pub(crate) confirmation: Option<Arc<Confirmation>>,
 }
 
-/// Retains a message at all nodes.
+/// Retains a message on all nodes.
 pub(crate) fn retain(
     hub: &Hub,
     cluster: &Cluster,
     batch: &mut Batch<'_>,
     publication: &Publication<'_>,
     change: RetainedChange,
-) -> Retention {
+) -> RetainResult {
     let mut notes = hub.replication.retained_notes.lock();
     let topic = publication.topic;
     hub.replication.before_retained(Recipient::LIVE, topic);
@@ -67,9 +66,10 @@ pub(crate) fn retain(
     };
     let is_known = || hub.plane.retained.get(topic).is_some() || cluster.retained(topic).is_some();
     if publication.payload.is_empty() && !is_known() && cluster.is_whole() {
-        // Clients delete many topics that have no message. That counts only if a node that is away may have one.
+        // Clients often clear topics that have no retained message. That only matters if an unreachable node may have
+        // one.
         let kept = to_retained::keep(hub, batch, publication, RetainTerms { is_vital: false, stamp: None });
-        return Retention { kept, has_row: false, confirmation: None };
+        return RetainResult { kept, has_row: false, confirmation: None };
     }
     let kept =
         keep(hub, batch, publication, RetainTerms { is_vital: access::is_sys(topic), stamp: Some(stamp) }, &mut notes);
@@ -77,48 +77,49 @@ pub(crate) fn retain(
     let kept = to_retained::answer(&hub.plane, kept);
     let message = batch.own_message(Burst::one(publication), 0);
     if is_refused {
-        if !counts_despite_refusal(&hub.plane, cluster, &notes, &message) {
-            return Retention { kept, has_row: false, confirmation: None };
+        if !retains_despite_rejection(&hub.plane, cluster, &notes, &message) {
+            return RetainResult { kept, has_row: false, confirmation: None };
         }
         notes.refused.insert(topic.into(), (message.clone(), publication.qos));
     }
     let forwarded = Forwarded { message, qos: publication.qos as u8, retain: true };
     let confirmation = cluster.retain(&forwarded, stamp).filter(|_| publication.qos != QoS::AtMostOnce);
-    Retention { kept, has_row: true, confirmation }
+    RetainResult { kept, has_row: true, confirmation }
 }
 
-/// Returns true if a message that the store has refused becomes the retained one of the cluster all the same.
+/// Returns true if a message that the local store rejected should still become the cluster's retained message.
 ///
-/// Subscribers get the message in any case, and the disk of one node must not keep all nodes at an older value. No
-/// store is charged for such messages, so their growth and the number of new topics have limits of their own.
-fn counts_despite_refusal(plane: &Plane, cluster: &Cluster, notes: &Notes, message: &Message) -> bool {
-    let is_fault_of_disk = plane.storage().is_some_and(|storage| storage.takes_writes().is_err());
+/// Subscribers receive the message regardless, and one node's disk must not pin every node to an older value. Such
+/// messages aren't charged to any store, so their growth and the number of new topics are limited separately.
+fn retains_despite_rejection(plane: &Plane, cluster: &Cluster, notes: &RetainedRetries, message: &Message) -> bool {
+    let is_fault_of_disk = plane.storage().is_some_and(|storage| storage.check_writable().is_err());
     let has_place = cluster.retained(message.topic()).is_some() || notes.refused.len() < UNSTORED_TOPICS_MAX;
     let stored_bytes = plane.retained.get(message.topic()).map_or(0, |stored| stored.message.len());
-    let has_room = message.len() <= stored_bytes + UNSTORED_GROWTH_BYTES_MAX && !plane.budget.lacks_room_to_keep();
+    let has_room =
+        message.len() <= stored_bytes + UNSTORED_GROWTH_BYTES_MAX && !plane.budget.lacks_memory_for_messages();
     is_fault_of_disk && has_place && has_room
 }
 
-/// Takes over the retained messages of topics that other nodes have changed.
+/// Applies retained messages that other nodes have changed.
 pub(crate) fn take_over<'t>(hub: &Hub, topics: impl IntoIterator<Item = &'t Box<str>>) {
     let Some(cluster) = hub.plane.node.cluster() else { return };
-    let mut batch = Batch::of_task(hub);
-    topics.into_iter().for_each(|topic| take_over_one(hub, cluster, &mut batch, topic));
+    let mut batch = Batch::for_task(hub);
+    topics.into_iter().for_each(|topic| apply_retained_row(hub, cluster, &mut batch, topic));
     batch.finish(hub);
     if hub.plane.budget.is_short() {
         hub.timers.wake_housekeeper(); // these messages cannot be refused, so others have to make room
     }
 }
 
-/// Makes the retained store follow the row of a topic.
+/// Updates the retained store to match a topic's row.
 ///
-/// The feed has chosen the last writer, so the function does not ask which stamp is higher. Local publishes change
-/// store and feed under the same lock, so the row is never older than the store, and late or repeated calls do no harm.
-fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &str) {
+/// The feed has already picked the last writer, so there is no need to compare stamps. Local publishes update the store
+/// and the feed under the same lock, so the row is never older than the store, and late or repeated calls are harmless.
+fn apply_retained_row(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &str) {
     let recipients = live_recipients(&hub.settings, &hub.plane, cluster, topic); // the routing table is locked before the notes
     let mut notes = hub.replication.retained_notes.lock();
     let present = hub.plane.retained.get(topic);
-    // Without a row, the other nodes have deleted the message, and have forgotten that while this node was cut off.
+    // If there is no row, the other nodes deleted the message and dropped the tombstone while this node was cut off.
     let forgotten_deletion = || Some((None, *present.as_ref()?.stamp.as_deref()?));
     let Some((message, stamp)) = cluster.retained(topic).or_else(forgotten_deletion) else { return };
     let refused = notes.refused.remove(topic);
@@ -130,7 +131,7 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
     if is_known && refused.is_none() {
         return; // nothing to write
     }
-    let (message, qos) = content_of(topic, message);
+    let (message, qos) = message_or_tombstone(topic, message);
     let membership = cluster.membership();
     let replacement = Replacement {
         message: &message,
@@ -145,31 +146,32 @@ fn take_over_one(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &st
         let shown = |message: &Message| {
             String::from_utf8_lossy(message.payload()).chars().take(SHOWN_CHARS_MAX).collect::<String>()
         };
-        hub.replication.note_conflict(json!({"retained": topic, "kept": shown(&message), "replaced": shown(before)}));
+        hub.replication.record_conflict(json!({"retained": topic, "kept": shown(&message), "replaced": shown(before)}));
     }
     let is_late = replacement.is_late(batch.now_ms, cluster.stamp().time, &membership);
-    // Subscribers also get the messages that the store refuses, and may then have any value.
+    // Subscribers also receive messages that the store rejects, so they may have any value.
     let was_refused = refused.is_some();
     let before = refused.or_else(|| present.as_ref().map(|kept| (kept.message.clone(), qos_of(kept.qos))));
     if is_late {
-        let (before, qos) = before.unwrap_or_else(|| (deletion_of(topic), qos));
+        let (before, qos) = before.unwrap_or_else(|| (tombstone_message(topic), qos));
         let before = Forwarded { message: before, qos: qos as u8, retain: true };
         hub.replication.retained_wills.lock().handle_late_row(before, &message);
     }
     let publication = Publication::of_message(&message, qos, true, batch.now_ms);
     batch.next_burst();
-    // The cluster has accepted the message. A refusal here would leave the nodes different, so `tidy` tries again.
+    // The cluster has accepted the message. Rejecting it here would leave the nodes inconsistent, so `tidy` retries.
     if keep(hub, batch, &publication, RetainTerms { is_vital: true, stamp: Some(stamp) }, &mut notes).is_err() {
         notes.refused.insert(topic.into(), (message.clone(), qos));
     } else if !replacement.is_quiet(batch.now_ms) {
-        // The message of the row never arrives if a cut has dropped it at QoS 0, or if its node has died meanwhile.
+        // The row's message never arrives if a partition dropped it at QoS 0, or if its node has since died.
         let last = (!was_refused).then(|| present.as_ref().map_or(&[][..], |kept| kept.message.payload()));
-        hub.replication.note_stale(batch.now_ms, &recipients, topic, last);
+        hub.replication.record_stale_value(batch.now_ms, &recipients, topic, last);
     }
     batch.store(&hub.plane, Burst::one(&publication));
 }
 
-/// Records that subscribers have got a retained message of another node. No session may be locked.
+/// Records that subscribers have received a retained message from another node. Must not be called with a session
+/// locked.
 pub(crate) fn after_arrival(
     plane: &Plane,
     replication: &Replication,
@@ -179,31 +181,33 @@ pub(crate) fn after_arrival(
     payload: &[u8],
 ) {
     replication.after_retained(&plane.node, now_ms, recipients, topic, payload);
-    // The row can come on another connection. Its thread may be about to store it, and to take the message for lost.
+    // The row can arrive on another connection, whose thread may be about to store it and assume the message was lost.
     let stored = plane.retained.get(topic);
     if stored.as_ref().map_or(&[][..], |kept| kept.message.payload()) != payload {
-        replication.note_stale(now_ms, recipients, topic, Some(payload));
+        replication.record_stale_value(now_ms, recipients, topic, Some(payload));
     }
 }
 
-/// Returns the subscribers at this node for which the message of a topic's row is on its way, and not in a queue.
+/// Returns the local subscribers that receive a topic row's message live rather than through a queue.
 fn live_recipients(settings: &Settings, plane: &Plane, cluster: &Cluster, topic: &str) -> Vec<Recipient> {
     let qos = cluster.retained(topic).and_then(|(value, _)| value).map_or(QoS::AtMostOnce, |value| qos_of(value.qos));
     let routes = plane.routes.read();
     let has_subscriber = |recipient: &&Recipient| {
         let mut has_any = false;
-        routes.matching(topic, |node| has_any |= node.direct().any(|(_, one)| is_among(recipient, one, qos)));
+        routes.matching(topic, |node| {
+            has_any |= node.direct().any(|(_, subscription)| matches_recipient(recipient, subscription, qos));
+        });
         has_any
     };
     let is_queued = |recipient: &Recipient| *recipient == Recipient::Unqueued && settings.options().queue_qos0;
     Recipient::LIVE.iter().filter(|recipient| !is_queued(recipient)).filter(has_subscriber).cloned().collect()
 }
 
-/// Returns true if a subscription belongs to the recipient, and may get a message at this QoS again.
-pub(crate) fn is_among(recipient: &Recipient, subscription: &Subscription, qos: QoS) -> bool {
+/// Returns true if a subscription belongs to the recipient and may be sent a message at this QoS again.
+pub(crate) fn matches_recipient(recipient: &Recipient, subscription: &Subscription, qos: QoS) -> bool {
     let Subscription { session, options, .. } = subscription;
     let qos = options.qos.min(qos);
-    // With No Local the value may be the client's own [MQTT-3.8.3-3]. At QoS 2 the client must get nothing twice.
+    // With No Local, the value may be the client's own [MQTT-3.8.3-3]. At QoS 2, the client must never get a duplicate.
     if options.no_local || qos == QoS::ExactlyOnce || !session.is_online() {
         return false;
     }
@@ -214,7 +218,7 @@ pub(crate) fn is_among(recipient: &Recipient, subscription: &Subscription, qos: 
     }
 }
 
-/// Takes over messages that the store of this node has refused earlier.
+/// Retries messages that this node's store rejected earlier.
 pub(crate) fn tidy(hub: &Hub) {
     if hub.plane.storage().is_some_and(|storage| storage.admits().is_ok()) {
         let mut notes = hub.replication.retained_notes.lock();
@@ -225,46 +229,46 @@ pub(crate) fn tidy(hub: &Hub) {
     }
 }
 
-/// Returns the retained message of a topic in the cluster, which the local store may have refused. A deletion is an
-/// empty message.
+/// Returns the cluster's retained message for a topic, which the local store may have rejected. A deletion is returned
+/// as an empty message.
 pub(crate) fn of_cluster(cluster: &Cluster, topic: &str) -> Option<(Message, QoS)> {
-    cluster.retained(topic).map(|(value, _)| content_of(topic, value))
+    cluster.retained(topic).map(|(value, _)| message_or_tombstone(topic, value))
 }
 
-fn content_of(topic: &str, value: Option<Forwarded>) -> (Message, QoS) {
+fn message_or_tombstone(topic: &str, value: Option<Forwarded>) -> (Message, QoS) {
     match value {
         Some(Forwarded { message, qos, .. }) => (message, qos_of(qos)),
-        None => (deletion_of(topic), QoS::AtMostOnce),
+        None => (tombstone_message(topic), QoS::AtMostOnce),
     }
 }
 
-pub(super) fn deletion_of(topic: &str) -> Message {
+pub(super) fn tombstone_message(topic: &str) -> Message {
     Message::new(&Parts { topic, properties: &[], payload: &[], expires_at_ms: NEVER_MS })
 }
 
-/// Changes the retained message of a topic at this node.
+/// Updates a topic's retained message on this node.
 fn keep(
     hub: &Hub,
     batch: &mut Batch<'_>,
     publication: &Publication<'_>,
     terms: RetainTerms,
-    notes: &mut Notes,
-) -> Result<Delivered, Refused> {
-    let delivered = to_retained::try_to_keep(hub, batch, publication, terms)?;
+    notes: &mut RetainedRetries,
+) -> Result<DeliveryResult, Refused> {
+    let delivered = to_retained::try_store_retained(hub, batch, publication, terms)?;
     notes.refused.remove(publication.topic);
     Ok(delivered)
 }
 
-/// Returns true if a retained message in the store is deleted: the process has ended before it could remove it.
+/// Returns true if a stored retained message was deleted, but the process exited before removing it.
 pub(crate) fn is_deleted(plane: &Plane, topic: &str, note: &[u8]) -> bool {
     let row = plane.node.cluster().and_then(|cluster| cluster.retained(topic));
     matches!(row.zip(schema::retained_stamp(note)), Some(((None, deleted), published)) if deleted > published)
 }
 
-/// Tells the other nodes about a retained message that was found in the store.
+/// Announces a retained message found in the store to the other nodes.
 ///
-/// The message keeps its stored stamp, and so loses against each publish or deletion that the node has missed. A
-/// message without a stamp was published while the node was in no cluster, and so after a deletion that it has saved.
+/// The message keeps its stored stamp, so it loses to any publish or deletion that the node missed. A message without a
+/// stamp was published while the node was standalone, and therefore after any deletion it has saved.
 pub(crate) fn restore(plane: &Plane, message: &Message, qos: u8, note: &[u8]) {
     let Some(cluster) = plane.node.cluster().filter(|_| !access::is_sys(message.topic())) else { return };
     let after_deletion = || match cluster.retained(message.topic())? {
@@ -276,28 +280,27 @@ pub(crate) fn restore(plane: &Plane, message: &Message, qos: u8, note: &[u8]) {
     let _ = cluster.retain(&Forwarded { message: message.clone(), qos, retain: true }, stamp);
 }
 
-/// Tells the cluster about all retained messages of a node that joins while it is running. Messages of the cluster are
-/// later.
+/// Announces all retained messages of a node that joins at runtime. The cluster's messages count as newer.
 pub(crate) fn announce(plane: &Plane) {
     for kept in plane.retained.all() {
         restore(plane, &kept.message, kept.qos, &[]);
     }
 }
 
-/// Lets [`tidy`] store the row of a topic, which the store of this node has refused.
+/// Schedules [`tidy`] to store a topic's row after this node's store rejected it.
 ///
-/// The row stays at the other nodes. Writing the local message back would replace what they have acknowledged since
-/// this disk has failed.
+/// The row is left in place on the other nodes. Writing the local message back would overwrite what they have
+/// acknowledged since this disk failed.
 pub(crate) fn store_later(plane: &Plane, replication: &Replication, topic: &str) {
     if let Some(refused) = plane.node.cluster().and_then(|cluster| of_cluster(cluster, topic)) {
         replication.retained_notes.lock().refused.insert(topic.into(), refused);
     }
 }
 
-/// Deletes the expired message of a topic at all nodes, if the message was published at this node.
+/// Deletes a topic's expired message on all nodes, if it was published on this one.
 ///
-/// The deletion is stamped just after the message, and not with the present time, so that a later publish stays even if
-/// this node has not heard of it.
+/// The deletion is stamped just after the message rather than with the current time, so a later publish survives even
+/// if this node hasn't seen it.
 pub(crate) fn expire(plane: &Plane, replication: &Replication, now_ms: u64, topic: &str) {
     let Some(cluster) = plane.node.cluster() else { return };
     let _order_guard = replication.retained_notes.lock();
@@ -305,7 +308,7 @@ pub(crate) fn expire(plane: &Plane, replication: &Replication, now_ms: u64, topi
         && present.message.is_expired(now_ms)
         && stamp.is_by(cluster.node())
     {
-        let forwarded = Forwarded { message: deletion_of(topic), qos: 0, retain: true };
+        let forwarded = Forwarded { message: tombstone_message(topic), qos: 0, retain: true };
         // No acknowledgement depends on the confirmation.
         let _ = cluster.retain(&forwarded, stamp.after(stamp));
     }

@@ -1,15 +1,15 @@
-//! Distribution of messages in a share group: in turn, with preference for members that can take a message at once.
+//! Distributes messages within a share group round robin, preferring members that can accept one immediately.
 //!
 //! Members are indices, and the caller supplies their state.
 
 use crate::limits::SHARE_LOOKS_MAX;
 
-/// Distributes `messages` to `members` in turn, beginning with member `start`. Each message goes to the next member
-/// that is online and has room; if there is none, to the next member that is online; if all are offline, to the member
-/// whose turn it is, and the session keeps the message. Calls `room` once per member, and examines at most
-/// [`SHARE_LOOKS_MAX`] members per message.
+/// Distributes `messages` among `members` round robin, starting at `start`. Each message goes to the next online member
+/// with capacity, or failing that to the next online member. If all are offline, it goes to the member whose turn it
+/// is, and that session queues it. Calls `room` once per member, and examines at most [`SHARE_LOOKS_MAX`] members per
+/// message.
 ///
-/// Returns a member index for each message; 0 if there is no member.
+/// Returns a member index for each message, or 0 if there are no members.
 pub(crate) fn dispatch(
     messages: usize,
     start: usize,
@@ -38,7 +38,7 @@ pub(crate) fn dispatch(
     })
 }
 
-/// Returns the first member from `start` on that is online, or the member at `start`.
+/// Returns the first online member at or after `start`, or the member at `start` if none is online.
 pub(crate) fn first(start: usize, members: usize, is_online: impl Fn(usize) -> bool) -> usize {
     let mut in_turn = (0..members).map(|step| start.wrapping_add(step) % members);
     in_turn.find(|member| is_online(*member)).unwrap_or(start % members.max(1))
@@ -54,13 +54,13 @@ mod tests {
     }
 
     #[test]
-    fn members_have_their_turns() {
+    fn dispatch_is_round_robin() {
         assert_eq!(dispatched(5, 1, &[Some(9), Some(9), Some(9)]), [1, 2, 0, 1, 2]);
         assert_eq!(dispatched(3, usize::MAX, &[Some(9)]), [0, 0, 0], "a turn beyond the numbers wraps");
     }
 
     #[test]
-    fn who_has_no_room_is_passed_over_until_nobody_has() {
+    fn full_members_are_skipped_until_all_are_full() {
         assert_eq!(
             dispatched(6, 0, &[Some(1), Some(3), Some(0)]),
             [0, 1, 1, 1, 1, 2],
@@ -69,13 +69,13 @@ mod tests {
     }
 
     #[test]
-    fn who_is_away_gets_nothing_while_another_is_there() {
+    fn offline_members_are_skipped_while_any_is_online() {
         assert_eq!(dispatched(3, 0, &[None, Some(0), None]), [1, 1, 1]);
         assert_eq!(dispatched(3, 1, &[None, None]), [1, 0, 1], "nobody is there: in turn, the sessions keep them");
     }
 
     #[test]
-    fn the_first_that_is_online_is_stuck_to() {
+    fn sticky_dispatch_picks_first_online_member() {
         assert_eq!(first(7, 3, |member| member == 0), 0);
         assert_eq!(first(7, 3, |_| false), 1);
     }

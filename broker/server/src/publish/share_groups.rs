@@ -1,6 +1,6 @@
-//! Delivery of a burst to share groups. A member whose client may not read the topic does not count.
+//! Delivers bursts to share groups. Members whose clients may not read the topic are ignored.
 //!
-//! In a cluster, members at this node come first. If none of them has room, members at another node get the burst.
+//! In a cluster, local members are preferred. If none of them has capacity, the burst goes to members on another node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +10,7 @@ use std::{
 use primer::{
     drops::Reason,
     internal::{
-        cluster::{Audience, Reach},
+        cluster::{Audience, DeliveryScope},
         frontend::SubscriberKey,
     },
 };
@@ -25,62 +25,63 @@ use crate::{
     schema::Share,
     session::{
         Subscription,
-        delivery::{Delivered, Source},
+        delivery::{DeliveryResult, Source},
         hub::Hub,
     },
 };
 
 pub(super) type ShareGroup = trie::ShareGroup<SubscriberKey, Subscription>;
 
-/// Result of a burst at a share group.
+/// The result of delivering a burst to a share group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Dispatched {
-    /// Members at this node have it.
+enum GroupDispatch {
+    /// Local members received it.
     Served,
-    /// Members at this node have no room, and members at another node are to get it.
+    /// Local members are full, so it should go to members on another node.
     PassedOn,
-    /// No member at this node counts.
+    /// No local member is eligible.
     NoMember,
 }
 
-/// Share groups about which other nodes have to be told, by their whole names. Empty without a cluster.
+/// Full names of the share groups that other nodes need to know about. Empty outside a cluster.
 #[derive(Debug, Default)]
 pub(super) struct ServedGroups {
-    /// Groups that have got the burst at this node, and that other nodes must not serve again.
+    /// Groups that received the burst on this node, so other nodes must not deliver it again.
     pub(super) served: Vec<String>,
-    /// Groups that other nodes have to serve, because their members here had no room.
+    /// Groups that other nodes must deliver to, because their local members were full.
     pub(super) full: Vec<String>,
 }
 
-/// Gives a burst of this node to share groups.
-pub(super) fn give_own<'g>(
+/// Delivers a local burst to share groups.
+pub(super) fn deliver_local_burst<'g>(
     fan_out: &mut FanOut<'_, '_>,
     groups: impl Iterator<Item = &'g ShareGroup>,
-    answer: &mut impl FnMut(usize, Delivered),
+    answer: &mut impl FnMut(usize, DeliveryResult),
 ) -> ServedGroups {
     let FanOut { hub, burst, .. } = *fan_out;
     let mut names = ServedGroups::default();
     for group in groups {
-        let may_pass_on = !access::is_of_one_node(burst.first().topic);
-        let dispatched = give(fan_out, group, may_pass_on, &mut *answer);
+        let may_pass_on = !access::is_node_local_sys_topic(burst.first().topic);
+        let dispatched = deliver_to_group(fan_out, group, may_pass_on, &mut *answer);
         let cluster = hub.plane.node.cluster();
-        let has_others = || cluster.is_some_and(|cluster| cluster.has_members(&name_of(group), burst.first().topic));
+        let has_others =
+            || cluster.is_some_and(|cluster| cluster.has_members(&group_full_name(group), burst.first().topic));
         match dispatched {
-            Dispatched::Served => names.served.extend(cluster.map(|_| name_of(group))),
-            Dispatched::PassedOn => names.full.push(name_of(group)),
-            Dispatched::NoMember if has_others() => {}
-            Dispatched::NoMember => hub.plane.drops.add(Reason::NoConsumer, burst.len() as u64),
+            GroupDispatch::Served => names.served.extend(cluster.map(|_| group_full_name(group))),
+            GroupDispatch::PassedOn => names.full.push(group_full_name(group)),
+            GroupDispatch::NoMember if has_others() => {}
+            GroupDispatch::NoMember => hub.plane.drops.add(Reason::NoConsumer, burst.len() as u64),
         }
     }
     names
 }
 
-/// Gives a burst of another node to those of `groups` that are in its audience.
-pub(super) fn give_foreign<'g>(
+/// Delivers a burst from another node to the `groups` that are in its audience.
+pub(super) fn deliver_peer_burst<'g>(
     fan_out: &mut FanOut<'_, '_>,
     groups: impl Iterator<Item = &'g ShareGroup>,
     audience: &Audience,
-    answer: &mut impl FnMut(usize, &[usize], Delivered),
+    answer: &mut impl FnMut(usize, &[usize], DeliveryResult),
 ) {
     if audience.groups.is_empty() {
         return;
@@ -90,70 +91,71 @@ pub(super) fn give_foreign<'g>(
     let mut passed_on = BTreeSet::new();
     let mut passed_places = Vec::new();
     for group in groups {
-        let name = name_of(group);
+        let name = group_full_name(group);
         let Some(&place) = places.get(&*name) else { continue };
         let answer = |index, delivered| answer(index, &[place], delivered);
-        match give(fan_out, group, !audience.is_final, answer) {
-            Dispatched::Served => {}
-            Dispatched::PassedOn => {
+        match deliver_to_group(fan_out, group, !audience.is_final, answer) {
+            GroupDispatch::Served => {}
+            GroupDispatch::PassedOn => {
                 passed_on.insert(name);
                 passed_places.push(place);
             }
-            Dispatched::NoMember => hub.plane.drops.add(Reason::NoConsumer, burst.len() as u64),
+            GroupDispatch::NoMember => hub.plane.drops.add(Reason::NoConsumer, burst.len() as u64),
         }
     }
     if let Some(cluster) = hub.plane.node.cluster().filter(|_| !passed_on.is_empty()) {
         let answer = |index, delivered| answer(index, &passed_places, delivered);
-        fan_out.batch.send_to_nodes(cluster, burst, &Reach::Groups(passed_on), answer);
+        fan_out.batch.send_to_nodes(cluster, burst, &DeliveryScope::Groups(passed_on), answer);
     }
 }
 
-/// Gives a message that its session could not deliver to another member of the same share group, at this node or at
-/// another one.
-pub(crate) fn hand_on(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, share: &Share) -> Delivered {
+/// Hands a message that its session could not deliver over to another member of the same share group, on any node.
+pub(crate) fn hand_on(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, share: &Share) -> DeliveryResult {
     batch.next_burst();
     let trie = hub.plane.routes.read();
     let mut fan_out = FanOut::new(hub, batch, burst, Source::ThisNode);
-    let mut delivered = Delivered::Gone;
+    let mut delivered = DeliveryResult::Gone;
     trie.matching(burst.first().topic, |node| {
-        if let Some(group) = node.group(&share.group).filter(|group| share_of(group) == Some(share)) {
-            give(&mut fan_out, group, true, |_, answer| delivered = answer);
+        if let Some(group) = node.group(&share.group).filter(|group| group_share(group) == Some(share)) {
+            deliver_to_group(&mut fan_out, group, true, |_, answer| delivered = answer);
         }
     });
     drop(trie);
     fan_out.send_copies(|_, _nobody_waits| ());
-    if let (Delivered::Gone, Some(cluster)) = (&delivered, hub.plane.node.cluster()) {
-        batch.send_to_nodes(cluster, burst, &Reach::Groups([share.whole()].into()), |_, answer| delivered = answer);
+    if let (DeliveryResult::Gone, Some(cluster)) = (&delivered, hub.plane.node.cluster()) {
+        batch.send_to_nodes(cluster, burst, &DeliveryScope::Groups([share.whole()].into()), |_, answer| {
+            delivered = answer;
+        });
     }
     batch.store(&hub.plane, burst);
     delivered
 }
 
-fn share_of(group: &ShareGroup) -> Option<&Share> {
+fn group_share(group: &ShareGroup) -> Option<&Share> {
     group.members().first().and_then(|(_, member)| member.share.as_deref())
 }
 
 /// Returns `$share/GROUP/FILTER`.
-fn name_of(group: &ShareGroup) -> String {
-    share_of(group).map(Share::whole).unwrap_or_default()
+fn group_full_name(group: &ShareGroup) -> String {
+    group_share(group).map(Share::whole).unwrap_or_default()
 }
 
-/// Gives a burst to the members of a share group at this node, unless it `may_pass_on` and they have no room.
-fn give(
+/// Delivers a burst to a share group's local members, unless they are full and `may_pass_on` is set.
+fn deliver_to_group(
     fan_out: &mut FanOut<'_, '_>,
     group: &ShareGroup,
     may_pass_on: bool,
-    mut answer: impl FnMut(usize, Delivered),
-) -> Dispatched {
+    mut answer: impl FnMut(usize, DeliveryResult),
+) -> GroupDispatch {
     let FanOut { hub, burst, .. } = *fan_out;
     let members = group.members();
     let counts = |member: &Subscription| member.session.lock().takes(&hub.access, burst.first().topic);
     let has_room = |member: &Subscription| member.session.is_online() && room(member, burst) > 0 && counts(member);
     if let Some(cluster) = hub.plane.node.cluster().filter(|cluster| may_pass_on && cluster.has_routes())
         && !members.values().take(SHARE_LOOKS_MAX).any(has_room)
-        && cluster.has_members(&name_of(group), burst.first().topic)
+        && cluster.has_members(&group_full_name(group), burst.first().topic)
     {
-        return if members.values().any(counts) { Dispatched::PassedOn } else { Dispatched::NoMember };
+        return if members.values().any(counts) { GroupDispatch::PassedOn } else { GroupDispatch::NoMember };
     }
     let strategy = fan_out.batch.options.share;
     let start = match strategy {
@@ -163,39 +165,39 @@ fn give(
     };
     let mut chosen =
         choose(strategy, burst, start, members.len(), |at| members.get_index(at).map(|(_, member)| member));
-    // Usually all members count, so that only the chosen ones are asked.
+    // Usually all members are eligible, so check only the chosen ones.
     if !shares(&chosen).all(|(member, _)| counts(member)) {
         let counting: Vec<&Subscription> = members.values().filter(|member| counts(member)).collect();
         chosen = choose(strategy, burst, start, counting.len(), |at| counting.get(at).copied());
     }
     if chosen.is_empty() {
-        return Dispatched::NoMember;
+        return GroupDispatch::NoMember;
     }
     let mut gone: Vec<usize> = Vec::new();
     for (member, which) in shares(&chosen) {
-        fan_out.give_to_one(which, member, |index, delivered| match delivered {
-            Delivered::Gone => gone.push(index),
+        fan_out.deliver_to_subscription(which, member, |index, delivered| match delivered {
+            DeliveryResult::Gone => gone.push(index),
             delivered => answer(index, delivered),
         });
     }
-    // The session of a member has ended since it was chosen.
+    // A member's session may have ended since it was chosen.
     let mut lost = 0;
     for index in gone {
-        let mut delivered = Delivered::Gone;
+        let mut delivered = DeliveryResult::Gone;
         for member in members.values() {
-            fan_out.give_to_one(std::iter::once(index), member, |_, answer| delivered = answer);
-            if !matches!(delivered, Delivered::Gone) {
+            fan_out.deliver_to_subscription(std::iter::once(index), member, |_, answer| delivered = answer);
+            if !matches!(delivered, DeliveryResult::Gone) {
                 break;
             }
         }
-        lost += usize::from(matches!(delivered, Delivered::Gone));
+        lost += usize::from(matches!(delivered, DeliveryResult::Gone));
         answer(index, delivered);
     }
     if lost == burst.len() {
-        return Dispatched::NoMember;
+        return GroupDispatch::NoMember;
     }
     hub.plane.drops.add(Reason::NoConsumer, lost as u64);
-    Dispatched::Served
+    GroupDispatch::Served
 }
 
 fn room(member: &Subscription, burst: Burst<'_, '_>) -> usize {
@@ -231,6 +233,6 @@ fn choose<'g>(
 fn shares<'c>(
     chosen: &'c [(&Subscription, usize)],
 ) -> impl Iterator<Item = (&'c Subscription, impl ExactSizeIterator<Item = usize> + Clone)> {
-    let by_member = chosen.chunk_by(|(one, _), (next, _)| one.session.key == next.session.key);
+    let by_member = chosen.chunk_by(|(member, _), (next, _)| member.session.key == next.session.key);
     by_member.filter_map(|same| Some((same.first()?.0, same.iter().map(|(_, index)| *index))))
 }

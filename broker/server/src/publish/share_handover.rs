@@ -1,8 +1,8 @@
-//! Handover of the stored messages of an ended session. Messages of share groups go to other members, except for QoS 2
+//! Hands over an ended session's stored messages. Share group messages are reassigned to other members, except at QoS 2
 //! [MQTT-4.8.2-5]. All others are dropped and counted.
 //!
-//! The session's queue is deleted after the last message was handed on. If the process ends earlier, the next process
-//! finds the session again, and ends it again.
+//! The session's queue is deleted after the last message has been handed over. If the process exits before then, the
+//! next one finds the session and ends it again.
 
 use primer::{
     drops::Reason,
@@ -16,26 +16,26 @@ use crate::{
     publication::{Burst, Publication},
     schema,
     session::{
-        StoredRest,
-        delivery::{Delivered, Queued},
+        StoredRemnant,
+        delivery::{DeliveryResult, Queued},
         hub::{Hub, Plane},
-        uncommitted::{HandedOn, Handover, Moved},
+        uncommitted::{Moved, ReassignedMessage, ShareHandover},
     },
 };
 
-/// Ends the stored part of a session. Once the draft is durable, the session does not come back. Returns the messages
-/// that have to be handed on then. If there is a will, [`Due`](crate::session::will::Due) deletes the queue when
-/// the will is durable.
+/// Ends the stored part of a session. Once the draft is durable, the session cannot come back. Returns the messages to
+/// hand over at that point. If there is a will, [`Due`](crate::session::will::Due) deletes the queue once the will is
+/// durable.
 pub(crate) fn end(
     plane: &Plane,
     draft: &mut Draft,
-    StoredRest { mut durable, stubs, is_shared, has_will }: StoredRest,
-) -> Option<Handover> {
+    StoredRemnant { mut durable, stubs, is_shared, has_will }: StoredRemnant,
+) -> Option<ShareHandover> {
     let queue = durable.queue;
     if is_shared && !stubs.is_empty() {
         durable.move_changes(draft);
         mark_ended(draft, queue);
-        return Some(Handover { queue, taken: Vec::new(), rest: stubs, undeliverable: 0 });
+        return Some(ShareHandover { queue, taken: Vec::new(), rest: stubs, undeliverable: 0 });
     }
     plane.drops.add(Reason::SessionEnded, stubs.len() as u64);
     durable.move_changes(draft);
@@ -45,59 +45,59 @@ pub(crate) fn end(
     None
 }
 
-/// Marks a stored session as expired, for a process that finds it before its queue is deleted.
+/// Marks a stored session as expired, in case a later process finds it before its queue is deleted.
 pub(crate) fn mark_ended(draft: &mut Draft, queue: QueueId) {
     draft.change(Change::Put { queue, key: schema::EXPIRY.into(), value: 0_u32.to_le_bytes().into() });
     draft.change(Change::Put { queue, key: schema::GONE_AT.into(), value: schema::ENDED.to_le_bytes().into() });
 }
 
-fn hand_on_one(hub: &Hub, batch: &mut Batch<'_>, stub: &Stub, loaded: &LoadedMessage) -> bool {
+fn reassign_stored(hub: &Hub, batch: &mut Batch<'_>, stub: &Stub, loaded: &LoadedMessage) -> bool {
     let message = hub.plane.storage().and_then(|storage| schema::loaded_message(storage, stub, loaded));
     let (Some(note), Some(message)) = (schema::read_note(&loaded.note), message) else { return false };
     let Some(share) = note.share.filter(|_| note.qos != QoS::ExactlyOnce) else { return false };
     if message.is_expired(batch.now_ms) {
         return false;
     }
-    hand_on(&HandedOn { message, qos: note.qos, retain: note.retain, share }, hub, batch)
+    hand_on(&ReassignedMessage { message, qos: note.qos, retain: note.retain, share }, hub, batch)
 }
 
-/// Hands on stored messages in a batch that is going to be refused, for tests.
+/// Test helper that hands over stored messages in a batch that will be rejected.
 #[cfg(test)]
-pub(crate) fn hand_on_in(hub: &Hub, batch: Batch<'_>, mut rest: Handover, loaded: Vec<Loaded>) {
+pub(crate) fn reassign_in_batch(hub: &Hub, batch: Batch<'_>, mut rest: ShareHandover, loaded: Vec<Loaded>) {
     assert!(rest.take_next());
-    hand_on_loaded(rest, hub, batch, loaded);
+    reassign_loaded(rest, hub, batch, loaded);
 }
 
-/// Hands on the messages that an ended session had in memory.
-pub(crate) fn hand_on_from_memory(hub: &Hub, batch: &mut Batch<'_>, left: Vec<Queued>) {
+/// Hands over the messages that an ended session had in memory.
+pub(crate) fn reassign_from_memory(hub: &Hub, batch: &mut Batch<'_>, left: Vec<Queued>) {
     let mut undeliverable = 0;
     let mut handed_on = Vec::new();
     for item in left {
         match (item.share, item.message) {
             (Some(share), Some(message)) if item.qos != QoS::ExactlyOnce => {
-                handed_on.push(HandedOn { message, qos: item.qos, retain: item.retain, share });
+                handed_on.push(ReassignedMessage { message, qos: item.qos, retain: item.retain, share });
             }
             _ => undeliverable += 1,
         }
     }
     hub.plane.drops.add(Reason::SessionEnded, undeliverable);
-    hand_on_all(hub, batch, handed_on);
+    reassign_all(hub, batch, handed_on);
 }
 
-/// Hands on messages again after their commit has failed, to the current members.
-pub(crate) fn hand_on_again(hub: &Hub, batch: &mut Batch<'_>, handed_on: Vec<HandedOn>) {
+/// Retries a handover whose commit failed, using the group's current members.
+pub(crate) fn retry_reassign(hub: &Hub, batch: &mut Batch<'_>, handed_on: Vec<ReassignedMessage>) {
     tracing::warn!(
         count = handed_on.len(),
         "failed to reassign shared subscription messages from ended session; retrying"
     );
-    hand_on_all(hub, batch, handed_on);
+    reassign_all(hub, batch, handed_on);
 }
 
-fn hand_on_all(hub: &Hub, batch: &mut Batch<'_>, mut handed_on: Vec<HandedOn>) {
+fn reassign_all(hub: &Hub, batch: &mut Batch<'_>, mut handed_on: Vec<ReassignedMessage>) {
     let mut undeliverable = 0;
-    handed_on.retain(|one| {
+    handed_on.retain(|message| {
         let len = batch.draft.len();
-        undeliverable += u64::from(!hand_on(one, hub, batch));
+        undeliverable += u64::from(!hand_on(message, hub, batch));
         batch.draft.len() > len // the store may still refuse the message
     });
     hub.plane.drops.add(Reason::SessionEnded, undeliverable);
@@ -106,9 +106,9 @@ fn hand_on_all(hub: &Hub, batch: &mut Batch<'_>, mut handed_on: Vec<HandedOn>) {
     }
 }
 
-/// Hands on the next few stored messages, oldest first, once the previous ones are durable. If the previous ones
-/// have failed, hands them on again.
-pub(crate) fn go_on(mut handover: Handover, hub: &Hub, is_durable: bool) {
+/// Hands over the next few stored messages, oldest first, once the previous ones are durable. If the previous ones
+/// failed, retries them.
+pub(crate) fn go_on(mut handover: ShareHandover, hub: &Hub, is_durable: bool) {
     if is_durable {
         hub.plane.drops.add(Reason::SessionEnded, std::mem::take(&mut handover.undeliverable));
         handover.taken.clear();
@@ -123,8 +123,8 @@ pub(crate) fn go_on(mut handover: Handover, hub: &Hub, is_durable: bool) {
     load_next(handover, hub);
 }
 
-/// Loads the next few messages as soon as the links to other nodes have room.
-fn load_next(mut handover: Handover, hub: &Hub) {
+/// Loads the next few messages as soon as the cluster links have capacity.
+fn load_next(mut handover: ShareHandover, hub: &Hub) {
     if let Some((room, hub)) = hub.replication.await_links().zip(hub.me()) {
         return room.then(move |_| load_next(handover, &hub));
     }
@@ -135,17 +135,17 @@ fn load_next(mut handover: Handover, hub: &Hub) {
     let wants = handover.taken.iter().map(|stub| want(handover.queue, stub)).collect();
     let (Some(taker), Some(storage)) = (hub.me(), hub.plane.storage()) else { return };
     storage.store().load(wants, move |loaded| {
-        if loaded.iter().any(|one| one.is_unreadable) {
+        if loaded.iter().any(|entry| entry.is_unreadable) {
             return go_on(handover, &taker, false); // once more: the store has paused before it gave up
         }
-        hand_on_loaded(handover, &taker, Batch::begin(&taker), loaded);
+        reassign_loaded(handover, &taker, Batch::begin(&taker), loaded);
     });
 }
 
-fn hand_on_loaded(mut handover: Handover, hub: &Hub, mut batch: Batch<'_>, loaded: Vec<Loaded>) {
+fn reassign_loaded(mut handover: ShareHandover, hub: &Hub, mut batch: Batch<'_>, loaded: Vec<Loaded>) {
     for (stub, loaded) in handover.taken.iter().zip(loaded) {
         let message = loaded.message;
-        let is_handed_on = message.is_some_and(|it| hand_on_one(hub, &mut batch, stub, &it));
+        let is_handed_on = message.is_some_and(|it| reassign_stored(hub, &mut batch, stub, &it));
         handover.undeliverable += u64::from(!is_handed_on);
         let at = Location::Nowhere;
         let queue = handover.queue;
@@ -159,7 +159,7 @@ fn hand_on_loaded(mut handover: Handover, hub: &Hub, mut batch: Batch<'_>, loade
     batch.finish(hub); // the new copies and the removals are one commit
 }
 
-fn hand_on(one: &HandedOn, hub: &Hub, batch: &mut Batch<'_>) -> bool {
+fn hand_on(one: &ReassignedMessage, hub: &Hub, batch: &mut Batch<'_>) -> bool {
     let publication = Publication::of_message(&one.message, one.qos, one.retain, batch.now_ms);
-    !matches!(share_groups::hand_on(hub, batch, Burst::one(&publication), &one.share), Delivered::Gone)
+    !matches!(share_groups::hand_on(hub, batch, Burst::one(&publication), &one.share), DeliveryResult::Gone)
 }

@@ -1,5 +1,5 @@
-//! Publishing into logs: `$log/NAME`, and logs that are bound to the topic. The publish is acknowledged once all
-//! replicas have the record, or the outbox has it.
+//! Publishes to logs, either through `$log/NAME` or because a log is bound to the topic. The publish is acknowledged
+//! once all replicas, or the outbox, have the record.
 
 use std::sync::Arc;
 
@@ -17,20 +17,20 @@ use primer_mqtt::codec::packet::QoS;
 use super::{ack_collector::AckCollector, batch::Batch};
 use crate::{
     publication::Burst,
-    session::{delivery::Delivered, hub::Plane},
+    session::{delivery::DeliveryResult, hub::Plane},
 };
 
-/// Gives a burst to the logs of its topic.
+/// Appends a burst to the logs for its topic.
 #[inline(never)]
-pub(crate) fn give_to_logs(
+pub(crate) fn deliver_to_logs(
     plane: &Plane,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     collector: &mut AckCollector<'_>,
 ) {
-    let appenders = plane.node.backend().appenders_of(burst.first().topic).unwrap_or_else(|why| {
+    let appenders = plane.node.backend().appenders_for_topic(burst.first().topic).unwrap_or_else(|why| {
         plane.drops.add(reason_of(why), burst.len() as u64);
-        (0..burst.len()).for_each(|index| collector.count(index, Delivered::Queued(Err(why))));
+        (0..burst.len()).for_each(|index| collector.count(index, DeliveryResult::Queued(Err(why))));
         Vec::new()
     });
     for (appender, index) in appenders.iter().flat_map(|appender| (0..burst.len()).map(move |index| (appender, index)))
@@ -52,15 +52,15 @@ pub(crate) fn give_to_logs(
     }
 }
 
-/// Gives a message that a rule has created to `$log/NAME`. `qos` is that of the original publish.
+/// Appends a message created by a rule to `$log/NAME`. `qos` is the QoS of the original publish.
 pub(crate) fn append_product(
     plane: &Plane,
     batch: &mut Batch<'_>,
     address: &str,
     message: &Message,
     qos: QoS,
-) -> Result<Delivered, Refused> {
-    match (plane.node.backend().appenders_of(address).as_deref(), message.stored(batch.now_ms, address)) {
+) -> Result<DeliveryResult, Refused> {
+    match (plane.node.backend().appenders_for_topic(address).as_deref(), message.stored(batch.now_ms, address)) {
         (Ok([appender]), Ok(built)) => Ok(append(plane, batch, appender, &built.parts(), message.origin(), qos)),
         (_, Ok(_)) => Err(Refused::NoSuchLog),
         (_, Err(_)) => Err(Refused::InvalidTopic),
@@ -74,16 +74,16 @@ fn append(
     parts: &Parts<'_>,
     origin: Origin<'_>,
     qos: QoS,
-) -> Delivered {
+) -> DeliveryResult {
     let patience = (qos != QoS::AtMostOnce).then_some(batch.patience);
     match appender.append(&plane.node, parts, origin, patience) {
-        Err(why) => Delivered::Queued(Err(why)),
+        Err(why) => DeliveryResult::Queued(Err(why)),
         Ok(appending) => {
             if appending.is_congested {
                 batch.pause_until(Arc::clone(&appending.confirmation));
             }
             if qos == QoS::AtMostOnce {
-                Delivered::Live
+                DeliveryResult::Live
             } else {
                 batch.elsewhere(Receivers::Awaited(appending.confirmation))
             }
@@ -91,7 +91,7 @@ fn append(
     }
 }
 
-/// Appends a will or a delayed message, which leaves its old place in the commit of the batch.
+/// Appends a will or delayed message, which is removed from its old location in the batch's commit.
 fn append_through_outbox(
     plane: &Plane,
     batch: &mut Batch<'_>,
@@ -99,10 +99,10 @@ fn append_through_outbox(
     parts: &Parts<'_>,
     origin: Origin<'_>,
     qos: QoS,
-) -> Delivered {
+) -> DeliveryResult {
     let node = &plane.node;
     if let Err(why) = appender.append_with(node, parts, origin, &mut batch.draft) {
-        return Delivered::Queued(Err(why)); // a will is then published again
+        return DeliveryResult::Queued(Err(why)); // a will is then published again
     }
     let forwarded = (qos != QoS::AtMostOnce).then(|| appender.when_forwarded(node)).flatten();
     batch.elsewhere(forwarded.map_or(Receivers::None, Receivers::Awaited))

@@ -1,6 +1,6 @@
-//! Publishing into queues: `$queue/NAME`, and queues that are bound to the topic. A queue is a destination like a
-//! session: the publish is acknowledged once the queue has accepted the message, and with a store, once the message is
-//! durable.
+//! Publishes to queues, either through `$queue/NAME` or because a queue is bound to the topic. A queue is a destination
+//! just like a session: the publish is acknowledged once the queue has accepted the message and, if there is a store,
+//! once it is durable.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use primer::{
     drops::reason_of,
     internal::{
         cluster::Receivers,
-        frontend::{InTransit, OfferOptions, Offered, Sent},
+        frontend::{OfferOptions, OfferOutcome, Sent, TransitOptions},
     },
 };
 use primer_core::{
@@ -22,18 +22,18 @@ use primer_mqtt::codec::packet::QoS;
 
 use super::{ack_collector::AckCollector, batch::Batch, to_log};
 use crate::{
-    publication::{Burst, Publication, of_program},
+    publication::{Burst, Publication, from_app_message},
     session::{
-        delivery::Delivered,
+        delivery::DeliveryResult,
         hub::{Hub, Plane},
-        registry::Registry,
+        registry::SessionRegistry,
     },
 };
 
-/// User property with the topic that consumers see for a message published to `$queue/NAME`.
+/// User property that sets the topic consumers see for a message published to `$queue/NAME`.
 const TOPIC: &str = "primer-topic";
 
-/// Name of the queue to which the dead letters of all sessions are assigned.
+/// The queue name under which all sessions' dead letters are filed.
 const SESSIONS: &str = "sessions";
 
 /// Returns true if a topic names a queue. The publish then goes to that queue only.
@@ -41,18 +41,18 @@ pub(crate) fn is_queue(topic: &str) -> bool {
     matches!(Address::of(topic), Address::Queue(_))
 }
 
-/// Gives a burst to the queues of its topic, for delivery after `delay_ms` if set. The collector gets the result of
-/// each publication at each queue.
+/// Enqueues a burst in the queues for its topic, for delivery after `delay_ms` if set. The collector receives the
+/// result for each publication and queue.
 pub(crate) fn enqueue(
     plane: &Plane,
-    registry: &Registry,
+    registry: &SessionRegistry,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     delay_ms: Option<u64>,
     collector: &mut AckCollector<'_>,
 ) {
     let is_unpromised = collector.is_unpromised(burst);
-    let mut answer = |index, delivered| collector.count_queue(index, delivered);
+    let mut answer = |index, delivered| collector.record_queue_result(index, delivered);
     let topic = burst.first().topic;
     let queues = match plane.node.backend().queues_of(topic) {
         Ok(queues) => queues,
@@ -60,52 +60,52 @@ pub(crate) fn enqueue(
             tracing::debug!(topic, %error, "publish rejected: invalid queue name");
             let why = Refused::InvalidTopic;
             plane.drops.add(reason_of(why), burst.len() as u64);
-            (0..burst.len()).for_each(|index| answer(index, Delivered::Queued(Err(why))));
+            (0..burst.len()).for_each(|index| answer(index, DeliveryResult::Queued(Err(why))));
             return;
         }
     };
     let is_tapped = !is_queue(topic);
     let how = || OfferOptions { delay_ms, is_tapped, is_unpromised, ..OfferOptions::default() };
     for mut queue in queues {
-        if !may_begin(plane, registry, burst.first(), &queue) {
+        if !may_create_queue(plane, registry, burst.first(), &queue) {
             plane.drops.add(reason_of(Refused::QueueFull), burst.len() as u64);
-            (0..burst.len()).for_each(|index| answer(index, Delivered::Queued(Err(Refused::QueueFull))));
-            queue.forget_unless_used();
+            (0..burst.len()).for_each(|index| answer(index, DeliveryResult::Queued(Err(Refused::QueueFull))));
+            queue.forget_if_unused();
             continue;
         }
         let mut accepted = 0;
         for index in 0..burst.len() {
-            let mut delivered = give(plane, batch, burst, index, &queue, how());
+            let mut delivered = offer_to_queue(plane, batch, burst, index, &queue, how());
             if let Err(Refused::Deleted) = delivered {
-                // Deleted after the look-up: a bound queue is no destination any more, a queue that the topic names is
-                // created again.
+                // The queue was deleted after the lookup. A bound queue is no longer a destination, while one named by
+                // the topic is recreated.
                 let Some(next) = is_queue(topic).then(|| queue.backend().successor()).flatten() else { break };
                 queue = next;
-                delivered = give(plane, batch, burst, index, &queue, how());
+                delivered = offer_to_queue(plane, batch, burst, index, &queue, how());
             }
             if let Err(why) = &delivered {
                 plane.drops.add(reason_of(*why), 1);
             }
             accepted += u64::from(delivered.is_ok());
-            answer(index, delivered.unwrap_or_else(|why| Delivered::Queued(Err(why))));
+            answer(index, delivered.unwrap_or_else(|why| DeliveryResult::Queued(Err(why))));
         }
-        if let Delivered::Elsewhere(copied) = await_copies(batch, burst.first().qos, &queue, accepted) {
-            (0..burst.len()).for_each(|index| answer(index, Delivered::Elsewhere(copied)));
+        if let DeliveryResult::Elsewhere(copied) = await_copies(batch, burst.first().qos, &queue, accepted) {
+            (0..burst.len()).for_each(|index| answer(index, DeliveryResult::Elsewhere(copied)));
         }
         if !queue.exists() {
-            queue.forget_unless_used(); // the queue has accepted nothing
+            queue.forget_if_unused(); // the queue has accepted nothing
         }
     }
 }
 
-/// Gives a burst to the outbox of a bridge.
+/// Enqueues a burst in a bridge's outbox.
 pub(crate) fn enqueue_in_transit(
     plane: &Plane,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     queue: &Queue,
-    terms: InTransit,
-    mut answer: impl FnMut(usize, Delivered),
+    terms: TransitOptions,
+    mut answer: impl FnMut(usize, DeliveryResult),
 ) {
     let is_written = plane.storage().is_some() && terms.deferral.is_none();
     let tickets: Vec<_> = (0..burst.len()).filter(|_| is_written).map(|index| batch.ticket(index)).collect();
@@ -118,17 +118,17 @@ pub(crate) fn enqueue_in_transit(
     for (index, offered) in queue.backend().offer_all(offers.into_iter()).into_iter().enumerate() {
         let given = offered.map(|offered| take(batch, index, offered));
         accepted += u64::from(given.is_ok());
-        // The bridge creates a deleted outbox again within a second, so the publisher is told to try again.
+        // The bridge recreates a deleted outbox within a second, so tell the publisher to retry.
         let given = given.map_err(|why| if why == Refused::Deleted { Refused::QueueFull } else { why });
         answer(index, given.unwrap_or_else(|why| refused(plane, why)));
     }
-    if let Delivered::Elsewhere(copied) = await_copies(batch, burst.first().qos, queue, accepted) {
-        (0..burst.len()).for_each(|index| answer(index, Delivered::Elsewhere(copied)));
+    if let DeliveryResult::Elsewhere(copied) = await_copies(batch, burst.first().qos, queue, accepted) {
+        (0..burst.len()).for_each(|index| answer(index, DeliveryResult::Elsewhere(copied)));
     }
 }
 
-/// Returns the answer that makes an acknowledgement wait until the last messages of a queue have their copies.
-fn await_copies(batch: &mut Batch<'_>, qos: QoS, queue: &Queue, messages: u64) -> Delivered {
+/// Returns a result that holds the acknowledgement until the queue's latest messages are replicated.
+fn await_copies(batch: &mut Batch<'_>, qos: QoS, queue: &Queue, messages: u64) -> DeliveryResult {
     let copied = (qos != QoS::AtMostOnce && messages > 0)
         .then(|| {
             if batch.has_publisher() {
@@ -141,20 +141,20 @@ fn await_copies(batch: &mut Batch<'_>, qos: QoS, queue: &Queue, messages: u64) -
     batch.elsewhere(copied.map_or(Receivers::None, Receivers::Awaited))
 }
 
-/// Answers for one message: that of its queue, and that of the other nodes.
-pub(crate) type Answers = [Delivered; 2];
+/// The results for one message, from its queue and from the other nodes.
+pub(crate) type Answers = [DeliveryResult; 2];
 
-/// Counts a refusal, and returns it as the answers.
+/// Counts a rejection and converts it into results.
 pub(crate) fn refusal(plane: &Plane, why: Refused) -> Answers {
-    [refused(plane, why), Delivered::Gone]
+    [refused(plane, why), DeliveryResult::Gone]
 }
 
-fn refused(plane: &Plane, why: Refused) -> Delivered {
+fn refused(plane: &Plane, why: Refused) -> DeliveryResult {
     plane.drops.add(reason_of(why), 1);
-    Delivered::Queued(Err(why))
+    DeliveryResult::Queued(Err(why))
 }
 
-/// Gives a delayed publish to the queue `$delayed`. `how` has the delay, and the note with the options of the publish.
+/// Enqueues a delayed publish in `$delayed`. `how` carries the delay and a note with the publish options.
 pub(crate) fn enqueue_delayed(
     hub: &Hub,
     batch: &mut Batch<'_>,
@@ -171,30 +171,30 @@ pub(crate) fn enqueue_delayed(
         .filter(|_| hub.delayed() < hub.settings.options().node.delayed_max)
         .ok_or(Refused::StoreFull)?;
     let burst = Burst::one(publication);
-    let given = give(&hub.plane, batch, burst, 0, &queue, how);
+    let given = offer_to_queue(&hub.plane, batch, burst, 0, &queue, how);
     batch.store(&hub.plane, burst);
     Ok([given?, await_copies(batch, publication.qos, &queue, 1)])
 }
 
 /// Returns true if a publish may go to this queue. A queue that the publish creates is charged to the publisher.
-fn may_begin(plane: &Plane, registry: &Registry, publication: &Publication<'_>, queue: &Queue) -> bool {
-    if !queue.backend().takes_begun() {
+fn may_create_queue(plane: &Plane, registry: &SessionRegistry, publication: &Publication<'_>, queue: &Queue) -> bool {
+    if !queue.backend().take_implicitly_created() {
         return true;
     }
     let publisher = publication.publisher.and_then(|client_id| registry.get(client_id));
     publisher.is_none_or(|session| session.lock().memory.account().begins(&plane.node, &plane.budget, queue))
 }
 
-/// Returns the topic that consumers are to see for a message, if the publisher has set a valid topic.
+/// Returns the topic that consumers should see for a message, if the publisher set a valid one.
 pub(crate) fn shown_topic<'a>(publication: &Publication<'a>) -> Option<&'a str> {
     let topic = Properties::of(publication.forward).user(TOPIC)?;
     (topic::check_topic(topic).is_ok() && !topic.starts_with('$')).then_some(topic)
 }
 
-/// Gives one message to the queue of `address`. Consumers see the topic of the publication.
+/// Enqueues one message in the queue named by `address`. Consumers see the publication's topic.
 pub(crate) fn enqueue_shown(
     plane: &Plane,
-    registry: &Registry,
+    registry: &SessionRegistry,
     batch: &mut Batch<'_>,
     address: &str,
     publication: &Publication<'_>,
@@ -203,12 +203,15 @@ pub(crate) fn enqueue_shown(
     let burst = Burst::one(publication);
     let queue = plane.node.backend().queues_of(address).ok().and_then(|mut queues| queues.pop());
     let offered = queue.ok_or(Refused::InvalidTopic).and_then(|queue| {
-        let may = may_begin(plane, registry, publication, &queue);
-        let offered =
-            if may { give(plane, batch, burst, 0, &queue, OfferOptions::default()) } else { Err(Refused::QueueFull) };
+        let may = may_create_queue(plane, registry, publication, &queue);
+        let offered = if may {
+            offer_to_queue(plane, batch, burst, 0, &queue, OfferOptions::default())
+        } else {
+            Err(Refused::QueueFull)
+        };
         let offered = offered.map(|here| [here, await_copies(batch, publication.qos, &queue, 1)]);
         if offered.is_err() {
-            queue.forget_unless_used();
+            queue.forget_if_unused();
         }
         offered
     });
@@ -216,7 +219,7 @@ pub(crate) fn enqueue_shown(
     offered.unwrap_or_else(|why| refusal(plane, why))
 }
 
-/// Gives a message that a rule has created to the queue with this name, or to `$log/NAME`. `qos` is that of the
+/// Enqueues a message created by a rule in the named queue, or appends it to `$log/NAME`. `qos` is the QoS of the
 /// original publish.
 pub(crate) fn enqueue_product(
     plane: &Plane,
@@ -226,7 +229,7 @@ pub(crate) fn enqueue_product(
     qos: QoS,
 ) -> Answers {
     let offered = if queue.starts_with(LOG) {
-        to_log::append_product(plane, batch, queue, message, qos).map(|answer| [answer, Delivered::Gone])
+        to_log::append_product(plane, batch, queue, message, qos).map(|answer| [answer, DeliveryResult::Gone])
     } else {
         offer_product(plane, batch, queue, message, qos)
     };
@@ -244,7 +247,7 @@ fn offer_product(
     let queue = plane.node.queue(queue).map_err(|_| Refused::InvalidTopic)?;
     let default_topic = queue_topic(queue.name());
     let built = message.stored(batch.now_ms, &default_topic).map_err(|_| Refused::InvalidTopic)?;
-    let publication = of_program(&built, message, batch.now_ms);
+    let publication = from_app_message(&built, message, batch.now_ms);
     let ticket = plane.storage().map(|_| batch.ticket(0));
     let offered = queue.backend().offer_message(message, &built, ticket.as_ref());
     let delivered = offered.map(|offered| [take(batch, 0, offered), await_copies(batch, qos, &queue, 1)]);
@@ -252,29 +255,29 @@ fn offer_product(
     delivered
 }
 
-/// Converts the answer of a queue, and adds the queue to the destinations in the store if the message is to be written.
-fn take(batch: &mut Batch<'_>, index: usize, offered: Offered) -> Delivered {
+/// Converts a queue's response, and adds the queue to the stored destinations if the message needs writing.
+fn take(batch: &mut Batch<'_>, index: usize, offered: OfferOutcome) -> DeliveryResult {
     match offered {
-        Offered::Accepted(accepted) => Delivered::Queued(Ok(accepted)),
+        OfferOutcome::Accepted(accepted) => DeliveryResult::Queued(Ok(accepted)),
         // The original message was submitted earlier or belongs to this batch, so the batch's commit covers it.
-        Offered::Duplicate { at_once } => Delivered::Duplicate(at_once),
-        Offered::Deferred(confirmation) => batch.elsewhere(Receivers::Awaited(confirmation)),
-        Offered::ToStore { queue, position, note, at_once } => {
+        OfferOutcome::Duplicate { at_once } => DeliveryResult::Duplicate(at_once),
+        OfferOutcome::Deferred(confirmation) => batch.elsewhere(Receivers::Awaited(confirmation)),
+        OfferOutcome::ToStore { queue, position, note, at_once } => {
             batch.add_destination(index, queue, position, &note);
-            at_once.map_or(Delivered::Stored, |accepted| Delivered::Queued(Ok(accepted)))
+            at_once.map_or(DeliveryResult::Stored, |accepted| DeliveryResult::Queued(Ok(accepted)))
         }
     }
 }
 
-/// Moves a message for which a session has no room to the dead letters of the sessions. The group of the dead letter is
-/// the client identifier.
+/// Moves a message that doesn't fit in a session to the sessions' dead letter queue. The dead letter's group is the
+/// client ID.
 pub(crate) fn dead_letter(
     plane: &Plane,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     index: usize,
     client_id: &Arc<str>,
-) -> Result<Delivered, Refused> {
+) -> Result<DeliveryResult, Refused> {
     let letter = DeadLetter {
         queue: SESSIONS.into(),
         group: Arc::clone(client_id),
@@ -283,34 +286,34 @@ pub(crate) fn dead_letter(
         died_unix_ms: plane.clock.unix_ms(),
     };
     let dead = plane.node.dead_letters(SESSIONS).map_err(|_| Refused::QueueFull)?;
-    give(plane, batch, burst, index, &dead, OfferOptions { letter: Some(letter), ..OfferOptions::default() })
+    offer_to_queue(plane, batch, burst, index, &dead, OfferOptions { letter: Some(letter), ..OfferOptions::default() })
 }
 
-fn give(
+fn offer_to_queue(
     plane: &Plane,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
     index: usize,
     queue: &Queue,
     how: OfferOptions<'_>,
-) -> Result<Delivered, Refused> {
+) -> Result<DeliveryResult, Refused> {
     let message = batch.own_message(burst, index);
     let ticket = plane.storage().map(|_| batch.ticket(index));
     let how = with_sender(batch, burst.get(index), OfferOptions { ticket: ticket.as_ref(), ..how });
     Ok(take(batch, index, queue.backend().offer(&message, how)?))
 }
 
-/// Adds the sender and the publish options of a publication to an offering.
+/// Adds a publication's sender and publish options to an offer.
 fn with_sender<'a>(batch: &Batch<'_>, publication: &Publication<'a>, how: OfferOptions<'a>) -> OfferOptions<'a> {
     let Publication { publisher, user, qos, retain, provenance, .. } = *publication;
     let sent = Sent { qos: qos as u8, retain, hops: provenance.hops };
     OfferOptions { publisher, user, sent, accepts_under_replication: !batch.has_publisher(), ..how }
 }
 
-/// Pushes publications into a queue, with a delay of the delivery.
+/// Enqueues publications for delayed delivery.
 pub(crate) fn push_delayed(
     plane: &Plane,
-    registry: &Registry,
+    registry: &SessionRegistry,
     batch: &mut Batch<'_>,
     publications: &[Publication<'_>],
     seconds: u32,

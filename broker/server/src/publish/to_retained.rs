@@ -1,4 +1,4 @@
-//! Retained messages as a destination of a publish.
+//! The retained store as a publish destination.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use primer_mqtt::codec::packet::QoS;
 use super::{
     ack_collector::AckCollector,
     batch::Batch,
-    retained_in_cluster::{self, Retention},
+    retained_in_cluster::{self, RetainResult},
 };
 use crate::{
     access,
@@ -27,25 +27,25 @@ use crate::{
     publication::{Burst, Publication, RetainedChange},
     schema,
     session::{
-        delivery::Delivered,
+        delivery::DeliveryResult,
         hub::{Hub, Plane},
-        uncommitted::{Moved, Replaced},
-        user_budget::kept_messages::{KeptAccount, Pool},
+        uncommitted::{Moved, RetainedReplacement},
+        user_budget::kept_messages::{KeptAccount, KeptPool},
     },
 };
 
-/// What the answer of the retained store means for the other destinations.
+/// How the retained store's result affects the other destinations.
 pub(crate) enum RetainedOutcome {
-    /// They get the message.
+    /// They receive the message.
     Done,
-    /// They get nothing, because the publisher is refused for lack of room.
+    /// They receive nothing, because the publish is rejected for lack of space.
     NoRoom,
-    /// The cluster does not retain the message, and stays at an older value or deletion.
+    /// The cluster doesn't retain the message, and keeps an older value or deletion.
     OlderStays,
 }
 
-/// Gives a retained publication to the retained store, and to those of the other nodes.
-pub(crate) fn give_to_retained(
+/// Stores a retained publication locally and on the other nodes.
+pub(crate) fn deliver_to_retained(
     hub: &Hub,
     batch: &mut Batch<'_>,
     burst: Burst<'_, '_>,
@@ -57,17 +57,17 @@ pub(crate) fn give_to_retained(
         return RetainedOutcome::Done; // the registry has the presence of devices
     }
     let is_sys = access::is_sys(publication.topic);
-    let cluster = hub.plane.node.cluster().filter(|_| !access::is_of_one_node(publication.topic));
-    let Retention { kept, has_row, confirmation } = match cluster {
+    let cluster = hub.plane.node.cluster().filter(|_| !access::is_node_local_sys_topic(publication.topic));
+    let RetainResult { kept, has_row, confirmation } = match cluster {
         Some(cluster) => retained_in_cluster::retain(hub, cluster, batch, publication, change),
         None => {
             let kept = keep(hub, batch, publication, RetainTerms { is_vital: is_sys, stamp: None });
-            Retention { kept, has_row: false, confirmation: None }
+            RetainResult { kept, has_row: false, confirmation: None }
         }
     };
     let lacks_room =
-        matches!(kept, Delivered::Queued(Err(Refused::MemoryFull | Refused::StoreFull | Refused::DiskLimit)));
-    let is_refused = !has_row && matches!(kept, Delivered::Queued(Err(_)));
+        matches!(kept, DeliveryResult::Queued(Err(Refused::MemoryFull | Refused::StoreFull | Refused::DiskLimit)));
+    let is_refused = !has_row && matches!(kept, DeliveryResult::Queued(Err(_)));
     collector.store(kept);
     if let Some(confirmation) = confirmation {
         collector.store(batch.elsewhere(Receivers::Awaited(confirmation)));
@@ -81,40 +81,45 @@ pub(crate) fn give_to_retained(
     }
 }
 
-/// Terms for a new retained message.
+/// Options for a new retained message.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RetainTerms {
-    /// True if the message is kept even when the memory budget is spent.
+    /// True if the message is kept even when the memory budget is exhausted.
     pub(crate) is_vital: bool,
-    /// Time of the publish in a cluster.
+    /// The publish timestamp, in a cluster.
     pub(crate) stamp: Option<Stamp>,
 }
 
-/// Updates the retained message of a topic. The store has the retained messages in an internal queue of the node.
-pub(crate) fn keep(hub: &Hub, batch: &mut Batch<'_>, publication: &Publication<'_>, terms: RetainTerms) -> Delivered {
-    answer(&hub.plane, try_to_keep(hub, batch, publication, terms))
+/// Updates a topic's retained message. On disk, retained messages live in one of the node's internal queues.
+pub(crate) fn keep(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    publication: &Publication<'_>,
+    terms: RetainTerms,
+) -> DeliveryResult {
+    answer(&hub.plane, try_store_retained(hub, batch, publication, terms))
 }
 
-/// Counts a refusal. Returns the answer for the publisher.
-pub(crate) fn answer(plane: &Plane, kept: Result<Delivered, Refused>) -> Delivered {
+/// Returns the result for the publisher, counting any rejection.
+pub(crate) fn answer(plane: &Plane, kept: Result<DeliveryResult, Refused>) -> DeliveryResult {
     kept.unwrap_or_else(|why| {
         plane.drops.add(reason_of(why), 1);
-        Delivered::Queued(Err(why))
+        DeliveryResult::Queued(Err(why))
     })
 }
 
-/// Updates the retained message of a topic, and does not count a refusal.
+/// Updates a topic's retained message without counting a rejection.
 ///
 /// # Errors
-/// The store or the memory is full, or the disk has too much to do. The previous message stays.
-pub(crate) fn try_to_keep(
+/// Fails if the store or memory is full, or the disk is overloaded. The previous message is kept.
+pub(crate) fn try_store_retained(
     hub: &Hub,
     batch: &mut Batch<'_>,
     publication: &Publication<'_>,
     RetainTerms { is_vital, stamp }: RetainTerms,
-) -> Result<Delivered, Refused> {
+) -> Result<DeliveryResult, Refused> {
     let message = batch.message(publication);
-    // `$SYS` describes the current process only: a bridge that was connected to the last process may be gone.
+    // `$SYS` only describes the current process. A bridge that was connected to the previous one may be gone.
     let storage = hub.plane.storage().filter(|_| !publication.topic.starts_with(SYS));
     let is_stored = storage.is_some() && !publication.payload.is_empty();
     let account =
@@ -123,12 +128,12 @@ pub(crate) fn try_to_keep(
     let pool = match account.as_ref().map(|account| account.find_pool(&hub.plane, &hub.tenants, cost)) {
         Some(Ok(pool)) => pool,
         Some(Err(why)) if hub.plane.retained.grows_by(&message) => return Err(why),
-        Some(Err(_)) | None => Pool::Share,
+        Some(Err(_)) | None => KeptPool::Share,
     };
     let mut kept = None;
     if let Some(storage) = storage.filter(|_| is_stored) {
         let grows = hub.plane.retained.grows_by(&message);
-        if grows { storage.admits_kept(&hub.plane.budget) } else { storage.admits() }?;
+        if grows { storage.admits_unevictable(&hub.plane.budget) } else { storage.admits() }?;
         let position = storage.retained.next();
         let ticket = batch.ticket(0);
         kept = Some(StoredMessage::with(position, &ticket));
@@ -148,11 +153,11 @@ pub(crate) fn try_to_keep(
         publisher: publisher.cloned(),
         unix_s,
     };
-    let published = hub.plane.retained.publish(&hub.plane.budget, new, is_vital || pool == Pool::Reserve)?;
+    let published = hub.plane.retained.publish(&hub.plane.budget, new, is_vital || pool == KeptPool::Reserve)?;
     if published.has_deadline {
         hub.timers.wake_housekeeper();
     }
-    let Some(storage) = storage else { return Ok(Delivered::Queued(Ok(published.accepted))) };
+    let Some(storage) = storage else { return Ok(DeliveryResult::Queued(Ok(published.accepted))) };
     if let Some(position) = position {
         let note = schema::with_origin(schema::retained_note(qos, stamp), unix_s, publisher.map(|id| &**id));
         batch.own_destination(0, storage.retained.id, position, &note);
@@ -165,15 +170,19 @@ pub(crate) fn try_to_keep(
     }
     if let Some(moving) = moving.as_mut().filter(|_| has_changed) {
         let topic = publication.topic.into();
-        let replaced = Replaced { topic, position, before, inherits: false };
+        let replaced = RetainedReplacement { topic, position, before, inherits: false };
         batch.moved.push(moving.add(Moved::Retained(replaced)));
     }
-    // The topic may have been cleared a moment ago at QoS 0, without a sync. In a cluster, the deletion is a row that
-    // has to outlive a restart, because another node may have a message.
-    let may_be_unsaved = stamp.is_some() || storage.takes_writes().is_ok();
+    // The topic may have just been cleared at QoS 0, without a sync. In a cluster, the deletion is a row that must
+    // survive a restart, because another node may have a message.
+    let may_be_unsaved = stamp.is_some() || storage.check_writable().is_ok();
     let awaits_earlier = !has_changed && qos != QoS::AtMostOnce && may_be_unsaved;
     if awaits_earlier {
         batch.await_earlier_drafts();
     }
-    Ok(if has_changed || awaits_earlier { Delivered::Stored } else { Delivered::Queued(Ok(published.accepted)) })
+    Ok(if has_changed || awaits_earlier {
+        DeliveryResult::Stored
+    } else {
+        DeliveryResult::Queued(Ok(published.accepted))
+    })
 }

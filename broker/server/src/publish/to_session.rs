@@ -5,12 +5,12 @@ use std::sync::Arc;
 use primer::{
     drops::Reason,
     internal::{
-        cluster::session::bundles::Addressing,
+        cluster::session::bundles::AddressedRange,
         storage::{Location, Store},
     },
 };
 use primer_core::{
-    backlog::{Bounds, OverflowPolicy},
+    backlog::{BacklogBounds, OverflowPolicy},
     commit::Refused,
 };
 use primer_mqtt::{
@@ -23,18 +23,18 @@ use super::{batch::Batch, copies, to_queue::dead_letter};
 use crate::{
     limits::{PUMP_BYTES_MAX, READY_KEPT_MAX},
     publication::{Burst, Publication},
-    schema::Ids,
+    schema::SubscriptionIds,
     session::{
         SessionState, SharedSession,
-        delivery::{self, Delivered, DeliveryOptions, Queued, Source},
+        delivery::{self, DeliveryOptions, DeliveryResult, Queued, Source},
         hub::{Hub, Plane},
     },
 };
 
-/// Delivers publications of a burst to a session, into the connection's buffer or the queue. `which` selects the
-/// publications in ascending order. Calls `answer` with the result for each of them.
+/// Delivers publications from a burst to a session's connection buffer or queue. `which` selects the publications in
+/// ascending order. Calls `answer` with the result for each.
 ///
-/// For a replicated session, returns the copies that the caller has to [send](copies::send) to other nodes.
+/// For a replicated session, returns the copies that the caller must [send](copies::send) to other nodes.
 #[must_use]
 pub(crate) fn deliver(
     hub: &Hub,
@@ -43,8 +43,8 @@ pub(crate) fn deliver(
     options: &DeliveryOptions<'_>,
     burst: Burst<'_, '_>,
     which: impl ExactSizeIterator<Item = usize> + Clone,
-    mut answer: impl FnMut(usize, Delivered),
-) -> Option<Vec<Addressing>> {
+    mut answer: impl FnMut(usize, DeliveryResult),
+) -> Option<Vec<AddressedRange>> {
     let mut guard = session.lock();
     guard.stay_awake();
     let state = &mut *guard;
@@ -54,7 +54,7 @@ pub(crate) fn deliver(
     };
     if !is_subscriber {
         drop(guard);
-        which.for_each(|index| answer(index, Delivered::Gone)); // as if the client had not subscribed
+        which.for_each(|index| answer(index, DeliveryResult::Gone)); // as if the client had not subscribed
         return None;
     }
     state.ensure_buffer();
@@ -68,17 +68,17 @@ pub(crate) fn deliver(
         let waits = batch.options.queue_qos0 && (!state.is_connected() || state.active.queue.has_ready());
         if qos == QoS::AtMostOnce && !waits {
             send_now(hub, batch, state, options, burst, which.clone());
-            which.for_each(|index| answer(index, Delivered::Live));
+            which.for_each(|index| answer(index, DeliveryResult::Live));
         } else {
             enqueue(hub, batch, state, &DeliveryOptions { qos, ..*options }, burst, which, &mut answer);
         }
     }
-    session.note_room(state);
+    session.update_capacity(state);
     state.touch(&hub.plane, &mut batch.wakers);
     copies
 }
 
-/// Writes QoS 0 messages into the connection's buffer, or drops them without a connection.
+/// Writes QoS 0 messages to the connection's buffer, or drops them if the client is offline.
 pub(crate) fn send_now(
     hub: &Hub,
     batch: &mut Batch<'_>,
@@ -88,9 +88,9 @@ pub(crate) fn send_now(
     which: impl ExactSizeIterator<Item = usize>,
 ) {
     if !state.is_connected() {
-        // Figures and events of the broker itself do not count as lost messages.
+        // The broker's own statistics and events don't count as lost messages.
         if !burst.first().topic.starts_with("$SYS/") {
-            state.note_drops(hub, Reason::Offline, which.len() as u64, burst.first().topic);
+            state.record_topic_drops(hub, Reason::Offline, which.len() as u64, burst.first().topic);
         }
         return;
     }
@@ -98,8 +98,8 @@ pub(crate) fn send_now(
     let all = which.len() == burst.len();
     if all && options.shares_frames && options.ids.is_empty() && options.retain == burst.first().shared_retain {
         let frame_bytes_max = batch.frames.frame_bytes_max(burst);
-        if let Some(version) = state.active.machine.takes_plain(frame_bytes_max)
-            && has_room_for(&hub.plane, batch, state, frame_bytes_max * burst.len())
+        if let Some(version) = state.active.machine.shared_frame_version(frame_bytes_max)
+            && has_capacity_for(&hub.plane, batch, state, frame_bytes_max * burst.len())
         {
             state.active.outbox.extend_from_slice(batch.frames.frames(version, burst));
             let payload_bytes = batch.frames.payload_bytes();
@@ -112,8 +112,8 @@ pub(crate) fn send_now(
     }
 }
 
-/// Returns true if the limits allow `bytes` more without a check of each message.
-fn has_room_for(plane: &Plane, batch: &Batch<'_>, state: &SessionState, bytes: usize) -> bool {
+/// Returns true if `bytes` more fit within the limits, so messages needn't be checked individually.
+fn has_capacity_for(plane: &Plane, batch: &Batch<'_>, state: &SessionState, bytes: usize) -> bool {
     let bytes = state.backlog() + bytes;
     bytes <= batch.options.outbox_bytes_max && (bytes <= PUMP_BYTES_MAX || !state.memory.is_exhausted(&plane.budget))
 }
@@ -156,7 +156,7 @@ fn send_one_now(
 #[cold]
 fn drop_unsent(hub: &Hub, state: &mut SessionState, reason: Reason, publication: &Publication<'_>) {
     state.traffic.sent = state.traffic.sent.wrapping_sub(1);
-    state.note_drops(hub, reason, 1, publication.topic);
+    state.record_topic_drops(hub, reason, 1, publication.topic);
 }
 
 /// Queues QoS 1 and 2 messages, and sends them immediately as far as the client's window allows.
@@ -167,30 +167,31 @@ pub(crate) fn enqueue(
     options: &DeliveryOptions<'_>,
     burst: Burst<'_, '_>,
     which: impl ExactSizeIterator<Item = usize> + Clone,
-    answer: &mut impl FnMut(usize, Delivered),
+    answer: &mut impl FnMut(usize, DeliveryResult),
 ) {
     state.page_out_if_offline(&hub.plane);
     let mut credit = if state.has_next() { 0 } else { state.credit(&hub.plane) };
     let mut room = PUMP_BYTES_MAX.saturating_sub(state.backlog());
     let goes_at_all = credit > 0 && room > 0;
-    // Messages that are sent immediately take no memory for long.
+    // Messages that are sent immediately don't hold memory for long.
     let is_greedy = !goes_at_all && state.memory.account().is_greedy(&hub.plane.budget);
     let keeps_dead = batch.options.overflow_to_dead_letters;
     let rejects = state.active.queue.bounds().overflow == OverflowPolicy::Reject;
-    if state.must_make_way(&hub.plane) {
-        make_way(state, which.clone().map(|index| burst.get(index).len()).sum());
+    if state.must_trim_backlog(&hub.plane) {
+        evict_oldest_messages(state, which.clone().map(|index| burst.get(index).len()).sum());
         state.account(&hub.plane);
     }
-    let is_at_its_end = state.memory.account().is_at_its_end(&hub.plane.budget, burst.first().len());
+    let is_at_its_end = state.memory.account().is_at_hard_limit(&hub.plane.budget, burst.first().len());
     if is_at_its_end || (is_greedy && !keeps_dead && rejects) {
         state.count_drops(hub, Reason::MemoryFull, which.len() as u64);
-        which.for_each(|index| answer(index, Delivered::Queued(Err(Refused::MemoryFull))));
+        which.for_each(|index| answer(index, DeliveryResult::Queued(Err(Refused::MemoryFull))));
         return;
     }
-    // Messages that are sent immediately share the memory of their read. Waiting messages must not pin that memory.
+    // Messages that are sent immediately share the buffer they were read into. Queued messages must not pin that
+    // buffer.
     for index in which {
         let goes_at_once = credit > 0 && room > 0;
-        let ids = Ids::from_slice(options.ids);
+        let ids = SubscriptionIds::from_slice(options.ids);
         let share = options.share.cloned();
         let publication = burst.get(index);
         credit = credit.saturating_sub(1);
@@ -204,21 +205,21 @@ pub(crate) fn enqueue(
             if let Err(why) = &dead {
                 state.count_drops(hub, primer::drops::reason_of(*why), 1);
             }
-            answer(index, dead.unwrap_or_else(|why| Delivered::Queued(Err(why))));
+            answer(index, dead.unwrap_or_else(|why| DeliveryResult::Queued(Err(why))));
             continue;
         }
         let answered = if state.durable.is_none() {
             let message = if goes_at_once { batch.message(publication) } else { batch.own_message(burst, index) };
             let mut item = Queued::new(message, options.qos, options.retain, ids, share);
             item.was_retained = publication.retain;
-            Delivered::Queued(state.active.queue.push(batch.now_ms, item))
+            DeliveryResult::Queued(state.active.queue.push(batch.now_ms, item))
         } else {
             let message = goes_at_once.then(|| batch.message(publication));
             let item = Queued { message, qos: options.qos, retain: options.retain, ids, share, ..Queued::blank() };
             store(hub, batch, state, options, publication, index, item)
         };
-        if !goes_at_once && matches!(answered, Delivered::Queued(Ok(_)) | Delivered::Stored) {
-            state.note_publisher(state.active.queue.last_position(), publication.user, cost as u32);
+        if !goes_at_once && matches!(answered, DeliveryResult::Queued(Ok(_)) | DeliveryResult::Stored) {
+            state.record_publisher(state.active.queue.last_position(), publication.user, cost as u32);
         }
         answer(index, answered);
     }
@@ -232,21 +233,21 @@ pub(crate) fn enqueue(
     }
 }
 
-/// Checks that a session that rejects when it is full has room for a burst.
+/// Checks that a burst fits in a session that rejects messages when full.
 pub(crate) fn check_room_for(
     hub: &Hub,
     state: &mut SessionState,
     now_ms: u64,
     burst: Burst<'_, '_>,
 ) -> Result<(), Refused> {
-    // The copy of a session whose client is at another node hears late of acknowledgements.
+    // The replica of a session whose client is on another node learns of acknowledgements late.
     let is_away = state.replica.as_ref().is_some_and(|replica| !replica.ownership.is_connected());
-    let Bounds { messages_max, overflow, .. } = **state.active.queue.bounds();
+    let BacklogBounds { messages_max, overflow, .. } = **state.active.queue.bounds();
     let decides = overflow == OverflowPolicy::Reject && (is_away || state.is_served_here());
     if !decides || !state.takes(&hub.access, burst.first().topic) {
         return Ok(());
     }
-    let cost = burst.iter().map(|one| delivery::cost(one.len(), &Ids::None) as usize).sum();
+    let cost = burst.iter().map(|publication| delivery::cost(publication.len(), &SubscriptionIds::None) as usize).sum();
     let fits = state.active.queue.fits(now_ms, cost) && state.active.queue.len() + burst.len() <= messages_max;
     state.count_dropped(hub);
     if !fits {
@@ -259,15 +260,15 @@ pub(crate) fn check_room_for(
     }
 }
 
-/// Drops the oldest messages of a queue in memory, as at its high watermark. Frees at least `bytes` if it can, so that
-/// large messages in place of small ones do not make the queue grow.
-fn make_way(state: &mut SessionState, bytes: usize) {
+/// Drops a queue's oldest in-memory messages, as at its high watermark. Frees at least `bytes` if possible, so
+/// replacing small messages with large ones doesn't grow the queue.
+fn evict_oldest_messages(state: &mut SessionState, bytes: usize) {
     let goal = state.active.queue.memory().saturating_sub(bytes);
-    while state.active.queue.thin_out() > 0 && state.active.queue.memory() > goal {}
+    while state.active.queue.trim_tenth() > 0 && state.active.queue.memory() > goal {}
 }
 
-/// Adds a publication to the queue of a persistent session, in the store as well. `item` has the content only
-/// if the message is sent immediately.
+/// Adds a publication to a persistent session's queue and to the store. `item` includes the content only if the message
+/// is sent immediately.
 fn store(
     hub: &Hub,
     batch: &mut Batch<'_>,
@@ -276,11 +277,11 @@ fn store(
     publication: &Publication<'_>,
     index: usize,
     mut item: Queued,
-) -> Delivered {
-    let (Some(durable), Some(storage)) = (&mut state.durable, hub.plane.storage()) else { return Delivered::Gone };
+) -> DeliveryResult {
+    let (Some(durable), Some(storage)) = (&mut state.durable, hub.plane.storage()) else { return DeliveryResult::Gone };
     if let Err(why) = storage.admits() {
         state.count_drops(hub, primer::drops::reason_of(why), 1);
-        return Delivered::Queued(Err(why));
+        return DeliveryResult::Queued(Err(why));
     }
     let ticket = batch.ticket(index);
     ticket.add();
@@ -291,7 +292,7 @@ fn store(
     let goes_at_once = item.message.is_some();
     let qos = item.qos;
     match state.active.queue.push(batch.now_ms, item) {
-        // The store gives the proof, and not the queue.
+        // The proof comes from the store, not the queue.
         Ok(_) => {
             let position = state.active.queue.last_position().0;
             // At QoS 2, the delivery itself waits for the store.
@@ -300,18 +301,18 @@ fn store(
                 durable.latency_probe.on_arrival(batch.now_ms, wait, position, &ticket);
             }
             batch.destination(index, durable.queue, position, &DeliveryOptions { qos, ..*options }, publication.retain);
-            Delivered::Stored
+            DeliveryResult::Stored
         }
         Err(why) => {
-            // The message is not submitted yet, so that no change has to record the release.
+            // The message hasn't been submitted yet, so the release doesn't need to be recorded.
             let _ = Store::release(&ticket);
-            Delivered::Queued(Err(why))
+            DeliveryResult::Queued(Err(why))
         }
     }
 }
 
-/// Returns true if the queue has to make room for a message of `cost` bytes.
+/// Returns true if the queue must free space for a message of `cost` bytes.
 fn is_full(state: &SessionState, cost: usize) -> bool {
-    let Bounds { messages_max, bytes_max, .. } = **state.active.queue.bounds();
+    let BacklogBounds { messages_max, bytes_max, .. } = **state.active.queue.bounds();
     state.active.queue.len() >= messages_max || state.active.queue.bytes() + cost > bytes_max
 }

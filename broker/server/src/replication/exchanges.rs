@@ -1,16 +1,16 @@
-//! Open exchanges of a replicated session (MQTT 5.0, 4.3), which follow the client from node to node.
-//! [`primer::internal::cluster::session::in_flight`] makes the decisions.
+//! A replicated session's open exchanges (MQTT 5.0, 4.3), which follow the client from node to node. The decisions are
+//! made by [`primer::internal::cluster::session::in_flight`].
 //!
-//! No packet of a QoS 2 exchange reaches the client before the followers know the exchange. A follower that takes over
-//! would otherwise deliver a message twice, or give a new message a packet identifier that the client takes for an old
-//! one.
+//! No packet in a QoS 2 exchange reaches the client until the followers know about the exchange. Otherwise, a follower
+//! that takes over could deliver a message twice, or give a new message a packet identifier that the client mistakes
+//! for an old one.
 //!
-//! *Orphans* are PUBRELs that a client is owed although its present leader has not received the PUBREC.
+//! *Orphans* are PUBRELs owed to a client whose current leader never received the PUBREC.
 
 use primer::internal::{
     cluster::session::{
         MessageId,
-        in_flight::Learned,
+        in_flight::ExchangeUpdate,
         wire::{Exchanges, Message as _, ReceivedPublish, SentPublish},
     },
     storage::Change,
@@ -29,7 +29,7 @@ use crate::{
     },
 };
 
-/// Returns the latest exchanges that the local node knows. Publishes at QoS 1 are included only with `is_whole`.
+/// Returns the latest exchanges known to this node. QoS 1 publishes are included only if `is_whole` is set.
 pub(crate) fn report(plane: &Plane, state: &mut SessionState, is_whole: bool) -> Option<Exchanges> {
     let orphans = orphans(state);
     let last_packet_id = state.active.machine.last_packet_id().into();
@@ -39,7 +39,7 @@ pub(crate) fn report(plane: &Plane, state: &mut SessionState, is_whole: bool) ->
     replica.exchanges.report(replica.note.served(), clock.to_steady(clock.now_ms()).unwrap_or(SteadyTime::ZERO), open)
 }
 
-/// Returns the exchanges that are open at this node. Publishes at QoS 1 are included only with `is_whole`.
+/// Returns the exchanges that are open on this node. QoS 1 publishes are included only if `is_whole` is set.
 pub(super) fn list_open(state: &mut SessionState, is_whole: bool) -> Exchanges {
     let Some(ReplicaState { messages, exchanges, .. }) = state.replica.as_deref_mut() else {
         return Exchanges::default();
@@ -55,7 +55,7 @@ pub(super) fn list_open(state: &mut SessionState, is_whole: bool) -> Exchanges {
             is_exactly_once: qos == QoS::ExactlyOnce,
         })
     });
-    let sent = sent.chain(exchanges.resumed().filter(|one| is_whole || one.is_exactly_once).cloned()).collect();
+    let sent = sent.chain(exchanges.resumed().filter(|publish| is_whole || publish.is_exactly_once).cloned()).collect();
     let released = state.active.machine.released().into_iter().map(|packet_id| packet_id.get().into()).collect();
     let received = state
         .active
@@ -65,18 +65,17 @@ pub(super) fn list_open(state: &mut SessionState, is_whole: bool) -> Exchanges {
     Exchanges { sent, released, received: received.collect(), ..Exchanges::default() }
 }
 
-/// Keeps the exchanges of another node if they are the latest. Returns true if those that they replace have left
-/// orphans.
+/// Keeps another node's exchanges if they are the latest. Returns true if the ones they replace left orphans.
 pub(crate) fn learn(plane: &Plane, replication: &Replication, state: &mut SessionState, new: Exchanges) -> bool {
     let Some(replica) = &mut state.replica else { return false };
     let before = replica.exchanges.left_behind();
     let membership = replication.membership();
     if membership.lacks_brokers() && membership.is_healing(plane.clock.now_ms()) {
-        replica.exchanges.doubt_former_leader();
+        replica.exchanges.suspect_former_leader();
     }
     match (replica.exchanges.learn(replica.note.served(), new), &mut state.durable) {
-        (Learned::Own(told), _) => recover_exchanges(plane, state, &told),
-        (Learned::Store(later), Some(durable)) => {
+        (ExchangeUpdate::Own(told), _) => recover_exchanges(plane, state, &told),
+        (ExchangeUpdate::Store(later), Some(durable)) => {
             durable.put(schema::EXCHANGES.into(), later.encode_to_vec().into());
             durable.sync_soon();
         }
@@ -85,21 +84,21 @@ pub(crate) fn learn(plane: &Plane, replication: &Replication, state: &mut Sessio
     state.replica.as_ref().is_some_and(|replica| replica.exchanges.left_behind() > before)
 }
 
-/// Replaces the exchanges of this node by those of a later connection at another node. The packet identifiers jump,
-/// because the client may hold some from a node that has lost its disk.
+/// Replaces this node's exchanges with those from a later connection on another node. The packet identifiers skip
+/// ahead, because the client may hold some from a node that lost its disk.
 pub(crate) fn adopt(plane: &Plane, replication: &Replication, state: &mut SessionState) {
     let own_orphans = orphans(state);
     if let Some(later) = state.replica.as_mut().and_then(|replica| replica.exchanges.adopt_later()) {
         replace(state, &later);
     }
-    // The term counts, because a node on an old image has the same knowledge as in its last process.
+    // Include the term, because a node restored from an old image has the same state as its previous process.
     let view = replication.view();
     let term = view.get(view.own).map_or(0, |own| own.term);
     let stride = PACKET_ID_STRIDE + ((view.own.0 ^ term) % PACKET_ID_SPREAD) as u16;
     let machine = &mut state.active.machine;
     machine.set_last_packet_id(machine.last_packet_id().wrapping_add(stride));
     release_done(plane, state, &[]);
-    take_orphans(plane, state, own_orphans);
+    adopt_orphans(plane, state, own_orphans);
 }
 
 fn replace(state: &mut SessionState, later: &Exchanges) {
@@ -110,7 +109,8 @@ fn replace(state: &mut SessionState, later: &Exchanges) {
         state.active.machine.restore_released(packet_id, order);
         entries.push((by_packet_id(OUTBOUND, packet_id), order.to_le_bytes().into()));
     }
-    for (id, fingerprint) in later.received.iter().filter_map(|one| Some((packet_id(one.packet_id)?, one.fingerprint)))
+    for (id, fingerprint) in
+        later.received.iter().filter_map(|publish| Some((packet_id(publish.packet_id)?, publish.fingerprint)))
     {
         state.active.machine.restore_received(id, fingerprint);
         entries.push((by_packet_id(INBOUND, id), fingerprint.into_iter().flat_map(u32::to_le_bytes).collect()));
@@ -134,10 +134,10 @@ fn clear(state: &mut SessionState) {
     state.active.machine.clear();
 }
 
-/// Returns the open packet identifiers of a former leader. Forgets the exchanges once a later leader has settled
-/// them.
+/// Returns a former leader's open packet identifiers. Discards the exchanges once a later leader has settled them.
 pub(crate) fn orphans(state: &mut SessionState) -> Vec<u32> {
-    let is_former = state.replica.as_ref().is_some_and(|one| !one.ownership.is_leader() || one.exchanges.has_later());
+    let is_former =
+        state.replica.as_ref().is_some_and(|replica| !replica.ownership.is_leader() || replica.exchanges.has_later());
     if !is_former || state.is_connected() {
         return Vec::new();
     }
@@ -157,22 +157,23 @@ pub(crate) fn offer_orphans(replication: &Replication, state: &mut SessionState)
     }
 }
 
-/// Settles the orphans of a former leader, after the end of a move. Does nothing unless the client was here last.
-pub(crate) fn take_orphans(plane: &Plane, state: &mut SessionState, orphans: Vec<u32>) {
+/// Settles a former leader's orphans once a move has finished. Does nothing unless the client last connected here.
+pub(crate) fn adopt_orphans(plane: &Plane, state: &mut SessionState, orphans: Vec<u32>) {
     let Some(replica) = &mut state.replica else { return };
     replica.exchanges.add_orphans(orphans);
     if replica.ownership.moving().is_none() {
         let owed = replica.exchanges.settle_orphans(replica.ownership.is_leader());
-        let ids = free_among(state, owed);
+        let ids = unused_packet_ids(state, owed);
         release(plane, state, &ids);
     }
 }
 
-/// Continues the exchanges whose messages are done at another node. `removed` has their positions, ascending.
+/// Continues the exchanges whose messages were completed on another node. `removed` holds their positions in ascending
+/// order.
 pub(super) fn release_done(plane: &Plane, state: &mut SessionState, removed: &[u64]) {
     let Some(replica) = &mut state.replica else { return };
     let owed = replica.exchanges.take_done(&replica.messages);
-    let mut ids = free_among(state, owed);
+    let mut ids = unused_packet_ids(state, owed);
     if !removed.is_empty() {
         let sent = state.active.machine.unacknowledged().filter(|(_, qos, _)| *qos == QoS::ExactlyOnce);
         ids.extend(sent.filter(|(.., position)| removed.binary_search(&position.0).is_ok()).map(|(id, ..)| id));
@@ -180,23 +181,23 @@ pub(super) fn release_done(plane: &Plane, state: &mut SessionState, removed: &[u
     release(plane, state, &ids);
 }
 
-/// Takes up the exchanges that an earlier process of this node has told a follower, and that its disk lacks. The
-/// disk may be an older image. After a crash, this repeats at most some PUBREL packets.
+/// Recovers exchanges that an earlier process on this node reported to a follower, but that are missing from its disk,
+/// which may be an older image. After a crash, this at worst resends some PUBREL packets.
 fn recover_exchanges(plane: &Plane, state: &mut SessionState, told: &Exchanges) {
     let open = list_open(state, false);
     let Some(replica) = &mut state.replica else { return };
     replica.exchanges.recover(&open, told);
-    let ids = free_among(state, told.released.iter().copied());
+    let ids = unused_packet_ids(state, told.released.iter().copied());
     release(plane, state, &ids);
     release_done(plane, state, &[]);
 }
 
 /// Returns the packet identifiers that no local exchange uses.
-fn free_among(state: &SessionState, numbers: impl IntoIterator<Item = u32>) -> Vec<PacketId> {
+fn unused_packet_ids(state: &SessionState, numbers: impl IntoIterator<Item = u32>) -> Vec<PacketId> {
     numbers.into_iter().filter_map(packet_id).filter(|id| state.active.machine.is_free(*id)).collect()
 }
 
-/// Sends PUBRELs once the store and the followers know of them.
+/// Sends PUBRELs once the store and the followers have recorded them.
 fn release(plane: &Plane, state: &mut SessionState, ids: &[PacketId]) {
     let Some(replica) = state.replica.as_mut().filter(|_| !ids.is_empty()) else { return };
     replica.exchanges.handle_exactly_once();

@@ -1,4 +1,4 @@
-//! Service of another node's request for messages of a session: one page at a time, from memory or from the store.
+//! Serves another node's request for a session's messages, one page at a time, from memory or from the store.
 
 use std::{sync::Arc, task::Waker};
 
@@ -8,7 +8,7 @@ use primer::{
         cluster::{
             NodeId,
             session::{
-                MessageId, MessageIdSet, Purpose,
+                MessageId, MessageIdSet, ReportPurpose,
                 wire::{Addressee, Addressees, Notice},
             },
         },
@@ -28,15 +28,15 @@ use crate::{
     session::{SessionState, SharedSession, delivery::Queued, hub::Hub},
 };
 
-/// Place of a requested message.
-enum Source {
-    /// Message and note.
+/// Where a requested message is held.
+enum FetchSource {
+    /// The message and its note.
     Memory(Message, Vec<u8>),
-    /// Queue in the store, and the message in it.
+    /// The stored queue and the message's stub.
     Store(QueueId, Stub),
 }
 
-/// Sends the oldest of the wanted messages, and then the report that ends the page.
+/// Sends the oldest of the requested messages, followed by the report that ends the page.
 pub(crate) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId, wanted: MessageIdSet) {
     let (Some(cluster), Ok(_permit)) = (hub.plane.node.cluster(), hub.replication.fetches.acquire().await) else {
         return;
@@ -47,23 +47,25 @@ pub(crate) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
         if page.is_some() {
             break;
         }
-        // A message whose commit has failed is left out.
+        // A message whose commit failed is skipped.
         let _ = tokio::join!(hub.plane.node.sync(), tokio::time::sleep(REPLICA_TICK));
     }
     let messages = read(&hub, &session, page.unwrap_or_default()).await;
     let bytes = messages.iter().map(|fetched| fetched.message.len()).sum();
     while let Some(room) = hub.replication.await_links() {
-        // Room on a link is never refused.
+        // Waiting for link capacity cannot fail.
         let _ = room.wait().await;
     }
     let report = {
         let mut state = session.lock();
-        let Some(report) = state.replica.as_ref().map(|one| one.messages.report(Purpose::Fetched)) else { return };
+        let Some(report) = state.replica.as_ref().map(|replica| replica.messages.report(ReportPurpose::Fetched)) else {
+            return;
+        };
         replicas::encode(&hub.plane, &mut state, &report)
     };
     let mut wakers = Vec::new();
     let mut last = None;
-    for Fetched { message_id: MessageId { writer, number }, message, note, user } in messages {
+    for FetchedMessage { message_id: MessageId { writer, number }, message, note, user } in messages {
         let client_id = report.client_id.clone();
         let epoch = report.epoch;
         let all = vec![Addressee { client_id, epoch, writer, number, note, ..Addressee::default() }];
@@ -76,7 +78,7 @@ pub(crate) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
     }
     hub.replication.charge_links(bytes);
     wakers.into_iter().for_each(Waker::wake);
-    // The next page is requested once this page is stored, which leaves the link and the disk to publishers in between.
+    // The next page is requested only once this one is stored, which frees the link and disk for publishers in between.
     if let Some(last) = last {
         // The report shows the peer which messages have not arrived.
         let _ = last.wait().await;
@@ -85,21 +87,22 @@ pub(crate) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
     let _ = cluster.send_notice(to, Notice { reports: vec![report], ..Notice::default() });
 }
 
-/// Message that is ready to be sent to the node that has asked for it.
-struct Fetched {
+/// A message that is ready to send to the requesting node.
+struct FetchedMessage {
     message_id: MessageId,
     message: Message,
     note: Vec<u8>,
-    /// User name of the publisher; empty if it is unknown.
+    /// The publisher's username, or empty if unknown.
     user: String,
 }
 
-/// Returns the oldest wanted messages; `None` if the first of them is still on its way to the disk.
-fn next_page(state: &SessionState, wanted: &MessageIdSet) -> Option<Vec<(MessageId, Source)>> {
+/// Returns the oldest requested messages, or `None` if the first one hasn't reached the disk yet.
+fn next_page(state: &SessionState, wanted: &MessageIdSet) -> Option<Vec<(MessageId, FetchSource)>> {
     let mut page = Vec::new();
     let mut bytes = 0;
     for (position, message_id) in state.replica.iter().flat_map(|replica| replica.messages.find(wanted)) {
-        let stored = || Some(Source::Store(state.durable.as_ref()?.queue, state.active.stub_at(Position(position))?));
+        let stored =
+            || Some(FetchSource::Store(state.durable.as_ref()?.queue, state.active.stub_at(Position(position))?));
         let (source, cost) = match state.active.queue.peek(Position(position)) {
             Some(Left::Item(Queued {
                 message: Some(message), qos, retain, was_retained, ids, share, cost, ..
@@ -107,7 +110,7 @@ fn next_page(state: &SessionState, wanted: &MessageIdSet) -> Option<Vec<(Message
                 let mut note = Vec::new();
                 schema::note(&mut note, *qos, *retain, ids.as_slice(), share.as_deref());
                 schema::set_was_retained(&mut note, *was_retained);
-                (Some(Source::Memory(message.clone(), note)), *cost)
+                (Some(FetchSource::Memory(message.clone(), note)), *cost)
             }
             Some(Left::Item(item)) if !item.is_withdrawn() => (stored(), item.cost),
             Some(Left::Stub(stub)) => (stored(), stub.cost),
@@ -123,11 +126,11 @@ fn next_page(state: &SessionState, wanted: &MessageIdSet) -> Option<Vec<(Message
     Some(page)
 }
 
-/// Returns the messages of a page with their notes. Drops messages whose records are damaged.
-async fn read(hub: &Hub, session: &SharedSession, page: Vec<(MessageId, Source)>) -> Vec<Fetched> {
-    let want = |(_, source): &(MessageId, Source)| match source {
-        Source::Store(queue, stub) => Some(primer::internal::storage::want(*queue, stub)),
-        Source::Memory(..) => None,
+/// Returns a page's messages with their notes. Drops messages whose records are corrupt.
+async fn read(hub: &Hub, session: &SharedSession, page: Vec<(MessageId, FetchSource)>) -> Vec<FetchedMessage> {
+    let want = |(_, source): &(MessageId, FetchSource)| match source {
+        FetchSource::Store(queue, stub) => Some(primer::internal::storage::want(*queue, stub)),
+        FetchSource::Memory(..) => None,
     };
     let wants = page.iter().filter_map(want).collect::<Vec<_>>();
     let mut loaded = Vec::new();
@@ -140,15 +143,22 @@ async fn read(hub: &Hub, session: &SharedSession, page: Vec<(MessageId, Source)>
     let mut messages = Vec::new();
     for (message_id, source) in page {
         match source {
-            Source::Memory(message, note) => messages.push(Fetched { message_id, message, note, user: String::new() }),
-            Source::Store(_, stub) => {
+            FetchSource::Memory(message, note) => {
+                messages.push(FetchedMessage { message_id, message, note, user: String::new() });
+            }
+            FetchSource::Store(_, stub) => {
                 let Position(position) = stub.position;
                 let Some(Loaded { message, is_unreadable: false, .. }) = loaded.next() else { break };
-                match message.and_then(|one| {
-                    let message = schema::loaded_message(hub.plane.storage()?, &stub, &one)?;
-                    Some(Fetched { message_id, message, note: one.note, user: String::from_utf8(one.user).ok()? })
+                match message.and_then(|record| {
+                    let message = schema::loaded_message(hub.plane.storage()?, &stub, &record)?;
+                    Some(FetchedMessage {
+                        message_id,
+                        message,
+                        note: record.note,
+                        user: String::from_utf8(record.user).ok()?,
+                    })
                 }) {
-                    // Only the record tells that a stored message has expired.
+                    // A stored message's expiry is only known once its record is loaded.
                     Some(fetched) if fetched.message.expires_at_ms() < hub.plane.clock.now_ms() => {
                         let mut state = session.lock();
                         state.active.queue.evict(&(position..position + 1).into(), &RangeSet::new());

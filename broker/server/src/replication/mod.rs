@@ -1,8 +1,9 @@
-//! Replica of a persistent session at one node (docs/design/replication.md#sessions). Publishes nothing.
+//! Maintains this node's replicas of persistent sessions (docs/design/replication.md#sessions). This module publishes
+//! nothing.
 //!
-//! Every node knows each session and its subscriptions from `rows`. `replicas` and `exchanges` apply the reports of
-//! other nodes to a session, and `fetches` serves their requests for messages. `publish::copies` sends each new message
-//! to its holders, and `cluster` runs the tasks.
+//! Every node learns about each session and its subscriptions from `rows`. `replicas` and `exchanges` apply other
+//! nodes' reports to a session, and `fetches` serves their requests for messages. `publish::copies` sends each new
+//! message to its holders, and `cluster` runs the tasks.
 
 pub(crate) mod event_order;
 pub(crate) mod exchanges;

@@ -1,8 +1,8 @@
-//! Upkeep of a replicated session: keeps its queue and its store in line with its replica.
+//! Keeps a replicated session's queue and stored state in sync with its replica.
 //!
-//! A node that holds no copy of a session has a *stub*: it only numbers the messages of its publishers, and sends them
-//! to the holders. The node stores the session only once it has something to store. A former holder [retires](retire),
-//! and is then like a node that has never held the session.
+//! A node that holds no copy of a session has a *stub*, which only numbers its publishers' messages and sends them to
+//! the holders. The node doesn't store the session until it has something to store. A former holder [retires](retire),
+//! and then behaves as if it had never held the session.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use primer::{
         cluster::{
             Confirmation, NodeId,
             session::{
-                FetchMode, MessageId, MessageIdSet, Purpose, Report, SessionReplica,
+                FetchMode, MessageId, MessageIdSet, Report, ReportPurpose, SessionReplica,
                 admission::DiskHealth,
                 claim, new_writer,
-                ownership::{Moving, Ownership},
+                ownership::{MoveStage, Ownership},
                 wire::{Notice, SessionReport},
             },
         },
@@ -36,17 +36,16 @@ use crate::{
         SessionState,
         delivery::Queued,
         hub::{Hub, Plane},
-        registry::Registry,
+        registry::SessionRegistry,
         replication_state::Replication,
         state::{
-            durable::{Durable, disk_health},
+            durable::{DurableSession, disk_health},
             replica::{ReplicaState, store_done},
         },
     },
 };
 
-/// Makes the session a replica whose leader is the local node. `message_id_of` returns the stored message ID of a
-/// position.
+/// Turns the session into a replica led by this node. `message_id_of` returns the stored message ID for a position.
 pub(crate) fn replicate(
     plane: &Plane,
     state: &mut SessionState,
@@ -64,7 +63,7 @@ pub(crate) fn replicate(
     });
     let first = |position: u64| MessageId { writer: note.first_writer, number: position + 1 };
     if is_new && !state.active.queue.is_empty() {
-        // Other nodes would search for the messages that were delivered before.
+        // Otherwise, other nodes would search for the messages that were already delivered.
         done.insert_run(first(0), state.active.queue.next_position().0);
         state.active.queue.positions().for_each(|position| done.remove(first(position.0)));
         if let Some(durable) = &mut state.durable {
@@ -85,13 +84,13 @@ pub(crate) fn replicate(
     store_note(state);
 }
 
-/// Gives a replica its place in the store, unless it has one. Until then, a start finds the session in its rows.
-pub(crate) fn ensure_stored(plane: &Plane, registry: &Registry, state: &mut SessionState) {
+/// Adds a replica to the store if it isn't there yet. Until then, the session is recovered from its rows at startup.
+pub(crate) fn ensure_stored(plane: &Plane, registry: &SessionRegistry, state: &mut SessionState) {
     let Some(replica) = state.replica.as_ref().filter(|_| state.durable.is_none()) else { return };
     let (Some(storage), Some(cluster)) = (plane.storage(), plane.node.cluster()) else { return };
     let Some(session) = registry.get(&state.client_id) else { return };
     let absent_ms = replica.ownership.absent_ms(plane.clock.now_ms());
-    let mut durable = Durable::define(storage, &session);
+    let mut durable = DurableSession::define(storage, &session);
     for whole in state.subscriptions.filters().all() {
         let row = cluster.session_row(&schema::subscription_key(&state.client_id, &whole)).and_then(|(row, _)| row);
         if let Some(subscription) = row.as_ref().and_then(|row| row.get(size_of::<u64>()..)) {
@@ -103,13 +102,13 @@ pub(crate) fn ensure_stored(plane: &Plane, registry: &Registry, state: &mut Sess
     state.store_terms(plane, absent_ms);
 }
 
-/// Chooses the holders anew if the view or the leader has changed.
+/// Reselects the holders if the view or the leader has changed.
 pub(crate) fn place(hub: &Hub, state: &mut SessionState) {
     let Some(replica) = &mut state.replica else { return };
     if !replica.place(&hub.settings, &hub.replication, &state.client_id) {
         return;
     }
-    // A node that starts, or is cut off, is the holder of all sessions for a moment. That is not worth a write.
+    // A node that is starting or partitioned briefly holds every session. That isn't worth a write.
     let membership = hub.replication.membership();
     let is_for_a_moment = membership.is_starting(hub.plane.clock.now_ms()) || membership.lacks_brokers();
     if replica.ownership.is_leader() || replica.is_holder() && !is_for_a_moment {
@@ -119,18 +118,18 @@ pub(crate) fn place(hub: &Hub, state: &mut SessionState) {
     state.schedule(&hub.replication);
 }
 
-/// Adds the epoch and the claim of the last connection to the changes for the store.
+/// Adds the epoch and the last connection's claim to the pending store changes.
 pub(crate) fn store_note(state: &mut SessionState) {
     if let (Some(durable), Some(replica)) = (&mut state.durable, &state.replica) {
         durable.put(schema::REPLICA.into(), replica.note.to_bytes());
     }
 }
 
-/// Merges the report of another node.
+/// Merges a report from another node.
 pub(crate) fn merge(hub: &Hub, state: &mut SessionState, from: NodeId, report: &Report) {
     place(hub, state);
     if report.done.run_count() > SCATTERED_RUNS_MIN {
-        // Expired messages leave in one pass, and not one by one from the middle of the queue.
+        // Remove expired messages in one pass, rather than one by one from the middle of the queue.
         state.active.queue.expire(hub.plane.clock.now_ms());
         state.count_dropped(hub);
     }
@@ -146,14 +145,16 @@ pub(crate) fn merge(hub: &Hub, state: &mut SessionState, from: NodeId, report: &
     exchanges::release_done(&hub.plane, state, &removed);
 }
 
-/// Lets the replica act. Returns the reports for other nodes.
+/// Polls the replica. Returns its reports for other nodes.
 pub(crate) fn poll(hub: &Hub, state: &mut SessionState) -> Vec<(NodeId, SessionReport)> {
     place(hub, state);
     // On such a disk, a copy may evict a message that has no other copy. Only a connected client is worth that risk.
     let is_short_of_space = hub.plane.storage().is_some_and(|storage| storage.is_above(COPIES_DISK_PERCENT));
     let is_disk_failing = disk_health(&hub.plane, state.durable.as_deref()) != DiskHealth::Sound;
     let is_offline = state.is_free();
-    let Some(replica) = state.replica.as_mut().filter(|one| one.ownership.moving() != Some(Moving::Claiming)) else {
+    let Some(replica) =
+        state.replica.as_mut().filter(|replica| replica.ownership.moving() != Some(MoveStage::Claiming))
+    else {
         return Vec::new();
     };
     let was_catching_up = replica.messages.is_catching_up();
@@ -166,18 +167,19 @@ pub(crate) fn poll(hub: &Hub, state: &mut SessionState) -> Vec<(NodeId, SessionR
     replica.messages.set_fetch_mode(fetch_mode);
     let reports = replica.messages.poll(hub.plane.clock.now_ms(), &hub.replication.view());
     let has_caught_up = was_catching_up && !replica.messages.is_catching_up();
-    // Messages that came and went without a write do not justify one now.
-    let must_write = state.durable.as_mut().is_some_and(|durable| durable.take_has_stored_gone());
+    // Messages that were completed without ever being written don't justify a write now.
+    let must_write = state.durable.as_mut().is_some_and(|durable| durable.take_has_stored_removal());
     replica.store_done(state.durable.as_deref_mut(), must_write);
     replica.store_gaps(state.durable.as_deref_mut());
-    // Share groups promise no order (MQTT 5.0, 4.6), so their jobs do not wait for the return of a silent node.
+    // Share groups don't guarantee order (MQTT 5.0, 4.6), so their jobs needn't wait for an unresponsive node to
+    // return.
     let has_filter = |is_shared| state.subscriptions.filters().any(|filter| filter.starts_with(SHARE) == is_shared);
     let may_fetch = matches!(fetch_mode, FetchMode::Eager | FetchMode::Paced);
     if has_caught_up && may_fetch && has_filter(true) && !has_filter(false) {
         replica.messages.stop_waiting();
     }
     if has_caught_up || replica.messages.held_back() > 0 {
-        // A connection that is about to sleep looks at its output, and not at the queue.
+        // A connection that is about to sleep checks its output, not the queue.
         state.pump(hub, hub.plane.clock.now_ms());
         state.attachment.wake();
     }
@@ -187,25 +189,26 @@ pub(crate) fn poll(hub: &Hub, state: &mut SessionState) -> Vec<(NodeId, SessionR
     reports.into_iter().map(|(node, report)| (node, encode(&hub.plane, state, &report))).collect()
 }
 
-/// Returns a report with the name and the exchanges of the session.
+/// Encodes a report, adding the session's client ID and exchanges.
 pub(super) fn encode(plane: &Plane, state: &mut SessionState, report: &Report) -> SessionReport {
-    let open = exchanges::report(plane, state, matches!(report.purpose, Purpose::Answer(_) | Purpose::Offer));
-    SessionReport::new(&state.client_id, state.replica.as_ref().map_or(0, |one| one.note.epoch), report, open)
+    let open =
+        exchanges::report(plane, state, matches!(report.purpose, ReportPurpose::Answer(_) | ReportPurpose::Offer));
+    SessionReport::new(&state.client_id, state.replica.as_ref().map_or(0, |replica| replica.note.epoch), report, open)
 }
 
-/// Returns the confirmation that the present output has to wait for.
+/// Returns the confirmation that the current output must wait for.
 #[inline]
 pub(crate) fn take_gate(hub: &Hub, state: &mut SessionState) -> Option<Arc<Confirmation>> {
     if state.replica.is_some() {
-        tell_exchanges(hub, state);
+        replicate_exchanges(hub, state);
     }
     state.attachment.connected_mut()?.gate.take()
 }
 
-/// Sends changed exchanges at QoS 2 to the followers.
+/// Sends changed QoS 2 exchanges to the followers.
 #[cold]
-fn tell_exchanges(hub: &Hub, state: &mut SessionState) {
-    if state.replica.as_ref().is_none_or(|one| !one.exchanges.is_telling())
+fn replicate_exchanges(hub: &Hub, state: &mut SessionState) {
+    if state.replica.as_ref().is_none_or(|replica| !replica.exchanges.is_replicating_exchanges())
         && state.active.machine.received().next().is_none()
     {
         return;
@@ -213,7 +216,7 @@ fn tell_exchanges(hub: &Hub, state: &mut SessionState) {
     place(hub, state);
     let open = exchanges::list_open(state, false);
     let (Some(replica), Some(cluster)) = (&mut state.replica, hub.plane.node.cluster()) else { return };
-    if !replica.exchanges.note_told(open) {
+    if !replica.exchanges.record_reported(open) {
         return;
     }
     for (node, report) in replica.messages.progress(&hub.replication.view()) {
@@ -222,10 +225,10 @@ fn tell_exchanges(hub: &Hub, state: &mut SessionState) {
     }
 }
 
-/// Makes a former holder a stub, in [two calls](ReplicaState::retire).
+/// Turns a former holder into a stub, which takes [two calls](ReplicaState::retire).
 ///
-/// While a member is away, the node keeps everything: that member may hold messages that only this node knows to be
-/// done, and the node may have to stand in again.
+/// While any member is unreachable, the node keeps everything. That member may hold messages that only this node knows
+/// are complete, and this node may have to stand in again.
 pub(crate) fn retire(plane: &Plane, replication: &Replication, state: &mut SessionState) {
     let is_whole = || plane.node.cluster().is_some_and(primer::internal::cluster::Cluster::is_whole);
     if !state.is_unused() || state.is_stub() || !is_whole() || !exchanges::orphans(state).is_empty() {
@@ -243,26 +246,26 @@ pub(crate) fn retire(plane: &Plane, replication: &Replication, state: &mut Sessi
     state.account(plane);
 }
 
-/// Ends the connection, because the client has connected to another node. After a partition that may be long ago,
-/// and the will would declare a connected client dead.
-pub(crate) fn yield_to_later(hub: &Hub, state: &mut SessionState) {
+/// Closes the connection because the client has connected to another node. After a partition, that may have happened
+/// long ago, and the will would then declare a connected client dead.
+pub(crate) fn yield_to_newer_connection(hub: &Hub, state: &mut SessionState) {
     let is_new = state.attachment.close_reason() != Some(ReasonCode::SESSION_TAKEN_OVER);
     state.attachment.force_close(ReasonCode::SESSION_TAKEN_OVER);
     let now_ms = hub.plane.clock.now_ms();
-    hub.replication.note_yield(now_ms);
+    hub.replication.record_yield(now_ms);
     if hub.replication.membership().is_healing(now_ms) {
         state.cancel_will(&hub.replication);
         if is_new {
             hub.stats.counters.conflicts.add(1);
-            hub.replication.note_conflict(serde_json::json!({"client": &*state.client_id, "kept": "other side"}));
+            hub.replication.record_conflict(serde_json::json!({"client": &*state.client_id, "kept": "other side"}));
         }
     }
     state.attachment.wake();
 }
 
-/// Returns true if an expired session has to stay, because its client may be connected on the other side of a cut.
-/// That client would miss the messages that this side has acknowledged. A session also stays while a
-/// CONNECT waits for its move.
+/// Returns true if an expired session must be kept because its client may be connected on the other side of a
+/// partition. That client would otherwise miss messages that this side has acknowledged. A session is also kept while a
+/// CONNECT is waiting for it to move.
 pub(crate) fn outlives_expiry(plane: &Plane, replication: &Replication, state: &SessionState, now_ms: u64) -> bool {
     let Some(replica) = &state.replica else { return false };
     if replica.ownership.moving().is_some() {
@@ -271,7 +274,7 @@ pub(crate) fn outlives_expiry(plane: &Plane, replication: &Replication, state: &
     let membership = replication.membership();
     let is_adopted = state.claim.as_deref().is_some_and(|last| !claim::is_by(*last, replica.ownership.own()));
     let is_in_doubt = membership.may_miss_clients(now_ms) || is_adopted && membership.awaits_waking_nodes(now_ms);
-    // The client is more likely gone, so its session must not make the node refuse or delay the messages of others.
+    // The client is most likely gone, so its session must not cause other clients' messages to be rejected or delayed.
     let is_in_the_way = || {
         let bounds = state.active.queue.bounds();
         let is_half_full =

@@ -1,4 +1,4 @@
-//! Rows about sessions, in the replicated table.
+//! Session rows in the replicated table.
 //!
 //! ```text
 //! client identifier               `SessionRow`
@@ -24,22 +24,22 @@ use crate::{
     session::{SessionState, SharedSession, hub::Hub},
 };
 
-/// Locked rows.
-pub(crate) struct Rows<'h> {
+/// A guard that holds the lock on the session rows.
+pub(crate) struct SessionRows<'h> {
     pub(crate) hub: &'h Hub,
     pub(crate) cluster: &'h Cluster,
     pub(crate) own: NodeId,
     _order: ReentrantMutexGuard<'h, ()>,
 }
 
-impl<'h> Rows<'h> {
-    /// Locks the rows; `None` without a cluster.
+impl<'h> SessionRows<'h> {
+    /// Locks the rows. Returns `None` outside a cluster.
     pub(crate) fn lock(hub: &'h Hub) -> Option<Self> {
         let cluster = hub.plane.node.cluster().filter(|cluster| hub.replication.is_on() && !cluster.has_ended())?;
         Some(Self { hub, cluster, own: cluster.node(), _order: hub.replication.order.lock() })
     }
 
-    /// Returns the row of a session with its stamp; `None` in place of the row after the end of the session.
+    /// Returns a session's row and its stamp. The row is `None` if the session has ended.
     pub(crate) fn session(&self, client_id: &str) -> Option<(Option<SessionRow>, Stamp)> {
         let (value, stamp) = self.cluster.session_row(client_id)?;
         Some((value.and_then(|value| SessionRow::decode(&*value).ok()), stamp))
@@ -48,11 +48,11 @@ impl<'h> Rows<'h> {
     /// Returns true if a client with a row is connected to another node.
     pub(crate) fn is_connected_elsewhere(&self, client_id: &str) -> bool {
         let Some((Some(row), stamp)) = self.session(client_id) else { return false };
-        row.is_connected && row.leader != self.own.0 && !self.keeps_will(client_id, stamp)
+        row.is_connected && row.leader != self.own.0 && !self.is_publishing_will(client_id, stamp)
     }
 
-    /// Returns true if the local node is publishing the will of a row, and revises the row once that is confirmed.
-    pub(crate) fn keeps_will(&self, client_id: &str, stamp: Stamp) -> bool {
+    /// Returns true if this node is publishing a row's will, and will revise the row once that is confirmed.
+    pub(crate) fn is_publishing_will(&self, client_id: &str, stamp: Stamp) -> bool {
         self.hub.replication.kept_wills.lock().contains(client_id, stamp)
             || self.hub.waiting_wills.has_row(client_id, stamp)
     }
@@ -61,14 +61,14 @@ impl<'h> Rows<'h> {
         self.cluster.put_session_row(key, value, stamp);
     }
 
-    /// Changes or deletes a row without a new claim. `read` is the stamp on which the caller has decided. A claim of
-    /// another node can arrive at any moment, even under this lock, and must win.
+    /// Changes or deletes a row without making a new claim. `read` is the stamp that the caller based its decision on.
+    /// Another node's claim can arrive at any moment, even under this lock, and must win.
     pub(crate) fn revise(&self, key: &str, value: Option<&[u8]>, read: Stamp) {
         self.write(key, value, claim::revise(read, self.own));
     }
 
-    /// Returns the encoded row of a session whose leader is this node; `None` if other nodes need not know the session.
-    pub(crate) fn row_of(&self, state: &SessionState) -> Option<Vec<u8>> {
+    /// Returns the encoded row for a session led by this node, or `None` if other nodes don't need to know about it.
+    pub(crate) fn encode_session_row(&self, state: &SessionState) -> Option<Vec<u8>> {
         let now_ms = self.hub.plane.clock.now_ms();
         let row = || SessionRow {
             leader: self.own.0,
@@ -86,8 +86,8 @@ impl<'h> Rows<'h> {
 
     /// Returns the stamp if the row belongs to the last connection known here, and names this node as the leader.
     ///
-    /// Only the leader of the present claim may report the end of a connection or a session. A former leader would
-    /// otherwise revise the row of a later connection, and its revision would win.
+    /// Only the leader for the current claim may report that a connection or session has ended. Otherwise a former
+    /// leader could revise a later connection's row, and its revision would win.
     fn own_stamp(&self, session: &SharedSession) -> Option<Stamp> {
         let (row, stamp) = self.session(&session.client_id)?;
         let is_own = row.is_some_and(|row| row.leader == self.own.0)
@@ -98,22 +98,24 @@ impl<'h> Rows<'h> {
         is_own.then_some(stamp)
     }
 
-    /// Tells all nodes that the connection has ended, or that the will is gone.
+    /// Notifies all nodes that the connection has ended or the will is gone.
     pub(crate) fn update(&self, session: &SharedSession) {
         self.share_positions(session);
-        if let Some(stamp) = self.own_stamp(session).filter(|stamp| !self.keeps_will(&session.client_id, *stamp)) {
+        if let Some(stamp) =
+            self.own_stamp(session).filter(|stamp| !self.is_publishing_will(&session.client_id, *stamp))
+        {
             let state = session.lock();
             // After a power failure, this node knows no more about the client than a successor does. It must not
             // override an expiry or a deletion that it has not heard of yet.
             let is_guess = is_presumed(&state) && self.hub.replication.lost_before_start().is_empty();
             let revision = if is_guess { claim::presume(stamp) } else { claim::revise(stamp, self.own) };
             if !state.has_ended() {
-                self.write(&session.client_id, self.row_of(&state).as_deref(), revision);
+                self.write(&session.client_id, self.encode_session_row(&state).as_deref(), revision);
             }
         }
     }
 
-    /// Tells all nodes that a session has expired although it is still kept, unless its row already says so.
+    /// Notifies all nodes that a session has expired even though it is still kept, unless its row already says so.
     ///
     /// Rows have no timestamp, so a node that receives one late would otherwise restart the expiry interval.
     pub(crate) fn report_expiry(&self, session: &SharedSession) {
@@ -124,7 +126,7 @@ impl<'h> Rows<'h> {
         }
     }
 
-    /// Tells all nodes about the positions of a session in logs.
+    /// Sends a session's log positions to all nodes.
     pub(crate) fn share_positions(&self, session: &SharedSession) {
         let mut state = session.lock();
         let (Some(epoch), Some(consuming)) =
@@ -152,19 +154,19 @@ impl<'h> Rows<'h> {
         }
     }
 
-    /// Tells all nodes that a session has ended.
+    /// Notifies all nodes that a session has ended.
     ///
     /// The deletions are revisions. A concurrent CONNECT or SUBSCRIBE with a later claim beats them, and `reconcile`
     /// can tell them from an UNSUBSCRIBE, which is a claim.
     pub(crate) fn end(&self, session: &SharedSession) {
         let client_id = &*session.client_id;
         let Some(stamp) = self.own_stamp(session) else { return };
-        if !self.keeps_will(client_id, stamp) {
+        if !self.is_publishing_will(client_id, stamp) {
             self.revise(client_id, None, stamp);
         } else if let Some((Some(row), _)) = self.session(client_id)
             && row.is_persistent
         {
-            // Only the will is left, as of a session that ends with its connection.
+            // Keep only the will, as for a session that ends with its connection.
             let will_only = SessionRow { is_persistent: false, is_connected: true, ..row };
             self.revise(client_id, Some(&will_only.encode_to_vec()), stamp);
         }
@@ -173,8 +175,8 @@ impl<'h> Rows<'h> {
         }
     }
 
-    /// Tells all nodes about changed subscriptions of a replicated session, each with its stored value; `None` after an
-    /// UNSUBSCRIBE. Returns the confirmation that the client waits for.
+    /// Notifies all nodes of a replicated session's changed subscriptions, each with its stored value, or `None` after
+    /// an UNSUBSCRIBE. Returns the confirmation that the client waits for.
     pub(crate) fn subscribe<'f>(
         &self,
         session: &SharedSession,
@@ -200,8 +202,8 @@ impl<'h> Rows<'h> {
         ownership::must_record(self.cluster.stamp(), value, row, || self.cluster.is_whole())
     }
 
-    /// Returns a confirmation that is complete once all steady nodes have carried out these rows, and have received all
-    /// earlier routes and messages of the local node.
+    /// Returns a confirmation that completes once all steady nodes have applied these rows and received all of this
+    /// node's earlier routes and messages.
     pub(crate) fn barrier(&self, keys: impl IntoIterator<Item = String>) -> Option<Arc<Confirmation>> {
         let urgent = |key: String| {
             let (value, stamp) = self.cluster.session_row(&key)?;

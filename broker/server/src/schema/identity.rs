@@ -1,5 +1,5 @@
-//! The identity of a client in the store, between nodes and in a dump. Its rights are checked after its connection has
-//! ended.
+//! The serialized form of a client's identity, used in the store, between nodes and in dumps. It allows permission
+//! checks after the client has disconnected.
 
 use std::{net::IpAddr, ops::Not, sync::Arc};
 
@@ -8,41 +8,41 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::access::{Credential, Grant, Identity, SecretRef, Verification};
 
-/// An [`Identity`] without its secret and its port.
+/// An [`Identity`] without its secret and port.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct IdentityRecord {
     /// Client identifier.
     #[prost(string, tag = "1")]
     pub client_id: String,
-    /// User name.
+    /// Username, if the client sent one.
     #[prost(string, optional, tag = "2")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// IP address.
     #[prost(string, tag = "3")]
     pub address: String,
-    /// True if the user name was verified.
+    /// True if the username was verified.
     #[prost(bool, tag = "4")]
     #[serde(default, skip_serializing_if = "Not::not")]
     pub is_proven: bool,
-    /// [`Identity::is_certified`].
+    /// See [`Identity::is_certified`].
     #[prost(bool, tag = "5")]
     #[serde(default, skip_serializing_if = "Not::not")]
     pub is_certified: bool,
-    /// [`Identity::is_local`].
+    /// See [`Identity::is_local`].
     #[prost(bool, tag = "6")]
     #[serde(default, skip_serializing_if = "Not::not")]
     pub is_local: bool,
-    /// [`Identity::is_operator`].
+    /// See [`Identity::is_operator`].
     #[prost(bool, tag = "7")]
     #[serde(default, skip_serializing_if = "Not::not")]
     pub is_operator: bool,
-    /// [`Identity::allow_anonymous`].
+    /// See [`Identity::allow_anonymous`].
     #[prost(bool, optional, tag = "8")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub allow_anonymous: Option<bool>,
-    /// JSON of the [`Grant`]. A dump has it as an object, and not as a text.
+    /// The [`Grant`] as JSON. In a dump it appears as an object rather than a string.
     #[prost(string, optional, tag = "9")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(serialize_with = "serialize_grant", deserialize_with = "deserialize_grant")]
@@ -54,7 +54,7 @@ pub struct IdentityRecord {
 }
 
 impl IdentityRecord {
-    /// Creates the record of an identity.
+    /// Creates a record from an identity.
     #[must_use]
     pub fn new(identity: &Identity) -> Self {
         Self {
@@ -71,13 +71,14 @@ impl IdentityRecord {
         }
     }
 
-    /// Decodes a record; `None` if the bytes or the address are invalid. Empty bytes have no address.
+    /// Decodes a record. Returns `None` if the bytes or the address are invalid, including for empty input, which has
+    /// no address.
     #[must_use]
     pub fn read(value: &[u8]) -> Option<Self> {
         Self::decode(value).ok().filter(|record| record.ip().is_some())
     }
 
-    /// Returns the identity, with the port 0; `None` if the address is invalid.
+    /// Converts the record to an identity with port 0. Returns `None` if the address is invalid.
     #[must_use]
     pub fn to_identity(&self) -> Option<Identity> {
         Some(Identity {
@@ -114,20 +115,20 @@ pub fn read_identity(value: &[u8]) -> Option<Identity> {
     IdentityRecord::decode(value).ok()?.to_identity()
 }
 
-/// Stored identity that cannot be decoded.
+/// The error for a stored identity that cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct DamagedIdentity;
+pub(crate) struct CorruptIdentity;
 
-/// Decodes the identity in whose name a stored message is published later. Empty bytes stand for a message that needs
-/// no rights.
+/// Decodes the identity on whose behalf a stored message will be published. Empty bytes mean the message needs no
+/// permission check.
 ///
 /// # Errors
-/// The message must not be published, because nobody can check its rights.
-pub(crate) fn read_publisher(value: &[u8]) -> Result<Option<Identity>, DamagedIdentity> {
+/// Fails if the identity is corrupt. The message must then not be published, because its permissions cannot be checked.
+pub(crate) fn read_publisher(value: &[u8]) -> Result<Option<Identity>, CorruptIdentity> {
     if value.is_empty() {
         return Ok(None);
     }
-    read_identity(value).map(Some).ok_or(DamagedIdentity)
+    read_identity(value).map(Some).ok_or(CorruptIdentity)
 }
 
 fn serialize_grant<S: Serializer>(json: &Option<String>, serializer: S) -> Result<S::Ok, S::Error> {
@@ -145,7 +146,7 @@ mod tests {
     use crate::access::Issuer;
 
     #[test]
-    fn identities_come_back_from_the_store_and_from_a_dump() {
+    fn identity_round_trips_through_store_and_dump() {
         let addresses = ["10.0.0.7:0", "[2001:db8::1]:0"];
         for (index, username) in [None, Some(""), Some("größe")].into_iter().enumerate() {
             for allow_anonymous in [None, Some(false), Some(true)] {
@@ -171,15 +172,15 @@ mod tests {
         }
     }
 
-    /// The row of a session without a known client has empty bytes in place of an identity.
+    /// A session with no known client has empty bytes in its row instead of an identity.
     #[test]
-    fn empty_bytes_are_no_identity() {
+    fn empty_bytes_decode_to_none() {
         assert_eq!(read_identity(&[]), None);
         assert_eq!(IdentityRecord::read(&[]), None);
     }
 
     #[test]
-    fn the_tags_stay() {
+    fn protobuf_tags_are_stable() {
         let bytes = b"\x0A\x01c\x12\x01u\x1A\x03::1\x20\x01\x28\x01\x30\x01\x38\x01\x40\x00";
         let record = IdentityRecord {
             client_id: "c".into(),

@@ -1,12 +1,11 @@
-//! Records of the broker in its store: names of queues, entries, notes and contents, byte for byte.
+//! The byte-level format of the broker's stored data: queue names, entries, notes and content.
 //!
-//! Public for tools that read or write a store while no broker runs, such as `primer-dump`. The format is versioned by
-//! the store (`docs/format.md`); the functions are not a stable interface.
+//! This module is public for tools that read or write a store offline, such as `primer-dump`. The format is versioned
+//! by the store (`docs/format.md`), but these functions are not a stable interface.
 //!
-//! An entry with several fields is a struct in the encoding of Protocol Buffers, whose readers skip unknown fields.
-//! Notes are packed by hand, because each message has one. Their numbers are little-endian, and the length of a text
-//! (u32) precedes the text, except in the last field. Steady milliseconds are those of
-//! `primer::internal::frontend::Clock`.
+//! Entries with several fields are encoded as Protocol Buffers, so readers skip unknown fields. Notes are packed by
+//! hand, because every message has one. Their numbers are little-endian, and strings are prefixed with a u32 length,
+//! except in the last field. Steady milliseconds are measured by `primer::internal::frontend::Clock`.
 //!
 //! ```text
 //! queue name   "s" client identifier    a session
@@ -63,43 +62,43 @@ use prost::Message as _;
 
 use crate::access::Identity;
 
-pub(crate) use self::identity::{DamagedIdentity, read_publisher};
+pub(crate) use self::identity::{CorruptIdentity, read_publisher};
 pub use self::{
     identity::{IdentityRecord, identity, read_identity},
     subscription::{LogPosition, SubscriptionRecord},
     will::WillRecord,
 };
 pub use primer::internal::storage::content::{head as content_head, message, parts};
-/// First byte of the name of a session's queue.
+/// First byte of a session queue's name.
 pub const SESSION: u8 = b's';
 /// First byte of the name of a queue that holds a will whose session ends with the connection.
 pub const CONNECTION: u8 = b'c';
-/// Key of the session expiry.
+/// Key for the session expiry.
 pub const EXPIRY: &[u8] = b"e";
-/// Key of the time at which the last connection ended.
+/// Key for the time the last connection ended.
 pub const GONE_AT: &[u8] = b"g";
-/// Value of [`GONE_AT`] that marks a session that has ended.
+/// Value of [`GONE_AT`] that marks a session as ended.
 pub const ENDED: SteadyTime = SteadyTime::ZERO;
-/// Key of the will.
+/// Key for the will.
 pub const WILL: &[u8] = b"w";
-/// Key of the identity of the current or last client.
+/// Key for the current or last client's identity.
 pub const USER: &[u8] = b"u";
-/// First byte of the key of a subscription.
+/// Key prefix for subscriptions.
 pub const FILTER: u8 = b'f';
-/// First byte of the key of a QoS 2 publish that waits for the client's PUBREL.
+/// Key prefix for QoS 2 publishes awaiting the client's PUBREL.
 pub const INBOUND: u8 = b'i';
-/// First byte of the key of a QoS 2 publish that waits for the client's PUBCOMP.
+/// Key prefix for QoS 2 publishes awaiting the client's PUBCOMP.
 pub const OUTBOUND: u8 = b'o';
 
-/// Key of the [`ReplicaNote`].
+/// Key for the [`ReplicaNote`].
 pub const REPLICA: &[u8] = b"R";
-/// Key of the exchanges of a connection at another node.
+/// Key for the exchanges of a connection on another node.
 pub const EXCHANGES: &[u8] = b"X";
-/// Key of the missing messages that another node is known to hold.
+/// Key for the missing messages that another node is known to hold.
 pub const GAPS: &[u8] = b"M";
-/// Key of the position of the first spare copy.
+/// Key for the position of the first spare copy.
 pub const SPARES: &[u8] = b"S";
-/// First byte of the key of the done messages of a writer.
+/// Key prefix for a writer's completed messages.
 pub const DONE: u8 = b'D';
 
 const RETAIN: u8 = 4;
@@ -109,32 +108,33 @@ const HAS_MANY_IDS: u8 = 32;
 const HAS_MESSAGE_ID: u8 = 64;
 const WAS_RETAINED: u8 = 128;
 
-/// Subscription identifiers that are written with a message: 16,000 would be 64 kB for a message of a few bytes.
+/// Maximum number of subscription identifiers stored with a message. 16,000 of them would add 64 kB to a message of a
+/// few bytes.
 const IDS_MAX: usize = 64;
 
-/// Reader of the numbers and texts at the start of a value.
+/// Reads numbers and strings from the front of a value.
 #[derive(Debug, Clone, Copy)]
 pub struct ValueReader<'a>(pub &'a [u8]);
 
 impl<'a> ValueReader<'a> {
-    /// Removes and returns the next `N` bytes.
+    /// Consumes the next `N` bytes.
     pub fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (taken, rest) = self.0.split_first_chunk::<N>()?;
         self.0 = rest;
         Some(*taken)
     }
 
-    /// Removes and returns a byte.
+    /// Consumes one byte.
     pub fn u8(&mut self) -> Option<u8> {
         self.array::<1>().map(|[byte]| byte)
     }
 
-    /// Removes and returns a little-endian number.
+    /// Consumes a little-endian `u32`.
     pub fn u32(&mut self) -> Option<u32> {
         self.array().map(u32::from_le_bytes)
     }
 
-    /// Removes and returns a little-endian number.
+    /// Consumes a little-endian `u64`.
     pub fn u64(&mut self) -> Option<u64> {
         self.array().map(u64::from_le_bytes)
     }
@@ -159,12 +159,12 @@ fn put_text(out: &mut Vec<u8>, text: &str) {
 /// Returns the QoS in the two lowest bits of a flags byte.
 #[must_use]
 pub const fn qos_of(flags: u8) -> Option<QoS> {
-    qos_from(flags as u32 & 3)
+    qos_from_number(flags as u32 & 3)
 }
 
-/// Returns the QoS with this number.
+/// Converts a number to a QoS, or returns `None` if it is out of range.
 #[must_use]
-pub const fn qos_from(number: u32) -> Option<QoS> {
+pub const fn qos_from_number(number: u32) -> Option<QoS> {
     match number {
         0 => Some(QoS::AtMostOnce),
         1 => Some(QoS::AtLeastOnce),
@@ -185,34 +185,34 @@ pub fn connection_name(client_id: &str) -> Box<[u8]> {
     [&[CONNECTION], client_id.as_bytes()].concat().into()
 }
 
-/// Returns the key of an entry that belongs to a packet identifier.
+/// Returns the key for an entry indexed by packet identifier.
 #[must_use]
 pub fn by_packet_id(kind: u8, packet_id: PacketId) -> Box<[u8]> {
     let [low, high] = packet_id.get().to_le_bytes();
     [kind, low, high].into()
 }
 
-/// Returns the packet identifier of a key.
+/// Extracts the packet identifier from a key.
 #[must_use]
-pub fn packet_id_of(key: &[u8]) -> Option<PacketId> {
+pub fn packet_id_from_key(key: &[u8]) -> Option<PacketId> {
     let [_, low, high] = *key else { return None };
     PacketId::new(u16::from_le_bytes([low, high]))
 }
 
-/// Returns the key of a subscription. `whole` is the filter as the client wrote it, with `$share/GROUP/`.
+/// Returns a subscription's key. `whole` is the filter as the client wrote it, including any `$share/GROUP/` prefix.
 #[must_use]
 pub fn filter_key(whole: &str) -> Box<[u8]> {
     [&[FILTER], whole.as_bytes()].concat().into()
 }
 
-/// Returns the key of the row about a subscription, in a cluster.
+/// Returns the key of a subscription's cluster row.
 pub(crate) fn subscription_key(client_id: &str, whole: &str) -> String {
     format!("{client_id}\0{whole}")
 }
 
-/// Subscription identifiers of one delivery.
+/// The subscription identifiers for one delivery.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum Ids {
+pub enum SubscriptionIds {
     /// No subscription identifier.
     #[default]
     None,
@@ -222,8 +222,8 @@ pub enum Ids {
     Many(Arc<[u32]>),
 }
 
-impl Ids {
-    /// Copies the identifiers of a slice.
+impl SubscriptionIds {
+    /// Copies the identifiers from a slice.
     #[must_use]
     pub fn from_slice(ids: &[u32]) -> Self {
         match ids {
@@ -244,37 +244,38 @@ impl Ids {
     }
 }
 
-/// Shared subscription through which a message came. When the session ends, the message goes to another member.
+/// The shared subscription that a message was delivered through. If the session ends, the message goes to another
+/// member.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Share {
     /// Name of the group.
     pub group: Box<str>,
-    /// Topic filter, without the prefix `$share/GROUP/`.
+    /// Topic filter, without the `$share/GROUP/` prefix.
     pub filter: Box<str>,
 }
 
 impl Share {
-    /// Returns the whole filter, `$share/GROUP/FILTER`.
+    /// Returns the full filter, `$share/GROUP/FILTER`.
     #[must_use]
     pub fn whole(&self) -> String {
         format!("{SHARE}{}/{}", self.group, self.filter)
     }
 }
 
-/// Note of a message in a session's queue.
+/// The metadata stored with a message in a session's queue.
 #[derive(Debug, Clone)]
 pub struct Note {
     /// QoS of the delivery.
     pub qos: QoS,
     /// Retain flag of the delivery.
     pub retain: bool,
-    /// Subscription identifiers; none when there are too many to be stored ([`has_many_ids`]).
-    pub ids: Ids,
-    /// Shared subscription through which the message came.
+    /// Subscription identifiers. Empty if there were too many to store ([`has_many_ids`]).
+    pub ids: SubscriptionIds,
+    /// The shared subscription that the message was delivered through.
     pub share: Option<Arc<Share>>,
 }
 
-/// Encodes the note of a message in a session's queue into `out`, which is cleared first.
+/// Encodes a session message's note into `out`, which is cleared first.
 pub fn note(out: &mut Vec<u8>, qos: QoS, retain: bool, ids: &[u32], share: Option<&Share>) {
     out.clear();
     let mut flags = qos as u8 | if retain { RETAIN } else { 0 };
@@ -295,16 +296,16 @@ pub fn note(out: &mut Vec<u8>, qos: QoS, retain: bool, ids: &[u32], share: Optio
     }
 }
 
-/// Reads the note of a message in a session's queue.
+/// Decodes a session message's note.
 #[must_use]
 pub fn read_note(note: &[u8]) -> Option<Note> {
     let mut reader = ValueReader(note);
     let flags = reader.u8()?;
-    let mut note = Note { qos: qos_of(flags)?, retain: flags & RETAIN != 0, ids: Ids::None, share: None };
+    let mut note = Note { qos: qos_of(flags)?, retain: flags & RETAIN != 0, ids: SubscriptionIds::None, share: None };
     if flags & HAS_IDS != 0 {
         let count = reader.u32()?;
         let ids: Option<Vec<u32>> = (0..count).map(|_| reader.u32()).collect();
-        note.ids = Ids::from_slice(&ids?);
+        note.ids = SubscriptionIds::from_slice(&ids?);
     }
     if flags & HAS_SHARE != 0 {
         let group = reader.text()?;
@@ -314,66 +315,66 @@ pub fn read_note(note: &[u8]) -> Option<Note> {
     Some(note)
 }
 
-/// Returns true if the message has more subscription identifiers than are stored. The identifiers are then those of the
-/// session's subscriptions that match the topic.
+/// Returns true if the message has too many subscription identifiers to store. They are then taken from the session's
+/// subscriptions that match the topic.
 #[must_use]
 pub fn has_many_ids(note: &[u8]) -> bool {
     note.first().is_some_and(|flags| flags & HAS_MANY_IDS != 0)
 }
 
-/// Adds the identifier of a replicated message to its note.
+/// Appends a replicated message's ID to its note.
 pub fn add_message_id(note: &mut Vec<u8>, message_id: MessageId) {
     note.first_mut().into_iter().for_each(|flags| *flags |= HAS_MESSAGE_ID);
     note.extend(message_id.to_bytes());
 }
 
-/// Records in the note of a replicated message whether its publisher has set the retain flag.
+/// Records in a replicated message's note whether its publisher set the retain flag.
 pub(crate) fn set_was_retained(note: &mut [u8], was_retained: bool) {
     if let Some(flags) = note.first_mut().filter(|_| was_retained) {
         *flags |= WAS_RETAINED;
     }
 }
 
-/// Returns true if the publisher of a replicated message has set the retain flag.
+/// Returns true if a replicated message's publisher set the retain flag.
 pub(crate) fn was_retained(note: &[u8]) -> bool {
     note.first().is_some_and(|flags| flags & WAS_RETAINED != 0)
 }
 
-/// Returns the identifier of a replicated message from its note.
+/// Extracts a replicated message's ID from its note.
 #[must_use]
 pub fn message_id_of(note: &[u8]) -> Option<MessageId> {
     note.first().filter(|flags| *flags & HAS_MESSAGE_ID != 0)?;
     note.last_chunk().copied().map(MessageId::from_bytes)
 }
 
-/// Returns the key of the done messages of a writer.
+/// Returns the key for a writer's completed messages.
 #[must_use]
 pub fn done_key(writer: u64) -> Box<[u8]> {
     std::iter::once(DONE).chain(writer.to_le_bytes()).collect()
 }
 
-/// Stored data of a session's replica.
+/// The stored state of a session replica.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct ReplicaNote {
-    /// Epoch of the session.
+    /// The session's epoch.
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
-    /// Time of the claim of the last connection at the local node; 0 if there was none.
+    /// Claim time of the last connection to this node, or 0 if there was none.
     #[prost(uint64, tag = "2")]
     pub served_cluster_ms: u64,
-    /// Writer of the messages from before the cluster, whose notes have no identifiers.
+    /// Writer ID for messages that predate the cluster, whose notes have no IDs.
     #[prost(fixed64, tag = "3")]
     pub first_writer: u64,
 }
 
 impl ReplicaNote {
-    /// Returns the time of the claim of the last connection at the local node; 0 if there was none.
+    /// Returns the claim time of the last connection to this node, or 0 if there was none.
     #[must_use]
     pub const fn served(self) -> ClusterTime {
         ClusterTime::from_ms(self.served_cluster_ms)
     }
 
-    /// Records the time of the claim of a connection at the local node.
+    /// Records the claim time of a connection to this node.
     pub const fn set_served(&mut self, claim: ClusterTime) {
         self.served_cluster_ms = claim.as_ms();
     }
@@ -391,7 +392,7 @@ impl ReplicaNote {
     }
 }
 
-/// Encodes the note of a retained message. `stamp` is the time of the publish in a cluster.
+/// Encodes a retained message's note. `stamp` is the publish timestamp in a cluster.
 #[must_use]
 pub fn retained_note(qos: QoS, stamp: Option<Stamp>) -> Vec<u8> {
     let mut note = vec![qos as u8 | RETAIN];
@@ -399,16 +400,16 @@ pub fn retained_note(qos: QoS, stamp: Option<Stamp>) -> Vec<u8> {
     note
 }
 
-/// Returns the time of the publish from the note of a retained message.
+/// Extracts the publish timestamp from a retained message's note.
 #[must_use]
 pub fn retained_stamp(note: &[u8]) -> Option<Stamp> {
     Stamp::read(note.get(1..)?).map(|(stamp, _)| stamp).filter(|stamp| stamp.to_bytes() != [0; 16])
 }
 
-/// Length of the note of a retained message up to the end of its stamp. Zeros stand for no stamp.
+/// Length of a retained message's note up to the end of its stamp. An all-zero stamp means there is none.
 const RETAINED_HEAD_BYTES: usize = 17;
 
-/// Adds the time, in seconds since 1970, and the publisher to the note of a retained message.
+/// Appends the Unix time in seconds and the publisher to a retained message's note.
 pub(crate) fn with_origin(mut note: Vec<u8>, unix_s: u32, publisher: Option<&str>) -> Vec<u8> {
     note.resize(RETAINED_HEAD_BYTES, 0);
     note.extend(unix_s.to_le_bytes().iter().chain(publisher.unwrap_or_default().as_bytes()));
@@ -421,7 +422,7 @@ pub(crate) fn retained_origin(note: &[u8]) -> Option<(u32, Option<Arc<str>>)> {
     Some((u32::from_le_bytes(*unix_s), std::str::from_utf8(name).ok().filter(|name| !name.is_empty()).map(Arc::from)))
 }
 
-/// Encodes the note of a delayed message. `identity` is the publisher if its rights are checked again when the message
+/// Encodes a delayed message's note. `identity` is the publisher, if its permissions must be rechecked when the message
 /// is due.
 #[must_use]
 pub fn delayed_note(qos: QoS, retain: bool, identity: Option<&Identity>) -> Vec<u8> {
@@ -432,7 +433,8 @@ pub fn delayed_note(qos: QoS, retain: bool, identity: Option<&Identity>) -> Vec<
     note
 }
 
-/// Reads the note of a delayed message: QoS, retain flag, and the publisher if it has one; `None` if any is damaged.
+/// Decodes a delayed message's note into its QoS, retain flag and optional publisher. Returns `None` if any of them is
+/// corrupt.
 pub(crate) fn read_delayed_note(note: &[u8]) -> Option<(QoS, bool, Option<Identity>)> {
     let mut reader = ValueReader(note);
     let flags = reader.u8()?;
@@ -449,7 +451,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notes_come_back() {
+    fn note_round_trips() {
         let share = Share { group: "workers".into(), filter: "jobs/#".into() };
         for (ids, share) in [(&[][..], None), (&[7][..], Some(&share)), (&[1, 2, 3][..], None)] {
             let mut bytes = Vec::new();
@@ -466,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn delayed_notes_come_back() {
+    fn delayed_note_round_trips() {
         let note = delayed_note(QoS::ExactlyOnce, false, None);
         assert_eq!(read_delayed_note(&note), Some((QoS::ExactlyOnce, false, None)));
         let publisher = Identity::remote("c-1".into(), None, "10.0.0.7:0".parse().unwrap());

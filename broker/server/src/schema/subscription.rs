@@ -1,4 +1,4 @@
-//! A subscription in the store, in the rows of a cluster and in a dump. Its filter is the key.
+//! The serialized form of a subscription, used in the store, in cluster rows and in dumps. It is keyed by its filter.
 
 use primer::{
     Start,
@@ -8,50 +8,50 @@ use primer_mqtt::codec::packet::{RetainHandling, SubscribeOptions};
 use prost::{Message, Oneof};
 use serde::{Deserialize, Serialize};
 
-use super::qos_from;
+use super::qos_from_number;
 
-/// Options of a subscription, and its position if it reads a log.
+/// A subscription's options, and its position if it reads a log.
 #[derive(Clone, Copy, PartialEq, Eq, Message, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SubscriptionRecord {
     /// Maximum QoS: 0, 1 or 2.
     #[prost(uint32, tag = "1")]
     pub qos: u32,
-    /// The option No Local.
+    /// The No Local option.
     #[prost(bool, tag = "2")]
     pub no_local: bool,
-    /// The option Retain As Published.
+    /// The Retain As Published option.
     #[prost(bool, tag = "3")]
     pub retain_as_published: bool,
-    /// The option Retain Handling: 0, 1 or 2.
+    /// The Retain Handling option: 0, 1 or 2.
     #[prost(uint32, tag = "4")]
     pub retain_handling: u32,
     /// Subscription identifier.
     #[prost(uint32, optional, tag = "5")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<u32>,
-    /// Next record of the log; `None` for any other subscription.
+    /// The next log record to read, or `None` if this is not a log subscription.
     #[prost(oneof = "LogPosition", tags = "6, 7, 8, 9")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub position: Option<LogPosition>,
-    /// [`Bookmark::log`]. Not in dumps, because a restored log is a new log.
+    /// See [`Bookmark::log`]. Omitted from dumps, because a restored log is a new log.
     #[prost(fixed64, optional, tag = "10")]
     #[serde(skip)]
     pub log: Option<u64>,
-    /// [`Bookmark::anchor`]. Not in dumps either.
+    /// See [`Bookmark::anchor`]. Also omitted from dumps.
     #[prost(message, optional, tag = "11")]
     #[serde(skip)]
     pub anchor: Option<Anchor>,
 }
 
-/// Position of a subscription in its log.
+/// A subscription's position in its log.
 #[derive(Clone, Copy, PartialEq, Eq, Oneof, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LogPosition {
     /// The record with this offset.
     #[prost(uint64, tag = "6")]
     Offset(u64),
-    /// The first record from this time on.
+    /// The first record at or after this time.
     #[prost(uint64, tag = "7")]
     TimeUnixMs(u64),
     /// The oldest record.
@@ -63,14 +63,14 @@ pub enum LogPosition {
 }
 
 impl SubscriptionRecord {
-    /// Creates the record of a subscription. Only a subscription to a log has a bookmark.
+    /// Creates a subscription record. Only log subscriptions have a bookmark.
     #[must_use]
     pub fn new(options: SubscribeOptions, id: Option<u32>, bookmark: Option<Bookmark>) -> Self {
         let position = bookmark.map(|bookmark| match bookmark.start {
             Start::Offset(offset) => LogPosition::Offset(offset),
             Start::Time(unix_ms) => LogPosition::TimeUnixMs(unix_ms),
             Start::Last => LogPosition::Last(()),
-            // A start that is relative to the present would skip records if it were resolved later.
+            // A start relative to the current time would skip records if it were resolved later.
             Start::Earliest | Start::Latest | Start::Ago(_) => LogPosition::Earliest(()),
         });
         Self {
@@ -85,7 +85,7 @@ impl SubscriptionRecord {
         }
     }
 
-    /// Decodes a record; `None` if the bytes or the options are invalid.
+    /// Decodes a record. Returns `None` if the bytes or the options are invalid.
     #[must_use]
     pub fn read(value: &[u8]) -> Option<Self> {
         Self::decode(value).ok().filter(|record| record.options().is_some())
@@ -97,7 +97,7 @@ impl SubscriptionRecord {
         self.encode_to_vec().into()
     }
 
-    /// Returns the options; `None` if a number is out of range.
+    /// Returns the options, or `None` if a value is out of range.
     #[must_use]
     pub fn options(&self) -> Option<SubscribeOptions> {
         let retain_handling = match self.retain_handling {
@@ -107,14 +107,14 @@ impl SubscriptionRecord {
             _ => return None,
         };
         Some(SubscribeOptions {
-            qos: qos_from(self.qos)?,
+            qos: qos_from_number(self.qos)?,
             no_local: self.no_local,
             retain_as_published: self.retain_as_published,
             retain_handling,
         })
     }
 
-    /// Returns the bookmark of a subscription to a log.
+    /// Returns the bookmark if this is a log subscription.
     #[must_use]
     pub fn bookmark(&self) -> Option<Bookmark> {
         let start = match self.position? {
@@ -141,7 +141,7 @@ mod tests {
     };
 
     #[test]
-    fn options_come_back() {
+    fn options_round_trip() {
         for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
             for retain_handling in [RetainHandling::Always, RetainHandling::IfNew, RetainHandling::Never] {
                 for (no_local, retain_as_published, id) in [(true, false, None), (false, true, Some(268_435_455))] {
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn bookmarks_come_back() {
+    fn bookmarks_round_trip() {
         for start in [Start::Earliest, Start::Last, Start::Offset(0), Start::Offset(17), Start::Time(0)] {
             let anchored = Bookmark { log: Some(u64::MAX), start, anchor: Some(Anchor { offset: 0, unix_ms: 0 }) };
             for bookmark in [Bookmark::at(start), anchored] {
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn later_fields_are_skipped_and_invalid_options_are_refused() {
+    fn decode_skips_unknown_fields_and_rejects_invalid_options() {
         let plain = SubscriptionRecord::new(PLAIN, None, None);
         assert_eq!(*plain.to_bytes(), *b"\x08\x01");
         assert_eq!(SubscriptionRecord::read(b"\x08\x01\x78\x05"), Some(plain), "field 15");

@@ -1,4 +1,4 @@
-//! Checks of a session against the accounts and the ACL: at a CONNECT, after a restart, and when rights change.
+//! Checks a session against the accounts and the ACL on CONNECT, after a restart, and when permissions change.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::{
     session::{SessionState, consume},
 };
 
-/// Restores the identity of the client that was connected last before a restart.
+/// Restores the identity of the last client connected before a restart.
 pub(crate) fn restore_reader(hub: &Hub, state: &mut SessionState, mut identity: Identity) {
     if identity.client_id == state.client_id {
         identity.client_id = Arc::clone(&state.client_id); // one copy of the text
@@ -21,8 +21,8 @@ pub(crate) fn restore_reader(hub: &Hub, state: &mut SessionState, mut identity: 
     check_will(hub, state);
 }
 
-/// Returns true if `newcomer` has to be refused because the session belongs to another user.
-pub(crate) fn is_anothers(hub: &Hub, state: &SessionState, newcomer: &Identity) -> bool {
+/// Returns true if `newcomer` must be rejected because the session belongs to another user.
+pub(crate) fn is_owned_by_other_user(hub: &Hub, state: &SessionState, newcomer: &Identity) -> bool {
     let Some(owner) = state.rights.reader().filter(|_| !state.is_expired(hub.plane.clock.now_ms())) else {
         return false;
     };
@@ -37,18 +37,18 @@ pub(crate) fn is_anothers(hub: &Hub, state: &SessionState, newcomer: &Identity) 
     is_anothers
 }
 
-/// Applies changed rights. Disconnects a client that may not connect any more, and stops all reading, consuming and
-/// publishing of the will that is not permitted any more.
+/// Applies changed permissions. Disconnects the client if it may no longer connect, and stops any reads, consumers and
+/// will that are no longer permitted.
 pub(crate) fn access_changed(hub: &Hub, state: &mut SessionState) {
     check_login(hub, state);
     check_subscriptions(hub, state, true);
     if state.is_connected() {
-        consume::join_anew(hub, state);
+        consume::rejoin_queues(hub, state);
         state.attachment.wake();
     }
 }
 
-/// Checks the subscriptions again. `has_changed` is true if the rights or the user may have changed.
+/// Rechecks the subscriptions. `has_changed` is true if the permissions or the user may have changed.
 pub(crate) fn check_subscriptions(hub: &Hub, state: &mut SessionState, has_changed: bool) {
     let has_queued = !state.active.queue.is_empty();
     state.rights.check_all(&hub.settings, &hub.access, state.subscriptions.filters(), has_queued, has_changed);
@@ -57,7 +57,7 @@ pub(crate) fn check_subscriptions(hub: &Hub, state: &mut SessionState, has_chang
     }
 }
 
-/// Ends the connections whose logins are revoked. Visits every session.
+/// Closes connections whose logins have been revoked. Visits every session.
 pub(crate) fn check_logins(hub: &Hub) {
     hub.access.count_change();
     for session in hub.registry.all() {
@@ -65,7 +65,7 @@ pub(crate) fn check_logins(hub: &Hub) {
     }
 }
 
-/// Disconnects a client whose login is revoked, and drops a will that it may not publish any more.
+/// Disconnects a client whose login has been revoked, and drops its will if that is no longer permitted.
 fn check_login(hub: &Hub, state: &mut SessionState) {
     check_will(hub, state);
     if let Some(identity) = state.attachment.identity()
@@ -77,7 +77,7 @@ fn check_login(hub: &Hub, state: &mut SessionState) {
     }
 }
 
-/// Drops a will that the client may not publish any more.
+/// Drops the will if the client may no longer publish it.
 fn check_will(hub: &Hub, state: &mut SessionState) {
     if let (Some(will), Some(reader)) = (state.will.get(), state.rights.reader())
         && !will.is_allowed(&hub.access, reader)

@@ -1,12 +1,10 @@
-//! Reusable buffers for output to clients. Idle connections have no buffer, and busy connections do not allocate a new
-//! buffer each time.
+//! A pool of output buffers, so idle connections hold no buffer and busy ones don't allocate on every turn.
 //!
-//! Each worker thread keeps a few buffers for reuse. A buffer may be taken on one thread and given back on another.
+//! Each worker thread keeps a few buffers for reuse. A buffer may be taken on one thread and returned on another.
 
 use std::cell::RefCell;
 
-/// Number of buffers that a worker keeps. The connection that a worker runs uses two buffers, and delivers to some
-/// other connections.
+/// Number of buffers each worker keeps. The running connection uses two, and also delivers to some other connections.
 const KEPT_MAX: usize = 16;
 
 /// Capacity above which a buffer is not kept.
@@ -21,7 +19,7 @@ pub(crate) fn take() -> Vec<u8> {
     KEPT.with_borrow_mut(Vec::pop).unwrap_or_default()
 }
 
-/// Takes back a buffer for reuse and drops the content.
+/// Clears a buffer and returns it to the pool.
 pub(crate) fn give(mut buffer: Vec<u8>) {
     if (1..=KEPT_BYTES_MAX).contains(&buffer.capacity()) {
         KEPT.with_borrow_mut(|kept| {
@@ -33,7 +31,7 @@ pub(crate) fn give(mut buffer: Vec<u8>) {
     }
 }
 
-/// Releases most of the unused capacity of a buffer before a long wait.
+/// Releases most of a buffer's unused capacity before a long wait.
 pub(crate) fn shrink(buffer: &mut Vec<u8>) {
     if buffer.capacity() > 2 * buffer.len() + 1024 {
         buffer.shrink_to(buffer.len());
@@ -45,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_given_back_is_taken_again_empty_and_only_so_much_is_kept() {
+    fn pool_reuses_cleared_buffers_up_to_limit() {
         give(vec![7; 100]);
         let taken = take();
         assert_eq!((taken.len(), taken.capacity()), (0, 100));
@@ -57,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn a_buffer_that_waits_is_about_as_large_as_its_content() {
+    fn shrink_releases_unused_capacity() {
         let mut buffer = Vec::with_capacity(50_000);
         buffer.extend_from_slice(&[1; 100]);
         shrink(&mut buffer);

@@ -1,4 +1,4 @@
-//! Messages in the queue of a session, with the options of their subscriptions.
+//! Messages in a session's queue, along with their subscription options.
 
 use std::sync::Arc;
 
@@ -15,11 +15,11 @@ use primer_mqtt::{codec::packet::QoS, session::Delivery};
 
 use crate::{
     limits::QUEUED_OVERHEAD_BYTES,
-    schema::{Ids, Note, Share},
+    schema::{Note, Share, SubscriptionIds},
     session::consume::lease::Lease,
 };
 
-/// Options with which a subscription receives a message.
+/// Options for delivering a message to a subscription.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DeliveryOptions<'s> {
     pub(crate) qos: QoS,
@@ -27,55 +27,56 @@ pub(crate) struct DeliveryOptions<'s> {
     pub(crate) ids: &'s [u32],
     pub(crate) share: Option<&'s Arc<Share>>,
     pub(crate) source: Source,
-    /// True if several subscribers get the burst, so that its encoded frames are worth keeping.
+    /// True if several subscribers receive the burst, so its encoded frames are worth caching.
     pub(crate) shares_frames: bool,
-    /// Identifier of the message in a replicated session, which is stored with the message.
+    /// The message's ID in a replicated session, which is stored with it.
     pub(crate) message_id: Option<MessageId>,
 }
 
-/// Way on which a message reaches a session.
+/// How a message reached a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// A publish at this node.
+    /// A publish on this node.
     ThisNode,
-    /// A publish that another node has forwarded.
+    /// A publish forwarded by another node.
     OtherNode,
-    /// An answer to this client alone, which needs neither a subscription nor a permission to read.
+    /// A response to this client alone, which needs neither a subscription nor read permission.
     Direct,
 }
 
-/// Result of the delivery of a message to a session.
+/// The result of delivering a message to a session.
 #[derive(Debug)]
-pub(crate) enum Delivered {
-    /// The session has ended, or its client may not read the message. Counts as if there were no subscription.
+pub(crate) enum DeliveryResult {
+    /// The session has ended, or its client may not read the message. Treated as if there were no subscription.
     Gone,
     /// The QoS 0 message was sent, or was dropped and counted. No proof is needed.
     Live,
-    /// The session's queue has accepted or refused the message.
+    /// The session's queue accepted or rejected the message.
     Queued(Result<Accepted, Refused>),
-    /// Another node has the message. Its answer counts if there is a number, which is that of a confirmation in the
-    /// batch. (The confirmation itself would have to be dropped, at a cost for every delivery.)
+    /// The message was sent to another node. If there is a number, it identifies the confirmation in the batch to wait
+    /// for. (Holding the confirmation itself would add drop overhead to every delivery.)
     Elsewhere(Option<u32>),
-    /// The message is in the session's queue. The store accepts the message when it is durable.
+    /// The message is in the session's queue. The store accepts it once it is durable.
     Stored,
-    /// A queue has the message from an earlier publish. Without an acceptance, the store gives one as for `Stored`.
+    /// A queue already has the message from an earlier publish. If there is no acceptance, the store provides one as
+    /// for `Stored`.
     Duplicate(Option<Accepted>),
 }
 
-/// Message in the queue of a session.
+/// A message in a session's queue.
 #[derive(Debug)]
 pub(crate) struct Queued {
-    /// Content; `None` while the message is only in the store.
+    /// The content, or `None` while the message is only in the store.
     pub(crate) message: Option<Message>,
     /// Location in the store, if the session is persistent.
     pub(crate) at: Location,
     pub(crate) qos: QoS,
     pub(crate) retain: bool,
-    /// True if the publisher has set the retain flag. Only a cluster needs to know.
+    /// True if the publisher set the retain flag. Only needed in a cluster.
     pub(crate) was_retained: bool,
-    pub(crate) ids: Ids,
+    pub(crate) ids: SubscriptionIds,
     pub(crate) share: Option<Arc<Share>>,
-    /// Lease of a message that came from a queue or a log.
+    /// The lease, if the message came from a queue or a log.
     pub(crate) lease: Option<Box<Lease>>,
     /// Bytes charged for the message.
     pub(crate) cost: u32,
@@ -83,8 +84,14 @@ pub(crate) struct Queued {
 }
 
 impl Queued {
-    /// Creates a message that is only in memory.
-    pub(crate) fn new(message: Message, qos: QoS, retain: bool, ids: Ids, share: Option<Arc<Share>>) -> Self {
+    /// Creates an in-memory message.
+    pub(crate) fn new(
+        message: Message,
+        qos: QoS,
+        retain: bool,
+        ids: SubscriptionIds,
+        share: Option<Arc<Share>>,
+    ) -> Self {
         let cost = cost(message.len(), &ids);
         let expires_at_ms = message.expires_at_ms();
         let message = Some(message);
@@ -92,7 +99,7 @@ impl Queued {
         Self { message, at, qos, retain, was_retained: false, ids, share, lease: None, cost, expires_at_ms }
     }
 
-    /// Creates a message without content and with default options, to be filled in.
+    /// Creates a placeholder with no content and default options.
     pub(crate) const fn blank() -> Self {
         Self {
             message: None,
@@ -100,7 +107,7 @@ impl Queued {
             qos: QoS::AtMostOnce,
             retain: false,
             was_retained: false,
-            ids: Ids::None,
+            ids: SubscriptionIds::None,
             share: None,
             lease: None,
             cost: 0,
@@ -108,12 +115,12 @@ impl Queued {
         }
     }
 
-    /// Creates a message with the options of a stored note, and without content.
-    pub(crate) fn of_note(Note { qos, retain, ids, share }: Note) -> Self {
+    /// Creates a message with no content and the options from a stored note.
+    pub(crate) fn from_note(Note { qos, retain, ids, share }: Note) -> Self {
         Self { qos, retain, ids, share, ..Self::blank() }
     }
 
-    /// Returns the message for sending; `None` if the content is not in memory.
+    /// Returns the message ready for sending, or `None` if its content is not in memory.
     pub(crate) fn as_delivery(&self, now_ms: u64) -> Option<Delivery<'_>> {
         let message = self.message.as_ref()?;
         Some(Delivery {
@@ -127,12 +134,12 @@ impl Queued {
         })
     }
 
-    /// Returns true if the message is on the disk, or does not have to be.
+    /// Returns true if the message is on disk or doesn't need to be.
     pub(crate) fn is_settled(&self) -> bool {
         self.unwritten().is_none()
     }
 
-    /// Returns the ticket, unless the message is written or needs no write.
+    /// Returns the ticket if the message is still waiting to be written.
     pub(crate) fn unwritten(&self) -> Option<&Arc<Ticket>> {
         match &self.at {
             Location::With(ticket) if ticket.written().is_none() => Some(ticket),
@@ -140,17 +147,16 @@ impl Queued {
         }
     }
 
-    /// Returns true if the store has refused the message after it was queued. The publisher has received no
-    /// acknowledgement.
+    /// Returns true if the store rejected the message after it was queued. The publisher was not acknowledged.
     pub(crate) fn is_withdrawn(&self) -> bool {
         matches!(&self.at, Location::With(ticket) if ticket.is_withdrawn())
     }
 }
 
 /// Returns the bytes charged for a message of `len` bytes.
-pub(crate) fn cost(len: usize, ids: &Ids) -> u32 {
+pub(crate) fn cost(len: usize, ids: &SubscriptionIds) -> u32 {
     let ids = match ids {
-        Ids::Many(ids) => size_of_val(&**ids),
+        SubscriptionIds::Many(ids) => size_of_val(&**ids),
         _ => 0,
     };
     u32::try_from(len + ids + QUEUED_OVERHEAD_BYTES).unwrap_or(u32::MAX)
@@ -191,10 +197,10 @@ mod tests {
     /// Regression: subscription identifiers were not charged, although thousands of overlapping filters make a small
     /// message large.
     #[test]
-    fn subscription_identifiers_are_part_of_the_cost() {
+    fn cost_includes_subscription_identifiers() {
         let message = Message::new(&Parts { topic: "t", properties: &[], payload: b"x", expires_at_ms: NEVER_MS });
         let with = |ids: &[u32]| {
-            let ids = Ids::from_slice(ids);
+            let ids = SubscriptionIds::from_slice(ids);
             Queued::new(message.clone(), QoS::AtLeastOnce, false, ids, None).cost()
         };
         assert_eq!(with(&vec![1; 1000]) - with(&[]), 4000);

@@ -1,8 +1,8 @@
-//! Relief for spent budgets: the tenants with the most bytes give up messages and connections.
+//! Reclaims memory and disk space by evicting messages and connections from the tenants that use the most.
 
 use std::sync::Arc;
 
-use primer::internal::storage::{EvictionRequest, Holder, positions_of};
+use primer::internal::storage::{EvictionRequest, Holder, queue_positions};
 use tokio::time::Instant;
 
 use super::{
@@ -11,24 +11,24 @@ use super::{
 };
 use crate::limits::{PUMP_BYTES_MAX, RELIEF_INTERVAL, SWEEP_SLICE, URGENT_PART};
 
-/// Returns true if [`relieve`] must not wait for the next sweep.
+/// Returns true if [`reclaim_memory`] must not wait for the next sweep.
 pub(crate) fn is_urgent(plane: &Plane) -> bool {
     plane.budget.free() < plane.budget.limit() / URGENT_PART
 }
 
-/// Frees memory, and returns the earliest time for the next round. A round without an effect is not repeated soon: a
-/// closed connection frees its memory later, or there is nothing to drop.
-pub(crate) async fn relieve_urgently(hub: &Hub) -> Instant {
+/// Frees memory, and returns the earliest time for the next round. Backs off after a round that had no effect, since
+/// either a closed connection has yet to free its memory, or there is nothing to drop.
+pub(crate) async fn reclaim_memory_urgently(hub: &Hub) -> Instant {
     let before = hub.plane.budget.free();
-    relieve(hub).await;
+    reclaim_memory(hub).await;
     let pause = if hub.plane.budget.free() > before { RELIEF_INTERVAL } else { 10 * RELIEF_INTERVAL };
     Instant::now() + pause
 }
 
-/// Frees memory of the largest tenant near its share. Closes connections that do not read, and drops
-/// queued messages, starting with the largest session. Handles one tenant per call, because the memory becomes
-/// free with a delay.
-pub(crate) async fn relieve(hub: &Hub) {
+/// Frees memory from the largest tenant that is near its share. Closes connections that aren't reading, and drops
+/// queued messages, starting with the largest session. Handles one tenant per call, because the memory isn't freed
+/// immediately.
+pub(crate) async fn reclaim_memory(hub: &Hub) {
     hub.tenants.give_back();
     let Some(tenant) = hub.tenants.greediest(&hub.plane.budget) else { return };
     let mut sessions: Vec<(usize, Arc<SharedSession>)> = Vec::new();
@@ -56,7 +56,8 @@ pub(crate) async fn relieve(hub: &Hub) {
             break;
         }
         let mut state = session.lock();
-        // Below the share, only absent clients give way. Their topics may be quiet, so that no message trims them.
+        // While the tenant is within its share, only offline sessions are trimmed. Their topics may be quiet, so no
+        // incoming message would trim them.
         let gives_way = excess > 0 || !state.is_connected() && state.is_served_here();
         if gives_way && !state.has_ended() {
             excess = excess.saturating_sub(state.let_go(hub));
@@ -64,7 +65,7 @@ pub(crate) async fn relieve(hub: &Hub) {
     }
 }
 
-/// Answers a request of the store, whose disk limit is reached.
+/// Handles an eviction request from the store when it reaches its disk limit.
 pub(crate) async fn answer(hub: &Hub, request: EvictionRequest) {
     let mut holders = Vec::new();
     for sessions in hub.registry.all().chunks(SWEEP_SLICE) {
@@ -79,7 +80,7 @@ pub(crate) async fn answer(hub: &Hub, request: EvictionRequest) {
                 }
                 EvictionRequest::Remove(victims) => {
                     let (expired, evicted) =
-                        (positions_of(&victims.expired, queue), positions_of(&victims.evicted, queue));
+                        (queue_positions(&victims.expired, queue), queue_positions(&victims.evicted, queue));
                     state.active.queue.evict(expired, evicted);
                     state.count_dropped(hub); // also notifies the store
                 }

@@ -1,7 +1,7 @@
-//! State that all connections of a broker share, as parts that own their fields.
+//! State shared by all of a broker's connections, split into self-contained parts.
 //!
-//! A function that needs one or two parts takes those. A function takes the whole [`Hub`] if it needs more, or if it
-//! leaves work for another thread.
+//! A function that needs only one or two parts takes those. It takes the whole [`Hub`] if it needs more, or if it hands
+//! work to another thread.
 
 use std::{
     sync::{Arc, OnceLock, Weak},
@@ -15,17 +15,17 @@ use primer::internal::{
 };
 
 use super::{
-    Subscription, recent_packets::RecentPackets, registry::Registry, replication_state::Replication, reserve::Reserve,
-    uncommitted::Uncommitted, user_budget::Tenants, will::WaitingWills,
+    Subscription, recent_packets::RecentPackets, registry::SessionRegistry, replication_state::Replication,
+    reserve::OverloadReserve, uncommitted::UncommittedMoves, user_budget::Tenants, will::WaitingWills,
 };
 use crate::{
-    access::{Authenticator, Decider},
+    access::{Authenticator, Authorizer},
     access_control::AccessControl,
     bridge_routes::Outlets,
     certificate_renewal::CertificateRenewal,
     diagnostics::Diagnostics,
-    http_leases::Pulls,
-    loops::Loops,
+    http_leases::OpenPulls,
+    loops::LoopDetector,
     options::Options,
     settings::Settings,
     shutdown::Shutdown,
@@ -33,10 +33,10 @@ use crate::{
     timers::Timers,
 };
 
-/// The node with its clock and its memory budget, the routing table, and the retained messages.
+/// The node with its clock and memory budget, the routing table, and the retained messages.
 pub(crate) type Plane = DataPlane<Subscription>;
 
-/// State that all connections of a broker share.
+/// State shared by all of a broker's connections.
 pub(crate) struct Hub {
     pub(crate) settings: Settings,
     pub(crate) plane: Plane,
@@ -46,23 +46,22 @@ pub(crate) struct Hub {
     pub(crate) certificate_renewal: CertificateRenewal,
     pub(crate) timers: Timers,
     pub(crate) shutdown: Shutdown,
-    pub(crate) registry: Registry,
+    pub(crate) registry: SessionRegistry,
     /// Users and addresses that share the budgets.
     pub(crate) tenants: Tenants,
-    pub(crate) reserve: Reserve,
+    pub(crate) reserve: OverloadReserve,
     pub(crate) recent_packets: RecentPackets,
-    /// State of the replicated sessions.
     pub(crate) replication: Replication,
-    /// Moves of data that depend on pending commits.
-    pub(crate) uncommitted: Uncommitted,
+    /// Data moves that depend on pending commits.
+    pub(crate) uncommitted: UncommittedMoves,
     pub(crate) waiting_wills: WaitingWills,
     pub(crate) outlets: Outlets,
-    pub(crate) loops: Arc<Loops>,
-    pub(crate) pulls: Pulls,
+    pub(crate) loops: Arc<LoopDetector>,
+    pub(crate) pulls: OpenPulls,
     /// Cluster invitations that this node has issued.
     pub(crate) invitations: Arc<Tokens>,
-    /// Hasher with one seed per process. The fast variant is not suitable: with every fiftieth seed, neighbouring keys
-    /// get the same bits, and a sticky share group sent the messages of all publishers to one member.
+    /// Hasher with a per-process seed. The fast variant is unsuitable: with one seed in fifty, neighboring keys get the
+    /// same bits, which made a sticky share group send every publisher's messages to one member.
     pub(crate) hasher: primer::internal::system::HashState,
     me: OnceLock<Weak<Self>>,
 }
@@ -71,12 +70,12 @@ impl Hub {
     pub(crate) fn new(
         options: Options,
         authenticator: Arc<dyn Authenticator>,
-        decider: Box<dyn Decider>,
+        decider: Box<dyn Authorizer>,
         secret: [u8; 32],
     ) -> Self {
         let plane = DataPlane::new(&options.node);
         Self {
-            loops: Arc::new(Loops::new(&secret, options.data.as_ref().map(|data| &*data.directory))),
+            loops: Arc::new(LoopDetector::new(&secret, options.data.as_ref().map(|data| &*data.directory))),
             replication: Replication::new(&options.cluster),
             access: AccessControl::new(plane.node.clone(), authenticator, decider, secret),
             diagnostics: Diagnostics::new(plane.node.clone(), plane.clock.clone(), options.node_name.clone()),
@@ -86,21 +85,21 @@ impl Hub {
             certificate_renewal: CertificateRenewal::default(),
             timers: Timers::new(),
             shutdown: Shutdown::default(),
-            registry: Registry::default(),
+            registry: SessionRegistry::default(),
             tenants: Tenants::default(),
-            reserve: Reserve::default(),
+            reserve: OverloadReserve::default(),
             recent_packets: RecentPackets::default(),
-            uncommitted: Uncommitted::default(),
+            uncommitted: UncommittedMoves::default(),
             waiting_wills: WaitingWills::default(),
             outlets: Outlets::default(),
-            pulls: Pulls::default(),
+            pulls: OpenPulls::default(),
             invitations: Arc::default(),
             hasher: primer::internal::system::hash_state(),
             me: OnceLock::new(),
         }
     }
 
-    /// Returns a handle of the hub, for work that continues on another thread.
+    /// Returns an owned handle to the hub, for work that continues on another thread.
     pub(crate) fn me(&self) -> Option<Arc<Self>> {
         self.me.get()?.upgrade()
     }
@@ -110,7 +109,7 @@ impl Hub {
         let _ = self.me.set(me);
     }
 
-    /// Counts a change of limits or listeners that is in effect, and wakes the connections, which then follow it.
+    /// Records that limits or listeners have changed, and wakes the connections so they apply the change.
     pub(crate) fn note_reload(&self) {
         self.settings.count_reload();
         for session in self.registry.all().iter().filter(|session| session.is_online()) {
@@ -118,7 +117,7 @@ impl Hub {
         }
     }
 
-    /// Counts messages of sessions that have too few copies.
+    /// Counts under-replicated session messages.
     pub(crate) fn count_under_replicated(&self, messages: u64) {
         self.stats.counters.short.add(messages);
         if messages > 0 && self.replication.expects_copies() {
@@ -126,12 +125,12 @@ impl Hub {
         }
     }
 
-    /// Returns the number of delayed messages, in the whole cluster.
+    /// Returns the number of delayed messages across the cluster.
     pub(crate) fn delayed(&self) -> usize {
         self.plane.node.find_queue(name::DELAYED).map_or(0, |queue| queue.info().messages)
     }
 
-    /// Returns true if a subscription at this node matches a topic.
+    /// Returns true if a local subscription matches the topic.
     pub(crate) fn has_subscribers(&self, topic: &str) -> bool {
         let mut has_match = false;
         self.plane.routes.read().matching(topic, |_| has_match = true);
@@ -143,10 +142,10 @@ impl Hub {
     }
 }
 
-/// Waker of the housekeeper.
-struct Alarm(Weak<Hub>);
+/// Wakes the housekeeper.
+struct HousekeeperWaker(Weak<Hub>);
 
-impl Wake for Alarm {
+impl Wake for HousekeeperWaker {
     fn wake(self: Arc<Self>) {
         if let Some(hub) = self.0.upgrade() {
             hub.timers.wake_housekeeper();
@@ -156,7 +155,7 @@ impl Wake for Alarm {
 
 /// Returns a waker for the housekeeper.
 pub(crate) fn alarm(hub: &Arc<Hub>) -> Waker {
-    Waker::from(Arc::new(Alarm(Arc::downgrade(hub))))
+    Waker::from(Arc::new(HousekeeperWaker(Arc::downgrade(hub))))
 }
 
 impl std::fmt::Debug for Hub {

@@ -1,7 +1,8 @@
-//! Sessions as data: their state under its lock, their registry, and the [`Hub`](hub::Hub) that holds them.
+//! Session data: the locked state, the registry, and the [`Hub`](hub::Hub) that holds them.
 //!
-//! The hub and the sessions refer to each other: the hub owns the sessions, and a session counts, sets timers and loads
-//! messages through the hub. `publish`, `will`, `subscription` and `lifecycle` have the work that is done with sessions.
+//! The hub and the sessions refer to each other. The hub owns the sessions, and a session updates counters, sets timers
+//! and loads messages through the hub. The logic that operates on sessions is in `publish`, `will`, `subscription` and
+//! `lifecycle`.
 
 pub(crate) mod authorization;
 pub(crate) mod buffers;
@@ -24,5 +25,5 @@ pub(crate) mod will;
 
 pub(crate) use self::{
     shared::{SharedSession, Subscription},
-    state::{SessionState, StoredRest},
+    state::{SessionState, StoredRemnant},
 };

@@ -1,4 +1,4 @@
-//! Tracks the memory that the current burst of large packets takes.
+//! Tracks the memory used by the current burst of large packets.
 
 use std::sync::{Arc, Weak};
 
@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 /// Time in milliseconds after which a packet no longer counts, so that a slow or stalled sender delays no one else.
 const RECENT_MS: u64 = 2_000;
 
-/// Large packets that were admitted recently and are still in transit, each with its time of admission and its size.
+/// Recently admitted large packets that are still in transit, each with its admission time and size.
 #[derive(Debug, Default)]
 pub(crate) struct RecentPackets(Mutex<Vec<(u64, Weak<usize>)>>);
 

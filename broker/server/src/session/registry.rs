@@ -1,5 +1,5 @@
-//! Registry of the broker's sessions by client identifier. Finds and creates sessions; `opening` opens sessions for
-//! connections, and `end` ends them.
+//! The registry that finds and creates sessions by client ID. `opening` opens them for connections, and `end` ends
+//! them.
 
 use std::{
     hash::BuildHasher,
@@ -12,22 +12,22 @@ use std::{
 use hashbrown::HashTable;
 use parking_lot::Mutex;
 use primer::internal::frontend::SubscriberKey;
-use primer_core::backlog::{Backlog, Bounds};
+use primer_core::backlog::{Backlog, BacklogBounds};
 
-use crate::{limits::REGISTRY_SHARDS, session::SharedSession, timers::keep_alive::SessionPlace};
+use crate::{limits::REGISTRY_SHARDS, session::SharedSession, timers::keep_alive::SessionLocator};
 
 type Shard = Mutex<HashTable<Arc<SharedSession>>>;
 
-/// Sessions of a broker, by client identifier.
+/// A broker's sessions, by client ID.
 #[derive(Debug)]
-pub(crate) struct Registry {
+pub(crate) struct SessionRegistry {
     shards: Box<[Shard]>,
     hasher: primer::internal::system::HashState,
     next_key: AtomicU64,
     len: AtomicUsize,
 }
 
-impl Default for Registry {
+impl Default for SessionRegistry {
     fn default() -> Self {
         let shards = (0..REGISTRY_SHARDS).map(|_| Shard::default()).collect();
         Self {
@@ -39,7 +39,7 @@ impl Default for Registry {
     }
 }
 
-impl Registry {
+impl SessionRegistry {
     /// Returns the number of sessions, without taking a lock.
     pub(crate) fn len(&self) -> usize {
         self.len.load(Ordering::Relaxed)
@@ -50,12 +50,12 @@ impl Registry {
         self.shard(hash).lock().find(hash, |session| *session.client_id == *client_id).map(Arc::clone)
     }
 
-    pub(crate) fn place(&self, session: &SharedSession) -> SessionPlace {
-        SessionPlace { hash: self.hash(&session.client_id), key: session.key }
+    pub(crate) fn place(&self, session: &SharedSession) -> SessionLocator {
+        SessionLocator { hash: self.hash(&session.client_id), key: session.key }
     }
 
-    /// Returns the session at a place; `None` if the session has ended.
-    pub(crate) fn at(&self, place: SessionPlace) -> Option<Arc<SharedSession>> {
+    /// Returns the session at `place`, or `None` if it has ended.
+    pub(crate) fn at(&self, place: SessionLocator) -> Option<Arc<SharedSession>> {
         self.shard(place.hash).lock().find(place.hash, |session| session.key == place.key).map(Arc::clone)
     }
 
@@ -64,12 +64,12 @@ impl Registry {
         self.shards.iter().flat_map(|shard| shard.lock().iter().map(Arc::clone).collect::<Vec<_>>()).collect()
     }
 
-    /// Returns the session with this client identifier for a restore, and creates the session if necessary.
-    pub(crate) fn create(&self, bounds: &Arc<Bounds>, client_id: &Arc<str>) -> Arc<SharedSession> {
+    /// Gets or creates the session for this client ID during a restore.
+    pub(crate) fn create(&self, bounds: &Arc<BacklogBounds>, client_id: &Arc<str>) -> Arc<SharedSession> {
         self.get_or_create(bounds, client_id)
     }
 
-    pub(crate) fn get_or_create(&self, bounds: &Arc<Bounds>, client_id: &Arc<str>) -> Arc<SharedSession> {
+    pub(crate) fn get_or_create(&self, bounds: &Arc<BacklogBounds>, client_id: &Arc<str>) -> Arc<SharedSession> {
         let hash = self.hash(client_id);
         let mut sessions = self.shard(hash).lock();
         let entry =
@@ -90,7 +90,7 @@ impl Registry {
         }
     }
 
-    /// Returns the shard for a hash. The tables use the lowest bits and the highest seven, so the shard uses others.
+    /// Returns the shard for a hash. The tables use the lowest bits and the top seven, so sharding uses different ones.
     fn shard(&self, hash: u64) -> &Shard {
         &self.shards[(hash >> 32) as usize % REGISTRY_SHARDS]
     }
@@ -105,11 +105,11 @@ mod tests {
     use super::*;
     use crate::Options;
 
-    /// Regression: each list of the sessions kept all clients from connecting for several milliseconds.
+    /// Regression: listing the sessions blocked all clients from connecting for several milliseconds.
     #[test]
     #[ignore = "slow"]
-    fn a_list_of_100_000_sessions_copies_few_under_each_lock() {
-        let registry = Registry::default();
+    fn listing_sessions_copies_few_per_shard_lock() {
+        let registry = SessionRegistry::default();
         let bounds = Arc::new(Options::default().queue);
         (0..100_000).for_each(|at| drop(registry.create(&bounds, &format!("plc-{at}").into())));
         assert!(registry.shards.iter().all(|shard| shard.lock().len() < 4_000));

@@ -27,25 +27,25 @@ use super::{
     subscription_rights::{is_routed, reading, split},
 };
 use crate::{
-    access::{Identity, Reading},
+    access::{Identity, ReadCoverage},
     timers::Timer,
 };
 
-/// Connections to the operator socket that count toward no connection limit.
+/// Number of operator socket connections that are exempt from connection limits.
 pub(crate) const OPERATOR_CONNECTIONS: usize = 16;
 
 /// The same for remote administrators. Handshakes that are already in progress can exceed it.
 const ADMINISTRATOR_CONNECTIONS: usize = 8;
 
-/// Sessions in the reserve. Administrators and consumers have this many each.
+/// Maximum number of sessions in the reserve. Administrators and consumers get this many each.
 const SESSIONS_MAX: usize = 64;
 const SESSIONS_PER_USER_MAX: usize = 16;
 
-/// Number of subscriptions up to which a session can use the reserve, and the largest cost of each in bytes.
+/// Maximum number of subscriptions for a session using the reserve, and the maximum cost of each in bytes.
 pub(crate) const SUBSCRIPTIONS_MAX: usize = 8;
 pub(crate) const SUBSCRIPTION_BYTES_MAX: usize = 8 * 1024;
 
-/// Number of the longest queues, and of share groups, whose consumers are admitted, and how long the list is cached.
+/// How many of the longest queues and share groups have their consumers admitted, and how long that list is cached.
 const BACKLOGS_MAX: usize = 256;
 const BACKLOGS_CACHE_MS: u64 = 1_000;
 
@@ -57,13 +57,13 @@ pub(crate) const OPERATOR_FILES: usize = 4;
 type Backlogs = BTreeSet<String>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Reserve {
+pub(crate) struct OverloadReserve {
     /// Number of open [`OPERATOR_CONNECTIONS`].
     pub(crate) operators: AtomicUsize,
-    /// Number of open connections of remote administrators beyond the limits.
+    /// Number of open remote administrator connections beyond the limits.
     pub(crate) administrators: AtomicUsize,
     /// Oldest first. Locked before any session.
-    slots: Mutex<Vec<Slot>>,
+    slots: Mutex<Vec<ReserveSlot>>,
     /// Cached list, with its expiry time in milliseconds.
     backlogs: Mutex<(u64, Arc<Backlogs>)>,
     /// Open only to hold file descriptors for the operator socket and the HTTP server.
@@ -71,13 +71,13 @@ pub(crate) struct Reserve {
 }
 
 #[derive(Debug)]
-struct Slot {
+struct ReserveSlot {
     client_id: Arc<str>,
     tenant: TenantId,
     is_admin: bool,
     /// Subscriptions that were accepted because of this slot.
     filters: Vec<Box<str>>,
-    /// True if one of them is not to a queue, so that messages are stored in the session itself.
+    /// True if any of them is not a queue subscription, so messages are stored in the session itself.
     is_subscriber: bool,
     /// Keeps the slot occupied during the handshake, before the session exists.
     handshake: Weak<Identity>,
@@ -85,7 +85,7 @@ struct Slot {
 
 /// What a session in the reserve is doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Usage {
+enum SlotUsage {
     /// Connecting, consuming a backlog, or connected as an administrator.
     Active,
     /// Can be discarded in favor of a new client.
@@ -96,10 +96,10 @@ enum Usage {
     Ended,
 }
 
-impl Slot {
-    fn usage(&self, hub: &Hub, backlogs: &Backlogs) -> Usage {
+impl ReserveSlot {
+    fn usage(&self, hub: &Hub, backlogs: &Backlogs) -> SlotUsage {
         let Some(session) = hub.registry.get(&self.client_id) else {
-            return if self.handshake.strong_count() > 0 { Usage::Active } else { Usage::Ended };
+            return if self.handshake.strong_count() > 0 { SlotUsage::Active } else { SlotUsage::Ended };
         };
         let state = session.lock();
         let filters = state.subscriptions.filters();
@@ -109,14 +109,14 @@ impl Slot {
             || self.is_subscriber && state.lifetime.expiry_s() > 0
             || state.active.machine.received().next().is_some()
         {
-            return Usage::Stateful;
+            return SlotUsage::Stateful;
         }
         let is_active = if state.is_connected() {
             self.is_admin || has_messages || filters.any(|filter| is_backlog(hub, backlogs, filter))
         } else {
             !state.is_free() || !state.lifetime.is_established()
         };
-        if is_active { Usage::Active } else { Usage::Idle }
+        if is_active { SlotUsage::Active } else { SlotUsage::Idle }
     }
 
     fn has_filter(&self, filter: &str) -> bool {
@@ -142,13 +142,13 @@ impl Slot {
     }
 }
 
-impl Reserve {
-    /// Returns true if a client may connect although a connection limit is reached.
+impl OverloadReserve {
+    /// Returns true if a client may connect even though a connection limit has been reached.
     pub(crate) fn admit_connection(&self, hub: &Hub, identity: &Identity) -> bool {
         is_admin(hub, identity) && self.administrators.load(Ordering::Relaxed) < ADMINISTRATOR_CONNECTIONS
     }
 
-    /// Returns true if a client may open a new session although memory is exhausted.
+    /// Returns true if a client may open a new session even though memory is exhausted.
     pub(crate) fn admit(&self, hub: &Hub, identity: &Arc<Identity>) -> bool {
         if identity.is_operator {
             return true;
@@ -157,13 +157,14 @@ impl Reserve {
         let may_consume = |filter: &String| {
             let address = hub.settings.address_of(filter);
             let is_routed = is_routed(&hub.plane.node, address);
-            reading(&*hub.access.decider, identity, filter, address, is_routed) == Reading::All
+            reading(&*hub.access.decider, identity, filter, address, is_routed) == ReadCoverage::All
         };
         (is_admin(hub, identity) || !identity.is_provisioning() && backlogs.iter().any(may_consume))
             && take_slot(&mut self.slots.lock(), hub, &backlogs, identity, Arc::downgrade(identity)).is_some()
     }
 
-    /// Returns true if a connected client may subscribe although memory is exhausted. Do not hold a session lock.
+    /// Returns true if a connected client may subscribe even though memory is exhausted. Must not be called with a
+    /// session locked.
     pub(crate) fn admit_subscription(&self, hub: &Hub, identity: &Identity, filter: &str, is_to_queue: bool) -> bool {
         if identity.is_operator {
             return true;
@@ -174,10 +175,10 @@ impl Reserve {
         }
         let mut slots = self.slots.lock();
         // Persistent subscribers are never replaced, so they would accumulate without a limit of their own.
-        let is_rival = |slot: &&Slot| slot.is_subscriber && slot.client_id != identity.client_id;
+        let is_rival = |slot: &&ReserveSlot| slot.is_subscriber && slot.client_id != identity.client_id;
         let rivals = slots.iter().filter(is_rival).filter(|slot| slot.tenant == identity.tenant());
         if !is_to_queue
-            && rivals.filter(|slot| slot.usage(hub, &backlogs) == Usage::Stateful).count() >= SESSIONS_PER_USER_MAX
+            && rivals.filter(|slot| slot.usage(hub, &backlogs) == SlotUsage::Stateful).count() >= SESSIONS_PER_USER_MAX
         {
             return false;
         }
@@ -210,7 +211,7 @@ impl Reserve {
         Arc::clone(&cache.1)
     }
 
-    /// Sets file descriptors aside, as far as the process has any left.
+    /// Sets aside spare file descriptors, if the process has any left.
     pub(crate) fn refill_spare_files(&self) {
         let mut files = self.spare_files.lock();
         let missing = SPARE_FILES - files.len();
@@ -226,28 +227,34 @@ impl Reserve {
 
 /// Returns the client's slot, or a new one. Returns `None` if the reserve is full and no session in it is idle.
 fn take_slot<'s>(
-    slots: &'s mut Vec<Slot>,
+    slots: &'s mut Vec<ReserveSlot>,
     hub: &Hub,
     backlogs: &Backlogs,
     identity: &Identity,
     handshake: Weak<Identity>,
-) -> Option<&'s mut Slot> {
+) -> Option<&'s mut ReserveSlot> {
     let mut usages = Vec::new();
     slots.retain(|slot| {
         let usage = slot.usage(hub, backlogs);
-        usages.extend((usage != Usage::Ended).then_some(usage));
-        usage != Usage::Ended
+        usages.extend((usage != SlotUsage::Ended).then_some(usage));
+        usage != SlotUsage::Ended
     });
     if let Some(index) = slots.iter().position(|slot| slot.client_id == identity.client_id) {
         return slots.get_mut(index);
     }
     let client_id = Arc::clone(&identity.client_id);
     let is_admin = is_admin(hub, identity);
-    let new =
-        Slot { client_id, tenant: identity.tenant(), is_admin, filters: Vec::new(), is_subscriber: false, handshake };
-    let is_stateful = new.usage(hub, backlogs) == Usage::Stateful;
+    let new = ReserveSlot {
+        client_id,
+        tenant: identity.tenant(),
+        is_admin,
+        filters: Vec::new(),
+        is_subscriber: false,
+        handshake,
+    };
+    let is_stateful = new.usage(hub, backlogs) == SlotUsage::Stateful;
     let mut rivals: Vec<usize> = (0..slots.len())
-        .filter(|&index| slots[index].is_admin == is_admin && (usages[index] == Usage::Stateful) == is_stateful)
+        .filter(|&index| slots[index].is_admin == is_admin && (usages[index] == SlotUsage::Stateful) == is_stateful)
         .collect();
     let is_same_user = |index: &usize| slots[*index].tenant == new.tenant;
     let is_user_full = rivals.iter().copied().filter(is_same_user).count() >= SESSIONS_PER_USER_MAX;
@@ -255,7 +262,7 @@ fn take_slot<'s>(
         rivals.retain(is_same_user);
     }
     if is_user_full || rivals.len() >= SESSIONS_MAX {
-        let oldest_idle = rivals.into_iter().find(|&index| usages[index] == Usage::Idle)?;
+        let oldest_idle = rivals.into_iter().find(|&index| usages[index] == SlotUsage::Idle)?;
         slots.remove(oldest_idle).evict(hub);
     }
     slots.push(new);
@@ -263,7 +270,7 @@ fn take_slot<'s>(
 }
 
 /// Returns the shared subscriptions of the sessions with the most pending messages. A share group has no queue of its
-/// own, so its backlog is in the sessions of its members.
+/// own, so its backlog is in its members' sessions.
 fn share_backlogs(hub: &Hub) -> Backlogs {
     let mut backlogs = Backlogs::new();
     let mut members = Vec::new();

@@ -1,4 +1,4 @@
-//! Notes of a node about the retained messages of its cluster.
+//! A node's local bookkeeping for the cluster's retained messages.
 
 use std::collections::BTreeMap;
 
@@ -6,18 +6,18 @@ use parking_lot::{Mutex, MutexGuard};
 use primer_core::message::Message;
 use primer_mqtt::codec::packet::QoS;
 
-/// Notes of a node. Their lock also keeps the retained store and the cluster in the same order.
+/// The lock also ensures that the retained store and the cluster are updated in the same order.
 #[derive(Debug, Default)]
-pub(crate) struct RetainedNotes(Mutex<Notes>);
+pub(crate) struct RetainedNotes(Mutex<RetainedRetries>);
 
 #[derive(Debug, Default)]
-pub(crate) struct Notes {
-    /// Messages of the cluster that this node could not store, by their topics. It tries again.
+pub(crate) struct RetainedRetries {
+    /// The cluster's messages that this node failed to store and will retry, by topic.
     pub(crate) refused: BTreeMap<Box<str>, (Message, QoS)>,
 }
 
 impl RetainedNotes {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Notes> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, RetainedRetries> {
         self.0.lock()
     }
 }

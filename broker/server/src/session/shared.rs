@@ -1,11 +1,12 @@
-//! Session as its connection and all publishers share it: the lock, and the few values that are read without the lock.
+//! The part of a session shared by its connection and all publishers: the lock, and the few values that are read
+//! without it.
 //!
-//! To deliver a message, a connection locks the session, appends the message, and takes the waker, which is called at
+//! To deliver a message, a connection locks the session, appends the message, and takes the waker, which it calls at
 //! the end of the batch. The session's own connection takes the output under the same lock and writes it to the socket.
-//! If the session has a waker, its connection is asleep, and the output is empty or the socket is full. Without a
-//! waker, the connection is running or about to run.
+//! If the session has a waker, its connection is asleep, and either the output is empty or the socket is full. If it
+//! has none, the connection is running or about to run.
 //!
-//! Lock order: the routing table before a session. Two sessions are never locked together.
+//! Lock order: the routing table, then a session. Two sessions are never locked at the same time.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -24,19 +25,19 @@ use tokio::sync::Notify;
 use super::{SessionState, delivery::Queued};
 use crate::{limits::PUMP_BYTES_MAX, schema::Share};
 
-/// Session, shared by its connection and all connections that deliver to it.
+/// A session, shared by its own connection and every connection that delivers to it.
 #[derive(Debug)]
 pub(crate) struct SharedSession {
     pub(crate) key: SubscriberKey,
     pub(crate) client_id: Arc<str>,
-    /// Notified when connections that wait for the session have to check its state again.
+    /// Notified when connections waiting for the session must recheck its state.
     pub(crate) changed: Notify,
-    /// True while a client is connected. Can be read without the lock, and may be outdated then.
+    /// True while a client is connected. Can be read without the lock, but may then be stale.
     is_online: AtomicBool,
-    /// Number of messages that the session could send immediately at the last update: with QoS 0, and with QoS 1 and 2.
-    /// Share groups select members by these numbers, without the lock.
+    /// How many messages the session could send immediately as of the last update, at QoS 0 and at QoS 1 and 2. Share
+    /// groups use these to select members without locking.
     room: [AtomicU32; 2],
-    /// Time of the last input from the client, in the node's milliseconds.
+    /// Time of the client's last input, in milliseconds on the node's clock.
     heard_at_ms: AtomicU64,
     state: Mutex<SessionState>,
 }
@@ -63,16 +64,16 @@ impl SharedSession {
         self.is_online.store(is_online, Ordering::Relaxed);
     }
 
-    /// Returns the number of messages that a share group may give to this session for immediate sending. The number may
-    /// be outdated, and some messages may then have to wait in the queue.
+    /// Returns how many messages a share group can deliver to this session for immediate sending. The value may be
+    /// stale, in which case some messages wait in the queue.
     pub(crate) fn room(&self, qos: QoS) -> usize {
         let [at_most_once, at_least_once] = &self.room;
         let room = if qos == QoS::AtMostOnce { at_most_once } else { at_least_once };
         room.load(Ordering::Relaxed) as usize
     }
 
-    /// Updates the numbers for [`Self::room`].
-    pub(crate) fn note_room(&self, state: &SessionState) {
+    /// Updates the values returned by [`Self::room`].
+    pub(crate) fn update_capacity(&self, state: &SessionState) {
         let is_open = state.is_connected() && state.backlog() < PUMP_BYTES_MAX;
         let credit = if state.has_next() { 0 } else { state.active.machine.credit() };
         for (room, now) in self.room.iter().zip([if is_open { u32::MAX } else { 0 }, credit as u32]) {
@@ -84,7 +85,7 @@ impl SharedSession {
         self.heard_at_ms.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_heard(&self, at_ms: u64) {
+    pub(crate) fn set_last_heard(&self, at_ms: u64) {
         self.heard_at_ms.store(at_ms, Ordering::Relaxed);
     }
 
@@ -97,8 +98,8 @@ impl SharedSession {
         SessionGuard { state, may_hibernate: true }
     }
 
-    /// Returns the filters of the subscriptions to queues and logs, in slices that each take the lock anew. An
-    /// UNSUBSCRIBE between two slices can hide another filter.
+    /// Returns the filters of the queue and log subscriptions in chunks, relocking for each. An UNSUBSCRIBE between two
+    /// chunks can cause another filter to be skipped.
     pub(crate) fn consumed(&self) -> impl Iterator<Item = Vec<Box<str>>> {
         let mut index = 0;
         std::iter::from_fn(move || {
@@ -120,7 +121,7 @@ impl SharedSession {
     }
 }
 
-/// Lock of a session. The session is [active](super::state::active) meanwhile, and may hibernate afterwards.
+/// A session's lock guard. The session is [active](super::state::active) while it is held, and may hibernate afterward.
 #[derive(Debug)]
 pub(crate) struct SessionGuard<'s> {
     state: MutexGuard<'s, SessionState>,
@@ -128,7 +129,7 @@ pub(crate) struct SessionGuard<'s> {
 }
 
 impl SessionGuard<'_> {
-    /// Leaves it to a later lock to let the session hibernate, because the next use is likely to come soon.
+    /// Defers hibernation to a later lock, because the session is likely to be used again soon.
     pub(crate) const fn stay_awake(&mut self) {
         self.may_hibernate = false;
     }
@@ -159,7 +160,7 @@ impl Drop for SessionGuard<'_> {
     }
 }
 
-/// Entry of a subscription in the routing table.
+/// A subscription's entry in the routing table.
 #[derive(Debug)]
 pub(crate) struct Subscription {
     pub(crate) session: Arc<SharedSession>,
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn an_offline_session_hibernates_in_312_bytes_and_wakes_up_as_it_was() {
+    fn offline_session_hibernates_in_312_bytes_and_restores_state() {
         let session = offline_session();
         let mut state = session.lock();
         state.active.queue.skip_to(Position(7));
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_connection_adds_72_bytes_and_its_session_wakes_up_as_it_was() {
+    fn idle_connection_adds_72_bytes_and_restores_state() {
         let session = idle_session();
         let mut state = session.lock();
         state.active.queue.skip_to(Position(7));
@@ -240,14 +241,14 @@ mod tests {
     }
 
     #[test]
-    fn output_for_an_idle_connection_stays_until_the_connection_wakes() {
+    fn idle_connection_keeps_pending_output() {
         let session = idle_session();
         session.lock().active.outbox.push(0xD0);
         assert_eq!(session.lock().active.outbox, [0xD0]);
     }
 
     #[test]
-    fn a_session_with_an_open_exchange_stays_active() {
+    fn open_exchange_prevents_hibernation() {
         let session = offline_session();
         session.lock().active.machine.restore_received(PacketId::new(1).unwrap(), None);
         assert!(!is_hibernated(&session));

@@ -1,6 +1,7 @@
-//! State of a session under its lock: a few parts, each with its own file, and the methods that change several of them.
+//! The state behind a session's lock. Each part has its own file; this module has the methods that span several of
+//! them.
 //!
-//! The work that is done *with* a session is elsewhere, and calls into here: `lifecycle`, `subscription`,
+//! The logic that operates *on* a session lives elsewhere and calls into this module: `lifecycle`, `subscription`,
 //! `publish::to_session` for new messages, `consume` for queues and logs, and `replication`.
 
 pub(crate) mod active;
@@ -35,25 +36,25 @@ use primer_core::{
 use primer_mqtt::{
     ReasonCode, Violation,
     codec::packet::{Packet, PacketId, QoS},
-    session::{Sent, Session, Step, Terms},
+    session::{Sent, Session, SessionStep, Terms},
 };
 
 use self::{
-    active::{Active, ActiveSlot},
+    active::{ActiveSession, ActiveSlot},
     attachment::{Attachment, Connected},
-    connections::Connections,
-    consuming::Consuming,
-    durable::Durable,
-    lifetime::Lifetime,
+    connections::ConnectionOrder,
+    consuming::ConsumerSet,
+    durable::DurableSession,
+    lifetime::SessionLifetime,
     memory::MemoryAccount,
     replica::ReplicaState,
-    rights::ReadRights,
-    subscriptions::{Subscriber, Subscriptions},
+    rights::ReadPermissions,
+    subscriptions::{SubscriberStatus, Subscriptions},
     will_slot::WillSlot,
 };
 use super::{
     buffers,
-    consume::lease::{Leaving, OpenLeases},
+    consume::lease::{DisconnectCause, OpenLeases},
     delivery::Queued,
     hub::{Hub, Plane},
     replication_state::Replication,
@@ -62,38 +63,39 @@ use super::{
 use crate::{
     access::Identity,
     access_control::AccessControl,
-    diagnostics::{incidents::Event, model::Kind},
+    diagnostics::{incidents::IncidentEvent, model::Kind},
     limits::{ANSWERS_BYTES_MAX, PUMP_BYTES_MAX, SESSION_BYTES, UNACCOUNTED_BYTES_MAX},
     schema,
     settings::Settings,
     shutdown::Shutdown,
-    stats::traffic::{Traffic, Visit},
+    stats::traffic::{LastConnection, Traffic},
     timers::{Timers, keep_alive},
 };
 
-/// State of a session that its lock protects.
+/// The state protected by a session's lock.
 #[derive(Debug)]
 pub(crate) struct SessionState {
     pub(crate) client_id: Arc<str>,
-    /// Queue, protocol machine and output. The only part that a hibernated session lacks.
+    /// The queue, protocol state machine and output. This is the only part that is dropped during hibernation.
     pub(crate) active: ActiveSlot,
-    pub(crate) lifetime: Lifetime,
+    pub(crate) lifetime: SessionLifetime,
     pub(crate) attachment: Attachment,
-    pub(crate) connections: Connections,
-    pub(crate) rights: ReadRights,
+    pub(crate) connections: ConnectionOrder,
+    pub(crate) rights: ReadPermissions,
     pub(crate) subscriptions: Subscriptions,
-    /// Subscriptions to queues and logs; `None` if there are none.
-    pub(crate) consuming: Option<Box<Consuming>>,
+    /// Queue and log subscriptions, if any.
+    pub(crate) consuming: Option<Box<ConsumerSet>>,
     pub(crate) will: WillSlot,
     pub(crate) memory: MemoryAccount,
-    /// Stored part of the session; `None` if the session does not outlive the process, or only in its rows.
-    pub(crate) durable: Option<Box<Durable>>,
-    /// Part of a persistent session in a cluster.
+    /// The stored part of the session. `None` if the session doesn't outlive the process, or does so only through its
+    /// rows.
+    pub(crate) durable: Option<Box<DurableSession>>,
+    /// Replication state for a persistent session in a cluster.
     pub(crate) replica: Option<Box<ReplicaState>>,
-    /// Time in the cluster at which the client has last connected, at any node.
+    /// The cluster time of the client's last connection to any node.
     pub(crate) claim: Option<Box<Stamp>>,
     pub(crate) traffic: Traffic,
-    pub(crate) visit: Option<Visit>,
+    pub(crate) visit: Option<LastConnection>,
 }
 
 impl SessionState {
@@ -101,10 +103,10 @@ impl SessionState {
         Self {
             client_id,
             active: ActiveSlot::new(queue),
-            lifetime: Lifetime::default(),
+            lifetime: SessionLifetime::default(),
             attachment: Attachment::Free,
-            connections: Connections::default(),
-            rights: ReadRights::default(),
+            connections: ConnectionOrder::default(),
+            rights: ReadPermissions::default(),
             subscriptions: Subscriptions::default(),
             consuming: None,
             will: WillSlot::default(),
@@ -117,7 +119,7 @@ impl SessionState {
         }
     }
 
-    // Beginning and end of connections, and the end of the session.
+    // Connection and session lifecycle.
 
     /// Starts a connection.
     pub(crate) fn attach(&mut self, identity: Arc<Identity>, terms: &Terms, will: Option<Box<Will>>) {
@@ -133,10 +135,10 @@ impl SessionState {
         self.active.outbox.clear();
     }
 
-    /// Ends a connection. Messages in flight stay in the session, either in the store or in memory of their own.
-    pub(crate) fn detach(&mut self, hub: &Hub, now_ms: u64, leaving: Leaving) {
+    /// Ends a connection. In-flight messages stay in the session, either in the store or in their own allocations.
+    pub(crate) fn detach(&mut self, hub: &Hub, now_ms: u64, leaving: DisconnectCause) {
         self.active.machine.detach();
-        self.active.follow_bounds(&hub.settings); // the client may have taken enough by now
+        self.active.apply_queue_limits(&hub.settings); // the client may have taken enough by now
         self.active.forget_marks();
         self.visit.iter_mut().for_each(|visit| visit.left_unix_ms = hub.plane.clock.unix_ms());
         self.forget_retained_will(&hub.replication);
@@ -148,7 +150,7 @@ impl SessionState {
         }
         self.announce_all(hub);
         self.active.outbox = Vec::new();
-        self.lifetime.begin_absence(now_ms);
+        self.lifetime.start_expiry_interval(now_ms);
         self.active.queue.for_each_leased(|item| match item.stub().filter(|_| item.is_durable()) {
             Some((sequence, len)) => {
                 item.message = None;
@@ -170,7 +172,7 @@ impl SessionState {
 
     /// Ends the session. Returns the queued messages that were in memory, and the stored part, which
     /// [`share_handover::end`](crate::publish::share_handover::end) removes from the store.
-    pub(crate) fn end(&mut self, hub: &Hub) -> (Vec<Queued>, Option<StoredRest>) {
+    pub(crate) fn end(&mut self, hub: &Hub) -> (Vec<Queued>, Option<StoredRemnant>) {
         let mut rest = None;
         self.lifetime.end();
         self.announce_all(hub);
@@ -185,24 +187,25 @@ impl SessionState {
             left.extend(newer);
             left.iter().for_each(|item| storage::release(&item.at));
             let is_shared = self.subscriptions.filters().any(|filter| filter.starts_with("$share/"));
-            rest = Some(StoredRest { durable, stubs, is_shared, has_will: self.will.is_some() });
+            rest = Some(StoredRemnant { durable, stubs, is_shared, has_will: self.will.is_some() });
         }
         self.active.outbox = Vec::new();
         self.memory.set(&hub.plane.budget, 0);
         (left, rest)
     }
 
-    /// Adds a filter to the session and to its user's quotas, unless the session has it.
+    /// Adds a filter to the session and charges it to the user's quotas, unless the session already has it.
     pub(crate) fn add_subscription(&mut self, whole: &str) {
         self.subscriptions.insert(self.memory.account(), whole);
     }
 
-    /// Removes and returns the filters of a session that has ended.
+    /// Removes and returns an ended session's filters.
     pub(crate) fn take_subscriptions(&mut self) -> impl Iterator<Item = Box<str>> + use<> {
         self.subscriptions.take(self.memory.account())
     }
 
-    /// Stores the terms of a session without a connection here. `absent_ms` is `None` during a connection elsewhere.
+    /// Stores the terms of a session that has no local connection. `absent_ms` is `None` while the client is connected
+    /// elsewhere.
     pub(crate) fn store_terms(&mut self, plane: &Plane, absent_ms: Option<u64>) {
         let (Some(durable), Some(storage)) = (&mut self.durable, plane.storage()) else { return };
         let now = storage.to_steady(plane.clock.now_ms());
@@ -223,7 +226,7 @@ impl SessionState {
         durable.note(storage);
     }
 
-    /// Drops the will of a connected client.
+    /// Drops a connected client's will.
     pub(crate) fn cancel_will(&mut self, replication: &Replication) {
         self.forget_retained_will(replication);
         self.will.set(None);
@@ -235,15 +238,15 @@ impl SessionState {
         }
     }
 
-    /// Leaves all queues and logs, and returns their messages for other consumers.
-    pub(crate) fn leave_queues(&mut self, plane: &Plane, timers: &Timers, leaving: Leaving) {
+    /// Leaves all queues and logs, and releases their messages to other consumers.
+    pub(crate) fn leave_queues(&mut self, plane: &Plane, timers: &Timers, leaving: DisconnectCause) {
         self.store_positions(plane, timers);
         if let Some(consuming) = &mut self.consuming {
             consuming.leave(&mut self.active.queue, leaving);
         }
     }
 
-    /// Stores the positions in logs that acknowledgements have moved.
+    /// Stores the log positions that acknowledgements have advanced.
     pub(super) fn store_positions(&mut self, plane: &Plane, timers: &Timers) {
         if let Some(consuming) = &mut self.consuming {
             consuming.store_positions(
@@ -256,7 +259,7 @@ impl SessionState {
         }
     }
 
-    /// Updates the routes for all filters, after a change of the connection or of the client's rights.
+    /// Updates the routes for all filters after the connection or the client's permissions have changed.
     pub(crate) fn announce_all(&mut self, hub: &Hub) {
         if hub.plane.node.cluster().is_some() {
             self.subscriptions.filters().all().iter().for_each(|whole| self.announce(hub, whole));
@@ -266,7 +269,7 @@ impl SessionState {
     /// Updates the routes for one filter.
     pub(crate) fn announce(&mut self, hub: &Hub, whole: &str) {
         if hub.plane.node.cluster().is_some() {
-            let subscriber = Subscriber {
+            let subscriber = SubscriberStatus {
                 has_ended: self.has_ended(),
                 is_replicated: self.replica.is_some(),
                 is_connected: self.is_connected(),
@@ -276,10 +279,10 @@ impl SessionState {
         }
     }
 
-    // Sending: from the queue through the machine to the output.
+    // Sending: from the queue, through the state machine, to the output.
 
-    /// Provides a buffer for output. A connection whose socket is full gets none, because it might hold the
-    /// buffer for long.
+    /// Takes an output buffer from the pool. A connection whose socket is full doesn't get one, because it might hold
+    /// on to it for a long time.
     pub(crate) fn ensure_buffer(&mut self) {
         if self.active.outbox.capacity() == 0
             && self.attachment.connected().is_some_and(|connected| !connected.is_blocked)
@@ -288,8 +291,8 @@ impl SessionState {
         }
     }
 
-    /// Accounts for new output. Moves the waker of a sleeping connection to `wakers`, so that the connection is woken
-    /// once, at the end of the batch.
+    /// Accounts for new output. Moves a sleeping connection's waker to `wakers`, so it is woken once at the end of the
+    /// batch.
     pub(crate) fn touch(&mut self, plane: &Plane, wakers: &mut Vec<Waker>) {
         // A connection with a full socket is woken by the socket.
         let can_act = |connected: &&mut Connected| !connected.is_blocked || connected.close.is_some();
@@ -305,7 +308,7 @@ impl SessionState {
 
     /// Moves messages from the queue to the buffer, as far as the client's window and the buffer allow.
     pub(crate) fn pump(&mut self, hub: &Hub, now_ms: u64) {
-        let mut tally = Tally::default();
+        let mut tally = SendTally::default();
         self.send_again(hub, now_ms, &mut tally);
         self.send_ready(hub, now_ms, &mut tally);
         hub.stats.counters.publishes_sent.add(tally.messages);
@@ -314,11 +317,11 @@ impl SessionState {
         self.count_dropped(hub);
     }
 
-    fn send_again(&mut self, hub: &Hub, now_ms: u64, tally: &mut Tally) {
+    fn send_again(&mut self, hub: &Hub, now_ms: u64, tally: &mut SendTally) {
         while self.backlog() < PUMP_BYTES_MAX
             && let Some(resend) = self.active.machine.next_resend()
         {
-            let Active { machine, queue, outbox, .. } = &mut *self.active;
+            let ActiveSession { machine, queue, outbox, .. } = &mut *self.active;
             let Some(item) = queue.get(resend.position) else {
                 machine.give_up(resend);
                 continue;
@@ -343,18 +346,18 @@ impl SessionState {
     }
 
     #[expect(clippy::too_many_lines, reason = "all steps borrow one message of the queue, which ties up the session")]
-    fn send_ready(&mut self, hub: &Hub, now_ms: u64, tally: &mut Tally) {
+    fn send_ready(&mut self, hub: &Hub, now_ms: u64, tally: &mut SendTally) {
         if self.active.machine.has_resends() {
             return; // retransmissions come first, and are being loaded
         }
-        // Read before the messages are checked: a message that is not durable at its check is in this commit
-        // or a later one.
+        // Read this before checking the messages: any message that isn't durable when checked is in this commit or a
+        // later one.
         let next = hub.plane.storage().filter(|_| self.durable.is_some()).map(|storage| storage.store().next());
         let mut held = Vec::new();
         let mut holds = self.holds_packets();
         while self.backlog() + held.len() < PUMP_BYTES_MAX && self.credit(&hub.plane) > 0 {
             let chosen = self.replica.is_some().then(|| self.next_in_memory(hub, now_ms));
-            let Active { machine, queue, outbox, .. } = &mut *self.active;
+            let ActiveSession { machine, queue, outbox, .. } = &mut *self.active;
             let leased = match chosen {
                 Some(position) => position.and_then(|position| queue.lease_at(position)),
                 None => queue.lease(now_ms),
@@ -375,8 +378,8 @@ impl SessionState {
                 continue;
             }
             // A QoS 2 message is sent only after the store has recorded its packet identifier. Otherwise a restarted
-            // broker might send the message again under another identifier. Later messages above QoS 0 do not overtake
-            // it, stored or not: the session machine has to see the order of the first transmission [MQTT-4.6.0-1].
+            // broker might resend it under a different one. Later QoS 1 and 2 messages must not overtake it, stored or
+            // not, because the state machine has to see the order of first transmission [MQTT-4.6.0-1].
             let is_durable = item.is_durable();
             let must_be_settled = is_durable && item.qos == QoS::ExactlyOnce;
             let is_held = must_be_settled || (holds && item.qos != QoS::AtMostOnce);
@@ -397,8 +400,12 @@ impl SessionState {
                     let out = if is_held { &mut held } else { outbox };
                     machine.send_resumed(&delivery, position, id, is_held, out)
                 }
-                // Without a free identifier, the message waits for the end of an exchange.
-                _ if replica.is_some_and(|one| !one.choose_id(&hub.replication, item.qos, machine)) => Sent::Offline,
+                // If no identifier is free, the message waits for an exchange to finish.
+                _ if replica
+                    .is_some_and(|replica_state| !replica_state.choose_id(&hub.replication, item.qos, machine)) =>
+                {
+                    Sent::Offline
+                }
                 _ if is_held => machine.send_held(&delivery, position, &mut held),
                 _ => machine.send(&delivery, position, outbox),
             };
@@ -407,7 +414,7 @@ impl SessionState {
                     holds |= is_held;
                     tally.add(delivery.qos, delivery.payload);
                     if item.was_retained && replica.is_some() {
-                        note_last_value(
+                        record_last_value(
                             &hub.plane,
                             &hub.replication,
                             now_ms,
@@ -433,7 +440,7 @@ impl SessionState {
                 }
             }
             if at_most_once || sent == Sent::TooLarge {
-                self.end_without_answer(position, sent);
+                self.finish_without_ack(position, sent);
             } else if let Some(durable) = self.durable.as_mut().filter(|_| is_durable) {
                 let tag = resumed.map_or(self.active.machine.last_packet_id(), PacketId::get);
                 durable.change(Change::Lease { queue: durable.queue, position: position.0, tag, ticket });
@@ -442,11 +449,11 @@ impl SessionState {
         self.hold_packets(&hub.plane, held);
     }
 
-    /// Returns the next message for the client if that message is in memory. Drops expired messages on the way.
+    /// Returns the client's next message if it is in memory. Drops expired messages along the way.
     #[inline(never)]
     fn next_in_memory(&mut self, hub: &Hub, now_ms: u64) -> Option<Position> {
         loop {
-            self.note_dropped(hub); // later messages must not wait for these
+            self.collect_dropped(hub); // later messages must not wait for these
             let position = self.replica.as_mut()?.next_to_send(&self.active.queue, now_ms)?;
             match self.active.queue.peek(position) {
                 Some(Left::Item(item)) if now_ms > item.expires_at_ms => self.active.queue.expire_at(position),
@@ -457,8 +464,8 @@ impl SessionState {
         }
     }
 
-    /// Prepares a message that cannot be sent yet: loads a message that is only in the store, or else waits
-    /// for its commit.
+    /// Handles a message that cannot be sent yet, by loading it if it is only in the store, or else waiting for its
+    /// commit.
     fn wait_for_store(&mut self, hub: &Hub, commit: Option<CommitId>) {
         let Some(commit) = commit else {
             self.active.queue.page_out();
@@ -469,13 +476,13 @@ impl SessionState {
         }
     }
 
-    /// Loads as many of the next messages as the client's window has room for.
+    /// Loads as many upcoming messages as fit in the client's window.
     fn load_next(&mut self, hub: &Hub) {
         let credit = self.active.machine.credit();
         loading::load(hub, self, credit);
     }
 
-    /// Holds packets back until the changes of the session are durable.
+    /// Holds packets back until the session's changes are durable.
     pub(crate) fn hold_packets(&mut self, plane: &Plane, held: Vec<u8>) {
         if !held.is_empty()
             && let (Some(durable), Some(storage)) = (&mut self.durable, plane.storage())
@@ -497,14 +504,15 @@ impl SessionState {
         &mut self.consuming.get_or_insert_default().leases
     }
 
-    // Answers of the client, and other ways out of the queue.
+    // Acknowledgements, and other ways a message leaves the queue.
 
-    /// Passes a packet to the session machine. Ends an acknowledged delivery, and returns [`Step::Credit`] for it.
+    /// Passes a packet to the session state machine. If it acknowledges a delivery, ends that delivery and returns
+    /// [`SessionStep::Credit`].
     ///
     /// # Errors
-    /// Returns the violation that the machine has found.
+    /// Returns any protocol violation that the state machine detects.
     #[inline]
-    pub(crate) fn handle<'a>(&mut self, hub: &Hub, packet: Packet<'a>) -> Result<Step<'a>, Violation> {
+    pub(crate) fn handle<'a>(&mut self, hub: &Hub, packet: Packet<'a>) -> Result<SessionStep<'a>, Violation> {
         let is_exactly_once = matches!(packet, Packet::PubRec(_) | Packet::PubRel(_) | Packet::PubComp(_));
         let pubrec = match &packet {
             Packet::PubRec(ack) => Some(ack.packet_id),
@@ -516,22 +524,27 @@ impl SessionState {
             consuming.leases.complete(ack.packet_id);
         }
         if is_exactly_once && self.durable.is_some() {
-            let has_credit = self.exactly_once(hub, packet, pubrec)?;
-            return Ok(if has_credit { Step::Credit } else { Step::Nothing });
+            let has_credit = self.handle_durable_qos2(hub, packet, pubrec)?;
+            return Ok(if has_credit { SessionStep::Credit } else { SessionStep::Nothing });
         }
-        let Active { machine, outbox, .. } = &mut *self.active;
+        let ActiveSession { machine, outbox, .. } = &mut *self.active;
         let step = machine.handle(packet, outbox);
-        if let Ok(Step::Delivered { position, reason }) = step {
+        if let Ok(SessionStep::Delivered { position, reason }) = step {
             self.end_delivery(hub, position, reason, pubrec);
-            return Ok(Step::Credit);
+            return Ok(SessionStep::Credit);
         }
         step
     }
 
-    /// Handles a packet of a QoS 2 exchange of a persistent session. Makes the change durable before the answer is
-    /// sent. Otherwise a restarted broker would not have a record of the answer, and could misinterpret the next
-    /// packets. Returns true if a place in the send window became free.
-    fn exactly_once(&mut self, hub: &Hub, packet: Packet<'_>, pubrec: Option<PacketId>) -> Result<bool, Violation> {
+    /// Handles a packet in a persistent session's QoS 2 exchange. The change is made durable before the response is
+    /// sent; otherwise a restarted broker would have no record of the response, and could misinterpret the next
+    /// packets. Returns true if a slot in the send window was freed.
+    fn handle_durable_qos2(
+        &mut self,
+        hub: &Hub,
+        packet: Packet<'_>,
+        pubrec: Option<PacketId>,
+    ) -> Result<bool, Violation> {
         let (kind, packet_id) = match &packet {
             Packet::PubRec(ack) | Packet::PubComp(ack) => (schema::OUTBOUND, ack.packet_id),
             Packet::PubRel(ack) => (schema::INBOUND, ack.packet_id),
@@ -542,10 +555,10 @@ impl SessionState {
         let mut answer = Vec::new();
         let step = self.active.machine.handle(packet, &mut answer)?;
         let delivered = match step {
-            Step::Delivered { position, reason } => {
+            SessionStep::Delivered { position, reason } => {
                 self.end_delivery(hub, position, reason, pubrec);
-                // A later leader that knows the exchange without its message waits until a node has the message, or
-                // says that it is done. The disk must always allow one of the two.
+                // A later leader that knows the exchange but not its message waits until some node has the message or
+                // reports it complete. The disk must always allow one of the two.
                 if let Some(replica) = &mut self.replica {
                     replica.store_done(self.durable.as_deref_mut(), true);
                 }
@@ -557,7 +570,7 @@ impl SessionState {
         if is_complete {
             durable.remove(key);
             durable.note(storage);
-            return Ok(matches!(step, Step::Credit));
+            return Ok(matches!(step, SessionStep::Credit));
         }
         if pubrec.is_none() {
             durable.remove(key);
@@ -569,8 +582,8 @@ impl SessionState {
         Ok(delivered.is_some())
     }
 
-    /// Ends the delivery of a message that the client has acknowledged or refused. `pubrec` is the packet identifier
-    /// if the answer is a PUBREC.
+    /// Ends the delivery of a message that the client has acknowledged or rejected. `pubrec` is the packet identifier
+    /// if the response was a PUBREC.
     fn end_delivery(&mut self, hub: &Hub, position: Position, reason: ReasonCode, pubrec: Option<PacketId>) {
         if let Some(durable) = &mut self.durable {
             durable.latency_probe.on_finished(position.0, || hub.plane.clock.now_ms());
@@ -578,7 +591,7 @@ impl SessionState {
         let item = self.take_out(position);
         if let Some(lease) = item.and_then(|item| item.lease) {
             match pubrec.filter(|_| !reason.is_error()) {
-                // The client's program gets the message only at PUBREL.
+                // The client application doesn't receive the message until PUBREL.
                 Some(packet_id) => self.leases().await_completion(packet_id, *lease),
                 None => self.leases().acknowledge_in_read(*lease, reason),
             }
@@ -587,8 +600,8 @@ impl SessionState {
         }
     }
 
-    /// Ends a message that gets no acknowledgement, because it was sent at QoS 0 or is too large.
-    fn end_without_answer(&mut self, position: Position, sent: Sent) {
+    /// Finishes a message that won't be acknowledged, because it was sent at QoS 0 or is too large.
+    fn finish_without_ack(&mut self, position: Position, sent: Sent) {
         match self.take_out(position).and_then(|item| item.lease) {
             Some(lease) if sent == Sent::Written => self.leases().acknowledge(*lease, ReasonCode::SUCCESS),
             Some(lease) => lease.pass_on(),
@@ -596,13 +609,13 @@ impl SessionState {
         }
     }
 
-    /// Removes a message that the client may not read from the queue, and counts it.
+    /// Removes and counts a queued message that the client may not read.
     fn withhold(&mut self, hub: &Hub, position: Position) {
         self.take_out(position);
         self.count_drops(hub, Reason::NotReadable, 1);
     }
 
-    /// Removes a message from the queue for good.
+    /// Permanently removes a message from the queue.
     #[inline(always)]
     fn take_out(&mut self, position: Position) -> Option<Queued> {
         let item = self.active.queue.ack(position)?;
@@ -610,27 +623,27 @@ impl SessionState {
             replica.messages.finish(position.0);
         }
         if self.durable.is_some() && item.lease.is_none() {
-            self.store_gone(position, item.at.clone());
+            self.store_removal(position, item.at.clone());
         }
         Some(item)
     }
 
-    /// Removes messages that the replica does not hold any more.
+    /// Removes messages that the replica no longer holds.
     pub(crate) fn remove_all(&mut self, positions: &[u64]) {
         for position in positions.iter().copied().map(Position) {
             if let Some(left) = self.active.queue.remove(position) {
-                self.store_gone(position, durable::location(left));
+                self.store_removal(position, durable::location(left));
             }
         }
     }
 
-    /// Records that the local node alone has lost a message.
+    /// Records that a message was lost on this node only.
     pub(crate) fn lose(&mut self, plane: &Plane, replication: &Replication, position: Position) {
         self.replica.iter_mut().for_each(|replica| replica.messages.lose(plane.clock.now_ms(), position.0));
         self.schedule(replication);
     }
 
-    /// Forgets the messages of failed commits, so that other nodes send them again.
+    /// Forgets the messages from failed commits, so other nodes resend them.
     #[cold]
     pub(crate) fn lose_withdrawn(&mut self, plane: &Plane, replication: &Replication) {
         let Some(replica) = &self.replica else { return };
@@ -651,15 +664,15 @@ impl SessionState {
 
     /// Accounts for the messages that the queue has dropped, and passes all changes to the store.
     pub(crate) fn count_dropped(&mut self, hub: &Hub) {
-        self.note_dropped(hub);
+        self.collect_dropped(hub);
         if let (Some(durable), Some(storage)) = (&mut self.durable, hub.plane.storage()) {
             durable.note(storage);
         }
     }
 
-    /// Accounts for the messages that the queue has dropped, and leaves the changes for the next draft.
+    /// Accounts for the messages that the queue has dropped, but leaves the changes for the next draft.
     #[inline]
-    fn note_dropped(&mut self, hub: &Hub) {
+    fn collect_dropped(&mut self, hub: &Hub) {
         let dropped = self.active.queue.take_dropped();
         self.count_drops(hub, Reason::Expired, dropped.expired);
         if let Some(cause) = &dropped.trim_cause {
@@ -671,19 +684,19 @@ impl SessionState {
         let damaged = self.durable.as_mut().map_or(0, |durable| durable.take_damaged());
         self.count_drops(hub, Reason::Damaged, damaged);
         if self.replica.is_some() {
-            self.note_left(hub, dropped.evicted > 0);
+            self.record_replica_drops(hub, dropped.evicted > 0);
         }
         if self.durable.is_some() {
-            for (position, left) in self.active.queue.take_left() {
-                self.store_gone(position, durable::location(left));
+            for (position, left) in self.active.queue.take_removed() {
+                self.store_removal(position, durable::location(left));
             }
         }
     }
 
-    /// Records the messages that the queue has dropped.
+    /// Updates the replica and the store for the messages that the queue has dropped.
     #[cold]
-    fn note_left(&mut self, hub: &Hub, is_evicted: bool) {
-        for (position, left) in self.active.queue.take_left() {
+    fn record_replica_drops(&mut self, hub: &Hub, is_evicted: bool) {
+        for (position, left) in self.active.queue.take_removed() {
             let Some(replica) = &mut self.replica else { return };
             let now_ms = hub.plane.clock.now_ms();
             let (expires_at_ms, sequence) = match &left {
@@ -692,22 +705,24 @@ impl SessionState {
             };
             let at = durable::location(left);
             let dropped = match now_ms > expires_at_ms {
-                true => Dropped::Expired { is_in_doubt: is_evicted || is_from_before_long_pause(&hub.plane, sequence) },
+                true => {
+                    Dropped::Expired { is_in_doubt: is_evicted || predates_uncertain_downtime(&hub.plane, sequence) }
+                }
                 false if is_evicted => Dropped::Evicted,
                 false => Dropped::ByPolicy,
             };
             let is_under_replicated =
                 replica.messages.handle_drop(now_ms, &hub.replication.view(), position.0, dropped);
             hub.count_under_replicated(u64::from(is_under_replicated));
-            self.store_gone(position, at);
+            self.store_removal(position, at);
         }
         self.schedule(&hub.replication);
     }
 
-    /// Records for the store that a message has left the queue.
+    /// Records in the store that a message has left the queue.
     #[inline]
-    fn store_gone(&mut self, position: Position, at: Location) {
-        // A fetched message may still get a position before the first one of the queue.
+    fn store_removal(&mut self, position: Position, at: Location) {
+        // A fetched message may still be placed ahead of the queue's first position.
         let reserved = self.replica.as_ref().and_then(|replica| replica.messages.first_reserved());
         let floor = self.active.queue.floor().min(Position(reserved.unwrap_or(u64::MAX)));
         if let Some(durable) = &mut self.durable {
@@ -715,23 +730,23 @@ impl SessionState {
         }
     }
 
-    /// Records the publisher of a waiting message, if the queue may be trimmed. The store finds it in the record.
-    pub(crate) fn note_publisher(&mut self, position: Position, user: Option<&Arc<str>>, cost: u32) {
+    /// Records a queued message's publisher if the queue may be trimmed. The store reads it from the record.
+    pub(crate) fn record_publisher(&mut self, position: Position, user: Option<&Arc<str>>, cost: u32) {
         if let Some(user) = user.filter(|_| self.durable.is_none() || self.active.queue.bounds().trims()) {
-            self.active.queue.note_publisher(position, user, cost);
+            self.active.queue.record_publisher(position, user, cost);
         }
     }
 
-    /// Counts messages that this session has lost, for the node and for the session.
+    /// Adds lost messages to both the node's and the session's drop counters.
     pub(crate) fn count_drops(&self, hub: &Hub, reason: Reason, messages: u64) {
         if messages > 0 {
-            self.note_drops(hub, reason, messages, "");
+            self.record_topic_drops(hub, reason, messages, "");
         }
     }
 
-    /// Does the same for at least one message. `topic` is empty if unknown.
+    /// Like `count_drops`, but `count` must be at least 1. `topic` is empty if unknown.
     #[cold]
-    pub(crate) fn note_drops(&self, hub: &Hub, reason: Reason, count: u64, topic: &str) {
+    pub(crate) fn record_topic_drops(&self, hub: &Hub, reason: Reason, count: u64, topic: &str) {
         self.record_drops(hub, reason, count, topic, reason.text());
     }
 
@@ -740,7 +755,7 @@ impl SessionState {
         hub.stats.session_drops.add(&self.client_id, reason, count);
         self.traffic.dropped.update(|dropped| dropped.wrapping_add(count as u32));
         let identity = self.attachment.identity().map(|identity| &**identity);
-        hub.diagnostics.note(&Event {
+        hub.diagnostics.note(&IncidentEvent {
             kind: Kind::Drop,
             client: &self.client_id,
             identity,
@@ -751,14 +766,14 @@ impl SessionState {
         });
     }
 
-    /// Lists a replicated session for the next turn if the replica has anything to do.
+    /// Schedules a replicated session for the next turn if its replica has work to do.
     pub(crate) fn schedule(&mut self, replication: &Replication) {
         if let Some(replica) = &mut self.replica {
             replica.schedule(replication, &self.client_id);
         }
     }
 
-    /// Lets the next commit say which messages of a replicated session are spare copies.
+    /// Records in the next commit which of a replicated session's messages are spare copies.
     pub(crate) fn store_spares(&mut self, plane: &Plane) {
         if let Some(replica) = &mut self.replica {
             replica.store_spares(plane, self.durable.as_deref_mut());
@@ -767,7 +782,7 @@ impl SessionState {
 
     // Memory.
 
-    /// Updates the charges on the budgets of the node and of the session's tenant.
+    /// Updates the charges against the node's and the tenant's budgets.
     pub(crate) fn account(&mut self, plane: &Plane) {
         let names = self.rights.reader().map_or(0, |reader| reader.bytes());
         let fixed = SESSION_BYTES
@@ -780,7 +795,7 @@ impl SessionState {
             + self.active.memory()
             + self.attachment.unwritten()
             + held
-            + self.replica.as_ref().map_or(0, |one| one.memory());
+            + self.replica.as_ref().map_or(0, |replica| replica.memory());
         self.memory.set(&plane.budget, bytes);
     }
 
@@ -801,8 +816,8 @@ impl SessionState {
         }
     }
 
-    /// Frees memory of a session whose tenant exceeds its share. Closes a connection that does not read, or else leaves
-    /// the queued messages to the store. Without a store, drops the oldest. Returns the number of bytes that this frees.
+    /// Frees memory in a session whose tenant is over its share. Closes a connection that isn't reading, or else pages
+    /// queued messages out to the store. Without a store, drops the oldest. Returns the number of bytes freed.
     pub(crate) fn let_go(&mut self, hub: &Hub) -> usize {
         if self.attachment.is_blocked() && self.attachment.close_reason().is_none() {
             tracing::warn!(
@@ -820,14 +835,14 @@ impl SessionState {
             self.active.queue.page_out();
             self.active.queue.forget_publishers();
         } else {
-            self.active.queue.thin_out();
+            self.active.queue.trim_tenth();
         }
         self.count_dropped(hub);
         self.account(&hub.plane);
         before.saturating_sub(self.memory.charged())
     }
 
-    /// Lets an [unused](Attachment::is_unused) session hibernate if nothing would be lost. A stub always hibernates.
+    /// Hibernates an [unused](Attachment::is_unused) session if nothing would be lost. A stub always hibernates.
     #[cold]
     #[inline(never)]
     pub(super) fn shrink(&mut self, may_hibernate: bool) {
@@ -851,7 +866,7 @@ impl SessionState {
         }
     }
 
-    /// Hibernates, and forgets what is left of past connections at this node.
+    /// Hibernates, and discards what remains of past connections to this node.
     fn hibernate_as_stub(&mut self) {
         self.connections.forget_last();
         self.visit = None;
@@ -868,9 +883,9 @@ impl SessionState {
         self.active.queue.report_all(self.replica.is_some());
     }
 
-    // Questions that take several parts to answer, or that are asked everywhere.
+    // Queries that span several parts or are widely used.
 
-    /// Returns true if no connection has the session, or is opening or releasing it.
+    /// Returns true if no connection holds the session, or is opening or releasing it.
     pub(crate) const fn is_free(&self) -> bool {
         matches!(self.attachment, Attachment::Free)
     }
@@ -888,7 +903,6 @@ impl SessionState {
         self.lifetime.is_established()
     }
 
-    /// Returns true if the session has expired.
     pub(crate) const fn is_expired(&self, now_ms: u64) -> bool {
         !self.is_connected() && self.lifetime.is_over(now_ms)
     }
@@ -898,28 +912,28 @@ impl SessionState {
         !self.has_ended() && self.rights.may_read(access, topic)
     }
 
-    /// Returns the number of bytes on their way to the client.
+    /// Returns the number of bytes waiting to be sent to the client.
     pub(crate) fn backlog(&self) -> usize {
         self.active.outbox.len()
             + self.attachment.unwritten()
             + self.durable.as_ref().map_or(0, |durable| durable.held_bytes())
     }
 
-    /// Returns true if packets for the client wait for a commit.
+    /// Returns true if packets for the client are waiting for a commit.
     pub(crate) fn holds_packets(&self) -> bool {
         self.durable.as_ref().is_some_and(|durable| durable.waits_for().is_some())
     }
 
-    /// Returns true if a queued message waits only for the client, or for the store.
+    /// Returns true if a queued message is waiting only for the client or the store.
     pub(crate) fn has_next(&self) -> bool {
         let waits_for_older = || self.replica.as_ref().is_some_and(|replica| replica.messages.is_blocked());
         self.active.queue.has_ready() && !waits_for_older()
     }
 
-    /// Returns the number of further messages that may be in flight.
+    /// Returns how many more messages may be put in flight.
     pub(crate) fn credit(&self, plane: &Plane) -> usize {
-        // Messages in flight can be neither dropped nor left to the disk. Without this limit, a client with a large
-        // window that acknowledges nothing would take the memory of all others.
+        // In-flight messages can't be dropped or paged out. Without this limit, a client with a large window that never
+        // acknowledges would use up everyone else's memory.
         let in_flight = self.active.queue.leased_bytes();
         let lacks_memory =
             || self.memory.account().is_crowded_by(&plane.budget, in_flight) || self.memory.is_exhausted(&plane.budget);
@@ -928,35 +942,35 @@ impl SessionState {
         if must_acknowledge { 0 } else { self.active.machine.credit() }
     }
 
-    /// Returns true if the client has messages that it has not answered. If its group has messages ready as well, the
-    /// client has reached its prefetch.
+    /// Returns true if the client has unacknowledged messages. If its group also has messages ready, the client has
+    /// reached its prefetch limit.
     pub(crate) fn owes_answer(&self) -> bool {
         self.active.machine.in_flight() > 0 || self.consuming.as_ref().is_some_and(|all| all.leases.awaits_answer())
     }
 
-    /// Returns true if the client keeps causing answers without reading them.
-    pub(crate) fn never_reads(&self, settings: &Settings) -> bool {
+    /// Returns true if the client keeps triggering responses without reading them.
+    pub(crate) fn has_unread_overflow(&self, settings: &Settings) -> bool {
         self.backlog() > settings.unread_bytes_max().saturating_add(ANSWERS_BYTES_MAX)
     }
 
-    /// Returns the reason with which the connection has to end now. If the broker is stopping, the connection stays
-    /// open until the client has taken all waiting messages, or until the time for that is up.
+    /// Returns the reason code if the connection must close now. During shutdown, it stays open until the client has
+    /// received all pending messages or the deadline passes.
     pub(crate) fn must_close(&self, shutdown: &Shutdown) -> Option<ReasonCode> {
         let reason = self.attachment.close_reason()?;
-        let drains = reason == ReasonCode::SERVER_SHUTTING_DOWN && !shutdown.is_cutting();
+        let drains = reason == ReasonCode::SERVER_SHUTTING_DOWN && !shutdown.is_force_closing();
         let is_at_work = || self.consuming.as_ref().is_some_and(|consuming| consuming.leases.awaits_answer());
         let waits = self.has_next() || self.backlog() > 0 || self.active.machine.in_flight() > 0 || is_at_work();
         let stays = self.attachment.owes_answer() || drains && waits;
         (!stays).then_some(reason)
     }
 
-    /// Returns true if the backlog has to shrink for lack of memory. Short backlogs go last, and of those the ones of
-    /// connected clients.
-    pub(crate) fn must_make_way(&self, plane: &Plane) -> bool {
+    /// Returns true if the backlog must shrink because memory is low. Short backlogs are trimmed last, and connected
+    /// clients' last of all.
+    pub(crate) fn must_trim_backlog(&self, plane: &Plane) -> bool {
         let budget = &plane.budget;
         match self.active.queue.memory() - self.active.queue.leased_bytes() {
             0 => false,
-            // A stored backlog takes too little memory for a trim to help.
+            // A stored backlog uses too little memory for trimming to help.
             _ if self.durable.is_some() => false,
             1..=PUMP_BYTES_MAX if self.is_connected() => self.memory.account().is_greedy(budget),
             1..=PUMP_BYTES_MAX => self.memory.account().is_nearly_greedy(budget),
@@ -964,14 +978,15 @@ impl SessionState {
         }
     }
 
-    /// Returns true if the local node knows no more about the session than its rows say.
+    /// Returns true if this node knows nothing about the session beyond its rows.
     pub(crate) fn is_stub(&self) -> bool {
         self.durable.is_none()
             && self.is_unused()
-            && self.replica.as_ref().is_some_and(|one| one.messages.is_blank() && one.exchanges.is_blank())
+            && self.replica.as_ref().is_some_and(|replica| replica.messages.is_blank() && replica.exchanges.is_blank())
     }
 
-    /// Returns true for a replica that is neither the leader nor a holder, and has no message, connection or work.
+    /// Returns true for a replica that is neither the leader nor a holder, and has no messages, connection or pending
+    /// work.
     pub(crate) fn is_unused(&self) -> bool {
         self.replica.as_ref().is_some_and(|replica| replica.is_unused())
             && self.is_established()
@@ -984,7 +999,7 @@ impl SessionState {
             && self.active.machine.received().next().is_none()
     }
 
-    /// Returns false for the copy or the stub of a session that another node serves.
+    /// Returns false for a copy or stub of a session that another node serves.
     pub(crate) fn is_served_here(&self) -> bool {
         self.is_connected() || self.replica.as_ref().is_none_or(|replica| replica.ownership.is_leader())
     }
@@ -995,25 +1010,25 @@ impl SessionState {
     }
 }
 
-/// Stored part of a session that has ended.
+/// The stored part of a session that has ended.
 #[derive(Debug)]
-pub(crate) struct StoredRest {
-    pub(crate) durable: Box<Durable>,
+pub(crate) struct StoredRemnant {
+    pub(crate) durable: Box<DurableSession>,
     pub(crate) stubs: Stubs,
     /// True if the session was a member of a share group. Other members then get its messages.
     pub(crate) is_shared: bool,
-    /// True if the will of the session is published with its end.
+    /// True if the session's will is published as it ends.
     pub(crate) has_will: bool,
 }
 
-/// Number of sent messages and of their payload bytes.
+/// Counts of sent messages and their payload bytes.
 #[derive(Debug, Default)]
-struct Tally {
+struct SendTally {
     messages: [u64; 3],
     bytes: u64,
 }
 
-impl Tally {
+impl SendTally {
     const fn add(&mut self, qos: QoS, payload: &[u8]) {
         self.messages[qos as usize] += 1;
         self.bytes += payload.len() as u64;
@@ -1022,7 +1037,7 @@ impl Tally {
 
 /// Records that a replicated session has sent a message that was published with the retain flag.
 #[cold]
-fn note_last_value(
+fn record_last_value(
     plane: &Plane,
     replication: &Replication,
     now_ms: u64,
@@ -1035,8 +1050,8 @@ fn note_last_value(
     replication.after_retained(&plane.node, now_ms, session, topic, payload);
 }
 
-/// Returns true if a message was stored before a pause of the node whose length is in doubt.
-fn is_from_before_long_pause(plane: &Plane, sequence: Option<u64>) -> bool {
+/// Returns true if a message was stored before a period of downtime of uncertain length.
+fn predates_uncertain_downtime(plane: &Plane, sequence: Option<u64>) -> bool {
     let (Some(sequence), Some(storage)) = (sequence, plane.storage()) else { return false };
     storage.is_restored(sequence) && plane.clock.doubtful_off_ms() > 0
 }

@@ -1,8 +1,8 @@
-//! Moves of data within one commit, which are reverted if the commit fails: replaced retained messages, published
-//! wills, messages handed on by ended sessions, and notes of mapping rules about a publish.
+//! Tracks data moves that are part of one commit and must be reverted if it fails: replaced retained messages,
+//! published wills, messages handed over by ended sessions, and the state that mapping rules keep about a publish.
 //!
-//! The store reverts the stored part (`Move`), this module the part in memory. Replacements of retained messages are
-//! recorded under the lock of the list, so that the list has every uncommitted replacement of a topic.
+//! The store reverts the stored part (`Move`), and this module reverts the in-memory part. Retained message
+//! replacements are recorded under the list's lock, so the list contains every uncommitted replacement for a topic.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,66 +14,67 @@ use primer::internal::{
 use primer_core::{
     backlog::{Stub, Stubs},
     message::Message,
-    pending::{Decided, Pending},
+    pending::{Pending, ResolvedCommit},
 };
 use primer_mqtt::codec::packet::QoS;
 
 use super::{
     hub::{Hub, Plane, alarm},
-    will::Due,
+    will::DueWill,
 };
 use crate::{
     limits::{FETCH_BYTES_MAX, LOAD_MESSAGES_MAX},
     schema::Share,
 };
 
-/// Moves whose commits have not ended, in the order in which they began.
+/// Moves whose commits have not finished, in the order they began.
 #[derive(Debug, Default)]
-pub(crate) struct Uncommitted(Mutex<Moves>);
+pub(crate) struct UncommittedMoves(Mutex<MoveList>);
 
 #[derive(Debug, Default)]
-pub(crate) struct Moves {
+pub(crate) struct MoveList {
     next: u64,
-    /// Moves by number, each with the result of its commit: true if it is durable.
+    /// Moves by ID, each with its commit's result (true if durable).
     open: BTreeMap<u64, (Option<bool>, Moved)>,
-    /// Numbers of the moves whose commits have not ended.
+    /// IDs of the moves whose commits have not finished.
     pending: Pending<CommitId, Vec<u64>>,
 }
 
-/// A move whose commit has not ended.
+/// A move whose commit has not finished.
 #[derive(Debug)]
 pub(crate) enum Moved {
-    Retained(Replaced),
-    Will(Due),
-    /// Messages handed on from the memory of an ended session.
-    Shared(Vec<HandedOn>),
-    /// Messages handed on from the stored queue of an ended session.
-    Leftover(Handover),
-    /// Notes of mapping rules about a publish.
+    Retained(RetainedReplacement),
+    Will(DueWill),
+    /// Messages handed over from an ended session's memory.
+    Shared(Vec<ReassignedMessage>),
+    /// Messages handed over from an ended session's stored queue.
+    Leftover(ShareHandover),
+    /// State that mapping rules recorded about a publish.
     Remembered(Undo),
 }
 
-/// Replacement or deletion of a retained message.
+/// The replacement or deletion of a retained message.
 #[derive(Debug)]
-pub(crate) struct Replaced {
+pub(crate) struct RetainedReplacement {
     pub(crate) topic: Box<str>,
     /// Position of the new message; `None` for a deletion.
     pub(crate) position: Option<u64>,
     pub(crate) before: Option<RetainedMessage>,
-    /// True if `before` comes from an earlier replacement that failed, so that the own commit does not remove `before`.
+    /// True if `before` was inherited from an earlier replacement that failed, so this move's own commit doesn't remove
+    /// it.
     pub(crate) inherits: bool,
 }
 
-impl Moves {
+impl MoveList {
     pub(crate) fn add(&mut self, moved: Moved) -> u64 {
         self.next += 1;
         self.open.insert(self.next, (None, moved));
         self.next
     }
 
-    /// Records the results of commits that have ended.
+    /// Records the results of finished commits.
     fn decide(&mut self, storage: &NodeStorage) {
-        while let Some(Decided { value: ids, result, .. }) = self.pending.take_decided(storage) {
+        while let Some(ResolvedCommit { value: ids, result, .. }) = self.pending.take_resolved(storage) {
             for id in ids {
                 if let Some((is_durable, _)) = self.open.get_mut(&id) {
                     *is_durable = Some(result.is_ok());
@@ -82,26 +83,26 @@ impl Moves {
         }
     }
 
-    /// Returns the numbers of the moves whose commits have ended.
+    /// Returns the IDs of the moves whose commits have finished.
     pub(crate) fn decided(&mut self, storage: &NodeStorage) -> Vec<u64> {
         self.decide(storage);
         self.open.iter().filter(|(_, (is_durable, _))| is_durable.is_some()).map(|(id, _)| *id).collect()
     }
 
-    /// Takes a move whose commit has ended. Returns true with it if the commit is durable.
+    /// Takes a move whose commit has finished, along with whether that commit is durable.
     pub(crate) fn take(&mut self, id: u64) -> Option<(bool, Moved)> {
         let (is_durable, moved) = self.open.remove(&id)?;
         Some((is_durable.unwrap_or(false), moved))
     }
 
-    /// Puts back a move of a failed commit, which is processed later.
+    /// Puts back a move from a failed commit, to be processed later.
     pub(crate) fn postpone(&mut self, id: u64, moved: Moved) {
         self.open.insert(id, (Some(false), moved));
     }
 
-    /// Passes the previous message of a refused replacement to the next uncommitted replacement of the topic. Returns
-    /// the refused replacement if there is no next replacement.
-    pub(crate) fn inherit(&mut self, refused: Replaced) -> Option<Replaced> {
+    /// Passes a rejected replacement's previous message on to the topic's next uncommitted replacement. Returns the
+    /// rejected replacement if there is no next one.
+    pub(crate) fn inherit(&mut self, refused: RetainedReplacement) -> Option<RetainedReplacement> {
         let next = self.open.values_mut().find_map(|(_, moved)| match moved {
             Moved::Retained(next) if next.before_position() == refused.position && next.topic == refused.topic => {
                 Some(next)
@@ -119,21 +120,21 @@ impl Moves {
     }
 }
 
-impl Replaced {
-    /// Completes a durable replacement: removes an inherited previous message, which the commit did not remove.
+impl RetainedReplacement {
+    /// Completes a durable replacement by removing any inherited previous message, which the commit did not remove.
     pub(crate) fn let_go(self, storage: &NodeStorage, draft: &mut Draft) {
         if let Some(kept) = self.before.and_then(|before| before.kept).filter(|_| self.inherits) {
             draft.change(kept.gone(storage.retained.id));
         }
     }
 
-    /// Restores the previous message after its replacement was refused. Returns the topic, unless a later message has
+    /// Restores the previous message after its replacement was rejected. Returns the topic, unless a later message has
     /// replaced both.
     pub(crate) fn put_back(self, plane: &Plane, storage: &NodeStorage, draft: &mut Draft) -> Option<Box<str>> {
         let Self { topic, position, before, .. } = self;
         let queue = storage.retained.id;
         if let Some(position) = position {
-            // The refused message may be in the file nevertheless.
+            // The rejected message may have reached the file anyway.
             draft.change(Change::Gone { queue, position, floor: 0, at: Location::Nowhere });
         }
         match plane.retained.put_back(&plane.budget, &topic, position, before) {
@@ -153,9 +154,9 @@ impl Replaced {
     }
 }
 
-impl Uncommitted {
-    /// Locks the moves. A change of a retained message and its record are made under one lock.
-    pub(crate) fn lock(&self) -> parking_lot::MutexGuard<'_, Moves> {
+impl UncommittedMoves {
+    /// Locks the moves. A retained message is changed and the change recorded under this one lock.
+    pub(crate) fn lock(&self) -> parking_lot::MutexGuard<'_, MoveList> {
         self.0.lock()
     }
 
@@ -165,17 +166,17 @@ impl Uncommitted {
         self.0.lock().open.is_empty()
     }
 
-    /// Records the commit of the moves in a submitted batch.
-    pub(crate) fn handed_over(&self, hub: &Hub, storage: &NodeStorage, moved: Vec<u64>, commit: CommitId) {
+    /// Associates the moves in a submitted batch with their commit.
+    pub(crate) fn track_commit(&self, hub: &Hub, storage: &NodeStorage, moved: Vec<u64>, commit: CommitId) {
         let mut moves = self.0.lock();
         let is_leftover = |id: &u64| matches!(moves.open.get(id), Some((_, Moved::Leftover(_))));
         let has_leftover = moved.iter().any(is_leftover);
         moves.pending.add(commit, moved);
         moves.decide(storage);
-        // Durable moves need no entry any more.
+        // Durable moves no longer need an entry.
         while let Some(entry) = moves.open.first_entry()
             && let (Some(true), moved) = entry.get()
-            && !moved.goes_on()
+            && !moved.needs_follow_up()
         {
             entry.remove();
         }
@@ -185,13 +186,13 @@ impl Uncommitted {
         }
     }
 
-    /// Reverts the notes of rules about the publishes of failed commits, the newest first. Must be called before the
-    /// publishers get their answers: the rules have to treat a repeated publish as new.
-    pub(crate) fn take_back_remembered(&self, storage: &NodeStorage) {
+    /// Reverts the state that rules recorded for publishes in failed commits, newest first. Must be called before the
+    /// publishers get their responses, because the rules must treat a retried publish as new.
+    pub(crate) fn roll_back_rule_state(&self, storage: &NodeStorage) {
         let mut moves = self.0.lock();
         moves.decide(storage);
         let is_refused = |one: &(Option<bool>, Moved)| matches!(one, (Some(false), Moved::Remembered(_)));
-        let ids: Vec<u64> = moves.open.iter().rev().filter(|(_, one)| is_refused(one)).map(|(id, _)| *id).collect();
+        let ids: Vec<u64> = moves.open.iter().rev().filter(|(_, entry)| is_refused(entry)).map(|(id, _)| *id).collect();
         for id in ids {
             if let Some((_, Moved::Remembered(undo))) = moves.open.remove(&id) {
                 undo.run();
@@ -202,23 +203,23 @@ impl Uncommitted {
 
 impl Moved {
     /// Returns true if the move needs more work after its commit is durable.
-    const fn goes_on(&self) -> bool {
-        matches!(self, Self::Leftover(_) | Self::Retained(Replaced { inherits: true, .. }))
+    const fn needs_follow_up(&self) -> bool {
+        matches!(self, Self::Leftover(_) | Self::Retained(RetainedReplacement { inherits: true, .. }))
     }
 }
 
-/// Messages in the stored queue of an ended session, which are handed on to other members of their share groups.
+/// The messages in an ended session's stored queue, which are handed over to other members of their share groups.
 #[derive(Debug)]
-pub(crate) struct Handover {
+pub(crate) struct ShareHandover {
     pub(crate) queue: QueueId,
-    /// Messages that were handed on and are not durable at their destinations yet.
+    /// Messages that have been handed over but are not yet durable at their destinations.
     pub(crate) taken: Vec<Stub>,
     pub(crate) rest: Stubs,
-    /// Number of messages in `taken` that could not be handed on.
+    /// Number of messages in `taken` that could not be handed over.
     pub(crate) undeliverable: u64,
 }
 
-impl Handover {
+impl ShareHandover {
     /// Selects the next few messages. Returns false if there are none.
     pub(crate) fn take_next(&mut self) -> bool {
         let mut bytes = 0;
@@ -235,9 +236,9 @@ impl Handover {
     }
 }
 
-/// A message that is handed on to another member of its share group.
+/// A message being handed over to another member of its share group.
 #[derive(Debug)]
-pub(crate) struct HandedOn {
+pub(crate) struct ReassignedMessage {
     pub(crate) message: Message,
     pub(crate) qos: QoS,
     pub(crate) retain: bool,

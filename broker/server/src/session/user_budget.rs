@@ -1,7 +1,7 @@
-//! Tenants that share the node's budgets. A tenant is a user, or an address if no user name is proven. All sessions of
-//! a tenant count together.
+//! Tenants that share the node's budgets. A tenant is a user, or an address for unauthenticated clients. All of a
+//! tenant's sessions are counted together.
 //!
-//! While there is enough memory, no tenant is limited. [`Budget::excess`] defines the share of a tenant.
+//! No tenant is limited while there is enough memory. [`Budget::excess`] defines a tenant's share.
 
 pub(crate) mod filter_quota;
 pub(crate) mod kept_messages;
@@ -14,7 +14,7 @@ use primer::{
     Node, Queue,
     internal::{
         cluster::LinkShare,
-        frontend::{Budget, Charge, Deposit},
+        frontend::{Budget, BudgetGuard, Charge},
     },
 };
 use primer_core::shares::TenantId;
@@ -22,25 +22,27 @@ use primer_diagnostic::Diagnostic;
 
 use self::filter_quota::{FilterUsage, NewFilter};
 use crate::{
-    access::{Identity, network_of},
+    access::{Identity, customer_network},
     limits::{BROWSES_MAX, cut},
 };
 
-/// Name of a tenant.
+/// Identifies a tenant.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Name {
+pub(crate) enum TenantName {
     User(Arc<str>),
-    /// [Network](network_of) of the client.
+    /// The client's [network](customer_network).
     Address(IpAddr),
 }
 
-impl Name {
+impl TenantName {
     fn of(identity: &Identity) -> Self {
-        identity.proven().map_or_else(|| Self::Address(network_of(identity.peer.ip())), |user| Self::User(user.into()))
+        identity
+            .proven()
+            .map_or_else(|| Self::Address(customer_network(identity.peer.ip())), |user| Self::User(user.into()))
     }
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for TenantName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::User(user) => write!(f, "user {:?}", cut(user)),
@@ -49,24 +51,23 @@ impl fmt::Display for Name {
     }
 }
 
-/// Number of queues that a tenant may have created by using their names when memory is short, or when the
-/// node has many queues.
+/// Number of queues a tenant may create implicitly even when memory is low or the node has many queues.
 const QUEUES_FREE: usize = 1_000;
 
-/// Lock that a `$browse` subscription holds while it has a page in memory. Each of them has a clone.
+/// The lock that a `$browse` subscription holds while it has a page in memory. Each subscription has a clone.
 pub(crate) type BrowseTurn = Arc<tokio::sync::Mutex<()>>;
 
-/// Resources of a tenant.
+/// A tenant's resource usage.
 #[derive(Debug)]
 pub(crate) struct Tenant {
-    name: Name,
+    name: TenantName,
     memory: Budget,
     filters: Mutex<FilterUsage>,
     /// Budget charged with the queues that the tenant's publishes and subscriptions have created. Each of these queues
     /// holds a clone.
     queues: Arc<Budget>,
-    /// Bytes of the tenant's retained and delayed messages, and the number of the delayed ones. Each message holds a
-    /// clone.
+    /// The size in bytes of the tenant's retained and delayed messages, and the number of delayed ones. Each message
+    /// holds a clone.
     kept: Arc<Budget>,
     delayed: Arc<Budget>,
     link_share: Arc<LinkShare>,
@@ -74,7 +75,7 @@ pub(crate) struct Tenant {
 }
 
 impl Tenant {
-    fn new(name: &Name) -> Self {
+    fn new(name: &TenantName) -> Self {
         let link_share = Arc::new(LinkShare::of(TenantId::named(name)));
         let [queues, kept, delayed] = [(); 3].map(|()| Arc::new(Budget::new(usize::MAX)));
         Self {
@@ -94,7 +95,7 @@ impl Tenant {
         self.excess(node) > 0
     }
 
-    /// Returns true if the tenant is so near its share that its longest backlogs have to shrink.
+    /// Returns true if the tenant is so close to its share that its longest backlogs must shrink.
     pub(crate) fn lacks_headroom(&self, node: &Budget) -> bool {
         self.is_greedy(node) || node.room_of(self.memory.used()) < Budget::headroom(self.memory.used())
     }
@@ -104,12 +105,12 @@ impl Tenant {
         node.excess(self.memory.used())
     }
 
-    /// Charges a new queue to the tenant. Returns false if the tenant has created more queues than there are names
+    /// Charges a new queue to the tenant. Returns false if the tenant has already created more queues than the node has
     /// left, or if it has created many and the node is running out of memory for them.
     fn begins(&self, node: &Node, budget: &Budget, queue: &Queue) -> bool {
         let begun = Arc::strong_count(&self.queues) - 1;
         let has_room = || !budget.is_short() && !node.backend().has_many_queues();
-        let may = begun <= node.backend().queues_left() && (begun < QUEUES_FREE || has_room());
+        let may = begun <= node.backend().remaining_queue_capacity() && (begun < QUEUES_FREE || has_room());
         if may {
             queue.backend().begun_by(&self.queues);
         }
@@ -122,12 +123,12 @@ fn is_used(tenant: &Arc<Tenant>) -> bool {
     Arc::strong_count(tenant) > 1 || Arc::strong_count(&tenant.queues) > 1 || Arc::strong_count(&tenant.kept) > 1
 }
 
-/// Deposits for the bytes and the number of delayed messages, by the time at which the messages are due.
+/// Deposits for the size and number of delayed messages, keyed by due time.
 #[derive(Debug, Default)]
-pub(crate) struct DelayedDeposits(Mutex<BTreeMap<u64, Vec<Deposit>>>);
+pub(crate) struct DelayedDeposits(Mutex<BTreeMap<u64, Vec<BudgetGuard>>>);
 
 impl DelayedDeposits {
-    /// Releases the deposits of the messages that are due.
+    /// Releases the deposits for messages that are due.
     pub(crate) fn release(&self, now_ms: u64) {
         let mut deposits = self.0.lock();
         while let Some(due) = deposits.first_entry().filter(|first| *first.key() <= now_ms) {
@@ -139,7 +140,7 @@ impl DelayedDeposits {
 /// Tenants with sessions, queues or kept messages.
 #[derive(Debug)]
 pub(crate) struct Tenants {
-    by_name: Mutex<HashMap<Name, Arc<Tenant>>>,
+    by_name: Mutex<HashMap<TenantName, Arc<Tenant>>>,
     pub(crate) delayed: DelayedDeposits,
     /// Bytes that all tenants keep in the [reserve](kept_messages::Pool::Reserve).
     reserve: Arc<Budget>,
@@ -153,19 +154,19 @@ impl Default for Tenants {
 }
 
 impl Tenants {
-    /// Returns the tenant of a client.
+    /// Returns a client's tenant.
     fn of(&self, identity: &Identity) -> Arc<Tenant> {
-        self.named(Name::of(identity))
+        self.named(TenantName::of(identity))
     }
 
-    /// Returns the share of a client's tenant in the links to other nodes.
+    /// Returns the cluster link share for a client's tenant.
     pub(crate) fn link_share(&self, identity: &Identity) -> Arc<LinkShare> {
         Arc::clone(&self.of(identity).link_share)
     }
 
-    fn named(&self, name: Name) -> Arc<Tenant> {
+    fn named(&self, name: TenantName) -> Arc<Tenant> {
         let mut tenants = self.by_name.lock();
-        // Users that come and go must not make the map grow. Afterwards, half of the map is free, so this is rare.
+        // Transient users must not make the map grow. Half of the map is free afterward, so this rarely runs.
         if tenants.len() == tenants.capacity() {
             tenants.retain(|_, tenant| is_used(tenant));
             let used = tenants.len();
@@ -174,24 +175,24 @@ impl Tenants {
         Arc::clone(tenants.entry(name).or_insert_with_key(|name| Arc::new(Tenant::new(name))))
     }
 
-    /// Returns true if the tenant of a client exceeds its share. A client without a session is then refused.
+    /// Returns true if a client's tenant is over its share. A client without a session is then rejected.
     pub(crate) fn is_greedy(&self, node: &Budget, identity: &Identity) -> bool {
-        self.by_name.lock().get(&Name::of(identity)).is_some_and(|tenant| tenant.is_greedy(node))
+        self.by_name.lock().get(&TenantName::of(identity)).is_some_and(|tenant| tenant.is_greedy(node))
     }
 
-    /// Removes tenants without sessions, queues and kept messages.
+    /// Removes tenants that have no sessions, queues or kept messages.
     pub(crate) fn give_back(&self) {
         self.by_name.lock().retain(|_, tenant| is_used(tenant));
     }
 
     /// Returns the tenant whose sessions use the most memory, and that amount in bytes.
-    pub(crate) fn largest(&self) -> Option<(Name, usize)> {
+    pub(crate) fn largest(&self) -> Option<(TenantName, usize)> {
         let tenants = self.by_name.lock();
         let largest = tenants.values().max_by_key(|tenant| tenant.memory.used())?;
         Some((largest.name.clone(), largest.memory.used()))
     }
 
-    /// Returns the tenant with the most memory if its headroom is in use.
+    /// Returns the tenant using the most memory, if it has eaten into its headroom.
     pub(crate) fn greediest(&self, node: &Budget) -> Option<Arc<Tenant>> {
         let tenants = self.by_name.lock();
         let most = tenants.values().max_by_key(|tenant| tenant.memory.used());
@@ -199,7 +200,7 @@ impl Tenants {
     }
 }
 
-/// Account of a session with its tenant, with the memory used by the session.
+/// Links a session to its tenant, and tracks the memory the session uses.
 #[derive(Debug, Default)]
 pub(crate) struct TenantAccount {
     tenant: Option<Arc<Tenant>>,
@@ -207,8 +208,8 @@ pub(crate) struct TenantAccount {
 }
 
 impl TenantAccount {
-    /// Assigns the session to the tenant of a client. The tenant may differ from the previous one, in which case the
-    /// session's `filters` move to the new tenant's quotas.
+    /// Assigns the session to a client's tenant. If the tenant changes, the session's `filters` move to the new
+    /// tenant's quotas.
     pub(crate) fn join<'f>(&mut self, tenants: &Tenants, identity: &Identity, filters: impl Iterator<Item = &'f str>) {
         let tenant = tenants.of(identity);
         if self.tenant.as_ref().is_some_and(|current| Arc::ptr_eq(current, &tenant)) {
@@ -224,7 +225,7 @@ impl TenantAccount {
         self.set(bytes);
     }
 
-    pub(crate) fn tenant_name(&self) -> Option<&Name> {
+    pub(crate) fn tenant_name(&self) -> Option<&TenantName> {
         self.tenant.as_ref().map(|tenant| &tenant.name)
     }
 
@@ -271,12 +272,12 @@ impl TenantAccount {
         self.tenant.as_ref().is_some_and(|tenant| tenant.is_greedy(node))
     }
 
-    /// Returns true if the tenant must not get a message of `bytes`: the node's budget is spent, or the tenant has
-    /// twice its share. A burst can come faster than old messages make way, and the rest of the budget belongs to
-    /// others.
-    pub(crate) fn is_at_its_end(&self, node: &Budget, bytes: usize) -> bool {
-        // A message that is sent is both in the queue and in the buffer. It must not take the last bytes from smaller
-        // ones, but a node with enough memory takes a message of any size.
+    /// Returns true if the tenant must not receive a message of `bytes`, because the node's budget is exhausted or the
+    /// tenant is using twice its share. A burst can arrive faster than old messages are evicted, and the rest of the
+    /// budget belongs to others.
+    pub(crate) fn is_at_hard_limit(&self, node: &Budget, bytes: usize) -> bool {
+        // A message being sent is in both the queue and the buffer. It must not take the last free bytes from smaller
+        // ones, but a node with enough memory accepts a message of any size.
         let takes_the_rest = node.is_short() && node.used() + 2 * bytes >= node.limit();
         takes_the_rest || self.tenant.as_ref().is_some_and(|tenant| node.excess(tenant.memory.used() / 2) > 0)
     }
@@ -288,17 +289,17 @@ impl TenantAccount {
             .is_some_and(|tenant| node.room_of(tenant.memory.used()) < Budget::headroom(tenant.memory.used()) / 2)
     }
 
-    /// Returns true if a backlog of `bytes` has to be trimmed, so that the tenant stays below its share.
+    /// Returns true if a backlog of `bytes` must be trimmed to keep the tenant within its share.
     pub(crate) fn is_crowded_by(&self, node: &Budget, bytes: usize) -> bool {
-        self.tenant.as_ref().is_some_and(|tenant| node.is_crowding(bytes, tenant.memory.used()))
+        self.tenant.as_ref().is_some_and(|tenant| node.must_trim_backlog(bytes, tenant.memory.used()))
     }
 
-    /// Returns false if `queue` was just created by the use of its name, and the tenant may not create another queue.
+    /// Returns false if `queue` was just created implicitly and the tenant may not create another.
     pub(crate) fn may_begin(&self, node: &Node, budget: &Budget, queue: &Queue) -> bool {
-        !queue.backend().takes_begun() || self.begins(node, budget, queue)
+        !queue.backend().take_implicitly_created() || self.begins(node, budget, queue)
     }
 
-    /// Like [`Self::may_begin`], for a queue that was certainly just created.
+    /// Like [`Self::may_begin`], for a queue that is known to have just been created.
     pub(crate) fn begins(&self, node: &Node, budget: &Budget, queue: &Queue) -> bool {
         self.tenant.as_ref().is_none_or(|tenant| tenant.begins(node, budget, queue))
     }
@@ -308,13 +309,13 @@ impl TenantAccount {
         self.tenant.as_ref().map_or_else(|| node.free(), |tenant| node.room_of(tenant.memory.used()))
     }
 
-    /// Returns a place for another `$browse` subscription; `None` if the tenant has too many.
+    /// Returns a slot for another `$browse` subscription, or `None` if the tenant has too many.
     pub(crate) fn browse(&self) -> Option<BrowseTurn> {
         let turn = &self.tenant.as_ref()?.browse_turn;
         (Arc::strong_count(turn) <= BROWSES_MAX).then(|| Arc::clone(turn))
     }
 
-    /// Returns a number common to all sessions of the tenant.
+    /// Returns an ID shared by all of the tenant's sessions.
     pub(crate) fn number(&self) -> Option<usize> {
         self.tenant.as_ref().map(|tenant| Arc::as_ptr(tenant) as usize)
     }
@@ -331,22 +332,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn users_that_come_and_go_leave_no_parties_behind() {
+    fn transient_users_do_not_leak_tenants() {
         let tenants = Tenants::default();
-        let user = |number: u32| Name::User(number.to_string().into());
+        let user = |number: u32| TenantName::User(number.to_string().into());
         let staying = tenants.named(user(0));
         (1..10_000).for_each(|number| drop(tenants.named(user(number))));
         assert!(tenants.by_name.lock().capacity() < 32 && Arc::ptr_eq(&staying, &tenants.named(user(0))));
     }
 
-    /// However many tenants are greedy, there is room for another one.
+    /// No matter how many tenants are greedy, there is space for another.
     #[test]
-    fn a_greedy_party_leaves_a_fifth_and_each_other_one_some_of_that() {
+    fn each_greedy_tenant_leaves_one_fifth_free() {
         let node = Budget::new(1_000_000);
         let mut charges = Vec::new();
         let mut had = Vec::new();
         for _ in 0..4 {
-            let tenant = Tenant::new(&Name::User("x".into()));
+            let tenant = Tenant::new(&TenantName::User("x".into()));
             let mut of_node = Charge::default();
             let mut of_tenant = Charge::default();
             let mut bytes = 0;

@@ -1,4 +1,4 @@
-//! Wills of clients. A will is kept in the session while the client is connected, and published unless the client
+//! Client wills. A will is kept in the session while the client is connected, and published unless the client
 //! disconnects cleanly.
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -28,37 +28,37 @@ use crate::{
     inbound_order::without_stamps,
     limits::{QUEUED_OVERHEAD_BYTES, WAITING_WILLS_BYTES_MAX},
     publication::{Provenance, Publication, expires_at_ms, targets},
-    schema::{self, DamagedIdentity, WillRecord},
+    schema::{self, CorruptIdentity, WillRecord},
     stats::Stats,
 };
 
-/// Part of the store that is removed when the will is published.
+/// What to remove from the store when the will is published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StoredWill {
     Nothing,
     /// The will in the session's queue.
     Will(QueueId),
-    /// The whole queue of the session.
+    /// The session's entire queue.
     Session(QueueId),
 }
 
-/// Wills that the store has refused, and that are published again when it has recovered. Their clients cannot repeat
-/// them. Only the last will of each client waits.
+/// Wills that the store rejected, to be republished once it recovers, since their clients cannot retry them. Only each
+/// client's latest will is kept.
 ///
-/// A will that waits stays in the store and in its row, where the next process or another node finds it.
+/// A waiting will stays in the store and in its row, where the next process or another node can find it.
 #[derive(Debug, Default)]
 pub(crate) struct WaitingWills(Mutex<Waiting>);
 
 #[derive(Debug, Default)]
 struct Waiting {
-    by_client: BTreeMap<Arc<str>, Due>,
+    by_client: BTreeMap<Arc<str>, DueWill>,
     bytes: usize,
 }
 
 impl WaitingWills {
-    /// Adds a will, unless [`WAITING_WILLS_BYTES_MAX`] is reached. The refusal has been counted in any case. Returns
-    /// the places in the store whose wills do not wait any more.
-    pub(crate) fn add(&self, due: Due) -> Vec<StoredWill> {
+    /// Adds a will, unless [`WAITING_WILLS_BYTES_MAX`] has been reached. The rejection has already been counted either
+    /// way. Returns the store locations of wills that are no longer waiting.
+    pub(crate) fn add(&self, due: DueWill) -> Vec<StoredWill> {
         let mut waiting = self.0.lock();
         let older = waiting.by_client.remove(&due.client_id);
         waiting.bytes -= older.as_ref().map_or(0, cost);
@@ -72,21 +72,21 @@ impl WaitingWills {
         ended
     }
 
-    /// Removes the will of a client.
-    pub(crate) fn remove(&self, client_id: &str) -> Option<Due> {
+    /// Removes a client's will.
+    pub(crate) fn remove(&self, client_id: &str) -> Option<DueWill> {
         let mut waiting = self.0.lock();
         let due = waiting.by_client.remove(client_id)?;
         waiting.bytes -= cost(&due);
         Some(due)
     }
 
-    /// Returns true if the will in the row with this stamp waits.
+    /// Returns true if the will in the row with this stamp is waiting.
     pub(crate) fn has_row(&self, client_id: &str, stamp: Stamp) -> bool {
         let row = self.0.lock().by_client.get(client_id).and_then(|due| due.row);
         row.is_some_and(|row| claim::of(row) == claim::of(stamp))
     }
 
-    pub(crate) fn take(&self) -> Option<Due> {
+    pub(crate) fn take(&self) -> Option<DueWill> {
         let mut waiting = self.0.lock();
         let (_, due) = waiting.by_client.pop_first()?;
         waiting.bytes -= cost(&due);
@@ -94,18 +94,18 @@ impl WaitingWills {
     }
 }
 
-fn cost(due: &Due) -> usize {
+fn cost(due: &DueWill) -> usize {
     due.client_id.len() + due.will.as_ref().map_or(0, |will| will.bytes()) + QUEUED_OVERHEAD_BYTES
 }
 
-/// Will that is ready to be published.
+/// A will that is ready to be published.
 #[derive(Debug, Clone)]
 pub(crate) struct Will {
     message: Message,
     expiry_s: Option<u32>,
     qos: QoS,
     retain: bool,
-    /// User name of the client; `None` in a will that another node has handed over.
+    /// The client's username. `None` for a will handed over by another node.
     user: Option<Arc<str>>,
     /// Seconds between the end of the connection and the publication.
     pub(crate) delay_s: u32,
@@ -113,28 +113,28 @@ pub(crate) struct Will {
 }
 
 impl Will {
-    /// Returns the will as an entry for the store.
+    /// Encodes the will as a store entry.
     pub(crate) fn to_stored(&self) -> Box<[u8]> {
         let Self { qos, retain, delay_s, expiry_s, ref message, .. } = *self;
         let content = WillRecord::content(message.topic(), message.properties(), message.payload());
         WillRecord { content, qos: qos as u32, retain, delay_s, expiry_s }.to_bytes()
     }
 
-    /// Reads a will from an entry of the store.
+    /// Decodes a will from a store entry.
     pub(crate) fn from_stored(value: &[u8]) -> Option<Self> {
         let WillRecord { content, qos, retain, delay_s, expiry_s } = WillRecord::read(value)?;
         let message = schema::message(&content, NEVER_MS)?;
-        let qos = schema::qos_from(qos)?;
+        let qos = schema::qos_from_number(qos)?;
         Some(Self { message, expiry_s, qos, retain, user: None, delay_s, provenance: &Provenance::RECOVERED_WILL })
     }
 
-    /// Reads a will that is stored beside the identity of its client; `None` if either is damaged.
+    /// Decodes a will stored alongside its client's identity. Returns `None` if either is corrupt.
     pub(crate) fn from_stored_with(value: &[u8], identity: &[u8]) -> Option<Self> {
         let mut will = Self::from_stored(value)?;
         match schema::read_publisher(identity) {
             Ok(Some(identity)) => will.set_user(&identity),
             Ok(None) => {}
-            Err(DamagedIdentity) => {
+            Err(CorruptIdentity) => {
                 let topic = will.message.topic();
                 tracing::warn!(topic, "stored client identity is corrupt; dropping will message");
                 return None;
@@ -143,7 +143,7 @@ impl Will {
         Some(will)
     }
 
-    /// Reads the will in the row of a session.
+    /// Decodes the will in a session's row.
     pub(crate) fn from_row(row: &SessionRow) -> Option<Self> {
         Self::from_stored_with(row.will.as_deref()?, &row.identity)
     }
@@ -164,7 +164,7 @@ impl Will {
         }
     }
 
-    /// Makes the will count in the shares of its client's user.
+    /// Attributes the will to its client's user for quota purposes.
     pub(crate) fn set_user(&mut self, identity: &Identity) {
         self.user.clone_from(&identity.username);
     }
@@ -179,8 +179,8 @@ impl Will {
         self.message.topic()
     }
 
-    /// Checks the will of a client that is connecting. Returns false if the client has to be refused. If denied
-    /// publishes are dropped, only the will is dropped, and the client is accepted without it.
+    /// Checks a connecting client's will. Returns false if the client must be rejected. If denied publishes are
+    /// dropped, only the will is dropped and the client is accepted.
     pub(crate) fn admit(hub: &Hub, identity: &Identity, will: &mut Option<Box<Self>>) -> bool {
         will.iter_mut().for_each(|will| will.set_user(identity));
         let Some(denied) = will.as_ref().filter(|will| !will.is_allowed(&hub.access, identity)) else { return true };
@@ -200,7 +200,8 @@ impl Will {
         is_dropped
     }
 
-    /// Counts the will as dropped. Its client may not publish to the topic any more, and is not there to be notified.
+    /// Counts the will as dropped, because its client may no longer publish to the topic and is not connected to be
+    /// notified.
     pub(crate) fn give_up(&self, plane: &Plane, stats: &Stats, client_id: &str) {
         stats.denials.log(plane.clock.now_ms(), || {
             tracing::info!(
@@ -218,7 +219,7 @@ impl Will {
         self.qos != QoS::AtMostOnce
     }
 
-    /// Returns the message of a will with the retain flag.
+    /// Returns the will's message if it has the retain flag.
     pub(crate) fn retained(&self) -> Option<&Message> {
         self.retain.then_some(&self.message)
     }
@@ -228,7 +229,7 @@ impl Will {
         self.message.len()
     }
 
-    /// Returns the publication of the will at `now_ms`, when its time to live begins (MQTT 5.0, 3.1.3.2.4).
+    /// Returns the will as a publication at `now_ms`, which is when its time to live starts (MQTT 5.0, 3.1.3.2.4).
     pub(crate) fn publication<'w>(
         &'w self,
         from: Option<SubscriberKey>,
@@ -249,16 +250,16 @@ impl Will {
 
 /// A published will, and its data in the store.
 #[derive(Debug)]
-pub(crate) struct Due {
+pub(crate) struct DueWill {
     pub(crate) client_id: Arc<str>,
-    /// The will; `None` if the publication stored nothing.
+    /// The will, or `None` if publishing it stored nothing.
     pub(crate) will: Option<Box<Will>>,
     pub(crate) store: StoredWill,
-    /// Stamp of the row that had the will when it was first published, in a cluster.
+    /// In a cluster, the stamp of the row that held the will when it was first published.
     pub(crate) row: Option<Stamp>,
 }
 
-impl Due {
+impl DueWill {
     pub(crate) const fn new(client_id: Arc<str>, will: Option<Box<Will>>, store: StoredWill) -> Self {
         Self { client_id, will, store, row: None }
     }
@@ -271,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_will_beside_a_damaged_identity_is_not_read() {
+    fn will_with_corrupt_identity_is_dropped() {
         let properties = Properties::default();
         let will = packet::Will { topic: "gone", payload: b"1", qos: QoS::AtLeastOnce, retain: false, properties };
         let stored = Will::from_connect(&will).to_stored();

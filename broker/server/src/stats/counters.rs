@@ -1,4 +1,4 @@
-//! Counters of the server, as relaxed atomics. A hot path sums up a batch and adds the sum once.
+//! Server counters, kept as relaxed atomics. Hot paths total up a batch and add the sum once.
 
 use std::{
     collections::BTreeMap,
@@ -8,7 +8,7 @@ use std::{
 
 use documented::DocumentedFields;
 use parking_lot::Mutex;
-use primer::internal::frontend::QueueCopies;
+use primer::internal::frontend::QueueReplicationStats;
 use serde::Serialize;
 
 /// Counters without labels, since the start.
@@ -98,7 +98,7 @@ pub(crate) struct Counters {
 
 impl Counters {
     /// Returns the counters of the replication, with their public names.
-    pub(crate) fn of_cluster(&self, queues: &QueueCopies) -> [(&'static str, u64); 8] {
+    pub(crate) fn of_cluster(&self, queues: &QueueReplicationStats) -> [(&'static str, u64); 8] {
         [
             ("under_replicated", self.short.get() + queues.short),
             ("merged", self.repaired.get() + queues.merged.values().sum::<u64>()),

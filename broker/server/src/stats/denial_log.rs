@@ -1,25 +1,25 @@
-//! Log of refused client actions. The number of lines per second is limited, so that a device that retries forever does
-//! not fill the log.
+//! Logs rejected client actions, limited to a few lines per second so that a device that retries forever doesn't fill
+//! the log.
 
 use parking_lot::Mutex;
 
 use crate::limits::DENIALS_A_SECOND_MAX;
 
-/// Log of refused client actions, with a limited rate.
+/// A rate-limited log of rejected client actions.
 #[derive(Debug, Default)]
-pub(crate) struct Denials(Mutex<Second>);
+pub(crate) struct DenialLog(Mutex<SecondWindow>);
 
-/// Lines of one second.
+/// Line counts for one second.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-struct Second {
+struct SecondWindow {
     number: u64,
     told: u32,
     untold: u64,
 }
 
-impl Denials {
-    /// Calls `write_line`, unless the current second has enough lines. The next line in a later second reports the
-    /// number of suppressed lines. Create spans inside `write_line`, so that a suppressed line costs nothing.
+impl DenialLog {
+    /// Calls `write_line` unless the limit for the current second has been reached. The next line in a later second
+    /// reports how many were suppressed. Create spans inside `write_line`, so a suppressed line costs nothing.
     pub(crate) fn log(&self, now_ms: u64, write_line: impl FnOnce()) {
         let (is_told, untold) = self.0.lock().take(now_ms / 1000);
         if untold > 0 {
@@ -31,8 +31,8 @@ impl Denials {
     }
 }
 
-impl Second {
-    /// Counts a refusal. Returns true if the refusal is to be logged, and the number of suppressed lines of an earlier
+impl SecondWindow {
+    /// Counts a rejection. Returns whether it should be logged, and the number of lines suppressed in an earlier
     /// second.
     fn take(&mut self, number: u64) -> (bool, u64) {
         let mut untold = 0;
@@ -51,8 +51,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_few_are_told_a_second_and_the_rest_is_counted() {
-        let mut second = Second::default();
+    fn lines_over_per_second_limit_are_suppressed_and_counted() {
+        let mut second = SecondWindow::default();
         let told = (0..100).filter(|_| second.take(7).0).count();
         assert_eq!(told, DENIALS_A_SECOND_MAX as usize);
         assert_eq!(second.take(8), (true, 100 - u64::from(DENIALS_A_SECOND_MAX)));

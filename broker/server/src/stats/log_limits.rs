@@ -1,6 +1,6 @@
-//! Limits for log lines that a single client or address can cause again and again: a few lines for each, then one line
-//! per minute with the number of the others. Two devices with the same client identifier, for example, disconnect each
-//! other thousands of times per second.
+//! Rate limits for log lines that a single client or address can trigger repeatedly. Each gets a few lines, then one
+//! summary line per minute. For example, two devices with the same client ID disconnect each other thousands of times
+//! per second.
 
 use std::{
     collections::HashMap,
@@ -13,31 +13,31 @@ use crate::limits::{REPEATER_CHARS_MAX, REPEATERS_MAX, REPEATS_TOLD_MAX};
 
 const MINUTE_MS: u64 = 60_000;
 
-/// Number of times that clients or addresses did the same thing in the current minute.
+/// Counts how often each client or address repeated an event in the current minute.
 #[derive(Debug, Default)]
-pub(crate) struct Repeats {
+pub(crate) struct RepeatLimiter {
     hasher: foldhash::fast::RandomState,
-    minute: Mutex<Minute>,
+    minute: Mutex<MinuteWindow>,
 }
 
 #[derive(Debug, Default)]
-struct Minute {
+struct MinuteWindow {
     number: u64,
-    /// Clients or addresses of this minute, and those with suppressed lines in the last minute. The key is a hash,
-    /// because an identifier may have 64 KiB.
-    seen: HashMap<u64, Seen>,
+    /// Clients or addresses seen this minute, plus those with suppressed lines in the previous one. Keyed by hash,
+    /// because a client ID can be 64 KiB long.
+    seen: HashMap<u64, RepeatCount>,
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct RepeatCount {
     told: u32,
     untold: u64,
-    /// Beginning of the name, once a line was suppressed.
+    /// A prefix of the name, set once a line has been suppressed.
     name: Box<str>,
 }
 
-impl Repeats {
-    /// Counts an event. Returns true if the event is to be logged.
+impl RepeatLimiter {
+    /// Counts an event. Returns true if it should be logged.
     pub(crate) fn count<W: Hash + ToString + ?Sized>(&self, who: &W) -> bool {
         let hash = self.hasher.hash_one(who);
         let seen = &mut self.minute.lock().seen;
@@ -60,8 +60,8 @@ impl Repeats {
         self.minute.lock().seen.get(&hash).is_some_and(|seen| seen.untold > 0)
     }
 
-    /// Ends the minute, if it is over. Returns the names with suppressed lines, and the number of these lines. A name
-    /// stays suppressed until a minute passes without its events.
+    /// Rolls over to the next minute if the current one has ended. Returns the names with suppressed lines, and how
+    /// many each had. A name stays suppressed until a minute passes without any of its events.
     pub(crate) fn end_minute(&self, now_ms: u64) -> Vec<(Box<str>, u64)> {
         let mut minute = self.minute.lock();
         let mut untold = Vec::new();
@@ -85,8 +85,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_storm_is_a_few_lines_and_then_one_a_minute() {
-        let repeats = Repeats::default();
+    fn repeated_events_are_summarized_once_per_minute() {
+        let repeats = RepeatLimiter::default();
         assert!(repeats.end_minute(MINUTE_MS).is_empty());
         let told = (0..10_000).filter(|_| repeats.count("clone")).count();
         assert_eq!(told, REPEATS_TOLD_MAX as usize);

@@ -1,4 +1,4 @@
-//! Counters of a broker, and the counts that limit repeated lines in its log.
+//! The broker's counters, and the state for rate-limiting repeated log lines.
 
 pub(crate) mod counters;
 pub(crate) mod denial_log;
@@ -8,20 +8,20 @@ pub(crate) mod traffic;
 
 use self::{
     counters::{Counters, Gauge},
-    denial_log::Denials,
-    log_limits::Repeats,
+    denial_log::DenialLog,
+    log_limits::RepeatLimiter,
     session_drops::SessionDrops,
 };
 
-/// Everything that a broker counts.
+/// All of a broker's statistics.
 #[derive(Default)]
 pub(crate) struct Stats {
     pub(crate) counters: Counters,
     pub(crate) connections: Gauge,
     pub(crate) session_drops: SessionDrops,
-    pub(crate) denials: Denials,
-    /// Connections by client identifier, for the log.
-    pub(crate) arrivals: Repeats,
-    /// Connections that were denied, by address, for the log.
-    pub(crate) turned_away: Repeats,
+    pub(crate) denials: DenialLog,
+    /// Connection counts by client ID, for log rate limiting.
+    pub(crate) arrivals: RepeatLimiter,
+    /// Denied connection counts by address, for log rate limiting.
+    pub(crate) turned_away: RepeatLimiter,
 }

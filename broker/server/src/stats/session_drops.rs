@@ -1,4 +1,4 @@
-//! Dropped messages of each session, by reason. The counters of the node do not show whose messages were dropped.
+//! Per-session counts of dropped messages, by reason. The node's counters don't show whose messages were dropped.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -7,8 +7,8 @@ use primer::drops::Reason;
 
 use crate::limits::SESSIONS_SHOWN_MAX;
 
-/// Counters of dropped messages by session. Sessions beyond the maximum are counted together, as `...`. The counters of
-/// a session are removed when the session ends.
+/// Dropped message counters by session. Sessions beyond the limit are grouped under `...`. A session's counters are
+/// removed when it ends.
 #[derive(Debug, Default)]
 pub(crate) struct SessionDrops {
     counts: Mutex<BTreeMap<Arc<str>, BTreeMap<Reason, u64>>>,
@@ -20,7 +20,7 @@ impl SessionDrops {
             return;
         }
         let mut counts = self.counts.lock();
-        // The client identifier becomes a level of a topic.
+        // The client ID becomes a topic level.
         let is_shown = !client_id.contains(['+', '#', '\0']) && !client_id.is_empty();
         let fits = counts.len() < SESSIONS_SHOWN_MAX || counts.contains_key(client_id);
         let name = if is_shown && fits { Arc::clone(client_id) } else { Arc::from("...") };
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sessions_beyond_the_bound_are_counted_together() {
+    fn sessions_over_limit_are_aggregated() {
         let drops = SessionDrops::default();
         for n in 0..SESSIONS_SHOWN_MAX + 5 {
             drops.add(&format!("c{n}").into(), Reason::Expired, 1);
@@ -52,7 +52,9 @@ mod tests {
         drops.add(&"c0".into(), Reason::QueueOverflow, 7);
         drops.add(&"c0".into(), Reason::QueueFull, 0);
         let all = drops.all();
-        let of = |name: &str| all.iter().filter(|(id, ..)| **id == *name).map(|one| (one.1, one.2)).collect::<Vec<_>>();
+        let of = |name: &str| {
+            all.iter().filter(|(id, ..)| **id == *name).map(|entry| (entry.1, entry.2)).collect::<Vec<_>>()
+        };
         assert_eq!(of("..."), [(Reason::Expired, 7)]);
         assert_eq!(of("c0"), [(Reason::QueueOverflow, 7), (Reason::Expired, 1)]);
         drops.forget("c0");

@@ -1,4 +1,4 @@
-//! Counters of one session, which change under the session's lock.
+//! Per-session counters, updated under the session's lock.
 
 use std::{
     cell::Cell,
@@ -10,16 +10,16 @@ use std::{
 use primer::drops::Reason;
 use primer_mqtt::{
     codec::packet::QoS,
-    session::{Step, Terms},
+    session::{SessionStep, Terms},
 };
 use tokio::time::Instant;
 
 use super::counters::Counters;
 
-/// Maximum number of marks of a backlog.
+/// Maximum number of age marks per backlog.
 const MARKS_MAX: usize = 8;
 
-/// Counters of a session. Only differences have a meaning, so the counters may wrap.
+/// A session's traffic counters. Only differences are meaningful, so they may wrap.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Traffic<D = Cell<u32>> {
     pub(crate) bytes: u64,
@@ -43,12 +43,13 @@ impl Traffic {
     }
 }
 
-/// Marks that give the age of a backlog: all messages below a position were there at a time. Oldest first.
+/// Marks for estimating a backlog's age, oldest first. Each records that all messages below a position were present at
+/// a given time.
 #[derive(Debug, Default)]
-pub(crate) struct Ages(Vec<(u64, u64)>);
+pub(crate) struct AgeMarks(Vec<(u64, u64)>);
 
-impl Ages {
-    /// Records the positions of a backlog: that of the oldest message, and that of the next message.
+impl AgeMarks {
+    /// Records the positions of a backlog's oldest message and its next message.
     pub(crate) fn mark(&mut self, now_ms: u64, floor: u64, next: u64) {
         self.0.retain(|(below, _)| *below > floor);
         if self.0.last().is_none_or(|(below, _)| *below < next) {
@@ -66,9 +67,9 @@ impl Ages {
     }
 }
 
-/// Last connection of a session at the node. Times are in milliseconds since 1970.
+/// A session's last connection to this node. Times are in Unix milliseconds.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Visit {
+pub(crate) struct LastConnection {
     pub(crate) connected_unix_ms: u64,
     pub(crate) left_unix_ms: u64,
     pub(crate) keep_alive_s: u16,
@@ -76,7 +77,7 @@ pub(crate) struct Visit {
     pub(crate) clean_start: bool,
 }
 
-impl Visit {
+impl LastConnection {
     pub(crate) const fn begin(unix_ms: u64, terms: &Terms) -> Self {
         Self {
             connected_unix_ms: unix_ms,
@@ -88,24 +89,24 @@ impl Visit {
     }
 }
 
-/// Time until the acknowledgement of a sampled publish, and the reason of a refusal.
-pub(crate) type Answer = Arc<OnceLock<(Duration, Option<Reason>)>>;
+/// A sampled publish's acknowledgement latency, and the reason if it was rejected.
+pub(crate) type AckSample = Arc<OnceLock<(Duration, Option<Reason>)>>;
 
-/// Measurement of the time from the read of a publish to the acknowledgement.
+/// Measures the time from reading a publish to acknowledging it.
 #[derive(Debug)]
 pub(crate) struct AckTimer {
     begun: Instant,
     qos: QoS,
-    /// Number of acknowledgements ahead.
+    /// Number of acknowledgements ahead of this one.
     ahead: usize,
     refusal: Option<Reason>,
-    /// Place for the result, if the publish is a sample.
-    answer: Option<Answer>,
+    /// Where to store the result, if the publish was sampled.
+    answer: Option<AckSample>,
 }
 
 impl AckTimer {
-    /// Begins a measurement at every 64th call of a thread.
-    pub(crate) fn sample(steps: &[Step<'_>], ahead: usize) -> Option<Box<Self>> {
+    /// Starts a measurement on every 64th call per thread.
+    pub(crate) fn sample(steps: &[SessionStep<'_>], ahead: usize) -> Option<Box<Self>> {
         thread_local! { static CALLS: Cell<u8> = const { Cell::new(0) }; }
         if CALLS.replace((CALLS.get() + 1) % 64) != 0 {
             return None;
@@ -113,8 +114,14 @@ impl AckTimer {
         Self::of(steps, steps.iter().position(|step| acknowledged(step).is_some())?, ahead, None)
     }
 
-    /// Begins a measurement for the step `at`. `ahead` counts the open acknowledgements before all steps.
-    pub(crate) fn of(steps: &[Step<'_>], at: usize, ahead: usize, answer: Option<Answer>) -> Option<Box<Self>> {
+    /// Starts a measurement for the step at index `at`. `ahead` is the number of acknowledgements already pending
+    /// before these steps.
+    pub(crate) fn of(
+        steps: &[SessionStep<'_>],
+        at: usize,
+        ahead: usize,
+        answer: Option<AckSample>,
+    ) -> Option<Box<Self>> {
         let qos = acknowledged(steps.get(at)?)?;
         let ahead = ahead + steps[..at].iter().filter_map(acknowledged).count();
         Some(Box::new(Self { begun: Instant::now(), qos, ahead, refusal: None, answer }))
@@ -124,14 +131,14 @@ impl AckTimer {
         self.answer.is_some()
     }
 
-    /// Notes that the last of the written acknowledgements is a refusal.
+    /// Records that the last acknowledgement written was a rejection.
     pub(crate) const fn refuse(&mut self, written: usize, reason: Reason) {
         if written == self.ahead + 1 {
             self.refusal = Some(reason);
         }
     }
 
-    /// Counts written acknowledgements. Returns true at the end of the measurement.
+    /// Counts written acknowledgements. Returns true when the measurement is complete.
     pub(crate) fn advance(&mut self, counters: &Counters, written: usize) -> bool {
         if written <= self.ahead {
             self.ahead -= written;
@@ -145,19 +152,19 @@ impl AckTimer {
     }
 }
 
-const fn acknowledged(step: &Step<'_>) -> Option<QoS> {
+const fn acknowledged(step: &SessionStep<'_>) -> Option<QoS> {
     match step {
-        Step::Publish { incoming, token: Some(_) } => Some(incoming.qos),
+        SessionStep::Publish { incoming, token: Some(_) } => Some(incoming.qos),
         _ => None,
     }
 }
 
-/// Totals of a session since its beginning.
+/// A session's cumulative traffic.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Totals {
     /// Number of messages that the client has published.
     pub messages: u64,
-    /// Bytes in both directions.
+    /// Bytes sent and received.
     pub bytes: u64,
 }
 
@@ -166,8 +173,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_marks_give_an_age_that_is_close_and_never_too_high() {
-        let mut ages = Ages::default();
+    fn age_estimate_is_close_lower_bound() {
+        let mut ages = AgeMarks::default();
         (0..1_000).for_each(|second| ages.mark(second, 0, second + 1));
         assert_eq!((ages.0.len(), ages.age_ms(1_000, 0)), (MARKS_MAX, Some(1_000)));
         assert!((0..1_000).all(|position| (750..=1_000).contains(&(ages.age_ms(1_000, position).unwrap() + position))));

@@ -1,7 +1,7 @@
-//! `$browse/NAME`: shows the messages of a queue to any MQTT client, without changing the queue. The present messages
-//! are sent once, oldest first, as QoS 0 publishes. `$browse/NAME/#` gets them under `$browse/NAME/POSITION/TOPIC`. For
-//! MQTT 5.0 clients, the last message has the property `primer-last`, and `primer-next` with the next position if there
-//! are more messages.
+//! `$browse/NAME`, which lets any MQTT client view a queue's messages without changing the queue. The current messages
+//! are sent once, oldest first, as QoS 0 publishes. `$browse/NAME/#` receives them under `$browse/NAME/POSITION/TOPIC`.
+//! For MQTT 5.0 clients, the last message has the `primer-last` property, plus `primer-next` with the next position if
+//! there are more.
 
 use std::sync::Arc;
 
@@ -17,14 +17,14 @@ use primer_core::{
 
 use crate::{
     limits::{BROWSE_MAX, BROWSE_PAGE},
-    publish::direct_messages::Direct,
+    publish::direct_messages::DirectSender,
     session::{SharedSession, hub::Hub, user_budget::BrowseTurn},
 };
 
 /// Starts browsing in a separate task.
 pub(crate) fn begin(hub: &Arc<Hub>, session: &Arc<SharedSession>, whole: &str, turn: BrowseTurn) {
     let Some(FilterAddress::Browse { name, from, .. }) = hub.settings.address_of(whole) else { return };
-    let direct = Direct::to(hub, session);
+    let direct = DirectSender::to(hub, session);
     let Some(queue) = hub.plane.node.find_queue(name) else { return };
     let hub = Arc::clone(hub);
     let whole = whole.to_owned();
@@ -60,16 +60,16 @@ pub(crate) fn begin(hub: &Arc<Hub>, session: &Arc<SharedSession>, whole: &str, t
     });
 }
 
-/// Sends one message. `last` is set for the last message, and contains the start of the next page if there is one.
-fn send(direct: &Direct, name: &str, form: DeliveryForm<'_>, seen: &Seen, last: Option<Option<BrowseFrom>>) {
+/// Sends one message. `last` is set for the last one, and holds the start of the next page, if any.
+fn send(direct: &DirectSender, name: &str, form: DeliveryForm<'_>, seen: &Seen, last: Option<Option<BrowseFrom>>) {
     let Seen { envelope, state, .. } = seen;
     let mut properties = envelope.message().properties().to_vec();
     describe(&mut properties, envelope, *state);
     if let Some(next) = last {
-        // The value is short, and so fits.
+        // The value is short, so it always fits.
         let _ = put(&mut properties, Property::User("primer-last", "true"));
         if let Some(BrowseFrom::Position(position)) = next {
-            // The value is short, and so fits.
+            // The value is short, so it always fits.
             let _ = put(&mut properties, Property::User("primer-next", &position.0.to_string()));
         }
     }
@@ -84,7 +84,7 @@ fn send(direct: &Direct, name: &str, form: DeliveryForm<'_>, seen: &Seen, last: 
 
 fn describe(properties: &mut Vec<u8>, envelope: &Envelope, state: DeliveryState) {
     let mut add = |name: &str, value: &str| {
-        // A value that is too long for a property is left out.
+        // A value that is too long for a property is omitted.
         let _ = put(properties, Property::User(name, value));
     };
     add("primer-topic", envelope.topic());

@@ -1,24 +1,24 @@
-//! SUBACKs that wait for other nodes of the cluster.
+//! SUBACKs that are waiting for other cluster nodes.
 
 use std::sync::Arc;
 
 use primer::internal::{cluster::Confirmation, storage::CommitId};
 
-use crate::session::{SessionState, state::retained_lookups::Replay};
+use crate::session::{SessionState, state::retained_lookups::RetainedLookup};
 
-/// SUBACK that has to wait until publishers at all nodes reach the new subscriptions.
+/// A SUBACK that is held until publishers on all nodes can reach the new subscriptions.
 #[derive(Debug)]
 pub(crate) struct HeldSuback {
     pub(crate) confirmation: Arc<Confirmation>,
-    /// Commit of the subscriptions, if the session is stored.
+    /// The commit that stores the subscriptions, if the session is stored.
     pub(crate) commit: Option<CommitId>,
     pub(crate) packet: Vec<u8>,
-    /// Retained messages to look up afterwards, so that none is missed.
-    pub(crate) replays: Vec<Replay>,
+    /// Retained message lookups to start afterward, so none is missed.
+    pub(crate) replays: Vec<RetainedLookup>,
 }
 
 impl HeldSuback {
-    /// Writes the packet, and begins the look-up of retained messages.
+    /// Writes the packet, and starts the retained message lookups.
     pub(crate) fn release(self, state: &mut SessionState) {
         match (&mut state.durable, self.commit) {
             (Some(durable), Some(commit)) => durable.hold(commit, self.packet),

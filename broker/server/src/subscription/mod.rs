@@ -1,4 +1,4 @@
-//! SUBSCRIBE and UNSUBSCRIBE, stored subscriptions, and the first messages of a new subscription.
+//! SUBSCRIBE and UNSUBSCRIBE handling, stored subscriptions, and a new subscription's initial messages.
 
 pub(crate) mod browse;
 pub(crate) mod held_suback;

@@ -1,8 +1,8 @@
-//! Retained messages for new subscriptions, looked up in steps and under the client's flow control.
+//! Delivers retained messages to new subscriptions, incrementally and subject to the client's flow control.
 //! `subscribe::look_up_retained` decides whether a subscription gets them.
 //!
-//! A look-up waits in its session and continues when the connection has room. A wildcard over 100,000 topics therefore
-//! neither stalls the broker nor is cut off. A session has at most one look-up per filter.
+//! A lookup is parked in its session and resumes when the connection has capacity, so a wildcard over 100,000 topics
+//! neither stalls the broker nor gets truncated. A session has at most one lookup per filter.
 
 use std::sync::Arc;
 
@@ -22,19 +22,19 @@ use primer_mqtt::{
 
 use crate::{
     limits::{PUMP_BYTES_MAX, REPLAY_STEPS_MAX},
-    schema::{self, Ids},
+    schema::{self, SubscriptionIds},
     session::{
         SessionState, SharedSession,
         delivery::Queued,
         hub::{Hub, Plane},
-        state::retained_lookups::Replay,
+        state::retained_lookups::RetainedLookup,
     },
 };
 
-/// Continues the session's look-ups for one turn.
+/// Advances the session's lookups by one turn.
 ///
-/// The retained store is locked for reading while messages enter the session. Publishers change the store before they
-/// deliver, so that a retained message never arrives after a newer message of its topic.
+/// The retained store is read-locked while messages enter the session. Publishers update the store before delivering,
+/// so a retained message never arrives after a newer message on its topic.
 pub(crate) fn advance(hub: &Hub, session: &SharedSession) {
     let mut steps = REPLAY_STEPS_MAX;
     while steps > 0 {
@@ -43,8 +43,8 @@ pub(crate) fn advance(hub: &Hub, session: &SharedSession) {
         let after = replay.after.take();
         let take = |kept: &RetainedMessage| {
             let mut state = session.lock();
-            // Queued messages go first, and the look-up continues after them.
-            has_room(&state) && take_retained(hub, &mut state, kept, &replay, now_ms)
+            // Queued messages go first, and the lookup resumes after them.
+            has_room(&state) && deliver_retained(hub, &mut state, kept, &replay, now_ms)
         };
         let page = match replay.is_at_service {
             true => hub.access.devices.look_up(&replay.filter, after.as_deref(), &mut steps, take),
@@ -59,29 +59,35 @@ pub(crate) fn advance(hub: &Hub, session: &SharedSession) {
     }
 }
 
-/// Returns true if a look-up can continue now.
+/// Returns true if a lookup can make progress now.
 pub(crate) fn can_advance(state: &SessionState) -> bool {
     !state.active.replays.is_empty() && has_room(state)
 }
 
-fn take_replay(state: &mut SessionState) -> Option<(u64, Replay)> {
+fn take_replay(state: &mut SessionState) -> Option<(u64, RetainedLookup)> {
     if can_advance(state) { state.active.replays.take_first() } else { None }
 }
 
-/// Delivers a retained message to the session. Returns false if the connection has ended, and the message has to be
+/// Delivers a retained message to the session. Returns false if the connection has closed, so the message must be
 /// offered again.
-fn take_retained(hub: &Hub, state: &mut SessionState, kept: &RetainedMessage, replay: &Replay, now_ms: u64) -> bool {
+fn deliver_retained(
+    hub: &Hub,
+    state: &mut SessionState,
+    kept: &RetainedMessage,
+    replay: &RetainedLookup,
+    now_ms: u64,
+) -> bool {
     if !state.rights.may_read(&hub.access, kept.message.topic()) {
         return true; // skipped
     }
-    hub.replication.note_replay(kept.message.topic());
+    hub.replication.record_replay(kept.message.topic());
     let published = match kept.qos {
         0 => QoS::AtMostOnce,
         1 => QoS::AtLeastOnce,
         _ => QoS::ExactlyOnce,
     };
     let qos = replay.qos.min(published);
-    let ids = replay.id.map_or(Ids::None, Ids::One);
+    let ids = replay.id.map_or(SubscriptionIds::None, SubscriptionIds::One);
     if qos != QoS::AtMostOnce {
         if !push_retained(&hub.plane, state, kept, qos, ids, now_ms) {
             state.count_dropped(hub);
@@ -111,18 +117,18 @@ fn take_retained(hub: &Hub, state: &mut SessionState, kept: &RetainedMessage, re
     true
 }
 
-/// Adds a retained message to the queue and, for a persistent session, to the store. The store does not write a
-/// message that the client has acknowledged by then. Returns false if the queue has refused the message.
+/// Adds a retained message to the queue and, for a persistent session, to the store. The store skips the write if the
+/// client has acknowledged the message by then. Returns false if the queue rejected it.
 fn push_retained(
     plane: &Plane,
     state: &mut SessionState,
     kept: &RetainedMessage,
     qos: QoS,
-    ids: Ids,
+    ids: SubscriptionIds,
     now_ms: u64,
 ) -> bool {
     let mut item = Queued::new(kept.message.clone(), qos, true, ids, None);
-    let (Some(queue), Some(storage)) = (state.durable.as_ref().map(|one| one.queue), plane.storage()) else {
+    let (Some(queue), Some(storage)) = (state.durable.as_ref().map(|durable| durable.queue), plane.storage()) else {
         return state.active.queue.push(now_ms, item).map(|_| number_last(state, now_ms)).is_ok();
     };
     if let Err(why) = storage.admits() {
@@ -154,16 +160,16 @@ fn push_retained(
     true
 }
 
-/// Returns true if retained messages may be sent now: no queued message is waiting, and the buffer has room.
+/// Returns true if retained messages may be sent now, meaning no queued message is waiting and the buffer has space.
 fn has_room(state: &SessionState) -> bool {
     let holds =
         state.holds_packets() || state.replica.as_ref().is_some_and(|replica| replica.messages.is_catching_up());
-    // While the queue waits for older messages, each retained message may add to it.
+    // While the queue is waiting for older messages, each retained message may make it grow.
     let piles_up = state.active.queue.has_ready() && state.active.queue.memory() > PUMP_BYTES_MAX;
     state.is_connected() && !holds && !piles_up && !state.has_next() && state.backlog() < PUMP_BYTES_MAX
 }
 
-/// Numbers the last message in the queue of a replicated session.
+/// Numbers the last message in a replicated session's queue.
 fn number_last(state: &mut SessionState, now_ms: u64) -> Option<MessageId> {
     Some(state.replica.as_mut()?.number(now_ms, state.active.queue.last_position()))
 }

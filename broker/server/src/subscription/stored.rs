@@ -1,4 +1,4 @@
-//! Subscriptions in their stored form, as they come from the store or from another node.
+//! Handles subscriptions in their stored form, as read from the store or received from another node.
 
 use std::sync::Arc;
 
@@ -16,16 +16,16 @@ use crate::{
     },
 };
 
-/// Returns the stored form of a subscription that the session has.
+/// Returns the stored form of one of the session's subscriptions.
 pub(crate) fn get(plane: &Plane, session: &SharedSession, whole: &str) -> Option<Box<[u8]>> {
     let (filter, group) = split(whole);
-    let routed = plane.routes.read().get(filter, group, session.key).map(|one| (one.options, one.id));
+    let routed = plane.routes.read().get(filter, group, session.key).map(|entry| (entry.options, entry.id));
     routed
         .map(|(options, id)| SubscriptionRecord::new(options, id, None).to_bytes())
         .or_else(|| session.lock().consuming.as_ref()?.stored(whole))
 }
 
-/// Adds a subscription that is in the store already.
+/// Adds a subscription that is already in the store.
 pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, value: &[u8]) {
     let Some(record) = SubscriptionRecord::read(value) else { return };
     let Some(options) = record.options() else { return };
@@ -68,7 +68,7 @@ pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, valu
     }
 }
 
-/// Adds or removes a subscription, in the store as well.
+/// Adds or removes a subscription, both in memory and in the store.
 pub(crate) fn set(hub: &Hub, session: &Arc<SharedSession>, whole: &str, value: Option<&[u8]>) {
     match value {
         Some(value) => restore(hub, session, whole, value),

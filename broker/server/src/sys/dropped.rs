@@ -1,4 +1,4 @@
-//! Log of dropped messages: a line when drops begin, and a line per minute while drops continue.
+//! Logs dropped messages, with one line when drops begin and one per minute while they continue.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,8 +10,8 @@ use crate::{session::hub::Plane, stats::Stats};
 /// Minimum time between two lines.
 const PAUSE: Duration = Duration::from_secs(60);
 
-/// Reasons without a line here: expected drops, which follow from a time to live, the end of a session or a rule, and
-/// drops with log lines of their own.
+/// Reasons that are not logged here: expected drops caused by a TTL, a session ending or a rule, and drops that have
+/// their own log lines.
 const UNTOLD: &[Reason] = &[
     Reason::Expired,
     Reason::Offline,
@@ -25,7 +25,7 @@ const UNTOLD: &[Reason] = &[
     Reason::RejectedByConsumer,
 ];
 
-/// Counters at the last check, and the time of the last line.
+/// The counters as of the last check, and the time of the last line.
 #[derive(Debug, Default)]
 pub(crate) struct Dropped {
     told: Vec<u64>,
@@ -47,7 +47,7 @@ impl Dropped {
         if !news.is_empty() {
             tracing::warn!(
                 reasons = news.join(", "),
-                most_affected_client = hardest_hit(stats).as_deref(),
+                most_affected_client = most_affected_client_id(stats).as_deref(),
                 hint = "subscribe to $SYS/broker/drops/# for totals",
                 "messages were dropped"
             );
@@ -58,9 +58,9 @@ impl Dropped {
 }
 
 /// Returns the client ID of the session that has lost the most messages, if any.
-fn hardest_hit(stats: &Stats) -> Option<String> {
+fn most_affected_client_id(stats: &Stats) -> Option<String> {
     let mut sums = BTreeMap::new();
-    for (client_id, _, messages) in stats.session_drops.all().into_iter().filter(|one| !UNTOLD.contains(&one.1)) {
+    for (client_id, _, messages) in stats.session_drops.all().into_iter().filter(|entry| !UNTOLD.contains(&entry.1)) {
         *sums.entry(client_id).or_insert(0) += messages;
     }
     let most = sums.into_iter().max_by_key(|(_, messages)| *messages);

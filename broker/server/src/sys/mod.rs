@@ -1,4 +1,4 @@
-//! The `$SYS` tree, the snapshot of all counters that it shows, and the log of dropped messages.
+//! The `$SYS` tree, the counter snapshot behind it, and the dropped message log.
 
 pub(crate) mod dropped;
 pub(crate) mod queues;

@@ -1,4 +1,4 @@
-//! Figures and drops of queues (`$SYS/broker/queues/...`), and drops of sessions
+//! Queue statistics and drops (`$SYS/broker/queues/...`), and session drops
 //! (`$SYS/broker/sessions/CLIENT/drops/REASON`).
 
 use primer::info::QueueInfo;

@@ -1,4 +1,4 @@
-//! Figures of the broker at one moment: the source of `$SYS`, and of every other frontend that shows them.
+//! A point-in-time snapshot of the broker's statistics, used by `$SYS` and every other frontend.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -10,89 +10,89 @@ use crate::{
     stats::counters::{Histogram, Totals},
 };
 
-/// Figures of a broker. Counters start at zero with the process.
+/// A broker's statistics. Counters start at zero when the process starts.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Snapshot {
-    /// Time since the start of the broker.
+    /// Time since the broker started.
     pub uptime: Duration,
-    /// Wall-clock time in milliseconds since 1970.
+    /// Wall-clock time in Unix milliseconds.
     pub unix_ms: u64,
     /// Counters without labels.
     pub totals: Totals,
-    /// Sessions, with and without a connection.
+    /// Sessions, both connected and offline.
     pub sessions: u64,
-    /// Sessions with a connection.
+    /// Connected sessions.
     pub connected: u64,
-    /// Connections now, also those without a session.
+    /// Current connections, including those without a session.
     pub connections: u64,
-    /// Highest number of connections at a time.
+    /// Peak number of concurrent connections.
     pub connections_max: u64,
-    /// CONNECT packets refused.
+    /// CONNECT packets rejected.
     pub connects_refused: u64,
     /// PUBLISH packets received.
     pub publishes_received: u64,
     /// PUBLISH packets sent.
     pub publishes_sent: u64,
-    /// Messages in the queues of sessions.
+    /// Messages in session queues.
     pub queued: u64,
-    /// Bytes of the messages in the queues of sessions.
+    /// Total size in bytes of the messages in session queues.
     pub queued_bytes: u64,
     /// Retained messages.
     pub retained: u64,
-    /// Bytes of the retained messages.
+    /// Total size in bytes of the retained messages.
     pub retained_bytes: u64,
-    /// Messages that wait for their delay.
+    /// Delayed messages that are waiting to be published.
     pub delayed: u64,
-    /// Subscriptions, shared subscriptions included.
+    /// Subscriptions, including shared ones.
     pub subscriptions: u64,
     /// Shared subscriptions.
     pub shared_subscriptions: u64,
     /// Bytes charged to the memory budget.
     pub memory_bytes: u64,
-    /// Highest number of bytes charged to the memory budget.
+    /// Peak number of bytes charged to the memory budget.
     pub memory_bytes_max: u64,
     /// Messages that were not delivered, by reason. Every reason has an entry.
     pub drops: Vec<(Reason, u64)>,
-    /// Messages that sessions have dropped, by client identifier and reason.
+    /// Messages dropped by sessions, by client ID and reason.
     pub session_drops: Vec<(Arc<str>, Reason, u64)>,
-    /// Queues, in the order of their names.
+    /// Queues, sorted by name.
     pub queues: Vec<QueueInfo>,
-    /// Figures of the store; `None` for a broker in memory.
+    /// Store statistics, or `None` for an in-memory broker.
     pub store: Option<StoreStats>,
     /// Description of the store's problems; `None` if there are none.
     pub alarm: Option<String>,
-    /// Counters of the replication of sessions, by name; empty without a cluster.
+    /// Session replication counters, by name. Empty outside a cluster.
     pub cluster: Vec<(&'static str, u64)>,
     /// PUBLISH packets received, by QoS.
     pub received_by_qos: [u64; 3],
     /// PUBLISH packets sent, by QoS.
     pub sent_by_qos: [u64; 3],
-    /// CONNECT packets refused, by reason.
+    /// CONNECT packets rejected, by reason.
     pub refusals: BTreeMap<String, u64>,
-    /// Ended connections, by reason.
+    /// Closed connections, by reason.
     pub disconnects: BTreeMap<String, u64>,
-    /// Times from the read of a publish to the acknowledgement, at QoS 1 and 2. Every 64th read is measured.
+    /// Latency from reading a publish to acknowledging it, at QoS 1 and 2. Every 64th read is measured.
     pub ack_times: [Histogram; 2],
-    served: Served,
+    served: ServedCounts,
 }
 
-/// Figures of the sessions that the node serves. Other sessions are copies from other nodes.
+/// Statistics for the sessions this node serves, excluding replicas of other nodes' sessions.
 #[derive(Debug, Clone, Copy, Default)]
-struct Served {
+struct ServedCounts {
     sessions: u64,
     subscriptions: u64,
     shared_subscriptions: u64,
 }
 
 impl Snapshot {
-    /// Reads all figures. The sessions are locked one after another.
+    /// Reads all statistics. Locks each session in turn.
     pub(crate) fn of(hub: &Hub) -> Self {
         let sessions = hub.registry.all();
         let mut connected = 0;
         let mut queued = 0;
         let mut queued_bytes = 0;
-        let mut served = Served::default();
+        let mut served = ServedCounts::default();
         for session in &sessions {
             let state = session.lock();
             connected += u64::from(state.is_connected());
@@ -122,7 +122,8 @@ impl Snapshot {
         }
     }
 
-    /// Reads the counters, and locks no session or queue. Takes their sums from `walked`, and leaves their lists empty.
+    /// Reads the counters without locking any session or queue. Session and queue totals are copied from `walked`, and
+    /// their lists are left empty.
     pub(crate) fn recount(hub: &Hub, walked: &Self) -> Self {
         let c = &hub.stats.counters;
         let (subscriptions, shared_subscriptions) = {
@@ -161,10 +162,10 @@ impl Snapshot {
         }
     }
 
-    /// Leaves out the sessions and subscriptions of other nodes, so that a sum over all nodes counts each of them once.
+    /// Excludes other nodes' sessions and subscriptions, so summing over all nodes counts each one once.
     #[must_use]
     pub fn without_copies(self) -> Self {
-        let Served { sessions, subscriptions, shared_subscriptions } = self.served;
+        let ServedCounts { sessions, subscriptions, shared_subscriptions } = self.served;
         Self { sessions, subscriptions, shared_subscriptions, ..self }
     }
 

@@ -1,4 +1,4 @@
-//! Figures of the store in `$SYS/broker/store/...`: written data, cost for the disk, and alarms.
+//! Store statistics in `$SYS/broker/store/...`: data written, disk wear and alarms.
 
 use primer::{
     drops::Reason,
@@ -14,10 +14,10 @@ use crate::{
     settings::Settings,
 };
 
-/// Number of queues that an alarm about damage names.
+/// Maximum number of queues listed in a corruption alarm.
 const LOSSES_NAMED_MAX: usize = 5;
 
-/// Returns the values by topic below `$SYS/`; none for a broker in memory.
+/// Returns the values by topic under `$SYS/`. Empty for an in-memory broker.
 pub(crate) fn values(settings: &Settings, diagnostics: &Diagnostics, snapshot: &Snapshot) -> Vec<(String, String)> {
     let Some(stats) = snapshot.store else { return Vec::new() };
     let StoreStats { written_bytes, payload_bytes, commits, messages, .. } = stats;
@@ -68,7 +68,7 @@ pub(crate) fn problems(hub: &Hub) -> Option<Diagnostic> {
     let mut alarms = Vec::new();
     let mut hints = Vec::new();
     if let Err(refusal) = storage.admits() {
-        alarms.push(format!("rejecting messages: {refusal}{}", stats_of(&hub.settings, refusal)));
+        alarms.push(format!("rejecting messages: {refusal}{}", rejection_details(&hub.settings, refusal)));
         if refusal == Refused::DiskLimit {
             hints.push("increase `storage.disk_limit`, or consume the stored messages");
         }
@@ -99,7 +99,7 @@ pub(crate) fn problems(hub: &Hub) -> Option<Diagnostic> {
     if is_damaged || report.is_some_and(|report| report.files_damaged() > 0) {
         alarms.extend(losses(&hub.plane));
     }
-    // No growing figure in the further texts: the log gets a line for each alarm that differs from the last alarm.
+    // Keep changing numbers out of the following messages, because a line is logged whenever the alarm text changes.
     let budget = primer_core::quantity::size_text(daily_budget(&hub.settings));
     if is_over_budget(&hub.settings, &stats) {
         alarms.push(format!("daily write budget of {budget} exceeded"));
@@ -114,7 +114,7 @@ pub(crate) fn problems(hub: &Hub) -> Option<Diagnostic> {
     (!alarms.is_empty()).then(|| Diagnostic { message: alarms.join("; "), hint })
 }
 
-/// Returns the queues that damage has cost messages, those with the most first.
+/// Describes the queues that lost messages to corruption, worst first.
 fn losses(plane: &Plane) -> Option<String> {
     let mut queues = plane.node.infos();
     queues.retain(|queue| queue.counts.lost > 0);
@@ -131,8 +131,8 @@ fn losses(plane: &Plane) -> Option<String> {
     (!parts.is_empty()).then(|| format!("messages {what}: {}", parts.join(", ")))
 }
 
-/// Returns the location of the store, and its limit if that is the cause.
-fn stats_of(settings: &Settings, refusal: Refused) -> String {
+/// Describes the store's location, and its limit if that is the cause.
+fn rejection_details(settings: &Settings, refusal: Refused) -> String {
     let Some(data) = &settings.options().data else { return String::new() };
     let directory = data.directory.display();
     match refusal {

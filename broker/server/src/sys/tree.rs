@@ -1,4 +1,4 @@
-//! The `$SYS` tree, with mosquitto's names and a few of EMQX's names (`$SYS/brokers/...`).
+//! The `$SYS` tree, using mosquitto's names and a few of EMQX's (`$SYS/brokers/...`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,31 +16,32 @@ use crate::{
     settings::Settings,
 };
 
-/// Shortest interval in a WAN of the figures that travel to all nodes, in milliseconds. The uptime changes each time.
+/// Minimum interval over a WAN for the statistics that are sent to all nodes, in milliseconds. The uptime changes every
+/// time.
 const WAN_INTERVAL_MS: u64 = 60_000;
 
-/// Load: events per minute, averaged over 1, 5 and 15 minutes.
+/// Events per minute, averaged over 1, 5 and 15 minutes.
 #[derive(Debug, Clone, Copy, Default)]
-struct Load {
+struct LoadAverage {
     last: u64,
     averages: [f64; 3],
 }
 
-/// Publisher of `$SYS`.
+/// Publishes the `$SYS` tree.
 #[derive(Debug)]
-pub(crate) struct Sys {
+pub(crate) struct SysPublisher {
     /// Time of the last turn, and the interval that was in effect then; `None` before the first turn.
     last: Option<(Instant, Duration)>,
     started: Instant,
-    loads: BTreeMap<&'static str, Load>,
+    loads: BTreeMap<&'static str, LoadAverage>,
     loaded_at_ms: u64,
-    /// Earliest time for the next figures that travel to all nodes.
+    /// Earliest time to next publish the statistics that are sent to all nodes.
     share_at_ms: u64,
-    /// Last published values. An unchanged value is not published again.
+    /// The last published values. Unchanged values are not republished.
     published: BTreeMap<String, String>,
 }
 
-impl Sys {
+impl SysPublisher {
     pub(crate) fn new(plane: &Plane) -> Self {
         let now_ms = plane.clock.now_ms();
         Self {
@@ -53,7 +54,7 @@ impl Sys {
         }
     }
 
-    /// Returns the time of the next turn. A new interval begins with a turn.
+    /// Returns the time of the next turn. Changing the interval triggers one immediately.
     pub(crate) fn next(&self, settings: &Settings) -> Instant {
         const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
         match self.last.filter(|(_, interval)| *interval == settings.options().sys_interval) {
@@ -63,7 +64,7 @@ impl Sys {
         }
     }
 
-    /// Publishes the values that have changed. If `$SYS` is turned off, removes the values, which would become stale.
+    /// Publishes the values that have changed. If `$SYS` is disabled, clears the values so they don't go stale.
     pub(crate) fn publish(&mut self, hub: &Hub, batch: &mut Batch) {
         let interval = hub.settings.options().sys_interval;
         self.last = Some((Instant::now(), interval));
@@ -77,9 +78,9 @@ impl Sys {
         let mut values = totals(&snapshot);
         values.extend(store::values(&hub.settings, &hub.diagnostics, &snapshot));
         values.extend(queues::values(&snapshot));
-        values.push(("brokers".to_owned(), names_of_nodes(&hub.plane, &hub.diagnostics)));
+        values.push(("brokers".to_owned(), node_name_list(&hub.plane, &hub.diagnostics)));
         if batch.now_ms >= self.share_at_ms {
-            values.extend(emqx(&hub.diagnostics, &snapshot));
+            values.extend(emqx_values(&hub.diagnostics, &snapshot));
             if hub.settings.options().cluster.node.is_wan {
                 self.share_at_ms = batch.now_ms + WAN_INTERVAL_MS;
             }
@@ -96,7 +97,7 @@ impl Sys {
         }
     }
 
-    /// Removes the topics of the queues and sessions that have no `values` any more.
+    /// Clears the topics of queues and sessions that no longer appear in `values`.
     fn remove_ended(&mut self, hub: &Hub, batch: &mut Batch, values: &[(String, String)]) {
         let present: BTreeSet<&String> = values.iter().map(|(topic, _)| topic).collect();
         let has_ended = |topic: &String, _: &mut String| queues::is_own(topic) && !present.contains(topic);
@@ -181,8 +182,8 @@ fn totals(s: &Snapshot) -> Vec<(String, String)> {
     of_mosquitto.chain(totals).chain(drops).collect()
 }
 
-/// Returns the names of the nodes that answer, separated by commas.
-fn names_of_nodes(plane: &Plane, diagnostics: &Diagnostics) -> String {
+/// Returns the names of the responsive nodes, separated by commas.
+fn node_name_list(plane: &Plane, diagnostics: &Diagnostics) -> String {
     let peers = plane.node.cluster().map(Cluster::peers).unwrap_or_default();
     let others = peers.into_iter().filter(|peer| peer.link.is_some() && peer.is_steady()).map(|peer| peer.member.name);
     let mut names: Vec<String> = others.chain([diagnostics.node_name()]).collect();
@@ -190,8 +191,8 @@ fn names_of_nodes(plane: &Plane, diagnostics: &Diagnostics) -> String {
     names.join(",")
 }
 
-/// Returns the figures that subscribers at all nodes of a cluster see.
-fn emqx(diagnostics: &Diagnostics, snapshot: &Snapshot) -> Vec<(String, String)> {
+/// Returns the statistics that are visible to subscribers on all cluster nodes.
+fn emqx_values(diagnostics: &Diagnostics, snapshot: &Snapshot) -> Vec<(String, String)> {
     let node = diagnostics.node_name();
     vec![
         (format!("brokers/{node}/version"), env!("CARGO_PKG_VERSION").to_owned()),

@@ -1,10 +1,9 @@
-//! Keep alive: how long a client may be silent, and the schedule of the checks. A connection checks itself in its
-//! `check_silence`, with [`has_timed_out`], and disconnects its client with the reason code 0x8D. The schedule wakes
-//! sleeping connections.
+//! Keep-alive limits and the schedule for checking them. A connection checks itself in `check_keep_alive` using
+//! [`has_timed_out`], and disconnects its client with reason code 0x8D. The schedule wakes sleeping connections.
 //!
-//! The schedule has one entry per connection, in one list per tick. A timer per connection would take more memory than
-//! the rest of an idle connection, and would be updated for every packet. An entry only triggers a look at the session,
-//! which has the exact times. Entries of closed connections are dropped when they are due.
+//! The schedule has one entry per connection, in one list per tick. A timer per connection would use more memory than
+//! the rest of an idle connection, and would need updating for every packet. An entry only triggers a check of the
+//! session, which has the exact times. Entries for closed connections are dropped when they come due.
 
 use std::collections::BTreeMap;
 
@@ -13,42 +12,43 @@ use primer::internal::frontend::SubscriberKey;
 /// Resolution of the schedule. A silent client is disconnected up to one tick late.
 const TICK_MS: u64 = 256;
 
-/// Longest wait of an entry, so that entries of closed connections do not accumulate.
+/// Maximum delay for an entry, so entries for closed connections don't accumulate.
 const LOOK_AGAIN_MS: u64 = 60_000;
 
-/// Returns the longest permitted silence in milliseconds: one and a half times the keep alive [MQTT-3.1.2-22].
+/// Returns the maximum time a client may stay silent in milliseconds, which is one and a half times the keep-alive
+/// [MQTT-3.1.2-22].
 pub(crate) fn silence_ms_max(keep_alive_s: u16) -> u32 {
     u32::from(keep_alive_s) * 1500
 }
 
-/// Returns true if a client that was last heard at `heard_at_ms` has been silent for too long.
+/// Returns true if a client last heard from at `heard_at_ms` has been silent for too long.
 pub(crate) const fn has_timed_out(heard_at_ms: u64, silence_ms_max: u32, now_ms: u64) -> bool {
     silence_ms_max > 0 && now_ms >= heard_at_ms + silence_ms_max as u64
 }
 
-/// Place of a session in the registry, to find the session again without a reference to it.
+/// Locates a session in the registry without holding a reference to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct SessionPlace {
+pub(crate) struct SessionLocator {
     pub(crate) hash: u64,
     pub(crate) key: SubscriberKey,
 }
 
-/// Scheduled check of a connection. Owns no memory, because a check may outlive its connection by a minute and is
-/// charged to no budget.
+/// A scheduled check of a connection. It owns no heap memory, because it may outlive its connection by a minute and
+/// isn't charged to any budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct KeepAliveCheck {
-    pub(crate) place: SessionPlace,
-    /// Number of the connection in its session.
+    pub(crate) place: SessionLocator,
+    /// The connection's number within its session.
     pub(crate) connection: u32,
 }
 
-/// Schedule of checks, by tick.
+/// Scheduled checks, by tick.
 #[derive(Debug, Default)]
-pub(crate) struct KeepAlives {
+pub(crate) struct KeepAliveSchedule {
     by_tick: BTreeMap<u64, Vec<KeepAliveCheck>>,
 }
 
-impl KeepAlives {
+impl KeepAliveSchedule {
     /// Schedules a check for when `due_ms` has passed, or earlier. Returns true if the check is due before all others.
     pub(crate) fn add(&mut self, now_ms: u64, due_ms: u64, note: KeepAliveCheck) -> bool {
         let tick = due_ms.min(now_ms + LOOK_AGAIN_MS) / TICK_MS + 1;
@@ -82,12 +82,12 @@ mod tests {
     use super::*;
 
     fn note(number: u64) -> KeepAliveCheck {
-        KeepAliveCheck { place: SessionPlace { hash: number, key: SubscriberKey(number) }, connection: 1 }
+        KeepAliveCheck { place: SessionLocator { hash: number, key: SubscriberKey(number) }, connection: 1 }
     }
 
     #[test]
-    fn nobody_is_looked_at_early_and_nobody_later_than_a_tick() {
-        let mut silences = KeepAlives::default();
+    fn checks_fire_within_one_tick_after_deadline() {
+        let mut silences = KeepAliveSchedule::default();
         assert!(silences.add(0, 5_000, note(1)));
         assert!(!silences.add(0, 9_000, note(2)));
         assert!(silences.add(0, 1_500, note(3)));
@@ -101,8 +101,8 @@ mod tests {
     }
 
     #[test]
-    fn a_long_silence_is_looked_at_now_and_then() {
-        let mut silences = KeepAlives::default();
+    fn distant_deadline_is_checked_periodically() {
+        let mut silences = KeepAliveSchedule::default();
         silences.add(1_000, 90_000_000, note(1));
         assert_eq!(silences.pop_due(1_000 + LOOK_AGAIN_MS + TICK_MS), Some(note(1)));
     }

@@ -1,4 +1,4 @@
-//! Times at which the housekeeper has work, and the signal that wakes it.
+//! The housekeeper's timers, and the signal that wakes it.
 
 pub(crate) mod keep_alive;
 
@@ -11,28 +11,28 @@ use parking_lot::Mutex;
 use primer_core::deadlines::Deadlines;
 use tokio::sync::Notify;
 
-use self::keep_alive::{KeepAliveCheck, KeepAlives};
+use self::keep_alive::{KeepAliveCheck, KeepAliveSchedule};
 
-/// Task of the housekeeper at a set time.
+/// A task for the housekeeper to run at a set time.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Timer {
-    /// Publish the will of a session that has no connection.
+    /// Publish an offline session's will.
     Will(Arc<str>),
-    /// End a session that has no connection.
+    /// End an offline session.
     SessionEnd(Arc<str>),
-    /// Disconnect a client at the expiry of its grant.
+    /// Disconnect a client when its grant expires.
     GrantEnd(Arc<str>),
-    /// Tell other nodes about the positions of a session in logs.
+    /// Send a session's log positions to the other nodes.
     Positions(Arc<str>),
-    /// Let a connection consume from its queues again.
+    /// Let a connection resume consuming from its queues.
     PauseEnd(Arc<str>),
 }
 
-/// Schedule of the housekeeper.
+/// The housekeeper's schedule.
 pub(crate) struct Timers {
     deadlines: Mutex<Deadlines<Timer>>,
     /// Checks for clients that have been silent for too long.
-    keep_alives: Mutex<KeepAlives>,
+    keep_alives: Mutex<KeepAliveSchedule>,
     /// Notified when the first deadline may have changed, or when the housekeeper has other work.
     changed: Notify,
     last_turn_ms: AtomicU64,
@@ -48,7 +48,7 @@ impl Timers {
         }
     }
 
-    /// Sets a timer, or moves an existing timer.
+    /// Sets a timer, or reschedules an existing one.
     pub(crate) fn arm(&self, at_ms: u64, timer: Timer) {
         let mut timers = self.deadlines.lock();
         let was_first = timers.next();
@@ -64,7 +64,7 @@ impl Timers {
         self.deadlines.lock().cancel(timer);
     }
 
-    /// Schedules a check of a connection for the time at which its client has been silent for too long.
+    /// Schedules a check of a connection for when its keep-alive would expire.
     pub(crate) fn watch_keep_alive(&self, now_ms: u64, note: KeepAliveCheck, due_ms: u64) {
         let is_first = self.keep_alives.lock().add(now_ms, due_ms, note);
         if is_first {
@@ -72,7 +72,7 @@ impl Timers {
         }
     }
 
-    /// Returns the time of the first timer or check.
+    /// Returns the time of the earliest timer or check.
     pub(crate) fn next_ms(&self) -> Option<u64> {
         let timer = self.deadlines.lock().next();
         let silence = self.keep_alives.lock().next_ms();
@@ -84,12 +84,11 @@ impl Timers {
         self.deadlines.lock().pop_due(now_ms)
     }
 
-    /// Takes the first check of a keep alive that is due.
+    /// Takes the first keep-alive check that is due.
     pub(crate) fn pop_due_keep_alive(&self, now_ms: u64) -> Option<KeepAliveCheck> {
         self.keep_alives.lock().pop_due(now_ms)
     }
 
-    /// Gives the housekeeper a turn now.
     pub(crate) fn wake_housekeeper(&self) {
         self.changed.notify_one();
     }
@@ -99,8 +98,8 @@ impl Timers {
         self.changed.notified().await;
     }
 
-    /// Records a turn of the housekeeper.
-    pub(crate) fn note_turn(&self, now_ms: u64) {
+    /// Records that the housekeeper has run.
+    pub(crate) fn record_turn(&self, now_ms: u64) {
         self.last_turn_ms.store(now_ms, Ordering::Relaxed);
     }
 

@@ -1,6 +1,6 @@
-//! Loading of a listener's TLS files. Every error message describes the fault and suggests a fix.
+//! Loads a listener's TLS files. Every error describes the problem and suggests a fix.
 //!
-//! All files are read together, so that their contents match. Nothing here uses the network.
+//! All files are read together, so their contents are consistent. Nothing here uses the network.
 
 use std::{
     fs,
@@ -28,12 +28,12 @@ use x509_parser::{
 
 use super::server_names::ServerNames;
 use crate::{
-    diagnostics::expiry::Expiry,
+    diagnostics::expiry::CertificateExpiry,
     limits::{CHAIN_MAX, PEM_BYTES_MAX},
     options::TlsOptions,
 };
 
-/// Reason why TLS cannot be configured with the given files. The previous configuration, if any, stays in use.
+/// An error configuring TLS from the given files. The previous configuration, if any, stays in use.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
@@ -42,7 +42,7 @@ pub enum TlsError {
     Unreadable {
         /// Path of the file.
         path: PathBuf,
-        /// Error from the operating system.
+        /// The underlying I/O error.
         error: io::Error,
         /// Suggested fix.
         hint: &'static str,
@@ -52,9 +52,9 @@ pub enum TlsError {
     Missing {
         /// Path of the file.
         path: PathBuf,
-        /// Expected contents.
+        /// What the file was expected to contain.
         wanted: &'static str,
-        /// Actual contents, and a suggested fix.
+        /// What the file actually contains, and a suggested fix.
         hint: String,
     },
     /// A private key is encrypted.
@@ -63,17 +63,17 @@ pub enum TlsError {
         /// Path of the file.
         path: PathBuf,
     },
-    /// A part of a file cannot be used.
+    /// Part of a file is invalid.
     #[error("invalid {what} in {path}: {why}")]
     Damaged {
         /// Path of the file.
         path: PathBuf,
-        /// Faulty part of the file.
+        /// The part of the file that is invalid.
         what: String,
-        /// Description of the fault.
+        /// What is wrong with it.
         why: String,
     },
-    /// A private key belongs to another certificate.
+    /// A private key does not match its certificate.
     #[error("private key in {key} does not match the first certificate in {certificate}")]
     Mismatch {
         /// Path of the certificate.
@@ -103,23 +103,23 @@ impl Hint for TlsError {
     }
 }
 
-/// Contents of the files, ready for use.
+/// The parsed contents of the TLS files.
 #[derive(Debug)]
-pub(super) struct Material {
+pub(super) struct TlsMaterial {
     pub(super) names: ServerNames,
-    /// Authorities of client certificates.
+    /// CAs for verifying client certificates.
     pub(super) authorities: Option<Vec<CertificateDer<'static>>>,
     pub(super) revoked: Vec<CertificateRevocationListDer<'static>>,
-    /// Expiry of the listener's own certificate, in seconds since 1970.
+    /// When the listener's own certificate expires, in Unix seconds.
     pub(super) expires_at_s: i64,
-    /// Expiries of all certificate files.
-    pub(super) expiries: Vec<Expiry>,
+    /// Expiry times of all certificate files.
+    pub(super) expiries: Vec<CertificateExpiry>,
     /// Hash of the contents of all files.
     pub(super) digest: u64,
 }
 
-impl Material {
-    /// Reads all files in the options.
+impl TlsMaterial {
+    /// Reads all files named in the options.
     pub(super) fn read(options: &TlsOptions, provider: &CryptoProvider) -> Result<Self, TlsError> {
         if options.client_authorities.is_none() && (options.requires_certificate || options.revoked.is_some()) {
             return Err(TlsError::Options("`require_certificate` and `crlfile` need a client CA (`cafile`)"));
@@ -129,9 +129,9 @@ impl Material {
         let authorities = options.client_authorities.as_deref().map(|path| reader.authorities(path)).transpose()?;
         complete_chain(&mut own.key.cert, authorities.as_deref().unwrap_or_default());
         let expires_at_s = own.expires_at_s;
-        let mut expiries = Vec::from_iter(Expiry::of_chain(&options.certificates, &own.key.cert));
+        let mut expiries = Vec::from_iter(CertificateExpiry::of_chain(&options.certificates, &own.key.cert));
         if let Some((path, bundle)) = options.client_authorities.as_ref().zip(authorities.as_ref()) {
-            expiries.extend(Expiry::of_ca_bundle(path, bundle));
+            expiries.extend(CertificateExpiry::of_ca_bundle(path, bundle));
         }
         let mut names = ServerNames::new(Arc::new(own.key));
         for (certificates, key) in &options.others {
@@ -139,7 +139,7 @@ impl Material {
             if other.names.is_empty() {
                 tracing::warn!(path = %certificates.display(), "certificate has no hostnames and will never be served");
             }
-            expiries.extend(Expiry::of_chain(certificates, &other.key.cert));
+            expiries.extend(CertificateExpiry::of_chain(certificates, &other.key.cert));
             let key = Arc::new(other.key);
             for name in &other.names {
                 names.add(name, &key);
@@ -150,8 +150,8 @@ impl Material {
     }
 }
 
-/// Appends the intermediate certificates that a chain lacks, as OpenSSL does. Guides for mosquitto name the server's
-/// own certificate in `certfile`, and the rest of its chain in `cafile`.
+/// Appends any intermediate certificates missing from a chain, as OpenSSL does. Guides for mosquitto put the server's
+/// own certificate in `certfile` and the rest of its chain in `cafile`.
 fn complete_chain(chain: &mut Vec<CertificateDer<'static>>, authorities: &[CertificateDer<'static>]) {
     let names = |certificate: &CertificateDer<'_>| {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
@@ -162,12 +162,14 @@ fn complete_chain(chain: &mut Vec<CertificateDer<'static>>, authorities: &[Certi
     {
         let is_next =
             |one: &&CertificateDer<'_>| names(one).is_some_and(|(own, issuer)| own == wanted && issuer != own);
-        let Some(next) = authorities.iter().filter(|one| !chain.contains(one)).find(is_next) else { return };
+        let Some(next) = authorities.iter().filter(|candidate| !chain.contains(candidate)).find(is_next) else {
+            return;
+        };
         chain.push(next.clone());
     }
 }
 
-/// Returns the paths of all files in the options.
+/// Returns the paths of all files named in the options.
 pub(super) fn files(options: &TlsOptions) -> impl Iterator<Item = &Path> {
     let others = options.others.iter().flat_map(|(certificates, key)| [certificates, key]);
     let own = [&options.certificates, &options.key].into_iter();
@@ -175,7 +177,7 @@ pub(super) fn files(options: &TlsOptions) -> impl Iterator<Item = &Path> {
 }
 
 /// A certificate with its key.
-struct Pair {
+struct CertKeyPair {
     key: CertifiedKey,
     names: Vec<String>,
     expires_at_s: i64,
@@ -186,7 +188,7 @@ struct PemReader {
 }
 
 impl PemReader {
-    fn pair(&mut self, path: &Path, key_path: &Path, provider: &CryptoProvider) -> Result<Pair, TlsError> {
+    fn pair(&mut self, path: &Path, key_path: &Path, provider: &CryptoProvider) -> Result<CertKeyPair, TlsError> {
         let chain = certificates(path, &self.read(path)?)?;
         let key = private_key(key_path, &self.read(key_path)?)?;
         let damaged = |path: &Path, what: &str, why: String| TlsError::Damaged {
@@ -208,21 +210,21 @@ impl PemReader {
         let first = chain.first().cloned().unwrap_or_else(|| CertificateDer::from(Vec::new()));
         let (_, own) = X509Certificate::from_der(&first)
             .map_err(|error| damaged(path, "server certificate", error.to_string()))?;
-        // Compared here, because rustls does not parse certificates of version 1, which clients still accept.
+        // Compare the keys here, because rustls can't parse version 1 certificates, which clients still accept.
         if key.public_key().is_some_and(|public| public.as_ref() != own.public_key().raw) {
             return Err(TlsError::Mismatch { certificate: path.to_owned(), key: key_path.to_owned() });
         }
-        warn_of_dates(path, &own);
+        warn_if_outside_validity(path, &own);
         let names = host_names(&own);
         let expires_at_s = own.validity().not_after.timestamp();
-        Ok(Pair { key: CertifiedKey::new(chain, key), names, expires_at_s })
+        Ok(CertKeyPair { key: CertifiedKey::new(chain, key), names, expires_at_s })
     }
 
     fn authorities(&mut self, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let authorities = certificates(path, &self.read(path)?)?;
         for (index, certificate) in authorities.iter().enumerate() {
             if let Ok((_, authority)) = X509Certificate::from_der(certificate) {
-                warn_of_dates(path, &authority);
+                warn_if_outside_validity(path, &authority);
             }
             RootCertStore::empty().add(certificate.clone()).map_err(|error| TlsError::Damaged {
                 path: path.to_owned(),
@@ -237,7 +239,7 @@ impl PemReader {
         let bytes = self.read(path)?;
         check_is_pem(path, &bytes, "revocation list", "openssl crl -inform der")?;
         let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
-        let lists = lists.map_err(|error| damaged_pem(path, &error))?;
+        let lists = lists.map_err(|error| invalid_pem_error(path, &error))?;
         if lists.is_empty() {
             let hint = "the file must contain a `-----BEGIN X509 CRL-----` block".to_owned();
             return Err(TlsError::Missing { path: path.to_owned(), wanted: "revocation list", hint });
@@ -276,7 +278,7 @@ impl PemReader {
     }
 }
 
-/// Reads a file up to the size limit, so that a device without an end does not block the process.
+/// Reads a file up to the size limit, so an endless device file can't hang the process.
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let kind = fs::metadata(path)?.file_type();
@@ -293,7 +295,7 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
 fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     check_is_pem(path, bytes, "certificate", "openssl x509 -inform der")?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes).collect();
-    let chain = chain.map_err(|error| damaged_pem(path, &error))?;
+    let chain = chain.map_err(|error| invalid_pem_error(path, &error))?;
     if chain.is_empty() {
         let has_key = contains(bytes, "PRIVATE KEY-----");
         let hint = if has_key {
@@ -315,7 +317,7 @@ fn private_key(path: &Path, bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsE
     }
     let sections: SliceIter<'_, (SectionKind, Vec<u8>)> = SliceIter::new(bytes);
     for section in sections {
-        let (kind, der) = section.map_err(|error| damaged_pem(path, &error))?;
+        let (kind, der) = section.map_err(|error| invalid_pem_error(path, &error))?;
         match kind {
             SectionKind::PrivateKey => return Ok(PrivateKeyDer::Pkcs8(der.into())),
             SectionKind::RsaPrivateKey => return Ok(PrivateKeyDer::Pkcs1(der.into())),
@@ -347,7 +349,7 @@ fn check_is_pem(path: &Path, bytes: &[u8], wanted: &'static str, convert: &str) 
     Ok(())
 }
 
-fn damaged_pem(path: &Path, error: &rustls::pki_types::pem::Error) -> TlsError {
+fn invalid_pem_error(path: &Path, error: &rustls::pki_types::pem::Error) -> TlsError {
     TlsError::Damaged { path: path.to_owned(), what: "PEM data".to_owned(), why: error.to_string() }
 }
 
@@ -355,7 +357,7 @@ fn contains(bytes: &[u8], text: &str) -> bool {
     bytes.windows(text.len()).any(|window| window == text.as_bytes())
 }
 
-/// Returns the DNS names of a certificate. Old certificates have no such names, and use the common name instead.
+/// Returns a certificate's DNS names. Old certificates have none, and use the common name instead.
 fn host_names(certificate: &X509Certificate<'_>) -> Vec<String> {
     let alternatives = certificate.subject_alternative_name().ok().flatten();
     let dns_names: Vec<String> = alternatives
@@ -370,9 +372,9 @@ fn host_names(certificate: &X509Certificate<'_>) -> Vec<String> {
     common.filter(|name| name.contains('.')).map(str::to_owned).collect()
 }
 
-/// Warns about a certificate outside of its validity period. The certificate is still served: devices that ignore the
-/// dates stay connected, and all other clients report the problem.
-fn warn_of_dates(path: &Path, certificate: &X509Certificate<'_>) {
+/// Warns about a certificate outside its validity period. It is still served, so devices that ignore the dates stay
+/// connected, and all other clients report the problem.
+fn warn_if_outside_validity(path: &Path, certificate: &X509Certificate<'_>) {
     let validity = certificate.validity();
     let now = ASN1Time::now();
     let path = path.display();

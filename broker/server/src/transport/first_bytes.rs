@@ -1,8 +1,8 @@
-//! Recognition of other protocols by their first bytes, for error messages with a suggested fix.
+//! Detects other protocols from their first bytes, so errors can suggest a fix.
 
 use primer_diagnostic::Diagnostic;
 
-/// First bytes of a PROXY header, version 2.
+/// The signature of a version 2 PROXY header.
 pub(super) const PROXY_V2: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 
 pub(super) const PROXY_HINT: &str = "add the proxy's address to this listener's `proxies` setting";
@@ -10,9 +10,9 @@ pub(super) const PROXY_HINT: &str = "add the proxy's address to this listener's 
 const HTTP_METHODS: [&[u8]; 8] =
     [b"GET ", b"POST ", b"PUT ", b"HEAD ", b"PATCH ", b"DELETE ", b"OPTIONS ", b"CONNECT "];
 
-/// Returns an error message with a suggested fix if the first bytes of a connection are TLS, HTTP or a PROXY header.
+/// Returns an error with a suggested fix if a connection's first bytes are TLS, HTTP or a PROXY header.
 #[must_use]
-pub fn looks_like(bytes: &[u8]) -> Option<Diagnostic> {
+pub fn detect_other_protocol(bytes: &[u8]) -> Option<Diagnostic> {
     let (protocol, hint) = if bytes.starts_with(&[0x16, 3]) {
         // A TLS handshake record. As MQTT, this would be a CONNECT with invalid flags.
         ("a TLS handshake", "connect without TLS, or configure a certificate for this listener")
@@ -31,12 +31,12 @@ mod tests {
     use super::*;
 
     fn says(bytes: &[u8], word: &str) {
-        let said = looks_like(bytes).unwrap().message;
+        let said = detect_other_protocol(bytes).unwrap().message;
         assert!(said.contains(word), "{bytes:?}: {said}");
     }
 
     #[test]
-    fn other_protocols_are_recognised() {
+    fn tls_http_and_proxy_are_detected() {
         says(&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3], "TLS");
         says(b"GET /mqtt HTTP/1.1\r\n", "HTTP");
         says(b"OPTIONS * HTTP/1.1\r\n", "HTTP");
@@ -45,10 +45,10 @@ mod tests {
     }
 
     #[test]
-    fn mqtt_and_noise_are_not() {
+    fn mqtt_and_garbage_are_not_misdetected() {
         for bytes in [&b"\x10\x0c\0\x04MQTT\x04\x02\0\x3c\0\0"[..], b"", b"\x16", b"GETTING", b"PROXYING", b"\xff\xff"]
         {
-            assert_eq!(looks_like(bytes), None, "{bytes:?}");
+            assert_eq!(detect_other_protocol(bytes), None, "{bytes:?}");
         }
     }
 }

@@ -1,6 +1,7 @@
-//! Fuzz targets for the parsers of the transports. Each panics if its parser is wrong. `tests/fuzz` has the programs.
+//! Fuzz targets for the transport parsers. Each panics if its parser misbehaves. The fuzzers themselves are in
+//! `tests/fuzz`.
 
-use primer_dial::tls::Version1;
+use primer_dial::tls::X509V1Verifier;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::io::{AsyncRead, AsyncReadExt, join, sink};
 
@@ -10,12 +11,12 @@ use crate::options::WebSocketOptions;
 const UPGRADE: &[u8] = b"GET /mqtt HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
     Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n";
 
-/// Takes the bytes for the request of a WebSocket client.
+/// Treats the input as a WebSocket client's upgrade request.
 pub fn websocket_handshake(data: &[u8]) {
     mqtt_bytes(data, 64);
 }
 
-/// Takes the bytes for the frames of a WebSocket client. Their content must not depend on the size of the reads.
+/// Treats the input as a WebSocket client's frames. The decoded content must not depend on the read size.
 pub fn websocket_frames(data: &[u8]) {
     let read = |read_bytes| mqtt_bytes(AsyncReadExt::chain(UPGRADE, data), read_bytes).expect("a valid request");
     let whole = read(4096);
@@ -23,16 +24,16 @@ pub fn websocket_frames(data: &[u8]) {
     assert_eq!(whole, read(1));
 }
 
-/// Takes the bytes for the first record of a TLS client.
+/// Treats the input as a TLS client's first record.
 pub fn client_hello(data: &[u8]) {
-    assert!(matches!(fragments::asked_for(data), None | Some(512 | 1024 | 2048 | 4096)));
+    assert!(matches!(fragments::requested_fragment_len(data), None | Some(512 | 1024 | 2048 | 4096)));
 }
 
-/// Takes the bytes for the certificate of a client, and for its authority and that one's revocation list.
+/// Treats the input as a client certificate, and also as its CA and that CA's revocation list.
 pub fn certificate(data: &[u8]) {
     let der = CertificateDer::from(data.to_vec());
     let algorithms = primer_dial::tls::default_provider().signature_verification_algorithms;
-    let verifier = Version1 { authorities: vec![der.clone()], revoked: vec![data.to_vec().into()], algorithms };
+    let verifier = X509V1Verifier { authorities: vec![der.clone()], revoked: vec![data.to_vec().into()], algorithms };
     let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(1_800_000_000));
     assert!(!matches!(verifier.verify(&der, now), Some(Ok(()))), "no revocation list is a certificate");
     if let Ok(name) = ClientName::of(data) {
@@ -40,7 +41,7 @@ pub fn certificate(data: &[u8]) {
     }
 }
 
-/// Returns what a listener reads from a client until the end or a fault; `None` if the handshake fails.
+/// Returns the bytes a listener reads from a client until EOF or an error, or `None` if the handshake fails.
 fn mqtt_bytes(client: impl AsyncRead + Unpin, read_bytes: usize) -> Option<Vec<u8>> {
     let options = WebSocketOptions { path: "/mqtt".to_owned(), origins: vec!["https://example.org".to_owned()] };
     let reading = async {
@@ -62,7 +63,7 @@ mod tests {
 
     use super::*;
 
-    /// Runs a target on each file of its corpus, on each beginning of it, and on each change of one bit.
+    /// Runs a target on each file in its corpus, on every prefix of it, and on every single-bit flip.
     fn run(name: &str, target: fn(&[u8])) {
         let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fuzz/corpus").join(name);
         for file in fs::read_dir(corpus).unwrap() {
@@ -80,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn no_neighbour_of_the_corpus_breaks_a_parser() {
+    fn parsers_survive_corpus_mutations() {
         run("websocket_handshake", websocket_handshake);
         run("websocket_frames", websocket_frames);
         run("client_hello", client_hello);

@@ -1,10 +1,10 @@
-//! Reading until the client closes, so that the client receives the last packet.
+//! Lingering close, which ensures that the client receives the last packet.
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::limits::LINGER_BYTES_MAX;
 
-/// Reads and discards bytes until the client closes the connection. A close with unread bytes would send a TCP reset,
+/// Reads and discards bytes until the client closes the connection. Closing with unread bytes would send a TCP reset,
 /// which can discard the last packet before the client reads it.
 pub(crate) async fn drain<S: AsyncRead + Unpin + ?Sized>(stream: &mut S) -> std::io::Result<()> {
     let mut sink = vec![0; 4096]; // an array would be in the future of each handshake

@@ -1,9 +1,10 @@
-//! Byte streams between the socket and MQTT: PROXY header, TLS and WebSocket. Also recognises other protocols by their
+//! The layers between the socket and MQTT: the PROXY header, TLS and WebSocket. Also detects other protocols from their
 //! first bytes.
 //!
-//! [`Tls::accept`] and [`websocket::accept`] turn one stream into another, so they can be combined, and used on any
-//! stream. Both limit their memory; the caller limits the time. The same task must read and write such a stream, and
-//! call `poll_flush` after its last write, because both layers may buffer bytes that the socket did not take.
+//! [`Tls::accept`] and [`websocket::accept`] each wrap one stream in another, so they can be combined and used on any
+//! stream. Both bound their memory use; the caller applies the timeout. The same task must both read and write such a
+//! stream, and must call `poll_flush` after its last write, because both layers may buffer bytes that the socket did
+//! not accept.
 
 mod certificates;
 mod first_bytes;
@@ -21,7 +22,7 @@ pub mod websocket;
 
 pub use self::{
     certificates::TlsError,
-    first_bytes::looks_like,
+    first_bytes::detect_other_protocol,
     subject::ClientName,
     tls::{Tls, TlsStream},
     websocket::{WebSocket, WebSocketError},

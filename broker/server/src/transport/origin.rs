@@ -1,4 +1,4 @@
-//! Layers between a listening socket and MQTT: PROXY header, TLS and WebSocket. Also counts connections.
+//! Sets up the layers between a listening socket and MQTT (PROXY header, TLS and WebSocket), and counts connections.
 
 use std::{
     io,
@@ -22,13 +22,13 @@ use super::{
 use crate::{
     access::{Credential, Identity, is_loopback},
     access_control::AccessControl,
-    diagnostics::{expiry::Expiry, model::ListenerRow},
-    lifecycle::arrival_order::{Arrival, Order},
+    diagnostics::{expiry::CertificateExpiry, model::ListenerRow},
+    lifecycle::arrival_order::{Arrival, ArrivalCounter},
     options::{Bind, CertificateName, ListenerOptions},
     session::{hub::Hub, reserve::OPERATOR_CONNECTIONS},
 };
 
-/// Address of clients on a Unix socket: this machine.
+/// The peer address reported for Unix socket clients, which is localhost.
 const UNIX_PEER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// A byte stream of any kind.
@@ -36,20 +36,20 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
-/// Options and state that the connections of a listener share. A reload replaces a listener by a successor, and each
-/// connection keeps the listener that has admitted it.
+/// Options and state shared by a listener's connections. A reload replaces the listener with a successor, and each
+/// connection keeps the one that admitted it.
 #[derive(Debug)]
 pub(crate) struct Listener {
     options: ListenerOptions,
     tls: Option<Tls>,
-    lineage: Arc<Lineage>,
+    lineage: Arc<ListenerLineage>,
 }
 
 /// State that a listener shares with its successors.
 #[derive(Debug)]
-struct Lineage {
+struct ListenerLineage {
     connections: AtomicUsize,
-    /// Options of the listener that serves now; `None` once the socket is closed for good.
+    /// The currently active listener's options, or `None` once the socket is permanently closed.
     present: Mutex<Option<ListenerOptions>>,
 }
 
@@ -60,18 +60,18 @@ impl Listener {
         Ok(Self::first(options, tls))
     }
 
-    /// Returns the listener for byte streams from the host program.
-    pub(crate) fn of_the_program() -> Self {
+    /// Returns the listener for streams provided by the host application.
+    pub(crate) fn for_host_streams() -> Self {
         Self::first(ListenerOptions::on("program", Bind::IfPresent((Ipv4Addr::UNSPECIFIED, 0).into())), None)
     }
 
     fn first(options: ListenerOptions, tls: Option<Tls>) -> Self {
-        let lineage = Lineage { connections: AtomicUsize::new(0), present: Mutex::new(Some(options.clone())) };
+        let lineage = ListenerLineage { connections: AtomicUsize::new(0), present: Mutex::new(Some(options.clone())) };
         Self { options, tls, lineage: Arc::new(lineage) }
     }
 
-    /// Creates a listener that can [succeed](Self::succeed) this one at its socket. Unchanged TLS options keep their
-    /// certificates, and their sessions that clients can resume.
+    /// Creates a listener that can [succeed](Self::succeed) this one on its socket. If the TLS options are unchanged,
+    /// it keeps the certificates and the resumable TLS sessions.
     pub(crate) fn successor(&self, options: ListenerOptions) -> Result<Self, TlsError> {
         let is_same = options.tls == self.options.tls && alpn(&options) == alpn(&self.options);
         let tls = if is_same { self.tls.clone() } else { load_tls(&options)? };
@@ -82,17 +82,17 @@ impl Listener {
         self.tls.is_some()
     }
 
-    /// Makes the options of this listener those by which the clients of its predecessors are judged.
+    /// Makes this the active listener, so its options also apply to its predecessors' clients.
     pub(crate) fn succeed(&self) {
         *self.lineage.present.lock() = Some(self.options.clone());
     }
 
-    /// Ends the listener and its predecessors: they keep no client.
+    /// Retires the listener and its predecessors, so none of their clients may stay.
     pub(crate) fn retire(&self) {
         *self.lineage.present.lock() = None;
     }
 
-    /// Returns true if the listener that serves now would certainly admit a client of this listener as well.
+    /// Returns true if the currently active listener is certain to also admit this listener's client.
     pub(crate) fn keeps(&self, client: &Identity) -> bool {
         let present = self.lineage.present.lock();
         let Some(present) = present.as_ref() else { return false };
@@ -102,16 +102,17 @@ impl Listener {
             let is_as_open = [Some(true), self.options.allow_anonymous].contains(&present.allow_anonymous);
             is_as_open || client.proven().is_some()
         };
-        has_verification && present.passes_clients_of(&self.options)
+        has_verification && present.accepts_all_clients_of(&self.options)
     }
 
-    /// Returns true if the listener has got or lost access settings of its own since it admitted a client.
-    pub(crate) fn has_other_rules(&self, access: &AccessControl, client: &Identity) -> bool {
+    /// Returns true if the listener has gained or lost its own access settings since it admitted a client.
+    pub(crate) fn has_realm_changed(&self, access: &AccessControl, client: &Identity) -> bool {
         let had_own = client.grant.as_ref().is_some_and(|grant| grant.realm.is_some());
         had_own != access.authenticator.is_realm(self.name())
     }
 
-    /// Returns the row of a listener at a bound address or path; `place` is `None` while the machine lacks the address.
+    /// Returns the listener's status row for a bound address or path. `place` is `None` while the address is
+    /// unavailable.
     pub(crate) fn row(&self, place: Option<String>) -> ListenerRow {
         let ListenerOptions { name, bind, connections_max, .. } = &self.options;
         ListenerRow {
@@ -128,8 +129,8 @@ impl Listener {
         &self.options
     }
 
-    /// Returns the name of the listener, and the expiry of its certificate in seconds since 1970.
-    pub(crate) fn expiries(&self) -> Option<(String, Vec<Expiry>)> {
+    /// Returns the listener's name and the expiry times of its certificate files.
+    pub(crate) fn expiries(&self) -> Option<(String, Vec<CertificateExpiry>)> {
         Some((self.name().to_owned(), self.tls()?.expiries()))
     }
 
@@ -145,12 +146,12 @@ impl Listener {
         self.options.allow_anonymous
     }
 
-    /// Returns true if a client's user name replaces its client identifier.
+    /// Returns true if a client's username replaces its client ID.
     pub(crate) fn names_clients_by_user(&self) -> bool {
         self.options.names_clients_by_user
     }
 
-    /// Returns the names of the layers below MQTT, for display.
+    /// Returns the names of the transport layers, for display.
     pub(crate) fn over(&self) -> &'static str {
         match (&self.options.websocket, &self.options.tls) {
             (None, None) => "",
@@ -160,12 +161,12 @@ impl Listener {
         }
     }
 
-    /// Returns true if MQTT is directly in the byte stream.
+    /// Returns true if MQTT runs directly on the byte stream.
     pub(crate) fn is_plain(&self) -> bool {
         self.options.proxies.is_empty() && self.options.tls.is_none() && self.options.websocket.is_none()
     }
 
-    /// Returns true if the peer may send a PROXY header. Every peer on a Unix socket may, as a program of this machine.
+    /// Returns true if the peer may send a PROXY header. Any peer on a Unix socket may, since it is a local process.
     fn trusts(&self, peer: SocketAddr) -> bool {
         matches!(self.options.bind, Bind::Unix { .. } | Bind::GivenUnix(_))
             || self.options.proxies.iter().any(|network| network.contains(&peer.ip()))
@@ -180,38 +181,38 @@ fn load_tls(options: &ListenerOptions) -> Result<Option<Tls>, TlsError> {
     options.tls.as_ref().map(|tls| Tls::load(tls, alpn(options))).transpose()
 }
 
-/// Address and listener of a connection.
+/// Where a connection came from.
 #[derive(Debug, Clone)]
 pub(crate) struct Origin {
     pub(crate) peer: SocketAddr,
     pub(crate) listener: Arc<Listener>,
-    /// User name from a client certificate, if the listener uses certificates for authentication.
+    /// The username from a client certificate, if the listener authenticates with certificates.
     pub(crate) certified: Option<Arc<str>>,
-    /// Certificate of the client, whether or not it gives the user name.
+    /// The client's certificate, whether or not it provides the username.
     pub(crate) credential: Credential,
     /// Subject of the client certificate, and its expiry in seconds since the Unix epoch.
     pub(crate) certificate_expiry: Option<Arc<(String, i64)>>,
-    /// True if the client is a program on this machine.
+    /// True if the client is a local process.
     pub(crate) is_local: bool,
-    /// Order of arrival of the connection and its bytes.
+    /// Arrival order of the connection and its bytes.
     pub(crate) arrival: Arc<Arrival>,
-    /// True if the client is an operator of the broker, on a listener that trusts operators.
+    /// True if the client is a broker operator on a listener that trusts operators.
     pub(crate) is_operator: bool,
     /// True if the connection exceeds a connection limit, so that only an administrator may log in.
     pub(crate) is_over_limit: bool,
 }
 
 impl Origin {
-    /// Returns the address for which wrong passwords are counted. Clients on a Unix socket have an address of their
-    /// own, so that guesses over TCP from this machine, or through a proxy on it, do not slow down its operator.
-    pub(crate) fn guesses_as(&self) -> IpAddr {
+    /// Returns the address that failed logins are counted against. Unix socket clients have their own, so guesses over
+    /// local TCP, or through a local proxy, don't throttle the operator.
+    pub(crate) fn throttle_address(&self) -> IpAddr {
         match self.listener.options.bind {
             Bind::Unix { .. } | Bind::GivenUnix(_) if self.peer == UNIX_PEER => Ipv6Addr::UNSPECIFIED.into(),
             _ => self.peer.ip(),
         }
     }
 
-    pub(crate) fn new(order: &Arc<Order>, peer: SocketAddr, listener: Arc<Listener>) -> Self {
+    pub(crate) fn new(order: &Arc<ArrivalCounter>, peer: SocketAddr, listener: Arc<Listener>) -> Self {
         let arrival = Arrival::new(order);
         Self {
             peer,
@@ -226,13 +227,17 @@ impl Origin {
         }
     }
 
-    /// Like [`Self::new`], for a Unix socket. `is_of_an_operator` is true if root or the socket's owner connects.
-    pub(crate) fn of_unix(order: &Arc<Order>, is_of_an_operator: bool, listener: Arc<Listener>) -> Self {
+    /// Like [`Self::new`], for a Unix socket. `is_of_an_operator` is true if the peer is root or the socket's owner.
+    pub(crate) fn from_unix_socket(
+        order: &Arc<ArrivalCounter>,
+        is_of_an_operator: bool,
+        listener: Arc<Listener>,
+    ) -> Self {
         let is_operator = is_of_an_operator && listener.options.trusts_operators && listener.options.proxies.is_empty();
         Self { is_operator, ..Self::new(order, UNIX_PEER, listener) }
     }
 
-    /// Processes the layers before MQTT. The caller limits the time.
+    /// Negotiates the layers that precede MQTT. The caller applies the timeout.
     pub(crate) async fn pass<S: Stream + 'static>(
         mut self,
         stream: S,
@@ -246,7 +251,7 @@ impl Origin {
                 return Err("address is not a trusted proxy for this listener".into());
             }
             let told = proxy::read(&mut stream).await?;
-            heard.begin_anew();
+            heard.reset_activity();
             self.peer = told.source.unwrap_or(self.peer);
             self.is_local = told.source.is_some_and(is_loopback);
             if options.certificate_name == CertificateName::Common {
@@ -264,7 +269,7 @@ impl Origin {
         }
         if let Some(websocket) = &options.websocket {
             let inner = websocket::accept(stream, websocket).await?;
-            // The author of a web page, and the client of a proxy, may be anywhere, even if browser or proxy run here.
+            // A web page's author or a proxy's client may be anywhere, even if the browser or proxy runs locally.
             self.is_local &= !inner.is_of_others();
             self.is_operator &= !inner.is_of_others();
             stream = Box::new(inner);
@@ -273,14 +278,14 @@ impl Origin {
     }
 }
 
-/// Converts the error of a TLS handshake, and keeps its hint.
+/// Converts a TLS handshake error, preserving its hint.
 pub(super) fn tls_failure(error: io::Error) -> Diagnostic {
     let cause = error.downcast::<Diagnostic>().unwrap_or_else(|other| Diagnostic::new(other.to_string()));
     cause.context("TLS handshake failed")
 }
 
-/// Returns the user name from a certificate. A certificate without the required name is refused, because the client
-/// could then choose any user name.
+/// Returns the username from a certificate. A certificate without the required name is rejected, because the client
+/// could then choose any username.
 fn certified(name: ClientName, which: CertificateName) -> Result<Option<Arc<str>>, Diagnostic> {
     let name = match which {
         CertificateName::Unused => return Ok(None),
@@ -295,33 +300,33 @@ fn certified(name: ClientName, which: CertificateName) -> Result<Option<Arc<str>
 
 /// Counts a connection until dropped.
 #[derive(Debug)]
-pub(crate) enum Counted {
+pub(crate) enum ConnectionSlot {
     Regular(ConnectionCount),
     /// Boxed, so that the enum needs no tag and the task of every connection stays within its allocation size.
     Reserved(Box<OperatorCount>),
 }
 
-/// One connection in the counts of the broker and of its listener.
+/// Includes one connection in the broker's and the listener's counts.
 #[derive(Debug)]
 pub(crate) struct ConnectionCount {
     hub: Arc<Hub>,
     listener: Arc<Listener>,
 }
 
-/// A connection beyond the limits: of an operator, or of a remote administrator.
+/// An operator's or remote administrator's connection beyond the limits.
 #[derive(Debug)]
 pub(crate) struct OperatorCount {
     count: ConnectionCount,
     is_remote: bool,
 }
 
-impl Counted {
-    /// Returns `None` at the connection limit of the broker or of the listener, unless an operator can use the reserve.
+impl ConnectionSlot {
+    /// Returns `None` if the broker or the listener is at its connection limit, unless an operator can use the reserve.
     pub(crate) fn new(hub: &Arc<Hub>, origin: &Origin) -> Option<Self> {
         let listener = &origin.listener;
         let of_listener = listener.lineage.connections.fetch_add(1, Ordering::Relaxed) + 1;
         let of_all = hub.stats.connections.up();
-        // Dropping it reverts the counts.
+        // Dropping this reverts the counts.
         let count = ConnectionCount { hub: Arc::clone(hub), listener: Arc::clone(listener) };
         let take = |taken| (taken < OPERATOR_CONNECTIONS).then_some(taken + 1);
         if origin.is_operator && hub.reserve.operators.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {

@@ -1,5 +1,5 @@
-//! PROXY protocol, versions 1 and 2, as specified by HAProxy: a header with which a proxy reports the client's address.
-//! The header precedes all other bytes, including TLS, and is read exactly to its end.
+//! Versions 1 and 2 of HAProxy's PROXY protocol, a header that a proxy uses to report the client's address. It precedes
+//! all other bytes, including TLS, and is read exactly to its end.
 
 use std::{
     fmt::Display,
@@ -11,22 +11,22 @@ use ppp::{v1, v2};
 use primer_diagnostic::Hint;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// Maximum length of a version 1 header, including the line end.
+/// Maximum length of a version 1 header, including the line terminator.
 const LINE_BYTES_MAX: usize = 107;
 
 /// Maximum length of the rest of a version 2 header: addresses and additional fields.
 const REST_BYTES_MAX: u16 = 4096;
 
-/// Contents of a header.
+/// A parsed PROXY header.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ProxyHeader {
-    /// Address of the client; `None` if the proxy connects for itself, or does not know the address.
+    /// The client's address. `None` if the connection is the proxy's own, or the proxy doesn't know the address.
     pub(crate) source: Option<SocketAddr>,
     /// Common name of a client certificate that the proxy has verified.
     pub(super) common_name: Option<String>,
 }
 
-/// Reason why there is no valid header.
+/// An error reading the PROXY header.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProxyError {
     #[error("failed to read PROXY protocol header: {0}")]
@@ -44,9 +44,9 @@ impl Hint for ProxyError {
     }
 }
 
-/// Reads the header. The caller limits the time.
+/// Reads the header. The caller applies the timeout.
 pub(crate) async fn read<S: AsyncRead + Unpin>(stream: &mut S) -> Result<ProxyHeader, ProxyError> {
-    // Every header has at least the length of the signature.
+    // Every header is at least as long as the signature.
     let mut header = vec![0; v2::PROTOCOL_PREFIX.len()];
     stream.read_exact(&mut header).await?;
     if header == v2::PROTOCOL_PREFIX {
@@ -97,14 +97,14 @@ fn damaged(why: impl Display) -> ProxyError {
     ProxyError::Damaged(why.to_string())
 }
 
-/// Returns the address of a client, with IPv4-mapped addresses converted to IPv4.
+/// Returns a client's address, with IPv4-mapped addresses converted to IPv4.
 fn canonical(address: impl Into<IpAddr>, port: u16) -> SocketAddr {
     SocketAddr::new(address.into().to_canonical(), port)
 }
 
-/// Returns the common name in the field about TLS, if the client has a certificate that the proxy has verified.
+/// Returns the common name from the TLS field, if the client has a certificate that the proxy has verified.
 fn common_name(ssl: &[u8]) -> Option<String> {
-    /// Flags for a certificate that the client has presented, in this connection or in this session.
+    /// Flags indicating that the client presented a certificate, on this connection or in this session.
     const GIVEN: u8 = 0x02 | 0x04;
     let (given, rest) = ssl.split_first()?;
     let (unverified, parts) = rest.split_first_chunk::<4>()?;
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn version_1_is_read_to_its_end_and_no_further() {
+    async fn v1_header_is_parsed_without_overreading() {
         for (line, header) in [
             ("PROXY TCP4 192.0.2.7 192.0.2.1 4711 1883\r\n", from("192.0.2.7:4711")),
             ("PROXY TCP6 2001:db8::7 2001:db8::1 4711 1883\r\n", from("[2001:db8::7]:4711")),
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_header_is_told_from_a_damaged_one() {
+    async fn missing_invalid_and_truncated_headers_have_distinct_errors() {
         let (header, _) = read_all(b"\x10\x10\0\x04MQTT\x04\x02\0\x3c\0\x04test").await;
         assert!(header.unwrap_err().contains("send-proxy-v2"));
         let endless = [b"PROXY TCP4 ".as_slice(), &[b'1'; 200]].concat();
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn version_2_says_where_from_and_who() {
+    async fn v2_header_yields_source_and_common_name() {
         let v4 = [192, 0, 2, 7, 192, 0, 2, 1, 0x12, 0x67, 0x07, 0x5b];
         let mut v6 = [0_u8; 36];
         v6[..16].copy_from_slice(&"2001:db8::7".parse::<std::net::Ipv6Addr>().unwrap().octets());

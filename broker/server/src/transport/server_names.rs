@@ -1,4 +1,4 @@
-//! Selection of the certificate by the server name (SNI) that a client requests.
+//! Selects a certificate based on the server name (SNI) that a client requests.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-/// Certificates of a listener.
+/// A listener's certificates, by server name.
 #[derive(Debug)]
 pub(super) struct ServerNames {
     /// Certificate for clients that request an unknown name, or none.

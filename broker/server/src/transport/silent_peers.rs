@@ -1,4 +1,4 @@
-//! Detection of peers that send nothing, such as load balancers and monitors. They do not count as denied clients.
+//! Detects peers that send nothing, such as load balancers and monitors, so they aren't counted as denied clients.
 
 use std::{
     io,
@@ -12,7 +12,7 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// True once the peer has sent a byte. Clones share the value.
+/// A flag that is set once the peer has sent a byte. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ActivityFlag(Arc<AtomicBool>);
 
@@ -25,13 +25,13 @@ impl ActivityFlag {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// Ignores what was received so far: a proxy sends its header even for a probe.
-    pub(super) fn begin_anew(&self) {
+    /// Ignores what has been received so far, because a proxy sends its header even for a probe.
+    pub(super) fn reset_activity(&self) {
         self.0.store(false, Ordering::Relaxed);
     }
 }
 
-/// Stream that records when data arrives.
+/// A stream that records when data arrives.
 #[derive(Debug)]
 pub(crate) struct ActivityStream<S> {
     stream: S,

@@ -1,8 +1,8 @@
-//! TCP socket of a client, with a way to acknowledge received bytes at once.
+//! A client's TCP socket, with a way to acknowledge received bytes immediately.
 //!
-//! Most client libraries leave Nagle's algorithm on (RFC 896): a small packet waits until the previous packet is
-//! acknowledged by TCP. Linux delays such an acknowledgement by 40 ms unless the broker has something to send. So the
-//! second PUBACK of a subscriber would come too late to replace the write of the message.
+//! Most client libraries leave Nagle's algorithm on (RFC 896), so a small packet waits until TCP acknowledges the
+//! previous one. Linux delays that acknowledgement by 40 ms unless the broker has something to send. A subscriber's
+//! second PUBACK would then arrive too late to avoid writing the message to disk.
 
 use std::{
     io,
@@ -15,12 +15,12 @@ use tokio::{
     net::TcpStream,
 };
 
-/// TCP stream. A flush after a read, without a write in between, sends TCP's acknowledgement. A flush is the only
-/// signal that passes through the layers of TLS and WebSocket.
+/// A TCP stream that sends a TCP ACK when it is flushed after a read, with no write in between. A flush is the only
+/// signal that passes through the TLS and WebSocket layers.
 #[derive(Debug)]
 pub(crate) struct Socket {
     stream: TcpStream,
-    /// True from a read to the next write.
+    /// True between a read and the next write.
     owes_ack: bool,
 }
 
@@ -60,7 +60,7 @@ impl AsyncWrite for Socket {
     fn poll_flush(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         if std::mem::take(&mut self.owes_ack) {
             #[cfg(target_os = "linux")]
-            // Without this option, TCP acknowledges a little later.
+            // If this fails, TCP just acknowledges a little later.
             let _ = self.stream.set_quickack(true);
         }
         Poll::Ready(Ok(()))
@@ -76,9 +76,9 @@ mod tests {
     use super::Socket;
     use crate::connection::task::ConnectionTask;
 
-    /// Tokio adds 96 bytes to a future. One word more would cost each connection 128 bytes.
+    /// Tokio adds 96 bytes to a future. One more word would cost each connection 128 bytes.
     #[test]
-    fn the_task_of_a_connection_fits_into_256_bytes() {
+    fn connection_task_fits_in_256_bytes() {
         let bytes = size_of::<ConnectionTask<Socket>>();
         assert!(bytes <= 256 - 96, "{bytes} bytes");
     }

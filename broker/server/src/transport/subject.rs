@@ -1,4 +1,4 @@
-//! Names in client certificates, which have already been verified.
+//! Extracts names from client certificates that have already been verified.
 
 use std::fmt::Write as _;
 
@@ -11,18 +11,18 @@ use x509_parser::{
 
 use crate::access::Credential;
 
-/// Name of a client in its certificate.
+/// The name in a client's certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientName {
-    /// Common name of the subject. `None` if there is none, if there are several, or if the name contains a control
-    /// character, which a user name must not have.
+    /// The subject's common name. `None` if there isn't exactly one, or if it contains a control character, which is
+    /// not allowed in a username.
     pub common: Option<String>,
-    /// The whole subject in the notation of RFC 4514, with the most specific part first: `CN=sensor 7,O=Example`. Empty
-    /// for a certificate without a subject.
+    /// The whole subject in RFC 4514 notation, with the most specific part first: `CN=sensor 7,O=Example`. Empty for a
+    /// certificate without a subject.
     pub subject: String,
     /// Expiry of the certificate, in seconds since the Unix epoch.
     pub expires_at_s: i64,
-    /// Check that the certificate is still accepted.
+    /// Checks whether the certificate is still accepted.
     pub credential: Credential,
 }
 
@@ -30,11 +30,11 @@ impl ClientName {
     /// Reads the name from a certificate (DER).
     ///
     /// # Errors
-    /// Description of the fault in the certificate.
+    /// Returns a description of what is wrong with the certificate.
     pub(super) fn of(certificate: &[u8]) -> Result<Self, String> {
         let (_, certificate) = X509Certificate::from_der(certificate).map_err(|error| error.to_string())?;
         let mut names = certificate.subject().iter_common_name();
-        // With two common names, the right one is unknown.
+        // With two common names, there is no way to tell which is the right one.
         let common = names.next().filter(|_| names.next().is_none()).and_then(|name| name.as_str().ok());
         Ok(Self {
             credential: Credential::default(),
@@ -45,7 +45,7 @@ impl ClientName {
     }
 }
 
-/// Short names of the attributes in subjects: those in RFC 4514, and others that OpenSSL prints.
+/// Short names for subject attributes: those in RFC 4514, plus others that OpenSSL prints.
 const NAMES: [(&str, &str); 16] = [
     ("2.5.4.3", "CN"),
     ("2.5.4.4", "SN"),
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_separates_parts_is_escaped() {
+    fn special_characters_are_escaped() {
         assert_eq!(escaped("James \"Jim\" Smith, III"), "James \\\"Jim\\\" Smith\\, III");
         assert_eq!(escaped(" #a# "), "\\ #a#\\ ");
         assert_eq!(escaped("#1"), "\\#1");
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_is_no_certificate() {
+    fn invalid_certificate_is_rejected() {
         assert!(ClientName::of(b"").is_err());
         assert!(ClientName::of(&[0x30, 0x82, 0xff, 0xff]).is_err());
     }

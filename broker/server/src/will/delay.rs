@@ -1,25 +1,26 @@
-//! Will Delay Interval (MQTT 5.0, 3.1.3.2.2): the timer that the end of a connection sets, and its expiry.
+//! Will Delay Interval (MQTT 5.0, 3.1.3.2.2): the timer that is set when a connection closes, and what happens when it
+//! fires.
 //!
-//! A connection that resumes the session cancels the timer: see `SessionState::cancel_will`. If the
-//! session ends before the delay, `lifecycle::end` publishes the will.
+//! A connection that resumes the session cancels the timer; see `SessionState::cancel_will`. If the session ends before
+//! the delay elapses, `lifecycle::end` publishes the will.
 
 use std::sync::Arc;
 
 use super::due;
 use crate::{
     publish::batch::Batch,
-    replication::rows::Rows,
+    replication::rows::SessionRows,
     session::{
         SessionState, SharedSession,
         disconnect_reason::WillAction,
         hub::Hub,
-        will::{Due, Will},
+        will::{DueWill, Will},
     },
     timers::Timers,
 };
 
-/// Decides on the will at the end of a connection. Returns a will that is due now. A delayed will gets its timer, and a
-/// clean disconnect drops the will.
+/// Handles the will when a connection closes, and returns it if it is due now. A delayed will is scheduled, and a clean
+/// disconnect drops it.
 pub(crate) fn take_or_schedule(
     timers: &Timers,
     state: &mut SessionState,
@@ -40,8 +41,8 @@ pub(crate) fn take_or_schedule(
     due
 }
 
-/// Publishes the will of a disconnected session if `is_due` returns true for its time. A stopping broker publishes a
-/// will early if the session ends with the process.
+/// Publishes a disconnected session's will if `is_due` returns true for its due time. During shutdown, a will is
+/// published early if its session ends with the process.
 pub(crate) fn publish_will_if_due(
     hub: &Hub,
     batch: &mut Batch,
@@ -54,7 +55,7 @@ pub(crate) fn publish_will_if_due(
         if state.is_connected() || !is_due(state.will.due_ms()) { None } else { state.will.take_due(queue) }
     };
     if let Some((will, store)) = due {
-        due::publish(Due::new(Arc::clone(&session.client_id), Some(will), store), hub, batch);
-        Rows::lock(hub).iter().for_each(|rows| rows.update(session));
+        due::publish(DueWill::new(Arc::clone(&session.client_id), Some(will), store), hub, batch);
+        SessionRows::lock(hub).iter().for_each(|rows| rows.update(session));
     }
 }

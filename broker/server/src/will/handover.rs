@@ -1,5 +1,5 @@
-//! Wills that a node could not publish because its disk has failed. Another node publishes them, because that
-//! disk may never work again.
+//! Hands over wills that a node could not publish because its disk failed. Another node publishes them, since that disk
+//! may never recover.
 
 use std::sync::Arc;
 
@@ -9,42 +9,42 @@ use prost::Message;
 use super::{due, in_cluster};
 use crate::{
     publish::{batch::Batch, pipeline},
-    replication::rows::Rows,
+    replication::rows::SessionRows,
     session::{
         hub::Hub,
-        will::{Due, StoredWill, Will},
+        will::{DueWill, StoredWill, Will},
     },
 };
 
-/// Will of a client of the sender.
+/// The will of one of the sender's clients.
 #[derive(Clone, Message)]
 struct RefusedWill {
     #[prost(string, tag = "1")]
     client_id: String,
-    /// The will as in the store.
+    /// The will in its stored form.
     #[prost(bytes = "vec", tag = "2")]
     will: Vec<u8>,
 }
 
-/// Call with a [`RefusedWill`]. A node that replies is going to publish the will.
+/// A call that carries a [`RefusedWill`]. A node that replies commits to publishing the will.
 pub(crate) const TAKE_WILL: &str = "$cluster/will";
 
-/// Sends the waiting wills to a node with a sound disk, if the local disk takes no writes, or if the node is about to
+/// Sends the waiting wills to a node with a healthy disk if the local disk is unwritable, or if this node is about to
 /// stop and cannot publish them.
 pub(crate) fn hand_over(hub: &Hub, batch: &mut Batch<'_>) {
-    let has_failed = hub.plane.storage().is_some_and(|storage| storage.takes_writes().is_err());
+    let has_failed = hub.plane.storage().is_some_and(|storage| storage.check_writable().is_err());
     let needs_help = has_failed || hub.replication.is_draining() && !pipeline::may_publish(&hub.plane);
     let Some(cluster) = hub.plane.node.cluster().filter(|_| needs_help) else { return };
     let view = hub.replication.view();
-    let sound: Vec<&Candidate> = view.staying().filter(|one| !one.is_unwritable).collect();
-    // At random, so that the next attempt gets past a node that does not take the will.
+    let sound: Vec<&Candidate> = view.staying().filter(|candidate| !candidate.is_unwritable).collect();
+    // Choose at random, so a retry can get past a node that doesn't accept the will.
     let chosen = sound.get(primer::internal::system::random() as usize % sound.len().max(1));
-    let (Some(node), Some(hub)) = (chosen.map(|one| one.node), hub.me()) else { return };
-    let Some(rows) = Rows::lock(&hub) else { return };
-    let waiting: Vec<Due> = std::iter::from_fn(|| hub.waiting_wills.take()).collect();
+    let (Some(node), Some(hub)) = (chosen.map(|candidate| candidate.node), hub.me()) else { return };
+    let Some(rows) = SessionRows::lock(&hub) else { return };
+    let waiting: Vec<DueWill> = std::iter::from_fn(|| hub.waiting_wills.take()).collect();
     for mut due in waiting {
-        // The other node would take a row that keeps its will for a connection, and drop the will.
-        if rows.session(&due.client_id).is_some_and(|(_, stamp)| rows.keeps_will(&due.client_id, stamp)) {
+        // The other node would mistake a row that still holds its will for a live connection, and drop the will.
+        if rows.session(&due.client_id).is_some_and(|(_, stamp)| rows.is_publishing_will(&due.client_id, stamp)) {
             hub.waiting_wills.add(due);
             continue;
         }
@@ -59,14 +59,14 @@ pub(crate) fn hand_over(hub: &Hub, batch: &mut Batch<'_>) {
                 will,
             ));
         }
-        due::publish_again(due, &hub, batch); // only the removal from the store is left
+        due::republish_will(due, &hub, batch); // only the removal from the store is left
     }
 }
 
 async fn send(hub: Arc<Hub>, cluster: Cluster, to: NodeId, client_id: Arc<str>, will: Box<Will>) {
-    // The request could overtake the row that has released the will, and the other node would drop the will.
+    // Otherwise the request could overtake the row that released the will, and the other node would drop it.
     if let Some(known) = cluster.routes_known() {
-        // Nodes never refuse a row.
+        // Nodes never reject a row.
         let _ = known.wait().await;
     }
     let request = RefusedWill { client_id: client_id.to_string(), will: will.to_stored().into() };
@@ -83,15 +83,15 @@ pub(crate) fn handle(hub: &Hub, request: &[u8]) -> Option<Vec<u8>> {
     Some(Vec::new())
 }
 
-/// Lets a will wait that no row has any more, unless a valid will of its client waits.
+/// Queues a will that is no longer in any row, unless a valid will from the same client is already waiting.
 ///
-/// After a take-over, the same will can wait at both nodes. The sender has taken it out of the row, which has made the
-/// local one outdated.
+/// After a takeover, the same will can be waiting on both nodes. The sender has removed it from the row, which makes
+/// the local one outdated.
 fn keep(hub: &Hub, client_id: Arc<str>, will: Box<Will>) {
-    let _order = Rows::lock(hub);
+    let _order = SessionRows::lock(hub);
     let due = match hub.waiting_wills.remove(&client_id) {
         Some(local) if local.will.is_some() && !due::is_outdated(&local, hub) => local,
-        local => Due::new(client_id, Some(will), local.map_or(StoredWill::Nothing, |local| local.store)),
+        local => DueWill::new(client_id, Some(will), local.map_or(StoredWill::Nothing, |local| local.store)),
     };
     hub.waiting_wills.add(due);
 }

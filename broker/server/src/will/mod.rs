@@ -1,5 +1,5 @@
-//! Publication of wills: after their delay, after a refusal by the store, and in a cluster.
-//! `session::will` has the data.
+//! Publishes wills: after their delay, after the store rejects them, and in a cluster. The data types are in
+//! `session::will`.
 
 pub(crate) mod delay;
 pub(crate) mod due;

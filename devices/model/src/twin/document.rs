@@ -1,4 +1,4 @@
-//! The stored shadow: state, stamps and version, and the merge of two copies.
+//! The stored shadow (state, stamps and version), and merging of two copies.
 
 use std::collections::BTreeMap;
 
@@ -13,20 +13,21 @@ use crate::limits::{SHADOW_DELETED_MS, SHADOW_STAMP_LEAD_MS_MAX, SHADOW_WRITERS_
 
 /// A shadow, or the tombstone of a deleted shadow.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Document {
-    /// The sections `desired` and `reported`. `assigned` is the last delete, `opened` the last update.
+pub struct ShadowDocument {
+    /// Holds the `desired` and `reported` sections. `assigned` is the stamp of the last delete, and `opened` that of
+    /// the last update.
     pub(super) root: Register,
-    /// Number of updates by node, a grow-only counter. The sum is the version: a device discards a delta with a known
-    /// version, so the merge of concurrent updates needs a higher version than either update.
+    /// Update counts per node, forming a grow-only counter whose sum is the version. Devices discard deltas with a
+    /// version they have already seen, so merging concurrent updates must produce a higher version than either.
     pub(super) updates: BTreeMap<u64, u64>,
 }
 
-impl Document {
+impl ShadowDocument {
     pub(super) fn missing() -> Self {
         Self { root: Register::default(), updates: BTreeMap::new() }
     }
 
-    /// Applies the sections of an update, and returns the stamp of the write.
+    /// Applies an update's sections and returns the stamp of the write.
     pub(super) fn update(&mut self, sections: Option<&Map<String, Value>>, now: ShadowStamp) -> ShadowStamp {
         let stamp = self.next_stamp(now);
         self.root.opened = Some(stamp);
@@ -47,20 +48,20 @@ impl Document {
         self.root.write(&Value::Null, self.next_stamp(now));
     }
 
-    /// Combines two copies of a shadow. For each leaf the write, removal or delete with the highest stamp wins.
+    /// Merges two copies of a shadow. For each leaf, the write, removal or delete with the highest stamp wins.
     ///
-    /// The merge is commutative and idempotent, and associative while no tombstone is dropped
-    /// ([`crate::limits::SHADOW_TOMBSTONE_BYTES_MAX`]). The version is at least the version of either copy. The state
-    /// can exceed the size limit; the shadow then accepts only updates without growth.
+    /// Merging is commutative and idempotent. It is also associative as long as no tombstone is dropped
+    /// ([`crate::limits::SHADOW_TOMBSTONE_BYTES_MAX`]). The merged version is at least that of either copy. The merged
+    /// state can exceed the size limit, in which case the shadow only accepts updates that don't make it larger.
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {
         let mut merged = self.clone();
-        // A write is erased only by a higher stamp at its key or above, and that stamp stays in the tree. Erasing early
-        // or late therefore gives the same result. The cluster time orders concurrent writes.
+        // A write is only erased by a higher stamp on its key or an ancestor, and that stamp stays in the tree, so it
+        // doesn't matter when the erasure happens. Concurrent writes are ordered by cluster time.
         merged.root.join(&other.root);
         merged.root.settle();
-        // Each node raises only its own counter, so the maximum counts each update once. Beyond `SHADOW_WRITERS_MAX`
-        // nodes share a counter, and their concurrent updates can count as one.
+        // Each node increments only its own counter, so taking the maximum counts each update once. Beyond
+        // `SHADOW_WRITERS_MAX`, nodes share a counter and their concurrent updates may be counted as one.
         for (&node, &count) in &other.updates {
             let known = merged.updates.entry(node).or_default();
             *known = count.max(*known);
@@ -68,29 +69,29 @@ impl Document {
         merged
     }
 
-    /// Returns the version: the number of accepted updates, including the updates before a delete.
+    /// Returns the version, which is the number of accepted updates, including those before a delete.
     pub fn version(&self) -> u64 {
         self.updates.values().fold(0, |sum, count| sum.saturating_add(*count))
     }
 
-    /// Returns true for the tombstone of a deleted shadow. Clients see no such shadow.
+    /// Returns true if this is the tombstone of a deleted shadow, which is invisible to clients.
     pub const fn is_deleted(&self) -> bool {
         self.root.opened.is_none()
     }
 
-    /// Returns the time in milliseconds since 1970 at which the caller removes a deleted shadow from the store, 48
-    /// hours after the delete. The version then starts again. `None` for an existing shadow.
+    /// Returns when the caller should remove a deleted shadow from the store, in Unix milliseconds. This is 48 hours
+    /// after the delete, and the version then restarts. Returns `None` for a live shadow.
     pub fn expires_unix_ms(&self) -> Option<u64> {
         self.root.assigned.filter(|_| self.is_deleted()).map(|stamp| stamp.unix_ms.saturating_add(SHADOW_DELETED_MS))
     }
 
-    /// Returns the state without metadata: an object with `desired` and `reported`, without empty sections.
+    /// Returns the state without metadata, as an object with `desired` and `reported`. Empty sections are omitted.
     pub fn state(&self) -> Value {
         let sections = self.root.children.iter().filter_map(|(name, section)| Some((name.clone(), section.value()?)));
         sections.filter(|(_, section)| section.as_object().is_some_and(|fields| !fields.is_empty())).collect()
     }
 
-    /// Returns the payload for the topic `update/delta`; `None` if `reported` matches `desired`.
+    /// Returns the payload for the `update/delta` topic, or `None` if `reported` matches `desired`.
     pub fn delta_message(&self, now_unix_ms: u64) -> Option<Vec<u8>> {
         self.delta(&self.state()).map(|delta| reply(delta, None, now_unix_ms))
     }
@@ -107,11 +108,11 @@ impl Document {
         json!({ "state": state, "metadata": self.root.metadata(state), "version": self.version() })
     }
 
-    /// Returns a stamp above all stamps in the shadow, so a write takes effect even if the clock is behind.
+    /// Returns a stamp higher than any in the shadow, so that a write takes effect even if the clock is behind.
     fn next_stamp(&self, now: ShadowStamp) -> ShadowStamp {
         let Some(last) = self.root.assigned.max(self.root.opened) else { return now };
-        // A shadow from the backup of another cluster can be years ahead of the cluster time. Such a shadow goes on by
-        // the time of day. If its stamps only counted upwards, the side with more writes would win a merge.
+        // A shadow restored from another cluster's backup can be years ahead of cluster time, so it continues on
+        // wall-clock time. If its stamps were merely incremented, the side with more writes would win a merge.
         let has_times_of_day = last.time > now.time.plus_ms(SHADOW_STAMP_LEAD_MS_MAX);
         let time = if has_times_of_day { ClusterTime::from_ms(now.unix_ms) } else { now.time };
         ShadowStamp { time: time.max(last.time.plus_ms(1)), ..now }

@@ -1,4 +1,4 @@
-//! JSON values of a shadow: parsing with exact numbers, comparison, and the fields common to all replies.
+//! JSON helpers for shadows: exact number parsing, comparison, and the fields common to all replies.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use super::rejection::ShadowRejection;
 /// Fields of a JSON object with unparsed values.
 pub(super) type RawFields<'a> = BTreeMap<String, &'a RawValue>;
 
-/// Parses a value with at most `levels_max` levels of keys and items.
+/// Parses a value nested at most `levels_max` levels deep.
 ///
-/// The default parser of `serde_json` can change the last digit of a float. A device would then report a value other
-/// than the desired value, and the delta would never end. The parser of the standard library is exact.
+/// The default `serde_json` parser can change the last digit of a float. A device would then report a value that
+/// differs from the desired one, and the delta would never clear. The standard library's parser is exact.
 pub(super) fn parse(raw: &RawValue, levels_max: usize) -> Result<Value, ShadowRejection> {
     let text = raw.get();
     let inner = |raw| parse(raw, levels_max.checked_sub(1).ok_or(ShadowRejection::Nesting)?);
@@ -35,7 +35,7 @@ pub(super) fn parse(raw: &RawValue, levels_max: usize) -> Result<Value, ShadowRe
     }
 }
 
-/// Compares two values, and numbers by value: firmware often reports `20.0` as `20`.
+/// Compares two values, comparing numbers numerically because firmware often reports `20.0` as `20`.
 pub(super) fn is_same(left: &Value, right: &Value) -> bool {
     match (left, right) {
         (Value::Number(left), Value::Number(right)) if left.is_f64() || right.is_f64() => {
@@ -52,7 +52,7 @@ pub(super) fn is_same(left: &Value, right: &Value) -> bool {
     }
 }
 
-/// Returns the metadata of a value: the same shape, with a timestamp in place of each scalar.
+/// Returns a value's metadata, which has the same shape but a timestamp in place of each scalar.
 pub(super) fn metadata(value: &Value, unix_ms: u64) -> Value {
     match value {
         Value::Object(fields) => fields.iter().map(|(key, value)| (key.clone(), metadata(value, unix_ms))).collect(),
@@ -61,7 +61,7 @@ pub(super) fn metadata(value: &Value, unix_ms: u64) -> Value {
     }
 }
 
-/// Adds `timestamp` and `clientToken` to an object, and serialises the object.
+/// Adds `timestamp` and `clientToken` to an object and serializes it.
 pub(super) fn reply(mut object: Value, client_token: Option<&str>, now_unix_ms: u64) -> Vec<u8> {
     if let Some(fields) = object.as_object_mut() {
         fields.insert("timestamp".to_owned(), (now_unix_ms / 1_000).into());

@@ -7,11 +7,11 @@ use crate::limits::{SHADOW_PAGE_NAMES_DEFAULT, SHADOW_PAGE_NAMES_MAX};
 
 /// Returns the JSON body with a page of shadow names.
 ///
-/// `names` are the named shadows of a thing in ascending order, without deleted shadows. An unknown thing has an empty
-/// list. The `nextToken` of a page is the last name of the page.
+/// `names` lists the thing's named shadows in ascending order, excluding deleted ones, and is empty for an unknown
+/// thing. A page's `nextToken` is its last name.
 ///
 /// # Errors
-/// [`ShadowRejection::PageSize`] if `page_size` is not from 1 to 100.
+/// [`ShadowRejection::PageSize`] if `page_size` is not between 1 and 100.
 pub fn list_named_shadows<'a>(
     names: impl IntoIterator<Item = &'a str>,
     next_token: Option<&str>,

@@ -1,4 +1,4 @@
-//! Tests of merging and of the stored form, over random histories of three nodes.
+//! Tests for merging and encoding, using random histories on three nodes.
 
 use primer_core::time::ClusterTime;
 use proptest::{collection, prelude::*, sample::Index};
@@ -14,7 +14,13 @@ enum Step {
     MergeFrom(usize),
 }
 
-fn run(stored: Option<&Document>, operation: ShadowOperation, state: &Value, unix_ms: u64, node: u64) -> ShadowOutcome {
+fn run(
+    stored: Option<&ShadowDocument>,
+    operation: ShadowOperation,
+    state: &Value,
+    unix_ms: u64,
+    node: u64,
+) -> ShadowOutcome {
     let id = ShadowId { thing: "t", name: None };
     let payload = json!({ "state": state }).to_string();
     apply(
@@ -27,7 +33,7 @@ fn run(stored: Option<&Document>, operation: ShadowOperation, state: &Value, uni
     )
 }
 
-fn desire(stored: Option<&Document>, desired: &Value, unix_ms: u64, node: u64) -> Document {
+fn desire(stored: Option<&ShadowDocument>, desired: &Value, unix_ms: u64, node: u64) -> ShadowDocument {
     run(stored, ShadowOperation::Update, &json!({ "desired": desired }), unix_ms, node).document.unwrap()
 }
 
@@ -40,8 +46,8 @@ fn states() -> impl Strategy<Value = Value> {
     (prop_oneof![Just("desired"), Just("reported")], section).prop_map(|(name, section)| json!({ name: section }))
 }
 
-/// Copies of three nodes after a random history with skewed clocks.
-fn copies() -> impl Strategy<Value = [Document; 3]> {
+/// Generates three nodes' copies after a random history with skewed clocks.
+fn copies() -> impl Strategy<Value = [ShadowDocument; 3]> {
     let step = prop_oneof![
         8 => states().prop_map(Step::Update),
         1 => Just(Step::Delete),
@@ -66,7 +72,7 @@ fn copies() -> impl Strategy<Value = [Document; 3]> {
 proptest! {
     #[test]
     #[ignore = "slow"]
-    fn merging_is_a_semilattice([a, b, c] in copies()) {
+    fn merge_forms_semilattice([a, b, c] in copies()) {
         let merged = a.merge(&b);
         prop_assert_eq!(&merged, &b.merge(&a));
         prop_assert_eq!(&a.merge(&a), &a);
@@ -77,7 +83,7 @@ proptest! {
 
     #[test]
     #[ignore = "slow"]
-    fn an_update_wins_over_the_past_of_its_node([a, ..] in copies(), state in states()) {
+    fn update_supersedes_previous_document_in_merge([a, ..] in copies(), state in states()) {
         let next = run(Some(&a), ShadowOperation::Update, &state, 0, 0).document.unwrap();
         prop_assert_eq!(next.version(), a.version() + 1);
         prop_assert_eq!(a.merge(&next), next);
@@ -85,13 +91,13 @@ proptest! {
 
     #[test]
     #[ignore = "slow"]
-    fn the_stored_form_round_trips_and_survives_damage([a, b, _] in copies(), at: Index, byte: u8) {
+    fn encoding_round_trips_and_corruption_does_not_panic([a, b, _] in copies(), at: Index, byte: u8) {
         let merged = a.merge(&b);
         let mut bytes = merged.encode();
-        prop_assert_eq!(Document::decode(&bytes), Ok(merged));
+        prop_assert_eq!(ShadowDocument::decode(&bytes), Ok(merged));
         let at = at.index(bytes.len());
         bytes[at] = byte;
-        for damaged in [&bytes[..], &bytes[..at]].into_iter().flat_map(Document::decode) {
+        for damaged in [&bytes[..], &bytes[..at]].into_iter().flat_map(ShadowDocument::decode) {
             run(Some(&damaged), ShadowOperation::Get, &Value::Null, 0, 0);
             desire(Some(&damaged.merge(&a)), &json!({ "a": 1 }), 0, 0).encode();
         }
@@ -99,7 +105,7 @@ proptest! {
 }
 
 #[test]
-fn the_last_stamp_wins_for_each_leaf() {
+fn latest_stamp_wins_per_leaf() {
     let base = desire(None, &json!({ "a": 0, "b": 0, "c": { "x": 0 } }), 1, 1);
     let left = desire(Some(&base), &json!({ "a": 1, "b": 1, "c": null, "d": 1 }), 5, 1);
     let right = desire(Some(&base), &json!({ "a": 2, "b": null, "c": { "y": 2 } }), 5, 2);
@@ -109,7 +115,7 @@ fn the_last_stamp_wins_for_each_leaf() {
 }
 
 #[test]
-fn a_delete_erases_only_older_writes() {
+fn delete_erases_only_older_writes() {
     let base = desire(None, &json!({ "old": 0 }), 1, 1);
     let deleted = run(Some(&base), ShadowOperation::Delete, &Value::Null, 5, 1).document.unwrap();
     assert!(deleted.merge(&desire(Some(&base), &json!({ "new": 1 }), 4, 2)).is_deleted());
@@ -138,13 +144,13 @@ fn tombstones_and_counters_are_bounded() {
     assert_eq!((&right.merge(&left), &merged.merge(&merged)), (&merged, &merged));
 }
 
-fn with_valve(mut document: Document, valve: &str, now: ShadowStamp) -> Document {
+fn with_valve(mut document: ShadowDocument, valve: &str, now: ShadowStamp) -> ShadowDocument {
     document.update(json!({ "desired": { "valve": valve } }).as_object(), now);
-    Document::decode(&document.encode()).unwrap()
+    ShadowDocument::decode(&document.encode()).unwrap()
 }
 
 #[test]
-fn the_later_write_wins_in_a_restored_shadow_whose_stamps_are_ahead_of_the_cluster_time() {
+fn later_write_wins_when_stamps_are_ahead_of_cluster_time() {
     const TODAY_MS: u64 = 1_790_000_000_000;
     let at =
         |cluster_ms, node| ShadowStamp { time: ClusterTime::from_ms(cluster_ms), node, unix_ms: TODAY_MS + cluster_ms };
@@ -155,11 +161,14 @@ fn the_later_write_wins_in_a_restored_shadow_whose_stamps_are_ahead_of_the_clust
 }
 
 #[test]
-fn the_cluster_time_decides_a_merge_and_clients_see_the_time_of_day() {
-    let earlier =
-        with_valve(Document::missing(), "open", ShadowStamp { time: ClusterTime::from_ms(1), node: 1, unix_ms: 9_000 });
+fn merge_uses_cluster_time_and_reports_wall_clock() {
+    let earlier = with_valve(
+        ShadowDocument::missing(),
+        "open",
+        ShadowStamp { time: ClusterTime::from_ms(1), node: 1, unix_ms: 9_000 },
+    );
     let later = with_valve(
-        Document::missing(),
+        ShadowDocument::missing(),
         "closed",
         ShadowStamp { time: ClusterTime::from_ms(2), node: 2, unix_ms: 5_000 },
     );

@@ -1,16 +1,16 @@
 //! Device twins in the protocol of AWS IoT's Device Shadow service.
 //!
-//! [`ShadowId::from_request_topic`] recognises a request, and [`apply`] computes the new [`Document`], the MQTT
-//! messages and the HTTP response. The caller checks rights, stores the document, and then sends the messages. In a
-//! cluster, [`Document::merge`] combines the copies of two nodes.
+//! [`ShadowId::from_request_topic`] recognizes a request, and [`apply`] computes the new [`ShadowDocument`], the MQTT
+//! messages and the HTTP response. The caller checks permissions, stores the document, and then sends the messages. In
+//! a cluster, [`ShadowDocument::merge`] combines two nodes' copies.
 //!
 //! Sources: the AWS IoT Core Developer Guide ("Device Shadow service documents", "Device Shadow error messages",
 //! "Device Shadow REST API"), and the transcripts in the shadow samples of AWS's device SDKs. The guide leaves some
 //! cases open:
 //!
-//! - An object stays as `{}` after the removal of the last key, and removals alone create no object, as in AWS's
-//!   Greengrass shadow manager.
-//! - Numbers are compared by value: `1` and `1.0` cause no delta.
+//! - As in AWS's Greengrass shadow manager, an object remains as `{}` after its last key is removed, and removals alone
+//!   never create an object.
+//! - Numbers are compared numerically, so `1` and `1.0` don't produce a delta.
 //! - A missing shadow matches only `"version": 0`.
 
 mod document;
@@ -29,7 +29,7 @@ mod merge_tests;
 mod tests;
 
 pub use self::{
-    document::Document,
+    document::ShadowDocument,
     list::list_named_shadows,
     operation::{ShadowMessage, ShadowOutcome, apply},
     record::ShadowRecordError,

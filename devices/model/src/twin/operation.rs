@@ -1,9 +1,9 @@
-//! The operations get, update and delete: from a request and a stored shadow to the new shadow and the replies.
+//! The get, update and delete operations, which map a request and the stored shadow to a new shadow and replies.
 
 use serde_json::{Value, json};
 
 use super::{
-    document::Document,
+    document::ShadowDocument,
     json::{metadata, reply},
     rejection::ShadowRejection,
     request::ShadowRequest,
@@ -11,10 +11,10 @@ use super::{
     tree::{ShadowStamp, difference},
 };
 
-/// MQTT message from the shadow service. Never retained.
+/// An MQTT message from the shadow service. Never retained.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShadowMessage {
-    /// End of the topic, for [`ShadowId::topic`].
+    /// Topic suffix to pass to [`ShadowId::topic`].
     pub suffix: &'static str,
     /// JSON document.
     pub payload: Vec<u8>,
@@ -23,9 +23,9 @@ pub struct ShadowMessage {
 /// Result of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShadowOutcome {
-    /// Shadow to store before any reply is sent; `None` if nothing has changed. A delete yields a tombstone.
-    pub document: Option<Document>,
-    /// Reason of a refusal.
+    /// The shadow to store before sending any reply, or `None` if nothing changed. A delete yields a tombstone.
+    pub document: Option<ShadowDocument>,
+    /// Why the request was rejected, if it was.
     pub rejection: Option<ShadowRejection>,
     /// Message on `accepted` or `rejected`. The payload is also the body of the HTTP response.
     pub reply: ShadowMessage,
@@ -34,8 +34,8 @@ pub struct ShadowOutcome {
 }
 
 impl ShadowOutcome {
-    /// Creates the refusal of a request for a reason of the caller, such as missing rights or a full disk. The reply
-    /// has the client token of the payload.
+    /// Rejects a request for a reason determined by the caller, such as missing permissions or a full disk. The reply
+    /// echoes the payload's client token.
     pub fn rejected(operation: ShadowOperation, payload: &[u8], rejection: ShadowRejection, now_unix_ms: u64) -> Self {
         let request = ShadowRequest::parse(operation, payload, 0).unwrap_or_default();
         Self::refusal(operation, rejection, request.client_token.as_deref(), now_unix_ms)
@@ -57,19 +57,19 @@ impl ShadowOutcome {
         std::iter::once(&self.reply).chain(&self.events)
     }
 
-    /// Returns the messages to publish after a request over HTTP: none for a get or a refusal.
+    /// Returns the messages to publish after an HTTP request. There are none for a get or a rejected request.
     pub fn messages_after_http(&self) -> impl Iterator<Item = &ShadowMessage> {
         self.messages().filter(|_| self.document.is_some())
     }
 }
 
-/// Carries out a request on the `stored` shadow.
+/// Applies a request to the `stored` shadow.
 ///
 /// `bytes_max` limits the state after an update, measured as compact JSON without metadata
 /// ([`crate::limits::SHADOW_BYTES_DEFAULT`]). The payload of an HTTP GET or DELETE is empty.
 pub fn apply(
     id: ShadowId<'_>,
-    stored: Option<&Document>,
+    stored: Option<&ShadowDocument>,
     operation: ShadowOperation,
     payload: &[u8],
     now: ShadowStamp,
@@ -91,7 +91,7 @@ pub fn apply(
     let token = request.client_token.as_deref();
     let message = |(suffix, body)| ShadowMessage { suffix, payload: reply(body, token, now.unix_ms) };
     match accepted {
-        Ok(Acceptance { document, body, events }) => ShadowOutcome {
+        Ok(AcceptedRequest { document, body, events }) => ShadowOutcome {
             document,
             rejection: None,
             reply: message((operation.reply_suffix(true), body)),
@@ -101,41 +101,41 @@ pub fn apply(
     }
 }
 
-/// Result of an accepted request, still without `timestamp` and `clientToken`.
-struct Acceptance {
-    document: Option<Document>,
+/// The result of an accepted request, before `timestamp` and `clientToken` are added.
+struct AcceptedRequest {
+    document: Option<ShadowDocument>,
     body: Value,
     events: Vec<(&'static str, Value)>,
 }
 
-fn get(document: &Document) -> Acceptance {
+fn get(document: &ShadowDocument) -> AcceptedRequest {
     let state = document.state();
     let mut body = document.snapshot(&state);
     let delta = state.get("desired").and_then(|desired| difference(desired, state.get("reported")));
     if let Some(Value::Object(sections)) = body.get_mut("state") {
         sections.extend(delta.map(|delta| ("delta".to_owned(), delta)));
     }
-    Acceptance { document: None, body, events: Vec::new() }
+    AcceptedRequest { document: None, body, events: Vec::new() }
 }
 
-fn delete(stored: &Document, now: ShadowStamp) -> Acceptance {
+fn delete(stored: &ShadowDocument, now: ShadowStamp) -> AcceptedRequest {
     let mut document = stored.clone();
     document.delete(now);
-    Acceptance { body: json!({ "version": document.version() }), document: Some(document), events: Vec::new() }
+    AcceptedRequest { body: json!({ "version": document.version() }), document: Some(document), events: Vec::new() }
 }
 
 fn update(
-    stored: Option<&Document>,
+    stored: Option<&ShadowDocument>,
     request: &ShadowRequest<'_>,
     now: ShadowStamp,
     bytes_max: usize,
-) -> Result<Acceptance, ShadowRejection> {
+) -> Result<AcceptedRequest, ShadowRejection> {
     let sections = request.state()?;
     let existing = stored.filter(|document| !document.is_deleted());
-    if request.version()?.is_some_and(|version| version != existing.map_or(0, Document::version)) {
+    if request.version()?.is_some_and(|version| version != existing.map_or(0, ShadowDocument::version)) {
         return Err(ShadowRejection::Conflict);
     }
-    let mut document = stored.cloned().unwrap_or_else(Document::missing);
+    let mut document = stored.cloned().unwrap_or_else(ShadowDocument::missing);
     let state_before = document.state();
     let stamp = document.update(sections.as_ref(), now);
     let state = document.state();
@@ -149,5 +149,5 @@ fn update(
     events.push(("update/documents", json!({ "previous": previous, "current": document.snapshot(&state) })));
     let patch = sections.map_or(Value::Null, Value::Object);
     let body = json!({ "state": patch, "metadata": metadata(&patch, stamp.unix_ms), "version": document.version() });
-    Ok(Acceptance { document: Some(document), body, events })
+    Ok(AcceptedRequest { document: Some(document), body, events })
 }

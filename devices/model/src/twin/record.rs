@@ -1,4 +1,5 @@
-//! Stored form of a shadow, for the disk and for peers. The enclosing record of the store or link has the checksum.
+//! Binary encoding of a shadow, used on disk and between peers. The enclosing store or link record carries the
+//! checksum.
 //!
 //! | bytes | content |
 //! |---|---|
@@ -12,8 +13,8 @@
 //! | `NodeNumber` | 1 node (fixed64); 2 number of updates |
 //! | `RegisterRecord` | 1 key; 2 `assigned`; 3 leaf as JSON; 4 `opened`; 5 children |
 //!
-//! A register refers to a stamp by the position in the list, counted from 1; 0 means no stamp. All leaves of an update
-//! therefore share a single stamp.
+//! A register refers to a stamp by its 1-based position in the list, with 0 meaning none. All leaves written by one
+//! update therefore share a single stamp.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +24,7 @@ use prost::Message;
 use serde_json::Value;
 
 use super::{
-    document::Document,
+    document::ShadowDocument,
     json,
     tree::{Register, ShadowStamp},
 };
@@ -31,14 +32,14 @@ use crate::limits::SHADOW_LEVELS_MAX;
 
 const FORMAT_VERSION: u8 = 1;
 
-/// Reason for refusing the stored form of a shadow. A retry fails again.
+/// An error decoding a stored shadow. Retrying will not help.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ShadowRecordError {
-    /// The first byte names an unknown format.
+    /// The first byte specifies an unknown format version.
     #[error("unsupported shadow format version {0}")]
     Format(u8),
-    /// The bytes do not follow the format.
+    /// The data is corrupt.
     #[error("stored shadow is corrupt")]
     Damaged,
 }
@@ -49,11 +50,11 @@ impl Hint for ShadowRecordError {
     }
 }
 
-impl Document {
+impl ShadowDocument {
     /// Decodes the result of [`Self::encode`].
     ///
     /// # Errors
-    /// [`ShadowRecordError`] for an unknown format or damaged bytes.
+    /// [`ShadowRecordError`] if the format is unknown or the data is corrupt.
     pub fn decode(bytes: &[u8]) -> Result<Self, ShadowRecordError> {
         let (&format, rest) = bytes.split_first().ok_or(ShadowRecordError::Damaged)?;
         if format != FORMAT_VERSION {
@@ -66,7 +67,7 @@ impl Document {
         Ok(Self { root, updates: record.updates.iter().map(|count| (count.node, count.number)).collect() })
     }
 
-    /// Encodes the shadow. Equal shadows have equal bytes.
+    /// Encodes the shadow. Equal shadows produce identical bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut stamps = BTreeSet::new();
         collect_stamps(&self.root, &mut stamps);

@@ -1,11 +1,11 @@
-//! Errors of the shadow service, with the codes and texts of AWS's "Device Shadow error messages".
+//! Shadow service errors, using the codes and messages from AWS's "Device Shadow error messages".
 
 use serde_json::json;
 
 use super::json::reply;
 use crate::limits::SHADOW_LEVELS_MAX;
 
-/// Reason for refusing a shadow request. The shadow is unchanged. `Display` gives the `message` for the client.
+/// Why a shadow request was rejected. The shadow is unchanged. `Display` produces the `message` sent to the client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ShadowRejection {
@@ -36,25 +36,25 @@ pub enum ShadowRejection {
     /// `state` has a key other than `desired` and `reported`, or an array contains null.
     #[error("State contains an invalid node")]
     Node,
-    /// The thing name breaks AWS's rules. AWS documents no text for the case.
+    /// The thing name violates AWS's rules. AWS doesn't document a message for this case.
     #[error("Invalid thing name")]
     ThingName,
-    /// The shadow name breaks AWS's rules. AWS documents no text for the case.
+    /// The shadow name violates AWS's rules. AWS doesn't document a message for this case.
     #[error("Invalid shadow name")]
     ShadowName,
-    /// `pageSize` is not from 1 to 100. AWS documents no text for the case.
+    /// `pageSize` is not between 1 and 100. AWS doesn't document a message for this case.
     #[error("Invalid pageSize")]
     PageSize,
     /// The client has not authenticated. Raised by the caller.
     #[error("Unauthorized")]
     Unauthorized,
-    /// The client has no right to the shadow. Raised by the caller.
+    /// The client is not permitted to access the shadow. Raised by the caller.
     #[error("Forbidden")]
     Forbidden,
     /// The shadow does not exist. Contains the shadow name, or the thing name for a classic shadow.
     #[error("No shadow exists with name: '{0}'")]
     NotFound(String),
-    /// `version` differs from the version of the shadow. The client may get the shadow and retry.
+    /// `version` doesn't match the shadow's version. The client may fetch the shadow and retry.
     #[error("Version conflict")]
     Conflict,
     /// The request or the resulting state is too large.
@@ -87,7 +87,7 @@ impl ShadowRejection {
         }
     }
 
-    /// Returns the value of the HTTP header `x-amzn-ErrorType`. AWS's SDKs choose the exception by the header.
+    /// Returns the value of the `x-amzn-ErrorType` HTTP header, which AWS's SDKs use to pick the exception type.
     pub const fn error_type(&self) -> &'static str {
         match self.status() {
             401 => "UnauthorizedException",

@@ -1,4 +1,4 @@
-//! Parsing and validation of request documents. The checks here need no stored shadow.
+//! Parsing and validation of request documents. These checks don't need the stored shadow.
 
 use serde_json::{Map, Value};
 
@@ -9,7 +9,7 @@ use super::{
 };
 use crate::limits::{CLIENT_TOKEN_BYTES_MAX, SHADOW_LEVELS_MAX, SHADOW_REQUEST_EXTRA_BYTES_MAX};
 
-/// Request with a valid client token.
+/// A request whose client token has been validated.
 #[derive(Default)]
 pub(super) struct ShadowRequest<'a> {
     pub(super) client_token: Option<String>,
@@ -29,7 +29,7 @@ impl<'a> ShadowRequest<'a> {
         let fields = text.and_then(|text| serde_json::from_str(text).map_err(|_| ShadowRejection::Json));
         let fields = match operation {
             ShadowOperation::Get if payload.trim_ascii().is_empty() => RawFields::new(),
-            // AWS ignores the content of a delete, apart from the client token.
+            // AWS ignores the body of a delete, except for the client token.
             ShadowOperation::Delete => fields.unwrap_or_default(),
             ShadowOperation::Get | ShadowOperation::Update => fields?,
         };
@@ -49,7 +49,7 @@ impl<'a> ShadowRequest<'a> {
         serde_json::from_str(raw.get()).map_err(|_| ShadowRejection::Version)
     }
 
-    /// Returns the sections of an update; `None` for `"state": null`.
+    /// Returns an update's sections, or `None` for `"state": null`.
     pub(super) fn state(&self) -> Result<Option<Map<String, Value>>, ShadowRejection> {
         let raw = self.fields.get("state").ok_or(ShadowRejection::StateMissing)?;
         let sections = match json::parse(raw, SHADOW_LEVELS_MAX + 1)? {

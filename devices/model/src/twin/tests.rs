@@ -1,4 +1,4 @@
-//! Tests of the shadow protocol on a single node.
+//! Single-node tests for the shadow protocol.
 
 use primer_core::time::ClusterTime;
 use serde_json::{Value, json};
@@ -11,10 +11,10 @@ use crate::limits::{SHADOW_BYTES_DEFAULT, SHADOW_DELETED_MS};
 
 const LAMP: ShadowId<'static> = ShadowId { thing: "lamp", name: None };
 
-/// A shadow with a clock that advances by a second for each request, starting at 1.
+/// A shadow with a clock that starts at 1 and advances one second per request.
 #[derive(Default)]
 struct Lamp {
-    stored: Option<Document>,
+    stored: Option<ShadowDocument>,
     now_s: u64,
 }
 
@@ -24,12 +24,12 @@ impl Lamp {
         let now = ShadowStamp { time: ClusterTime::from_ms(self.now_s * 1_000), node: 7, unix_ms: self.now_s * 1_000 };
         let outcome = apply(LAMP, self.stored.as_ref(), operation, payload, now, SHADOW_BYTES_DEFAULT);
         if let Some(document) = &outcome.document {
-            self.stored = Some(Document::decode(&document.encode()).unwrap());
+            self.stored = Some(ShadowDocument::decode(&document.encode()).unwrap());
         }
         outcome
     }
 
-    /// Returns the messages of a request as an object with the suffixes as keys.
+    /// Sends a request and returns the resulting messages, keyed by topic suffix.
     fn send(&mut self, operation: ShadowOperation, payload: &Value) -> Value {
         let outcome = self.ask(operation, payload.to_string().as_bytes());
         outcome.messages().map(|message| (message.suffix, parsed(&message.payload))).collect()
@@ -46,7 +46,7 @@ fn parsed(payload: &[u8]) -> Value {
 }
 
 #[test]
-fn topics_of_requests_are_recognised_and_replies_are_not() {
+fn request_topics_parse_and_reply_topics_do_not() {
     let named = ShadowId { thing: "shadow", name: Some("update") };
     for id in [LAMP, named] {
         for (suffix, operation) in [("get", Get), ("update", Update), ("delete", Delete)] {
@@ -64,7 +64,7 @@ fn topics_of_requests_are_recognised_and_replies_are_not() {
 }
 
 #[test]
-fn names_follow_the_rules_of_aws() {
+fn name_validation_matches_aws() {
     let status = |thing: &str, name: Option<&str>| {
         let now = ShadowStamp { time: ClusterTime::from_ms(1), node: 1, unix_ms: 1 };
         apply(ShadowId { thing, name }, None, Update, br#"{"state":{}}"#, now, 100).status()
@@ -78,7 +78,7 @@ fn names_follow_the_rules_of_aws() {
 }
 
 #[test]
-fn a_change_of_state_has_the_documents_of_aws() {
+fn update_responses_match_aws_format() {
     let mut lamp = Lamp::default();
     let at = |seconds: u64| json!({ "color": { "timestamp": seconds } });
     let green = json!({ "color": "green" });
@@ -114,7 +114,7 @@ fn a_change_of_state_has_the_documents_of_aws() {
 }
 
 #[test]
-fn a_delta_has_the_path_to_the_root_and_whole_arrays() {
+fn delta_includes_full_path_and_whole_arrays() {
     let desired = json!({ "light": { "r": 255, "g": 255 }, "list": [1, { "a": 2 }], "same": [20.0] });
     let reported = json!({ "light": { "r": 255, "g": 0 }, "list": [1], "same": [20], "other": 1 });
     let messages = Lamp::default().send(Update, &json!({ "state": { "desired": desired, "reported": reported } }));
@@ -124,7 +124,7 @@ fn a_delta_has_the_path_to_the_root_and_whole_arrays() {
 }
 
 #[test]
-fn null_removes_and_arrays_are_replaced() {
+fn null_removes_keys_and_arrays_are_replaced() {
     let mut lamp = Lamp::default();
     lamp.desire(&json!({ "a": { "b": 1, "c": 2 }, "list": [1, 2] }));
     assert_eq!(lamp.desire(&json!({ "a": { "b": null }, "list": [3] })), json!({ "a": { "c": 2 }, "list": [3] }));
@@ -140,7 +140,7 @@ fn null_removes_and_arrays_are_replaced() {
 }
 
 #[test]
-fn numbers_keep_all_digits() {
+fn numbers_keep_full_precision() {
     let numbers = "[0.21291890726713458,-9223372036854775808,18446744073709551615,51.248178375505404]";
     let mut lamp = Lamp::default();
     lamp.ask(Update, format!(r#"{{"state": {{"desired": {{"n": {numbers} }} }} }}"#).as_bytes());
@@ -148,7 +148,7 @@ fn numbers_keep_all_digits() {
 }
 
 #[test]
-fn the_version_continues_after_a_delete() {
+fn version_continues_after_delete() {
     let mut lamp = Lamp::default();
     lamp.desire(&json!({ "old": 1 }));
     let expected = json!({ "delete/accepted": { "version": 1, "timestamp": 2, "clientToken": "t" } });
@@ -165,7 +165,7 @@ fn the_version_continues_after_a_delete() {
 }
 
 #[test]
-fn bad_updates_have_the_errors_of_aws() {
+fn invalid_updates_return_aws_errors() {
     let nested = |levels: usize| {
         format!(r#"{{"state":{{"desired":{}1{}}}}}"#, r#"{"a":"#.repeat(levels), "}".repeat(levels)).into_bytes()
     };
@@ -205,7 +205,7 @@ fn bad_updates_have_the_errors_of_aws() {
 }
 
 #[test]
-fn the_limit_applies_to_the_whole_state_and_allows_shrinking() {
+fn size_limit_covers_whole_state_and_allows_shrinking() {
     let mut lamp = Lamp::default();
     let room = SHADOW_BYTES_DEFAULT - r#"{"desired":{"a":""}}"#.len();
     assert_eq!(lamp.desire(&json!({ "a": "x".repeat(room) }))["a"].as_str().unwrap().len(), room);
@@ -216,7 +216,7 @@ fn the_limit_applies_to_the_whole_state_and_allows_shrinking() {
 }
 
 #[test]
-fn names_are_listed_in_pages() {
+fn shadow_list_is_paginated() {
     let list = |token, size| list_named_shadows(["a", "b", "c"], token, size, 1_000).map(|body| parsed(&body));
     assert_eq!(list(None, Some(2)), Ok(json!({ "results": ["a", "b"], "nextToken": "b", "timestamp": 1 })));
     assert_eq!(list(Some("b"), Some(1)), Ok(json!({ "results": ["c"], "timestamp": 1 })));
@@ -230,8 +230,8 @@ fn format_1_stays_readable() {
                   \x1a\x19\x20\x01\x2a\x15\x0a\x07desired\x20\x01\x2a\x08\x0a\x01a\x10\x01\x1a\x011";
     let mut lamp = Lamp::default();
     lamp.desire(&json!({ "a": 1 }));
-    assert_eq!(Document::decode(bytes).ok(), lamp.stored);
+    assert_eq!(ShadowDocument::decode(bytes).ok(), lamp.stored);
     assert_eq!(lamp.stored.unwrap().encode(), bytes);
-    assert_eq!(Document::decode(&[2]), Err(ShadowRecordError::Format(2)));
-    assert_eq!(Document::decode(&[1]), Err(ShadowRecordError::Damaged));
+    assert_eq!(ShadowDocument::decode(&[2]), Err(ShadowRecordError::Format(2)));
+    assert_eq!(ShadowDocument::decode(&[1]), Err(ShadowRecordError::Damaged));
 }

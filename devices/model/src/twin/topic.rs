@@ -1,4 +1,4 @@
-//! Names of shadows and the topics `$aws/things/THING/shadow[/name/SHADOW]/...`.
+//! Shadow names and the `$aws/things/THING/shadow[/name/SHADOW]/...` topics.
 
 use primer_core::address::SHADOW;
 
@@ -8,7 +8,7 @@ use crate::limits::{SHADOW_NAME_BYTES_MAX, THING_NAME_BYTES_MAX};
 /// Suffix of the topic for differences between `desired` and `reported`.
 pub const DELTA_SUFFIX: &str = "update/delta";
 
-/// Request of a client.
+/// An operation that a client can request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShadowOperation {
     /// Topic `get`, or HTTP GET (`GetThingShadow`).
@@ -32,17 +32,17 @@ impl ShadowOperation {
     }
 }
 
-/// Names of a shadow as a client has sent them. [`ShadowId::check`] tells valid names from others.
+/// Identifies a shadow by the names that a client sent. Use [`ShadowId::check`] to validate them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShadowId<'a> {
-    /// Name of the thing.
+    /// The AWS thing name.
     pub thing: &'a str,
-    /// Name of the shadow; `None` for the classic shadow.
+    /// The shadow name, or `None` for the classic shadow.
     pub name: Option<&'a str>,
 }
 
 impl<'a> ShadowId<'a> {
-    /// Parses the topic of a request. Returns `None` for all other topics, including the topics of replies.
+    /// Parses a request topic. Returns `None` for any other topic, including reply topics.
     pub fn from_request_topic(topic: &'a str) -> Option<(Self, ShadowOperation)> {
         let (id, suffix) = Self::split(topic)?;
         match suffix {

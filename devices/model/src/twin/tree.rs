@@ -1,4 +1,4 @@
-//! State of a shadow as a tree of last-writer-wins registers.
+//! A shadow's state, represented as a tree of last-writer-wins registers.
 //!
 //! Each key has two stamps. `assigned` is the last write of a leaf (a scalar or an array) or of null, and erases all
 //! older writes below the key. `opened` is the last write of an object, and hides an older leaf. A merge takes the
@@ -15,37 +15,37 @@ use serde_json::{Map, Value};
 use super::json;
 use crate::limits::SHADOW_TOMBSTONE_BYTES_MAX;
 
-/// Bytes charged to a tombstone in addition to the keys of the path: a stamp and framing.
+/// Bytes charged per tombstone for its stamp and framing, on top of the keys in its path.
 const TOMBSTONE_OVERHEAD_BYTES: usize = 24;
 
-/// Time of a write. Of two writes to a key, the write with the higher stamp wins on every node.
+/// A write's timestamp. When two writes target the same key, the one with the higher stamp wins on every node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ShadowStamp {
-    /// Cluster time, which runs alike on both sides of a cut whatever their wall clocks say.
+    /// Cluster time, which advances equally on both sides of a partition regardless of their wall clocks.
     pub time: ClusterTime,
-    /// Number of the writing node, unique in the cluster. Decides between equal times.
+    /// The writing node's cluster-wide unique ID, used to break ties.
     pub node: u64,
-    /// Milliseconds since 1970, for the timestamps that clients see.
+    /// Unix time in milliseconds, for the timestamps that clients see.
     pub unix_ms: u64,
 }
 
-/// A key of the state, with all keys below.
+/// A key in the state, along with its descendants.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Register {
     pub(super) assigned: Option<ShadowStamp>,
-    /// Value written at `assigned`; `None` after a removal, or if an object hides the value.
+    /// The value written at `assigned`. `None` after a removal, or if an object hides the value.
     pub(super) leaf: Option<Value>,
-    /// Present only if higher than `assigned`: the key then holds an object.
+    /// Set only if higher than `assigned`, in which case the key holds an object.
     pub(super) opened: Option<ShadowStamp>,
     pub(super) children: BTreeMap<String, Register>,
 }
 
 impl Register {
-    /// Writes a JSON merge patch (RFC 7396). The stamp is higher than all stamps in the tree.
+    /// Applies a JSON merge patch (RFC 7396). `stamp` must be higher than every stamp in the tree.
     pub(super) fn write(&mut self, patch: &Value, stamp: ShadowStamp) {
         match patch {
-            Value::Object(fields) if !only_removes(patch) || self.leaf.is_none() => {
-                if !only_removes(patch) {
+            Value::Object(fields) if !contains_only_removals(patch) || self.leaf.is_none() => {
+                if !contains_only_removals(patch) {
                     self.opened = Some(stamp);
                     self.leaf = None;
                 }
@@ -58,7 +58,7 @@ impl Register {
         }
     }
 
-    /// Adds the writes of another copy. [`Self::settle`] has to follow.
+    /// Merges in another copy's writes. Must be followed by [`Self::settle`].
     pub(super) fn join(&mut self, other: &Self) {
         // Equal stamps with different values arise only if a node has lost a write. Any fixed order will do.
         let text = |register: &Self| register.leaf.as_ref().map(Value::to_string);
@@ -72,7 +72,7 @@ impl Register {
         }
     }
 
-    /// Drops erased writes, and the oldest tombstones beyond the limit. Called on the root.
+    /// Drops erased writes, and the oldest tombstones if they exceed the limit. Call this on the root.
     pub(super) fn settle(&mut self) {
         self.erase(None);
         let mut tombstones = Vec::new();
@@ -120,7 +120,7 @@ impl Register {
         }
     }
 
-    /// Returns the visible value; `None` for a removed key.
+    /// Returns the visible value, or `None` for a removed key.
     pub(super) fn value(&self) -> Option<Value> {
         if self.opened.is_none() {
             return self.leaf.clone();
@@ -128,7 +128,7 @@ impl Register {
         Some(self.children.iter().filter_map(|(key, child)| Some((key.clone(), child.value()?))).collect())
     }
 
-    /// Returns the metadata for `value`, the visible value of the register or a part of the visible value.
+    /// Returns the metadata for `value`, which is all or part of the register's visible value.
     pub(super) fn metadata(&self, value: &Value) -> Value {
         let Value::Object(fields) = value else {
             return json::metadata(value, self.assigned.map_or(0, |stamp| stamp.unix_ms));
@@ -137,7 +137,7 @@ impl Register {
     }
 }
 
-/// Returns the parts of `desired` with a different or missing value in `reported`; `None` if all parts match.
+/// Returns the parts of `desired` that are different or missing in `reported`, or `None` if everything matches.
 pub(super) fn difference(desired: &Value, reported: Option<&Value>) -> Option<Value> {
     match (desired, reported) {
         (Value::Object(desired), Some(Value::Object(reported))) => {
@@ -150,9 +150,9 @@ pub(super) fn difference(desired: &Value, reported: Option<&Value>) -> Option<Va
     }
 }
 
-fn only_removes(patch: &Value) -> bool {
+fn contains_only_removals(patch: &Value) -> bool {
     match patch {
-        Value::Object(fields) => !fields.is_empty() && fields.values().all(only_removes),
+        Value::Object(fields) => !fields.is_empty() && fields.values().all(contains_only_removals),
         _ => patch.is_null(),
     }
 }

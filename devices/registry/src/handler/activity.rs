@@ -1,5 +1,5 @@
-//! Counters of a device in the whole cluster (docs/design/operation.md#cluster-wide-queries). Each node counts what the
-//! device does there.
+//! Cluster-wide device counters (docs/design/operation.md#cluster-wide-queries). Each node counts the device's local
+//! activity.
 
 use std::sync::Arc;
 
@@ -8,45 +8,45 @@ use serde::{Deserialize, Serialize};
 
 use crate::service::Service;
 
-/// Counters of a device since the start of each node.
+/// A device's counters since each node started.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Activity {
+pub(super) struct DeviceActivity {
     pub(super) connects: u64,
     pub(super) refusals: u64,
     pub(super) messages: u64,
     pub(super) bytes: u64,
 }
 
-/// Asks a node for its counters of a device.
+/// Requests a node's counters for a device.
 #[derive(Clone, Serialize, Deserialize)]
-struct AskActivity {
+struct ActivityRequest {
     id: String,
 }
 
-impl Call for AskActivity {
+impl Call for ActivityRequest {
     const CHANNEL: &'static str = "$cluster/devices/activity";
     type State = Service;
-    type Reply = Activity;
+    type Reply = DeviceActivity;
 
     async fn answer(self, service: &Arc<Service>) -> Option<Self::Reply> {
-        Some(of_this_node(service, &self.id))
+        Some(local_activity(service, &self.id))
     }
 }
 
-/// Lets this node answer the other nodes.
+/// Registers the handler for requests from other nodes.
 pub(crate) fn serve(service: &Arc<Service>) {
-    service.host.node().backend().channels().serve_call::<AskActivity>(service);
+    service.host.node().backend().channels().serve_call::<ActivityRequest>(service);
 }
 
-/// Returns the sums of all nodes, or the counters of one `node`, and the nodes that do not answer.
+/// Returns the counters summed over all nodes, or those of a single `node`, along with the nodes that did not respond.
 pub(super) async fn of_cluster(
     service: &Arc<Service>,
     id: &str,
     node: Option<&str>,
-) -> Result<(Activity, Vec<String>), CommandError> {
-    let question = AskActivity { id: id.to_owned() };
+) -> Result<(DeviceActivity, Vec<String>), CommandError> {
+    let question = ActivityRequest { id: id.to_owned() };
     let replies = service.host.node().backend().gather(question, service, node).await?;
-    let mut sums = Activity::default();
+    let mut sums = DeviceActivity::default();
     for (_, part) in &replies.by_node {
         sums.connects = sums.connects.saturating_add(part.connects);
         sums.refusals = sums.refusals.saturating_add(part.refusals);
@@ -56,14 +56,14 @@ pub(super) async fn of_cluster(
     Ok((sums, replies.missing))
 }
 
-fn of_this_node(service: &Service, id: &str) -> Activity {
+fn local_activity(service: &Service, id: &str) -> DeviceActivity {
     let totals = service.host.totals(id);
     let mut counters = service.presences.counters(id);
     if let Some(totals) = totals.filter(|_| counters.is_connected) {
         counters.add(totals, u64::wrapping_add);
     }
-    // At the very end of a connection, its totals are in neither place.
+    // While a connection is closing, its totals are briefly in neither place.
     let [messages, bytes] =
         [counters.totals.messages, counters.totals.bytes].map(|sum| sum.cast_signed().max(0) as u64);
-    Activity { connects: counters.connects, refusals: counters.refusals, messages, bytes }
+    DeviceActivity { connects: counters.connects, refusals: counters.refusals, messages, bytes }
 }

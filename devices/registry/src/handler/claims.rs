@@ -1,4 +1,4 @@
-//! Commands about claims.
+//! Commands for managing claims.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::{
     status::ClaimRow,
 };
 
-/// Secret that the guide shows.
+/// The example secret from the guide.
 const PUBLISHED_SECRET: &str = "0f6e3c1d9a8b47e2b5c4d3a291807f6e";
 
 pub(super) async fn list(service: Arc<Service>, _: ListClaims) -> Result<ClaimList, CommandError> {
@@ -27,7 +27,7 @@ pub(super) async fn list(service: Arc<Service>, _: ListClaims) -> Result<ClaimLi
     service
         .claims
         .table
-        .for_each(|key, row| claims.extend(serde_json::from_slice(row).ok().map(|one| (key.to_owned(), one))));
+        .for_each(|key, row| claims.extend(serde_json::from_slice(row).ok().map(|claim| (key.to_owned(), claim))));
     Ok(ClaimList { claims: claims.into_iter().map(|(key, claim)| row(&service, key, claim)).collect() })
 }
 

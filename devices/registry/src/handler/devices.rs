@@ -15,7 +15,7 @@ use primer::{
 use primer_access::device_secret::looks_like_secret;
 use primer_broker::access::is_assigned;
 use primer_core::text::truncated;
-use primer_devices::registration::{Registration, Stage, is_id};
+use primer_devices::registration::{ProvisioningStage, Registration, is_id};
 use primer_diagnostic::Diagnostic;
 
 use super::{list::products, saved, unknown};
@@ -28,19 +28,19 @@ use crate::{
     status::DeviceSecret,
 };
 
-/// Fields of a registration that a command gives.
-struct Changes {
+/// The registration fields specified by a command.
+struct RegistrationChanges {
     /// An empty name removes the user.
     user: Option<String>,
     groups: Option<Vec<String>>,
     /// `None` removes a tag.
     tags: BTreeMap<String, Option<String>>,
-    /// True for a new secret, false for none.
+    /// True generates a new secret, and false removes it.
     secret: Option<bool>,
 }
 
-impl Changes {
-    /// Returns the changed registration, and its new secret.
+impl RegistrationChanges {
+    /// Returns the updated registration and its new secret, if one was generated.
     fn apply(&self, before: &Registration) -> Result<(Registration, Option<String>), CommandError> {
         let mut after = before.clone();
         self.user.iter().for_each(|user| after.user = Some(user.clone()).filter(|user| !user.is_empty()));
@@ -54,7 +54,7 @@ impl Changes {
             };
         }
         if self.secret.is_some() {
-            after.stage = Stage::Active; // no claim may replace the credentials that an operator has chosen
+            after.stage = ProvisioningStage::Active; // no claim may replace the credentials that an operator has chosen
         }
         after.check()?;
         let secret = if is_new_login { renew(&mut after, self.secret == Some(true))? } else { None };
@@ -74,10 +74,10 @@ fn files(service: &Service) -> DefinitionFiles<'_> {
     service.host.node().backend().definition_files()
 }
 
-/// Adds all of the devices, or none.
+/// Adds either all of the devices or none of them.
 pub(super) async fn add(service: Arc<Service>, request: AddDevices) -> Result<AddedDevices, CommandError> {
     let AddDevices { ids, user, groups, tags, secret } = request;
-    let changes = Changes { user, groups, tags: tags.unwrap_or_default(), secret: secret.or(Some(true)) };
+    let changes = RegistrationChanges { user, groups, tags: tags.unwrap_or_default(), secret: secret.or(Some(true)) };
     if !(1..=PAGE_MAX).contains(&ids.len()) {
         return Err(format!("`ids` must contain 1 to {PAGE_MAX} client IDs, got {}", ids.len()).into());
     }
@@ -106,7 +106,7 @@ pub(super) async fn add(service: Arc<Service>, request: AddDevices) -> Result<Ad
 
 pub(super) async fn update(service: Arc<Service>, request: UpdateDevice) -> Result<DeviceSecret, CommandError> {
     let UpdateDevice { id, user, groups, tags, secret } = request;
-    let changes = Changes { user, groups, tags: tags.unwrap_or_default(), secret };
+    let changes = RegistrationChanges { user, groups, tags: tags.unwrap_or_default(), secret };
     let key = DefinitionKind::Device.key(&id);
     if changes.user.is_some() || changes.groups.is_some() || !changes.tags.is_empty() {
         files(&service).check_unmanaged(&key)?;
@@ -126,15 +126,15 @@ pub(super) async fn update(service: Arc<Service>, request: UpdateDevice) -> Resu
 pub(super) async fn approve(service: Arc<Service>, request: ApproveDevice) -> Result<ApproveDevice, CommandError> {
     let id = &request.id;
     check_registered(&service, id)?;
-    service.registry.update(id, |known| match known.filter(|known| known.stage == Stage::Pending) {
-        Some(known) => Ok(Some(Registration { stage: Stage::Unused, ..known })),
+    service.registry.update(id, |known| match known.filter(|known| known.stage == ProvisioningStage::Pending) {
+        Some(known) => Ok(Some(Registration { stage: ProvisioningStage::Unused, ..known })),
         None => Err(CommandError::invalid(format!("device {id:?} is not pending approval"))),
     })?;
     saved(&service).await?;
     Ok(request)
 }
 
-/// Removes all that the broker knows about a device: registration, session, presence, twins and announcements.
+/// Removes everything the broker knows about a device: its registration, session, presence, twins and announcements.
 pub(super) async fn remove(service: Arc<Service>, request: RemoveDevice) -> Result<RemovedDevice, CommandError> {
     let id = request.id.as_str();
     if !is_id(id) {
@@ -142,7 +142,7 @@ pub(super) async fn remove(service: Arc<Service>, request: RemoveDevice) -> Resu
     }
     files(&service).check_unmanaged(&DefinitionKind::Device.key(id))?;
     let attached =
-        service.sparkplug.as_ref().map(|_| sparkplug::devices_of(&service.presences, id)).unwrap_or_default();
+        service.sparkplug.as_ref().map(|_| sparkplug::edge_node_devices(&service.presences, id)).unwrap_or_default();
     let born = attached.iter().filter_map(|id| service.sparkplug.as_ref()?.product(id));
     let topics: Vec<String> =
         products(&service, id).into_iter().chain(born).flat_map(|product| product.topics).collect();
@@ -164,7 +164,8 @@ pub(super) async fn remove(service: Arc<Service>, request: RemoveDevice) -> Resu
     Ok(RemovedDevice { id: id.to_owned(), cleared: topics.len() })
 }
 
-/// Follows the removal of a device. Its node may have a newer presence, which would bring it back into the list.
+/// Sent to other nodes after a device is removed. The device's node may have a newer presence row, which would make it
+/// reappear in the list.
 #[derive(Clone, serde::Serialize, serde::Deserialize)]
 struct RemovePresence {
     id: String,
@@ -182,7 +183,7 @@ impl Call for RemovePresence {
     }
 }
 
-/// Lets this node take part in the removals of the other nodes.
+/// Registers the handler for removals started on other nodes.
 pub(crate) fn serve_removals(service: &Arc<Service>) {
     service.host.node().backend().channels().serve_call::<RemovePresence>(service);
 }

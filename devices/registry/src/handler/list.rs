@@ -1,4 +1,4 @@
-//! Commands that read devices.
+//! Commands that query devices.
 
 use std::{cmp::Ordering, ops::Bound, sync::Arc};
 
@@ -10,11 +10,11 @@ use primer_broker::bans::{self, BanKind};
 use primer_devices::{
     claim::matches,
     presence::Presence,
-    registration::{Registration, Stage},
+    registration::{ProvisioningStage, Registration},
 };
 
 use super::{
-    activity::{self, Activity},
+    activity::{self, DeviceActivity},
     unknown,
 };
 use crate::{
@@ -25,55 +25,56 @@ use crate::{
     status::{DeviceCounts, DeviceDetails, DevicePage, DeviceRow, Enrolment, Product},
 };
 
-/// Rows of one device.
+/// A device's decoded rows.
 type Known = (Option<Registration>, Option<Presence>);
 
-/// Rows of one device, not decoded.
+/// A device's raw rows.
 type Rows<'r> = (Option<&'r [u8]>, Option<&'r [u8]>);
 
 impl ListDevices {
-    /// Returns true if a device meets all conditions. Decodes only the rows that a condition needs.
+    /// Returns true if a device matches all filters. Rows are only decoded if a filter needs them.
     fn has(&self, id: &str, (registration, presence): Rows<'_>, unix_ms: u64) -> bool {
         let asks_registration = self.pending == Some(true) || self.group.is_some() || self.tag.is_some();
         let asks_presence = self.online.is_some() || self.seen_within_s.is_some() || self.silent_for_s.is_some();
         self.r#match.as_ref().is_none_or(|pattern| matches(pattern, id))
             && self.registered.is_none_or(|registered| registered == registration.is_some())
-            && (!asks_presence || self.has_presence(presence.and_then(Presence::decode).as_ref(), unix_ms))
-            && (!asks_registration || registration.is_some_and(|row| self.has_registration(&Registration::decode(row))))
+            && (!asks_presence || self.matches_presence(presence.and_then(Presence::decode).as_ref(), unix_ms))
+            && (!asks_registration
+                || registration.is_some_and(|row| self.matches_registration(&Registration::decode(row))))
     }
 
-    fn has_registration(&self, Registration { stage, groups, tags, .. }: &Registration) -> bool {
+    fn matches_registration(&self, Registration { stage, groups, tags, .. }: &Registration) -> bool {
         let has_tag = |tag: &String| match tag.split_once('=') {
             Some((name, value)) => tags.get(name).is_some_and(|known| known == value),
             None => tags.contains_key(tag),
         };
-        (self.pending != Some(true) || *stage == Stage::Pending)
+        (self.pending != Some(true) || *stage == ProvisioningStage::Pending)
             && self.group.as_ref().is_none_or(|group| groups.contains(group))
             && self.tag.as_ref().is_none_or(has_tag)
     }
 
-    fn has_presence(&self, presence: Option<&Presence>, unix_ms: u64) -> bool {
-        let seen = presence.map(|one| if one.is_online { unix_ms } else { one.last_seen_unix_ms });
+    fn matches_presence(&self, presence: Option<&Presence>, unix_ms: u64) -> bool {
+        let seen = presence.map(|row| if row.is_online { unix_ms } else { row.last_seen_unix_ms });
         let ago = |seconds: u64| Some(unix_ms.saturating_sub(seconds.saturating_mul(1_000)));
-        self.online.is_none_or(|online| online == presence.is_some_and(|one| one.is_online))
+        self.online.is_none_or(|online| online == presence.is_some_and(|row| row.is_online))
             && self.seen_within_s.is_none_or(|seconds| seen >= ago(seconds))
             && self.silent_for_s.is_none_or(|seconds| seen <= ago(seconds))
     }
 }
 
-/// Reader of a table, which copies the rows in slices, so that the table is never locked for long.
-struct Cursor<'t> {
+/// Reads a table in batches of copied rows, so that it is never locked for long.
+struct TableCursor<'t> {
     table: &'t KeyedTable,
-    /// Identifiers and rows of the slice, and where each ends. `ends` begins with zeros.
+    /// The batch's identifiers and rows, and the end offsets of each. `ends` starts with a zero entry.
     ids: String,
     rows: Vec<u8>,
     ends: Vec<(usize, usize)>,
-    /// Index in `ends` of the last row that was passed.
+    /// Index into `ends` of the last row consumed.
     passed: usize,
     is_last_slice: bool,
 }
 
-impl<'t> Cursor<'t> {
+impl<'t> TableCursor<'t> {
     fn new(table: &'t KeyedTable, after: &str) -> Self {
         let mut cursor =
             Self { table, ids: String::new(), rows: Vec::new(), ends: Vec::new(), passed: 0, is_last_slice: false };
@@ -114,7 +115,7 @@ pub(super) async fn list(
     request: ListDevices,
     context: CommandContext,
 ) -> Result<DevicePage, CommandError> {
-    /// Bytes of a row in JSON without its texts.
+    /// Size of a row in JSON, excluding its strings.
     const ROW_BYTES: usize = 400;
     let unix_ms = service.host.node().backend().clock().unix_ms();
     let after = request.after.as_deref().unwrap_or_default();
@@ -123,7 +124,7 @@ pub(super) async fn list(
     let mut bytes = 0;
     let peers = peers(&service);
     let [mut registrations, mut presences] =
-        [&service.registry.table, &service.presences.table].map(|table| Cursor::new(table, after));
+        [&service.registry.table, &service.presences.table].map(|table| TableCursor::new(table, after));
     for step in 1_usize.. {
         let (id, rows) = match (registrations.current(), presences.current()) {
             (Some((id, registration)), Some((other, presence))) => match id.cmp(other) {
@@ -147,8 +148,8 @@ pub(super) async fn list(
         [&mut registrations, &mut presences]
             .into_iter()
             .zip(passed)
-            .filter(|one| one.1)
-            .for_each(|one| one.0.advance());
+            .filter(|pair| pair.1)
+            .for_each(|pair| pair.0.advance());
         if step.is_multiple_of(PAGE_MAX) {
             tokio::task::yield_now().await;
         }
@@ -173,12 +174,12 @@ pub(super) async fn details(service: Arc<Service>, request: GetDevice) -> Result
     let id = request.id.as_str();
     let known = (service.registry.get(id), service.presences.get(id));
     let mut products = products(&service, id);
-    let twins = service.twins.as_ref().map(|one| one.names(id)).unwrap_or_default();
+    let twins = service.twins.as_ref().map(|store| store.names(id)).unwrap_or_default();
     if known == (None, None) && products.is_empty() && twins.is_empty() {
         return Err(unknown(id));
     }
     products.truncate(PRODUCTS_MAX);
-    let (Activity { connects, refusals, messages, bytes }, missing) =
+    let (DeviceActivity { connects, refusals, messages, bytes }, missing) =
         activity::of_cluster(&service, id, request.node.as_deref()).await?;
     Ok(DeviceDetails {
         row: row(&service, &peers(&service), id.to_owned(), known),
@@ -221,7 +222,7 @@ fn row(service: &Service, peers: &[Peer], id: String, (registration, presence): 
     }
     if let Some(Registration { stage, secret, user, claim, groups, tags, .. }) = registration {
         row.enrolment = match (stage, &claim) {
-            (Stage::Pending, _) => Enrolment::Pending,
+            (ProvisioningStage::Pending, _) => Enrolment::Pending,
             (_, Some(_)) => Enrolment::Claimed,
             (_, None) => Enrolment::Added,
         };

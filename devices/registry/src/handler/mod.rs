@@ -1,4 +1,4 @@
-//! Handler of the [commands](crate::commands) about devices.
+//! Handlers for the device [commands](crate::commands).
 
 pub(crate) mod activity;
 mod claims;
@@ -26,7 +26,7 @@ use crate::{
     twins::Twins,
 };
 
-/// Longest time for a ban or a claim, in seconds.
+/// Maximum duration of a ban or claim, in seconds.
 const CENTURY_S: u64 = 100 * 366 * 86_400;
 
 pub(crate) fn router(service: Weak<Service>) -> Router<Arc<Service>> {
@@ -52,7 +52,7 @@ pub(crate) fn router(service: Weak<Service>) -> Router<Arc<Service>> {
         .on(alarms)
 }
 
-/// Waits until the changes of the registry are on the disk. Commands that take rights away work without a disk as well.
+/// Waits until the registry's changes are on disk. Commands that revoke access also work without a disk.
 pub(crate) async fn saved(service: &Service) -> Result<(), CommandError> {
     if !service.saver.durable().await {
         return Err(CommandError::not_stored());
@@ -85,7 +85,7 @@ async fn unban(service: Arc<Service>, request: EndBan) -> Result<EndedBan, Comma
     Ok(EndedBan { who })
 }
 
-/// Returns the kind of a ban, and `who` in canonical form.
+/// Returns the ban kind and the canonical form of `who`.
 fn banned(kind: Option<BanKind>, who: &str) -> Result<(BanKind, String), CommandError> {
     let kind = kind.unwrap_or(BanKind::ClientId);
     Ok((kind, kind.canonical(who).map_err(|wanted| format!("`who` must be {wanted}, got {who:?}"))?))
@@ -103,7 +103,7 @@ async fn get_twin(service: Arc<Service>, GetTwin { id, name }: GetTwin) -> Resul
 }
 
 async fn update_twin(service: Arc<Service>, request: UpdateTwin) -> Result<TwinAnswer, CommandError> {
-    // A text is passed on as it is, so that a frontend can leave all errors to the shadow service.
+    // Strings are passed through unchanged, so that a frontend can leave all validation to the shadow service.
     let payload = match request.document {
         Some(Value::String(text)) => text,
         document => document.map(|document| document.to_string()).unwrap_or_default(),
@@ -124,7 +124,7 @@ async fn twin(
 ) -> Result<TwinAnswer, CommandError> {
     let id = ShadowId { thing, name: name.filter(|name| !name.is_empty()) };
     let outcome = twins(service)?.ask(id, operation, payload.as_bytes()).await.ok_or_else(CommandError::stopping)?;
-    Ok(twin_answer(outcome.rejection.as_ref(), &outcome.reply.payload))
+    Ok(twin_response(outcome.rejection.as_ref(), &outcome.reply.payload))
 }
 
 async fn list_twins(service: Arc<Service>, request: ListTwins) -> Result<TwinAnswer, CommandError> {
@@ -133,12 +133,12 @@ async fn list_twins(service: Arc<Service>, request: ListTwins) -> Result<TwinAns
     let unix_ms = service.host.node().backend().clock().common_unix_ms();
     let named = names.iter().map(String::as_str).filter(|name| !name.is_empty());
     Ok(match list_named_shadows(named, request.after.as_deref(), size, unix_ms) {
-        Ok(body) => twin_answer(None, &body),
-        Err(rejection) => twin_answer(Some(&rejection), &rejection.body(None, unix_ms)),
+        Ok(body) => twin_response(None, &body),
+        Err(rejection) => twin_response(Some(&rejection), &rejection.body(None, unix_ms)),
     })
 }
 
-fn twin_answer(rejection: Option<&ShadowRejection>, body: &[u8]) -> TwinAnswer {
+fn twin_response(rejection: Option<&ShadowRejection>, body: &[u8]) -> TwinAnswer {
     TwinAnswer {
         status: rejection.map_or(200, ShadowRejection::status),
         error_type: rejection.map(|rejection| rejection.error_type().to_owned()),
@@ -189,7 +189,7 @@ async fn alarms(service: Arc<Service>, _: ListAlarms) -> Result<Vec<Finding>, Co
     Ok(alarms.chain(full).chain(expiring).collect())
 }
 
-/// Returns the duration of a ban or a claim.
+/// Validates the duration of a ban or claim and converts it to milliseconds.
 fn duration_ms(seconds: Option<u64>, default_s: u64) -> Result<u64, CommandError> {
     Ok(within("seconds", seconds, default_s, 1..=CENTURY_S)? * 1_000)
 }

@@ -1,10 +1,10 @@
-//! Counters of the devices, which only this node and this process have.
+//! Per-device counters, local to this node and this process.
 
 use primer::internal::storage::PackedMap;
 use primer_broker::devices::Totals;
 use primer_core::row::{Reader, Writer};
 
-/// Counters of a device at this node since the start. The totals of a session in progress are subtracted in advance.
+/// A device's counters on this node since startup. An active session's initial totals are subtracted up front.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Counters {
     pub(crate) is_connected: bool,
@@ -35,13 +35,13 @@ impl Counters {
 
 /// Counters by identifier.
 #[derive(Debug, Default)]
-pub(super) struct AllCounters {
+pub(super) struct DeviceCounterTable {
     rows: PackedMap,
-    /// Number of the connected devices.
+    /// Number of connected devices.
     pub(super) connected: usize,
 }
 
-impl AllCounters {
+impl DeviceCounterTable {
     pub(super) fn get(&self, id: &str) -> Counters {
         self.rows.get(id.as_bytes()).and_then(Counters::decode).unwrap_or_default()
     }

@@ -1,7 +1,7 @@
-//! Presence of the devices: rows that all nodes have, and what this node knows about its own connections.
+//! Device presence: rows replicated to all nodes, plus this node's knowledge of its own connections.
 //!
-//! The node of a device's last connection owns the row, and only that node says that the device has left. If the owner
-//! is lost, the living broker with the lowest identifier says so. Lock order: the state, a table, a session.
+//! The node that had a device's most recent connection owns its row, and only the owner marks the device offline. If
+//! the owner is lost, the live broker with the lowest identifier does so instead. Lock order: state, table, session.
 
 mod counters;
 mod outbox;
@@ -22,10 +22,10 @@ use primer::{
     Transaction,
     internal::{
         cluster::{Cluster, Peer},
-        frontend::{KeyedTable, RetainedPage, Saving},
+        frontend::{KeyedTable, PendingSave, RetainedPage},
     },
 };
-use primer_broker::devices::{Departure, DeviceHost, Take, Totals};
+use primer_broker::devices::{Departure, DeviceHost, RetainedVisitor, Totals};
 use primer_core::{
     message::{Message, NEVER_MS, Parts},
     shares::{Shares, TenantId},
@@ -38,49 +38,50 @@ use primer_devices::{
 
 pub(crate) use self::outbox::count_refusal;
 use self::{
-    counters::{AllCounters, Counters},
+    counters::{Counters, DeviceCounterTable},
     outbox::Outbox,
 };
 use crate::{
     limits::{DISPLACED_MS, EVENTS_PER_COMMIT_MAX, share},
     options::RegistryOptions,
     registry::Registry,
-    write_requests::Saver,
+    write_requests::SaveQueue,
 };
 
 const RESTART: &str = "broker_restarted";
 const NODE_LOST: &str = "node_lost";
 
-struct Offline {
+struct OfflineDevice {
     id: String,
     tenant: TenantId,
     last_seen_unix_ms: u64,
 }
 
-/// Suspicion about a row that says "online".
+/// A reason to doubt a row that says "online".
 #[derive(Debug)]
 enum Suspicion {
-    /// The connection at `node` ended at `unix_ms`. The device is offline unless it returns.
+    /// The connection on `node` ended at `unix_ms`. The device is marked offline unless it reconnects.
     Gone { node: u64, unix_ms: u64, reason: Box<str> },
-    /// Another node has taken the row of this connection. The row returns unless the connection ends.
+    /// Another node overwrote this connection's row. The row is restored unless the connection ends.
     Displaced(Box<Presence>),
 }
 
-/// Change of a row by another node: identifier, previous row, new row.
+/// A row change made by another node: identifier, previous row, new row.
 type Foreign = (Box<str>, Option<Presence>, Option<Presence>);
 
 #[derive(Debug)]
 struct State {
-    counters: AllCounters,
-    /// Suspicions with the times at which they are decided.
+    counters: DeviceCounterTable,
+    /// Pending suspicions, each with the deadline at which it is resolved.
     suspicions: HashMap<Box<str>, (u64, Suspicion)>,
     outbox: Outbox,
-    /// Identifier of this node, and those of the reachable nodes in ascending order. 0 and none without a cluster.
+    /// This node's identifier, and those of the reachable nodes in ascending order. Outside a cluster, these are 0 and
+    /// empty.
     node: u64,
     reachable: Vec<u64>,
-    /// Number of rows after the last search for rows to forget.
+    /// Number of rows left after the last eviction scan.
     rows_kept: usize,
-    /// User that had more than its share of the rows in that search.
+    /// The user that had more than its share of the rows in that scan.
     greedy: Option<TenantId>,
 }
 
@@ -93,29 +94,29 @@ impl State {
         self.counters.change(id, |counters| counters.is_connected = false);
     }
 
-    /// Returns true if this node is the owner. Rows from before the cluster have the node 0.
+    /// Returns true if this node owns the row. Rows written before it joined a cluster have node 0.
     const fn owns(&self, presence: &Presence) -> bool {
         presence.link.node == self.node || presence.link.node == 0
     }
 }
 
-/// Presence of all devices.
+/// Tracks the presence of all devices.
 #[derive(Debug)]
-pub(crate) struct Presences {
+pub(crate) struct PresenceTracker {
     host: DeviceHost,
-    saver: Arc<Saver>,
+    saver: Arc<SaveQueue>,
     pub(crate) options: ArcSwap<RegistryOptions>,
     pub(crate) table: KeyedTable,
     state: Mutex<State>,
     foreign: Arc<Mutex<Vec<Foreign>>>,
-    /// Number of the rows that say "online". Changes only while the table is locked.
+    /// Number of rows that say "online". Only modified while the table is locked.
     online: Arc<AtomicUsize>,
-    /// True once anybody has read or could have received a presence message.
+    /// True once any client has read, or could have received, a presence message.
     has_readers: AtomicBool,
 }
 
-impl Presences {
-    pub(crate) fn new(host: &DeviceHost, saver: &Arc<Saver>, options: &RegistryOptions) -> Self {
+impl PresenceTracker {
+    pub(crate) fn new(host: &DeviceHost, saver: &Arc<SaveQueue>, options: &RegistryOptions) -> Self {
         let table = host.node().backend().keyed_table("devices/presence");
         table.skip_saving_deletions(); // each client with a random identifier leaves one
         let (outbox, events) = Outbox::open(host.node());
@@ -154,7 +155,7 @@ impl Presences {
         let options = ArcSwap::from_pointee(options.clone());
         let has_readers = false.into();
         let presences = Self { host, saver, options, table, state, foreign, online, has_readers };
-        presences.doubt_own();
+        presences.suspect_previous_connections();
         presences
     }
 
@@ -162,7 +163,7 @@ impl Presences {
         self.table.get(id, Presence::decode)
     }
 
-    /// Returns the number of devices that are online, at any node.
+    /// Returns the number of devices that are online on any node.
     pub(crate) fn online(&self) -> usize {
         self.online.load(Ordering::Relaxed)
     }
@@ -171,7 +172,7 @@ impl Presences {
         self.state.lock().counters.get(id)
     }
 
-    /// Returns the address and the user of a device that is connected at a reachable node.
+    /// Returns a device's address and user if it is connected to a reachable node.
     pub(crate) fn holder(&self, id: &str) -> Option<(IpAddr, Option<String>)> {
         let state = self.state.lock();
         let presence = self.get(id).filter(|presence| presence.is_online)?;
@@ -217,7 +218,7 @@ impl Presences {
         }
     }
 
-    /// Records the end of a device without a connection of its own, whichever node owns the row.
+    /// Marks a device that has no connection of its own as offline, regardless of which node owns the row.
     pub(crate) fn end(&self, id: &str, reason: &str) {
         let mut state = self.state.lock();
         if let Some(presence) = self.get(id) {
@@ -226,12 +227,12 @@ impl Presences {
         }
     }
 
-    /// Counts a refusal of a known device.
+    /// Counts a rejected connection from a known device.
     pub(crate) fn refuse(&self, id: &str) {
         self.state.lock().counters.change(id, |counters| counters.refusals += 1);
     }
 
-    /// Removes a device, and its retained message.
+    /// Removes a device and its retained message.
     pub(crate) fn remove(&self, id: &str) {
         let mut state = self.state.lock();
         state.counters.remove(id);
@@ -245,10 +246,10 @@ impl Presences {
         filter: &str,
         after: Option<&str>,
         steps: &mut usize,
-        take: &mut Take<'_>,
+        take: &mut RetainedVisitor<'_>,
     ) -> RetainedPage {
         self.has_readers.store(true, Ordering::Relaxed);
-        let only = presence::id_in(filter);
+        let only = presence::parse_device_id(filter);
         let mut last = after.unwrap_or_default().to_owned();
         let start = only.as_deref().map_or(Bound::Excluded(after.unwrap_or_default()), Bound::Included);
         let mut is_paused = false;
@@ -258,8 +259,10 @@ impl Presences {
                 return false;
             }
             let topic = presence::topic(id);
-            let payload =
-                topic::matches(filter, &topic).then(|| Presence::decode(row)).flatten().map(|one| one.payload());
+            let payload = topic::matches(filter, &topic)
+                .then(|| Presence::decode(row))
+                .flatten()
+                .map(|decoded| decoded.payload());
             has_told |= payload.is_some();
             is_paused = *steps == 0 || payload.is_some_and(|payload| !take(message(&topic, &payload)));
             if !is_paused {
@@ -274,7 +277,7 @@ impl Presences {
         if is_paused { RetainedPage::More(last) } else { RetainedPage::End }
     }
 
-    /// Returns true if events wait.
+    /// Returns true if any events are pending.
     pub(crate) fn has_events(&self) -> bool {
         !self.state.lock().outbox.is_empty()
     }
@@ -288,17 +291,17 @@ impl Presences {
         self.state.lock().counters.connected > 0
     }
 
-    /// Records that the node runs, if that can become the time at which a device was last seen.
-    pub(crate) fn note_alive(&self) {
+    /// Records a heartbeat if it might be needed as a device's last-seen time.
+    pub(crate) fn record_heartbeat(&self) {
         let state = self.state.lock();
         if state.counters.connected > 0 || !state.suspicions.is_empty() {
-            state.outbox.note_alive(self.unix_ms());
+            state.outbox.record_heartbeat(self.unix_ms());
         }
     }
 
-    /// Adds durable events to a commit, and changed rows to its `saving`, if it has one. Returns the argument for
-    /// [`stored`](Self::stored), and false if rows are left.
-    pub(crate) fn fill(&self, step: &mut Transaction, saving: Option<&mut Saving>) -> (u64, bool) {
+    /// Adds durable events to a commit, and changed rows to `saving` if provided. Returns the argument for
+    /// [`stored`](Self::stored), and false if rows remain to be saved.
+    pub(crate) fn fill(&self, step: &mut Transaction, saving: Option<&mut PendingSave>) -> (u64, bool) {
         let node = self.host.node();
         let mut state = self.state.lock();
         let outbox = &mut state.outbox;
@@ -319,7 +322,7 @@ impl Presences {
         result
     }
 
-    /// Records that the commit of [`fill`](Self::fill) has ended. Events are published also after a failure.
+    /// Records that the commit prepared by [`fill`](Self::fill) has finished. Events are published even if it failed.
     pub(crate) fn stored(&self, events: u64) {
         self.state.lock().outbox.durable = events;
     }
@@ -331,7 +334,8 @@ impl Presences {
         });
     }
 
-    /// Changes a row. `change` returns `None` to leave the row as it is, and true if the change is an event.
+    /// Updates a row. `change` returns `None` to leave it unchanged, or `Some(true)` if the change should emit an
+    /// event.
     fn change(&self, state: &mut State, id: &str, change: impl FnOnce(&mut Option<Presence>) -> Option<bool>) {
         let mut event = None;
         self.table.update(id, |row| {
@@ -343,7 +347,7 @@ impl Presences {
             event = is_event.then(|| row.clone());
             Some(row)
         });
-        // A subscriber that comes after this check finds the row.
+        // A client that subscribes after this check will see the row.
         let has_audience =
             || self.host.node().find_queue(outbox::QUEUE).is_some() || self.host.has_audience(&presence::topic(id));
         if let Some(row) = event.filter(|_| has_audience()) {
@@ -358,10 +362,10 @@ impl Presences {
     }
 }
 
-/// Work on presence that no connection causes: devices that do not return, rows of other nodes, rows to forget.
-impl Presences {
-    /// Awaits the return of the devices that were connected to the last process.
-    fn doubt_own(&self) {
+/// Background maintenance: devices that fail to reconnect, rows changed by other nodes, and eviction.
+impl PresenceTracker {
+    /// Starts the grace period for devices that were connected to the previous process.
+    fn suspect_previous_connections(&self) {
         let mut state = self.state.lock();
         let unix_ms = state.outbox.alive_unix_ms();
         self.for_each_online(|id, presence| {
@@ -384,10 +388,11 @@ impl Presences {
         state.suspicions.insert(id.into(), (self.host.node().backend().clock().now_ms() + wait_ms, suspicion));
     }
 
-    /// Awaits the return of the devices of nodes that have fallen silent.
-    pub(crate) fn follow_nodes(&self) {
+    /// Starts the grace period for devices on nodes that have stopped responding.
+    pub(crate) fn handle_node_changes(&self) {
         let Some(cluster) = self.host.node().cluster() else { return };
-        let mut reachable: Vec<u64> = cluster.peers().into_iter().filter(Peer::is_steady).map(|one| one.id.0).collect();
+        let mut reachable: Vec<u64> =
+            cluster.peers().into_iter().filter(Peer::is_steady).map(|peer| peer.id.0).collect();
         reachable.sort_unstable();
         let mut guard = self.state.lock();
         let state = &mut *guard;
@@ -415,20 +420,20 @@ impl Presences {
         }
     }
 
-    /// Answers the changes that other nodes have made to rows.
-    pub(crate) fn follow_rows(&self) {
+    /// Handles row changes made by other nodes.
+    pub(crate) fn handle_remote_changes(&self) {
         let changes = std::mem::take(&mut *self.foreign.lock());
         for (id, before, after) in changes {
             let mut state = self.state.lock();
             match before.filter(|before| state.owns(before)) {
-                Some(own) => self.defend(&mut state, &id, own),
+                Some(own) => self.handle_overwritten_row(&mut state, &id, own),
                 None if after.as_ref().is_some_and(|after| !after.is_online) => self.take_back(&mut state, &id),
                 None => {}
             }
             if state.is_connected(&id) || state.suspicions.contains_key(&id) {
                 continue;
             }
-            // A row of this node comes back after the loss of a disk. Any node can pass on the row of a lost node.
+            // This node's own row can come back after it loses its disk, and any node can relay a lost node's row.
             let reason = match after.as_ref().map(|after| (after.is_online, after.link.node)) {
                 Some((true, node)) if node == state.node => Some((node, RESTART)),
                 Some((true, node @ 1..)) if !state.reachable.contains(&node) => Some((node, NODE_LOST)),
@@ -442,13 +447,13 @@ impl Presences {
         }
     }
 
-    /// Answers the replacement of a row that this node has owned.
+    /// Handles another node overwriting a row that this node owned.
     ///
-    /// The last writer has won the row, but only this node knows if its connection is still there. A row that says
-    /// "offline" is taken back at once. A row that says "online" elsewhere is probably a takeover, which will end the
-    /// connection here, so the row is taken back only if the connection outlasts `DISPLACED_MS`.
-    fn defend(&self, state: &mut State, id: &str, own: Presence) {
-        // The other node did not know the last changes. Subscribers know them, so the number must not go back.
+    /// The last writer wins the row, but only this node knows whether its own connection is still open. A row that says
+    /// "offline" is reclaimed immediately. A row that says "online" elsewhere is probably a takeover, which will close
+    /// the local connection, so it is only reclaimed if the connection outlasts `DISPLACED_MS`.
+    fn handle_overwritten_row(&self, state: &mut State, id: &str, own: Presence) {
+        // The other node missed the latest changes. Subscribers have seen them, so the number must not decrease.
         self.change(state, id, |row| {
             row.as_mut().filter(|row| row.number < own.number).map(|row| *row = own.clone()).map(|()| false)
         });
@@ -467,7 +472,7 @@ impl Presences {
         }
     }
 
-    /// Makes a row say that the device is online at this node, if its displaced connection is still there.
+    /// Marks the device as online on this node again if its displaced connection is still open.
     fn take_back(&self, state: &mut State, id: &str) {
         let Some((_, Suspicion::Displaced(own))) = state.suspicions.get(id) else { return };
         let own = own.clone();
@@ -479,8 +484,8 @@ impl Presences {
         }
     }
 
-    /// Decides suspicions whose time has come, as many as a few commits take. Returns false if more are due.
-    pub(crate) fn decide_suspicions(&self) -> bool {
+    /// Resolves the suspicions that are due, up to a few commits' worth. Returns false if more are due.
+    pub(crate) fn resolve_suspicions(&self) -> bool {
         const SUSPICIONS_MAX: usize = 4 * EVENTS_PER_COMMIT_MAX;
         let membership = self.host.node().cluster().map(Cluster::membership).unwrap_or_default();
         let mut state = self.state.lock();
@@ -491,10 +496,11 @@ impl Presences {
         for id in &due {
             self.take_back(&mut state, id);
             let Some((_, Suspicion::Gone { node, unix_ms, reason })) = state.suspicions.remove(id) else { continue };
-            // The owner decides, and for a lost owner the lowest living broker, so that nodes with equal views write
-            // one event. In a partition that node can be wrong. The owner then takes the row back when it hears of the
-            // change.
-            let deputy = membership.living_brokers(now_ms).map(|broker| broker.0).filter(|one| *one != node).min();
+            // The owner decides or, if it is lost, the live broker with the lowest ID, so nodes with the same view emit
+            // only one event. During a partition that broker can be wrong, and the owner then reclaims the row when it
+            // learns of the change.
+            let deputy =
+                membership.live_brokers(now_ms).map(|broker| broker.0).filter(|broker_id| *broker_id != node).min();
             if node == 0 || node == state.node || deputy == Some(state.node) {
                 self.go_offline(&mut state, id, node, unix_ms, &reason);
             } else if self.get(id).is_some_and(|row| row.is_online && row.link.node == node) {
@@ -507,29 +513,29 @@ impl Presences {
         due.len() < SUSPICIONS_MAX
     }
 
-    /// Returns true if the rows have their share of the memory or the disk.
+    /// Returns true if the rows exceed their share of the memory or disk limit.
     fn is_full(&self) -> bool {
         self.table.bytes() > share(&self.host.options(), 8)
     }
 
-    /// Returns true if a client may add a row that no connection stands for. While one user has most of the rows, a
-    /// full table still takes those of the others.
-    pub(crate) fn has_room_for(&self, link: &Link) -> bool {
+    /// Returns true if a client may add a row that is not backed by a connection. While one user has most of the rows,
+    /// a full table still accepts rows from other users.
+    pub(crate) fn has_capacity_for(&self, link: &Link) -> bool {
         !self.is_full() || self.state.lock().greedy.is_some_and(|greedy| greedy != tenant_of(link))
     }
 
-    /// Forgets the unregistered devices that have been offline for the longest time, if there are too many.
+    /// Evicts the unregistered devices that have been offline longest, if there are too many.
     pub(crate) fn forget(&self, registry: &Registry) {
         let rows = self.table.len();
         let remembered = self.options.load().remembered_max;
         let mut state = self.state.lock();
         state.rows_kept = state.rows_kept.min(rows);
-        // A search visits all rows, so the next one waits until there are a twentieth more.
+        // A scan visits every row, so wait until the table has grown by 5% before the next one.
         if rows <= remembered && !self.is_full() || rows <= state.rows_kept + state.rows_kept / 20 {
             return;
         }
         drop(state);
-        let offline = self.in_order_of_forgetting(registry);
+        let offline = self.eviction_order(registry);
         let excess = offline.len().saturating_sub(remembered);
         let row_bytes = self.table.bytes() / (rows + self.table.deletions());
         let over_share = rows.saturating_sub(share(&self.host.options(), 8) / row_bytes.max(1) / 10 * 9);
@@ -543,30 +549,34 @@ impl Presences {
         self.state.lock().rows_kept = self.table.len();
     }
 
-    /// Returns the unregistered devices that are offline, those first that have been so for the longest time. A user
-    /// with more than four fifths of them comes before the others. Notes who has that much of the whole table.
-    fn in_order_of_forgetting(&self, registry: &Registry) -> Vec<String> {
+    /// Returns the offline unregistered devices, longest offline first. If one user has more than four fifths of them,
+    /// that user's devices come first. Also records which user has that share of the whole table.
+    fn eviction_order(&self, registry: &Registry) -> Vec<String> {
         let mut offline = Vec::new();
         let mut of_table = Shares::new();
         self.table.for_each(|id, row| {
             let Presence { link, is_online, last_seen_unix_ms, .. } = Presence::decode(row).unwrap_or_default();
             let tenant = tenant_of(&link);
             of_table.add(tenant, 1);
-            offline.extend((!is_online).then(|| Offline { id: id.to_owned(), tenant, last_seen_unix_ms }));
+            offline.extend((!is_online).then(|| OfflineDevice { id: id.to_owned(), tenant, last_seen_unix_ms }));
         });
         let greedy_in_table = of_table.greedy(self.table.len() as u64).map(|(tenant, _)| tenant);
         self.state.lock().greedy = greedy_in_table;
-        offline.retain(|one| registry.get(&one.id).is_none());
+        offline.retain(|device| registry.get(&device.id).is_none());
         let mut of_offline = Shares::new();
-        offline.iter().for_each(|one| of_offline.add(one.tenant, 1));
+        offline.iter().for_each(|device| of_offline.add(device.tenant, 1));
         let greedy = of_offline.greedy(offline.len() as u64).map(|(tenant, _)| tenant);
-        offline.sort_by_cached_key(|one| (Some(one.tenant) != greedy, one.last_seen_unix_ms, one.id.clone()));
-        offline.into_iter().map(|one| one.id).collect()
+        offline
+            .sort_by_cached_key(|device| (Some(device.tenant) != greedy, device.last_seen_unix_ms, device.id.clone()));
+        offline.into_iter().map(|device| device.id).collect()
     }
 
     fn for_each_online(&self, mut visit: impl FnMut(&str, Presence)) {
         self.table.for_each(|id, row| {
-            Presence::decode(row).filter(|presence| presence.is_online).into_iter().for_each(|one| visit(id, one));
+            Presence::decode(row)
+                .filter(|presence| presence.is_online)
+                .into_iter()
+                .for_each(|decoded| visit(id, decoded));
         });
     }
 }

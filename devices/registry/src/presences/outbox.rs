@@ -1,8 +1,8 @@
-//! Presence events between their change and their publish.
+//! Holds presence events until they are published.
 //!
-//! An event takes two commits. The first stores the event, so that no crash can give its number to another change. The
-//! second publishes the event, stores the row of the device, and removes the event. A start publishes the events that
-//! it finds.
+//! Each event needs two commits. The first stores the event, so that a crash cannot cause its number to be reused for
+//! another change. The second publishes the event, stores the device's row and removes the event. Any events found at
+//! startup are published.
 //!
 //! ```text
 //! table "devices/events", of one node
@@ -22,25 +22,25 @@ use primer_devices::presence::{self, Presence};
 
 use crate::limits::{EVENTS_MAX, EVENTS_PER_COMMIT_MAX};
 
-/// Queue that gets all events, if it exists.
+/// The queue that receives all events, if it exists.
 pub(super) const QUEUE: &str = "presence";
 const ALIVE: &str = "~alive";
 
-/// Change of a device's presence; `None` if the device was removed.
+/// A device's identifier and new presence, which is `None` if the device was removed.
 pub(super) type Event = (String, Option<Presence>);
 
-/// Events in the order of their changes.
+/// Pending events, in the order they occurred.
 #[derive(Debug)]
 pub(super) struct Outbox {
     pub(super) table: KeyedTable,
-    /// Numbers of the oldest event, of the first event that is not durable, and of the next event.
+    /// Sequence numbers of the oldest event, the first non-durable event, and the next event.
     first: u64,
     pub(super) durable: u64,
     pub(super) next: u64,
 }
 
 impl Outbox {
-    /// Opens the outbox, and returns the events of the last process.
+    /// Opens the outbox and returns the events left by the previous process.
     pub(super) fn open(node: &Node) -> (Self, Vec<Event>) {
         let table = node.backend().keyed_table("devices/events");
         let mut numbers = Vec::new();
@@ -69,10 +69,10 @@ impl Outbox {
         }
     }
 
-    /// Removes durable events for one commit. Removes none while the same commit could not store all later events: the
-    /// rows of the devices would be ahead of the stored events.
+    /// Removes one commit's worth of durable events. Removes none if that commit could not also store all later events,
+    /// since the device rows would then be ahead of the stored events.
     pub(super) fn pop(&mut self, node: &Node) -> Vec<Event> {
-        /// Bytes of a draft for each published event, of which eight stored events take half.
+        /// Draft bytes budgeted per published event. Half of this covers eight stored events.
         const EVENT_BYTES: usize = 3_000;
         let room = node.backend().storage().map_or(usize::MAX, |storage| storage.store().draft_bytes_max());
         let count = (room / EVENT_BYTES).clamp(1, EVENTS_PER_COMMIT_MAX) as u64;
@@ -85,17 +85,17 @@ impl Outbox {
         (std::mem::replace(&mut self.first, end)..end).filter_map(take).collect()
     }
 
-    /// Returns the last time at which the node is known to have run.
+    /// Returns the last time the node is known to have been running.
     pub(super) fn alive_unix_ms(&self) -> u64 {
         self.table.get(ALIVE, |row| Some(u64::from_le_bytes(*row.first_chunk()?))).unwrap_or(0)
     }
 
-    pub(super) fn note_alive(&self, unix_ms: u64) {
+    pub(super) fn record_heartbeat(&self, unix_ms: u64) {
         self.table.set(ALIVE, Some(unix_ms.to_le_bytes().into()));
     }
 }
 
-/// Publishes an event with the commit of `step`.
+/// Publishes an event as part of the transaction `step`.
 pub(super) fn publish(node: &Node, step: &mut Transaction, (id, presence): &Event) {
     let topic = presence::topic(id);
     let is_bound = node.backend().queues_of(&topic).is_ok_and(|all| all.iter().any(|queue| queue.name() == QUEUE));
@@ -105,7 +105,7 @@ pub(super) fn publish(node: &Node, step: &mut Transaction, (id, presence): &Even
     results.filter_map(Result::err).for_each(|error| count_refusal(node, &error));
 }
 
-/// Counts a message of the registry that a queue has refused. Nobody repeats such a message.
+/// Counts a registry message that a queue rejected. Such messages are not retried.
 pub(crate) fn count_refusal(node: &Node, error: &PublishError) {
     tracing::debug!(%error, "failed to publish device registry message; dropping it");
     let reason = if let PublishError::Refused { why, .. } = error { reason_of(*why) } else { Reason::InvalidTopic };
@@ -127,7 +127,7 @@ mod tests {
 
     #[tokio::test]
     #[ignore = "slow"]
-    async fn a_full_outbox_counts_further_events_and_keeps_the_earlier_ones() {
+    async fn full_outbox_drops_and_counts_new_events() {
         let node = Node::builder().start().await.expect("a node");
         let (mut outbox, _) = Outbox::open(&node);
         (0..EVENTS_MAX + 2).for_each(|number| outbox.push(&node, &number.to_string(), None));

@@ -1,4 +1,4 @@
-//! Arguments of `primer bridge create` and `update`, and the conversion into the keys of a definition.
+//! Arguments for `primer bridge create` and `update`, and their conversion to definition keys.
 
 use std::{
     fs,
@@ -74,21 +74,22 @@ pub(crate) struct Define {
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
     #[command(flatten)]
-    settings: Texts,
+    settings: RawSettings,
     #[command(flatten)]
     pub(super) target: Target,
 }
 
 /// Names and texts of the given settings. They are checked later, because an error of clap would show a secret.
 #[derive(Debug)]
-struct Texts(Vec<(&'static str, String)>);
+struct RawSettings(Vec<(&'static str, String)>);
 
-impl Args for Texts {
+impl Args for RawSettings {
     fn augment_args(command: Command) -> Command {
         let option = |Setting { name, help, default }| {
-            let option = Arg::new(option_of(name)).long(option_of(name)).help(help).help_heading("Settings");
+            let option =
+                Arg::new(option_name_for(name)).long(option_name_for(name)).help(help).help_heading("Settings");
             match default {
-                // Without the sign, a switch would take a URL behind it for its value.
+                // Without requiring `=`, a boolean flag would consume a following URL as its value.
                 Value::Bool(_) => {
                     option.value_name("BOOL").num_args(0..=1).require_equals(true).default_missing_value("true")
                 }
@@ -103,9 +104,9 @@ impl Args for Texts {
     }
 }
 
-impl FromArgMatches for Texts {
+impl FromArgMatches for RawSettings {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let given = |Setting { name, .. }| Some((name, matches.get_one::<String>(&option_of(name))?.clone()));
+        let given = |Setting { name, .. }| Some((name, matches.get_one::<String>(&option_name_for(name))?.clone()));
         Ok(Self(settings().filter_map(given).collect()))
     }
 
@@ -120,7 +121,7 @@ impl Define {
     pub(super) fn keys(&self) -> anyhow::Result<Map<String, Value>> {
         let mut given = Map::new();
         for (key, text) in &self.settings.0 {
-            let value = value_of(key, text).with_context(|| format!("--{}", option_of(key)))?;
+            let value = parse_setting(key, text).with_context(|| format!("--{}", option_name_for(key)))?;
             given.insert((*key).to_owned(), value);
         }
         let addresses = Vec::from_iter(self.urls.iter().chain(&self.address));
@@ -133,7 +134,7 @@ impl Define {
         }
         self.resolve_files(&mut given, Path::new(""))?;
         let Some(file) = &self.file else { return Ok(given) };
-        let mut keys = keys_of_file(file, &self.name).with_context(|| file.display())?;
+        let mut keys = read_definition_file(file, &self.name).with_context(|| file.display())?;
         self.resolve_files(&mut keys, file.parent().unwrap_or(Path::new("")))?;
         keys.extend(given);
         Ok(keys)
@@ -159,7 +160,7 @@ fn settings() -> impl Iterator<Item = Setting> {
 }
 
 /// Returns the option of a setting, without its dashes.
-fn option_of(key: &str) -> String {
+fn option_name_for(key: &str) -> String {
     let prefix = if OF_REMOTE.contains(&key) { "remote-" } else { "" };
     format!("{prefix}{}", key.replace('_', "-"))
 }
@@ -168,7 +169,7 @@ fn check_url(text: &str) -> anyhow::Result<()> {
     match text.split_once('=').filter(|(key, _)| !key.contains("://")) {
         Some((key, _)) => bail!(
             Diagnostic::new(format!("expected a URL, got the setting {key:?}"))
-                .with_hint(format!("pass settings as options: `--{} VALUE`", option_of(key)))
+                .with_hint(format!("pass settings as options: `--{} VALUE`", option_name_for(key)))
         ),
         None if text.contains("://") => Ok(()),
         None => bail!("address must be a URL, such as mqtt://HOST"),
@@ -190,9 +191,9 @@ fn mappings(text: &str) -> Result<Vec<Value>, toml::de::Error> {
 }
 
 /// Reads the value of a key: as text if the key takes text, and as TOML otherwise.
-fn value_of(key: &str, text: &str) -> Result<Value, Diagnostic> {
+fn parse_setting(key: &str, text: &str) -> Result<Value, Diagnostic> {
     let as_text = check_key(key, &text.into());
-    // As for a queue. But a user or a table may be called `default`.
+    // Same as for queues, except that a user or table may actually be named `default`.
     let means_default = text == "default" && key != "username" && key != "table";
     let lifts_limit = text == "unlimited" && matches!(key, "max_messages" | "max_bytes");
     if text.is_empty() || means_default || lifts_limit {
@@ -205,7 +206,7 @@ fn value_of(key: &str, text: &str) -> Result<Value, Diagnostic> {
     }
 }
 
-fn keys_of_file(file: &Path, name: &str) -> Result<Map<String, Value>, Diagnostic> {
+fn read_definition_file(file: &Path, name: &str) -> Result<Map<String, Value>, Diagnostic> {
     let text = if file == "-" { std::io::read_to_string(std::io::stdin()) } else { fs::read_to_string(file) };
     let text = text.context("failed to read file")?;
     let mut all: Value = if text.trim_start().starts_with('{') {
@@ -228,14 +229,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mappings_are_filters_or_toml() {
+    fn mappings_parse_from_filter_or_toml() {
         for text in ["a/#=b/#", r#"{to="b/#",topic="a/#"}"#, r#"[{ topic = "a/#", to = "b/#" }]"#] {
             assert_eq!(mappings(text).unwrap(), [json!({"topic": "a/#", "to": "b/#"})], "{text}");
         }
     }
 
     #[test]
-    fn a_value_gets_the_type_of_its_key() {
+    fn option_value_is_parsed_as_key_type() {
         for (key, text, value) in [
             ("password", "1234", json!("1234")),
             ("tls_version", "1.3", json!("1.3")),
@@ -248,8 +249,8 @@ mod tests {
             ("username", "default", json!("default")),
             ("lazy", "{ messages = 5 }", json!({"messages": 5})),
         ] {
-            assert_eq!(value_of(key, text), Ok(value), "{key}={text}");
+            assert_eq!(parse_setting(key, text), Ok(value), "{key}={text}");
         }
-        assert!(value_of("timestamp", "yes").unwrap_err().message.contains("true or false"));
+        assert!(parse_setting("timestamp", "yes").unwrap_err().message.contains("true or false"));
     }
 }

@@ -1,5 +1,5 @@
-//! Check of the files of configured bridges, for `primer config check`. A broker starts without these files, because a
-//! bridge reads its files at each connect.
+//! Checks the files used by configured bridges, for `primer config check`. A broker can start without them, because a
+//! bridge reads its files each time it connects.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use primer_config::{Problem, Settings};
 use primer_diagnostic::Diagnostic;
 use primer_dial::{Server, Tls};
 
-/// Options of `primer pub` in the errors of TLS, with the keys of a bridge.
+/// The `primer pub` options that appear in TLS errors, and the corresponding bridge keys.
 const KEYS: [(&str, &str); 5] = [
     ("--cafile", "cafile"),
     ("--capath", "capath"),
@@ -17,7 +17,7 @@ const KEYS: [(&str, &str); 5] = [
     ("--key", "keyfile"),
 ];
 
-/// Returns a line for each fault. Disabled bridges are left out.
+/// Returns one line per error. Disabled bridges are skipped.
 pub(crate) fn faults(settings: &Settings) -> Vec<String> {
     let mut faults = Vec::new();
     for (name, definition) in settings.bridges.iter().filter(|(_, definition)| definition.enabled) {
@@ -28,7 +28,7 @@ pub(crate) fn faults(settings: &Settings) -> Vec<String> {
             });
             Some(("password_file", Diagnostic::new(format!("failed to read {}: {}", file.display(), read.err()?))))
         });
-        for (key, says) in password.into_iter().chain(fault_of_tls(definition)) {
+        for (key, says) in password.into_iter().chain(find_tls_error(definition)) {
             let origin = settings.effective.bridge_origin(name, key);
             let key = format!("bridges.{name}.{key}");
             faults.push(Problem::new(origin, key, says).to_string());
@@ -37,8 +37,8 @@ pub(crate) fn faults(settings: &Settings) -> Vec<String> {
     faults
 }
 
-/// Reads the certificates, the key and the ciphers. Returns the first fault with its key.
-fn fault_of_tls(definition: &BridgeDefinition) -> Option<(&'static str, Diagnostic)> {
+/// Loads the certificates, private key and ciphers. Returns the first error and the setting that it belongs to.
+fn find_tls_error(definition: &BridgeDefinition) -> Option<(&'static str, Diagnostic)> {
     let BridgeDefinition { cafile, capath, certfile, keyfile, ciphers, .. } = definition.clone();
     let is_off = cafile.is_none() && capath.is_none() && certfile.is_none() && ciphers.is_none();
     let os_certs = definition.tls_use_os_certs || cafile.is_none() && capath.is_none();

@@ -1,4 +1,4 @@
-//! `primer bridge`: commands about the bridges of a running broker. The broker does the work.
+//! `primer bridge`: manage a running broker's bridges. The broker does the actual work.
 
 mod define;
 pub(crate) mod files;
@@ -99,7 +99,7 @@ pub(crate) fn run(command: BridgeCommand) -> anyhow::Result<ExitCode> {
     match command {
         BridgeCommand::Ls(Ls { check, node, target }) => {
             let list = control::call(&target, &ListBridges { node })?;
-            is_in_trouble = check && list.bridges.iter().any(has_trouble);
+            is_in_trouble = check && list.bridges.iter().any(is_unhealthy);
             control::print(&target, &list, |list| {
                 format!("{}{}", show::list(&list.bridges), missing_nodes(&list.missing))
             })
@@ -107,7 +107,7 @@ pub(crate) fn run(command: BridgeCommand) -> anyhow::Result<ExitCode> {
         BridgeCommand::Show(Show { check, node, bridge: Named { name, target } }) => {
             let bridge = control::call(&target, &GetBridge { name, node })?;
             let definition = control::read(bridge.definition.clone().into())?;
-            is_in_trouble = check && has_trouble(&bridge.status);
+            is_in_trouble = check && is_unhealthy(&bridge.status);
             control::print(&target, &bridge, |bridge| {
                 format!("{}{}", show::bridge(&bridge.status, &definition), missing_nodes(&bridge.missing))
             })
@@ -188,7 +188,7 @@ fn removed(bridge: &BridgeDetails) -> String {
     format!("deleted{}", staying.collect::<String>())
 }
 
-fn has_trouble(status: &BridgeStatus) -> bool {
+fn is_unhealthy(status: &BridgeStatus) -> bool {
     let rests = matches!(status.state, Phase::Idle | Phase::Paused | Phase::Disabled);
     let works = status.state == Phase::Connected || status.state == Phase::Standby && status.is_connected;
     let has_dead_letters = status.lanes.iter().any(|lane| lane.dead_letters > 0);

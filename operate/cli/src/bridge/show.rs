@@ -1,4 +1,4 @@
-//! Bridges as text for people.
+//! Human-readable output for bridges.
 
 use std::{collections::BTreeMap, fmt::Write};
 
@@ -15,7 +15,7 @@ use crate::{
     units::{bytes, count, span},
 };
 
-/// Returns a table of the bridges, and a line for each error and problem.
+/// Returns a table of the bridges, followed by a line for each error and problem.
 pub(crate) fn list(all: &[BridgeStatus]) -> String {
     if all.is_empty() {
         return "no bridges; create one with `primer bridge create NAME URL --out FILTER`\n".to_owned();
@@ -52,7 +52,7 @@ pub(crate) fn list(all: &[BridgeStatus]) -> String {
     format!("{}{}{notes}", table.print(None), if notes.is_empty() { "" } else { "\n" })
 }
 
-/// Returns the state, the figures, the lanes and the definition of a bridge.
+/// Formats a bridge's state, statistics, lanes and definition.
 pub(super) fn bridge(status: &BridgeStatus, definition: &BridgeDefinition) -> String {
     let BridgeStatus { window, in_flight, in_rate, out_rate, counters, .. } = status;
     let source = if status.is_configured { "defined in the configuration file" } else { "created by command" };
@@ -80,13 +80,15 @@ pub(super) fn bridge(status: &BridgeStatus, definition: &BridgeDefinition) -> St
     ];
     let problems = status.problems.iter().map(|text| ("problem", text.clone()));
     let mut text = String::new();
-    for (name, value) in lines.into_iter().chain(counted(counters)).chain(problems).filter(|line| !line.1.is_empty()) {
+    for (name, value) in
+        lines.into_iter().chain(counter_lines(counters)).chain(problems).filter(|line| !line.1.is_empty())
+    {
         let _ = writeln!(text, "{name:<14}{}", plain(&value));
     }
     format!("{text}\n{}\n{}", lanes(&status.lanes), primer_config::bridges::to_toml(&status.name, definition))
 }
 
-/// Returns the steps of a trial connection, below their addresses.
+/// Formats the steps of a connection test, grouped by address.
 pub(super) fn steps(steps: &[TrialStep]) -> String {
     let mut text = String::new();
     let mut last = None;
@@ -107,8 +109,8 @@ fn state(status: &BridgeStatus) -> String {
     }
 }
 
-/// Returns the counters as lines with names. Rare counters are left out at 0.
-fn counted(counters: &BridgeCounters) -> [(&'static str, String); 7] {
+/// Formats the counters as labeled lines. Rare counters are omitted when they are 0.
+fn counter_lines(counters: &BridgeCounters) -> [(&'static str, String); 7] {
     let BridgeCounters {
         sent,
         acknowledged,

@@ -1,5 +1,5 @@
-//! Checks of the files named by a configuration. The files are read as the broker reads them, so a configuration that
-//! passes `primer config check` can be served.
+//! Checks the files that a configuration refers to. They are read the same way the broker reads them, so a
+//! configuration that passes `primer config check` can be served.
 
 mod snapshot;
 
@@ -25,7 +25,7 @@ use rustix::fs::{Access, access};
 pub(crate) use self::snapshot::{normalize, relative_to, snapshot};
 use crate::{bridge, report, serve};
 
-/// Returns all faults, each as a line.
+/// Returns one line per error.
 pub(crate) fn faults(settings: &Settings) -> Vec<String> {
     let describe = |error| with_inline_hint(&report::diagnose(&error));
     let mut faults = Vec::new();
@@ -36,7 +36,7 @@ pub(crate) fn faults(settings: &Settings) -> Vec<String> {
             faults.push(with_inline_hint(&Diagnostic::from(error).context(format!("listener {:?}", listener.name))));
         }
     }
-    if let Err(error) = serve::guard(&settings.access, &primer_login::HookMemory::default()) {
+    if let Err(error) = serve::guard(&settings.access, &primer_login::LoginCache::default()) {
         faults.push(describe(error));
     }
     faults.extend(serve::authority(settings).err().map(describe));
@@ -50,7 +50,7 @@ pub(crate) fn faults(settings: &Settings) -> Vec<String> {
     #[cfg(feature = "rules")]
     faults.extend(script_errors(settings));
     let data = settings.broker.data.as_ref();
-    faults.extend(data.and_then(|data| fault_of_directory(&data.directory)));
+    faults.extend(data.and_then(|data| data_directory_error(&data.directory)));
     faults
 }
 
@@ -62,9 +62,9 @@ fn script_errors(settings: &Settings) -> Option<String> {
     primer_mapping::Ruleset::load(&primer_mapping::Host::new(), &Vec::from_iter(scripts)).err().map(|it| it.to_string())
 }
 
-/// Returns a line for each listener whose address the machine does not have now. The broker serves the address as soon
-/// as the machine has it.
-pub(crate) fn absent_addresses(settings: &Settings) -> Vec<String> {
+/// Returns a line for each listener whose address is not currently assigned to this machine. The broker starts
+/// listening as soon as it is.
+pub(crate) fn unassigned_address_warnings(settings: &Settings) -> Vec<String> {
     let is_absent = |address: &SocketAddr| {
         let tried = TcpListener::bind((address.ip(), 0)); // port 0: the broker may be running
         tried.is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
@@ -80,14 +80,14 @@ pub(crate) fn absent_addresses(settings: &Settings) -> Vec<String> {
     absent.collect()
 }
 
-/// Returns the reason why the directory cannot store messages.
-fn fault_of_directory(directory: &Path) -> Option<String> {
+/// Returns an error message if the directory cannot be used to store messages.
+fn data_directory_error(directory: &Path) -> Option<String> {
     let shown = directory.display();
     match fs::metadata(directory) {
         Ok(there) if !there.is_dir() => return Some(format!("data directory {shown} is not a directory")),
         Ok(_) => {}
         Err(_) => {
-            // The broker creates the directory at the start, within the existing part of its path.
+            // The broker creates the directory at startup, under its nearest existing ancestor.
             let above = directory.ancestors().skip(1).find(|above| above.as_os_str().is_empty() || above.exists());
             let above = above.filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."));
             let may = above.is_dir() && access(above, Access::WRITE_OK | Access::EXEC_OK).is_ok();

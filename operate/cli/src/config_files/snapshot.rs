@@ -14,7 +14,7 @@ use primer_dump::{Configuration, SavedFile};
 
 use crate::{config, machine::ThisMachine, units};
 
-/// Limit for all files together. They are held in memory, and written as one line of the backup.
+/// Limit on the total size of the files, which are held in memory and written as a single line of the backup.
 const FILES_BYTES_MAX: u64 = 16 << 20;
 
 /// Extensions of the files that the broker reads from the rules directory: scripts, lookup tables and descriptors.
@@ -22,9 +22,9 @@ const RULE_EXTENSIONS: [&str; 5] = ["rhai", "csv", "json", "desc", "binpb"];
 
 /// Records the paths that loading a configuration accesses, so that new settings are backed up automatically.
 #[derive(Default)]
-struct Recorder(RefCell<BTreeSet<PathBuf>>);
+struct PathRecorder(RefCell<BTreeSet<PathBuf>>);
 
-impl Machine for Recorder {
+impl Machine for PathRecorder {
     fn read(&self, file: &Path) -> io::Result<String> {
         self.0.borrow_mut().insert(file.to_owned());
         ThisMachine.read(file)
@@ -58,7 +58,7 @@ impl Machine for Recorder {
 
 /// Reads the configuration that a broker with these flags would start with.
 pub(crate) fn snapshot(flags: &Flags) -> anyhow::Result<Configuration> {
-    let recorder = Recorder::default();
+    let recorder = PathRecorder::default();
     let settings = config::load_from(flags, &recorder)?;
     let data = settings.broker.data.as_ref().map(|data| normalize(&data.directory)).transpose()?;
     let files = match flags.config {

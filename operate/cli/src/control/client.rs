@@ -1,4 +1,5 @@
-//! Blocking MQTT 5.0 client for commands: one connection, no reconnect. Every error ends the command with a sentence.
+//! A blocking MQTT 5.0 client for commands. It uses one connection and never reconnects; any error aborts the command
+//! with a message.
 
 use std::{
     collections::VecDeque,
@@ -21,10 +22,10 @@ use primer_mqtt::{
 
 use super::{
     Connection, Target,
-    stream::{Link, Way},
+    stream::{BrokerRoute, Link},
 };
 
-/// Time without a packet after which the client sends PINGREQ, and then time for the answer.
+/// How long to wait without a packet before sending PINGREQ, and then how long to wait for the response.
 const SILENCE: Duration = Duration::from_secs(15);
 
 const READ_BYTES: usize = 64 * 1024;
@@ -35,7 +36,7 @@ const WINDOW_MAX: u16 = 100;
 /// A received message.
 #[derive(Debug)]
 #[cfg_attr(not(feature = "rules"), expect(dead_code, reason = "only the dry run of rules reads all fields"))]
-pub(crate) struct Arrived {
+pub(crate) struct ReceivedMessage {
     pub(crate) topic: String,
     pub(crate) payload: Vec<u8>,
     pub(crate) qos: QoS,
@@ -44,33 +45,33 @@ pub(crate) struct Arrived {
     pub(crate) content_type: Option<String>,
     pub(crate) response_topic: Option<String>,
     pub(crate) correlation: Option<Vec<u8>>,
-    /// True if the publisher has marked the payload as UTF-8 text.
+    /// True if the publisher marked the payload as UTF-8.
     pub(crate) is_text: Option<bool>,
-    /// Packet identifier for the acknowledgement; `None` for QoS 0.
+    /// The packet identifier to acknowledge, or `None` for QoS 0.
     pub(crate) packet_id: Option<PacketId>,
 }
 
-/// A client with its connection.
 pub(crate) struct Client {
     stream: Link,
     address: String,
     session: Session,
-    arrived: VecDeque<Arrived>,
-    /// Publishes that the broker has refused.
+    arrived: VecDeque<ReceivedMessage>,
+    /// Number of publishes that the broker rejected.
     refused: usize,
 }
 
 impl Client {
-    /// Connects. The broker sends at most `receive_max` unacknowledged messages, and that many of a queue at once.
+    /// Connects to the broker, which will send at most `receive_max` unacknowledged messages and prefetch that many
+    /// from a queue.
     pub(crate) fn connect(target: &Target, receive_max: Option<u16>) -> anyhow::Result<Self> {
         let (connection, context) = target.connection()?;
         let client = Self::open(connection, receive_max);
         let Some(name) = context else { return client };
-        client.map_err(|error| crate::context::blame(&name, error))
+        client.map_err(|error| crate::context::add_context_to_error(&name, error))
     }
 
     fn open(connection: Connection, receive_max: Option<u16>) -> anyhow::Result<Self> {
-        let (stream, Way { address, needs_login }) = Link::open(&connection)?;
+        let (stream, BrokerRoute { address, needs_login }) = Link::open(&connection)?;
         let mut connect_properties = PropertiesBuf::new();
         if let Some(receive_max) = receive_max {
             connect_properties.push(&Property::ReceiveMaximum(receive_max));
@@ -94,14 +95,14 @@ impl Client {
         Ok(client)
     }
 
-    /// Returns true if the broker acknowledges publishes. Otherwise, it drops a refused publish without a word.
+    /// Returns true if the broker acknowledges publishes. Otherwise it silently drops the ones it rejects.
     pub(crate) fn has_acks(&self) -> bool {
         self.session.supports(QoS::AtLeastOnce)
     }
 
-    /// Publishes at QoS 1 if the broker allows that.
+    /// Publishes at QoS 1 if the broker allows it.
     ///
-    /// Waits only while too many publishes are in flight. See [`await_acks`](Self::await_acks).
+    /// Only blocks while too many publishes are in flight. See [`await_acks`](Self::await_acks).
     pub(crate) fn publish(&mut self, topic: &str, properties: &PropertiesBuf, payload: &[u8]) -> anyhow::Result<()> {
         let topic = topic.to_owned();
         let payload = payload.to_vec();
@@ -136,7 +137,7 @@ impl Client {
         Ok(())
     }
 
-    /// Ends a subscription. No message arrives after the return.
+    /// Unsubscribes from a filter. No further messages arrive once this returns.
     pub(crate) fn unsubscribe(&mut self, filter: &str) -> anyhow::Result<()> {
         self.session.unsubscribe(filter, Properties::EMPTY)?;
         self.flush()?;
@@ -144,8 +145,8 @@ impl Client {
         Ok(())
     }
 
-    /// Returns the next message, or `None` if none arrives until `end`.
-    pub(crate) fn next(&mut self, end: Instant) -> anyhow::Result<Option<Arrived>> {
+    /// Returns the next message, or `None` if none arrives by `end`.
+    pub(crate) fn next(&mut self, end: Instant) -> anyhow::Result<Option<ReceivedMessage>> {
         while self.arrived.is_empty() {
             if self.hear(Some(end))?.is_none() && self.arrived.is_empty() && Instant::now() >= end {
                 return Ok(None);
@@ -154,7 +155,7 @@ impl Client {
         Ok(self.arrived.pop_front())
     }
 
-    /// Answers a message.
+    /// Acknowledges a message with the given reason code.
     pub(crate) fn acknowledge(&mut self, id: PacketId, reason: ReasonCode) -> anyhow::Result<()> {
         self.session.answer(QoS::AtLeastOnce, id.get(), reason);
         self.flush()
@@ -174,8 +175,8 @@ impl Client {
         Ok(())
     }
 
-    /// Waits for the next event. Returns `None` for a message, and at `end`. Without an end, the client sends PINGREQ
-    /// when nothing arrives for some time.
+    /// Waits for the next event. Returns `None` if a message arrives or `end` is reached. Without a deadline, the
+    /// client sends PINGREQ when nothing arrives for a while.
     fn hear(&mut self, end: Option<Instant>) -> anyhow::Result<Option<Event>> {
         let mut is_asked = false;
         loop {
@@ -205,7 +206,7 @@ impl Client {
         }
     }
 
-    /// Returns the next event. A refusal by the broker is an error.
+    /// Returns the next event, treating a rejection by the broker as an error.
     fn next_event(&mut self) -> anyhow::Result<Option<Event>> {
         let address = &self.address;
         let event = match self.session.next_event() {
@@ -239,7 +240,7 @@ impl Client {
         Ok(event)
     }
 
-    /// Reads what has arrived. Returns false if nothing arrives in time.
+    /// Reads available data. Returns false if nothing arrives before the timeout.
     fn read(&mut self, patience: Duration) -> anyhow::Result<bool> {
         let address = &self.address;
         let mut bytes = [0; READ_BYTES];
@@ -254,14 +255,14 @@ impl Client {
         }
     }
 
-    /// Writes the output of the session.
+    /// Writes the session's pending output.
     fn flush(&mut self) -> anyhow::Result<()> {
         let output = std::mem::take(self.session.output());
         if output.is_empty() {
             return Ok(());
         }
         let Err(error) = self.stream.write_all(&output) else { return Ok(()) };
-        // The last packets of the broker may say why it has closed the connection.
+        // The broker's last packets may explain why it closed the connection.
         while self.read(Duration::from_secs(1))? {
             while self.next_event()?.is_some() {}
         }
@@ -269,11 +270,11 @@ impl Client {
     }
 }
 
-fn arrived(message: Message) -> Arrived {
+fn arrived(message: Message) -> ReceivedMessage {
     let Message { topic, payload, qos, retain, properties, mid } = message;
     let properties = properties.as_properties();
     let pair = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
-    Arrived {
+    ReceivedMessage {
         topic,
         payload,
         qos,
@@ -287,7 +288,7 @@ fn arrived(message: Message) -> Arrived {
     }
 }
 
-/// Describes a refusal. A Reason String has the form `MESSAGE` or `MESSAGE (hint: HINT)`.
+/// Describes a rejection. A Reason String has the form `MESSAGE` or `MESSAGE (hint: HINT)`.
 fn refusal(what: &str, reason: ReasonCode, why: Option<&str>) -> Diagnostic {
     let name = reason.name();
     let Some(why) = why else { return Diagnostic::new(format!("{what}: {name}")) };

@@ -1,4 +1,4 @@
-//! Options that name a broker and a login, on the command line and in a [context](crate::context).
+//! Options that specify a broker and credentials, on the command line or in a [context](crate::context).
 
 use std::{env, ops::Not, path::PathBuf};
 
@@ -54,7 +54,7 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Returns the connection to the broker that `primer init` has set up at this machine.
-    pub(crate) fn to_own_box(cafile: PathBuf, login: Option<(String, String)>) -> Self {
+    pub(crate) fn to_local_broker(cafile: PathBuf, login: Option<(String, String)>) -> Self {
         let (username, password) = login.unzip();
         let host = Some("127.0.0.1".to_owned());
         Self { host, cafile: Some(cafile), username, password, is_local: true, ..Self::default() }
@@ -67,7 +67,7 @@ impl Connection {
     }
 
     /// Leaves out an address from the environment. A context that the user names is more specific than that.
-    pub(crate) fn without_address_of_variables(self) -> Self {
+    pub(crate) fn without_env_address(self) -> Self {
         let is_of = |variable, text: &str| env::var(variable).is_ok_and(|value| value == text);
         Self {
             host: self.host.filter(|host| !is_of("PRIMER_HOST", host)),
@@ -88,7 +88,7 @@ impl Connection {
     }
 
     /// Like [`or`](Self::or), but uses the saved credentials only if the address is still that of the saved broker.
-    pub(crate) fn completed_from(self, saved: &Self) -> Self {
+    pub(crate) fn merged_with_saved(self, saved: &Self) -> Self {
         let merged = self.clone().or(saved);
         if !self.has_address() || merged.server().place() == saved.server().place() {
             return merged;

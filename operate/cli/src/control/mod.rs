@@ -1,4 +1,4 @@
-//! Shared parts of the commands for a running broker: the options for the connection, requests and answers in JSON over
+//! Code shared by the commands that talk to a running broker: connection options, JSON requests and responses over
 //! `$CONTROL/NAME/v1`, and output.
 
 pub(crate) mod client;
@@ -51,15 +51,15 @@ impl Target {
     pub(crate) fn connection(&self) -> anyhow::Result<(Connection, Option<String>)> {
         let mut given = self.given.clone();
         if self.context.is_some() {
-            given = given.without_address_of_variables();
+            given = given.without_env_address();
         }
-        // The login of the current context must not go to another broker.
+        // The current context's credentials must not be sent to a different broker.
         if self.context.is_none() && given.has_address() {
             return Ok((given, None));
         }
         let contexts = Contexts::load()?;
         let Some(name) = self.context.as_deref().or(contexts.current()) else { return Ok((given, None)) };
-        Ok((given.completed_from(contexts.get(name)?), Some(name.to_owned())))
+        Ok((given.merged_with_saved(contexts.get(name)?), Some(name.to_owned())))
     }
 
     /// Refuses a password without a user, in a command that has a password of its own subject. `remedy` says how to
@@ -110,12 +110,12 @@ pub(crate) struct NodeScope {
 }
 
 /// Connection to the broker for commands.
-pub(crate) struct Control {
+pub(crate) struct ControlConnection {
     client: Client,
     asked: u64,
 }
 
-impl Control {
+impl ControlConnection {
     /// Connects to the broker, for commands of any handler.
     pub(crate) fn open(target: &Target) -> anyhow::Result<Self> {
         Ok(Self { client: Client::connect(target, None)?, asked: 0 })
@@ -130,7 +130,7 @@ impl Control {
     /// Sends one command with its `fields` to the broker, and returns the data of the answer.
     fn ask(&mut self, handler: &'static str, command: &str, mut fields: Value) -> anyhow::Result<Value> {
         self.asked += 1;
-        // An option that was not given is left out.
+        // Omit options that were not specified.
         fields.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
         fields["command"] = command.into();
         let topic = format!("$CONTROL/{handler}/v1");
@@ -203,11 +203,11 @@ fn explain(error: anyhow::Error, about: &str) -> anyhow::Error {
 /// Sends one command to the broker, and returns the answer.
 pub(crate) fn call<C: Command>(target: &Target, request: &C) -> anyhow::Result<C::Answer> {
     let fields = serde_json::to_value(request)?;
-    read(ask_once(target, C::HANDLER, C::NAME, fields)?)
+    read(send_single_command(target, C::HANDLER, C::NAME, fields)?)
 }
 
-fn ask_once(target: &Target, handler: &'static str, command: &str, fields: Value) -> anyhow::Result<Value> {
-    let mut control = Control::open(target)?;
+fn send_single_command(target: &Target, handler: &'static str, command: &str, fields: Value) -> anyhow::Result<Value> {
+    let mut control = ControlConnection::open(target)?;
     let answer = control.ask(handler, command, fields)?;
     control.end()?;
     Ok(answer)

@@ -1,4 +1,4 @@
-//! Blocking byte stream to a broker, for commands: TCP or a Unix socket, with or without TLS.
+//! A blocking byte stream to a broker, for commands: TCP or a Unix socket, with or without TLS.
 
 use std::{
     io::{self, ErrorKind},
@@ -25,16 +25,16 @@ pub(super) struct Link {
     stream: primer_dial::Link,
 }
 
-/// Way to a broker.
-pub(super) struct Way {
+/// How the broker was reached.
+pub(super) struct BrokerRoute {
     pub(super) address: String,
-    /// False at the operators' socket.
+    /// False for the operator socket.
     pub(super) needs_login: bool,
 }
 
 impl Link {
-    /// Connects. Returns the link, and the way that it has taken.
-    pub(super) fn open(connection: &Connection) -> anyhow::Result<(Self, Way)> {
+    /// Connects, and returns the stream and the route that it took.
+    pub(super) fn open(connection: &Connection) -> anyhow::Result<(Self, BrokerRoute)> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -43,23 +43,22 @@ impl Link {
         for path in operator_socket::candidates(connection.port).into_iter().filter(|_| connection.prefers_socket()) {
             let socket = Server { unix: Some(path), ..Server::default() };
             if let Ok(stream) = runtime.block_on(primer_dial::open(&socket, None)) {
-                return Ok((Self { runtime, stream }, Way { address: socket.place(), needs_login: false }));
+                return Ok((Self { runtime, stream }, BrokerRoute { address: socket.place(), needs_login: false }));
             }
         }
         server.host.get_or_insert_with(|| HOST.to_owned());
         let config = tls::config(&server).map_err(explain)?;
         let stream = runtime.block_on(primer_dial::open(&server, config.as_ref())).map_err(explain)?;
-        Ok((Self { runtime, stream }, Way { address: server.place(), needs_login: true }))
+        Ok((Self { runtime, stream }, BrokerRoute { address: server.place(), needs_login: true }))
     }
 
-    /// Reads into `bytes`. Fails with [`ErrorKind::TimedOut`] when nothing arrives in time.
+    /// Reads into `bytes`. Fails with [`ErrorKind::TimedOut`] if nothing arrives in time.
     pub(super) fn read(&mut self, bytes: &mut [u8], patience: Duration) -> io::Result<usize> {
         let stream = &mut self.stream;
         let read = async { timeout(patience, stream.read(bytes)).await };
         self.runtime.block_on(read).unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
     }
 
-    /// Writes all bytes.
     pub(super) fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         let stream = &mut self.stream;
         self.runtime.block_on(async {
@@ -71,7 +70,7 @@ impl Link {
 
 /// Describes a failed connection, using this CLI's names for the options.
 fn explain(error: LinkError) -> Diagnostic {
-    let start = system_service::how_to_start();
+    let start = system_service::broker_start_command();
     let own_hint = match error {
         LinkError::Refused { .. } => {
             Some(format!("start the broker with `{start}`, or specify its address with `-h` and `-p`"))

@@ -8,7 +8,7 @@ use primer_registry::{commands::ListDevices, status::DevicePage};
 
 use super::show;
 use crate::{
-    control::{self, Control, Target},
+    control::{self, ControlConnection, Target},
     report, units,
 };
 
@@ -68,7 +68,7 @@ impl Ls {
             after: None,
             max: None,
         };
-        let mut control = Control::open(&self.target)?;
+        let mut control = ControlConnection::open(&self.target)?;
         let mut all = DevicePage::default();
         let wanted = if self.all { usize::MAX } else { self.max as usize };
         loop {

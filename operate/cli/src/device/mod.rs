@@ -1,4 +1,4 @@
-//! `primer device`: commands about the devices of a running broker. The broker does the work.
+//! `primer device`: manage a running broker's devices. The broker does the actual work.
 
 mod claim;
 mod list;
@@ -60,7 +60,7 @@ pub(crate) fn run(command: DeviceCommand) -> anyhow::Result<()> {
         }
         DeviceCommand::Rm(asking) => {
             let Named { id, target } =
-                asking.confirm(|one| format!("Delete device {:?}, including its session and twin?", one.id))?;
+                asking.confirm(|options| format!("Delete device {:?}, including its session and twin?", options.id))?;
             control::show(&target, &RemoveDevice { id }, |device| match device.cleared {
                 0 => format!("deleted device {:?}\n", device.id),
                 count => format!("deleted device {:?}; retained messages deleted: {count}\n", device.id),

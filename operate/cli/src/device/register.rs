@@ -13,7 +13,7 @@ use primer_registry::{
 
 use super::Named;
 use crate::{
-    control::{self, Control, Target},
+    control::{self, ControlConnection, Target},
     report,
 };
 
@@ -82,7 +82,7 @@ impl Add {
             tags: Some(self.labels.tags()?),
             secret: self.labels.no_secret.then_some(false),
         };
-        let mut control = Control::open(&self.target)?;
+        let mut control = ControlConnection::open(&self.target)?;
         let mut added: Vec<DeviceSecret> = Vec::new();
         let result = self.ids.chunks(BATCH).try_for_each(|ids| {
             request.ids = ids.to_vec();
@@ -95,9 +95,9 @@ impl Add {
         });
         let count = added.len();
         if let Some(first) = added.first().filter(|_| !self.target.json) {
-            warn_without_rights(&mut control, &first.id);
+            warn_if_no_permissions(&mut control, &first.id);
         }
-        // The secrets of the earlier batches must not be lost with an error.
+        // An error must not cause the secrets from earlier batches to be lost.
         if result.is_ok() || count > 0 {
             control::print(&self.target, &AddedDevices { devices: added }, |_| String::new())?;
         }
@@ -142,8 +142,8 @@ fn line(DeviceSecret { id, secret }: &DeviceSecret) -> String {
     secret.as_ref().map_or_else(|| format!("{id}\n"), |secret| format!("{id}\t{secret}\n"))
 }
 
-fn warn_without_rights(control: &mut Control, id: &str) {
-    // A caller who may manage devices, and not users, gets no advice.
+fn warn_if_no_permissions(control: &mut ControlConnection, id: &str) {
+    // A caller who can manage devices but not users gets no warning.
     let rights = control.call(&GetRights { user: Some(id.to_owned()), topic: None });
     if rights.is_ok_and(|rights| rights.may_do_nothing) {
         report::warning(

@@ -1,4 +1,4 @@
-//! Devices, claims and bans as text for people.
+//! Human-readable output for devices, claims and bans.
 
 use primer_broker::bans::{Ban, BanKind};
 use primer_registry::status::{ClaimRow, DeviceDetails, DeviceRow, Enrolment, Product};
@@ -52,7 +52,7 @@ pub(super) fn device(details: &DeviceDetails) -> String {
         ("activity", Some(counts)),
         ("unreachable", Some(missing.join(", "))),
     ];
-    let all = lines.into_iter().chain(products.iter().map(|one| ("product", Some(product(one)))));
+    let all = lines.into_iter().chain(products.iter().map(|info| ("product", Some(product(info)))));
     let line = |(name, text): (&str, Option<String>)| {
         Some(format!("{name:<12} {}\n", plain(&text.filter(|text| !text.is_empty())?)))
     };

@@ -1,4 +1,4 @@
-//! `primer import mosquitto.db --data DIR`: takes over the sessions, the waiting messages and the retained messages.
+//! `primer import mosquitto.db --data DIR`: imports sessions, queued messages and retained messages.
 
 use std::{
     io::Cursor,
@@ -11,10 +11,10 @@ use anyhow::Context;
 use primer_broker::storage;
 use primer_config::mosquitto::{BridgeSession, bridge_sessions};
 use primer_diagnostic::Diagnostic;
-use primer_dump::{Converted, ExistingData, Restore, Source};
+use primer_dump::{ConvertedDatabase, ExistingData, Restore, Source};
 
 use crate::{
-    data_dir::{budget_bytes, leave_to_owner},
+    data_dir::{budget_bytes, restore_file_ownership},
     machine::ThisMachine,
     report,
     units::count_of,
@@ -31,7 +31,7 @@ pub(super) fn run(file: &Path, config: Option<&Path>, directory: &Path, merge: b
         bridges.iter().find(|session| session.matches(id, is_like_bridge)).map(|session| &*session.bridge)
     };
     let converted = primer_dump::convert_mosquitto(&bytes, bridge_of, env!("CARGO_PKG_VERSION"), SystemTime::now());
-    let Converted { dump, sessions, subscriptions, waiting, retained, outboxes, possible_bridges, omissions } =
+    let ConvertedDatabase { dump, sessions, subscriptions, waiting, retained, outboxes, possible_bridges, omissions } =
         converted.with_context(nothing_imported)?;
     // The configuration may be the wrong one, or may have changed.
     let doubts = possible_bridges.iter().map(|client_id| {
@@ -47,7 +47,7 @@ pub(super) fn run(file: &Path, config: Option<&Path>, directory: &Path, merge: b
     let existing = if merge { ExistingData::Merge } else { ExistingData::Refuse };
     let what = Restore { directory: directory.to_owned(), store, existing, holds: false, redact: |_, _, _| None };
     let restored = primer_dump::restore(what, Source::Stream(Box::new(Cursor::new(dump))), &mut |_| {});
-    leave_to_owner(directory);
+    restore_file_ownership(directory);
     restored.with_context(nothing_imported)?;
 
     println!(
@@ -64,7 +64,8 @@ pub(super) fn run(file: &Path, config: Option<&Path>, directory: &Path, merge: b
     Ok(super::exit_code(!warnings.is_empty()))
 }
 
-/// Returns the bridges of the first readable mosquitto.conf in the usual places. Docker's image has it in `../config`.
+/// Returns the bridges from the first readable mosquitto.conf in the usual locations. The Docker image keeps it in
+/// `../config`.
 fn find_bridges(database: &Path) -> Vec<BridgeSession> {
     let directory = database.parent().unwrap_or(database);
     let places =

@@ -1,4 +1,5 @@
-//! `primer import --install`: converts a mosquitto.conf into the configuration of the service, and copies its files.
+//! `primer import --install`: converts a mosquitto.conf into the service's configuration and copies the files that it
+//! refers to.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! `primer import`: converts the configuration of mosquitto, and takes over its database.
+//! `primer import`: converts mosquitto's configuration and imports its database.
 
 mod database;
 mod install;

@@ -1,7 +1,7 @@
-//! The certificate authority of a site, and the certificates of its boxes.
+//! A site's certificate authority and its nodes' certificates.
 //!
-//! People import the authority into their browsers, and a box can be stolen. The authority therefore has name
-//! constraints (RFC 5280, 4.2.1.10): it vouches for the names and the networks of the site, and for nothing else.
+//! People import the CA into their browsers, and a node can be stolen. The CA therefore has name constraints (RFC 5280,
+//! 4.2.1.10) that restrict it to the site's own names and networks.
 
 use std::net::IpAddr;
 
@@ -22,27 +22,27 @@ use x509_parser::{
     x509::X509Name,
 };
 
-/// Domain of multicast DNS (RFC 6762), in which each later box has a name.
+/// The multicast DNS domain (RFC 6762), under which every node added later has a name.
 const LOCAL_DOMAIN: &str = "local";
 
-/// Start of the common name of every site's CA.
+/// Prefix of every site CA's common name.
 const CA_NAME: &str = "Primer CA of";
 
 const NAME_CONSTRAINTS: &[u64] = &[2, 5, 29, 30];
 
-/// Certificate and private key, in PEM.
+/// A certificate and its private key, in PEM format.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Certified {
+pub(crate) struct CertifiedKeyPem {
     pub(crate) certificate: String,
     pub(crate) key: String,
 }
 
-impl Certified {
+impl CertifiedKeyPem {
     /// Returns the certificate's names and addresses, or `None` if it was not issued by a CA from `primer init`.
     pub(crate) fn hosts_if_from_site_ca(&self) -> Option<Vec<String>> {
         let (_, pem) = parse_x509_pem(self.certificate.as_bytes()).ok()?;
         let certificate = pem.parse_x509().ok()?;
-        is_from_site_ca(&certificate).then(|| hosts_of(&certificate))
+        is_from_site_ca(&certificate).then(|| subject_alt_hosts(&certificate))
     }
 }
 
@@ -52,7 +52,7 @@ pub(super) fn is_from_site_ca(certificate: &X509Certificate<'_>) -> bool {
 }
 
 /// Returns the names and addresses that a certificate is valid for.
-pub(super) fn hosts_of(certificate: &X509Certificate<'_>) -> Vec<String> {
+pub(super) fn subject_alt_hosts(certificate: &X509Certificate<'_>) -> Vec<String> {
     let host = |name: &GeneralName<'_>| match *name {
         GeneralName::DNSName(name) => Some(name.to_owned()),
         GeneralName::IPAddress(bytes) => {
@@ -69,18 +69,19 @@ fn common_name<'n>(name: &'n X509Name<'_>) -> Option<&'n str> {
     name.iter_common_name().next()?.as_str().ok()
 }
 
-/// Authority of a site.
+/// A site's certificate authority.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Authority {
-    pub(crate) own: Certified,
-    /// Names and addresses that the operator has given for the first box. Each box has them in its certificate.
+pub(crate) struct SiteCa {
+    pub(crate) own: CertifiedKeyPem,
+    /// Names and addresses that the operator specified for the first node. They are included in every node's
+    /// certificate.
     pub(crate) shared_hosts: Vec<String>,
-    /// Names and networks for which the authority vouches.
+    /// Names and networks that the CA may issue certificates for.
     pub(crate) permitted: Vec<String>,
 }
 
-impl Authority {
-    /// Creates an authority for some hosts, and for the private networks of this machine.
+impl SiteCa {
+    /// Creates a CA for the given hosts and this machine's private networks.
     pub(crate) fn new(name: &str, shared_hosts: Vec<String>, own_hosts: &[String]) -> anyhow::Result<Self> {
         let mut permitted = [&shared_hosts, own_hosts, &[LOCAL_DOMAIN.to_owned()]].concat();
         permitted.extend(private_networks().iter().map(Ipv4Net::to_string));
@@ -90,12 +91,13 @@ impl Authority {
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         parameters.custom_extensions = vec![name_constraints(&permitted, &key)?];
-        let own = Certified { certificate: parameters.self_signed(&key)?.pem(), key: key.serialize_pem() };
+        let own = CertifiedKeyPem { certificate: parameters.self_signed(&key)?.pem(), key: key.serialize_pem() };
         Ok(Self { own, shared_hosts, permitted })
     }
 
-    /// Returns true if the constraints allow a name or an address. One other host would make a whole certificate void.
-    pub(crate) fn vouches_for(&self, host: &str) -> bool {
+    /// Returns true if the name constraints allow a name or address. A single disallowed host would invalidate the
+    /// whole certificate.
+    pub(crate) fn permits_host(&self, host: &str) -> bool {
         self.permitted.iter().any(|permitted| match (network(permitted), network(host)) {
             (Some(permitted), Some(host)) => permitted.contains(&host),
             (None, None) => host == permitted || has_subdomains(permitted) && host.ends_with(&format!(".{permitted}")),
@@ -109,14 +111,19 @@ impl Authority {
     }
 
     /// Issues a node's certificate for a private key in PEM format, or for a new key.
-    pub(crate) fn sign(&self, name: &str, hosts: &[String], key: Option<&str>) -> Result<Certified, rcgen::Error> {
+    pub(crate) fn sign(
+        &self,
+        name: &str,
+        hosts: &[String],
+        key: Option<&str>,
+    ) -> Result<CertifiedKeyPem, rcgen::Error> {
         let key = key.map_or_else(KeyPair::generate, KeyPair::from_pem)?;
-        // With the space, no client takes the common name for a host outside of the constraints.
+        // The space stops clients from mistaking the common name for a host outside the constraints.
         let certificate = self.issue(&format!("Primer {name}"), hosts, &key)?;
-        Ok(Certified { certificate: certificate.pem(), key: key.serialize_pem() })
+        Ok(CertifiedKeyPem { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 
-    /// Issues a certificate for other hosts, with the subject and the key of `original`. Returns it in DER format.
+    /// Issues a certificate for different hosts, with the same subject and key as `original`. Returns it in DER format.
     pub(super) fn reissue(&self, original: &X509Certificate<'_>, hosts: &[String]) -> Result<Vec<u8>, rcgen::Error> {
         let key = SubjectPublicKeyInfo::from_der(original.public_key().raw)?;
         let name = common_name(original.subject()).ok_or(rcgen::Error::CouldNotParseCertificate)?;
@@ -153,14 +160,14 @@ fn parameters(common_name: &str, hosts: &[String]) -> Result<CertificateParams, 
     let mut parameters = CertificateParams::new(hosts)?;
     parameters.distinguished_name.push(DnType::CommonName, common_name);
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    // Fixed dates, because neither this machine nor its devices need to know the time.
+    // Use fixed dates, so that neither this machine nor its devices need to know the time.
     parameters.not_before = date_time_ymd(1970, 1, 1);
     parameters.not_after = date_time_ymd(2049, 12, 31);
     Ok(parameters)
 }
 
-/// Returns the constraints as an extension that is not critical, because Mbed TLS, which many devices use, refuses a
-/// critical one. rcgen writes only the critical form, so the content is taken from a draft certificate.
+/// Returns the constraints as a non-critical extension, because Mbed TLS, which many devices use, rejects a critical
+/// one. rcgen only writes the critical form, so the content is extracted from a draft certificate.
 fn name_constraints(permitted: &[String], key: &KeyPair) -> anyhow::Result<CustomExtension> {
     let subtree = |host: &String| match network(host) {
         Some(network) => GeneralSubtree::IpAddress(CidrSubnet::from_addr_prefix(network.addr(), network.prefix_len())),
@@ -180,17 +187,18 @@ fn name_constraints(permitted: &[String], key: &KeyPair) -> anyhow::Result<Custo
     Ok(CustomExtension::from_oid_content(NAME_CONSTRAINTS, extension.value.to_vec()))
 }
 
-/// Returns false for the bare name of a machine: a box called `shop` must not vouch for that top-level domain.
+/// Returns false for a bare hostname, because a node named `shop` must not be able to issue certificates for that
+/// top-level domain.
 fn has_subdomains(name: &str) -> bool {
     name.contains('.') || name == LOCAL_DOMAIN
 }
 
-/// Reads an address or a network; `None` for a name.
+/// Parses an address or network. Returns `None` for a hostname.
 fn network(host: &str) -> Option<IpNet> {
     host.parse().ok().or_else(|| host.parse::<IpAddr>().ok().map(IpNet::from))
 }
 
-/// Returns the private networks (RFC 1918) to which this machine has a route of their own.
+/// Returns the private networks (RFC 1918) to which this machine has a specific route.
 fn private_networks() -> Vec<Ipv4Net> {
     own_networks().into_iter().filter(|net| net.addr().is_private() && net.broadcast().is_private()).collect()
 }
@@ -199,23 +207,23 @@ fn private_networks() -> Vec<Ipv4Net> {
 mod tests {
     use super::*;
 
-    /// Regression: whoever had stolen a gateway could pose as any website to those who had imported its authority.
+    /// Regression: anyone who stole a gateway could impersonate any website to the people who had imported its CA.
     #[test]
-    fn clients_believe_the_authority_only_about_its_site() {
+    fn ca_is_trusted_only_for_site_hosts() {
         let authority =
-            Authority::new("shop", vec!["mqtt.example.com".into(), "192.0.2.9".into()], &["shop".into()]).unwrap();
+            SiteCa::new("shop", vec!["mqtt.example.com".into(), "192.0.2.9".into()], &["shop".into()]).unwrap();
         let own = ["shop", "next.local", "mqtt.example.com", "b.mqtt.example.com", "192.0.2.9"];
         let foreign = ["bank.example.com", "bank.shop", "192.0.2.10", "2001:db8::1"];
         for host in own.iter().chain(&foreign) {
-            assert_eq!(authority.vouches_for(host), own.contains(host), "{host}");
+            assert_eq!(authority.permits_host(host), own.contains(host), "{host}");
             assert_eq!(is_believed(&authority, host), own.contains(host), "{host}");
         }
     }
 
-    fn is_believed(authority: &Authority, host: &str) -> bool {
+    fn is_believed(authority: &SiteCa, host: &str) -> bool {
         use rustls::pki_types::{CertificateDer, UnixTime, pem::PemObject};
 
-        let der = |one: &Certified| CertificateDer::from_pem_slice(one.certificate.as_bytes()).unwrap();
+        let der = |one: &CertifiedKeyPem| CertificateDer::from_pem_slice(one.certificate.as_bytes()).unwrap();
         let mut roots = rustls::RootCertStore::empty();
         roots.add(der(&authority.own)).unwrap();
         let server = der(&authority.sign("box", &[host.to_owned()], None).unwrap());

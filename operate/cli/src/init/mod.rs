@@ -1,4 +1,4 @@
-//! `primer init`: the configuration, the certificate and the data directory of a box in a local network.
+//! `primer init`: creates the configuration, certificate and data directory for a node on a local network.
 
 pub(crate) mod certificates;
 mod renewal;
@@ -21,10 +21,10 @@ use primer_config::{Flags, Origin, Settings, mosquitto::Service};
 use primer_diagnostic::Diagnostic;
 
 use self::{
-    certificates::Authority,
-    site::{Logins, Site},
+    certificates::SiteCa,
+    site::{InitialPasswords, Site},
 };
-pub(crate) use self::{renewal::Renewer, site::share_authority};
+pub(crate) use self::{renewal::SiteCertRenewer, site::share_site_ca};
 use crate::{
     atomic_write, config, context::Contexts, control::Connection, data_dir, operator_socket::SERVICE_SOCKET, report,
     system_service,
@@ -72,7 +72,7 @@ pub(crate) struct Init {
 }
 
 /// Box that is being set up.
-struct Setup<'i> {
+struct NodeSetup<'i> {
     init: &'i Init,
     directory: PathBuf,
     name: String,
@@ -84,7 +84,7 @@ struct Setup<'i> {
 
 pub(crate) fn run(init: &Init) -> anyhow::Result<()> {
     init.join.as_deref().map(str::parse::<Invitation>).transpose().context("invalid value for `--join`")?;
-    let mut setup = Setup::of(init);
+    let mut setup = NodeSetup::of(init);
     setup.check_directory()?;
     let mut settings = setup.settings()?;
     if init.join.is_some() && !init.install && is_default(&settings, "cluster.bind") {
@@ -101,14 +101,15 @@ pub(crate) fn run(init: &Init) -> anyhow::Result<()> {
         site.stop().await;
         outcome
     });
-    data_dir::leave_to_owner(&data);
+    data_dir::restore_file_ownership(&data);
     outcome
 }
 
-impl<'i> Setup<'i> {
+impl<'i> NodeSetup<'i> {
     fn of(init: &'i Init) -> Self {
         let name = init.node.clone().unwrap_or_else(|| match init.join {
-            // Boxes from one image have one host name, and a new node with the name of a lost one would replace it.
+            // Machines built from the same image share a hostname, and a new node with a lost node's name would replace
+            // it.
             Some(_) => format!("{}-{:04x}", host_name(), primer::internal::system::random() as u16),
             None => host_name(),
         });
@@ -116,7 +117,7 @@ impl<'i> Setup<'i> {
             let Service { configuration, data, .. } = Service::default();
             return Self { init, directory: configuration, name, data, port_offset: 0 };
         }
-        // The variable overrides the file at each start, as in the container image.
+        // The variable overrides the file on every start, as in the container image.
         let data = std::env::var_os("PRIMER_DATA").and_then(|path| std::path::absolute(path).ok());
         let directory = init.directory.clone().unwrap_or_else(|| ".".into());
         Self { init, directory, name, data: data.unwrap_or_else(|| "data".into()), port_offset: 0 }
@@ -184,7 +185,7 @@ impl<'i> Setup<'i> {
         let mode = if self.init.install { atomic_write::SERVICE_MODE } else { PUBLIC };
         let text = configuration(&self.name, &self.data, &hosts, self.port_offset, self.init.install);
         self.write(config::FILE, mode, &(text + cluster_table(settings).as_str()))?;
-        // The users come last, because a failure after that would lose their passwords.
+        // Create the users last, because a later failure would lose their passwords.
         let logins = if self.init.join.is_none() { site.close().await? } else { None };
         self.print_next_steps(hosts.first().unwrap_or(&self.name), logins.as_ref())?;
         self.print_how_to_connect(logins);
@@ -202,9 +203,9 @@ impl<'i> Setup<'i> {
         Ok(())
     }
 
-    fn print_how_to_connect(&self, logins: Option<Logins>) {
+    fn print_how_to_connect(&self, logins: Option<InitialPasswords>) {
         if self.port_offset > 0 {
-            // The current context belongs to the node that has the default ports, so it stays.
+            // The current context belongs to the node with the default ports, so leave it unchanged.
             let [mqtt, tls, http, cluster] = ports(self.port_offset);
             println!("\nAnother node is running on this machine, so this one uses different ports:");
             println!("  {mqtt} (MQTT), {tls} (TLS), {http} (dashboard) and {cluster} (cluster)");
@@ -220,14 +221,14 @@ impl<'i> Setup<'i> {
         }
     }
 
-    fn save_context(&self, logins: Option<Logins>) -> anyhow::Result<String> {
+    fn save_context(&self, logins: Option<InitialPasswords>) -> anyhow::Result<String> {
         let cafile = std::path::absolute(self.directory.join("ca.crt"))?;
         let login = logins.map(|logins| ("admin".to_owned(), logins.admin));
-        Contexts::load()?.add_as_current(&self.name, Connection::to_own_box(cafile, login))
+        Contexts::load()?.add_as_current(&self.name, Connection::to_local_broker(cafile, login))
     }
 
     /// Returns the authority of the site, which is created if needed.
-    async fn authority(&self, site: &Site) -> anyhow::Result<Authority> {
+    async fn authority(&self, site: &Site) -> anyhow::Result<SiteCa> {
         if !self.init.new_ca
             && let Some(known) = site.authority()?
         {
@@ -239,7 +240,7 @@ impl<'i> Setup<'i> {
                     .with_hint("copy this node's ca.crt to all devices that use TLS"),
             );
         }
-        let authority = Authority::new(&self.name, self.init.host.clone(), &own_hosts())?;
+        let authority = SiteCa::new(&self.name, self.init.host.clone(), &own_hosts())?;
         site.set_authority(&authority).await?;
         Ok(authority)
     }
@@ -251,13 +252,13 @@ impl<'i> Setup<'i> {
             .with_context(|| format!("failed to write {}", path.display()))
     }
 
-    fn print_next_steps(&self, host: &str, logins: Option<&Logins>) -> anyhow::Result<()> {
+    fn print_next_steps(&self, host: &str, logins: Option<&InitialPasswords>) -> anyhow::Result<()> {
         let directory = std::path::absolute(&self.directory)?;
         let sudo = if self.init.install { "sudo " } else { "" };
         let start = start_command(self.init.install, self.init.directory.as_ref().map(|_| &*directory));
         println!("Initialized node {:?} in {}.\n", self.name, directory.display());
         println!("Start the broker:\n  {start}\n");
-        let Some(Logins { admin, device }) = logins else {
+        let Some(InitialPasswords { admin, device }) = logins else {
             println!(
                 "Devices can connect to {host} with their existing credentials. For TLS, they need this node's ca.crt."
             );
@@ -356,12 +357,12 @@ fn free_port_offset() -> u16 {
     if is_free(CLUSTER_PORT) {
         return 0;
     }
-    // If there is none, the join fails and names the port that is in use.
+    // If no offset is free, the join fails and reports which port is in use.
     (1..PORT_OFFSETS).find(|offset| ports(*offset).into_iter().all(is_free)).unwrap_or(0)
 }
 
 /// Returns the names and addresses for this machine's certificate, and warns about those that the CA does not cover.
-pub(crate) fn certificate_hosts(authority: &Authority, requested: &[String]) -> Vec<String> {
+pub(crate) fn certificate_hosts(authority: &SiteCa, requested: &[String]) -> Vec<String> {
     if own_ips().is_empty() {
         report::warning(
             Diagnostic::new("this machine has no network address yet")
@@ -373,7 +374,7 @@ pub(crate) fn certificate_hosts(authority: &Authority, requested: &[String]) -> 
         if hosts.contains(&host) {
             continue;
         }
-        if authority.vouches_for(&host) {
+        if authority.permits_host(&host) {
             hosts.push(host);
         } else if requested.contains(&host) || host.parse::<IpAddr>().is_ok() {
             report::warning(
@@ -400,8 +401,7 @@ pub(crate) fn own_hosts() -> Vec<String> {
 }
 
 fn host(text: &str) -> Result<String, &'static str> {
-    let is_label =
-        |label: &str| !label.is_empty() && label.chars().all(|one| one.is_ascii_alphanumeric() || one == '-');
+    let is_label = |label: &str| !label.is_empty() && label.chars().all(|ch| ch.is_ascii_alphanumeric() || ch == '-');
     let is_valid = text.split('.').all(is_label) || text.parse::<IpAddr>().is_ok();
     is_valid.then(|| text.to_lowercase()).ok_or("must be a hostname or IP address without a port")
 }

@@ -8,106 +8,113 @@ use std::{
 
 use parking_lot::Mutex;
 use primer::Node;
-use primer_broker::{CertificateRenewer, Renewal};
+use primer_broker::{CertificateRenewer, RenewalResult};
 use primer_config::mosquitto::Service;
 use primer_diagnostic::Diagnostic;
 use primer_dump::{AUTHORITY_KEY, AUTHORITY_TABLE};
 use x509_parser::{certificate::X509Certificate, parse_x509_certificate};
 
 use super::{
-    certificates::{Authority, hosts_of, is_from_site_ca},
+    certificates::{SiteCa, is_from_site_ca, subject_alt_hosts},
     own_hosts, quoted,
 };
 
 /// Node-local table of the addresses that were both in a certificate and on this machine.
 const MATCHED_TABLE: &str = "$cluster-certified-addresses";
 
-/// Renews the certificates from the site's CA in memory, and reports those that no longer match.
+/// Renews certificates issued by the site's CA in memory, and reports those that no longer match.
 #[derive(Debug, Default)]
-pub(crate) struct Renewer {
+pub(crate) struct SiteCertRenewer {
     /// Latest replacement for each file. Listeners that share a file also share its replacement.
-    issued: Mutex<BTreeMap<PathBuf, Issued>>,
+    issued: Mutex<BTreeMap<PathBuf, RenewedCertificate>>,
 }
 
 #[derive(Debug)]
-struct Issued {
+struct RenewedCertificate {
     original: Vec<u8>,
     hosts: Vec<String>,
     certificate: Vec<u8>,
 }
 
-impl CertificateRenewer for Renewer {
-    fn check(&self, node: &Node, path: &Path, der: &[u8]) -> Renewal {
-        let Ok((_, certificate)) = parse_x509_certificate(der) else { return Renewal::default() };
-        let hosts = hosts_of(&certificate);
+impl CertificateRenewer for SiteCertRenewer {
+    fn check(&self, node: &Node, path: &Path, der: &[u8]) -> RenewalResult {
+        let Ok((_, certificate)) = parse_x509_certificate(der) else { return RenewalResult::default() };
+        let hosts = subject_alt_hosts(&certificate);
         let own = own_hosts();
         let missing: Vec<String> = own.iter().filter(|host| !hosts.contains(host)).cloned().collect();
-        let authority = stored_authority(node).filter(|_| is_from_site_ca(&certificate));
+        let authority = stored_site_ca(node).filter(|_| is_from_site_ca(&certificate));
         let Some(authority) = authority else {
-            let mismatch = Mismatch::find(former_addresses(node, &hosts, &own), &[], &missing);
+            let mismatch = AddressMismatch::find(former_addresses(node, &hosts, &own), &[], &missing);
             let hint =
                 "have the certificate reissued for the new address and replace the file, or restore the old address";
-            return Renewal { certificate: None, problem: mismatch.map(|mismatch| mismatch.describe(path, hint)) };
+            return RenewalResult {
+                certificate: None,
+                problem: mismatch.map(|mismatch| mismatch.describe(path, hint)),
+            };
         };
-        // After the CA was replaced, devices may still trust only the old one.
+        // If the CA was replaced, devices may still trust only the old one.
         let is_issuer = authority.has_issued(&certificate);
         let (added, uncovered): (Vec<String>, Vec<String>) =
-            missing.into_iter().partition(|host| is_issuer && authority.vouches_for(host));
+            missing.into_iter().partition(|host| is_issuer && authority.permits_host(host));
         let renewed = match self.renew(&authority, path, der, &certificate, &added) {
             Ok(renewed) => renewed,
             Err(error) => {
                 let problem = Diagnostic::new(format!("failed to renew certificate {}: {error}", path.display()));
                 let hint = renew_hint(&authority, path, &hosts, &own, false);
-                return Renewal { certificate: None, problem: Some(problem.with_hint(hint)) };
+                return RenewalResult { certificate: None, problem: Some(problem.with_hint(hint)) };
             }
         };
         // An address from `--host` may be virtual or translated, so it only counts if this machine once had it.
         let former = former_addresses(node, &authority.shared_hosts, &own);
         let was_own = |host: &&String| !authority.shared_hosts.contains(host) || former.contains(host);
         let lost = addresses(&hosts).filter(was_own).filter(|host| !is_assigned(host, &own));
-        let problem = Mismatch::find(lost.cloned().collect(), &added, &uncovered).map(|mismatch| {
-            let needs_ca = !mismatch.uncovered.iter().any(|address| authority.vouches_for(address));
+        let problem = AddressMismatch::find(lost.cloned().collect(), &added, &uncovered).map(|mismatch| {
+            let needs_ca = !mismatch.uncovered.iter().any(|address| authority.permits_host(address));
             mismatch.describe(path, &renew_hint(&authority, path, &hosts, &own, needs_ca))
         });
-        Renewal { certificate: renewed, problem }
+        RenewalResult { certificate: renewed, problem }
     }
 }
 
-impl Renewer {
+impl SiteCertRenewer {
     /// Returns a certificate for the original hosts and `added`, or `None` if the original is sufficient. The previous
-    /// replacement is kept while it covers `added`, so that an address that comes and goes causes one renewal.
+    /// replacement is reused as long as it covers `added`, so that an intermittent address causes only one renewal.
     fn renew(
         &self,
-        authority: &Authority,
+        authority: &SiteCa,
         path: &Path,
         der: &[u8],
         original: &X509Certificate<'_>,
         added: &[String],
     ) -> Result<Option<Vec<u8>>, rcgen::Error> {
         let mut issued = self.issued.lock();
-        let is_current = |last: &&Issued| last.original == der && added.iter().all(|host| last.hosts.contains(host));
+        let is_current =
+            |last: &&RenewedCertificate| last.original == der && added.iter().all(|host| last.hosts.contains(host));
         if let Some(last) = issued.get(path).filter(is_current) {
             return Ok(Some(last.certificate.clone()));
         }
         if added.is_empty() {
             return Ok(None);
         }
-        let hosts = [&hosts_of(original), added].concat();
+        let hosts = [&subject_alt_hosts(original), added].concat();
         let certificate = authority.reissue(original, &hosts)?;
         tracing::info!(path = %path.display(), added = added.join(", "), "renewed TLS certificate in memory");
-        issued.insert(path.to_owned(), Issued { original: der.to_vec(), hosts, certificate: certificate.clone() });
+        issued.insert(
+            path.to_owned(),
+            RenewedCertificate { original: der.to_vec(), hosts, certificate: certificate.clone() },
+        );
         Ok(Some(certificate))
     }
 }
 
-/// A change of address that the served certificate does not reflect.
+/// An address change that the served certificate does not reflect.
 #[derive(Debug, PartialEq, Eq)]
-struct Mismatch {
+struct AddressMismatch {
     lost: Vec<String>,
     uncovered: Vec<String>,
 }
 
-impl Mismatch {
+impl AddressMismatch {
     /// Reports a mismatch only if an address in the certificate was replaced by one that is not in it. An additional
     /// interface, such as a Docker bridge, or an unplugged cable is not a mismatch.
     fn find(lost: Vec<String>, added: &[String], uncovered: &[String]) -> Option<Self> {
@@ -141,7 +148,7 @@ fn former_addresses(node: &Node, hosts: &[String], own: &[String]) -> Vec<String
 }
 
 /// Returns the instructions for `primer init --renew`, with the hosts that the operator added to the certificate.
-fn renew_hint(authority: &Authority, path: &Path, hosts: &[String], own: &[String], needs_ca: bool) -> String {
+fn renew_hint(authority: &SiteCa, path: &Path, hosts: &[String], own: &[String], needs_ca: bool) -> String {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let directory = path.parent().unwrap_or(&path);
     let mut command = if directory == Service::default().configuration {
@@ -165,7 +172,7 @@ fn renew_hint(authority: &Authority, path: &Path, hosts: &[String], own: &[Strin
     }
 }
 
-fn stored_authority(node: &Node) -> Option<Authority> {
+fn stored_site_ca(node: &Node) -> Option<SiteCa> {
     serde_json::from_slice(&node.backend().find_shared_table(AUTHORITY_TABLE)?.get(AUTHORITY_KEY)?).ok()
 }
 
@@ -174,7 +181,7 @@ fn addresses(hosts: &[String]) -> impl Iterator<Item = &String> {
     hosts.iter().filter(|host| host.parse().is_ok_and(|address: Ipv4Addr| !address.is_loopback()))
 }
 
-/// Returns true if this machine has an address. `own` lists only the primary address in each network.
+/// Returns true if `address` is assigned to this machine. `own` lists only the primary address in each network.
 fn is_assigned(address: &String, own: &[String]) -> bool {
     own.contains(address) || UdpSocket::bind((address.as_str(), 0)).is_ok()
 }
@@ -185,7 +192,7 @@ mod tests {
 
     fn is_mismatch(lost: &[&str], added: &[&str], uncovered: &[&str]) -> bool {
         let strings = |hosts: &[&str]| hosts.iter().map(|host| (*host).to_owned()).collect::<Vec<_>>();
-        Mismatch::find(strings(lost), &strings(added), &strings(uncovered)).is_some()
+        AddressMismatch::find(strings(lost), &strings(added), &strings(uncovered)).is_some()
     }
 
     #[test]

@@ -1,6 +1,7 @@
-//! The part of a site that is in the data directory: users, rules, the cluster, and the certificate authority.
+//! The parts of a site that live in the data directory: users, ACL rules, the cluster and the CA.
 //!
-//! A broker without listeners runs for a moment and takes the ordinary commands, so `init` knows no stored format.
+//! `init` briefly runs a broker without listeners and sends it ordinary commands, so it doesn't need to know any
+//! storage format.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use primer::internal::{
 };
 use primer_broker::{
     Broker, Options,
-    access::{AccessOptions, Guard},
+    access::{AccessGuard, AccessOptions},
     cluster::{Invitation, Secret},
     commands::{
         access::{CreateUser, GetAccess, Preset, Requirement, SetRequirement},
@@ -22,22 +23,22 @@ use primer_diagnostic::Diagnostic;
 use primer_dump::{AUTHORITY_KEY, AUTHORITY_TABLE};
 use tokio::time::{Instant, sleep};
 
-use super::certificates::Authority;
+use super::certificates::SiteCa;
 
-/// Time for the tables of a cluster to arrive over a slow link.
+/// Long enough for a cluster's tables to arrive over a slow link.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) struct Site(Broker);
 
 /// Passwords of the first two users.
-pub(super) struct Logins {
+pub(super) struct InitialPasswords {
     pub(super) admin: String,
     pub(super) device: String,
 }
 
 impl Site {
     pub(super) fn open(options: Options) -> anyhow::Result<Self> {
-        let guard = Guard::load(AccessOptions::default())?;
+        let guard = AccessGuard::load(AccessOptions::default())?;
         let broker = Broker::start(Options { listeners: Vec::new(), ..options }, guard.clone(), guard);
         broker.map(Self).with_context(|| {
             Diagnostic::new("failed to open the data directory")
@@ -45,12 +46,12 @@ impl Site {
         })
     }
 
-    /// Joins a cluster, and waits for its tables.
+    /// Joins a cluster and waits for its tables to arrive.
     pub(super) async fn join(&self, line: &str) -> anyhow::Result<()> {
         if self.0.node().cluster().is_none() {
             self.call(Join { join: Some(line.to_owned()), with_messages: false, with_accounts: false }).await?;
         } else {
-            // An earlier attempt may have come this far.
+            // An earlier attempt may have gotten this far.
             let known: Invitation = self.call(GetSecret {}).await?.join.parse()?;
             let given = tls::redeem(&self.0.node(), &line.parse()?).await?;
             ensure!(
@@ -71,7 +72,7 @@ impl Site {
         Ok(())
     }
 
-    /// Returns true if the cluster requires a login and a rule.
+    /// Returns true if the cluster enforces both authentication and ACLs.
     pub(super) async fn is_closed(&self) -> anyhow::Result<bool> {
         let accounts = self.call(GetAccess {}).await?;
         Ok(accounts.requires_login && accounts.requires_rule)
@@ -81,13 +82,13 @@ impl Site {
         Ok(!self.call(GetAccess {}).await?.users.is_empty())
     }
 
-    /// Requires a login and a rule. Creates the first users, unless the data directory has some.
-    pub(super) async fn close(&self) -> anyhow::Result<Option<Logins>> {
+    /// Enforces authentication and ACLs. Creates the initial users unless the data directory already has some.
+    pub(super) async fn close(&self) -> anyhow::Result<Option<InitialPasswords>> {
         let mut logins = None;
         if !self.has_users().await? {
             let admin = self.add_user("admin", Preset::Admin).await?;
             let device = self.add_user("device", Preset::Device).await?;
-            logins = Some(Logins { admin, device });
+            logins = Some(InitialPasswords { admin, device });
         }
         for name in [Requirement::Login, Requirement::Rule] {
             self.call(SetRequirement { name, is_on: true }).await?;
@@ -95,12 +96,12 @@ impl Site {
         Ok(logins)
     }
 
-    pub(super) fn authority(&self) -> anyhow::Result<Option<Authority>> {
+    pub(super) fn authority(&self) -> anyhow::Result<Option<SiteCa>> {
         let stored = self.0.node().shared_table(AUTHORITY_TABLE).get(AUTHORITY_KEY);
         stored.map(|json| serde_json::from_slice(&json)).transpose().context("stored CA is corrupt")
     }
 
-    pub(super) async fn set_authority(&self, authority: &Authority) -> anyhow::Result<()> {
+    pub(super) async fn set_authority(&self, authority: &SiteCa) -> anyhow::Result<()> {
         let node = self.0.node();
         node.shared_table(AUTHORITY_TABLE).set(AUTHORITY_KEY, Some(&serde_json::to_vec(authority)?))?;
         Ok(frontend::stored(&node).await?)
@@ -110,7 +111,7 @@ impl Site {
         self.0.shutdown(Duration::ZERO).await;
     }
 
-    /// Creates a user, and returns the password.
+    /// Creates a user and returns the generated password.
     async fn add_user(&self, name: &str, permissions: Preset) -> anyhow::Result<String> {
         let password = Secret::generate().context("failed to generate a random password")?.reveal().to_owned();
         let user = CreateUser {
@@ -129,8 +130,8 @@ impl Site {
     }
 }
 
-/// Lets the other boxes of a running broker's cluster have the authority.
-pub(crate) fn share_authority(node: &primer::Node) {
+/// Shares the CA with the other nodes in a running broker's cluster.
+pub(crate) fn share_site_ca(node: &primer::Node) {
     // Opening the table shares it.
     let _ = node.backend().find_shared_table(AUTHORITY_TABLE);
 }

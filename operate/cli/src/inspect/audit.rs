@@ -1,4 +1,4 @@
-//! `primer audit`: the audit trail of a running broker.
+//! `primer audit`: shows a running broker's audit trail.
 
 use std::{collections::BTreeSet, process::ExitCode};
 
@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::{
-    control::{Control, Target, print},
+    control::{ControlConnection, Target, print},
     report,
     table::{Align, Table},
 };
@@ -40,7 +40,7 @@ pub(crate) struct Audit {
 }
 
 pub(crate) fn run(audit: &Audit) -> anyhow::Result<ExitCode> {
-    let mut control = Control::open(&audit.target)?;
+    let mut control = ControlConnection::open(&audit.target)?;
     let kind = Option::<AuditKind>::deserialize(json!(audit.kind))?;
     let mut entries = Vec::new();
     let mut missing = BTreeSet::new();

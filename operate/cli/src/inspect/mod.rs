@@ -1,4 +1,5 @@
-//! Commands that look into a running broker. Texts of clients reach the terminal only with escaped control characters.
+//! Commands that inspect a running broker. Control characters in client-supplied strings are escaped before they reach
+//! the terminal.
 
 pub(crate) mod audit;
 #[cfg(feature = "tools")]

@@ -1,4 +1,4 @@
-//! `primer status`: the state of a site on one screen, and an exit code that follows the alarms.
+//! `primer status`: a one-screen summary of a site, with an exit code that reflects the alarms.
 
 use std::process::ExitCode;
 
@@ -9,14 +9,14 @@ use serde_json::json;
 use super::top_pages;
 use crate::{
     bridge,
-    control::{self, Control, Target},
+    control::{self, ControlConnection, Target},
 };
 
-/// Number of queues that are shown, the longest first.
+/// Maximum number of queues to show, longest first.
 const QUEUES_MAX: usize = 8;
 
 pub(crate) fn run(target: &Target) -> anyhow::Result<ExitCode> {
-    let mut control = Control::open(target)?;
+    let mut control = ControlConnection::open(target)?;
     let all = control.call(&GetOverview { sort: None, filter: None, limit: Some(QUEUES_MAX), node: None })?;
     let bridges = control.call(&ListBridges { node: None })?.bridges;
     control.end()?;

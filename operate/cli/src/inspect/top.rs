@@ -1,4 +1,4 @@
-//! `primer top`: keys and screen.
+//! `primer top`: key handling and rendering.
 
 use std::{collections::VecDeque, io::IsTerminal, process::ExitCode, time::Duration};
 
@@ -23,11 +23,11 @@ use ratatui::{
 
 use super::{
     top_pages::{self, Page},
-    trace::{self, Tracer},
+    trace::{self, TraceReader},
     why,
 };
 use crate::{
-    control::{Control, Target, print},
+    control::{ControlConnection, Target, print},
     report,
     table::plain,
 };
@@ -74,12 +74,12 @@ enum Mode {
     Confirm(String),
     /// Text shown until the next key.
     Notice(String),
-    Trace(Tracer, VecDeque<String>),
+    Trace(TraceReader, VecDeque<String>),
 }
 
 struct Screen<'t> {
     top: &'t Top,
-    control: Control,
+    control: ControlConnection,
     page: Page,
     sort: &'t str,
     filter: String,
@@ -93,7 +93,7 @@ struct Screen<'t> {
 pub(crate) fn run(top: &Top) -> anyhow::Result<ExitCode> {
     let mut screen = Screen {
         top,
-        control: Control::open(&top.target)?,
+        control: ControlConnection::open(&top.target)?,
         page: top.page,
         sort: &top.sort,
         filter: top.filter.clone().unwrap_or_default(),
@@ -140,7 +140,7 @@ impl Screen<'_> {
     }
 
     fn refresh(&mut self) -> anyhow::Result<()> {
-        // Also during a pause, so that the connection stays alive.
+        // Poll even while paused, to keep the connection alive.
         let overview = self.control.call(&GetOverview {
             sort: Some(serde_json::from_value(self.sort.into())?),
             filter: Some(self.filter.clone()),
@@ -186,7 +186,9 @@ impl Screen<'_> {
             }
             (Mode::Table, KeyCode::Char('/'), _) => Mode::Filter,
             (Mode::Table, KeyCode::Char('k'), Some(client)) => Mode::Confirm(client),
-            (Mode::Table, KeyCode::Char('t'), Some(client)) => Mode::Trace(Tracer::new(&client, None), VecDeque::new()),
+            (Mode::Table, KeyCode::Char('t'), Some(client)) => {
+                Mode::Trace(TraceReader::new(&client, None), VecDeque::new())
+            }
             (Mode::Table, KeyCode::Enter, Some(client)) => {
                 let answer = self.control.call(&AskWhy { client: client.clone(), topic: None, publish: None })?;
                 Mode::Notice(why::text(None, &answer))

@@ -1,7 +1,7 @@
-//! Pages of `primer top`, as text.
+//! Renders the pages of `primer top` as text.
 
 use clap::ValueEnum;
-use primer_broker::diagnostics::model::{Finding, Flow, NodeShare, Overview};
+use primer_broker::diagnostics::model::{Finding, Flow, NodeStats, Overview};
 use primer_mapping::commands::StatusByRule;
 
 use crate::{
@@ -141,7 +141,7 @@ fn rules(stats: &StatusByRule) -> String {
 
 /// Returns a line for each disk that is filling up.
 pub(super) fn disks(all: &Overview) -> String {
-    let line = |node: &NodeShare| {
+    let line = |node: &NodeStats| {
         let store = node.store.as_ref()?;
         let full_in_ms = store.full_in_ms?;
         let used = format!("{} of {}", bytes(store.file_bytes), bytes(store.limit_bytes));
@@ -159,7 +159,7 @@ fn store(all: &Overview) -> String {
     if all.store.is_none() {
         return "Messages are kept in memory only. Run `primer serve --data DIR` to store them on disk.\n".to_owned();
     }
-    let row = |node: &NodeShare| {
+    let row = |node: &NodeStats| {
         let store = node.store.as_ref()?;
         let budget = if store.daily_budget_bytes == 0 { "-".to_owned() } else { bytes(store.daily_budget_bytes) };
         Some([

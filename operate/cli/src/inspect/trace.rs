@@ -1,4 +1,4 @@
-//! `primer trace`: the packets of a client, for a limited time.
+//! `primer trace`: shows a client's packets for a limited time.
 
 use std::{
     process::ExitCode,
@@ -6,12 +6,12 @@ use std::{
 };
 
 use clap::Args;
-use primer_broker::{admin::inspect::commands, diagnostics::model::Traced};
+use primer_broker::{admin::inspect::commands, diagnostics::model::TraceOutput};
 use primer_diagnostic::Diagnostic;
 use serde_json::json;
 
 use crate::{
-    control::{Control, Target, print},
+    control::{ControlConnection, Target, print},
     report,
     table::plain,
     units,
@@ -34,14 +34,14 @@ pub(crate) struct Trace {
 }
 
 pub(crate) fn run(trace: &Trace) -> anyhow::Result<ExitCode> {
-    let mut control = Control::open(&trace.target)?;
-    note_unknown_client(&mut control, &trace.client)?;
-    Tracer::new(&trace.client, None).print(&mut control, &trace.target, trace.duration)?;
+    let mut control = ControlConnection::open(&trace.target)?;
+    warn_if_unknown_client(&mut control, &trace.client)?;
+    TraceReader::new(&trace.client, None).print(&mut control, &trace.target, trace.duration)?;
     control.end().map(|()| ExitCode::SUCCESS)
 }
 
 /// Prints a note if no client has this ID, because the trace stays empty until such a client connects.
-fn note_unknown_client(control: &mut Control, name: &str) -> anyhow::Result<()> {
+fn warn_if_unknown_client(control: &mut ControlConnection, name: &str) -> anyhow::Result<()> {
     let why = control.call(&commands::AskWhy { client: name.to_owned(), topic: None, publish: None })?;
     let hint = if !why.user_clients.is_empty() {
         format!("{name:?} is a user name; pass the ID of one of its clients: {}", plain(&why.user_clients.join(", ")))
@@ -56,22 +56,22 @@ fn note_unknown_client(control: &mut Control, name: &str) -> anyhow::Result<()> 
 
 /// Reader of a trace.
 #[derive(Debug)]
-pub(super) struct Tracer {
+pub(super) struct TraceReader {
     client: String,
     topic: Option<String>,
     number: Option<u64>,
     similar: Vec<String>,
 }
 
-impl Tracer {
+impl TraceReader {
     pub(super) fn new(client: &str, topic: Option<&str>) -> Self {
         Self { client: client.to_owned(), topic: topic.map(str::to_owned), number: None, similar: Vec::new() }
     }
 
     /// Returns the new lines, each with its time in milliseconds since 1970.
-    pub(super) fn poll(&mut self, control: &mut Control) -> anyhow::Result<Vec<(u64, String)>> {
+    pub(super) fn poll(&mut self, control: &mut ControlConnection) -> anyhow::Result<Vec<(u64, String)>> {
         let request = commands::Trace { client: self.client.clone(), topic: self.topic.clone(), trace: self.number };
-        let Traced { trace, mut lines, left_out, similar } = control.call(&request)?;
+        let TraceOutput { trace, mut lines, left_out, similar } = control.call(&request)?;
         let mut remark = |text| lines.push((units::now_unix_ms(), text));
         if self.number.replace(trace).is_none() {
             remark(format!("     tracing {}", self.client));
@@ -86,11 +86,16 @@ impl Tracer {
         Ok(lines)
     }
 
-    pub(super) fn print(mut self, control: &mut Control, target: &Target, duration: Duration) -> anyhow::Result<()> {
+    pub(super) fn print(
+        mut self,
+        control: &mut ControlConnection,
+        target: &Target,
+        duration: Duration,
+    ) -> anyhow::Result<()> {
         let begun = Instant::now();
         loop {
-            for one in self.poll(control)? {
-                print(target, &json!({"unix_ms": one.0, "text": one.1}), |_| line(&one))?;
+            for entry in self.poll(control)? {
+                print(target, &json!({"unix_ms": entry.0, "text": entry.1}), |_| line(&entry))?;
             }
             let Some(left) = duration.checked_sub(begun.elapsed()) else { return Ok(()) };
             #[expect(clippy::disallowed_methods, reason = "the command has no runtime")]

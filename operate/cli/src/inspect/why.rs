@@ -1,4 +1,4 @@
-//! `primer why`: the answer in a sentence, then the steps and the last incidents.
+//! `primer why`: prints a one-sentence answer, followed by the individual checks and recent incidents.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -8,9 +8,9 @@ use primer_broker::{
     diagnostics::model::{self, Severity},
 };
 
-use super::trace::Tracer;
+use super::trace::TraceReader;
 use crate::{
-    control::{Control, Target, print},
+    control::{ControlConnection, Target, print},
     table::plain,
     units,
 };
@@ -37,13 +37,13 @@ pub(crate) struct Why {
 }
 
 pub(crate) fn run(why: &Why) -> anyhow::Result<ExitCode> {
-    let mut control = Control::open(&why.target)?;
+    let mut control = ControlConnection::open(&why.target)?;
     let topic = why.topic.as_deref();
     let answer =
         control.call(&AskWhy { client: why.client.clone(), topic: why.topic.clone(), publish: Some(why.publish) })?;
     print(&why.target, &answer, |_| text(topic, &answer))?;
     if why.follow {
-        Tracer::new(&answer.client, topic).print(&mut control, &why.target, why.duration)?;
+        TraceReader::new(&answer.client, topic).print(&mut control, &why.target, why.duration)?;
     }
     control.end()?;
     Ok(if answer.is_ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -74,14 +74,14 @@ pub(crate) fn text(topic: Option<&str>, why: &model::Why) -> String {
     }
     lines
         .extend(why.drops.iter().map(|(reason, count)| format!("  dropped so far: {} {reason}", units::count(*count))));
-    for one in &why.incidents {
-        let who = format!("{} {}", one.client, one.topic);
+    for incident in &why.incidents {
+        let who = format!("{} {}", incident.client, incident.topic);
         lines.push(format!(
             "  {} ago, {}x {}: {}",
-            units::age(Some(one.unix_ms)),
-            one.count,
+            units::age(Some(incident.unix_ms)),
+            incident.count,
             who.trim_end(),
-            one.detail
+            incident.detail
         ));
     }
     lines.iter().map(|line| plain(line) + "\n").collect()

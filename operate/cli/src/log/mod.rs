@@ -1,4 +1,4 @@
-//! `primer log`: commands about the logs of a running broker. This module has the arguments; the broker does the work.
+//! `primer log`: manages the logs of a running broker. This module defines the arguments; the broker does the work.
 
 mod records;
 mod show;
@@ -162,7 +162,7 @@ pub(crate) fn run(command: LogCommand) -> anyhow::Result<()> {
         LogCommand::Last(last) => last.run(),
         LogCommand::Trim(asking) => {
             let Trim { name, before, target } =
-                asking.confirm(|one| format!("Delete all records in log {:?} before {}?", one.name, one.before))?;
+                asking.confirm(|args| format!("Delete all records in log {:?} before {}?", args.name, args.before))?;
             control::show(&target, &TrimLog { name, before: LogPosition::Text(before) }, show::log)
         }
         LogCommand::Group(GroupCommand::Reset(Reset { name, group, topic, to, by_key, at_most_once, target })) => {
@@ -171,12 +171,12 @@ pub(crate) fn run(command: LogCommand) -> anyhow::Result<()> {
         }
         LogCommand::Group(GroupCommand::Rm(asking)) => {
             let GroupRm { name, group, topic, target } =
-                asking.confirm(|one| format!("Delete consumer group {:?} and its offset?", one.group))?;
+                asking.confirm(|args| format!("Delete consumer group {:?} and its offset?", args.group))?;
             control::show(&target, &RemoveGroup { name, group, topic }, show::groups)
         }
         LogCommand::Rm(asking) => {
             let One { name, target } =
-                asking.confirm(|one| format!("Delete log {:?} and all its records?", one.name))?;
+                asking.confirm(|args| format!("Delete log {:?} and all its records?", args.name))?;
             control::show(&target, &DeleteLog { name }, |log| {
                 format!("deleted log {:?} ({})\n", log.name, crate::units::count_of(log.messages, "record"))
             })

@@ -12,7 +12,7 @@ use primer_dump::CsvExport;
 
 use super::show;
 use crate::{
-    control::{self, Control, Target},
+    control::{self, ControlConnection, Target},
     report,
     table::plain,
 };
@@ -99,8 +99,8 @@ struct Range {
 }
 
 /// Connection that reads pages of records.
-struct Pages<'l> {
-    control: Control,
+struct RecordPager<'l> {
+    control: ControlConnection,
     listing: &'l Last,
     /// Number of records that are still wanted.
     left: usize,
@@ -114,7 +114,7 @@ struct Pages<'l> {
 impl Append {
     pub(super) fn run(self) -> anyhow::Result<()> {
         let Self { name, payloads, message, topic, producer, seq: sequence, epoch, target } = self;
-        let mut control = Control::open(&target)?;
+        let mut control = ControlConnection::open(&target)?;
         let mut request = AppendRecords { name, payloads: Vec::new(), topic, producer, sequence, epoch };
         let mut append = |payloads: Vec<String>| {
             request.payloads = payloads;
@@ -123,7 +123,8 @@ impl Append {
             let line = |offset: &Option<u64>| offset.map_or("duplicate\n".to_owned(), |offset| format!("{offset}\n"));
             control::print(&target, &appended, |appended| appended.offsets.iter().map(line).collect())
         };
-        let mut payloads: Vec<String> = payloads.iter().chain(&message).map(|one| STANDARD.encode(one)).collect();
+        let mut payloads: Vec<String> =
+            payloads.iter().chain(&message).map(|payload| STANDARD.encode(payload)).collect();
         let mut input = BufReader::with_capacity(INPUT_BYTES, stdin());
         let mut line = Vec::new();
         let reads = payloads.is_empty();
@@ -158,7 +159,7 @@ impl Read {
     }
 }
 
-impl Pages<'_> {
+impl RecordPager<'_> {
     /// Calls `each` with the records of each page, and with the size of a gap that the page has crossed. Replaces the
     /// ends of the range with their offsets, so that a second call reads the same records.
     fn read(
@@ -168,10 +169,10 @@ impl Pages<'_> {
     ) -> anyhow::Result<()> {
         self.left = self.listing.max.unwrap_or(usize::MAX);
         self.hidden = 0;
-        // Place among the provisional records; `None` until there are any.
+        // Cursor into the provisional records, or `None` until there are any.
         let mut provisional = None;
         if let Some((from, _)) = &mut range.between {
-            // An empty range, whose answer has the offset of the start.
+            // Request an empty range to resolve the start position to an offset.
             let page = self.page(from.clone(), Some(LogPosition::Offset(0)), false, None)?;
             let is_latest = matches!(from, LogPosition::Text(text) if text == "latest");
             provisional = (range.is_open && page.has_provisional && is_latest).then(|| "latest".to_owned());
@@ -246,8 +247,8 @@ impl Last {
     }
 
     fn print(&self, mut range: Range) -> anyhow::Result<()> {
-        let mut pages = Pages {
-            control: Control::open(&self.target)?,
+        let mut pages = RecordPager {
+            control: ControlConnection::open(&self.target)?,
             listing: self,
             left: 0,
             hidden: 0,
@@ -262,7 +263,7 @@ impl Last {
             has_header = true;
         }
         pages.read(&mut range, |records, skipped| {
-            tell_gap(skipped);
+            report_gap(skipped);
             let mut out = Vec::new();
             if !has_header && !records.is_empty() {
                 add_columns(&mut csv, records)?;
@@ -308,7 +309,7 @@ fn row(csv: &CsvExport, record: &LogRecord) -> anyhow::Result<Vec<u8>> {
     Ok(csv.row(record.offset, record.time_unix_ms, &record.topic, &payload(record)?))
 }
 
-fn tell_gap(skipped: Option<u64>) {
+fn report_gap(skipped: Option<u64>) {
     match skipped {
         Some(0) => report::note("offsets skip ahead here because the log resumed after a disk was lost"),
         Some(count) => {

@@ -1,4 +1,4 @@
-//! Logs as text for people.
+//! Human-readable output for logs.
 
 use primer::{
     internal::log::commands::ListLogs,
@@ -7,7 +7,7 @@ use primer::{
 use serde::Serialize;
 
 use crate::{
-    control::{self, Control, Target},
+    control::{self, ControlConnection, Target},
     table::{
         Align::{Left, Right},
         Table, plain,
@@ -15,19 +15,19 @@ use crate::{
     units,
 };
 
-/// Result of `primer log ls`.
+/// The output of `primer log ls`.
 #[derive(Serialize)]
 struct AllLogs {
     logs: Vec<LogInfo>,
 }
 
-/// Returns a time as in RFC 3339, in UTC.
+/// Formats a timestamp as RFC 3339 in UTC.
 pub(super) fn time(unix_ms: u64) -> String {
     let time = i64::try_from(unix_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     time.map_or_else(|| "-".to_owned(), |time| format!("{time:.3}"))
 }
 
-/// Returns the names of replicas or voters, each with its trouble.
+/// Formats a list of replicas or voters, marking those that are down or lagging.
 pub(crate) fn nodes(list: &[ReplicaInfo]) -> String {
     let node = |one: &ReplicaInfo| match (plain(&one.node), one.missing) {
         (name, _) if !one.is_up => format!("{name} (down)"),
@@ -37,9 +37,9 @@ pub(crate) fn nodes(list: &[ReplicaInfo]) -> String {
     list.iter().map(node).collect::<Vec<_>>().join(", ")
 }
 
-/// Requests all logs page by page, and prints them.
+/// Fetches all logs, one page at a time, and prints them.
 pub(super) fn list(target: &Target) -> anyhow::Result<()> {
-    let mut control = Control::open(target)?;
+    let mut control = ControlConnection::open(target)?;
     let mut logs = Vec::new();
     let mut after = Some(String::new());
     while after.is_some() {
@@ -119,8 +119,8 @@ pub(super) fn groups(log: &LogInfo) -> String {
 
 fn state(log: &LogInfo) -> String {
     let mut parts = vec![if log.is_blocked || !log.is_current { "unreachable" } else { "open" }.to_owned()];
-    let whole = log.replicas.iter().filter(|one| one.is_up && one.missing == Some(0)).count();
-    // A broker without a cluster cannot have a second copy.
+    let whole = log.replicas.iter().filter(|replica| replica.is_up && replica.missing == Some(0)).count();
+    // A standalone broker cannot have a second replica.
     let is_alone = log.replicas.first().is_some_and(|head| head.node == "this node");
     if whole < log.definition.copies as usize && !is_alone {
         parts.push(format!("{whole} of {} replicas", log.definition.copies));

@@ -1,4 +1,4 @@
-//! Reading and atomic replacement of a password file: after a crash either the old file or the new one is complete.
+//! Reads and atomically replaces a password file. After a crash, either the old or the new file is intact.
 
 use std::{
     fs::{self, File, OpenOptions, Permissions},
@@ -9,12 +9,12 @@ use std::{
 
 use anyhow::{Context, anyhow, bail};
 
-/// Returns the beginning of error messages about a file.
+/// Returns the prefix for error messages about a file.
 pub(super) fn at(path: &Path) -> String {
     format!("password file {}", path.display())
 }
 
-/// Reads the text of a file.
+/// Reads a file as UTF-8.
 pub(super) fn read(path: &Path) -> anyhow::Result<String> {
     let bytes = fs::read(path).with_context(|| format!("failed to read {}", at(path)))?;
     String::from_utf8(bytes).map_err(|error| {
@@ -24,16 +24,16 @@ pub(super) fn read(path: &Path) -> anyhow::Result<String> {
     })
 }
 
-/// Replaces a file. The file keeps its owner and its mode. A new file is only for its owner.
+/// Replaces a file, preserving its owner and mode. A new file is accessible only to its owner.
 pub(super) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
-    // A link is kept, and its target replaced.
+    // If the path is a symlink, keep the link and replace its target.
     let path = &path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let before = match fs::metadata(path) {
         Ok(before) if !before.is_file() => bail!("{} is not a regular file", at(path)),
         Ok(before) => Some(before),
         Err(_) => None,
     };
-    let (part, mut file) = create_beside(path)?;
+    let (part, mut file) = create_sibling_temp_file(path)?;
     let written = (|| {
         if let Some(before) = before {
             let now = file.metadata()?;
@@ -58,11 +58,11 @@ fn folder(path: &Path) -> &Path {
     path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."))
 }
 
-/// Creates a file in the same directory that nobody else can read.
-fn create_beside(path: &Path) -> anyhow::Result<(PathBuf, File)> {
+/// Creates a temporary file in the same directory, readable only by its owner.
+fn create_sibling_temp_file(path: &Path) -> anyhow::Result<(PathBuf, File)> {
     let name = path.file_name().with_context(|| format!("path of {} has no file name", at(path)))?;
     let part = folder(path).join(format!(".{}.{}.part", name.to_string_lossy(), std::process::id()));
-    // A leftover of a killed process with the same number.
+    // Remove any file left behind by a killed process with the same PID.
     let _ = fs::remove_file(&part);
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part);
     Ok((part, file.with_context(|| format!("failed to create a temporary file next to {}", at(path)))?))

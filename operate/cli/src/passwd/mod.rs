@@ -1,4 +1,4 @@
-//! Hashes of passwords, and the `--file` option of `primer user`, which edits a password file.
+//! Password hashing, and the `--file` option of `primer user`, which edits a password file.
 
 mod file;
 pub(crate) mod prompt;
@@ -90,7 +90,7 @@ pub(crate) fn create(path: &Path, user: &str, hashing: &Hashing) -> anyhow::Resu
 /// Changes the password of a user in a file.
 pub(crate) fn change(path: &Path, user: &str, hashing: &Hashing) -> anyhow::Result<()> {
     let before = file::read(path)?;
-    // Errors in the file are reported before the program asks for a password.
+    // Report errors in the file before prompting for a password.
     without(&before, user, path)?;
     let after = passwords::set(&before, user, &hashing.ask()?).with_context(|| file::at(path))?;
     save(path, &after, "changed password")

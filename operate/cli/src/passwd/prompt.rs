@@ -1,4 +1,4 @@
-//! Password input: typed twice without echo at a terminal, otherwise a single line.
+//! Password input: entered twice without echo on a terminal, or otherwise read as a single line.
 
 use std::io::{self, BufRead, IsTerminal, Read, Write};
 
@@ -18,14 +18,14 @@ pub(crate) fn password() -> anyhow::Result<Vec<u8>> {
     if !stdin.is_terminal() {
         return first_line(&mut stdin.lock());
     }
-    let first = unseen("Password: ")?;
-    if first != unseen("Repeat password: ")? {
+    let first = prompt_without_echo("Password: ")?;
+    if first != prompt_without_echo("Repeat password: ")? {
         bail!("passwords do not match");
     }
     Ok(first)
 }
 
-/// Returns the first line, without its line end.
+/// Reads the first line and strips the line ending.
 fn first_line(input: &mut impl BufRead) -> anyhow::Result<Vec<u8>> {
     let mut line = Vec::new();
     input.read_until(b'\n', &mut line).context("failed to read standard input")?;
@@ -41,11 +41,11 @@ fn first_line(input: &mut impl BufRead) -> anyhow::Result<Vec<u8>> {
     Ok(line)
 }
 
-/// A terminal without echo that sends each key immediately. Dropping the value restores the settings. Signals are off
-/// too: an interrupt would end the program and leave the terminal without echo.
-struct Unseen(Termios);
+/// A guard that turns off terminal echo and line buffering, and restores the settings on drop. Signals are disabled
+/// too, because an interrupt would kill the process and leave echo turned off.
+struct NoEchoGuard(Termios);
 
-impl Unseen {
+impl NoEchoGuard {
     fn begin() -> anyhow::Result<Self> {
         let before = tcgetattr(io::stdin()).context("failed to read terminal settings")?;
         let mut now = before.clone();
@@ -55,7 +55,7 @@ impl Unseen {
     }
 }
 
-impl Drop for Unseen {
+impl Drop for NoEchoGuard {
     fn drop(&mut self) {
         // A destructor cannot report an error.
         let _ = tcsetattr(io::stdin(), OptionalActions::Flush, &self.0);
@@ -63,15 +63,15 @@ impl Drop for Unseen {
     }
 }
 
-fn unseen(prompt: &str) -> anyhow::Result<Vec<u8>> {
+fn prompt_without_echo(prompt: &str) -> anyhow::Result<Vec<u8>> {
     eprint!("{prompt}");
     io::stderr().flush().context("failed to write password prompt")?;
-    let _unseen = Unseen::begin()?;
-    typed(io::stdin().lock().bytes())
+    let _unseen = NoEchoGuard::begin()?;
+    read_typed_line(io::stdin().lock().bytes())
 }
 
-/// Returns the typed line.
-fn typed(keys: impl Iterator<Item = io::Result<u8>>) -> anyhow::Result<Vec<u8>> {
+/// Assembles a line from keystrokes.
+fn read_typed_line(keys: impl Iterator<Item = io::Result<u8>>) -> anyhow::Result<Vec<u8>> {
     let mut line = Vec::new();
     for key in keys {
         match key.context("failed to read password")? {
@@ -79,7 +79,7 @@ fn typed(keys: impl Iterator<Item = io::Result<u8>>) -> anyhow::Result<Vec<u8>> 
             INTERRUPT | END => bail!("interrupted; nothing was changed"),
             KILL_LINE => line.clear(),
             BACKSPACE | DELETE => {
-                // Removes a whole UTF-8 character: its continuation bytes and its first byte.
+                // Remove a whole UTF-8 character: the continuation bytes and the leading byte.
                 while line.pop().is_some_and(|byte| byte & 0xC0 == 0x80) {}
             }
             byte => line.push(byte),
@@ -93,11 +93,11 @@ mod tests {
     use super::*;
 
     fn type_in(keys: &str) -> Result<Vec<u8>, String> {
-        typed(keys.bytes().map(Ok)).map_err(|error| error.to_string())
+        read_typed_line(keys.bytes().map(Ok)).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn keys_of_a_terminal_do_what_they_do_in_a_line() {
+    fn terminal_control_keys_edit_or_abort_input() {
         assert_eq!(type_in("secret\nmore").unwrap(), b"secret");
         assert_eq!(type_in("sé\x7fecret\r").unwrap(), b"secret");
         assert_eq!(type_in("\x08\x7fa\x15secret\n").unwrap(), b"secret");
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn of_other_input_the_first_line_is_the_password() {
+    fn piped_input_uses_first_line_as_password() {
         for (input, wanted) in
             [("secret\nmore\n", "secret"), ("secret", "secret"), ("secret\r\n", "secret"), (" a b \n", " a b ")]
         {

@@ -12,7 +12,7 @@ use primer::{
 
 use super::Named;
 use crate::{
-    control::{Control, Target, print},
+    control::{ControlConnection, Target, print},
     report,
     table::{Align, Table, cut, plain, terminal_width},
     units,
@@ -84,7 +84,7 @@ pub(super) fn run(look: &BrowseArgs) -> anyhow::Result<ExitCode> {
         header,
         payload_max: (!look.full && !look.target.json).then_some(PAYLOAD_SHOWN),
     };
-    let mut control = Control::open(&look.target)?;
+    let mut control = ControlConnection::open(&look.target)?;
     let mut all = control.call(&request)?;
     while all.next.is_some() && all.messages.len() < look.count {
         request.from = all.next;
@@ -102,7 +102,7 @@ pub(super) fn run(look: &BrowseArgs) -> anyhow::Result<ExitCode> {
     if all.messages.is_empty() {
         report::note(format!("no matching messages in queue {:?}", all.name));
     }
-    print(&look.target, &all, |all| people(&all.messages, look.full))?;
+    print(&look.target, &all, |all| format_messages(&all.messages, look.full))?;
     if all.unreadable > 0 && !look.target.json {
         let unreadable = units::count_of(all.unreadable, "message");
         report::warning(format!("failed to read {unreadable} due to corrupt records or a disk error"));
@@ -110,7 +110,7 @@ pub(super) fn run(look: &BrowseArgs) -> anyhow::Result<ExitCode> {
     Ok(if all.messages.is_empty() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-fn people(messages: &[QueuedMessage], full: bool) -> String {
+fn format_messages(messages: &[QueuedMessage], full: bool) -> String {
     if full {
         return messages.iter().map(whole).collect();
     }

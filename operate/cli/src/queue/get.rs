@@ -1,4 +1,4 @@
-//! `primer queue get`: consumes messages. Printed messages are acknowledged, unless an option returns or rejects them.
+//! `primer queue get`: consumes messages. Printed messages are acknowledged unless `--nack` or `--reject` is given.
 
 use std::{
     process::ExitCode,
@@ -19,7 +19,7 @@ use super::Named;
 use crate::{
     control::{
         Target,
-        client::{Arrived, Client},
+        client::{Client, ReceivedMessage},
         write,
     },
     report, units,
@@ -61,7 +61,7 @@ pub(crate) struct Get {
 }
 
 /// Message that has not been answered.
-struct Held {
+struct UnackedMessage {
     packet_id: Option<PacketId>,
     /// Topic for the answer, if the group acknowledges explicitly.
     answer_topic: Option<String>,
@@ -82,27 +82,31 @@ pub(super) fn run(get: &Get) -> anyhow::Result<ExitCode> {
     if get.nack && get.count > NACKED_MAX {
         bail!("`--count` must be at most {NACKED_MAX} with `--nack`, got {}", get.count);
     }
-    // A message that was returned at once would come again, so `--nack` holds them all.
+    // A message that is nacked immediately would be redelivered, so `--nack` holds them all until the end.
     let window = if get.nack { u16::try_from(get.count)? } else { 1 };
     let mut client = Client::connect(&get.target, Some(window))?;
     let filter = format!("$share/{}/{}", get.group, address(&get.named.name()));
     client.subscribe(&filter, SubscribeOptions::from_qos(QoS::AtLeastOnce))?;
-    let mut held: Vec<Held> = Vec::new();
+    let mut held: Vec<UnackedMessage> = Vec::new();
     let mut got = 0;
     while got < get.count {
         let Some(mut arrived) = client.next(Instant::now() + get.wait)? else { break };
         if let Some(original) = take_header(&mut arrived, "primer-topic") {
             arrived.topic = original;
         }
-        held.push(Held { packet_id: arrived.packet_id, answer_topic: take_header(&mut arrived, "primer-ack") });
+        held.push(UnackedMessage {
+            packet_id: arrived.packet_id,
+            answer_topic: take_header(&mut arrived, "primer-ack"),
+        });
         got += 1;
         if get.target.json {
             let before = if got == 1 { '[' } else { ',' };
-            write(format!("{before}{}", serde_json::to_string(&Printed::of(&arrived))?).as_bytes())?;
+            write(format!("{before}{}", serde_json::to_string(&JsonMessage::of(&arrived))?).as_bytes())?;
         } else {
             write(&text(&arrived, get.verbose))?;
         }
-        // Each acknowledgement lets the broker send another message. Holding the last one prevents a surplus message.
+        // Each acknowledgment lets the broker send another message. Hold back the last one to avoid receiving an extra
+        // message.
         if !get.nack && got < get.count {
             answer(&mut client, get, &mut held)?;
         }
@@ -121,9 +125,9 @@ pub(super) fn run(get: &Get) -> anyhow::Result<ExitCode> {
 }
 
 /// Answers all held messages as the options say.
-fn answer(client: &mut Client, get: &Get, held: &mut Vec<Held>) -> anyhow::Result<()> {
+fn answer(client: &mut Client, get: &Get, held: &mut Vec<UnackedMessage>) -> anyhow::Result<()> {
     let (reason, word) = get.answer();
-    for Held { packet_id, answer_topic } in held.drain(..) {
+    for UnackedMessage { packet_id, answer_topic } in held.drain(..) {
         if let Some(id) = packet_id {
             client.acknowledge(id, if answer_topic.is_some() { ReasonCode::SUCCESS } else { reason })?;
         }
@@ -135,7 +139,7 @@ fn answer(client: &mut Client, get: &Get, held: &mut Vec<Held>) -> anyhow::Resul
 }
 
 /// Removes a header that the broker has added, and returns the value.
-fn take_header(arrived: &mut Arrived, name: &str) -> Option<String> {
+fn take_header(arrived: &mut ReceivedMessage, name: &str) -> Option<String> {
     let index = arrived.headers.iter().position(|(known, _)| known == name)?;
     Some(arrived.headers.remove(index).1)
 }
@@ -144,7 +148,7 @@ fn address(name: &str) -> String {
     if name.starts_with(super::DEAD) { name.to_owned() } else { format!("$queue/{name}") }
 }
 
-fn text(arrived: &Arrived, verbose: bool) -> Vec<u8> {
+fn text(arrived: &ReceivedMessage, verbose: bool) -> Vec<u8> {
     let mut out = Vec::new();
     if verbose {
         let mut head = format!("{}\n", arrived.topic);
@@ -162,7 +166,7 @@ fn text(arrived: &Arrived, verbose: bool) -> Vec<u8> {
 
 /// Message as `--json` prints it.
 #[derive(Serialize)]
-struct Printed<'a> {
+struct JsonMessage<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     content_type: Option<&'a str>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
@@ -173,8 +177,8 @@ struct Printed<'a> {
     topic: &'a str,
 }
 
-impl<'a> Printed<'a> {
-    fn of(arrived: &'a Arrived) -> Self {
+impl<'a> JsonMessage<'a> {
+    fn of(arrived: &'a ReceivedMessage) -> Self {
         Self {
             content_type: arrived.content_type.as_deref(),
             headers: &arrived.headers,

@@ -1,5 +1,5 @@
-//! `primer queue`: commands that manage the queues of a running broker, and that put messages in and get them out. This
-//! module contains arguments, tables and JSON; the broker does the work.
+//! `primer queue`: commands that manage a running broker's queues and produce and consume messages. This module handles
+//! arguments, tables and JSON; the broker does the work.
 
 mod browse;
 mod get;
@@ -166,14 +166,14 @@ pub(crate) fn run(queue: Queue) -> anyhow::Result<ExitCode> {
         }
         Queue::Rm(asking) => {
             let One { named, target } =
-                asking.confirm(|one| format!("Delete queue {:?} and all its messages?", one.named.name()))?;
+                asking.confirm(|args| format!("Delete queue {:?} and all its messages?", args.named.name()))?;
             control::show(&target, &DeleteQueue { name: named.name() }, |gone| {
                 format!("deleted queue {:?} ({})\n", gone.name, show::messages(gone.messages))
             })?;
         }
         Queue::Purge(asking) => {
             let One { named, target } =
-                asking.confirm(|one| format!("Delete all messages in queue {:?}?", one.named.name()))?;
+                asking.confirm(|args| format!("Delete all messages in queue {:?}?", args.named.name()))?;
             control::show(&target, &PurgeQueue { name: named.name() }, |gone| {
                 let bridge = gone.name.strip_prefix("bridge/").and_then(|name| name.split('/').next());
                 let hint = bridge.map(|bridge| {
@@ -199,7 +199,7 @@ pub(crate) fn run(queue: Queue) -> anyhow::Result<ExitCode> {
         }
         Queue::Group(GroupCommand::Rm(asking)) => {
             let GroupRm { named, group, target } =
-                asking.confirm(|one| format!("Delete consumer group {:?} and its pending messages?", one.group))?;
+                asking.confirm(|args| format!("Delete consumer group {:?} and its pending messages?", args.group))?;
             control::show(&target, &RemoveGroup { name: named.name(), group }, |gone| {
                 format!("deleted consumer group {:?} from queue {:?}\n", gone.group, gone.name)
             })?;

@@ -1,4 +1,4 @@
-//! `primer queue put`: publishes messages to a queue at QoS 1. The queue has every message that is acknowledged.
+//! `primer queue put`: publishes messages to a queue at QoS 1. Every acknowledged message is in the queue.
 
 use std::{
     fs::File,
@@ -74,7 +74,7 @@ fn header(text: &str) -> Result<(String, String), String> {
 }
 
 /// Publisher of the messages, one after another.
-struct Putting {
+struct QueuePublisher {
     client: Client,
     topic: String,
     properties: PropertiesBuf,
@@ -83,7 +83,7 @@ struct Putting {
 
 /// Result of the command.
 #[derive(Serialize)]
-struct Taken<'p> {
+struct PutResult<'p> {
     name: &'p str,
     messages: u64,
 }
@@ -92,7 +92,7 @@ pub(super) fn run(put: &Put) -> anyhow::Result<()> {
     let properties = properties(put)?;
     let client = Client::connect(&put.target, None)?;
     let topic = format!("$queue/{}", put.name);
-    let mut putting = Putting { client, topic, properties, sent: 0 };
+    let mut putting = QueuePublisher { client, topic, properties, sent: 0 };
     let result = send(put, &mut putting).and_then(|()| putting.client.await_acks());
     let taken = putting.sent - putting.client.underway();
     if let Err(error) = result {
@@ -100,12 +100,12 @@ pub(super) fn run(put: &Put) -> anyhow::Result<()> {
         return Err(error.context(format!("failed to add message to queue {:?}{before}", put.name)));
     }
     putting.client.disconnect()?;
-    print(&put.target, &Taken { name: &put.name, messages: taken as u64 }, |taken| {
+    print(&put.target, &PutResult { name: &put.name, messages: taken as u64 }, |taken| {
         format!("added {} to queue {:?}\n", show::messages(taken.messages), taken.name)
     })
 }
 
-fn send(put: &Put, putting: &mut Putting) -> anyhow::Result<()> {
+fn send(put: &Put, putting: &mut QueuePublisher) -> anyhow::Result<()> {
     let given = [&put.payloads[..], &put.messages].concat();
     if !given.is_empty() {
         return given.iter().try_for_each(|message| putting.publish(message.as_bytes()));
@@ -133,7 +133,7 @@ fn send(put: &Put, putting: &mut Putting) -> anyhow::Result<()> {
     putting.publish(&payload)
 }
 
-impl Putting {
+impl QueuePublisher {
     fn publish(&mut self, payload: &[u8]) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.client.has_acks(),

@@ -1,4 +1,4 @@
-//! Output of queues, groups and totals for people.
+//! Human-readable output for queues, consumer groups and totals.
 
 use std::fmt::Write as _;
 
@@ -11,33 +11,33 @@ use primer::{
 use serde::Serialize;
 
 use crate::{
-    control::{self, Control, Target, missing_nodes, print},
+    control::{self, ControlConnection, Target, missing_nodes, print},
     table::{Align, Table, plain},
     units,
 };
 
-/// Number of queues in one request.
+/// Number of queues to fetch per request.
 const PAGE: usize = 500;
 
-/// Result of `primer queue ls`.
+/// The output of `primer queue ls`.
 #[derive(Serialize)]
 struct AllQueues {
     queues: Vec<QueueSummary>,
-    /// Nodes that the `counts` leave out. The table has no such counters.
+    /// Nodes that are not included in `counts`. The table does not show those counters.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     missing: Vec<String>,
 }
 
-/// Result of `primer queue group ls`.
+/// The output of `primer queue group ls`.
 #[derive(Serialize)]
 struct Groups {
     name: String,
     groups: Vec<ConsumerGroup>,
 }
 
-/// Requests all queues page by page, and prints them.
+/// Fetches all queues, one page at a time, and prints them.
 pub(super) fn list(target: &Target) -> anyhow::Result<()> {
-    let mut control = Control::open(target)?;
+    let mut control = ControlConnection::open(target)?;
     let mut queues = Vec::new();
     let mut missing = Vec::new();
     let mut after = None;
@@ -85,7 +85,7 @@ fn queue_table(AllQueues { queues, .. }: &AllQueues) -> String {
     table.print(None)
 }
 
-/// Returns all details of a queue.
+/// Formats the full details of a queue.
 pub(super) fn queue(QueueDetails { summary: queue, definition, missing }: &QueueDetails) -> String {
     let mut lines = vec![
         ("messages", units::count(queue.messages)),
@@ -119,7 +119,7 @@ fn yes_or_no(is_so: bool) -> String {
     if is_so { "yes" } else { "no" }.to_owned()
 }
 
-/// Prints the groups of a queue.
+/// Prints a queue's consumer groups.
 pub(super) fn groups(target: &Target, name: String) -> anyhow::Result<()> {
     let QueueSummary { name, groups, .. } = control::call(target, &GetQueue { name, node: None })?.summary;
     print(target, &Groups { name, groups }, |queue| group_table(&queue.groups))
@@ -152,7 +152,7 @@ fn group_table(groups: &[ConsumerGroup]) -> String {
     table.print(None)
 }
 
-/// Returns the totals of all queues.
+/// Formats the totals across all queues.
 pub(super) fn totals(totals: &QueueTotals) -> String {
     let mut lines = vec![
         ("queues", units::count(totals.queues)),
@@ -168,7 +168,7 @@ pub(super) fn totals(totals: &QueueTotals) -> String {
     lines.iter().map(|(name, value)| format!("{name:<13} {value}\n")).chain([missing_nodes(&totals.missing)]).collect()
 }
 
-/// Returns the result of a move.
+/// Formats the result of a move.
 pub(super) fn moved(MovedMessages { from, to, counts }: &MovedMessages) -> String {
     let Moved { moved, refused, unreadable, orphaned, .. } = *counts;
     let moved = messages(moved as u64);
@@ -192,7 +192,7 @@ pub(super) fn moved(MovedMessages { from, to, counts }: &MovedMessages) -> Strin
     shown
 }
 
-/// Returns a number of messages in words: `1 message`, `1,000 messages`.
+/// Formats a message count, such as `1 message` or `1,000 messages`.
 pub(super) fn messages(count: u64) -> String {
     if count == 1 { "1 message".to_owned() } else { format!("{} messages", units::count(count)) }
 }

@@ -10,7 +10,7 @@ use std::{
 use anyhow::Context;
 
 use crate::{
-    atomic_write::{rename, with_ending, write_beside},
+    atomic_write::{rename, with_suffix_appended, write_temp_file},
     report,
 };
 
@@ -27,13 +27,13 @@ enum Change {
 }
 
 impl Batch {
-    /// Starts a batch. If `group_of` is given, new files and directories get the group of that path.
+    /// Starts a batch. If `group_of` is given, new files and directories are assigned that path's group.
     pub(super) fn new(group_of: Option<&Path>) -> io::Result<Self> {
         let group = group_of.map(fs::metadata).transpose()?.map(|metadata| metadata.gid());
         Ok(Self { group, changes: Vec::new() })
     }
 
-    /// Creates a directory and its parents, unless they exist.
+    /// Creates a directory and any missing parents.
     pub(super) fn create_directory(&mut self, path: &Path) -> anyhow::Result<()> {
         self.create_directory_with_mode(path, if self.group.is_some() { 0o750 } else { 0o755 })
     }
@@ -50,12 +50,12 @@ impl Batch {
         }
         path.parent().map_or(Ok(()), |parent| self.create_directory(parent))?;
         let failed = || format!("failed to write {}", path.display());
-        let new = write_beside(path, bytes, mode, self.group).with_context(failed)?;
+        let new = write_temp_file(path, bytes, mode, self.group).with_context(failed)?;
         self.changes.push(Change::CreatedFile(new.clone()));
         if path.symlink_metadata().is_ok() {
-            let mut old = with_ending(path, ".old");
+            let mut old = with_suffix_appended(path, ".old");
             while old.symlink_metadata().is_ok() {
-                old = with_ending(&old, ".old");
+                old = with_suffix_appended(&old, ".old");
             }
             fs::rename(path, &old).with_context(failed)?;
             self.changes.push(Change::Renamed { from: path.to_owned(), to: old });

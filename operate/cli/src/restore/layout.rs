@@ -70,19 +70,20 @@ impl Layout<'_> {
             Err(_) if self.exists_here(path) => return None,
             Err(_) => (self.directory.join(EXTERNAL), path),
         };
-        // The backup may have been edited, and must not be able to escape from the directory.
+        // The backup may have been tampered with, so don't let its paths escape the directory.
         target.extend(rest.components().filter(|component| matches!(component, Component::Normal(_))));
         Some(target)
     }
 
-    /// Returns true if this machine has the file, and all other saved files of the directory that it was saved with.
+    /// Returns true if the file exists on this machine, along with every other saved file from the directory it was
+    /// saved with.
     fn exists_here(&self, path: &Path) -> bool {
         let paths = || self.files.iter().map(|file| &*file.path);
         let root = paths().filter(|saved| path.starts_with(saved)).min().unwrap_or(path);
         paths().filter(|saved| saved.starts_with(root)).all(Path::exists)
     }
 
-    /// Rewrites the strings that refer to saved files, in a TOML file that moves from `from` to `to`.
+    /// Rewrites references to saved files in a TOML file that is moving from `from` to `to`.
     fn update_paths(&self, text: &str, from: &Path, to: &Path) -> anyhow::Result<String> {
         let table = parse(text)?;
         let mut strings = Vec::new();

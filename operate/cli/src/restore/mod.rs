@@ -17,16 +17,16 @@ use clap::Args;
 use primer_broker::{DataOptions, storage};
 use primer_config::{Flags, mosquitto::Service};
 use primer_diagnostic::Diagnostic;
-use primer_dump::{BackupReader, Configuration, ExistingData, Restored, Source, Staged};
+use primer_dump::{BackupReader, Configuration, ExistingData, RestoreSummary, Source, StagedRestore};
 
 use self::{
     batch::Batch,
-    site::{CaSource, ConfigSource, Rebuilt, Site},
+    site::{CaSource, ConfigSource, RebuiltSite, Site},
 };
 use crate::{
     config,
     config_files::normalize,
-    data_dir::{budget, budget_bytes, leave_to_owner},
+    data_dir::{budget, budget_bytes, restore_file_ownership},
     dump::{ProgressLine, summary},
     init, report,
     units::count_of,
@@ -91,24 +91,24 @@ impl Restore {
         let has_secrets = backup.has_secrets();
         let existing = if self.merge { ExistingData::Merge } else { ExistingData::Refuse };
         let restored = self.stage(backup, data, configured_limit, existing).and_then(|staged| Ok(staged.commit()?));
-        leave_to_owner(data);
+        restore_file_ownership(data);
         let restored = restored?;
         println!("Restored {} to {}.", summary(&restored.progress), data.display());
         if self.merge {
             print_merge(&restored);
         }
-        self.print_hold();
+        self.print_paused_bridges_notice();
         if !has_secrets && !self.merge {
-            warn_of_missing_secrets("run `primer init --renew` in the site's directory to create a new CA");
+            warn_about_missing_secrets("run `primer init --renew` in the site's directory to create a new CA");
         }
-        warn_of_missing_data(&restored);
+        warn_about_missing_data(&restored);
         Ok(())
     }
 
     fn restore_site(&self, directory: PathBuf, configured: Option<&DataOptions>) -> anyhow::Result<()> {
         let backup = self.open()?;
         let (has_secrets, is_of_cluster, time) =
-            (backup.has_secrets(), backup.is_of_cluster(), backup.time().to_owned());
+            (backup.has_secrets(), backup.is_cluster_backup(), backup.time().to_owned());
         let saved = backup.configuration().cloned();
         let data = match configured {
             Some(data) => normalize(&data.directory)?,
@@ -125,7 +125,7 @@ impl Restore {
             let rebuilt = site.rebuild(&mut staged, &mut batch)?;
             Ok((rebuilt, staged.commit()?))
         });
-        leave_to_owner(&site.data);
+        restore_file_ownership(&site.data);
         let (rebuilt, restored) = outcome?;
         let renamed = batch.commit();
 
@@ -134,7 +134,7 @@ impl Restore {
         print_site(&site, &rebuilt, &restored, &renamed);
         let named_directory = self.directory.as_ref().map(|_| &*site.directory);
         println!("\nStart the broker:\n  {}", init::start_command(self.install, named_directory));
-        self.print_hold();
+        self.print_paused_bridges_notice();
         if is_of_cluster {
             println!("\nThis node replaces the whole cluster. Add new nodes with `primer cluster invite`.");
             println!(
@@ -142,7 +142,7 @@ impl Restore {
             );
         }
         warn_about_site(&site, &rebuilt, has_secrets);
-        warn_of_missing_data(&restored);
+        warn_about_missing_data(&restored);
         Ok(())
     }
 
@@ -158,7 +158,7 @@ impl Restore {
         data: &Path,
         configured_limit: Option<u64>,
         existing: ExistingData,
-    ) -> anyhow::Result<Staged> {
+    ) -> anyhow::Result<StagedRestore> {
         let budget_bytes = self.disk_limit.or(configured_limit).unwrap_or_else(|| budget_bytes(data));
         let what = primer_dump::Restore {
             directory: data.to_owned(),
@@ -171,7 +171,7 @@ impl Restore {
         Ok(backup.stage(what, &mut |done| progress.show(done))?)
     }
 
-    fn print_hold(&self) {
+    fn print_paused_bridges_notice(&self) {
         if !self.connect {
             println!("\nBridges stay paused, in case the original broker is still running (see `--connect`).");
             println!("Once the broker is up, start each one with `primer bridge resume NAME`.");
@@ -196,7 +196,7 @@ fn default_data(directory: &Path, saved: Option<&Configuration>) -> PathBuf {
     original.and_then(|saved| normalize(&saved.data).ok()).unwrap_or_else(|| directory.join("data"))
 }
 
-fn print_site(site: &Site, rebuilt: &Rebuilt, restored: &Restored, renamed: &[PathBuf]) {
+fn print_site(site: &Site, rebuilt: &RebuiltSite, restored: &RestoreSummary, renamed: &[PathBuf]) {
     println!("  Data:           {} in {}", summary(&restored.progress), site.data.display());
     let config = match rebuilt.config {
         ConfigSource::Backup => "primer.toml and the files that it refers to, from the backup",
@@ -221,7 +221,7 @@ fn print_site(site: &Site, rebuilt: &Rebuilt, restored: &Restored, renamed: &[Pa
     }
 }
 
-fn print_merge(restored: &Restored) {
+fn print_merge(restored: &RestoreSummary) {
     println!(
         "Kept {}, {}, {}, {} and {}.",
         count_of(restored.sessions_kept, "session"),
@@ -239,15 +239,15 @@ fn print_merge(restored: &Restored) {
     );
 }
 
-fn warn_about_site(site: &Site, rebuilt: &Rebuilt, has_secrets: bool) {
+fn warn_about_site(site: &Site, rebuilt: &RebuiltSite, has_secrets: bool) {
     let copy_ca = format!("copy {} to them", site.directory.join("ca.crt").display());
     match rebuilt.ca {
         CaSource::New if has_secrets => report::warning(
             Diagnostic::new("the backup has no CA, so devices that use TLS will need a new ca.crt").with_hint(copy_ca),
         ),
-        CaSource::New => warn_of_missing_secrets(&copy_ca),
+        CaSource::New => warn_about_missing_secrets(&copy_ca),
         CaSource::Unchanged if !has_secrets => {
-            warn_of_missing_secrets(&format!("{copy_ca}, unless they already trust that file"));
+            warn_about_missing_secrets(&format!("{copy_ca}, unless they already trust that file"));
         }
         CaSource::Backup | CaSource::Unchanged => {}
     }
@@ -262,7 +262,7 @@ fn warn_about_site(site: &Site, rebuilt: &Rebuilt, has_secrets: bool) {
     }
 }
 
-fn warn_of_missing_secrets(hint: &str) {
+fn warn_about_missing_secrets(hint: &str) {
     report::warning(
         Diagnostic::new("the backup was created without secrets, so devices that use TLS will need a new ca.crt")
             .with_hint(hint),
@@ -272,7 +272,7 @@ fn warn_of_missing_secrets(hint: &str) {
     );
 }
 
-fn warn_of_missing_data(restored: &Restored) {
+fn warn_about_missing_data(restored: &RestoreSummary) {
     if !restored.missing_nodes.is_empty() {
         let nodes = restored.missing_nodes.join(", ");
         report::warning(format!("backup has no data from {nodes}; messages stored only there were not restored"));

@@ -1,4 +1,4 @@
-//! Rebuilds the files of a site: its configuration, and a server certificate that the devices already trust.
+//! Rebuilds a site's files: its configuration, and a server certificate that the devices already trust.
 
 use std::{
     fs,
@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use primer::internal::system::host_name;
 use primer_config::{Flags, Settings};
 use primer_diagnostic::Diagnostic;
-use primer_dump::{Configuration, Staged};
+use primer_dump::{Configuration, StagedRestore};
 
 use super::{
     batch::Batch,
@@ -21,13 +21,13 @@ use crate::{
     config_files::{self, normalize, relative_to},
     init::{
         self, PRIVATE, PUBLIC,
-        certificates::{Authority, Certified},
+        certificates::{CertifiedKeyPem, SiteCa},
     },
     operator_socket::SERVICE_SOCKET,
     report,
 };
 
-/// Name under which the store of an unused site is saved before it is replaced.
+/// The file that an unused site's store is saved to before it is replaced.
 const REPLACED_STORE: &str = "replaced-site.jsonl";
 
 const OPERATORS: [&str; 3] = ["listeners", "unix", "operators"];
@@ -57,8 +57,8 @@ pub(super) enum CaSource {
     Unchanged,
 }
 
-/// What [`Site::rebuild`] did.
-pub(super) struct Rebuilt {
+/// The result of [`Site::rebuild`].
+pub(super) struct RebuiltSite {
     pub(super) settings: Settings,
     pub(super) config: ConfigSource,
     pub(super) ca: CaSource,
@@ -70,7 +70,7 @@ pub(super) struct Rebuilt {
 
 impl Site {
     /// Writes the site's files through `batch`, and checks that the broker accepts the configuration.
-    pub(super) fn rebuild(&self, staged: &mut Staged, batch: &mut Batch) -> anyhow::Result<Rebuilt> {
+    pub(super) fn rebuild(&self, staged: &mut StagedRestore, batch: &mut Batch) -> anyhow::Result<RebuiltSite> {
         let main = self.directory.join(config::FILE);
         let saved = self.saved.as_ref().and_then(|saved| Some((saved, saved.file.as_deref()?)));
         // The configuration that the Debian package installs only accepts local clients, so it is not worth keeping.
@@ -106,14 +106,18 @@ impl Site {
                 None => batch.create_directory(path)?,
             }
         }
-        Ok(Rebuilt { settings: self.check(&main)?, config, ca, hosts, replaced_store })
+        Ok(RebuiltSite { settings: self.check(&main)?, config, ca, hosts, replaced_store })
     }
 
     fn node(&self) -> String {
         self.saved.as_ref().map_or_else(host_name, |saved| saved.node.clone())
     }
 
-    fn authority(&self, staged: &mut Staged, config: ConfigSource) -> anyhow::Result<(CaSource, Option<Authority>)> {
+    fn authority(
+        &self,
+        staged: &mut StagedRestore,
+        config: ConfigSource,
+    ) -> anyhow::Result<(CaSource, Option<SiteCa>)> {
         if let Some(stored) = staged.authority() {
             let authority = serde_json::from_slice(stored).context("the CA in the backup is corrupt")?;
             return Ok((CaSource::Backup, Some(authority)));
@@ -121,7 +125,7 @@ impl Site {
         if config != ConfigSource::Default {
             return Ok((CaSource::Unchanged, None));
         }
-        let authority = Authority::new(&self.node(), Vec::new(), &init::own_hosts())?;
+        let authority = SiteCa::new(&self.node(), Vec::new(), &init::own_hosts())?;
         staged.add_authority(serde_json::to_vec(&authority)?)?;
         Ok((CaSource::New, Some(authority)))
     }
@@ -129,7 +133,7 @@ impl Site {
     /// Adds ca.crt and the server certificate to `files`. Returns the certificate's hosts.
     fn issue_certificate(
         &self,
-        authority: &Authority,
+        authority: &SiteCa,
         config: ConfigSource,
         files: &mut Vec<NewFile>,
     ) -> anyhow::Result<Vec<String>> {
@@ -142,20 +146,21 @@ impl Site {
         };
         let read = |path| String::from_utf8(read(path)?).ok();
         let previous =
-            read(&certificate_path).zip(read(&key_path)).map(|(certificate, key)| Certified { certificate, key });
+            read(&certificate_path).zip(read(&key_path)).map(|(certificate, key)| CertifiedKeyPem { certificate, key });
         // The configuration may use this name for another CA, such as the one for client certificates.
         if !files.iter().any(|file| file.path == ca_path) {
             put(files, ca_path, &*authority.own.certificate);
         }
-        let previous_hosts = previous.as_ref().and_then(Certified::hosts_if_from_site_ca);
+        let previous_hosts = previous.as_ref().and_then(CertifiedKeyPem::hosts_if_from_site_ca);
         if previous_hosts.is_none() && config != ConfigSource::Default {
             // The site uses a certificate from another CA, or none at all.
             return Ok(Vec::new());
         }
-        // Devices still connect to the old names and addresses, which only the old certificate or the CA can tell.
+        // Devices still connect to the old names and addresses, which are recorded only in the old certificate or the
+        // CA.
         let original_hosts = previous_hosts.filter(|_| config == ConfigSource::Backup);
         let mut hosts = original_hosts.unwrap_or_else(|| authority.permitted_hosts());
-        hosts.retain(|host| authority.vouches_for(host));
+        hosts.retain(|host| authority.permits_host(host));
         for host in init::certificate_hosts(authority, &[]) {
             if !hosts.contains(&host) {
                 hosts.push(host);
@@ -169,14 +174,14 @@ impl Site {
         Ok(hosts)
     }
 
-    /// Sets the node name, the data directory and the operator socket, if they differ from what the files say.
+    /// Updates the node name, data directory and operator socket if the files specify different ones.
     fn adapt_configuration(&self, files: &mut [NewFile]) -> anyhow::Result<()> {
         let main = self.directory.join(config::FILE);
         for NewFile { path, content } in files {
             let is_toml = path.extension().is_some_and(|extension| extension == "toml");
             let (Some(content), Some(parent), true) = (content, path.parent(), is_toml) else { continue };
             let mut text = String::from_utf8(std::mem::take(content))?;
-            // An included file overrides the main file, but only needs to change if it has the setting.
+            // An included file overrides the main file, but only needs updating if it contains the setting.
             let is_main = *path == main;
             let node = self.node();
             if layout::get_string(&text, &["node", "name"]).map_or(is_main, |name| name != node) {
@@ -195,7 +200,7 @@ impl Site {
         Ok(())
     }
 
-    /// The system service needs its socket, but a broker that runs elsewhere cannot create it.
+    /// The system service needs its socket, but a broker running elsewhere cannot create it.
     fn adapt_operator_socket(&self, text: &mut String) -> anyhow::Result<()> {
         let original = self.saved.as_ref().and_then(|saved| saved.file.as_deref()?.parent());
         if original == Some(&self.directory) {

@@ -1,5 +1,5 @@
-//! Output of one call of a rule for people: the message, the changes and outputs of the rule, and the time taken. Calls
-//! from a broker's trace and from a dry run have the same format.
+//! Human-readable output for a rule call: the message, the rule's changes and outputs, and the time taken. The format
+//! is the same for broker traces and dry runs.
 
 use std::fmt::Write as _;
 
@@ -9,13 +9,13 @@ use serde_json::Value;
 use super::{diff, micros};
 use crate::{control::text, table::plain, units};
 
-/// Maximum number of characters shown of a payload.
+/// Maximum number of payload characters to show.
 const PAYLOAD_SHOWN: usize = 500;
 
-/// Maximum number of outputs shown of one call.
+/// Maximum number of outputs to show per call.
 const OUTPUTS_SHOWN: usize = 20;
 
-/// Members of a message that are shown unless they are missing, null or false.
+/// Message fields that are shown unless they are missing, null or false.
 const MEMBERS: [&str; 15] = [
     "retain",
     "content_type",
@@ -34,7 +34,7 @@ const MEMBERS: [&str; 15] = [
     "dead",
 ];
 
-/// Returns the text of the call, which ends with a newline.
+/// Formats a call. The result ends with a newline.
 pub(super) fn shown(index: u64, call: &RuleCall) -> String {
     let mut shown = format!("{index}. rule {}: {}\n", plain(&call.rule), plain(&call.verdict));
     let mut line = |name: &str, value: &str| {
@@ -73,7 +73,7 @@ fn message(message: &Value, line: &mut dyn FnMut(&str)) {
     members(message, &mut |value| line(&format!("  {value}")));
 }
 
-/// Writes the headers and the other members, except topic and payload.
+/// Writes the headers and all other fields except the topic and payload.
 fn members(message: &Value, line: &mut dyn FnMut(&str)) {
     for (name, value) in message["headers"].as_object().into_iter().flatten() {
         line(&format!("header {} = {}", plain(name), diff::shown(value)));
@@ -89,7 +89,7 @@ fn members(message: &Value, line: &mut dyn FnMut(&str)) {
     }
 }
 
-/// Returns a payload on one line.
+/// Formats a payload as a single line.
 fn payload(message: &Value) -> String {
     if let Some(base64) = message["payload_base64"].as_str() {
         return format!("(base64) {}", cut(base64));
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_is_shown_step_by_step() {
+    fn call_output_lists_changes_outputs_and_timing() {
         let call = json!({
             "rule": "units", "verdict": "ok",
             "message": {"topic": "yard/7", "qos": 1, "retain": false, "payload": "{\"temp_f\":186.8}",
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_failed_call_has_not_is_not_shown() {
+    fn failed_call_omits_empty_sections() {
         let call = json!({
             "rule": "r", "verdict": "failed: 2:5: error: no", "message": {"topic": "t", "qos": 0, "payload": ""},
             "changed": null, "outputs": [], "state": [], "variables": null, "prints": null, "operations": 3,

@@ -1,4 +1,4 @@
-//! `primer rule check`: reads and compiles scripts in this process.
+//! `primer rule check`: reads and compiles scripts locally.
 
 use std::{
     fs::File,
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_are_listed_with_their_limits() {
+    fn check_output_lists_rules_limits_and_errors() {
         let script = "rule(\"a\", \"x/+\", #{ stage: \"ingress\", timeout: 5 }, |msg| { ok });";
         let set = Ruleset::load(&Host::new(), &[("f.rhai", script)]);
         let data = json(&set);

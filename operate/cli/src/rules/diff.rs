@@ -1,25 +1,25 @@
-//! Differences between two messages, by member, and by member of the payload if both payloads are JSON.
+//! Field-by-field diff of two messages. If both payloads are JSON, they are compared field by field too.
 
 use serde_json::{Map, Value};
 
-/// Maximum number of characters shown of a value.
+/// Maximum number of characters to show per value.
 const SHOWN_MAX: usize = 300;
 
-/// Maximum number of changes shown of one message.
+/// Maximum number of changes to show per message.
 const CHANGES_MAX: usize = 60;
 
-/// Difference at one place of a message.
+/// A difference in a single field of a message.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Change {
-    /// Path of the member: `topic`, `headers.unit`, `payload.celsius`, `payload.all[2]`.
+    /// The field's path, such as `topic`, `headers.unit`, `payload.celsius` or `payload.all[2]`.
     pub(super) at: String,
-    /// Old value; `None` if the member was added.
+    /// The old value, or `None` if the field was added.
     pub(super) old: Option<Value>,
-    /// New value; `None` if the member was removed.
+    /// The new value, or `None` if the field was removed.
     pub(super) new: Option<Value>,
 }
 
-/// Returns the differences between two messages, which have the JSON format of `primer rule`.
+/// Compares two messages in the JSON format used by `primer rule`.
 pub(super) fn messages(old: &Value, new: &Value) -> Vec<Change> {
     let mut changes = Vec::new();
     let (Some(before), Some(after)) = (old.as_object(), new.as_object()) else {
@@ -82,7 +82,7 @@ fn member(at: &str, name: &str) -> String {
     if is_plain { format!("{at}.{name}") } else { format!("{at}[{}]", Value::from(name)) }
 }
 
-/// Returns the changes as lines for people: `- at: old` and `+ at: new`.
+/// Formats the changes as `- at: old` and `+ at: new` lines.
 pub(super) fn lines(changes: &[Change]) -> Vec<String> {
     let mut lines = Vec::new();
     for Change { at, old, new } in changes.iter().take(CHANGES_MAX) {
@@ -95,7 +95,8 @@ pub(super) fn lines(changes: &[Change]) -> Vec<String> {
     lines
 }
 
-/// Returns a value on one line. JSON escapes control characters except U+007F to U+009F; `plain` escapes these.
+/// Formats a value as a single line. JSON escapes all control characters except U+007F to U+009F, which `plain`
+/// handles.
 pub(super) fn shown(value: &Value) -> String {
     let text = crate::table::plain(&value.to_string());
     if text.chars().count() <= SHOWN_MAX {
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn payloads_of_json_differ_member_by_member() {
+    fn json_payloads_are_diffed_by_field() {
         let old = json!({"topic": "a", "qos": 1, "payload": r#"{"f":186.8,"deep":{"x":1,"y":2},"all":[1,2],"a b":0}"#});
         let new = json!({
             "topic": "m/a", "qos": 1, "payload": r#"{"c":86.0,"deep":{"x":1,"y":3},"all":[1,2,{}],"a b":"0"}"#,
@@ -135,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn other_payloads_are_shown_before_and_after() {
+    fn other_payloads_are_diffed_as_whole_values() {
         let of = |payload: &str| json!({"payload": payload, "headers": {"unit": "F"}});
         assert_eq!(diff(&of("12"), &of("13")), ["- payload: \"12\"", "+ payload: \"13\""]);
         assert_eq!(diff(&of("{}"), &of("x")), ["- payload: \"{}\"", "+ payload: \"x\""]);
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_long_is_cut() {
+    fn long_diffs_and_values_are_truncated() {
         let many = |n: u32| json!({"payload": json!((0..100).map(|i| i + n).collect::<Vec<_>>()).to_string()});
         let lines = diff(&many(0), &many(1));
         assert_eq!((lines.len(), &*lines[120]), (121, "  ... and 40 more"));

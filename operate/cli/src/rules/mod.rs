@@ -1,5 +1,5 @@
-//! `primer rule`: commands for mapping rules. `check` and `test` run the rules in this process, and need no broker for
-//! most tasks. The other commands send requests to a running broker.
+//! `primer rule`: commands for mapping rules. `check` and `test` run the rules locally and usually don't need a broker.
+//! The other commands send requests to a running broker.
 
 mod call;
 mod check;
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_have_the_unit_that_fits() {
+    fn durations_use_appropriate_unit() {
         for (number, wanted) in
             [(0.44, "0.4 µs"), (12.3, "12 µs"), (999.4, "999 µs"), (1234.0, "1.2 ms"), (2_500_000.0, "2.5 s")]
         {
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn names_stand_in_a_line() {
+    fn names_are_comma_separated_or_none() {
         assert_eq!(names(&["x".to_owned(), "y".to_owned()]), "x, y");
         assert_eq!(names(&[]), "none");
     }

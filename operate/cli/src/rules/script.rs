@@ -1,4 +1,4 @@
-//! Commands for the scripts of a running broker: `show`, `apply`, `rollback`, `rm` and `reload` of `primer rule`.
+//! The `primer rule` commands that manage a running broker's scripts: `show`, `apply`, `rollback`, `rm` and `reload`.
 
 use std::{
     fs::File,
@@ -129,7 +129,7 @@ pub(super) fn rollback(rollback: &Rollback) -> anyhow::Result<()> {
 }
 
 pub(super) fn rm(asking: Destructive<Rm>) -> anyhow::Result<()> {
-    let rm = asking.confirm(|one| format!("Delete script {:?} and its rules?", one.name))?;
+    let rm = asking.confirm(|args| format!("Delete script {:?} and its rules?", args.name))?;
     control::show(&rm.target, &RemoveScript { name: rm.name.clone() }, |_| {
         format!("deleted script {:?} and its rules\n", rm.name)
     })
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_became_of_a_script_is_said() {
+    fn apply_and_reload_results_are_formatted() {
         let data = from_value(json!({"version": 3, "rules": ["a", "b"], "warnings": []})).unwrap();
         assert_eq!(applied("x.rhai", &data), "applied script \"x.rhai\" as version 3 (rules: a, b)\n");
         let data = from_value(json!({"version": null, "rules": [], "warnings": []})).unwrap();
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_script_that_is_too_long_is_not_sent() {
+    fn oversized_script_is_rejected() {
         assert_eq!(read(&mut "rule".as_bytes()).unwrap(), "rule");
         let long = " ".repeat(SCRIPT_BYTES_MAX + 1);
         assert!(read(&mut long.as_bytes()).unwrap_err().to_string().contains("262144 bytes"));

@@ -1,4 +1,4 @@
-//! Output of a broker's rules, scripts and statistics for people.
+//! Human-readable output for a broker's rules, scripts and statistics.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -165,7 +165,7 @@ fn status(rules: &BTreeMap<String, RuleStatus>) -> String {
     ]);
     for (id, status) in rules {
         let stats = &status.stats;
-        let [operations, mean, max] = costs(stats).unwrap_or_else(|| ["-"; 3].map(str::to_owned));
+        let [operations, mean, max] = call_costs(stats).unwrap_or_else(|| ["-"; 3].map(str::to_owned));
         table.row(vec![
             plain(id),
             units::count(stats.calls),
@@ -211,7 +211,7 @@ fn one(rule: &str, status: &RuleStatus) -> String {
     for (reason, count) in stats.failures.iter().filter(|(_, count)| **count > 0) {
         line(&format!("failed: {}", reason.replace('_', " ")), units::count(*count));
     }
-    if let Some([operations, mean, max]) = costs(stats) {
+    if let Some([operations, mean, max]) = call_costs(stats) {
         line("operations/call", operations);
         line("mean time", mean);
         line("max time", max);
@@ -231,7 +231,7 @@ fn failed(stats: &RuleStats) -> String {
 }
 
 /// Returns the mean operations, the mean time and the longest time of a call; `None` before the first call.
-fn costs(stats: &RuleStats) -> Option<[String; 3]> {
+fn call_costs(stats: &RuleStats) -> Option<[String; 3]> {
     let mean = |sum: u64| sum as f64 / stats.calls as f64;
     let operations = units::count(mean(stats.operations).round() as u64);
     (stats.calls > 0).then(|| [operations, micros(mean(stats.micros)), micros(stats.micros_max as f64)])
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_and_scripts_are_listed() {
+    fn list_shows_rules_scripts_and_warnings() {
         let data = json!({
             "rules": [{"id": "units", "stage": "queued", "source": "yard/+", "script": "u.rhai", "line": 8,
                 "on_error": "Retry", "timeout_ms": 9, "targets": [], "is_resting": false,
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_are_those_of_a_call() {
+    fn stats_show_per_call_averages() {
         let new = RuleStatus { waiting: None, stats: RuleStats::default(), ..busy() };
         let all = status(&[("units".to_owned(), busy()), ("new".to_owned(), new)].into());
         let lines: Vec<String> =

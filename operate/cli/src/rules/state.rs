@@ -1,4 +1,4 @@
-//! `primer rule state`: shows or deletes the stored state of a rule.
+//! `primer rule state`: shows or deletes a rule's stored state.
 
 use clap::Args;
 use primer_mapping::commands::{GetState, ResetState, StateEntries};
@@ -83,14 +83,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_that_is_too_large_is_not_called_nothing() {
+    fn oversized_entry_is_reported_as_omitted() {
         let state = serde_json::from_value(json!({"entries": {}, "left_out": 1, "bytes": 9})).unwrap();
         assert!(!entries(&state).contains("no stored state"));
         assert_eq!(left_out(&state), "entries omitted (response size limit): 1\n");
     }
 
     #[test]
-    fn entries_stand_in_a_table() {
+    fn state_entries_are_formatted_as_table() {
         let state = |entries| serde_json::from_value(json!({"entries": entries, "left_out": 0, "bytes": 9})).unwrap();
         assert_eq!(entries(&state(json!({}))), "no stored state\n");
         let data = state(json!({"alarm/boiler": true, "n": {"a": 1}}));

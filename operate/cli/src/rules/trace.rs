@@ -1,4 +1,4 @@
-//! `primer rule trace`: shows the next calls of a broker's rules, step by step.
+//! `primer rule trace`: shows a broker's upcoming rule calls, step by step.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -54,7 +54,7 @@ pub(super) fn run(watch: &Watch) -> anyhow::Result<ExitCode> {
     };
     let traced = control::call(&watch.target, &request)?;
     print(&watch.target, &traced, |traced| {
-        let calls = (1_u64..).zip(&traced.calls).map(|(number, one)| call::shown(number, one) + "\n");
+        let calls = (1_u64..).zip(&traced.calls).map(|(number, traced_call)| call::shown(number, traced_call) + "\n");
         calls.chain([control::missing_nodes(&traced.missing)]).collect()
     })?;
     if traced.calls.is_empty() {

@@ -1,4 +1,4 @@
-//! Access control for the broker, from the configuration, with hashed passwords.
+//! Builds the broker's access control from the configuration, hashing the passwords.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -6,25 +6,25 @@ use anyhow::Context;
 use parking_lot::Mutex;
 use primer_broker::{
     SCRAM_ITERATIONS,
-    access::{AccessOptions, Authority, Guard},
+    access::{AccessGuard, AccessOptions, Authority},
 };
 use primer_config::{Access, Settings};
-use primer_login::{Hook, HookMemory, Tokens};
+use primer_login::{AuthHook, JwtAuthority, LoginCache};
 use primer_mqtt::auth::scram::{Credentials, SALT_BYTES};
 use primer_registry::CertificateAuthority;
 
-/// Loads the password file, the ACL file, the users and the authorities of the configuration.
-pub(crate) fn guard(access: &Access, memory: &HookMemory) -> anyhow::Result<Guard> {
-    Guard::load(options(access, memory)?).map_err(anyhow::Error::from)
+/// Loads the configured password file, ACL file, users and authentication providers.
+pub(crate) fn guard(access: &Access, memory: &LoginCache) -> anyhow::Result<AccessGuard> {
+    AccessGuard::load(options(access, memory)?).map_err(anyhow::Error::from)
 }
 
-/// Loads the certificate authority for claims, if the configuration has one.
+/// Loads the CA used for claims, if one is configured.
 pub(crate) fn authority(settings: &Settings) -> anyhow::Result<Option<CertificateAuthority>> {
     let files = settings.devices.as_ref().and_then(|devices| devices.authority.as_ref());
     Ok(files.map(|(certfile, keyfile)| CertificateAuthority::load(certfile, keyfile)).transpose()?)
 }
 
-pub(super) fn options(access: &Access, memory: &HookMemory) -> anyhow::Result<AccessOptions> {
+pub(super) fn options(access: &Access, memory: &LoginCache) -> anyhow::Result<AccessOptions> {
     let users = access.users.iter().map(|(name, password)| Ok((name.clone(), credentials(name, password)?)));
     Ok(AccessOptions {
         allow_anonymous: access.allow_anonymous,
@@ -38,21 +38,21 @@ pub(super) fn options(access: &Access, memory: &HookMemory) -> anyhow::Result<Ac
     })
 }
 
-/// Returns the authorities in the order in which they are asked.
-fn authorities(access: &Access, memory: &HookMemory) -> anyhow::Result<Vec<Arc<dyn Authority>>> {
+/// Returns the authentication providers in the order they are consulted.
+fn authorities(access: &Access, memory: &LoginCache) -> anyhow::Result<Vec<Arc<dyn Authority>>> {
     let mut all: Vec<Arc<dyn Authority>> = Vec::new();
     if let Some(options) = &access.jwt {
-        all.push(Arc::new(Tokens::load(options)?));
+        all.push(Arc::new(JwtAuthority::load(options)?));
     }
     if let Some(options) = &access.hook {
-        all.push(Arc::new(Hook::load(options, memory)?));
+        all.push(Arc::new(AuthHook::load(options, memory)?));
     }
     Ok(all)
 }
 
-/// Derives the credentials that verify a password. The password itself is not kept.
+/// Derives the credentials used to verify a password. The password itself is not stored.
 fn credentials(name: &str, password: &str) -> anyhow::Result<Credentials> {
-    // A name keeps its salt over reloads, so that the credentials change only with the password.
+    // Each username keeps its salt across reloads, so the credentials change only when the password does.
     static SALTS: Mutex<BTreeMap<String, [u8; SALT_BYTES]>> = Mutex::new(BTreeMap::new());
 
     let mut fresh = [0; SALT_BYTES];

@@ -1,5 +1,5 @@
-//! Options of `primer serve`. A few keys of the configuration have an option of their own, and `--set` reaches all of
-//! them. Values are passed to the configuration, which combines all sources.
+//! Options for `primer serve`. A few configuration keys have a dedicated option, and `--set` can set any key. The
+//! values are passed to the configuration loader, which merges all sources.
 
 use std::{
     net::IpAddr,
@@ -102,7 +102,7 @@ fn argument(key: &'static Key, flag: &Flag) -> Arg {
     let argument = if let Some(short) = flag.short { argument.short(short) } else { argument };
     match flag.argument {
         FlagArgument::Nothing { .. } => argument.action(ArgAction::SetTrue),
-        // Errors about a value show it, so secrets are checked later.
+        // Validation errors echo the value, so secrets are validated later.
         FlagArgument::Value(name) if key.is_secret() => argument.value_name(name).action(ArgAction::Append),
         FlagArgument::Value(name) => {
             let check = |text: &str| key.read(Given::Word(text), "".as_ref()).map(|_| text.to_owned());
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_is_handed_on_and_nothing_else() {
+    fn only_specified_options_are_forwarded() {
         assert!(parse(&[]).unwrap().keys.is_empty());
         let flags = parse(&["--user", "a:b", "--user", "c:d", "--set", "hook.url=http://a/?b=c"]).unwrap();
         assert_eq!(flags.keys, [("access.users".to_owned(), vec!["a:b".to_owned(), "c:d".to_owned()])]);
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_allowed_is_refused_by_its_option() {
+    fn invalid_option_values_are_rejected_with_reason() {
         for (arguments, words) in [
             (["--disk-limit", "1M"], &["--disk-limit", "must be a size of at least"][..]),
             (["--set", "mqtt.max_qos"], &["KEY=VALUE"]),
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn each_option_says_what_holds_without_it() {
+    fn help_shows_defaults_and_env_vars() {
         let help = <ConfigFlags as Args>::augment_args(Command::new("serve")).render_long_help().to_string();
         let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
         for text in ["[default: primer]", "PRIMER_DISK_LIMIT", "half of the machine's"] {

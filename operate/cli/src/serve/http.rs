@@ -1,21 +1,21 @@
-//! Start of the HTTP server from the configuration.
+//! Starts the HTTP server from the configuration.
 
 use std::path::Path;
 
 use anyhow::Context;
 use primer_admin::{Admin, KeyFile, Options, Policy, Role, Setting, StartError};
-use primer_broker::{Broker, access::Guard};
+use primer_broker::{Broker, access::AccessGuard};
 use primer_config::{Entry, Machine, Origin, Settings};
 
 use crate::{machine::ThisMachine, report};
 
-/// Starts the server, unless the server is turned off, or the default port is taken.
-pub(super) fn start(broker: &Broker, guard: &Guard, settings: &Settings) -> anyhow::Result<Option<Admin>> {
+/// Starts the server, unless it is disabled or the default port is already in use.
+pub(super) fn start(broker: &Broker, guard: &AccessGuard, settings: &Settings) -> anyhow::Result<Option<Admin>> {
     let Some(bind) = settings.http.bind else { return Ok(None) };
     match Admin::start(broker.console(), Options { bind, tls: settings.http.tls.clone() }, policy(settings, settings)?)
     {
         Ok(admin) => {
-            // More people can read the log than may administer a closed site.
+            // On a site that requires authentication, not everyone who can read the log is an administrator.
             let (url, hint) = if guard.is_open() && broker.console().has_accounts() {
                 (
                     admin.sign_in_link(),
@@ -44,7 +44,7 @@ pub(super) fn start(broker: &Broker, guard: &Guard, settings: &Settings) -> anyh
     }
 }
 
-/// Reads the keys, and returns the policy of `now` for a server that has started with `started`.
+/// Loads the API keys and builds the policy from `now`, for a server that was started with `started`.
 pub(crate) fn policy(started: &Settings, now: &Settings) -> anyhow::Result<Policy> {
     let http = now.http.clone();
     let read = |path: &Path| anyhow::Ok(KeyFile::parse(&ThisMachine.read(path)?)?);
@@ -63,7 +63,7 @@ pub(crate) fn policy(started: &Settings, now: &Settings) -> anyhow::Result<Polic
     })
 }
 
-/// Returns a key of the configuration as the REST API shows it.
+/// Converts a configuration entry to its REST API representation.
 pub(super) fn setting(key: String, entry: &Entry) -> Setting {
     Setting { key, value: entry.to_toml(), origin: (entry.origin != Origin::Default).then(|| entry.origin.to_string()) }
 }

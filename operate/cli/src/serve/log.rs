@@ -1,5 +1,5 @@
-//! Log on stderr: text or JSON lines, with a level that can change. A slow reader of stderr does not block the broker:
-//! lines that do not fit into the buffer are dropped and counted.
+//! Logging to stderr, as text or JSON lines, with an adjustable level. A slow reader on stderr does not block the
+//! broker: lines that don't fit in the buffer are dropped and counted.
 
 use std::{io::IsTerminal, time::Duration};
 
@@ -17,7 +17,7 @@ use tracing_subscriber::{
 
 use super::log_level::{LogLevel, parse_filter};
 
-/// Environment variable with the log level of each part of the program. Overrides the configuration.
+/// Environment variable that sets per-module log levels. Overrides the configuration.
 const VARIABLE: &str = "PRIMER_LOG";
 
 /// Maximum number of buffered lines. Further lines are dropped.
@@ -26,8 +26,8 @@ const LINES_MAX: usize = 10_000;
 /// Interval between reports of dropped lines.
 const LOOK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The running log. Dropping the value writes the buffered lines.
-pub(super) struct Output {
+/// A handle to the running logger. Dropping it flushes the buffered lines.
+pub(super) struct LogOutput {
     pub(super) level: LogLevel,
     /// True if the environment variable overrides the configuration.
     is_fixed: bool,
@@ -46,8 +46,8 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
     }
 }
 
-/// Starts the log.
-pub(super) fn start(log: &Log) -> anyhow::Result<Output> {
+/// Initializes logging.
+pub(super) fn start(log: &Log) -> anyhow::Result<LogOutput> {
     let named = std::env::var(VARIABLE).ok().filter(|text| !text.is_empty());
     let text = named.as_ref().unwrap_or(&log.level);
     let filter = parse_filter(text).with_context(|| {
@@ -64,7 +64,7 @@ pub(super) fn start(log: &Log) -> anyhow::Result<Output> {
     } else {
         registry.with(lines.fmt_fields(EscapedFields).with_ansi(std::io::stderr().is_terminal())).init();
     }
-    Ok(Output {
+    Ok(LogOutput {
         is_fixed: named.is_some(),
         level: LogLevel::new(handle, named.unwrap_or_else(|| log.level.clone())),
         lost,
@@ -72,8 +72,8 @@ pub(super) fn start(log: &Log) -> anyhow::Result<Output> {
     })
 }
 
-impl Output {
-    /// Sets the level.
+impl LogOutput {
+    /// Applies the configured level, unless the environment variable overrides it.
     pub(super) fn set(&self, log: &Log) {
         if !self.is_fixed {
             self.level.configure(&log.level);
@@ -81,7 +81,7 @@ impl Output {
     }
 
     /// Reports dropped lines periodically. Never returns.
-    pub(super) async fn tell_lost(&self) {
+    pub(super) async fn report_dropped_lines(&self) {
         let mut told = 0;
         loop {
             tokio::time::sleep(LOOK_INTERVAL).await;

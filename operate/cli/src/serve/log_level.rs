@@ -1,4 +1,4 @@
-//! Log level of a running broker, and the commands of `$CONTROL/logging/v1`.
+//! The log level of a running broker, and the `$CONTROL/logging/v1` commands.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,13 +19,13 @@ use tokio::{
 };
 use tracing_subscriber::{Registry, filter::Targets, reload::Handle};
 
-/// Libraries whose log is left out unless the level names them. The Kafka client tells of every attempt, and the
-/// bridge already says what matters in its own words.
+/// Libraries that are silenced unless the filter names them. The Kafka client logs every attempt, and the bridge
+/// already logs what matters.
 const QUIET: &str = "rskafka=off";
 
 const LEVELS: [&str; 5] = ["error", "warn", "info", "debug", "trace"];
 
-/// Reads a filter such as `info,primer_broker=debug`.
+/// Parses a filter such as `info,primer_broker=debug`.
 pub(super) fn parse_filter(text: &str) -> anyhow::Result<Targets> {
     let directives = text.split(',').map(str::trim).filter(|directive| !directive.is_empty());
     let directives: Vec<&str> = [QUIET].into_iter().chain(directives).collect();
@@ -39,7 +39,7 @@ pub(super) struct LogLevel(Arc<Mutex<Levels>>);
 struct Levels {
     handle: Handle<Targets, Registry>,
     configured: String,
-    /// Level of a command, with its end and its timer.
+    /// A temporary level set by a command, with its expiry time and timer.
     passing: Option<(String, Instant, AbortHandle)>,
 }
 
@@ -49,7 +49,7 @@ impl Levels {
     }
 
     fn apply(&self) {
-        // A later directive wins, and parts that a filter does not name keep their level.
+        // Later directives win, and modules that a filter does not mention keep their level.
         let filter = parse_filter(&format!("{},{}", self.configured, self.present()));
         if let Err(error) = filter.and_then(|filter| Ok(self.handle.reload(filter)?)) {
             tracing::warn!(%error, "failed to change log level");
@@ -68,17 +68,17 @@ impl LogLevel {
         levels.apply();
     }
 
-    /// Registers the commands, and answers the other nodes.
+    /// Registers the commands and serves requests from other nodes.
     pub(super) fn serve(&self, node: &Node) -> Arc<LevelService> {
         let service = Arc::new(LevelService { log: self.clone(), node: node.clone() });
-        node.backend().channels().serve_call::<AskLevel>(&service);
+        node.backend().channels().serve_call::<LogLevelCall>(&service);
         let weak = Arc::downgrade(&service);
         let router = Router::new(move || weak.upgrade()).on(get_level).on(set_level);
         node.backend().set_commands("logging", Arc::new(router));
         service
     }
 
-    fn answer(&self, call: &AskLevel) -> Result<logging::LogLevel, Diagnostic> {
+    fn answer(&self, call: &LogLevelCall) -> Result<logging::LogLevel, Diagnostic> {
         let now = Instant::now();
         if let Some(wanted) = &call.wanted {
             let seconds = within("seconds", wanted.seconds, 600, 1..=24 * 3600)?;
@@ -94,7 +94,7 @@ impl LogLevel {
     }
 
     fn set(&self, level: String, end: Instant) -> Result<(), Diagnostic> {
-        // A filter would take a misspelt level for the name of a module.
+        // The filter parser would treat a misspelled level as a module name.
         let is_valid = |part: &str| {
             let (module, level) = part.split_once('=').unwrap_or(("all", part));
             LEVELS.contains(&level)
@@ -120,13 +120,13 @@ impl LogLevel {
     }
 }
 
-/// Asks a node for its level, after it has set the wanted one.
+/// Asks a node for its log level, after setting it to `wanted` if given.
 #[derive(Clone, Serialize, Deserialize)]
-struct AskLevel {
+struct LogLevelCall {
     wanted: Option<logging::LogLevel>,
 }
 
-impl Call for AskLevel {
+impl Call for LogLevelCall {
     const CHANNEL: &'static str = "$cluster/logging/level";
     type State = LevelService;
     type Reply = Result<logging::LogLevel, Diagnostic>;
@@ -136,7 +136,7 @@ impl Call for AskLevel {
     }
 }
 
-/// State of the commands. Dropping the value ends them.
+/// Shared state for the commands. Dropping it disables them.
 #[derive(Debug)]
 pub(super) struct LevelService {
     log: LogLevel,
@@ -144,7 +144,7 @@ pub(super) struct LevelService {
 }
 
 impl LevelService {
-    async fn ask(self: &Arc<Self>, call: AskLevel, only: Option<&str>) -> Result<LogLevels, CommandError> {
+    async fn ask(self: &Arc<Self>, call: LogLevelCall, only: Option<&str>) -> Result<LogLevels, CommandError> {
         let Replies { by_node, missing } = self.node.backend().gather(call, self, only).await?;
         let mut levels = by_node.into_iter().map(|(node, reply)| reply.map(|level| (node, level)));
         let (_, logging::LogLevel { level, seconds }) = levels.next().ok_or_else(CommandError::stopping)??;
@@ -153,10 +153,10 @@ impl LevelService {
 }
 
 async fn get_level(service: Arc<LevelService>, GetLevel { node }: GetLevel) -> Result<LogLevels, CommandError> {
-    service.ask(AskLevel { wanted: None }, node.as_deref()).await
+    service.ask(LogLevelCall { wanted: None }, node.as_deref()).await
 }
 
 async fn set_level(service: Arc<LevelService>, request: SetLevel) -> Result<LogLevels, CommandError> {
     let SetLevel { level, seconds, node } = request;
-    service.ask(AskLevel { wanted: Some(logging::LogLevel { level, seconds }) }, node.as_deref()).await
+    service.ask(LogLevelCall { wanted: Some(logging::LogLevel { level, seconds }) }, node.as_deref()).await
 }

@@ -1,4 +1,4 @@
-//! `primer serve`: configuration, runtime and signals of the broker.
+//! `primer serve`: the broker's configuration, runtime and signal handling.
 
 mod access;
 mod flags;
@@ -29,7 +29,7 @@ use primer_broker::{Broker, bridging::Bridging, commands::site::Action};
 use primer_config::{Flags, Settings, site::SiteDefinitions};
 use primer_diagnostic::Diagnostic;
 use primer_dump::backup::Backups;
-use primer_login::HookMemory;
+use primer_login::LoginCache;
 #[cfg(feature = "rules")]
 use primer_mapping::{Host, Mapping};
 use primer_registry::{CertificateAuthority, DeviceRegistry};
@@ -40,15 +40,15 @@ pub(crate) use self::{
     flags::ConfigFlags,
 };
 use self::{
-    log::Output,
-    options::Process,
-    reload::{InEffect, Running},
+    log::LogOutput,
+    options::ProcessResources,
+    reload::{ActiveSettings, ReloadContext},
 };
 use crate::{
     config, config_files, features, report,
     site::{
         Site,
-        plan::{self, Occasion, Plan},
+        plan::{self, ApplyTrigger, Plan},
     },
     systemd,
 };
@@ -113,10 +113,10 @@ impl Services {
         bridges.run();
         let applied = catalogs.len();
         #[cfg(feature = "rules")]
-        let mapping = Mapping::start(node, host_of_rules(settings.rule_limits), settings.rules.clone());
+        let mapping = Mapping::start(node, build_rule_host(settings.rule_limits), settings.rules.clone());
         #[cfg(feature = "rules")]
         catalogs.push(mapping.catalog());
-        // A script that has moved to the rules directory was rejected there, as a duplicate.
+        // A script that was moved to the rules directory has been rejected there as a duplicate.
         needs_reload |= apply_definitions(node, &catalogs[applied..], &scripts)? && settings.rules.is_some();
         Ok(Self {
             bridges,
@@ -134,7 +134,7 @@ impl Services {
 
 /// Applies definitions at startup. Returns true if any was removed.
 fn apply_definitions(node: &Node, catalogs: &[Arc<dyn Catalog>], all: &SiteDefinitions) -> Result<bool, Diagnostic> {
-    let plan = Plan::of_configuration(node, catalogs, all, Occasion::Startup)?;
+    let plan = Plan::for_configuration(node, catalogs, all, ApplyTrigger::Startup)?;
     plan.commit()?;
     for Diagnostic { message, hint } in &plan.conflicts {
         tracing::error!(error = message, hint, "failed to apply definition; keeping the stored one, if any");
@@ -150,7 +150,7 @@ fn apply_definitions(node: &Node, catalogs: &[Arc<dyn Catalog>], all: &SiteDefin
         }
     }
     plan.report.warnings.iter().for_each(|warning| tracing::warn!(%warning, "configuration warning"));
-    // Clients need not wait for this, because the next start applies the configuration again.
+    // Clients don't need to wait for this, because the configuration is applied again on the next start.
     primer::internal::system::spawn(async move {
         if let Err(error) = plan.flush().await {
             tracing::warn!(%error, hint = error.hint, "failed to confirm that definitions were applied");
@@ -182,27 +182,28 @@ pub(crate) fn run(arguments: Serve) -> anyhow::Result<ExitCode> {
         .context("failed to start async runtime")?;
     let served = runtime.block_on(serve(&settings, &flags, &log));
     runtime.shutdown_timeout(Duration::from_secs(1)); // a look-up of a name cannot be cancelled
-    served.map(|()| ExitCode::SUCCESS).map_err(crate::system_service::explain_taken_port)
+    served.map(|()| ExitCode::SUCCESS).map_err(crate::system_service::explain_port_in_use)
 }
 
-async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Result<()> {
+async fn serve(settings: &Settings, flags: &Flags, log: &LogOutput) -> anyhow::Result<()> {
     let begun = Instant::now();
-    let process = Process::prepare(settings)?;
+    let process = ProcessResources::prepare(settings)?;
     let mut terminate = signal(SignalKind::terminate()).context("failed to install SIGTERM handler")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("failed to install SIGINT handler")?;
     let mut hangup = signal(SignalKind::hangup()).context("failed to install SIGHUP handler")?;
-    // Otherwise a limit on the size of files (`ulimit -f`) ends the process. Now the write fails, as on a bad disk.
+    // Without a handler, hitting the file size limit (`ulimit -f`) kills the process. With one, the write fails like
+    // any other disk error.
     let too_large = SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw());
     let _ignored = signal(too_large).context("failed to install SIGXFSZ handler")?;
-    let memory = &HookMemory::default();
+    let memory = &LoginCache::default();
     let guard = guard(&settings.access, memory).context("failed to start broker")?;
     let authority = authority(settings).context("failed to start broker")?;
     let (reload_router, mut reload_requests) = reload::router();
     let mut parts = None;
     let prepare = |bridging: &Bridging| {
         let node = bridging.node();
-        crate::init::share_authority(node);
-        bridging.set_certificate_renewer(Arc::new(crate::init::Renewer::default()));
+        crate::init::share_site_ca(node);
+        bridging.set_certificate_renewer(Arc::new(crate::init::SiteCertRenewer::default()));
         let levels = log.level.serve(node);
         node.backend().set_commands("config", Arc::new(reload_router));
         parts = Some(Services::start(bridging, settings, authority, levels)?);
@@ -222,12 +223,12 @@ async fn serve(settings: &Settings, flags: &Flags, log: &Output) -> anyhow::Resu
             return Err(error);
         }
     };
-    startup_log::tell_ready(&broker);
+    startup_log::notify_ready(&broker);
     let watchdog = primer::internal::system::spawn(systemd::feed_watchdog(broker.console()));
-    let mut lost_lines = pin!(log.tell_lost());
+    let mut lost_lines = pin!(log.report_dropped_lines());
     let running =
-        Running { broker: &broker, guard: &guard, memory, services: &services, log, process: &process, flags };
-    let mut in_effect = InEffect::new(settings);
+        ReloadContext { broker: &broker, guard: &guard, memory, services: &services, log, process: &process, flags };
+    let mut in_effect = ActiveSettings::new(settings);
     let mut needs_reload = services.needs_reload;
     let removed = loop {
         tokio::select! {
@@ -257,7 +258,7 @@ fn start_backups(broker: &Broker, flags: Flags) -> Backups {
 
 /// Stops the broker. Returns the number of connections that were cut.
 async fn stop(broker: Broker, services: Services, drain: Duration) -> u64 {
-    systemd::tell_stopping(2 * drain + STOP_ROOM); // first the clients, then the bridges
+    systemd::notify_stopping(2 * drain + STOP_ROOM); // first the clients, then the bridges
     tracing::info!(timeout = ?drain, "shutting down; delivering pending messages to clients");
     let last = async {
         if let Some(registry) = &services.registry {
@@ -273,7 +274,7 @@ async fn stop(broker: Broker, services: Services, drain: Duration) -> u64 {
 }
 
 #[cfg(feature = "rules")]
-fn host_of_rules(limits: primer_config::RuleLimits) -> Host {
+fn build_rule_host(limits: primer_config::RuleLimits) -> Host {
     use primer_mapping::{Limits, Stage};
     let group = Limits { timeout: limits.timeout, memory_bytes: limits.memory_bytes, ..Limits::QUEUED };
     let ingress = Limits { timeout: limits.ingress_timeout, memory_bytes: limits.memory_bytes, ..Limits::INGRESS };

@@ -1,4 +1,4 @@
-//! Options of the broker: those of the configuration, fitted to this process. The start and each reload use them.
+//! Broker options: the configured ones, adjusted to this process's resources. Used at startup and on every reload.
 
 use primer_broker::{
     Options,
@@ -9,23 +9,23 @@ use primer_diagnostic::Diagnostic;
 
 use crate::{machine, operator_socket, systemd};
 
-/// Resources that the process has got at its start.
-pub(super) struct Process {
-    /// Number of connections that the limit of open files allows.
+/// Resources that the process acquired at startup.
+pub(super) struct ProcessResources {
+    /// The number of connections that the open file limit allows.
     connections_max: usize,
-    /// Sockets of the service manager, with their names.
+    /// Sockets passed by the service manager, with their names.
     given: Vec<(String, Bind)>,
-    /// Socket for operators, unless the configuration has one.
+    /// The default operator socket, unless one is configured.
     operators: Option<ListenerOptions>,
 }
 
-impl Process {
-    /// Raises the limit of open files, and takes the sockets of the service manager.
+impl ProcessResources {
+    /// Raises the open file limit and takes over the sockets passed by the service manager.
     pub(super) fn prepare(settings: &Settings) -> anyhow::Result<Self> {
         let connections_max = match machine::raise_descriptor_limit() {
             Ok(limit) => {
                 tracing::debug!(limit, "raised open file limit");
-                machine::connections_within(limit)
+                machine::max_connections_for_fd_limit(limit)
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to raise open file limit; the current limit may restrict connections");
@@ -40,25 +40,26 @@ impl Process {
             );
             None
         });
-        Ok(Self { connections_max, given: systemd::given_sockets()?, operators })
+        Ok(Self { connections_max, given: systemd::activated_sockets()?, operators })
     }
 
     pub(super) fn options(&self, settings: &Settings) -> anyhow::Result<Options> {
         let mut options = settings.broker.clone();
         options.connections_max = options.connections_max.min(self.connections_max);
         systemd::give(&mut options.listeners, settings.has_default_listener(), self.given.clone())?;
-        // First, so that the socket is there for a script that has waited for the port.
+        // Bind it first, so that the socket already exists when a script sees the port open.
         options.listeners.splice(..0, self.operators.clone());
         Ok(options)
     }
 
-    /// Returns the listeners of `new`, for a broker that has those of `old`.
+    /// Returns the listeners for `new`, given that the broker is currently running with `old`.
     ///
-    /// Fails if a socket of the service manager would lose its listener. The socket would stay open, and serve plain
-    /// MQTT with none of the listener's rules.
+    /// Fails if a socket-activated listener would be removed, because its socket would stay open and serve plain MQTT
+    /// without any of the listener's rules.
     pub(super) fn listeners(&self, old: &Settings, new: &Settings) -> anyhow::Result<Vec<ListenerOptions>> {
         let is_configured = |settings: &Settings, listener: &ListenerOptions| {
-            !settings.has_default_listener() && settings.broker.listeners.iter().any(|one| one.name == listener.name)
+            !settings.has_default_listener()
+                && settings.broker.listeners.iter().any(|configured| configured.name == listener.name)
         };
         let listeners = self.options(new)?.listeners;
         for before in self.options(old)?.listeners.iter().filter(|before| is_configured(old, before)) {

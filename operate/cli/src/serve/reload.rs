@@ -1,7 +1,7 @@
-//! Reload on SIGHUP or by command: reads all files again, and applies the changes (docs/design/operation.md#reload).
+//! Reloading on SIGHUP or by command: rereads all files and applies the changes (docs/design/operation.md#reload).
 //!
-//! An invalid configuration changes nothing. A valid one has [parts](Part), and each part changes as a whole or stays
-//! as it was.
+//! An invalid configuration changes nothing. A valid one is applied in [parts](SettingsGroup), each of which is applied
+//! either completely or not at all.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,27 +9,27 @@ use anyhow::bail;
 use primer::internal::frontend::{CommandError, DefinitionKind, Router};
 use primer_broker::{
     Broker,
-    access::{AccessFiles, Guard},
+    access::{AccessFiles, AccessGuard},
     commands::config::{KeyChange, Reload, Reloaded},
 };
-use primer_config::{Access, Difference, Flags, Settings};
+use primer_config::{Access, Flags, SettingChange, Settings};
 use primer_diagnostic::{Diagnostic, with_inline_hint};
-use primer_login::HookMemory;
+use primer_login::LoginCache;
 use tokio::sync::{mpsc, oneshot};
 
 #[cfg(feature = "http")]
 use super::http;
-use super::{Services, access, log::Output, options::Process, startup_log};
+use super::{Services, access, log::LogOutput, options::ProcessResources, startup_log};
 use crate::{
     config, report,
-    site::plan::{self, Occasion, Plan},
+    site::plan::{self, ApplyTrigger, Plan},
     systemd,
 };
 
-/// Way back to the caller of the command.
+/// The channel for replying to the command's caller.
 pub(super) type Reply = oneshot::Sender<Result<Reloaded, CommandError>>;
 
-/// Returns the handler of the command, and the requests that it passes on. Reloads run one after another.
+/// Returns the command handler and a receiver for the requests it forwards. Reloads run one at a time.
 pub(super) fn router() -> (Router<mpsc::Sender<Reply>>, mpsc::Receiver<Reply>) {
     let (sender, requests) = mpsc::channel(1);
     (Router::new(move || Some(sender.clone())).on(request_reload), requests)
@@ -41,19 +41,19 @@ async fn request_reload(requests: mpsc::Sender<Reply>, _: Reload) -> Result<Relo
     answer.await.map_err(|_| CommandError::stopping())?
 }
 
-/// Keys that change together.
+/// A group of keys that are applied together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Part {
-    /// Listeners and access rules. Either may rely on the other: a listener opens to the network because there are
-    /// passwords now.
+enum SettingsGroup {
+    /// Listeners and access rules. Each may depend on the other: for example, a listener may be exposed to the network
+    /// only because passwords are now required.
     Admission,
-    /// Limits and policies of the broker, its store and its registry.
+    /// Limits and policies for the broker, the store and the registry.
     Limits,
-    /// Log and HTTP.
+    /// Logging and HTTP.
     Rest,
 }
 
-impl Part {
+impl SettingsGroup {
     fn of(key: &str) -> Self {
         match key.split_once('.').unwrap_or_default() {
             ("access", "denied_publish" | "reveal_denials")
@@ -65,46 +65,46 @@ impl Part {
     }
 }
 
-/// The configurations from which the values in effect come.
-pub(super) struct InEffect {
-    /// Source of the keys that need a restart.
+/// The configurations that the current values come from.
+pub(super) struct ActiveSettings {
+    /// The source of the keys that require a restart.
     started: Arc<Settings>,
-    /// Source of the other keys, by [`Part`].
+    /// The source of all other keys, indexed by [`SettingsGroup`].
     parts: [Arc<Settings>; 3],
 }
 
-impl InEffect {
+impl ActiveSettings {
     pub(super) fn new(started: &Settings) -> Self {
         let started = Arc::new(started.clone());
         Self { parts: std::array::from_fn(|_| Arc::clone(&started)), started }
     }
 
-    /// Notes that a part has the values of `new` now. Returns the changes.
-    fn advance(&mut self, part: Part, new: &Arc<Settings>) -> Vec<KeyChange> {
+    /// Records that `part` now uses the values from `new`, and returns the changes.
+    fn advance(&mut self, part: SettingsGroup, new: &Arc<Settings>) -> Vec<KeyChange> {
         let changes = self.changes(part, new);
         self.parts[part as usize] = Arc::clone(new);
         changes
     }
 
     pub(super) fn drain_timeout(&self) -> Duration {
-        self.of(Part::Rest).drain_timeout
+        self.of(SettingsGroup::Rest).drain_timeout
     }
 
-    fn of(&self, part: Part) -> &Settings {
+    fn of(&self, part: SettingsGroup) -> &Settings {
         &self.parts[part as usize]
     }
 
-    fn changes(&self, part: Part, new: &Settings) -> Vec<KeyChange> {
+    fn changes(&self, part: SettingsGroup, new: &Settings) -> Vec<KeyChange> {
         let differences = self.of(part).differences(new).into_iter();
-        differences.filter(|one| one.is_live && Part::of(&one.name) == part).map(key_change).collect()
+        differences.filter(|diff| diff.is_live && SettingsGroup::of(&diff.name) == part).map(key_change).collect()
     }
 
-    /// Returns all keys with their values in effect.
+    /// Returns all keys with their effective values.
     #[cfg(feature = "http")]
     fn settings(&self) -> Vec<primer_admin::Setting> {
-        let entries = self.of(Part::Admission).effective.entries();
+        let entries = self.of(SettingsGroup::Admission).effective.entries();
         let settings = entries.map(|(key, entry)| {
-            let source = if entry.key.is_live { self.of(Part::of(&key)) } else { &*self.started };
+            let source = if entry.key.is_live { self.of(SettingsGroup::of(&key)) } else { &*self.started };
             let entry = source.effective.get(&key).unwrap_or(entry);
             http::setting(key, entry)
         });
@@ -117,25 +117,25 @@ fn failure(what: &str, error: impl Into<anyhow::Error>) -> String {
     with_inline_hint(&report::diagnose(&error.into()).context(what))
 }
 
-fn key_change(difference: Difference) -> KeyChange {
+fn key_change(difference: SettingChange) -> KeyChange {
     KeyChange { key: difference.name, change: difference.says }
 }
 
-/// Parts of the running program that a reload changes.
-pub(super) struct Running<'b> {
+/// The components of the running broker that a reload updates.
+pub(super) struct ReloadContext<'b> {
     pub(super) broker: &'b Broker,
-    pub(super) guard: &'b Guard,
-    pub(super) memory: &'b HookMemory,
+    pub(super) guard: &'b AccessGuard,
+    pub(super) memory: &'b LoginCache,
     pub(super) services: &'b Services,
-    pub(super) log: &'b Output,
-    pub(super) process: &'b Process,
+    pub(super) log: &'b LogOutput,
+    pub(super) process: &'b ProcessResources,
     pub(super) flags: &'b Flags,
 }
 
-impl Running<'_> {
-    /// Reloads, and tells the outcome to the log and to the caller of the command. A signal has no `reply`.
-    pub(super) async fn reload(&self, in_effect: &mut InEffect, cause: &str, reply: Option<Reply>) {
-        systemd::tell_reloading();
+impl ReloadContext<'_> {
+    /// Reloads the configuration and reports the outcome to the log and the caller. `reply` is `None` for a signal.
+    pub(super) async fn reload(&self, in_effect: &mut ActiveSettings, cause: &str, reply: Option<Reply>) {
+        systemd::notify_reloading();
         let guard = self.services.site.lock.lock().await;
         let outcome = tokio::task::block_in_place(|| self.apply(in_effect));
         drop(guard);
@@ -160,25 +160,25 @@ impl Running<'_> {
                 tracing::error!(error = %message, hint, "failed to reload configuration; keeping current settings");
             }
         }
-        startup_log::tell_ready(self.broker);
+        startup_log::notify_ready(self.broker);
         if let Some(reply) = reply {
-            // The caller may have gone; the log has the outcome.
+            // The caller may be gone, but the outcome has already been logged.
             let explain = |error| report::diagnose(&error).context("configuration not reloaded").into();
             let _ = reply.send(outcome.map_err(explain));
         }
     }
 
-    /// Reads the configuration and the files that it names, and applies the changes. Blocks on the disk.
-    fn apply(&self, in_effect: &mut InEffect) -> anyhow::Result<(Reloaded, Plan)> {
+    /// Reads the configuration and the files it refers to, and applies the changes. Blocks on disk I/O.
+    fn apply(&self, in_effect: &mut ActiveSettings) -> anyhow::Result<(Reloaded, Plan)> {
         let new = Arc::new(config::load(self.flags)?);
-        check_opening(in_effect.of(Part::Admission), &new, self.guard)?;
+        reject_accidental_open_access(in_effect.of(SettingsGroup::Admission), &new, self.guard)?;
         #[cfg(feature = "http")]
         let policy = self.services.admin.as_ref().map(|_| http::policy(&in_effect.started, &new)).transpose()?;
-        let plan = Plan::of_configuration(
+        let plan = Plan::for_configuration(
             &self.broker.node(),
             &self.services.site.catalogs,
             &new.effective.definitions,
-            Occasion::Reload,
+            ApplyTrigger::Reload,
         )?;
         tokio::runtime::Handle::current().block_on(plan.check_cluster()).map_err(Diagnostic::from)?;
         // Definitions come first, because a new listener may rely on new users.
@@ -188,27 +188,27 @@ impl Running<'_> {
         let mut reloaded =
             Reloaded { applied: applied.collect(), warnings: plan.report.warnings.clone(), ..Reloaded::default() };
         self.log.set(&new.log);
-        // The limits come first, so that they hold for the first clients of a new listener.
-        if !in_effect.changes(Part::Limits, &new).is_empty() {
+        // Apply the limits first, so that they cover the first clients of a new listener.
+        if !in_effect.changes(SettingsGroup::Limits, &new).is_empty() {
             match self.set_limits(&new, &mut reloaded) {
-                Ok(()) => reloaded.applied.extend(in_effect.advance(Part::Limits, &new)),
+                Ok(()) => reloaded.applied.extend(in_effect.advance(SettingsGroup::Limits, &new)),
                 Err(error) => {
                     reloaded.failed.push(failure("failed to apply new limits; keeping current limits", error));
                 }
             }
         }
-        if self.change_admission(in_effect.of(Part::Admission), &new, &mut reloaded) {
-            reloaded.applied.extend(in_effect.advance(Part::Admission, &new));
+        if self.update_listeners_and_access(in_effect.of(SettingsGroup::Admission), &new, &mut reloaded) {
+            reloaded.applied.extend(in_effect.advance(SettingsGroup::Admission, &new));
         }
         self.reload_certificates(&mut reloaded);
-        reloaded.applied.extend(in_effect.advance(Part::Rest, &new));
+        reloaded.applied.extend(in_effect.advance(SettingsGroup::Rest, &new));
         #[cfg(feature = "http")]
         if let Some((admin, mut policy)) = self.services.admin.as_ref().zip(policy) {
             policy.settings = in_effect.settings();
             admin.set_policy(policy);
         }
         let since_start = in_effect.started.differences(&new).into_iter();
-        reloaded.needs_restart = since_start.filter(|one| !one.is_live).map(key_change).collect();
+        reloaded.needs_restart = since_start.filter(|diff| !diff.is_live).map(key_change).collect();
         reloaded.warnings.extend(self.guard.unused_files());
         reloaded.warnings.extend(new.warnings.iter().map(|warning| with_inline_hint(&warning.into())));
         Ok((reloaded, plan))
@@ -229,8 +229,8 @@ impl Running<'_> {
         Ok(())
     }
 
-    /// Changes the listeners and the access rules. Returns false if both stay as they were.
-    fn change_admission(&self, old: &Settings, new: &Settings, reloaded: &mut Reloaded) -> bool {
+    /// Updates the listeners and access rules. Returns false if the new ones could not be applied.
+    fn update_listeners_and_access(&self, old: &Settings, new: &Settings, reloaded: &mut Reloaded) -> bool {
         let before = self.broker.entrances();
         let listeners = self.process.listeners(old, new);
         let change = match listeners.and_then(|listeners| Ok(self.broker.change_listeners(&listeners)?)) {
@@ -239,12 +239,12 @@ impl Running<'_> {
                 reloaded
                     .failed
                     .push(failure("failed to update listeners; keeping current listeners and access settings", error));
-                // A user who was taken out of a file must not stay because of a port that is in use.
+                // Reload the files anyway: a user who was removed must not keep access just because a port is in use.
                 self.reload_access(&old.access, reloaded);
                 return false;
             }
         };
-        if !self.reload_access(&with_leaving_realms(&old.access, &new.access), reloaded) {
+        if !self.reload_access(&with_removed_listener_realms(&old.access, &new.access), reloaded) {
             return false;
         }
         change.commit();
@@ -255,7 +255,7 @@ impl Running<'_> {
         after
             .iter()
             .filter(|entrance| !before.contains(entrance))
-            .for_each(|opened| startup_log::tell_entrance(new, self.guard, opened));
+            .for_each(|opened| startup_log::log_listener(new, self.guard, opened));
         true
     }
 
@@ -284,7 +284,7 @@ impl Running<'_> {
         }
     }
 
-    /// Writes the outcome to the log, and the changed keys to the audit trail.
+    /// Logs the outcome and records the changed keys in the audit log.
     fn tell(&self, reloaded: &Reloaded, cause: &str) {
         let mut what = format!("configuration reload ({cause})");
         for KeyChange { key, change } in &reloaded.applied {
@@ -305,12 +305,12 @@ impl Running<'_> {
     }
 }
 
-/// Refuses new settings that admit all clients where the old ones have users or rules. A line that is missing by
-/// mistake must not open the broker.
-fn check_opening(old: &Settings, new: &Settings, guard: &Guard) -> anyhow::Result<()> {
+/// Rejects new settings that would admit all clients where the old ones had users or rules. An accidentally deleted
+/// line must not leave the broker open.
+fn reject_accidental_open_access(old: &Settings, new: &Settings, guard: &AccessGuard) -> anyhow::Result<()> {
     let login = new.effective.definitions.get(&DefinitionKind::Requirement.key("login"));
-    let stays_closed = new.asks_for_passwords() || login.map_or(guard.requires_login(), |login| login.value == true);
-    if old.asks_for_passwords() && !stays_closed && !new.says_allow_anonymous() {
+    let stays_closed = new.has_authentication() || login.map_or(guard.requires_login(), |login| login.value == true);
+    if old.has_authentication() && !stays_closed && !new.sets_allow_anonymous() {
         bail!(
             Diagnostic::new("new configuration has no users and would allow anonymous access")
                 .with_hint("if this is intended, set `access.allow_anonymous = true`")
@@ -330,9 +330,10 @@ fn check_opening(old: &Settings, new: &Settings, guard: &Guard) -> anyhow::Resul
     Ok(())
 }
 
-/// Returns `new` with the own rules of the listeners that go away, so that these rules bind their clients to the end.
-/// Files that are deleted already cannot be read; the broker then reads no more packets of those clients.
-fn with_leaving_realms(old: &Access, new: &Access) -> Access {
+/// Returns `new` plus the per-listener rules of listeners that are being removed, so those rules apply until their
+/// clients are gone. Files that have already been deleted cannot be read; in that case the broker stops reading packets
+/// from those clients.
+fn with_removed_listener_realms(old: &Access, new: &Access) -> Access {
     let exist = |files: &AccessFiles| {
         let paths = [&files.password_file, &files.acl_file, &files.dynamic_security_file];
         paths.into_iter().flatten().all(|path| path.is_file())

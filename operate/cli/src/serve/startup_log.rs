@@ -1,10 +1,10 @@
-//! First lines of the log: the broker's listeners with their clients, and the storage of messages.
+//! Startup log messages: the broker's listeners, which clients they accept, and how messages are stored.
 
 use std::time::Instant;
 
 use primer_broker::{
-    Broker, Entrance,
-    access::{AccessFiles, Guard},
+    Broker, ListenerEndpoint,
+    access::{AccessFiles, AccessGuard},
     options::CertificateName,
     options::MEMORY_PER_BUDGET_BYTE,
 };
@@ -12,16 +12,16 @@ use primer_config::{Access, Settings};
 
 use crate::operator_socket;
 
-/// Logs the listeners and the storage.
-pub(super) fn tell(settings: &Settings, guard: &Guard, broker: &Broker, begun: Instant) {
-    broker.entrances().iter().for_each(|entrance| tell_entrance(settings, guard, entrance));
+/// Logs the listeners and the storage setup.
+pub(super) fn tell(settings: &Settings, guard: &AccessGuard, broker: &Broker, begun: Instant) {
+    broker.entrances().iter().for_each(|entrance| log_listener(settings, guard, entrance));
     if !broker.addresses().is_empty() && broker.addresses().iter().all(|address| address.ip().is_loopback()) {
-        let users = if settings.asks_for_passwords() || guard.requires_login() {
+        let users = if settings.has_authentication() || guard.requires_login() {
             ""
         } else {
             ", or run `primer init` to set up passwords and TLS"
         };
-        let hint = match settings.listeners_of_file() {
+        let hint = match settings.file_listener_count() {
             0 => format!("use `--bind 0.0.0.0` to accept remote clients{users}"),
             _ => "set a listener's `bind` address to accept remote clients".to_owned(),
         };
@@ -46,13 +46,13 @@ pub(super) fn tell(settings: &Settings, guard: &Guard, broker: &Broker, begun: I
     }
 }
 
-/// Notifies the service manager that the broker serves.
-pub(super) fn tell_ready(broker: &Broker) {
-    crate::systemd::tell_ready(&format!("Serving {}", crate::units::count_of(broker.entrances().len(), "listener")));
+/// Notifies the service manager that the broker is ready.
+pub(super) fn notify_ready(broker: &Broker) {
+    crate::systemd::notify_ready(&format!("Serving {}", crate::units::count_of(broker.entrances().len(), "listener")));
 }
 
-/// Logs where a listener serves, and for which clients.
-pub(super) fn tell_entrance(settings: &Settings, guard: &Guard, entrance: &Entrance) {
+/// Logs a listener's address and which clients it accepts.
+pub(super) fn log_listener(settings: &Settings, guard: &AccessGuard, entrance: &ListenerEndpoint) {
     if entrance.name == operator_socket::LISTENER {
         return tracing::info!(path = %entrance.place, "listening on operator socket");
     }
@@ -66,7 +66,7 @@ pub(super) fn tell_entrance(settings: &Settings, guard: &Guard, entrance: &Entra
 }
 
 /// Describes the clients that a listener accepts.
-fn who(settings: &Settings, guard: &Guard, listener: &str) -> &'static str {
+fn who(settings: &Settings, guard: &AccessGuard, listener: &str) -> &'static str {
     let Access { allow_anonymous, .. } = &settings.access;
     let options = settings.broker.listeners.iter().find(|options| options.name == listener);
     let is_certified = options.is_some_and(|options| {
@@ -81,7 +81,7 @@ fn who(settings: &Settings, guard: &Guard, listener: &str) -> &'static str {
         .and_then(|options| options.allow_anonymous)
         .or(own.map(|files| files.allows_anonymous(*allow_anonymous)))
         .unwrap_or(*allow_anonymous && !guard.requires_login());
-    let has_users = own.map_or(settings.asks_for_passwords() || guard.requires_login(), AccessFiles::has_users);
+    let has_users = own.map_or(settings.has_authentication() || guard.requires_login(), AccessFiles::has_users);
     match (is_certified, has_users, allow_anonymous) {
         (true, ..) => "clients with a certificate",
         (_, true, true) => "anonymous clients and authenticated users",

@@ -25,7 +25,7 @@ use primer_diagnostic::Diagnostic;
 pub(crate) use self::service::Site;
 use crate::{
     atomic_write, confirmation,
-    control::{self, Control, Target},
+    control::{self, ControlConnection, Target},
     machine::{self, ThisMachine},
     report,
     units::count_of,
@@ -68,9 +68,9 @@ pub(crate) struct Apply {
 }
 
 pub(crate) fn export(Export { secrets, target }: &Export) -> anyhow::Result<()> {
-    let mut control = Control::open(target)?;
+    let mut control = ControlConnection::open(target)?;
     let exported = control.call(&site::Export { secrets: secrets.is_some() })?;
-    // A login that may export need not be allowed to use the access commands.
+    // A user who is allowed to export is not necessarily allowed to use the access commands.
     if let Ok(access) = control.call(&GetAccess {}) {
         for file in BTreeSet::from_iter(access.users_file.iter().chain(&access.rules_file)) {
             let warning = Diagnostic::new(format!("the export does not include the contents of {file}"));
@@ -123,7 +123,7 @@ fn write_secret(directory: &Path, name: &str, secret: &str) -> anyhow::Result<Pa
 
 /// Exits with status 3 if there are differences.
 pub(crate) fn diff(options: &Diff) -> anyhow::Result<ExitCode> {
-    let mut control = Control::open(&options.target)?;
+    let mut control = ControlConnection::open(&options.target)?;
     let file = options.load(&mut control)?;
     if let Some((key, origin)) = file.node_settings.first() {
         report::warning(format!("{origin}: ignoring {key} and any other node settings; only definitions are compared"));
@@ -135,7 +135,7 @@ pub(crate) fn diff(options: &Diff) -> anyhow::Result<ExitCode> {
 }
 
 pub(crate) fn apply(Apply { yes, options }: &Apply) -> anyhow::Result<()> {
-    let mut control = Control::open(&options.target)?;
+    let mut control = ControlConnection::open(&options.target)?;
     let file = options.load(&mut control)?;
     if let Some((key, origin)) = file.node_settings.first() {
         bail!(
@@ -151,7 +151,7 @@ pub(crate) fn apply(Apply { yes, options }: &Apply) -> anyhow::Result<()> {
             control.end()?; // the answer may take longer than the keep alive
             let list: String = changes.iter().map(describe).collect();
             confirmation::ask(&format!("{}Delete these?", primer_diagnostic::escape::multiline(list.as_bytes())))?;
-            control = Control::open(&options.target)?;
+            control = ControlConnection::open(&options.target)?;
         }
         request.discard = changes.into_iter().map(|change| change.key).collect();
     }
@@ -163,10 +163,11 @@ pub(crate) fn apply(Apply { yes, options }: &Apply) -> anyhow::Result<()> {
 
 impl Diff {
     /// Reads the file, with this process's environment and the broker's built-in variables.
-    fn load(&self, control: &mut Control) -> anyhow::Result<SiteFile> {
+    fn load(&self, control: &mut ControlConnection) -> anyhow::Result<SiteFile> {
         let mut variables = machine::environment()?;
         variables.extend(control.call(&GetVariables {})?);
-        let file = primer_config::site::load(&self.file, &variables, &ThisMachine).map_err(report::explain_faults)?;
+        let file =
+            primer_config::site::load(&self.file, &variables, &ThisMachine).map_err(report::config_errors_to_anyhow)?;
         file.warnings.iter().for_each(|warning| report::warning(Diagnostic::from(warning)));
         Ok(file)
     }

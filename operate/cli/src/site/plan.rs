@@ -9,8 +9,8 @@ use std::{
 use primer::{
     Node,
     internal::frontend::{
-        Author, Catalog, CatalogChanges, CommandError, DefinitionFile, DefinitionKey, DefinitionKind, Definitions,
-        FileSource, name,
+        Catalog, CatalogChanges, CommandError, DefinitionAuthor, DefinitionFile, DefinitionKey, DefinitionKind,
+        Definitions, FileSource, name,
     },
 };
 use primer_broker::commands::site::{Action, Change, Changes, FieldChange, SiteDefinition};
@@ -18,23 +18,23 @@ use primer_config::{Origin, site::SiteDefinitions};
 use primer_diagnostic::{Diagnostic, with_inline_hint};
 use serde_json::{Map, Value};
 
-/// Maximum number of errors in one message.
+/// Maximum number of errors to include in one message.
 const ERRORS_SHOWN_MAX: usize = 20;
 
 /// Validated changes that have not been stored yet.
 pub(crate) struct Plan {
     node: Node,
     batches: Vec<Batch>,
-    /// For a configuration, the file of each definition.
+    /// When applying a configuration, the file that each definition comes from.
     files: Option<BTreeMap<DefinitionKey, DefinitionFile>>,
-    /// Changes that cannot be made, although the others are valid.
+    /// Changes that cannot be applied, even though the rest are valid.
     pub(crate) conflicts: Vec<Diagnostic>,
     pub(crate) report: Changes,
 }
 
-/// When a node applies its configuration.
+/// The point at which a node applies its configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Occasion {
+pub(crate) enum ApplyTrigger {
     /// Rejected changes to devices, queues and scripts are skipped. They can fail because of a backlog or a full disk,
     /// and a gateway that fails to start can never drain its backlog.
     Startup,
@@ -42,7 +42,7 @@ pub(crate) enum Occasion {
     Reload,
 }
 
-/// The part of a plan that concerns one catalog.
+/// The part of a plan that belongs to a single catalog.
 struct Batch {
     catalog: Arc<dyn Catalog>,
     stored: Definitions,
@@ -56,12 +56,12 @@ pub(super) fn holds_data(key: &DefinitionKey) -> bool {
 }
 
 /// Returns the warning for a change to a definition that is also in `file`, unless that file is on this node.
-fn disagreement(key: &DefinitionKey, file: &DefinitionFile) -> Option<String> {
+fn remote_file_warning(key: &DefinitionKey, file: &DefinitionFile) -> Option<String> {
     let warning = || format!("{key} is also defined in {file}; update that file too, or its next reload reverts this");
     file.node.is_some().then(warning)
 }
 
-/// Converts the definitions of a file to the form in which commands carry them.
+/// Converts a file's definitions to the representation used in commands.
 pub(super) fn inputs(definitions: &SiteDefinitions) -> Vec<SiteDefinition> {
     let all = definitions.iter();
     all.map(|(key, it)| SiteDefinition { key: key.clone(), value: it.value.clone(), origin: it.origin.to_string() })
@@ -69,15 +69,15 @@ pub(super) fn inputs(definitions: &SiteDefinitions) -> Vec<SiteDefinition> {
 }
 
 impl Plan {
-    /// Plans to apply this node's configuration. Definitions that it no longer contains are removed.
-    pub(crate) fn of_configuration(
+    /// Builds a plan to apply this node's configuration. Definitions that it no longer contains are removed.
+    pub(crate) fn for_configuration(
         node: &Node,
         catalogs: &[Arc<dyn Catalog>],
         definitions: &SiteDefinitions,
-        occasion: Occasion,
+        occasion: ApplyTrigger,
     ) -> Result<Self, Diagnostic> {
         const SOURCE: FileSource = FileSource::Configuration;
-        let mut plan = Self::resolve(node, catalogs, &inputs(definitions), Author::Configuration)?;
+        let mut plan = Self::resolve(node, catalogs, &inputs(definitions), DefinitionAuthor::Configuration)?;
         let files = node.backend().definition_files();
         let mut own_files = BTreeMap::new();
         for (key, defined) in definitions {
@@ -86,7 +86,7 @@ impl Plan {
                 if file.node.is_none() && file.source != SOURCE {
                     return Err(format!("{}: {key} is already defined in {file}", defined.origin).into());
                 }
-                plan.report.warnings.extend(disagreement(key, &file).filter(|_| is_changed));
+                plan.report.warnings.extend(remote_file_warning(key, &file).filter(|_| is_changed));
             }
             let Origin::File { file, .. } = &defined.origin else { continue };
             let path = std::path::absolute(file).unwrap_or_else(|_| file.clone()).display().to_string();
@@ -97,30 +97,33 @@ impl Plan {
         }
         for key in files.recorded(SOURCE).into_iter().filter(|key| !definitions.contains_key(key)) {
             let Some(batch) = plan.batches.iter_mut().find(|batch| batch.stored.contains_key(&key)) else { continue };
-            // Waiting until no file has the definition would keep it forever if two nodes removed it during a split.
-            plan.report.warnings.extend(files.containing(&key).iter().filter_map(|file| disagreement(&key, file)));
+            // If we waited until no file has the definition, it would be kept forever when two nodes remove it during a
+            // partition.
+            plan.report
+                .warnings
+                .extend(files.containing(&key).iter().filter_map(|file| remote_file_warning(&key, file)));
             if key.kind != DefinitionKind::Requirement {
                 batch.changes.insert(key, None);
             } else if batch.stored[&key] == true {
-                // A line that is missing by mistake must not open the broker.
+                // An accidentally deleted line must not leave the broker open.
                 plan.report.warnings.push(format!("{key} is still enabled; to disable it, set it to false"));
             }
         }
         plan.files = Some(own_files);
-        if occasion == Occasion::Startup {
+        if occasion == ApplyTrigger::Startup {
             plan.conflicts = plan.batches.iter_mut().flat_map(Batch::skip_rejected).collect();
         }
         plan.finish()
     }
 
-    /// Plans a client's `apply` command.
-    pub(super) fn of_command(
+    /// Builds a plan for a client's `apply` command.
+    pub(super) fn for_apply_command(
         node: &Node,
         catalogs: &[Arc<dyn Catalog>],
         definitions: &[SiteDefinition],
         prune: bool,
     ) -> Result<Self, Diagnostic> {
-        let mut plan = Self::resolve(node, catalogs, definitions, Author::Client)?;
+        let mut plan = Self::resolve(node, catalogs, definitions, DefinitionAuthor::Client)?;
         let files = node.backend().definition_files();
         let listed: BTreeSet<_> = definitions.iter().map(|definition| &definition.key).collect();
         for Batch { stored, changes, .. } in &mut plan.batches {
@@ -144,12 +147,12 @@ impl Plan {
         plan.finish()
     }
 
-    /// Validates each definition, and notes those that differ from the stored ones.
+    /// Validates each definition and records those that differ from the stored ones.
     fn resolve(
         node: &Node,
         catalogs: &[Arc<dyn Catalog>],
         definitions: &[SiteDefinition],
-        author: Author,
+        author: DefinitionAuthor,
     ) -> Result<Self, Diagnostic> {
         let batch = |catalog: &Arc<dyn Catalog>| Batch {
             catalog: Arc::clone(catalog),
@@ -174,7 +177,7 @@ impl Plan {
         Ok(Self { node: node.clone(), batches, files: None, conflicts: Vec::new(), report: Changes::default() })
     }
 
-    /// Validates the changes as a whole, and describes them.
+    /// Validates the changes as a whole and builds the report.
     fn finish(mut self) -> Result<Self, Diagnostic> {
         let changed = self.batches.iter().filter(|batch| !batch.changes.is_empty());
         combine(changed.filter_map(|batch| batch.catalog.check(&batch.changes).err()).collect())?;
@@ -184,7 +187,7 @@ impl Plan {
         Ok(self)
     }
 
-    /// Runs the checks that need other nodes.
+    /// Runs the checks that involve other nodes.
     pub(crate) async fn check_cluster(&self) -> Result<(), CommandError> {
         for Batch { catalog, changes, .. } in &self.batches {
             catalog.check_cluster(changes).await?;
@@ -192,7 +195,7 @@ impl Plan {
         Ok(())
     }
 
-    /// Returns the stored value of a definition, as it was when the plan was made.
+    /// Returns a definition's stored value as of when the plan was built.
     pub(super) fn stored(&self, key: &DefinitionKey) -> Option<&Value> {
         self.batches.iter().find_map(|batch| batch.stored.get(key))
     }
@@ -209,7 +212,7 @@ impl Plan {
         Ok(())
     }
 
-    /// Stores all changes of a configuration, and records which files its definitions come from.
+    /// Stores all changes from a configuration, and records which file each definition comes from.
     pub(crate) fn commit(&self) -> Result<(), Diagnostic> {
         self.store(|_, _| true)?;
         let kinds = Vec::from_iter(self.batches.iter().flat_map(|batch| batch.catalog.kinds()).copied());
@@ -280,7 +283,7 @@ impl Batch {
     }
 }
 
-/// Returns the settings of a definition. A requirement is a single Boolean.
+/// Returns a definition's settings. A requirement is a single boolean.
 fn fields(value: Option<Value>) -> Map<String, Value> {
     match value {
         Some(Value::Object(fields)) => fields,
@@ -307,7 +310,7 @@ fn unsupported(kind: DefinitionKind) -> Diagnostic {
     }
 }
 
-/// Joins errors into one, with a line for each.
+/// Combines errors into one, with one error per line.
 pub(super) fn combine(mut errors: Vec<Diagnostic>) -> Result<(), Diagnostic> {
     if errors.len() <= 1 {
         return errors.pop().map_or(Ok(()), Err);
@@ -317,7 +320,7 @@ pub(super) fn combine(mut errors: Vec<Diagnostic>) -> Result<(), Diagnostic> {
     Err(lines.join("\n").into())
 }
 
-/// Describes a change made by a reload, in a few words.
+/// Briefly describes a change made by a reload.
 pub(crate) fn summarize(Change { key, action, fields, .. }: &Change) -> String {
     let name = primer_diagnostic::escape::shell_word(&key.name);
     match (action, key.kind) {

@@ -33,15 +33,15 @@ pub(crate) struct Site {
     node: Node,
     pub(crate) catalogs: Vec<Arc<dyn Catalog>>,
     variables: BTreeMap<String, String>,
-    /// Held from planning until storing, so that two files are never interleaved.
+    /// Held from planning through storing, so that changes from two files never interleave.
     pub(crate) lock: Mutex<()>,
 }
 
 /// Asks a node to confirm that the definitions it has received are on disk.
 #[derive(Clone, Serialize, Deserialize)]
-struct Confirm;
+struct ConfirmDurableCall;
 
-impl Call for Confirm {
+impl Call for ConfirmDurableCall {
     const CHANNEL: &'static str = "$cluster/site/confirm";
     type State = Site;
     type Reply = ();
@@ -67,14 +67,14 @@ impl Site {
             .on_with_context(diff)
             .on_with_context(apply);
         node.backend().set_commands("site", Arc::new(router));
-        node.backend().channels().serve_call::<Confirm>(&site);
+        node.backend().channels().serve_call::<ConfirmDurableCall>(&site);
         site
     }
 
     async fn plan(self: &Arc<Self>, request: Apply, context: &CommandContext) -> Result<Plan, CommandError> {
         let site = Arc::clone(self);
         let mut plan =
-            blocking(move || Plan::of_command(&site.node, &site.catalogs, &request.definitions, request.prune))
+            blocking(move || Plan::for_apply_command(&site.node, &site.catalogs, &request.definitions, request.prune))
                 .await??;
         plan.check_cluster().await?;
         let caller = context.caller.as_ref().and_then(|caller| caller.user()).map(|it| DefinitionKind::User.key(it));
@@ -113,7 +113,7 @@ impl Site {
         })
     }
 
-    /// Deletes a definition together with its data, as its `rm` command does.
+    /// Deletes a definition and its data, like the corresponding `rm` command.
     async fn delete(&self, plan: &Plan, key: &DefinitionKey) -> Result<(), CommandError> {
         let name = key.name.clone();
         match key.kind {
@@ -196,7 +196,8 @@ async fn apply(site: Arc<Site>, mut request: Apply, context: CommandContext) -> 
         return Ok(plan.report);
     }
 
-    // Deletions with data come last, so that a renamed queue gets its topics before the old one loses them.
+    // Deletions that discard data come last, so that a renamed queue is bound to its topics before the old one is
+    // unbound.
     let stored = blocking(move || plan.store(|key, value| value.is_some() || !holds_data(key)).map(|()| plan));
     let mut plan = stored.await??;
     for change in plan.report.changes.iter().filter(|it| it.action == Action::Delete && holds_data(&it.key)) {
@@ -211,7 +212,7 @@ async fn apply(site: Arc<Site>, mut request: Apply, context: CommandContext) -> 
         tracing::info!(definition = %change.key, action = ?change.action, "applied definition");
     }
     plan.flush().await?;
-    plan.report.missing = site.node.backend().call_after_changes(&Confirm).await.missing;
+    plan.report.missing = site.node.backend().call_after_changes(&ConfirmDurableCall).await.missing;
     if site.node.backend().storage().is_none() {
         plan.report
             .warnings

@@ -1,4 +1,5 @@
-//! Backup at the node that was asked: takes the images of all nodes at one moment, and reads one part after the other.
+//! The coordinating side of a backup: takes images of all nodes at the same instant, then reads their parts in
+//! sequence.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -8,13 +9,13 @@ use primer_diagnostic::Diagnostic;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Chunk, Started,
+    BackupStarted, Chunk,
     limits::{KEEP_INTERVAL, NODE_RETRY_PAUSE, NODE_TIMEOUT, PAUSE_ATTEMPTS},
-    part::{PartCall, Parts, Reply, Step},
+    part::{BackupStep, PartCall, Parts, Reply},
 };
 use crate::{Configuration, format::PartHeader};
 
-/// Backup that is being read. Dropping the value frees the images of all nodes.
+/// A backup that is being read. Dropping it releases the images on all nodes.
 #[derive(Debug)]
 pub(super) struct Download {
     parts: Arc<Parts>,
@@ -22,7 +23,7 @@ pub(super) struct Download {
     with_secrets: bool,
     /// Configuration of the local node.
     configuration: Option<Configuration>,
-    /// Name of each node with an image, and the size of its store. The local node is the first.
+    /// Name and store size of each node that has an image. The local node comes first.
     nodes: Vec<(String, u64)>,
     missing: Vec<String>,
     /// Index of the node whose part is being read.
@@ -38,7 +39,7 @@ impl Download {
         parts: &Arc<Parts>,
         with_secrets: bool,
         configuration: Result<Configuration, Diagnostic>,
-    ) -> Result<(Self, Started), CommandError> {
+    ) -> Result<(Self, BackupStarted), CommandError> {
         for _ in 0..PAUSE_ATTEMPTS {
             let mut download = Self {
                 parts: Arc::clone(parts),
@@ -59,7 +60,7 @@ impl Download {
                 let has_local_part = download.nodes.iter().any(|(name, _)| *name == parts.console.node_name());
                 download.configuration = configuration.ok().filter(|_| has_local_part);
                 let included = download.configuration.as_ref().filter(|_| with_secrets);
-                let started = Started {
+                let started = BackupStarted {
                     backup: download.backup.clone(),
                     nodes,
                     missing: download.missing.clone(),
@@ -79,7 +80,7 @@ impl Download {
     pub(super) async fn read(&mut self) -> Result<Chunk, Diagnostic> {
         if self.kept_at.elapsed() >= KEEP_INTERVAL {
             self.kept_at = Instant::now();
-            self.tell_all(Step::Keep);
+            self.send_to_all_nodes(BackupStep::Keep);
         }
         let (node, _) = self.nodes.get(self.present).ok_or("backup has already been read completely")?;
         let chunk = self.read_at(node).await.map_err(|error| {
@@ -100,10 +101,11 @@ impl Download {
     }
 
     async fn take_images(&mut self) -> Result<(), CommandError> {
-        // A node whose disk hangs is left out here, before any store pauses for it.
-        let synced = ask_all(&self.parts, self.call(Step::Sync)).await.by_node;
+        // This excludes nodes with a hung disk before any store has to pause for them.
+        let synced = call_all_nodes(&self.parts, self.call(BackupStep::Sync)).await.by_node;
         let nodes = synced.into_iter().filter(|(_, reply)| reply.is_ok()).map(|(node, _)| node).collect();
-        let Replies { by_node, missing } = ask_all(&self.parts, self.call(Step::TakeImage { nodes })).await;
+        let Replies { by_node, missing } =
+            call_all_nodes(&self.parts, self.call(BackupStep::TakeImage { nodes })).await;
         self.missing = missing;
         let mut names = BTreeSet::new();
         for (node, reply) in by_node {
@@ -128,11 +130,12 @@ impl Download {
         Ok(())
     }
 
-    /// Lets all stores go on. Returns true if their images show the same moment.
+    /// Resumes all stores. Returns true if their images were taken at the same instant.
     ///
-    /// A message that moves between nodes could otherwise leave one before its image, and reach the next one after.
+    /// Otherwise, a message moving between nodes could leave one before its image is taken and reach the next after its
+    /// image is taken.
     async fn resume(&self) -> bool {
-        let Replies { by_node, .. } = ask_all(&self.parts, self.call(Step::Resume)).await;
+        let Replies { by_node, .. } = call_all_nodes(&self.parts, self.call(BackupStep::Resume)).await;
         let has_paused =
             |name: &String| by_node.iter().any(|(node, reply)| node == name && matches!(reply, Ok(Reply::Done)));
         self.nodes.len() == 1 || self.nodes.iter().all(|(name, _)| has_paused(name))
@@ -150,11 +153,11 @@ impl Download {
         let is_first_chunk = self.present == 0 && self.offset == 0;
         let configuration = self.configuration.as_ref().filter(|_| is_first_chunk).cloned().map(Box::new);
         let call =
-            self.call(Step::Read { offset: self.offset, with_secrets: self.with_secrets, header, configuration });
+            self.call(BackupStep::Read { offset: self.offset, with_secrets: self.with_secrets, header, configuration });
         let reply = if node == self.parts.console.node_name() {
             Arc::clone(&self.parts).carry_out(call).await?
         } else {
-            self.call_patiently(node, &call).await?
+            self.call_with_retries(node, &call).await?
         };
         match reply {
             Reply::Chunk(chunk) => Ok(chunk),
@@ -162,7 +165,7 @@ impl Download {
         }
     }
 
-    async fn call_patiently(&self, node: &str, call: &PartCall) -> Result<Reply, Diagnostic> {
+    async fn call_with_retries(&self, node: &str, call: &PartCall) -> Result<Reply, Diagnostic> {
         let end = Instant::now() + NODE_TIMEOUT;
         while Instant::now() < end {
             let mut replies = self.parts.console.node().backend().call_others(call, |name| name == node).await;
@@ -174,28 +177,28 @@ impl Download {
         Err(Diagnostic::new("node stopped responding").with_hint("check `primer cluster status`, then try again"))
     }
 
-    /// Sends a step to all nodes, without waiting. A node that misses the step gives its image up in time.
-    fn tell_all(&self, step: Step) {
+    /// Sends a step to all nodes without waiting. A node that misses it eventually releases its image on a timeout.
+    fn send_to_all_nodes(&self, step: BackupStep) {
         let parts = Arc::clone(&self.parts);
         let call = self.call(step);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            primer::internal::system::spawn_on(&runtime, async move { drop(ask_all(&parts, call).await) });
+            primer::internal::system::spawn_on(&runtime, async move { drop(call_all_nodes(&parts, call).await) });
         }
     }
 
-    fn call(&self, step: Step) -> PartCall {
+    fn call(&self, step: BackupStep) -> PartCall {
         PartCall { backup: self.backup.clone(), step }
     }
 }
 
 impl Drop for Download {
     fn drop(&mut self) {
-        self.tell_all(Step::End);
+        self.send_to_all_nodes(BackupStep::End);
     }
 }
 
-/// Asks all brokers at once. The reply of the local node comes first.
-async fn ask_all(parts: &Arc<Parts>, call: PartCall) -> Replies<Result<Reply, Diagnostic>> {
+/// Calls all brokers concurrently. The local node's reply comes first.
+async fn call_all_nodes(parts: &Arc<Parts>, call: PartCall) -> Replies<Result<Reply, Diagnostic>> {
     // Only a call to a single node can fail.
     parts.console.node().backend().gather(call, parts, None).await.unwrap_or_default()
 }

@@ -1,8 +1,8 @@
-//! Backups of running brokers: the commands of `$CONTROL/backup/v1` (docs/design/storage.md#backups).
+//! Online backups: the `$CONTROL/backup/v1` commands (docs/design/storage.md#backups).
 //!
-//! A backup is a compressed dump of an image of the store. In a cluster, the dumps of all nodes follow each other.
-//! `download` is the side of the node that was asked, and `part` that of each node. Nothing is written to a disk, and
-//! nothing is produced faster than the caller reads.
+//! A backup is a compressed dump of a store image. In a cluster, the dumps of all nodes are concatenated. `download`
+//! runs on the node that received the request, and `part` runs on every node. Nothing is written to disk, and data is
+//! produced only as fast as the caller reads it.
 
 mod download;
 mod limits;
@@ -20,36 +20,36 @@ use tokio::task::spawn_blocking;
 use self::{
     download::Download,
     part::{PartCall, Parts},
-    slots::Slots,
+    slots::BackupSlots,
 };
 use super::{Configuration, Redact, format::Base64};
 
 primer::internal::commands! {
     handler HANDLER;
-    Changes "startBackup": StartBackup => Started;
+    Changes "startBackup": StartBackup => BackupStarted;
     Reads "readBackup": ReadBackup => Chunk;
     Reads "endBackup": EndBackup => ();
 }
 
 const HANDLER: &str = "backup";
 
-/// Begins a backup of the cluster. The backup has every message that was acknowledged before, and is still waiting.
+/// Starts a backup of the cluster. It includes every previously acknowledged message that is still queued.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StartBackup {
-    /// Omits the site's CA, the configuration files and the passwords of bridges.
+    /// Omits the site's CA, the configuration files and bridge passwords.
     #[serde(default)]
     pub without_secrets: bool,
 }
 
-/// Backup that can be read.
+/// A backup that is ready to be read.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Started {
-    /// Identifier for the other commands. It ends after a minute without a read.
+pub struct BackupStarted {
+    /// Backup ID to pass to the other commands. It expires after one minute without a read.
     pub backup: String,
-    /// Nodes whose data the backup has.
+    /// Nodes whose data is included in the backup.
     pub nodes: Vec<String>,
-    /// Nodes that do not answer, have no data directory, or are of a version without backups.
+    /// Nodes that did not respond, have no data directory, or run a version without backup support.
     pub missing: Vec<String>,
     /// Main configuration file, if the backup includes it.
     pub configuration: Option<PathBuf>,
@@ -57,46 +57,46 @@ pub struct Started {
     pub configuration_error: Option<Diagnostic>,
 }
 
-/// Reads the next bytes of a backup.
+/// Reads the next chunk of a backup.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReadBackup {
-    /// Identifier of the backup.
+    /// Backup ID.
     pub backup: String,
 }
 
-/// Next bytes of a backup, and the progress.
+/// The next chunk of a backup, with progress information.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Chunk {
-    /// Bytes of the file. There may be none yet.
+    /// File contents. Empty if no data is ready yet.
     data: Base64<'static>,
-    /// True at the end of the file.
+    /// True if this is the final chunk.
     pub is_last: bool,
-    /// Bytes of the stores that were read.
+    /// Bytes read from the stores so far.
     pub read_bytes: u64,
-    /// Estimate of all bytes of the stores. The file has another size.
+    /// Estimated total size of the stores in bytes. This differs from the size of the backup file.
     pub total_bytes: u64,
-    /// Number of damaged records that the file lacks so far.
+    /// Number of corrupt records omitted from the file so far.
     pub left_out: u64,
 }
 
 impl Chunk {
-    /// Returns the bytes of the file.
+    /// Returns the file contents in this chunk.
     #[must_use]
     pub fn into_data(self) -> Vec<u8> {
         self.data.0.into_owned()
     }
 }
 
-/// Gives a backup up before its end.
+/// Cancels a backup before it completes.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EndBackup {
-    /// Identifier of the backup.
+    /// Backup ID.
     pub backup: String,
 }
 
-/// Service for backups. Dropping the value ends it.
+/// The backup service. Dropping this stops it.
 #[derive(Debug)]
 pub struct Backups {
     _service: Arc<Service>,
@@ -104,7 +104,7 @@ pub struct Backups {
 
 struct Service {
     parts: Arc<Parts>,
-    downloads: Slots<tokio::sync::Mutex<Download>>,
+    downloads: BackupSlots<tokio::sync::Mutex<Download>>,
     read_configuration: Box<dyn Fn() -> Result<Configuration, Diagnostic> + Send + Sync>,
 }
 
@@ -115,8 +115,8 @@ impl fmt::Debug for Service {
 }
 
 impl Backups {
-    /// Registers the commands, and answers the other nodes. `redact` removes the secrets from a table's value.
-    /// `read_configuration` is called once for each backup, and may block.
+    /// Registers the commands and serves calls from other nodes. `redact` removes secrets from a table value.
+    /// `read_configuration` is called once per backup and may block.
     #[must_use]
     pub fn start(
         console: Console,
@@ -126,8 +126,11 @@ impl Backups {
         let node = console.node().clone();
         let parts = Arc::new(Parts::new(console, redact));
         node.backend().channels().serve_call::<PartCall>(&parts);
-        let service =
-            Arc::new(Service { parts, downloads: Slots::default(), read_configuration: Box::new(read_configuration) });
+        let service = Arc::new(Service {
+            parts,
+            downloads: BackupSlots::default(),
+            read_configuration: Box::new(read_configuration),
+        });
         let weak = Arc::downgrade(&service);
         let router = Router::new(move || weak.upgrade()).on(start).on(read).on(end);
         node.backend().set_commands(HANDLER, Arc::new(router));
@@ -135,7 +138,7 @@ impl Backups {
     }
 }
 
-async fn start(service: Arc<Service>, request: StartBackup) -> Result<Started, CommandError> {
+async fn start(service: Arc<Service>, request: StartBackup) -> Result<BackupStarted, CommandError> {
     let reader = Arc::clone(&service);
     let configuration = spawn_blocking(move || (reader.read_configuration)()).await;
     let configuration = configuration.unwrap_or_else(|error| Err(error.to_string().into()));

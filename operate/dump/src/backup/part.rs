@@ -1,4 +1,4 @@
-//! Part of one node in a backup: the image of its store, and the dump of that image in chunks.
+//! One node's part of a backup: an image of its store, dumped in chunks.
 
 use std::{
     io::{self, Write},
@@ -22,33 +22,33 @@ use tokio::{
 use super::{
     Chunk,
     limits::{CHUNK_BYTES, CHUNK_WAIT, CHUNKS_AHEAD, DISK_TIMEOUT, PAUSE_MAX},
-    slots::Slots,
+    slots::BackupSlots,
 };
 use crate::{
-    Configuration, DumpError, Packed, Redact, Secrets,
-    dump::{self, Terms},
+    Configuration, DumpError, MaybeCompressed, Redact, Secrets,
+    dump::{self, DumpOptions},
     format::{Base64, PartHeader},
 };
 
-/// Request of the node that was asked for a backup, to itself or to another node.
+/// A request from the node coordinating the backup, to itself or to another node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct PartCall {
     pub(super) backup: String,
-    pub(super) step: Step,
+    pub(super) step: BackupStep,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Step {
-    /// Commits all that was submitted.
+pub(super) enum BackupStep {
+    /// Commits all pending writes.
     Sync,
-    /// Takes an image at each of these nodes. A store in a cluster then pauses.
+    /// Takes an image on each of these nodes. In a cluster, the store then pauses.
     TakeImage {
         nodes: Vec<String>,
     },
-    /// Ends the pause.
+    /// Resumes the paused store.
     Resume,
-    /// Returns the chunk at an offset: the next one, or the last one again.
+    /// Returns the chunk at `offset`, which is either the next chunk or a repeat of the last one.
     Read {
         offset: u64,
         with_secrets: bool,
@@ -57,7 +57,7 @@ pub(super) enum Step {
         #[serde(skip)]
         configuration: Option<Box<Configuration>>,
     },
-    /// Keeps the image for another while.
+    /// Keeps the image from expiring.
     Keep,
     End,
 }
@@ -68,9 +68,9 @@ pub(super) enum Reply {
     Image {
         total_bytes: u64,
     },
-    /// The node has no store, or is not wanted.
+    /// The node has no store, or was not selected.
     NoImage,
-    /// The store has committed again before it was told to.
+    /// The store resumed committing before it was told to.
     Late,
     Chunk(Chunk),
     Done,
@@ -86,53 +86,60 @@ impl Call for PartCall {
     }
 }
 
-/// Parts of this node in the backups that are running.
+/// This node's parts of the running backups.
 #[derive(Debug)]
 pub(super) struct Parts {
     pub(super) console: Console,
     redact: Redact,
-    running: Slots<Part>,
+    running: BackupSlots<Part>,
 }
 
 #[derive(Debug)]
 struct Part {
     handle: ImageHandle,
     time: SystemTime,
-    dumping: Mutex<Dumping>,
+    dumping: Mutex<DumpState>,
 }
 
-/// Chunks of a dump, and the task that returns the number of records that are left out.
+/// The dump's chunks, and the task that produces them and returns the number of omitted records.
 type Output = (mpsc::Receiver<Vec<u8>>, JoinHandle<Result<u64, DumpError>>);
 
 #[derive(Debug, Default)]
-struct Dumping {
+struct DumpState {
     /// The image, until the first read.
     image: Option<Image>,
     output: Option<Output>,
-    /// Last chunk with its offset. The reply may have been lost.
+    /// The last chunk and its offset, kept in case the reply was lost.
     last: Option<(u64, Chunk)>,
 }
 
 impl Parts {
     pub(super) fn new(console: Console, redact: Redact) -> Self {
-        Self { console, redact, running: Slots::default() }
+        Self { console, redact, running: BackupSlots::default() }
     }
 
     pub(super) async fn carry_out(self: Arc<Self>, PartCall { backup, step }: PartCall) -> Result<Reply, Diagnostic> {
         match step {
-            Step::Sync => in_time(self.sync()).await.map(|()| Reply::Done),
-            Step::TakeImage { nodes } if !nodes.contains(&self.console.node_name()) => Ok(Reply::NoImage),
-            Step::TakeImage { .. } => in_time(self.take_image(&backup)).await?,
-            Step::Resume => Ok(if self.running.get(&backup)?.handle.resume() { Reply::Done } else { Reply::Late }),
-            Step::Read { offset, with_secrets, header, configuration } => {
+            BackupStep::Sync => with_disk_timeout(self.sync()).await.map(|()| Reply::Done),
+            BackupStep::TakeImage { nodes } if !nodes.contains(&self.console.node_name()) => Ok(Reply::NoImage),
+            BackupStep::TakeImage { .. } => with_disk_timeout(self.take_image(&backup)).await?,
+            BackupStep::Resume => {
+                Ok(if self.running.get(&backup)?.handle.resume() { Reply::Done } else { Reply::Late })
+            }
+            BackupStep::Read { offset, with_secrets, header, configuration } => {
                 let part = self.running.get(&backup)?;
                 let secrets = if with_secrets { Secrets::Included } else { Secrets::LeftOut(self.redact) };
-                let terms =
-                    Terms { program: env!("CARGO_PKG_VERSION"), time: part.time, secrets, part: header, configuration };
+                let terms = DumpOptions {
+                    program: env!("CARGO_PKG_VERSION"),
+                    time: part.time,
+                    secrets,
+                    part: header,
+                    configuration,
+                };
                 part.read(offset, terms).await.map(Reply::Chunk)
             }
-            Step::Keep => self.running.get(&backup).map(|_| Reply::Done),
-            Step::End => {
+            BackupStep::Keep => self.running.get(&backup).map(|_| Reply::Done),
+            BackupStep::End => {
                 self.running.remove(&backup);
                 Ok(Reply::Done)
             }
@@ -142,9 +149,9 @@ impl Parts {
     async fn sync(&self) {
         let node = self.console.node();
         if let Some(storage) = node.backend().storage() {
-            storage.look_at_clock(); // the dump converts its deadlines by the time in the store
+            storage.check_wall_clock(); // the dump converts its deadlines by the time in the store
         }
-        // A disk that refuses writes is the best reason for a backup, so the result does not matter.
+        // Ignore the result: a disk that rejects writes is all the more reason to take a backup.
         let _ = node.sync().await;
     }
 
@@ -155,14 +162,14 @@ impl Parts {
         let Some(taken) = taken.map_err(|error| error.to_string())? else { return Ok(Reply::NoImage) };
         let (image, handle) = taken.map_err(|error| format!("failed to snapshot store: {error}"))?;
         let (_, total_bytes) = handle.progress();
-        let dumping = Mutex::new(Dumping { image: Some(image), ..Dumping::default() });
+        let dumping = Mutex::new(DumpState { image: Some(image), ..DumpState::default() });
         self.running.insert(backup, Part { handle, time: SystemTime::now(), dumping })?;
         Ok(Reply::Image { total_bytes })
     }
 }
 
 impl Part {
-    async fn read(&self, offset: u64, terms: Terms<'static>) -> Result<Chunk, Diagnostic> {
+    async fn read(&self, offset: u64, terms: DumpOptions<'static>) -> Result<Chunk, Diagnostic> {
         let mut dumping = self.dumping.lock().await;
         if let Some(image) = dumping.image.take() {
             let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
@@ -184,7 +191,7 @@ impl Part {
         if is_last {
             dumping.output = None;
         }
-        // The dump takes an abandoned image for a damaged store, so the error of the image comes first.
+        // The dump mistakes an abandoned image for a corrupt store, so report the image's error first.
         self.handle.check().map_err(|error| error.to_string())?;
         let outcome = outcome.transpose().map_err(|error| error.to_string())?;
         let left_out = outcome.transpose().map_err(Diagnostic::from)?.unwrap_or(0);
@@ -198,21 +205,21 @@ impl Part {
     }
 }
 
-async fn in_time<T>(work: impl Future<Output = T>) -> Result<T, Diagnostic> {
+async fn with_disk_timeout<T>(work: impl Future<Output = T>) -> Result<T, Diagnostic> {
     timeout(DISK_TIMEOUT, work)
         .await
         .map_err(|_| Diagnostic::new("timed out waiting for a disk write").with_hint("check the disk for errors"))
 }
 
-/// Returns the number of records that are left out.
-fn write_dump(mut image: Image, terms: Terms<'_>, sender: mpsc::Sender<Vec<u8>>) -> Result<u64, DumpError> {
-    let mut out = Packed::new(ChunkWriter(sender), true);
+/// Returns the number of omitted records.
+fn write_dump(mut image: Image, terms: DumpOptions<'_>, sender: mpsc::Sender<Vec<u8>>) -> Result<u64, DumpError> {
+    let mut out = MaybeCompressed::new(ChunkWriter(sender), true);
     let dumped = dump::write(&mut image, terms, &mut out, &mut |_| {})?;
     out.finish().map_err(DumpError::Write)?;
     Ok(dumped.left_out)
 }
 
-/// Output that blocks while the reader is behind.
+/// A writer that blocks while the reader is behind.
 struct ChunkWriter(mpsc::Sender<Vec<u8>>);
 
 impl Write for ChunkWriter {

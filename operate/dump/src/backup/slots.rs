@@ -1,4 +1,4 @@
-//! Running backups by identifier. A backup that nobody reads ends by itself.
+//! Running backups, keyed by ID. A backup expires if nobody reads it.
 
 use std::{
     collections::BTreeMap,
@@ -11,19 +11,19 @@ use tokio::time::{Instant, sleep_until};
 
 use super::limits::{BACKUPS_MAX, READER_TIMEOUT};
 
-/// Values with the times at which they end.
+/// Values and their expiry times.
 type Map<T> = Mutex<BTreeMap<String, (Arc<T>, Instant)>>;
 
 #[derive(Debug)]
-pub(super) struct Slots<T>(Arc<Map<T>>);
+pub(super) struct BackupSlots<T>(Arc<Map<T>>);
 
-impl<T> Default for Slots<T> {
+impl<T> Default for BackupSlots<T> {
     fn default() -> Self {
         Self(Arc::default())
     }
 }
 
-impl<T: Send + Sync + 'static> Slots<T> {
+impl<T: Send + Sync + 'static> BackupSlots<T> {
     pub(super) fn insert(&self, id: &str, value: T) -> Result<(), Diagnostic> {
         let mut map = self.0.lock();
         if map.len() >= BACKUPS_MAX {
@@ -35,7 +35,7 @@ impl<T: Send + Sync + 'static> Slots<T> {
         Ok(())
     }
 
-    /// Returns a value, and postpones its end.
+    /// Returns a value and extends its expiry time.
     pub(super) fn get(&self, id: &str) -> Result<Arc<T>, Diagnostic> {
         let mut map = self.0.lock();
         let (value, end) = map.get_mut(id).ok_or_else(|| {
@@ -58,6 +58,6 @@ async fn expire<T: Send + Sync + 'static>(map: Weak<Map<T>>, id: String) {
         sleep_until(end).await;
     }
     if let Some(map) = map.upgrade() {
-        Slots(map).remove(&id);
+        BackupSlots(map).remove(&id);
     }
 }

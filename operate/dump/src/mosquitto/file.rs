@@ -1,4 +1,4 @@
-//! Reader of `mosquitto.db`, in the formats 5 (mosquitto 1.6) and 6 (2.0 and 2.1).
+//! Parses `mosquitto.db` in format 5 (mosquitto 1.6) or 6 (2.0 and 2.1).
 //!
 //! ```text
 //! file     magic (15 bytes), unused (4), format (u32), chunks
@@ -15,10 +15,10 @@
 //!                 user length (u16), padding; client, user
 //! ```
 //!
-//! Fields of 8 bytes have the byte order of the machine that wrote the file, and all others are big-endian. Times are
-//! seconds since 1970, and 0 stands for none. The file has no checksum.
+//! 8-byte fields use the byte order of the machine that wrote the file; all others are big-endian. Times are Unix
+//! seconds, with 0 meaning none. The file has no checksum.
 //!
-//! A file is rejected only if the boundaries of its chunks are lost. A chunk with invalid contents is skipped and
+//! A file is rejected only if its chunk boundaries cannot be determined. A chunk with invalid contents is skipped and
 //! reported.
 
 use std::collections::BTreeMap;
@@ -32,42 +32,42 @@ use crate::format::Properties;
 const MAGIC: &[u8] = b"\x00\xB5\x00mosquitto db";
 const SQLITE_MAGIC: &[u8] = b"SQLite format 3\0";
 
-/// Identifier of the property Subscription Identifier (MQTT 5.0, 2.2.2.2).
+/// ID of the Subscription Identifier property (MQTT 5.0, 2.2.2.2).
 const SUBSCRIPTION_IDENTIFIER: u8 = 0x0B;
 
-/// Reason why a file cannot be imported as a database of mosquitto.
+/// Why a file cannot be imported as a mosquitto database.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DatabaseError {
-    /// The file is something else.
+    /// The file is not a mosquitto database.
     #[error("not a mosquitto database")]
     NoDatabase,
-    /// The file belongs to the persistence plugin of mosquitto 2.1.
+    /// The file was written by mosquitto 2.1's persistence plugin.
     #[error("SQLite databases cannot be imported directly")]
     Sqlite,
-    /// The file is older or newer than the known formats.
+    /// The file's format is older or newer than the supported ones.
     #[error("unsupported database format {0} (supported formats are 5 and 6, from mosquitto 1.6 to 2.1)")]
     UnknownFormat(u32),
     /// The file is truncated or corrupt.
     #[error("database is corrupt at byte {offset}: {what}")]
     Damaged {
-        /// Offset of the chunk.
+        /// Byte offset of the chunk.
         offset: usize,
-        /// Description of the damage.
+        /// Description of the corruption.
         what: &'static str,
     },
 }
 
-/// Contents of a file.
+/// The parsed contents of a database file.
 #[derive(Debug, Default)]
 pub(super) struct Database<'f> {
-    /// False if mosquitto wrote the file while it went on running.
+    /// False if mosquitto wrote the file while running, rather than at shutdown.
     pub(super) is_of_clean_stop: bool,
     pub(super) messages: BTreeMap<u64, Message<'f>>,
     /// Numbers of the retained messages.
     pub(super) retained: Vec<u64>,
     pub(super) sessions: BTreeMap<&'f str, Session<'f>>,
-    /// For each kind of problem, the number of chunks that have it, and the offset of the first one.
+    /// For each kind of problem, the number of affected chunks and the offset of the first one.
     pub(super) problems: BTreeMap<&'static str, (usize, usize)>,
 }
 
@@ -85,7 +85,7 @@ pub(super) struct Session<'f> {
     pub(super) expiry_s: u32,
     pub(super) ends_unix_s: Option<u64>,
     pub(super) subscriptions: Vec<Subscription<'f>>,
-    /// Messages to and from the client, each direction in its order.
+    /// Messages to and from the client, in order within each direction.
     pub(super) deliveries: Vec<Delivery>,
 }
 
@@ -93,7 +93,7 @@ pub(super) struct Session<'f> {
 pub(super) struct Subscription<'f> {
     pub(super) filter: &'f str,
     pub(super) qos: u8,
-    /// Bits as in SUBSCRIBE (MQTT 5.0, 3.8.3.1).
+    /// Option bits, encoded as in SUBSCRIBE (MQTT 5.0, 3.8.3.1).
     pub(super) options: u8,
     pub(super) id: Option<u32>,
 }
@@ -114,19 +114,18 @@ pub(super) struct Delivery {
     pub(super) packet_id: u16,
     pub(super) qos: u8,
     pub(super) retain: bool,
-    pub(super) phase: Phase,
+    pub(super) phase: DeliveryPhase,
     pub(super) subscription_id: Option<u32>,
 }
 
-/// Progress of a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(super) enum DeliveryPhase {
     Unsent,
-    /// The client has not answered the PUBLISH.
+    /// The client has not acknowledged the PUBLISH.
     Sent,
-    /// The client has the message, and has not answered the PUBREL.
+    /// The client has received the message but has not responded to the PUBREL.
     Released,
-    /// The client has published the message at QoS 2, and has not released it. No subscriber has it yet.
+    /// The client published the message at QoS 2 but has not released it, so no subscriber has received it yet.
     Incoming,
 }
 
@@ -145,13 +144,13 @@ impl Hint for DatabaseError {
     }
 }
 
-/// Result of reading a part of a chunk. The error describes the problem.
+/// Result of parsing part of a chunk. The error describes the problem.
 type Read<T> = Result<T, &'static str>;
 
-/// Bytes that are still to be read.
-struct Rest<'f>(&'f [u8]);
+/// The remaining unparsed bytes.
+struct ChunkReader<'f>(&'f [u8]);
 
-impl<'f> Rest<'f> {
+impl<'f> ChunkReader<'f> {
     fn take(&mut self, len: usize) -> Read<&'f [u8]> {
         self.0.split_off(..len).ok_or("truncated record")
     }
@@ -168,7 +167,7 @@ impl<'f> Rest<'f> {
         self.array().map(u32::from_be_bytes)
     }
 
-    /// Reads a number or a time. Both are far below 2^56, which tells their byte order.
+    /// Reads a number or a time. Both are far below 2^56, so the byte order can be inferred.
     fn u64(&mut self) -> Read<u64> {
         let bytes = self.array()?;
         Ok(if bytes[7] == 0 { u64::from_le_bytes(bytes) } else { u64::from_be_bytes(bytes) })
@@ -187,11 +186,11 @@ impl<'f> Rest<'f> {
         std::str::from_utf8(self.take(len.into())?).map_err(|_| "name or topic that is not valid UTF-8")
     }
 
-    /// Reads the kind and the body of a chunk.
+    /// Reads a chunk's type and body.
     fn chunk(&mut self) -> Read<(u32, Self)> {
         let kind = self.u32()?;
         let len = self.u32()?;
-        // No version has used these kinds. They are what a zeroed or overwritten page looks like.
+        // No version has ever used these types. They indicate a zeroed or overwritten page.
         if kind == 0 || kind > u16::MAX.into() {
             return Err("invalid record type");
         }
@@ -211,13 +210,13 @@ impl<'f> Rest<'f> {
         Err("integer longer than four bytes")
     }
 
-    /// Reads the properties with which a chunk ends, if it has any.
+    /// Reads the chunk's trailing properties, if any.
     fn properties(mut self) -> Read<&'f [u8]> {
         let is_whole = self.0.is_empty() || self.varint()? as usize == self.0.len();
         if is_whole { Ok(self.0) } else { Err("inconsistent lengths") }
     }
 
-    /// Reads one encoded property that a message can have (MQTT 5.0, 2.2.2.2).
+    /// Reads one encoded message property (MQTT 5.0, 2.2.2.2).
     fn property(&mut self) -> Read<&'f [u8]> {
         let all = self.0;
         match self.array()? {
@@ -243,10 +242,10 @@ impl<'f> Rest<'f> {
 }
 
 /// Adds the properties that are forwarded to subscribers. mosquitto stores some that MQTT forbids, such as a response
-/// topic with a wildcard. Those are skipped, and make the result an error.
+/// topic with a wildcard. Those are skipped, and an error is returned at the end.
 fn add_properties<'f>(all: &mut Properties<'f>, encoded: &'f [u8]) -> Read<()> {
     const INVALID: &str = "invalid property in a message";
-    let mut rest = Rest(encoded);
+    let mut rest = ChunkReader(encoded);
     let mut result = Ok(());
     while !rest.0.is_empty() {
         let property = rest.property().map_err(|_| INVALID)?;
@@ -264,7 +263,7 @@ impl<'f> Database<'f> {
         if file.starts_with(SQLITE_MAGIC) {
             return Err(DatabaseError::Sqlite);
         }
-        let mut rest = Rest(file.strip_prefix(MAGIC).ok_or(DatabaseError::NoDatabase)?);
+        let mut rest = ChunkReader(file.strip_prefix(MAGIC).ok_or(DatabaseError::NoDatabase)?);
         let format = rest.u32().and_then(|_| rest.u32()).map_err(|what| DatabaseError::Damaged { offset: 0, what })?;
         if !matches!(format, 5 | 6) {
             return Err(DatabaseError::UnknownFormat(format));
@@ -282,7 +281,7 @@ impl<'f> Database<'f> {
 
     // mosquitto omits some `$SYS` messages and some sessions, but still writes chunks that refer to them. Like
     // mosquitto, the reader ignores a reference to a missing message, and creates a missing session.
-    fn read_chunk(&mut self, kind: u32, mut body: Rest<'f>, format: u32) -> Read<()> {
+    fn read_chunk(&mut self, kind: u32, mut body: ChunkReader<'f>, format: u32) -> Read<()> {
         match kind {
             1 => self.is_of_clean_stop = body.array::<9>()?[8] != 0,
             2 => self.read_message(body)?,
@@ -295,7 +294,7 @@ impl<'f> Database<'f> {
         Ok(())
     }
 
-    fn read_message(&mut self, mut body: Rest<'f>) -> Read<()> {
+    fn read_message(&mut self, mut body: ChunkReader<'f>) -> Read<()> {
         let number = body.u64()?;
         let expires_unix_s = body.time()?;
         let payload_len = body.u32()?;
@@ -314,7 +313,7 @@ impl<'f> Database<'f> {
         result
     }
 
-    fn read_delivery(&mut self, mut body: Rest<'f>) -> Read<()> {
+    fn read_delivery(&mut self, mut body: ChunkReader<'f>) -> Read<()> {
         let message = body.u64()?;
         let packet_id = body.u16()?;
         let client_len = body.u16()?;
@@ -322,18 +321,18 @@ impl<'f> Database<'f> {
         let [state, retain_and_dup, direction] = body.array()?;
         let client_id = body.client_id(client_len)?;
         let subscription_id = match body.properties()? {
-            [SUBSCRIPTION_IDENTIFIER, value @ ..] => Some(Rest(value).varint()?).filter(|id| *id > 0),
+            [SUBSCRIPTION_IDENTIFIER, value @ ..] => Some(ChunkReader(value).varint()?).filter(|id| *id > 0),
             _ => None,
         };
         let is_duplicate = retain_and_dup & 0x0F != 0;
-        // The states are those of mosquitto's `mosquitto_msg_state`. In any other state, sending again loses nothing.
+        // These are the values of mosquitto's `mosquitto_msg_state`. In any other state, resending loses nothing.
         let phase = match (direction, state) {
-            (0, _) => Phase::Incoming,
-            _ if qos == 0 || packet_id == 0 => Phase::Unsent,
-            (_, 6 | 9) => Phase::Released,
-            (_, 3 | 5) => Phase::Sent,
-            (_, 2 | 4 | 11) if is_duplicate => Phase::Sent,
-            _ => Phase::Unsent,
+            (0, _) => DeliveryPhase::Incoming,
+            _ if qos == 0 || packet_id == 0 => DeliveryPhase::Unsent,
+            (_, 6 | 9) => DeliveryPhase::Released,
+            (_, 3 | 5) => DeliveryPhase::Sent,
+            (_, 2 | 4 | 11) if is_duplicate => DeliveryPhase::Sent,
+            _ => DeliveryPhase::Unsent,
         };
         let delivery = Delivery { message, packet_id, qos, retain: retain_and_dup >> 4 != 0, phase, subscription_id };
         if self.messages.contains_key(&message) {
@@ -342,7 +341,7 @@ impl<'f> Database<'f> {
         Ok(())
     }
 
-    fn read_subscription(&mut self, mut body: Rest<'f>) -> Read<()> {
+    fn read_subscription(&mut self, mut body: ChunkReader<'f>) -> Read<()> {
         let id = Some(body.u32()?).filter(|id| (1..=VARINT_MAX).contains(id));
         let client_len = body.u16()?;
         let filter_len = body.u16()?;
@@ -355,13 +354,13 @@ impl<'f> Database<'f> {
         Ok(())
     }
 
-    fn read_session(&mut self, mut body: Rest<'f>, format: u32) -> Read<()> {
+    fn read_session(&mut self, mut body: ChunkReader<'f>, format: u32) -> Read<()> {
         let ends_unix_s = body.time()?;
         let expiry_s = body.u32()?;
         body.take(2)?;
         let client_len = body.u16()?;
         let user_len = if format == 5 { 0 } else { body.u16().and_then(|_| body.u16())? };
-        // The padding depends on the processor.
+        // The padding depends on the CPU architecture.
         let padding = body.0.len().saturating_sub(usize::from(client_len) + usize::from(user_len));
         body.take(padding)?;
         let session = self.sessions.entry(body.client_id(client_len)?).or_default();

@@ -1,8 +1,8 @@
-//! Conversion of mosquitto's database into a dump, for [`restore`](super::restore).
+//! Converts a mosquitto database to a dump for [`restore`](super::restore).
 //!
-//! A session gets no owner: the file does not say how a user was proven, and some versions write the name of the
-//! previous client for an anonymous one. As in mosquitto, the first client that is admitted with its identifier gets
-//! the session, and receives only what it may read.
+//! Imported sessions have no owner: the file does not record how a user was authenticated, and some versions write the
+//! previous client's name for an anonymous client. As in mosquitto, the first client admitted with the session's ID
+//! takes it over, and receives only the messages that it is allowed to read.
 
 mod file;
 #[cfg(test)]
@@ -18,80 +18,84 @@ use primer_broker::schema::SubscriptionRecord;
 use primer_core::{limits::PRIORITY_DEFAULT, queue::name::OF_BRIDGES};
 
 pub use self::file::DatabaseError;
-use self::file::{Database, Delivery, Phase};
+use self::file::{Database, Delivery, DeliveryPhase};
 use super::{
-    dump::{Secrets, Terms, Writer},
+    dump::{DumpOptions, Secrets, Writer},
     format::{Base64, Destination, Message, Session},
-    queue_lines::{Queue, QueuePlace, Sent, Text},
+    queue_lines::{Queue, QueuePlacement, Sent, Text},
 };
 
-/// Database of mosquitto as a dump.
+/// A mosquitto database converted to a dump.
 #[derive(Debug, Default)]
-pub struct Converted {
-    /// Bytes of the dump.
+pub struct ConvertedDatabase {
+    /// The dump's contents.
     pub dump: Vec<u8>,
     /// Number of sessions.
     pub sessions: usize,
-    /// Number of their subscriptions.
+    /// Number of subscriptions across all sessions.
     pub subscriptions: usize,
-    /// Number of messages that wait for them.
+    /// Number of messages queued for the sessions.
     pub waiting: usize,
     /// Number of retained messages.
     pub retained: usize,
-    /// Number of messages in the outbox of each bridge, by the name of the bridge.
+    /// Number of messages in each bridge's outbox, by bridge name.
     pub outboxes: BTreeMap<String, usize>,
-    /// Client identifiers of the imported sessions that have waiting messages, and subscribe like a bridge.
+    /// Client IDs of imported sessions that have queued messages and subscribe like a bridge.
     pub possible_bridges: Vec<String>,
-    /// A sentence for each thing that the dump may lack or repeat.
+    /// Warnings about data that may be missing or duplicated in the dump.
     pub omissions: Vec<String>,
 }
 
-/// Place of a message in the dump, whose lines have to be in the order of each session.
+/// Sort key for a message in the dump, whose lines must preserve each session's order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Turn {
-    /// Number of the message, or of a younger one that precedes it in a session, as a retained message can have.
+struct MessageOrder {
+    /// The message's number, or that of a newer message that precedes it in a session, which can happen with retained
+    /// messages.
     behind: u64,
-    /// Position in that session; 0 for a message in its own turn.
+    /// Position in that session; 0 if the message is in its natural order.
     position: u64,
     message: u64,
 }
 
-/// Converts the bytes of a `mosquitto.db`. `program` is the version for the first line of the dump.
+/// Converts the contents of a `mosquitto.db`. `program` is the version to record in the dump's header.
 ///
-/// mosquitto keeps the outbox of a bridge as a session. `bridge_of` returns the name of the bridge that has a client
-/// identifier, if any. Its second argument says whether the session subscribes like a bridge.
+/// mosquitto stores a bridge's outbox as a session. `bridge_of` returns the name of the bridge that uses a given client
+/// ID, if any. Its second argument indicates whether the session subscribes like a bridge.
 ///
 /// # Errors
-/// The file is no such database, has an unknown format, or is damaged.
+/// Returns an error if the file is not a mosquitto database, has an unknown format, or is corrupt.
 pub fn convert_mosquitto<'b>(
     file: &[u8],
     bridge_of: impl Fn(&str, bool) -> Option<&'b str>,
     program: &str,
     now: SystemTime,
-) -> Result<Converted, DatabaseError> {
+) -> Result<ConvertedDatabase, DatabaseError> {
     let database = Database::read(file)?;
-    let mut converted = Converted { omissions: omissions(&database), ..Converted::default() };
+    let mut converted = ConvertedDatabase { omissions: omissions(&database), ..ConvertedDatabase::default() };
     let mut dump = Vec::new();
     let mut unseen = |_: &super::Progress| {};
     let mut writer = Writer::new(&mut dump, &mut unseen);
-    writer.begin(Terms { program, time: now, secrets: Secrets::Included, part: None, configuration: None }, 0);
+    writer.begin(DumpOptions { program, time: now, secrets: Secrets::Included, part: None, configuration: None }, 0);
 
     let now_unix_s = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let mut destinations = BTreeMap::<Turn, Vec<Destination>>::new();
+    let mut destinations = BTreeMap::<MessageOrder, Vec<Destination>>::new();
     for (client_id, session) in &database.sessions {
-        let is_like_bridge = session.subscriptions.iter().all(|one| one.no_local() && one.retain_as_published());
+        let is_like_bridge = session.subscriptions.iter().all(|sub| sub.no_local() && sub.retain_as_published());
         if let Some(bridge) = bridge_of(client_id, is_like_bridge) {
             let count = converted.outboxes.entry(bridge.to_owned()).or_default();
             converted.omissions.extend(duplicates_warning(bridge, client_id, session, *count));
-            // A remote that has not seen the PUBREL may not have delivered the message, so it is sent again too.
-            for (turn, delivery) in turns(session, |phase| phase != Phase::Incoming) {
+            // A remote that has not seen the PUBREL may not have delivered the message, so resend those too.
+            for (turn, delivery) in ordered_deliveries(session, |phase| phase != DeliveryPhase::Incoming) {
                 let topic = database.messages[&delivery.message].topic;
-                destinations.entry(turn).or_default().push(in_outbox(bridge, *count, topic, delivery, now_unix_s));
+                destinations
+                    .entry(turn)
+                    .or_default()
+                    .push(outbox_destination(bridge, *count, topic, delivery, now_unix_s));
                 *count += 1;
             }
             continue;
         }
-        let waiting = add_waiting(client_id, session, &mut destinations);
+        let waiting = add_queued_messages(client_id, session, &mut destinations);
         if waiting > 0 && is_like_bridge {
             converted.possible_bridges.push((*client_id).to_owned());
         }
@@ -107,7 +111,7 @@ pub fn convert_mosquitto<'b>(
     }
     for (position, message) in (0..).zip(database.retained.iter().copied()) {
         let retained = Destination::Retained { position, qos: database.messages[&message].qos, stamp: None };
-        destinations.entry(Turn { behind: message, position: 0, message }).or_default().push(retained);
+        destinations.entry(MessageOrder { behind: message, position: 0, message }).or_default().push(retained);
     }
     converted.retained = database.retained.len();
 
@@ -123,10 +127,10 @@ pub fn convert_mosquitto<'b>(
         });
     }
     writer.end(0).expect("a vector takes everything");
-    Ok(Converted { dump, ..converted })
+    Ok(ConvertedDatabase { dump, ..converted })
 }
 
-/// Returns a sentence for each thing in the database that cannot be imported.
+/// Returns a warning for each thing in the database that cannot be imported.
 fn omissions(database: &Database<'_>) -> Vec<String> {
     let mut all = Vec::new();
     if !database.is_of_clean_stop {
@@ -138,7 +142,7 @@ fn omissions(database: &Database<'_>) -> Vec<String> {
         all.push(format!("skipped: {problem} (count: {count}, first at byte {offset})"));
     }
     for (client_id, session) in &database.sessions {
-        let count = session.deliveries.iter().filter(|delivery| delivery.phase == Phase::Incoming).count();
+        let count = session.deliveries.iter().filter(|delivery| delivery.phase == DeliveryPhase::Incoming).count();
         if count > 0 {
             all.push(format!(
                 "skipped {count} messages that {client_id:?} has published at QoS 2 and not yet released\n\
@@ -149,11 +153,12 @@ fn omissions(database: &Database<'_>) -> Vec<String> {
     all
 }
 
-/// Returns a warning if a bridge's session has messages that the remote may get twice. `imported` is the number of
-/// messages from other sessions of the bridge.
+/// Returns a warning if a bridge's session has messages that the remote may receive twice. `imported` is the number of
+/// messages from the bridge's other sessions.
 fn duplicates_warning(bridge: &str, client_id: &str, session: &file::Session<'_>, imported: usize) -> Option<String> {
-    let is_exchange =
-        |delivery: &Delivery| delivery.qos == 2 && matches!(delivery.phase, Phase::Sent | Phase::Released);
+    let is_exchange = |delivery: &Delivery| {
+        delivery.qos == 2 && matches!(delivery.phase, DeliveryPhase::Sent | DeliveryPhase::Released)
+    };
     let reason = if imported > 0 && !session.deliveries.is_empty() {
         format!("multiple sessions have queued messages, including {client_id:?}")
     } else {
@@ -163,7 +168,7 @@ fn duplicates_warning(bridge: &str, client_id: &str, session: &file::Session<'_>
 }
 
 fn session_line(client_id: &str, session: &file::Session<'_>, now_unix_s: u64) -> Session<'static> {
-    // A session from an older format has the expiry 0, and mosquitto keeps it for ever.
+    // Sessions from an older format have an expiry of 0, and mosquitto keeps them forever.
     let expiry_s = Some(session.expiry_s).filter(|seconds| (1..u32::MAX).contains(seconds));
     let gone_unix_s = session.ends_unix_s.zip(expiry_s).map(|(end, expiry_s)| end.saturating_sub(expiry_s.into()));
     let subscription = |one: &file::Subscription<'_>| {
@@ -176,7 +181,7 @@ fn session_line(client_id: &str, session: &file::Session<'_>, now_unix_s: u64) -
         };
         (one.filter.to_owned(), record)
     };
-    let released = session.deliveries.iter().filter(|one| one.phase == Phase::Released);
+    let released = session.deliveries.iter().filter(|delivery| delivery.phase == DeliveryPhase::Released);
     Session {
         client_id: client_id.to_owned(),
         expiry_s,
@@ -185,33 +190,39 @@ fn session_line(client_id: &str, session: &file::Session<'_>, now_unix_s: u64) -
         subscriptions: session.subscriptions.iter().map(subscription).collect(),
         will: None,
         received: Vec::new(),
-        released: released.map(|one| one.packet_id).collect(),
+        released: released.map(|delivery| delivery.packet_id).collect(),
         served: None,
     }
 }
 
-/// Returns the deliveries of a session that are in a wanted phase, each with its place in the dump.
-fn turns<'s>(
+/// Returns a session's deliveries whose phase matches `is_wanted`, each with its sort key in the dump.
+fn ordered_deliveries<'s>(
     session: &'s file::Session<'_>,
-    is_wanted: fn(Phase) -> bool,
-) -> impl Iterator<Item = (Turn, &'s Delivery)> {
+    is_wanted: fn(DeliveryPhase) -> bool,
+) -> impl Iterator<Item = (MessageOrder, &'s Delivery)> {
     let wanted = session.deliveries.iter().filter(move |delivery| is_wanted(delivery.phase));
     let mut youngest = 0;
     (0..).zip(wanted).map(move |(position, delivery)| {
         let message = delivery.message;
         let is_in_turn = message > youngest;
         youngest = youngest.max(message);
-        (Turn { behind: youngest, position: if is_in_turn { 0 } else { position }, message }, delivery)
+        (MessageOrder { behind: youngest, position: if is_in_turn { 0 } else { position }, message }, delivery)
     })
 }
 
-/// Adds a session to the destinations of the messages that wait for it. Returns their number.
-fn add_waiting(client_id: &str, session: &file::Session<'_>, all: &mut BTreeMap<Turn, Vec<Destination>>) -> usize {
-    // mosquitto numbers the messages as it queues them, so the identifiers repeat in a long queue.
-    let released = session.deliveries.iter().filter(|delivery| delivery.phase == Phase::Released);
+/// Adds the session as a destination of each message queued for it. Returns the number of messages.
+fn add_queued_messages(
+    client_id: &str,
+    session: &file::Session<'_>,
+    all: &mut BTreeMap<MessageOrder, Vec<Destination>>,
+) -> usize {
+    // mosquitto assigns packet IDs as it queues messages, so they repeat in a long queue.
+    let released = session.deliveries.iter().filter(|delivery| delivery.phase == DeliveryPhase::Released);
     let mut packet_ids = BTreeSet::from_iter(released.map(|delivery| delivery.packet_id));
     let mut count = 0;
-    for (turn, delivery) in turns(session, |phase| matches!(phase, Phase::Unsent | Phase::Sent)) {
+    for (turn, delivery) in
+        ordered_deliveries(session, |phase| matches!(phase, DeliveryPhase::Unsent | DeliveryPhase::Sent))
+    {
         let Delivery { packet_id, qos, retain, phase, subscription_id, .. } = *delivery;
         all.entry(turn).or_default().push(Destination::Session {
             client_id: client_id.to_owned(),
@@ -220,7 +231,7 @@ fn add_waiting(client_id: &str, session: &file::Session<'_>, all: &mut BTreeMap<
             retain,
             ids: Vec::from_iter(subscription_id),
             share: None,
-            packet_id: (phase == Phase::Sent && packet_ids.insert(packet_id)).then_some(packet_id),
+            packet_id: (phase == DeliveryPhase::Sent && packet_ids.insert(packet_id)).then_some(packet_id),
             message_id: None,
         });
         count += 1;
@@ -228,8 +239,8 @@ fn add_waiting(client_id: &str, session: &file::Session<'_>, all: &mut BTreeMap<
     count
 }
 
-fn in_outbox(bridge: &str, position: usize, topic: &str, delivery: &Delivery, now_unix_s: u64) -> Destination {
-    Destination::Queue(QueuePlace {
+fn outbox_destination(bridge: &str, position: usize, topic: &str, delivery: &Delivery, now_unix_s: u64) -> Destination {
+    Destination::Queue(QueuePlacement {
         name: format!("{OF_BRIDGES}{bridge}"),
         position: position as u64,
         priority: PRIORITY_DEFAULT,

@@ -1,4 +1,4 @@
-//! Databases with one unusual record, which must not cost the others.
+//! Tests that one unusual record in a database does not prevent the others from being imported.
 
 use super::*;
 
@@ -28,8 +28,8 @@ fn subscription(id: &[u8], filter: &[u8]) -> Vec<u8> {
     chunk(5, &[&[0; 4], &len(id), &len(filter), &[1, 0, 0, 0], id, filter])
 }
 
-/// Converts and restores a database with one ordinary session and these further chunks.
-fn import(more: &[Vec<u8>]) -> Converted {
+/// Converts and restores a database that contains one ordinary session plus the chunks in `more`.
+fn import(more: &[Vec<u8>]) -> ConvertedDatabase {
     let setup = chunk(1, &[&[0; 8], &[1, 8]]);
     let usual = [setup, message(1, b"a", b""), session(b"c"), delivery(1, b"c", 1, 3), subscription(b"c", b"a")];
     let file = [&b"\x00\xB5\x00mosquitto db\0\0\0\0\0\0\0\x06"[..], &usual.concat(), &more.concat()].concat();
@@ -79,7 +79,7 @@ fn invalid_record_is_skipped_and_reported() {
 }
 
 #[test]
-fn invalid_property_does_not_cost_message_or_other_properties() {
+fn invalid_property_is_dropped_and_rest_of_message_kept() {
     let converted = import(&[message(2, b"a", b"\x08\0\x01#\x03\0\x03csv"), delivery(2, b"c", 2, 11)]);
     assert_eq!((converted.waiting, converted.omissions.len()), (2, 1));
     assert!(String::from_utf8(converted.dump).unwrap().contains(r#""properties":{"content_type":"csv"}"#));

@@ -1,4 +1,4 @@
-//! Users and ACL rules of MQTT clients, through the commands of `$CONTROL/access/v1`.
+//! MQTT users and ACL rules, backed by the `$CONTROL/access/v1` commands.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Answers about the whole cluster (docs/design/operation.md#cluster-wide-queries). The parameter `node` narrows an
-//! answer to one node, and the header `x-missing-nodes` names the nodes that have not answered.
+//! Cluster-wide responses (docs/design/operation.md#cluster-wide-queries). The `node` parameter restricts a response to
+//! one node, and the `x-missing-nodes` header lists the nodes that did not respond.
 
 use std::sync::Arc;
 
@@ -28,12 +28,12 @@ pub(super) struct Scope {
 }
 
 /// Answer from several nodes.
-pub(super) struct Gathered<T> {
+pub(super) struct ClusterResponse<T> {
     pub(super) body: T,
     pub(super) missing: Vec<String>,
 }
 
-pub(super) type ClusterAnswer<T> = Result<Gathered<T>, ApiError>;
+pub(super) type ClusterAnswer<T> = Result<ClusterResponse<T>, ApiError>;
 
 /// Request for a range of the rows of one node. A list of sessions can be long, so a node sends only its part of a page.
 #[derive(Clone, Serialize, Deserialize)]
@@ -82,7 +82,7 @@ impl Scope {
                 Ok(replies) => {
                     let mut namesakes = replies.by_node.into_iter();
                     let first = namesakes.next();
-                    // Boxes from one image can have one name, and a range of rows is that of one node.
+                    // Machines cloned from one image can share a name, but a row range applies to a single node.
                     missing.extend(namesakes.map(|(name, _)| name).chain(replies.missing));
                     first.map(|(_, rows)| rows)
                 }
@@ -96,7 +96,7 @@ impl Scope {
                 page.append(taken, count);
             }
         }
-        Ok(Gathered { body: page, missing })
+        Ok(ClusterResponse { body: page, missing })
     }
 }
 
@@ -127,7 +127,7 @@ impl<L: Send + 'static> ListRange<L> {
     }
 }
 
-impl<T: Serialize> IntoResponse for Gathered<T> {
+impl<T: Serialize> IntoResponse for ClusterResponse<T> {
     fn into_response(self) -> Response {
         (missing_header(&self.missing), Json(self.body)).into_response()
     }

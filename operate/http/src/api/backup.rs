@@ -1,4 +1,4 @@
-//! Backup of the running cluster, as a download.
+//! Downloads a backup of the running cluster.
 
 use std::sync::Arc;
 
@@ -53,9 +53,9 @@ async fn download_backup(
     let without_secrets = options.without_secrets.unwrap_or(false);
     let Json(started) = app.call(StartBackup { without_secrets }).await?;
     let download = Download { app: Arc::clone(&app), backup: started.backup };
-    // The guard audits no GET, and this one hands out all messages.
+    // The guard does not audit GET requests, but this one exposes every message.
     let kind = if without_secrets { "without" } else { "with" };
-    app.console.note_change(&caller.actor, &format!("GET /backup {kind} secrets"));
+    app.console.record_change(&caller.actor, &format!("GET /backup {kind} secrets"));
     app.console.save_audit().await;
     let time = jiff::Timestamp::now().strftime("%Y-%m-%d-%H%M%S");
     let lack = if started.missing.is_empty() && started.configuration_error.is_none() { "" } else { "-incomplete" };

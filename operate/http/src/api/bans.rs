@@ -1,4 +1,4 @@
-//! Bans.
+//! Endpoints for listing, creating and deleting bans.
 
 use axum::{
     Extension, Json,

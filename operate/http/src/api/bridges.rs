@@ -1,4 +1,4 @@
-//! Bridges, through the commands of `$CONTROL/bridge/v1`. The list and the metrics also have the fields of EMQX.
+//! Bridge endpoints, backed by the `$CONTROL/bridge/v1` commands. The list and metrics also include EMQX's fields.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::{
-    aggregate::{ClusterAnswer, Gathered, Scope},
+    aggregate::{ClusterAnswer, ClusterResponse, Scope},
     routes::{Routes, routes},
 };
 use crate::{
@@ -77,7 +77,7 @@ struct BridgeMetrics {
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Retrying {
+struct RetryParams {
     /// Whether to also move dead letters back to the outbox.
     dead_letters: Option<bool>,
 }
@@ -93,10 +93,10 @@ fn bare(id: &str) -> String {
 )]
 async fn list_bridges(app: AppState, query: Query<Scope>) -> ClusterAnswer<Vec<BridgeRow>> {
     if app.console.node().backend().commands("bridge").is_none() {
-        return Ok(Gathered { body: Vec::new(), missing: Vec::new() });
+        return Ok(ClusterResponse { body: Vec::new(), missing: Vec::new() });
     }
     let Json(list) = app.call(ListBridges { node: query.0.node }).await?;
-    Ok(Gathered { body: list.bridges.into_iter().map(BridgeRow::of).collect(), missing: list.missing })
+    Ok(ClusterResponse { body: list.bridges.into_iter().map(BridgeRow::of).collect(), missing: list.missing })
 }
 
 /// Returns a bridge, with counters aggregated across all nodes.
@@ -113,7 +113,7 @@ async fn get_bridge(
     if caller.require(Role::Administrator).is_err() {
         bridge.definition.retain(|key, _| key == "out" || key == "in");
     }
-    Ok(Gathered { missing: bridge.missing.clone(), body: bridge })
+    Ok(ClusterResponse { missing: bridge.missing.clone(), body: bridge })
 }
 
 /// Returns a bridge's metrics in the format that emqx-exporter expects.
@@ -176,10 +176,10 @@ async fn resume_bridge(app: AppState, name: Path<String>) -> Done {
 
 /// Retries the connection immediately, skipping the backoff delay.
 #[utoipa::path(
-    post, path = "/api/v5/bridges/{name}/retry", params(Retrying),
+    post, path = "/api/v5/bridges/{name}/retry", params(RetryParams),
     responses((status = 200, body = BridgeRetried))
 )]
-async fn retry_bridge(app: AppState, name: Path<String>, query: Query<Retrying>) -> Answer<BridgeRetried> {
+async fn retry_bridge(app: AppState, name: Path<String>, query: Query<RetryParams>) -> Answer<BridgeRetried> {
     let Json(answer) = app.call(RetryBridge { name: bare(&name), dead_letters: query.dead_letters }).await?;
     Ok(Json(answer.outcome))
 }

@@ -1,4 +1,4 @@
-//! Charts of the last day: of the messages, and of each queue, log, bridge and rule.
+//! Time series for the last 24 hours: overall message traffic, and each queue, log, bridge and rule.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -8,7 +8,7 @@ use primer_broker::admin::console::Replies;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    aggregate::{ClusterAnswer, Gathered, Scope},
+    aggregate::{ClusterAnswer, ClusterResponse, Scope},
     routes::{Routes, routes},
 };
 use crate::{
@@ -44,13 +44,13 @@ impl Call for GetChart {
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Latest {
+struct TimeRangeParams {
     /// Time range in seconds (default 3600, maximum 86400). The resolution is 10 seconds for ranges of up to an hour,
     /// and 2 minutes for longer ones.
     latest: Option<u64>,
 }
 
-impl Latest {
+impl TimeRangeParams {
     fn window(&self, app: &App) -> Window {
         Window { now_unix_ms: app.console.node().backend().clock().unix_ms(), seconds: self.latest.unwrap_or(3_600) }
     }
@@ -60,7 +60,7 @@ async fn gather(app: &Arc<App>, scope: &Scope, request: GetChart) -> ClusterAnsw
     let subject = request.subject;
     let Replies { by_node, missing } = scope.ask(app, request).await?;
     let by_node: Vec<Slots> = by_node.into_iter().map(|(_, slots)| slots).collect();
-    Ok(Gathered { body: merge(subject, &by_node, !missing.is_empty()), missing })
+    Ok(ClusterResponse { body: merge(subject, &by_node, !missing.is_empty()), missing })
 }
 
 /// Combines the slots of several nodes.
@@ -101,17 +101,17 @@ struct Point {
 
 /// Returns message traffic over time, oldest first. The latest data point is 10 to 20 seconds old.
 #[utoipa::path(
-    get, path = "/api/v5/monitor", params(Latest, Scope), responses((status = 200, body = Vec<Point>))
+    get, path = "/api/v5/monitor", params(TimeRangeParams, Scope), responses((status = 200, body = Vec<Point>))
 )]
-async fn get_history(app: AppState, query: Query<Latest>, scope: Query<Scope>) -> ClusterAnswer<Vec<Point>> {
+async fn get_history(app: AppState, query: Query<TimeRangeParams>, scope: Query<Scope>) -> ClusterAnswer<Vec<Point>> {
     let request = GetChart { subject: Subject::Node, name: String::new(), window: query.window(&app) };
-    let Gathered { body, missing } = gather(&app, &scope, request).await?;
+    let ClusterResponse { body, missing } = gather(&app, &scope, request).await?;
     let point = |(time_stamp, Slot { interval_ms, values }): (u64, Slot)| {
         let [received, sent, dropped] = values.counts;
         let [connections, live_connections, subscriptions] = values.levels;
         Point { time_stamp, interval_ms, received, sent, dropped, connections, live_connections, subscriptions }
     };
-    Ok(Gathered { body: body.into_iter().map(point).collect(), missing })
+    Ok(ClusterResponse { body: body.into_iter().map(point).collect(), missing })
 }
 
 /// Data point in a time series.
@@ -134,17 +134,17 @@ struct ChartPoint {
 #[utoipa::path(
     get,
     path = "/api/v5/charts/{kind}/{name}",
-    params(Latest, Scope),
+    params(TimeRangeParams, Scope),
     responses((status = 200, body = Vec<ChartPoint>))
 )]
 async fn get_chart(
     app: AppState,
     Path((subject, name)): Path<(Subject, String)>,
-    query: Query<Latest>,
+    query: Query<TimeRangeParams>,
     scope: Query<Scope>,
 ) -> ClusterAnswer<Vec<ChartPoint>> {
     let request = GetChart { subject, name, window: query.window(&app) };
-    let Gathered { body, missing } = gather(&app, &scope, request).await?;
+    let ClusterResponse { body, missing } = gather(&app, &scope, request).await?;
     let (counts, levels) = subject.names();
     let point = |(time_stamp, Slot { interval_ms, values }): (u64, Slot)| ChartPoint {
         time_stamp,
@@ -152,16 +152,16 @@ async fn get_chart(
         counts: counts.iter().copied().zip(values.counts).collect(),
         levels: levels.iter().copied().zip(values.levels).collect(),
     };
-    Ok(Gathered { body: body.into_iter().map(point).collect(), missing })
+    Ok(ClusterResponse { body: body.into_iter().map(point).collect(), missing })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::monitor::readings::Values;
+    use crate::monitor::readings::ChartValues;
 
     fn slots(counts: &[(u64, u64)]) -> Slots {
-        let slot = |count| Slot { interval_ms: 1, values: Values { counts: [count, 0, 0], levels: [0; 3] } };
+        let slot = |count| Slot { interval_ms: 1, values: ChartValues { counts: [count, 0, 0], levels: [0; 3] } };
         counts.iter().map(|(end, count)| (*end, slot(*count))).collect()
     }
 

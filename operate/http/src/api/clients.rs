@@ -1,4 +1,4 @@
-//! Clients and sessions of all nodes.
+//! Endpoints for the clients and sessions on all nodes.
 
 use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive, sync::Arc};
 
@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    aggregate::{ClusterAnswer, Gathered, ListRange, Rows, Scope, missing_header},
-    forward::{ForClient, Outcome, at_its_node},
+    aggregate::{ClusterAnswer, ClusterResponse, ListRange, Rows, Scope, missing_header},
+    forward::{ForClient, Outcome, call_session_owner},
     pagination::{Page, Paging, check_bulk, cut, read_time, time},
     routes::{Routes, routes},
 };
@@ -185,8 +185,8 @@ impl Clients {
                 && self.connected_unix_ms.contains(&one.connected_unix_ms.unwrap_or(0))
                 && self.filter.admits(one)
         };
-        for one in console.sessions().filter(is_wanted) {
-            rows.offer(|| (one.number, Client::of(console, one)));
+        for session in console.sessions().filter(is_wanted) {
+            rows.offer(|| (session.number, Client::of(console, session)));
         }
     }
 }
@@ -204,7 +204,7 @@ async fn list_clients(
     filter: Query<Filter>,
     scope: Query<Scope>,
 ) -> ClusterAnswer<Page<Value>> {
-    let Gathered { body, missing } = scope.page(&app, *paging, Clients::of(filter.0.clone())?).await?;
+    let ClusterResponse { body, missing } = scope.page(&app, *paging, Clients::of(filter.0.clone())?).await?;
     let Page { data, mut meta } = body;
     meta.cursor = data.last().filter(|_| meta.hasnext).map(|(number, last)| format!("{number}-{}", last.node));
     let fields: Option<BTreeSet<&str>> =
@@ -216,7 +216,7 @@ async fn list_clients(
         }
         row
     };
-    Ok(Gathered { body: Page { data: data.into_iter().map(row).collect(), meta }, missing })
+    Ok(ClusterResponse { body: Page { data: data.into_iter().map(row).collect(), meta }, missing })
 }
 
 /// Lists clients with cursor-based pagination, which is stable while clients connect and disconnect.
@@ -252,17 +252,17 @@ impl Call for ForClient<GetClient> {
 /// Returns a client, regardless of which node it is connected to.
 #[utoipa::path(get, path = "/api/v5/clients/{clientid}", responses((status = 200, body = Client)))]
 async fn get_client(app: AppState, id: Path<String>) -> Answer<Client> {
-    at_its_node(&app, id.0, GetClient).await.map(Json)
+    call_session_owner(&app, id.0, GetClient).await.map(Json)
 }
 
 #[derive(Clone, Serialize, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct Discard {
+pub(super) struct DisconnectParams {
     /// Whether to also delete a persistent session and its queued messages.
     discard: Option<bool>,
 }
 
-impl Call for ForClient<Discard> {
+impl Call for ForClient<DisconnectParams> {
     const CHANNEL: &'static str = "$cluster/http/disconnect";
     type State = App;
     type Reply = Outcome<()>;
@@ -272,7 +272,7 @@ impl Call for ForClient<Discard> {
     }
 }
 
-impl Discard {
+impl DisconnectParams {
     async fn carry_out(self, app: &App, client: String) -> Result<(), ApiError> {
         let discards = self.discard == Some(true);
         app.console.disconnect(&client, discards).await?;
@@ -284,10 +284,14 @@ impl Discard {
 }
 
 /// Disconnects a client. Unlike in EMQX, a persistent session is kept by default.
-#[utoipa::path(delete, path = "/api/v5/clients/{clientid}", params(Discard), responses((status = 204)))]
-async fn disconnect(app: AppState, id: Path<String>, query: Query<Discard>) -> Result<impl IntoResponse, ApiError> {
+#[utoipa::path(delete, path = "/api/v5/clients/{clientid}", params(DisconnectParams), responses((status = 204)))]
+async fn disconnect(
+    app: AppState,
+    id: Path<String>,
+    query: Query<DisconnectParams>,
+) -> Result<impl IntoResponse, ApiError> {
     let discards = query.discard == Some(true);
-    at_its_node(&app, id.0, query.0).await?;
+    call_session_owner(&app, id.0, query.0).await?;
     Ok((discards.then(|| Extension(Audit::Detail("(session deleted)".to_owned()))), StatusCode::NO_CONTENT))
 }
 
@@ -325,7 +329,7 @@ enum Encoding {
 
 #[derive(Clone, Serialize, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Peek {
+struct SessionMessageParams {
     /// Value of `meta.position` from the previous page.
     position: Option<String>,
     /// Payload encoding. Defaults to `base64`.
@@ -356,13 +360,13 @@ pub(super) struct HeldPage {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct ListHeld {
+pub(super) struct ListSessionMessages {
     is_sent: bool,
     limit: usize,
-    query: Peek,
+    query: SessionMessageParams,
 }
 
-impl Call for ForClient<ListHeld> {
+impl Call for ForClient<ListSessionMessages> {
     const CHANNEL: &'static str = "$cluster/http/held";
     type State = App;
     type Reply = Outcome<HeldPage>;
@@ -372,7 +376,11 @@ impl Call for ForClient<ListHeld> {
     }
 }
 
-async fn held(app: &App, id: &str, ListHeld { is_sent, limit, query }: ListHeld) -> Result<HeldPage, ApiError> {
+async fn held(
+    app: &App,
+    id: &str,
+    ListSessionMessages { is_sent, limit, query }: ListSessionMessages,
+) -> Result<HeldPage, ApiError> {
     const END: &str = "end_of_data";
     let from = match query.position.as_deref() {
         None | Some("none") => 0,
@@ -408,25 +416,34 @@ async fn held(app: &App, id: &str, ListHeld { is_sent, limit, query }: ListHeld)
 #[utoipa::path(
     get,
     path = "/api/v5/clients/{clientid}/mqueue_messages",
-    params(Paging, Peek),
+    params(Paging, SessionMessageParams),
     responses((status = 200, body = HeldPage))
 )]
-async fn list_waiting(app: AppState, id: Path<String>, paging: Query<Paging>, query: Query<Peek>) -> Answer<HeldPage> {
-    at_its_node(&app, id.0, ListHeld { is_sent: false, limit: paging.limit(), query: query.0 }).await.map(Json)
+async fn list_waiting(
+    app: AppState,
+    id: Path<String>,
+    paging: Query<Paging>,
+    query: Query<SessionMessageParams>,
+) -> Answer<HeldPage> {
+    call_session_owner(&app, id.0, ListSessionMessages { is_sent: false, limit: paging.limit(), query: query.0 })
+        .await
+        .map(Json)
 }
 
 /// Lists a client's in-flight (unacknowledged) messages.
 #[utoipa::path(
     get,
     path = "/api/v5/clients/{clientid}/inflight_messages",
-    params(Paging, Peek),
+    params(Paging, SessionMessageParams),
     responses((status = 200, body = HeldPage))
 )]
 async fn list_in_flight(
     app: AppState,
     id: Path<String>,
     paging: Query<Paging>,
-    query: Query<Peek>,
+    query: Query<SessionMessageParams>,
 ) -> Answer<HeldPage> {
-    at_its_node(&app, id.0, ListHeld { is_sent: true, limit: paging.limit(), query: query.0 }).await.map(Json)
+    call_session_owner(&app, id.0, ListSessionMessages { is_sent: true, limit: paging.limit(), query: query.0 })
+        .await
+        .map(Json)
 }

@@ -1,4 +1,4 @@
-//! The cluster as this node sees it, through the commands of `$CONTROL/cluster/v1`.
+//! This node's view of the cluster, backed by the `$CONTROL/cluster/v1` commands.
 
 use axum::{
     Extension, Json,
@@ -8,7 +8,7 @@ use primer::internal::cluster::Cluster;
 use primer_broker::commands::cluster::{Forget, GetStatus, Heals, ListHeals, Members, Readiness, Ready};
 
 use super::{
-    aggregate::{ClusterAnswer, Gathered, Scope},
+    aggregate::{ClusterAnswer, ClusterResponse, Scope},
     routes::{Routes, routes},
 };
 use crate::{
@@ -44,8 +44,8 @@ async fn get_readiness(app: AppState) -> Answer<Readiness> {
 )]
 async fn list_heals(app: AppState, caller: Extension<Caller>, scope: Query<Scope>) -> ClusterAnswer<Heals> {
     let Json(mut all) = app.call(ListHeals { node: scope.0.node }).await?;
-    all.heals.iter_mut().filter(|_| !caller.sees_payloads()).for_each(|heal| heal.changed_on_both_sides.clear());
-    Ok(Gathered { missing: all.missing.clone(), body: all })
+    all.heals.iter_mut().filter(|_| !caller.can_view_payloads()).for_each(|heal| heal.changed_on_both_sides.clear());
+    Ok(ClusterResponse { missing: all.missing.clone(), body: all })
 }
 
 /// Permanently removes an unreachable node, like `primer cluster forget`. Fails if the node is connected.

@@ -1,4 +1,4 @@
-//! Devices and claims, through the commands of `$CONTROL/device/v1`.
+//! Device and claim endpoints, backed by the `$CONTROL/device/v1` commands.
 
 use axum::{
     Extension, Json,
@@ -21,7 +21,7 @@ use primer_registry::{
 use serde_json::{Map, Value};
 
 use super::{
-    aggregate::{ClusterAnswer, Gathered, Scope},
+    aggregate::{ClusterAnswer, ClusterResponse, Scope},
     routes::{Routes, routes},
 };
 use crate::{
@@ -71,7 +71,7 @@ async fn count_devices(app: AppState) -> Answer<DeviceCounts> {
 )]
 async fn get_device(app: AppState, Path(id): Path<String>, Query(scope): Query<Scope>) -> ClusterAnswer<DeviceDetails> {
     let Json(body) = call(&app, GetDevice { id, node: scope.node }).await?;
-    Ok(Gathered { missing: body.missing.clone(), body })
+    Ok(ClusterResponse { missing: body.missing.clone(), body })
 }
 
 /// Registers devices atomically. Their secrets are returned only in this response.

@@ -1,4 +1,4 @@
-//! Requests about one client, which the node with the client's session carries out.
+//! Forwards requests about a client to the node that holds its session.
 
 use std::sync::Arc;
 
@@ -10,17 +10,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::{app::App, error::ApiError};
 
-/// Request about one client.
+/// A request about a single client.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ForClient<R> {
     pub(super) client: String,
     pub(super) request: R,
 }
 
-/// Reply to a request about one client.
 pub(super) type Outcome<T> = Result<T, Refusal>;
 
-/// Error of the node with the session.
+/// An error returned by the node that holds the session.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Refusal {
     status: u16,
@@ -45,7 +44,7 @@ impl From<Refusal> for ApiError {
     }
 }
 
-/// Request to all other nodes, which only the one with the session carries out.
+/// A request that is sent to all other nodes but executed only by the one that holds the session.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Forwarded<R>(ForClient<R>);
 
@@ -57,7 +56,7 @@ where
     const CHANNEL: &'static str = <ForClient<R>>::CHANNEL;
     type State = App;
 
-    /// `None` from a node that does not have the session.
+    /// `None` if the node does not hold the session.
     type Reply = Option<<ForClient<R> as Call>::Reply>;
 
     async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
@@ -68,8 +67,8 @@ where
     }
 }
 
-/// Carries out a request at the node that has the session. If that node is silent, the local copy has to do.
-pub(super) async fn at_its_node<R, T>(app: &Arc<App>, client: String, request: R) -> Result<T, ApiError>
+/// Executes a request on the node that holds the session. Falls back to the local copy if that node does not respond.
+pub(super) async fn call_session_owner<R, T>(app: &Arc<App>, client: String, request: R) -> Result<T, ApiError>
 where
     ForClient<R>: Call<State = App, Reply = Outcome<T>>,
     Forwarded<R>: Call<Reply = Option<Outcome<T>>>,

@@ -24,12 +24,12 @@ pub(super) fn add(all: &mut Routes) {
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Verbose {
+struct VerboseParam {
     /// If present, lists the result of each check. The value is ignored.
     verbose: Option<String>,
 }
 
-impl Verbose {
+impl VerboseParam {
     fn answer(&self, checks: &[(&str, Option<String>)], failure: &str) -> (StatusCode, String) {
         let line = |(name, fault): &(&str, Option<String>)| {
             fault.as_ref().map_or_else(|| format!("[+]{name} ok\n"), |why| format!("[-]{name} failed: {why}\n"))
@@ -47,10 +47,10 @@ impl Verbose {
 #[utoipa::path(
     get,
     path = "/livez",
-    params(Verbose),
+    params(VerboseParam),
     responses((status = 200, body = String), (status = 503, body = String))
 )]
-async fn livez(app: AppState, query: Query<Verbose>) -> (StatusCode, String) {
+async fn livez(app: AppState, query: Query<VerboseParam>) -> (StatusCode, String) {
     query.answer(&[("timers", (!app.console.is_live()).then(|| "stalled for at least 30s".to_owned()))], "stuck")
 }
 
@@ -58,18 +58,18 @@ async fn livez(app: AppState, query: Query<Verbose>) -> (StatusCode, String) {
 #[utoipa::path(
     get,
     path = "/readyz",
-    params(Verbose),
+    params(VerboseParam),
     responses((status = 200, body = String), (status = 503, body = String))
 )]
-async fn readyz(app: AppState, query: Query<Verbose>) -> (StatusCode, String) {
+async fn readyz(app: AppState, query: Query<VerboseParam>) -> (StatusCode, String) {
     query.answer(&app.console.readiness(), "unready")
 }
 
 /// Returns the cluster health: `alone`, `ok` or `degraded`.
 ///
 /// The status code is always 200, so that load balancers keep routing to the surviving nodes.
-#[utoipa::path(get, path = "/clusterz", params(Verbose), responses((status = 200, body = String)))]
-async fn clusterz(app: AppState, query: Query<Verbose>) -> String {
+#[utoipa::path(get, path = "/clusterz", params(VerboseParam), responses((status = 200, body = String)))]
+async fn clusterz(app: AppState, query: Query<VerboseParam>) -> String {
     match emqx::nodes(&app.console) {
         [1, 0] => "alone\n".to_owned(),
         [running, stopped] => {
@@ -119,14 +119,14 @@ enum Names {
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Naming {
+struct MetricNameParams {
     #[param(inline)]
     names: Option<Names>,
 }
 
 /// Returns Prometheus metrics.
-#[utoipa::path(get, path = "/metrics", params(Naming), responses((status = 200, body = String)))]
-async fn prometheus(app: AppState, query: Query<Naming>, headers: HeaderMap) -> Result<Response, ApiError> {
+#[utoipa::path(get, path = "/metrics", params(MetricNameParams), responses((status = 200, body = String)))]
+async fn prometheus(app: AppState, query: Query<MetricNameParams>, headers: HeaderMap) -> Result<Response, ApiError> {
     match query.names {
         Some(Names::Mosquitto) if app.console.options().sys_interval.is_zero() => {
             Err(ApiError::bad("mosquitto metric names require $SYS topics, which are disabled")

@@ -1,4 +1,4 @@
-//! Answers of `primer top` and `primer why`, incidents, the audit trail, and the store.
+//! Endpoints for `primer top` and `primer why`, incidents, the audit trail and store statistics.
 
 use std::sync::Arc;
 
@@ -13,14 +13,14 @@ use primer_broker::{
         inspect::commands::{AskWhy, ListIncidents},
     },
     diagnostics::model::{
-        AuditEntry, AuditKind, AuditPage, AuditSelection, Flow, Incident, Kind, LiveTopics, Overview, Selection, Sort,
-        Why,
+        AuditEntry, AuditKind, AuditPage, AuditSelection, ClientSort, Flow, Incident, Kind, LiveTopics, Overview,
+        Selection, Why,
     },
 };
 use serde::{Deserialize, Serialize};
 
 use super::{
-    aggregate::{ClusterAnswer, Gathered, Scope},
+    aggregate::{ClusterAnswer, ClusterResponse, Scope},
     pagination::{Page, Paging},
     routes::{Routes, routes},
 };
@@ -45,7 +45,7 @@ pub(super) fn add(all: &mut Routes) {
 #[into_params(parameter_in = Query)]
 struct View {
     #[param(inline)]
-    sort: Option<Sort>,
+    sort: Option<ClientSort>,
     /// Substring to search for in names.
     filter: Option<String>,
 }
@@ -68,10 +68,10 @@ async fn get_overview(
     let selection =
         Selection { sort: sort.unwrap_or_default(), filter: filter.unwrap_or_default(), limit: paging.limit(), node };
     let mut page = app.console.overview(&selection).await?;
-    if !caller.sees_payloads() {
+    if !caller.can_view_payloads() {
         hide_payloads(&mut page.flows);
     }
-    Ok(Gathered { missing: page.missing.clone(), body: page })
+    Ok(ClusterResponse { missing: page.missing.clone(), body: page })
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]
@@ -99,10 +99,10 @@ async fn list_live_topics(
 ) -> ClusterAnswer<LiveTopics> {
     let mut all =
         app.console.live_topics(search.0.filter.unwrap_or_default(), paging.limit(), scope.node.as_deref()).await?;
-    if !caller.sees_payloads() {
+    if !caller.can_view_payloads() {
         all.topics.iter_mut().for_each(|topic| topic.last.text = None);
     }
-    Ok(Gathered { missing: all.missing.clone(), body: all })
+    Ok(ClusterResponse { missing: all.missing.clone(), body: all })
 }
 
 pub(super) fn hide_payloads(flows: &mut [Flow]) {
@@ -111,7 +111,7 @@ pub(super) fn hide_payloads(flows: &mut [Flow]) {
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Question {
+struct WhyParams {
     client: String,
     topic: Option<String>,
     /// Check that the client can publish `topic`, instead of receiving it.
@@ -119,27 +119,27 @@ struct Question {
 }
 
 /// Diagnoses why a client cannot connect, publish or receive messages. Stops at the first failed check.
-#[utoipa::path(get, path = "/api/v5/why", params(Question), responses((status = 200, body = Why)))]
-async fn why(app: AppState, caller: Extension<Caller>, question: Query<Question>) -> ClusterAnswer<Why> {
-    let Question { client, topic, publish } = question.0;
+#[utoipa::path(get, path = "/api/v5/why", params(WhyParams), responses((status = 200, body = Why)))]
+async fn why(app: AppState, caller: Extension<Caller>, question: Query<WhyParams>) -> ClusterAnswer<Why> {
+    let WhyParams { client, topic, publish } = question.0;
     let mut why = app.call(AskWhy { client, topic, publish }).await?.0;
-    for step in why.steps.iter_mut().filter(|step| step.name == "rule" && !caller.sees_payloads()) {
+    for step in why.steps.iter_mut().filter(|step| step.name == "rule" && !caller.can_view_payloads()) {
         hide_rule_output(&mut step.text);
     }
-    Ok(Gathered { missing: why.missing.clone(), body: why })
+    Ok(ClusterResponse { missing: why.missing.clone(), body: why })
 }
 
 /// Removes the end of a step's text, where the step quotes a rule's output. The output can contain a payload.
 fn hide_rule_output(text: &mut String) {
     const LAST_WORDS: &str = "the most recent message";
-    // The colon is a fallback, so that rewording the step does not expose the error message of a rule.
+    // The colon is a fallback, so that rewording the step does not expose a rule's error message.
     let end = text.find(LAST_WORDS).map(|at| at + LAST_WORDS.len()).or_else(|| text.find(": "));
     text.truncate(end.unwrap_or(text.len()));
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Whose {
+struct IncidentFilter {
     #[param(inline)]
     kind: Option<Kind>,
     client: Option<String>,
@@ -151,19 +151,19 @@ struct Whose {
 #[utoipa::path(
     get,
     path = "/api/v5/incidents",
-    params(Paging, Whose, Scope),
+    params(Paging, IncidentFilter, Scope),
     responses((status = 200, body = Page<Incident>))
 )]
 async fn list_incidents(
     app: AppState,
     paging: Query<Paging>,
-    query: Query<Whose>,
+    query: Query<IncidentFilter>,
     scope: Query<Scope>,
 ) -> ClusterAnswer<Page<Incident>> {
-    let Whose { kind, client } = query.0;
+    let IncidentFilter { kind, client } = query.0;
     let limit = Some(paging.rows_needed().min(ROWS_MAX as u64) as usize);
     let all = app.call(ListIncidents { kind, client, limit, node: scope.0.node }).await?.0;
-    Ok(Gathered { body: paging.of(all.incidents, |one| one), missing: all.missing })
+    Ok(ClusterResponse { body: paging.of(all.incidents, |incident| incident), missing: all.missing })
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]
@@ -194,7 +194,7 @@ async fn list_audit(
     let selection = AuditSelection { kind, user, node: scope.0.node, skip, limit };
     let AuditPage { entries, count, missing } = app.console.audit(&selection).await?;
     page.append(entries, count as u64);
-    Ok(Gathered { body: page, missing })
+    Ok(ClusterResponse { body: page, missing })
 }
 
 /// Bytes written to disk, by cause.
@@ -279,7 +279,7 @@ async fn get_store(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Store> {
     let body = all.ok_or_else(|| {
         ApiError::missing("persistent storage is disabled").with_hint("start the broker with `--data DIR`")
     })?;
-    Ok(Gathered { body, missing })
+    Ok(ClusterResponse { body, missing })
 }
 
 fn own_store(app: &App, flash_wear_percent: Option<u32>) -> Option<Store> {

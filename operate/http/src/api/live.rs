@@ -1,4 +1,4 @@
-//! Server-sent events. Each viewer pulls the latest frame, so a slow viewer misses frames and holds nothing up.
+//! Server-sent events. Each viewer pulls the latest frame, so a slow viewer skips frames instead of blocking others.
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +15,7 @@ use axum::{
 use futures_util::{StreamExt, stream};
 use primer_broker::{
     admin::inspect::commands::Trace,
-    diagnostics::model::{Flow, Overview, Selection, Traced},
+    diagnostics::model::{Flow, Overview, Selection, TraceOutput},
 };
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -80,20 +80,20 @@ impl Frames {
 impl LastFrame {
     async fn latest(&self, app: &App) -> Arc<Frame> {
         let mut last = self.frame.lock().await;
-        // A late node holds a frame up for seconds. The viewers that have waited for it must not ask again.
+        // A slow node can delay a frame for seconds. Viewers that waited for it must not trigger another request.
         if last.made.is_some_and(|made| made.elapsed() < FRESH) {
             return Arc::clone(&last);
         }
         let uptime_ms = app.console.overview_ms().await;
         if uptime_ms != last.uptime_ms {
             let selection = Selection { limit: LANES_MAX, node: self.node.clone(), ..Selection::default() };
-            // The stream goes on while its one node is silent, and says so.
+            // If the selected node is unresponsive, keep streaming and report it as missing.
             let page = app.console.overview(&selection).await.unwrap_or_else(|_| Overview {
                 missing: Vec::from_iter(self.node.clone()),
                 unix_ms: app.console.node().backend().clock().unix_ms(),
                 ..Overview::default()
             });
-            // Viewers order the frames by the uptime, which therefore is always that of this node.
+            // Viewers order frames by uptime, so always use this node's.
             let page = Overview { node: app.console.node_name(), uptime_ms, ..page };
             *last =
                 primer::internal::system::spawn_blocking(move || Arc::new(Frame::of(page))).await.unwrap_or_default();
@@ -166,11 +166,11 @@ impl View {
             && std::mem::replace(&mut self.sent_ms, frame.uptime_ms) != frame.uptime_ms
         {
             events.extend(self.wants_figures.then(|| event("figures", &frame.figures)));
-            events.extend(self.wants_flows.then(|| event("flows", frame.flows(self.caller.sees_payloads()))));
+            events.extend(self.wants_flows.then(|| event("flows", frame.flows(self.caller.can_view_payloads()))));
         }
         if let Some((client, number)) = &self.trace {
             let traced = trace(&self.app, client, Some(*number)).await.ok()?.0;
-            let shrink = |traced: &mut Traced| {
+            let shrink = |traced: &mut TraceOutput| {
                 let cut = traced.lines.drain(traced.lines.len() * 2 / 3..).count();
                 traced.left_out += cut as u64;
                 cut > 0
@@ -182,7 +182,7 @@ impl View {
     }
 }
 
-async fn trace(app: &App, client: &str, number: Option<u64>) -> Answer<Traced> {
+async fn trace(app: &App, client: &str, number: Option<u64>) -> Answer<TraceOutput> {
     app.call(Trace { client: client.to_owned(), topic: None, trace: number }).await
 }
 

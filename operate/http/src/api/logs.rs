@@ -1,4 +1,4 @@
-//! Logs, through the commands of `$CONTROL/log/v1`.
+//! Log endpoints, backed by the `$CONTROL/log/v1` commands.
 
 use std::sync::Arc;
 
@@ -83,7 +83,7 @@ struct Reading {
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct LastReading {
+struct LastRecordsParams {
     /// Topic filter.
     topic: Option<String>,
     /// Value of `after` from the previous page.
@@ -192,11 +192,15 @@ async fn read_records(app: AppState, Path(name): Path<String>, query: Query<Read
 
 /// Returns the latest record of each topic, sorted by topic.
 #[utoipa::path(
-    get, path = "/api/v5/logs/{name}/last", params(LastReading),
+    get, path = "/api/v5/logs/{name}/last", params(LastRecordsParams),
     responses((status = 200, body = LastRecords))
 )]
-async fn read_last_records(app: AppState, Path(name): Path<String>, query: Query<LastReading>) -> Answer<LastRecords> {
-    let LastReading { topic, after, limit: max, payload_max } = query.0;
+async fn read_last_records(
+    app: AppState,
+    Path(name): Path<String>,
+    query: Query<LastRecordsParams>,
+) -> Answer<LastRecords> {
+    let LastRecordsParams { topic, after, limit: max, payload_max } = query.0;
     app.call(ReadLastRecords { name, topic, after, max, payload_max }).await
 }
 
@@ -219,18 +223,18 @@ async fn export_records(
         .map_err(|_| ApiError::busy("too many concurrent exports and pull requests").with_hint("try again later"))?;
     let open = async {
         let log = app.console.node().log(&name)?.filtered(query.topic.as_deref().unwrap_or("#"))?;
-        // Both readers must start at the same record, so a start that depends on the present is resolved once.
+        // Both readers must start at the same record, so resolve a relative start position only once.
         let from = match from {
             Start::Last | Start::Time(_) => from,
             Start::Ago(_) => log.bookmark(from).start,
             _ => Start::Offset(log.offset_of(from).await?),
         };
-        // The reader for the columns ends no earlier than that for the rows.
+        // Open the row reader first, so that the column reader ends no earlier than it does.
         let rows = log.read_between(from, to).await?;
         if from == Start::Last {
             log.last_records(None, 1).await?; // a log with too many topics has to fail before the status is sent
         }
-        Ok::<_, LogError>(Exporting {
+        Ok::<_, LogError>(CsvExportStream {
             columns: Some(log.read_between(from, to).await?),
             rows,
             csv: CsvExport::default(),
@@ -245,14 +249,14 @@ async fn export_records(
 }
 
 /// Export that is being sent.
-struct Exporting {
+struct CsvExportStream {
     /// Reader for the columns, until the first line has been sent.
     columns: Option<Reader>,
     rows: Reader,
     csv: CsvExport,
 }
 
-impl Exporting {
+impl CsvExportStream {
     /// Returns the next lines; none at the end.
     async fn next_chunk(&mut self) -> Result<Vec<u8>, LogError> {
         if let Some(mut columns) = self.columns.take() {

@@ -1,4 +1,4 @@
-//! Handlers by resource. Each file begins with its routes and their roles.
+//! Request handlers, one module per resource. Each file starts with its routes and their required roles.
 
 mod access;
 mod aggregate;
@@ -86,18 +86,18 @@ pub(crate) fn router(app: &Arc<App>) -> Router {
         .with_state(Arc::clone(app))
 }
 
-/// Lets the other nodes of a cluster pass on their requests about this one, and about its clients.
+/// Lets other cluster nodes forward requests about this node and its clients.
 pub(crate) fn serve_other_nodes(app: &Arc<App>) {
     let channels = app.console.node().backend().channels();
     channels.serve_call::<Forwarded<clients::GetClient>>(app);
-    channels.serve_call::<Forwarded<clients::Discard>>(app);
-    channels.serve_call::<Forwarded<clients::ListHeld>>(app);
+    channels.serve_call::<Forwarded<clients::DisconnectParams>>(app);
+    channels.serve_call::<Forwarded<clients::ListSessionMessages>>(app);
     channels.serve_call::<Forwarded<subscriptions::ListSubscriptions>>(app);
     channels.serve_call::<Forwarded<subscriptions::SetSubscription>>(app);
     channels.serve_call::<charts::GetChart>(app);
     channels.serve_call::<clients::DisconnectAll>(app);
     channels.serve_call::<stats::GetNode>(app);
-    channels.serve_call::<stats::GetNumbers>(app);
+    channels.serve_call::<stats::GetMetricValues>(app);
     channels.serve_call::<stats::ListAlarms>(app);
     channels.serve_call::<stats::ListListeners>(app);
     channels.serve_call::<inspect::GetStore>(app);
@@ -106,5 +106,5 @@ pub(crate) fn serve_other_nodes(app: &Arc<App>) {
     channels.serve_call::<settings::ReloadNode>(app);
     channels.serve_call::<ListRange<clients::Clients>>(app);
     channels.serve_call::<ListRange<subscriptions::Filter>>(app);
-    channels.serve_call::<ListRange<subscriptions::Exact>>(app);
+    channels.serve_call::<ListRange<subscriptions::ExactTopicFilter>>(app);
 }

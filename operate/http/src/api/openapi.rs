@@ -1,4 +1,4 @@
-//! The OpenAPI document, which is made from the routes at the first request for it.
+//! The OpenAPI document, generated from the routes when it is first requested.
 
 use std::sync::LazyLock;
 
@@ -25,10 +25,9 @@ use crate::{error::ApiError, guard::Access};
 )]
 struct Document;
 
-/// Errors of any operation.
+/// Error statuses that any operation can return.
 const ERRORS: [&str; 10] = ["400", "401", "403", "404", "405", "413", "415", "421", "429", "503"];
 
-/// Answers with the document.
 pub(super) async fn serve() -> impl IntoResponse {
     static TEXT: LazyLock<String> = LazyLock::new(|| document().to_string());
     ([(CONTENT_TYPE, "application/json")], TEXT.as_str())
@@ -67,7 +66,7 @@ fn add_role(access: Access, paths: &mut Paths) {
     }
 }
 
-/// Adds the parts that all operations have: parameters of the path, errors and credentials.
+/// Adds the parts common to all operations: path parameters, errors and security requirements.
 fn complete(path: &str, operation: &mut Value) {
     let names = path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let schema = json!({"type": "string", "minLength": 1});

@@ -1,4 +1,4 @@
-//! Lists and times in the form of EMQX.
+//! EMQX-compatible pagination and timestamps.
 
 use std::num::NonZeroU64;
 
@@ -64,7 +64,7 @@ impl Paging {
 
     pub(super) fn of<S, T>(self, all: impl IntoIterator<Item = S>, mut row: impl FnMut(S) -> T) -> Page<T> {
         let mut page = self.begin();
-        all.into_iter().for_each(|one| page.offer(|| row(one)));
+        all.into_iter().for_each(|item| page.offer(|| row(item)));
         page
     }
 }

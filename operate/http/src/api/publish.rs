@@ -1,4 +1,4 @@
-//! Publishes. The answer comes when a client would get PUBACK, at any QoS.
+//! Publish endpoints. At any QoS, the response is sent at the point when a client would receive PUBACK.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -115,12 +115,12 @@ impl Properties {
         ];
         let users = &self.user_properties;
         let mut all = PropertiesBuf::new();
-        let is_valid = users.keys().chain(users.values()).chain(&self.content_type).all(|one| text::is_clean(one))
+        let is_valid = users.keys().chain(users.values()).chain(&self.content_type).all(|value| text::is_clean(value))
             && single
                 .into_iter()
                 .flatten()
                 .chain(users.iter().map(|(name, value)| Property::UserProperty(name, value)))
-                .all(|one| all.push(&one));
+                .all(|property| all.push(&property));
         is_valid.then_some(all).ok_or_else(|| {
             ApiError::bad("properties must be at most 65,535 bytes long and must not contain control characters")
         })
@@ -173,7 +173,7 @@ async fn receive(app: &App, caller: &Caller, body: Body) -> Result<(Vec<u8>, Vec
     let busy = || {
         ApiError::busy("too many concurrent publish requests").with_hint("try again later, or use /api/v5/publish/bulk")
     };
-    let own_turn = timeout(GRACE, app.publishes_of(&caller.actor.name).acquire_owned());
+    let own_turn = timeout(GRACE, app.caller_publish_permits(&caller.actor.name).acquire_owned());
     let own_turn = own_turn.await.ok().and_then(Result::ok).ok_or_else(busy)?;
     let turn =
         timeout(GRACE, Arc::clone(&app.publishes).acquire_owned()).await.ok().and_then(Result::ok).ok_or_else(busy)?;
@@ -226,7 +226,7 @@ async fn send(
         decode(&bytes).map(|all| (all.iter().map(publish).collect::<Vec<_>>(), permits))
     };
     let (begun, _permits) = primer::internal::system::spawn_blocking(begin).await??;
-    Ok(join_all(begun.into_iter().map(|one| async { one?.await })).await)
+    Ok(join_all(begun.into_iter().map(|pending| async { pending?.await })).await)
 }
 
 /// Publishes a message.
@@ -255,6 +255,7 @@ async fn publish(app: AppState, caller: Extension<Caller>, body: Body) -> Result
 )]
 async fn publish_all(app: AppState, caller: Extension<Caller>, body: Body) -> Result<Response, ApiError> {
     let outcomes = send(&app, &caller, body, decode_all).await?;
-    let status = if outcomes.iter().all(|one| matches!(one, Ok(true))) { StatusCode::OK } else { StatusCode::ACCEPTED };
+    let status =
+        if outcomes.iter().all(|outcome| matches!(outcome, Ok(true))) { StatusCode::OK } else { StatusCode::ACCEPTED };
     Ok((status, Json(outcomes.into_iter().map(Published::of).collect::<Vec<_>>())).into_response())
 }

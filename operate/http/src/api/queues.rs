@@ -1,4 +1,4 @@
-//! Queues, through the commands of `$CONTROL/queue/v1`.
+//! Queue endpoints, backed by the `$CONTROL/queue/v1` commands.
 
 use axum::{
     Extension, Json,
@@ -17,7 +17,7 @@ use primer::internal::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    aggregate::{ClusterAnswer, Gathered, Scope},
+    aggregate::{ClusterAnswer, ClusterResponse, Scope},
     pagination::{Page, Paging},
     routes::{Routes, routes},
 };
@@ -57,7 +57,7 @@ async fn list_queues(app: AppState, paging: Query<Paging>, scope: Query<Scope>) 
     }
     let summaries = data.iter_mut().map(|queue| &mut queue.summary).collect();
     let missing = gather_counts(app.console.node(), summaries, scope.node.as_deref()).await?;
-    Ok(Gathered { body: Page { data, meta }, missing })
+    Ok(ClusterResponse { body: Page { data, meta }, missing })
 }
 
 async fn with_local_counts(app: &AppState, name: String) -> Answer<QueueDetails> {
@@ -70,7 +70,7 @@ async fn with_local_counts(app: &AppState, name: String) -> Answer<QueueDetails>
 )]
 async fn get_queue(app: AppState, Path(name): Path<String>, scope: Query<Scope>) -> ClusterAnswer<QueueDetails> {
     let Json(body) = app.call(GetQueue { name, node: scope.0.node }).await?;
-    Ok(Gathered { missing: body.missing.clone(), body })
+    Ok(ClusterResponse { missing: body.missing.clone(), body })
 }
 
 /// Creates a queue.
@@ -142,7 +142,7 @@ async fn move_messages(app: AppState, Path(from): Path<String>, Json(body): Json
 )]
 async fn get_group(app: AppState, Path((name, group)): Path<(String, String)>) -> Answer<ConsumerGroup> {
     let Json(queue) = with_local_counts(&app, name.clone()).await?;
-    let found = queue.summary.groups.into_iter().find(|one| one.name == group);
+    let found = queue.summary.groups.into_iter().find(|candidate| candidate.name == group);
     found.map(Json).ok_or_else(|| ApiError::missing(format!("group {group:?} not found in queue {name:?}")))
 }
 
@@ -190,7 +190,7 @@ struct BrowseMeta {
 )]
 async fn browse(app: AppState, Path(name): Path<String>, query: Query<Browse>) -> Answer<MessagePage> {
     let Browse { from, limit, topic, since_unix_ms, until_unix_ms, payload_max } = query.0;
-    // A cursor is JSON, and so is a position. The two words come without quotes.
+    // Cursors and positions are both valid JSON, but `oldest` and `newest` arrive without quotes.
     let from = from.map(|text| serde_json::from_str(&text).or_else(|_| serde_json::from_value(text.into())));
     let from = from.transpose().map_err(|why| ApiError::bad(format!("invalid `from` parameter: {why}")))?;
     let max = limit.map(|limit| limit.min(ROWS_MAX));

@@ -1,4 +1,4 @@
-//! Retained messages.
+//! Endpoints for retained messages.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use axum::{
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use primer::internal::{cluster::Call, frontend::RetainedMessage};
-use primer_broker::admin::console::{Branch, Console};
+use primer_broker::admin::console::{Console, RetainedTreeEntry};
 use primer_core::topic::check_filter;
 use serde::{Deserialize, Serialize};
 
@@ -86,7 +86,7 @@ async fn add_publishers(app: &App, messages: &mut [Retained]) {
     if unknown.is_empty() {
         return;
     }
-    let question = ListPublishers(unknown.iter().map(|one| one.topic.clone()).collect());
+    let question = ListPublishers(unknown.iter().map(|message| message.topic.clone()).collect());
     for (_, publishers) in app.console.node().backend().call_others(&question, |_| true).await.by_node {
         for (message, publisher) in unknown.iter_mut().zip(publishers) {
             message.from_clientid = message.from_clientid.take().or(publisher);
@@ -118,13 +118,13 @@ async fn list_retained(
 ) -> Answer<Page<Retained>> {
     let filter = query.topic.unwrap_or_else(|| "#".to_owned());
     let part = query.like_topic.unwrap_or_default().to_lowercase();
-    let bytes_max = (caller.sees_payloads() && !part.is_empty()).then_some(PREVIEW_BYTES_MAX);
+    let bytes_max = (caller.can_view_payloads() && !part.is_empty()).then_some(PREVIEW_BYTES_MAX);
     check_filter(&filter).map_err(|error| ApiError::bad(format!("invalid topic filter {filter:?}: {error}")))?;
     let list = move |console: &Console| {
         let mut page = paging.begin();
-        console.visit_retained(&filter, |one| {
-            if part.is_empty() || one.message.topic().to_lowercase().contains(&part) {
-                page.offer(|| Retained::of(one, bytes_max));
+        console.visit_retained(&filter, |retained| {
+            if part.is_empty() || retained.message.topic().to_lowercase().contains(&part) {
+                page.offer(|| Retained::of(retained, bytes_max));
             }
         });
         page
@@ -158,7 +158,7 @@ async fn delete_retained(app: AppState, topic: Path<String>) -> Done {
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Below {
+struct TreeParams {
     /// Topic prefix, including the trailing `/`.
     prefix: Option<String>,
     /// Value of `next` from the previous page.
@@ -176,29 +176,29 @@ struct Level {
 ///
 /// Operators also receive the first 256 bytes of each payload.
 #[utoipa::path(
-    get, path = "/api/v5/mqtt/retainer/tree", params(Below), responses((status = 200, body = Level))
+    get, path = "/api/v5/mqtt/retainer/tree", params(TreeParams), responses((status = 200, body = Level))
 )]
-async fn get_level(app: AppState, caller: Extension<Caller>, query: Query<Below>) -> Json<Level> {
+async fn get_level(app: AppState, caller: Extension<Caller>, query: Query<TreeParams>) -> Json<Level> {
     let mut level = level_of(&app, &caller, &query);
     add_publishers(&app, &mut level.messages).await;
     Json(level)
 }
 
-fn level_of(app: &App, caller: &Caller, query: &Below) -> Level {
+fn level_of(app: &App, caller: &Caller, query: &TreeParams) -> Level {
     let mut all =
         app.console.branches(query.prefix.as_deref().unwrap_or_default(), query.from.as_deref().unwrap_or_default());
     let mut level = Level::default();
     for branch in all.by_ref().take(100) {
         match branch {
-            Branch::Prefix(prefix) => level.prefixes.push(cut(&prefix)),
-            Branch::Leaf(one) => {
-                level.messages.push(Retained::of(&one, caller.sees_payloads().then_some(PREVIEW_BYTES_MAX)));
+            RetainedTreeEntry::Prefix(prefix) => level.prefixes.push(cut(&prefix)),
+            RetainedTreeEntry::Leaf(one) => {
+                level.messages.push(Retained::of(&one, caller.can_view_payloads().then_some(PREVIEW_BYTES_MAX)));
             }
         }
     }
     level.next = all.next().map(|branch| match branch {
-        Branch::Prefix(prefix) => prefix,
-        Branch::Leaf(one) => one.message.topic().to_owned(),
+        RetainedTreeEntry::Prefix(prefix) => prefix,
+        RetainedTreeEntry::Leaf(one) => one.message.topic().to_owned(),
     });
     level
 }

@@ -1,5 +1,5 @@
-//! Table of routes. A handler states its method and its path in the attribute `utoipa::path`, and its entry here states
-//! its role. The same entry serves the route, guards it, and describes it in the OpenAPI document.
+//! The route table. A handler declares its method and path in its `utoipa::path` attribute, and its entry here declares
+//! the required role. That one entry serves the route, guards it, and describes it in the OpenAPI document.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Rules and their scripts, through the commands of `$CONTROL/rules/v1`.
+//! Rule and script endpoints, backed by the `$CONTROL/rules/v1` commands.
 
 use axum::{
     Extension, Json,
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::{
-    aggregate::{ClusterAnswer, Gathered, Scope, missing_header},
+    aggregate::{ClusterAnswer, ClusterResponse, Scope, missing_header},
     pagination::{Page, Paging},
     routes::{Routes, routes},
 };
@@ -57,7 +57,7 @@ struct Rule {
 
 impl Rule {
     fn of(mut row: RuleRow, caller: &Caller) -> Self {
-        if !caller.sees_payloads() {
+        if !caller.can_view_payloads() {
             row.status.last_failure = None;
             row.status.missing_fields.clear();
         }
@@ -84,7 +84,7 @@ async fn list_rules(
     scope: Query<Scope>,
 ) -> ClusterAnswer<Page<Rule>> {
     let Json(list) = app.call(ListRules { node: scope.0.node }).await?;
-    Ok(Gathered { body: paging.of(list.rules, |row| Rule::of(row, &caller)), missing: list.missing })
+    Ok(ClusterResponse { body: paging.of(list.rules, |row| Rule::of(row, &caller)), missing: list.missing })
 }
 
 /// Returns a rule, with counters aggregated across all nodes.
@@ -97,7 +97,7 @@ async fn get_rule(
 ) -> ClusterAnswer<Rule> {
     let Json(list) = app.call(ListRules { node: scope.0.node }).await?;
     let row = list.rules.into_iter().find(|row| row.id == *id).ok_or_else(|| unknown(&id))?;
-    Ok(Gathered { body: Rule::of(row, &caller), missing: list.missing })
+    Ok(ClusterResponse { body: Rule::of(row, &caller), missing: list.missing })
 }
 
 #[derive(Serialize, utoipa::ToSchema)]
@@ -138,7 +138,7 @@ async fn get_rule_metrics(app: AppState, Path(id): Path<String>) -> Answer<RuleM
 )]
 async fn get_state(app: AppState, id: Path<String>, scope: Query<Scope>) -> ClusterAnswer<StateEntries> {
     let Json(body) = app.call(GetState { rule: id.0, node: scope.0.node }).await?;
-    Ok(Gathered { missing: body.missing.clone(), body })
+    Ok(ClusterResponse { missing: body.missing.clone(), body })
 }
 
 /// Clears the state of a rule.

@@ -1,4 +1,4 @@
-//! Configuration, log level, users and keys.
+//! Endpoints for configuration, log level, users and API keys.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    aggregate::{ClusterAnswer, Gathered, Scope},
+    aggregate::{ClusterAnswer, ClusterResponse, Scope},
     routes::{Routes, routes},
 };
 use crate::{
@@ -50,12 +50,12 @@ pub(super) fn add(all: &mut Routes) {
 /// Node that a request about the configuration is for.
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct OneNode {
+struct NodeParam {
     /// Node name. Defaults to the node that receives the request.
     node: Option<String>,
 }
 
-impl OneNode {
+impl NodeParam {
     async fn ask<R: Call<State = App>>(self, app: &Arc<App>, request: R) -> Result<R::Reply, ApiError> {
         let scope = Scope { node: Some(self.node.unwrap_or_else(|| app.console.node_name())) };
         let first = scope.ask(app, request).await?.by_node.into_iter().next();
@@ -91,9 +91,9 @@ impl Call for ReloadNode {
 
 /// Lists a node's settings and where each one was set. Secrets are omitted.
 #[utoipa::path(
-    get, path = "/api/v5/config", params(OneNode), responses((status = 200, body = Vec<Setting>))
+    get, path = "/api/v5/config", params(NodeParam), responses((status = 200, body = Vec<Setting>))
 )]
-async fn list_settings(app: AppState, Query(node): Query<OneNode>) -> Answer<Vec<Setting>> {
+async fn list_settings(app: AppState, Query(node): Query<NodeParam>) -> Answer<Vec<Setting>> {
     node.ask(&app, ListSettings).await.map(Json)
 }
 
@@ -110,9 +110,9 @@ struct FailedReload {
 ///
 /// If the reload partially fails, the status is 400 and the error also includes the fields of a successful response.
 #[utoipa::path(
-    post, path = "/api/v5/reload", params(OneNode), responses((status = 200, body = Reloaded))
+    post, path = "/api/v5/reload", params(NodeParam), responses((status = 200, body = Reloaded))
 )]
-async fn reload(app: AppState, Query(node): Query<OneNode>) -> Result<Response, ApiError> {
+async fn reload(app: AppState, Query(node): Query<NodeParam>) -> Result<Response, ApiError> {
     let outcome = node.ask(&app, ReloadNode).await?.map_err(ApiError::bad)?;
     if outcome.failed.is_empty() {
         return Ok(Json(outcome).into_response());
@@ -137,8 +137,8 @@ async fn set_log_level(app: AppState, Query(scope): Query<Scope>, Json(new): Jso
     (Extension(Audit::Detail(new.level)), app.call(request).await.map(gathered))
 }
 
-fn gathered(Json(body): Json<LogLevels>) -> Gathered<LogLevels> {
-    Gathered { missing: body.missing.clone(), body }
+fn gathered(Json(body): Json<LogLevels>) -> ClusterResponse<LogLevels> {
+    ClusterResponse { missing: body.missing.clone(), body }
 }
 
 #[derive(Serialize, utoipa::ToSchema)]

@@ -1,4 +1,4 @@
-//! Twins under the paths of AWS's device shadow service. Credentials are those of all other routes.
+//! Serves twins at the paths of the AWS device shadow service. Authentication is the same as for all other routes.
 
 use axum::{
     Extension, Json,

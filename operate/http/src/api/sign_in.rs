@@ -1,4 +1,4 @@
-//! Beginning and end of a session.
+//! Sign-in and sign-out.
 
 use std::sync::Arc;
 
@@ -16,9 +16,9 @@ use super::routes::{Routes, routes};
 use crate::{
     app::{App, AppState},
     auth::{
-        caller::{Caller, Proof, set_cookie},
+        caller::{AuthMethod, Caller, set_cookie},
         commands,
-        tokens::Holder,
+        tokens::TokenHolder,
     },
     error::ApiError,
     guard::{Access, Audit},
@@ -55,7 +55,7 @@ fn signed_in(actor: &Actor, role: Role, token: Option<String>) -> Json<SignedIn>
 /// Returns the role of a user. Whoever may make sign-in links needs none to be an administrator.
 fn role_of(app: &App, user: &Actor) -> Option<Role> {
     let configured = app.policy.read().users.get(&*user.name).copied();
-    configured.or_else(|| app.entrance.may_command(user, commands::HANDLER).then_some(Role::Administrator))
+    configured.or_else(|| app.entrance.may_issue_commands(user, commands::HANDLER).then_some(Role::Administrator))
 }
 
 /// Signs in with a user name and password. The user must have `admin` permissions or a role in `[http]`.
@@ -83,10 +83,10 @@ async fn login(
             )
             .with_hint("to sign in, a user must have `admin` permissions or a role in `[http]`")
         })?;
-    app.console.note_sign_in(&actor, "signed in with a password");
+    app.console.record_sign_in(&actor, "signed in with a password");
     let user = actor.clone();
     let credential = password.and(app.credential(move |app| role_of(app, &user) == Some(role)));
-    let token = app.sessions.issue(Holder { name: Arc::clone(&actor.name), role, credential });
+    let token = app.sessions.issue(TokenHolder { name: Arc::clone(&actor.name), role, credential });
     Ok((set_cookie(&app, &headers, &token), signed_in(&actor, role, Some(token))).into_response())
 }
 
@@ -99,7 +99,7 @@ async fn me(caller: Extension<Caller>) -> Json<SignedIn> {
 /// Signs out and invalidates the session token.
 #[utoipa::path(post, path = "/api/v5/logout", responses((status = 204)))]
 async fn logout(app: AppState, caller: Extension<Caller>) -> impl IntoResponse {
-    if let Proof::Cookie(token) | Proof::Bearer(token) = &caller.proof {
+    if let AuthMethod::Cookie(token) | AuthMethod::Bearer(token) = &caller.proof {
         app.sessions.take(token);
     }
     (Extension(Audit::Nothing), StatusCode::NO_CONTENT)
@@ -123,6 +123,6 @@ pub(super) async fn by_link(
         return Redirect::to("./#/?link=used").into_response();
     };
     tracing::info!(peer = %peer.address, "sign-in link used");
-    app.console.note_sign_in(&Actor { name: Arc::clone(&holder.name), peer: peer.address }, "signed in with a link");
+    app.console.record_sign_in(&Actor { name: Arc::clone(&holder.name), peer: peer.address }, "signed in with a link");
     (set_cookie(&app, &headers, &app.sessions.issue(holder)), Redirect::to("./")).into_response()
 }

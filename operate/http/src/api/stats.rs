@@ -1,4 +1,4 @@
-//! Nodes, counters, listeners and alarms, as EMQX shows them.
+//! EMQX-compatible endpoints for nodes, counters, listeners and alarms.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    aggregate::{ClusterAnswer, Gathered, Scope},
+    aggregate::{ClusterAnswer, ClusterResponse, Scope},
     pagination::{Page, Paging, time},
     routes::{Routes, routes},
 };
@@ -23,7 +23,7 @@ use crate::{
     app::{App, AppState},
     error::{Answer, ApiError},
     metrics::emqx,
-    monitor::history::Raised,
+    monitor::history::RaisedAlarm,
     options::Role,
 };
 
@@ -128,7 +128,7 @@ async fn list_nodes(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Vec<Nod
             rows.push(NodeRow::new(peer.member.name.clone(), peer.member.version.clone(), peer.is_steady()));
         }
     }
-    Ok(Gathered { body: rows, missing })
+    Ok(ClusterResponse { body: rows, missing })
 }
 
 /// Returns a node.
@@ -165,13 +165,13 @@ struct Aggregate {
 const REPLICATED: [&str; 3] = ["retained.count", "retained_msg_count", "delayed.count"];
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) enum GetNumbers {
+pub(super) enum GetMetricValues {
     Gauges,
     Counters,
     Current,
 }
 
-impl Call for GetNumbers {
+impl Call for GetMetricValues {
     const CHANNEL: &'static str = "$cluster/http/numbers";
     type State = App;
     type Reply = BTreeMap<String, u64>;
@@ -187,7 +187,7 @@ impl Call for GetNumbers {
     }
 }
 
-async fn sum(app: &Arc<App>, scope: &Scope, request: GetNumbers) -> ClusterAnswer<Numbers> {
+async fn sum(app: &Arc<App>, scope: &Scope, request: GetMetricValues) -> ClusterAnswer<Numbers> {
     let Replies { by_node, missing } = scope.ask(app, request).await?;
     let mut all = BTreeMap::new();
     for (name, number) in by_node.into_iter().flat_map(|(_, part)| part) {
@@ -195,17 +195,22 @@ async fn sum(app: &Arc<App>, scope: &Scope, request: GetNumbers) -> ClusterAnswe
         let known = all.entry(name).or_insert(0);
         *known = add(*known, number);
     }
-    Ok(Gathered { body: Numbers { node: None, all }, missing })
+    Ok(ClusterResponse { body: Numbers { node: None, all }, missing })
 }
 
-async fn per_node(app: &Arc<App>, query: &Aggregate, scope: &Scope, request: GetNumbers) -> ClusterAnswer<PerNode> {
+async fn per_node(
+    app: &Arc<App>,
+    query: &Aggregate,
+    scope: &Scope,
+    request: GetMetricValues,
+) -> ClusterAnswer<PerNode> {
     if query.aggregate == Some(true) {
-        let Gathered { body, missing } = sum(app, scope, request).await?;
-        return Ok(Gathered { body: PerNode::Sum(body), missing });
+        let ClusterResponse { body, missing } = sum(app, scope, request).await?;
+        return Ok(ClusterResponse { body: PerNode::Sum(body), missing });
     }
     let Replies { by_node, missing } = scope.ask(app, request).await?;
     let each = by_node.into_iter().map(|(node, all)| Numbers { node: Some(node), all }).collect();
-    Ok(Gathered { body: PerNode::Each(each), missing })
+    Ok(ClusterResponse { body: PerNode::Each(each), missing })
 }
 
 /// Returns gauges. Sessions and their subscriptions are counted on the node that serves them.
@@ -213,7 +218,7 @@ async fn per_node(app: &Arc<App>, query: &Aggregate, scope: &Scope, request: Get
     get, path = "/api/v5/stats", params(Aggregate, Scope), responses((status = 200, body = PerNode))
 )]
 async fn get_stats(app: AppState, query: Query<Aggregate>, scope: Query<Scope>) -> ClusterAnswer<PerNode> {
-    per_node(&app, &query, &scope, GetNumbers::Gauges).await
+    per_node(&app, &query, &scope, GetMetricValues::Gauges).await
 }
 
 /// Returns the counters.
@@ -221,19 +226,19 @@ async fn get_stats(app: AppState, query: Query<Aggregate>, scope: Query<Scope>) 
     get, path = "/api/v5/metrics", params(Aggregate, Scope), responses((status = 200, body = PerNode))
 )]
 async fn get_metrics(app: AppState, query: Query<Aggregate>, scope: Query<Scope>) -> ClusterAnswer<PerNode> {
-    per_node(&app, &query, &scope, GetNumbers::Counters).await
+    per_node(&app, &query, &scope, GetMetricValues::Counters).await
 }
 
 /// Returns the gauges of a node.
 #[utoipa::path(get, path = "/api/v5/nodes/{node}/stats", responses((status = 200, body = Numbers)))]
 async fn get_node_stats(app: AppState, node: Path<String>) -> ClusterAnswer<Numbers> {
-    sum(&app, &Scope { node: Some(node.0) }, GetNumbers::Gauges).await
+    sum(&app, &Scope { node: Some(node.0) }, GetMetricValues::Gauges).await
 }
 
 /// Returns the counters of a node.
 #[utoipa::path(get, path = "/api/v5/nodes/{node}/metrics", responses((status = 200, body = Numbers)))]
 async fn get_node_metrics(app: AppState, node: Path<String>) -> ClusterAnswer<Numbers> {
-    sum(&app, &Scope { node: Some(node.0) }, GetNumbers::Counters).await
+    sum(&app, &Scope { node: Some(node.0) }, GetMetricValues::Counters).await
 }
 
 /// Returns the main gauges, and message rates averaged over the last 10 to 20 seconds.
@@ -241,7 +246,7 @@ async fn get_node_metrics(app: AppState, node: Path<String>) -> ClusterAnswer<Nu
     get, path = "/api/v5/monitor_current", params(Scope), responses((status = 200, body = Numbers))
 )]
 async fn get_current(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Numbers> {
-    sum(&app, &scope, GetNumbers::Current).await
+    sum(&app, &scope, GetMetricValues::Current).await
 }
 
 #[derive(Serialize, Deserialize, utoipa::ToSchema)]
@@ -282,7 +287,7 @@ impl Call for ListListeners {
 )]
 async fn list_listeners(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Vec<Listener>> {
     let Replies { by_node, missing } = scope.ask(&app, ListListeners).await?;
-    Ok(Gathered { body: by_node.into_iter().flat_map(|(_, rows)| rows).collect(), missing })
+    Ok(ClusterResponse { body: by_node.into_iter().flat_map(|(_, rows)| rows).collect(), missing })
 }
 
 fn own_listeners(app: &App) -> Vec<Listener> {
@@ -327,7 +332,7 @@ pub(super) struct ListAlarms {
 impl Call for ListAlarms {
     const CHANNEL: &'static str = "$cluster/http/alarms";
     type State = App;
-    type Reply = Vec<Raised>;
+    type Reply = Vec<RaisedAlarm>;
 
     async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
         app.monitor.read(&app.console).await; // brings the alarms up to date
@@ -337,8 +342,8 @@ impl Call for ListAlarms {
 }
 
 /// Joins the alarms that several nodes have raised about the same thing at the same time.
-fn join_alarms(by_node: Vec<(String, Vec<Raised>)>) -> Vec<Raised> {
-    let mut all: Vec<Raised> = Vec::new();
+fn join_alarms(by_node: Vec<(String, Vec<RaisedAlarm>)>) -> Vec<RaisedAlarm> {
+    let mut all: Vec<RaisedAlarm> = Vec::new();
     for (node, alarms) in by_node {
         for mut alarm in alarms {
             match all.iter_mut().find(|known| known.overlaps(&alarm) && !known.finding.nodes.contains(&node)) {
@@ -354,7 +359,7 @@ fn join_alarms(by_node: Vec<(String, Vec<Raised>)>) -> Vec<Raised> {
             }
         }
     }
-    all.sort_by_key(|one| Reverse((one.until_unix_ms, one.finding.severity)));
+    all.sort_by_key(|alarm| Reverse((alarm.until_unix_ms, alarm.finding.severity)));
     all
 }
 
@@ -373,7 +378,7 @@ async fn list_alarms(
 ) -> ClusterAnswer<Page<Alarm>> {
     let Replies { by_node, missing } = scope.ask(&app, query.0).await?;
     let now_unix_ms = app.console.node().backend().clock().unix_ms();
-    let row = |Raised { finding, since_unix_ms, until_unix_ms, .. }: Raised| Alarm {
+    let row = |RaisedAlarm { finding, since_unix_ms, until_unix_ms, .. }: RaisedAlarm| Alarm {
         node: finding.nodes.first().cloned().unwrap_or_default(),
         name: finding.name.clone(),
         message: finding.text.clone(),
@@ -382,7 +387,7 @@ async fn list_alarms(
         deactivate_at: until_unix_ms.map(time),
         duration: until_unix_ms.unwrap_or(now_unix_ms).saturating_sub(since_unix_ms),
     };
-    Ok(Gathered { body: paging.of(join_alarms(by_node), row), missing })
+    Ok(ClusterResponse { body: paging.of(join_alarms(by_node), row), missing })
 }
 
 /// Returns an empty list of authenticators, for compatibility with EMQX.

@@ -1,4 +1,4 @@
-//! Subscriptions, and their filters, which EMQX calls topics.
+//! Endpoints for subscriptions and their filters, which EMQX calls topics.
 
 use std::{
     collections::HashSet,
@@ -19,8 +19,8 @@ use primer_mqtt::codec::packet::{RetainHandling, SubscribeOptions};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    aggregate::{ClusterAnswer, Gathered, ListRange, Rows, Scope},
-    forward::{ForClient, Outcome, at_its_node},
+    aggregate::{ClusterAnswer, ClusterResponse, ListRange, Rows, Scope},
+    forward::{ForClient, Outcome, call_session_owner},
     pagination::{Page, Paging, cut},
     publish::read_qos,
     routes::{Routes, routes},
@@ -107,9 +107,9 @@ impl Call for ListRange<Filter> {
 
 impl Filter {
     fn offer_rows(&self, console: &Console, leader: &str, rows: &mut Rows<Subscription>) {
-        console.visit_subscriptions(leader, self.clientid.as_deref(), |one| {
-            if self.admits(one) {
-                rows.offer(|| Subscription::of(leader, one));
+        console.visit_subscriptions(leader, self.clientid.as_deref(), |sub| {
+            if self.admits(sub) {
+                rows.offer(|| Subscription::of(leader, sub));
             }
         });
     }
@@ -149,8 +149,8 @@ impl ListSubscriptions {
         app.walk(move |console| {
             let mut all = Vec::new();
             let leader = leader(console, &client);
-            console.visit_subscriptions(&leader, Some(&client), |one| {
-                all.extend((all.len() < ROWS_MAX).then(|| Subscription::of(&leader, one)));
+            console.visit_subscriptions(&leader, Some(&client), |sub| {
+                all.extend((all.len() < ROWS_MAX).then(|| Subscription::of(&leader, sub)));
             });
             all
         })
@@ -165,7 +165,7 @@ impl ListSubscriptions {
     responses((status = 200, body = Vec<Subscription>))
 )]
 async fn list_client_subscriptions(app: AppState, id: Path<String>) -> Answer<Vec<Subscription>> {
-    at_its_node(&app, id.0, ListSubscriptions).await.map(Json)
+    call_session_owner(&app, id.0, ListSubscriptions).await.map(Json)
 }
 
 #[derive(Clone, Default, Serialize, Deserialize, utoipa::ToSchema)]
@@ -238,7 +238,7 @@ async fn subscribe(
     id: Path<String>,
     Json(body): Json<Subscribe>,
 ) -> Result<impl IntoResponse, ApiError> {
-    let row = at_its_node(&app, id.0, SetSubscription { subscription: body.clone(), is_wanted: true }).await?;
+    let row = call_session_owner(&app, id.0, SetSubscription { subscription: body.clone(), is_wanted: true }).await?;
     Ok((Extension(Audit::Detail(body.topic)), Json(row)))
 }
 
@@ -260,7 +260,7 @@ async fn unsubscribe(
     Json(body): Json<Unsubscribe>,
 ) -> Result<impl IntoResponse, ApiError> {
     let subscription = Subscribe { topic: body.topic.clone(), ..Subscribe::default() };
-    at_its_node(&app, id.0, SetSubscription { subscription, is_wanted: false }).await?;
+    call_session_owner(&app, id.0, SetSubscription { subscription, is_wanted: false }).await?;
     Ok((Extension(Audit::Detail(body.topic)), StatusCode::NO_CONTENT))
 }
 
@@ -272,28 +272,28 @@ pub(super) struct Route {
 
 #[derive(Clone, Serialize, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct Exact {
+pub(super) struct ExactTopicFilter {
     topic: Option<String>,
 }
 
-impl Call for ListRange<Exact> {
+impl Call for ListRange<ExactTopicFilter> {
     const CHANNEL: &'static str = "$cluster/http/routes";
     type State = App;
     type Reply = Rows<Route>;
 
     async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
-        self.walk(app, Exact::offer_rows).await
+        self.walk(app, ExactTopicFilter::offer_rows).await
     }
 }
 
-impl Exact {
+impl ExactTopicFilter {
     fn offer_rows(&self, console: &Console, leader: &str, rows: &mut Rows<Route>) {
         let mut seen = HashSet::new();
         let hasher = RandomState::new();
-        console.visit_subscriptions(leader, None, |one| {
-            let is_wanted = self.topic.as_deref().is_none_or(|exact| exact == one.filter);
-            if is_wanted && seen.insert(hasher.hash_one(one.filter)) {
-                rows.offer(|| Route { topic: cut(one.filter), node: leader.to_owned() });
+        console.visit_subscriptions(leader, None, |sub| {
+            let is_wanted = self.topic.as_deref().is_none_or(|exact| exact == sub.filter);
+            if is_wanted && seen.insert(hasher.hash_one(sub.filter)) {
+                rows.offer(|| Route { topic: cut(sub.filter), node: leader.to_owned() });
             }
         });
     }
@@ -303,13 +303,13 @@ impl Exact {
 #[utoipa::path(
     get,
     path = "/api/v5/topics",
-    params(Paging, Exact, Scope),
+    params(Paging, ExactTopicFilter, Scope),
     responses((status = 200, body = Page<Route>))
 )]
 async fn list_topics(
     app: AppState,
     paging: Query<Paging>,
-    query: Query<Exact>,
+    query: Query<ExactTopicFilter>,
     scope: Query<Scope>,
 ) -> ClusterAnswer<Page<Route>> {
     scope.page(&app, *paging, query.0).await
@@ -320,12 +320,13 @@ async fn list_topics(
     get, path = "/api/v5/topics/{topic}", params(Scope), responses((status = 200, body = Vec<Route>))
 )]
 async fn get_topic(app: AppState, topic: Path<String>, scope: Query<Scope>) -> ClusterAnswer<Vec<Route>> {
-    let Gathered { body, missing } = scope.page(&app, Paging::default(), Exact { topic: Some(topic.clone()) }).await?;
+    let ClusterResponse { body, missing } =
+        scope.page(&app, Paging::default(), ExactTopicFilter { topic: Some(topic.clone()) }).await?;
     if body.data.is_empty() {
         let silent =
             if missing.is_empty() { String::new() } else { format!(" (no response from {})", missing.join(", ")) };
         let message = format!("no subscribers for topic filter {:?}{silent}", topic.0);
         return Err(ApiError::new(StatusCode::NOT_FOUND, "TOPIC_NOT_FOUND", message));
     }
-    Ok(Gathered { body: body.data, missing })
+    Ok(ClusterResponse { body: body.data, missing })
 }

@@ -1,4 +1,4 @@
-//! Workers over HTTP: they pull messages from a queue or from a group of a log, and answer each by its token.
+//! HTTP workers, which pull messages from a queue or a log's consumer group and settle each one by its token.
 
 use std::time::Duration;
 
@@ -211,7 +211,7 @@ async fn pull_records(app: AppState, caller: Extension<Caller>, name: Path<Strin
     let lease = log.info().await.map_err(ApiError::of_node)?.definition.lease.or(Some(ConsumeOptions::LEASE));
     let options = ConsumeOptions { lease, tenant: tenant_of(&caller), ..ConsumeOptions::prefetch(request.max()?) };
     let mut consumer = log.group(request.group()?).consume_with(options).map_err(ApiError::of_node)?;
-    // Records come from the head of the log, which even a pull that does not want to wait has to ask.
+    // Records come from the log's head, so even a non-waiting pull needs time to query it.
     let deliveries =
         timeout(wait.max(PULL_WAIT), consumer.next_batch(request.max()? as usize)).await.unwrap_or_default();
     if let Some(error) = consumer.error().filter(|_| deliveries.is_empty()) {
@@ -241,7 +241,7 @@ fn lend(
     let mut data = Vec::new();
     let mut leases = Vec::new();
     let mut bytes = 0;
-    // The key may have been removed while the pull was waiting.
+    // The key may have been deleted while the pull was waiting.
     let is_valid = caller.credential.holds();
     for (message, mut lease) in pulled {
         if is_valid && bytes < BODY_BYTES_MAX {
@@ -249,12 +249,12 @@ fn lend(
             data.push(message);
             leases.push(lease);
         } else {
-            // The lease may have ended meanwhile.
+            // The lease may have ended in the meantime.
             let _ = lease.end(Verdict::Release, None);
         }
     }
     let lease = lease.unwrap_or(ConsumeOptions::LEASE);
-    for (message, token) in data.iter_mut().zip(app.console.keep_pulled(&caller.actor, leases, lease)?) {
+    for (message, token) in data.iter_mut().zip(app.console.hold_pulled_leases(&caller.actor, leases, lease)?) {
         message.token = token;
     }
     Ok(Json(Pulled { data, lease_ms: u64::try_from(lease.as_millis()).unwrap_or(u64::MAX) }))
@@ -297,6 +297,6 @@ async fn extend(app: AppState, caller: Extension<Caller>, token: Path<String>, b
 
 async fn answer(app: &App, caller: &Caller, token: &str, answer: WorkerAnswer) -> Done {
     caller.require_valid()?;
-    app.console.answer_pulled(&caller.actor, token, answer).await?;
+    app.console.settle_pulled(&caller.actor, token, answer).await?;
     Ok(StatusCode::NO_CONTENT)
 }

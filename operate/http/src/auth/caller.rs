@@ -1,4 +1,4 @@
-//! Authentication of a request.
+//! Request authentication.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -12,22 +12,22 @@ use primer_broker::{access::Credential, admin::console::Actor};
 
 use super::{
     keys,
-    tokens::{Holder, digest},
+    tokens::{TokenHolder, digest},
 };
 use crate::{app::App, error::ApiError, options::Role};
 
-/// Authenticated sender of a request.
+/// The authenticated sender of a request.
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
     pub(crate) actor: Actor,
     pub(crate) role: Role,
-    pub(crate) proof: Proof,
-    /// Check for whatever outlasts the request, such as a stream.
+    pub(crate) proof: AuthMethod,
+    /// Used to revalidate anything that outlives the request, such as a stream.
     pub(crate) credential: Credential,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum Proof {
+pub(crate) enum AuthMethod {
     Cookie(String),
     Bearer(String),
     Key,
@@ -36,10 +36,10 @@ pub(crate) enum Proof {
 impl Caller {
     pub(crate) async fn of(app: &Arc<App>, headers: &HeaderMap, peer: SocketAddr) -> Result<Self, ApiError> {
         let given = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
-        let by_cookie = || cookies(headers).find_map(|token| Self::of_token(app, token, peer, Proof::Cookie));
+        let by_cookie = || cookies(headers).find_map(|token| Self::of_token(app, token, peer, AuthMethod::Cookie));
         let (caller, code, message, hint) = match given {
             Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => (
-                Self::of_token(app, token, peer, Proof::Bearer),
+                Self::of_token(app, token, peer, AuthMethod::Bearer),
                 "BAD_TOKEN",
                 "invalid or expired token",
                 "sign in again",
@@ -57,7 +57,7 @@ impl Caller {
                 "sign in, or use Basic authentication with an API key from `primer key create NAME`",
             ),
         };
-        // A proxy in front may use the header for a password of its own.
+        // A reverse proxy may use the header for its own password.
         caller.or_else(by_cookie).ok_or_else(|| ApiError::new(StatusCode::UNAUTHORIZED, code, message).with_hint(hint))
     }
 
@@ -76,7 +76,8 @@ impl Caller {
             .ok_or_else(|| ApiError::new(StatusCode::FORBIDDEN, "UNAUTHORIZED_ROLE", message()))
     }
 
-    /// Checks the credential again. Call this after reading the body, which a caller can withhold until it is revoked.
+    /// Rechecks the credential. Call this after reading the body, since a caller can delay the body until after its
+    /// credential is revoked.
     pub(crate) fn require_valid(&self) -> Result<(), ApiError> {
         if self.credential.holds() {
             return Ok(());
@@ -84,12 +85,12 @@ impl Caller {
         Err(ApiError::new(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", "credentials have expired or been revoked"))
     }
 
-    pub(crate) fn sees_payloads(&self) -> bool {
+    pub(crate) fn can_view_payloads(&self) -> bool {
         self.role.includes(Role::Operator)
     }
 
-    fn of_token(app: &Arc<App>, token: &str, peer: SocketAddr, proof: fn(String) -> Proof) -> Option<Self> {
-        let Holder { name, role, credential } = app.sessions.touch(token)?;
+    fn of_token(app: &Arc<App>, token: &str, peer: SocketAddr, proof: fn(String) -> AuthMethod) -> Option<Self> {
+        let TokenHolder { name, role, credential } = app.sessions.touch(token)?;
         let actor = Actor { name, peer };
         let holder = actor.clone();
         let session = token.to_owned();
@@ -103,7 +104,7 @@ impl Caller {
         let (name, secret) = pair.split_once(':')?;
         let actor = Actor { name: name.into(), peer };
         let Some(key) = keys::find(app.console.node(), &app.policy.read().keys, name) else {
-            // A browser sends the name for a proxy in front.
+            // A browser may be sending credentials meant for a reverse proxy.
             if !is_browser {
                 app.console.note_refusal(&actor, "unknown or deleted API key");
             }
@@ -111,7 +112,7 @@ impl Caller {
         };
         let is_right = digest(secret) == key.sha256;
         if is_right {
-            app.console.note_sign_in(&actor, "signed in with an API key");
+            app.console.record_sign_in(&actor, "signed in with an API key");
         } else {
             app.console.note_refusal(&actor, "invalid API key secret");
         }
@@ -126,7 +127,7 @@ impl Caller {
             present.as_ref() == Some(&key) && app.entrance.admits(&holder)
         });
         let credential = stored.and(is_current);
-        (is_right && credential.holds()).then_some(Self { actor, role, proof: Proof::Key, credential })
+        (is_right && credential.holds()).then_some(Self { actor, role, proof: AuthMethod::Key, credential })
     }
 }
 
@@ -134,7 +135,8 @@ fn is_browser(headers: &HeaderMap) -> bool {
     headers.contains_key("sec-fetch-site") || cookies(headers).next().is_some()
 }
 
-/// Browsers share cookies between ports, so the name has the port that the browser uses, which may be a tunnel's.
+/// Browsers share cookies across ports, so the name includes the port that the browser connects to, which may be a
+/// tunnel's.
 fn cookie_name(headers: &HeaderMap) -> String {
     let port = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok()?.port_u16());
     format!("primer_{}=", port.unwrap_or(0))

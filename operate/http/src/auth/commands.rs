@@ -1,4 +1,4 @@
-//! Commands of `$CONTROL/http/v1`: sign-in links and API keys.
+//! The `$CONTROL/http/v1` commands: sign-in links and API keys.
 
 use std::sync::{Arc, Weak};
 

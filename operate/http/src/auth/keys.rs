@@ -1,4 +1,4 @@
-//! API keys: from a file in the format of EMQX, or generated, and stored as SHA-256 in a shared table.
+//! API keys, either loaded from an EMQX-format file, or generated and stored as SHA-256 hashes in a shared table.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Random tokens in memory. Only digests are compared, so the time of a look-up reveals no token.
+//! Random in-memory tokens. Only digests are compared, so lookup timing does not leak a token.
 
 use std::{
     collections::HashMap,
@@ -13,29 +13,29 @@ use sha2::{Digest, Sha256};
 
 use crate::{limits::TOKENS_MAX, options::Role};
 
-/// Owner of a link or of a session.
+/// The owner of a link or session.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Holder {
-    /// User who has signed in, or who has made the link.
+pub(crate) struct TokenHolder {
+    /// The user who signed in or created the link.
     pub(crate) name: Arc<str>,
     pub(crate) role: Role,
-    /// Login with which the token ends.
+    /// The token is valid only as long as this credential is.
     pub(crate) credential: Credential,
 }
 
 #[derive(Debug)]
-pub(crate) struct Tokens {
+pub(crate) struct TokenStore {
     life: Duration,
-    /// Holder and last use, by digest.
-    all: Mutex<HashMap<String, (Holder, Instant)>>,
+    /// Holder and last-used time, keyed by digest.
+    all: Mutex<HashMap<String, (TokenHolder, Instant)>>,
 }
 
-impl Tokens {
+impl TokenStore {
     pub(crate) fn new(life: Duration) -> Self {
         Self { life, all: Mutex::default() }
     }
 
-    pub(crate) fn issue(&self, holder: Holder) -> String {
+    pub(crate) fn issue(&self, holder: TokenHolder) -> String {
         let token = secret();
         let mut all = self.all.lock();
         all.retain(|_, (_, used)| used.elapsed() < self.life);
@@ -51,21 +51,22 @@ impl Tokens {
         token
     }
 
-    /// Ends the tokens whose credentials have ended, so that they stay void when a ban is lifted or a role comes back.
-    pub(crate) fn end_revoked(&self) {
+    /// Removes tokens whose credentials are no longer valid, so that they stay invalid if a ban is lifted or a role is
+    /// restored.
+    pub(crate) fn remove_revoked(&self) {
         self.all.lock().retain(|_, (holder, _)| holder.credential.holds());
     }
 
-    /// Returns the holder of a valid token, and prolongs the token.
-    pub(crate) fn touch(&self, token: &str) -> Option<Holder> {
+    /// Returns the holder of a valid token and extends its lifetime.
+    pub(crate) fn touch(&self, token: &str) -> Option<TokenHolder> {
         let mut all = self.all.lock();
         let (holder, used) = all.get_mut(&digest(token)).filter(|(_, used)| used.elapsed() < self.life)?;
         *used = Instant::now();
         Some(holder.clone())
     }
 
-    /// Returns the holder of a valid token, and ends the token.
-    pub(crate) fn take(&self, token: &str) -> Option<Holder> {
+    /// Consumes a token and returns its holder if it was valid.
+    pub(crate) fn take(&self, token: &str) -> Option<TokenHolder> {
         self.all.lock().remove(&digest(token)).filter(|(_, used)| used.elapsed() < self.life).map(|(holder, _)| holder)
     }
 }
@@ -77,7 +78,7 @@ pub(crate) fn secret() -> String {
     bytes.map(|byte| format!("{byte:02x}")).concat()
 }
 
-/// Returns the SHA-256 in Base64.
+/// Returns the Base64-encoded SHA-256 digest.
 pub(crate) fn digest(bytes: impl AsRef<[u8]>) -> String {
     BASE64_STANDARD.encode(Sha256::digest(bytes))
 }
@@ -86,20 +87,20 @@ pub(crate) fn digest(bytes: impl AsRef<[u8]>) -> String {
 mod tests {
     use super::*;
 
-    fn holder(name: &str) -> Holder {
-        Holder { name: name.into(), role: Role::Viewer, credential: Credential::default() }
+    fn holder(name: &str) -> TokenHolder {
+        TokenHolder { name: name.into(), role: Role::Viewer, credential: Credential::default() }
     }
 
     #[test]
-    fn a_token_ends_with_its_life() {
-        let tokens = Tokens::new(Duration::ZERO);
+    fn token_expires_after_lifetime() {
+        let tokens = TokenStore::new(Duration::ZERO);
         let token = tokens.issue(holder("link"));
         assert_eq!((tokens.touch(&token), tokens.take(&token)), (None, None));
     }
 
     #[test]
-    fn a_script_that_signs_in_for_each_request_displaces_only_itself() {
-        let tokens = Tokens::new(Duration::MAX);
+    fn repeated_sign_ins_evict_only_own_tokens() {
+        let tokens = TokenStore::new(Duration::MAX);
         let [alice, first] = ["alice", "script"].map(|name| tokens.issue(holder(name)));
         (0..2 * TOKENS_MAX).for_each(|_| drop(tokens.issue(holder("script"))));
         assert!(tokens.touch(&alice).is_some() && tokens.touch(&first).is_none());

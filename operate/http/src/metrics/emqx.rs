@@ -1,4 +1,4 @@
-//! Figures under the names of EMQX 5, for its REST API and its Grafana boards.
+//! Metrics under their EMQX 5 names, for its REST API and Grafana dashboards.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::scrape::Scrape;
 
 pub(crate) type Named = BTreeMap<&'static str, u64>;
 
-/// Returns the numbers of running and of stopped nodes.
+/// Returns the number of running and stopped nodes.
 pub(crate) fn nodes(console: &Console) -> [u64; 2] {
     let peers = console.node().cluster().map(primer::internal::cluster::Cluster::peers).unwrap_or_default();
     let stopped = peers.iter().filter(|peer| !peer.is_steady()).count();
@@ -23,7 +23,7 @@ pub(super) fn connects_denied(now: &Snapshot) -> u64 {
         .sum()
 }
 
-/// Returns the gauges. EMQX counts a session without a client as a connection.
+/// Returns the gauges. EMQX counts an offline session as a connection.
 pub(crate) fn stats(now: &Snapshot) -> Named {
     Named::from([
         ("connections.count", now.sessions),
@@ -40,7 +40,7 @@ pub(crate) fn stats(now: &Snapshot) -> Named {
     ])
 }
 
-/// Returns some gauges, and the rates of the messages received, sent and dropped.
+/// Returns selected gauges, and the rates of received, sent and dropped messages.
 pub(crate) fn current(now: &Snapshot, [received, sent, dropped]: [u64; 3]) -> Named {
     Named::from([
         ("connections", now.sessions),
@@ -54,7 +54,6 @@ pub(crate) fn current(now: &Snapshot, [received, sent, dropped]: [u64; 3]) -> Na
     ])
 }
 
-/// Returns the counters.
 pub(crate) fn metrics(now: &Snapshot) -> Named {
     let attempts = now.totals.logins.get() + now.connects_refused;
     let endings = now.disconnects.values().sum::<u64>();

@@ -1,4 +1,4 @@
-//! Metrics for Prometheus, under the names of Primer, of EMQX, or of mosquitto's exporter.
+//! Prometheus metrics, using Primer's, EMQX's or mosquitto-exporter's names.
 
 mod bridges;
 pub(crate) mod emqx;

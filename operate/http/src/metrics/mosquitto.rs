@@ -1,10 +1,10 @@
-//! Numbers of `$SYS/broker` under the names that mosquitto-exporter gives them.
+//! The `$SYS/broker` values under their mosquitto-exporter names.
 
 use primer_broker::admin::console::Console;
 
 use super::scrape::{Sample, Scrape};
 
-/// Branches of `$SYS/broker` without names that users choose.
+/// The `$SYS/broker` subtrees that contain no user-chosen names.
 const BRANCHES: [&str; 14] = [
     "uptime",
     "bytes",
@@ -25,9 +25,9 @@ const BRANCHES: [&str; 14] = [
 pub(crate) fn scrape(console: &Console) -> Scrape {
     let mut all = Scrape::default();
     for branch in BRANCHES {
-        console.visit_retained(&format!("$SYS/broker/{branch}/#"), |one| {
-            let topic = one.message.topic();
-            let text = String::from_utf8_lossy(one.message.payload());
+        console.visit_retained(&format!("$SYS/broker/{branch}/#"), |retained| {
+            let topic = retained.message.topic();
+            let text = String::from_utf8_lossy(retained.message.payload());
             if let Ok(value) = text.trim_end_matches(" seconds").parse() {
                 all.family(
                     &topic.trim_start_matches("$SYS/").replace(|letter: char| !letter.is_ascii_alphanumeric(), "_"),

@@ -1,4 +1,4 @@
-//! Primer's own metrics. No label is a client or a topic.
+//! Primer's own metrics. Client IDs and topics are never used as labels.
 
 use std::{collections::BTreeMap, iter::zip, sync::atomic::Ordering::Relaxed};
 
@@ -12,7 +12,8 @@ use crate::{
     monitor::{process::Process, series::Series},
 };
 
-/// Name, help, and the value of a second label. Columns with `seconds` in the name count microseconds.
+/// Metric name, help text, and the value of an optional second label. Columns with `seconds` in the name hold
+/// microseconds.
 type Column = (&'static str, &'static str, Option<&'static str>);
 
 const QUEUES: [Column; 15] = [
@@ -56,7 +57,7 @@ const RULES: [Column; 9] = [
     ("primer_rule_operations_total", "Total script operations executed by the rule.", None),
 ];
 
-/// Alarms with a series from the start. Alarms about lost messages have the names of their reasons.
+/// Alarms that always have a series, even if never raised. Message loss alarms are named after their drop reason.
 const ALARMS: [&str; 32] = [
     "bridge_down",
     "bridge_full",
@@ -138,7 +139,7 @@ fn health(all: &mut Scrape, app: &App, now: &Snapshot) {
     all.family("primer_build_info", "Build information. The value is always 1.")
         .by("version", [(env!("CARGO_PKG_VERSION"), 1)]);
     let mut alarms = BTreeMap::from(ALARMS.map(|name| (name.to_owned(), 0)));
-    alarms.extend(app.monitor.history.lock().alarms.iter().map(|one| (one.finding.name.clone(), 1)));
+    alarms.extend(app.monitor.history.lock().alarms.iter().map(|alarm| (alarm.finding.name.clone(), 1)));
     all.family("primer_alarm", "Whether the alarm is active.").by("name", alarms);
     let is_ready = app.console.readiness().iter().all(|(_, fault)| fault.is_none());
     plain(
@@ -162,7 +163,7 @@ fn health(all: &mut Scrape, app: &App, now: &Snapshot) {
     all.family("primer_cluster_events_total", "Total replication events, by kind.").by("kind", now.cluster.clone());
 }
 
-/// Names a cluster after its first member. The identifier keeps two sites apart whose nodes have the same names.
+/// Names a cluster after its first member. The ID distinguishes sites whose nodes have the same names.
 fn cluster_label(app: &App) -> Option<String> {
     let cluster = app.console.node().cluster().filter(|cluster| !cluster.has_ended())?;
     let first = cluster.brokers().into_iter().min_by_key(|peer| (peer.member.name.clone(), peer.id))?;
@@ -171,7 +172,10 @@ fn cluster_label(app: &App) -> Option<String> {
 
 fn clients(all: &mut Scrape, app: &App, now: &Snapshot) {
     let mut listeners = BTreeMap::<_, u64>::new();
-    app.console.listeners().into_iter().for_each(|one| *listeners.entry(one.name).or_default() += one.connections);
+    app.console
+        .listeners()
+        .into_iter()
+        .for_each(|listener| *listeners.entry(listener.name).or_default() += listener.connections);
     all.family("primer_connections", "Number of open connections, by listener.").by("listener", listeners);
     all.family("primer_sessions", "Number of sessions, by state.")
         .by("state", [("connected", now.connected), ("away", now.sessions - now.connected)]);

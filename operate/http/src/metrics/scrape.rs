@@ -1,4 +1,4 @@
-//! Values of one scrape, and their encoding.
+//! Collects and encodes the values for one scrape.
 
 use axum::{
     http::{
@@ -30,18 +30,18 @@ impl From<u64> for Sample {
     }
 }
 
-/// Series with one name. The ending `_total` makes a counter.
+/// The series that share a metric name. A `_total` suffix marks a counter.
 #[derive(Debug)]
-pub(crate) struct Family {
+pub(crate) struct MetricFamily {
     name: String,
     help: String,
     series: Vec<(Vec<(&'static str, String)>, Sample)>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Scrape(Vec<Family>);
+pub(crate) struct Scrape(Vec<MetricFamily>);
 
-impl Family {
+impl MetricFamily {
     pub(crate) fn add(&mut self, labels: &[(&'static str, &str)], sample: impl Into<Sample>) {
         self.series.push((labels.iter().map(|(name, value)| (*name, (*value).to_owned())).collect(), sample.into()));
     }
@@ -56,9 +56,9 @@ impl Family {
 }
 
 impl Scrape {
-    /// Begins a family, or continues the last family if the name is the same.
-    pub(crate) fn family(&mut self, name: &str, help: &str) -> &mut Family {
-        let family = self.0.pop_if(|last| last.name == name).unwrap_or_else(|| Family {
+    /// Starts a new family, or continues the last one if it has the same name.
+    pub(crate) fn family(&mut self, name: &str, help: &str) -> &mut MetricFamily {
+        let family = self.0.pop_if(|last| last.name == name).unwrap_or_else(|| MetricFamily {
             name: name.to_owned(),
             help: help.to_owned(),
             series: Vec::new(),
@@ -66,7 +66,7 @@ impl Scrape {
         self.0.push_mut(family)
     }
 
-    /// Encodes text 0.0.4, or OpenMetrics if the request accepts that.
+    /// Encodes the response in Prometheus text format 0.0.4, or as OpenMetrics if the request accepts it.
     pub(crate) fn respond(self, request: &HeaderMap) -> Result<Response, ApiError> {
         let mut registry = Registry::default();
         let mut body = String::new();
@@ -86,7 +86,7 @@ impl Scrape {
 
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
-        for Family { name, help, series } in &self.0 {
+        for MetricFamily { name, help, series } in &self.0 {
             // mosquitto's `broker_clients_total` is a gauge.
             let counter = name.strip_suffix("_total").filter(|_| !name.starts_with("broker_"));
             let kind = match series.first() {

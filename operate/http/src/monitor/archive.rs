@@ -1,5 +1,6 @@
-//! The file `HISTORY` in the data directory, which keeps charts, past alarms and incidents over a restart
-//! (docs/design/operation.md#history). Each save is followed by a pause in proportion to its cost for the card.
+//! The `HISTORY` file in the data directory, which preserves charts, past alarms and incidents across restarts
+//! (docs/design/operation.md#history). After each save, the next is delayed in proportion to the flash writes it
+//! caused.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -24,33 +25,33 @@ use crate::limits::{HISTORY_DAILY_BYTES_MAX, HISTORY_READ_BYTES_MAX, INCIDENTS_A
 const NAME: &str = "HISTORY";
 
 const PAGE_BYTES: u64 = 4 << 10;
-/// Bytes that ext4 writes for an append within a page: the page, the inode, and its own journal.
+/// Bytes that ext4 writes for an append within a page: the page, the inode and its journal.
 const APPEND_BYTES: u64 = 20 << 10;
-/// Further bytes that ext4 writes when a file gets new pages.
+/// Additional bytes that ext4 writes when a file grows by new pages.
 const GROWTH_BYTES: u64 = 16 << 10;
-/// Bytes that ext4 writes to replace a file, beyond the content.
+/// Bytes that ext4 writes to replace a file, in addition to the content.
 const REPLACE_BYTES: u64 = 92 << 10;
-/// Appended bytes below which the file is never rewritten.
+/// The file is never rewritten until at least this many bytes have been appended.
 const SLACK_BYTES: u64 = 128 << 10;
 
-/// Writer of the file. Cheap to clone.
+/// Writes the history file. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct Archive(Arc<Mutex<HistoryFile>>);
+pub(crate) struct HistoryArchive(Arc<Mutex<HistoryFile>>);
 
 #[derive(Debug)]
 struct HistoryFile {
     console: Console,
     monitor: Arc<Monitor>,
     path: PathBuf,
-    /// Length up to the end of the first record; 0 without a file, and `None` if the file cannot be appended to.
+    /// File length up to the end of the first record; 0 if there is no file, and `None` if it cannot be appended to.
     base_bytes: Option<u64>,
     appended_bytes: u64,
-    /// Time of the node's clock from which on incidents are unsaved.
+    /// Incidents at or after this time on the node's clock have not been saved.
     unsaved_since_ms: u64,
 }
 
-impl Archive {
-    /// Restores what the file has. Returns `None` for a broker in memory.
+impl HistoryArchive {
+    /// Restores the history from the file. Returns `None` for an in-memory broker.
     pub(crate) fn open(console: &Console, monitor: &Arc<Monitor>) -> Option<Self> {
         let mut file = HistoryFile {
             path: console.options().data.as_ref()?.directory.join(NAME),
@@ -74,29 +75,29 @@ impl Archive {
         Some(Self(Arc::new(Mutex::new(file))))
     }
 
-    /// Saves the news, as often as the daily limit allows.
+    /// Saves new data as often as the daily write budget allows.
     pub(crate) async fn run(self) {
         let mut cost = APPEND_BYTES;
         loop {
             sleep(Duration::from_secs(cost * 86_400 / HISTORY_DAILY_BYTES_MAX + 1)).await;
             let file = Arc::clone(&self.0);
-            cost = primer::internal::system::spawn_blocking(move || file.lock().save_news())
+            cost = primer::internal::system::spawn_blocking(move || file.lock().save_changes())
                 .await
                 .unwrap_or(0)
                 .max(APPEND_BYTES);
         }
     }
 
-    /// Saves everything, for a stop.
+    /// Saves everything at shutdown.
     pub(crate) async fn save_all(&self) {
         let file = Arc::clone(&self.0);
-        // The file logs its failures.
+        // `rewrite` logs its own failures.
         let _ = primer::internal::system::spawn_blocking(move || file.lock().rewrite(usize::MAX)).await;
     }
 }
 
 impl HistoryFile {
-    /// Restores the records up to the first one that is damaged.
+    /// Restores the records up to the first corrupt one.
     fn restore(&mut self) -> io::Result<()> {
         let mut bytes = Vec::new();
         File::open(&self.path)?.take(HISTORY_READ_BYTES_MAX).read_to_end(&mut bytes)?;
@@ -120,8 +121,8 @@ impl HistoryFile {
         Ok(())
     }
 
-    /// Saves what has happened since the last save, if anything has. Returns the cost in bytes.
-    fn save_news(&mut self) -> u64 {
+    /// Saves any changes since the last save. Returns the write cost in bytes.
+    fn save_changes(&mut self) -> u64 {
         let clock = self.console.node().backend().clock().clone();
         let now_ms = clock.now_ms();
         let unsaved = Some(self.unsaved_since_ms)..Some(now_ms);
@@ -131,7 +132,8 @@ impl HistoryFile {
         if !has_news || !self.may_write() {
             return 0;
         }
-        // Appends pay half of their size in advance for the next rewrite, and are twice as large as the last one.
+        // Each append prepays half its size toward the next rewrite, which happens once appends total twice the size of
+        // the previous rewrite.
         let Some(base_bytes) = self.base_bytes.filter(|base| self.appended_bytes < 2 * base + SLACK_BYTES) else {
             let paid = self.appended_bytes / 2;
             return (self.rewrite(INCIDENTS_REWRITTEN_MAX) + REPLACE_BYTES).saturating_sub(paid);
@@ -152,7 +154,8 @@ impl HistoryFile {
         APPEND_BYTES + new_pages.min(1) * GROWTH_BYTES + new_pages * PAGE_BYTES + len / 2
     }
 
-    /// Replaces the file with one record, which has up to `incidents_max` incidents of each kind. Returns the length.
+    /// Replaces the file with a single record that has up to `incidents_max` incidents of each kind. Returns the new
+    /// length.
     fn rewrite(&mut self, incidents_max: usize) -> u64 {
         if !self.may_write() {
             return 0;
@@ -175,21 +178,21 @@ impl HistoryFile {
         self.appended_bytes = 0;
         self.base_bytes = replaced.as_ref().ok().copied();
         replaced.unwrap_or_else(|error| {
-            // The draft may not exist.
+            // The temporary file may not exist.
             let _ = fs::remove_file(&draft);
             self.handle_failure(&error)
         })
     }
 
-    /// Logs a failed write, after which the next save replaces the file. Returns 0, as the length of the write.
+    /// Logs a failed write and makes the next save rewrite the file. Returns 0 as the number of bytes written.
     fn handle_failure(&mut self, error: &io::Error) -> u64 {
         tracing::warn!(path = %self.path.display(), %error, "failed to save chart data and incidents");
         self.base_bytes = None;
         0
     }
 
-    /// Returns false while the disk is full or has failed. Its last room is for the store.
+    /// Returns false while the disk is full or has failed. The last free space is reserved for the store.
     fn may_write(&self) -> bool {
-        self.console.node().backend().storage().is_some_and(|storage| storage.takes_writes().is_ok())
+        self.console.node().backend().storage().is_some_and(|storage| storage.check_writable().is_ok())
     }
 }

@@ -1,7 +1,7 @@
-//! Charts of the last day: a frame for each 10 seconds of an hour, and before that for each two minutes.
+//! Charts for the last 24 hours: one frame per 10 seconds for the last hour, and one per two minutes before that.
 //!
-//! Frames give way by their number, never by their time, so that a wrong wall clock deletes nothing. The caller reads
-//! the clocks.
+//! Frames are evicted by count, never by age, so that a wrong wall clock cannot delete any. The caller supplies the
+//! time.
 
 use std::{
     cmp::Reverse,
@@ -11,48 +11,48 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    readings::{ChartKey, Reading, Values},
+    readings::{ChartKey, ChartValues, Reading},
     record::Frame,
 };
 use crate::limits::CHARTS_MAX;
 
 const FINE_MS: u64 = 10_000;
 const COARSE_MS: u64 = 120_000;
-/// Fine frames in an hour.
+/// Number of fine frames in an hour.
 const RECENT_MAX: usize = 360;
-/// Coarse frames in a day.
+/// Number of coarse frames in a day.
 const OLD_MAX: usize = 720;
 
-/// Frames of one node, oldest first.
+/// One node's frames, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Charts {
     old: VecDeque<Frame>,
     recent: VecDeque<Frame>,
-    /// Uptime, and the epoch and counters of each thing, at the last frame.
+    /// The uptime, and each chart's epoch and counters, as of the last frame.
     uptime_ms: u64,
     totals: BTreeMap<ChartKey, (u64, [u64; 3])>,
     /// Number of frames since the last save.
     unsaved: usize,
-    /// True if one of these frames has counted an event.
+    /// True if any unsaved frame recorded an event.
     has_news: bool,
 }
 
-/// Last seconds before the present time of the node that was asked.
+/// The last `seconds` before the current time on the node that received the request.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Window {
     pub(crate) now_unix_ms: u64,
     pub(crate) seconds: u64,
 }
 
-/// Part of a window. All nodes divide a window alike, whatever their own clocks say.
+/// One interval of a window. All nodes divide a window identically, regardless of their own clocks.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Slot {
-    /// Time for which there are figures.
+    /// How much of the slot is covered by data.
     pub(crate) interval_ms: u64,
-    pub(crate) values: Values,
+    pub(crate) values: ChartValues,
 }
 
-/// Slots by their ends, in milliseconds since 1970.
+/// Slots keyed by end time, in milliseconds since the Unix epoch.
 pub(crate) type Slots = BTreeMap<u64, Slot>;
 
 impl Charts {
@@ -67,16 +67,16 @@ impl Charts {
             self.totals.insert(key, (epoch, totals));
             if is_reported {
                 self.has_news |= counts != [0; 3];
-                rows.insert(key, Values { counts, levels });
+                rows.insert(key, ChartValues { counts, levels });
             }
         }
         let interval_ms = uptime_ms.saturating_sub(self.uptime_ms);
         self.uptime_ms = uptime_ms;
         self.unsaved += 1;
-        self.push(frame_of(unix_ms, interval_ms, rows));
+        self.push(build_frame(unix_ms, interval_ms, rows));
     }
 
-    /// Adds a finished frame, such as one from the disk.
+    /// Adds a finished frame, such as one loaded from disk.
     pub(super) fn push(&mut self, frame: Frame) {
         self.recent.push_back(frame);
         if self.recent.len() > RECENT_MAX
@@ -89,7 +89,7 @@ impl Charts {
         }
     }
 
-    /// Returns the frames since the last save, joined into coarse ones.
+    /// Returns the frames added since the last save, merged into coarse frames.
     pub(super) fn take_unsaved(&mut self) -> Vec<Frame> {
         let first = self.recent.len().saturating_sub(self.unsaved);
         let mut frames = VecDeque::new();
@@ -98,7 +98,7 @@ impl Charts {
         frames.into()
     }
 
-    /// Returns all frames, which then count as saved.
+    /// Returns all frames and marks them as saved.
     pub(super) fn take_all(&mut self) -> Vec<Frame> {
         self.mark_saved();
         self.old.iter().chain(&self.recent).cloned().collect()
@@ -108,24 +108,24 @@ impl Charts {
         self.has_news
     }
 
-    /// Returns one chart. Times without figures have no slots. `own_unix_ms` is the present time at this node.
+    /// Returns one chart, omitting slots that have no data. `own_unix_ms` is the current time on this node.
     pub(crate) fn slots(&self, key: ChartKey, window: Window, own_unix_ms: u64) -> Slots {
         let step = if window.seconds <= 3_600 { FINE_MS } else { COARSE_MS };
-        // Up to this time, each node has made its frames.
+        // Every node has recorded its frames up to this time.
         let until = window.now_unix_ms.saturating_sub(FINE_MS) / FINE_MS * FINE_MS;
         let from = until.saturating_sub(window.seconds.clamp(10, 86_400) * 1_000).div_ceil(step) * step;
         let mut slots = Slots::new();
         let mut next_start = window.now_unix_ms;
         for frame in self.old.iter().chain(&self.recent).rev() {
-            // A frame from the future, which a wrong clock explains, goes directly before its successor.
+            // A frame from the future (caused by a wrong clock) is placed directly before its successor.
             let age_ms = own_unix_ms.saturating_sub(frame.end_unix_ms);
             let end = window.now_unix_ms.saturating_sub(age_ms).min(next_start);
             if end <= from {
                 continue; // the frames before one from 1970 can be right
             }
             next_start = end.saturating_sub(frame.interval_ms);
-            let Some(Values { counts, levels }) = frame.values(key) else { continue };
-            // The shares of a count are rounded so that their sum is exact.
+            let Some(ChartValues { counts, levels }) = frame.values(key) else { continue };
+            // When a count is split across slots, round the parts so that they add up exactly.
             let after = |count: u64, time: u64| {
                 (u128::from(count) * u128::from(end - time) / u128::from(frame.interval_ms)) as u64
             };
@@ -133,7 +133,7 @@ impl Charts {
             while begin < end.min(until) {
                 let slot_end = until.min((begin / step + 1) * step);
                 let part_end = slot_end.min(end);
-                let empty = Slot { interval_ms: 0, values: Values { counts: [0; 3], levels } };
+                let empty = Slot { interval_ms: 0, values: ChartValues { counts: [0; 3], levels } };
                 let slot = slots.entry(slot_end).or_insert(empty);
                 slot.interval_ms += part_end - begin;
                 for (sum, count) in slot.values.counts.iter_mut().zip(counts) {
@@ -151,27 +151,27 @@ impl Charts {
     }
 }
 
-/// Appends a frame, or adds it to the last one if both end within the same two minutes.
+/// Appends a frame, or merges it into the last one if both end in the same two-minute period.
 fn push_coarse(frames: &mut VecDeque<Frame>, later: Frame) {
     let period = |frame: &Frame| frame.end_unix_ms / COARSE_MS;
     let Some(earlier) = frames.back_mut().filter(|last| period(last) == period(&later)) else {
         return frames.push_back(later);
     };
-    let mut rows: BTreeMap<ChartKey, Values> = later.rows().collect();
+    let mut rows: BTreeMap<ChartKey, ChartValues> = later.rows().collect();
     for (key, before) in earlier.rows() {
         for (sum, count) in rows.entry(key).or_default().counts.iter_mut().zip(before.counts) {
             *sum = sum.saturating_add(count);
         }
     }
-    let mut joined = frame_of(later.end_unix_ms, earlier.interval_ms.saturating_add(later.interval_ms), rows);
+    let mut joined = build_frame(later.end_unix_ms, earlier.interval_ms.saturating_add(later.interval_ms), rows);
     joined.cut_subjects |= earlier.cut_subjects | later.cut_subjects;
     *earlier = joined;
 }
 
-/// Makes a frame with the busiest rows of each subject. Rows of zeros take no room.
-fn frame_of(end_unix_ms: u64, interval_ms: u64, rows: BTreeMap<ChartKey, Values>) -> Frame {
-    let mut rows: Vec<_> = rows.into_iter().filter(|(_, values)| *values != Values::default()).collect();
-    let weight = |values: &Values| values.counts.into_iter().fold(values.levels[0], u64::saturating_add);
+/// Builds a frame from the busiest rows of each subject. All-zero rows are not stored.
+fn build_frame(end_unix_ms: u64, interval_ms: u64, rows: BTreeMap<ChartKey, ChartValues>) -> Frame {
+    let mut rows: Vec<_> = rows.into_iter().filter(|(_, values)| *values != ChartValues::default()).collect();
+    let weight = |values: &ChartValues| values.counts.into_iter().fold(values.levels[0], u64::saturating_add);
     rows.sort_by_cached_key(|(key, values)| (key.subject_bit(), Reverse(weight(values))));
     let mut kept = Vec::new();
     let mut cut_subjects = 0;
@@ -189,7 +189,7 @@ mod tests {
 
     const NOON_MS: u64 = 1_800_000_000_000;
 
-    /// Adds frames in each of which a rule is called ten times. Returns the time at the end.
+    /// Adds frames in each of which a rule is called ten times. Returns the end time.
     fn run(charts: &mut Charts, from_unix_ms: u64, frames: u64) -> u64 {
         for at in 1..=frames {
             let uptime_ms = charts.uptime_ms + FINE_MS;
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn after_two_days_the_frames_have_an_hour_and_a_day() {
+    fn retains_one_hour_fine_and_one_day_coarse() {
         let mut charts = Charts::default();
         let end = run(&mut charts, NOON_MS, 2 * 8_640);
         assert_eq!([60, 3_600, u64::MAX].map(|seconds| calls(&charts, end, seconds)), [60, 3_600, 86_400]);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_in_1970_or_in_the_future_leaves_the_other_frames_alone() {
+    fn wrong_clock_does_not_affect_other_frames() {
         for (wrong_unix_ms, expected) in [(0, 1_200), (2 * NOON_MS, 1_260)] {
             let mut charts = Charts::default();
             let before = run(&mut charts, NOON_MS, 60);

@@ -1,24 +1,24 @@
-//! Present and past alarms, and the rates of the last seconds.
+//! Active and past alarms, and recent rates.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use primer_broker::{Snapshot, diagnostics::model::Finding};
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of ended alarms.
+/// Maximum number of cleared alarms to keep.
 const ENDED_MAX: usize = 100;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Raised {
+pub(crate) struct RaisedAlarm {
     pub(crate) finding: Finding,
     pub(crate) since_unix_ms: u64,
     pub(crate) until_unix_ms: Option<u64>,
-    /// True if the alarm has begun or ended since the last save.
+    /// True if the alarm was raised or cleared since the last save.
     #[serde(skip)]
     is_news: bool,
 }
 
-/// Calls of a rule per second.
+/// A rule's calls per second.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct CallRate {
     calls: u64,
@@ -30,20 +30,21 @@ pub(crate) struct CallRate {
 
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    /// Uptime and messages received, sent and dropped, 10 to 20 seconds ago and 10 seconds later.
+    /// Uptime and counts of received, sent and dropped messages, sampled 10 to 20 seconds ago and again 10 seconds
+    /// later.
     older: [u64; 4],
     newer: [u64; 4],
     pub(crate) rules: BTreeMap<String, CallRate>,
-    pub(crate) alarms: Vec<Raised>,
-    pub(crate) ended: VecDeque<Raised>,
+    pub(crate) alarms: Vec<RaisedAlarm>,
+    pub(crate) ended: VecDeque<RaisedAlarm>,
 }
 
 fn totals(now: &Snapshot) -> [u64; 4] {
     [now.uptime.as_millis() as u64, now.publishes_received, now.publishes_sent, now.dropped()]
 }
 
-impl Raised {
-    /// Returns true if both alarms are about the same thing, and have lasted at the same time.
+impl RaisedAlarm {
+    /// Returns true if both alarms have the same subject and overlap in time.
     pub(crate) fn overlaps(&self, other: &Self) -> bool {
         let is_same = self.finding.subject() == other.finding.subject() && self.finding.client == other.finding.client;
         let end = |one: &Self| one.until_unix_ms.unwrap_or(u64::MAX);
@@ -74,40 +75,40 @@ impl History {
     pub(super) fn set_alarms(&mut self, unix_ms: u64, findings: Vec<Finding>) {
         let mut over = std::mem::take(&mut self.alarms);
         for finding in findings {
-            let known = over.iter().position(|one| one.finding.subject() == finding.subject());
+            let known = over.iter().position(|alarm| alarm.finding.subject() == finding.subject());
             let (since_unix_ms, is_news) =
                 known.map(|at| over.remove(at)).map_or((unix_ms, true), |known| (known.since_unix_ms, known.is_news));
-            self.alarms.push(Raised { finding, since_unix_ms, until_unix_ms: None, is_news });
+            self.alarms.push(RaisedAlarm { finding, since_unix_ms, until_unix_ms: None, is_news });
         }
-        for one in over {
-            self.ended.push_front(Raised { until_unix_ms: Some(unix_ms), is_news: true, ..one });
+        for alarm in over {
+            self.ended.push_front(RaisedAlarm { until_unix_ms: Some(unix_ms), is_news: true, ..alarm });
         }
         self.ended.truncate(ENDED_MAX);
     }
 
-    /// Adds saved alarms, oldest first. A later save of an alarm replaces the earlier one.
-    pub(super) fn restore(&mut self, alarms: Vec<Raised>) {
-        for one in alarms {
-            let is_same = |known: &Raised| {
-                known.since_unix_ms == one.since_unix_ms && known.finding.subject() == one.finding.subject()
+    /// Restores saved alarms, oldest first. A later copy of an alarm replaces an earlier one.
+    pub(super) fn restore(&mut self, alarms: Vec<RaisedAlarm>) {
+        for alarm in alarms {
+            let is_same = |known: &RaisedAlarm| {
+                known.since_unix_ms == alarm.since_unix_ms && known.finding.subject() == alarm.finding.subject()
             };
             self.ended.retain(|known| !is_same(known));
-            self.ended.push_front(one);
+            self.ended.push_front(alarm);
             self.ended.truncate(ENDED_MAX);
         }
     }
 
-    /// Returns the alarms that have ended since the last save, and the present ones.
-    pub(super) fn take_unsaved(&mut self, unix_ms: u64) -> Vec<Raised> {
-        self.take(unix_ms, |one| one.is_news || one.until_unix_ms.is_none())
+    /// Returns the active alarms, and those cleared since the last save.
+    pub(super) fn take_unsaved(&mut self, unix_ms: u64) -> Vec<RaisedAlarm> {
+        self.take(unix_ms, |alarm| alarm.is_news || alarm.until_unix_ms.is_none())
     }
 
-    pub(super) fn take_all(&mut self, unix_ms: u64) -> Vec<Raised> {
+    pub(super) fn take_all(&mut self, unix_ms: u64) -> Vec<RaisedAlarm> {
         self.take(unix_ms, |_| true)
     }
 
     pub(super) fn has_news(&self) -> bool {
-        self.alarms.iter().chain(&self.ended).any(|one| one.is_news)
+        self.alarms.iter().chain(&self.ended).any(|alarm| alarm.is_news)
     }
 
     /// Returns the messages received, sent and dropped per second, over the last 10 to 20 seconds.
@@ -117,12 +118,12 @@ impl History {
         [received, sent, dropped].map(|count| (count as f64 * 1e3 / interval_ms.max(1_000) as f64).round() as u64)
     }
 
-    /// Returns alarms for a save, oldest first. The next process takes the present ones as ended at the last save.
-    fn take(&mut self, unix_ms: u64, is_wanted: impl Fn(&Raised) -> bool) -> Vec<Raised> {
+    /// Returns alarms to save, oldest first. After a restart, active alarms are treated as cleared at the last save.
+    fn take(&mut self, unix_ms: u64, is_wanted: impl Fn(&RaisedAlarm) -> bool) -> Vec<RaisedAlarm> {
         let mut taken = Vec::new();
-        for one in self.ended.iter_mut().rev().chain(&mut self.alarms).filter(|one| is_wanted(one)) {
+        for one in self.ended.iter_mut().rev().chain(&mut self.alarms).filter(|alarm| is_wanted(alarm)) {
             one.is_news = false;
-            taken.push(Raised { until_unix_ms: one.until_unix_ms.or(Some(unix_ms)), ..one.clone() });
+            taken.push(RaisedAlarm { until_unix_ms: one.until_unix_ms.or(Some(unix_ms)), ..one.clone() });
         }
         taken
     }
@@ -133,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_bridge_has_an_alarm_of_its_own() {
+    fn alarms_are_tracked_per_bridge() {
         let down = |name: &str, seconds: u64| Finding {
             severity: primer_broker::diagnostics::model::Severity::Warning,
             name: "bridge_down".to_owned(),

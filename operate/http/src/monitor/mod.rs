@@ -1,4 +1,4 @@
-//! Census of sessions, queues and rules every 10 seconds, so that a scrape locks none of them.
+//! Takes a census of sessions, queues and rules every 10 seconds, so that a scrape does not need to lock them.
 
 pub(crate) mod archive;
 pub(crate) mod charts;
@@ -26,24 +26,24 @@ use crate::app::this_node;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Pause after a census as a multiple of its duration, so that greedy readers get half a percent of a core.
+/// Delay after a census as a multiple of its duration, which limits aggressive readers to half a percent of a core.
 const PAUSE_FACTOR: u32 = 200;
 
-/// Time that a reader waits for a new census.
+/// How long a reader waits for a new census.
 const TIMEOUT: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]
 pub(crate) struct Census {
-    /// Figures without the lists of sessions and queues.
+    /// Totals only, without the session and queue lists.
     pub(crate) sums: Snapshot,
     pub(crate) queues: Series<15>,
     pub(crate) rules: Series<9>,
     pub(crate) logs: Series<8>,
     pub(crate) bridges: BridgeList,
-    /// `None` without a registry.
+    /// `None` if the device registry is disabled.
     pub(crate) devices: Option<DeviceCounts>,
     pub(crate) process: Process,
-    /// Earliest time of the next census; `None` before the first census.
+    /// Earliest time for the next census; `None` before the first one.
     next: Option<Instant>,
 }
 
@@ -56,20 +56,21 @@ pub(crate) struct Monitor {
 }
 
 impl Monitor {
-    /// Returns the present counters and the last census. A small broker makes a new census in time.
+    /// Returns the current counters and the latest census. On a small broker, a fresh census completes within the
+    /// timeout.
     pub(crate) async fn read(&self, console: &Console) -> (Snapshot, Arc<Census>) {
         let mut census = self.census.subscribe();
         let next = census.borrow().next;
         if next.is_none_or(|next| next <= Instant::now()) {
             self.wanted.notify_one();
-            // Without a new census, the last one is used.
+            // On timeout, fall back to the previous census.
             let _ = timeout(next.map_or(INTERVAL, |_| TIMEOUT), census.changed()).await;
         }
         let census = Arc::clone(&census.borrow());
         (console.recount(&census.sums), census)
     }
 
-    /// Makes one census, with a frame of the charts. For a stop, when [`run`](Self::run) has ended.
+    /// Takes one census and records a chart frame. Used at shutdown, after [`run`](Self::run) has stopped.
     pub(crate) async fn run_once(&self, console: &Console) {
         let mut census = self.census.subscribe();
         tokio::select! {
@@ -80,7 +81,7 @@ impl Monitor {
     }
 
     pub(crate) async fn run(&self, console: &Console) {
-        // The growth of queues is measured from the older snapshot, and so over 10 to 20 seconds.
+        // Queue growth is measured against the older snapshot, so it spans 10 to 20 seconds.
         let mut older = Snapshot::default();
         let mut newer = Snapshot::default();
         let mut due = Instant::now();
@@ -124,7 +125,7 @@ impl Monitor {
                 now.queues.shrink_to_fit();
                 older = std::mem::replace(&mut newer, now);
             }
-            // Quiet times leave credit for a few quick scrapes in a row.
+            // Idle time builds up credit for a short burst of scrapes.
             next = (next.max(begun.checked_sub(INTERVAL).unwrap_or(begun)) + begun.elapsed() * PAUSE_FACTOR).min(due);
             self.census.send_replace(Arc::new(Census {
                 sums,
@@ -137,7 +138,7 @@ impl Monitor {
                 next: Some(next),
             }));
             sleep_until(next).await;
-            // A request and the deadline both lead to the next round.
+            // Start the next round on a request or at the deadline, whichever comes first.
             let _ = timeout_at(due, self.wanted.notified()).await;
         }
     }

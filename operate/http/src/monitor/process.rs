@@ -1,8 +1,8 @@
-//! Figures of the process and the machine, from `/proc` and `/sys`.
+//! Process and machine statistics from `/proc` and `/sys`.
 
 use std::fs;
 
-/// Figures of the process; missing on other systems than Linux.
+/// Process statistics; only available on Linux.
 #[derive(Debug, Default)]
 pub(crate) struct Process {
     pub(crate) cpu_seconds: Option<f64>,
@@ -10,11 +10,11 @@ pub(crate) struct Process {
     pub(crate) virtual_bytes: Option<f64>,
     pub(crate) open_files: Option<f64>,
     pub(crate) files_max: Option<f64>,
-    /// Load of the machine over 1, 5 and 15 minutes.
+    /// System load averages over 1, 5 and 15 minutes.
     pub(crate) load: [Option<f64>; 3],
 }
 
-/// Unit of the times in `/proc`, fixed by the kernel's interface.
+/// Unit for times in `/proc`, fixed by the kernel ABI.
 const TICKS_A_SECOND: f64 = 100.0;
 
 impl Process {
@@ -23,7 +23,7 @@ impl Process {
             .map(|name| fs::read_to_string(format!("/proc/{name}")).unwrap_or_default());
         let word = |text: &str, at: usize| text.split_whitespace().nth(at)?.parse::<f64>().ok();
         let after = |text: &str, mark: &str, at| word(text.rsplit_once(mark)?.1, at);
-        // Since Linux 6.2, the size of the directory is the number of entries.
+        // Since Linux 6.2, this directory's size is its number of entries.
         let open_files = fs::metadata("/proc/self/fd")
             .ok()
             .map(|all| all.len())
@@ -42,7 +42,7 @@ impl Process {
     }
 }
 
-/// Returns the used life of the most worn eMMC, in percent, rounded up to tens (JEDEC 84-B50).
+/// Returns the percentage of lifetime used on the most worn eMMC, rounded up to a multiple of 10 (JEDEC 84-B50).
 pub(crate) fn flash_wear() -> Option<u32> {
     let devices = fs::read_dir("/sys/block").ok()?.flatten();
     devices.filter_map(|device| wear(&fs::read_to_string(device.path().join("device/life_time")).ok()?)).max()
@@ -60,7 +60,7 @@ fn wear(life_time: &str) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_more_worn_kind_of_cells_counts() {
+    fn wear_reports_most_worn_cell_type() {
         assert_eq!(["0x01 0x0a\n", "0x00 0x00\n"].map(super::wear), [Some(100), None]);
     }
 }

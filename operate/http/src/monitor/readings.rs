@@ -1,11 +1,11 @@
-//! Figures that the charts show of the node, and of each queue, log, bridge and rule.
+//! The values that are charted for the node and for each queue, log, bridge and rule.
 
 use primer::{info::QueueInfo, internal::frontend::unix_ms_of, log::LogInfo};
 use primer_bridge::status::BridgeStatus;
 use primer_broker::{Snapshot, admin::console::Console};
 use serde::{Deserialize, Serialize};
 
-/// Kind of thing that has a chart. The numbers are on the disk.
+/// What a chart is about. The discriminants are stored on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Subject {
@@ -16,29 +16,29 @@ pub(crate) enum Subject {
     Rule = 4,
 }
 
-/// Identifier of a chart: the number of its [`Subject`], and below it the CRC-32 of the name.
+/// A chart ID: the [`Subject`] discriminant in the upper bits, and the CRC-32 of the name in the lower bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ChartKey(pub(super) u64);
 
-/// Figures of one chart for an interval. [`Subject::names`] has their meanings.
+/// One chart's values for an interval. [`Subject::names`] lists their meanings.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Values {
+pub(crate) struct ChartValues {
     /// Events during the interval.
     pub(crate) counts: [u64; 3],
-    /// State at the end.
+    /// Gauge values at the end of the interval.
     pub(crate) levels: [u64; 3],
 }
 
-/// Figures of one thing at one moment.
+/// A point-in-time sample for one chart.
 #[derive(Debug)]
 pub(super) struct Reading {
     pub(super) key: ChartKey,
-    /// Counters that only grow within an epoch.
+    /// Counters that never decrease within an epoch.
     pub(super) totals: [u64; 3],
-    /// 0 for counters that begin at zero in this process.
+    /// 0 for counters that start at zero in this process.
     pub(super) epoch: u64,
     pub(super) levels: [u64; 3],
-    /// False if another node reports the thing. The counters are followed all the same, because that can change.
+    /// False if another node reports this chart. The counters are still tracked, because that can change.
     pub(super) is_reported: bool,
 }
 
@@ -49,7 +49,7 @@ impl Subject {
         ChartKey((self as u64) << 32 | u64::from(crc.sum()))
     }
 
-    /// Returns the names of the counts, and of the levels.
+    /// Returns the names of the counts and of the levels.
     pub(crate) const fn names(self) -> (&'static [&'static str], &'static [&'static str]) {
         match self {
             Self::Node => (&["received", "sent", "dropped"], &["connections", "live_connections", "subscriptions"]),
@@ -60,8 +60,8 @@ impl Subject {
         }
     }
 
-    /// Joins the values of two nodes for the same interval.
-    pub(crate) fn join(self, one: Values, other: Values) -> Values {
+    /// Combines two nodes' values for the same interval.
+    pub(crate) fn join(self, one: ChartValues, other: ChartValues) -> ChartValues {
         // Each replica of a log reports the whole log.
         let add = if self == Self::Log { u64::max } else { u64::saturating_add };
         let counts = std::array::from_fn(|at| add(one.counts[at], other.counts[at]));
@@ -69,12 +69,12 @@ impl Subject {
         if matches!(self, Self::Queue | Self::Bridge) {
             levels[2] = one.levels[2].max(other.levels[2]); // an age
         }
-        Values { counts, levels }
+        ChartValues { counts, levels }
     }
 }
 
 impl ChartKey {
-    /// Returns a bit that stands for the subject.
+    /// Returns the bit that represents the subject.
     pub(super) const fn subject_bit(self) -> u64 {
         1 << ((self.0 >> 32) % 64)
     }
@@ -102,11 +102,11 @@ impl Reading {
         Self { is_reported, ..Self::new(Subject::Queue, &queue.name, [counts.pushed, counts.acked, dropped], levels) }
     }
 
-    /// Returns `None` unless the node is a current replica.
+    /// Returns `None` unless this node is an up-to-date replica.
     pub(super) fn of_log(log: &LogInfo) -> Option<Self> {
         let lag = log.groups.iter().map(|group| group.lag).max().unwrap_or(0);
         let reading = Self::new(Subject::Log, &log.name, [log.next_offset, 0, 0], [log.messages, lag, 0]);
-        // Offsets go on over a restart, and leap only with the upper half of the epoch, at `force-close`.
+        // Offsets continue across restarts. They only jump when the upper half of the epoch changes, on `force-close`.
         log.is_current.then(|| Self { epoch: (log.epoch >> 32) + 1, ..reading })
     }
 
@@ -121,7 +121,7 @@ impl Reading {
         Self::new(Subject::Bridge, &bridge.name, [counters.acknowledged, counters.received, refused], levels)
     }
 
-    /// `totals` are the calls, the outputs and the failed calls.
+    /// `totals` holds the number of calls, outputs and failed calls.
     pub(super) fn of_rule(id: &str, totals: [u64; 3]) -> Self {
         Self::new(Subject::Rule, id, totals, [0; 3])
     }

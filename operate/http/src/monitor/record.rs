@@ -1,4 +1,4 @@
-//! Records of the file `HISTORY`. Numbers are LEB128, and *bytes* have their length in front.
+//! Record format of the `HISTORY` file. Numbers are LEB128, and *bytes* are length-prefixed.
 //!
 //! ```text
 //! file    "PrimerHi", u8 version (2), records
@@ -17,24 +17,24 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    history::Raised,
-    readings::{ChartKey, Values},
+    history::RaisedAlarm,
+    readings::{ChartKey, ChartValues},
 };
 use crate::limits::HISTORY_READ_BYTES_MAX;
 
-/// Beginning of the file.
+/// File header: magic and version.
 pub(super) const HEAD: &[u8] = b"PrimerHi\x02";
 
-/// Content of one save.
+/// The data written by one save.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) incidents: Vec<Incident>,
-    pub(super) alarms: Vec<Raised>,
+    pub(super) alarms: Vec<RaisedAlarm>,
     #[serde(skip)]
     pub(super) frames: Vec<Frame>,
 }
 
-/// Values of all charts for one interval. The rows stay encoded in memory, where each takes about 12 bytes.
+/// The values of all charts for one interval. Rows are kept encoded in memory, at about 12 bytes each.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Frame {
     #[prost(uint64, tag = "1")]
@@ -42,7 +42,7 @@ pub(super) struct Frame {
     /// At least 1.
     #[prost(uint64, tag = "2")]
     pub(super) interval_ms: u64,
-    /// Bits of the subjects that had too many rows.
+    /// Bitmask of the subjects whose rows were truncated.
     #[prost(uint64, tag = "3")]
     pub(super) cut_subjects: u64,
     #[prost(bytes = "vec", tag = "4")]
@@ -63,7 +63,7 @@ impl Record {
         Ok(record.0)
     }
 
-    /// Reads the next record. Returns `None` if the record is torn or damaged.
+    /// Reads the next record. Returns `None` if it is torn or corrupt.
     pub(super) fn decode(file: &mut Reader<'_>) -> Option<Self> {
         let mut body = Vec::new();
         ZlibDecoder::new(file.bytes()?).take(HISTORY_READ_BYTES_MAX).read_to_end(&mut body).ok()?;
@@ -78,7 +78,7 @@ impl Record {
 }
 
 impl Frame {
-    pub(super) fn new(end_unix_ms: u64, interval_ms: u64, cut_subjects: u64, rows: &[(ChartKey, Values)]) -> Self {
+    pub(super) fn new(end_unix_ms: u64, interval_ms: u64, cut_subjects: u64, rows: &[(ChartKey, ChartValues)]) -> Self {
         let mut bytes = Writer::default();
         for (key, values) in rows {
             for number in [key.0].into_iter().chain(values.counts).chain(values.levels) {
@@ -89,20 +89,20 @@ impl Frame {
         Self { end_unix_ms, interval_ms: interval_ms.max(1), cut_subjects, rows: bytes.0 }
     }
 
-    pub(super) fn rows(&self) -> impl Iterator<Item = (ChartKey, Values)> {
+    pub(super) fn rows(&self) -> impl Iterator<Item = (ChartKey, ChartValues)> {
         let mut bytes = Reader(&self.rows);
         std::iter::from_fn(move || {
             let key = ChartKey(bytes.number()?);
             let counts = [bytes.number()?, bytes.number()?, bytes.number()?];
             let levels = [bytes.number()?, bytes.number()?, bytes.number()?];
-            Some((key, Values { counts, levels }))
+            Some((key, ChartValues { counts, levels }))
         })
     }
 
-    /// Returns the values of a chart; `None` if its row may have been left out.
-    pub(super) fn values(&self, key: ChartKey) -> Option<Values> {
+    /// Returns a chart's values, or `None` if its row may have been omitted.
+    pub(super) fn values(&self, key: ChartKey) -> Option<ChartValues> {
         let row = self.rows().find(|(known, _)| *known == key).map(|(_, values)| values);
-        row.or((self.cut_subjects & key.subject_bit() == 0).then(Values::default))
+        row.or((self.cut_subjects & key.subject_bit() == 0).then(ChartValues::default))
     }
 }
 
@@ -111,8 +111,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_goes_there_and_back_and_no_cut_of_it_is_taken() {
-        let row = (ChartKey(1 << 32), Values { counts: [1, 2, u64::MAX], levels: [4, 5, 6] });
+    fn record_round_trips_and_rejects_truncation() {
+        let row = (ChartKey(1 << 32), ChartValues { counts: [1, 2, u64::MAX], levels: [4, 5, 6] });
         let frames = vec![Frame::new(7, 8, 2, &[row])];
         let bytes = Record { frames: frames.clone(), ..Record::default() }.encode().expect("a record");
         assert_eq!(Record::decode(&mut Reader(&bytes)).expect("a record").frames, frames);

@@ -1,4 +1,4 @@
-//! Figures of queues and rules under a bounded number of labels.
+//! Queue and rule metrics with bounded label cardinality.
 
 use std::collections::BTreeMap;
 
@@ -11,17 +11,17 @@ use primer_mapping::RuleStats;
 
 use crate::limits::LABELS_MAX;
 
-/// Label of the sum of all further queues or rules.
+/// Label for the aggregate of all remaining queues or rules.
 const OTHERS: &str = "...";
 
-/// Figure, with the way in which several figures become one.
+/// A value, tagged with how it is aggregated.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Measurement {
     Sum(u64),
     Max(u64),
 }
 
-/// Rows by label. A name keeps its label for life, so that no counter moves between two series.
+/// Rows by label. A name keeps its label for as long as it exists, so that counters never move between series.
 #[derive(Debug, Default)]
 pub(crate) struct Series<const N: usize>(pub(crate) BTreeMap<String, [u64; N]>);
 
@@ -51,7 +51,7 @@ impl<const N: usize> Series<N> {
     }
 }
 
-/// Returns the figures of a queue in the order of `metrics::primer::QUEUES`.
+/// Returns a queue's metrics in the order of `metrics::primer::QUEUES`.
 pub(super) fn queue_row(unix_ms: u64, queue: &QueueInfo) -> [Measurement; 15] {
     let Counts { pushed, delivered, redelivered, acked, dead, refused, expired, trimmed, evicted, lost, .. } =
         queue.counts;
@@ -81,13 +81,13 @@ pub(super) fn queue_row(unix_ms: u64, queue: &QueueInfo) -> [Measurement; 15] {
     row
 }
 
-/// Returns the figures of a rule in the order of `metrics::primer::RULES`.
+/// Returns a rule's metrics in the order of `metrics::primer::RULES`.
 pub(super) fn rule_row(stats: &RuleStats) -> [Measurement; 9] {
     let RuleStats { ok, dropped, retried, dead, refused, passed, outputs, micros, operations, .. } = *stats;
     [ok, dropped, retried, dead, refused, passed, outputs, micros, operations].map(Measurement::Sum)
 }
 
-/// Returns the figures of a log in the order of `metrics::primer::LOGS`.
+/// Returns a log's metrics in the order of `metrics::primer::LOGS`.
 pub(super) fn log_row(log: &LogInfo) -> [Measurement; 8] {
     let of_replica = |figure| if log.is_current { figure } else { 0 };
     [
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_queue_with_the_name_of_the_sum_takes_one_label() {
+    fn queue_named_like_overflow_label_uses_one_label() {
         let row = |name| (name, [Measurement::Sum(1)]);
         assert!(
             Series::default()
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_keeps_its_label_while_others_come_and_go() {
+    fn labels_are_stable_as_names_change() {
         let names: Vec<String> = (0..300).map(|number| format!("{number:03}")).collect();
         let rows = |from: usize| names[from..].iter().map(|name| (&**name, [Measurement::Sum(1), Measurement::Max(7)]));
         let series = Series::default().next(rows(150)).next(rows(0));

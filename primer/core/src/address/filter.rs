@@ -9,13 +9,13 @@
 //! $browse/NAME/from/POSITION the same from a position on
 //! $browse/NAME/from/TIME     the same, of what was published since (RFC 3339 in UTC: 2026-11-28T18:30:00Z)
 //! ```
-//! Three parts can be added, as in `$share/GROUP/$ack/+/$queue/NAME/#`:
+//! A filter can have three optional parts, as in `$share/GROUP/$ack/+/$queue/NAME/#`:
 //!
-//! - `$share/GROUP/` consumes in a group.
-//! - `$ack/+/` asks for explicit acknowledgements. A token takes the place of the `+` in each delivery.
-//! - `/#` asks for the original topic as the suffix of each delivery. A log takes any filter there.
+//! - `$share/GROUP/` consumes as part of a group.
+//! - `$ack/+/` requests explicit acknowledgments. In each delivery, the `+` is replaced by a token.
+//! - `/#` appends the original topic to the topic of each delivery. For a log, any filter is accepted here.
 //!
-//! The topic of a delivery always matches the filter [MQTT-3.3.2-3], except in [`Dialect::Emqx`].
+//! A delivery's topic always matches the filter [MQTT-3.3.2-3], except in [`Dialect::Emqx`].
 
 use std::borrow::Cow;
 
@@ -28,47 +28,47 @@ use crate::{
     topic,
 };
 
-/// Group of the shared subscriptions that `$queue/FILTER` stands for.
+/// Share group used when `$queue/FILTER` is treated as a shared subscription.
 pub const EMQX_GROUP: &str = "$queue";
 
-/// Prefix of the filters that ask for explicit acknowledgements.
+/// Prefix for filters that request explicit acknowledgments.
 const EXPLICIT: &str = "$ack/+/";
 
-/// Meaning of the filters that have neither `$ack/+/` nor a suffix.
+/// How to interpret filters that have neither `$ack/+/` nor a suffix.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Dialect {
-    /// `$queue/` always names a queue, and deliveries have the topic of the filter.
+    /// `$queue/` always names a queue, and deliveries use the filter as their topic.
     #[default]
     Standard,
-    /// As in EMQX: deliveries have their original topics. `$queue/FILTER` is a shared subscription if the filter has a
-    /// wildcard, or while no queue of that name has been defined or used. In the second case, the subscription also
-    /// consumes from the queue as soon as the queue exists.
+    /// As in EMQX: deliveries keep their original topics. `$queue/FILTER` is a shared subscription if the filter
+    /// contains a wildcard, or as long as no queue with that name has been defined or used. In the latter case, the
+    /// subscription also starts consuming from the queue once it exists.
     Emqx,
 }
 
-/// Topics under which a subscription receives its messages.
+/// Determines the topics on which a subscription receives its messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeliveryForm<'a> {
-    /// Part of the filter that names the queue or the log.
+    /// The part of the filter that names the queue or log.
     pub address: &'a str,
-    /// Filter of the original topics, which then follow the address.
+    /// Filter on the original topic. If present, the original topic is appended to the address.
     pub suffix: Option<&'a str>,
     /// True if the filter begins with `$ack/+/`.
     pub is_explicit: bool,
-    /// True if deliveries have their original topics and nothing else.
+    /// True if deliveries use their original topics unchanged.
     pub keeps_topic: bool,
 }
 
-/// First message that a browsing client receives.
+/// The first message that a browsing client receives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BrowseStart {
-    /// The first message at or behind this position.
+    /// The first message at or after this position.
     Position(u64),
-    /// The first message that was published at or after this time, in milliseconds since 1970.
+    /// The first message published at or after this time, in milliseconds since the Unix epoch.
     Time(u64),
 }
 
-/// Queue that a filter names.
+/// The queue or log that a filter refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FilterAddress<'a> {
     /// Consumes from a queue.
@@ -77,18 +77,18 @@ pub enum FilterAddress<'a> {
         name: &'a str,
         /// Name of the consumer group.
         group: &'a str,
-        /// True if the filter is a shared subscription while there is no such queue.
+        /// True if the filter acts as a shared subscription as long as the queue does not exist.
         may_be_shared: bool,
-        /// Topics of the deliveries.
+        /// How delivery topics are formed.
         form: DeliveryForm<'a>,
     },
-    /// Shows the messages of a queue once.
+    /// Lists a queue's messages once, without consuming them.
     Browse {
         /// Name of the queue.
         name: &'a str,
-        /// First message that is shown.
+        /// Where to start browsing.
         from: BrowseStart,
-        /// Topics of the messages.
+        /// How delivery topics are formed.
         form: DeliveryForm<'a>,
     },
     /// Reads a log.
@@ -97,19 +97,19 @@ pub enum FilterAddress<'a> {
         name: &'a str,
         /// Name of the consumer group, if any.
         group: Option<&'a str>,
-        /// First record, if the filter names one.
+        /// Where to start reading, if the filter specifies it.
         from: Option<Start>,
-        /// Topics of the deliveries. Only records that match the suffix are delivered.
+        /// How delivery topics are formed. Only records that match the suffix are delivered.
         form: DeliveryForm<'a>,
     },
-    /// A shared subscription in the form of EMQX 4, without a queue.
+    /// An EMQX 4-style shared subscription, with no queue behind it.
     Shared,
-    /// A filter with one of the prefixes that has none of the forms, with advice for its author.
+    /// A malformed filter with one of the special prefixes. The string explains how to fix it.
     Invalid(&'static str),
 }
 
 impl<'a> FilterAddress<'a> {
-    /// Parses a filter as the client wrote it. Returns `None` for a filter of topics.
+    /// Parses a filter as the client wrote it. Returns `None` for an ordinary topic filter.
     #[must_use]
     pub fn of(whole: &'a str, dialect: Dialect) -> Option<Self> {
         let (group, filter) = match topic::split_shared(whole) {
@@ -141,7 +141,7 @@ impl<'a> FilterAddress<'a> {
         Some(parsed.unwrap_or_else(Self::Invalid))
     }
 
-    /// Returns the form of the deliveries from a queue or a log.
+    /// Returns the delivery form if the filter refers to a queue or log.
     #[must_use]
     pub const fn form(self) -> Option<DeliveryForm<'a>> {
         match self {
@@ -152,7 +152,7 @@ impl<'a> FilterAddress<'a> {
 }
 
 impl DeliveryForm<'_> {
-    /// Returns the topic of a delivery. `token` is that of its lease, if the form is explicit.
+    /// Returns the topic for a delivery. `token` is its lease token, used only if the form is explicit.
     #[must_use]
     pub fn topic<'t>(&'t self, token: &str, original: &'t str) -> Cow<'t, str> {
         if self.keeps_topic {
@@ -162,7 +162,7 @@ impl DeliveryForm<'_> {
         if self.is_explicit {
             topic = format!("{ACK}{token}/{topic}").into();
         }
-        // `ADDRESS/#` also matches the address alone, which is enough for a message that has no topic of its own.
+        // `ADDRESS/#` also matches the bare address, which is enough for a message with no topic of its own.
         let is_needless = self.suffix == Some("#") && original == self.address;
         let fits = topic.len() + 1 + original.len() <= usize::from(u16::MAX);
         if self.suffix.is_some() && !is_needless && fits {
@@ -171,7 +171,7 @@ impl DeliveryForm<'_> {
         topic
     }
 
-    /// Makes a suffix of all behind the first `len` bytes of the address.
+    /// Splits off everything after the first `len` bytes of the address as the suffix.
     fn cut_at(self, len: usize) -> Self {
         match self.address.split_at_checked(len) {
             Some((address, rest)) if !rest.is_empty() => {
@@ -181,8 +181,8 @@ impl DeliveryForm<'_> {
         }
     }
 
-    /// Makes a suffix of a `/#` at the end of the address.
-    fn cut_wildcard(self) -> Self {
+    /// Splits off a trailing `/#` as the suffix.
+    fn split_wildcard_suffix(self) -> Self {
         self.cut_at(self.address.strip_suffix("/#").unwrap_or(self.address).len())
     }
 }
@@ -192,7 +192,7 @@ fn queue<'a>(form: DeliveryForm<'a>, group: Option<&'a str>) -> Result<FilterAdd
     if shorthand.is_some_and(|filter| name::check(filter).is_err() && topic::check_filter(filter).is_ok()) {
         return Ok(FilterAddress::Shared);
     }
-    let form = form.cut_wildcard();
+    let form = form.split_wildcard_suffix();
     let name = form.address.strip_prefix(QUEUE).unwrap_or(form.address);
     name::check(name).map_err(|_| {
         "queue subscriptions must have the form $queue/NAME or $queue/NAME/#, with no wildcards in NAME (hint: for a \
@@ -210,7 +210,7 @@ fn queue<'a>(form: DeliveryForm<'a>, group: Option<&'a str>) -> Result<FilterAdd
 fn log<'a>(form: DeliveryForm<'a>, group: Option<&'a str>) -> Result<FilterAddress<'a>, &'static str> {
     const FROM: &str = "/from/";
     let whole = form.address;
-    // The name ends before `/from/`, or else before the first wildcard.
+    // The name ends at `/from/` or the first wildcard, whichever comes first.
     let name_end = [FROM, "/+", "/#"].iter().filter_map(|end| whole.find(end)).min().unwrap_or(whole.len());
     let (named, rest) = whole.split_at(name_end);
     let start = rest.strip_prefix(FROM).map(|rest| rest.split_once('/').map_or(rest, |(start, _)| start));
@@ -230,7 +230,7 @@ fn log<'a>(form: DeliveryForm<'a>, group: Option<&'a str>) -> Result<FilterAddre
 }
 
 fn browse(form: DeliveryForm<'_>) -> Result<FilterAddress<'_>, &'static str> {
-    let form = form.cut_wildcard();
+    let form = form.split_wildcard_suffix();
     let rest = form.address.strip_prefix(BROWSE).unwrap_or_default();
     let (name, from) = rest.rsplit_once("/from/").unwrap_or((rest, "0"));
     let start = from.parse().map(BrowseStart::Position).ok().or_else(|| unix_ms(from).map(BrowseStart::Time));
@@ -240,8 +240,8 @@ fn browse(form: DeliveryForm<'_>) -> Result<FilterAddress<'_>, &'static str> {
     }
 }
 
-/// Returns the topic name to which access rules for publishing apply: `$queue/$dead/NAME` is `$dead/NAME`, and
-/// `$stream/NAME` is `$log/NAME`.
+/// Returns the topic name that publish ACL rules are checked against: `$queue/$dead/NAME` becomes `$dead/NAME`, and
+/// `$stream/NAME` becomes `$log/NAME`.
 #[must_use]
 pub fn rule_topic(topic: &str) -> Cow<'_, str> {
     if let Some(name) = topic.strip_prefix(STREAM) {
@@ -250,7 +250,7 @@ pub fn rule_topic(topic: &str) -> Cow<'_, str> {
     topic.strip_prefix(QUEUE).filter(|rest| rest.starts_with(DEAD)).unwrap_or(topic).into()
 }
 
-/// Returns the topic name to which access rules for consuming from a queue apply.
+/// Returns the topic name that ACL rules are checked against when consuming from a queue.
 #[must_use]
 pub fn queue_rule_topic(queue: &str) -> String {
     if queue.starts_with(DEAD) { queue.to_owned() } else { format!("{QUEUE}{queue}") }
@@ -260,7 +260,7 @@ pub fn queue_rule_topic(queue: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Returns the meaning of a filter in words.
+    /// Describes how a filter is parsed.
     fn meaning(filter: &str, dialect: Dialect) -> String {
         match FilterAddress::of(filter, dialect) {
             None => "topics".to_owned(),
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_name_queues_groups_logs_and_looks() {
+    fn parses_queue_log_and_browse_filters() {
         for (filter, wanted) in [
             ("a/b", "topics"),
             ("$SYS/#", "topics"),
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn emqx_has_a_shorthand_for_shared_subscriptions() {
+    fn emqx_dialect_parses_shared_subscription_shorthand() {
         for (filter, wanted) in [
             ("$queue/jobs", "queue jobs or shared"),
             ("$queue/a/+", "shared"),
@@ -331,9 +331,9 @@ mod tests {
         }
     }
 
-    /// Regression: deliveries had their original topics, and Node-RED threw them away. [MQTT-3.3.2-3]
+    /// Regression: deliveries kept their original topics, so Node-RED discarded them. [MQTT-3.3.2-3]
     #[test]
-    fn the_topic_of_a_delivery_matches_its_filter() {
+    fn delivery_topic_matches_filter() {
         let longest = "a".repeat(usize::from(u16::MAX));
         for (filter, original, wanted) in [
             ("$queue/alarms", "plant/7", "$queue/alarms"),
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_has_one_name_to_ask_for() {
+    fn acl_topic_is_canonical_for_each_queue() {
         assert_eq!(rule_topic("$queue/$dead/jobs"), "$dead/jobs");
         for topic in ["$queue/jobs", "$dead/jobs", "a/$queue/$dead/x", "$queue/a/$dead/x"] {
             assert_eq!(rule_topic(topic), topic);
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_those_of_rfc_3339() {
+    fn parses_rfc_3339_times() {
         for (text, wanted) in [
             ("1970-01-01T00:00:00Z", Some(0)),
             ("2000-02-29T12:00:00.5Z", Some(951_825_600_500)),

@@ -1,4 +1,4 @@
-//! Points at which a reader of a log begins, and their spelling.
+//! Start positions for log readers, and their text syntax.
 
 use std::{str::FromStr, time::Duration};
 
@@ -21,7 +21,7 @@ pub enum Start {
     Ago(Duration),
 }
 
-/// Error for a text that is no [`Start`].
+/// Error returned when a string is not a valid [`Start`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{}", Self::MESSAGE)]
 pub struct StartError;
@@ -35,7 +35,8 @@ impl FromStr for Start {
     type Err = StartError;
 
     fn from_str(text: &str) -> Result<Self, StartError> {
-        let date = || unix_ms(text).or_else(|| unix_ms(&format!("{text}T00:00:00Z"))).or_else(|| zoned(text));
+        let date =
+            || unix_ms(text).or_else(|| unix_ms(&format!("{text}T00:00:00Z"))).or_else(|| parse_zoned_time(text));
         let age = || duration_ms(text).map(Duration::from_millis);
         match text {
             "earliest" | "oldest" => Ok(Self::Earliest),
@@ -49,15 +50,15 @@ impl FromStr for Start {
     }
 }
 
-/// Parses a time that ends with its difference from UTC, such as `+01:00`.
-fn zoned(text: &str) -> Option<u64> {
+/// Parses a timestamp that ends with a UTC offset, such as `+01:00`.
+fn parse_zoned_time(text: &str) -> Option<u64> {
     let (local, zone) = text.split_at(text.rfind(['+', '-'])?);
     let local = unix_ms(&format!("{local}Z"))?;
     let apart = unix_ms(&format!("1970-01-01T{}:00Z", zone.get(1..)?))?;
     if zone.starts_with('+') { local.checked_sub(apart) } else { Some(local + apart) }
 }
 
-/// Parses an RFC 3339 time in UTC into milliseconds since 1970.
+/// Parses an RFC 3339 UTC timestamp into milliseconds since the Unix epoch.
 pub(super) fn unix_ms(text: &str) -> Option<u64> {
     let (date, time) = text.strip_suffix('Z')?.split_once('T')?;
     let numbers = |text: &str, by: char| -> Option<[u64; 3]> {
@@ -82,7 +83,7 @@ pub(super) fn unix_ms(text: &str) -> Option<u64> {
     if !is_in_range {
         return None;
     }
-    // Days from 1970 by the civil calendar, with years that begin in March.
+    // Compute days since 1970 in the civil calendar, using years that start in March.
     let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
     let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 1;
     let seconds = days.checked_sub(719_468)? * 86_400 + hour * 3600 + minute * 60 + second;
@@ -95,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn starts_have_six_forms() {
+    fn parses_all_start_forms() {
         for (text, start) in [
             ("earliest", Start::Earliest),
             ("latest", Start::Latest),

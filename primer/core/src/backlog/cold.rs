@@ -1,39 +1,39 @@
-//! The part of a backlog that is not in memory: messages in a store, in [spans](Span).
+//! The paged-out part of a backlog: messages in a store, tracked as [spans](Span).
 //!
-//! Unless messages are [inserted](super::Backlog::insert), stored messages come after the entries in memory and before
-//! newer messages ([`Cold::fresh`]), which stay in memory until they are stored as well. The owner loads the first
-//! stored messages when the consumer can take some, and passes them back to the queue.
+//! Unless messages are [inserted](super::Backlog::insert), stored messages come after the in-memory entries and before
+//! newer messages ([`ColdBacklog::fresh`]), which stay in memory until they are stored too. When the consumer is ready
+//! for more, the owner loads the first stored messages and passes them back to the queue.
 
 use std::collections::VecDeque;
 
 use super::{Entry, Position, Stub, Stubs, span::Span};
 
-/// Message that has left a queue, as content or as a reference. The message has to be removed from the store as well.
+/// A message that was removed from a queue, as either content or a reference. It must also be removed from the store.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Left<T> {
     /// The message was in memory.
     Item(T),
-    /// The message was in the store only.
+    /// The message was only in the store.
     Stub(Stub),
 }
 
-/// Stored messages and the newer ones behind them. Invariants: positions ascend in `stored`, and in `fresh`; `fresh` is
-/// empty if `stored` is.
+/// Stored messages and the newer ones queued after them. Invariants: positions ascend within `stored` and within
+/// `fresh`; `fresh` is empty if `stored` is.
 #[derive(Debug)]
-pub(super) struct Cold<T> {
+pub(super) struct ColdBacklog<T> {
     pub(super) stored: Stubs,
     pub(super) fresh: VecDeque<Entry<T>>,
-    pub(super) left: Vec<Departure<T>>,
+    pub(super) left: Vec<PendingRemoval<T>>,
 }
 
-/// Messages that have left, and that the owner has not taken.
+/// Removed messages that the owner has not collected yet.
 #[derive(Debug)]
-pub(super) enum Departure<T> {
+pub(super) enum PendingRemoval<T> {
     Item(Position, T),
     Stored(Span),
 }
 
-impl<T> Departure<T> {
+impl<T> PendingRemoval<T> {
     pub(super) fn each(self) -> impl Iterator<Item = (Position, Left<T>)> {
         let (item, span) = match self {
             Self::Item(position, item) => (Some((position, Left::Item(item))), None),
@@ -44,13 +44,13 @@ impl<T> Departure<T> {
     }
 }
 
-impl<T> Default for Cold<T> {
+impl<T> Default for ColdBacklog<T> {
     fn default() -> Self {
         Self { stored: Stubs::default(), fresh: VecDeque::new(), left: Vec::new() }
     }
 }
 
-impl<T> Cold<T> {
+impl<T> ColdBacklog<T> {
     pub(super) fn is_empty(&self) -> bool {
         self.stored.is_empty() && self.fresh.is_empty() && self.left.is_empty()
     }

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Message that is stored once it has been committed.
+/// A message that counts as stored once it is committed.
 #[derive(Debug, Clone)]
 struct Letter {
     id: u64,
@@ -49,7 +49,7 @@ fn written(id: u64) -> Letter {
 }
 
 fn queue(messages_max: usize) -> Backlog<Letter> {
-    Backlog::new(Bounds { messages_max, bytes_max: usize::MAX, overflow: OverflowPolicy::DropOldest })
+    Backlog::new(BacklogBounds { messages_max, bytes_max: usize::MAX, overflow: OverflowPolicy::DropOldest })
 }
 
 /// Loads the next message and leases it.
@@ -62,7 +62,7 @@ fn load_and_lease(queue: &mut Backlog<Letter>) -> Option<u64> {
 }
 
 #[test]
-fn a_backlog_goes_from_memory_and_comes_back_in_order() {
+fn paged_out_backlog_reloads_in_order() {
     let mut queue = queue(10_000);
     for id in 0..1_000 {
         let _accepted = queue.push(0, written(id)).unwrap();
@@ -77,7 +77,7 @@ fn a_backlog_goes_from_memory_and_comes_back_in_order() {
 }
 
 #[test]
-fn what_cannot_be_stored_yet_waits_behind_what_is() {
+fn unwritten_message_waits_behind_stored_ones() {
     let mut queue = queue(100);
     let _ = queue.push(0, written(0)).unwrap();
     queue.page_out();
@@ -91,9 +91,9 @@ fn what_cannot_be_stored_yet_waits_behind_what_is() {
     assert_eq!((load_and_lease(&mut queue), load_and_lease(&mut queue)), (Some(0), Some(1)));
 }
 
-/// Regression test: a message that the store had refused kept all later messages in memory.
+/// Regression test: a message that the store had rejected kept all later messages in memory.
 #[test]
-fn what_the_store_has_refused_goes() {
+fn page_out_drops_messages_rejected_by_store() {
     let mut queue = queue(100);
     let refused = letter(1, 1, u64::MAX);
     for letter in [written(0), refused.clone(), written(2)] {
@@ -105,7 +105,7 @@ fn what_the_store_has_refused_goes() {
 }
 
 #[test]
-fn what_is_lost_or_evicted_is_told() {
+fn lost_and_evicted_messages_are_reported() {
     let mut queue = queue(100);
     for id in 0..5 {
         let _ = queue.push(0, written(id)).unwrap();
@@ -114,12 +114,12 @@ fn what_is_lost_or_evicted_is_told() {
     assert!(queue.lose(Position(0)) && !queue.lose(Position(0)));
     queue.evict(&RangeSet::new(), &(0..3).into());
     assert_eq!(queue.take_dropped().evicted, 2);
-    let left: Vec<u64> = queue.take_left().map(|(position, _)| position.0).collect();
+    let left: Vec<u64> = queue.take_removed().map(|(position, _)| position.0).collect();
     assert_eq!((left, queue.floor()), (vec![0, 1, 2], Position(3)));
 }
 
 #[test]
-fn an_earlier_incarnation_goes_on_where_it_was() {
+fn restored_backlog_resumes_at_saved_positions() {
     let mut queue = queue(100);
     queue.restore_leased(Position(7), written(7));
     let mut stubs = Stubs::default();
@@ -127,7 +127,7 @@ fn an_earlier_incarnation_goes_on_where_it_was() {
         let stub = Stub::exact(Position(position), (position, 1), 1, u64::MAX);
         stubs.insert(stub);
     }
-    queue.restore(stubs, Publishers::new());
+    queue.restore(stubs, PublisherIndex::new());
     queue.skip_to(Position(20));
     let _ = queue.push(0, written(20)).unwrap();
     assert_eq!((queue.len(), queue.floor(), queue.last_position()), (5, Position(7), Position(20)));
@@ -164,8 +164,8 @@ fn act() -> impl Strategy<Value = Act> {
 }
 
 proptest! {
-    /// With any mix of messages in memory and in the store, messages are leased once and in order. Each message ends as
-    /// acknowledged, as reported by [`Backlog::take_left`], or in the queue. The sums match.
+    /// With any mix of in-memory and stored messages, each is leased once and in order. Every message ends up
+    /// acknowledged, reported by [`Backlog::take_removed`], or still queued, and the totals match.
     #[test]
     fn every_message_is_accounted_for(acts in proptest::collection::vec(act(), 0..150), messages_max in 2_usize..20) {
         let mut queue = queue(messages_max);
@@ -216,9 +216,9 @@ proptest! {
                 Act::Evict(below) => queue.evict(&RangeSet::new(), &(below / 2..below).into()),
                 Act::Tick(by) => now += by,
             }
-            left += queue.take_left().count();
+            left += queue.take_removed().count();
             prop_assert_eq!(queue.len() + acked + left, pushed.len());
-            // Only a push can exceed the bounds, and only beside nothing but leased messages.
+            // Only a push can exceed the bounds, and only if all other messages are leased.
             let is_within = queue.len() <= messages_max;
             let is_alone = queue.len() <= queue.leased().count() + 1;
             prop_assert!(is_within || is_alone || pushed.len() == pushed_before);
@@ -254,10 +254,10 @@ fn change() -> impl Strategy<Value = Change> {
 }
 
 proptest! {
-    /// Messages arrive and leave in any order, as in a cluster. The model says whether each position is leased.
+    /// Messages arrive and leave in any order, as in a cluster. The model tracks whether each position is leased.
     #[test]
     #[ignore = "slow"]
-    fn access_by_position_agrees_with_a_map(acts in proptest::collection::vec((change(), 0..40_u64), 0..200)) {
+    fn access_by_position_matches_map_model(acts in proptest::collection::vec((change(), 0..40_u64), 0..200)) {
         let mut queue = queue(100);
         let mut letters = BTreeMap::<u64, Letter>::new();
         let mut model = BTreeMap::<u64, bool>::new();

@@ -1,50 +1,50 @@
-//! Stored messages as memory knows them: one [`Span`] stands for many neighbors
+//! The in-memory representation of stored messages: one [`Span`] covers many neighboring messages
 //! (docs/design/storage.md#long-backlogs).
 //!
-//! A span keeps sums and bounds that do not depend on the order of its messages. The [`Stub`] of a single message is
-//! derived from these, so it has the mean size and the latest deadline. The record in the store has the exact values.
+//! A span keeps totals and bounds that are independent of message order. A single message's [`Stub`] is derived from
+//! these, so it carries the mean size and the latest deadline. The exact values are in the store's record.
 
 use primer_sets::Bitmap;
 
 use super::Position;
 use crate::limits::{INEXACT_SPAN_PART, SPAN_BYTES_MAX, SPAN_SLACK_MAX};
 
-/// Reference to a message in a store.
+/// A reference to a message in a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stub {
     /// Position in the queue.
     pub position: Position,
-    /// Lowest place in the store that the message can have, in the store's own numbering.
+    /// Lower bound on the message's location in the store, in the store's own numbering.
     pub reference: u64,
-    /// Number of further places that it can have.
+    /// How far past `reference` the message may be located.
     pub slack: u32,
     /// Length in the store, in bytes.
     pub len: u32,
-    /// Bytes that the message is charged with.
+    /// Bytes charged for the message.
     pub cost: u32,
-    /// Latest deadline that the message can have, in the node's milliseconds.
+    /// Upper bound on the message's expiry time, in milliseconds on the node's clock.
     pub expires_at_ms: u64,
 }
 
 /// Stored messages at nearby positions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Span {
-    /// Positions of the messages: at least one, within [`Bitmap::WIDTH_MAX`].
+    /// The messages' positions. Never empty, and no wider than [`Bitmap::WIDTH_MAX`].
     pub positions: Bitmap,
-    /// Lowest place in the store that the first message can have. The bound rises by one with each position.
+    /// Lower bound on the first message's location in the store. The bound increases by one with each position.
     pub reference: u64,
-    /// Number of further places that each message can have.
+    /// How far past its lower bound each message may be located.
     pub slack: u32,
     /// Total length in the store, in bytes.
     pub len: u32,
-    /// Total bytes that the messages are charged with.
+    /// Total bytes charged for the messages.
     pub cost: u32,
-    /// Latest deadline of any message, in the node's milliseconds.
+    /// Latest expiry time of any message, in milliseconds on the node's clock.
     pub expires_at_ms: u64,
 }
 
 impl Stub {
-    /// Creates the stub of a message whose reference and length in the store are known.
+    /// Creates a stub for a message whose exact reference and stored length are known.
     #[must_use]
     pub const fn exact(position: Position, (reference, len): (u64, u32), cost: u32, expires_at_ms: u64) -> Self {
         Self { position, reference, slack: 0, len, cost, expires_at_ms }
@@ -58,7 +58,7 @@ impl From<Stub> for Span {
 }
 
 impl Span {
-    /// Returns the message at one of the span's positions. The sizes of all stubs add up to those of the span.
+    /// Returns the stub for one of the span's positions. The sizes of all stubs add up to the span's totals.
     #[must_use]
     pub fn stub(&self, position: u64) -> Stub {
         let (rank, count) = (self.positions.rank(position), self.positions.len());
@@ -87,7 +87,7 @@ impl Span {
         self.positions.len() as usize
     }
 
-    /// Divides the span into the messages at some positions and the rest. Their sizes add up to those of the span.
+    /// Splits the span into the messages at `positions` and the rest. Their sizes add up to the span's totals.
     pub(crate) fn partition(&self, positions: &Bitmap) -> (Option<Self>, Option<Self>) {
         let selected = self.positions.intersection(positions);
         let mut rest = self.positions.clone();
@@ -101,13 +101,13 @@ impl Span {
         (part(selected, len, cost), part(rest, self.len - len, self.cost - cost))
     }
 
-    /// Divides the span into the messages before a position and the rest.
+    /// Splits the span into the messages before `position` and the rest.
     pub(crate) fn split_at(&self, position: u64) -> (Option<Self>, Option<Self>) {
         self.partition(&(0..position).into())
     }
 
-    /// Appends later messages of a backlog that has `backlog_len` in all, unless the result would be too large or too
-    /// vague. Returns true on success.
+    /// Appends a later span, unless the result would be too large or too imprecise for a backlog of `backlog_len`
+    /// messages. Returns true on success.
     pub(crate) fn join(&mut self, next: &Self, backlog_len: usize) -> bool {
         self.try_join(next, backlog_len).is_some()
     }
@@ -120,7 +120,7 @@ impl Span {
         if !is_near || (!is_exact && count + next_count > (backlog_len / INEXACT_SPAN_PART) as u64) {
             return None;
         }
-        // The reference that the first message would have if the next ones reached back to it.
+        // Extrapolate the next span's reference back to this span's first position.
         let next_reference = next.reference.checked_sub(next.positions.first() - self.positions.first())?;
         let reference = self.reference.min(next_reference);
         let highest = (self.reference + u64::from(self.slack)).max(next_reference + u64::from(next.slack));

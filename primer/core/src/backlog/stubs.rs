@@ -1,42 +1,43 @@
-//! Stored messages in the order of their positions.
+//! Stored messages, ordered by position.
 //!
-//! Most messages come at the back and go at the front. In a cluster, a merge also adds and removes many in the middle of
-//! a long backlog. The list of spans is therefore in chunks, and a change moves the spans of one chunk.
+//! Most messages are added at the back and removed from the front. In a cluster, however, a merge also adds and removes
+//! many in the middle of a long backlog. The span list is therefore chunked, so that a change only shifts the spans in
+//! one chunk.
 
 use std::collections::VecDeque;
 
 use primer_sets::Bitmap;
 
 use super::{Position, Span, Stub};
-use crate::publishers::Publishers;
+use crate::publishers::PublisherIndex;
 
-/// Number of spans at which a chunk is divided: 56 KiB.
+/// Number of spans at which a chunk is split (56 KiB).
 const CHUNK_LEN_MAX: usize = 1024;
 
-/// Set of stored messages, by position. Its memory grows with the number of [spans](Span), and not of messages.
+/// A set of stored messages, ordered by position. Memory use grows with the number of [spans](Span), not messages.
 #[derive(Debug, Default)]
 pub struct Stubs {
-    /// No chunk is empty, and the bounds of the spans do not overlap.
+    /// No chunk is empty, and span bounds never overlap.
     chunks: VecDeque<VecDeque<Span>>,
     spans: usize,
-    /// Lowest number of spans since they were last joined.
+    /// Lowest span count since the spans were last merged.
     folded: usize,
     len: usize,
-    /// Sum of the costs.
+    /// Total cost of all messages.
     bytes: usize,
-    /// Memory of the spans' bitmaps.
+    /// Memory used by the spans' bitmaps.
     heap_bytes: usize,
 }
 
 impl Stubs {
-    /// Adds a message or a span, except at positions that are taken.
+    /// Adds a message or span, skipping positions that are already occupied.
     pub fn insert(&mut self, messages: impl Into<Span>) {
         let mut rest = Some(messages.into());
         while let Some(span) = rest.take() {
             let first = span.positions.first();
             let place = self.place_of(first);
             let Some((at, index)) = place else {
-                self.insert_apart(None, span);
+                self.insert_disjoint(None, span);
                 break;
             };
             let next = &self.chunks[at][index].positions;
@@ -50,11 +51,11 @@ impl Stubs {
                 rest = Some(span);
             } else {
                 let (before, after) = span.split_at(next.first());
-                before.into_iter().for_each(|before| self.insert_apart(place, before));
+                before.into_iter().for_each(|before| self.insert_disjoint(place, before));
                 rest = after;
             }
         }
-        // Spans that had to stay apart in a shorter backlog may fit together now.
+        // Spans that had to stay separate while the backlog was shorter may be mergeable now.
         if self.spans > self.folded + self.folded / 2 + 4 {
             self.fold();
         }
@@ -85,7 +86,7 @@ impl Stubs {
         Some(span.stub(span.positions.first()))
     }
 
-    /// Returns the first message that has at least this position.
+    /// Returns the first message at or after `position`.
     #[must_use]
     pub fn first_from(&self, position: Position) -> Option<Stub> {
         let (at, index) = self.place_of(position.0)?;
@@ -98,10 +99,10 @@ impl Stubs {
         self.spans().flat_map(|span| span.clone().stubs_from(0))
     }
 
-    /// Removes and returns the messages of each span at the positions that `select` returns for it.
+    /// Removes and returns the messages that `select` picks from each span.
     pub(super) fn remove_selected(
         &mut self,
-        publishers: &Publishers,
+        publishers: &PublisherIndex,
         mut select: impl FnMut(&Span) -> Bitmap,
     ) -> Vec<Span> {
         let mut removed = Vec::new();
@@ -118,7 +119,7 @@ impl Stubs {
         removed
     }
 
-    /// Returns the spans, for changes that leave their positions and costs as they are.
+    /// Returns the spans mutably. The caller must not change their positions or costs.
     pub(super) fn spans_mut(&mut self) -> impl Iterator<Item = &mut Span> {
         self.chunks.iter_mut().flatten()
     }
@@ -135,7 +136,7 @@ impl Stubs {
         self.spans * size_of::<Span>() + self.heap_bytes
     }
 
-    /// Joins all neighbors that fit together.
+    /// Merges all adjacent spans that can be merged.
     fn fold(&mut self) {
         let Self { chunks, len, .. } = std::mem::take(self);
         let mut open: Option<Span> = None;
@@ -148,9 +149,9 @@ impl Stubs {
         self.folded = self.spans;
     }
 
-    /// Adds a span whose bounds overlap no other, and joins it with the one before if possible. `next` is the place of
-    /// the span after it.
-    fn insert_apart(&mut self, next: Option<(usize, usize)>, span: Span) {
+    /// Adds a span that overlaps no other, merging it with its predecessor if possible. `next` is the location of its
+    /// successor.
+    fn insert_disjoint(&mut self, next: Option<(usize, usize)>, span: Span) {
         let backlog_len = self.len + span.count();
         let before = match next {
             Some((at, index)) => index.checked_sub(1).map(|before| &mut self.chunks[at][before]),
@@ -166,7 +167,7 @@ impl Stubs {
         self.bytes += span.cost as usize;
     }
 
-    /// Adds a span before the one at a place, or at the end.
+    /// Inserts a span before the one at `next`, or at the end.
     fn insert_span(&mut self, next: Option<(usize, usize)>, span: Span) {
         self.spans += 1;
         self.len += span.count();
@@ -199,7 +200,8 @@ impl Stubs {
         span
     }
 
-    /// Removes some positions of the span at an index of a chunk. Without a `cost`, they have the mean one.
+    /// Removes some positions from the span at `index` in chunk `at`. If `cost` is `None`, they are charged the mean
+    /// cost.
     fn remove_part(&mut self, at: usize, index: usize, positions: &Bitmap, cost: Option<u32>) -> Option<Span> {
         let span = &mut self.chunks[at][index];
         let (removed, rest) = span.partition(positions);
@@ -214,7 +216,7 @@ impl Stubs {
         Some(removed)
     }
 
-    /// Returns chunk and index of the first span that has at least this position.
+    /// Returns the chunk and index of the first span that contains a position at or after `position`.
     fn place_of(&self, position: u64) -> Option<(usize, usize)> {
         let is_before = |span: &Span| span.positions.end() <= position;
         let is_chunk_before = |chunk: &VecDeque<Span>| chunk.back().is_some_and(is_before);
@@ -233,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_join_in_any_order_and_part_again() {
+    fn adjacent_stubs_merge_and_split_in_any_order() {
         const COUNT: u64 = 5_003;
         let mut stubs = Stubs::default();
         for at in (0..COUNT).map(|number| number * 1_237 % COUNT).chain(0..COUNT) {
@@ -254,7 +256,7 @@ mod tests {
         let mut stubs = Stubs::default();
         let mut model = BTreeSet::new();
         for at in scattered(1_237) {
-            // The references are too far apart for a common span.
+            // The references are too far apart to share a span.
             stubs.insert(Stub::exact(Position(2 * at), (at << 32, 1), 3, 0));
             model.insert(2 * at);
         }

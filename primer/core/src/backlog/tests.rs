@@ -23,11 +23,11 @@ fn job(id: u32) -> Job {
 }
 
 fn queue(messages_max: usize, overflow: OverflowPolicy) -> Backlog<Job> {
-    Backlog::new(Bounds { messages_max, bytes_max: usize::MAX, overflow })
+    Backlog::new(BacklogBounds { messages_max, bytes_max: usize::MAX, overflow })
 }
 
 #[test]
-fn a_leased_message_stays_until_it_is_acknowledged() {
+fn leased_message_is_kept_until_acked() {
     let mut queue = queue(10, OverflowPolicy::Reject);
     for id in 0..3 {
         let _accepted = queue.push(0, job(id)).unwrap();
@@ -44,7 +44,7 @@ fn a_leased_message_stays_until_it_is_acknowledged() {
 }
 
 #[test]
-fn a_full_queue_that_rejects_keeps_what_it_has() {
+fn reject_policy_keeps_existing_messages() {
     let mut queue = queue(2, OverflowPolicy::Reject);
     let _ = (queue.push(0, job(0)).unwrap(), queue.push(0, job(1)).unwrap());
     assert_eq!(queue.push(0, job(2)).unwrap_err(), Refused::QueueFull);
@@ -53,7 +53,7 @@ fn a_full_queue_that_rejects_keeps_what_it_has() {
 }
 
 #[test]
-fn a_full_queue_that_drops_the_oldest_never_drops_a_leased_one() {
+fn drop_oldest_skips_leased_messages() {
     let mut queue = queue(3, OverflowPolicy::DropOldest);
     for id in 0..3 {
         let _accepted = queue.push(0, job(id)).unwrap();
@@ -66,7 +66,7 @@ fn a_full_queue_that_drops_the_oldest_never_drops_a_leased_one() {
 }
 
 #[test]
-fn expired_messages_make_room_before_live_ones_are_trimmed() {
+fn expired_messages_are_dropped_before_live_ones() {
     let mut queue = queue(3, OverflowPolicy::DropOldest);
     let _ = queue.push(0, job(0)).unwrap();
     let _ = queue.push(0, Job { expires_at_ms: 5, ..job(1) }).unwrap();
@@ -78,17 +78,16 @@ fn expired_messages_make_room_before_live_ones_are_trimmed() {
 }
 
 #[test]
-fn an_item_larger_than_the_queue_is_refused_and_leaves_the_rest() {
-    let mut queue = Backlog::new(Bounds { messages_max: 9, bytes_max: 10, overflow: OverflowPolicy::Reject });
+fn reject_policy_rejects_oversized_message() {
+    let mut queue = Backlog::new(BacklogBounds { messages_max: 9, bytes_max: 10, overflow: OverflowPolicy::Reject });
     let _ = queue.push(0, job(0)).unwrap();
     assert!(queue.push(0, Job { cost: 11, ..job(1) }).is_err());
     assert_eq!(queue.len(), 1);
 }
 
-/// Regression test: after a message that was never acknowledged, each further message left an entry behind, and
-/// no bound applied.
+/// Regression test: once one message went unacknowledged, every later message leaked an entry, without bound.
 #[test]
-fn one_message_that_is_never_acknowledged_costs_one_entry() {
+fn unacked_message_does_not_leak_entries() {
     let mut queue = queue(10, OverflowPolicy::Reject);
     let _accepted = queue.push(0, job(0)).unwrap();
     queue.lease(0).unwrap();
@@ -101,9 +100,9 @@ fn one_message_that_is_never_acknowledged_costs_one_entry() {
     assert_eq!(queue.get(Position(0)).unwrap().id, 0);
 }
 
-/// Messages that expired behind the newest lease do not prevent [`Backlog::unlease`].
+/// Messages that expired after the newest leased one do not prevent [`Backlog::unlease`].
 #[test]
-fn a_lease_is_given_back_over_what_has_expired_behind_it() {
+fn unlease_works_after_later_message_expires() {
     let mut queue = queue(10, OverflowPolicy::Reject);
     let _ = (queue.push(0, job(0)).unwrap(), queue.push(0, Job { expires_at_ms: 5, ..job(1) }).unwrap());
     let (first, _) = queue.lease(0).unwrap();
@@ -115,10 +114,10 @@ fn a_lease_is_given_back_over_what_has_expired_behind_it() {
     assert_eq!(order, [0, 2]);
 }
 
-/// With acknowledgements out of order before a long backlog, and trimming behind leased messages, the backlog
-/// keeps its order.
+/// A long backlog keeps its order despite out-of-order acknowledgments in front of it and trimming after the leased
+/// messages.
 #[test]
-fn a_backlog_behind_leased_messages_keeps_its_order() {
+fn order_survives_out_of_order_acks_and_trimming() {
     let mut queue = queue(10_000, OverflowPolicy::DropOldest);
     for id in 0..10_000 {
         let _accepted = queue.push(0, job(id)).unwrap();
@@ -137,10 +136,11 @@ fn a_backlog_behind_leased_messages_keeps_its_order() {
     assert_eq!(order, expected);
 }
 
-/// Regression test: a message too large for the queue emptied the queue before the refusal.
+/// Regression test: a message too large for the queue emptied the queue before being rejected.
 #[test]
-fn a_message_that_cannot_fit_trims_nothing() {
-    let mut queue = Backlog::new(Bounds { messages_max: 9, bytes_max: 10, overflow: OverflowPolicy::DropOldest });
+fn oversized_message_does_not_trigger_trim() {
+    let mut queue =
+        Backlog::new(BacklogBounds { messages_max: 9, bytes_max: 10, overflow: OverflowPolicy::DropOldest });
     for id in 0..5 {
         let _accepted = queue.push(0, job(id)).unwrap();
     }
@@ -170,8 +170,8 @@ fn act() -> impl Strategy<Value = Act> {
 }
 
 proptest! {
-    /// Compares the queue with a list of pushed messages. Each message ends as acknowledged, as dropped and counted, or
-    /// in the queue. Leases come in order, and the sums match.
+    /// Checks the queue against a list of pushed messages. Every message ends up acknowledged, dropped and counted, or
+    /// still queued. Leases are in order, and the totals match.
     #[test]
     fn every_message_is_accounted_for(
         acts in proptest::collection::vec(act(), 0..120),
@@ -180,7 +180,7 @@ proptest! {
         reject in any::<bool>(),
     ) {
         let overflow = if reject { OverflowPolicy::Reject } else { OverflowPolicy::DropOldest };
-        let mut queue = Backlog::new(Bounds { messages_max, bytes_max, overflow });
+        let mut queue = Backlog::new(BacklogBounds { messages_max, bytes_max, overflow });
         let mut now = 0;
         let mut pushed = 0_u32;
         let mut acked = 0_usize;
@@ -221,7 +221,7 @@ proptest! {
             let more = queue.take_dropped();
             dropped.expired += more.expired;
             dropped.overflow += more.overflow;
-            // Only a push can exceed the bounds, and only beside nothing but leased messages.
+            // Only a push can exceed the bounds, and only if all other messages are leased.
             let is_within = queue.len() <= messages_max && queue.bytes() <= bytes_max;
             let is_alone = !reject && queue.len() <= queue.leased().count() + 1;
             prop_assert!(is_within || is_alone || pushed == pushed_before);
@@ -236,11 +236,10 @@ proptest! {
     }
 }
 
-/// A session accepts a message from a queue while the session is not full, whatever the size of the message,
-/// and trims nothing.
+/// A session that is not full accepts a message of any size from a queue, without trimming.
 #[test]
-fn a_message_that_is_appended_goes_beyond_the_bounds_once() {
-    let bounds = Bounds { messages_max: 3, bytes_max: 100, overflow: OverflowPolicy::DropOldest };
+fn append_exceeds_bounds_without_trimming() {
+    let bounds = BacklogBounds { messages_max: 3, bytes_max: 100, overflow: OverflowPolicy::DropOldest };
     let mut queue = Backlog::new(bounds);
     let _accepted = queue.append(Job { cost: 60, ..job(0) });
     assert!(!queue.is_full());
@@ -249,14 +248,15 @@ fn a_message_that_is_appended_goes_beyond_the_bounds_once() {
     assert_eq!((queue.len(), queue.bytes(), queue.take_dropped()), (2, 560, Dropped::default()));
 }
 
-/// Regression: one reload lowered the limit of a queue that rejects, and a second one let it trim down to that limit.
+/// Regression: one reload lowered the limit of a rejecting queue, and a second reload then let it trim down to that
+/// limit.
 #[test]
-fn two_changes_of_the_bounds_trim_no_accepted_message() {
+fn repeated_bounds_changes_never_trim_accepted_messages() {
     let mut queue = queue(100, OverflowPolicy::Reject);
     for id in 0..50 {
         let _accepted = queue.push(0, job(id)).unwrap();
     }
-    let lower = |overflow| Arc::new(Bounds { messages_max: 10, bytes_max: usize::MAX, overflow });
+    let lower = |overflow| Arc::new(BacklogBounds { messages_max: 10, bytes_max: usize::MAX, overflow });
     assert!(queue.set_bounds(&lower(OverflowPolicy::Reject)));
     assert!(!queue.set_bounds(&lower(OverflowPolicy::DropOldest)));
     assert_eq!(queue.push(0, job(50)).unwrap_err(), Refused::QueueFull);

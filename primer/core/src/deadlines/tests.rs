@@ -1,4 +1,4 @@
-//! Compares the deadlines with a list in order of insertion.
+//! Checks `Deadlines` against a simple list in insertion order.
 
 use proptest::prelude::*;
 
@@ -22,7 +22,7 @@ fn act() -> impl Strategy<Value = Act> {
 
 proptest! {
     #[test]
-    fn agrees_with_a_list(acts in prop::collection::vec(act(), 1..200)) {
+    fn deadlines_match_list_model(acts in prop::collection::vec(act(), 1..200)) {
         let mut deadlines = Deadlines::new();
         let mut list: Vec<(u64, u8)> = Vec::new();
         for act in acts {
@@ -38,7 +38,7 @@ proptest! {
                     prop_assert_eq!(deadlines.cancel(&key), list.len() < before);
                 }
                 Act::Pop(now) => {
-                    // `min_by_key` returns the first of equal entries: the one inserted first.
+                    // On a tie, `min_by_key` returns the first entry, which is the one inserted earliest.
                     let first = list.iter().copied().min_by_key(|entry| entry.0).filter(|entry| entry.0 <= now);
                     list.retain(|entry| Some(*entry) != first);
                     prop_assert_eq!(deadlines.pop_due(now), first.map(|entry| entry.1));
@@ -55,7 +55,7 @@ proptest! {
 }
 
 #[test]
-fn equal_deadlines_come_in_the_order_they_were_set() {
+fn equal_deadlines_pop_in_insertion_order() {
     let mut deadlines = Deadlines::new();
     for key in ["c", "a", "b"] {
         deadlines.insert(5, key);

@@ -1,7 +1,7 @@
-//! Message identifiers that were used within the deduplication window.
+//! Message IDs seen within the deduplication window.
 //!
-//! The identifiers of a user are a name space of their own ([`id_of_user`]). If there are too many, the user with the
-//! most loses the oldest.
+//! Each user has a separate ID namespace ([`user_scoped_id`]). If there are too many IDs, the oldest ones of the user
+//! with the most are evicted.
 
 use std::collections::VecDeque;
 
@@ -11,16 +11,16 @@ use hashbrown::HashMap;
 use super::Position;
 use crate::limits::{DEDUPE_ID_BYTES_MAX, DEDUPE_IDS_MAX};
 
-/// Bytes that a remembered identifier takes beside its two copies.
+/// Memory overhead per remembered ID, in addition to its two copies.
 const ID_BYTES: usize = 96;
 
-/// Divisor for the part of the identifiers that is forgotten in one pass over all of them.
+/// Each eviction pass forgets the total number of IDs divided by this.
 const PASS_PART: usize = 16;
 
-/// Returns the identifier under which a queue knows a message of a user: the name, a zero byte, and the identifier.
-/// Texts of MQTT have no zero byte, so no client can write that of another user.
+/// Returns the key under which a queue tracks a user's message ID: the user name, a zero byte and the ID. MQTT strings
+/// cannot contain a zero byte, so no client can forge another user's key.
 #[must_use]
-pub fn id_of_user(user: Option<&str>, id: &[u8]) -> Box<[u8]> {
+pub fn user_scoped_id(user: Option<&str>, id: &[u8]) -> Box<[u8]> {
     let Some(user) = user.map(str::as_bytes) else { return id.into() };
     [user.get(..DEDUPE_ID_BYTES_MAX).unwrap_or(user), &[0], id].concat().into()
 }
@@ -33,15 +33,15 @@ const fn bytes_of(id: &[u8]) -> usize {
     ID_BYTES + 2 * id.len()
 }
 
-/// Identifiers with the position of their message and the time of their expiry.
+/// Message IDs, each with its message's position and an expiry time.
 #[derive(Debug, Default)]
 pub struct Dedupe {
     known: HashMap<Box<[u8]>, Known, RandomState>,
-    /// Identifiers by time. If an identifier was forgotten and came again, its earlier entry has no effect.
+    /// IDs ordered by time. If an ID was forgotten and then reused, its earlier entry is ignored.
     order: VecDeque<(u64, Box<[u8]>)>,
-    /// Memory of the identifiers in `order`, in bytes.
+    /// Memory used by the IDs in `order`, in bytes.
     bytes: usize,
-    /// Forgotten identifiers, to be removed from the owner's store.
+    /// Forgotten IDs that the owner must remove from its store.
     forgotten: Vec<Box<[u8]>>,
 }
 
@@ -52,7 +52,7 @@ struct Known {
 }
 
 impl Dedupe {
-    /// Remembers an identifier until `until_ms`.
+    /// Remembers an ID until `until_ms`.
     pub(super) fn insert(&mut self, until_ms: u64, id: &[u8], position: Position) {
         self.known.insert(id.into(), Known { position: position.0, until_ms });
         self.order.push_back((until_ms, id.into()));
@@ -62,7 +62,7 @@ impl Dedupe {
         }
     }
 
-    /// Removes an identifier if it is that of the message at a position. Returns true in that case.
+    /// Removes an ID if it belongs to the message at `position`. Returns true if it did.
     pub(super) fn remove(&mut self, id: &[u8], position: Position) -> bool {
         let is_its = self.known.get(id).is_some_and(|known| known.position == position.0);
         if is_its {
@@ -71,36 +71,36 @@ impl Dedupe {
         is_its
     }
 
-    /// Forgets the identifiers whose window has passed.
+    /// Forgets the IDs whose window has elapsed.
     pub(super) fn expire(&mut self, now_ms: u64) {
         while self.order.front().is_some_and(|(until_ms, _)| *until_ms <= now_ms) {
             self.forget_first();
         }
     }
 
-    /// Forgets identifiers until they take no more than `bytes_max` of memory.
+    /// Evicts IDs until they use at most `bytes_max` of memory.
     pub(super) fn limit(&mut self, bytes_max: usize) {
         while self.bytes > bytes_max {
             self.make_room();
         }
     }
 
-    /// Returns the identifiers that have been forgotten since the last call.
+    /// Returns the IDs that were forgotten since the last call.
     pub(super) fn take_forgotten(&mut self) -> Vec<Box<[u8]>> {
         let mut forgotten = std::mem::take(&mut self.forgotten);
-        // The store must keep an identifier that has come again in the meantime.
+        // The store must keep any ID that has been reused in the meantime.
         forgotten.retain(|id| !self.known.contains_key(id));
         forgotten
     }
 
-    /// Returns the position of the message with an identifier, and the rest of the window in milliseconds.
+    /// Returns the position of the message with this ID, and the time left in its window in milliseconds.
     pub(super) fn get(&self, now_ms: u64, id: &[u8]) -> Option<(Position, u64)> {
-        // An expired identifier may still be in the map until the next cleanup.
+        // An expired ID may stay in the map until the next cleanup.
         let known = self.known.get(id).filter(|known| known.until_ms > now_ms)?;
         Some((Position(known.position), known.until_ms - now_ms))
     }
 
-    /// Returns true if there is no identifier, and none to remove from the owner's store.
+    /// Returns true if there are no IDs, including ones still to be removed from the owner's store.
     pub(super) fn is_empty(&self) -> bool {
         self.order.is_empty() && self.forgotten.is_empty()
     }
@@ -109,8 +109,8 @@ impl Dedupe {
         self.bytes
     }
 
-    /// Forgets a part of the identifiers, and at least one: those that have the most newer ones of the same user, and
-    /// of equal ones the oldest.
+    /// Evicts a fraction of the IDs, and at least one. Those with the most newer IDs from the same user go first; ties
+    /// go to the oldest.
     fn make_room(&mut self) {
         let ranks = self.ranks();
         let kept = ranks.len() - ranks.len().div_ceil(PASS_PART);
@@ -124,7 +124,7 @@ impl Dedupe {
         }
     }
 
-    /// Returns for each identifier, newest first, the number of newer ones of its user and of all users.
+    /// For each ID, newest first, returns the number of newer IDs from the same user and from all users.
     fn ranks(&self) -> Vec<(usize, usize)> {
         let mut counts: HashMap<&[u8], usize, RandomState> = HashMap::default();
         let mut ranks = Vec::with_capacity(self.order.len());
@@ -136,7 +136,7 @@ impl Dedupe {
         ranks
     }
 
-    /// Forgets the identifiers of the messages at ascending positions.
+    /// Forgets the IDs of the messages whose positions match `is_meant`.
     pub(super) fn forget_messages(&mut self, is_meant: impl Fn(u64) -> bool) {
         for (_, id) in &self.order {
             if self.known.get(id).is_some_and(|known| is_meant(known.position)) {
@@ -152,7 +152,7 @@ impl Dedupe {
         }
     }
 
-    /// Forgets an entry that has left `order`.
+    /// Forgets an entry that was removed from `order`.
     fn forget(&mut self, until_ms: u64, id: Box<[u8]>) {
         self.bytes -= bytes_of(&id);
         if self.known.get(&id).is_some_and(|known| known.until_ms == until_ms) {

@@ -1,4 +1,4 @@
-//! Messages with a time of their own: scheduled messages, and retries that hold their key.
+//! Messages with an individual due time: scheduled messages, and retries that hold their key.
 
 use std::collections::BTreeMap;
 
@@ -7,21 +7,19 @@ use hashbrown::HashMap;
 
 use super::verdict::Attempts;
 
-/// A message with a delay.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Waiting {
-    /// Earlier deliveries; none for a scheduled message.
+    /// Previous deliveries; none for a scheduled message.
     pub(super) attempts: Attempts,
-    /// Key of the message, if the key is known and the group keeps keys in order. During a retry delay, the
-    /// message holds its key.
+    /// The message's key, if it is known and the group is key-ordered. A message holds its key during a retry delay.
     pub(super) key: Option<u64>,
 }
 
-/// Delayed messages by the end of the delay.
+/// Delayed messages, ordered by due time.
 #[derive(Debug, Default)]
 pub(super) struct Delays {
     by_time: BTreeMap<(u64, u64), Waiting>,
-    /// End of the delay by position, to find messages that are removed from the queue.
+    /// Due time by position, for finding messages that are removed from the queue.
     until_ms: HashMap<u64, u64, FixedState>,
 }
 
@@ -53,7 +51,7 @@ impl Delays {
         self.by_time.remove(&(until_ms, position))
     }
 
-    /// Removes and returns the next message whose delay has passed.
+    /// Removes and returns the next message whose delay has elapsed.
     pub(super) fn pop_due(&mut self, now_ms: u64) -> Option<(u64, Waiting)> {
         let first = self.by_time.first_entry().filter(|first| first.key().0 <= now_ms)?;
         let ((_, position), waiting) = first.remove_entry();

@@ -1,16 +1,16 @@
-//! Dispatching: the assignment of messages to the consumers of a group.
+//! Assigns messages to a group's consumers.
 
 use std::collections::VecDeque;
 
 use super::{
-    Assignment, Attempts, ConsumerId, Content, DeadLetterReason, EndReason, Event, GroupId, LeaseId, Mode, Order,
-    Position,
+    Assignment, Attempts, ConsumerId, DeadLetterReason, EndReason, Event, GroupId, LeaseId, Mode, Order, Position,
+    QueueItem,
     delays::Waiting,
     group::{ConsumerGroup, Lease},
-    keys::{Age, Keys},
+    keys::{DispatchHistory, Keys},
     priority_list::Slot,
     retries::Retries,
-    tracker::Tracker,
+    tracker::MessageTracker,
 };
 use crate::limits::{LOAD_WINDOW, WINDOW_BYTES_MIN};
 
@@ -22,19 +22,19 @@ struct Ready<T> {
 }
 
 /// Delivery state of a message for one group.
-enum Look<T> {
+enum Deliverability<T> {
     Ready(Ready<T>),
-    /// The message has to be read from the store first.
+    /// The message must be read from the store first.
     Cold,
-    /// The message has ended, waits for its time, or is needed by other groups only.
+    /// The message was removed, is not due yet, or is only needed by other groups.
     Not,
 }
 
-/// One pass of dispatching to one group.
+/// A single dispatch pass over one group.
 pub(super) struct Dispatcher<'q, T> {
-    pub(super) tracker: &'q mut Tracker<T>,
+    pub(super) tracker: &'q mut MessageTracker<T>,
     pub(super) next_lease: &'q mut u64,
-    /// Slot of the group.
+    /// The group's slot.
     pub(super) slot: usize,
     pub(super) now_ms: u64,
     /// See [`Terms::deliveries_max`](super::Terms::deliveries_max).
@@ -44,10 +44,10 @@ pub(super) struct Dispatcher<'q, T> {
     pub(super) windows_bytes_max: usize,
 }
 
-impl<T: Content> Dispatcher<'_, T> {
-    /// Dispatches as long as there are messages and credit.
+impl<T: QueueItem> Dispatcher<'_, T> {
+    /// Dispatches until either messages or credit run out.
     pub(super) fn run(mut self) {
-        while self.has_taker() {
+        while self.has_free_consumer() {
             self.return_due_retries();
             if !self.dispatch_one() && !self.retries_mut().is_some_and(Retries::resume) {
                 return;
@@ -55,7 +55,7 @@ impl<T: Content> Dispatcher<'_, T> {
         }
     }
 
-    /// Returns some retries whose delay has ended to the group. Those that are only in the store are loaded first.
+    /// Returns some due retries to the group. Those that are only in the store are loaded first.
     #[inline]
     fn return_due_retries(&mut self) {
         while let Some(group) = self.tracker.groups.get_mut(self.slot)
@@ -71,7 +71,7 @@ impl<T: Content> Dispatcher<'_, T> {
         }
     }
 
-    fn has_taker(&self) -> bool {
+    fn has_free_consumer(&self) -> bool {
         self.group().is_some_and(|group| !group.ring.is_empty() && group.pending > 0)
     }
 
@@ -87,8 +87,8 @@ impl<T: Content> Dispatcher<'_, T> {
         true
     }
 
-    /// Returns the next message of a group, by priority and then by position. Within a priority, returned messages come
-    /// before those that have never been dispatched.
+    /// Returns the group's next message, by priority and then by position. Within a priority, returned messages precede
+    /// those that were never dispatched.
     fn next_ready(&mut self) -> Option<Ready<T>> {
         loop {
             let returned = self.group()?.returned.first_key_value().map(|(rank, _)| *rank);
@@ -100,51 +100,52 @@ impl<T: Content> Dispatcher<'_, T> {
                 (None, None) => return None,
             };
             if takes_returned {
-                match self.look_at_returned()? {
-                    Look::Ready(ready) => return Some(ready),
-                    Look::Cold => return None,
-                    Look::Not => continue,
+                match self.check_returned()? {
+                    Deliverability::Ready(ready) => return Some(ready),
+                    Deliverability::Cold => return None,
+                    Deliverability::Not => continue,
                 }
             }
             let (list, position) = fresh?;
-            match self.look_at_fresh(list, position)? {
-                Look::Ready(ready) => return Some(ready),
-                Look::Cold => return None,
-                Look::Not => {}
+            match self.check_fresh(list, position)? {
+                Deliverability::Ready(ready) => return Some(ready),
+                Deliverability::Cold => return None,
+                Deliverability::Not => {}
             }
         }
     }
 
-    /// Takes the first returned message. A message that is only in the store stays, and is requested with the next ones.
-    fn look_at_returned(&mut self) -> Option<Look<T>> {
+    /// Takes the first returned message. If it is only in the store, leaves it in place and requests it along with the
+    /// following ones.
+    fn check_returned(&mut self) -> Option<Deliverability<T>> {
         let (rank, attempts) = self.group_mut()?.returned.pop_first()?;
         let look = self.look(rank.1, attempts);
-        if matches!(look, Look::Cold) {
-            let Tracker { messages, groups, .. } = self.tracker;
+        if matches!(look, Deliverability::Cold) {
+            let MessageTracker { messages, groups, .. } = self.tracker;
             let returned = &mut groups.get_mut(self.slot)?.returned;
             returned.insert(rank, attempts);
-            if messages.can_ask_for(rank.1) {
+            if messages.can_request_load(rank.1) {
                 messages.ask_for(returned.keys().map(|(_, position)| *position).take(LOAD_WINDOW), LOAD_WINDOW);
             }
         }
         Some(look)
     }
 
-    /// Moves the cursor past a message that has never been dispatched. A message that is only in the store stays, and is
-    /// requested with the next ones.
-    fn look_at_fresh(&mut self, list: usize, position: u64) -> Option<Look<T>> {
-        let look = self.look_in(list, position, Attempts::default());
-        if matches!(look, Look::Cold) {
-            self.tracker.messages.ask_for_next(list, position);
+    /// Advances the cursor past a message that was never dispatched. If it is only in the store, leaves the cursor in
+    /// place and requests it along with the following ones.
+    fn check_fresh(&mut self, list: usize, position: u64) -> Option<Deliverability<T>> {
+        let look = self.check_in_list(list, position, Attempts::default());
+        if matches!(look, Deliverability::Cold) {
+            self.tracker.messages.request_load_from(list, position);
         } else {
             *self.group_mut()?.cursors.get_mut(list)? = position + 1;
-            self.retries_mut().into_iter().for_each(Retries::note_first_delivery);
+            self.retries_mut().into_iter().for_each(Retries::record_first_delivery);
         }
         Some(look)
     }
 
-    /// Returns the list and the position of the first message, by priority, that has never been dispatched to a group.
-    /// Moves the cursors up to this message.
+    /// Returns the list and position of the highest-priority message that was never dispatched to the group, advancing
+    /// the cursors to it.
     fn next_fresh(&mut self) -> Option<(usize, u64)> {
         let group = self.tracker.groups.get_mut(self.slot)?;
         assert_eq!(group.cursors.len(), self.tracker.messages.lists.len(), "a group has a cursor for each list");
@@ -163,50 +164,50 @@ impl<T: Content> Dispatcher<'_, T> {
         None
     }
 
-    /// Checks whether a message can be delivered to a group now. Ends a message that has expired, was refused by its
-    /// store, or has been delivered too often. Puts a scheduled message aside until its time.
-    fn look(&mut self, position: u64, attempts: Attempts) -> Look<T> {
-        let Some((list, _)) = self.tracker.messages.find(position) else { return Look::Not };
-        self.look_in(list, position, attempts)
+    /// Checks whether a message can be delivered to the group now. Finishes it if it has expired, was rejected by its
+    /// store, or has been delivered too many times. Sets a scheduled message aside until it is due.
+    fn look(&mut self, position: u64, attempts: Attempts) -> Deliverability<T> {
+        let Some((list, _)) = self.tracker.messages.find(position) else { return Deliverability::Not };
+        self.check_in_list(list, position, attempts)
     }
 
     /// Same as [`look`](Self::look) for a message whose list is known.
-    fn look_in(&mut self, list: usize, position: u64, attempts: Attempts) -> Look<T> {
+    fn check_in_list(&mut self, list: usize, position: u64, attempts: Attempts) -> Deliverability<T> {
         let Some(entry) = self.tracker.messages.lists.get(list).and_then(|list| list.get(position)) else {
-            return Look::Not;
+            return Deliverability::Not;
         };
         if entry.wanted & (1 << self.slot) == 0 {
-            return Look::Not;
+            return Deliverability::Not;
         }
         let is_expired = self.now_ms > entry.expires_at_ms;
         if is_expired && !entry.is_single() {
             self.tracker.finish_all(self.slot, &entry.positions.clone(), EndReason::Expired);
-            return Look::Not;
+            return Deliverability::Not;
         }
         let mut attempts = attempts;
         let item = match &entry.place {
             Slot::Hot(item) if !item.is_void() => Some(item.clone()),
             Slot::Hot(_) => {
                 self.tracker.end(position, EndReason::Void);
-                return Look::Not;
+                return Deliverability::Not;
             }
             Slot::Stored { .. } => None,
-            Slot::Gone => return Look::Not,
+            Slot::Gone => return Deliverability::Not,
         };
         if is_expired {
             self.tracker.finish(self.slot, position, EndReason::Expired, attempts.failed);
-            return Look::Not;
+            return Deliverability::Not;
         }
         if let Some(group) = self.group()
             && let Some(before) = group.attempts_before.get(&position)
         {
-            // The message may be the reason why the last process has ended.
+            // This message may be what brought down the previous process.
             attempts = Attempts { failed: attempts.failed.max(*before), unanswered: attempts.unanswered.max(1) };
         }
         // The node stopped, or the limit was lowered, before the last delivery ended.
-        if attempts.is_used_up(self.deliveries_max) {
+        if attempts.has_reached_delivery_limit(self.deliveries_max) {
             self.tracker.finish(self.slot, position, EndReason::Dead(DeadLetterReason::Deliveries), attempts.failed);
-            return Look::Not;
+            return Deliverability::Not;
         }
         if !attempts.is_redelivery()
             && let Some(due_ms) =
@@ -217,17 +218,17 @@ impl<T: Content> Dispatcher<'_, T> {
                 let key = key.filter(|_| group.order == Order::ByKey);
                 group.delays.insert(due_ms, position, Waiting { attempts, key });
             }
-            return Look::Not;
+            return Deliverability::Not;
         }
-        item.map_or(Look::Cold, |item| Look::Ready(Ready { position, attempts, item }))
+        item.map_or(Deliverability::Cold, |item| Deliverability::Ready(Ready { position, attempts, item }))
     }
 
-    /// Delivers a message to a consumer. A suspect goes back to its place if the consumer holds other messages.
+    /// Delivers a message to a consumer. A suspect is put back if the consumer holds other messages.
     fn give(&mut self, consumer: ConsumerId, ready: Ready<T>, key: Option<u64>) {
         let Ready { position, attempts, item } = ready;
         let Some(group) = self.tracker.groups.get_mut(self.slot) else { return };
         let is_once = group.options.mode == Mode::AtMostOnce;
-        // Without a limit no message becomes a dead letter, so there is no culprit to find.
+        // Without a delivery limit nothing is dead-lettered, so there is no culprit to isolate.
         let is_isolated = attempts.is_suspect() && self.deliveries_max > 0 && !is_once;
         let lease = LeaseId(*self.next_lease);
         if !group.assign(self.now_ms, consumer, Assignment { lease, position, attempts }, is_isolated) {
@@ -235,7 +236,7 @@ impl<T: Content> Dispatcher<'_, T> {
             return;
         }
         *self.next_lease += 1;
-        // The group's leases are an upper bound for this window's, which saves looking it up for most messages.
+        // The group's lease count is an upper bound on this window's, which avoids a window lookup for most messages.
         if is_once || item.cost().saturating_mul(group.leases.len() + 1) >= WINDOW_BYTES_MIN {
             let bytes_max = (self.windows_bytes_max / group.consumers.len()).max(WINDOW_BYTES_MIN);
             let fitting = u32::try_from(bytes_max / item.cost().max(1)).unwrap_or(u32::MAX);
@@ -276,24 +277,24 @@ impl<T: Content> Dispatcher<'_, T> {
     }
 }
 
-/// Groups that keep [`Keys`] in order.
-impl<T: Content> Dispatcher<'_, T> {
-    /// Dispatches one message of a group that keeps keys in order. Returns false if no message can be dispatched.
+/// Dispatching for groups that keep [`Keys`] in order.
+impl<T: QueueItem> Dispatcher<'_, T> {
+    /// Dispatches one message in a key-ordered group. Returns false if none can be dispatched.
     fn dispatch_by_key(&mut self) -> bool {
         if self.group_mut().is_some_and(ConsumerGroup::awaits_unordered_leases) {
             return false;
         }
-        // Returned messages are older than those that are set aside.
+        // Returned messages are older than those that were set aside.
         while let Some(ready) = self.next_returned() {
-            if self.route(ready, Age::Returned) {
+            if self.route(ready, DispatchHistory::Returned) {
                 return true;
             }
         }
-        let awaits_load = self.group().is_some_and(|one| !one.returned.is_empty());
+        let awaits_load = self.group().is_some_and(|group| !group.returned.is_empty());
         !awaits_load && (self.dispatch_parked() || self.dispatch_fresh())
     }
 
-    /// Dispatches a message of a parked key to a consumer with free credit.
+    /// Dispatches a parked key's next message to a consumer with free credit.
     fn dispatch_parked(&mut self) -> bool {
         let Some(group) = self.group() else { return false };
         let Some(keys) = group.keys.as_ref().filter(|keys| !keys.parked.is_empty()) else { return false };
@@ -305,13 +306,13 @@ impl<T: Content> Dispatcher<'_, T> {
         for (consumer, parked) in takers {
             for _ in 0..parked {
                 let Some(key) = self.keys_mut().and_then(|keys| keys.next_parked(consumer)) else { break };
-                match self.next_of_key(key) {
-                    Some(Look::Ready(ready)) => {
-                        self.give_of_key(consumer, ready, key);
+                match self.next_for_key(key) {
+                    Some(Deliverability::Ready(ready)) => {
+                        self.deliver_keyed(consumer, ready, key);
                         return true;
                     }
                     Some(_) => {
-                        self.ask_for_key(key, LOAD_WINDOW.div_ceil(parked));
+                        self.request_key_load(key, LOAD_WINDOW.div_ceil(parked));
                         if let Some(keys) = self.keys_mut() {
                             keys.park(key, Some(consumer));
                         }
@@ -323,27 +324,27 @@ impl<T: Content> Dispatcher<'_, T> {
         false
     }
 
-    /// Requests the next messages of a key from the store.
-    fn ask_for_key(&mut self, key: u64, count: usize) {
-        let Tracker { messages, groups, .. } = self.tracker;
+    /// Requests a key's next messages from the store.
+    fn request_key_load(&mut self, key: u64, count: usize) {
+        let MessageTracker { messages, groups, .. } = self.tracker;
         let Some(known) = groups.keys_mut(self.slot).and_then(|keys| keys.busy.get(&key)) else { return };
-        if known.waiting().next().is_some_and(|first| messages.can_ask_for(first)) {
+        if known.waiting().next().is_some_and(|first| messages.can_request_load(first)) {
             messages.ask_for(known.waiting().take(count), LOAD_WINDOW);
         }
     }
 
-    /// Returns the first message of a key that the group still needs. Returns `None` if there is none; the key is not
-    /// busy any more in this case.
-    fn next_of_key(&mut self, key: u64) -> Option<Look<T>> {
+    /// Returns the first message for a key that the group still needs. If there is none, frees the key and returns
+    /// `None`.
+    fn next_for_key(&mut self, key: u64) -> Option<Deliverability<T>> {
         loop {
             let (position, attempts) = self.keys_mut()?.pop_front(key)?;
             match self.look(position, attempts) {
-                Look::Ready(ready) => return Some(Look::Ready(ready)),
-                Look::Cold => {
+                Deliverability::Ready(ready) => return Some(Deliverability::Ready(ready)),
+                Deliverability::Cold => {
                     self.keys_mut()?.push_front(key, position, attempts);
-                    return Some(Look::Cold);
+                    return Some(Deliverability::Cold);
                 }
-                Look::Not => {}
+                Deliverability::Not => {}
             }
         }
     }
@@ -351,37 +352,36 @@ impl<T: Content> Dispatcher<'_, T> {
     /// Dispatches the next message in order that has no key or a free key.
     fn dispatch_fresh(&mut self) -> bool {
         loop {
-            if self.is_aside_full() {
+            if self.is_key_buffer_full() {
                 return false;
             }
-            let ready = match self.next_fresh().and_then(|(list, position)| self.look_at_fresh(list, position)) {
-                Some(Look::Ready(ready)) => ready,
-                Some(Look::Not) => continue,
-                Some(Look::Cold) | None => return false,
+            let ready = match self.next_fresh().and_then(|(list, position)| self.check_fresh(list, position)) {
+                Some(Deliverability::Ready(ready)) => ready,
+                Some(Deliverability::Not) => continue,
+                Some(Deliverability::Cold) | None => return false,
             };
-            if self.route(ready, Age::Fresh) {
+            if self.route(ready, DispatchHistory::Fresh) {
                 return true;
             }
         }
     }
 
-    /// Returns true if no further message can be set aside. Messages that have been removed from the
-    /// queue do not count.
-    fn is_aside_full(&mut self) -> bool {
-        let Tracker { messages, groups, .. } = self.tracker;
+    /// Returns true if no more messages can be set aside. Messages that were removed from the queue are not counted.
+    fn is_key_buffer_full(&mut self) -> bool {
+        let MessageTracker { messages, groups, .. } = self.tracker;
         let Some(keys) = groups.keys_mut(self.slot) else { return true };
         keys.is_full(self.keys_bytes_max, |position| messages.wants(self.slot, position))
     }
 
-    /// Dispatches a message or sets the message aside for its key. Returns true if the message was dispatched.
-    fn route(&mut self, ready: Ready<T>, age: Age) -> bool {
+    /// Dispatches a message, or sets it aside if its key is busy. Returns true if it was dispatched.
+    fn route(&mut self, ready: Ready<T>, age: DispatchHistory) -> bool {
         let Some(group) = self.group_mut() else { return false };
         let Some(key) = ready.item.key().filter(|_| group.order == Order::ByKey) else {
             let Some(consumer) = group.next_consumer() else { return false };
             self.give(consumer, ready, None);
             return true;
         };
-        let owner = group.owner(key).filter(|owner| group.free_of(*owner) > 0);
+        let owner = group.owner(key).filter(|owner| group.free_credit(*owner) > 0);
         let Some(keys) = &mut group.keys else { return false };
         if !keys.claim(key, ready.position, ready.attempts, age) {
             return false;
@@ -390,22 +390,22 @@ impl<T: Content> Dispatcher<'_, T> {
             group.return_to_key(key, ready.position, ready.attempts);
             return false;
         };
-        self.give_of_key(owner, ready, key);
+        self.deliver_keyed(owner, ready, key);
         true
     }
 
     /// Returns the next returned message whose key was not known.
     fn next_returned(&mut self) -> Option<Ready<T>> {
         loop {
-            match self.look_at_returned()? {
-                Look::Ready(ready) => return Some(ready),
-                Look::Cold => return None,
-                Look::Not => {}
+            match self.check_returned()? {
+                Deliverability::Ready(ready) => return Some(ready),
+                Deliverability::Cold => return None,
+                Deliverability::Not => {}
             }
         }
     }
 
-    fn give_of_key(&mut self, consumer: ConsumerId, ready: Ready<T>, key: u64) {
+    fn deliver_keyed(&mut self, consumer: ConsumerId, ready: Ready<T>, key: u64) {
         let Some(group) = self.group() else { return };
         let is_once = group.options.mode == Mode::AtMostOnce;
         // Messages that were set aside before ordering was turned off no longer wait for each other.

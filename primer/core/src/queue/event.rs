@@ -1,93 +1,93 @@
-//! Events and counters: the reports of a queue to its owner.
+//! Events and counters that a queue reports to its owner.
 
 use primer_sets::Bitmap;
 
 use super::{Attempts, ConsumerId, GroupId, LeaseId, Left, Position};
 
-/// Event that the queue's owner has to carry out. Events are carried out in order.
+/// An event that the queue's owner must handle. Events must be handled in order.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event<T> {
     /// A message is delivered to a consumer.
     Deliver {
-        /// Group of the consumer.
+        /// The consumer's group.
         group: GroupId,
-        /// Consumer that receives the message.
+        /// The consumer that receives the message.
         consumer: ConsumerId,
-        /// Lease of the message; `None` in an at-most-once group.
+        /// The message's lease, or `None` in an at-most-once group.
         lease: Option<LeaseId>,
-        /// Position of the message.
+        /// The message's position in the queue.
         position: Position,
-        /// Earlier deliveries to the group.
+        /// Previous deliveries to the group.
         attempts: Attempts,
-        /// The message.
+        /// The message to deliver.
         item: T,
     },
     /// A group has finished a message that other groups still need.
     Done {
-        /// Group that has finished the message.
+        /// The group that finished the message.
         group: GroupId,
-        /// Position of the message.
+        /// The message's position in the queue.
         position: Position,
-        /// Reason.
+        /// Why the group finished the message.
         fate: EndReason,
         /// Number of deliveries to the group; 0 if unknown.
         attempts: u32,
-        /// The message, if it moves to the dead letters.
+        /// The message, if it is being dead-lettered.
         left: Option<Left<T>>,
     },
-    /// A message has left the queue.
+    /// A message was removed from the queue.
     Gone {
-        /// Last group that needed the message; `None` if the message ended for all groups at once.
+        /// The last group that needed the message, or `None` if it was removed for all groups at once.
         group: Option<GroupId>,
-        /// Former position of the message.
+        /// The message's former position.
         position: Position,
-        /// Reason.
+        /// Why the message was removed.
         fate: EndReason,
         /// Number of deliveries to the group; 0 if unknown.
         attempts: u32,
-        /// The message.
+        /// The removed message, or its reference in the store.
         left: Left<T>,
     },
-    /// Like [`Done`](Self::Done), for several stored messages. These never move to the dead letters.
+    /// Like [`Done`](Self::Done), but for several stored messages. These are never dead-lettered.
     AllDone {
-        /// Group that has finished the messages.
+        /// The group that finished the messages.
         group: GroupId,
-        /// Positions of the messages.
+        /// The messages' positions in the queue.
         positions: Bitmap,
-        /// Reason.
+        /// Why the group finished the messages.
         fate: EndReason,
     },
-    /// Like [`Gone`](Self::Gone), for several stored messages. These never move to the dead letters.
+    /// Like [`Gone`](Self::Gone), but for several stored messages. These are never dead-lettered.
     AllGone {
-        /// Former positions of the messages.
+        /// The messages' former positions.
         positions: Bitmap,
-        /// Reason.
+        /// Why the messages were removed.
         fate: EndReason,
     },
 }
 
-/// Reason why a message ended. The names are those of the counters.
+/// Why a message was finished or removed. The variants are named after the counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EndReason {
     /// A consumer acknowledged the message, or an at-most-once group received it.
     Acked,
-    /// The message's time to live passed.
+    /// The message's time to live expired.
     Expired,
     /// The message was trimmed at the high watermark.
     Trimmed,
-    /// The message was dropped to make room on the disk.
+    /// The message was evicted to free disk space.
     Evicted,
-    /// The message was removed by hand or with its group.
+    /// The message was removed manually or along with its group.
     Removed,
-    /// The store refused the message.
+    /// The store rejected the message.
     Void,
-    /// The message's record was damaged.
+    /// The message's record was corrupt.
     Lost,
-    /// The message moves to the dead letters.
+    /// The message is being dead-lettered.
     Dead(DeadLetterReason),
 }
 
-/// Reason why a message moves to the dead letters.
+/// Why a message was dead-lettered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeadLetterReason {
     /// A consumer rejected the message.
@@ -105,7 +105,7 @@ pub struct Counts {
     pub pushed: u64,
     /// Messages discarded as duplicates because their ID had already been seen.
     pub duplicates: u64,
-    /// Messages refused because the queue was at its high watermark.
+    /// Messages rejected because the queue was at its high watermark.
     pub refused: u64,
     /// Deliveries to consumers, including redeliveries.
     pub delivered: u64,
@@ -143,7 +143,7 @@ impl Counts {
         lost: 0,
     };
 
-    /// Counts messages that have left the queue.
+    /// Counts messages that were removed from the queue.
     pub(super) const fn add_gone(&mut self, fate: EndReason, messages: u64) {
         match fate {
             EndReason::Acked => self.acked += messages,

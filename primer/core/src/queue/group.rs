@@ -1,4 +1,4 @@
-//! A consumer group: place in the queue, state of the consumers, and messages to deliver again.
+//! A consumer group: its position in the queue, its consumers' state, and the messages to redeliver.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -63,12 +63,12 @@ impl GroupStats {
     }
 }
 
-/// A group without a consumer.
+/// A group that has no consumers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Idle {
-    /// Identifier of the group.
+pub struct IdleGroup {
+    /// The idle group.
     pub group: GroupId,
-    /// Time at which the group was first seen without a consumer.
+    /// When the group was first seen without a consumer.
     pub since: SteadyTime,
     /// True if the group has ever acknowledged a message.
     pub has_worked: bool,
@@ -80,9 +80,9 @@ pub(super) struct Consumer {
     pub(super) window: Window,
     /// True while the consumer is in the ring.
     pub(super) is_free: bool,
-    /// True while the consumer gets no messages, whatever its credit.
+    /// True while the consumer receives no messages, regardless of its credit.
     pub(super) is_standby: bool,
-    /// True if the consumer gets the next message of a key before it has finished the last one.
+    /// True if the consumer may receive a key's next message before finishing the previous one.
     pub(super) is_pipelined: bool,
 }
 
@@ -91,65 +91,63 @@ impl Consumer {
         if self.is_standby { 0 } else { self.window.free() }
     }
 
-    /// Returns true if the consumer can own keys. A consumer that is silent or has no credit would block the keys.
+    /// Returns true if the consumer can own keys. One that is unresponsive or has no credit would block them.
     pub(super) fn can_own(&self) -> bool {
         self.window.credit().messages > 0 && !self.window.is_resting() && !self.is_standby
     }
 }
 
-/// Message that a consumer holds. The consumer's window has the rest of the lease.
+/// A message held by a consumer. The rest of the lease state is in the consumer's window.
 #[derive(Debug)]
 pub(super) struct Lease {
     pub(super) consumer: ConsumerId,
-    /// Key that the message blocks, in a group that keeps keys in order.
+    /// The key that the message blocks, in a key-ordered group.
     pub(super) key: Option<u64>,
 }
 
-/// Sort key of a message that is to be delivered again: priority, highest first, then position.
+/// Sort key for a message awaiting redelivery: highest priority first, then by position.
 pub(super) type Rank = (u8, u64);
 
 pub(super) const fn rank(priority: u8, position: u64) -> Rank {
     (u8::MAX - priority, position)
 }
 
-/// State of a consumer group.
 #[derive(Debug)]
 pub(super) struct ConsumerGroup {
     pub(super) name: Box<str>,
     /// Options that the group was created with.
     pub(super) options: GroupOptions,
-    /// Order in effect. See [`Queue::set_order`](super::Queue::set_order).
+    /// The order currently in effect. See [`Queue::set_order`](super::Queue::set_order).
     pub(super) order: Order,
-    /// True while messages are in flight that were dispatched before the group began to keep keys in order.
+    /// True while messages dispatched before the group became key-ordered are still in flight.
     has_unordered_leases: bool,
-    /// For each list, the position from which on nothing has been dispatched.
+    /// For each list, the position from which nothing has been dispatched yet.
     pub(super) cursors: Vec<u64>,
     pub(super) pending: usize,
-    /// Messages to deliver again, with their earlier deliveries.
+    /// Messages to redeliver, with their previous attempts.
     pub(super) returned: BTreeMap<Rank, Attempts>,
-    /// Retries that are due, but only in the store. They join `returned` when they are loaded, so that no other message
-    /// waits for the read.
+    /// Due retries that are only in the store. They move to `returned` once loaded, so that no other message has to
+    /// wait for the read.
     pub(super) unloaded: BTreeMap<u64, Attempts>,
     /// Messages that are not ready before a certain time.
     pub(super) delays: Delays,
-    /// Retries that have not reached `unloaded` or `returned`. Boxed, because most groups have none.
+    /// Retries that have not yet moved to `unloaded` or `returned`. Boxed because most groups have none.
     pub(super) retries: Option<Box<Retries>>,
     /// Leases by position.
     pub(super) leases: HashMap<u64, Lease, FixedState>,
     /// No window has a deadline before this time.
     pub(super) soonest_ms: u64,
-    /// First lease identifier of this group. Older leases belong to a removed group with the same [`GroupId`] and have
-    /// no effect here.
+    /// This group's first lease ID. Older leases belong to a removed group with the same [`GroupId`] and are ignored.
     pub(super) first_lease: LeaseId,
     pub(super) consumers: Vec<Consumer>,
-    /// Consumers with free credit, in the order of their turns.
+    /// Consumers with free credit, in round-robin order.
     pub(super) ring: VecDeque<ConsumerId>,
-    /// Consumers that get nothing because a suspect waits for the first idle one.
+    /// Consumers that receive nothing because a suspect message is waiting for the first of them to become idle.
     draining: Vec<ConsumerId>,
     pub(super) keys: Option<Box<Keys>>,
     /// Number of deliveries in previous runs, by position.
     pub(super) attempts_before: BTreeMap<u64, u32>,
-    /// Time at which the group was first seen without a consumer.
+    /// When the group was first seen without a consumer.
     idle_since: Option<SteadyTime>,
     has_worked: bool,
 }
@@ -180,7 +178,6 @@ impl ConsumerGroup {
         }
     }
 
-    /// Returns the consumer with this identifier.
     pub(super) fn consumer(&self, id: ConsumerId) -> Option<&Consumer> {
         self.consumers.get(self.index_of(id)?)
     }
@@ -189,12 +186,12 @@ impl ConsumerGroup {
         self.consumers.binary_search_by_key(&id, |consumer| consumer.id).ok()
     }
 
-    /// Returns the consumer whose turn it is: of the next two, the one that holds fewer messages. Free credit
-    /// would favour a consumer that fails at once, because its window grows.
+    /// Returns the next consumer: of the first two in the ring, the one that holds fewer messages. Comparing free
+    /// credit would favor a consumer that fails immediately, because its window grows.
     pub(super) fn next_consumer(&mut self) -> Option<ConsumerId> {
         let first = *self.ring.front()?;
         if let Some(second) = self.ring.get(1).copied()
-            && self.held_by(second) < self.held_by(first)
+            && self.held_count(second) < self.held_count(first)
         {
             self.ring.swap(0, 1);
             return Some(second);
@@ -202,15 +199,15 @@ impl ConsumerGroup {
         Some(first)
     }
 
-    fn held_by(&self, id: ConsumerId) -> u32 {
+    fn held_count(&self, id: ConsumerId) -> u32 {
         self.consumer(id).map_or(0, |consumer| consumer.window.len())
     }
 
-    pub(super) fn free_of(&self, id: ConsumerId) -> u32 {
+    pub(super) fn free_credit(&self, id: ConsumerId) -> u32 {
         self.consumer(id).map_or(0, Consumer::free)
     }
 
-    /// Changes a consumer, and then the ring, the keys and the deadline, which depend on the consumer.
+    /// Modifies a consumer, then updates the ring, keys and deadline that depend on it.
     #[inline]
     pub(super) fn with_consumer<R>(&mut self, id: ConsumerId, change: impl FnOnce(&mut Consumer) -> R) -> Option<R> {
         let index = self.index_of(id)?;
@@ -228,24 +225,24 @@ impl ConsumerGroup {
             }
         }
         if consumer.can_own() != could_own {
-            self.review_keys(id);
+            self.reassign_keys(id);
         }
         Some(result)
     }
 
-    /// Does the same for a change of the consumer's window.
+    /// Like `with_consumer`, but modifies the consumer's window.
     #[inline]
     pub(super) fn with_window<R>(&mut self, id: ConsumerId, change: impl FnOnce(&mut Window) -> R) -> Option<R> {
         self.with_consumer(id, |consumer| change(&mut consumer.window))
     }
 
-    /// Gives a message to a consumer as [`Window::assign`] does, and ends the consumer's turn.
+    /// Assigns a message to a consumer using [`Window::assign`], and ends the consumer's turn.
     pub(super) fn assign(&mut self, now_ms: u64, id: ConsumerId, assignment: Assignment, is_isolated: bool) -> bool {
         if self.with_window(id, |window| window.assign(now_ms, assignment, is_isolated)) != Some(true) {
             self.draining.push(id);
             return false;
         }
-        if self.ring.len() > 1 && self.free_of(id) > 0 {
+        if self.ring.len() > 1 && self.free_credit(id) > 0 {
             leave_ring(&mut self.ring, id);
             self.ring.push_back(id);
         }
@@ -257,7 +254,7 @@ impl ConsumerGroup {
         true
     }
 
-    /// Ends the leases and the rests whose time is up. Returns the messages that the consumers lose.
+    /// Ends expired leases and rest periods. Returns the messages taken back from the consumers.
     pub(super) fn expire(&mut self, now_ms: u64, others: OtherConsumers) -> Vec<(Assignment, Verdict)> {
         if now_ms < self.soonest_ms {
             return Vec::new();
@@ -272,7 +269,7 @@ impl ConsumerGroup {
         lost
     }
 
-    /// Adds a consumer, whose identifier is higher than all others.
+    /// Adds a consumer. Its ID must be higher than all existing ones.
     pub(super) fn attach(&mut self, id: ConsumerId, credit: Credit) {
         self.idle_since = None;
         assert!(self.consumers.last().is_none_or(|last| last.id < id), "identifiers of consumers ascend");
@@ -286,7 +283,7 @@ impl ConsumerGroup {
         self.with_window(id, |window| window.set_credit(credit));
     }
 
-    /// Removes a consumer, and returns its window.
+    /// Removes a consumer and returns its window.
     pub(super) fn drop_consumer(&mut self, id: ConsumerId) -> Option<Window> {
         let gone = self.consumers.remove(self.index_of(id)?);
         leave_ring(&mut self.ring, id);
@@ -294,8 +291,7 @@ impl ConsumerGroup {
         Some(gone.window)
     }
 
-    /// Removes a finished message from the lists of the group. Returns the key held by the message
-    /// during a retry delay.
+    /// Removes a finished message from the group's lists. Returns the key that it held, if it was in a retry delay.
     pub(super) fn forget(&mut self, priority: u8, position: u64) -> Option<u64> {
         self.forget_all(&Bitmap::run(position, 1));
         if self.returned.is_empty() && self.delays.is_empty() {
@@ -308,7 +304,7 @@ impl ConsumerGroup {
         waiting.key.filter(|_| waiting.attempts.is_redelivery())
     }
 
-    /// Removes finished messages from those lists of the group whose messages need no entries of their own.
+    /// Removes finished messages from the group's lists that can refer to messages without their own entries.
     #[inline]
     pub(super) fn forget_all(&mut self, positions: &Bitmap) {
         let bounds = || positions.first()..positions.end();
@@ -321,7 +317,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// Returns the number of messages that wait for a scheduled time or a retry delay.
+    /// Returns the number of messages waiting for a scheduled time or a retry delay.
     pub(super) fn waiting_len(&self) -> usize {
         self.delays.len() + self.retries.as_ref().map_or(0, |retries| retries.waiting_len())
     }
@@ -345,21 +341,21 @@ impl ConsumerGroup {
         self.has_worked = true;
     }
 
-    /// Returns the state of a group without a consumer. The first such call sets [`Idle::since`].
-    pub(super) fn idle(&mut self, group: GroupId, now: SteadyTime) -> Option<Idle> {
+    /// Returns the idle state if the group has no consumers. The first such call sets [`IdleGroup::since`].
+    pub(super) fn idle(&mut self, group: GroupId, now: SteadyTime) -> Option<IdleGroup> {
         if !self.consumers.is_empty() {
             return None;
         }
         let since = *self.idle_since.get_or_insert(now);
-        Some(Idle { group, since, has_worked: self.has_worked })
+        Some(IdleGroup { group, since, has_worked: self.has_worked })
     }
 
-    pub(super) fn restore_idle(&mut self, idle: Idle) {
+    pub(super) fn restore_idle(&mut self, idle: IdleGroup) {
         self.idle_since = Some(idle.since);
         self.has_worked = idle.has_worked;
     }
 
-    /// Returns true if the group knows a message by its position.
+    /// Returns true if the group refers to the message at `position`.
     pub(super) fn refers_to(&self, priority: u8, position: u64) -> bool {
         self.leases.contains_key(&position)
             || self.returned.contains_key(&rank(priority, position))
@@ -373,30 +369,30 @@ impl ConsumerGroup {
     }
 }
 
-/// Owners of keys, in a group that keeps keys in order.
+/// Key ownership in a key-ordered group.
 impl ConsumerGroup {
     pub(super) fn set_order(&mut self, order: Order) {
         if std::mem::replace(&mut self.order, order) == order {
             return;
         }
         self.has_unordered_leases = order == Order::ByKey;
-        // `keys` also stays when ordering is turned off, because leases, delays and waiting messages refer to it.
+        // `keys` is kept even when ordering is turned off, because leases, delays and waiting messages refer to it.
         self.keys.get_or_insert_default();
     }
 
-    /// Returns true while dispatching must wait, because a message in flight does not block its key.
+    /// Returns true while dispatching must wait for in-flight messages that do not block their keys.
     pub(super) fn awaits_unordered_leases(&mut self) -> bool {
         self.has_unordered_leases &= !self.leases.is_empty();
         self.has_unordered_leases
     }
 
-    /// Returns the consumer that owns a key, by rendezvous hashing.
+    /// Returns the consumer that owns a key, using rendezvous hashing.
     pub(super) fn owner(&self, key: u64) -> Option<ConsumerId> {
         let able = self.consumers.iter().filter(|consumer| consumer.can_own());
         able.map(|consumer| consumer.id).max_by_key(|id| mix(key ^ mix(u64::from(id.0))))
     }
 
-    /// Adds a scheduled message whose time has come, behind the other messages of its key.
+    /// Queues a scheduled message that is now due after the other messages with its key.
     pub(super) fn arrive(&mut self, key: u64, position: u64) {
         let Some(keys) = &mut self.keys else { return };
         let was_free = keys.push_back(key, position);
@@ -405,14 +401,14 @@ impl ConsumerGroup {
         }
     }
 
-    /// Puts a message back in front of the other messages of its key, to be delivered next.
+    /// Puts a message back ahead of the others with its key, so that it is delivered next.
     pub(super) fn return_to_key(&mut self, key: u64, position: u64, attempts: Attempts) {
         let Some(keys) = &mut self.keys else { return };
         keys.push_front(key, position, attempts);
         self.park(key);
     }
 
-    /// Frees a key whose message in flight is finished. The next message of the key can be delivered.
+    /// Releases a key whose in-flight message has finished, so that its next message can be delivered.
     pub(super) fn free_key(&mut self, key: u64) {
         let Some(keys) = &mut self.keys else { return };
         let has_more = keys.release(key);
@@ -428,8 +424,8 @@ impl ConsumerGroup {
         }
     }
 
-    /// Reassigns keys after a change to a consumer's credit, or the beginning or end of its rest.
-    fn review_keys(&mut self, id: ConsumerId) {
+    /// Reassigns keys after a consumer's credit changes, or its rest period starts or ends.
+    fn reassign_keys(&mut self, id: ConsumerId) {
         if self.keys.is_none() {
             return;
         }
@@ -440,14 +436,14 @@ impl ConsumerGroup {
         }
     }
 
-    /// Moves the parked keys of a consumer that is gone or stuck to other consumers.
+    /// Moves the parked keys of a removed or stuck consumer to other consumers.
     pub(super) fn orphan(&mut self, consumer: ConsumerId) {
         let Some(keys) = &mut self.keys else { return };
         let its = keys.parked.remove(&consumer).unwrap_or_default();
         its.into_iter().for_each(|key| self.park(key));
     }
 
-    /// Assigns the keys without a consumer, because a consumer has become available.
+    /// Assigns the orphaned keys now that a consumer has become available.
     fn adopt_orphans(&mut self) {
         let Some(keys) = self.keys.as_mut().filter(|keys| !keys.orphans.is_empty()) else { return };
         let orphans = std::mem::take(&mut keys.orphans);
@@ -461,7 +457,7 @@ fn leave_ring(ring: &mut VecDeque<ConsumerId>, id: ConsumerId) {
     }
 }
 
-/// Spreads a number over all bits (the finaliser of splitmix64).
+/// Mixes the bits of a number (the splitmix64 finalizer).
 const fn mix(mut x: u64) -> u64 {
     x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,18 +1,18 @@
-//! The consumer groups of a queue, by slot. A slot is the number of a [`GroupId`], and of the group's bit in an entry.
+//! A queue's consumer groups, indexed by slot. A slot is both the value of a [`GroupId`] and the index of the group's
+//! bit in an entry.
 
 use std::ops::Range;
 
-use super::{ConsumerId, Credit, GroupId, Idle, group::ConsumerGroup, keys::Keys, name::DEFAULT_GROUP};
+use super::{ConsumerId, Credit, GroupId, IdleGroup, group::ConsumerGroup, keys::Keys, name::DEFAULT_GROUP};
 use crate::{limits::GROUPS_MAX, time::SteadyTime};
 
 const _: () = assert!(GROUPS_MAX <= u64::BITS as usize, "each group has a bit in an entry");
 
-/// Consumer groups of a queue.
 #[derive(Debug)]
 pub(super) struct Groups {
     slots: Vec<Option<Box<ConsumerGroup>>>,
     next_consumer: u32,
-    /// True if the removal of a message has freed a key of a group since the last pass of dispatching.
+    /// True if removing a message has freed one of a group's keys since the last dispatch pass.
     pub(super) has_freed: bool,
 }
 
@@ -29,7 +29,7 @@ impl Groups {
         self.slots[slot] = Some(Box::new(group));
     }
 
-    /// Removes a group. Returns false if there is none in the slot.
+    /// Removes a group. Returns false if the slot is empty.
     pub(super) fn remove(&mut self, slot: usize) -> bool {
         self.slots.get_mut(slot).and_then(Option::take).is_some()
     }
@@ -47,8 +47,8 @@ impl Groups {
         Some(id)
     }
 
-    /// Returns the groups without a consumer.
-    pub(super) fn idle(&mut self, now: SteadyTime) -> impl Iterator<Item = Idle> {
+    /// Returns the groups that have no consumers.
+    pub(super) fn idle(&mut self, now: SteadyTime) -> impl Iterator<Item = IdleGroup> {
         let groups = self.slots.iter_mut().enumerate();
         groups.filter_map(move |(slot, group)| group.as_mut()?.idle(GroupId(slot as u8), now))
     }
@@ -58,7 +58,7 @@ impl Groups {
         self.slots.get_mut(slot)?.as_deref_mut()
     }
 
-    /// Returns the keys of a group that keeps keys in order.
+    /// Returns the keys of a key-ordered group.
     #[inline]
     pub(super) fn keys_mut(&mut self, slot: usize) -> Option<&mut Keys> {
         self.get_mut(slot)?.keys.as_deref_mut()
@@ -85,22 +85,22 @@ impl Groups {
         self.slots.iter().enumerate().filter_map(|(slot, group)| Some((slot, group.as_deref()?)))
     }
 
-    /// Returns the slots that may have a group.
+    /// Returns the range of slots that may hold a group.
     #[inline]
     pub(super) const fn slots(&self) -> Range<usize> {
         0..self.slots.len()
     }
 
-    /// Returns the bits of all groups.
+    /// Returns a bitmask of the occupied slots.
     #[inline]
     pub(super) fn mask(&self) -> u64 {
         self.by_slot().map(|(slot, _)| 1_u64 << slot).sum()
     }
 
-    /// Returns the slot for a new group with this name; `None` if there are too many groups.
+    /// Returns the slot for a new group with this name, or `None` if there are too many groups.
     pub(super) fn free_slot(&self, name: &str) -> Option<usize> {
         let slot = self.slots.iter().position(Option::is_none).unwrap_or(self.slots.len());
-        // The last place is reserved for consumers that name no group. Other groups cannot take this place.
+        // The last slot is reserved for the default group.
         let others = self.iter().filter(|group| *group.name != *DEFAULT_GROUP).count();
         let is_full = slot >= GROUPS_MAX || (name != DEFAULT_GROUP && others >= GROUPS_MAX - 1);
         (!is_full).then_some(slot)

@@ -1,5 +1,6 @@
-//! Groups that keep keys in order. At most one message of a key is in flight, at the consumer that owns the key. The
-//! owner stays the same as long as the consumers of the group do. Only a pipelined consumer holds several of a key.
+//! Key-ordered groups. At most one message per key is in flight, always at the consumer that owns the key. Ownership is
+//! stable as long as the group's consumers do not change. Only a pipelined consumer can hold several messages with the
+//! same key.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,9 +13,9 @@ use crate::limits::{ASIDE_BYTES, BUSY_KEY_BYTES};
 /// A key with a message in flight, or with messages set aside.
 #[derive(Debug, Default)]
 pub(super) struct Key {
-    /// Positions of the next messages, with their earlier deliveries.
+    /// Positions of the next messages, with their previous attempts.
     next: VecDeque<(u64, Attempts)>,
-    /// Positions of the messages behind these, which have not been delivered.
+    /// Positions of the subsequent messages, which have never been delivered.
     later: PositionQueue,
 }
 
@@ -23,7 +24,7 @@ impl Key {
         self.next.len() + self.later.len()
     }
 
-    /// Returns the positions of the messages set aside, in the order of their delivery.
+    /// Returns the positions of the messages set aside, in delivery order.
     pub(super) fn waiting(&self) -> impl Iterator<Item = u64> {
         self.next.iter().map(|(position, _)| *position).chain(self.later.iter())
     }
@@ -31,28 +32,28 @@ impl Key {
 
 /// Whether a message has been dispatched before.
 #[derive(Clone, Copy)]
-pub(super) enum Age {
+pub(super) enum DispatchHistory {
     Fresh,
     Returned,
 }
 
-/// Keys of a group. A key is *busy* while it is in `busy`. A busy key is *parked* at its consumer while its next
-/// message can be delivered. A key is not parked while one of its messages is in flight or waits for its time.
+/// A group's keys. A key is *busy* while it is in `busy`. A busy key is *parked* at its consumer while its next message
+/// is deliverable; it is not parked while one of its messages is in flight or delayed.
 #[derive(Debug, Default)]
 pub(super) struct Keys {
     pub(super) busy: HashMap<u64, Key, FixedState>,
     pub(super) parked: BTreeMap<ConsumerId, VecDeque<u64>>,
     /// Parked keys without a consumer.
     pub(super) orphans: VecDeque<u64>,
-    /// Number of messages set aside, including messages that were removed from the queue afterwards.
+    /// Number of messages set aside, including any that were later removed from the queue.
     pub(super) aside: usize,
     /// Number of messages removed from the queue since the last sweep.
     ended: usize,
 }
 
 impl Keys {
-    /// Makes a free key busy, and returns true. If the key is busy already, sets the message aside for it.
-    pub(super) fn claim(&mut self, key: u64, position: u64, attempts: Attempts, age: Age) -> bool {
+    /// Marks a free key as busy and returns true. If the key is already busy, sets the message aside and returns false.
+    pub(super) fn claim(&mut self, key: u64, position: u64, attempts: Attempts, age: DispatchHistory) -> bool {
         let known = match self.busy.entry(key) {
             Entry::Occupied(busy) => busy.into_mut(),
             Entry::Vacant(free) => {
@@ -61,11 +62,11 @@ impl Keys {
             }
         };
         match age {
-            Age::Returned => {
+            DispatchHistory::Returned => {
                 let first_younger = known.next.iter().position(|(other, _)| *other > position);
                 known.next.insert(first_younger.unwrap_or(known.next.len()), (position, attempts));
             }
-            Age::Fresh => known.later.push_back(position),
+            DispatchHistory::Fresh => known.later.push_back(position),
         }
         self.aside += 1;
         false
@@ -81,7 +82,7 @@ impl Keys {
         has_more
     }
 
-    /// Sets a message aside behind the others of its key. Returns true if the key was free.
+    /// Sets a message aside after the others with its key. Returns true if the key was free.
     pub(super) fn push_back(&mut self, key: u64, position: u64) -> bool {
         let was_free = !self.busy.contains_key(&key);
         self.busy.entry(key).or_default().later.push_back(position);
@@ -89,13 +90,13 @@ impl Keys {
         was_free
     }
 
-    /// Sets a message aside in front of the others of its key.
+    /// Sets a message aside ahead of the others with its key.
     pub(super) fn push_front(&mut self, key: u64, position: u64, attempts: Attempts) {
         self.busy.entry(key).or_default().next.push_front((position, attempts));
         self.aside += 1;
     }
 
-    /// Takes the first message that is set aside for a key. Frees the key if there is none.
+    /// Takes the first message set aside for a key, or frees the key if there is none.
     pub(super) fn pop_front(&mut self, key: u64) -> Option<(u64, Attempts)> {
         let known = self.busy.get_mut(&key)?;
         let Some(first) = known.next.pop_front().or_else(|| Some((known.later.pop_front()?, Attempts::default())))
@@ -108,7 +109,7 @@ impl Keys {
         Some(first)
     }
 
-    /// Parks a key at its owner, or among the orphans.
+    /// Parks a key at its owner, or with the orphans if it has none.
     pub(super) fn park(&mut self, key: u64, owner: Option<ConsumerId>) {
         match owner {
             Some(owner) => self.parked.entry(owner).or_default().push_back(key),
@@ -127,17 +128,17 @@ impl Keys {
     }
 
     /// Records the removal of messages that may have been set aside.
-    pub(super) const fn note_ended(&mut self, count: usize) {
+    pub(super) const fn record_removed(&mut self, count: usize) {
         self.ended = self.ended.saturating_add(count);
     }
 
-    /// Returns an estimate of the allocated bytes.
+    /// Returns the estimated heap usage in bytes.
     pub(super) fn memory(&self) -> usize {
         self.busy.len() * BUSY_KEY_BYTES + self.aside * ASIDE_BYTES
     }
 
-    /// Returns true if the keys take `bytes_max` of memory, so that no further message can be set aside. Forgets the
-    /// positions for which `is_wanted` returns false, once enough messages have ended to be worth a pass over all.
+    /// Returns true if the keys use `bytes_max` of memory, so that no more messages can be set aside. Once enough
+    /// messages have been removed to justify a full pass, drops the positions for which `is_wanted` returns false.
     pub(super) fn is_full(&mut self, bytes_max: usize, is_wanted: impl Fn(u64) -> bool) -> bool {
         if self.memory() < bytes_max {
             return false;

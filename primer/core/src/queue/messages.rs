@@ -1,40 +1,40 @@
-//! The messages of a queue by priority and position, in memory or in a store, and their sums. Nothing here ends a
-//! message for a group, or reports an event.
+//! A queue's messages by priority and position, whether in memory or stored, and their totals. Nothing in this module
+//! finishes a message for a group or emits an event.
 
 use std::collections::BTreeMap;
 
 use primer_sets::Bitmap;
 
 use super::{
-    Content, Occupancy, Position, Stub, Terms, Usage,
+    Occupancy, Position, QueueItem, Stub, Terms, Usage,
     groups::Groups,
     priority_list::{Entry, PriorityList, Slot},
 };
 use crate::{
     limits::{DELAY_BYTES, EXPIRY_SEEN_PER_MS, LOAD_BYTES, LOAD_WINDOW, PRIORITY_MAX, READY_HOT_BYTES, READY_HOT_MAX},
-    message::hastened,
-    publishers::{Measure, Publishers},
+    message::advanced_deadline,
+    publishers::{Measure, PublisherIndex},
     shares::TenantId,
 };
 
-/// Place of an entry, valid until another entry is added or removed.
+/// An entry's location, valid until another entry is added or removed.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct At {
+pub(super) struct EntryLocation {
     pub(super) list: usize,
     pub(super) index: usize,
 }
 
-/// Reads from the store. Positions ascend within a read.
+/// Store reads. Positions ascend within a read.
 #[derive(Debug, Default)]
 struct Reads {
     next: Vec<Stub>,
-    /// Positions of the last read. They get entries of their own together.
+    /// Positions in the last read. They are split into their own entries all at once.
     last: Vec<u64>,
 }
 
-/// Messages of a queue.
+/// A queue's messages.
 ///
-/// Invariants: positions ascend within a list; `len` and `bytes` cover the present entries.
+/// Invariants: positions ascend within a list; `len` and `bytes` cover exactly the live entries.
 #[derive(Debug)]
 pub(super) struct Messages<T> {
     /// Lists by priority, highest first.
@@ -42,34 +42,34 @@ pub(super) struct Messages<T> {
     /// Position of the next message.
     pub(super) next: u64,
     pub(super) len: usize,
-    /// Includes messages on the disk, so it can exceed the address space.
+    /// Includes on-disk messages, so it can exceed the address space.
     pub(super) bytes: u64,
-    pub(super) publishers: Publishers,
-    /// False if nothing depends on the publishers of new messages.
+    pub(super) publishers: PublisherIndex,
+    /// False if the publishers of new messages do not need to be recorded.
     pub(super) tracks_publishers: bool,
-    /// Bytes of the messages in memory. `hot` is the number of these messages.
+    /// Total size of the in-memory messages; `hot` is their count.
     pub(super) hot_bytes: usize,
     pub(super) hot: usize,
-    /// Lowest value of `hot_bytes` since [`Self::chill_above`] has last released memory.
+    /// Lowest value of `hot_bytes` since [`Self::page_out_above`] last released memory.
     chilled_bytes: usize,
     /// No unleased message expires before this time.
     pub(super) soonest_expiry_ms: u64,
-    /// Earliest time of the next scan for expired messages.
+    /// Earliest time for the next expiry scan.
     expiry_rest_ms: u64,
-    /// Times before which scheduled messages are not delivered, by position.
+    /// Due times of scheduled messages, by position.
     pub(super) due: BTreeMap<u64, u64>,
-    /// Boxed, because most queues never read from the store.
+    /// Boxed because most queues never read from the store.
     reads: Option<Box<Reads>>,
 }
 
-impl<T: Content> Messages<T> {
+impl<T: QueueItem> Messages<T> {
     pub(super) const fn new() -> Self {
         Self {
             lists: Vec::new(),
             next: 0,
             len: 0,
             bytes: 0,
-            publishers: Publishers::new(),
+            publishers: PublisherIndex::new(),
             tracks_publishers: true,
             hot_bytes: 0,
             hot: 0,
@@ -81,7 +81,7 @@ impl<T: Content> Messages<T> {
         }
     }
 
-    /// Adds an entry to its list. Returns the index of the list if the list is new.
+    /// Adds an entry to its priority's list. Returns the list's index if it was newly created.
     pub(super) fn add(&mut self, priority: u8, due_ms: Option<u64>, entry: Entry<T>) -> Option<usize> {
         self.next = self.next.max(entry.positions.end());
         self.soonest_expiry_ms = self.soonest_expiry_ms.min(entry.expires_at_ms);
@@ -105,15 +105,15 @@ impl<T: Content> Messages<T> {
         found.err()
     }
 
-    /// Removes an entry from its list and from all sums.
-    pub(super) fn take(&mut self, at: At) -> Option<Entry<T>> {
+    /// Removes an entry from its list and from all totals.
+    pub(super) fn take(&mut self, at: EntryLocation) -> Option<Entry<T>> {
         let entry = self.lists.get_mut(at.list)?.take(at.index)?;
         self.discount(&entry);
         Some(entry)
     }
 
-    /// Like [`take`](Self::take), for the stored messages of an entry that are at some positions.
-    pub(super) fn take_part(&mut self, at: At, positions: &Bitmap) -> Option<Entry<T>> {
+    /// Like [`take`](Self::take), but only for the entry's stored messages at `positions`.
+    pub(super) fn take_part(&mut self, at: EntryLocation, positions: &Bitmap) -> Option<Entry<T>> {
         let list = self.lists.get_mut(at.list)?;
         let whole = list.at(at.index)?;
         let cost = self.publishers.cost_of(positions, &whole.positions, whole.cost);
@@ -122,13 +122,13 @@ impl<T: Content> Messages<T> {
         Some(entry)
     }
 
-    /// Changes the groups that need the stored messages of an entry that are at some positions.
-    pub(super) fn set_wanted(&mut self, at: At, positions: &Bitmap, wanted: u64) {
+    /// Changes which groups need the entry's stored messages at `positions`.
+    pub(super) fn set_wanted(&mut self, at: EntryLocation, positions: &Bitmap, wanted: u64) {
         let list = &mut self.lists[at.list];
         let entry = &mut list.entries[at.index];
         let (Some(selected), Some(rest)) = entry.partition(positions) else { return entry.wanted = wanted };
         *entry = rest;
-        list.insert_among_others(Entry { wanted, ..selected });
+        list.insert_interleaved(Entry { wanted, ..selected });
     }
 
     fn discount(&mut self, entry: &Entry<T>) {
@@ -143,7 +143,7 @@ impl<T: Content> Messages<T> {
         }
     }
 
-    /// Advances the position of the next message to `position`, or leaves it unchanged if already higher.
+    /// Advances the next position to `position`, unless it is already higher.
     pub(super) fn skip_to(&mut self, position: Position) {
         self.next = self.next.max(position.0);
     }
@@ -155,7 +155,7 @@ impl<T: Content> Messages<T> {
             entries.filter_map(|entry| if let Slot::Hot(item) = entry.place { Some(item) } else { None }).collect();
         self.len = 0;
         self.bytes = 0;
-        self.publishers = Publishers::new();
+        self.publishers = PublisherIndex::new();
         self.hot = 0;
         self.hot_bytes = 0;
         self.due.clear();
@@ -163,13 +163,13 @@ impl<T: Content> Messages<T> {
     }
 
     /// Marks all messages as needed by a new group. Returns the number of messages.
-    pub(super) fn want_all(&mut self, slot: usize) -> usize {
+    pub(super) fn mark_all_needed(&mut self, slot: usize) -> usize {
         self.each_entry(|entry| entry.wanted |= 1 << slot);
         self.len
     }
 
-    /// Marks all messages as needed by no group, after the removal of the last group.
-    pub(super) fn want_none(&mut self) {
+    /// Marks all messages as not needed by any group, after the last group is removed.
+    pub(super) fn mark_none_needed(&mut self) {
         let mut soonest_ms = u64::MAX;
         self.each_entry(|entry| {
             entry.wanted = 0;
@@ -179,12 +179,12 @@ impl<T: Content> Messages<T> {
     }
 
     /// Marks all messages as not needed by a group that was removed.
-    pub(super) fn unwant_all(&mut self, slot: usize) {
+    pub(super) fn mark_all_unneeded(&mut self, slot: usize) {
         self.each_entry(|entry| entry.wanted &= !(1 << slot));
         self.soonest_expiry_ms = 0; // leased messages can expire now
     }
 
-    /// Removes the time before which a message is not delivered.
+    /// Clears a message's due time.
     pub(super) fn unschedule(&mut self, position: u64) {
         if !self.due.is_empty() {
             self.due.remove(&position);
@@ -197,8 +197,8 @@ impl<T: Content> Messages<T> {
 }
 
 /// Lookup by position.
-impl<T: Content> Messages<T> {
-    /// Returns the list and the entry of a message.
+impl<T: QueueItem> Messages<T> {
+    /// Returns a message's list index and entry.
     pub(super) fn find(&self, position: u64) -> Option<(usize, &Entry<T>)> {
         self.lists.iter().enumerate().find_map(|(list, entries)| {
             let entry = entries.get(position).filter(|entry| !entry.is_gone())?;
@@ -206,14 +206,18 @@ impl<T: Content> Messages<T> {
         })
     }
 
-    /// Gives a message an entry of its own, and returns that. The next messages of a span get theirs at the same time,
-    /// because they usually follow.
-    pub(super) fn find_mut(&mut self, position: u64) -> Option<(At, &mut Entry<T>)> {
+    /// Splits a message into its own entry and returns it. The following messages in the span are split off at the same
+    /// time, since they are usually needed next.
+    pub(super) fn find_mut(&mut self, position: u64) -> Option<(EntryLocation, &mut Entry<T>)> {
         self.isolate(position, position..=position + LOAD_WINDOW as u64)
     }
 
-    /// Divides the entry of a message `at` some positions, and returns the entry that has the message then.
-    pub(super) fn isolate(&mut self, position: u64, at: impl IntoIterator<Item = u64>) -> Option<(At, &mut Entry<T>)> {
+    /// Splits a message's entry at the positions in `at`, and returns the entry that now contains the message.
+    pub(super) fn isolate(
+        &mut self,
+        position: u64,
+        at: impl IntoIterator<Item = u64>,
+    ) -> Option<(EntryLocation, &mut Entry<T>)> {
         let (list, mut index) = self.lists.iter().enumerate().find_map(|(list, entries)| {
             let index = entries.index(position);
             let has_it = |entry: &&Entry<T>| entry.positions.contains(position) && !entry.is_gone();
@@ -224,21 +228,22 @@ impl<T: Content> Messages<T> {
             entries.split(index, at);
             index = entries.index(position);
         }
-        Some((At { list, index }, &mut entries.entries[index]))
+        Some((EntryLocation { list, index }, &mut entries.entries[index]))
     }
 
-    /// Returns the place of the first entry of a list with some of the positions at or after `from`, and these positions.
-    pub(super) fn next_among(&self, list: usize, positions: &Bitmap, from: u64) -> Option<(At, Bitmap)> {
+    /// Finds the first entry in a list that contains any of `positions` at or after `from`. Returns its location and
+    /// those positions.
+    pub(super) fn next_among(&self, list: usize, positions: &Bitmap, from: u64) -> Option<(EntryLocation, Bitmap)> {
         let entries = self.lists.get(list)?;
         let first = entries.index(positions.first_from(from)?);
         let later = (first..).zip(entries.entries.range(first..));
         later.take_while(|(_, entry)| entry.position() < positions.end()).find_map(|(index, entry)| {
             let common = entry.positions.intersection(positions).slice(from..u64::MAX);
-            (!common.is_empty() && !entry.is_gone()).then_some((At { list, index }, common))
+            (!common.is_empty() && !entry.is_gone()).then_some((EntryLocation { list, index }, common))
         })
     }
 
-    /// Returns true if the queue has a message at one of the positions.
+    /// Returns true if the queue has a message at any of the positions.
     pub(super) fn has_any(&self, positions: &Bitmap) -> bool {
         (0..self.lists.len()).any(|list| self.next_among(list, positions, 0).is_some())
     }
@@ -253,13 +258,13 @@ impl<T: Content> Messages<T> {
         self.find(position).is_some_and(|(_, entry)| entry.wanted & (1 << slot) != 0)
     }
 
-    /// Returns the positions of each entry for which `is` returns true.
+    /// Returns the positions of each entry that matches the predicate `is`.
     pub(super) fn positions(&self, mut is: impl FnMut(&Entry<T>) -> bool) -> Vec<Bitmap> {
         let all = self.lists.iter().flat_map(PriorityList::iter);
         all.filter(|entry| !entry.is_gone() && is(entry)).map(|entry| entry.positions.clone()).collect()
     }
 
-    /// Returns a position below which the queue has no message, now or later.
+    /// Returns a lower bound on the positions of all current and future messages.
     pub(super) fn floor(&self) -> Position {
         Position(self.lists.iter().filter_map(PriorityList::first).min().unwrap_or(self.next))
     }
@@ -274,13 +279,13 @@ impl<T: Content> Messages<T> {
     }
 }
 
-/// Watermarks and the shares of users.
-impl<T: Content> Messages<T> {
+/// Watermarks and per-user shares.
+impl<T: QueueItem> Messages<T> {
     pub(super) fn has_room(&self, terms: &Terms, cost: usize) -> bool {
         self.len < terms.messages_max && self.bytes + cost as u64 <= terms.bytes_max
     }
 
-    /// Returns what counts against the watermarks.
+    /// Returns the usage that counts against the watermarks.
     pub(super) fn occupancy(&self, terms: &Terms) -> Occupancy {
         Occupancy {
             messages: Usage::of(self.len as u64, self.publishers.shares(Measure::Messages), terms.messages_max as u64),
@@ -288,7 +293,7 @@ impl<T: Content> Messages<T> {
         }
     }
 
-    /// Returns true if a tenant other than this one holds more than four fifths of the messages or of their bytes.
+    /// Returns true if another tenant holds more than four fifths of the messages or bytes.
     pub(super) fn is_filled_by_another(&self, tenant: TenantId) -> bool {
         let totals = [(Measure::Messages, self.len as u64), (Measure::Bytes, self.bytes)];
         let greedy = totals.map(|(measure, total)| self.publishers.shares(measure).greedy(total));
@@ -297,7 +302,7 @@ impl<T: Content> Messages<T> {
 
     /// Records the publisher of the next message.
     #[inline]
-    pub(super) fn note_publisher(&mut self, item: &T) {
+    pub(super) fn record_publisher(&mut self, item: &T) {
         if let Some(user) = item.user().filter(|_| self.tracks_publishers) {
             self.publishers.add(
                 TenantId::of_user(Some(user)),
@@ -310,8 +315,8 @@ impl<T: Content> Messages<T> {
 }
 
 /// Expiry.
-impl<T: Content> Messages<T> {
-    /// Returns the positions of the expired messages, and sets the time of the next scan.
+impl<T: QueueItem> Messages<T> {
+    /// Returns the positions of expired messages and schedules the next scan.
     pub(super) fn scan_expired(&mut self, now_ms: u64) -> Vec<Bitmap> {
         let mut expired = Vec::new();
         let mut seen = 0;
@@ -324,53 +329,52 @@ impl<T: Content> Messages<T> {
                 soonest_ms = soonest_ms.min(entry.expires_at_ms);
             }
         }
-        // Expired messages under a lease end with the lease, or are checked again on their return.
+        // Expired messages that are leased are either finished with the lease or checked again when they are returned.
         self.soonest_expiry_ms = soonest_ms;
         self.expiry_rest_ms = now_ms.saturating_add(seen / EXPIRY_SEEN_PER_MS);
         expired
     }
 
-    /// Includes a message in the next scan for expired messages, because the lease has ended.
-    pub(super) fn note_expiry(&mut self, position: u64) {
+    /// Includes a message in the next expiry scan, now that its lease has ended.
+    pub(super) fn recheck_expiry(&mut self, position: u64) {
         if let Some((_, entry)) = self.find(position) {
             self.soonest_expiry_ms = self.soonest_expiry_ms.min(entry.expires_at_ms);
         }
     }
 
-    /// Makes the next scan for expired messages come no later than a message's deadline.
-    pub(super) fn note_deadline(&mut self, expires_at_ms: u64) {
+    /// Ensures that the next expiry scan runs no later than a message's deadline.
+    pub(super) fn schedule_expiry_scan(&mut self, expires_at_ms: u64) {
         self.soonest_expiry_ms = self.soonest_expiry_ms.min(expires_at_ms);
     }
 
-    /// Brings the expiry of the messages below a position nearer.
+    /// Moves the expiry time of all messages before position `below` earlier.
     pub(super) fn hasten_expiry(&mut self, by_ms: i64, below: Position) {
         self.each_entry(|entry| {
             if entry.position() < below.0 {
-                entry.expires_at_ms = hastened(entry.expires_at_ms, by_ms);
+                entry.expires_at_ms = advanced_deadline(entry.expires_at_ms, by_ms);
             }
         });
-        self.soonest_expiry_ms = hastened(self.soonest_expiry_ms, by_ms.max(0));
+        self.soonest_expiry_ms = advanced_deadline(self.soonest_expiry_ms, by_ms.max(0));
     }
 
-    /// Returns the time of the next scan for expired messages.
+    /// Returns the time of the next expiry scan.
     pub(super) fn next_expiry_ms(&self) -> Option<u64> {
         let soonest_ms = self.soonest_expiry_ms.checked_add(1)?;
         Some(soonest_ms.max(self.expiry_rest_ms))
     }
 }
 
-/// Memory: its release while no consumer is ready, and the loading of stored messages.
-impl<T: Content> Messages<T> {
-    /// Requests the content of a stored message and of the stored messages behind it.
-    pub(super) fn ask_for_next(&mut self, list: usize, position: u64) {
-        let Some(list) = self.lists.get(list).filter(|_| self.can_ask_for(position)) else { return };
+/// Memory management: paging messages out while no consumer is ready, and loading them back.
+impl<T: QueueItem> Messages<T> {
+    /// Requests the content of a stored message and of the stored messages that follow it.
+    pub(super) fn request_load_from(&mut self, list: usize, position: u64) {
+        let Some(list) = self.lists.get(list).filter(|_| self.can_request_load(position)) else { return };
         let behind = list.entries.range(list.index(position)..).filter(|entry| !entry.is_gone());
         let stubs = behind.map_while(Entry::cold_span).flat_map(|span| span.stubs_from(position));
         add_to_load(&mut self.reads.get_or_insert_default().next, stubs, LOAD_WINDOW);
     }
 
-    /// Requests the content of the messages at some positions that are only in the store, until the next read has
-    /// `len_max` messages.
+    /// Requests the content of the paged-out messages at `positions`, until the next read has `len_max` messages.
     pub(super) fn ask_for(&mut self, positions: impl Iterator<Item = u64>, len_max: usize) {
         let mut reads = self.reads.take().unwrap_or_default();
         let stubs = positions.filter_map(|position| Some(self.find(position)?.1.cold_span()?.stub(position)));
@@ -378,20 +382,20 @@ impl<T: Content> Messages<T> {
         self.reads = Some(reads);
     }
 
-    /// Returns true if a message is missing from the next read, and the read is below its size limit.
-    pub(super) fn can_ask_for(&self, position: u64) -> bool {
+    /// Returns true if a message is not yet part of the next read, and that read is below its size limit.
+    pub(super) fn can_request_load(&self, position: u64) -> bool {
         let next = self.reads.as_ref().map_or(&[][..], |reads| &reads.next);
         next.len() < LOAD_WINDOW && next.binary_search_by_key(&position, |stub| stub.position.0).is_err()
     }
 
-    /// Returns the messages that have to be loaded before they can be dispatched, since the last call.
+    /// Returns the messages that need to be loaded before they can be dispatched, and clears the list.
     pub(super) fn take_to_load(&mut self) -> Vec<Stub> {
         let Some(reads) = self.reads.as_mut().filter(|reads| !reads.next.is_empty()) else { return Vec::new() };
         reads.last = reads.next.iter().map(|stub| stub.position.0).collect();
         std::mem::take(&mut reads.next)
     }
 
-    /// Adds the loaded content of a stored message.
+    /// Supplies the loaded content of a stored message.
     pub(super) fn fill(&mut self, position: Position, item: T) {
         let mut reads = self.reads.take().unwrap_or_default();
         reads.next.clear(); // requested during the read, which has probably answered them
@@ -413,27 +417,27 @@ impl<T: Content> Messages<T> {
 
     /// Implements [`Queue::page_out`](crate::queue::Queue::page_out).
     pub(super) fn page_out(&mut self, groups: &Groups) {
-        self.chill_to(self.fitting(READY_HOT_BYTES), groups);
+        self.page_out_to(self.fitting(READY_HOT_BYTES), groups);
         self.chilled_bytes = 0; // lets the next turn apply a lower limit
     }
 
-    /// Implements [`Queue::chill_above`](crate::queue::Queue::chill_above).
-    pub(super) fn chill_above(&mut self, bytes_max: usize, groups: &Groups) {
+    /// Implements [`Queue::page_out_above`](crate::queue::Queue::page_out_above).
+    pub(super) fn page_out_above(&mut self, bytes_max: usize, groups: &Groups) {
         self.chilled_bytes = self.chilled_bytes.min(self.hot_bytes);
-        // Messages that are not written yet stay in memory, and must not cause a walk in each turn.
+        // Unwritten messages stay in memory, and must not trigger a scan on every turn.
         if self.hot_bytes > bytes_max.max(self.chilled_bytes + bytes_max / 4) {
-            self.chill_to(self.fitting(READY_HOT_BYTES.min(bytes_max / 2)), groups);
+            self.page_out_to(self.fitting(READY_HOT_BYTES.min(bytes_max / 2)), groups);
             self.chilled_bytes = self.hot_bytes;
         }
         self.fold(groups);
     }
 
-    pub(super) fn chill_to(&mut self, hot_max: usize, groups: &Groups) {
+    pub(super) fn page_out_to(&mut self, hot_max: usize, groups: &Groups) {
         let mut surplus = self.hot.saturating_sub(hot_max);
         let mut hot = self.hot;
         let mut hot_bytes = self.hot_bytes;
         for list in self.lists.iter_mut().rev() {
-            // The count ends the loop early in a long list with few messages in memory.
+            // Counting lets the loop exit early in a long list with few in-memory messages.
             let mut unseen = list.hot;
             let mut chilled = 0;
             for entry in list.entries.iter_mut().rev() {
@@ -465,35 +469,36 @@ impl<T: Content> Messages<T> {
         self.publishers.shrink();
     }
 
-    /// Returns the bytes of memory that the messages take.
+    /// Returns the memory used by the messages, in bytes.
     pub(super) fn memory(&self) -> usize {
         let of_lists: usize = self.lists.iter().map(PriorityList::memory).sum();
         self.hot_bytes + of_lists + self.publishers.memory() + self.due.len() * DELAY_BYTES
     }
 
-    /// Returns the part of that memory which describes the messages on the disk, and the delayed ones.
+    /// Returns the portion of that memory used to index on-disk and delayed messages.
     pub(super) fn index_memory(&self) -> usize {
         let of_bitmaps: usize = self.lists.iter().map(PriorityList::bitmap_memory).sum();
         self.stored_entries() * size_of::<Entry<T>>() + of_bitmaps + self.due.len() * DELAY_BYTES
     }
 
-    /// Returns the number of entries that folding has left. Newer ones are still to be folded.
+    /// Returns the number of stored entries left after folding, excluding newer ones that are not folded yet.
     fn stored_entries(&self) -> usize {
         self.lists.iter().map(|list| list.folded).sum()
     }
 
-    /// Returns the number of messages that may stay in so many bytes of memory.
+    /// Returns how many messages may be kept in `bytes` of memory.
     fn fitting(&self, bytes: usize) -> usize {
         let mean = self.hot_bytes / self.hot.max(1);
         bytes.checked_div(mean).unwrap_or(usize::MAX).clamp(1, READY_HOT_MAX)
     }
 }
 
-/// Folding: stored neighbours in a list become one entry, so that the memory of a queue does not grow with its backlog.
+/// Folding merges adjacent stored messages in a list into one entry, so that a queue's memory use does not grow with
+/// its backlog.
 ///
-/// Invariant: a message that is leased, returned or scheduled, or that holds its key, has an entry of its own.
-impl<T: Content> Messages<T> {
-    /// Folds the lists whose stored entries have grown by a quarter of the list. Cheap enough for each turn.
+/// Invariant: a message that is leased, returned or scheduled, or that holds its key, has its own entry.
+impl<T: QueueItem> Messages<T> {
+    /// Folds each list whose stored entries have grown by a quarter of its length. Cheap enough to call on every turn.
     pub(super) fn fold(&mut self, groups: &Groups) {
         for at in 0..self.lists.len() {
             let list = &mut self.lists[at];
@@ -509,7 +514,7 @@ impl<T: Content> Messages<T> {
     fn fold_list(&mut self, at: usize, groups: &Groups) {
         let priority = self.lists[at].priority;
         let mut entries = std::mem::take(&mut self.lists[at].entries);
-        // Each entry goes from the front to the back, or into the entry that went before it.
+        // Each entry is either rotated from front to back or merged into the previous entry.
         let mut open: Option<Entry<T>> = None;
         for _ in 0..entries.len() {
             let Some(entry) = entries.pop_front().filter(|entry| !entry.is_gone()) else { continue };
@@ -525,7 +530,7 @@ impl<T: Content> Messages<T> {
         list.gaps = 0;
     }
 
-    /// Adds the next entry to an entry. Returns false if the two have to stay apart.
+    /// Merges `next` into `entry`. Returns false if they must stay separate.
     fn join(&self, priority: u8, entry: &mut Entry<T>, next: &Entry<T>, groups: &Groups) -> bool {
         if entry.wanted != next.wanted {
             return false;
@@ -548,7 +553,7 @@ impl<T: Content> Messages<T> {
     }
 }
 
-/// Adds messages to a read, up to its size limit. Positions ascend within a read, and none occurs twice.
+/// Adds messages to a read, up to its size limit. Positions within a read are ascending and unique.
 fn add_to_load(to_load: &mut Vec<Stub>, stubs: impl Iterator<Item = Stub>, len_max: usize) {
     let mut bytes: usize = to_load.iter().map(|stub| stub.cost as usize).sum();
     for stub in stubs {

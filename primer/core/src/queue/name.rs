@@ -1,35 +1,35 @@
-//! Names of queues and groups, and the patterns that assign definitions to queues.
+//! Queue and group names, and the patterns that assign definitions to queues.
 //!
-//! A name has levels, like a topic: `jobs`, `plant/7/alarms`. Names are case-sensitive and have 1 to 255 bytes of
-//! UTF-8. A name has to fit into a topic and a filter: no `+`, `#`, NUL or control character, and no empty level. Names
-//! that begin with `$` are reserved for the node, except for the dead letters of a queue, `$dead/NAME`, and those
-//! of a log, `$dead/$log/NAME`.
+//! A name has levels, like a topic: `jobs`, `plant/7/alarms`. Names are case-sensitive and consist of 1 to 255 bytes of
+//! UTF-8. A name must be usable in both a topic and a filter, so it cannot contain `+`, `#`, NUL, control characters or
+//! empty levels. Names that start with `$` are reserved for the node, except for the dead-letter queues of queues
+//! (`$dead/NAME`) and logs (`$dead/$log/NAME`).
 //!
-//! A pattern is a name in which `+` matches one level, and `#` at the end any number of levels. If several patterns
-//! match a name, the closest one applies. The first level in which two patterns differ decides: a literal level comes
-//! before `+`, and `+` before `#`.
+//! A pattern is a name in which `+` matches one level and a trailing `#` matches any number of levels. If several
+//! patterns match a name, the most specific one applies. This is decided by the first level at which they differ: a
+//! literal beats `+`, and `+` beats `#`.
 
 use crate::limits::NAME_BYTES_MAX;
 
-/// Prefix of the queues of dead letters.
+/// Prefix for dead-letter queues.
 pub const DEAD: &str = "$dead/";
 
-/// Prefix of the queues with the dead letters of logs.
+/// Prefix for the dead-letter queues of logs.
 pub const DEAD_OF_LOG: &str = "$dead/$log/";
 
-/// Queue of the delayed publishes. Clients and programs cannot use the name.
+/// The queue that holds delayed publishes. Clients and applications cannot use this name.
 pub const DELAYED: &str = "$delayed";
 
-/// Prefix of the queues in which a node keeps records while their log is out of reach.
+/// Prefix for the queues in which a node buffers records while their log is unreachable.
 pub const OUTBOX: &str = "$outbox/";
 
-/// Prefix of the outboxes of bridges.
+/// Prefix for bridge outboxes.
 pub const OF_BRIDGES: &str = "bridge/";
 
-/// Prefix of the queues in which messages wait for a rule.
+/// Prefix for the queues in which messages wait for a rule.
 pub const OF_RULES: &str = "rules/";
 
-/// Prefix of the groups in which rules consume from other queues and from logs. No client can join such a group.
+/// Prefix for the groups that rules use to consume from logs and other queues. Clients cannot join these groups.
 pub const GROUP_OF_RULE: &str = "rule.";
 
 /// The name of the group that consumers join if they do not specify one.
@@ -62,10 +62,10 @@ pub enum NameError {
     Wildcard,
 }
 
-/// Checks the name of a queue.
+/// Validates a queue name.
 ///
 /// # Errors
-/// [`NameError`] if the name is invalid; see the description of the module.
+/// Returns a [`NameError`] if the name is invalid; see the module documentation.
 pub fn check(name: &str) -> Result<(), NameError> {
     let plain = name.strip_prefix(DEAD_OF_LOG).or_else(|| name.strip_prefix(DEAD)).unwrap_or(name);
     if plain.starts_with(DEAD) {
@@ -81,10 +81,10 @@ pub fn check(name: &str) -> Result<(), NameError> {
     Ok(())
 }
 
-/// Checks the name of a group, which can be any text of 1 to 255 bytes without wildcards and control characters.
+/// Validates a group name, which can be any string of 1 to 255 bytes without wildcards or control characters.
 ///
 /// # Errors
-/// [`NameError`] if the name is invalid.
+/// Returns a [`NameError`] if the name is invalid.
 pub fn check_group(name: &str) -> Result<(), NameError> {
     if name.is_empty() {
         return Err(NameError::Empty);
@@ -96,10 +96,10 @@ pub fn check_group(name: &str) -> Result<(), NameError> {
     name.chars().find(is_wrong).map_or(Ok(()), |wrong| Err(NameError::Character(wrong)))
 }
 
-/// Checks a pattern.
+/// Validates a pattern.
 ///
 /// # Errors
-/// [`NameError`] if the pattern is invalid.
+/// Returns a [`NameError`] if the pattern is invalid.
 pub fn check_pattern(pattern: &str) -> Result<(), NameError> {
     let levels: Vec<&str> = pattern.split('/').collect();
     for (at, level) in levels.iter().enumerate() {
@@ -113,7 +113,7 @@ pub fn check_pattern(pattern: &str) -> Result<(), NameError> {
     check(&pattern.replace(['+', '#'], "x"))
 }
 
-/// Returns true if a pattern matches a name. `#` also matches the level above: `a/#` matches `a`.
+/// Returns true if a pattern matches a name. `#` also matches the parent level, so `a/#` matches `a`.
 #[must_use]
 pub fn matches(pattern: &str, name: &str) -> bool {
     let mut levels = name.split('/');
@@ -134,7 +134,7 @@ pub fn is_pattern(name: &str) -> bool {
     name.contains(['+', '#'])
 }
 
-/// Returns the closest of the patterns that match a name.
+/// Returns the most specific pattern that matches a name.
 pub fn closest<'p>(patterns: impl Iterator<Item = &'p str>, name: &str) -> Option<&'p str> {
     let kind = |level: &str| match level {
         "#" => 2_u8,
@@ -145,14 +145,14 @@ pub fn closest<'p>(patterns: impl Iterator<Item = &'p str>, name: &str) -> Optio
     patterns.filter(|pattern| matches(pattern, name)).min_by_key(|pattern| rank(pattern))
 }
 
-/// Returns true for the name of a queue that only the node itself pushes to and consumes from.
+/// Returns true if only the node itself pushes to and consumes from this queue.
 #[must_use]
 pub fn is_internal(name: &str) -> bool {
     name == DELAYED || name.starts_with(OUTBOX)
 }
 
-/// Returns true for the outbox of a bridge, the queue of a rule, and their dead letters. These have the messages of all
-/// users, so only operators reach them.
+/// Returns true for bridge outboxes, rule queues and their dead-letter queues. These contain messages from all users,
+/// so only operators can access them.
 #[must_use]
 pub fn is_for_operators(name: &str) -> bool {
     let plain = name.strip_prefix(DEAD).unwrap_or(name);
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_are_none_say_why() {
+    fn invalid_names_report_specific_error() {
         for good in ["jobs", "plant/7/alarms", "Ünïcode", "a b", "$dead/jobs", "$dead/$log/a", "x$"] {
             assert_eq!(check(good), Ok(()), "{good}");
         }
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn the_closest_pattern_counts() {
+    fn most_specific_pattern_wins() {
         let patterns = ["#", "jobs/#", "jobs/+", "jobs/+/urgent", "jobs/print", "+/print"];
         let closest = |name| closest(patterns.into_iter(), name);
         assert_eq!(closest("jobs/print"), Some("jobs/print"));

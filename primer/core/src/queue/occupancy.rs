@@ -1,25 +1,25 @@
-//! Occupancy of a queue: the amounts that count against its watermarks.
+//! Queue occupancy: the usage that counts against the watermarks.
 
 use super::Terms;
 use crate::shares::{Shares, TenantId};
 
-/// Messages and bytes of a queue.
+/// A queue's usage in messages and bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Occupancy {
     /// Number of messages.
     pub messages: Usage,
-    /// Bytes of the messages.
+    /// Total size of the messages in bytes.
     pub bytes: Usage,
 }
 
-/// Amount that counts against one watermark.
+/// The usage that counts against one watermark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Usage {
-    /// Amount of all users.
+    /// Total across all users.
     pub total: u64,
-    /// User with more than four fifths of the watermark.
+    /// The user who holds more than four fifths of the watermark.
     pub greedy: TenantId,
-    /// Amount of that user beyond these four fifths; 0 if there is no such user.
+    /// How far that user exceeds four fifths; 0 if there is no such user.
     pub excess: u64,
 }
 
@@ -29,14 +29,14 @@ impl Usage {
         Self { total, greedy, excess }
     }
 
-    /// Returns the amount that counts against a tenant: all but the excess of another one.
+    /// Returns the usage that counts against a tenant: the total, minus any other tenant's excess.
     fn against(self, tenant: TenantId) -> u64 {
         if tenant == self.greedy { self.total } else { self.total.saturating_sub(self.excess) }
     }
 }
 
 impl Occupancy {
-    /// Returns true if there is room below the watermarks for `messages` messages of `cost` bytes together.
+    /// Returns true if `messages` messages totaling `cost` bytes fit within the watermarks.
     pub(super) fn admits(&self, terms: &Terms, tenant: TenantId, messages: usize, cost: usize) -> bool {
         self.messages.against(tenant).saturating_add(messages as u64) <= terms.messages_max as u64
             && self.bytes.against(tenant).saturating_add(cost as u64) <= terms.bytes_max

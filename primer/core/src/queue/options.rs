@@ -1,38 +1,39 @@
-//! Options of a queue: its bounds and policies, and its role among replicas.
+//! Queue options: limits, policies and replica role.
 
 use super::{DeadLetterReason, EndReason, Mode};
 
-/// Bounds and policies of a queue. [`Queue::set_terms`](super::Queue::set_terms) changes them.
+/// A queue's limits and policies. Change them with [`Queue::set_terms`](super::Queue::set_terms).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Terms {
     /// High watermark in messages.
     pub messages_max: usize,
     /// High watermark in bytes.
     pub bytes_max: u64,
-    /// Policy above either watermark.
+    /// What to do when either watermark is reached.
     pub overflow: Overflow,
-    /// Number of failed deliveries to one group after which a message moves to the dead letters; 0 for no limit.
+    /// Number of failed deliveries to one group after which a message is dead-lettered; 0 for no limit.
     pub deliveries_max: u32,
-    /// Delay before a failed message is delivered again; `None` for [`backoff_ms`](super::Attempts::backoff_ms).
+    /// Delay before a failed message is redelivered, or `None` to use [`backoff_ms`](super::Attempts::backoff_ms).
     pub retry_delay_ms: Option<u64>,
-    /// Time for which a message identifier is remembered; 0 turns deduplication off.
+    /// How long a message ID is remembered; 0 disables deduplication.
     pub dedupe_window_ms: u64,
 }
 
 /// Policy for new messages when a queue is at its high watermark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Overflow {
-    /// Refuses the new message. What one user has above four fifths of the queue does not count against the others.
+    /// Rejects the new message. Whatever one user holds beyond four fifths of the queue does not count against the
+    /// others.
     Reject,
-    /// Drops unleased messages of the [largest users](crate::publishers), lowest priority and oldest first, down to the
-    /// low watermark.
+    /// Drops unleased messages from the [largest users](crate::publishers) down to the low watermark, starting with the
+    /// lowest priority and the oldest.
     DropOldest,
-    /// Moves the same messages to the dead letters.
+    /// Like `DropOldest`, but dead-letters the messages instead of dropping them.
     DeadLetter,
 }
 
 impl Overflow {
-    /// Returns the fate of the messages that make way; `None` if none do.
+    /// Returns what happens to displaced messages, or `None` if this policy displaces none.
     pub(super) const fn fate(self) -> Option<EndReason> {
         match self {
             Self::Reject => None,
@@ -42,10 +43,10 @@ impl Overflow {
     }
 }
 
-/// Role of a queue among its replicas.
+/// A queue's role among its replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// Dispatches to all groups. The role of a queue without replicas.
+    /// Dispatches to all groups. An unreplicated queue always has this role.
     Leader,
     /// Dispatches to at-least-once groups only, because the former leader may still be dispatching.
     Successor,

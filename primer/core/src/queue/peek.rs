@@ -1,4 +1,4 @@
-//! Messages in the read-only view of a queue.
+//! Types for browsing a queue without modifying it.
 
 use super::{Left, Position};
 
@@ -25,15 +25,15 @@ impl DeliveryState {
     }
 }
 
-/// A message in a page of [`Queue::peek`](super::Queue::peek).
+/// A message returned by [`Queue::peek`](super::Queue::peek).
 #[derive(Debug, Clone, PartialEq)]
-pub struct Peeked<T> {
-    /// Position of the message.
+pub struct PeekedMessage<T> {
+    /// The message's position in the queue.
     pub position: Position,
-    /// Priority of the message.
+    /// The message's priority, 0 to 9.
     pub priority: u8,
     /// The message, or its reference in the store.
     pub left: Left<T>,
-    /// Delivery state of the message.
+    /// Whether the message is ready, leased or delayed.
     pub state: DeliveryState,
 }

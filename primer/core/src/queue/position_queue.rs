@@ -1,8 +1,8 @@
-//! A FIFO queue of positions that takes a byte or two for each.
+//! A FIFO queue of positions that uses one or two bytes for each.
 
 use std::collections::VecDeque;
 
-/// Positions in the order in which they were pushed. Each is stored as its distance from the one before, in LEB128.
+/// Positions in push order. Each is stored as an LEB128 delta from the previous one.
 #[derive(Debug, Clone, Default)]
 pub(super) struct PositionQueue {
     bytes: VecDeque<u8>,
@@ -17,7 +17,7 @@ impl PositionQueue {
     }
 
     pub(super) fn push_back(&mut self, position: u64) {
-        // A position that is lower than the one before is rare, and wraps around.
+        // A position lower than the previous one is rare, and is encoded by wrapping around.
         let mut distance = position.wrapping_sub(std::mem::replace(&mut self.last_pushed, position));
         while distance >= 0x80 {
             self.bytes.push_back(distance as u8 | 0x80);

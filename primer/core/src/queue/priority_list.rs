@@ -1,17 +1,18 @@
-//! The messages of one priority, by ascending position. An entry has one message in memory, or a [span](Span) of stored
-//! ones. A removed entry leaves a gap. Gaps are removed when they reach the front, or when there are too many.
+//! The messages of one priority, in ascending position order. An entry holds either one in-memory message or a
+//! [span](Span) of stored ones. Removing an entry leaves a gap. Gaps are cleaned up when they reach the front, or when
+//! there are too many.
 
 use std::collections::VecDeque;
 
 use primer_sets::Bitmap;
 
-use super::{Content, Left};
+use super::{Left, QueueItem};
 use crate::backlog::Span;
 
-/// Number of gaps kept in a list, in addition to one gap per message.
+/// Number of gaps tolerated in a list, in addition to one per message.
 pub(super) const GAPS_MAX: usize = 64;
 
-/// Place of a message.
+/// Where a message is held.
 #[derive(Debug)]
 pub(super) enum Slot<T> {
     /// In memory.
@@ -22,12 +23,12 @@ pub(super) enum Slot<T> {
     Gone,
 }
 
-/// Messages at nearby positions of a list. Only stored messages share an entry.
+/// Messages at nearby positions in a list. Only stored messages share an entry.
 #[derive(Debug)]
 pub(super) struct Entry<T> {
-    /// A gap keeps the first position only.
+    /// A gap keeps only its first position.
     pub(super) positions: Bitmap,
-    /// Latest deadline.
+    /// Latest expiry time of any of the messages.
     pub(super) expires_at_ms: u64,
     /// One bit for each group that has not finished the messages.
     pub(super) wanted: u64,
@@ -67,7 +68,7 @@ impl<T> Entry<T> {
         Some(Span { positions: self.positions.clone(), reference, slack, len, cost, expires_at_ms })
     }
 
-    /// Divides stored messages into those at some positions and the rest.
+    /// Splits stored messages into those at `positions` and the rest.
     pub(super) fn partition(&self, positions: &Bitmap) -> (Option<Self>, Option<Self>) {
         let (selected, rest) = self.cold_span().expect("only stored messages share an entry").partition(positions);
         let entry = |span| Self::stored(span, self.wanted);
@@ -75,7 +76,7 @@ impl<T> Entry<T> {
     }
 }
 
-impl<T: Content> Entry<T> {
+impl<T: QueueItem> Entry<T> {
     pub(super) fn hot(position: u64, item: T) -> Self {
         let expires_at_ms = item.expires_at_ms();
         let cost = u32::try_from(item.cost()).unwrap_or(u32::MAX);
@@ -83,7 +84,7 @@ impl<T: Content> Entry<T> {
         Self { positions, expires_at_ms, wanted: 0, cost, len: 0, place: Slot::Hot(item) }
     }
 
-    /// Returns the message at one of the entry's positions; `None` for a gap.
+    /// Returns the message at one of the entry's positions, or `None` for a gap.
     pub(super) fn left(&self, position: u64) -> Option<Left<T>> {
         match &self.place {
             Slot::Hot(item) => Some(Left::Item(item.clone())),
@@ -92,7 +93,7 @@ impl<T: Content> Entry<T> {
     }
 }
 
-/// Messages of one priority. Invariants: the first entry is not a gap; the bounds of the entries do not overlap.
+/// The messages of one priority. Invariants: the first entry is not a gap, and entry bounds never overlap.
 #[derive(Debug)]
 pub(super) struct PriorityList<T> {
     pub(super) priority: u8,
@@ -100,9 +101,9 @@ pub(super) struct PriorityList<T> {
     pub(super) gaps: usize,
     /// Number of messages in memory.
     pub(super) hot: usize,
-    /// Lowest number of stored entries since they were last joined.
+    /// Lowest number of stored entries since they were last merged.
     pub(super) folded: usize,
-    /// Memory of the entries' bitmaps when they were last joined.
+    /// Memory used by the entries' bitmaps when they were last merged.
     pub(super) heap_bytes: usize,
 }
 
@@ -118,13 +119,13 @@ impl<T> PriorityList<T> {
         if self.entries.back().is_none_or(|last| last.positions.end() <= entry.position()) {
             self.entries.push_back(entry);
         } else {
-            self.insert_among_others(entry);
+            self.insert_interleaved(entry);
         }
     }
 
-    /// Adds an entry that may fill holes of other entries, or have them in its own holes.
+    /// Adds an entry whose positions may interleave with those of other entries.
     #[cold]
-    pub(super) fn insert_among_others(&mut self, entry: Entry<T>) {
+    pub(super) fn insert_interleaved(&mut self, entry: Entry<T>) {
         let mut rest = Some(entry);
         while let Some(entry) = rest.take() {
             let first = entry.position();
@@ -150,7 +151,7 @@ impl<T> PriorityList<T> {
         }
     }
 
-    /// Divides the span at an index, so that no entry reaches across any of the ascending positions.
+    /// Splits the span at `index` so that no entry crosses any of the positions in `at`, which must be ascending.
     pub(super) fn split(&mut self, index: usize, at: impl IntoIterator<Item = u64>) {
         let Some((entry, mut rest)) = self.at(index).and_then(|entry| Some((entry, entry.cold_span()?))) else {
             return;
@@ -162,7 +163,7 @@ impl<T> PriorityList<T> {
             rest = after;
         }
         let wanted = entry.wanted;
-        // The rotations move the entries on the shorter side once, and not once for each part.
+        // Rotating moves the entries on the shorter side just once, rather than once per part.
         self.entries.rotate_left(index);
         self.entries.pop_front();
         parts.into_iter().chain([rest]).rev().for_each(|part| self.entries.push_front(Entry::stored(part, wanted)));
@@ -174,10 +175,10 @@ impl<T> PriorityList<T> {
         self.entries.front().map(Entry::position)
     }
 
-    /// Returns the index of the entry whose bounds include a position, or else of the next one.
+    /// Returns the index of the entry whose bounds include `position`, or of the next entry if there is none.
     pub(super) fn index(&self, position: u64) -> usize {
         let Some(front) = self.first() else { return 0 };
-        // The index is the distance to the front, or less if positions are missing in between.
+        // The index equals the distance from the front position, or is lower if some positions in between are missing.
         let guess = usize::try_from(position.saturating_sub(front)).unwrap_or(usize::MAX);
         match self.entries.get(guess) {
             Some(entry) if entry.position() == position => guess,
@@ -207,7 +208,7 @@ impl<T> PriorityList<T> {
         Some((entry.positions.last_up_to(position)?, entry))
     }
 
-    /// Removes and returns an entry, and leaves a gap.
+    /// Removes and returns an entry, leaving a gap.
     pub(super) fn take(&mut self, index: usize) -> Option<Entry<T>> {
         let entry = self.entries.get_mut(index).filter(|entry| !entry.is_gone())?;
         let place = std::mem::replace(&mut entry.place, Slot::Gone);
@@ -215,11 +216,11 @@ impl<T> PriorityList<T> {
         let taken = Entry { place, positions: std::mem::replace(&mut entry.positions, first), ..*entry };
         entry.wanted = 0;
         self.hot -= usize::from(matches!(taken.place, Slot::Hot(_)));
-        self.note_gap();
+        self.record_gap();
         Some(taken)
     }
 
-    /// Removes and returns the stored messages of an entry that are at some positions, and have this `cost`.
+    /// Removes and returns the entry's stored messages at `positions`, whose total cost is `cost`.
     pub(super) fn take_part(&mut self, index: usize, positions: &Bitmap, cost: u32) -> Option<Entry<T>> {
         let entry = self.entries.get_mut(index)?;
         let (taken, Some(rest)) = entry.partition(positions) else { return self.take(index) };
@@ -240,13 +241,13 @@ impl<T> PriorityList<T> {
         self.entries.len() * size_of::<Entry<T>>() + self.bitmap_memory()
     }
 
-    /// Returns an estimate of the memory of the bitmaps.
+    /// Returns the estimated memory used by the bitmaps.
     pub(super) fn bitmap_memory(&self) -> usize {
         self.heap_bytes.min(self.folded * (Bitmap::WIDTH_MAX / 8) as usize)
     }
 
-    /// Counts a new gap. Removes the gaps at the front, and all gaps if there are too many.
-    fn note_gap(&mut self) {
+    /// Counts a new gap, then removes gaps from the front, or all gaps if there are too many.
+    fn record_gap(&mut self) {
         self.gaps += 1;
         assert!(self.gaps <= self.entries.len(), "each gap is an entry of the list");
         while self.gaps > 0 && matches!(self.entries.front(), Some(Entry { place: Slot::Gone, .. })) {

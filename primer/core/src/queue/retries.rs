@@ -1,7 +1,7 @@
-//! Messages without a key that wait for another attempt.
+//! Keyless messages that are waiting for a retry.
 //!
-//! A worker whose database is down fails a whole backlog, so a retry must not need memory of its own. Retries with the
-//! same number of attempts and about the same time form a *batch*, which is a set of positions.
+//! A worker whose database is down can fail an entire backlog, so retries must not need per-message memory. Retries
+//! with the same attempt count and roughly the same due time form a *batch*, which is stored as a set of positions.
 
 use std::collections::BTreeMap;
 
@@ -10,28 +10,28 @@ use primer_sets::{Bitmap, RangeSet};
 use super::verdict::Attempts;
 use crate::limits::{EXACT_RETRIES_MAX, LOAD_WINDOW, RETRY_SLACK_PART};
 
-/// Retries of one group.
+/// One group's retries.
 #[derive(Debug, Default)]
 pub(super) struct Retries {
-    /// Batches by the end of their delay. They may include messages that have left `waiting`.
+    /// Batches by due time. They may include messages that are no longer in `waiting`.
     batches: BTreeMap<(u64, Attempts), RangeSet>,
-    /// Messages whose delay has not ended, and their number.
+    /// Messages that are not due yet, and their count.
     waiting: RangeSet,
     waiting_len: usize,
-    /// Messages whose delay has ended, and their number. The group may have finished some of them since.
+    /// Messages that are due, and their count. The group may have finished some of them since.
     due: BTreeMap<Attempts, RangeSet>,
     due_len: usize,
-    /// Number of retries that were taken beyond the number of first deliveries.
+    /// How many more retries than first deliveries have been taken.
     lead: usize,
 }
 
 impl Retries {
-    /// Returns the number of messages whose delay has not ended.
+    /// Returns the number of messages that are not due yet.
     pub(super) const fn waiting_len(&self) -> usize {
         self.waiting_len
     }
 
-    /// Returns the number of all messages, or more.
+    /// Returns an upper bound on the number of messages.
     pub(super) const fn len(&self) -> usize {
         self.waiting_len + self.due_len
     }
@@ -55,7 +55,7 @@ impl Retries {
         }
     }
 
-    /// Ends the delays that have passed.
+    /// Marks the messages whose delay has elapsed as due.
     pub(super) fn on_time(&mut self, now_ms: u64) {
         while let Some(batch) = self.batches.first_entry().filter(|batch| batch.key().0 <= now_ms) {
             let ((_, attempts), positions) = batch.remove_entry();
@@ -68,8 +68,8 @@ impl Retries {
         }
     }
 
-    /// Takes a message whose delay has ended, unless first deliveries have their turn. Without turns, enough failing
-    /// messages would keep a consumer busy forever.
+    /// Takes a due message, unless it is the turn of first deliveries. Without taking turns, enough failing messages
+    /// would keep a consumer busy forever.
     #[inline]
     pub(super) fn pop_due(&mut self) -> Option<(u64, Attempts)> {
         if self.due_len == 0 || self.lead >= LOAD_WINDOW {
@@ -87,11 +87,12 @@ impl Retries {
     }
 
     /// Records the first delivery of a message.
-    pub(super) const fn note_first_delivery(&mut self) {
+    pub(super) const fn record_first_delivery(&mut self) {
         self.lead = self.lead.saturating_sub(1);
     }
 
-    /// Ends the turn of first deliveries, because none is possible now. Returns true if retries were waiting for that.
+    /// Lets retries proceed because no first delivery is possible right now. Returns true if any were waiting for their
+    /// turn.
     pub(super) const fn resume(&mut self) -> bool {
         let was_paused = self.due_len > 0 && self.lead >= LOAD_WINDOW;
         self.lead = 0;
@@ -102,7 +103,7 @@ impl Retries {
         self.batches.first_key_value().map(|((until_ms, _), _)| *until_ms)
     }
 
-    /// Removes a range from the waiting messages, and returns the runs that were among them.
+    /// Removes a range from the waiting messages, and returns the runs that were actually waiting.
     fn stop_waiting(&mut self, first: u64, last: u64) -> Vec<(u64, u64)> {
         let runs: Vec<(u64, u64)> = self.waiting.within(first, last).collect();
         for (first, last) in &runs {

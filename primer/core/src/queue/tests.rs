@@ -1,4 +1,4 @@
-//! Tests of the queue's guarantees by theme, and the helpers that the tests share.
+//! Tests of the queue's guarantees, grouped by topic, and their shared helpers.
 
 mod credit_tests;
 mod dedupe_tests;
@@ -23,7 +23,7 @@ use primer_random::Random;
 use self::invariants_tests::check;
 use super::*;
 
-/// Message that is stored once it has been written.
+/// A message that counts as stored once it is written.
 #[derive(Debug, Clone)]
 pub(super) struct Letter {
     id: u64,
@@ -42,7 +42,7 @@ impl PartialEq for Letter {
     }
 }
 
-impl Content for Letter {
+impl QueueItem for Letter {
     fn cost(&self) -> usize {
         self.cost
     }
@@ -125,7 +125,7 @@ impl Given {
         Receipt { group: self.group, consumer: self.consumer, position: self.position, lease: self.lease.unwrap() }
     }
 
-    fn settle(&self, queue: &mut Queue<Letter>, now_ms: u64, verdict: Verdict) -> Result<(), Stale> {
+    fn settle(&self, queue: &mut Queue<Letter>, now_ms: u64, verdict: Verdict) -> Result<(), StaleLease> {
         queue.end_lease(now_ms, self.receipt(), verdict)
     }
 
@@ -149,7 +149,7 @@ fn grouped(terms: Terms, options: GroupOptions) -> (Queue<Letter>, GroupId) {
     (queue, group)
 }
 
-/// Creates a queue with a group and one consumer.
+/// Creates a queue with one group and one consumer.
 fn served(terms: Terms, messages: u32) -> (Queue<Letter>, GroupId, ConsumerId) {
     let (mut queue, group) = grouped(terms, GroupOptions::default());
     let consumer = queue.attach(group, credit(messages)).unwrap();
@@ -179,7 +179,7 @@ fn push_all(queue: &mut Queue<Letter>, ids: std::ops::Range<u64>) {
     }
 }
 
-/// Dispatches and returns the deliveries. Drops all other events.
+/// Dispatches and returns the deliveries, discarding all other events.
 fn dispatch(queue: &mut Queue<Letter>, now_ms: u64) -> Vec<Given> {
     queue.dispatch(now_ms);
     check(queue);
@@ -207,7 +207,7 @@ fn ids(given: &[Given]) -> Vec<u64> {
     given.iter().map(|given| given.id).collect()
 }
 
-/// Returns the messages that have ended since the last call, with their fates.
+/// Returns the messages that were finished since the last call, with the reasons.
 fn fates(queue: &mut Queue<Letter>) -> Vec<(u64, EndReason)> {
     let ended = one_by_one(queue.take_events()).into_iter().filter_map(|event| match event {
         Event::Gone { position, fate, .. } | Event::Done { position, fate, .. } => Some((position.0, fate)),
@@ -216,7 +216,7 @@ fn fates(queue: &mut Queue<Letter>) -> Vec<(u64, EndReason)> {
     ended.collect()
 }
 
-/// Replaces each event about several messages with events about single ones.
+/// Expands each multi-message event into single-message events.
 fn one_by_one(events: Vec<Event<Letter>>) -> Vec<Event<Letter>> {
     let mut single = Vec::new();
     for event in events {
@@ -235,7 +235,7 @@ fn one_by_one(events: Vec<Event<Letter>>) -> Vec<Event<Letter>> {
     single
 }
 
-/// Acknowledges all deliveries until there are none left. Returns the messages in order of delivery.
+/// Acknowledges deliveries until there are none left. Returns the message IDs in delivery order.
 fn drain(queue: &mut Queue<Letter>, now_ms: u64) -> Vec<u64> {
     let mut all = Vec::new();
     loop {
@@ -243,9 +243,9 @@ fn drain(queue: &mut Queue<Letter>, now_ms: u64) -> Vec<u64> {
         if given.is_empty() {
             return all;
         }
-        for one in given {
-            all.push(one.id);
-            one.settle(queue, now_ms, Verdict::Ack).unwrap();
+        for delivery in given {
+            all.push(delivery.id);
+            delivery.settle(queue, now_ms, Verdict::Ack).unwrap();
         }
     }
 }

@@ -1,13 +1,13 @@
-//! Tracking of the messages that each group still needs. Every message enters and ends here, so that the messages,
-//! the groups, the counters and the events agree.
+//! Tracks which messages each group still needs. Every message is added and removed here, which keeps the messages,
+//! groups, counters and events consistent.
 
 use primer_sets::Bitmap;
 
 use super::{
-    Attempts, Content, Counts, EndReason, Event, GroupId, Left, Position,
+    Attempts, Counts, EndReason, Event, GroupId, Left, Position, QueueItem,
     group::rank,
     groups::Groups,
-    messages::{At, Messages},
+    messages::{EntryLocation, Messages},
     priority_list::{Entry, PriorityList, Slot},
 };
 use crate::{
@@ -16,28 +16,27 @@ use crate::{
     shares::TenantId,
 };
 
-/// Messages and groups of a queue.
+/// A queue's messages and groups.
 ///
-/// Invariants: each present entry is needed by a group, unless there is no group; a message that a group needs is
-/// leased, returned, waiting or set aside if its position is before the group's cursor, and has not been dispatched
-/// otherwise.
+/// Invariants: every live entry is needed by a group, unless there are no groups; a message that a group needs is
+/// leased, returned, waiting or set aside if it is before the group's cursor, and otherwise has not been dispatched.
 #[derive(Debug)]
-pub(super) struct Tracker<T> {
+pub(super) struct MessageTracker<T> {
     pub(super) messages: Messages<T>,
     pub(super) groups: Groups,
     pub(super) counts: Counts,
     pub(super) events: Vec<Event<T>>,
 }
 
-impl<T: Content> Tracker<T> {
+impl<T: QueueItem> MessageTracker<T> {
     pub(super) const fn new() -> Self {
         Self { messages: Messages::new(), groups: Groups::new(), counts: Counts::ZERO, events: Vec::new() }
     }
 
-    /// Appends a message, needed by every existing group.
+    /// Appends a message that every existing group needs.
     #[inline]
     pub(super) fn push(&mut self, priority: u8, due_ms: Option<u64>, item: T) {
-        self.messages.note_publisher(&item);
+        self.messages.record_publisher(&item);
         let mut entry = Entry::hot(self.messages.next, item);
         entry.wanted = self.groups.mask();
         for group in self.groups.iter_mut() {
@@ -83,7 +82,7 @@ impl<T: Content> Tracker<T> {
         true
     }
 
-    /// Makes a message ready for another delivery, ahead of the messages behind it.
+    /// Requeues a message for redelivery, ahead of later messages.
     pub(super) fn give_back(&mut self, slot: usize, position: u64, attempts: Attempts, key: Option<u64>) {
         if let Some(key) = key {
             if let Some(group) = self.groups.get_mut(slot) {
@@ -100,15 +99,15 @@ impl<T: Content> Tracker<T> {
         }
     }
 
-    /// Returns true if a consumer of any group has the message. A lease can outlast its group's need for the message:
-    /// the consumer has answered an earlier delivery late. Such a lease does not count.
+    /// Returns true if a consumer in any group holds the message. A lease can outlive its group's need for the message
+    /// if the consumer responded late to an earlier delivery; such leases are ignored.
     pub(super) fn is_leased(&self, position: u64) -> bool {
         self.groups
             .by_slot()
             .any(|(slot, group)| group.leases.contains_key(&position) && self.messages.wants(slot, position))
     }
 
-    /// Adds an entry, and gives each group a cursor for a new list.
+    /// Adds an entry. If this creates a new list, gives each group a cursor for it.
     fn add(&mut self, priority: u8, due_ms: Option<u64>, entry: Entry<T>) {
         if let Some(list) = self.messages.add(priority, due_ms, entry) {
             self.groups.iter_mut().for_each(|group| group.cursors.insert(list, 0));
@@ -116,9 +115,9 @@ impl<T: Content> Tracker<T> {
     }
 }
 
-/// The end of messages, for one group or for all.
-impl<T: Content> Tracker<T> {
-    /// Ends a message for one group. Removes the message once no group needs it.
+/// Finishing messages, for one group or for all.
+impl<T: QueueItem> MessageTracker<T> {
+    /// Finishes a message for one group, and removes it once no group needs it.
     pub(super) fn finish(&mut self, slot: usize, position: u64, fate: EndReason, attempts: u32) {
         let bit = 1_u64 << slot;
         let Some((at, entry)) = self.messages.find_mut(position) else { return };
@@ -132,7 +131,7 @@ impl<T: Content> Tracker<T> {
             EndReason::Dead(_) if !is_last => entry.left(position),
             _ => None,
         };
-        let key = self.let_go(slot, at.list, position);
+        let key = self.remove_from_group(slot, at.list, position);
         match fate {
             EndReason::Dead(_) => self.counts.dead += 1,
             EndReason::Acked => self.record_ack(slot),
@@ -142,7 +141,7 @@ impl<T: Content> Tracker<T> {
         if is_last {
             self.remove(at, position, Some(group), fate, attempts);
         } else {
-            self.messages.note_deadline(expires_at_ms); // this may have been the only lease
+            self.messages.schedule_expiry_scan(expires_at_ms); // this may have been the only lease
             self.events.push(Event::Done { group, position: Position(position), fate, attempts, left });
         }
         if let Some(key) = key
@@ -152,15 +151,15 @@ impl<T: Content> Tracker<T> {
         }
     }
 
-    /// Ends a message for all groups and removes it.
+    /// Finishes a message for all groups and removes it.
     ///
-    /// A dead letter without a group returns to every group. If some groups have finished the message already, each of
-    /// the others therefore gets a dead letter of its own.
+    /// A dead letter with no group is returned to every group. So if some groups have already finished the message,
+    /// each of the others gets its own dead letter.
     pub(super) fn end(&mut self, position: u64, fate: EndReason) {
         let Some((at, entry)) = self.messages.find_mut(position) else { return };
         if matches!(fate, EndReason::Dead(_)) && entry.wanted != 0 && entry.wanted != self.groups.mask() {
             for slot in self.groups.slots() {
-                self.groups.keys_mut(slot).into_iter().for_each(|keys| keys.note_ended(1));
+                self.groups.keys_mut(slot).into_iter().for_each(|keys| keys.record_removed(1));
                 self.finish(slot, position, fate, 0);
             }
             self.groups.has_freed = true;
@@ -168,9 +167,9 @@ impl<T: Content> Tracker<T> {
         }
         let wanted = std::mem::take(&mut entry.wanted);
         for slot in self.groups.slots().filter(|slot| wanted & (1 << slot) != 0) {
-            let key = self.let_go(slot, at.list, position);
+            let key = self.remove_from_group(slot, at.list, position);
             if let Some(keys) = self.groups.keys_mut(slot) {
-                keys.note_ended(1);
+                keys.record_removed(1);
             }
             if let Some(key) = key
                 && let Some(group) = self.groups.get_mut(slot)
@@ -185,10 +184,11 @@ impl<T: Content> Tracker<T> {
         self.remove(at, position, None, fate, 0);
     }
 
-    /// Like [`finish`](Self::finish), for the messages at some positions. Takes one step for each span.
+    /// Like [`finish`](Self::finish), but for all messages at `positions`. The cost is proportional to the number of
+    /// spans.
     pub(super) fn finish_all(&mut self, slot: usize, positions: &Bitmap, fate: EndReason) {
         let bit = 1_u64 << slot;
-        self.each_among(positions, |tracker, at, found| {
+        self.for_each_entry_at(positions, |tracker, at, found| {
             let entry = &tracker.messages.lists[at.list].entries[at.index];
             if entry.is_single() {
                 tracker.finish(slot, found.first(), fate, 0);
@@ -201,15 +201,15 @@ impl<T: Content> Tracker<T> {
         });
     }
 
-    /// Like [`end`](Self::end), for the messages at some positions. Takes one step for each span, unless the messages
-    /// move to the dead letters.
+    /// Like [`end`](Self::end), but for all messages at `positions`. The cost is proportional to the number of spans,
+    /// unless the messages are dead-lettered.
     pub(super) fn end_all(&mut self, positions: &Bitmap, fate: EndReason) {
         self.end_where(positions, fate, |_, _| true);
     }
 
-    /// Like [`end_all`](Self::end_all), for those entries for which `is_meant` returns true.
+    /// Like [`end_all`](Self::end_all), but only for entries that match `is_meant`.
     pub(super) fn end_where(&mut self, positions: &Bitmap, fate: EndReason, is_meant: fn(&Self, &Entry<T>) -> bool) {
-        self.each_among(positions, |tracker, at, found| {
+        self.for_each_entry_at(positions, |tracker, at, found| {
             let entry = &tracker.messages.lists[at.list].entries[at.index];
             if !is_meant(tracker, entry) {
                 return;
@@ -222,8 +222,8 @@ impl<T: Content> Tracker<T> {
         });
     }
 
-    /// Calls `act` for each entry that has some of the positions, with these positions.
-    fn each_among(&mut self, positions: &Bitmap, mut act: impl FnMut(&mut Self, At, Bitmap)) {
+    /// Calls `act` for each entry that contains any of `positions`, passing the positions that it contains.
+    fn for_each_entry_at(&mut self, positions: &Bitmap, mut act: impl FnMut(&mut Self, EntryLocation, Bitmap)) {
         for list in 0..self.messages.lists.len() {
             let mut from = 0;
             while let Some((at, found)) = self.messages.next_among(list, positions, from) {
@@ -233,8 +233,8 @@ impl<T: Content> Tracker<T> {
         }
     }
 
-    /// Ends messages of one span for the groups with these bits. Removes the messages once no group needs them.
-    fn end_span(&mut self, groups: u64, at: At, positions: Bitmap, fate: EndReason) {
+    /// Finishes messages in one span for the groups in the `groups` bitmask, and removes them once no group needs them.
+    fn end_span(&mut self, groups: u64, at: EntryLocation, positions: Bitmap, fate: EndReason) {
         let wanted = self.messages.lists[at.list].entries[at.index].wanted;
         let finishing = wanted & groups;
         let is_gone = wanted == finishing;
@@ -244,7 +244,7 @@ impl<T: Content> Tracker<T> {
                 group.forget_all(&positions);
             }
             if let Some(keys) = self.groups.keys_mut(slot) {
-                keys.note_ended(positions.len() as usize);
+                keys.record_removed(positions.len() as usize);
             }
             if !is_gone {
                 self.events.push(Event::AllDone { group: GroupId(slot as u8), positions: positions.clone(), fate });
@@ -258,8 +258,8 @@ impl<T: Content> Tracker<T> {
         }
     }
 
-    /// Removes a message from the lists of a group. Returns the key held by the message during a retry delay.
-    fn let_go(&mut self, slot: usize, list: usize, position: u64) -> Option<u64> {
+    /// Removes a message from a group's lists. Returns the key that it held, if it was in a retry delay.
+    fn remove_from_group(&mut self, slot: usize, list: usize, position: u64) -> Option<u64> {
         let priority = self.messages.lists.get(list)?.priority;
         let group = self.groups.get_mut(slot)?;
         group.pending -= 1;
@@ -272,7 +272,7 @@ impl<T: Content> Tracker<T> {
         }
     }
 
-    fn remove(&mut self, at: At, position: u64, group: Option<GroupId>, fate: EndReason, attempts: u32) {
+    fn remove(&mut self, at: EntryLocation, position: u64, group: Option<GroupId>, fate: EndReason, attempts: u32) {
         let Some(entry) = self.messages.take(at) else { return };
         self.counts.add_gone(fate, 1);
         let left = match (entry.cold_span(), entry.place) {
@@ -285,29 +285,30 @@ impl<T: Content> Tracker<T> {
     }
 }
 
-/// Removal of messages without a consumer's verdict.
-impl<T: Content> Tracker<T> {
-    /// Ends the expired messages, unless they are leased.
+/// Removing messages without a consumer's verdict.
+impl<T: QueueItem> MessageTracker<T> {
+    /// Removes expired messages that are not leased.
     pub(super) fn expire_all(&mut self, now_ms: u64) {
         let expired = self.messages.scan_expired(now_ms);
         self.end_unleased(expired, EndReason::Expired);
     }
 
-    /// Ends the messages at some positions, unless they are leased. A leased message has an entry of its own.
+    /// Removes the unleased messages at the given positions. A leased message always has its own entry.
     pub(super) fn end_unleased(&mut self, all: impl IntoIterator<Item = Bitmap>, fate: EndReason) {
         for positions in all {
             self.end_where(&positions, fate, |tracker, entry| !tracker.is_leased(entry.position()));
         }
     }
 
-    /// Removes the messages that no group needs, after the first group has started with new messages only.
+    /// Removes the messages that no group needs, after the first group was created to receive only new messages.
     pub(super) fn drop_unwanted(&mut self) {
         for positions in self.messages.positions(|entry| entry.wanted == 0) {
             self.end_all(&positions, EndReason::Removed);
         }
     }
 
-    /// Selects the next messages to trim. Returns `None` if the queue holds at most `amount_max`, or only leased messages.
+    /// Selects the next messages to trim. Returns `None` if the queue holds at most `amount_max`, or holds only leased
+    /// messages.
     pub(super) fn select_victims(&self, measure: Measure, amount_max: u64) -> Option<Victims> {
         let Messages { lists, len, bytes, publishers, .. } = &self.messages;
         let total = if measure == Measure::Messages { *len as u64 } else { *bytes };

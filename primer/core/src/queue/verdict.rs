@@ -1,47 +1,47 @@
-//! Verdicts that end a delivery, and the record of the deliveries of a message to one group.
+//! The verdicts that end a delivery, and a message's delivery history within one group.
 
 use crate::{backoff::Backoff, limits::EXCUSES_MAX};
 
-/// End of a delivery.
+/// How a delivery ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// The consumer has finished the message.
+    /// The consumer processed the message successfully.
     Ack,
-    /// The consumer has failed at the message, which is delivered again after a delay.
+    /// The consumer failed to process the message, which is redelivered after a delay.
     Nack {
-        /// Delay in milliseconds; `None` for the queue's retry delay.
+        /// Delay in milliseconds, or `None` to use the queue's retry delay.
         delay_ms: Option<u64>,
     },
-    /// The message moves to the dead letters.
+    /// The message is dead-lettered.
     Reject,
-    /// The consumer has not looked at the message. The message is delivered again, and this delivery does not count.
+    /// The consumer did not start on the message. It is redelivered, and this delivery does not count as an attempt.
     Release,
-    /// The consumer has ended while it worked on this message. The delivery counts as failed, and the message is a
+    /// The consumer went away while processing this message. The delivery counts as failed, and the message becomes a
     /// suspect.
     Crash,
-    /// The consumer has ended or fallen silent, and may never have begun this message. The delivery does not count, but
-    /// the message is a suspect.
+    /// The consumer went away or stopped responding, possibly before starting on this message. The delivery does not
+    /// count as an attempt, but the message becomes a suspect.
     Abandon,
 }
 
-/// Earlier deliveries of a message to one group.
+/// A message's previous deliveries to one group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Attempts {
-    /// Number of deliveries that have failed. Only these count towards the dead letters.
+    /// Number of failed deliveries. Only these count toward dead-lettering.
     pub failed: u32,
-    /// Number of deliveries in a row that have ended without an answer.
+    /// Number of consecutive deliveries that ended without a response.
     pub unanswered: u32,
 }
 
 impl Attempts {
-    /// Returns the number of the next attempt, from 1.
+    /// Returns the number of the next attempt, starting at 1.
     #[must_use]
     pub const fn number(self) -> u32 {
         self.failed.saturating_add(1)
     }
 
-    /// Returns the usual delay after a failure, in milliseconds: none after the first, and then one that doubles from a
-    /// second to ten minutes. Twenty attempts take 97 minutes.
+    /// Returns the default delay after a failure, in milliseconds: none after the first failure, then doubling from one
+    /// second up to ten minutes. Twenty attempts take 97 minutes.
     #[must_use]
     pub fn backoff_ms(self) -> u64 {
         const DELAY_MS: Backoff<u64> = Backoff { first: 1_000, max: 600_000 };
@@ -54,27 +54,27 @@ impl Attempts {
         self.failed > 0 || self.unanswered > 0
     }
 
-    /// Returns true if the message may be the reason why its last consumer did not answer. A suspect is delivered
-    /// alone, so that the next failure shows whether the message is to blame.
+    /// Returns true if the message may be why its last consumer did not respond. A suspect is delivered on its own, so
+    /// that the next failure shows whether it is to blame.
     #[must_use]
     pub const fn is_suspect(self) -> bool {
         self.unanswered > 0
     }
 
-    /// Returns true if the message has gone unanswered too often for chance. Without this end to the benefit of the
-    /// doubt, a message whose failures always look harmless would be delivered for ever.
+    /// Returns true if the message has gone unanswered too often for it to be a coincidence. Without this cutoff, a
+    /// message whose failures always look harmless would be redelivered forever.
     #[must_use]
-    pub const fn is_out_of_excuses(self) -> bool {
+    pub const fn exceeds_unanswered_limit(self) -> bool {
         self.unanswered >= EXCUSES_MAX
     }
 
-    /// Returns true if the message has failed as often as a limit allows. A limit of 0 is no limit.
+    /// Returns true if the message has reached the limit on failed deliveries. A limit of 0 means unlimited.
     #[must_use]
-    pub const fn is_used_up(self, deliveries_max: u32) -> bool {
+    pub const fn has_reached_delivery_limit(self, deliveries_max: u32) -> bool {
         deliveries_max > 0 && self.failed >= deliveries_max
     }
 
-    /// Returns the record after a delivery that has ended with a verdict.
+    /// Returns the updated counts after a delivery ends with `verdict`.
     #[must_use]
     pub const fn after(self, verdict: Verdict) -> Self {
         let unanswered = self.unanswered.saturating_add(1);

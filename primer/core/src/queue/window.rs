@@ -1,103 +1,103 @@
-//! Window of a consumer: the unanswered messages, the limit of their number, and the clock of the leases. Groups
-//! of queues and groups of logs keep one for each consumer. The window knows neither messages nor other consumers.
+//! A consumer's window: its unanswered messages, the limit on their number, and the lease timer. Both queue groups and
+//! log groups keep one per consumer. The window knows nothing about message contents or other consumers.
 //!
-//! - **Prefetch.** An adaptive window begins with one message. It grows by one with each answer, as in the slow start
-//!   of TCP (RFC 5681), up to the number of messages that the consumer answers in [`PREFETCH_WORK_MS`].
-//! - **Leases.** Only the lease of the oldest message runs. The other messages wait behind it.
-//! - **Blame.** If a consumer falls silent or ends with several messages, nobody knows which of them it has begun:
-//!   client libraries send an acknowledgement only after they have run the next handler. None of the messages has
-//!   failed, and all are suspects. A consumer that gets a suspect holds nothing else.
+//! - **Prefetch.** An adaptive window starts at one message. As in TCP slow start (RFC 5681), it grows by one with each
+//!   response, up to the number of messages that the consumer can process in [`PREFETCH_WORK_MS`].
+//! - **Leases.** Only the oldest message's lease is timed. The others wait behind it.
+//! - **Blame.** If a consumer stops responding or goes away while holding several messages, there is no way to know
+//!   which ones it started, because client libraries send an acknowledgment only after running the next handler. None
+//!   of the messages counts as failed, and all become suspects. A consumer that receives a suspect holds nothing else.
 
 use std::collections::VecDeque;
 
 use super::verdict::{Attempts, Verdict};
 use crate::limits::{PREFETCH_WORK_MS, REST_LEASES_MAX, SILENCES_MAX};
 
-/// Deadline that never comes.
 const NEVER_MS: u64 = u64::MAX;
 
-/// Identifier of a lease. A verdict for an ended lease does not affect the next lease of the message.
+/// Identifies a lease. A verdict for a lease that has ended does not affect the message's next lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(pub u64);
 
-/// Flow control of a consumer.
+/// A consumer's flow control settings.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Credit {
     /// Maximum number of messages that the consumer holds at a time.
     pub messages: u32,
-    /// True if the number follows the speed of the consumer, from 1 up to `messages`.
+    /// True if the limit adapts to the consumer's speed, between 1 and `messages`.
     pub is_adaptive: bool,
-    /// Duration of each lease in milliseconds; `None` for leases that last until the consumer leaves.
+    /// Duration of each lease in milliseconds, or `None` for leases that last until the consumer leaves.
     pub lease_ms: Option<u64>,
 }
 
-/// Message that is given to a consumer.
+/// A message that is assigned to a consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Assignment {
-    /// Lease of the message. The leases of one window ascend.
+    /// The message's lease. Lease IDs ascend within a window.
     pub lease: LeaseId,
     /// Position in the queue, or offset in the log.
     pub position: u64,
-    /// Earlier deliveries.
+    /// Previous deliveries of the message.
     pub attempts: Attempts,
 }
 
-/// State of the rest of a group, which decides how a silent consumer is treated.
+/// The state of the rest of a group, which determines how an unresponsive consumer is treated.
 #[derive(Debug, Clone, Copy)]
 pub struct OtherConsumers {
     /// True if the group has another consumer.
     pub has_consumers: bool,
-    /// True if messages wait for a consumer.
+    /// True if messages are waiting for a consumer.
     pub has_messages: bool,
 }
 
 #[derive(Debug)]
-struct Held {
+struct HeldAssignment {
     assignment: Assignment,
     given_ms: u64,
-    /// Number of messages in the window just after the delivery.
+    /// Number of messages in the window right after this delivery.
     held_then: u32,
-    /// Time up to which the consumer has extended the lease before the lease began to run; 0 for none.
+    /// Deadline to which the consumer extended the lease before its timer started; 0 if it was not extended.
     extended_ms: u64,
 }
 
-/// Reason why a consumer gets no messages, although it has credit.
+/// Why a consumer receives no messages despite having credit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Pause {
-    /// A suspect waits until the consumer holds nothing else.
+enum PauseReason {
+    /// A suspect is waiting until the consumer holds nothing else.
     Draining,
     /// The consumer holds a suspect.
     Isolating,
-    /// The consumer was silent for a whole lease, and gets its next message at the deadline.
+    /// The consumer did not respond for an entire lease, and receives its next message at the deadline.
     Resting,
 }
 
-/// Window of one consumer.
+/// One consumer's delivery window.
 #[derive(Debug)]
 pub struct Window {
     credit: Credit,
-    /// Size of an adaptive window, at least 1.
+    /// Current size of an adaptive window; at least 1.
     size: u32,
-    /// Number of messages as large as the last one that fit into the consumer's memory, at least 1.
+    /// How many messages the size of the last one fit in the consumer's memory budget; at least 1.
     fitting: u32,
     /// Unanswered messages, oldest first.
-    held: VecDeque<Held>,
-    /// End of the oldest lease, or of the rest.
+    held: VecDeque<HeldAssignment>,
+    /// When the oldest lease, or the rest period, ends.
     deadline_ms: u64,
-    pause: Option<Pause>,
-    /// True if the consumer has answered for a later message while the oldest lease was running.
+    pause: Option<PauseReason>,
+    /// True if the consumer responded to a later message while the oldest lease was running.
     has_skipped: bool,
-    /// Number of leases in a row that have passed without any answer.
+    /// Number of consecutive leases that expired without any response.
     silences: u32,
-    /// Last message that the consumer has lost by its silence. Until it answers for this one or a later one, it may be
-    /// busy with messages that it no longer holds.
+    /// The last message taken back from the consumer for being unresponsive. Until it responds to this or a later one,
+    /// it may still be busy with messages that it no longer holds.
     overdue: Option<Assignment>,
-    /// True if the consumer has answered for some lost messages, and so is slow and will reach `overdue` too.
+    /// True if the consumer has responded to some of the messages taken back, which means that it is just slow and will
+    /// reach `overdue` too.
     answers_late: bool,
 }
 
 impl Window {
-    /// Creates the window of a new consumer.
+    /// Creates a window for a new consumer.
     #[must_use]
     pub const fn new(credit: Credit) -> Self {
         Self {
@@ -114,31 +114,32 @@ impl Window {
         }
     }
 
-    /// Changes the credit. A lease that is running keeps its deadline.
+    /// Changes the credit. A running lease keeps its deadline.
     pub const fn set_credit(&mut self, credit: Credit) {
         self.credit = credit;
     }
 
-    /// Delays the next assignment until the window holds fewer than `messages`, or none.
+    /// Delays the next assignment until the window holds fewer than `messages`, or is empty.
     pub fn limit_until_next(&mut self, messages: u32) {
         self.fitting = messages.max(1);
     }
 
-    /// Gives a message to the consumer. With `is_isolated`, the consumer has to hold nothing else until the answer.
-    /// Returns false if the consumer holds other messages, and then gives no more until the window is empty.
+    /// Assigns a message to the consumer. If `is_isolated` is set, the consumer must hold nothing else until it
+    /// responds; if it already holds other messages, this returns false and pauses assignments until the window is
+    /// empty.
     pub fn assign(&mut self, now_ms: u64, assignment: Assignment, is_isolated: bool) -> bool {
         assert!(
             self.held.back().is_none_or(|last| last.assignment.lease < assignment.lease),
             "the leases of a window ascend"
         );
         if is_isolated && !self.held.is_empty() {
-            self.pause = Some(Pause::Draining);
+            self.pause = Some(PauseReason::Draining);
             return false;
         }
         self.fitting = u32::MAX;
-        self.held.push_back(Held { assignment, given_ms: now_ms, held_then: self.len() + 1, extended_ms: 0 });
+        self.held.push_back(HeldAssignment { assignment, given_ms: now_ms, held_then: self.len() + 1, extended_ms: 0 });
         if is_isolated {
-            self.pause = Some(Pause::Isolating);
+            self.pause = Some(PauseReason::Isolating);
         }
         if self.held.len() == 1 {
             self.start_lease(now_ms);
@@ -146,12 +147,12 @@ impl Window {
         true
     }
 
-    /// Lets a consumer continue that was refused a suspect, because another consumer has taken the suspect.
+    /// Resumes a consumer that was draining for a suspect, because another consumer has taken it.
     pub fn stop_draining(&mut self) {
-        self.pause.take_if(|pause| *pause == Pause::Draining);
+        self.pause.take_if(|pause| *pause == PauseReason::Draining);
     }
 
-    /// Ends a lease with the consumer's verdict. Returns `None` if the lease is over.
+    /// Ends a lease with the consumer's verdict. Returns `None` if the lease has already ended.
     pub fn answer(&mut self, now_ms: u64, lease: LeaseId, verdict: Verdict) -> Option<Assignment> {
         self.hear(now_ms, |overdue| overdue.lease <= lease);
         let index = self.index_of(lease)?;
@@ -166,7 +167,8 @@ impl Window {
         Some(held.assignment)
     }
 
-    /// Lets a lease last `lease_ms` from now, or at least the usual time. Returns false if the lease is over.
+    /// Sets a lease to end `lease_ms` from now or, if `None`, no sooner than the default lease time from now. Returns
+    /// false if the lease has already ended.
     pub fn extend(&mut self, now_ms: u64, lease: LeaseId, lease_ms: Option<u64>) -> bool {
         self.hear(now_ms, |_| false);
         let Some(index) = self.index_of(lease) else { return false };
@@ -181,8 +183,8 @@ impl Window {
         true
     }
 
-    /// Notes a sign of life. `has_reached` tells whether the consumer is through with the last message that it has lost
-    /// by a silence. Until then the consumer gets no more, because each message would wait behind the lost ones.
+    /// Records a sign of life. `has_reached` reports whether the consumer is done with the last message that was taken
+    /// back from it. Until then it receives nothing, because new messages would only wait behind those.
     pub fn hear(&mut self, now_ms: u64, has_reached: impl FnOnce(&Assignment) -> bool) {
         let Some(overdue) = &self.overdue else { return };
         self.silences = 0;
@@ -199,7 +201,8 @@ impl Window {
         }
     }
 
-    /// Ends the oldest lease or the rest, if the time is up. Returns the messages that the consumer loses.
+    /// Ends the oldest lease or the rest period if its deadline has passed. Returns the messages taken back from the
+    /// consumer.
     pub fn expire(&mut self, now_ms: u64, others: OtherConsumers) -> Vec<(Assignment, Verdict)> {
         if now_ms < self.deadline_ms {
             return Vec::new();
@@ -210,10 +213,10 @@ impl Window {
             self.start_lease(now_ms);
             return oldest.map(|held| (held.assignment, Verdict::Nack { delay_ms: None })).into_iter().collect();
         }
-        self.on_silence(now_ms, others)
+        self.handle_unresponsive(now_ms, others)
     }
 
-    /// Takes all messages from a consumer that has ended without a word.
+    /// Takes back all messages from a consumer that went away without responding.
     pub fn close(mut self) -> Vec<(Assignment, Verdict)> {
         let verdict = if self.has_culprit() { Verdict::Crash } else { Verdict::Abandon };
         self.take_all(verdict)
@@ -226,19 +229,19 @@ impl Window {
         }
     }
 
-    /// Returns the credit.
+    /// Returns the consumer's flow control settings.
     #[must_use]
     pub const fn credit(&self) -> Credit {
         self.credit
     }
 
-    /// Returns the number of messages that the consumer can take now.
+    /// Returns how many more messages the consumer can accept now.
     #[must_use]
     pub fn free(&self) -> u32 {
         if self.pause.is_some() {
             return 0;
         }
-        // One message is enough to find out whether a silent consumer is back.
+        // One message is enough to probe whether an unresponsive consumer is back.
         let size = if self.credit.is_adaptive || self.overdue.is_some() { self.size } else { u32::MAX };
         size.min(self.credit.messages).min(self.fitting).saturating_sub(self.len())
     }
@@ -249,7 +252,7 @@ impl Window {
         u32::try_from(self.held.len()).unwrap_or(u32::MAX)
     }
 
-    /// Returns true if the consumer holds no message.
+    /// Returns true if the consumer holds no messages.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.held.is_empty()
@@ -260,13 +263,13 @@ impl Window {
         self.held.iter().map(|held| held.assignment)
     }
 
-    /// Returns true while the consumer gets nothing because it was silent.
+    /// Returns true while the consumer receives nothing because it was unresponsive.
     #[must_use]
     pub fn is_resting(&self) -> bool {
-        self.pause == Some(Pause::Resting)
+        self.pause == Some(PauseReason::Resting)
     }
 
-    /// Returns the time at which [`expire`](Self::expire) has work; `u64::MAX` for never.
+    /// Returns when [`expire`](Self::expire) next needs to be called, or `u64::MAX` for never.
     #[must_use]
     pub const fn deadline_ms(&self) -> u64 {
         self.deadline_ms
@@ -279,7 +282,7 @@ impl Window {
         self.held.binary_search_by_key(&lease, |held| held.assignment.lease).ok()
     }
 
-    /// Starts the lease of the oldest message. Without messages, there is no reason left for a pause.
+    /// Starts the timer for the oldest message's lease. If the window is empty, also clears any pause.
     fn start_lease(&mut self, now_ms: u64) {
         self.has_skipped = false;
         self.deadline_ms = match (self.held.front(), self.credit.lease_ms) {
@@ -291,40 +294,41 @@ impl Window {
         }
     }
 
-    /// Fits the size to the speed of the consumer, which has needed the time since `given_ms` for `held_then` messages.
-    fn adapt(&mut self, now_ms: u64, answered: &Held) {
+    /// Adapts the size to the consumer's speed: it processed `held_then` messages in the time since `given_ms`.
+    fn adapt(&mut self, now_ms: u64, answered: &HeldAssignment) {
         if !self.credit.is_adaptive {
             return;
         }
-        // An answer can wait for the handler of the next message, and has to arrive within the lease nevertheless.
+        // A response may be delayed by the next message's handler, but must still arrive within the lease.
         let work_ms = self.credit.lease_ms.map_or(PREFETCH_WORK_MS, |lease_ms| PREFETCH_WORK_MS.min(lease_ms / 2));
         let taken_ms = now_ms.saturating_sub(answered.given_ms).max(1);
         let fitting = |messages: u32| (u64::from(messages) * work_ms + taken_ms / 2) / taken_ms;
         if fitting(answered.held_then) > u64::from(self.size) {
-            // A window that is mostly empty proves nothing about a larger one (RFC 7661).
+            // A mostly empty window is no evidence that a larger one would work (RFC 7661).
             let was_in_use = answered.held_then > self.size / 2;
             self.size = self.size.saturating_add(u32::from(was_in_use)).min(self.credit.messages).max(1);
         } else {
-            // Over a long link the first message of a burst takes as long as the last, although none was before it.
+            // On a high-latency link, the first message of a burst takes as long as the last, even though nothing was
+            // ahead of it.
             let fitting = fitting(answered.held_then.max(self.len() + 1));
             self.size = self.size.min(u32::try_from(fitting).unwrap_or(u32::MAX)).max(1);
         }
     }
 
-    /// Returns true if one message is to blame for the consumer's silence or end.
+    /// Returns true if a single message is to blame for the consumer hanging or going away.
     fn has_culprit(&self) -> bool {
         let Some(only) = self.held.front().filter(|_| self.held.len() == 1) else { return false };
-        // A consumer that was silent before may still be busy with an earlier message. Its silence then says nothing
-        // against a message that has never failed.
+        // A consumer that was already unresponsive may still be busy with an earlier message, so its silence is no
+        // evidence against a message that has never failed.
         let attempts = only.assignment.attempts;
-        self.overdue.is_none() || attempts.failed > 0 || attempts.is_out_of_excuses()
+        self.overdue.is_none() || attempts.failed > 0 || attempts.exceeds_unanswered_limit()
     }
 
-    /// Takes all messages from a consumer that has not answered for a whole lease.
+    /// Takes back all messages from a consumer that has not responded for an entire lease.
     ///
-    /// The consumer may hang, or may have dropped a message and wait for the next. So a single message follows now
-    /// and then, at doubling intervals.
-    fn on_silence(&mut self, now_ms: u64, others: OtherConsumers) -> Vec<(Assignment, Verdict)> {
+    /// The consumer may be hung, or it may have dropped a message and be waiting for the next one. It is therefore
+    /// probed with a single message at doubling intervals.
+    fn handle_unresponsive(&mut self, now_ms: u64, others: OtherConsumers) -> Vec<(Assignment, Verdict)> {
         let lease_ms = self.credit.lease_ms.unwrap_or(0);
         let has_culprit = self.has_culprit();
         let rest_leases = if self.answers_late { REST_LEASES_MAX } else { 2_u64.saturating_pow(self.silences) };
@@ -334,7 +338,7 @@ impl Window {
         let gives_up = self.silences >= SILENCES_MAX;
         let is_only_consumer = !others.has_consumers && self.credit.messages > 0;
         if has_culprit && is_only_consumer && !gives_up {
-            // The only consumer goes on at once, and with another message, at which it can show that it is alive.
+            // A sole consumer continues immediately, with a different message, so that it can show that it is alive.
             self.pause = None;
             self.deadline_ms = NEVER_MS;
             return self.take_all(Verdict::Nack { delay_ms: others.has_messages.then_some(lease_ms) });
@@ -346,9 +350,9 @@ impl Window {
         self.take_all(if has_culprit { Verdict::Nack { delay_ms: None } } else { Verdict::Abandon })
     }
 
-    /// Gives the consumer nothing for the time of some leases.
+    /// Pauses deliveries to the consumer for `leases` lease durations.
     fn rest(&mut self, now_ms: u64, leases: u64) {
-        self.pause = Some(Pause::Resting);
+        self.pause = Some(PauseReason::Resting);
         self.deadline_ms = now_ms.saturating_add(self.credit.lease_ms.unwrap_or(0).saturating_mul(leases));
     }
 

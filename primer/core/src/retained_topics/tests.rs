@@ -1,5 +1,5 @@
-//! Compares the store with a search of all topics by [`topic::matches`], in one call and in steps, with
-//! changes in between.
+//! Checks the store against a linear search with [`topic::matches`], both in one call and incrementally with changes in
+//! between.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,8 @@ use super::*;
 use crate::topic;
 
 fn level() -> impl Strategy<Value = &'static str> {
-    // Bytes before and after `/`, levels that begin other levels, and texts at the end of a skip.
+    // Covers bytes that sort before and after `/`, levels that are prefixes of others, and strings that a skip lands
+    // on.
     prop::sample::select(vec!["", "a", "b", "a-", "a.", "a b", "a0", "aa", "0", "$x", "%", "é", "\u{10FFFD}", "!"])
 }
 
@@ -37,7 +38,7 @@ fn store<'t>(topics: impl IntoIterator<Item = &'t str>) -> Retained<()> {
     retained
 }
 
-/// Returns all matches with `budget` steps per call, and the number of examined topics.
+/// Returns all matches using `budget` steps per call, and the number of topics examined.
 fn collect<V>(retained: &Retained<V>, filter: &str, budget: usize) -> (Vec<String>, usize) {
     let mut all = Vec::new();
     let mut after: Option<String> = None;
@@ -64,7 +65,7 @@ fn collect<V>(retained: &Retained<V>, filter: &str, budget: usize) -> (Vec<Strin
 
 proptest! {
     #[test]
-    fn agrees_with_a_search_of_all_topics(
+    fn next_match_agrees_with_linear_search(
         topics in prop::collection::btree_set(topic_name(), 0..60),
         filter in filter(),
         budget in 1_usize..8,
@@ -77,9 +78,9 @@ proptest! {
         prop_assert_eq!(collect(&retained, &filter, usize::MAX).0, naive);
     }
 
-    /// While topics come and go between calls, those present throughout are found once, and none is found twice.
+    /// If topics are added and removed between calls, those present throughout are found, and none is found twice.
     #[test]
-    fn goes_on_while_topics_come_and_go(
+    fn search_resumes_across_inserts_and_removals(
         topics in prop::collection::btree_set(topic_name(), 0..40),
         changes in prop::collection::vec((topic_name(), any::<bool>()), 0..40),
         filter in filter(),
@@ -120,9 +121,9 @@ proptest! {
         }
     }
 
-    /// A skip goes forward and leaves out no match.
+    /// A skip always moves forward and never passes over a match.
     #[test]
-    fn a_leap_is_sound(filter in filter(), from in topic_name(), other in topic_name()) {
+    fn seek_never_skips_matching_topic(filter in filter(), from in topic_name(), other in topic_name()) {
         let mut seek = String::new();
         let verdict = judge(&filter, &from, &mut seek);
         prop_assert_eq!(verdict == Verdict::Match, topic::matches(&filter, &from));
@@ -138,7 +139,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_safe(
+    fn arbitrary_strings_are_handled_safely(
         topics in prop::collection::vec("[a/+#$é-]{0,8}", 0..20),
         filter in "[a/+#$é-]{0,8}",
         after in prop::option::of("[a/+#$é-]{0,8}"),
@@ -158,7 +159,7 @@ proptest! {
 }
 
 #[test]
-fn values_are_kept_replaced_and_removed() {
+fn set_replaces_and_remove_deletes_values() {
     let mut retained = Retained::default();
     assert!(retained.is_empty());
     assert_eq!((retained.set("a", 1), retained.set("b", 2), retained.set("a", 3)), (None, None, Some(1)));
@@ -168,7 +169,7 @@ fn values_are_kept_replaced_and_removed() {
 }
 
 #[test]
-fn a_literal_filter_is_one_look_up() {
+fn literal_filter_takes_one_lookup() {
     let retained = store(["a", "a/b", "b"]);
     let mut steps = 1;
     assert_eq!(retained.next_match("a/b", None, &mut steps), Step::Match("a/b", &()));
@@ -178,7 +179,7 @@ fn a_literal_filter_is_one_look_up() {
 }
 
 #[test]
-fn no_steps_change_nothing() {
+fn zero_step_budget_pauses_in_place() {
     let retained = store(["a"]);
     assert_eq!(retained.next_match("#", None, &mut 0), Step::Pause(String::new()));
     assert_eq!(retained.next_match("#", Some(""), &mut 1), Step::Match("a", &()));
@@ -187,7 +188,7 @@ fn no_steps_change_nothing() {
 }
 
 #[test]
-fn a_level_and_what_is_below_it_are_apart_in_the_order_of_bytes() {
+fn matching_handles_siblings_that_sort_before_slash() {
     let retained = store(["a", "a b", "a-", "a.", "a/", "a/b", "a/b/c", "a0", "aa"]);
     assert_eq!(collect(&retained, "a/#", 1).0, ["a", "a/", "a/b", "a/b/c"]);
     assert_eq!(collect(&retained, "+", 1).0, ["a", "a b", "a-", "a.", "a0", "aa"]);
@@ -196,7 +197,7 @@ fn a_level_and_what_is_below_it_are_apart_in_the_order_of_bytes() {
 
 /// 200 devices with 200 topics each. Topics that a filter cannot match are skipped, regardless of the budget.
 #[test]
-fn leaps_examine_little() {
+fn seeks_bound_number_of_examined_topics() {
     let mut retained = Retained::new();
     for device in 0..200 {
         for sensor in 0..200 {

@@ -1,9 +1,9 @@
-//! Compact storage for the text of one filter level. The nodes interpret the text.
+//! Compact storage for the text of one filter level. Interpreting the text is up to the nodes.
 
-/// Maximum length of a level stored in its node, in bytes.
+/// Maximum length in bytes of a level that is stored inline.
 const SHORT_BYTES: usize = 22;
 
-/// Bytes of a level. Most levels are short and can be compared without leaving the node.
+/// A level's bytes. Most levels are short enough to be stored inline and compared without a pointer chase.
 #[derive(Debug)]
 pub(super) enum Level {
     Short(u8, [u8; SHORT_BYTES]),

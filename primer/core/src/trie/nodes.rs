@@ -1,8 +1,8 @@
-//! The arena of the trie: all nodes in one vector, and their literal children in one table.
+//! The trie's arena: all nodes in one vector, and all literal child links in one hash table.
 //!
-//! One table for the children of all nodes, keyed by parent and level, costs about 13 bytes per node. A map in each
-//! node would cost 40 bytes even when empty. The table is never iterated, so that its random seed has no visible
-//! effect. The seed is necessary because clients choose the levels. [`Subscribers`] has the subscriber logic.
+//! A single table for all children, keyed by parent and level, costs about 13 bytes per node, whereas a map in each
+//! node would cost 40 bytes even when empty. The table is never iterated, so its random seed has no visible effect. The
+//! seed is needed because clients choose the levels. See [`Subscribers`] for the subscriber logic.
 
 use core::hash::{BuildHasher, Hash, Hasher};
 use core::num::NonZeroU32;
@@ -16,7 +16,7 @@ use super::subscribers::Subscribers;
 /// Maximum number of nodes that a [`NodeId`] can identify; 32 bits keep a node small.
 pub(super) const NODES_MAX: usize = u32::MAX as usize - 1;
 
-/// Identifier of a node: its slot plus one, so that an absent link takes no more space than a link.
+/// A node's slot index plus one, so that `Option<NodeId>` is no larger than `NodeId`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct NodeId(NonZeroU32);
 
@@ -33,13 +33,13 @@ impl NodeId {
     }
 }
 
-/// One level of one filter.
+/// One level of a filter.
 #[derive(Debug)]
 pub(super) struct Node<K, V> {
     /// Text of a literal level; empty for the root, `+` and `#`.
     level: Level,
     parent: NodeId,
-    /// Number of literal children that `Nodes::links` has for this node.
+    /// Number of this node's literal children in `Nodes::links`.
     literals: u32,
     pub(super) plus: Option<NodeId>,
     pub(super) hash: Option<NodeId>,
@@ -59,8 +59,8 @@ impl<K, V> Node<K, V> {
     }
 }
 
-/// Entry in the table of children. With the hash in the entry, neither the growth of the table nor a failed look-up
-/// accesses a node.
+/// An entry in the child table. Caching the hash here means that neither growing the table nor a failed lookup touches
+/// a node.
 #[derive(Debug, Clone, Copy)]
 struct Link {
     hash: u32,
@@ -68,14 +68,14 @@ struct Link {
 }
 
 impl Link {
-    /// Returns the hash for the table, which takes bucket numbers from the low bits and tags from the high ones. The 32
-    /// bits serve as both.
+    /// Widens the hash for the table, which takes bucket indices from the low bits and tags from the high bits. The
+    /// same 32 bits serve as both.
     fn table_hash(hash: u32) -> u64 {
         u64::from(hash) << 32 | u64::from(hash)
     }
 }
 
-/// All nodes of a trie. The root always exists.
+/// All of a trie's nodes. The root always exists.
 #[derive(Debug)]
 pub(super) struct Nodes<K, V> {
     slots: Vec<Node<K, V>>,
@@ -94,7 +94,7 @@ impl<K: Copy + Eq + Hash, V> Nodes<K, V> {
         }
     }
 
-    /// Returns the child of `parent` for `level` of a filter. Creates the child if necessary.
+    /// Returns the child of `parent` for a filter level, creating it if necessary.
     pub(super) fn child_or_add(&mut self, parent: NodeId, level: &str) -> NodeId {
         if let Some(child) = self.child(parent, level) {
             return child;
@@ -121,8 +121,7 @@ impl<K: Copy + Eq + Hash, V> Nodes<K, V> {
         }
     }
 
-    /// Removes the node `id` if it has neither subscribers nor children, then its parent in the same way,
-    /// up to the root.
+    /// Removes node `id` if it has no subscribers or children, and then does the same for each ancestor below the root.
     pub(super) fn prune(&mut self, mut id: NodeId) {
         while id != NodeId::ROOT {
             let node = self.get(id);
@@ -145,7 +144,7 @@ impl<K: Copy + Eq + Hash, V> Nodes<K, V> {
         &self.slots[id.slot()]
     }
 
-    /// Returns the child of `parent` for `level` of a filter.
+    /// Returns the child of `parent` for a filter level.
     pub(super) fn child(&self, parent: NodeId, level: &str) -> Option<NodeId> {
         match level {
             "+" => self.get(parent).plus,
@@ -154,7 +153,7 @@ impl<K: Copy + Eq + Hash, V> Nodes<K, V> {
         }
     }
 
-    /// Returns the child of `parent` for `level` of a topic, which is never a wildcard.
+    /// Returns the child of `parent` for a topic level, which is never a wildcard.
     pub(super) fn literal(&self, parent: NodeId, level: &str) -> Option<NodeId> {
         if self.get(parent).literals == 0 {
             return None;
@@ -212,7 +211,7 @@ impl<K: Copy + Eq + Hash, V> Nodes<K, V> {
     }
 }
 
-/// Splits a text at the first `/` into the first level and the rest.
+/// Splits a string at the first `/` into the first level and the rest.
 pub(super) fn split_level(text: &str) -> (&str, Option<&str>) {
     match memchr::memchr(b'/', text.as_bytes()) {
         Some(at) => (&text[..at], Some(&text[at + 1..])),

@@ -1,9 +1,9 @@
-//! The subscribers of one filter: direct ones and share groups.
+//! A filter's subscribers: direct ones and share groups.
 //!
-//! Most filters have one direct subscriber, which is stored in the node itself. A map is created for the second
-//! subscriber, and removed when a single subscriber is left. The order is that of insertion, changed by removals (the
-//! last subscriber takes the place of the removed one), and is the same in each run. Delivery is decided elsewhere: a
-//! [`ShareGroup`] provides its members and a turn.
+//! Most filters have a single direct subscriber, which is stored inline in the node. A map is allocated when a second
+//! one is added, and freed when only one is left. Subscribers are kept in insertion order, except that a removal moves
+//! the last one into the gap, so the order is deterministic. Delivery is decided elsewhere: a [`ShareGroup`] only
+//! provides its members and a round-robin cursor.
 
 use core::hash::Hash;
 use core::sync::atomic::{AtomicUsize, Ordering};
@@ -11,15 +11,15 @@ use core::sync::atomic::{AtomicUsize, Ordering};
 use foldhash::fast::RandomState;
 use indexmap::IndexMap;
 
-/// Dense map with removal in constant time.
+/// A dense map with constant-time removal.
 pub type KeyMap<K, V> = IndexMap<K, V, RandomState>;
 
 type GroupMap<K, V> = IndexMap<Box<str>, ShareGroup<K, V>, RandomState>;
 
-/// Capacity below which a map is not shrunk, because shrinking would cost more than it releases.
+/// Maps below this capacity are not shrunk, because it would cost more than it saves.
 const SHRINK_CAPACITY_MIN: usize = 32;
 
-/// Subscribers of one filter.
+/// The subscribers to one filter.
 #[derive(Debug)]
 pub struct Subscribers<K, V> {
     direct: Store<K, V>,
@@ -84,10 +84,10 @@ impl<K: Copy + Eq + Hash, V> Subscribers<K, V> {
         }
     }
 
-    /// Returns the direct subscribers, each once.
+    /// Returns an iterator over the direct subscribers.
     #[must_use]
-    pub fn direct(&self) -> Direct<'_, K, V> {
-        Direct(match &self.direct {
+    pub fn direct(&self) -> DirectSubscribers<'_, K, V> {
+        DirectSubscribers(match &self.direct {
             Store::None => Cursor::One(None),
             Store::One(key, value) => Cursor::One(Some((*key, value))),
             Store::Many(map) => Cursor::Many(map.iter()),
@@ -174,14 +174,14 @@ impl<K: Copy + Eq + Hash, V> Subscribers<K, V> {
     }
 }
 
-/// Releases memory of a map that has become much smaller. The cost is covered by the removals since the last growth.
+/// Shrinks a map that is much smaller than its capacity. The cost is amortized over the removals since it last grew.
 fn shrink<K: Copy + Eq + Hash, V>(map: &mut KeyMap<K, V>) {
     if map.capacity() >= SHRINK_CAPACITY_MIN && map.len() < map.capacity() / 4 {
         map.shrink_to(map.len() * 2);
     }
 }
 
-/// Members of a share group. Each message goes to one of the members.
+/// The members of a share group. Each message goes to exactly one of them.
 #[derive(Debug)]
 pub struct ShareGroup<K, V> {
     members: KeyMap<K, V>,
@@ -189,24 +189,24 @@ pub struct ShareGroup<K, V> {
 }
 
 impl<K: Copy + Eq + Hash, V> ShareGroup<K, V> {
-    /// Returns the members, by index.
+    /// Returns the members, which can be accessed by index.
     #[must_use]
     pub fn members(&self) -> &KeyMap<K, V> {
         &self.members
     }
 
-    /// Returns the index of the member with the next turn, always below the number of members. Takes `turns` turns, so
-    /// that the next call begins after them.
+    /// Returns the index of the member whose turn is next, which is always in bounds. Advances the cursor by `turns`,
+    /// so that the next call starts after them.
     #[must_use]
     pub fn next_start(&self, turns: usize) -> usize {
-        // A group in a trie is never empty. `max` excludes a panic in any case.
+        // A group in a trie is never empty, but `max` rules out a panic regardless.
         self.cursor.fetch_add(turns, Ordering::Relaxed) % self.members.len().max(1)
     }
 }
 
 /// Iterator over direct subscribers; see [`Subscribers::direct`].
 #[derive(Debug)]
-pub struct Direct<'s, K, V>(Cursor<'s, K, V>);
+pub struct DirectSubscribers<'s, K, V>(Cursor<'s, K, V>);
 
 #[derive(Debug)]
 enum Cursor<'s, K, V> {
@@ -214,7 +214,7 @@ enum Cursor<'s, K, V> {
     Many(indexmap::map::Iter<'s, K, V>),
 }
 
-impl<'s, K: Copy, V> Iterator for Direct<'s, K, V> {
+impl<'s, K: Copy, V> Iterator for DirectSubscribers<'s, K, V> {
     type Item = (K, &'s V);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -232,4 +232,4 @@ impl<'s, K: Copy, V> Iterator for Direct<'s, K, V> {
     }
 }
 
-impl<K: Copy, V> ExactSizeIterator for Direct<'_, K, V> {}
+impl<K: Copy, V> ExactSizeIterator for DirectSubscribers<'_, K, V> {}

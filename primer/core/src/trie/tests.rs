@@ -1,4 +1,4 @@
-//! Compares the trie with a list and [`topic::matches`], and checks its limits, order and size.
+//! Checks the trie against a list searched with [`topic::matches`], and tests its limits, ordering and size.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ fn found(trie: &Trie<u8, u32>, topic: &str) -> Vec<(Option<String>, u8, u32)> {
 }
 
 fn level() -> impl Strategy<Value = &'static str> {
-    // The last two are the longest level stored in a node, and a level with one more byte.
+    // The last two are the longest level that is stored inline, and one that is a byte longer.
     prop::sample::select(vec!["", "a", "b", "$x", "é", "a-", "twenty-two-bytes-level", "twenty-three-bytes-long"])
 }
 
@@ -70,7 +70,7 @@ fn act() -> impl Strategy<Value = Act> {
 
 proptest! {
     #[test]
-    fn agrees_with_a_list(acts in prop::collection::vec(act(), 1..200)) {
+    fn trie_matches_list_model(acts in prop::collection::vec(act(), 1..200)) {
         let mut trie = Trie::new();
         let mut list: BTreeMap<Name, u32> = BTreeMap::new();
         for (value, act) in (0..).zip(acts) {
@@ -111,7 +111,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_safe(texts in prop::collection::vec("[a/+#$é]{0,12}", 1..20), topic in "[a/+#$é]{0,12}") {
+    fn arbitrary_strings_are_handled_safely(texts in prop::collection::vec("[a/+#$é]{0,12}", 1..20), topic in "[a/+#$é]{0,12}") {
         let mut trie = Trie::new();
         for text in &texts {
             trie.insert(text, None, 1, 0).unwrap();
@@ -124,7 +124,7 @@ proptest! {
     }
 }
 
-/// Returns the number of nodes for these filters: the root, and a node for each prefix of whole levels.
+/// Returns the expected node count for these filters: the root, plus one per distinct prefix of whole levels.
 fn nodes_needed<'n>(names: impl Iterator<Item = &'n Name>) -> usize {
     let mut beginnings = BTreeSet::new();
     for (filter, ..) in names {
@@ -135,7 +135,7 @@ fn nodes_needed<'n>(names: impl Iterator<Item = &'n Name>) -> usize {
 }
 
 #[test]
-fn a_filter_has_at_most_so_many_levels_and_a_topic_any_number() {
+fn depth_limit_applies_to_filters_but_not_topics() {
     let mut trie = Trie::new();
     let deepest = vec!["+"; FILTER_LEVELS_MAX].join("/");
     let too_deep = vec!["+"; FILTER_LEVELS_MAX + 1].join("/");
@@ -152,7 +152,7 @@ fn a_filter_has_at_most_so_many_levels_and_a_topic_any_number() {
 }
 
 #[test]
-fn filters_overlap_and_each_is_reported() {
+fn all_overlapping_filters_are_reported() {
     let mut trie = Trie::new();
     for (value, filter) in (0..).zip(["#", "+/#", "a/#", "a/+", "a/b", "a/b/#", "+/+", "+/b", "b/#", "/#"]) {
         trie.insert(filter, None, 1, value).unwrap();
@@ -163,7 +163,7 @@ fn filters_overlap_and_each_is_reported() {
 }
 
 #[test]
-fn direct_subscribers_keep_their_order_through_one_and_many() {
+fn subscriber_order_is_deterministic_across_changes() {
     let mut trie = Trie::new();
     let keys = |trie: &Trie<u8, u32>| found_in_order(trie, "t");
     for key in 1..=4 {
@@ -189,7 +189,7 @@ fn found_in_order(trie: &Trie<u8, u32>, topic: &str) -> Vec<u8> {
 }
 
 #[test]
-fn turns_in_a_group_go_round() {
+fn share_group_rotates_round_robin() {
     let mut trie = Trie::new();
     for key in [1, 2, 3] {
         trie.insert("t/#", Some("g"), key, ()).unwrap();
@@ -209,13 +209,13 @@ fn turns_in_a_group_go_round() {
 }
 
 #[test]
-fn a_trie_is_shared_between_threads() {
+fn trie_is_send_and_sync() {
     fn check<T: Send + Sync>() {}
     check::<Trie<u64, u8>>();
 }
 
 #[test]
-fn a_node_is_small() {
+fn node_fits_in_80_bytes() {
     assert!(size_of::<nodes::Node<u64, u64>>() <= 80, "{}", size_of::<nodes::Node<u64, u64>>());
 }
 
@@ -245,7 +245,7 @@ mod counted {
 }
 
 #[test]
-fn leaving_a_crowded_topic_never_scans() {
+fn unsubscribe_does_not_scan_other_subscribers() {
     const CROWD: u32 = 10_000;
     for share in [None, Some("g")] {
         let mut trie = Trie::new();
@@ -264,7 +264,7 @@ fn leaving_a_crowded_topic_never_scans() {
 }
 
 #[test]
-fn many_wildcard_filters_are_told_apart() {
+fn many_wildcard_filters_match_independently() {
     const FILTERS: u64 = 100_000;
     let mut trie = Trie::new();
     for n in 0..FILTERS {
@@ -278,10 +278,10 @@ fn many_wildcard_filters_are_told_apart() {
     }
 }
 
-/// Hashes have 32 bits. Among this many nodes, a few have equal hashes and must not be confused.
+/// Hashes are 32 bits, so with this many nodes a few collide, and they must not be confused.
 #[test]
 #[ignore = "slow"]
-fn nodes_with_equal_hashes_are_told_apart() {
+fn hash_collisions_do_not_confuse_nodes() {
     const PARENTS: usize = 200_000;
     const LEVELS: [&str; 3] = ["x", "y", "z"];
     let mut trie = Trie::new();

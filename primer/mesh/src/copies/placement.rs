@@ -1,108 +1,110 @@
-//! Choice of the nodes that hold a session, a queue or a log (docs/design/cluster.md#placement).
+//! Chooses the nodes that hold a session, queue or log (docs/design/cluster.md#placement).
 //!
-//! The choice depends only on the name and on the nodes, so data returns to the same places after each change. New
-//! messages follow a change at once. A large backlog waits for a node that is [briefly away](View::backlog_holders).
+//! The choice depends only on the name and the set of nodes, so data returns to the same nodes after each change. New
+//! messages follow a change immediately, but a large backlog waits for a node that is [briefly
+//! absent](View::backlog_holders).
 
 use std::collections::BTreeSet;
 
 use crate::id::NodeId;
 
-/// Reachable node.
+/// A reachable node that could hold copies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Candidate {
-    /// The node.
+    /// The node's ID.
     pub node: NodeId,
-    /// Term of the node, which rises with each start.
+    /// The node's term, which increases with each start.
     pub term: u64,
-    /// Time since which the node has answered without a break. A break may have cost a message, and so makes a new view.
+    /// Since when the node has been responding without interruption. An interruption may have lost a message, so it
+    /// produces a new view.
     pub steady_since_ms: u64,
-    /// Site of the node.
+    /// The site where the node is located.
     pub zone: String,
-    /// True if the node is about to stop, and takes no new copies.
+    /// True if the node is about to stop and accepts no new copies.
     pub is_draining: bool,
-    /// True if the node drains only because its process stops, and is expected back with its disk.
+    /// True if the node is draining only because its process is stopping, and is expected to come back with its disk.
     pub is_restarting: bool,
-    /// True if the disk of the node is nearly full, or has failed. Other nodes are preferred.
+    /// True if the node's disk is nearly full or has failed. Other nodes are preferred.
     pub is_full: bool,
-    /// True if the disk of the node takes no writes. Another holder then decides about new messages.
+    /// True if the node's disk is not writable. Another holder then decides whether to accept new messages.
     pub is_unwritable: bool,
-    /// True if the node has fallen silent twice of late.
+    /// True if the node has recently stopped responding twice.
     pub is_unsteady: bool,
-    /// True for a program without a broker, which takes no part in sessions. It may end at any time, so brokers are
-    /// preferred for queues.
+    /// True for an application without a broker, which does not take part in sessions. It may exit at any time, so
+    /// brokers are preferred for queues.
     pub is_program: bool,
 }
 
-/// Nodes that one node reaches at the moment. Views of two nodes may differ without harm.
+/// The nodes that one node can currently reach. It is harmless for two nodes' views to differ.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct View {
-    /// Node that has the view.
+    /// The node whose view this is.
     pub own: NodeId,
-    /// Reachable nodes, `own` included.
+    /// Reachable nodes, including `own`.
     pub nodes: Vec<Candidate>,
-    /// Nodes that have been silent for less than [`GRACE_PERIOD_MS`](crate::limits::GRACE_PERIOD_MS).
+    /// Nodes that have been unresponsive for less than [`GRACE_PERIOD_MS`](crate::limits::GRACE_PERIOD_MS).
     pub absent: Vec<Candidate>,
-    /// Silent nodes whose older messages are still waited for.
+    /// Unresponsive nodes whose older messages are still being waited for.
     pub awaited: Vec<NodeId>,
-    /// Number of copies that each message should have, at least 1. A queue can ask for more.
+    /// Number of copies that each message should have; at least 1. A queue can request more.
     pub copies: usize,
 }
 
 impl View {
-    /// Returns a node if the node answers.
+    /// Returns the given node if it is reachable.
     #[must_use]
     pub fn get(&self, node: NodeId) -> Option<&Candidate> {
-        self.nodes.iter().find(|one| one.node == node)
+        self.nodes.iter().find(|candidate| candidate.node == node)
     }
 
-    /// Returns the reachable nodes, without `own`.
+    /// Returns the reachable nodes, excluding `own`.
     pub fn others(&self) -> impl Iterator<Item = NodeId> {
-        self.nodes.iter().map(|one| one.node).filter(|node| *node != self.own)
+        self.nodes.iter().map(|candidate| candidate.node).filter(|node| *node != self.own)
     }
 
-    /// Returns true if enough nodes stay for all copies.
+    /// Returns true if there are enough non-draining nodes for all copies.
     #[must_use]
     pub fn has_enough_nodes(&self) -> bool {
-        self.nodes.iter().filter(|one| !one.is_draining).count() >= self.copies
+        self.nodes.iter().filter(|candidate| !candidate.is_draining).count() >= self.copies
     }
 
     /// Returns the other nodes that are not draining.
     pub fn staying(&self) -> impl Iterator<Item = &Candidate> {
-        self.nodes.iter().filter(|one| one.node != self.own && !one.is_draining)
+        self.nodes.iter().filter(|candidate| candidate.node != self.own && !candidate.is_draining)
     }
 
-    /// Returns the nodes for the messages of a session, at least one: the leader if reachable, then followers. Each
-    /// follower is in a new zone if possible. A draining leader does not count as a copy.
+    /// Returns the nodes that hold a session's messages (at least one): the leader if it is reachable, then the
+    /// followers. Each follower is in a different zone if possible. A draining leader does not count as a copy.
     ///
-    /// Nodes with equal views choose the same holders without talking, and a change of the view moves few copies
-    /// (rendezvous hashing). With different views, a message can miss a holder. The message carries a checksum of the
-    /// sender's choice, and a receiver with another choice offers its messages to its own holders.
+    /// Nodes with the same view choose the same holders without communicating, and a view change moves few copies
+    /// (rendezvous hashing). If views differ, a message can miss a holder. To detect this, the message carries a
+    /// checksum of the sender's choice, and a receiver that chose differently offers its messages to its own holders.
     #[must_use]
     pub fn holders(&self, name: &str, leader: NodeId) -> Vec<NodeId> {
         let chosen = self.choose(name, self.get(leader), self.copies);
         if chosen.is_empty() { vec![self.own] } else { chosen }
     }
 
-    /// Returns `first`, and the best further nodes for a name, until `copies` of them are not draining.
+    /// Returns `first`, followed by the best nodes for `name` until `copies` of them are not draining.
     pub(crate) fn choose(&self, name: &str, first: Option<&Candidate>, copies: usize) -> Vec<NodeId> {
         let mut chosen: Vec<&Candidate> = first.into_iter().collect();
-        while chosen.iter().filter(|one| !one.is_draining).count() < copies {
-            let free = self.nodes.iter().filter(|one| !one.is_draining && !chosen.contains(one));
-            let is_new = |zone: &str| chosen.iter().all(|one| one.is_draining || one.zone != zone);
+        while chosen.iter().filter(|candidate| !candidate.is_draining).count() < copies {
+            let free = self.nodes.iter().filter(|candidate| !candidate.is_draining && !chosen.contains(candidate));
+            let is_new = |zone: &str| chosen.iter().all(|candidate| candidate.is_draining || candidate.zone != zone);
             let rank = |one: &&Candidate| (!one.is_full, !one.is_program, is_new(&one.zone), weight(name, one.node));
             let Some(next) = free.max_by_key(rank) else { break };
             chosen.push(next);
         }
-        chosen.into_iter().map(|one| one.node).collect()
+        chosen.into_iter().map(|candidate| candidate.node).collect()
     }
 
-    /// Returns the nodes to which a large backlog may be copied: those that would be chosen if the absent and the
-    /// restarting nodes were back. If none of them is here to keep the backlog, the present choice counts.
+    /// Returns the nodes that a large backlog may be copied to: those that would be chosen if the absent and restarting
+    /// nodes were back. If none of them is available to keep the backlog, falls back to the current choice.
     pub(crate) fn backlog_holders(&self, name: &str, leader: Option<NodeId>, copies: usize) -> Vec<NodeId> {
         let choice_in = |view: &Self| view.choose(name, leader.and_then(|leader| view.get(leader)), copies);
-        let expects_return = !self.absent.is_empty() || self.nodes.iter().any(|one| one.is_restarting);
-        // A drain waits for the copies, so they cannot wait for anything else.
-        let is_drain_waiting = self.nodes.iter().any(|one| one.is_draining && !one.is_restarting);
+        let expects_return = !self.absent.is_empty() || self.nodes.iter().any(|candidate| candidate.is_restarting);
+        // A drain is waiting for these copies, so they must not be delayed.
+        let is_drain_waiting = self.nodes.iter().any(|candidate| candidate.is_draining && !candidate.is_restarting);
         if !expects_return || is_drain_waiting {
             return choice_in(self);
         }
@@ -110,57 +112,63 @@ impl View {
             |one: &Candidate| Candidate { is_draining: one.is_draining && !one.is_restarting, ..one.clone() };
         let nodes = self.nodes.iter().chain(&self.absent).map(returned).collect();
         let usual = choice_in(&Self { nodes, ..Self::default() });
-        let stays = |node: &NodeId| self.get(*node).is_some_and(|one| !one.is_draining && !one.is_unwritable);
+        let stays =
+            |node: &NodeId| self.get(*node).is_some_and(|candidate| !candidate.is_draining && !candidate.is_unwritable);
         if usual.iter().any(stays) { usual } else { choice_in(self) }
     }
 
-    /// Returns true if a zone is passed over because all its nodes are full, so that two copies share another zone.
+    /// Returns true if a zone is skipped because all its nodes are full, so that two copies end up in the same zone.
     #[must_use]
-    pub fn passes_over_zone(&self) -> bool {
-        let staying = || self.nodes.iter().filter(|one| !one.is_draining);
-        let zones: BTreeSet<&str> = staying().map(|one| &*one.zone).collect();
+    pub fn skips_full_zone(&self) -> bool {
+        let staying = || self.nodes.iter().filter(|candidate| !candidate.is_draining);
+        let zones: BTreeSet<&str> = staying().map(|candidate| &*candidate.zone).collect();
         let chosen = self.choose("", None, self.copies);
-        let used: BTreeSet<&str> = staying().filter(|one| chosen.contains(&one.node)).map(|one| &*one.zone).collect();
+        let used: BTreeSet<&str> =
+            staying().filter(|candidate| chosen.contains(&candidate.node)).map(|candidate| &*candidate.zone).collect();
         used.len() < zones.len().min(self.copies)
     }
 
-    /// Returns the holder that accepts or refuses a new message: the first one that can store the message.
+    /// Returns the holder that accepts or rejects a new message: the first one that can store it.
     ///
-    /// One holder applies the overflow policy for all, because holders with queues of different lengths would each drop
-    /// other messages. If views differ, two holders may decide for a moment, and each drops only what the policy allows
-    /// for its own queue. If no holder can store, the first one is asked all the same.
+    /// One holder applies the overflow policy for all of them, because holders with different queue lengths would each
+    /// drop different messages. If views differ, two holders may briefly both decide, and each drops only what the
+    /// policy allows for its own queue. If no holder can store the message, the first one is asked anyway.
     #[must_use]
     pub fn first_holder(&self, holders: &[NodeId]) -> Option<NodeId> {
-        let can_store = |node: &&NodeId| self.get(**node).is_some_and(|one| !one.is_unwritable);
+        let can_store = |node: &&NodeId| self.get(**node).is_some_and(|candidate| !candidate.is_unwritable);
         holders.iter().find(can_store).or(holders.first()).copied()
     }
 
-    /// Returns a checksum of some nodes, their order and their terms.
+    /// Returns a checksum over the given nodes, their order and their terms.
     pub(crate) fn checksum(&self, nodes: &[NodeId]) -> u32 {
-        let all = nodes.iter().filter_map(|node| self.get(*node)).flat_map(|one| [one.node.0, one.term]);
+        let all =
+            nodes.iter().filter_map(|node| self.get(*node)).flat_map(|candidate| [candidate.node.0, candidate.term]);
         (all.fold(1, |sum, number| mix(mix(sum) ^ number)) >> 32) as u32
     }
 
     /// Returns the node that takes over a session from a lost or draining leader.
     ///
-    /// The choice depends only on the name and the view, so nodes with equal views agree without a vote. The weights
-    /// spread the sessions and queues of a lost node over all others. The result is no lock: each side of a partition
-    /// has its own successor, and the caller must tolerate that. Returns `None` if all nodes are draining.
+    /// The choice depends only on the name and the view, so nodes with the same view agree without voting. The weights
+    /// spread a lost node's sessions and queues across all the others. This is not a lock: each side of a partition has
+    /// its own successor, and the caller must tolerate that. Returns `None` if all nodes are draining.
     #[must_use]
     pub fn successor(&self, name: &str) -> Option<NodeId> {
-        let staying = self.nodes.iter().filter(|one| !one.is_draining);
-        staying.max_by_key(|one| (!one.is_full, weight(name, one.node))).map(|one| one.node)
+        let staying = self.nodes.iter().filter(|candidate| !candidate.is_draining);
+        staying
+            .max_by_key(|candidate| (!candidate.is_full, weight(name, candidate.node)))
+            .map(|candidate| candidate.node)
     }
 
-    /// Returns the silent nodes that may be the [successor](Self::successor) rather than `own` if they answered.
+    /// Returns the unresponsive nodes that might be the [successor](Self::successor) instead of `own` if they were
+    /// responding.
     pub fn silent_successors(&self, name: &str) -> impl Iterator<Item = NodeId> {
         let is_full = self.get(self.own).is_some_and(|own| own.is_full);
         self.awaited.iter().copied().filter(move |node| is_full || weight(name, *node) > weight(name, self.own))
     }
 }
 
-/// Returns the weight for rendezvous hashing (Thaler and Ravishankar, 1998). All versions must compute the same value:
-/// FNV-1a with the node as its basis, and one round of splitmix64.
+/// Returns the rendezvous hashing weight (Thaler and Ravishankar, 1998). All versions must compute the same value:
+/// FNV-1a with the node ID as its basis, followed by one round of splitmix64.
 fn weight(name: &str, node: NodeId) -> u64 {
     mix(name.bytes().fold(node.0, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01B3)))
 }
@@ -192,31 +200,31 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_in_another_zone_comes_first() {
+    fn follower_in_other_zone_is_preferred() {
         assert_eq!(times_follower(&view(&["hall", "hall", "yard", "hall"]), 3), 900);
     }
 
     #[test]
-    fn a_backlog_waits_for_an_absent_node_unless_another_one_drains() {
+    fn backlog_waits_for_absent_node_unless_draining() {
         let mut view = view(&[""; 4]);
         let usual = view.choose("jobs", None, 2);
-        view.absent = view.nodes.extract_if(.., |one| one.node == usual[0]).collect();
+        view.absent = view.nodes.extract_if(.., |candidate| candidate.node == usual[0]).collect();
         assert_eq!(view.backlog_holders("jobs", None, 2), usual);
-        let bystander = view.nodes.iter_mut().rfind(|one| !usual.contains(&one.node)).unwrap();
+        let bystander = view.nodes.iter_mut().rfind(|candidate| !usual.contains(&candidate.node)).unwrap();
         bystander.is_draining = true;
         assert_eq!(view.backlog_holders("jobs", None, 2), view.choose("jobs", None, 2));
     }
 
     #[test]
-    fn a_zone_without_room_is_reported() {
+    fn full_zone_is_reported_as_skipped() {
         let mut view = view(&["hall", "hall", "yard"]);
-        assert!(!view.passes_over_zone());
+        assert!(!view.skips_full_zone());
         view.nodes[2].is_full = true;
-        assert!(view.passes_over_zone());
+        assert!(view.skips_full_zone());
     }
 
     #[test]
-    fn a_draining_leader_gets_messages_and_is_no_copy() {
+    fn draining_leader_holds_messages_but_is_not_counted() {
         let mut view = view(&[""; 4]);
         view.nodes[0].is_draining = true;
         assert_eq!(view.holders("a", NodeId(1)).len(), 3);

@@ -1,4 +1,4 @@
-//! Copies that an acknowledgement stands for.
+//! The replication that an acknowledgment guarantees.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +11,7 @@ pub enum UnderReplicated {
     Accept,
     /// Stores and delivers the message, but delays the acknowledgment until it has been replicated.
     Wait,
-    /// Refuses the message.
+    /// Rejects the message.
     Reject,
 }
 

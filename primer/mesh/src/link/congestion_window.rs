@@ -1,25 +1,25 @@
-//! Congestion window for bulk traffic to one node, controlled by delay as in LEDBAT (RFC 6817).
+//! A delay-based congestion window for bulk traffic to one node, as in LEDBAT (RFC 6817).
 //!
-//! TCP alone fills the buffers of a slow link. Heartbeats then come late, and each new connection repeats all
+//! On its own, TCP fills a slow link's buffers. Heartbeats then arrive late, and each new connection resends all
 //! unanswered bytes.
 
 use crate::limits::{CONGESTION_BYTES, CONGESTION_DELAY_MS, CONGESTION_IDLE_MS};
 
-/// Bytes on their way to a node, and their limit.
+/// Tracks and limits the bytes in flight to a node.
 #[derive(Debug, Default)]
 pub struct CongestionWindow {
-    /// Size above the minimum, in bytes.
+    /// Window size above the minimum, in bytes.
     growth: usize,
     unanswered: usize,
-    /// Shortest round trip since the last restart.
+    /// Shortest round-trip time since the last restart.
     base_ms: Option<u64>,
     answered_ms: u64,
-    /// Last time at which half of the window was in use.
+    /// When at least half of the window was last in use.
     used_ms: Option<u64>,
 }
 
 impl CongestionWindow {
-    /// Returns the number of bytes that may be added. The last message may exceed the number.
+    /// Returns how many more bytes may be sent. The last message may overshoot this.
     pub fn room(&mut self, now_ms: u64) -> usize {
         if self.unanswered == 0 && now_ms >= self.answered_ms + CONGESTION_IDLE_MS {
             self.restart();
@@ -27,13 +27,13 @@ impl CongestionWindow {
         self.size().saturating_sub(self.unanswered)
     }
 
-    /// Forgets the speed of the link.
+    /// Resets the window and the measured round-trip time.
     pub const fn restart(&mut self) {
         self.growth = 0;
         self.base_ms = None;
     }
 
-    /// Records bytes that leave.
+    /// Records bytes that were sent.
     pub const fn add(&mut self, now_ms: u64, bytes: usize) {
         self.unanswered += bytes;
         if self.unanswered >= self.size() / 2 {
@@ -41,7 +41,7 @@ impl CongestionWindow {
         }
     }
 
-    /// Records the answer to bytes that have left at `sent_ms`.
+    /// Records the response to bytes that were sent at `sent_ms`.
     pub fn answer(&mut self, now_ms: u64, sent_ms: u64, bytes: usize) {
         let trip_ms = now_ms.saturating_sub(sent_ms);
         let base_ms = *self.base_ms.insert(self.base_ms.map_or(trip_ms, |base_ms| base_ms.min(trip_ms)));
@@ -65,9 +65,10 @@ mod tests {
 
     use super::*;
 
-    /// Regression: a fixed window of 1 MiB held heartbeats back for so long that a queue never crossed a slow link.
+    /// Regression: a fixed 1 MiB window delayed heartbeats so much that a queue never finished replicating over a slow
+    /// link.
     #[test]
-    fn a_link_is_used_well_and_heartbeats_wait_briefly() {
+    fn window_fills_link_without_delaying_heartbeats() {
         for (packet_ms, trip_ms) in [(60, 1), (8, 1), (8, 100), (1, 200)] {
             let mut window = CongestionWindow::default();
             let mut flying = VecDeque::new();

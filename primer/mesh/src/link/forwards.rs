@@ -1,7 +1,7 @@
-//! Numbered messages between two nodes: each arrives once, in order, across any number of connections.
+//! Numbered messages between two nodes. Each arrives exactly once and in order, across any number of connections.
 //!
-//! The sender numbers its messages and sends those without an answer again on every new connection. A message names the
-//! unanswered one before it. A receiver that lacks that message ignores the later one, so that no gap can appear.
+//! The sender numbers its messages and resends the unanswered ones on every new connection. Each message names the
+//! unanswered one before it. A receiver that is missing that message ignores the later one, so gaps cannot occur.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -16,24 +16,23 @@ use crate::{
     routes::Audience,
 };
 
-/// Answer of the node that received a message: accepted, or refused with a reason code of MQTT 5.0.
+/// The receiving node's response to a message: accepted, or rejected with an MQTT 5.0 reason code.
 pub type Answer = Result<(), u8>;
 
-/// Answer to a message, with the share groups that have not taken it.
+/// The response to a message, including the share groups that did not accept it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply {
     /// Result for the rest of the audience.
     pub answer: Answer,
-    /// Groups for which the sender has to find another node, each with the reason code of its refusal.
+    /// Groups for which the sender must find another node, each with its rejection's reason code.
     pub returned: Vec<(Arc<str>, u8)>,
 }
 
 impl Reply {
-    /// Creates the reply from the answers of the share groups, in the order of the audience, and the answer for
-    /// everything else.
+    /// Builds a reply from the share groups' results, in audience order, and the result for everything else.
     #[must_use]
     pub fn new(audience: &Audience, answer: Answer, of_groups: impl IntoIterator<Item = Answer>) -> Self {
-        let refusals = audience.groups.iter().zip(of_groups).filter_map(|(group, one)| Some((group, one.err()?)));
+        let refusals = audience.groups.iter().zip(of_groups).filter_map(|(group, result)| Some((group, result.err()?)));
         Self { answer, returned: refusals.map(|(group, code)| (Arc::clone(group), code)).collect() }
     }
 }
@@ -44,52 +43,53 @@ impl From<Answer> for Reply {
     }
 }
 
-/// Refusal of a message for share groups that have no members at the receiver any more: "No matching subscribers"
-/// (MQTT 5.0, 2.4).
+/// Reason code for share groups that no longer have members on the receiver: "No matching subscribers" (MQTT 5.0, 2.4).
 pub const NO_MEMBERS: u8 = 0x10;
 
-/// Refusal of a message because [`OUTGOING_BYTES_MAX`] bytes, or its tenant's share of them, wait for the receiver:
-/// "Quota exceeded" (MQTT 5.0, 2.4).
+/// Reason code used when [`OUTGOING_BYTES_MAX`] bytes, or the tenant's share of them, are already queued for the
+/// receiver: "Quota exceeded" (MQTT 5.0, 2.4).
 pub const QUOTA_EXCEEDED: u8 = 0x97;
 
-/// Message on its way to another node.
+/// A numbered message in transit to another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Forward<C> {
-    /// Number of the message, ascending.
+    /// The message's sequence number.
     pub number: u64,
-    /// Number of the unanswered message before this one; 0 if there is none.
+    /// Number of the preceding unanswered message, or 0 if there is none.
     pub after: u64,
-    /// Number of the oldest unanswered message. The receiver forgets its answers to earlier ones.
+    /// Number of the oldest unanswered message. The receiver can forget its responses to earlier ones.
     pub oldest: u64,
-    /// Subscribers at the receiver that get the message.
+    /// The subscribers on the receiving node that should get the message.
     pub audience: Audience,
     /// Topic and content.
     pub content: C,
 }
 
-/// Message with everything that its sender knows about it.
+/// A message together with the sender's routing state for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Parcel<C> {
     /// Length of the message in bytes.
     pub bytes: usize,
-    /// Subscribers at the receiver that get the message.
+    /// The subscribers on the receiving node that should get the message.
     pub audience: Audience,
-    /// Topic of a message for share groups, for the choice of another member; empty for other messages.
+    /// The topic, if the message is for share groups and may need to go to another member; otherwise empty.
     pub topic: Box<str>,
     /// Topic and content.
     pub content: C,
-    /// Nodes that had no member of the share groups for this message, or have refused it.
+    /// Nodes that rejected this message or had no share group member for it.
     pub tried: Vec<NodeId>,
-    /// Last refusal by one of these nodes. The publisher gets the refusal if no other node takes the message.
+    /// The last rejection from one of those nodes. It is reported to the publisher if no other node accepts the
+    /// message.
     pub refusal: Option<u8>,
-    /// True if the message is accepted up to twice [`OUTGOING_BYTES_MAX`], so that publishers do not crowd it out.
+    /// If true, the message is accepted until twice [`OUTGOING_BYTES_MAX`] is queued, so that publishers cannot crowd
+    /// it out.
     pub may_use_reserve: bool,
-    /// User in whose share of [`OUTGOING_BYTES_MAX`] the message counts.
+    /// The user whose share of [`OUTGOING_BYTES_MAX`] the message counts against.
     pub tenant: TenantId,
 }
 
 impl<C> Parcel<C> {
-    /// Creates a message that no node has got yet.
+    /// Creates a message that has not been sent to any node yet.
     pub fn new(bytes: usize, audience: Audience, content: C) -> Self {
         let topic = Box::default();
         Self {
@@ -110,11 +110,11 @@ impl<C> Parcel<C> {
     }
 }
 
-/// Messages for another node that have no answer yet.
+/// Unanswered messages for another node.
 #[derive(Debug)]
 pub struct Outgoing<C> {
     last: u64,
-    /// Messages with their numbers, ascending.
+    /// Messages and their numbers, in ascending order.
     waiting: VecDeque<(u64, Parcel<C>)>,
     bytes: usize,
     shares: Shares,
@@ -127,29 +127,30 @@ impl<C> Default for Outgoing<C> {
 }
 
 impl<C: Clone> Outgoing<C> {
-    /// Creates an empty list whose numbers begin after `last`. A receiver ignores numbers that it has seen.
+    /// Creates an empty list whose numbers start after `last`, since a receiver ignores numbers that it has already
+    /// seen.
     #[must_use]
     pub fn after(last: u64) -> Self {
         Self { last, ..Self::default() }
     }
 
-    /// Returns the last number.
+    /// Returns the most recently assigned number.
     #[must_use]
     pub const fn last(&self) -> u64 {
         self.last
     }
 
-    /// Returns false if [`OUTGOING_BYTES_MAX`] bytes are waiting, or if a tenant has its share of them.
+    /// Returns false if [`OUTGOING_BYTES_MAX`] bytes are queued, or the tenant has used up its share of them.
     #[must_use]
-    pub fn has_room_for(&self, tenant: TenantId) -> bool {
+    pub fn has_capacity_for(&self, tenant: TenantId) -> bool {
         let free = OUTGOING_BYTES_MAX.saturating_sub(self.bytes);
         free > 0 && !self.shares.is_exceeded(tenant, free)
     }
 
-    /// Adds a message. Returns `None` unless the list [has room](Self::has_room_for).
+    /// Adds a message. Returns `None` unless the list [has room](Self::has_capacity_for).
     pub fn push(&mut self, parcel: Parcel<C>) -> Option<Forward<C>> {
         let fits_in_reserve = parcel.may_use_reserve && self.bytes < 2 * OUTGOING_BYTES_MAX;
-        if !self.has_room_for(parcel.tenant) && !fits_in_reserve {
+        if !self.has_capacity_for(parcel.tenant) && !fits_in_reserve {
             return None;
         }
         let after = self.waiting.back().map_or(0, |(number, _)| *number);
@@ -169,19 +170,19 @@ impl<C: Clone> Outgoing<C> {
         self.waiting.range(from..).map(|(number, _)| *number).take_while(|number| *number <= last).collect()
     }
 
-    /// Returns true if a message up to this number has no answer.
+    /// Returns true if any message up to this number is unanswered.
     #[must_use]
     pub fn awaits_up_to(&self, last: u64) -> bool {
         self.waiting.front().is_some_and(|(number, _)| *number <= last)
     }
 
-    /// Returns the bytes of the unanswered messages.
+    /// Returns the total size of the unanswered messages in bytes.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Removes and returns a message that was answered; `None` if the message was answered before.
+    /// Removes and returns a message that has been answered, or `None` if it was already answered.
     pub fn answered(&mut self, number: u64) -> Option<Parcel<C>> {
         let (_, parcel) = self.waiting.remove(self.place(number)?)?;
         self.bytes -= parcel.charge();
@@ -189,7 +190,7 @@ impl<C: Clone> Outgoing<C> {
         Some(parcel)
     }
 
-    /// Leaves only `groups` in the audience of an unanswered message. Removes a message that has no audience left.
+    /// Restricts an unanswered message's share groups to `groups`, and removes it if its audience is then empty.
     pub fn keep_groups(&mut self, number: u64, groups: Vec<Arc<str>>) {
         let Some((_, parcel)) = self.place(number).and_then(|place| self.waiting.get_mut(place)) else { return };
         let before = parcel.charge();
@@ -212,7 +213,7 @@ impl<C: Clone> Outgoing<C> {
         self.waiting.binary_search_by_key(&number, |(number, _)| *number).ok()
     }
 
-    /// Returns all unanswered messages, for a new connection.
+    /// Returns all unanswered messages, for resending on a new connection.
     pub fn unanswered(&self) -> impl Iterator<Item = Forward<C>> {
         let before = std::iter::once(0).chain(self.waiting.iter().map(|(number, _)| *number));
         self.waiting.iter().zip(before).map(|((number, parcel), after)| Forward {
@@ -235,14 +236,14 @@ impl<C: Clone> Outgoing<C> {
     }
 }
 
-/// Action of the receiver for a message.
+/// What the receiver should do with a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Arrival {
-    /// Process the message, and answer.
+    /// Process the message and respond.
     New,
-    /// Repeat this answer.
+    /// Resend this response.
     Answered(Reply),
-    /// Nothing. The message is being processed, or an earlier one is missing.
+    /// Do nothing. The message is already being processed, or an earlier one is missing.
     Ignored,
 }
 
@@ -251,12 +252,12 @@ pub enum Arrival {
 pub struct Incoming {
     last: u64,
     processing: BTreeSet<u64>,
-    /// Refusals, in whole or in part, that the sender may not know yet.
+    /// Full or partial rejections that the sender may not have received yet.
     refused: BTreeMap<u64, Reply>,
 }
 
 impl Incoming {
-    /// Records a message.
+    /// Records an incoming message and returns what to do with it.
     pub fn receive<C>(&mut self, forward: &Forward<C>) -> Arrival {
         let Forward { number, after, oldest, .. } = *forward;
         self.refused = self.refused.split_off(&oldest);
@@ -275,7 +276,7 @@ impl Incoming {
         Arrival::New
     }
 
-    /// Records the answer to a message. Returns false if the message is not being processed.
+    /// Records the response to a message. Returns false if the message is not being processed.
     pub fn answer(&mut self, number: u64, reply: &Reply) -> bool {
         if !self.processing.remove(&number) {
             return false;
@@ -302,7 +303,7 @@ mod tests {
         let [a, b, c] = ['a', 'b', 'c'].map(|content| push(&mut outgoing, content));
         assert_eq!(incoming.receive(&a), Arrival::New);
         assert_eq!(incoming.receive(&c), Arrival::Ignored, "the second is missing");
-        // The connection is lost before any answer: everything is sent again.
+        // The connection is lost before any response arrives, so everything is resent.
         let again: Vec<_> = outgoing.unanswered().collect();
         assert_eq!(again, [a.clone(), b.clone(), c.clone()]);
         let arrivals: Vec<Arrival> = again.iter().map(|forward| incoming.receive(forward)).collect();
@@ -312,11 +313,14 @@ mod tests {
         assert!(incoming.answer(b.number, &refused) && incoming.answer(a.number, &accepted));
         assert!(!incoming.answer(a.number, &accepted), "one answer is enough");
         assert!(incoming.answer(c.number, &in_part));
-        assert_eq!([a, b, c].map(|one| incoming.receive(&one)), [accepted, refused, in_part].map(Arrival::Answered));
+        assert_eq!(
+            [a, b, c].map(|forward| incoming.receive(&forward)),
+            [accepted, refused, in_part].map(Arrival::Answered)
+        );
     }
 
     #[test]
-    fn answers_are_remembered_until_the_sender_knows_them() {
+    fn rejections_are_kept_until_sender_has_seen_them() {
         let mut outgoing = Outgoing::default();
         let mut incoming = Incoming::default();
         let first = push(&mut outgoing, 'a');
@@ -330,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_that_wait_are_bounded() {
+    fn unanswered_bytes_are_bounded() {
         let mut outgoing = Outgoing::default();
         let parcel = |bytes| Parcel::new(bytes, Audience::subscribers(), 'a');
         let large = outgoing.push(parcel(OUTGOING_BYTES_MAX)).unwrap();

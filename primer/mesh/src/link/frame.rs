@@ -1,4 +1,4 @@
-//! Frames that two nodes exchange.
+//! The frames exchanged between nodes.
 
 use primer_core::time::ClusterTime;
 
@@ -6,122 +6,124 @@ use super::forwards::{Forward, Reply};
 use crate::{
     id::{Mark, NodeId, Origin},
     routes::Audience,
-    table::{Batch, Difference, Known},
+    table::{Batch, Difference, FeedDigest},
 };
 
-/// Times of a frame's sender. Both are 0 in most heartbeats.
+/// The sender's clock readings. Both are 0 in most heartbeats.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Times {
-    /// Cluster time.
+pub struct ClockReadings {
+    /// The sender's cluster time.
     pub cluster_time: ClusterTime,
-    /// Milliseconds since 1970 by the wall clock.
+    /// Wall-clock time in milliseconds since the Unix epoch.
     pub wall_ms: u64,
 }
 
-/// Frame between two nodes. `V` is the type of the rows' values, `C` of the messages.
+/// A frame sent between two nodes. `V` is the row value type, and `C` is the message type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Frame<V, C> {
-    /// First frame of each side on a connection.
+    /// The first frame that each side sends on a connection.
     Hello {
-        /// Sender.
+        /// The sending node and its term.
         origin: Origin,
-        /// Rows that the sender has.
-        known: Known,
-        /// True if this is the answer to a hello.
+        /// The rows that the sender has.
+        known: FeedDigest,
+        /// True if this is a response to a hello.
         is_answer: bool,
-        /// Times of the sender.
-        times: Times,
+        /// The sender's clock readings.
+        times: ClockReadings,
     },
-    /// All further frames of the sender come on this path. Frames on other paths are ignored until a switch with a
+    /// All further frames from the sender arrive on this path. Frames on other paths are ignored until a switch with a
     /// higher number.
     Switch(u64),
-    /// Last frame on the path that the switch with this number has replaced.
+    /// The last frame on the path that was replaced by the switch with this number.
     Flush(u64),
-    /// Answer to a flush: all frames before it have arrived.
+    /// Response to a flush: all frames before it have arrived.
     Flushed(u64),
-    /// Only frame to a node that an operator has removed from the cluster. Concerns the driver alone.
+    /// The only frame sent to a node that an operator has removed from the cluster. It is handled entirely by the
+    /// driver.
     Removed,
-    /// Sign of life.
+    /// A heartbeat.
     Beat {
-        /// Number of times that the sender has received anything from the receiver. A change means that both directions
+        /// How many times the sender has received anything from the receiver. A change proves that both directions
         /// work.
         heard: u64,
-        /// Nodes that the sender knows and does not reach directly.
+        /// Nodes that the sender knows about but cannot reach directly.
         misses: Vec<NodeId>,
-        /// Times of the sender.
-        times: Times,
-        /// True if messages for the receiver wait for seconds at the sender.
+        /// The sender's clock readings.
+        times: ClockReadings,
+        /// True if messages for the receiver are being delayed by seconds at the sender.
         is_slow: bool,
-        /// True for the reply to a heartbeat in a WAN, which gets no reply itself.
+        /// True if this is a reply to a WAN heartbeat, and needs no reply itself.
         is_reply: bool,
     },
-    /// Frame for a node that its sender does not reach directly.
+    /// A frame for a node that its sender cannot reach directly.
     Relay {
         /// Sender of the inner frame.
         from: Origin,
-        /// Receiver of the inner frame. Term 0 stands for any term.
+        /// Receiver of the inner frame. Term 0 matches any term.
         to: Origin,
-        /// Inner frame.
+        /// The frame being relayed.
         frame: Box<Self>,
     },
-    /// New rows of one node, which need not be the sender.
+    /// New rows from one node, which is not necessarily the sender.
     Rows(Batch<V>),
-    /// The sender has all rows of some origins, each up to a mark.
+    /// Announces that the sender has all rows from certain origins, each up to a mark.
     Announce {
-        /// The marks.
+        /// The last row that the sender has from each origin.
         marks: Vec<Mark>,
-        /// True if no push of these rows is on its way, so that a receiver that lacks them asks at once.
+        /// True if these rows are not being pushed, so a receiver that is missing them should request them immediately.
         is_eager: bool,
     },
-    /// Request to push the new rows of this writer from now on.
+    /// Asks the receiver to start pushing this writer's new rows.
     Graft(NodeId),
-    /// Request to push the rows of this writer no more.
+    /// Asks the receiver to stop pushing this writer's rows.
     Prune(NodeId),
-    /// Rows that the receiver lacks.
+    /// Rows that the receiver is missing.
     Difference(Difference<V>),
-    /// Request for a [`Difference`].
-    Compare(Known),
-    /// The sender has applied all rows of the receiver up to this number of the receiver's term. The sender uses these
-    /// rows for all later messages.
+    /// Requests a [`Difference`].
+    Compare(FeedDigest),
+    /// The sender has applied all of the receiver's rows up to this number in the receiver's term, and uses them for
+    /// all later messages.
     Knows(u64),
-    /// Message that needs an answer.
+    /// A message that needs a response.
     Forward(Forward<C>),
-    /// Answer to messages with consecutive numbers.
+    /// The response to a run of consecutively numbered messages.
     Answer {
         /// Number of the first message.
         first: u64,
         /// Number of the last message.
         last: u64,
-        /// Result at the receiver.
+        /// The result on the receiving node.
         reply: Reply,
     },
-    /// Message that needs no answer and is not repeated (QoS 0).
+    /// A message that needs no response and is never resent (QoS 0).
     Live(Audience, C),
-    /// The same for nodes of another zone.
+    /// Like `Live`, but for nodes in another zone.
     Multicast(Multicast<C>),
 }
 
-/// Message that needs no answer, on its way to the nodes of one zone.
+/// A message that needs no response, in transit to the nodes in one zone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Multicast<C> {
-    /// Node at which the message was published.
+    /// The node on which the message was published.
     pub from: Origin,
-    /// Number of the frame at that node.
+    /// The frame's sequence number on that node.
     pub number: u64,
-    /// Nodes that get the message, each with its subscribers.
+    /// The nodes that should receive the message, each with its subscribers.
     pub receivers: Vec<(NodeId, Audience)>,
-    /// The message.
+    /// Topic and content.
     pub content: C,
 }
 
 impl<V, C> Frame<V, C> {
-    /// Returns true for a message that needs no answer.
+    /// Returns true for a message that needs no response.
     pub const fn is_live(&self) -> bool {
         matches!(self, Self::Live(..) | Self::Multicast(_))
     }
 
-    /// Returns true for a frame after which the sender's messages may come on another connection. The driver lets the
-    /// host finish all earlier messages before it handles such a frame, and reads no other connection meanwhile.
+    /// Returns true if the sender's messages may arrive on a different connection after this frame. Before handling
+    /// such a frame, the driver lets the host finish all earlier messages, and reads no other connection in the
+    /// meantime.
     pub fn changes_path(&self) -> bool {
         match self {
             Self::Relay { frame, .. } => frame.changes_path(),
@@ -129,7 +131,7 @@ impl<V, C> Frame<V, C> {
         }
     }
 
-    /// Returns true for any message, also a relayed one, and for the flush that has to stay behind it.
+    /// Returns true for any message, including a relayed one, and for a flush, which must not overtake messages.
     pub(crate) fn is_message(&self) -> bool {
         match self {
             Self::Relay { frame, .. } => frame.is_message(),
@@ -137,7 +139,7 @@ impl<V, C> Frame<V, C> {
         }
     }
 
-    /// Returns the row that has to arrive before this frame of `sender`.
+    /// Returns the row that must arrive before this frame from `sender` can be handled.
     pub(crate) fn row_before(&self, sender: Origin) -> Option<Mark> {
         let (origin, number) = match self {
             Self::Relay { from, frame, .. } => return frame.row_before(*from),

@@ -1,4 +1,4 @@
-//! Links between nodes: connections, the frames on them, and their bytes. [`endpoint`] is the entrance for a driver.
+//! Links between nodes: connections, frames and their wire format. Drivers start at [`endpoint`].
 
 pub mod congestion_window;
 pub mod endpoint;

@@ -1,7 +1,8 @@
-//! When the records of logs have come to this node, by its steady time (docs/design/logs.md#retention).
+//! Tracks when log records arrived at this node, in the node's steady time (docs/design/logs.md#retention).
 //!
-//! A late clock dates records too early, and they look old once it is set right. A record therefore stays until it has
-//! also been at this node for the maximum age of its log. Some *marks* for each log tell that roughly.
+//! A clock that is behind gives records timestamps that are too early, so they look old once the clock is corrected. A
+//! record is therefore kept until it has also been on this node for its log's maximum age. A few *marks* per log
+//! approximate the arrival times.
 //!
 //! ```text
 //! for each mark: u64 log, u64 offset, u64 steady time
@@ -16,27 +17,27 @@ use super::{
     wire::LogId,
 };
 
-/// Moment by which all records before an offset had come.
+/// A time by which all records before `offset` had arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Mark {
     offset: u64,
     at: SteadyTime,
 }
 
-/// Marks of all logs, the oldest first.
+/// The marks of every log, oldest first.
 #[derive(Debug, Default)]
 pub struct ArrivalTimes {
     marks: BTreeMap<LogId, Vec<Mark>>,
-    /// Steady time at which the marks have to be stored; `None` if the store has them.
+    /// The steady time at which the marks must be persisted, or `None` if the store is up to date.
     store_at: Option<SteadyTime>,
 }
 
-/// Offsets of one log at this node.
+/// A log's end offsets on this node.
 #[derive(Debug, Clone, Copy)]
-pub struct Ends {
-    /// Offset behind the records that the start of this process has found.
+pub struct LogEndOffsets {
+    /// The end offset of the records found at startup.
     pub restored: u64,
-    /// Offset behind all records.
+    /// The current end offset.
     pub present: u64,
 }
 
@@ -53,9 +54,9 @@ impl ArrivalTimes {
         arrivals
     }
 
-    /// Notes the end of a log. Returns the offset below which records may be removed for their dates. Records from
-    /// before the first mark are among them, because nothing else is known of them.
-    pub fn old_end(&mut self, now: SteadyTime, log: LogId, ends: Ends, age_ms: u64) -> u64 {
+    /// Records a log's end offset. Returns the offset below which records may be removed based on their timestamps.
+    /// This includes records from before the first mark, since nothing else is known about them.
+    pub fn old_end(&mut self, now: SteadyTime, log: LogId, ends: LogEndOffsets, age_ms: u64) -> u64 {
         let marks = self.marks.entry(log).or_insert_with(|| {
             self.store_at = Some(now);
             vec![Mark { offset: ends.restored, at: now }]
@@ -63,8 +64,8 @@ impl ArrivalTimes {
         let is_outdated = |last: &Mark| last.offset != ends.present && now >= last.at.plus_ms(age_ms / RETENTION_STEPS);
         if let Some(last) = marks.last().copied().filter(is_outdated) {
             marks.push(Mark { offset: ends.present, at: now });
-            // If a crash takes this mark, its records only stay longer. The wait counts from the mark before, so that
-            // a box that never runs for long stores marks too.
+            // If this mark is lost in a crash, its records are merely kept longer. The delay is measured from the
+            // previous mark, so that a node that never runs for long still persists marks.
             self.store_at.get_or_insert(last.at.plus_ms(MOVE_MS));
         }
         let newest_old = marks.iter().rposition(|mark| now >= mark.at.plus_ms(age_ms));
@@ -72,8 +73,8 @@ impl ArrivalTimes {
         marks.first().map_or(0, |mark| mark.offset)
     }
 
-    /// Returns the marks of the logs that still exist, if it is time to store them. Without them, the next process
-    /// trusts the dates.
+    /// Returns the encoded marks of the logs that still exist, if they are due to be persisted. Without marks, the next
+    /// process trusts the records' timestamps.
     pub fn take_unstored(&mut self, now: SteadyTime, exists: impl Fn(LogId) -> bool) -> Option<Vec<u8>> {
         self.store_at.take_if(|at| *at <= now)?;
         self.marks.retain(|log, _| exists(*log));
@@ -93,11 +94,11 @@ mod tests {
     const AGE_MS: u64 = 1_600;
 
     #[test]
-    fn records_are_old_once_they_have_been_here_for_the_maximum_age() {
+    fn records_become_expirable_max_age_after_arrival() {
         let mut arrivals = ArrivalTimes::default();
-        // The start has found ten records, and one more comes in each millisecond.
+        // Ten records exist at startup, and another arrives every millisecond.
         for now_ms in 0..3 * AGE_MS {
-            let ends = Ends { restored: 10, present: 10 + now_ms };
+            let ends = LogEndOffsets { restored: 10, present: 10 + now_ms };
             let old_end = arrivals.old_end(SteadyTime::from_ms(now_ms), 1, ends, AGE_MS);
             let exact_end = 10 + now_ms.saturating_sub(AGE_MS);
             assert!(old_end <= exact_end && exact_end < old_end + AGE_MS / RETENTION_STEPS, "at {now_ms} ms");

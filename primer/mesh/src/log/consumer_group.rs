@@ -1,19 +1,19 @@
-//! A consumer group at the node that dispatches it: waiting consumers, the records to read, and the commits of the
-//! progress.
+//! A consumer group on the node that dispatches it: its waiting consumers, the records to read, and its progress
+//! commits.
 //!
-//! Each commit expects the last one. A dispatcher whose commit fails ends, so that a group has one dispatcher. While
-//! the log is out of reach, a replica dispatches for its own consumers, with the records of its outbox, and commits
-//! nothing (see [`provisional`]).
+//! Each commit is conditional on the previous one, and a dispatcher stops when its commit fails, so a group has only
+//! one dispatcher. While the log is unreachable, a replica dispatches to its own consumers, including the records in
+//! its outbox, and commits nothing (see [`provisional`]).
 //!
-//! The host's turn is: [`handle_pull`](GroupDispatcher::handle_pull) and [`offer`](GroupDispatcher::offer) for all
-//! inputs, [`expire`](GroupDispatcher::expire), the move of the [dead letters](GroupDispatcher::dead),
-//! [`dispatch`](GroupDispatcher::dispatch), [`publish`](GroupDispatcher::publish), the commit that the dispatch asks
-//! for, and [`answer`](GroupDispatcher::answer).
+//! On each turn, the host calls [`handle_pull`](GroupDispatcher::handle_pull) and [`offer`](GroupDispatcher::offer) for
+//! all inputs, calls [`expire`](GroupDispatcher::expire), moves the [dead letters](GroupDispatcher::dead), calls
+//! [`dispatch`](GroupDispatcher::dispatch) and [`publish`](GroupDispatcher::publish), performs any commit that the
+//! dispatch requested, and finally calls [`answer`](GroupDispatcher::answer).
 
 use primer_core::queue::Credit;
 
 use super::{
-    GROUP, LocalLog, Past,
+    GROUP, LocalLog, ProvisionalHistory,
     dispatcher::{DeadRecordReason, Dispatched, Dispatcher},
     encoded::{self, Row},
     limits::{BEAT_MS, GROUP_IDLE_MS, GROUPS_MAX, TICK_MS},
@@ -23,40 +23,41 @@ use super::{
 };
 use crate::limits::PROCESS_STALL_MS;
 
-/// Separator of a group's name and its filter in the key of the group. No name has this character.
+/// Separates the name from the filter in a group key. Names never contain this character.
 const SEPARATOR: char = '+';
 
-/// Dispatcher of one group with its waiting consumers. `A` stands for the receiver of an answer.
+/// The dispatcher of one group, together with its waiting consumers. `A` identifies the recipient of an answer.
 #[derive(Debug)]
 pub struct GroupDispatcher<A> {
-    /// Name and filter of the group.
+    /// The group key: name and filter.
     group: String,
     dispatcher: Dispatcher<Dispatch>,
     store: ProgressStore,
     commit_at_ms: u64,
-    /// Earliest time of the next move to the dead letters.
+    /// Earliest time for the next attempt to move dead letters.
     bury_at_ms: u64,
-    /// Time at which the dispatcher ends.
+    /// When the dispatcher stops for being idle.
     idle_at_ms: u64,
-    /// Time before the last commit. Consumers that wait for a slow commit are not silent.
+    /// The time just before the last commit, so that consumers waiting on a slow commit are not considered silent.
     listened_ms: u64,
-    /// Time before which no lease ends, after a stall of the process.
+    /// After a process stall, no lease expires before this time.
     grace_end_ms: Option<u64>,
-    /// Number of records that are gone before the next one.
+    /// Number of missing records immediately before the next one.
     skipped: u64,
-    /// Trim point at the start of the dispatcher.
+    /// The trim point when the dispatcher started.
     first: u64,
     /// See [`Progress::replays_below`].
     replays_below: u64,
     waiting: Vec<Waiting<A>>,
 }
 
-/// Place of a group's progress.
+/// Where a group's progress is stored.
 #[derive(Debug)]
 enum ProgressStore {
-    /// The log, which has this entry.
+    /// In the log, whose current entry is this value.
     Log(Bytes),
-    /// The memory of this node, for a provisional dispatcher, for as long as the progress there has this writer.
+    /// In this node's memory, for a provisional dispatcher. Valid as long as the progress there still names this
+    /// writer.
     Memory { writer: u64 },
 }
 
@@ -68,46 +69,47 @@ struct Waiting<A> {
     asker: A,
 }
 
-/// Place of the next records for a dispatcher.
+/// Where a dispatcher reads its next records from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
-    /// The log, from this offset on.
+    /// The log, starting at this offset.
     Log(u64),
-    /// The outbox, from this offset on.
+    /// The outbox, starting at this offset.
     Outbox(u64),
 }
 
-/// Records that have been dispatched, and not delivered yet.
+/// Records that have been dispatched but not yet delivered.
 #[derive(Debug)]
 #[must_use = "consumers keep waiting unless the records are delivered"]
-pub struct Round {
+pub struct DispatchRound {
     hands: Vec<Vec<Dispatched<Dispatch>>>,
-    /// Work before the delivery.
+    /// What must be saved before the records are delivered.
     pub save: ProgressSave,
 }
 
-/// State of a group's progress after a dispatch.
+/// Whether a group's progress needs to be saved after a dispatch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProgressSave {
-    /// No verdict waits for a commit.
+    /// No verdicts are waiting to be committed.
     Kept,
-    /// A later turn commits the progress.
+    /// The progress will be committed on a later turn.
     Deferred,
-    /// The host has to commit this change, and ends the dispatcher if that fails.
+    /// The host must commit this change, and stop the dispatcher if the commit fails.
     Commit(Put),
 }
 
 impl<A> GroupDispatcher<A> {
-    /// Begins to dispatch a group at the head, from its [committed entry](LocalLog::group_entry). `writer` is random.
+    /// Starts dispatching a group at the head from its [committed entry](LocalLog::group_entry). `writer` is a random
+    /// ID.
     #[must_use]
     pub fn at_head(log: &LocalLog, group: &str, entry: Bytes, writer: u64) -> Self {
         let progress = Progress { writer, ..Progress::decode(&*entry).unwrap_or_default() };
         Self::new(log, group, progress, ProgressStore::Log(entry))
     }
 
-    /// Begins to dispatch a group provisionally; `None` if the group has to wait for the log. The dispatcher goes on
-    /// where the last one has ended, unless the log has gone on. `if_new` is the progress of a group that the log does
-    /// not have.
+    /// Starts dispatching a group provisionally, or returns `None` if the group must wait for the log. The dispatcher
+    /// resumes where the previous one stopped, unless the log has advanced since. `if_new` is the progress to use if
+    /// the log does not know the group.
     pub fn provisional(
         now_ms: u64,
         log: &mut LocalLog,
@@ -122,7 +124,7 @@ impl<A> GroupDispatcher<A> {
         if !log.is_provisional(now_ms) || !has_room || progress.is_at_most_once {
             return None;
         }
-        // The head may be dispatching all records of the log on the other side of a cut.
+        // The head may be dispatching all of the log's records on the other side of a partition.
         let writer = random();
         let progress = Progress { writer, horizon: log.committed.offset, ..progress };
         let dispatcher = Self::new(log, group, progress.clone(), ProgressStore::Memory { writer });
@@ -151,8 +153,8 @@ impl<A> GroupDispatcher<A> {
         }
     }
 
-    /// Takes the verdicts of a consumer, and lets it wait for records. `credit` and `deliveries_max` follow from the
-    /// definition of the log.
+    /// Applies a consumer's verdicts and queues the consumer to wait for records. `credit` and `deliveries_max` come
+    /// from the log's definition.
     pub fn handle_pull(&mut self, now_ms: u64, pull: Pull, credit: Credit, deliveries_max: u32, asker: A) {
         let consumer = pull.consumer;
         let wants_records = pull.prefetch > 0;
@@ -165,7 +167,7 @@ impl<A> GroupDispatcher<A> {
         if pull.has_left {
             self.dispatcher.leave(now_ms, consumer);
         }
-        self.waiting.retain(|one| one.consumer != consumer || !pull.is_closed);
+        self.waiting.retain(|waiter| waiter.consumer != consumer || !pull.is_closed);
         let until_ms = if wants_records { now_ms + BEAT_MS } else { 0 };
         self.waiting.push(Waiting { consumer, wants_records, until_ms, asker });
     }
@@ -176,15 +178,15 @@ impl<A> GroupDispatcher<A> {
             .set_ordering(is_by_key, |dispatch| key_of(&(dispatch.offset, dispatch.unix_ms, dispatch.record.clone())));
     }
 
-    /// Passes over the records before `next`, of which `missing` are gone.
+    /// Skips the records before `next`, `missing` of which no longer exist.
     pub fn skip(&mut self, next: u64, missing: u64) {
         self.dispatcher.skip_to(next);
         self.skipped += missing;
     }
 
-    /// Adds a record to the window, if it is the next one that the group needs. `key_of` returns the hash of its
-    /// ordering key.
-    pub fn offer(&mut self, row: &Row, past: Past, key_of: impl FnOnce(&Row) -> Option<u64>) {
+    /// Adds a record to the window if it is the next one the group needs. `key_of` returns the hash of its ordering
+    /// key.
+    pub fn offer(&mut self, row: &Row, past: ProvisionalHistory, key_of: impl FnOnce(&Row) -> Option<u64>) {
         let (offset, unix_ms, ref record) = *row;
         // Provisional offsets have gaps.
         if provisional::is_offset(offset) && self.dispatcher.wanted().is_some_and(|wanted| wanted < offset) {
@@ -207,9 +209,9 @@ impl<A> GroupDispatcher<A> {
         self.dispatcher.offer(offset, key_of(row), record.len(), dispatch);
     }
 
-    /// Ends the leases whose time is up.
+    /// Expires overdue leases.
     pub fn expire(&mut self, now_ms: u64) {
-        // After a stall, each lease stays until the answers have been read. Leases still end if each turn is slow.
+        // After a stall, keep all leases until the answers have been read. Leases still expire if every turn is slow.
         let was_stalled = now_ms > self.listened_ms + TICK_MS + PROCESS_STALL_MS;
         if was_stalled && self.grace_end_ms.is_none() {
             self.grace_end_ms = Some(now_ms + PROCESS_STALL_MS);
@@ -221,9 +223,9 @@ impl<A> GroupDispatcher<A> {
         self.listened_ms = now_ms;
     }
 
-    /// Takes the answer of the queue of dead letters. A record counts as acknowledged only when the queue has it, so a
-    /// crash in between repeats the record and loses nothing.
-    pub fn handle_burial(&mut self, now_ms: u64, offset: u64, is_accepted: bool) {
+    /// Handles the dead-letter queue's response. A record is only acknowledged once that queue has it, so a crash in
+    /// between duplicates the record rather than losing it.
+    pub fn handle_dead_letter_result(&mut self, now_ms: u64, offset: u64, is_accepted: bool) {
         if is_accepted {
             self.dispatcher.acknowledge(now_ms, offset);
         } else {
@@ -231,33 +233,35 @@ impl<A> GroupDispatcher<A> {
         }
     }
 
-    /// Forgets the consumers that have given up waiting.
-    pub fn retain_askers(&mut self, is_there: impl Fn(&A) -> bool) {
-        self.waiting.retain(|one| is_there(&one.asker));
+    /// Removes the consumers that have stopped waiting.
+    pub fn retain_waiters(&mut self, is_there: impl Fn(&A) -> bool) {
+        self.waiting.retain(|waiter| is_there(&waiter.asker));
     }
 
-    /// Dispatches records to the waiting consumers. With `is_flushing`, no commit is put off.
-    pub fn dispatch(&mut self, now_ms: u64, is_flushing: bool) -> Round {
-        let consumers: Vec<u64> = self.waiting.iter().filter(|one| one.wants_records).map(|one| one.consumer).collect();
+    /// Dispatches records to the waiting consumers. If `is_flushing` is set, the commit is never deferred.
+    pub fn dispatch(&mut self, now_ms: u64, is_flushing: bool) -> DispatchRound {
+        let consumers: Vec<u64> =
+            self.waiting.iter().filter(|waiter| waiter.wants_records).map(|waiter| waiter.consumer).collect();
         for consumer in &consumers {
             self.dispatcher.hear(now_ms, *consumer, None);
         }
         let (hands, must_commit) = self.dispatcher.dispatch(now_ms, &consumers);
         let is_urgent = must_commit || self.dispatcher.consumers() == 0 || is_flushing;
-        Round { hands, save: self.keep_progress(now_ms, is_urgent) }
+        DispatchRound { hands, save: self.save_group_progress(now_ms, is_urgent) }
     }
 
-    /// Returns the answers of a round whose progress is kept. Consumers without records wait a while longer.
+    /// Returns the answers for a round whose progress has been saved. Consumers that received no records keep waiting
+    /// for a while.
     ///
     /// # Panics
-    /// Panics if consumers have come or gone since the dispatch.
-    pub fn answer(&mut self, now_ms: u64, round: Round) -> Vec<(A, Answer)> {
+    /// Panics if consumers were added or removed since the dispatch.
+    pub fn answer(&mut self, now_ms: u64, round: DispatchRound) -> Vec<(A, Answer)> {
         let mut hands = round.hands.into_iter();
         let mut answers = Vec::new();
-        for one in std::mem::take(&mut self.waiting) {
-            let hand = if one.wants_records { hands.next().expect("each consumer has a hand") } else { Vec::new() };
-            if hand.is_empty() && now_ms < one.until_ms {
-                self.waiting.push(one);
+        for waiter in std::mem::take(&mut self.waiting) {
+            let hand = if waiter.wants_records { hands.next().expect("each consumer has a hand") } else { Vec::new() };
+            if hand.is_empty() && now_ms < waiter.until_ms {
+                self.waiting.push(waiter);
                 continue;
             }
             let dispatches = hand.into_iter().map(|Dispatched { record, attempts, is_doubtful }| Dispatch {
@@ -266,13 +270,14 @@ impl<A> GroupDispatcher<A> {
                 is_doubtful: is_doubtful || record.is_doubtful,
                 ..record
             });
-            answers.push((one.asker, Answer { dispatches: dispatches.collect(), ..Answer::default() }));
+            answers.push((waiter.asker, Answer { dispatches: dispatches.collect(), ..Answer::default() }));
         }
         assert!(hands.next().is_none(), "each hand has a consumer");
         answers
     }
 
-    /// Shows the state after a dispatch in the log: the number of consumers at the head, or a provisional progress.
+    /// Publishes the state after a dispatch to the log: the consumer count at the head, or otherwise the provisional
+    /// progress.
     pub fn publish(&mut self, log: &mut LocalLog) {
         let ProgressStore::Memory { writer } = self.store else {
             log.consumers.insert(self.group.clone(), self.dispatcher.consumers() as u32);
@@ -283,17 +288,18 @@ impl<A> GroupDispatcher<A> {
         }
     }
 
-    /// Records that the dispatcher has ended. The host calls this before another dispatcher of the group can begin.
+    /// Records that the dispatcher has stopped. The host must call this before starting another dispatcher for the
+    /// group.
     pub fn end(&self, log: &mut LocalLog) {
         if !self.is_provisional() {
             log.consumers.remove(&self.group);
         }
     }
 
-    /// Returns false once the dispatcher has to end, because another one may have begun.
+    /// Returns false once the dispatcher must stop because another one may have started.
     #[must_use]
     pub fn is_in_charge(&self, log: &LocalLog) -> bool {
-        // Without consumers, a window with records that retention has removed is not worth keeping.
+        // With no consumers, there is no point in keeping a window of records that retention has removed.
         let is_current = self.dispatcher.consumers() > 0 || log.first == self.first;
         let is_kept = match &self.store {
             ProgressStore::Log(entry) => log.is_head && log.groups.get(&self.group) == Some(entry),
@@ -304,14 +310,14 @@ impl<A> GroupDispatcher<A> {
         is_current && is_kept && !log.is_deleted
     }
 
-    /// Returns true if no consumer has come for a while, and no delay of a record would be forgotten.
+    /// Returns true if no consumer has pulled for a while and stopping would not lose any record's delay.
     #[must_use]
     pub fn is_idle(&self, now_ms: u64) -> bool {
         now_ms >= self.idle_at_ms && !self.dispatcher.has_delayed(now_ms)
     }
 
-    /// Returns the place of the next records; `None` if the dispatcher needs none now. A dispatcher with records waits
-    /// while the node `lacks_memory`.
+    /// Returns where to read the next records from, or `None` if the dispatcher needs none right now. While the node
+    /// `lacks_memory`, a dispatcher that already holds records waits.
     #[must_use]
     pub fn wanted(&self, now_ms: u64, log: &LocalLog, lacks_memory: bool) -> Option<Source> {
         let has_room = self.dispatcher.is_half_empty() && (self.dispatcher.bytes() == 0 || !lacks_memory);
@@ -319,29 +325,29 @@ impl<A> GroupDispatcher<A> {
         if !self.is_provisional() {
             return Some(Source::Log(offset));
         }
-        // If the log has gone on, its new records have to come before those of the outbox.
+        // If the log has advanced, its new records must come before those in the outbox.
         let is_current = log.provisional.groups.get(&self.group)?.base == log.committed && log.is_provisional(now_ms);
         is_current.then_some(if offset < log.committed.offset { Source::Log(offset) } else { Source::Outbox(offset) })
     }
 
-    /// Returns the records that have to move to the dead letters now, each with its number of failed deliveries.
+    /// Returns the records that are due to be dead-lettered, each with its number of failed deliveries.
     pub fn dead(&self, now_ms: u64) -> impl Iterator<Item = (&Dispatch, &DeadRecordReason, u32)> {
         self.dispatcher.dead().filter(move |_| now_ms >= self.bury_at_ms)
     }
 
-    /// Returns the name and the filter of the group, as one text.
+    /// Returns the group key, which combines the group's name and filter.
     #[must_use]
     pub fn group(&self) -> &str {
         &self.group
     }
 
-    /// Returns true if the dispatcher commits nothing, and goes on with the outbox.
+    /// Returns true if the dispatcher commits nothing and continues into the outbox.
     #[must_use]
     pub const fn is_provisional(&self) -> bool {
         matches!(self.store, ProgressStore::Memory { .. })
     }
 
-    /// Returns the number of bytes of the records in memory.
+    /// Returns the total size of the records held in memory, in bytes.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.dispatcher.bytes()
@@ -357,7 +363,7 @@ impl<A> GroupDispatcher<A> {
         }
     }
 
-    fn keep_progress(&mut self, now_ms: u64, is_urgent: bool) -> ProgressSave {
+    fn save_group_progress(&mut self, now_ms: u64, is_urgent: bool) -> ProgressSave {
         let ProgressStore::Log(committed) = &mut self.store else { return ProgressSave::Kept };
         if !is_urgent && now_ms < self.commit_at_ms {
             return ProgressSave::Deferred;
@@ -372,13 +378,13 @@ impl<A> GroupDispatcher<A> {
     }
 }
 
-/// Returns the name and the filter of a group in one text, by which the log knows the group.
+/// Combines a group's name and filter into the key that identifies the group in the log.
 #[must_use]
 pub fn group_key(name: &str, filter: Option<&str>) -> String {
     filter.map_or_else(|| name.to_owned(), |filter| format!("{name}{SEPARATOR}{filter}"))
 }
 
-/// Returns the name and the filter in the key of a group.
+/// Splits a group key into its name and filter.
 #[must_use]
 pub fn split_key(key: &str) -> (&str, Option<&str>) {
     key.split_once(SEPARATOR).map_or((key, None), |(name, filter)| (name, Some(filter)))

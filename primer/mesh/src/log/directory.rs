@@ -1,4 +1,4 @@
-//! Changes of the directory. A proposer that loses a decision applies its amendments again, to the winning value.
+//! Directory changes. A proposer whose proposal loses reapplies its amendments to the winning value.
 
 use primer_core::time::ClusterTime;
 
@@ -8,39 +8,40 @@ use super::{
     wire::{ClosedRange, Directory, Incarnation, Layout, LogId, Mark, Message as _, Rank},
 };
 
-/// Change of the directory. An amendment has no effect once it is made or outdated.
+/// A change to the directory. An amendment has no effect if it has already been applied or is outdated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Amendment {
-    /// Adds a log, unless the name is taken. The identifier is derived from the given one.
+    /// Adds a log unless the name is taken. The log's ID is derived from the given one.
     Create(Layout),
-    /// Changes the definition of a log.
+    /// Changes a log's definition.
     Alter(Layout),
-    /// Takes in a log of a directory that has lost.
+    /// Adopts a log from a losing directory.
     Adopt(Layout),
     /// Removes a log.
     Delete(LogId),
-    /// Closes the open range of a log, and opens the next one with a chain (R5).
+    /// Closes a log's open range and opens the next one with the given chain (R5).
     Close(LogId, ClosedRange, Vec<Incarnation>),
     /// Replaces the first list of voters with the second.
     Voters(Vec<Incarnation>, Vec<Incarnation>),
-    /// Notes that a second node has the directory.
+    /// Records that a second node has the directory.
     Share,
 }
 
 impl Directory {
-    /// Returns true if the directory can take a new or changed log, at a node whose store takes `record_bytes_max`.
+    /// Returns true if a new or changed log fits in the directory on a node whose store accepts records of up to
+    /// `record_bytes_max`.
     #[must_use]
-    pub fn has_room_for(&self, new: &Layout, record_bytes_max: usize) -> bool {
+    pub fn has_capacity_for(&self, new: &Layout, record_bytes_max: usize) -> bool {
         let others = || self.logs.iter().filter(|old| old.id != new.id);
         let bytes: usize = others().map(|old| old.name.len() + old.definition.len() + RANGES_BYTES).sum();
         others().count() < LOGS_MAX && bytes + new.encoded_len() <= DIRECTORY_BYTES_MAX.min(record_bytes_max / 2)
     }
 
-    /// Returns true if the voters can still decide after a stop of the local node. `is_spread` is true if all nodes
-    /// that answer have this directory.
+    /// Returns true if the voters can still reach a decision after the local node stops. `is_spread` is true if all
+    /// responsive nodes have this directory.
     #[must_use]
-    pub fn outlasts_stop(&self, reach: &Reach, is_spread: bool, is_draining: bool) -> bool {
-        // The only voter passes its vote on when it begins to drain.
+    pub fn keeps_quorum_after_stop(&self, reach: &Reach, is_spread: bool, is_draining: bool) -> bool {
+        // A sole voter hands over its vote when it starts draining.
         let may_hand_over = self.voters == [reach.own] && !is_draining;
         self.voters.is_empty()
             || is_spread && (may_hand_over || self.is_majority(|incarnation| reach.stays(incarnation)))
@@ -49,24 +50,24 @@ impl Directory {
     /// Creates the first version of a directory.
     #[must_use]
     pub fn founded(founder: Incarnation, now: ClusterTime) -> Self {
-        // The complement gives the older directory the higher rank. Bits of the founder tell equal times apart.
+        // The complement ranks the older directory higher. The founder's low bits break ties.
         let rank = Rank { origin: !(now.as_ms() << 20 | founder & 0xF_FFFF), ..Rank::default() };
         Self { rank, voters: vec![founder], founder, ..Self::default() }
     }
 
-    /// Returns the log with a name.
+    /// Looks up a log by name.
     #[must_use]
     pub fn named(&self, name: &str) -> Option<&Layout> {
         self.logs.iter().find(|layout| layout.name == name)
     }
 
-    /// Returns the log with an identifier.
+    /// Looks up a log by ID.
     #[must_use]
     pub fn get(&self, id: LogId) -> Option<&Layout> {
         self.logs.iter().find(|layout| layout.id == id)
     }
 
-    /// Returns true if more than half of the voters count.
+    /// Returns true if `counts` holds for more than half of the voters.
     pub fn is_majority(&self, counts: impl Fn(Incarnation) -> bool) -> bool {
         self.voters.iter().filter(|voter| counts(**voter)).count() * 2 > self.voters.len()
     }
@@ -79,7 +80,8 @@ impl Directory {
             Amendment::Alter(new) => self.get(new.id).is_some_and(|old| old.definition != new.definition),
             Amendment::Adopt(orphan) => self.get(orphan.id).is_none(),
             Amendment::Delete(id) => self.get(*id).is_some(),
-            // Of several sealers of one range, the first to be decided wins. The epoch then outdates the others.
+            // If several nodes seal the same range, the first decided proposal wins. The new epoch then invalidates the
+            // others.
             Amendment::Close(id, range, _) => self.get(*id).is_some_and(|old| old.epoch == range.epoch),
             Amendment::Voters(old, new) => self.voters == *old && old != new,
             Amendment::Share => !self.rank.is_shared,
@@ -91,7 +93,7 @@ impl Directory {
             return;
         }
         match amendment.clone() {
-            // With the version, a repeated amendment cannot bring back a log that was deleted meanwhile.
+            // Adding the version keeps a repeated amendment from resurrecting a log that was deleted in the meantime.
             Amendment::Create(new) => {
                 self.logs.push(Layout { id: new.id.wrapping_add(self.rank.version), epoch: 1, ..new });
             }
@@ -131,7 +133,8 @@ impl Layout {
         self.chain.first().copied().unwrap_or_default()
     }
 
-    /// Opens the next range. Without an end, the range is forced, and far from all that the old chain can reach.
+    /// Opens the next range. If `end` is `None`, the range is forced, and starts far beyond anything the old chain can
+    /// reach.
     pub(super) fn close(&mut self, end: Option<Mark>, chain: Vec<Incarnation>) {
         self.closed.push(ClosedRange { epoch: self.epoch, end });
         self.closed.drain(..self.closed.len().saturating_sub(CLOSED_RANGES_MAX));

@@ -1,7 +1,7 @@
-//! Dispatcher of a consumer group: assigns a window of records to consumers, and keeps the group's progress.
+//! The consumer group dispatcher, which assigns a window of records to consumers and tracks the group's progress.
 //!
-//! The dispatcher runs at the head. Its host reads the records, moves the dead letters to their queue, and commits the
-//! [`Progress`] as an entry of the log. Prefetch, leases and blame are those of queues: see [`Window`].
+//! The dispatcher runs at the head. Its host reads the records, moves dead letters to their queue, and commits the
+//! [`Progress`] as a log entry. Prefetch, leases and blame work as they do for queues; see [`Window`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,25 +12,25 @@ use super::{
     wire::{Progress, Tried},
 };
 
-/// Dispatcher of records of the type `T`. Consumers are numbers.
+/// Dispatches records of type `T` to consumers, which are identified by number.
 #[derive(Debug)]
 pub struct Dispatcher<T> {
-    /// Options and horizon, and the offset from which no record is acknowledged.
+    /// The options, the horizon, and the offset from which no records have been acknowledged.
     progress: Progress,
     /// Unacknowledged offsets below that offset.
     pending: BTreeSet<u64>,
-    /// Deliveries by earlier dispatchers, of records that are not in the window yet.
+    /// Delivery attempts by earlier dispatchers, for records that are not in the window yet.
     tried_before: BTreeMap<u64, Attempts>,
     /// Offset below which an earlier dispatcher may have delivered records.
     doubtful_below: u64,
-    /// Offset behind the last record that may have been delivered.
+    /// Offset just past the last record that may have been delivered.
     dispatched_below: u64,
     /// Offset below which all unacknowledged records are in the window.
     cursor: u64,
     window: BTreeMap<u64, Slot<T>>,
     bytes: usize,
     members: BTreeMap<u64, Member>,
-    /// Records of the window that wait for their move to the dead letters.
+    /// Records in the window that are waiting to be dead-lettered.
     dead: BTreeMap<u64, DeadRecordReason>,
     deliveries_max: u32,
     /// True if the log's definition orders this group by key.
@@ -38,25 +38,25 @@ pub struct Dispatcher<T> {
     next_lease: u64,
 }
 
-/// Record for a consumer.
+/// A record assigned to a consumer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dispatched<T> {
     /// The record.
     pub record: T,
-    /// Earlier deliveries, as far as they are known.
+    /// Earlier delivery attempts, as far as they are known.
     pub attempts: Attempts,
     /// True if an earlier dispatcher may have delivered the record.
     pub is_doubtful: bool,
 }
 
-/// Reason why a record goes to the dead letters.
+/// Why a record is dead-lettered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DeadRecordReason {
-    /// A consumer has rejected the record, with a reason in words or without.
+    /// A consumer rejected the record, optionally giving a reason.
     Rejected(Option<String>),
-    /// The record has failed too often.
+    /// The record exceeded the limit on failed deliveries.
     Deliveries,
-    /// No consumer of the group can take the record, and the group cannot go on without it.
+    /// No consumer in the group can accept the record, and it is blocking the group.
     Declined,
 }
 
@@ -75,14 +75,14 @@ struct Slot<T> {
     attempts: Attempts,
     holder: Option<(u64, LeaseId)>,
     due_ms: u64,
-    /// Consumers that cannot take the record.
+    /// Consumers that cannot accept the record.
     declined_by: Vec<u64>,
 }
 
-/// Consumer that can take more records in the present dispatch.
-struct Turn {
+/// A consumer that can accept more records in the current dispatch.
+struct ConsumerTurn {
     consumer: u64,
-    /// Index of the consumer among those that have asked.
+    /// The consumer's index among those that requested records.
     index: usize,
     bytes: usize,
 }
@@ -96,7 +96,7 @@ impl Progress {
 }
 
 impl<T: Clone> Dispatcher<T> {
-    /// Continues from the committed progress of a group. `end` is the offset of the log's next record.
+    /// Resumes from a group's committed progress. `end` is the offset of the log's next record.
     #[must_use]
     pub fn new(mut progress: Progress, end: u64) -> Self {
         let doubtful_below = if progress.is_at_most_once { 0 } else { progress.horizon.min(end) };
@@ -121,13 +121,13 @@ impl<T: Clone> Dispatcher<T> {
         }
     }
 
-    /// Sets the number of failed deliveries after which a record goes to the dead letters; 0 for no limit.
+    /// Sets the number of failed deliveries after which a record is dead-lettered. 0 means no limit.
     pub const fn set_deliveries_max(&mut self, deliveries_max: u32) {
         self.deliveries_max = deliveries_max;
     }
 
-    /// Applies the ordering settings of the log's definition, also to the records in the window. A group whose
-    /// [`Progress::is_by_key`] is set is always ordered.
+    /// Applies the ordering settings from the log's definition, including to records already in the window. A group
+    /// with [`Progress::is_by_key`] set is always ordered.
     pub fn set_ordering(&mut self, is_by_key: bool, key_of: impl Fn(&T) -> Option<u64>) {
         self.is_by_key = is_by_key;
         for slot in self.window.values_mut() {
@@ -135,7 +135,7 @@ impl<T: Clone> Dispatcher<T> {
         }
     }
 
-    /// Adds the next record of the log to the window, unless the window is full or the record is acknowledged.
+    /// Adds the log's next record to the window, unless the window is full or the record is already acknowledged.
     pub fn offer(&mut self, offset: u64, key: Option<u64>, bytes: usize, record: T) {
         if self.wanted() != Some(offset) {
             return;
@@ -147,7 +147,7 @@ impl<T: Clone> Dispatcher<T> {
         self.bytes += bytes;
     }
 
-    /// Passes over the records up to an offset, which the log does not have any more or the group does not want.
+    /// Skips the records before `offset`, because the log no longer has them or the group does not want them.
     pub fn skip_to(&mut self, offset: u64) {
         self.advance_to(self.cursor);
         while let Some(skipped) = self.pending.range(self.cursor..).next().copied().filter(|first| *first < offset) {
@@ -159,7 +159,7 @@ impl<T: Clone> Dispatcher<T> {
         self.progress.next = self.progress.next.max(offset);
     }
 
-    /// Notes that a consumer is alive. Only a request for records has a credit.
+    /// Records that a consumer is alive. `credit` is only present on a request for records.
     pub fn hear(&mut self, now_ms: u64, consumer: u64, credit: Option<Credit>) {
         let new = || Member { heard_ms: now_ms, window: Window::new(Credit::default()) };
         let member = self.members.entry(consumer).or_insert_with(new);
@@ -169,14 +169,14 @@ impl<T: Clone> Dispatcher<T> {
         }
     }
 
-    /// Removes a consumer that has answered all records that it has seen. The others were still on their way.
+    /// Removes a consumer that has settled every record it received. Its remaining records were still in flight.
     pub fn leave(&mut self, now_ms: u64, consumer: u64) {
         for assignment in self.remove_member(consumer).iter().flat_map(Window::assignments) {
             self.end_assignment(now_ms, assignment.position, Verdict::Release, None);
         }
     }
 
-    /// Removes the consumers whose nodes were silent up to `listened_ms`, and ends the leases whose time is up.
+    /// Removes the consumers whose nodes had timed out as of `listened_ms`, and expires overdue leases.
     pub fn expire(&mut self, now_ms: u64, listened_ms: u64) {
         let silent = self.members.iter().filter(|(_, member)| listened_ms >= member.heard_ms + CONSUMER_SILENT_MS);
         let mut lost = Vec::new();
@@ -193,8 +193,8 @@ impl<T: Clone> Dispatcher<T> {
         }
     }
 
-    /// Ends a lease with the verdict of its consumer. `why` is the reason of a rejection. A late acknowledgement counts
-    /// too, because the record was handled.
+    /// Settles a lease with its consumer's verdict. `why` is the reason for a rejection. A late acknowledgment is still
+    /// honored, because the record was processed.
     pub fn settle(&mut self, now_ms: u64, consumer: u64, offset: u64, verdict: Verdict, why: Option<String>) {
         if self.take_back(now_ms, consumer, offset, verdict) {
             self.end_assignment(now_ms, offset, verdict, why);
@@ -203,7 +203,7 @@ impl<T: Clone> Dispatcher<T> {
         }
     }
 
-    /// Ends the lease of a record that its consumer cannot take. The record waits for another consumer.
+    /// Releases a record that its consumer cannot accept. The record then waits for another consumer.
     pub fn decline(&mut self, now_ms: u64, consumer: u64, offset: u64) {
         if !self.take_back(now_ms, consumer, offset, Verdict::Release) {
             return;
@@ -215,7 +215,7 @@ impl<T: Clone> Dispatcher<T> {
         }
     }
 
-    /// Lets a lease last `lease_ms` from now, or the usual time.
+    /// Extends a lease to `lease_ms` from now, or by the default duration if that is `None`.
     pub fn extend(&mut self, now_ms: u64, consumer: u64, offset: u64, lease_ms: Option<u64>) {
         let lease = self.lease_of(consumer, offset);
         if let Some((member, lease)) = self.members.get_mut(&consumer).zip(lease) {
@@ -223,7 +223,7 @@ impl<T: Clone> Dispatcher<T> {
         }
     }
 
-    /// Finishes a record that is handled, or is among the dead letters.
+    /// Completes a record that has been processed or dead-lettered.
     pub fn acknowledge(&mut self, now_ms: u64, offset: u64) {
         let is_near = offset < self.progress.next.saturating_add(WINDOW_RECORDS_MAX as u64);
         if offset >= self.dispatched_below || !is_near {
@@ -231,7 +231,7 @@ impl<T: Clone> Dispatcher<T> {
         }
         if let Some(slot) = self.window.remove(&offset) {
             self.bytes -= slot.bytes;
-            // After a late acknowledgement, another consumer may hold the record.
+            // If the acknowledgment is late, another consumer may hold the record by now.
             if let Some((holder, lease)) = slot.holder
                 && let Some(member) = self.members.get_mut(&holder)
             {
@@ -243,12 +243,13 @@ impl<T: Clone> Dispatcher<T> {
         self.finish(offset);
     }
 
-    /// Dispatches records in turn to the consumers that have asked. Returns the records of each consumer, and true if
-    /// the progress has to be committed before they are delivered.
+    /// Dispatches records round-robin to the given consumers. Returns each consumer's records, and whether the progress
+    /// must be committed before they are delivered.
     pub fn dispatch(&mut self, now_ms: u64, consumers: &[u64]) -> (Vec<Vec<Dispatched<T>>>, bool) {
         let mut hands = vec![Vec::new(); consumers.len()];
-        let turns = consumers.iter().enumerate().map(|(index, consumer)| Turn { consumer: *consumer, index, bytes: 0 });
-        let mut turns: VecDeque<Turn> = turns.collect();
+        let turns =
+            consumers.iter().enumerate().map(|(index, consumer)| ConsumerTurn { consumer: *consumer, index, bytes: 0 });
+        let mut turns: VecDeque<ConsumerTurn> = turns.collect();
         let is_by_key = self.is_by_key || self.progress.is_by_key;
         let mut keys = BTreeSet::new();
         let mut dispatched = Vec::new();
@@ -278,7 +279,7 @@ impl<T: Clone> Dispatcher<T> {
             }
         }
         let Some(last) = dispatched.last() else {
-            self.give_up_declined();
+            self.dead_letter_declined();
             return (hands, false);
         };
         self.dispatched_below = self.dispatched_below.max(last + 1);
@@ -292,7 +293,7 @@ impl<T: Clone> Dispatcher<T> {
         (hands, is_beyond || self.progress.is_at_most_once)
     }
 
-    /// Returns true if a record waits for the end of a delay, which the progress does not contain.
+    /// Returns true if any record is waiting out a delay. Delays are not part of the saved progress.
     #[must_use]
     pub fn has_delayed(&self, now_ms: u64) -> bool {
         self.window.values().any(|slot| slot.due_ms > now_ms)
@@ -309,8 +310,8 @@ impl<T: Clone> Dispatcher<T> {
         Progress { pending: self.pending.iter().copied().collect(), tried: tried.collect(), ..self.progress.clone() }
     }
 
-    /// Returns the records that have to move to the dead letters, each with its number of failed deliveries. The host
-    /// [acknowledges](Self::acknowledge) a record after its move.
+    /// Returns the records that must be dead-lettered, each with its number of failed deliveries. The host
+    /// [acknowledges](Self::acknowledge) each record after moving it.
     pub fn dead(&self) -> impl Iterator<Item = (&T, &DeadRecordReason, u32)> {
         self.dead.iter().filter_map(|(offset, cause)| {
             let slot = self.window.get(offset)?;
@@ -318,14 +319,14 @@ impl<T: Clone> Dispatcher<T> {
         })
     }
 
-    /// Returns the offset of the next record for the window; `None` while the window is full.
+    /// Returns the offset of the next record to add to the window, or `None` if the window is full.
     #[must_use]
     pub fn wanted(&self) -> Option<u64> {
         let next = || self.pending.range(self.cursor..).next().copied().unwrap_or(self.progress.next.max(self.cursor));
         (self.window.len() < WINDOW_RECORDS_MAX && self.bytes < WINDOW_BYTES_MAX).then(next)
     }
 
-    /// Returns true if the window has room for many records, so that reading a block is worth it.
+    /// Returns true if the window has enough free space to make reading a block worthwhile.
     #[must_use]
     pub fn is_half_empty(&self) -> bool {
         self.window.len() < WINDOW_RECORDS_MAX / 2
@@ -360,7 +361,7 @@ impl<T: Clone> Dispatcher<T> {
         Some(member.window)
     }
 
-    /// Takes a record from the consumer that answers for it. Returns false if the lease is over.
+    /// Releases a record from the consumer that is settling it. Returns false if the lease has already ended.
     fn take_back(&mut self, now_ms: u64, consumer: u64, offset: u64, verdict: Verdict) -> bool {
         let Some(member) = self.members.get_mut(&consumer) else { return false };
         member.window.hear(now_ms, |overdue| overdue.position == offset);
@@ -369,7 +370,7 @@ impl<T: Clone> Dispatcher<T> {
         holder.and_then(|(_, lease)| member.window.answer(now_ms, lease, verdict)).is_some()
     }
 
-    /// Finishes a record that has left a consumer's window, gives it up, or schedules its next delivery.
+    /// Completes, dead-letters or reschedules a record that has left a consumer's window.
     fn end_assignment(&mut self, now_ms: u64, offset: u64, verdict: Verdict, why: Option<String>) {
         let Some(slot) = self.window.get_mut(&offset) else { return };
         slot.holder = None;
@@ -378,16 +379,16 @@ impl<T: Clone> Dispatcher<T> {
             self.dead.insert(offset, DeadRecordReason::Rejected(why));
         } else if verdict == Verdict::Ack || self.progress.is_at_most_once {
             self.acknowledge(now_ms, offset);
-        } else if slot.attempts.is_used_up(self.deliveries_max) {
+        } else if slot.attempts.has_reached_delivery_limit(self.deliveries_max) {
             self.dead.insert(offset, DeadRecordReason::Deliveries);
         } else if let Verdict::Nack { delay_ms } = verdict {
             slot.due_ms = now_ms.saturating_add(delay_ms.unwrap_or_else(|| slot.attempts.backoff_ms()));
         }
     }
 
-    /// Gives up the records that all consumers have declined, once they keep later records out of the window. Until
-    /// then, a consumer with more rights may still come.
-    fn give_up_declined(&mut self) {
+    /// Dead-letters the records that every consumer has declined, once they keep later records out of the window. Until
+    /// then, a consumer with more permissions may still join.
+    fn dead_letter_declined(&mut self) {
         let is_stuck = (!self.is_half_empty() || self.wanted().is_none()) && self.held() == 0;
         if !is_stuck || self.members.is_empty() {
             return;
@@ -407,16 +408,16 @@ impl<T: Clone> Dispatcher<T> {
     }
 }
 
-/// Gives a record to the first consumer in turn that takes it, and returns this turn. Consumers without room lose their
-/// turns.
+/// Assigns a record to the next consumer that accepts it, and returns that consumer's turn. Consumers with no capacity
+/// lose their turn.
 fn assign(
     members: &mut BTreeMap<u64, Member>,
-    turns: &mut VecDeque<Turn>,
+    turns: &mut VecDeque<ConsumerTurn>,
     now_ms: u64,
     assignment: Assignment,
     is_isolated: bool,
     declined_by: &[u64],
-) -> Option<Turn> {
+) -> Option<ConsumerTurn> {
     loop {
         let turn = turns.remove(turns.iter().position(|turn| !declined_by.contains(&turn.consumer))?)?;
         let window = members.get_mut(&turn.consumer).map(|member| &mut member.window);

@@ -1,4 +1,4 @@
-//! State of a log beside its records: a small map that batches change.
+//! A log's metadata: a small map that is updated by batches.
 //!
 //! ```text
 //! g NAME     `Progress` of a group
@@ -12,16 +12,16 @@ use std::{collections::BTreeMap, ops::Bound};
 
 use super::wire::{Bytes, Entry, Message};
 
-/// Prefix of the keys of groups.
+/// Key prefix for groups.
 pub const GROUP: &str = "g";
 /// Key of the trim point.
 pub const TRIM: &str = "t";
-/// Prefix of the keys of gaps.
+/// Key prefix for gaps.
 pub const GAP: &str = "x";
 pub(super) const APPENDER: &str = "l";
 pub(super) const PRODUCER: &str = "p";
 
-/// Entries of a log.
+/// A log's key-value entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Entries {
     values: BTreeMap<String, Bytes>,
@@ -29,7 +29,7 @@ pub struct Entries {
 }
 
 impl Entries {
-    /// Sets or removes an entry.
+    /// Sets an entry, or removes it if the value is empty.
     pub fn apply(&mut self, Entry { key, value }: &Entry) {
         self.bytes -= self.values.remove(key).map_or(0, |old| key.len() + old.len());
         if !value.is_empty() {
@@ -38,13 +38,13 @@ impl Entries {
         }
     }
 
-    /// Returns a value; empty if there is none.
+    /// Returns the value for `key`, or an empty value if there is none.
     #[must_use]
     pub fn get(&self, key: &str) -> Bytes {
         self.values.get(key).cloned().unwrap_or_default()
     }
 
-    /// Returns the decoded values whose keys begin with `prefix`, each with the rest of its key.
+    /// Returns the decoded values whose keys start with `prefix`, each with the rest of its key.
     pub fn with_prefix<'e, T: Message + Default>(&'e self, prefix: &'e str) -> impl Iterator<Item = (&'e str, T)> {
         let from = self.values.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
         from.map_while(move |(key, value)| Some((key.strip_prefix(prefix)?, T::decode(&**value).unwrap_or_default())))
@@ -56,7 +56,7 @@ impl Entries {
         self.values.iter().map(|(key, value)| Entry { key: key.clone(), value: value.clone() }).collect()
     }
 
-    /// Returns the number of entries and of their bytes.
+    /// Returns the number of entries and their total size in bytes.
     pub(super) fn size(&self) -> (usize, usize) {
         (self.values.len(), self.bytes)
     }

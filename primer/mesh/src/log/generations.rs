@@ -1,13 +1,13 @@
-//! Proof that a disk has not gone back to an older image (R7).
+//! Proves that a disk has not been rolled back to an older image (R7).
 //!
-//! Each node counts its commits. It tells the others its [`Generation`], and they store it with their own commits. A
-//! node that is told of a generation that its disk has never reached runs on an old image.
+//! Each node counts its commits and reports its [`Generation`] to the others, which store it with their own commits. If
+//! a node learns of a generation that its disk has never reached, it is running on an old image.
 //!
-//! The node itself finds that out, from the first frame of a peer. Until then it [keeps](Generations::is_vouched_by)
-//! its batches, its votes and its generation from that peer, because they may belong to a history that has lost.
+//! The node detects this itself, from a peer's first frame. Until then it [withholds](Generations::is_vouched_by) its
+//! batches, votes and generation from that peer, because they may belong to a losing history.
 //!
-//! A new node knows nothing of the disk, and its first frame proves nothing. It would pass an old history on to the
-//! nodes that know better, so it has to wait until one of these has answered, or until their incarnations have ended.
+//! A new node knows nothing about the disk, so its first frame proves nothing. It could pass an old history on to nodes
+//! that know better, so it must wait until one of those nodes has responded or their incarnations have ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,25 +16,25 @@ use super::{
     wire::{Generation, Incarnation, SeenGeneration, StoredGenerations},
 };
 
-/// Generations of the local disk, and those that other nodes have told.
+/// The local disk's generations, and those reported by other nodes.
 #[derive(Debug, Clone, Default)]
 pub struct Generations {
     own: Generation,
-    /// True once this process has made a commit. Until then, the disk does not know of the process.
+    /// True once this process has committed. Until then, the disk has no record of the process.
     is_stored: bool,
-    /// True if the disk has made a commit since all nodes were last told.
+    /// True if there has been a commit since the generation was last announced to all nodes.
     is_untold: bool,
-    /// Last generations of the earlier processes, the oldest first.
+    /// The final generation of each earlier process, oldest first.
     earlier: Vec<Generation>,
     others: BTreeMap<Incarnation, Generation>,
-    /// Nodes that have sent this process a frame, and knew of no later generation.
+    /// Nodes that have sent this process a frame and did not know of a later generation.
     vouchers: BTreeSet<Incarnation>,
-    /// True once a node has vouched that had seen this disk before.
+    /// True once a node that had seen this disk before has vouched for it.
     is_recognized: bool,
 }
 
 impl Generations {
-    /// Begins the process with the number `start`. `earlier` has the result of [`earlier`](Self::earlier) in the last
+    /// Starts the process numbered `start`. `earlier` is what [`earlier`](Self::earlier) returned in the previous
     /// process, whose number was `previous_start`.
     #[must_use]
     pub fn new(start: u64, previous_start: u64, mut earlier: Vec<Generation>, stored: &StoredGenerations) -> Self {
@@ -45,8 +45,8 @@ impl Generations {
         Self { own, earlier, others, ..Self::default() }
     }
 
-    /// Handles the generations in a frame: that of the sender, and that of the local disk as the sender knows it.
-    /// Returns false if the local disk is older than that.
+    /// Handles the generations in a frame: the sender's own, and the local disk's as known to the sender. Returns false
+    /// if the local disk is older than that.
     pub fn handle(&mut self, from: Incarnation, theirs: Option<Generation>, known: Option<Generation>) -> bool {
         if known.is_some_and(|known| !self.has_reached(known)) {
             return false;
@@ -67,10 +67,11 @@ impl Generations {
         self.is_untold = true;
     }
 
-    /// Returns true if the host has to send all nodes a frame, because the generation has risen.
+    /// Returns true if the generation has advanced, in which case the host must send a frame to every node.
     ///
-    /// A voter outside the chains hears nothing else. It would vouch for an old image, and open a range with it.
-    pub fn take_untold(&mut self) -> bool {
+    /// A voter outside the chains receives no other frames. Without this one, it would vouch for an old image and open
+    /// a range with it.
+    pub fn take_unannounced(&mut self) -> bool {
         std::mem::take(&mut self.is_untold)
     }
 
@@ -79,40 +80,41 @@ impl Generations {
         self.others.retain(|incarnation, _| !ended.contains(incarnation));
     }
 
-    /// Returns the entry for the next commit.
+    /// Returns the entry to store with the next commit.
     #[must_use]
     pub fn next_to_store(&self) -> StoredGenerations {
         let others = self.others.iter().map(|(&incarnation, &generation)| SeenGeneration { incarnation, generation });
         StoredGenerations { commits: self.own.commits + 1, others: others.collect() }
     }
 
-    /// Returns the last generations of the earlier processes, which the host stores once.
+    /// Returns the final generations of earlier processes, which the host stores once.
     #[must_use]
     pub fn earlier(&self) -> &[Generation] {
         &self.earlier
     }
 
-    /// Returns true once a node has shown that it knows no later state of the local disk. If the node knows no state
-    /// at all, the nodes that may know one have to be heard first.
+    /// Returns true once a node has shown that it knows of no later state of the local disk. If it knows of no state at
+    /// all, the nodes that might know one must be heard from first.
     #[must_use]
     pub fn is_vouched_by(&self, incarnation: Incarnation) -> bool {
         let has_heard_all = || self.others.keys().all(|other| self.vouchers.contains(other));
         self.vouchers.contains(&incarnation) && (self.is_recognized || has_heard_all())
     }
 
-    /// Returns the own generation for a frame to a node.
+    /// Returns the local generation to include in a frame to `to`.
     #[must_use]
-    pub fn own_for(&self, to: Incarnation) -> Option<Generation> {
+    pub fn own_generation_for(&self, to: Incarnation) -> Option<Generation> {
         (self.is_stored && self.is_vouched_by(to)).then_some(self.own)
     }
 
-    /// Returns the last generation that a node has told.
+    /// Returns the latest generation that a node has reported.
     #[must_use]
     pub fn of(&self, incarnation: Incarnation) -> Option<Generation> {
         self.others.get(&incarnation).copied()
     }
 
-    /// The count alone proves nothing, because a restored disk counts on. It has to be reached by the same process.
+    /// The commit count alone proves nothing, because a restored disk keeps counting. The same process must have
+    /// reached it.
     fn has_reached(&self, known: Generation) -> bool {
         let is_forgotten = self.earlier.first().is_some_and(|oldest| known.start < oldest.start);
         let covers = |own: &Generation| own.start == known.start && own.commits >= known.commits;
@@ -126,14 +128,14 @@ mod tests {
 
     const PEER: Incarnation = 7;
 
-    /// Returns the next process on the disk of a process.
+    /// Returns the next process to run on the same disk as `last`.
     fn restart(last: &Generations, start: u64) -> Generations {
         let stored = StoredGenerations { commits: last.own.commits, ..last.next_to_store() };
         Generations::new(start, last.own.start, last.earlier.clone(), &stored)
     }
 
     #[test]
-    fn an_old_image_is_noticed_however_far_it_has_gone_on_alone() {
+    fn old_image_is_detected_despite_later_commits() {
         let image = Generations::new(10, 0, Vec::new(), &StoredGenerations::default());
         let mut latest = image.clone();
         latest.advance();
@@ -144,23 +146,23 @@ mod tests {
         (0..50).for_each(|_| restored.advance());
         for mut process in [restart(&restored, 30), restored] {
             assert!(!process.handle(PEER, None, told));
-            assert_eq!(process.own_for(PEER), None, "the peer must keep its evidence");
+            assert_eq!(process.own_generation_for(PEER), None, "the peer must keep its evidence");
         }
     }
 
     /// Regression: a crash before the first commit made a healthy disk look like an old image.
     #[test]
-    fn a_process_tells_its_generation_only_after_its_first_commit() {
+    fn generation_is_reported_only_after_first_commit() {
         let mut process = Generations::new(10, 0, Vec::new(), &StoredGenerations::default());
         assert!(process.handle(PEER, None, None));
-        assert_eq!(process.own_for(PEER), None);
+        assert_eq!(process.own_generation_for(PEER), None);
         process.advance();
-        assert_eq!(process.own_for(PEER), Some(Generation { start: 10, commits: 1 }));
+        assert_eq!(process.own_generation_for(PEER), Some(Generation { start: 10, commits: 1 }));
     }
 
-    /// Regression: the only voter started on an old image, and a node that joined carried its directory to the others.
+    /// Regression: the only voter started from an old image, and a joining node spread its directory to the others.
     #[test]
-    fn a_new_node_vouches_only_after_a_node_that_has_seen_the_disk() {
+    fn new_node_vouches_only_after_existing_peer() {
         const NEW: Incarnation = 8;
         let mut first = Generations::new(10, 0, Vec::new(), &StoredGenerations::default());
         first.handle(PEER, Some(Generation { start: 1, commits: 1 }), None);
@@ -177,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_that_is_too_old_to_be_listed_proves_nothing() {
+    fn generation_from_forgotten_start_is_accepted() {
         let mut process = Generations::new(1, 0, Vec::new(), &StoredGenerations::default());
         let told = Some(process.own);
         for start in 2..2 * STARTS_MAX as u64 {

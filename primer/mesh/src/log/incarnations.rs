@@ -1,10 +1,10 @@
-//! Incarnations of the nodes (R7): which member of the [`Membership`](crate::membership::Membership) has which, and
-//! which have ended. Logs count incarnations and not nodes, because a node with another disk has none of its records
-//! and votes.
+//! Node incarnations (R7): tracks the incarnation of each member of the [`Membership`](crate::membership::Membership),
+//! and which incarnations have ended. Logs count incarnations rather than nodes, because a node with a different disk
+//! has none of its former records and votes.
 //!
-//! Each node tells the others the number of its start, and that of the start before. A node that has seen a start in
-//! between knows that the disk was restored from an old copy. This check also finds a
-//! second running copy of a disk. [`Generations`](super::Generations) finds an image of any age.
+//! Each node reports its current and previous start numbers to the others. A node that has seen a start between the two
+//! knows that the disk was restored from an old copy. This check also detects a second running copy of a disk.
+//! [`Generations`](super::Generations) detects an image of any age.
 
 #[cfg(test)]
 mod tests;
@@ -23,56 +23,56 @@ use crate::{
     membership::{LogMember, ObservedMember},
 };
 
-/// Cluster of a node at one moment.
+/// A node's view of its cluster at one point in time.
 #[derive(Debug, Clone, Copy)]
 pub struct ClusterSnapshot<'s> {
-    /// The members, the local node first.
+    /// The members, starting with the local node.
     pub members: &'s [ObservedMember],
-    /// Those of them that are silent, and within their grace period.
+    /// The members that are silent but still within their grace period.
     pub absent: &'s [Candidate],
-    /// True once the node has met the other members, or has given up waiting for them.
+    /// True once the node has contacted the other members or has given up waiting for them.
     pub is_ready: bool,
     /// Number of voters in a cluster with enough nodes.
     pub voters_max: usize,
 }
 
-/// Nodes that one node can reach.
+/// The nodes that are reachable from the local node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Reach {
-    /// Incarnation of the local node.
+    /// The local node's incarnation.
     pub own: Incarnation,
-    /// Number of the local process.
+    /// The local process's start number.
     pub start: u64,
-    /// Nodes that can be replicas and voters.
+    /// Nodes that are eligible to be replicas and voters.
     pub view: LogView,
-    /// Other nodes that answer, including those whose disks take no writes.
+    /// Other responsive nodes, including those whose disks are not accepting writes.
     pub nodes: BTreeMap<Incarnation, NodeId>,
-    /// Nodes that run on an older image of their disks, and have to be told so.
+    /// Nodes that are running on an old disk image and must be notified.
     pub outdated: Vec<(NodeId, LogMember)>,
-    /// Names of the nodes.
+    /// Node names by incarnation.
     pub names: BTreeMap<Incarnation, String>,
-    /// Size of the largest record that all nodes take, in bytes.
+    /// Size of the largest record that every node accepts, in bytes.
     pub record_bytes_max: usize,
-    /// True if all incarnations answer that have not ended.
+    /// True if every incarnation that has not ended is responsive.
     pub is_whole: bool,
-    /// True if this node is the one to begin a directory that some node wants.
+    /// True if some node wants a directory and this node must create it.
     pub must_found: bool,
 }
 
 impl Reach {
-    /// Returns the incarnation and the start of this node.
+    /// Returns this node's incarnation and start number.
     #[must_use]
     pub const fn identity(&self) -> (Incarnation, u64) {
         (self.own, self.start)
     }
 
-    /// Returns true for another node that answers, and is not about to stop.
+    /// Returns true if `incarnation` is another node that is responsive and not about to stop.
     #[must_use]
     pub fn stays(&self, incarnation: Incarnation) -> bool {
         incarnation != self.own && self.view.get(incarnation).is_some_and(|peer| !peer.is_draining)
     }
 
-    /// Returns the name of an incarnation for people.
+    /// Returns a human-readable name for an incarnation.
     #[must_use]
     pub fn name_of(&self, incarnation: Incarnation) -> String {
         match self.names.get(&incarnation).filter(|name| !name.is_empty()) {
@@ -83,25 +83,25 @@ impl Reach {
     }
 }
 
-/// Incarnation of a node, and the others that it has met.
+/// A node's own incarnation and the others it has seen.
 #[derive(Debug)]
 pub struct Incarnations {
-    /// Durable part.
+    /// The persistent state.
     pub identity: Identity,
-    /// True if the host has to store `identity`.
+    /// True if the host must persist `identity`.
     pub has_changed: bool,
-    /// Entry for the other nodes, once `is_durable`.
+    /// The entry to advertise to other nodes once `is_durable` is set.
     pub own: LogMember,
-    /// True once incarnation and start are durable.
+    /// True once the incarnation and start number are durable.
     pub is_durable: bool,
-    /// Time until which missing nodes may be about to connect.
+    /// Until this time, missing nodes may still be about to connect.
     settles_at_ms: u64,
-    /// Nodes that this process has known as members, each with the time at which it was first seen.
+    /// The nodes that this process has seen as members, each with the time it was first seen.
     members: BTreeMap<NodeId, u64>,
 }
 
 impl Incarnations {
-    /// Begins the process with the number `start`, whose store takes records of `record_bytes_max`.
+    /// Starts the process numbered `start`, whose store accepts records of up to `record_bytes_max`.
     #[must_use]
     pub fn new(now_ms: u64, mut identity: Identity, start: u64, record_bytes_max: usize) -> Self {
         let previous_start = std::mem::replace(&mut identity.start, start);
@@ -121,7 +121,7 @@ impl Incarnations {
         }
     }
 
-    /// Ends the local incarnation, and continues with the random one `next`.
+    /// Ends the local incarnation and continues as `next`, a random new one.
     pub fn renew(&mut self, next: Incarnation) {
         let name = "this node (previous disk)".to_owned();
         self.identity.known.push(KnownIncarnation {
@@ -136,8 +136,8 @@ impl Incarnations {
         self.is_durable = false;
     }
 
-    /// Compares the members with the known incarnations. `cluster` is `None` for a lone node. `is_removed` returns true
-    /// for a node that has gone for good.
+    /// Reconciles the members with the known incarnations. `cluster` is `None` for a standalone node. `is_removed`
+    /// returns true for a node that has been permanently removed.
     ///
     /// # Panics
     /// Panics if a cluster has no members.
@@ -153,7 +153,9 @@ impl Incarnations {
         let mut reach = Reach { own: self.own.incarnation, start: self.own.start, ..Reach::default() };
 
         let mut answering = vec![(local, self.own)];
-        for (member, part) in others.iter().filter(|one| one.is_steady).filter_map(|one| Some((one, one.logs?))) {
+        for (member, part) in
+            others.iter().filter(|other| other.is_steady).filter_map(|other| Some((other, other.logs?)))
+        {
             if self.accept(member, part) {
                 reach.nodes.insert(part.incarnation, member.candidate.node);
                 answering.push((member, part));
@@ -165,13 +167,14 @@ impl Incarnations {
             for member in members {
                 self.members.entry(member.candidate.node).or_insert(now_ms);
             }
-            self.note_departures(members, &reach, is_removed);
+            self.record_departures(members, &reach, is_removed);
         }
 
         let known = &self.identity.known;
         reach.names.insert(reach.own, local.name.clone());
         reach.names.extend(known.iter().map(|known| (known.incarnation, known.name.clone())));
-        let sizes = others.iter().filter(|one| !one.is_witness).filter_map(|one| Some(one.logs?.record_bytes_max));
+        let sizes =
+            others.iter().filter(|other| !other.is_witness).filter_map(|other| Some(other.logs?.record_bytes_max));
         reach.record_bytes_max = sizes.fold(self.own.record_bytes_max, usize::min);
         reach.must_found = cluster.is_none_or(|cluster| cluster.is_ready) && self.is_founder(&answering);
         reach.is_whole = members.iter().all(|member| member.is_steady)
@@ -181,8 +184,12 @@ impl Incarnations {
         }
         let is_absent = |one: &&ObservedMember| cluster.is_some_and(|cluster| cluster.absent.contains(&one.candidate));
         reach.view = LogView {
-            absent: others.iter().filter(is_absent).filter_map(|one| Some(peer(one, &one.logs?))).collect(),
-            peers: answering.iter().filter(|(_, part)| !part.is_stuck).map(|(one, part)| peer(one, part)).collect(),
+            absent: others.iter().filter(is_absent).filter_map(|other| Some(peer(other, &other.logs?))).collect(),
+            peers: answering
+                .iter()
+                .filter(|(_, part)| !part.is_stuck)
+                .map(|(member, part)| peer(member, part))
+                .collect(),
             ended: known.iter().filter(|known| known.has_ended).map(|known| known.incarnation).collect(),
             is_settled: now_ms >= self.settles_at_ms,
             expects_peer: others.iter().any(|member| self.is_expected(now_ms, member)),
@@ -191,20 +198,20 @@ impl Incarnations {
         reach
     }
 
-    /// Returns true for a new member that is not in the view yet. The wait is bounded, because the member may be down,
-    /// or unable to write its disk.
+    /// Returns true for a new member that is not in the view yet. The wait is bounded, because the member may be down
+    /// or unable to write to its disk.
     fn is_expected(&self, now_ms: u64, member: &ObservedMember) -> bool {
         let is_peer = member.is_steady && member.logs.is_some_and(|part| !part.is_stuck);
         let is_new = self.members.get(&member.candidate.node).is_some_and(|seen_ms| now_ms < seen_ms + LOST_MS);
         is_new && !is_peer
     }
 
-    /// Returns true if any node wants a directory, and the local node is the one to begin it.
+    /// Returns true if some node wants a directory and the local node should create it.
     ///
-    /// Nodes that see each other choose the same founder: no witness if possible, then the first node of the cluster,
-    /// then the earliest start. A joining node does not found alone, nor do new nodes that lack a seed, because their
-    /// cluster may have a directory. If two nodes found all the same, the higher `Rank` wins and takes in the logs of
-    /// the other directory.
+    /// Nodes that can see each other choose the same founder: preferably not a witness, then the cluster's first node,
+    /// then the earliest start. A joining node never founds a directory alone, and neither do new nodes that are
+    /// missing a seed, because their cluster may already have one. If two nodes found directories anyway, the higher
+    /// `Rank` wins and adopts the other directory's logs.
     fn is_founder(&self, answering: &[(&ObservedMember, LogMember)]) -> bool {
         let able = || answering.iter().filter(|(_, part)| !part.is_stuck);
         let best =
@@ -214,7 +221,7 @@ impl Incarnations {
             && best.is_some_and(|(_, part)| part.incarnation == self.own.incarnation)
     }
 
-    /// Records the start of another node. Returns false if its disk is older than one that was seen.
+    /// Records another node's start. Returns false if its disk is older than one seen before.
     fn accept(&mut self, member: &ObservedMember, part: LogMember) -> bool {
         let known = &mut self.identity.known;
         let seen = KnownIncarnation {
@@ -233,7 +240,7 @@ impl Incarnations {
             None => known.push(seen),
         }
         if let Some(oldest) =
-            known.iter().position(|one| one.has_ended).filter(|_| known.len() > KNOWN_INCARNATIONS_MAX)
+            known.iter().position(|entry| entry.has_ended).filter(|_| known.len() > KNOWN_INCARNATIONS_MAX)
         {
             known.remove(oldest);
         }
@@ -241,8 +248,9 @@ impl Incarnations {
         true
     }
 
-    /// Ends the incarnations whose nodes have left, were removed, or have a new one now. Silence ends no incarnation.
-    fn note_departures(&mut self, members: &[ObservedMember], reach: &Reach, is_removed: impl Fn(NodeId) -> bool) {
+    /// Ends the incarnations whose nodes have left, were removed, or now have a new incarnation. Silence never ends an
+    /// incarnation.
+    fn record_departures(&mut self, members: &[ObservedMember], reach: &Reach, is_removed: impl Fn(NodeId) -> bool) {
         let present: BTreeSet<NodeId> = members.iter().map(|member| member.candidate.node).collect();
         let is_missing =
             |known: &&mut KnownIncarnation| !known.has_ended && !reach.nodes.contains_key(&known.incarnation);

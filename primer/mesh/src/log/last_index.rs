@@ -1,39 +1,39 @@
-//! Index of the last record of each topic in a log.
+//! An index of the latest record for each topic in a log.
 
 use std::{collections::BTreeMap, ops::Bound};
 
 use super::{encoded, limits::LAST_INDEX_ENTRY_BYTES, query::Page};
 
-/// Last record of each topic below an offset.
+/// The latest record for each topic, up to some offset.
 #[derive(Debug, Default)]
 pub struct LastIndex {
     topics: BTreeMap<Box<str>, Place>,
     end: u64,
-    /// Trim point at the last update.
+    /// The trim point as of the last update.
     first: u64,
     bytes: usize,
 }
 
-/// Place of a record in its log.
+/// A record's location in its log.
 #[derive(Debug, Clone, Copy)]
 pub struct Place {
     /// Offset of the record.
     pub offset: u64,
-    /// Its encoded length.
+    /// Encoded length of the record.
     pub bytes: usize,
 }
 
-/// Part of the topics of a log.
+/// Selects a subset of a log's topics.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Topics<'t> {
-    /// Filter that all wanted topics match.
+pub struct TopicSelection<'t> {
+    /// Only topics that match this filter are selected.
     pub filter: Option<&'t str>,
-    /// Topic that all wanted topics come after.
+    /// Only topics that sort after this one are selected.
     pub after: Option<&'t str>,
 }
 
 impl LastIndex {
-    /// Forgets the records before the trim point.
+    /// Removes the records before the trim point.
     pub fn trim(&mut self, first: u64) {
         if std::mem::replace(&mut self.first, first) != first {
             self.topics.retain(|_, place| place.offset >= first);
@@ -41,12 +41,12 @@ impl LastIndex {
         }
     }
 
-    /// Passes over records that are gone.
+    /// Skips records that no longer exist.
     pub const fn skip_to(&mut self, offset: u64) {
         self.end = offset;
     }
 
-    /// Adds the records from the [end](Self::end) on whose topics match a filter.
+    /// Indexes the records whose topics match `filter`, starting at the [end](Self::end) of the index.
     pub fn add(&mut self, page: &Page, filter: Option<&str>) {
         for (offset, bytes) in (page.first..).zip(&page.records) {
             let Some(topic) = encoded::topic_of(bytes).filter(|topic| encoded::matches(filter, topic)) else {
@@ -64,9 +64,9 @@ impl LastIndex {
         self.end = page.end();
     }
 
-    /// Returns the places of the wanted topics in the order of the topics, and the offset behind the index.
+    /// Returns the locations of the selected topics' records in topic order, and the index's end offset.
     #[must_use]
-    pub fn select(&self, wanted: Topics<'_>, topics_max: usize) -> (Vec<Place>, u64) {
+    pub fn select(&self, wanted: TopicSelection<'_>, topics_max: usize) -> (Vec<Place>, u64) {
         let from = wanted.after.map_or(Bound::Unbounded, Bound::Excluded);
         let all = self.topics.range::<str, _>((from, Bound::Unbounded));
         let places = all.filter(|(topic, _)| encoded::matches(wanted.filter, topic)).map(|(_, place)| *place);
@@ -79,7 +79,7 @@ impl LastIndex {
         self.end
     }
 
-    /// Returns the approximate memory of the index, in bytes.
+    /// Returns the index's approximate memory usage, in bytes.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes

@@ -1,4 +1,4 @@
-//! One log as the readers of a node see it: its committed records, and whether it is within reach.
+//! A log as seen by one node's readers: its committed records and whether it is reachable.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,91 +14,92 @@ use super::{
 };
 use crate::limits::LOST_MS;
 
-/// History of a record at the provisional dispatchers of this node.
+/// A record's history with this node's provisional dispatchers.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Past {
-    /// True if the record has been in an outbox with provisional readers.
+pub struct ProvisionalHistory {
+    /// True if the record was in an outbox that had provisional readers.
     pub(super) was_provisional: bool,
-    /// True if the group has acknowledged it there.
+    /// True if the group acknowledged it there.
     pub(super) is_done: bool,
 }
 
-/// End of a history that a node has written on an old image of its disk.
+/// The end of a history that a node wrote while running on an old disk image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Divergence {
-    /// First offset at which the log has another record.
+    /// First offset at which the log has a different record.
     pub offset: u64,
-    /// Time at which the records from there on had moved to the end of the log.
+    /// When the records from that offset on finished moving to the end of the log.
     pub at_ms: u64,
 }
 
-/// Committed state of one log at one node. The host has the files, and tells what is in them.
+/// The committed state of one log on one node. The host owns the files and reports their contents.
 #[derive(Debug, Default)]
 pub struct LocalLog {
     /// Name, definition and chain.
     pub layout: Layout,
-    /// True if the node is a replica in the present chain.
+    /// True if the node is a replica in the current chain.
     pub is_member: bool,
-    /// True if the node is the first of them.
+    /// True if the node is the first replica in the chain.
     pub is_head: bool,
-    /// True while the replica fetches older records, or waits to do so.
+    /// True while the replica is backfilling older records or waiting to do so.
     pub is_filling: bool,
     /// True once the log is deleted.
     pub is_deleted: bool,
-    /// True once the replica has had no uncommitted batches in this process.
+    /// True if the replica has had no uncommitted batches at some point since this process started.
     has_caught_up: bool,
-    /// Time from which requests fail, while a replica does not answer or the range is sealed.
+    /// The time from which requests fail. Set while a replica is unresponsive or the range is sealed.
     pub blocked_from_ms: Option<u64>,
-    /// End of the last outage, time of the last failed request, or the present time during an outage; 0 without any.
+    /// The end of the last outage, the time of the last failed request, or the current time during an outage. 0 if
+    /// there has been neither.
     returned_ms: u64,
-    /// True while no node of the chain answers.
+    /// True while no node in the chain is reachable.
     is_cut_off: bool,
-    /// Offset behind the last record that the log has taken from this process.
+    /// Offset just past the last record that the log accepted from this process.
     pub appended_end: u64,
     /// End of the committed batches.
     pub committed: Mark,
-    /// Offset behind the committed records that the start of this process has found.
+    /// End offset of the committed records found at startup.
     pub restored_end: u64,
-    /// Ends of the batches that the start has found above the stored watermark.
+    /// Ends of the batches found above the stored watermark at startup.
     restored_tail: Vec<Mark>,
     /// End of the last batch, committed or not.
     pub last: Mark,
-    /// Trim point.
+    /// The trim point: the first offset that is kept.
     pub first: u64,
-    /// Part of the trim point that the log has committed.
+    /// The trim point that the log has committed.
     pub committed_first: u64,
-    /// Time of the oldest record, if the host has read it.
+    /// Timestamp of the oldest record, if the host has read it.
     pub first_unix_ms: Option<u64>,
     gaps: Vec<Span>,
     /// Committed progress of each group.
     pub groups: BTreeMap<String, Bytes>,
-    /// Number of consumers of each group that the node dispatches as the head.
+    /// Consumer count for each group that this node dispatches as the head.
     pub(super) consumers: BTreeMap<String, u32>,
-    /// Committed batches that have not moved to the files.
+    /// Committed batches that have not been moved to the files yet.
     recent: VecDeque<Batch>,
     recent_bytes: usize,
-    /// Number of such bytes at which they move.
+    /// Size in bytes at which those batches are moved to the files.
     pub move_bytes: usize,
     /// Records in the files, in ascending order.
     pub in_files: Vec<Span>,
-    /// Length of the files.
+    /// Total size of the files.
     pub file_bytes: u64,
-    /// Number of damaged blocks that the node has found since its start.
+    /// Number of corrupt blocks found since the node started.
     pub damaged: u64,
-    /// Time at which the disk limit has last removed records.
+    /// When the disk limit last evicted records.
     pub evicted_at_ms: Option<u64>,
-    /// True if the disk limit may have removed records, in this process or an earlier one.
+    /// True if the disk limit may have evicted records, in this process or an earlier one.
     pub may_have_evicted: bool,
-    /// Readers and groups of the outbox.
+    /// State of the readers and groups that consume from the outbox.
     pub provisional: Provisional,
-    /// True while the records of this node may differ from those of the log. See [`fork`](super::fork).
+    /// True while this node's records may differ from the log's. See [`fork`](super::fork).
     pub must_reconcile: bool,
-    /// Last history of this node that has lost.
+    /// This node's most recent losing history.
     pub divergence: Option<Divergence>,
 }
 
 impl LocalLog {
-    /// Takes the batches that a start has found, of which those up to `committed` are known to be committed.
+    /// Loads the batches found at startup. Those up to `committed` are known to be committed.
     pub fn restore(&mut self, committed: Mark, batches: &[Batch]) {
         let (known, tail): (_, Vec<_>) = batches.iter().cloned().partition(|batch| batch.end.index <= committed.index);
         self.restored_end = committed.offset;
@@ -119,7 +120,7 @@ impl LocalLog {
         }
     }
 
-    /// Takes over the state of the replica. Returns true if readers have to look again.
+    /// Updates the state from the replica. Returns true if readers need to check again.
     pub fn follow(&mut self, replica: &LogReplica, own: Incarnation) -> bool {
         self.last = replica.end();
         self.provisional.follow(replica);
@@ -144,8 +145,8 @@ impl LocalLog {
         true
     }
 
-    /// Notices the beginning and the end of an outage.
-    pub fn check_reach(&mut self, now_ms: u64, replica: &LogReplica, reach: &Reach) {
+    /// Detects the start and end of an outage.
+    pub fn update_reachability(&mut self, now_ms: u64, replica: &LogReplica, reach: &Reach) {
         let chain = &replica.layout().chain;
         self.is_cut_off = chain.iter().all(|incarnation| reach.view.get(*incarnation).is_none());
         let is_whole = chain.iter().all(|incarnation| reach.view.get(*incarnation).is_some())
@@ -157,34 +158,34 @@ impl LocalLog {
         self.blocked_from_ms = (!is_whole).then(|| self.blocked_from_ms.unwrap_or(now_ms + BLOCKED_MS));
     }
 
-    /// Records that the head has not taken a request. On a thin link, that is all that shows an outage.
+    /// Records that the head did not accept a request. On a slow link, this is the only sign of an outage.
     pub const fn handle_failed_request(&mut self, now_ms: u64) {
         self.returned_ms = now_ms;
     }
 
-    /// Lets requests fail from `blocked_from_ms` on, because the local disk takes no commit.
+    /// Makes requests fail starting at `blocked_from_ms`, because the local disk cannot commit.
     pub fn handle_stuck_disk(&mut self, blocked_from_ms: u64, reach: &Reach) {
         self.blocked_from_ms.get_or_insert(blocked_from_ms);
-        // The chain may go on without this node, so that readers have to ask the others.
+        // The chain may continue without this node, so readers must ask the other nodes.
         self.is_member &= reach.nodes.is_empty();
     }
 
-    /// Raises the trim point at this node, unless it is higher.
+    /// Raises the local trim point to `offset`, unless it is already higher.
     pub fn raise_first(&mut self, offset: u64) {
         self.first = self.first.max(offset);
     }
 
-    /// Forgets the batches up to an index, which are in the files.
+    /// Drops the batches up to `index` from memory, now that they are in the files.
     pub fn release(&mut self, index: u64) {
         while let Some(batch) = self.recent.pop_front_if(|batch| batch.end.index <= index) {
             self.recent_bytes -= bytes_of(&batch);
         }
     }
 
-    /// Forgets the records in memory and the trim point, because the replica has been emptied.
+    /// Clears the in-memory records and the trim point after the replica has been emptied.
     ///
     /// # Panics
-    /// Panics if bytes of records are left over.
+    /// Panics if any record bytes are still accounted for afterwards.
     pub fn reset(&mut self) {
         self.release(u64::MAX);
         assert_eq!(self.recent_bytes, 0, "each batch is released as it was added");
@@ -193,70 +194,72 @@ impl LocalLog {
         self.first_unix_ms = None;
     }
 
-    /// Returns true if requests fail, because the log has been out of reach for a while.
+    /// Returns true if requests fail because the log has been unreachable for a while.
     #[must_use]
     pub fn is_blocked(&self, now_ms: u64) -> bool {
         self.blocked_from_ms.is_some_and(|from_ms| now_ms >= from_ms)
     }
 
-    /// Returns true if readers and groups may go on with the outbox.
+    /// Returns true if readers and groups may continue into the outbox.
     ///
-    /// A replica has all the records that were acknowledged before those of its outbox. A former one, which the chain
-    /// has left out for its disk or its link, goes on too: it may be the only box that is left.
+    /// A replica has every record that was acknowledged before those in its outbox. A former replica that was dropped
+    /// from the chain because of its disk or link also continues, since it may be the only node left.
     #[must_use]
     pub fn is_provisional(&self, now_ms: u64) -> bool {
         (self.is_member || self.was_replica() && self.is_cut_off) && self.is_blocked(now_ms)
     }
 
-    /// Returns true if the outbox may overtake older records that only silent nodes have. They may be gone for good,
-    /// and must not stop readers and groups for ever.
+    /// Returns true if the outbox may overtake older records that only silent nodes have. Those records may be
+    /// permanently lost, and must not block readers and groups forever.
     #[must_use]
     pub fn may_overtake(&self, now_ms: u64) -> bool {
         self.is_provisional(now_ms) && self.is_blocked(now_ms.saturating_sub(OVERTAKE_MS))
     }
 
-    /// Returns true if a provisional reader at `offset` has all records of the log that can be had now.
+    /// Returns true if a provisional reader at `offset` has read every log record that is currently available.
     #[must_use]
     pub fn is_at_outbox(&self, now_ms: u64, offset: u64) -> bool {
-        // The chain may have left this node out, and have taken its records before those of the outbox. A cut
-        // can come before the node hears of that, so it may still take itself for a member.
+        // The chain may have dropped this node and then accepted records from it that precede those in the outbox. A
+        // partition can occur before the node learns of that, so it may still consider itself a member.
         let lacks_own_records = offset < self.appended_end;
         let has_all = offset >= self.committed.offset && (!lacks_own_records || self.may_overtake(now_ms));
         self.is_provisional(now_ms) && has_all
     }
 
-    /// Returns true for a former replica that reaches no present one. Its end may be weeks old.
+    /// Returns true for a former replica that cannot reach any current one. Its copy of the log may be weeks out of
+    /// date.
     #[must_use]
-    pub fn is_left_alone(&self, now_ms: u64) -> bool {
+    pub fn is_isolated_former_replica(&self, now_ms: u64) -> bool {
         !self.is_member && !self.must_reconcile && self.is_provisional(now_ms)
     }
 
-    /// Returns false while the log is out of reach, or while this node is about to rejoin a short chain. The records of
-    /// the whole outage would otherwise have their only copy on the node that has just failed.
+    /// Returns false while the log is unreachable, or while this node is about to rejoin a short chain. Otherwise, the
+    /// only copy of all records from the outage would be on the node that just failed.
     #[must_use]
     pub fn may_drain_outbox(&self, now_ms: u64, reach: &Reach) -> bool {
         let was_left_out = !self.is_member && self.was_replica();
         let is_short = self.layout.chain.len() < self.layout.copies as usize;
         let can_join = reach.view.get(reach.own).is_some();
         let is_rejoining = was_left_out && is_short && can_join && now_ms < self.returned_ms + REJOIN_TIMEOUT_MS;
-        // Other nodes may be about to tell that the disk is an old image, whose outbox is in their log already.
+        // Other nodes may be about to report that this disk is an old image whose outbox is already in their log.
         let has_others = !reach.is_whole || !reach.nodes.is_empty();
         let may_be_old_image = has_others && is_short && self.layout.chain == [reach.own] && now_ms < LOST_MS;
         !self.is_blocked(now_ms) && !is_rejoining && !may_be_old_image
     }
 
-    /// Returns true if a query need not wait any longer: for the record `read`, or else for the batch `index`.
+    /// Returns true if a query can stop waiting: for the record at `read` if given, or otherwise for the batch at
+    /// `index`.
     #[must_use]
     pub fn can_answer(&self, now_ms: u64, read: Option<u64>, index: u64) -> bool {
         match read {
             _ if !self.is_member => true,
             Some(offset) => offset < self.committed.offset,
-            // A log that is out of reach commits nothing.
+            // An unreachable log commits nothing.
             None => self.committed.index >= index || self.is_blocked(now_ms),
         }
     }
 
-    /// Returns the nodes that may have records: the replicas first, and among equals this node.
+    /// Returns the nodes that may have records, replicas first. This node comes first within its category.
     #[must_use]
     pub fn sources(&self, reach: &Reach) -> Vec<Incarnation> {
         let mut all: Vec<Incarnation> = std::iter::once(reach.own).chain(reach.nodes.keys().copied()).collect();
@@ -264,7 +267,7 @@ impl LocalLog {
         all
     }
 
-    /// Returns the log as other nodes are told.
+    /// Returns the status to report to other nodes.
     #[must_use]
     pub fn status(&self) -> Status {
         let group = |(name, progress): (&String, &Bytes)| {
@@ -287,7 +290,7 @@ impl LocalLog {
         }
     }
 
-    /// Returns records from `offset` on, if that record is in memory.
+    /// Returns a page of records starting at `offset`, if that record is in memory.
     #[must_use]
     pub fn read(&self, offset: u64) -> Option<Page> {
         let batches = self.recent.range(self.recent.partition_point(|batch| batch.end.offset <= offset)..);
@@ -296,30 +299,30 @@ impl LocalLog {
         Page::gather(rows, BLOCK_BYTES).next()
     }
 
-    /// Returns the offset of the first record in memory from a time on.
+    /// Returns the offset of the first in-memory record at or after `unix_ms`.
     #[must_use]
     pub fn seek(&self, unix_ms: u64) -> Option<u64> {
         self.recent.iter().find(|batch| batch.end.unix_ms >= unix_ms).map(Batch::first)
     }
 
-    /// Returns the offset after the last record in memory that is from before a time.
+    /// Returns the offset just past the last in-memory record from before `unix_ms`.
     #[must_use]
     pub fn seek_end(&self, unix_ms: u64) -> Option<u64> {
-        encoded::end_of_time(encoded::rows(self.recent.iter()), unix_ms)
+        encoded::end_before_time(encoded::rows(self.recent.iter()), unix_ms)
     }
 
-    /// Returns the records that have not moved to the files.
+    /// Returns the records that have not been moved to the files yet.
     pub fn recent_rows(&self) -> impl Iterator<Item = Row> {
         encoded::rows(self.recent.iter())
     }
 
-    /// Returns the memory of these records, in bytes.
+    /// Returns the memory used by those records, in bytes.
     #[must_use]
     pub const fn recent_bytes(&self) -> usize {
         self.recent_bytes
     }
 
-    /// Returns true if the files have a record.
+    /// Returns true if the record at `offset` is in the files.
     #[must_use]
     pub fn is_in_files(&self, offset: u64) -> bool {
         self.in_files.iter().any(|span| span.contains(offset))
@@ -349,10 +352,10 @@ impl LocalLog {
 
 /// Consumer groups of the log.
 impl LocalLog {
-    /// Returns the committed progress of a group, if this node is the one to dispatch it.
+    /// Returns a group's committed progress if this node is responsible for dispatching the group.
     ///
     /// # Errors
-    /// Returns the [`fault`] for the consumer.
+    /// Returns the [`fault`] to send to the consumer.
     pub fn group_entry(&self, group: &str) -> Result<Bytes, u32> {
         // A head that has just started may not know yet that the group is committed.
         let is_removed = self.is_head && self.has_caught_up;
@@ -360,24 +363,26 @@ impl LocalLog {
         entry.ok_or(if is_removed { fault::CONFLICT } else { fault::NOT_NOW })
     }
 
-    /// Returns the history of a record for a group.
+    /// Returns a record's history for the given group.
     #[must_use]
-    pub fn past_of(&self, group: &str, &(offset, _, ref record): &Row) -> Past {
-        // A record of the log names the groups that are done with it. One in the outbox does not.
+    pub fn provisional_history(&self, group: &str, &(offset, _, ref record): &Row) -> ProvisionalHistory {
+        // A record in the log lists the groups that are done with it, but a record in the outbox does not.
         match self.provisional.place_of(offset, record) {
-            Some(place) => Past { was_provisional: true, is_done: place.done_by.iter().any(|done| done == group) },
-            None => Past { was_provisional: false, is_done: self.provisional.is_done(group, offset) },
+            Some(place) => {
+                ProvisionalHistory { was_provisional: true, is_done: place.done_by.iter().any(|done| done == group) }
+            }
+            None => ProvisionalHistory { was_provisional: false, is_done: self.provisional.is_done(group, offset) },
         }
     }
 
-    /// Returns true if the last provisional dispatcher of a group may take further requests.
+    /// Returns true if the group's latest provisional dispatcher may accept more requests.
     #[must_use]
     pub fn continues_provisional(&self, now_ms: u64, group: &str) -> bool {
         self.current_provisional(now_ms, group).is_some()
     }
 
-    /// Lets a provisional group go on with the outbox in place of records that it cannot get. Returns false if the
-    /// group has to wait.
+    /// Lets a provisional group skip unavailable records and continue into the outbox. Returns false if the group must
+    /// wait.
     pub fn overtake(&mut self, now_ms: u64, group: &str) -> bool {
         let may_overtake = self.may_overtake(now_ms);
         let Some(group) = self.provisional.groups.get_mut(group).filter(|_| may_overtake) else { return false };
@@ -386,22 +391,23 @@ impl LocalLog {
     }
 
     pub(super) fn current_provisional(&self, now_ms: u64, group: &str) -> Option<&ProvisionalGroup> {
-        // Once the log is back, a dispatcher only takes the last verdicts.
+        // Once the log is available again, a dispatcher only accepts the remaining verdicts.
         self.provisional.groups.get(group).filter(|known| known.base == self.committed || !self.is_provisional(now_ms))
     }
 }
 
-/// Retention of the records.
+/// Record retention.
 impl LocalLog {
-    /// Returns a value that is highest for the log whose files go first: an old replica, then the largest log.
+    /// Returns a sort key that is highest for the log whose files should be evicted first: former replicas, then the
+    /// largest log.
     #[must_use]
     pub fn eviction_rank(&self) -> impl Ord + use<> {
         (self.file_bytes > 0, !self.is_member, self.file_bytes)
     }
 
-    /// Records that the disk limit has removed the records before an offset. Returns true the first time.
+    /// Records that the disk limit evicted the records before `offset`. Returns true on the first eviction.
     pub fn handle_eviction(&mut self, now_ms: u64, offset: u64, is_alone: bool) -> bool {
-        // The trim point holds for all nodes, and another one may have room. The repair raises it once none has.
+        // The trim point applies to all nodes, and another node may still have space. Repair raises it once none do.
         if self.is_head && is_alone {
             self.raise_first(offset);
         }

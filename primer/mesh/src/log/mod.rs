@@ -1,8 +1,8 @@
-//! Replicated logs. The rules V1 to V6 and R1 to R10 are explained in `docs/internals/log-proof.md`.
+//! Replicated logs. Rules V1 to V6 and R1 to R10 are explained in `docs/internals/log-proof.md`.
 //!
-//! The [`Register`] agrees on the directory, which names the chain of each log. A [`LogReplica`] keeps the batches that
-//! are not committed yet. [`LogNode`] combines both for one node. The committed records are in a
-//! [`LocalLog`], or in the files of the host. Reading, dispatching and retention work on those.
+//! The [`Register`] reaches consensus on the directory, which lists each log's chain. A [`LogReplica`] holds the
+//! batches that are not committed yet. [`LogNode`] combines the two for one node. Committed records live in a
+//! [`LocalLog`] or in the host's files, and are what reading, dispatching and retention operate on.
 
 pub mod appending;
 pub mod arrival_times;
@@ -34,10 +34,10 @@ pub use self::{
     entries::{Entries, GAP, GROUP, TRIM},
     generations::Generations,
     incarnations::{ClusterSnapshot, Incarnations, Reach},
-    local_log::{Divergence, LocalLog, Past},
-    node::{LogNode, Writes},
+    local_log::{Divergence, LocalLog, ProvisionalHistory},
+    node::{DurableWrites, LogNode},
     paxos::Register,
     placement::{LogPeer, LogView},
-    replica::{Admitted, LogReplica, Rejection, ReplicaWrite, StoredReplica},
+    replica::{AdmittedRequest, LogReplica, ReplicaRejection, ReplicaWrite, StoredReplica},
 };
 pub use crate::membership::LogMember;

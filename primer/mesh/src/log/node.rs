@@ -1,7 +1,8 @@
-//! Register and replicas of one node.
+//! One node's register and replicas.
 //!
-//! A turn of the host is: any inputs, [`LogNode::decide`], [`LogNode::take_writes`], wait until these are durable,
-//! [`LogNode::send`], [`LogNode::take_commits`]. No input comes between the writes and the sending.
+//! On each turn, the host feeds in any inputs, calls [`LogNode::decide`] and [`LogNode::take_writes`], waits until the
+//! writes are durable, and then calls [`LogNode::send`] and [`LogNode::take_commits`]. No input may be handled between
+//! taking the writes and sending.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -19,18 +20,18 @@ use super::{
     wire::{Batch, Directory, HardState, Incarnation, Layout, LogId, Packet, Rank, Vote, Voter},
 };
 
-/// Changes of the durable state.
+/// Changes to the durable state.
 #[derive(Debug, Default)]
-pub struct Writes {
-    /// New hard state.
+pub struct DurableWrites {
+    /// The new hard state, if it changed.
     pub hard_state: Option<HardState>,
-    /// Changes of replicas.
+    /// Changes to individual replicas.
     pub replicas: Vec<ReplicaWrite>,
     /// Logs that were deleted.
     pub deleted: Vec<LogId>,
 }
 
-/// State machine of all logs at one node.
+/// The state machine for all logs on one node.
 #[derive(Debug)]
 pub struct LogNode {
     own: Incarnation,
@@ -38,25 +39,25 @@ pub struct LogNode {
     orphans: Vec<Layout>,
     replicas: BTreeMap<LogId, LogReplica>,
     view: LogView,
-    /// Rank and voters of the last directory that the replicas have carried out.
+    /// Rank and voters of the last directory applied to the replicas.
     applied: (Rank, Vec<Incarnation>),
-    /// Amendments with the times at which they are given up.
+    /// Pending amendments, each with its deadline.
     amendments: Vec<(Amendment, u64)>,
     propose_at_ms: u64,
     attempts: u32,
-    /// Directories that other nodes have.
+    /// The rank of each other node's directory.
     ranks: BTreeMap<Incarnation, Rank>,
-    /// Time at which each node may be asked for its rank again.
+    /// When each node may next be asked for its rank.
     ask_at_ms: BTreeMap<Incarnation, u64>,
     packets: BTreeMap<Incarnation, Packet>,
-    /// Logs that had an input in this turn.
+    /// Logs that received input during this turn.
     touched: BTreeSet<LogId>,
     has_new_hard_state: bool,
     deleted: Vec<LogId>,
 }
 
 impl LogNode {
-    /// Starts from the durable state. `start` differs from that of all earlier processes of this incarnation.
+    /// Starts from the durable state. `start` must differ from that of every earlier process of this incarnation.
     #[must_use]
     pub fn new(
         now_ms: u64,
@@ -69,7 +70,7 @@ impl LogNode {
             own,
             register: Register::new(own, start, hard_state.voter),
             orphans: hard_state.orphans,
-            replicas: stored.into_iter().map(|(id, one)| (id, LogReplica::new(own, one))).collect(),
+            replicas: stored.into_iter().map(|(id, replica)| (id, LogReplica::new(own, replica))).collect(),
             view: LogView::default(),
             applied: Default::default(),
             amendments: Vec::new(),
@@ -96,9 +97,9 @@ impl LogNode {
         self.touched.extend(self.replicas.keys());
     }
 
-    /// Lets any directory of the same founding and era replace the own one. A disk that has gone back to an older image
-    /// may have decided versions of its own, with higher numbers than the real ones.
-    pub fn doubt_directory(&mut self, start: u64) {
+    /// Allows any directory of the same founding and era to replace the local one. A disk that was rolled back to an
+    /// older image may have decided its own versions, numbered higher than the real ones.
+    pub fn distrust_directory(&mut self, start: u64) {
         let mut decided = self.directory().clone();
         decided.rank.version = 0;
         self.applied.0 = decided.rank;
@@ -108,34 +109,34 @@ impl LogNode {
         self.has_new_hard_state = true;
     }
 
-    /// Empties a replica that is in no chain, because its history may differ from that of the log.
+    /// Empties a replica that is not in any chain, because its history may differ from the log's.
     pub fn reset(&mut self, log: LogId) {
         if let Some(replica) = self.replica_mut(log) {
             replica.reset();
         }
     }
 
-    /// Takes in a log of which only the records are left, at the offsets `held`. The log continues with a forced range,
-    /// because records behind the last one may have been given out.
+    /// Adopts a log of which only the records at the offsets `held` remain. The log continues with a forced range,
+    /// because records after the last one may already have been handed out.
     pub fn adopt_records(&mut self, mut layout: Layout, held: &[Range<u64>]) {
         let end = held.last().map_or(0, |last| last.end);
         layout.epoch = (end / FORCED_OFFSET_STEP) << 32;
         layout.close(None, vec![self.own]);
-        self.replicas.insert(layout.id, LogReplica::of_records(self.own, held));
+        self.replicas.insert(layout.id, LogReplica::from_recovered_records(self.own, held));
         self.touched.insert(layout.id);
         self.orphans.push(layout);
         self.has_new_hard_state = true;
     }
 
-    /// Begins a directory with this node as its voter, unless the node knows one.
+    /// Creates a directory with this node as its voter, unless the node already knows one.
     pub fn found(&mut self, now_ms: u64, now: ClusterTime) {
         if self.directory().voters.is_empty() {
             self.learn(now_ms, Directory::founded(self.own, now));
         }
     }
 
-    /// Makes this node the only voter without a decision, and closes all ranges by force, because the old voters may
-    /// have decided more than this node knows.
+    /// Makes this node the sole voter without consensus. All ranges are closed by force, because the old voters may
+    /// have made decisions that this node does not know about.
     pub fn promote(&mut self, now_ms: u64, now: ClusterTime) {
         let mut next = Directory { voters: vec![self.own], founder: self.own, ..self.directory().clone() };
         next.rank = Rank { is_shared: true, era: now.as_ms().max(next.rank.era.saturating_add(1)), ..next.rank };
@@ -147,10 +148,10 @@ impl LogNode {
         self.learn(now_ms, next);
     }
 
-    /// Returns true if the disks of most voters are gone for good, and this node is the one to go on: the first voter
-    /// that is left, or else the only replica. No decision is possible any more and waiting brings no record back, so
-    /// the host [promotes](Self::promote) this node. The voters may have gone on alone before their end. Should their
-    /// disks return, those records fit in before the forced ranges.
+    /// Returns true if most voters' disks are permanently lost and this node should take over, as the first remaining
+    /// voter or else as the only replica. No further decision is possible and waiting cannot recover any records, so
+    /// the host [promotes](Self::promote) this node. The voters may have continued on their own before they were lost.
+    /// If their disks return, those records fit in before the forced ranges.
     #[must_use]
     pub fn must_promote(&self) -> bool {
         let directory = self.directory();
@@ -159,20 +160,21 @@ impl LogNode {
             return false;
         }
         if let Some(first) = directory.voters.iter().find(|voter| !has_ended(voter)) {
-            // A replica whose disk is stuck for now may have the only copy of the last records.
+            // A replica whose disk is temporarily stuck may have the only copy of the latest records.
             let mut replicas = directory.logs.iter().flat_map(|layout| &layout.chain);
-            return *first == self.own && replicas.all(|one| has_ended(one) || self.view.get(*one).is_some());
+            return *first == self.own
+                && replicas.all(|replica| has_ended(replica) || self.view.get(*replica).is_some());
         }
         let has_no_other = |replica: &LogReplica| {
             replica.layout.chain.iter().all(|incarnation| *incarnation == self.own || has_ended(incarnation))
         };
-        // The empty box that has replaced the voter must not take the vote as well.
+        // The empty node that replaced the voter must not claim the vote as well.
         let has_taken_part = |replica: &LogReplica| replica.is_member() || replica.committed().index > 0;
         self.replicas.values().all(has_no_other)
             && (self.replicas.is_empty() || self.replicas.values().any(has_taken_part))
     }
 
-    /// Sets the view, and gives each log a turn. Call this every 100 ms or so.
+    /// Updates the view and gives every log a turn. Call this about every 100 ms.
     pub fn handle_tick(&mut self, view: LogView) {
         if view != self.view {
             self.ranks.retain(|incarnation, _| view.get(*incarnation) == self.view.get(*incarnation));
@@ -196,7 +198,7 @@ impl LogNode {
             let may_spread = self.may_spread();
             let directory = &self.register.voter().decided;
             let answer = self.packets.entry(from).or_default();
-            // `send` tells the nodes of the view. One outside of it needs the directory to check its history.
+            // `send` only informs the nodes in the view. A node outside it needs the directory to check its history.
             if may_spread && packet.rank < directory.rank && self.view.get(from).is_none() {
                 answer.directory = Some(directory.clone());
             }
@@ -209,32 +211,32 @@ impl LogNode {
         }
     }
 
-    /// Proposes an amendment for [`AMENDMENT_MS`]. The directory shows the result.
+    /// Keeps proposing an amendment for up to [`AMENDMENT_MS`]. Check the directory for the result.
     pub fn amend(&mut self, now_ms: u64, amendment: Amendment) {
         if self.directory().lacks(&amendment) && !self.amendments.iter().any(|(known, _)| *known == amendment) {
             self.amendments.insert(0, (amendment, now_ms + AMENDMENT_MS)); // the latest chain for a log counts
         }
     }
 
-    /// Returns a replica for a request.
+    /// Returns a log's replica for handling a request, and marks it as touched.
     pub fn replica_mut(&mut self, log: LogId) -> Option<&mut LogReplica> {
         self.touched.insert(log);
         self.replicas.get_mut(&log)
     }
 
-    /// Adds the watermark of a log to the next writes, so that the host can remove the batches below it.
+    /// Includes a log's watermark in the next writes, so that the host can remove the batches below it.
     pub fn checkpoint(&mut self, log: LogId) {
         if let Some(replica) = self.replica_mut(log) {
             replica.write.get_or_insert_default();
         }
     }
 
-    /// Takes the news that the disk holds up the last writes, so that other nodes treat this one as failed.
+    /// Handles a report that the latest writes are stuck on the disk, so that other nodes treat this one as failed.
     pub fn handle_stuck_disk(&mut self) {
         self.replicas.values_mut().for_each(LogReplica::handle_stuck_disk);
     }
 
-    /// Begins the rolls and the decisions that are due.
+    /// Starts any rolls and decisions that are due.
     pub fn decide(&mut self, now_ms: u64) {
         let directory = &self.register.voter().decided;
         self.amendments.retain(|(amendment, until_ms)| now_ms < *until_ms && directory.lacks(amendment));
@@ -249,14 +251,14 @@ impl LogNode {
         }
     }
 
-    /// Returns the changes of chains and voters that the view calls for.
+    /// Returns the chain and voter changes that the current view requires.
     fn due_amendments(&mut self, now_ms: u64) -> Vec<Amendment> {
         let directory = &self.register.voter().decided;
         let mut due: Vec<Amendment> =
             self.touched.iter().filter_map(|id| self.replicas.get_mut(id)?.roll(now_ms, &self.view)).collect();
         due.extend(self.orphans.iter().filter(|orphan| orphan.head() == self.own).cloned().map(Amendment::Adopt));
-        // Only the first reachable voter proposes these changes, so that proposers rarely compete. If two nodes take
-        // themselves for the first, the register still decides one value.
+        // Only the first reachable voter proposes these changes, so that proposers rarely compete. If two nodes both
+        // believe they are first, the register still decides on a single value.
         if directory.voters.iter().find(|voter| self.view.get(**voter).is_some()) == Some(&self.own) {
             due.push(Amendment::Voters(directory.voters.clone(), self.view.voters(directory)));
             due.extend(self.ranks.values().any(|rank| *rank == directory.rank).then_some(Amendment::Share));
@@ -264,8 +266,8 @@ impl LogNode {
         due
     }
 
-    /// Returns false while the directory of a lone node may lose to that of another member. If a third node took it
-    /// over meanwhile, it would count as shared, and win by the luck of who has answered first.
+    /// Returns false while a standalone node's directory might still lose to another member's. If a third node adopted
+    /// it in the meantime, it would count as shared and win merely because of who answered first.
     fn may_spread(&self) -> bool {
         let own_rank = self.register.rank();
         let yields = |peer: &LogPeer| self.ranks.get(&peer.incarnation).is_some_and(|rank| *rank <= own_rank);
@@ -273,15 +275,15 @@ impl LogNode {
         own_rank.is_shared || (all_yield && !self.view.expects_peer)
     }
 
-    /// Returns the changes of the durable state.
-    pub fn take_writes(&mut self) -> Writes {
+    /// Returns the pending changes to the durable state.
+    pub fn take_writes(&mut self) -> DurableWrites {
         let hard_state = std::mem::take(&mut self.has_new_hard_state)
             .then(|| HardState { voter: self.register.voter().clone(), orphans: self.orphans.clone() });
         let replicas = self.touched.iter().filter_map(|id| self.replicas.get_mut(id)?.take_write(*id)).collect();
-        Writes { hard_state, replicas, deleted: std::mem::take(&mut self.deleted) }
+        DurableWrites { hard_state, replicas, deleted: std::mem::take(&mut self.deleted) }
     }
 
-    /// Returns the packets to send, now that all writes are durable.
+    /// Returns the packets to send. Call this only after all writes are durable.
     pub fn send(&mut self, now_ms: u64) -> BTreeMap<Incarnation, Packet> {
         let mut parts = Vec::new();
         let mut packets = std::mem::take(&mut self.packets);
@@ -291,7 +293,7 @@ impl LogNode {
         parts.into_iter().for_each(|(to, part)| packets.entry(to).or_default().parts.push(part));
         let may_spread = self.may_spread();
         let directory = &self.register.voter().decided;
-        // Nobody tells a node outside the view of a new version, so that node keeps asking.
+        // A node outside the view is never notified of new versions, so it keeps polling.
         let is_outside = self.view.get(self.own).is_none();
         for peer in self.view.peers.iter().filter(|peer| peer.incarnation != self.own) {
             let rank = self.ranks.get(&peer.incarnation);
@@ -308,7 +310,7 @@ impl LogNode {
         packets
     }
 
-    /// Ends the turn. Returns the logs that had an input, each with its newly committed batches.
+    /// Ends the turn. Returns the logs that received input, each with its newly committed batches.
     pub fn take_commits(&mut self) -> Vec<(LogId, Vec<Batch>)> {
         let touched = std::mem::take(&mut self.touched).into_iter();
         touched.filter_map(|id| Some((id, std::mem::take(&mut self.replicas.get_mut(&id)?.commits)))).collect()
@@ -320,19 +322,19 @@ impl LogNode {
         &self.register.voter().decided
     }
 
-    /// Returns the logs of an earlier directory that the present one has yet to take in.
+    /// Returns the logs from an earlier directory that the current one has not adopted yet.
     #[must_use]
     pub fn orphans(&self) -> &[Layout] {
         &self.orphans
     }
 
-    /// Returns a replica.
+    /// Returns this node's replica of a log.
     #[must_use]
     pub fn replica(&self, log: LogId) -> Option<&LogReplica> {
         self.replicas.get(&log)
     }
 
-    /// Returns true if all nodes that answer have the same directory as this one (V6).
+    /// Returns true if every responsive node has the same directory as this one (V6).
     #[must_use]
     pub fn is_spread(&self) -> bool {
         self.view.peers.iter().all(|peer| {
@@ -350,7 +352,7 @@ impl LogNode {
     fn propose(&mut self, now_ms: u64) {
         let mut next = self.directory().clone();
         self.amendments.iter().for_each(|(amendment, _)| next.amend(amendment));
-        // Pauses grow, and differ between nodes, so that one of several proposers gets through.
+        // The backoff grows and differs between nodes, so that one of several competing proposers eventually succeeds.
         self.attempts += 1;
         let pause_ms = PROPOSAL_PAUSE_MS.nth(self.attempts);
         self.propose_at_ms = now_ms + pause_ms + (self.own ^ now_ms).wrapping_mul(0x9E37_79B9_7F4A_7C15) % pause_ms;
@@ -368,7 +370,7 @@ impl LogNode {
         self.apply(now_ms);
     }
 
-    /// Adds votes to the packets. Returns the votes for this node.
+    /// Adds votes for other nodes to their packets, and returns the votes addressed to this node.
     fn address(&mut self, votes: Vec<(Incarnation, Vote)>) -> VecDeque<(Incarnation, Vote)> {
         let (own, others): (VecDeque<_>, _) = votes.into_iter().partition(|(to, _)| *to == self.own);
         others.into_iter().for_each(|(to, vote)| self.packets.entry(to).or_default().votes.push(vote));
@@ -380,7 +382,7 @@ impl LogNode {
         self.apply(now_ms);
     }
 
-    /// Passes a new decision to the replicas.
+    /// Applies a new decision to the replicas.
     fn apply(&mut self, now_ms: u64) {
         let directory = &self.register.voter().decided;
         if directory.rank == self.applied.0 {
@@ -394,15 +396,17 @@ impl LogNode {
         self.attempts = 0;
         self.ask_at_ms.clear();
         let listed: BTreeSet<LogId> = directory.logs.iter().map(|layout| layout.id).collect();
-        for (id, replica) in self.replicas.iter_mut().filter(|(id, one)| !listed.contains(id) && one.layout.epoch > 0) {
+        for (id, replica) in
+            self.replicas.iter_mut().filter(|(id, candidate)| !listed.contains(id) && candidate.layout.epoch > 0)
+        {
             let mut layout = std::mem::take(&mut replica.layout);
-            // A later version of the same directory lacks a log because the log was deleted. A directory of another
-            // founding or era may never have known the log, which then waits as an orphan to be taken in. An empty log
-            // just yields to one with the same name.
+            // If a later version of the same directory lacks a log, the log was deleted. A directory of a different
+            // founding or era may never have known the log, which then waits as an orphan until it is adopted. An empty
+            // log simply yields to one with the same name.
             let is_empty = replica.end().offset == 0;
-            // A log that has only ever been at this node may have been created while the node ran on an old image.
+            // A log that has only ever existed on this node may have been created while the node ran on an old image.
             let is_of_lost_history = was_doubted && !is_empty && layout.closed.is_empty() && layout.chain.len() == 1;
-            // With another founding, an operator has recovered the files of the deleted log at a lone node.
+            // If the founding differs, an operator has recovered the deleted log's files on a standalone node.
             let has_tombstone = rank.origin == directory.rank.origin && directory.deleted.contains(id);
             let was_deleted = has_tombstone || is_successor && !is_of_lost_history;
             if was_deleted || is_empty && directory.named(&layout.name).is_some() {
@@ -410,7 +414,8 @@ impl LogNode {
                 continue;
             }
             let is_shared = layout.chain.contains(&self.own) && (voters != [self.own] || layout.chain.len() > 1);
-            // Only the head offers an orphan, and after an old image the chain names a former incarnation of this node.
+            // Only the head offers an orphan for adoption, and after an old image the chain names a former incarnation
+            // of this node.
             let needs_head = was_doubted && (!is_empty || voters.len() == 1);
             if is_shared || needs_head {
                 layout.close(None, vec![self.own]); // the old directory may live on elsewhere
@@ -418,10 +423,11 @@ impl LogNode {
             self.orphans.push(layout);
         }
         self.replicas.retain(|id, _| !self.deleted.contains(id));
-        // A node that has only been alone shares a log with another directory if it has adopted the log's files. Both
-        // may have given out the same offsets since.
+        // A node that has always been standalone can only share a log with another directory by having adopted the
+        // log's files. Both sides may have assigned the same offsets since then.
         if !rank.is_shared && rank.origin != directory.rank.origin {
-            let adopted = self.replicas.iter_mut().filter(|(id, one)| listed.contains(id) && one.layout.epoch > 0);
+            let adopted =
+                self.replicas.iter_mut().filter(|(id, replica)| listed.contains(id) && replica.layout.epoch > 0);
             adopted.for_each(|(_, replica)| replica.is_broken |= replica.end().offset > 0);
         }
         self.orphans.retain(|orphan| !listed.contains(&orphan.id));

@@ -1,42 +1,43 @@
-//! Register for the directory: each version is one decision of single-decree Paxos (Lamport, "Paxos Made Simple")
-//! among the voters that the version before names (V1).
+//! The directory register. Each version is decided by one instance of single-decree Paxos (Lamport, "Paxos Made
+//! Simple") among the voters named in the previous version (V1).
 //!
-//! The caller makes [`Register::voter`] durable before it sends any vote (V2), and spreads decisions.
+//! The caller must make [`Register::voter`] durable before sending any vote (V2), and is responsible for spreading
+//! decisions.
 
 use std::collections::BTreeSet;
 
 use super::wire::{Ballot, Directory, Incarnation, Rank, Vote, Voter};
 
-/// Voter and proposer at one node.
+/// One node's voter and proposer.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Register {
     voter: Voter,
-    /// Last ballot of this process, with the highest round seen.
+    /// This process's latest ballot, carrying the highest round seen.
     ballot: Ballot,
-    attempt: Option<Attempt>,
+    attempt: Option<ProposalAttempt>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Attempt {
+struct ProposalAttempt {
     value: Directory,
-    /// Ballot in which a voter has accepted `value` earlier.
+    /// The ballot in which a voter previously accepted `value`.
     accepted_in: Ballot,
     is_second_phase: bool,
     answered: BTreeSet<Incarnation>,
 }
 
 impl Register {
-    /// Creates the register of a process. `start` differs from that of all earlier processes of this incarnation.
+    /// Creates a process's register. `start` must differ from that of every earlier process of this incarnation.
     #[must_use]
     pub const fn new(incarnation: Incarnation, start: u64, voter: Voter) -> Self {
         Self { voter, ballot: Ballot { round: 0, incarnation, start }, attempt: None }
     }
 
-    /// Takes over a decision, unless a later one is known.
+    /// Adopts a decision, unless a later one is already known.
     ///
-    /// Within one founding and era, a rank names one decided value, so the decision needs no further vote. Promises and
-    /// accepted values were for the successor of the old directory. They can go, because `handle` ignores votes about
-    /// it.
+    /// Within one founding and era, a rank identifies a single decided value, so no further vote is needed. Existing
+    /// promises and accepted values concerned the old directory's successor. They can be discarded, because `handle`
+    /// ignores votes about it.
     pub fn learn(&mut self, decided: Directory) {
         if decided.rank > self.voter.decided.rank {
             self.voter = Voter { decided, ..Voter::default() };
@@ -44,16 +45,20 @@ impl Register {
         }
     }
 
-    /// Begins an attempt to decide the next version, and ends any earlier attempt. Returns the votes to send.
+    /// Starts an attempt to decide the next version, abandoning any earlier attempt. Returns the votes to send.
     pub fn propose(&mut self, mut value: Directory) -> Vec<(Incarnation, Vote)> {
         value.rank.version = self.rank().version.saturating_add(1);
         self.ballot.round = self.ballot.round.max(self.voter.promised.round).saturating_add(1);
-        self.attempt =
-            Some(Attempt { value, accepted_in: Ballot::default(), is_second_phase: false, answered: BTreeSet::new() });
+        self.attempt = Some(ProposalAttempt {
+            value,
+            accepted_in: Ballot::default(),
+            is_second_phase: false,
+            answered: BTreeSet::new(),
+        });
         self.ask_voters(None)
     }
 
-    /// Handles a vote, also one of this node. Returns the votes to send.
+    /// Handles a vote, which may be this node's own. Returns the votes to send.
     pub fn handle(&mut self, from: Incarnation, vote: Vote) -> Vec<(Incarnation, Vote)> {
         if vote.base != self.rank() {
             return Vec::new(); // V5
@@ -73,10 +78,10 @@ impl Register {
         self.voter.decided.rank
     }
 
-    /// Answers as an acceptor: promises the highest ballot seen, and accepts a value only in that ballot.
+    /// Responds as an acceptor: promises the highest ballot seen, and only accepts a value in that ballot.
     ///
-    /// After a promise, no lower ballot can get this vote. The answer therefore shows the proposer the latest value
-    /// that this voter can have helped to decide in a lower ballot.
+    /// After a promise, no lower ballot can win this vote. The response therefore shows the proposer the latest value
+    /// that this voter could have helped decide in a lower ballot.
     fn on_request(&mut self, request: Vote) -> Vote {
         let voter = &mut self.voter;
         voter.promised = voter.promised.max(request.ballot);
@@ -86,22 +91,23 @@ impl Register {
             voter.accepted = request.value;
             return answer;
         }
-        // A refusal is a promise for the higher ballot, and may reach the proposer of that ballot.
+        // A rejection is also a promise for the higher ballot, and may reach that ballot's proposer.
         Vote { is_second_phase: false, value: voter.accepted.clone(), accepted_in: voter.accepted_in, ..answer }
     }
 
-    /// Counts an answer as the proposer. A majority ends a phase.
+    /// Counts a response as the proposer. A majority completes the phase.
     ///
-    /// Any two majorities share a voter. If a lower ballot has decided a value, the first phase therefore hears of it,
-    /// as the value with the highest `accepted_in`. The proposer continues that value in place of its own (V4), so
-    /// competing proposers decide the same. Time-outs and clocks affect only the progress.
+    /// Any two majorities share a voter, so if a lower ballot decided a value, the first phase learns of it as the
+    /// value with the highest `accepted_in`. The proposer then proposes that value instead of its own (V4), so
+    /// competing proposers reach the same decision. Timeouts and clocks only affect liveness.
     fn on_answer(&mut self, from: Incarnation, answer: Vote) -> Vec<(Incarnation, Vote)> {
         if answer.ballot > self.ballot {
             self.ballot.round = answer.ballot.round;
             self.attempt = None;
         }
-        let is_awaited =
-            |attempt: &&mut Attempt| answer.ballot == self.ballot && answer.is_second_phase == attempt.is_second_phase;
+        let is_awaited = |attempt: &&mut ProposalAttempt| {
+            answer.ballot == self.ballot && answer.is_second_phase == attempt.is_second_phase
+        };
         let Some(attempt) = self.attempt.as_mut().filter(is_awaited) else { return Vec::new() };
         if let Some(value) = answer.value.filter(|_| answer.accepted_in > attempt.accepted_in) {
             attempt.value = value;

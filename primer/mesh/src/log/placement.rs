@@ -1,4 +1,5 @@
-//! Choice of replicas and voters among the nodes that answer. A wrong view costs time, and never safety.
+//! Chooses replicas and voters among the responsive nodes. An incorrect view can cost time, but never compromises
+//! safety.
 
 use super::wire::{Directory, Incarnation, Layout};
 use crate::{
@@ -7,39 +8,39 @@ use crate::{
     limits::{GRACE_PERIOD_MS, LARGE_BACKLOG_MESSAGES},
 };
 
-/// Node that answers.
+/// A responsive node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogPeer {
-    /// Incarnation of its storage.
+    /// The incarnation of the node's storage.
     pub incarnation: Incarnation,
-    /// Number of its process. A restart thus makes a new view.
+    /// The node's start number, so that a restart changes the view.
     pub start: u64,
-    /// Site of the node.
+    /// The site where the node is located.
     pub zone: String,
-    /// True if the node votes, and stores no records.
+    /// True if the node votes but stores no records.
     pub is_witness: bool,
     /// True if the node is about to stop.
     pub is_draining: bool,
-    /// True if the node is expected back after that.
+    /// True if the node is expected to come back after stopping.
     pub is_restarting: bool,
-    /// True for a program without a broker.
+    /// True for an application that does not run a broker.
     pub is_program: bool,
-    /// True if the disk of the node is nearly full.
+    /// True if the node's disk is nearly full.
     pub is_full: bool,
-    /// True if messages to or from the node wait for seconds.
+    /// True if messages to or from the node are delayed by seconds.
     pub is_slow: bool,
 }
 
-/// Nodes as one node sees them.
+/// One node's view of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogView {
-    /// Nodes that answer, including the local one.
+    /// Responsive nodes, including the local one.
     pub peers: Vec<LogPeer>,
     /// Silent nodes within their grace period.
     pub absent: Vec<LogPeer>,
-    /// Incarnations that have ended for good.
+    /// Incarnations that have permanently ended.
     pub ended: Vec<Incarnation>,
-    /// False shortly after a start, while missing nodes may be about to connect.
+    /// False shortly after startup, while missing nodes may still be about to connect.
     pub is_settled: bool,
     /// True while a new member is about to appear in `peers`.
     pub expects_peer: bool,
@@ -48,31 +49,33 @@ pub struct LogView {
 }
 
 impl LogView {
-    /// Returns a node if it answers.
+    /// Returns the given node if it is responsive.
     #[must_use]
     pub fn get(&self, incarnation: Incarnation) -> Option<&LogPeer> {
         self.peers.iter().find(|peer| peer.incarnation == incarnation)
     }
 
-    /// Returns the chain for a log: the nodes that would hold a queue. Draining nodes count while there are too few.
+    /// Chooses a log's chain: the same nodes that would hold a queue. Draining nodes are included if there are too few
+    /// others.
     ///
-    /// The first node becomes the head. Replicas keep their order, so the head changes only if it has to. The result is
-    /// a proposal: nodes may compute different chains, and only the one in the directory counts.
+    /// The first node becomes the head. Replicas keep their order, so the head only changes when it must. The result is
+    /// just a proposal: nodes may compute different chains, and only the one in the directory is authoritative.
     pub fn chain(&self, layout: &Layout, is_usable: impl Fn(Incarnation) -> bool) -> Vec<Incarnation> {
         let view = self.candidates(layout, is_usable);
         let copies = layout.copies as usize;
         let place = |node: &NodeId| layout.chain.iter().position(|replica| *replica == node.0).unwrap_or(usize::MAX);
         let mut chosen = view.choose(&layout.name, None, copies);
         chosen.sort_by_key(place);
-        let mut draining: Vec<NodeId> = view.nodes.iter().filter(|one| one.is_draining).map(|one| one.node).collect();
+        let mut draining: Vec<NodeId> =
+            view.nodes.iter().filter(|candidate| candidate.is_draining).map(|candidate| candidate.node).collect();
         draining.sort_by_key(|node| (place(node), *node));
         chosen.into_iter().chain(draining).take(copies).map(|node| node.0).collect()
     }
 
-    /// Returns true if a replica may fetch the older records that it has lacked for `waited_ms`.
+    /// Returns true if a replica may fetch the older records that it has been missing for `waited_ms`.
     ///
-    /// A replica that only stands in leaves many records alone for the grace period. It is still in the chain for a
-    /// moment after the return of the usual replica.
+    /// A stand-in replica does not fetch a large backlog during the grace period. It stays in the chain briefly after
+    /// the usual replica returns.
     #[must_use]
     pub fn may_fetch(&self, layout: &Layout, replica: Incarnation, records: u64, waited_ms: u64) -> bool {
         if records < LARGE_BACKLOG_MESSAGES || waited_ms >= GRACE_PERIOD_MS {
@@ -82,19 +85,19 @@ impl LogView {
         holders.contains(&NodeId(replica))
     }
 
-    /// Returns true if all replicas of a log answer, and other nodes should be its replicas.
+    /// Returns true if all of a log's replicas are responsive but the log belongs on different nodes.
     #[must_use]
     pub fn is_misplaced(&self, layout: &Layout) -> bool {
         let is_whole = layout.chain.iter().all(|replica| self.get(*replica).is_some());
         is_whole && self.chain(layout, |_| true) != layout.chain
     }
 
-    /// Returns the best voters: an odd number, in different zones. A voter stays until its incarnation ends,
-    /// or a zone without a voter needs its place.
+    /// Chooses the best set of voters: an odd number, in different zones. A voter stays until its incarnation ends or
+    /// its seat is needed for a zone that has no voter.
     ///
-    /// An even number needs a larger majority and survives no more failures. Two nodes therefore have one voter.
-    /// Silence removes none of three or more voters, because a silent voter may return. The present voters decide the
-    /// change (V1), so a minority cannot make itself the majority.
+    /// An even number needs a larger majority without tolerating more failures, so a two-node cluster has one voter.
+    /// With three or more voters, none is removed for being silent, because it may return. The current voters decide on
+    /// the change (V1), so a minority cannot make itself the majority.
     #[must_use]
     pub fn voters(&self, directory: &Directory) -> Vec<Incarnation> {
         let staying = || self.peers.iter().filter(|peer| !peer.is_draining);
@@ -112,7 +115,7 @@ impl LogView {
             self.spread(&mut voters);
             return voters;
         }
-        // The only voter passes its vote on before it stops. The founder gets the vote back.
+        // A sole voter hands over its vote before it stops. The founder gets the vote back.
         let best = staying().min_by_key(|peer| {
             (
                 peer.is_witness,
@@ -124,7 +127,7 @@ impl LogView {
         best.map_or_else(|| directory.voters.clone(), |peer| vec![peer.incarnation])
     }
 
-    /// Moves a vote from a zone that has two to a zone that has none, while all voters answer.
+    /// Moves a vote from a zone that has two to a zone that has none, provided that all voters are responsive.
     fn spread(&self, voters: &mut [Incarnation]) {
         let Some(present) = voters.iter().map(|voter| self.get(*voter)).collect::<Option<Vec<_>>>() else { return };
         let second = (1..voters.len()).rfind(|at| self.has_zone(&voters[..*at], present[*at]));
@@ -135,7 +138,7 @@ impl LogView {
         }
     }
 
-    /// Returns the view from which the replicas of a log are chosen, with incarnations in the place of nodes.
+    /// Returns the view from which a log's replicas are chosen, using incarnations in place of node IDs.
     fn candidates(&self, layout: &Layout, is_usable: impl Fn(Incarnation) -> bool) -> View {
         let candidate = |peer: &LogPeer| Candidate {
             node: NodeId(peer.incarnation),
@@ -143,7 +146,7 @@ impl LogView {
             is_draining: peer.is_draining,
             is_restarting: peer.is_restarting,
             is_program: peer.is_program,
-            // Another node in the place of a full replica would fetch the same records, and become full in turn.
+            // A node that replaced a full replica would fetch the same records and fill up too.
             is_full: peer.is_full && !layout.chain.contains(&peer.incarnation),
             ..Candidate::default()
         };

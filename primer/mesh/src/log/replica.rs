@@ -1,5 +1,5 @@
-//! Replica of one log at one node: its entries, and the batches that are not committed. Each node has a replica of
-//! each log, which is idle while the node is not in the chain.
+//! One node's replica of one log: its entries and its uncommitted batches. Every node has a replica of every log, which
+//! is idle while the node is not in the chain.
 
 use std::{
     cmp::Reverse,
@@ -24,49 +24,50 @@ use super::{
 };
 use crate::wall_clock::WallTime;
 
-/// Durable state of a replica.
+/// A replica's durable state.
 #[derive(Debug, Clone, Default)]
 pub struct StoredReplica {
-    /// Position.
+    /// The replica's epoch, fence and watermark.
     pub checkpoint: Checkpoint,
-    /// Entries at the watermark.
+    /// The entries as of the watermark.
     pub entries: Entries,
-    /// Batches in the order in which they were written. The host may have removed those up to the watermark.
+    /// The batches in the order they were written. The host may have removed those up to the watermark.
     pub batches: Vec<Batch>,
 }
 
-/// Changes of a [`StoredReplica`]. The batches may be written after the rest, which is atomic.
+/// Changes to a [`StoredReplica`]. Everything but the batches must be written atomically; the batches may be written
+/// afterwards.
 #[derive(Debug, Default)]
 pub struct ReplicaWrite {
-    /// Log.
+    /// The log that the changes apply to.
     pub log: LogId,
-    /// New position.
+    /// The replica's new epoch, fence and watermark.
     pub checkpoint: Checkpoint,
     /// Changed entries.
     pub entries: Vec<Entry>,
-    /// Index above which the stored batches are removed.
+    /// If set, stored batches above this index are removed.
     pub discard_above: Option<u64>,
     /// New batches.
     pub batches: Vec<Batch>,
 }
 
-/// Request that a head has taken. [`LogReplica::outcome`] tells when it is committed.
+/// A request that the head has accepted. [`LogReplica::outcome`] reports when it is committed.
 #[derive(Debug, Clone)]
-pub struct Admitted {
+pub struct AdmittedRequest {
     epoch: u64,
     index: u64,
-    /// Offsets of the records, which count once the request is committed.
+    /// The records' offsets, which become valid once the request is committed.
     pub receipt: Receipt,
 }
 
-/// Reason why a request has changed nothing.
+/// Why a request was rejected without changing anything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Rejection {
-    /// The replica is not the head of an open range, or too many batches wait. The request may be repeated.
+pub enum ReplicaRejection {
+    /// The replica is not the head of an open range, or too many batches are pending. The request may be retried.
     NotNow,
     /// The entry does not have the expected value.
     Conflict,
-    /// The log has [`GROUPS_MAX`] groups.
+    /// The log already has [`GROUPS_MAX`] groups.
     TooManyGroups,
 }
 
@@ -80,18 +81,18 @@ pub struct LogReplica {
     tail: VecDeque<Batch>,
     pub(super) followers: Followers,
     pub(super) sealer: Sealer,
-    /// Index of the last batch that was passed on.
+    /// Index of the last batch that was forwarded.
     forwarded: u64,
     must_confirm: bool,
-    /// Sealers that wait for an answer.
+    /// Sealers that are waiting for an answer.
     sealers: BTreeSet<Incarnation>,
     pub(super) write: Option<ReplicaWrite>,
     /// Keys that have changed since the last write.
     changed: BTreeSet<String>,
     pub(super) commits: Vec<Batch>,
-    /// True from a restart until the other replicas show that the range is still open.
+    /// True after a restart, until the other replicas confirm that the range is still open.
     may_be_outdated: bool,
-    /// True if the replica lacks batches that it has confirmed, so that its incarnation has to end.
+    /// True if the replica is missing batches that it had confirmed, in which case its incarnation must end.
     pub(super) is_broken: bool,
 }
 
@@ -109,7 +110,7 @@ impl LogReplica {
     }
 
     /// Creates a replica whose committed records are at the offsets `held`, in ascending order.
-    pub(super) fn of_records(own: Incarnation, held: &[Range<u64>]) -> Self {
+    pub(super) fn from_recovered_records(own: Incarnation, held: &[Range<u64>]) -> Self {
         let mut replica = Self::new(own, StoredReplica::default());
         let Some((first, last)) = held.first().zip(held.last()) else { return replica };
         replica.checkpoint.committed = Mark { index: last.end, offset: last.end, ..Mark::default() };
@@ -124,7 +125,7 @@ impl LogReplica {
         replica
     }
 
-    /// Returns the definition and the ranges.
+    /// Returns the log's definition and ranges.
     #[must_use]
     pub const fn layout(&self) -> &Layout {
         &self.layout
@@ -136,31 +137,32 @@ impl LogReplica {
         self.checkpoint.committed
     }
 
-    /// Returns the mark behind the last batch.
+    /// Returns the mark just past the last batch.
     #[must_use]
     pub fn end(&self) -> Mark {
         self.tail.back().map_or(self.committed(), |batch| batch.end)
     }
 
-    /// Returns the entries at the watermark.
+    /// Returns the entries as of the watermark.
     #[must_use]
     pub const fn entries(&self) -> &Entries {
         &self.entries
     }
 
-    /// Returns true if the replica is in the chain of the open range.
+    /// Returns true if the replica is in the open range's chain.
     #[must_use]
     pub fn is_member(&self) -> bool {
         self.checkpoint.epoch == self.layout.epoch && self.layout.chain.contains(&self.own) && !self.is_broken
     }
 
-    /// Returns true if the replica is in the chain, and has not been fenced.
+    /// Returns true if the replica is in the chain and has not been fenced.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.is_member() && self.checkpoint.fence < self.layout.epoch
     }
 
-    /// Carries out a decision: cuts the tail at its agreed end (R5), and joins the open range if the chain says so.
+    /// Applies a decision: truncates the tail at its agreed end (R5), and joins the open range if this node is in the
+    /// chain.
     pub(super) fn adopt(&mut self, now_ms: u64, layout: &Layout) {
         let held_up_above = self.followers.held_up_above;
         if layout.epoch != self.layout.epoch {
@@ -189,7 +191,7 @@ impl LogReplica {
             self.is_broken = true;
             return;
         }
-        // A fence from a directory that has lost may be higher than this epoch.
+        // A fence from a losing directory may be higher than this epoch.
         self.checkpoint.epoch = layout.epoch;
         self.checkpoint.fence = layout.epoch.saturating_sub(1);
         self.write.get_or_insert_default();
@@ -207,12 +209,12 @@ impl LogReplica {
         self.discard_tail();
     }
 
-    /// Keeps the batches that a head has not sent yet out of a range that is closed by force.
+    /// Keeps the head's unsent batches out of a range that is closed by force.
     ///
-    /// This head has acknowledged none of them. The chain goes on without it, and their appenders repeat them at the
-    /// next head. If that history loses and is appended again, the log would have them twice.
+    /// This head has not acknowledged any of them. The chain continues without it, and their appenders retry them at
+    /// the next head. If that history loses and is appended again, the log would contain them twice.
     pub(super) fn handle_stuck_disk(&mut self) {
-        // A restarted head does not know which batches of its tail it has acknowledged.
+        // A restarted head does not know which batches in its tail it has acknowledged.
         let is_current_head = self.is_open() && self.layout.head() == self.own && !self.may_be_outdated;
         let sent = self.forwarded.max(self.committed().index);
         if is_current_head && self.end().index > sent {
@@ -220,7 +222,8 @@ impl LogReplica {
         }
     }
 
-    /// Continues as a new incarnation. A head on an old disk may have made other batches than those that the log has.
+    /// Continues as a new incarnation. A head running on an old disk may have created batches that differ from the
+    /// log's.
     pub(super) fn begin_incarnation(&mut self, own: Incarnation) {
         self.own = own;
         self.is_broken = false;
@@ -229,7 +232,7 @@ impl LogReplica {
         self.discard_tail();
     }
 
-    /// Forgets all batches and entries.
+    /// Discards all batches and entries.
     pub(super) fn reset(&mut self) {
         let keys = std::mem::take(&mut self.entries).to_vec().into_iter().map(|entry| entry.key);
         self.changed.extend(keys);
@@ -252,7 +255,7 @@ impl LogReplica {
             return;
         }
         match (part.is_seal, part.confirmed) {
-            (true, None) => self.on_hand_over(from, part),
+            (true, None) => self.on_handover(from, part),
             (true, Some(_)) if part.committed.index > self.end().index => self.is_broken = true,
             (true, Some(end)) => self.sealer.on_answer(from, end),
             (false, None) if self.is_open() => self.on_append(part),
@@ -270,8 +273,9 @@ impl LogReplica {
         }
     }
 
-    /// Makes the replica a fenced copy of the sealer's replica, or leaves it longer than that (R6, R10).
-    fn on_hand_over(&mut self, from: Incarnation, part: Part) {
+    /// Turns the replica into a fenced copy of the sealer's replica, keeping any batches beyond the sealer's end (R6,
+    /// R10).
+    fn on_handover(&mut self, from: Incarnation, part: Part) {
         if self.differs_at(part.committed) && self.checkpoint.epoch == part.epoch {
             return;
         }
@@ -294,7 +298,7 @@ impl LogReplica {
         self.write.get_or_insert_default();
     }
 
-    /// Returns true if the replica has another batch at the index of `mark`.
+    /// Returns true if the replica has a different batch at `mark`'s index.
     fn differs_at(&self, mark: Mark) -> bool {
         self.tail
             .iter()
@@ -303,7 +307,7 @@ impl LogReplica {
             .any(|own| own.index == mark.index && own != mark)
     }
 
-    /// Takes the batches that continue the tail (R1, R8).
+    /// Appends the batches that continue the tail (R1, R8).
     fn take_batches(&mut self, batches: Vec<Batch>) {
         for batch in batches {
             let end = self.end();
@@ -340,13 +344,13 @@ impl LogReplica {
         Some(ReplicaWrite { log, checkpoint: self.checkpoint, entries: entries.collect(), ..write })
     }
 
-    /// Returns a part with the watermark, and with the batches above an index.
+    /// Builds a message with the watermark and the batches after index `above`.
     fn part(&self, above: u64) -> Part {
         let batches = self.tail.iter().filter(|batch| batch.end.index > above).cloned().collect();
         Part { log: self.layout.id, epoch: self.layout.epoch, committed: self.committed(), batches, ..Part::default() }
     }
 
-    /// Forwards and confirms batches, which are durable by now (R2).
+    /// Forwards and confirms batches, which must be durable by now (R2).
     pub(super) fn send(&mut self, now_ms: u64, out: &mut Vec<(Incarnation, Part)>) {
         if self.is_open() && self.layout.chain.get(1..) == Some(&[self.own]) {
             self.commit(u64::MAX); // the second of two replicas knows that both have a batch
@@ -377,14 +381,20 @@ impl LogReplica {
     }
 }
 
-/// Work of the head: gives offsets to records, stores retries once, and commits the batches that all replicas have.
+/// The head's duties: assigning offsets to records, deduplicating retries, and committing the batches that all replicas
+/// have.
 impl LogReplica {
-    /// Appends the records of a request that the log does not have yet. The oldest producers are forgotten when the
-    /// entries take more than `entry_bytes_max` bytes.
+    /// Appends those records of a request that are not in the log yet. The oldest producers are evicted when the
+    /// entries exceed `entry_bytes_max` bytes.
     ///
     /// # Errors
-    /// Fails with [`Rejection::NotNow`].
-    pub fn append(&mut self, time: WallTime, request: &Append, entry_bytes_max: usize) -> Result<Admitted, Rejection> {
+    /// Fails with [`ReplicaRejection::NotNow`].
+    pub fn append(
+        &mut self,
+        time: WallTime,
+        request: &Append,
+        entry_bytes_max: usize,
+    ) -> Result<AdmittedRequest, ReplicaRejection> {
         self.check_head()?;
         let unix_ms = time.unix_ms().max(self.end().unix_ms).max(1);
         let appender = appender_key(request.appender);
@@ -397,29 +407,31 @@ impl LogReplica {
         let mut receipt = Receipt { number, unix_ms, offset: self.end().offset, duplicates: Vec::new() };
         let mut records = Vec::new();
         let mut producers = BTreeMap::<String, Receipt>::new();
-        for (place, one) in (0..).zip(&request.records).skip(known) {
-            if !one.producer.is_empty() {
-                let key = format!("{PRODUCER}{}", one.producer);
+        for (place, submission) in (0..).zip(&request.records).skip(known) {
+            if !submission.producer.is_empty() {
+                let key = format!("{PRODUCER}{}", submission.producer);
                 let last = producers.get(&key).cloned().or_else(|| self.receipt(&key));
-                match last
-                    .filter(|last| one.sequence <= last.number && !time.has_passed(last.unix_ms, PRODUCER_KEPT_MS))
-                {
-                    // The record was acknowledged, and its producer has gone on at another node.
-                    Some(last) if request.is_late && one.sequence < last.number => {}
+                match last.filter(|last| {
+                    submission.sequence <= last.number && !time.has_passed(last.unix_ms, PRODUCER_KEPT_MS)
+                }) {
+                    // The record was acknowledged, and its producer has since continued on another node.
+                    Some(last) if request.is_late && submission.sequence < last.number => {}
                     Some(last) => {
                         receipt.duplicates.push(Duplicate { place, offset: last.offset });
                         continue;
                     }
                     None => {
                         let offset = receipt.offset + records.len() as u64;
-                        producers
-                            .insert(key, Receipt { number: one.sequence, unix_ms, offset, duplicates: Vec::new() });
+                        producers.insert(
+                            key,
+                            Receipt { number: submission.sequence, unix_ms, offset, duplicates: Vec::new() },
+                        );
                     }
                 }
             }
             records.push(match appending::corrected_time(time, unix_ms) {
-                Some(corrected_ms) => encoded::dated(&one.record, corrected_ms),
-                None => one.record.clone(),
+                Some(corrected_ms) => encoded::dated(&submission.record, corrected_ms),
+                None => submission.record.clone(),
             });
         }
         let mut entries = self.forgotten(time, entry_bytes_max);
@@ -429,23 +441,23 @@ impl LogReplica {
         Ok(self.admitted(receipt))
     }
 
-    /// Changes an entry. The trim point only rises.
+    /// Changes an entry. The trim point never decreases.
     ///
     /// # Errors
-    /// Fails with any [`Rejection`].
-    pub fn put(&mut self, Put { entry, expected }: &Put) -> Result<Admitted, Rejection> {
+    /// May fail with any [`ReplicaRejection`].
+    pub fn put(&mut self, Put { entry, expected }: &Put) -> Result<AdmittedRequest, ReplicaRejection> {
         self.check_head()?;
         let current = self.latest(&entry.key);
         let goes_back = entry.key == TRIM && u64::decode(&*entry.value).ok() < u64::decode(&*current).ok();
         if current != entry.value && !goes_back {
             if expected.as_ref().is_some_and(|expected| *expected != current) {
-                return Err(Rejection::Conflict);
+                return Err(ReplicaRejection::Conflict);
             }
             if current.is_empty()
                 && entry.key.starts_with(GROUP)
                 && self.entries.with_prefix::<()>(GROUP).count() >= GROUPS_MAX
             {
-                return Err(Rejection::TooManyGroups);
+                return Err(ReplicaRejection::TooManyGroups);
             }
             let entries = vec![entry.clone()];
             self.push(Batch { end: self.end().after(0, &[], &entries), records: Vec::new(), entries });
@@ -453,35 +465,38 @@ impl LogReplica {
         Ok(self.admitted(Receipt::default()))
     }
 
-    /// Returns true once a request is committed, and false if the request has to be repeated at the next head.
+    /// Returns `Some(true)` once a request is committed, `Some(false)` if it must be retried at the next head, and
+    /// `None` while it is pending.
     #[must_use]
-    pub fn outcome(&self, admitted: &Admitted) -> Option<bool> {
+    pub fn outcome(&self, admitted: &AdmittedRequest) -> Option<bool> {
         if admitted.epoch != self.layout.epoch {
             return Some(false);
         }
-        // After a hand-over, the batch at this index may be another one: this head may have run on an old disk.
+        // After a handover, a different batch may be at this index, because this head may have been running on an old
+        // disk.
         (self.is_open() && self.committed().index >= admitted.index).then_some(true)
     }
 
-    fn check_head(&self) -> Result<(), Rejection> {
+    fn check_head(&self) -> Result<(), ReplicaRejection> {
         let is_head = self.is_open() && self.layout.head() == self.own;
         let admits = is_head && !self.awaits_chain() && self.tail.len() < TAIL_BATCHES_MAX;
-        admits.then_some(()).ok_or(Rejection::NotNow)
+        admits.then_some(()).ok_or(ReplicaRejection::NotNow)
     }
 
-    /// Returns true for a restarted head that has not heard all other replicas, without which it commits nothing.
+    /// Returns true for a restarted head that has not yet heard from all other replicas. Until it has, it commits
+    /// nothing.
     ///
-    /// The chain may have gone on without this node. If that history is lost, a forced range would commit a new tail at
-    /// offsets that readers have passed.
+    /// The chain may have continued without this node. If that history is lost, a forced range would commit a new tail
+    /// at offsets that readers have already passed.
     fn awaits_chain(&self) -> bool {
         self.may_be_outdated && self.layout.chain.len() > 1
     }
 
-    fn admitted(&self, receipt: Receipt) -> Admitted {
-        Admitted { epoch: self.layout.epoch, index: self.end().index, receipt }
+    fn admitted(&self, receipt: Receipt) -> AdmittedRequest {
+        AdmittedRequest { epoch: self.layout.epoch, index: self.end().index, receipt }
     }
 
-    /// Returns the value of an entry at the end of the tail.
+    /// Returns an entry's value as of the end of the tail.
     fn latest(&self, key: &str) -> Bytes {
         let newest = self.tail.iter().flat_map(|batch| &batch.entries).rfind(|entry| entry.key == key);
         newest.map_or_else(|| self.entries.get(key), |entry| entry.value.clone())
@@ -491,7 +506,7 @@ impl LogReplica {
         Receipt::decode(Some(self.latest(key)).filter(|value| !value.is_empty())?).ok()
     }
 
-    /// Returns the removals of producers and appenders that are too old or too many.
+    /// Returns removal entries for the producers and appenders that are too old or over the limit.
     fn forgotten(&self, time: WallTime, bytes_max: usize) -> Vec<Entry> {
         let (count, bytes) = self.entries.size();
         if count <= PRODUCERS_MAX + 2 * APPENDERS_MAX
@@ -502,9 +517,9 @@ impl LogReplica {
         }
         let newest_first = |prefix| {
             let mut all: Vec<_> = self.entries.with_prefix::<Receipt>(prefix).collect();
-            // By offset, because all receipts have the same time for a while after a clock was ahead.
+            // Sort by offset, because after a clock has been ahead, all receipts share the same timestamp for a while.
             all.sort_by_key(|(_, last)| Reverse(last.offset));
-            in_turns_of_users(all.into_iter().map(|(name, last)| (last.unix_ms, format!("{prefix}{name}"))).collect())
+            interleave_by_user(all.into_iter().map(|(name, last)| (last.unix_ms, format!("{prefix}{name}"))).collect())
         };
         let producers_max = if bytes > bytes_max { count * 9 / 10 / bytes.div_ceil(bytes_max.max(1)) } else { count };
         let mut keys = Vec::new();
@@ -520,7 +535,7 @@ impl LogReplica {
     }
 
     fn on_confirm(&mut self, from: Incarnation, end: Mark, committed: Mark) {
-        // Only this head has made batches in this range, and each was durable before it left.
+        // Only this head has created batches in this range, and each one was durable before it was sent.
         self.is_broken = end.index > self.end().index || self.differs_at(end);
         if !self.is_broken {
             let known = self.followers.confirmed.entry(from).or_default();
@@ -537,7 +552,7 @@ impl LogReplica {
         self.followers.held_up_above.take_if(|index| committed > *index);
     }
 
-    /// Spreads the watermark, and sends batches again to replicas that have not confirmed them.
+    /// Propagates the watermark, and resends batches to replicas that have not confirmed them.
     fn lead(&mut self, now_ms: u64, out: &mut Vec<(Incarnation, Part)>) {
         self.commit_confirmed();
         let end = self.end().index;
@@ -564,16 +579,17 @@ impl LogReplica {
     }
 }
 
-/// Roll from one range to the next. Any replica can be the sealer.
+/// Rolling from one range to the next. Any replica can be the sealer.
 ///
-/// The sealer fences itself, so that nothing beyond its own end can be committed any more (R3, R4). It then hands its
-/// tail and its entries to all replicas of the next chain (R6, R10), and only then proposes to close the range (R5).
+/// The sealer first fences itself, so that nothing beyond its own end can be committed anymore (R3, R4). It then hands
+/// its tail and entries over to every replica in the next chain (R6, R10), and only then proposes to close the range
+/// (R5).
 impl LogReplica {
-    /// Begins or continues a roll if one is due. Returns the amendment once the next chain has the range.
+    /// Starts or continues a roll if one is due. Returns the amendment once the next chain has a copy of the range.
     ///
-    /// A commit needs every replica of the chain. Each replica therefore has all committed batches, and one fence stops
-    /// further commits beyond its end. Two sealers may propose different ends, but both ends cover all that was
-    /// acknowledged, and the register decides for one. A wrong suspicion thus costs a roll, and never a record.
+    /// A commit requires every replica in the chain, so each replica has all committed batches, and a single fence
+    /// prevents any commit beyond its end. Two sealers may propose different ends, but both cover everything that was
+    /// acknowledged, and the register picks one. A false suspicion therefore costs a roll, but never a record.
     pub(super) fn roll(&mut self, now_ms: u64, view: &LogView) -> Option<Amendment> {
         if !self.is_member() {
             return None;
@@ -586,8 +602,8 @@ impl LogReplica {
             });
             shunned.extend(silent.map(|(incarnation, _)| (incarnation, now_ms + SHUN_MS)));
         }
-        // A new replica blocks the log until it has answered, so a slow node waits for its link, but not for ever
-        // while a copy is missing.
+        // A new replica blocks the log until it has answered, so a slow node is held back until its link recovers,
+        // though not indefinitely while a copy is missing.
         let stays = |incarnation: &Incarnation| view.get(*incarnation).is_some_and(|peer| !peer.is_draining);
         let staying = self.layout.chain.iter().filter(|incarnation| stays(incarnation)).count();
         let can_wait = staying >= self.layout.copies as usize || staying > 0 && now_ms < *opened_ms + SHUN_MS;
@@ -612,7 +628,7 @@ impl LogReplica {
             .then(|| Amendment::Close(self.layout.id, range, seal.chain.clone()))
     }
 
-    /// Replicas take turns in the order of the chain, so that sealers rarely compete.
+    /// Replicas take turns in chain order, so that sealers rarely compete.
     fn is_turn_to_seal(&mut self, now_ms: u64, view: &LogView, best: &[Incarnation]) -> bool {
         let chain = &self.layout.chain;
         if !view.is_settled && chain.iter().any(|incarnation| view.get(*incarnation).is_none()) {
@@ -646,17 +662,17 @@ impl LogReplica {
     }
 }
 
-/// Knowledge of a head about the other replicas.
+/// What the head knows about the other replicas.
 #[derive(Debug, Default)]
 pub(super) struct Followers {
     /// Confirmed index and known watermark of each replica.
     pub(super) confirmed: BTreeMap<Incarnation, (u64, u64)>,
     /// Last watermark that was sent.
     announced: u64,
-    /// Time since which batches wait without progress.
+    /// Since when batches have been pending without progress.
     waiting_since_ms: Option<u64>,
     resend_at_ms: u64,
-    /// Index above which the disk has held up the batches of this head, until one of them is committed.
+    /// The index above which a stuck disk has held up this head's batches. Cleared once one of them is committed.
     held_up_above: Option<u64>,
 }
 
@@ -671,7 +687,7 @@ pub(super) struct Sealer {
     opened_ms: u64,
     due_since_ms: Option<u64>,
     seal: Option<Seal>,
-    /// Nodes that have not answered a hand-over, each with the time until which it is left out.
+    /// Nodes that did not answer a handover, each with the time until which it is excluded.
     shunned: BTreeMap<Incarnation, u64>,
 }
 
@@ -683,13 +699,13 @@ impl Sealer {
     }
 
     fn on_answer(&mut self, from: Incarnation, end: Mark) {
-        // All replicas have prefixes of one sequence (R1), so a longer replica has the whole range too.
+        // Every replica holds a prefix of the same sequence (R1), so a longer replica also has the whole range.
         if let Some(seal) = self.seal.as_mut().filter(|seal| end == seal.end || end.index > seal.end.index) {
             seal.copied.insert(from);
         }
     }
 
-    /// Gives all nodes another chance, because the view has changed.
+    /// Gives every node another chance after the view has changed.
     pub(super) fn forgive(&mut self) {
         self.shunned.clear();
         self.seal.iter_mut().for_each(|seal| seal.asked.clear());
@@ -700,13 +716,13 @@ impl Sealer {
 struct Seal {
     end: Mark,
     chain: Vec<Incarnation>,
-    /// Times of the first hand-over to a node, and of the next one.
+    /// For each node, the time of the first handover and of the next retry.
     asked: BTreeMap<Incarnation, (u64, u64)>,
     copied: BTreeSet<Incarnation>,
 }
 
 impl Batch {
-    /// Returns true if the records of the batch are those with these numbers of an appender.
+    /// Returns true if the batch consists of exactly the records that `appender` numbered `numbers`.
     #[must_use]
     pub fn is_request(&self, appender: u64, numbers: &Range<u64>) -> bool {
         let key = appender_key(appender);
@@ -721,9 +737,10 @@ fn appender_key(appender: u64) -> String {
     format!("{APPENDER}{appender:x}")
 }
 
-/// Orders producers, given newest first, by turns: the newest of each user, then the second of each, and so on. The
-/// user with the most producers thus loses the first. The name of a user ends at a zero in the key.
-fn in_turns_of_users(producers: Vec<(u64, String)>) -> Vec<(u64, String)> {
+/// Interleaves producers (given newest first) by user: each user's newest, then each user's second newest, and so on.
+/// The user with the most producers is therefore the first to lose one. In a key, the user name ends at a NUL
+/// character.
+fn interleave_by_user(producers: Vec<(u64, String)>) -> Vec<(u64, String)> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     let mut with_turns = Vec::with_capacity(producers.len());
     for (unix_ms, key) in producers {
@@ -742,7 +759,7 @@ mod tests {
     use crate::log::wire::Submission;
 
     #[test]
-    fn a_forced_range_keeps_the_sent_batches_of_a_head_and_not_those_that_its_disk_has_held_up() {
+    fn forced_range_drops_batches_held_up_by_stuck_disk() {
         let mut head = LogReplica::new(1, StoredReplica::default());
         head.adopt(0, &Layout { epoch: 1, chain: vec![1, 2], ..Layout::default() });
         head.append(WallTime::Agreed(8), &Append::default(), usize::MAX).unwrap();
@@ -755,10 +772,11 @@ mod tests {
         assert_eq!(Vec::from_iter(head.commits.iter().map(|batch| batch.end.unix_ms)), [8]);
     }
 
-    /// The head came back on an old disk, and took a record before it heard of that. Its new incarnation then refused
-    /// each hand-over, because its tail differed. Later the hand-over of the real batch passed for the record's commit.
+    /// The head came back on an old disk and accepted a record before it found out. Its new incarnation then rejected
+    /// every handover because its tail differed. Later, the handover of the real batch was mistaken for that record's
+    /// commit.
     #[test]
-    fn a_new_incarnation_drops_the_tail_of_an_old_disk() {
+    fn new_incarnation_discards_tail_from_old_disk() {
         let mut replica = LogReplica::new(1, StoredReplica::default());
         replica.adopt(0, &Layout { epoch: 1, chain: vec![1, 2], ..Layout::default() });
         let admitted = replica.append(WallTime::Agreed(9), &Append::default(), usize::MAX).unwrap();
@@ -774,13 +792,13 @@ mod tests {
     const TODAY: WallTime = WallTime::Agreed(1_790_000_000_000);
     const NEXT_YEAR_MS: u64 = 1_822_000_000_000;
 
-    fn lone_head() -> LogReplica {
+    fn standalone_head() -> LogReplica {
         let mut head = LogReplica::new(1, StoredReplica::default());
         head.adopt(0, &Layout { epoch: 1, chain: vec![1], ..Layout::default() });
         head
     }
 
-    /// Commits the first request of an appender, with the first record of a producer. Returns true if the log grows.
+    /// Commits an appender's first request, containing a producer's first record. Returns true if the log grew.
     fn takes(head: &mut LogReplica, time: WallTime, appender: u64, producer: &str) -> bool {
         let before = head.end().offset;
         let record = Submission { producer: producer.to_owned(), sequence: 1, ..Submission::default() };
@@ -789,20 +807,20 @@ mod tests {
         head.end().offset > before
     }
 
-    /// Regression: the head started with a wrong date, forgot the producer, and stored its retry.
+    /// Regression: the head started with the wrong date, forgot the producer, and stored its retry as a new record.
     #[test]
-    fn only_an_agreed_time_ends_the_memory_of_a_producer() {
-        let head = &mut lone_head();
+    fn producer_entry_expires_only_by_agreed_time() {
+        let head = &mut standalone_head();
         assert!(takes(head, TODAY, 1, "pump"));
         assert!(!takes(head, WallTime::InDoubt(NEXT_YEAR_MS), 2, "pump"));
         assert!(!takes(head, TODAY, 3, "pump"), "the wrong date stays in the log, and must not count later");
         assert!(takes(head, WallTime::Agreed(NEXT_YEAR_MS), 4, "pump"));
     }
 
-    /// Regression: after a long time without power, an outbox repeated a request that the head had taken before.
+    /// Regression: after a long power outage, an outbox retried a request that the head had already accepted.
     #[test]
-    fn the_latest_appenders_are_remembered_at_any_age() {
-        let head = &mut lone_head();
+    fn most_recent_appenders_never_expire() {
+        let head = &mut standalone_head();
         let next_year = WallTime::Agreed(NEXT_YEAR_MS);
         for appender in 1..=100 {
             assert!(takes(head, TODAY, appender, ""));

@@ -1,104 +1,104 @@
-//! Data about logs as it travels between nodes and rests in the store, in the encoding of Protocol Buffers.
+//! Log data as sent between nodes and persisted in the store, encoded as Protocol Buffers.
 
 pub use prost::{Message, bytes::Bytes};
 
-/// Random number for one incarnation of a node's storage. An incarnation ends with an empty, damaged or restored disk
-/// (R7).
+/// A random ID for one incarnation of a node's storage. An incarnation ends when the disk is wiped, corrupted or
+/// restored (R7).
 pub type Incarnation = u64;
-/// Random number of a log, which no later log with the same name has.
+/// A log's random ID, which is not reused by a later log with the same name.
 pub type LogId = u64;
 
-/// Version of a directory. A node takes over each directory of a higher rank.
+/// A directory's version. A node adopts any directory with a higher rank.
 ///
-/// The derived order compares the fields from the top. Paxos orders only the versions of one founding and era. The
-/// fields before `version` choose between directories that no vote connects, the same way at every node. Wall clocks
-/// affect only which one wins. A promotion beats all that the former voters decide afterwards.
+/// The derived ordering compares the fields from top to bottom. Paxos only orders the versions within one founding and
+/// era. The fields before `version` choose between directories that no vote connects, in the same way on every node.
+/// Wall clocks only affect which one wins. A promotion outranks anything the former voters decide afterwards.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Message)]
 pub struct Rank {
-    /// True once two nodes have had the directory, which then beats that of a lone node.
+    /// True once two nodes have had the directory. It then outranks a standalone node's directory.
     #[prost(bool, tag = "1")]
     pub is_shared: bool,
-    /// Number of the founding; higher for an older directory.
+    /// Identifies the founding. Higher for an older directory.
     #[prost(uint64, tag = "2")]
     pub origin: u64,
     /// Time of the last promotion by an operator.
     #[prost(uint64, tag = "3")]
     pub era: u64,
-    /// Number of decisions.
+    /// Number of decisions so far.
     #[prost(uint64, tag = "4")]
     pub version: u64,
 }
 
-/// Value of the register: all logs, and the nodes that decide the next version.
+/// The register's value: all logs, and the nodes that decide the next version.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct Directory {
-    /// Version.
+    /// The directory's version.
     #[prost(message, required, tag = "1")]
     pub rank: Rank,
-    /// Voters of the next decision.
+    /// The voters for the next decision.
     #[prost(fixed64, repeated, tag = "2")]
     pub voters: Vec<Incarnation>,
-    /// Preferred voter while there is only one.
+    /// The preferred voter while there is only one.
     #[prost(fixed64, tag = "3")]
     pub founder: Incarnation,
-    /// Logs in the order of their creation.
+    /// The logs in creation order.
     #[prost(message, repeated, tag = "4")]
     pub logs: Vec<Layout>,
-    /// Logs that were deleted last. After a promotion, the mere absence of a log proves no deletion.
+    /// The most recently deleted logs. After a promotion, a log's absence alone does not prove that it was deleted.
     #[prost(fixed64, repeated, tag = "5")]
     pub deleted: Vec<LogId>,
 }
 
-/// Definition and ranges of a log.
+/// A log's definition and ranges.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct Layout {
-    /// Identifier.
+    /// The log's unique ID.
     #[prost(fixed64, tag = "1")]
     pub id: LogId,
-    /// Name.
+    /// The log's name, which is unique within the directory.
     #[prost(string, tag = "2")]
     pub name: String,
-    /// Definition in the encoding of the host.
+    /// The log's definition, in the host's encoding.
     #[prost(string, tag = "3")]
     pub definition: String,
-    /// Wanted length of the chain.
+    /// Desired length of the chain.
     #[prost(uint32, tag = "4")]
     pub copies: u32,
-    /// True if the head sends to all replicas.
+    /// True if the head sends to all replicas directly.
     #[prost(bool, tag = "5")]
     pub is_parallel: bool,
     /// Number of the open range. The upper 32 bits count forced ranges.
     #[prost(uint64, tag = "6")]
     pub epoch: u64,
-    /// Replicas of the open range, the head first.
+    /// The open range's replicas, head first.
     #[prost(fixed64, repeated, tag = "7")]
     pub chain: Vec<Incarnation>,
-    /// Latest closed ranges.
+    /// The most recent closed ranges.
     #[prost(message, repeated, tag = "8")]
     pub closed: Vec<ClosedRange>,
 }
 
-/// Range with an agreed end.
+/// A range with an agreed end.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
 pub struct ClosedRange {
-    /// Number of the range.
+    /// The range's number.
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
-    /// End; `None` if an operator has closed the range by force.
+    /// The agreed end, or `None` if an operator closed the range by force.
     #[prost(message, optional, tag = "2")]
     pub end: Option<Mark>,
 }
 
-/// Point between two batches of a log.
+/// A position between two batches of a log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
 pub struct Mark {
-    /// Number of the batch before the mark, from 1.
+    /// Number of the preceding batch, starting at 1.
     #[prost(uint64, tag = "1")]
     pub index: u64,
     /// Offset of the next record.
     #[prost(uint64, tag = "2")]
     pub offset: u64,
-    /// Time of the batch before the mark.
+    /// Timestamp of the preceding batch.
     #[prost(uint64, tag = "3")]
     pub unix_ms: u64,
     /// Running CRC32C of all batches (R8).
@@ -106,13 +106,13 @@ pub struct Mark {
     pub hash: u32,
 }
 
-/// Unit of replication.
+/// The unit of replication.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Batch {
-    /// Mark behind the batch.
+    /// The mark just past the batch.
     #[prost(message, required, tag = "1")]
     pub end: Mark,
-    /// Records in the encoding of the host.
+    /// The records, in the host's encoding.
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub records: Vec<Bytes>,
     /// Changed entries.
@@ -120,55 +120,55 @@ pub struct Batch {
     pub entries: Vec<Entry>,
 }
 
-/// Part of the state of a log.
+/// A key-value pair in a log's metadata.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Entry {
-    /// Key.
+    /// The key, whose prefix identifies the kind of entry.
     #[prost(string, tag = "1")]
     pub key: String,
-    /// Value; empty for a removal.
+    /// The value, or empty to remove the entry.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
 }
 
-/// Durable position of a replica.
+/// A replica's durable position.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Checkpoint {
-    /// Range of the batches behind `committed`.
+    /// The range that the batches after `committed` belong to.
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
     /// Highest sealed range (R3).
     #[prost(uint64, tag = "2")]
     pub fence: u64,
-    /// Watermark, at which the entries are valid.
+    /// The watermark. The stored entries are valid as of this mark.
     #[prost(message, required, tag = "3")]
     pub committed: Mark,
 }
 
-/// Number of an attempt to decide, never used twice (V3).
+/// Identifies an attempt to reach a decision. Never reused (V3).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Message)]
 pub struct Ballot {
-    /// Attempt.
+    /// The attempt number.
     #[prost(uint64, tag = "1")]
     pub round: u64,
-    /// Proposer.
+    /// The proposer's incarnation.
     #[prost(fixed64, tag = "2")]
     pub incarnation: Incarnation,
-    /// Number of the proposer's process.
+    /// The proposer's start number.
     #[prost(uint64, tag = "3")]
     pub start: u64,
 }
 
-/// Durable state of the register at one node.
+/// The register's durable state on one node.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct Voter {
-    /// Latest known decision; without voters if there is none.
+    /// The latest known decision. Has no voters if there is none.
     #[prost(message, required, tag = "1")]
     pub decided: Directory,
     /// Highest ballot seen for the next decision.
     #[prost(message, required, tag = "2")]
     pub promised: Ballot,
-    /// Ballot of `accepted`.
+    /// The ballot in which `accepted` was accepted.
     #[prost(message, required, tag = "3")]
     pub accepted_in: Ballot,
     /// Value accepted for the next decision.
@@ -176,35 +176,35 @@ pub struct Voter {
     pub accepted: Option<Directory>,
 }
 
-/// Durable state of a node that concerns all logs.
+/// A node's durable state that is shared by all logs.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct HardState {
     /// State of the register.
     #[prost(message, required, tag = "1")]
     pub voter: Voter,
-    /// Logs of a directory that has lost against another, until the winner has taken them in.
+    /// Logs from a losing directory that the winner has not adopted yet.
     #[prost(message, repeated, tag = "2")]
     pub orphans: Vec<Layout>,
 }
 
-/// Progress of a node's disk. Both numbers only rise, unless the disk goes back to an older image.
+/// How far a node's disk has progressed. Neither number decreases unless the disk is rolled back to an older image.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub struct Generation {
-    /// Number of the process.
+    /// The process's start number.
     #[prost(uint64, tag = "1")]
     pub start: u64,
-    /// Number of the commits about logs, by this process and the earlier ones.
+    /// Number of log commits made by this process and earlier ones.
     #[prost(uint64, tag = "2")]
     pub commits: u64,
 }
 
-/// Part of each commit about logs in a cluster.
+/// Stored with every log commit in a cluster.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct StoredGenerations {
     /// Number of this commit.
     #[prost(uint64, tag = "1")]
     pub commits: u64,
-    /// Last generations that other nodes have told.
+    /// The latest generations reported by other nodes.
     #[prost(message, repeated, tag = "2")]
     pub others: Vec<SeenGeneration>,
 }
@@ -215,129 +215,129 @@ pub struct SeenGeneration {
     /// Incarnation of the disk.
     #[prost(fixed64, tag = "1")]
     pub incarnation: Incarnation,
-    /// Last generation that it has told.
+    /// The latest generation that it reported.
     #[prost(message, required, tag = "2")]
     pub generation: Generation,
 }
 
-/// Request or answer of Paxos: prepare, promise, accept or accepted.
+/// A Paxos request or response: prepare, promise, accept or accepted.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct Vote {
     /// Decision that the vote builds on (V5).
     #[prost(message, required, tag = "1")]
     pub base: Rank,
-    /// Ballot of the request. A refusal has the higher ballot that the voter has promised.
+    /// The request's ballot. A rejection carries the higher ballot that the voter has promised.
     #[prost(message, required, tag = "2")]
     pub ballot: Ballot,
-    /// True for an answer.
+    /// True for a response.
     #[prost(bool, tag = "3")]
     pub is_answer: bool,
     /// True for accept and accepted.
     #[prost(bool, tag = "4")]
     pub is_second_phase: bool,
-    /// Value to accept; in a promise, the value accepted earlier.
+    /// The value to accept or, in a promise, the previously accepted value.
     #[prost(message, optional, tag = "5")]
     pub value: Option<Directory>,
-    /// Ballot of the value in a promise.
+    /// In a promise, the ballot in which the value was accepted.
     #[prost(message, required, tag = "6")]
     pub accepted_in: Ballot,
 }
 
-/// Message from one node to another. Packets may be lost, repeated or late.
+/// A message from one node to another. Packets may be lost, duplicated or delayed.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Packet {
-    /// Directory of the sender.
+    /// Rank of the sender's directory.
     #[prost(message, required, tag = "1")]
     pub rank: Rank,
-    /// True if the sender wants to know the rank of the receiver.
+    /// True if the sender is asking for the receiver's rank.
     #[prost(bool, tag = "2")]
     pub asks: bool,
-    /// Directory of the sender, for a receiver that is behind.
+    /// The sender's directory, included if the receiver is behind.
     #[prost(message, optional, tag = "3")]
     pub directory: Option<Directory>,
-    /// Votes.
+    /// Paxos messages for the register.
     #[prost(message, repeated, tag = "4")]
     pub votes: Vec<Vote>,
-    /// Parts, each about one log.
+    /// Replication messages, each for one log.
     #[prost(message, repeated, tag = "5")]
     pub parts: Vec<Part>,
 }
 
-/// Request or answer about the open range of a log.
+/// A request or response concerning a log's open range.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Part {
-    /// Log.
+    /// The log that the message is for.
     #[prost(fixed64, tag = "1")]
     pub log: LogId,
-    /// Range.
+    /// The range that the message is for.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
-    /// True for the hand-over of a sealer, and for its answer.
+    /// True for a sealer's handover and for the response to it.
     #[prost(bool, tag = "3")]
     pub is_seal: bool,
-    /// Watermark of the sender.
+    /// The sender's watermark.
     #[prost(message, required, tag = "4")]
     pub committed: Mark,
-    /// Batches behind the watermark.
+    /// Batches after the watermark.
     #[prost(message, repeated, tag = "5")]
     pub batches: Vec<Batch>,
-    /// In a hand-over, all entries at the watermark.
+    /// In a handover, all entries as of the watermark.
     #[prost(message, repeated, tag = "6")]
     pub entries: Vec<Entry>,
-    /// True if the head wants an answer even without batches.
+    /// True if the head wants a response even though there are no batches.
     #[prost(bool, tag = "7")]
     pub asks: bool,
-    /// In an answer, the end of the sender's durable batches.
+    /// In a response, the end of the sender's durable batches.
     #[prost(message, optional, tag = "8")]
     pub confirmed: Option<Mark>,
 }
 
-/// Request to append records. An appender has one request under way, and repeats it until the head answers.
+/// A request to append records. An appender has one request in flight at a time, and retries it until the head answers.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Append {
-    /// Random number of the sender; 0 if the records have no numbers.
+    /// The sender's random ID, or 0 if the records are unnumbered.
     #[prost(uint64, tag = "1")]
     pub appender: u64,
-    /// Number of the first record in the appender. The others follow without gaps.
+    /// The appender's sequence number for the first record. The others are numbered consecutively.
     #[prost(uint64, tag = "2")]
     pub number: u64,
-    /// Records.
+    /// The records to append, in order.
     #[prost(message, repeated, tag = "3")]
     pub records: Vec<Submission>,
-    /// True if the records have waited in an outbox.
+    /// True if the records were held in an outbox.
     #[prost(bool, tag = "4")]
     pub is_late: bool,
 }
 
-/// Record to append.
+/// A record to append.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Submission {
-    /// Record in the encoding of the host.
+    /// The record, in the host's encoding.
     #[prost(bytes = "bytes", tag = "1")]
     pub record: Bytes,
-    /// Name of the producer; empty without one.
+    /// The producer's name, or empty if there is none.
     #[prost(string, tag = "2")]
     pub producer: String,
-    /// Ascending number of the producer.
+    /// The producer's increasing sequence number.
     #[prost(uint64, tag = "3")]
     pub sequence: u64,
 }
 
-/// Request to change an entry. Repeating the request does no harm.
+/// An idempotent request to change an entry.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Put {
     /// New entry.
     #[prost(message, required, tag = "1")]
     pub entry: Entry,
-    /// Value that the entry must have now.
+    /// If set, the value that the entry must currently have.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub expected: Option<Bytes>,
 }
 
-/// Result of an append. Also the entry of an appender or a producer.
+/// The result of an append. Also stored as the entry for an appender or producer.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Receipt {
-    /// Last number of the appender or the producer.
+    /// The appender's or producer's last sequence number.
     #[prost(uint64, tag = "1")]
     pub number: u64,
     /// Time of the append.
@@ -346,15 +346,15 @@ pub struct Receipt {
     /// Offset of the first new record.
     #[prost(uint64, tag = "3")]
     pub offset: u64,
-    /// Records that the log had already.
+    /// Records that were already in the log.
     #[prost(message, repeated, tag = "4")]
     pub duplicates: Vec<Duplicate>,
 }
 
-/// Record that a producer has repeated.
+/// A record that a producer sent more than once.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Duplicate {
-    /// Place in the request.
+    /// The record's index in the request.
     #[prost(uint32, tag = "1")]
     pub place: u32,
     /// Offset of the producer's latest record.
@@ -362,58 +362,58 @@ pub struct Duplicate {
     pub offset: u64,
 }
 
-/// Entry of a group.
+/// A group's progress, stored as a log entry.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Progress {
-    /// Offset from which no record is acknowledged.
+    /// No record at or after this offset has been acknowledged.
     #[prost(uint64, tag = "1")]
     pub next: u64,
     /// Unacknowledged offsets below `next`, ascending.
     #[prost(uint64, repeated, tag = "2")]
     pub pending: Vec<u64>,
-    /// Offset from which no record has been delivered.
+    /// No record at or after this offset has been delivered.
     #[prost(uint64, tag = "3")]
     pub horizon: u64,
-    /// True if a record is acknowledged before its delivery.
+    /// True if records are acknowledged before they are delivered.
     #[prost(bool, tag = "4")]
     pub is_at_most_once: bool,
-    /// True if the records of a key are delivered one after another, whatever the log's definition says.
+    /// True if records with the same key are delivered one at a time, regardless of the log's definition.
     #[prost(bool, tag = "5")]
     pub is_by_key: bool,
-    /// Random number of the writer, so that no two writers have equal entries.
+    /// The writer's random ID, so that two writers never produce equal entries.
     #[prost(uint64, tag = "6")]
     pub writer: u64,
     /// Unacknowledged records that have failed or gone unanswered.
     #[prost(message, repeated, tag = "7")]
     pub tried: Vec<Tried>,
-    /// End of the log when the group was created or reset. A record below it is dispatched even if the group has
+    /// The end of the log when the group was created or reset. A record below it is dispatched even if the group has
     /// acknowledged it provisionally.
     #[prost(uint64, tag = "8")]
     pub replays_below: u64,
     /// Tenant of the consumer for which the group was created.
     #[prost(uint32, tag = "9")]
     pub creator: u32,
-    /// Offset at which that consumer began; `None` once an operator has set the position.
+    /// The offset at which that consumer started, or `None` once an operator has set the position.
     #[prost(uint64, optional, tag = "10")]
     pub first: Option<u64>,
 }
 
-/// Deliveries of one record to a group.
+/// The delivery attempts for one record in a group.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Tried {
     /// Offset of the record.
     #[prost(uint64, tag = "1")]
     pub offset: u64,
-    /// Number of deliveries that have failed.
+    /// Number of failed deliveries.
     #[prost(uint32, tag = "2")]
     pub failed: u32,
-    /// Number of deliveries in a row that have ended without an answer.
+    /// Number of consecutive deliveries that ended without a response.
     #[prost(uint32, tag = "3")]
     pub unanswered: u32,
 }
 
 impl Mark {
-    /// Returns the mark behind a batch that follows this mark.
+    /// Returns the end mark of a batch that starts at this mark.
     #[must_use]
     pub fn after(self, unix_ms: u64, records: &[Bytes], entries: &[Entry]) -> Self {
         let of_entries = entries.iter().flat_map(|entry| [entry.key.as_bytes(), &entry.value]);
@@ -440,29 +440,29 @@ impl Entry {
 }
 
 impl Receipt {
-    /// Returns the offset of the record at a place of the request.
+    /// Returns the offset of the record at index `place` in the request.
     #[must_use]
     pub fn offset_of(&self, place: usize) -> u64 {
-        match self.duplicates.binary_search_by_key(&place, |one| one.place as usize) {
-            Ok(found) => self.duplicates.get(found).map_or(0, |one| one.offset),
+        match self.duplicates.binary_search_by_key(&place, |duplicate| duplicate.place as usize) {
+            Ok(found) => self.duplicates.get(found).map_or(0, |duplicate| duplicate.offset),
             Err(before) => self.offset.saturating_add(place.saturating_sub(before) as u64),
         }
     }
 }
 
-/// Durable incarnation of a node, and its knowledge of other incarnations.
+/// A node's durable incarnation and what it knows about other incarnations.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Identity {
-    /// The incarnation.
+    /// The node's current incarnation.
     #[prost(fixed64, tag = "1")]
     pub incarnation: Incarnation,
-    /// Number of the last process.
+    /// Start number of the most recent process.
     #[prost(uint64, tag = "2")]
     pub start: u64,
-    /// Incarnations of other nodes, and earlier ones of this node.
+    /// Other nodes' incarnations, and this node's earlier ones.
     #[prost(message, repeated, tag = "3")]
     pub known: Vec<KnownIncarnation>,
-    /// Last generations of the earlier processes.
+    /// The final generation of each earlier process.
     #[prost(message, repeated, tag = "4")]
     pub earlier: Vec<Generation>,
     /// True from the end of an incarnation until all logs are reconciled.
@@ -473,19 +473,19 @@ pub struct Identity {
 /// Incarnation of another node.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct KnownIncarnation {
-    /// The incarnation.
+    /// The incarnation's ID.
     #[prost(fixed64, tag = "1")]
     pub incarnation: Incarnation,
-    /// Identifier of its node.
+    /// ID of the node that it belongs to.
     #[prost(uint64, tag = "2")]
     pub node: u64,
-    /// Latest start that was seen.
+    /// The latest start number seen.
     #[prost(uint64, tag = "3")]
     pub start: u64,
-    /// True if the incarnation has ended for good.
+    /// True if the incarnation has permanently ended.
     #[prost(bool, tag = "4")]
     pub has_ended: bool,
-    /// Name of its node.
+    /// Name of the node that it belongs to.
     #[prost(string, tag = "5")]
     pub name: String,
 }

@@ -1,48 +1,48 @@
-//! Write schedule of the logs at one node: which turns of the driver look at the other nodes, and which ones write.
+//! The write schedule for a node's logs: which of the driver's turns check on the other nodes, and which ones write.
 //!
-//! With `sync = "background"`, a lone node answers appends before it writes them. Such records are *deferred*, until they
-//! are many, until a tick, or until any other input needs a write.
+//! With `sync = "background"`, a standalone node acknowledges appends before writing them. Such records are *deferred*
+//! until enough have accumulated, the next tick occurs, or any other input requires a write.
 
 use super::limits::{MOVE_BYTES, TICK_MS};
 
-/// Timer of the driver.
+/// Decides when the driver ticks and writes.
 #[derive(Debug, Default)]
 pub struct WriteSchedule {
     tick_at_ms: u64,
-    /// Number of bytes that were acknowledged without a write.
+    /// Number of bytes acknowledged but not yet written.
     deferred_bytes: usize,
 }
 
-/// Work of one turn, beside its inputs.
+/// What a turn does besides handling its inputs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Turn {
-    /// Look at the other nodes before the inputs, and write after them.
+pub enum TurnAction {
+    /// Check on the other nodes before handling the inputs, and write afterwards.
     Tick,
-    /// Write after the inputs.
+    /// Write after handling the inputs.
     Write,
-    /// Only answer.
+    /// Respond without writing.
     Defer,
 }
 
 impl WriteSchedule {
-    /// Plans a turn. `deferrable` is the size of its inputs if all of them may be deferred. `needs_look` is true if
-    /// they cannot be handled with the last view of the nodes.
-    pub fn plan(&mut self, now_ms: u64, deferrable: Option<usize>, needs_look: bool) -> Turn {
+    /// Plans a turn. `deferrable` is the size of its inputs if they may all be deferred. `needs_look` is true if they
+    /// require a fresh view of the nodes.
+    pub fn plan(&mut self, now_ms: u64, deferrable: Option<usize>, needs_look: bool) -> TurnAction {
         let deferred = deferrable.map(|bytes| self.deferred_bytes + bytes).filter(|bytes| *bytes <= MOVE_BYTES);
         let ends_deferral = deferred.is_none() && self.has_deferred();
         let turn = match deferred {
-            _ if now_ms >= self.tick_at_ms || ends_deferral || needs_look => Turn::Tick,
-            Some(_) => Turn::Defer,
-            None => Turn::Write,
+            _ if now_ms >= self.tick_at_ms || ends_deferral || needs_look => TurnAction::Tick,
+            Some(_) => TurnAction::Defer,
+            None => TurnAction::Write,
         };
-        if turn == Turn::Tick {
+        if turn == TurnAction::Tick {
             self.tick_at_ms = now_ms + TICK_MS;
         }
-        self.deferred_bytes = deferred.filter(|_| turn == Turn::Defer).unwrap_or(0);
+        self.deferred_bytes = deferred.filter(|_| turn == TurnAction::Defer).unwrap_or(0);
         turn
     }
 
-    /// Returns true while a crash could take back records that were acknowledged. Readers must not see them.
+    /// Returns true while a crash could lose acknowledged records. Readers must not see those records.
     #[must_use]
     pub const fn has_deferred(&self) -> bool {
         self.deferred_bytes > 0
@@ -54,15 +54,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deferred_records_are_bounded_in_size_and_in_time() {
+    fn deferred_writes_are_bounded_by_size_and_time() {
         let mut schedule = WriteSchedule::default();
-        assert_eq!(schedule.plan(0, Some(1), false), Turn::Tick);
-        assert_eq!(schedule.plan(1, None, false), Turn::Write);
-        assert_eq!(schedule.plan(2, Some(MOVE_BYTES), false), Turn::Defer);
-        assert_eq!(schedule.plan(3, Some(1), false), Turn::Tick);
-        assert_eq!(schedule.plan(4, Some(1), false), Turn::Defer);
+        assert_eq!(schedule.plan(0, Some(1), false), TurnAction::Tick);
+        assert_eq!(schedule.plan(1, None, false), TurnAction::Write);
+        assert_eq!(schedule.plan(2, Some(MOVE_BYTES), false), TurnAction::Defer);
+        assert_eq!(schedule.plan(3, Some(1), false), TurnAction::Tick);
+        assert_eq!(schedule.plan(4, Some(1), false), TurnAction::Defer);
         assert!(schedule.has_deferred());
-        assert_eq!(schedule.plan(3 + TICK_MS, Some(0), false), Turn::Tick);
+        assert_eq!(schedule.plan(3 + TICK_MS, Some(0), false), TurnAction::Tick);
         assert!(!schedule.has_deferred());
     }
 }

@@ -1,11 +1,11 @@
-//! Tests of the view of the cluster.
+//! Tests for the cluster view.
 
 use super::*;
 use crate::limits::MESH_TICK_MS;
 
 const OTHER: NodeId = NodeId(2);
 
-/// Lead of the cluster time over the clock of the node.
+/// How far cluster time is ahead of the node's clock.
 const LEAD_MS: u64 = 1_000_000;
 
 fn member(node: u64, is_steady: bool) -> ObservedMember {
@@ -19,8 +19,8 @@ fn observe(membership: &mut Membership, now_ms: u64, other: ObservedMember, has_
     membership.handle_members(now_ms, &observation)
 }
 
-/// Returns the view of a node whose peer was silent from the 10th second to the 20th.
-fn after_a_cut() -> Membership {
+/// Returns the view of a node whose peer was silent from second 10 to second 20.
+fn after_partition() -> Membership {
     let mut membership = Membership::new(NodeId(1), 2);
     observe(&mut membership, 0, member(2, true), false);
     observe(&mut membership, 10_000 + QUIET_MS, member(2, false), false);
@@ -31,7 +31,7 @@ fn after_a_cut() -> Membership {
 }
 
 #[test]
-fn equal_members_change_no_view() {
+fn unchanged_members_keep_existing_views() {
     let mut membership = Membership::new(NodeId(1), 2);
     assert!(observe(&mut membership, 0, member(2, true), false));
     let queues = Arc::clone(membership.queues());
@@ -41,7 +41,7 @@ fn equal_members_change_no_view() {
 }
 
 #[test]
-fn a_witness_and_an_unknown_member_have_no_queues() {
+fn queue_view_excludes_witnesses_and_unknown_members() {
     let witness = ObservedMember { is_witness: true, ..member(2, true) };
     let unknown = ObservedMember { has_introduced_itself: false, ..member(2, true) };
     for other in [witness, unknown] {
@@ -52,16 +52,16 @@ fn a_witness_and_an_unknown_member_have_no_queues() {
 }
 
 #[test]
-fn a_partition_covers_the_rows_that_were_written_during_it() {
-    let membership = after_a_cut();
-    let covers = |at_ms| membership.is_of_partition(20_000, ClusterTime::from_ms(LEAD_MS + at_ms));
+fn partition_span_covers_period_of_silence() {
+    let membership = after_partition();
+    let covers = |at_ms| membership.is_within_partition(20_000, ClusterTime::from_ms(LEAD_MS + at_ms));
     assert_eq!([9_000, 10_000, 19_999, 20_000].map(covers), [false, true, true, false]);
 }
 
 #[test]
-fn a_merge_lasts_as_long_as_its_backlog_but_not_for_ever() {
+fn healing_lasts_until_backlog_drains_or_timeout() {
     for (backlog_ms, healing_ms) in [(10_000, 10_000), (600_000, HEAL_TIMEOUT_MS)] {
-        let mut membership = after_a_cut();
+        let mut membership = after_partition();
         let is_healed = |since_ms: &u64| {
             observe(&mut membership, 20_000 + since_ms, member(2, true), *since_ms < backlog_ms);
             !membership.is_healing(20_000 + since_ms)
@@ -72,7 +72,7 @@ fn a_merge_lasts_as_long_as_its_backlog_but_not_for_ever() {
 }
 
 #[test]
-fn a_pause_shows_before_the_next_tick_and_is_no_silence_of_others() {
+fn local_pause_is_detected_and_not_counted_as_peer_silence() {
     let mut membership = Membership::new(NodeId(1), 2);
     observe(&mut membership, 0, member(2, false), false);
     assert!(!membership.is_waking(60_000), "a disk may delay the first turn");
@@ -91,7 +91,7 @@ fn a_pause_shows_before_the_next_tick_and_is_no_silence_of_others() {
 }
 
 #[test]
-fn the_backlog_of_a_silent_node_is_awaited_for_ten_minutes() {
+fn silent_node_backlog_is_awaited_for_ten_minutes() {
     let mut membership = Membership::new(NodeId(1), 2);
     observe(&mut membership, 0, member(2, true), false);
     let mut awaited_at = |now_ms| {
@@ -105,7 +105,7 @@ fn the_backlog_of_a_silent_node_is_awaited_for_ten_minutes() {
 }
 
 #[test]
-fn a_node_that_wakes_up_waits_for_late_news_unless_its_peer_was_gone_before() {
+fn waking_is_extended_unless_peer_was_already_lost() {
     for (was_steady, waking_ms) in [(true, WAKING_MS_MAX), (false, WAKING_MS)] {
         let mut membership = Membership::new(NodeId(1), 2);
         observe(&mut membership, 0, member(2, was_steady), false);
@@ -120,12 +120,12 @@ fn a_node_that_wakes_up_waits_for_late_news_unless_its_peer_was_gone_before() {
 }
 
 #[test]
-fn a_silent_broker_lives_until_it_is_lost_and_a_program_is_no_broker() {
-    let mut membership = after_a_cut();
+fn live_brokers_excludes_lost_nodes_and_applications() {
+    let mut membership = after_partition();
     observe(&mut membership, 30_000 + QUIET_MS, member(2, false), false);
-    assert_eq!([LOST_MS - 1, LOST_MS].map(|silence_ms| membership.living_brokers(30_000 + silence_ms).count()), [2, 1]);
+    assert_eq!([LOST_MS - 1, LOST_MS].map(|silence_ms| membership.live_brokers(30_000 + silence_ms).count()), [2, 1]);
     let mut program = member(2, true);
     program.candidate.is_program = true;
     observe(&mut membership, 40_000, program, false);
-    assert!(membership.living_brokers(40_000).eq([NodeId(1)]));
+    assert!(membership.live_brokers(40_000).eq([NodeId(1)]));
 }

@@ -1,53 +1,54 @@
-//! Messages that another node may have delivered while the two did not hear each other.
+//! Tracks messages that another node may have delivered during a partition.
 //!
-//! Each side of a cut gets a leader, which dispatches what the side has. Both sides have the messages from before the
-//! cut. After the cut, each side also gets the other's messages, of which consumers there may hold some.
+//! Each side of a partition elects a leader, which dispatches whatever that side has. Both sides have the messages from
+//! before the partition. Once it heals, each side also receives the other's messages, some of which may be held by
+//! consumers there.
 
 use super::summary::Leadership;
 use crate::limits::{LOST_MS, QUIET_MS};
 
-/// Positions of the messages in doubt.
+/// Positions of the messages that may have been delivered elsewhere.
 #[derive(Debug, Default)]
 pub(super) struct MaybeDelivered {
-    /// Position after the last message in doubt from the cuts that are over.
+    /// Position just past the last doubtful message from partitions that have ended.
     settled_below: u64,
-    cut: Option<Cut>,
+    cut: Option<PartitionState>,
 }
 
 #[derive(Debug)]
-struct Cut {
-    /// Time from which the other side can have a leader of its own.
+struct PartitionState {
+    /// The time from which the other side may have its own leader.
     vacant_at_ms: u64,
     leader: Leadership,
-    /// Number of nodes that were out of reach at the last update.
+    /// Number of nodes that were unreachable at the last update.
     absent: usize,
-    /// Position after the messages that the other side can have.
+    /// Position just past the messages that the other side may have.
     end: u64,
-    /// Position after the last message before the reunion; `None` until then.
+    /// Position just past the last message from before the sides reconnected, or `None` until they do.
     reunited_at: Option<u64>,
 }
 
-/// State of a replica at one moment.
+/// A snapshot of a replica's state.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Situation {
-    /// Number of nodes that may dispatch and are out of reach.
+pub(super) struct ReplicaSnapshot {
+    /// Number of unreachable nodes that may be dispatching.
     pub(super) absent: usize,
-    /// True if all nodes in the view agree on the leader, and have each other's messages.
+    /// True if all nodes in the view agree on the leader and have each other's messages.
     pub(super) is_in_step: bool,
     pub(super) leader: Leadership,
-    /// Position after the last message.
+    /// Position just past the last message.
     pub(super) end: u64,
 }
 
 impl MaybeDelivered {
-    pub(super) fn update(&mut self, now_ms: u64, Situation { absent, is_in_step, leader, end }: Situation) {
+    pub(super) fn update(&mut self, now_ms: u64, ReplicaSnapshot { absent, is_in_step, leader, end }: ReplicaSnapshot) {
         // A node leaves the view after `QUIET_MS` of silence.
         let vacant_at_ms = now_ms + LOST_MS - QUIET_MS;
         let Some(cut) = &mut self.cut else {
-            self.cut = (absent > 0).then_some(Cut { vacant_at_ms, leader, absent, end, reunited_at: None });
+            self.cut = (absent > 0).then_some(PartitionState { vacant_at_ms, leader, absent, end, reunited_at: None });
             return;
         };
-        // One more node is gone, during the cut or its merge. That node can have any message by now.
+        // Another node dropped out during the partition or its merge. It could have any of the messages by now.
         if absent > cut.absent {
             cut.end = end;
             cut.reunited_at = None;
@@ -60,28 +61,29 @@ impl MaybeDelivered {
         if !is_in_step {
             return;
         }
-        // With the same leader and term as before the cut, no other node has dispatched.
+        // If the leader and term are the same as before the partition, no other node has dispatched.
         if leader != cut.leader {
             self.settled_below = if end > reunited_at { end } else { cut.end.max(self.settled_below) };
         }
         self.cut = None;
     }
 
-    /// Records that a message which the other side has had all along has arrived only now, just before `end`.
+    /// Records that a message the other side has had all along only just arrived here, immediately before `end`.
     pub(super) const fn handle_late_copy(&mut self, end: u64) {
         if let Some(cut) = &mut self.cut {
             cut.end = end;
         }
     }
 
-    /// Returns true from a cut to the end of its merge.
+    /// Returns true from the start of a partition until its merge is complete.
     pub(super) const fn is_open(&self) -> bool {
         self.cut.is_some()
     }
 
-    /// Returns true if another node may have delivered the message at a position.
+    /// Returns true if another node may have delivered the message at `position`.
     pub(super) fn covers(&self, now_ms: u64, position: u64) -> bool {
-        let is_shared = |cut: &Cut| position < cut.end || cut.reunited_at.is_some_and(|first| position >= first);
+        let is_shared =
+            |cut: &PartitionState| position < cut.end || cut.reunited_at.is_some_and(|first| position >= first);
         position < self.settled_below
             || self.cut.as_ref().is_some_and(|cut| now_ms >= cut.vacant_at_ms && is_shared(cut))
     }

@@ -1,9 +1,9 @@
-//! Replicas of a queue with consumer groups (docs/design/replication.md#queues).
+//! Replication of queues with consumer groups (docs/design/replication.md#queues).
 //!
-//! Every node has a replica, and accepts messages. The host keeps the messages, and passes only their positions, which
-//! differ between nodes. A [`QueueReplica`] exchanges updates with the other replicas, chooses the node that
-//! dispatches, and decides when a publisher gets its answer. `placement` chooses the nodes that hold all messages.
-//! [`replicated`] joins a replica to the queue of its node.
+//! Every node has a replica and accepts messages. The host stores the messages and only passes in their positions,
+//! which differ between nodes. A [`QueueReplica`] exchanges updates with the other replicas, elects the dispatching
+//! node, and decides when a publisher is acknowledged. `placement` chooses the nodes that hold all messages.
+//! [`replicated`] connects a replica to its node's queue.
 
 mod maybe_delivered;
 mod placement;
@@ -16,6 +16,6 @@ mod sync_round;
 pub mod wire;
 
 pub use self::{
-    replica::{Changes, Lookup, QueueReplica},
+    replica::{Changes, MessageLookup, QueueReplica},
     summary::{GroupState, Leadership, Summary},
 };

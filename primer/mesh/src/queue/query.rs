@@ -1,21 +1,21 @@
-//! Queries to the leader of a queue and their replies, in the encoding of Protocol Buffers.
+//! Queries to a queue's leader and their replies, encoded as Protocol Buffers.
 
 use prost::{Message, Oneof};
 
 use super::wire::QueueMessage;
 
-/// Operation for the leader of a queue.
+/// An operation for a queue's leader to perform.
 #[derive(Clone, PartialEq, Message)]
 pub struct Query {
     /// Name of the queue.
     #[prost(string, tag = "3")]
     pub queue: String,
-    /// The operation; missing if this version does not know it.
+    /// The operation, or `None` if this version does not recognize it.
     #[prost(oneof = "Operation", tags = "4, 5, 6")]
     pub operation: Option<Operation>,
 }
 
-/// Kind of a [`Query`].
+/// The operation requested by a [`Query`].
 #[derive(Clone, PartialEq, Oneof)]
 pub enum Operation {
     /// Returns a page of messages.
@@ -29,47 +29,47 @@ pub enum Operation {
     Move(MoveQuery),
 }
 
-/// Selection of messages.
+/// Selects the messages to browse.
 #[derive(Clone, PartialEq, Message)]
 pub struct BrowseQuery {
-    /// Beginning of the page.
+    /// Where the page starts.
     #[prost(message, required, tag = "1")]
     pub from: Cursor,
     /// Maximum number of messages.
     #[prost(uint64, tag = "2")]
     pub messages_max: u64,
-    /// Filter of the topics.
+    /// Topic filter that the messages must match.
     #[prost(string, optional, tag = "3")]
     pub topic: Option<String>,
-    /// Earliest publishing time, in milliseconds since 1970.
+    /// Earliest publish time, in milliseconds since 1970.
     #[prost(uint64, optional, tag = "4")]
     pub since_unix_ms: Option<u64>,
-    /// End of the publishing times.
+    /// End of the publish time range.
     #[prost(uint64, optional, tag = "5")]
     pub until_unix_ms: Option<u64>,
-    /// Name of a header that the messages have.
+    /// Name of a header that the messages must have.
     #[prost(string, optional, tag = "6")]
     pub header: Option<String>,
-    /// Value of that header; missing for any.
+    /// The value that header must have, or `None` for any value.
     #[prost(string, optional, tag = "7")]
     pub header_value: Option<String>,
 }
 
-/// Beginning of a page.
+/// Where a page starts.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct Cursor {
-    /// Position at the leader.
+    /// Position in the leader's queue.
     #[prost(uint64, tag = "1")]
     pub position: u64,
-    /// True if the page has the messages before the position.
+    /// True if the page contains the messages before the position.
     #[prost(bool, tag = "2")]
     pub is_backward: bool,
 }
 
-/// Target and extent of a move.
+/// The target and size of a move.
 #[derive(Clone, PartialEq, Message)]
 pub struct MoveQuery {
-    /// Missing if dead letters return to their queues.
+    /// The target queue, or `None` to return dead letters to their original queues.
     #[prost(string, optional, tag = "1")]
     pub target: Option<String>,
     /// Maximum number of messages.
@@ -77,22 +77,22 @@ pub struct MoveQuery {
     pub messages_max: u64,
 }
 
-/// Result of any operation.
+/// The result of any operation.
 #[derive(Clone, PartialEq, Message)]
 pub struct Reply {
     /// Number of purged or moved messages.
     #[prost(uint64, tag = "2")]
     pub removed: u64,
-    /// Number of messages that the target has refused.
+    /// Number of messages that the target rejected.
     #[prost(uint64, tag = "3")]
     pub refused: u64,
-    /// Number of messages that the disk could not read.
+    /// Number of messages that could not be read from disk.
     #[prost(uint64, tag = "4")]
     pub unreadable: u64,
-    /// Messages of a page.
+    /// The messages in the page.
     #[prost(message, repeated, tag = "5")]
     pub messages: Vec<SeenMessage>,
-    /// Beginning of the next page; missing after the last one.
+    /// Where the next page starts, or `None` after the last page.
     #[prost(message, optional, tag = "6")]
     pub next: Option<Cursor>,
     /// Number of dead letters that were not moved because their consumer group no longer exists.
@@ -100,10 +100,10 @@ pub struct Reply {
     pub orphaned: u64,
 }
 
-/// Message of a page, with its state at the leader.
+/// A browsed message and its state on the leader.
 #[derive(Clone, PartialEq, Message)]
 pub struct SeenMessage {
-    /// Position at the leader.
+    /// Position in the leader's queue.
     #[prost(uint64, tag = "1")]
     pub position: u64,
     /// The message.
@@ -112,7 +112,7 @@ pub struct SeenMessage {
     /// True if a consumer holds the message.
     #[prost(bool, tag = "3")]
     pub is_leased: bool,
-    /// Time until the message is due, if it waits.
+    /// Time until the message is due, if it is delayed.
     #[prost(uint64, optional, tag = "4")]
     pub wait_ms: Option<u64>,
 }

@@ -1,4 +1,4 @@
-//! Replica of a queue at one node.
+//! One node's replica of a queue.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -6,10 +6,10 @@ use primer_core::{queue::Role, time::ClusterTime};
 use primer_sets::{Bitmap, Lane, RangeSet, RunMap};
 
 use super::{
-    maybe_delivered::{MaybeDelivered, Situation},
+    maybe_delivered::{MaybeDelivered, ReplicaSnapshot},
     placement::{Placement, Shedding, choose},
     summary::{GroupState, Leadership, Summary},
-    sync_round::{Mark, Round, Unconfirmed},
+    sync_round::{StreamMark, SyncRound, UnconfirmedUpdate},
     wire::{Inventory, QueueStats, Update},
 };
 use crate::{
@@ -22,33 +22,34 @@ use crate::{
     session::{MessageId, MessageIdSet},
 };
 
-/// Result of a merge, which the host applies to its queue. The host also adds missing groups, and sets the pause.
+/// The result of a merge, which the host applies to its queue. The host also adds any missing groups and updates the
+/// paused state.
 #[derive(Debug, Default)]
 pub struct Changes {
     /// Positions of messages that have left the queue.
     pub gone: RangeSet,
     /// Removed groups. A new group may have the same name.
     pub removed: Vec<String>,
-    /// True if the groups were removed by a deletion of the queue.
+    /// True if the groups were removed because the queue was deleted.
     pub is_deleted: bool,
     /// Positions of finished messages, by group.
     pub finished: Vec<(String, RangeSet)>,
-    /// True if the host takes the messages of the update.
+    /// True if the host should accept the update's messages.
     pub takes_copies: bool,
 }
 
-/// Answer of the host that is asked for a message.
+/// The host's response when it is asked for a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lookup {
-    /// The message travels with the update, and has so many bytes.
+pub enum MessageLookup {
+    /// The message is sent with the update, and has this size in bytes.
     Sent(usize),
-    /// The message has to be read first.
+    /// The message must be read first.
     Later,
-    /// The message must not leave the node, until [`QueueReplica::rewind`].
+    /// The message must not leave the node until [`QueueReplica::rewind`] is called.
     Withheld,
 }
 
-/// Knowledge of one node about one queue. `W` stands for a waiting publisher.
+/// One node's replication state for one queue. `W` identifies a waiting publisher.
 #[derive(Debug)]
 pub struct QueueReplica<W> {
     /// Last message ID assigned by the replica.
@@ -56,47 +57,49 @@ pub struct QueueReplica<W> {
     summary: Summary,
     message_ids: RunMap<u64, MessageId>,
     positions: RunMap<MessageId, u64>,
-    /// Position after the last message.
+    /// Position just past the last message.
     end: u64,
-    /// Held and done messages, and messages about to be done.
+    /// Messages that are held, done, or about to be done.
     seen: MessageIdSet,
     placement: Placement,
     /// See [`defer_backlogs`](Self::defer_backlogs).
     message_bytes: Option<u64>,
-    /// Inventory in the last update of a leader.
+    /// The inventory from a leader's latest update.
     inventory: Option<Inventory>,
-    /// Messages that any inventory has named, and that were neither held nor done here at the last one.
+    /// Messages listed in any inventory that were neither held nor done here as of the latest one.
     listed: MessageIdSet,
-    /// Statistics of the host's queue, for the inventories of the local node.
+    /// The host queue's statistics, for inclusion in the local node's inventories.
     stats: Option<QueueStats>,
-    /// Rounds with the nodes of the view.
-    rounds: BTreeMap<NodeId, Round>,
-    /// Writer, round and number of each node's last update, if no message of the round is missing here.
+    /// The current round with each node in the view.
+    rounds: BTreeMap<NodeId, SyncRound>,
+    /// The writer, round and number of each node's latest update, provided that no message from that round is missing
+    /// here.
     unbroken: BTreeMap<NodeId, (u64, u64, u64)>,
-    /// Length and end of the pause after the last refusal; `None` if messages have left or come since.
+    /// Duration and end time of the backoff after the last rejection. `None` if messages have been added or removed
+    /// since.
     pub(super) refusal_ms: Option<(u64, u64)>,
     /// Highest known round.
     last_round: u64,
-    /// Leader outside of the view, with the beginning of the absence.
+    /// A leader that is not in the view, and when its absence began.
     absent: Option<(Leadership, u64)>,
-    /// Time at which the local node has stopped dispatching, to hand the queue over.
+    /// When the local node stopped dispatching in order to hand over the queue.
     resigned_ms: Option<u64>,
-    /// Node that has older messages that are missing here. A leader hands the queue over to that node, and any other
+    /// A node that has older messages that are missing here. A leader hands the queue over to that node; any other
     /// replica clears the field.
     intact_node: Option<NodeId>,
     maybe_delivered: MaybeDelivered,
-    hidden_ends: HiddenEnds,
+    hidden_ends: HiddenCompletions,
     last_wait: u64,
-    /// Last wait that has ended with too few copies.
-    last_under_replicated: Mark,
-    publishers: VecDeque<(Mark, W)>,
-    barriers: VecDeque<(Mark, W)>,
+    /// The last wait that ended with too few copies.
+    last_under_replicated: StreamMark,
+    publishers: VecDeque<(StreamMark, W)>,
+    barriers: VecDeque<(StreamMark, W)>,
     is_stored: bool,
 }
 
 impl<W> QueueReplica<W> {
-    /// Creates a replica without messages. The `writer` comes from [`new_writer`](crate::session::new_writer), is not
-    /// 0, and is never used again.
+    /// Creates an empty replica. `writer` comes from [`new_writer`](crate::session::new_writer), and must be nonzero
+    /// and never reused.
     #[must_use]
     pub fn new(writer: u64) -> Self {
         Self {
@@ -119,52 +122,53 @@ impl<W> QueueReplica<W> {
             resigned_ms: None,
             intact_node: None,
             maybe_delivered: MaybeDelivered::default(),
-            hidden_ends: HiddenEnds::default(),
+            hidden_ends: HiddenCompletions::default(),
             last_wait: 0,
-            last_under_replicated: Mark::default(),
+            last_under_replicated: StreamMark::default(),
             publishers: VecDeque::new(),
             barriers: VecDeque::new(),
             is_stored: false,
         }
     }
 
-    /// Chooses `copies` holders for the queue `name`, and begins a new round with each node. The host calls the
-    /// function whenever the view or `copies` changes.
+    /// Chooses `copies` holders for the queue `name` and starts a new round with each node. The host calls this
+    /// whenever the view or `copies` changes.
     pub fn place(&mut self, now_ms: u64, view: &View, name: &str, copies: usize) {
         self.update_own_place(view);
         self.placement = self.placement.next(view, name, copies);
         self.last_round = self.last_round.saturating_add(1);
         self.refusal_ms = None;
         let writer = |node| self.rounds.get(&node).map_or(0, |round| round.writer);
-        self.rounds = view.others().map(|node| (node, Round::begin(now_ms, self.last_round, writer(node)))).collect();
+        self.rounds =
+            view.others().map(|node| (node, SyncRound::begin(now_ms, self.last_round, writer(node)))).collect();
     }
 
-    /// Records the number of nodes that may dispatch and are out of reach. The host calls the function before each
-    /// dispatch, and before it adds a message.
-    pub fn note_cut(&mut self, now_ms: u64, absent: usize) {
+    /// Records the number of unreachable nodes that may be dispatching. The host calls this before every dispatch and
+    /// before adding a message.
+    pub fn record_partition(&mut self, now_ms: u64, absent: usize) {
         if absent > 0 || self.maybe_delivered.is_open() {
             let is_in_step = self.is_agreed(now_ms) && !self.is_behind();
             self.maybe_delivered
-                .update(now_ms, Situation { absent, is_in_step, leader: self.summary.leader, end: self.end });
+                .update(now_ms, ReplicaSnapshot { absent, is_in_step, leader: self.summary.leader, end: self.end });
         }
     }
 
-    /// Returns true if another node may have delivered a message during a cut, or before its death.
+    /// Returns true if another node may have delivered the message during a partition or before it died.
     #[must_use]
     pub fn is_doubtful(&self, now_ms: u64, position: u64) -> bool {
         self.maybe_delivered.covers(now_ms, position)
     }
 
-    /// Returns the ID for the next message of a local publisher.
+    /// Returns the ID for the next locally published message.
     #[must_use]
     pub const fn next_message_id(&self) -> MessageId {
         MessageId { writer: self.last.writer, number: self.last.number + 1 }
     }
 
-    /// Records a message at the end of the host's queue.
+    /// Records a message appended to the host's queue.
     ///
     /// # Panics
-    /// If the position is not higher than all earlier positions, or if the message is held.
+    /// Panics if the position is not higher than all earlier ones, or if the message is already held.
     pub fn insert(&mut self, position: u64, message_id: MessageId) {
         assert!(position >= self.end, "positions ascend");
         self.positions.insert(message_id, position);
@@ -175,7 +179,7 @@ impl<W> QueueReplica<W> {
             self.last = message_id;
         }
         if message_id.writer != self.last.writer {
-            self.on_room(); // a refill that outruns the disk is refused now and then, and makes progress
+            self.on_space_freed(); // a refill that outruns the disk is refused now and then, and makes progress
         }
         self.placement.handle_insert(message_id);
         if self.maybe_delivered.is_open()
@@ -185,7 +189,7 @@ impl<W> QueueReplica<W> {
         }
     }
 
-    /// Records messages that startup has found. Returns the positions of those whose IDs were seen before.
+    /// Records messages found at startup. Returns the positions of those whose IDs had already been seen.
     pub(crate) fn restore(&mut self, lane: &Lane<MessageId>) -> Bitmap {
         let writer = lane.first_value();
         let mut numbers = lane.values().clone();
@@ -202,11 +206,11 @@ impl<W> QueueReplica<W> {
     }
 
     /// Records that a message has left the host's queue. The host then calls [`finish`](Self::finish) or
-    /// [`lose`](Self::lose). Returns `None` for a message that a merge has removed.
+    /// [`lose`](Self::lose). Returns `None` if a merge already removed the message.
     pub fn remove(&mut self, position: u64) -> Option<MessageId> {
         let message_id = self.message_ids.remove(position)?;
         self.positions.remove(message_id);
-        self.on_room();
+        self.on_space_freed();
         Some(message_id)
     }
 
@@ -216,7 +220,7 @@ impl<W> QueueReplica<W> {
         for lane in self.message_ids.remove_all(0, positions) {
             self.positions.remove_all(lane.first_value(), lane.values());
             removed.insert_bitmap(lane.first_value(), lane.values());
-            self.on_room();
+            self.on_space_freed();
         }
         removed
     }
@@ -242,12 +246,12 @@ impl<W> QueueReplica<W> {
         }
     }
 
-    /// Like [`unsee`](Self::unsee), for many messages.
-    pub fn unsee_all(&mut self, message_ids: &MessageIdSet) {
+    /// Like [`mark_unseen`](Self::mark_unseen), for many messages.
+    pub fn mark_all_unseen(&mut self, message_ids: &MessageIdSet) {
         self.seen.subtract(&message_ids.without(&self.summary.done));
     }
 
-    /// Ends a message at all nodes: for one group, or for all groups.
+    /// Marks a message as done on all nodes, either for one group or for all groups.
     pub fn finish(&mut self, message_id: MessageId, group: Option<&str>) {
         if self.is_done(message_id, group) {
             return;
@@ -266,20 +270,20 @@ impl<W> QueueReplica<W> {
         }
     }
 
-    /// Records that the local node alone has lost a message. Other nodes send the message again.
+    /// Records that a message was lost on the local node only, so that other nodes resend it.
     pub fn lose(&mut self, now_ms: u64, message_id: MessageId) {
-        self.unsee(message_id);
+        self.mark_unseen(message_id);
         self.refuse(now_ms);
     }
 
-    /// Lets other nodes send a removed message again, in the next round.
-    pub fn unsee(&mut self, message_id: MessageId) {
+    /// Allows other nodes to resend a removed message in the next round.
+    pub fn mark_unseen(&mut self, message_id: MessageId) {
         if !self.summary.done.contains(message_id) {
             self.seen.remove(message_id);
         }
     }
 
-    /// Creates a group at all nodes, unless the group is present.
+    /// Creates a group on all nodes, unless it already exists.
     pub fn add_group(&mut self, now: ClusterTime, name: &str, options: Vec<u8>) {
         let group = self.summary.groups.entry(name.to_owned()).or_default();
         if !group.is_present() {
@@ -289,19 +293,19 @@ impl<W> QueueReplica<W> {
         }
     }
 
-    /// Removes a group at all nodes. A later creation that the local node has not heard of stays.
+    /// Removes a group on all nodes. A later creation that the local node has not heard of is unaffected.
     pub fn remove_group(&mut self, name: &str) {
         self.summary.groups.get_mut(name).into_iter().for_each(GroupState::remove);
         self.tell_all();
     }
 
-    /// Pauses or resumes the queue at all nodes. The last change counts.
+    /// Pauses or resumes the queue on all nodes. The latest change wins.
     pub fn set_paused(&mut self, now: ClusterTime, is_paused: bool) {
         self.summary.set_paused(now, is_paused);
         self.tell_all();
     }
 
-    /// Returns a summary that removes all known messages and groups. Messages that are unknown here stay.
+    /// Returns a summary that removes all known messages and groups. Messages unknown to this node are unaffected.
     #[must_use]
     pub fn tombstone(&self, now: ClusterTime) -> Summary {
         let deleted_cluster_ms = now.as_ms().max(self.summary.deleted_cluster_ms.saturating_add(1));
@@ -312,7 +316,7 @@ impl<W> QueueReplica<W> {
         summary
     }
 
-    /// Merges a summary of another replica, or of the store.
+    /// Merges a summary from another replica or from the store.
     pub fn merge(&mut self, summary: &Summary) -> Changes {
         let is_deleted = summary.deleted_cluster_ms > self.summary.deleted_cluster_ms;
         let news = self.summary.merge(summary);
@@ -329,22 +333,22 @@ impl<W> QueueReplica<W> {
         Changes { gone, removed: news.removed, is_deleted, finished, takes_copies: false }
     }
 
-    /// Returns the summary for the host's store, if there are changes since the last call.
+    /// Returns the summary for the host to persist, if it has changed since the last call.
     pub fn take_unstored(&mut self) -> Option<&Summary> {
         if std::mem::replace(&mut self.is_stored, true) {
             return None;
         }
-        self.forget_former();
+        self.prune_summary();
         Some(&self.summary)
     }
 
-    /// Returns the state without the messages.
+    /// Returns the replica's state, excluding the messages.
     #[must_use]
     pub const fn summary(&self) -> &Summary {
         &self.summary
     }
 
-    /// Returns the position and the ID of each held message, in order.
+    /// Returns the position and ID of each held message, in order.
     pub fn messages(&self) -> impl Iterator<Item = (u64, MessageId)> {
         self.message_ids.iter_from(0)
     }
@@ -361,7 +365,7 @@ impl<W> QueueReplica<W> {
         self.message_ids.get(position)
     }
 
-    /// Returns the IDs of the held messages at some positions.
+    /// Returns the IDs of the held messages at the given positions.
     #[must_use]
     pub fn message_ids_at(&self, positions: &Bitmap) -> MessageIdSet {
         let mut message_ids = MessageIdSet::default();
@@ -371,7 +375,7 @@ impl<W> QueueReplica<W> {
         message_ids
     }
 
-    /// Returns an estimate of the bytes that grow with the number of messages.
+    /// Estimates the memory that grows with the number of messages, in bytes.
     #[must_use]
     pub fn memory(&self) -> usize {
         self.message_ids.heap_bytes() + self.positions.heap_bytes()
@@ -383,54 +387,54 @@ impl<W> QueueReplica<W> {
         self.positions.get(message_id)
     }
 
-    /// Returns true if the replica needs no copy of a message.
+    /// Returns true if the replica does not need a copy of the message.
     #[must_use]
     pub fn has_seen(&self, message_id: MessageId) -> bool {
         self.seen.contains(message_id)
     }
 
-    /// Returns true if a message has left the queue for good, or is finished by the given group.
+    /// Returns true if a message has permanently left the queue or has been finished by the given group.
     #[must_use]
     pub fn is_done(&self, message_id: MessageId, group: Option<&str>) -> bool {
         let group = group.and_then(|name| self.summary.groups.get(name));
         self.summary.done.contains(message_id) || group.is_some_and(|group| group.done.contains(message_id))
     }
 
-    /// Returns the other holders that have all older messages of the local node, and get new messages at once.
+    /// Returns the other holders that have all of the local node's older messages and receive new ones immediately.
     pub fn in_step(&self) -> impl Iterator<Item = NodeId> {
         self.rounds.iter().filter(|(node, round)| self.is_holder(**node) && round.is_caught_up).map(|(node, _)| *node)
     }
 
-    /// Returns true while older messages are missing, here or at a holder.
+    /// Returns true while this node or a holder is missing older messages.
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.rounds.iter().any(|(node, round)| self.is_holder(*node) && !round.is_caught_up || round.awaits_backlog)
     }
 
-    /// Returns true if nothing is to do until the next input.
+    /// Returns true if there is nothing to do until the next input.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.rounds.values().all(Round::is_calm)
+        self.rounds.values().all(SyncRound::is_calm)
             && !self.placement.is_shedding()
             && self.is_stored
             && self.absent.is_none()
             && !self.is_resigning()
-            && !self.hides_ends()
+            && !self.hides_completions()
             && self.publishers.is_empty()
             && self.barriers.is_empty()
     }
 
-    /// Tells the store and all nodes the whole summary again.
+    /// Schedules the full summary to be persisted and sent to all nodes again.
     pub fn tell_all(&mut self) {
         self.is_stored = false;
         self.rounds.values_mut().for_each(|round| round.tells_all = true);
     }
 
-    /// Replaces the round with a node, if that node is in the view.
+    /// Starts a new round with a node, if it is in the view.
     fn begin_round(&mut self, now_ms: u64, node: NodeId) {
         if let Some(round) = self.rounds.get_mut(&node) {
             self.last_round = self.last_round.saturating_add(1);
-            *round = Round::begin(now_ms, self.last_round, round.writer);
+            *round = SyncRound::begin(now_ms, self.last_round, round.writer);
         }
     }
 
@@ -439,15 +443,15 @@ impl<W> QueueReplica<W> {
         nodes.into_iter().for_each(|node| self.begin_round(now_ms, node));
     }
 
-    /// Shortens the pause after a refusal, because there is room again.
-    fn on_room(&mut self) {
+    /// Shortens the backoff after a rejection, now that there is space again.
+    fn on_space_freed(&mut self) {
         if let Some((pause_ms, end_ms)) = self.refusal_ms.take() {
             let ends = self.rounds.values_mut().filter_map(|round| round.refuses_until_ms.as_mut());
             ends.for_each(|until_ms| *until_ms = end_ms - pause_ms + REFUSAL_MS);
         }
     }
 
-    /// Returns the positions of the held messages among some IDs.
+    /// Returns the positions of the held messages among the given IDs.
     fn find(&self, message_ids: &MessageIdSet) -> RangeSet {
         let mut positions = RangeSet::new();
         for (writer, numbers) in message_ids.pieces() {
@@ -456,8 +460,8 @@ impl<W> QueueReplica<W> {
         positions
     }
 
-    /// Bounds the summary. A forgotten message or group comes back if an absent node still has it.
-    fn forget_former(&mut self) {
+    /// Limits the size of the summary. A pruned message or group reappears if an absent node still has it.
+    fn prune_summary(&mut self) {
         let Summary { groups, done, .. } = &mut self.summary;
         let removals: BTreeSet<u64> = groups.values().map(|group| group.removed_cluster_ms).collect();
         if let Some(newest) = removals.into_iter().nth_back(FORMER_MAX) {
@@ -467,24 +471,26 @@ impl<W> QueueReplica<W> {
         writers
             .retain(|writer| *writer != self.last.writer && self.rounds.values().all(|round| round.writer != *writer));
         for writer in writers.into_iter().rev().skip(FORMER_MAX) {
-            let old = done.of_writer(writer, usize::MAX);
+            let old = done.writer_subset(writer, usize::MAX);
             done.subtract(&old);
             self.seen.subtract(&old);
         }
     }
 }
 
-/// Exchange of updates. Messages leave in the order of the queue, so that no message overtakes an older one.
+/// Exchanging updates. Messages are sent in queue order, so that no message overtakes an older one.
 impl<W> QueueReplica<W> {
-    /// Handles an update of the replica `writer` at another node.
+    /// Handles an update from the replica `writer` on another node.
     pub fn handle(&mut self, now_ms: u64, from: NodeId, writer: u64, update: &Update) -> Changes {
-        // Messages of a former round still count. On a slow link, a large message can take longer than any round lasts.
+        // Messages from an earlier round are still accepted, because on a slow link a large message can take longer
+        // than a whole round.
         let follows = self.unbroken.remove(&from) == Some((writer, update.round, update.number.wrapping_sub(1)));
         let is_sender_gone = self.rounds.get(&from).is_none_or(|round| round.writer != writer);
         let in_round = self.continue_round(now_ms, from, writer, update);
         let Some(takes_copies) = in_round.or(follows.then_some(true)) else { return Changes::default() };
         if in_round.is_none() && is_sender_gone {
-            // The sender may have reached no other node with this, and the present rounds would not pass it on.
+            // The sender may not have reached any other node with this update, and the current rounds would not forward
+            // it.
             self.begin_all_rounds(now_ms);
         }
         if takes_copies {
@@ -503,21 +509,21 @@ impl<W> QueueReplica<W> {
         changes
     }
 
-    /// Returns true if one of these messages is missing here, although a later message of its writer is held. A damaged
-    /// disk leaves such holes. The missing message then goes to the end of the queue, out of its order.
+    /// Returns true if one of these messages is missing here even though a later message from the same writer is held.
+    /// A corrupt disk leaves such holes. The missing message then ends up at the back of the queue, out of order.
     fn has_hole(&self, elsewhere: &MessageIdSet) -> bool {
         let is_overtaken =
             |first: MessageId| self.positions.runs(first..=MessageId { number: u64::MAX, ..first }).next().is_some();
         elsewhere.without(&self.seen).runs().any(|(first, _)| is_overtaken(first))
     }
 
-    /// Returns whether the round takes the messages of an update; `None` for an update outside of the round.
+    /// Returns whether the round accepts the update's messages, or `None` if the update is not part of the round.
     fn continue_round(&mut self, now_ms: u64, from: NodeId, writer: u64, update: &Update) -> Option<bool> {
         self.last_round = self.last_round.max(update.round);
         let round = self.rounds.get_mut(&from)?;
         let is_for_us = update.receiver == 0 || update.receiver == self.last.writer;
         if update.round > round.id && update.number == 1 {
-            *round = Round::begin(now_ms, update.round, writer);
+            *round = SyncRound::begin(now_ms, update.round, writer);
         }
         if update.round < round.id && writer == round.writer {
             return None; // the first update of the present round has the same news
@@ -525,7 +531,7 @@ impl<W> QueueReplica<W> {
         let is_next = (update.round, update.number) == (round.id, round.received + 1);
         if !is_for_us || !is_next || round.writer != 0 && round.writer != writer {
             self.last_round = self.last_round.saturating_add(1);
-            *round = Round::begin(now_ms, self.last_round, writer);
+            *round = SyncRound::begin(now_ms, self.last_round, writer);
             return None;
         }
         round.receive(now_ms, update);
@@ -534,7 +540,7 @@ impl<W> QueueReplica<W> {
             round.horizon = self.end;
             let lacking = self.seen.without(&self.summary.done).without(&round.has);
             round.lacking = lacking.len();
-            // Skipping the messages that the node has one by one would take seconds in a long backlog.
+            // Skipping the node's existing messages one by one would take seconds in a long backlog.
             let first_held = |(first, last): (MessageId, u64)| {
                 let numbers = Bitmap::run(first.number, (last - first.number).saturating_add(1));
                 self.positions.select(first, &numbers).map(|lane| lane.values().first()).min()
@@ -544,8 +550,8 @@ impl<W> QueueReplica<W> {
         Some(round.refuses_until_ms.is_none())
     }
 
-    /// Records that the local node has no room. Other nodes stop sending, and try again after a pause.
-    /// The pause doubles until a message leaves the queue, a copy is taken, or the view changes.
+    /// Records that the local node is out of space. Other nodes stop sending and retry after a backoff, which doubles
+    /// until a message leaves the queue, a copy is accepted, or the view changes.
     pub fn refuse(&mut self, now_ms: u64) {
         self.unbroken.clear();
         let begin = |pause_ms| (pause_ms, now_ms + pause_ms);
@@ -560,14 +566,19 @@ impl<W> QueueReplica<W> {
         }
     }
 
-    /// Sends withheld messages after all, from a position on.
+    /// Resumes sending withheld messages, starting at `position`.
     pub fn rewind(&mut self, position: u64) {
         self.rounds.values_mut().for_each(|round| round.cursor.position = round.cursor.position.min(position));
     }
 
-    /// Returns the next update for a node, if there is any. Calls `look` with each message that the node lacks.
-    pub fn poll(&mut self, now_ms: u64, to: NodeId, mut look: impl FnMut(u64, MessageId) -> Lookup) -> Option<Update> {
-        self.fit_round(now_ms, to);
+    /// Returns the next update for a node, if any. Calls `look` for each message that the node is missing.
+    pub fn poll(
+        &mut self,
+        now_ms: u64,
+        to: NodeId,
+        mut look: impl FnMut(u64, MessageId) -> MessageLookup,
+    ) -> Option<Update> {
+        self.refresh_round(now_ms, to);
         let round = self.rounds.get_mut(&to)?;
         if round.is_stalled(now_ms) && !round.owes_answer {
             return None;
@@ -586,13 +597,13 @@ impl<W> QueueReplica<W> {
                 if skipped > 0 {
                     continue;
                 }
-                match if bytes < PAGE_BYTES_MAX { look(position, message_id) } else { Lookup::Later } {
-                    Lookup::Sent(more) => {
+                match if bytes < PAGE_BYTES_MAX { look(position, message_id) } else { MessageLookup::Later } {
+                    MessageLookup::Sent(more) => {
                         bytes += more.max(1);
                         round.has.insert(message_id);
                     }
-                    Lookup::Later => break Some(position),
-                    Lookup::Withheld => {}
+                    MessageLookup::Later => break Some(position),
+                    MessageLookup::Withheld => {}
                 }
             };
             round.cursor.position = stop.unwrap_or(self.end);
@@ -600,7 +611,7 @@ impl<W> QueueReplica<W> {
         }
         round.cursor.wait = self.last_wait;
         let is_awaited = if round.is_to_holder {
-            let has_progress = |mark: Mark| before.position < mark.position.min(round.cursor.position);
+            let has_progress = |mark: StreamMark| before.position < mark.position.min(round.cursor.position);
             before.wait < self.last_wait || self.publishers.back().is_some_and(|(mark, _)| has_progress(*mark))
         } else {
             self.barriers.back().is_some_and(|(mark, _)| before.wait < mark.wait)
@@ -611,15 +622,20 @@ impl<W> QueueReplica<W> {
             if round.unconfirmed.is_empty() {
                 round.awaited_since_ms = now_ms;
             }
-            round.unconfirmed.push_back(Unconfirmed { number: round.sent + 1, mark: round.cursor, bytes, is_last });
+            round.unconfirmed.push_back(UnconfirmedUpdate {
+                number: round.sent + 1,
+                mark: round.cursor,
+                bytes,
+                is_last,
+            });
         }
         let is_backlog = before.position < round.horizon;
-        let is_due = wants_answer || round.owes_answer || round.tells_all || round.is_news_due(now_ms, to);
+        let is_due = wants_answer || round.owes_answer || round.tells_all || round.is_update_due(now_ms, to);
         is_due.then(|| self.next_update(now_ms, to, wants_answer, is_backlog))?
     }
 
-    /// Begins a new round after a pause for lack of room, and with a node that has become a holder.
-    fn fit_round(&mut self, now_ms: u64, to: NodeId) {
+    /// Starts a new round after an out-of-space backoff, or when the node has become a holder.
+    fn refresh_round(&mut self, now_ms: u64, to: NodeId) {
         let is_to_holder = self.is_holder(to);
         let Some(round) = self.rounds.get(&to) else { return };
         let is_deferred = self.defers_backlog(to, round);
@@ -649,7 +665,7 @@ impl<W> QueueReplica<W> {
         } else {
             Summary { leader, token_holder, deleted_cluster_ms, ..untold }
         };
-        let summary = self.without_hidden_ends(summary);
+        let summary = self.without_hidden_completions(summary);
         let round = self.rounds.get(&to)?;
         Some(Update {
             receiver: round.writer,
@@ -671,9 +687,9 @@ impl<W> QueueReplica<W> {
     }
 }
 
-/// Holders of the messages. `placement.rs` has the rules.
+/// Managing the holders. See `placement.rs` for the rules.
 impl<W> QueueReplica<W> {
-    /// Returns true if a node gets all messages of the queue.
+    /// Returns true if `node` receives all of the queue's messages.
     #[must_use]
     pub fn is_holder(&self, node: NodeId) -> bool {
         self.placement.is_chosen(node)
@@ -681,24 +697,24 @@ impl<W> QueueReplica<W> {
             || self.placement.former.contains(&node)
     }
 
-    /// Lets large backlogs wait for a holder that is briefly away. `message_bytes` is the mean size of a message.
+    /// Lets large backlogs wait for a holder that is briefly offline. `message_bytes` is the mean message size.
     ///
-    /// A node takes messages only in their order, so new ones lack a copy meanwhile. If publishers need all copies, the
-    /// host therefore passes `None`.
+    /// A node only accepts messages in order, so new messages are short one copy in the meantime. The host therefore
+    /// passes `None` if publishers require all copies.
     pub const fn defer_backlogs(&mut self, message_bytes: Option<u64>) {
         self.message_bytes = message_bytes;
     }
 
-    /// Returns true if a node gets no messages for now, because it lacks many and only stands in.
-    fn defers_backlog(&self, to: NodeId, round: &Round) -> bool {
+    /// Returns true if a node receives no messages for now, because it is only a stand-in and is missing many.
+    fn defers_backlog(&self, to: NodeId, round: &SyncRound) -> bool {
         let is_needed = self.placement.backlog_holders.contains(&to) || self.summary.leader.holder() == Some(to);
-        // Consumers may have worked the backlog off since the round began.
+        // Consumers may have drained the backlog since the round began.
         let lacking = round.lacking.min(self.message_ids.len() as u64);
         let is_large = self.message_bytes.is_some_and(|bytes| lacking.saturating_mul(bytes) >= LARGE_BACKLOG_BYTES);
         is_large && !is_needed && !round.is_caught_up
     }
 
-    /// Lets the local node step back, until it has room again. Returns true if that has changed.
+    /// Makes the local node step back until it has space again. Returns true if that state changed.
     fn update_own_place(&mut self, view: &View) -> bool {
         let is_full = view.get(view.own).is_some_and(|own| own.is_full);
         let is_of_no_use = self.refusal_ms.is_some() || self.messages().next().is_none();
@@ -706,9 +722,9 @@ impl<W> QueueReplica<W> {
         self.placement.set_stepped_back(view.own, steps_back)
     }
 
-    /// Chooses the holders anew if a node has stepped back.
+    /// Chooses the holders again if a node has stepped back.
     fn follow_full_nodes(&mut self, now_ms: u64, view: &View, name: &str) {
-        if !view.nodes.iter().any(|one| one.is_full && !one.is_unwritable) {
+        if !view.nodes.iter().any(|candidate| candidate.is_full && !candidate.is_unwritable) {
             return;
         }
         let copies = self.placement.copies;
@@ -718,14 +734,15 @@ impl<W> QueueReplica<W> {
         }
     }
 
-    /// Returns true if a chosen node takes messages, and has yet to confirm those up to a position.
+    /// Returns true if a chosen node is accepting messages but has not yet confirmed those up to `position`.
     pub(super) fn is_filling_chosen(&self, view: &View, position: u64) -> bool {
-        let chosen = view.staying().filter(|one| !one.is_unwritable && self.placement.is_chosen(one.node));
-        let mut rounds = chosen.filter_map(|one| self.rounds.get(&one.node));
+        let chosen =
+            view.staying().filter(|candidate| !candidate.is_unwritable && self.placement.is_chosen(candidate.node));
+        let mut rounds = chosen.filter_map(|candidate| self.rounds.get(&candidate.node));
         rounds.any(|round| !round.is_refused && !round.is_deferred && round.confirmed.position <= position)
     }
 
-    /// Lets the holders of an earlier choice go, once the chosen nodes have all older messages.
+    /// Releases the holders from an earlier choice once the chosen nodes have all older messages.
     fn release_former(&mut self) {
         let lags = |node: &NodeId| self.rounds.get(node).is_some_and(|round| !round.is_caught_up);
         if !self.placement.former.is_empty() && !self.placement.chosen.iter().any(lags) {
@@ -733,17 +750,18 @@ impl<W> QueueReplica<W> {
         }
     }
 
-    /// Returns the positions of the surplus, once the host may drop it. The messages are not done, and other
-    /// nodes can send them again. `has_leases` is true while consumers hold messages of this replica.
+    /// Returns the positions of the surplus messages once the host may drop them. They are not done, so other nodes can
+    /// resend them. `has_leases` is true while consumers hold messages from this replica.
     ///
-    /// Two nodes never drop a message on each other's word, whatever their views. A confirmation counts only from a
-    /// node that has chosen itself, in a round that began after the local node last did. The confirming node therefore
-    /// needs a later confirmation than its own before it can drop the message, and no such chain is a cycle.
+    /// Two nodes never drop a message by relying on each other, regardless of their views. A confirmation is only valid
+    /// if it comes from a node that has chosen itself, in a round that began after the local node last chose itself.
+    /// The confirming node therefore needs a confirmation later than its own before it can drop the message, so no
+    /// chain of confirmations can form a cycle.
     pub fn take_surplus(&mut self, now_ms: u64, has_leases: bool) -> RangeSet {
         let is_needed = self.is_holder(self.placement.own)
             || self.placement.keeps_surplus
             || has_leases
-            // A node with another view would send the messages again.
+            // A node with a different view would resend the messages.
             || self.rounds.values().any(|round| round.regards_as_holder);
         if is_needed || !self.has_surplus() {
             self.placement.shedding = None;
@@ -763,21 +781,21 @@ impl<W> QueueReplica<W> {
         RangeSet::new()
     }
 
-    /// Returns the node to which a leader that is not chosen hands the queue over.
+    /// Returns the node to hand the queue over to if the leader is not among the chosen nodes.
     ///
-    /// The next leader would deliver leased messages again, so a leader waits for a moment without leases. A node that
-    /// has become the leader while it was cut off does not wait, because it would fetch the whole backlog meanwhile.
+    /// The next leader would redeliver leased messages, so the leader waits for a moment with no leases. A node that
+    /// became leader while partitioned does not wait, because it would fetch the whole backlog in the meantime.
     fn chosen_leader<'v>(&self, view: &'v View, has_leases: bool) -> Option<&'v Candidate> {
         let lacks_backlog = self.rounds.values().any(|round| round.awaits_backlog);
         if self.placement.is_chosen(view.own) || has_leases && !lacks_backlog {
             return None;
         }
-        let is_ready = |node: &&NodeId| self.rounds.get(node).is_some_and(Round::is_held_there);
+        let is_ready = |node: &&NodeId| self.rounds.get(node).is_some_and(SyncRound::is_held_by_peer);
         self.placement.chosen.iter().filter(is_ready).find_map(|node| view.get(*node))
     }
 
     fn is_stored_by_chosen(&self) -> bool {
-        self.placement.chosen.iter().all(|node| self.rounds.get(node).is_some_and(Round::is_held_there))
+        self.placement.chosen.iter().all(|node| self.rounds.get(node).is_some_and(SyncRound::is_held_by_peer))
     }
 
     fn has_surplus(&self) -> bool {
@@ -785,18 +803,18 @@ impl<W> QueueReplica<W> {
             |writer| self.positions.iter_from(MessageId { writer, number: 0 }).next().map(|(message_id, _)| message_id);
         let first_after = |message_id: &MessageId| first_from(message_id.writer.checked_add(1)?);
         let mut one_of_each_writer = std::iter::successors(first_from(0), first_after);
-        one_of_each_writer.any(|message_id| !message_id.is_of(self.placement.own))
+        one_of_each_writer.any(|message_id| !message_id.is_from_node(self.placement.own))
     }
 
     fn drop_surplus(&mut self, now_ms: u64) -> RangeSet {
         let own = self.placement.own;
-        let foreign = self.message_ids.lanes().filter(|(_, lane)| !lane.first_value().is_of(own));
+        let foreign = self.message_ids.lanes().filter(|(_, lane)| !lane.first_value().is_from_node(own));
         let surplus: RangeSet = foreign.map(|(_, lane)| lane.keys().clone()).collect();
         for positions in surplus.bitmaps() {
             let removed = self.remove_all(&positions);
-            self.unsee_all(&removed);
+            self.mark_all_unseen(&removed);
         }
-        // The other nodes have to learn what is missing here, before they send any later message.
+        // The other nodes must learn what is missing here before they send any later message.
         self.unbroken.clear();
         self.begin_all_rounds(now_ms);
         self.placement.shedding = None;
@@ -804,19 +822,19 @@ impl<W> QueueReplica<W> {
     }
 }
 
-/// Knowledge of a node about the messages that it does not hold.
+/// What a node knows about the messages that it does not hold.
 ///
-/// The leader adds an [`Inventory`] to each update for a node that lacks messages. That node can then count them, keep
-/// the watermarks, and delete the queue, without asking.
+/// The leader attaches an [`Inventory`] to every update for a node that is missing messages. That node can then count
+/// them, enforce the watermarks, and delete the queue without asking the leader.
 impl<W> QueueReplica<W> {
-    /// Returns the last inventory of the leader; `None` if the local node has all messages.
+    /// Returns the leader's latest inventory, or `None` if the local node has all messages.
     #[must_use]
     pub fn inventory(&self) -> Option<&Inventory> {
         self.inventory.as_ref().filter(|_| !self.is_leader())
     }
 
-    /// Asks for the statistics of the host's queue, if another node needs them. The host calls this before each series
-    /// of [polls](Self::poll). Other nodes get changes after a pause, or at once if `is_urgent`.
+    /// Collects the host queue's statistics if another node needs them. The host calls this before each series of
+    /// [polls](Self::poll). Changes are sent to other nodes after a delay, or immediately if `is_urgent`.
     pub fn update_stats(&mut self, stats: impl FnOnce() -> QueueStats, is_urgent: bool) {
         let lacking: Vec<NodeId> = self.rounds.keys().copied().filter(|node| self.needs_inventory(*node)).collect();
         let stats = (!lacking.is_empty()).then(stats);
@@ -830,7 +848,7 @@ impl<W> QueueReplica<W> {
         }
     }
 
-    /// Lets a new group pass over the messages that only other nodes hold.
+    /// Makes a new group skip the messages that only other nodes hold.
     pub fn skip_unseen(&mut self, group: &str) {
         let unseen = self.unseen();
         if let Some(group) = self.summary.groups.get_mut(group).filter(|group| group.is_present()) {
@@ -847,14 +865,14 @@ impl<W> QueueReplica<W> {
         self.inventory = inventory.cloned();
     }
 
-    /// Returns true if the local node or the leader has messages, and among them all that a former leader has named.
-    pub(super) fn has_backlog_within_reach(&self) -> bool {
+    /// Returns true if the local node or the leader has messages, including all those listed by a former leader.
+    pub(super) fn is_backlog_reachable(&self) -> bool {
         let at_leader = self.unseen();
         let has_messages = self.messages().next().is_some() || !at_leader.is_empty();
         has_messages && self.listed.without(&self.seen).without(&at_leader).is_empty()
     }
 
-    /// Returns the messages of the inventory that are neither held nor done here.
+    /// Returns the messages in the inventory that are neither held nor done here.
     fn unseen(&self) -> MessageIdSet {
         self.inventory().map(|inventory| inventory.message_ids.without(&self.seen)).unwrap_or_default()
     }
@@ -862,7 +880,7 @@ impl<W> QueueReplica<W> {
     /// Returns the inventory for the next update to a node.
     fn inventory_for(&self, to: NodeId) -> Option<Inventory> {
         let stats = self.stats.as_ref().filter(|_| self.needs_inventory(to))?.clone();
-        // Done messages fill the gaps between the held ones, which keeps the set small.
+        // Done messages fill the gaps between held ones, which keeps the set small.
         let is_in_use = |&(first, number): &(MessageId, u64)| {
             self.positions.runs(first..=MessageId { number, ..first }).next().is_some()
         };
@@ -873,7 +891,7 @@ impl<W> QueueReplica<W> {
 
     fn needs_inventory(&self, node: NodeId) -> bool {
         let is_lagging = || self.rounds.get(&node).is_some_and(|round| round.has_backlog() || round.is_refused);
-        self.is_leader() && (!self.is_holder(node) || is_lagging() || self.hides_ends())
+        self.is_leader() && (!self.is_holder(node) || is_lagging() || self.hides_completions())
     }
 
     fn is_leader(&self) -> bool {
@@ -881,56 +899,61 @@ impl<W> QueueReplica<W> {
     }
 }
 
-/// Choice of the node that dispatches. A leader stays until it is lost, drains, runs out of room, finds its own
-/// messages out of order, or is not among the chosen holders.
+/// Electing the dispatching node. A leader stays in place until it is lost, drains, runs out of space, finds its own
+/// messages out of order, or is no longer a chosen holder.
 impl<W> QueueReplica<W> {
-    /// Takes the queue over or hands it over, as the view demands. `has_leases` is true while consumers hold messages.
+    /// Takes over or hands over the queue as the view requires. `has_leases` is true while consumers hold messages.
     ///
     /// There is no quorum, so that each side of a partition gets a leader. Only the successor claims a vacant queue,
-    /// and only when its view agrees on the old leader and term. Nodes with different views can still both claim. The
-    /// higher `Leadership` wins when they meet, and `role` lets no node dispatch while a node in its view disagrees.
-    /// Leaders that do not hear each other can deliver a message twice. At-least-once groups allow that, and
-    /// at-most-once groups also need the token.
+    /// and only when its view agrees on the old leader and term. Nodes with different views can still both claim it.
+    /// When they meet, the higher `Leadership` wins, and `role` stops a node from dispatching while any node in its
+    /// view disagrees. Leaders that cannot reach each other may deliver a message twice. At-least-once groups allow
+    /// that, and at-most-once groups additionally require the token.
     pub fn elect(&mut self, now_ms: u64, view: &View, name: &str, has_leases: bool) {
         self.follow_full_nodes(now_ms, view, name);
         let view = &*self.placement.view_for_queue(view);
-        // A node whose replica does not answer counts as absent. As the leader or the successor it would block the
+        // A node whose replica is unresponsive is treated as absent, because as leader or successor it would block the
         // queue.
         let is_stalled = |node| self.rounds.get(&node).is_some_and(|round| round.is_stalled(now_ms));
-        let answering = view.nodes.iter().filter(|one| !is_stalled(one.node)).cloned();
+        let answering = view.nodes.iter().filter(|candidate| !is_stalled(candidate.node)).cloned();
         let view =
             if view.others().any(is_stalled) { &View { nodes: answering.collect(), ..view.clone() } } else { view };
         let leader = self.summary.leader;
-        // A program may end at any moment, so brokers come first, as among the holders.
+        // An application may exit at any moment, so brokers are preferred, as they are for holders.
         let best = view.choose(name, None, 1).first().and_then(|node| view.get(*node));
-        // A node that stands in would first have to fetch the backlog.
+        // A stand-in would have to fetch the backlog first.
         let mut with_backlog = self.placement.backlog_holders.iter().filter_map(|node| view.get(*node));
-        let successor = with_backlog.find(|one| !one.is_draining && !one.is_full && !one.is_program).or(best);
+        let successor = with_backlog
+            .find(|candidate| !candidate.is_draining && !candidate.is_full && !candidate.is_program)
+            .or(best);
         let present = leader.holder().and_then(|node| view.get(node));
         let absent_ms = self.absent.filter(|(known, _)| *known == leader).map_or(now_ms, |(_, since_ms)| since_ms);
         self.absent = present.is_none().then_some((leader, absent_ms));
-        let own = present.filter(|one| one.node == view.own);
-        // A resigning leader stops dispatching at once, and gives its consumers time to answer: the next leader would
-        // deliver their messages again. A full leader yields only to a node with room, or the queue would move back and
-        // forth.
+        let own = present.filter(|candidate| candidate.node == view.own);
+        // A resigning leader stops dispatching immediately and gives its consumers time to respond, because the next
+        // leader would redeliver their messages. A full leader only yields to a node with free space, or the queue
+        // would bounce back and forth.
         let better = successor.filter(|next| own.is_some_and(|own| own.is_draining || own.is_full && !next.is_full));
-        // Only the present leader hands over for a hole, so two damaged replicas do not pass the queue back and forth.
+        // Only the current leader hands over because of a hole, so that two damaged replicas do not pass the queue back
+        // and forth.
         let intact = self.intact_node.and_then(|node| view.get(node));
         let intact = intact.filter(|next| own.is_some() && !next.is_draining && !next.is_full);
         self.intact_node = intact.map(|next| next.node);
         let better = better.or(intact).or_else(|| own.and(self.chosen_leader(view, has_leases)));
         self.resigned_ms = better.map(|_| self.resigned_ms.unwrap_or(now_ms));
-        // The leader has left the view after `QUIET_MS` of silence, so the queue is vacant after `LOST_MS` in all.
+        // The leader left the view after `QUIET_MS` of silence, so the queue becomes vacant after `LOST_MS` in total.
         let is_vacant = leader.term == 0 || present.is_none() && now_ms >= absent_ms + LOST_MS - QUIET_MS;
-        // A leader that is only short of room still works, and has no reason to cut the jobs of its consumers short.
+        // A leader that is merely low on space still works, and has no reason to cut its consumers' jobs short.
         let can_wait = own.is_some_and(|own| own.is_full && !own.is_unwritable && !own.is_draining);
         let patience_ms = if can_wait { FULL_HAND_OVER_MS } else { HAND_OVER_MS };
         let next = match self.resigned_ms {
-            Some(since_ms) => better.filter(|_| !has_leases || now_ms >= since_ms + patience_ms).map(|one| one.node),
+            Some(since_ms) => {
+                better.filter(|_| !has_leases || now_ms >= since_ms + patience_ms).map(|candidate| candidate.node)
+            }
             None if is_vacant && self.is_agreed(now_ms) => {
                 // Nodes can disagree about a grace period, and would then wait for each other.
                 let claimant = if now_ms < absent_ms + LOST_MS + HAND_OVER_MS { successor } else { best };
-                Some(view.own).filter(|own| claimant.is_none_or(|one| one.node == *own))
+                Some(view.own).filter(|own| claimant.is_none_or(|candidate| candidate.node == *own))
             }
             None => None,
         };
@@ -940,22 +963,22 @@ impl<W> QueueReplica<W> {
         }
     }
 
-    /// Brings the token of the at-most-once groups to the leader. `is_gone` returns true for a node that never returns.
-    /// Returns true if the token has moved: the summary must then be durable before the next update leaves.
+    /// Moves the token for at-most-once groups to the leader. `is_gone` returns true for a node that will never return.
+    /// Returns true if the token moved, in which case the summary must be durable before the next update is sent.
     ///
-    /// Silence never moves the token, because a silent token holder may still be dispatching. That node itself passes
-    /// the token on, in a summary that also has the finished messages. Were that summary not durable, the token holder
-    /// could restart with the token that it has given away. The leader takes the token only from a node that is gone,
-    /// and trusts that this node has dispatched nothing since it was last heard.
+    /// Silence never moves the token, because a silent token holder may still be dispatching. The holder passes the
+    /// token on itself, in a summary that also lists the finished messages. If that summary were not durable, the
+    /// holder could restart with a token that it had already given away. The leader only takes the token from a node
+    /// that is permanently gone, and assumes that the node has dispatched nothing since it was last heard from.
     pub fn pass_token(&mut self, now_ms: u64, view: &View, is_gone: impl FnOnce(NodeId) -> bool) -> bool {
         let Some(leader) = self.summary.leader.holder().filter(|node| view.get(*node).is_some()) else { return false };
         let token_holder = self.summary.token_holder;
         let may_take = leader == view.own && self.is_agreed(now_ms);
         self.summary.token_holder = match token_holder.holder() {
-            // A queue that begins on two sides of a partition gets two tokens, and both sides dispatch until they meet.
-            // The merge keeps the higher term. The IDs of writers rise with the wall clock, so the complement lets the
-            // token of the older replica win: a node that starts alone with an empty disk does not displace the token
-            // holder, unless its clock is far behind. The shift leaves room for later terms.
+            // A queue created on both sides of a partition gets two tokens, and both sides dispatch until they
+            // reconnect. The merge keeps the higher term. Writer IDs increase with the wall clock, so the complement
+            // makes the older replica's token win: a node that starts alone with an empty disk does not displace the
+            // token holder unless its clock is far behind. The shift leaves headroom for later terms.
             None if may_take => Leadership { term: !self.last.writer >> 1, node: leader.0 },
             Some(node)
                 if node != leader && (node == view.own || may_take && view.get(node).is_none() && is_gone(node)) =>
@@ -968,7 +991,7 @@ impl<W> QueueReplica<W> {
         token_holder.term > 0
     }
 
-    /// Returns the groups to which the local node may dispatch now.
+    /// Returns the local node's role, which determines the groups that it may dispatch to right now.
     #[must_use]
     pub fn role(&self, now_ms: u64, own: NodeId) -> Role {
         let is_leader = self.summary.leader.holder() == Some(own) && !self.is_resigning() && self.is_agreed(now_ms);
@@ -983,11 +1006,10 @@ impl<W> QueueReplica<W> {
         self.resigned_ms.is_some() || self.intact_node.is_some()
     }
 
-    /// Returns true if all nodes in the view name the same leader and token holder. None of them but the leader
-    /// dispatches then, and all have told their state.
+    /// Returns true if all nodes in the view name the same leader and token holder. In that case only the leader is
+    /// dispatching, and all of them have reported their state.
     ///
-    /// A stalled replica is left out, because it would block the queue. Like a node outside of the view, it may
-    /// disagree.
+    /// A stalled replica is ignored, because it would block the queue. Like a node outside the view, it may disagree.
     #[must_use]
     pub fn is_agreed(&self, now_ms: u64) -> bool {
         let own = Some((self.summary.leader, self.summary.token_holder));
@@ -997,37 +1019,38 @@ impl<W> QueueReplica<W> {
 
 /// Publishers and commands that wait for other nodes.
 impl<W> QueueReplica<W> {
-    /// Waits until the messages so far are at the leader, and have their copies.
+    /// Registers a waiter that completes once all messages so far have reached the leader and are fully replicated.
     pub fn await_copies(&mut self, waiter: W) {
         self.last_wait += 1;
-        self.publishers.push_back((Mark { wait: self.last_wait, position: self.end }, waiter));
+        self.publishers.push_back((StreamMark { wait: self.last_wait, position: self.end }, waiter));
     }
 
-    /// Waits until all nodes of the view have the present summary, without its hidden ends.
+    /// Registers a waiter that completes once every node in the view has the current summary, excluding its hidden
+    /// ends.
     pub fn await_summary(&mut self, waiter: W) {
         self.last_wait += 1;
-        self.barriers.push_back((Mark { wait: self.last_wait, position: 0 }, waiter));
+        self.barriers.push_back((StreamMark { wait: self.last_wait, position: 0 }, waiter));
     }
 
-    /// Returns the next waiter that may go on, with true if its message has fewer than `copies` copies. With
-    /// `is_patient`, such a waiter stays.
+    /// Returns the next waiter that may proceed, and whether its message has fewer than `copies` copies. If
+    /// `is_patient` is set, an under-replicated waiter keeps waiting.
     pub fn take_settled(&mut self, now_ms: u64, view: &View, copies: usize, is_patient: bool) -> Option<(W, bool)> {
         let awaits = |one: &Candidate, mark| {
             self.rounds.get(&one.node).is_some_and(|round| round.is_awaited(now_ms, mark, one.is_unsteady))
         };
-        let is_known = |mark| !view.nodes.iter().any(|one| awaits(one, mark));
+        let is_known = |mark| !view.nodes.iter().any(|candidate| awaits(candidate, mark));
         if let Some((_, waiter)) = self.barriers.pop_front_if(|(mark, _)| is_known(*mark)) {
             return Some((waiter, false));
         }
         let mark = self.publishers.front()?.0;
         let has_it =
             |node| node == view.own || self.rounds.get(&node).is_some_and(|round| round.confirmed.covers(mark));
-        let holders = view.nodes.iter().filter(|one| has_it(one.node));
+        let holders = view.nodes.iter().filter(|candidate| has_it(candidate.node));
         let is_under_replicated = holders.clone().count() < copies;
         let leader = self.summary.leader.holder().and_then(|node| view.get(node));
-        let is_enough = holders.filter(|one| !one.is_draining).count() >= copies
+        let is_enough = holders.filter(|candidate| !candidate.is_draining).count() >= copies
             && leader.is_none_or(|leader| !awaits(leader, mark));
-        let is_awaited = view.nodes.iter().any(|one| self.is_holder(one.node) && awaits(one, mark));
+        let is_awaited = view.nodes.iter().any(|candidate| self.is_holder(candidate.node) && awaits(candidate, mark));
         let is_over = is_enough || !(is_awaited || is_under_replicated && is_patient);
         let (_, waiter) = self.publishers.pop_front_if(|_| is_over)?;
         if is_under_replicated {
@@ -1036,8 +1059,8 @@ impl<W> QueueReplica<W> {
         Some((waiter, is_under_replicated))
     }
 
-    /// Returns true while a holder in the view lacks messages whose publishers have stopped waiting for it. That node
-    /// need not be [behind](Self::is_behind): its link may have stuck after it had caught up.
+    /// Returns true while a holder in the view is missing messages whose publishers have stopped waiting for it. That
+    /// node is not necessarily [behind](Self::is_behind), since its link may have stalled after it caught up.
     #[must_use]
     pub fn owes_copies(&self) -> bool {
         self.rounds
@@ -1045,7 +1068,7 @@ impl<W> QueueReplica<W> {
             .any(|(node, round)| self.is_holder(*node) && !round.has_all_before(self.last_under_replicated))
     }
 
-    /// Returns the oldest waiting publisher, and the nodes that it waits for.
+    /// Returns the oldest waiting publisher and the nodes that it is waiting for.
     pub fn oldest_wait(&self, now_ms: u64) -> Option<(&W, impl Iterator<Item = NodeId>)> {
         let (mark, waiter) = self.publishers.front()?;
         let holders = self.rounds.iter().filter(|(node, _)| self.is_holder(**node));
@@ -1053,34 +1076,35 @@ impl<W> QueueReplica<W> {
         Some((waiter, awaited.map(|(node, _)| *node)))
     }
 
-    /// Now and then, removes the publishers for which `is_there` returns false. Patient waits can last for days.
+    /// Periodically removes the publishers for which `is_there` returns false. Patient waits can last for days.
     pub fn prune_waiters(&mut self, is_there: impl Fn(&W) -> bool) {
         if self.last_wait.is_multiple_of(PRUNE_INTERVAL) {
             self.publishers.retain(|(_, waiter)| is_there(waiter));
         }
     }
 
-    /// Returns all waiters, because the replica ends.
+    /// Removes and returns all waiters when the replica shuts down.
     pub fn take_waiters(&mut self) -> impl Iterator<Item = W> {
         self.barriers.drain(..).chain(self.publishers.drain(..)).map(|(_, waiter)| waiter)
     }
 
-    /// Returns true if a node has confirmed the messages up to a position.
+    /// Returns true if `node` has confirmed the messages up to and including `position`.
     #[must_use]
     pub fn is_copied(&self, node: NodeId, position: u64) -> bool {
         self.rounds.get(&node).is_some_and(|round| round.confirmed.position > position)
     }
 }
 
-/// Done messages that the leader hides from other nodes, because their results lack copies.
+/// Completions that the leader hides from other nodes because the resulting messages are under-replicated.
 ///
-/// A rule, a delay or a dead letter turns a message into a new one. After a cut, the end of the old message takes a
-/// few bytes, and the new one waits behind a backlog. Other nodes would delete the old message before they have the new
-/// one, and the loss of the leader's disk would then lose both (docs/design/replication.md#deferred-completion).
+/// A rule, a delay or a dead letter turns a message into a new one. After a partition, the old message's completion
+/// takes only a few bytes to send, while the new message waits behind a backlog. Other nodes would delete the old
+/// message before receiving the new one, and losing the leader's disk would then lose both
+/// (docs/design/replication.md#deferred-completion).
 impl<W> QueueReplica<W> {
-    /// Hides the end of a message, and those of the earlier messages of its writer. That has no effect unless the local
-    /// node is the leader: any other node would make the leader dispatch the messages again.
-    pub(super) fn hide_end(&mut self, message_id: MessageId) {
+    /// Hides the completion of a message and of its writer's earlier messages. This only has an effect on the leader;
+    /// on any other node, it would cause the leader to dispatch the messages again.
+    pub(super) fn hide_completion(&mut self, message_id: MessageId) {
         let hidden = &mut self.hidden_ends;
         if !hidden.is_exhausted {
             hidden.message_ids.insert_run(MessageId { number: 1, ..message_id }, message_id.number);
@@ -1088,14 +1112,15 @@ impl<W> QueueReplica<W> {
         }
     }
 
-    /// Reveals the hidden ends unless they are still needed, or if other nodes keep more than `messages_max` for them.
-    pub(super) fn review_hidden_ends(&mut self, now_ms: u64, are_needed: bool, messages_max: usize) {
+    /// Reveals the hidden completions if they are no longer needed, or if they make other nodes keep more than
+    /// `messages_max` messages.
+    pub(super) fn review_hidden_completions(&mut self, now_ms: u64, are_needed: bool, messages_max: usize) {
         if !are_needed || !self.is_leader() {
-            self.reveal_ends();
-            self.hidden_ends = HiddenEnds::default();
+            self.reveal_completions();
+            self.hidden_ends = HiddenCompletions::default();
             return;
         }
-        let is_counting = self.hides_ends();
+        let is_counting = self.hides_completions();
         let hidden = &mut self.hidden_ends;
         if let Some(since_ms) = hidden.counted_until_ms {
             hidden.hidden_ms += now_ms.saturating_sub(since_ms);
@@ -1103,24 +1128,24 @@ impl<W> QueueReplica<W> {
         hidden.counted_until_ms = is_counting.then_some(now_ms);
         hidden.is_exhausted = hidden.hidden_ms >= ENDS_HIDDEN_MS_MAX || hidden.messages > messages_max;
         if hidden.is_exhausted {
-            self.reveal_ends();
+            self.reveal_completions();
         }
     }
 
-    /// Tells other nodes all ends so far.
-    pub fn reveal_ends(&mut self) {
+    /// Reports all completions so far to the other nodes.
+    pub fn reveal_completions(&mut self) {
         if !std::mem::take(&mut self.hidden_ends.message_ids).is_empty() {
             self.tell_all();
         }
     }
 
-    /// Returns true if ends are hidden from a node in the view.
-    pub(super) fn hides_ends(&self) -> bool {
+    /// Returns true if completions are being hidden from a node in the view.
+    pub(super) fn hides_completions(&self) -> bool {
         !self.hidden_ends.message_ids.is_empty() && !self.rounds.is_empty()
     }
 
-    /// Returns the part of a summary that other nodes may learn.
-    fn without_hidden_ends(&self, mut summary: Summary) -> Summary {
+    /// Returns the part of a summary that other nodes may see.
+    fn without_hidden_completions(&self, mut summary: Summary) -> Summary {
         if self.is_leader() {
             summary.done.subtract(&self.hidden_ends.message_ids);
             for group in summary.groups.values_mut() {
@@ -1131,18 +1156,19 @@ impl<W> QueueReplica<W> {
     }
 }
 
-/// State during one shortage of copies.
+/// The completions hidden during one period of under-replication.
 #[derive(Debug, Default)]
-struct HiddenEnds {
-    /// One run for each writer, from its first message on, so that an outage of weeks takes no more memory.
+struct HiddenCompletions {
+    /// One run per writer, starting at its first message, so that memory use stays constant even in an outage lasting
+    /// weeks.
     message_ids: MessageIdSet,
-    /// Number of the ends that were hidden while other nodes answered. These nodes have the messages.
+    /// Number of completions hidden while other nodes were responsive. Those nodes still hold the messages.
     messages: usize,
-    /// Time for which ends were hidden while other nodes answered.
+    /// Total time for which completions were hidden while other nodes were responsive.
     hidden_ms: u64,
-    /// Time up to which `hidden_ms` has counted; `None` while it does not count.
+    /// The time up to which `hidden_ms` has been accumulated, or `None` while it is not accumulating.
     counted_until_ms: Option<u64>,
-    /// True once a limit is reached. Nothing is hidden for the rest of the shortage.
+    /// True once a limit is reached. Nothing is hidden for the rest of the period.
     is_exhausted: bool,
 }
 
@@ -1153,19 +1179,19 @@ mod tests {
 
     type Replica = QueueReplica<()>;
 
-    /// Shows these nodes to the replica of the node `own`, whose writer is the same number.
+    /// Gives the replica on node `own` a view of `nodes`. Its writer has the same number.
     fn look(replica: &mut Replica, own: u64, nodes: &[u64]) {
         let nodes = nodes.iter().map(|node| Candidate { node: NodeId(*node), ..Candidate::default() }).collect();
         replica.place(0, &View { own: NodeId(own), nodes, ..View::default() }, "jobs", 3);
     }
 
-    /// Lets two replicas talk until they are silent. Returns the messages that the first one has sent.
+    /// Exchanges updates between two replicas until they go quiet. Returns the messages that the first one sent.
     fn talk(replicas: &mut [Replica; 3], [first, second]: [usize; 2]) -> Vec<MessageId> {
         let mut sent = Vec::new();
         for [from, to] in [[first, second], [second, first]].repeat(5) {
             let update = replicas[from].poll(0, NodeId(to as u64), |_, message_id| {
                 sent.push(message_id);
-                Lookup::Sent(1)
+                MessageLookup::Sent(1)
             });
             let writer = replicas[from].next_message_id().writer;
             update.iter().for_each(|update| drop(replicas[to].handle(0, NodeId(from as u64), writer, update)));
@@ -1173,9 +1199,9 @@ mod tests {
         sent
     }
 
-    /// Regression: a program took queues, only to hand them on to a broker, which repeated jobs.
+    /// Regression: an application claimed queues only to hand them over to a broker, which repeated jobs.
     #[test]
-    fn a_program_leaves_a_vacant_queue_to_a_broker() {
+    fn application_node_leaves_vacant_queue_to_broker() {
         let candidate = |node| Candidate { node: NodeId(node), is_program: node == 0, ..Candidate::default() };
         let view = View { own: NodeId(0), nodes: vec![candidate(0), candidate(1)], ..View::default() };
         for name in (0..20).map(|number| format!("queue-{number}")) {
@@ -1187,16 +1213,16 @@ mod tests {
         }
     }
 
-    /// Regression: the last message of a dead node had waited on its way, and came after the survivors had compared
-    /// their queues. It never reached the leader (seeds 217311 and 222169 of the simulator of brokers).
+    /// Regression: a dead node's last message was delayed in transit, and arrived after the survivors had compared
+    /// their queues. It never reached the leader (broker simulator seeds 217311 and 222169).
     #[test]
-    fn a_late_message_of_a_dead_node_is_passed_on() {
+    fn late_message_from_dead_node_is_forwarded() {
         let mut replicas = [1, 2, 3].map(Replica::new);
         (0..).zip(&mut replicas).for_each(|(own, replica)| look(replica, own, &[0, 1, 2]));
         talk(&mut replicas, [0, 1]);
         let message_id = replicas[0].next_message_id();
         replicas[0].insert(0, message_id);
-        let late = replicas[0].poll(0, NodeId(1), |_, _| Lookup::Sent(1)).unwrap();
+        let late = replicas[0].poll(0, NodeId(1), |_, _| MessageLookup::Sent(1)).unwrap();
 
         (0..).zip(&mut replicas).skip(1).for_each(|(own, replica)| look(replica, own, &[1, 2]));
         assert_eq!(talk(&mut replicas, [1, 2]), []);

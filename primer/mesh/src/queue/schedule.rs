@@ -1,44 +1,44 @@
-//! Order in which the queues of a node get their turns, and their place on a full link. Queues are numbers.
+//! Schedules the turns of a node's queues and their access to a saturated link. Queues are identified by number.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::limits::{MESH_TICK_MS, QUEUE_TICK_MS, QUEUES_PER_TURN_MAX};
 
-/// Queues that have work.
+/// The queues that have work to do.
 #[derive(Debug, Default)]
-pub struct Schedule {
-    /// Queues for the next turns.
+pub struct QueueSchedule {
+    /// Queues to run in the next turns.
     due: VecDeque<u64>,
-    /// Queues for the next tick.
+    /// Queues to run at the next tick.
     later: BTreeSet<u64>,
     /// Queues whose older messages are being copied.
     behind: BTreeSet<u64>,
     ticked_ms: Option<u64>,
 }
 
-/// Work that a queue has left after its turn.
+/// The work that remains for a queue after its turn.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Leftover {
-    /// True if the queue has sent messages, and may have more at once.
+pub struct RemainingWork {
+    /// True if the queue sent messages and may have more to send immediately.
     pub has_more: bool,
-    /// True if the queue waits for something that comes with time.
+    /// True if the queue is waiting for time to pass.
     pub is_waiting: bool,
-    /// True if older messages of the queue are being copied, or acknowledged ones.
+    /// True if older or already acknowledged messages in the queue are still being copied.
     pub is_behind: bool,
 }
 
-impl Schedule {
+impl QueueSchedule {
     /// Adds queues that have changed.
     pub fn add(&mut self, queues: impl IntoIterator<Item = u64>) {
         self.due.extend(queues);
     }
 
-    /// Gives each queue of the node one turn, because the view has changed.
+    /// Gives every queue on the node one turn after the view has changed.
     pub fn restart(&mut self, all: impl IntoIterator<Item = u64>) {
         self.due = all.into_iter().collect();
     }
 
-    /// Returns true if a tick is due. Waiting queues then get a turn, unless many others are due.
+    /// Returns true if a tick is due. Waiting queues then get a turn, unless many others are already due.
     pub fn tick(&mut self, now_ms: u64) -> bool {
         if self.ticked_ms.is_some_and(|at_ms| now_ms < at_ms + QUEUE_TICK_MS) {
             return false;
@@ -50,7 +50,7 @@ impl Schedule {
         true
     }
 
-    /// Takes the queues for one turn of the host.
+    /// Removes and returns the queues to run in one host turn.
     pub fn take_due(&mut self) -> Vec<u64> {
         let due: Vec<u64> = self.due.drain(..self.due.len().min(QUEUES_PER_TURN_MAX)).collect();
         for queue in &due {
@@ -59,8 +59,8 @@ impl Schedule {
         due
     }
 
-    /// Schedules the next turn of a queue.
-    pub fn end_turn(&mut self, queue: u64, leftover: Leftover) {
+    /// Schedules a queue's next turn.
+    pub fn end_turn(&mut self, queue: u64, leftover: RemainingWork) {
         if leftover.is_behind {
             self.behind.insert(queue);
         }
@@ -71,20 +71,20 @@ impl Schedule {
         }
     }
 
-    /// Returns the time for which the host may sleep, in milliseconds; `None` if queues are due.
+    /// Returns how long the host may sleep, in milliseconds, or `None` if queues are due.
     #[must_use]
     pub fn pause_ms(&self) -> Option<u64> {
         self.due.is_empty().then_some(if self.later.is_empty() { MESH_TICK_MS } else { QUEUE_TICK_MS })
     }
 
-    /// Returns true if older messages of any queue are being copied, or if too many queues are due to tell.
+    /// Returns true if any queue's older messages are being copied, or if too many queues are due to know for sure.
     #[must_use]
     pub fn is_behind(&self) -> bool {
         !self.behind.is_empty() || self.due.len() >= QUEUES_PER_TURN_MAX
     }
 }
 
-/// Queues that wait for room on one link, and get it in turn.
+/// Queues that take turns waiting for capacity on one link.
 #[derive(Debug, Default)]
 pub struct RoundRobin {
     waiting: BTreeSet<u64>,
@@ -92,12 +92,13 @@ pub struct RoundRobin {
 }
 
 impl RoundRobin {
-    /// Adds a queue, unless it waits already.
+    /// Adds a queue unless it is already waiting.
     pub fn add(&mut self, queue: u64) {
         self.waiting.insert(queue);
     }
 
-    /// Takes the queue after the last served one, if any waits and `has_room` returns true.
+    /// Removes and returns the queue after the one served last, provided that one is waiting and `has_room` returns
+    /// true.
     pub fn take_if(&mut self, has_room: impl FnOnce() -> bool) -> Option<u64> {
         self.served = *self.waiting.range(self.served + 1..).chain(&self.waiting).next().filter(|_| has_room())?;
         self.waiting.take(&self.served)
@@ -109,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_queue_that_always_has_more_does_not_keep_a_full_link_to_itself() {
+    fn busy_queue_does_not_monopolize_full_link() {
         let mut line = RoundRobin::default();
         line.add(7);
         let mut served = Vec::new();
@@ -121,10 +122,10 @@ mod tests {
     }
 
     #[test]
-    fn a_waiting_queue_gets_its_next_turn_with_the_next_tick() {
-        let mut schedule = Schedule::default();
+    fn waiting_queue_runs_on_next_tick() {
+        let mut schedule = QueueSchedule::default();
         assert!(schedule.tick(0));
-        schedule.end_turn(1, Leftover { is_behind: true, ..Leftover::default() });
+        schedule.end_turn(1, RemainingWork { is_behind: true, ..RemainingWork::default() });
         assert_eq!(schedule.pause_ms(), Some(QUEUE_TICK_MS));
         assert!(!schedule.tick(QUEUE_TICK_MS - 1) && schedule.is_behind());
         assert!(schedule.tick(QUEUE_TICK_MS));

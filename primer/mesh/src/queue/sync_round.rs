@@ -1,4 +1,4 @@
-//! One end of a round between two replicas of a queue.
+//! One side of a sync round between two replicas of a queue.
 
 use std::collections::VecDeque;
 
@@ -12,53 +12,54 @@ use crate::{
     session::MessageIdSet,
 };
 
-/// Progress of a stream: all changes before a wait, and all messages before a position.
+/// A stream's progress, covering all changes before `wait` and all messages before `position`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(super) struct StreamMark {
     pub(super) wait: u64,
     pub(super) position: u64,
 }
 
-impl Mark {
+impl StreamMark {
     pub(super) const fn covers(self, other: Self) -> bool {
         self.wait >= other.wait && self.position >= other.position
     }
 }
 
-/// Update without a confirmation.
+/// An update that has not been confirmed yet.
 #[derive(Debug)]
-pub(super) struct Unconfirmed {
+pub(super) struct UnconfirmedUpdate {
     pub(super) number: u64,
-    pub(super) mark: Mark,
+    pub(super) mark: StreamMark,
     pub(super) bytes: usize,
-    /// True if no further message was waiting.
+    /// True if no more messages were waiting.
     pub(super) is_last: bool,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Round {
+pub(super) struct SyncRound {
     pub(super) id: u64,
     pub(super) begun_ms: u64,
-    /// Writer of the peer; 0 if unknown.
+    /// The peer's writer ID, or 0 if unknown.
     pub(super) writer: u64,
     pub(super) sent: u64,
     pub(super) received: u64,
-    /// Messages that the peer has, or that are on their way there.
+    /// Messages that the peer has or that are in flight to it.
     pub(super) has: MessageIdSet,
-    /// Messages below the position are sent whatever their writer. Later messages reach the peer from their writers.
+    /// Messages below this position are sent regardless of their writer. The peer receives later messages directly from
+    /// their writers.
     pub(super) horizon: u64,
-    pub(super) cursor: Mark,
-    pub(super) confirmed: Mark,
-    pub(super) unconfirmed: VecDeque<Unconfirmed>,
-    /// Beginning of the present wait for a confirmation.
+    pub(super) cursor: StreamMark,
+    pub(super) confirmed: StreamMark,
+    pub(super) unconfirmed: VecDeque<UnconfirmedUpdate>,
+    /// When the current wait for a confirmation began.
     pub(super) awaited_since_ms: u64,
-    /// Leader and token holder as the peer has last named them; `None` until the peer has confirmed an update.
+    /// The leader and token holder that the peer last reported, or `None` until it has confirmed an update.
     pub(super) agreed: Option<(Leadership, Leadership)>,
-    /// Changes for the next update.
+    /// Changes to include in the next update.
     pub(super) untold: Summary,
-    /// True if the next update has the whole summary.
+    /// True if the next update must include the full summary.
     pub(super) tells_all: bool,
-    /// True if the statistics of the queue have changed since the last update, and the peer needs them.
+    /// True if the queue's statistics have changed since the last update and the peer needs them.
     pub(super) has_new_stats: bool,
     /// Time of the last update.
     pub(super) sent_ms: u64,
@@ -70,24 +71,24 @@ pub(super) struct Round {
     /// True if the peer has chosen itself as a holder.
     has_chosen_itself: bool,
     pub(super) is_caught_up: bool,
-    /// Number of messages that the peer lacked when the round began.
+    /// Number of messages that the peer was missing when the round began.
     pub(super) lacking: u64,
-    /// True while these are too many to send.
+    /// True while there are too many of those to send.
     pub(super) is_deferred: bool,
     /// True if the peer has older messages that it has not sent yet.
     pub(super) awaits_backlog: bool,
-    /// True if the peer takes no messages.
+    /// True if the peer is not accepting messages.
     pub(super) is_refused: bool,
-    /// Time for a new round, if the local node takes no messages.
+    /// When to start a new round. Set while the local node is not accepting messages.
     pub(super) refuses_until_ms: Option<u64>,
 }
 
-impl Round {
+impl SyncRound {
     pub(super) fn begin(now_ms: u64, id: u64, writer: u64) -> Self {
         Self { id, writer, begun_ms: now_ms, tells_all: true, ..Self::default() }
     }
 
-    /// Records the next update of the peer.
+    /// Records the peer's next update.
     pub(super) fn receive(&mut self, now_ms: u64, update: &Update) {
         self.received = update.number;
         self.awaits_backlog = update.has_backlog;
@@ -100,7 +101,7 @@ impl Round {
         self.agreed = (update.confirmed > 0).then_some((update.summary.leader, update.summary.token_holder));
         while let Some(sent) = self.unconfirmed.pop_front_if(|sent| sent.number <= update.confirmed) {
             self.awaited_since_ms = now_ms;
-            self.confirmed = if self.is_refused { Mark { position: 0, ..sent.mark } } else { sent.mark };
+            self.confirmed = if self.is_refused { StreamMark { position: 0, ..sent.mark } } else { sent.mark };
             self.is_caught_up |= sent.is_last && !self.is_refused;
         }
     }
@@ -113,47 +114,47 @@ impl Round {
             && self.unconfirmed.iter().map(|sent| sent.bytes).sum::<usize>() < WINDOW_BYTES_MAX
     }
 
-    /// Returns true if older messages for the peer may follow.
+    /// Returns true if there may be more older messages to send to the peer.
     pub(super) const fn has_backlog(&self) -> bool {
         self.received == 0 || self.is_to_holder && self.cursor.position < self.horizon
     }
 
-    /// Returns true if the peer has all older messages, and means to keep them.
-    pub(super) const fn is_held_there(&self) -> bool {
+    /// Returns true if the peer has all older messages and intends to keep them.
+    pub(super) const fn is_held_by_peer(&self) -> bool {
         self.is_caught_up && self.has_chosen_itself
     }
 
-    /// Returns true if messages are done, or statistics have changed, since the last update.
+    /// Returns true if messages have completed or statistics have changed since the last update.
     pub(super) fn has_news(&self) -> bool {
         self.has_new_stats || self.untold != Summary::default()
     }
 
-    /// Returns true if the news are worth an update of their own. A node that is no holder needs at once only the ends
-    /// of its own messages, which may save it a write.
-    pub(super) fn is_news_due(&self, now_ms: u64, peer: NodeId) -> bool {
-        let is_of_peer = |message_ids: &MessageIdSet| message_ids.runs().any(|(first, _)| first.is_of(peer));
+    /// Returns true if the pending changes justify an update of their own. A non-holder only urgently needs the
+    /// completions of its own messages, which may save it a write.
+    pub(super) fn is_update_due(&self, now_ms: u64, peer: NodeId) -> bool {
+        let is_of_peer = |message_ids: &MessageIdSet| message_ids.runs().any(|(first, _)| first.is_from_node(peer));
         self.has_news()
             && (self.is_to_holder || now_ms >= self.sent_ms + NEWS_PAUSE_MS || is_of_peer(&self.untold.done))
     }
 
-    /// Returns true if nothing is to be sent or confirmed.
+    /// Returns true if there is nothing to send or confirm.
     pub(super) fn is_calm(&self) -> bool {
         self.unconfirmed.is_empty() && self.refuses_until_ms.is_none() && !self.tells_all && !self.has_news()
     }
 
-    /// Returns true if the peer's node answers, and its replica does not.
+    /// Returns true if the peer's node is responsive but its replica is not.
     pub(super) fn is_stalled(&self, now_ms: u64) -> bool {
         !self.unconfirmed.is_empty() && now_ms >= self.awaited_since_ms + LOST_MS
     }
 
-    /// Returns true if the peer has all messages before a mark that are not done. Messages that were done before they
-    /// were sent get no confirmation.
-    pub(super) fn has_all_before(&self, mark: Mark) -> bool {
+    /// Returns true if the peer has every unfinished message before `mark`. Messages that completed before they were
+    /// sent are never confirmed.
+    pub(super) fn has_all_before(&self, mark: StreamMark) -> bool {
         self.confirmed.covers(mark) || self.unconfirmed.is_empty() && self.cursor.covers(mark)
     }
 
-    /// Returns true if the peer has not confirmed a mark, and is expected to do so soon.
-    pub(super) fn is_awaited(&self, now_ms: u64, mark: Mark, is_unsteady: bool) -> bool {
+    /// Returns true if the peer has not confirmed `mark` yet but is expected to soon.
+    pub(super) fn is_awaited(&self, now_ms: u64, mark: StreamMark, is_unsteady: bool) -> bool {
         let is_late =
             is_unsteady && !self.unconfirmed.is_empty() && now_ms >= self.awaited_since_ms + UNSTEADY_TIMEOUT_MS;
         let is_filling = !self.is_refused && !self.is_deferred;

@@ -1,4 +1,4 @@
-//! Data about queues as it travels between nodes, in the encoding of Protocol Buffers.
+//! Queue data as sent between nodes, encoded as Protocol Buffers.
 
 use std::collections::BTreeMap;
 
@@ -11,92 +11,92 @@ pub use prost::{
 use super::summary::Summary;
 use crate::session::MessageIdSet;
 
-/// Message from one node to another. Packets arrive once and in order while both processes live.
+/// A message from one node to another. Packets arrive exactly once and in order while both processes are running.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Packet {
-    /// Sender.
+    /// The sender's node ID.
     #[prost(uint64, tag = "1")]
     pub from: u64,
-    /// Parts, each about one queue.
+    /// One part per queue.
     #[prost(message, repeated, tag = "2")]
     pub parts: Vec<Part>,
 }
 
-/// Data about one queue.
+/// The data for one queue.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Part {
     /// Name of the queue.
     #[prost(string, tag = "1")]
     pub queue: String,
-    /// Writer of the sending replica.
+    /// The sending replica's writer ID.
     #[prost(uint64, tag = "2")]
     pub writer: u64,
-    /// True if the queue is listed at the sender.
+    /// True if the queue is listed on the sender.
     #[prost(bool, tag = "3")]
     pub exists: bool,
-    /// Step of the present round.
+    /// The next step in the current round.
     #[prost(message, optional, tag = "4")]
     pub update: Option<Update>,
-    /// Messages of the update.
+    /// The messages that belong to the update.
     #[prost(message, repeated, tag = "5")]
     pub copies: Vec<QueueMessage>,
-    /// Identifiers of acknowledged messages, whose copies may never have been sent.
+    /// Deduplication IDs of acknowledged messages, whose copies may never have been sent.
     #[prost(message, repeated, tag = "6")]
     pub finished_ids: Vec<FinishedId>,
-    /// All consumers at the sender, after a change.
+    /// All of the sender's consumers, included after a change.
     #[prost(message, optional, tag = "7")]
     pub consumers: Option<Consumers>,
-    /// Messages for consumers at the receiver.
+    /// Messages for consumers on the receiver.
     #[prost(message, repeated, tag = "8")]
     pub dispatches: Vec<Dispatch>,
-    /// Answers of consumers at the sender.
+    /// Responses from consumers on the sender.
     #[prost(message, repeated, tag = "9")]
     pub verdicts: Vec<Verdict>,
 }
 
-/// Step of a round between two replicas.
+/// One step in a round between two replicas.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Update {
-    /// Writer of the receiving replica; 0 if unknown.
+    /// The receiving replica's writer ID, or 0 if unknown.
     #[prost(uint64, tag = "1")]
     pub receiver: u64,
-    /// The round. A higher round replaces a lower round.
+    /// The round number. A higher round supersedes a lower one.
     #[prost(uint64, tag = "2")]
     pub round: u64,
-    /// Number of the update in the round, from 1.
+    /// The update's number within the round, starting at 1.
     #[prost(uint64, tag = "3")]
     pub number: u64,
-    /// Number of the last update carried out by the sender.
+    /// Number of the last update that the sender has applied.
     #[prost(uint64, tag = "4")]
     pub confirmed: u64,
-    /// True if the receiver confirms the update at once.
+    /// True if the receiver should confirm the update immediately.
     #[prost(bool, tag = "5")]
     pub wants_answer: bool,
-    /// True if the sender takes no further messages in the round.
+    /// True if the sender accepts no more messages in this round.
     #[prost(bool, tag = "6")]
     pub is_refusing: bool,
-    /// Changes of the state; the whole state in the first update.
+    /// Changes to the state, or the full state in the first update.
     #[prost(message, required, tag = "7")]
     pub summary: Summary,
-    /// Messages that the sender needs no copy of.
+    /// Messages that the sender does not need a copy of.
     #[prost(message, required, tag = "8")]
     pub seen: MessageIdSet,
-    /// True if the messages with the update are older than the round.
+    /// True if the messages sent with this update predate the round.
     #[prost(bool, tag = "9")]
     pub is_backlog: bool,
-    /// True if further such messages may follow.
+    /// True if more such messages may follow.
     #[prost(bool, tag = "10")]
     pub has_backlog: bool,
     /// True if the sender has chosen itself as a holder.
     #[prost(bool, tag = "11")]
     pub is_chosen: bool,
-    /// True if the sender takes the receiver for a holder.
+    /// True if the sender considers the receiver a holder.
     #[prost(bool, tag = "12")]
     pub is_to_holder: bool,
-    /// True if the receiver confirms the update only after all its messages are durable.
+    /// True if the receiver must not confirm the update until all of its messages are durable.
     #[prost(bool, tag = "13")]
     pub wants_stored: bool,
-    /// From the leader, for a receiver that lacks messages.
+    /// Sent by the leader to a receiver that is missing messages.
     #[prost(message, optional, tag = "14")]
     pub inventory: Option<Inventory>,
     /// True if the sender keeps its place among the holders even while it is full.
@@ -104,13 +104,13 @@ pub struct Update {
     pub keeps_place: bool,
 }
 
-/// Messages of the leader, without their contents.
+/// A list of the leader's messages, without their contents.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Inventory {
-    /// All held messages, and some that are done.
+    /// All held messages, plus some that are done.
     #[prost(message, required, tag = "1")]
     pub message_ids: MessageIdSet,
-    /// Statistics of these messages.
+    /// Statistics for those messages.
     #[prost(message, required, tag = "2")]
     pub stats: QueueStats,
 }
@@ -121,27 +121,27 @@ pub struct QueueStats {
     /// Number of messages.
     #[prost(message, required, tag = "1")]
     pub messages: Usage,
-    /// Bytes of the messages.
+    /// Total size of the messages, in bytes.
     #[prost(message, required, tag = "2")]
     pub bytes: Usage,
-    /// Publishing time of the oldest message, in milliseconds since 1970; missing if unknown.
+    /// Publish time of the oldest message, in milliseconds since 1970, or `None` if unknown.
     #[prost(uint64, optional, tag = "3")]
     pub oldest_unix_ms: Option<u64>,
-    /// Statistics of the groups, by name.
+    /// Per-group statistics, keyed by name.
     #[prost(btree_map = "string, message", tag = "4")]
     pub groups: BTreeMap<String, GroupStats>,
 }
 
-/// A [`queue::Usage`].
+/// The wire form of a [`queue::Usage`].
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Usage {
-    /// Amount of all users.
+    /// The total across all users.
     #[prost(uint64, tag = "1")]
     pub total: u64,
-    /// User with more than the share.
+    /// The user who is over their share.
     #[prost(uint32, tag = "2")]
     pub greedy: u32,
-    /// Amount of that user beyond the share; 0 if there is no such user.
+    /// How far that user is over their share, or 0 if there is no such user.
     #[prost(uint64, tag = "3")]
     pub excess: u64,
 }
@@ -158,24 +158,24 @@ impl From<Usage> for queue::Usage {
     }
 }
 
-/// Messages of a group, as in [`queue::GroupStats`].
+/// A group's message counts, as in [`queue::GroupStats`].
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct GroupStats {
     /// Messages that the group has not finished.
     #[prost(uint64, tag = "1")]
     pub pending: u64,
-    /// Messages that consumers hold.
+    /// Messages held by consumers.
     #[prost(uint64, tag = "2")]
     pub leased: u64,
-    /// Messages that wait for a time.
+    /// Messages that are waiting out a delay.
     #[prost(uint64, tag = "3")]
     pub waiting: u64,
 }
 
-/// Message of a queue.
+/// A queue message as sent between nodes.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct QueueMessage {
-    /// Note with the message ID, as in the store.
+    /// The note containing the message ID, encoded as in the store.
     #[prost(bytes = "bytes", tag = "1")]
     pub note: Bytes,
     /// Expiry, topic, properties and payload.
@@ -184,75 +184,75 @@ pub struct QueueMessage {
     /// Time until the message is due.
     #[prost(uint64, tag = "3")]
     pub delay_ms: u64,
-    /// Time for which the identifier stays known.
+    /// How long the deduplication ID is remembered.
     #[prost(uint64, tag = "4")]
     pub window_ms: u64,
 }
 
-/// Identifier of an acknowledged message.
+/// The deduplication ID of an acknowledged message.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct FinishedId {
-    /// The identifier.
+    /// The deduplication ID.
     #[prost(bytes = "vec", tag = "1")]
     pub id: Vec<u8>,
-    /// Rest of the window.
+    /// Time remaining in the deduplication window.
     #[prost(uint64, tag = "2")]
     pub window_ms: u64,
 }
 
-/// Consumers of a queue at one node.
+/// A queue's consumers on one node.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Consumers {
-    /// The consumers.
+    /// The complete list of consumers.
     #[prost(message, repeated, tag = "1")]
     pub all: Vec<Consumer>,
 }
 
-/// Consumer with its credit.
+/// A consumer and its credit.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Consumer {
-    /// Number at the node of the consumer.
+    /// The consumer's ID on its own node.
     #[prost(uint32, tag = "1")]
     pub id: u32,
     /// Name of the group.
     #[prost(string, tag = "2")]
     pub group: String,
-    /// Maximum number of unanswered messages.
+    /// Maximum number of unsettled messages.
     #[prost(uint32, tag = "3")]
     pub credit: u32,
-    /// Duration of each lease; missing for no limit.
+    /// Duration of each lease, or `None` for no limit.
     #[prost(uint64, optional, tag = "4")]
     pub lease_ms: Option<u64>,
-    /// True if only one node of the cluster may have such a consumer active in the group.
+    /// True if such a consumer may only be active in the group on one node of the cluster at a time.
     #[prost(bool, tag = "5")]
     pub is_exclusive: bool,
-    /// True if the number of unanswered messages follows the speed of the consumer.
+    /// True if the number of unsettled messages adapts to the consumer's speed.
     #[prost(bool, tag = "6")]
     pub is_adaptive: bool,
 }
 
-/// Delivery by the leader.
+/// A delivery from the leader.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Dispatch {
-    /// Writer of the replica with the consumer.
+    /// Writer ID of the replica that has the consumer.
     #[prost(uint64, tag = "1")]
     pub receiver: u64,
-    /// Number of the consumer.
+    /// The consumer's ID.
     #[prost(uint32, tag = "2")]
     pub consumer: u32,
-    /// Lease at the leader; missing in an at-most-once group.
+    /// The lease on the leader, or `None` in an at-most-once group.
     #[prost(uint64, optional, tag = "3")]
     pub lease: Option<u64>,
-    /// Position at the leader.
+    /// Position in the leader's queue.
     #[prost(uint64, tag = "4")]
     pub position: u64,
-    /// Number of the attempt, from 1.
+    /// The delivery attempt, starting at 1.
     #[prost(uint32, tag = "5")]
     pub attempt: u32,
     /// The message.
     #[prost(message, required, tag = "6")]
     pub message: QueueMessage,
-    /// Number of deliveries in a row that have ended without an answer.
+    /// Number of consecutive deliveries that ended without a response.
     #[prost(uint32, tag = "7")]
     pub unanswered: u32,
     /// True if another leader may have delivered the message.
@@ -260,55 +260,55 @@ pub struct Dispatch {
     pub is_doubtful: bool,
 }
 
-/// Answer to a [`Dispatch`].
+/// The response to a [`Dispatch`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Verdict {
-    /// Writer of the dispatching replica.
+    /// The dispatching replica's writer ID.
     #[prost(uint64, tag = "1")]
     pub receiver: u64,
-    /// Number of the consumer.
+    /// The consumer's ID.
     #[prost(uint32, tag = "2")]
     pub consumer: u32,
-    /// Lease at the leader.
+    /// The lease on the leader.
     #[prost(uint64, tag = "3")]
     pub lease: u64,
-    /// Position at the leader.
+    /// Position in the leader's queue.
     #[prost(uint64, tag = "4")]
     pub position: u64,
-    /// Kind of the answer.
+    /// The kind of verdict.
     #[prost(enumeration = "VerdictKind", tag = "5")]
     pub kind: i32,
-    /// Delay of a retry, or new duration of the lease.
+    /// The retry delay or the new lease duration.
     #[prost(uint64, optional, tag = "6")]
     pub time_ms: Option<u64>,
-    /// Reason of a rejection.
+    /// The reason for a rejection.
     #[prost(string, optional, tag = "7")]
     pub reason: Option<String>,
 }
 
-/// Kind of a [`Verdict`].
+/// The kind of a [`Verdict`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
 pub enum VerdictKind {
-    /// The message returns, and the delivery does not count.
+    /// The message is requeued, and the delivery is not counted.
     Release = 0,
-    /// The message is handled.
+    /// The message was processed.
     Ack = 1,
-    /// The message returns after a delay.
+    /// The message is requeued after a delay.
     Nack = 2,
-    /// The message becomes a dead letter.
+    /// The message is dead-lettered.
     Reject = 3,
-    /// The lease gets a new duration.
+    /// The lease is given a new duration.
     Extend = 4,
-    /// The consumer has taken a message without a lease.
+    /// The consumer has received a message that has no lease.
     Taken = 5,
-    /// The consumer has ended while it worked on the message.
+    /// The consumer terminated while processing the message.
     Crash = 6,
-    /// The consumer has ended, and may never have begun the message.
+    /// The consumer terminated, possibly before starting on the message.
     Abandon = 7,
 }
 
 impl VerdictKind {
-    /// Returns the kind of a verdict, and the delay of its retry.
+    /// Returns a verdict's kind and its retry delay.
     #[must_use]
     pub const fn of(verdict: queue::Verdict) -> (Self, Option<u64>) {
         match verdict {
@@ -321,7 +321,7 @@ impl VerdictKind {
         }
     }
 
-    /// Returns the verdict of this kind; `None` for a kind that ends no lease.
+    /// Converts this kind to a verdict, or returns `None` if it does not end a lease.
     #[must_use]
     pub const fn verdict(self, delay_ms: Option<u64>) -> Option<queue::Verdict> {
         match self {

@@ -1,12 +1,12 @@
-//! Retained topics of which subscribers have last heard another value than the retained one
+//! Tracks retained topics whose subscribers last received a value other than the retained one
 //! (docs/design/cluster.md#retained-messages-after-a-merge).
 //!
-//! Rows merge by their stamps, while messages arrive in the order of their links. After a cut, the losing value of a
-//! topic can therefore arrive last, and a winning value at QoS 0 does not arrive at all. A node notes each such topic.
-//! If no later message settles the difference, the host sends the retained value once more.
+//! Rows are merged by stamp, whereas messages arrive in link order. After a partition, a topic's losing value can
+//! therefore arrive last, and a winning value at QoS 0 does not arrive at all. The node records each such topic. If no
+//! later message resolves the difference, the host resends the retained value.
 //!
-//! Values are hashes of payloads, and a deletion has the hash of an empty payload. The pause before a repetition only
-//! saves duplicates: a message that comes later still is noted again.
+//! Values are payload hashes, and a deletion has the hash of an empty payload. The delay before resending only serves
+//! to avoid duplicates; a message that arrives even later is recorded again.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,26 +14,26 @@ use primer_core::deadlines::Deadlines;
 
 use crate::limits::{LAST_VALUE_PAUSE_MS, LAST_VALUES_BYTES_MAX};
 
-/// Value that is the hash of no payload, so that a correction follows.
+/// A value that is not the hash of any payload, and so forces a correction.
 pub const UNKNOWN_PAYLOAD: u64 = 0;
 
-/// Subscribers of one node that get the messages of a topic in the same order.
+/// A set of subscribers on one node that receive a topic's messages in the same order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Recipient {
     /// All sessions that end with their connection.
     Transient,
-    /// All persistent sessions that get the topic at QoS 0.
+    /// All persistent sessions that receive the topic at QoS 0.
     Unqueued,
-    /// The persistent session with this client identifier, through its queue.
+    /// The persistent session with this client identifier, via its queue.
     Session(Arc<str>),
 }
 
 impl Recipient {
-    /// Subscribers that get a message at once or never.
+    /// Subscribers that receive a message either immediately or never.
     pub const LIVE: &[Self] = &[Self::Transient, Self::Unqueued];
 }
 
-/// Last values that differ from the retained ones.
+/// The last delivered values that differ from the retained ones.
 #[derive(Debug, Default)]
 pub struct LastValues {
     stale: BTreeMap<Key, u64>,
@@ -41,14 +41,13 @@ pub struct LastValues {
     bytes: usize,
 }
 
-/// Subscribers and topic.
 type Key = (Recipient, Arc<str>);
 
 impl LastValues {
-    /// Forgets the last value of a topic, because the subscribers are about to get another message.
+    /// Clears a topic's last value, because the subscribers are about to receive another message.
     ///
-    /// The host calls this before a delivery, and [`add`](Self::add) after it. If two threads deliver at once and any
-    /// subscriber gets the losing value last, that value is then added last as well.
+    /// The host calls this before a delivery and [`add`](Self::add) after it. If two threads deliver concurrently and
+    /// any subscriber receives the losing value last, that value is also added last.
     pub fn remove(&mut self, recipient: Recipient, topic: &str) {
         let key = (recipient, topic.into());
         if self.stale.remove(&key).is_some() {
@@ -57,8 +56,8 @@ impl LastValues {
         }
     }
 
-    /// Records that subscribers are left with a value that is not the retained one. Does nothing if the topic is
-    /// listed already, or beyond [`LAST_VALUES_BYTES_MAX`].
+    /// Records that subscribers were left with a value other than the retained one. Does nothing if the topic is
+    /// already listed or [`LAST_VALUES_BYTES_MAX`] has been reached.
     pub fn add(&mut self, now_ms: u64, recipient: Recipient, topic: &str, value: u64) {
         let key = (recipient, topic.into());
         if self.bytes < LAST_VALUES_BYTES_MAX && !self.stale.contains_key(&key) {
@@ -68,8 +67,9 @@ impl LastValues {
         }
     }
 
-    /// Records that a new subscriber gets the value that is retained now. If the topic is listed, its subscribers no
-    /// longer have one last value: the listed one may be a message whose row has yet to replace the retained one.
+    /// Records that a new subscriber is receiving the currently retained value. If the topic is listed, its subscribers
+    /// no longer share a single last value, since the listed one may be a message whose row has not replaced the
+    /// retained one yet.
     pub fn handle_replay(&mut self, topic: &str) {
         if self.stale.is_empty() {
             return; // the usual case, which allocates no key
@@ -81,8 +81,8 @@ impl LastValues {
         }
     }
 
-    /// Removes up to `count_max` topics without a delivery for [`LAST_VALUE_PAUSE_MS`], and returns each with its last
-    /// value, the oldest first.
+    /// Removes up to `count_max` topics that have had no delivery for [`LAST_VALUE_PAUSE_MS`], and returns each with
+    /// its last value, oldest first.
     pub fn take_due(&mut self, now_ms: u64, count_max: usize) -> Vec<(Recipient, Arc<str>, u64)> {
         let mut due = Vec::new();
         for key in std::iter::from_fn(|| self.due.pop_due(now_ms)).take(count_max) {
@@ -96,7 +96,7 @@ impl LastValues {
     }
 }
 
-/// Returns the memory of an entry in bytes. The key is in three collections, which have spare room.
+/// Returns an entry's memory cost in bytes. The key is stored in three collections, each with spare capacity.
 const fn cost(topic: &str) -> usize {
     topic.len() + 5 * size_of::<(Key, u64)>()
 }
@@ -108,7 +108,7 @@ mod tests {
     const OPEN: u64 = 1;
 
     #[test]
-    fn a_stale_value_is_due_once_unless_the_retained_one_follows() {
+    fn stale_value_is_due_once_unless_superseded() {
         let mut values = LastValues::default();
         values.add(0, Recipient::Transient, "valve", OPEN);
         values.add(0, Recipient::Unqueued, "valve", OPEN);
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replay_makes_the_last_value_of_a_listed_topic_unknown() {
+    fn replay_marks_last_value_of_tracked_topic_unknown() {
         let mut values = LastValues::default();
         values.add(0, Recipient::Transient, "valve", OPEN);
         values.handle_replay("valve");
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn long_topics_take_bounded_memory() {
+    fn memory_is_bounded_for_long_topics() {
         let mut values = LastValues::default();
         let long = "x".repeat(LAST_VALUES_BYTES_MAX / 8);
         (0..20).for_each(|number| values.add(0, Recipient::Transient, &format!("{long}{number}"), OPEN));

@@ -1,8 +1,8 @@
-//! Decisions about the retained messages that other nodes have changed, and about the wills among them.
+//! Handling of retained messages changed by other nodes, including retained wills.
 //!
-//! The feed has chosen the last writer of a topic. What is left is whom to tell: an operator about a conflict,
-//! subscribers about a value that they have missed ([`last_values`](crate::retained::last_values)), and all nodes that a client
-//! whose will was published is connected after all.
+//! The feed has already chosen each topic's last writer. What remains is to decide whom to notify: the operator about a
+//! conflict, subscribers about a value they missed ([`last_values`](crate::retained::last_values)), and all nodes about
+//! a client that is still connected even though its will was published.
 
 pub mod last_values;
 
@@ -17,88 +17,89 @@ use crate::{
     membership::Membership,
 };
 
-/// Row of another node that replaces the retained message in the local store.
+/// A row from another node that replaces a retained message in the local store.
 #[derive(Debug, Clone, Copy)]
 pub struct Replacement<'r> {
-    /// New message, which is empty for a deletion.
+    /// The new message, which is empty for a deletion.
     pub message: &'r Message,
-    /// Stamp of the row.
+    /// The row's stamp.
     pub stamp: Stamp,
-    /// Message in the store.
+    /// The message currently in the store.
     pub before: Option<&'r Message>,
-    /// Its stamp, unless it is from before the cluster.
+    /// That message's stamp, unless it predates the cluster.
     pub stamp_before: Option<Stamp>,
 }
 
 impl Replacement<'_> {
-    /// Returns true if the two sides of the healing partition have retained different values.
+    /// Returns true if the two sides of the healing partition retained different values.
     #[must_use]
     pub fn is_conflict(&self, now_ms: u64, membership: &Membership) -> bool {
-        let is_of_partition = |stamp: Stamp| membership.is_of_partition(now_ms, stamp.time);
+        let is_of_partition = |stamp: Stamp| membership.is_within_partition(now_ms, stamp.time);
         self.before.is_some_and(|before| before.payload() != self.message.payload())
             && self.stamp_before.is_some_and(|before| !before.is_by(self.stamp.node) && is_of_partition(before))
             && is_of_partition(self.stamp)
     }
 
-    /// Returns true if the row has waited for the end of a cut, for a third node, or for the local disk.
+    /// Returns true if the row was delayed by a partition, a third node, or the local disk.
     #[must_use]
     pub fn is_late(&self, now_ms: u64, now: ClusterTime, membership: &Membership) -> bool {
-        // The first rows after a cut come even before their node is in the view again.
-        let is_from_absent_node = membership.sessions().nodes.iter().all(|one| !self.stamp.is_by(one.node));
+        // The first rows after a partition arrive even before their node is back in the view.
+        let is_from_absent_node = membership.sessions().nodes.iter().all(|candidate| !self.stamp.is_by(candidate.node));
         let is_old = now > self.stamp.time.plus_ms(QUIET_MS);
         is_from_absent_node || is_old || membership.is_healing(now_ms)
     }
 
-    /// Returns true for a deletion of which subscribers are not told: an operator's, or an expiry.
+    /// Returns true for a deletion that subscribers are not notified of: one made by an operator, or an expiry.
     #[must_use]
     pub fn is_quiet(&self, now_ms: u64) -> bool {
-        // The node of the publisher notices an expiry a moment before the others.
+        // The publisher's node notices an expiry slightly before the others do.
         let is_expiry = self.before.is_some_and(|before| before.is_expired(now_ms + LOST_MS));
         self.message.payload().is_empty() && (is_expiry || self.stamp.is_quiet())
     }
 }
 
-/// Retained wills of the clients that are connected to the local node.
+/// The retained wills of the clients connected to the local node.
 #[derive(Debug, Default)]
 pub struct RetainedWills {
     /// Wills by topic, each with its client identifier.
     by_topic: BTreeMap<Box<str>, (Arc<str>, Message)>,
-    /// Retained messages that another node has replaced by such a will.
+    /// Retained messages that another node has replaced with one of those wills.
     replaced: BTreeMap<Box<str>, Forwarded>,
 }
 
 impl RetainedWills {
-    /// Adds the will of a client that has connected.
+    /// Adds the will of a newly connected client.
     pub fn insert(&mut self, client_id: Arc<str>, will: Message) {
         self.by_topic.insert(will.topic().into(), (client_id, will));
     }
 
-    /// Forgets the will of a client whose connection ends, unless another client has the topic now.
+    /// Removes a disconnecting client's will, unless the topic now belongs to another client.
     pub fn remove(&mut self, client_id: &str, topic: &str) {
         if self.by_topic.get(topic).is_some_and(|(known, _)| **known == *client_id) {
             self.by_topic.remove(topic);
         }
     }
 
-    /// Remembers a retained message if a [late](Replacement::is_late) row has replaced it by one of the wills.
+    /// Saves a retained message if a [late](Replacement::is_late) row replaced it with one of the wills.
     pub fn handle_late_row(&mut self, before: Forwarded, new: &Message) {
         if self.has_payload(new.topic(), new.payload()) && before.message.payload() != new.payload() {
             self.replaced.insert(new.topic().into(), before);
         }
     }
 
-    /// Takes the replaced messages. The host publishes each again whose topic [still has the will](Self::is_will).
+    /// Removes and returns the replaced messages. The host republishes each one whose topic [still holds the
+    /// will](Self::is_will).
     pub fn take_replaced(&mut self) -> BTreeMap<Box<str>, Forwarded> {
         std::mem::take(&mut self.replaced)
     }
 
-    /// Returns true if the retained message of a topic, or its deletion, is the will of a connected client.
+    /// Returns true if a topic's retained message, or its deletion, is a connected client's will.
     #[must_use]
     pub fn is_will(&self, topic: &str, retained: Option<&Forwarded>) -> bool {
         self.has_payload(topic, retained.map_or(&[], |retained| retained.message.payload()))
     }
 
-    /// Returns true if a connected client has a retained will with the topic.
+    /// Returns true if a connected client has a retained will for the topic.
     #[must_use]
     pub fn has_topic(&self, topic: &str) -> bool {
         self.by_topic.contains_key(topic)
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_will_of_a_connected_client_is_withdrawn() {
+    fn only_connected_clients_will_is_withdrawn() {
         let mut wills = RetainedWills::default();
         wills.insert("pump".into(), status(b"offline").message);
         wills.handle_late_row(status(b"online"), &status(b"in repair").message);

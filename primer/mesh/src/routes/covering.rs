@@ -1,47 +1,47 @@
-//! Bounded set of routes that covers any number of filters.
+//! A bounded set of routes that covers any number of filters.
 //!
-//! Above [`ROUTES_MAX`] filters, one level of many similar filters is replaced by `+`: `home/1/temp`, `home/2/temp` and
-//! so on become `home/+/temp`. A message that only the shorter route matches costs a frame between nodes. No message is
-//! missed, because every topic that matches a filter matches its route as well. The routes of share groups are not
-//! replaced: a route of one node has to name the same group as the route of another.
+//! Above [`ROUTES_MAX`] filters, one level in a group of similar filters is replaced with `+`: `home/1/temp`,
+//! `home/2/temp` and so on become `home/+/temp`. A message that only matches the broader route costs one unnecessary
+//! frame between nodes. No message is missed, because every topic that matches a filter also matches its route. Share
+//! group routes are never broadened, because the routes on different nodes must name the same group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::shared;
 use crate::limits::ROUTES_MAX;
 
-/// Change of the routes of a node.
+/// A change to a node's routes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RouteChange {
-    /// The other nodes have to send matching messages from now on.
+    /// The other nodes must start sending matching messages.
     Add(String),
-    /// No client needs the route any more.
+    /// No client needs the route anymore.
     Remove(String),
 }
 
-/// Filters of the same number of levels, which can share a route.
+/// A class of filters with the same number of levels, which can share a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Shape {
+struct FilterShape {
     levels: usize,
-    /// True for filters that begin with `$`. A wildcard in their first level would not match their topics (MQTT 5.0,
+    /// True for filters that start with `$`. A wildcard in the first level would not match their topics (MQTT 5.0,
     /// 4.7.2).
     is_reserved: bool,
     /// True for filters that end with `#`.
     is_open: bool,
 }
 
-/// Filters of the clients, and the routes that cover them.
+/// The clients' filters and the routes that cover them.
 #[derive(Debug)]
 pub(super) struct CoveringRoutes {
-    /// Number of subscriptions by filter.
+    /// Number of subscriptions per filter.
     filters: BTreeMap<Box<str>, usize>,
-    /// Number of filters by route.
+    /// Number of filters per route.
     routes: BTreeMap<String, usize>,
-    /// Levels that are replaced by `+`, by shape.
-    wide: BTreeSet<(Shape, usize)>,
+    /// The levels that are replaced with `+`, by shape.
+    wide: BTreeSet<(FilterShape, usize)>,
     routes_max: usize,
-    /// Number of routes above which they are shortened. It is higher than `routes_max` if many routes cannot be
-    /// shortened, so that not every new one costs a look at all others.
+    /// The route count above which routes are merged. This exceeds `routes_max` if many routes cannot be merged, so
+    /// that not every new route triggers a scan of all the others.
     next_shortening: usize,
 }
 
@@ -63,19 +63,19 @@ impl CoveringRoutes {
         }
     }
 
-    /// Adds a subscription. Returns the changes of the routes, new routes first.
+    /// Adds a subscription. Returns the route changes, additions first.
     pub(super) fn subscribe(&mut self, filter: &str) -> Vec<RouteChange> {
         if let Some(subscriptions) = self.filters.get_mut(filter) {
             *subscriptions += 1;
             return Vec::new();
         }
         self.filters.insert(filter.into(), 1);
-        let route = self.route_of(filter);
+        let route = self.covering_route(filter);
         let filters = self.routes.entry(route.clone()).or_insert(0);
         *filters += 1;
         let is_new = *filters == 1;
         if is_new && self.routes.len() > self.next_shortening {
-            let changes = self.shorten(&route);
+            let changes = self.merge_routes(&route);
             let left = self.routes.len();
             self.next_shortening = if left > self.routes_max { left + left / 8 } else { self.routes_max };
             return changes;
@@ -83,7 +83,7 @@ impl CoveringRoutes {
         if is_new { vec![RouteChange::Add(route)] } else { Vec::new() }
     }
 
-    /// Removes a subscription. Returns the changes of the routes, new routes first.
+    /// Removes a subscription. Returns the route changes, additions first.
     pub(super) fn unsubscribe(&mut self, filter: &str) -> Vec<RouteChange> {
         let Some(subscriptions) = self.filters.get_mut(filter) else {
             return Vec::new();
@@ -93,7 +93,7 @@ impl CoveringRoutes {
             return Vec::new();
         }
         self.filters.remove(filter);
-        let route = self.route_of(filter);
+        let route = self.covering_route(filter);
         let Some(filters) = self.routes.get_mut(&route) else {
             return Vec::new();
         };
@@ -103,7 +103,7 @@ impl CoveringRoutes {
             self.routes.remove(&route);
             changes.push(RouteChange::Remove(route));
         }
-        // Half of the limit, so that a node near the limit does not change all of its routes again and again.
+        // Use half the limit, so that a node near the limit does not keep changing all of its routes.
         if !self.wide.is_empty() && self.filters.len() <= self.routes_max / 2 {
             self.wide.clear();
             self.next_shortening = self.routes_max;
@@ -112,7 +112,7 @@ impl CoveringRoutes {
         changes
     }
 
-    /// Returns true if there is such a route.
+    /// Returns true if the route exists.
     pub(super) fn has(&self, route: &str) -> bool {
         self.routes.contains_key(route)
     }
@@ -124,7 +124,7 @@ impl CoveringRoutes {
     }
 
     /// Returns the route that covers a filter.
-    fn route_of(&self, filter: &str) -> String {
+    fn covering_route(&self, filter: &str) -> String {
         if shared(filter).is_some() {
             return filter.to_owned();
         }
@@ -134,14 +134,15 @@ impl CoveringRoutes {
         levels.collect::<Vec<_>>().join("/")
     }
 
-    /// Replaces levels by `+` until the routes are few enough. `unsent` is a route that no other node knows yet.
-    fn shorten(&mut self, unsent: &str) -> Vec<RouteChange> {
+    /// Replaces levels with `+` until there are few enough routes. `unsent` is a route that no other node knows about
+    /// yet.
+    fn merge_routes(&mut self, unsent: &str) -> Vec<RouteChange> {
         let before = self.routes.clone();
         while self.routes.len() > self.routes_max
             && let Some(widest) = self.widest()
         {
             self.wide.insert(widest);
-            // The result is compared below.
+            // The changes are computed below.
             let _ = self.rebuild(None);
         }
         let after = std::mem::replace(&mut self.routes, before);
@@ -150,11 +151,11 @@ impl CoveringRoutes {
         changes
     }
 
-    /// Computes the routes of all filters again. Returns the changes, new routes first.
+    /// Recomputes the routes for all filters. Returns the changes, additions first.
     fn rebuild(&mut self, unsent: Option<&str>) -> Vec<RouteChange> {
         let mut routes: BTreeMap<String, usize> = BTreeMap::new();
         for filter in self.filters.keys() {
-            *routes.entry(self.route_of(filter)).or_insert(0) += 1;
+            *routes.entry(self.covering_route(filter)).or_insert(0) += 1;
         }
         let before = std::mem::replace(&mut self.routes, routes);
         let is_sent = |route: &&String| before.contains_key(*route) && Some(route.as_str()) != unsent;
@@ -163,10 +164,10 @@ impl CoveringRoutes {
         added.chain(removed.cloned().map(RouteChange::Remove)).collect()
     }
 
-    /// Returns the level with the most different names among the shape with the most routes.
-    fn widest(&self) -> Option<(Shape, usize)> {
-        let mut names: BTreeMap<(Shape, usize), BTreeSet<&str>> = BTreeMap::new();
-        let mut sizes: BTreeMap<Shape, usize> = BTreeMap::new();
+    /// Returns the level with the most distinct names within the shape that has the most routes.
+    fn widest(&self) -> Option<(FilterShape, usize)> {
+        let mut names: BTreeMap<(FilterShape, usize), BTreeSet<&str>> = BTreeMap::new();
+        let mut sizes: BTreeMap<FilterShape, usize> = BTreeMap::new();
         for route in self.routes.keys().filter(|route| shared(route).is_none()) {
             let shape = shape_of(route);
             *sizes.entry(shape).or_insert(0) += 1;
@@ -178,15 +179,15 @@ impl CoveringRoutes {
                 names.entry((shape, at)).or_default().insert(level);
             }
         }
-        let size = |(shape, _): &(Shape, usize)| sizes.get(shape).copied().unwrap_or(0);
+        let size = |(shape, _): &(FilterShape, usize)| sizes.get(shape).copied().unwrap_or(0);
         let candidates = names.iter().filter(|(_, names)| names.len() > 1);
         candidates.max_by_key(|(place, names)| (size(place), names.len())).map(|(place, _)| *place)
     }
 }
 
-fn shape_of(filter: &str) -> Shape {
+fn shape_of(filter: &str) -> FilterShape {
     let is_open = filter == "#" || filter.ends_with("/#");
-    Shape { levels: filter.split('/').count(), is_reserved: filter.starts_with('$'), is_open }
+    FilterShape { levels: filter.split('/').count(), is_reserved: filter.starts_with('$'), is_open }
 }
 
 #[cfg(test)]
@@ -197,7 +198,7 @@ mod tests {
     use super::{RouteChange::*, *};
 
     #[test]
-    fn a_filter_has_one_route_however_many_subscribe() {
+    fn duplicate_subscriptions_share_one_route() {
         let mut routes = CoveringRoutes::default();
         assert_eq!(routes.subscribe("a/+"), [Add("a/+".to_owned())]);
         assert_eq!(routes.subscribe("a/+"), []);
@@ -207,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn many_similar_filters_share_a_route_until_most_are_gone() {
+    fn similar_filters_merge_above_limit_and_split_at_half() {
         let mut routes = CoveringRoutes::with_max(10);
         let filter = |n: usize| format!("home/{n}/temp");
         (0..10).for_each(|n| assert_eq!(routes.subscribe(&filter(n)).len(), 1));
@@ -222,10 +223,11 @@ mod tests {
     }
 
     proptest! {
-        /// Every topic that matches a filter matches a route, also while the other nodes apply the changes one by one.
+        /// Every topic that matches a filter also matches a route, even while other nodes apply the changes one at a
+        /// time.
         #[test]
         #[ignore = "slow"]
-        fn no_message_is_missed(
+        fn routes_always_cover_subscribed_filters(
             steps in prop::collection::vec((any::<bool>(), r"(\$s|[ab]|\+)(/([a-f]|\+)){0,3}(/#)?"), 1..60),
             topics in prop::collection::vec(r"(\$s|[ab])(/[a-f]){0,4}", 20),
         ) {

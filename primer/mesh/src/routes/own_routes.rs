@@ -1,4 +1,4 @@
-//! Subscriptions of the clients of this node, as routes for the other nodes.
+//! Turns this node's client subscriptions into routes for the other nodes.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,26 +10,27 @@ use super::{
 };
 use crate::limits::READERS_BYTES_MAX;
 
-/// Subscriptions of the clients, and the routes that they need.
+/// The local clients' subscriptions and the routes that they need.
 #[derive(Debug, Default)]
 pub struct OwnRoutes {
-    /// Subscriptions whose clients may read all that matches.
+    /// Subscriptions whose clients may read every matching topic.
     whole: CoveringRoutes,
-    /// Number of the other subscriptions, by filter and scope. Each of these filters is a route of its own.
+    /// Counts of the remaining subscriptions, by filter and scope. Each of these filters is its own route.
     scoped: BTreeMap<Box<str>, BTreeMap<Arc<Scope>, usize>>,
 }
 
 impl OwnRoutes {
     /// Adds a subscription. Returns the routes whose [readers](Self::readers) may have changed, new routes first.
     pub fn subscribe(&mut self, filter: &str, scope: Option<&Arc<Scope>>) -> Vec<String> {
-        let Some(scope) = scope else { return routes_of(self.whole.subscribe(filter)) };
+        let Some(scope) = scope else { return changed_routes(self.whole.subscribe(filter)) };
         *self.scoped.entry(filter.into()).or_default().entry(Arc::clone(scope)).or_insert(0) += 1;
         vec![filter.to_owned()]
     }
 
-    /// Removes a subscription, with the scope that it was added with. Returns routes as [`subscribe`](Self::subscribe).
+    /// Removes a subscription, given the scope that it was added with. Returns routes like
+    /// [`subscribe`](Self::subscribe) does.
     pub fn unsubscribe(&mut self, filter: &str, scope: Option<&Arc<Scope>>) -> Vec<String> {
-        let Some(scope) = scope else { return routes_of(self.whole.unsubscribe(filter)) };
+        let Some(scope) = scope else { return changed_routes(self.whole.unsubscribe(filter)) };
         let Some(scopes) = self.scoped.get_mut(filter) else { return Vec::new() };
         match scopes.get_mut(scope) {
             Some(subscriptions @ 2..) => *subscriptions -= 1,
@@ -41,7 +42,7 @@ impl OwnRoutes {
         vec![filter.to_owned()]
     }
 
-    /// Returns the readers of a route; `None` if there is no such route.
+    /// Returns a route's readers, or `None` if the route does not exist.
     #[must_use]
     pub fn readers(&self, route: &str) -> Option<Readers> {
         if self.whole.has(route) {
@@ -59,14 +60,14 @@ impl OwnRoutes {
         Some(Readers(readers))
     }
 
-    /// Returns true if there is such a route, and one of its subscribers may read the topic.
+    /// Returns true if the route exists and one of its subscribers may read the topic.
     #[must_use]
     pub fn wants(&self, route: &str, topic: &str) -> bool {
         self.readers(route).is_some_and(|readers| readers.may_read(topic))
     }
 }
 
-fn routes_of(changes: Vec<RouteChange>) -> Vec<String> {
+fn changed_routes(changes: Vec<RouteChange>) -> Vec<String> {
     changes.into_iter().map(|(RouteChange::Add(route) | RouteChange::Remove(route))| route).collect()
 }
 
@@ -81,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_route_is_for_the_topics_that_any_of_its_subscribers_may_read() {
+    fn route_covers_union_of_subscriber_scopes() {
         let mut routes = OwnRoutes::default();
         let wanted = |routes: &OwnRoutes| [1, 2, 3].map(|device| routes.wants("dev/#", &format!("dev/{device}/t")));
         for device in [1, 2, 2] {
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_route_with_very_many_scopes_is_for_all_topics() {
+    fn route_with_too_many_scopes_covers_all_topics() {
         let mut routes = OwnRoutes::default();
         for device in 0..1_000 {
             routes.subscribe("dev/#", Some(&scope_of(device)));

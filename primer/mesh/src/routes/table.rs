@@ -1,4 +1,4 @@
-//! Index of the routes of all other nodes.
+//! An index of all other nodes' routes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,29 +7,29 @@ use std::{
 
 use primer_core::trie::{ShareGroup, Trie, TrieError};
 
-use super::{Audience, Reach, Readers, shared};
+use super::{Audience, DeliveryScope, Readers, shared};
 use crate::id::NodeId;
 
-/// Routes of all other nodes, for finding the nodes that need a message.
+/// All other nodes' routes, used to find the nodes that need a message.
 #[derive(Debug, Default)]
 pub struct RoutingTable {
     trie: Trie<NodeId, Route>,
-    /// Nodes with members of a share group, by its whole filter.
+    /// The nodes that have members of each share group, keyed by the group's full filter.
     members: BTreeMap<Arc<str>, BTreeSet<NodeId>>,
 }
 
 #[derive(Debug)]
 struct Route {
-    /// Whole filter of a share group.
+    /// The full filter, for a share group.
     group: Option<Arc<str>>,
     readers: Readers,
 }
 
 impl RoutingTable {
-    /// Adds or replaces a route of a node.
+    /// Adds or replaces one of a node's routes.
     ///
     /// # Errors
-    /// The table is full, or the route has too many levels.
+    /// Fails if the table is full or the route has too many levels.
     pub fn add(&mut self, node: NodeId, route: &str, readers: Readers) -> Result<(), TrieError> {
         match shared(route) {
             Some((group, filter)) => {
@@ -42,7 +42,7 @@ impl RoutingTable {
         }
     }
 
-    /// Removes a route of a node.
+    /// Removes one of a node's routes.
     pub fn remove(&mut self, node: NodeId, route: &str) {
         match shared(route) {
             Some((group, filter)) => {
@@ -58,13 +58,18 @@ impl RoutingTable {
         };
     }
 
-    /// Returns the nodes that need a message, in the order of their identifiers, each with its audience. Each share
-    /// group within `reach` is in the audience of exactly one node.
+    /// Returns the nodes that need a message, ordered by ID, each with its audience. Every share group included in
+    /// `reach` appears in exactly one node's audience.
     #[must_use]
-    pub fn find(&self, topic: &str, reach: &Reach, is_steady: impl Fn(NodeId) -> bool) -> BTreeMap<NodeId, Audience> {
+    pub fn find(
+        &self,
+        topic: &str,
+        reach: &DeliveryScope,
+        is_steady: impl Fn(NodeId) -> bool,
+    ) -> BTreeMap<NodeId, Audience> {
         let mut nodes: BTreeMap<NodeId, Audience> = BTreeMap::new();
         self.trie.matching(topic, |found| {
-            if matches!(reach, Reach::All { .. }) {
+            if matches!(reach, DeliveryScope::All { .. }) {
                 for (node, _) in found.direct().filter(|(_, route)| route.readers.may_read(topic)) {
                     nodes.entry(node).or_default().has_subscribers = true;
                 }
@@ -83,7 +88,7 @@ impl RoutingTable {
         nodes
     }
 
-    /// Returns the nodes with members of a share group, given by its whole filter, who may read the topic.
+    /// Returns the nodes that have members of a share group who may read the topic. `group` is the full filter.
     pub fn members(&self, group: &str, topic: &str) -> impl Iterator<Item = NodeId> {
         let route = move |node| shared(group).and_then(|(name, filter)| self.trie.get(filter, Some(name), node));
         let nodes = self.members.get(group).into_iter().flatten().copied();
@@ -103,8 +108,8 @@ impl RoutingTable {
     }
 }
 
-/// Chooses the next node with a member of a share group who may read the topic. Nodes that do not answer get messages
-/// only if there are no others.
+/// Picks the next node that has a share group member who may read the topic. Unresponsive nodes are only picked if
+/// there are no others.
 fn choose(group: &ShareGroup<NodeId, Route>, topic: &str, is_steady: impl Fn(NodeId) -> bool) -> Option<NodeId> {
     let routes = (0..group.members().len()).filter_map(|at| group.members().get_index(at));
     let nodes = routes.filter(|(_, route)| route.readers.may_read(topic)).map(|(node, _)| *node);
@@ -123,7 +128,7 @@ mod tests {
     const GROUP: &str = "$share/g/a/+";
 
     #[test]
-    fn a_node_with_several_matching_routes_is_found_once() {
+    fn node_with_multiple_matching_routes_is_found_once() {
         let mut table = RoutingTable::default();
         let [a, b] = [NodeId(1), NodeId(2)];
         for (node, route) in [(b, "a/#"), (a, "a/+"), (b, "a/b"), (a, "c")] {
@@ -137,11 +142,11 @@ mod tests {
     }
 
     fn nodes_for(table: &RoutingTable, topic: &str) -> Vec<NodeId> {
-        table.find(topic, &Reach::default(), |_| true).into_keys().collect()
+        table.find(topic, &DeliveryScope::default(), |_| true).into_keys().collect()
     }
 
     #[test]
-    fn a_share_group_gets_a_message_at_one_node_that_answers() {
+    fn share_group_message_goes_to_one_responsive_node() {
         let mut table = RoutingTable::default();
         let [a, b, c] = [NodeId(1), NodeId(2), NodeId(3)];
         for node in [a, b, c] {
@@ -150,13 +155,13 @@ mod tests {
         table.add(c, "a/b", Readers::default()).unwrap();
         let mut counts = BTreeMap::new();
         for _ in 0..10 {
-            for (node, audience) in table.find("a/b", &Reach::default(), |node| node != c) {
+            for (node, audience) in table.find("a/b", &DeliveryScope::default(), |node| node != c) {
                 assert_eq!(audience.has_subscribers, node == c);
                 *counts.entry(node).or_insert(0) += audience.groups.len();
             }
         }
         assert_eq!(counts.into_iter().collect::<Vec<_>>(), [(a, 7), (b, 3), (c, 0)], "c has the turns of others");
-        let served = Reach::All { served: [GROUP.to_owned()].into(), full: BTreeSet::new() };
+        let served = DeliveryScope::All { served: [GROUP.to_owned()].into(), full: BTreeSet::new() };
         let here = table.find("a/b", &served, |_| true);
         assert_eq!(here.into_iter().collect::<Vec<_>>(), [(c, Audience::subscribers())], "local members come first");
         table.remove(b, GROUP);
@@ -165,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_gets_nothing_that_its_subscribers_may_not_read() {
+    fn routing_skips_nodes_without_read_permission() {
         let mut table = RoutingTable::default();
         let [narrow, wide] = [NodeId(1), NodeId(2)];
         let mut scope = Scope::default();

@@ -1,4 +1,4 @@
-//! Absences of other nodes, from the first silence to the end of the merge. Each one that was long gets a report.
+//! Tracks other nodes' absences, from the first silence until the merge is complete. Every long absence is reported.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use crate::{
     limits::{HEAL_TIMEOUT_MS, QUIET_MS, REPORTED_ABSENCE_MS},
 };
 
-/// Nodes that are absent, or have just returned. `S` stands for the host's counters at one moment.
+/// The nodes that are absent or have just returned. `S` is a snapshot of the host's counters.
 #[derive(Debug)]
 pub struct Absences<S> {
-    /// Other nodes in the view of the last tick, with the time and the counters of that tick.
+    /// The other nodes in the view at the last tick, along with that tick's time and counters.
     last: Option<(Vec<NodeId>, Absence<S>)>,
     open: BTreeMap<NodeId, Absence<S>>,
 }
@@ -23,16 +23,16 @@ struct Absence<S> {
     counters: S,
 }
 
-/// Partition whose merge is over.
+/// A partition whose merge has completed.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Heal<S> {
-    /// Nodes that have returned.
+    /// The nodes that returned.
     pub returned: Vec<NodeId>,
-    /// Time of the last return.
+    /// When the last node returned.
     pub until_ms: u64,
-    /// Length of the partition.
+    /// How long the partition lasted.
     pub duration_ms: u64,
-    /// Counters at its beginning.
+    /// The counters from when the partition began.
     pub counters: S,
 }
 
@@ -43,7 +43,7 @@ impl<S> Default for Absences<S> {
 }
 
 impl<S: Clone> Absences<S> {
-    /// Compares the view with that of the last tick. Returns true if a partition begins.
+    /// Compares the view with the previous tick's. Returns true if a partition has just begun.
     pub fn handle_tick(&mut self, now_ms: u64, view: &View, counters: S) -> bool {
         let was_whole = self.open.is_empty();
         let now = Absence { since_ms: now_ms, until_ms: None, counters };
@@ -59,13 +59,13 @@ impl<S: Clone> Absences<S> {
         was_whole && !self.open.is_empty()
     }
 
-    /// Returns the nodes that are absent, or whose merge is not over yet.
+    /// Returns the nodes that are absent or are still merging.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         self.open.keys().copied()
     }
 
-    /// Takes the nodes that have returned, once all messages are merged or that has taken too long.
-    pub fn take_heal(&mut self, now_ms: u64, is_merged: bool) -> Option<Heal<S>> {
+    /// Removes and returns the nodes that have come back, once all messages are merged or the merge has timed out.
+    pub fn take_healed_partition(&mut self, now_ms: u64, is_merged: bool) -> Option<Heal<S>> {
         let until_ms = self.open.values().filter_map(|absence| absence.until_ms).max()?;
         if !is_merged && now_ms < until_ms + HEAL_TIMEOUT_MS {
             return None;
@@ -84,16 +84,16 @@ mod tests {
     use crate::session::Candidate;
 
     #[test]
-    fn a_long_absence_gets_one_report_with_the_counters_from_before_and_a_short_one_gets_none() {
+    fn only_long_absence_is_reported_with_prior_counters() {
         let whole = View { nodes: vec![Candidate { node: NodeId(2), ..Candidate::default() }], ..View::default() };
         for (return_ms, report) in [(300, None), (10_000, Some("before"))] {
             let mut absences = Absences::default();
             assert!(!absences.handle_tick(100, &whole, "before"));
             assert!(absences.handle_tick(200, &View::default(), "during"));
             assert!(!absences.handle_tick(return_ms, &whole, "after"));
-            assert_eq!(absences.take_heal(return_ms, false), None, "the merge is not over");
-            assert_eq!(absences.take_heal(return_ms, true).map(|heal| heal.counters), report);
-            assert_eq!(absences.take_heal(return_ms, true), None);
+            assert_eq!(absences.take_healed_partition(return_ms, false), None, "the merge is not over");
+            assert_eq!(absences.take_healed_partition(return_ms, true).map(|heal| heal.counters), report);
+            assert_eq!(absences.take_healed_partition(return_ms, true), None);
         }
     }
 }

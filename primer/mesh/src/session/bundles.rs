@@ -1,54 +1,54 @@
-//! Copies of a burst of publications, gathered so that a holder gets many of them in one frame.
+//! Bundles the copies of a burst of publishes, so that a holder receives many of them in one frame.
 //!
-//! Each session first gathers its own [`Bundles`]. [`cut_at_borders`] then joins those of all sessions.
+//! Each session first collects its own [`Bundles`]. [`split_at_boundaries`] then combines the bundles of all sessions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
 };
 
-use super::{MessageId, admission::Addressed, wire::Addressee};
+use super::{MessageId, admission::AddressedMessage, wire::Addressee};
 use crate::id::NodeId;
 
-/// Consecutive publications of a burst that one session gets at one holder.
+/// Consecutive publishes in a burst that one session receives on one holder.
 #[derive(Debug)]
-pub struct Addressing {
+pub struct AddressedRange {
     /// The holder.
     pub node: NodeId,
-    /// Places of the publications in the burst.
+    /// Indexes of the publishes within the burst.
     pub indexes: Range<usize>,
-    /// The session, with the number of the first publication.
+    /// The session, with the number of the first publish.
     pub addressee: Addressee,
 }
 
-/// Consecutive publications of a burst that the same sessions get at one holder.
+/// Consecutive publishes in a burst that the same set of sessions receives on one holder.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Piece {
+pub struct BurstSegment {
     /// The holder.
     pub node: NodeId,
-    /// Places of the publications in the burst.
+    /// Indexes of the publishes within the burst.
     pub indexes: Range<usize>,
-    /// The sessions, each with the number of the first publication.
+    /// The sessions, each with the number of the first publish.
     pub all: Vec<Addressee>,
 }
 
-/// Copies of a burst for the other holders of one session.
+/// The copies of a burst for one session's other holders.
 #[derive(Debug, Default)]
 pub struct Bundles(Vec<Bundle>);
 
-/// Consecutive publications with consecutive message IDs, for one other holder.
+/// Consecutive publishes with consecutive message IDs, for one other holder.
 #[derive(Debug)]
 struct Bundle {
     node: NodeId,
     indexes: Range<usize>,
     first: MessageId,
-    /// True if the node decides about the messages.
+    /// True if the node decides whether to accept the messages.
     is_first: bool,
 }
 
 impl Bundles {
-    /// Adds the publication at `index` for each holder but the local node.
-    pub fn add(&mut self, own: NodeId, index: usize, message: &Addressed) {
+    /// Adds the publish at `index` for every holder except the local node.
+    pub fn add(&mut self, own: NodeId, index: usize, message: &AddressedMessage) {
         for &node in message.holders.iter().filter(|node| **node != own) {
             let is_first = message.first == Some(node);
             let new = Bundle { node, indexes: index..index + 1, first: message.message_id, is_first };
@@ -59,12 +59,10 @@ impl Bundles {
         }
     }
 
-    /// Returns the bundles of the session that `session` names.
-    pub fn into_addressings(self, session: &Addressee) -> impl Iterator<Item = Addressing> {
-        self.0.into_iter().map(|Bundle { node, indexes, first: MessageId { writer, number }, is_first }| Addressing {
-            node,
-            indexes,
-            addressee: Addressee { writer, number, is_first, ..session.clone() },
+    /// Returns the bundles, addressed to `session`.
+    pub fn into_addressings(self, session: &Addressee) -> impl Iterator<Item = AddressedRange> {
+        self.0.into_iter().map(|Bundle { node, indexes, first: MessageId { writer, number }, is_first }| {
+            AddressedRange { node, indexes, addressee: Addressee { writer, number, is_first, ..session.clone() } }
         })
     }
 }
@@ -76,15 +74,18 @@ impl Bundle {
     }
 }
 
-/// Cuts the ranges for each node at all their borders, so that no publication goes to a node twice.
-pub fn cut_at_borders(addressings: Vec<Addressing>) -> impl Iterator<Item = Piece> {
-    let borders: BTreeSet<(NodeId, usize)> =
-        addressings.iter().flat_map(|one| [(one.node, one.indexes.start), (one.node, one.indexes.end)]).collect();
+/// Splits each node's ranges at all of their boundaries, so that no publish is sent to a node twice.
+pub fn split_at_boundaries(addressings: Vec<AddressedRange>) -> impl Iterator<Item = BurstSegment> {
+    let borders: BTreeSet<(NodeId, usize)> = addressings
+        .iter()
+        .flat_map(|addressing| [(addressing.node, addressing.indexes.start), (addressing.node, addressing.indexes.end)])
+        .collect();
     let mut pieces = BTreeMap::new();
-    for Addressing { node, indexes, addressee } in addressings {
+    for AddressedRange { node, indexes, addressee } in addressings {
         let own = borders.range((node, indexes.start)..=(node, indexes.end)).map(|(_, index)| *index);
         for (start, end) in own.clone().zip(own.skip(1)) {
-            let piece = pieces.entry((node, start)).or_insert(Piece { node, indexes: start..end, all: Vec::new() });
+            let piece =
+                pieces.entry((node, start)).or_insert(BurstSegment { node, indexes: start..end, all: Vec::new() });
             piece.all.push(addressee.later(start - indexes.start));
         }
     }
@@ -96,14 +97,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sessions_with_overlapping_ranges_share_the_middle_and_keep_their_numbers() {
-        let of = |indexes, number| Addressing {
+    fn overlapping_ranges_split_and_keep_message_numbers() {
+        let of = |indexes, number| AddressedRange {
             node: NodeId(1),
             indexes,
             addressee: Addressee { number, ..Addressee::default() },
         };
-        let numbers = |piece: Piece| (piece.indexes, piece.all.iter().map(|one| one.number).collect());
-        let pieces: Vec<(_, Vec<u64>)> = cut_at_borders(vec![of(0..3, 10), of(2..5, 70)]).map(numbers).collect();
+        let numbers =
+            |piece: BurstSegment| (piece.indexes, piece.all.iter().map(|addressee| addressee.number).collect());
+        let pieces: Vec<(_, Vec<u64>)> = split_at_boundaries(vec![of(0..3, 10), of(2..5, 70)]).map(numbers).collect();
         assert_eq!(pieces, [(0..2, vec![10]), (2..3, vec![12, 70]), (3..5, vec![71])]);
     }
 }

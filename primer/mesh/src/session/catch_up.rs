@@ -1,75 +1,75 @@
-//! Catch-up of a replica that may lack messages: ask all nodes, then fetch from one node after another.
+//! Catch-up for a replica that may be missing messages: it queries all nodes, then fetches from one node at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     View,
     message_ids::{MessageId, MessageIdSet},
-    report::{Purpose, Report},
+    report::{Report, ReportPurpose},
 };
 use crate::{
     id::NodeId,
     limits::{ASK_TIMEOUT_MS, EMPTY_PAGES_MAX, FETCH_TIMEOUT_MS, GAP_GRACE_MS, GAP_TIMEOUT_MS},
 };
 
-/// State of one catch-up.
+/// The state of one catch-up.
 #[derive(Debug, Default)]
 pub(super) struct CatchUp {
-    /// Time of the next question to all nodes.
+    /// When to query all nodes next.
     ask_at_ms: Option<u64>,
-    /// True if the next question is necessary even without gaps.
+    /// True if the next query is required even if there are no gaps.
     must_ask: bool,
-    /// True while a large backlog stays where it is. New messages stay parked behind its place.
+    /// True while a large backlog is left where it is. New messages stay parked behind it.
     is_suspended: bool,
-    /// True while the host has no space for another page, but will have once its client has received the last one.
+    /// True while the host has no space for another page, but will once its client has received the last one.
     pub(super) is_paused: bool,
-    /// Number of the last question.
+    /// Number of the latest query.
     round: u64,
-    /// Nodes that have not answered the last question.
+    /// Nodes that have not answered the latest query.
     asked: BTreeSet<NodeId>,
-    /// Missing messages by the node that holds them.
+    /// Missing messages, grouped by the node that holds them.
     sources: BTreeMap<NodeId, MessageIdSet>,
     /// True if a node has reported its messages since [`take_newest_reported`](Self::take_newest_reported).
     has_new_reports: bool,
-    /// Node that is sending messages, and the number of missing messages at the request.
+    /// The node that is sending messages, and how many were missing at the time of the request.
     fetching: Option<(NodeId, u64)>,
-    /// Number of pages in a row that have brought nothing.
+    /// Number of consecutive pages that brought no new messages.
     empty_pages: u32,
-    /// Beginning of the wait for answers, or for the next requested message.
+    /// When the wait for answers, or for the next requested message, began.
     waiting_since_ms: u64,
     /// Missing messages that are older than a held message.
     gaps: MessageIdSet,
-    /// Gaps that were found too late for the whole time of the search.
+    /// Gaps that were found too late to be searched for the full duration.
     late_gaps: MessageIdSet,
-    /// Beginning of the search for the messages in `gaps`.
+    /// When the search for the messages in `gaps` began.
     searching_since_ms: u64,
-    /// True once a message for the client has had to wait. That still counts when the client has gone,
-    /// because a sensor may never stay for a whole search.
+    /// True once a message for the client has had to wait. This stays set after the client disconnects, because a
+    /// sensor may never stay connected for a whole search.
     pub(super) has_client_waited: bool,
-    /// Nodes that get a receipt at the end.
+    /// Nodes that are sent a receipt at the end.
     pub(super) offerers: BTreeSet<NodeId>,
 }
 
-/// Next action of a catch-up.
-pub(super) enum Step {
+/// The next action in a catch-up.
+pub(super) enum CatchUpStep {
     Wait,
-    Ask(Purpose),
+    Ask(ReportPurpose),
     Fetch(NodeId, MessageIdSet),
-    /// No node has these messages. The catch-up continues with the others.
+    /// No node has these messages. The catch-up continues with the rest.
     Skip(MessageIdSet),
-    /// The catch-up is over, and has searched for these messages in vain.
+    /// The catch-up has finished without finding these messages.
     End(MessageIdSet),
 }
 
 impl CatchUp {
-    /// Schedules a question to all nodes for the next step.
+    /// Schedules a query to all nodes for the next step.
     pub(super) const fn ask(&mut self) {
         self.ask_at_ms = Some(0);
         self.must_ask = true;
         self.is_suspended = false;
     }
 
-    /// Fetches nothing until the view changes, or a client comes.
+    /// Stops fetching until the view changes or a client connects.
     pub(super) const fn suspend(&mut self) {
         self.is_suspended = true;
         self.fetching = None;
@@ -79,20 +79,21 @@ impl CatchUp {
         self.is_suspended
     }
 
-    /// Makes sure that a node that has just returned is asked before the search ends.
+    /// Ensures that a node that has just returned is queried before the search ends.
     ///
-    /// An open question is repeated. The node may have older messages than those that the others are about to name.
+    /// An outstanding query is repeated, because the node may have older messages than those the others are about to
+    /// report.
     pub(super) fn handle_new_view(&mut self) {
-        if self.is_suspended || self.is_asking() {
+        if self.is_suspended || self.has_pending_requests() {
             self.ask();
         }
         self.ask_at_ms = Some(0);
     }
 
-    /// Records missing messages, which are usually on their way.
+    /// Records missing messages, which are usually still in flight.
     pub(super) fn add_gaps(&mut self, now_ms: u64, gaps: &MessageIdSet) {
         if self.gaps.is_empty() {
-            self.search_anew(now_ms);
+            self.restart_search(now_ms);
         }
         let new = gaps.without(&self.gaps);
         if new.is_empty() {
@@ -105,14 +106,14 @@ impl CatchUp {
         self.ask_at_ms.get_or_insert(now_ms + GAP_GRACE_MS);
     }
 
-    /// Gives the search its whole time again.
-    pub(super) fn search_anew(&mut self, now_ms: u64) {
+    /// Restarts the search timer.
+    pub(super) fn restart_search(&mut self, now_ms: u64) {
         self.searching_since_ms = now_ms;
         self.late_gaps = MessageIdSet::default();
     }
 
-    /// Records that a fetched message has arrived. On a thin link one page takes minutes, so the wait is for the next
-    /// message, and not for the page.
+    /// Records that a fetched message has arrived. On a slow link a page can take minutes, so the timeout applies to
+    /// each message rather than to the whole page.
     pub(super) const fn handle_fetched(&mut self, now_ms: u64) {
         if self.fetching.is_some() {
             self.waiting_since_ms = now_ms;
@@ -123,22 +124,23 @@ impl CatchUp {
     pub(super) fn handle(&mut self, from: NodeId, report: &Report, seen: &MessageIdSet) {
         let Report { purpose, held, .. } = report;
         match *purpose {
-            Purpose::Answer(round) if round == self.round && self.asked.remove(&from) => {
+            ReportPurpose::Answer(round) if round == self.round && self.asked.remove(&from) => {
                 self.sources.insert(from, held.without(seen));
                 self.has_new_reports = true;
             }
-            Purpose::Offer => {
+            ReportPurpose::Offer => {
                 self.sources.insert(from, held.without(seen));
                 self.offerers.insert(from);
                 self.has_new_reports = true;
             }
-            Purpose::Fetched => {
+            ReportPurpose::Fetched => {
                 let Some((_, before)) = self.fetching.take_if(|(node, _)| *node == from) else { return };
                 let rest = self.sources.remove(&from).unwrap_or_default().intersection(held).without(seen);
                 let has_progress = rest.len() != before;
                 self.empty_pages = if has_progress { 0 } else { self.empty_pages + 1 };
-                // An empty page usually means that there is no room, and the source repeats its offer later. It is no
-                // reason yet to give up the order, because the source sends nothing while it does not hear this node.
+                // An empty page usually means that there is no space, and the source repeats its offer later. That is
+                // not yet a reason to give up on ordering, because the source sends nothing while it cannot hear from
+                // this node.
                 if has_progress || self.has_client_waited && self.empty_pages <= EMPTY_PAGES_MAX {
                     self.sources.insert(from, rest);
                 }
@@ -147,9 +149,16 @@ impl CatchUp {
         }
     }
 
-    /// Returns the next action. `round` is a number that no earlier question had. `is_patient` gives the answers as
-    /// much time as a requested message.
-    pub(super) fn step(&mut self, now_ms: u64, view: &View, seen: &MessageIdSet, round: u64, is_patient: bool) -> Step {
+    /// Returns the next action. `round` must be a number that no earlier query used. If `is_patient` is set, answers
+    /// get the same timeout as a requested message.
+    pub(super) fn step(
+        &mut self,
+        now_ms: u64,
+        view: &View,
+        seen: &MessageIdSet,
+        round: u64,
+        is_patient: bool,
+    ) -> CatchUpStep {
         self.give_up_on_absent(now_ms, view, is_patient);
         self.gaps = self.gaps.without(seen);
         let is_due = !self.gaps.is_empty() && self.ask_at_ms.is_some_and(|at_ms| at_ms <= now_ms);
@@ -161,48 +170,48 @@ impl CatchUp {
             self.waiting_since_ms = now_ms;
             self.fetching = None;
             if !self.asked.is_empty() {
-                return Step::Ask(Purpose::Ask(round));
+                return CatchUpStep::Ask(ReportPurpose::Ask(round));
             }
         }
         if !self.asked.is_empty() || self.fetching.is_some() {
-            return Step::Wait;
+            return CatchUpStep::Wait;
         }
         if let Some((node, missing)) = self.next_source(seen) {
-            if let Some(step) = self.settle_unavailable(now_ms).or(self.is_paused.then_some(Step::Wait)) {
+            if let Some(step) = self.settle_unavailable(now_ms).or(self.is_paused.then_some(CatchUpStep::Wait)) {
                 return step;
             }
             self.fetching = self.sources.get(&node).map(|held| (node, held.len()));
             self.waiting_since_ms = now_ms;
-            return Step::Fetch(node, missing);
+            return CatchUpStep::Fetch(node, missing);
         }
         if self.gaps.is_empty() || now_ms >= self.searching_since_ms + GAP_TIMEOUT_MS {
-            return Step::End(self.gaps.without(&self.late_gaps));
+            return CatchUpStep::End(self.gaps.without(&self.late_gaps));
         }
         self.ask_at_ms.get_or_insert(now_ms + GAP_GRACE_MS);
-        Step::Wait
+        CatchUpStep::Wait
     }
 
-    /// Returns true if the next step is a fetch that has to wait for the client.
+    /// Returns true if the next step is a fetch that must wait for the client.
     pub(super) fn awaits_client(&self) -> bool {
-        self.is_paused && !self.is_asking() && self.fetching.is_none() && !self.sources.is_empty()
+        self.is_paused && !self.has_pending_requests() && self.fetching.is_none() && !self.sources.is_empty()
     }
 
     /// Returns true until all nodes have answered.
-    pub(super) fn is_asking(&self) -> bool {
+    pub(super) fn has_pending_requests(&self) -> bool {
         self.must_ask || !self.asked.is_empty()
     }
 
-    /// Returns the missing messages that are searched for.
+    /// Returns the missing messages that are being searched for.
     pub(super) const fn gaps(&self) -> &MessageIdSet {
         &self.gaps
     }
 
-    /// Returns true if the message is searched for, and a node has it.
+    /// Returns true if the message is being searched for and some node has it.
     pub(super) fn will_fetch(&self, message_id: MessageId) -> bool {
         self.gaps.contains(message_id) && self.sources.values().any(|held| held.contains(message_id))
     }
 
-    /// Returns the newest message of each writer that other nodes have reported; none if there is no new report.
+    /// Returns each writer's newest message as reported by other nodes. Empty if there are no new reports.
     pub(super) fn take_newest_reported(&mut self) -> Vec<MessageId> {
         if !std::mem::take(&mut self.has_new_reports) {
             return Vec::new();
@@ -224,22 +233,23 @@ impl CatchUp {
         self.sources.values().fold(missing, |missing, held| missing.without(held))
     }
 
-    /// Returns the step that comes before the next fetch, if the client waits for messages that no node has.
+    /// Returns the step to take before the next fetch if the client is waiting for messages that no node has.
     ///
-    /// Eviction and expiry leave such gaps. All later pages would pile up behind them until the catch-up ends.
-    fn settle_unavailable(&mut self, now_ms: u64) -> Option<Step> {
+    /// Eviction and expiry leave such gaps. Otherwise, all later pages would pile up behind them until the catch-up
+    /// ends.
+    fn settle_unavailable(&mut self, now_ms: u64) -> Option<CatchUpStep> {
         let unavailable = self.unavailable(self.gaps.clone());
         if unavailable.is_empty() || !self.has_client_waited {
             return None;
         }
         if now_ms < self.searching_since_ms + GAP_TIMEOUT_MS {
             self.ask_at_ms.get_or_insert(now_ms + GAP_GRACE_MS);
-            return Some(Step::Wait);
+            return Some(CatchUpStep::Wait);
         }
         let unfound = unavailable.without(&self.late_gaps);
         self.gaps.subtract(&unfound);
-        self.search_anew(now_ms);
-        Some(Step::Skip(unfound))
+        self.restart_search(now_ms);
+        Some(CatchUpStep::Skip(unfound))
     }
 
     fn give_up_on_absent(&mut self, now_ms: u64, view: &View, is_patient: bool) {
@@ -252,7 +262,7 @@ impl CatchUp {
         }
     }
 
-    /// Returns the node with the most messages that are next in the order of their writers, and the messages.
+    /// Returns the node that has the most messages that are next in their writers' order, along with those messages.
     fn next_source(&mut self, seen: &MessageIdSet) -> Option<(NodeId, MessageIdSet)> {
         let mut all = MessageIdSet::default();
         self.sources.retain(|_, held| {

@@ -1,8 +1,8 @@
-//! Gaps in the numbers of a writer, and how long later messages wait for them.
+//! Gaps in a writer's message numbers, and how long later messages wait for them.
 //!
-//! No message is sent over a gap until a search has given the gap up. Most gaps that no node can fill are messages that
-//! were never accepted, and one search settles them. A message that is known to exist is worth a longer wait: if its
-//! publisher's node is silent, nothing new comes from there, and the wait delays nobody else.
+//! No message is sent past a gap until a search has given up on it. Most gaps that no node can fill are messages that
+//! were never accepted, and a single search resolves them. A message that is known to exist is worth a longer wait: if
+//! its publisher's node is silent, nothing new arrives from that node, so waiting delays nobody else.
 
 use std::collections::BTreeMap;
 
@@ -12,23 +12,24 @@ use super::{
 };
 use crate::limits::DONE_RUNS_MAX;
 
-/// Knowledge about missing messages.
+/// What is known about missing messages.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Gaps {
     /// Missing messages that another node is known to hold.
     elsewhere: MessageIdSet,
-    /// True if `elsewhere` has grown, or has become empty, since the host has stored it.
+    /// True if `elsewhere` has grown or become empty since the host last persisted it.
     is_unstored: bool,
-    /// Missing messages that wait for the return of their publisher's node.
+    /// Missing messages that are waiting for their publisher's node to return.
     cut_off: MessageIdSet,
     /// Missing messages that later ones may overtake.
     given_up: MessageIdSet,
-    /// Number up to which all gaps of a writer are given up, so that each message need not look at them again.
+    /// For each writer, the number up to which all gaps have been given up, so that they are not rechecked for every
+    /// message.
     clear_up_to: BTreeMap<u64, u64>,
 }
 
 impl Gaps {
-    /// Records that another node holds missing messages. Those that were not known of are waited for again.
+    /// Records that another node holds missing messages. Any that were previously unknown are waited for again.
     pub(super) fn add_elsewhere(&mut self, missing: &MessageIdSet) {
         let new = missing.without(&self.elsewhere);
         self.elsewhere.add(&new);
@@ -48,28 +49,28 @@ impl Gaps {
         &self.elsewhere
     }
 
-    /// Takes back the messages that an earlier process has [stored](Self::take_unstored).
+    /// Restores the messages that an earlier process [persisted](Self::take_unstored).
     pub(super) fn restore(&mut self, elsewhere: MessageIdSet) {
         self.elsewhere = elsewhere;
     }
 
-    /// Lets later messages overtake those from `first` to the number `last`.
+    /// Lets later messages overtake those from `first` through number `last`.
     pub(super) fn give_up(&mut self, first: MessageId, last: u64) {
         self.given_up.insert_run(first, last);
     }
 
-    /// Gives up these messages, and all that wait for a silent node.
+    /// Gives up on these messages, and on all that are waiting for a silent node.
     pub(super) fn give_up_all(&mut self, searched: &MessageIdSet) {
         self.given_up.add(searched);
         self.given_up.add(&std::mem::take(&mut self.cut_off));
     }
 
-    /// Ends the waits for silent nodes, so that a search in a new view decides again.
+    /// Stops waiting for silent nodes, so that a search in the new view decides again.
     pub(super) fn handle_new_view(&mut self) {
         self.cut_off = MessageIdSet::default();
     }
 
-    /// Returns the missing messages that a message has to wait for.
+    /// Returns the missing messages that `message_id` must wait for.
     pub(super) fn before(&mut self, message_id: MessageId, seen: &MessageIdSet) -> MessageIdSet {
         let mut earlier = MessageIdSet::default();
         let clear = self.clear_up_to.get(&message_id.writer).copied().unwrap_or(0);
@@ -99,12 +100,12 @@ impl Gaps {
         None
     }
 
-    /// Returns the messages that a search may find now.
+    /// Returns the messages that a search could find right now.
     pub(super) fn searchable(&self, missing: &MessageIdSet) -> MessageIdSet {
         missing.without(&self.cut_off)
     }
 
-    /// Returns the messages that no search has decided about.
+    /// Returns the messages that no search has resolved yet.
     pub(super) fn unsettled(&self, missing: &MessageIdSet) -> MessageIdSet {
         self.searchable(missing).without(&self.given_up)
     }
@@ -114,30 +115,31 @@ impl Gaps {
         !self.elsewhere.intersection(missing).is_empty()
     }
 
-    /// Decides about the messages that a search has not brought.
-    pub(super) fn handle_unfound(&mut self, unfound: &MessageIdSet, view: &View, has_client_waited: bool) {
+    /// Decides what to do about the messages that a search did not find.
+    pub(super) fn handle_not_found(&mut self, unfound: &MessageIdSet, view: &View, has_client_waited: bool) {
         let existing = unfound.intersection(&self.elsewhere);
         self.given_up.add(&unfound.without(&existing));
-        // As long as no client waits, a later search may succeed.
+        // As long as no client is waiting, a later search may still succeed.
         if !has_client_waited {
             return;
         }
         for (first, last) in existing.runs() {
-            let is_silent = view.awaited.iter().any(|node| first.is_of(*node));
-            let answers = view.nodes.iter().any(|one| first.is_of(one.node));
+            let is_silent = view.awaited.iter().any(|node| first.is_from_node(*node));
+            let answers = view.nodes.iter().any(|candidate| first.is_from_node(candidate.node));
             let set = if is_silent && !answers { &mut self.cut_off } else { &mut self.given_up };
             set.insert_run(first, last);
         }
     }
 
-    /// Forgets messages that have arrived, and the oldest entries beyond a bound. `runs_to_fetch` is the number of runs
+    /// Removes messages that have arrived, and the oldest entries beyond a limit. `runs_to_fetch` is the number of runs
     /// that a catch-up has yet to fetch.
     pub(super) fn tidy(&mut self, seen: &MessageIdSet, runs_to_fetch: usize) {
         let had_some = !self.elsewhere.is_empty();
         self.elsewhere = self.elsewhere.without(seen);
         self.elsewhere.keep_last(DONE_RUNS_MAX);
         self.is_unstored |= had_some && self.elsewhere.is_empty();
-        // Each gap that must stay given up is followed by a run of messages that are seen, or are about to be fetched.
+        // Each gap that must remain given up is followed by a run of messages that have been seen or are about to be
+        // fetched.
         let runs_max = DONE_RUNS_MAX + seen.run_count() + runs_to_fetch;
         if self.given_up.run_count() > 2 * runs_max {
             self.given_up = self.given_up.without(seen);
@@ -148,7 +150,7 @@ impl Gaps {
         }
     }
 
-    /// Returns the messages that are known to exist, if the host's store has to learn of a change.
+    /// Returns the messages that are known to exist, if there is a change that the host must persist.
     pub(super) fn take_unstored(&mut self) -> Option<&MessageIdSet> {
         std::mem::take(&mut self.is_unstored).then_some(&self.elsewhere)
     }

@@ -1,4 +1,4 @@
-//! Messages that a replica holds, by their positions in the host's queue and by their IDs.
+//! The messages that a replica holds, indexed by their position in the host's queue and by ID.
 
 use primer_sets::{RangeSet, RunMap};
 
@@ -47,7 +47,7 @@ impl HeldMessages {
         self.by_position.heap_bytes()
     }
 
-    /// Returns the held messages among `message_ids`, in the order of the queue.
+    /// Returns the held messages among `message_ids`, in queue order.
     pub(super) fn find(&self, message_ids: &MessageIdSet) -> impl Iterator<Item = (u64, MessageId)> + use<'_> {
         let wanted = message_ids.intersection(&self.message_ids);
         let mut missing = wanted.len();
@@ -55,7 +55,7 @@ impl HeldMessages {
         let mut lanes = self.by_position.lanes().peekable();
         let mut next = 0;
         std::iter::from_fn(move || {
-            // Lanes overlap, so a position is next only if no further lane begins before it.
+            // Lanes overlap, so a position is only next if no remaining lane starts before it.
             while missing > 0
                 && let Some((_, lane)) =
                     lanes.next_if(|(first, _)| positions.run_from(next).is_none_or(|(found, _)| *first < found))

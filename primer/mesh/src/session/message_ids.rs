@@ -1,21 +1,21 @@
-//! Identifiers of replicated messages, and sets of identifiers.
+//! IDs of replicated messages, and sets of them.
 //!
-//! The scheme is that of dotted version vectors (Preguiça et al., 2010), where a [`MessageId`] is called a *dot*, and
-//! its writer an *actor*.
+//! This is the scheme used by dotted version vectors (Preguiça et al., 2010), where a [`MessageId`] is called a *dot*
+//! and its writer an *actor*.
 
 use primer_core::time::ClusterTime;
 use primer_sets::{Bitmap, Numbered, RangeSet};
 
 use crate::id::NodeId;
 
-/// Bits of a writer ID that tell its node.
+/// The bits of a writer ID that identify its node.
 const NODE_BITS: u64 = 0x3FF << 22;
 
-/// Returns the writer ID for a new replica at `node`: 32 bits of the cluster time, in units of about a second, 10 bits
-/// of the node, and 22 of the `random` bits.
+/// Returns the writer ID for a new replica on `node`: 32 bits of cluster time in units of about a second, 10 bits of
+/// the node ID, and 22 bits of `random`.
 ///
-/// The node's bits serve only the order of messages. In rare cases they fit a second node. A message then waits
-/// longer than necessary, or a queue keeps one copy more.
+/// The node bits are only used for ordering messages. In rare cases they also match a second node, which makes a
+/// message wait longer than necessary or a queue keep an extra copy.
 #[must_use]
 pub const fn new_writer(now: ClusterTime, node: NodeId, random: u64) -> u64 {
     let seconds = now.as_ms() >> 10;
@@ -27,12 +27,12 @@ const fn node_bits(node: NodeId) -> u64 {
     (node.0 << NODE_BITS.trailing_zeros()) & NODE_BITS
 }
 
-/// Identifier of a message in one session, equal at all nodes.
+/// Identifies a message within one session, and is the same on all nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MessageId {
-    /// Replica that has numbered the message. A replica is a new writer after each start of its node.
+    /// The replica that numbered the message. A replica becomes a new writer each time its node starts.
     pub writer: u64,
-    /// Number among the messages of the writer, from 1 and without gaps.
+    /// The writer's sequence number for the message, starting at 1 with no gaps.
     pub number: u64,
 }
 
@@ -60,14 +60,14 @@ impl MessageId {
         Self { writer: both as u64, number: (both >> 64) as u64 }
     }
 
-    /// Returns true if the message was published at `node`.
+    /// Returns true if the message was published on `node`.
     #[must_use]
-    pub const fn is_of(self, node: NodeId) -> bool {
+    pub const fn is_from_node(self, node: NodeId) -> bool {
         self.writer & NODE_BITS == node_bits(node)
     }
 
-    /// Returns true if both messages were published at one node, in any of its processes.
-    pub(super) const fn is_of_same_node(self, other: Self) -> bool {
+    /// Returns true if both messages were published on the same node, by any of its processes.
+    pub(super) const fn is_from_same_node(self, other: Self) -> bool {
         (self.writer ^ other.writer) & NODE_BITS == 0
     }
 
@@ -76,7 +76,7 @@ impl MessageId {
     }
 }
 
-/// Set of message IDs. Memory grows with the number of gaps, up to about a bit for each ID between them.
+/// A set of message IDs. Memory use grows with the number of gaps, up to about one bit per ID between them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MessageIdSet(RangeSet<MessageId>);
 
@@ -99,12 +99,12 @@ impl MessageIdSet {
         self.remove_run(message_id, message_id.number);
     }
 
-    /// Adds the IDs of one writer from `first` to the number `last`.
+    /// Adds one writer's IDs from `first` through number `last`.
     pub fn insert_run(&mut self, first: MessageId, last: u64) {
         self.0.insert(first, last);
     }
 
-    /// Adds the IDs with some numbers of the writer of `scope`.
+    /// Adds the IDs with the given numbers and the same writer as `scope`.
     pub fn insert_bitmap(&mut self, scope: MessageId, numbers: &Bitmap) {
         self.0.insert_bitmap(scope, numbers);
     }
@@ -119,17 +119,17 @@ impl MessageIdSet {
         lowest.into_iter().for_each(|(first, last)| self.remove_run(first, last));
     }
 
-    /// Adds all IDs of another set.
+    /// Adds all IDs in `other`.
     pub fn add(&mut self, other: &Self) {
         other.runs().for_each(|(first, last)| self.insert_run(first, last));
     }
 
-    /// Removes all IDs of another set.
+    /// Removes all IDs in `other`.
     pub fn subtract(&mut self, other: &Self) {
         other.runs().for_each(|(first, last)| self.remove_run(first, last));
     }
 
-    /// Returns the IDs that `other` lacks.
+    /// Returns the IDs that are not in `other`.
     #[must_use]
     pub fn without(&self, other: &Self) -> Self {
         let mut rest = self.clone();
@@ -139,41 +139,41 @@ impl MessageIdSet {
         rest
     }
 
-    /// Returns the IDs that both sets have.
+    /// Returns the IDs that are in both sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
         self.without(&self.without(other))
     }
 
-    /// Returns the IDs in the first `runs_max` runs of one writer.
+    /// Returns the IDs in one writer's first `runs_max` runs.
     #[must_use]
-    pub fn of_writer(&self, writer: u64, runs_max: usize) -> Self {
+    pub fn writer_subset(&self, writer: u64, runs_max: usize) -> Self {
         let mut some = Self::default();
         let runs = self.0.within(MessageId { writer, number: 0 }, u64::MAX);
         runs.take(runs_max).for_each(|(first, last)| some.insert_run(first, last));
         some
     }
 
-    /// Returns true if the set has the ID.
+    /// Returns true if the set contains the ID.
     #[must_use]
     pub fn contains(&self, message_id: MessageId) -> bool {
         self.0.contains(message_id)
     }
 
-    /// Returns the number of consecutive IDs that the set has from `first` on.
+    /// Returns the number of consecutive IDs in the set starting at `first`.
     #[must_use]
     pub fn run_len_from(&self, first: MessageId) -> u64 {
         let run = self.0.run_from(first).filter(|(start, _)| *start == first);
         run.map_or(0, |(_, last)| (last - first.number).saturating_add(1))
     }
 
-    /// Returns those of some numbers of the writer of `scope` that the set has. The bitmap must not be wider than
+    /// Returns the subset of `numbers` that the set contains for `scope`'s writer. The bitmap must not be wider than
     /// [`Bitmap::WIDTH_MAX`].
     pub(crate) fn numbers_among(&self, scope: MessageId, numbers: &Bitmap) -> Bitmap {
         self.0.intersection_in(scope, numbers)
     }
 
-    /// Returns true if the set has no IDs.
+    /// Returns true if the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -185,23 +185,24 @@ impl MessageIdSet {
         self.0.len()
     }
 
-    /// Returns the first ID and the last number of each run of consecutive IDs, ascending.
+    /// Returns the first ID and last number of each run of consecutive IDs, in ascending order.
     pub fn runs(&self) -> impl Iterator<Item = (MessageId, u64)> {
         self.0.iter()
     }
 
-    /// Returns the number of runs, or slightly more.
+    /// Returns the number of runs, possibly slightly overestimated.
     #[must_use]
     pub fn run_count(&self) -> usize {
         self.0.run_count()
     }
 
-    /// Returns the numbers in their stored form, each bitmap with an ID of its writer, ascending.
+    /// Returns the numbers as they are stored, in ascending order: bitmaps, each paired with an ID that identifies its
+    /// writer.
     pub(crate) fn pieces(&self) -> impl Iterator<Item = (MessageId, Bitmap)> {
         self.0.pieces()
     }
 
-    /// Returns the last run of the same writer that begins at `message_id` or earlier.
+    /// Returns the same writer's last run that starts at or before `message_id`.
     pub(super) fn run_up_to(&self, message_id: MessageId) -> Option<(MessageId, u64)> {
         self.0.run_up_to(message_id)
     }
@@ -238,7 +239,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn runs_behave_as_a_set_of_single_message_ids(a in runs(), b in runs()) {
+        fn message_id_set_matches_btreeset_model(a in runs(), b in runs()) {
             let (a, of_a) = both(&a);
             let (b, of_b) = both(&b);
             prop_assert_eq!(a.len(), of_a.len() as u64);

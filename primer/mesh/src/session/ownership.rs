@@ -1,8 +1,8 @@
-//! Ownership of a session: which node is its leader, and which of two connections stays.
+//! Session ownership: which node is a session's leader, and which of two connections survives.
 //!
-//! The row of the session has the answer for the whole cluster, and its stamp is a [claim]. The functions
-//! here compare the row with what one node knows, and say what that node has to do. The host reads the present row for
-//! each call, so that late and repeated calls do no harm.
+//! The session's row is the cluster-wide source of truth, and its stamp is a [claim]. The functions here compare the
+//! row with one node's local state and determine what that node must do. The host reads the current row for every call,
+//! so late and repeated calls are harmless.
 
 #[cfg(test)]
 mod tests;
@@ -14,88 +14,89 @@ use primer_core::time::ClusterTime;
 use super::{View, claim, wire::SessionRow};
 use crate::id::{NodeId, Stamp};
 
-/// Knowledge of one node about the leader and the connection of a persistent session.
+/// What one node knows about a persistent session's leader and connection.
 #[derive(Debug, Clone)]
 pub struct Ownership {
     own: NodeId,
     leader: NodeId,
-    /// Stamp and leader of the row that was carried out last.
+    /// Stamp and leader of the last row that was applied.
     applied: Option<(Stamp, NodeId)>,
-    /// End of the last connection at any node, negative if before the start of this one; `None` during a connection.
+    /// When the last connection to any node ended. Negative if that was before this node started, and `None` while
+    /// connected.
     gone_at_ms: Option<i64>,
-    /// True if this process has served the last connection, and no other node has taken over since.
+    /// True if this process served the last connection and no other node has taken over since.
     is_first_hand: bool,
     /// See [`SessionRow::is_presumed`].
     is_presumed: bool,
-    moving: Option<Moving>,
+    moving: Option<MoveStage>,
 }
 
-/// Step of a session's move to the local node.
+/// The current stage of moving a session to the local node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Moving {
-    /// The former leader is ending its connection.
+pub enum MoveStage {
+    /// The former leader is closing its connection.
     Claiming,
-    /// The other nodes are saying which messages are done.
+    /// The other nodes are reporting which messages are done.
     Asking,
 }
 
-/// Effect of a row on a session without a connection at the local node.
+/// The effect of a row on a session that has no local connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Followed {
-    /// The row was carried out before.
+pub enum RowEffect {
+    /// The row has already been applied.
     Known,
-    /// The local node stays the leader for the same connection. Its own expiry and will are the latest.
+    /// The local node remains the leader for the same connection, so its own expiry and will are up to date.
     StillLeader,
-    /// The host takes expiry, identity and will from the row.
+    /// The host adopts the expiry, identity and will from the row.
     NewTerms,
 }
 
-/// Connection at the local node, which a row may contradict.
+/// A local connection, which a row may contradict.
 #[derive(Debug, Clone, Copy)]
 pub struct LocalConnection {
     /// The local node.
     pub node: NodeId,
-    /// Claim that the connection has made.
+    /// The connection's claim.
     pub claim: Stamp,
-    /// True if the connection is about to end.
+    /// True if the connection is about to close.
     pub is_closing: bool,
-    /// True shortly after a pause of the process.
+    /// True shortly after a process pause.
     pub is_waking: bool,
 }
 
-/// Action for a connection at the local node.
+/// What to do with a local connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// None: the row agrees with the connection.
+    /// Nothing, because the row agrees with the connection.
     Keep,
-    /// End the connection, because the client has connected again.
+    /// Close the connection, because the client has reconnected.
     Yield,
-    /// Write the row under the connection's claim. The row is of an earlier session that was not known here.
+    /// Overwrite the row using the connection's claim. The row belongs to an earlier session that was unknown here.
     Replace,
-    /// Drop the will, which a successor has published, and look again after the end of the connection.
+    /// Drop the will, which a successor has already published, and check again after the connection closes.
     CancelWill,
-    /// Look again later.
+    /// Check again later.
     Wait,
-    /// Revise the row, because another node has wrongly presumed the client gone.
+    /// Revise the row, because another node wrongly presumed that the client had disconnected.
     TakeBack,
 }
 
-/// Action for one subscription of a replica.
+/// What to do with one of a replica's subscriptions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SubscriptionStep<'s> {
-    /// None: the replica agrees with the row.
+    /// Nothing, because the replica agrees with the row.
     Keep,
-    /// Give the replica this subscription.
+    /// Set this subscription on the replica.
     Set(&'s [u8]),
     /// Remove the subscription from the replica.
     Remove,
-    /// Write this subscription to the row. It is from before the cluster, or another node has presumed the session
-    /// over.
+    /// Write this subscription to the row. Either it predates the cluster, or another node presumed that the session
+    /// had ended.
     Restore(&'s [u8]),
 }
 
 impl Ownership {
-    /// Creates the state of a session whose leader is the local node `own`.
+    /// Creates the state for a session whose leader is the local node, `own`.
     #[must_use]
     pub const fn new(own: NodeId) -> Self {
         Self {
@@ -116,29 +117,29 @@ impl Ownership {
         self.is_presumed = false;
     }
 
-    /// Records that the connection has ended `absent_ms` ago. Rows that came during the connection are still to be
-    /// carried out.
+    /// Records that the connection ended `absent_ms` ago. Rows that arrived during the connection still need to be
+    /// applied.
     pub const fn handle_disconnect(&mut self, now_ms: u64, absent_ms: u64) {
         self.gone_at_ms = Some(time_before(now_ms, absent_ms));
         self.applied = None;
     }
 
-    /// Records the leader of a later connection, while the local connection is still ending.
+    /// Records the leader of a later connection while the local connection is still closing.
     pub const fn handle_yield(&mut self, leader: NodeId) {
         self.leader = leader;
     }
 
-    /// Carries out the row of a session without a local connection. `known_claim` is the latest claim that the node
-    /// knows; `None` for a new replica.
+    /// Applies the row of a session that has no local connection. `known_claim` is the latest claim that the node knows
+    /// of, or `None` for a new replica.
     ///
     /// # Panics
-    /// Panics if the row is of a session without replicas.
-    pub fn handle_row(&mut self, now_ms: u64, row: &SessionRow, stamp: Stamp, known_claim: Option<Stamp>) -> Followed {
+    /// Panics if the row belongs to a session that has no replicas.
+    pub fn handle_row(&mut self, now_ms: u64, row: &SessionRow, stamp: Stamp, known_claim: Option<Stamp>) -> RowEffect {
         assert!(row.is_persistent, "only a persistent session has replicas");
         let leader = NodeId(row.leader);
         let applied = self.applied.replace((stamp, leader));
         if applied == self.applied {
-            return Followed::Known;
+            return RowEffect::Known;
         }
         let former_leader = std::mem::replace(&mut self.leader, leader);
         let is_same_claim = known_claim == Some(claim::of(stamp));
@@ -146,25 +147,25 @@ impl Ownership {
         self.is_first_hand &= is_still_leader;
         self.is_presumed = row.is_presumed || row.is_connected && self.is_leader() && !self.is_first_hand;
         if is_still_leader {
-            return Followed::StillLeader;
+            return RowEffect::StillLeader;
         }
-        // A successor has only presumed the time at which the client has left. The node of the claim knows it.
+        // A successor only estimated when the client left. The node that made the claim knows the actual time.
         let was_presumed = applied.is_some() && former_leader != leader && claim::is_by(stamp, leader);
-        // A move to this node is no connection yet, so that an expired session stays expired.
+        // A move to this node is not a connection yet, so an expired session stays expired.
         let is_time_known = is_same_claim && !was_presumed || self.moving.is_some();
-        // A row that names this node as connected is from its last process.
+        // A row that lists this node as connected was written by its previous process.
         let is_gone = !row.is_connected || self.is_leader();
-        // The row may have been on its way for long, so the earlier time is the better one.
-        // A node that missed the failover may have been on the client's side of a partition, so it starts counting now.
+        // The row may have been in transit for a long time, so prefer the earlier time. A node that missed the failover
+        // may have been on the client's side of a partition, so it starts counting now.
         let has_missed_failover = row.is_presumed && is_same_claim && self.is_connected();
         let told_ms = time_before(now_ms, if has_missed_failover { 0 } else { row.absent_ms });
         let known_ms = self.gone_at_ms.filter(|_| is_time_known).unwrap_or(told_ms);
         self.gone_at_ms = is_gone.then_some(known_ms.min(told_ms));
-        Followed::NewTerms
+        RowEffect::NewTerms
     }
 
-    /// Returns the corrected row if a successor has presumed the client gone, and the local node knows that it stayed
-    /// longer. The host writes that row as a revision, and then applies it.
+    /// Returns a corrected row if a successor presumed that the client had disconnected and the local node knows that
+    /// it stayed longer. The host writes that row as a revision and then applies it.
     ///
     /// `was_cut_off` is true if the previous process kept running after it had lost contact with the row's leader.
     pub fn correct(&mut self, now_ms: u64, row: &SessionRow, stamp: Stamp, was_cut_off: bool) -> Option<SessionRow> {
@@ -177,26 +178,26 @@ impl Ownership {
         Some(SessionRow { leader: self.own.0, is_connected: false, absent_ms, is_presumed: false, ..row.clone() })
     }
 
-    /// Begins a move to the local node for a CONNECT, and returns true if the host has to claim the session. No move is
-    /// needed if this node has served the row's claim: `served` is the time of the last claim that it has served.
+    /// Starts moving the session to the local node for a CONNECT, and returns true if the host must claim it. No move
+    /// is needed if this node served the row's claim. `served` is the time of the last claim that it served.
     ///
-    /// A claim needs no consent: any node may become the leader, also in a partition, because replicas merge in any
-    /// order. Of two concurrent claims the higher one wins, and the other node closes its connection.
+    /// A claim needs no consent. Any node may become the leader, even during a partition, because replicas can merge in
+    /// any order. If two claims are concurrent, the higher one wins and the other node closes its connection.
     pub fn begin_move(&mut self, row: &SessionRow, stamp: Stamp, served: ClusterTime) -> bool {
         let is_here = row.leader == self.own.0 && claim::is_by(stamp, self.own) && served == stamp.time;
         let must_claim = !is_here && self.moving.is_none();
         if must_claim {
-            self.moving = Some(Moving::Claiming);
+            self.moving = Some(MoveStage::Claiming);
         }
         must_claim
     }
 
-    /// Records that the other nodes have answered the claim, or have had their time.
+    /// Records that the other nodes have answered the claim or timed out.
     pub fn handle_claimed(&mut self) {
-        self.moving = self.moving.map(|_| Moving::Asking);
+        self.moving = self.moving.map(|_| MoveStage::Asking);
     }
 
-    /// Ends a move.
+    /// Marks the move as finished.
     pub const fn end_move(&mut self) {
         self.moving = None;
     }
@@ -225,7 +226,7 @@ impl Ownership {
         self.gone_at_ms.is_none()
     }
 
-    /// Returns the time since the end of the last connection at any node; `None` during a connection.
+    /// Returns the time since the last connection to any node ended, or `None` while connected.
     #[must_use]
     pub fn absent_ms(&self, now_ms: u64) -> Option<u64> {
         self.gone_at_ms.map(|gone_at_ms| now_ms.saturating_sub_signed(gone_at_ms))
@@ -237,15 +238,15 @@ impl Ownership {
         self.is_presumed
     }
 
-    /// Returns true if the client is connected to a node that answers.
+    /// Returns true if the client is connected to a responsive node.
     #[must_use]
     pub fn is_served_in(&self, view: &View) -> bool {
         self.gone_at_ms.is_none() && view.get(self.leader()).is_some()
     }
 
-    /// Returns the step of a move to the local node.
+    /// Returns the current stage of a move to the local node.
     #[must_use]
-    pub const fn moving(&self) -> Option<Moving> {
+    pub const fn moving(&self) -> Option<MoveStage> {
         self.moving
     }
 }
@@ -255,10 +256,11 @@ const fn time_before(now_ms: u64, span_ms: u64) -> i64 {
 }
 
 impl LocalConnection {
-    /// Decides between the connection and the row, which is `None` after the end of a session.
+    /// Resolves the connection against the row, which is `None` once a session has ended.
     ///
-    /// The later claim wins [MQTT-3.1.4-3]. All nodes order the claims alike, so of two connections one stays. Within
-    /// one claim the local node is right, because it has the connection and other nodes only presume its end.
+    /// The later claim wins [MQTT-3.1.4-3]. All nodes order claims the same way, so exactly one of two connections
+    /// survives. Within a single claim, the local node is authoritative, because it has the connection and other nodes
+    /// can only presume that it ended.
     #[must_use]
     pub fn judge(&self, row: Option<&SessionRow>, stamp: Stamp) -> Verdict {
         let is_here = row.is_some_and(|row| row.leader == self.node.0);
@@ -268,28 +270,28 @@ impl LocalConnection {
             Ordering::Less => Verdict::Keep,
             Ordering::Equal if is_here => Verdict::Keep,
             Ordering::Equal if self.is_closing => Verdict::CancelWill,
-            // The end of the connection may be unread in the socket.
+            // The connection's close may still be sitting unread in the socket.
             Ordering::Equal if self.is_waking => Verdict::Wait,
             Ordering::Equal => Verdict::TakeBack,
         }
     }
 }
 
-/// Returns true if a replica of this epoch belongs to the session of the row.
+/// Returns true if a replica with this epoch belongs to the row's session.
 ///
-/// A higher epoch in the row means that the session has ended since, so the messages of the replica are void. A lower
-/// epoch comes from a node that has missed an end. The replica is then the newer one: it stays, and takes the row's
-/// epoch.
+/// A higher epoch in the row means that the session has ended in the meantime, so the replica's messages are obsolete.
+/// A lower epoch comes from a node that missed the end of a session. In that case the replica is newer, so it is kept
+/// and adopts the row's epoch.
 #[must_use]
 pub fn continues(row: Option<&SessionRow>, epoch: u64) -> bool {
     row.is_some_and(|row| row.is_persistent && row.epoch <= epoch)
 }
 
-/// Returns the epoch of a session that begins with `claim`. `before` is the last row of the client identifier.
+/// Returns the epoch for a session that starts with `claim`. `before` is the client identifier's last row.
 ///
-/// Replicas of a lower epoch are discarded. A clean start therefore takes the time of its claim, which is above all
-/// known epochs. Otherwise the epoch follows from the last row alone: two nodes that begin a session without hearing
-/// each other choose the same epoch, and merge later.
+/// Replicas with a lower epoch are discarded. A clean start therefore uses the time of its claim, which is higher than
+/// all known epochs. Otherwise, the epoch depends only on the last row, so two disconnected nodes that both start the
+/// session choose the same epoch and merge later.
 #[must_use]
 pub fn first_epoch(claim: Stamp, is_clean_start: bool, before: Option<&(Option<SessionRow>, Stamp)>) -> u64 {
     match before {
@@ -300,16 +302,17 @@ pub fn first_epoch(claim: Stamp, is_clean_start: bool, before: Option<&(Option<S
     }
 }
 
-/// Returns the value of a subscription's row.
+/// Encodes the row value for a subscription.
 #[must_use]
 pub fn subscription_row(epoch: u64, subscription: &[u8]) -> Vec<u8> {
     [&epoch.to_le_bytes(), subscription].concat()
 }
 
-/// Returns true if a SUBSCRIBE with the row `value`, or an UNSUBSCRIBE, has to replace the present `row`.
+/// Returns true if a SUBSCRIBE with the row value `value`, or an UNSUBSCRIBE, must replace the current `row`.
 ///
-/// One that changes nothing here still has to beat an earlier change on the other side of a cut. It is left out if no
-/// member is away, or if the row is from this millisecond, because each claim takes a millisecond of its own.
+/// Even a request that changes nothing here must supersede an earlier change on the other side of a partition. The
+/// write is skipped if no member is absent, or if the row is from this millisecond, because each claim uses up a
+/// millisecond of its own.
 #[must_use]
 pub fn must_record(
     now: Stamp,
@@ -321,10 +324,11 @@ pub fn must_record(
     row.and_then(|(known, _)| known) != value || !(is_recent || is_whole())
 }
 
-/// Compares the subscription `own` of a replica with its row: an epoch of 8 bytes and a subscription, or a deletion.
+/// Compares a replica's subscription `own` with its row, which holds either an 8-byte epoch and a subscription, or a
+/// deletion.
 ///
-/// Only an UNSUBSCRIBE, whose stamp is a claim without a revision, removes a subscription from a session that goes on.
-/// Other deletions come from an end of the session that has lost against a later CONNECT.
+/// Only an UNSUBSCRIBE, whose stamp is an unrevised claim, removes a subscription from a continuing session. Other
+/// deletions come from a session end that lost to a later CONNECT.
 #[must_use]
 pub fn merge_subscription<'s>(
     epoch: u64,

@@ -1,47 +1,49 @@
-//! Reports that the replicas of one session exchange.
+//! Reports exchanged between a session's replicas.
 
 use super::message_ids::MessageIdSet;
 
-/// State of a replica, as told to another replica. Late and repeated reports do no harm.
+/// A replica's state, as reported to another replica. Late and duplicate reports are harmless.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
-    /// Reason of the report.
-    pub purpose: Purpose,
-    /// Done messages.
+    /// Why the report was sent.
+    pub purpose: ReportPurpose,
+    /// Messages that are done.
     pub done: MessageIdSet,
-    /// Messages that the sender holds; for [`Purpose::Fetch`] and [`Purpose::Withdraw`], the messages in question.
+    /// Messages that the sender holds or, for [`ReportPurpose::Fetch`] and [`ReportPurpose::Withdraw`], the messages
+    /// concerned.
     pub held: MessageIdSet,
-    /// Messages that the sender lacks, and knows to exist.
+    /// Messages that the sender is missing but knows to exist.
     pub missing: MessageIdSet,
 }
 
 impl Report {
-    /// Creates a report that names no messages.
+    /// Creates a report that lists no messages.
     #[must_use]
-    pub fn empty(purpose: Purpose) -> Self {
+    pub fn empty(purpose: ReportPurpose) -> Self {
         Self { purpose, done: MessageIdSet::default(), held: MessageIdSet::default(), missing: MessageIdSet::default() }
     }
 }
 
-/// Reason of a [`Report`].
+/// Why a [`Report`] is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
-    /// More messages are done. Needs no reply.
+pub enum ReportPurpose {
+    /// More messages are done. No reply is needed.
     Progress,
-    /// The receiver should hold all messages of the sender.
+    /// The receiver should hold all of the sender's messages.
     Offer,
-    /// Reply to an offer, sent again after the missing messages were fetched.
+    /// The reply to an offer. Sent again once the missing messages have been fetched.
     Receipt,
     /// The sender is catching up. The number identifies the attempt.
     Ask(u64),
-    /// Reply to the question with the given number.
+    /// The reply to the query with the given number.
     Answer(u64),
-    /// Request for messages.
+    /// A request for messages.
     Fetch,
-    /// Reply to a request for messages, sent after the first few of the messages.
+    /// The reply to a request for messages, sent after the first few of them.
     Fetched,
-    /// The publisher was told that the messages are refused. Those that the receiver does not hold are done.
+    /// The publisher was told that these messages were rejected. Those that the receiver does not hold are marked as
+    /// done.
     Withdraw,
-    /// The sender has lost messages that a receipt may have confirmed. The receiver offers again.
+    /// The sender has lost messages that a receipt may have confirmed. The receiver should offer them again.
     Lost,
 }

@@ -1,12 +1,13 @@
-//! Order in which a replica sends its messages to the client.
+//! The order in which a replica sends its messages to the client.
 //!
 //! Faults can leave the messages in the host's queue in any order. The order is therefore decided at the last moment,
-//! and from the message IDs, which outlive every restart: a message goes after all earlier messages of its writer.
-//! Among the messages that may go, the lowest position goes first.
+//! based on message IDs, which survive restarts: a message is sent after all earlier messages from its writer. Among
+//! the eligible messages, the one with the lowest position is sent first.
 //!
-//! Message IDs say nothing about a publisher that has changed its node. For its sake, a catch-up *parks* new messages:
-//! they get positions behind a reserve for the fetched ones, and wait until the catch-up has ended. Spare copies wait
-//! as well: only a holder knows their places among the messages of other nodes, so they are fetched with those.
+//! Message IDs cannot order the messages of a publisher that has switched nodes. To handle that, a catch-up *parks* new
+//! messages: they are given positions after a reserve for the fetched ones, and wait until the catch-up ends. Spare
+//! copies also wait, and are fetched along with other nodes' messages, because only a holder knows where they belong
+//! among those.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -16,35 +17,35 @@ use super::{
 };
 use crate::limits::PARKING_DISTANCE;
 
-/// Messages that the client has not got yet.
+/// Tracks the messages that the client has not received yet.
 #[derive(Debug, Default)]
 pub(super) struct SendOrder {
     unsent: MessageIdSet,
-    /// Position up to which the queue has been searched for a message that may go.
+    /// The position up to which the queue has been scanned for an eligible message.
     cursor: u64,
     /// Unsent messages below the cursor, with their positions.
     held_back: BTreeMap<MessageId, u64>,
     /// Free positions before the parked messages.
     reserve: Option<Range<u64>>,
-    /// Unsent [spare copies](super::DeliveryPath::Spare) that no catch-up has dealt with.
+    /// Unsent [spare copies](super::DeliveryPath::Spare) that no catch-up has handled yet.
     spares: MessageIdSet,
     /// Lowest position that any of them has had.
     spares_from: u64,
-    /// The same as the host's store has it; `None` if that knows no spare copies.
+    /// The persisted value of `spares_from`, or `None` if the store knows of no spare copies.
     stored_spares_from: Option<u64>,
-    /// True if the last search has found only messages that have to wait.
+    /// True if the last scan only found messages that must wait.
     is_blocked: bool,
-    /// True if something has changed since the last search.
+    /// True if something has changed since the last scan.
     has_changed: bool,
 }
 
 impl SendOrder {
-    /// Creates an order without messages, whose search goes on at a position.
+    /// Creates an empty order whose scan resumes at `cursor`.
     pub(super) fn at(cursor: u64) -> Self {
         Self { cursor, ..Self::default() }
     }
 
-    /// Returns the position from which [`at`](Self::at) makes this order again; `None` if there is more to it.
+    /// Returns the cursor from which [`at`](Self::at) can recreate this order, or `None` if there is other state.
     pub(super) fn cursor_if_empty(&self) -> Option<u64> {
         let has_messages = !self.unsent.is_empty() || !self.held_back.is_empty() || self.has_spares();
         (!has_messages && self.reserve.is_none() && self.stored_spares_from.is_none()).then_some(self.cursor)
@@ -55,31 +56,31 @@ impl SendOrder {
         self.reserve.get_or_insert(end..end + PARKING_DISTANCE).end.max(end)
     }
 
-    /// Returns the position for a fetched message: before the parked ones, if there is room.
+    /// Returns the position for a fetched message, which precedes the parked ones if there is space.
     pub(super) fn place_fetched(&mut self, end: u64) -> u64 {
         self.reserve.as_mut().and_then(Iterator::next).unwrap_or(end)
     }
 
-    /// Lets the parked messages go.
+    /// Releases the parked messages.
     pub(super) fn end_parking(&mut self) {
         self.reserve = None;
         self.spares = MessageIdSet::default();
         self.has_changed = true;
     }
 
-    /// Makes a spare copy of the message that gets a position.
+    /// Marks the message at `position` as a spare copy.
     pub(super) fn add_spare(&mut self, message_id: MessageId, position: u64) {
         self.spares_from = if self.has_spares() { self.spares_from.min(position) } else { position };
         self.spares.insert(message_id);
     }
 
-    /// Makes spare copies of the parked messages.
-    pub(super) fn spare_parked(&mut self, held: &HeldMessages) {
+    /// Marks the parked messages as spare copies.
+    pub(super) fn mark_parked_as_spare(&mut self, held: &HeldMessages) {
         let Some(from) = self.reserve.as_ref().map(|reserve| reserve.end) else { return };
         held.iter_from(from).for_each(|(position, message_id)| self.add_spare(message_id, position));
     }
 
-    /// Ends the wait of a spare copy for its fetched twin. Returns false if the message is no such copy.
+    /// Stops a spare copy from waiting for its fetched counterpart. Returns false if the message is not a spare copy.
     pub(super) fn take_spare(&mut self, message_id: MessageId) -> bool {
         let is_spare = self.spares.contains(message_id);
         self.spares.remove(message_id);
@@ -91,14 +92,15 @@ impl SendOrder {
         !self.spares.is_empty()
     }
 
-    /// Returns the position from which messages are spare copies if it has changed; `u64::MAX` without any.
+    /// Returns the position from which messages are spare copies, if it has changed. `u64::MAX` means that there are
+    /// none.
     pub(super) fn take_unstored_spares(&mut self) -> Option<u64> {
         let from = self.has_spares().then_some(self.spares_from);
         let has_changed = std::mem::replace(&mut self.stored_spares_from, from) != from;
         has_changed.then_some(from.unwrap_or(u64::MAX))
     }
 
-    /// Makes spare copies of the unsent messages from a position on.
+    /// Marks the unsent messages at or after `from` as spare copies.
     pub(super) fn restore_spares(&mut self, from: u64, held: impl Iterator<Item = (u64, MessageId)>) {
         self.stored_spares_from = Some(from);
         for (position, message_id) in held {
@@ -108,17 +110,17 @@ impl SendOrder {
         }
     }
 
-    /// Returns the messages among `seen` that a catch-up need not fetch.
+    /// Returns the messages in `seen` that a catch-up does not need to fetch.
     pub(super) fn without_spares(&self, seen: &MessageIdSet) -> MessageIdSet {
         seen.without(&self.spares)
     }
 
-    /// Records that a gap may have to be judged anew.
+    /// Records that a gap may need to be reevaluated.
     pub(super) const fn handle_change(&mut self) {
         self.has_changed = true;
     }
 
-    /// Returns the lowest position that a fetched message may still get, if that is not the end of the queue.
+    /// Returns the lowest position that a fetched message may still be given, if that is not the end of the queue.
     pub(super) fn first_reserved(&self) -> Option<u64> {
         self.reserve.as_ref().map(|reserve| reserve.start)
     }
@@ -131,7 +133,7 @@ impl SendOrder {
         }
     }
 
-    /// Records that a message is sent or gone. Returns true if it was unsent.
+    /// Records that a message was sent or removed. Returns true if it was unsent.
     pub(super) fn remove(&mut self, message_id: MessageId) -> bool {
         let was_unsent = self.unsent.contains(message_id);
         self.unsent.remove(message_id);
@@ -142,13 +144,13 @@ impl SendOrder {
         was_unsent
     }
 
-    /// Makes messages unsent again.
+    /// Marks messages as unsent again.
     pub(super) fn take_back(&mut self, message_ids: &MessageIdSet) {
         self.unsent.add(message_ids);
         self.rewind();
     }
 
-    /// Forgets the search, whose next round begins at the front of the queue.
+    /// Resets the scan to the front of the queue.
     pub(super) fn rewind(&mut self) {
         self.cursor = 0;
         self.held_back.clear();
@@ -157,9 +159,9 @@ impl SendOrder {
 
     /// Returns the position of the next message to send.
     ///
-    /// `first_from` returns the first unsent message of the queue from a position on. A message without an ID is for
-    /// this node alone, and never waits. `follows_gap` says whether an earlier message of the writer is missing.
-    /// Spare copies wait while the replica `is_catching_up`.
+    /// `first_from` returns the first unsent message in the queue at or after a position. A message without an ID is
+    /// local to this node and never waits. `follows_gap` reports whether an earlier message from the same writer is
+    /// missing. Spare copies wait while the replica `is_catching_up`.
     pub(super) fn next(
         &mut self,
         is_catching_up: bool,
@@ -171,13 +173,13 @@ impl SendOrder {
         let mut must_wait = |message_id| is_catching_up && self.spares.contains(message_id) || follows_gap(message_id);
         let free = self
             .oldest_held_back()
-            .filter(|(message_id, position)| self.has_turn(*message_id, *position) && !must_wait(*message_id));
+            .filter(|(message_id, position)| self.is_next_in_order(*message_id, *position) && !must_wait(*message_id));
         if let Some(position) = free.map(|(_, position)| position).min() {
             return Some(position);
         }
         while let Some((position, message_id)) = first_from(self.cursor) {
             let Some(waiting) =
-                message_id.filter(|message_id| !self.has_turn(*message_id, position) || must_wait(*message_id))
+                message_id.filter(|message_id| !self.is_next_in_order(*message_id, position) || must_wait(*message_id))
             else {
                 return Some(position);
             };
@@ -188,41 +190,41 @@ impl SendOrder {
         None
     }
 
-    /// Returns true if the client could take a message, and all have to wait.
+    /// Returns true if the client could accept a message but all messages must wait.
     pub(super) const fn is_blocked(&self) -> bool {
         self.is_blocked
     }
 
-    /// Returns true unless all messages are sent, or are known to have to wait.
+    /// Returns true unless every message has been sent or is known to be waiting.
     pub(super) fn may_send(&self) -> bool {
         !self.unsent.is_empty() && (!self.is_blocked || self.has_changed)
     }
 
-    /// Returns true if the client waits, and another search may find a message.
+    /// Returns true if the client is waiting and another scan may find a message.
     pub(super) const fn may_unblock(&self) -> bool {
         self.is_blocked && self.has_changed
     }
 
-    /// Returns the number of messages that have had to wait, and are still unsent.
+    /// Returns the number of messages that had to wait and are still unsent.
     pub(super) fn held_back_len(&self) -> usize {
         self.held_back.len()
     }
 
-    /// Returns true unless the message is parked, or an unsent message has to go first.
-    fn has_turn(&self, message_id: MessageId, position: u64) -> bool {
+    /// Returns true unless the message is parked or another unsent message must go first.
+    fn is_next_in_order(&self, message_id: MessageId, position: u64) -> bool {
         let is_parked = self.reserve.as_ref().is_some_and(|reserve| position >= reserve.end);
         let is_oldest = self
             .unsent
             .run_up_to(message_id.with(message_id.number.saturating_sub(1)))
             .is_none_or(|(first, _)| first == message_id);
-        // A publisher that outlives a restart of its node goes on with a new writer.
+        // A publisher that outlives a restart of its node continues under a new writer.
         let follows_restart = self
             .oldest_held_back()
-            .any(|(other, _)| other.writer < message_id.writer && other.is_of_same_node(message_id));
+            .any(|(other, _)| other.writer < message_id.writer && other.is_from_same_node(message_id));
         !is_parked && is_oldest && !follows_restart
     }
 
-    /// Returns the oldest held-back message of each writer.
+    /// Returns each writer's oldest held-back message.
     fn oldest_held_back(&self) -> impl Iterator<Item = (MessageId, u64)> {
         let of_next_writer = |(message_id, _): &(&MessageId, &u64)| {
             self.held_back.range(MessageId { writer: message_id.writer.checked_add(1)?, number: 0 }..).next()
@@ -232,8 +234,8 @@ impl SendOrder {
     }
 }
 
-/// Returns the order in which the messages at some ascending positions were sent: that of the positions, except that
-/// the messages of each writer take their places in the order of their numbers.
+/// Returns the order in which the messages at the given ascending positions were sent. This is position order, except
+/// that each writer's messages fill its slots in number order.
 #[must_use]
 pub fn in_sending_order(positions: &[u64], message_id_of: impl Fn(u64) -> Option<MessageId>) -> Vec<u64> {
     let mut unplaced: BTreeMap<MessageId, u64> =

@@ -1,30 +1,30 @@
-//! Objections to the stop of a node: reasons for which a stop could lose acknowledged messages.
+//! Objections to stopping a node: the ways in which a stop could lose acknowledged messages.
 
 use super::View;
 use crate::link::endpoint::Peer;
 
-/// Reason against a stop.
+/// A reason not to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Objection {
-    /// No other node stays.
+pub enum StopObjection {
+    /// No other node will remain.
     NoSuccessor,
-    /// A holder lacks messages of a session.
+    /// A holder is missing some of a session's messages.
     SessionsNotCopied,
-    /// Messages have one copy, and the node has not handed them over.
+    /// Messages have only one copy, and the node has not handed them over.
     OnlyCopy,
-    /// Only this node has messages of a queue.
+    /// Some queue messages exist only on this node.
     QueuesNotCopied,
-    /// A log would lose records, or its voters.
+    /// A log would lose records or its voters.
     LogsNotCopied,
     /// Another node cannot store its copies.
     OtherDiskFailed,
-    /// Copies may still be on their way.
+    /// Copies may still be in transit.
     SlowLink,
-    /// A log is not back at its nodes, so its copies may share a zone.
+    /// A log is not back on its assigned nodes yet, so its copies may share a zone.
     LogsMisplaced,
 }
 
-impl Objection {
+impl StopObjection {
     /// All objections, in the order in which they are checked.
     const ALL: [Self; 8] = [
         Self::NoSuccessor,
@@ -37,7 +37,7 @@ impl Objection {
         Self::LogsMisplaced,
     ];
 
-    /// Returns the objection in words for an operator.
+    /// Describes the objection for an operator.
     #[must_use]
     pub const fn text(self) -> &'static str {
         match self {
@@ -64,35 +64,37 @@ impl Objection {
     }
 }
 
-/// Findings of a node about its messages.
+/// What a node has determined about the safety of its messages.
 #[derive(Debug, Clone, Copy)]
-pub struct Findings {
-    /// True if all holders of sessions have their messages.
+pub struct StopFindings {
+    /// True if all session holders have their messages.
     pub are_sessions_copied: bool,
-    /// True if other nodes have the messages of all queues.
+    /// True if other nodes have the messages from every queue.
     pub are_queues_copied: bool,
-    /// True if the logs lose nothing, and go on.
+    /// True if the logs would lose nothing and remain available.
     pub are_logs_safe: bool,
-    /// True if the logs are at the nodes that should have them.
+    /// True if the logs are on their assigned nodes.
     pub are_logs_placed: bool,
-    /// True if all other nodes have answered a question in time.
+    /// True if all other nodes answered a query in time.
     pub is_answered: bool,
 }
 
-impl Findings {
-    /// Returns the first objection against a stop of the local node.
+impl StopFindings {
+    /// Returns the first objection to stopping the local node.
     #[must_use]
-    pub fn objection(self, view: &View, peers: &[Peer]) -> Option<Objection> {
+    pub fn objection(self, view: &View, peers: &[Peer]) -> Option<StopObjection> {
         let is_draining = view.get(view.own).is_some_and(|own| own.is_draining);
-        Objection::ALL.into_iter().find(|objection| match objection {
-            Objection::NoSuccessor => view.staying().next().is_none(),
-            Objection::SessionsNotCopied => !self.are_sessions_copied,
-            Objection::OnlyCopy => view.copies < 2 && !is_draining,
-            Objection::QueuesNotCopied => !self.are_queues_copied,
-            Objection::LogsNotCopied => !self.are_logs_safe,
-            Objection::OtherDiskFailed => view.nodes.iter().any(|one| one.node != view.own && one.is_unwritable),
-            Objection::LogsMisplaced => !self.are_logs_placed,
-            Objection::SlowLink => {
+        StopObjection::ALL.into_iter().find(|objection| match objection {
+            StopObjection::NoSuccessor => view.staying().next().is_none(),
+            StopObjection::SessionsNotCopied => !self.are_sessions_copied,
+            StopObjection::OnlyCopy => view.copies < 2 && !is_draining,
+            StopObjection::QueuesNotCopied => !self.are_queues_copied,
+            StopObjection::LogsNotCopied => !self.are_logs_safe,
+            StopObjection::OtherDiskFailed => {
+                view.nodes.iter().any(|candidate| candidate.node != view.own && candidate.is_unwritable)
+            }
+            StopObjection::LogsMisplaced => !self.are_logs_placed,
+            StopObjection::SlowLink => {
                 !self.is_answered || peers.iter().flat_map(|peer| &peer.link).any(|link| link.is_slow)
             }
         })

@@ -1,104 +1,106 @@
-//! Take-over of sessions and wills from a lost or draining node.
+//! Takeover of sessions and wills from a lost or draining node.
 //!
-//! No client waits for a take-over, because a CONNECT moves the session by itself. The successor only keeps the time of
-//! clients that do not come back: the successor publishes their wills, and ends their sessions.
+//! No client ever waits for a takeover, because a CONNECT moves the session on its own. The successor only runs the
+//! timers for clients that do not come back: it publishes their wills and expires their sessions.
 //!
-//! Nodes with equal views name one successor, so a will is published once. A node cannot tell a dead leader from a
-//! partition: each side without the leader takes over, and publishes the wills of clients that may still be connected.
-//! The session itself is safe. A take-over is only a revision of the claim, so it loses against a later CONNECT and
-//! against a revision by the claim's node, and a leader that still has the connection takes the row back.
+//! Nodes with the same view pick the same successor, so a will is published once. A node cannot distinguish a dead
+//! leader from a partition, so every side without the leader takes over and publishes the wills of clients that may
+//! still be connected. The session itself is safe. A takeover is only a revision of the claim, so it loses to a later
+//! CONNECT and to a revision by the node that made the claim, and a leader that still has the connection reclaims the
+//! row.
 
 use super::{Candidate, View, wire::SessionRow};
 use crate::id::NodeId;
 
-/// Session as one node finds it.
+/// A session as seen by one node.
 #[derive(Debug, Clone, Copy)]
-pub struct Situation<'s, L> {
+pub struct TakeoverContext<'s, L> {
     /// Client identifier.
     pub client_id: &'s str,
-    /// Present row.
+    /// The session's current row.
     pub row: &'s SessionRow,
-    /// Session with this identifier at the local node.
+    /// The local session with this client identifier, if any.
     pub local: Option<LocalSession>,
-    /// Gives the time from which a silent node counts as lost. For the local node, the same time after its start.
+    /// Returns the time at which a silent node is considered lost. For the local node, this is the same interval after
+    /// its start.
     pub lost_at_ms: L,
 }
 
-/// Session at the local node.
+/// A session on the local node.
 #[derive(Debug, Clone, Copy)]
 pub struct LocalSession {
-    /// True if no connection has the session, or is opening or releasing it.
+    /// True if no connection is using, opening or releasing the session.
     pub is_free: bool,
     /// See [`Ownership::absent_ms`](super::ownership::Ownership::absent_ms).
     pub absent_ms: Option<u64>,
 }
 
-/// Action for the host.
+/// The action that the host should take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TakeOver {
-    /// None until the view or the row changes.
+pub enum TakeoverAction {
+    /// Do nothing until the view or the row changes.
     Nothing,
     /// Decide again at this time.
     WaitUntil(u64),
-    /// Tell all nodes that the connection has ended, with the last process of this node.
+    /// Notify all nodes that the connection ended together with this node's previous process.
     ReportEnd,
     /// Become the leader of a persistent session.
     Adopt,
-    /// Publish the will of a session that has ended with its connection, and then delete the row.
+    /// Publish the will of a session that ended with its connection, and then delete the row.
     PublishWill,
 }
 
-impl<L: Fn(NodeId) -> u64> Situation<'_, L> {
-    /// Returns the action of the node that has `view`.
+impl<L: Fn(NodeId) -> u64> TakeoverContext<'_, L> {
+    /// Returns the action for the node whose view is `view`.
     #[must_use]
-    pub fn decide(&self, now_ms: u64, view: &View) -> TakeOver {
+    pub fn decide(&self, now_ms: u64, view: &View) -> TakeoverAction {
         let row = self.row;
         if row.leader == view.own.0 {
-            return self.at_leader(now_ms);
+            return self.decide_as_leader(now_ms);
         }
         let leader = view.get(NodeId(row.leader));
-        // A draining leader keeps a session until the connection has ended, because it alone knows if the will is due.
-        // One that restarts hands over only wills, because a new leader would need other copies.
+        // A draining leader keeps a session until its connection closes, because only it knows whether the will is due.
+        // A restarting leader only hands over wills, because a new leader would need different copies.
         let hands_over = |leader: &Candidate| leader.is_draining && (!leader.is_restarting || row.will.is_some());
         let has_let_go = leader.is_none_or(|leader| hands_over(leader) && !row.is_connected);
         if !has_let_go || view.successor(self.client_id) != Some(view.own) {
-            return TakeOver::Nothing;
+            return TakeoverAction::Nothing;
         }
         if leader.is_none()
             && let Some(at_ms) = self.postponed_until(now_ms, view)
         {
-            return TakeOver::WaitUntil(at_ms);
+            return TakeoverAction::WaitUntil(at_ms);
         }
-        if row.is_persistent { TakeOver::Adopt } else { TakeOver::PublishWill }
+        if row.is_persistent { TakeoverAction::Adopt } else { TakeoverAction::PublishWill }
     }
 
-    /// Decides about a row that the last process of this node may have left.
-    fn at_leader(&self, now_ms: u64) -> TakeOver {
+    /// Decides what to do with a row that this node's previous process may have left behind.
+    fn decide_as_leader(&self, now_ms: u64) -> TakeoverAction {
         let row = self.row;
         let lost_at_ms = (self.lost_at_ms)(NodeId(row.leader));
         match self.local {
-            Some(local) if row.is_connected && row.is_persistent && local.is_free => TakeOver::ReportEnd,
-            // After a quick restart, the client has as much time to return as after the loss of the node.
-            None if now_ms < lost_at_ms => TakeOver::WaitUntil(lost_at_ms),
-            None if !row.is_persistent => TakeOver::PublishWill,
-            _ => TakeOver::Nothing,
+            Some(local) if row.is_connected && row.is_persistent && local.is_free => TakeoverAction::ReportEnd,
+            // After a quick restart, the client gets as much time to reconnect as it would after the node was lost.
+            None if now_ms < lost_at_ms => TakeoverAction::WaitUntil(lost_at_ms),
+            None if !row.is_persistent => TakeoverAction::PublishWill,
+            _ => TakeoverAction::Nothing,
         }
     }
 
     /// Returns the time until which the session stays with a silent leader.
     fn postponed_until(&self, now_ms: u64, view: &View) -> Option<u64> {
-        // A node that is not lost yet may only have stalled, and a will cannot be taken back. The leader may still have
-        // the client, and a better successor may be publishing the will.
+        // A node that is not lost yet may merely have stalled, and a will cannot be retracted. The leader may still
+        // have the client, and a better successor may be publishing the will.
         let responsible = view.silent_successors(self.client_id).chain([NodeId(self.row.leader)]);
         let lost_at_ms = responsible.map(&self.lost_at_ms).fold(0, u64::max);
         if now_ms < lost_at_ms {
             return Some(lost_at_ms);
         }
-        // Without a connection and a will nothing is due before the expiry, and a link that flaps moves nothing.
+        // With no connection and no will, nothing is due before the session expires, so a flapping link moves nothing.
         let is_dormant = !self.row.is_connected && self.row.will.is_none();
         let absent_ms = self.local.and_then(|local| local.absent_ms).unwrap_or(0);
         let ends_at_ms = (now_ms + u64::from(self.row.expiry_s) * 1000).saturating_sub(absent_ms);
-        // Whole seconds, so that many sessions share one look.
+        // Round up to whole seconds, so that many sessions share one sweep.
         (is_dormant && now_ms < ends_at_ms).then(|| ends_at_ms.next_multiple_of(1000))
     }
 }
@@ -115,10 +117,10 @@ mod tests {
         View { own: NodeId(own), nodes: nodes.iter().map(candidate).collect(), copies: 2, ..View::default() }
     }
 
-    fn decide(row: &SessionRow, now_ms: u64, view: &View) -> TakeOver {
+    fn decide(row: &SessionRow, now_ms: u64, view: &View) -> TakeoverAction {
         let local =
             row.is_persistent.then_some(LocalSession { is_free: true, absent_ms: Some(now_ms.saturating_sub(500)) });
-        Situation { client_id: "valve", row, local, lost_at_ms: |_| LOST_AT_MS }.decide(now_ms, view)
+        TakeoverContext { client_id: "valve", row, local, lost_at_ms: |_| LOST_AT_MS }.decide(now_ms, view)
     }
 
     fn with_will() -> SessionRow {
@@ -126,34 +128,35 @@ mod tests {
     }
 
     #[test]
-    fn one_of_the_survivors_publishes_a_will_once_the_leader_is_lost() {
+    fn one_survivor_publishes_will_after_leader_is_lost() {
         let steps = |now_ms| [2, 3, 4].map(|own| decide(&with_will(), now_ms, &view(own, &[2, 3, 4])));
-        let actions = |now_ms| steps(now_ms).into_iter().filter(|step| *step != TakeOver::Nothing).collect::<Vec<_>>();
-        assert_eq!(actions(LOST_AT_MS - 1), [TakeOver::WaitUntil(LOST_AT_MS)]);
-        assert_eq!(actions(LOST_AT_MS), [TakeOver::PublishWill]);
+        let actions =
+            |now_ms| steps(now_ms).into_iter().filter(|step| *step != TakeoverAction::Nothing).collect::<Vec<_>>();
+        assert_eq!(actions(LOST_AT_MS - 1), [TakeoverAction::WaitUntil(LOST_AT_MS)]);
+        assert_eq!(actions(LOST_AT_MS), [TakeoverAction::PublishWill]);
     }
 
     #[test]
-    fn a_dormant_session_stays_with_a_lost_leader_until_its_expiry() {
+    fn dormant_session_stays_with_lost_leader_until_expiry() {
         let row = SessionRow { leader: 1, is_persistent: true, expiry_s: 60, ..SessionRow::default() };
-        assert_eq!(decide(&row, LOST_AT_MS, &view(2, &[2])), TakeOver::WaitUntil(61_000));
-        assert_eq!(decide(&row, 61_000, &view(2, &[2])), TakeOver::Adopt);
+        assert_eq!(decide(&row, LOST_AT_MS, &view(2, &[2])), TakeoverAction::WaitUntil(61_000));
+        assert_eq!(decide(&row, 61_000, &view(2, &[2])), TakeoverAction::Adopt);
     }
 
     #[test]
-    fn a_draining_leader_hands_a_session_over_when_its_connection_has_ended() {
+    fn draining_leader_hands_over_session_after_disconnect() {
         let mut view = view(2, &[1, 2]);
         view.nodes[0].is_draining = true;
         let row = SessionRow { is_persistent: true, ..with_will() };
-        assert_eq!(decide(&row, 0, &view), TakeOver::Nothing);
-        assert_eq!(decide(&SessionRow { is_connected: false, ..row }, 0, &view), TakeOver::Adopt);
+        assert_eq!(decide(&row, 0, &view), TakeoverAction::Nothing);
+        assert_eq!(decide(&SessionRow { is_connected: false, ..row }, 0, &view), TakeoverAction::Adopt);
     }
 
     #[test]
-    fn a_restarted_leader_ends_the_connections_of_its_last_process() {
+    fn restarted_leader_ends_connections_from_previous_process() {
         let view = view(1, &[1, 2]);
-        assert_eq!(decide(&with_will(), 0, &view), TakeOver::WaitUntil(LOST_AT_MS));
-        assert_eq!(decide(&with_will(), LOST_AT_MS, &view), TakeOver::PublishWill);
-        assert_eq!(decide(&SessionRow { is_persistent: true, ..with_will() }, 0, &view), TakeOver::ReportEnd);
+        assert_eq!(decide(&with_will(), 0, &view), TakeoverAction::WaitUntil(LOST_AT_MS));
+        assert_eq!(decide(&with_will(), LOST_AT_MS, &view), TakeoverAction::PublishWill);
+        assert_eq!(decide(&SessionRow { is_persistent: true, ..with_will() }, 0, &view), TakeoverAction::ReportEnd);
     }
 }

@@ -1,5 +1,5 @@
-//! Data about sessions as it travels between nodes, in the encoding of Protocol Buffers. `docs/protocol.md` says in
-//! which frames and rows.
+//! Session data as sent between nodes, encoded as Protocol Buffers. See `docs/protocol.md` for the frames and rows that
+//! carry it.
 
 use primer_core::{row::Reader, time::ClusterTime};
 use primer_sets::Bitmap;
@@ -11,21 +11,21 @@ use prost::{
 
 use super::{
     message_ids::{MessageId, MessageIdSet},
-    report::{Purpose, Report},
+    report::{Report, ReportPurpose},
 };
 pub use prost::Message;
 
-/// Row about a persistent session, or about the will of another session.
+/// The row for a persistent session, or for the will of a non-persistent one.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct SessionRow {
-    /// Node that serves the client, publishes the will and ends the session.
+    /// The node that serves the client, publishes the will and ends the session.
     #[prost(fixed64, tag = "1")]
     pub leader: u64,
-    /// Time at which the previous session with this client identifier was known to be over. Messages and
-    /// subscriptions of an earlier epoch are void.
+    /// The time at which the previous session with this client identifier was known to have ended. Messages and
+    /// subscriptions from an earlier epoch are obsolete.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
-    /// False for a session that ends with its connection, and has no replicas.
+    /// False for a session that ends with its connection and has no replicas.
     #[prost(bool, tag = "3")]
     pub is_persistent: bool,
     /// True while the client is connected.
@@ -34,40 +34,43 @@ pub struct SessionRow {
     /// Session expiry interval in seconds.
     #[prost(uint32, tag = "5")]
     pub expiry_s: u32,
-    /// Identity of the client, as in the store.
+    /// The client's identity, encoded as in the store.
     #[prost(bytes = "vec", tag = "6")]
     pub identity: Vec<u8>,
-    /// Unpublished will, as in the store.
+    /// The unpublished will, encoded as in the store.
     #[prost(bytes = "vec", optional, tag = "7")]
     pub will: Option<Vec<u8>>,
-    /// Length of the client's absence when the row was written. A span, because no wall clock may end a session.
+    /// How long the client had been disconnected when the row was written. This is a duration, because a wall clock
+    /// must never end a session.
     #[prost(uint64, tag = "8")]
     pub absent_ms: u64,
-    /// True if no node saw the connection end, so that `absent_ms` counts from a failover or a restart.
+    /// True if no node saw the connection end, in which case `absent_ms` is measured from a failover or restart.
     #[prost(bool, tag = "9")]
     pub is_presumed: bool,
 }
 
-/// Sessions at the receiving node that get a message.
+/// The sessions on the receiving node that a message is addressed to.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Addressees {
-    /// The sessions.
+    /// One entry per session.
     #[prost(message, repeated, tag = "1")]
     pub all: Vec<Addressee>,
-    /// True if the receiver has fetched the message.
+    /// True if the receiver fetched the message.
     #[prost(bool, tag = "2")]
     pub is_repair: bool,
-    /// Payloads of further messages with the same topic, properties and expiry, each after its length (LEB128). They
-    /// have the next numbers in each session. With the first message they are a *bundle*, which gets one answer.
+    /// Payloads of additional messages with the same topic, properties and expiry, each prefixed with its length
+    /// (LEB128). They are numbered consecutively in each session. Together with the first message they form a *bundle*,
+    /// which gets a single response.
     #[prost(bytes = "vec", tag = "3")]
     pub more_payloads: Vec<u8>,
-    /// User name of the publisher, in whose share of the disk the messages count; empty if there is none.
+    /// The publisher's user name, whose disk share the messages count against. Empty if there is none.
     #[prost(string, tag = "4")]
     pub user: String,
 }
 
 impl Addressees {
-    /// Returns the payloads of the further messages; `None` if their encoding is invalid, or longer than `bytes_max`.
+    /// Returns the payloads of the additional messages, or `None` if their encoding is invalid or longer than
+    /// `bytes_max`.
     #[must_use]
     pub fn read_more_payloads(&self, bytes_max: usize) -> Option<Vec<&[u8]>> {
         if self.more_payloads.len() > bytes_max {
@@ -82,91 +85,91 @@ impl Addressees {
     }
 }
 
-/// Session that gets a message.
+/// A session that a message is addressed to.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Addressee {
-    /// Client identifier of the session.
+    /// The session's client identifier.
     #[prost(string, tag = "1")]
     pub client_id: String,
-    /// Epoch of the session; see [`SessionRow::epoch`].
+    /// The session's epoch. See [`SessionRow::epoch`].
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
     /// Writer of the [`MessageId`].
     #[prost(fixed64, tag = "3")]
     pub writer: u64,
-    /// Number of the [`MessageId`]; 0 for a delivery at QoS 0, which is not replicated.
+    /// Number of the [`MessageId`], or 0 for a QoS 0 delivery, which is not replicated.
     #[prost(uint64, tag = "4")]
     pub number: u64,
-    /// Options of the delivery, as in the store.
+    /// The delivery options, encoded as in the store.
     #[prost(bytes = "vec", tag = "5")]
     pub note: Vec<u8>,
-    /// True if the receiver is the first holder, which stores the message before answering, and may refuse.
+    /// True if the receiver is the first holder, which stores the message before responding and may reject it.
     #[prost(bool, tag = "6")]
     pub is_first: bool,
-    /// The [`placement`](super::SessionReplica::placement) at the sender.
+    /// The sender's [`placement`](super::SessionReplica::placement).
     #[prost(fixed32, tag = "7")]
     pub placement: u32,
 }
 
 impl Addressee {
-    /// Returns false for a delivery at QoS 0, which goes to the connected client alone.
+    /// Returns false for a QoS 0 delivery, which only goes to the connected client.
     #[must_use]
     pub const fn needs_copy(&self) -> bool {
         self.number > 0
     }
 
-    /// Returns the addressee of the message that comes `count` messages later.
+    /// Returns the addressee for the message `count` places later.
     #[must_use]
     pub fn later(&self, count: usize) -> Self {
         Self { number: self.number + count as u64, ..self.clone() }
     }
 }
 
-/// Message from one node to another about sessions.
+/// A message about sessions from one node to another.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Notice {
-    /// Sender.
+    /// The sender's node ID.
     #[prost(fixed64, tag = "1")]
     pub from: u64,
-    /// Rows that the receiver carries out before answering.
+    /// Rows that the receiver must apply before responding.
     #[prost(message, repeated, tag = "2")]
     pub rows: Vec<UrgentRow>,
-    /// Reports of replicas.
+    /// Reports from the sender's replicas.
     #[prost(message, repeated, tag = "3")]
     pub reports: Vec<SessionReport>,
-    /// Client that has connected to the sender. The receiver answers once all nodes have heard of the end of an earlier
-    /// connection there.
+    /// A client that has connected to the sender. The receiver responds once all nodes know that any earlier connection
+    /// to it has ended.
     #[prost(string, optional, tag = "4")]
     pub taken_over: Option<String>,
-    /// Client for which the sender has just published the event `disconnected`.
+    /// A client for which the sender has just published the `disconnected` event.
     #[prost(string, optional, tag = "5")]
     pub disconnected: Option<String>,
 }
 
-/// Row for which a client waits.
+/// A row that a client is waiting for.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct UrgentRow {
-    /// The key.
+    /// The row's key.
     #[prost(string, tag = "1")]
     pub key: String,
     /// Encoded [`Stamp`](crate::id::Stamp).
     #[prost(bytes = "vec", tag = "2")]
     pub stamp: Vec<u8>,
-    /// The value; missing for a deletion.
+    /// The value, or `None` for a deletion.
     #[prost(bytes = "vec", optional, tag = "3")]
     pub value: Option<Vec<u8>>,
 }
 
-/// [`Report`] about one session.
+/// A [`Report`] for one session.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct SessionReport {
-    /// Client identifier of the session.
+    /// The session's client identifier.
     #[prost(string, tag = "1")]
     pub client_id: String,
-    /// Epoch of the session; see [`SessionRow::epoch`].
+    /// The session's epoch. See [`SessionRow::epoch`].
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
-    /// Latest known state of the protocol.
+    /// The latest known protocol state.
     #[prost(message, optional, tag = "3")]
     pub exchanges: Option<Exchanges>,
     #[prost(uint32, tag = "4")]
@@ -181,10 +184,10 @@ pub struct SessionReport {
     missing: Option<Runs>,
 }
 
-/// Encoding of a [`MessageIdSet`].
+/// The wire encoding of a [`MessageIdSet`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Runs {
-    /// Three numbers for each run: writer, first number, count of further numbers.
+    /// Three numbers per run: the writer, the first number, and the count of additional numbers.
     #[prost(uint64, repeated, tag = "1")]
     pub(super) numbers: Vec<u64>,
     /// Runs with many holes.
@@ -192,7 +195,7 @@ pub struct Runs {
     pub(super) bitmaps: Vec<SparseRun>,
 }
 
-/// Message IDs of one writer, as in [`Bitmap::to_parts`].
+/// One writer's message IDs, encoded as by [`Bitmap::to_parts`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct SparseRun {
     #[prost(uint64, tag = "1")]
@@ -205,37 +208,37 @@ pub(super) struct SparseRun {
     bits: Vec<u8>,
 }
 
-/// Open exchanges between a client and its leader (MQTT 5.0, 4.3). The highest claim and version are valid.
+/// The open exchanges between a client and its leader (MQTT 5.0, 4.3). The highest claim and version win.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Exchanges {
-    /// Time of the claim of the connection.
+    /// Time of the connection's claim.
     #[prost(uint64, tag = "1")]
     pub claim_cluster_ms: u64,
-    /// Number rising with each change.
+    /// Increases with every change.
     #[prost(uint64, tag = "2")]
     pub version: u64,
-    /// Last packet identifier that the leader has assigned.
+    /// The last packet identifier that the leader assigned.
     #[prost(uint32, tag = "3")]
     pub last_packet_id: u32,
-    /// Publishes to the client waiting for a PUBACK or PUBREC.
+    /// Publishes to the client that are waiting for a PUBACK or PUBREC.
     #[prost(message, repeated, tag = "4")]
     pub sent: Vec<SentPublish>,
     /// Packet identifiers waiting for a PUBCOMP, oldest first.
     #[prost(uint32, repeated, tag = "5")]
     pub released: Vec<u32>,
-    /// Publishes of the client waiting for a PUBREL.
+    /// Publishes from the client that are waiting for a PUBREL.
     #[prost(message, repeated, tag = "6")]
     pub received: Vec<ReceivedPublish>,
-    /// Packet identifiers at QoS 2 that were open when the sender itself last served the client, ascending. Empty once
-    /// the sender knows that they are settled.
+    /// QoS 2 packet identifiers that were open when the sender itself last served the client, in ascending order. Empty
+    /// once the sender knows that they are settled.
     #[prost(uint32, repeated, tag = "7")]
     pub orphans: Vec<u32>,
-    /// Checksums of the latest lists of orphans that a leader has taken over, oldest first.
+    /// Checksums of the most recent orphan lists that a leader has taken over, oldest first.
     #[prost(fixed32, repeated, tag = "8")]
     pub settled: Vec<u32>,
 }
 
-/// Publish to a client.
+/// A publish sent to a client.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct SentPublish {
     /// Packet identifier.
@@ -252,31 +255,31 @@ pub struct SentPublish {
     pub is_exactly_once: bool,
 }
 
-/// Publish of a client at QoS 2.
+/// A QoS 2 publish received from a client.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ReceivedPublish {
     /// Packet identifier.
     #[prost(uint32, tag = "1")]
     pub packet_id: u32,
-    /// Checksum of topic and payload.
+    /// Checksum of the topic and payload.
     #[prost(fixed32, optional, tag = "2")]
     pub fingerprint: Option<u32>,
 }
 
 impl SessionReport {
-    /// Creates the encodable form of a report.
+    /// Converts a report to its wire form.
     #[must_use]
     pub fn new(client_id: &str, epoch: u64, report: &Report, exchanges: Option<Exchanges>) -> Self {
         let (purpose, round) = match report.purpose {
-            Purpose::Progress => (0, 0),
-            Purpose::Offer => (1, 0),
-            Purpose::Receipt => (2, 0),
-            Purpose::Ask(round) => (3, round),
-            Purpose::Answer(round) => (4, round),
-            Purpose::Fetch => (5, 0),
-            Purpose::Fetched => (6, 0),
-            Purpose::Withdraw => (7, 0),
-            Purpose::Lost => (8, 0),
+            ReportPurpose::Progress => (0, 0),
+            ReportPurpose::Offer => (1, 0),
+            ReportPurpose::Receipt => (2, 0),
+            ReportPurpose::Ask(round) => (3, round),
+            ReportPurpose::Answer(round) => (4, round),
+            ReportPurpose::Fetch => (5, 0),
+            ReportPurpose::Fetched => (6, 0),
+            ReportPurpose::Withdraw => (7, 0),
+            ReportPurpose::Lost => (8, 0),
         };
         let done = Some((&report.done).into());
         let held = Some((&report.held).into());
@@ -284,19 +287,19 @@ impl SessionReport {
         Self { client_id: client_id.to_owned(), epoch, exchanges, purpose, round, done, held, missing }
     }
 
-    /// Returns the report; `None` for a purpose that this version does not know.
+    /// Decodes the report, or returns `None` if this version does not recognize its purpose.
     #[must_use]
     pub fn report(&self) -> Option<Report> {
         let purpose = match self.purpose {
-            0 => Purpose::Progress,
-            1 => Purpose::Offer,
-            2 => Purpose::Receipt,
-            3 => Purpose::Ask(self.round),
-            4 => Purpose::Answer(self.round),
-            5 => Purpose::Fetch,
-            6 => Purpose::Fetched,
-            7 => Purpose::Withdraw,
-            8 => Purpose::Lost,
+            0 => ReportPurpose::Progress,
+            1 => ReportPurpose::Offer,
+            2 => ReportPurpose::Receipt,
+            3 => ReportPurpose::Ask(self.round),
+            4 => ReportPurpose::Answer(self.round),
+            5 => ReportPurpose::Fetch,
+            6 => ReportPurpose::Fetched,
+            7 => ReportPurpose::Withdraw,
+            8 => ReportPurpose::Lost,
             _ => return None,
         };
         let message_ids = |runs: &Option<Runs>| runs.as_ref().map(MessageIdSet::from).unwrap_or_default();
@@ -310,13 +313,13 @@ impl SessionReport {
 }
 
 impl Exchanges {
-    /// Returns the time of the claim of the connection.
+    /// Returns the time of the connection's claim.
     #[must_use]
     pub const fn claim(&self) -> ClusterTime {
         ClusterTime::from_ms(self.claim_cluster_ms)
     }
 
-    /// Returns true if any exchange has QoS 2.
+    /// Returns true if any exchange is at QoS 2.
     #[must_use]
     pub fn has_exactly_once(&self) -> bool {
         !self.released.is_empty() || !self.received.is_empty() || self.sent.iter().any(|sent| sent.is_exactly_once)
@@ -350,7 +353,7 @@ impl From<&Runs> for MessageIdSet {
     }
 }
 
-/// A set travels as [`Runs`].
+/// A set is encoded as [`Runs`].
 impl Message for MessageIdSet {
     fn encode_raw(&self, out: &mut impl BufMut) {
         Runs::from(self).encode_raw(out);

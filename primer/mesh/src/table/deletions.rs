@@ -1,4 +1,4 @@
-//! Remembered deletions of a feed: when each is forgotten, and which one has to go if there are too many.
+//! A feed's tombstones: when each one is purged, and which one to evict if there are too many.
 
 use std::collections::BTreeMap;
 
@@ -6,23 +6,23 @@ use primer_core::deadlines::Deadlines;
 
 use crate::{id::Mark, limits::DELETION_OVERHEAD_BYTES};
 
-/// Deletions by table.
+/// Deletions, grouped by table.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Deletions {
     tables: BTreeMap<Box<[u8]>, Share>,
     bytes: usize,
 }
 
-/// Deletions of one table.
+/// One table's deletions.
 #[derive(Debug, Clone, Default)]
 struct Share {
-    /// Times at which the deletions are forgotten.
+    /// When each deletion is purged.
     due: Deadlines<Mark>,
     bytes: usize,
 }
 
 impl Deletions {
-    /// Returns the bytes that all deletions count for.
+    /// Returns the total size charged for all deletions, in bytes.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -40,7 +40,7 @@ impl Deletions {
         share.due.insert(due_ms, mark);
     }
 
-    /// Removes a deletion, and returns the time at which it was due. Returns `None` for the mark of a value.
+    /// Removes a deletion and returns the time at which it was due. Returns `None` if the mark belongs to a value.
     pub(super) fn remove(&mut self, table: &[u8], key: &[u8], mark: Mark) -> Option<u64> {
         let share = self.tables.get_mut(table)?;
         let due_ms = share.due.get(&mark)?;
@@ -53,15 +53,15 @@ impl Deletions {
         Some(due_ms)
     }
 
-    /// Returns a deletion that is due.
+    /// Returns a deletion that is due to be purged.
     pub(super) fn due(&self, now_ms: u64) -> Option<Mark> {
         let mut oldest = self.tables.values().filter_map(|share| share.due.first());
         oldest.find(|(due_ms, _)| *due_ms <= now_ms).map(|(_, mark)| *mark)
     }
 
-    /// Returns the oldest deletion of the table whose deletions take the most room. The churn of clients thus pushes
-    /// out its own deletions, and not that of an API key.
-    pub(super) fn most_dispensable(&self) -> Option<Mark> {
+    /// Returns the oldest deletion in the table whose deletions use the most space. Client churn therefore evicts its
+    /// own deletions rather than, say, that of an API key.
+    pub(super) fn eviction_candidate(&self) -> Option<Mark> {
         let largest = self.tables.values().max_by_key(|share| share.bytes)?;
         largest.due.first().map(|(_, mark)| *mark)
     }

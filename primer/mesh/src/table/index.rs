@@ -1,14 +1,14 @@
-//! The rows of a feed, by key and by mark.
+//! A feed's rows, indexed by key and by mark.
 //!
-//! Every node has every row, so their size bounds a cluster. Both orders therefore hold only a pointer to each row, and
-//! no copy of its key or its mark.
+//! Every node has every row, so their size limits the size of a cluster. Both indexes therefore hold only a pointer to
+//! each row, without copying its key or mark.
 
 use std::{borrow::Borrow, cmp::Ordering, collections::BTreeSet, ops::Bound, sync::Arc};
 
 use super::Row;
 use crate::id::Mark;
 
-/// Defines a row that a set orders and finds by one of its fields.
+/// Defines a row wrapper that a set orders and looks up by one field.
 macro_rules! row_by {
     ($name:ident, $field:ident: $type:ty) => {
         #[derive(Debug, Clone)]
@@ -56,7 +56,7 @@ impl<V> RowIndex<V> {
         Self { by_key: BTreeSet::new(), by_mark: BTreeSet::new() }
     }
 
-    /// Adds a row with a new mark. Returns the former row of its key.
+    /// Inserts a row with a new mark. Returns the key's previous row.
     pub(super) fn insert(&mut self, row: &Arc<Row<V>>) -> Option<Arc<Row<V>>> {
         let replaced = self.by_key.replace(ByKey(Arc::clone(row))).map(|ByKey(row)| row);
         if let Some(replaced) = &replaced {
@@ -81,17 +81,17 @@ impl<V> RowIndex<V> {
         self.by_mark.get(mark).map(|ByMark(row)| row)
     }
 
-    /// Returns all rows, in the order of their keys.
+    /// Returns all rows in key order.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<Row<V>>> {
         self.iter_from_key(&[])
     }
 
-    /// Returns the rows from a key on, in the order of their keys.
+    /// Returns the rows starting at `first`, in key order.
     pub(super) fn iter_from_key(&self, first: &[u8]) -> impl Iterator<Item = &Arc<Row<V>>> {
         self.by_key.range::<[u8], _>((Bound::Included(first), Bound::Unbounded)).map(|ByKey(row)| row)
     }
 
-    /// Returns the rows from a mark on, in the order of their marks.
+    /// Returns the rows starting at `first`, in mark order.
     pub(super) fn iter_from_mark(&self, first: Mark) -> impl Iterator<Item = &Arc<Row<V>>> {
         self.by_mark.range(first..).map(|ByMark(row)| row)
     }

@@ -1,15 +1,15 @@
 //! Broadcast trees for new rows: Plumtree (Leitão, Pereira and Rodrigues, Epidemic Broadcast Trees, 2007).
 //!
-//! Each writer has a tree of its own. A node *pushes* a new row to its eager peers in that tree. Other peers only hear
-//! an *announcement* of the row's number. A node that lacks an announced row for [`GRAFT_MS`] *grafts* an edge to the
-//! announcer, and a node that gets a row twice *prunes* one of the two edges.
+//! Each writer has its own tree. A node *pushes* a new row to its eager peers in that tree, while other peers only
+//! receive an *announcement* of the row's number. A node that is still missing an announced row after [`GRAFT_MS`]
+//! *grafts* an edge to the announcer, and a node that receives a row twice *prunes* one of the two edges.
 //!
-//! The paper begins with a flood, and prunes it to a tree. Here every node knows all members, so the trees begin in a
-//! shape that needs no pruning, as those of `riak_core` do. The writer pushes to one node of each other zone. Within a
-//! zone, each node pushes to [`FANOUT`] others. Nodes with different views build different trees, which grafts and
-//! prunes then mend (docs/design/cluster.md#gossip).
+//! The paper starts with a flood and prunes it down to a tree. Here, every node knows all members, so the trees start
+//! in a shape that needs no pruning, as they do in `riak_core`. The writer pushes to one node in each other zone.
+//! Within a zone, each node pushes to [`FANOUT`] others. Nodes with different views build different trees, which grafts
+//! and prunes then repair (docs/design/cluster.md#gossip).
 //!
-//! The trees only make rows fast. The comparison of [feeds](crate::table) makes sure that they arrive.
+//! The trees only speed up delivery. Comparing [feeds](crate::table) is what guarantees that rows arrive.
 
 #[cfg(test)]
 mod tests;
@@ -25,7 +25,7 @@ use crate::{
     limits::{FANOUT, GRAFT_MS},
 };
 
-/// Edge between the local node and a peer, in the tree of one writer.
+/// An edge between the local node and a peer in one writer's tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Edge {
     /// Node whose rows travel along the edge.
@@ -34,33 +34,33 @@ pub struct Edge {
     pub peer: NodeId,
 }
 
-/// Part of one node in the trees of all writers.
+/// One node's part in the trees of all writers.
 #[derive(Debug)]
 pub struct Plumtree {
     own: NodeId,
     /// Zones of the members whose rows have arrived.
     zones: BTreeMap<NodeId, Arc<str>>,
-    /// Those of them that answer, by zone.
+    /// Those members that are reachable, by zone.
     reachable: BTreeMap<Arc<str>, BTreeSet<NodeId>>,
-    /// Trees of these members.
+    /// The tree for each of those members.
     trees: BTreeMap<NodeId, Tree>,
 }
 
-/// Part of the local node in the tree of one writer.
+/// The local node's part in one writer's tree.
 #[derive(Debug, Default)]
 struct Tree {
-    /// Peers that have asked for pushes.
+    /// Peers that have requested pushes.
     grafted: BTreeSet<NodeId>,
-    /// Peers that have asked for an end of the pushes.
+    /// Peers that have asked for pushes to stop.
     pruned: BTreeSet<NodeId>,
-    /// Peer that the local node has asked for pushes.
+    /// The peer that the local node has requested pushes from.
     graft_parent: Option<NodeId>,
-    /// Recent push, by whose duplicate the node judges its edges.
+    /// A recent push, whose duplicate the node uses to evaluate its edges.
     probe: Option<Push>,
-    missing: Option<Missing>,
+    missing: Option<MissingRows>,
 }
 
-/// Push that has brought new rows.
+/// A push that delivered new rows.
 #[derive(Debug, Clone, Copy)]
 struct Push {
     from: NodeId,
@@ -68,24 +68,24 @@ struct Push {
     at_ms: u64,
 }
 
-/// Rows that a peer has announced, and that the local node lacks.
+/// Rows that a peer has announced but the local node is missing.
 #[derive(Debug, Clone, Copy)]
-struct Missing {
+struct MissingRows {
     announcer: NodeId,
     last: Mark,
-    /// Time of the first announcement, or of the last rows of the writer since then.
+    /// Time of the first announcement, or of the writer's latest rows since then.
     since_ms: u64,
 }
 
 impl Plumtree {
-    /// Creates the state of a node that knows no members, not even itself.
+    /// Creates the state for a node that knows no members, not even itself.
     #[must_use]
     pub const fn new(own: NodeId) -> Self {
         Self { own, zones: BTreeMap::new(), reachable: BTreeMap::new(), trees: BTreeMap::new() }
     }
 
-    /// Records the state of a member, which can be the local node. `zone` is `None` if it is unknown, or if the node
-    /// has left.
+    /// Records the state of a member, which may be the local node. `zone` is `None` if it is unknown or the node has
+    /// left.
     pub fn set_member(&mut self, node: NodeId, zone: Option<&str>, is_reachable: bool) {
         if self.zone_of(node) == zone && self.contains(node) == (is_reachable && zone.is_some()) {
             return;
@@ -103,7 +103,7 @@ impl Plumtree {
         } else {
             self.trees.remove(&node);
         }
-        // All trees have a new shape, in which a pruned edge may be the only one.
+        // Every tree now has a new shape, in which a pruned edge may be the only path.
         for tree in self.trees.values_mut() {
             tree.pruned.clear();
             tree.grafted.remove(&node);
@@ -112,21 +112,22 @@ impl Plumtree {
         }
     }
 
-    /// Handles a push that has brought new rows, up to the mark `last`.
+    /// Handles a push that delivered new rows, up to the mark `last`.
     pub fn handle_push(&mut self, now_ms: u64, from: NodeId, last: Mark) {
         let Some(tree) = self.trees.get_mut(&last.origin.node) else { return };
-        // A probe stays until its duplicate can have come, however many rows follow it.
+        // Keep a probe until its duplicate has had time to arrive, no matter how many rows follow it.
         tree.probe.take_if(|probe| probe.from != from || now_ms >= probe.at_ms + GRAFT_MS);
         tree.probe.get_or_insert(Push { from, last, at_ms: now_ms });
     }
 
-    /// Handles a push whose rows the node has had already. Returns the edge that the node prunes.
+    /// Handles a push of rows that the node already had. Returns the edge to prune.
     pub fn handle_duplicate(&mut self, now_ms: u64, from: NodeId, last: Mark) -> Option<Edge> {
         let writer = last.origin.node;
         let tree = self.trees.get_mut(&writer)?;
-        // Other rows may have come first by a comparison, which says nothing about the tree.
+        // Other rows may have arrived first through a comparison, which says nothing about the tree.
         let first = tree.probe.take_if(|probe| probe.from != from && probe.last == last)?;
-        // A graft is a detour, often across zones. It ends as soon as another edge keeps up again, and that edge stays.
+        // A graft is a detour, often across zones. It is removed as soon as another edge keeps up again, and that edge
+        // is kept.
         let is_by_graft = tree.graft_parent == Some(first.from);
         if is_by_graft && now_ms >= first.at_ms + GRAFT_MS {
             return None;
@@ -136,7 +137,7 @@ impl Plumtree {
         Some(Edge { writer, peer })
     }
 
-    /// Handles the announcement of rows that the node lacks.
+    /// Handles an announcement of rows that the node is missing.
     pub fn handle_announcement(&mut self, now_ms: u64, announcer: NodeId, last: Mark) {
         let is_near = |node| self.zone_of(node) == self.zone_of(self.own);
         let known = self.trees.get(&last.origin.node).and_then(|tree| tree.missing);
@@ -144,13 +145,13 @@ impl Plumtree {
         let is_better = known.is_none_or(|known| is_near(announcer) && !is_near(known.announcer));
         if let Some(tree) = self.trees.get_mut(&last.origin.node).filter(|_| is_better) {
             let since_ms = known.map_or(now_ms, |known| known.since_ms);
-            tree.missing = Some(Missing { announcer, last, since_ms });
+            tree.missing = Some(MissingRows { announcer, last, since_ms });
         }
     }
 
-    /// Records that the node now has all rows of a writer up to `last`.
+    /// Records that the node now has all of a writer's rows up to `last`.
     ///
-    /// The wait for announced rows begins again. On a thin link an announcement overtakes a long backlog, and a graft
+    /// This restarts the wait for announced rows. On a slow link, an announcement overtakes a long backlog, and a graft
     /// would send that backlog a second time.
     pub fn handle_progress(&mut self, now_ms: u64, last: Mark) {
         let Some(tree) = self.trees.get_mut(&last.origin.node) else { return };
@@ -160,21 +161,21 @@ impl Plumtree {
         }
     }
 
-    /// Handles the request of a peer for pushes.
+    /// Handles a peer's request for pushes.
     pub fn handle_graft(&mut self, Edge { writer, peer }: Edge) {
         let Some(tree) = self.trees.get_mut(&writer) else { return };
         tree.pruned.remove(&peer);
         tree.grafted.insert(peer);
     }
 
-    /// Handles the request of a peer for an end of the pushes.
+    /// Handles a peer's request to stop pushes.
     pub fn handle_prune(&mut self, Edge { writer, peer }: Edge) {
         let Some(tree) = self.trees.get_mut(&writer) else { return };
         tree.grafted.remove(&peer);
         tree.pruned.insert(peer);
     }
 
-    /// Returns the edges that the node grafts now. The host also asks each of these peers for the missing rows.
+    /// Returns the edges to graft now. The host also asks each of these peers for the missing rows.
     pub fn take_grafts(&mut self, now_ms: u64) -> Vec<Edge> {
         let mut grafts = Vec::new();
         for (writer, tree) in &mut self.trees {
@@ -186,7 +187,7 @@ impl Plumtree {
         grafts
     }
 
-    /// Returns the peers to which the node pushes new rows of an origin.
+    /// Returns the peers to which the node pushes an origin's new rows.
     #[must_use]
     pub fn eager_peers(&self, origin: Origin) -> BTreeSet<NodeId> {
         let mut peers = self.children(origin.node);
@@ -197,28 +198,28 @@ impl Plumtree {
         peers
     }
 
-    /// Returns true if a member is in the trees. A writer sends its rows to all other members directly.
+    /// Returns true if a member is part of the trees. A writer sends its rows directly to members that are not.
     #[must_use]
     pub fn contains(&self, node: NodeId) -> bool {
         let mates = self.zones.get(&node).and_then(|zone| self.reachable.get(zone));
         mates.is_some_and(|mates| mates.contains(&node))
     }
 
-    /// Returns the zone of a member, if it is known.
+    /// Returns a member's zone, if known.
     #[must_use]
     pub fn zone_of(&self, node: NodeId) -> Option<&str> {
         self.zones.get(&node).map(|zone| &**zone)
     }
 
-    /// Returns the node through which the rows of a writer enter a zone.
+    /// Returns the node through which a writer's rows enter a zone.
     #[must_use]
     pub fn entry(&self, zone: &str, writer: NodeId) -> Option<NodeId> {
         self.ring(zone, writer).next()
     }
 
-    /// Returns the children of the local node in the first shape of a tree.
+    /// Returns the local node's children in a tree's initial shape.
     fn children(&self, writer: NodeId) -> BTreeSet<NodeId> {
-        // The shape of a tree depends on the zone of its writer.
+        // A tree's shape depends on its writer's zone.
         let (Some(zone), Some(_)) = (self.zone_of(self.own), self.zone_of(writer)) else { return BTreeSet::new() };
         let place = self.ring(zone, writer).position(|node| node == self.own);
         let Some(place) = place else { return BTreeSet::new() };
@@ -230,8 +231,8 @@ impl Plumtree {
         children
     }
 
-    /// Returns the nodes of a zone in the order of a writer's tree, level by level: the writer if it is in that zone,
-    /// and then the identifiers after its own. Each writer thus has other inner nodes.
+    /// Returns a zone's nodes in the level order of a writer's tree: the writer, if it is in that zone, followed by the
+    /// IDs after its own. Each writer therefore has different inner nodes.
     fn ring(&self, zone: &str, writer: NodeId) -> impl Iterator<Item = NodeId> {
         let root = (self.zone_of(writer) == Some(zone)).then_some(writer);
         let others = self.reachable.get(zone).into_iter().flat_map(move |nodes| {

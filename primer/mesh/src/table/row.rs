@@ -1,44 +1,44 @@
-//! Rows of a feed.
+//! The rows of a feed.
 
 use std::sync::Arc;
 
 use crate::id::{Mark, Stamp};
 
-/// Value of a row, as far as a feed has to know it.
+/// What a feed needs to know about a row's value.
 pub trait RowValue: Clone {
     /// Returns the approximate length of the encoded value, in bytes.
     fn bytes(&self) -> usize;
 
-    /// Returns false if the stamps of this key have a meaning for the host, so that the feed must not change them.
+    /// Returns false if the host gives meaning to this key's stamps, in which case the feed must not change them.
     fn may_be_restamped(_key: &[u8]) -> bool {
         true
     }
 
-    /// Returns true if a node that has written this key before it knew the time may date its [claim] anew, although the
-    /// key [may not be restamped](Self::may_be_restamped) otherwise.
+    /// Returns true if a node that wrote this key before it knew the time may restamp its [claim], even though the key
+    /// [may not be restamped](Self::may_be_restamped) otherwise.
     ///
     /// [claim]: crate::table::claim
     fn has_movable_claim(_key: &[u8]) -> bool {
         false
     }
 
-    /// Returns the zone in the value of a member; `None` for any other value.
+    /// Returns the zone if this is a member's value, or `None` for any other value.
     fn gossip_zone(&self) -> Option<&str> {
         None
     }
 
-    /// Returns the length of the prefix of a key that names its table. Tables share the room for deletions fairly.
+    /// Returns the length of the key prefix that names the key's table. Tables share the space for deletions fairly.
     fn table_len(_key: &[u8]) -> usize {
         0
     }
 
-    /// Returns true if the host stores each value of this key soon, and writes it again before
-    /// [`Feed::end_restoring`](super::Feed::end_restoring). Only then does a missing row show that it was deleted.
+    /// Returns true if the host promptly persists every value of this key and rewrites it before
+    /// [`Feed::end_restoring`](super::Feed::end_restoring). Only then does a missing row prove that it was deleted.
     fn is_restored_first(key: &[u8]) -> bool {
         Self::is_saved(key, None)
     }
 
-    /// Returns true if the host follows a row with this key and value by
+    /// Returns true if the host tracks a row with this key and value through
     /// [`Feed::take_unsaved`](super::Feed::take_unsaved).
     fn is_saved(_key: &[u8], _value: Option<&Self>) -> bool {
         false
@@ -51,16 +51,16 @@ impl RowValue for &str {
     }
 }
 
-/// Value of a key, or its deletion.
+/// A key's value or its deletion.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row<V> {
-    /// The key.
+    /// The row's key.
     pub key: Arc<[u8]>,
-    /// The value; `None` for a deletion.
+    /// The value, or `None` for a deletion.
     pub value: Option<V>,
     /// Time of the write.
     pub stamp: Stamp,
-    /// Mark of the write.
+    /// Identifies the write by its origin and number.
     pub mark: Mark,
 }
 
@@ -73,7 +73,7 @@ impl<V: RowValue> Row<V> {
         self.key.get(..V::table_len(&self.key)).unwrap_or_default()
     }
 
-    /// Returns true for a value that the feed may save from a forgotten deletion by a later stamp.
+    /// Returns true for a value that the feed may rescue from a forgotten deletion by giving it a later stamp.
     pub(super) fn may_be_written_again(&self) -> bool {
         self.value.is_some() && V::may_be_restamped(&self.key)
     }

@@ -3,7 +3,7 @@ use primer_random::Random;
 use super::*;
 use crate::limits::DELETION_OVERHEAD_BYTES;
 
-/// A number from 100,000 stands for a value of so many bytes.
+/// A number of 100,000 or more represents a value of that many bytes.
 impl RowValue for u32 {
     fn bytes(&self) -> usize {
         if *self < 100_000 { 4 } else { *self as usize }
@@ -26,14 +26,14 @@ fn feeds(count: u64) -> Vec<Feed<u32>> {
     (1..=count).map(|node| Feed::new(origin(node, 1))).collect()
 }
 
-/// `to` learns what it lacks from `from`.
+/// Sends `to` the rows it is missing from `from`.
 fn exchange(feeds: &mut [Feed<u32>], from: usize, to: usize, now_ms: u64) -> usize {
     let difference = feeds[from].difference(feeds[to].known());
     feeds[to].apply(now_ms, difference).changed.len()
 }
 
 #[test]
-fn the_later_write_is_valid_whatever_the_clocks_say() {
+fn later_write_wins_despite_clock_skew() {
     let mut feeds = feeds(2);
     feeds[0].write(9_000, b"lamp", 1); // this clock is ahead
     exchange(&mut feeds, 0, 1, 10);
@@ -42,9 +42,9 @@ fn the_later_write_is_valid_whatever_the_clocks_say() {
     assert_eq!((feeds[0].get(b"lamp"), feeds[1].get(b"lamp")), (Some(&2), Some(&2)));
 }
 
-/// Each write once moved the time of its node forward by a millisecond, so that the side with more writes won.
+/// Regression: each write advanced its node's time by a millisecond, so the side with more writes won.
 #[test]
-fn the_later_write_of_a_cut_wins_against_any_number_of_earlier_ones() {
+fn later_write_in_partition_beats_many_earlier_writes() {
     let mut feeds = feeds(2);
     let late_ms = 3_600_000; // lead of the first node's own time
     feeds[1].advance(0, ClusterTime::from_ms(late_ms));
@@ -58,11 +58,11 @@ fn the_later_write_of_a_cut_wins_against_any_number_of_earlier_ones() {
 }
 
 #[test]
-fn batches_are_applied_in_order_and_a_gap_is_noticed() {
+fn skipped_batch_is_reported_as_gap() {
     let mut feeds = feeds(2);
     let batches = [1, 2, 3].map(|value| feeds[0].write(5, format!("k{value}").as_bytes(), value));
     let mut apply = |batch| {
-        let Merged { changed, has_gap, .. } = feeds[1].apply_batch(5, batch);
+        let MergeResult { changed, has_gap, .. } = feeds[1].apply_batch(5, batch);
         (changed.len(), has_gap)
     };
     assert_eq!(apply(&batches[0]), (1, false));
@@ -73,21 +73,21 @@ fn batches_are_applied_in_order_and_a_gap_is_noticed() {
     assert_eq!(feeds[1].apply_batch(5, &batches[1]).changed, []);
 }
 
-/// A replaced row is not sent any more, and is not missing.
+/// A replaced row is no longer sent, and is not considered missing.
 #[test]
-fn a_difference_has_only_present_rows() {
+fn difference_omits_replaced_rows() {
     let mut feeds = feeds(2);
     (0..100).for_each(|value| drop(feeds[0].write(5, b"counter", value)));
-    let difference = feeds[0].difference(&Known::default());
+    let difference = feeds[0].difference(&FeedDigest::default());
     assert_eq!((difference.rows.len(), difference.seen[&origin(1, 1)]), (1, 100));
     exchange(&mut feeds, 0, 1, 5);
     assert!(feeds[0].difference(feeds[1].known()).rows.is_empty());
 }
 
-/// Regression: a thousand retained messages of 300 KB made a difference that was longer than a frame may be, and a new
+/// Regression: a thousand 300 KB retained messages produced a difference that exceeded the frame size limit, so a new
 /// node could never join.
 #[test]
-fn a_difference_of_large_rows_has_several_parts() {
+fn difference_is_split_by_byte_size() {
     let mut feeds = feeds(2);
     let large = 300_000;
     (0..10).for_each(|key| drop(feeds[0].write(5, &[key], large)));
@@ -102,10 +102,10 @@ fn a_difference_of_large_rows_has_several_parts() {
     assert!(feeds[0].is_equal(&feeds[1]));
 }
 
-/// Three nodes: the first was away while a row was deleted, and longer than deletions are remembered. It meets the
-/// third node, which has the deletion only from the complete list of the second.
+/// Of three nodes, the first was away while a row was deleted, and for longer than deletions are retained. It then
+/// syncs with the third node, which only learned of the deletion from the second node's complete list.
 #[test]
-fn a_node_that_was_away_for_long_does_not_bring_deleted_rows_back() {
+fn long_absent_node_does_not_resurrect_deleted_rows() {
     let mut feeds = feeds(3);
     feeds[0].write(1, b"old", 1);
     feeds[0].write(1, b"kept", 2);
@@ -114,7 +114,7 @@ fn a_node_that_was_away_for_long_does_not_bring_deleted_rows_back() {
     }
     feeds[1].delete(2, b"old").unwrap();
     feeds[1].forget_deletions(2 + DELETIONS_KEPT_MS);
-    assert!(!feeds[1].has_rows_of(NodeId(2)), "the deletion is forgotten");
+    assert!(!feeds[1].has_rows_from(NodeId(2)), "the deletion is forgotten");
     let late = 3 + DELETIONS_KEPT_MS;
     assert_eq!(exchange(&mut feeds, 1, 2, late), 1);
     assert_eq!(feeds[2].get(b"old"), None);
@@ -125,9 +125,9 @@ fn a_node_that_was_away_for_long_does_not_bring_deleted_rows_back() {
     assert!(feeds[0].is_equal(&feeds[2]));
 }
 
-/// A key that is written and deleted all the time, such as the presence of a device.
+/// Models a key that is constantly written and deleted, such as a device's presence.
 #[test]
-fn a_replaced_deletion_takes_no_memory() {
+fn replaced_deletion_is_freed() {
     let mut feeds = feeds(1);
     for value in 0..1_000 {
         feeds[0].write(value, b"door", 1);
@@ -142,11 +142,11 @@ fn a_replaced_deletion_takes_no_memory() {
     assert_eq!((feeds[0].rows.iter().count(), feeds[0].rows.marks().count()), (0, 0));
 }
 
-/// Regression: deletions were limited by their number alone, and the oldest went first. A client that cleared long
-/// topics filled the memory, and one that cleared many made the cluster forget the deletion of an API key.
+/// Regression: deletions were only limited by count, and the oldest were evicted first. A client that cleared long
+/// topics exhausted memory, and one that cleared many made the cluster forget an API key's deletion.
 #[test]
 #[ignore = "slow"]
-fn the_deletions_of_one_table_push_out_only_their_own() {
+fn deletions_only_evict_within_their_own_table() {
     let mut feed = Feed::<u32>::new(origin(1, 1));
     feed.write_at(1, b"key", None, feed.stamp(1));
     let topic = |number: u32| format!("t{number:060000}").into_bytes();
@@ -159,12 +159,12 @@ fn the_deletions_of_one_table_push_out_only_their_own() {
 }
 
 #[test]
-fn a_restart_of_any_node_makes_no_deletion_younger_or_unsaved() {
+fn restart_does_not_reset_age_or_resave_deletions() {
     let mut running = Feed::<u32>::new(origin(1, 1));
     let stamp = running.stamp(0);
     running.write_at(0, b"key", None, stamp);
     let key: Arc<[u8]> = b"key".as_slice().into();
-    assert_eq!(running.take_unsaved(), [Unsaved::Row { key: Arc::clone(&key), value: None, stamp }]);
+    assert_eq!(running.take_unsaved(), [UnsavedChange::Row { key: Arc::clone(&key), value: None, stamp }]);
 
     let later_ms = DELETIONS_KEPT_MS - 1;
     let mut restarted = Feed::new(origin(2, 2));
@@ -176,10 +176,10 @@ fn a_restart_of_any_node_makes_no_deletion_younger_or_unsaved() {
         feed.forget_deletions(DELETIONS_KEPT_MS);
         let writer =
             SavedWriter { writer: 0, had_cluster_ms: stamp.time.as_ms(), forgotten_cluster_ms: stamp.time.as_ms() };
-        assert_eq!(feed.take_unsaved(), [Unsaved::Writer(writer), Unsaved::Gone(Arc::clone(&key))]);
+        assert_eq!(feed.take_unsaved(), [UnsavedChange::Writer(writer), UnsavedChange::Gone(Arc::clone(&key))]);
     }
 
-    // A third node has learned of the deletion late, and still has it.
+    // A third node learned of the deletion late and still has it.
     let mut late = Feed::new(origin(3, 2));
     late.restore(DELETIONS_KEPT_MS, b"key", None, stamp, 0);
     let now_ms = DELETIONS_KEPT_MS + stamp.time.as_ms();
@@ -189,19 +189,20 @@ fn a_restart_of_any_node_makes_no_deletion_younger_or_unsaved() {
 }
 
 #[test]
-fn a_value_takes_the_saved_deletion_of_its_key_away() {
+fn new_value_removes_saved_deletion() {
     let mut feed = Feed::<u32>::new(origin(1, 1));
     feed.write(1, b"key", 1);
     assert_eq!(feed.take_unsaved(), []);
     feed.delete(2, b"key");
     feed.take_unsaved();
     feed.write(3, b"key", 2);
-    assert_eq!(feed.take_unsaved(), [Unsaved::Gone(b"key".as_slice().into())]);
+    assert_eq!(feed.take_unsaved(), [UnsavedChange::Gone(b"key".as_slice().into())]);
 }
 
-/// Both sides of a cut have forgotten deletions when they meet. The side without the row once took the row back.
+/// Both sides of a partition have forgotten their deletions by the time they reconnect. The side without the row used
+/// to get it back.
 #[test]
-fn rows_that_were_deleted_during_a_long_cut_stay_deleted() {
+fn rows_deleted_during_long_partition_stay_deleted() {
     let mut feeds = feeds(2);
     feeds[0].write(1, b"deleted", 1);
     feeds[0].write(1, b"other", 2);
@@ -212,14 +213,13 @@ fn rows_that_were_deleted_during_a_long_cut_stay_deleted() {
     feeds.iter_mut().for_each(|feed| feed.forget_deletions(late));
     exchange(&mut feeds, 1, 0, late);
     exchange(&mut feeds, 0, 1, late);
-    assert!(feeds.iter().all(|feed| feed.rows.iter().next().is_none()), "{}", shown(&feeds));
+    assert!(feeds.iter().all(|feed| feed.rows.iter().next().is_none()), "{}", format_feeds(&feeds));
 }
 
-/// A node whose clock stands in 1970 joins a cluster and writes a key twice. The receivers once took the first value
-/// for one that is older than a forgotten deletion, and wrote it again, with a later time than that of the second
-/// value.
+/// A node whose clock is in 1970 joins a cluster and writes a key twice. Receivers used to mistake the first value for
+/// one older than a forgotten deletion, and rewrote it with a later time than the second value's.
 #[test]
-fn a_clock_in_1970_does_not_bring_an_old_value_back() {
+fn clock_in_1970_does_not_resurrect_old_value() {
     let mut feeds = feeds(3);
     let today = 1_790_000_000_000;
     feeds[0].write(today, b"x", 0);
@@ -237,12 +237,12 @@ fn a_clock_in_1970_does_not_bring_an_old_value_back() {
             exchange(&mut feeds, from, to, late);
         }
     }
-    assert!(feeds.iter().all(|feed| feed.get(b"k") == Some(&2)), "{}", shown(&feeds));
+    assert!(feeds.iter().all(|feed| feed.get(b"k") == Some(&2)), "{}", format_feeds(&feeds));
 }
 
-/// Two nodes with copies of one disk write different rows with equal marks. A third node once panicked.
+/// Two nodes with copies of the same disk write different rows with equal marks. This used to make a third node panic.
 #[test]
-fn the_rows_of_a_copied_disk_are_refused() {
+fn rows_from_cloned_disk_are_rejected() {
     let mut one = Feed::new(origin(1, 1));
     let mut copy = Feed::new(origin(1, 1));
     let mut other = Feed::new(origin(2, 1));
@@ -252,7 +252,7 @@ fn the_rows_of_a_copied_disk_are_refused() {
 }
 
 #[test]
-fn a_large_difference_has_several_parts() {
+fn difference_is_split_by_row_count() {
     let mut feeds = feeds(3);
     for value in 0..2_500_u32 {
         feeds[value as usize % 2].write(1, &value.to_be_bytes(), value);
@@ -271,11 +271,11 @@ fn a_large_difference_has_several_parts() {
     assert!(feeds[1].is_equal(&feeds[2]));
 }
 
-/// Numbers in a damaged frame must not change which numbers the node itself uses.
+/// Numbers in a corrupt frame must not affect the numbers that the node itself uses.
 #[test]
-fn nobody_else_decides_about_the_own_numbers() {
+fn peers_cannot_change_local_row_numbers() {
     let mut feeds = feeds(2);
-    let mut difference = feeds[1].difference(&Known::default());
+    let mut difference = feeds[1].difference(&FeedDigest::default());
     difference.seen.insert(origin(1, 1), u64::MAX);
     feeds[0].apply(1, difference);
     assert_eq!(feeds[0].write(1, b"a", 1).rows[0].mark.number, 1);
@@ -286,7 +286,7 @@ fn nobody_else_decides_about_the_own_numbers() {
 }
 
 #[test]
-fn rows_are_found_by_their_prefix() {
+fn with_prefix_returns_matching_live_rows() {
     let mut feeds = feeds(1);
     for key in ["a", "b/1", "b/2", "b/3", "c"] {
         feeds[0].write(1, key.as_bytes(), 1);
@@ -296,21 +296,21 @@ fn rows_are_found_by_their_prefix() {
     assert_eq!(found, [b"b/1", b"b/3"]);
 }
 
-/// Rows by key: value, time, writer and number at each node.
-fn shown(feeds: &[Feed<u32>]) -> String {
+/// Formats each node's rows with their key, value, time, writer and number.
+fn format_feeds(feeds: &[Feed<u32>]) -> String {
     let row = |row: &Row<u32>| {
         let Mark { origin, number } = row.mark;
         format!(" {:?}={:?}@{}/{}.{number}", row.key, row.value, row.stamp.time.as_ms(), origin.node.0)
     };
-    let feed = |feed: &Feed<u32>| feed.rows.iter().map(|one| row(one)).collect::<String>();
-    feeds.iter().map(|one| format!("\n{}:{}", one.origin.node.0, feed(one))).collect()
+    let feed = |feed: &Feed<u32>| feed.rows.iter().map(|entry| row(entry)).collect::<String>();
+    feeds.iter().map(|replica| format!("\n{}:{}", replica.origin.node.0, feed(replica))).collect()
 }
 
-/// Last write of each key.
+/// The last write to each key.
 type Newest = BTreeMap<u8, (Stamp, Option<u32>)>;
 
-/// Runs random writes at random nodes whose clocks differ, with lost and repeated batches, then a few rounds of
-/// exchanges. Returns the feeds and, for each key, the value with the highest stamp.
+/// Runs random writes on random nodes with differing clocks, losing and duplicating batches, followed by a few rounds
+/// of exchanges. Returns the feeds and each key's value with the highest stamp.
 fn run(seed: u64, forgets: bool) -> (Vec<Feed<u32>>, Newest) {
     let mut random = Random::new(seed);
     let count = 2 + random.index(4);
@@ -357,27 +357,28 @@ fn run(seed: u64, forgets: bool) -> (Vec<Feed<u32>>, Newest) {
 
 #[test]
 #[ignore = "slow"]
-fn feeds_become_equal_and_have_the_newest_values() {
+fn feeds_converge_on_newest_values() {
     for seed in 0..1_000 {
         let (feeds, newest) = run(seed, false);
-        assert!(feeds.windows(2).all(|two| two[0].is_equal(&two[1])), "seed {seed}: {}", shown(&feeds));
+        assert!(feeds.windows(2).all(|two| two[0].is_equal(&two[1])), "seed {seed}: {}", format_feeds(&feeds));
         for (key, (_, value)) in newest {
             assert_eq!(feeds[0].get(&[key]), value.as_ref(), "seed {seed}, key {key}");
         }
     }
 }
 
-/// An older value can return if its writer was away until the deletion was forgotten. Then it returns on every node.
+/// An older value can reappear if its writer was away until the deletion was forgotten. If so, it reappears on every
+/// node.
 #[test]
 #[ignore = "slow"]
-fn feeds_become_equal_when_deletions_are_forgotten() {
+fn feeds_converge_when_deletions_are_forgotten() {
     for seed in 0..1_000 {
         let (feeds, _) = run(seed, true);
-        assert!(feeds.windows(2).all(|two| two[0].is_equal(&two[1])), "seed {seed}: {}", shown(&feeds));
+        assert!(feeds.windows(2).all(|two| two[0].is_equal(&two[1])), "seed {seed}: {}", format_feeds(&feeds));
     }
 }
 
-/// Returns the feed of a process that starts with the saved rows and writers of an earlier one.
+/// Returns the feed of a process that starts from an earlier one's saved rows and writers.
 fn restarted(before: &Feed<u32>, writers: &[SavedWriter], now_ms: u64) -> Feed<u32> {
     let mut feed = Feed::new(origin(before.origin.node.0, before.origin.term + 1));
     writers.iter().for_each(|saved| feed.restore_writer(*saved));
@@ -386,9 +387,9 @@ fn restarted(before: &Feed<u32>, writers: &[SavedWriter], now_ms: u64) -> Feed<u
     feed
 }
 
-/// Regression: a node that restarts gives its rows new marks, so they passed for rows that nobody had seen.
+/// Regression: a restarted node gives its rows new marks, so they were mistaken for rows that nobody had seen.
 #[test]
-fn a_restarted_node_loses_the_values_whose_deletions_are_forgotten_and_no_others() {
+fn restarted_node_drops_only_values_with_forgotten_deletions() {
     let mut feeds = [Feed::new(origin(1 << 32, 1)), Feed::new(origin(2 << 32, 1))];
     for (writer, key) in [(0, "a"), (1, "b"), (0, "stays")] {
         let batch = feeds[writer].write(100, key.as_bytes(), 1);
@@ -399,18 +400,18 @@ fn a_restarted_node_loses_the_values_whose_deletions_are_forgotten_and_no_others
     for key in ["a", "b"] {
         feeds[0].delete(300, key.as_bytes());
     }
-    let writer_of = |change| if let Unsaved::Writer(saved) = change { Some(saved) } else { None };
+    let writer_of = |change| if let UnsavedChange::Writer(saved) = change { Some(saved) } else { None };
     let writers: Vec<SavedWriter> = feeds[0].take_unsaved().into_iter().filter_map(writer_of).collect();
     let mut feeds = vec![restarted(&feeds[0], &writers, 400), restarted(&feeds[1], &[], 400)];
     for (from, to) in [(0, 1), (1, 0), (0, 1)] {
         exchange(&mut feeds, from, to, 400);
     }
     let keys: Vec<&[u8]> = feeds[1].with_prefix(b"").map(|row| &*row.key).collect();
-    assert!(keys == [&b"in the cut"[..], b"stays"] && feeds[0].is_equal(&feeds[1]), "{}", shown(&feeds));
+    assert!(keys == [&b"in the cut"[..], b"stays"] && feeds[0].is_equal(&feeds[1]), "{}", format_feeds(&feeds));
 }
 
 #[test]
-fn a_value_that_a_disk_has_lost_comes_back_from_a_node_that_has_missed_no_deletion() {
+fn value_lost_from_disk_is_restored_by_up_to_date_peer() {
     let mut feeds = vec![Feed::new(origin(1 << 32, 1)), Feed::new(origin(2 << 32, 1))];
     feeds[0].write(100, b"lost", 1);
     feeds[0].write(100, b"deleted", 1);
@@ -423,7 +424,7 @@ fn a_value_that_a_disk_has_lost_comes_back_from_a_node_that_has_missed_no_deleti
 }
 
 #[test]
-fn a_node_that_has_joined_after_a_deletion_was_forgotten_knows_of_it() {
+fn late_joiner_honors_forgotten_deletion() {
     let mut feeds: Vec<Feed<u32>> = (1..=3).map(|node| Feed::new(origin(node << 32, 1))).collect();
     feeds[0].write(100, b"a", 1);
     exchange(&mut feeds, 0, 1, 100);
@@ -436,7 +437,7 @@ fn a_node_that_has_joined_after_a_deletion_was_forgotten_knows_of_it() {
 }
 
 #[test]
-fn rows_from_before_the_time_was_known_move_with_it_and_stored_rows_stay() {
+fn learning_time_restamps_new_rows_but_not_stored_ones() {
     let mut before = Feed::new(origin(1, 1));
     before.write(1_000, b"stored", 1);
     let mut feed = restarted(&before, &[], 1_000);
@@ -449,9 +450,9 @@ fn rows_from_before_the_time_was_known_move_with_it_and_stored_rows_stay() {
     assert_eq!((feed.get(b"new"), time_of(&feed, b"new")), (Some(&3), 61_600));
 }
 
-/// Regression: a wall clock that jumped ahead took the earlier rows along, which then beat later ones.
+/// Regression: a wall clock that jumped ahead moved the earlier rows with it, so they beat later ones.
 #[test]
-fn a_step_of_the_own_clock_leaves_each_row_its_age() {
+fn local_clock_step_preserves_row_ages() {
     for (their_ms, expected_ms) in [(2_000, 1_500), (62_000, 61_500)] {
         let mut feed = restarted(&Feed::new(origin(1, 1)), &[], 1_000);
         feed.write(1_500, b"early", 1);

@@ -1,11 +1,11 @@
-//! Knowledge of a feed that outlives its process, so that a node that restarts brings back no deleted value.
+//! Feed state that survives a restart, so that a restarted node does not resurrect deleted values.
 //!
-//! Marks cannot tell that: a node that starts writes its saved rows again, under new marks. Stamps stay, and the stamps
-//! of one writer ascend. A feed that has had all rows of a writer up to some time, and lacks one of them now, therefore
-//! knows that the row was deleted.
+//! Marks cannot detect this, because a node rewrites its saved rows under new marks at startup. Stamps, however, are
+//! preserved, and each writer's stamps increase. If a feed once had all of a writer's rows up to some time and is now
+//! missing one of them, it knows that the row was deleted.
 //!
-//! The feed draws that conclusion only if the other node has missed a deletion that is forgotten. In all other cases,
-//! the local disk has more likely lost the row, and the other node's copy is welcome.
+//! The feed only draws that conclusion if the other node missed a deletion that has since been forgotten. Otherwise, it
+//! is more likely that the local disk lost the row, and the other node's copy is accepted.
 
 use std::collections::BTreeMap;
 
@@ -13,19 +13,19 @@ use primer_core::time::ClusterTime;
 
 use crate::id::Stamp;
 
-/// Upper half of the identifier of the node in a stamp. The lower half also counts.
+/// The upper half of the node ID in a stamp. The lower half doubles as a counter.
 pub type Writer = u32;
 
-/// Times by writer.
+/// A time for each writer.
 pub type WriterTimes = BTreeMap<Writer, ClusterTime>;
 
-/// History of one writer, as the host saves it and as other nodes get it.
+/// One writer's history, as saved by the host and sent to other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct SavedWriter {
-    /// The writer.
+    /// The writer that this history belongs to.
     #[prost(fixed32, tag = "1")]
     pub writer: Writer,
-    /// Time up to which the feed has had all rows of the writer.
+    /// The time up to which the feed has had all of the writer's rows.
     #[prost(uint64, tag = "2")]
     pub had_cluster_ms: u64,
     /// Time of the writer's latest deletion that the feed has forgotten.
@@ -45,26 +45,26 @@ impl SavedWriter {
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct History {
-    /// Times up to which the feed has had all rows.
+    /// For each writer, the time up to which the feed has had all rows.
     had: WriterTimes,
-    /// Times of the latest forgotten deletions.
+    /// For each writer, the time of the latest forgotten deletion.
     forgotten: WriterTimes,
-    /// Times of the latest rows that the start of this process has found. Empty once the node has caught up.
+    /// Times of the latest rows found at startup. Empty once the node has caught up.
     pub(super) restored: WriterTimes,
     pub(super) is_unsaved: bool,
 }
 
 impl History {
-    /// Records that the feed has all rows of a writer up to this one.
+    /// Records that the feed has all of a writer's rows up to this one.
     pub(super) fn handle_row(&mut self, stamp: Stamp) {
         raise(&mut self.had, writer(stamp), stamp.time);
     }
 
-    /// Records that the feed has all rows of another feed, which has this history.
+    /// Records that the feed has all rows from another feed, whose history is `theirs`.
     pub(super) fn handle_all_rows(&mut self, theirs: &[SavedWriter]) {
         for saved in theirs {
             raise(&mut self.had, saved.writer, saved.had());
-            // Until its restored rows are judged, the node still counts as one that has missed these deletions.
+            // Until its restored rows have been checked, the node is still treated as having missed these deletions.
             if self.restored.is_empty() && saved.forgotten() > time_of(&self.forgotten, saved.writer) {
                 raise(&mut self.forgotten, saved.writer, saved.forgotten());
                 self.is_unsaved = true;
@@ -77,7 +77,7 @@ impl History {
         self.is_unsaved = true;
     }
 
-    /// Records a row that the start of the process has found.
+    /// Records a row found at startup.
     pub(super) fn handle_restored(&mut self, stamp: Stamp) {
         raise(&mut self.restored, writer(stamp), stamp.time);
     }
@@ -88,7 +88,7 @@ impl History {
         raise(&mut self.restored, saved.writer, saved.had().max(saved.forgotten()));
     }
 
-    /// Returns the entries for the store if a deletion was forgotten since the last call.
+    /// Returns the entries to persist if a deletion has been forgotten since the last call.
     pub(super) fn take_unsaved(&mut self) -> Vec<SavedWriter> {
         if std::mem::take(&mut self.is_unsaved) { self.writers() } else { Vec::new() }
     }
@@ -106,16 +106,17 @@ impl History {
             .collect()
     }
 
-    /// Returns true if a row with this stamp may be one that the start of this process has found.
+    /// Returns true if a row with this stamp may have been found at startup.
     pub(super) fn is_restored(&self, stamp: Stamp) -> bool {
         covers(&self.restored, stamp)
     }
 
-    /// Returns true if a value that the feed lacks was deleted. Its sender has started with the rows up to `restored`.
+    /// Returns true if a value that the feed is missing was deleted. Its sender started with the rows up to `restored`.
     pub(super) fn was_deleted(&self, stamp: Stamp, restored: &WriterTimes) -> bool {
         let has_missed_deletion = self.forgotten.iter().any(|(writer, time)| *time > time_of(restored, *writer));
         let may_be_forgotten = self.forgotten.values().any(|time| *time >= stamp.time);
-        // A node that has started with an old time gives its new rows old stamps. They are not among the restored ones.
+        // A node that started with an old time gives its new rows old stamps. Those rows are not among the restored
+        // ones.
         covers(restored, stamp) && covers(&self.had, stamp) && has_missed_deletion && may_be_forgotten
     }
 }

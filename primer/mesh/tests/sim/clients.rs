@@ -1,4 +1,4 @@
-//! Clients of the simulated nodes: what they publish, what they subscribe to, and what must reach them.
+//! The simulated nodes' clients: what they publish, what they subscribe to, and what they must receive.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +9,10 @@ use crate::world::World;
 pub(crate) const TOPICS: [&str; 4] = ["a/b", "a/c", "b/b", "$x/y"];
 const FILTERS: [&str; 7] = ["a/b", "a/+", "#", "+/b", "$x/#", "b/b", GROUP];
 
-/// Shared subscription, with a filter of one level.
+/// A shared subscription with a one-level filter.
 pub(crate) const GROUP: &str = "$share/g/#";
 
-/// Message of a client: the node where it was published, and its number there.
+/// A client message, identified by the node it was published on and its number there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Message {
     pub(crate) from: usize,
@@ -20,18 +20,18 @@ pub(crate) struct Message {
     pub(crate) needs_answer: bool,
 }
 
-/// Subscriptions at a node, by filter.
+/// A node's subscriptions, by filter.
 pub(crate) type Subscriptions = BTreeMap<&'static str, Subscription>;
 
 #[derive(Debug)]
 pub(crate) struct Subscription {
-    /// Number of the row that the other nodes have to know.
+    /// Number of the row that the other nodes must know.
     pub(crate) number: u64,
-    /// Nodes that were steady at the SUBACK. Whatever is published there from now on must arrive.
+    /// The nodes that were steady at the time of the SUBACK. Anything published on them from then on must arrive.
     pub(crate) acked_with: Option<BTreeSet<usize>>,
 }
 
-/// As sent over the wire in some runs.
+/// Some runs send messages over the wire in this encoding.
 impl Content for Message {
     fn encode(&self, _now_ms: u64, out: &mut Vec<u8>) {
         out.extend([self.from as u8, u8::from(self.needs_answer)]);
@@ -45,7 +45,7 @@ impl Content for Message {
     }
 }
 
-/// Value of the host that all nodes have. That of a member is the number of its zone.
+/// A host value that is replicated to all nodes. For a member, it is the zone number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Number(pub(crate) u64);
 
@@ -69,14 +69,14 @@ impl Content for Number {
     }
 }
 
-/// Messages that must reach the subscribers at each node, and those that have.
+/// The messages that must reach each node's subscribers, and those that have.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     due: BTreeSet<(usize, Message)>,
-    /// Messages that must reach a member of the share group, at any node.
+    /// Messages that must reach a share group member on any node.
     due_to_group: BTreeSet<Message>,
     arrived: BTreeMap<(usize, Message), u32>,
-    /// Last message from each node at each other node.
+    /// The last message that each node received from each other node.
     last: BTreeMap<(usize, usize, bool), u64>,
 }
 
@@ -89,18 +89,17 @@ impl Ledger {
         self.due_to_group.insert(message);
     }
 
-    /// Records an arrival at a member of the share group. After the loss of a node, another one may get the message
-    /// too.
+    /// Records an arrival at a share group member. After a node is lost, another one may receive the message too.
     pub(crate) fn arrive_at_group(&mut self, message: Message) {
         self.due_to_group.remove(&message);
     }
 
-    /// Forgets the messages for a share group that may have no members any more.
+    /// Stops expecting messages for a share group that may no longer have any members.
     pub(crate) fn end_group(&mut self) {
         self.due_to_group.clear();
     }
 
-    /// Records an arrival. Messages of a publisher arrive in order, and once.
+    /// Records an arrival, and checks that each publisher's messages arrive in order and only once.
     pub(crate) fn arrive(&mut self, at: usize, message: Message) {
         let times = self.arrived.entry((at, message)).or_insert(0);
         *times += 1;
@@ -110,14 +109,14 @@ impl Ledger {
         *last = message.number;
     }
 
-    /// Forgets the state of a node that has crashed. Its clients have gone, and messages may reach it again.
+    /// Clears a crashed node's state. Its clients are gone, and messages may reach it again.
     pub(crate) fn crash(&mut self, node: usize) {
         self.due.retain(|(at, message)| *at != node && message.from != node);
         self.arrived.retain(|(at, _), _| *at != node);
         self.last.retain(|(_, at, _), _| *at != node);
     }
 
-    /// Forgets the messages for a node that was removed from the cluster.
+    /// Stops expecting messages for a node that was removed from the cluster.
     pub(crate) fn forget(&mut self, node: usize) {
         self.due.retain(|(at, _)| *at != node);
         self.end_group();
@@ -131,7 +130,7 @@ impl Ledger {
 }
 
 impl World {
-    /// Subscribes, unsubscribes, writes a value or publishes at a node, at random.
+    /// Randomly subscribes, unsubscribes, writes a value or publishes on a node.
     pub(crate) fn act(&mut self, node: usize) {
         let now_ms = self.now_of(node);
         if !self.random.one_in(12) || !self.is_awake(node) || !self.nodes[node].mesh.is_ready(now_ms) {
@@ -148,8 +147,12 @@ impl World {
             }
             1 => {
                 let filter = FILTERS[self.random.index(FILTERS.len())];
-                if self.nodes[node].subscriptions.get(filter).is_some_and(|one| one.acked_with.is_some()) {
-                    // The client may still get what is on its way, but does not have to.
+                if self.nodes[node]
+                    .subscriptions
+                    .get(filter)
+                    .is_some_and(|subscription| subscription.acked_with.is_some())
+                {
+                    // The client may still receive messages that are in flight, but does not have to.
                     self.nodes[node].subscriptions.remove(filter);
                     self.nodes[node].mesh.unsubscribe(now_ms, filter);
                     if filter == GROUP {

@@ -1,4 +1,4 @@
-//! Faults of the nodes and the network, and mutants: faults in the program that the checks have to find.
+//! Node and network faults, and mutants: injected bugs that the checks must catch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,28 +13,28 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Faults {
     None,
-    /// One-way cuts, partitions, lost connections, nodes that sleep, and lost nodes that are removed from the cluster.
+    /// One-way cuts, partitions, dropped connections, paused nodes, and lost nodes that are removed from the cluster.
     Network,
-    /// The same, and nodes that lose their memory.
+    /// The same, plus nodes that lose their in-memory state.
     Crashes,
 }
 
-/// Fault in the program: a rule of the protocol that is not followed.
+/// An injected bug that violates one rule of the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mutant {
-    /// A client gets its SUBACK before the other nodes know the subscription.
+    /// A client receives its SUBACK before the other nodes know about the subscription.
     SubackAtOnce,
-    /// A message is accepted although an earlier one is missing.
+    /// A message is accepted even though an earlier one is missing.
     GapsAccepted,
-    /// Unanswered messages are not sent again.
+    /// Unanswered messages are not resent.
     NothingRepeated,
-    /// Nodes do not say again which rows they know.
+    /// Nodes never repeat which rows they know.
     KnowsOnce,
     /// Nodes do not compare their rows.
     NoExchange,
-    /// A node that has lost its memory uses its old term.
+    /// A node that has lost its in-memory state reuses its old term.
     OldTerm,
-    /// A repeated message is answered before the host has answered the first one.
+    /// A resent message is answered before the host has answered the original.
     RepetitionAnsweredAtOnce,
 }
 
@@ -49,15 +49,15 @@ impl Mutant {
         Self::RepetitionAnsweredAtOnce,
     ];
 
-    /// Changes a frame, or suppresses it by returning false. `highest` has the highest numbers that were sent.
-    pub(crate) fn lets_pass(
+    /// Modifies a frame, or drops it by returning false. `highest` holds the highest numbers sent so far.
+    pub(crate) fn filter_frame(
         self,
         highest: &mut BTreeMap<(usize, usize, u8), u64>,
         (from, to): (usize, usize),
         frame: &mut Wire,
     ) -> bool {
         if let Frame::Relay { frame, .. } = frame {
-            return self.lets_pass(highest, (from, to), frame);
+            return self.filter_frame(highest, (from, to), frame);
         }
         let mut is_new = |kind, number: u64| {
             let highest = highest.entry((from, to, kind)).or_insert(0);
@@ -117,7 +117,7 @@ impl World {
         self.note(format_args!("cut {node} {other} until {cut_until_ms}"));
     }
 
-    /// Somebody removes a node from the cluster that another one does not hear. The node does not know, and comes back.
+    /// Removes a node from the cluster via a peer that cannot hear it. The node does not know, and comes back.
     fn forget(&mut self, node: usize) {
         let is_absent = |by: &usize| {
             let mut peers = self.nodes[*by].mesh.peers();
@@ -130,16 +130,16 @@ impl World {
         self.carry_out(by);
     }
 
-    /// Expects nothing for the subscribers of a removed node until all is whole again, because the other nodes may or
-    /// may not know them.
+    /// Stops expecting deliveries to a removed node's subscribers until the cluster has recovered, because the other
+    /// nodes may or may not know about them.
     pub(crate) fn forgive(&mut self, node: usize) {
         self.ledger.forget(node);
-        for one in self.nodes[node].subscriptions.values_mut() {
-            *one = Subscription { number: u64::MAX, acked_with: Some(BTreeSet::new()) };
+        for subscription in self.nodes[node].subscriptions.values_mut() {
+            *subscription = Subscription { number: u64::MAX, acked_with: Some(BTreeSet::new()) };
         }
     }
 
-    /// A node loses its memory and starts in a new term. The others may not hear of it.
+    /// Restarts a node in a new term without its in-memory state. The others may not notice.
     fn crash(&mut self, node: usize) {
         self.note(format_args!("crash of {node}"));
         if self.random.one_in(2) {
@@ -154,7 +154,7 @@ impl World {
         self.nodes[node] = Node::new(self.now_ms, node, term, seeds, ahead_ms, zone);
         self.nodes[node].published = published;
         let acked = self.nodes.iter_mut().flat_map(|node| node.subscriptions.values_mut());
-        acked.filter_map(|one| one.acked_with.as_mut()).for_each(|with| {
+        acked.filter_map(|subscription| subscription.acked_with.as_mut()).for_each(|with| {
             with.remove(&node);
         });
         self.ledger.crash(node);

@@ -1,4 +1,5 @@
-//! Ways that rows and live messages take through a cluster with zones. `--nocapture` prints the statistics.
+//! Tests the paths that rows and live messages take through a cluster with zones. Use `--nocapture` to print the
+//! statistics.
 
 use primer_mesh::{limits::EXCHANGE_MS, link::frame::Frame};
 
@@ -12,17 +13,17 @@ use crate::{
 /// Length of a step, in simulated milliseconds.
 const STEP_MS: u64 = 5;
 
-/// Cost of one row.
+/// The cost of spreading one row.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-struct Spread {
-    /// Frames with the row that its writer has sent.
+struct SpreadCost {
+    /// Frames containing the row that its writer sent.
     at_writer: usize,
-    /// Frames with the row from one zone to another.
+    /// Frames containing the row that crossed between zones.
     between_zones: usize,
-    /// All frames with the row.
+    /// All frames containing the row.
     frames: usize,
     grafts: usize,
-    /// Time until all living nodes had the row.
+    /// Time until all live nodes had the row.
     took_ms: u64,
 }
 
@@ -51,7 +52,7 @@ impl World {
         }
     }
 
-    /// Returns the time until a condition holds, which is checked every 50 ms.
+    /// Runs until a condition holds, checking every 50 ms, and returns the elapsed time.
     fn run_until(&mut self, what: &str, is_so: impl Fn(&Self) -> bool) -> u64 {
         let begun_ms = self.now_ms;
         while !is_so(self) {
@@ -61,8 +62,8 @@ impl World {
         self.now_ms - begun_ms
     }
 
-    /// Writes a row, and follows it until all living nodes have it and its frames have ended.
-    fn spread(&mut self, writer: usize) -> Spread {
+    /// Writes a row and tracks it until all live nodes have it and no more frames carry it.
+    fn spread(&mut self, writer: usize) -> SpreadCost {
         let key = self.now_ms.to_be_bytes();
         let now_ms = self.now_of(writer);
         self.sent = Some(Vec::new());
@@ -72,7 +73,7 @@ impl World {
         let took_ms =
             self.run_until("all have the row", |world| (0..world.nodes.len()).all(|node| has_it(world, node)));
         self.run_for(500);
-        let mut spread = Spread { took_ms, ..Spread::default() };
+        let mut spread = SpreadCost { took_ms, ..SpreadCost::default() };
         for (from, to, frame) in self.sent.take().unwrap() {
             spread.grafts += usize::from(matches!(frame, Frame::Graft(_)));
             if has_row(&frame, &key) {
@@ -91,20 +92,20 @@ impl World {
 }
 
 #[test]
-fn five_nodes_get_each_row_from_its_writer() {
-    let Spread { at_writer, frames, grafts, .. } = cluster(5, 1).spread(2);
+fn writer_pushes_directly_in_five_node_cluster() {
+    let SpreadCost { at_writer, frames, grafts, .. } = cluster(5, 1).spread(2);
     assert_eq!((at_writer, frames, grafts), (4, 4, 0));
 }
 
 #[test]
 #[ignore = "takes minutes, and is run by hand"]
-fn two_hundred_nodes_in_ten_zones_get_a_row_once_also_when_a_tenth_dies() {
+fn row_reaches_200_nodes_in_ten_zones_despite_failures() {
     let mut world = cluster(200, 10);
     let healthy = world.spread(0);
     println!("all nodes alive: {healthy:?}");
     assert_eq!((healthy.at_writer, healthy.between_zones, healthy.grafts), (4 + 9, 9, 0));
 
-    // Among them are the entries of two zones, and inner nodes of all others.
+    // These include the entry nodes of two zones, and inner nodes of all the others.
     let dead = [1, 2].into_iter().chain((13..200).step_by(7).take(18));
     dead.for_each(|node| world.kill(node));
     let unnoticed = world.spread(0);
@@ -120,7 +121,7 @@ fn two_hundred_nodes_in_ten_zones_get_a_row_once_also_when_a_tenth_dies() {
 }
 
 #[test]
-fn rows_are_pushed_along_a_line_of_nodes_that_reach_only_their_neighbours() {
+fn rows_propagate_along_line_topology() {
     const NODES: usize = 6;
     let mut world = World::new(1, Plan { nodes_min: NODES, nodes_max: NODES, zones: Zones::Exactly(1), ..LARGE });
     for node in 0..NODES {
@@ -136,7 +137,7 @@ fn rows_are_pushed_along_a_line_of_nodes_that_reach_only_their_neighbours() {
 }
 
 #[test]
-fn a_live_message_crosses_to_each_zone_once() {
+fn live_message_enters_each_zone_once() {
     let mut world = cluster(12, 3);
     for node in 1..12 {
         let now_ms = world.now_of(node);

@@ -1,6 +1,6 @@
-//! Simulator of a cluster: the state machines of 2 to 200 nodes, a network with faults, and checks of what a cluster
-//! promises. One seed determines a whole run. `PRIMER_SEED=N` runs only the seed N and prints its events, and
-//! `PRIMER_SEEDS=N` runs N seeds.
+//! Cluster simulator: the state machines of 2 to 200 nodes, a faulty network, and checks of the cluster's guarantees. A
+//! seed determines an entire run. `PRIMER_SEED=N` runs only seed N and prints its events, and `PRIMER_SEEDS=N` runs N
+//! seeds.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 #![expect(
@@ -37,10 +37,10 @@ const LARGE: Plan = Plan {
     trace: Trace::Nothing,
 };
 
-/// Two or three nodes for two seconds, of which thousands run in a second.
+/// Two or three nodes for two seconds. Thousands of these run per second.
 const SMALL: Plan = Plan { nodes_max: 3, busy_ms: 2_000, ..LARGE };
 
-/// Runs seeds until one fails. The message of a panic names the seed.
+/// Runs seeds until one fails. The panic message names the seed.
 fn run(usual_seeds: u64, plan: Plan) {
     let trace = if seeds::ONLY.is_some() { Trace::Print } else { Trace::Nothing };
     for seed in seeds::seeds(usual_seeds) {
@@ -49,56 +49,56 @@ fn run(usual_seeds: u64, plan: Plan) {
 }
 
 #[test]
-fn the_first_seeds_outlive_crashes() {
+fn first_seeds_survive_crashes() {
     run(100, Plan { faults: Faults::Crashes, ..SMALL });
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_cluster_without_faults_loses_nothing_and_repeats_nothing() {
+fn healthy_cluster_neither_loses_nor_duplicates() {
     run(300, LARGE);
 }
 
 #[test]
 #[ignore = "slow"]
-fn after_cuts_and_lost_connections_every_node_is_whole_again() {
+fn cluster_recovers_from_partitions_and_dropped_connections() {
     run(400, Plan { faults: Faults::Network, ..LARGE });
 }
 
 #[test]
 #[ignore = "slow"]
-fn after_crashes_every_node_is_whole_again() {
+fn cluster_recovers_from_crashes() {
     run(400, Plan { faults: Faults::Crashes, ..LARGE });
 }
 
 #[test]
 #[ignore = "slow"]
-fn small_clusters_with_cuts() {
+fn small_clusters_recover_from_partitions() {
     run(10_000, Plan { faults: Faults::Network, ..SMALL });
 }
 
 #[test]
 #[ignore = "slow"]
-fn small_clusters_with_crashes() {
+fn small_clusters_recover_from_crashes() {
     run(10_000, Plan { faults: Faults::Crashes, ..SMALL });
 }
 
 #[test]
 #[ignore = "slow"]
-fn clusters_with_inner_nodes_in_their_trees_outlive_crashes() {
+fn clusters_with_multi_level_trees_survive_crashes() {
     run(100, Plan { nodes_min: 8, nodes_max: 16, busy_ms: 6_000, faults: Faults::Crashes, ..LARGE });
 }
 
 #[test]
 #[ignore = "slow"]
-fn fifty_nodes_with_cuts() {
+fn fifty_nodes_recover_from_partitions() {
     run(3, Plan { nodes_min: 50, nodes_max: 50, busy_ms: 3_000, faults: Faults::Network, ..LARGE });
 }
 
-/// The statistics in docs/internals/cluster-costs.md.
+/// Produces the statistics in docs/internals/cluster-costs.md.
 #[test]
 #[ignore = "slow"]
-fn idle_nodes_send_little() {
+fn idle_traffic_stays_low() {
     let traffic = |nodes| {
         World::new(1, Plan { nodes_min: nodes, nodes_max: nodes, zones: Zones::Exactly(1), ..LARGE }).idle_traffic()
     };
@@ -109,14 +109,14 @@ fn idle_nodes_send_little() {
 
 #[test]
 #[ignore = "slow"]
-fn a_seed_determines_every_event() {
+fn same_seed_reproduces_same_events() {
     for seed in 0..20 {
         let run = || World::new(seed, Plan { faults: Faults::Crashes, trace: Trace::Hash, ..LARGE }).run();
         assert_eq!(run(), run(), "seed {seed}");
     }
 }
 
-/// The checks find each fault in the program.
+/// The checks must catch every injected bug.
 #[test]
 #[ignore = "slow"]
 fn every_mutant_is_caught() {

@@ -1,10 +1,10 @@
-//! Network between the nodes: connections that behave like TCP, and links that can be cut in one direction.
+//! The network between the nodes: connections that behave like TCP, and links that can be cut in one direction.
 //!
-//! Frames of a connection arrive in order. While its direction is cut they wait, and after the cut they are late,
-//! because TCP repeats lost packets at growing intervals. A connection that ends loses the frames on their way.
+//! Frames on a connection arrive in order. They are held while their direction is cut, and are delayed after the cut
+//! ends, because TCP retransmits lost packets at increasing intervals. Closing a connection drops any frames in flight.
 //!
-//! Each connection has two ends, with numbers of their own: twice the number of the connection for the node that has
-//! opened it, and one more for the other node.
+//! Each end of a connection has its own number: twice the connection number for the node that opened it, and that plus
+//! one for the other node.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,16 +19,16 @@ pub(crate) type Wire = Frame<Value<Number>, Message>;
 #[derive(Debug, Default)]
 struct Direction {
     frames: VecDeque<(u64, Wire)>,
-    /// Time before which nothing arrives, after a cut.
+    /// After a cut, nothing arrives before this time.
     stalled_until_ms: u64,
 }
 
-/// Connection between two nodes. `ends.0` has opened it.
+/// A connection between two nodes, opened by `ends.0`.
 #[derive(Debug)]
 struct Connection {
     ends: (usize, usize),
     directions: [Direction; 2],
-    /// End of a node that has crashed without a word to the other one.
+    /// True if one end's node crashed without notifying the other.
     is_dead: bool,
 }
 
@@ -46,7 +46,7 @@ impl Network {
         Self { connections: BTreeMap::new(), next: 0, cut: vec![vec![false; nodes]; nodes], latency_ms }
     }
 
-    /// Opens a connection, unless a direction is cut. Returns the end of `from`.
+    /// Opens a connection, unless either direction is cut. Returns `from`'s end.
     pub(crate) fn dial(&mut self, from: usize, to: usize) -> Option<u64> {
         if self.cut[from][to] || self.cut[to][from] {
             return None;
@@ -57,7 +57,7 @@ impl Network {
         Some(self.next * 2)
     }
 
-    /// Sends a frame from an end of a connection to the other end.
+    /// Sends a frame from one end of a connection to the other.
     pub(crate) fn send(&mut self, now_ms: u64, random: &mut Random, end: u64, frame: Wire) {
         let Some(connection) = self.connections.get_mut(&(end / 2)).filter(|connection| !connection.is_dead) else {
             return;
@@ -99,13 +99,13 @@ impl Network {
         self.connections.contains_key(&(end / 2))
     }
 
-    /// Returns the time of the next arrival, if no direction is cut.
+    /// Returns the time of the next arrival, assuming that no direction is cut.
     pub(crate) fn next_ms(&self) -> Option<u64> {
         let directions = self.connections.values().flat_map(|connection| &connection.directions);
-        directions.filter_map(|one| Some(one.frames.front()?.0.max(one.stalled_until_ms))).min()
+        directions.filter_map(|direction| Some(direction.frames.front()?.0.max(direction.stalled_until_ms))).min()
     }
 
-    /// Cuts the power of a node: its connections end, and the other nodes do not hear of it.
+    /// Cuts a node's power. Its connections die without the other nodes being notified.
     pub(crate) fn kill(&mut self, node: usize) {
         for connection in self.connections.values_mut() {
             if connection.ends.0 == node || connection.ends.1 == node {
@@ -115,19 +115,19 @@ impl Network {
         }
     }
 
-    /// Ends a connection. Returns its two nodes with their ends.
+    /// Closes a connection. Returns its two nodes and their ends.
     pub(crate) fn close(&mut self, end: u64) -> Vec<(usize, u64)> {
         let id = end / 2;
         let ended = self.connections.remove(&id).map(|connection| connection.ends);
-        ended.into_iter().flat_map(|(one, other)| [(one, id * 2), (other, id * 2 + 1)]).collect()
+        ended.into_iter().flat_map(|(opener, other)| [(opener, id * 2), (other, id * 2 + 1)]).collect()
     }
 
-    /// Returns the number of connections that work.
+    /// Returns the number of working connections.
     pub(crate) fn len(&self) -> usize {
         self.connections.values().filter(|connection| !connection.is_dead).count()
     }
 
-    /// Returns an end of each connection of a node.
+    /// Returns one end of each of a node's connections.
     pub(crate) fn of(&self, node: usize) -> Vec<u64> {
         let is_its = |connection: &Connection| connection.ends.0 == node || connection.ends.1 == node;
         self.connections.iter().filter(|(_, connection)| is_its(connection)).map(|(id, _)| id * 2).collect()
@@ -137,7 +137,7 @@ impl Network {
         self.cut[from][to] = true;
     }
 
-    /// Ends all cuts. Connections that were cut stay silent for a while.
+    /// Heals all cuts. Connections that were cut stay silent for a while.
     pub(crate) fn heal(&mut self, now_ms: u64, random: &mut Random) {
         for connection in self.connections.values_mut() {
             let (one, other) = connection.ends;

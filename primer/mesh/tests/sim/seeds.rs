@@ -1,8 +1,8 @@
-//! Seeds that the environment asks for.
+//! Seed selection through environment variables.
 
 use std::{ops::Range, sync::LazyLock};
 
-/// The only seed to run, whose frames are printed.
+/// If set, the only seed to run. Its frames are printed.
 pub(crate) static ONLY: LazyLock<Option<u64>> = LazyLock::new(|| number("PRIMER_SEED"));
 
 fn number(name: &str) -> Option<u64> {

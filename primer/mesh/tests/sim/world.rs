@@ -1,4 +1,4 @@
-//! Nodes, the time, and the checks at the end of a run.
+//! The simulated nodes, the clock, and the checks at the end of a run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +9,10 @@ use primer_mesh::{
     link::{
         forwards::{NO_MEMBERS, Reply},
         frame::Frame,
-        mesh::{ConnectionId, Event, Mesh, Output, Presence, Sent, Weight},
+        mesh::{ConnectionId, Event, Mesh, MessageWeight, Output, Presence, Sent},
         wire::{Decoder, Encoder},
     },
-    routes::Reach,
+    routes::DeliveryScope,
 };
 use primer_random::Random;
 
@@ -24,35 +24,35 @@ use crate::{
 
 /// Length of a step in simulated milliseconds while clients are active.
 const STEP_MS: u64 = 10;
-/// Time after the last fault within which a cluster is whole.
+/// Time within which a cluster must recover after the last fault.
 const HEAL_MS: u64 = 15_000;
 
-/// Time after which all nodes use their best paths. Connections that nobody uses are closed after 3 seconds.
+/// Time after which all nodes use their best paths. Unused connections are closed after 3 seconds.
 const SETTLE_MS: u64 = 5_000;
 
-/// Size and length of a run.
+/// The size and duration of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) nodes_min: usize,
     pub(crate) nodes_max: usize,
     pub(crate) zones: Zones,
-    /// Time during which clients are active and faults happen.
+    /// How long clients are active and faults occur.
     pub(crate) busy_ms: u64,
     pub(crate) faults: Faults,
     pub(crate) mutant: Option<Mutant>,
     pub(crate) trace: Trace,
 }
 
-/// Zones of the nodes.
+/// How the nodes are assigned to zones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Zones {
     /// One to three zones.
     Any,
-    /// So many zones, over which the nodes are dealt in turn.
+    /// Exactly this many zones, with nodes assigned round-robin.
     Exactly(usize),
 }
 
-/// Use of the events of a run.
+/// What to do with a run's events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Trace {
     Nothing,
@@ -64,15 +64,15 @@ pub(crate) enum Trace {
 pub(crate) struct Node {
     pub(crate) mesh: Mesh<Number, Message>,
     pub(crate) zone: Number,
-    /// Nodes at the configured addresses.
+    /// The nodes at the configured seed addresses.
     pub(crate) seeds: Vec<usize>,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) published: u64,
-    /// Messages to answer, with the time of the answer.
+    /// Messages to answer, each with the time at which to answer it.
     unanswered: Vec<(u64, Origin, u64, Reply)>,
-    /// Answers that publishers wait for.
+    /// Answers that publishers are waiting for.
     waits: BTreeSet<(NodeId, u64)>,
-    /// Difference between the clock of the node and the simulated time.
+    /// How far the node's clock is ahead of the simulated time.
     pub(crate) ahead_ms: u64,
     pub(crate) asleep_until_ms: u64,
 }
@@ -86,13 +86,13 @@ pub(crate) struct World {
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Network,
     pub(crate) ledger: Ledger,
-    /// Number of attempts to connect.
+    /// Number of connection attempts.
     dials: u32,
-    /// Frames that all nodes have sent, each with sender and receiver; `None` while nobody wants to know.
+    /// The frames sent by all nodes, each with its sender and receiver. `None` while not recording.
     pub(crate) sent: Option<Vec<(usize, usize, Wire)>>,
-    /// Highest numbers that were sent, for the mutants.
+    /// The highest numbers sent so far, used by the mutants.
     highest: BTreeMap<(usize, usize, u8), u64>,
-    /// Hash of all events, which tells whether two runs are equal.
+    /// A hash of all events, used to check that two runs are identical.
     hash: u64,
 }
 
@@ -104,10 +104,10 @@ const fn index_of(id: NodeId) -> usize {
     id.0 as usize - 1
 }
 
-/// Names the seed of a run that panics.
-struct NamedSeed(u64);
+/// Prints the seed if a run panics.
+struct SeedReporter(u64);
 
-impl Drop for NamedSeed {
+impl Drop for SeedReporter {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let test = std::thread::current().name().unwrap_or_default().to_owned();
@@ -122,7 +122,7 @@ impl World {
         let count = plan.nodes_min + random.index(plan.nodes_max - plan.nodes_min + 1);
         let now_ms = 1_000_000;
         let latency_ms = 1 + random.below(40);
-        // Each node knows the address of an earlier one, and possibly others, its own included.
+        // Each node knows an earlier node's address, and possibly others, including its own.
         let seeds = |node: usize, random: &mut Random| {
             let other = if node == 0 { 1 } else { random.index(node) };
             std::iter::once(other).chain((0..random.index(3)).map(|_| random.index(count))).collect()
@@ -143,7 +143,7 @@ impl World {
         Self { seed, plan, random, now_ms, nodes, network, ledger, dials: 0, sent: None, highest, hash: 0 }
     }
 
-    /// Returns the bytes per second that each node sends while nothing happens.
+    /// Returns the bytes per second that each node sends while idle.
     pub(crate) fn idle_traffic(mut self) -> usize {
         const SECONDS: usize = 20;
         self.rest(HEAL_MS);
@@ -153,9 +153,9 @@ impl World {
         bytes / self.nodes.len() / SECONDS
     }
 
-    /// Runs the whole scenario. Returns the hash of all events.
+    /// Runs the whole scenario and returns the hash of all events.
     pub(crate) fn run(mut self) -> u64 {
-        let _named = self.plan.mutant.is_none().then(|| NamedSeed(self.seed));
+        let _named = self.plan.mutant.is_none().then(|| SeedReporter(self.seed));
         let begun_ms = self.now_ms;
         let mut cut_until_ms = 0;
         while self.now_ms < begun_ms + self.plan.busy_ms {
@@ -167,12 +167,14 @@ impl World {
             self.step();
         }
         self.network.heal(self.now_ms, &mut self.random);
-        self.rest_until_whole();
+        self.run_until_recovered();
         self.rest(SETTLE_MS);
-        // Every node reaches every subscriber again, and nobody looks for another path.
+        // Every node must reach every subscriber again, and none may look for another path.
         self.dials = 0;
         for Node { mesh, subscriptions, .. } in &mut self.nodes {
-            subscriptions.values_mut().for_each(|one| one.number = one.number.min(mesh.written()));
+            subscriptions
+                .values_mut()
+                .for_each(|subscription| subscription.number = subscription.number.min(mesh.written()));
         }
         for node in 0..self.nodes.len() {
             TOPICS.iter().for_each(|topic| self.publish(node, topic, true));
@@ -186,7 +188,7 @@ impl World {
         self.hash
     }
 
-    /// Lets the nodes work without clients and faults, from one event to the next.
+    /// Runs the nodes without clients or faults, skipping from one event to the next.
     fn rest(&mut self, for_ms: u64) {
         let end_ms = self.now_ms + for_ms;
         while self.now_ms < end_ms {
@@ -200,8 +202,8 @@ impl World {
         }
     }
 
-    /// Lets the nodes work until everything is in place.
-    fn rest_until_whole(&mut self) {
+    /// Runs the nodes until the cluster has fully recovered.
+    fn run_until_recovered(&mut self) {
         let awake_ms = self.nodes.iter().map(|node| node.asleep_until_ms).max().unwrap_or(0);
         self.rest(awake_ms.saturating_sub(self.now_ms));
         let end_ms = self.now_ms + HEAL_MS;
@@ -214,7 +216,7 @@ impl World {
         }
     }
 
-    /// Checks that all nodes are connected, have the same rows, and owe nothing to their clients.
+    /// Checks that all nodes are connected, have the same rows, and owe their clients nothing.
     pub(crate) fn check_rest(&self) -> Result<(), String> {
         let that = |is_so: bool, why: std::fmt::Arguments<'_>| if is_so { Ok(()) } else { Err(why.to_string()) };
         for (at, node) in self.nodes.iter().enumerate() {
@@ -227,14 +229,14 @@ impl World {
             that(is_equal, format_args!("the rows of node {at} differ"))?;
             let waiting = node.mesh.infos(self.now_of(at)).iter().map(|info| info.waiting_bytes).max();
             that(waiting <= Some(OUTGOING_BYTES_MAX), format_args!("{waiting:?} bytes wait at node {at}"))?;
-            let has_answered = node.subscriptions.values().all(|one| one.acked_with.is_some());
+            let has_answered = node.subscriptions.values().all(|subscription| subscription.acked_with.is_some());
             that(has_answered, format_args!("node {at} owes a SUBACK"))?;
         }
         let missing = self.ledger.missing();
         that(missing.is_empty(), format_args!("these have not arrived: {missing:?}"))
     }
 
-    /// Returns the time by the clock of a node.
+    /// Returns the time according to a node's clock.
     pub(crate) fn now_of(&self, node: usize) -> u64 {
         self.now_ms + self.nodes[node].ahead_ms
     }
@@ -253,7 +255,7 @@ impl World {
     pub(crate) fn publish(&mut self, from: usize, topic: &str, needs_answer: bool) {
         self.nodes[from].published += 1;
         let message = Message { from, number: self.nodes[from].published, needs_answer };
-        // Without an answer, a message can be lost with its connection.
+        // A message that needs no answer can be lost with its connection.
         if needs_answer || self.plan.faults == Faults::None {
             for (at, node) in self.nodes.iter().enumerate().filter(|(at, _)| *at != from) {
                 let known = self.nodes[from].mesh.feed().seen_of(node.mesh.feed().origin());
@@ -269,10 +271,10 @@ impl World {
         }
         let is_for_group = topic::matches(GROUP.rsplit_once('/').map_or("", |(_, filter)| filter), topic);
         let is_here = self.nodes[from].subscriptions.contains_key(GROUP);
-        // A crash may take the message along with the member that has it.
+        // A crash may lose the message along with the member that has it.
         if needs_answer && is_for_group && !is_here && self.plan.faults != Faults::Crashes {
             let acked_here = |node: &Node| {
-                let with = node.subscriptions.get(GROUP).and_then(|one| one.acked_with.as_ref());
+                let with = node.subscriptions.get(GROUP).and_then(|subscription| subscription.acked_with.as_ref());
                 with.is_some_and(|with| with.contains(&from))
             };
             if self.nodes.iter().any(acked_here) {
@@ -283,9 +285,9 @@ impl World {
         let served = is_here.then(|| GROUP.to_owned()).into_iter().collect();
         let sent = node.mesh.publish(
             topic,
-            &Reach::All { served, full: BTreeSet::new() },
+            &DeliveryScope::All { served, full: BTreeSet::new() },
             needs_answer,
-            Weight { bytes: 10, ..Weight::default() },
+            MessageWeight { bytes: 10, ..MessageWeight::default() },
             &message,
         );
         node.awaits(sent);
@@ -301,7 +303,7 @@ impl World {
             if let (Some(Mutant::RepetitionAnsweredAtOnce), Frame::Forward(forward)) = (self.plan.mutant, &frame) {
                 let sender = id_of(self.network.other_end(end));
                 let Node { mesh, unanswered, .. } = &mut self.nodes[to];
-                let known = unanswered.iter().filter(|one| (one.1.node, one.2) == (sender, forward.number));
+                let known = unanswered.iter().filter(|pending| (pending.1.node, pending.2) == (sender, forward.number));
                 known.for_each(|(_, origin, number, answer)| mesh.answer(*origin, [(*number, answer.clone())]));
             }
             self.nodes[to].mesh.handle_frame(now_ms, ConnectionId(end), frame);
@@ -327,16 +329,19 @@ impl World {
         due.for_each(|(_, to, number, answer)| mesh.answer(to, [(number, answer)]));
     }
 
-    /// Sends the SUBACKs of subscriptions that all steady nodes know.
+    /// Sends SUBACKs for the subscriptions that all steady nodes know about.
     fn acknowledge(&mut self, at: usize) {
         let Node { mesh, subscriptions, .. } = &self.nodes[at];
         let is_known = |number| mesh.is_known(number) || self.plan.mutant == Some(Mutant::SubackAtOnce);
-        let waiting = subscriptions.iter().filter(|(_, one)| one.acked_with.is_none() && is_known(one.number));
-        let ready: Vec<(&'static str, u64)> = waiting.map(|(filter, one)| (*filter, one.number)).collect();
+        let waiting = subscriptions
+            .iter()
+            .filter(|(_, subscription)| subscription.acked_with.is_none() && is_known(subscription.number));
+        let ready: Vec<(&'static str, u64)> =
+            waiting.map(|(filter, subscription)| (*filter, subscription.number)).collect();
         for (filter, number) in ready {
             let mesh = &self.nodes[at].mesh;
             let steady = mesh.peers().filter(|(_, presence)| *presence == Presence::Steady);
-            // A node that has just lost its memory still counts as steady for a moment.
+            // A node that has just lost its state is still considered steady for a moment.
             let has_row = |node: &usize| {
                 self.plan.faults != Faults::Crashes
                     || self.nodes[*node].mesh.feed().seen_of(mesh.feed().origin()) >= number
@@ -369,16 +374,19 @@ impl World {
 
     fn send(&mut self, from: usize, end: u64, mut frame: Wire) {
         if let Some(mutant) = self.plan.mutant
-            && !mutant.lets_pass(&mut self.highest, (from, self.network.other_end(end)), &mut frame)
+            && !mutant.filter_frame(&mut self.highest, (from, self.network.other_end(end)), &mut frame)
         {
             return;
         }
         if let Frame::Answer { first, last, .. } = frame {
             let to = self.nodes[self.network.other_end(end)].mesh.feed().origin();
-            let is_early = self.nodes[from].unanswered.iter().any(|one| one.1 == to && (first..=last).contains(&one.2));
+            let is_early = self.nodes[from]
+                .unanswered
+                .iter()
+                .any(|pending| pending.1 == to && (first..=last).contains(&pending.2));
             assert!(!is_early, "seed {}: node {from} answers before its host", self.seed);
         }
-        // A node between two others may lose what it passes on.
+        // A relaying node may drop the frames that it forwards.
         let is_passed_on = matches!(&frame, Frame::Relay { from: sender, .. } if sender.node != id_of(from));
         if is_passed_on && self.plan.faults != Faults::None && self.random.one_in(20) {
             return;
@@ -386,15 +394,16 @@ impl World {
         let to = self.network.other_end(end);
         self.note(format_args!("{from} sends to {to}: {frame:?}"));
         let crosses_zones = self.network.is_open(end) && self.nodes[from].zone != self.nodes[to].zone;
-        // A live frame has no number, so nobody would notice if it overtook one that goes through the zone's entry.
+        // A live frame has no number, so nobody would notice if it overtook one that goes through the zone's entry
+        // node.
         let crosses_unnumbered = matches!(frame, Frame::Live(..)) && crosses_zones;
         assert!(!crosses_unnumbered, "seed {}: node {from} sends {frame:?} to another zone", self.seed);
         if let Some(sent) = &mut self.sent {
             sent.push((from, to, frame.clone()));
         }
-        // The encoding is part of one run in eight, because it takes most of the time.
+        // Only one run in eight encodes its frames, because encoding dominates the run time.
         if self.seed.is_multiple_of(8) {
-            frame = over_the_wire(&frame);
+            frame = wire_round_trip(&frame);
         }
         self.network.send(self.now_ms, &mut self.random, end, frame);
     }
@@ -471,7 +480,7 @@ fn bytes_of(frame: &Wire) -> usize {
     encoder.len() - before + RECORD_BYTES
 }
 
-fn over_the_wire(frame: &Wire) -> Wire {
+fn wire_round_trip(frame: &Wire) -> Wire {
     let mut encoder = Encoder::default();
     let mut bytes = Vec::new();
     let mut frames = Vec::new();

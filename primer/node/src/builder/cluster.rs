@@ -1,4 +1,4 @@
-//! Part of the [`Builder`](super::Builder) that makes a node a member of a cluster.
+//! The part of the [`Builder`](super::Builder) that joins a node to a cluster.
 
 use std::{
     net::{Ipv6Addr, SocketAddr},
@@ -16,7 +16,7 @@ use crate::{
     tls::{self, CLUSTER_PORT, Invitation, TlsTransport},
 };
 
-/// Settings for the cluster of a node that has not started.
+/// Cluster settings for a node that has not started yet.
 #[derive(Debug, Default)]
 pub(super) struct ClusterSettings {
     pub(super) invitation: Option<Result<Invitation, Diagnostic>>,
@@ -25,13 +25,13 @@ pub(super) struct ClusterSettings {
 }
 
 impl ClusterSettings {
-    /// Joins the cluster if there is one, and waits until the node knows the subscribers at the other nodes.
+    /// Joins the cluster if one is configured, and waits until the node knows the other nodes' subscribers.
     pub(super) async fn join(self, node: &Node) -> Result<(), StartError> {
         let Some(invitation) = self.invitation else { return Ok(()) };
         let invitation = invitation.map_err(StartError::Line)?;
         let Invitation { secret, seeds } = tls::redeem(node, &invitation).await.map_err(StartError::Line)?;
         let address = self.bind.unwrap_or_else(|| (Ipv6Addr::UNSPECIFIED, CLUSTER_PORT).into());
-        // The transport logs the strangers that it refuses.
+        // The transport already logs the unknown peers that it rejects.
         let transport = TlsTransport::listen(node, address, secret, Arc::default(), Box::new(|_, _, _, _| ()))
             .map_err(|source| StartError::Listen { address, source })?;
         let transport = Arc::new(transport);
@@ -41,12 +41,12 @@ impl ClusterSettings {
         }
         let cluster = node.backend().join(options, transport.clone());
         cluster.ready().await;
-        // If any member accepts the secret, the node that refuses it is the one with the mistake.
+        // If any member accepts the secret, the node that rejects it is the misconfigured one.
         let is_accepted = cluster.peers().iter().any(|peer| peer.id != cluster.node() && peer.is_steady());
-        // A node that dies in the handshake seems to refuse, so the refusal has to happen once more.
+        // A node that dies during the handshake looks like a rejection, so confirm it with a second attempt.
         if !is_accepted
             && let Some(address) = transport.refused_at()
-            && transport.find_refusal(std::slice::from_ref(&address)).await.is_some()
+            && transport.find_secret_rejection(std::slice::from_ref(&address)).await.is_some()
         {
             return Err(StartError::SecretRefused { address });
         }
@@ -55,11 +55,11 @@ impl ClusterSettings {
     }
 }
 
-/// Gives all nodes the definitions of the program's queues that are bound to topics, because each node puts the
-/// publishes of its clients into such a queue.
+/// Shares the definitions of the application's topic-bound queues with all nodes, because each node enqueues its own
+/// clients' publishes in such queues.
 fn share_bound_queues(node: &Node) {
     for name in node.parts.queues.registry.defined() {
-        let definition = node.backend().defined_as(&name);
+        let definition = node.backend().default_definition_for(&name);
         if !definition.bind.is_empty() {
             definitions::share(&node.parts.queues, &name, &definition);
         }

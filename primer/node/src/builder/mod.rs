@@ -1,4 +1,4 @@
-//! Start of a node: the [`Builder`], and the opening of the data directory.
+//! Node startup: the [`Builder`] and opening the data directory.
 
 #[cfg(feature = "cluster")]
 mod cluster;
@@ -12,7 +12,7 @@ use std::{
 
 use crate::{
     definition::Definition,
-    node::{Node, restore::FoundQueues},
+    node::{Node, restore::ScannedMessages},
     queue::QueueError,
     store::{self, Disk, Folder, FolderError, NodeStorage, OpenError},
 };
@@ -72,7 +72,7 @@ impl primer_diagnostic::Hint for StartError {
 }
 
 #[derive(Debug)]
-enum Data {
+enum DataLocation {
     Folder(PathBuf),
     Disk(Arc<dyn Disk>),
 }
@@ -89,7 +89,7 @@ enum Data {
 /// ```
 #[derive(Debug, Default)]
 pub struct Builder {
-    data: Option<Data>,
+    data: Option<DataLocation>,
     store: store::Options,
     memory_bytes_max: Option<usize>,
     queues: Vec<(String, Definition)>,
@@ -102,17 +102,17 @@ impl Builder {
     /// default, queues are kept in memory only.
     #[must_use]
     pub fn data_dir(mut self, directory: impl AsRef<Path>) -> Self {
-        self.data = Some(Data::Folder(directory.as_ref().to_owned()));
+        self.data = Some(DataLocation::Folder(directory.as_ref().to_owned()));
         self
     }
 
-    /// Stores queues on a [`Disk`] that the program implements, such as a simulated disk for tests.
+    /// Stores queues on a custom [`Disk`] implementation, such as a simulated disk for tests.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
     #[must_use]
     pub fn disk(mut self, disk: Arc<dyn Disk>) -> Self {
-        self.data = Some(Data::Disk(disk));
+        self.data = Some(DataLocation::Disk(disk));
         self
     }
 
@@ -155,7 +155,7 @@ impl Builder {
     /// This method is not cancel safe. A partially started node is not shut down and may keep holding its data
     /// directory and port.
     pub async fn start(self) -> Result<Node, StartError> {
-        let node = Node::still(self.memory_bytes_max.unwrap_or(1 << 30));
+        let node = Node::unstarted(self.memory_bytes_max.unwrap_or(1 << 30));
         for (pattern, definition) in self.queues {
             node.define(&pattern, definition)?;
         }
@@ -222,7 +222,7 @@ impl Builder {
     }
 }
 
-// Here and not in `node`, which would have to import the builder and its transport.
+// Defined here rather than in `node`, which would otherwise have to import the builder and its transport.
 impl Node {
     /// Returns a builder with default settings.
     #[must_use]
@@ -231,20 +231,20 @@ impl Node {
     }
 }
 
-fn open(node: &Node, data: Data, store: store::Options) -> Result<(), StartError> {
+fn open(node: &Node, data: DataLocation, store: store::Options) -> Result<(), StartError> {
     let (disk, directory): (Arc<dyn Disk>, PathBuf) = match data {
-        Data::Folder(directory) => (Folder::take_as_it_is(&directory)?, directory),
-        Data::Disk(disk) => (disk, PathBuf::new()),
+        DataLocation::Folder(directory) => (Folder::take_or_read_only(&directory)?, directory),
+        DataLocation::Disk(disk) => (disk, PathBuf::new()),
     };
     let clock = &node.parts.services.clock;
-    let mut found = FoundQueues::default();
-    let opened = NodeStorage::open(disk, store, clock, FoundQueues::meta, &mut |state, scan_item| {
+    let mut found = ScannedMessages::default();
+    let opened = NodeStorage::open(disk, store, clock, ScannedMessages::meta, &mut |state, scan_item| {
         found.take(clock, state, &scan_item);
     });
     let (storage, state, report) =
         opened.map_err(|source| StartError::Store { directory: directory.clone(), source })?;
     storage.store().on_alarm(Arc::clone(&node.parts.queues.timers).into());
-    node.parts.services.keep_in(storage);
+    node.parts.services.attach_storage(storage);
     node.backend().restore(found, &state);
     let path = directory.display();
     let messages = report.messages;

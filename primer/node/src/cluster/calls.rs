@@ -1,7 +1,7 @@
-//! Calls: the one way in which a node gets a result from another node (docs/design/cluster.md#calls).
+//! Calls, which are the only way for a node to get a result from another node (docs/design/cluster.md#calls).
 //!
-//! A call and its reply each have a body of bytes, and keep their order among the messages of their sender. A [`Call`]
-//! gives both a type, in JSON. The wait for a reply ends when the other node falls silent or restarts.
+//! A call and its reply each carry a body of bytes, and stay in order with their sender's other messages. A [`Call`]
+//! adds types to both, encoded as JSON. The wait for a reply ends if the other node goes silent or restarts.
 
 use std::{collections::BTreeMap, pin::Pin, sync::Arc};
 
@@ -11,29 +11,30 @@ use tokio::sync::oneshot;
 
 use super::NodeId;
 
-/// Request that a node answers from its own state, whether it comes from that node or from another one.
+/// A request that a node answers from its own state, whether it was made locally or by another node.
 ///
-/// [`Channels::serve_call`](super::Channels::serve_call) lets a node answer the others, and `Backend::gather` asks.
+/// [`Channels::serve_call`](super::Channels::serve_call) makes a node answer the others, and `Backend::gather` sends
+/// the request.
 pub trait Call: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
-    /// Name of the call, which begins with `$cluster/`.
+    /// The call's name, which starts with `$cluster/`.
     const CHANNEL: &'static str;
 
-    /// Part of a node that answers.
+    /// The node state that is used to answer the call.
     type State: Send + Sync + 'static;
 
-    /// Reply of one node.
+    /// One node's reply.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
 
-    /// Returns the reply of the local node; `None` if it cannot reply now, and so counts as missing.
+    /// Returns the local node's reply, or `None` if it cannot reply right now and should be reported as missing.
     fn answer(self, state: &Arc<Self::State>) -> impl Future<Output = Option<Self::Reply>> + Send;
 }
 
-/// Replies of nodes to one call.
+/// The nodes' replies to one call.
 #[derive(Debug)]
 pub struct Replies<R> {
-    /// Replies, each with the name of its node.
+    /// The replies, each with its node's name.
     pub by_node: Vec<(String, R)>,
-    /// Nodes that are silent or slow, or do not serve the call.
+    /// Nodes that are silent, are slow, or do not serve the call.
     pub missing: Vec<String>,
 }
 
@@ -43,33 +44,33 @@ impl<R> Default for Replies<R> {
     }
 }
 
-/// Reason why a call has no reply.
+/// Why a call received no reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NoReply {
-    /// The node is silent, or too much waits for it. The call never arrives.
+    /// The node is silent, or too much is queued for it. The call will never arrive.
     Unsent,
-    /// The node has fallen silent without confirming the call. It has probably not got it, but still may.
+    /// The node went silent without confirming the call. It probably has not received it, but still might.
     Unconfirmed,
-    /// The node has got the call, and has fallen silent since, or cannot reply.
+    /// The node received the call, but has since gone silent or cannot reply.
     Unanswered,
 }
 
-/// Function that begins to answer the body of a call; `None` if it cannot.
-pub(super) type CallHandler = dyn Fn(Bytes) -> Option<Replying> + Send + Sync;
+/// A function that starts answering a call's body, or returns `None` if it cannot.
+pub(super) type CallHandler = dyn Fn(Bytes) -> Option<ReplyFuture> + Send + Sync;
 
-pub(super) type Replying = Pin<Box<dyn Future<Output = Option<Vec<u8>>> + Send>>;
+pub(super) type ReplyFuture = Pin<Box<dyn Future<Output = Option<Vec<u8>>> + Send>>;
 
-/// Calls of this node that wait for their replies, by number.
-pub(super) type Callers = BTreeMap<u64, Caller>;
+/// This node's calls that are waiting for replies, by number.
+pub(super) type PendingCalls = BTreeMap<u64, PendingCall>;
 
 #[derive(Debug)]
-pub(super) struct Caller {
+pub(super) struct PendingCall {
     pub(crate) node: NodeId,
     pub(crate) term: u64,
     pub(crate) reply: oneshot::Sender<Bytes>,
 }
 
-impl Caller {
+impl PendingCall {
     pub(super) fn may_get_reply(&self, members: &[ObservedMember]) -> bool {
         !self.reply.is_closed() && steady_term(members, self.node) == Some(self.term)
     }

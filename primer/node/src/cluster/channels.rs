@@ -1,6 +1,6 @@
-//! Requests over the [typed channels](primer_mesh::channel): their handlers, and the waits for their answers.
+//! Requests over [typed channels](primer_mesh::channel): their handlers, and waiting for their responses.
 //!
-//! Rows take other ways, so a request can overtake them. A request that relies on a row first waits for
+//! Rows travel by other paths, so a request can overtake them. A request that depends on a row must first wait for
 //! [`Cluster::routes_known`].
 
 use std::{collections::BTreeMap, fmt::Debug, sync::Arc, time::Duration};
@@ -15,11 +15,11 @@ use primer_mesh::{
 
 use super::{
     Cluster, MESH_TICK_MS, ReplyTo,
-    calls::{Call, CallHandler, Replying, steady_term},
+    calls::{Call, CallHandler, ReplyFuture, steady_term},
 };
 use crate::system::spawn;
 
-/// Means to confirm one request. The sender waits for that, or until this node falls silent.
+/// A handle for confirming one request. The sender waits until it is confirmed or this node goes silent.
 #[derive(Debug)]
 #[must_use = "the sender keeps waiting unless the request is confirmed"]
 pub struct Responder {
@@ -28,16 +28,16 @@ pub struct Responder {
 }
 
 impl Responder {
-    /// Tells the sender that its request is carried out.
+    /// Notifies the sender that its request has been carried out.
     pub fn confirm(self) {
         self.cluster.answer(self.to.map(|to| (to, Ok(()))).as_slice());
     }
 }
 
-/// Function that decodes and handles a request.
+/// A function that decodes and handles a request.
 type Handler = dyn Fn(&[u8], Responder) + Send + Sync;
 
-/// Handlers of a node for requests and calls, by name.
+/// A node's request and call handlers, by name.
 #[derive(Default)]
 pub struct Channels {
     requests: RwLock<BTreeMap<&'static str, Arc<Handler>>>,
@@ -51,8 +51,8 @@ impl Debug for Channels {
 }
 
 impl Channels {
-    /// Sets the handler of a channel. The handler runs in the task of the connection, and must return soon. It must not
-    /// own a handle of the node, which would then never be freed.
+    /// Sets a channel's handler. The handler runs on the connection's task and must return quickly. It must not own a
+    /// handle to the node, or the node would never be freed.
     pub fn serve<R: Request>(&self, handle: impl Fn(R, Responder) + Send + Sync + 'static) {
         let handler = move |bytes: &[u8], responder: Responder| match decode(bytes) {
             Some(request) => handle(request, responder),
@@ -61,7 +61,7 @@ impl Channels {
         self.requests.write().insert(R::CHANNEL, Arc::new(handler));
     }
 
-    /// Passes a request of another node to its handler.
+    /// Passes another node's request to its handler.
     pub(crate) fn dispatch(&self, cluster: &Cluster, request: &Message, reply_to: Option<ReplyTo>) {
         let responder = Responder { cluster: cluster.clone(), to: reply_to };
         let bytes = request.payload();
@@ -80,17 +80,18 @@ impl Channels {
 
 /// Calls.
 impl Channels {
-    /// Sets the handler of a call, under the terms of [`serve`](Self::serve). Each future runs as a task of its own.
-    /// The handler and the future return `None` if the node cannot reply.
+    /// Sets a call's handler, subject to the same rules as [`serve`](Self::serve). Each future runs as its own task.
+    /// Both the handler and the future return `None` if the node cannot reply.
     pub fn serve_bytes<F>(&self, name: &'static str, handle: impl Fn(Bytes) -> Option<F> + Send + Sync + 'static)
     where
         F: Future<Output = Option<Vec<u8>>> + Send + 'static,
     {
-        let handler = move |body| -> Option<Replying> { Some(Box::pin(handle(body)?)) };
+        let handler = move |body| -> Option<ReplyFuture> { Some(Box::pin(handle(body)?)) };
         self.calls.write().insert(name, Arc::new(handler));
     }
 
-    /// Answers a typed call of other nodes, for as long as `state` lives. They have checked the rights of their caller.
+    /// Answers a typed call from other nodes for as long as `state` is alive. The calling node has already checked its
+    /// caller's permissions.
     pub fn serve_call<C: Call>(&self, state: &Arc<C::State>) {
         let state = Arc::downgrade(state);
         self.serve_bytes(C::CHANNEL, move |json| {
@@ -110,7 +111,7 @@ impl Channels {
         spawn(async move {
             let body = async { replying?.await }.await.map(Bytes::from);
             let reply = Encoded::new(&CallReply { number, body }).parcel().content.message;
-            // The caller waits for as long as the link works, even if that is too full for a while.
+            // The caller keeps waiting as long as the link works, even if it is temporarily too full.
             let is_awaited =
                 || !cluster.has_ended() && steady_term(cluster.membership().members(), NodeId(from)).is_some();
             while !cluster.send_reply(NodeId(from), &reply) && is_awaited() {

@@ -1,4 +1,4 @@
-//! Answers of other nodes that a publish or a subscription waits for.
+//! Tracks the responses from other nodes that a publish or subscription is waiting for.
 
 use std::{
     sync::Arc,
@@ -8,12 +8,12 @@ use std::{
 use parking_lot::Mutex;
 use primer_core::commit::{Durable, Refused};
 
-/// Answers of other nodes that one publish or one subscription waits for.
+/// The responses from other nodes that one publish or subscription is waiting for.
 #[derive(Debug, Default)]
-pub struct Confirmation(Mutex<Answers>);
+pub struct Confirmation(Mutex<ConfirmationState>);
 
 #[derive(Debug, Default)]
-struct Answers {
+struct ConfirmationState {
     missing: usize,
     refused: Option<Refused>,
     is_unanswered: bool,
@@ -22,13 +22,13 @@ struct Answers {
 }
 
 impl Confirmation {
-    /// Creates a confirmation that waits for `answers` answers.
+    /// Creates a confirmation that waits for `answers` responses.
     #[must_use]
     pub fn of(answers: usize) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(Answers { missing: answers, ..Answers::default() })))
+        Arc::new(Self(Mutex::new(ConfirmationState { missing: answers, ..ConfirmationState::default() })))
     }
 
-    /// Creates a confirmation that is complete once all of `parts` are. Returns `None` without parts.
+    /// Creates a confirmation that completes once all of `parts` have. Returns `None` if there are no parts.
     pub fn all(parts: impl IntoIterator<Item = Arc<Self>>) -> Option<Arc<Self>> {
         let mut parts: Vec<Arc<Self>> = parts.into_iter().collect();
         if parts.len() < 2 {
@@ -42,29 +42,30 @@ impl Confirmation {
         Some(all)
     }
 
-    /// Records an answer, and wakes the waiting task after the last answer.
+    /// Records a response, and wakes the waiting task if it was the last one.
     pub fn confirm(&self, answer: Result<(), Refused>) {
         self.answer(answer).into_iter().for_each(Waker::wake);
     }
 
-    /// Waits for one more answer. The confirmation must not be complete.
+    /// Adds one more expected response. The confirmation must not be complete yet.
     pub(super) fn expect_another(&self) {
         self.0.lock().missing += 1;
     }
 
-    /// Records that the receiver had the message from an earlier publish. Call this before the answer.
+    /// Records that the receiver already had the message from an earlier publish. Call this before recording the
+    /// response.
     pub(crate) fn mark_duplicate(&self) {
         self.0.lock().is_duplicate = true;
     }
 
-    /// Returns true if a receiver had the message from an earlier publish.
+    /// Returns true if a receiver already had the message from an earlier publish.
     #[must_use]
     pub fn is_duplicate(&self) -> bool {
         self.0.lock().is_duplicate
     }
 
-    /// Calls `next` with the result, at once or on the thread of the last answer. The result is `None` if a node has
-    /// fallen silent instead of answering. Replaces any other waiter.
+    /// Calls `next` with the result, either immediately or on the thread that records the last response. The result is
+    /// `None` if a node went silent instead of responding. Replaces any other waiter.
     pub fn then(self: Arc<Self>, next: impl FnOnce(Option<Result<(), Refused>>) + Send + 'static) {
         let own = Arc::clone(&self);
         let call = move || next(own.outcome(()).filter(|_| !own.is_unanswered()));
@@ -74,18 +75,18 @@ impl Confirmation {
         }
     }
 
-    /// Returns true if a node has fallen silent instead of answering.
+    /// Returns true if a node went silent instead of responding.
     pub(super) fn is_unanswered(&self) -> bool {
         self.0.lock().is_unanswered
     }
 
-    /// Stops waiting for a node that does not answer.
+    /// Stops waiting for an unresponsive node.
     pub(super) fn give_up(&self) -> Option<Waker> {
         self.0.lock().is_unanswered = true;
         self.answer(Ok(()))
     }
 
-    /// Records an answer. Returns the waker of the connection that waits, if this was the last one.
+    /// Records a response. If it was the last one, returns the waiting connection's waker.
     pub(super) fn answer(&self, answer: Result<(), Refused>) -> Option<Waker> {
         let mut answers = self.0.lock();
         answers.missing = answers.missing.saturating_sub(1);
@@ -95,13 +96,13 @@ impl Confirmation {
         if answers.missing == 0 { answers.waker.take() } else { None }
     }
 
-    /// Returns true once all answers have arrived.
+    /// Returns true once all responses have arrived.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.0.lock().missing == 0
     }
 
-    /// Wakes `waker` when the last answer arrives. Returns false if all answers have arrived already.
+    /// Wakes `waker` when the last response arrives. Returns false if all responses have already arrived.
     #[must_use]
     pub fn wake_when_complete(&self, waker: &Waker) -> bool {
         let mut answers = self.0.lock();
@@ -112,10 +113,10 @@ impl Confirmation {
         true
     }
 
-    /// Waits for the last answer.
+    /// Waits for the last response.
     ///
     /// # Errors
-    /// Returns the reason of the first refusal.
+    /// Returns the reason for the first rejection.
     pub async fn wait(&self) -> Result<(), Refused> {
         std::future::poll_fn(|cx| match self.wake_when_complete(cx.waker()) {
             true => std::task::Poll::Pending,
@@ -126,7 +127,7 @@ impl Confirmation {
     }
 }
 
-/// The receivers have accepted the message under their own policies, and keep it.
+/// The receivers have accepted the message under their own policies and are keeping it.
 impl Durable for Confirmation {
     type CommitId = ();
 
@@ -136,7 +137,7 @@ impl Durable for Confirmation {
     }
 }
 
-/// Function that takes the place of a waiting task.
+/// A callback that is used in place of a waiting task.
 struct Callback<F>(Mutex<Option<F>>);
 
 impl<F: FnOnce() + Send> Wake for Callback<F> {
@@ -151,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_refusal_counts_and_the_last_answer_wakes() {
+    fn first_rejection_wins_and_last_response_wakes() {
         let confirmation = Confirmation::of(3);
         assert!(confirmation.wake_when_complete(Waker::noop()));
         assert!(confirmation.answer(Err(Refused::QueueFull)).is_none());

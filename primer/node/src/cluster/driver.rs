@@ -1,4 +1,4 @@
-//! Tasks of a cluster: one keeps the time, one accepts connections, and each connection has one of its own.
+//! A cluster's tasks: one drives the timers, one accepts connections, and each connection has its own.
 
 use std::{
     future::Future,
@@ -23,16 +23,16 @@ use tracing::{Instrument, field::display};
 
 use super::{Cluster, PeerStream, Shared, host::Departure, link::LinkTask};
 
-/// Time for one attempt to connect to one address.
+/// Timeout for one connection attempt to one address.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Time for which a hello may wait for the start. Writes that are a second apart have to keep their order.
+/// How long a hello may wait for startup to finish. Writes that are a second apart must keep their order.
 const HELLO_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Pause after a failed accept.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Starts the tasks when `is_numbered` ends. They end with the node.
+/// Starts the tasks once `is_numbered` completes. They stop when the node does.
 pub(super) fn run(shared: &Arc<Shared>, is_numbered: impl Future<Output = ()> + Send + 'static) {
     let own = Arc::clone(shared);
     spawn(shared, async move {
@@ -42,7 +42,7 @@ pub(super) fn run(shared: &Arc<Shared>, is_numbered: impl Future<Output = ()> + 
             () = follow_wall_clock(&own) => {}
             () = close_connections(&own) => {}
         }
-        tokio::join!(keep_time(Arc::clone(&own)), accept(own));
+        tokio::join!(run_timers(Arc::clone(&own)), accept(own));
     });
 }
 
@@ -62,10 +62,10 @@ fn spawn(shared: &Arc<Shared>, task: impl Future<Output = ()> + Send + 'static) 
     });
 }
 
-/// Tells the state machine what the store and the wall clock know, and the node's clock what the cluster agrees on.
-pub(super) fn look_around(shared: &Arc<Shared>) {
-    shared.host.keep_members(&Cluster(Arc::clone(shared)));
-    // A node that was removed by force is still connected, and has announced itself again.
+/// Syncs the state machine with the store and the wall clock, and the node's clock with the cluster's agreed time.
+pub(super) fn sync_members_and_clocks(shared: &Arc<Shared>) {
+    shared.host.persist_members(&Cluster(Arc::clone(shared)));
+    // A node that was forcibly removed may still be connected and have announced itself again.
     let mut removed: Vec<_> = shared.endpoint.lock().mesh.peers().map(|(node, _)| node).collect();
     removed.retain(|node| shared.host.departure(*node) == Some(Departure::Removed));
     let clock = &shared.clock;
@@ -77,8 +77,8 @@ pub(super) fn look_around(shared: &Arc<Shared>) {
     });
 }
 
-/// Notices for ever when the wall clock is set. Clients write rows also while the start waits for a hung disk, and the
-/// rows need the time that the node will tell the others.
+/// Watches for the wall clock being set, and never returns. Clients can write rows even while startup is waiting for a
+/// hung disk, and those rows need the time that the node will report to the others.
 async fn follow_wall_clock(shared: &Arc<Shared>) {
     loop {
         sleep(Duration::from_millis(MESH_TICK_MS)).await;
@@ -87,8 +87,8 @@ async fn follow_wall_clock(shared: &Arc<Shared>) {
     }
 }
 
-/// Closes for ever the connections that come during a long start. Their hellos would wait, and then tell an old time,
-/// by which the node dates the rows that it has written so far.
+/// Closes connections that arrive during a long startup, and never returns. Their hellos would otherwise wait and then
+/// report a stale time, which the node would use to restamp the rows it has written so far.
 async fn close_connections(shared: &Shared) {
     sleep(HELLO_WAIT_MAX).await;
     loop {
@@ -98,17 +98,17 @@ async fn close_connections(shared: &Shared) {
     }
 }
 
-async fn keep_time(shared: Arc<Shared>) {
+async fn run_timers(shared: Arc<Shared>) {
     loop {
         let has_slept = shared.view.update(|membership| membership.handle_tick(shared.clock.now_ms()));
-        look_around(&shared);
+        sync_members_and_clocks(&shared);
         let (next_ms, replaced) =
             shared.act_now(|endpoint, now_ms| (endpoint.handle_tick(now_ms), endpoint.forget_predecessors(now_ms)));
         shared.act_now(|endpoint, _| endpoint.end_long_waits());
-        // The end of a backlog, and trust in an unsteady node, come with time alone.
+        // A backlog can end, and an unsteady node can regain trust, through the passage of time alone.
         let has_new_view = shared.observe(&shared.endpoint.lock());
         if has_slept || has_new_view {
-            shared.host.change_nodes();
+            shared.host.handle_view_change();
         }
         replaced.into_iter().for_each(|node| shared.host.set_departure(node, Some(Departure::Replaced)));
         sleep_until(shared.clock.instant(next_ms.saturating_sub(shared.base_ms)).into()).await;
@@ -127,7 +127,7 @@ async fn accept(shared: Arc<Shared>) {
     }
 }
 
-/// Opens a connection to a node or to a configured address, unless several attempts are on their way.
+/// Opens a connection to a node or a configured address, unless several attempts are already in progress.
 pub(super) fn dial(shared: &Arc<Shared>, target: Target) {
     let Some(addresses) = shared.endpoint.lock().begin_dial(target, &shared.seeds) else { return };
     let own = Arc::clone(shared);
@@ -136,7 +136,7 @@ pub(super) fn dial(shared: &Arc<Shared>, target: Target) {
         let peer = match try_addresses(&shared, target, &addresses).await {
             Ok(peer) => Some(peer),
             Err(why) => {
-                // The loss of a node is in the log already.
+                // The loss of a node has already been logged.
                 why.filter(|_| matches!(target, Target::Seed(_))).into_iter().for_each(|line| tell(&shared, *line));
                 None
             }
@@ -148,7 +148,7 @@ pub(super) fn dial(shared: &Arc<Shared>, target: Target) {
     });
 }
 
-/// Connects to the first address that works. Returns the last error if there is none.
+/// Connects to the first address that works. Returns the last error if none does.
 async fn try_addresses(
     shared: &Shared,
     target: Target,
@@ -172,7 +172,7 @@ async fn connect(shared: &Shared, address: &str) -> io::Result<PeerStream> {
     attempt.unwrap_or_else(|_| Err(io::Error::other("connection timed out")))
 }
 
-/// Connects to the member at an address that an operator has provided, and returns its name.
+/// Connects to the member at an operator-provided address, and returns its name.
 pub(super) async fn reconnect(shared: &Arc<Shared>, address: &str) -> Result<String, Diagnostic> {
     let peer = connect(shared, address).await.map_err(|error| {
         let hint = hint_of(&error)
@@ -192,7 +192,7 @@ pub(super) async fn reconnect(shared: &Arc<Shared>, address: &str) -> Result<Str
     Ok(shared.endpoint.lock().name_of(node))
 }
 
-/// Logs a line of the state machine. The line names its own node, which may not be that of the current span.
+/// Logs a line from the state machine. The line names its own node, which may differ from the current span's.
 pub(super) fn log(line: &LogLine) {
     let LogLine { severity, message, node, node_id, peer, error, hint } = line;
     let (node, hint) = (node.as_deref(), hint.as_deref());
@@ -205,7 +205,7 @@ pub(super) fn log(line: &LogLine) {
     }
 }
 
-/// Returns the hint that goes with the error of a connection.
+/// Returns the hint for a connection error.
 pub(crate) fn hint_of(error: &io::Error) -> Option<String> {
     let cause = error.get_ref()?;
     if let Some(WireError::Version(_)) = cause.downcast_ref() {
@@ -218,8 +218,8 @@ fn failure(message: &'static str, error: &io::Error) -> LogLine {
     LogLine { error: Some(error.to_string()), hint: hint_of(error), ..LogLine::new(Severity::Warning, message) }
 }
 
-/// Logs an error of a connection that is opened again every second, once. Nodes that start at the same time do not find
-/// each other at once, so that errors of the first seconds are not logged.
+/// Logs an error once for a connection that is retried every second. Errors in the first few seconds are not logged,
+/// because nodes that start at the same time do not find each other immediately.
 fn tell(shared: &Arc<Shared>, line: LogLine) {
     let is_early = shared.clock.now_ms() < shared.started_ms + LOST_MS;
     if !is_early {
@@ -227,10 +227,10 @@ fn tell(shared: &Arc<Shared>, line: LogLine) {
     }
 }
 
-/// Starts the task of a new connection. `dialled` is the target if this node has opened the connection.
+/// Starts the task for a new connection. `dialled` is the target if this node opened the connection.
 fn begin(shared: &Arc<Shared>, peer: PeerStream, dialled: Option<Target>) {
     match shared.host.departure(peer.node) {
-        Some(Departure::Removed) => return turn_away(shared, peer),
+        Some(Departure::Removed) => return reject_removed_node(shared, peer),
         Some(Departure::Replaced) => shared.host.set_departure(peer.node, None),
         None => {}
     }
@@ -245,7 +245,7 @@ fn begin(shared: &Arc<Shared>, peer: PeerStream, dialled: Option<Target>) {
     });
     let Some(id) = id else { return };
     let own = Arc::clone(shared);
-    // At the error level, so that the span is enabled at any log level.
+    // Use the error level, so that the span is enabled at any log level.
     let span = tracing::error_span!(parent: None, "peer", node_id = %peer.node, address = %peer.address);
     let task = async move {
         let shared = own;
@@ -263,8 +263,8 @@ fn begin(shared: &Arc<Shared>, peer: PeerStream, dialled: Option<Target>) {
     spawn(shared, task.instrument(span));
 }
 
-/// Tells a node that an operator has removed it. Nothing that the node sends is used.
-fn turn_away(shared: &Arc<Shared>, PeerStream { mut stream, node, .. }: PeerStream) {
+/// Tells a node that an operator has removed it. Anything that the node sends is discarded.
+fn reject_removed_node(shared: &Arc<Shared>, PeerStream { mut stream, node, .. }: PeerStream) {
     let warning =
         LogLine { node_id: Some(node), ..LogLine::new(Severity::Warning, "rejected connection from removed node") }
             .with_hint(format!("to let the node rejoin, run `primer cluster forget --undo {node}`"));
@@ -279,7 +279,7 @@ fn turn_away(shared: &Arc<Shared>, PeerStream { mut stream, node, .. }: PeerStre
             stream.flush().await?;
             tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
         };
-        // If the time runs out, the node dials again.
+        // If this times out, the node dials again.
         let _ = timeout(DIAL_TIMEOUT, told).await;
     });
 }

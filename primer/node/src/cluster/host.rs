@@ -1,49 +1,49 @@
-//! Port through which a cluster reaches its node.
+//! The interface through which a cluster calls into its node.
 
 use std::fmt::Debug;
 
 use primer_mesh::id::NodeId;
 
-use super::{Arrived, Cluster};
+use super::{Cluster, InboundMessage};
 
-/// Node that takes over messages and values of other nodes. All functions may be called by several threads.
+/// A node that receives messages and values from other nodes. All methods may be called from multiple threads.
 pub(crate) trait Host: Debug + Send + Sync {
-    /// Passes messages to the subscribers of the node, and requests to their handlers.
-    fn deliver(&self, cluster: &Cluster, arrived: &[Arrived]);
+    /// Passes messages to the node's subscribers, and requests to their handlers.
+    fn deliver(&self, cluster: &Cluster, arrived: &[InboundMessage]);
 
-    /// Counts messages that were dropped because too many waited for another node.
+    /// Counts messages that were dropped because too many were queued for another node.
     fn count_dropped(&self, messages: u64);
 
-    /// Takes over the retained messages of these topics.
+    /// Applies the retained messages for these topics.
     fn retain(&self, topics: &[Box<str>]);
 
-    /// Carries out changed rows about sessions.
-    fn change_sessions(&self, keys: &[Box<str>]);
+    /// Applies changed session rows.
+    fn apply_session_rows(&self, keys: &[Box<str>]);
 
-    /// Notes that the view of the cluster has changed.
-    fn change_nodes(&self);
+    /// Handles a change in the cluster view.
+    fn handle_view_change(&self);
 
-    /// Compares the members of the cluster with those in the store. Called with each heartbeat.
-    fn keep_members(&self, cluster: &Cluster);
+    /// Reconciles the cluster's members with those in the store. Called on every heartbeat.
+    fn persist_members(&self, cluster: &Cluster);
 
-    /// Hands the changed rows of the replicated table to the store.
+    /// Passes the replicated table's changed rows to the store.
     fn save_rows(&self, cluster: &Cluster);
 
-    /// Returns the way in which a node has gone for good, if it has.
+    /// Returns how a node permanently left the cluster, if it has.
     fn departure(&self, node: NodeId) -> Option<Departure>;
 
-    /// Records the departure of a node at all nodes, or takes the departure back.
+    /// Records a node's departure on all nodes, or reverts it.
     fn set_departure(&self, node: NodeId, departure: Option<Departure>);
 
-    /// Takes over a row of a shared or a keyed table.
+    /// Applies a row of a shared or keyed table.
     fn change(&self, cluster: &Cluster, table: &str, key: &str);
 }
 
-/// Way in which a node has gone for good. The numbers are in the store.
+/// How a node permanently left the cluster. The discriminants are persisted in the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Departure {
-    /// Another node has its name and address. The old disk is welcome, because it may have messages.
+    /// Another node has taken its name and address. The old disk may still rejoin, because it may hold messages.
     Replaced = 0,
-    /// An operator has removed the node, which is refused from then on.
+    /// An operator removed the node, and it is rejected from then on.
     Removed = 1,
 }

@@ -1,4 +1,4 @@
-//! Task of one connection to another node.
+//! The task that drives one connection to another node.
 
 use std::{
     future::Future,
@@ -9,28 +9,28 @@ use std::{
 };
 
 use primer_mesh::link::{
-    endpoint::{BadFrames, LinkState, NodeFrame},
+    endpoint::{FrameError, LinkState, NodeFrame},
     mesh::ConnectionId,
     wire::Decoder,
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{PeerStream, Shared, pass_signals};
+use super::{PeerStream, Shared, dispatch_signals};
 
-/// Size of the buffers for reading and writing, in bytes.
+/// Size of the read and write buffers, in bytes.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Reads and writes before other tasks get their turn.
+/// Number of reads and writes before yielding to other tasks.
 const TURNS: usize = 8;
 
-/// Connection to another node. The future ends with the connection, and returns the reason.
+/// A connection to another node. The future completes when the connection closes, and returns the reason.
 pub(super) struct LinkTask {
     cluster: Arc<Shared>,
     id: ConnectionId,
     peer: PeerStream,
     decoder: Decoder,
     input: Box<[u8]>,
-    /// Bytes on their way, of which the first `written` are gone.
+    /// Outgoing bytes, of which the first `written` have been sent.
     output: Vec<u8>,
     written: usize,
 }
@@ -41,7 +41,7 @@ impl LinkTask {
         Self { cluster, id, peer, decoder: Decoder::default(), input, output: Vec::new(), written: 0 }
     }
 
-    /// Writes the waiting bytes. Returns `Pending` if there are none, or if the stream is full.
+    /// Writes the pending bytes. Returns `Pending` if there are none or the stream is full.
     fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.written < self.output.len() {
             let rest = self.output.get(self.written..).unwrap_or_default();
@@ -60,7 +60,7 @@ impl LinkTask {
         Poll::Ready(Ok(()))
     }
 
-    /// Takes the next bytes of the link, and wakes the users who have waited for that. Resumes waiting messages.
+    /// Takes the link's next bytes, wakes the users who were waiting for that, and resumes waiting messages.
     fn take_output(&mut self, cx: &Context<'_>) -> io::Result<()> {
         let mut endpoint = self.cluster.endpoint.lock();
         let now_ms = self.cluster.clock.now_ms();
@@ -69,7 +69,7 @@ impl LinkTask {
             return Err(io::Error::other("connection is no longer needed"));
         }
         let mut wakers = Vec::new();
-        pass_signals(&mut endpoint, &mut wakers);
+        dispatch_signals(&mut endpoint, &mut wakers);
         drop(endpoint);
         wakers.into_iter().for_each(Waker::wake);
         if state == LinkState::MustResume {
@@ -96,8 +96,8 @@ impl LinkTask {
     }
 
     fn handle(&self, len: usize, frames: Vec<NodeFrame>) -> io::Result<()> {
-        if let Err(why) = BadFrames::check(self.peer.node, &frames) {
-            if why == BadFrames::Removed {
+        if let Err(why) = FrameError::check(self.peer.node, &frames) {
+            if why == FrameError::Removed {
                 self.cluster.is_removed.set(true);
             }
             return Err(io::Error::other(why));

@@ -1,13 +1,13 @@
-//! Cluster of nodes: each message reaches the subscribers at all nodes.
+//! A cluster of nodes, in which every message reaches the subscribers on all nodes.
 //!
-//! `primer-mesh` decides what is sent to whom. This module carries it out: `link` moves the bytes of one connection,
-//! and `driver` opens connections and keeps the time. Both, and the publishers, share one [`Endpoint`]. The connections
+//! `primer-mesh` decides what is sent to whom, and this module does the I/O: `link` moves one connection's bytes, and
+//! `driver` opens connections and drives the timers. Both share a single [`Endpoint`] with the publishers. Connections
 //! come from a [`Transport`].
 //!
 //! Retained messages, sessions, shared tables (queues, rules, keys, bans, bridges) and keyed tables (devices) are all
-//! rows of one replicated table. `primer_mesh::table` merges the rows and forgets deletions, and `saved_rows` keeps
-//! them over a restart. The owner of a row only follows it, and stores no deletion. An owner that has the value in the
-//! store anyway stores the stamp with it, and writes the row again at each start.
+//! rows in one replicated table. `primer_mesh::table` merges the rows and purges old deletions, and `saved_rows`
+//! persists them across restarts. A row's owner only applies it, and does not store deletions. An owner that keeps the
+//! value in the store anyway stores the stamp alongside it, and rewrites the row at every start.
 
 pub(crate) mod calls;
 mod channels;
@@ -34,13 +34,13 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use primer_core::{message::Message, scope::Scope, time::ClusterTime};
 use primer_diagnostic::Diagnostic;
 use primer_mesh::{
-    channel::{CallReply, CallRequest, own_parcel},
+    channel::{CallReply, CallRequest, internal_parcel},
     id::Origin,
     limits::{DELETIONS_MEMORY_PART, WILL_AFTER_COMMIT_MS},
     link::{
         endpoint::{
-            self, Endpoint, Publisher, SavedRow, Signal, Todo,
-            content::{Common, TABLES, common_key, retained_key, session_key, table_key},
+            self, DriverWork, Endpoint, Publisher, SavedRow, Signal,
+            content::{ReplicatedValue, TABLES, common_key, retained_key, session_key, table_key},
         },
         forwards::Parcel,
     },
@@ -62,7 +62,7 @@ pub use self::{
     transport::{ByteStream, NodeId, Opening, PeerStream, Transport},
 };
 use self::{
-    calls::{Caller, steady_term},
+    calls::{PendingCall, steady_term},
     host::{Departure, Host},
     saved_rows::SavedRows,
     view::SharedView,
@@ -76,7 +76,7 @@ pub use primer_mesh::{
     limits::{CLOCKS_APART_MS, HEAL_TIMEOUT_MS, LOST_MS, MESH_TICK_MS, QUIET_MS, SILENT_MS},
     link::{
         endpoint::{
-            Arrived, CopySync, Peer, Redundancy, ReplyTo, blocked_pairs,
+            CopySync, InboundMessage, Peer, Redundancy, ReplyTo, blocked_pairs,
             content::{Forwarded, Member},
         },
         forwards::Reply,
@@ -85,23 +85,23 @@ pub use primer_mesh::{
     log::LogMember,
     membership::Membership,
     retained::{self, last_values},
-    routes::{Audience, Interest, Reach},
+    routes::{Audience, DeliveryScope, RouteInterest},
     session::{self, admission::UnderReplicated},
     wall_clock::Skew,
 };
 
-/// Nodes that get a message.
+/// The nodes that receive a message.
 pub type Receivers = endpoint::Receivers<Arc<Confirmation>>;
 
 type NodeEndpoint = Endpoint<Arc<Confirmation>>;
 
-/// Table with the part of a node in its cluster that outlives the process. The entry `term` has the number of the last
-/// start (u64, little-endian). The transport adds the node's private key and the secrets received for invitations,
-/// and a broker adds its join string.
+/// The table that holds a node's persistent cluster state. The `term` entry holds the last start number (u64,
+/// little-endian). The transport adds the node's private key and the secrets received for invitations, and a broker
+/// adds its join string.
 pub const OWN_TABLE: &str = "$cluster";
 
-/// Key in that table, present once the node has reached all its seeds and all members. Until then, they may have any
-/// history.
+/// A key in that table, present once the node has reached all of its seeds and all members. Until then, they could have
+/// any history.
 pub(crate) const HAS_MET_ALL: &str = "has_met_all";
 
 /// Cluster options for a node.
@@ -130,7 +130,7 @@ pub struct ClusterOptions {
     pub is_wan: bool,
 }
 
-/// A node's place in its cluster. Cheap to clone.
+/// A node's handle to its cluster. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Cluster(Arc<Shared>);
 
@@ -142,20 +142,20 @@ struct Shared {
     is_first: bool,
     voters: usize,
     clock: Clock,
-    /// Cluster time at the start of the clock, as far as the node knew it when it joined. The state machines get this
+    /// The cluster time when the clock started, as known to the node when it joined. The state machines are given this
     /// plus the clock's time.
     base_ms: u64,
-    /// Start of the node in the cluster, by the clock.
+    /// When the node started in the cluster, according to the clock.
     started_ms: u64,
     endpoint: Mutex<NodeEndpoint>,
-    /// Shared by the connections while they deliver messages, which they do without the endpoint. A change of path
-    /// takes it alone, or the thread of the new connection could overtake that of the old one.
+    /// Connections hold this shared while they deliver messages, which they do without locking the endpoint. A path
+    /// change takes it exclusively, or the new connection's thread could overtake the old one's.
     delivering: RwLock<()>,
-    callers: Mutex<calls::Callers>,
+    callers: Mutex<calls::PendingCalls>,
     view: SharedView,
     /// True if any other node has subscribers. Read without the lock.
     has_routes: AtomicBool,
-    /// Copy of [`Endpoint::busy_bytes`]. Read without the lock.
+    /// A copy of [`Endpoint::busy_bytes`]. Read without the lock.
     busy_bytes: AtomicU64,
     is_ready: AtomicBool,
     became_ready: Notify,
@@ -166,20 +166,21 @@ struct Shared {
     host: Box<dyn Host>,
 }
 
-/// Change of retained messages that the host carries out. Subscribers wait for its end, which a panic must not prevent.
-struct Change<'s> {
+/// A guard for a retained-message change that the host is applying. Subscribers wait for it to finish, so it must
+/// finish even on a panic.
+struct RetainedChangeGuard<'s> {
     shared: &'s Arc<Shared>,
     number: u64,
 }
 
-impl Drop for Change<'_> {
+impl Drop for RetainedChangeGuard<'_> {
     fn drop(&mut self) {
         self.shared.act_now(|endpoint, _| endpoint.end_change(self.number));
     }
 }
 
 impl Cluster {
-    /// Creates the state of a node. No earlier start has had the term.
+    /// Creates a node's cluster state. `term` must not have been used by an earlier start.
     pub(crate) fn new(
         clock: Clock,
         term: u64,
@@ -190,28 +191,30 @@ impl Cluster {
         Self(Arc::new(Shared::new(clock, term, options, transport, host)))
     }
 
-    /// Adds the members that the store knows, and reads the wall clock, before anything asks for either.
+    /// Adds the members known to the store and reads the wall clock, before anything needs either.
     pub(crate) fn begin(&self) {
-        driver::look_around(&self.0);
+        driver::sync_members_and_clocks(&self.0);
     }
 
     /// Adds a member from the store.
     pub(crate) fn remember(&self, node: NodeId, member: Member) {
-        self.0.act_now(|endpoint, now_ms| endpoint.mesh.remember(now_ms, node, Common::Member(Box::new(member))));
+        self.0.act_now(|endpoint, now_ms| {
+            endpoint.mesh.remember(now_ms, node, ReplicatedValue::Member(Box::new(member)));
+        });
     }
 
-    /// Removes a member from the store that has left while this node was off.
+    /// Removes a stored member that left while this node was off.
     pub(crate) fn drop_remembered(&self, node: NodeId) {
         self.0.act_now(|endpoint, _| endpoint.mesh.drop_remembered(node));
     }
 
-    /// Connects to the other nodes as soon as `is_numbered` ends, which waits until the store has the term.
+    /// Connects to the other nodes once `is_numbered` completes, which happens when the term has been persisted.
     pub(crate) fn run(&self, is_numbered: impl Future<Output = ()> + Send + 'static) {
         self.0.endpoint.lock().mesh.end_restoring(self.0.now_ms());
         driver::run(&self.0, is_numbered);
     }
 
-    /// Ends all tasks and connections.
+    /// Stops all tasks and closes all connections.
     pub(crate) fn stop(&self) {
         self.0.has_ended.store(true, Ordering::Release);
         self.0.view.update(Membership::end);
@@ -220,7 +223,7 @@ impl Cluster {
         let mut held_up = Vec::new();
         endpoint.release_users();
         self.0.callers.lock().clear();
-        pass_signals(&mut endpoint, &mut held_up);
+        dispatch_signals(&mut endpoint, &mut held_up);
         drop(endpoint);
         held_up.into_iter().for_each(Waker::wake);
         self.0.became_ready.notify_waiters();
@@ -232,72 +235,73 @@ impl Cluster {
         self.0.has_ended.load(Ordering::Acquire)
     }
 
-    /// Returns true if another node may have subscribers, so that [`publish`](Self::publish) has something to do.
+    /// Returns true if another node may have subscribers, meaning that [`publish`](Self::publish) may have work to do.
     #[must_use]
     pub fn has_routes(&self) -> bool {
         self.0.has_routes.load(Ordering::Acquire)
     }
 
-    /// Sends messages to the nodes with subscribers for their topics. The caller wakes `wakers` when it has no more
-    /// messages, so that several leave together. `share` belongs to the user who has published, if a user has.
+    /// Sends messages to the nodes that have subscribers for their topics. The caller wakes `wakers` once it has no
+    /// more messages, so that several are sent together. `share` belongs to the publishing user, if there is one.
     pub fn publish(
         &self,
         messages: &[Forwarded],
-        reach: &Reach,
+        reach: &DeliveryScope,
         share: Option<&LinkShare>,
         wakers: &mut Vec<Waker>,
     ) -> Vec<Receivers> {
         let tenant = share.map(Publisher::tenant).unwrap_or_default();
         self.0.act_for(share, wakers, |endpoint, _| {
-            messages.iter().map(|one| endpoint.publish(one, reach, tenant)).collect()
+            messages.iter().map(|message| endpoint.publish(message, reach, tenant)).collect()
         })
     }
 
-    /// Returns true if other nodes have members of a share group, given as `$share/GROUP/FILTER`, who may read the
-    /// topic.
+    /// Returns true if other nodes have members of a share group who may read the topic. The group is given as
+    /// `$share/GROUP/FILTER`.
     #[must_use]
     pub fn has_members(&self, group: &str, topic: &str) -> bool {
         self.0.endpoint.lock().mesh.has_members(group, topic)
     }
 
-    /// Returns true if other nodes have subscribers for a topic, beside replicated sessions.
+    /// Returns true if other nodes have subscribers for a topic, not counting replicated sessions.
     #[must_use]
     pub fn has_subscribers(&self, topic: &str) -> bool {
         self.has_routes() && self.0.endpoint.lock().mesh.has_subscribers(topic)
     }
 
-    /// Adds a subscriber of this node for each of the filters to the routes of the cluster. Shared subscriptions are
-    /// given as `$share/GROUP/FILTER`. Returns the confirmation that the SUBACK waits for; `None` if there is no wait.
+    /// Adds a local subscriber for each filter to the cluster's routes. Shared subscriptions are given as
+    /// `$share/GROUP/FILTER`. Returns the confirmation that the SUBACK must wait for, or `None` if there is no need to
+    /// wait.
     pub(crate) fn subscribe<'f>(&self, filters: impl Iterator<Item = &'f str>) -> Option<Arc<Confirmation>> {
         self.0.act_now(|endpoint, now_ms| endpoint.subscribe(now_ms, filters))
     }
 
-    /// Returns a confirmation that all nodes know the routes of this one; `None` if they do already.
+    /// Returns a confirmation that completes once all nodes know this node's routes, or `None` if they already do.
     #[must_use]
     pub fn routes_known(&self) -> Option<Arc<Confirmation>> {
         self.subscribe(std::iter::empty())
     }
 
-    /// Tells the other nodes that a subscriber is gone.
+    /// Notifies the other nodes that a subscriber is gone.
     pub(crate) fn unsubscribe<'f>(&self, filters: impl Iterator<Item = &'f str>) {
         self.0.act_now(|endpoint, now_ms| filters.for_each(|filter| endpoint.mesh.unsubscribe(now_ms, filter)));
     }
 
-    /// Returns the name of a node for people.
+    /// Returns a node's human-readable name.
     #[must_use]
     pub fn name_of(&self, node: NodeId) -> String {
         self.0.endpoint.lock().name_of(node)
     }
 
-    /// Answers messages of other nodes: accepted, or refused with a reason code of MQTT 5.0.
+    /// Responds to other nodes' messages, either accepting them or rejecting them with an MQTT 5.0 reason code.
     pub fn answer(&self, answers: &[(ReplyTo, impl Clone + Into<Reply>)]) {
         if !answers.is_empty() {
             self.0.act_now(|endpoint, _| endpoint.answer(answers));
         }
     }
 
-    /// Waits until the node knows the subscribers at the other nodes, 3 seconds at most. A client that publishes
-    /// earlier may not reach all of them.
+    /// Waits up to 3 seconds until the node knows the other nodes' subscribers. A client that publishes before then may
+    /// not reach all of them.
     pub async fn ready(&self) {
         let is_ready = || self.is_ready() || self.has_ended();
         while !is_ready() {
@@ -312,13 +316,14 @@ impl Cluster {
         self.0.is_ready.load(Ordering::Acquire)
     }
 
-    /// Returns true if the view can be trusted. After a start or a pause, another node may be the leader of a queue.
+    /// Returns true if the view can be trusted. After a start or a pause, another node may have become a queue's
+    /// leader.
     #[must_use]
     pub fn is_awake(&self, now_ms: u64) -> bool {
         self.is_ready() && !self.membership().is_waking(now_ms)
     }
 
-    /// Returns true if the cluster has begun with this node.
+    /// Returns true if this node created the cluster.
     #[must_use]
     pub fn is_first(&self) -> bool {
         self.0.is_first
@@ -328,25 +333,26 @@ impl Cluster {
         self.0.voters
     }
 
-    /// Returns the name of this node.
+    /// Returns this node's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.0.name
     }
 
-    /// Returns the identifier of this node.
+    /// Returns this node's ID.
     #[must_use]
     pub fn node(&self) -> NodeId {
         self.0.transport.node()
     }
 
-    /// Deletes all that the cluster knows about a node. All nodes close its connections, and refuse it from then on.
+    /// Deletes everything that the cluster knows about a node. All nodes close their connections to it and reject it
+    /// from then on.
     pub fn forget(&self, node: NodeId) {
         self.0.act_now(|endpoint, now_ms| endpoint.mesh.forget(now_ms, node));
         self.0.host.set_departure(node, Some(Departure::Removed));
     }
 
-    /// Lets a [forgotten](Self::forget) node in again. Returns false if the node was not forgotten.
+    /// Allows a [forgotten](Self::forget) node to rejoin. Returns false if the node was not forgotten.
     #[must_use]
     pub fn readmit(&self, node: NodeId) -> bool {
         let was_removed = self.0.host.departure(node) == Some(Departure::Removed);
@@ -356,29 +362,30 @@ impl Cluster {
         was_removed
     }
 
-    /// Waits until another node says that an operator has removed this node. The program should then stop the node.
+    /// Waits until another node reports that an operator has removed this node. The application should then stop the
+    /// node.
     pub async fn removed(&self) {
         self.0.is_removed.wait_for(|is_removed| *is_removed).await;
     }
 
-    /// Lets the other nodes [forget](Self::forget) this one. The caller must have handed over all that the node has,
-    /// and stops it next. This is the last step of the broker's command `leave`.
+    /// Makes the other nodes [forget](Self::forget) this one. The caller must already have handed over everything that
+    /// the node holds, and must stop it afterwards. This is the last step of the broker's `leave` command.
     pub async fn leave(&self) {
         self.0.host.set_departure(self.node(), Some(Departure::Removed));
         if let Some(known) = self.routes_known() {
-            // A node that does not answer hears of it from the others.
+            // An unresponsive node finds out from the others.
             let _ = known.wait().await;
         }
     }
 
-    /// Returns true if this node knows that it was forgotten, and has not heard since that it may return.
+    /// Returns true if this node knows that it was forgotten and has not since learned that it may rejoin.
     #[must_use]
     pub fn has_left(&self) -> bool {
         self.0.host.departure(self.node()) == Some(Departure::Removed)
     }
 
-    /// Waits until the connected nodes have all messages of this one, half a second at most. For a node that is about
-    /// to stop.
+    /// Waits up to half a second until the connected nodes have all of this node's messages. Call this just before
+    /// stopping.
     pub async fn finish(&self) {
         const TIMEOUT: Duration = Duration::from_millis(500);
         const PAUSE: Duration = Duration::from_millis(5);
@@ -388,23 +395,23 @@ impl Cluster {
                 tokio::time::sleep(PAUSE).await;
             }
         };
-        // Frames that are not sent in time are lost, as on a broken link.
+        // Frames that are not sent in time are lost, as they would be on a broken link.
         let _ = tokio::time::timeout(TIMEOUT, all_is_sent).await;
     }
 
-    /// Returns all nodes of the cluster, this one first.
+    /// Returns all nodes in the cluster, starting with this one.
     #[must_use]
     pub fn peers(&self) -> Vec<Peer> {
         self.0.endpoint.lock().peers(self.0.now_ms())
     }
 
-    /// Returns true once a node has answered at each seed, and each other node has sent all its rows.
+    /// Returns true once a node has responded at every seed and every other node has sent all its rows.
     #[must_use]
     pub fn has_met_all(&self) -> bool {
         self.0.endpoint.lock().mesh.has_met_all()
     }
 
-    /// Returns true if this node is one of its own seeds, and has waited long enough for the seeds that do not answer.
+    /// Returns true if this node is one of its own seeds and has waited long enough for the unresponsive ones.
     #[must_use]
     pub fn has_waited_for_seeds(&self) -> bool {
         self.0.endpoint.lock().mesh.has_waited_for_seeds(self.0.now_ms())
@@ -414,30 +421,30 @@ impl Cluster {
     /// then exchange and store their current addresses.
     ///
     /// # Errors
-    /// Fails if no other member of this cluster answers at the address.
+    /// Fails if no other member of this cluster responds at the address.
     pub async fn reconnect(&self, address: &str) -> Result<String, Diagnostic> {
         driver::reconnect(&self.0, address).await
     }
 
     /// Returns true if any other node has sent all its rows.
     #[must_use]
-    pub fn has_rows_of_a_peer(&self) -> bool {
-        self.0.endpoint.lock().mesh.has_rows_of_a_peer()
+    pub fn has_synced_any_peer(&self) -> bool {
+        self.0.endpoint.lock().mesh.has_synced_any_peer()
     }
 
-    /// Returns the nodes of the cluster without the programs, which have no sessions and no bridges.
+    /// Returns the cluster's nodes, excluding embedded applications, which have no sessions or bridges.
     #[must_use]
     pub fn brokers(&self) -> Vec<Peer> {
         self.peers().into_iter().filter(|peer| !peer.member.is_program).collect()
     }
 
-    /// Returns the present view of the cluster.
+    /// Returns the current cluster view.
     #[must_use]
     pub fn membership(&self) -> Arc<Membership> {
         self.0.view.get()
     }
 
-    /// Returns [`Membership::number`], at less cost.
+    /// A cheaper way to get [`Membership::number`].
     #[must_use]
     pub fn view_number(&self) -> u64 {
         self.0.view.number()
@@ -446,7 +453,7 @@ impl Cluster {
 
 /// # Calls to other nodes
 impl Cluster {
-    /// Calls the handler `name` at a node, and returns its reply. Waits for as long as that node answers heartbeats.
+    /// Calls the handler `name` on a node and returns its reply. Waits for as long as that node responds to heartbeats.
     ///
     /// # Errors
     /// See [`NoReply`].
@@ -456,7 +463,7 @@ impl Cluster {
         reply.await.map_err(|_| if has_arrived() { NoReply::Unanswered } else { NoReply::Unconfirmed })
     }
 
-    /// Does the same for a typed call.
+    /// Makes a typed call. Returns `None` if there is no valid reply.
     pub async fn call<C: Call>(&self, node: NodeId, call: &C) -> Option<C::Reply> {
         let json = serde_json::to_vec(call).ok()?;
         serde_json::from_slice(&self.call_bytes(node, C::CHANNEL, json).await.ok()?).ok()
@@ -471,14 +478,14 @@ impl Cluster {
         let term = steady_term(self.membership().members(), node)?;
         let number = random();
         let request = Encoded::new(&CallRequest { from: self.node().0, term, number, name: name.to_owned(), body });
-        // Under the lock, so that neither the reply nor a stop comes before the caller is listed.
+        // Hold the lock, so that neither the reply nor a stop can happen before the caller is registered.
         self.0.act_now(|endpoint, _| {
             if self.has_ended() {
                 return None;
             }
             let arrival = endpoint.try_send_to(node, request.parcel())?;
             let (reply, receiver) = oneshot::channel();
-            self.0.callers.lock().insert(number, Caller { node, term, reply });
+            self.0.callers.lock().insert(number, PendingCall { node, term, reply });
             Some((arrival, receiver))
         })
     }
@@ -494,67 +501,68 @@ impl Cluster {
 
 /// # Requests to other nodes
 impl Cluster {
-    /// Sends a request. The confirmation is [unanswered](Confirmation::then) if the node is or falls silent; the
+    /// Sends a request. The confirmation is [unanswered](Confirmation::then) if the node is or goes silent, though the
     /// request may still arrive later.
     pub fn send<R: Request>(&self, node: NodeId, request: &R) -> Arc<Confirmation> {
         let parcel = Encoded::new(request).parcel();
         self.0.act_now(|endpoint, now_ms| endpoint.send_to(now_ms, node, parcel))
     }
 
-    /// Sends a request to all other nodes, and ignores their answers. A node that is silent gets the request later.
+    /// Sends a request to all other nodes and ignores their responses. A silent node receives the request later.
     pub fn tell_all<R: Request>(&self, request: &R) {
         let Parcel { bytes, content, .. } = Encoded::new(request).parcel();
         self.0.act_now(|endpoint, _| endpoint.mesh.tell_all(bytes, &content));
     }
 
-    /// Sends a request. Returns `None` if the request was not sent, and never arrives.
+    /// Sends a request. Returns `None` if it was not sent, in which case it will never arrive.
     pub(crate) fn try_send<R: Request>(&self, node: NodeId, request: &Encoded<R>) -> Option<Arc<Confirmation>> {
         self.0.act_now(|endpoint, _| endpoint.try_send_to(node, request.parcel()))
     }
 
-    /// Sends the reply to a call, which waits in memory while the caller's node does not answer. Returns false if the
-    /// reply was not sent, and never arrives.
+    /// Sends the reply to a call, buffering it in memory while the caller's node is unresponsive. Returns false if it
+    /// was not sent, in which case it will never arrive.
     pub(crate) fn send_reply(&self, node: NodeId, reply: &Message) -> bool {
         self.0.act_now(|endpoint, _| {
-            // A waiting reply must leave the reserve to the notices that follow the end of a cut.
-            let at_once = Parcel { may_use_reserve: true, ..own_parcel(reply) };
-            endpoint.mesh.send_to(node, at_once).is_some() || endpoint.mesh.send_or_keep(node, own_parcel(reply))
+            // A buffered reply must leave the reserve for the notices that follow the end of a partition.
+            let at_once = Parcel { may_use_reserve: true, ..internal_parcel(reply) };
+            endpoint.mesh.send_to(node, at_once).is_some() || endpoint.mesh.send_or_keep(node, internal_parcel(reply))
         })
     }
 }
 
 /// # For frontends
 impl Cluster {
-    /// Returns true while rows of another node have arrived only in part. A replaced row may be missing until then.
+    /// Returns true while another node's rows have only partially arrived. A replaced row may be missing until the rest
+    /// arrive.
     #[must_use]
     pub fn is_partial(&self) -> bool {
         self.0.endpoint.lock().mesh.is_partial()
     }
 
-    /// Returns true while rows or messages from before a new connection are on their way from a node that answers.
+    /// Returns true while rows or messages from before a new connection are in transit from a responsive node.
     #[must_use]
     pub fn has_backlog(&self) -> bool {
         self.0.endpoint.lock().mesh.has_backlog()
     }
 
-    /// Records that messages for a node have waited for seconds before they could be sent.
-    pub(crate) fn note_long_wait(&self, node: NodeId) {
+    /// Records that messages for a node waited for seconds before they could be sent.
+    pub(crate) fn record_long_wait(&self, node: NodeId) {
         self.0.endpoint.lock().mesh.handle_long_wait(self.0.now_ms(), node);
     }
 
-    /// Adds an interest in the topics of a filter, or in those within a scope. Interests are counted.
-    pub fn add_interest(&self, interest: Interest, filter: &str, scope: Option<&Arc<Scope>>) {
+    /// Adds an interest in a filter's topics, optionally limited to a scope. Interests are reference-counted.
+    pub fn add_interest(&self, interest: RouteInterest, filter: &str, scope: Option<&Arc<Scope>>) {
         self.0.act_now(|endpoint, now_ms| endpoint.mesh.add_interest(now_ms, interest, filter, scope));
     }
 
     /// Removes an interest that was added with the same arguments.
-    pub fn remove_interest(&self, interest: Interest, filter: &str, scope: Option<&Arc<Scope>>) {
+    pub fn remove_interest(&self, interest: RouteInterest, filter: &str, scope: Option<&Arc<Scope>>) {
         self.0.act_now(|endpoint, now_ms| endpoint.mesh.remove_interest(now_ms, interest, filter, scope));
     }
 
-    /// Sends the copy of a message to one node, where it arrives with `addressees` in its [`Audience`]. The
-    /// confirmation is [unanswered](Confirmation::then) if the node is or falls silent; the copy may still arrive
-    /// later. The caller wakes `wakers`.
+    /// Sends a copy of a message to one node, where it arrives with `addressees` in its [`Audience`]. The confirmation
+    /// is [unanswered](Confirmation::then) if the node is or goes silent, though the copy may still arrive later. The
+    /// caller must wake `wakers`.
     pub fn send_copy(
         &self,
         node: NodeId,
@@ -569,18 +577,18 @@ impl Cluster {
         self.0.act(wakers, |endpoint, now_ms| endpoint.send_to(now_ms, node, parcel))
     }
 
-    /// Sends a notice from this node. The receiver answers once the notice is carried out.
+    /// Sends a notice from this node. The receiver responds once it has applied the notice.
     pub fn send_notice(&self, node: NodeId, notice: Notice) -> Arc<Confirmation> {
         self.send(node, &Notice { from: self.node().0, ..notice })
     }
 
-    /// Tells all nodes whether the local node is draining. A restart ends the draining. A witness is always draining,
-    /// so that it gets no sessions.
+    /// Notifies all nodes of whether the local node is draining. A restart clears this state. A witness is always
+    /// draining, so that it is never given sessions.
     pub fn set_draining(&self, is_draining: bool) {
         self.change_member(|member| member.is_draining = is_draining || member.is_witness);
     }
 
-    /// Changes what all nodes know about this one.
+    /// Updates the member data that this node shares with all others.
     pub fn change_member(&self, change: impl FnOnce(&mut Member)) {
         self.0.act_now(|endpoint, now_ms| endpoint.change_member(now_ms, change));
     }
@@ -588,17 +596,16 @@ impl Cluster {
 
 /// # Shares of the links
 ///
-/// A frontend [charges](Self::charge) a user with the growth of [`busy_bytes`](Self::busy_bytes) while it handles the
-/// input of that user. It handles no further publish until [`await_share`](Self::await_share) allows.
+/// While a frontend handles a user's input, it [charges](Self::charge) that user for any growth in
+/// [`busy_bytes`](Self::busy_bytes). It handles no more publishes until [`await_share`](Self::await_share) allows it.
 impl Cluster {
-    /// Returns the bytes that were ever added to busy links.
+    /// Returns the total number of bytes ever added to busy links.
     #[must_use]
     pub fn busy_bytes(&self) -> u64 {
         self.0.busy_bytes.load(Ordering::Relaxed)
     }
 
-    /// Charges a user with bytes for the links, which count only while a link is busy. Returns the number of the busy
-    /// period.
+    /// Charges a user for link traffic, which only counts while a link is busy. Returns the number of the busy period.
     pub fn charge(&self, share: &LinkShare, bytes: usize) -> u64 {
         let endpoint = self.0.endpoint.lock();
         let load = endpoint.load();
@@ -606,7 +613,7 @@ impl Cluster {
         load.period()
     }
 
-    /// Returns the number of the present busy period if a user has spent its share of it.
+    /// Returns the number of the current busy period if the user has exhausted their share of it.
     #[must_use]
     pub fn spent_period(&self, share: &LinkShare) -> Option<u64> {
         if !share.usage.lock().has_bytes() {
@@ -617,18 +624,18 @@ impl Cluster {
         load.is_spent(&mut share.usage.lock()).then(|| load.period())
     }
 
-    /// Returns the confirmation that a user has a share again; `None` if the user has one now.
+    /// Returns a confirmation that completes once the user's share is replenished, or `None` if it is not exhausted.
     #[must_use]
     pub fn await_share(&self, share: &LinkShare) -> Option<Arc<Confirmation>> {
         let mut endpoint = self.0.endpoint.lock();
-        // Under the lock, because a stop releases only those who wait by then.
+        // Check under the lock, because a stop only releases those who are already waiting.
         if self.has_ended() { None } else { endpoint.await_share(&mut share.usage.lock()) }
     }
 }
 
 /// # The replicated table
 impl Cluster {
-    /// Writes the rows that the last process has saved. Deletions get a part of the node's memory limit.
+    /// Restores the rows saved by the previous process. Deletions are limited to a fraction of the node's memory limit.
     pub(crate) fn restore_rows(&self, saved: &Mutex<SavedRows>, memory_bytes_max: usize) {
         let (found, writers) = saved.lock().take_found();
         let steady_time = self.0.clock.steady_time();
@@ -641,7 +648,7 @@ impl Cluster {
         });
     }
 
-    /// Hands the changed rows to the store, if there is one.
+    /// Passes the changed rows to the store, if there is one.
     pub(crate) fn save_rows(&self, saved: &Mutex<SavedRows>, storage: Option<&NodeStorage>) {
         // The lock spans taking and saving, so an empty result means that the store has the changes.
         let mut saved = saved.lock();
@@ -651,25 +658,25 @@ impl Cluster {
         }
     }
 
-    /// Makes all later stamps of this node later than `stamp`.
+    /// Ensures that all future stamps from this node are later than `stamp`.
     pub fn observe(&self, stamp: Stamp) {
         self.0.act_now(|endpoint, now_ms| endpoint.mesh.observe(now_ms, stamp));
     }
 
-    /// Returns the stamp of this moment, by the cluster time.
+    /// Returns a stamp for the current cluster time.
     #[must_use]
     pub fn stamp(&self) -> Stamp {
         self.0.endpoint.lock().mesh.feed().stamp(self.0.now_ms())
     }
 
-    /// Returns the stamp for a new retained message, which is above that of the topic's present message.
+    /// Returns a stamp for a new retained message that is later than that of the topic's current message.
     #[must_use]
     pub fn next_retained_stamp(&self, topic: &str) -> Stamp {
         self.0.endpoint.lock().mesh.next_stamp(self.0.now_ms(), &retained_key(topic))
     }
 
-    /// Returns the stamp for a retained will from the store. A node that lacks the rows of the others since its start
-    /// dates the will by the end of its last process, because the client may have gone on elsewhere.
+    /// Returns the stamp for a retained will from the store. A node that has not received the others' rows since
+    /// startup stamps the will with the end of its previous process, because the client may have reconnected elsewhere.
     #[must_use]
     pub fn stored_will_stamp(&self, topic: &str) -> Stamp {
         let ended_at = self.0.clock.last_cluster_time().map(|last| last.plus_ms(WILL_AFTER_COMMIT_MS));
@@ -677,62 +684,62 @@ impl Cluster {
         ended_at.and_then(past).unwrap_or_else(|| self.next_retained_stamp(topic))
     }
 
-    /// Returns true if no member has been away of late. Only then may old deletions be forgotten.
+    /// Returns true if no member has been away recently. Only then may old deletions be forgotten.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.0.endpoint.lock().mesh.is_whole(self.0.now_ms())
     }
 
-    /// Returns the time of the values that this node had before it was in a cluster. They are older than all others.
+    /// Returns the stamp for values that this node had before it joined a cluster. These are older than all other
+    /// values.
     ///
-    /// A joining node thus adds its keys, and replaces no value that was written in the cluster. Between two values
-    /// from before, that of the cluster's first node wins, and otherwise that of the higher node.
+    /// A joining node therefore adds its keys without replacing any value that was written in the cluster. If two
+    /// values both predate the cluster, the one from the cluster's first node wins, or otherwise the one from the
+    /// higher node ID.
     #[must_use]
     pub fn first_stamp(&self) -> Stamp {
         Stamp { time: ClusterTime::from_ms(self.0.is_first.into()), node: self.node() }
     }
 
-    /// Replaces the retained message of a topic at all nodes. An empty payload deletes the message. Returns the
-    /// confirmation that the publisher's acknowledgement waits for; `None` if there is no wait.
+    /// Replaces a topic's retained message on all nodes. An empty payload deletes it. Returns the confirmation that the
+    /// publisher's acknowledgment must wait for, or `None` if there is no need to wait.
     pub fn retain(&self, message: &Forwarded, stamp: Stamp) -> Option<Arc<Confirmation>> {
         self.0.act_now(|endpoint, now_ms| endpoint.retain(now_ms, message, stamp))
     }
 
-    /// Returns the retained message of a topic, with the time of its publish; `None` in place of the message after its
-    /// deletion.
+    /// Returns a topic's retained message and the time it was published. The message is `None` if it has been deleted.
     #[must_use]
     pub fn retained(&self, topic: &str) -> Option<(Option<Forwarded>, Stamp)> {
         let endpoint = self.0.endpoint.lock();
         let (value, stamp) = endpoint.mesh.row(&retained_key(topic))?;
         let message = match value {
-            Some(Common::Retained(message)) => Some(message.clone()),
+            Some(ReplicatedValue::Retained(message)) => Some(message.clone()),
             _ => None,
         };
         Some((message, stamp))
     }
 
-    /// Changes a value that all nodes have, or deletes it. A later value stays.
+    /// Sets or deletes a replicated value, unless there is already a later one.
     pub(crate) fn put(&self, table: &str, key: &str, value: Option<&[u8]>, stamp: Stamp) {
-        let value = value.map(|value| Common::Text(value.into()));
+        let value = value.map(|value| ReplicatedValue::Text(value.into()));
         self.0.act_now(|endpoint, now_ms| endpoint.mesh.write_at(now_ms, &common_key(table, key), value, stamp));
     }
 
-    /// Replaces or deletes the present value at all nodes.
+    /// Replaces or deletes the current value on all nodes.
     pub(crate) fn put_now(&self, table: &str, key: &str, value: Option<&[u8]>) {
         let key = common_key(table, key);
-        let value = value.map(|value| Common::Text(value.into()));
+        let value = value.map(|value| ReplicatedValue::Text(value.into()));
         self.0.act_now(|endpoint, now_ms| {
             endpoint.mesh.write_at(now_ms, &key, value, endpoint.mesh.next_stamp(now_ms, &key))
         });
     }
 
-    /// Returns a value that all nodes have, with the time of its change; `None` in place of the value after its
-    /// deletion.
+    /// Returns a replicated value and the time it was changed. The value is `None` if it has been deleted.
     pub(crate) fn value(&self, table: &str, key: &str) -> Option<(Option<Box<[u8]>>, Stamp)> {
         self.text(&common_key(table, key))
     }
 
-    /// Returns the [value](Self::value) of an entry of a shared table.
+    /// Returns the [value](Self::value) of an entry in a shared table.
     pub(crate) fn table_row(&self, table: &str, key: &str) -> Option<(Option<Box<[u8]>>, Stamp)> {
         self.value(TABLES, &table_key(table, key))
     }
@@ -741,20 +748,19 @@ impl Cluster {
         let endpoint = self.0.endpoint.lock();
         let (value, stamp) = endpoint.mesh.row(key)?;
         let text = match value {
-            Some(Common::Text(text) | Common::Session(text)) => Some(text.clone()),
+            Some(ReplicatedValue::Text(text) | ReplicatedValue::Session(text)) => Some(text.clone()),
             _ => None,
         };
         Some((text, stamp))
     }
 
-    /// Writes or deletes a row about a session at all nodes. A row with the same stamp or a later one stays.
+    /// Writes or deletes a session row on all nodes, unless there is already a row with the same or a later stamp.
     pub fn put_session_row(&self, key: &str, value: Option<&[u8]>, stamp: Stamp) {
-        let value = value.map(|value| Common::Session(value.into()));
+        let value = value.map(|value| ReplicatedValue::Session(value.into()));
         self.0.act_now(|endpoint, now_ms| endpoint.mesh.write_at(now_ms, &session_key(key), value, stamp));
     }
 
-    /// Returns a claim that replaces the present row of a key, and the claims that the node has
-    /// [observed](Self::observe).
+    /// Returns a claim that supersedes a key's current row and every claim that the node has [observed](Self::observe).
     #[must_use]
     pub fn next_claim(&self, key: &str) -> Stamp {
         let now = self.stamp();
@@ -762,13 +768,13 @@ impl Cluster {
         claim::of(Stamp { time: now.time.max(least), ..now })
     }
 
-    /// Returns a row about a session, with its stamp; `None` in place of the value after a deletion.
+    /// Returns a session row and its stamp. The value is `None` if it has been deleted.
     #[must_use]
     pub fn session_row(&self, key: &str) -> Option<(Option<Box<[u8]>>, Stamp)> {
         self.text(&session_key(key))
     }
 
-    /// Returns the keys of the rows about sessions that begin with `prefix`, without deletions.
+    /// Returns the keys of the session rows that start with `prefix`, excluding deleted ones.
     #[must_use]
     pub fn session_keys(&self, prefix: &str) -> Vec<Box<str>> {
         let keys = self.0.endpoint.lock().mesh.keys(&session_key(prefix));
@@ -791,7 +797,7 @@ impl Shared {
         let member = Member {
             name,
             zone,
-            // Configured addresses may be the only ones that the operator wants the cluster to use.
+            // The operator may want the cluster to use only the configured addresses.
             host_names: if addresses.is_empty() { transport.host_names() } else { Vec::new() },
             addresses,
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -826,17 +832,17 @@ impl Shared {
         }
     }
 
-    /// Returns the time for the state machines.
+    /// Returns the time to pass to the state machines.
     fn now_ms(&self) -> u64 {
         self.base_ms + self.clock.now_ms()
     }
 
-    /// Passes an input to the state machines, and carries out everything that follows.
+    /// Passes an input to the state machines and carries out all resulting actions.
     fn act<R>(self: &Arc<Self>, wakers: &mut Vec<Waker>, input: impl FnOnce(&mut NodeEndpoint, u64) -> R) -> R {
         self.act_for(None, wakers, input)
     }
 
-    /// Like [`act`](Self::act), for the user with this share of the links.
+    /// Like [`act`](Self::act), on behalf of the user with this link share.
     fn act_for<R>(
         self: &Arc<Self>,
         share: Option<&LinkShare>,
@@ -846,12 +852,12 @@ impl Shared {
         let mut endpoint = self.endpoint.lock();
         let now_ms = self.clock.now_ms();
         let result = input(&mut endpoint, self.base_ms + now_ms);
-        self.follow_input(endpoint, now_ms, share, wakers);
+        self.process_outputs(endpoint, now_ms, share, wakers);
         result
     }
 
-    /// Takes the outputs of the state machines after an input, releases their lock, and carries the outputs out.
-    fn follow_input(
+    /// Collects the state machines' outputs after an input, releases their lock, and carries out the outputs.
+    fn process_outputs(
         self: &Arc<Self>,
         mut endpoint: MutexGuard<'_, NodeEndpoint>,
         now_ms: u64,
@@ -861,16 +867,17 @@ impl Shared {
         let mesh_ms = self.base_ms + now_ms;
         self.clock.advance_cluster_time(endpoint.mesh.time(self.base_ms));
         let todo = endpoint.poll(now_ms, share);
-        pass_signals(&mut endpoint, wakers);
+        dispatch_signals(&mut endpoint, wakers);
         self.busy_bytes.store(endpoint.busy_bytes(), Ordering::Relaxed);
         let has_unsaved = endpoint.mesh.feed().has_unsaved();
         let mut has_new_view = false;
-        // Under the lock, so that a waiter whom a change has woken finds the new view.
+        // Do this under the lock, so that a waiter woken by a change sees the new view.
         if endpoint.mesh.take_member_change() {
             has_new_view = self.observe(&endpoint);
             self.compare_clocks(&mut endpoint, mesh_ms); // before a log dates a record with the new node in its chain
         }
-        // Under the lock, because the outputs may promise another node that publishers here reach its subscribers.
+        // Do this under the lock, because the outputs may promise another node that local publishers reach its
+        // subscribers.
         self.has_routes.store(endpoint.mesh.has_routes(), Ordering::Release);
         let is_ready = !self.is_ready.load(Ordering::Relaxed) && endpoint.is_ready(mesh_ms);
         drop(endpoint);
@@ -878,21 +885,21 @@ impl Shared {
             self.is_ready.store(true, Ordering::Release);
             self.became_ready.notify_waiters();
         }
-        // Before the owner of a row stores its own part, so that a crash in between loses no deletion.
+        // Save before a row's owner stores its own part, so that a crash in between cannot lose a deletion.
         if has_unsaved {
             self.host.save_rows(&Cluster(Arc::clone(self)));
         }
         self.carry_out(todo, has_new_view);
     }
 
-    /// Passes the present members to the view. Returns true if the view has changed.
+    /// Updates the view with the current members. Returns true if it changed.
     fn observe(&self, endpoint: &NodeEndpoint) -> bool {
         let observation = endpoint.observation(self.now_ms());
         self.callers.lock().retain(|_, caller| caller.may_get_reply(&observation.members));
         self.view.update(|membership| membership.handle_members(self.clock.now_ms(), &observation))
     }
 
-    /// Gives the state machine the local wall clock, and the node's clock the time on which the cluster agrees.
+    /// Passes the local wall clock to the state machine, and the cluster's agreed time to the node's clock.
     fn compare_clocks(&self, endpoint: &mut NodeEndpoint, now_ms: u64) {
         let now = self.clock.stamp();
         endpoint.mesh.handle_wall_clock(now_ms, now.wall_ms);
@@ -906,16 +913,16 @@ impl Shared {
         result
     }
 
-    /// Carries out what must not happen under the lock.
-    fn carry_out(self: &Arc<Self>, todo: Todo, has_new_view: bool) {
-        let Todo { dials, arrived, remarks, retained, sessions, common, change, dropped } = todo;
+    /// Performs the actions that must not run under the lock.
+    fn carry_out(self: &Arc<Self>, todo: DriverWork, has_new_view: bool) {
+        let DriverWork { dials, arrived, remarks, retained, sessions, common, change, dropped } = todo;
         dials.into_iter().for_each(|target| driver::dial(self, target));
         remarks.iter().for_each(driver::log);
         if dropped > 0 {
             self.host.count_dropped(dropped);
         }
         if has_new_view {
-            self.host.change_nodes();
+            self.host.handle_view_change();
         }
         if arrived.is_empty() && change.is_none() && common.is_empty() {
             return;
@@ -924,9 +931,9 @@ impl Shared {
         let cluster = Cluster(Arc::clone(self));
         common.iter().for_each(|(table, key)| host.change(&cluster, table, key));
         if let Some(number) = change {
-            // Dropping the change records its end.
-            let _change = Change { shared: self, number };
-            host.change_sessions(&sessions);
+            // Dropping the guard records that the change has finished.
+            let _change = RetainedChangeGuard { shared: self, number };
+            host.apply_session_rows(&sessions);
             host.retain(&retained);
         }
         if !arrived.is_empty() {
@@ -935,8 +942,8 @@ impl Shared {
     }
 }
 
-/// Passes the signals of the endpoint to the confirmations. The caller wakes `wakers` after it has released the lock.
-fn pass_signals(endpoint: &mut NodeEndpoint, wakers: &mut Vec<Waker>) {
+/// Passes the endpoint's signals to the confirmations. The caller wakes `wakers` after releasing the lock.
+fn dispatch_signals(endpoint: &mut NodeEndpoint, wakers: &mut Vec<Waker>) {
     for signal in endpoint.signals() {
         match signal {
             Signal::Wake(waker) => wakers.push(waker),

@@ -1,17 +1,17 @@
-//! The durable side of the replicated table: every deletion, and the values that have no other place in the store.
+//! Persistence for the replicated table: all deletions, and the values that are not kept elsewhere in the store.
 //!
-//! The feed decides which rows there are, and when a deletion is forgotten. This module follows it, and decides
-//! nothing. The rows are the entries of one queue of the store, in the format of [`SavedRow`].
+//! The feed decides which rows exist and when a deletion is forgotten; this module only mirrors it. The rows are stored
+//! as the entries of a single store queue, in the [`SavedRow`] format.
 
 use primer_core::time::SteadyTime;
 use primer_mesh::{
     id::Stamp,
     link::endpoint::{
         SavedRow,
-        content::{Common, RETAINED, common_key},
+        content::{RETAINED, ReplicatedValue, common_key},
         read_writer, writer_entry,
     },
-    table::{SavedWriter, Unsaved},
+    table::{SavedWriter, UnsavedChange},
 };
 
 use crate::store::{Change, Draft, NodeStorage, QueueId, StoreState};
@@ -19,21 +19,23 @@ use crate::store::{Change, Draft, NodeStorage, QueueId, StoreState};
 /// Name of the queue in the store.
 const NAME: &[u8] = b"X";
 
-/// Rows of the cluster in the store of a node.
+/// The cluster's rows in a node's store.
 #[derive(Debug, Default)]
 pub(crate) struct SavedRows {
-    /// Queue in the store, from the first row on.
+    /// The store queue, created when the first row is saved.
     queue: Option<QueueId>,
-    /// Rows that the start has found, until the node joins its cluster.
+    /// Rows found at startup, held until the node joins its cluster.
     found: Vec<SavedRow>,
     writers: Vec<SavedWriter>,
-    /// Prefixes of the keys whose rows are not saved.
+    /// Key prefixes whose rows are not saved.
     skipped: Vec<Vec<u8>>,
 }
 
 impl SavedRows {
     pub(crate) fn find(state: &StoreState) -> Self {
-        let Some((queue, known)) = state.queues().find(|(_, one)| &*one.name == NAME) else { return Self::default() };
+        let Some((queue, known)) = state.queues().find(|(_, stored)| &*stored.name == NAME) else {
+            return Self::default();
+        };
         let found = known.entries.iter().filter_map(|(key, entry)| SavedRow::read(key, entry)).collect();
         let writers = known.entries.iter().filter_map(|(key, entry)| read_writer(key, entry)).collect();
         Self { queue: Some(queue), found, writers, ..Self::default() }
@@ -43,27 +45,34 @@ impl SavedRows {
         (std::mem::take(&mut self.found), std::mem::take(&mut self.writers))
     }
 
-    /// Drops the history that the start has found, for a node that has not stored all the rows that it has had.
+    /// Discards the history found at startup, for a node that did not persist all the rows it had.
     pub(crate) fn drop_history(&mut self) {
         self.writers.clear();
     }
 
-    /// Saves no rows of a table whose keys begin with `prefix`.
+    /// Excludes a table's rows from being saved if their keys start with `prefix`.
     pub(crate) fn skip(&mut self, table: &str, prefix: &str) {
         self.skipped.push(common_key(table, prefix));
     }
 
-    /// Returns the stamp of a saved row while the node is in no cluster.
+    /// Returns a saved row's stamp while the node is not in a cluster.
     pub(crate) fn found_stamp(&self, table: &str, key: &str) -> Option<Stamp> {
         let key = common_key(table, key);
         self.found.iter().find(|row| *row.key == *key).map(|row| row.stamp)
     }
 
-    /// Hands changes to the store. Commits end in order, so whoever waits for a later commit waits for these as well.
-    pub(super) fn save(&mut self, storage: &NodeStorage, now: SteadyTime, mut changes: Vec<Unsaved<Common>>) {
+    /// Passes changes to the store. Commits complete in order, so waiting for a later commit also waits for these.
+    pub(super) fn save(
+        &mut self,
+        storage: &NodeStorage,
+        now: SteadyTime,
+        mut changes: Vec<UnsavedChange<ReplicatedValue>>,
+    ) {
         changes.retain(|change| match change {
-            Unsaved::Row { key, .. } | Unsaved::Gone(key) => !self.skipped.iter().any(|prefix| key.starts_with(prefix)),
-            Unsaved::Writer(_) => true,
+            UnsavedChange::Row { key, .. } | UnsavedChange::Gone(key) => {
+                !self.skipped.iter().any(|prefix| key.starts_with(prefix))
+            }
+            UnsavedChange::Writer(_) => true,
         });
         if changes.is_empty() {
             return;
@@ -77,8 +86,8 @@ impl SavedRows {
         });
         for change in changes {
             match change {
-                Unsaved::Row { key, value, stamp } => {
-                    // Whether the deletion of a retained message gets a sync depends on the QoS of its publish.
+                UnsavedChange::Row { key, value, stamp } => {
+                    // Whether a retained message's deletion is synced depends on the QoS of its publish.
                     if key.first() != Some(&RETAINED) {
                         draft.sync_soon();
                     }
@@ -86,16 +95,16 @@ impl SavedRows {
                     let (key, value) = row.into_entry();
                     draft.change(Change::Put { queue, key, value });
                 }
-                // The store has refused the retained message that replaces this deletion. After a restart, an older
-                // message of another node would meet neither of them.
-                Unsaved::Gone(key) if key.first() == Some(&RETAINED) && storage.admits().is_err() => {}
-                Unsaved::Gone(key) => draft.change(Change::Remove { queue, key: (*key).into() }),
-                Unsaved::Writer(history) => {
+                // The store rejected the retained message that replaces this deletion. Keep the deletion, or after a
+                // restart neither would be there to supersede an older message from another node.
+                UnsavedChange::Gone(key) if key.first() == Some(&RETAINED) && storage.admits().is_err() => {}
+                UnsavedChange::Gone(key) => draft.change(Change::Remove { queue, key: (*key).into() }),
+                UnsavedChange::Writer(history) => {
                     let (key, value) = writer_entry(history);
                     draft.change(Change::Put { queue, key, value });
                 }
             }
-            // One draft for each row: the store groups drafts, and refuses one that no segment has room for.
+            // Use one draft per row, because the store groups drafts and rejects any that does not fit in a segment.
             store.note(std::mem::take(&mut draft));
         }
     }

@@ -1,4 +1,4 @@
-//! Shares of the users in the links to other nodes. [`primer_mesh::link::shares`] makes the decisions.
+//! Users' shares of the links to other nodes. The policy is in [`primer_mesh::link::shares`].
 
 use std::ops::DerefMut;
 
@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use primer_core::shares::TenantId;
 use primer_mesh::link::{endpoint::Publisher, shares::Usage};
 
-/// Share of one user in the links to other nodes. All connections of the user have the same one.
+/// One user's share of the links to other nodes, common to all of that user's connections.
 #[derive(Debug, Default)]
 pub struct LinkShare {
     tenant: TenantId,
@@ -14,7 +14,7 @@ pub struct LinkShare {
 }
 
 impl LinkShare {
-    /// Creates the share of a user.
+    /// Creates a user's share.
     #[must_use]
     pub fn of(tenant: TenantId) -> Self {
         Self { tenant, usage: Mutex::default() }

@@ -1,24 +1,24 @@
-//! Port through which a node reaches other nodes.
+//! The interface through which a node reaches other nodes.
 
 use std::{fmt::Debug, future::Future, io, pin::Pin};
 
 pub use primer_mesh::id::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Byte stream between two nodes.
+/// A byte stream between two nodes.
 pub trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for S {}
 
-/// Connection to another node, whose identity the transport has verified.
+/// A connection to another node whose identity the transport has verified.
 pub struct PeerStream {
-    /// The bytes, unencrypted.
+    /// The plaintext byte stream.
     pub stream: Box<dyn ByteStream>,
-    /// Identifier of the other node.
+    /// The other node's ID.
     pub node: NodeId,
-    /// Address of the other node, for the log.
+    /// The other node's address, for logging.
     pub address: String,
-    /// Address at which other nodes reach this node over the same network, if known.
+    /// The address at which other nodes can reach this node on the same network, if known.
     pub reached_at: Option<String>,
 }
 
@@ -31,23 +31,23 @@ impl Debug for PeerStream {
 /// A connection that is being opened.
 pub type Opening<'t> = Pin<Box<dyn Future<Output = io::Result<PeerStream>> + Send + 't>>;
 
-/// Connections between the nodes of a cluster.
+/// Provides the connections between a cluster's nodes.
 ///
-/// A transport encrypts the connections, and accepts only nodes of its own cluster. Both futures may be dropped at any
-/// time.
+/// A transport encrypts its connections and only accepts nodes from its own cluster. The futures from `dial` and
+/// `accept` may be dropped at any time.
 pub trait Transport: Debug + Send + Sync {
-    /// Returns the identifier of this node, which the transport proves to other nodes. Two nodes never have the same
-    /// identifier.
+    /// Returns this node's ID, which the transport proves to other nodes. No two nodes have the same ID.
     fn node(&self) -> NodeId;
 
-    /// Returns the `HOSTNAME:PORT` entries under which other nodes may find this one after its addresses have changed.
+    /// Returns the `HOSTNAME:PORT` entries that other nodes can use to find this one after its addresses change.
     fn host_names(&self) -> Vec<String> {
         Vec::new()
     }
 
-    /// Opens a connection to an address: `HOST` or `HOST:PORT`.
+    /// Opens a connection to an address of the form `HOST` or `HOST:PORT`.
     fn dial<'t>(&'t self, address: &'t str) -> Opening<'t>;
 
-    /// Waits for the next connection from another node. An error concerns one connection, and the next call goes on.
+    /// Waits for the next connection from another node. An error only affects one connection, so the caller can keep
+    /// accepting.
     fn accept(&self) -> Opening<'_>;
 }

@@ -1,4 +1,4 @@
-//! Keeps the [`Membership`] up to date, and gives it to its readers without the lock of the cluster.
+//! Keeps the [`Membership`] up to date and lets readers access it without the cluster lock.
 
 use std::sync::{
     Arc,
@@ -8,11 +8,11 @@ use std::sync::{
 use parking_lot::RwLock;
 use primer_mesh::membership::Membership;
 
-/// Latest view of the cluster. Readers take no other lock, so they may hold any.
+/// The latest cluster view. Reading it takes no other lock, so callers may hold any.
 #[derive(Debug)]
 pub(super) struct SharedView {
     membership: RwLock<Arc<Membership>>,
-    /// Copy of [`Membership::number`], which each message for a replicated session reads.
+    /// A copy of [`Membership::number`], which is read for every message to a replicated session.
     number: AtomicU64,
 }
 

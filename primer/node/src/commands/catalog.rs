@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::CommandError;
 use crate::definition::setting::Settings;
 
-/// Kind of a definition. Definitions are applied and exported in this order.
+/// The kind of a definition. Definitions are applied and exported in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DefinitionKind {
@@ -29,7 +29,7 @@ pub enum DefinitionKind {
     Log,
     /// A bridge.
     Bridge,
-    /// A script with rules.
+    /// A rule script.
     Rule,
 }
 
@@ -73,9 +73,9 @@ impl DefinitionKind {
 /// Identifies a definition. Displays as its TOML key, such as `queues."jobs/#"`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DefinitionKey {
-    /// Kind of the definition.
+    /// The definition's kind.
     pub kind: DefinitionKind,
-    /// Name, which is unique within the kind.
+    /// The name, which is unique within the kind.
     pub name: String,
 }
 
@@ -88,7 +88,7 @@ impl fmt::Display for DefinitionKey {
     }
 }
 
-/// Definitions in canonical form: two values are equal if and only if they mean the same.
+/// Definitions in canonical form: two values are equal if and only if they mean the same thing.
 pub type Definitions = BTreeMap<DefinitionKey, Value>;
 
 /// New canonical values. `None` removes a definition.
@@ -96,18 +96,17 @@ pub type CatalogChanges = BTreeMap<DefinitionKey, Option<Value>>;
 
 /// Who supplied a definition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Author {
+pub enum DefinitionAuthor {
     /// The node's configuration, which may refer to any file on this machine.
     Configuration,
     /// A client that sent a command.
     Client,
 }
 
-/// Stored definitions of one component, such as the bridges.
+/// The stored definitions for one component, such as the bridges.
 ///
-/// A caller resolves and checks all changes, in all catalogs, before it stores any. Only the methods that return a
-/// future wait for the disk or for another node, so a broker can apply its configuration before it accepts the
-/// first client.
+/// A caller resolves and checks all changes in all catalogs before storing any of them. Only the methods that return a
+/// future wait for the disk or another node, so a broker can apply its configuration before accepting its first client.
 pub trait Catalog: Send + Sync {
     /// Returns the kinds of definitions in this catalog.
     fn kinds(&self) -> &'static [DefinitionKind];
@@ -124,7 +123,7 @@ pub trait Catalog: Send + Sync {
         key: &DefinitionKey,
         wanted: &Value,
         stored: Option<&Value>,
-        author: Author,
+        author: DefinitionAuthor,
     ) -> Result<Value, Diagnostic>;
 
     /// Validates the changes as a whole, without side effects.

@@ -1,4 +1,4 @@
-//! Changes to the definition of a queue or a log, as the commands that create and update them take these.
+//! Changes to a queue's or log's definition, as accepted by the create and update commands.
 
 use std::collections::BTreeMap;
 

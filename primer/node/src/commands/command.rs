@@ -1,31 +1,31 @@
-//! The definition of a command: one request type and one answer type. `$CONTROL`, REST, OpenAPI and the command line
-//! all use these two types.
+//! A command is defined by one request type and one response type, which `$CONTROL`, REST, OpenAPI and the command line
+//! all share.
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-/// Request of one command. The macro `commands!` implements the trait.
+/// A command's request type. The `commands!` macro implements this trait.
 ///
-/// The request is a struct with `#[serde(deny_unknown_fields)]`, so that a misspelt field is refused.
+/// The request is a struct with `#[serde(deny_unknown_fields)]`, so that misspelled fields are rejected.
 pub trait Command: Serialize + DeserializeOwned + Send + 'static {
-    /// Name of the handler: NAME in `$CONTROL/NAME/v1`.
+    /// The handler's name, which is NAME in `$CONTROL/NAME/v1`.
     const HANDLER: &'static str;
-    /// Name of the command, such as `listQueues`.
+    /// The command's name, such as `listQueues`.
     const NAME: &'static str;
-    /// Effect of the command.
-    const EFFECT: Effect;
-    /// Answer of a command that has succeeded.
+    /// Whether the command changes anything.
+    const EFFECT: CommandEffect;
+    /// The response when the command succeeds.
     type Answer: Serialize + DeserializeOwned + Send + 'static;
 }
 
-/// Effect of a command, which decides whether the audit trail records the command.
+/// A command's effect, which determines whether it is recorded in the audit trail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Effect {
-    /// The command only reads, or only carries messages.
+pub enum CommandEffect {
+    /// The command only reads data or transfers messages.
     Reads,
-    /// The command changes something. The audit trail records it.
+    /// The command changes something, and is recorded in the audit trail.
     Changes,
 }
 
-/// Answer of a command that has nothing to tell.
+/// The response from a command that returns no data.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Empty {}

@@ -6,7 +6,7 @@ use primer_diagnostic::{Diagnostic, Hint};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct CommandError {
-    /// Kind of the error, for programs.
+    /// The machine-readable kind of error.
     pub code: ErrorCode,
     /// What failed, and why.
     pub message: String,
@@ -14,7 +14,7 @@ pub struct CommandError {
     pub hint: Option<String>,
 }
 
-/// Kind of a [`CommandError`].
+/// The kind of a [`CommandError`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ErrorCode {
     /// The command is invalid, or is not allowed in the current state.

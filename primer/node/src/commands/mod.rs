@@ -1,5 +1,4 @@
-//! Commands that a component of a node accepts through the node's frontends; over MQTT their topic is
-//! `$CONTROL/NAME/v1`.
+//! Commands that a node's components accept through its frontends. Over MQTT, their topic is `$CONTROL/NAME/v1`.
 
 mod catalog;
 mod changes;
@@ -17,26 +16,26 @@ use serde_json::{Map, Value};
 pub(crate) use self::router::write_json;
 pub use self::{
     catalog::{
-        Author, Catalog, CatalogChanges, CatalogFuture, DefinitionKey, DefinitionKind, Definitions,
+        Catalog, CatalogChanges, CatalogFuture, DefinitionAuthor, DefinitionKey, DefinitionKind, Definitions,
         non_default_settings, parse_definition,
     },
     changes::DefinitionChanges,
-    command::{Command, Effect, Empty},
+    command::{Command, CommandEffect, Empty},
     error::{CommandError, ErrorCode},
     page::within,
     request::{execute, refuse},
     router::{Caller, CommandContext, Router, read_request},
 };
 
-/// Maximum number of bytes of a request, by default: a script fits in it.
+/// The default maximum request size in bytes, which is large enough for a script.
 const REQUEST_BYTES_MAX: usize = 1024 * 1024;
 
-/// Future that carries out a command.
+/// A future that executes a command.
 pub type CommandFuture<'c> = Pin<Box<dyn Future<Output = Result<Value, CommandError>> + Send + 'c>>;
 
-/// A [`Router`] without the type of its state.
+/// A [`Router`] with its state type erased.
 pub trait Commands: Send + Sync + std::fmt::Debug {
-    /// Carries out the command with this name. `fields` are those of its request.
+    /// Executes the named command with the given request fields.
     fn carry_out<'c>(
         &'c self,
         command: &'c str,
@@ -44,15 +43,15 @@ pub trait Commands: Send + Sync + std::fmt::Debug {
         context: CommandContext,
     ) -> CommandFuture<'c>;
 
-    /// Returns the effect of a command; `None` if there is no such command.
-    fn effect(&self, command: &str) -> Option<Effect>;
+    /// Returns a command's effect, or `None` if there is no such command.
+    fn effect(&self, command: &str) -> Option<CommandEffect>;
 
-    /// Returns true if the audit trail records the command.
+    /// Returns true if the command is recorded in the audit trail.
     fn is_audited(&self, command: &str) -> bool {
-        self.effect(command) != Some(Effect::Reads)
+        self.effect(command) != Some(CommandEffect::Reads)
     }
 
-    /// Returns the maximum number of bytes of a request with these commands.
+    /// Returns the maximum size of a request to this handler, in bytes.
     fn request_bytes_max(&self) -> usize;
 }
 

@@ -1,20 +1,20 @@
-//! Limits of the pages that commands return.
+//! Pagination limits for command responses.
 
 use std::{fmt::Display, ops::RangeInclusive};
 
 use primer_diagnostic::Diagnostic;
 use serde::Serialize;
 
-/// Maximum number of queues or messages in one answer.
+/// Maximum number of queues or messages in one response.
 pub(crate) const PAGE_MAX: usize = 1_000;
 
-/// Default number of messages or records in one answer.
+/// Default number of messages or records in one response.
 pub(crate) const MESSAGES_DEFAULT: usize = 20;
 
-/// Returns the number in a field, or `default`.
+/// Returns a numeric field's value, or `default` if it is absent.
 ///
 /// # Errors
-/// Names the field and the range, if the number is not in `range`.
+/// Returns an error naming the field and the range if the number is outside `range`.
 pub fn within<T>(field: &str, given: Option<T>, default: T, range: RangeInclusive<T>) -> Result<T, Diagnostic>
 where
     T: Copy + PartialOrd + Display + TryInto<usize>,
@@ -28,10 +28,10 @@ where
     }
 }
 
-/// Items of an answer, as far as they fit.
+/// Collects as many items as fit in a response.
 pub(crate) struct PageBuilder<T> {
     pub(crate) items: Vec<T>,
-    /// Bytes that are left in the answer.
+    /// Bytes remaining in the response.
     room: usize,
 }
 
@@ -40,7 +40,7 @@ impl<T: Serialize> PageBuilder<T> {
         Self { items: Vec::new(), room }
     }
 
-    /// Adds an item. Returns false if the item has to wait for the next page. The first item always fits.
+    /// Adds an item, or returns false if it must wait for the next page. The first item always fits.
     pub(crate) fn add(&mut self, item: T) -> bool {
         let len = serde_json::to_vec(&item).map_or(0, |json| json.len());
         self.room = self.room.saturating_sub(len + 1);

@@ -1,5 +1,5 @@
-//! Parser of requests, which are lists of commands. Each command is parsed or refused separately. A refusal is a
-//! sentence that names the error and the allowed values. Nothing is executed here.
+//! Parses and executes requests, which are lists of commands. Each command is accepted or rejected individually. A
+//! rejection describes the error and the allowed values.
 
 use std::sync::Arc;
 
@@ -11,21 +11,21 @@ use super::{Caller, CommandContext, CommandError, Commands};
 /// Maximum number of commands in a request.
 pub(crate) const COMMANDS_MAX: usize = 100;
 
-/// One command of a request.
+/// One command in a request.
 #[derive(Debug)]
 pub(crate) struct Request {
-    /// Name of the command, repeated in the answer.
+    /// The command's name, echoed in the response.
     pub(crate) name: String,
-    /// Correlation data, repeated in the answer.
+    /// Correlation data, echoed in the response.
     pub(crate) correlation: Option<Value>,
-    /// Fields of the command, or the reason why the command is invalid.
+    /// The command's fields, or the reason it is invalid.
     pub(crate) fields: Result<Map<String, Value>, Diagnostic>,
 }
 
-/// Reads a request.
+/// Parses a request.
 ///
 /// # Errors
-/// Fails if the body is not a request. None of its commands can be executed then.
+/// Fails if the body is not a valid request, in which case none of its commands can be executed.
 pub(crate) fn read(body: &[u8]) -> Result<Vec<Request>, Diagnostic> {
     let invalid = |message: &str| {
         Diagnostic::new(message).with_hint(r#"a request looks like {"commands":[{"command":"listQueues"}]}"#)
@@ -59,9 +59,9 @@ fn request(one: Value) -> Request {
     }
 }
 
-/// Executes a request, which is a JSON object with a list of commands, and returns one answer for each command. The
-/// commands are executed in order. The answers take about `room` bytes at most; further commands are refused. Without
-/// a `caller`, the commands may read all topics.
+/// Executes a request, which is a JSON object with a list of commands, and returns one response per command. The
+/// commands run in order. Once the responses reach about `room` bytes, the remaining commands are rejected. If there is
+/// no `caller`, the commands may read all topics.
 ///
 /// ```text
 /// {"commands":[{"command":"getQueue","name":"jobs","correlationData":7}, ...]}
@@ -79,7 +79,7 @@ pub async fn execute(
     };
     let mut answers = Vec::with_capacity(requests.len());
     for Request { name, correlation, fields } in requests {
-        // A login can end in the middle of a request, whose later commands could otherwise make a new one.
+        // A login can end in the middle of a request, and later commands could otherwise create a new one.
         let is_revoked = caller.as_ref().is_some_and(|caller| !caller.is_authorized());
         let done = match fields {
             Ok(_) if is_revoked => Err("login has expired or is no longer authorized to run commands".into()),
@@ -98,7 +98,7 @@ pub async fn execute(
     answers
 }
 
-/// Returns the answer to a request that is refused as a whole.
+/// Returns the response for a request that is rejected as a whole.
 #[must_use]
 pub fn refuse(why: impl Into<CommandError>) -> Value {
     entry("unknown", None, Err(why.into()))

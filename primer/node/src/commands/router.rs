@@ -1,4 +1,4 @@
-//! The router of a handler: reads the request of a command into its type, calls its function, and writes the answer.
+//! A handler's router, which deserializes a command's request, calls its function, and serializes the response.
 
 use std::{fmt, sync::Arc};
 
@@ -7,60 +7,61 @@ use serde_json::{Map, Value};
 
 use super::{
     CommandError, CommandFuture, Commands, REQUEST_BYTES_MAX,
-    command::{Command, Effect},
+    command::{Command, CommandEffect},
 };
 
-/// Rights of the client that has sent a command.
+/// The permissions of the client that sent a command.
 pub trait Caller: Send + Sync + fmt::Debug {
-    /// Returns true if the client may read messages of this topic.
+    /// Returns true if the client may read messages on this topic.
     fn may_read(&self, topic: &str) -> bool;
 
-    /// Returns the user name that the client has proven, if any.
+    /// Returns the client's authenticated user name, if any.
     fn user(&self) -> Option<&str>;
 
-    /// Returns true if the client could still give the command. Whatever a command opens for its caller ends otherwise.
+    /// Returns true if the client is still authorized to run the command. If not, anything that a command opened for it
+    /// is closed.
     fn is_authorized(&self) -> bool;
 }
 
-/// Circumstances of one call of a command.
+/// The context for one invocation of a command.
 #[derive(Debug, Clone)]
 pub struct CommandContext {
-    /// Rights of the client; `None` for the program itself, which may do everything.
+    /// The client's permissions, or `None` for the application itself, which may do anything.
     pub caller: Option<Arc<dyn Caller>>,
-    /// Number of bytes that the answer should take at most.
+    /// The maximum size that the response should have, in bytes.
     pub room: usize,
 }
 
-/// Handler of commands, with one function for each command. `S` is the state that the functions get.
+/// A command handler with one function per command. `S` is the state passed to the functions.
 pub struct Router<S> {
     state: Box<dyn Fn() -> Option<S> + Send + Sync>,
-    routes: Vec<Route<S>>,
+    routes: Vec<CommandRoute<S>>,
     request_bytes_max: usize,
 }
 
-struct Route<S> {
+struct CommandRoute<S> {
     name: &'static str,
-    effect: Effect,
-    function: Box<Function<S>>,
+    effect: CommandEffect,
+    function: Box<CommandFunction<S>>,
 }
 
-type Function<S> =
+type CommandFunction<S> =
     dyn Fn(S, Map<String, Value>, CommandContext) -> Result<CommandFuture<'static>, CommandError> + Send + Sync;
 
 impl<S> Router<S> {
-    /// Creates a router without commands. `state` returns `None` once the owner of the commands has stopped.
+    /// Creates a router with no commands. `state` returns `None` once the commands' owner has stopped.
     pub fn new(state: impl Fn() -> Option<S> + Send + Sync + 'static) -> Self {
         Self { state: Box::new(state), routes: Vec::new(), request_bytes_max: REQUEST_BYTES_MAX }
     }
 
-    /// Sets the maximum number of bytes of a request.
+    /// Sets the maximum request size, in bytes.
     #[must_use]
     pub const fn with_request_bytes_max(mut self, bytes: usize) -> Self {
         self.request_bytes_max = bytes;
         self
     }
 
-    /// Adds a command. Its changes must be durable when the future of `function` completes.
+    /// Adds a command. Its changes must be durable by the time the future returned by `function` completes.
     #[must_use]
     pub fn on<C: Command, F>(self, function: impl Fn(S, C) -> F + Send + Sync + 'static) -> Self
     where
@@ -69,7 +70,7 @@ impl<S> Router<S> {
         self.on_with_context(move |state, request, _| function(state, request))
     }
 
-    /// Adds a command like [`on`](Self::on), for a function that needs the [`CommandContext`].
+    /// Like [`on`](Self::on), for a function that needs the [`CommandContext`].
     #[must_use]
     pub fn on_with_context<C: Command, F>(
         mut self,
@@ -78,15 +79,15 @@ impl<S> Router<S> {
     where
         F: Future<Output = Result<C::Answer, CommandError>> + Send + 'static,
     {
-        let function: Box<Function<S>> = Box::new(move |state, fields, context| {
+        let function: Box<CommandFunction<S>> = Box::new(move |state, fields, context| {
             let answer = function(state, read_request(fields)?, context);
             Ok(Box::pin(async move { write_json(&answer.await?) }))
         });
-        self.routes.push(Route { name: C::NAME, effect: C::EFFECT, function });
+        self.routes.push(CommandRoute { name: C::NAME, effect: C::EFFECT, function });
         self
     }
 
-    fn route(&self, name: &str) -> Result<&Route<S>, CommandError> {
+    fn route(&self, name: &str) -> Result<&CommandRoute<S>, CommandError> {
         self.routes.iter().find(|route| route.name == name).ok_or_else(|| {
             let known: Vec<&str> = self.routes.iter().map(|route| route.name).collect();
             CommandError::invalid(format!("unknown command {name:?}"))
@@ -110,7 +111,7 @@ impl<S> Commands for Router<S> {
         })
     }
 
-    fn effect(&self, command: &str) -> Option<Effect> {
+    fn effect(&self, command: &str) -> Option<CommandEffect> {
         self.route(command).ok().map(|route| route.effect)
     }
 
@@ -125,10 +126,10 @@ impl<S> fmt::Debug for Router<S> {
     }
 }
 
-/// Reads the fields of a command. `null` counts as a missing field.
+/// Deserializes a command's fields, treating `null` as a missing field.
 ///
 /// # Errors
-/// Names the field that is wrong.
+/// Returns an error that names the invalid field.
 pub fn read_request<T: DeserializeOwned>(fields: Map<String, Value>) -> Result<T, CommandError> {
     serde_path_to_error::deserialize(without_nulls(fields)).map_err(|error| explain(&error))
 }

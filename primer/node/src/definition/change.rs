@@ -8,7 +8,7 @@ use primer_diagnostic::Diagnostic;
 
 use super::{Definition, Durability, GroupDefinition};
 
-/// The state of a queue that decides whether its definition can change.
+/// The queue state that determines whether its definition can change.
 #[derive(Debug, Default)]
 pub(crate) struct QueueUsage<'q> {
     pub(crate) name: &'q str,
@@ -43,15 +43,15 @@ pub(crate) fn check_queue(old: &Definition, new: &Definition, queue: &QueueUsage
         .try_for_each(|&(group, mode)| check_group(group, mode, old.of_group(group), new.of_group(group)))
 }
 
-/// Checks that a change leaves the delivery guarantee of an existing group as it is. Switching in either direction
-/// would lose or duplicate messages that its consumers were promised.
+/// Checks that a change preserves an existing group's delivery guarantee. Switching in either direction would lose or
+/// duplicate messages, breaking the guarantee made to its consumers.
 pub(crate) fn check_group(
     group: &str,
     mode: Mode,
     old: GroupDefinition,
     new: GroupDefinition,
 ) -> Result<(), Diagnostic> {
-    // A rule sets the mode of its group in its script.
+    // A rule sets its group's mode in its script.
     if new.mode() == old.mode() || new.mode() == mode || group.starts_with(name::GROUP_OF_RULE) {
         return Ok(());
     }
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn every_group_setting_overrides_the_queue() {
+    fn group_settings_override_queue_settings() {
         let own = GroupDefinition {
             prefetch: Some(2),
             explicit_ack: Some(true),

@@ -1,5 +1,5 @@
-//! Definitions of queues: limits, leases, expiry and the policy for messages that no consumer takes. A definition is
-//! JSON in the store and on the command line, and TOML in files. Missing fields have their defaults.
+//! Queue definitions: limits, leases, expiry, and the policy for messages that no consumer accepts. A definition is
+//! JSON in the store and on the command line, and TOML in files. Missing fields take their default values.
 
 pub(crate) mod change;
 pub(crate) mod setting;
@@ -434,7 +434,7 @@ impl Definition {
     }
 
     /// Returns the policy for one message. `is_tapped` is true for a copy of a publish to a topic.
-    pub(crate) const fn overflow_of(&self, is_tapped: bool, is_dead: bool) -> Overflow {
+    pub(crate) const fn overflow_policy(&self, is_tapped: bool, is_dead: bool) -> Overflow {
         match self.overflow {
             Full::Auto if is_tapped => Overflow::DropOldest,
             Full::Auto | Full::Reject => Overflow::Reject,
@@ -447,7 +447,7 @@ impl Definition {
         Terms {
             messages_max: self.max_messages,
             bytes_max: self.max_bytes,
-            overflow: self.overflow_of(!self.bind.is_empty(), is_dead),
+            overflow: self.overflow_policy(!self.bind.is_empty(), is_dead),
             deliveries_max: if is_dead { 0 } else { self.max_deliveries },
             retry_delay_ms: self.retry_delay.map(millis),
             dedupe_window_ms: millis(self.dedupe_window),
@@ -466,9 +466,9 @@ impl Definition {
 
 /// Queue definitions by name pattern.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Patterns(Vec<(Box<str>, Definition)>);
+pub(crate) struct DefinitionPatterns(Vec<(Box<str>, Definition)>);
 
-impl Patterns {
+impl DefinitionPatterns {
     /// Sets or removes the definition of a pattern.
     pub(crate) fn set(&mut self, pattern: &str, definition: Option<Definition>) {
         self.0.retain(|(known, _)| **known != *pattern);
@@ -514,7 +514,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_said_has_its_default_and_what_is_unknown_is_named() {
+    fn omitted_fields_default_and_unknown_fields_are_reported() {
         let read: Definition = serde_json::from_str(r#"{"overflow":"dead_letter","key":"property:unit"}"#).unwrap();
         let wanted =
             Definition { overflow: Full::DeadLetter, key: KeyOf::Property("unit".to_owned()), ..Definition::default() };
@@ -524,14 +524,14 @@ mod tests {
     }
 
     #[test]
-    fn watermarks_of_a_wider_processor_are_read() {
+    fn watermarks_from_64_bit_platform_deserialize() {
         let text = format!(r#"{{"max_messages":{0},"max_bytes":{0}}}"#, u64::MAX);
         let read: Definition = serde_json::from_str(&text).unwrap();
         assert_eq!((read.max_messages, read.max_bytes), (usize::MAX, u64::MAX));
     }
 
     #[test]
-    fn times_and_sizes_have_units_and_come_back() {
+    fn durations_and_sizes_parse_units_and_round_trip() {
         let text = r#"{"ttl":"1d","lease":90,"retry_delay":"1.5s","group_expiry":"never","max_bytes":"2K"}"#;
         let read: Definition = serde_json::from_str(text).unwrap();
         let wanted = Definition {
@@ -547,7 +547,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_out_of_range_are_named() {
+    fn check_reports_out_of_range_field() {
         for (field, definition) in [
             ("max_messages", Definition { max_messages: 0, ..Definition::default() }),
             ("priority", Definition { priority: 10, ..Definition::default() }),

@@ -1,5 +1,5 @@
-//! Settings of queues and logs. A setting is a field of a definition, and its doc comment describes it. Files, REST and
-//! the command line all get its name, its syntax and its description from there.
+//! Queue and log settings. A setting is a field of a definition, described by its doc comment. Files, REST and the
+//! command line all take its name, syntax and description from there.
 
 use std::time::Duration;
 
@@ -12,20 +12,20 @@ use serde::{
 };
 use serde_json::{Value, json};
 
-/// Description of a setting.
+/// Describes a setting.
 #[derive(Debug, Clone)]
 pub struct Setting {
-    /// Name in files and in JSON. The option of the command line has dashes in place of underscores.
+    /// The name used in files and JSON. The command-line option uses dashes instead of underscores.
     pub name: &'static str,
-    /// Meaning and values, in Markdown on one line.
+    /// The setting's meaning and allowed values, as a single line of Markdown.
     pub help: String,
-    /// Default value; `null` if the description names it.
+    /// The default value, or `null` if the description explains it.
     pub default: Value,
 }
 
-/// Definition of a queue, a log or a bridge.
+/// The definition of a queue, log or bridge.
 pub trait Settings: Default + Serialize + DeserializeOwned + DocumentedFields {
-    /// Returns the descriptions of all settings, in the order of the fields.
+    /// Describes all settings, in field order.
     #[must_use]
     fn describe() -> Vec<Setting> {
         let defaults = json!(Self::default());
@@ -35,10 +35,10 @@ pub trait Settings: Default + Serialize + DeserializeOwned + DocumentedFields {
         Self::FIELD_NAMES.iter().zip(Self::FIELD_DOCS).filter_map(described).collect()
     }
 
-    /// Checks the name of a setting and the syntax of its value.
+    /// Checks a setting's name and the syntax of its value.
     ///
     /// # Errors
-    /// The setting is unknown, or its value is invalid. The message does not repeat the name.
+    /// Fails if the setting is unknown or its value is invalid. The message does not include the name.
     fn check_setting(name: &str, value: &Value) -> Result<(), Diagnostic> {
         if Self::FIELD_NAMES.contains(&name) {
             return Self::deserialize(json!({ name: value })).map(drop).map_err(|error| error.to_string().into());
@@ -49,7 +49,7 @@ pub trait Settings: Default + Serialize + DeserializeOwned + DocumentedFields {
 
 impl<D: Default + Serialize + DeserializeOwned + DocumentedFields> Settings for D {}
 
-/// Reads a number or a text with `parse`. The word `none` and `null` stand for no value.
+/// Deserializes a number or string using `parse`. Both `null` and the keyword given in `none` mean no value.
 fn read<'de, T, D: Deserializer<'de>>(
     from: D,
     none: &str,
@@ -65,7 +65,7 @@ fn read<'de, T, D: Deserializer<'de>>(
 }
 
 fn write_time<S: Serializer>(time: Option<Duration>, none: &str, to: S) -> Result<S::Ok, S::Error> {
-    // A program may set a time that is too long to be read again.
+    // An application may set a duration that is too long to be parsed back.
     let time = time.map(|time| time.min(quantity::TIME_MAX));
     to.serialize_str(&time.map_or_else(|| none.to_owned(), quantity::time_text))
 }
@@ -74,39 +74,40 @@ fn count<T: std::str::FromStr>(text: &str) -> Result<T, String> {
     text.parse().map_err(|_| format!("invalid number {text:?}: expected a non-negative integer"))
 }
 
-/// Reads a size, or `unlimited` as the highest one.
+/// Deserializes a size, mapping `unlimited` to the maximum.
 pub(crate) fn size<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     Ok(read(from, "unlimited", quantity::size)?.unwrap_or(u64::MAX))
 }
 
-/// Reads a count, or `unlimited`.
+/// Deserializes a count or `unlimited`.
 pub(crate) fn optional_count<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
     read(from, "unlimited", count)
 }
 
-/// Reads a count, or `unlimited` as the highest one. A number from a wider processor is no limit either.
+/// Deserializes a count, mapping `unlimited` to the maximum. A count too large for this platform is also treated as
+/// unlimited.
 pub(crate) fn count_or_max<'de, D: Deserializer<'de>>(from: D) -> Result<usize, D::Error> {
     Ok(optional_count(from)?.and_then(|count| count.try_into().ok()).unwrap_or(usize::MAX))
 }
 
-/// Reads a count, or `auto`.
+/// Deserializes a count or `auto`.
 pub(crate) fn count_or_auto<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u32>, D::Error> {
     read(from, "auto", count)
 }
 
-/// Writes the highest size as `null`.
+/// Serializes the maximum size as `null`.
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
 pub(crate) fn write_size<S: Serializer>(size: &u64, to: S) -> Result<S::Ok, S::Error> {
     (*size < u64::MAX).then_some(size).serialize(to)
 }
 
-/// Writes the highest count as `null`.
+/// Serializes the maximum count as `null`.
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
 pub(crate) fn write_count<S: Serializer>(count: &usize, to: S) -> Result<S::Ok, S::Error> {
     (*count < usize::MAX).then_some(count).serialize(to)
 }
 
-/// A time; `never` is zero.
+/// A duration, where `never` means zero.
 pub(crate) mod time {
     use super::{Deserializer, Duration, Serializer, quantity, read, write_time};
 
@@ -119,7 +120,7 @@ pub(crate) mod time {
     }
 }
 
-/// A time, or `never`.
+/// A duration or `never`.
 pub(crate) mod time_or_never {
     use super::{Deserializer, Duration, Serializer, quantity, read, write_time};
 
@@ -133,7 +134,7 @@ pub(crate) mod time_or_never {
     }
 }
 
-/// A time, or `auto`.
+/// A duration or `auto`.
 pub(crate) mod time_or_auto {
     use super::{Deserializer, Duration, Serializer, quantity, read, write_time};
 

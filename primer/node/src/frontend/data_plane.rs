@@ -1,14 +1,14 @@
-//! Data plane of a frontend: the node, with the subscriptions of network clients and the retained messages.
+//! A frontend's data plane: the node, plus its network clients' subscriptions and the retained messages.
 
 use std::sync::Arc;
 
 use super::{retained_store::RetainedStore, routes::Routes};
 use crate::{budget::Budget, clock::Clock, drops::Drops, node::Node, store::NodeStorage};
 
-/// Limits of a node.
+/// A node's limits.
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
-    /// Maximum memory of queues, buffers and stores together, in bytes.
+    /// Maximum combined memory for queues, buffers and stores, in bytes.
     pub memory_bytes_max: usize,
     /// Maximum number of retained messages.
     pub retained_topics_max: usize,
@@ -22,16 +22,16 @@ impl Default for NodeOptions {
     }
 }
 
-/// Node as a frontend uses it. `S` is the frontend's data of a subscription.
+/// A node as used by a frontend. `S` is the frontend's per-subscription data.
 #[derive(Debug)]
 pub struct DataPlane<S> {
-    /// Node with its queues.
+    /// The node and its queues.
     pub node: Node,
-    /// Clock of the node.
+    /// The node's clock.
     pub clock: Clock,
-    /// Memory budget of the node.
+    /// The node's memory budget.
     pub budget: Arc<Budget>,
-    /// Subscriptions of the frontend's clients.
+    /// The subscriptions of the frontend's clients.
     pub routes: Routes<S>,
     /// Retained messages.
     pub retained: RetainedStore,
@@ -40,10 +40,10 @@ pub struct DataPlane<S> {
 }
 
 impl<S> DataPlane<S> {
-    /// Creates an empty node in memory. [`Backend::run`](crate::frontend::Backend::run) starts the node.
+    /// Creates an empty in-memory node. Start it with [`Backend::run`](crate::frontend::Backend::run).
     #[must_use]
     pub fn new(options: &NodeOptions) -> Self {
-        let node = Node::still(options.memory_bytes_max);
+        let node = Node::unstarted(options.memory_bytes_max);
         Self {
             clock: node.parts.services.clock.clone(),
             budget: Arc::clone(&node.parts.services.budget),
@@ -54,13 +54,13 @@ impl<S> DataPlane<S> {
         }
     }
 
-    /// Returns the durable store; `None` for a node in memory.
+    /// Returns the durable store, or `None` for an in-memory node.
     pub fn storage(&self) -> Option<&NodeStorage> {
         self.node.parts.services.storage()
     }
 
-    /// Sets the durable store before anything is published. Further calls have no effect.
-    pub fn keep_in(&self, storage: NodeStorage) {
-        self.node.parts.services.keep_in(storage);
+    /// Sets the durable store. Call this before anything is published. Later calls have no effect.
+    pub fn attach_storage(&self, storage: NodeStorage) {
+        self.node.parts.services.attach_storage(storage);
     }
 }

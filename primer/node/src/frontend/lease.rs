@@ -1,4 +1,4 @@
-//! Leases for frontends: the right to settle a delivery of a queue or of a log, and the answers of workers in words.
+//! Leases for frontends: the right to settle a queue or log delivery, and workers' textual responses.
 
 use std::{collections::HashSet, str::FromStr, time::Duration};
 
@@ -15,17 +15,18 @@ use crate::{
     queue::{Delivery, LeaseOver, QueueLease},
 };
 
-/// Right to settle one delivery. Holds no message. A lease that is dropped has the effect of a dropped delivery.
+/// The right to settle one delivery, without the message itself. Dropping a lease has the same effect as dropping its
+/// delivery.
 #[derive(Debug)]
-pub struct Lease(Source);
+pub struct Lease(LeaseSource);
 
 #[derive(Debug)]
-enum Source {
+enum LeaseSource {
     Queue(QueueLease),
     Log(LogLease),
 }
 
-/// Answer of a worker to a delivery.
+/// A worker's response to a delivery.
 ///
 /// ```
 /// use std::time::Duration;
@@ -38,112 +39,113 @@ enum Source {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WorkerAnswer {
-    /// `ack`: the message is handled.
+    /// `ack`: the message was processed.
     Ack,
-    /// `nack` or `nack TIME`: the attempt has failed. The message comes again after the time, or the retry delay.
+    /// `nack` or `nack TIME`: the attempt failed. The message is redelivered after the given time, or after the retry
+    /// delay.
     Nack(Option<Duration>),
-    /// `reject` or `reject REASON`: the message goes to the dead letters.
+    /// `reject` or `reject REASON`: the message is dead-lettered.
     Reject(String),
-    /// `extend` or `extend TIME`: the lease ends this time from now, or after its usual duration.
+    /// `extend` or `extend TIME`: the lease expires after the given time from now, or after its default duration.
     Extend(Option<Duration>),
 }
 
-/// Acknowledgements that arrive together, and cost a queue only one turn.
+/// A batch of acknowledgments that arrived together, so that they cost a queue only one turn.
 #[derive(Debug, Default)]
 pub struct Acknowledgements(Vec<QueueLease>);
 
 impl Acknowledgements {
-    /// Adds the acknowledgement of a message, which counts at the latest after [`send`](Self::send).
+    /// Adds a message's acknowledgment, which takes effect no later than [`send`](Self::send).
     #[inline]
     pub fn add(&mut self, lease: Lease) {
         match lease.0 {
-            Source::Queue(lease) => self.0.push(lease),
-            Source::Log(mut lease) => {
-                // If the verdict is lost, the record comes again.
+            LeaseSource::Queue(lease) => self.0.push(lease),
+            LeaseSource::Log(mut lease) => {
+                // If the verdict is lost, the record is redelivered.
                 let _ = lease.end(Verdict::Ack, None);
             }
         }
     }
 
-    /// Passes the acknowledgements to their queues. Returns the number of leases that were over.
+    /// Passes the acknowledgments to their queues. Returns the number of leases that had already ended.
     pub fn send(&mut self) -> usize {
         QueueLease::ack_all(&mut std::mem::take(&mut self.0))
     }
 }
 
 impl Lease {
-    /// Renews the first lease of each consumer, because the messages have only waited so far.
+    /// Renews each consumer's first lease, because the messages have only been waiting so far.
     pub fn renew_first<'l>(waiting: impl IntoIterator<Item = &'l Self>) {
         let mut consumers = HashSet::new();
         for lease in waiting {
-            // The lease may have ended meanwhile.
+            // The lease may have ended in the meantime.
             let _ = match &lease.0 {
-                Source::Queue(lease) if consumers.insert(lease.consumer_key()) => lease.extend(None),
-                Source::Log(lease) if consumers.insert(lease.consumer_key()) => lease.extend(None),
+                LeaseSource::Queue(lease) if consumers.insert(lease.consumer_key()) => lease.extend(None),
+                LeaseSource::Log(lease) if consumers.insert(lease.consumer_key()) => lease.extend(None),
                 _ => Ok(()),
             };
         }
     }
 
-    /// Returns true if the group has dispatched the message alone, to find out whether the message is to blame.
+    /// Returns true if the group dispatched the message in isolation, to find out whether it causes the failures.
     #[must_use]
     pub fn is_isolated(&self) -> bool {
         match &self.0 {
-            Source::Queue(lease) => lease.attempts.is_suspect() && lease.has_limit(),
-            Source::Log(_) => self.attempts().is_suspect(),
+            LeaseSource::Queue(lease) => lease.attempts.is_suspect() && lease.has_delivery_limit(),
+            LeaseSource::Log(_) => self.attempts().is_suspect(),
         }
     }
 
-    /// Ends the lease. `why` is the reason of a rejection, for the dead letter.
+    /// Ends the lease. `why` is the rejection reason to record in the dead letter.
     ///
     /// # Errors
-    /// Fails if the lease is over, as far as this node knows.
+    /// Fails if this node knows that the lease has already ended.
     pub fn end(&mut self, verdict: Verdict, why: Option<&str>) -> Result<(), LeaseOver> {
         let why = why.filter(|why| !why.is_empty());
         match &mut self.0 {
-            Source::Queue(lease) => lease.end(verdict, why.map(Box::from)).map(drop),
-            Source::Log(lease) => lease.end(verdict, why),
+            LeaseSource::Queue(lease) => lease.end(verdict, why.map(Box::from)).map(drop),
+            LeaseSource::Log(lease) => lease.end(verdict, why),
         }
     }
 
-    /// Carries out the answer of a worker. Every answer but [`WorkerAnswer::Extend`] ends the lease.
+    /// Applies a worker's response. Every response except [`WorkerAnswer::Extend`] ends the lease.
     ///
     /// # Errors
-    /// Fails if the lease is over, as far as this node knows.
+    /// Fails if this node knows that the lease has already ended.
     pub fn answer(&mut self, answer: &WorkerAnswer) -> Result<(), LeaseOver> {
         match (answer, &self.0) {
             (WorkerAnswer::Ack, _) => self.end(Verdict::Ack, None),
             (WorkerAnswer::Nack(delay), _) => self.end(Verdict::Nack { delay_ms: delay.map(millis) }, None),
             (WorkerAnswer::Reject(why), _) => self.end(Verdict::Reject, Some(why)),
-            (WorkerAnswer::Extend(time), Source::Queue(lease)) => lease.extend(*time),
-            (WorkerAnswer::Extend(time), Source::Log(lease)) => lease.extend(*time),
+            (WorkerAnswer::Extend(time), LeaseSource::Queue(lease)) => lease.extend(*time),
+            (WorkerAnswer::Extend(time), LeaseSource::Log(lease)) => lease.extend(*time),
         }
     }
 
-    /// Returns the earlier deliveries of the message to its group.
+    /// Returns the earlier attempts to deliver the message to its group.
     #[must_use]
     pub const fn attempts(&self) -> Attempts {
         match &self.0 {
-            Source::Queue(lease) => lease.attempts,
-            Source::Log(lease) => lease.attempts,
+            LeaseSource::Queue(lease) => lease.attempts,
+            LeaseSource::Log(lease) => lease.attempts,
         }
     }
 }
 
 impl From<Delivery> for Lease {
     fn from(delivery: Delivery) -> Self {
-        Self(Source::Queue(delivery.into_lease()))
+        Self(LeaseSource::Queue(delivery.into_lease()))
     }
 }
 
 impl From<LogDelivery> for Lease {
     fn from(delivery: LogDelivery) -> Self {
-        Self(Source::Log(delivery.into_lease()))
+        Self(LeaseSource::Log(delivery.into_lease()))
     }
 }
 
 impl WorkerAnswer {
-    /// Returns true if the answer is the last one for its delivery.
+    /// Returns true if this response settles its delivery.
     #[must_use]
     pub const fn is_final(&self) -> bool {
         !matches!(self, Self::Extend(_))

@@ -1,8 +1,8 @@
-//! Interface for frontends: servers that put a network protocol in front of a node, as `primer-broker` does for MQTT. A
-//! program that only embeds queues does not need this module.
+//! The interface for frontends, which are servers that put a network protocol in front of a node, as `primer-broker`
+//! does for MQTT. An application that only embeds queues does not need this module.
 //!
-//! A frontend has subscribers of its own ([`Frontend`]), offers messages to queues ([`OfferOptions`]), and keeps the
-//! data of its protocol in a [`DataPlane`]. It reaches into the node through a [`Backend`]. An [`Ingress`] processes
+//! A frontend has its own subscribers ([`Frontend`]), offers messages to queues ([`OfferOptions`]), and keeps its
+//! protocol data in a [`DataPlane`]. It accesses the node's internals through a [`Backend`]. An [`Ingress`] processes
 //! each publish before it is routed.
 
 pub(crate) mod data_plane;
@@ -15,34 +15,34 @@ use serde_json::{Map, Value};
 pub use self::{
     data_plane::{DataPlane, NodeOptions},
     lease::{Acknowledgements, Lease, WorkerAnswer},
-    retained_store::{Published, RetainedMessage, RetainedPage, RetainedStore},
+    retained_store::{RetainOutcome, RetainedMessage, RetainedPage, RetainedStore},
     routes::{Routes, SubscriberKey},
 };
 pub use crate::{
-    budget::{Budget, Charge, Deposit},
+    budget::{Budget, BudgetGuard, Charge},
     clock::{Clock, time_of, unix_ms_of},
     commands::{
-        Author, Caller, Catalog, CatalogChanges, CatalogFuture, Command, CommandContext, CommandError, CommandFuture,
-        Commands, DefinitionChanges, DefinitionKey, DefinitionKind, Definitions, Effect, Empty, ErrorCode, Router,
-        execute, non_default_settings, parse_definition, read_request, refuse, within,
+        Caller, Catalog, CatalogChanges, CatalogFuture, Command, CommandContext, CommandEffect, CommandError,
+        CommandFuture, Commands, DefinitionAuthor, DefinitionChanges, DefinitionKey, DefinitionKind, Definitions,
+        Empty, ErrorCode, Router, execute, non_default_settings, parse_definition, read_request, refuse, within,
     },
     definition::setting::{Setting, Settings},
     drops::Drops,
     message::{
         QUEUE_PROPERTIES,
         delayed::delayed_note,
-        ingress::{Admission, Arriving, Ingress, Product, Undo},
+        ingress::{Admission, Arriving, Ingress, IngressOutput, Undo},
         item::{Sent, cost as queued_bytes},
     },
     node::{
-        backend::Backend, publish::Frontend, queue::backend::QueueBackend, restore::FoundQueues,
+        backend::Backend, publish::Frontend, queue::backend::QueueBackend, restore::ScannedMessages,
         transaction::JointCommit,
     },
-    queue::{Deferral, InTransit, OfferOptions, Offered, replication::replicator::QueueCopies},
+    queue::{Deferral, OfferOptions, OfferOutcome, TransitOptions, replication::replicator::QueueReplicationStats},
     store::NodeStorage,
     table::definition_files::{DefinitionFile, DefinitionFiles, FileSource},
     table::keyed::{
-        KeyedTable, Saving,
+        KeyedTable, PendingSave,
         content::FoundRows,
         row::{KeyedRow, keyed_name, read_keyed_name},
     },
@@ -51,10 +51,10 @@ use crate::{commands::write_json, node::Node};
 pub use primer_core::{queue::name, time::SteadyTime};
 pub use primer_mesh::link::endpoint::content::QUEUE_DEFINITIONS;
 
-/// Carries out a command at a node, for a caller that may read all topics. The answer takes about `room` bytes at most.
+/// Executes a command on a node, as a caller that may read all topics. The response is limited to about `room` bytes.
 ///
 /// # Errors
-/// Returns the error of the command, or [`ErrorCode::NotFound`] if the node has no handler for it.
+/// Returns the command's error, or [`ErrorCode::NotFound`] if the node has no handler for it.
 pub async fn call<C: Command>(node: &Node, request: C, room: usize) -> Result<C::Answer, CommandError> {
     let answer = call_with_json(node, C::HANDLER, C::NAME, write_json(&request)?, room).await?;
     serde_json::from_value(answer)
@@ -74,10 +74,10 @@ async fn call_with_json(
     commands.carry_out(command, fields, CommandContext { caller: None, room }).await
 }
 
-/// Waits until the changes of a command are durable.
+/// Waits until a command's changes are durable.
 ///
 /// # Errors
-/// Fails if the disk has not taken the changes.
+/// Fails if the changes could not be written to disk.
 pub async fn stored(node: &Node) -> Result<(), CommandError> {
     node.sync().await.map_err(|_| CommandError::not_stored())
 }

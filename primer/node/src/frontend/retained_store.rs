@@ -1,4 +1,4 @@
-//! Retained store of a node: one message per topic, with expiry, resumable lookup and a charge on the memory budget.
+//! A node's retained store: one message per topic, with expiry, resumable lookups and memory accounting.
 
 use std::sync::Arc;
 
@@ -6,21 +6,21 @@ use parking_lot::RwLock;
 use primer_core::{
     commit::{Accepted, Refused},
     deadlines::Deadlines,
-    message::{Message, NEVER_MS, hastened},
+    message::{Message, NEVER_MS, advanced_deadline},
     retained_topics::{Retained, Step},
 };
 
 use crate::{
-    budget::{Budget, Deposit, KeptCharge},
+    budget::{Budget, BudgetGuard, MessageCharge},
     cluster::Stamp,
     store,
 };
 
-/// Approximate bytes that a message takes in the store beyond its own and its topic's: a slot in a half-full B-tree
-/// node, the store's ticket, and the allocator's rounding. Measured with a heap profiler.
+/// Approximate per-message overhead in bytes, beyond the message and its topic: a slot in a half-full B-tree node, the
+/// store's ticket, and allocator rounding. Measured with a heap profiler.
 const ENTRY_OVERHEAD_BYTES: usize = 336;
 
-/// Approximate bytes of an entry in the index of expiry times.
+/// Approximate size of an entry in the expiry index, in bytes.
 const DEADLINE_BYTES: usize = 160;
 
 /// A retained message.
@@ -28,22 +28,22 @@ const DEADLINE_BYTES: usize = 160;
 pub struct RetainedMessage {
     /// The message.
     pub message: Message,
-    /// The QoS with which it was published.
+    /// The QoS that it was published with.
     pub qos: u8,
-    /// The message in the store, if stored there.
+    /// The message's location in the durable store, if it is stored there.
     pub kept: Option<store::StoredMessage>,
-    /// Time of the publish in a cluster.
+    /// The publish stamp, if the node is in a cluster.
     pub stamp: Option<Box<Stamp>>,
-    /// Client identifier of the publisher, if known.
+    /// The publisher's client identifier, if known.
     pub publisher: Option<Arc<str>>,
-    /// Time of the publish in seconds since 1970; 0 if unknown.
+    /// The publish time in seconds since 1970, or 0 if unknown.
     pub unix_s: u32,
-    /// Charge to the user who has published the message at this node, since its start.
-    pub deposit: Option<Arc<Deposit>>,
+    /// The charge to the publishing user, if the message was published on this node since it started.
+    pub deposit: Option<Arc<BudgetGuard>>,
 }
 
 impl RetainedMessage {
-    /// Returns the approximate bytes that a message takes in the store.
+    /// Returns the approximate number of bytes that a message uses in the store.
     #[must_use]
     pub fn cost_of(message: &Message) -> usize {
         let deadline = if message.expires_at_ms() == NEVER_MS { 0 } else { DEADLINE_BYTES };
@@ -51,18 +51,18 @@ impl RetainedMessage {
     }
 }
 
-/// Result of publishing a retained message.
+/// The result of publishing a retained message.
 #[derive(Debug)]
-pub struct Published {
+pub struct RetainOutcome {
     /// Proof that the store accepted the message.
     pub accepted: Accepted,
-    /// True if the message expires, so that the next deadline may have changed.
+    /// True if the message expires, in which case the next deadline may have changed.
     pub has_deadline: bool,
-    /// The previous message of the topic.
+    /// The topic's previous message.
     pub replaced: Option<RetainedMessage>,
 }
 
-/// State of a lookup after one call.
+/// The state of a lookup after one call.
 #[derive(Debug)]
 pub enum RetainedPage {
     /// Continue after this topic.
@@ -71,16 +71,16 @@ pub enum RetainedPage {
     End,
 }
 
-/// Invariant: a topic has a deadline if and only if its message expires, and the deadline is that of the message.
+/// Invariant: a topic has a deadline if and only if its message expires, and that deadline matches the message's.
 #[derive(Debug)]
 struct RetainedState {
     topics: Retained<RetainedMessage>,
     deadlines: Deadlines<Arc<str>>,
     bytes: usize,
-    charge: KeptCharge,
+    charge: MessageCharge,
 }
 
-/// Retained messages of a node.
+/// A node's retained messages.
 #[derive(Debug)]
 pub struct RetainedStore {
     state: RwLock<RetainedState>,
@@ -92,25 +92,25 @@ impl RetainedStore {
         let topics = Retained::new();
         let deadlines = Deadlines::new();
         Self {
-            state: RwLock::new(RetainedState { topics, deadlines, bytes: 0, charge: KeptCharge::default() }),
+            state: RwLock::new(RetainedState { topics, deadlines, bytes: 0, charge: MessageCharge::default() }),
             topics_max,
         }
     }
 
     /// Retains a message for its topic. An empty payload deletes the retained message [MQTT-3.3.1-6]. `is_vital` admits
-    /// the message even when the budget is spent; use it only for messages whose number is bounded.
+    /// the message even if the budget is exhausted; only use it for messages whose number is bounded.
     ///
     /// # Errors
-    /// Fails if the store or the budget is full; the previous message stays.
-    pub fn publish(&self, budget: &Budget, new: RetainedMessage, is_vital: bool) -> Result<Published, Refused> {
+    /// Fails if the store or the budget is full. The previous message is kept.
+    pub fn publish(&self, budget: &Budget, new: RetainedMessage, is_vital: bool) -> Result<RetainOutcome, Refused> {
         let message = &new.message;
         if message.payload().is_empty() {
             let mut state = self.state.write();
             let (accepted, old) = state.topics.forget(message.topic());
             state.replaced(budget, message.topic(), old.as_ref(), None);
-            return Ok(Published { accepted, has_deadline: false, replaced: old });
+            return Ok(RetainOutcome { accepted, has_deadline: false, replaced: old });
         }
-        if !is_vital && budget.lacks_room_to_keep() && self.grows_by(message) {
+        if !is_vital && budget.lacks_memory_for_messages() && self.grows_by(message) {
             return Err(Refused::MemoryFull);
         }
         let message = message.compact();
@@ -122,21 +122,21 @@ impl RetainedStore {
         state.bytes += bytes;
         state.replaced(budget, message.topic(), old.as_ref(), Some(expires_at_ms));
         let has_deadline = expires_at_ms != NEVER_MS;
-        Ok(Published { accepted, has_deadline, replaced: old })
+        Ok(RetainOutcome { accepted, has_deadline, replaced: old })
     }
 
-    /// Returns true if a message is larger than the retained message of its topic, or if the topic has none.
+    /// Returns true if a message is larger than its topic's retained message, or if the topic has none.
     #[must_use]
     pub fn grows_by(&self, message: &Message) -> bool {
         let state = self.state.read();
         state.topics.get(message.topic()).is_none_or(|old| old.message.len() < message.len())
     }
 
-    /// Restores the previous message of a topic after the store refused the last publish. `refused` is the position
-    /// that the new message would have had in the store, or `None` if the publish was a deletion.
+    /// Restores a topic's previous message after the store rejected the last publish. `refused` is the position that
+    /// the new message would have had in the store, or `None` if the publish was a deletion.
     ///
     /// # Errors
-    /// The topic has received another message since. Returns the message that was not restored.
+    /// Fails if the topic has received another message since, and returns the message that was not restored.
     pub fn put_back(
         &self,
         budget: &Budget,
@@ -164,7 +164,7 @@ impl RetainedStore {
         Ok(())
     }
 
-    /// Removes up to `messages_max` expired messages and calls `take` with each. Returns their number.
+    /// Removes up to `messages_max` expired messages and calls `take` with each. Returns the number removed.
     pub fn expire(
         &self,
         budget: &Budget,
@@ -182,13 +182,13 @@ impl RetainedStore {
         messages_max
     }
 
-    /// Brings the expiry of some messages nearer.
+    /// Makes the selected messages expire `by_ms` earlier.
     pub fn hasten_expiry(&self, budget: &Budget, by_ms: i64, is_meant: impl Fn(&RetainedMessage) -> bool) {
         let mut state = self.state.write();
         let expiring =
             state.topics.iter().map(|(_, kept)| kept).filter(|kept| kept.message.expires_at_ms() != NEVER_MS);
         for old in expiring.filter(|kept| is_meant(kept)).cloned().collect::<Vec<_>>() {
-            let expires_at_ms = hastened(old.message.expires_at_ms(), by_ms);
+            let expires_at_ms = advanced_deadline(old.message.expires_at_ms(), by_ms);
             let new = RetainedMessage { message: old.message.expiring_at(expires_at_ms), ..old.clone() };
             state.bytes += cost(&new);
             state.topics.set(old.message.topic(), new);
@@ -202,13 +202,13 @@ impl RetainedStore {
         self.state.read().topics.iter().map(|(_, kept)| kept.clone()).collect()
     }
 
-    /// Returns the message of a topic.
+    /// Returns a topic's message.
     #[must_use]
     pub fn get(&self, topic: &str) -> Option<RetainedMessage> {
         self.state.read().topics.get(topic).cloned()
     }
 
-    /// Returns the message of the first topic at or after a text, in the order of bytes.
+    /// Returns the message for the first topic at or after `text`, in byte order.
     #[must_use]
     pub fn first_from(&self, text: &str) -> Option<RetainedMessage> {
         self.state.read().topics.first_from(text).cloned()
@@ -220,7 +220,7 @@ impl RetainedStore {
         self.state.read().deadlines.next()
     }
 
-    /// Calls `visit` for each live message whose topic matches `filter`. Unlocks the store after every 256 topics.
+    /// Calls `visit` for each unexpired message whose topic matches `filter`. Releases the lock after every 256 topics.
     pub fn for_each_match(&self, filter: &str, now_ms: u64, mut visit: impl FnMut(&RetainedMessage)) {
         let mut take = |one: &RetainedMessage| {
             visit(one);
@@ -232,9 +232,9 @@ impl RetainedStore {
         }
     }
 
-    /// Calls `take` for each live message whose topic matches `filter`, starting after the topic `after`, until `take`
-    /// returns `false` or `steps` are used up. Each visited topic takes one step. The store stays locked for reading
-    /// meanwhile, so no message passed to `take` is older than a message published at the same time.
+    /// Calls `take` for each unexpired message whose topic matches `filter`, starting after the topic `after`, until
+    /// `take` returns `false` or `steps` runs out. Each visited topic costs one step. The read lock is held throughout,
+    /// so no message passed to `take` is older than one that is published concurrently.
     pub fn look_up(
         &self,
         filter: &str,
@@ -281,7 +281,7 @@ impl RetainedStore {
 }
 
 impl RetainedState {
-    /// Updates cost, deadline and charge after the message of a topic was replaced or removed.
+    /// Updates the cost, deadline and charge after a topic's message was replaced or removed.
     fn replaced(&mut self, budget: &Budget, topic: &str, old: Option<&RetainedMessage>, expires_at_ms: Option<u64>) {
         if let Some(old) = old {
             self.bytes -= cost(old);
@@ -315,7 +315,7 @@ mod tests {
         budget: &Budget,
         message: Message,
         kept: Option<store::StoredMessage>,
-    ) -> Result<Published, Refused> {
+    ) -> Result<RetainOutcome, Refused> {
         store.publish(
             budget,
             RetainedMessage { message, qos: 0, kept, deposit: None, stamp: None, publisher: None, unix_s: 0 },
@@ -323,9 +323,9 @@ mod tests {
         )
     }
 
-    /// Regression: deadlines of replaced, deleted and refused messages stayed, and no limit covered them.
+    /// Regression: the deadlines of replaced, deleted and rejected messages leaked, and no limit covered them.
     #[test]
-    fn a_deadline_goes_with_its_message() {
+    fn deadline_is_removed_with_its_message() {
         let store = RetainedStore::new(1);
         let budget = Budget::new(10_000);
         let _ = publish(&store, &budget, message("a", "x", 5_000), None).unwrap();
@@ -339,18 +339,18 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_gives_its_place_back() {
+    fn rejected_publish_restores_previous_message() {
         let store = RetainedStore::new(9);
         let budget = Budget::new(10_000);
         let kept = |position| Some(store::StoredMessage { position, at: primer_storage::Location::Nowhere });
-        let old = |published: Published| published.replaced;
+        let old = |published: RetainOutcome| published.replaced;
         assert!(old(publish(&store, &budget, message("a", "first", 5), kept(1)).unwrap()).is_none());
         let used = budget.used();
         let first = old(publish(&store, &budget, message("a", "second", NEVER_MS), kept(2)).unwrap());
         let first = store.put_back(&budget, "a", Some(7), first).unwrap_err();
         store.put_back(&budget, "a", Some(2), first).unwrap();
         assert_eq!((store.next_expiry_ms(), store.len(), budget.used()), (Some(6), 1, used));
-        // A refused deletion, and a refused first message.
+        // A rejected deletion, and then a rejected first message.
         let first = old(publish(&store, &budget, message("a", "", NEVER_MS), None).unwrap());
         store.put_back(&budget, "a", None, first).unwrap();
         assert_eq!((store.next_expiry_ms(), store.len(), budget.used()), (Some(6), 1, used));
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_expired_goes_by_time() {
+    fn expire_removes_due_messages_up_to_limit() {
         let store = RetainedStore::new(9);
         let budget = Budget::new(10_000);
         for (topic, at) in [("a", 5), ("b", 5), ("c", 9)] {
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_look_up_goes_on_where_it_stopped() {
+    fn lookup_resumes_where_it_stopped() {
         let store = RetainedStore::new(99);
         let budget = Budget::new(1 << 20);
         for n in 0..50 {

@@ -1,9 +1,9 @@
-//! Table of topic subscriptions, shared by all connections of a node.
+//! The table of topic subscriptions, shared by all of a node's connections.
 
 use parking_lot::{RwLock, RwLockReadGuard};
 use primer_core::trie::{Trie, TrieError};
 
-/// Identifier of a subscriber within a node; never reused.
+/// Identifies a subscriber within a node. Never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SubscriberKey(pub u64);
 
@@ -27,8 +27,8 @@ impl<S> Routes<S> {
         self.trie.read()
     }
 
-    /// Adds subscriptions of one subscriber, each given as `(filter, share group, value)`, under one lock. Returns true
-    /// for each new subscription.
+    /// Adds one subscriber's subscriptions, each given as `(filter, share group, value)`, under a single lock. Returns
+    /// true for each subscription that is new.
     pub fn subscribe<'f>(
         &self,
         key: SubscriberKey,
@@ -38,7 +38,7 @@ impl<S> Routes<S> {
         subscriptions.map(|(filter, share, value)| Ok(trie.insert(filter, share, key, value)?.is_none())).collect()
     }
 
-    /// Removes subscriptions of one subscriber under one lock. Returns true for each subscription that existed.
+    /// Removes one subscriber's subscriptions under a single lock. Returns true for each subscription that existed.
     pub fn unsubscribe<'f>(
         &self,
         key: SubscriberKey,

@@ -21,7 +21,7 @@ macro_rules! commands {
         $(impl $crate::internal::frontend::Command for $request {
             const HANDLER: &'static str = $handler;
             const NAME: &'static str = $name;
-            const EFFECT: $crate::internal::frontend::Effect = $crate::internal::frontend::Effect::$effect;
+            const EFFECT: $crate::internal::frontend::CommandEffect = $crate::internal::frontend::CommandEffect::$effect;
             type Answer = $answer;
         })+
     };

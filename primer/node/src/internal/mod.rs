@@ -1,33 +1,33 @@
-//! Parts of the node that Primer's own crates use: the broker, the rules, the bridges and the tools.
+//! Node internals used by Primer's own crates: the broker, rules, bridges and tools.
 //!
-//! **This is no public API.** Any release may change it, and a program that embeds a node needs none of it.
+//! **This is not a public API.** It may change in any release, and an application that embeds a node does not need it.
 //!
-//! The same holds for the methods and fields of public types that are marked `#[doc(hidden)]`. Prefer a method of
-//! [`Backend`](frontend::Backend) to a new one of those.
+//! The same applies to methods and fields of public types that are marked `#[doc(hidden)]`. Prefer adding a method to
+//! [`Backend`](frontend::Backend) over adding another of those.
 
 pub(crate) mod macros;
 
 pub use crate::{commands, requests};
 
-/// Members of a cluster, requests between them, and the port to the network.
+/// Cluster members, requests between them, and the network interface.
 pub mod cluster {
     pub use crate::cluster::*;
 }
 
-/// Interface for servers that put a network protocol in front of a node.
+/// The interface for servers that put a network protocol in front of a node.
 pub mod frontend {
     pub use crate::frontend::*;
 }
 
-/// Durable store.
+/// The durable store.
 pub mod storage {
     pub use crate::store::*;
 
-    /// Records of queues in the store, for programs that read or write a store without a node. `queue/record.rs` specifies
-    /// the bytes.
+    /// Queue records in the store, for tools that read or write a store without a node. `queue/record.rs` specifies the
+    /// format.
     pub mod queues {
         pub use crate::{
-            message::item::Extra,
+            message::item::ItemMetadata,
             queue::record::{
                 DEFINITION, GROUP, GroupRecord, ID, IdRecord, Note, OPTIONS, PAUSED, QUEUE, REASONS, REPLICA,
                 group_name, id_key, queue_name, read_group_name, read_note, write_note,
@@ -36,7 +36,7 @@ pub mod storage {
     }
 }
 
-/// Appends of frontends, positions of sessions, and the files of logs.
+/// Appending from frontends, session positions, and log files.
 pub mod log {
     pub use primer_mesh::log::{
         fork::Anchor,
@@ -45,30 +45,30 @@ pub mod log {
 
     pub use crate::{
         log::{
-            appender::{Appender, Appending},
+            appender::{Appender, PendingAppend},
             bookmark::Bookmark,
             stored::FoundBatches,
         },
         message::Origin,
     };
 
-    /// Commands on logs.
+    /// Log commands.
     pub mod commands {
         pub use crate::log::commands::*;
     }
 
-    /// Logs of a store that no node has open.
+    /// Access to the logs in a store that no node has open.
     pub mod offline {
         pub use crate::log::offline::*;
     }
 }
 
-/// Commands on queues.
+/// Queue commands.
 pub mod queue_commands {
     pub use crate::node::queue::commands::*;
 }
 
-/// Port to the operating system, which the simulator replaces.
+/// The operating system interface, which the simulator replaces.
 pub mod system {
     pub use crate::system::*;
 }

@@ -1,8 +1,8 @@
-//! Way of records from this node to the head of a log.
+//! Sends records from this node to the head of a log.
 //!
-//! An appender numbers its records and has one request under way, so that the head can recognise a repeated request.
-//! Records that arrive meanwhile form the next request. Records are also gathered here to spare the disks, once for
-//! the whole chain.
+//! An appender numbers its records and keeps one request in flight, so that the head can recognize a retry. Records
+//! that arrive in the meantime form the next request. Records are also batched here to reduce disk writes, once for the
+//! whole chain.
 
 use std::{
     collections::VecDeque,
@@ -15,7 +15,7 @@ use std::{
 use parking_lot::Mutex;
 use primer_core::{commit::Refused, message::Parts};
 use primer_mesh::log::{
-    appending::{Failure, Fallback},
+    appending::{AppendFallback, Failure},
     limits::RECORD_OVERHEAD_BYTES,
     query::Query,
     wire::{Append, Receipt, Submission},
@@ -26,7 +26,7 @@ use tokio::{
 };
 
 use super::{
-    copies::{self, Waiters},
+    copies::{self, CopyWaiters},
     error::LogError,
     host::HasLogs,
     limits::{BACKLOG_BYTES_MAX, BEAT, CONGESTED_REQUESTS, DUPLICATE_WARNING_MS, OUTBOX_TIMEOUT, REQUEST_BYTES, RETRY},
@@ -44,7 +44,7 @@ use crate::{
     system::random,
 };
 
-/// Entrance of a log at one node. For frontends.
+/// A node's entry point for appending to a log, for use by frontends.
 #[derive(Debug)]
 pub struct Appender {
     pub(super) log: String,
@@ -52,20 +52,20 @@ pub struct Appender {
     has_outbox: bool,
     record_bytes_max: Arc<AtomicUsize>,
     state: Mutex<AppenderState>,
-    /// Notified for each record that arrives while records are gathered.
+    /// Notified for each record that arrives while a batch is being gathered.
     has_record: Notify,
     /// Earliest time of the next warning about duplicates.
     warn_at_ms: AtomicU64,
-    waiters: Arc<Waiters>,
-    /// Confirmation of [`Self::when_forwarded`] whose wait has not begun, and which further callers can share.
+    waiters: Arc<CopyWaiters>,
+    /// The confirmation from [`Self::when_forwarded`] whose wait has not started yet, which further callers can share.
     next_forwarding: Mutex<Option<Arc<Confirmation>>>,
-    /// Locked by the task that empties the outbox.
+    /// Held by the task that drains the outbox.
     pub(super) draining: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
 struct AppenderState {
-    chunks: VecDeque<Chunk>,
+    chunks: VecDeque<AppendBatch>,
     bytes: usize,
     number: u64,
     is_running: bool,
@@ -73,11 +73,11 @@ struct AppenderState {
     is_closed: bool,
 }
 
-/// Records of one request.
+/// The records in one request.
 #[derive(Debug)]
-struct Chunk {
+struct AppendBatch {
     request: Append,
-    arrivals: Vec<Arrival>,
+    arrivals: Vec<RecordArrival>,
     charge: (Arc<Budget>, Charge),
     confirmations: Vec<Arc<Confirmation>>,
     receipt: Arc<OnceLock<Receipt>>,
@@ -86,15 +86,15 @@ struct Chunk {
     patience: Option<Patience>,
 }
 
-/// Circumstances of one record of a request.
+/// The lowest patience among the publishers, or `None` if none of them is waiting for a response.
 #[derive(Debug)]
-struct Arrival {
+struct RecordArrival {
     at_ms: u64,
-    /// True if the publisher waits for an acknowledgement.
+    /// True if the publisher is waiting for an acknowledgment.
     is_awaited: bool,
 }
 
-/// Confirmation that is complete at the end of a task, also if the node stops and cancels the task.
+/// Completes a confirmation when a task ends, even if the node stops and cancels the task.
 struct ConfirmOnDrop(Arc<Confirmation>);
 
 impl Drop for ConfirmOnDrop {
@@ -103,26 +103,26 @@ impl Drop for ConfirmOnDrop {
     }
 }
 
-/// Copies of records that the log or the outbox has taken.
+/// Whether records accepted by the log or the outbox have enough copies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Copies {
     Enough,
     TooFew,
 }
 
-/// Record on its way into a log.
+/// A record that is being appended to a log.
 #[derive(Debug)]
-pub struct Appending {
-    /// Complete once all replicas have the record, or the outbox has it.
+pub struct PendingAppend {
+    /// Completes once all replicas have the record or it is in the outbox.
     pub confirmation: Arc<Confirmation>,
-    /// True if so many records wait that the publisher should pause until this one is confirmed.
+    /// True if so many records are queued that the publisher should pause until this one is confirmed.
     pub is_congested: bool,
     receipt: Arc<OnceLock<Receipt>>,
     place: usize,
 }
 
-impl Appending {
-    /// Returns the offset, and false for a retry.
+impl PendingAppend {
+    /// Waits for the record's offset. The flag is false if the record was a duplicate.
     pub(super) async fn offset(self) -> Result<(u64, bool), Refused> {
         self.confirmation.wait().await?;
         self.receipt
@@ -130,15 +130,15 @@ impl Appending {
             .map(|receipt| {
                 (
                     receipt.offset_of(self.place),
-                    receipt.duplicates.binary_search_by_key(&self.place, |one| one.place as usize).is_err(),
+                    receipt.duplicates.binary_search_by_key(&self.place, |duplicate| duplicate.place as usize).is_err(),
                 )
             })
             .ok_or(Refused::LogBlocked)
     }
 }
 
-impl Chunk {
-    /// Answers the publishers.
+impl AppendBatch {
+    /// Responds to the publishers.
     fn finish(mut self, host: &Arc<LogHost>, result: Result<(), Refused>) {
         if let Err(why) = result {
             host.services.drops.add(reason_of(why), self.confirmations.len() as u64);
@@ -146,7 +146,7 @@ impl Chunk {
         self.result = result;
     }
 
-    /// Answers the publishers that wait for no acknowledgement, and returns the confirmations of the others.
+    /// Responds to the publishers that are not waiting for an acknowledgment, and returns the others' confirmations.
     fn into_awaited(mut self) -> Vec<Arc<Confirmation>> {
         self.mark_duplicates();
         let mut awaited = Vec::new();
@@ -167,11 +167,11 @@ impl Chunk {
     }
 }
 
-impl Drop for Chunk {
+impl Drop for AppendBatch {
     fn drop(&mut self) {
         self.charge.1.set(&self.charge.0, 0);
         self.mark_duplicates();
-        // The last one first, so that a connection that wakes up finds all of its answers.
+        // Confirm in reverse order, so that a connection finds all of its responses when it wakes up.
         self.confirmations.iter().rev().for_each(|confirmation| confirmation.confirm(self.result));
     }
 }
@@ -198,18 +198,18 @@ impl Appender {
         &self.log
     }
 
-    /// Begins to append a message. Records are appended in the order of the calls. `patience` is `None` if the
-    /// publisher waits for no answer: the confirmation is then no proof.
+    /// Starts appending a message. Records are appended in call order. `patience` is `None` if the publisher is not
+    /// waiting for a response, in which case the confirmation does not guarantee anything.
     ///
     /// # Errors
-    /// Fails if the record is invalid, or if memory or disk have no room. The refusal is counted.
+    /// Fails if the record is invalid, or if memory or disk is full. The rejection is counted.
     pub fn append(
         self: &Arc<Self>,
         node: &impl HasLogs,
         message: &Parts<'_>,
         origin: Origin<'_>,
         patience: Option<Patience>,
-    ) -> Result<Appending, Refused> {
+    ) -> Result<PendingAppend, Refused> {
         self.append_at(node.log_host(), message, origin, patience)
     }
 
@@ -219,17 +219,17 @@ impl Appender {
         message: &Parts<'_>,
         origin: Origin<'_>,
         patience: Option<Patience>,
-    ) -> Result<Appending, Refused> {
+    ) -> Result<PendingAppend, Refused> {
         self.prepare(message, origin)
-            .and_then(|one| self.submit(host, one, patience))
+            .and_then(|submission| self.submit(host, submission, patience))
             .inspect_err(|why| host.services.drops.add(reason_of(*why), 1))
     }
 
-    /// Appends a message at least once, through the outbox, which has it as soon as `draft` is durable. For wills and
-    /// delayed messages, which leave their old place in that draft.
+    /// Appends a message at least once via the outbox, which holds it as soon as `draft` is durable. This is for wills
+    /// and delayed messages, which are removed from their old location in the same draft.
     ///
     /// # Errors
-    /// Fails as [`append`](Self::append) does.
+    /// Returns the same errors as [`append`](Self::append).
     pub fn append_with(
         &self,
         node: &impl HasLogs,
@@ -246,12 +246,12 @@ impl Appender {
         self.prepare(message, origin).and_then(push).inspect_err(|why| host.services.drops.add(reason_of(*why), 1))
     }
 
-    /// Returns a confirmation for the time at which the log has all records of [`append_with`](Self::append_with) so
-    /// far; `None` without a cluster. The outbox is on one disk only, so the other nodes have to keep their copies of a
-    /// will or a delayed message until then. The wait ends after a second, and at once if the log is out of reach.
-    /// It ends with a refusal if the records are left on a disk that has failed.
+    /// Returns a confirmation that completes once the log has every record passed to [`append_with`](Self::append_with)
+    /// so far, or `None` if there is no cluster. The outbox is only on one disk, so other nodes must keep their copies
+    /// of a will or delayed message until then. The wait times out after a second, or immediately if the log is
+    /// unreachable. It ends with a rejection if the records are left on a failed disk.
     ///
-    /// Callers share a confirmation, and only one of them may [wait](Confirmation::wait) for it.
+    /// Callers share a confirmation, and only one of them may [wait](Confirmation::wait) on it.
     #[must_use]
     pub fn when_forwarded(self: &Arc<Self>, node: &impl HasLogs) -> Option<Arc<Confirmation>> {
         let host = node.log_host();
@@ -270,7 +270,7 @@ impl Appender {
         sleep(RETRY).await; // the wills of one failed switch share a wait
         self.next_forwarding.lock().take();
         let is_forwarded = outbox::await_empty(&host, &self, BEAT).await;
-        let failure = host.services.storage().and_then(|storage| storage.takes_writes().err());
+        let failure = host.services.storage().and_then(|storage| storage.check_writable().err());
         if let Some(why) = failure.filter(|_| !is_forwarded) {
             forwarding.0.confirm(Err(why));
         }
@@ -278,7 +278,7 @@ impl Appender {
 
     pub(crate) fn prepare(&self, message: &Parts<'_>, origin: Origin<'_>) -> Result<Submission, Refused> {
         Some(record::submission(message, origin)?)
-            .filter(|one| one.record.len() <= self.record_bytes_max.load(Ordering::Relaxed))
+            .filter(|submission| submission.record.len() <= self.record_bytes_max.load(Ordering::Relaxed))
             .ok_or(Refused::RecordTooLarge)
     }
 
@@ -287,7 +287,7 @@ impl Appender {
         host: &Arc<LogHost>,
         submission: Submission,
         patience: Option<Patience>,
-    ) -> Result<Appending, Refused> {
+    ) -> Result<PendingAppend, Refused> {
         let logs = host.logs();
         let bytes = submission.record.len() + submission.producer.len() + RECORD_OVERHEAD_BYTES;
         host.services.storage().map_or(Ok(()), |storage| storage.admits())?;
@@ -299,7 +299,7 @@ impl Appender {
         ];
         limits.into_iter().try_for_each(|(is_so, why)| if is_so { Err(why) } else { Ok(()) })?;
         let open = state.chunks.pop_back_if(|chunk| chunk.charge.1.bytes() + bytes <= self.request_bytes());
-        let mut chunk = open.unwrap_or_else(|| Chunk {
+        let mut chunk = open.unwrap_or_else(|| AppendBatch {
             request: Append { appender: self.id, number: state.number, ..Append::default() },
             arrivals: Vec::new(),
             charge: (Arc::clone(&logs.budget), Charge::default()),
@@ -309,7 +309,7 @@ impl Appender {
             patience,
         });
         chunk.patience = chunk.patience.into_iter().chain(patience).min();
-        let appending = Appending {
+        let appending = PendingAppend {
             confirmation: Confirmation::of(1),
             is_congested: state.chunks.len() >= CONGESTED_REQUESTS,
             receipt: Arc::clone(&chunk.receipt),
@@ -318,7 +318,7 @@ impl Appender {
         chunk.charge.1.set(&logs.budget, chunk.charge.1.bytes() + bytes);
         chunk.confirmations.push(Arc::clone(&appending.confirmation));
         chunk.request.records.push(submission);
-        chunk.arrivals.push(Arrival { at_ms: logs.clock.now_ms(), is_awaited: patience.is_some() });
+        chunk.arrivals.push(RecordArrival { at_ms: logs.clock.now_ms(), is_awaited: patience.is_some() });
         state.chunks.push_back(chunk);
         state.number += 1;
         state.bytes += bytes;
@@ -331,7 +331,7 @@ impl Appender {
         Ok(appending)
     }
 
-    /// Refuses the records that wait.
+    /// Closes the appender and rejects all queued records.
     pub(super) fn close(&self) {
         let waiting =
             std::mem::replace(&mut *self.state.lock(), AppenderState { is_closed: true, ..AppenderState::default() });
@@ -343,7 +343,7 @@ impl Appender {
         REQUEST_BYTES.min(self.record_bytes_max.load(Ordering::Relaxed))
     }
 
-    /// Returns once all replicas have the records of a request. Fails if the log has a later `epoch`.
+    /// Returns once all replicas have a request's records. Fails if the log has moved to a later `epoch`.
     pub(super) async fn send(
         &self,
         logs: &Arc<Logs>,
@@ -364,7 +364,7 @@ impl Appender {
             self.count_duplicates(logs, receipt.duplicates.len(), records.get(first.place as usize));
         }
         let is_under_replicated = |host: &Handle<LogHost>| {
-            answer.copies.is_some_and(|chain| copies::are_too_few(host, &self.log, chain as usize))
+            answer.copies.is_some_and(|chain| copies::are_copies_too_few(host, &self.log, chain as usize))
         };
         let Some(host) = logs.host().filter(is_under_replicated) else { return Ok((receipt, Copies::Enough)) };
         if copies::policy(&host) == UnderReplicated::Wait {
@@ -390,14 +390,14 @@ impl Appender {
 
     async fn run(self: Arc<Self>, host: Handle<LogHost>, _unfinished: Arc<()>) {
         while let Some(mut chunk) = self.gather(&host).await {
-            // The policy is about proofs, so it does not apply if no publisher waits for one.
+            // The policy governs acknowledgments, so it does not apply if no publisher is waiting for one.
             let short = chunk.patience.map_or(UnderReplicated::Accept, |_| copies::policy(&host));
             match (self.store(&host, &mut chunk, short).await, short) {
-                // Also with enough copies: a record may repeat one that still lacks them.
+                // Wait even with enough copies, because a record may duplicate one that is still under-replicated.
                 (Ok(copies), UnderReplicated::Wait) if copies == Copies::TooFew || self.waiters.is_any() => {
                     self.waiters.add(host.logs(), &self.log, chunk.into_awaited());
                 }
-                // A replica has failed during the append.
+                // A replica failed during the append.
                 (Ok(Copies::TooFew), UnderReplicated::Reject) => chunk.finish(&host, Err(Refused::TooFewCopies)),
                 (Ok(Copies::TooFew), _) => {
                     let awaited = chunk.arrivals.iter().filter(|arrival| arrival.is_awaited);
@@ -409,17 +409,17 @@ impl Appender {
         }
     }
 
-    /// Gives the records of a request to the log, or else to the outbox.
+    /// Sends a request's records to the log, falling back to the outbox.
     async fn store(
         self: &Arc<Self>,
         host: &Arc<LogHost>,
-        chunk: &mut Chunk,
+        chunk: &mut AppendBatch,
         short: UnderReplicated,
     ) -> Result<Copies, Refused> {
         if short == UnderReplicated::Reject && copies::is_chain_short(host, &self.log) {
             return Err(Refused::TooFewCopies);
         }
-        // Without this wait, steady publishers could keep the outbox in use for ever.
+        // Without this wait, a steady stream of publishes could keep the outbox in use forever.
         let is_behind = self.has_outbox && !outbox::await_empty(host, self, BEAT / 2).await;
         let is_unawaited = chunk.patience.is_none();
         let clock = &host.services.clock;
@@ -429,7 +429,7 @@ impl Appender {
         let sent = if is_behind {
             Err(LogError::Blocked)
         } else if self.has_outbox && host.services.cluster().is_some() {
-            // The chain can be stuck on a link between two other nodes, which this node does not see.
+            // The chain can be stuck on a link between two other nodes, which this node cannot see.
             timeout(OUTBOX_TIMEOUT, self.ask(host.logs(), query)).await.unwrap_or(Err(LogError::Blocked))
         } else {
             self.ask(host.logs(), query).await
@@ -442,31 +442,31 @@ impl Appender {
             was_unknown: matches!(error, LogError::Unknown(_)),
             is_known: host.logs().knows(&self.log),
             has_outbox: self.has_outbox,
-            needs_more_copies: short == UnderReplicated::Reject && copies::are_too_few(host, &self.log, 1),
+            needs_more_copies: short == UnderReplicated::Reject && copies::are_copies_too_few(host, &self.log, 1),
         };
         match failure.fallback() {
-            Fallback::Discard => Ok(Copies::Enough),
-            // The local disk may be the cause, and its refusal says more.
-            Fallback::Refuse(Refused::LogBlocked) => {
+            AppendFallback::Discard => Ok(Copies::Enough),
+            // The local disk may be the cause, and its error is more informative.
+            AppendFallback::Refuse(Refused::LogBlocked) => {
                 host.services.storage().map_or(Ok(()), |storage| storage.admits()).and(Err(Refused::LogBlocked))
             }
-            Fallback::Refuse(why) => Err(why),
-            Fallback::Outbox => {
+            AppendFallback::Refuse(why) => Err(why),
+            AppendFallback::Outbox => {
                 outbox::date(host, &self.log, &mut chunk.request, chunk.arrivals.iter().map(|arrival| arrival.at_ms));
                 let position = outbox::push(host, self, &chunk.request).await?;
                 let log = host.logs().catalog.borrow().named(&self.log);
                 if let Some((log, queue)) = log.zip(outbox::find(host, &self.log)).filter(|_| !is_behind) {
                     let mut state = log.state.lock();
                     state.handle_failed_request(host.services.clock.now_ms());
-                    state.provisional.note_unanswered(&chunk.request, outbox::key(&queue), position);
+                    state.provisional.record_unanswered(&chunk.request, outbox::key(&queue), position);
                 }
-                Ok(if copies::are_too_few(host, &self.log, 1) { Copies::TooFew } else { Copies::Enough })
+                Ok(if copies::are_copies_too_few(host, &self.log, 1) { Copies::TooFew } else { Copies::Enough })
             }
         }
     }
 
-    /// Returns the records of the next request, after the store's time for gathering.
-    async fn gather(&self, host: &Arc<LogHost>) -> Option<Chunk> {
+    /// Returns the records for the next request, after waiting for the store's batching delay.
+    async fn gather(&self, host: &Arc<LogHost>) -> Option<AppendBatch> {
         let began = Instant::now();
         loop {
             let until = {
@@ -480,24 +480,24 @@ impl Appender {
                 let Some(until) = until else { return state.next_chunk() };
                 until
             };
-            // A new record and the deadline both lead to another look.
+            // Check again on either a new record or the deadline.
             let _ = timeout_at(until, self.has_record.notified()).await;
         }
     }
 }
 
 impl AppenderState {
-    fn next_chunk(&mut self) -> Option<Chunk> {
+    fn next_chunk(&mut self) -> Option<AppendBatch> {
         let chunk = self.chunks.pop_front();
         self.is_running = chunk.is_some();
         chunk.inspect(|chunk| self.bytes -= chunk.charge.1.bytes())
     }
 }
 
-/// Function that begins to append a record.
+/// A function that starts appending a record.
 pub(crate) type PreparedRecord = Box<dyn FnOnce() -> Result<Arc<Confirmation>, Refused> + Send>;
 
-/// Encodes a message for the log that `address` names, or for the logs that are bound to it.
+/// Encodes a message for the log named by `address`, or for the logs bound to it.
 pub(crate) fn prepare_records(
     host: &Arc<LogHost>,
     address: &str,
@@ -512,5 +512,5 @@ pub(crate) fn prepare_records(
         let host = host.handle();
         Ok(Box::new(move || Ok(appender.submit(&host, record, Some(Patience::Impatient))?.confirmation)))
     };
-    host.appenders_of(address)?.into_iter().map(prepare).collect()
+    host.appenders_for_topic(address)?.into_iter().map(prepare).collect()
 }

@@ -1,4 +1,5 @@
-//! Position of a reader, and the check that its offset still means the same record (docs/design/logs.md#stale-disks).
+//! A reader's position, and the check that its offset still refers to the same record
+//! (docs/design/logs.md#stale-disks).
 
 use std::sync::Arc;
 
@@ -7,28 +8,29 @@ use primer_mesh::log::fork::Anchor;
 
 use super::{logs::Logs, shared_log::SharedLog};
 
-/// Position of a reader, which can be stored.
+/// A reader's position, in a form that can be persisted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bookmark {
-    /// Identifier of the log, once known. A later log with the same name is read from its beginning.
+    /// The log's ID, once known. A later log with the same name is read from the beginning.
     pub log: Option<u64>,
-    /// Next record.
+    /// Where to read the next record.
     pub start: Start,
-    /// Last record that the reader has fetched; `None` if there is none.
+    /// The last record that the reader fetched, if any.
     pub anchor: Option<Anchor>,
 }
 
 impl Bookmark {
-    /// Returns a position in whichever log has the name.
+    /// Returns a position that is not tied to a particular log ID.
     #[must_use]
     pub const fn at(start: Start) -> Self {
         Self { log: None, start, anchor: None }
     }
 }
 
-/// Returns the offset at which a reader at `offset` goes on; `None` while the log cannot tell.
+/// Returns the offset at which a reader at `offset` should resume, or `None` while that cannot be determined.
 ///
-/// If the log does not have the anchor's record, that is the fork, or the beginning if this node knows of no fork.
+/// If the log does not have the anchor's record, the reader resumes at the fork, or at the beginning if this node knows
+/// of no fork.
 pub(super) async fn check(anchor: Anchor, logs: &Arc<Logs>, log: &SharedLog, offset: u64) -> Option<u64> {
     let is_deleted = log.state.lock().is_deleted;
     if is_deleted || !anchor.is_replaced(&logs.search(log, anchor.offset).await)? {

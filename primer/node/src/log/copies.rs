@@ -1,5 +1,5 @@
-//! Records with too few copies: those in a chain that is shorter than the definition says, and those in an outbox.
-//! [`UnderReplicated`] decides what their publishers are told.
+//! Under-replicated records: those in a chain that is shorter than the definition requires, and those in an outbox.
+//! [`UnderReplicated`] determines how their publishers are answered.
 
 use std::{ops::Range, sync::Arc};
 
@@ -13,20 +13,20 @@ use crate::{
     log::host::LogHost,
 };
 
-/// Publishers of one appender that wait for copies, under [`UnderReplicated::Wait`].
+/// An appender's publishers that are waiting for copies under [`UnderReplicated::Wait`].
 #[derive(Debug, Default)]
-pub(super) struct Waiters(Mutex<Waiting>);
+pub(super) struct CopyWaiters(Mutex<Waiting>);
 
 #[derive(Debug, Default)]
 struct Waiting {
     confirmations: Vec<Arc<Confirmation>>,
-    /// Offsets that cover all records that were committed with too few copies.
+    /// A range that covers all records committed with too few copies.
     offsets: Option<Range<u64>>,
-    /// True while a task watches the replicas.
+    /// True while a task is watching the replicas.
     is_watched: bool,
 }
 
-impl Waiters {
+impl CopyWaiters {
     /// Records that these offsets were committed with too few copies.
     pub(super) fn add_offsets(&self, new: Range<u64>) {
         let offsets = &mut self.0.lock().offsets;
@@ -34,7 +34,7 @@ impl Waiters {
         *offsets = Some(known.start.min(new.start)..known.end.max(new.end));
     }
 
-    /// Confirms once the outbox is empty, and all replicas have the [offsets](Self::add_offsets).
+    /// Completes the confirmations once the outbox is empty and all replicas have the [offsets](Self::add_offsets).
     pub(super) fn add(self: &Arc<Self>, logs: &Arc<Logs>, log: &str, confirmations: Vec<Arc<Confirmation>>) {
         let mut waiting = self.0.lock();
         waiting.confirmations.extend(confirmations);
@@ -43,20 +43,20 @@ impl Waiters {
         }
     }
 
-    /// Returns true if any publisher waits.
+    /// Returns true if any publisher is waiting.
     pub(super) fn is_any(&self) -> bool {
         self.0.lock().is_watched
     }
 
-    /// Refuses all publishers, because the node stops.
+    /// Rejects all waiting publishers because the node is stopping.
     pub(super) fn close(&self) {
         let confirmations = std::mem::take(&mut self.0.lock().confirmations);
         confirmations.iter().for_each(|confirmation| confirmation.confirm(Err(Refused::Stopping)));
     }
 
     async fn watch(self: Arc<Self>, logs: Arc<Logs>, log: String) {
-        while let Some(count) = self.count_or_end() {
-            // Read in this order, the offsets cover all records of the first `count` publishers.
+        while let Some(count) = self.prune_and_count() {
+            // Reading in this order ensures that the offsets cover all records from the first `count` publishers.
             let is_appended = logs.host().is_some_and(|host| outbox::bytes(&host, &log) == 0);
             let offsets = self.0.lock().offsets.clone();
             if logs.knows(&log) && !(is_appended && are_copied(&logs, &log, offsets.clone()).await) {
@@ -72,8 +72,8 @@ impl Waiters {
         }
     }
 
-    /// Forgets the publishers that have left, and returns the number of the others. Ends the watch if there are none.
-    fn count_or_end(&self) -> Option<usize> {
+    /// Removes the publishers that have left, and returns how many remain. Stops watching if there are none.
+    fn prune_and_count(&self) -> Option<usize> {
         let mut waiting = self.0.lock();
         waiting.confirmations.retain(|confirmation| Arc::strong_count(confirmation) > 1);
         waiting.is_watched = !waiting.confirmations.is_empty();
@@ -81,27 +81,28 @@ impl Waiters {
     }
 }
 
-/// Returns the policy of the node.
+/// Returns the node's under-replication policy.
 pub(super) fn policy(host: &Arc<LogHost>) -> UnderReplicated {
     host.queues.replicator.redundancy.get().map_or(UnderReplicated::Accept, |redundancy| redundancy.under_replicated)
 }
 
-/// Returns true if a record of a log should have more than `copies` copies. A log wants no more than one for each
-/// member that stores messages.
-pub(super) fn are_too_few(host: &Arc<LogHost>, log: &str, copies: usize) -> bool {
+/// Returns true if a log's records should have more than `copies` copies. A log never needs more than one per member
+/// that stores messages.
+pub(super) fn are_copies_too_few(host: &Arc<LogHost>, log: &str, copies: usize) -> bool {
     let Some(cluster) = host.services.cluster().filter(|cluster| !cluster.has_ended()) else { return false };
     let log = host.logs().catalog.borrow().named(log);
     let wanted = log.map_or(usize::MAX, |log| log.state.lock().layout.copies as usize);
     copies < wanted && copies < cluster.peers().iter().filter(|peer| !peer.member.is_witness).count()
 }
 
-/// Returns true if the present chain of a log is too short.
+/// Returns true if a log's current chain is too short.
 pub(super) fn is_chain_short(host: &Arc<LogHost>, name: &str) -> bool {
     let log = host.logs().catalog.borrow().named(name);
-    log.map(|log| log.state.lock().layout.chain.len()).is_some_and(|copies| are_too_few(host, name, copies))
+    log.map(|log| log.state.lock().layout.chain.len()).is_some_and(|copies| are_copies_too_few(host, name, copies))
 }
 
-/// Returns true if the chain of a log is long enough, and each replica has those of the offsets that the log keeps.
+/// Returns true if a log's chain is long enough and every replica has all of the given offsets that the log still
+/// retains.
 async fn are_copied(logs: &Arc<Logs>, name: &str, offsets: Option<Range<u64>>) -> bool {
     let Some(offsets) = offsets else { return true };
     let log = logs.catalog.borrow().named(name);
@@ -112,9 +113,9 @@ async fn are_copied(logs: &Arc<Logs>, name: &str, offsets: Option<Range<u64>>) -
         let Some(status) = logs.status_at(&log, incarnation).await.filter(|status| status.is_member) else {
             return false;
         };
-        // The head comes first. Offsets beyond its end are those of an earlier log with the same name.
+        // The head comes first. Offsets beyond its end belong to an earlier log with the same name.
         let end = *end.get_or_insert(offsets.end.min(status.end));
-        if status.missing_of(offsets.start..end) > 0 {
+        if status.missing_in_range(offsets.start..end) > 0 {
             return false;
         }
     }

@@ -1,4 +1,4 @@
-//! Definitions of logs. A definition is JSON in the directory and in commands, and TOML in files.
+//! Log definitions. A definition is JSON in the directory and in commands, and TOML in files.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -155,7 +155,7 @@ impl LogDefinition {
 
     /// Returns the settings for the consumers of a group.
     pub(super) fn of_group(&self, name: &str) -> GroupDefinition {
-        // A rule's single consumer copies records to the rule's queue in order, and in batches.
+        // A rule's single consumer copies records to the rule's queue in order and in batches.
         let by_key = self.by_key && !name.starts_with(name::GROUP_OF_RULE);
         GroupDefinition {
             prefetch: self.prefetch,

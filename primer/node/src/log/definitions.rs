@@ -1,4 +1,4 @@
-//! The stored definitions of logs.
+//! The catalog of stored log definitions.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -13,14 +13,14 @@ use super::{
     limits::{DECISION_S, RETRY},
 };
 use crate::commands::{
-    Author, Catalog, CatalogChanges, CatalogFuture, CommandError, DefinitionKey, DefinitionKind, Definitions,
+    Catalog, CatalogChanges, CatalogFuture, CommandError, DefinitionAuthor, DefinitionKey, DefinitionKind, Definitions,
     non_default_settings, parse_definition,
 };
 
 pub(crate) struct LogCatalog(pub(crate) Arc<LogHost>);
 
 impl LogCatalog {
-    /// Returns all definitions, including those that still wait for the voters.
+    /// Returns all definitions, including those that are still waiting for the voters.
     fn definitions(&self) -> BTreeMap<String, Arc<LogDefinition>> {
         let logs = self.0.logs();
         let pending = logs.defined.lock().clone();
@@ -38,7 +38,13 @@ impl Catalog for LogCatalog {
         all.map(|(name, definition)| (DefinitionKind::Log.key(&name), non_default_settings(&*definition))).collect()
     }
 
-    fn resolve(&self, key: &DefinitionKey, wanted: &Value, _: Option<&Value>, _: Author) -> Result<Value, Diagnostic> {
+    fn resolve(
+        &self,
+        key: &DefinitionKey,
+        wanted: &Value,
+        _: Option<&Value>,
+        _: DefinitionAuthor,
+    ) -> Result<Value, Diagnostic> {
         let definition: LogDefinition = parse_definition(wanted)?;
         definition.check(&key.name).map_err(LogError::from)?;
         Ok(non_default_settings(&definition))

@@ -1,4 +1,4 @@
-//! Deliveries of a group of a log, and the way of their verdicts to the task of their consumer.
+//! Deliveries to a log's consumer group, and how their verdicts reach the consumer's task.
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,34 +31,34 @@ pub struct LogDelivery {
     lease: LogLease,
 }
 
-/// Right to settle a delivered record, without the record.
+/// The right to settle a delivered record, without the record itself.
 #[derive(Debug)]
 pub(crate) struct LogLease {
     consumer: u64,
     offset: u64,
     pub(crate) attempts: Attempts,
-    /// Verdict in case the lease is dropped; `None` once the record is settled.
+    /// The verdict to send if the lease is dropped, or `None` once the record is settled.
     if_dropped: Option<Verdict>,
-    verdicts: Verdicts,
+    verdicts: VerdictSender,
 }
 
-/// Verdict with a hold on the node's stop. A message without a verdict only wakes the task.
-pub(super) type Unsent = (Option<query::Verdict>, Arc<()>);
+/// A verdict, paired with a guard that delays the node's shutdown. A message without a verdict only wakes the task.
+pub(super) type UnsentVerdict = (Option<query::Verdict>, Arc<()>);
 
-/// Sender of verdicts to the task of a consumer.
+/// Sends verdicts to a consumer's task.
 #[derive(Debug, Clone)]
-pub(super) struct Verdicts(pub(super) mpsc::Sender<Unsent>, pub(super) Arc<Logs>);
+pub(super) struct VerdictSender(pub(super) mpsc::Sender<UnsentVerdict>, pub(super) Arc<Logs>);
 
-impl Verdicts {
-    /// Fails if the task has ended, or is too far behind.
+impl VerdictSender {
+    /// Fails if the task has ended or is too far behind.
     pub(super) fn send(&self, verdict: Option<query::Verdict>) -> Result<(), LeaseOver> {
         self.0.try_send((verdict, Arc::clone(&self.1.unfinished))).map_err(|_| LeaseOver)
     }
 }
 
 impl LogDelivery {
-    /// Returns the delivery of a dispatch. A record that cannot be decoded is acknowledged.
-    pub(super) fn of(dispatch: Dispatch, consumer: u64, verdicts: &Verdicts) -> Option<Self> {
+    /// Creates the delivery for a dispatch. A record that cannot be decoded is acknowledged and skipped.
+    pub(super) fn of(dispatch: Dispatch, consumer: u64, verdicts: &VerdictSender) -> Option<Self> {
         let mut lease = LogLease {
             consumer,
             offset: dispatch.offset,
@@ -67,15 +67,15 @@ impl LogDelivery {
             verdicts: verdicts.clone(),
         };
         let Some(record) = Record::decode((dispatch.offset, dispatch.unix_ms, dispatch.record)) else {
-            // If the verdict is lost, the record comes again.
+            // If the verdict is lost, the record is redelivered.
             let _ = lease.end(Verdict::Ack, None);
             return None;
         };
         Some(Self { record, skipped: dispatch.skipped, is_doubtful: dispatch.is_doubtful, lease })
     }
 
-    /// Notes that the program has the delivery, alone or with others.
-    pub(super) const fn hand_out(&mut self, is_in_batch: bool) {
+    /// Records that the delivery has been handed to the application, either alone or in a batch.
+    pub(super) const fn mark_handed_out(&mut self, is_in_batch: bool) {
         self.lease.if_dropped = Some(if is_in_batch { Verdict::Abandon } else { Verdict::Nack { delay_ms: None } });
     }
 
@@ -174,12 +174,12 @@ impl std::ops::Deref for LogDelivery {
 }
 
 impl LogLease {
-    /// Returns the random number of the consumer.
+    /// Returns the consumer's random ID.
     pub(crate) const fn consumer_key(&self) -> u64 {
         self.consumer
     }
 
-    /// Settles the record. `why` is the reason of a rejection.
+    /// Settles the record. `why` is the reason for a rejection.
     pub(crate) fn end(&mut self, verdict: Verdict, why: Option<&str>) -> Result<(), LeaseOver> {
         if self.if_dropped.take().is_none() {
             return Ok(());
@@ -189,7 +189,7 @@ impl LogLease {
         self.verdicts.send(Some(query::Verdict { reason, ..self.verdict(kind, time_ms) }))
     }
 
-    /// Extends the lease by a time, or by the usual one.
+    /// Extends the lease by `time`, or by the default duration.
     pub(crate) fn extend(&self, time: Option<Duration>) -> Result<(), LeaseOver> {
         self.verdicts.send(Some(self.verdict(VerdictKind::Extend, time.map(millis))))
     }
@@ -202,7 +202,7 @@ impl LogLease {
 impl Drop for LogLease {
     fn drop(&mut self) {
         if let Some(verdict) = self.if_dropped {
-            // If the verdict is lost, the record comes again.
+            // If the verdict is lost, the record is redelivered.
             let _ = self.end(verdict, None);
         }
     }

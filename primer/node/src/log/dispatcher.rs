@@ -1,5 +1,5 @@
-//! Task of a consumer group: reads the log, answers consumers, and commits the progress. [`GroupDispatcher`] makes the
-//! decisions.
+//! A consumer group's task, which reads the log, responds to consumers and commits progress. [`GroupDispatcher`] makes
+//! the decisions.
 
 use std::{
     collections::BTreeMap,
@@ -37,37 +37,37 @@ use super::{
     shared_log::{DispatcherInbox, SharedLog},
 };
 use crate::{
-    budget::KeptCharge,
+    budget::MessageCharge,
     queue::{ConsumeOptions, DeadLetter, Pusher, record::REASONS},
     system::{HashState, hash_state, random},
 };
 
-/// Offset, time and bytes of the next records.
-type Fetched = Result<Vec<Row>, LogError>;
-type Fetching = Pin<Box<dyn Future<Output = Fetched> + Send>>;
-type Asker = oneshot::Sender<Answer>;
+/// The offset, timestamp and bytes of each fetched record.
+type FetchResult = Result<Vec<Row>, LogError>;
+type FetchFuture = Pin<Box<dyn Future<Output = FetchResult> + Send>>;
+type AnswerSender = oneshot::Sender<Answer>;
 
 struct GroupTask {
     logs: Arc<Logs>,
     log: Arc<SharedLog>,
-    machine: GroupDispatcher<Asker>,
-    /// Definition whose ordering settings `machine` has.
+    machine: GroupDispatcher<AnswerSender>,
+    /// The definition whose ordering settings were last applied to `machine`.
     definition: Option<Arc<LogDefinition>>,
     keys: HashState,
-    charge: KeptCharge,
-    /// Held while acknowledgements are not committed.
+    charge: MessageCharge,
+    /// Held while there are uncommitted acknowledgments.
     unfinished: Option<Arc<()>>,
 }
 
-/// Passes a request to the task of its group, which is started if needed.
-pub(super) fn pass_on(logs: &Arc<Logs>, log: &Arc<SharedLog>, pull: Pull, asker: Asker) {
+/// Forwards a request to its group's task, starting the task if necessary.
+pub(super) fn pass_on(logs: &Arc<Logs>, log: &Arc<SharedLog>, pull: Pull, asker: AnswerSender) {
     let dispatchers = &mut *log.dispatchers.lock();
     let inbox = match &pull.provisional {
         Some(if_new) => provisional_inbox(logs, log, &mut dispatchers.provisional, &pull.group, if_new),
         None => inbox_at_head(logs, log, &mut dispatchers.at_head, &pull.group),
     };
     match inbox {
-        // If the inbox is full, the consumer asks again.
+        // If the inbox is full, the consumer retries.
         Ok(inbox) => drop(inbox.try_send((pull, asker))),
         Err(fault) => drop(asker.send(Answer::failed(fault))),
     }
@@ -97,7 +97,7 @@ fn provisional_inbox<'d>(
     let now_ms = logs.clock.now_ms();
     let is_running = inboxes.get(group).is_some_and(|inbox| !inbox.is_closed());
     if !is_running || !log.state.lock().continues_provisional(now_ms, group) {
-        // The consumer of a group that the log has sends an empty progress.
+        // A consumer sends an empty progress if the log already has its group.
         let is_new = *if_new != Progress::default() && !log.state.lock().provisional.has_group(group);
         let machine = GroupDispatcher::provisional(now_ms, &mut log.state.lock(), group, if_new, random);
         inboxes.insert(group.to_owned(), GroupTask::start(logs, log, machine.ok_or(fault::NOT_NOW)?));
@@ -108,7 +108,7 @@ fn provisional_inbox<'d>(
     inboxes.get(group).ok_or(fault::NOT_NOW)
 }
 
-/// Creates a group that has begun during an outage, once the log is back. Its consumers may be gone by then.
+/// Once the log is available again, creates a group that started during an outage. Its consumers may be gone by then.
 async fn create_after_outage(logs: Arc<Logs>, log: Arc<SharedLog>, group: String, first: Progress) {
     let name = log.name();
     while log.has_name(&name) {
@@ -125,15 +125,14 @@ async fn create_after_outage(logs: Arc<Logs>, log: Arc<SharedLog>, group: String
 }
 
 impl GroupTask {
-    /// Starts the task.
-    fn start(logs: &Arc<Logs>, log: &Arc<SharedLog>, machine: GroupDispatcher<Asker>) -> DispatcherInbox {
+    fn start(logs: &Arc<Logs>, log: &Arc<SharedLog>, machine: GroupDispatcher<AnswerSender>) -> DispatcherInbox {
         let task = Self {
             logs: Arc::clone(logs),
             log: Arc::clone(log),
             machine,
             definition: None,
             keys: hash_state(),
-            charge: KeptCharge::default(),
+            charge: MessageCharge::default(),
             unfinished: None,
         };
         let (inbox, pulls) = mpsc::channel(PULLS_MAX);
@@ -141,14 +140,14 @@ impl GroupTask {
         inbox
     }
 
-    async fn run(mut self, mut pulls: mpsc::Receiver<(Pull, Asker)>) {
+    async fn run(mut self, mut pulls: mpsc::Receiver<(Pull, AnswerSender)>) {
         self.serve(&mut pulls).await;
-        // The next dispatcher begins only once `pulls` is dropped.
+        // The next dispatcher only starts once `pulls` is dropped.
         self.machine.end(&mut self.log.state.lock());
     }
 
-    async fn serve(&mut self, pulls: &mut mpsc::Receiver<(Pull, Asker)>) {
-        let mut fetching = None::<Fetching>;
+    async fn serve(&mut self, pulls: &mut mpsc::Receiver<(Pull, AnswerSender)>) {
+        let mut fetching = None::<FetchFuture>;
         let mut arrived = Vec::new();
         pulls.recv_many(&mut arrived, usize::MAX).await;
         while self.machine.is_in_charge(&self.log.state.lock()) {
@@ -162,7 +161,7 @@ impl GroupTask {
                 Some(fetched) = async { Some(fetching.as_mut()?.await) } => {
                     fetching = None;
                     self.offer(fetched);
-                    // Pages that are ready at once must not keep the consumers waiting.
+                    // Pages that are immediately ready must not starve the consumers.
                     let waiting = pulls.len();
                     arrived.extend(std::iter::from_fn(|| pulls.try_recv().ok()).take(waiting));
                 }
@@ -172,8 +171,8 @@ impl GroupTask {
         }
     }
 
-    fn fetch(&self) -> Option<Fetching> {
-        let lacks_memory = self.logs.budget.lacks_room_to_keep();
+    fn fetch(&self) -> Option<FetchFuture> {
+        let lacks_memory = self.logs.budget.lacks_memory_for_messages();
         let source = self.machine.wanted(self.logs.clock.now_ms(), &self.log.state.lock(), lacks_memory)?;
         let logs = Arc::clone(&self.logs);
         let log = Arc::clone(&self.log);
@@ -198,7 +197,7 @@ impl GroupTask {
         }))
     }
 
-    fn offer(&mut self, fetched: Fetched) {
+    fn offer(&mut self, fetched: FetchResult) {
         if let Err(skipped @ LogError::Skipped { next, missing, .. }) = &fetched {
             let group = self.machine.group();
             tracing::warn!(
@@ -209,15 +208,15 @@ impl GroupTask {
             );
             self.machine.skip(*next, *missing);
         }
-        let definition = self.follow_definition();
+        let definition = self.apply_current_definition();
         for row in fetched.into_iter().flatten() {
-            let past = self.log.state.lock().past_of(self.machine.group(), &row);
+            let past = self.log.state.lock().provisional_history(self.machine.group(), &row);
             self.machine.offer(&row, past, |row| key_of(&self.keys, &definition, row));
         }
     }
 
-    /// Returns the log's current definition, after applying any change to the records in memory.
-    fn follow_definition(&mut self) -> Arc<LogDefinition> {
+    /// Returns the log's current definition, after applying any changes to the records in memory.
+    fn apply_current_definition(&mut self) -> Arc<LogDefinition> {
         let definition = self.log.definition();
         if self.definition.as_ref().is_none_or(|applied| !Arc::ptr_eq(applied, &definition)) {
             let is_by_key = definition.of_group(split_key(self.machine.group()).0).by_key == Some(true);
@@ -227,7 +226,7 @@ impl GroupTask {
         definition
     }
 
-    fn handle(&mut self, pull: Pull, asker: Asker) {
+    fn handle(&mut self, pull: Pull, asker: AnswerSender) {
         let definition = self.log.definition();
         let options = ConsumeOptions {
             is_adaptive: pull.is_adaptive,
@@ -242,13 +241,13 @@ impl GroupTask {
         self.machine.handle_pull(self.logs.clock.now_ms(), pull, credit, definition.max_deliveries, asker);
     }
 
-    /// Dispatches, commits if that is due, and answers. Returns false if the commit has failed.
+    /// Dispatches records, commits if due, and responds. Returns false if the commit failed.
     async fn dispatch(&mut self) -> bool {
         let now_ms = self.logs.clock.now_ms();
         self.machine.expire(now_ms);
-        self.bury(now_ms).await;
-        self.follow_definition();
-        self.machine.retain_askers(|asker| !asker.is_closed());
+        self.move_dead_letters(now_ms).await;
+        self.apply_current_definition();
+        self.machine.retain_waiters(|asker| !asker.is_closed());
         let is_flushing = self.logs.is_flushing.load(Ordering::Relaxed);
         let round = self.machine.dispatch(now_ms, is_flushing);
         self.machine.publish(&mut self.log.state.lock());
@@ -262,14 +261,14 @@ impl GroupTask {
             self.unfinished = None;
         }
         for (asker, answer) in self.machine.answer(now_ms, round) {
-            // If the asker is gone, its leases expire.
+            // If the requester is gone, its leases expire.
             let _ = asker.send(answer);
         }
         true
     }
 
-    /// Moves the records that the group has given up to the queue of dead letters.
-    async fn bury(&mut self, now_ms: u64) {
+    /// Moves the records that the group has given up on to the dead-letter queue.
+    async fn move_dead_letters(&mut self, now_ms: u64) {
         if self.machine.dead(now_ms).next().is_none() {
             return;
         }
@@ -281,12 +280,12 @@ impl GroupTask {
         let name = format!("{DEAD_OF_LOG}{}", self.log.name());
         let Ok(shared_queue) = host.queues.registry.get_or_make(&host.queues, &name) else { return };
         let queue = Pusher { queues: &host.queues, shared_queue: &shared_queue };
-        for (offset, is_accepted) in offsets.into_iter().zip(queue.push_dead(letters).await) {
-            self.machine.handle_burial(now_ms, offset, is_accepted);
+        for (offset, is_accepted) in offsets.into_iter().zip(queue.push_dead_letters(letters).await) {
+            self.machine.handle_dead_letter_result(now_ms, offset, is_accepted);
         }
     }
 
-    /// Returns the message of a dead letter, its origin, and the reason in words.
+    /// Returns a dead letter's message, its origin, and a description of the reason.
     fn dead_letter(
         &self,
         dispatch: &Dispatch,

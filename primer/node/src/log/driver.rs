@@ -1,5 +1,5 @@
-//! Task that runs the state machine of the logs: takes inputs, writes, waits for the disk, sends, and publishes the
-//! commits. Inputs that arrive meanwhile share the next commit of the store.
+//! The task that drives the logs' state machine: it handles inputs, writes, waits for the disk, sends packets and
+//! publishes commits. Inputs that arrive in the meantime share the next store commit.
 
 use std::{
     collections::BTreeMap,
@@ -7,11 +7,11 @@ use std::{
 };
 
 use primer_mesh::log::{
-    Admitted, Incarnations, LogNode, Rejection,
+    AdmittedRequest, Incarnations, LogNode, ReplicaRejection,
     limits::{BLOCKED_MS, STALL_MS},
     query::{Answer, Frame, Query, fault},
     wire::{Layout, LogId, Message},
-    write_schedule::{Turn, WriteSchedule},
+    write_schedule::{TurnAction, WriteSchedule},
 };
 use primer_storage::history::{self, History, MemoryDisk};
 use tokio::{
@@ -25,7 +25,7 @@ use super::{
     logs::{Catalog, Input, Logs},
     outbox,
     shared_log::SharedLog,
-    stored::{Commit, Places, Restored},
+    stored::{Commit, LogLocations, Restored},
 };
 use crate::{
     definition::Durability,
@@ -35,23 +35,23 @@ use crate::{
 };
 
 #[derive(Debug)]
-pub(crate) struct Driver {
+pub(crate) struct LogDriver {
     logs: Arc<Logs>,
     disk: Arc<dyn Disk>,
     machine: LogNode,
     incarnations: Incarnations,
-    places: Places,
-    /// All logs of the machine, including those that the directory does not name.
+    places: LogLocations,
+    /// All logs in the state machine, including those not listed in the directory.
     shared: BTreeMap<LogId, Arc<SharedLog>>,
-    waiting: Vec<(LogId, Admitted, oneshot::Sender<Answer>)>,
+    waiting: Vec<(LogId, AdmittedRequest, oneshot::Sender<Answer>)>,
     flushes: Vec<oneshot::Sender<()>>,
     schedule: WriteSchedule,
-    /// True while the files do not take the records of the store.
+    /// True while records are not being moved from the store to the files.
     is_backlogged: bool,
 }
 
-impl Driver {
-    /// Opens the files of the logs, and publishes the logs.
+impl LogDriver {
+    /// Opens the logs' files and publishes the logs.
     pub(super) fn new(host: &Arc<LogHost>, restored: Restored) -> Box<Self> {
         let Restored { identity, hard_state, generations, replicas, places } = restored;
         let logs = Arc::clone(host.logs());
@@ -102,8 +102,8 @@ impl Driver {
             is_backlogged: false,
         });
         driver.look(host);
-        // The state is durable, so that a chain of one has its records even if the disk takes no more writes.
-        // No node is connected, so that the frames have no receiver.
+        // The state is already durable, so a single-node chain can serve its records even if the disk accepts no more
+        // writes. No node is connected yet, so the frames can be discarded.
         let _ = driver.machine.send(0);
         driver.publish();
         driver
@@ -114,7 +114,7 @@ impl Driver {
             self.turn(&host).await;
             let is_idle = host.services.cluster().is_none() && !self.schedule.has_deferred();
             drop(host);
-            // New work and the end of the pause both lead to the next turn.
+            // Start the next turn on either new work or the timeout.
             let _ = timeout(if is_idle { BEAT } else { TICK }, self.logs.has_inputs.notified()).await;
         }
     }
@@ -133,24 +133,24 @@ impl Driver {
             deferred,
             self.incarnations.own.wants_directory || inputs.iter().any(is_stranger),
         );
-        if turn == Turn::Tick {
+        if turn == TurnAction::Tick {
             self.tick(host, now_ms);
         }
-        // In a chain, a replica that lost records with its power would count as a new disk.
+        // In a chain, a replica that lost records in a power failure would be treated as a new disk.
         let is_unawaited = |input: &Input| matches!(input, Input::Request(query, _) if query.is_unawaited);
         let may_skip_sync = host.services.cluster().is_none() && !inputs.is_empty() && inputs.iter().all(is_unawaited);
         let is_awaited = inputs.iter().any(|input| matches!(input, Input::Request(..)) && !is_unawaited(input));
         inputs.into_iter().for_each(|input| self.handle(now_ms, input));
-        if turn != Turn::Defer {
+        if turn != TurnAction::Defer {
             self.machine.decide(now_ms);
             self.write(host, may_skip_sync).await;
-            // The answer for a duplicate writes nothing, and needs the sync of the original.
+            // Responding to a duplicate writes nothing, but still requires the original to be synced.
             if is_awaited && !self.logs.sync().await {
                 self.waiting.clear(); // the requests are repeated
             }
         }
         let packets = self.machine.send(self.logs.clock.now_ms());
-        // Readers see no record that a crash can take back.
+        // Readers must not see records that a crash could lose.
         if !self.schedule.has_deferred() {
             self.publish(); // before other nodes hear that this one knows a log
         }
@@ -160,7 +160,7 @@ impl Driver {
         self.answer();
     }
 
-    /// Returns the size of an input that may be answered before it is written.
+    /// Returns an input's size if it may be acknowledged before it is written.
     fn deferrable_bytes(&self, host: &Arc<LogHost>, input: &Input) -> Option<usize> {
         let Input::Request(query, _) = input else { return None };
         let log = &query.log;
@@ -171,7 +171,7 @@ impl Driver {
             && host.services.cluster().is_none()
             && !append.records.is_empty()
             && !self.logs.is_flushing.load(Ordering::Relaxed);
-        may_wait.then(|| append.records.iter().map(|one| one.record.len()).sum())
+        may_wait.then(|| append.records.iter().map(|submission| submission.record.len()).sum())
     }
 
     fn tick(&mut self, host: &Arc<LogHost>, now_ms: u64) {
@@ -188,7 +188,7 @@ impl Driver {
         }
         self.look(host);
         self.machine.handle_tick(self.logs.reach.borrow().view.clone());
-        if self.logs.generations.lock().take_untold() {
+        if self.logs.generations.lock().take_unannounced() {
             let others: Vec<_> = self.logs.reach.borrow().nodes.keys().copied().collect();
             for to in others {
                 self.logs.send(Frame { to, ..Frame::default() });
@@ -211,8 +211,8 @@ impl Driver {
         }
     }
 
-    /// Makes logs of the files that a lone node has found without their store. In a cluster, the directory of the other
-    /// nodes names such logs, and their files are simply used.
+    /// Recovers logs from files that a standalone node found without their store. In a cluster, the other nodes'
+    /// directory lists such logs, and their files are simply reused.
     fn adopt_files(&mut self) {
         for (id, log) in &self.shared {
             let held: Vec<_> = log.state.lock().status().held.iter().map(|span| span.first..span.end).collect();
@@ -239,7 +239,7 @@ impl Driver {
         tracing::warn!("data directory is missing previously stored log records; resyncing as a new replica");
         self.incarnations.renew(random());
         self.machine.begin_incarnation(self.incarnations.own.incarnation, self.incarnations.own.start);
-        self.machine.doubt_directory(self.incarnations.own.start);
+        self.machine.distrust_directory(self.incarnations.own.start);
         self.incarnations.identity.must_reconcile = true;
         self.incarnations.own.is_stuck = true;
         self.logs.all().iter().for_each(|log| log.state.lock().must_reconcile = true);
@@ -259,16 +259,16 @@ impl Driver {
             Input::Frame(frame) => {
                 let Frame { from, packet, .. } = *frame;
                 if let Some(mut packet) = packet.filter(|_| self.logs.reach.borrow().nodes.contains_key(&from)) {
-                    // The store would refuse such a batch for ever. The chain goes on without this node instead.
+                    // The store would reject such a batch forever. Let the chain continue without this node instead.
                     packet.parts.retain(|part| part.batches.iter().all(|batch| self.fits(batch)));
                     self.machine.handle_packet(now_ms, from, packet);
                 }
             }
             Input::Request(query, asker) => match self.admit(&query) {
                 Ok(admitted) => self.waiting.push((query.log, admitted, asker)),
-                Err(Rejection::NotNow) => {}
-                Err(Rejection::Conflict) => drop(asker.send(Answer::failed(fault::CONFLICT))),
-                Err(Rejection::TooManyGroups) => drop(asker.send(Answer::failed(fault::TOO_MANY))),
+                Err(ReplicaRejection::NotNow) => {}
+                Err(ReplicaRejection::Conflict) => drop(asker.send(Answer::failed(fault::CONFLICT))),
+                Err(ReplicaRejection::TooManyGroups) => drop(asker.send(Answer::failed(fault::TOO_MANY))),
             },
             Input::Amend(amendment) => self.machine.amend(now_ms, amendment),
             Input::Moved(log, index) => {
@@ -297,27 +297,27 @@ impl Driver {
         content.encoded_len() <= self.incarnations.own.record_bytes_max / 4 * 7
     }
 
-    fn admit(&mut self, query: &Query) -> Result<Admitted, Rejection> {
+    fn admit(&mut self, query: &Query) -> Result<AdmittedRequest, ReplicaRejection> {
         let has_room =
             self.shared.get(&query.log).is_some_and(|log| log.state.lock().recent_bytes() < BACKLOG_BYTES_MAX);
         let fits = self.fits(query);
         let entry_bytes_max = self.logs.record_bytes_max() / 4;
         match (self.machine.replica_mut(query.log), &query.append, &query.put) {
             (Some(replica), ..) if query.epoch.is_some_and(|epoch| epoch < replica.layout().epoch) => {
-                Err(Rejection::Conflict)
+                Err(ReplicaRejection::Conflict)
             }
             (Some(replica), Some(append), _) if has_room && fits => {
                 replica.append(self.logs.clock.wall_time(), append, entry_bytes_max)
             }
             (Some(replica), _, Some(put)) => replica.put(put),
-            _ => Err(Rejection::NotNow),
+            _ => Err(ReplicaRejection::NotNow),
         }
     }
 
     async fn write(&mut self, host: &Arc<LogHost>, may_skip_sync: bool) {
         let writes = self.machine.take_writes();
         if let Some(storage) = host.services.storage() {
-            // A node without logs writes nothing, and has a new incarnation at each start.
+            // A node with no logs writes nothing, and gets a new incarnation at every start.
             let has_logs = writes.hard_state.is_some() || !self.machine.directory().voters.is_empty();
             let identity =
                 (has_logs && std::mem::take(&mut self.incarnations.has_changed)).then_some(&self.incarnations.identity);
@@ -356,7 +356,7 @@ impl Driver {
         }
     }
 
-    /// Repeats a commit until the disk takes it. Other nodes meanwhile treat this one as failed.
+    /// Retries a commit until the disk accepts it. In the meantime, other nodes treat this one as failed.
     async fn commit(&mut self, host: &Arc<LogHost>, storage: &NodeStorage, mut commit: Commit, skips_sync: bool) {
         let store = storage.store();
         let began_ms = self.logs.clock.now_ms();
@@ -367,23 +367,23 @@ impl Driver {
                 Ok(true) if skips_sync => return *self.logs.unsynced.lock() = id,
                 Ok(true) => return,
                 Ok(false) => {
-                    self.note_stuck(host, 0);
+                    self.mark_disk_stuck(host, 0);
                     sleep(BEAT / 2).await;
                     if storage.admits().is_ok() || commit.has_no_batches() {
                         id = store.submit(self.places.draft(&mut commit));
                     }
                 }
-                // A lone node has nobody to take over, and waits for a slow disk.
+                // A standalone node has nobody to take over, so it waits for a slow disk.
                 Err(_) if host.services.cluster().is_some() && self.logs.clock.now_ms() >= began_ms + STALL_MS => {
-                    self.note_stuck(host, BLOCKED_MS);
+                    self.mark_disk_stuck(host, BLOCKED_MS);
                 }
                 Err(_) => {}
             }
         }
     }
 
-    /// Lets requests fail after `patience_ms`.
-    fn note_stuck(&mut self, host: &Arc<LogHost>, patience_ms: u64) {
+    /// Marks the disk as stuck, and makes requests fail after `patience_ms`.
+    fn mark_disk_stuck(&mut self, host: &Arc<LogHost>, patience_ms: u64) {
         self.machine.handle_stuck_disk();
         self.incarnations.own.is_stuck = true;
         self.look(host);
@@ -393,7 +393,7 @@ impl Driver {
         }
     }
 
-    /// Shows the commits and the directory to readers.
+    /// Makes the commits and the directory visible to readers.
     fn publish(&mut self) {
         let now_ms = self.logs.clock.now_ms();
         for (id, batches) in self.machine.take_commits() {
@@ -428,7 +428,7 @@ impl Driver {
             if !state.provisional.has_tail() {
                 log.held_outbox.lock().take();
             }
-            state.check_reach(now_ms, replica, &reach);
+            state.update_reachability(now_ms, replica, &reach);
         }
         self.publish_directory();
     }
@@ -437,7 +437,7 @@ impl Driver {
         let is_spread = self.machine.is_spread();
         if self.logs.catalog.borrow().directory.rank != self.machine.directory().rank {
             let mut directory = self.machine.directory().clone();
-            // A log that waits to be taken in is out of reach, and not gone.
+            // A log that is waiting to be adopted is unreachable, not deleted.
             for orphan in
                 self.machine.orphans().iter().filter(|orphan| self.machine.directory().named(&orphan.name).is_none())
             {
@@ -475,7 +475,7 @@ impl Driver {
             }
         }
         for done in self.flushes.drain(..) {
-            // The asker may have given up.
+            // The requester may have given up.
             let _ = done.send(());
         }
     }

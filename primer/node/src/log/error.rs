@@ -1,4 +1,4 @@
-//! Errors of logs.
+//! Log errors.
 
 use primer_core::commit::Refused;
 

@@ -1,4 +1,4 @@
-//! Consumer groups of a log, as consumers at any node use them.
+//! A log's consumer groups, as used by consumers on any node.
 
 use std::{
     pin::Pin,
@@ -13,7 +13,7 @@ use futures_core::Stream;
 use primer_core::{
     address::Start,
     queue::{GroupOptions, Mode, Order, name},
-    shares::{TenantId, has_share_of},
+    shares::{TenantId, has_exceeded_share},
 };
 use primer_mesh::log::{
     GROUP,
@@ -28,7 +28,7 @@ use tokio::{
 };
 
 use super::{
-    delivery::{LogDelivery, Unsent, Verdicts},
+    delivery::{LogDelivery, UnsentVerdict, VerdictSender},
     error::LogError,
     limits::{BEAT, REMOVAL_ATTEMPTS, TICK},
     logs::{Logs, OwnedTask},
@@ -48,7 +48,7 @@ pub struct LogGroup {
     pub(super) filter: Option<Arc<str>>,
     pub(super) start: Start,
     pub(super) options: Option<GroupOptions>,
-    /// True if consumers go on with the outbox while the log is out of reach.
+    /// True if consumers continue into the outbox while the log is unreachable.
     pub(super) is_provisional: bool,
 }
 
@@ -56,20 +56,20 @@ pub struct LogGroup {
 #[derive(Debug)]
 pub struct LogConsumer {
     deliveries: mpsc::Receiver<LogDelivery>,
-    member: Arc<Member>,
-    verdicts: Verdicts,
+    member: Arc<GroupMember>,
+    verdicts: VerdictSender,
     _task: OwnedTask,
 }
 
 #[derive(Debug)]
-struct Member {
+struct GroupMember {
     group: LogGroup,
     options: ConsumeOptions,
     /// The log, once the consumer has joined.
     log: std::sync::OnceLock<Arc<SharedLog>>,
-    /// Number of the consumer. An answer that may be lost ends a number, and with it the leases.
+    /// The consumer's ID. It is replaced whenever a response may have been lost, which ends its leases.
     number: AtomicU64,
-    /// Number of the consumer at the provisional dispatcher of this node.
+    /// The consumer's ID at this node's provisional dispatcher.
     provisional_number: u64,
     is_closed: AtomicBool,
     joined: Arc<Confirmation>,
@@ -106,7 +106,7 @@ impl LogGroup {
     pub fn consume_with(&self, options: ConsumeOptions) -> Result<LogConsumer, LogError> {
         self.check(options.tenant)?;
         let prefetch = options.prefetch.clamp(1, WINDOW_RECORDS_MAX as u32);
-        let member = Arc::new(Member {
+        let member = Arc::new(GroupMember {
             group: self.clone(),
             options: ConsumeOptions { prefetch, ..options },
             log: Default::default(),
@@ -118,7 +118,7 @@ impl LogGroup {
         });
         let (sender, deliveries) = mpsc::channel(prefetch as usize);
         let (verdicts, settled) = mpsc::channel(4 * WINDOW_RECORDS_MAX);
-        let verdicts = Verdicts(verdicts, Arc::clone(&self.logs));
+        let verdicts = VerdictSender(verdicts, Arc::clone(&self.logs));
         let own = Arc::clone(&member);
         let own_verdicts = verdicts.clone();
         let task = self.logs.spawn(async move {
@@ -166,8 +166,8 @@ impl LogGroup {
         self.logs.put(&log, Entry { key: self.entry_key(), value: Bytes::new() }, None).await.map(drop)
     }
 
-    /// Returns true if the group, which need not exist yet, delivers at least once and goes by the PUBACK. For
-    /// frontends. A node without a replica of the log answers by the definition.
+    /// Returns true if the group delivers at least once and treats PUBACK as the acknowledgment. The group does not
+    /// have to exist yet. A node without a replica of the log answers based on the definition. For use by frontends.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
@@ -190,32 +190,32 @@ impl LogGroup {
         let is_full = |log: Arc<SharedLog>| {
             let state = log.state.lock();
             let is_new = state.is_member && !state.groups.contains_key(&self.key());
-            is_new && to_replace(&state.status(), tenant).is_err()
+            is_new && group_to_evict(&state.status(), tenant).is_err()
         };
         let log = self.logs.catalog.borrow().named(&self.log);
         if log.is_some_and(is_full) { Err(LogError::TooMany("groups")) } else { Ok(()) }
     }
 
-    /// Removes an abandoned group if this one is new, and needs its place.
+    /// Removes an abandoned group if this group is new and needs its slot.
     async fn make_room(&self, log: &SharedLog, tenant: TenantId) -> Result<(), LogError> {
         for _ in 0..REMOVAL_ATTEMPTS {
             let status = self.logs.status(log).await?;
             if status.groups.iter().any(|group| group.name == self.key()) {
                 return Ok(());
             }
-            let Some(abandoned) = to_replace(&status, tenant)? else { return Ok(()) };
+            let Some(abandoned) = group_to_evict(&status, tenant)? else { return Ok(()) };
             let removal = Entry { key: format!("{GROUP}{}", abandoned.name), value: Bytes::new() };
             if self.logs.put(log, removal, Some(abandoned.progress.clone())).await? {
                 tracing::info!(log = ?self.log, group = ?abandoned.name, "removed unused consumer group");
                 return Ok(());
             }
-            // The group's last acknowledgements are being committed, so it may be in use after all.
+            // The group's last acknowledgments are being committed, so it may be in use after all.
             sleep(TICK).await;
         }
         Err(LogError::TooMany("groups"))
     }
 
-    /// Returns the name and the filter in one text, by which the log knows the group.
+    /// Returns the key that identifies the group in the log, which combines its name and filter.
     fn key(&self) -> String {
         group_key(&self.name, self.filter.as_deref())
     }
@@ -240,25 +240,25 @@ impl LogGroup {
     }
 }
 
-/// Returns the group that makes way for a new group of `tenant`; `None` if there is room.
+/// Returns the group to evict for a new group created by `tenant`, or `None` if there is still space.
 ///
-/// That is a group without consumers that has never acknowledged a record, as in a queue, or whose position retention
-/// has passed. A tenant that has its share of the groups can only replace its own. Otherwise the tenant with the most
-/// groups loses one.
-fn to_replace(status: &Status, tenant: TenantId) -> Result<Option<&GroupStatus>, LogError> {
+/// A group can be evicted if it has no consumers and either has never acknowledged a record (as with queues) or has
+/// been overtaken by retention. A tenant that has used up its share of groups can only replace its own. Otherwise, the
+/// tenant with the most groups loses one.
+fn group_to_evict(status: &Status, tenant: TenantId) -> Result<Option<&GroupStatus>, LogError> {
     let groups = &status.groups;
     let progress = |group: &GroupStatus| Progress::decode(&*group.progress).unwrap_or_default();
     let creator = |group: &GroupStatus| TenantId::from_bits(progress(group).creator);
-    let has_share = has_share_of(tenant, GROUPS_MAX, groups.iter().map(creator));
+    let has_share = has_exceeded_share(tenant, GROUPS_MAX, groups.iter().map(creator));
     if groups.len() < GROUPS_MAX && !has_share {
         return Ok(None);
     }
     let is_abandoned = |group: &&GroupStatus| {
         let Progress { first, next, pending, .. } = progress(group);
-        // A rule has no consumer for a moment when the head changes.
+        // A rule briefly has no consumer when the head changes.
         let is_of_rule = group.name.starts_with(name::GROUP_OF_RULE);
         let is_unused = !is_of_rule && first.is_some_and(|first| next <= first + pending.len() as u64);
-        // Such a position says no more than that of a new group.
+        // Such a position carries no more information than a new group's.
         let is_passed = next < status.first;
         group.consumers == 0 && (is_unused || is_passed)
     };
@@ -267,9 +267,9 @@ fn to_replace(status: &Status, tenant: TenantId) -> Result<Option<&GroupStatus>,
     found.map(Some).ok_or(LogError::TooMany("groups"))
 }
 
-impl Member {
-    /// Creates the group if needed. Waits while the log is out of reach, unless the consumer can begin provisionally.
-    /// The result then has the first progress of the group, which is not created yet.
+impl GroupMember {
+    /// Creates the group if necessary. Waits while the log is unreachable, unless the consumer can start provisionally,
+    /// in which case the result includes the initial progress of the group that has not been created yet.
     async fn join(&self) -> Result<(Arc<SharedLog>, Option<Progress>), LogError> {
         let group = &self.group;
         let logs = &self.group.logs;
@@ -301,12 +301,13 @@ impl Member {
         }
     }
 
-    /// Returns true while the consumer takes its records from the provisional dispatcher of this node.
+    /// Returns true while the consumer receives its records from this node's provisional dispatcher.
     fn is_provisional(&self, log: &SharedLog) -> bool {
         self.group.is_provisional && log.state.lock().is_provisional(self.group.logs.clock.now_ms())
     }
 
-    /// Asks the provisional dispatcher. `if_new` is the progress of a group that the log does not have.
+    /// Sends a request to the provisional dispatcher. `if_new` is the progress to use if the log does not have the
+    /// group.
     async fn ask_provisional(&self, log: &SharedLog, pull: Pull, if_new: Option<&Progress>) -> Option<Answer> {
         let provisional = Some(if_new.cloned().unwrap_or_default());
         let pull = Pull { group: self.group.key(), consumer: self.provisional_number, provisional, ..pull };
@@ -319,13 +320,13 @@ impl Member {
         Query { log: log.id, pull: Some(pull), ..Query::default() }
     }
 
-    /// Asks for records until the group or the log is gone.
+    /// Requests records until the group or the log is deleted.
     async fn pull(
         &self,
         log: &SharedLog,
         mut uncreated: Option<Progress>,
         deliveries: &mpsc::Sender<LogDelivery>,
-        verdicts: &Verdicts,
+        verdicts: &VerdictSender,
     ) -> LogError {
         let ConsumeOptions { is_adaptive, lease, .. } = self.options;
         while log.has_name(&self.group.log) {
@@ -364,26 +365,26 @@ impl Member {
         LogError::Unknown(log.name())
     }
 
-    /// Sends verdicts and signs of life until the consumer and all its deliveries are gone.
-    async fn settle(self: Arc<Self>, log: Arc<SharedLog>, mut settled: mpsc::Receiver<Unsent>) {
+    /// Sends verdicts and keepalives until the consumer and all its deliveries have been dropped.
+    async fn settle(self: Arc<Self>, log: Arc<SharedLog>, mut settled: mpsc::Receiver<UnsentVerdict>) {
         let mut unsent = Vec::new();
         let mut has_left = false;
         while !has_left && self.error.get().is_none() {
             has_left = timeout(BEAT, settled.recv_many(&mut unsent, usize::MAX)).await == Ok(0);
             let is_closed = self.is_closed.load(Ordering::Relaxed);
-            let is_provisional = |(verdict, _): &mut Unsent| {
+            let is_provisional = |(verdict, _): &mut UnsentVerdict| {
                 verdict.as_ref().is_some_and(|verdict| verdict.consumer == self.provisional_number)
             };
             let verdicts: Vec<_> = unsent.extract_if(.., is_provisional).filter_map(|(verdict, _)| verdict).collect();
-            // A first request for records has to begin the dispatcher, because only that one knows a new group.
+            // The dispatcher must be started by a request for records, because only that request describes a new group.
             let has_dispatcher = log.state.lock().provisional.has_group(&self.group.key());
             if has_dispatcher && (!verdicts.is_empty() || self.is_provisional(&log)) {
-                // If the dispatcher has ended, the records come again.
+                // If the dispatcher has stopped, the records are redelivered.
                 let _ =
                     self.ask_provisional(&log, Pull { verdicts, is_closed, has_left, ..Pull::default() }, None).await;
             }
             let verdicts = unsent.iter().filter_map(|(verdict, _)| verdict.clone()).collect();
-            // A stop waits until this reference is dropped.
+            // Shutdown waits until this reference is dropped.
             let _unfinished = Arc::clone(&self.group.logs.unfinished);
             if self
                 .group
@@ -417,7 +418,7 @@ impl LogConsumer {
         self.deliveries.recv_many(&mut batch, messages_max.max(1)).await;
         let is_in_batch = batch.len() > 1;
         for delivery in &mut batch {
-            delivery.hand_out(is_in_batch);
+            delivery.mark_handed_out(is_in_batch);
         }
         batch
     }
@@ -425,7 +426,7 @@ impl LogConsumer {
     /// Returns the next delivery without waiting, or `None` if there is none.
     pub fn try_next(&mut self) -> Option<LogDelivery> {
         let mut delivery = self.deliveries.try_recv().ok()?;
-        delivery.hand_out(false);
+        delivery.mark_handed_out(false);
         Some(delivery)
     }
 
@@ -433,13 +434,13 @@ impl LogConsumer {
     pub fn poll_next_delivery(&mut self, cx: &mut Context<'_>) -> Poll<Option<LogDelivery>> {
         let mut next = ready!(self.deliveries.poll_recv(cx));
         if let Some(delivery) = &mut next {
-            delivery.hand_out(false);
+            delivery.mark_handed_out(false);
         }
         Poll::Ready(next)
     }
 
-    /// Returns true if the definition of the log asks for explicit acknowledgements in this group. For frontends: a
-    /// program always acknowledges explicitly.
+    /// Returns true if the log's definition requires explicit acknowledgments for this group. For use by frontends; an
+    /// application always acknowledges explicitly.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
@@ -456,7 +457,7 @@ impl LogConsumer {
         self.member.error.get()
     }
 
-    /// Returns a confirmation that is complete once the group misses no later record.
+    /// Returns a confirmation that completes once the group is guaranteed not to miss any later record.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
@@ -478,7 +479,7 @@ impl Drop for LogConsumer {
     fn drop(&mut self) {
         self.member.is_closed.store(true, Ordering::Relaxed);
         self.member.joined.confirm(Ok(()));
-        // The task may have ended already.
+        // The task may have already exited.
         let _ = self.verdicts.send(None);
     }
 }
@@ -493,25 +494,25 @@ mod tests {
     }
 
     #[test]
-    fn the_party_with_the_most_groups_makes_way_and_a_rule_never_does() {
+    fn eviction_picks_tenant_with_most_groups_and_skips_rules() {
         let mut groups = vec![unused("of-ann".into(), "ann"), unused("of-eve".into(), "eve")];
         groups.extend((2..GROUPS_MAX).map(|number| unused(format!("rule.{number}"), "eve")));
         let status = Status { groups, ..Status::default() };
-        assert_eq!(to_replace(&status, TenantId::named("bob")).unwrap().unwrap().name, "of-eve");
+        assert_eq!(group_to_evict(&status, TenantId::named("bob")).unwrap().unwrap().name, "of-eve");
     }
 
-    /// Regression: 64 groups that had worked once closed a log to new groups for good.
+    /// Regression: 64 groups that had each been used once permanently blocked new groups on a log.
     #[test]
-    fn a_group_that_retention_has_passed_makes_way() {
+    fn group_overtaken_by_retention_is_evicted() {
         let group = |number: usize| {
             let progress = Progress { next: 100 + number as u64, first: Some(0), ..Progress::default() };
             GroupStatus { name: format!("g{number}"), progress: progress.encode_to_vec().into(), consumers: 0 }
         };
         let mut status = Status { first: 100, groups: (0..GROUPS_MAX).map(group).collect(), ..Status::default() };
-        assert!(to_replace(&status, TenantId::NOBODY).is_err());
+        assert!(group_to_evict(&status, TenantId::NOBODY).is_err());
         status.first = 101;
-        assert_eq!(to_replace(&status, TenantId::NOBODY).unwrap().unwrap().name, "g0");
+        assert_eq!(group_to_evict(&status, TenantId::NOBODY).unwrap().unwrap().name, "g0");
         status.groups[0].consumers = 1;
-        assert!(to_replace(&status, TenantId::NOBODY).is_err());
+        assert!(group_to_evict(&status, TenantId::NOBODY).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! The [`Log`] that a program uses.
+//! The [`Log`] handle used by applications.
 
 use std::sync::Arc;
 
@@ -10,13 +10,13 @@ use primer_core::{
 use primer_mesh::log::{
     Amendment,
     consumer_group::split_key,
-    last_index::Topics,
+    last_index::TopicSelection,
     provisional::SeenRecords,
     wire::{Append, ClosedRange, Message as _, Progress},
 };
 
 use super::{
-    appender::Appending, bookmark::Bookmark, definition::LogDefinition, error::LogError, group::LogGroup,
+    appender::PendingAppend, bookmark::Bookmark, definition::LogDefinition, error::LogError, group::LogGroup,
     host::LogHost, info::LogInfo, limits::LAST_PAGE_BYTES, logs::Logs, maintenance, reader::Reader, record::Record,
 };
 use crate::{
@@ -48,9 +48,9 @@ use crate::{
 pub struct Log {
     pub(super) host: Handle<LogHost>,
     pub(super) name: Arc<str>,
-    /// Filter of the topics that readers and groups get.
+    /// Readers and groups only receive topics that match this filter.
     pub(super) filter: Option<Arc<str>>,
-    /// True if readers and groups also get provisional records.
+    /// True if readers and groups also receive provisional records.
     pub(super) is_provisional: bool,
 }
 
@@ -184,11 +184,11 @@ impl Log {
         Ok(Reader::new(self, Bookmark::at(start), None, Some(end), 0..until_unix_ms.unwrap_or(u64::MAX)))
     }
 
-    /// Returns the offset at which a range up to `position` ends, at most the present end of the log. A provisional
-    /// handle at a node that is left alone takes the end that this node knows.
+    /// Returns the end offset of a range up to `position`, capped at the current end of the log. A provisional handle
+    /// on an isolated node uses the end that this node knows of.
     pub(super) async fn offset_up_to_end(&self, position: Start) -> Result<u64, LogError> {
         let log = self.logs().find(&self.name).await?;
-        let end = match self.logs().status_if_left_alone(&log) {
+        let end = match self.logs().status_if_isolated(&log) {
             Some(own) if self.is_provisional => own.end,
             _ => self.offset_of(Start::Latest).await?,
         };
@@ -210,7 +210,7 @@ impl Log {
     pub async fn follow(&self, start: Start) -> Result<Reader, LogError> {
         self.host.log(&self.name)?;
         let reader = self.resume(Bookmark::at(start));
-        // A stopped node never answers.
+        // A stopped node never responds.
         let _ = tokio::time::timeout(super::limits::TIMEOUT, reader.opened().wait()).await;
         Ok(reader)
     }
@@ -224,7 +224,7 @@ impl Log {
         self.resume_after(bookmark, None)
     }
 
-    /// Follows the log from a stored position, without the provisional records that an earlier reader has
+    /// Follows the log from a stored position, skipping the provisional records that an earlier reader has
     /// [seen](Reader::seen).
     ///
     /// Not public API: see [`internal`](crate::internal).
@@ -247,8 +247,8 @@ impl Log {
     pub async fn last_records(&self, after: Option<&str>, topics_max: usize) -> Result<Vec<Record>, LogError> {
         let log = self.logs().find(&self.name).await?;
         let mut records = Vec::new();
-        let wanted = Topics { filter: self.filter.as_deref(), after };
-        let (places, _) = self.logs().last_places(&log, wanted, topics_max).await?;
+        let wanted = TopicSelection { filter: self.filter.as_deref(), after };
+        let (places, _) = self.logs().last_record_locations(&log, wanted, topics_max).await?;
         let mut bytes = 0;
         let page = places.iter().take_while(|place| {
             let has_room = bytes < LAST_PAGE_BYTES;
@@ -259,13 +259,13 @@ impl Log {
         offsets.sort_unstable();
         let mut left = offsets.as_slice();
         while !left.is_empty() {
-            records.extend(self.logs().fetch_some(&log, &mut left).await?);
+            records.extend(self.logs().fetch_next_offsets(&log, &mut left).await?);
         }
         records.sort_by(|a, b| a.topic().cmp(b.topic()));
         Ok(records)
     }
 
-    /// Returns a position for `start` that means the same later. Asks no other node.
+    /// Returns a bookmark for `start` whose meaning does not change over time. Does not contact other nodes.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
@@ -350,7 +350,7 @@ impl Log {
         self.host.logs()
     }
 
-    pub(super) fn begin(&self, message: &Message) -> Result<Appending, LogError> {
+    pub(super) fn begin(&self, message: &Message) -> Result<PendingAppend, LogError> {
         let built = message.build(0, &format!("{LOG}{}", self.name))?;
         Ok(self.logs().appender(&self.name, false).append_at(
             &self.host,

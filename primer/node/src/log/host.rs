@@ -1,4 +1,4 @@
-//! The part of a node that has its logs: creates, changes and deletes them.
+//! The node component that owns the logs, and creates, changes and deletes them.
 
 use std::{
     sync::{
@@ -29,12 +29,12 @@ use crate::{
     table::Tables,
 };
 
-/// Logs of a node, with the other parts that they use.
+/// A node's logs, together with the other components that they use.
 ///
-/// Tasks and readers share the [`Logs`] alone, so that they do not keep the node alive while they wait.
+/// Tasks and readers only share the [`Logs`], so that they do not keep the node alive while they wait.
 #[derive(Debug)]
 pub struct LogHost {
-    /// Queues of the node, which have the outboxes and the dead letters.
+    /// The node's queues, which hold the outboxes and dead letters.
     pub(super) queues: Arc<Queues>,
     pub(super) tables: Arc<Tables>,
     pub(super) services: Arc<Services>,
@@ -43,9 +43,9 @@ pub struct LogHost {
     pub(super) has_bound_logs: AtomicBool,
 }
 
-/// A [`Node`](crate::Node), as a frontend gives it to an [`Appender`].
+/// A [`Node`](crate::Node), as passed to an [`Appender`] by a frontend.
 pub trait HasLogs {
-    /// Returns the part of the node that has its logs.
+    /// Returns the node component that owns the logs.
     fn log_host(&self) -> &Arc<LogHost>;
 }
 
@@ -63,18 +63,18 @@ impl LogHost {
         self.services.handle(self)
     }
 
-    /// Ends all tasks of the logs.
+    /// Stops all log tasks.
     pub(crate) fn end(&self) {
         self.logs.get().into_iter().for_each(|logs| logs.end());
     }
 
-    /// Returns a log.
+    /// Returns a handle to an existing log.
     pub(crate) fn log(self: &Arc<Self>, name: &str) -> Result<Log, LogError> {
-        let log = self.logs().knows(name).then(|| self.awaited_log(name));
+        let log = self.logs().knows(name).then(|| self.unchecked_log_handle(name));
         log.ok_or_else(|| LogError::Unknown(name.to_owned()))
     }
 
-    /// Creates a log at all nodes.
+    /// Creates a log on all nodes.
     pub(crate) async fn create_log(self: &Arc<Self>, name: &str, definition: LogDefinition) -> Result<Log, LogError> {
         let logs = self.logs();
         let mut layout = definition.layout(random(), name)?;
@@ -91,12 +91,12 @@ impl LogHost {
         if is_same { self.log(name) } else { Err(LogError::Exists(name.to_owned())) }
     }
 
-    /// Deletes a log with its records and groups, at all nodes.
+    /// Deletes a log, including its records and groups, on all nodes.
     pub(crate) async fn delete_log(self: &Arc<Self>, name: &str) -> Result<(), LogError> {
         self.logs().amend(Amendment::Delete(self.logs().find(name).await?.id)).await
     }
 
-    /// Makes this node the only voter, because a majority of the voters is gone for good.
+    /// Makes this node the sole voter after a majority of the voters has been permanently lost.
     pub(crate) async fn promote(self: &Arc<Self>) -> Result<(), LogError> {
         let logs = self.logs();
         let directory = logs.catalog.borrow().directory.clone();
@@ -108,19 +108,19 @@ impl LogHost {
         logs.until(DECISION_S, |catalog| catalog.directory.rank.era != directory.rank.era).await
     }
 
-    /// Returns the state of all logs as this node has it, in the order of their names.
+    /// Returns this node's view of all logs, sorted by name.
     pub(crate) fn log_infos(self: &Arc<Self>) -> Vec<LogInfo> {
         let mut infos: Vec<LogInfo> = self.logs().all().iter().map(|log| LogInfo::of(self, log, &[])).collect();
         infos.sort_by(|a, b| a.name.cmp(&b.name));
         infos
     }
 
-    /// Returns a log that need not exist.
-    pub(crate) fn awaited_log(self: &Arc<Self>, name: &str) -> Log {
+    /// Returns a handle to a log that does not have to exist yet.
+    pub(crate) fn unchecked_log_handle(self: &Arc<Self>, name: &str) -> Log {
         Log { host: self.handle(), name: name.into(), filter: None, is_provisional: false }
     }
 
-    /// Creates or changes a log as soon as the voters answer.
+    /// Creates or changes a log as soon as the voters respond.
     pub(crate) fn define_log(self: &Arc<Self>, name: &str, definition: LogDefinition) -> Result<(), LogError> {
         definition.check(name)?;
         let logs = Arc::clone(self.logs());
@@ -128,20 +128,22 @@ impl LogHost {
         let is_pending = logs.defined.lock().insert(name.clone(), Arc::new(definition)).is_some();
         logs.bind();
         if !is_pending {
-            logs.spawn(Arc::clone(&logs).keep_defining(name));
+            logs.spawn(Arc::clone(&logs).retry_definition(name));
         }
         Ok(())
     }
 
-    /// Returns true if the logs lose nothing, and go on, when this node hands over and stops.
+    /// Returns true if the logs would lose nothing and remain available if this node handed over and stopped.
     pub(crate) async fn are_logs_safe(self: &Arc<Self>) -> bool {
         let logs = self.logs();
         let directory = logs.catalog.borrow().directory.clone();
         let reach = logs.reach.borrow().clone();
-        let is_draining =
-            self.services.cluster().is_some_and(|one| one.peers().first().is_some_and(|own| own.member.is_draining));
+        let is_draining = self
+            .services
+            .cluster()
+            .is_some_and(|cluster| cluster.peers().first().is_some_and(|own| own.member.is_draining));
         let stays = |incarnation| reach.stays(incarnation);
-        let mut is_safe = directory.outlasts_stop(&reach, logs.catalog.borrow().is_spread, is_draining);
+        let mut is_safe = directory.keeps_quorum_after_stop(&reach, logs.catalog.borrow().is_spread, is_draining);
         for log in logs.all() {
             is_safe &= outbox::bytes(self, &log.name()) == 0;
             is_safe = is_safe && !(is_draining && log.state.lock().is_head) && logs.is_copied(&log, stays).await;
@@ -149,7 +151,8 @@ impl LogHost {
         is_safe
     }
 
-    /// Waits until appends and acknowledgements so far are durable, for `patience` or a second at most.
+    /// Waits until all appends and acknowledgments so far are durable, for at most `patience` or one second, whichever
+    /// is longer.
     pub(crate) async fn flush_logs(self: &Arc<Self>, patience: Duration) {
         let logs = self.logs();
         logs.is_flushing.store(true, Ordering::Relaxed);
@@ -158,12 +161,12 @@ impl LogHost {
                 sleep(RETRY).await;
             }
         };
-        // Records that are not finished in time are not acknowledged.
+        // Records that do not finish in time are not acknowledged.
         let _ = timeout(patience.max(BEAT), finished).await;
         logs.flush().await;
     }
 
-    /// Returns true if each log has the replicas that it should have, and this node has no older records to fetch.
+    /// Returns true if every log is on its assigned replicas and this node has no older records to fetch.
     pub(crate) fn are_logs_placed(self: &Arc<Self>) -> bool {
         let logs = self.logs();
         let view = logs.reach.borrow().view.clone();
@@ -173,7 +176,8 @@ impl LogHost {
         })
     }
 
-    /// Returns the nodes that vote about logs; none before the first log.
+    /// Returns the log voters, and whether all responsive nodes have the same directory. There are no voters until the
+    /// first log is created.
     pub(crate) fn voters(self: &Arc<Self>) -> (Vec<ReplicaInfo>, bool) {
         let catalog = self.logs().catalog.borrow();
         (
@@ -188,8 +192,9 @@ impl LogHost {
         self.has_bound_logs.load(Ordering::Acquire)
     }
 
-    /// Returns the appenders for a publish: that of the log that the topic names, or those of the logs bound to the topic.
-    pub(crate) fn appenders_of(self: &Arc<Self>, topic: &str) -> Result<Vec<Arc<Appender>>, Refused> {
+    /// Returns the appenders for a publish: either that of the log named by the topic, or those of the logs bound to
+    /// it.
+    pub(crate) fn appenders_for_topic(self: &Arc<Self>, topic: &str) -> Result<Vec<Arc<Appender>>, Refused> {
         let logs = self.logs();
         match Address::of(topic) {
             Address::Log(name) if logs.knows(name) => Ok(vec![logs.appender(name, false)]),

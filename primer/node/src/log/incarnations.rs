@@ -1,4 +1,4 @@
-//! Connects the [`Incarnations`] of a node to its store and its cluster.
+//! Connects a node's [`Incarnations`] to its store and cluster.
 
 use primer_mesh::log::{
     ClusterSnapshot, Generations, Incarnations, Reach,
@@ -15,7 +15,7 @@ use crate::{
 };
 use std::sync::{Arc, atomic::Ordering};
 
-/// Begins the next process of the stored incarnation, or a new incarnation.
+/// Starts the stored incarnation's next process, or a new incarnation if none is stored.
 pub(super) fn begin(logs: &Logs, stored: Option<Identity>, stored_generations: &StoredGenerations) -> Incarnations {
     let mut identity = stored.unwrap_or_else(|| Identity { incarnation: random(), ..Identity::default() });
     let start = logs.clock.start_number(identity.start);
@@ -25,7 +25,7 @@ pub(super) fn begin(logs: &Logs, stored: Option<Identity>, stored_generations: &
     Incarnations::new(logs.clock.now_ms(), identity, start, logs.record_bytes_max())
 }
 
-/// Tells the cluster about the local incarnation, and passes the view of the cluster to the incarnations.
+/// Advertises the local incarnation to the cluster, and updates the incarnations from the cluster view.
 pub(super) fn look(incarnations: &mut Incarnations, host: &Arc<LogHost>) -> Reach {
     let logs = host.logs();
     let cluster = host.services.cluster().filter(|cluster| !cluster.has_ended());

@@ -1,4 +1,4 @@
-//! State and statistics of logs, for people.
+//! Log status and statistics, for display.
 
 use primer_core::queue::name::DEAD_OF_LOG;
 use primer_mesh::log::{
@@ -116,7 +116,8 @@ impl LogInfo {
         let now_ms = host.services.clock.now_ms();
         let own = (own_incarnation, state.status());
         let (_, status) = answers.iter().find(|(_, status)| status.is_member).unwrap_or(&own);
-        let status_of = |incarnation| answers.iter().chain([&own]).find(|one| one.0 == incarnation).map(|one| &one.1);
+        let status_of =
+            |incarnation| answers.iter().chain([&own]).find(|answer| answer.0 == incarnation).map(|answer| &answer.1);
         let messages = status.count(status.first, status.end);
         Self {
             name: state.layout.name.clone(),

@@ -1,4 +1,5 @@
-//! Last record of each topic. A node builds an index of a log at the first request, and later reads only new records.
+//! The last record of each topic. A node builds a log's index on the first request, and only reads new records after
+//! that.
 
 use std::sync::Arc;
 
@@ -7,23 +8,23 @@ use primer_mesh::log::{last_index::LastIndex, limits::LAST_INDEX_BYTES_MAX};
 use super::{error::LogError, logs::Logs, shared_log::SharedLog};
 use crate::budget::{Budget, Charge};
 
-/// Index whose memory is charged to the node.
+/// An index whose memory is charged to the node's budget.
 #[derive(Debug, Default)]
 pub(super) struct ChargedIndex {
     pub(crate) index: LastIndex,
     charge: Option<(Arc<Budget>, Charge)>,
 }
 
-/// Indexes of one log.
+/// One log's indexes.
 #[derive(Debug, Default)]
 pub(super) struct LastIndexes {
     pub(crate) all: ChargedIndex,
-    /// Index of the last filter that was asked for, if the log has too many topics for `all`.
+    /// An index for the most recently requested filter, used if the log has too many topics for `all`.
     pub(crate) filtered: Option<(Box<str>, ChargedIndex)>,
 }
 
 impl ChargedIndex {
-    /// Reads the records that are new. The progress survives a cancellation.
+    /// Indexes any new records. Progress is kept if the future is canceled.
     pub(crate) async fn update(
         &mut self,
         logs: &Arc<Logs>,

@@ -1,25 +1,26 @@
-//! Limits and times of a node's work for logs.
+//! Limits and timeouts for a node's log handling.
 
 use std::time::Duration;
 
 use primer_mesh::log::limits::{BEAT_MS, TICK_MS};
 
-/// Maximum number of bytes of the name of a log or a producer.
+/// Maximum length of a log or producer name, in bytes.
 pub(super) const NAME_BYTES_MAX: usize = 200;
 
-/// Maximum number of bytes of a record. A small disk limit lowers it.
+/// Maximum record size in bytes. A small disk limit lowers it.
 pub(super) const RECORD_BYTES_MAX: usize = 4 << 20;
 
-/// Attempts to remove an abandoned group whose progress changes meanwhile. Without consumers, the changes soon end.
+/// Number of attempts to remove an abandoned group whose progress keeps changing. With no consumers, the changes soon
+/// stop.
 pub(super) const REMOVAL_ATTEMPTS: usize = 10;
 
-/// Number of bytes at which a request takes no further records.
+/// Size in bytes at which a request stops accepting records.
 pub(super) const REQUEST_BYTES: usize = 256 << 10;
 
-/// Number of waiting requests from which publishers are read more slowly.
+/// Number of queued requests at which publishers are throttled.
 pub(super) const CONGESTED_REQUESTS: usize = 4;
 
-/// Maximum number of bytes that wait for the head of a log, or for its files.
+/// Maximum number of bytes queued for a log's head or its files.
 pub(super) const BACKLOG_BYTES_MAX: usize = 64 << 20;
 
 /// [`TICK_MS`] as a duration.
@@ -28,36 +29,37 @@ pub(super) const TICK: Duration = Duration::from_millis(TICK_MS);
 /// [`BEAT_MS`] as a duration.
 pub(super) const BEAT: Duration = Duration::from_millis(BEAT_MS);
 
-/// Pause before a query is repeated.
+/// Delay before a query is retried.
 pub(super) const RETRY: Duration = Duration::from_millis(20);
 
-/// Time after which a request fails, although all nodes answer.
+/// Time after which a request fails even though all nodes are responsive.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Time after which a request goes to the outbox, although all nodes answer. A chain drops a stalled replica sooner.
+/// Time after which a request goes to the outbox even though all nodes are responsive. A chain drops a stalled replica
+/// sooner than this.
 pub(super) const OUTBOX_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// Time for which a node waits for the answer to one query.
+/// How long a node waits for the answer to one query.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time after which a command that reads answers with the records that it has. Longer than `BLOCKED_MS`, so that a
-/// log that is out of reach gives an error.
+/// Time after which a read command returns the records that it has so far. This is longer than `BLOCKED_MS`, so that an
+/// unreachable log produces an error.
 pub(super) const SEARCH: Duration = Duration::from_secs(5);
 
-/// Maximum number of requests that wait for the task of a group. A consumer has two at most.
+/// Maximum number of requests queued for a group's task. A consumer has at most two.
 pub(super) const PULLS_MAX: usize = 1 << 16;
 
-/// Number of bytes at which a page of last records takes no further records.
+/// Size in bytes at which a page of last records stops accepting records.
 pub(super) const LAST_PAGE_BYTES: usize = 512 << 10;
 
-/// Time between two warnings about the duplicates of one log.
+/// Minimum interval between warnings about one log's duplicates.
 pub(super) const DUPLICATE_WARNING_MS: u64 = 60_000;
 
 /// Number of requests that a provisional reader or group takes from the outbox at a time.
 pub(super) const PROVISIONAL_REQUESTS: usize = 8;
 
-/// Time for which the alarm about a history that has lost stays on.
+/// How long the alarm for a diverged history stays raised.
 pub(super) const DIVERGENCE_ALARM_MS: u64 = 3_600_000;
 
-/// Time to wait for a decision of the voters, in seconds.
+/// How long to wait for the voters to reach a decision, in seconds.
 pub(super) const DECISION_S: u32 = 6;

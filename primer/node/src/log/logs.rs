@@ -1,4 +1,4 @@
-//! Logs of a node, as all their tasks share them.
+//! A node's log state, shared by all log tasks.
 
 use std::{
     collections::BTreeMap,
@@ -14,10 +14,10 @@ use primer_core::{address::Start, trie::Trie};
 use primer_mesh::{
     log::{
         Amendment, GROUP, Generations, Reach, appending,
-        last_index::{Place, Topics},
+        last_index::{Place, TopicSelection},
         limits::BLOCKED_MS,
         query::{Answer, Frame, Page, Query, Status, fault},
-        search::{Found, Search},
+        search::{RecordSearch, RecordSearchResult},
         wire::{Bytes, Directory, Entry, Incarnation, Layout, LogId, Packet, Progress, Put},
     },
     session::wire::Message as _,
@@ -33,7 +33,7 @@ use super::{
     bookmark::Bookmark,
     definition::{LogDefinition, WhenBlocked},
     dispatcher,
-    driver::Driver,
+    driver::LogDriver,
     error::LogError,
     host::LogHost,
     last_records::{ChargedIndex, LastIndexes},
@@ -56,66 +56,66 @@ pub(crate) struct Logs {
     host: Weak<LogHost>,
     pub(super) clock: Clock,
     pub(super) budget: Arc<Budget>,
-    /// Driver between the opening of the store and the start of the node.
-    pub(super) restored: Mutex<Option<Box<Driver>>>,
+    /// Holds the driver between opening the store and starting the node.
+    pub(super) restored: Mutex<Option<Box<LogDriver>>>,
     pub(super) inputs: Mutex<Vec<Input>>,
     pub(super) has_inputs: Notify,
     pub(super) has_records_to_move: Notify,
     pub(super) catalog: Watched<Catalog>,
     pub(super) reach: Watched<Reach>,
     pub(super) generations: Mutex<Generations>,
-    /// Definitions from the configuration that the directory does not have yet.
+    /// Configured definitions that are not in the directory yet.
     pub(super) defined: Mutex<BTreeMap<String, Arc<LogDefinition>>>,
-    /// Appenders by the name of their log, and by whether they use the outbox.
+    /// Appenders, keyed by log name and by whether they use the outbox.
     appenders: Mutex<BTreeMap<(String, bool), Arc<Appender>>>,
     bindings: RwLock<Trie<usize, Arc<Appender>>>,
 
-    /// Size of the largest record that all nodes take.
+    /// Size of the largest record that every node accepts.
     pub(super) common_record_bytes_max: Arc<AtomicUsize>,
-    /// Last commit of unawaited records. The commit may not be synced yet.
+    /// Latest commit of unawaited records. It may not be synced yet.
     pub(super) unsynced: Mutex<CommitId>,
-    /// Each piece of work that a stop waits for holds a clone.
+    /// Cloned by each piece of work that shutdown must wait for.
     pub(super) unfinished: Arc<()>,
-    /// True once the node is about to stop, so that nothing is put off.
+    /// Set when the node is about to stop, so that no work is deferred.
     pub(super) is_flushing: AtomicBool,
     is_stopped: Arc<Watched<bool>>,
 }
 
-/// Prints no fields: each delivery refers to the logs.
+/// Omits all fields, because every delivery holds a reference to the logs.
 impl std::fmt::Debug for Logs {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Logs")
     }
 }
 
-/// Input of the driver.
+/// An event for the driver to process.
 #[derive(Debug)]
 pub(super) enum Input {
     Frame(Box<Frame>),
-    /// An append or a change of an entry.
+    /// An append or an entry update.
     Request(Box<Query>, oneshot::Sender<Answer>),
     Amend(Amendment),
-    /// The batches of a log up to an index are in its files.
+    /// A log's batches up to this index have been written to its files.
     Moved(LogId, u64),
-    /// A log is to be created, and there is no directory.
+    /// A log must be created, but no directory exists yet.
     Found,
     Promote,
-    /// The replica of a log is to be emptied. The answer comes when that is durable.
+    /// Clears a log's replica, and replies once that is durable.
     Reset(LogId, oneshot::Sender<()>),
-    /// All state is to be written now.
+    /// Writes all state immediately.
     Flush(oneshot::Sender<()>),
 }
 
-/// Durable directory, with the logs that it names.
+/// The durable directory and the logs it lists.
 #[derive(Debug, Default)]
 pub(super) struct Catalog {
     pub(super) directory: Directory,
     pub(super) logs: BTreeMap<LogId, Arc<SharedLog>>,
-    /// True if all nodes that answer have this directory.
+    /// True if every reachable node has this directory.
     pub(super) is_spread: bool,
 }
 
-/// Task that ends with this handle.
+/// A task that is aborted when this handle is dropped.
 #[derive(Debug)]
 pub(super) struct OwnedTask(pub(super) JoinHandle<()>);
 
@@ -156,7 +156,7 @@ impl Logs {
         }
     }
 
-    /// Ends all tasks.
+    /// Stops all tasks.
     pub(super) fn end(&self) {
         self.is_stopped.set(true);
         self.restored.lock().take();
@@ -206,13 +206,13 @@ impl Logs {
         self.catalog.borrow().logs.values().cloned().collect()
     }
 
-    /// Returns true if a log exists, or is about to be created.
+    /// Returns true if the log exists or is about to be created.
     pub(super) fn knows(&self, name: &str) -> bool {
         let is_defined = self.defined.lock().contains_key(name);
         is_defined || self.catalog.borrow().directory.named(name).is_some()
     }
 
-    /// Returns a log. Waits a moment for a log that is about to be created.
+    /// Looks up a log, waiting briefly if it is about to be created.
     pub(super) async fn find(&self, name: &str) -> Result<Arc<SharedLog>, LogError> {
         if !self.knows(name) {
             return Err(LogError::Unknown(name.to_owned()));
@@ -221,12 +221,12 @@ impl Logs {
         self.catalog.borrow().named(name).ok_or(LogError::Blocked)
     }
 
-    /// Waits some seconds at most until `is_so` returns true.
+    /// Waits up to `seconds` for `is_so` to return true.
     pub(super) async fn until(&self, seconds: u32, is_so: impl FnMut(&Catalog) -> bool) -> Result<(), LogError> {
         timeout(BEAT * seconds, self.catalog.wait_for(is_so)).await.map_err(|_| LogError::Blocked)
     }
 
-    /// Returns the maximum number of bytes of a record. A request has as many at most.
+    /// Returns the maximum record size in bytes. The same limit applies to a request.
     pub(super) fn record_bytes_max(&self) -> usize {
         let of_store = self.host().and_then(|host| Some(host.services.storage()?.store().draft_bytes_max() / 2));
         of_store.unwrap_or(RECORD_BYTES_MAX).min(RECORD_BYTES_MAX)
@@ -255,7 +255,7 @@ impl Logs {
         appenders
     }
 
-    /// Builds the bindings from the directory and the configuration.
+    /// Rebuilds the bindings from the directory and the configuration.
     pub(super) fn bind(&self) {
         let mut bindings = self.bindings.write();
         let mut definitions = self.defined.lock().clone();
@@ -268,7 +268,7 @@ impl Logs {
             .retain(|(name, _), appender| definitions.contains_key(name) || Arc::strong_count(appender) > 1);
         for (key, (name, definition)) in definitions.iter().enumerate() {
             for filter in &definition.bind {
-                // The filters of a definition are checked already.
+                // The definition's filters have already been validated.
                 let _ = bindings.insert(
                     filter,
                     None,
@@ -283,9 +283,9 @@ impl Logs {
     }
 }
 
-/// Search for a start, and for the records at an offset, among the replicas of a log.
+/// Resolving start positions and locating records across a log's replicas.
 impl Logs {
-    /// Replaces a start that depends on the present with a time.
+    /// Converts a start that is relative to the current time into an absolute time.
     pub(super) fn fix(&self, start: Start) -> Start {
         match start {
             Start::Latest => Start::Time(self.clock.wall_time().unix_ms()),
@@ -294,7 +294,7 @@ impl Logs {
         }
     }
 
-    /// Returns the time that a position stands for, in milliseconds since 1970, or `None` if it isn't a time or an age.
+    /// Converts a position to Unix milliseconds. Returns `None` if it isn't a time or an age.
     pub(super) fn time_of(&self, position: Start) -> Option<u64> {
         match self.fix(position) {
             Start::Time(unix_ms) if position != Start::Latest => Some(unix_ms),
@@ -302,8 +302,8 @@ impl Logs {
         }
     }
 
-    /// Returns the offset after the last record from before a time. Records up to there may still be later than that
-    /// time, because the times of records are not sorted.
+    /// Returns the offset after the last record older than `unix_ms`. Earlier offsets may still hold newer records,
+    /// because record timestamps are not sorted.
     pub(super) async fn resolve_end(self: &Arc<Self>, log: &SharedLog, unix_ms: u64) -> Result<u64, LogError> {
         let Status { first: mut found, end, .. } = self.status(log).await?;
         for incarnation in self.sources(log) {
@@ -314,18 +314,18 @@ impl Logs {
                 return Ok(found);
             }
         }
-        // A node that does not answer may have later records from before this time.
+        // An unreachable node may have records at later offsets that are older than this time.
         Ok(if self.reach.borrow().is_whole { found } else { end })
     }
 
-    /// Returns the offset for a start.
+    /// Resolves a start position to an offset.
     pub(super) async fn resolve(self: &Arc<Self>, log: &SharedLog, start: Start) -> Result<u64, LogError> {
         let unix_ms = match (start, self.fix(start)) {
             (Start::Offset(offset), _) => return Ok(offset),
             (Start::Last, _) => return Err(LogError::NoOffset),
             (Start::Latest, _) => return Ok(self.status(log).await?.end),
             (_, Start::Time(unix_ms)) => unix_ms,
-            _ => match self.status_if_left_alone(log) {
+            _ => match self.status_if_isolated(log) {
                 Some(own) => return Ok(own.first),
                 None => return Ok(self.status(log).await?.first),
             },
@@ -342,35 +342,36 @@ impl Logs {
                 return Ok(found.max(first));
             }
         }
-        // A node that does not answer may have earlier records of this time.
+        // An unreachable node may have matching records at earlier offsets.
         let is_whole = self.reach.borrow().is_whole;
         Ok(if is_whole { found.max(first) } else { self.status(log).await?.before_hole(found) })
     }
 
-    /// Returns the offset for a start, unless the log has not got that far.
+    /// Resolves a start position to an offset, failing if it is past the end of the log.
     pub(super) async fn resolve_within(self: &Arc<Self>, log: &SharedLog, start: Start) -> Result<u64, LogError> {
         let offset = self.resolve(log, start).await?;
         let end = self.status(log).await?.end;
         if offset <= end { Ok(offset) } else { Err(LogError::BeyondEnd(end)) }
     }
 
-    /// Returns records from `offset` on, from any node that has them; `None` if the log has not got that far.
+    /// Fetches records starting at `offset` from any node that has them. Returns `None` if the log hasn't reached that
+    /// offset.
     pub(super) async fn fetch(self: &Arc<Self>, log: &SharedLog, offset: u64) -> Result<Option<Page>, LogError> {
         if log.state.lock().is_deleted {
             return Err(LogError::Unknown(log.name()));
         }
         match self.search(log, offset).await {
-            Found::Page(page) => Ok(Some(page)),
-            Found::NotYet => Ok(None),
-            Found::Skipped { next, missing } => Err(LogError::Skipped { wanted: offset, next, missing }),
-            Found::Blocked => Err(LogError::Blocked),
+            RecordSearchResult::Page(page) => Ok(Some(page)),
+            RecordSearchResult::NotYet => Ok(None),
+            RecordSearchResult::Skipped { next, missing } => Err(LogError::Skipped { wanted: offset, next, missing }),
+            RecordSearchResult::Blocked => Err(LogError::Blocked),
         }
     }
 
-    /// Asks one node after another for the record at an offset.
-    pub(super) async fn search(self: &Arc<Self>, log: &SharedLog, offset: u64) -> Found {
+    /// Asks each node in turn for the record at `offset`.
+    pub(super) async fn search(self: &Arc<Self>, log: &SharedLog, offset: u64) -> RecordSearchResult {
         let is_whole = self.reach.borrow().is_whole;
-        let mut search = Search::new(offset);
+        let mut search = RecordSearch::new(offset);
         for incarnation in self.sources(log) {
             let query = Query { log: log.id, read: Some(offset), waits: true, ..Query::default() };
             if let Some(found) = search.handle_answer(self.ask(incarnation, query).await) {
@@ -380,7 +381,8 @@ impl Logs {
         search.end(is_whole, || self.host().and_then(|host| Some(host.services.cluster()?.peers())).unwrap_or_default())
     }
 
-    /// Returns records from an offset below the end of the log. Waits a while for a replica that has them.
+    /// Fetches records starting at an offset before the end of the log. Waits a limited time for a replica that has
+    /// them.
     pub(super) async fn fetch_existing(self: &Arc<Self>, log: &SharedLog, offset: u64) -> Result<Page, LogError> {
         let until_ms = self.clock.now_ms() + BLOCKED_MS;
         loop {
@@ -392,19 +394,19 @@ impl Logs {
     }
 }
 
-/// Last record of each topic.
+/// Looking up each topic's last record.
 impl Logs {
-    /// Returns the places of the last records of up to `topics_max` topics, in the order of the topics. Also returns
-    /// the offset from which on there may be later records.
-    pub(super) async fn last_places(
+    /// Returns the locations of the last records of up to `topics_max` topics, in topic order. Also returns the offset
+    /// from which newer records may exist.
+    pub(super) async fn last_record_locations(
         self: &Arc<Self>,
         log: &SharedLog,
-        wanted: Topics<'_>,
+        wanted: TopicSelection<'_>,
         topics_max: usize,
     ) -> Result<(Vec<Place>, u64), LogError> {
         let LastIndexes { all, filtered } = &mut *log.last.lock().await;
         match (all.update(self, log, None).await, wanted.filter) {
-            // The topics of one filter may still fit.
+            // The topics that match a single filter may still fit.
             (Err(LogError::TooManyTopics), Some(filter)) => {
                 filtered.take_if(|(known, _)| **known != *filter);
                 let (_, one) = filtered.get_or_insert_with(|| (filter.into(), ChargedIndex::default()));
@@ -415,9 +417,9 @@ impl Logs {
         }
     }
 
-    /// Removes the first of some ascending offsets, and those in the same block. Returns their records, unless
+    /// Consumes the first of the ascending `offsets` and any others in the same block. Returns their records, unless
     /// retention has just removed them.
-    pub(super) async fn fetch_some(
+    pub(super) async fn fetch_next_offsets(
         self: &Arc<Self>,
         log: &SharedLog,
         offsets: &mut &[u64],
@@ -435,9 +437,9 @@ impl Logs {
     }
 }
 
-/// Changes of the directory, and a node that stops.
+/// Directory changes and node shutdown.
 impl Logs {
-    /// Waits for the decision, and a moment for the other nodes to learn it.
+    /// Waits for the amendment to be decided, then briefly for the other nodes to learn of it.
     pub(super) async fn amend(&self, amendment: Amendment) -> Result<(), LogError> {
         self.tell(Input::Amend(amendment.clone()));
         self.until(DECISION_S, |catalog| !catalog.directory.lacks(&amendment)).await?;
@@ -448,24 +450,24 @@ impl Logs {
         if !self.catalog.borrow().directory.voters.is_empty() {
             let (done, flushed) = oneshot::channel();
             self.tell(Input::Flush(done));
-            // The store logs a failure of the disk.
+            // The store logs disk failures.
             let _ = timeout(BEAT * DECISION_S, flushed).await;
         }
     }
 
     pub(super) fn check_room(&self, new: &Layout) -> Result<(), LogError> {
-        let has_room = self.catalog.borrow().directory.has_room_for(new, self.record_bytes_max());
+        let has_room = self.catalog.borrow().directory.has_capacity_for(new, self.record_bytes_max());
         if has_room { Ok(()) } else { Err(LogError::TooMany("logs")) }
     }
 
-    pub(super) async fn keep_defining(self: Arc<Self>, name: String) {
-        while self.carry_out_definition(&name).await == Some(false) {
+    pub(super) async fn retry_definition(self: Arc<Self>, name: String) {
+        while self.apply_log_definition(&name).await == Some(false) {
             sleep(BEAT).await;
         }
     }
 
-    /// Returns true once the latest definition of a log is carried out, or cannot be.
-    async fn carry_out_definition(&self, name: &str) -> Option<bool> {
+    /// Returns true once the log's latest definition has been applied or has permanently failed.
+    async fn apply_log_definition(&self, name: &str) -> Option<bool> {
         let host = self.host()?;
         let wanted = self.defined.lock().get(name).cloned()?;
         let done = match host.create_log(name, LogDefinition::clone(&wanted)).await {
@@ -487,7 +489,7 @@ impl Logs {
         Some(is_latest)
     }
 
-    /// Returns true if a replica that stays has all records of this node.
+    /// Returns true if one of the remaining replicas has all of this node's records.
     pub(super) async fn is_copied(self: &Arc<Self>, log: &SharedLog, stays: impl Fn(u64) -> bool) -> bool {
         let (own, chain) = {
             let state = log.state.lock();
@@ -502,9 +504,9 @@ impl Logs {
     }
 }
 
-/// Queries to a replica, at this node or at another, and their answers.
+/// Sending queries to local or remote replicas, and answering them.
 impl Logs {
-    /// Takes the generations in a frame. Returns `None` if they show that the local disk is an old image.
+    /// Processes the generations in a frame. Returns `None` if they show that the local disk is a stale image.
     pub(crate) fn receive(&self, frame: Frame) -> Option<Frame> {
         let (own, start) = self.reach.borrow().identity();
         if frame.to == own && !self.generations.lock().handle(frame.from, frame.generation, frame.known) {
@@ -517,23 +519,23 @@ impl Logs {
 
     pub(crate) async fn reply_to(self: Arc<Self>, Frame { from, to, query, .. }: Frame) -> Option<Vec<u8>> {
         let mut query = query?;
-        // At other times, a request that looks old only shows that two clocks differ.
+        // Outside of an outage, a request that looks old only indicates clock skew.
         if self.is_after_outage() {
-            appending::date_if_delayed(&mut query, self.clock.wall_time());
+            appending::timestamp_if_delayed(&mut query, self.clock.wall_time());
         }
-        // The sender may have seen this node a moment before this node sees the sender.
+        // The sender may have discovered this node slightly before this node discovers the sender.
         let is_known = self.reach.wait_for(|reach| reach.own == to && reach.nodes.contains_key(&from));
         timeout(BEAT, is_known).await.ok()?;
         let answer = Some(self.answer(query).await);
         Some(self.with_generations(Frame { to: from, answer, ..Frame::default() }).encode_to_vec())
     }
 
-    /// Returns true shortly after a pause of this process, or the return of another node.
+    /// Returns true shortly after this process was paused or another node rejoined.
     fn is_after_outage(&self) -> bool {
         self.cluster().is_some_and(|cluster| cluster.membership().is_healing(self.clock.now_ms()))
     }
 
-    /// Sends a frame, if its receiver answers. The machine repeats what is lost.
+    /// Sends a frame if its recipient is reachable. The state machine retransmits anything that is lost.
     pub(super) fn send(&self, frame: Frame) {
         let node = self.reach.borrow().nodes.get(&frame.to).copied();
         if let Some(node) = node {
@@ -551,20 +553,20 @@ impl Logs {
         self.host()?.services.cluster().cloned()
     }
 
-    /// Adds the sender to a frame, and what it knows about both disks.
+    /// Stamps a frame with the sender and with the generations it knows for both disks.
     fn with_generations(&self, mut frame: Frame) -> Frame {
         let from = self.reach.borrow().own;
         let generations = self.generations.lock();
-        frame.generation = generations.own_for(frame.to);
+        frame.generation = generations.own_generation_for(frame.to);
         frame.known = generations.of(frame.to);
         if let Some(packet) = frame.packet.as_mut().filter(|_| !generations.is_vouched_by(frame.to)) {
-            // The answer shows whether this disk is current. All that is left out here is repeated.
+            // The reply shows whether this disk is up to date. Everything omitted here is retransmitted.
             *packet = Packet { rank: packet.rank, asks: true, ..Packet::default() };
         }
         Frame { from, ..frame }
     }
 
-    /// Asks one node. Returns `None` if the node does not answer, or cannot now.
+    /// Queries one node. Returns `None` if it doesn't respond or can't answer right now.
     pub(super) async fn ask(self: &Arc<Self>, to: Incarnation, query: Query) -> Option<Answer> {
         let reach = &self.reach;
         let own = reach.borrow().own;
@@ -575,7 +577,7 @@ impl Logs {
         let cluster = self.cluster()?;
         let frame = self.with_generations(Frame { to, query: Some(query), ..Frame::default() });
         let call = timeout(ANSWER_TIMEOUT, cluster.call_bytes(node, CALL, frame.encode_to_vec()));
-        // A node whose disk is stuck still answers heartbeats, and so does one that has begun another incarnation.
+        // A node still responds to heartbeats if its disk is stuck or it has started a new incarnation.
         let was_in_view = reach.borrow().view.get(to).is_some();
         let is_gone = |reach: &Reach| {
             reach.own != own || !reach.nodes.contains_key(&to) || reach.view.get(to).is_some() != was_in_view
@@ -588,7 +590,7 @@ impl Logs {
         self.receive(Frame::decode(body).ok()?)?.answer.filter(|answer| answer.fault != fault::NOT_NOW)
     }
 
-    /// Repeats a query until the head of the log answers.
+    /// Retries a query until the log's head responds.
     pub(super) async fn ask_head(self: &Arc<Self>, log: &SharedLog, query: &Query) -> Result<Answer, LogError> {
         let asking = async {
             loop {
@@ -607,7 +609,7 @@ impl Logs {
         }
     }
 
-    /// Changes an entry. Returns false if the entry does not have the expected value.
+    /// Updates an entry. Returns false if its current value is not the expected one.
     pub(super) async fn put(
         self: &Arc<Self>,
         log: &SharedLog,
@@ -620,7 +622,7 @@ impl Logs {
         }
     }
 
-    /// Creates the group with this key, unless it exists.
+    /// Creates the group with this key if it doesn't exist.
     pub(super) async fn create_group(
         self: &Arc<Self>,
         log: &SharedLog,
@@ -630,7 +632,7 @@ impl Logs {
         self.put(log, Entry::of(format!("{GROUP}{group}"), first), Some(Bytes::new())).await.map(drop)
     }
 
-    /// Creates a group that has begun during an outage, with what it has done at this node since `first`.
+    /// Creates a group that started during an outage, including the progress it has made on this node since `first`.
     pub(super) async fn create_provisional_group(
         self: &Arc<Self>,
         log: &SharedLog,
@@ -641,7 +643,7 @@ impl Logs {
         self.create_group(log, group, so_far.as_ref().unwrap_or(first)).await
     }
 
-    /// Returns the status of the head, or else of the next replica that answers.
+    /// Returns the head's status, falling back to the next replica that responds.
     pub(super) async fn status(self: &Arc<Self>, log: &SharedLog) -> Result<Status, LogError> {
         let chain = log.state.lock().layout.chain.clone();
         for incarnation in chain {
@@ -653,24 +655,25 @@ impl Logs {
         Err(LogError::Blocked)
     }
 
-    /// Returns the local status of a former replica that reaches no present one. Its end may be weeks old.
-    pub(super) fn status_if_left_alone(&self, log: &SharedLog) -> Option<Status> {
+    /// Returns the local status if this is a former replica that can't reach any current one. Its end offset may be
+    /// weeks old.
+    pub(super) fn status_if_isolated(&self, log: &SharedLog) -> Option<Status> {
         let state = log.state.lock();
-        state.is_left_alone(self.clock.now_ms()).then(|| state.status())
+        state.is_isolated_former_replica(self.clock.now_ms()).then(|| state.status())
     }
 
-    /// Returns the status of one node.
+    /// Returns the log's status on the given node.
     pub(super) async fn status_at(self: &Arc<Self>, log: &SharedLog, incarnation: Incarnation) -> Option<Status> {
         self.ask(incarnation, Query { log: log.id, ..Query::default() }).await?.status
     }
 
-    /// Returns the nodes that may have records: the replicas first, and among equals this node.
+    /// Returns the nodes that may have records, replicas first. Ties go to this node.
     pub(super) fn sources(&self, log: &SharedLog) -> Vec<Incarnation> {
         log.state.lock().sources(&self.reach.borrow())
     }
 
-    /// Syncs the unawaited records before a reader learns the offsets, because a power cut would give the offsets to
-    /// other records. Returns false if the disk has failed.
+    /// Syncs unawaited records before a reader sees their offsets, because after a power loss those offsets would be
+    /// reassigned. Returns false if the disk has failed.
     pub(super) async fn sync(&self) -> bool {
         let host = self.host();
         let unsynced = *self.unsynced.lock();
@@ -693,7 +696,7 @@ impl Logs {
 
     async fn answer(self: &Arc<Self>, mut query: Query) -> Answer {
         let log = self.catalog.borrow().logs.get(&query.log).cloned();
-        // Records that may belong to a history that has lost must not spread.
+        // Don't propagate records that may belong to the losing side of a fork.
         let log = log.filter(|log| !log.state.lock().must_reconcile);
         let (asker, answer) = oneshot::channel();
         match (log, query.pull.take()) {
@@ -704,7 +707,7 @@ impl Logs {
                 let answer =
                     look_up(&log, &query, self.clock.now_ms()).await.unwrap_or_else(|_| Answer::failed(fault::NOT_NOW));
                 if answer.page.is_some() || answer.found.is_some() || query.waits {
-                    // A failed disk cannot give the offsets to other records.
+                    // A failed disk can't reassign the offsets.
                     let _ = self.sync().await;
                 }
                 return answer;
@@ -716,8 +719,8 @@ impl Logs {
 
 /// Reading a log from any node.
 impl Logs {
-    /// Returns the log, the first offset and the first time of a reader. [`Start::Last`] has no offset. Waits while the
-    /// log is out of reach.
+    /// Returns the log, and the reader's starting offset and time. [`Start::Last`] has no offset. Waits while the log
+    /// is unreachable.
     pub(crate) async fn open(
         self: &Arc<Self>,
         name: &str,
@@ -754,12 +757,12 @@ impl Logs {
     }
 }
 
-/// Answers with records, or else with the status.
+/// Answers a query with records if there are any, and with the status otherwise.
 async fn look_up(log: &Arc<SharedLog>, query: &Query, now_ms: u64) -> std::io::Result<Answer> {
     if query.waits {
         let index = log.state.lock().last.index;
         let is_ready = log.until(|state| state.can_answer(now_ms, query.read, index));
-        // The status shows whether the log has become ready.
+        // The returned status shows whether the log became ready.
         let _ = timeout(BEAT, is_ready).await;
     }
     if let Some(offset) = query.read.filter(|offset| *offset >= log.state.lock().first)

@@ -1,5 +1,5 @@
-//! Upkeep of the files: records move out of the store, retention and the disk limit delete files, and blocks are
-//! verified.
+//! Log file maintenance: moves records out of the store, deletes files to enforce retention and the disk limit, and
+//! verifies blocks.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -7,11 +7,11 @@ use primer_core::time::SteadyTime;
 use primer_mesh::{
     log::{
         TRIM,
-        arrival_times::{ArrivalTimes, Ends},
+        arrival_times::{ArrivalTimes, LogEndOffsets},
         encoded::Row,
         limits::{BLOCK_BYTES, MOVE_BYTES, RETENTION_STEPS},
         query::Page,
-        retention::{self, Cutoff, Expiry, Mover, Retention, Room, Scrubber},
+        retention::{self, Cutoff, DiskBudget, ExpiryBounds, MoveTimer, Retention, Scrubber},
         retention_clock::{ClockReading, RetentionClock},
         wire::{Entry, Layout, LogId, Message},
     },
@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{budget::Charge, clock::millis, system::random};
 
-/// Table with the times of the logs.
+/// Table that stores the logs' time-related state.
 const TABLE: &str = "$logs";
 
 /// Key of the stored [`RetentionClock`].
@@ -39,28 +39,28 @@ const AGING: &str = "time";
 /// Key of the stored [`ArrivalTimes`].
 const ARRIVALS: &str = "arrivals";
 
-/// Memory of the upkeep about one log.
+/// Per-log maintenance state.
 #[derive(Debug, Default)]
-struct Chores {
-    mover: Mover,
-    /// Trim point that the files have.
+struct LogMaintenance {
+    mover: MoveTimer,
+    /// Trim point already applied to the files.
     trimmed: u64,
-    /// Offset of the record whose time the state has.
+    /// Offset of the record whose timestamp is cached in the log state.
     oldest: Option<u64>,
     scrubber: Scrubber,
     has_failed: bool,
-    /// True once the files of the start were compared with the store.
+    /// True once the files found at startup have been checked against the store.
     has_looked_for_holes: bool,
-    /// Work that waits for other nodes.
+    /// Background tasks that wait on other nodes.
     announcing: Option<OwnedTask>,
     repairing: Option<OwnedTask>,
     reconciling: Option<OwnedTask>,
-    /// Definition that the label of the files has.
+    /// Definition last written to the files' label.
     labelled: Option<Arc<LogDefinition>>,
 }
 
 pub(super) async fn run(logs: Arc<Logs>) {
-    let mut chores = BTreeMap::<LogId, Chores>::new();
+    let mut chores = BTreeMap::<LogId, LogMaintenance>::new();
     let mut charge = Charge::default();
     let stored = |key| logs.host().and_then(|host| host.tables.value(TABLE, key)).unwrap_or_default();
     let mut aging = RetentionClock::from_bytes(&stored(AGING));
@@ -69,7 +69,7 @@ pub(super) async fn run(logs: Arc<Logs>) {
         let all = logs.all();
         let reading = if all.is_empty() { None } else { read_clocks(&host, &mut aging) };
         chores.retain(|id, _| logs.catalog.borrow().logs.contains_key(id));
-        // All logs together keep a small part of the memory and of the store.
+        // Limit all logs combined to a small fraction of memory and of the store.
         let share = (logs.budget.limit() as u64).min(limit(&host)) / 32 / all.len().max(1) as u64;
         let now = host.services.clock.steady_time();
         for log in &all {
@@ -89,12 +89,12 @@ pub(super) async fn run(logs: Arc<Logs>) {
         };
         charge.set(&logs.budget, all.iter().map(in_memory).sum());
         drop((host, all));
-        // A change and the end of the pause both lead to the next round.
+        // Start the next round on either a notification or the timeout.
         let _ = timeout(BEAT, logs.has_records_to_move.notified()).await;
     }
 }
 
-/// Reads the clocks. Returns `None` while the members disagree about the time of day.
+/// Reads the clocks. Returns `None` while cluster members disagree on the wall-clock time.
 fn read_clocks(host: &Arc<LogHost>, aging: &mut RetentionClock) -> Option<ClockReading> {
     let clock = &host.services.clock;
     let WallTime::Agreed(unix_ms) = clock.wall_time() else { return None };
@@ -111,44 +111,45 @@ fn read_clocks(host: &Arc<LogHost>, aging: &mut RetentionClock) -> Option<ClockR
 
 fn store(host: &Arc<LogHost>, key: &str, changed: Option<Vec<u8>>) {
     if let Some(value) = changed {
-        // The next process does without an entry that is lost.
+        // The next process can cope if this entry is lost.
         let _ = host.tables.open(TABLE).set(key, Some(&value));
     }
 }
 
-/// Returns what decides about the age of a log's records; `None` without a maximum age or an agreed time of day.
+/// Returns the inputs for expiring a log's records by age. Returns `None` if there is no maximum age or no agreed
+/// wall-clock time.
 fn expiry(
     log: &SharedLog,
     reading: Option<ClockReading>,
     arrivals: &mut ArrivalTimes,
     now: SteadyTime,
-) -> Option<Expiry> {
+) -> Option<ExpiryBounds> {
     let state = log.state.lock();
     let age_ms = millis(log.definition().max_age?);
-    let ends = Ends { restored: state.restored_end, present: state.committed.offset };
+    let ends = LogEndOffsets { restored: state.restored_end, present: state.committed.offset };
     let old_end = arrivals.old_end(now, log.id, ends, age_ms);
-    Some(Expiry { unix_ms: reading?.unix_ms_for(age_ms), age_ms, old_end })
+    Some(ExpiryBounds { unix_ms: reading?.unix_ms_for(age_ms), age_ms, old_end })
 }
 
-/// Returns the disk limit, or the share of the memory that stands for it.
+/// Returns the disk limit or, without storage, the share of memory used in its place.
 fn limit(host: &Arc<LogHost>) -> u64 {
     host.services
         .storage()
         .map_or(host.services.budget.limit() as u64 / 4, |storage| storage.store().options().budget_bytes)
 }
 
-fn room(host: &Arc<LogHost>) -> Room {
+fn room(host: &Arc<LogHost>) -> DiskBudget {
     let of_store = host.services.storage().map_or(0, |storage| storage.store().stats().file_bytes);
     let used = host.logs().all().iter().map(|log| log.state.lock().file_bytes).sum();
-    Room::new(limit(host), of_store, used)
+    DiskBudget::new(limit(host), of_store, used)
 }
 
-/// Returns true if the files have no room for older records.
+/// Returns true if there is no file space left for older records.
 pub(super) fn is_full(host: &Arc<LogHost>) -> bool {
     room(host).is_full()
 }
 
-/// Deletes the oldest files while the logs exceed their room: first of old replicas, then of the largest log.
+/// Deletes the oldest files until the logs fit, starting with former replicas and then the largest log.
 async fn make_room(host: &Arc<LogHost>, mut all: Vec<Arc<SharedLog>>) -> Option<()> {
     let is_alone = host.services.cluster().is_none_or(|cluster| cluster.peers().len() == 1);
     loop {
@@ -171,11 +172,11 @@ async fn make_room(host: &Arc<LogHost>, mut all: Vec<Arc<SharedLog>>) -> Option<
     }
 }
 
-/// Writes records to the files, except those that the files have or retention has removed.
+/// Writes records to the files, skipping any that are already there or were removed by retention.
 pub(super) async fn write(host: &Arc<LogHost>, log: &Arc<SharedLog>, rows: Vec<Row>) -> io::Result<()> {
     let first = log.state.lock().first;
     let file_bytes = retention::file_bytes(log.definition().max_bytes, limit(host));
-    // The files must not be ahead of the store.
+    // The files must not get ahead of the store.
     if !host.logs().sync().await {
         return Err(io::Error::other("failed to sync the latest records to the store"));
     }
@@ -192,12 +193,13 @@ pub(super) async fn write(host: &Arc<LogHost>, log: &Arc<SharedLog>, rows: Vec<R
         .map(|bytes| host.services.storage().into_iter().for_each(|storage| storage.store().count_written(bytes)))
 }
 
-/// Reports the records that the files of a lone node should have, and lack. A start cannot tell damage in an open file
-/// from an interrupted write, but the store still has the records of such a write. In a cluster, the repair fetches them.
+/// Reports records that are missing from a standalone node's files. At startup, corruption in an open file is
+/// indistinguishable from an interrupted write, but the store still has the records of an interrupted write. In a
+/// cluster, repair fetches missing records instead.
 async fn report_holes(log: &Arc<SharedLog>) -> io::Result<()> {
     let from = log.with_files(|files| Ok(files.complete_from())).await?;
     let status = log.state.lock().status();
-    let missing = status.missing_of(from..status.end);
+    let missing = status.missing_in_range(from..status.end);
     if missing == 0 {
         return Ok(());
     }
@@ -215,24 +217,30 @@ async fn report_holes(log: &Arc<SharedLog>) -> io::Result<()> {
     .await
 }
 
-/// Raises the trim point of all replicas.
+/// Advances the trim point on all replicas.
 pub(super) async fn announce_trim(logs: &Arc<Logs>, log: &SharedLog, offset: u64) -> Result<(), LogError> {
     logs.put(log, Entry::of(TRIM, &offset), None).await.map(drop)
 }
 
-impl Chores {
-    async fn carry_out(&mut self, host: &Arc<LogHost>, log: &Arc<SharedLog>, move_bytes: u64, expiry: Option<Expiry>) {
+impl LogMaintenance {
+    async fn carry_out(
+        &mut self,
+        host: &Arc<LogHost>,
+        log: &Arc<SharedLog>,
+        move_bytes: u64,
+        expiry: Option<ExpiryBounds>,
+    ) {
         if log.state.lock().must_reconcile {
             if self.reconciling.as_ref().is_none_or(|task| task.0.is_finished()) {
                 let logs = host.logs();
-                // All else that the upkeep knows is about a history that may have lost.
+                // The remaining maintenance state may describe the losing side of a fork.
                 let reconciling = Some(OwnedTask(logs.spawn(reconcile::run(Arc::clone(logs), Arc::clone(log)))));
                 *self = Self { reconciling, ..Self::default() };
             }
             return;
         }
         if !std::mem::replace(&mut self.has_looked_for_holes, true) && host.services.cluster().is_none() {
-            // The next step reports the errors of the disk.
+            // The next step reports disk errors.
             let _ = report_holes(log).await;
         }
         let done = self
@@ -283,8 +291,8 @@ impl Chores {
         Ok(())
     }
 
-    /// Raises the trim point, and deletes the files below it.
-    async fn retain(&mut self, log: &Arc<SharedLog>, expiry: Option<Expiry>) -> io::Result<()> {
+    /// Advances the trim point and deletes the files below it.
+    async fn retain(&mut self, log: &Arc<SharedLog>, expiry: Option<ExpiryBounds>) -> io::Result<()> {
         let retention = Retention::of(&log.state.lock());
         let status = &retention.status;
         let definition = log.definition();
@@ -313,7 +321,7 @@ impl Chores {
         Ok(())
     }
 
-    /// Writes name and definition beside the files, so that they can be adopted without the store.
+    /// Writes the log's name and definition next to its files, so that they can be adopted without the store.
     async fn label(&mut self, log: &Arc<SharedLog>) -> io::Result<()> {
         let definition = log.definition();
         let label = {
@@ -328,7 +336,7 @@ impl Chores {
         Ok(())
     }
 
-    /// Reads one block when its turn has come.
+    /// Reads one block if a scrub is due.
     async fn scrub(&mut self, host: &Arc<LogHost>, log: &Arc<SharedLog>) -> io::Result<()> {
         let now_ms = host.services.clock.now_ms();
         let due = self.scrubber.next(now_ms, &log.state.lock(), random);

@@ -46,20 +46,20 @@ pub use self::{
 };
 pub(crate) use self::{delivery::LogLease, queries::serve};
 use self::{
-    driver::Driver,
+    driver::LogDriver,
     stored::{FoundBatches, Restored},
 };
 use crate::{log::host::LogHost, store::StoreState};
 
 /// Restores the logs from the store.
 pub(crate) fn restore(host: &Arc<LogHost>, found: FoundBatches, state: &StoreState) {
-    *host.logs().restored.lock() = Some(Driver::new(host, found.restore(state)));
+    *host.logs().restored.lock() = Some(LogDriver::new(host, found.restore(state)));
 }
 
-/// Starts the tasks of the logs.
+/// Spawns the log tasks.
 pub(crate) fn run(host: &Arc<LogHost>) {
     let logs = host.logs();
     let restored = logs.restored.lock().take();
-    logs.spawn(restored.unwrap_or_else(|| Driver::new(host, Restored::default())).run());
+    logs.spawn(restored.unwrap_or_else(|| LogDriver::new(host, Restored::default())).run());
     logs.spawn(maintenance::run(Arc::clone(logs)));
 }

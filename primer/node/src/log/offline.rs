@@ -1,13 +1,13 @@
-//! Logs of a data directory that no node uses, or of the image of a store, for dumps.
+//! Offline access to the logs in an unused data directory or a store image, for dumps.
 //!
-//! Restored logs have their old offsets and new identifiers, and belong to a new directory with one node. They can
-//! therefore never be mistaken for the logs of a cluster that has gone on.
+//! Restored logs keep their offsets, but get new IDs and belong to a new single-node directory. This way they can never
+//! be mistaken for the logs of a cluster that has kept running.
 
 use std::{io, sync::Arc};
 
 use primer_core::{message::Parts, time::ClusterTime};
 use primer_mesh::log::{
-    ReplicaWrite, Writes,
+    DurableWrites, ReplicaWrite,
     encoded::{self, Row},
     limits::{BLOCK_BYTES, FILE_BYTES_MAX, MOVE_BYTES, RETENTION_STEPS},
     query::Page,
@@ -20,7 +20,7 @@ use super::{
     error::LogError,
     record::{self, Record},
     shared_log,
-    stored::Places,
+    stored::LogLocations,
 };
 use crate::{
     message::Origin,
@@ -28,25 +28,25 @@ use crate::{
     system::random,
 };
 
-/// Log without its records.
+/// A log's metadata, without its records.
 #[derive(Debug, Clone)]
 pub struct LogHeader {
-    /// Name.
+    /// The name under which the log was created.
     pub name: String,
-    /// Definition.
+    /// The log's settings.
     pub definition: LogDefinition,
     /// Offset of the next record.
     pub next_offset: u64,
-    /// Positions of groups, numbers of producers and the trim point, in their stored form.
+    /// Group positions, producer sequence numbers and the trim point, in their stored form.
     pub entries: Vec<(String, Vec<u8>)>,
 }
 
-/// Log as a data directory has it. Includes the records whose commit the node has not heard of.
+/// A log as stored in a data directory. Includes records that the node doesn't yet know to be committed.
 #[derive(Debug)]
 pub struct StoredLog {
-    /// Everything but the records.
+    /// The log's metadata.
     pub header: LogHeader,
-    /// False if the node was no replica, so that the latest records are elsewhere.
+    /// False if the node was not a replica, in which case the latest records are elsewhere.
     pub is_current: bool,
     /// Epoch of the last chain in which the node was a replica; 0 if it never was one.
     pub epoch: u64,
@@ -58,10 +58,11 @@ pub struct StoredLog {
 }
 
 impl StoredLog {
-    /// Shows all records in their order. Returns the number of records that the log keeps and the directory lacks.
+    /// Calls `visit` for each record in order. Returns the number of retained records that are missing from the
+    /// directory.
     ///
     /// # Errors
-    /// Fails if a file does not open.
+    /// Fails if a file cannot be opened.
     pub fn visit(&mut self, visit: &mut dyn FnMut(&Record)) -> io::Result<u64> {
         let mut offset = self.first;
         let mut missing = 0;
@@ -89,20 +90,20 @@ impl StoredLog {
                 missing += in_hole;
                 next
             });
-            // The files of a running node are newer than the image of its store.
+            // A running node's files are newer than the image of its store.
             let rows = rows.into_iter().filter(|row| row.0 < self.header.next_offset);
             rows.filter_map(Record::decode).for_each(|record| visit(&record));
         }
         Ok(missing)
     }
 
-    /// Returns true if [`visit`](Self::visit) has met a damaged block, or a hole that only damage explains.
+    /// Returns true if [`visit`](Self::visit) encountered a corrupt block, or a gap that only corruption can explain.
     #[must_use]
     pub const fn is_damaged(&self) -> bool {
         self.history.damaged() > 0
     }
 
-    /// Deletes the files, after the store has been replaced.
+    /// Deletes the log's files. Call this after the store has been replaced.
     ///
     /// # Errors
     /// Fails if a file cannot be deleted.
@@ -111,32 +112,32 @@ impl StoredLog {
     }
 }
 
-/// Writer of logs for a new store. Deletes its files when it is dropped before [`keep`](Self::keep).
+/// Imports logs into a new store. Deletes its files if dropped before [`keep`](Self::keep) is called.
 #[derive(Debug)]
 pub struct LogImport {
     disk: Arc<dyn Disk>,
     directory: Directory,
     logs: Vec<(History, ReplicaWrite)>,
-    /// Records of the last log that are not written, with their size.
+    /// The current log's unwritten records, and their total size.
     rows: (Vec<Row>, usize),
     next_offset: u64,
 }
 
 impl LogImport {
-    /// Creates a writer of files on a disk.
+    /// Creates an import that writes its files to `disk`.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>) -> Self {
         let founder = random();
-        // The cluster time of a new store begins at the wall clock.
+        // A new store's cluster time starts at the wall-clock time.
         let now = ClusterTime::from_ms(crate::clock::unix_ms_of(crate::system::wall_time()));
         let directory = Directory::founded(founder, now);
         Self { disk, directory, logs: Vec::new(), rows: Default::default(), next_offset: 0 }
     }
 
-    /// Begins a log. [`write`](Self::write) the records of the one before first.
+    /// Starts a new log. [`write`](Self::write) the previous log's records first.
     ///
     /// # Errors
-    /// Fails if the name or the definition is invalid, or if the name is taken.
+    /// Fails if the name or definition is invalid, or if the name is already in use.
     pub fn begin(&mut self, LogHeader { name, definition, next_offset, entries }: LogHeader) -> Result<(), LogError> {
         let epoch = (next_offset / primer_mesh::log::limits::FORCED_OFFSET_STEP) << 32 | 1;
         let layout = Layout { epoch, chain: self.directory.voters.clone(), ..definition.layout(random(), &name)? };
@@ -158,7 +159,7 @@ impl LogImport {
         Ok(())
     }
 
-    /// Adds a record to the last log. Returns false if there is none, or if the offset is out of order.
+    /// Adds a record to the current log. Returns false if no log has been started or the offset is out of order.
     #[must_use]
     pub fn add(&mut self, offset: u64, unix_ms: u64, message: &Parts<'_>, origin: Origin<'_>) -> bool {
         let end = self.logs.last_mut().map(|(_, write)| &mut write.checkpoint.committed);
@@ -174,10 +175,10 @@ impl LogImport {
         true
     }
 
-    /// Writes the added records if they are many, or if `is_due`.
+    /// Writes the buffered records if enough have accumulated or `is_due` is set.
     ///
     /// # Errors
-    /// Fails if the disk does.
+    /// Fails on a disk error.
     pub fn write(&mut self, is_due: bool) -> io::Result<()> {
         let last = self.logs.last_mut().zip(self.directory.logs.last());
         let Some(((history, _), layout)) = last.filter(|_| is_due || self.rows.1 >= MOVE_BYTES) else { return Ok(()) };
@@ -195,16 +196,16 @@ impl LogImport {
             HardState { voter: Voter { decided: self.directory.clone(), ..Voter::default() }, orphans: Vec::new() };
         let replicas = self.logs.iter_mut().map(|(_, write)| std::mem::take(write)).collect();
         let identity = Identity { incarnation: self.directory.founder, ..Identity::default() };
-        let mut places = Places::default();
+        let mut places = LogLocations::default();
         let mut commits = places.plan(
             store,
             Some(&identity),
-            &Writes { hard_state: Some(hard_state), replicas, deleted: Vec::new() },
+            &DurableWrites { hard_state: Some(hard_state), replicas, deleted: Vec::new() },
         );
         commits.iter_mut().map(|commit| places.draft(commit)).collect()
     }
 
-    /// Leaves the files on the disk.
+    /// Keeps the imported files instead of deleting them on drop.
     pub fn keep(mut self) {
         self.logs.clear();
     }
@@ -213,7 +214,7 @@ impl LogImport {
 impl Drop for LogImport {
     fn drop(&mut self) {
         for (history, _) in &mut self.logs {
-            // The next start reports files that cannot be removed.
+            // Files that can't be removed are reported at the next startup.
             let _ = history.trim(u64::MAX);
         }
     }

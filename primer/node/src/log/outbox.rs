@@ -1,5 +1,5 @@
-//! Outbox of a log: a local queue with the requests of its appender while the log is out of reach. The requests keep
-//! their numbers, so that each record is appended once, also after a crash.
+//! A log's outbox: a local queue that holds the appender's requests while the log is unreachable. Requests keep their
+//! numbers, so each record is appended exactly once, even after a crash.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -31,7 +31,7 @@ use crate::{
     store::Draft,
 };
 
-/// Maximum number of requests that are read from the queue at a time.
+/// Maximum number of requests to read from the queue at a time.
 pub(super) const PREFETCH: usize = 256;
 
 pub(super) fn find(host: &Arc<LogHost>, log: &str) -> Option<Arc<SharedQueue>> {
@@ -42,7 +42,7 @@ pub(super) fn key(queue: &SharedQueue) -> OutboxKey {
     queue.key.0
 }
 
-/// Returns the number of bytes that wait for a log.
+/// Returns the number of bytes queued in a log's outbox.
 pub(super) fn bytes(host: &Arc<LogHost>, log: &str) -> u64 {
     find(host, log).map_or(0, |queue| queue.state.lock().bytes())
 }
@@ -52,7 +52,7 @@ pub(super) fn delete(host: &Arc<LogHost>, log: &str) {
     let _ = find(host, log).map(|queue| definitions::delete_everywhere(&host.queues, &queue.name));
 }
 
-/// Returns true if the outbox is empty. Waits up to `patience` for that, unless the log is out of reach.
+/// Waits up to `patience` for the outbox to drain, unless the log is unreachable. Returns true if the outbox is empty.
 pub(super) async fn await_empty(host: &Arc<LogHost>, appender: &Appender, patience: Duration) -> bool {
     let is_open = || {
         host.logs().catalog.borrow().named(&appender.log).is_some_and(|log| log.state.lock().blocked_from_ms.is_none())
@@ -65,19 +65,20 @@ pub(super) async fn await_empty(host: &Arc<LogHost>, appender: &Appender, patien
     timeout(patience, emptied).await.is_ok() && bytes(host, &appender.log) == 0
 }
 
-/// Gives the records of a request the times of their publishes. `arrivals_ms` has these times by the node's clock.
+/// Stamps a request's records with their publish times, which `arrivals_ms` yields on the node's clock.
 pub(super) fn date(host: &Arc<LogHost>, log: &str, request: &mut Append, arrivals_ms: impl Iterator<Item = u64>) {
     let clock = &host.services.clock;
     let log = host.logs().catalog.borrow().named(log);
     let last_unix_ms = log.map_or(0, |log| log.state.lock().committed.unix_ms);
     let Some(unix_ms) = appending::outbox_time(clock.wall_time(), last_unix_ms) else { return };
     let now_ms = clock.now_ms();
-    for (one, arrival_ms) in request.records.iter_mut().zip(arrivals_ms) {
-        one.record = encoded::dated(&one.record, unix_ms.saturating_sub(now_ms.saturating_sub(arrival_ms)));
+    for (submission, arrival_ms) in request.records.iter_mut().zip(arrivals_ms) {
+        submission.record =
+            encoded::dated(&submission.record, unix_ms.saturating_sub(now_ms.saturating_sub(arrival_ms)));
     }
 }
 
-/// Adds a request, and returns its position once it is durable.
+/// Enqueues a request and returns its position once it is durable.
 pub(super) async fn push(host: &Arc<LogHost>, appender: &Arc<Appender>, request: &Append) -> Result<Position, Refused> {
     if bytes(host, &appender.log) == 0 {
         tracing::warn!(log = ?appender.log, "log is unavailable; queuing messages in the local outbox");
@@ -94,7 +95,7 @@ pub(super) async fn push(host: &Arc<LogHost>, appender: &Arc<Appender>, request:
     }
 }
 
-/// Adds a request whose record in the store is part of `draft`.
+/// Enqueues a request, adding its store record to `draft`.
 pub(super) fn push_in_draft(
     host: &Arc<LogHost>,
     log: &str,
@@ -121,10 +122,10 @@ pub(super) fn get_or_add(host: &Arc<LogHost>, log: &str) -> Result<Arc<SharedQue
     host.queues.registry.get_or_add(&format!("{OUTBOX}{log}")).map_err(|_| Refused::LogBlocked)
 }
 
-/// Starts the task that empties the outbox of a log, if needed.
+/// Starts the task that drains a log's outbox, if needed.
 pub(super) fn resume(host: &Arc<LogHost>, log: &str) {
     if bytes(host, log) > 0 {
-        // Provisional readers wait for new records.
+        // Wake provisional readers that are waiting for new records.
         host.logs().catalog.borrow().named(log).inspect(|log| log.changed.notify_waiters());
         let own = host.handle();
         let appender = host.logs().appender(log, true);
@@ -159,7 +160,8 @@ async fn drain(host: &Arc<LogHost>, appender: &Appender) -> Option<()> {
     Some(())
 }
 
-/// Sends the first request, joined with those that continue it. Returns their number, or `None` if that fails.
+/// Sends the first request, merged with any that directly follow on from it. Returns the number of requests sent, or
+/// `None` on failure.
 async fn send_first(
     host: &Arc<LogHost>,
     appender: &Appender,
@@ -174,11 +176,13 @@ async fn send_first(
     };
     let (_, first) = requests.first()?;
     let mut joined = Append { appender: first.appender, number: first.number, records: Vec::new(), is_late: true };
-    let count = appending::joinable(requests.iter().map(|(_, request)| request), appender.request_bytes());
-    // Each head takes requests of 7/4 of the common size.
+    let count =
+        appending::mergeable_request_count(requests.iter().map(|(_, request)| request), appender.request_bytes());
+    // Every head accepts requests of up to 7/4 of the common size limit.
     let mut room_for_marks = logs.common_record_bytes_max.load(Ordering::Relaxed) / 2;
     for (position, request) in &requests[..count] {
-        // Marked only now, because provisional groups acknowledge records for as long as the log is out of reach.
+        // Mark the records as late as possible, because provisional groups keep acknowledging them while the log is
+        // unreachable.
         let mut request = request.clone();
         log.state.lock().provisional.mark(key(queue), *position, &mut request, &mut room_for_marks);
         joined.records.append(&mut request.records);

@@ -1,4 +1,4 @@
-//! Reads the [provisional records](primer_mesh::log::provisional) from the outbox of this node.
+//! Reads [provisional records](primer_mesh::log::provisional) from this node's outbox.
 
 use std::sync::Arc;
 
@@ -16,13 +16,13 @@ use crate::{
     system::random,
 };
 
-/// Outbox that is being read. Keeps the node alive meanwhile.
+/// An outbox being read. Keeps the node alive for the duration.
 struct Outbox {
     host: Handle<LogHost>,
     shared_queue: Arc<SharedQueue>,
 }
 
-/// Returns all provisional records so far, for a reader that wants only later ones.
+/// Returns all existing provisional records as already seen, for a reader that only wants new ones.
 pub(super) fn all_so_far(logs: &Logs, log: &SharedLog) -> Option<SeenRecords> {
     let (queue, outbox) = find_outbox(logs, log)?;
     Some(SeenRecords::all_before(
@@ -31,19 +31,19 @@ pub(super) fn all_so_far(logs: &Logs, log: &SharedLog) -> Option<SeenRecords> {
     ))
 }
 
-/// Returns the next records for a reader; `None` if there are none now.
+/// Returns a reader's next records, or `None` if none are available.
 pub(super) async fn read_after(logs: &Logs, log: &SharedLog, seen: Option<&SeenRecords>) -> Option<OutboxPage> {
     let (queue, outbox) = find_outbox(logs, log)?;
     read(logs, log, &queue, provisional::next_offset(outbox, seen)).await?.into_page(outbox, seen)
 }
 
-/// Returns the records from a provisional offset on, for a group; none if there are none now.
+/// Returns a group's records starting at a provisional offset. The result is empty if none are available.
 pub(super) async fn read_from(logs: &Logs, log: &SharedLog, offset: u64) -> Vec<Row> {
     let Some((queue, _)) = find_outbox(logs, log) else { return Vec::new() };
     read(logs, log, &queue, offset).await.map(|read| read.rows).unwrap_or_default()
 }
 
-/// Returns the outbox and its number, which also names a restored tail.
+/// Returns the outbox and its number, which also identifies a restored tail.
 fn find_outbox(logs: &Logs, log: &SharedLog) -> Option<(Outbox, u64)> {
     let host = logs.host()?;
     let has_tail = log.state.lock().provisional.has_tail();
@@ -56,7 +56,7 @@ fn find_outbox(logs: &Logs, log: &SharedLog) -> Option<(Outbox, u64)> {
     Some((Outbox { host, shared_queue: queue }, number))
 }
 
-/// Reads the restored tail, or else a few requests, from the offset `from` on.
+/// Reads from the restored tail, or otherwise a few requests, starting at offset `from`.
 async fn read(logs: &Logs, log: &SharedLog, queue: &Outbox, from: u64) -> Option<OutboxRows> {
     if provisional::is_before_outbox(from) {
         let mut rows = tail_without_outbox(log, queue).await?;
@@ -70,9 +70,9 @@ async fn read(logs: &Logs, log: &SharedLog, queue: &Outbox, from: u64) -> Option
     log.state.lock().provisional.handle_read(unix_ms, requests, from)
 }
 
-/// Returns the records of the restored tail that do not wait in the outbox as well.
+/// Returns the records in the restored tail that are not also queued in the outbox.
 ///
-/// The head has in its tail the requests that it has taken and not answered. Those are among the oldest of the outbox.
+/// The head's tail contains requests that it accepted but did not answer. These are among the oldest in the outbox.
 async fn tail_without_outbox(log: &SharedLog, queue: &Outbox) -> Option<Vec<Row>> {
     let mut tail = log.state.lock().provisional.tail_rows();
     let mut next = Position(0);
@@ -88,10 +88,13 @@ async fn tail_without_outbox(log: &SharedLog, queue: &Outbox) -> Option<Vec<Row>
     Some(tail)
 }
 
-/// Returns a few requests of an outbox; `None` if the disk cannot read them.
+/// Returns a few requests from an outbox, or `None` if they can't be read from disk.
 async fn peek(queue: &Outbox, from: Position) -> Option<Vec<(Position, Append)>> {
     let requests = browse::peek(&queue.host.services, &queue.shared_queue, from, PROVISIONAL_REQUESTS).await?;
     Some(
-        requests.iter().map(|(position, one)| (*position, Append::decode(one.payload()).unwrap_or_default())).collect(),
+        requests
+            .iter()
+            .map(|(position, message)| (*position, Append::decode(message.payload()).unwrap_or_default()))
+            .collect(),
     )
 }

@@ -1,4 +1,4 @@
-//! Queries to a replica, at this node or at another, and their answers.
+//! Queries to local or remote replicas, and their answers.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use super::{host::LogHost, logs::Input};
 
 pub(super) const CALL: &str = "$cluster/logs/query";
 
-/// Lets the logs of a node take the frames and the queries of other nodes.
+/// Registers the handlers for log frames and queries from other nodes.
 pub(crate) fn serve(host: &Arc<LogHost>) {
     let logs = Arc::clone(host.logs());
     host.services.channels.serve(move |frame, responder| {

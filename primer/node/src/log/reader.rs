@@ -1,4 +1,4 @@
-//! Reading a log from any node. A reader has at most two blocks in memory, however far behind it is.
+//! Reading a log from any node. A reader holds at most two blocks in memory, no matter how far behind it is.
 
 use std::{
     ops::Range,
@@ -12,7 +12,7 @@ use primer_core::address::Start;
 use primer_mesh::log::{
     Divergence, encoded,
     fork::Anchor,
-    last_index::Topics,
+    last_index::TopicSelection,
     limits::BLOCK_BYTES,
     provisional::{SeenRecords, is_offset},
     query::Page,
@@ -34,7 +34,7 @@ use super::{
     shared_log::SharedLog,
 };
 use crate::{
-    budget::{Budget, KeptCharge},
+    budget::{Budget, MessageCharge},
     cluster::Confirmation,
 };
 
@@ -43,28 +43,28 @@ use crate::{
 pub struct Reader {
     pages: mpsc::Receiver<Result<Records, LogError>>,
     page: Records,
-    /// Offset behind the records that have been returned or passed over.
+    /// Offset after the last record returned or skipped.
     position: Option<u64>,
-    /// Provisional records that have been returned or passed over.
+    /// Provisional records that have been returned or skipped.
     seen: Option<SeenRecords>,
-    /// Last record of the pages that have come.
+    /// Last record in the pages received so far.
     anchor: Option<Anchor>,
     opening: Arc<Opening>,
     _task: OwnedTask,
 }
 
-/// Records of one page. A page with a large record is charged to the node.
+/// One page of records. A page with a large record is charged to the node's memory budget.
 #[derive(Debug, Default)]
 struct Records {
     left: std::vec::IntoIter<Record>,
-    /// Offset behind the page, with the records that the filter has left out; `None` for last records of topics
-    /// and for provisional records.
+    /// Offset after the page, counting filtered-out records. `None` for per-topic last records and for provisional
+    /// records.
     end: Option<u64>,
-    /// Provisional records that the reader has had after the page; `None` for a page of the log.
+    /// Provisional records the reader will have seen after this page. `None` for a page from the log itself.
     seen: Option<SeenRecords>,
-    /// Last record of a page of the log, also if the filter has left it out.
+    /// Last record of a page from the log, even if it was filtered out.
     anchor: Option<Anchor>,
-    charge: Option<(Arc<Budget>, KeptCharge)>,
+    charge: Option<(Arc<Budget>, MessageCharge)>,
 }
 
 impl Drop for Records {
@@ -76,31 +76,31 @@ impl Drop for Records {
 #[derive(Debug)]
 pub(super) struct Opening {
     pub(crate) first: OnceLock<Bookmark>,
-    /// Offset behind the last records of topics, if the reader begins with them.
+    /// Offset after the per-topic last records, if the reader starts with those.
     behind_last: OnceLock<u64>,
     pub(crate) tried: Arc<Confirmation>,
     pub(crate) awaits_log: bool,
 }
 
-/// Task of a reader, once it has found its log.
-struct Reading {
+/// State of a reader's task once it has found its log.
+struct ReaderTask {
     logs: Arc<Logs>,
     log: Arc<SharedLog>,
     filter: Option<Arc<str>>,
-    /// Times of the wanted records, in milliseconds since 1970.
+    /// Time range of the records to return, in Unix milliseconds.
     times: Range<u64>,
-    /// For a follower, the end of the log when it started. Later records are new, whatever their own times say.
+    /// For a follower, the log's end offset when it started. Later records count as new regardless of their timestamps.
     live_from: u64,
     pages: mpsc::Sender<Result<Records, LogError>>,
-    /// True if the reader goes on with the outbox while the log is out of reach.
+    /// True if the reader continues with the outbox while the log is unreachable.
     is_provisional: bool,
     seen: Option<SeenRecords>,
-    /// Anchor of the bookmark, until it is checked.
+    /// The bookmark's anchor, until it has been verified.
     anchor: Option<Anchor>,
 }
 
 impl Reader {
-    /// Reads up to before `end`, or for ever. Skips the records whose times are outside of `times`.
+    /// Reads up to `end` (exclusive), or indefinitely. Skips records whose timestamps are outside `times`.
     pub(super) fn new(
         log: &Log,
         bookmark: Bookmark,
@@ -136,7 +136,7 @@ impl Reader {
                     true => own.resolve(&log, Start::Latest).await.unwrap_or(0),
                     false => u64::MAX,
                 };
-                let reading = Reading {
+                let reading = ReaderTask {
                     logs: own,
                     log,
                     filter,
@@ -154,7 +154,7 @@ impl Reader {
                 reading.read(offset, end).await
             };
             if let Err(error) = result.await {
-                // The reader may have left.
+                // The reader may have been dropped.
                 let _ = sender.send(Err(error)).await;
             }
         });
@@ -196,7 +196,7 @@ impl Reader {
         Poll::Ready(next.map(Ok))
     }
 
-    /// Returns the provisional records that have been returned or passed over.
+    /// Returns the provisional records that have been returned or skipped.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
@@ -212,21 +212,21 @@ impl Reader {
         self.position
     }
 
-    /// Returns the bookmark from which a later reader gets the record at `offset` again, or, without an offset, the
-    /// next record of this reader. Returns `None` until the reader has found its log, and for a provisional record.
+    /// Returns a bookmark from which a new reader resumes at `offset`, or at this reader's next record if no offset is
+    /// given. Returns `None` until the reader has found its log, and for a provisional record.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
     #[must_use]
     pub fn bookmark(&self, offset: Option<u64>) -> Option<Bookmark> {
         let first = *self.opening.first.get().filter(|_| !offset.is_some_and(is_offset))?;
-        // The offset of a topic's last record may be days old, and a reader would get all records since.
+        // A topic's last record may be days old, and resuming from its offset would replay everything since.
         let is_behind_last = |offset: &u64| self.opening.behind_last.get().is_none_or(|behind| offset >= behind);
         let start = offset.or(self.position).filter(is_behind_last).map_or(first.start, Start::Offset);
         Some(Bookmark { start, anchor: self.anchor.or(first.anchor), ..first })
     }
 
-    /// Returns a confirmation that is complete once the reader misses no later record.
+    /// Returns a confirmation that completes once the reader is guaranteed to see all subsequent records.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
@@ -250,12 +250,12 @@ impl Stream for Reader {
     }
 }
 
-impl Reading {
-    /// Sends the last record of each topic, in the order of the log. Returns the offset of the records that follow.
+impl ReaderTask {
+    /// Sends each topic's last record, in log order. Returns the offset to continue from.
     async fn read_last(&self, opening: &Opening) -> Result<u64, LogError> {
-        let wanted = Topics { filter: self.filter.as_deref(), after: None };
+        let wanted = TopicSelection { filter: self.filter.as_deref(), after: None };
         let (places, end) = loop {
-            match self.logs.last_places(&self.log, wanted, usize::MAX).await {
+            match self.logs.last_record_locations(&self.log, wanted, usize::MAX).await {
                 Err(LogError::Blocked) if opening.awaits_log => sleep(TICK).await,
                 found => break found?,
             }
@@ -267,17 +267,17 @@ impl Reading {
         while !left.is_empty()
             && let Ok(room) = self.pages.reserve().await
         {
-            match self.logs.fetch_some(&self.log, &mut left).await {
+            match self.logs.fetch_next_offsets(&self.log, &mut left).await {
                 Err(LogError::Blocked) if opening.awaits_log => {}
                 records => room.send(Ok(self.charged(records?, None))),
             }
         }
-        // The reader may have left.
+        // The reader may have been dropped.
         let _ = self.pages.send(Ok(self.charged(Vec::new(), Some(end)))).await;
         Ok(end)
     }
 
-    /// Sends the wanted records from `offset` on, up to before `end` or for ever.
+    /// Sends the matching records from `offset` up to `end` (exclusive), or indefinitely.
     async fn read(mut self, mut offset: u64, end: Option<u64>) -> Result<(), LogError> {
         let name = self.log.name();
         let last = end.unwrap_or(u64::MAX);
@@ -294,13 +294,13 @@ impl Reading {
         {
             self.log.has_name(&name).then_some(()).ok_or_else(|| LogError::Unknown(name.clone()))?;
             if end.is_none() {
-                offset = self.place_in_real_history(offset, &mut divergence).await;
+                offset = self.offset_after_divergence(offset, &mut divergence).await;
             }
             if self.is_at_outbox(offset) {
                 let changed = log.changed.notified();
                 match self.next_provisional().await {
                     Some(records) => room.send(Ok(records)),
-                    // A new record and the end of the pause both lead to another look.
+                    // Check again on either a new record or the timeout.
                     None => drop(timeout(BEAT, changed).await),
                 }
                 continue;
@@ -316,7 +316,7 @@ impl Reading {
                 None => self.logs.fetch(&self.log, offset).await,
             };
             match fetched {
-                Ok(Some(page)) if is_large(page.bytes()) && self.logs.budget.lacks_room_to_keep() => {
+                Ok(Some(page)) if is_large(page.bytes()) && self.logs.budget.lacks_memory_for_messages() => {
                     drop(page);
                     sleep(BEAT).await;
                 }
@@ -339,7 +339,7 @@ impl Reading {
                 Err(error) => return Err(error),
             }
         }
-        // A read up to the end of the log ends with the outbox as it is.
+        // A read to the end of the log finishes with the outbox's current contents.
         while self.is_at_outbox(offset)
             && let Some(records) = self.next_provisional().await
             && pages.send(Ok(records)).await.is_ok()
@@ -347,19 +347,20 @@ impl Reading {
         Ok(())
     }
 
-    /// Returns the records of a page that the reader wants, up to before `end`.
+    /// Returns the page's matching records up to `end` (exclusive).
     fn records_of(&self, page: Page, end: u64) -> Records {
-        // An anchor that could not be checked yet stays in the bookmark.
+        // Keep an anchor in the bookmark until it can be verified.
         let anchor = self.anchor.or(Anchor::of(&page));
         let rows = page.rows().filter(|(offset, _, encoded)| {
             *offset < end && encoded::is_wanted(self.filter.as_deref(), encoded) && !self.has_seen(*offset, encoded)
         });
-        let mut records = self.charged(self.decode_in_time(rows), Some(end));
+        let mut records = self.charged(self.decode_in_time_range(rows), Some(end));
         records.anchor = anchor;
         records
     }
 
-    /// Returns records for a read with an end. A provisional one skips those that have been out of reach for long.
+    /// Fetches records for a bounded read. A provisional reader skips records that have been unreachable for a long
+    /// time.
     async fn fetch_below(&self, offset: u64, end: u64) -> Result<Page, LogError> {
         if !self.may_overtake() {
             return self.logs.fetch_existing(&self.log, offset).await;
@@ -378,43 +379,44 @@ impl Reading {
         self.is_provisional && self.log.state.lock().may_overtake(self.logs.clock.now_ms())
     }
 
-    /// Returns true if the reader has had a record of the log as a provisional one.
+    /// Returns true if the reader already saw this log record as a provisional record.
     fn has_seen(&self, offset: u64, encoded: &Bytes) -> bool {
         let Some(seen) = &self.seen else { return false };
         self.log.state.lock().provisional.place_of(offset, encoded).is_some_and(|place| seen.has(&place))
     }
 
-    /// Returns the offset to go on at. A follower that has read in a history that has lost goes back to the fork.
-    async fn place_in_real_history(&self, offset: u64, known: &mut Option<Divergence>) -> u64 {
+    /// Returns the offset to continue from. A follower that has read from the losing side of a fork rewinds to the fork
+    /// point.
+    async fn offset_after_divergence(&self, offset: u64, known: &mut Option<Divergence>) -> u64 {
         self.log.until(|state| !state.must_reconcile).await;
         let latest = self.log.state.lock().divergence;
         let is_new = std::mem::replace(known, latest) != latest;
         latest.filter(|_| is_new).map_or(offset, |divergence| divergence.offset.min(offset))
     }
 
-    /// Returns true if the reader has all records of the log that can be had now, and goes on with the outbox.
+    /// Returns true if the reader has consumed all currently available log records and should continue with the outbox.
     fn is_at_outbox(&self, offset: u64) -> bool {
         self.is_provisional && self.log.state.lock().is_at_outbox(self.logs.clock.now_ms(), offset)
     }
 
-    /// Returns the next records of the outbox; `None` if there are none now.
+    /// Returns the next records from the outbox, or `None` if none are available.
     async fn next_provisional(&mut self) -> Option<Records> {
         let page = provisional::read_after(&self.logs, &self.log, self.seen.as_ref()).await?;
         let bytes = page.rows.iter().map(|(.., encoded)| encoded.len()).sum();
-        if is_large(bytes) && self.logs.budget.lacks_room_to_keep() {
+        if is_large(bytes) && self.logs.budget.lacks_memory_for_messages() {
             return None;
         }
         let rows = page.rows.into_iter().filter(|(.., encoded)| encoded::is_wanted(self.filter.as_deref(), encoded));
-        let mut records = self.charged(self.decode_in_time(rows), None);
+        let mut records = self.charged(self.decode_in_time_range(rows), None);
         records.seen = Some(page.seen.clone());
         self.seen = Some(page.seen);
         Some(records)
     }
 
-    /// Decodes the records whose times are wanted.
-    fn decode_in_time(&self, rows: impl Iterator<Item = encoded::Row>) -> Vec<Record> {
+    /// Decodes the records that fall within the requested time range.
+    fn decode_in_time_range(&self, rows: impl Iterator<Item = encoded::Row>) -> Vec<Record> {
         let wanted = rows.filter(|row @ (offset, batch_unix_ms, _)| {
-            // The time of a batch never decreases, even if the clock is set back.
+            // Batch timestamps never decrease, even if the clock is set back.
             let is_live = *offset >= self.live_from;
             self.times == (0..u64::MAX)
                 || self.times.contains(&if is_live { *batch_unix_ms } else { encoded::time_of(row) })
@@ -425,7 +427,7 @@ impl Reading {
     fn charged(&self, records: Vec<Record>, end: Option<u64>) -> Records {
         let bytes = records.iter().map(|record| record.message().len()).sum();
         let charge = is_large(bytes).then(|| {
-            let mut charge = KeptCharge::default();
+            let mut charge = MessageCharge::default();
             charge.keep(&self.logs.budget, bytes, 0);
             (Arc::clone(&self.logs.budget), charge)
         });
@@ -433,7 +435,7 @@ impl Reading {
     }
 }
 
-/// Returns true if a page is larger than the memory that each subscription is charged with anyway.
+/// Returns true if a page exceeds the memory that every subscription is already charged for.
 const fn is_large(page_bytes: usize) -> bool {
     page_bytes > 2 * BLOCK_BYTES
 }

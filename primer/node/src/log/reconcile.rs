@@ -1,12 +1,12 @@
-//! Reconciliation of a node whose disk has gone back to an older image. [`fork`] makes the decisions.
+//! Reconciles a node whose disk was rolled back to an older image. The decision logic is in [`fork`].
 //!
-//! A crash repeats the work. The records have their old offsets as numbers, so the head takes each of them once.
+//! After a crash the work is redone. Records are numbered by their old offsets, so the head accepts each one only once.
 
 use std::sync::Arc;
 
 use primer_mesh::log::{
     Divergence, encoded,
-    fork::{self, Evidence, ForkSearch},
+    fork::{self, ForkEvidence, ForkSearch},
     query::{Page, Query, Status},
     wire::{Append, Incarnation, Submission},
 };
@@ -19,8 +19,8 @@ use super::{
     shared_log::SharedLog,
 };
 
-/// One attempt to compare the records of this node with those of a replica.
-struct Comparison<'c> {
+/// One attempt to compare this node's records with a replica's.
+struct ReplicaComparison<'c> {
     logs: &'c Arc<Logs>,
     log: &'c Arc<SharedLog>,
     own: Status,
@@ -28,7 +28,7 @@ struct Comparison<'c> {
     theirs: Status,
 }
 
-/// Reconciles a log. Waits for as long as the nodes that it needs do not answer.
+/// Reconciles a log, waiting indefinitely for the required nodes to respond.
 pub(super) async fn run(logs: Arc<Logs>, log: Arc<SharedLog>) {
     while log.state.lock().must_reconcile {
         if attempt(&logs, &log).await.is_some() {
@@ -39,13 +39,13 @@ pub(super) async fn run(logs: Arc<Logs>, log: Arc<SharedLog>) {
     }
 }
 
-/// Returns `None` if the attempt has to be repeated.
+/// Returns `None` if the attempt must be retried.
 async fn attempt(logs: &Arc<Logs>, log: &Arc<SharedLog>) -> Option<()> {
     let own_incarnation = logs.reach.borrow().own;
     for replica in logs.sources(log).into_iter().filter(|incarnation| *incarnation != own_incarnation) {
         if let Some(theirs) = logs.status_at(log, replica).await.filter(|status| status.is_member) {
             let own = log.state.lock().status();
-            return Comparison { logs, log, own, replica, theirs }.reconcile().await;
+            return ReplicaComparison { logs, log, own, replica, theirs }.reconcile().await;
         }
     }
     let chain = log.state.lock().layout.chain.clone();
@@ -54,10 +54,10 @@ async fn attempt(logs: &Arc<Logs>, log: &Arc<SharedLog>) -> Option<()> {
     (catalog.is_spread && fork::has_no_rival(&catalog.directory, &chain, &reach)).then_some(())
 }
 
-impl Comparison<'_> {
+impl ReplicaComparison<'_> {
     async fn reconcile(self) -> Option<()> {
         let fork = self.first_difference().await?;
-        let moved = self.append_again(fork).await?;
+        let moved = self.reappend_from(fork).await?;
         self.drop_from(fork).await?;
         if moved > 0 {
             let at_ms = self.logs.clock.now_ms();
@@ -70,7 +70,7 @@ impl Comparison<'_> {
         Some(())
     }
 
-    /// Returns the offset from which all records of this node differ from those of the log.
+    /// Returns the offset at which this node's records diverge from the log.
     async fn first_difference(&self) -> Option<u64> {
         let mut search = ForkSearch::new(&self.own);
         while let Some(offset) = search.probe() {
@@ -79,14 +79,14 @@ impl Comparison<'_> {
         Some(search.fork())
     }
 
-    /// Returns true if the log has another record at an offset of this node, or has never had one there.
+    /// Returns true if the log has a different record at one of this node's offsets, or never had one there.
     async fn differs_at(&self, offset: u64) -> Option<bool> {
         let Self { own, theirs, .. } = self;
         if offset < theirs.first {
-            // Retention has removed their record. Times only rise in a log, so a record that both have had is not
-            // younger than the oldest one that is left.
+            // Retention has removed the replica's record. Timestamps only increase within a log, so a record that both
+            // sides had can't be newer than the oldest remaining one.
             let oldest_unix_ms = match theirs.next_held(theirs.first) {
-                Some(oldest) => *self.their_page(oldest).await?.unix_ms.first()?,
+                Some(oldest) => *self.replica_page(oldest).await?.unix_ms.first()?,
                 None => theirs.last_unix_ms,
             };
             if *self.log.read(offset).await.ok()??.unix_ms.first()? > oldest_unix_ms {
@@ -95,27 +95,27 @@ impl Comparison<'_> {
         }
         let restored_end = self.log.state.lock().restored_end;
         match fork::evidence(own, theirs, restored_end, offset) {
-            Evidence::Same => Some(false),
-            Evidence::Different => Some(true),
-            Evidence::Pending => None,
-            Evidence::Compare(offset) => self.records_differ(offset).await,
+            ForkEvidence::Same => Some(false),
+            ForkEvidence::Different => Some(true),
+            ForkEvidence::Pending => None,
+            ForkEvidence::Compare(offset) => self.records_differ(offset).await,
         }
     }
 
     /// Compares the records at an offset that both nodes hold.
     async fn records_differ(&self, offset: u64) -> Option<bool> {
-        let of_log = self.their_page(offset).await?;
+        let of_log = self.replica_page(offset).await?;
         let of_node = self.log.read(offset).await.ok()??;
         Some(of_log.rows().next() != of_node.rows().next())
     }
 
-    async fn their_page(&self, offset: u64) -> Option<Page> {
+    async fn replica_page(&self, offset: u64) -> Option<Page> {
         let query = Query { log: self.log.id, read: Some(offset), ..Query::default() };
         self.logs.ask(self.replica, query).await?.page
     }
 
-    /// Appends the records of this node from an offset on. Returns their number.
-    async fn append_again(&self, mut offset: u64) -> Option<u64> {
+    /// Re-appends this node's records starting at `offset`. Returns how many were appended.
+    async fn reappend_from(&self, mut offset: u64) -> Option<u64> {
         let appender = self.logs.reach.borrow().own ^ self.log.id;
         let mut moved = 0;
         while let Some(first) = self.own.next_held(offset) {
@@ -131,7 +131,7 @@ impl Comparison<'_> {
         Some(moved)
     }
 
-    /// Empties the replica, and leaves the records before an offset in the files.
+    /// Clears the replica, keeping the records before `offset` in the files.
     async fn drop_from(&self, offset: u64) -> Option<()> {
         let recent = self.log.state.lock().recent_rows().filter(|row| row.0 < offset).collect();
         let host = self.logs.host()?;

@@ -1,4 +1,4 @@
-//! Records of a log, from a message and back to one.
+//! Log records, and their conversion to and from messages.
 
 use std::time::SystemTime;
 
@@ -40,7 +40,7 @@ pub struct Record {
 impl Record {
     pub(super) fn decode((offset, unix_ms, bytes): Row) -> Option<Self> {
         let Content { message, publisher, key, hops, published_unix_ms, .. } = Content::decode(bytes).ok()?;
-        // A publisher's node whose clock is ahead dates nothing in the future.
+        // Clamp the timestamp in case the clock on the publisher's node is ahead.
         let unix_ms = published_unix_ms.map_or(unix_ms, |published_ms| published_ms.min(unix_ms));
         let message = message_bytes::message(&message, NEVER_MS)?;
         let key = key.as_deref().map(Box::from);
@@ -143,7 +143,8 @@ pub(super) fn encode(parts: &Parts<'_>, Origin { publisher, key, hops, .. }: Ori
     .into()
 }
 
-/// Encodes a message for the head. Outputs of rules have no producer: several may have the properties of one input.
+/// Encodes a message for the head. Rule outputs have no producer, because several of them may share one input's
+/// properties.
 pub(super) fn submission(parts: &Parts<'_>, origin: Origin<'_>) -> Result<Submission, Refused> {
     let header = |name| Properties::of(parts.properties).user(name);
     let producer = header("primer-producer").filter(|_| origin.hops == 0).unwrap_or_default();
@@ -154,8 +155,8 @@ pub(super) fn submission(parts: &Parts<'_>, origin: Origin<'_>) -> Result<Submis
     let fits = producer.len() <= NAME_BYTES_MAX && epoch.is_none_or(|epoch| epoch.len() <= NAME_BYTES_MAX);
     let sequence = header("primer-seq").and_then(|text| text.parse().ok());
     let sequence = sequence.filter(|_| fits).ok_or(Refused::InvalidProducer)?;
-    // Each user has producers of its own, and each epoch counts as a producer. A device without a clock or a disk can
-    // then take a random epoch, and the retries of an earlier epoch are still recognised.
+    // Producers are scoped per user, and each epoch counts as a separate producer. A device without a clock or disk can
+    // therefore pick a random epoch, and retries from an earlier epoch are still recognized.
     let user = origin.user.map(|user| format!("{user:.NAME_BYTES_MAX$}\0")).unwrap_or_default();
     let epoch = epoch.map(|epoch| format!("\u{1}{epoch}")).unwrap_or_default();
     Ok(Submission { record: encode(parts, origin), producer: format!("{user}{producer}{epoch}"), sequence })

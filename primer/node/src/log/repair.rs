@@ -1,5 +1,5 @@
-//! Repair: a replica fetches the records that it lacks from any node. A node that has left the chain keeps its records
-//! until retention removes them, so that little has to be copied when the node is needed again.
+//! Repair: a replica fetches its missing records from any node. A node that has left the chain keeps its records until
+//! retention removes them, so little needs to be copied if it rejoins.
 
 use std::sync::Arc;
 
@@ -24,19 +24,19 @@ pub(super) async fn run(logs: Arc<Logs>, log: Arc<SharedLog>) {
             let waited_ms = logs.clock.now_ms() - lacks_since_ms;
             if reach.view.may_fetch(&layout, reach.own, status.missing(), waited_ms) {
                 fill(&host, &log).await;
-                // Whatever is still missing, no node has it, or there is no room for it.
+                // Anything still missing is either unavailable on every node or doesn't fit.
                 log.state.lock().is_filling = false;
             }
         } else if status.next_held(status.first).is_some()
             && let Ok(of_head) = logs.status(&log).await
         {
-            // The upkeep reports the errors of the disk.
+            // Maintenance reports disk errors.
             let _ = log.trim(of_head.first).await;
         }
         drop(host);
-        // A node hears of a new chain a moment before it is a replica there.
+        // A node learns of a new chain slightly before it becomes a replica in it.
         let changed = log.until(|state| state.layout.epoch != layout.epoch || state.is_member != status.is_member);
-        // A change and the end of the pause both lead to the next round.
+        // Start the next round on either a change or the timeout.
         let _ = timeout(BEAT * if status.is_member { 2 } else { 30 }, changed).await;
         if !status.is_member || status.missing() == 0 {
             lacks_since_ms = logs.clock.now_ms();
@@ -44,7 +44,8 @@ pub(super) async fn run(logs: Arc<Logs>, log: Arc<SharedLog>) {
     }
 }
 
-/// Lets a head without room raise the trim point to the oldest record that any node has. Needs the answers of all.
+/// Lets a head that is out of space advance the trim point to the oldest record held by any node. All nodes must
+/// respond.
 async fn trim_evicted(logs: &Arc<Logs>, log: &Arc<SharedLog>) -> Option<()> {
     let own = log.state.lock().status();
     if !own.may_have_evicted || !log.state.lock().is_head {
@@ -63,7 +64,7 @@ async fn trim_evicted(logs: &Arc<Logs>, log: &Arc<SharedLog>) -> Option<()> {
     Some(())
 }
 
-/// Fetches missing records while the disk has room, using half of the time at most.
+/// Fetches missing records while there is disk space, at a duty cycle of at most 50%.
 async fn fill(host: &Arc<LogHost>, log: &Arc<SharedLog>) -> Option<()> {
     let logs = host.logs();
     let mut offset = 0;

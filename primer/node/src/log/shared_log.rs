@@ -1,4 +1,4 @@
-//! Committed records and state of one log at this node.
+//! A log's committed records and state on this node.
 //!
 //! Lock order: the history or the dispatchers, then the state, then the definition or the held outbox.
 
@@ -20,20 +20,21 @@ use crate::queue::shared_queue::SharedQueue;
 pub(crate) struct SharedLog {
     pub(super) id: LogId,
     pub(super) state: Mutex<LocalLog>,
-    /// Decoded definition of the state's layout.
+    /// The definition decoded from the state's layout.
     definition: Mutex<Arc<LogDefinition>>,
     pub(super) dispatchers: Mutex<Dispatchers>,
-    /// Outbox whose number also names the records of a restored tail. An empty one would otherwise be forgotten.
+    /// The outbox whose number also identifies the records of a restored tail. Held here because an empty outbox would
+    /// otherwise be dropped.
     pub(super) held_outbox: Mutex<Option<Arc<SharedQueue>>>,
-    /// Files; `None` once the node has stopped.
+    /// The log's files, or `None` once the node has stopped.
     history: Mutex<Option<History>>,
     /// Notified after commits and rolls.
     pub(super) changed: Notify,
-    /// Last record of each topic; empty until a reader asks.
+    /// Each topic's last record. Empty until a reader needs it.
     pub(super) last: tokio::sync::Mutex<LastIndexes>,
 }
 
-/// Tasks that dispatch the groups of a log, by the key of the group.
+/// The log's group dispatcher tasks, keyed by group.
 #[derive(Debug, Default)]
 pub(super) struct Dispatchers {
     pub(super) at_head: BTreeMap<String, DispatcherInbox>,
@@ -54,17 +55,17 @@ impl SharedLog {
             changed: Notify::new(),
             last: Default::default(),
         };
-        log.note_files(&history);
+        log.update_file_stats(&history);
         *log.history.lock() = Some(history);
         Arc::new(log)
     }
 
-    /// Returns name and definition as the files have them.
+    /// Returns the name and definition recorded in the files.
     pub(super) fn label(&self) -> Option<Layout> {
         Layout::decode(&*self.history.lock().as_ref()?.label()?).ok()
     }
 
-    /// Waits for the work on the files, and allows no more: another node may open them next.
+    /// Waits for pending file operations and prevents new ones, because another node may open the files next.
     pub(super) fn close(&self) {
         self.history.lock().take();
     }
@@ -73,7 +74,7 @@ impl SharedLog {
         Arc::clone(&self.definition.lock())
     }
 
-    /// Takes over the definition of a new layout.
+    /// Adopts the definition from a new layout.
     pub(super) fn redefine(&self, layout: &Layout) {
         *self.definition.lock() = Arc::new(LogDefinition::of(layout));
     }
@@ -82,7 +83,7 @@ impl SharedLog {
         self.state.lock().layout.name.clone()
     }
 
-    /// Returns false once the log is deleted, or another log has taken its name.
+    /// Returns false once the log has been deleted or another log has taken its name.
     pub(super) fn has_name(&self, name: &str) -> bool {
         let state = self.state.lock();
         !state.is_deleted && state.layout.name == name
@@ -99,7 +100,7 @@ impl SharedLog {
         }
     }
 
-    /// Works on the files, on a thread that may block.
+    /// Runs `work` on the log's files in a blocking thread.
     pub(super) async fn with_files<R: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&mut History) -> io::Result<R> + Send + 'static,
@@ -114,14 +115,14 @@ impl SharedLog {
                 history.trim(u64::MAX)?; // also the files of a move that was under way
             }
             if before != (history.bytes(), history.damaged()) {
-                log.note_files(history);
+                log.update_file_stats(history);
             }
             result
         });
         done.await.map_err(io::Error::other)?
     }
 
-    /// Raises the trim point at this node, and deletes the files below it.
+    /// Advances the local trim point and deletes the files below it.
     pub(super) async fn trim(self: &Arc<Self>, offset: u64) -> io::Result<()> {
         self.state.lock().raise_first(offset);
         let oldest = self.read(offset).await.ok().flatten();
@@ -129,7 +130,7 @@ impl SharedLog {
         self.with_files(move |files| files.trim(offset)).await
     }
 
-    /// Returns records from `offset` on, if this node has that record.
+    /// Returns records starting at `offset`, if this node has the record at that offset.
     pub(super) async fn read(self: &Arc<Self>, offset: u64) -> io::Result<Option<Page>> {
         {
             let state = self.state.lock();
@@ -143,7 +144,7 @@ impl SharedLog {
         Ok(page.and_then(|page| Page::gather(page.rows().skip_while(|row| row.0 < offset), usize::MAX).next()))
     }
 
-    /// Returns the offset of the first record from a time on that this node has.
+    /// Returns the offset of the first local record at or after `unix_ms`.
     pub(super) async fn seek(self: &Arc<Self>, unix_ms: u64) -> io::Result<Option<u64>> {
         let recent = self.state.lock().seek(unix_ms);
         let Some(block) = self.with_files(move |files| Ok(files.seek(unix_ms))).await? else { return Ok(recent) };
@@ -154,18 +155,18 @@ impl SharedLog {
         Ok(Some(recent.unwrap_or(found).min(found)))
     }
 
-    /// Returns the offset after the last record from before a time that this node has.
+    /// Returns the offset after the last local record older than `unix_ms`.
     pub(super) async fn seek_end(self: &Arc<Self>, unix_ms: u64) -> io::Result<Option<u64>> {
-        // Memory comes first, because its records may move to the files in the meantime.
+        // Check memory first, because its records may be moved to the files in the meantime.
         let recent = self.state.lock().seek_end(unix_ms);
         let Some(block) = self.with_files(move |files| Ok(files.seek_last_before(unix_ms))).await? else {
             return Ok(recent);
         };
-        let found = self.read(block).await?.and_then(|page| encoded::end_of_time(page.rows(), unix_ms));
+        let found = self.read(block).await?.and_then(|page| encoded::end_before_time(page.rows(), unix_ms));
         Ok(recent.max(found).max(Some(block)))
     }
 
-    fn note_files(&self, history: &History) {
+    fn update_file_stats(&self, history: &History) {
         let held = history.held().iter().map(|(first, last)| Span { first, end: last.saturating_add(1) }).collect();
         let mut state = self.state.lock();
         state.in_files = held;
@@ -174,7 +175,7 @@ impl SharedLog {
     }
 }
 
-/// Returns a page in the form in which the files take it.
+/// Converts a page to a block for writing to the files.
 pub(super) fn block_of(page: &Page) -> Block {
     let earliest_unix_ms = page.clone().rows().map(|row| encoded::time_of(&row)).min().unwrap_or(0);
     let last_unix_ms = page.unix_ms.last().copied().unwrap_or(0);

@@ -1,4 +1,4 @@
-//! Logs in the store. Values are encoded as in `primer_mesh::log::wire`.
+//! How logs are laid out in the store. Values use the encoding in `primer_mesh::log::wire`.
 //!
 //! ```text
 //! queue "L"          entries "i" `Identity`, "s" `HardState`, "g" `StoredGenerations`
@@ -12,7 +12,7 @@ use std::{
 };
 
 use primer_mesh::log::{
-    ReplicaWrite, StoredReplica, Writes, encoded,
+    DurableWrites, ReplicaWrite, StoredReplica, encoded,
     wire::{Batch, Bytes, Entry, HardState, Identity, Layout, LogId, Message, StoredGenerations},
 };
 use primer_storage::{
@@ -35,38 +35,38 @@ const HARD_STATE: &[u8] = b"s";
 
 const GENERATIONS: &[u8] = b"g";
 
-/// Batches of logs, collected while the store is opened.
+/// Log batches collected while opening the store.
 #[derive(Debug, Default)]
 pub struct FoundBatches(BTreeMap<QueueId, BTreeMap<u64, (Location, Batch)>>);
 
-/// All that the store has about logs.
+/// All log state restored from the store.
 #[derive(Debug, Default)]
 pub(super) struct Restored {
     pub(super) identity: Option<Identity>,
     pub(super) hard_state: HardState,
     pub(super) generations: StoredGenerations,
     pub(super) replicas: BTreeMap<LogId, StoredReplica>,
-    pub(super) places: Places,
+    pub(super) places: LogLocations,
 }
 
-/// Places of the logs in the store.
+/// Where each log is located in the store.
 #[derive(Debug, Default)]
-pub(super) struct Places {
+pub(super) struct LogLocations {
     common: Option<QueueId>,
-    logs: BTreeMap<LogId, LogPlace>,
+    logs: BTreeMap<LogId, LogLocation>,
 }
 
 #[derive(Debug)]
-struct LogPlace {
+struct LogLocation {
     queue: QueueId,
     next: u64,
-    /// Index, position and place of each batch.
+    /// Index, position and location of each batch.
     batches: VecDeque<(u64, u64, Location)>,
-    /// Index up to which the records are in files.
+    /// Index up to which records have been moved to files.
     moved: u64,
 }
 
-/// Content of one commit, which is repeated until the disk takes it.
+/// The contents of one commit, which is retried until the write succeeds.
 #[derive(Debug, Default)]
 pub(super) struct Commit {
     changes: Vec<Change>,
@@ -76,7 +76,7 @@ pub(super) struct Commit {
 }
 
 impl FoundBatches {
-    /// Adds a message of the store. Returns false if the message does not belong to a log.
+    /// Adds a stored message. Returns false if it does not belong to a log.
     pub fn take(&mut self, state: &StoreState, stored: &Stored<'_>) -> bool {
         let is_of_log = state.queue(stored.queue).is_some_and(|queue| queue.name.starts_with(LOG));
         if is_of_log {
@@ -112,13 +112,13 @@ impl FoundBatches {
                     .entries
                     .apply(&Entry { key: String::from_utf8_lossy(key).into(), value: Bytes::copy_from_slice(value) });
             }
-            let mut place = LogPlace { queue, next: known.next_free(), batches: VecDeque::new(), moved: 0 };
+            let mut place = LogLocation { queue, next: known.next_free(), batches: VecDeque::new(), moved: 0 };
             for (position, (at, batch)) in self.0.remove(&queue).unwrap_or_default() {
                 place.next = place.next.max(position + 1);
                 place.batches.push_back((batch.end.index, position, at));
                 replica.batches.push(batch);
             }
-            // A commit that was reported as failed, and then repeated, may be there twice.
+            // A commit that was reported as failed and then retried may appear twice.
             replica.batches.sort_by_key(|batch| batch.end.index);
             replica.batches.dedup();
             restored.replicas.insert(id, replica);
@@ -128,12 +128,12 @@ impl FoundBatches {
     }
 }
 
-/// Logs of a data directory that no node uses, or of the image of a store, for dumps.
+/// Offline access to the logs in an unused data directory or a store image, for dumps.
 impl FoundBatches {
-    /// Returns the logs of a store.
+    /// Returns the store's logs.
     ///
     /// # Errors
-    /// Fails if the folder cannot be listed.
+    /// Fails if the directory cannot be listed.
     pub fn into_logs(self, state: &StoreState, disk: &Arc<dyn Disk>) -> io::Result<Vec<StoredLog>> {
         let mut restored = self.restore(state);
         let names = disk.list()?;
@@ -152,7 +152,7 @@ impl FoundBatches {
                     next_offset: end.offset,
                     entries,
                 },
-                // A node that stops hands its place in the chain on.
+                // A node hands over its place in the chain when it stops.
                 is_current: replica.checkpoint.epoch > 0 && replica.checkpoint.epoch + 1 >= layout.epoch,
                 epoch: replica.checkpoint.epoch,
                 first: u64::decode(replica.entries.get(primer_mesh::log::TRIM)).unwrap_or(0),
@@ -187,14 +187,14 @@ impl Commit {
     }
 }
 
-impl Places {
-    /// Lets the next write of a log remove the batches up to an index.
+impl LogLocations {
+    /// Marks a log's batches up to `index` for removal by its next write.
     pub(super) fn release(&mut self, log: LogId, index: u64) {
         self.logs.entry(log).and_modify(|place| place.moved = index);
     }
 
-    /// Returns the commits for the writes of a turn: usually one. Each has to be durable before the next begins.
-    pub(super) fn plan(&mut self, store: &Store, identity: Option<&Identity>, writes: &Writes) -> Vec<Commit> {
+    /// Returns the commits for one turn's writes, usually just one. Each must be durable before the next starts.
+    pub(super) fn plan(&mut self, store: &Store, identity: Option<&Identity>, writes: &DurableWrites) -> Vec<Commit> {
         let mut first = Commit::default();
         for (key, value) in [
             (IDENTITY, identity.map(Message::encode_to_vec)),
@@ -232,7 +232,7 @@ impl Places {
         commits
     }
 
-    /// Adds the generations to a commit of a [plan](Self::plan).
+    /// Adds the generations to a commit returned by [plan](Self::plan).
     pub(super) fn add_generations(&self, commit: &mut Commit, generations: &StoredGenerations) {
         if let Some(queue) = self.common {
             commit.put(queue, GENERATIONS, &generations.encode_to_vec());
@@ -241,14 +241,14 @@ impl Places {
 
     fn plan_state(&mut self, store: &Store, write: &ReplicaWrite) -> Commit {
         let mut commit = Commit::default();
-        let LogPlace { queue, batches, moved, .. } = self.logs.entry(write.log).or_insert_with(|| LogPlace {
+        let LogLocation { queue, batches, moved, .. } = self.logs.entry(write.log).or_insert_with(|| LogLocation {
             queue: commit.define(store, &[LOG, &write.log.to_le_bytes()].concat()),
             next: 0,
             batches: VecDeque::new(),
             moved: 0,
         });
         let queue = *queue;
-        // Batches soon move to the log's files, which retention bounds and which yield their space to queues.
+        // Batches soon move to the log's files, which are bounded by retention and yield their space to queues.
         store.set_staging(queue, true);
         commit.put(queue, &[], &write.checkpoint.encode_to_vec());
         write.entries.iter().for_each(|entry| commit.put(queue, entry.key.as_bytes(), &entry.value));
@@ -263,10 +263,10 @@ impl Places {
         commit
     }
 
-    /// Returns the draft for one attempt at a commit.
+    /// Builds the draft for one commit attempt.
     pub(super) fn draft(&mut self, commit: &mut Commit) -> Draft {
         let mut draft = Draft::default();
-        draft.asks_for(Some(Sync::Batch));
+        draft.request_sync(Some(Sync::Batch));
         draft.set_patience(Patience::Impatient); // records are gathered once, by their appender
         for change in &mut commit.changes {
             draft.change(change.clone());

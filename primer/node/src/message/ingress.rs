@@ -1,4 +1,4 @@
-//! Hook in front of the routing, which inspects each publish from outside the program and decides on it.
+//! A pre-routing hook that inspects each external publish and decides how to handle it.
 
 use primer_core::commit::Refused;
 
@@ -8,34 +8,34 @@ use crate::store::Draft;
 /// An incoming publish.
 #[derive(Debug, Clone, Copy)]
 pub struct Arriving<'a> {
-    /// Topic of the message.
+    /// The topic that the message was published to.
     pub topic: &'a str,
-    /// Properties in the encoding of [`primer_core::properties`].
+    /// Properties, in the [`primer_core::properties`] encoding.
     pub properties: &'a [u8],
-    /// Payload of the message.
+    /// The raw message payload.
     pub payload: &'a [u8],
     /// Quality of service, 0 to 2.
     pub qos: u8,
-    /// True if the message is to be retained.
+    /// Whether the retain flag is set.
     pub retain: bool,
     /// Time to live in seconds.
     pub expiry_s: Option<u32>,
-    /// Client identifier of the publisher.
+    /// The publisher's client ID.
     pub client: Option<&'a std::sync::Arc<str>>,
-    /// User name of the client.
+    /// The publisher's username.
     pub user: Option<&'a std::sync::Arc<str>>,
 }
 
-/// Message that is published or pushed into a queue in addition to, or in place of, an incoming publish.
+/// A message that is published or pushed to a queue in addition to, or instead of, an incoming publish.
 #[derive(Debug, Clone)]
-pub struct Product {
-    /// Destination queue; `None` to publish the message to its topic.
+pub struct IngressOutput {
+    /// The destination queue, or `None` to publish the message to its topic.
     pub queue: Option<String>,
-    /// The message.
+    /// The message to publish or push.
     pub message: Message,
 }
 
-/// Reverts the notes that an [`Ingress`] has made about a publish.
+/// Reverts the state that an [`Ingress`] recorded for a publish.
 #[derive(Default)]
 pub struct Undo(Option<Box<dyn FnOnce() + Send>>);
 
@@ -66,43 +66,43 @@ impl std::fmt::Debug for Undo {
     }
 }
 
-/// Decision about a publish.
+/// How an incoming publish should be handled.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "it is made and taken apart at once, for publishes that a rule wants")]
 pub enum Admission {
     /// Routes the publish unchanged.
     Pass,
-    /// Replaces or ends the publish. The products are destinations of the publish: the publisher gets its
-    /// acknowledgement when all destinations have accepted.
+    /// Replaces or drops the publish. The products count as destinations of the publish, so the publisher is
+    /// acknowledged only once all of them have been accepted.
     Changed {
-        /// Message to route instead; `None` ends the publish with an acknowledgement.
+        /// The message to route instead, or `None` to acknowledge and drop the publish.
         message: Option<Message>,
-        /// Additional messages.
-        products: Vec<Product>,
-        /// Changes for the store, which join the publish's commit.
+        /// Additional messages to publish or push.
+        products: Vec<IngressOutput>,
+        /// Store changes to include in the publish's commit.
         draft: Draft,
-        /// Action to run if a queue or the disk refuses the publish after all.
+        /// Action to run if a queue or the disk subsequently rejects the publish.
         undo: Undo,
     },
-    /// Refuses the publish and reports the reason to the publisher.
+    /// Rejects the publish and reports the reason to the publisher.
     Refused(Refused),
 }
 
-/// Hook that inspects each publish before routing. The publisher is blocked while the hook runs.
+/// A hook that inspects each publish before it is routed. The publisher is blocked while the hook runs.
 pub trait Ingress: Send + Sync + std::fmt::Debug {
-    /// Returns true if publishes to this topic are to be inspected. Called for each publish, so it has to be fast.
+    /// Returns true if publishes to this topic should be inspected. Called for every publish, so it must be fast.
     fn matches(&self, topic: &str) -> bool;
 
-    /// Decides on a publish.
+    /// Decides how to handle a publish.
     fn admit(&self, arriving: &Arriving<'_>) -> Admission;
 
-    /// Returns the names of the rules for a topic, for people.
+    /// Returns the human-readable names of the rules that apply to a topic.
     fn rules(&self, _topic: &str) -> Vec<String> {
         Vec::new()
     }
 
-    /// Tries each rule with its last message of a topic, without any effect. Returns a sentence for each rule, with
-    /// true if the message goes on under the same topic.
+    /// Runs each rule on the last message it saw for a topic, without side effects. Returns one description per rule,
+    /// paired with true if the message continues under the same topic.
     fn dry_run(&self, _topic: &str) -> Vec<(bool, String)> {
         Vec::new()
     }

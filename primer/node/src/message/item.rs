@@ -1,4 +1,4 @@
-//! Message in a queue, with the data that the queue adds.
+//! A queued message and its queue metadata.
 
 use std::{hash::BuildHasher, sync::Arc, time::SystemTime};
 
@@ -6,7 +6,7 @@ use primer_core::{
     limits::{DEDUPE_ID_BYTES_MAX, PRIORITY_MAX},
     message::{Message, NEVER_MS},
     properties::Properties,
-    queue::Content,
+    queue::QueueItem,
     time::SteadyTime,
 };
 use primer_mesh::queue::replicated::Replicable;
@@ -17,16 +17,16 @@ use crate::{
     definition::{Definition, KeyOf},
 };
 
-/// Approximate bytes that a message takes in a queue beyond its own.
+/// Approximate per-message overhead in a queue, in bytes.
 const ITEM_BYTES: usize = 224;
 
-/// User property with which an MQTT publisher sets the priority.
+/// User property that lets an MQTT publisher set the priority.
 pub(crate) const PRIORITY: &str = "primer-priority";
-/// User property with which an MQTT publisher sets the ordering key.
+/// User property that lets an MQTT publisher set the ordering key.
 pub(crate) const KEY: &str = "primer-key";
-/// User property with which an MQTT publisher sets the identifier for duplicate detection.
+/// User property that lets an MQTT publisher set the deduplication ID.
 pub(crate) const ID: &str = "primer-id";
-/// User property with which an MQTT publisher delays the delivery, in milliseconds.
+/// User property that lets an MQTT publisher delay delivery, in milliseconds.
 pub(crate) const DELAY_MS: &str = "primer-delay-ms";
 
 /// Where a dead letter came from and why it was dead-lettered.
@@ -83,38 +83,38 @@ impl Default for Sent {
     }
 }
 
-/// User property of a dead letter with the reason in words, given by the consumer or the transaction.
+/// User property on a dead letter that holds the free-form reason from the consumer or transaction.
 pub(crate) const REASON: &str = "primer-reason";
 
-/// Data that only some messages have.
+/// Optional message metadata.
 #[derive(Debug, Clone, Default)]
-pub struct Extra {
-    /// Client identifier or name of the publisher.
+pub struct ItemMetadata {
+    /// The publisher's client ID or name.
     pub publisher: Option<Arc<str>>,
-    /// Ordering key.
+    /// The key used for per-key ordering.
     pub key: Option<Box<[u8]>>,
-    /// Identifier for duplicate detection.
+    /// The message ID used for deduplication.
     pub id: Option<Box<[u8]>>,
-    /// Earliest delivery.
+    /// The earliest time at which the message may be delivered.
     pub due_at: Option<SteadyTime>,
-    /// Expiry by the queue's definition, if earlier than the expiry of the message itself.
+    /// The expiry time imposed by the queue's definition, if earlier than the message's own.
     pub expires_at: Option<SteadyTime>,
-    /// Origin and reason of a dead letter.
+    /// For a dead letter, where it came from and why.
     pub dead: Option<DeadLetter>,
-    /// User name of the publisher.
+    /// The publisher's username.
     pub user: Option<Arc<str>>,
-    /// Publish options.
+    /// The options that the message was published with.
     pub sent: Sent,
-    /// True if a binding or a rule has taken the message from a topic: see [`Full::Auto`](crate::Full::Auto).
+    /// True if a binding or rule captured the message from a topic. See [`Full::Auto`](crate::Full::Auto).
     pub is_tapped: bool,
 }
 
-/// Message in a queue.
+/// A message in a queue.
 #[derive(Debug, Clone)]
 pub(crate) struct Item {
     pub(crate) message: Message,
     pub(crate) at: Location,
-    /// Publishing time in milliseconds since 1970.
+    /// Publish time in Unix milliseconds.
     pub(crate) time_unix_ms: u64,
     pub(crate) priority: u8,
     /// Hash of the ordering key.
@@ -125,22 +125,22 @@ pub(crate) struct Item {
     pub(crate) publisher: Option<Arc<str>>,
     pub(crate) user: Option<Arc<str>>,
     pub(crate) sent: Sent,
-    /// Data that none of the fields above has. A usual MQTT message has none, and saves the allocation.
-    pub(crate) rare: Option<Box<Extra>>,
+    /// Metadata not covered by the fields above. A typical MQTT message has none, which saves an allocation.
+    pub(crate) rare: Option<Box<ItemMetadata>>,
 }
 
-/// Queueing options of a message, set by its publisher or else by the queue's definition.
+/// A message's queueing options, as set by its publisher or defaulted from the queue's definition.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PushOptions {
     pub(crate) priority: u8,
     pub(crate) delay_ms: u64,
-    /// Time to live in place of that of the queue, in milliseconds.
+    /// Time to live in milliseconds, overriding the queue's.
     pub(crate) ttl_ms: Option<u64>,
-    pub(crate) extra: Extra,
+    pub(crate) extra: ItemMetadata,
 }
 
 impl PushOptions {
-    /// Reads the options from the properties of a message. Malformed numbers and overlong values are ignored.
+    /// Parses the options from a message's properties. Malformed numbers and overlong values are ignored.
     pub(crate) fn of(message: &Message, publisher: Option<&Arc<str>>, definition: &Definition) -> Self {
         let mut options = Self { priority: definition.priority, ..Self::default() };
         options.extra.publisher = publisher.cloned();
@@ -165,13 +165,13 @@ impl PushOptions {
         options
     }
 
-    /// Sets [`Extra::is_tapped`].
+    /// Sets [`ItemMetadata::is_tapped`].
     pub(crate) const fn tapped(mut self, is_tapped: bool) -> Self {
         self.extra.is_tapped = is_tapped;
         self
     }
 
-    /// Returns the options of a message whose properties are meant for another broker.
+    /// Returns the options for a message whose properties are intended for another broker.
     pub(crate) fn in_transit(
         message: &Message,
         publisher: Option<&Arc<str>>,
@@ -181,11 +181,16 @@ impl PushOptions {
     ) -> Self {
         let key = (definition.key == KeyOf::Topic).then(|| message.topic_bytes().into());
         let ttl_ms = if message.expires_at_ms() == NEVER_MS { ttl_ms } else { Some(u64::MAX) };
-        Self { priority, delay_ms: 0, ttl_ms, extra: Extra { publisher: publisher.cloned(), key, ..Extra::default() } }
+        Self {
+            priority,
+            delay_ms: 0,
+            ttl_ms,
+            extra: ItemMetadata { publisher: publisher.cloned(), key, ..ItemMetadata::default() },
+        }
     }
 }
 
-impl Extra {
+impl ItemMetadata {
     fn is_empty(&self) -> bool {
         let Self { publisher, key, id, due_at, expires_at, dead, user, sent, is_tapped: _ } = self;
         publisher.is_none()
@@ -200,8 +205,14 @@ impl Extra {
 }
 
 impl Item {
-    pub(crate) fn new(message: Message, at: Location, time_unix_ms: u64, priority: u8, mut extra: Extra) -> Self {
-        // Hash collisions are harmless: messages whose keys have the same hash wait for each other.
+    pub(crate) fn new(
+        message: Message,
+        at: Location,
+        time_unix_ms: u64,
+        priority: u8,
+        mut extra: ItemMetadata,
+    ) -> Self {
+        // Hash collisions are harmless: the colliding messages just wait for each other.
         let key = extra.key.as_ref().map(|key| foldhash::fast::FixedState::default().hash_one(key));
         let is_topic_key = extra.key.take_if(|key| **key == *message.topic_bytes()).is_some();
         let publisher = extra.publisher.take();
@@ -212,17 +223,23 @@ impl Item {
         Self { message, at, time_unix_ms, priority, key, is_topic_key, is_tapped, publisher, user, sent, rare }
     }
 
-    /// Creates an item for a message that is in no queue.
+    /// Creates an item for a message that is not in any queue.
     pub(crate) fn plain(message: Message, time_unix_ms: u64) -> Self {
-        Self::new(message, Location::Nowhere, time_unix_ms, primer_core::limits::PRIORITY_DEFAULT, Extra::default())
+        Self::new(
+            message,
+            Location::Nowhere,
+            time_unix_ms,
+            primer_core::limits::PRIORITY_DEFAULT,
+            ItemMetadata::default(),
+        )
     }
 
-    /// Returns the data that the item was created with.
-    pub(crate) fn extra(&self) -> Extra {
+    /// Returns the metadata that the item was created with.
+    pub(crate) fn extra(&self) -> ItemMetadata {
         let publisher = self.publisher.clone();
         let user = self.user.clone();
         let key = self.ordering_key().map(Box::from);
-        Extra {
+        ItemMetadata {
             publisher,
             user,
             key,
@@ -248,9 +265,9 @@ impl Item {
         self.rare.as_ref()?.id.as_deref()
     }
 
-    /// Returns the identifier in the name space of the publisher's user, as the queue knows it.
+    /// Returns the ID as the queue sees it, scoped to the publisher's user.
     pub(crate) fn unique_id(&self) -> Option<Box<[u8]>> {
-        Some(primer_core::queue::id_of_user(self.user.as_deref(), self.id()?))
+        Some(primer_core::queue::user_scoped_id(self.user.as_deref(), self.id()?))
     }
 
     pub(crate) fn dead(&self) -> Option<&DeadLetter> {
@@ -258,13 +275,13 @@ impl Item {
     }
 }
 
-/// Returns the bytes that a message of `len` bytes counts for in a queue's limits.
+/// Returns how many bytes a message of `len` bytes counts toward a queue's limits.
 #[must_use]
 pub const fn cost(len: usize) -> usize {
     len + ITEM_BYTES
 }
 
-/// Item shared by the queue and the consumers that hold the message.
+/// An item shared between the queue and the consumers that hold it.
 #[derive(Debug, Clone)]
 pub(crate) struct Shared(pub(crate) Arc<Item>);
 
@@ -278,7 +295,7 @@ impl Replicable for Shared {
     }
 }
 
-impl Content for Shared {
+impl QueueItem for Shared {
     fn cost(&self) -> usize {
         cost(self.0.message.len())
     }

@@ -42,7 +42,7 @@ pub struct Message {
     publisher: Option<Arc<str>>,
     user: Option<Arc<str>>,
     pub(crate) sent: Sent,
-    /// Time until a broker publishes the message; `None` unless it is [`for_broker`](Self::for_broker).
+    /// Delay before a broker publishes the message. Only set by [`for_broker`](Self::for_broker).
     pub(crate) broker_delay_ms: Option<u64>,
 }
 
@@ -217,14 +217,14 @@ impl Message {
         self
     }
 
-    /// Marks the message as sent by a publisher, and sets an identifier if the message has none.
+    /// Sets the publisher, and assigns an ID if the message has none.
     pub(crate) fn identified(mut self, publisher: &Arc<str>, number: u64) -> Self {
         self.id.get_or_insert_with(|| format!("{publisher}:{number}").into_bytes());
         self.publisher = Some(Arc::clone(publisher));
         self
     }
 
-    /// Sets the response topic and the correlation data of a call.
+    /// Sets the response topic and correlation data for a call.
     pub(crate) fn answered_at(self, topic: &str, data: &[u8]) -> Self {
         self.response_topic(topic).correlation_data(data)
     }
@@ -285,8 +285,8 @@ impl Message {
         }
     }
 
-    /// Returns the message as a broker publishes it for a program. The options for the queues that are bound to its
-    /// topic become headers, as in the publish of an MQTT client.
+    /// Returns the message in the form that a broker publishes on behalf of an application. Options for the queues
+    /// bound to its topic become headers, as they would be in an MQTT client's publish.
     pub(crate) fn for_broker(&self, topic: &str, delay_s: u32) -> Self {
         let text =
             |bytes: &Vec<u8>| String::from_utf8(bytes.clone()).unwrap_or_else(|_| bytes.escape_ascii().to_string());
@@ -305,7 +305,7 @@ impl Message {
         message
     }
 
-    /// Returns the options with which a queue takes the message.
+    /// Returns the options for pushing the message to a queue.
     pub(crate) fn push_options(&self, built: &Stored, definition: &Definition) -> PushOptions {
         if let Some(delay_ms) = self.broker_delay_ms {
             let mut options = PushOptions { delay_ms, ..PushOptions::default() };
@@ -331,7 +331,7 @@ impl Message {
 /// Not public API: see [`internal`](crate::internal).
 #[doc(hidden)]
 impl Message {
-    /// Sets the client identifier and the user name on whose behalf the message is sent.
+    /// Sets the client ID and username on whose behalf the message is sent.
     #[must_use]
     pub fn sent_by(mut self, publisher: Option<Arc<str>>, user: Option<Arc<str>>) -> Self {
         self.publisher = publisher;
@@ -346,14 +346,14 @@ impl Message {
         self
     }
 
-    /// Replaces all headers and properties by the encoded properties of another message.
+    /// Replaces all headers and properties with another message's encoded properties.
     #[must_use]
     pub fn properties(mut self, encoded: &[u8]) -> Self {
         self.properties = encoded.to_vec();
         self
     }
 
-    /// Converts the message to the core's message type. The time to live begins now. A message without a topic gets
+    /// Converts the message to the core's message type. The time to live starts now. A message without a topic gets
     /// `default_topic`.
     ///
     /// # Errors
@@ -362,13 +362,13 @@ impl Message {
         self.build(now_ms, default_topic)
     }
 
-    /// Returns quality of service, retain flag and hops.
+    /// Returns the QoS, retain flag and hop count.
     #[must_use]
     pub const fn sent(&self) -> Sent {
         self.sent
     }
 
-    /// Returns the origin of the message, for a record of a log.
+    /// Returns the message's origin, for use in a log record.
     #[must_use]
     pub fn origin(&self) -> Origin<'_> {
         Origin {
@@ -404,18 +404,18 @@ impl From<&[u8]> for Message {
     }
 }
 
-/// Names of the user properties with which an MQTT publisher sets priority, key, identifier and delay.
+/// Names of the user properties that let an MQTT publisher set the priority, key, ID and delay.
 pub const QUEUE_PROPERTIES: [&str; 4] = [item::PRIORITY, item::KEY, item::ID, item::DELAY_MS];
 
-/// Data of a record beside its message.
+/// Metadata that accompanies a log record's message.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Origin<'a> {
-    /// Client identifier of the publisher.
+    /// The publisher's client ID.
     pub publisher: Option<&'a str>,
-    /// User of the publisher. Not stored; each user has producers of its own.
+    /// The publisher's user, which scopes producer names. Not stored.
     pub user: Option<&'a str>,
-    /// Key that the program has set.
+    /// The key set by the application.
     pub key: Option<&'a [u8]>,
-    /// Number of rules that the message has passed.
+    /// Number of rules that the message has passed through.
     pub hops: u8,
 }

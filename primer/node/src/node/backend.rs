@@ -1,4 +1,4 @@
-//! Side of a node that frontends and other parts of a broker use.
+//! The node interface used by frontends and other broker components.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -14,7 +14,7 @@ use super::{
     cluster_host::ClusterHost,
     publish::Frontend,
     queue::{Queue, catalog::QueueCatalog, commands, leader_queries},
-    restore::FoundQueues,
+    restore::ScannedMessages,
 };
 use crate::{
     clock::Clock,
@@ -27,7 +27,7 @@ use crate::{
     message::ingress::Ingress,
     queue::{
         self, QueueError, SharedQueue, definitions,
-        replication::{handover, replicator::QueueCopies, task},
+        replication::{handover, replicator::QueueReplicationStats, task},
         request_reply,
     },
     store::{self, NodeStorage},
@@ -38,9 +38,9 @@ use crate::{
     },
 };
 
-/// Side of a node that frontends and other parts of a broker use, from [`Node::backend`].
+/// The node interface used by frontends and other broker components. Returned by [`Node::backend`].
 ///
-/// A node that [`Node::builder`] has started is running already, and a program needs none of these functions.
+/// A node started through [`Node::builder`] is already running, so applications don't need any of these methods.
 #[derive(Debug, Clone, Copy)]
 pub struct Backend<'n> {
     pub(crate) node: &'n Node,
@@ -53,11 +53,11 @@ impl<'n> Backend<'n> {
         self.node.find_queue(name).is_some() || self.node.parts.queues.registry.is_defined(name)
     }
 
-    /// Returns the definition that a queue with this name gets at its first use: that of the most specific matching
+    /// Returns the definition that a queue with this name would get on first use, taken from the most specific matching
     /// pattern.
     #[must_use]
-    pub fn defined_as(self, name: &str) -> Definition {
-        self.node.parts.queues.registry.defined_as(name)
+    pub fn default_definition_for(self, name: &str) -> Definition {
+        self.node.parts.queues.registry.default_definition_for(name)
     }
 
     /// Returns the node's clock.
@@ -66,7 +66,7 @@ impl<'n> Backend<'n> {
         self.node.parts.services.clock.clone()
     }
 
-    /// Returns the durable store; `None` for a node in memory.
+    /// Returns the durable store, or `None` for an in-memory node.
     #[must_use]
     pub fn storage(self) -> Option<&'n NodeStorage> {
         self.node.parts.services.storage()
@@ -78,7 +78,7 @@ impl<'n> Backend<'n> {
         self.node.parts.services.is_stopping()
     }
 
-    /// Begins to stop the node: new messages are refused, and the streams of consumers and subscribers end.
+    /// Starts shutting the node down. New messages are rejected, and consumer and subscriber streams end.
     pub fn begin_stop(self) {
         self.node.parts.begin_stop();
         self.node.parts.queues.timers.nudge();
@@ -97,7 +97,7 @@ impl<'n> Backend<'n> {
 
 /// # Definitions
 impl<'n> Backend<'n> {
-    /// Returns the catalogs of the queues and of the logs.
+    /// Returns the queue and log catalogs.
     #[must_use]
     pub fn catalogs(self) -> [Arc<dyn Catalog>; 2] {
         [Arc::new(QueueCatalog(self.node.clone())), Arc::new(LogCatalog(Arc::clone(&self.node.parts.log_host)))]
@@ -118,19 +118,19 @@ impl<'n> Backend<'n> {
 
 /// # Tables
 impl Backend<'_> {
-    /// Returns a table if the table exists. Writes nothing to the disk otherwise.
+    /// Returns the table if it exists. Writes nothing to disk if it doesn't.
     #[must_use]
     pub fn find_table(self, name: &str) -> Option<Table> {
         self.node.parts.tables.find(name)
     }
 
-    /// Returns a [shared table](Node::shared_table) if the table exists. Writes nothing to the disk otherwise.
+    /// Returns the [shared table](Node::shared_table) if it exists. Writes nothing to disk if it doesn't.
     #[must_use]
     pub fn find_shared_table(self, name: &str) -> Option<Table> {
         self.node.parts.tables.find_shared(name)
     }
 
-    /// Returns the keyed table with this name, which is empty at first. Writes nothing to the disk.
+    /// Returns the named keyed table, which starts out empty. Writes nothing to disk.
     #[must_use]
     pub fn keyed_table(self, name: &str) -> KeyedTable {
         KeyedTable::open(&self.node.parts.keyed, &self.node.parts.services, name)
@@ -139,42 +139,43 @@ impl Backend<'_> {
 
 /// # Logs
 impl Backend<'_> {
-    /// Returns a log that need not exist. [`Log::resume`] and consumers wait until it does.
+    /// Returns a handle to a log that may not exist yet. [`Log::resume`] and consumers wait until it does.
     #[must_use]
-    pub fn awaited_log(self, name: &str) -> Log {
-        self.node.parts.log_host.awaited_log(name)
+    pub fn unchecked_log_handle(self, name: &str) -> Log {
+        self.node.parts.log_host.unchecked_log_handle(name)
     }
 
-    /// Creates or changes a log as soon as the voters answer. Its bindings hold at once. For a configuration.
+    /// Creates or updates a log as soon as the voters respond. Its bindings take effect immediately. Intended for logs
+    /// defined in the configuration.
     ///
     /// # Errors
     /// Fails if the name or the definition is invalid.
     ///
     /// # Panics
-    /// Panics if the node does not run yet, and the call is outside of a tokio runtime.
+    /// Panics if called outside a tokio runtime before the node is running.
     pub fn define_log(self, name: &str, definition: LogDefinition) -> Result<(), LogError> {
         self.node.parts.log_host.define_log(name, definition)
     }
 
-    /// Returns true if the logs lose nothing, and go on, when this node hands over and stops.
+    /// Returns true if this node can hand over and stop without the logs losing data or becoming unavailable.
     pub async fn are_logs_safe(self) -> bool {
         self.node.parts.log_host.are_logs_safe().await
     }
 
-    /// Waits until appends and acknowledgements so far are durable, for `patience` or a second at most. For a node that
-    /// is about to stop.
+    /// Waits until all previous appends and acknowledgements are durable, for at most `patience` or one second.
+    /// Intended for a node that is about to stop.
     pub async fn flush_logs(self, patience: Duration) {
         self.node.parts.log_host.flush_logs(patience).await;
     }
 
-    /// Returns true if each log has the replicas that it should have, and this node has no older records to fetch.
+    /// Returns true if every log has its intended replicas and this node has no older records left to fetch.
     #[must_use]
     pub fn are_logs_placed(self) -> bool {
         self.node.parts.log_host.are_logs_placed()
     }
 
-    /// Returns the nodes that vote about logs; none before the first log. Also returns true if all nodes that answer
-    /// know them, so that an earlier voter may be switched off for good.
+    /// Returns the log voters, of which there are none until the first log is created. The flag is true if every
+    /// reachable node knows these voters, so that a former voter can be shut down permanently.
     #[must_use]
     pub fn voters(self) -> (Vec<ReplicaInfo>, bool) {
         self.node.parts.log_host.voters()
@@ -194,24 +195,24 @@ impl Backend<'_> {
         self.node.parts.log_host.has_bound_logs()
     }
 
-    /// Returns the appenders for a publish: that of the log that the topic names, or those of the logs bound to the
+    /// Returns the appenders for a publish: either for the log that the topic names, or for the logs bound to the
     /// topic.
     ///
     /// # Errors
-    /// The named log does not exist.
-    pub fn appenders_of(self, topic: &str) -> Result<Vec<Arc<Appender>>, Refused> {
-        self.node.parts.log_host.appenders_of(topic)
+    /// Fails if the named log does not exist.
+    pub fn appenders_for_topic(self, topic: &str) -> Result<Vec<Arc<Appender>>, Refused> {
+        self.node.parts.log_host.appenders_for_topic(topic)
     }
 }
 
 /// Interface for frontends.
 impl<'n> Backend<'n> {
-    /// Registers `commands` as the handler of the commands with this name.
+    /// Registers `commands` as the command handler with this name.
     pub fn set_commands(self, name: &str, commands: Arc<dyn Commands>) {
         self.node.parts.commands.set(name, commands);
     }
 
-    /// Returns the handler of the commands with this name.
+    /// Returns the command handler with this name.
     #[must_use]
     pub fn commands(self, name: &str) -> Option<Arc<dyn Commands>> {
         match name {
@@ -221,13 +222,13 @@ impl<'n> Backend<'n> {
         }
     }
 
-    /// Starts a node that a frontend has built, on the current tokio runtime.
+    /// Starts a node built by a frontend on the current tokio runtime.
     ///
     /// # Errors
     /// Fails if a defined queue cannot be created.
     ///
     /// # Panics
-    /// Panics outside of a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub fn run(self) -> Result<(), QueueError> {
         let runtime = tokio::runtime::Handle::current();
         self.node.parts.services.run_on(runtime.clone());
@@ -243,12 +244,12 @@ impl<'n> Backend<'n> {
         Ok(())
     }
 
-    /// Sets the frontend, which then receives the publishes of the host program. Further calls have no effect.
+    /// Sets the frontend that receives the application's publishes. Later calls have no effect.
     pub fn set_frontend(self, frontend: Arc<dyn Frontend>) {
         self.node.parts.set_frontend(frontend);
     }
 
-    /// Returns the handlers for the requests of other nodes.
+    /// Returns the handlers for requests from other nodes.
     #[must_use]
     pub fn channels(self) -> &'n Channels {
         &self.node.parts.services.channels
@@ -261,11 +262,11 @@ impl<'n> Backend<'n> {
 
     /// Returns the ingress if it processes publishes to this topic.
     #[must_use]
-    pub fn ingress_of(self, topic: &str) -> Option<&'n Arc<dyn Ingress>> {
+    pub fn ingress_for_topic(self, topic: &str) -> Option<&'n Arc<dyn Ingress>> {
         self.node.parts.ingress().filter(|ingress| ingress.matches(topic))
     }
 
-    /// Delivers a message of a frontend to the subscriptions of the host program. Returns true if there are any.
+    /// Delivers a frontend's message to the application's subscriptions. Returns true if there are any.
     pub fn deliver(self, message: &primer_core::message::Message) -> bool {
         self.node.parts.subscriptions.deliver(
             message,
@@ -274,22 +275,26 @@ impl<'n> Backend<'n> {
         )
     }
 
-    /// Returns true if the host program has subscriptions.
+    /// Returns true if the application has any subscriptions.
     #[must_use]
     pub fn has_subscribers(self) -> bool {
         self.node.parts.subscriptions.is_any()
     }
 
-    /// Passes an answer from a frontend to the waiting call. Returns true if the call still waited.
+    /// Passes a reply from a frontend to the pending call. Returns true if the call was still waiting.
     pub fn answer(self, message: &primer_core::message::Message) -> bool {
         request_reply::deliver(&self.node.parts.calls, &self.node.parts.services, message)
     }
 
-    /// Restores the queues of the store before anything is pushed. For frontends, which open the store themselves.
-    pub fn restore(self, mut found: FoundQueues, state: &store::StoreState) {
+    /// Restores the queues from the store. Frontends, which open the store themselves, must call this before anything
+    /// is pushed.
+    pub fn restore(self, mut found: ScannedMessages, state: &store::StoreState) {
         self.node.parts.tables.restore(state);
         let patterns = definitions::stored_patterns(&self.node.parts.queues);
-        definitions::follow_patterns(&self.node.parts.queues, patterns.iter().map(|(pattern, _)| pattern.as_str()));
+        definitions::apply_stored_patterns(
+            &self.node.parts.queues,
+            patterns.iter().map(|(pattern, _)| pattern.as_str()),
+        );
         *self.node.parts.services.saved_rows.lock() = SavedRows::find(state);
         if let Some(storage) = self.node.parts.services.storage() {
             log::restore(&self.node.parts.log_host, std::mem::take(&mut found.of_logs), state);
@@ -314,8 +319,8 @@ impl<'n> Backend<'n> {
 
     /// Returns the number of queues that can still be created.
     #[must_use]
-    pub fn queues_left(self) -> usize {
-        self.node.parts.queues.registry.names_left()
+    pub fn remaining_queue_capacity(self) -> usize {
+        self.node.parts.queues.registry.remaining_slots()
     }
 
     /// Returns true if the fixed overhead of all queues exceeds half of the memory limit.
@@ -330,13 +335,13 @@ impl<'n> Backend<'n> {
         queue::timers::lose(&self.node.parts.queues, lost);
     }
 
-    /// Answers [`store::EvictionRequest::Holders`] with the queues of the node and the `others` of the frontend.
+    /// Answers [`store::EvictionRequest::Holders`] with the node's queues and the frontend's `others`.
     pub fn set_holders(self, others: Vec<store::Holder>) {
         queue::eviction::set_holders(&self.node.parts.queues, others);
     }
 
-    /// Answers [`store::EvictionRequest::Remove`]: removes the victims from all queues. The frontend must have removed
-    /// its own.
+    /// Answers [`store::EvictionRequest::Remove`] by removing the victims from all queues. The frontend must already
+    /// have removed its own.
     pub fn evict(self, victims: store::Victims) {
         queue::eviction::evict(&self.node.parts.queues, victims);
     }
@@ -344,10 +349,10 @@ impl<'n> Backend<'n> {
 
 /// # Calls to other nodes
 impl Backend<'_> {
-    /// Calls the other brokers whose names are wanted, all at once, and waits for 3 seconds at most.
+    /// Concurrently calls every other broker whose name passes `is_wanted`, waiting at most 3 seconds.
     pub async fn call_others<C: Call>(self, call: &C, is_wanted: impl Fn(&str) -> bool) -> Replies<C::Reply> {
         let json = Bytes::from(serde_json::to_vec(call).unwrap_or_default());
-        let tasks = self.begin_calls(C::CHANNEL, &json, &is_wanted);
+        let tasks = self.spawn_calls(C::CHANNEL, &json, &is_wanted);
         let mut replies = Replies::default();
         for (name, task) in tasks {
             let json = task.await.ok().flatten();
@@ -360,17 +365,18 @@ impl Backend<'_> {
         replies
     }
 
-    /// Calls all other brokers once they have this node's changes of shared tables.
+    /// Calls all other brokers once they have received this node's changes to shared tables.
     pub async fn call_after_changes<C: Call>(self, call: &C) -> Replies<C::Reply> {
         if let Some(known) = self.node.cluster().and_then(Cluster::routes_known) {
-            // A node that does not answer is missing from the replies.
+            // An unresponsive node is reported as missing in the replies.
             let _ = known.wait().await;
         }
         self.call_others(call, |_| true).await
     }
 
-    /// Starts a task for each wanted broker. Returns the names, each with the task that gives the JSON of the reply.
-    fn begin_calls(
+    /// Spawns a call task for each selected broker. Returns each broker's name with the task that yields its JSON
+    /// reply.
+    fn spawn_calls(
         self,
         call: &'static str,
         json: &Bytes,
@@ -381,24 +387,25 @@ impl Backend<'_> {
         for peer in cluster.brokers() {
             let name = peer.member.name.clone();
             if peer.id != cluster.node() && !peer.member.is_witness && is_wanted(&name) {
-                let task = crate::system::spawn(call_briefly(cluster.clone(), peer, call, json.clone()));
+                let task = crate::system::spawn(call_with_timeout(cluster.clone(), peer, call, json.clone()));
                 tasks.push((name, task));
             }
         }
         tasks
     }
 
-    /// Sets the name under which the node replies while it has no cluster.
+    /// Sets the name that the node uses in replies while it is not in a cluster.
     pub fn set_name(self, name: &str) {
         name.clone_into(&mut self.node.parts.name.lock());
     }
 
-    /// Returns the replies of all brokers, or of the broker `only`. The reply of this node, from `state`, comes first.
+    /// Collects replies from all brokers, or just from the broker `only`. This node's reply is computed from `state`
+    /// and comes first.
     ///
-    /// Nothing crosses a link if `only` names this node.
+    /// There is no network traffic if `only` names this node.
     ///
     /// # Errors
-    /// The node `only` does not exist, or does not answer.
+    /// Fails if the node `only` does not exist or does not respond.
     pub async fn gather<C: Call>(
         self,
         call: C,
@@ -425,15 +432,15 @@ impl Backend<'_> {
     }
 }
 
-/// A node as part of a cluster.
+/// Cluster operations.
 impl Backend<'_> {
-    /// Joins a cluster over a transport of the program's own. Call this once, after the start of the node and before
-    /// its first subscription. `Builder::join` does it over the transport of the feature `cluster`.
+    /// Joins a cluster over a custom transport. Call this once, after starting the node and before its first
+    /// subscription. `Builder::join` does the same using the transport from the `cluster` feature.
     ///
     /// # Panics
-    /// Panics outside of a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub fn join(self, options: ClusterOptions, transport: Arc<dyn Transport>) -> Cluster {
-        // Without a frontend, nothing stores the retained messages.
+        // Without a frontend, retained messages are not stored.
         self.node.parts.services.saved_rows.lock().drop_history();
         let cluster = self.prepare_to_join(options, transport);
         cluster.change_member(|member| member.is_program = true);
@@ -441,14 +448,14 @@ impl Backend<'_> {
         cluster
     }
 
-    /// Prepares the node for a cluster. For frontends, which have subscriptions to restore before
+    /// Prepares the node to join a cluster. Intended for frontends, which need to restore subscriptions before
     /// [`run_cluster`](Self::run_cluster).
     pub fn prepare_to_join(self, options: ClusterOptions, transport: Arc<dyn Transport>) -> Cluster {
         let host = Box::new(ClusterHost::new(self.node));
         let redundancy = options.redundancy;
         let cluster =
             Cluster::new(self.node.parts.services.clock.clone(), next_term(self.node), options, transport, host);
-        // First, so that no task finds the cluster without its rows, or without a view.
+        // Do this first, so that no task sees the cluster without its rows or without a view.
         cluster.restore_rows(&self.node.parts.services.saved_rows, self.node.parts.services.budget.limit());
         self.node.parts.services.join(cluster.clone());
         cluster.begin();
@@ -464,7 +471,7 @@ impl Backend<'_> {
     /// Connects the node to its cluster, if it has one.
     ///
     /// # Panics
-    /// Panics outside of a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub fn run_cluster(self) {
         let Some(cluster) = self.node.cluster() else { return };
         self.node.parts.tables.announce();
@@ -473,18 +480,18 @@ impl Backend<'_> {
         task::run_replication(&self.node.parts.queues, cluster);
         let node = self.node.clone();
         cluster.run(async move {
-            // A disk that takes nothing has its own alarm, and does not keep the node from its cluster.
+            // An unwritable disk raises its own alarm, and shouldn't stop the node from joining its cluster.
             let _ = node.sync().await;
         });
     }
 }
 
-/// Publishes of the host program.
+/// Publishing from the application.
 impl Backend<'_> {
-    /// Returns the queues for a publish to a topic: the queue that the topic names, or the queues that are bound to it.
+    /// Returns the queues for a publish: either the queue that the topic names, or the queues bound to the topic.
     ///
     /// # Errors
-    /// The named queue cannot exist.
+    /// Fails if the named queue cannot be created.
     pub fn queues_of(self, topic: &str) -> Result<Vec<Queue>, QueueError> {
         if let Address::Queue(name) = Address::of(topic) {
             return Ok(vec![self.node.queue(name)?]);
@@ -494,34 +501,34 @@ impl Backend<'_> {
     }
 }
 
-/// A node that is about to stop: do other nodes have its queues?
+/// Checking that other nodes have this node's queues before it stops.
 impl Backend<'_> {
-    /// Returns the counters about copies of queues.
+    /// Returns the queue replication counters.
     #[must_use]
-    pub fn queue_copies(self) -> QueueCopies {
+    pub fn queue_copies(self) -> QueueReplicationStats {
         self.node.parts.queues.replicator.counters.lock().clone()
     }
 
-    /// Returns true if, at the last look, the local node and all reachable nodes had each other's older messages.
+    /// Returns true if, as of the last check, this node and all reachable nodes had each other's older messages.
     #[must_use]
-    pub fn are_queues_in_step(self) -> bool {
+    pub fn are_queues_in_sync(self) -> bool {
         !self.node.parts.queues.replicator.is_behind.load(Ordering::Relaxed)
     }
 
-    /// Tells whether messages that the frontend keeps have too few copies. They may be the results of a
-    /// [transaction](crate::Transaction), whose sources the other nodes then keep.
+    /// Sets whether any of the frontend's messages are under-replicated. They may be the results of a
+    /// [transaction](crate::Transaction), in which case the other nodes keep its source messages.
     pub fn set_frontend_under_replicated(self, is_under_replicated: bool) {
         self.node.parts.queues.replicator.is_frontend_under_replicated.store(is_under_replicated, Ordering::Relaxed);
     }
 
-    /// Asks the other nodes, and returns the queues with messages that no staying node has. At a draining node, also
-    /// returns the queues that the node has not handed over yet. Local queues are left out.
+    /// Queries the other nodes and returns the queues with messages that none of the remaining nodes has. On a draining
+    /// node, also returns the queues that it has not handed over yet. Local queues are excluded.
     pub async fn queues_at_risk(self) -> Vec<Arc<str>> {
         handover::queues_at_risk(&self.node.parts.queues).await
     }
 }
 
-/// Returns the error for a node that was called alone, and has not replied.
+/// Returns the error for a call to a single node that did not reply.
 fn no_reply(node: &str, missing: &[String]) -> CommandError {
     let node = format!("{node:.300}");
     match missing.is_empty() {
@@ -532,20 +539,20 @@ fn no_reply(node: &str, missing: &[String]) -> CommandError {
     }
 }
 
-async fn call_briefly(cluster: Cluster, peer: Peer, name: &str, json: Bytes) -> Option<Bytes> {
-    // On a link that is too thin, the replies would hold up the messages of devices.
+async fn call_with_timeout(cluster: Cluster, peer: Peer, name: &str, json: Bytes) -> Option<Bytes> {
+    // On a slow link, the replies would delay device messages.
     if peer.link.is_some_and(|link| link.is_slow) {
         return None;
     }
     timeout(CALL_TIMEOUT, cluster.call_bytes(peer.id, name, json)).await.ok()?.ok()
 }
 
-/// Returns a new term, and stores it. Other nodes take a higher term at once, and a lower one after a short wait.
+/// Allocates and stores a new term. Other nodes accept a higher term immediately, and a lower one after a short wait.
 fn next_term(node: &Node) -> u64 {
     let table = node.table(OWN_TABLE);
     let last = table.get("term").and_then(|bytes| Some(u64::from_le_bytes(*bytes.first_chunk()?))).unwrap_or(0);
     let term = node.parts.services.clock.start_number(last);
-    // The row becomes durable before the first connection.
+    // The row is made durable before the first connection.
     let _ = table.set("term", Some(&term.to_le_bytes()));
     term
 }

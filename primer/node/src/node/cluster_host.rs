@@ -1,4 +1,4 @@
-//! A node as its cluster reaches it: takes the rows and messages of other nodes.
+//! The cluster's interface to a node, which receives rows and messages from other nodes.
 
 use std::sync::{Arc, Weak};
 
@@ -12,41 +12,41 @@ use primer_mesh::{
 use super::{Node, members::Members, parts::NodeParts};
 use crate::{
     cluster::{
-        Arrived, Cluster, NodeId,
+        Cluster, InboundMessage, NodeId,
         host::{Departure, Host},
     },
     drops::Reason,
     queue::{definitions, replication::replicator, request_reply},
 };
 
-/// Passes a row of the cluster to its shared or keyed table.
-pub(crate) fn take_row(node: &Node, cluster: &Cluster, kind: &str, row_key: &str) {
+/// Applies a cluster row to its shared or keyed table.
+pub(crate) fn apply_cluster_row(node: &Node, cluster: &Cluster, kind: &str, row_key: &str) {
     let Some((name, key)) = row_key.split_once('\0') else { return };
     match kind {
-        TABLES => take_table_row(node, cluster, name, key),
-        KEYED => node.backend().keyed_table(name).take_row(cluster, key),
+        TABLES => apply_table_row(node, cluster, name, key),
+        KEYED => node.backend().keyed_table(name).apply_cluster_row(cluster, key),
         _ => {}
     }
 }
 
-fn take_table_row(node: &Node, cluster: &Cluster, name: &str, key: &str) {
-    node.table(name).take_row(key);
+fn apply_table_row(node: &Node, cluster: &Cluster, name: &str, key: &str) {
+    node.table(name).apply_cluster_row(key);
     if let Some(frontend) = node.parts.frontend() {
         frontend.change_table(name);
     }
-    // Not by a watcher: the messages that follow the row need the definition.
+    // Apply this inline rather than in a watcher, because the messages that follow the row need the definition.
     if name == QUEUE_DEFINITIONS {
         definitions::follow_definition(&node.parts.queues, cluster, key);
     }
     if name == definitions::PATTERNS {
-        definitions::follow_patterns(&node.parts.queues, [key]);
+        definitions::apply_stored_patterns(&node.parts.queues, [key]);
     }
     if name == replicator::DELETED && node.find_queue(key).is_some_and(|queue| !queue.definition().local) {
-        definitions::follow_deletion(&node.parts.queues, key); // a queue without a definition of its own has no other row
+        definitions::apply_cluster_deletion(&node.parts.queues, key); // a queue without a definition of its own has no other row
     }
 }
 
-/// Node as its cluster reaches it. Does not keep the node in memory.
+/// The cluster's interface to a node. Does not keep the node alive.
 #[derive(Debug)]
 pub(super) struct ClusterHost {
     node: Weak<NodeParts>,
@@ -60,32 +60,32 @@ impl ClusterHost {
 }
 
 impl Host for ClusterHost {
-    fn deliver(&self, cluster: &Cluster, arrived: &[Arrived]) {
+    fn deliver(&self, cluster: &Cluster, arrived: &[InboundMessage]) {
         let Some(parts) = self.node.upgrade() else { return };
-        // A request comes after the messages that its sender has sent before.
-        for run in arrived.chunk_by(|one, next| !one.is_of_node() && !next.is_of_node()) {
+        // Handle a request only after the messages that its sender sent before it.
+        for run in arrived.chunk_by(|previous, next| !previous.is_from_node() && !next.is_from_node()) {
             match (run, parts.frontend()) {
-                ([one], _) if one.is_of_node() => take_from_node(&parts, cluster, one),
+                ([one], _) if one.is_from_node() => handle_node_message(&parts, cluster, one),
                 (_, Some(frontend)) => frontend.deliver(run),
-                (_, None) => deliver_to_program(&parts, cluster, run),
+                (_, None) => deliver_to_application(&parts, cluster, run),
             }
         }
     }
 
-    fn change_sessions(&self, keys: &[Box<str>]) {
+    fn apply_session_rows(&self, keys: &[Box<str>]) {
         if let Some(parts) = self.node.upgrade() {
-            parts.frontend().into_iter().for_each(|frontend| frontend.change_sessions(keys));
+            parts.frontend().into_iter().for_each(|frontend| frontend.apply_session_rows(keys));
         }
     }
 
-    fn change_nodes(&self) {
+    fn handle_view_change(&self) {
         if let Some(parts) = self.node.upgrade() {
-            parts.queues.replicator.change_nodes();
-            parts.frontend().into_iter().for_each(|frontend| frontend.change_nodes());
+            parts.queues.replicator.handle_view_change();
+            parts.frontend().into_iter().for_each(|frontend| frontend.handle_view_change());
         }
     }
 
-    fn keep_members(&self, cluster: &Cluster) {
+    fn persist_members(&self, cluster: &Cluster) {
         if let Some(parts) = self.node.upgrade() {
             self.members.lock().tick(&Node { parts }, cluster);
         }
@@ -99,14 +99,14 @@ impl Host for ClusterHost {
 
     fn departure(&self, node: NodeId) -> Option<Departure> {
         let value = self.node.upgrade()?.tables.value(replicator::REMOVED, &node.to_string())?;
-        [Departure::Replaced, Departure::Removed].into_iter().find(|one| *value == [*one as u8])
+        [Departure::Replaced, Departure::Removed].into_iter().find(|departure| *value == [*departure as u8])
     }
 
     fn set_departure(&self, node: NodeId, departure: Option<Departure>) {
         let Some(table) = self.node.upgrade().map(|parts| Node { parts }.shared_table(replicator::REMOVED)) else {
             return;
         };
-        if let Err(error) = table.set(&node.to_string(), departure.map(|one| vec![one as u8]).as_deref()) {
+        if let Err(error) = table.set(&node.to_string(), departure.map(|kind| vec![kind as u8]).as_deref()) {
             tracing::warn!(node_id = %node, %error, "failed to record node membership change");
         }
     }
@@ -125,13 +125,17 @@ impl Host for ClusterHost {
 
     fn change(&self, cluster: &Cluster, table: &str, key: &str) {
         if let Some(parts) = self.node.upgrade() {
-            take_row(&Node { parts }, cluster, table, key);
+            apply_cluster_row(&Node { parts }, cluster, table, key);
         }
     }
 }
 
-/// Handles a request of another node, or its reply to a call.
-fn take_from_node(parts: &NodeParts, cluster: &Cluster, Arrived { forwarded, reply_to, .. }: &Arrived) {
+/// Handles a request from another node, or its reply to a call.
+fn handle_node_message(
+    parts: &NodeParts,
+    cluster: &Cluster,
+    InboundMessage { forwarded, reply_to, .. }: &InboundMessage,
+) {
     let message = &forwarded.message;
     if message.topic().starts_with(REPLY) {
         request_reply::deliver(&parts.calls, &parts.services, message);
@@ -141,11 +145,11 @@ fn take_from_node(parts: &NodeParts, cluster: &Cluster, Arrived { forwarded, rep
     }
 }
 
-/// Delivers messages at a node without a frontend.
-fn deliver_to_program(parts: &NodeParts, cluster: &Cluster, messages: &[Arrived]) {
+/// Delivers messages on a node that has no frontend.
+fn deliver_to_application(parts: &NodeParts, cluster: &Cluster, messages: &[InboundMessage]) {
     let mut answers = Vec::new();
-    for Arrived { forwarded, audience, reply_to, .. } in messages {
-        // A broker that lacks the row of this member takes it for a holder of sessions.
+    for InboundMessage { forwarded, audience, reply_to, .. } in messages {
+        // A broker that doesn't have this member's row assumes that it holds sessions.
         let is_for_session = audience.addressees.is_some();
         if !is_for_session {
             parts.subscriptions.deliver(&forwarded.message, parts.services.clock.unix_ms(), &parts.services.drops);

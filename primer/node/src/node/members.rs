@@ -1,5 +1,5 @@
-//! Members of the cluster, as a program sees them. They are in the store, so that a node knows the others from its
-//! start on, also those that stay off.
+//! Cluster membership, as seen by an application. Members are persisted so that a node knows its peers from startup,
+//! including those that remain offline.
 //!
 //! ```text
 //! shared table "$cluster-members"     identifier in hexadecimal: name
@@ -7,7 +7,7 @@
 //! shared table "$cluster-hosts"       identifier in hexadecimal: hostnames with ports, one in each line
 //! shared table "$cluster-programs"    identifier in hexadecimal of each member without a broker: nothing
 //! ```
-//! Each node writes its own entries. Whoever sees a node leave deletes its entries.
+//! Each node writes its own entries. Any node that sees a member leave deletes that member's entries.
 
 use std::collections::BTreeSet;
 
@@ -87,10 +87,10 @@ impl ClusterMembers {
     }
 }
 
-/// Keeps the stored members and those of the running cluster equal.
+/// Keeps the stored members in sync with the running cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Members {
-    /// Members at the last tick.
+    /// Members as of the last tick.
     known: BTreeSet<NodeId>,
 }
 
@@ -99,14 +99,14 @@ impl Members {
         let peers = cluster.peers();
         let Some(own) = peers.first().filter(|_| !cluster.has_ended()) else { return };
         if node.parts.tables.value(OWN_TABLE, HAS_MET_ALL).is_none() && cluster.has_met_all() {
-            // A node whose disk loses the entry only waits once more.
+            // If this entry is lost, the node merely waits one more time.
             let _ = node.table(OWN_TABLE).set(HAS_MET_ALL, Some(b"1"));
         }
         let names = node.shared_table(NAMES);
         let addresses = node.shared_table(ADDRESSES);
         let host_names = node.shared_table(HOST_NAMES);
         let programs = node.shared_table(PROGRAMS);
-        // First, so that no node remembers a program as a broker.
+        // Write this first, so that no node mistakes an application for a broker.
         keep(&programs, own.id, own.member.is_program.then_some(""));
         keep(&names, own.id, Some(&own.member.name));
         keep(&addresses, own.id, Some(&own.member.addresses.join("\n")));
@@ -146,7 +146,7 @@ fn keep(table: &Table, node: NodeId, text: Option<&str>) {
     let key = node.to_string();
     let value = text.map(str::as_bytes);
     if table.get(&key).as_deref() != value {
-        // Only a table of 8 MiB is full.
+        // This only fails if the table has reached 8 MiB.
         let _ = table.set(&key, value);
     }
 }

@@ -1,7 +1,7 @@
-//! The [`Node`] that a program embeds.
+//! The [`Node`] that an application embeds.
 //!
-//! The modules of this folder import each other: a node makes handles, such as a [`Queue`] or a [`Transaction`], and
-//! each of these contains its node.
+//! The modules in this directory import each other, because a node creates handles such as [`Queue`] and
+//! [`Transaction`], and each handle holds its node.
 
 pub(crate) mod backend;
 pub(crate) mod cluster_host;
@@ -42,7 +42,7 @@ use crate::{
     },
 };
 
-/// Pause between two checks during a hand-over.
+/// Polling interval during a handover.
 const HAND_OVER_PAUSE: Duration = Duration::from_millis(20);
 
 /// A handle to a message queue node, which owns queues, consumer groups and topics. Cheap to clone; all clones refer to
@@ -83,8 +83,8 @@ impl std::fmt::Debug for Node {
 }
 
 impl Node {
-    /// Creates a node that does not run yet.
-    pub(crate) fn still(memory_bytes_max: usize) -> Self {
+    /// Creates a node without starting it.
+    pub(crate) fn unstarted(memory_bytes_max: usize) -> Self {
         Self { parts: NodeParts::new(memory_bytes_max) }
     }
 
@@ -189,7 +189,7 @@ impl Node {
 
     /// Shuts the node down gracefully.
     ///
-    /// New messages are refused and consumer streams end, but messages that were already delivered can be acknowledged
+    /// New messages are rejected and consumer streams end, but messages that were already delivered can be acknowledged
     /// for up to `deadline`. The store is then closed. In a cluster, the node first hands its queues over to other
     /// nodes, within the same deadline.
     ///
@@ -211,13 +211,13 @@ impl Node {
                 storage.close();
             }
         });
-        // A panic was reported where it happened.
+        // Any panic has already been reported.
         let _ = closed.await;
         let disk_error = self.parts.services.storage().and_then(|storage| storage.store().close_error().cloned());
         ShutdownReport { unsettled: leased, disk_error }
     }
 
-    /// Returns the functions for servers that put a network protocol in front of the node.
+    /// Returns the interface for servers that expose the node over a network protocol.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
@@ -374,7 +374,7 @@ impl Node {
 
 /// Shutdown.
 impl Node {
-    /// Hands the queues and logs to the other nodes, as long as there are any, and for `patience` at most.
+    /// Hands queues and logs over to the other nodes. Gives up after `patience`, or if no other nodes remain.
     pub(crate) async fn hand_over(&self, patience: Duration) {
         let Some(cluster) = self.cluster().filter(|cluster| !cluster.has_ended()) else { return };
         cluster.set_draining(true);
@@ -386,7 +386,7 @@ impl Node {
                 tokio::time::sleep(HAND_OVER_PAUSE).await;
             }
         };
-        // Other nodes take over later what is not handed over in time.
+        // Anything not handed over in time is taken over by the other nodes later.
         let _ = tokio::time::timeout(patience, handed_over).await;
     }
 }

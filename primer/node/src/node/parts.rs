@@ -1,4 +1,4 @@
-//! The parts of a node, which live as long as any of its handles.
+//! A node's components, which live as long as any of its handles.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -16,7 +16,7 @@ use crate::{
     table::{Tables, keyed::content::KeyedTables},
 };
 
-/// Owner of all parts of a node. Contains no handles, so that it is freed with the last handle.
+/// Owns all of a node's components. Holds no handles itself, so it is freed when the last handle is dropped.
 #[derive(Debug)]
 pub(crate) struct NodeParts {
     pub(crate) log_host: Arc<LogHost>,
@@ -26,7 +26,7 @@ pub(crate) struct NodeParts {
     pub(crate) tables: Arc<Tables>,
     pub(crate) keyed: KeyedTables,
     pub(crate) commands: CommandHandlers,
-    /// Name under which the node replies to calls while it has no cluster.
+    /// Name that the node uses in call replies while it is not in a cluster.
     pub(crate) name: Mutex<String>,
     ingress: OnceLock<Arc<dyn Ingress>>,
     frontend: OnceLock<Arc<dyn Frontend>>,

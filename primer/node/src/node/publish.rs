@@ -1,11 +1,10 @@
-//! Publishes of the host program: one list of destinations for single publishes and for transactions.
+//! Publishing from the application. Single publishes and transactions resolve their destinations the same way.
 //!
-//! A message goes to the queues that its topic names or that are bound to the topic, to the subscriptions of the
-//! program, and to the subscribers of the [`Frontend`]. `primer-broker` does the same for the publishes of MQTT
-//! clients.
+//! A message is routed to the queues that its topic names or that are bound to it, to the application's subscriptions,
+//! and to the [`Frontend`]'s subscribers. `primer-broker` does the same for publishes from MQTT clients.
 //!
-//! A program without a frontend knows no sessions, retained messages or bridges. If its cluster has a broker, the
-//! message therefore goes to the queue of the delayed messages, from which one broker publishes it
+//! An application without a frontend knows nothing about sessions, retained messages or bridges. If its cluster has a
+//! broker, the message is therefore pushed to the delayed-message queue, and one broker publishes it from there
 //! (docs/design/cluster.md#embedded-nodes).
 
 use std::{borrow::Cow, sync::Arc, task::Waker};
@@ -19,44 +18,44 @@ use primer_mesh::membership::ObservedMember;
 
 use super::{Node, parts::NodeParts, queue::Queue, transaction::JointCommit};
 use crate::{
-    cluster::{Arrived, Cluster, Confirmation, Forwarded, Reach, Receivers},
+    cluster::{Cluster, Confirmation, DeliveryScope, Forwarded, InboundMessage, Receivers},
     drops::Reason,
     log::appender::{self, PreparedRecord},
     message::{
         Message, MessageError,
-        ingress::{Admission, Product},
+        ingress::{Admission, IngressOutput},
         item::Sent,
     },
     queue::{PendingPush, PushError, QueueError, queues::Publish, request_reply},
 };
 
-/// Server for a network protocol, which has subscribers of its own.
+/// A network protocol server with its own subscribers.
 pub trait Frontend: Send + Sync + std::fmt::Debug {
-    /// Publishes messages of the host program to the subscribers of the frontend, to its retained store, and to other
-    /// nodes. Adds changes for the store to `joint`, if given.
+    /// Publishes the application's messages to the frontend's subscribers, its retained store and other nodes. Adds
+    /// store changes to `joint`, if provided.
     ///
     /// # Errors
-    /// Returns the first refusal of a destination.
+    /// Returns the first rejection by a destination.
     fn publish(&self, messages: &[(Stored, Sent)], joint: Option<&mut JointCommit>) -> Result<(), Refused>;
 
-    /// Delivers messages of other nodes to the subscribers of the frontend and of the host program. The frontend
-    /// answers each message that has a [`ReplyTo`](crate::cluster::ReplyTo), with
+    /// Delivers messages from other nodes to the frontend's and the application's subscribers. The frontend must answer
+    /// each message that has a [`ReplyTo`](crate::cluster::ReplyTo) by calling
     /// [`Cluster::answer`](crate::cluster::Cluster::answer).
-    fn deliver(&self, messages: &[Arrived]);
+    fn deliver(&self, messages: &[InboundMessage]);
 
-    /// Takes over the retained messages of these topics from the cluster
-    /// ([`Cluster::retained`](crate::cluster::Cluster::retained)), because other nodes have changed them.
+    /// Reloads the retained messages for these topics from the cluster
+    /// ([`Cluster::retained`](crate::cluster::Cluster::retained)) after other nodes have changed them.
     fn retain(&self, topics: &[Box<str>]);
 
-    /// Carries out the rows with these keys ([`Cluster::session_row`](crate::cluster::Cluster::session_row)), because
-    /// other nodes have changed them.
-    fn change_sessions(&self, keys: &[Box<str>]);
+    /// Applies the rows with these keys ([`Cluster::session_row`](crate::cluster::Cluster::session_row)) after other
+    /// nodes have changed them.
+    fn apply_session_rows(&self, keys: &[Box<str>]);
 
-    /// Notes that another node may have changed an entry of a shared table.
+    /// Called when another node may have changed an entry in a shared table.
     fn change_table(&self, name: &str);
 
-    /// Notes a change of the view ([`Cluster::membership`](crate::cluster::Cluster::membership)).
-    fn change_nodes(&self);
+    /// Called when the membership view ([`Cluster::membership`](crate::cluster::Cluster::membership)) changes.
+    fn handle_view_change(&self);
 }
 
 /// An error returned when publishing fails. Some subscribers may still have received the message.
@@ -77,12 +76,12 @@ pub enum PublishError {
     /// The topic refers to a queue that cannot be created.
     #[error(transparent)]
     Queue(#[from] QueueError),
-    /// A queue or a broker's subscriber refused the message.
+    /// A queue or a broker's subscriber rejected the message.
     #[error("failed to publish to {topic:?}: {why}")]
     Refused {
         /// The topic that the message was published to.
         topic: String,
-        /// Why the message was refused.
+        /// Why the message was rejected.
         why: Refused,
     },
 }
@@ -97,26 +96,27 @@ impl primer_diagnostic::Hint for PublishError {
     }
 }
 
-/// Answers that a publish waits for.
+/// Confirmations that a publish waits for.
 #[derive(Default)]
 pub(crate) struct Waits {
     pub(crate) queues: Vec<(Queue, PendingPush)>,
     pub(crate) logs: Vec<Arc<Confirmation>>,
 }
 
-/// Destinations of a message.
 pub(crate) struct Destinations {
     pub(crate) queues: Vec<Queue>,
     pub(crate) records: Vec<PreparedRecord>,
-    /// True if the message also goes to [`show`]: to subscribers, or to a program that waits for an answer.
+    /// True if the message is also passed to [`show`], which delivers it to subscribers or to a caller awaiting a
+    /// reply.
     pub(crate) is_shown: bool,
 }
 
-/// Publishes a message without waiting for the queues. The caller waits for the pushes in `waits`, if given.
+/// Publishes a message without waiting for the queues. If `waits` is provided, the pending pushes are added to it for
+/// the caller to await.
 pub(crate) fn publish_now(node: &Node, message: &Message, waits: Option<&mut Waits>) -> Result<bool, PublishError> {
     let message = &*outgoing(node, message);
     let built = message.build(node.parts.services.clock.now_ms(), "")?;
-    let Some(ingress) = node.backend().ingress_of(built.topic()) else {
+    let Some(ingress) = node.backend().ingress_for_topic(built.topic()) else {
         return route(node, message, None, &built, waits);
     };
     let admission = ingress.admit(&message.arriving(&built));
@@ -145,19 +145,20 @@ pub(crate) fn publish_now(node: &Node, message: &Message, waits: Option<&mut Wai
     }
 }
 
-/// Publishes the changed message and the products of an ingress. Returns true if any of them had a destination.
-/// Stops at the first refusal.
+/// Publishes the modified message and the outputs of an ingress. Returns true if any of them had a destination. Stops
+/// at the first rejection.
 fn route_all(
     node: &Node,
     message: Option<Message>,
-    products: Vec<Product>,
+    products: Vec<IngressOutput>,
     mut waits: Option<&mut Waits>,
 ) -> Result<bool, PublishError> {
-    // Queues come first, because they may refuse.
-    let (queued, shown): (Vec<Product>, Vec<Product>) = products.into_iter().partition(|one| one.queue.is_some());
-    let goes_on = message.map(|message| Product { queue: None, message });
+    // Route to queues first, because they may reject the message.
+    let (queued, shown): (Vec<IngressOutput>, Vec<IngressOutput>) =
+        products.into_iter().partition(|product| product.queue.is_some());
+    let goes_on = message.map(|message| IngressOutput { queue: None, message });
     let mut reached = false;
-    for Product { queue, message } in queued.into_iter().chain(goes_on).chain(shown) {
+    for IngressOutput { queue, message } in queued.into_iter().chain(goes_on).chain(shown) {
         let topic = queue.as_ref().map_or_else(String::new, |queue| queue_topic(queue));
         let built = message.build(node.parts.services.clock.now_ms(), &topic)?;
         reached |= route(node, &message, queue.as_deref(), &built, waits.as_deref_mut())?;
@@ -175,7 +176,7 @@ fn route(
     let refused = |why| PublishError::Refused { topic: built.topic().to_owned(), why };
     let Destinations { queues, records, is_shown } = destinations(node, queue, message, built)?;
     let mut reached = !queues.is_empty() || !records.is_empty();
-    // Only an ingress names a queue here.
+    // `queue` is only ever set by an ingress.
     let is_tapped = is_shown || queue.is_some();
     for queue in queues {
         let options = message.push_options(built, &queue.definition()).tapped(is_tapped);
@@ -201,9 +202,9 @@ fn route(
     Ok(reached)
 }
 
-/// Returns a message to a topic in the form in which this node publishes it.
+/// Converts a message addressed to a topic into the form that this node publishes.
 pub(crate) fn outgoing<'m>(node: &Node, message: &'m Message) -> Cow<'m, Message> {
-    // A member without a name has just connected, and has not said yet what it is.
+    // A member without a name has just connected and hasn't identified itself yet.
     let is_broker = |member: &ObservedMember| member.has_clients() && !member.name.is_empty();
     let has_broker = |cluster: &Cluster| cluster.membership().members().iter().any(is_broker);
     let needs_broker = node.parts.frontend().is_none() && node.cluster().is_some_and(has_broker);
@@ -215,10 +216,10 @@ pub(crate) fn outgoing<'m>(node: &Node, message: &'m Message) -> Cow<'m, Message
     }
 }
 
-/// Returns the destinations of a message to `queue`, which may be `$log/NAME`, or to its topic.
+/// Returns the destinations for a message sent to `queue`, which may be `$log/NAME`, or otherwise to its topic.
 ///
 /// # Errors
-/// The named queue cannot exist, or the named log does not.
+/// Fails if the named queue cannot be created or the named log does not exist.
 pub(crate) fn destinations(
     node: &Node,
     queue: Option<&str>,
@@ -242,11 +243,11 @@ pub(crate) fn destinations(
     Ok(Destinations { queues: node.backend().queues_of(topic)?, records, is_shown })
 }
 
-/// Gives messages to the subscribers of the program and of the frontend, and answers to the calls that wait for
-/// them. Returns true if the program wanted one of the messages.
+/// Delivers messages to the application's and the frontend's subscribers, and replies to the calls awaiting them.
+/// Returns true if the application received any of the messages.
 ///
 /// # Errors
-/// Returns the first refusal of the frontend, after all messages were offered.
+/// Returns the frontend's first rejection, after all messages have been offered.
 pub(crate) fn show(
     node: &Node,
     messages: &[(Stored, Sent)],
@@ -257,7 +258,7 @@ pub(crate) fn show(
     let is_answer = |message: &Stored| Address::of(message.topic()) == Address::Reply;
     let mut reached = false;
     let mut wakers = Vec::new();
-    // A frontend sends the messages to other nodes by itself, because it knows which share groups it has served.
+    // A frontend forwards messages to other nodes itself, because it knows which share groups it has already served.
     let cluster = node.cluster().filter(|cluster| cluster.has_routes() && parts.frontend().is_none());
     for (message, sent) in messages {
         if is_answer(message) {
@@ -268,7 +269,7 @@ pub(crate) fn show(
         if let Some(cluster) = cluster {
             let forwarded = Forwarded { message: message.clone(), qos: sent.qos, retain: sent.retain };
             if let (Some(Receivers::Awaited(sent)), Some(joint)) =
-                (cluster.publish(&[forwarded], &Reach::default(), None, &mut wakers).pop(), &mut joint)
+                (cluster.publish(&[forwarded], &DeliveryScope::default(), None, &mut wakers).pop(), &mut joint)
             {
                 joint.confirmations.push(sent);
             }
@@ -277,7 +278,7 @@ pub(crate) fn show(
     wakers.into_iter().for_each(Waker::wake);
     let Some(frontend) = parts.frontend() else { return Ok(reached) };
     let mut refused = None;
-    // Answers are rare, so that the messages between them usually go to the frontend together.
+    // Replies are rare, so the other messages usually reach the frontend in one batch.
     for messages in messages.split(|(message, _)| is_answer(message)).filter(|messages| !messages.is_empty()) {
         if let Err(why) = frontend.publish(messages, joint.as_deref_mut()) {
             refused.get_or_insert(why);

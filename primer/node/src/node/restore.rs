@@ -1,4 +1,4 @@
-//! Collects the messages of a store that is being opened, for the parts of the node that own them.
+//! Collects messages while a store is being opened, and sorts them by the component that owns them.
 
 use crate::{
     clock::Clock,
@@ -8,23 +8,23 @@ use crate::{
     table::keyed::content::FoundRows,
 };
 
-/// Messages of queues, logs and keyed tables, collected while the store is opened.
+/// Queue, log and keyed table messages collected while opening the store.
 #[derive(Debug, Default)]
-pub struct FoundQueues {
+pub struct ScannedMessages {
     pub(crate) of_queues: FoundMessages,
     pub(crate) of_logs: FoundBatches,
     pub(crate) rows: FoundRows,
 }
 
-impl FoundQueues {
-    /// Returns the metadata of a message of a queue, unless the message is delayed. This is the store's
+impl ScannedMessages {
+    /// Returns a queue message's metadata, unless it is delayed. This is the store's
     /// [`MetaReader`](crate::store::MetaReader).
     #[must_use]
     pub fn meta(name: &[u8], stored: &Stored<'_>) -> Option<MessageMeta> {
         FoundMessages::meta(name, stored)
     }
 
-    /// Adds messages. Returns `false` if they belong to no queue, log or keyed table.
+    /// Adds messages. Returns `false` if they don't belong to a queue, log or keyed table.
     pub fn take(&mut self, clock: &Clock, state: &StoreState, scan_item: &ScanItem<'_>) -> bool {
         if self.of_queues.take(clock, state, scan_item) {
             return true;

@@ -1,16 +1,16 @@
 //! Transactions: pushes, acknowledgements and table entries in one commit (consume, transform, produce).
 //!
-//! With a data directory, a transaction is atomic. If the process ends at any moment, an acknowledged message is either
-//! delivered again, or all results of its transaction are in their queues exactly once. [`Transaction::commit`] submits
-//! the pushed messages to the store; until then, their queues deliver nothing. After that, the messages can be consumed
-//! before they are durable, and a transaction that acknowledges them waits until they are.
+//! With a data directory, transactions are atomic. Whenever the process crashes, either the acknowledged message is
+//! redelivered, or all of the transaction's results are in their queues exactly once. The target queues deliver nothing
+//! until [`Transaction::commit`] submits the pushed messages to the store. After that, the messages can be consumed
+//! before they are durable, but a transaction that acknowledges them waits until they are.
 //!
-//! The parts of a transaction that concern queues in memory take effect at once. Records for logs are appended first,
-//! and stay if the rest fails.
+//! Changes to in-memory queues take effect immediately. Log records are appended first, and remain even if the rest of
+//! the transaction fails.
 //!
-//! In a cluster, a transaction is atomic at its node. If another node takes over during the commit, the
-//! acknowledged messages can be delivered again. A commit waits for the copies of the results, and does not fail
-//! if a node dies meanwhile. If the results have too few copies, other nodes keep the acknowledged messages for a
+//! In a cluster, a transaction is atomic on its own node. If another node takes over during the commit, the
+//! acknowledged messages may be redelivered. A commit waits for its results to be replicated, but does not fail if a
+//! node dies in the meantime. If the results are under-replicated, other nodes keep the acknowledged messages for a
 //! while.
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
@@ -27,7 +27,7 @@ use crate::{
     log::appender::PreparedRecord,
     message::{
         Message,
-        ingress::Product,
+        ingress::IngressOutput,
         item::{PushOptions, Sent},
     },
     queue::{Delivery, PushInDraft, QueueKey, SharedQueue, with_reason},
@@ -35,19 +35,19 @@ use crate::{
     table::{Table, TableError},
 };
 
-/// Maximum number of checks whether a message is durable, which take a few seconds.
+/// Maximum number of times to check whether a message is durable. This adds up to a few seconds.
 const ROUNDS_MAX: usize = 5_000;
 
-/// Changes that join the commit of somebody else, with functions to call after the submission.
+/// Changes that piggyback on another commit, with callbacks to run once it is submitted.
 #[derive(Default)]
 pub struct JointCommit {
-    /// Changes to write.
+    /// The store changes to include in the commit.
     pub draft: Draft,
-    /// True if the commit also vouches for earlier drafts, even with an empty `draft`.
+    /// True if the commit must also cover earlier drafts, even if `draft` is empty.
     pub awaits_earlier: bool,
-    /// Answers of other nodes that the commit waits for.
+    /// Confirmations from other nodes that the commit waits for.
     pub confirmations: Vec<Arc<Confirmation>>,
-    /// True if the messages were made from publishes at QoS 0, and so need no more care than those.
+    /// True if the messages derive from QoS 0 publishes, and so need no stronger guarantees than those.
     pub is_from_qos_0: bool,
     told: Vec<Box<dyn FnOnce(CommitId) + Send>>,
     records: Vec<PreparedRecord>,
@@ -55,13 +55,13 @@ pub struct JointCommit {
 
 impl std::fmt::Debug for JointCommit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Along").field("draft", &self.draft).finish_non_exhaustive()
+        f.debug_struct("JointCommit").field("draft", &self.draft).finish_non_exhaustive()
     }
 }
 
 impl JointCommit {
-    /// Calls `tell` with the commit once the draft is submitted.
-    pub fn when_handed_over(&mut self, tell: impl FnOnce(CommitId) + Send + 'static) {
+    /// Calls `tell` with the commit ID once the draft is submitted.
+    pub fn on_submitted(&mut self, tell: impl FnOnce(CommitId) + Send + 'static) {
         self.told.push(Box::new(tell));
     }
 
@@ -94,24 +94,24 @@ pub struct Transaction {
     node: Node,
     joint: JointCommit,
     acked: Vec<Delivery>,
-    pushed: Vec<Pushed>,
-    /// Messages for subscribers, published with the commit.
+    pushed: Vec<PushedMessage>,
+    /// Messages to publish to subscribers on commit.
     published: Vec<(Stored, Sent)>,
     /// Number of dead letters that the commit deletes.
     ended: u64,
     entries: Vec<Entry>,
 }
 
-/// Pushed message. Its queue delivers nothing until the draft is submitted. Otherwise another transaction could consume
-/// the message and become durable first.
+/// A pushed message. Its queue delivers nothing until the draft is submitted, because another transaction could
+/// otherwise consume the message and become durable first.
 #[derive(Debug)]
-struct Pushed {
+struct PushedMessage {
     shared_queue: Arc<SharedQueue>,
     position: Position,
     is_held: bool,
 }
 
-/// Table entry to write, or to delete if the value is `None`.
+/// A table entry to write, or to delete if the value is `None`.
 type Entry = (Table, String, Option<Vec<u8>>);
 
 /// An error returned when a transaction fails to commit. The transaction had no effect.
@@ -130,7 +130,7 @@ type Entry = (Table, String, Option<Vec<u8>>);
 #[error("failed to commit transaction: {why}")]
 #[non_exhaustive]
 pub struct NotCommitted {
-    /// Why the disk or a log refused the transaction.
+    /// Why the disk or a log rejected the transaction.
     pub why: Refused,
     /// The deliveries that the transaction would have acknowledged.
     pub deliveries: Vec<Delivery>,
@@ -155,49 +155,51 @@ impl Transaction {
         }
     }
 
-    /// Declares that the consumed messages are [unpromised](Delivery::is_unpromised), so that a crash may lose
-    /// their results too. With [`commit_lazily`](Self::commit_lazily), results that leave through an outbox soon then
-    /// cost no write, and the messages do not come back if the commit fails. Call this before anything is added.
+    /// Declares that the consumed messages are [unpromised](Delivery::is_unpromised), so their results may also be lost
+    /// in a crash. With [`commit_lazily`](Self::commit_lazily), results that leave promptly through an outbox then need
+    /// no disk write, and the messages are not redelivered if the commit fails. Call this before adding anything.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
-    pub const fn give_up_atomicity(&mut self) {
+    pub const fn relax_atomicity(&mut self) {
         self.joint.is_from_qos_0 = true;
     }
 
     /// Pushes a message onto a queue. Consumers receive it after the transaction commits.
     ///
     /// # Errors
-    /// Returns an error if the message is invalid or if the queue refuses it.
+    /// Returns an error if the message is invalid or if the queue rejects it.
     pub fn push(&mut self, queue: &str, message: impl Into<Message>) -> Result<(), PublishError> {
-        self.produce(&[Product { queue: Some(queue.to_owned()), message: message.into() }])
+        self.produce(&[IngressOutput { queue: Some(queue.to_owned()), message: message.into() }])
     }
 
     /// Publishes a message to its topic when the transaction commits.
     ///
     /// # Errors
-    /// Returns an error if the message is invalid or if a queue that is bound to the topic refuses it.
+    /// Returns an error if the message is invalid or if a queue bound to the topic rejects it.
     pub fn publish(&mut self, message: Message) -> Result<(), PublishError> {
-        self.produce(&[Product { queue: None, message }])
+        self.produce(&[IngressOutput { queue: None, message }])
     }
 
-    /// Pushes and publishes all of the messages, or none of them if a queue refuses one. Refusals of the frontend's
+    /// Pushes and publishes all of the messages, or none of them if a queue rejects one. Rejections by the frontend's
     /// subscribers are only counted.
     ///
     /// # Errors
-    /// Fails if a message is invalid or if a queue refuses it. No message of this call stays in a queue.
+    /// Fails if a message is invalid or a queue rejects it. All of this call's messages are then removed from their
+    /// queues.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
-    pub fn produce(&mut self, products: &[Product]) -> Result<(), PublishError> {
+    pub fn produce(&mut self, products: &[IngressOutput]) -> Result<(), PublishError> {
         self.take(products, None, false)
     }
 
-    /// Acknowledges a message and pushes the messages that were produced from it. With `why_dead`, the message also
-    /// goes to the dead letters of its queue, as with [`dead_letter`](Self::dead_letter).
+    /// Acknowledges a message and pushes the messages produced from it. If `why_dead` is set, the message is also
+    /// dead-lettered, as with [`dead_letter`](Self::dead_letter).
     ///
     /// # Errors
-    /// Fails if a queue refuses a message. No message of this call stays in a queue, and the delivery is returned.
+    /// Fails if a queue rejects a message. All of this call's messages are then removed from their queues, and the
+    /// delivery is handed back.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
@@ -205,7 +207,7 @@ impl Transaction {
     pub fn finish(
         &mut self,
         delivery: Delivery,
-        products: &[Product],
+        products: &[IngressOutput],
         why_dead: Option<&str>,
     ) -> Result<(), (Delivery, PublishError)> {
         match self.take(products, why_dead.map(|why| (&delivery, why)), delivery.is_tapped_by_rule()) {
@@ -219,11 +221,11 @@ impl Transaction {
 
     fn take(
         &mut self,
-        products: &[Product],
+        products: &[IngressOutput],
         dead: Option<(&Delivery, &str)>,
         is_tapped: bool,
     ) -> Result<(), PublishError> {
-        let mut step = Step::default();
+        let mut step = TransactionStep::default();
         step.joint.is_from_qos_0 = self.joint.is_from_qos_0;
         let mut published = Vec::new();
         let mut taken =
@@ -235,7 +237,7 @@ impl Transaction {
             step.take_back(&self.node);
             return Err(error);
         }
-        // From here on, nothing can be refused.
+        // Nothing can be rejected past this point.
         self.published.append(&mut published);
         self.joint.append(step.joint);
         self.pushed.append(&mut step.pushed);
@@ -252,7 +254,7 @@ impl Transaction {
     /// that is already a dead letter is deleted.
     ///
     /// # Errors
-    /// Returns the delivery along with an error if the dead-letter queue refuses the message.
+    /// Returns the delivery along with an error if the dead-letter queue rejects the message.
     #[expect(clippy::result_large_err, reason = "the delivery that was moved in goes back to the caller")]
     pub fn dead_letter(&mut self, delivery: Delivery, why: &str) -> Result<(), (Delivery, PublishError)> {
         self.finish(delivery, &[], Some(why))
@@ -271,7 +273,7 @@ impl Transaction {
         Ok(())
     }
 
-    /// Returns the changes of a frontend that join the commit.
+    /// Returns the frontend changes that are included in the commit.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
@@ -293,7 +295,7 @@ impl Transaction {
     /// Commits the transaction and waits until it is durable.
     ///
     /// # Errors
-    /// Returns an error if the store cannot write the changes, or if a log refuses a record.
+    /// Returns an error if the store cannot write the changes, or if a log rejects a record.
     ///
     /// # Cancel safety
     /// This method is not cancel safe. If the future is dropped, the changes may still be committed even though the
@@ -307,7 +309,7 @@ impl Transaction {
     /// not been written yet requires no disk write.
     ///
     /// # Errors
-    /// Returns an error if the store cannot write the changes, or if a log refuses a record.
+    /// Returns an error if the store cannot write the changes, or if a log rejects a record.
     ///
     /// # Cancel safety
     /// This method is not cancel safe. If the future is dropped, the changes may still be committed even though the
@@ -315,12 +317,12 @@ impl Transaction {
     pub async fn commit_lazily(mut self) -> Result<(), NotCommitted> {
         let has_outputs = !self.pushed.is_empty() || !self.published.is_empty() || !self.joint.records.is_empty();
         let has_changes = !self.entries.is_empty() || !self.joint.draft.is_empty();
-        // A log may refuse its records for now, and the sources then have to come again.
+        // A log may temporarily reject its records, in which case the source messages must be redelivered.
         let may_lose_outputs = self.joint.is_from_qos_0 && self.joint.records.is_empty();
         if may_lose_outputs || !has_outputs && !has_changes {
             Delivery::ack_all(std::mem::take(&mut self.acked));
         }
-        // In a cluster, the other nodes learn that the sources are done, and would not deliver them again.
+        // In a cluster, the other nodes learn that the sources are settled, and would not redeliver them.
         let unsynced_qos_max = u8::from(!self.node.parts.queues.replicator.is_on());
         let must_sync = has_outputs && self.acked.iter().any(|source| source.sent().qos > unsynced_qos_max);
         self.commit_with(if must_sync { Store::submit } else { Store::write }).await
@@ -362,16 +364,16 @@ impl Transaction {
         if let (Some(commit), Some(storage)) = (commit, node.parts.services.storage())
             && !storage.store().ended(commit).await
         {
-            end_refused(&node, &pushed);
+            remove_rejected_pushes(&node, &pushed);
             return Err(NotCommitted { why: storage.refusal(), deliveries: acked });
         }
-        // Other nodes get the results before they learn that the sources are done.
+        // Other nodes must receive the results before they learn that the sources are settled.
         for confirmation in elsewhere {
-            // The results are durable at this node, whatever the others answer.
+            // The results are durable on this node regardless of how the others respond.
             let _ = confirmation.wait().await;
         }
         if node.parts.queues.replicator.is_under_replicated() {
-            acked.iter().for_each(Delivery::hide_end);
+            acked.iter().for_each(Delivery::hide_completion);
         }
         let entries: BTreeMap<_, _> =
             self.entries.iter().map(|(table, key, value)| ((table.name(), key), (table, value))).collect();
@@ -385,26 +387,26 @@ impl Transaction {
     }
 }
 
-/// Returns the messages that the store could not write to their queues, which drop them. No transaction with such a
-/// message can succeed. An acknowledgement would be wrong, because another node may have stored the message.
+/// Releases the messages that the store failed to write, so that their queues drop them. A transaction that includes
+/// such a message can never succeed. Acknowledging it would be wrong, because another node may have stored it.
 fn release_withdrawn(mut deliveries: Vec<Delivery>) -> Vec<Delivery> {
     let is_withdrawn =
         |one: &mut Delivery| one.in_store().and(one.envelope().ticket()).is_some_and(Ticket::is_withdrawn);
     for delivery in deliveries.extract_if(.., is_withdrawn) {
-        // The lease may have ended meanwhile.
+        // The lease may have expired in the meantime.
         let _ = delivery.release();
     }
     deliveries
 }
 
-/// Waits until the consumed messages are written. Otherwise their results could be durable without them, and the
-/// messages would be published again. Fails if the store could not write one of the messages.
+/// Waits until the consumed messages are written. Otherwise their results could become durable without them, and the
+/// messages would be published again. Fails if the store could not write one of them.
 async fn await_sources(node: &Node, deliveries: &[Delivery]) -> Result<(), Refused> {
     let Some(storage) = node.parts.services.storage() else { return Ok(()) };
     let store = storage.store();
     let is_unwritten = |one: &&Delivery| one.envelope().ticket().is_some_and(|ticket| ticket.written().is_none());
-    deliveries.iter().filter(is_unwritten).for_each(Delivery::end_deferral);
-    // At-most-once messages have left the store before their delivery.
+    deliveries.iter().filter(is_unwritten).for_each(Delivery::flush_deferred_write);
+    // At-most-once messages are removed from the store before delivery.
     let leased = deliveries.iter().filter(|delivery| delivery.in_store().is_some());
     let mut pending: Vec<&Ticket> = leased.filter_map(|delivery| delivery.envelope().ticket()).collect();
     for round in 0..ROUNDS_MAX {
@@ -439,30 +441,30 @@ impl Drop for Transaction {
         if !self.pushed.is_empty() {
             let joint = std::mem::take(&mut self.joint);
             let pushed = std::mem::take(&mut self.pushed);
-            Step { joint, pushed, ended: 0 }.take_back(&self.node);
+            TransactionStep { joint, pushed, ended: 0 }.take_back(&self.node);
         }
     }
 }
 
-/// Effects of one call of [`Transaction::produce`].
+/// The effects of one call to [`Transaction::produce`].
 #[derive(Default)]
-struct Step {
+struct TransactionStep {
     joint: JointCommit,
-    pushed: Vec<Pushed>,
+    pushed: Vec<PushedMessage>,
     /// Number of deleted dead letters.
     ended: u64,
 }
 
-impl Step {
+impl TransactionStep {
     fn push(
         &mut self,
         node: &Node,
-        product: &Product,
+        product: &IngressOutput,
         is_tapped: bool,
         published: &mut Vec<(Stored, Sent)>,
     ) -> Result<(), PublishError> {
         let queues = &node.parts.queues;
-        let Product { queue, message } = product;
+        let IngressOutput { queue, message } = product;
         let message = &*if queue.is_none() { publish::outgoing(node, message) } else { Cow::Borrowed(message) };
         let default_topic = queue.as_ref().map_or_else(String::new, |name| queue_topic(name));
         let built = message.build(queues.services.clock.now_ms(), &default_topic)?;
@@ -508,7 +510,7 @@ impl Step {
         message: &Stored,
         options: &PushOptions,
     ) -> Result<(), PublishError> {
-        let deferral = shared_queue.deferral_of_qos_0().filter(|_| self.joint.is_from_qos_0);
+        let deferral = shared_queue.qos_0_deferral().filter(|_| self.joint.is_from_qos_0);
         let push = PushInDraft {
             message,
             options,
@@ -531,7 +533,7 @@ impl Step {
         let pushed = shared_queue.push_in_draft(queues, queues.services.clock.now_ms(), push, &mut self.joint.draft);
         let pushed = pushed.map_err(|why| PublishError::Refused { topic: push.message.topic().to_owned(), why })?;
         if !pushed.is_duplicate {
-            self.pushed.push(Pushed {
+            self.pushed.push(PushedMessage {
                 shared_queue: Arc::clone(shared_queue),
                 position: pushed.position,
                 is_held: pushed.is_held,
@@ -540,39 +542,39 @@ impl Step {
         Ok(())
     }
 
-    /// Removes the pushed messages, except those that consumers have already received from queues in memory.
+    /// Removes the pushed messages, except those that consumers have already received from in-memory queues.
     fn take_back(mut self, node: &Node) {
         self.joint.draft.withdraw();
-        end_refused(node, &self.pushed);
-        for Pushed { shared_queue, position, .. } in &self.pushed {
+        remove_rejected_pushes(node, &self.pushed);
+        for PushedMessage { shared_queue, position, .. } in &self.pushed {
             shared_queue.with(&node.parts.queues, |state, _| state.machine.remove_one(*position));
         }
         let_go(node, &self.pushed);
     }
 }
 
-/// Removes messages from their queues that the store has refused.
-fn end_refused(node: &Node, pushed: &[Pushed]) {
+/// Removes the messages that the store rejected from their queues.
+fn remove_rejected_pushes(node: &Node, pushed: &[PushedMessage]) {
     for (shared_queue, _) in by_queue(pushed) {
-        shared_queue.with(&node.parts.queues, |state, _| state.machine.end_void());
+        shared_queue.with(&node.parts.queues, |state, _| state.machine.remove_rejected());
     }
 }
 
-/// Lets the queues deliver again.
-fn let_go(node: &Node, pushed: &[Pushed]) {
+/// Lets the held queues resume delivery.
+fn let_go(node: &Node, pushed: &[PushedMessage]) {
     for (shared_queue, all) in by_queue(pushed) {
-        let held: Vec<Position> = all.iter().filter(|one| one.is_held).map(|one| one.position).collect();
+        let held: Vec<Position> = all.iter().filter(|push| push.is_held).map(|push| push.position).collect();
         if !held.is_empty() {
             shared_queue.let_go(&node.parts.queues, &held);
         }
     }
 }
 
-/// Returns the queues, each with its messages.
-fn by_queue(pushed: &[Pushed]) -> impl Iterator<Item = (&Arc<SharedQueue>, Vec<&Pushed>)> {
-    let mut queues: BTreeMap<QueueKey, (&Arc<SharedQueue>, Vec<&Pushed>)> = BTreeMap::new();
-    for one in pushed {
-        queues.entry(one.shared_queue.key).or_insert((&one.shared_queue, Vec::new())).1.push(one);
+/// Groups pushed messages by queue.
+fn by_queue(pushed: &[PushedMessage]) -> impl Iterator<Item = (&Arc<SharedQueue>, Vec<&PushedMessage>)> {
+    let mut queues: BTreeMap<QueueKey, (&Arc<SharedQueue>, Vec<&PushedMessage>)> = BTreeMap::new();
+    for push in pushed {
+        queues.entry(push.shared_queue.key).or_insert((&push.shared_queue, Vec::new())).1.push(push);
     }
     queues.into_values()
 }

@@ -1,5 +1,5 @@
-//! Browsing: reads a queue page by page without changing it. The queue is locked only to look up positions, and
-//! messages on the disk are read after that, so browsing does not delay consumers.
+//! Browsing: reads a queue page by page without modifying it. The queue is only locked to look up positions, and
+//! on-disk messages are read afterward, so browsing doesn't delay consumers.
 
 use std::{
     sync::Arc,
@@ -7,7 +7,7 @@ use std::{
 };
 
 use primer_core::{
-    queue::{DeliveryState, Left, Peeked, Position},
+    queue::{DeliveryState, Left, PeekedMessage, Position},
     topic,
 };
 use serde::{Deserialize, Serialize};
@@ -33,13 +33,13 @@ pub enum BrowseFrom {
     Position(#[serde(with = "PositionNumber")] Position),
 }
 
-/// JSON of a [`Position`], whose crate does without serde.
+/// Serde shim for [`Position`], whose crate doesn't depend on serde.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Position")]
 struct PositionNumber(u64);
 
 impl BrowseFrom {
-    /// Returns the start of a page that goes on in the same direction, with the message at a position.
+    /// Returns a start that continues in the same direction from the message at `position`.
     pub(crate) const fn resumed_at(self, position: Position) -> Self {
         match self {
             Self::Oldest | Self::Position(_) => Self::Position(position),
@@ -113,10 +113,10 @@ pub struct Page {
     pub is_partial: bool,
 }
 
-/// Longest time that one page waits for the disk.
+/// Maximum time that a page waits for the disk.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns up to `count` messages from a position on; `None` if any of them cannot be read now.
+/// Returns up to `count` messages starting at `from`, or `None` if any of them is currently unreadable.
 pub(crate) async fn peek(
     services: &Services,
     shared_queue: &SharedQueue,
@@ -131,27 +131,27 @@ pub(crate) async fn peek(
 /// Returns the position of the newest message.
 pub(crate) fn newest_position(shared_queue: &SharedQueue) -> Option<Position> {
     let newest = shared_queue.state.lock().machine.peek(Position(u64::MAX), true, 1);
-    newest.first().map(|one| one.position)
+    newest.first().map(|message| message.position)
 }
 
-/// Returns the messages found at a range of positions, and reads those on the disk.
+/// Resolves peeked messages to envelopes, loading those that are on disk.
 pub(crate) async fn read_all(
     services: &Services,
     shared_queue: &SharedQueue,
-    peeked: Vec<Peeked<Shared>>,
+    peeked: Vec<PeekedMessage<Shared>>,
 ) -> Vec<(Position, DeliveryState, Option<Envelope>)> {
     let queue = shared_queue.state.lock().kept.as_ref().map(|kept| kept.id);
     let mut stubs = Vec::new();
     let mut all: Vec<(Position, DeliveryState, Option<Envelope>)> = Vec::with_capacity(peeked.len());
-    for one in peeked {
-        let envelope = match one.left {
-            Left::Item(item) => Some(Envelope::new(item.0, one.position)),
+    for entry in peeked {
+        let envelope = match entry.left {
+            Left::Item(item) => Some(Envelope::new(item.0, entry.position)),
             Left::Stub(stub) => {
                 stubs.push((all.len(), stub));
                 None
             }
         };
-        all.push((one.position, one.state, envelope));
+        all.push((entry.position, entry.state, envelope));
     }
     let (Some(queue), Some(storage)) = (queue, services.storage()) else { return all };
     if stubs.is_empty() {
@@ -160,12 +160,12 @@ pub(crate) async fn read_all(
     let wants = stubs.iter().map(|(_, stub)| want(queue, stub)).collect();
     let (tell, told) = oneshot::channel();
     storage.store().load(wants, move |loaded| {
-        // The asker may have given up.
+        // The caller may have given up.
         let _ = tell.send(loaded);
     });
     let Ok(Ok(loaded)) = tokio::time::timeout(TIMEOUT, told).await else { return all };
-    for ((index, stub), one) in stubs.iter().zip(&loaded) {
-        let item = read(storage, one, stub);
+    for ((index, stub), result) in stubs.iter().zip(&loaded) {
+        let item = read(storage, result, stub);
         if let (Some(item), Some(place)) = (item, all.get_mut(*index)) {
             place.2 = Some(Envelope::new(Arc::new(item), stub.position));
         }

@@ -9,13 +9,15 @@ use std::{
 };
 
 use futures_core::Stream;
-use primer_core::queue::{Attempts, ConsumerId, GroupId, LeaseId, Position, Receipt, Stale, Verdict, name::OF_RULES};
+use primer_core::queue::{
+    Attempts, ConsumerId, GroupId, LeaseId, Position, Receipt, StaleLease, Verdict, name::OF_RULES,
+};
 use primer_mesh::{id::NodeId, session::MessageId};
 
 use super::{
     DeadLetter,
     envelope::Envelope,
-    inbox::{Answer, Dispatcher, Inbox, Parcel},
+    inbox::{Answer, Inbox, Parcel, RemoteDispatcher},
     options::ConsumeOptions,
     record::RULE,
     shared_queue::SharedQueue,
@@ -31,10 +33,10 @@ use crate::{
     store::{DiskError, QueueId},
 };
 
-/// Membership of a consumer in a group. The membership ends when the consumer and all of its deliveries are dropped.
+/// A consumer's membership in a group. It ends when the consumer and all of its deliveries are dropped.
 #[derive(Debug)]
 pub(crate) struct GroupMembership {
-    /// Shared, so that a [`Settled`] costs one count of references.
+    /// Shared so that creating a [`Settled`] costs only one reference count increment.
     queues: Arc<Handle<Queues>>,
     pub(crate) shared_queue: Arc<SharedQueue>,
     pub(crate) group: GroupId,
@@ -43,12 +45,12 @@ pub(crate) struct GroupMembership {
 }
 
 impl GroupMembership {
-    /// Returns the number of failures that make a dead letter; 0 for no limit.
+    /// Returns the number of failures after which a message is dead-lettered, or 0 for no limit.
     fn deliveries_max(&self) -> u32 {
         if self.shared_queue.is_dead() { 0 } else { self.shared_queue.state.lock().definition.max_deliveries }
     }
 
-    /// Joins a group, given by identifier and name, because a new group may have the identifier of a removed one.
+    /// Joins a group. Takes both the ID and the name, because a new group may reuse a removed group's ID.
     pub(crate) fn join(
         queues: &Arc<Queues>,
         shared_queue: &Arc<SharedQueue>,
@@ -70,9 +72,9 @@ impl GroupMembership {
         Receipt { group: self.group, consumer: self.consumer, position, lease }
     }
 
-    /// Returns unread messages to the queue without counting the delivery. At-most-once messages cannot return: they
-    /// are lost and counted.
-    fn send_back(&self, parcels: impl Iterator<Item = Parcel>) {
+    /// Returns unread messages to the queue without counting a delivery. At-most-once messages can't be returned, so
+    /// they are counted as lost.
+    fn return_unread(&self, parcels: impl Iterator<Item = Parcel>) {
         let unseen: Vec<Parcel> = parcels.collect();
         if unseen.is_empty() {
             return;
@@ -84,7 +86,7 @@ impl GroupMembership {
                 let Some(lease) = parcel.lease else { continue };
                 let receipt = self.receipt(parcel.position, lease);
                 let release = Answer::End(Verdict::Release);
-                // The lease may have ended meanwhile.
+                // The lease may have expired in the meantime.
                 let _ = state.answer(now_ms, receipt, parcel.dispatcher.as_deref(), release, None);
             }
         });
@@ -93,11 +95,11 @@ impl GroupMembership {
 
 impl Drop for GroupMembership {
     fn drop(&mut self) {
-        self.send_back(self.inbox.take().into_iter());
+        self.return_unread(self.inbox.take().into_iter());
         self.shared_queue.with(&self.queues, |state, now_ms| {
             state.machine.detach(now_ms, self.group, self.consumer);
             state.inboxes.remove(&(self.group, self.consumer));
-            state.change_consumers();
+            state.mark_consumers_changed();
         });
     }
 }
@@ -189,8 +191,8 @@ impl Consumer {
         self.place.shared_queue.state.lock().is_ended || self.place.inbox.is_deleted.load(Ordering::Relaxed)
     }
 
-    /// Returns true if the definition of the queue asks for explicit acknowledgements in this group. For frontends: a
-    /// program always acknowledges explicitly.
+    /// Returns true if the queue's definition requires explicit acknowledgements in this group. Only relevant to
+    /// frontends, since applications always acknowledge explicitly.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
@@ -241,7 +243,7 @@ impl Drop for Consumer {
         let GroupMembership { queues, shared_queue, group, consumer, .. } = &*self.place;
         shared_queue.with(queues, |state, _| state.set_prefetch(*group, *consumer, 0));
         let waiting = self.place.inbox.take();
-        self.place.send_back(std::mem::take(&mut self.taken).into_iter().chain(waiting));
+        self.place.return_unread(std::mem::take(&mut self.taken).into_iter().chain(waiting));
     }
 }
 
@@ -299,7 +301,7 @@ pub struct Delivery {
     is_doubtful: bool,
 }
 
-/// Right to settle a delivered message, without the message.
+/// The right to settle a delivered message, held separately from the message.
 #[derive(Debug)]
 pub(crate) struct QueueLease {
     place: Arc<GroupMembership>,
@@ -307,11 +309,11 @@ pub(crate) struct QueueLease {
     /// `None` once the message is settled.
     id: Option<LeaseId>,
     pub(crate) attempts: Attempts,
-    dispatcher: Option<Box<Dispatcher>>,
-    /// True in an at-most-once group. The message keeps its credit until it is dropped, so that `prefetch` bounds a
-    /// loss.
+    dispatcher: Option<Box<RemoteDispatcher>>,
+    /// True in an at-most-once group. The message holds its credit until it is dropped, so `prefetch` bounds how many
+    /// can be lost.
     is_at_most_once: bool,
-    /// True if the program has taken the message together with others.
+    /// True if the application received the message as part of a batch.
     is_in_batch: bool,
 }
 
@@ -329,7 +331,7 @@ pub(crate) struct QueueLease {
 /// ```
 #[derive(Debug)]
 pub struct Settled {
-    /// Queues whose store has the result; `None` if there is nothing to store.
+    /// The queues whose store records the outcome, or `None` if there is nothing to store.
     queues: Option<Arc<Handle<Queues>>>,
 }
 
@@ -485,7 +487,7 @@ impl Delivery {
         let membership = self.lease.place.queues.services.cluster()?.membership();
         // A message ID contains only a few bits of its node's ID, so it can match two members.
         let nodes = membership.members().iter().map(|member| member.candidate.node);
-        let mut matching = nodes.filter(|node| message_id.is_of(*node));
+        let mut matching = nodes.filter(|node| message_id.is_from_node(*node));
         matching.next().filter(|_| matching.next().is_none())
     }
 
@@ -503,8 +505,8 @@ impl Delivery {
         &self.envelope
     }
 
-    /// Returns true for a message that is in memory only, and for which no publisher has got or awaits an
-    /// acknowledgement. That is one at QoS 0 in the queue of a rule or a bridge.
+    /// Returns true if the message is only in memory, and no publisher has received or is awaiting an acknowledgement
+    /// for it. This applies to QoS 0 messages in a rule's or bridge's queue.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
@@ -515,27 +517,27 @@ impl Delivery {
         state.deferred.as_ref().is_some_and(|deferred| deferred.is_unawaited(position.0))
     }
 
-    /// Makes the queue write the message, if that write is deferred.
-    pub(crate) fn end_deferral(&self) {
-        self.lease.place.shared_queue.end_deferrals(&self.lease.place.queues);
+    /// Forces the queue to write the message if its write was deferred.
+    pub(crate) fn flush_deferred_write(&self) {
+        self.lease.place.shared_queue.flush_deferred_writes(&self.lease.place.queues);
     }
 
-    /// Returns true for the input of a rule on topics that would drop its input rather than wait for ever.
+    /// Returns true if this is the input to a topic rule that drops input rather than waiting indefinitely.
     pub(crate) fn is_tapped_by_rule(&self) -> bool {
         let queue = &self.lease.place.shared_queue;
         queue.name.starts_with(OF_RULES) && queue.state.lock().definition.overflow == Full::DropOldest
     }
 
-    /// Returns the dead-letter queue of the message's queue; `None` if the message is a dead letter already.
+    /// Returns the queue's dead-letter queue, or `None` if the message is already a dead letter.
     pub(crate) fn dead_letters(&self) -> Result<Option<Arc<SharedQueue>>, super::QueueError> {
         let shared_queue = &self.lease.place.shared_queue;
         if shared_queue.is_dead() {
             return Ok(None);
         }
-        self.lease.place.queues.registry.dead_letters_of(&shared_queue.name).map(Some)
+        self.lease.place.queues.registry.dead_letter_queue_for(&shared_queue.name).map(Some)
     }
 
-    /// Returns the queueing options of the message as a dead letter.
+    /// Returns the options for pushing the message as a dead letter.
     pub(crate) fn as_dead_letter(&self, died_unix_ms: u64) -> PushOptions {
         let item = self.envelope.item();
         let mut extra = item.extra();
@@ -563,11 +565,11 @@ impl Delivery {
         Some((queue, Position(state.replicated.as_ref()?.replica.position_of(dispatcher.message_id?)?)))
     }
 
-    /// Lets other nodes keep the message after its acknowledgement, until its results have their copies.
-    pub(crate) fn hide_end(&self) {
+    /// Makes other nodes keep the message after it is acknowledged, until its results are replicated.
+    pub(crate) fn hide_completion(&self) {
         let is_dispatched_here = self.lease.dispatcher.is_none();
         if is_dispatched_here && let Some(replicated) = &mut self.lease.place.shared_queue.state.lock().replicated {
-            replicated.hide_end(self.lease.position.0);
+            replicated.hide_completion(self.lease.position.0);
         }
     }
 
@@ -585,15 +587,15 @@ impl std::ops::Deref for Delivery {
 }
 
 impl QueueLease {
-    /// Settles the message. `why` is the reason of a rejection.
+    /// Settles the message. `why` is the reason for a rejection.
     pub(crate) fn end(&mut self, verdict: Verdict, why: Option<Box<str>>) -> Result<Settled, LeaseOver> {
         let Some(id) = self.id.take() else { return Ok(Settled { queues: None }) };
         self.answer(id, Answer::End(verdict), why)?;
         Ok(Settled { queues: Some(Arc::clone(&self.place.queues)) })
     }
 
-    /// Acknowledges messages, and drives the queue once for each run of one consumer. Returns the number of leases
-    /// that were over.
+    /// Acknowledges messages, driving the queue once per run of leases from the same consumer. Returns the number of
+    /// expired leases.
     pub(crate) fn ack_all(all: &mut [Self]) -> usize {
         let mut over = 0;
         for same in all.chunk_by_mut(|a, b| Arc::ptr_eq(&a.place, &b.place)) {
@@ -609,17 +611,17 @@ impl QueueLease {
         over
     }
 
-    /// Returns a number that differs between all present consumers.
+    /// Returns a number that is unique among current consumers.
     pub(crate) fn consumer_key(&self) -> u64 {
         Arc::as_ptr(&self.place).addr() as u64
     }
 
-    /// Returns true if failures can make a dead letter of the message.
-    pub(crate) fn has_limit(&self) -> bool {
+    /// Returns true if repeated failures can dead-letter the message.
+    pub(crate) fn has_delivery_limit(&self) -> bool {
         self.place.deliveries_max() > 0
     }
 
-    /// Extends the lease by a time, or by the usual one.
+    /// Extends the lease by `time`, or by the default duration.
     pub(crate) fn extend(&self, time: Option<Duration>) -> Result<(), LeaseOver> {
         let Some(id) = self.id else { return Ok(()) };
         self.answer(id, Answer::Extend(time.map(|time| millis(time).max(1))), None)
@@ -628,7 +630,7 @@ impl QueueLease {
     fn answer(&self, id: LeaseId, answer: Answer, why: Option<Box<str>>) -> Result<(), LeaseOver> {
         let GroupMembership { queues, shared_queue, .. } = &*self.place;
         let answered = shared_queue.with(queues, |state, now_ms| self.answer_locked(state, now_ms, id, answer, why));
-        answered.map_err(|Stale| LeaseOver)
+        answered.map_err(|StaleLease| LeaseOver)
     }
 
     fn answer_locked(
@@ -638,10 +640,10 @@ impl QueueLease {
         id: LeaseId,
         answer: Answer,
         why: Option<Box<str>>,
-    ) -> Result<(), Stale> {
+    ) -> Result<(), StaleLease> {
         state.answer(now_ms, self.place.receipt(self.position, id), self.dispatcher.as_deref(), answer, why)?;
         if self.dispatcher.is_none() && matches!(answer, Answer::End(Verdict::Release | Verdict::Abandon)) {
-            state.note_excused(self.place.group, self.position, self.attempts);
+            state.revert_stored_failure(self.place.group, self.position, self.attempts);
         }
         Ok(())
     }
@@ -650,14 +652,14 @@ impl QueueLease {
 impl Drop for QueueLease {
     fn drop(&mut self) {
         if let Some(id) = self.id.take() {
-            // Without a limit there is no culprit to find, and only the retry delay keeps a failing handler from
-            // spinning.
-            let is_suspect = self.is_in_batch && self.has_limit();
+            // Without a delivery limit there is no poison message to isolate, and only the retry delay keeps a failing
+            // handler from spinning.
+            let is_suspect = self.is_in_batch && self.has_delivery_limit();
             let verdict = if is_suspect { Verdict::Abandon } else { Verdict::Nack { delay_ms: None } };
-            // The lease may have ended meanwhile.
+            // The lease may have expired in the meantime.
             let _ = self.answer(id, Answer::End(verdict), None);
         } else if self.is_at_most_once {
-            // The delivery has no lease that could have ended.
+            // This delivery has no lease that could have expired.
             let _ = self.answer(LeaseId(0), Answer::Taken, None);
         }
     }

@@ -1,8 +1,8 @@
-//! Moves of undeliverable messages from their queues to the queues of dead letters.
+//! Moves undeliverable messages to their dead-letter queues.
 //!
-//! A stored message is in one of the two queues at any time: its removal from the first is a [`Move`] of the store,
-//! which takes effect if the rest of the commit is durable. A move that fails, or that finds no room, is repeated until
-//! it succeeds. If the process ends before, the next process finds the message in the first queue.
+//! A stored message is always in one of the two queues. Its removal from the source is a store [`Move`], which only
+//! takes effect if the rest of the commit is durable. A move that fails or runs out of space is retried until it
+//! succeeds. If the process exits first, the message is still in the source queue after a restart.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use primer_core::{
     commit::Refused,
     message::{Message, NEVER_MS, Parts},
-    pending::{Decided, Pending},
+    pending::{Pending, ResolvedCommit},
     properties::{self, Properties, Property},
     queue::{DeadLetterReason, GroupId, Position},
 };
@@ -22,57 +22,56 @@ use crate::{
     store::{Change, CommitId, Draft, Location, Move, QueueId},
 };
 
-/// Maximum length of the reason in a dead letter, in bytes.
+/// Maximum length of a dead letter's reason, in bytes.
 pub(crate) const REASON_BYTES_MAX: usize = 1_024;
 
-/// Undeliverable message that is not in the queue of dead letters yet.
+/// An undeliverable message that has not reached the dead-letter queue yet.
 #[derive(Debug)]
 pub(crate) struct PendingDeadLetter {
     pub(crate) item: Arc<Item>,
     pub(crate) letter: DeadLetter,
-    /// Reason that the consumer gave for the rejection.
+    /// The consumer's reason for rejecting the message.
     pub(crate) why: Option<Box<str>>,
-    /// Queue of the message, and its position there.
+    /// The message's source queue and its position there.
     pub(crate) origin: Arc<SharedQueue>,
     pub(crate) position: Position,
-    /// Records to delete with the move: the message in its queue, and the state of its consumer group.
+    /// Records to delete as part of the move: the message in its source queue, and its consumer group state.
     pub(crate) leaves: Vec<(QueueId, Position)>,
     pub(crate) at: Location,
 }
 
-/// Message that leaves its queue with a pending commit.
+/// A message that leaves its queue once a pending commit completes.
 #[derive(Debug)]
 enum Leaving {
-    /// To the dead letters. Repeated if the commit fails.
+    /// Moving to the dead-letter queue. Retried if the commit fails.
     DeadLetter(PendingDeadLetter),
-    /// To a queue that a user has chosen. If the commit fails, the next process finds the message where it was.
+    /// Moving to a user-specified queue. If the commit fails, the message is back in its source queue after a restart.
     Moved(Arc<SharedQueue>, Position),
 }
 
-/// Messages on their way to the dead letters or to other queues.
+/// Messages in transit to dead-letter queues or other queues.
 #[derive(Debug, Default)]
 pub(crate) struct PendingDeadLetters {
     leaving: Mutex<Pending<CommitId, Leaving>>,
-    /// Messages whose move has to be repeated.
+    /// Messages whose move must be retried.
     failed: Mutex<Vec<PendingDeadLetter>>,
-    /// Log lines about dead letters.
     pub(crate) log: DeadLetterLog,
 }
 
-/// Reason why a message is undeliverable, and the consumer group that could not process it.
+/// Why a message is undeliverable, and which consumer group failed to process it.
 pub(crate) struct Verdict {
     pub(super) group: Option<GroupId>,
     pub(super) deliveries: u32,
     pub(super) reason: DeadLetterReason,
-    /// True if the message leaves the queue, and not only the group.
+    /// True if the message is removed from the whole queue, not just from the group.
     pub(super) is_gone: bool,
 }
 
-/// Result of a move that needs no further work: the message is in a queue in memory, or deleted.
-pub(crate) struct Ended;
+/// Indicates that a move needs no further work, because the message is in an in-memory queue or was deleted.
+pub(crate) struct MoveFinished;
 
 impl PendingDeadLetters {
-    /// Adds moves, each with true if it is part of the submitted commit.
+    /// Tracks moves, each paired with true if it is part of the submitted commit.
     pub(super) fn add(&self, commit: Option<CommitId>, dead_letters: Vec<(bool, PendingDeadLetter)>) {
         for (is_begun, dead_letter) in dead_letters {
             match commit.filter(|_| is_begun) {
@@ -82,7 +81,7 @@ impl PendingDeadLetters {
         }
     }
 
-    /// Adds a message that leaves its queue for a queue that a user has chosen.
+    /// Tracks a message that is moving to a user-specified queue.
     pub(crate) fn moved(&self, commit: CommitId, from: &Arc<SharedQueue>, position: Position) {
         self.leaving.lock().add(commit, Leaving::Moved(Arc::clone(from), position));
     }
@@ -93,7 +92,7 @@ impl PendingDeadLetters {
         let mut failed = Vec::new();
         let mut sure = Vec::new();
         let mut leaving = self.leaving.lock();
-        while let Some(Decided { value, result, .. }) = leaving.take_decided(storage) {
+        while let Some(ResolvedCommit { value, result, .. }) = leaving.take_resolved(storage) {
             match (value, result) {
                 (Leaving::DeadLetter(dead_letter), Ok(())) => sure.push((dead_letter.origin, dead_letter.position)),
                 (Leaving::DeadLetter(dead_letter), Err(_)) => failed.push(dead_letter),
@@ -103,11 +102,11 @@ impl PendingDeadLetters {
         }
         drop(leaving);
         self.failed.lock().append(&mut failed);
-        sure.into_iter().for_each(|(origin, position)| origin.state.lock().let_go_of_floor(position));
+        sure.into_iter().for_each(|(origin, position)| origin.state.lock().release_floor(position));
     }
 
-    /// Repeats the moves that have failed.
-    pub(crate) fn repeat_failed(&self, queues: &Arc<Queues>) {
+    /// Retries the moves that failed.
+    pub(crate) fn retry_failed_moves(&self, queues: &Arc<Queues>) {
         let Some(storage) = queues.services.storage() else { return };
         let failed = std::mem::take(&mut *self.failed.lock());
         let mut draft = Draft::default();
@@ -118,7 +117,7 @@ impl PendingDeadLetters {
             let position = dead_letter.position;
             match dead_letter.attempt(queues, now_ms, &mut draft) {
                 Ok(unsure) => begun.push(unsure),
-                Err(Ended) => origin.state.lock().let_go_of_floor(position),
+                Err(MoveFinished) => origin.state.lock().release_floor(position),
             }
         }
         if !draft.is_empty() || !begun.is_empty() {
@@ -129,15 +128,20 @@ impl PendingDeadLetters {
 }
 
 impl PendingDeadLetter {
-    /// Adds the move to the draft. Returns the pending move, with false if it has to be repeated.
-    pub(crate) fn attempt(self, queues: &Arc<Queues>, now_ms: u64, draft: &mut Draft) -> Result<(bool, Self), Ended> {
+    /// Adds the move to the draft. Returns the pending move, paired with false if it must be retried.
+    pub(crate) fn attempt(
+        self,
+        queues: &Arc<Queues>,
+        now_ms: u64,
+        draft: &mut Draft,
+    ) -> Result<(bool, Self), MoveFinished> {
         let mut extra = self.item.extra();
         extra.id = None;
         extra.due_at = None;
         extra.dead = Some(self.letter.clone());
         let options = PushOptions { priority: self.item.priority, extra, ..PushOptions::default() };
         let message = with_reason(&self.item.message, self.why.as_deref());
-        let dead = queues.registry.dead_letters_of(&self.letter.queue);
+        let dead = queues.registry.dead_letter_queue_for(&self.letter.queue);
         let time = Some(self.item.time_unix_ms);
         let pushed = match &dead {
             Ok(dead) => {
@@ -156,7 +160,7 @@ impl PendingDeadLetter {
             Err(_) => Err(Refused::QueueFull),
         };
         if matches!(pushed, Ok(_) | Err(Refused::QueueFull)) {
-            queues.replicator.end_moved(
+            queues.replicator.finish_move_when_replicated(
                 self.origin.key.0,
                 self.position.0,
                 dead.ok().and_then(|dead| dead.await_copies(queues, 1)),
@@ -165,11 +169,12 @@ impl PendingDeadLetter {
         match pushed {
             Ok(pushed) => {
                 if !pushed.is_kept {
-                    // The dead letters of a stored queue are in memory: the draft has to delete the message.
+                    // The source queue is stored but its dead-letter queue is in memory, so the draft must delete the
+                    // message.
                     leave(draft, &self.leaves, self.at.clone());
-                    return Err(Ended);
+                    return Err(MoveFinished);
                 }
-                let ((queue, position), groups) = self.leaves.split_first().ok_or(Ended)?;
+                let ((queue, position), groups) = self.leaves.split_first().ok_or(MoveFinished)?;
                 let queue = *queue;
                 let position = position.0;
                 let at = self.at.clone();
@@ -180,22 +185,22 @@ impl PendingDeadLetter {
                 }
                 Ok((true, self))
             }
-            // The user has defined a limit for the dead letters, and they are full.
+            // The dead-letter queue has reached a user-defined limit.
             Err(Refused::QueueFull) => {
                 queues.services.drops.add(Reason::QueueFull, 1);
                 leave(draft, &self.leaves, self.at.clone());
-                Err(Ended)
+                Err(MoveFinished)
             }
             Err(why) if queues.services.storage().is_none() => {
                 queues.services.drops.add(reason_of(why), 1);
-                Err(Ended)
+                Err(MoveFinished)
             }
             Err(_) => Ok((false, self)),
         }
     }
 }
 
-/// Returns the message for the dead letters: without an expiry, and with the new reason instead of an earlier one.
+/// Returns the message as a dead letter, with its expiry removed and any earlier reason replaced.
 pub(crate) fn with_reason(message: &Message, why: Option<&str>) -> Message {
     let is_reason = |property: &Property<'_>| matches!(property, Property::User(REASON, _));
     if why.is_none() && !Properties::of(message.properties()).any(|property| is_reason(&property)) {
@@ -215,7 +220,7 @@ pub(crate) fn with_reason(message: &Message, why: Option<&str>) -> Message {
 
 /// Deletes a message that was not moved anywhere.
 pub(super) fn leave(draft: &mut Draft, leaves: &[(QueueId, Position)], at: Location) {
-    let mut at = crate::store::done_with(at);
+    let mut at = crate::store::release_location(at);
     for (queue, position) in leaves {
         let its = std::mem::replace(&mut at, Location::Nowhere);
         draft.change(Change::Gone { queue: *queue, position: position.0, floor: 0, at: its });

@@ -1,5 +1,5 @@
-//! Log of dead letters. The first one is logged at once, with its reason. Further ones within a minute are summed up,
-//! so that a handler that fails a million times does not fill the disk.
+//! Logging for dead letters. The first one is logged immediately with its reason. Any others within a minute are
+//! aggregated, so that a handler that fails a million times doesn't fill the disk.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -7,33 +7,33 @@ use parking_lot::Mutex;
 
 use crate::message::item::DeadLetter;
 
-/// Time between log lines, in milliseconds.
+/// Minimum interval between log lines, in milliseconds.
 const QUIET_MS: u64 = 60_000;
 
-/// Maximum number of separate sums by queue and reason. Further dead letters count as "others".
+/// Maximum number of separate totals by queue and reason. Any further dead letters are counted as "others".
 const LINES_MAX: usize = 10;
 
 /// Rate-limited log of dead letters.
 #[derive(Debug, Default)]
-pub(crate) struct DeadLetterLog(Mutex<Unsaid>);
+pub(crate) struct DeadLetterLog(Mutex<SuppressedDeadLetters>);
 
 #[derive(Debug, Default)]
-struct Unsaid {
+struct SuppressedDeadLetters {
     quiet_until_ms: u64,
-    /// Sums by queue and reason.
-    sums: BTreeMap<(Box<str>, &'static str), Sum>,
+    /// Totals by queue and reason.
+    sums: BTreeMap<(Box<str>, &'static str), DeadLetterTotal>,
     others: u64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Sum {
+struct DeadLetterTotal {
     messages: u64,
-    /// Reason in words of the first message.
+    /// The first message's free-form reason.
     why: Box<str>,
 }
 
 impl DeadLetterLog {
-    /// Logs a message that goes to the dead-letter queue, or adds it to the sums.
+    /// Logs a dead-lettered message, or adds it to the totals during the quiet period.
     pub(crate) fn note(&self, now_ms: u64, letter: &DeadLetter, why: Option<&str>) {
         let DeadLetter { queue, group, reason, deliveries, .. } = letter;
         let why = why.unwrap_or_default();
@@ -47,7 +47,7 @@ impl DeadLetterLog {
         tracing::warn!(?queue, ?group, reason, detail = why, deliveries, "moved message to dead-letter queue");
     }
 
-    /// Logs the sums once the quiet time is over.
+    /// Logs the totals once the quiet period is over.
     pub(crate) fn sum_up(&self, now_ms: u64) {
         let mut unsaid = self.0.lock();
         if now_ms < unsaid.quiet_until_ms || unsaid.sums.is_empty() {
@@ -57,7 +57,7 @@ impl DeadLetterLog {
         let sums = std::mem::take(&mut unsaid.sums);
         let others = std::mem::take(&mut unsaid.others);
         drop(unsaid);
-        for ((queue, reason), Sum { messages, why }) in sums {
+        for ((queue, reason), DeadLetterTotal { messages, why }) in sums {
             tracing::warn!(?queue, reason, detail = &*why, count = messages, "moved messages to dead-letter queue");
         }
         if others > 0 {
@@ -66,14 +66,14 @@ impl DeadLetterLog {
     }
 }
 
-impl Unsaid {
+impl SuppressedDeadLetters {
     fn add(&mut self, queue: &str, reason: &'static str, why: &str) {
         let is_full = self.sums.len() >= LINES_MAX;
         match self.sums.entry((queue.into(), reason)) {
             Entry::Occupied(mut known) => known.get_mut().messages += 1,
             Entry::Vacant(_) if is_full => self.others += 1,
             Entry::Vacant(place) => {
-                place.insert(Sum { messages: 1, why: why.into() });
+                place.insert(DeadLetterTotal { messages: 1, why: why.into() });
             }
         }
     }
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_dead_letters_is_one_line_and_a_sum_a_minute() {
+    fn dead_letter_flood_is_summarized_once_per_minute() {
         let log = DeadLetterLog::default();
         for number in 0..100_000 {
             log.note(number / 10_000, &letter("jobs"), Some("broken"));
@@ -102,7 +102,10 @@ mod tests {
         }
         {
             let unsaid = log.0.lock();
-            assert_eq!(unsaid.sums[&("jobs".into(), "rejected")], Sum { messages: 99_999, why: "broken".into() });
+            assert_eq!(
+                unsaid.sums[&("jobs".into(), "rejected")],
+                DeadLetterTotal { messages: 99_999, why: "broken".into() }
+            );
             assert_eq!((unsaid.sums.len(), unsaid.others), (LINES_MAX, 91));
         }
         log.sum_up(QUIET_MS - 1);

@@ -1,4 +1,4 @@
-//! Deferred writes: messages of a queue that reach the disk only if no consumer finishes them in time.
+//! Deferred writes: queue messages that are only written to disk if no consumer settles them in time.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -7,26 +7,26 @@ use primer_storage::Ticket;
 
 use crate::{cluster::Confirmation, store::content::Destination};
 
-/// Bytes of the unwritten messages of a queue at which all are written.
+/// All of a queue's deferred messages are written once their total size exceeds this.
 const DEFERRED_BYTES_MAX: usize = 1 << 20;
 
-/// Time for which the write of a message may wait.
+/// How long a message's write may be deferred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deferral {
-    /// Longest wait in milliseconds.
+    /// Maximum delay in milliseconds.
     pub delay_ms: u64,
-    /// True if a publisher waits until the message is finished or durable.
+    /// True if a publisher is waiting for the message to be settled or durable.
     pub is_awaited: bool,
 }
 
 impl Deferral {
-    /// Deferral of a QoS 0 message on its way through a rule or an outbox. A healthy link is faster.
+    /// The deferral for a QoS 0 message passing through a rule or an outbox. A healthy link takes less time than this.
     pub const QOS_0: Self = Self { delay_ms: 2_000, is_awaited: false };
 }
 
-/// Queued message, not yet in the store.
+/// A queued message that is not in the store yet.
 #[derive(Debug)]
-pub(crate) struct Unwritten {
+pub(crate) struct DeferredMessage {
     pub(crate) due_ms: u64,
     pub(crate) ticket: Arc<Ticket>,
     pub(crate) destination: Destination,
@@ -34,24 +34,24 @@ pub(crate) struct Unwritten {
     pub(crate) confirmation: Option<Arc<Confirmation>>,
 }
 
-/// Unwritten messages of a queue.
+/// A queue's unwritten messages.
 #[derive(Debug, Default)]
 pub(crate) struct DeferredWrites {
-    /// Messages without and with a waiting publisher, oldest first. The two kinds have different delays.
-    lines: [VecDeque<Unwritten>; 2],
+    /// Messages without and with a waiting publisher, respectively, oldest first. The two kinds have different delays.
+    lines: [VecDeque<DeferredMessage>; 2],
     bytes: usize,
 }
 
 impl DeferredWrites {
-    pub(crate) fn add(&mut self, one: Unwritten) {
+    pub(crate) fn add(&mut self, one: DeferredMessage) {
         self.bytes += one.message.len();
         self.lines[usize::from(one.confirmation.is_some())].push_back(one);
     }
 
-    /// Forgets finished messages. Returns the rest for writing once a message is due, or if `is_urgent` is set.
-    pub(crate) fn advance(&mut self, now_ms: u64, is_urgent: bool) -> Vec<Unwritten> {
+    /// Discards settled messages. Returns the rest to be written once any of them is due, or if `is_urgent` is set.
+    pub(crate) fn advance(&mut self, now_ms: u64, is_urgent: bool) -> Vec<DeferredMessage> {
         for line in &mut self.lines {
-            while let Some(finished) = line.pop_front_if(|one| one.ticket.is_unwanted()) {
+            while let Some(finished) = line.pop_front_if(|entry| entry.ticket.is_unwanted()) {
                 self.bytes -= finished.message.len();
                 finished.confirmation.iter().for_each(|confirmation| confirmation.confirm(Ok(())));
             }
@@ -63,7 +63,7 @@ impl DeferredWrites {
         self.lines.iter_mut().flat_map(|line| line.drain(..)).collect()
     }
 
-    /// Returns true if the message at this position is unwritten, and no publisher waits for it.
+    /// Returns true if the message at this position is unwritten and no publisher is waiting for it.
     pub(super) fn is_unawaited(&self, position: u64) -> bool {
         self.lines[0].binary_search_by_key(&position, |entry| entry.destination.position).is_ok()
     }

@@ -1,7 +1,7 @@
-//! Definitions of queues, which all nodes of a cluster know by the shared table [`QUEUE_DEFINITIONS`].
+//! Queue definitions, which are replicated to all cluster nodes through the shared table [`QUEUE_DEFINITIONS`].
 //!
-//! Each queue stores its own definition as well, so a node that has never been in a cluster has no such table. The
-//! number of queues bounds the table, and not the usual limit of a table.
+//! Each queue also stores its own definition, so a node that has never been in a cluster has no such table. The table
+//! is bounded by the number of queues rather than by the usual table size limit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,22 +22,22 @@ use crate::{
     table::{Table, TableError},
 };
 
-/// Shared table with the definitions of name patterns, as JSON.
+/// Shared table that holds the name pattern definitions as JSON.
 pub(crate) const PATTERNS: &str = "$queue-patterns";
 
-/// Returns the stored patterns and their definitions. Patterns that the host program has set are not stored.
+/// Returns the stored patterns and their definitions. Patterns set by the application are not stored.
 pub(crate) fn stored_patterns(queues: &Queues) -> Vec<(String, Definition)> {
     let entries = queues.tables.find_shared(PATTERNS).map(|table| table.entries("")).unwrap_or_default();
     entries.into_iter().filter_map(|(pattern, json)| Some((pattern, serde_json::from_slice(&json).ok()?))).collect()
 }
 
-/// Sets or removes the definitions of patterns on all nodes.
+/// Sets or removes pattern definitions on all nodes.
 pub(crate) fn store_patterns(queues: &Arc<Queues>, changes: &[(&str, Option<Definition>)]) -> Result<(), TableError> {
     for (pattern, definition) in changes {
         let json = definition.as_ref().and_then(|definition| serde_json::to_vec(definition).ok());
         queues.tables.open_shared(PATTERNS).set(pattern, json.as_deref())?;
     }
-    follow_patterns(queues, changes.iter().map(|(pattern, _)| *pattern));
+    apply_stored_patterns(queues, changes.iter().map(|(pattern, _)| *pattern));
     Ok(())
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn persist_in_memory_definition(queues: &Arc<Queues>, name: &str) -> 
 }
 
 /// Applies the stored definitions of these patterns.
-pub(crate) fn follow_patterns<'p>(queues: &Arc<Queues>, patterns: impl IntoIterator<Item = &'p str>) {
+pub(crate) fn apply_stored_patterns<'p>(queues: &Arc<Queues>, patterns: impl IntoIterator<Item = &'p str>) {
     // The rows are read under the lock, so the last call applies the latest values.
     let _order_guard = queues.definition_order.lock();
     let stored = |pattern| serde_json::from_slice(&queues.tables.value(PATTERNS, pattern)?).ok();
@@ -63,7 +63,7 @@ pub(crate) fn follow_patterns<'p>(queues: &Arc<Queues>, patterns: impl IntoItera
     }
 }
 
-/// Gives a queue this definition at all nodes.
+/// Sets a queue's definition on all nodes.
 pub(crate) fn share(queues: &Arc<Queues>, name: &str, definition: &Definition) {
     let value = serde_json::to_vec(definition).ok();
     if definition_in_cluster(queues, name) != value {
@@ -71,7 +71,7 @@ pub(crate) fn share(queues: &Arc<Queues>, name: &str, definition: &Definition) {
     }
 }
 
-/// Gives the cluster the definitions from before the cluster, and takes over those that the table has.
+/// Announces the definitions that predate joining the cluster, and applies those in the shared table.
 pub(crate) fn announce_definitions(queues: &Arc<Queues>, cluster: &Cluster) {
     let table = queues.tables.open_shared(QUEUE_DEFINITIONS);
     let own = own_definitions(queues);
@@ -83,14 +83,14 @@ pub(crate) fn announce_definitions(queues: &Arc<Queues>, cluster: &Cluster) {
     }
 }
 
-/// Makes a queue follow its row in the cluster: creates, redefines or deletes the queue.
+/// Creates, redefines or deletes a queue to match its cluster row.
 pub(crate) fn follow_definition(queues: &Arc<Queues>, cluster: &Cluster, name: &str) {
-    // The feed has chosen the last writer. Each call reads the present row under this lock, so the queue ends with
-    // the winner in whatever order the calls come.
+    // The feed has already picked the last writer. Each call reads the current row under this lock, so the queue ends
+    // up with the winning definition regardless of call order.
     let _order_guard = queues.definition_order.lock();
-    // A deletion that is forgotten leaves no row, and says nothing about a later queue with the name.
+    // A forgotten deletion leaves no row, and doesn't affect a later queue with the same name.
     let Some((value, _)) = cluster.table_row(QUEUE_DEFINITIONS, name) else { return };
-    let Some(value) = value else { return follow_deletion(queues, name) };
+    let Some(value) = value else { return apply_cluster_deletion(queues, name) };
     let Ok(definition) = serde_json::from_slice::<Definition>(&value) else { return };
     let applied = match queues.find(name) {
         Some(queue) if *queue.definition() == definition && queue.state.lock().is_own => Ok(()),
@@ -102,7 +102,7 @@ pub(crate) fn follow_definition(queues: &Arc<Queues>, cluster: &Cluster, name: &
     }
 }
 
-/// Deletes a queue, and leaves a tombstone for the other nodes. Returns the number of messages.
+/// Deletes a queue and leaves a tombstone for the other nodes. Returns the number of messages deleted.
 pub(crate) fn delete_everywhere(queues: &Arc<Queues>, name: &str) -> Result<usize, QueueError> {
     let mut tombstone = None;
     let deleted = queues.replicator.is_on().then(|| queues.tables.open_shared(DELETED));
@@ -110,14 +110,14 @@ pub(crate) fn delete_everywhere(queues: &Arc<Queues>, name: &str) -> Result<usiz
         tombstone = state
             .replicated
             .as_ref()
-            .map(|one| one.replica.tombstone(queues.services.clock.cluster_time()).encode_to_vec());
-        // Under the lock, because the next queue with the name begins with the tombstone.
+            .map(|replicated| replicated.replica.tombstone(queues.services.clock.cluster_time()).encode_to_vec());
+        // Do this under the lock, because the next queue with this name starts from the tombstone.
         deleted.iter().for_each(|table| table.take_in(name, tombstone.as_deref()));
         true
     })?;
     if let Some(deleted) = deleted {
         if deleted.check(name, tombstone.as_deref()).is_err() {
-            forget_older_half(&deleted);
+            prune_oldest_tombstones(&deleted);
         }
         if let Err(error) = deleted.set(name, tombstone.as_deref()) {
             tracing::warn!(
@@ -132,12 +132,13 @@ pub(crate) fn delete_everywhere(queues: &Arc<Queues>, name: &str) -> Result<usiz
     Ok(messages.unwrap_or(0))
 }
 
-/// Deletes what another node has deleted. Messages and groups that the other node did not know keep the queue.
-pub(crate) fn follow_deletion(queues: &Arc<Queues>, name: &str) {
+/// Applies a deletion from another node. The queue survives if it has messages or groups that the other node didn't
+/// know about.
+pub(crate) fn apply_cluster_deletion(queues: &Arc<Queues>, name: &str) {
     if definition_in_cluster(queues, name).is_some() {
         return; // created again
     }
-    queues.tables.open_shared(DELETED).take_row(name);
+    queues.tables.open_shared(DELETED).apply_cluster_row(name);
     let removed = queues.registry.remove(queues, name, |queue, state, wakers| {
         let now_ms = queues.services.clock.now_ms();
         queue.replicate(queues, state, now_ms);
@@ -158,20 +159,22 @@ pub(crate) fn follow_deletion(queues: &Arc<Queues>, name: &str) {
             );
             let queues = queues.handle();
             if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-                // In a task, because the caller has locked `definition_order`.
+                // Spawn a task, because the caller holds the `definition_order` lock.
                 crate::system::spawn_on(&runtime, async move { share(&queues, &queue.name, &queue.definition()) });
             }
         }
-        (Ok(None), Some(queue)) => drop(queues.registry.redefine(queues, &queue, queues.registry.defined_as(name))),
+        (Ok(None), Some(queue)) => {
+            drop(queues.registry.redefine(queues, &queue, queues.registry.default_definition_for(name)));
+        }
         _ => {}
     }
 }
 
-/// Changes or deletes a definition at all nodes, after this node has done so.
+/// Propagates a local definition change or deletion to all nodes.
 fn write_definition(queues: &Arc<Queues>, name: &str, value: Option<&[u8]>) {
     if let Some(cluster) = queues.services.cluster() {
         queues.tables.open_shared(QUEUE_DEFINITIONS).share(name, value);
-        // A change by another node may have arrived since this node has made its own.
+        // Another node's change may have arrived since this node made its own.
         follow_definition(queues, cluster, name);
     } else if let Some(table) = queues.tables.find_shared(QUEUE_DEFINITIONS)
         && let Err(error) = table.set(name, value)
@@ -189,15 +192,15 @@ fn definition_in_cluster(queues: &Arc<Queues>, name: &str) -> Option<Vec<u8>> {
     value.map(Vec::from)
 }
 
-/// Returns the definitions that a command or the program has set. Queues with the definition of their pattern exist
-/// at other nodes as soon as they are needed.
+/// Returns the definitions set explicitly by a command or the application. Queues defined by a pattern are created on
+/// other nodes on demand.
 fn own_definitions(queues: &Arc<Queues>) -> BTreeMap<String, Vec<u8>> {
     let all = queues.registry.page(None, usize::MAX).into_iter();
     let own = all.filter(|queue| queue.state.lock().is_own);
     own.filter_map(|queue| Some((queue.name.to_string(), serde_json::to_vec(&*queue.definition()).ok()?))).collect()
 }
 
-/// Begins new rounds for a deleted queue, because other nodes count on its former replica.
+/// Starts new replication rounds for a deleted queue, because other nodes still rely on its former replica.
 fn renew_replica(queues: &Arc<Queues>, name: &str) {
     if queues.replicator.is_on()
         && let Ok(queue) = queues.registry.get_or_add(name)
@@ -206,7 +209,7 @@ fn renew_replica(queues: &Arc<Queues>, name: &str) {
     }
 }
 
-fn forget_older_half(tombstones: &Table) {
+fn prune_oldest_tombstones(tombstones: &Table) {
     let mut all = tombstones.entries("");
     all.sort_by_cached_key(|(_, bytes)| Summary::decode(&**bytes).map_or(0, |summary| summary.deleted_cluster_ms));
     all.iter().take(all.len() / 2).for_each(|(name, _)| drop(tombstones.set(name, None)));

@@ -39,7 +39,7 @@ impl Envelope {
         Self { item, position }
     }
 
-    /// Returns the ticket, unless the message is written or needs no write.
+    /// Returns the ticket, unless the message is already written or doesn't need to be.
     pub(crate) fn ticket(&self) -> Option<&Ticket> {
         match &self.item.at {
             Location::With(ticket) => Some(ticket),
@@ -155,7 +155,7 @@ impl Envelope {
         self.item.due_at()
     }
 
-    /// Returns true if the expiry of the [message](Self::message) is that of its queue, and not of its publisher.
+    /// Returns true if the [message](Self::message)'s expiry was set by its queue rather than by its publisher.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]

@@ -1,11 +1,11 @@
-//! Eviction of the messages in queues at the store's disk limit.
+//! Evicts queued messages when the store reaches its disk limit.
 
 use std::sync::Arc;
 
 use super::{SharedQueue, queues::Queues};
-use crate::store::{Holder, Victims, positions_of};
+use crate::store::{Holder, Victims, queue_positions};
 
-/// Tells the store which queues may lose messages. Each has an account of its own. `others` are those of a frontend.
+/// Reports to the store which queues allow eviction, each under its own account. `others` are the frontend's queues.
 pub(crate) fn set_holders(queues: &Arc<Queues>, mut others: Vec<Holder>) {
     let holder = |shared_queue: &Arc<SharedQueue>| {
         let state = shared_queue.state.lock();
@@ -18,12 +18,12 @@ pub(crate) fn set_holders(queues: &Arc<Queues>, mut others: Vec<Holder>) {
     }
 }
 
-/// Removes the victims from all queues, and answers the store.
+/// Removes the victims from all queues and reports back to the store.
 pub(crate) fn evict(queues: &Arc<Queues>, victims: Victims) {
     let Some(storage) = queues.services.storage() else { return };
     for shared_queue in queues.registry.all() {
         let Some(id) = shared_queue.state.lock().kept.as_ref().map(|kept| kept.id) else { continue };
-        let (expired, evicted) = (positions_of(&victims.expired, id), positions_of(&victims.evicted, id));
+        let (expired, evicted) = (queue_positions(&victims.expired, id), queue_positions(&victims.evicted, id));
         if !expired.is_empty() || !evicted.is_empty() {
             shared_queue.with(queues, |state, _| state.machine.evict(expired, evicted));
         }

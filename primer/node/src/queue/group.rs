@@ -18,7 +18,7 @@ use primer_core::{
     shares::TenantId,
 };
 
-/// Shortest wait of a pull for messages that another node dispatches.
+/// Minimum time that a pull waits for messages dispatched by another node.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A consumer group. Every group of a queue receives every message, and each message is handled by one consumer in the
@@ -48,11 +48,11 @@ pub struct Group {
     shared_queue: Arc<SharedQueue>,
     group: GroupId,
     name: Box<str>,
-    /// Membership of an earlier pull through this handle, free for the next pull.
+    /// The membership from an earlier pull on this handle, kept for reuse.
     puller: Mutex<Option<Arc<GroupMembership>>>,
 }
 
-/// Membership in use by one pull. Dropping the pull, even by cancellation, frees the membership for the next one.
+/// A membership in use by one pull. Dropping or canceling the pull frees it for the next one.
 struct Puller<'g> {
     group: &'g Group,
     place: Arc<GroupMembership>,
@@ -65,7 +65,7 @@ impl Drop for Puller<'_> {
 }
 
 impl Group {
-    /// Returns a group of a queue. Creates a missing group with `options`, or else with those of the definition.
+    /// Opens a group. If it doesn't exist, creates it with `options`, or with the options from the queue's definition.
     pub(crate) fn open(
         queues: &Arc<Queues>,
         shared_queue: &Arc<SharedQueue>,
@@ -151,9 +151,9 @@ impl Group {
             Some(first) => Some(first),
             None if wait.is_zero() && !self.is_cold() => None,
             None => {
-                // Credit for messages that arrive during the wait. Surplus messages return to the queue when the
+                // Grant credit for messages that arrive while waiting. Any surplus returns to the queue when the
                 // consumer is dropped.
-                self.set_credit_beyond(place, messages);
+                self.grant_extra_credit(place, messages);
                 timeout_at(end, consumer.next()).await.ok().flatten()
             }
         };
@@ -174,7 +174,7 @@ impl Group {
     pub fn remove(self) {
         let mut wakers = Vec::new();
         self.shared_queue.with(&self.queues, |state, _| {
-            // The group may have been removed meanwhile, and another group may have its identifier.
+            // The group may have been removed in the meantime, and its ID reused by another group.
             if state.machine.group_named(&self.name) == Some(self.group) {
                 state.remove_group(self.group, &mut wakers);
             }
@@ -187,8 +187,7 @@ impl Group {
             .ok_or_else(|| QueueError::Unknown(self.shared_queue.name.to_string()))
     }
 
-    /// Returns a membership for one pull. Two pulls with the same membership would take each other's messages and
-    /// wakers.
+    /// Returns a membership for one pull. Two pulls sharing a membership would steal each other's messages and wakers.
     fn puller(&self) -> Result<Puller<'_>, QueueError> {
         let idle = self.puller.lock().take();
         let idle =
@@ -209,7 +208,7 @@ impl Group {
         });
     }
 
-    fn set_credit_beyond(&self, place: &GroupMembership, messages: u32) {
+    fn grant_extra_credit(&self, place: &GroupMembership, messages: u32) {
         self.shared_queue.with(&self.queues, |state, _| {
             if self.queues.services.is_stopping() {
                 return;
@@ -222,7 +221,7 @@ impl Group {
         });
     }
 
-    /// Returns true while the next messages are being read from the disk.
+    /// Returns true while the next messages are being loaded from disk.
     fn is_cold(&self) -> bool {
         self.shared_queue.state.lock().is_loading
     }

@@ -1,5 +1,5 @@
-//! Inbox of a consumer: messages that were delivered but not taken yet. The queue fills the inbox under its own lock,
-//! and the consumer empties it.
+//! A consumer's inbox, which holds messages that were dispatched but not yet received. The queue fills it under its own
+//! lock, and the consumer drains it.
 
 use std::{
     collections::VecDeque,
@@ -13,7 +13,7 @@ use primer_mesh::queue::{replicated, wire::Consumer};
 use super::options::ConsumeOptions;
 use crate::message::item::Shared;
 
-pub(crate) use primer_mesh::queue::replicated::{Answer, Dispatcher};
+pub(crate) use primer_mesh::queue::replicated::{Answer, RemoteDispatcher};
 
 /// A message on its way to a consumer.
 pub(crate) type Parcel = replicated::Parcel<Shared>;
@@ -25,18 +25,18 @@ struct InboxState {
     is_closed: bool,
 }
 
-/// Inbox of a consumer, bounded by the consumer's credit.
+/// A consumer's inbox, bounded by its credit.
 #[derive(Debug)]
 pub(crate) struct Inbox {
     state: Mutex<InboxState>,
     pub(crate) options: ConsumeOptions,
-    /// True if the consumer is at another node.
+    /// True if the consumer is on another node.
     pub(crate) is_proxy: bool,
-    /// True if the inbox was closed because another node has deleted the queue.
+    /// True if the inbox was closed because another node deleted the queue.
     pub(crate) is_deleted: AtomicBool,
-    /// True if the definition of the queue asks for explicit acknowledgements in the consumer's group.
+    /// True if the queue's definition requires explicit acknowledgements in the consumer's group.
     pub(crate) needs_explicit_ack: AtomicBool,
-    /// Number of unanswered messages from other nodes.
+    /// Number of unsettled messages dispatched by other nodes.
     pub(crate) dispatched_elsewhere: AtomicU32,
 }
 
@@ -52,7 +52,7 @@ impl Inbox {
         }
     }
 
-    /// Adds a parcel. The caller wakes the waker after it has released the queue's lock.
+    /// Adds a parcel. The caller must wake the waker after releasing the queue's lock.
     pub(crate) fn put(&self, parcel: Parcel, wakers: &mut Vec<Waker>) {
         let mut state = self.state.lock();
         state.parcels.push_back(parcel);
@@ -66,7 +66,7 @@ impl Inbox {
         wakers.extend(state.waker.take());
     }
 
-    /// Swaps all parcels with `into`, which has to be empty. Returns `Ready(false)` once the inbox is closed and empty.
+    /// Swaps all parcels into `into`, which must be empty. Returns `Ready(false)` once the inbox is closed and empty.
     pub(crate) fn poll_take(&self, cx: &Context<'_>, into: &mut VecDeque<Parcel>) -> Poll<bool> {
         let mut state = self.state.lock();
         if state.parcels.is_empty() {

@@ -15,14 +15,15 @@ pub(crate) fn read(storage: &NodeStorage, loaded: &Loaded, stub: &Stub) -> Optio
     decode(storage, loaded.message.as_ref()?, stub, &mut None)
 }
 
-/// Decodes note and content. `last` is the publisher of the message before, whose name is shared if it is the same.
+/// Decodes a message's note and content. `last` is the previous message's publisher, whose allocation is reused if the
+/// name matches.
 pub(super) fn decode(
     storage: &NodeStorage,
     loaded: &LoadedMessage<impl AsRef<[u8]>>,
     stub: &Stub,
     last: &mut Option<Arc<str>>,
 ) -> Option<Item> {
-    let note = record::read_note_after(loaded.note.as_ref(), last)?;
+    let note = record::read_note_reusing_publisher(loaded.note.as_ref(), last)?;
     let expires_at_ms = storage.deadline_ms(stub, note.expires_at(loaded.expires_steady_ms));
     let message = content::message(loaded.content.as_ref(), expires_at_ms)?;
     let at = Location::At { sequence: loaded.sequence, len: loaded.len };

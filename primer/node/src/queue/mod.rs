@@ -1,5 +1,5 @@
-//! Queues with their groups, consumers and replicas. [`primer_core::queue`] contains the state machine and defines the
-//! semantics. The [`Queue`](crate::Queue) of a program contains its node, and is therefore in `node::queue`.
+//! Queues and their groups, consumers and replicas. [`primer_core::queue`] contains the state machine and defines the
+//! semantics. The application-facing [`Queue`](crate::Queue) holds its node, so it lives in `node::queue`.
 
 pub(crate) mod browse;
 mod consumer;
@@ -36,7 +36,7 @@ pub use self::{
     group::Group,
     moving::Moved,
     options::ConsumeOptions,
-    push::{InTransit, OfferOptions, Offered, PushError, Receipt},
+    push::{OfferOptions, OfferOutcome, PushError, Receipt, TransitOptions},
     registry::QueueError,
 };
 pub(crate) use self::{

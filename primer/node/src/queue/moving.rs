@@ -1,8 +1,8 @@
 //! Moving messages between queues, in particular dead letters back to their original queues.
 //!
-//! A message is in exactly one of the two queues at any time, even after a crash, because its removal and its insertion
-//! are written together. If the other queue refuses the message, it returns to the end of this queue. If the disk
-//! fails, the next start finds the message in its old place.
+//! A message is always in exactly one of the two queues, even after a crash, because its removal and insertion are
+//! written together. If the target rejects the message, it goes to the back of the source queue. If the disk fails, the
+//! message is back in its old position after a restart.
 
 /// The result of [`Queue::move_to`](crate::Queue::move_to).
 ///

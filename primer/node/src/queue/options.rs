@@ -1,4 +1,4 @@
-//! Options of a consumer, and the credit that follows from them.
+//! Consumer options, and the credit derived from them.
 
 use std::time::Duration;
 
@@ -26,8 +26,9 @@ pub struct ConsumeOptions {
     /// Whether `prefetch` is only an upper bound. If so, the consumer starts with one message and adapts to hold about
     /// one second of work, unless the queue's definition sets a fixed prefetch.
     pub is_adaptive: bool,
-    /// True if an adaptive consumer answers each message explicitly. Such a worker does real work, whose time no
-    /// earlier message predicts, so it holds one message unless the definition has a number. For frontends.
+    /// True if an adaptive consumer acknowledges each message explicitly. Such a consumer does real work whose duration
+    /// can't be predicted from earlier messages, so it holds one message at a time unless the definition sets a
+    /// prefetch. For frontends.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
@@ -43,7 +44,7 @@ pub struct ConsumeOptions {
     /// messages. Those on other nodes are on standby and take over if that node fails. During a network partition, each
     /// side has an active node.
     pub is_exclusive: bool,
-    /// User in whose share a group counts that is created for the consumer. For frontends.
+    /// The user whose share is charged if a group is created for this consumer. For frontends.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
@@ -68,7 +69,7 @@ impl ConsumeOptions {
         }
     }
 
-    /// Returns the credit under a definition, of which `lease` and `group` are parts.
+    /// Computes the credit, given the `lease` and `group` settings from the queue's definition.
     pub(crate) fn credit(self, lease: Option<Duration>, group: GroupDefinition) -> Credit {
         let lease = self.lease.or(lease).or((!self.keeps_leases).then_some(Self::LEASE));
         let is_explicit = self.is_explicit || group.needs_explicit_ack();

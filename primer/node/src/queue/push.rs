@@ -1,10 +1,10 @@
-//! Pushing messages into a queue, from the program or from a frontend of the node.
+//! Pushing messages to a queue, from the application or a frontend.
 
 use std::sync::Arc;
 
 use primer_core::{
     address::queue_topic,
-    commit::{Accepted, Committed, Notifier, Outcome, Refused},
+    commit::{Accepted, CommitNotifier, Committed, Outcome, Refused},
     message::Message as Stored,
     queue::Position,
 };
@@ -13,14 +13,14 @@ use super::{
     dead_letter::with_reason,
     deferred::Deferral,
     queues::Queues,
-    shared_queue::{Offer, SharedQueue, Taken},
+    shared_queue::{AcceptedPush, Offer, SharedQueue},
     state::QueueState,
 };
 use crate::{
     cluster::Confirmation,
     message::{
         Message, MessageError,
-        item::{DeadLetter, Extra, PushOptions, Sent},
+        item::{DeadLetter, ItemMetadata, PushOptions, Sent},
     },
     store::{CommitId, QueueId, Store, Ticket, content},
 };
@@ -45,7 +45,7 @@ pub struct Receipt {
 }
 
 impl Receipt {
-    /// Consumes the proof that the message was committed.
+    /// Builds a receipt from the proof that the message was committed.
     fn of(proof: Committed<(Position, bool)>) -> Self {
         let (position, is_duplicate) = proof.into_token();
         Self { position, is_duplicate }
@@ -82,12 +82,12 @@ pub enum PushError {
     /// The message is invalid.
     #[error(transparent)]
     Message(#[from] MessageError),
-    /// The queue, the node or its disk refused the message.
+    /// The queue, the node or its disk rejected the message.
     #[error("failed to push to queue {queue:?}: {why}")]
     Refused {
         /// Name of the queue.
         queue: Arc<str>,
-        /// Why the message was refused.
+        /// Why the message was rejected.
         why: Refused,
     },
 }
@@ -101,86 +101,87 @@ impl primer_diagnostic::Hint for PushError {
     }
 }
 
-/// Options with which a frontend offers a message to a queue.
+/// Options for a message that a frontend offers to a queue.
 #[derive(Debug, Default)]
 pub struct OfferOptions<'a> {
-    /// Client identifier of the sender.
+    /// The sender's client ID.
     pub publisher: Option<&'a Arc<str>>,
-    /// User name of the sender.
+    /// The sender's username.
     pub user: Option<&'a Arc<str>>,
-    /// Publish options.
+    /// The options that the message was published with.
     pub sent: Sent,
-    /// Ticket shared by all destinations of the message in the store, if the message is to be written.
+    /// The store ticket shared by all of the message's destinations, if the message will be written.
     pub ticket: Option<&'a Arc<Ticket>>,
-    /// Delay in milliseconds, instead of the delay in the message's properties.
+    /// Delay in milliseconds, overriding the one in the message's properties.
     pub delay_ms: Option<u64>,
-    /// Origin and reason, for a message that goes to a dead-letter queue.
+    /// The origin and reason, if the message is being dead-lettered.
     pub letter: Option<DeadLetter>,
-    /// Data of the frontend, which replaces the message's key, identifier and priority.
-    /// For [`Backend::delayed_queue`](crate::frontend::Backend::delayed_queue).
+    /// Frontend data that replaces the message's key, ID and priority. Used with
+    /// [`Backend::delayed_queue`](crate::frontend::Backend::delayed_queue).
     pub note: Option<Vec<u8>>,
-    /// True if the frontend has checked memory and disk, and has found room beyond the share of the queues.
+    /// True if the frontend has checked memory and disk, and found capacity beyond the queues' share.
     pub has_reserve: bool,
-    /// True for a message without a waiting publisher, such as a will. Missing copies then cause no refusal.
+    /// True if no publisher is waiting for the message, as with a will. It is then accepted even if under-replicated.
     pub accepts_under_replication: bool,
-    /// Terms for a message whose properties are meant for another broker, and not for this queue.
-    pub in_transit: Option<InTransit>,
-    /// True if the queue gets the message by a binding.
+    /// Settings for a message whose properties are intended for another broker rather than this queue.
+    pub in_transit: Option<TransitOptions>,
+    /// True if the message reaches the queue through a binding.
     pub is_tapped: bool,
-    /// True if no acknowledgement stands for the message. The queue of a rule then writes it only if it has to wait.
+    /// True if no acknowledgement covers the message. A rule's queue then only writes it if it is not consumed
+    /// promptly.
     pub is_unpromised: bool,
 }
 
-/// Terms for a message that passes through a queue on its way to another broker.
+/// Settings for a message that passes through a queue on its way to another broker.
 #[derive(Debug, Clone, Copy)]
-pub struct InTransit {
+pub struct TransitOptions {
     /// Priority, 0 to 9.
     pub priority: u8,
-    /// Time to live in milliseconds, in place of that of the queue. A message with an expiry of its own keeps that.
+    /// Time to live in milliseconds, overriding the queue's. A message with its own expiry keeps it.
     pub ttl_ms: Option<u64>,
-    /// Permission to write the message later. The queue then writes the message itself, and needs no ticket.
+    /// If set, the message may be written later. The queue then writes it itself and needs no ticket.
     pub deferral: Option<Deferral>,
 }
 
 /// Result of offering a message to a queue.
 #[derive(Debug)]
-pub enum Offered {
-    /// The queue has accepted the message.
+pub enum OfferOutcome {
+    /// The queue accepted the message.
     Accepted(Accepted),
-    /// The queue has the message, and the frontend writes it to the store together with the other destinations. The
-    /// acceptance counts once the message is durable.
+    /// The message is queued, and the frontend must write it to the store along with its other destinations. It counts
+    /// as accepted once it is durable.
     ToStore {
-        /// Number of the queue in the store.
+        /// The queue's ID in the store.
         queue: QueueId,
-        /// Position in the queue.
+        /// The message's position in the queue.
         position: u64,
-        /// Note about the message for this queue.
+        /// The queue-specific note to store with the message.
         note: Vec<u8>,
-        /// Immediate acceptance, if the queue's definition does not wait for the disk.
+        /// Immediate acceptance, if the queue's definition doesn't require waiting for the disk.
         at_once: Option<Accepted>,
     },
-    /// The queue has the message from an earlier publish.
+    /// The queue already has the message from an earlier publish.
     Duplicate {
-        /// Immediate acceptance by a queue in memory. Otherwise the message is accepted once all earlier submissions to
-        /// the store are durable.
+        /// Immediate acceptance by an in-memory queue. Otherwise, the message is accepted once all earlier submissions
+        /// to the store are durable.
         at_once: Option<Accepted>,
     },
-    /// The queue has the message. The confirmation is complete once the message is finished or durable.
+    /// The message is queued. The confirmation completes once it is settled or durable.
     Deferred(Arc<Confirmation>),
 }
 
-/// Message that is in the queue while its publisher may still wait for the store.
+/// A queued message whose publisher may still be waiting for the store.
 pub(crate) enum PendingPush {
     Done(Result<Receipt, PushError>),
     Waits {
-        notifier: Notifier<(Position, bool)>,
+        notifier: CommitNotifier<(Position, bool)>,
         commit: CommitId,
     },
-    /// The publisher also waits for other nodes.
+    /// The publisher is also waiting for other nodes.
     Copying(Box<Self>, Arc<Confirmation>),
 }
 
-/// Pushes messages into one queue, and waits for the store and for other nodes.
+/// Pushes messages to one queue, and waits for the store and other nodes.
 pub(crate) struct Pusher<'q> {
     pub(crate) queues: &'q Arc<Queues>,
     pub(crate) shared_queue: &'q Arc<SharedQueue>,
@@ -193,15 +194,15 @@ impl Pusher<'_> {
         self.finish_push(pending).await
     }
 
-    /// Pushes dead letters of a log, each with the reason in words. Returns true for each that the queue has accepted.
-    pub(crate) async fn push_dead(&self, letters: Vec<(Stored, DeadLetter, Option<String>)>) -> Vec<bool> {
+    /// Pushes a log's dead letters, each with a free-form reason. Returns whether each one was accepted.
+    pub(crate) async fn push_dead_letters(&self, letters: Vec<(Stored, DeadLetter, Option<String>)>) -> Vec<bool> {
         let queues = self.queues;
         let priority = self.shared_queue.state.lock().definition.priority;
         let built = letters.into_iter().map(|(message, letter, why)| {
             queues.dead_letters.log.note(queues.services.clock.now_ms(), &letter, why.as_deref());
             let options = PushOptions {
                 priority,
-                extra: Extra { dead: Some(letter), ..Extra::default() },
+                extra: ItemMetadata { dead: Some(letter), ..ItemMetadata::default() },
                 ..PushOptions::default()
             };
             Ok((with_reason(&message, why.as_deref()), options))
@@ -213,7 +214,7 @@ impl Pusher<'_> {
         accepted
     }
 
-    /// Adds messages to the queue under one lock.
+    /// Adds messages to the queue, taking the lock only once.
     pub(crate) fn begin_all(&self, messages: &[Message]) -> Vec<Result<PendingPush, PushError>> {
         let queues = self.queues;
         let definition = Arc::clone(&self.shared_queue.state.lock().definition);
@@ -238,9 +239,10 @@ impl Pusher<'_> {
         let unix_ms = queues.services.clock.unix_ms();
         self.shared_queue.with(queues, |state, now_ms| {
             let mut begun = Vec::with_capacity(built.len());
-            for one in built {
+            for result in built {
                 begun.push(
-                    one.map_err(PushError::from)
+                    result
+                        .map_err(PushError::from)
                         .and_then(|(message, options)| self.take_in(state, now_ms, unix_ms, message, options)),
                 );
             }
@@ -249,7 +251,7 @@ impl Pusher<'_> {
             let commit =
                 queues.services.storage().map(|storage| submit(storage.store(), std::mem::take(&mut state.draft)));
             let commit = commit.filter(|_| is_awaited);
-            let mut notifier = Notifier::default(); // shared by all messages that need not wait
+            let mut notifier = CommitNotifier::default(); // shared by all messages that need not wait
             let each = begun.into_iter();
             let mut pending = |taken| {
                 let here = self.pending(taken, commit, &mut notifier);
@@ -258,7 +260,7 @@ impl Pusher<'_> {
                     None => here,
                 }
             };
-            each.map(|one| one.map(&mut pending)).collect()
+            each.map(|result| result.map(&mut pending)).collect()
         })
     }
 
@@ -270,9 +272,9 @@ impl Pusher<'_> {
         unix_ms: u64,
         message: Stored,
         options: PushOptions,
-    ) -> Result<Taken, PushError> {
+    ) -> Result<AcceptedPush, PushError> {
         let queues = self.queues;
-        let ticket = state.may_keep(queues).then(Arc::<Ticket>::default);
+        let ticket = state.should_persist(queues).then(Arc::<Ticket>::default);
         let copy = ticket.is_some().then(|| message.clone());
         let offer = Offer {
             message,
@@ -293,7 +295,7 @@ impl Pusher<'_> {
         Ok(taken)
     }
 
-    /// Adds a message of a publish, which is built already.
+    /// Adds an already built message from a publish.
     pub(crate) fn begin_published(&self, built: &Stored, options: PushOptions) -> Result<PendingPush, PushError> {
         let mut begun = self.begin_built(vec![Ok((built.clone(), options))]);
         begun.pop().unwrap_or_else(|| Err(self.refused(Refused::Stopping)))
@@ -306,12 +308,12 @@ impl Pusher<'_> {
 
     fn pending(
         &self,
-        taken: Taken,
+        taken: AcceptedPush,
         commit: Option<CommitId>,
-        notifier: &mut Notifier<(Position, bool)>,
+        notifier: &mut CommitNotifier<(Position, bool)>,
     ) -> PendingPush {
         let commit = commit.filter(|_| !taken.is_at_once);
-        let mut own = Notifier::default();
+        let mut own = CommitNotifier::default();
         let notifier = if commit.is_some() { &mut own } else { notifier };
         let ack = notifier.open((taken.position, taken.is_duplicate));
         notifier.record(ack, Ok(taken.accepted));
@@ -325,7 +327,7 @@ impl Pusher<'_> {
         }
     }
 
-    /// Waits until the store has written or refused the message.
+    /// Waits until the store has written or rejected the message.
     pub(crate) async fn await_push(&self, mut pending: &PendingPush) {
         if let PendingPush::Copying(here, copied) = pending {
             // `finish_push` reads the outcome.
@@ -358,7 +360,7 @@ impl Pusher<'_> {
             let has_failed = answer.is_err();
             notifier.answer_first(answer);
             if has_failed {
-                self.shared_queue.with(self.queues, |state, _| state.machine.end_void());
+                self.shared_queue.with(self.queues, |state, _| state.machine.remove_rejected());
             }
         }
         self.receipt(&mut notifier)
@@ -369,7 +371,7 @@ impl Pusher<'_> {
         PushError::Refused { queue: Arc::clone(&self.shared_queue.name), why }
     }
 
-    fn receipt(&self, notifier: &mut Notifier<(Position, bool)>) -> Result<Receipt, PushError> {
+    fn receipt(&self, notifier: &mut CommitNotifier<(Position, bool)>) -> Result<Receipt, PushError> {
         let queue = || Arc::clone(&self.shared_queue.name);
         match notifier.release() {
             Some(Outcome::Committed(proof)) => Ok(Receipt::of(proof)),

@@ -1,4 +1,4 @@
-//! The part of a node that has its queues.
+//! The node component that owns its queues.
 
 use std::sync::{Arc, Weak};
 
@@ -11,22 +11,22 @@ use crate::{
     table::Tables,
 };
 
-/// Port through which a consumer replies. A reply is a publish, which may reach any part of the node.
+/// The interface through which a consumer replies. A reply is a publish, so it may reach any part of the node.
 pub(crate) trait Publish: Send + Sync {
-    /// Publishes a message, and waits for no destination.
+    /// Publishes a message without waiting for any destination.
     fn publish_unawaited(self: Arc<Self>, message: &Message);
 }
 
-/// State that all queues of a node share.
+/// State shared by all of a node's queues.
 #[derive(Debug)]
 pub(crate) struct Queues {
     pub(crate) registry: Registry,
     pub(crate) timers: Arc<Timers>,
     pub(crate) dead_letters: PendingDeadLetters,
     pub(crate) replicator: Arc<Replicator>,
-    /// Locked while a queue takes over its definition from the cluster.
+    /// Held while a queue applies its definition from the cluster.
     pub(super) definition_order: Mutex<()>,
-    /// Tables of the node, which have the definitions and the tombstones of a cluster.
+    /// The node's tables, which hold the cluster's definitions and tombstones.
     pub(super) tables: Arc<Tables>,
     pub(crate) services: Arc<Services>,
     pub(crate) node: Weak<dyn Publish>,
@@ -46,12 +46,12 @@ impl Queues {
         }
     }
 
-    /// Returns a queue if the queue exists.
+    /// Returns the named queue if it exists.
     pub(crate) fn find(&self, name: &str) -> Option<Arc<SharedQueue>> {
         self.registry.get(name).filter(|shared_queue| shared_queue.is_known())
     }
 
-    /// Returns a reference for work in the background, which keeps the node alive until the work is done.
+    /// Returns a handle for background work, which keeps the node alive until the work is done.
     pub(crate) fn handle(self: &Arc<Self>) -> Handle<Self> {
         self.services.handle(self)
     }

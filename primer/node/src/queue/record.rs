@@ -21,35 +21,35 @@
 //!   16 dead letter: string queue, string group, u8 reason, u32 deliveries, u64 time (milliseconds since 1970)
 //!   at the end, in a cluster: message ID (u64 writer, u64 number)
 //! ```
-//! The records are in the encoding of Protocol Buffers. Notes are packed by hand, because each message has one: numbers
-//! are little-endian, and a string is preceded by its length (u32). Steady time is explained in [`SteadyTime`].
-//! [`crate::store::content`] specifies the content of a message.
+//! Records are encoded as Protocol Buffers. Notes are packed by hand because every message has one: numbers are
+//! little-endian, and strings have a u32 length prefix. See [`SteadyTime`] for steady time, and
+//! [`crate::store::content`] for the format of a message's content.
 
 use std::sync::Arc;
 
 use primer_core::{
-    queue::{GroupId, GroupOptions, Idle, Mode, Order},
+    queue::{GroupId, GroupOptions, IdleGroup, Mode, Order},
     time::SteadyTime,
 };
 use primer_mesh::session::MessageId;
 use prost::Message as _;
 
 use crate::{
-    message::item::{DeadLetter, Extra, Sent},
+    message::item::{DeadLetter, ItemMetadata, Sent},
     store::QueueId,
 };
 
-/// First byte of the name of a queue.
+/// Prefix byte of a queue's name.
 pub const QUEUE: u8 = b'q';
-/// First byte of the name of a group.
+/// Prefix byte of a group's name.
 pub const GROUP: u8 = b'Q';
 /// Key of a queue's definition.
 pub const DEFINITION: &[u8] = b"d";
-/// Key of the empty entry of a paused queue.
+/// Key of the empty entry that marks a queue as paused.
 pub const PAUSED: &[u8] = b"p";
-/// Key of the state of a replica.
+/// Key of a replica's state.
 pub const REPLICA: &[u8] = b"r";
-/// First byte of the keys of message identifiers.
+/// Prefix byte of message ID keys.
 pub const ID: u8 = b'i';
 /// Key of a group's options.
 pub const OPTIONS: &[u8] = b"o";
@@ -68,19 +68,19 @@ const USER: u8 = 128;
 const RETAINED: u8 = 1;
 const TAPPED: u8 = 2;
 
-/// Reason of a message that a transaction gave up.
+/// The reason recorded when a transaction dead-letters a message.
 pub(crate) const RULE: &str = REASONS[3];
 
-/// Reasons of dead letters by number.
+/// Dead-letter reasons, indexed by their stored number.
 pub const REASONS: [&str; 4] = ["rejected", "max_deliveries", "overflow", "rule"];
 
-/// Returns the name of a queue in the store.
+/// Returns a queue's name in the store.
 #[must_use]
 pub fn queue_name(name: &str) -> Box<[u8]> {
     [&[QUEUE], name.as_bytes()].concat().into()
 }
 
-/// Returns the name of a group in the store.
+/// Returns a group's name in the store.
 #[must_use]
 pub fn group_name(queue: QueueId, name: &str) -> Box<[u8]> {
     [&[GROUP][..], &queue.0.to_le_bytes(), name.as_bytes()].concat().into()
@@ -94,37 +94,37 @@ pub fn read_group_name(name: &[u8]) -> Option<(QueueId, &str)> {
     (*kind == GROUP).then_some((QueueId(u32::from_le_bytes(*queue)), std::str::from_utf8(rest).ok()?))
 }
 
-/// Returns the key of a message identifier.
+/// Returns the store key for a message ID.
 #[must_use]
 pub fn id_key(id: &[u8]) -> Box<[u8]> {
     [&[ID], id].concat().into()
 }
 
-/// Message identifier that a queue remembers, to detect duplicates.
+/// A message ID that a queue remembers for deduplication.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct IdRecord {
-    /// Time at which the queue forgets the identifier.
+    /// When the ID expires.
     #[prost(uint64, tag = "1")]
     until_steady_ms: u64,
-    /// Current or former position of the message.
+    /// The message's current or former position.
     #[prost(uint64, tag = "2")]
     pub position: u64,
 }
 
 impl IdRecord {
-    /// Creates the record of an identifier that is known until a time.
+    /// Creates a record for an ID that is remembered until `until`.
     #[must_use]
     pub const fn new(until: SteadyTime, position: u64) -> Self {
         Self { until_steady_ms: until.as_ms(), position }
     }
 
-    /// Returns the time at which the queue forgets the identifier.
+    /// Returns when the ID expires.
     #[must_use]
     pub const fn until(self) -> SteadyTime {
         SteadyTime::from_ms(self.until_steady_ms)
     }
 
-    /// Decodes a record; `None` if the bytes are invalid.
+    /// Decodes a record, or returns `None` if the bytes are invalid.
     #[must_use]
     pub fn read(value: &[u8]) -> Option<Self> {
         Self::decode(value).ok()
@@ -137,7 +137,7 @@ impl IdRecord {
     }
 }
 
-/// Options of a group.
+/// A group's stored options.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct GroupRecord {
     /// True for [`Mode::AtMostOnce`].
@@ -156,7 +156,7 @@ impl GroupRecord {
         Self { at_most_once: options.mode == Mode::AtMostOnce, by_key: options.order == Order::ByKey, from }
     }
 
-    /// Decodes a record; `None` if the bytes are invalid.
+    /// Decodes a record, or returns `None` if the bytes are invalid.
     #[must_use]
     pub fn read(value: &[u8]) -> Option<Self> {
         Self::decode(value).ok()
@@ -176,10 +176,10 @@ impl GroupRecord {
     }
 }
 
-/// State of a group that has no consumer.
+/// The stored state of a group that has no consumers.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct IdleRecord {
-    /// Time since which the group has had no consumer.
+    /// When the group lost its last consumer.
     #[prost(uint64, tag = "1")]
     since_steady_ms: u64,
     /// True if the group has ever acknowledged a message.
@@ -188,39 +188,43 @@ pub(crate) struct IdleRecord {
 }
 
 impl IdleRecord {
-    /// Creates the record of a group.
-    pub(crate) const fn new(idle: Idle) -> Self {
+    pub(crate) const fn new(idle: IdleGroup) -> Self {
         Self { since_steady_ms: idle.since.as_ms(), has_worked: idle.has_worked }
     }
 
-    /// Returns the state of the group that has this record.
-    pub(crate) const fn idle(self, group: GroupId) -> Idle {
-        Idle { group, since: SteadyTime::from_ms(self.since_steady_ms), has_worked: self.has_worked }
+    /// Converts the record to the idle state of `group`.
+    pub(crate) const fn idle(self, group: GroupId) -> IdleGroup {
+        IdleGroup { group, since: SteadyTime::from_ms(self.since_steady_ms), has_worked: self.has_worked }
     }
 
-    /// Decodes a record; `None` if the bytes are invalid.
+    /// Decodes a record, or returns `None` if the bytes are invalid.
     pub(crate) fn read(value: &[u8]) -> Option<Self> {
         Self::decode(value).ok()
     }
 
-    /// Encodes the record.
     pub(crate) fn to_bytes(self) -> Box<[u8]> {
         self.encode_to_vec().into()
     }
 }
 
-/// Writes the note of a message in a queue.
-pub(crate) fn note(out: &mut Vec<u8>, priority: u8, time_unix_ms: u64, extra: &Extra, message_id: Option<MessageId>) {
+/// Writes a queued message's note.
+pub(crate) fn note(
+    out: &mut Vec<u8>,
+    priority: u8,
+    time_unix_ms: u64,
+    extra: &ItemMetadata,
+    message_id: Option<MessageId>,
+) {
     write_note(out, priority, time_unix_ms, Some(extra));
     message_id.into_iter().for_each(|message_id| out.extend_from_slice(&message_id.to_bytes()));
 }
 
-/// Writes the note of a message with this priority and publishing time.
-pub fn write_note(out: &mut Vec<u8>, priority: u8, time_unix_ms: u64, extra: Option<&Extra>) {
+/// Writes the note for a message with this priority and publish time.
+pub fn write_note(out: &mut Vec<u8>, priority: u8, time_unix_ms: u64, extra: Option<&ItemMetadata>) {
     out.clear();
     out.extend_from_slice(&[priority, 0]);
     out.extend_from_slice(&time_unix_ms.to_le_bytes());
-    let Some(Extra { publisher, key, id, due_at, expires_at, dead, user, sent, is_tapped }) = extra else {
+    let Some(ItemMetadata { publisher, key, id, due_at, expires_at, dead, user, sent, is_tapped }) = extra else {
         return;
     };
     let mut flags = 0;
@@ -236,13 +240,13 @@ pub fn write_note(out: &mut Vec<u8>, priority: u8, time_unix_ms: u64, extra: Opt
     for (flag, text) in [(PUBLISHER, publisher), (KEY, key.as_deref()), (HAS_ID, id.as_deref())] {
         if let Some(text) = text {
             flags |= flag;
-            put_text(out, text);
+            put_length_prefixed(out, text);
         }
     }
     if let Some(dead) = dead {
         flags |= DEAD;
-        put_text(out, dead.queue.as_bytes());
-        put_text(out, dead.group.as_bytes());
+        put_length_prefixed(out, dead.queue.as_bytes());
+        put_length_prefixed(out, dead.group.as_bytes());
         let reason = REASONS.iter().position(|reason| *reason == dead.reason).unwrap_or(0);
         out.push(reason as u8);
         out.extend_from_slice(&dead.deliveries.to_le_bytes());
@@ -250,35 +254,35 @@ pub fn write_note(out: &mut Vec<u8>, priority: u8, time_unix_ms: u64, extra: Opt
     }
     if *sent != Sent::default() {
         flags |= SENT;
-        // The leader knows the bindings, and has to be told only of rules.
+        // The leader already knows the bindings, so the flag is only needed for rules.
         let tapped = if *is_tapped && sent.hops > 0 { TAPPED } else { 0 };
         out.extend_from_slice(&[sent.qos, u8::from(sent.retain) | tapped, sent.hops]);
     }
     if let Some(user) = user {
         flags |= USER;
-        put_text(out, user.as_bytes());
+        put_length_prefixed(out, user.as_bytes());
     }
     if let Some(byte) = out.get_mut(1) {
         *byte = flags;
     }
 }
 
-/// Decoded note of a message.
+/// A message's decoded note.
 #[derive(Debug, Clone)]
 pub struct Note {
     /// Priority, 0 to 9.
     pub priority: u8,
-    /// Publishing time in milliseconds since 1970.
+    /// Publish time in Unix milliseconds.
     pub time_unix_ms: u64,
-    /// Data that only some messages have.
-    pub extra: Extra,
-    /// Identifier of the message in a cluster.
+    /// Optional message metadata.
+    pub extra: ItemMetadata,
+    /// The message's cluster-wide ID.
     pub message_id: Option<MessageId>,
 }
 
 impl Note {
-    /// Returns the expiry of the message. The record has the expiry of the message itself, and the note that of the
-    /// queue, if earlier.
+    /// Returns the message's effective expiry. The record holds the message's own expiry, and the note holds the
+    /// queue's if that is earlier.
     pub(crate) fn expires_at(&self, record_steady_ms: Option<u64>) -> Option<SteadyTime> {
         self.extra.expires_at.or(record_steady_ms.map(SteadyTime::from_ms))
     }
@@ -287,16 +291,16 @@ impl Note {
 /// Decodes a note. Returns `None` if the note is malformed.
 #[must_use]
 pub fn read_note(bytes: &[u8]) -> Option<Note> {
-    read_note_after(bytes, &mut None)
+    read_note_reusing_publisher(bytes, &mut None)
 }
 
-/// Like [`read_note`]. Shares the name of the `last` publisher, or replaces it.
-pub(super) fn read_note_after(bytes: &[u8], last: &mut Option<Arc<str>>) -> Option<Note> {
+/// Like [`read_note`], but reuses the `last` publisher's name if it matches, and replaces it otherwise.
+pub(super) fn read_note_reusing_publisher(bytes: &[u8], last: &mut Option<Arc<str>>) -> Option<Note> {
     let mut reader = RecordReader(bytes);
     let priority = reader.u8()?;
     let flags = reader.u8()?;
     let time_unix_ms = reader.u64()?;
-    let mut extra = Extra::default();
+    let mut extra = ItemMetadata::default();
     if flags & DUE != 0 {
         extra.due_at = Some(SteadyTime::from_ms(reader.u64()?));
     }
@@ -342,7 +346,7 @@ fn text(bytes: &[u8]) -> Option<Arc<str>> {
     std::str::from_utf8(bytes).ok().map(Arc::from)
 }
 
-fn put_text(out: &mut Vec<u8>, text: &[u8]) {
+fn put_length_prefixed(out: &mut Vec<u8>, text: &[u8]) {
     out.extend_from_slice(&(text.len() as u32).to_le_bytes());
     out.extend_from_slice(text);
 }
@@ -384,9 +388,9 @@ mod tests {
     use crate::{message::item::Item, store::Location};
 
     #[test]
-    fn notes_come_back_and_short_ones_are_none() {
+    fn note_round_trips_and_rejects_truncation() {
         let message = Message::new(&Parts { topic: "t", properties: &[], payload: b"", expires_at_ms: NEVER_MS });
-        let extra = Extra {
+        let extra = ItemMetadata {
             is_tapped: true,
             publisher: Some("pump".into()),
             key: Some(b"k"[..].into()),
@@ -412,16 +416,16 @@ mod tests {
         assert_eq!((read.extra.id, read.extra.dead), (extra.id, extra.dead));
         assert_eq!((read.extra.user, read.extra.sent), (extra.user, extra.sent));
         assert!((0..bytes.len()).all(|len| read_note(&bytes[..len]).is_none()));
-        let by_topic = Extra { key: Some(message.topic_bytes().into()), ..Extra::default() };
+        let by_topic = ItemMetadata { key: Some(message.topic_bytes().into()), ..ItemMetadata::default() };
         let item = Item::new(message, Location::Nowhere, 5, 4, by_topic.clone());
         assert!(item.rare.is_none() && item.extra().key == by_topic.key);
-        note(&mut bytes, 4, 5, &Extra::default(), None);
+        note(&mut bytes, 4, 5, &ItemMetadata::default(), None);
         assert_eq!(bytes.len(), 10, "a plain message has a short note");
         assert_eq!(read_group_name(&group_name(QueueId(300), "é")), Some((QueueId(300), "é")));
     }
 
     #[test]
-    fn the_tags_of_entries_stay() {
+    fn entry_protobuf_tags_are_stable() {
         let wanted = GroupOptions { mode: Mode::AtMostOnce, order: Order::ByKey };
         let group = GroupRecord::new(wanted, 9);
         assert_eq!(*group.to_bytes(), *b"\x08\x01\x10\x01\x18\x09");

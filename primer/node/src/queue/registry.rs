@@ -1,4 +1,4 @@
-//! Queues of a node by name: lookup, creation, listing and removal.
+//! The registry of a node's queues: lookup by name, creation, listing and removal.
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     definition::{
-        Definition, DefinitionError, Patterns,
+        Definition, DefinitionError, DefinitionPatterns,
         change::{self, QueueUsage},
     },
     queue::queues::Queues,
@@ -99,43 +99,43 @@ impl primer_diagnostic::Hint for QueueError {
     }
 }
 
-/// Queues of a node. None of the locks is held while waiting for a queue's lock, except for `changes`, which is taken
-/// before all others.
+/// A node's queues. No lock here is held while waiting for a queue's lock, except `changes`, which is acquired before
+/// all others.
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
     by_name: RwLock<BTreeMap<Arc<str>, Arc<SharedQueue>>>,
     by_key: RwLock<HashMap<QueueKey, Arc<SharedQueue>, foldhash::fast::RandomState>>,
-    patterns: RwLock<Patterns>,
-    /// Queues by the topic filters to which they are bound.
+    patterns: RwLock<DefinitionPatterns>,
+    /// Queues indexed by the topic filters they are bound to.
     bindings: RwLock<Trie<QueueKey, Arc<SharedQueue>>>,
-    /// True once a queue has been bound. Saves taking the lock of `bindings`.
+    /// True once any queue has been bound. Avoids locking `bindings`.
     has_bindings: AtomicBool,
     next_key: AtomicU64,
-    /// Number of queues. Saves taking the lock of `by_name`.
+    /// Number of queues. Avoids locking `by_name`.
     len: AtomicUsize,
     /// Serializes the creation, redefinition and removal of queues, so that bindings always match the definitions.
     changes: Mutex<()>,
 }
 
-/// Maximum number of queues of a node. Names may come from outside, and each queue takes memory.
+/// Maximum number of queues per node. Clients can choose queue names, and each queue uses memory.
 pub(crate) const QUEUES_MAX: usize = 1_000_000;
 
-/// Time for which an empty queue is remembered after its last consumer has left, in milliseconds. Its groups receive
-/// messages pushed during this time.
+/// How long an empty queue is kept after its last consumer leaves, in milliseconds. Its groups receive any messages
+/// pushed during this time.
 const WAIT_MS: u64 = 600_000;
 
-/// Number of handles of an unused queue: one in each of the two maps, and the caller's.
+/// Number of handles to an unused queue: one in each of the two maps, plus the caller's.
 const IDLE_HANDLES: usize = 3;
 
 /// Idle queues are evicted while the fixed overhead of all queues exceeds the memory limit divided by this.
 const OVERHEAD_DIVISOR: usize = 8;
 
-/// A named group is evicted only if the creator of its queue has more queues than this. Other users' reply queues must
-/// not cost a long-lived group its claim on future messages.
+/// A named group is only evicted if its queue's creator has more queues than this. Other users' reply queues must not
+/// cause a long-lived group to miss future messages.
 const QUEUES_PER_CREATOR: usize = 256;
 
 impl Registry {
-    /// Sets or removes the definitions of patterns, and updates all queues that have no definition of their own.
+    /// Sets or removes pattern definitions, and updates all queues that don't have their own definition.
     pub(crate) fn define(&self, queues: &Arc<Queues>, changes: &[(&str, Option<Definition>)]) {
         let _guard = self.changes.lock();
         {
@@ -143,7 +143,7 @@ impl Registry {
             changes.iter().for_each(|(pattern, definition)| patterns.set(pattern, definition.clone()));
         }
         for shared_queue in self.all() {
-            let definition = self.defined_as(&shared_queue.name);
+            let definition = self.default_definition_for(&shared_queue.name);
             let state = shared_queue.state.lock();
             let is_outdated = !state.is_own && !state.is_ended && *state.definition != definition;
             drop(state);
@@ -152,18 +152,18 @@ impl Registry {
                 shared_queue.with(queues, |state, _| {
                     state.set_definition(definition, shared_queue.is_dead());
                     if shared_queue.is_known() {
-                        state.begin_keeping(&shared_queue.name, queues); // needed if it was in memory only
+                        state.start_persisting(&shared_queue.name, queues); // needed if it was in memory only
                     }
                 });
             }
         }
     }
 
-    pub(crate) fn patterns(&self) -> Patterns {
+    pub(crate) fn patterns(&self) -> DefinitionPatterns {
         self.patterns.read().clone()
     }
 
-    /// Returns the names of queues that exist by definition.
+    /// Returns the names of the queues that exist because they are explicitly defined.
     pub(crate) fn defined(&self) -> Vec<String> {
         self.patterns.read().names().map(str::to_owned).collect()
     }
@@ -174,7 +174,7 @@ impl Registry {
     }
 
     /// Returns the definition of the most specific pattern that matches the name.
-    pub(crate) fn defined_as(&self, name: &str) -> Definition {
+    pub(crate) fn default_definition_for(&self, name: &str) -> Definition {
         self.patterns.read().of(name).0
     }
 
@@ -186,7 +186,7 @@ impl Registry {
         self.by_key.read().get(&key).cloned()
     }
 
-    /// Returns all queues in the order of their names.
+    /// Returns all queues, sorted by name.
     pub(crate) fn all(&self) -> Vec<Arc<SharedQueue>> {
         self.by_name.read().values().cloned().collect()
     }
@@ -203,8 +203,8 @@ impl Registry {
         known.take(queues_max).cloned().collect()
     }
 
-    /// Returns the queue with this name. A missing queue is created with the most specific matching definition, but is
-    /// not listed before it is defined or receives a message.
+    /// Returns the named queue, creating it from the most specific matching definition if necessary. A new queue is not
+    /// listed until it is defined or receives a message.
     pub(crate) fn get_or_make(&self, queues: &Arc<Queues>, name: &str) -> Result<Arc<SharedQueue>, QueueError> {
         if let Some(known) = self.get(name).filter(|_| !name::is_internal(name)) {
             return Ok(known);
@@ -214,7 +214,7 @@ impl Registry {
         let shared_queue = self.add(name, definition, false)?;
         shared_queue.is_begun.store(true, Ordering::Relaxed);
         if is_defined {
-            self.make_known(queues, &shared_queue);
+            self.mark_as_existing(queues, &shared_queue);
         }
         Ok(shared_queue)
     }
@@ -251,7 +251,7 @@ impl Registry {
                 shared_queue
             }
         };
-        self.make_known(queues, &shared_queue);
+        self.mark_as_existing(queues, &shared_queue);
         Ok(shared_queue)
     }
 
@@ -278,7 +278,7 @@ impl Registry {
         })
     }
 
-    /// Replaces the definition of a queue. Its messages stay.
+    /// Replaces a queue's definition, keeping its messages.
     pub(crate) fn redefine(
         &self,
         queues: &Arc<Queues>,
@@ -300,9 +300,9 @@ impl Registry {
         shared_queue.with(queues, |state, _| {
             state.set_definition(definition, shared_queue.is_dead());
             state.is_own = true;
-            shared_queue.make_known(queues, state);
-            state.begin_keeping(&shared_queue.name, queues); // needed if it was in memory only
-            state.keep_definition();
+            shared_queue.mark_as_existing(queues, state);
+            state.start_persisting(&shared_queue.name, queues); // needed if it was in memory only
+            state.persist_definition();
         });
     }
 
@@ -314,12 +314,12 @@ impl Registry {
         self.unbind_from(shared_queue, &gone);
     }
 
-    /// Returns the dead-letter queue of a queue.
-    pub(crate) fn dead_letters_of(&self, name: &str) -> Result<Arc<SharedQueue>, QueueError> {
+    /// Returns a queue's dead-letter queue.
+    pub(crate) fn dead_letter_queue_for(&self, name: &str) -> Result<Arc<SharedQueue>, QueueError> {
         self.get_or_add(&format!("{}{name}", name::DEAD))
     }
 
-    /// Returns a queue that the node itself needs. A missing queue is added without being listed.
+    /// Returns a queue for the node's internal use, adding it unlisted if necessary.
     pub(crate) fn get_or_add(&self, name: &str) -> Result<Arc<SharedQueue>, QueueError> {
         self.get(name).map_or_else(|| self.restore(name, None), Ok)
     }
@@ -334,8 +334,8 @@ impl Registry {
         self.add(name, definition, is_own)
     }
 
-    /// Deletes a queue with its messages and ends the streams of its consumers. Its dead-letter queue stays.
-    /// Returns the number of messages; `None` if `agrees` has returned false under the queue's lock.
+    /// Deletes a queue and its messages, and ends its consumers' streams. Its dead-letter queue is kept. Returns the
+    /// number of messages deleted, or `None` if `agrees`, which runs under the queue's lock, returns false.
     pub(crate) fn remove(
         &self,
         queues: &Arc<Queues>,
@@ -369,7 +369,8 @@ impl Registry {
         });
         if gone.is_some() {
             self.unbind(&shared_queue);
-            // Only after the store has the removal. Two queues with the same name could not be restored after a crash.
+            // Free the name only after the removal has reached the store. Two queues with the same name could not be
+            // restored after a crash.
             let mut by_name = self.by_name.write();
             by_name.remove(name);
             self.len.store(by_name.len(), Ordering::Relaxed);
@@ -380,14 +381,14 @@ impl Registry {
         Ok(gone)
     }
 
-    /// Forgets an empty queue without a definition of its own once it has been unused for [`WAIT_MS`], because names
-    /// may come from outside and each takes memory. `shared_queue` must be the caller's only handle. Returns true if
+    /// Forgets an empty queue with no definition of its own once it has been unused for [`WAIT_MS`], because clients
+    /// can choose names and each queue uses memory. `shared_queue` must be the caller's only handle. Returns true if
     /// the queue was forgotten.
     pub(crate) fn forget_unused(&self, queues: &Arc<Queues>, shared_queue: &Arc<SharedQueue>, now_ms: u64) -> bool {
         let idle_since_ms = {
             let mut state = shared_queue.state.lock();
             let is_idle =
-                Arc::strong_count(shared_queue) <= IDLE_HANDLES && self.holds_nothing(queues, shared_queue, &state);
+                Arc::strong_count(shared_queue) <= IDLE_HANDLES && self.is_discardable(queues, shared_queue, &state);
             let since_ms = is_idle.then(|| state.idle_since_ms.unwrap_or(now_ms));
             state.idle_since_ms = since_ms;
             since_ms
@@ -411,7 +412,7 @@ impl Registry {
         }
         let may_forget = shared_queue.with(queues, |state, _| {
             let is_replicated = state.replicated.is_some();
-            // An absent node may have consumers or messages.
+            // An offline node may have consumers or messages.
             let is_uncertain = is_replicated && queues.services.lacks_members();
             let is_disposable = |group: &str, options: GroupOptions| {
                 // Each of the creator's queues holds one reference, and the creator holds another.
@@ -435,10 +436,10 @@ impl Registry {
         may_forget && self.forget(queues, shared_queue)
     }
 
-    /// Forgets an unused queue at once. Used for a name that a client made up and pushed nothing to.
+    /// Forgets an unused queue immediately. Used when a client named a queue but never pushed to it.
     pub(crate) fn forget(&self, queues: &Arc<Queues>, shared_queue: &Arc<SharedQueue>) -> bool {
         {
-            // No new handle can appear while both maps are locked. `try_lock`, because the thread that holds the
+            // No new handle can appear while both maps are locked. Use `try_lock`, because the thread holding the
             // queue's lock may be waiting for one of the maps.
             let mut by_name = self.by_name.write();
             let mut by_key = self.by_key.write();
@@ -447,14 +448,14 @@ impl Registry {
             else {
                 return false;
             };
-            if state.is_ended || !self.holds_nothing(queues, shared_queue, &state) {
+            if state.is_ended || !self.is_discardable(queues, shared_queue, &state) {
                 return false;
             }
             state.is_ended = true;
             state.replicated = None;
             if let (Some(kept), Some(storage)) = (state.kept.take(), queues.services.storage()) {
-                // Before another queue can get this name. Two queues with the same name could not be restored after a
-                // crash.
+                // Submit the removal before another queue can take this name. Two queues with the same name could not
+                // be restored after a crash.
                 let mut draft = std::mem::take(&mut state.draft);
                 draft.change(Change::Drop(kept.id));
                 storage.store().note(draft);
@@ -468,9 +469,9 @@ impl Registry {
     }
 
     /// Returns true if the queue has nothing to lose, and a new queue with the same name would be identical.
-    fn holds_nothing(&self, queues: &Queues, shared_queue: &SharedQueue, state: &QueueState) -> bool {
+    fn is_discardable(&self, queues: &Queues, shared_queue: &SharedQueue, state: &QueueState) -> bool {
         let is_said = || state.is_own || self.patterns.read().names().any(|name| *name == *shared_queue.name);
-        // An absent node has yet to learn which messages are done.
+        // An offline node has yet to learn which messages are settled.
         let is_awaited = state.replicated.is_some() && queues.services.lacks_members();
         let is_unused = state.machine.is_unused() && state.messages() == 0;
         state.inboxes.is_empty() && (!shared_queue.is_known() || (is_unused && !is_said() && !is_awaited))
@@ -481,8 +482,8 @@ impl Registry {
         drop(self.changes.lock());
     }
 
-    /// Returns the number of further queues that the node can have.
-    pub(crate) fn names_left(&self) -> usize {
+    /// Returns how many more queues the node can create.
+    pub(crate) fn remaining_slots(&self) -> usize {
         QUEUES_MAX.saturating_sub(self.len())
     }
 
@@ -532,8 +533,8 @@ impl Registry {
         Ok(shared_queue)
     }
 
-    fn make_known(&self, queues: &Arc<Queues>, shared_queue: &Arc<SharedQueue>) {
-        shared_queue.with(queues, |state, _| shared_queue.make_known(queues, state));
+    fn mark_as_existing(&self, queues: &Arc<Queues>, shared_queue: &Arc<SharedQueue>) {
+        shared_queue.with(queues, |state, _| shared_queue.mark_as_existing(queues, state));
     }
 
     fn bind(&self, shared_queue: &Arc<SharedQueue>) {
@@ -547,7 +548,7 @@ impl Registry {
         }
         let mut bindings = self.bindings.write();
         for filter in filters {
-            // The filters of a definition are checked already.
+            // The definition's filters have already been validated.
             let _ = bindings.insert(filter, None, shared_queue.key, Arc::clone(shared_queue));
         }
         self.has_bindings.store(true, Ordering::Release);
@@ -585,10 +586,10 @@ mod tests {
     use super::*;
     use crate::node::Node;
 
-    /// Regression: each name to which a client had subscribed stayed for the life of the process and took memory.
+    /// Regression: every queue name that a client had subscribed to used memory for the life of the process.
     #[test]
-    fn names_that_nobody_uses_are_forgotten() {
-        let node = Node::still(1 << 20);
+    fn unused_queues_are_forgotten_after_timeout() {
+        let node = Node::unstarted(1 << 20);
         let registry = &node.parts.queues.registry;
         for number in 0..1_000 {
             let waited_for = node.queue(&format!("waited-for/{number}")).unwrap();

@@ -20,7 +20,7 @@ use crate::{
     services::Services,
 };
 
-/// Calls that wait for an answer.
+/// Calls waiting for a reply.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     waiting: Mutex<HashMap<Box<str>, oneshot::Sender<Envelope>, foldhash::fast::RandomState>>,
@@ -60,7 +60,7 @@ impl primer_diagnostic::Hint for CallError {
     }
 }
 
-/// Registration of a waiting call. Dropping the registration removes the call.
+/// The registration of a pending call. Dropping it unregisters the call.
 pub(crate) struct Waiting<'c> {
     calls: &'c Calls,
     topic: Box<str>,
@@ -74,14 +74,14 @@ impl Drop for Waiting<'_> {
 }
 
 impl Waiting<'_> {
-    /// Gives a request the response topic and the correlation data of the call.
+    /// Sets the call's response topic and correlation data on a request.
     pub(crate) fn ask(&self, request: Message) -> Message {
         request.answered_at(&self.topic, &self.number.to_be_bytes())
     }
 }
 
 impl Calls {
-    /// Registers a call, and returns the receiver of its answer.
+    /// Registers a call and returns the receiver for its reply.
     pub(crate) fn begin(&self, services: &Services) -> (Waiting<'_>, oneshot::Receiver<Envelope>) {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let node = services.cluster().map_or_else(String::new, |cluster| format!("@{}", cluster.node()));
@@ -91,14 +91,14 @@ impl Calls {
         (Waiting { calls: self, topic, number }, told)
     }
 
-    /// Passes an answer to the waiting call. Returns true if the call still waited.
+    /// Passes a reply to the pending call. Returns true if the call was still waiting.
     pub(crate) fn answer(&self, topic: &str, answer: Envelope) -> bool {
         let waiting = self.waiting.lock().remove(topic);
         waiting.is_some_and(|waiting| waiting.send(answer).is_ok())
     }
 }
 
-/// Answers a message that has a response topic.
+/// Replies to a message that has a response topic.
 pub(crate) fn reply(queues: &Queues, asked: &Envelope, payload: &[u8]) {
     let is_internal = |topic| Target::parse(topic, u32::MAX).is_ok_and(|target| target.address.is_for_operators());
     let Some(topic) = asked.response_topic().filter(|topic| !is_internal(topic)) else { return };
@@ -111,7 +111,7 @@ pub(crate) fn reply(queues: &Queues, asked: &Envelope, payload: &[u8]) {
     }
 }
 
-/// Passes a message published to a response topic to its waiting call, at the node that the topic names.
+/// Routes a message published to a response topic to its pending call, on the node named in the topic.
 pub(crate) fn deliver(calls: &Calls, services: &Services, message: &primer_core::message::Message) -> bool {
     let node = message.topic().rsplit_once('@').and_then(|(_, node)| u64::from_str_radix(node, 16).ok()).map(NodeId);
     if let Some((cluster, node)) = services.cluster().zip(node).filter(|(cluster, node)| cluster.node() != *node) {

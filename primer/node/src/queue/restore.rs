@@ -1,4 +1,4 @@
-//! Restores queues from the store after a start, without loading the payloads.
+//! Restores queues from the store at startup, without loading payloads.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -6,11 +6,11 @@ use std::{
 };
 
 use primer_core::{
-    queue::{GroupId, Idle, Position, Queue},
+    queue::{GroupId, IdleGroup, Position, Queue},
     shares::TenantId,
     time::SteadyTime,
 };
-use primer_mesh::queue::replicated::FoundReplica;
+use primer_mesh::queue::replicated::RecoveredReplica;
 
 use super::{
     record::{self, GroupRecord, IdRecord, IdleRecord, Note},
@@ -28,28 +28,28 @@ use crate::{
     },
 };
 
-/// Messages of queues, collected while the store is opened.
+/// Queue messages collected while opening the store.
 #[derive(Debug, Default)]
 pub(crate) struct FoundMessages {
     queues: HashMap<QueueId, FoundQueue>,
-    /// Groups in the store, by their queues; `None` until the first queue needs them.
+    /// The stored groups by queue, or `None` until first needed.
     groups: Option<BTreeMap<QueueId, Vec<QueueId>>>,
     left_out: u64,
 }
 
-/// Queue whose messages are being found. They go straight into its machine, which keeps little for each of them.
+/// A queue being rebuilt. Messages go straight into its state machine, which keeps little state per message.
 #[derive(Debug)]
 struct FoundQueue {
     machine: Queue<Shared>,
     groups: BTreeMap<GroupId, FoundGroup>,
-    /// Number of messages, also of those that all groups have finished.
+    /// Number of messages, including those that all groups have settled.
     messages: u64,
-    replica: FoundReplica,
+    replica: RecoveredReplica,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct FoundGroup {
-    /// Number of the group in the store, which has its settled positions.
+    /// The group's ID in the store, under which its settled positions are recorded.
     id: QueueId,
     /// First position that the group receives.
     from: u64,
@@ -68,13 +68,13 @@ impl FoundQueue {
                 machine.restore_attempts(group, Position(*position), u32::from(*attempts));
             }
         }
-        Self { machine, groups, messages: 0, replica: FoundReplica::default() }
+        Self { machine, groups, messages: 0, replica: RecoveredReplica::default() }
     }
 
     fn take(&mut self, clock: &Clock, state: &StoreState, run: &Run) {
         let mut rest = run.positions.clone();
         while !rest.is_empty() {
-            // The messages that the same groups need as the first one.
+            // Find the messages needed by the same groups as the first one.
             let mut alike = rest.clone();
             for FoundGroup { id, from } in self.groups.values() {
                 let needed = state.queue(*id).map(|known| known.held_among(&alike.slice(*from..u64::MAX)));
@@ -84,12 +84,12 @@ impl FoundQueue {
                 }
             }
             rest.subtract(&alike);
-            self.take_alike(clock, state, &run.part(alike), None);
+            self.add_uniform_run(clock, state, &run.part(alike), None);
         }
     }
 
-    /// Takes messages that the same groups need. Returns false if one of their positions is taken.
-    fn take_alike(&mut self, clock: &Clock, state: &StoreState, run: &Run, due_ms: Option<u64>) -> bool {
+    /// Adds messages that are needed by the same groups. Returns false if one of their positions is already occupied.
+    fn add_uniform_run(&mut self, clock: &Clock, state: &StoreState, run: &Run, due_ms: Option<u64>) -> bool {
         let position = run.positions.first();
         let wants = |group| {
             let FoundGroup { id, from } = self.groups[&group];
@@ -109,14 +109,14 @@ impl FoundQueue {
 }
 
 impl FoundMessages {
-    /// Returns the metadata of a message of a queue, unless the message is delayed.
+    /// Returns a queue message's metadata, unless it is delayed.
     pub(crate) fn meta(name: &[u8], stored: &Stored<'_>) -> Option<MessageMeta> {
         name.first().filter(|kind| **kind == record::QUEUE)?;
-        let note = note_of(stored).filter(|note| note.extra.due_at.is_none())?;
-        Some(meta_of(stored, &note))
+        let note = parse_stored_note(stored).filter(|note| note.extra.due_at.is_none())?;
+        Some(stored_message_meta(stored, &note))
     }
 
-    /// Adds messages. Returns `false` if they belong to no queue.
+    /// Adds messages. Returns `false` if they don't belong to a queue.
     pub(crate) fn take(&mut self, clock: &Clock, state: &StoreState, scan_item: &ScanItem<'_>) -> bool {
         let is_queue = |id| state.queue(id).is_some_and(|queue| queue.name.first() == Some(&record::QUEUE));
         match scan_item {
@@ -124,21 +124,21 @@ impl FoundMessages {
             ScanItem::MessageIds(queue, lane) if is_queue(*queue) => {
                 self.found(state, *queue).replica.message_ids.insert_lane(0, &store::message_ids(lane));
             }
-            ScanItem::Message(stored) if is_queue(stored.queue) => self.take_whole(clock, state, stored),
+            ScanItem::Message(stored) if is_queue(stored.queue) => self.add_stored_message(clock, state, stored),
             _ => return false,
         }
         true
     }
 
-    fn take_whole(&mut self, clock: &Clock, state: &StoreState, stored: &Stored<'_>) {
-        let Some(note) = note_of(stored) else {
+    fn add_stored_message(&mut self, clock: &Clock, state: &StoreState, stored: &Stored<'_>) {
+        let Some(note) = parse_stored_note(stored) else {
             self.left_out += 1;
             return;
         };
         let due_ms = note.extra.due_at.map(|due| clock.from_steady(Some(due)));
-        let run = Run::of(stored, meta_of(stored, &note));
+        let run = Run::of(stored, stored_message_meta(stored, &note));
         let found = self.found(state, stored.queue);
-        let is_new = found.take_alike(clock, state, &run, due_ms.filter(|at| *at > clock.now_ms()));
+        let is_new = found.add_uniform_run(clock, state, &run, due_ms.filter(|at| *at > clock.now_ms()));
         let message_ids = &mut found.replica.message_ids;
         if let Some(message_id) = note.message_id.filter(|_| is_new && message_ids.get(stored.position).is_none()) {
             message_ids.insert(stored.position, message_id);
@@ -165,7 +165,7 @@ impl FoundMessages {
             match shared_queue.filter(|shared_queue| !shared_queue.is_known()) {
                 Some(shared_queue) => restore_one(queues, &shared_queue, state, (id, known), found),
                 None => {
-                    // The name is invalid or occurs twice, so the messages cannot be reached.
+                    // The name is invalid or a duplicate, so the messages are unreachable.
                     queues.services.drops.add(Reason::Damaged, found.messages);
                     let with_groups = found.groups.values().map(|group| group.id).chain([id]);
                     with_groups.for_each(|id| draft.change(Change::Drop(id)));
@@ -180,12 +180,12 @@ impl FoundMessages {
     }
 }
 
-/// Returns the note of a message; `None` if the message is malformed.
-fn note_of(stored: &Stored<'_>) -> Option<Note> {
+/// Returns a message's note, or `None` if the message is malformed.
+fn parse_stored_note(stored: &Stored<'_>) -> Option<Note> {
     record::read_note(stored.note).filter(|_| content::parts(stored.content, 0).is_some())
 }
 
-fn meta_of(stored: &Stored<'_>, note: &Note) -> MessageMeta {
+fn stored_message_meta(stored: &Stored<'_>, note: &Note) -> MessageMeta {
     MessageMeta {
         priority: note.priority,
         tenant: TenantId::of_user(note.extra.user.as_deref()).to_bits(),
@@ -204,7 +204,7 @@ fn groups_by_queue(state: &StoreState) -> BTreeMap<QueueId, Vec<QueueId>> {
     groups
 }
 
-/// Removes and returns the groups of a queue. Those that are left in the end have no queue.
+/// Removes and returns a queue's groups. Any groups left at the end are orphans.
 fn take_groups(all: &mut Option<BTreeMap<QueueId, Vec<QueueId>>>, state: &StoreState, queue: QueueId) -> Vec<QueueId> {
     all.get_or_insert_with(|| groups_by_queue(state)).remove(&queue).unwrap_or_default()
 }
@@ -223,8 +223,8 @@ fn restore_one(
         queues.services.drops.add(Reason::Damaged, missing);
     }
     let groups = || groups.iter().filter_map(|(group, found)| Some((*group, found, store.queue(found.id)?)));
-    // Groups may have settled messages that never reached the disk. A new message at such a position would be lost for
-    // those groups at the next start.
+    // Groups may have settled messages that never reached the disk. If a new message reused such a position, those
+    // groups would lose it at the next restart.
     let of_groups = groups().map(|(_, found, known)| known.next_free().max(found.from));
     let next = of_groups.fold(machine.next_position().0.max(known.next_free()), u64::max);
     machine.skip_to(Position(next));
@@ -237,11 +237,11 @@ fn restore_one(
         for (group, FoundGroup { id: queue, .. }, known) in groups() {
             kept.groups.insert(group, *queue);
             let Some(stored) = known.entries.get(record::IDLE).and_then(IdleRecord::read) else {
-                // The group had a consumer until the process ended, or shortly before.
-                state.machine.restore_idle(Idle { group, since: now, has_worked: true });
+                // The group had a consumer when the process exited, or shortly before.
+                state.machine.restore_idle(IdleGroup { group, since: now, has_worked: true });
                 continue;
             };
-            // A wall clock that is ahead must not end a group with its messages.
+            // A wall clock that runs ahead must not expire a group and its messages.
             let off_ms = queues.services.clock.doubtful_off_ms();
             let mut idle = stored.idle(group);
             if off_ms > 0 {
@@ -259,8 +259,8 @@ fn restore_one(
             {
                 let is_here = replica.finished.contains(position) || state.machine.get(Position(position)).is_some();
                 if !is_here && (position >= next || known.holds(position)) {
-                    // The message never reached the disk and was not acknowledged. Its publisher may send it again, and
-                    // another message may get its position.
+                    // The message never reached the disk and was not acknowledged. Its publisher may resend it, and
+                    // another message may take its position.
                     state.draft.change(Change::Remove { queue: kept_id, key: key.into() });
                     continue;
                 }
@@ -275,12 +275,12 @@ fn restore_one(
         replica.entry = known.entries.get(record::REPLICA).unwrap_or_default().into();
         let was_replicated = !(replica.entry.is_empty() && replica.message_ids.is_empty());
         state.found_replica = was_replicated.then(|| Box::new(replica));
-        shared_queue.make_known(queues, state);
+        shared_queue.mark_as_existing(queues, state);
     });
 }
 
-/// Returns the number of positions below `end` that a queue holds and the store lacks, given the number that were
-/// `found`. A queue records the end of every message, so unlike the store, this can count from the floor.
+/// Returns how many positions below `end` the queue should hold but are missing from the store, given the number
+/// `found`. A queue records every message's removal, so unlike the store, it can count from the floor.
 fn count_missing(known: &QueueState, end: u64, found: u64) -> u64 {
     let Some(last) = end.checked_sub(1) else { return 0 };
     let gone: u64 = known.gone().within(0, last).map(|(first, last)| last + 1 - first).sum();
@@ -295,13 +295,13 @@ mod tests {
 
     use crate::{
         node::Node,
-        store::{Folder, Reading},
+        store::{Folder, OfflineStore},
     };
 
-    /// Regression: the numbers of deliveries stayed in the store and in its memory, unless the group itself had
-    /// finished the messages. A backlog that was drained at another node left one for each message.
+    /// Regression: delivery counts stayed in the store and its memory unless the group itself had settled the messages.
+    /// Draining a backlog on another node leaked one count per message.
     #[tokio::test]
-    async fn a_message_that_ends_for_all_groups_leaves_no_number_of_deliveries() {
+    async fn purged_message_leaves_no_stored_delivery_count() {
         let directory = ScratchDir::new("attempts");
         for is_restarted in [false, true] {
             let node = Node::builder().data_dir(&directory).start().await.unwrap();
@@ -316,7 +316,7 @@ mod tests {
             }
             node.shutdown(Duration::from_secs(1)).await;
         }
-        let reading = Reading::open(std::sync::Arc::new(Folder::take(&directory).unwrap())).unwrap();
+        let reading = OfflineStore::open(std::sync::Arc::new(Folder::take(&directory).unwrap())).unwrap();
         assert!(reading.state().queues().all(|(_, queue)| queue.leases.is_empty()), "{:?}", reading.state());
     }
 }

@@ -1,11 +1,11 @@
-//! Queue as shared by all of its handles: the state machine, the inboxes of the consumers and the queue's draft for the
-//! store, under one lock.
+//! The queue state shared by all handles: the state machine, the consumers' inboxes and the queue's store draft, all
+//! behind one lock.
 //!
-//! Each input to the machine is followed by [`SharedQueue::drive`], which processes all events before the lock is
-//! released. Consumers are woken after that.
+//! Every input to the state machine is followed by [`SharedQueue::drive`], which processes all events before the lock
+//! is released. Consumers are woken afterward.
 //!
-//! Lock order: a queue, then its dead-letter queue, then an inbox. No other two queues are locked at the same time, and
-//! no queue is locked while an inbox is.
+//! Lock order: a queue, then its dead-letter queue, then an inbox. No other pair of queues is ever locked at the same
+//! time, and no queue lock is acquired while an inbox is locked.
 
 use std::{
     collections::BTreeMap,
@@ -32,7 +32,7 @@ use primer_mesh::{
     id::NodeId,
     queue::{
         Summary,
-        replicated::{Admission, Arrival, Loaded, Unsent},
+        replicated::{Arrival, CopyAdmission, Loaded, UnsentCopy},
         wire::{Part, QueueMessage},
     },
     session::{MessageId, new_writer},
@@ -40,9 +40,9 @@ use primer_mesh::{
 use primer_sets::Bitmap;
 
 use super::{
-    dead_letter::{Ended, PendingDeadLetter, Verdict, leave},
-    deferred::{Deferral, Unwritten},
-    effects::{Held, HeldBatch, Holding, PushInDraft, PushedInDraft, write_deferred},
+    dead_letter::{MoveFinished, PendingDeadLetter, Verdict, leave},
+    deferred::{Deferral, DeferredMessage},
+    effects::{HeldBatch, HeldDeliveries, HeldDelivery, PushInDraft, PushedInDraft, write_deferred},
     inbox::{Inbox, Parcel},
     load::{self, read},
     options::ConsumeOptions,
@@ -50,14 +50,14 @@ use super::{
     record::{self, REASONS},
     replication::{
         copies::{Encoder, decode},
-        outbox::Outbox,
+        outbox::PacketOutbox,
         replicated::{Machine, Replicated},
         replicator::DELETED,
     },
     state::{KEYS_MEMORY_PART, QueueState},
 };
 use crate::{
-    budget::KeptCharge,
+    budget::MessageCharge,
     cluster::Confirmation,
     definition::{Definition, Durability},
     drops::Reason,
@@ -68,53 +68,54 @@ use crate::{
 };
 use prost::Message as _;
 
-/// Size of a usual note, in bytes.
+/// Typical size of a note, in bytes.
 const NOTE_BYTES: usize = 112;
 
-/// Divisor of the memory limit. Stored messages stay in memory as long as less than this part is in use.
+/// Stored messages stay cached in memory while usage is below the memory limit divided by this.
 const HOT_MEMORY_PART: usize = 2;
 
-/// Divisor of the memory limit for the messages that the consumers of all queues hold. A message that waits in an inbox
-/// is not charged to the budget.
+/// Messages held by all consumers combined are capped at the memory limit divided by this. Messages waiting in an inbox
+/// are not charged to the budget.
 const WINDOWS_MEMORY_PART: usize = 4;
 
-/// Bytes of stored messages that a queue may always keep in memory, unless there are many queues: as many as it reads at
-/// once.
+/// Bytes of stored messages that a queue may always cache, unless there are many queues. This matches the size of one
+/// read.
 const HOT_BYTES_MIN: usize = 256 << 10;
 
-/// Approximate memory of a queue without its messages, in bytes.
+/// Approximate memory usage of an empty queue, in bytes.
 pub(super) const QUEUE_BYTES: usize = 2_048;
 
-/// Maximum capacity of the list of events that a queue keeps for reuse.
+/// Maximum capacity of the event buffer that a queue keeps for reuse.
 const EVENTS_KEPT_MAX: usize = 4_096;
 
 /// Delay before a failed read is retried, in milliseconds.
 const READ_AGAIN_MS: u64 = 200;
 
-/// Identifier of a queue within a process; never reused.
+/// Identifies a queue within a process. Never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct QueueKey(pub(crate) u64);
 
-/// Queue as shared by all of its handles.
+/// The queue state shared by all handles.
 pub(crate) struct SharedQueue {
     pub(crate) name: Arc<str>,
     pub(crate) key: QueueKey,
-    /// True once the queue has been defined or has received a message. Until then the queue only has waiting consumers
-    /// and is not listed.
+    /// True once the queue has been defined or has received a message. Until then, it only has waiting consumers and is
+    /// not listed.
     is_known: AtomicBool,
-    /// True if the queue was created by the mere use of its name, and no frontend has checked whether this is allowed.
+    /// True if the queue was created implicitly by using its name, and no frontend has checked yet whether that is
+    /// allowed.
     pub(crate) is_begun: AtomicBool,
     pub(crate) state: Mutex<QueueState>,
 }
 
-/// Result of a push.
+/// The result of a successful push.
 #[derive(Debug)]
-pub(crate) struct Taken {
+pub(crate) struct AcceptedPush {
     pub(crate) position: Position,
     pub(crate) is_duplicate: bool,
-    /// Acceptance by the machine. A queue on the disk also needs the acceptance of the store.
+    /// The state machine's acceptance. An on-disk queue also needs the store's.
     pub(crate) accepted: Accepted,
-    /// Place of the message in the store; `None` for a duplicate, and in a queue that is only in memory.
+    /// Where the message goes in the store. `None` for a duplicate or an in-memory queue.
     pub(crate) destination: Option<content::Destination>,
     /// True if the publisher does not wait for the store.
     pub(crate) is_at_once: bool,
@@ -125,18 +126,18 @@ pub(crate) struct Taken {
 pub(crate) struct Offer<'a> {
     pub(crate) message: Message,
     pub(crate) options: PushOptions,
-    /// Current time in milliseconds since 1970.
+    /// Current time in Unix milliseconds.
     pub(crate) unix_ms: u64,
-    /// Publishing time; `None` for now.
+    /// Publish time, or `None` for the current time.
     pub(crate) time_unix_ms: Option<u64>,
     pub(crate) ticket: Option<&'a Arc<Ticket>>,
-    /// True if the message moves within the node, or has room in a reserve. Such a message is accepted regardless of
-    /// memory, and also while the node stops.
+    /// True if the message is moving within the node or is covered by a reserve. It is then accepted regardless of
+    /// memory usage, even during shutdown.
     pub(crate) is_own: bool,
-    /// ID of a message that another node has accepted, and the rest of its deduplication window. The watermarks do not
-    /// apply.
+    /// For a message that another node has accepted, its ID and the remainder of its deduplication window. The
+    /// watermarks don't apply.
     pub(crate) copy_of: Option<(MessageId, u64)>,
-    /// True if no publisher can be told that copies are missing.
+    /// True if there is no publisher to report under-replication to.
     pub(crate) accepts_under_replication: bool,
 }
 
@@ -160,7 +161,7 @@ impl SharedQueue {
             dead_letters: Vec::new(),
             reject_reason: None,
             draft: Draft::default(),
-            charge: KeptCharge::default(),
+            charge: MessageCharge::default(),
             trimmed_bytes: 0,
             trimmed_at_ms: None,
             blocker: None,
@@ -169,7 +170,7 @@ impl SharedQueue {
             is_ended: false,
             idle_since_ms: None,
             begun_by: None,
-            holding: Holding::default(),
+            holding: HeldDeliveries::default(),
             deferred: None,
             replicated: None,
             found_replica: None,
@@ -191,7 +192,7 @@ impl SharedQueue {
         self.name.starts_with(name::DEAD)
     }
 
-    /// Runs `act` under the lock, processes the resulting events, and wakes the consumers concerned after unlocking.
+    /// Runs `act` under the lock, processes the resulting events, and wakes the affected consumers after unlocking.
     pub(crate) fn with<R>(self: &Arc<Self>, queues: &Arc<Queues>, act: impl FnOnce(&mut QueueState, u64) -> R) -> R {
         let now_ms = queues.services.clock.now_ms();
         let mut wakers = Vec::new();
@@ -203,7 +204,8 @@ impl SharedQueue {
         result
     }
 
-    /// Runs `act` for each input as [`with`](Self::with) does, but locks once. Also passes the time of the wall clock.
+    /// Like [`with`](Self::with), but runs `act` for each input while taking the lock only once. Also passes the
+    /// wall-clock time.
     pub(crate) fn with_each<I>(
         self: &Arc<Self>,
         queues: &Arc<Queues>,
@@ -226,26 +228,26 @@ impl SharedQueue {
         Arc::clone(&self.state.lock().definition)
     }
 
-    /// Marks the queue as existing. From now on it is listed and recorded in the store.
-    pub(crate) fn make_known(&self, queues: &Queues, state: &mut QueueState) {
+    /// Marks the queue as existing, so that it is listed and recorded in the store.
+    pub(crate) fn mark_as_existing(&self, queues: &Queues, state: &mut QueueState) {
         if !self.is_known.swap(true, Ordering::AcqRel) {
-            state.begin_keeping(&self.name, queues);
+            state.start_persisting(&self.name, queues);
         }
     }
 
-    /// Accepts a message. For a queue on the disk, the caller writes the message with [`Taken::note`], together with or
-    /// after the draft of the state.
+    /// Accepts a message. For an on-disk queue, the caller must write the message with [`AcceptedPush::destination`], together
+    /// with or after the state's draft.
     pub(crate) fn accept(
         &self,
         queues: &Queues,
         state: &mut QueueState,
         now_ms: u64,
         offer: Offer<'_>,
-    ) -> Result<Taken, Refused> {
+    ) -> Result<AcceptedPush, Refused> {
         let overflow = state.overflow_for(&offer, self.is_dead());
         let cost = crate::message::item::cost(offer.message.len()) as u64;
         state.make_room(queues, &offer, overflow)?;
-        self.make_known(queues, state);
+        self.mark_as_existing(queues, state);
         self.replicate(queues, state, now_ms);
         let message_id = match offer.copy_of {
             Some((message_id, _)) => Some(message_id),
@@ -281,7 +283,7 @@ impl SharedQueue {
                 machine.push_accepted(now_ms, priority, due_ms, id.as_deref().zip(Some(window_ms)), item),
                 machine.confirm(),
             ),
-            None => machine.push_under(overflow, now_ms, priority, due_ms, id.as_deref(), item)?,
+            None => machine.push_with_overflow(overflow, now_ms, priority, due_ms, id.as_deref(), item)?,
         };
         let (position, accepted, is_duplicate) = match pushed {
             Pushed::New(position, accepted) => (position, accepted, false),
@@ -297,10 +299,10 @@ impl SharedQueue {
         let kept = state.kept.as_ref().filter(|_| !is_duplicate);
         let destination = kept.map(|kept| content::Destination { queue: kept.id, position: position.0, note, user });
         let has_id = id.is_some();
-        id.into_iter().for_each(|id| state.keep_id(queues, now_ms, &id, position));
+        id.into_iter().for_each(|id| state.persist_dedupe_id(queues, now_ms, &id, position));
         if let Some(ticket) = offer.ticket.filter(|_| destination.is_some()) {
             ticket.add();
-            // A copy is finished by the consumers of another node.
+            // A copy is settled by consumers on another node.
             let has_consumers = !state.inboxes.is_empty() || state.replicated.is_some();
             let may_finish_soon = has_consumers && !has_id && due_ms.is_none();
             if may_finish_soon
@@ -310,10 +312,10 @@ impl SharedQueue {
                 kept.latency_probe.on_arrival(now_ms, storage.store().delivery_wait(), position.0, ticket);
             }
         }
-        Ok(Taken { position, is_duplicate, accepted, destination, is_at_once })
+        Ok(AcceptedPush { position, is_duplicate, accepted, destination, is_at_once })
     }
 
-    /// Returns a group, and adds it if it is missing.
+    /// Returns a group, creating it if necessary.
     pub(crate) fn group(
         self: &Arc<Self>,
         queues: &Arc<Queues>,
@@ -325,7 +327,7 @@ impl SharedQueue {
         self.with(queues, |state, _| {
             let options = options.unwrap_or_else(|| state.definition.of_group(name).initial_options());
             let needs_place = name != DEFAULT_GROUP && state.machine.groups().all(|(_, known, _)| known != name);
-            if needs_place && state.has_share_of_groups(tenant) {
+            if needs_place && state.has_reached_group_quota(tenant) {
                 state.remove_unused_group(&self.name, queues.services.clock.steady_time(), Some(tenant))?;
             }
             let added = state.machine.add_group(name, options, from_now);
@@ -342,7 +344,7 @@ impl SharedQueue {
                     state.group_creators.insert(group, tenant);
                 }
                 state.update_group_order();
-                state.keep_group(queues, group, name, options, from);
+                state.persist_group(queues, group, name, options, from);
                 state.share_group(queues, group);
                 if from_now && let Some(replicated) = &mut state.replicated {
                     replicated.replica.skip_unseen(name);
@@ -358,7 +360,7 @@ impl SharedQueue {
         machine.groups().filter(|(group, _, _)| is_wanted(machine, *group)).map(|(_, name, _)| name.into()).collect()
     }
 
-    /// Ends the streams of all consumers.
+    /// Ends all consumers' streams.
     pub(crate) fn close_inboxes(&self) {
         let mut wakers = Vec::new();
         let state = self.state.lock();
@@ -367,14 +369,14 @@ impl SharedQueue {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Returns the number of messages that consumers hold.
+    /// Returns the number of messages leased to consumers.
     pub(crate) fn leased(&self) -> usize {
         let state = self.state.lock();
         state.machine.groups().map(|(group, ..)| state.machine.group_stats(group).leased).sum()
     }
 
-    /// Adds a consumer to a group, which is given by identifier and name, because a new group may have the identifier
-    /// of a removed one. While the node is stopping, the consumer's stream ends at once.
+    /// Adds a consumer to a group. Takes both the ID and the name, because a new group may reuse a removed group's ID.
+    /// If the node is stopping, the consumer's stream ends immediately.
     pub(crate) fn attach(
         self: &Arc<Self>,
         queues: &Arc<Queues>,
@@ -392,16 +394,16 @@ impl SharedQueue {
             if queues.services.is_stopping() {
                 inbox.close(&mut Vec::new());
             } else {
-                state.fit_consumer(group, consumer, &inbox);
+                state.configure_consumer(group, consumer, &inbox);
             }
             Some((consumer, inbox))
         })
     }
 }
 
-/// Calls of a queue into its [`Machine`], and the changes that the store and the consumers have to follow.
+/// Calls into the queue's [`Machine`], and the resulting changes to the store and consumers.
 impl SharedQueue {
-    /// Gives the queue a replica if the node is in a cluster, and the queue is not local.
+    /// Creates the queue's replica if the node is in a cluster and the queue is not local.
     pub(crate) fn replicate(&self, queues: &Queues, state: &mut QueueState, now_ms: u64) {
         if state.replicated.is_some() || !queues.replicator.is_on() || state.definition.local || state.is_ended {
             return;
@@ -429,14 +431,14 @@ impl SharedQueue {
         }
     }
 
-    /// Removes the messages and groups that the last deletion of the queue has removed at another node.
+    /// Removes the messages and groups that were removed by the queue's last deletion on another node.
     pub(crate) fn merge_tombstone(&self, queues: &Queues, state: &mut QueueState, wakers: &mut Vec<Waker>) {
         if let Some(Ok(tombstone)) = queues.tables.value(DELETED, &self.name).map(|bytes| Summary::decode(&*bytes)) {
             state.merge(queues, &tombstone, wakers);
         }
     }
 
-    /// Sets the role of the queue before it dispatches, and lists the queue for the task.
+    /// Sets the queue's role before it dispatches, and schedules it with the replication task.
     #[cold]
     pub(crate) fn prepare_dispatch(&self, queues: &Queues, state: &mut QueueState, now_ms: u64) {
         if state.definition.local {
@@ -455,23 +457,23 @@ impl SharedQueue {
         }
     }
 
-    /// Does the same as [`QueueState::await_copies`] without holding the lock.
+    /// Like [`QueueState::await_copies`], for callers that don't hold the lock.
     pub(crate) fn await_copies(self: &Arc<Self>, queues: &Arc<Queues>, messages: u64) -> Option<Arc<Confirmation>> {
         queues.replicator.is_on().then(|| self.with(queues, |state, _| state.await_copies(queues, messages)))?
     }
 }
 
-/// Copies of messages.
+/// Message replication.
 impl SharedQueue {
-    /// Adds the next update for a node to `part`, as far as its outbox has room. Returns true if a message had to
-    /// wait. A page from the store takes a permit of the outbox until the page is sent.
+    /// Adds the next update for a node to `part`, as far as its outbox has space. Returns true if any message had to
+    /// wait. A page loaded from the store holds one of the outbox's permits until it is sent.
     pub(super) fn send_copies(
         self: &Arc<Self>,
         queues: &Arc<Queues>,
         state: &mut QueueState,
         now_ms: u64,
         to: NodeId,
-        outbox: &Outbox,
+        outbox: &PacketOutbox,
         part: &mut Part,
     ) -> bool {
         let Some(replicated) = &mut state.replicated else { return false };
@@ -479,7 +481,7 @@ impl SharedQueue {
         let encode = |item: &Shared, message_id| encoder.encode(queues, now_ms, &item.0, message_id);
         let unsent = replicated.send_copies(now_ms, &state.machine, to, outbox.room(now_ms), part, encode);
         replicated.release_permits();
-        if let Some(Unsent::Stored(from)) = unsent
+        if let Some(UnsentCopy::Stored(from)) = unsent
             && let Some((kept, storage)) = state.kept.as_ref().zip(queues.services.storage())
             && let Ok(permit) = Arc::clone(&outbox.reads).try_acquire_owned()
         {
@@ -495,10 +497,10 @@ impl SharedQueue {
 
     fn end_load(self: &Arc<Self>, queues: &Arc<Queues>, to: NodeId, stubs: &[Stub], loaded: &[store::Loaded]) {
         let Some(storage) = queues.services.storage() else { return };
-        let results = stubs.iter().zip(loaded).map(|(stub, one)| {
-            let result = match read(storage, one, stub) {
+        let results = stubs.iter().zip(loaded).map(|(stub, entry)| {
+            let result = match read(storage, entry, stub) {
                 Some(item) => Loaded::Message(Shared(Arc::new(item))),
-                None if one.is_unreadable => Loaded::Unreadable,
+                None if entry.is_unreadable => Loaded::Unreadable,
                 None => Loaded::Damaged,
             };
             (stub.position, result)
@@ -510,7 +512,7 @@ impl SharedQueue {
         });
     }
 
-    /// Carries out the update of a part, and adds its messages to the queue.
+    /// Applies a part's update and adds its messages to the queue.
     pub(super) fn receive_copies(
         &self,
         queues: &Queues,
@@ -520,7 +522,9 @@ impl SharedQueue {
         part: &Part,
         wakers: &mut Vec<Waker>,
     ) {
-        let Some(received) = state.replicated.as_mut().and_then(|one| one.handle_update(now_ms, from, part)) else {
+        let Some(received) =
+            state.replicated.as_mut().and_then(|replicated| replicated.handle_update(now_ms, from, part))
+        else {
             return;
         };
         state.apply(queues, &received.changes, wakers);
@@ -529,7 +533,7 @@ impl SharedQueue {
         }
         let is_in_use = state.machine.groups().next().is_some() || state.messages() > 0;
         if received.proves_existence && is_in_use {
-            self.make_known(queues, state);
+            self.mark_as_existing(queues, state);
         }
         if !received.changes.takes_copies {
             return;
@@ -543,13 +547,13 @@ impl SharedQueue {
                 Err(why) => {
                     tracing::debug!(queue = &*self.name, error = %why, "rejected replicated message");
                     state.machine.page_out();
-                    return state.replicated.iter_mut().for_each(|one| one.replica.refuse(now_ms));
+                    return state.replicated.iter_mut().for_each(|replicated| replicated.replica.refuse(now_ms));
                 }
             }
         }
     }
 
-    /// Adds a message of another node to the queue. Returns false for a known message.
+    /// Adds a message from another node to the queue. Returns false if it is already known.
     fn hold(
         &self,
         queues: &Queues,
@@ -570,12 +574,13 @@ impl SharedQueue {
             due_at: item.due_at(),
             published_unix_ms: item.time_unix_ms,
         };
-        let Some(Admission { delay_ms, finished }) = replicated.handle_copy(now_ms, &mut state.machine, from, &arrival)
+        let Some(CopyAdmission { delay_ms, finished }) =
+            replicated.handle_copy(now_ms, &mut state.machine, from, &arrival)
         else {
             return Ok(false);
         };
         let is_last_resort = replicated.is_last_resort();
-        let storage = queues.services.storage().filter(|_| state.may_keep(queues));
+        let storage = queues.services.storage().filter(|_| state.should_persist(queues));
         if !is_last_resort && storage.is_some_and(|storage| storage.is_above(COPIES_DISK_PERCENT)) {
             return Err(Refused::DiskLimit);
         }
@@ -607,9 +612,9 @@ impl SharedQueue {
     }
 }
 
-/// Deliveries and verdicts between the queue's leader and the consumers of other nodes.
+/// Deliveries and verdicts exchanged between the queue's leader and consumers on other nodes.
 impl SharedQueue {
-    /// Carries out the verdicts, the consumers and the deliveries of a part.
+    /// Applies a part's verdicts, consumers and deliveries.
     pub(super) fn receive_dispatches(
         self: &Arc<Self>,
         queues: &Arc<Queues>,
@@ -623,7 +628,7 @@ impl SharedQueue {
         let own = replicated.writer();
         replicated.handle_writer(now_ms, &mut state.machine, &mut state.inboxes, from, part.writer);
         for verdict in &part.verdicts {
-            let lease = state.replicated.as_ref().and_then(|one| one.lease_of(from, verdict));
+            let lease = state.replicated.as_ref().and_then(|replicated| replicated.lease_of(from, verdict));
             let Some((receipt, answer)) = lease else { continue };
             let reason = verdict.reason.as_deref().map(Box::from);
             if state.answer(now_ms, receipt, None, answer, reason).is_ok() && verdict.reason.is_some() {
@@ -639,7 +644,7 @@ impl SharedQueue {
     }
 }
 
-/// Undeliverable message that becomes a [`PendingDeadLetter`] once it is read from the store.
+/// An undeliverable message that becomes a [`PendingDeadLetter`] once it has been read from the store.
 struct UnreadDeadLetter {
     stub: Stub,
     letter: DeadLetter,
@@ -648,9 +653,9 @@ struct UnreadDeadLetter {
     at: Location,
 }
 
-/// Moves of undeliverable messages from their queues to the queues of dead letters.
+/// Dead-lettering undeliverable messages.
 impl SharedQueue {
-    /// Moves an undeliverable message to the dead letters. A message of a queue of dead letters is deleted.
+    /// Dead-letters an undeliverable message, or deletes it if it is already in a dead-letter queue.
     pub(super) fn dead_letter(
         self: &Arc<Self>,
         queues: &Arc<Queues>,
@@ -660,14 +665,14 @@ impl SharedQueue {
         verdict: &Verdict,
     ) {
         let leaves = state.leaves(position, verdict);
-        // The store keeps a message that other groups still need.
+        // The store must keep a message that other groups still need.
         let at = match &left {
             Left::Item(item) if verdict.is_gone => item.0.at.clone(),
             _ => Location::Nowhere,
         };
         if self.is_dead() {
             queues.services.drops.add(Reason::RejectedByConsumer, 1);
-            queues.replicator.end_moved(self.key.0, position.0, None);
+            queues.replicator.finish_move_when_replicated(self.key.0, position.0, None);
             leave(&mut state.draft, &leaves, at);
             return;
         }
@@ -692,13 +697,14 @@ impl SharedQueue {
                 state.dead_letters.push(PendingDeadLetter { item: item.0, letter, why, origin, position, leaves, at });
             }
             Left::Stub(stub) => {
-                self.dead_letter_stored(queues, state, UnreadDeadLetter { stub, letter, why, leaves, at });
+                self.load_and_dead_letter(queues, state, UnreadDeadLetter { stub, letter, why, leaves, at });
             }
         }
     }
 
-    /// Moves a message that is only in the store, after reading it. Until then, the stored message does not change.
-    fn dead_letter_stored(self: &Arc<Self>, queues: &Arc<Queues>, state: &QueueState, unread: UnreadDeadLetter) {
+    /// Loads a message that is only in the store, then dead-letters it. The stored message is left untouched until
+    /// then.
+    fn load_and_dead_letter(self: &Arc<Self>, queues: &Arc<Queues>, state: &QueueState, unread: UnreadDeadLetter) {
         let UnreadDeadLetter { stub, letter, why, leaves, at } = unread;
         let (Some(kept), Some(storage)) = (&state.kept, queues.services.storage()) else { return };
         let wanted = want(kept.id, &stub);
@@ -716,7 +722,7 @@ impl SharedQueue {
                     let dead_letter = PendingDeadLetter { item, letter, why, origin: of, position, leaves, at };
                     match dead_letter.attempt(&queues, queues.services.clock.now_ms(), &mut draft) {
                         Ok(unsure) => begun = Some(unsure),
-                        Err(Ended) => origin.state.lock().let_go_of_floor(position),
+                        Err(MoveFinished) => origin.state.lock().release_floor(position),
                     }
                 }
                 None if one.is_unreadable => {
@@ -728,7 +734,7 @@ impl SharedQueue {
                 None => {
                     queues.services.drops.add(Reason::Damaged, 1);
                     leave(&mut draft, &leaves, at);
-                    origin.state.lock().let_go_of_floor(position);
+                    origin.state.lock().release_floor(position);
                 }
             }
             let commit = storage.store().submit(draft);
@@ -738,9 +744,9 @@ impl SharedQueue {
     }
 }
 
-/// Effects of a queue's state machine.
+/// Executing the state machine's effects.
 impl SharedQueue {
-    /// Assigns messages to consumers and carries out all events of the state machine.
+    /// Assigns messages to consumers and processes all of the state machine's events.
     pub(crate) fn drive(
         self: &Arc<Self>,
         queues: &Arc<Queues>,
@@ -756,10 +762,10 @@ impl SharedQueue {
             .machine
             .limit_windows(queues.services.budget.limit() / WINDOWS_MEMORY_PART / queues.registry.len().max(1));
         state.machine.dispatch(now_ms);
-        let mut held: Vec<Held> = Vec::new();
+        let mut held: Vec<HeldDelivery> = Vec::new();
         let mut events = std::mem::take(&mut state.events);
         state.machine.swap_events(&mut events);
-        if events.iter().any(is_for_lack_of_room) {
+        if events.iter().any(is_capacity_drop) {
             state.trimmed_at_ms = Some(now_ms);
         }
         if state.replicated.is_some() {
@@ -767,18 +773,18 @@ impl SharedQueue {
         }
         self.carry_out(queues, state, &mut events, &mut held, wakers);
         if state.replicated.is_some() {
-            state.keep_summary(now_ms, !held.is_empty() || queues.services.is_stopping());
+            state.persist_summary(now_ms, !held.is_empty() || queues.services.is_stopping());
         }
         if events.capacity() <= EVENTS_KEPT_MAX {
             state.events = events;
         }
         self.load(queues, state);
         if state.kept.is_some() {
-            state.machine.chill_above(hot_bytes_max(queues));
+            state.machine.page_out_above(hot_bytes_max(queues));
         }
         state.forget_ids(queues);
         if let Some(deferred) = &mut state.deferred {
-            // The store has to know a message before the message moves.
+            // A message must reach the store before it can be moved.
             write_deferred(
                 queues,
                 deferred.advance(now_ms, !state.dead_letters.is_empty() || queues.services.is_stopping()),
@@ -818,22 +824,23 @@ impl SharedQueue {
         queues: &Arc<Queues>,
         state: &mut QueueState,
         events: &mut Vec<Event<Shared>>,
-        held: &mut Vec<Held>,
+        held: &mut Vec<HeldDelivery>,
         wakers: &mut Vec<Waker>,
     ) {
         for event in events.drain(..) {
             match event {
                 Event::Deliver { group, consumer, lease, position, attempts, item } => {
-                    state.note_attempt(group, position, attempts);
-                    state.note_blocker(group, &item, attempts);
+                    state.record_attempt(group, position, attempts);
+                    state.track_blocking_message(group, &item, attempts);
                     let Some(inbox) = state.inboxes.get(&(group, consumer)) else { continue };
-                    // An at-most-once group has one dispatcher, also in a cut.
+                    // An at-most-once group has a single dispatcher, even during a network partition.
                     let replicated = state.replicated.as_ref().filter(|_| lease.is_some());
-                    let is_doubtful = replicated
-                        .is_some_and(|one| one.replica.is_doubtful(queues.services.clock.now_ms(), position.0));
+                    let is_doubtful = replicated.is_some_and(|replicated| {
+                        replicated.replica.is_doubtful(queues.services.clock.now_ms(), position.0)
+                    });
                     let parcel = Parcel { lease, position, attempts, is_doubtful, item, dispatcher: None };
                     if lease.is_none() && (state.kept.is_some() || state.replicated.is_some()) {
-                        held.push(Held { group, consumer, inbox: Arc::clone(inbox), parcel });
+                        held.push(HeldDelivery { group, consumer, inbox: Arc::clone(inbox), parcel });
                     } else {
                         inbox.put(parcel, wakers);
                     }
@@ -843,7 +850,7 @@ impl SharedQueue {
                         let verdict = Verdict { group: Some(group), deliveries: attempts, reason, is_gone: false };
                         self.dead_letter(queues, state, position, left, &verdict);
                     }
-                    _ => state.group_is_done(group, position),
+                    _ => state.record_group_settled(group, position),
                 },
                 Event::Gone { group, position, fate: EndReason::Dead(reason), attempts, left } => {
                     let verdict = Verdict { group, deliveries: attempts, reason, is_gone: true };
@@ -852,23 +859,23 @@ impl SharedQueue {
                 Event::Gone { group, position, fate, attempts, left } => {
                     count(queues, fate, 1);
                     if let (EndReason::Void, Left::Item(item)) = (fate, &left) {
-                        state.unremember(&item.0, position);
+                        state.forget_dedupe_id(&item.0, position);
                     }
                     if fate != EndReason::Void {
                         state.forget_attempts(group, position, attempts);
-                        state.note_gone(queues, position, &left);
+                        state.record_removal(queues, position, &left);
                     }
                 }
-                Event::AllDone { group, positions, .. } => state.note_all_gone(Some(group), positions),
+                Event::AllDone { group, positions, .. } => state.record_bulk_removal(Some(group), positions),
                 Event::AllGone { positions, fate } => {
                     count(queues, fate, positions.len());
-                    state.note_all_gone(None, positions);
+                    state.record_bulk_removal(None, positions);
                 }
             }
         }
     }
 
-    /// Sets the node's timer to the next deadline of the queue.
+    /// Arms the node's timer for the queue's next deadline.
     fn arm(&self, queues: &Queues, state: &mut QueueState) {
         let write_ms = state.deferred.as_ref().and_then(|deferred| deferred.due_ms());
         if let Some(at_ms) = state.machine.next_deadline_ms().into_iter().chain(write_ms).min()
@@ -881,13 +888,13 @@ impl SharedQueue {
 }
 
 impl SharedQueue {
-    /// Delivers messages after their removal is durable. Otherwise an at-most-once message could be delivered again
-    /// after a restart.
+    /// Delivers messages once their removal is durable. Otherwise an at-most-once message could be redelivered after a
+    /// restart.
     fn deliver_when_durable(
         self: &Arc<Self>,
         queues: &Arc<Queues>,
         state: &mut QueueState,
-        held: Vec<Held>,
+        held: Vec<HeldDelivery>,
     ) -> Option<CommitId> {
         let commit = state.submit(queues);
         let known = state.await_summary(queues);
@@ -899,7 +906,8 @@ impl SharedQueue {
         commit
     }
 
-    /// Puts held deliveries into the inboxes as their commits end. Each queue has one such task, which keeps the order.
+    /// Moves held deliveries into the inboxes as their commits complete. Each queue runs only one of these tasks, which
+    /// preserves the order.
     async fn hand_over(self: Arc<Self>, queues: Handle<Queues>) {
         loop {
             let first = {
@@ -919,7 +927,7 @@ impl SharedQueue {
             };
             if is_durable {
                 let mut wakers = Vec::new();
-                for Held { group, consumer, inbox, parcel } in held {
+                for HeldDelivery { group, consumer, inbox, parcel } in held {
                     if self.state.lock().inboxes.contains_key(&(group, consumer)) {
                         inbox.put(parcel, &mut wakers);
                     } else {
@@ -934,30 +942,30 @@ impl SharedQueue {
             }
             queues.services.drops.add(Reason::DiskFailed, held.len() as u64);
             self.with(&queues, |state, now_ms| {
-                for Held { group, consumer, .. } in &held {
+                for HeldDelivery { group, consumer, .. } in &held {
                     state.machine.taken(now_ms, *group, *consumer); // frees the consumer's place for another message
                 }
             });
         }
     }
 
-    /// Returns the deferral for a message that nobody was promised, if messages only pass through this queue.
-    pub(crate) fn deferral_of_qos_0(&self) -> Option<Deferral> {
+    /// Returns the deferral for an unpromised message, if this is a pass-through queue.
+    pub(crate) fn qos_0_deferral(&self) -> Option<Deferral> {
         [name::OF_RULES, name::OF_BRIDGES].iter().any(|prefix| self.name.starts_with(prefix)).then_some(Deferral::QOS_0)
     }
 
-    /// Writes the deferred messages now.
-    pub(crate) fn end_deferrals(&self, queues: &Arc<Queues>) {
+    /// Writes all deferred messages immediately.
+    pub(crate) fn flush_deferred_writes(&self, queues: &Arc<Queues>) {
         if let Some(deferred) = &mut self.state.lock().deferred {
             write_deferred(queues, deferred.advance(0, true));
         }
     }
 
-    /// Releases the holds of messages. The queue delivers again after the last one.
+    /// Releases the holds on messages. The queue resumes delivery once the last hold is released.
     pub(crate) fn let_go(self: &Arc<Self>, queues: &Arc<Queues>, held: &[Position]) {
         self.with(queues, |state, _| {
             for position in held {
-                state.machine.unhold();
+                state.machine.release_hold();
                 if let Some(replicated) = &mut state.replicated {
                     replicated.release(position.0);
                 }
@@ -965,10 +973,10 @@ impl SharedQueue {
         });
     }
 
-    /// Pushes a message as part of a draft. A queue in memory adds nothing to the draft.
+    /// Pushes a message as part of a draft. An in-memory queue adds nothing to the draft.
     ///
     /// # Errors
-    /// Returns the reason why the queue refused the message.
+    /// Returns the reason why the queue rejected the message.
     pub(crate) fn push_in_draft(
         self: &Arc<Self>,
         queues: &Arc<Queues>,
@@ -997,7 +1005,7 @@ impl SharedQueue {
         let pushed = taken.map(|taken| {
             let position = taken.position;
             let is_duplicate = taken.is_duplicate;
-            // Under the same lock, so the store and the other nodes learn of this no later than of the message.
+            // Do this under the same lock, so that the store and other nodes learn of it no later than of the message.
             for name in skipped_groups {
                 if let Some(group) = state.machine.group_named(name) {
                     state.machine.settle(Some(group), &Bitmap::run(position.0, 1));
@@ -1009,12 +1017,12 @@ impl SharedQueue {
                 return PushedInDraft { position, is_kept: false, is_held: false, is_duplicate };
             };
             if !state.draft.is_empty() {
-                // The definition of the queue has to be stored before its first message, and before concurrent pushes.
+                // The queue's definition must be stored before its first message, and before any concurrent pushes.
                 storage.store().note(std::mem::take(&mut state.draft));
             }
             if let Some(Deferral { delay_ms, .. }) = deferral {
                 let due_ms = now_ms.saturating_add(delay_ms);
-                let one = Unwritten { due_ms, ticket, destination, message: message.clone(), confirmation: None };
+                let one = DeferredMessage { due_ms, ticket, destination, message: message.clone(), confirmation: None };
                 state.deferred.get_or_insert_default().add(one);
             } else {
                 content::write(draft, storage, ticket, &destination, message);
@@ -1035,8 +1043,8 @@ impl SharedQueue {
     }
 }
 
-/// Returns the bytes of stored messages that one queue may keep in memory. They only save reads, so all queues together
-/// must leave most of the memory to others.
+/// Returns how many bytes of stored messages one queue may cache in memory. The cache only saves reads, so all queues
+/// combined must leave most of the memory for other uses.
 fn hot_bytes_max(queues: &Queues) -> usize {
     let budget = &queues.services.budget;
     let pool_bytes = budget.limit() / HOT_MEMORY_PART;
@@ -1044,9 +1052,9 @@ fn hot_bytes_max(queues: &Queues) -> usize {
     (pool_bytes.saturating_sub(budget.used()) / 2).clamp(guaranteed, 2 * READY_HOT_BYTES)
 }
 
-/// Reads messages that are only in the store back into memory when a consumer can take them.
+/// Loads stored messages back into memory when a consumer is ready for them.
 impl SharedQueue {
-    /// Starts to read the messages for which a consumer waits.
+    /// Starts loading the messages that consumers are waiting for.
     pub(super) fn load(self: &Arc<Self>, queues: &Arc<Queues>, state: &mut QueueState) {
         if state.is_loading {
             return;
@@ -1061,26 +1069,26 @@ impl SharedQueue {
         let me = Arc::clone(self);
         let (for_decoding, queues) = (queues.handle(), queues.handle());
         let mut last = None;
-        // Decoded before the lock is taken, so that the consumers can go on meanwhile.
+        // Decode before taking the lock, so that consumers aren't blocked.
         storage.store().load_with(
             wants,
-            move |index, one| {
-                load::decode(for_decoding.services.storage()?, &one, &stubs[index], &mut last).map(Arc::new)
+            move |index, message| {
+                load::decode(for_decoding.services.storage()?, &message, &stubs[index], &mut last).map(Arc::new)
             },
             move |loaded| {
                 me.with(&queues, |state, now_ms| {
                     state.is_loading = false;
                     let mut is_unreadable = false;
-                    for one in loaded {
-                        let position = Position(one.want.position);
-                        match one.message.flatten() {
+                    for result in loaded {
+                        let position = Position(result.want.position);
+                        match result.message.flatten() {
                             Some(item) => state.machine.fill(position, Shared(item)),
-                            None if one.is_unreadable => is_unreadable = true,
+                            None if result.is_unreadable => is_unreadable = true,
                             None => state.machine.lose(position),
                         }
                     }
                     if is_unreadable {
-                        // Delays the next read, which the machine requests when it dispatches.
+                        // Delay the next read, which the state machine requests when it dispatches.
                         state.is_loading = true;
                         queues.timers.arm(now_ms + READ_AGAIN_MS, me.key);
                     }
@@ -1090,15 +1098,15 @@ impl SharedQueue {
     }
 }
 
-/// Releases a message that has left its queue. Returns the place that the change about its end has to name.
+/// Releases a message that has left its queue. Returns the location to record in the change that removes it.
 pub(crate) fn location(left: &Left<Shared>) -> Location {
     match left {
-        Left::Item(item) => store::done_with(item.0.at.clone()),
+        Left::Item(item) => store::release_location(item.0.at.clone()),
         Left::Stub(_) => Location::Nowhere,
     }
 }
 
-const fn is_for_lack_of_room(event: &Event<Shared>) -> bool {
+const fn is_capacity_drop(event: &Event<Shared>) -> bool {
     let (Event::Gone { fate, .. } | Event::AllGone { fate, .. }) = event else { return false };
     matches!(fate, EndReason::Trimmed | EndReason::Evicted)
 }

@@ -1,5 +1,4 @@
-//! State of one queue, which its lock guards: the state machine, the inboxes of the consumers, the draft for the store
-//! and the replica.
+//! The lock-protected state of one queue: the state machine, the consumers' inboxes, the store draft and the replica.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,37 +13,37 @@ use primer_core::{
     message::Message,
     publishers::Limit,
     queue::{
-        Attempts, ConsumerId, Credit, Event, GroupId, GroupOptions, GroupStats, Idle, Left, Overflow, Position, Queue,
-        Receipt, Role, Stale, Verdict,
+        Attempts, ConsumerId, Credit, Event, GroupId, GroupOptions, GroupStats, IdleGroup, Left, Overflow, Position,
+        Queue, Receipt, Role, StaleLease, Verdict,
     },
-    shares::{TenantId, has_share_of},
+    shares::{TenantId, has_exceeded_share},
     time::SteadyTime,
 };
 use primer_mesh::{
     id::NodeId,
     queue::{
         Changes, Summary,
-        replicated::{Copied, FoundReplica, SummaryEntry, group_change::GroupChange, stats::count},
+        replicated::{RecoveredReplica, ReplicationOutcome, SummaryEntry, group_change::GroupChange, stats::count},
         wire::{self, Part, QueueStats},
     },
     session::MessageId,
 };
 
 use super::{
-    dead_letter::{self, Ended, PendingDeadLetter},
+    dead_letter::{self, MoveFinished, PendingDeadLetter},
     deferred::DeferredWrites,
-    effects::Holding,
-    inbox::{Answer, Dispatcher, Inbox, Parcel},
+    effects::HeldDeliveries,
+    inbox::{Answer, Inbox, Parcel, RemoteDispatcher},
     queues::Queues,
     record,
     replication::{
         copies,
-        replicated::{Holds, Replicated, Unsynced},
+        replicated::{HeldParts, Replicated, UnsyncedCommits},
     },
     shared_queue::{Offer, QueueKey, location},
 };
 use crate::{
-    budget::{Budget, Charge, KeptCharge},
+    budget::{Budget, Charge, MessageCharge},
     clock::{millis, time_of},
     cluster::{Confirmation, CopySync, Redundancy},
     definition::{Copies, Definition, Durability},
@@ -53,31 +52,32 @@ use crate::{
     store::{self, Bitmap, Change, CommitId, Draft, LatencyProbe, Location, QueueId},
 };
 
-/// Divisor of the memory limit. An owner whose queues take less than this part may still push after all stored messages
-/// together have used up their share.
+/// An owner whose queues use less than the memory limit divided by this may still push after stored messages as a whole
+/// have used up their share.
 const SMALL_PART: usize = 32;
 
-/// Divisor of the memory limit. A stored queue that needs more for its spans and delays competes with retained messages.
+/// A stored queue whose spans and delays need more than the memory limit divided by this competes with retained
+/// messages.
 const INDEX_MEMORY_PART: usize = 8;
 
-/// Divisor of the memory limit for the identifiers that one queue remembers to detect duplicates.
+/// A queue's deduplication IDs are capped at the memory limit divided by this.
 const DEDUPE_MEMORY_PART: usize = 8;
 
-/// Divisor of the memory limit for the busy keys of one group.
+/// A group's busy keys are capped at the memory limit divided by this.
 pub(super) const KEYS_MEMORY_PART: usize = 4;
 
-/// Number of messages behind a failing one from which their key is reported as blocked.
+/// A key is reported as blocked once this many messages are waiting behind a failing one.
 const BLOCKED_MESSAGES_MIN: usize = 1_000;
 
-/// Number of retries in a group from which their failures are no longer stored. Each stored count takes memory, and a
-/// place in every snapshot. After a restart, the other messages get more attempts than `max_deliveries`.
+/// Once a group has this many retries, further failure counts are not stored, because each one uses memory and space in
+/// every snapshot. After a restart, the affected messages get more attempts than `max_deliveries`.
 const STORED_RETRIES_MAX: usize = 10_000;
 
-/// Time without a consumer after which the store records a group as idle, in milliseconds. Most consumers return
-/// earlier.
+/// How long a group must have no consumers before the store records it as idle, in milliseconds. Most consumers return
+/// sooner.
 const NOTED_MS: u64 = 600_000;
 
-/// Records of the queue in the store.
+/// The queue's bookkeeping in the store.
 #[derive(Debug)]
 pub(crate) struct StoredQueue {
     pub(crate) id: QueueId,
@@ -86,14 +86,14 @@ pub(crate) struct StoredQueue {
     pub(crate) noted: BTreeSet<GroupId>,
     /// Messages below this position were restored when the process started.
     pub(crate) restored_below: u64,
-    /// Messages below this position may have a number of deliveries in the store.
+    /// Messages below this position may have a delivery count in the store.
     pub(crate) attempted_below: u64,
-    /// Positions of messages that have left the machine but not yet the store, because their arrival in another queue
-    /// is not durable, with the number of pending moves. The floor must not rise above these positions, as the store
-    /// forgets all messages below the floor.
+    /// Pending move counts by position, for messages that have left the state machine but not the store, because their
+    /// arrival in another queue is not durable yet. The floor must not rise above these positions, since the store
+    /// forgets all messages below it.
     pub(crate) unsure: BTreeMap<u64, u32>,
     pub(crate) latency_probe: LatencyProbe,
-    /// True if a group has finished a written message since the summary was last stored.
+    /// True if a group has settled a written message since the summary was last stored.
     pub(crate) has_stored_gone: bool,
 }
 
@@ -116,47 +116,47 @@ impl StoredQueue {
 pub(crate) struct QueueState {
     pub(crate) machine: Queue<Shared>,
     pub(crate) definition: Arc<Definition>,
-    /// True if the definition was set for this queue, and not taken from a pattern.
+    /// True if the definition was set explicitly for this queue, rather than taken from a pattern.
     pub(crate) is_own: bool,
     pub(crate) kept: Option<Box<StoredQueue>>,
     pub(crate) inboxes: BTreeMap<(GroupId, ConsumerId), Arc<Inbox>>,
-    /// Users for whom this node has created groups since its start.
+    /// The user who created each group, for groups created on this node since it started.
     pub(crate) group_creators: BTreeMap<GroupId, TenantId>,
-    /// Buffer for events, empty between calls of `drive`.
+    /// Event buffer, which is empty between calls to `drive`.
     pub(crate) events: Vec<Event<Shared>>,
-    /// Messages given up during the current call of `drive`.
+    /// Messages dead-lettered during the current call to `drive`.
     pub(crate) dead_letters: Vec<PendingDeadLetter>,
-    /// Reason in words for the message that a consumer rejects in the current call of `drive`.
+    /// Free-form reason for the message that a consumer is rejecting in the current call to `drive`.
     pub(crate) reject_reason: Option<Box<str>>,
     /// Changes to be written to the store.
     pub(crate) draft: Draft,
-    pub(crate) charge: KeptCharge,
-    /// Bytes that were trimmed for lack of memory or disk, and that new messages have not taken yet.
+    pub(crate) charge: MessageCharge,
+    /// Bytes freed by trimming under memory or disk pressure that new messages have not used up yet.
     pub(crate) trimmed_bytes: u64,
-    /// Time at which the queue has last dropped a message for lack of room.
+    /// When the queue last dropped a message because it ran out of space.
     pub(crate) trimmed_at_ms: Option<u64>,
-    /// Last message that was retried while many others waited for its key, and its group.
+    /// The last message that was retried while many others were waiting for its key, and its group.
     pub(crate) blocker: Option<(GroupId, Shared)>,
-    /// Time for which the node's timer is set for this queue.
+    /// The deadline for which the node's timer is armed for this queue.
     pub(crate) armed_ms: u64,
     pub(crate) is_loading: bool,
     pub(crate) is_ended: bool,
-    /// Since when the queue has been unused, if it can be forgotten.
+    /// When the queue became unused, if it is eligible to be forgotten.
     pub(crate) idle_since_ms: Option<u64>,
     /// Budget of the tenant that created the queue, charged in addition to the node's.
     pub(crate) begun_by: Option<(Arc<Budget>, Charge)>,
-    /// At-most-once messages that wait until their delivery is durable.
-    pub(crate) holding: Holding,
-    /// Messages whose writes wait; `None` unless a frontend has deferred a write.
+    /// At-most-once messages held back until their delivery is durable.
+    pub(crate) holding: HeldDeliveries,
+    /// Messages whose writes are deferred. `None` unless a frontend has deferred a write.
     pub(crate) deferred: Option<Box<DeferredWrites>>,
     pub(crate) replicated: Option<Box<Replicated>>,
-    /// Replica of the last process, until the node is in its cluster.
-    pub(crate) found_replica: Option<Box<FoundReplica>>,
+    /// The replica left by the previous process, kept until the node has joined its cluster.
+    pub(crate) found_replica: Option<Box<RecoveredReplica>>,
 }
 
 impl QueueState {
-    /// Checks that the queue and the node take a message; see [`Offer::is_own`]. A queue that may trim does so before
-    /// the memory runs out.
+    /// Checks that the queue and the node can accept a message; see [`Offer::is_own`]. A queue that is allowed to trim
+    /// does so before memory runs out.
     pub(crate) fn make_room(&mut self, queues: &Queues, offer: &Offer<'_>, overflow: Overflow) -> Result<(), Refused> {
         let is_own = offer.is_own;
         if self.is_ended {
@@ -165,15 +165,16 @@ impl QueueState {
         if queues.services.is_stopping() && !is_own {
             return Err(Refused::Stopping);
         }
-        // A follower that is short of memory refuses a copy, which stops no device. Dead letters wait for a person.
+        // A follower that is low on memory rejects the copy instead, which doesn't block any device. Dead letters are
+        // kept for an operator to review.
         let is_copy_at_follower = offer.copy_of.is_some() && self.machine.role() == Role::Follower;
         let may_trim = overflow == Overflow::DropOldest && !is_copy_at_follower && offer.options.extra.dead.is_none();
         if may_trim && offer.copy_of.is_some() {
             self.machine.trim_excess(overflow, queues.services.clock.now_ms());
         }
-        // A stored backlog takes too little memory for a trim to help.
-        if may_trim && self.kept.is_none() && self.crowds_others(&queues.services.budget) {
-            self.make_way(&queues.services.budget, offer.message.len());
+        // A stored backlog uses too little memory for trimming to help.
+        if may_trim && self.kept.is_none() && self.is_causing_memory_pressure(&queues.services.budget) {
+            self.trim_for_message(&queues.services.budget, offer.message.len());
             if queues.services.budget.free() > offer.message.len() {
                 return Ok(());
             }
@@ -192,12 +193,13 @@ impl QueueState {
     }
 
     pub(crate) fn overflow_for(&self, offer: &Offer<'_>, is_dead: bool) -> Overflow {
-        // A copy does not say whether it came by a binding.
+        // A copy doesn't record whether it arrived through a binding.
         let may_be_bound = offer.copy_of.is_some() && !self.definition.bind.is_empty();
-        self.definition.overflow_of(offer.options.extra.is_tapped || may_be_bound, is_dead)
+        self.definition.overflow_policy(offer.options.extra.is_tapped || may_be_bound, is_dead)
     }
 
-    /// Checks that the store takes a message. A queue that the store cannot evict has only a share of the disk.
+    /// Checks that the store can accept a message. A queue that the store can't evict from is limited to a share of the
+    /// disk.
     pub(crate) fn make_room_on_disk(
         &mut self,
         queues: &Queues,
@@ -208,43 +210,43 @@ impl QueueState {
         if is_own || self.machine.may_evict() {
             return storage.admits();
         }
-        let admitted = storage.admits_kept(&queues.services.budget);
+        let admitted = storage.admits_unevictable(&queues.services.budget);
         if admitted.is_err() && overflow == Overflow::DropOldest && storage.admits().is_ok() {
-            // A short queue has not filled the disk, and fits into what the share leaves free.
+            // A short queue isn't what filled the disk, and fits in the space outside the share.
             let is_large = store::disk_bytes(self.machine.len(), self.machine.bytes())
                 > queues.services.budget.stored() / SMALL_PART as u64;
             if is_large && self.trimmed_bytes == 0 {
-                self.thin_out(Limit::Disk);
+                self.trim_tenth(Limit::Disk);
             }
             return Ok(());
         }
         admitted
     }
 
-    fn thin_out(&mut self, limit: Limit) {
+    fn trim_tenth(&mut self, limit: Limit) {
         let before = self.machine.bytes();
-        self.machine.thin_out(limit);
+        self.machine.trim_tenth(limit);
         self.trimmed_bytes = before - self.machine.bytes();
     }
 
-    /// Trims for a message of `len` bytes. The largest backlog shrinks. Any other only stops growing, because it would
-    /// otherwise lose all its messages to a neighbour that never trims.
-    fn make_way(&mut self, budget: &Budget, len: usize) {
+    /// Trims to make space for a message of `len` bytes. The largest backlog shrinks. The others only stop growing,
+    /// because they would otherwise lose all their messages to a neighbor that never trims.
+    fn trim_for_message(&mut self, budget: &Budget, len: usize) {
         let cost = crate::message::item::cost(len) as u64;
         if self.trimmed_bytes < cost || self.charge.bytes() > budget.kept() / 2 {
-            self.thin_out(Limit::Memory);
+            self.trim_tenth(Limit::Memory);
         }
     }
 
-    /// Returns true if the backlog takes memory that other queues and retained messages are about to need.
-    fn crowds_others(&self, budget: &Budget) -> bool {
+    /// Returns true if the backlog is using memory that other queues and retained messages are about to need.
+    fn is_causing_memory_pressure(&self, budget: &Budget) -> bool {
         let bytes = self.machine.memory();
         let is_small = bytes <= (budget.limit() / SMALL_PART).min(budget.free()) / 2;
-        !is_small && budget.is_crowding(bytes, budget.kept())
+        !is_small && budget.must_trim_backlog(bytes, budget.kept())
     }
 
-    /// Checks that the node has the memory for `bytes` more of a tenant in this queue. `stays_in_memory` is true if the
-    /// message needs memory even after it is stored.
+    /// Checks that the node has enough memory for a tenant to add `bytes` to this queue. `stays_in_memory` is true if
+    /// the message needs memory even after it is stored.
     pub(crate) fn check_memory(
         &self,
         queues: &Queues,
@@ -252,33 +254,33 @@ impl QueueState {
         bytes: usize,
         stays_in_memory: bool,
     ) -> Result<(), Refused> {
-        // Retained and delayed messages may use up their share, but a backlog on the disk does not need that memory.
+        // Retained and delayed messages may have used up their share, but an on-disk backlog doesn't need that memory.
         let is_on_disk =
             || self.kept.is_some() && self.machine.index_memory() <= queues.services.budget.limit() / INDEX_MEMORY_PART;
         let needs_share = || stays_in_memory || !is_on_disk();
-        // Owners with few bytes in queues may continue while those with many are refused. So may the other users of a
-        // queue that one user has filled, but not with the last bytes.
+        // Owners with little queued data may continue while heavy users are rejected. The same goes for other users of
+        // a queue that one user has filled, except when memory is nearly exhausted.
         let has = || self.begun_by.as_ref().map_or(self.charge.bytes(), |(tenant, _)| tenant.used());
         let is_large = || has() > queues.services.budget.limit() / SMALL_PART;
         let is_anothers = || self.machine.is_filled_by_another(tenant);
         let has_reserve =
             || queues.services.budget.free() > queues.services.budget.limit() / SMALL_PART && is_anothers();
         let is_too_much =
-            || queues.services.budget.lacks_room_to_keep() && needs_share() && is_large() && !has_reserve();
+            || queues.services.budget.lacks_memory_for_messages() && needs_share() && is_large() && !has_reserve();
         if queues.services.budget.free() <= bytes || is_too_much() {
             return Err(Refused::MemoryFull);
         }
         Ok(())
     }
 
-    /// Returns the position below which no message is left, neither in the machine nor in the store.
+    /// Returns the position below which no messages remain in either the state machine or the store.
     pub(crate) fn floor(&self) -> u64 {
         let floor = self.machine.floor().0;
         let unsure = self.kept.as_ref().and_then(|kept| kept.unsure.first_key_value());
         unsure.map_or(floor, |(position, _)| floor.min(*position))
     }
 
-    /// Keeps the floor below a message that has left the machine but may return from the store.
+    /// Keeps the floor below a message that has left the state machine but may be restored from the store.
     pub(crate) fn hold_floor(&mut self, position: Position) {
         if let Some(kept) = &mut self.kept {
             *kept.unsure.entry(position.0).or_default() += 1;
@@ -286,7 +288,7 @@ impl QueueState {
     }
 
     /// Releases the floor after the message has durably reached another queue.
-    pub(crate) fn let_go_of_floor(&mut self, position: Position) {
+    pub(crate) fn release_floor(&mut self, position: Position) {
         let Some(kept) = &mut self.kept else { return };
         if let Some(count) = kept.unsure.get_mut(&position.0) {
             *count -= 1;
@@ -296,7 +298,7 @@ impl QueueState {
         }
     }
 
-    /// Pauses or resumes the queue, also in the store and at other nodes.
+    /// Pauses or resumes the queue, and propagates that to the store and other nodes.
     pub(crate) fn set_paused(&mut self, queues: &Queues, is_paused: bool) {
         if is_paused {
             self.machine.pause();
@@ -305,11 +307,12 @@ impl QueueState {
         }
         self.replicated
             .iter_mut()
-            .for_each(|one| one.replica.set_paused(queues.services.clock.cluster_time(), is_paused));
-        self.keep_paused();
+            .for_each(|replicated| replicated.replica.set_paused(queues.services.clock.cluster_time(), is_paused));
+        self.persist_pause_state();
     }
 
-    /// Sets the definition, also for the present consumers: workers often start before their queue is defined.
+    /// Sets the definition and applies it to existing consumers, since workers often start before their queue is
+    /// defined.
     pub(crate) fn set_definition(&mut self, definition: Definition, is_dead: bool) {
         self.machine.set_terms(definition.terms(is_dead));
         self.definition = Arc::new(definition);
@@ -317,7 +320,7 @@ impl QueueState {
         for ((group, consumer), inbox) in self.inboxes.clone() {
             let has_credit = self.machine.credit(group, consumer).is_some_and(|(credit, _)| credit.messages > 0);
             if has_credit && !inbox.is_proxy {
-                self.fit_consumer(group, consumer, &inbox);
+                self.configure_consumer(group, consumer, &inbox);
             }
         }
     }
@@ -333,32 +336,33 @@ impl QueueState {
         }
     }
 
-    /// Gives a local consumer the terms that follow from its options and from the definition.
-    pub(crate) fn fit_consumer(&mut self, group: GroupId, consumer: ConsumerId, inbox: &Inbox) {
+    /// Configures a local consumer from its options and the queue's definition.
+    pub(crate) fn configure_consumer(&mut self, group: GroupId, consumer: ConsumerId, inbox: &Inbox) {
         let settings = self.definition.of_group(self.machine.name_of(group).unwrap_or_default());
         inbox.needs_explicit_ack.store(settings.needs_explicit_ack(), Ordering::Relaxed);
         self.machine.set_credit(group, consumer, inbox.options.credit(self.definition.lease, settings));
-        self.change_consumers();
+        self.mark_consumers_changed();
     }
 
     /// Changes the number of messages that a local consumer may hold.
     pub(crate) fn set_prefetch(&mut self, group: GroupId, consumer: ConsumerId, messages: u32) {
         if let Some((credit, _)) = self.machine.credit(group, consumer) {
             self.machine.set_credit(group, consumer, Credit { messages, ..credit });
-            self.change_consumers();
+            self.mark_consumers_changed();
         }
     }
 
-    /// Answers a delivery, at the node that has dispatched it. `why` is the reason of a rejection, for the dead letter.
+    /// Settles or extends a delivery on the node that dispatched it. `why` is the rejection reason to store in the dead
+    /// letter.
     #[inline]
     pub(crate) fn answer(
         &mut self,
         now_ms: u64,
         receipt: Receipt,
-        dispatcher: Option<&Dispatcher>,
+        dispatcher: Option<&RemoteDispatcher>,
         answer: Answer,
         why: Option<Box<str>>,
-    ) -> Result<(), Stale> {
+    ) -> Result<(), StaleLease> {
         match (dispatcher, answer) {
             (Some(dispatcher), _) => self.send_answer(receipt.group, receipt.consumer, dispatcher, answer, why),
             (None, Answer::End(verdict)) => {
@@ -371,12 +375,12 @@ impl QueueState {
         Ok(())
     }
 
-    /// Tells other nodes that a consumer has come, has gone, or has another credit.
-    pub(crate) fn change_consumers(&mut self) {
-        self.replicated.iter_mut().for_each(|one| one.change_consumers());
+    /// Notifies other nodes that a consumer has joined, left or changed its credit.
+    pub(crate) fn mark_consumers_changed(&mut self) {
+        self.replicated.iter_mut().for_each(|replicated| replicated.mark_consumers_changed());
     }
 
-    /// Limits the message's time to live to `ttl_ms`, or else to that of the queue.
+    /// Caps the message's time to live at `ttl_ms`, falling back to the queue's.
     pub(crate) fn bounded(&self, now_ms: u64, message: Message, ttl_ms: Option<u64>) -> Message {
         match ttl_ms.or(self.definition.ttl.map(millis)) {
             Some(ttl_ms) => message.expiring_at(message.expires_at_ms().min(now_ms.saturating_add(ttl_ms))),
@@ -384,11 +388,11 @@ impl QueueState {
         }
     }
 
-    /// Removes a group and ends the streams of its consumers.
+    /// Removes a group and ends its consumers' streams.
     pub(crate) fn remove_group(&mut self, group: GroupId, wakers: &mut Vec<Waker>) {
         if let Some((replicated, name)) = self.replicated.as_mut().zip(self.machine.name_of(group)) {
             replicated.replica.remove_group(name);
-            replicated.change_consumers();
+            replicated.mark_consumers_changed();
         }
         self.machine.remove_group(group);
         self.forget_group(group, wakers);
@@ -412,7 +416,7 @@ impl QueueState {
     }
 }
 
-/// Calls of a queue into its `Machine`, and the changes that the store and the consumers have to follow.
+/// Calls into the queue's `Machine`, and the resulting changes to the store and consumers.
 impl QueueState {
     pub(super) fn redundancy(&self, queues: &Queues) -> Redundancy {
         self.definition.redundancy(queues.replicator.redundancy.get().copied().unwrap_or_default())
@@ -423,7 +427,7 @@ impl QueueState {
         if self.definition.copies == Some(Copies::All) { usize::MAX } else { self.redundancy(queues).copies.max(1) }
     }
 
-    /// Returns the ID for a message of a local publisher; `None` without a replica.
+    /// Returns the ID for a locally published message, or `None` if the queue is not replicated.
     pub(crate) fn next_message_id(
         &mut self,
         queues: &Queues,
@@ -439,8 +443,8 @@ impl QueueState {
         }
     }
 
-    /// Returns the confirmation that the messages so far have their copies; `None` without a replica. The last
-    /// `messages` messages are counted if copies are missing.
+    /// Returns a confirmation that completes once all messages so far are replicated, or `None` if the queue has no
+    /// replica. If copies are missing, the last `messages` messages are counted as affected.
     pub(crate) fn await_copies(&mut self, queues: &Queues, messages: u64) -> Option<Arc<Confirmation>> {
         let replicated = self.replicated.as_mut().filter(|_| queues.replicator.is_on())?;
         let copied = Confirmation::of(1);
@@ -449,7 +453,7 @@ impl QueueState {
         Some(copied)
     }
 
-    /// Returns the confirmation that all reachable nodes know the groups and the done messages.
+    /// Returns a confirmation that completes once all reachable nodes know the groups and settled messages.
     pub(crate) fn await_summary(&mut self, queues: &Queues) -> Option<Arc<Confirmation>> {
         let replicated = self.replicated.as_mut().filter(|_| queues.replicator.is_on())?;
         let known = Confirmation::of(1);
@@ -457,14 +461,14 @@ impl QueueState {
         Some(known)
     }
 
-    /// Ends a moved message at all nodes.
+    /// Removes a moved message from all nodes.
     pub(crate) fn end_move(&mut self, queues: &Queues, position: u64) {
         if let Some(replicated) = &mut self.replicated {
             replicated.end_move(position, queues.replicator.is_under_replicated());
         }
     }
 
-    /// Creates a group at all nodes, without the messages that the group does not get here.
+    /// Creates a group on all nodes, excluding the messages that it doesn't receive here.
     pub(crate) fn share_group(&mut self, queues: &Queues, group: GroupId) {
         if let Some(replicated) = &mut self.replicated {
             let encode = |options| record::GroupRecord::new(options, 0).to_bytes().into();
@@ -472,7 +476,7 @@ impl QueueState {
         }
     }
 
-    /// Passes the ends of messages to the replica.
+    /// Reports settled and removed messages to the replica.
     #[cold]
     pub(crate) fn share_events(&mut self, now_ms: u64, events: &[Event<Shared>]) {
         if let Some(replicated) = &mut self.replicated {
@@ -480,12 +484,15 @@ impl QueueState {
         }
     }
 
-    /// Adds a changed summary to the draft, if `is_urgent` or after a pause.
+    /// Adds the summary to the draft if it has changed. Rate-limited unless `is_urgent` is set.
     #[cold]
-    pub(crate) fn keep_summary(&mut self, now_ms: u64, is_urgent: bool) {
-        let entry = self.replicated.as_mut().and_then(|one| one.take_entry(now_ms, is_urgent, self.kept.is_some()));
+    pub(crate) fn persist_summary(&mut self, now_ms: u64, is_urgent: bool) {
+        let entry = self
+            .replicated
+            .as_mut()
+            .and_then(|replicated| replicated.take_entry(now_ms, is_urgent, self.kept.is_some()));
         let (Some(SummaryEntry { value, has_new_header }), Some(kept)) = (entry, &mut self.kept) else { return };
-        // Messages that came and went without a write do not justify one now.
+        // Messages that were settled without ever being written don't justify a write now.
         let must_write = std::mem::take(&mut kept.has_stored_gone) || is_urgent || has_new_header;
         let queue = kept.id;
         let key = record::REPLICA.into();
@@ -496,7 +503,7 @@ impl QueueState {
         });
     }
 
-    /// Takes over the present view, and notes a cut.
+    /// Adopts the current view, and records any network partition.
     pub(super) fn place(&mut self, queues: &Queues, now_ms: u64) {
         let holders = self.holders(queues);
         if let Some((replicated, cluster)) = self.replicated.as_mut().zip(queues.services.cluster()) {
@@ -512,7 +519,7 @@ impl QueueState {
             match change {
                 GroupChange::Added { group, name, options } => {
                     self.update_group_order();
-                    self.keep_group(queues, group, &name, options, 0);
+                    self.persist_group(queues, group, &name, options, 0);
                 }
                 GroupChange::Removed { group, is_deleted } => {
                     for (_, inbox) in self.inboxes.iter().filter(|((of, _), _)| *of == group) {
@@ -520,12 +527,12 @@ impl QueueState {
                     }
                     self.forget_group(group, wakers);
                 }
-                GroupChange::Pause => self.keep_paused(),
+                GroupChange::Pause => self.persist_pause_state(),
             }
         }
     }
 
-    /// Makes the queue a lone queue again.
+    /// Turns the queue back into an unreplicated one.
     pub(crate) fn end_replication(&mut self, now_ms: u64) {
         if let Some(mut replicated) = self.replicated.take() {
             replicated.detach_proxies(now_ms, &mut self.machine, &mut self.inboxes);
@@ -534,15 +541,15 @@ impl QueueState {
     }
 
     pub(crate) fn merge(&mut self, queues: &Queues, summary: &Summary, wakers: &mut Vec<Waker>) {
-        if let Some(changes) = self.replicated.as_mut().map(|one| one.replica.merge(summary)) {
+        if let Some(changes) = self.replicated.as_mut().map(|replicated| replicated.replica.merge(summary)) {
             self.apply(queues, &changes, wakers);
         }
     }
 }
 
-/// Statistics of a queue in the whole cluster, also at a node that does not hold all messages.
+/// Cluster-wide queue statistics, available even on a node that doesn't hold all messages.
 impl QueueState {
-    /// Returns the statistics of the leader; `None` if the local node has all messages.
+    /// Returns the leader's statistics, or `None` if this node has all messages.
     pub(crate) fn stats_at_leader(&self) -> Option<&QueueStats> {
         self.replicated.as_ref()?.stats_at_leader()
     }
@@ -552,22 +559,26 @@ impl QueueState {
         self.stats_at_leader().map_or(0, |stats| count(stats.messages.total)).max(self.machine.len())
     }
 
-    /// Returns true if [`messages`](Self::messages) rests on the word of a holder.
+    /// Returns true if [`messages`](Self::messages) is based on a holder's own count.
     pub(crate) fn knows_all_messages(&self, queues: &Queues) -> bool {
-        let Some(cluster) = queues.services.cluster().filter(|one| !one.has_ended() && !self.definition.local) else {
+        let Some(cluster) = queues.services.cluster().filter(|cluster| !cluster.has_ended() && !self.definition.local)
+        else {
             return true;
         };
         let now_ms = queues.services.clock.now_ms();
         cluster.is_awake(now_ms)
-            && self.replicated.as_ref().is_some_and(|one| one.knows_all_messages(now_ms, &cluster.membership()))
+            && self
+                .replicated
+                .as_ref()
+                .is_some_and(|replicated| replicated.knows_all_messages(now_ms, &cluster.membership()))
     }
 
-    /// Returns the bytes of these messages.
+    /// Returns the total size of the messages in the whole cluster, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.stats_at_leader().map_or(0, |stats| stats.bytes.total).max(self.machine.bytes())
     }
 
-    /// Returns the publishing time of the oldest of them, unless that message is only on a disk.
+    /// Returns the oldest message's publish time, unless that message is only on disk.
     pub(crate) fn oldest(&self) -> Option<SystemTime> {
         match self.stats_at_leader() {
             Some(stats) => stats.oldest_unix_ms.map(time_of),
@@ -575,15 +586,15 @@ impl QueueState {
         }
     }
 
-    /// Returns the statistics of a group in the whole cluster. `here` are those of the local queue.
+    /// Returns a group's cluster-wide statistics. `here` holds the local ones.
     pub(crate) fn group_stats(&self, name: &str, here: GroupStats) -> GroupStats {
         self.stats_at_leader().map_or(here, |stats| stats.of_group(name, here))
     }
 }
 
-/// Deliveries and verdicts between the queue's leader and the consumers of other nodes.
+/// Deliveries and verdicts exchanged between the queue's leader and consumers on other nodes.
 impl QueueState {
-    /// Returns true if a local consumer gets messages now.
+    /// Returns true if a local consumer is currently eligible to receive messages.
     pub(crate) fn is_active(&mut self, queues: &Queues, group: GroupId, consumer: ConsumerId) -> bool {
         let Some(replicated) = &mut self.replicated else { return true };
         let now_ms = queues.services.clock.now_ms();
@@ -598,7 +609,7 @@ impl QueueState {
             && self.machine.credit(group, consumer).is_some_and(|(_, is_standby)| !is_standby)
     }
 
-    /// Adds consumers and verdicts for a node to `part`, and about `room` bytes of deliveries. Returns true if more are
+    /// Adds a node's consumers and verdicts to `part`, plus about `room` bytes of deliveries. Returns true if more are
     /// waiting.
     pub(super) fn send_dispatches(
         &mut self,
@@ -616,12 +627,12 @@ impl QueueState {
         })
     }
 
-    /// Sends the answer of a local consumer to the node that has dispatched.
+    /// Sends a local consumer's answer to the node that dispatched the message.
     pub(crate) fn send_answer(
         &mut self,
         group: GroupId,
         consumer: ConsumerId,
-        dispatcher: &Dispatcher,
+        dispatcher: &RemoteDispatcher,
         answer: Answer,
         reason: Option<Box<str>>,
     ) {
@@ -634,7 +645,7 @@ impl QueueState {
         replicated.send_answer(&mut self.machine, group, consumer, dispatcher, answer, reason.map(String::from));
     }
 
-    /// Gives a delivery of another node to its local consumer.
+    /// Passes a delivery from another node to its local consumer.
     pub(crate) fn receive_dispatch(
         &mut self,
         queues: &Queues,
@@ -651,7 +662,7 @@ impl QueueState {
         else {
             return queues.services.drops.add(Reason::Abandoned, u64::from(dispatch.lease.is_none()));
         };
-        let parcel = Parcel::of_dispatch(node, writer, dispatch, Shared(Arc::new(item)), message_id);
+        let parcel = Parcel::from_dispatch(node, writer, dispatch, Shared(Arc::new(item)), message_id);
         inbox.dispatched_elsewhere.fetch_add(1, Ordering::Relaxed);
         let takes_no_more = self.machine.credit(group, consumer).is_none_or(|(credit, _)| credit.messages == 0);
         match parcel.dispatcher.as_deref().filter(|_| parcel.lease.is_some() && takes_no_more) {
@@ -661,22 +672,28 @@ impl QueueState {
     }
 }
 
-/// Task that exchanges the packets about queues, and keeps the time of the replicas.
+/// Support for the task that exchanges queue packets and drives the replicas' timers.
 impl QueueState {
-    /// Returns the commit that has to be durable before a part is confirmed.
+    /// Returns the commit that must be durable before a part is confirmed.
     pub(crate) fn commit_to_confirm(&mut self, queues: &Queues, part: &Part) -> Option<CommitId> {
         if part.update.as_ref().is_some_and(|update| update.wants_stored) {
-            // This commit also stands for the copies of earlier drafts.
+            // This commit also covers the copies in earlier drafts.
             return queues.services.storage().map(|storage| storage.store().submit(std::mem::take(&mut self.draft)));
         }
         let syncs_copies = !part.copies.is_empty() && self.redundancy(queues).copy_sync == CopySync::Batch;
         syncs_copies.then(|| self.submit(queues))?
     }
 
-    /// Holds the next parts back until a commit is durable.
-    pub(crate) fn sync_first(&mut self, queues: &Arc<Queues>, key: QueueKey, commit: Option<CommitId>, holds: Holds) {
+    /// Holds back the next parts until a commit is durable.
+    pub(crate) fn hold_parts_until_durable(
+        &mut self,
+        queues: &Arc<Queues>,
+        key: QueueKey,
+        commit: Option<CommitId>,
+        holds: HeldParts,
+    ) {
         let (Some(commit), Some(replicated)) = (commit, &mut self.replicated) else { return };
-        let unsynced = replicated.unsynced.get_or_insert(Unsynced { first: commit, last: commit, holds });
+        let unsynced = replicated.unsynced.get_or_insert(UnsyncedCommits { first: commit, last: commit, holds });
         unsynced.last = commit;
         unsynced.holds = unsynced.holds.max(holds);
         let queues = queues.handle();
@@ -688,35 +705,39 @@ impl QueueState {
         });
     }
 
-    /// Returns the share of the parts that is held back. Removes copies refused by the disk.
-    pub(crate) fn holds(&mut self, queues: &Queues) -> Option<Holds> {
+    /// Returns which parts are being held back. Also removes copies that the disk rejected.
+    pub(crate) fn holds(&mut self, queues: &Queues) -> Option<HeldParts> {
         let replicated = self.replicated.as_mut()?;
         let store = queues.services.storage()?.store();
         let ended = replicated.unsynced.take_if(|unsynced| store.outcome(unsynced.last).is_some());
         if ended.is_some_and(|ended| store.last_failed() >= Some(ended.first)) {
-            self.machine.end_void();
+            self.machine.remove_rejected();
         }
         replicated.unsynced.map(|unsynced| unsynced.holds)
     }
 
-    pub(crate) fn answer_waiters(&mut self, queues: &Queues, now_ms: u64) {
+    pub(crate) fn resolve_waiters(&mut self, queues: &Queues, now_ms: u64) {
         let redundancy = self.redundancy(queues);
         let Some(replicated) = &mut self.replicated else { return };
         while let Some((waiter, copied)) = replicated.next_settled(now_ms, redundancy) {
             match copied {
-                Copied::Fully => {}
-                Copied::Partly => queues.replicator.count_under_replicated(waiter.messages),
-                Copied::Refused => queues.services.drops.add(Reason::TooFewCopies, waiter.messages),
+                ReplicationOutcome::Fully => {}
+                ReplicationOutcome::Partly => queues.replicator.count_under_replicated(waiter.messages),
+                ReplicationOutcome::Refused => queues.services.drops.add(Reason::TooFewCopies, waiter.messages),
             }
-            waiter.token.confirm(if copied == Copied::Refused { Err(Refused::TooFewCopies) } else { Ok(()) });
+            waiter.token.confirm(if copied == ReplicationOutcome::Refused {
+                Err(Refused::TooFewCopies)
+            } else {
+                Ok(())
+            });
         }
         if let Some(cluster) = queues.services.cluster() {
-            replicated.slow_nodes(now_ms).for_each(|node| cluster.note_long_wait(node));
+            replicated.slow_nodes(now_ms).for_each(|node| cluster.record_long_wait(node));
         }
     }
 }
 
-/// Moves of undeliverable messages from their queues to the queues of dead letters.
+/// Dead-lettering undeliverable messages.
 impl QueueState {
     pub(crate) fn leaves(&self, position: Position, verdict: &dead_letter::Verdict) -> Vec<(QueueId, Position)> {
         let Some(kept) = &self.kept else { return Vec::new() };
@@ -725,8 +746,8 @@ impl QueueState {
         of_queue.into_iter().chain(of_group).map(|queue| (queue, position)).collect()
     }
 
-    /// Moves all collected messages to the dead letters, as part of the draft. Returns the pending moves, with true for
-    /// those in the draft and false for those that have to be repeated.
+    /// Dead-letters all collected messages as part of the draft. Returns the pending moves, paired with true if they
+    /// are in the draft and false if they must be retried.
     pub(super) fn dead_letter_all(&mut self, queues: &Arc<Queues>, now_ms: u64) -> Vec<(bool, PendingDeadLetter)> {
         let dead_letters = std::mem::take(&mut self.dead_letters);
         let draft = &mut self.draft;
@@ -736,27 +757,28 @@ impl QueueState {
             let position = dead_letter.position;
             match dead_letter.attempt(queues, now_ms, draft) {
                 Ok(one) => unsure.push(one),
-                Err(Ended) => ended.push(position),
+                Err(MoveFinished) => ended.push(position),
             }
         }
-        ended.into_iter().for_each(|position| self.let_go_of_floor(position));
+        ended.into_iter().for_each(|position| self.release_floor(position));
         unsure
     }
 }
 
-/// Effects of a queue's state machine.
+/// Executing the state machine's effects.
 impl QueueState {
-    /// Returns true if the number of a delivery is stored: from the second one on, because the limit applies across
-    /// restarts. After a start, the first one is stored too: the message may have ended the process.
+    /// Returns true if this attempt's number should be stored. It is from the second attempt on, because the limit
+    /// applies across restarts. For restored messages the first attempt is stored too, since the message may have
+    /// crashed the process.
     fn stores_attempt(&self, position: Position, attempt: u32) -> bool {
         attempt > 1 || self.definition.max_deliveries > 0 && self.is_restored(position)
     }
 
-    /// Notes whether a delivered message holds up many others of its key.
+    /// Records whether a delivered message is blocking many others with the same key.
     #[inline]
-    pub(crate) fn note_blocker(&mut self, group: GroupId, item: &Shared, attempts: Attempts) {
+    pub(crate) fn track_blocking_message(&mut self, group: GroupId, item: &Shared, attempts: Attempts) {
         let Some(key) = item.0.key else { return };
-        if attempts.failed > 0 && self.holds_up_many(group, key) {
+        if attempts.failed > 0 && self.is_blocking_key(group, key) {
             self.blocker = Some((group, item.clone()));
         } else {
             self.blocker.take_if(|(blocked, blocker)| (*blocked, blocker.0.key) == (group, Some(key)));
@@ -766,25 +788,25 @@ impl QueueState {
     /// Returns an ordering key whose first message keeps failing while many others wait for it.
     pub(crate) fn blocked_key(&self) -> Option<String> {
         let (group, Shared(item)) = self.blocker.as_ref()?;
-        let is_blocked = self.holds_up_many(*group, item.key?);
+        let is_blocked = self.is_blocking_key(*group, item.key?);
         item.ordering_key().filter(|_| is_blocked).map(|key| String::from_utf8_lossy(key).into_owned())
     }
 
-    fn holds_up_many(&self, group: GroupId, key: u64) -> bool {
+    fn is_blocking_key(&self, group: GroupId, key: u64) -> bool {
         self.machine.waiting_for_key(group, key) >= BLOCKED_MESSAGES_MIN || self.machine.is_blocked_by_keys(group)
     }
 
-    pub(crate) fn note_attempt(&mut self, group: GroupId, position: Position, attempts: Attempts) {
-        // The end of the process counts as a failure only for a message that has given cause before. The others have
-        // probably waited behind the culprit, and become suspects without a count.
+    pub(crate) fn record_attempt(&mut self, group: GroupId, position: Position, attempts: Attempts) {
+        // A crash only counts as a failure for a message that has been redelivered before. The others were probably
+        // just waiting behind the poison message, so they become suspects without being counted.
         let failed = if attempts.is_redelivery() { attempts.number() } else { 0 };
         if attempts.is_suspect() || self.machine.retry_count(group) < STORED_RETRIES_MAX {
             self.store_failures(group, position, attempts, failed);
         }
     }
 
-    /// Takes back the failure that was stored in advance for a delivery, which has now ended without blame.
-    pub(super) fn note_excused(&mut self, group: GroupId, position: Position, attempts: Attempts) {
+    /// Reverts the failure that was stored in advance for a delivery that ended through no fault of the message.
+    pub(super) fn revert_stored_failure(&mut self, group: GroupId, position: Position, attempts: Attempts) {
         if attempts.is_redelivery() {
             self.store_failures(group, position, attempts, attempts.failed);
         }
@@ -801,17 +823,17 @@ impl QueueState {
         }
     }
 
-    /// Deletes the stored numbers of deliveries of a message that has left the queue. `last` is the group that has
-    /// finished it after so many `attempts`; `None` if it has ended for all groups at once.
+    /// Deletes the stored delivery counts of a message that has left the queue. `last` is the group that settled it
+    /// after `attempts` attempts, or `None` if it was removed for all groups at once.
     pub(crate) fn forget_attempts(&mut self, last: Option<GroupId>, position: Position, attempts: u32) {
         let Some(kept) = &self.kept else { return };
-        // The attempts are unknown if another node, an operator or a limit has ended the message.
+        // The attempt count is unknown if another node, an operator or a limit removed the message.
         let may_be_stored = attempts == 0 && position.0 < kept.attempted_below;
         if !may_be_stored && !self.stores_attempt(position, attempts) {
             return;
         }
         let groups = last.map_or_else(|| kept.groups.keys().copied().collect(), |last| vec![last]);
-        groups.into_iter().for_each(|group| self.group_is_done(group, position));
+        groups.into_iter().for_each(|group| self.record_group_settled(group, position));
     }
 
     /// Returns true if the message was in the store when the process started.
@@ -820,13 +842,13 @@ impl QueueState {
     }
 
     /// Removes a message from the store.
-    pub(crate) fn note_gone(&mut self, queues: &Queues, Position(position): Position, left: &Left<Shared>) {
+    pub(crate) fn record_removal(&mut self, queues: &Queues, Position(position): Position, left: &Left<Shared>) {
         let floor = self.floor();
         let Some(kept) = &mut self.kept else { return };
         kept.latency_probe.on_finished(position, || queues.services.clock.now_ms());
         let at = match (location(left), left) {
-            // The removal has to be written even if the message never is: a start keeps an identifier only if the store
-            // knows its position.
+            // The removal must be written even if the message never is, because an ID is only restored at startup if
+            // the store knows its position.
             (Location::Released(_), Left::Item(item)) if item.0.id().is_some() => Location::Nowhere,
             (at, _) => at,
         };
@@ -834,20 +856,20 @@ impl QueueState {
         self.draft.change(Change::Gone { queue: kept.id, position, floor, at });
     }
 
-    /// Removes stored messages from the store: for one group, or for all.
-    pub(crate) fn note_all_gone(&mut self, group: Option<GroupId>, positions: Bitmap) {
+    /// Removes stored messages from the store, for one group or for all.
+    pub(crate) fn record_bulk_removal(&mut self, group: Option<GroupId>, positions: Bitmap) {
         let floor = self.floor();
         let Some(kept) = &mut self.kept else { return };
         let Some(queue) = group.map_or(Some(kept.id), |group| kept.groups.get(&group).copied()) else { return };
         kept.has_stored_gone = true;
-        // The groups may have stored the attempts of these messages.
+        // The groups may have stored attempt counts for these messages.
         for queue in kept.groups.values().filter(|_| group.is_none() && positions.first() < kept.attempted_below) {
             self.draft.change(Change::AllGone { queue: *queue, positions: positions.clone(), floor });
         }
         self.draft.change(Change::AllGone { queue, positions, floor });
     }
 
-    pub(crate) fn group_is_done(&mut self, group: GroupId, position: Position) {
+    pub(crate) fn record_group_settled(&mut self, group: GroupId, position: Position) {
         let floor = self.floor();
         let Some(kept) = &mut self.kept else { return };
         let Some(queue) = kept.groups.get(&group) else { return };
@@ -857,10 +879,10 @@ impl QueueState {
         self.draft.change(Change::Gone { queue: *queue, position, floor, at });
     }
 
-    /// Forgets the identifier of a message that was not accepted, so that a repeated publish is not a duplicate.
-    pub(crate) fn unremember(&mut self, item: &Item, position: Position) {
+    /// Forgets the ID of a message that was not accepted, so that a retry isn't treated as a duplicate.
+    pub(crate) fn forget_dedupe_id(&mut self, item: &Item, position: Position) {
         let Some(id) = &item.unique_id() else { return };
-        if self.machine.unremember(id, position)
+        if self.machine.forget_dedupe_id(id, position)
             && let Some(kept) = &self.kept
         {
             self.draft.change(Change::Remove { queue: kept.id, key: record::id_key(id) });
@@ -877,54 +899,54 @@ impl QueueState {
     }
 }
 
-/// Removal of groups without consumers.
+/// Removing groups that have no consumers.
 impl QueueState {
-    /// Makes room for another group by removing the group that has been idle for the longest time among those that
-    /// never acknowledged a message. With `of`, only the groups of that tenant count. Returns `None` if there is none.
+    /// Frees a group slot by removing the longest-idle group that has never acknowledged a message. If `of` is set,
+    /// only that tenant's groups are considered. Returns `None` if there is no such group.
     pub(super) fn remove_unused_group(&mut self, queue: &str, now: SteadyTime, of: Option<TenantId>) -> Option<()> {
         self.definition.group_expiry?; // idle groups are never removed
         let unused = self.machine.idle_groups(now).filter(|idle| !idle.has_worked);
-        let is_eligible = |idle: &Idle| of.is_none_or(|tenant| self.group_creators.get(&idle.group) == Some(&tenant));
+        let is_eligible =
+            |idle: &IdleGroup| of.is_none_or(|tenant| self.group_creators.get(&idle.group) == Some(&tenant));
         let oldest = unused.filter(is_eligible).min_by_key(|idle| idle.since)?;
-        self.end_idle_group(queue, oldest, now);
+        self.remove_idle_group(queue, oldest, now);
         Some(())
     }
 
-    /// Returns true if a tenant has created its share of the groups.
-    pub(super) fn has_share_of_groups(&mut self, tenant: TenantId) -> bool {
+    /// Returns true if a tenant has used up its share of the groups.
+    pub(super) fn has_reached_group_quota(&mut self, tenant: TenantId) -> bool {
         self.group_creators.retain(|group, _| self.machine.groups().any(|(known, ..)| known == *group));
         let creators =
             self.machine.groups().map(|(group, ..)| self.group_creators.get(&group).copied().unwrap_or_default());
-        has_share_of(tenant, GROUPS_MAX, creators)
+        has_exceeded_share(tenant, GROUPS_MAX, creators)
     }
 
-    fn end_idle_group(&mut self, queue: &str, idle: Idle, now: SteadyTime) {
+    fn remove_idle_group(&mut self, queue: &str, idle: IdleGroup, now: SteadyTime) {
         let group = self.machine.groups().find(|(id, ..)| *id == idle.group).map_or("", |(_, name, _)| name);
         let hours = now.ms_since(idle.since) / 3_600_000;
         tracing::info!(queue, group, idle_hours = hours, "removing idle consumer group");
         self.remove_group(idle.group, &mut Vec::new());
     }
 
-    /// Removes groups that have had no consumer for too long, and records in the store since when the others have been
-    /// idle.
-    pub(crate) fn look_at_groups(&mut self, name: &str, queues: &Queues) {
+    /// Removes groups that have had no consumers for too long, and stores when the others became idle.
+    pub(crate) fn expire_idle_groups(&mut self, name: &str, queues: &Queues) {
         let now = queues.services.clock.steady_time(); // steady time, because groups outlive the process
         let expiry_ms = self.definition.group_expiry.map_or(u64::MAX, millis);
-        let idle: Vec<Idle> = self.machine.idle_groups(now).collect();
+        let idle: Vec<IdleGroup> = self.machine.idle_groups(now).collect();
         if self.replicated.is_some() && queues.services.lacks_members() {
-            // An absent node may have consumers.
-            return idle.into_iter().for_each(|one| self.machine.restore_idle(Idle { since: now, ..one }));
+            // An offline node may have consumers.
+            return idle.into_iter().for_each(|entry| self.machine.restore_idle(IdleGroup { since: now, ..entry }));
         }
-        for one in &idle {
-            let idle_ms = now.ms_since(one.since);
+        for entry in &idle {
+            let idle_ms = now.ms_since(entry.since);
             if idle_ms >= expiry_ms {
-                self.end_idle_group(name, *one, now);
+                self.remove_idle_group(name, *entry, now);
             }
         }
         let Some(kept) = &mut self.kept else { return };
         for (group, id) in &kept.groups {
             let idle = idle.iter().find(|idle| idle.group == *group);
-            let is_noted = |idle: &&Idle| now.ms_since(idle.since) >= NOTED_MS;
+            let is_noted = |idle: &&IdleGroup| now.ms_since(idle.since) >= NOTED_MS;
             let value = idle.filter(is_noted).map(|idle| record::IdleRecord::new(*idle).to_bytes());
             let queue = *id;
             let key = record::IDLE.into();
@@ -937,10 +959,10 @@ impl QueueState {
     }
 }
 
-/// Entries about a queue in the store: the definition, the groups, the pause and the identifiers of messages.
+/// A queue's entries in the store: its definition, groups, pause state and message IDs.
 impl QueueState {
-    /// Records the queue in the store, unless it is there already or belongs in memory only.
-    pub(crate) fn begin_keeping(&mut self, name: &str, queues: &Queues) {
+    /// Records the queue in the store, unless it is already there or is memory-only.
+    pub(crate) fn start_persisting(&mut self, name: &str, queues: &Queues) {
         let Some(storage) = queues.services.storage() else { return };
         if self.definition.sync == Durability::Memory || self.kept.is_some() || self.is_ended {
             return;
@@ -949,34 +971,41 @@ impl QueueState {
         self.draft.change(Change::Define { queue: id, name: record::queue_name(name) });
         self.kept = Some(Box::new(StoredQueue::new(id, 0)));
         if self.is_own {
-            self.keep_definition();
+            self.persist_definition();
         }
-        self.replicated.iter_mut().for_each(|one| one.replica.tell_all());
+        self.replicated.iter_mut().for_each(|replicated| replicated.replica.tell_all());
         if self.machine.is_paused() {
-            self.keep_paused();
+            self.persist_pause_state();
         }
         let groups: Vec<(GroupId, Box<str>, GroupOptions)> =
             self.machine.groups().map(|(group, name, options)| (group, name.into(), options)).collect();
         for (group, name, options) in groups {
-            self.keep_group(queues, group, &name, options, 0);
+            self.persist_group(queues, group, &name, options, 0);
         }
     }
 
-    /// Returns true if messages are to be written to the store. A queue that is on the disk stays there, even if its
-    /// definition changes to memory only.
-    pub(crate) fn may_keep(&self, queues: &Queues) -> bool {
+    /// Returns true if messages should be written to the store. An on-disk queue stays on disk even if its definition
+    /// changes to memory-only.
+    pub(crate) fn should_persist(&self, queues: &Queues) -> bool {
         queues.services.storage().is_some() && (self.kept.is_some() || self.definition.sync != Durability::Memory)
     }
 
     /// Records the queue's own definition in the store.
-    pub(crate) fn keep_definition(&mut self) {
+    pub(crate) fn persist_definition(&mut self) {
         let Some(kept) = &self.kept else { return };
         let value = serde_json::to_vec(&*self.definition).unwrap_or_default().into();
         self.draft.change(Change::Put { queue: kept.id, key: record::DEFINITION.into(), value });
     }
 
     /// Records a group in the store.
-    pub(crate) fn keep_group(&mut self, queues: &Queues, group: GroupId, name: &str, options: GroupOptions, from: u64) {
+    pub(crate) fn persist_group(
+        &mut self,
+        queues: &Queues,
+        group: GroupId,
+        name: &str,
+        options: GroupOptions,
+        from: u64,
+    ) {
         let (Some(kept), Some(storage)) = (&mut self.kept, queues.services.storage()) else { return };
         let id = storage.store().new_queue();
         kept.groups.insert(group, id);
@@ -987,7 +1016,7 @@ impl QueueState {
     }
 
     /// Records in the store whether the queue is paused.
-    pub(super) fn keep_paused(&mut self) {
+    pub(super) fn persist_pause_state(&mut self) {
         let Some(queue) = self.kept.as_ref().map(|kept| kept.id) else { return };
         let key = record::PAUSED.into();
         self.draft.change(match self.machine.is_paused() {
@@ -996,9 +1025,9 @@ impl QueueState {
         });
     }
 
-    /// Records an identifier in the store. Also for a duplicate, which must not be acknowledged before the original is
-    /// durable.
-    pub(super) fn keep_id(&mut self, queues: &Queues, now_ms: u64, id: &[u8], position: Position) {
+    /// Records a message ID in the store. This also applies to a duplicate, which must not be acknowledged until the
+    /// original is durable.
+    pub(super) fn persist_dedupe_id(&mut self, queues: &Queues, now_ms: u64, id: &[u8], position: Position) {
         if let (Some(kept), left_ms @ 1..) = (&self.kept, self.machine.window_left_ms(now_ms, Some(id), position)) {
             let until = queues.services.clock.to_steady(now_ms.saturating_add(left_ms)).unwrap_or(SteadyTime::MAX);
             let value = record::IdRecord::new(until, position.0).to_bytes();
@@ -1018,7 +1047,7 @@ mod tests {
     use primer_scratch::ScratchDir;
 
     use crate::{
-        clock::Stamp,
+        clock::ClockStamp,
         node::{Node, queue::Queue},
     };
 
@@ -1027,13 +1056,16 @@ mod tests {
     /// Advances the clock by `hours`.
     fn later(node: &Node, hours: u64) {
         let now = node.parts.services.clock.stamp();
-        node.parts.services.clock.go_on_from(Stamp { steady_time: now.steady_time.plus_ms(hours * HOUR_MS), ..now });
+        node.parts
+            .services
+            .clock
+            .resume_from(ClockStamp { steady_time: now.steady_time.plus_ms(hours * HOUR_MS), ..now });
     }
 
-    /// Runs the removal and returns the remaining groups.
+    /// Expires idle groups and returns the remaining ones.
     fn look(node: &Node, queue: &Queue) -> Vec<String> {
         let shared_queue = node.parts.queues.registry.get(queue.name()).unwrap();
-        shared_queue.with(&node.parts.queues, |state, _| state.look_at_groups("jobs", &node.parts.queues));
+        shared_queue.with(&node.parts.queues, |state, _| state.expire_idle_groups("jobs", &node.parts.queues));
         queue.info().groups.into_iter().map(|group| group.name).collect()
     }
 
@@ -1046,7 +1078,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_group_ends_when_nobody_has_consumed_in_it_for_as_long_as_the_queue_says() {
+    async fn idle_group_expires_after_group_expiry() {
         let node = Node::builder().start().await.unwrap();
         let queue = node.queue("jobs").unwrap();
         for _ in 0..3 {
@@ -1068,7 +1100,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_only_looked_gives_its_place_to_who_comes_and_who_worked_does_not() {
+    async fn group_limit_evicts_only_groups_that_never_acked() {
         let node = Node::builder().start().await.unwrap();
         let queue = node.queue("jobs").unwrap();
         queue.push("x").await.unwrap();
@@ -1081,7 +1113,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_restart_does_not_make_a_group_younger() {
+    async fn group_idle_time_survives_restart() {
         let directory = ScratchDir::new("idle");
         let start = || Node::builder().data_dir(&directory).start();
         for round in 0..3 {

@@ -1,5 +1,5 @@
-//! Timer task of a node. Looks at queues when a lease, a delay or a message ends, and regularly at all queues to free
-//! unused memory.
+//! A node's timer task. Services a queue when a lease, delay or message expires, and periodically sweeps all queues to
+//! free unused memory.
 
 use std::{
     sync::{Arc, Weak},
@@ -21,21 +21,21 @@ use crate::{
     store::{EvictionRequest, NodeStorage, Positions},
 };
 
-/// Time between two looks at all queues.
+/// Interval between sweeps of all queues.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Time between two looks at the wall clock. If the process ends between a change of the wall clock and the next look,
-/// the next process computes a wrong length for the pause.
+/// Interval between wall-clock checks. If the process exits between a clock change and the next check, the next process
+/// miscalculates the downtime.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Delay of the task that shows a stall of the process. No lease ends for as long after a stall, because answers that
-/// came in time may still wait in their sockets.
+/// If the task runs this late, the process is considered to have stalled. No lease expires for the same duration
+/// afterward, because timely acknowledgements may still be waiting in their sockets.
 const STALL: Duration = Duration::from_millis(primer_mesh::limits::PROCESS_STALL_MS);
 
 /// Number of queues processed before the task yields.
 const SLICE: usize = 64;
 
-/// Deadlines of the queues.
+/// The queues' deadlines.
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
     deadlines: Mutex<Deadlines<QueueKey>>,
@@ -43,7 +43,7 @@ pub(crate) struct Timers {
 }
 
 impl Timers {
-    /// Schedules a look at a queue.
+    /// Schedules a wakeup for a queue.
     pub(crate) fn arm(&self, at_ms: u64, key: QueueKey) {
         let mut deadlines = self.deadlines.lock();
         let was_first = deadlines.next();
@@ -57,21 +57,21 @@ impl Timers {
         }
     }
 
-    /// Wakes the task, because the node is stopping or messages have gone to the dead letters.
+    /// Wakes the task when the node is stopping or messages have been dead-lettered.
     pub(crate) fn nudge(&self) {
         self.changed.notify_one();
     }
 }
 
-/// Lets the store wake the task, which answers its eviction requests.
+/// Lets the store wake the task, which handles its eviction requests.
 impl Wake for Timers {
     fn wake(self: Arc<Self>) {
         self.nudge();
     }
 }
 
-/// Runs until the node stops or all of its handles are dropped. The task holds the node only while it works, and not
-/// while it waits.
+/// Runs until the node stops or all of its handles are dropped. The task only keeps the node alive while working, not
+/// while waiting.
 pub(crate) async fn run(weak: Weak<Queues>, timers: Arc<Timers>, clock: Clock) {
     let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
     let mut next_look = Instant::now();
@@ -93,12 +93,12 @@ pub(crate) async fn run(weak: Weak<Queues>, timers: Arc<Timers>, clock: Clock) {
         else {
             return;
         };
-        look_at_due(&queues).await;
+        service_due_queues(&queues).await;
         queues.dead_letters.complete(&queues);
         make_room(&queues);
         if Instant::now() >= next_look {
-            queues.services.storage().into_iter().for_each(NodeStorage::look_at_clock);
-            count_missed_time(&queues, &mut counted_ms);
+            queues.services.storage().into_iter().for_each(NodeStorage::check_wall_clock);
+            apply_missed_time(&queues, &mut counted_ms);
             handle_damage(&queues);
             next_look = Instant::now() + CLOCK_INTERVAL;
         }
@@ -109,8 +109,8 @@ pub(crate) async fn run(weak: Weak<Queues>, timers: Arc<Timers>, clock: Clock) {
     }
 }
 
-/// Corrects the expiry of restored messages once the node [learns](Clock::newly_missed_ms) how long it was off.
-fn count_missed_time(queues: &Arc<Queues>, counted_ms: &mut i64) {
+/// Corrects the expiry of restored messages once the node [learns](Clock::newly_missed_ms) how long it was down.
+fn apply_missed_time(queues: &Arc<Queues>, counted_ms: &mut i64) {
     let Some(by_ms) = queues.services.clock.newly_missed_ms(counted_ms) else { return };
     queues.services.storage().into_iter().for_each(|storage| storage.set_missed_ms(*counted_ms));
     for shared_queue in queues.registry.all() {
@@ -121,7 +121,7 @@ fn count_missed_time(queues: &Arc<Queues>, counted_ms: &mut i64) {
     }
 }
 
-async fn look_at_due(queues: &Arc<Queues>) {
+async fn service_due_queues(queues: &Arc<Queues>) {
     for looks in 1.. {
         let due = queues.timers.deadlines.lock().pop_due(queues.services.clock.now_ms());
         let Some(shared_queue) = due.map(|key| queues.registry.by_key(key)) else { return };
@@ -139,7 +139,7 @@ async fn look_at_due(queues: &Arc<Queues>) {
 }
 
 async fn sweep(queues: &Arc<Queues>) {
-    queues.dead_letters.repeat_failed(queues);
+    queues.dead_letters.retry_failed_moves(queues);
     queues.dead_letters.log.sum_up(queues.services.clock.now_ms());
     for (index, shared_queue) in queues.registry.all().into_iter().enumerate() {
         if index % SLICE == SLICE - 1 {
@@ -152,18 +152,18 @@ async fn sweep(queues: &Arc<Queues>) {
         }
         shared_queue.with(queues, |state, now_ms| {
             if state.kept.is_some() {
-                state.machine.end_void();
+                state.machine.remove_rejected();
                 state.machine.page_out();
             }
-            state.look_at_groups(&shared_queue.name, queues);
+            state.expire_idle_groups(&shared_queue.name, queues);
             state.machine.expire(now_ms);
-            state.machine.give_back_memory();
+            state.machine.release_idle_memory();
         });
     }
 }
 
-/// Evicts messages from queues when the store's budget is used up. If the node has a frontend, the frontend does this
-/// instead, because it has messages of its own in the store.
+/// Evicts messages from queues when the store's budget is exhausted. If the node has a frontend, it does this instead,
+/// because it has its own messages in the store.
 fn make_room(queues: &Arc<Queues>) {
     let Some(storage) = queues.services.storage().filter(|_| !queues.services.has_frontend()) else { return };
     match storage.store().take_eviction_request() {
@@ -173,7 +173,8 @@ fn make_room(queues: &Arc<Queues>) {
     }
 }
 
-/// Lets the queues give up the messages that the store has lost. A frontend does this instead, as with evictions.
+/// Removes messages that the store has lost from the queues. As with eviction, a frontend does this instead if there is
+/// one.
 fn handle_damage(queues: &Arc<Queues>) {
     let storage = queues.services.storage().filter(|_| !queues.services.has_frontend());
     if let Some(lost) = storage.and_then(|storage| storage.store().take_lost()) {
@@ -181,7 +182,7 @@ fn handle_damage(queues: &Arc<Queues>) {
     }
 }
 
-/// Removes the lost messages from their queues. A replica fetches them from other nodes.
+/// Removes lost messages from their queues. A replica refetches them from other nodes.
 pub(crate) fn lose(queues: &Arc<Queues>, lost: &Positions) {
     for shared_queue in queues.registry.all() {
         shared_queue.with(queues, |state, _| {

@@ -7,13 +7,13 @@ use primer_core::{message::Message, time::SteadyTime};
 
 use super::{Destinations, Draft, NodeStorage, QueueId, Ticket};
 
-/// The only destination of a message.
+/// A message's sole destination.
 #[derive(Debug)]
 pub(crate) struct Destination {
     pub(crate) queue: QueueId,
     pub(crate) position: u64,
     pub(crate) note: Vec<u8>,
-    /// User name of the publisher.
+    /// The publisher's username.
     pub(crate) user: Option<Arc<str>>,
 }
 

@@ -1,4 +1,4 @@
-//! Durable store of a node: wraps the store of `primer-storage` and converts times and refusals.
+//! A node's durable store. Wraps the `primer-storage` store, and translates its times and rejections.
 
 pub mod content;
 pub(crate) mod table_name;
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use primer_core::{
     backlog::{Span, Stub},
     commit::{Durable, Refused},
-    message::hastened,
+    message::advanced_deadline,
     time::SteadyTime,
 };
 use primer_mesh::{disk_stall::StallDetector, session::MessageId};
@@ -25,55 +25,55 @@ use crate::{
 };
 
 pub use self::table_name::{TABLE_STAMP, read_table_name, table_name};
-pub use crate::clock::Stamp;
+pub use crate::clock::ClockStamp;
 pub use primer_sets::{Bitmap, Lane, RangeSet, RunMap};
 pub use primer_storage::{
     Cause, Change, CommitId, Destinations, Disk, DiskError, Draft, EvictionRequest, Folder, FolderError, Holder, Image,
-    ImageHandle, LatencyProbe, Loaded, LoadedMessage, Location, MessageMeta, MetaReader, Move, OpenError, Options,
-    PackedMap, Patience, Positions, QueueId, QueueState, Report, Run, ScanItem, Store, StoreState, StoreStats, Stored,
-    Sync, Ticket, Victims, Want, Wear,
+    ImageHandle, LatencyProbe, LoadRequest, Loaded, LoadedMessage, Location, MessageMeta, MetaReader, Move, OpenError,
+    Options, PackedMap, Patience, Positions, QueueId, QueueState, Report, Run, ScanItem, Store, StoreState, StoreStats,
+    Stored, Sync, Ticket, Victims, Wear,
     limits::BUDGET_BYTES_MIN,
-    offline::{Building, Checked, FileCheck, FileStats, Reading, check},
+    offline::{Checked, FileCheck, FileStats, OfflineStore, StagedStore, check},
 };
 
-/// Internal queue of the node, for its retained messages.
+/// The node's internal queue for retained messages.
 #[derive(Debug)]
-pub struct OwnQueue {
-    /// Number of the queue in the store.
+pub struct InternalQueue {
+    /// The queue's ID in the store.
     pub id: QueueId,
     next: AtomicU64,
 }
 
-impl OwnQueue {
-    /// Creates a queue whose next message gets this position.
+impl InternalQueue {
+    /// Creates a queue whose next message will have position `next`.
     #[must_use]
     pub const fn new(id: QueueId, next: u64) -> Self {
         Self { id, next: AtomicU64::new(next) }
     }
 
-    /// Marks a position as taken by a message that was found in the store. The store's state lists only positions of
-    /// messages that are gone.
+    /// Marks a position as occupied by a message found in the store. The store's state only lists the positions of
+    /// removed messages.
     pub fn take(&self, position: u64) {
         self.next.fetch_max(position.saturating_add(1), Ordering::Relaxed);
     }
 
-    /// Returns the position for a new message.
+    /// Allocates the position for a new message.
     pub fn next(&self) -> u64 {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 }
 
-/// Place of a message in an internal queue and in the store.
+/// A message's position in an internal queue and its location in the store.
 #[derive(Debug, Clone)]
 pub struct StoredMessage {
-    /// Position in the queue.
+    /// The message's position in the queue.
     pub position: u64,
-    /// Place in the store.
+    /// The message's location in the store.
     pub at: Location,
 }
 
 impl StoredMessage {
-    /// Creates the place of a message that is about to be submitted.
+    /// Creates the entry for a message that is about to be submitted.
     #[must_use]
     pub fn with(position: u64, ticket: &Arc<Ticket>) -> Self {
         Self { position, at: Location::With(Arc::clone(ticket)) }
@@ -82,7 +82,7 @@ impl StoredMessage {
     /// Returns the change that removes the message from the queue.
     #[must_use]
     pub fn gone(self, queue: QueueId) -> Change {
-        Change::Gone { queue, position: self.position, floor: 0, at: done_with(self.at) }
+        Change::Gone { queue, position: self.position, floor: 0, at: release_location(self.at) }
     }
 
     /// Returns the move that removes the message from the queue if the rest of its commit becomes durable.
@@ -92,36 +92,37 @@ impl StoredMessage {
     }
 }
 
-/// Releases a message that may not be written yet. Returns the place that the change about its end has to name.
+/// Releases a message that may not have been written yet. Returns the location to record in the change that removes it.
 #[must_use]
-pub fn done_with(at: Location) -> Location {
+pub fn release_location(at: Location) -> Location {
     match at {
         Location::With(ticket) => Store::release(&ticket),
         other => other,
     }
 }
 
-/// Releases a message whose queue is dropped, so that the store need not write it.
+/// Releases a message whose queue is being dropped, so that the store doesn't need to write it.
 pub fn release(at: &Location) {
     if let Location::With(ticket) = at {
-        // No change names the message.
+        // No change refers to the message.
         let _ = Store::release(ticket);
     }
 }
 
-/// Estimates the disk space of messages that have `bytes` together. A message of just over half a page takes a whole one.
+/// Estimates the disk space used by messages totaling `bytes`. A message just over half a page occupies a whole page.
 pub(crate) fn disk_bytes(messages: usize, bytes: u64) -> u64 {
     let mean_len = bytes.checked_div(messages as u64).unwrap_or(0);
     messages as u64 * primer_storage::record_cost(u32::try_from(mean_len).unwrap_or(u32::MAX))
 }
 
-/// Returns the request for a stored message of a queue.
+/// Builds the request to load a queue's stored message.
 #[must_use]
-pub const fn want(queue: QueueId, stub: &Stub) -> Want {
-    Want { sequence: stub.reference, slack: stub.slack, queue, position: stub.position.0 }
+pub const fn want(queue: QueueId, stub: &Stub) -> LoadRequest {
+    LoadRequest { sequence: stub.reference, slack: stub.slack, queue, position: stub.position.0 }
 }
 
-/// Returns the messages of a run as a queue keeps them. Each costs `overhead_bytes` beside its content.
+/// Converts a run of messages to the form that a queue holds. Each message costs `overhead_bytes` on top of its
+/// content.
 #[must_use]
 pub fn span(clock: &Clock, run: &Run, overhead_bytes: u32) -> Span {
     Span {
@@ -141,53 +142,54 @@ pub fn message_ids(lane: &Lane<(u64, u64)>) -> Lane<MessageId> {
     lane.with_scope(MessageId { writer, number })
 }
 
-/// Returns the positions of one queue; none if the queue is not listed.
+/// Returns one queue's positions, or an empty set if it is not listed.
 #[must_use]
-pub fn positions_of(all: &Positions, queue: QueueId) -> &RangeSet {
+pub fn queue_positions(all: &Positions, queue: QueueId) -> &RangeSet {
     static NONE: RangeSet = RangeSet::new();
     all.get(&queue).unwrap_or(&NONE)
 }
 
-/// Divisor of the memory limit for [`EvictionTerms::hole_bytes_max`]. At 64 MiB, that spares about 65,000 scattered messages.
+/// [`EvictionTerms::hole_bytes_max`] is the memory limit divided by this. At 64 MiB, that is enough to spare about
+/// 65,000 scattered messages.
 const HOLE_MEMORY_PART: usize = 32;
 
-/// Eviction of live messages at the disk limit.
+/// An eviction of live messages caused by the disk limit.
 #[derive(Debug, Clone)]
 pub struct Eviction {
-    /// Time in the node's milliseconds.
+    /// When the eviction happened, in milliseconds on the node's clock.
     pub at_ms: u64,
-    /// Name of the user who has lost the most; empty for anonymous publishers.
+    /// The user who lost the most, or empty for anonymous publishers.
     pub user: String,
 }
 
-/// Durable store of a node, with the node's clock and its queue of retained messages.
+/// A node's durable store, together with its clock and its retained-message queue.
 #[derive(Debug)]
 pub struct NodeStorage {
     store: Store,
-    /// Disk of the store, which also has the files of logs.
+    /// The store's disk, which also holds the log files.
     pub(crate) disk: Arc<dyn Disk>,
-    /// Messages that were lost to damage before startup; `None` if startup found no damage.
+    /// Messages lost to corruption before startup, or `None` if no corruption was found.
     lost: Option<Positions>,
     clock: Clock,
-    /// Time of the last comparison with the wall clock.
-    stamped: Mutex<Stamp>,
-    /// Sequence number above those of all records that the start has found.
+    /// The time of the last wall-clock check.
+    stamped: Mutex<ClockStamp>,
+    /// All records found at startup have sequence numbers below this.
     restored_below: u64,
-    /// Correction of the deadlines in these records; see [`Clock::newly_missed_ms`].
+    /// The correction to apply to deadlines in restored records; see [`Clock::newly_missed_ms`].
     missed_ms: AtomicI64,
     last_eviction: Mutex<Option<Eviction>>,
-    /// True while the disk finishes no commit.
+    /// True while the disk is not completing any commits.
     is_hung: Watched<bool>,
     stall_detector: Mutex<StallDetector<CommitId>>,
-    /// Queue of the retained messages.
-    pub retained: OwnQueue,
+    /// The queue that holds retained messages.
+    pub retained: InternalQueue,
 }
 
 impl NodeStorage {
     /// Opens the store, as [`Store::open`] does.
     ///
     /// # Errors
-    /// Fails if the disk can neither be read nor written, or if another version wrote the files.
+    /// Fails if the disk can be neither read nor written, or if the files were written by another version.
     pub fn open(
         disk: Arc<dyn Disk>,
         options: Options,
@@ -195,14 +197,14 @@ impl NodeStorage {
         meta_reader: MetaReader,
         visit: &mut dyn FnMut(&StoreState, ScanItem<'_>),
     ) -> Result<(Self, StoreState, Report), OpenError> {
-        // The store's state lists only positions of messages that are gone; positions in use are collected here.
+        // The store's state only lists the positions of removed messages, so collect the positions in use here.
         let mut retained_below = 0;
         let mut has_time = false;
         let mut restored_below = 0;
         let borrowed = Arc::new(primer_storage::history::BorrowedDisk(Arc::downgrade(&disk)));
         let (store, state, report) = crate::system::open_store(disk, options, meta_reader, &mut |state, scan_item| {
             if !std::mem::replace(&mut has_time, true) {
-                stamp_of(state).into_iter().for_each(|stamp| clock.go_on_from(stamp));
+                stamp_of(state).into_iter().for_each(|stamp| clock.resume_from(stamp));
             }
             let (queue, last_position, last_sequence) = match scan_item {
                 ScanItem::Message(stored) => (stored.queue, stored.position, stored.sequence),
@@ -221,14 +223,14 @@ impl NodeStorage {
         let mut draft = Draft::default();
         let known = state.queues().find(|(_, queue)| &*queue.name == RETAINED);
         let retained = if let Some((id, queue)) = known {
-            OwnQueue::new(id, queue.next_free().max(retained_below))
+            InternalQueue::new(id, queue.next_free().max(retained_below))
         } else {
             let queue = store.new_queue();
             draft.change(Change::Define { queue, name: RETAINED.into() });
-            OwnQueue::new(queue, 0)
+            InternalQueue::new(queue, 0)
         };
         if !has_time {
-            stamp_of(&state).into_iter().for_each(|stamp| clock.go_on_from(stamp));
+            stamp_of(&state).into_iter().for_each(|stamp| clock.resume_from(stamp));
         }
         store.note(draft);
         let queue = retained.id;
@@ -260,38 +262,38 @@ impl NodeStorage {
         sequence < self.restored_below
     }
 
-    /// Returns true if startup found damage.
+    /// Returns true if corruption was found at startup.
     pub(crate) const fn was_damaged(&self) -> bool {
         self.lost.is_some()
     }
 
-    /// Returns the messages that a queue lost before startup; `None` if startup found no damage.
+    /// Returns the messages that a queue lost before startup, or `None` if no corruption was found.
     #[must_use]
     pub fn lost_before_start(&self, queue: QueueId) -> Option<&RangeSet> {
-        self.lost.as_ref().map(|lost| positions_of(lost, queue))
+        self.lost.as_ref().map(|lost| queue_positions(lost, queue))
     }
 
-    /// Returns the deadline of a loaded message in the node's milliseconds, given the time in its record.
+    /// Returns a loaded message's deadline in milliseconds on the node's clock, given the time in its record.
     #[must_use]
     pub fn deadline_ms(&self, stub: &Stub, recorded: Option<SteadyTime>) -> u64 {
         let missed_ms = if self.is_restored(stub.reference) { self.missed_ms.load(Ordering::Relaxed) } else { 0 };
-        hastened(self.clock.from_steady(recorded), missed_ms).min(stub.expires_at_ms)
+        advanced_deadline(self.clock.from_steady(recorded), missed_ms).min(stub.expires_at_ms)
     }
 
-    /// Corrects the deadlines in the records of earlier processes.
+    /// Sets the correction for deadlines in records written by earlier processes.
     pub(crate) fn set_missed_ms(&self, missed_ms: i64) {
         self.missed_ms.store(missed_ms, Ordering::Relaxed);
     }
 
     /// Answers [`EvictionRequest::Holders`].
     pub(crate) fn set_holders(&self, holders: Vec<Holder>, budget: &Budget) {
-        // If the clock was ahead at the start, older records expire later than they say.
+        // If the clock was ahead at startup, older records expire later than their recorded time.
         let now = self.clock.steady_time().as_ms().saturating_add_signed(self.missed_ms.load(Ordering::Relaxed).min(0));
         let hole_bytes_max = budget.limit() / HOLE_MEMORY_PART;
         self.store.set_holders(EvictionTerms { holders, now_steady_ms: now, hole_bytes_max });
     }
 
-    /// Answers [`EvictionRequest::Remove`], after the removal of the victims was submitted.
+    /// Answers [`EvictionRequest::Remove`] once the victims' removal has been submitted.
     pub(crate) fn evicted(&self, victims: Victims) {
         self.store.evicted();
         if victims.evicted.is_empty() {
@@ -321,32 +323,32 @@ impl NodeStorage {
         &self.store
     }
 
-    /// Checks that the store accepts new messages now.
+    /// Checks that the store is currently accepting new messages.
     ///
     /// # Errors
-    /// Returns the reason why new messages are refused.
+    /// Returns the reason why new messages are rejected.
     pub fn admits(&self) -> Result<(), Refused> {
         self.store.admits().map_err(refused)
     }
 
-    /// Returns the refusal for the messages of a commit that has failed.
+    /// Returns the rejection reason for messages in a failed commit.
     pub(crate) fn refusal(&self) -> Refused {
         self.admits().err().unwrap_or(Refused::DiskFull)
     }
 
-    /// Checks the disk itself. Neither the disk limit nor a backlog of writes counts.
+    /// Checks that the disk itself is writable, ignoring the disk limit and any write backlog.
     ///
     /// # Errors
-    /// The disk has failed, or its file system has no free space.
-    pub fn takes_writes(&self) -> Result<(), Refused> {
+    /// Fails if the disk has failed or its file system has no free space.
+    pub fn check_writable(&self) -> Result<(), Refused> {
         match self.admits() {
             Err(why @ (Refused::DiskFailed | Refused::DiskFull)) => Err(why),
             _ => Ok(()),
         }
     }
 
-    /// Returns true if the disk hangs, and logs a change. Call this every 400 ms, or more often.
-    pub fn look_for_hang(&self) -> bool {
+    /// Returns true if the disk is stalled, and logs when that changes. Call this at least every 400 ms.
+    pub fn detect_stall(&self) -> bool {
         let mut detector = self.stall_detector.lock();
         let oldest = Some(self.store.next()).filter(|next| *next <= self.store.last());
         let options = self.store.options();
@@ -363,35 +365,36 @@ impl NodeStorage {
         is_hung
     }
 
-    /// Returns a commit that makes all earlier drafts durable; `None` if the node is told never to wait for a sync.
+    /// Returns a commit that makes all earlier drafts durable, or `None` if the node is configured never to wait for a
+    /// sync.
     #[must_use]
-    pub fn sync_unless_never(&self) -> Option<CommitId> {
+    pub fn flush_unless_background(&self) -> Option<CommitId> {
         (self.store.options().sync != Sync::Background).then(|| self.store().flush())
     }
 
-    /// Returns true while the disk hangs.
+    /// Returns true while the disk is stalled.
     #[must_use]
     pub fn is_hung(&self) -> bool {
         *self.is_hung.borrow()
     }
 
-    /// Waits until the disk hangs.
+    /// Waits until the disk stalls.
     pub async fn hung(&self) {
         self.is_hung.wait_for(|is_hung| *is_hung).await;
     }
 
-    /// Checks that the store accepts messages that cannot be evicted: messages of queues that reject, and retained
-    /// messages. Together they have one share of the disk, which leaves room for all other messages.
+    /// Checks that the store accepts messages that can't be evicted: retained messages, and those in queues that reject
+    /// when full. Together they are limited to one share of the disk, which leaves space for all other messages.
     ///
     /// # Errors
-    /// Returns the reason why such messages are refused.
-    pub fn admits_kept(&self, budget: &Budget) -> Result<(), Refused> {
+    /// Returns the reason why such messages are rejected.
+    pub fn admits_unevictable(&self, budget: &Budget) -> Result<(), Refused> {
         self.admits()?;
-        let (taken, room) = self.store.taken_of_room();
-        if budget.lacks_disk_to_keep(taken, room) { Err(Refused::DiskFull) } else { Ok(()) }
+        let (taken, room) = self.store.space_usage();
+        if budget.lacks_disk_for_messages(taken, room) { Err(Refused::DiskFull) } else { Ok(()) }
     }
 
-    /// Returns the time until the store is at its high watermark; see [`StoreStats::full_in`].
+    /// Returns the time until the store reaches its high watermark; see [`StoreStats::full_in`].
     #[must_use]
     pub fn full_in_ms(&self) -> Option<u64> {
         self.store.stats().full_in.map(millis)
@@ -400,61 +403,61 @@ impl NodeStorage {
     /// Returns true if the store has used more than `percent` of its disk limit.
     #[must_use]
     pub fn is_above(&self, percent: u64) -> bool {
-        let (taken, room) = self.store.taken_of_room();
+        let (taken, room) = self.store.space_usage();
         taken > room / 100 * percent
     }
 
-    /// Returns true while the disk refuses all writes. A confirmation to a client then covers memory alone, or has to
+    /// Returns true while the disk rejects all writes. An acknowledgement to a client then covers only memory, or must
     /// be withheld.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.store.is_read_only()
     }
 
-    /// Converts a deadline of the node for the store; see [`Clock::to_steady`].
+    /// Converts a deadline from the node's clock to the store's format; see [`Clock::to_steady`].
     #[must_use]
     pub fn to_steady(&self, at_ms: u64) -> Option<SteadyTime> {
         self.clock.to_steady(at_ms)
     }
 
-    /// Records in the store that the wall clock was set, because the next process uses the recorded time. Call this
+    /// Records any wall-clock adjustment in the store, because the next process relies on the recorded time. Call this
     /// every few seconds.
-    pub fn look_at_clock(&self) {
+    pub fn check_wall_clock(&self) {
         let mut last = self.stamped.lock();
         let now = self.clock.stamp();
-        if now.is_set_since(std::mem::replace(&mut *last, now)) {
-            self.note_time(now);
+        if now.has_jumped_since(std::mem::replace(&mut *last, now)) {
+            self.record_timestamp(now);
         }
     }
 
     /// Writes all pending changes and the current time, and closes the store.
     pub fn close(&self) {
-        self.note_time(self.clock.stamp());
+        self.record_timestamp(self.clock.stamp());
         self.store.close();
     }
 
-    fn note_time(&self, now: Stamp) {
+    fn record_timestamp(&self, now: ClockStamp) {
         let mut draft = Draft::default();
         draft.change(stamp(self.retained.id, now));
         self.store.note(draft);
     }
 }
 
-/// Key of the time stamp, which is an entry of the queue of retained messages.
+/// Key of the timestamp, which is stored as an entry of the retained-message queue.
 const TIME: &[u8] = b"t";
 
-fn stamp(queue: QueueId, now: Stamp) -> Change {
+fn stamp(queue: QueueId, now: ClockStamp) -> Change {
     Change::Put { queue, key: TIME.into(), value: now.to_bytes().into() }
 }
 
 /// Returns the time at which the store was last written, if recorded.
 #[must_use]
-pub fn stamp_of(state: &StoreState) -> Option<Stamp> {
+pub fn stamp_of(state: &StoreState) -> Option<ClockStamp> {
     let (_, own) = state.queues().find(|(_, queue)| &*queue.name == RETAINED)?;
-    Stamp::read(own.entries.get(TIME)?)
+    ClockStamp::read(own.entries.get(TIME)?)
 }
 
-/// Name of the internal queue of retained messages.
+/// Name of the internal retained-message queue.
 pub const RETAINED: &[u8] = b"r";
 
 const fn refused(refusal: Refusal) -> Refused {

@@ -1,7 +1,7 @@
-//! Broadcasts of the host program, after the broadcast handlers of `riak_core`.
+//! Application broadcasts, modeled on the broadcast handlers in `riak_core`.
 //!
-//! A handler there has four duties: `merge`, `is_stale`, `graft` and `exchange`. Here the program only merges. Its
-//! values are entries of a shared table, each under the identifier of its sender, so the cluster does the rest.
+//! A `riak_core` handler implements four operations: `merge`, `is_stale`, `graft` and `exchange`. Here the application
+//! only merges. Its values are entries in a shared table, keyed by sender ID, so the cluster handles the rest.
 
 use std::task::Poll;
 
@@ -55,7 +55,7 @@ pub struct Broadcast {
 }
 
 impl Broadcast {
-    /// Starts the task of the handler. `own` is the identifier of this node.
+    /// Spawns the handler's task. `own` is this node's ID.
     pub(crate) fn start(tables: &Tables, own: NodeId, name: &str, mut handler: impl BroadcastHandler) -> Self {
         let table = tables.open_shared(&format!("$broadcast/{name}"));
         let watcher = table.watch("");

@@ -1,24 +1,25 @@
-//! Changes of a table that a watcher has not read yet.
+//! Table changes that a watcher has not read yet.
 
 use std::{collections::BTreeMap, task::Waker};
 
-/// Keys that have changed. However slow the watcher is, these are at most its own keys and those of the table.
+/// The set of changed keys. No matter how slow the watcher is, this is bounded by the keys it knows about plus those in
+/// the table.
 #[derive(Debug, Default)]
-pub(crate) struct Unread {
+pub(crate) struct UnreadChanges {
     prefix: Box<str>,
-    /// The keys, each with true if the watcher has last read a value for it.
+    /// The changed keys, each with true if the watcher last saw a value for it.
     keys: BTreeMap<Box<str>, bool>,
-    /// Key that the watcher has read last. The next one follows it, so that a busy key holds up no other.
+    /// The last key that the watcher read. Reading resumes after it, so a busy key can't starve the others.
     last: Box<str>,
     waker: Option<Waker>,
 }
 
-impl Unread {
+impl UnreadChanges {
     pub(crate) fn of_prefix(prefix: &str) -> Self {
         Self { prefix: prefix.into(), ..Self::default() }
     }
 
-    /// Records the change of a key, which `had_value` before and `has_value` now.
+    /// Records a change to a key, which `had_value` before and `has_value` now.
     pub(crate) fn note(&mut self, key: &str, had_value: bool, has_value: bool) {
         if !key.starts_with(&*self.prefix) {
             return;
@@ -31,7 +32,7 @@ impl Unread {
         }
     }
 
-    /// Returns the next key. Without one, wakes `waker` at the next change.
+    /// Returns the next changed key. If there is none, registers `waker` for the next change.
     pub(crate) fn take(&mut self, waker: &Waker) -> Option<Box<str>> {
         let after_last = (std::ops::Bound::Excluded(&*self.last), std::ops::Bound::Unbounded);
         let next = self.keys.range::<str, _>(after_last).chain(&self.keys).next();
@@ -49,8 +50,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_that_came_and_went_is_not_kept() {
-        let mut unread = Unread::of_prefix("a");
+    fn key_added_and_removed_before_read_is_skipped() {
+        let mut unread = UnreadChanges::of_prefix("a");
         unread.note("a1", false, true);
         unread.note("a1", true, false);
         unread.note("a2", true, false);

@@ -32,7 +32,7 @@ pub enum FileSource {
     RulesDirectory,
 }
 
-/// File that contains a definition.
+/// A file that contains a definition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DefinitionFile {
     /// Path on the node that reads the file.
@@ -41,7 +41,7 @@ pub struct DefinitionFile {
     pub source: FileSource,
     /// Whether the file also sets the password or secret. If not, commands may change it.
     pub has_secret: bool,
-    /// Name of the node; `None` for the local node.
+    /// The node's name, or `None` for the local node.
     pub node: Option<String>,
 }
 
@@ -164,18 +164,22 @@ impl DefinitionFiles<'_> {
         String::from_utf8(self.0.value(OWN_TABLE, OWNER)?.into()).ok()
     }
 
-    fn rows(self) -> Vec<Row> {
+    fn rows(self) -> Vec<DefinitionFileRow> {
         let parse = |(key, json): (String, Vec<u8>)| {
             let (table, rest) = key.split_once('\t')?;
             let (name, owner) = rest.rsplit_once('\t')?;
             let kind = DefinitionKind::ALL.into_iter().find(|kind| kind.table() == table)?;
-            Some(Row { key: kind.key(name), owner: owner.to_owned(), file: serde_json::from_slice(&json).ok()? })
+            Some(DefinitionFileRow {
+                key: kind.key(name),
+                owner: owner.to_owned(),
+                file: serde_json::from_slice(&json).ok()?,
+            })
         };
         self.0.find(TABLE).iter().flat_map(|table| table.entries("")).filter_map(parse).collect()
     }
 }
 
-struct Row {
+struct DefinitionFileRow {
     key: DefinitionKey,
     owner: String,
     file: DefinitionFile,

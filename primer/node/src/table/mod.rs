@@ -1,9 +1,9 @@
-//! Tables: small named maps beside the queues, which survive restarts in a node with a data directory. A table is
-//! entirely in memory and part of each snapshot of the store's state, so tables suit cursors, settings and counters.
+//! Tables: small named maps that survive restarts if the node has a data directory. A table is held entirely in memory
+//! and included in every snapshot of the store's state, so tables are best suited to cursors, settings and counters.
 //!
-//! The store represents a table as a queue without messages. The queue's name is `t` and the name of the table, and its
-//! entries are those of the table. In a cluster, each entry of a shared table has a second entry with the time of its
-//! change, whose key begins with [`TABLE_STAMP`]. The cluster itself remembers deletions.
+//! The store represents a table as a queue without messages. The queue's name is `t` followed by the table's name, and
+//! its entries are the table's entries. In a cluster, each entry in a shared table has a companion entry that holds its
+//! modification time, under a key starting with [`TABLE_STAMP`]. Deletions are tracked by the cluster itself.
 
 pub(crate) mod broadcast;
 pub(crate) mod changes;
@@ -21,7 +21,7 @@ use futures_core::Stream;
 use parking_lot::Mutex;
 use primer_mesh::link::endpoint::content::{TABLES, table_key};
 
-use self::changes::Unread;
+use self::changes::UnreadChanges;
 use crate::{
     cluster::{Cluster, Stamp},
     services::{Handle, Services},
@@ -53,34 +53,34 @@ pub const TABLE_BYTES_MAX: usize = 8 << 20;
 #[derive(Debug, Clone)]
 pub struct Table {
     services: Handle<Services>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedTable>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct SharedTable {
     name: Box<str>,
-    /// Number of the table in the store.
+    /// The table's ID in the store.
     id: Option<QueueId>,
-    content: Mutex<Content>,
+    content: Mutex<TableContent>,
 }
 
 #[derive(Debug, Default)]
-struct Content {
+struct TableContent {
     entries: BTreeMap<Box<str>, Box<[u8]>>,
     bytes: usize,
     is_shared: bool,
-    /// Times of the last changes of the entries.
+    /// When each entry was last changed.
     stamps: BTreeMap<Box<str>, Stamp>,
-    /// Number of changes that other nodes have made.
+    /// Number of changes made by other nodes.
     foreign_changes: u64,
-    watchers: Vec<Weak<Mutex<Unread>>>,
+    watchers: Vec<Weak<Mutex<UnreadChanges>>>,
 }
 
 /// A [`Stream`] of changes to a table, created by [`Table::watch`]. The stream never ends.
 #[derive(Debug)]
 pub struct TableWatcher {
-    shared: Arc<Shared>,
-    unread: Arc<Mutex<Unread>>,
+    shared: Arc<SharedTable>,
+    unread: Arc<Mutex<UnreadChanges>>,
 }
 
 /// A change to a table entry.
@@ -93,11 +93,11 @@ pub struct TableChange {
     pub value: Option<Vec<u8>>,
 }
 
-/// Tables of a node by name.
+/// A node's tables, by name.
 #[derive(Debug)]
 pub(crate) struct Tables {
     services: Arc<Services>,
-    by_name: Mutex<BTreeMap<Box<str>, Arc<Shared>>>,
+    by_name: Mutex<BTreeMap<Box<str>, Arc<SharedTable>>>,
 }
 
 /// An error returned when a table entry cannot be set. The table is unchanged.
@@ -148,12 +148,12 @@ impl Tables {
         Self { services, by_name: Mutex::default() }
     }
 
-    /// Returns a table, and creates the table if it does not exist. A name that is too long is cut off.
+    /// Returns a table, creating it if necessary. Overlong names are truncated.
     pub(crate) fn open(&self, name: &str) -> Table {
-        self.table_of(self.get_or_make(&name[..name.floor_char_boundary(TABLE_NAME_BYTES_MAX)]))
+        self.table_handle(self.get_or_make(&name[..name.floor_char_boundary(TABLE_NAME_BYTES_MAX)]))
     }
 
-    /// Like [`open`](Self::open), and shares the table with the cluster.
+    /// Like [`open`](Self::open), but also shares the table with the cluster.
     pub(crate) fn open_shared(&self, name: &str) -> Table {
         let table = self.open(name);
         if !std::mem::replace(&mut table.shared.content.lock().is_shared, true) {
@@ -162,24 +162,24 @@ impl Tables {
         table
     }
 
-    /// Returns a table if the table exists.
+    /// Returns the named table if it exists.
     pub(crate) fn find(&self, name: &str) -> Option<Table> {
         let shared = self.by_name.lock().get(name).cloned()?;
-        Some(self.table_of(shared))
+        Some(self.table_handle(shared))
     }
 
-    /// Like [`find`](Self::find), and shares the table with the cluster.
+    /// Like [`find`](Self::find), but also shares the table with the cluster.
     pub(crate) fn find_shared(&self, name: &str) -> Option<Table> {
         self.find(name).map(|_| self.open_shared(name))
     }
 
-    /// Tells the cluster about the entries of all shared tables.
+    /// Announces the entries of all shared tables to the cluster.
     pub(crate) fn announce(&self) {
-        let all: Vec<Arc<Shared>> = self.by_name.lock().values().cloned().collect();
-        all.into_iter().for_each(|shared| self.table_of(shared).announce());
+        let all: Vec<Arc<SharedTable>> = self.by_name.lock().values().cloned().collect();
+        all.into_iter().for_each(|shared| self.table_handle(shared).announce());
     }
 
-    fn table_of(&self, shared: Arc<Shared>) -> Table {
+    fn table_handle(&self, shared: Arc<SharedTable>) -> Table {
         Table { services: self.services.handle(&self.services), shared }
     }
 
@@ -188,7 +188,7 @@ impl Tables {
         self.by_name.lock().get(table)?.content.lock().entries.get(key).cloned()
     }
 
-    fn get_or_make(&self, name: &str) -> Arc<Shared> {
+    fn get_or_make(&self, name: &str) -> Arc<SharedTable> {
         let mut tables = self.by_name.lock();
         if let Some(known) = tables.get(name) {
             return Arc::clone(known);
@@ -200,7 +200,7 @@ impl Tables {
             storage.store().note(draft);
             queue
         });
-        let made = Arc::new(Shared { name: name.into(), id, content: Mutex::default() });
+        let made = Arc::new(SharedTable { name: name.into(), id, content: Mutex::default() });
         tables.insert(name.into(), Arc::clone(&made));
         made
     }
@@ -210,7 +210,7 @@ impl Tables {
         let mut tables = self.by_name.lock();
         for (id, known) in state.queues() {
             let Some(name) = read_table_name(&known.name) else { continue };
-            let mut content = Content::default();
+            let mut content = TableContent::default();
             for (key, value) in known.entries.iter() {
                 if let Ok(key) = std::str::from_utf8(key) {
                     content.set(key, Some(value));
@@ -220,13 +220,13 @@ impl Tables {
                     content.stamps.insert(key.into(), stamp);
                 }
             }
-            let shared = Shared { name: name.into(), id: Some(id), content: Mutex::new(content) };
+            let shared = SharedTable { name: name.into(), id: Some(id), content: Mutex::new(content) };
             tables.insert(name.into(), Arc::new(shared));
         }
     }
 }
 
-impl Content {
+impl TableContent {
     fn set(&mut self, key: &str, value: Option<&[u8]>) {
         let before = match value {
             Some(value) => {
@@ -244,7 +244,7 @@ impl Content {
         self.bytes -= before.map_or(0, |before| key.len() + before.len());
     }
 
-    /// Returns the keys with an entry or a stamp. A deletion outside of the cluster leaves the stamp behind.
+    /// Returns the keys that have an entry or a stamp. A deletion made outside the cluster leaves its stamp behind.
     fn keys(&self) -> BTreeSet<Box<str>> {
         self.entries.keys().chain(self.stamps.keys()).cloned().collect()
     }
@@ -287,7 +287,7 @@ impl Table {
     #[must_use]
     pub fn watch(&self, prefix: &str) -> TableWatcher {
         let mut content = self.shared.content.lock();
-        let mut unread = Unread::of_prefix(prefix);
+        let mut unread = UnreadChanges::of_prefix(prefix);
         content.entries.keys().for_each(|key| unread.note(key, false, true));
         let unread = Arc::new(Mutex::new(unread));
         content.watchers.retain(|watcher| watcher.strong_count() > 0);
@@ -306,15 +306,16 @@ impl Table {
         if let Some(cluster) = cluster {
             cluster.put_now(TABLES, &self.row_key(key), value);
         }
-        // One commit has the entry and its stamp. With an old stamp, the change would lose after a restart.
+        // Write the entry and its stamp in one commit. With a stale stamp, the change would lose conflicts after a
+        // restart.
         let mut content = self.shared.content.lock();
         let mut draft = Draft::default();
         if let Some(cluster) = cluster {
-            self.follow_row(cluster, &mut content, key, &mut draft);
+            self.sync_entry_from_cluster(cluster, &mut content, key, &mut draft);
         } else if content.is_shared {
-            self.restamp_alone(&mut content, key, &mut draft);
+            self.restamp_standalone(&mut content, key, &mut draft);
         }
-        // The present value, because another change may have come in between.
+        // Use the current value, because another change may have happened in between.
         let present = content.entries.get(key).map(|value| &**value);
         self.change(key, present).into_iter().for_each(|change| draft.change(change));
         let commit = self.services.storage().map(|storage| storage.store().submit(draft));
@@ -371,7 +372,7 @@ impl Table {
         Ok(())
     }
 
-    /// Returns the store's change for an entry; `None` for a node in memory.
+    /// Returns the store change for an entry, or `None` for an in-memory node.
     #[must_use]
     pub fn change(&self, key: &str, value: Option<&[u8]>) -> Option<Change> {
         let queue = self.shared.id?;
@@ -382,8 +383,8 @@ impl Table {
         })
     }
 
-    /// Returns a change that the store makes only if the rest of its commit becomes durable; `None` for a node in
-    /// memory.
+    /// Returns a change that the store only applies if the rest of its commit becomes durable, or `None` for an
+    /// in-memory node.
     #[must_use]
     pub fn moves(&self, key: &str, value: Option<&[u8]>) -> Option<Move> {
         let queue = self.shared.id?;
@@ -394,14 +395,14 @@ impl Table {
         })
     }
 
-    /// Sets an entry in memory only. The caller writes the change to the store.
+    /// Sets an entry in memory only. The caller must write the change to the store.
     pub fn take_in(&self, key: &str, value: Option<&[u8]>) {
         self.shared.content.lock().set(key, value);
     }
 }
 
 impl Table {
-    /// Returns a number that rises whenever another node has changed an entry.
+    /// Returns a counter that increases whenever another node changes an entry.
     ///
     /// Not public API: see [`internal`](crate::internal).
     #[doc(hidden)]
@@ -410,49 +411,49 @@ impl Table {
         self.shared.content.lock().foreign_changes
     }
 
-    /// Tells the other nodes about a local change of a shared table.
+    /// Propagates a local change to a shared table to the other nodes.
     pub(crate) fn share(&self, key: &str, value: Option<&[u8]>) {
         if let Some(cluster) = self.cluster() {
             cluster.put_now(TABLES, &self.row_key(key), value);
-            self.take_row(key);
+            self.apply_cluster_row(key);
         }
     }
 
-    /// Gives the cluster a value from before the cluster, which loses against every change in the cluster.
+    /// Publishes a value that predates joining the cluster. Any change made in the cluster overrides it.
     pub(crate) fn share_if_new(&self, key: &str, value: &[u8]) {
         if let Some(cluster) = self.cluster() {
             cluster.put(TABLES, &self.row_key(key), Some(value), cluster.first_stamp());
-            self.take_row(key);
+            self.apply_cluster_row(key);
         }
     }
 
-    /// Takes over the cluster's value of an entry, or its deletion, and stores it with its stamp.
-    pub(crate) fn take_row(&self, key: &str) {
+    /// Adopts the cluster's value for an entry, or its deletion, and stores it with its stamp.
+    pub(crate) fn apply_cluster_row(&self, key: &str) {
         let Some(cluster) = self.services.cluster() else { return };
         let mut content = self.shared.content.lock();
         let mut draft = Draft::default();
-        self.follow_row(cluster, &mut content, key, &mut draft);
+        self.sync_entry_from_cluster(cluster, &mut content, key, &mut draft);
         if let Some(storage) = self.services.storage().filter(|_| !draft.is_empty()) {
             draft.sync_soon();
             storage.store().note(draft);
         }
     }
 
-    /// Returns the cluster with which the table is shared.
+    /// Returns the cluster, if the table is shared.
     fn cluster(&self) -> Option<&Cluster> {
         self.services.cluster().filter(|_| self.shared.content.lock().is_shared)
     }
 
-    /// Makes an entry equal to its row in the cluster, and adds the changes to `draft`.
+    /// Updates an entry to match its cluster row, and adds the changes to `draft`.
     ///
-    /// The feed has chosen the last writer, so the table compares no stamps. Reading the present row under the table's
-    /// lock makes late and repeated calls harmless.
-    fn follow_row(&self, cluster: &Cluster, content: &mut Content, key: &str, draft: &mut Draft) {
+    /// The feed has already picked the last writer, so no stamps are compared here. Reading the current row under the
+    /// table's lock makes late and repeated calls harmless.
+    fn sync_entry_from_cluster(&self, cluster: &Cluster, content: &mut TableContent, key: &str, draft: &mut Draft) {
         let (value, stamp) = cluster.table_row(&self.shared.name, key).unzip();
         if stamp.is_none() && !content.stamps.contains_key(key) {
             return; // the entry has never been in the cluster
         }
-        // Without a row, the other nodes have deleted the entry, and have forgotten the deletion.
+        // A missing row means that the other nodes deleted the entry and have since forgotten the deletion.
         let value = value.flatten();
         if content.entries.get(key) != value.as_ref() {
             self.replace(content, key, value.as_deref(), draft);
@@ -461,21 +462,21 @@ impl Table {
         self.restamp(content, key, stamp.filter(|_| value.is_some()), draft);
     }
 
-    /// Dates a change that the node makes while it is in no cluster just after the row that it replaces, if any. The
-    /// change thus loses against each change that the node has missed, and against no other.
-    fn restamp_alone(&self, content: &mut Content, key: &str, draft: &mut Draft) {
+    /// Stamps a change made outside a cluster as just after the row it replaces, if any. It therefore loses to every
+    /// change that this node missed, and to no others.
+    fn restamp_standalone(&self, content: &mut TableContent, key: &str, draft: &mut Draft) {
         let deleted = self.services.saved_rows.lock().found_stamp(TABLES, &self.row_key(key));
         if let Some(last) = content.stamps.get(key).copied().max(deleted) {
             self.restamp(content, key, Some(last.after(last)), draft);
         }
     }
 
-    fn replace(&self, content: &mut Content, key: &str, value: Option<&[u8]>, draft: &mut Draft) {
+    fn replace(&self, content: &mut TableContent, key: &str, value: Option<&[u8]>, draft: &mut Draft) {
         content.set(key, value);
         self.change(key, value).into_iter().for_each(|change| draft.change(change));
     }
 
-    fn restamp(&self, content: &mut Content, key: &str, stamp: Option<Stamp>, draft: &mut Draft) {
+    fn restamp(&self, content: &mut TableContent, key: &str, stamp: Option<Stamp>, draft: &mut Draft) {
         let before = match stamp {
             Some(stamp) => content.stamps.insert(key.into(), stamp),
             None => content.stamps.remove(key),
@@ -488,8 +489,8 @@ impl Table {
         });
     }
 
-    /// Gives the entries to the cluster with their stored stamps, so that a restart does not make an old value the
-    /// latest. An entry from before the cluster loses against every change in the cluster.
+    /// Announces the entries to the cluster with their stored stamps, so that a restart doesn't make an old value win.
+    /// An entry that predates joining the cluster loses to any change made in it.
     fn announce(&self) {
         let Some(cluster) = self.services.cluster() else { return };
         let content = self.shared.content.lock();
@@ -502,7 +503,7 @@ impl Table {
         drop(content);
         for (key, value, stamp) in rows {
             cluster.put(TABLES, &self.row_key(&key), value.as_deref(), stamp);
-            self.take_row(&key); // the cluster may have saved a later deletion
+            self.apply_cluster_row(&key); // the cluster may have saved a later deletion
         }
     }
 

@@ -1,4 +1,4 @@
-//! The line with which a node joins a cluster: `SECRET@HOST,HOST`.
+//! The join string that a node uses to join a cluster: `SECRET@HOST,HOST`.
 
 use std::{
     fmt,
@@ -14,47 +14,46 @@ use super::{
     transport::CLUSTER_PORT,
 };
 
-/// Secret of a cluster, and addresses of its nodes.
+/// A cluster's secret and the addresses of its nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Invitation {
-    /// Secret that all nodes of the cluster share, or a token to [`redeem`](super::redeem) for it.
+    /// The secret shared by all nodes in the cluster, or a token to [`redeem`](super::redeem) for it.
     pub secret: Secret,
-    /// Names or addresses of nodes, each with or without a port.
+    /// Node hostnames or addresses, each with an optional port.
     pub seeds: Vec<String>,
 }
 
-/// Error of a text that is no invitation.
+/// An error returned when a string is not a valid invitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invitation must be SECRET@HOST[,HOST...], with a secret of at least {SECRET_CHARS_MIN} characters")]
-pub struct NoInvitation;
+pub struct InvalidInvitation;
 
 impl FromStr for Invitation {
-    type Err = NoInvitation;
+    type Err = InvalidInvitation;
 
-    fn from_str(text: &str) -> Result<Self, NoInvitation> {
-        let (secret, hosts) = text.rsplit_once('@').ok_or(NoInvitation)?;
+    fn from_str(text: &str) -> Result<Self, InvalidInvitation> {
+        let (secret, hosts) = text.rsplit_once('@').ok_or(InvalidInvitation)?;
         let seeds: Vec<String> = hosts.split(',').map(|host| host.trim().to_owned()).collect();
-        let secret = Secret::new(secret).map_err(|_| NoInvitation)?;
-        if seeds.iter().all(|seed| is_host(seed)) { Ok(Self { secret, seeds }) } else { Err(NoInvitation) }
+        let secret = Secret::new(secret).map_err(|_| InvalidInvitation)?;
+        if seeds.iter().all(|seed| is_host(seed)) { Ok(Self { secret, seeds }) } else { Err(InvalidInvitation) }
     }
 }
 
-/// The text for `primer serve --join`.
+/// Formats the invitation as the argument to `primer serve --join`.
 impl fmt::Display for Invitation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}", self.secret.reveal(), self.seeds.join(","))
     }
 }
 
-/// Returns true if the text may be the name or address of a machine. A label with `=` may precede it, for the name of a
-/// network.
+/// Returns true if `text` could be a hostname or address. It may be prefixed with a network label and `=`.
 #[must_use]
 pub fn is_host(text: &str) -> bool {
     let host = text.split_once('=').map_or(text, |(_, host)| host);
     !host.is_empty() && !host.contains(|c: char| c.is_whitespace() || "/@,".contains(c))
 }
 
-/// Returns the address at which other machines most likely reach this one.
+/// Returns the address at which other machines are most likely to reach this one.
 #[must_use]
 pub fn own_address(listening: SocketAddr) -> String {
     let ip = if listening.ip().is_unspecified() { own_ips().first().copied() } else { Some(listening.ip()) };
@@ -66,16 +65,15 @@ pub fn own_address(listening: SocketAddr) -> String {
     }
 }
 
-/// Returns the IPv4 addresses of this machine in its networks. The one for the default route comes first, if there is
-/// such a route. Sends nothing.
+/// Returns this machine's IPv4 addresses, starting with the one used for the default route, if any. Sends no packets.
 #[must_use]
 pub fn own_ips() -> Vec<IpAddr> {
-    /// Address for documentation (RFC 5737), which only a default route leads to.
+    /// A documentation address (RFC 5737), which only a default route leads to.
     const FAR_AWAY: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
     let first_hosts = own_networks().into_iter().filter_map(|network| network.hosts().next());
     let targets = std::iter::once(FAR_AWAY).chain(first_hosts);
     let mut all = Vec::new();
-    for ip in targets.filter_map(ip_towards) {
+    for ip in targets.filter_map(source_ip_for) {
         if !all.contains(&ip) {
             all.push(ip);
         }
@@ -83,21 +81,21 @@ pub fn own_ips() -> Vec<IpAddr> {
     all
 }
 
-/// Returns the IPv4 networks that this machine reaches without its default route, other than loopback.
+/// Returns the non-loopback IPv4 networks that this machine can reach without its default route.
 ///
-/// Linux lists its routes. Other systems report only the networks that their interfaces are attached to.
+/// On Linux, these come from the routing table. On other systems, only directly attached networks are reported.
 #[must_use]
 pub fn own_networks() -> Vec<Ipv4Net> {
     let mut networks = match std::fs::read_to_string("/proc/net/route") {
-        Ok(routes) => routes.lines().filter_map(network_of_route).collect(),
+        Ok(routes) => routes.lines().filter_map(parse_route_network).collect(),
         Err(_) => interface_networks(),
     };
     networks.retain(|network| !network.addr().is_unspecified() && !network.addr().is_loopback());
     networks
 }
 
-/// Parses a line of `/proc/net/route`. Its columns Destination and Mask are hexadecimal, in native byte order.
-fn network_of_route(line: &str) -> Option<Ipv4Net> {
+/// Parses a line of `/proc/net/route`. The Destination and Mask columns are hexadecimal, in native byte order.
+fn parse_route_network(line: &str) -> Option<Ipv4Net> {
     let column = |index| u32::from_str_radix(line.split_ascii_whitespace().nth(index)?, 16).ok().map(u32::from_be);
     Ipv4Net::with_netmask(Ipv4Addr::from_bits(column(1)?), Ipv4Addr::from_bits(column(7)?)).ok()
 }
@@ -110,7 +108,7 @@ fn interface_networks() -> Vec<Ipv4Net> {
     if_addrs::get_if_addrs().unwrap_or_default().into_iter().filter_map(network).collect()
 }
 
-fn ip_towards(target: Ipv4Addr) -> Option<IpAddr> {
+fn source_ip_for(target: Ipv4Addr) -> Option<IpAddr> {
     let socket = UdpSocket::bind(("0.0.0.0", 0)).ok()?;
     socket.connect((target, 9)).ok()?;
     socket.local_addr().ok().map(|address| address.ip()).filter(|ip| !ip.is_unspecified())
@@ -126,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invitation_is_read_as_it_was_written() {
+    fn invitation_round_trips_through_string() {
         let text = "a secret with @ in it@10.0.0.5,gate-2:7884,[::1]:7883";
         let invitation: Invitation = text.parse().unwrap();
         assert_eq!(invitation.seeds, ["10.0.0.5", "gate-2:7884", "[::1]:7883"]);
@@ -134,7 +132,7 @@ mod tests {
         for wrong in
             ["short@10.0.0.5", "a secret without hosts", "a secret without hosts@", "a secret and no host@a,,b"]
         {
-            assert_eq!(wrong.parse::<Invitation>(), Err(NoInvitation), "{wrong}");
+            assert_eq!(wrong.parse::<Invitation>(), Err(InvalidInvitation), "{wrong}");
         }
     }
 }

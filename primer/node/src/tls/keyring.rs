@@ -1,7 +1,8 @@
-//! Secrets of a cluster over time.
+//! A cluster's current and former secrets.
 //!
-//! A rotation puts a new secret into a shared table, beside the former ones. A node that was off knows only a
-//! former secret, so members may still prove one of these. Their keys identify them. All other nodes need the newest.
+//! A rotation adds the new secret to a shared table alongside the old ones. A node that was offline only knows an old
+//! secret, so members, which are identified by their keys, may still authenticate with one. All other nodes need the
+//! newest secret.
 
 use std::{fmt, net::IpAddr, sync::Weak};
 
@@ -12,17 +13,17 @@ use crate::{
     table::TableError,
 };
 
-/// Shared table of the secrets, each under its number and the node that has made it. The rotations on two sides of a
-/// cut therefore both stay, and all nodes agree on the newest.
+/// Shared table of secrets, keyed by sequence number and the node that created each one. Rotations on both sides of a
+/// network partition are therefore kept, and all nodes agree on the newest.
 const TABLE: &str = "$cluster-secrets";
 
 /// Callback for each attempt to redeem a token, and for each attempt by a non-member to authenticate with a secret. The
 /// arguments are the node, its address, whether it succeeded, and a description for the audit trail.
 pub type Audit = Box<dyn Fn(NodeId, IpAddr, bool, &str) + Send + Sync>;
 
-/// Secrets that a node accepts.
+/// The secrets that a node accepts.
 pub(super) struct Keyring {
-    /// Secret from the configuration or from the invitation.
+    /// The secret from the configuration or invitation.
     pub(super) given: Secret,
     pub(super) node: Weak<NodeParts>,
     pub(super) audit: Audit,
@@ -35,7 +36,7 @@ impl fmt::Debug for Keyring {
 }
 
 impl Keyring {
-    /// Returns the secrets that count for a connection with `other`, the newest first.
+    /// Returns the secrets that are valid for a connection with `other`, newest first.
     pub(super) fn secrets_for(&self, other: NodeId) -> Vec<Secret> {
         let Some(node) = self.node() else { return vec![self.given.clone()] };
         let mut secrets = history(&node, &self.given);
@@ -70,7 +71,7 @@ fn is_member(node: &Node, other: NodeId) -> bool {
     node.cluster().is_some_and(|cluster| cluster.peers().iter().any(|peer| peer.id == other))
 }
 
-/// Returns all secrets that the cluster has had, the newest first. Before the first rotation, that is `given`.
+/// Returns every secret that the cluster has used, newest first. Before the first rotation, this is just `given`.
 fn history(node: &Node, given: &Secret) -> Vec<Secret> {
     let entries = node.backend().find_shared_table(TABLE).map(|table| table.entries("")).unwrap_or_default();
     let read = |(_, text): (String, Vec<u8>)| Secret::new(std::str::from_utf8(&text).ok()?).ok();
@@ -81,16 +82,16 @@ fn history(node: &Node, given: &Secret) -> Vec<Secret> {
     secrets
 }
 
-/// Returns the secret with which a new node joins. `given` is the secret with which this node has joined.
+/// Returns the secret that new nodes need in order to join. `given` is the secret that this node joined with.
 #[must_use]
 pub fn newest_secret(node: &Node, given: &Secret) -> Secret {
     history(node, given).swap_remove(0)
 }
 
-/// Makes `new` the secret of all nodes. `own` is the identifier of this node.
+/// Rotates the secret to `new` on all nodes. `own` is this node's ID.
 ///
 /// # Errors
-/// Fails if the table of the secrets is full.
+/// Fails if the secrets table is full.
 pub fn rotate_secret(node: &Node, own: NodeId, given: &Secret, new: &Secret) -> Result<(), TableError> {
     let former = history(node, given);
     let table = node.shared_table(TABLE);
@@ -102,9 +103,9 @@ pub fn rotate_secret(node: &Node, own: NodeId, given: &Secret, new: &Secret) -> 
     add(former.len(), new).map(drop)
 }
 
-/// Forgets the secrets of an earlier cluster, which the cluster of `given` must not learn. The operator may also have
-/// replaced the secret by hand. Call this before the node joins.
-pub(super) fn forget_others(node: &Node, given: &Secret) -> Result<(), TableError> {
+/// Discards the secrets of a previous cluster, which must not leak to the cluster that `given` belongs to. This also
+/// covers an operator replacing the secret manually. Call this before the node joins.
+pub(super) fn discard_foreign_secrets(node: &Node, given: &Secret) -> Result<(), TableError> {
     let Some(table) = node.backend().find_table(TABLE) else { return Ok(()) };
     let entries = table.entries("");
     if entries.iter().any(|(_, secret)| secret == given.reveal().as_bytes()) {

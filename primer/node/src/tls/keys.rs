@@ -1,12 +1,12 @@
-//! Identity of a node, and the proof that a node belongs to the cluster.
+//! Node identity and proof of cluster membership.
 //!
-//! Each node has an Ed25519 key, which is created with its data directory. The identifier of the node is a hash of the
-//! public key, so that no node can pass for another one. TLS 1.3 carries the keys without certificates (RFC 7250):
-//! nothing expires, and nobody has to sign anything.
+//! Each node has an Ed25519 key, which is created along with its data directory. The node's ID is a hash of its public
+//! key, so no node can impersonate another. TLS 1.3 carries the keys without certificates (RFC 7250), so nothing
+//! expires and nothing needs to be signed.
 //!
-//! TLS accepts any key. After the handshake, both ends prove that they know the secret of the cluster, with a value
-//! that TLS exports for this connection alone (RFC 5705). A program between two nodes has two connections with
-//! different values, so that the proof of one connection is invalid on the other.
+//! TLS accepts any key. After the handshake, both ends prove that they know the cluster secret, using keying material
+//! that TLS exports for this connection only (RFC 5705). A man in the middle has two connections with different values,
+//! so a proof from one is invalid on the other.
 
 use std::{fmt, sync::Arc};
 
@@ -33,13 +33,14 @@ use rustls::{
 
 use crate::cluster::NodeId;
 
-/// Maximum size of a TLS record, in bytes. Only whole records are signs of life; 4 KiB take 0.25 s at 128 kbit/s.
+/// Maximum TLS record size in bytes. Only complete records count as signs of life, and 4 KiB takes 0.25 s at 128
+/// kbit/s.
 const RECORD_BYTES_MAX: usize = 4 << 10;
 
 /// Length of a proof in bytes.
 pub(super) const PROOF_BYTES: usize = 32;
 
-/// Label of the value that binds a proof to its connection.
+/// Exporter label for the value that binds a proof to its connection.
 const LABEL: &[u8] = b"EXPORTER-primer-cluster";
 
 /// The secret shared by all nodes in a cluster.
@@ -62,7 +63,7 @@ impl primer_diagnostic::Hint for ShortSecret {
 /// Minimum length of a secret in characters.
 pub const SECRET_CHARS_MIN: usize = 16;
 
-/// Secrets that Primer's guides and samples have shown.
+/// Example secrets that have appeared in Primer's guides and samples.
 const PUBLISHED: [&str; 4] = [
     "a-long-random-secret",
     "d4uv28uefsdkybmt9tphjw3tah",
@@ -107,7 +108,7 @@ impl Secret {
     /// # Errors
     /// Returns an error if it is the example secret.
     pub fn check_unpublished(&self) -> Result<(), PublishedSecret> {
-        let is_published = PUBLISHED.iter().any(|one| one.eq_ignore_ascii_case(self.reveal().trim()));
+        let is_published = PUBLISHED.iter().any(|example| example.eq_ignore_ascii_case(self.reveal().trim()));
         if is_published || self.reveal().starts_with("REPLACE-WITH-") { Err(PublishedSecret) } else { Ok(()) }
     }
 
@@ -117,13 +118,13 @@ impl Secret {
         &self.0
     }
 
-    /// Returns the proof of one end of a connection.
+    /// Computes the proof for one end of a connection.
     pub(super) fn prove(&self, connection: &[u8; PROOF_BYTES], is_dialler: bool) -> [u8; PROOF_BYTES] {
         let tag = hmac::sign(&self.key(), &message(connection, is_dialler));
         tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
     }
 
-    /// Checks the proof of the other end, in constant time.
+    /// Verifies the other end's proof in constant time.
     pub(super) fn is_proven(&self, connection: &[u8; PROOF_BYTES], is_dialler: bool, proof: &[u8]) -> bool {
         hmac::verify(&self.key(), &message(connection, is_dialler), proof).is_ok()
     }
@@ -143,7 +144,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Key of a node, with the TLS configurations for both ends of a connection.
+/// A node's key, with the client and server TLS configurations.
 #[derive(Debug)]
 pub(super) struct NodeKey {
     pub(super) node: NodeId,
@@ -153,12 +154,12 @@ pub(super) struct NodeKey {
 }
 
 impl NodeKey {
-    /// Creates a new private key, in the format PKCS#8.
+    /// Generates a private key in PKCS#8 format.
     pub(super) fn generate() -> Option<Vec<u8>> {
         Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).ok().map(|document| document.as_ref().to_vec())
     }
 
-    /// Reads a private key; `None` if the bytes are damaged.
+    /// Parses a private key, or returns `None` if it is corrupt.
     pub(super) fn read(pkcs8: &[u8]) -> Option<Self> {
         Ed25519KeyPair::from_pkcs8(pkcs8).ok()?.public_key();
         #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but aws-lc-rs would add a large C build")]
@@ -166,15 +167,15 @@ impl NodeKey {
         let private = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(pkcs8.to_vec()));
         let private = provider.key_provider.load_private_key(private).ok()?;
         let public = private.public_key()?.as_ref().to_vec();
-        let node = node_of(&public);
+        let node = node_id_for_key(&public);
         let fingerprint = fingerprint(&public);
         let certified = Arc::new(CertifiedKey::new(vec![CertificateDer::from(public)], private));
-        let any = Arc::new(AnyKey(provider.signature_verification_algorithms));
+        let any = Arc::new(AnyKeyVerifier(provider.signature_verification_algorithms));
         let mut client = ClientConfig::builder_with_provider(Arc::<CryptoProvider>::clone(&provider))
             .with_protocol_versions(&[&TLS13])
             .ok()?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::<AnyKey>::clone(&any))
+            .with_custom_certificate_verifier(Arc::<AnyKeyVerifier>::clone(&any))
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(Arc::clone(&certified))));
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
@@ -187,28 +188,28 @@ impl NodeKey {
     }
 }
 
-/// Returns the identifier of the node with this public key: the first 8 bytes of its SHA-256.
-pub(super) fn node_of(public_key: &[u8]) -> NodeId {
+/// Derives a node ID from a public key, as the first 8 bytes of its SHA-256 hash.
+pub(super) fn node_id_for_key(public_key: &[u8]) -> NodeId {
     let hash = digest::digest(&digest::SHA256, public_key);
     NodeId(hash.as_ref().first_chunk().map_or(0, |first| u64::from_be_bytes(*first)))
 }
 
-/// Returns the first 16 bytes of the SHA-256 of `bytes`, in hexadecimal.
+/// Returns the first 16 bytes of the SHA-256 hash of `bytes`, in hexadecimal.
 pub(super) fn fingerprint(bytes: &[u8]) -> String {
     let hash = digest::digest(&digest::SHA256, bytes);
     format!("{:032x}", hash.as_ref().first_chunk().map_or(0, |first| u128::from_be_bytes(*first)))
 }
 
 /// Returns the value that binds a proof to a connection.
-pub(super) fn binding_of<D>(connection: &rustls::ConnectionCommon<D>) -> Result<[u8; PROOF_BYTES], Error> {
+pub(super) fn channel_binding<D>(connection: &rustls::ConnectionCommon<D>) -> Result<[u8; PROOF_BYTES], Error> {
     connection.export_keying_material([0; PROOF_BYTES], LABEL, None)
 }
 
-/// Verifier that accepts every key, if the other end has the private part.
+/// A verifier that accepts any public key, as long as the peer holds the private key.
 #[derive(Debug)]
-struct AnyKey(WebPkiSupportedAlgorithms);
+struct AnyKeyVerifier(WebPkiSupportedAlgorithms);
 
-impl AnyKey {
+impl AnyKeyVerifier {
     fn verify(
         &self,
         message: &[u8],
@@ -219,7 +220,7 @@ impl AnyKey {
     }
 }
 
-impl ServerCertVerifier for AnyKey {
+impl ServerCertVerifier for AnyKeyVerifier {
     fn verify_server_cert(
         &self,
         _key: &CertificateDer<'_>,
@@ -258,7 +259,7 @@ impl ServerCertVerifier for AnyKey {
     }
 }
 
-impl ClientCertVerifier for AnyKey {
+impl ClientCertVerifier for AnyKeyVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

@@ -1,9 +1,8 @@
-//! Encrypted connections between the nodes of a cluster: the [`Transport`](crate::cluster::Transport) that
-//! [`Builder::join`](crate::Builder::join) and `primer serve` use. Needs the feature `cluster`.
+//! Encrypted connections between cluster nodes. This is the [`Transport`](crate::cluster::Transport) used by
+//! [`Builder::join`](crate::Builder::join) and `primer serve`. Requires the `cluster` feature.
 //!
-//! A node is known by its key, and proves that it belongs to the cluster with the cluster's [`Secret`]. An
-//! [`Invitation`] contains either that secret or a single-use token to [`redeem`] for it.
-//! `docs/protocol.md` describes the handshake.
+//! A node is identified by its key, and proves its membership with the cluster's [`Secret`]. An [`Invitation`] contains
+//! either that secret or a single-use token to [`redeem`] for it. `docs/protocol.md` describes the handshake.
 
 mod invitation;
 mod keyring;
@@ -13,7 +12,7 @@ mod token;
 mod transport;
 
 pub use self::{
-    invitation::{Invitation, NoInvitation, is_host, own_address, own_ips, own_networks},
+    invitation::{InvalidInvitation, Invitation, is_host, own_address, own_ips, own_networks},
     keyring::{Audit, newest_secret, rotate_secret},
     keys::{PublishedSecret, SECRET_CHARS_MIN, Secret, ShortSecret},
     token::{Tokens, redeem, resolve_secret},

@@ -19,16 +19,16 @@ use crate::{cluster::OWN_TABLE, node::Node};
 
 const PREFIX: &str = "invite.";
 
-/// First byte of a reply that contains the secret. Any other value is a [`Rejection`].
+/// First byte of a reply that contains the secret. Any other value is a [`TokenRejection`].
 pub(super) const ACCEPTED: u8 = 0;
 
 /// Tokens that this node has issued. They are kept in memory only, so that neither a restored disk image nor a wrong
 /// wall clock can make one valid again.
 #[derive(Debug, Default)]
-pub struct Tokens(Mutex<Vec<Issued>>);
+pub struct Tokens(Mutex<Vec<IssuedToken>>);
 
 #[derive(Debug)]
-struct Issued {
+struct IssuedToken {
     token: Secret,
     /// Cluster secret when the token was issued. A rotation revokes the token.
     secret: Secret,
@@ -39,13 +39,13 @@ struct Issued {
 
 /// Reason for rejecting a token. The discriminant is sent to the other node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rejection {
+pub(super) enum TokenRejection {
     Unknown = 1,
     Expired = 2,
     Used = 3,
 }
 
-impl Rejection {
+impl TokenRejection {
     fn from_byte(byte: u8) -> Self {
         [Self::Expired, Self::Used].into_iter().find(|known| *known as u8 == byte).unwrap_or(Self::Unknown)
     }
@@ -79,28 +79,28 @@ impl Tokens {
         let now = Instant::now();
         let mut issued = self.0.lock();
         issued.retain(|issued| now < issued.expires_at);
-        issued.push(Issued { token: token.clone(), secret, expires_at: now + ttl, used_by: None });
+        issued.push(IssuedToken { token: token.clone(), secret, expires_at: now + ttl, used_by: None });
         Ok(token)
     }
 
-    /// Marks the token behind `proof` as used by the node with the fingerprint `by`.
+    /// Marks the token that `proof` was derived from as used by the node with the fingerprint `by`.
     pub(super) fn claim(
         &self,
         binding: &[u8; PROOF_BYTES],
         proof: &[u8],
         by: &str,
         current_secret: &Secret,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), TokenRejection> {
         let mut all = self.0.lock();
         let issued = all
             .iter_mut()
             .find(|issued| issued.token.is_proven(binding, true, proof) && issued.secret == *current_secret)
-            .ok_or(Rejection::Unknown)?;
+            .ok_or(TokenRejection::Unknown)?;
         if issued.used_by.as_ref().is_some_and(|user| user != by) {
-            return Err(Rejection::Used);
+            return Err(TokenRejection::Used);
         }
         if Instant::now() >= issued.expires_at {
-            return Err(Rejection::Expired);
+            return Err(TokenRejection::Expired);
         }
         issued.used_by = Some(by.to_owned());
         Ok(())
@@ -113,7 +113,7 @@ fn pinned_fingerprint(secret: &Secret) -> Option<&str> {
 }
 
 /// Returns the key in [`OWN_TABLE`] under which a node saves the secret that it received for a token.
-fn entry_of(token: &Secret) -> String {
+fn redeemed_entry_key(token: &Secret) -> String {
     format!("redeemed/{}", fingerprint(token.reveal().as_bytes()))
 }
 
@@ -123,7 +123,7 @@ pub fn resolve_secret(node: &Node, given: &Secret) -> Option<Secret> {
     if pinned_fingerprint(given).is_none() {
         return Some(given.clone());
     }
-    let saved = node.table(OWN_TABLE).get(&entry_of(given))?;
+    let saved = node.table(OWN_TABLE).get(&redeemed_entry_key(given))?;
     Secret::new(std::str::from_utf8(&saved).ok()?).ok()
 }
 
@@ -141,7 +141,7 @@ pub async fn redeem(node: &Node, invitation: &Invitation) -> Result<Invitation, 
     // The token will be bound to this key, so a retry after a crash must find the same one.
     node.sync().await.context("failed to save node key")?;
     let secret = request_secret(&key, token, seeds).await?;
-    let saved = node.table(OWN_TABLE).set(&entry_of(token), Some(secret.reveal().as_bytes()));
+    let saved = node.table(OWN_TABLE).set(&redeemed_entry_key(token), Some(secret.reveal().as_bytes()));
     saved.context("failed to save cluster secret")?.durable().await.context("failed to save cluster secret")?;
     if node.backend().storage().is_none() {
         tracing::warn!(
@@ -158,7 +158,7 @@ async fn request_secret(key: &NodeKey, token: &Secret, addresses: &[String]) -> 
     for address in addresses {
         let why = match timeout(HANDSHAKE_TIMEOUT, present_token(key, address, token, pinned)).await {
             Ok(Ok((ACCEPTED, secret))) => return Secret::new(&secret).context("received an invalid cluster secret"),
-            Ok(Ok((status, _))) => return Err(Rejection::from_byte(status).diagnostic()),
+            Ok(Ok((status, _))) => return Err(TokenRejection::from_byte(status).diagnostic()),
             Ok(Err(error)) => error.to_string(),
             Err(_) => "connection timed out".to_owned(),
         };
@@ -182,12 +182,12 @@ mod tests {
         let binding = [7; PROOF_BYTES];
         let proof = tokens.issue(&node, secret.clone(), ttl).unwrap().prove(&binding, true);
 
-        assert_eq!(tokens.claim(&[8; PROOF_BYTES], &proof, "replayer", &secret), Err(Rejection::Unknown));
+        assert_eq!(tokens.claim(&[8; PROOF_BYTES], &proof, "replayer", &secret), Err(TokenRejection::Unknown));
         assert_eq!(tokens.claim(&binding, &proof, "first", &secret), Ok(()));
-        assert_eq!(tokens.claim(&binding, &proof, "second", &secret), Err(Rejection::Used));
+        assert_eq!(tokens.claim(&binding, &proof, "second", &secret), Err(TokenRejection::Used));
         assert_eq!(tokens.claim(&binding, &proof, "first", &secret), Ok(()));
-        assert_eq!(tokens.claim(&binding, &proof, "first", &Secret::generate().unwrap()), Err(Rejection::Unknown));
+        assert_eq!(tokens.claim(&binding, &proof, "first", &Secret::generate().unwrap()), Err(TokenRejection::Unknown));
         tokio::time::advance(ttl).await;
-        assert_eq!(tokens.claim(&binding, &proof, "first", &secret), Err(Rejection::Expired));
+        assert_eq!(tokens.claim(&binding, &proof, "first", &secret), Err(TokenRejection::Expired));
     }
 }

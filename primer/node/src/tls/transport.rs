@@ -1,4 +1,4 @@
-//! Encrypted connections between nodes, over TCP.
+//! Encrypted TCP connections between nodes.
 
 use std::{
     collections::VecDeque,
@@ -22,7 +22,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, server::TlsStream};
 
 use super::{
     keyring::{self, Audit, Keyring},
-    keys::{NodeKey, PROOF_BYTES, Secret, binding_of, fingerprint, node_of},
+    keys::{NodeKey, PROOF_BYTES, Secret, channel_binding, fingerprint, node_id_for_key},
     resolver::Resolver,
     token::{ACCEPTED, Tokens},
 };
@@ -31,20 +31,20 @@ use crate::{
     node::Node,
 };
 
-/// Port for connections between nodes.
+/// Default port for connections between nodes.
 pub const CLUSTER_PORT: u16 = 7883;
 
-/// Entry of the node's private key in the table [`OWN_TABLE`]. Without it, the node starts as a new member.
+/// The entry in [`OWN_TABLE`] that holds the node's private key. Without it, the node starts as a new member.
 const KEY_ENTRY: &str = "key";
 
-/// Maximum number of handshakes at the same time. Above this number, a new connection ends the oldest handshake, so
-/// that idle connections of strangers do not keep the nodes out.
+/// Maximum number of concurrent handshakes. Beyond this, a new connection aborts the oldest handshake, so idle
+/// unauthenticated connections can't lock out real nodes.
 const HANDSHAKES_MAX: usize = 64;
 
-/// Interval at which refused connections are logged.
+/// Minimum interval between warnings about rejected connections.
 const TELL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Maximum number of bytes that the system holds unsent for a connection: 64 KiB. Heartbeats wait behind them.
+/// Maximum unsent data that the kernel buffers per connection: 64 KiB. Heartbeats queue up behind it.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 64 << 10;
 
@@ -53,45 +53,46 @@ const BACKLOG: i32 = 128;
 
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// TLS server name of a connection that only redeems a token.
+/// TLS server name used by connections that only redeem a token.
 const REDEEM_NAME: &str = "invitation.primer";
 
-/// Maximum number of secrets that one dial tries. A member that has missed more rotations gets in by its own dial.
+/// Maximum number of secrets to try per dial. A member that has missed more rotations can still connect by dialing in
+/// itself.
 const SECRETS_TRIED_MAX: usize = 8;
 
-/// Connections that wait to be taken over by the node.
+/// Maximum number of accepted connections waiting for the node to pick them up.
 const ACCEPTED_MAX: usize = 16;
 
-/// Encrypted connections of one node.
+/// A node's encrypted transport.
 #[derive(Debug)]
 pub struct TlsTransport {
-    ends: Arc<Ends>,
+    ends: Arc<Handshaker>,
     accepted: Mutex<mpsc::Receiver<PeerStream>>,
     listening: JoinHandle<()>,
     resolver: Resolver,
-    /// Address of the last node that has refused all secrets of this one.
+    /// Address of the last node that rejected all of this node's secrets.
     refused_at: parking_lot::Mutex<Option<String>>,
 }
 
-/// Key and secrets for the handshakes of this node.
+/// The key and secrets that this node uses in handshakes.
 #[derive(Debug)]
-struct Ends {
+struct Handshaker {
     key: NodeKey,
     keyring: Keyring,
     tokens: Arc<Tokens>,
-    /// Address on which this node listens.
+    /// The address that this node listens on.
     at: SocketAddr,
 }
 
 impl TlsTransport {
-    /// Listens on an address with the key of a node, which is created at the first call. The task runs until the
+    /// Listens on `address` using the node's key, which is generated on first use. The listener task runs until the
     /// transport is dropped. `secret` must not be a token; call [`redeem`](super::redeem) first.
     ///
     /// # Errors
-    /// Fails if the address cannot be bound, or if the system gives no random bytes for a key.
+    /// Fails if the address cannot be bound, or if the operating system can't provide random bytes for a key.
     ///
     /// # Panics
-    /// Panics outside of a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub fn listen(
         node: &Node,
         address: SocketAddr,
@@ -100,25 +101,25 @@ impl TlsTransport {
         audit: Audit,
     ) -> io::Result<Self> {
         let key = key_of(node)?;
-        keyring::forget_others(node, &secret).map_err(io::Error::other)?;
+        keyring::discard_foreign_secrets(node, &secret).map_err(io::Error::other)?;
         Self::bind(address, key, Keyring { given: secret, node: Arc::downgrade(&node.parts), audit }, tokens)
     }
 
     fn bind(address: SocketAddr, key: NodeKey, keyring: Keyring, tokens: Arc<Tokens>) -> io::Result<Self> {
         let listener = listen_on(address).or_else(|error| match address {
-            // A machine without IPv6.
+            // Fall back to IPv4 on machines without IPv6.
             SocketAddr::V6(v6) if v6.ip().is_unspecified() && error.kind() != io::ErrorKind::AddrInUse => {
                 listen_on((Ipv4Addr::UNSPECIFIED, v6.port()).into())
             }
             _ => Err(error),
         })?;
-        let ends = Arc::new(Ends { key, keyring, tokens, at: listener.local_addr()? });
+        let ends = Arc::new(Handshaker { key, keyring, tokens, at: listener.local_addr()? });
         let (sender, accepted) = mpsc::channel(ACCEPTED_MAX);
         let listening = crate::system::spawn(run(listener, Arc::clone(&ends), sender));
         Ok(Self { ends, accepted: accepted.into(), listening, resolver: Resolver::default(), refused_at: None.into() })
     }
 
-    /// Looks for a node of the cluster at any of the addresses.
+    /// Checks that a cluster node is reachable at one of the addresses.
     ///
     /// # Errors
     /// Returns the error for the last address.
@@ -138,8 +139,8 @@ impl TlsTransport {
         Err(Diagnostic::new(last).with_hint(hint))
     }
 
-    /// Returns the refusal of the secret, if any node answers and none takes it.
-    pub async fn find_refusal(&self, addresses: &[String]) -> Option<Diagnostic> {
+    /// Returns the rejection if at least one node responds and none accepts the secret.
+    pub async fn find_secret_rejection(&self, addresses: &[String]) -> Option<Diagnostic> {
         let mut refusal = None;
         for address in addresses {
             match timeout(HANDSHAKE_TIMEOUT, self.dial(address)).await {
@@ -151,12 +152,12 @@ impl TlsTransport {
         refusal.map(|error| Diagnostic { message: error.to_string(), hint: hint_of(&error) })
     }
 
-    /// Returns the address of the last node that this one has dialled, and that has refused its secret.
+    /// Returns the address of the last dialed node that rejected this node's secret.
     pub(crate) fn refused_at(&self) -> Option<String> {
         self.refused_at.lock().clone()
     }
 
-    /// Returns the address on which the node listens.
+    /// Returns the address that the node listens on.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.ends.at
@@ -176,7 +177,7 @@ impl Transport for TlsTransport {
 
     fn host_names(&self) -> Vec<String> {
         let (name, port) = (crate::system::host_name(), self.ends.at.port());
-        // A node that listens on one address cannot be reached at a new one.
+        // A node bound to a specific address can't be reached at a new one.
         if !self.ends.at.ip().is_unspecified() || name == "localhost" {
             return Vec::new();
         }
@@ -187,7 +188,7 @@ impl Transport for TlsTransport {
     fn dial<'t>(&'t self, address: &'t str) -> Opening<'t> {
         Box::pin(async move {
             let sockets = self.resolver.resolve(with_port(address)).await?;
-            // A member that has missed a rotation knows only a former secret.
+            // A member that missed a rotation only knows an older secret.
             for rotations_missed in 0..SECRETS_TRIED_MAX {
                 let stream = TcpStream::connect(sockets.as_slice()).await?;
                 match timeout(HANDSHAKE_TIMEOUT, self.ends.greet(stream, rotations_missed)).await? {
@@ -225,7 +226,7 @@ fn listen_on(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-/// Returns the key of a node, and creates it if the node has none.
+/// Returns the node's key, generating one if necessary.
 pub(super) fn key_of(node: &Node) -> io::Result<NodeKey> {
     let table = node.table(OWN_TABLE);
     if let Some(known) = table.get(KEY_ENTRY).and_then(|bytes| NodeKey::read(&bytes)) {
@@ -238,9 +239,9 @@ pub(super) fn key_of(node: &Node) -> io::Result<NodeKey> {
     NodeKey::read(&bytes).ok_or_else(|| io::Error::other("failed to load generated node key"))
 }
 
-async fn run(listener: TcpListener, ends: Arc<Ends>, accepted: mpsc::Sender<PeerStream>) {
+async fn run(listener: TcpListener, ends: Arc<Handshaker>, accepted: mpsc::Sender<PeerStream>) {
     let mut handshakes: VecDeque<AbortHandle> = VecDeque::new();
-    let refusals = Arc::new(Refusals::default());
+    let refusals = Arc::new(RejectionLog::default());
     loop {
         let (stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -269,12 +270,12 @@ async fn run(listener: TcpListener, ends: Arc<Ends>, accepted: mpsc::Sender<Peer
     }
 }
 
-/// Time of the last refusal in the log, and the number of refusals since then.
+/// When a rejection was last logged, and how many have been suppressed since.
 #[derive(Debug, Default)]
-struct Refusals(parking_lot::Mutex<Option<(Instant, u64)>>);
+struct RejectionLog(parking_lot::Mutex<Option<(Instant, u64)>>);
 
-impl Refusals {
-    /// Logs a refused connection, at most once in [`TELL_INTERVAL`].
+impl RejectionLog {
+    /// Logs a rejected connection, at most once per [`TELL_INTERVAL`].
     fn tell(&self, address: SocketAddr, error: &io::Error) {
         let mut last = self.0.lock();
         if let Some((told_at, more)) = last.as_mut().filter(|(told_at, _)| told_at.elapsed() < TELL_INTERVAL) {
@@ -291,9 +292,9 @@ impl Refusals {
     }
 }
 
-impl Ends {
-    /// Carries out the handshake of a connection that this node has opened, with the newest secret or a former one.
-    /// Returns `None` if the other node does not know that secret, and there is an older one to try.
+impl Handshaker {
+    /// Performs the handshake on an outgoing connection, using the newest secret or an older one. Returns `None` if the
+    /// peer doesn't know that secret and there is an older one to try.
     async fn greet(&self, stream: TcpStream, rotations_missed: usize) -> io::Result<Option<PeerStream>> {
         let (address, reached_at) = self.addresses(&stream)?;
         let name = ServerName::try_from("primer").map_err(io::Error::other)?;
@@ -310,8 +311,8 @@ impl Ends {
         }
     }
 
-    /// Carries out the handshake of a connection that another node has opened. Answers only those who know a secret.
-    /// Returns `None` if the other node only came to redeem a token.
+    /// Performs the handshake on an incoming connection, replying only if the peer knows a secret. Returns `None` if
+    /// the peer only connected to redeem a token.
     async fn welcome(&self, stream: TcpStream) -> io::Result<Option<PeerStream>> {
         let (address, reached_at) = self.addresses(&stream)?;
         let from = stream.peer_addr()?.ip();
@@ -330,7 +331,7 @@ impl Ends {
         Ok(Some(PeerStream { stream: Box::new(stream), node, address, reached_at }))
     }
 
-    /// Sends the cluster secret to a node that proves a valid token, and the reason for the rejection to any other.
+    /// Sends the cluster secret to a node that proves it has a valid token, or the reason for rejection otherwise.
     async fn answer_token(&self, mut stream: TlsStream<TcpStream>, from: IpAddr) -> io::Result<()> {
         let (node, binding) = identify(stream.get_ref().1)?;
         let by = fingerprint(peer_key(stream.get_ref().1)?);
@@ -348,8 +349,7 @@ impl Ends {
         claimed.map_err(|rejection| io::Error::new(io::ErrorKind::PermissionDenied, rejection.diagnostic()))
     }
 
-    /// Returns the address of the other node, and the address at which other nodes reach this one over the same
-    /// network.
+    /// Returns the peer's address, and the address at which other nodes on the same network can reach this one.
     fn addresses(&self, stream: &TcpStream) -> io::Result<(String, Option<String>)> {
         stream.set_nodelay(true)?;
         #[cfg(target_os = "linux")]
@@ -362,8 +362,8 @@ impl Ends {
     }
 }
 
-/// Proves a token to the node at `address`, if that node's key has the `pinned` fingerprint. Returns the status byte
-/// and the rest of the reply.
+/// Proves possession of a token to the node at `address`, provided that its key has the `pinned` fingerprint. Returns
+/// the status byte and the rest of the reply.
 pub(super) async fn present_token(
     key: &NodeKey,
     address: &str,
@@ -389,12 +389,12 @@ fn peer_key<D>(connection: &rustls::ConnectionCommon<D>) -> io::Result<&[u8]> {
     Ok(connection.peer_certificates().and_then(<[_]>::first).ok_or(io::ErrorKind::InvalidData)?)
 }
 
-/// Returns the node at the other end, and the value that binds proofs to the connection.
+/// Returns the peer's node ID and the value that binds proofs to the connection.
 fn identify<D>(connection: &rustls::ConnectionCommon<D>) -> io::Result<(NodeId, [u8; PROOF_BYTES])> {
-    Ok((node_of(peer_key(connection)?), binding_of(connection).map_err(io::Error::other)?))
+    Ok((node_id_for_key(peer_key(connection)?), channel_binding(connection).map_err(io::Error::other)?))
 }
 
-/// Returns the secret that the other end has proven.
+/// Reads the peer's proof and returns the secret that it matches.
 async fn read_proof<'s>(
     stream: &mut (impl AsyncRead + Unpin),
     secrets: &'s [Secret],
@@ -412,7 +412,7 @@ fn wrong_secret() -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, why)
 }
 
-/// Removes the label of a network (`lan=10.0.0.5`), and adds the default port to an address without a port.
+/// Strips any network label (`lan=10.0.0.5`), and appends the default port if the address has none.
 fn with_port(address: &str) -> String {
     let address = address.split_once('=').map_or(address, |(_, address)| address);
     if let Ok(ip) = address.trim_matches(['[', ']']).parse::<IpAddr>() {
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn two_nodes_with_one_secret_prove_who_they_are() {
+    async fn nodes_with_same_secret_authenticate() {
         let [here, there] = ["a secret of the cluster"; 2].map(start);
         let address = there.address().to_string();
         let (dialled, accepted) = tokio::join!(here.dial(&address), there.accept());
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_with_another_secret_is_told_so() {
+    async fn dial_with_wrong_secret_reports_mismatch() {
         let here = start("a secret of the cluster");
         let there = start("a secret of another one");
         let error = here.dial(&there.address().to_string()).await.unwrap_err();
@@ -461,14 +461,14 @@ mod tests {
     }
 
     #[test]
-    fn an_address_may_leave_out_the_port() {
+    fn missing_port_defaults_to_cluster_port() {
         let all = ["gate", "gate:9", "10.0.0.5", "lan=10.0.0.5:9", "::1", "[::1]", "[::1]:9"].map(with_port);
         let expected = ["gate:7883", "gate:9", "10.0.0.5:7883", "10.0.0.5:9", "[::1]:7883", "[::1]:7883", "[::1]:9"];
         assert_eq!(all, expected);
     }
 
     #[test]
-    fn a_short_secret_is_refused() {
+    fn short_secret_is_rejected() {
         assert!(Secret::new("1234").unwrap_err().to_string().contains("at least 16 characters long, got 4"));
         let [a, b] = [(); 2].map(|()| Secret::generate().unwrap());
         assert!(a != b && Secret::new(a.reveal()).is_ok());

@@ -1,6 +1,6 @@
-//! Whole nodes with real stores on simulated disks, while disks fail and processes die. Workers at all nodes pass the
-//! messages of one queue to another queue, or reject them. `PRIMER_SEED=N` chooses other faults; the order of the
-//! threads is not repeatable.
+//! Runs complete nodes with real stores on simulated disks, while disks fail and processes die. Workers on every node
+//! move messages from one queue to another, or reject them. Set `PRIMER_SEED=N` to choose different faults. Thread
+//! scheduling is not reproducible.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -32,7 +32,7 @@ async fn work(node: Node, mut worker: Consumer, mut random: Random) {
             }
             _ if step.push("out", job.text().unwrap()).is_ok() => {
                 step.ack(job);
-                // The job comes again.
+                // On failure, the job is redelivered.
                 let _ = step.commit().await;
             }
             _ => sleep(Duration::from_millis(20)).await,
@@ -52,7 +52,7 @@ async fn boot(listeners: &Listeners, id: u64, disk: SimDisk, got: &Texts, random
         workers.spawn(async move {
             while let Some(result) = reader.next().await {
                 got.lock().insert(result.text().unwrap().to_owned());
-                // If the acknowledgement fails, the result comes again.
+                // If the acknowledgement fails, the result is redelivered.
                 let _ = result.ack();
             }
         });
@@ -86,7 +86,7 @@ async fn run(seed: u64) -> usize {
                 error: Error::Eio,
             })),
             _ => {
-                // Each message is pushed in two steps, as by a publisher that repeats at another node.
+                // Each message is pushed in two consecutive steps, like a publisher retrying on another node.
                 let texts: Vec<String> = (step * 10..step * 10 + 20).map(|number| number.to_string()).collect();
                 let messages: Vec<Message> = texts.iter().map(|text| Message::new(&**text).id(&**text)).collect();
                 let receipts = all[at].node.queue("in").unwrap().push_all(&messages).await;
@@ -96,37 +96,38 @@ async fn run(seed: u64) -> usize {
             }
         }
     }
-    let left = || all.iter().flat_map(|one| one.node.infos()).map(|info| info.messages).sum::<usize>();
+    let left = || all.iter().flat_map(|process| process.node.infos()).map(|info| info.messages).sum::<usize>();
     while let before @ 1.. = left() {
         until(&format!("seed {seed}: {before} messages are stuck"), || left() != before).await;
     }
     until(&format!("seed {seed}: a message is lost"), || acknowledged.is_subset(&got.lock())).await;
     assert!(!got.lock().contains("ghost"), "seed {seed}");
-    for one in all {
-        one.node.shutdown(Duration::ZERO).await;
+    for process in all {
+        process.node.shutdown(Duration::ZERO).await;
     }
     acknowledged.len()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn failing_disks_and_dying_nodes_lose_nothing() {
+async fn acked_messages_survive_disk_faults_and_crashes() {
     let runs: JoinSet<usize> = (seed(0)..seed(0) + 12).map(run).collect();
     let acknowledged: usize = runs.join_all().await.into_iter().sum();
     println!("{acknowledged} messages acknowledged");
     assert!(acknowledged > 500);
 }
 
-/// Regression: the refused message was done in the new queue, and the moved message in the old queue, at all nodes.
+/// Regression: on all nodes, the rejected message was marked done in the new queue, and the moved message in the old
+/// one.
 #[tokio::test]
-async fn a_move_that_the_disk_refuses_leaves_the_message_at_the_other_node() {
+async fn move_failing_on_disk_keeps_message_on_other_node() {
     let listeners = Listeners::default();
     let disk = SimDisk::new();
     let node = Node::builder().disk(Arc::new(disk.clone())).start().await.unwrap();
     let (other, _) = super::start(&listeners, 2..=2).await.remove(0);
     let cluster = join(&node, &listeners, 1);
     super::whole(&cluster, 2).await;
-    // The leader carries out a move, so the queue has to be at the node with the disk.
+    // Moves run on the leader, so the queue must be led by the node with the disk.
     let sources: Vec<_> = (0..16).map(|number| node.queue(&format!("from{number}")).unwrap()).collect();
     for source in &sources {
         source.push("a").await.unwrap();

@@ -1,4 +1,4 @@
-//! Programs that join a cluster by its line, over TCP.
+//! Applications that join a cluster over TCP using a join string.
 
 use std::{
     net::{SocketAddr, TcpListener},
@@ -21,8 +21,8 @@ async fn join(own: SocketAddr, secret: &str, seeds: &[SocketAddr]) -> Result<Nod
 }
 
 #[tokio::test]
-async fn a_start_fails_only_if_the_secret_is_refused_and_nobody_accepts_it() {
-    // Each of the two is alone: nobody listens at its seed.
+async fn start_fails_only_if_no_responding_seed_accepts_secret() {
+    // Both nodes stay alone, because nothing is listening at their seed.
     let [member_at, stranger_at] = [free_address(), free_address()];
     let nobody = ["127.0.0.1:1".parse().unwrap()];
     let (member, stranger) = tokio::join!(join(member_at, SECRET, &nobody), join(stranger_at, WRONG_SECRET, &nobody));
@@ -39,8 +39,8 @@ async fn a_start_fails_only_if_the_secret_is_refused_and_nobody_accepts_it() {
     }
 }
 
-/// Passes one connection on to `node` until the dialler has finished its part of TLS, and then ends.
-async fn cut_after_tls(listener: tokio::net::TcpListener, node: SocketAddr) {
+/// Proxies one connection to `node` until the dialer has finished its side of the TLS handshake, then drops it.
+async fn proxy_until_tls_done(listener: tokio::net::TcpListener, node: SocketAddr) {
     let (mut dialler, _) = listener.accept().await.unwrap();
     drop(listener);
     let mut onward = tokio::net::TcpStream::connect(node).await.unwrap();
@@ -54,14 +54,14 @@ async fn cut_after_tls(listener: tokio::net::TcpListener, node: SocketAddr) {
     }
 }
 
-/// A node that dies in the handshake closes the connection, just as one that refuses the secret does.
+/// A node that dies during the handshake closes the connection, just like one that rejects the secret.
 #[tokio::test]
-async fn a_seed_that_dies_in_the_handshake_fails_no_start() {
+async fn seed_dying_during_handshake_does_not_fail_start() {
     let member_at = free_address();
     let member = join(member_at, SECRET, &["127.0.0.1:1".parse().unwrap()]).await.unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let seeds = [listener.local_addr().unwrap()];
-    let (started, ()) = tokio::join!(join(free_address(), SECRET, &seeds), cut_after_tls(listener, member_at));
+    let (started, ()) = tokio::join!(join(free_address(), SECRET, &seeds), proxy_until_tls_done(listener, member_at));
     for node in [started.unwrap(), member] {
         node.shutdown(Duration::ZERO).await;
     }

@@ -1,22 +1,22 @@
-//! Keyed tables: their rows on a failing disk, after a crash, and at several nodes.
+//! Keyed tables on a failing disk, after a crash, and across nodes.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use primer::{
     Definition, Node,
     internal::{
-        frontend::{KeyedTable, Saving},
+        frontend::{KeyedTable, PendingSave},
         storage::{BUDGET_BYTES_MIN, Options, Sync},
     },
 };
 use tokio::time::{sleep, timeout};
 
 use super::{Listeners, TIMEOUT, join, until, whole};
-use crate::sim::{Crashes, Error, Fault, Op, Random, SimDisk, What, seed};
+use crate::sim::{CrashSimulator, Error, Fault, Op, Random, SimDisk, What, seed};
 
 type Rows = BTreeMap<String, Vec<u8>>;
 
-/// A node with one keyed table, on the smallest disk.
+/// A node with one keyed table and the minimum disk budget.
 struct Process {
     node: Node,
     table: KeyedTable,
@@ -38,11 +38,11 @@ impl Process {
         self.table.set(key, Some(value.into()));
     }
 
-    /// Saves all changes. Returns false if a commit has failed.
+    /// Saves all changes. Returns false if a commit fails.
     async fn save(&self) -> bool {
         loop {
             let mut step = self.node.transaction();
-            let mut saving = Saving::default();
+            let mut saving = PendingSave::default();
             let is_all = saving.add(&self.table, [], &mut step.joint().draft);
             if step.commit().await.is_err() {
                 return false;
@@ -54,7 +54,7 @@ impl Process {
         }
     }
 
-    /// Repeats a save until the disk takes the rows.
+    /// Retries the save until it succeeds.
     async fn insist(&self) {
         let saved = async {
             while !self.save().await {
@@ -64,7 +64,7 @@ impl Process {
         timeout(TIMEOUT, saved).await.expect("the disk recovers");
     }
 
-    /// Returns the rows that a start would find if the process were killed now.
+    /// Returns the rows that would be restored if the process were killed now.
     async fn stored(&self) -> Rows {
         Self::on(SimDisk::of(self.disk.snapshot())).await.end().await
     }
@@ -95,7 +95,7 @@ fn rows(all: &[(&str, &str)]) -> Rows {
 }
 
 #[tokio::test]
-async fn saved_rows_and_deletions_survive_a_restart() {
+async fn saved_rows_and_deletions_survive_restart() {
     let first = Process::on(SimDisk::new()).await;
     let long = "x".repeat(100_000);
     for (key, value) in [("a", "1"), ("b", "2"), ("empty", ""), ("long", &long)] {
@@ -116,11 +116,11 @@ async fn saved_rows_and_deletions_survive_a_restart() {
     assert_eq!(second.stored().await, rows(&[("a", "3"), ("b", "5"), ("empty", "")]));
 }
 
-/// With `Sync::Each`, the store would give each new row a commit of its own. With `Sync::Background`, a saving would count
-/// as durable at once.
+/// With `Sync::Each`, the store would commit each new row separately. With `Sync::Background`, a save would count as
+/// durable immediately.
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_crash_anywhere_leaves_one_whole_saving() {
+async fn save_is_atomic_at_every_crash_point() {
     for sync in [Sync::Background, Sync::Batch, Sync::Each] {
         let process = Process::with(SimDisk::new().record(), sync).await;
         let mut random = Random::new(seed(1));
@@ -135,7 +135,7 @@ async fn a_crash_anywhere_leaves_one_whole_saving() {
             assert!(process.save().await);
             process.disk.say(Op::Durable(round.into()));
         }
-        let mut crashes = Crashes::default();
+        let mut crashes = CrashSimulator::default();
         for (at, op) in process.disk.log().iter().enumerate() {
             crashes.pass(op);
             if crashes.submitted > 0 {
@@ -147,9 +147,9 @@ async fn a_crash_anywhere_leaves_one_whole_saving() {
     }
 }
 
-/// A commit whose sync has failed is in the file nevertheless. Its records must not outlive a later deletion.
+/// A commit whose sync failed is still in the file. Its records must not outlive a later deletion.
 #[tokio::test]
-async fn a_failed_commit_keeps_the_old_record_and_is_saved_later() {
+async fn failed_save_keeps_old_rows_and_can_be_retried() {
     for (what, sync) in [(What::Write, Sync::Batch), (What::Write, Sync::Background), (What::Sync, Sync::Batch)] {
         let process = Process::with(SimDisk::new(), sync).await;
         process.set("a", "old");
@@ -172,7 +172,7 @@ async fn a_failed_commit_keeps_the_old_record_and_is_saved_later() {
 }
 
 #[tokio::test]
-async fn a_table_whose_first_commit_fails_is_defined_later() {
+async fn table_is_created_on_retry_after_first_commit_fails() {
     let process = Process::on(SimDisk::new()).await;
     process.fail(What::Any, u64::MAX);
     process.set("a", "1");
@@ -182,9 +182,9 @@ async fn a_table_whose_first_commit_fails_is_defined_later() {
     assert_eq!(process.stored().await, rows(&[("a", "1")]));
 }
 
-/// The owner may give up a saving before its commit has ended, or before the draft is submitted.
+/// The owner may abandon a save before its commit completes, or before the draft is submitted.
 #[tokio::test]
-async fn an_abandoned_saving_leaves_no_record_that_outlives_a_deletion() {
+async fn abandoned_save_does_not_resurrect_deleted_rows() {
     for is_submitted in [false, true] {
         let process = Process::on(SimDisk::new()).await;
         process.set("a", "old");
@@ -193,7 +193,7 @@ async fn an_abandoned_saving_leaves_no_record_that_outlives_a_deletion() {
             process.set(key, "new");
         }
         let mut step = process.node.transaction();
-        let mut saving = Saving::default();
+        let mut saving = PendingSave::default();
         assert!(saving.add(&process.table, [], &mut step.joint().draft));
         drop(saving);
         if is_submitted {
@@ -207,17 +207,17 @@ async fn an_abandoned_saving_leaves_no_record_that_outlives_a_deletion() {
 }
 
 #[tokio::test]
-async fn rows_that_come_and_go_between_two_saves_leave_nothing_in_memory() {
+async fn row_deleted_before_first_save_uses_no_memory() {
     let process = Process::on(SimDisk::new()).await;
     process.set("a", "1");
     process.table.set("a", None);
     assert_eq!((process.table.bytes(), process.table.deletions(), process.table.has_unsaved()), (0, 0, false));
 }
 
-/// Writes twice the disk budget. Each segment keeps some rows that never change, so the store has to move them.
+/// Writes twice the disk budget. Each segment contains some rows that never change, so the store must relocate them.
 #[tokio::test]
 #[ignore = "slow"]
-async fn many_rewrites_do_not_grow_the_files() {
+async fn repeated_rewrites_stay_within_disk_budget() {
     let process = Process::on(SimDisk::new()).await;
     let mut random = Random::new(seed(2));
     let store = process.node.backend().storage().unwrap().store();
@@ -229,7 +229,7 @@ async fn many_rewrites_do_not_grow_the_files() {
         assert!(process.save().await, "round {round}");
     }
     assert!(store.stats().file_bytes <= BUDGET_BYTES_MIN);
-    assert!(store.taken_of_room().0 < 600_000, "only the last record of each row is live");
+    assert!(store.space_usage().0 < 600_000, "only the last record of each row is live");
     assert!(process.stored().await == process.rows());
 }
 
@@ -265,10 +265,10 @@ async fn two_nodes_converge() {
     one.end().await;
 }
 
-/// The deletion also has to survive a restart of its node. A node that connects before it shares the table gets the
-/// deletion of a key that its cluster does not know.
+/// The deletion must also survive a restart of its node. A node that connects before sharing the table receives a
+/// deletion for a key that its cluster doesn't know.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_was_off_does_not_bring_a_deleted_row_back() {
+async fn offline_node_does_not_resurrect_deleted_row() {
     async fn start(listeners: &Listeners, id: u64, disk: SimDisk) -> Process {
         let process = Process::on(disk).await;
         join(&process.node, listeners, id);
@@ -306,9 +306,9 @@ async fn a_node_that_was_off_does_not_bring_a_deleted_row_back() {
     }
 }
 
-/// The saved row of a definition must not undo a change that a program makes before it joins its cluster.
+/// A definition's saved row must not undo a change that the application makes before joining its cluster.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_definition_that_is_changed_before_the_join_stays() {
+async fn definition_changed_before_join_is_kept() {
     let listeners = Listeners::default();
     let definition = |deliveries_max| Definition { max_deliveries: deliveries_max, ..Definition::default() };
     let first = Process::on(SimDisk::new()).await;
@@ -323,9 +323,9 @@ async fn a_definition_that_is_changed_before_the_join_stays() {
     second.end().await;
 }
 
-/// Nor must the saved deletion of a queue remove a later queue with the name.
+/// A queue's saved deletion must not remove a later queue with the same name.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_queue_that_is_created_again_before_the_join_stays() {
+async fn queue_recreated_before_join_is_kept() {
     let listeners = Listeners::default();
     let definition = Definition { max_deliveries: 3, ..Definition::default() };
     let first = Process::on(SimDisk::new()).await;

@@ -1,4 +1,4 @@
-//! Nodes that form a cluster inside of one program.
+//! Nodes that form a cluster within a single process.
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
@@ -19,19 +19,19 @@ use tokio::{io::duplex, sync::mpsc, time::timeout};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Addresses at which nodes listen.
+/// Listening nodes, by address.
 type Listeners = Arc<Mutex<BTreeMap<String, mpsc::Sender<PeerStream>>>>;
 
-/// Connections in memory.
+/// An in-memory transport.
 #[derive(Debug)]
-struct Wires {
+struct MemoryTransport {
     node: NodeId,
     address: String,
     listeners: Listeners,
     incoming: tokio::sync::Mutex<mpsc::Receiver<PeerStream>>,
 }
 
-impl Wires {
+impl MemoryTransport {
     fn listen(listeners: &Listeners, node: u64) -> Self {
         let (sender, incoming) = mpsc::channel(8);
         let address = format!("node{node}");
@@ -40,7 +40,7 @@ impl Wires {
     }
 }
 
-impl Transport for Wires {
+impl Transport for MemoryTransport {
     fn node(&self) -> NodeId {
         self.node
     }
@@ -73,14 +73,14 @@ impl Transport for Wires {
     }
 }
 
-/// Joins with the addresses of the first two nodes.
+/// Joins the cluster, using the first two nodes as seeds.
 fn join(node: &Node, listeners: &Listeners, id: u64) -> Cluster {
     let options = ClusterOptions {
         name: format!("box {id}"),
         seeds: vec!["node1".to_owned(), "node2".to_owned()],
         ..ClusterOptions::default()
     };
-    node.backend().join(options, Arc::new(Wires::listen(listeners, id)))
+    node.backend().join(options, Arc::new(MemoryTransport::listen(listeners, id)))
 }
 
 /// Waits until a condition holds.
@@ -104,7 +104,7 @@ async fn start(listeners: &Listeners, nodes: std::ops::RangeInclusive<u64>) -> V
     all
 }
 
-/// Waits until a node hears all others.
+/// Waits until a node can reach all the others.
 async fn whole(cluster: &Cluster, nodes: usize) {
     let is_whole = || {
         let peers = cluster.peers();
@@ -114,7 +114,7 @@ async fn whole(cluster: &Cluster, nodes: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_message_reaches_the_subscribers_at_all_nodes() {
+async fn publish_reaches_subscribers_on_all_nodes() {
     let nodes = start(&Listeners::default(), 1..=3).await;
     for (_, cluster) in &nodes {
         whole(cluster, 3).await;
@@ -142,7 +142,7 @@ async fn a_message_reaches_the_subscribers_at_all_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_stops_is_noticed_and_a_new_one_is_found() {
+async fn stopped_node_is_detected_and_replacement_joins() {
     let listeners = Listeners::default();
     let mut nodes = start(&listeners, 1..=2).await;
     whole(&nodes[0].1, 2).await;
@@ -157,7 +157,7 @@ async fn a_node_that_stops_is_noticed_and_a_new_one_is_found() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watcher_sees_the_changes_of_other_nodes() {
+async fn table_watcher_sees_remote_changes() {
     let nodes = start(&Listeners::default(), 1..=2).await;
     let [here, there] = [0, 1].map(|at| nodes[at].0.shared_table("settings"));
     let mut watcher = here.watch("limit/");
@@ -170,7 +170,7 @@ async fn a_watcher_sees_the_changes_of_other_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broadcast_of_each_node_reaches_a_node_that_joins_later() {
+async fn late_joiner_receives_every_broadcast() {
     let listeners = Listeners::default();
     let ignore = |_: NodeId, _: &str, _: Option<&[u8]>| ();
     let nodes = start(&listeners, 1..=2).await;
@@ -188,7 +188,7 @@ async fn a_broadcast_of_each_node_reaches_a_node_that_joins_later() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_lists_forgets_and_readmits_members() {
+async fn members_can_be_listed_forgotten_and_readmitted() {
     let nodes = start(&Listeners::default(), 1..=2).await;
     whole(&nodes[0].1, 2).await;
     let [first, second] = [0, 1].map(|at| nodes[at].0.members().unwrap());

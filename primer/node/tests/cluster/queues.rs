@@ -1,4 +1,4 @@
-//! Programs that use a queue at another node than its leader.
+//! Using a queue from a node other than its leader.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use super::{Listeners, TIMEOUT, start, until};
 
-/// Returns one queue at its leader, and at the other node.
+/// Returns handles to the same queue on its leader and on the other node.
 async fn pair(definition: Definition) -> [Queue; 2] {
     let nodes = start(&Listeners::default(), 1..=2).await;
     nodes[0].0.create_queue("jobs", definition).unwrap();
@@ -28,7 +28,7 @@ async fn next(consumer: &mut Consumer) -> Delivery {
 }
 
 #[tokio::test]
-async fn verdicts_reach_the_leader_and_dead_letters_move_back() {
+async fn follower_settles_messages_and_requeues_dead_letters() {
     let [leader, away] = pair(Definition::default()).await;
     leader.push("a").await.unwrap();
     let mut worker = away.consume(1).unwrap();
@@ -48,10 +48,10 @@ async fn verdicts_reach_the_leader_and_dead_letters_move_back() {
     until("the letter is gone", || leader.node().dead_letters("jobs").unwrap().info().messages == 0).await;
 }
 
-/// A move was once answered before the other node had heard of it. After a kill -9 in that moment, the other node sent
-/// the messages back, and they stayed in both queues.
+/// Regression: a move completed before the other node had learned of it. After a kill -9 at that moment, the other node
+/// sent the messages back, leaving them in both queues.
 #[tokio::test]
-async fn a_move_ends_only_when_the_other_node_has_let_the_messages_go() {
+async fn move_completes_after_other_node_drops_messages() {
     let [leader, away] = pair(Definition::default()).await;
     let later = away.node().create_queue("later", Definition::default()).unwrap();
     away.push_all(&["1".into(), "2".into(), "3".into()]).await;
@@ -62,7 +62,7 @@ async fn a_move_ends_only_when_the_other_node_has_let_the_messages_go() {
 }
 
 #[tokio::test]
-async fn a_key_has_one_message_in_flight_in_the_whole_cluster() {
+async fn key_has_one_message_in_flight_cluster_wide() {
     let [leader, away] = pair(Definition { by_key: true, key: KeyOf::Topic, ..Definition::default() }).await;
     let mut far = away.consume(10).unwrap();
     leader.push_all(&["1".into(), "2".into()]).await;
@@ -88,7 +88,7 @@ async fn by_key_set_on_follower_applies_to_existing_group() {
 }
 
 #[tokio::test]
-async fn a_call_is_answered_from_another_node() {
+async fn call_receives_reply_from_another_node() {
     let queues = pair(Definition::default()).await;
     for at in 0..2 {
         let answer = async { next(&mut queues[1 - at].consume(1).unwrap()).await.reply("pong").unwrap() };
@@ -98,7 +98,7 @@ async fn a_call_is_answered_from_another_node() {
 }
 
 #[tokio::test]
-async fn a_shutdown_hands_an_at_most_once_group_over() {
+async fn shutdown_hands_over_at_most_once_group() {
     let [leader, away] = pair(Definition { at_most_once: true, ..Definition::default() }).await;
     let mut worker = away.consume(1).unwrap();
     leader.push("a").await.unwrap();
@@ -110,15 +110,16 @@ async fn a_shutdown_hands_an_at_most_once_group_over() {
 
 /// Regression: the follower accepted the message, and the leader trimmed the whole queue to make room.
 #[tokio::test]
-async fn a_message_larger_than_its_queue_is_refused_at_every_node() {
+async fn message_above_max_bytes_is_rejected_on_every_node() {
     for queue in pair(Definition { max_bytes: 1_000, overflow: Full::DropOldest, ..Definition::default() }).await {
         assert!(queue.push("x".repeat(2_000)).await.is_err());
     }
 }
 
-/// Regression: the acknowledgement began a new window at the follower, which then ended the next message everywhere.
+/// Regression: the acknowledgement started a new window on the follower, which then removed the next message on all
+/// nodes.
 #[tokio::test]
-async fn an_identifier_is_free_again_after_its_window() {
+async fn message_id_is_reusable_after_dedupe_window() {
     let dedupe_window = Duration::from_millis(500);
     let [leader, _away] = pair(Definition { dedupe_window, ..Definition::default() }).await;
     for text in ["first", "second"] {
@@ -130,10 +131,10 @@ async fn an_identifier_is_free_again_after_its_window() {
     }
 }
 
-/// Regression: a node that did not see the consumers of an absent node removed their group for all.
+/// Regression: a node that couldn't see an offline node's consumers removed their group on all nodes.
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_group_does_not_expire_while_a_node_is_missing() {
+async fn group_does_not_expire_while_node_is_offline() {
     let [leader, away] =
         pair(Definition { group_expiry: Some(Duration::from_millis(1)), ..Definition::default() }).await;
     let _worker = away.consume(1).unwrap();

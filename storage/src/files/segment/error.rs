@@ -1,4 +1,4 @@
-//! Errors of segments. redb may panic on a damaged file; such a panic becomes an error too.
+//! Segment errors. redb may panic on a corrupt file, and such panics are converted to errors too.
 
 use std::{
     io,
@@ -7,10 +7,10 @@ use std::{
 
 use crate::limits::READ_ERRORS_MAX;
 
-/// Format that this build writes, and the newest format that it reads.
+/// The format that this build writes, which is also the newest that it can read.
 pub(crate) const FORMAT: u8 = 6;
 
-/// Error of an operation on a segment.
+/// An error from a segment operation.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SegmentError {
     /// The file has reached its maximum length. The next segment takes over.
@@ -19,50 +19,50 @@ pub(crate) enum SegmentError {
     /// The disk is full.
     #[error("disk is full")]
     DiskFull,
-    /// Another version has written the segment.
+    /// The segment was written by another version.
     #[error("unsupported storage format {found} (expected {FORMAT})")]
     UnknownFormat { found: u8 },
-    /// The new segment was created, but may be missing after a crash. The previous segment must not grow any more.
+    /// The new segment was created, but may be missing after a crash. The previous segment must not grow any further.
     #[error("new segment may not be durable: {0}")]
     Unsure(io::Error),
-    /// A read, write or sync has failed. That says nothing about the content of the file.
+    /// A read, write or sync failed. This says nothing about the file's contents.
     #[error("{0}")]
     Io(String),
-    /// The file is damaged. A panic of redb counts as damage.
+    /// The file is corrupt. A panic in redb also counts as corruption.
     #[error("{0}")]
     Failed(String),
 }
 
 impl SegmentError {
-    /// Returns the error for a row that is damaged, or missing where it was written.
+    /// Returns the error for a row that is corrupt, or missing from where it was written.
     pub(crate) fn damaged_row() -> Self {
         Self::Failed("corrupt row".to_owned())
     }
 }
 
-/// Signs of damage in a segment.
+/// Signs of corruption in a segment.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Symptoms {
-    /// True if the file has other bytes than were written.
+pub(crate) struct CorruptionSigns {
+    /// True if the file's contents differ from what was written.
     pub(crate) is_corrupt: bool,
-    /// Number of times that the segment was reopened after an error of the disk.
+    /// Number of times the segment was reopened after a disk error.
     pub(crate) read_errors: u32,
 }
 
-impl Symptoms {
-    /// Returns true if it would not help to reopen the segment once more.
-    pub(crate) const fn need_repair(self) -> bool {
+impl CorruptionSigns {
+    /// Returns true if reopening the segment again would not help.
+    pub(crate) const fn needs_salvage(self) -> bool {
         self.is_corrupt || self.read_errors >= READ_ERRORS_MAX
     }
 }
 
 /// A redb error, converted to a [`SegmentError`].
-pub(super) struct Failure(pub(super) SegmentError);
+pub(super) struct RedbFailure(pub(super) SegmentError);
 
-impl<E: Into<redb::Error>> From<E> for Failure {
+impl<E: Into<redb::Error>> From<E> for RedbFailure {
     fn from(error: E) -> Self {
         Self(match error.into() {
-            redb::Error::Io(error) => of_io(&error),
+            redb::Error::Io(error) => classify_io_error(&error),
             passing @ (redb::Error::PreviousIo | redb::Error::DatabaseAlreadyOpen) => {
                 SegmentError::Io(passing.to_string())
             }
@@ -72,17 +72,17 @@ impl<E: Into<redb::Error>> From<E> for Failure {
     }
 }
 
-pub(crate) fn of_io(error: &io::Error) -> SegmentError {
+pub(crate) fn classify_io_error(error: &io::Error) -> SegmentError {
     match error.kind() {
         io::ErrorKind::StorageFull if error.raw_os_error().is_none() => SegmentError::Bound,
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => SegmentError::DiskFull,
-        // A damaged header, or a page number beyond the end of the file.
+        // A corrupt header, or a page number beyond the end of the file.
         io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => SegmentError::Failed(error.to_string()),
         _ => SegmentError::Io(error.to_string()),
     }
 }
 
-pub(super) fn guarded<T>(work: impl FnOnce() -> Result<T, Failure>) -> Result<T, SegmentError> {
+pub(super) fn guarded<T>(work: impl FnOnce() -> Result<T, RedbFailure>) -> Result<T, SegmentError> {
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(result) => result.map_err(|failure| failure.0),
         Err(panic) => {

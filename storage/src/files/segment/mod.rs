@@ -6,8 +6,8 @@
 //! state   u32 -> row   0: description of the segment; from 1 on: snapshot of the state at the start of the segment
 //! ```
 //!
-//! Short rows are stored in [blocks](crate::format::block). The key of a block is the sequence number of its last row, and no
-//! other key of the table lies between its first and its last row.
+//! Short rows are stored in [blocks](crate::format::block). A block's key is the sequence number of its last row, and
+//! no other key in the table falls between its first and last rows.
 
 mod error;
 mod sealed;
@@ -22,23 +22,23 @@ use std::{
 use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, WriteTransaction};
 
 pub(crate) use self::{
-    error::{FORMAT, SegmentError, Symptoms, of_io},
-    sealed::Bounds,
+    error::{CorruptionSigns, FORMAT, SegmentError, classify_io_error},
+    sealed::SegmentBounds,
 };
 use self::{
-    error::{Failure, guarded},
-    sealed::{Handle, OpenFiles, Sealed},
+    error::{RedbFailure, guarded},
+    sealed::{DatabaseHandle, OpenFiles, SealedFile},
 };
 use super::{
-    backend::{Counting, FileSize},
+    backend::{CountingBackend, FileSize},
     row_index::RowIndex,
 };
 use crate::{
     disk::{Disk, view::Overlay},
     format::{
-        block::{self, Unpacker, Weight},
+        block::{self, RowSizes, Unpacker},
         cost::row_cost,
-        record::{self, Kind, Numbered, Seal},
+        record::{self, NumberedRow, RowKind, Seal},
         varint::{self, VarintReader},
     },
     limits::{BODY_BYTES_MAX, CLEAN_BYTES, PICTURE_SHARE, READ_CACHE_BYTES, segment_bytes},
@@ -52,7 +52,7 @@ const STATE: TableDefinition<'static, u32, &'static [u8]> = TableDefinition::new
 /// All sequence numbers.
 pub(crate) const ALL: Range<u64> = 0..u64::MAX;
 
-/// Upper limit for the doublings of any file.
+/// Upper limit on how many times any file can double in size.
 const DOUBLINGS_EVER: u32 = 40;
 
 const SUFFIX: &str = ".redb";
@@ -61,14 +61,14 @@ const UNFINISHED: &str = ".new";
 /// Upper limit for segment numbers. Files with higher numbers do not belong to the store.
 const NUMBER_MAX: u64 = 1 << 48;
 
-/// Table of a segment that holds records.
+/// One of the segment tables that hold records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum RecordTable {
     Stream,
     Kept,
 }
 
-impl Part {
+impl RecordTable {
     const fn table(self) -> TableDefinition<'static, u64, &'static [u8]> {
         match self {
             Self::Stream => STREAM,
@@ -77,39 +77,40 @@ impl Part {
     }
 }
 
-/// Description of a segment, stored in the segment itself.
+/// A segment's description, stored in the segment itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct About {
-    /// Salt of the store; see `record`.
+pub(crate) struct SegmentHeader {
+    /// The store's salt; see `record`.
     pub(crate) salt: u64,
     pub(crate) number: u64,
-    /// Lowest sequence number in the stream of the segment. The snapshot is the state before this number.
+    /// The lowest sequence number in the segment's stream. The snapshot is the state just before it.
     pub(crate) base: u64,
-    /// Number of rows in the snapshot; `None` if the segment has no snapshot and continues the previous one's deltas.
+    /// Number of rows in the snapshot, or `None` if the segment has no snapshot and continues the previous one's
+    /// deltas.
     pub(crate) parts: Option<u32>,
-    /// Incarnation of the store. Goes up by one after a start that may have lost data.
+    /// The store's incarnation. Incremented after a startup that may have lost data.
     pub(crate) incarnation: u64,
-    /// Lowest free queue number. Lower numbers may have been in use and are not used again.
+    /// The lowest free queue ID. Lower IDs may have been used, and are never reused.
     pub(crate) next_queue: u32,
-    /// Damaged rows that were known when the segment was created. They do not count as a new loss.
+    /// Number of corrupt rows already known when the segment was created. These don't count as a new loss.
     pub(crate) damaged: u64,
 }
 
-/// Encoded number of parts of a segment without a snapshot. Zero parts are the snapshot of an empty state.
+/// The encoded part count for a segment without a snapshot. Zero parts would be a snapshot of an empty state.
 const NO_SNAPSHOT: u32 = u32::MAX;
 
-/// Returns an upper bound for the bytes that a snapshot with `parts` rows takes in a file.
+/// Returns an upper bound on the file space used by a snapshot with `parts` rows, in bytes.
 pub(crate) fn snapshot_bytes(parts: u32) -> u64 {
     row_cost(BODY_BYTES_MAX) * u64::from(parts)
 }
 
-impl About {
+impl SegmentHeader {
     /// Returns the number of rows in the snapshot, or 0 if there is no snapshot.
     pub(crate) fn snapshot_rows(&self) -> u32 {
         self.parts.unwrap_or(0)
     }
 
-    /// Encodes the description. The format (u8) and the salt (u64) have the same place in every version.
+    /// Encodes the description. The format (u8) and salt (u64) are at the same offsets in every version.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut body = vec![FORMAT];
         body.extend_from_slice(&self.salt.to_le_bytes());
@@ -125,7 +126,7 @@ impl About {
         body.get(1..9)?.first_chunk::<8>().map(|salt| u64::from_le_bytes(*salt))
     }
 
-    /// Decodes a description. Returns the format as the error if another version has written the description.
+    /// Decodes a description. If it was written by another version, returns its format as the error.
     pub(crate) fn decode(body: &[u8]) -> Result<Option<Self>, u8> {
         let mut reader = VarintReader::new(body);
         match reader.byte() {
@@ -150,12 +151,12 @@ impl About {
     }
 }
 
-/// Returns the file name of a segment.
+/// Returns a segment's file name.
 pub(crate) fn name_of(number: u64) -> String {
     format!("{number:010}{SUFFIX}")
 }
 
-/// Returns the segment number in a file name.
+/// Parses the segment number from a file name.
 pub(crate) fn number_of(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(SUFFIX)?;
     if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -170,9 +171,9 @@ pub(crate) fn is_unfinished(name: &str) -> bool {
     name.strip_suffix(UNFINISHED).is_some_and(|name| number_of(name).is_some())
 }
 
-/// Context for opening and creating segments.
+/// The store's salt, which seals the rows.
 #[derive(Debug, Clone)]
-pub(crate) struct Opener {
+pub(crate) struct SegmentOpener {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) stats: Arc<Stats>,
     pub(crate) len_max: u64,
@@ -181,50 +182,49 @@ pub(crate) struct Opener {
     pub(crate) open_files: Arc<OpenFiles>,
 }
 
-/// A segment.
 #[derive(Debug)]
 pub(crate) struct Segment {
-    pub(crate) about: About,
+    pub(crate) about: SegmentHeader,
     pub(crate) seal: Seal,
-    file: File,
+    file: SegmentFile,
     size: Arc<FileSize>,
 }
 
-/// Way to the rows of a segment.
+/// How a segment's rows are accessed.
 #[derive(Debug)]
-enum File {
-    Open(Arc<Handle>),
-    Sealed(Box<Sealed>),
-    /// Sound rows of a damaged file, which is read without redb and takes no commits.
+enum SegmentFile {
+    Open(Arc<DatabaseHandle>),
+    Sealed(Box<SealedFile>),
+    /// The intact rows of a corrupt file, which is read without redb and accepts no commits.
     Salvaged(RowIndex),
 }
 
-/// Way in which a file is opened.
+/// Options for opening a file.
 #[derive(Debug, Clone, Copy, Default)]
-struct Access {
+struct OpenMode {
     is_read_only: bool,
-    /// True if all pages are checked first. A check after the opening would be too late: redb would have followed
-    /// unverified page numbers, and a damaged one can make it allocate 4 GiB (docs/design/storage.md#corruption).
+    /// True to verify all pages first. Verifying after opening would be too late, because redb would already have
+    /// followed unverified page numbers, and a corrupt one can make it allocate 4 GiB
+    /// (docs/design/storage.md#corruption).
     verifies: bool,
 }
 
-/// Rows of one commit, for the tables `stream` and `kept`, in ascending order.
+/// One commit's rows for the `stream` and `kept` tables, in ascending order.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Rows<'r> {
-    pub(crate) stream: &'r [Numbered<'r>],
-    pub(crate) kept: &'r [Numbered<'r>],
+    pub(crate) stream: &'r [NumberedRow<'r>],
+    pub(crate) kept: &'r [NumberedRow<'r>],
 }
 
-/// Result of a scan.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Scanned {
-    /// Sequence number at which the scan was broken off; `None` at the end.
+pub(crate) struct ScanResult {
+    /// The sequence number at which the scan stopped early, or `None` if it reached the end.
     pub(crate) next: Option<u64>,
-    /// Rows that were taken.
-    pub(crate) weight: Weight,
+    /// Size of the rows that were consumed.
+    pub(crate) weight: RowSizes,
 }
 
-impl Opener {
+impl SegmentOpener {
     pub(crate) fn new(disk: Arc<dyn Disk>, stats: Arc<Stats>, len_max: u64, salt: u64) -> Self {
         Self { disk, stats, len_max, salt, open_files: Arc::default() }
     }
@@ -246,7 +246,7 @@ impl Opener {
     }
 
     /// Opens a file whose writes stay in memory.
-    fn file_to_read(&self, name: &str) -> io::Result<Box<dyn StorageBackend>> {
+    fn open_read_only_file(&self, name: &str) -> io::Result<Box<dyn StorageBackend>> {
         match self.disk.open(name, false) {
             Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => self.disk.open_to_read(name),
             opened => Ok(Box::new(Overlay::alone(opened?)?)),
@@ -256,47 +256,47 @@ impl Opener {
     fn database(
         &self,
         file: Box<dyn StorageBackend>,
-        access: Access,
+        access: OpenMode,
         cache_bytes: usize,
         parts: u32,
-    ) -> Result<(Arc<Handle>, Arc<FileSize>), SegmentError> {
+    ) -> Result<(Arc<DatabaseHandle>, Arc<FileSize>), SegmentError> {
         let size = Arc::new(FileSize::default());
         size.bound.store(self.bound(parts), Relaxed);
         size.is_read_only.store(access.is_read_only, Relaxed);
         let database = guarded(|| {
-            let backend = Counting::new(file, Arc::clone(&self.stats), Arc::clone(&size));
+            let backend = CountingBackend::new(file, Arc::clone(&self.stats), Arc::clone(&size));
             let mut builder = Database::builder();
             builder.set_cache_size(cache_bytes);
             builder.set_check_integrity_on_open(access.verifies);
             Ok(builder.create_with_backend(backend)?)
         })?;
         size.is_frozen.store(access.is_read_only, Relaxed);
-        Ok((Handle::new(database), size))
+        Ok((DatabaseHandle::new(database), size))
     }
 
-    /// Creates a segment with its first rows. The segment is then complete and durable, or does not exist; the only
-    /// exception is [`SegmentError::Unsure`].
+    /// Creates a segment with its first rows. Afterward, the segment is either complete and durable or doesn't exist,
+    /// except in the case of [`SegmentError::Unsure`].
     pub(crate) fn make(
         &self,
-        about: About,
+        about: SegmentHeader,
         snapshot: &[Vec<u8>],
         rows: Rows<'_>,
         cache_bytes: usize,
-    ) -> Result<(Segment, Weight), SegmentError> {
+    ) -> Result<(Segment, RowSizes), SegmentError> {
         assert_eq!(about.snapshot_rows() as usize, snapshot.len(), "a segment counts the parts of its snapshot");
         let name = name_of(about.number);
         let unfinished = format!("{name}{UNFINISHED}");
-        // An interrupted attempt may have left this file.
+        // An interrupted attempt may have left this file behind.
         let _ = self.disk.remove(&unfinished);
-        let made = self.disk.open(&unfinished, true).map_err(|error| of_io(&error)).and_then(|file| {
-            let (handle, size) = self.database(file, Access::default(), cache_bytes, about.snapshot_rows())?;
-            let segment = Segment { about, seal: self.seal(), file: File::Open(handle), size };
+        let made = self.disk.open(&unfinished, true).map_err(|error| classify_io_error(&error)).and_then(|file| {
+            let (handle, size) = self.database(file, OpenMode::default(), cache_bytes, about.snapshot_rows())?;
+            let segment = Segment { about, seal: self.seal(), file: SegmentFile::Open(handle), size };
             let weight = segment.begin(snapshot, rows)?;
             self.disk.rename(&unfinished, &name).and_then(|()| self.disk.sync()).map_err(SegmentError::Unsure)?;
             Ok((segment, weight))
         });
         if made.is_err() {
-            // On a full disk, the unfinished file would take the space that is needed to reopen the active segment.
+            // On a full disk, the unfinished file would use the space needed to reopen the active segment.
             let _ = self.disk.remove(&unfinished);
         }
         made
@@ -304,39 +304,40 @@ impl Opener {
 
     /// Opens a segment for writing, unless the file system is read-only.
     pub(crate) fn open(&self, number: u64, cache_bytes: usize) -> Result<Segment, SegmentError> {
-        self.open_as(number, Access::default(), cache_bytes)
+        self.open_as(number, OpenMode::default(), cache_bytes)
     }
 
-    /// Opens a segment without a write to the disk. The segment refuses commits.
+    /// Opens a segment without writing to the disk. The segment rejects commits.
     pub(crate) fn open_to_read(&self, number: u64) -> Result<Segment, SegmentError> {
-        self.open_as(number, Access { is_read_only: true, verifies: false }, READ_CACHE_BYTES)
+        self.open_as(number, OpenMode { is_read_only: true, verifies: false }, READ_CACHE_BYTES)
     }
 
-    /// Verifies all pages of a segment, and opens it as [`open`](Self::open) does.
+    /// Verifies all of a segment's pages, then opens it like [`open`](Self::open).
     pub(crate) fn open_verified(&self, number: u64, cache_bytes: usize) -> Result<Segment, SegmentError> {
-        self.open_as(number, Access { is_read_only: false, verifies: true }, cache_bytes)
+        self.open_as(number, OpenMode { is_read_only: false, verifies: true }, cache_bytes)
     }
 
-    /// Returns a sealed segment of which a summary knows enough. The first read verifies its pages.
-    pub(crate) fn trust(&self, about: About, bounds: Bounds, len: u64) -> Segment {
-        let file = File::Sealed(Box::new(Sealed::new(self, about.number, bounds, true)));
+    /// Creates a sealed segment from the information in its summary. Its pages are verified on the first read.
+    pub(crate) fn trust(&self, about: SegmentHeader, bounds: SegmentBounds, len: u64) -> Segment {
+        let file = SegmentFile::Sealed(Box::new(SealedFile::new(self, about.number, bounds, true)));
         Segment::unopened(about, file, len)
     }
 
-    /// Closes a segment that gets no more rows, until it is read.
+    /// Closes a segment that won't receive any more rows. It is reopened when read.
     pub(crate) fn close(&self, segment: Segment) -> Result<Segment, SegmentError> {
-        let bounds = Bounds { last: segment.last()?, kept: segment.kept()? };
-        let file = File::Sealed(Box::new(Sealed::new(self, segment.about.number, bounds, false)));
+        let bounds = SegmentBounds { last: segment.last()?, kept: segment.kept()? };
+        let file = SegmentFile::Sealed(Box::new(SealedFile::new(self, segment.about.number, bounds, false)));
         Ok(Segment { file, ..segment })
     }
 
-    fn open_as(&self, number: u64, access: Access, cache_bytes: usize) -> Result<Segment, SegmentError> {
+    fn open_as(&self, number: u64, access: OpenMode, cache_bytes: usize) -> Result<Segment, SegmentError> {
         let name = name_of(number);
-        let file = if access.is_read_only { self.file_to_read(&name) } else { self.disk.open(&name, false) };
+        let file = if access.is_read_only { self.open_read_only_file(&name) } else { self.disk.open(&name, false) };
         if !access.is_read_only && file.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ReadOnlyFilesystem) {
-            return self.open_as(number, Access { is_read_only: true, ..access }, cache_bytes);
+            return self.open_as(number, OpenMode { is_read_only: true, ..access }, cache_bytes);
         }
-        let (database, size) = self.database(file.map_err(|error| of_io(&error))?, access, cache_bytes, 0)?;
+        let (database, size) =
+            self.database(file.map_err(|error| classify_io_error(&error))?, access, cache_bytes, 0)?;
         let bytes = guarded(|| {
             let transaction = database.begin_read()?;
             let table = transaction.open_table(STATE)?;
@@ -344,13 +345,13 @@ impl Opener {
             Ok(first)
         })?;
         let bytes = bytes.ok_or_else(|| SegmentError::Failed("segment header is missing".to_owned()))?;
-        let body = record::read_about(&bytes, About::salt_of);
+        let body = record::read_about(&bytes, SegmentHeader::salt_of);
         let body = body.ok_or_else(|| SegmentError::Failed("segment header is corrupt".to_owned()))?;
-        match About::decode(body) {
+        match SegmentHeader::decode(body) {
             Ok(Some(about)) => {
                 let seal = Seal::new(about.salt);
                 size.bound.store(self.bound(about.snapshot_rows()), Relaxed);
-                Ok(Segment { about, seal, file: File::Open(database), size })
+                Ok(Segment { about, seal, file: SegmentFile::Open(database), size })
             }
             Ok(None) => Err(SegmentError::Failed("segment header is invalid".to_owned())),
             Err(found) => Err(SegmentError::UnknownFormat { found }),
@@ -359,73 +360,74 @@ impl Opener {
 }
 
 impl Segment {
-    /// Returns the segment for the sound rows of a damaged file.
-    pub(crate) fn of_index(about: About, index: RowIndex) -> Self {
+    /// Creates a segment from the intact rows of a corrupt file.
+    pub(crate) fn from_row_index(about: SegmentHeader, index: RowIndex) -> Self {
         let len = index.file_len();
-        Self::unopened(about, File::Salvaged(index), len)
+        Self::unopened(about, SegmentFile::Salvaged(index), len)
     }
 
-    fn unopened(about: About, file: File, len: u64) -> Self {
+    fn unopened(about: SegmentHeader, file: SegmentFile, len: u64) -> Self {
         let size = Arc::new(FileSize::default());
         size.len.store(len, Relaxed);
         Self { seal: Seal::new(about.salt), about, file, size }
     }
 
-    /// Returns true if the file is damaged, and has only the rows that a search has found.
+    /// Returns true if the file is corrupt and only exposes the rows that a scan found.
     pub(crate) const fn is_salvaged(&self) -> bool {
-        matches!(self.file, File::Salvaged(_))
+        matches!(self.file, SegmentFile::Salvaged(_))
     }
 
-    const fn sealed(&self) -> Option<&Sealed> {
-        if let File::Sealed(sealed) = &self.file { Some(sealed) } else { None }
+    const fn sealed(&self) -> Option<&SealedFile> {
+        if let SegmentFile::Sealed(sealed) = &self.file { Some(sealed) } else { None }
     }
 
-    /// Returns the bounds of a sealed segment; `None` for any other.
-    pub(crate) fn sealed_bounds(&self) -> Option<&Bounds> {
+    /// Returns the segment's bounds, or `None` if it is not sealed.
+    pub(crate) fn sealed_bounds(&self) -> Option<&SegmentBounds> {
         self.sealed().map(|sealed| &sealed.bounds)
     }
 
-    /// Returns true if the file has not been opened since the start, so that the next read verifies its pages.
+    /// Returns true if the file has not been opened since startup, so the next read will verify its pages.
     pub(crate) fn is_unverified(&self) -> bool {
-        self.sealed().is_some_and(Sealed::is_unverified)
+        self.sealed().is_some_and(SealedFile::is_unverified)
     }
 
-    /// Keeps the file readable after its removal.
+    /// Keeps the file readable after it is removed.
     pub(crate) fn pin(&self) {
-        self.sealed().into_iter().for_each(Sealed::pin);
+        self.sealed().into_iter().for_each(SealedFile::pin);
     }
 
-    /// Brings some bytes into the kernel's cache if the next read would verify the whole file. Returns false otherwise.
+    /// Reads a byte range into the page cache if the next read would verify the whole file. Returns false otherwise.
     pub(crate) fn prefetch(&self, bytes: Range<u64>) -> bool {
         self.sealed().is_some_and(|sealed| sealed.prefetch(bytes))
     }
 
-    /// Returns the keys that a table can have. Cleaning moves only records that are older than the base.
-    fn keys(&self, part: Part, within: &Range<u64>) -> Range<u64> {
+    /// Returns the keys that a table can contain. Cleaning only moves records that are older than the base.
+    fn keys(&self, part: RecordTable, within: &Range<u64>) -> Range<u64> {
         match part {
-            Part::Stream => within.start.max(self.about.base)..within.end,
-            Part::Kept => within.start..within.end.min(self.about.base),
+            RecordTable::Stream => within.start.max(self.about.base)..within.end,
+            RecordTable::Kept => within.start..within.end.min(self.about.base),
         }
     }
 
-    fn database(&self) -> Result<Arc<Handle>, Failure> {
+    fn database(&self) -> Result<Arc<DatabaseHandle>, RedbFailure> {
         match &self.file {
-            File::Open(handle) => Ok(Arc::clone(handle)),
-            File::Sealed(sealed) => sealed.handle().map_err(Failure),
-            File::Salvaged(_) => Err(Failure(SegmentError::Failed("segment is closed".to_owned()))),
+            SegmentFile::Open(handle) => Ok(Arc::clone(handle)),
+            SegmentFile::Sealed(sealed) => sealed.handle().map_err(RedbFailure),
+            SegmentFile::Salvaged(_) => Err(RedbFailure(SegmentError::Failed("segment is closed".to_owned()))),
         }
     }
 
-    fn begin(&self, snapshot: &[Vec<u8>], rows: Rows<'_>) -> Result<Weight, SegmentError> {
+    fn begin(&self, snapshot: &[Vec<u8>], rows: Rows<'_>) -> Result<RowSizes, SegmentError> {
         guarded(|| {
             let mut transaction = self.database()?.begin_write()?;
             transaction.set_quick_repair(true);
             {
                 let mut state = transaction.open_table(STATE)?;
                 let base = self.about.base;
-                state.insert(0, self.seal.row(Kind::About, base, &self.about.encode()).as_slice())?;
+                state.insert(0, self.seal.row(RowKind::About, base, &self.about.encode()).as_slice())?;
                 for (part, body) in (1_u32..).zip(snapshot) {
-                    state.insert(part, self.seal.row(Kind::Snapshot, base, &snapshot_body(part, body)).as_slice())?;
+                    state
+                        .insert(part, self.seal.row(RowKind::Snapshot, base, &snapshot_body(part, body)).as_slice())?;
                 }
             }
             transaction.open_table(STREAM)?;
@@ -437,7 +439,7 @@ impl Segment {
     }
 
     /// Appends sealed rows in one durable commit.
-    pub(crate) fn append(&self, rows: Rows<'_>) -> Result<Weight, SegmentError> {
+    pub(crate) fn append(&self, rows: Rows<'_>) -> Result<RowSizes, SegmentError> {
         guarded(|| {
             let transaction = self.database()?.begin_write()?;
             let weight = self.put_rows(&transaction, rows)?;
@@ -446,8 +448,8 @@ impl Segment {
         })
     }
 
-    /// Makes an empty commit in two phases. If the commit before it is damaged later, redb reports the damage. It would
-    /// otherwise take that commit for an interrupted one, and roll it back.
+    /// Performs an empty two-phase commit, so that redb reports any later corruption of the previous commit. Otherwise
+    /// redb would mistake it for an interrupted commit and roll it back.
     pub(crate) fn confirm_last_commit(&self) -> Result<(), SegmentError> {
         guarded(|| {
             let mut transaction = self.database()?.begin_write()?;
@@ -457,8 +459,8 @@ impl Segment {
         })
     }
 
-    fn put_rows(&self, transaction: &WriteTransaction, rows: Rows<'_>) -> Result<Weight, Failure> {
-        let mut weight = Weight::default();
+    fn put_rows(&self, transaction: &WriteTransaction, rows: Rows<'_>) -> Result<RowSizes, RedbFailure> {
+        let mut weight = RowSizes::default();
         if !rows.stream.is_empty() {
             let mut table = transaction.open_table(STREAM)?;
             let mut cursor = table.upper_bound_mut(std::ops::Bound::<u64>::Unbounded)?;
@@ -471,14 +473,14 @@ impl Segment {
         Ok(weight)
     }
 
-    /// Inserts moved rows among those that have moved before, so that no blocks overlap.
-    fn put_kept(&self, transaction: &WriteTransaction, mut rows: &[Numbered<'_>]) -> Result<Weight, Failure> {
+    /// Merges moved rows with previously moved ones, so that no blocks overlap.
+    fn put_kept(&self, transaction: &WriteTransaction, mut rows: &[NumberedRow<'_>]) -> Result<RowSizes, RedbFailure> {
         let mut table = transaction.open_table(KEPT)?;
-        let mut weight = Weight::default();
+        let mut weight = RowSizes::default();
         while let [(first, _), ..] = rows {
             let next = table.range(*first..)?.next().transpose()?;
             let next = next.map(|(key, row)| (key.value(), row.value().to_vec()));
-            // Rows of a block into which the new ones fall. That block is made anew.
+            // The existing rows of a block that the new rows fall into. That block is rebuilt.
             let mut present = BTreeMap::new();
             let mut end = u64::MAX;
             if let Some((key, bytes)) = next {
@@ -502,39 +504,39 @@ impl Segment {
     /// Passes the rows `within` a range to `take`, in one transaction, until `take` breaks.
     pub(crate) fn scan(
         &self,
-        part: Part,
+        part: RecordTable,
         within: Range<u64>,
         take: impl FnMut(u64, &[u8]) -> ControlFlow<()>,
-    ) -> Result<Scanned, SegmentError> {
+    ) -> Result<ScanResult, SegmentError> {
         self.scan_ranges(part, &[within], take)
     }
 
-    /// Like [`scan`](Self::scan), for several ranges in ascending order.
+    /// Like [`scan`](Self::scan), but for several ranges in ascending order.
     pub(crate) fn scan_ranges(
         &self,
-        part: Part,
+        part: RecordTable,
         ranges: &[Range<u64>],
         mut take: impl FnMut(u64, &[u8]) -> ControlFlow<()>,
-    ) -> Result<Scanned, SegmentError> {
+    ) -> Result<ScanResult, SegmentError> {
         let overlaps = |kept: &Range<u64>| ranges.iter().any(|range| range.start < kept.end && kept.start < range.end);
-        if part == Part::Kept && self.sealed_bounds().is_some_and(|bounds| !overlaps(&bounds.kept)) {
-            return Ok(Scanned::default());
+        if part == RecordTable::Kept && self.sealed_bounds().is_some_and(|bounds| !overlaps(&bounds.kept)) {
+            return Ok(ScanResult::default());
         }
-        if let File::Salvaged(index) = &self.file {
+        if let SegmentFile::Salvaged(index) = &self.file {
             for range in ranges {
-                let next = index.scan(self.keys(part, range), &mut take).map_err(|error| of_io(&error))?;
+                let next = index.scan(self.keys(part, range), &mut take).map_err(|error| classify_io_error(&error))?;
                 if next.is_some() {
-                    return Ok(Scanned { next, ..Scanned::default() });
+                    return Ok(ScanResult { next, ..ScanResult::default() });
                 }
             }
-            return Ok(Scanned::default());
+            return Ok(ScanResult::default());
         }
         guarded(|| {
             let database = self.database()?;
             let transaction = database.begin_read()?;
             let table = transaction.open_table(part.table())?;
             let mut unpacker = Unpacker::new(self.seal);
-            let mut weight = Weight::default();
+            let mut weight = RowSizes::default();
             for range in ranges {
                 for entry in table.range(range.start..)? {
                     let (key, bytes) = entry?;
@@ -545,7 +547,7 @@ impl Segment {
                         ControlFlow::Continue(())
                     };
                     if let ControlFlow::Break(next) = unpacker.unpack(key, bytes.value(), range, &mut weigh) {
-                        return Ok(Scanned { next: Some(next), weight });
+                        return Ok(ScanResult { next: Some(next), weight });
                     }
                     if key < range.end {
                         weight.file_bytes += row_cost(bytes.value().len());
@@ -555,14 +557,14 @@ impl Segment {
                     }
                 }
             }
-            Ok(Scanned { next: None, weight })
+            Ok(ScanResult { next: None, weight })
         })
     }
 
     /// Passes all rows `within` a range to `take`, in short transactions.
     pub(crate) fn scan_all(
         &self,
-        part: Part,
+        part: RecordTable,
         mut within: Range<u64>,
         mut take: impl FnMut(u64, &[u8]),
     ) -> Result<(), SegmentError> {
@@ -581,7 +583,7 @@ impl Segment {
         }
     }
 
-    /// Returns the parts of the snapshot, or `None` if a part is damaged.
+    /// Returns the snapshot's parts, or `None` if any of them is corrupt.
     pub(crate) fn snapshot(&self) -> Result<Option<Vec<Vec<u8>>>, SegmentError> {
         guarded(|| {
             let database = self.database()?;
@@ -591,7 +593,7 @@ impl Segment {
             for part in 1..=self.about.snapshot_rows() {
                 let row = table.get(part)?;
                 let row = row.as_ref().and_then(|row| self.seal.read(row.value(), self.about.base));
-                let body = row.filter(|row| row.kind == Kind::Snapshot).and_then(|row| snapshot_part(row.body));
+                let body = row.filter(|row| row.kind == RowKind::Snapshot).and_then(|row| snapshot_part(row.body));
                 match body {
                     Some((number, body)) if number == part => bodies.push(body.to_vec()),
                     _ => return Ok(None),
@@ -601,8 +603,8 @@ impl Segment {
         })
     }
 
-    /// Returns the sequence number of the last sound row in the stream, and the kind of this row.
-    pub(crate) fn last(&self) -> Result<Option<(u64, Kind)>, SegmentError> {
+    /// Returns the sequence number and kind of the last intact row in the stream.
+    pub(crate) fn last(&self) -> Result<Option<(u64, RowKind)>, SegmentError> {
         if let Some(bounds) = self.sealed_bounds() {
             return Ok(bounds.last);
         }
@@ -620,7 +622,7 @@ impl Segment {
         })
     }
 
-    /// Returns the sequence numbers from the first row that cleaning has moved here to the last.
+    /// Returns the range of sequence numbers spanned by the rows that cleaning has moved here.
     fn kept(&self) -> Result<Range<u64>, SegmentError> {
         guarded(|| {
             let database = self.database()?;
@@ -631,18 +633,18 @@ impl Segment {
         })
     }
 
-    /// Returns the length of the file in bytes.
+    /// Returns the file's length in bytes.
     pub(crate) fn len(&self) -> u64 {
         self.size.len.load(Relaxed)
     }
 
-    /// Returns the bytes of rows at which the segment counts as full.
+    /// Returns the total row size in bytes at which the segment counts as full.
     pub(crate) fn room(&self) -> u64 {
         room_of(self.size.bound.load(Relaxed))
     }
 }
 
-/// Returns the bytes of rows that fit into a file of this length: 85 %, because redb needs the rest.
+/// Returns how many bytes of rows fit in a file of this length. This is 85%, because redb needs the rest.
 pub(crate) const fn room_of(len: u64) -> u64 {
     len / 20 * 17
 }
@@ -655,7 +657,7 @@ pub(crate) fn snapshot_body(part: u32, changes: &[u8]) -> Vec<u8> {
     body
 }
 
-/// Returns the part number and the changes of a snapshot row.
+/// Parses a snapshot row into its part number and changes.
 pub(crate) fn snapshot_part(body: &[u8]) -> Option<(u32, &[u8])> {
     let mut reader = VarintReader::new(body);
     Some((reader.small()?, reader.rest()))

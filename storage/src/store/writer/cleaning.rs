@@ -1,15 +1,15 @@
-//! Cleaning: moves the live records of an old segment to the active one, so that the old file can be removed.
+//! Cleaning: moves an old segment's live records to the active one, so that the old file can be removed.
 
 use std::{collections::BTreeMap, ops::ControlFlow, sync::Arc, time::Instant};
 
 use super::stream::Stream;
 use crate::{
-    files::segment::{Part, Rows, Segment, SegmentError},
+    files::segment::{RecordTable, Rows, Segment, SegmentError},
     format::{
         change::QueueId,
         cost::row_cost,
         message::{self, chunk_count},
-        record::{Kind, Numbered},
+        record::{NumberedRow, RowKind},
     },
     limits::{
         CLEAN_ATTEMPTS, CLEAN_BYTES, CLEAN_REST, CLEAN_ROWS, DRAIN_PAUSE_MAX, REFILL_PAUSE_MAX, RESERVE_SHARE_BYTES,
@@ -19,16 +19,16 @@ use crate::{
     stats::{Cause, Stats},
 };
 
-/// Part of the writer that chooses the segment to clean, and cleans it in steps.
+/// The writer component that chooses a segment to clean and cleans it in steps.
 #[derive(Debug, Default)]
 pub(super) struct Cleaner {
-    cleaning: Option<Cleaning>,
-    spared: Option<Spared>,
-    /// Failed attempts to clean, by segment.
+    cleaning: Option<CleaningProgress>,
+    spared: Option<PostponedSegment>,
+    /// Failed cleaning attempts, by segment.
     clean_failures: BTreeMap<u64, u32>,
-    /// Bytes that the last cleaning without room on the disk had to move, and the end of the rest after it.
+    /// How many bytes the last cleaning that ran out of disk space needed to move, and when the resulting backoff ends.
     too_large_to_clean: Option<(u64, Instant)>,
-    /// Value of [`Stream::full_disk_errors`] at the last look.
+    /// The value of [`Stream::full_disk_errors`] at the last check.
     full_disk_errors: u64,
 }
 
@@ -38,13 +38,13 @@ impl Cleaner {
         self.cleaning.map(|cleaning| cleaning.number)
     }
 
-    /// Returns the time at which a segment that is still being emptied has to be looked at again.
+    /// Returns when to recheck a segment that is still being drained.
     pub(super) fn spared_until(&self) -> Option<Instant> {
         self.spared.map(|spared| spared.until)
     }
 
-    /// Forgets the segments that were removed. Gives up the cleaning if the disk has become full, because the rest of
-    /// the segment may not fit into the reserve.
+    /// Forgets removed segments. Abandons the cleaning if the disk has filled up, because the rest of the segment may
+    /// not fit in the reserve.
     pub(super) fn forget_obsolete(&mut self, stream: &Stream) {
         let has_disk_filled = self.full_disk_errors != stream.full_disk_errors;
         self.full_disk_errors = stream.full_disk_errors;
@@ -52,15 +52,15 @@ impl Cleaner {
         self.clean_failures.retain(|number, _| stream.has_segment(*number));
     }
 
-    /// Forgets all attempts to clean a segment, because a repair has made the segment readable.
-    pub(super) fn start_over(&mut self, number: u64) {
+    /// Resets all attempts to clean a segment, because a repair has made it readable.
+    pub(super) fn reset_attempts(&mut self, number: u64) {
         self.clean_failures.remove(&number);
         self.cleaning.take_if(|cleaning| cleaning.number == number);
     }
 
-    /// Begins to clean a segment, unless that one is still being emptied.
+    /// Starts cleaning a segment, unless it is still being drained.
     ///
-    /// A backlog that drains empties one segment after the other, and to copy the rest of each would be a waste.
+    /// A draining backlog empties one segment after another, and copying what remains of each would be wasteful.
     /// `can_evict` is false if compaction is the only way to free space.
     pub(super) fn choose(&mut self, stream: &mut Stream, can_evict: bool) {
         let spared = self.spared.take();
@@ -68,24 +68,26 @@ impl Cleaner {
             return;
         }
         let numbers: Vec<u64> = stream.shared.segments.read().keys().copied().collect();
-        let Some(Candidate { number, may_wait }) = self.worth_cleaning(stream, &numbers, can_evict) else { return };
+        let Some(CleaningCandidate { number, may_wait }) = self.pick_candidate(stream, &numbers, can_evict) else {
+            return;
+        };
         let cost = stream.ledger.cost(number);
         let unchanged = spared.filter(|spared| (spared.number, spared.cost) == (number, cost));
         let until = unchanged.map_or(stream.now + DRAIN_PAUSE_MAX, |spared| spared.until);
         if may_wait && stream.now < until {
-            self.spared = Some(Spared { number, cost, until });
+            self.spared = Some(PostponedSegment { number, cost, until });
         } else {
-            // A start then prefers the moved records to their originals.
+            // Without the summary, startup prefers the moved records to their originals.
             stream.remove_summary(number);
-            self.cleaning = Some(Cleaning::of(number));
+            self.cleaning = Some(CleaningProgress::of(number));
         }
     }
 
-    /// Returns the segment to clean: a damaged one first, so that later starts do not find the damage again, then an
-    /// oversized one, then the emptiest.
-    fn worth_cleaning(&self, stream: &Stream, numbers: &[u64], can_evict: bool) -> Option<Candidate> {
+    /// Picks the segment to clean. Corrupt segments come first, so that later startups don't run into the corruption
+    /// again, then oversized ones, then the emptiest.
+    fn pick_candidate(&self, stream: &Stream, numbers: &[u64], can_evict: bool) -> Option<CleaningCandidate> {
         let room = stream.rotate_at().saturating_sub(stream.active_bytes) + stream.free_slots() * stream.rotate_at();
-        // The rest of the reserve is for the state, and for cleaning that frees more than it takes.
+        // The rest of the reserve is for the state, and for cleaning that frees more than it uses.
         let room = if stream.reserve.lacks_room() { room.min(RESERVE_SHARE_BYTES) } else { room };
         let too_large = self.too_large_to_clean.filter(|(_, until)| stream.now < *until);
         let room = too_large.map_or(room, |(cost, _)| room.min(cost / 2));
@@ -95,28 +97,29 @@ impl Cleaner {
             has_records && !has_failed && stream.ledger.cost(**number) < room
         };
         if let Some(suspect) = numbers.iter().filter(may_be).find(|number| stream.suspects.contains_key(number)) {
-            return Some(Candidate { number: *suspect, may_wait: false });
+            return Some(CleaningCandidate { number: *suspect, may_wait: false });
         }
         let segments = stream.shared.segments.read();
         let is_oversized = |number: &&u64| segments.get(number).is_some_and(|segment| stream.is_oversized(segment));
         if let Some(oversized) = numbers.iter().filter(may_be).find(is_oversized) {
             let must_evict = can_evict && stream.oversized_excess() > 0;
-            return (!must_evict).then_some(Candidate { number: *oversized, may_wait: false });
+            return (!must_evict).then_some(CleaningCandidate { number: *oversized, may_wait: false });
         }
         drop(segments);
-        let is_pressed = stream.is_pressed();
-        let garbage = || numbers.iter().filter(may_be).map(|number| stream.garbage_in(*number)).sum::<u64>();
-        // Less garbage frees no file. It is usually the consumed start of a backlog, whose rest is evicted next.
+        let is_pressed = stream.is_at_high_watermark();
+        let garbage = || numbers.iter().filter(may_be).map(|number| stream.garbage_bytes(*number)).sum::<u64>();
+        // Less garbage wouldn't free a file. It is usually the consumed start of a backlog, whose remainder is evicted
+        // next.
         let compacts = is_pressed && (!can_evict || garbage() >= stream.usual_segment_bytes);
         let is_worthwhile = |number: &&u64| {
             stream.is_emptier_than(**number, SPARSE_SHARE)
                 || stream.has_obsolete_large_snapshot(**number)
-                || (compacts && stream.garbage_in(**number) > 0)
+                || (compacts && stream.garbage_bytes(**number) > 0)
         };
         let worthwhile = || numbers.iter().filter(may_be).filter(is_worthwhile);
         let emptiest = worthwhile().min_by_key(|number| stream.ledger.cost(**number))?;
         let may_wait = worthwhile().count() == 1 && !is_pressed && !stream.reserve.lacks_room();
-        Some(Candidate { number: *emptiest, may_wait })
+        Some(CleaningCandidate { number: *emptiest, may_wait })
     }
 
     /// Performs one step of cleaning. Returns true if the segment is done.
@@ -141,14 +144,14 @@ impl Cleaner {
             self.clean_failures.insert(number, CLEAN_ATTEMPTS);
             return false;
         }
-        match move_here(stream, number, &step.moving) {
+        match move_to_active(stream, number, &step.moving) {
             Ok(()) if step.next.is_none() && is_salvaged => {
-                // The file stays until the owner has removed the lost messages.
+                // Keep the file until the owner has removed the lost messages.
                 stream.shared.report_lost(stream.ledger.positions_in(number));
                 self.clean_failures.insert(number, CLEAN_ATTEMPTS);
                 return true;
             }
-            // The file has hidden some of its rows.
+            // Some of the file's rows were hidden from the scan.
             Ok(()) if step.next.is_none() && stream.ledger.held_in(number) > 0 => {
                 stream.shared.report_error(number, &SegmentError::damaged_row());
                 self.clean_failures.insert(number, CLEAN_ATTEMPTS);
@@ -163,7 +166,7 @@ impl Cleaner {
             Err(error) => {
                 tracing::warn!(segment = number, %error, "failed to compact segment");
                 if matches!(error, SegmentError::DiskFull) {
-                    // A cleaning that fits into the reserve is cheap to repeat, and may be the only way to make room.
+                    // A cleaning that fits in the reserve is cheap to retry, and may be the only way to free space.
                     let cost = stream.ledger.cost(number);
                     let rest = if cost < RESERVE_SHARE_BYTES { REFILL_PAUSE_MAX } else { CLEAN_REST };
                     self.too_large_to_clean = Some((cost, stream.now + rest));
@@ -177,35 +180,35 @@ impl Cleaner {
     }
 }
 
-/// Segment that is worth cleaning.
-struct Candidate {
+/// A segment that is worth cleaning.
+struct CleaningCandidate {
     number: u64,
-    /// True if no other segment is worth cleaning, and there is no lack of room.
+    /// True if no other segment is worth cleaning and space isn't short.
     may_wait: bool,
 }
 
 /// Progress of cleaning a segment.
 #[derive(Debug, Clone, Copy)]
-struct Cleaning {
+struct CleaningProgress {
     number: u64,
-    /// Table to read next. The table `kept` comes first, because its records are older.
-    part: Part,
+    /// The table to read next. `kept` comes first, because its records are older.
+    part: RecordTable,
     from: u64,
 }
 
-/// Segment that is not cleaned yet, because its records are still being released.
+/// A segment whose cleaning is postponed because its records are still being released.
 #[derive(Debug, Clone, Copy)]
-struct Spared {
+struct PostponedSegment {
     number: u64,
-    /// Bytes that its live records take.
+    /// Space used by its live records, in bytes.
     cost: u64,
-    /// Time at which the cleaning begins, unless `cost` falls.
+    /// When cleaning starts, unless `cost` drops.
     until: Instant,
 }
 
 /// A record to move.
 #[derive(Debug)]
-struct Moving {
+struct RecordToMove {
     sequence: u64,
     len: u32,
     rows: Vec<(u64, Vec<u8>)>,
@@ -214,30 +217,30 @@ struct Moving {
 /// Result of one cleaning step.
 #[derive(Debug)]
 struct Step {
-    moving: Vec<Moving>,
-    /// Number of damaged rows. They cannot be moved.
+    moving: Vec<RecordToMove>,
+    /// Number of corrupt rows, which can't be moved.
     damaged: u64,
-    next: Option<Cleaning>,
+    next: Option<CleaningProgress>,
 }
 
-impl Moving {
-    /// Returns false if the record has fewer chunks than its head counts.
+impl RecordToMove {
+    /// Returns false if the record has fewer chunks than its head specifies.
     fn is_whole(&self) -> bool {
         self.rows.first().is_some_and(|(_, head)| usize::from(chunk_count(head)) < self.rows.len())
     }
 }
 
-impl Cleaning {
+impl CleaningProgress {
     const fn of(number: u64) -> Self {
-        Self { number, part: Part::Kept, from: 0 }
+        Self { number, part: RecordTable::Kept, from: 0 }
     }
 
-    /// Returns the next live records, and the progress after them or `None` at the end.
+    /// Returns the next live records, and where to continue, or `None` at the end.
     fn next(&self, segment: &Segment, state: &StoreState) -> Result<Step, SegmentError> {
-        let mut moving: Vec<Moving> = Vec::new();
+        let mut moving: Vec<RecordToMove> = Vec::new();
         let mut damaged: u64 = 0;
         let mut bytes = 0;
-        // The rows of a record are adjacent: chunks belong to the head before them.
+        // A record's rows are contiguous, so chunks belong to the preceding head.
         let mut takes_chunks = false;
         let mut rows = 0;
         let scanned = segment.scan(self.part, self.from..u64::MAX, |sequence, bytes_of_row| {
@@ -251,7 +254,7 @@ impl Cleaning {
                 return ControlFlow::Continue(());
             };
             let len = bytes_of_row.len();
-            if row.kind == Kind::Chunk {
+            if row.kind == RowKind::Chunk {
                 if let Some(last) = moving.last_mut().filter(|_| takes_chunks) {
                     last.len = last.len.saturating_add(len as u32);
                     last.rows.push((sequence, bytes_of_row.to_vec()));
@@ -267,35 +270,35 @@ impl Cleaning {
             if takes_chunks {
                 bytes += len;
                 let rows = vec![(sequence, bytes_of_row.to_vec())];
-                moving.push(Moving { sequence, len: len as u32, rows });
+                moving.push(RecordToMove { sequence, len: len as u32, rows });
             }
             ControlFlow::Continue(())
         })?;
         let next = match scanned.next {
-            // If the scan has stopped within a record, the next step starts at the head of this record.
+            // If the scan stopped in the middle of a record, the next step starts at that record's head.
             Some(from) => Some(Self { from: self.whole(&mut moving, takes_chunks, from), ..*self }),
-            None if self.part == Part::Kept => Some(Self { part: Part::Stream, from: 0, ..*self }),
+            None if self.part == RecordTable::Kept => Some(Self { part: RecordTable::Stream, from: 0, ..*self }),
             None => None,
         };
-        moving.retain(Moving::is_whole);
+        moving.retain(RecordToMove::is_whole);
         Ok(Step { moving, damaged, next })
     }
 
-    /// Leaves the last record to the next step if more of its rows may follow. Returns the sequence number at which the
+    /// Defers the last record to the next step if more of its rows may follow. Returns the sequence number at which the
     /// next step starts. No record has as many rows as one step reads.
-    fn whole(&self, moving: &mut Vec<Moving>, takes_chunks: bool, from: u64) -> u64 {
+    fn whole(&self, moving: &mut Vec<RecordToMove>, takes_chunks: bool, from: u64) -> u64 {
         let is_open = takes_chunks && moving.last().is_some_and(|last| last.sequence > self.from);
         if is_open && let Some(last) = moving.pop() { last.sequence } else { from }
     }
 }
 
-/// Moves records from the segment `from` to the active one, unless an earlier attempt has moved them.
-fn move_here(stream: &mut Stream, from: u64, records: &[Moving]) -> Result<(), SegmentError> {
-    let mut moving: Vec<(&Moving, Vec<(QueueId, u64)>)> = Vec::new();
-    let mut rows: Vec<Numbered<'_>> = Vec::new();
+/// Moves records from the segment `from` to the active one, skipping any that an earlier attempt already moved.
+fn move_to_active(stream: &mut Stream, from: u64, records: &[RecordToMove]) -> Result<(), SegmentError> {
+    let mut moving: Vec<(&RecordToMove, Vec<(QueueId, u64)>)> = Vec::new();
+    let mut rows: Vec<NumberedRow<'_>> = Vec::new();
     for record in records {
         let mut held = Vec::new();
-        message::read_places(record.rows.iter().map(|(_, row)| row.as_slice()), &mut held);
+        message::read_destinations(record.rows.iter().map(|(_, row)| row.as_slice()), &mut held);
         held.retain(|(queue, position)| stream.ledger.is_in(from, *queue, *position));
         if !held.is_empty() {
             rows.extend(record.rows.iter().map(|(key, row)| (*key, row.as_slice())));
@@ -308,21 +311,21 @@ fn move_here(stream: &mut Stream, from: u64, records: &[Moving]) -> Result<(), S
     let cost: u64 = rows.iter().map(|(_, row)| row_cost(row.len())).sum();
     let rows = Rows { stream: &[], kept: &rows };
     stream.shared.stats.set_cause(Cause::Cleaning);
-    if stream.stream_bytes() + cost > stream.leave_at() {
-        stream.begin_next()?;
+    if stream.stream_bytes() + cost > stream.early_rotation_bytes() {
+        stream.start_next_segment()?;
     }
     let weight = match stream.active()?.append(rows) {
         Err(SegmentError::Bound) => {
-            stream.learn_room();
+            stream.lower_capacity_estimate();
             stream.reopen()?;
-            stream.begin_next()?;
+            stream.start_next_segment()?;
             stream.active()?.append(rows)?
         }
         other => other?,
     };
     stream.add_to_index(stream.active_number, rows.kept);
     stream.active_bytes += weight.file_bytes;
-    stream.ledger.weigh(stream.active_number, weight);
+    stream.ledger.add_row_sizes(stream.active_number, weight);
     stream.has_unconfirmed_commit = true;
     for (record, held) in moving {
         stream.ledger.write(stream.active_number, record.sequence, record.len, &held);

@@ -1,36 +1,36 @@
-//! The writer's side of an [eviction](crate::store::eviction): it makes the requests, and selects the victims.
+//! The writer's side of an [eviction](crate::store::eviction), which makes the requests and selects the victims.
 
 use std::{sync::atomic::Ordering, time::Instant};
 
 use super::{
-    selection::{Recount, Selection, Spared},
+    selection::{Recount, SparedMessages, VictimSelection},
     stream::Stream,
 };
 use crate::{
     files::run::MetaReader,
     limits::ROOM_REST,
-    store::eviction::{EvictionRequest, Exchange},
+    store::eviction::{EvictionExchange, EvictionRequest},
 };
 
-/// Part of the writer that evicts messages.
+/// The writer component that evicts messages.
 #[derive(Debug)]
 pub(super) struct Evictor {
     meta_reader: Option<MetaReader>,
-    phase: Phase,
-    spared: Spared,
+    phase: EvictionPhase,
+    spared: SparedMessages,
 }
 
 #[derive(Debug)]
-enum Phase {
+enum EvictionPhase {
     Idle,
     AwaitingHolders,
-    Selecting(Box<Selection>),
+    Selecting(Box<VictimSelection>),
     /// `held` is the number of positions in sealed segments before the removal.
     AwaitingRemoval {
         recounts: Vec<Recount>,
         held: u64,
     },
-    /// The last eviction removed nothing. The next one waits until this time, or for the next segment.
+    /// The last eviction removed nothing. The next one waits until this time, or until the next segment is started.
     Exhausted {
         until: Instant,
         active_number: u64,
@@ -39,73 +39,77 @@ enum Phase {
 
 impl Evictor {
     pub(super) fn new(meta_reader: Option<MetaReader>) -> Self {
-        Self { meta_reader, phase: Phase::Idle, spared: Spared::default() }
+        Self { meta_reader, phase: EvictionPhase::Idle, spared: SparedMessages::default() }
     }
 
-    /// Returns true from the first request of an eviction until its victims are removed.
+    /// Returns true from an eviction's first request until its victims are removed.
     pub(super) const fn is_running(&self) -> bool {
-        !matches!(self.phase, Phase::Idle | Phase::Exhausted { .. })
+        !matches!(self.phase, EvictionPhase::Idle | EvictionPhase::Exhausted { .. })
     }
 
     /// Returns true if eviction cannot be expected to free space.
     pub(super) fn is_exhausted(&self, stream: &Stream) -> bool {
-        matches!(self.phase, Phase::Exhausted { .. }) || !stream.shared.options.load().evicts
+        matches!(self.phase, EvictionPhase::Exhausted { .. }) || !stream.shared.options.load().evicts
     }
 
     /// Returns true if [`step`](Self::step) can make progress.
     pub(super) fn has_work(&self, stream: &Stream) -> bool {
         match self.phase {
-            Phase::Idle | Phase::Exhausted { .. } => false,
-            Phase::Selecting(_) => true,
-            Phase::AwaitingHolders | Phase::AwaitingRemoval { .. } => match &*stream.shared.eviction.lock() {
-                Exchange::Holders(_) => true,
-                Exchange::Removed(commit) => commit.0 <= stream.shared.done.load(Ordering::Acquire),
-                Exchange::Quiet | Exchange::Request(_) => false,
-            },
+            EvictionPhase::Idle | EvictionPhase::Exhausted { .. } => false,
+            EvictionPhase::Selecting(_) => true,
+            EvictionPhase::AwaitingHolders | EvictionPhase::AwaitingRemoval { .. } => {
+                match &*stream.shared.eviction.lock() {
+                    EvictionExchange::Holders(_) => true,
+                    EvictionExchange::Removed(commit) => commit.0 <= stream.shared.done.load(Ordering::Acquire),
+                    EvictionExchange::Quiet | EvictionExchange::Request(_) => false,
+                }
+            }
         }
     }
 
-    /// Starts an eviction and returns true, unless one is running or the last one has just failed.
+    /// Starts an eviction and returns true, unless one is already running or the last one just failed.
     pub(super) fn start(&mut self, stream: &Stream) -> bool {
         let is_due = match self.phase {
-            Phase::Idle => true,
-            Phase::Exhausted { until, active_number } => stream.now >= until || stream.active_number != active_number,
+            EvictionPhase::Idle => true,
+            EvictionPhase::Exhausted { until, active_number } => {
+                stream.now >= until || stream.active_number != active_number
+            }
             _ => false,
         };
-        // A store that must keep its live messages still removes the expired ones.
+        // A store that must keep its live messages still removes expired ones.
         let may_expire = || stream.usages.values().any(|usage| usage.stale_after_steady_ms < u64::MAX);
         let starts = is_due && (stream.shared.options.load().evicts || may_expire());
         if starts {
-            self.phase = Phase::AwaitingHolders;
+            self.phase = EvictionPhase::AwaitingHolders;
             request(stream, EvictionRequest::Holders);
         }
         starts
     }
 
-    /// Performs one step of an eviction that [has work](Self::has_work). Returns true when the eviction has ended.
+    /// Performs one step of an eviction that [has work](Self::has_work). Returns true when the eviction has finished.
     pub(super) fn step(&mut self, stream: &mut Stream) -> bool {
         let answer = std::mem::take(&mut *stream.shared.eviction.lock());
-        match (std::mem::replace(&mut self.phase, Phase::Idle), answer) {
-            (Phase::Selecting(mut selection), _) => {
+        match (std::mem::replace(&mut self.phase, EvictionPhase::Idle), answer) {
+            (EvictionPhase::Selecting(mut selection), _) => {
                 if !selection.step(stream, &mut self.spared) {
-                    self.phase = Phase::Selecting(selection);
+                    self.phase = EvictionPhase::Selecting(selection);
                     return false;
                 }
                 let (victims, recounts) = selection.finish();
-                self.phase = Phase::AwaitingRemoval { recounts, held: sealed_positions(stream) };
+                self.phase = EvictionPhase::AwaitingRemoval { recounts, held: sealed_positions(stream) };
                 request(stream, EvictionRequest::Remove(victims));
                 false
             }
-            (_, Exchange::Holders(terms)) => {
-                let selection = Selection::new(stream, &terms, self.meta_reader);
-                self.phase = Phase::Selecting(Box::new(selection));
+            (_, EvictionExchange::Holders(terms)) => {
+                let selection = VictimSelection::new(stream, &terms, self.meta_reader);
+                self.phase = EvictionPhase::Selecting(Box::new(selection));
                 false
             }
-            (Phase::AwaitingRemoval { recounts, held }, _) => {
+            (EvictionPhase::AwaitingRemoval { recounts, held }, _) => {
                 recounts.into_iter().for_each(|recount| recount.apply(stream));
                 if sealed_positions(stream) >= held {
                     let active_number = stream.active_number;
-                    self.phase = Phase::Exhausted { until: stream.now + ROOM_REST, active_number };
+                    self.phase = EvictionPhase::Exhausted { until: stream.now + ROOM_REST, active_number };
                 }
                 true
             }
@@ -115,7 +119,7 @@ impl Evictor {
 }
 
 fn request(stream: &Stream, request: EvictionRequest) {
-    *stream.shared.eviction.lock() = Exchange::Request(request);
+    *stream.shared.eviction.lock() = EvictionExchange::Request(request);
     stream.shared.call();
 }
 

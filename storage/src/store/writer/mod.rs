@@ -1,8 +1,8 @@
-//! The writer: a step function that commits drafts and keeps the store in order.
+//! The writer: a step function that commits drafts and maintains the store.
 //!
-//! The [`Writer`] decides what is done next. The [`Stream`] brings commits to the disk, and recovers after failures.
-//! Four tasks work on the stream between commits: the [`Cleaner`], the [`Evictor`], the [`Repairer`] after damage, and
-//! the [`Scrubber`].
+//! The [`Writer`] decides what to do next. The [`Stream`] writes commits to disk and recovers from failures. Four tasks
+//! work on the stream between commits: the [`Cleaner`], the [`Evictor`], the [`Repairer`] (after corruption), and the
+//! [`Scrubber`].
 
 mod cleaning;
 mod eviction;
@@ -27,7 +27,7 @@ use self::{
 };
 use super::{
     error::DiskError,
-    shared::{Health, Shared},
+    shared::{Health, SharedState},
     steps::Step,
 };
 use crate::{
@@ -35,12 +35,12 @@ use crate::{
         deferred::DeferredChanges,
         delay::{CommitDelay, Waiting},
         draft::Draft,
-        pending::{Pending, Plan},
-        prepared::Prepared,
+        pending::{PendingDrafts, Plan},
+        prepared::PreparedCommit,
         split,
     },
     files::{
-        mirror::Need,
+        mirror::MirrorUrgency,
         run::MetaReader,
         segment::{Segment, SegmentError},
     },
@@ -48,45 +48,45 @@ use crate::{
         CLEAN_STEPS, FORECAST_INTERVAL, GARBAGE_SHARE, IDLE_COMMIT, PIGGYBACK_INTERVAL, RETRY_PAUSE, ROOM_TIMEOUT,
         SEGMENTS_RESERVED, URGENT_CLEAN_PACE, WALK_BYTES,
     },
-    recover::Recovered,
+    recover::RecoveredStore,
     stats::{Cause, Stats, forecast::Forecast, wear::WearMeter},
 };
 
-/// The writer of a store. [`Store::open`](crate::Store::open) runs the steps on a separate thread.
+/// Commits a store's drafts. [`Store::open`](crate::Store::open) runs its steps on a separate thread.
 ///
-/// Dropping the writer refuses all drafts that are not written, like the end of the process.
+/// Dropping the writer rejects all unwritten drafts, as if the process had exited.
 pub struct Writer {
     stream: Stream,
     cleaner: Cleaner,
     evictor: Evictor,
     repairer: Repairer,
     scrubber: Scrubber,
-    /// Time at which publishers stop waiting for space, unless the cleaner or the evictor makes progress.
+    /// When publishers stop waiting for space, unless the cleaner or evictor makes progress.
     waits_for_room_until: Option<Instant>,
-    /// True from a commit until the next quiet time.
+    /// True from a commit until the next idle period.
     is_busy: bool,
-    /// Time at which the last commit began.
+    /// When the last commit started.
     committed_at: Instant,
-    /// True until the next step, whose time tells how long the commit took.
+    /// True until the next step, whose timestamp shows how long the commit took.
     is_timing: bool,
-    /// True from an attempt to recover until the next step, whose time tells how long the attempt took.
+    /// True from a recovery attempt until the next step, whose timestamp shows how long the attempt took.
     is_recovering: bool,
     wear_meter: WearMeter,
     forecast: Forecast,
-    /// Time at which the forecast is renewed if nothing happens; `None` while there is none.
+    /// When to refresh the forecast if nothing else happens, or `None` while there is no forecast.
     forecast_at: Option<Instant>,
     deferred: DeferredChanges,
     commit_delay: CommitDelay,
-    /// End of the present commit delay.
+    /// End of the current commit delay.
     delayed_until: Option<Instant>,
-    /// Time at which the piggyback change was last written.
+    /// When the piggyback change was last written.
     accompanied_at: Option<Instant>,
     last_commit: Duration,
-    /// Messages that were pending or just acknowledged when the last group had been written.
+    /// Number of messages that were pending or just acknowledged when the last group finished writing.
     on_their_way: usize,
 }
 
-/// Work of another thread that needs the writer between two commits.
+/// Work from another thread that the writer runs between commits.
 pub(crate) struct Job(pub(crate) Box<dyn FnOnce(&mut Stream) + Send>);
 
 impl std::fmt::Debug for Job {
@@ -95,8 +95,8 @@ impl std::fmt::Debug for Job {
     }
 }
 
-/// Next task of the writer.
-enum Work {
+/// The writer's next task.
+enum WriterTask {
     Commit(Group),
     /// Sync the unawaited commits.
     Sync,
@@ -133,8 +133,8 @@ impl Writer {
     /// # Panics
     /// Panics if `recovered` has no segment. Recovery always returns one.
     pub(crate) fn new(
-        shared: Arc<Shared>,
-        recovered: Recovered,
+        shared: Arc<SharedState>,
+        recovered: RecoveredStore,
         meta_reader: Option<MetaReader>,
         now: Instant,
     ) -> Self {
@@ -162,12 +162,12 @@ impl Writer {
             last_commit: Duration::ZERO,
             on_their_way: 0,
         };
-        writer.tend();
+        writer.manage_space();
         writer
     }
 
-    /// Does the next piece of work, which may wait for the disk. `now` must not go backwards. `waker` is woken when a
-    /// step that returned [`Step::Wait`] has to be repeated early, and must be the same in all steps.
+    /// Performs the next piece of work, which may block on the disk. `now` must not go backward. `waker` is woken when
+    /// a step that returned [`Step::Wait`] must be rerun early, and must be the same for every step.
     pub fn step(&mut self, now: Instant, waker: &Waker) -> Step {
         if self.is_recovering {
             self.stream.postpone_attempts(now - self.stream.now);
@@ -184,53 +184,53 @@ impl Writer {
         self.stream.limit_images();
         self.forget_obsolete_work();
         let work = self.next_work(waker);
-        self.is_recovering = matches!(work, Work::Reopen | Work::Retry);
+        self.is_recovering = matches!(work, WriterTask::Reopen | WriterTask::Retry);
         match work {
-            Work::Commit(group) => self.group(group),
-            Work::Sync => self.sync_unawaited(),
-            Work::Jobs(jobs) => jobs.into_iter().for_each(|Job(run)| run(&mut self.stream)),
-            Work::Idle => self.use_quiet(),
-            Work::Clean => self.clean(),
-            Work::Evict => self.evict(),
-            Work::Mirror => self.stream.write_mirror(),
-            Work::Reopen => self.reopen_broken(),
-            Work::Repair => self.continue_repair(),
-            Work::Scrub => self.scrub(),
-            Work::Summarize => self.scrubber.summarize(&mut self.stream, &self.cleaner),
-            Work::Retry => self.come_back(),
-            Work::Tend => self.tend(),
-            Work::Wait(until) => return Step::Wait(until),
-            Work::Stop => {
-                self.say_goodbye();
+            WriterTask::Commit(group) => self.group(group),
+            WriterTask::Sync => self.sync_unawaited(),
+            WriterTask::Jobs(jobs) => jobs.into_iter().for_each(|Job(run)| run(&mut self.stream)),
+            WriterTask::Idle => self.confirm_when_idle(),
+            WriterTask::Clean => self.clean(),
+            WriterTask::Evict => self.evict(),
+            WriterTask::Mirror => self.stream.write_mirror(),
+            WriterTask::Reopen => self.reopen_broken(),
+            WriterTask::Repair => self.continue_repair(),
+            WriterTask::Scrub => self.scrub(),
+            WriterTask::Summarize => self.scrubber.summarize(&mut self.stream, &self.cleaner),
+            WriterTask::Retry => self.retry_after_failure(),
+            WriterTask::Tend => self.manage_space(),
+            WriterTask::Wait(until) => return Step::Wait(until),
+            WriterTask::Stop => {
+                self.close_cleanly();
                 return Step::Stopped;
             }
         }
         Step::Again
     }
 
-    fn next_work(&mut self, waker: &Waker) -> Work {
+    fn next_work(&mut self, waker: &Waker) -> WriterTask {
         let shared = Arc::clone(&self.stream.shared);
         let now = self.stream.now;
         let mut pending = shared.pending.lock();
-        // Registered first: a segment that breaks after the look below must wake the writer.
+        // Register first, so that a segment that breaks after the check below wakes the writer.
         pending.waker = Some(waker.clone());
         if std::mem::take(&mut pending.has_jobs) {
-            return Work::Jobs(std::mem::take(&mut *shared.jobs.lock()));
+            return WriterTask::Jobs(std::mem::take(&mut *shared.jobs.lock()));
         }
         if let Some(until) = self.stream.pause_for_images() {
-            return Work::Wait(Some(until));
+            return WriterTask::Wait(Some(until));
         }
         let is_well = self.stream.retry_at.is_none();
         let timers = [
-            (self.stream.retry_at, Work::Retry),
-            (self.stream.reserve.try_at().filter(|_| is_well), Work::Tend),
-            (self.cleaner.spared_until().filter(|_| is_well), Work::Tend),
-            (shared.is_any_broken().then(|| self.stream.reopen_at.unwrap_or(now)), Work::Reopen),
-            (self.stream.journal.sync_at.filter(|_| is_well), Work::Sync),
-            (self.stream.mirror.due_at.filter(|_| is_well && self.stream.may_write_mirror()), Work::Mirror),
-            (self.waits_for_room_until.filter(|_| self.stream.is_making_room()), Work::Tend),
-            (self.forecast_at.filter(|_| is_well), Work::Tend),
-            (is_well.then_some(self.scrubber.due_at()), Work::Scrub),
+            (self.stream.retry_at, WriterTask::Retry),
+            (self.stream.reserve.try_at().filter(|_| is_well), WriterTask::Tend),
+            (self.cleaner.spared_until().filter(|_| is_well), WriterTask::Tend),
+            (shared.is_any_broken().then(|| self.stream.reopen_at.unwrap_or(now)), WriterTask::Reopen),
+            (self.stream.journal.sync_at.filter(|_| is_well), WriterTask::Sync),
+            (self.stream.mirror.due_at.filter(|_| is_well && self.stream.may_write_mirror()), WriterTask::Mirror),
+            (self.waits_for_room_until.filter(|_| self.stream.is_making_room()), WriterTask::Tend),
+            (self.forecast_at.filter(|_| is_well), WriterTask::Tend),
+            (is_well.then_some(self.scrubber.due_at()), WriterTask::Scrub),
         ];
         let mut until = self.wear_meter.deadline(now);
         let mut wait_for = |at: Instant| until = Some(until.map_or(at, |until| until.min(at)));
@@ -247,23 +247,23 @@ impl Writer {
                 let (drafts, last) = pending.take(count);
                 shared.pending_bytes.store(pending.bytes as u64, Ordering::Relaxed);
                 pending.waker = None;
-                return Work::Commit(Group { drafts, last, must_sync: matches!(plan, Plan::Sync(_)) });
+                return WriterTask::Commit(Group { drafts, last, must_sync: matches!(plan, Plan::Sync(_)) });
             }
-            None if pending.is_closed => return Work::Stop,
-            None if self.repairer.is_searching() => return Work::Repair,
-            None if self.evictor.has_work(&self.stream) => return Work::Evict,
+            None if pending.is_closed => return WriterTask::Stop,
+            None if self.repairer.is_searching() => return WriterTask::Repair,
+            None if self.evictor.has_work(&self.stream) => return WriterTask::Evict,
             None if !is_well => {}
-            None if self.cleaner.segment().is_some() => return Work::Clean,
-            None if self.scrubber.is_summarizing() => return Work::Summarize,
+            None if self.cleaner.segment().is_some() => return WriterTask::Clean,
+            None if self.scrubber.is_summarizing() => return WriterTask::Summarize,
             None if !(self.stream.has_unconfirmed_commit || self.is_busy) => {}
-            None if now >= self.committed_at + IDLE_COMMIT => return Work::Idle,
+            None if now >= self.committed_at + IDLE_COMMIT => return WriterTask::Idle,
             None => wait_for(self.committed_at + IDLE_COMMIT),
         }
-        Work::Wait(until)
+        WriterTask::Wait(until)
     }
 
-    /// Plans the next commit. A sync waits a moment for more messages if such delays have paid off.
-    fn plan(&mut self, pending: &mut Pending, waker: &Waker) -> Option<Plan> {
+    /// Plans the next commit. A sync waits briefly for more messages if such delays have been paying off.
+    fn plan(&mut self, pending: &mut PendingDrafts, waker: &Waker) -> Option<Plan> {
         if let Some(until) = self.delayed_until {
             if pending.messages < pending.wake_at && self.stream.now < until && !pending.is_closed {
                 return Some(Plan::Wait(until));
@@ -291,7 +291,7 @@ impl Writer {
         let mut spent = Vec::new();
         let answered: usize = drafts.iter().map(|draft| draft.entries.len()).sum();
         let usual = self.stream.shared.options.load().sync;
-        let commits = if must_sync { split::commits_of(drafts, usual) } else { vec![drafts] };
+        let commits = if must_sync { split::split_into_commits(drafts, usual) } else { vec![drafts] };
         for drafts in commits {
             let (prepared, written) = self.commit(drafts, must_sync);
             is_durable &= written;
@@ -309,8 +309,8 @@ impl Writer {
         self.is_busy = true;
         self.forget_obsolete_work();
         self.continue_repair();
-        self.tend();
-        // The walk reads twice as fast as commits write, so that a writer that is never idle keeps up.
+        self.manage_space();
+        // The walk reads twice as fast as commits write, so that it keeps up even if the writer is never idle.
         for _ in 0..=2 * written_bytes / WALK_BYTES as u64 {
             self.scrubber.summarize(&mut self.stream, &self.cleaner);
         }
@@ -322,7 +322,7 @@ impl Writer {
                 self.evict();
             }
             let is_urgent =
-                self.cleaner.segment().is_some() && (self.stream.is_pressed() || self.stream.has_oversized());
+                self.cleaner.segment().is_some() && (self.stream.is_at_high_watermark() || self.stream.has_oversized());
             if is_urgent && self.stream.retry_at.is_none() {
                 self.clean();
             }
@@ -331,7 +331,7 @@ impl Writer {
 
     fn sync_unawaited(&mut self) {
         self.stream.shared.stats.set_cause(Cause::Unawaited);
-        match self.stream.write(&mut Prepared::empty(self.stream.next_sequence), true) {
+        match self.stream.write(&mut PreparedCommit::empty(self.stream.next_sequence), true) {
             Ok(()) => {
                 let shared = &self.stream.shared;
                 shared.synced.store(shared.done.load(Ordering::Acquire), Ordering::Release);
@@ -340,11 +340,11 @@ impl Writer {
         }
     }
 
-    /// Commits the drafts, but no messages that all queues have released. Returns the written rows, and true
-    /// if all drafts are written.
-    fn commit(&mut self, mut drafts: Vec<Draft>, must_sync: bool) -> (Prepared, bool) {
+    /// Commits the drafts, skipping messages that all queues have released. Returns the written rows, and true if all
+    /// drafts were written.
+    fn commit(&mut self, mut drafts: Vec<Draft>, must_sync: bool) -> (PreparedCommit, bool) {
         let is_refused = self.stream.refuse(&mut drafts);
-        let need = Need::of(&drafts, &self.stream.state);
+        let need = MirrorUrgency::of(&drafts, &self.stream.state);
         let is_wanted = must_sync || drafts.iter().any(Draft::is_wanted);
         if !is_wanted {
             drafts.iter_mut().for_each(|draft| self.deferred.add(draft));
@@ -353,7 +353,8 @@ impl Writer {
             drafts.extend(self.piggyback(&drafts));
             drafts.insert(0, self.deferred.take());
         }
-        let mut prepared = Prepared::new(drafts, self.stream.next_sequence, self.stream.seal, &mut self.stream.state);
+        let mut prepared =
+            PreparedCommit::new(drafts, self.stream.next_sequence, self.stream.seal, &mut self.stream.state);
         Stats::add(&self.stream.shared.stats.skipped, prepared.skipped);
         let messages = prepared.messages();
         let has_rows = !prepared.is_empty();
@@ -384,7 +385,7 @@ impl Writer {
                 Stats::add(&self.stream.shared.stats.failed_commits, 1);
                 prepared.withdraw(&mut self.stream.ledger);
                 self.stream.fail(&error);
-                (Prepared::empty(self.stream.next_sequence), false)
+                (PreparedCommit::empty(self.stream.next_sequence), false)
             }
         }
     }
@@ -402,10 +403,10 @@ impl Writer {
         Some(draft)
     }
 
-    /// Uses an idle moment for the commit that confirms the last one.
-    fn use_quiet(&mut self) {
+    /// Uses an idle moment to write the commit that confirms the previous one.
+    fn confirm_when_idle(&mut self) {
         if std::mem::take(&mut self.is_busy) {
-            self.tend();
+            self.manage_space();
         }
         if self.cleaner.segment().is_some() || !std::mem::take(&mut self.stream.has_unconfirmed_commit) {
             return;
@@ -415,12 +416,12 @@ impl Writer {
         }
     }
 
-    /// Writes the last checkpoint, and closes the files.
-    fn say_goodbye(&mut self) {
+    /// Writes the final checkpoint and closes the files.
+    fn close_cleanly(&mut self) {
         if std::mem::replace(&mut self.stream.is_closing, true) {
             return;
         }
-        let mut last = Prepared::new(
+        let mut last = PreparedCommit::new(
             vec![self.deferred.take()],
             self.stream.next_sequence,
             self.stream.seal,
@@ -428,9 +429,10 @@ impl Writer {
         );
         let said = self.stream.checkpoint(&mut last);
         if said.is_ok() && self.stream.may_write_mirror() {
-            self.stream.mirror.add(&last, Need::WithOthers, self.stream.now);
-            // A new snapshot has the end of each queue, so that the loss of the newest segment can be counted.
-            self.stream.state.note_bounds(&self.stream.ledger);
+            self.stream.mirror.add(&last, MirrorUrgency::WithOthers, self.stream.now);
+            // A new snapshot records where each queue ends, so that losses can be counted if the newest segment goes
+            // missing.
+            self.stream.state.record_bounds(&self.stream.ledger);
             self.stream.mirror.renew(self.stream.now);
             self.stream.write_mirror();
         }
@@ -446,31 +448,31 @@ impl Writer {
     }
 }
 
-/// Upkeep between commits.
+/// Maintenance between commits.
 impl Writer {
-    /// Manages the disk space: removes segments, selects one to clean, requests evictions, and updates the health.
-    fn tend(&mut self) {
-        self.stream.leave_oversized();
-        self.stream.leave_on_full_disk();
-        self.stream.drop_dead();
+    /// Manages disk space: removes segments, selects one to clean, requests evictions, and updates the store's health.
+    fn manage_space(&mut self) {
+        self.stream.rotate_if_oversized();
+        self.stream.rotate_if_disk_full();
+        self.stream.remove_dead_segments();
         self.forget_obsolete_work();
         self.update_stats();
         if !self.evictor.is_running() {
             let can_evict = !self.evictor.is_exhausted(&self.stream);
             self.cleaner.choose(&mut self.stream, can_evict);
         }
-        // Messages are evicted only when compaction has nothing left to gain.
-        if self.stream.is_pressed() && self.cleaner.segment().is_none() && self.evictor.start(&self.stream) {
-            self.note_progress();
+        // Only evict messages once compaction has nothing left to gain.
+        if self.stream.is_at_high_watermark() && self.cleaner.segment().is_none() && self.evictor.start(&self.stream) {
+            self.extend_space_timeout();
         }
         self.hold_publishers();
         self.scrubber.choose_summary(&self.stream, &self.cleaner);
         if self.stream.retry_at.is_none() {
-            self.stream.look_at_health();
+            self.stream.update_health();
         }
     }
 
-    /// Lets publishers wait instead of being refused, if the last segment is in use and space is about to be freed.
+    /// Makes publishers wait instead of being rejected if the last segment is in use and space is about to be freed.
     fn hold_publishers(&self) {
         let is_freeing = self.evictor.is_running() || self.cleaner.segment().is_some();
         let is_timely = self.waits_for_room_until.is_some_and(|until| self.stream.now < until);
@@ -478,11 +480,11 @@ impl Writer {
         self.stream.shared.is_making_room.store(holds, Ordering::Release);
     }
 
-    fn note_progress(&mut self) {
+    fn extend_space_timeout(&mut self) {
         self.waits_for_room_until = Some(self.stream.now + ROOM_TIMEOUT);
     }
 
-    /// Updates the statistics of the disk space, and the forecast of the time until the high watermark.
+    /// Updates the disk space statistics and the forecast of the time until the high watermark.
     fn update_stats(&mut self) {
         let stream = &self.stream;
         let live = stream.ledger.total();
@@ -492,39 +494,39 @@ impl Writer {
         stream.shared.stats.room_bytes.store(usable, Ordering::Relaxed);
         stream.shared.stats.taken_bytes.store(taken, Ordering::Relaxed);
         stream.shared.stats.live_records.store(live.records, Ordering::Relaxed);
-        let room_bytes = stream.ledger.weight().row_bytes_of(usable.saturating_sub(taken));
+        let room_bytes = stream.ledger.weight().estimate_row_bytes(usable.saturating_sub(taken));
         let staged: u64 = stream.shared.staging_queues.lock().iter().map(|queue| stream.ledger.bytes_of(*queue)).sum();
         let full_in = self.forecast.update(stream.now, live.bytes.saturating_sub(staged), room_bytes);
         *stream.shared.stats.full_in.lock() = full_in;
         self.forecast_at = full_in.map(|_| stream.now + FORECAST_INTERVAL);
     }
 
-    /// Ends the cleaning and the repair if the stream has made them pointless.
+    /// Cancels the cleaning and the repair if changes to the stream have made them unnecessary.
     fn forget_obsolete_work(&mut self) {
         self.cleaner.forget_obsolete(&self.stream);
         self.repairer.forget_obsolete(&self.stream);
     }
 
     fn clean(&mut self) {
-        self.note_progress();
+        self.extend_space_timeout();
         let is_segment_done = self.cleaner.step(&mut self.stream);
         if is_segment_done {
-            self.tend();
+            self.manage_space();
         }
     }
 
     fn evict(&mut self) {
-        self.note_progress();
+        self.extend_space_timeout();
         let has_ended = self.evictor.step(&mut self.stream);
         if has_ended {
-            self.tend();
+            self.manage_space();
         }
     }
 
     fn scrub(&mut self) {
         let is_segment_done = self.scrubber.scrub(&mut self.stream, &self.cleaner);
         if is_segment_done {
-            self.tend();
+            self.manage_space();
         }
     }
 
@@ -535,16 +537,16 @@ impl Writer {
     }
 
     fn on_repaired(&mut self, number: u64) {
-        self.cleaner.start_over(number);
-        self.tend();
+        self.cleaner.reset_attempts(number);
+        self.manage_space();
     }
 
-    /// Reopens the segments that returned errors, or begins to repair them.
+    /// Reopens the segments that returned errors, or starts repairing them.
     fn reopen_broken(&mut self) {
         self.stream.reopen_at = Some(self.stream.now + RETRY_PAUSE);
         let numbers: Vec<u64> = self.stream.shared.broken.lock().iter().copied().collect();
         for number in numbers {
-            // A backup may still read a segment that the store has removed.
+            // A backup may still be reading a segment that the store has removed.
             if !self.stream.has_segment(number) {
                 self.stream.shared.symptoms.lock().remove(&number);
                 self.stream.shared.broken.lock().remove(&number);
@@ -564,24 +566,24 @@ impl Writer {
             if number == self.stream.active_number {
                 self.stream.active = None;
             }
-            match self.stream.open_anew(number) {
+            match self.stream.reopen_segment(number) {
                 Ok(()) => tracing::debug!(segment = number, "reopened segment"),
                 Err(error) => tracing::warn!(segment = number, %error, "failed to reopen segment"),
             }
         }
-        self.tend();
+        self.manage_space();
     }
 
     /// Tries to write again after a failure.
-    fn come_back(&mut self) {
-        self.stream.drop_dead();
+    fn retry_after_failure(&mut self) {
+        self.stream.remove_dead_segments();
         if let Err(error) = self.stream.reopen() {
             tracing::debug!(%error, "failed to reopen active segment");
         }
-        match self.stream.checkpoint(&mut Prepared::empty(self.stream.next_sequence)) {
+        match self.stream.checkpoint(&mut PreparedCommit::empty(self.stream.next_sequence)) {
             Ok(()) => {
                 self.stream.recover();
-                self.tend();
+                self.manage_space();
             }
             Err(error) => {
                 tracing::debug!(%error, "disk is still not writable");

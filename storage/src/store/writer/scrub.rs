@@ -1,36 +1,36 @@
-//! Walks through segments, which verify each row and make the summary. A segment that was just sealed gets a quick
-//! walk. The scrub walks through all segments again and again, so that damage is found while other nodes still have
-//! their copies. It also renews the summaries that have become much too long.
+//! Segment walks, which verify each row and build the summary. A newly sealed segment gets a quick walk. The scrub
+//! walks all segments repeatedly, so that corruption is found while other nodes still have their copies. It also
+//! rebuilds summaries that have become much longer than necessary.
 
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use super::{cleaning::Cleaner, stream::Stream, walk::Walk};
+use super::{cleaning::Cleaner, stream::Stream, walk::SegmentWalk};
 use crate::{
     disk,
     files::{
         run::MetaReader,
         segment::{Segment, SegmentError},
-        summary::{self, Encoded, Summarizer},
+        summary::{self, EncodedSummary, Summarizer},
     },
     limits::{SCRUB_PAUSE, SCRUB_REST_FACTOR, SCRUB_REST_MIN, SPARSE_SHARE},
     stats::Cause,
 };
 
-/// Part of the writer that walks through segments.
+/// The writer component that walks segments.
 pub(super) struct Scrubber {
-    scrub: Scrub,
+    scrub: ScrubRound,
     meta_reader: Option<MetaReader>,
-    /// Walk through a segment that has no summary yet.
-    summarizing: Option<Pass>,
+    /// The walk of a segment that has no summary yet.
+    summarizing: Option<ScrubPass>,
 }
 
 impl Scrubber {
-    /// Without a `meta_reader`, no summaries are made.
+    /// Without a `meta_reader`, no summaries are built.
     pub(super) fn new(meta_reader: Option<MetaReader>, now: Instant) -> Self {
-        Self { scrub: Scrub::new(now), meta_reader, summarizing: None }
+        Self { scrub: ScrubRound::new(now), meta_reader, summarizing: None }
     }
 
     /// Returns the time of the scrub's next step.
@@ -42,7 +42,8 @@ impl Scrubber {
         self.summarizing.is_some()
     }
 
-    /// Begins a walk through the oldest segment that lacks a summary. A sparse segment is about to be cleaned instead.
+    /// Starts walking the oldest segment that has no summary. Sparse segments are skipped, because they are about to be
+    /// cleaned.
     pub(super) fn choose_summary(&mut self, stream: &Stream, cleaner: &Cleaner) {
         if self.meta_reader.is_none() || self.summarizing.is_some() {
             return;
@@ -57,7 +58,7 @@ impl Scrubber {
         self.summarizing = next;
     }
 
-    /// Performs one step of that walk, if there is one.
+    /// Performs one step of the summarizing walk, if there is one.
     pub(super) fn summarize(&mut self, stream: &mut Stream, cleaner: &Cleaner) {
         let Some(pass) = self.summarizing.take() else { return };
         let segment = stream.shared.segments.read().get(&pass.walk.number).map(Arc::clone);
@@ -69,7 +70,8 @@ impl Scrubber {
 
     /// Performs one step of the scrub. Returns true at the end of a segment.
     pub(super) fn scrub(&mut self, stream: &mut Stream, cleaner: &Cleaner) -> bool {
-        let next = stream.shared.segments.read().range(self.scrub.number..).next().map(|(_, one)| Arc::clone(one));
+        let next =
+            stream.shared.segments.read().range(self.scrub.number..).next().map(|(_, segment)| Arc::clone(segment));
         let Some(segment) = next else {
             self.scrub.rest(stream.now);
             return false;
@@ -89,34 +91,34 @@ impl Scrubber {
         }
     }
 
-    fn begin_pass(&self, stream: &Stream, segment: &Segment) -> Pass {
+    fn begin_pass(&self, stream: &Stream, segment: &Segment) -> ScrubPass {
         let number = segment.about.number;
         let summarizer = || Summarizer::new(segment, stream.ledger.weight_of(number), self.meta_reader);
-        Pass { walk: Walk::new(number), summarizer: (number != stream.active_number).then(summarizer) }
+        ScrubPass { walk: SegmentWalk::new(number), summarizer: (number != stream.active_number).then(summarizer) }
     }
 }
 
 /// Progress through one segment.
 #[derive(Debug)]
-struct Pass {
-    walk: Walk,
-    /// `None` if the segment could get more rows when the walk began.
+struct ScrubPass {
+    walk: SegmentWalk,
+    /// `None` if the segment could still receive rows when the walk started.
     summarizer: Option<Summarizer>,
 }
 
-/// Progress of a round of the scrub.
+/// Progress through one scrub round.
 #[derive(Debug)]
-struct Scrub {
+struct ScrubRound {
     due_at: Instant,
-    /// Sum of the pauses in this round.
+    /// Total pause time in this round.
     took: Duration,
-    /// Lowest segment that is left in this round.
+    /// The lowest segment number remaining in this round.
     number: u64,
-    pass: Option<Pass>,
+    pass: Option<ScrubPass>,
 }
 
-impl Pass {
-    /// Verifies the next rows. Returns the pass unless it has ended.
+impl ScrubPass {
+    /// Verifies the next rows. Returns the pass unless it has finished.
     fn step(mut self, stream: &mut Stream, cleaner: &Cleaner, segment: &Segment) -> Option<Self> {
         let number = self.walk.number;
         let stepped = self.walk.step(segment, |record| {
@@ -124,7 +126,7 @@ impl Pass {
                 summarizer.take(record, &stream.state, &stream.ledger);
             }
         });
-        // A damaged page of the tree can hide intact rows without an error.
+        // A corrupt B-tree page can hide intact rows without causing an error.
         let lacks_records = |summarizer: &Summarizer| summarizer.found < stream.ledger.held_in(number);
         let error = match stepped {
             Ok(false) => return Some(self),
@@ -137,33 +139,33 @@ impl Pass {
             }
             Err(error) => error,
         };
-        // The scrub makes the next attempt at a summary.
+        // Leave the next attempt at a summary to the scrub.
         stream.summary_lens.entry(number).or_default();
         stream.shared.report_error(number, &error);
         None
     }
 }
 
-impl Scrub {
-    /// Plans the first round.
+impl ScrubRound {
+    /// Schedules the first round.
     fn new(now: Instant) -> Self {
         Self { due_at: now + SCRUB_REST_MIN, took: Duration::ZERO, number: 0, pass: None }
     }
 
-    /// Plans the next round, because no segment is left.
+    /// Schedules the next round once no segments remain.
     fn rest(&mut self, now: Instant) {
         let rest = SCRUB_REST_MIN.max(self.took * SCRUB_REST_FACTOR);
         *self = Self { due_at: now + rest, ..Self::new(now) };
     }
 
-    /// Plans the next step.
+    /// Schedules the next step.
     fn pause(&mut self, now: Instant) {
         self.took += SCRUB_PAUSE;
         self.due_at = now + SCRUB_PAUSE;
     }
 }
 
-/// Returns true if the records of a segment stay where they are, and the disk is well.
+/// Returns true if the segment's records aren't about to be moved and the disk is healthy.
 fn may_summarize(stream: &Stream, cleaner: &Cleaner, segment: &Segment) -> bool {
     let number = segment.about.number;
     let is_leaving = stream.suspects.contains_key(&number) || cleaner.segment() == Some(number);
@@ -171,7 +173,7 @@ fn may_summarize(stream: &Stream, cleaner: &Cleaner, segment: &Segment) -> bool 
     segment.sealed_bounds().is_some() && !is_leaving && is_disk_well
 }
 
-/// Updates the statistics of a segment, and writes its summary if that is worthwhile.
+/// Updates a segment's statistics, and writes its summary if that is worthwhile.
 fn finish_summary(stream: &mut Stream, cleaner: &Cleaner, segment: &Segment, summarizer: Summarizer) {
     let number = segment.about.number;
     stream.ledger.recount(number, summarizer.live);
@@ -181,10 +183,10 @@ fn finish_summary(stream: &mut Stream, cleaner: &Cleaner, segment: &Segment, sum
         return;
     }
     let old_len = *stream.summary_lens.entry(number).or_default();
-    let is_worth_writing = |encoded: &Encoded| old_len == 0 || encoded.bytes.len() as u64 <= old_len / 2;
-    let Some(Encoded { bytes, directory }) = encoded.filter(is_worth_writing) else { return };
+    let is_worth_writing = |encoded: &EncodedSummary| old_len == 0 || encoded.bytes.len() as u64 <= old_len / 2;
+    let Some(EncodedSummary { bytes, directory }) = encoded.filter(is_worth_writing) else { return };
     stream.shared.stats.set_cause(Cause::Checkpoints);
-    // The summary omits the dead records, so they must stay dead after a power cut.
+    // The summary omits dead records, so they must stay dead after a power loss.
     match stream.sync_releases().and_then(|()| summary::write(&stream.opener, number, &bytes)) {
         Ok(()) => stream.add_summary(number, directory),
         Err(error) => {

@@ -1,7 +1,7 @@
-//! Selection of the messages to remove at the disk limit (docs/design/storage.md#the-disk-limit).
+//! Selects the messages to remove at the disk limit (docs/design/storage.md#the-disk-limit).
 //!
-//! Expired messages are removed first. Then the oldest messages of the largest publishers are evicted from the largest
-//! queues. Memory has neither the publisher nor the expiry of each message, so the selection reads the segments.
+//! Expired messages are removed first. Then the largest publishers' oldest messages are evicted from the largest
+//! queues. Each message's publisher and expiry aren't kept in memory, so the selection reads the segments.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,29 +9,29 @@ use std::{
     sync::Arc,
 };
 
-use super::{stream::Stream, walk::Walk};
+use super::{stream::Stream, walk::SegmentWalk};
 use crate::{
     files::{
         run::{MetaReader, latest},
         segment::Segment,
-        usage::{Usage, UsageCounter, UserHash, hash_user},
+        usage::{SegmentUsage, UsageCounter, UserHash, hash_user},
     },
     format::{change::QueueId, message::Record},
     limits::EVICTABLE_SHARE_MIN,
-    state::ledger::{Extent, Live, Positions},
+    state::ledger::{Extent, LiveTotals, Positions},
     store::eviction::{EvictionTerms, Holder, Victims},
 };
 
-/// What earlier selections have left in place, so that later ones need not read it again.
+/// What earlier selections left in place, so that later ones don't need to read it again.
 #[derive(Debug, Default)]
-pub(super) struct Spared {
+pub(super) struct SparedMessages {
     /// Users whose messages were evicted.
     large: LargeUsers,
-    /// Positions at which these users have no evictable message.
+    /// Positions at which those users have no evictable messages.
     examined: Positions,
 }
 
-/// Users who lose messages.
+/// The users whose messages are evicted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 enum LargeUsers {
     #[default]
@@ -39,52 +39,52 @@ enum LargeUsers {
     These(BTreeSet<UserHash>),
 }
 
-/// Statistics of a segment without its victims. The ledger would assume that the victims had the mean size.
+/// A segment's statistics without its victims. Otherwise the ledger would assume that the victims were of mean size.
 #[derive(Debug)]
 pub(super) struct Recount {
     number: u64,
-    live: Live,
-    usage: Usage,
+    live: LiveTotals,
+    usage: SegmentUsage,
 }
 
 /// A selection in progress.
 #[derive(Debug)]
-pub(super) struct Selection {
+pub(super) struct VictimSelection {
     meta_reader: Option<MetaReader>,
     now_steady_ms: u64,
-    /// Bytes of the budget that are still to be freed.
+    /// Bytes of the budget that still need to be freed.
     missing_bytes: u64,
-    /// Tier of each queue that may lose messages. The largest queues are in tier 0.
+    /// Each evictable queue's tier. The largest queues are in tier 0.
     tiers: BTreeMap<QueueId, usize>,
-    /// Last tier that loses messages.
+    /// The last tier that is subject to eviction.
     tier: usize,
-    /// Bytes from which a user counts as large.
+    /// The size in bytes at which a user counts as large.
     large_bytes: u64,
     large: LargeUsers,
-    /// True once the messages that earlier selections spared are examined again.
+    /// True once the messages spared by earlier selections are being reexamined.
     is_thorough: bool,
-    /// Segments that were read for their expired messages.
+    /// Segments that have been read for expired messages.
     swept: BTreeSet<u64>,
-    visit: Option<(Walk, Visit)>,
+    visit: Option<(SegmentWalk, SegmentVisit)>,
     victims: Victims,
-    /// Name and evicted bytes of each user.
+    /// Each user's name and evicted bytes.
     losses: BTreeMap<UserHash, (Box<[u8]>, u64)>,
     recounts: BTreeMap<u64, Recount>,
 }
 
-/// Progress in one segment.
+/// Progress through one segment.
 #[derive(Debug)]
-struct Visit {
+struct SegmentVisit {
     number: u64,
-    /// Positions from which each queue loses messages.
+    /// The range of positions eligible for eviction in each queue.
     candidates: BTreeMap<QueueId, Range<u64>>,
-    /// Positions that need no further visit after this one.
+    /// Positions that don't need to be visited again after this.
     examined: Vec<(QueueId, Range<u64>)>,
     /// Bytes of records that may still be evicted.
     quota_bytes: u64,
-    /// Bytes of the records that lose a destination, and keep another.
+    /// Bytes of records that lose one destination but keep another.
     shared_bytes: u64,
-    survivors: Live,
+    survivors: LiveTotals,
     usage: UsageCounter,
 }
 
@@ -113,13 +113,13 @@ impl LargeUsers {
         }
     }
 
-    fn may_be_in(&self, usage: &Usage) -> bool {
+    fn may_be_in(&self, usage: &SegmentUsage) -> bool {
         *self == Self::All || usage.unlisted_bytes_max > 0 || usage.users.iter().any(|(user, _)| self.contains(*user))
     }
 }
 
 impl Recount {
-    /// Updates the statistics, once the victims are removed.
+    /// Updates the statistics once the victims have been removed.
     pub(super) fn apply(self, stream: &mut Stream) {
         if stream.has_segment(self.number) {
             stream.ledger.recount(self.number, self.live);
@@ -128,15 +128,16 @@ impl Recount {
     }
 }
 
-impl Selection {
+impl VictimSelection {
     pub(super) fn new(stream: &Stream, terms: &EvictionTerms, meta_reader: Option<MetaReader>) -> Self {
         let bytes_by_queue = stream.ledger.bytes_by_queue();
-        // If messages that must stay fill the disk, evicting the few others would not make room.
+        // If unevictable messages fill the disk, evicting the few others wouldn't free enough space.
         let evictable_bytes: u64 = terms.holders.iter().filter_map(|holder| bytes_by_queue.get(&holder.queue)).sum();
         let is_worthwhile = evictable_bytes > stream.ledger.total().bytes / EVICTABLE_SHARE_MIN;
         let holders = if stream.shared.options.load().evicts && is_worthwhile { &terms.holders[..] } else { &[] };
         let tiers = tiers(holders, &bytes_by_queue);
-        // Each message that is spared among evicted ones takes memory, and an endless flood would leave ever more.
+        // Each message spared among evicted ones uses memory, and an endless flood would accumulate more and more of
+        // them.
         let largest_queues = tiers.iter().filter(|(_, tier)| **tier == 0).filter_map(|(id, _)| stream.state.queue(*id));
         let may_spare = largest_queues.map(|queue| queue.gone().heap_bytes()).sum::<usize>() <= terms.hole_bytes_max;
         let large_bytes = bytes_by_user(stream).into_values().max().filter(|_| may_spare).unwrap_or(0) / 2;
@@ -158,13 +159,13 @@ impl Selection {
     }
 
     /// Reads some records, or chooses the next segment. Returns true when the selection is complete.
-    pub(super) fn step(&mut self, stream: &Stream, spared: &mut Spared) -> bool {
+    pub(super) fn step(&mut self, stream: &Stream, spared: &mut SparedMessages) -> bool {
         let Some((mut walk, mut visit)) = self.visit.take() else {
             return self.missing_bytes == 0 || !self.choose_segment(stream, spared);
         };
         let segment = stream.shared.segments.read().get(&walk.number).map(Arc::clone);
         let Some(segment) = segment else {
-            // A segment that is being reopened is as old as before, so nothing newer may go in its place.
+            // A segment that is being reopened is still the oldest, so nothing newer may be evicted in its place.
             return stream.has_segment(walk.number);
         };
         match walk.step(&segment, |record| self.examine(stream, &mut visit, &record)) {
@@ -185,14 +186,14 @@ impl Selection {
         (self.victims, self.recounts.into_values().collect())
     }
 
-    /// Begins the next visit, or admits more victims. Returns false if there is nothing left to try.
-    fn choose_segment(&mut self, stream: &Stream, spared: &mut Spared) -> bool {
-        let is_stale = |(number, usage): &(&u64, &Usage)| {
+    /// Starts the next visit, or widens the set of eligible victims. Returns false if there is nothing left to try.
+    fn choose_segment(&mut self, stream: &Stream, spared: &mut SparedMessages) -> bool {
+        let is_stale = |(number, usage): &(&u64, &SegmentUsage)| {
             usage.stale_after_steady_ms < self.now_steady_ms && !self.swept.contains(number)
         };
         if let Some((number, _)) = stream.usages.iter().find(is_stale) {
             self.swept.insert(*number);
-            self.visit = Some((Walk::new(*number), Visit::new(stream, *number)));
+            self.visit = Some((SegmentWalk::new(*number), SegmentVisit::new(stream, *number)));
             return true;
         }
         if !spared.large.includes(&self.large) {
@@ -201,16 +202,16 @@ impl Selection {
         spared.large = self.large.clone();
         spared.examined.retain(|queue, _| self.tiers.contains_key(queue));
         if let Some(visit) = self.oldest_candidates(stream, spared) {
-            self.visit = Some((Walk::new(visit.number), visit));
+            self.visit = Some((SegmentWalk::new(visit.number), visit));
             return true;
         }
-        // The next eviction ranks the queues and the users again.
+        // The next eviction ranks the queues and users again.
         let has_victims = !self.victims.evicted.is_empty();
         !has_victims && self.widen(stream, spared)
     }
 
-    /// Admits smaller queues, or else smaller users. Returns false if all have been tried.
-    fn widen(&mut self, stream: &Stream, spared: &mut Spared) -> bool {
+    /// Extends eligibility to smaller queues, and then to smaller users. Returns false if all have been tried.
+    fn widen(&mut self, stream: &Stream, spared: &mut SparedMessages) -> bool {
         if self.tiers.values().any(|tier| *tier > self.tier) {
             self.tier += 1;
             return true;
@@ -226,8 +227,8 @@ impl Selection {
         true
     }
 
-    /// Returns a visit to the sealed segment with the oldest messages that may be victims.
-    fn oldest_candidates(&self, stream: &Stream, spared: &Spared) -> Option<Visit> {
+    /// Returns a visit to the sealed segment with the oldest eligible messages.
+    fn oldest_candidates(&self, stream: &Stream, spared: &SparedMessages) -> Option<SegmentVisit> {
         let may_have_victims = |number: u64| stream.usages.get(&number).is_none_or(|usage| self.large.may_be_in(usage));
         let sealed = stream.ledger.segments().filter(|number| *number != stream.active_number);
         let segments: BTreeSet<u64> = sealed.filter(|number| may_have_victims(*number)).collect();
@@ -236,24 +237,25 @@ impl Selection {
             |queue: QueueId| unexamined(stream, spared, queue).filter(|(_, extent)| segments.contains(&extent.place));
         let extents = || queues().flat_map(extents_of).map(|(_, extent)| extent);
         let number = extents().min_by_key(|extent| extent.sequence)?.place;
-        // Compaction mixes old and new records in a segment. The new ones must wait for older ones elsewhere.
+        // Compaction mixes old and new records in a segment. The new ones must not be evicted before older ones
+        // elsewhere.
         let elsewhere = extents().filter(|extent| extent.place != number);
         let newest = elsewhere.map(|extent| extent.sequence).min().unwrap_or(u64::MAX);
-        let mut visit = Visit::new(stream, number);
+        let mut visit = SegmentVisit::new(stream, number);
         for queue in queues() {
             let is_visited = |(_, extent): &(u64, &Extent)| extent.place == number && extent.sequence <= newest;
             for (gap_start, extent) in extents_of(queue).filter(is_visited) {
                 let (first, end) = (extent.positions.first(), extent.positions.end());
                 visit.candidates.entry(queue).or_insert(first..end).end = end;
-                // With the unused positions before each extent, the examined ranges stay few.
+                // Including the unused positions before each extent keeps the number of examined ranges small.
                 visit.examined.push((queue, gap_start..end));
             }
         }
         Some(visit)
     }
 
-    /// Decides about each destination of a record.
-    fn examine(&mut self, stream: &Stream, visit: &mut Visit, record: &Record<'_>) {
+    /// Decides whether to evict each of a record's destinations.
+    fn examine(&mut self, stream: &Stream, visit: &mut SegmentVisit, record: &Record<'_>) {
         let mut candidates = Vec::new();
         let mut others = 0;
         let mut is_pinned = false;
@@ -278,7 +280,7 @@ impl Selection {
         });
         let user = hash_user(record.user());
         let len = u64::from(record.len());
-        // Evicting a record that must stay for another queue would lose a message and free nothing.
+        // Evicting a record that must be kept for another queue would lose a message without freeing anything.
         if !candidates.is_empty() && !is_pinned && self.large.contains(user) && visit.quota_bytes > 0 {
             for (queue, position) in candidates.drain(..) {
                 self.victims.evicted.entry(queue).or_default().insert(position, position);
@@ -288,13 +290,13 @@ impl Selection {
             visit.shared_bytes += if others > 0 { len } else { 0 };
         }
         if others + candidates.len() > 0 {
-            visit.survivors.add(Live::of_record(record.len()));
+            visit.survivors.add(LiveTotals::of_record(record.len()));
             visit.usage.add(user, record.len(), expires_steady_ms);
         }
     }
 
-    fn end_visit(&mut self, stream: &Stream, segment: &Segment, visit: Visit, spared: &mut Spared) {
-        let Visit { number, examined, quota_bytes, shared_bytes, survivors, usage, .. } = visit;
+    fn end_visit(&mut self, stream: &Stream, segment: &Segment, visit: SegmentVisit, spared: &mut SparedMessages) {
+        let SegmentVisit { number, examined, quota_bytes, shared_bytes, survivors, usage, .. } = visit;
         if quota_bytes > 0 {
             for (queue, positions) in examined {
                 spared.examined.entry(queue).or_default().insert(positions.start, positions.end - 1);
@@ -306,10 +308,10 @@ impl Selection {
         let freed_bytes = match (quota_bytes, left_bytes) {
             (0, _) => self.missing_bytes,
             (_, 0) => stream.charge(segment),
-            _ => stream.ledger.weight_of(number).file_bytes_of(bytes_before.saturating_sub(left_bytes)),
+            _ => stream.ledger.weight_of(number).estimate_file_bytes(bytes_before.saturating_sub(left_bytes)),
         };
         self.missing_bytes = self.missing_bytes.saturating_sub(freed_bytes);
-        // Reading on to replace a few survivors would evict up to a whole segment more.
+        // Continuing just to make up for a few survivors could evict up to a whole extra segment.
         if stream.is_sparse_with(number, left_bytes) && freed_bytes > 0 {
             self.missing_bytes = self.missing_bytes.saturating_sub(stream.charge(segment).saturating_sub(freed_bytes));
         }
@@ -317,25 +319,33 @@ impl Selection {
     }
 }
 
-impl Visit {
+impl SegmentVisit {
     fn new(stream: &Stream, number: u64) -> Self {
         let weight = stream.ledger.weight_of(number);
-        // A segment of a larger budget may hold more than has to go.
+        // A segment created under a larger budget may hold more than needs to be evicted.
         let is_oversized = stream.shared.segments.read().get(&number).is_some_and(|file| stream.is_oversized(file));
         Self {
             number,
             candidates: BTreeMap::new(),
             examined: Vec::new(),
-            quota_bytes: if is_oversized { weight.row_bytes_of(stream.bytes_to_evict()).max(1) } else { u64::MAX },
+            quota_bytes: if is_oversized {
+                weight.estimate_row_bytes(stream.bytes_to_evict()).max(1)
+            } else {
+                u64::MAX
+            },
             shared_bytes: 0,
-            survivors: Live::default(),
+            survivors: LiveTotals::default(),
             usage: UsageCounter::new(weight.row_bytes),
         }
     }
 }
 
-/// Returns the extents of a queue that are not examined completely, each with the end of the extent before it.
-fn unexamined<'s>(stream: &'s Stream, spared: &'s Spared, queue: QueueId) -> impl Iterator<Item = (u64, &'s Extent)> {
+/// Returns a queue's extents that haven't been fully examined, each with the end of the preceding extent.
+fn unexamined<'s>(
+    stream: &'s Stream,
+    spared: &'s SparedMessages,
+    queue: QueueId,
+) -> impl Iterator<Item = (u64, &'s Extent)> {
     let examined_from = move |position: u64| {
         let run = spared.examined.get(&queue).and_then(|examined| examined.run_from(position));
         run.filter(|(first, _)| *first == position).map_or(position, |(_, last)| last + 1)
@@ -358,17 +368,18 @@ fn bytes_by_user(stream: &Stream) -> BTreeMap<UserHash, u64> {
     totals
 }
 
-/// Ranks the holders. Tier 0 has the queues that are at least half as large as the largest of their account, in the
-/// accounts that are at least half as large as the largest account. Later tiers rank the rest in the same way.
+/// Ranks the holders into tiers. Tier 0 contains the queues that are at least half the size of their account's largest
+/// queue, in accounts that are at least half the size of the largest account. Later tiers rank the rest in the same
+/// way.
 ///
-/// Queues of similar size are in one tier, because a record that they share is freed only when all have lost it.
+/// Queues of similar size share a tier, because a shared record is only freed once it is evicted from all of them.
 fn tiers(holders: &[Holder], bytes_by_queue: &BTreeMap<QueueId, u64>) -> BTreeMap<QueueId, usize> {
     let sized = |holder: &Holder| (*holder, bytes_by_queue.get(&holder.queue).copied().unwrap_or(0));
     let mut rest: Vec<(Holder, u64)> = holders.iter().map(sized).collect();
     let mut tiers = BTreeMap::new();
     let mut tier = 0;
     while !rest.is_empty() {
-        // Total bytes of each account, and those of its largest queue.
+        // Each account's total size, and the size of its largest queue.
         let mut accounts: BTreeMap<usize, (u64, u64)> = BTreeMap::new();
         for (holder, bytes) in &rest {
             let (total, largest) = accounts.entry(holder.account).or_default();
@@ -390,7 +401,7 @@ fn tiers(holders: &[Holder], bytes_by_queue: &BTreeMap<QueueId, u64>) -> BTreeMa
 mod tests {
     use super::*;
 
-    /// Returns the tiers of queues that are given by their accounts and sizes.
+    /// Returns the tiers for queues given as pairs of account and size.
     fn tiers_of(queues: &[(usize, u64)]) -> Vec<usize> {
         let numbered = || (0..).map(QueueId).zip(queues);
         let holders: Vec<Holder> =

@@ -1,7 +1,7 @@
-//! The stream of records on the disk: the journal and the segments, with the state that they hold.
+//! The on-disk record stream: the journal and the segments, and the state that they hold.
 //!
-//! The stream writes commits, begins and removes segments, accounts for the disk budget, and recovers after failures of
-//! the disk. It does not decide when: the writer and its tasks do.
+//! The stream writes commits, creates and removes segments, tracks the disk budget, and recovers from disk failures.
+//! The writer and its tasks decide when each of these happens.
 
 use std::{
     collections::BTreeMap,
@@ -12,45 +12,45 @@ use std::{
 use crate::{
     commit::{
         draft::{Draft, Patience},
-        prepared::Prepared,
+        prepared::PreparedCommit,
     },
     files::{
         journal::{Journal, RowMap},
         manifest::Manifest,
         mirror::Mirror,
-        queue_index::Directory,
+        queue_index::IndexDirectory,
         reserve::Reserve,
-        segment::{About, Opener, Rows, Segment, SegmentError, name_of, room_of, snapshot_bytes},
+        segment::{Rows, Segment, SegmentError, SegmentHeader, SegmentOpener, name_of, room_of, snapshot_bytes},
         summary,
-        usage::Usage,
+        usage::SegmentUsage,
     },
     format::{
-        block::Weight,
+        block::RowSizes,
         cost::{row_cost, scaled},
         message,
-        record::{Kind, Numbered, Seal},
+        record::{NumberedRow, RowKind, Seal},
     },
     limits::{
         ACTIVE_CACHE_BYTES, CHECKPOINT_BYTES, GARBAGE_SHARE, JOURNAL_COMMIT_BYTES_MAX, RESERVE_SHARE_BYTES,
         RETRY_PAUSE, ROWS_PER_LARGE_SNAPSHOT, ROWS_PER_SNAPSHOT_MIN, SEGMENTS_RESERVED, SPARSE_SHARE,
     },
-    recover::{Recovered, last_snapshot},
+    recover::{RecoveredStore, last_snapshot},
     state::{StoreState, is_wanted, ledger::Ledger},
     stats::Cause,
     store::{
         error::DiskError,
         image_hold::ImageHold,
-        shared::{Health, Shared},
+        shared::{Health, SharedState},
     },
 };
 
-/// Attempts to write one commit.
+/// Maximum attempts to write one commit.
 const ATTEMPTS: usize = 3;
 
-/// Attempts in a row to open a segment. A card can fail single reads or writes.
+/// Maximum consecutive attempts to open a segment. A card can fail individual reads or writes.
 const REOPENINGS: usize = 10;
 
-/// Pauses that the writer makes at most for a reader of a segment, and the length of each.
+/// Maximum number of times that the writer pauses for a segment's reader, and the length of each pause.
 const READER_PAUSES: usize = 2000;
 
 const READER_PAUSE: Duration = Duration::from_millis(1);
@@ -58,15 +58,15 @@ const READER_PAUSE: Duration = Duration::from_millis(1);
 const NO_ROOM: &str = "backup aborted to free disk space held by segments that it had not read yet (hint: use a \
                        faster connection, retry when there is less traffic, or raise the disk limit)";
 
-/// Files of a running store, as its writer has them.
+/// The writer's view of a running store's files.
 pub(crate) struct Stream {
-    /// Time of the present step.
+    /// Time of the current step.
     pub(crate) now: Instant,
     pub(crate) journal: Journal,
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) opener: Opener,
+    pub(crate) shared: Arc<SharedState>,
+    pub(crate) opener: SegmentOpener,
     pub(crate) seal: Seal,
-    /// Active segment; `None` while the file cannot be opened.
+    /// The active segment, or `None` while its file can't be opened.
     pub(super) active: Option<Arc<Segment>>,
     pub(super) active_number: u64,
     pub(crate) state: StoreState,
@@ -76,34 +76,34 @@ pub(crate) struct Stream {
     manifest: Manifest,
     pub(super) mirror: Mirror,
     pub(super) reserve: Reserve,
-    /// Lengths of the summaries, by segment; 0 after an attempt without a result.
+    /// Summary lengths by segment, or 0 if an attempt didn't produce one.
     pub(super) summary_lens: BTreeMap<u64, u64>,
-    /// Statistics of the sealed segments that have been read or summarized.
-    pub(super) usages: BTreeMap<u64, Usage>,
+    /// Statistics for the sealed segments that have been read or summarized.
+    pub(super) usages: BTreeMap<u64, SegmentUsage>,
     pub(super) usual_segment_bytes: u64,
     /// Images that are being read.
     pub(crate) images: Vec<Arc<ImageHold<Segment>>>,
-    /// Segments with damaged rows or a failed sync, and the number of damaged rows.
+    /// Segments with corrupt rows or a failed sync, and their corrupt row counts.
     pub(super) suspects: BTreeMap<u64, u64>,
-    /// Segment with the newest snapshot. Recovery replays the deltas of this segment and of all later ones.
+    /// The segment with the newest snapshot. Recovery replays the deltas from this segment onward.
     snapshot_segment: u64,
     /// Number of rows in that snapshot.
     snapshot_parts: u32,
-    /// Bytes that the rows of the active segment take, including a snapshot unless it is large.
+    /// Space used by the active segment's rows in bytes, including its snapshot unless that is large.
     pub(super) active_bytes: u64,
-    /// Part of `active_bytes` that the snapshot takes.
+    /// The portion of `active_bytes` used by the snapshot.
     begun_bytes: u64,
-    /// Bytes that the largest recent commit took. Decays with every commit.
+    /// Size of the largest recent commit in bytes. Decays with every commit.
     large_commit: u64,
-    /// Capacity of a segment file in bytes of rows, as learned from files that were full too early.
+    /// A segment file's capacity in row bytes, as learned from files that filled up early.
     learned_room: u64,
-    /// True after a failed commit: the state in memory is ahead of the files until the whole state is written again.
+    /// Set after a failed commit, when the in-memory state is ahead of the files, until the whole state is rewritten.
     pub(super) is_ahead: bool,
     /// True if the active segment may have a successor on disk that the writer does not use. Rows written to the active
     /// segment now would count as older than the successor's snapshot.
     is_superseded: bool,
-    /// True after a failed sync of the active segment. The kernel treats the unwritten pages as written, and reads do
-    /// not reveal the loss. The writer leaves the segment and moves its live records to another one.
+    /// Set after a failed sync of the active segment. The kernel marks the unwritten pages as clean, and reads don't
+    /// reveal the loss. The writer abandons the segment and moves its live records to another one.
     pub(super) is_doubtful: bool,
     /// Number of failed syncs that the writer has handled.
     failed_syncs: u64,
@@ -111,29 +111,29 @@ pub(crate) struct Stream {
     pub(super) has_unconfirmed_commit: bool,
     /// Sequence number of the last row that this writer knows to be in the active segment.
     last_checkpoint: Option<u64>,
-    /// True during the last commit, which marks a clean stop.
+    /// True during the final commit, which marks a clean shutdown.
     pub(super) is_closing: bool,
-    /// Time of the next attempt to write; `None` while the disk takes writes.
+    /// Time of the next write attempt, or `None` while the disk is writable.
     pub(super) retry_at: Option<Instant>,
     /// Time of the next attempt to reopen segments that returned errors.
     pub(super) reopen_at: Option<Instant>,
-    /// Number of writes that have failed because the disk was full.
+    /// Number of writes that failed because the disk was full.
     pub(super) full_disk_errors: u64,
 }
 
 impl Stream {
     /// # Panics
     /// Panics if `recovered` has no segment. Recovery always returns one.
-    pub(super) fn new(shared: Arc<Shared>, recovered: Recovered, now: Instant) -> Self {
-        let Recovered { opener, segments, state, ledger, manifest, suspects, tail, .. } = recovered;
+    pub(super) fn new(shared: Arc<SharedState>, recovered: RecoveredStore, now: Instant) -> Self {
+        let RecoveredStore { opener, segments, state, ledger, manifest, suspects, tail, .. } = recovered;
         let active = segments.last_key_value().map(|(_, segment)| Arc::clone(segment)).expect("a segment to write to");
         let active_number = active.about.number;
         let (snapshot_segment, snapshot_parts) =
             last_snapshot(&segments).map_or((0, 0), |about| (about.number, about.snapshot_rows()));
         let parts = active.about.snapshot_rows();
-        // The last part is left out, because it may be almost empty.
+        // Exclude the last part, because it may be almost empty.
         let begun_bytes = if opener.is_large_snapshot(parts) { 0 } else { snapshot_bytes(parts.saturating_sub(1)) };
-        // A start after damage leaves older segments open. The reopening seals them.
+        // A startup after corruption leaves older segments open. Reopening them seals them.
         let unsealed = segments.range(..active_number).filter(|(_, segment)| segment.sealed_bounds().is_none());
         unsealed.for_each(|(number, _)| shared.report_broken(*number));
         *shared.segments.write() = segments;
@@ -188,16 +188,16 @@ impl Stream {
     }
 }
 
-/// Writing commits: a small one goes into the journal, and a large one into a segment, together with the needed rows
-/// of the journal.
+/// Writing commits. A small one goes to the journal. A large one goes to a segment, along with the journal rows that
+/// are still needed.
 impl Stream {
-    /// Writes a commit. With `must_sync`, the commit and all earlier ones are then durable.
-    pub(super) fn write(&mut self, prepared: &mut Prepared, must_sync: bool) -> Result<(), SegmentError> {
+    /// Writes a commit. If `must_sync` is set, it and all earlier commits are durable afterward.
+    pub(super) fn write(&mut self, prepared: &mut PreparedCommit, must_sync: bool) -> Result<(), SegmentError> {
         assert_eq!(prepared.first, self.next_sequence, "each commit follows the one before it");
         if prepared.is_empty() && !must_sync {
             return Ok(());
         }
-        if self.suits_journal(prepared) {
+        if self.should_use_journal(prepared) {
             match self.write_to_journal(prepared, must_sync) {
                 Ok(()) => return Ok(()),
                 Err(error) => tracing::warn!(%error, "failed to write to journal; committing directly to segment"),
@@ -209,17 +209,17 @@ impl Stream {
         self.checkpoint(prepared)
     }
 
-    fn suits_journal(&self, prepared: &Prepared) -> bool {
+    fn should_use_journal(&self, prepared: &PreparedCommit) -> bool {
         let is_small = prepared.cost <= JOURNAL_COMMIT_BYTES_MAX;
         let is_below_watermark = self.journal_cost() + prepared.cost <= CHECKPOINT_BYTES;
-        // On a full disk, the rest of the reserve may have no room for another checkpoint.
-        let has_room = !self.reserve.lacks_room() && self.stream_bytes() + prepared.cost <= self.leave_at();
+        // On a full disk, what is left of the reserve may not fit another checkpoint.
+        let has_room = !self.reserve.lacks_room() && self.stream_bytes() + prepared.cost <= self.early_rotation_bytes();
         let may_append = is_small && is_below_watermark && has_room && self.journal.takes(prepared);
-        // After a failure, the whole state has to be written.
+        // After a failure, the whole state must be written.
         !self.is_ahead && (may_append || prepared.is_empty())
     }
 
-    fn write_to_journal(&mut self, prepared: &mut Prepared, must_sync: bool) -> std::io::Result<()> {
+    fn write_to_journal(&mut self, prepared: &mut PreparedCommit, must_sync: bool) -> std::io::Result<()> {
         if !prepared.is_empty() {
             let interval = self.shared.options.load().sync_interval;
             let delay = if prepared.syncs_soon { self.shared.gather_time(Patience::Patient, 0) } else { interval };
@@ -233,17 +233,17 @@ impl Stream {
         Ok(())
     }
 
-    /// Writes the needed rows of the journal and the rows of a commit to a segment, in one atomic commit.
-    pub(super) fn checkpoint(&mut self, prepared: &mut Prepared) -> Result<(), SegmentError> {
+    /// Atomically writes the journal rows that are still needed, and a commit's rows, to a segment.
+    pub(super) fn checkpoint(&mut self, prepared: &mut PreparedCommit) -> Result<(), SegmentError> {
         let written = self.write_to_segment(prepared);
         self.next_sequence = prepared.next;
         written
     }
 
-    fn write_to_segment(&mut self, prepared: &mut Prepared) -> Result<(), SegmentError> {
-        let is_full = self.stream_bytes() + prepared.cost > self.leave_at();
+    fn write_to_segment(&mut self, prepared: &mut PreparedCommit) -> Result<(), SegmentError> {
+        let is_full = self.stream_bytes() + prepared.cost > self.early_rotation_bytes();
         if self.is_ahead || is_full || self.is_doubtful {
-            self.drop_dead();
+            self.remove_dead_segments();
             match self.rotate(prepared) {
                 Ok(()) => return Ok(()),
                 Err(error)
@@ -253,7 +253,7 @@ impl Stream {
                 {
                     return Err(error);
                 }
-                // The active segment stays in use while its file has room.
+                // Keep using the active segment while its file has space.
                 Err(error) => tracing::debug!(%error, "failed to create next segment"),
             }
         }
@@ -270,27 +270,27 @@ impl Stream {
             };
             attempts += 1;
             if matches!(error, SegmentError::Bound) {
-                self.learn_room();
+                self.lower_capacity_estimate();
                 self.reopen()?;
-                self.drop_dead();
+                self.remove_dead_segments();
                 return self.rotate(prepared);
             }
             tracing::warn!(%error, "commit failed; reopening segment");
             if matches!(error, SegmentError::DiskFull) {
-                self.drop_dead();
+                self.remove_dead_segments();
             }
             if matches!(error, SegmentError::Failed(_)) {
                 self.shared.report_error(self.active_number, &error);
                 self.is_doubtful = true;
             }
-            if self.look_at_syncs() {
+            if self.check_failed_syncs() {
                 return self.rotate(prepared);
             }
             self.reopen()?;
-            // A commit may have become durable although it returned an error.
+            // A commit may have become durable even though it returned an error.
             if self.active()?.last()?.is_some_and(|(last, _)| last + 1 >= prepared.next) {
                 let at_most = self.journal_cost() + prepared.cost;
-                break Weight { row_bytes: at_most, file_bytes: at_most };
+                break RowSizes { row_bytes: at_most, file_bytes: at_most };
             }
             if attempts == ATTEMPTS {
                 return Err(error);
@@ -300,24 +300,24 @@ impl Stream {
         Ok(())
     }
 
-    /// Adds the last row of a checkpoint.
-    fn end_checkpoint(&self, prepared: &mut Prepared) {
+    /// Adds a checkpoint's last row.
+    fn end_checkpoint(&self, prepared: &mut PreparedCommit) {
         prepared.add_row(self.checkpoint_kind(), &[], self.seal);
     }
 
-    /// Returns the kind of the last row of a checkpoint. The kind tells the next start whether to expect a journal.
-    const fn checkpoint_kind(&self) -> Kind {
+    /// Returns the kind for a checkpoint's last row, which tells the next startup whether to expect a journal.
+    const fn checkpoint_kind(&self) -> RowKind {
         match (self.is_closing, self.journal.exists()) {
-            (true, _) => Kind::Clean,
-            (false, true) => Kind::Checkpoint,
-            (false, false) => Kind::Commit,
+            (true, _) => RowKind::Clean,
+            (false, true) => RowKind::Checkpoint,
+            (false, false) => RowKind::Commit,
         }
     }
 
-    fn append(&self, prepared: &Prepared) -> Result<Weight, SegmentError> {
+    fn append(&self, prepared: &PreparedCommit) -> Result<RowSizes, SegmentError> {
         let active = self.active()?;
         let tail = self.journal.tail.read();
-        // A checkpoint that has failed may be in the file nevertheless.
+        // A failed checkpoint may still have reached the file.
         let present = if tail.is_empty() { None } else { active.last()?.map(|(last, _)| last) };
         let needed = needed(&tail, &self.state, true).filter(|(sequence, _)| Some(*sequence) > present);
         let stream: Vec<_> = needed.chain(prepared.rows()).collect();
@@ -325,27 +325,27 @@ impl Stream {
         active.append(Rows { stream: &stream, kept: &[] })
     }
 
-    /// Adds the records among ascending rows to the index of a segment. A failed write leaves needless entries.
-    pub(super) fn add_to_index(&self, number: u64, rows: &[Numbered<'_>]) {
+    /// Adds the records in ascending `rows` to a segment's index. A failed write leaves spurious entries behind.
+    pub(super) fn add_to_index(&self, number: u64, rows: &[NumberedRow<'_>]) {
         let mut indexes = self.shared.indexes.lock();
         let index = indexes.building(number);
         let mut places = Vec::new();
-        for record in rows.chunk_by(|_, (_, row)| Kind::of(row) == Some(Kind::Chunk)) {
-            message::read_places(record.iter().map(|(_, row)| *row), &mut places);
+        for record in rows.chunk_by(|_, (_, row)| RowKind::of(row) == Some(RowKind::Chunk)) {
+            message::read_destinations(record.iter().map(|(_, row)| *row), &mut places);
             index.add(record[0].0, record.iter().map(|(_, row)| row.len() as u64).sum(), &places);
         }
     }
 
     /// Starts the next segment with a checkpoint and, if one is due, a snapshot of the state, in one atomic commit.
-    fn rotate(&mut self, prepared: &mut Prepared) -> Result<(), SegmentError> {
-        // An oversized or doubtful segment must be replaced, even if the store exceeds its budget until
-        // the old file is removed.
+    fn rotate(&mut self, prepared: &mut PreparedCommit) -> Result<(), SegmentError> {
+        // An oversized or suspect segment must be replaced, even if the store exceeds its budget until the old file is
+        // removed.
         let is_oversized = self.active.as_ref().is_some_and(|active| self.is_oversized(active));
         if self.free_slots() == 0 && !is_oversized && !self.is_doubtful {
             return Err(SegmentError::Bound);
         }
         let snapshot = self.is_snapshot_due().then(|| {
-            self.state.note_bounds(&self.ledger);
+            self.state.record_bounds(&self.ledger);
             self.state.snapshot()
         });
         let parts = snapshot.as_ref().map(|snapshot| snapshot.len() as u32);
@@ -362,8 +362,8 @@ impl Stream {
             tracing::debug!(%error, "failed to confirm last commit of full segment");
         }
         self.end_checkpoint(prepared);
-        // A start applies the deltas to the snapshot once more. They would undo the changes of a later commit that has
-        // failed, which only the snapshot has.
+        // Startup reapplies the deltas on top of the snapshot. They would undo the changes of a later, failed commit,
+        // which exist only in the snapshot.
         let stream: Vec<_> = needed(&tail, &self.state, !self.is_ahead).chain(prepared.rows()).collect();
         let made = self.opener.make(about, &snapshot, Rows { stream: &stream, kept: &[] }, ACTIVE_CACHE_BYTES);
         self.is_superseded |= matches!(made, Err(SegmentError::Unsure(_)));
@@ -373,10 +373,10 @@ impl Stream {
         self.ledger.add_segment(number, base);
         self.shared.segments.write().insert(number, Arc::clone(&segment));
         self.active = Some(segment);
-        // The reopening seals the previous segment.
+        // Reopening the previous segment seals it.
         self.shared.report_broken(std::mem::replace(&mut self.active_number, number));
         self.reopen_at = None;
-        self.unlearn_room();
+        self.raise_capacity_estimate();
         self.active_bytes = 0;
         if let Some(parts) = parts {
             (self.snapshot_segment, self.snapshot_parts) = (number, parts);
@@ -391,7 +391,7 @@ impl Stream {
         self.failed_syncs = self.shared.stats.failed_syncs.load(Ordering::Relaxed);
         self.on_checkpoint(prepared, weight);
         tracing::debug!(segment = number, base, "created segment");
-        // After a failure, the next change tries again.
+        // If this fails, the next change retries.
         let _ = self.list(&[]);
         Ok(())
     }
@@ -408,12 +408,12 @@ impl Stream {
             || row_bytes >= snapshot_bytes(self.snapshot_parts) * ROWS_PER_LARGE_SNAPSHOT
     }
 
-    /// Returns true if recovery needs the segment to rebuild the state. This is always true of the active segment.
+    /// Returns true if recovery needs the segment to rebuild the state. Always true for the active segment.
     pub(super) const fn holds_state(&self, number: u64) -> bool {
         number >= self.snapshot_segment
     }
 
-    /// Returns true if a sealed segment has no live records, and is only waiting for the next snapshot to be removed.
+    /// Returns true if a sealed segment has no live records, and can be removed after the next snapshot.
     pub(super) fn is_kept_for_state(&self, number: u64) -> bool {
         number != self.active_number && self.holds_state(number) && self.ledger.live(number).records == 0
     }
@@ -424,9 +424,9 @@ impl Stream {
         !self.holds_state(number) && self.shared.segments.read().get(&number).is_some_and(is_large)
     }
 
-    /// Returns the description of a file whose snapshot has `parts` rows.
-    pub(super) fn about(&self, number: u64, base: u64, parts: Option<u32>) -> About {
-        About {
+    /// Builds the description for a segment whose snapshot has `parts` rows.
+    pub(super) fn about(&self, number: u64, base: u64, parts: Option<u32>) -> SegmentHeader {
+        SegmentHeader {
             salt: self.opener.salt,
             number,
             base,
@@ -437,17 +437,17 @@ impl Stream {
         }
     }
 
-    /// Starts the next segment without a commit of the owner.
-    pub(super) fn begin_next(&mut self) -> Result<(), SegmentError> {
-        let mut nothing = Prepared::empty(self.next_sequence);
+    /// Starts the next segment without a commit from the owner.
+    pub(super) fn start_next_segment(&mut self) -> Result<(), SegmentError> {
+        let mut nothing = PreparedCommit::empty(self.next_sequence);
         let rotated = self.rotate(&mut nothing);
         self.next_sequence = nothing.next;
         rotated
     }
 
-    fn on_checkpoint(&mut self, prepared: &Prepared, weight: Weight) {
+    fn on_checkpoint(&mut self, prepared: &PreparedCommit, weight: RowSizes) {
         self.active_bytes += weight.file_bytes;
-        self.ledger.weigh(self.active_number, weight);
+        self.ledger.add_row_sizes(self.active_number, weight);
         self.ledger.checkpointed(prepared.next);
         self.journal.checkpointed(prepared.next);
         *self.shared.tail.lock() = Arc::clone(&self.journal.tail);
@@ -460,13 +460,13 @@ impl Stream {
         self.active.as_deref().ok_or_else(|| SegmentError::Io("segment is not open".to_owned()))
     }
 
-    /// Syncs the journal. A record may be dead only because a commit without a sync has replaced it.
+    /// Syncs the journal, since a record may only be dead because an unsynced commit replaced it.
     pub(super) fn sync_releases(&mut self) -> std::io::Result<()> {
-        // After a failure, a checkpoint takes the place of the sync.
+        // If this fails, a checkpoint replaces the sync.
         self.journal.sync().inspect_err(|_| self.journal.sync_at = Some(self.now))
     }
 
-    /// Returns true if the state in memory is durable, and the disk has room for a copy of it.
+    /// Returns true if the in-memory state is durable and the disk has space for a copy of it.
     pub(super) const fn may_write_mirror(&self) -> bool {
         self.journal.sync_at.is_none() && !self.is_ahead && !self.reserve.lacks_room()
     }
@@ -480,7 +480,7 @@ impl Stream {
 
 /// Capacity of the active segment.
 impl Stream {
-    /// Returns the most bytes that a checkpoint takes in a segment.
+    /// Returns an upper bound on the segment space that a checkpoint would use, in bytes.
     fn journal_cost(&self) -> u64 {
         self.ledger.journaled_cost() + self.journal.deltas_cost
     }
@@ -490,9 +490,9 @@ impl Stream {
         self.active_bytes + self.journal_cost()
     }
 
-    /// Returns the bytes of rows at which the writer leaves the active segment. That is long before the segment is
-    /// full, if the budget has room for another one, so that a start has little to read.
-    pub(super) fn leave_at(&self) -> u64 {
+    /// Returns the total row size at which the writer moves on from the active segment. If the budget has space for
+    /// another segment, this is long before it is full, so that startup has little to read.
+    pub(super) fn early_rotation_bytes(&self) -> u64 {
         if self.free_slots() <= SEGMENTS_RESERVED {
             return self.rotate_at();
         }
@@ -500,26 +500,26 @@ impl Stream {
         room_of(self.usual_segment_bytes).max(for_snapshot).min(self.rotate_at())
     }
 
-    /// Returns the bytes of rows at which the active segment is full.
+    /// Returns the total row size at which the active segment is full.
     pub(super) fn rotate_at(&self) -> u64 {
         let room = room_of(self.opener.len_max);
-        // A segment that its snapshot alone could fill would be replaced by every commit.
+        // If the snapshot alone could fill a segment, every commit would trigger a rotation.
         let learned_room = self.learned_room.max(2 * self.begun_bytes);
-        // Without a free slot for the next segment, the writer fills the file as far as possible.
+        // If there is no free slot for the next segment, fill the file as far as possible.
         if self.free_slots() == 0 { room } else { room.min(learned_room) }
     }
 
-    /// Lowers the assumed capacity of a segment after a file was full earlier than its row sizes predicted: large rows
-    /// leave gaps. The writer then leaves later segments in time, and no commit has to fail first. This matters most
-    /// when no further segment is free.
-    pub(super) fn learn_room(&mut self) {
+    /// Lowers the assumed segment capacity after a file filled up earlier than its row sizes predicted, which happens
+    /// because large rows leave gaps. The writer then rotates later segments in time, without a commit having to fail
+    /// first. This matters most when no more segments are free.
+    pub(super) fn lower_capacity_estimate(&mut self) {
         let least = self.opener.len_max / 4;
         self.learned_room = (self.active_bytes / 20 * 19).max(least).min(self.learned_room);
     }
 
     /// Raises the assumed capacity again, because rows may have become smaller. Only done while enough segments are
     /// free to absorb a wrong guess.
-    fn unlearn_room(&mut self) {
+    fn raise_capacity_estimate(&mut self) {
         if self.learned_room < self.opener.len_max && self.free_slots() > SEGMENTS_RESERVED + 2 {
             self.learned_room += self.opener.len_max / 50;
         }
@@ -528,7 +528,7 @@ impl Stream {
 
 /// The disk budget and its high watermark.
 impl Stream {
-    /// Withdraws messages for which the budget has no room, before anything is written. Changes stay, because they may
+    /// Withdraws messages that don't fit in the budget, before anything is written. Changes are kept, because they may
     /// free space.
     pub(super) fn refuse(&mut self, drafts: &mut [Draft]) -> bool {
         let cost: u64 = drafts.iter().map(Draft::cost).sum();
@@ -546,9 +546,9 @@ impl Stream {
         let is_too_large = cost > self.shared.options.load().draft_cost_max();
         let needs_next = self.stream_bytes() + cost > self.rotate_at();
         if needs_next {
-            self.drop_dead();
+            self.remove_dead_segments();
         }
-        // Messages that were admitted before the disk was full would use up the reserve.
+        // Messages admitted before the disk filled up would use up the reserve.
         let has_no_room = self.reserve.lacks_room() || (needs_next && self.free_slots() <= SEGMENTS_RESERVED);
         let is_refused = is_too_large || has_no_room;
         if is_refused {
@@ -558,18 +558,18 @@ impl Stream {
                 (false, true) => DiskError::Full,
                 (false, false) => DiskError::LimitReached,
             });
-            drafts.iter_mut().for_each(Draft::refuse_messages);
+            drafts.iter_mut().for_each(Draft::withdraw_messages);
         }
         is_refused
     }
 
-    /// Returns the number of further segments of the maximum length that fit into the budget.
+    /// Returns how many more maximum-length segments fit in the budget.
     pub(super) fn free_slots(&self) -> u64 {
         self.free_bytes() / self.opener.len_max
     }
 
-    /// Returns the bytes of the budget that no segment takes. A segment of an earlier, larger budget does not count if
-    /// evictions are allowed, because its messages need the room to move. Neither does a segment that is only kept for
+    /// Returns the bytes of the budget not used by segments. A segment from an earlier, larger budget doesn't count if
+    /// eviction is allowed, because its messages need space to move to. Neither does a segment that is only kept for
     /// the state, because no eviction could free it.
     fn free_bytes(&self) -> u64 {
         let options = self.shared.options.load();
@@ -583,14 +583,14 @@ impl Stream {
         (options.slots() * self.opener.len_max).saturating_sub(used + closed as u64 * self.usual_segment_bytes)
     }
 
-    /// Returns the bytes of the budget that a segment takes. The active one may still grow.
+    /// Returns the bytes of the budget charged to a segment, allowing for the active one to grow.
     pub(super) fn charge(&self, segment: &Segment) -> u64 {
         let least =
             if segment.about.number == self.active_number { self.opener.len_max } else { self.usual_segment_bytes };
         least.max(self.counted_len(segment))
     }
 
-    /// Returns the length of a segment without a large snapshot.
+    /// Returns a segment's length, excluding any large snapshot.
     fn counted_len(&self, segment: &Segment) -> u64 {
         // A salvaged segment has lost its description, so it may have had a large snapshot.
         let may_be_extended = segment.is_salvaged() || self.opener.is_large_snapshot(segment.about.snapshot_rows());
@@ -610,43 +610,43 @@ impl Stream {
         self.shared.segments.read().values().any(|segment| self.is_oversized(segment))
     }
 
-    /// Returns true if the live records take at most the segment's size divided by `share`.
+    /// Returns true if the live records use at most the segment's size divided by `share`.
     pub(super) fn is_emptier_than(&self, number: u64, share: u64) -> bool {
         self.ledger.cost(number) <= self.size_of(number) / share
     }
 
-    /// Returns true if a segment would be cleaned at any time, given the total length of its live records.
+    /// Returns true if a segment with `live_bytes` of live records would be sparse enough to clean at any time.
     pub(super) fn is_sparse_with(&self, number: u64, live_bytes: u64) -> bool {
-        self.ledger.weight_of(number).file_bytes_of(live_bytes) <= self.size_of(number) / SPARSE_SHARE
+        self.ledger.weight_of(number).estimate_file_bytes(live_bytes) <= self.size_of(number) / SPARSE_SHARE
     }
 
     fn size_of(&self, number: u64) -> u64 {
         self.ledger.weight_of(number).file_bytes.clamp(self.usual_segment_bytes, self.opener.len_max)
     }
 
-    /// Returns the share of a segment's file that dead rows take, in bytes of the budget; 0 if it is too small to be
-    /// worth compacting. Unused space does not count, because the new segment would have some too.
-    pub(super) fn garbage_in(&self, number: u64) -> u64 {
+    /// Returns how much of a segment's file is used by dead rows, in budget bytes, or 0 if it is too little to be worth
+    /// compacting. Unused space doesn't count, because the new segment would have some too.
+    pub(super) fn garbage_bytes(&self, number: u64) -> u64 {
         let file_bytes = self.ledger.weight_of(number).file_bytes;
         let dead_bytes = file_bytes.saturating_sub(self.ledger.cost(number));
         let garbage = scaled(dead_bytes, self.opener.len_max, room_of(self.opener.len_max));
         if garbage >= self.size_of(number) / GARBAGE_SHARE { garbage } else { 0 }
     }
 
-    /// Returns true at the high watermark of the budget: one segment is left for messages, or two if a few large
-    /// commits can fill a segment.
-    pub(super) fn is_pressed(&self) -> bool {
+    /// Returns true at the budget's high watermark, where one segment is left for messages, or two if a few large
+    /// commits could fill a segment.
+    pub(super) fn is_at_high_watermark(&self) -> bool {
         self.missing_bytes() > 0
     }
 
-    /// Returns the bytes to free until the store is below the high watermark.
+    /// Returns how many bytes must be freed to get below the high watermark.
     pub(super) fn missing_bytes(&self) -> u64 {
         let missing = (self.wanted_slots() * self.opener.len_max).saturating_sub(self.free_bytes());
         missing.max(u64::from(self.has_oversized() && self.oversized_excess() > 0))
     }
 
-    /// Returns the bytes of the budget that an eviction must free. Of an oversized segment, that is the excess and one
-    /// more segment, because moved records do not fill their new segments to the last byte.
+    /// Returns how many budget bytes an eviction must free. For an oversized segment, this is the excess plus one more
+    /// segment, because moved records don't fill their new segments completely.
     pub(super) fn bytes_to_evict(&self) -> u64 {
         let excess = if self.has_oversized() { self.oversized_excess() } else { 0 };
         if excess > 0 { excess + self.rotate_at() } else { self.missing_bytes().max(1) }
@@ -658,8 +658,8 @@ impl Stream {
         SEGMENTS_RESERVED + 2 + u64::from(fills_fast)
     }
 
-    /// Returns the live bytes in oversized segments that have no room below the high watermark. Only these have to be
-    /// evicted: cleaning moves the others.
+    /// Returns the live bytes in oversized segments that don't fit below the high watermark. Only these need to be
+    /// evicted, since cleaning moves the rest.
     pub(super) fn oversized_excess(&self) -> u64 {
         let spare_slots = self.free_slots().saturating_sub(self.wanted_slots());
         let room = spare_slots * self.rotate_at() + self.rotate_at().saturating_sub(self.active_bytes);
@@ -668,13 +668,13 @@ impl Stream {
         oversized.map(|(number, _)| self.ledger.cost(*number)).sum::<u64>().saturating_sub(room)
     }
 
-    /// Starts a new segment if the active one is larger than the present budget allows. An active segment is never
-    /// removed, so the large file would stay forever.
-    pub(super) fn leave_oversized(&mut self) {
+    /// Starts a new segment if the active one is larger than the current budget allows. An active segment is never
+    /// removed, so the large file would otherwise stay forever.
+    pub(super) fn rotate_if_oversized(&mut self) {
         let is_oversized = self.active.as_ref().is_some_and(|active| self.is_oversized(active));
         if is_oversized && self.retry_at.is_none() {
             let budget_bytes = self.shared.options.load().budget_bytes;
-            match self.begin_next() {
+            match self.start_next_segment() {
                 Ok(()) => {
                     tracing::warn!(
                         limit_bytes = budget_bytes,
@@ -686,29 +686,29 @@ impl Stream {
         }
     }
 
-    /// On a full disk, starts a new segment after each share of the reserve. Only a segment that was left can be
-    /// removed, whether it holds a backlog or outdated changes.
-    pub(super) fn leave_on_full_disk(&mut self) {
+    /// On a full disk, starts a new segment after each share of the reserve is used. Only an inactive segment can be
+    /// removed, whether it holds a backlog or obsolete changes.
+    pub(super) fn rotate_if_disk_full(&mut self) {
         let has_grown = self.active_bytes > self.begun_bytes + RESERVE_SHARE_BYTES;
         if !(has_grown && self.reserve.lacks_room() && self.retry_at.is_none()) {
             return;
         }
-        match self.begin_next() {
+        match self.start_next_segment() {
             Ok(()) | Err(SegmentError::Bound) => {} // without a free slot, another segment has to go first
             Err(error) => self.fail(&error),
         }
     }
 
-    /// Returns true while publishers wait for an eviction or a compaction.
+    /// Returns true while publishers are waiting for an eviction or compaction.
     pub(super) fn is_making_room(&self) -> bool {
         self.shared.is_making_room.load(Ordering::Acquire)
     }
 }
 
-/// Removal of segments.
+/// Removing segments.
 impl Stream {
-    /// Removes all segments without live records.
-    pub(super) fn drop_dead(&mut self) {
+    /// Removes all segments that have no live records.
+    pub(super) fn remove_dead_segments(&mut self) {
         let segments = self.shared.segments.read();
         let is_dead = |number: &u64| !self.holds_state(*number) && self.ledger.live(*number).records == 0;
         let dead: Vec<u64> = segments.keys().copied().filter(is_dead).collect();
@@ -739,7 +739,7 @@ impl Stream {
             assert!(!self.holds_state(*number), "a segment that recovery needs is never removed");
             self.shared.removed_segments.fetch_add(1, Ordering::Release);
             let removed = self.shared.segments.write().remove(number);
-            removed.into_iter().for_each(|segment| self.hand_to_images(&segment));
+            removed.into_iter().for_each(|segment| self.pin_for_images(&segment));
             self.shared.broken.lock().remove(number);
             self.shared.symptoms.lock().remove(number);
             self.suspects.remove(number);
@@ -752,24 +752,24 @@ impl Stream {
                 Err(error) => tracing::warn!(segment = number, %error, "failed to remove obsolete segment"),
             }
         }
-        self.reserve.room_was_made(self.now);
+        self.reserve.on_space_freed(self.now);
         if let Err(error) = self.opener.disk.sync() {
             tracing::warn!(%error, "failed to sync data directory; obsolete segments may reappear after a crash");
         }
     }
 
     /// Records that a segment has a summary, whose index the loader may use.
-    pub(super) fn add_summary(&mut self, number: u64, directory: Directory) {
+    pub(super) fn add_summary(&mut self, number: u64, directory: IndexDirectory) {
         self.summary_lens.insert(number, directory.end());
         let mut indexes = self.shared.indexes.lock();
         indexes.in_memory.remove(&number);
         indexes.stored.insert(number, directory);
     }
 
-    /// Removes the summary of a segment, so that a start reads the segment itself.
+    /// Removes a segment's summary, so that startup reads the segment itself.
     pub(super) fn remove_summary(&mut self, number: u64) {
         self.shared.indexes.lock().stored.remove(&number);
-        // Without a sync: a summary that is there again after a power cut is still true.
+        // No sync is needed, because a summary that reappears after a power loss is still valid.
         if self.summary_lens.remove(&number).is_some_and(|len| len > 0)
             && let Err(error) = self.opener.disk.remove(&summary::name_of(number))
         {
@@ -778,7 +778,7 @@ impl Stream {
     }
 
     /// Keeps a removed segment open for the images that have not read it.
-    fn hand_to_images(&self, segment: &Arc<Segment>) {
+    fn pin_for_images(&self, segment: &Arc<Segment>) {
         for hold in &self.images {
             let mut held = hold.held.lock();
             if held.unread.contains(&segment.about.number) {
@@ -788,7 +788,7 @@ impl Stream {
         }
     }
 
-    /// Abandons the images whose removed files exceed the disk limit, or take room on a full disk.
+    /// Abandons images whose removed files exceed the disk limit, or occupy space on a full disk.
     pub(super) fn limit_images(&mut self) {
         self.images.retain(|hold| hold.held.lock().abandoned.is_none());
         if self.images.is_empty() {
@@ -814,7 +814,7 @@ impl Stream {
         }
     }
 
-    /// Returns the end of the pause that an image has asked for; `None` if the writer may go on.
+    /// Returns when the pause requested by an image ends, or `None` if the writer may continue.
     pub(super) fn pause_for_images(&self) -> Option<Instant> {
         let paused_until = |hold: &Arc<ImageHold<Segment>>| {
             let mut held = hold.held.lock();
@@ -830,15 +830,15 @@ impl Stream {
     }
 }
 
-/// Failures of the disk: reopens files, and retries until the disk takes writes.
+/// Handling disk failures by reopening files and retrying until the disk is writable.
 impl Stream {
     pub(super) fn fail(&mut self, error: &SegmentError) {
         self.is_ahead = true;
         self.mirror.renew(self.now);
-        // The next checkpoint may be far off, and the journal needs no free space. If the sync fails too, that
+        // The next checkpoint may be a long way off, and the journal needs no free space. If the sync fails too, that
         // checkpoint makes up for it.
         let _ = self.journal.sync();
-        self.look_at_syncs();
+        self.check_failed_syncs();
         let was_given_up = self.reserve.lacks_room();
         if matches!(error, SegmentError::DiskFull) {
             self.reserve.give_up(&*self.opener.disk, self.now);
@@ -859,7 +859,7 @@ impl Stream {
 
     pub(super) fn recover(&mut self) {
         self.retry_at = None;
-        self.look_at_health();
+        self.update_health();
         if self.reserve.lacks_room() {
             tracing::debug!("disk has space for cleanup but not yet for new messages");
         } else {
@@ -867,9 +867,9 @@ impl Stream {
         }
     }
 
-    /// Updates the health of the store, which decides whether messages are accepted. Tries to create a missing reserve
-    /// first, because the store accepts no messages while the disk has no room for it.
-    pub(super) fn look_at_health(&mut self) {
+    /// Updates the store's health, which determines whether messages are accepted. First tries to recreate a missing
+    /// reserve, because the store rejects messages while there is no space for it.
+    pub(super) fn update_health(&mut self) {
         self.reserve.refill(&*self.opener.disk, self.now);
         if !self.reserve.lacks_room() {
             self.journal.make(&self.opener, self.now);
@@ -884,8 +884,8 @@ impl Stream {
         });
     }
 
-    /// Returns true if the active segment is doubtful after a failed sync.
-    fn look_at_syncs(&mut self) -> bool {
+    /// Returns true if the active segment is suspect after a failed sync.
+    fn check_failed_syncs(&mut self) -> bool {
         let failed = self.shared.stats.failed_syncs.load(Ordering::Relaxed);
         if std::mem::replace(&mut self.failed_syncs, failed) < failed && !self.is_doubtful {
             self.is_doubtful = true;
@@ -895,15 +895,15 @@ impl Stream {
         self.is_doubtful
     }
 
-    /// Reopens the active segment. After an error, redb's handle is useless.
+    /// Reopens the active segment, since redb's handle is unusable after an error.
     pub(super) fn reopen(&mut self) -> Result<(), SegmentError> {
         self.active = None;
-        self.open_anew(self.active_number)
+        self.reopen_segment(self.active_number)
     }
 
     /// Closes a segment until it is reopened or repaired.
     pub(super) fn close_segment(&self, number: u64) {
-        // Mark the segment as broken first: a concurrent reader must not treat its messages as lost.
+        // Mark the segment as broken first, so that a concurrent reader doesn't treat its messages as lost.
         self.shared.broken.lock().insert(number);
         let old = self.shared.segments.write().remove(&number);
         if let Some(old) = old {
@@ -911,12 +911,12 @@ impl Stream {
         }
     }
 
-    /// Reopens a segment. Schedules another attempt if the segment does not open.
-    pub(super) fn open_anew(&mut self, number: u64) -> Result<(), SegmentError> {
+    /// Reopens a segment, scheduling another attempt if that fails.
+    pub(super) fn reopen_segment(&mut self, number: u64) -> Result<(), SegmentError> {
         self.close_segment(number);
         let is_active = number == self.active_number;
         let last_checkpoint = self.last_checkpoint;
-        let open = |opener: &Opener| match is_active {
+        let open = |opener: &SegmentOpener| match is_active {
             true => open_with_last_checkpoint(opener, number, last_checkpoint),
             false => opener.close(opener.open_to_read(number)?),
         };
@@ -942,7 +942,7 @@ impl Stream {
         if self.retry_at.is_none() {
             self.shared.symptoms.lock().entry(number).or_default().read_errors += 1;
         }
-        // redb writes to a file when it opens the file. Until that works, the messages can at least be read.
+        // redb writes to a file when opening it. Until that works, at least keep the messages readable.
         if let Ok(segment) = self.opener.open_to_read(number) {
             self.shared.segments.write().insert(number, Arc::new(segment));
         }
@@ -950,34 +950,38 @@ impl Stream {
         result
     }
 
-    /// Keeps the time that an attempt to recover took out of the pauses between attempts. Attempts go before commits.
-    /// On a slow disk one of them would otherwise always be due, and the acknowledgements that make room would starve.
+    /// Excludes the time spent on a recovery attempt from the pause between attempts. Attempts take priority over
+    /// commits, so on a slow disk one would otherwise always be due, starving the acknowledgements that free up space.
     pub(super) fn postpone_attempts(&mut self, took: Duration) {
         self.retry_at = self.retry_at.map(|at| at + took);
         self.reopen_at = self.reopen_at.map(|at| at + took);
     }
 }
 
-/// Returns the rows of the journal for a checkpoint. Messages already released never reach a segment.
-fn needed<'r>(tail: &'r RowMap, state: &'r StoreState, with_deltas: bool) -> impl Iterator<Item = Numbered<'r>> {
-    // The chunks of a record follow its head.
+/// Returns the journal rows to include in a checkpoint. Messages that were already released never reach a segment.
+fn needed<'r>(tail: &'r RowMap, state: &'r StoreState, with_deltas: bool) -> impl Iterator<Item = NumberedRow<'r>> {
+    // A record's chunks follow its head.
     let mut is_live = false;
     let rows = tail.iter().map(|(sequence, row)| (*sequence, row.as_slice()));
-    rows.filter(move |(_, row)| match Kind::of(row) {
-        Some(Kind::Message | Kind::Head) => {
+    rows.filter(move |(_, row)| match RowKind::of(row) {
+        Some(RowKind::Message | RowKind::Head) => {
             is_live = is_wanted(row, state);
             is_live
         }
-        Some(Kind::Chunk) => is_live,
-        kind => with_deltas && kind.is_some_and(Kind::is_delta),
+        Some(RowKind::Chunk) => is_live,
+        kind => with_deltas && kind.is_some_and(RowKind::is_delta),
     })
 }
 
-/// Opens the active segment for writing, unless it lacks the row of the last checkpoint.
+/// Opens the active segment for writing, unless the last checkpoint's row is missing from it.
 ///
-/// redb takes a last commit with a bad page for an interrupted one. It would roll the whole commit back, and reuse its
-/// sound pages. The file is therefore opened for reading first.
-fn open_with_last_checkpoint(opener: &Opener, number: u64, checkpoint: Option<u64>) -> Result<Segment, SegmentError> {
+/// If the last commit has a bad page, redb treats it as interrupted, rolls the whole commit back, and reuses its intact
+/// pages. The file is therefore opened read-only first.
+fn open_with_last_checkpoint(
+    opener: &SegmentOpener,
+    number: u64,
+    checkpoint: Option<u64>,
+) -> Result<Segment, SegmentError> {
     let last = opener.open_to_read(number)?.last()?.map(|(sequence, _)| sequence);
     if last < checkpoint {
         return Err(SegmentError::Failed("last commit in segment is corrupt".to_owned()));
@@ -985,11 +989,11 @@ fn open_with_last_checkpoint(opener: &Opener, number: u64, checkpoint: Option<u6
     opener.open(number, ACTIVE_CACHE_BYTES)
 }
 
-/// Closes a segment that no new read can find. Waits for a read that is under way on the loader's thread, because its
-/// handle holds the lock of the file. Without threads there is no such read.
+/// Closes a segment that new reads can no longer find. Waits for any read in progress on the loader's thread, because
+/// its handle holds the file lock. Without threads, there can be no such read.
 fn close(mut segment: Arc<Segment>) {
     for _ in 0..READER_PAUSES {
-        // The last owner closes the file. That has to be this thread, so that the lock is free on return.
+        // The last owner closes the file. That must be this thread, so that the lock is released on return.
         let Err(shared) = Arc::try_unwrap(segment) else { return };
         segment = shared;
         std::thread::park_timeout(READER_PAUSE);

@@ -1,32 +1,32 @@
-//! A walk through all rows of a segment, in steps that leave time for commits.
+//! Walks all of a segment's rows, in small steps that leave time for commits.
 
 use std::ops::ControlFlow;
 
 use crate::{
-    files::segment::{Part, Segment, SegmentError},
-    format::message::{Assembler, Record},
+    files::segment::{RecordTable, Segment, SegmentError},
+    format::message::{Record, RecordAssembler},
     limits::WALK_BYTES,
 };
 
 /// Progress through one segment.
 #[derive(Debug)]
-pub(super) struct Walk {
+pub(super) struct SegmentWalk {
     pub(super) number: u64,
     prefetched_bytes: u64,
-    part: Part,
+    part: RecordTable,
     from: u64,
-    assembler: Assembler,
+    assembler: RecordAssembler,
 }
 
-impl Walk {
+impl SegmentWalk {
     pub(super) fn new(number: u64) -> Self {
-        Self { number, prefetched_bytes: 0, part: Part::Kept, from: 0, assembler: Assembler::default() }
+        Self { number, prefetched_bytes: 0, part: RecordTable::Kept, from: 0, assembler: RecordAssembler::default() }
     }
 
-    /// Verifies the next rows, and passes their records to `take`. Returns true at the end of the segment. After an
-    /// error, the walk cannot continue.
+    /// Verifies the next rows and passes their records to `take`. Returns true at the end of the segment. The walk
+    /// cannot continue after an error.
     pub(super) fn step(&mut self, segment: &Segment, mut take: impl FnMut(Record<'_>)) -> Result<bool, SegmentError> {
-        // The first opening reads the whole file at once, and commits must not wait for a slow card meanwhile.
+        // The first open reads the whole file at once, so prefetch it to keep commits from waiting on a slow card.
         let prefetch_end = segment.len().min(self.prefetched_bytes + WALK_BYTES as u64);
         if segment.prefetch(self.prefetched_bytes..prefetch_end) {
             self.prefetched_bytes = prefetch_end;
@@ -38,16 +38,16 @@ impl Walk {
                     self.from = from;
                     return Ok(false);
                 }
-                (None, Part::Kept) => {
-                    self.part = Part::Stream;
+                (None, RecordTable::Kept) => {
+                    self.part = RecordTable::Stream;
                     self.from = 0;
                 }
-                (None, Part::Stream) => return Ok(true),
+                (None, RecordTable::Stream) => return Ok(true),
             }
         }
     }
 
-    /// Checks some rows of a table. Returns the key to continue with, or `None` at the end.
+    /// Verifies some of a table's rows. Returns the key to continue from, or `None` at the end.
     fn verify(&mut self, segment: &Segment, mut take: impl FnMut(Record<'_>)) -> Result<Option<u64>, SegmentError> {
         let mut bytes = 0;
         let mut is_intact = true;

@@ -1,5 +1,5 @@
-//! The remote of the bridges: acknowledges and counts messages, and neither stores nor forwards them. Such a remote
-//! costs little CPU time, so the edge limits the rate.
+//! The remote end of the bridge. It acknowledges and counts messages without storing or forwarding them, so it uses
+//! little CPU and the edge is the bottleneck.
 
 use std::{
     io::{self, ErrorKind, Read, Write},
@@ -27,10 +27,10 @@ use primer_mqtt::{
 use crate::{
     limits::{PACKET_BYTES_MAX, READ_BYTES, REMOTE_RECEIVE_MAXIMUM},
     stamp::Stamp,
-    track::{Faults, Sent, Track},
+    track::{Faults, Sent, SequenceTracker},
 };
 
-/// A listening remote. Connections end at once until [`open`](Self::open) is called.
+/// A listening remote. It drops all connections until [`open`](Self::open) is called.
 #[derive(Debug)]
 pub(super) struct Remote {
     port: u16,
@@ -39,7 +39,7 @@ pub(super) struct Remote {
 
 #[derive(Debug, Default)]
 struct RemoteInner {
-    /// Time by which each answer is delayed.
+    /// Delay applied to every response.
     delay: Duration,
     is_open: AtomicBool,
     is_over: AtomicBool,
@@ -52,13 +52,13 @@ struct Arrivals {
     connected: Option<Instant>,
     /// Number of distinct messages.
     count: u64,
-    /// Time of the latest new message.
+    /// When the most recent new message arrived.
     last: Option<Instant>,
-    by_publisher: HashMap<u32, Track>,
+    by_publisher: HashMap<u32, SequenceTracker>,
 }
 
 impl Remote {
-    /// Starts a remote that answers after `delay`. To a bridge, the delay looks like the round trip of a long line.
+    /// Starts a remote that responds after `delay`. To a bridge, this looks like a high-latency link.
     pub(super) fn start(delay: Duration) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let inner = Arc::new(RemoteInner { delay, ..RemoteInner::default() });
@@ -67,7 +67,7 @@ impl Remote {
             for stream in listener.incoming().take_while(|_| !inner.is_over.load(Ordering::Acquire)).flatten() {
                 if inner.is_open.load(Ordering::Acquire) {
                     let inner = Arc::clone(&inner);
-                    // An error ends the connection. The bridge connects again, or its messages count as lost.
+                    // An error closes the connection. Either the bridge reconnects or its messages are counted as lost.
                     thread::spawn(move || inner.serve(&stream));
                 }
             }
@@ -88,13 +88,13 @@ impl Remote {
         self.inner.arrivals.lock().connected
     }
 
-    /// Returns the number of distinct messages, and the time of the latest.
+    /// Returns the number of distinct messages and when the latest one arrived.
     pub(super) fn arrived(&self) -> (u64, Option<Instant>) {
         let arrivals = self.inner.arrivals.lock();
         (arrivals.count, arrivals.last)
     }
 
-    /// Returns the faults, given the messages of each publisher. Refused messages do not count as lost.
+    /// Computes the delivery faults from what each publisher sent. Rejected messages are not counted as lost.
     pub(super) fn faults(&self, sent: &[Sent]) -> Faults {
         let mut arrivals = self.inner.arrivals.lock();
         let mut faults = Faults::default();
@@ -114,7 +114,7 @@ impl Drop for Remote {
 }
 
 impl RemoteInner {
-    /// Serves a connection until the edge closes the connection.
+    /// Serves a connection until the edge closes it.
     fn serve(&self, mut stream: &TcpStream) -> io::Result<()> {
         stream.set_nodelay(true)?;
         let (line, delayed) = mpsc::sync_channel::<(Instant, Vec<u8>)>(usize::from(u16::MAX));
@@ -147,7 +147,7 @@ impl RemoteInner {
 }
 
 impl Arrivals {
-    /// Answers all complete packets; returns the number of bytes consumed.
+    /// Responds to all complete packets and returns the number of bytes consumed.
     fn take_in(&mut self, bytes: &[u8], rules: &mut Rules, now: Instant, out: &mut Vec<u8>) -> io::Result<usize> {
         let mut used = 0;
         while let Decoded::Packet { packet, len } =

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use super::{BridgeRow, Crossing, Crossings};
+use super::{BridgeReport, BridgeResult, BridgeRow};
 use crate::number::{float, grouped, per, short, whole};
 
-impl fmt::Display for Crossings {
+impl fmt::Display for BridgeReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
@@ -14,7 +14,7 @@ impl fmt::Display for Crossings {
         )?;
         writeln!(f, "|{}", "---|".repeat(9))?;
         for row in &self.rows {
-            for (at, one) in row.brokers.iter().enumerate().filter(|(_, one)| one.failure.is_none()) {
+            for (at, one) in row.brokers.iter().enumerate().filter(|(_, result)| result.failure.is_none()) {
                 let counts = [one.accepted, one.lost, one.doubled, one.reordered].map(grouped).join(" | ");
                 let first = row.brokers.first().filter(|_| at > 0);
                 let (result, ratio) = match row.row {
@@ -28,7 +28,9 @@ impl fmt::Display for Crossings {
             }
         }
         for row in &self.rows {
-            for (broker, failure) in row.brokers.iter().filter_map(|one| Some((&one.broker, one.failure.as_ref()?))) {
+            for (broker, failure) in
+                row.brokers.iter().filter_map(|result| Some((&result.broker, result.failure.as_ref()?)))
+            {
                 writeln!(f, "\n{}: {broker} failed: {failure}", row.row.title())?;
             }
         }
@@ -36,17 +38,17 @@ impl fmt::Display for Crossings {
     }
 }
 
-fn speed(one: &Crossing) -> String {
+fn speed(one: &BridgeResult) -> String {
     format!("{}; {}", whole(one.rate), one.cpu_seconds_per_million.map_or_else(|| "-".to_owned(), short))
 }
 
-fn written(one: &Crossing) -> String {
+fn written(one: &BridgeResult) -> String {
     let Some(bytes) = one.written_bytes else { return "writes not measured (TMPDIR is not on a disk)".to_owned() };
     let megabytes_a_day = per(float(bytes), one.seconds) * 86_400.0 / 1e6;
     format!("{} B written, {} MB/day", grouped(bytes), short(megabytes_a_day))
 }
 
-fn ratio(first: &Crossing, other: &Crossing) -> Option<String> {
+fn ratio(first: &BridgeResult, other: &BridgeResult) -> Option<String> {
     let cpu = match first.cpu_seconds_per_million.zip(other.cpu_seconds_per_million) {
         Some((first, other)) if other >= first => format!("1/{}", short(per(other, first))),
         Some((first, other)) => short(per(first, other)),

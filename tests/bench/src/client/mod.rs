@@ -1,7 +1,7 @@
-//! One client connection, without I/O: bytes in, bytes out. The worker owns the socket and the clock.
+//! A sans-I/O client connection: bytes in, bytes out. The worker owns the socket and the clock.
 //!
-//! A client sends CONNECT and SUBSCRIBE, and then publishes and receives. The strict codec of `primer-mqtt` decodes all
-//! packets, which reveals protocol violations of the broker.
+//! A client sends CONNECT and SUBSCRIBE, then publishes and receives. All packets are decoded with the strict
+//! `primer-mqtt` codec, which catches protocol violations by the broker.
 
 mod publishing;
 mod receiving;
@@ -18,61 +18,61 @@ use primer_mqtt::{
 };
 
 pub(crate) use self::{
-    publishing::{PublishPlan, Publishing},
-    receiving::Receiving,
+    publishing::{PublishPlan, PublisherState},
+    receiving::SubscriberState,
 };
 use crate::{limits::PACKET_BYTES_MAX, tally::Tally};
 
 /// Maximum number of filters per SUBSCRIBE.
 const FILTERS_PER_PACKET: usize = 200;
 
-/// Settings shared by all clients of a run.
+/// Settings shared by all clients in a run.
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
     pub(crate) version: Version,
     pub(crate) username: Option<String>,
     pub(crate) password: Option<String>,
     pub(crate) keep_alive_s: u16,
-    /// Number of the run, which identifies its messages.
+    /// Run number, used to recognize this run's messages.
     pub(crate) run: u32,
     /// Maximum number of unacknowledged QoS 1 and 2 publishes per client.
     pub(crate) inflight: u16,
 }
 
-/// Task of a client.
+/// Describes what a client does during a run.
 #[derive(Debug, Clone)]
 pub(crate) struct ClientPlan {
     pub(crate) id: String,
     pub(crate) clean: bool,
-    /// Lifetime of the session without a connection, in seconds (MQTT 5.0). Before 5.0 only `clean` counts.
+    /// Session expiry interval in seconds (MQTT 5.0). Earlier versions use only `clean`.
     pub(crate) session_expiry_s: u32,
     pub(crate) subscribe: Vec<(String, QoS)>,
-    pub(crate) expects: Expects,
-    /// QoS at which messages of the run must arrive.
+    pub(crate) expects: ExpectedMessages,
+    /// QoS at which this run's messages must arrive.
     pub(crate) qos: QoS,
     pub(crate) publish: Option<PublishPlan>,
-    /// Wave of the client. The clients of a wave connect once all clients of earlier waves are ready.
+    /// Connection wave. Clients in a wave connect once all clients in earlier waves are ready.
     pub(crate) wave: usize,
     pub(crate) worker: usize,
 }
 
 /// Messages that a client expects.
 #[derive(Debug, Clone)]
-pub(crate) enum Expects {
+pub(crate) enum ExpectedMessages {
     /// No messages.
     Nothing,
-    /// All messages of these publishers.
+    /// All messages from these publishers.
     All(Range<u32>),
-    /// A part of the messages of these publishers. All subscribers together receive each message once.
+    /// A share of the messages from these publishers. Each message is delivered to exactly one subscriber.
     Part(Range<u32>),
-    /// Messages of other programs, starting at any number.
+    /// Messages from other programs, starting at any sequence number.
     Others,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ClientState {
     Connecting,
-    /// Waits for the SUBACK of the SUBSCRIBE with this index, from 0, and then sends the next SUBSCRIBE.
+    /// Waiting for the SUBACK to the SUBSCRIBE with this zero-based index, before sending the next one.
     Subscribing(usize),
     Ready,
 }
@@ -83,10 +83,10 @@ pub(crate) struct Client {
     pub(crate) plan: ClientPlan,
     /// Bytes to send.
     pub(crate) out: Vec<u8>,
-    pub(crate) publishing: Option<Publishing>,
-    pub(crate) receiving: Receiving,
+    pub(crate) publishing: Option<PublisherState>,
+    pub(crate) receiving: SubscriberState,
     state: ClientState,
-    /// Number of PINGREQ packets without a response.
+    /// Number of unanswered PINGREQ packets.
     pings: u32,
     /// Idle time after which the client sends a PINGREQ.
     ping_after_ns: Option<u64>,
@@ -95,9 +95,9 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(plan: ClientPlan, publishing: Option<Publishing>, settings: &Arc<Settings>) -> Self {
+    pub(crate) fn new(plan: ClientPlan, publishing: Option<PublisherState>, settings: &Arc<Settings>) -> Self {
         let rules = Rules { role: Role::Client, version: Some(settings.version), max_packet_size: PACKET_BYTES_MAX };
-        let receiving = Receiving::new(&plan.expects, plan.qos);
+        let receiving = SubscriberState::new(&plan.expects, plan.qos);
         Self {
             plan,
             out: Vec::new(),
@@ -140,7 +140,7 @@ impl Client {
         !matches!(self.state, ClientState::Connecting)
     }
 
-    /// Returns the idle time after which the client must send a PINGREQ; `None` without a keep alive.
+    /// Returns the idle time after which the client must send a PINGREQ, or `None` if keep-alive is disabled.
     pub(crate) const fn ping_after_ns(&self) -> Option<u64> {
         self.ping_after_ns
     }
@@ -159,7 +159,7 @@ impl Client {
     /// Processes all complete packets in `bytes`; returns the number of bytes consumed.
     ///
     /// # Errors
-    /// The broker violated the protocol or refused a request.
+    /// Fails if the broker violated the protocol or rejected a request.
     pub(crate) fn take_in(&mut self, bytes: &[u8], now_ns: u64, tally: &mut Tally) -> Result<usize, String> {
         let mut used = 0;
         while let Some(rest) = bytes.get(used..).filter(|rest| !rest.is_empty()) {
@@ -273,7 +273,7 @@ impl Client {
         Ok(())
     }
 
-    /// Sends the SUBSCRIBE with index `at`. The client is ready if there is no such SUBSCRIBE.
+    /// Sends the SUBSCRIBE with index `at`, or marks the client ready if none are left.
     fn subscribe(&mut self, at: usize) {
         let mut filters = self.plan.subscribe.chunks(FILTERS_PER_PACKET).skip(at);
         let Some(filters) = filters.next() else {
@@ -299,14 +299,14 @@ impl Client {
         encode_ack(kind, id, ReasonCode::SUCCESS, self.settings.version, &mut self.out);
     }
 
-    fn publisher(&mut self) -> Result<&mut Publishing, String> {
+    fn publisher(&mut self) -> Result<&mut PublisherState, String> {
         self.publishing
             .as_mut()
             .ok_or_else(|| "the broker sent an acknowledgment to a client that does not publish".to_owned())
     }
 }
 
-/// Returns 70 % of the keep alive. The rest allows for transmission delays.
+/// Returns 70% of the keep-alive interval, leaving a margin for network delays.
 fn ping_after_ns(keep_alive_s: u16) -> Option<u64> {
     (keep_alive_s > 0).then(|| u64::from(keep_alive_s) * 700_000_000)
 }
@@ -316,7 +316,7 @@ fn subscribe_id(at: usize) -> PacketId {
     u16::try_from(at + 1).ok().and_then(PacketId::new).unwrap_or(PacketId::MIN)
 }
 
-/// Returns the meaning of a CONNACK return code before 5.0 (3.1.1, table 3.1).
+/// Describes a pre-5.0 CONNACK return code (3.1.1, table 3.1).
 const fn return_code(code: u8) -> Option<&'static str> {
     match code {
         1 => Some("unacceptable protocol version"),
@@ -328,7 +328,7 @@ const fn return_code(code: u8) -> Option<&'static str> {
     }
 }
 
-/// Describes a refusal with the name of the reason code and the broker's reason string.
+/// Formats a rejection with the reason code's name and the broker's reason string.
 fn refusal(what: &str, reason: ReasonCode, properties: Properties<'_>) -> String {
     match properties.reason_string() {
         Some(why) => format!("{what}: {} ({why:?})", reason.name()),
@@ -336,7 +336,7 @@ fn refusal(what: &str, reason: ReasonCode, properties: Properties<'_>) -> String
     }
 }
 
-/// Encodes a packet. All packets of this crate are valid; after an empty packet, the broker would close the connection.
+/// Encodes a packet. This crate only builds valid packets; after an empty one, the broker would close the connection.
 fn encode(packet: &Packet<'_>, version: Version, out: &mut Vec<u8>) {
     let encoded = codec::encode(packet, version, out);
     debug_assert!(encoded.is_ok(), "{encoded:?}");

@@ -1,4 +1,4 @@
-//! Publisher part of a client: flow control, packet identifiers and acknowledgements.
+//! The publishing half of a client: flow control, packet identifiers and acknowledgments.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -19,7 +19,7 @@ use crate::{
     track::Sent,
 };
 
-/// Task of a publisher.
+/// Describes what a publisher sends.
 #[derive(Debug, Clone)]
 pub(crate) struct PublishPlan {
     /// Index of the publisher in the run.
@@ -38,46 +38,45 @@ pub(crate) struct PublishPlan {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Exchange {
     Free,
-    /// Waits for PUBACK or PUBREC. The message was due at this time.
+    /// Waiting for PUBACK or PUBREC. Holds the message's due time.
     Sent(u64),
-    /// Waits for PUBCOMP. The message was due at this time.
+    /// Waiting for PUBCOMP. Holds the message's due time.
     Released(u64),
 }
 
 /// State of the final PINGREQ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Farewell {
+enum FinalPing {
     NotYet,
-    /// Waits for the PINGRESP, which confirms that the broker has processed all publishes.
+    /// Waiting for the PINGRESP, which confirms that the broker has processed all publishes.
     Asked,
     Done,
 }
 
-/// State of a publisher.
 #[derive(Debug)]
-pub(crate) struct Publishing {
+pub(crate) struct PublisherState {
     frame: Frame,
     qos: QoS,
     retain: bool,
     stamp: Stamp,
     messages: u64,
     refused: u64,
-    /// Window of the publisher, in a closed loop with subscribers.
+    /// The publisher's window, when running a closed loop with subscribers.
     flow: Option<Arc<Flow>>,
     /// True while the window is full. The publisher resumes when half of the window is free.
     waits: bool,
-    /// States of all packet identifiers used so far; identifier 1 has index 0.
+    /// State of each packet identifier used so far. Identifier 1 is at index 0.
     exchanges: Vec<Exchange>,
-    /// Packet identifiers in `exchanges` that are free.
+    /// Free packet identifiers in `exchanges`.
     free: VecDeque<u16>,
     /// Maximum number of publishes in flight.
     inflight_max: u16,
-    /// Open loop: due times of messages that wait for a packet identifier or for buffer space.
+    /// Open loop: due times of messages waiting for a packet identifier or buffer space.
     late: VecDeque<u64>,
-    farewell: Farewell,
+    farewell: FinalPing,
 }
 
-impl Publishing {
+impl PublisherState {
     pub(crate) fn new(plan: &PublishPlan, run: u32, version: Version, inflight: u16, flow: Option<Arc<Flow>>) -> Self {
         Self {
             frame: Frame::new(version, &plan.topics, plan.qos, plan.retain, plan.payload_bytes),
@@ -92,14 +91,14 @@ impl Publishing {
             free: VecDeque::new(),
             inflight_max: inflight,
             late: VecDeque::new(),
-            farewell: Farewell::NotYet,
+            farewell: FinalPing::NotYet,
         }
     }
 
     /// Applies the limits that the broker sends in CONNACK.
     ///
     /// # Errors
-    /// The broker does not accept the messages of this publisher.
+    /// Fails if the broker would not accept this publisher's messages.
     pub(super) fn agree(&mut self, properties: Properties<'_>) -> Result<(), String> {
         if let Some(maximum) = properties.maximum_qos().filter(|maximum| self.qos as u8 > *maximum) {
             return Err(format!("QoS {} exceeds the broker's maximum QoS of {maximum}", self.qos as u8));
@@ -120,17 +119,17 @@ impl Publishing {
         Sent { messages: self.stamp.sequence, refused: self.refused }
     }
 
-    /// Returns the number of publishes that are not acknowledged yet.
+    /// Returns the number of unacknowledged publishes.
     pub(crate) fn unacknowledged(&self) -> usize {
         self.exchanges.len() - self.free.len()
     }
 
-    /// Returns true if all planned messages are sent.
+    /// Returns true if all planned messages have been sent.
     const fn is_done(&self) -> bool {
         self.stamp.sequence >= self.messages
     }
 
-    /// Returns the number of further publishes that may be in flight.
+    /// Returns how many more publishes may be in flight.
     fn free_ids(&self) -> u64 {
         if self.qos == QoS::AtMostOnce {
             return u64::MAX;
@@ -138,16 +137,16 @@ impl Publishing {
         u64::from(self.inflight_max).saturating_sub(self.unacknowledged() as u64)
     }
 
-    /// Returns the number of messages that fit into the output buffer. An empty buffer accepts one message of any size.
-    fn room_ahead(&self, out: &[u8]) -> u64 {
+    /// Returns how many messages fit in the output buffer. An empty buffer always accepts one message of any size.
+    fn buffer_capacity(&self, out: &[u8]) -> u64 {
         let room = AHEAD_BYTES_MAX.saturating_sub(out.len()) / self.frame.len().max(1);
         room.max(usize::from(out.is_empty())) as u64
     }
 
-    /// Closed loop: sends all messages that the limits allow now.
+    /// Closed loop: sends as many messages as the limits currently allow.
     pub(crate) fn produce(&mut self, now_ns: u64, out: &mut Vec<u8>, tally: &mut Tally) {
         let left = self.messages.saturating_sub(self.stamp.sequence);
-        let mut room = left.min(self.room_ahead(out)).min(self.free_ids());
+        let mut room = left.min(self.buffer_capacity(out)).min(self.free_ids());
         if room == 0 || self.waits {
             return; // an acknowledgement, the socket or a subscriber triggers the next call
         }
@@ -161,7 +160,7 @@ impl Publishing {
         }
     }
 
-    /// Resumes the publisher after half of the window is free.
+    /// Resumes the publisher once half of the window is free.
     pub(crate) const fn go_on(&mut self) {
         self.waits = false;
     }
@@ -192,7 +191,7 @@ impl Publishing {
     }
 
     fn can_send(&self, out: &[u8]) -> bool {
-        self.room_ahead(out) > 0 && self.free_ids() > 0
+        self.buffer_capacity(out) > 0 && self.free_ids() > 0
     }
 
     /// Open loop: returns true if messages are late.
@@ -200,33 +199,33 @@ impl Publishing {
         !self.late.is_empty()
     }
 
-    /// Gives up late messages at the end of the load. Returns true if the caller must send the final PINGREQ. The
+    /// Abandons late messages at the end of the run. Returns true if the caller must send the final PINGREQ, whose
     /// response confirms that the broker has processed all publishes.
-    pub(crate) fn say_farewell(&mut self, tally: &mut Tally) -> bool {
+    pub(crate) fn begin_final_ping(&mut self, tally: &mut Tally) -> bool {
         self.give_up(tally);
-        let asks = self.farewell == Farewell::NotYet;
+        let asks = self.farewell == FinalPing::NotYet;
         if asks {
-            self.farewell = Farewell::Asked;
+            self.farewell = FinalPing::Asked;
         }
         asks
     }
 
-    /// Ends the publisher after its connection is lost.
+    /// Finishes the publisher after its connection is lost.
     pub(crate) fn leave(&mut self, tally: &mut Tally) {
         self.give_up(tally);
-        self.finish_farewell(tally);
+        self.finish_final_ping(tally);
     }
 
-    /// Ends the publisher if the final PINGREQ is answered; called when no PINGREQ is pending.
+    /// Finishes the publisher if the final PINGREQ has been answered. Called when no PINGREQ is pending.
     pub(super) fn on_last_pong(&mut self, tally: &mut Tally) {
-        if self.farewell == Farewell::Asked {
-            self.finish_farewell(tally);
+        if self.farewell == FinalPing::Asked {
+            self.finish_final_ping(tally);
         }
     }
 
-    fn finish_farewell(&mut self, tally: &mut Tally) {
-        if self.farewell != Farewell::Done {
-            self.farewell = Farewell::Done;
+    fn finish_final_ping(&mut self, tally: &mut Tally) {
+        if self.farewell != FinalPing::Done {
+            self.farewell = FinalPing::Done;
             tally.drained += 1;
         }
     }
@@ -246,7 +245,7 @@ impl Publishing {
         tally.sent += 1;
     }
 
-    /// Returns a free packet identifier for a message. The caller must check that there is one.
+    /// Allocates a packet identifier for a message. The caller must ensure that one is free.
     fn take_id(&mut self, due_ns: u64) -> u16 {
         if let Some(id) = self.free.pop_front() {
             if let Some(exchange) = self.exchanges.get_mut(usize::from(id) - 1) {

@@ -1,46 +1,45 @@
-//! Subscriber part of a client: reads stamps, checks sequence numbers and records latencies.
+//! The subscribing half of a client: reads stamps, checks sequence numbers and records latencies.
 
 use hashbrown::HashMap;
 use primer_mqtt::codec::packet::{Publish, QoS};
 
-use super::Expects;
+use super::ExpectedMessages;
 use crate::{
     stamp::Stamp,
     tally::Tally,
-    track::{Faults, Sent, Track},
+    track::{Faults, Sent, SequenceTracker},
 };
 
-/// Publisher of a run: number of the run, and index of the publisher.
+/// Identifies a publisher by run number and publisher index.
 type From = (u32, u32);
 
-/// State of a subscriber.
 #[derive(Debug)]
-pub(crate) struct Receiving {
-    expects: Expects,
-    /// QoS at which messages of the run must arrive.
+pub(crate) struct SubscriberState {
+    expects: ExpectedMessages,
+    /// QoS at which this run's messages must arrive.
     qos: QoS,
-    tracks: Vec<Track>,
+    tracks: Vec<SequenceTracker>,
     by_from: HashMap<From, usize>,
-    /// Publisher of the last message. Consecutive messages mostly come from the same publisher.
+    /// Publisher of the last message, cached because consecutive messages usually come from the same one.
     last: Option<(From, usize)>,
-    /// Publisher, and number of its deliveries that are not reported yet.
+    /// A publisher and the number of its deliveries not yet reported.
     batch: (u32, u64),
 }
 
-impl Receiving {
-    pub(crate) fn new(expects: &Expects, qos: QoS) -> Self {
+impl SubscriberState {
+    pub(crate) fn new(expects: &ExpectedMessages, qos: QoS) -> Self {
         Self { expects: expects.clone(), qos, tracks: Vec::new(), by_from: HashMap::new(), last: None, batch: (0, 0) }
     }
 
     /// Processes a received message.
     ///
     /// # Errors
-    /// The message belongs to this run, but not to this client, or has the wrong QoS.
+    /// Fails if the message belongs to this run but is not meant for this client, or has the wrong QoS.
     #[inline]
     pub(super) fn take(&mut self, publish: &Publish<'_>, now_ns: u64, tally: &mut Tally) -> Result<(), String> {
         let stamp = Stamp::read(publish.payload);
-        if matches!(self.expects, Expects::Others) {
-            self.take_of_others(stamp, now_ns, tally);
+        if matches!(self.expects, ExpectedMessages::Others) {
+            self.record_external_message(stamp, now_ns, tally);
             return Ok(());
         }
         let Some(stamp) = stamp.filter(|stamp| stamp.run == tally.run) else {
@@ -54,15 +53,15 @@ impl Receiving {
         }
         let publisher = stamp.publisher;
         let (is_new, progress) = match &self.expects {
-            Expects::All(publishers) if publishers.contains(&publisher) => {
+            ExpectedMessages::All(publishers) if publishers.contains(&publisher) => {
                 let track = self.track((stamp.run, publisher), 0);
                 let before = track.next();
                 (track.note(stamp.sequence), track.next() - before)
             }
-            Expects::Part(publishers) if publishers.contains(&publisher) => {
-                let is_new = tally.note_part(publisher, stamp.sequence);
+            ExpectedMessages::Part(publishers) if publishers.contains(&publisher) => {
+                let is_new = tally.record_shared_delivery(publisher, stamp.sequence);
                 if is_new {
-                    self.track((stamp.run, publisher), 0).note_rising(stamp.sequence);
+                    self.track((stamp.run, publisher), 0).record_increasing(stamp.sequence);
                 }
                 (is_new, u64::from(is_new))
             }
@@ -80,7 +79,7 @@ impl Receiving {
         Ok(())
     }
 
-    fn take_of_others(&mut self, stamp: Option<Stamp>, now_ns: u64, tally: &mut Tally) {
+    fn record_external_message(&mut self, stamp: Option<Stamp>, now_ns: u64, tally: &mut Tally) {
         let Some(stamp) = stamp else {
             tally.received += 1; // a program without stamps: nothing to check
             return;
@@ -99,37 +98,37 @@ impl Receiving {
         }
     }
 
-    /// Returns the faults, given the messages that each publisher has sent. Refused messages are not lost.
+    /// Computes the delivery faults from what each publisher sent. Rejected messages are not counted as lost.
     pub(crate) fn faults(&self, run: u32, sent: &[Sent]) -> Faults {
         let mut faults = Faults::default();
         match &self.expects {
-            Expects::Nothing => {}
-            Expects::All(publishers) => {
+            ExpectedMessages::Nothing => {}
+            ExpectedMessages::All(publishers) => {
                 for publisher in publishers.clone() {
                     let sent = sent.get(publisher as usize).copied().unwrap_or_default();
                     let track = self.by_from.get(&(run, publisher)).and_then(|at| self.tracks.get(*at));
-                    let nothing = Track::default();
+                    let nothing = SequenceTracker::default();
                     let found = track.unwrap_or(&nothing).faults(Some(sent.messages));
                     faults.add(Faults { lost: found.lost.saturating_sub(sent.refused), ..found });
                 }
             }
-            Expects::Part(_) => {
+            ExpectedMessages::Part(_) => {
                 for track in &self.tracks {
                     faults.add(Faults { lost: 0, ..track.faults(None) });
                 }
             }
-            Expects::Others => self.tracks.iter().for_each(|track| faults.add(track.faults(None))),
+            ExpectedMessages::Others => self.tracks.iter().for_each(|track| faults.add(track.faults(None))),
         }
         faults
     }
 
     #[inline]
-    fn track(&mut self, from: From, first: u64) -> &mut Track {
+    fn track(&mut self, from: From, first: u64) -> &mut SequenceTracker {
         let at = match self.last {
             Some((last, at)) if last == from => at,
             _ => {
                 let at = *self.by_from.entry(from).or_insert_with(|| {
-                    self.tracks.push(Track::from(first));
+                    self.tracks.push(SequenceTracker::from(first));
                     self.tracks.len() - 1
                 });
                 self.last = Some((from, at));

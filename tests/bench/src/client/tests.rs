@@ -1,4 +1,4 @@
-//! Tests of the client against packets of a simulated broker.
+//! Tests the client against packets from a simulated broker.
 
 use primer_mqtt::codec::{
     PublishFrame,
@@ -10,7 +10,7 @@ use crate::{flow::Flow, frame::Topics, stamp::Stamp, track::Faults};
 
 const RUN: u32 = 7;
 
-/// A client with the state of its simulated broker.
+/// A client and the state of its simulated broker.
 struct Rig {
     client: Client,
     tally: Tally,
@@ -24,7 +24,13 @@ fn publisher_plan(qos: QoS) -> PublishPlan {
 }
 
 impl Rig {
-    fn new(version: Version, qos: QoS, filters: &[&str], expects: Expects, publish: Option<PublishPlan>) -> Self {
+    fn new(
+        version: Version,
+        qos: QoS,
+        filters: &[&str],
+        expects: ExpectedMessages,
+        publish: Option<PublishPlan>,
+    ) -> Self {
         Self::with_flow(version, qos, filters, expects, publish, None)
     }
 
@@ -32,13 +38,13 @@ impl Rig {
         version: Version,
         qos: QoS,
         filters: &[&str],
-        expects: Expects,
+        expects: ExpectedMessages,
         publish: Option<PublishPlan>,
         flow: Option<Arc<Flow>>,
     ) -> Self {
         let settings =
             Arc::new(Settings { version, username: None, password: None, keep_alive_s: 60, run: RUN, inflight: 10 });
-        let publishing = publish.as_ref().map(|plan| Publishing::new(plan, RUN, version, 10, flow.clone()));
+        let publishing = publish.as_ref().map(|plan| PublisherState::new(plan, RUN, version, 10, flow.clone()));
         let plan = ClientPlan {
             id: "id".to_owned(),
             clean: true,
@@ -57,14 +63,14 @@ impl Rig {
     }
 
     fn subscriber(qos: QoS) -> Self {
-        let mut rig = Self::new(Version::V311, qos, &["t"], Expects::All(0..2), None);
+        let mut rig = Self::new(Version::V311, qos, &["t"], ExpectedMessages::All(0..2), None);
         rig.connect();
         rig.take(&suback(1, &[qos as u8])).unwrap();
         rig
     }
 
     fn publisher(version: Version, qos: QoS) -> Self {
-        let mut rig = Self::new(version, qos, &[], Expects::Nothing, Some(publisher_plan(qos)));
+        let mut rig = Self::new(version, qos, &[], ExpectedMessages::Nothing, Some(publisher_plan(qos)));
         rig.connect();
         rig
     }
@@ -75,7 +81,7 @@ impl Rig {
         self.take(&connack(ReasonCode::SUCCESS, Properties::EMPTY)).unwrap();
     }
 
-    /// Passes one packet of the broker to the client.
+    /// Feeds one packet from the broker to the client.
     fn take(&mut self, packet: &Packet<'_>) -> Result<(), String> {
         let mut bytes = Vec::new();
         codec::encode(packet, self.version, &mut bytes).unwrap();
@@ -174,11 +180,11 @@ fn with(property: &Property<'_>) -> PropertiesBuf {
 const ALL: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
 #[test]
-fn it_connects_and_subscribes_a_packet_at_a_time() {
+fn client_sends_subscribe_packets_one_at_a_time() {
     let filters: Vec<String> = (0..FILTERS_PER_PACKET * 2 + 1).map(|n| format!("t/{n}")).collect();
     let filters: Vec<&str> = filters.iter().map(String::as_str).collect();
     for version in [Version::V31, Version::V311, Version::V5] {
-        let mut rig = Rig::new(version, QoS::AtMostOnce, &filters, Expects::Nothing, None);
+        let mut rig = Rig::new(version, QoS::AtMostOnce, &filters, ExpectedMessages::Nothing, None);
         rig.connect();
         for (id, filters) in [(1, FILTERS_PER_PACKET), (2, FILTERS_PER_PACKET), (3, 1)] {
             assert!(!rig.client.is_ready());
@@ -191,15 +197,15 @@ fn it_connects_and_subscribes_a_packet_at_a_time() {
 }
 
 #[test]
-fn a_client_without_filters_is_ready_when_it_is_let_in() {
+fn client_without_filters_is_ready_after_connack() {
     let rig = Rig::publisher(Version::V311, QoS::AtMostOnce);
     assert!(rig.client.is_ready() && rig.client.is_connected());
 }
 
 #[test]
-fn a_refusal_says_why_in_the_words_of_its_version() {
+fn connack_error_uses_version_specific_reason() {
     let refused = |version, code, properties| {
-        let mut rig = Rig::new(version, QoS::AtMostOnce, &[], Expects::Nothing, None);
+        let mut rig = Rig::new(version, QoS::AtMostOnce, &[], ExpectedMessages::Nothing, None);
         rig.take(&connack(ReasonCode(code), properties)).unwrap_err()
     };
     assert_eq!(refused(Version::V311, 5, Properties::EMPTY), "connection refused: not authorized");
@@ -210,9 +216,9 @@ fn a_refusal_says_why_in_the_words_of_its_version() {
 }
 
 #[test]
-fn a_suback_has_to_fit_and_to_grant_what_was_asked_for() {
+fn suback_must_match_request_and_grant_qos() {
     let answered = |id, codes: &[u8]| {
-        let mut rig = Rig::new(Version::V311, QoS::AtLeastOnce, &["a", "b"], Expects::Nothing, None);
+        let mut rig = Rig::new(Version::V311, QoS::AtLeastOnce, &["a", "b"], ExpectedMessages::Nothing, None);
         rig.connect();
         rig.take(&suback(id, codes))
     };
@@ -226,10 +232,10 @@ fn a_suback_has_to_fit_and_to_grant_what_was_asked_for() {
 }
 
 #[test]
-fn limits_of_the_broker_are_kept_or_told() {
+fn broker_limits_are_honored_or_reported() {
     let agreed = |qos: QoS, retain: bool, property: &Property<'_>| {
         let plan = PublishPlan { retain, ..publisher_plan(qos) };
-        let mut rig = Rig::new(Version::V5, qos, &[], Expects::Nothing, Some(plan));
+        let mut rig = Rig::new(Version::V5, qos, &[], ExpectedMessages::Nothing, Some(plan));
         rig.take(&connack(ReasonCode::SUCCESS, with(property).as_properties())).map(|()| rig)
     };
     let refused = |qos, retain, property: &Property<'_>| agreed(qos, retain, property).map(|_| ()).unwrap_err();
@@ -249,9 +255,9 @@ fn limits_of_the_broker_are_kept_or_told() {
 }
 
 #[test]
-fn a_session_that_was_to_be_kept_and_is_gone_is_told_at_once() {
+fn lost_persistent_session_is_reported_immediately() {
     for version in [Version::V311, Version::V5] {
-        let mut rig = Rig::new(version, QoS::AtLeastOnce, &[], Expects::All(0..1), None);
+        let mut rig = Rig::new(version, QoS::AtLeastOnce, &[], ExpectedMessages::All(0..1), None);
         rig.client.plan.clean = false;
         let answer = connack(ReasonCode::SUCCESS, Properties::EMPTY);
         assert!(rig.take(&answer).unwrap_err().contains("lost the persistent session"), "{version:?}");
@@ -259,7 +265,7 @@ fn a_session_that_was_to_be_kept_and_is_gone_is_told_at_once() {
 }
 
 #[test]
-fn publishes_go_through_the_exchange_of_their_qos() {
+fn publishes_complete_qos_1_and_2_handshakes() {
     for version in [Version::V31, Version::V311, Version::V5] {
         let mut rig = Rig::publisher(version, QoS::AtLeastOnce);
         rig.produce();
@@ -286,7 +292,7 @@ fn publishes_go_through_the_exchange_of_their_qos() {
 }
 
 #[test]
-fn what_the_broker_refuses_is_counted_and_not_lost() {
+fn rejected_publishes_are_not_counted_as_lost() {
     for (qos, refusal) in [
         (QoS::AtLeastOnce, Packet::PubAck(ack(1, ReasonCode::QUOTA_EXCEEDED))),
         (QoS::ExactlyOnce, Packet::PubRec(ack(1, ReasonCode::QUOTA_EXCEEDED))),
@@ -297,7 +303,7 @@ fn what_the_broker_refuses_is_counted_and_not_lost() {
         rig.take(&refusal).unwrap();
         let publishing = rig.client.publishing.as_ref().unwrap();
         assert_eq!((rig.tally.refused, rig.tally.acknowledged, publishing.unacknowledged()), (1, 0, 9));
-        let subscriber = Receiving::new(&Expects::All(0..1), qos);
+        let subscriber = SubscriberState::new(&ExpectedMessages::All(0..1), qos);
         assert_eq!(subscriber.faults(RUN, &[publishing.sent()]).lost, 9);
         rig.produce();
         assert_eq!(rig.written(), ["PUBLISH 1"]);
@@ -305,7 +311,7 @@ fn what_the_broker_refuses_is_counted_and_not_lost() {
 }
 
 #[test]
-fn acknowledgements_of_what_is_not_in_flight_are_errors() {
+fn unexpected_acks_are_errors() {
     let answers = [
         (QoS::AtLeastOnce, Packet::PubAck(done(11))),
         (QoS::AtLeastOnce, Packet::PubAck(done(u16::MAX))),
@@ -328,7 +334,7 @@ fn acknowledgements_of_what_is_not_in_flight_are_errors() {
 }
 
 #[test]
-fn deliveries_are_answered_by_their_qos() {
+fn deliveries_are_acked_according_to_qos() {
     for (qos, answers) in ALL.into_iter().zip([&[][..], &["PUBACK 1"], &["PUBREC 1"]]) {
         let mut rig = Rig::subscriber(qos);
         rig.written();
@@ -343,7 +349,7 @@ fn deliveries_are_answered_by_their_qos() {
 }
 
 #[test]
-fn a_message_that_comes_twice_is_received_once() {
+fn duplicate_delivery_is_counted_once() {
     let mut rig = Rig::subscriber(QoS::AtMostOnce);
     for sequence in [0, 1, 1, 4, 3] {
         rig.deliver(QoS::AtMostOnce, 1, sequence).unwrap();
@@ -355,24 +361,24 @@ fn a_message_that_comes_twice_is_received_once() {
 }
 
 #[test]
-fn what_should_not_have_come_here_or_not_so_is_an_error() {
+fn misrouted_or_wrong_qos_delivery_is_error() {
     let mut rig = Rig::subscriber(QoS::AtLeastOnce);
     assert!(rig.deliver(QoS::AtMostOnce, 0, 0).unwrap_err().contains("delivered a message at QoS 0"));
     let mut rig = Rig::subscriber(QoS::AtMostOnce);
     assert!(rig.deliver(QoS::AtMostOnce, 2, 0).unwrap_err().contains("did not subscribe to"));
-    let mut rig = Rig::new(Version::V311, QoS::AtMostOnce, &["t"], Expects::Part(0..1), None);
+    let mut rig = Rig::new(Version::V311, QoS::AtMostOnce, &["t"], ExpectedMessages::Part(0..1), None);
     rig.connect();
     assert!(rig.deliver(QoS::AtMostOnce, u32::MAX, u64::MAX).is_err(), "it would have grown a table to this");
 }
 
 #[test]
-fn messages_of_others_are_told_from_those_of_the_run() {
+fn foreign_messages_are_counted_separately() {
     let mut rig = Rig::subscriber(QoS::AtMostOnce);
     let foreign = publish_bytes(Version::V311, QoS::AtMostOnce, br#"{"temperature": 21.5, "of": "somebody else"}"#);
     rig.take_bytes(&foreign).unwrap();
     assert_eq!((rig.tally.received, rig.tally.foreign), (0, 1));
 
-    let mut rig = Rig::new(Version::V311, QoS::AtMostOnce, &["t"], Expects::Others, None);
+    let mut rig = Rig::new(Version::V311, QoS::AtMostOnce, &["t"], ExpectedMessages::Others, None);
     rig.connect();
     rig.take_bytes(&foreign).unwrap();
     for sequence in [1000, 1001, 1003] {
@@ -382,12 +388,12 @@ fn messages_of_others_are_told_from_those_of_the_run() {
     assert_eq!(rig.client.receiving.faults(RUN, &[]).lost, 1, "what was sent before it came is not missed");
 }
 
-/// After the broker refused a whole window, the publisher waited forever for deliveries.
+/// Regression: after the broker rejected a whole window, the publisher waited forever for deliveries.
 #[test]
-fn a_refused_message_does_not_hold_a_place_in_the_window() {
+fn rejected_message_frees_window_slot() {
     let flow = Arc::new(Flow::new(1, 2, 0, 0));
     let plan = Some(publisher_plan(QoS::AtLeastOnce));
-    let mut rig = Rig::with_flow(Version::V5, QoS::AtLeastOnce, &[], Expects::Nothing, plan, Some(flow));
+    let mut rig = Rig::with_flow(Version::V5, QoS::AtLeastOnce, &[], ExpectedMessages::Nothing, plan, Some(flow));
     rig.connect();
     rig.produce();
     assert_eq!(rig.written(), ["PUBLISH 1", "PUBLISH 2"]);
@@ -399,12 +405,12 @@ fn a_refused_message_does_not_hold_a_place_in_the_window() {
     assert_eq!(rig.written(), ["PUBLISH 1", "PUBLISH 2"]);
 }
 
-/// A broker that lost a window of messages one by one stalled its publishers.
+/// Regression: publishers stalled once the broker had lost a window's worth of messages, one at a time.
 #[test]
-fn a_lost_message_does_not_hold_a_place_in_the_window() {
+fn lost_message_frees_window_slot() {
     let flow = Arc::new(Flow::new(1, 4, 0, 0));
     let plan = Some(publisher_plan(QoS::AtMostOnce));
-    let mut rig = Rig::with_flow(Version::V311, QoS::AtMostOnce, &["t"], Expects::All(0..1), plan, Some(flow));
+    let mut rig = Rig::with_flow(Version::V311, QoS::AtMostOnce, &["t"], ExpectedMessages::All(0..1), plan, Some(flow));
     rig.connect();
     rig.take(&suback(1, &[0])).unwrap();
     rig.written();
@@ -420,9 +426,9 @@ fn a_lost_message_does_not_hold_a_place_in_the_window() {
 }
 
 #[test]
-fn a_large_message_is_sent_although_it_exceeds_what_is_written_ahead() {
+fn message_larger_than_output_buffer_is_sent() {
     let plan = PublishPlan { payload_bytes: 300_000, ..publisher_plan(QoS::AtMostOnce) };
-    let mut rig = Rig::new(Version::V311, QoS::AtMostOnce, &[], Expects::Nothing, Some(plan));
+    let mut rig = Rig::new(Version::V311, QoS::AtMostOnce, &[], ExpectedMessages::Nothing, Some(plan));
     rig.connect();
     rig.produce();
     assert_eq!(rig.written(), ["PUBLISH 0"]);
@@ -432,7 +438,7 @@ fn a_large_message_is_sent_although_it_exceeds_what_is_written_ahead() {
 }
 
 #[test]
-fn what_is_late_goes_out_under_the_time_at_which_it_was_due() {
+fn late_message_keeps_original_due_time() {
     let mut rig = Rig::publisher(Version::V311, QoS::AtLeastOnce);
     (0..12).for_each(|n| rig.due(100 + n));
     assert_eq!((rig.written().len(), rig.tally.late), (10, 2));
@@ -443,13 +449,13 @@ fn what_is_late_goes_out_under_the_time_at_which_it_was_due() {
     rig.take(&Packet::PubAck(done(1))).unwrap();
     assert!(rig.tally.acknowledgements.histogram.min().abs_diff(5_000 - 110) < 5);
     let publishing = rig.client.publishing.as_mut().unwrap();
-    assert!(publishing.say_farewell(&mut rig.tally), "a PINGREQ is asked for, once");
-    assert!(!publishing.say_farewell(&mut rig.tally));
+    assert!(publishing.begin_final_ping(&mut rig.tally), "a PINGREQ is asked for, once");
+    assert!(!publishing.begin_final_ping(&mut rig.tally));
     assert_eq!((rig.tally.late, rig.tally.unsent), (0, 1), "what is given up is told");
 }
 
 #[test]
-fn messages_that_wait_are_bounded() {
+fn late_message_queue_is_bounded() {
     let mut rig = Rig::publisher(Version::V311, QoS::AtLeastOnce);
     rig.tally.late = crate::limits::LATE_MAX - 1; // late messages of other publishers
     (0..12).for_each(|n| rig.due(n));
@@ -457,10 +463,10 @@ fn messages_that_wait_are_bounded() {
 }
 
 #[test]
-fn the_farewell_is_over_when_the_answer_to_the_last_pingreq_is_there() {
+fn publisher_finishes_on_last_pingresp() {
     let mut rig = Rig::publisher(Version::V311, QoS::AtMostOnce);
     rig.client.ping(); // for the keep alive
-    assert!(rig.client.publishing.as_mut().unwrap().say_farewell(&mut rig.tally));
+    assert!(rig.client.publishing.as_mut().unwrap().begin_final_ping(&mut rig.tally));
     rig.client.ping();
     rig.take(&Packet::PingResp).unwrap();
     assert_eq!(rig.tally.drained, 0, "that was the answer to the first");
@@ -473,10 +479,10 @@ fn the_farewell_is_over_when_the_answer_to_the_last_pingreq_is_there() {
 
 #[test]
 #[ignore = "slow"]
-fn an_odd_broker_is_an_error_and_never_a_panic() {
+fn misbehaving_broker_causes_error_not_panic() {
     let stamp = Stamp { run: RUN, publisher: 0, sequence: 0, due_ns: 0 }.to_bytes();
     let publish = publish_bytes(Version::V311, QoS::AtMostOnce, &stamp);
-    let mut rig = Rig::new(Version::V311, QoS::AtMostOnce, &["t"], Expects::All(0..1), None);
+    let mut rig = Rig::new(Version::V311, QoS::AtMostOnce, &["t"], ExpectedMessages::All(0..1), None);
     assert!(rig.take_bytes(&publish).unwrap_err().contains("expected CONNACK"));
     let mut rig = Rig::subscriber(QoS::AtMostOnce);
     assert!(rig.take_bytes(b"HTTP/1.1 400 Bad Request\r\n\r\n").unwrap_err().contains("protocol violation"));
@@ -485,7 +491,7 @@ fn an_odd_broker_is_an_error_and_never_a_panic() {
     let mut rig = Rig::publisher(Version::V5, QoS::AtMostOnce);
     let bye = Outcome { reason: ReasonCode::SERVER_SHUTTING_DOWN, properties: Properties::EMPTY };
     assert!(rig.take(&Packet::Disconnect(bye)).unwrap_err().contains("server shutting down"));
-    // A packet in two parts, and invalid packets of all kinds.
+    // A partial packet, then all kinds of invalid packets.
     let mut rig = Rig::subscriber(QoS::AtMostOnce);
     assert_eq!(rig.take_bytes(&publish[..20]), Ok(0));
     for first in 0..=u8::MAX {

@@ -1,4 +1,4 @@
-//! Starts a broker for a run, and stops the broker afterwards.
+//! Starts a broker for a run and stops it afterward.
 
 use std::{
     fs, io,
@@ -24,8 +24,8 @@ use crate::{
 pub struct Contestant {
     /// Name of the broker.
     pub name: String,
-    /// Shell command that starts the broker. `{port}` is the port to listen on, `{dir}` an empty folder that is removed
-    /// after the run. The broker must stay in the foreground.
+    /// Shell command that starts the broker. `{port}` expands to the port to listen on, and `{dir}` to an empty
+    /// directory that is removed after the run. The broker must stay in the foreground.
     pub command: String,
 }
 
@@ -37,8 +37,9 @@ impl Contestant {
         Self { name: "primer".to_owned(), command }
     }
 
-    /// Returns mosquitto with its defaults, except for unlimited queues and windows and no delay on sockets. With the
-    /// default limits, mosquitto would lose messages or wait, which would distort the comparison.
+    /// Returns mosquitto with its defaults, except for unlimited queues and in-flight windows, and with Nagle's
+    /// algorithm disabled. With the default limits, mosquitto would drop messages or block, which would skew the
+    /// comparison.
     #[must_use]
     pub fn mosquitto() -> Self {
         Self::mosquitto_with("", "")
@@ -61,8 +62,8 @@ impl Contestant {
         Self { name, command: format!("{command} --data {{dir}}/data") }
     }
 
-    /// Returns mosquitto in its most durable setting: all state is saved after each change. Mosquitto drops root
-    /// privileges, so the folder must be writable for all users.
+    /// Returns mosquitto in its most durable configuration, saving all state after every change. Mosquitto drops root
+    /// privileges, so the directory must be world-writable.
     #[must_use]
     pub fn durable_mosquitto() -> Self {
         let more = "persistence true\\npersistence_location {dir}/\\nautosave_on_changes true\\n\
@@ -70,10 +71,10 @@ impl Contestant {
         Self::mosquitto_with("chmod 777 {dir}; ", more)
     }
 
-    /// Returns Primer as the edge of [`Bridging`](crate::bridge::Bridging). The bridge has its defaults, but
-    /// tries to connect every second. The log has only warnings, because its lines would count as written bytes.
+    /// Returns Primer configured as the edge for [`Bridging`](crate::bridge::Bridging). The bridge uses its defaults,
+    /// except that it retries every second. Only warnings are logged, because log output would count as bytes written.
     #[must_use]
-    pub fn bridging_primer(program: &Path) -> Self {
+    pub fn primer_as_edge(program: &Path) -> Self {
         let Self { name, command } = Self::primer(program);
         let config = "[log]\\nlevel = \"warn\"\\n\
                       [bridges.bench]\\naddress = \"mqtt://127.0.0.1:{remote}\"\\nretry = [1, 1, 30]\\n\
@@ -85,10 +86,11 @@ impl Contestant {
         Self { name, command }
     }
 
-    /// Returns mosquitto as the edge of [`Bridging`](crate::bridge::Bridging), with the window of Primer's bridge. A
-    /// durable mosquitto saves its state every 30 minutes and at its end, so its PUBACK waits for no disk.
+    /// Returns mosquitto configured as the edge for [`Bridging`](crate::bridge::Bridging), with the same window as
+    /// Primer's bridge. With persistence on, mosquitto saves its state every 30 minutes and on exit, so its PUBACKs
+    /// never wait for the disk.
     #[must_use]
-    pub fn bridging_mosquitto() -> Self {
+    pub fn mosquitto_as_edge() -> Self {
         let more = "max_inflight_messages 1000\\nqueue_qos0_messages true\\nconnection_messages false\\n\
                     persistence {durable}\\npersistence_location {dir}/\\n\
                     connection bench\\naddress 127.0.0.1:{remote}\\ntopic bench/# out 1\\n\
@@ -97,9 +99,10 @@ impl Contestant {
         Self::mosquitto_with("chmod 777 {dir}; ", more)
     }
 
-    /// Returns Primer with the log and the rule of [`Wearing`](crate::wear::Wearing). The rule is the README's.
+    /// Returns Primer with the log and rule used by [`WearBenchmark`](crate::wear::WearBenchmark). The rule is the one
+    /// from the README.
     #[must_use]
-    pub fn wearing_primer(program: &Path) -> Self {
+    pub fn primer_for_wear_test(program: &Path) -> Self {
         let Self { name, command } = Self::durable_primer(program);
         let body = r#"if msg.json.celsius > 80.0 { enqueue("alarms", msg); } ok"#;
         let rule = format!(r#"rule("overheat", "sensors/+/temp", |msg| {{ {body} }});"#);
@@ -112,11 +115,11 @@ impl Contestant {
 
     /// Starts the broker and waits until it accepts connections.
     pub(crate) fn start(&self, stop: &Stop) -> Result<Running, BenchError> {
-        self.start_below(&std::env::temp_dir(), stop)
+        self.start_under_directory(&std::env::temp_dir(), stop)
     }
 
-    /// Like [`start`](Self::start), with the broker's folder in `parent`.
-    pub(crate) fn start_below(&self, parent: &Path, stop: &Stop) -> Result<Running, BenchError> {
+    /// Like [`start`](Self::start), but creates the broker's directory under `parent`.
+    pub(crate) fn start_under_directory(&self, parent: &Path, stop: &Stop) -> Result<Running, BenchError> {
         let failed = |source| self.failed(source);
         let port = free_port().map_err(failed)?;
         let folder =
@@ -126,7 +129,7 @@ impl Contestant {
         self.start_in(folder, port, stop)
     }
 
-    /// Restarts a [killed](Running::kill) or [stopped](Running::stop) broker in the same folder.
+    /// Restarts a [killed](Running::kill) or [stopped](Running::stop) broker in the same directory.
     pub(crate) fn start_again(&self, mut killed: Running, stop: &Stop) -> Result<Running, BenchError> {
         let _ = killed.child.wait(); // its locks are released
         let port = free_port().map_err(|source| self.failed(source))?;
@@ -170,16 +173,16 @@ impl Contestant {
     }
 }
 
-/// Maximum number of output bytes in the error message of a broker that does not start.
+/// Maximum amount of broker output, in bytes, to include in a startup error.
 const SAID_BYTES_MAX: usize = 4096;
 
-/// Returns a free port, a different one for each start: closed connections of the previous broker may linger on its
-/// port, and some brokers cannot bind the port then. The ports are below the system's range for outgoing connections,
-/// so no client occupies the port, and no client connects to itself.
+/// Returns a free port, different for each start, because closed connections from the previous broker may linger and
+/// keep some brokers from binding its port. Ports are chosen below the ephemeral range, so no client can occupy one or
+/// connect to itself.
 pub(crate) fn free_port() -> io::Result<u16> {
     const FIRST: u32 = 20_000;
     const COUNT: u32 = 12_000;
-    // Benchmarks that start together have neighbouring process identifiers, and must not take each other's next port.
+    // Benchmarks started together have adjacent PIDs, and must not take each other's next port.
     const PORTS_PER_PROCESS: u32 = 61;
     static STARTED: AtomicU32 = AtomicU32::new(0);
     let own_ports = std::process::id().wrapping_mul(PORTS_PER_PROCESS);
@@ -191,7 +194,7 @@ pub(crate) fn free_port() -> io::Result<u16> {
 
 fn accepts(port: u16) -> bool {
     let Ok(stream) = TcpStream::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port))) else { return false };
-    // A connection to a port in the range for outgoing connections may have connected to itself.
+    // A connection to a port in the ephemeral range may have connected to itself.
     matches!((stream.local_addr(), stream.peer_addr()), (Ok(near), Ok(far)) if near != far)
 }
 
@@ -200,12 +203,12 @@ fn accepts(port: u16) -> bool {
 pub(crate) struct Running {
     child: Child,
     port: u16,
-    /// Folder of the broker; empty if a restarted broker has taken over the folder.
+    /// The broker's directory. Empty once a restarted broker has taken it over.
     folder: PathBuf,
 }
 
 impl Running {
-    /// Asks the broker to stop, and kills the broker if that takes longer than `patience`.
+    /// Asks the broker to stop, and kills it if that takes longer than `patience`.
     pub(crate) fn stop(&mut self, patience: Duration) {
         self.signal(Signal::TERM);
         let asked = Instant::now();
@@ -220,7 +223,7 @@ impl Running {
         self.port
     }
 
-    /// Returns the identifier of the process that the command has become.
+    /// Returns the PID of the process that the command exec'd into.
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
@@ -229,7 +232,7 @@ impl Running {
         &self.folder
     }
 
-    /// Kills the broker and its child processes with signal 9.
+    /// Kills the broker and its child processes with SIGKILL.
     pub(crate) fn kill(&self) {
         self.signal(Signal::KILL);
     }
@@ -256,10 +259,10 @@ impl Drop for Running {
 mod tests {
     use super::*;
 
-    /// Brokers started in turn used to get the same port, where connections of the previous broker still lingered.
-    /// FlashMQ did not start.
+    /// Regression: consecutive brokers got the same port, where the previous broker's connections still lingered, so
+    /// FlashMQ failed to start.
     #[test]
-    fn each_start_has_a_port_of_its_own() {
+    fn free_port_returns_distinct_ports() {
         let ports: std::collections::BTreeSet<u16> = (0..20).map(|_| free_port().unwrap()).collect();
         assert_eq!(ports.len(), 20);
     }

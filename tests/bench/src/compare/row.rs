@@ -1,13 +1,13 @@
-//! Loads of the comparison.
+//! Workloads used in the comparison.
 
 use primer_mqtt::codec::packet::QoS;
 
 use crate::{
-    Load, Loop,
+    Load, LoopMode,
     Scenario::{self, Away, Backlog, Conn, FanIn, FanOut, P2p, Retained, Shared, Wildcard},
 };
 
-/// A load, shown as one row of the comparison.
+/// A workload, shown as one row in the comparison.
 #[derive(Debug, Clone, Copy)]
 pub struct Row {
     /// Name on the command line.
@@ -19,7 +19,7 @@ pub struct Row {
     payload_bytes: usize,
     /// Messages per second in an open loop; 0 for a closed loop.
     rate: u32,
-    /// Number of publishers, each with one message in flight; 0 for the defaults of the load.
+    /// Number of publishers, each with one message in flight, or 0 to use the workload's defaults.
     publishers: u32,
 }
 
@@ -32,7 +32,7 @@ const AWAY: Row = Row {
     ..row("away-1", "1 publisher to an offline session, QoS 1, 200 B", Away, QoS::AtLeastOnce)
 };
 
-/// All rows. Unless stated otherwise, payloads have 64 bytes and there are 100 pairs.
+/// All rows. Unless stated otherwise, they use 64-byte payloads and 100 pairs.
 pub const ROWS: &[Row] = &[
     row("p2p-q0", "p2p QoS 0", P2p, QoS::AtMostOnce),
     row("p2p-q1", "p2p QoS 1", P2p, QoS::AtLeastOnce),
@@ -64,11 +64,11 @@ impl Row {
         load.qos = self.qos;
         load.payload_bytes = self.payload_bytes;
         if self.rate > 0 {
-            load.rhythm = Loop::Open { rate: f64::from(self.rate) };
+            load.rhythm = LoopMode::Open { rate: f64::from(self.rate) };
         }
         if self.publishers > 0 {
             load.publishers = self.publishers;
-            load.rhythm = Loop::Closed { window: 1 };
+            load.rhythm = LoopMode::Closed { window: 1 };
         }
         match self.scenario {
             Conn => load.subscribers = 10_000,

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use super::{Comparing, Median};
+use super::{BrokerMedians, ComparisonReport};
 use crate::number::{grouped, short};
 
-impl fmt::Display for Comparing {
+impl fmt::Display for ComparisonReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(first) = self.rows.first() else { return Ok(()) };
         let names: Vec<&str> = first.brokers.iter().map(|median| median.broker.as_str()).collect();
@@ -42,7 +42,7 @@ impl fmt::Display for Comparing {
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rate for people to read")]
-fn cell(median: &Median) -> String {
+fn cell(median: &BrokerMedians) -> String {
     let cpu = median.cpu_seconds_per_million.map_or_else(|| "-".to_owned(), short);
     let mut text = format!("{}; {cpu}", grouped(median.rate.round() as u64));
     if let Some(bytes) = median.memory_bytes_per_connection {
@@ -54,7 +54,7 @@ fn cell(median: &Median) -> String {
     text
 }
 
-fn ratio(ours: &Median, other: &Median) -> String {
+fn ratio(ours: &BrokerMedians, other: &BrokerMedians) -> String {
     if ours.rate == 0.0 || other.rate == 0.0 {
         return "-".to_owned();
     }

@@ -1,4 +1,4 @@
-//! Tests of the medians, of the table, and of the start of brokers.
+//! Tests for medians, table formatting and broker startup.
 
 use super::*;
 use crate::{
@@ -29,14 +29,14 @@ fn contestant(name: &str, command: &str) -> Contestant {
     Contestant { name: name.to_owned(), command: command.to_owned() }
 }
 
-fn row(runs: [&[Result<Report, String>]; 2]) -> Comparing {
+fn row(runs: [&[Result<Report, String>]; 2]) -> ComparisonReport {
     let [ours, theirs] = runs;
     let brokers = vec![medians(&contestant("ours", ""), ours), medians(&contestant("theirs", ""), theirs)];
-    Comparing { rows: vec![Compared { row: "p2p-q0", title: "p2p QoS 0", brokers }], repeats: 3 }
+    ComparisonReport { rows: vec![RowComparison { row: "p2p-q0", title: "p2p QoS 0", brokers }], repeats: 3 }
 }
 
 #[test]
-fn the_medians_stand_side_by_side() {
+fn table_shows_medians_side_by_side() {
     let ours = [4000.0, 2000.0, 3000.0].map(|rate| Ok(report(rate, 1.0, 0)));
     let theirs = [1000.0, 1500.0, 100.0].map(|rate| Ok(report(rate, 4.0, 0)));
     let compared = row([&ours, &theirs]);
@@ -51,7 +51,7 @@ fn the_medians_stand_side_by_side() {
 }
 
 #[test]
-fn latencies_are_told_of_steady_rates_only() {
+fn table_shows_latency_for_fixed_rate_rows() {
     let paced = Report { rate: Some(100.0), ..report(100.0, 1.0, 0) };
     let compared = row([&[Ok(paced.clone())], &[Ok(paced)]]);
     assert!(compared.to_string().contains("| 100; 1.00; p50 0.20, p99 0.40 ms | 100; 1.00;"), "{compared}");
@@ -59,7 +59,7 @@ fn latencies_are_told_of_steady_rates_only() {
 }
 
 #[test]
-fn faults_and_failures_stand_below_the_table() {
+fn faults_and_failures_are_listed_below_table() {
     let broken = Report { unsent: 5, errors: vec![("closed".to_owned(), 2)], broker: None, ..report(10.0, 0.0, 3) };
     let compared = row([&[Ok(report(10.0, 1.0, 0)), Err("it died".to_owned())], &[Ok(broken)]]);
     let text = compared.to_string();
@@ -76,14 +76,14 @@ fn faults_and_failures_stand_below_the_table() {
 }
 
 #[test]
-fn a_broker_without_a_single_run_has_no_rate() {
+fn broker_without_successful_runs_has_zero_rate() {
     let compared = row([&[Err("it died".to_owned())], &[Ok(report(10.0, 1.0, 0))]]);
     assert!(compared.to_string().contains("| 0; - | 10; 1.00 | - |"), "{compared}");
     assert_eq!(compared.rows[0].brokers[0].rate_range, (0.0, 0.0));
 }
 
 #[test]
-fn each_row_has_a_name_of_its_own_and_a_load_that_is_accepted() {
+fn row_names_are_unique_and_findable() {
     for (at, row) in ROWS.iter().enumerate() {
         assert!(ROWS[..at].iter().all(|other| other.name != row.name), "{}", row.name);
         assert_eq!(Row::find(row.name).unwrap().title, row.title);
@@ -92,7 +92,7 @@ fn each_row_has_a_name_of_its_own_and_a_load_that_is_accepted() {
 }
 
 #[test]
-fn a_command_that_ends_tells_what_it_said() {
+fn startup_error_includes_command_output() {
     let error = contestant("broken", "echo out; echo err >&2; exit 3").start(&Stop::default()).unwrap_err();
     assert!(error.to_string().starts_with("failed to start broker \"broken\" with `echo out;"), "{error}");
     let said = error.with_causes();
@@ -100,7 +100,7 @@ fn a_command_that_ends_tells_what_it_said() {
 }
 
 #[test]
-fn a_start_can_be_interrupted() {
+fn broker_startup_can_be_interrupted() {
     let stop = Stop::default();
     stop.ask();
     let error = contestant("slow", "exec sleep 60").start(&stop).unwrap_err();

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use super::Survivals;
+use super::CrashTestReport;
 use crate::number::{grouped, short, whole};
 
-impl fmt::Display for Survivals {
+impl fmt::Display for CrashTestReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
@@ -13,22 +13,24 @@ impl fmt::Display for Survivals {
              recovery time |"
         )?;
         writeln!(f, "|{}", "---|".repeat(7))?;
-        for one in &self.brokers {
+        for result in &self.brokers {
             let [acknowledged, lost, doubled, reordered] =
-                [one.acknowledged, one.lost, one.doubled, one.reordered].map(grouped);
-            let cpu = one.cpu_seconds_per_million.map_or_else(|| "-".to_owned(), short);
-            let rate = whole(one.acknowledged_per_second);
-            let start = short(one.seconds_to_serve);
-            let broker = &one.broker;
+                [result.acknowledged, result.lost, result.doubled, result.reordered].map(grouped);
+            let cpu = result.cpu_seconds_per_million.map_or_else(|| "-".to_owned(), short);
+            let rate = whole(result.acknowledged_per_second);
+            let start = short(result.seconds_to_serve);
+            let broker = &result.broker;
             writeln!(
                 f,
                 "| {broker} | {acknowledged} | {lost} | {doubled} | {reordered} | {rate}; {cpu} | {start} s |"
             )?;
         }
-        for one in self.brokers.iter().filter(|one| one.refused > 0) {
+        for one in self.brokers.iter().filter(|result| result.refused > 0) {
             writeln!(f, "\n{} refused {} publishes", one.broker, grouped(one.refused))?;
         }
-        for (broker, failure) in self.brokers.iter().flat_map(|one| one.failures.iter().map(|why| (&one.broker, why))) {
+        for (broker, failure) in
+            self.brokers.iter().flat_map(|result| result.failures.iter().map(|why| (&result.broker, why)))
+        {
             writeln!(f, "\n{broker} failed: {failure}")?;
         }
         Ok(())

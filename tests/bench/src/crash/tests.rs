@@ -1,4 +1,4 @@
-//! Tests of the totals over all rounds, and of the table.
+//! Tests for round totals and table formatting.
 
 use super::*;
 use crate::track::{Faults, Sent};
@@ -10,25 +10,25 @@ fn round(answered: &[u64], came: Faults) -> Result<Round, BenchError> {
 }
 
 #[test]
-fn rounds_are_added_up_and_told_in_a_table() {
+fn table_shows_totals_across_rounds() {
     let lossy = Faults { lost: 7, doubled: 2, reordered: 1 };
     let rounds = vec![round(&[900, 100], Faults::default()), round(&[500], lossy)];
-    let survivals = Survivals { brokers: vec![survival("one", rounds)], rounds: 2 };
+    let survivals = CrashTestReport { brokers: vec![survival("one", rounds)], rounds: 2 };
     let row = "| one | 1,500 | 7 | 2 | 1 | 0; - | 0.25 s |\n";
     assert!(survivals.to_string().ends_with(row), "{survivals}");
     assert!(!survivals.is_clean());
 }
 
 #[test]
-fn a_round_that_fails_is_told_below() {
+fn failed_round_is_listed_below_table() {
     let failed = Err(BenchError::Options("no".to_owned()));
-    let survivals = Survivals { brokers: vec![survival("one", vec![failed])], rounds: 1 };
+    let survivals = CrashTestReport { brokers: vec![survival("one", vec![failed])], rounds: 1 };
     assert!(survivals.to_string().ends_with("\none failed: no\n"), "{survivals}");
     assert!(!survivals.is_clean());
 }
 
 #[test]
-fn what_was_refused_was_not_acknowledged() {
+fn rejected_messages_do_not_count_as_acknowledged() {
     let answered = vec![Sent { messages: 10, refused: 4 }];
     let published = Outcome { answered, refused: 4, ..Outcome::empty() };
     let round = Round { published, came: Outcome::empty(), seconds_to_serve: 0.1 };

@@ -1,8 +1,8 @@
-//! Checks the options of a load. The messages help users to correct the options.
+//! Validates workload options, with error messages that tell the user what to fix.
 
 use primer_mqtt::codec::packet::QoS;
 
-use super::{Load, Loop, Scenario};
+use super::{Load, LoopMode, Scenario};
 use crate::{
     error::BenchError,
     limits::{CLIENTS_MAX, NUMBERS_MAX, PAYLOAD_BYTES_MAX, RATE_MAX, TEXT_BYTES_MAX, THREADS_MAX, WINDOW_MAX},
@@ -113,10 +113,10 @@ fn rhythm(load: &Load) -> Refusal {
         return Some(format!("connection rate must be a finite, non-negative number, got {}", load.connect_rate));
     }
     match load.rhythm {
-        Loop::Closed { window } if window == 0 || window > WINDOW_MAX => {
+        LoopMode::Closed { window } if window == 0 || window > WINDOW_MAX => {
             Some(format!("`--window` must be between 1 and {WINDOW_MAX}, got {window}"))
         }
-        Loop::Open { rate } if !(rate > 0.0 && rate <= RATE_MAX) => {
+        LoopMode::Open { rate } if !(rate > 0.0 && rate <= RATE_MAX) => {
             Some(format!("message rate must be greater than 0 and at most {RATE_MAX} per second, got {rate}"))
         }
         _ => None,

@@ -1,27 +1,27 @@
-//! Plans of the clients for each kind of load, stage by stage.
+//! Builds the client plans for each stage of each scenario.
 
 use std::time::Duration;
 
 use primer_mqtt::codec::packet::QoS;
 
-use super::{Load, Loop, Part, Scenario};
+use super::{Load, LoopMode, Part, Scenario};
 use crate::{
-    client::{ClientPlan, Expects, PublishPlan},
+    client::{ClientPlan, ExpectedMessages, PublishPlan},
     frame::Topics,
     limits::WINDOW_MAX,
     stage::{End, Stage},
     track::Sent,
 };
 
-/// Lifetime of the session of a backlog in seconds, in case the run fails to remove the session.
+/// Expiry of the backlog session in seconds, in case the run fails to remove it.
 const BACKLOG_EXPIRY_S: u32 = 600;
 
 /// Distance between consecutive messages in a table of wildcard filters.
 const STRIDE: u64 = 7919;
 
-/// Returns the stages of a load with their purposes. One stage is measured.
+/// Returns a workload's stages and their purposes. Exactly one stage is measured.
 pub(super) fn stages(load: &Load, run: u32) -> Vec<(Stage, Part)> {
-    let plans = Plans { load, base: load.topic.clone().unwrap_or_else(|| format!("bench/{run:08x}")), run };
+    let plans = StagePlanner { load, base: load.topic.clone().unwrap_or_else(|| format!("bench/{run:08x}")), run };
     match load.scenario {
         Scenario::Retained => plans.retained(),
         Scenario::Backlog => plans.backlog(),
@@ -33,29 +33,29 @@ pub(super) fn stages(load: &Load, run: u32) -> Vec<(Stage, Part)> {
         Scenario::Pub => plans.steady((0..load.publishers).map(|n| plans.alone(n)).collect()),
         Scenario::Sub => plans.steady((0..load.subscribers).map(|n| plans.listener(n)).collect()),
         Scenario::P2p => plans.steady((0..load.publishers).flat_map(|n| plans.pair(n)).collect()),
-        Scenario::FanIn | Scenario::FanOut => plans.steady(plans.everybody_to_everybody()),
+        Scenario::FanIn | Scenario::FanOut => plans.steady(plans.all_to_all()),
         Scenario::Shared => plans.steady(plans.share_group()),
         Scenario::Wildcard => plans.steady((0..load.publishers).flat_map(|n| plans.wildcard_pair(n)).collect()),
     }
 }
 
-/// Stages of a load for an offline session. The broker is killed during the load and started again.
+/// Stages of a crash test. The broker is killed and restarted while messages are published to an offline session.
 pub(crate) struct CrashStages {
     pub(crate) subscribe: Stage,
-    /// Ends after the given number of answered messages.
+    /// Ends once the given number of messages have been acknowledged or rejected.
     pub(crate) publish: Stage,
-    /// The caller sets the answered messages, and the number of messages that may arrive.
+    /// The caller fills in which messages were answered and how many may arrive.
     pub(crate) come_back: Stage,
 }
 
-/// Returns the stages of a crash after `answers` answered messages.
+/// Returns the stages of a crash test that kills the broker after `answers` responses.
 pub(crate) fn crash(load: &Load, run: u32, answers: u64) -> CrashStages {
-    let plans = Plans { load, base: load.topic.clone().unwrap_or_else(|| format!("bench/{run:08x}")), run };
+    let plans = StagePlanner { load, base: load.topic.clone().unwrap_or_else(|| format!("bench/{run:08x}")), run };
     let topic = |n: u32| Topics::One(format!("{}/{n}", plans.base));
-    let sleep = vec![plans.sleeper(0, true, Expects::Nothing)];
+    let sleep = vec![plans.sleeper(0, true, ExpectedMessages::Nothing)];
     let publish = (0..load.publishers).map(|n| plans.publisher(n, topic(n), 0)).collect();
-    // The client subscribes again, as devices do. If the session was lost, the client waits in vain for the messages.
-    let wake = vec![plans.sleeper(0, true, Expects::All(0..load.publishers))];
+    // The client resubscribes, as real devices do. If the session was lost, the messages never arrive.
+    let wake = vec![plans.sleeper(0, true, ExpectedMessages::All(0..load.publishers))];
     CrashStages {
         subscribe: plans.stage("subscribe", sleep, End::Ready(Duration::ZERO)),
         publish: plans.stage("publish", publish, End::Answered(answers)),
@@ -63,11 +63,12 @@ pub(crate) fn crash(load: &Load, run: u32, answers: u64) -> CrashStages {
     }
 }
 
-/// Returns the publishers of a bridge: a fixed number of messages in a closed loop, a fixed time in an open loop.
+/// Returns the publishing stage of a bridge test: a fixed message count in a closed loop, or a fixed duration in an
+/// open loop.
 pub(crate) fn bridge(load: &Load, run: u32) -> Stage {
-    let plans = Plans { load, base: format!("bench/{run:08x}"), run };
+    let plans = StagePlanner { load, base: format!("bench/{run:08x}"), run };
     let topic = |n: u32| Topics::One(format!("{}/{n}", plans.base));
-    if matches!(load.rhythm, Loop::Open { .. }) {
+    if matches!(load.rhythm, LoopMode::Open { .. }) {
         let publish = (0..load.publishers).map(|n| plans.publisher(n, topic(n), 0)).collect();
         return plans.stage("publish", publish, End::After { warm_up: load.warm_up, duration: load.duration });
     }
@@ -75,17 +76,17 @@ pub(crate) fn bridge(load: &Load, run: u32) -> Stage {
     plans.stage("publish", publish, End::Published)
 }
 
-struct Plans<'l> {
+struct StagePlanner<'l> {
     load: &'l Load,
     base: String,
     run: u32,
 }
 
-impl Plans<'_> {
+impl StagePlanner<'_> {
     fn stage(&self, name: &'static str, clients: Vec<ClientPlan>, end: End) -> Stage {
         let (rate, window) = match self.load.rhythm {
-            Loop::Closed { window } => (None, window),
-            Loop::Open { rate } => (Some(rate), WINDOW_MAX),
+            LoopMode::Closed { window } => (None, window),
+            LoopMode::Open { rate } => (Some(rate), WINDOW_MAX),
         };
         Stage { name, clients, rate, window: u64::from(window), end, sent_before: Vec::new() }
     }
@@ -95,15 +96,15 @@ impl Plans<'_> {
         vec![(self.stage(self.load.scenario.name(), clients, end), Part::Measured)]
     }
 
-    /// Returns a client without a task. With a prefix of up to five bytes, such as "bench", the identifier has at most
-    /// 23 bytes, as MQTT 3.1 requires.
+    /// Returns a client that neither publishes nor subscribes. With a prefix of up to five bytes, such as "bench", its
+    /// ID fits in the 23 bytes that MQTT 3.1 allows.
     fn client(&self, role: &str, number: u32, wave: usize) -> ClientPlan {
         ClientPlan {
             id: format!("{}-{role}-{:08x}-{number}", self.load.client_id, self.run),
             clean: true,
             session_expiry_s: 0,
             subscribe: Vec::new(),
-            expects: Expects::Nothing,
+            expects: ExpectedMessages::Nothing,
             qos: self.load.qos,
             publish: None,
             wave,
@@ -111,7 +112,7 @@ impl Plans<'_> {
         }
     }
 
-    fn subscriber(&self, number: u32, filters: Vec<String>, expects: Expects) -> ClientPlan {
+    fn subscriber(&self, number: u32, filters: Vec<String>, expects: ExpectedMessages) -> ClientPlan {
         let subscribe = filters.into_iter().map(|filter| (filter, self.load.qos)).collect();
         ClientPlan { subscribe, expects, ..self.client("s", number, 0) }
     }
@@ -129,7 +130,7 @@ impl Plans<'_> {
         ClientPlan { publish: Some(publish), ..self.client("p", number, 1) }
     }
 
-    /// Returns the topic of a client of `pub` or `sub`.
+    /// Returns the topic for a `pub` or `sub` client.
     fn numbered(&self, number: u32) -> String {
         let template = self.load.topic.as_deref().unwrap_or("bench/%i");
         template.replace("%i", &number.to_string())
@@ -137,7 +138,7 @@ impl Plans<'_> {
 
     fn conn(&self, number: u32) -> ClientPlan {
         let filter = format!("{}/{number}", self.base);
-        self.subscriber(number, vec![filter], Expects::Nothing)
+        self.subscriber(number, vec![filter], ExpectedMessages::Nothing)
     }
 
     fn alone(&self, number: u32) -> ClientPlan {
@@ -149,19 +150,19 @@ impl Plans<'_> {
     }
 
     fn listener(&self, number: u32) -> ClientPlan {
-        self.subscriber(number, vec![self.numbered(number)], Expects::Others)
+        self.subscriber(number, vec![self.numbered(number)], ExpectedMessages::Others)
     }
 
     fn pair(&self, number: u32) -> [ClientPlan; 2] {
         let topic = format!("{}/{number}", self.base);
-        let subscriber = self.subscriber(number, vec![topic.clone()], Expects::All(number..number + 1));
+        let subscriber = self.subscriber(number, vec![topic.clone()], ExpectedMessages::All(number..number + 1));
         [subscriber, self.publisher(number, Topics::One(topic), 1)]
     }
 
-    fn everybody_to_everybody(&self) -> Vec<ClientPlan> {
+    fn all_to_all(&self) -> Vec<ClientPlan> {
         let Load { publishers, subscribers, .. } = *self.load;
         let filter = format!("{}/#", self.base);
-        let subscriber = |n| self.subscriber(n, vec![filter.clone()], Expects::All(0..publishers));
+        let subscriber = |n| self.subscriber(n, vec![filter.clone()], ExpectedMessages::All(0..publishers));
         let publisher = |n| self.publisher(n, Topics::One(format!("{}/{n}", self.base)), u64::from(subscribers));
         (0..subscribers).map(subscriber).chain((0..publishers).map(publisher)).collect()
     }
@@ -170,7 +171,10 @@ impl Plans<'_> {
         let filter = format!("$share/bench/{}/#", self.base);
         let member = |n| {
             // A single worker must see all messages of the group.
-            ClientPlan { worker: 0, ..self.subscriber(n, vec![filter.clone()], Expects::Part(0..self.load.publishers)) }
+            ClientPlan {
+                worker: 0,
+                ..self.subscriber(n, vec![filter.clone()], ExpectedMessages::Part(0..self.load.publishers))
+            }
         };
         let publisher = |n| self.publisher(n, Topics::One(format!("{}/{n}", self.base)), 1);
         (0..self.load.subscribers).map(member).chain((0..self.load.publishers).map(publisher)).collect()
@@ -179,7 +183,7 @@ impl Plans<'_> {
     fn wildcard_pair(&self, number: u32) -> [ClientPlan; 2] {
         let (first, share) = self.share(number);
         let filters = (first..first + share).map(|n| format!("{}/+/{n:06}/#", self.base)).collect();
-        let subscriber = self.subscriber(number, filters, Expects::All(number..number + 1));
+        let subscriber = self.subscriber(number, filters, ExpectedMessages::All(number..number + 1));
         let before = format!("{}/site/", self.base);
         let after = "/temperature".to_owned();
         let stride = if share.is_multiple_of(STRIDE) { 1 } else { STRIDE };
@@ -187,7 +191,7 @@ impl Plans<'_> {
         [subscriber, self.publisher(number, topics, 1)]
     }
 
-    /// Returns the part of `messages` for one publisher: the first index, and the count.
+    /// Returns one publisher's share of `messages`, as a first index and a count.
     fn share(&self, number: u32) -> (u64, u64) {
         let messages = self.load.messages;
         let publishers = u64::from(self.load.publishers);
@@ -195,12 +199,12 @@ impl Plans<'_> {
         (first, messages * u64::from(number + 1) / publishers - first)
     }
 
-    /// Returns the numbers of retained or queued messages that the publishers send.
+    /// Returns how many retained or queued messages each publisher sends.
     fn shares(&self) -> Vec<Sent> {
         (0..self.load.publishers).map(|n| Sent { messages: self.share(n).1, refused: 0 }).collect()
     }
 
-    /// Returns a publisher for its part of the retained or queued messages.
+    /// Returns a publisher that sends its share of the retained or queued messages.
     fn filler(&self, number: u32, topics: impl Fn(u64, u64) -> Topics, fan: u64) -> ClientPlan {
         let (first, count) = self.share(number);
         let mut client = self.publisher(number, topics(first, count.max(1)), fan);
@@ -233,7 +237,7 @@ impl Plans<'_> {
             Stage { rate: None, ..self.stage("fill", (0..load.publishers).map(filler).collect(), End::Published) }
         };
         let filter = load.filter.clone().unwrap_or_else(|| format!("{}/#", self.base));
-        let reader = |n| self.subscriber(n, vec![filter.clone()], Expects::All(0..load.publishers));
+        let reader = |n| self.subscriber(n, vec![filter.clone()], ExpectedMessages::All(0..load.publishers));
         let readers = (0..load.subscribers).map(reader).collect();
         let all = load.messages * u64::from(load.subscribers);
         let read = Stage { sent_before: self.shares(), ..self.stage("retained", readers, End::Received(all)) };
@@ -244,17 +248,17 @@ impl Plans<'_> {
         ]
     }
 
-    /// Returns a client whose session continues while the client is offline.
-    fn sleeper(&self, number: u32, subscribes: bool, expects: Expects) -> ClientPlan {
+    /// Returns a subscriber with a persistent session.
+    fn sleeper(&self, number: u32, subscribes: bool, expects: ExpectedMessages) -> ClientPlan {
         let filters = if subscribes { vec![format!("{}/#", self.base)] } else { Vec::new() };
         let client = self.subscriber(number, filters, expects);
         ClientPlan { clean: false, session_expiry_s: BACKLOG_EXPIRY_S, ..client }
     }
 
-    /// Returns the stages of `away`. Only acknowledgements limit the publishers.
+    /// Returns the stages for `away`. Publishers are limited only by acknowledgments.
     fn away(&self) -> Vec<(Stage, Part)> {
         let Load { publishers, subscribers, .. } = *self.load;
-        let sleep = (0..subscribers).map(|n| self.sleeper(n, true, Expects::Nothing)).collect();
+        let sleep = (0..subscribers).map(|n| self.sleeper(n, true, ExpectedMessages::Nothing)).collect();
         let topic = |n: u32| Topics::One(format!("{}/{n}", self.base));
         let publish = (0..publishers).map(|n| self.publisher(n, topic(n), 0)).collect();
         let clear = (0..subscribers).map(|n| self.client("s", n, 0)).collect();
@@ -267,10 +271,10 @@ impl Plans<'_> {
     fn backlog(&self) -> Vec<(Stage, Part)> {
         let load = self.load;
         let each = |make: &dyn Fn(u32) -> ClientPlan| (0..load.subscribers).map(make).collect::<Vec<_>>();
-        let sleep = each(&|n| self.sleeper(n, true, Expects::Nothing));
+        let sleep = each(&|n| self.sleeper(n, true, ExpectedMessages::Nothing));
         let topic = |n: u32| Topics::One(format!("{}/{n}", self.base));
         let fill = (0..load.publishers).map(|n| self.filler(n, |_, _| topic(n), 0)).collect();
-        let wake = each(&|n| self.sleeper(n, false, Expects::All(0..load.publishers)));
+        let wake = each(&|n| self.sleeper(n, false, ExpectedMessages::All(0..load.publishers)));
         let clear = each(&|n| self.client("s", n, 0));
         let all = load.messages * u64::from(load.subscribers);
         let woken = Stage { sent_before: self.shares(), ..self.stage("backlog", wake, End::Received(all)) };

@@ -1,8 +1,8 @@
-//! Tests of the plans for each kind of load, and of the messages about invalid options.
+//! Tests for each scenario's plans and for option validation errors.
 
 use super::{plans::stages, *};
 use crate::{
-    client::{ClientPlan, Expects, PublishPlan},
+    client::{ClientPlan, ExpectedMessages, PublishPlan},
     frame::Topics,
     stage::{End, Stage},
     track::Sent,
@@ -12,7 +12,7 @@ fn load(scenario: Scenario, publishers: u32, subscribers: u32) -> Load {
     Load { publishers, subscribers, progress: false, ..Load::new(scenario) }
 }
 
-/// Returns the stage of a load that has only one.
+/// Returns the only stage of a single-stage workload.
 fn stage(load: &Load) -> Stage {
     let mut stages = stages(load, 0xAB);
     assert_eq!((stages.len(), stages[0].1), (1, Part::Measured));
@@ -44,13 +44,13 @@ fn topics<'s>(stage: &'s Stage) -> Vec<&'s str> {
 
 fn expected(client: &ClientPlan) -> std::ops::Range<u32> {
     match &client.expects {
-        Expects::All(range) | Expects::Part(range) => range.clone(),
-        Expects::Nothing | Expects::Others => 0..0,
+        ExpectedMessages::All(range) | ExpectedMessages::Part(range) => range.clone(),
+        ExpectedMessages::Nothing | ExpectedMessages::Others => 0..0,
     }
 }
 
 #[test]
-fn subscribers_are_there_before_the_first_message() {
+fn subscribers_connect_before_publishers() {
     for scenario in [Scenario::P2p, Scenario::FanIn, Scenario::FanOut, Scenario::Shared, Scenario::Wildcard] {
         for client in stage(&load(scenario, 2, 2)).clients {
             assert_eq!(client.wave, usize::from(client.publish.is_some()), "{scenario:?} {}", client.id);
@@ -59,7 +59,7 @@ fn subscribers_are_there_before_the_first_message() {
 }
 
 #[test]
-fn clients_have_names_of_their_own_that_mqtt_31_takes() {
+fn client_ids_are_unique_and_valid_for_mqtt_31() {
     let stage = stage(&load(Scenario::P2p, 3, 3));
     let mut ids: Vec<&str> = stage.clients.iter().map(|client| client.id.as_str()).collect();
     ids.sort_unstable();
@@ -70,7 +70,7 @@ fn clients_have_names_of_their_own_that_mqtt_31_takes() {
 }
 
 #[test]
-fn pairs_have_a_topic_each() {
+fn each_pair_has_its_own_topic() {
     let stage = stage(&load(Scenario::P2p, 2, 2));
     assert_eq!(filters(&stage), ["bench/000000ab/0", "bench/000000ab/1"]);
     assert_eq!(topics(&stage), filters(&stage));
@@ -79,7 +79,7 @@ fn pairs_have_a_topic_each() {
 }
 
 #[test]
-fn fans_are_wide_on_either_side() {
+fn fan_in_and_fan_out_plan_expected_clients() {
     let fan_in = stage(&load(Scenario::FanIn, 3, 1));
     assert_eq!((filters(&fan_in), topics(&fan_in).len()), (vec!["bench/000000ab/#"], 3));
     assert_eq!(expected(subscribers(&fan_in)[0]), 0..3);
@@ -88,7 +88,7 @@ fn fans_are_wide_on_either_side() {
 }
 
 #[test]
-fn a_share_group_is_seen_by_one_worker_and_delivers_once() {
+fn share_group_runs_on_one_worker_and_delivers_once() {
     let stage = stage(&Load { topic: Some("x".to_owned()), ..load(Scenario::Shared, 2, 3) });
     assert_eq!(filters(&stage), ["$share/bench/x/#"; 3]);
     assert!(subscribers(&stage).iter().all(|client| client.worker == 0 && expected(client) == (0..2)));
@@ -96,7 +96,7 @@ fn a_share_group_is_seen_by_one_worker_and_delivers_once() {
 }
 
 #[test]
-fn topics_of_pub_and_sub_are_numbered_where_it_says_so() {
+fn pub_and_sub_topics_expand_client_number() {
     let topic = |topic: &str| Some(topic.to_owned());
     let alone = stage(&Load { topic: topic("a/%i/b"), retain: true, ..load(Scenario::Pub, 2, 0) });
     assert_eq!(topics(&alone), ["a/0/b", "a/1/b"]);
@@ -107,7 +107,7 @@ fn topics_of_pub_and_sub_are_numbered_where_it_says_so() {
 }
 
 #[test]
-fn wildcard_filters_are_shared_out_to_the_last() {
+fn all_wildcard_filters_are_distributed() {
     let stage = stage(&Load { messages: 10, ..load(Scenario::Wildcard, 3, 3) });
     assert_eq!(subscribers(&stage).iter().map(|client| client.subscribe.len()).collect::<Vec<_>>(), [3, 3, 4]);
     let mut all = filters(&stage);
@@ -121,7 +121,7 @@ fn wildcard_filters_are_shared_out_to_the_last() {
 }
 
 #[test]
-fn retained_messages_are_filled_in_read_and_removed() {
+fn retained_scenario_fills_reads_and_clears() {
     let stages = stages(&Load { messages: 5, ..load(Scenario::Retained, 3, 2) }, 0xAB);
     let [(fill, Part::Prepare), (read, Part::Measured), (clear, Part::Clear)] = &stages[..] else {
         panic!("{stages:?}")
@@ -139,7 +139,7 @@ fn retained_messages_are_filled_in_read_and_removed() {
 }
 
 #[test]
-fn publishers_without_a_message_are_no_trouble() {
+fn more_publishers_than_messages_is_allowed() {
     for scenario in [Scenario::Retained, Scenario::Backlog] {
         let load = Load { messages: 2, qos: QoS::AtLeastOnce, ..load(scenario, 5, 1) };
         assert!(load.check().is_ok());
@@ -151,7 +151,7 @@ fn publishers_without_a_message_are_no_trouble() {
 }
 
 #[test]
-fn the_session_of_a_backlog_comes_back_and_is_ended() {
+fn backlog_session_is_resumed_then_cleared() {
     let stages = stages(&Load { messages: 9, ..load(Scenario::Backlog, 2, 1) }, 0xAB);
     let names: Vec<_> = stages.iter().map(|(stage, part)| (stage.name, *part)).collect();
     let parts = [Part::Prepare, Part::Prepare, Part::Measured, Part::Clear];
@@ -164,7 +164,7 @@ fn the_session_of_a_backlog_comes_back_and_is_ended() {
 }
 
 #[test]
-fn a_session_that_is_away_is_there_before_the_publishers_and_is_ended() {
+fn offline_session_is_created_first_and_cleared_last() {
     let stages = stages(&load(Scenario::Away, 3, 1), 0xAB);
     let names: Vec<_> = stages.iter().map(|(stage, part)| (stage.name, *part)).collect();
     assert_eq!(names, [("subscribe", Part::Prepare), ("away", Part::Measured), ("clear", Part::Clear)]);
@@ -174,7 +174,7 @@ fn a_session_that_is_away_is_there_before_the_publishers_and_is_ended() {
 }
 
 #[test]
-fn options_that_make_no_sense_are_refused_in_words() {
+fn invalid_options_are_rejected_with_clear_messages() {
     let refused = |load: Load| load.check().map_or_else(|error| error.to_string(), |()| "accepted".to_owned());
     let p2p = || load(Scenario::P2p, 2, 2);
     let text = |text: &str| Some(text.to_owned());
@@ -192,11 +192,11 @@ fn options_that_make_no_sense_are_refused_in_words() {
         (Load { threads: 0, ..p2p() }, "between 1 and 64"),
         (Load { duration: Duration::ZERO, ..p2p() }, "`--duration` must be greater than 0"),
         (Load { connect_rate: f64::NAN, ..p2p() }, "connection rate"),
-        (Load { rhythm: Loop::Closed { window: 0 }, ..p2p() }, "between 1 and 16384"),
-        (Load { rhythm: Loop::Closed { window: 16_385 }, ..p2p() }, "between 1 and 16384"),
-        (Load { rhythm: Loop::Open { rate: 0.0 }, ..p2p() }, "greater than 0"),
-        (Load { rhythm: Loop::Open { rate: f64::INFINITY }, ..p2p() }, "at most"),
-        (Load { rhythm: Loop::Open { rate: f64::NAN }, ..p2p() }, "greater than 0"),
+        (Load { rhythm: LoopMode::Closed { window: 0 }, ..p2p() }, "between 1 and 16384"),
+        (Load { rhythm: LoopMode::Closed { window: 16_385 }, ..p2p() }, "between 1 and 16384"),
+        (Load { rhythm: LoopMode::Open { rate: 0.0 }, ..p2p() }, "greater than 0"),
+        (Load { rhythm: LoopMode::Open { rate: f64::INFINITY }, ..p2p() }, "at most"),
+        (Load { rhythm: LoopMode::Open { rate: f64::NAN }, ..p2p() }, "greater than 0"),
         (Load { topic: text(""), ..p2p() }, "topic must not be empty"),
         (Load { topic: text("a/+"), ..p2p() }, "wildcard"),
         (Load { topic: text("a/%i"), ..p2p() }, "only supported by `pub` and `sub`"),
@@ -216,7 +216,7 @@ fn options_that_make_no_sense_are_refused_in_words() {
 }
 
 #[test]
-fn a_host_or_a_process_that_is_not_there_is_named() {
+fn errors_name_missing_host_or_process() {
     let failed = |load: Load| run(&load).unwrap_err().to_string();
     let quick = || Load { duration: Duration::from_millis(1), ..load(Scenario::P2p, 1, 1) };
     let host = "no such host".to_owned();

@@ -1,8 +1,8 @@
-//! Phases of a running stage, and the condition that ends each phase.
+//! The phases of a running stage and the conditions that end them.
 
 use std::{io, thread, thread::JoinHandle, time::Duration};
 
-use super::{End, Running, Snapshot, ns, outcome::Seen};
+use super::{End, Running, Snapshot, ns, outcome::StageMeasurements};
 use crate::{
     error::BenchError,
     limits::{LINGER, LOOK_INTERVAL},
@@ -11,17 +11,17 @@ use crate::{
     worker::Done,
 };
 
-/// Reason why a wait ended early.
-enum Broken {
+/// Why a wait ended early.
+enum WaitError {
     /// No progress since this snapshot.
     Stalled(Snapshot),
-    /// Number of failed clients, and the error of the first.
+    /// Number of failed clients, and the first error.
     Failed(u64, String),
     Interrupted,
 }
 
 impl Running<'_> {
-    pub(super) fn measure(&self, start: Snapshot, end: End) -> Result<Seen, BenchError> {
+    pub(super) fn measure(&self, start: Snapshot, end: End) -> Result<StageMeasurements, BenchError> {
         if let End::Received(messages) = end {
             return self.measure_arrival(start, messages);
         }
@@ -30,7 +30,7 @@ impl Running<'_> {
         match end {
             End::Ready(hold) => {
                 self.pass(hold);
-                Ok(Seen { connected, first: start, last: self.now() })
+                Ok(StageMeasurements { connected, first: start, last: self.now() })
             }
             End::Published => {
                 let first = self.now();
@@ -43,14 +43,14 @@ impl Running<'_> {
                 self.wait_until(is_done).map_err(|broken| self.error(broken))?;
                 let last = self.now();
                 self.drain();
-                Ok(Seen { connected, first, last })
+                Ok(StageMeasurements { connected, first, last })
             }
             End::Answered(messages) => {
                 let first = self.now();
                 self.shared.measure(0, u64::MAX - 1);
                 self.shared.enter(Phase::Load);
                 self.wait_until(|now| now.answered() >= messages).map_err(|broken| self.error(broken))?;
-                Ok(Seen { connected, first, last: self.now() })
+                Ok(StageMeasurements { connected, first, last: self.now() })
             }
             End::After { warm_up, duration } => {
                 let from_ns = self.shared.clock.now_ns().saturating_add(ns(warm_up));
@@ -61,27 +61,27 @@ impl Running<'_> {
                 self.pass(duration);
                 let last = self.now();
                 self.drain();
-                Ok(Seen { connected, first, last })
+                Ok(StageMeasurements { connected, first, last })
             }
             End::Received(messages) => self.measure_arrival(start, messages),
         }
     }
 
-    /// Measures the arrival of messages, which starts with the first SUBSCRIBE and needs no load phase. Missing
-    /// messages count as lost.
-    fn measure_arrival(&self, start: Snapshot, messages: u64) -> Result<Seen, BenchError> {
+    /// Measures message arrival, which starts with the first SUBSCRIBE and needs no load phase. Missing messages count
+    /// as lost.
+    fn measure_arrival(&self, start: Snapshot, messages: u64) -> Result<StageMeasurements, BenchError> {
         let last = match self.wait_until(|now| now.received >= messages) {
             Ok(()) => self.now(),
-            Err(Broken::Stalled(since)) if self.shared.ready() == self.clients => {
+            Err(WaitError::Stalled(since)) if self.shared.ready() == self.clients => {
                 Snapshot { usage: self.usage(), ..since }
             }
             Err(broken) => return Err(self.error(broken)),
         };
         thread::park_timeout(LINGER);
-        Ok(Seen { connected: last.usage, first: start, last })
+        Ok(StageMeasurements { connected: last.usage, first: start, last })
     }
 
-    /// Stops the publishers, and waits for the messages in flight.
+    /// Stops the publishers and waits for in-flight messages.
     fn drain(&self) {
         self.shared.end_load(self.shared.clock.now_ns());
         self.shared.enter(Phase::Drain);
@@ -90,15 +90,15 @@ impl Running<'_> {
             let is_answered = !self.has_acks || now.answered() >= now.sent;
             all_taken && is_answered && now.received >= now.sent.saturating_sub(now.refused).saturating_mul(self.fan)
         };
-        // If the broker has lost messages, the wait ends for lack of progress, and the faults are counted.
+        // If the broker lost messages, the wait stalls and ends, and they are counted as faults.
         if self.wait_until(is_done).is_ok() {
             thread::park_timeout(LINGER);
         }
     }
 
-    /// Waits for a condition while there is progress. Draining ignores requests to stop, and continues until all
-    /// clients have failed. Any other wait needs all clients.
-    fn wait_until(&self, is_met: impl Fn(&Snapshot) -> bool) -> Result<(), Broken> {
+    /// Waits for a condition as long as the run makes progress. While draining, ignores stop requests and gives up only
+    /// when all clients have failed. Otherwise, a single client failure ends the wait.
+    fn wait_until(&self, is_met: impl Fn(&Snapshot) -> bool) -> Result<(), WaitError> {
         let is_drain = self.shared.phase() == Phase::Drain;
         let failures_max = if is_drain { self.clients.saturating_sub(1) } else { 0 };
         let mut seen = (0, self.snapshot(None));
@@ -109,33 +109,34 @@ impl Running<'_> {
             }
             let (failed, why) = self.shared.failed();
             if failed > failures_max {
-                return Err(Broken::Failed(failed, why.to_owned()));
+                return Err(WaitError::Failed(failed, why.to_owned()));
             }
             if !is_drain && self.ground.stop.is_asked() {
-                return Err(Broken::Interrupted);
+                return Err(WaitError::Interrupted);
             }
             if now.0 != seen.0 || now.1.counts() != seen.1.counts() {
                 seen = now;
             } else if now.1.at_ns - seen.1.at_ns > ns(self.patience()) {
-                return Err(Broken::Stalled(seen.1));
+                return Err(WaitError::Stalled(seen.1));
             }
             self.tell(&now.1);
             thread::park_timeout(LOOK_INTERVAL);
         }
     }
 
-    /// Returns the maximum time without progress. A low connection rate adds the interval between two connections.
+    /// Returns how long to wait without progress, extended by the interval between connections when those are rate
+    /// limited.
     fn patience(&self) -> Duration {
         let rate = self.ground.connect_rate;
         let is_slow = self.shared.phase() == Phase::Connect && rate > 0.0;
         self.ground.patience + Duration::try_from_secs_f64(if is_slow { 1.0 / rate } else { 0.0 }).unwrap_or_default()
     }
 
-    fn error(&self, broken: Broken) -> BenchError {
+    fn error(&self, broken: WaitError) -> BenchError {
         match broken {
-            Broken::Interrupted => BenchError::Interrupted { stage: self.name },
-            Broken::Failed(failed, why) => BenchError::Clients { stage: self.name, failed, of: self.clients, why },
-            Broken::Stalled(since) => BenchError::Stalled {
+            WaitError::Interrupted => BenchError::Interrupted { stage: self.name },
+            WaitError::Failed(failed, why) => BenchError::Clients { stage: self.name, failed, of: self.clients, why },
+            WaitError::Stalled(since) => BenchError::Stalled {
                 stage: self.name,
                 after: self.ground.patience,
                 ready: self.shared.ready(),
@@ -147,7 +148,7 @@ impl Running<'_> {
         }
     }
 
-    /// Waits for this time. Ends early if all clients have failed or a stop was requested.
+    /// Sleeps for `time`, returning early if all clients have failed or a stop was requested.
     fn pass(&self, time: Duration) {
         let until_ns = self.shared.clock.now_ns().saturating_add(ns(time));
         loop {
@@ -176,7 +177,8 @@ impl Running<'_> {
         self.ground.process.and_then(Process::usage)
     }
 
-    /// Returns the snapshot before the start. The workers already run, and all messages so far belong to the stage.
+    /// Returns the snapshot for the start of the stage. The workers are already running, and all messages so far belong
+    /// to this stage.
     pub(super) fn beginning(&self, usage: Option<Usage>) -> Snapshot {
         Snapshot { at_ns: self.shared.started_ns(), sent: 0, acknowledged: 0, refused: 0, received: 0, usage }
     }
@@ -188,7 +190,7 @@ impl Running<'_> {
     fn snapshot(&self, usage: Option<Usage>) -> Snapshot {
         Snapshot {
             at_ns: self.shared.clock.now_ns(),
-            // The sent messages are read last, so their number is never below the other counts.
+            // Read the sent count last, so it is never lower than the other counts.
             refused: self.shared.sum(|totals| &totals.refused),
             acknowledged: self.shared.sum(|totals| &totals.acknowledged),
             received: self.shared.sum(|totals| &totals.received),

@@ -1,4 +1,4 @@
-//! Result of a stage: the sum of its workers' results.
+//! Aggregates the workers' results for a stage.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,10 @@ use hdrhistogram::Histogram;
 
 use super::{Snapshot, seconds};
 use crate::{
-    client::{Client, Expects, Publishing},
+    client::{Client, ExpectedMessages, PublisherState},
     number::{float, per},
     process::Usage,
-    track::{Bits, Faults, Sent},
+    track::{Faults, ReceivedBitmap, Sent},
     worker::Done,
 };
 
@@ -25,12 +25,12 @@ pub(crate) struct Outcome {
     pub(crate) received: u64,
     pub(crate) before: Option<Usage>,
     pub(crate) after: Option<Usage>,
-    /// Usage at the time when all clients were ready.
+    /// Resource usage at the moment all clients were ready.
     pub(crate) connected: Option<Usage>,
     pub(crate) latencies: Histogram<u64>,
     pub(crate) acknowledgements: Histogram<u64>,
     pub(crate) faults: Faults,
-    /// Messages that the broker has answered, by publisher. These are always the first messages sent.
+    /// Messages that the broker acknowledged or rejected, by publisher. These are always the earliest messages sent.
     pub(crate) answered: Vec<Sent>,
     pub(crate) refused: u64,
     pub(crate) unacknowledged: u64,
@@ -39,18 +39,24 @@ pub(crate) struct Outcome {
     pub(crate) errors: Vec<(String, u64)>,
 }
 
-/// Measurements of the coordinator.
+/// Measurements taken by the coordinator.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Seen {
+pub(super) struct StageMeasurements {
     pub(super) connected: Option<Usage>,
     pub(super) first: Snapshot,
     pub(super) last: Snapshot,
 }
 
-/// Adds up the results of the workers. `sent_before` has the messages that publishers of an earlier stage have sent to
-/// the subscribers of this stage.
-pub(super) fn sum_up(run: u32, done: Vec<Done>, seen: Seen, sent_before: Vec<Sent>, connect_seconds: f64) -> Outcome {
-    let Seen { connected, first, last } = seen;
+/// Aggregates the workers' results. `sent_before` holds the messages that an earlier stage published to this stage's
+/// subscribers.
+pub(super) fn sum_up(
+    run: u32,
+    done: Vec<Done>,
+    seen: StageMeasurements,
+    sent_before: Vec<Sent>,
+    connect_seconds: f64,
+) -> Outcome {
+    let StageMeasurements { connected, first, last } = seen;
     let clients = || done.iter().flat_map(|done| &done.clients);
     let mut outcome = Outcome {
         clients: clients().count() as u64,
@@ -91,16 +97,16 @@ pub(super) fn sum_up(run: u32, done: Vec<Done>, seen: Seen, sent_before: Vec<Sen
 fn faults(run: u32, done: &[Done], sent_before: Vec<Sent>) -> Faults {
     let clients = || done.iter().flat_map(|done| &done.clients);
     let mut sent_by = sent_before;
-    for (at, sent) in clients().filter_map(sent_of) {
+    for (at, sent) in clients().filter_map(publisher_sent_count) {
         sent_by.resize(sent_by.len().max(at + 1), Sent::default());
         sent_by[at] = sent;
     }
     let mut faults = Faults::default();
     clients().for_each(|client| faults.add(client.receiving.faults(run, &sent_by)));
-    if clients().any(|client| matches!(client.plan.expects, Expects::Part(_))) {
-        // All members of the group are in one worker.
+    if clients().any(|client| matches!(client.plan.expects, ExpectedMessages::Part(_))) {
+        // All group members run on the same worker.
         let parts = done.iter().map(|done| &done.tally.parts).find(|parts| !parts.is_empty());
-        let nothing = Bits::default();
+        let nothing = ReceivedBitmap::default();
         for (at, sent) in sent_by.iter().enumerate() {
             let bits = parts.and_then(|parts| parts.get(at)).unwrap_or(&nothing);
             let found = bits.faults(sent.messages);
@@ -110,11 +116,12 @@ fn faults(run: u32, done: &[Done], sent_before: Vec<Sent>) -> Faults {
     faults
 }
 
-/// Returns the answered messages by publisher. Unanswered messages were sent last: answers come in order (MQTT 4.6).
+/// Returns the answered messages by publisher. Acknowledgments arrive in order (MQTT 4.6), so any unanswered messages
+/// were sent last.
 fn answered(done: &[Done]) -> Vec<Sent> {
     let mut by_publisher = Vec::new();
     for client in done.iter().flat_map(|done| &done.clients) {
-        if let (Some((at, sent)), Some(publishing)) = (sent_of(client), &client.publishing) {
+        if let (Some((at, sent)), Some(publishing)) = (publisher_sent_count(client), &client.publishing) {
             by_publisher.resize(by_publisher.len().max(at + 1), Sent::default());
             by_publisher[at] = Sent { messages: sent.messages - publishing.unacknowledged() as u64, ..sent };
         }
@@ -122,10 +129,10 @@ fn answered(done: &[Done]) -> Vec<Sent> {
     by_publisher
 }
 
-/// Returns the index of a publisher in the run, and the messages that it has sent.
-fn sent_of(client: &Client) -> Option<(usize, Sent)> {
+/// Returns a publisher's index in the run and the messages it has sent.
+fn publisher_sent_count(client: &Client) -> Option<(usize, Sent)> {
     let publisher = client.plan.publish.as_ref()?.publisher;
-    Some((publisher as usize, client.publishing.as_ref().map(Publishing::sent)?))
+    Some((publisher as usize, client.publishing.as_ref().map(PublisherState::sent)?))
 }
 
 impl Outcome {
@@ -133,11 +140,11 @@ impl Outcome {
         per(float(self.acknowledged), self.seconds)
     }
 
-    /// Returns the CPU seconds of the broker per million acknowledged messages.
+    /// Returns the broker's CPU seconds per million acknowledged messages.
     pub(crate) fn cpu_seconds_per_million(&self) -> Option<f64> {
         let before = self.before?;
         let after = self.after?;
-        // Nanoseconds per message are equal to thousandths of a second per million messages.
+        // One nanosecond per message equals one millisecond per million messages.
         let ns = after.cpu_ns.saturating_sub(before.cpu_ns);
         Some(per(float(ns) / 1e3, float(self.acknowledged)))
     }
@@ -148,6 +155,6 @@ impl Outcome {
     /// Returns the result of an empty stage.
     pub(crate) fn empty() -> Self {
         let nothing = Snapshot { at_ns: 0, sent: 0, acknowledged: 0, refused: 0, received: 0, usage: None };
-        sum_up(0, Vec::new(), Seen { connected: None, first: nothing, last: nothing }, Vec::new(), 0.0)
+        sum_up(0, Vec::new(), StageMeasurements { connected: None, first: nothing, last: nothing }, Vec::new(), 0.0)
     }
 }

@@ -45,7 +45,7 @@ impl Client {
         self.expect(|event| matches!(event, Event::Subscribed { codes, .. } if *codes == [1]))
     }
 
-    /// Publishes a message, and waits for the answer at QoS 1.
+    /// Publishes a message and, at QoS 1, waits for the acknowledgment.
     pub(crate) fn publish(&mut self, topic: &str, payload: &[u8], qos: QoS, retain: bool) -> io::Result<()> {
         let topic = topic.to_owned();
         let payload = payload.to_vec();
@@ -54,7 +54,7 @@ impl Client {
         self.expect(|event| matches!(event, Event::Published { reason, .. } if !reason.is_error()))
     }
 
-    /// Acknowledges each message at once, until the connection ends.
+    /// Acknowledges each message immediately, until the connection closes.
     pub(crate) fn acknowledge_all(mut self) -> io::Result<()> {
         self.stream.set_read_timeout(None)?;
         loop {

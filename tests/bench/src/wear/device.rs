@@ -1,4 +1,5 @@
-//! Counters of the block device under a folder. The counters of a process would miss the writes of the file system.
+//! Write counters for the block device that backs a directory. Per-process counters would miss the file system's own
+//! writes.
 
 use std::{
     fs::{self, File},
@@ -9,18 +10,18 @@ use std::{
 
 use crate::error::BenchError;
 
-/// Unit of the kernel's counters, whatever the device's own sectors are.
+/// Unit of the kernel's counters, regardless of the device's actual sector size.
 const SECTOR_BYTES: u64 = 512;
 
-/// A block device, or a partition.
+/// A block device or partition.
 #[derive(Debug)]
 pub(super) struct Device {
-    /// A folder on the device.
+    /// A directory on the device.
     folder: File,
     counters: PathBuf,
 }
 
-/// Writes of a device since the start of the machine.
+/// Writes to a device since boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Writes {
     pub(super) requests: u64,
@@ -28,7 +29,7 @@ pub(super) struct Writes {
 }
 
 impl Device {
-    /// Finds the device of a folder.
+    /// Finds the device that backs a directory.
     pub(super) fn of(directory: &Path) -> Result<Self, BenchError> {
         let wrong =
             |why: String| BenchError::Options(format!("cannot measure writes in {}: {why}", directory.display()));
@@ -43,7 +44,7 @@ impl Device {
         device.writes().map(|_| device).map_err(|_| BenchError::NoBlockDevice(directory.to_owned()))
     }
 
-    /// Writes the kernel's cache of the file system.
+    /// Flushes the kernel's cache for the file system.
     pub(super) fn sync(&self) -> io::Result<()> {
         #[cfg(target_os = "linux")]
         rustix::fs::syncfs(&self.folder)?;
@@ -55,7 +56,7 @@ impl Device {
     }
 }
 
-/// Parses the counters; see `Documentation/block/stat.rst` of Linux.
+/// Parses the counters; see `Documentation/block/stat.rst` in the Linux source.
 fn parse(line: &str) -> Option<Writes> {
     let field = |index: usize| line.split_ascii_whitespace().nth(index)?.parse::<u64>().ok();
     Some(Writes { requests: field(4)?, bytes: field(6)? * SECTOR_BYTES })
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_are_told_from_reads_and_merges() {
+    fn parse_extracts_write_counters() {
         let line = "     101        2     3000        4       50        6      800        8        0       10       11";
         assert_eq!(parse(line), Some(Writes { requests: 50, bytes: 409_600 }));
         assert_eq!(parse("1 2 3"), None);
@@ -74,7 +75,7 @@ mod tests {
 
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-    fn a_folder_without_a_device_is_refused_with_advice() {
+    fn directory_without_block_device_is_rejected_with_hint() {
         let error = Device::of(Path::new("/proc")).unwrap_err();
         assert!(error.to_string().contains("/proc: no block device"), "{error}");
         assert!(error.hint().is_some_and(|hint| hint.contains("choose a directory")), "{error}");

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use super::Wears;
+use super::WearReport;
 use crate::number::{float, per, short, whole};
 
 const DAY_SECONDS: f64 = 86_400.0;
 
-impl fmt::Display for Wears {
+impl fmt::Display for WearReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
@@ -16,7 +16,7 @@ impl fmt::Display for Wears {
         )?;
         writeln!(f, "|---|---|{}", "---:|".repeat(6))?;
         let floor = self.rows.first().map_or(0.0, super::Wear::bytes_per_message);
-        for one in self.rows.iter().filter(|one| one.failure.is_none()) {
+        for one in self.rows.iter().filter(|result| result.failure.is_none()) {
             let of_message = |figure: f64| if one.messages == 0 { "-".to_owned() } else { format!("{figure:.2}") };
             let cells = [
                 whole(per(float(one.messages), one.seconds)),
@@ -28,7 +28,7 @@ impl fmt::Display for Wears {
             ];
             writeln!(f, "| {} | {} | {} |", one.title, one.program, cells.join(" | "))?;
         }
-        for (one, failure) in self.rows.iter().filter_map(|one| Some((one, one.failure.as_ref()?))) {
+        for (one, failure) in self.rows.iter().filter_map(|result| Some((result, result.failure.as_ref()?))) {
             writeln!(f, "\n{} failed in benchmark {}: {failure}", one.program, one.row)?;
         }
         Ok(())

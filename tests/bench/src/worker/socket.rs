@@ -1,4 +1,4 @@
-//! Socket of a client: reading, writing, and handling of failed connections.
+//! Client socket I/O and connection failure handling.
 
 use std::io::{self, Read, Write};
 
@@ -21,7 +21,7 @@ pub(super) struct ClientSlot {
     pub(super) is_dirty: bool,
     /// True if the socket may have more data.
     pub(super) has_more: bool,
-    /// True once the peer has closed the connection. The close comes after the last data, without a further event.
+    /// True once the peer has closed the connection. The close follows the last data and triggers no further event.
     pub(super) is_closing: bool,
     pub(super) is_connecting: bool,
     pub(super) counted_ready: bool,
@@ -64,7 +64,8 @@ impl Worker {
         }
     }
 
-    /// Reads from the socket a few times. A short read has emptied the socket, unless the peer has closed it.
+    /// Reads from the socket a bounded number of times. A short read means the socket is drained, unless the peer has
+    /// closed it.
     pub(super) fn read(&mut self, at: usize) {
         for _ in 0..READS_PER_EVENT_MAX {
             let slot = &mut self.slots[at];
@@ -112,7 +113,7 @@ impl Worker {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => slot.is_blocked = true,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
-                    // The last data from the broker may contain the reason for the close.
+                    // The broker's last data may explain why it closed the connection.
                     slot.is_closing = true;
                     self.read(at);
                     return self.fail_io(at, "write to", &error);
@@ -162,6 +163,6 @@ impl Worker {
             publishing.leave(&mut self.tally);
         }
         self.tally.fault(why);
-        self.shared.count_failed(why);
+        self.shared.record_client_failure(why);
     }
 }

@@ -1,9 +1,8 @@
-//! Well-behaved blocking client, for tests of message delivery.
+//! A well-behaved blocking client for message delivery tests.
 //!
-//! The client has no background thread: packets are read only while a call waits for a packet. Packets that the call
-//! does not wait for are kept in order, messages for `recv_publish` and all other packets for `recv_other`. Messages
-//! are acknowledged when they are read, unless [`Client::manual_ack`] was called. The test is responsible for the
-//! keep alive (`ping`).
+//! The client has no background thread, so packets are read only while a call is waiting for one. Any other packets are
+//! buffered in order: messages for `recv_publish`, and everything else for `recv_other`. Messages are acknowledged as
+//! they are read, unless [`Client::manual_ack`] was called. The test is responsible for keep-alives (`ping`).
 
 mod receive;
 
@@ -14,7 +13,7 @@ use crate::raw::Raw;
 use crate::twin;
 use crate::wire::{self, Ack, Connect, Packet, Prop, Publish, Version};
 
-/// Connected client.
+/// A connected client.
 #[derive(Debug)]
 pub struct Client {
     raw: Raw,
@@ -23,7 +22,7 @@ pub struct Client {
     connack_props: Vec<Prop>,
     last_pid: u16,
     auto_ack: bool,
-    /// Identifiers of received QoS 2 messages that are not released yet. Duplicates of these messages are dropped.
+    /// IDs of received QoS 2 messages that have not been released yet. Duplicates of them are dropped.
     unreleased: HashSet<u16>,
     messages: VecDeque<Publish>,
     others: VecDeque<Packet>,
@@ -31,12 +30,12 @@ pub struct Client {
     closed: bool,
 }
 
-/// Connection that the broker refused.
+/// A connection that the broker rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
-    /// Code of the CONNACK; `None` if the connection was closed without a CONNACK.
+    /// The CONNACK code, or `None` if the connection was closed without a CONNACK.
     pub code: Option<u8>,
-    /// Properties of the CONNACK.
+    /// The CONNACK properties.
     pub props: Vec<Prop>,
 }
 
@@ -44,7 +43,7 @@ impl Client {
     /// Connects with MQTT 5.0 and a clean start.
     ///
     /// # Panics
-    /// Panics if the broker refuses, as do all calls of this type that do not return an error.
+    /// Panics if the broker rejects the request, as do all methods on this type that do not return an error.
     #[must_use]
     #[track_caller]
     pub fn v5(addr: SocketAddr, id: &str) -> Self {
@@ -94,10 +93,10 @@ impl Client {
         }
     }
 
-    /// Connects with this CONNECT packet, or returns the refusal.
+    /// Connects with this CONNECT packet, or returns the rejection.
     ///
     /// # Errors
-    /// Returns an error if the code of the CONNACK is not 0 or the connection is closed without a CONNACK.
+    /// Returns an error if the CONNACK code is not 0, or the connection is closed without a CONNACK.
     #[track_caller]
     pub fn try_open(addr: SocketAddr, connect: &Connect) -> Result<Self, Refused> {
         Self::try_over(Raw::connect(twin::node_for(addr, &connect.id)), connect)
@@ -130,12 +129,12 @@ impl Client {
         })
     }
 
-    /// Turns off automatic acknowledgement. The test acknowledges with [`Client::ack`] and [`Client::send_ack`].
+    /// Turns off automatic acknowledgment. The test must then call [`Client::ack`] or [`Client::send_ack`].
     pub fn manual_ack(&mut self) {
         self.auto_ack = false;
     }
 
-    /// Subscribes to a filter with a QoS (in 5.0: an option byte) and returns the code of the SUBACK.
+    /// Subscribes to a filter with a QoS (an options byte in 5.0) and returns the SUBACK code.
     #[track_caller]
     pub fn subscribe(&mut self, filter: &str, options: u8) -> u8 {
         self.subscribe_with(&[(filter, options)], &[])[0]
@@ -153,7 +152,7 @@ impl Client {
         }
     }
 
-    /// Unsubscribes from a filter and returns the code of the UNSUBACK, which is always 0 in 3.1.1.
+    /// Unsubscribes from a filter and returns the UNSUBACK code, which is always 0 in 3.1.1.
     #[track_caller]
     pub fn unsubscribe(&mut self, filter: &str) -> u8 {
         self.unsubscribe_with(&[filter], &[])[0]
@@ -213,7 +212,7 @@ impl Client {
         self.await_ack(Ack::Pubcomp, pid)
     }
 
-    /// Completes the acknowledgement of a message: PUBACK, or PUBREC, PUBREL and PUBCOMP.
+    /// Fully acknowledges a message: PUBACK, or PUBREC, PUBREL and PUBCOMP.
     #[track_caller]
     pub fn ack(&mut self, message: &Publish) {
         match (message.qos, message.pid) {
@@ -227,33 +226,33 @@ impl Client {
         }
     }
 
-    /// Sends a single acknowledgement packet in the short form.
+    /// Sends a single short-form acknowledgment packet.
     #[track_caller]
     pub fn send_ack(&mut self, kind: Ack, pid: u16) {
         self.send(&wire::frame(kind.first_byte(), &pid.to_be_bytes()));
     }
 
-    /// Waits for an acknowledgement and returns its reason code. Other packets are kept.
+    /// Waits for an acknowledgment and returns its reason code. Other packets are buffered.
     #[track_caller]
     pub fn await_ack(&mut self, kind: Ack, pid: u16) -> u8 {
         let is_it = |packet: &Packet| matches!(packet, Packet::Ack { kind: k, pid: p, .. } if *k == kind && *p == pid);
         self.await_other(is_it).reason().unwrap_or(0)
     }
 
-    /// Sends a PINGREQ and waits for the PINGRESP. Reads all packets that the broker sent before.
+    /// Sends a PINGREQ and waits for the PINGRESP, reading every packet that the broker sent before it.
     #[track_caller]
     pub fn ping(&mut self) {
         self.send(&wire::pingreq());
         self.await_other(|packet| *packet == Packet::Pingresp);
     }
 
-    /// Sends the bytes.
+    /// Sends raw bytes.
     #[track_caller]
     pub fn send(&mut self, bytes: &[u8]) {
         self.raw.send(bytes);
     }
 
-    /// Returns a packet identifier that differs from the last 65,534 identifiers of this connection.
+    /// Returns a packet identifier that differs from the previous 65,534 on this connection.
     pub fn next_pid(&mut self) -> u16 {
         self.last_pid = self.last_pid.checked_add(1).unwrap_or(1);
         self.last_pid
@@ -290,20 +289,20 @@ impl Client {
         self.session_present
     }
 
-    /// Returns the properties of the CONNACK.
+    /// Returns the CONNACK properties.
     #[must_use]
     pub fn connack_props(&self) -> &[Prop] {
         &self.connack_props
     }
 
-    /// Returns the protocol version of the connection.
+    /// Returns the connection's protocol version.
     #[must_use]
     pub fn version(&self) -> Version {
         self.version
     }
 
-    /// Returns the connection, for operations that this type does not offer. The client does not see packets that are
-    /// read directly from the connection.
+    /// Returns the underlying connection, for operations that this type does not provide. Packets read from it directly
+    /// bypass the client.
     pub fn raw(&mut self) -> &mut Raw {
         &mut self.raw
     }

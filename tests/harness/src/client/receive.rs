@@ -1,4 +1,4 @@
-//! Receiving side of the client: reads and acknowledges packets, and waits for specific packets.
+//! The receiving side of the client: reads and acknowledges packets, and waits for specific ones.
 
 use std::time::{Duration, Instant};
 
@@ -68,8 +68,8 @@ impl Client {
         }
     }
 
-    /// Checks that the broker sends no message before the answer to a PINGREQ. This check is faster than waiting, and
-    /// sufficient if the broker routes messages before it answers.
+    /// Checks that the broker sends no message before responding to a PINGREQ. This is faster than waiting, and
+    /// sufficient as long as the broker routes messages before it responds.
     ///
     /// # Panics
     /// Panics if a message has arrived.
@@ -79,7 +79,8 @@ impl Client {
         assert!(self.messages.is_empty(), "awaited no message, received {:02x?}", self.messages);
     }
 
-    /// Returns the next packet that is neither a message nor an acknowledgement step that the client answers itself.
+    /// Returns the next packet that is neither a message nor an acknowledgment step that the client handles
+    /// automatically.
     #[track_caller]
     pub fn recv_other(&mut self, timeout: Duration) -> Option<Packet> {
         let deadline = Instant::now() + timeout;
@@ -92,7 +93,7 @@ impl Client {
         self.others.pop_front()
     }
 
-    /// Waits for a packet that is not a message and matches the condition. Other packets are kept.
+    /// Waits for a non-message packet that matches the predicate. Other packets are buffered.
     ///
     /// # Panics
     /// Panics if no such packet arrives within [`TIMEOUT`] or the connection is closed.
@@ -111,8 +112,8 @@ impl Client {
         }
     }
 
-    /// Waits until the connection is closed and returns the reason code of the DISCONNECT, if the broker sent one.
-    /// Messages that arrive before are kept.
+    /// Waits until the connection is closed and returns the DISCONNECT reason code, if the broker sent one. Messages
+    /// that arrive first are buffered.
     ///
     /// # Panics
     /// Panics if the connection stays open.
@@ -130,7 +131,7 @@ impl Client {
         self.others.iter().find(|packet| is_disconnect(packet)).and_then(Packet::reason)
     }
 
-    /// Reads one packet, sends the automatic acknowledgement if necessary, and stores the packet.
+    /// Reads one packet, acknowledges it automatically if needed, and buffers it.
     #[track_caller]
     fn step(&mut self, deadline: Instant) -> Step {
         if self.closed {
@@ -145,7 +146,7 @@ impl Client {
             }
         };
         let packet = wire::parse(&bytes, self.version.is_v5());
-        assert!(packet.is_from_a_server(self.version), "no server may send {packet:02x?}");
+        assert!(packet.is_valid_from_server(self.version), "no server may send {packet:02x?}");
         match packet {
             Packet::Publish(message) => {
                 self.take_message(message);
@@ -178,7 +179,7 @@ impl Client {
         }
     }
 
-    /// Sends an acknowledgement. Errors are ignored: the next read reports a closed connection.
+    /// Sends an acknowledgment. Errors are ignored, because the next read reports the closed connection.
     fn answer(&mut self, bytes: &[u8]) {
         let _ = self.raw.try_send(bytes);
     }

@@ -1,7 +1,7 @@
-//! Thin client on top of the crate mqttbytes, to generate load and to cross-check the packet format.
+//! A thin client built on the mqttbytes crate, used to generate load and cross-check the packet format.
 //!
-//! The client sends only valid packets, keeps a window of unacknowledged messages and counts received messages. The
-//! payload of each message starts with the number of its publisher and its position in that publisher's sequence.
+//! The client sends only valid packets, keeps a window of unacknowledged messages and counts received messages. Each
+//! payload starts with the publisher's number and the message's position in that publisher's sequence.
 
 mod tally;
 mod v311;
@@ -23,7 +23,7 @@ const PACKET_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Number of buffered bytes that triggers a write to the socket.
 const WRITE_BYTES: usize = 64 * 1024;
 
-/// Connection of a load client.
+/// A load-generating client connection.
 #[derive(Debug)]
 pub struct LoadClient {
     stream: TcpStream,
@@ -37,7 +37,7 @@ pub struct LoadClient {
 pub struct Load {
     /// Topic of all messages.
     pub topic: String,
-    /// Number of the publisher, included in each message.
+    /// Publisher number, included in each message.
     pub publisher: u32,
     /// Position of the first message in the sequence.
     pub first: u64,
@@ -70,7 +70,7 @@ enum Event {
     Suback {
         refused: bool,
     },
-    /// Packet that the broker should not send to this client, in the debug format of mqttbytes.
+    /// A packet that the broker should not send to this client, in mqttbytes debug format.
     Other(String),
 }
 
@@ -96,10 +96,10 @@ impl Load {
 }
 
 impl LoadClient {
-    /// Connects with 3.1.1 or 5.0 and without keep alive. Without `clean` the session never expires.
+    /// Connects with 3.1.1 or 5.0, with keep-alive disabled. If `clean` is false, the session never expires.
     ///
     /// # Panics
-    /// Panics if the broker refuses, as do all calls of this type.
+    /// Panics if the broker rejects the request, as do all methods on this type.
     #[must_use]
     #[track_caller]
     pub fn connect(addr: SocketAddr, version: Version, id: &str, clean: bool) -> Self {
@@ -119,7 +119,7 @@ impl LoadClient {
     /// subscribe before publishing.
     #[track_caller]
     pub fn subscribe(&mut self, filter: &str, qos: u8) {
-        self.send(Command::Subscribe { pid: u16::MAX, filter, qos: qos_of(qos) });
+        self.send(Command::Subscribe { pid: u16::MAX, filter, qos: qos_from_number(qos) });
         self.flush();
         loop {
             match self.next(TIMEOUT) {
@@ -134,13 +134,13 @@ impl LoadClient {
     #[track_caller]
     pub fn publish_many(&mut self, load: &Load) -> Duration {
         let begun = Instant::now();
-        let qos = qos_of(load.qos);
+        let qos = qos_from_number(load.qos);
         let window = if load.qos == 0 { u64::MAX } else { u64::from(load.window.max(1)) };
         let mut sent = 0;
         let mut done = 0;
         while done < load.count {
             while sent < load.count && sent - done < window {
-                // Identifiers are assigned in rotation, so that no two messages in the window share one.
+                // Identifiers are assigned round-robin, so no two messages in the window share one.
                 let pid = if load.qos == 0 { 0 } else { u16::try_from(sent % 65_534).expect("below 65,534") + 1 };
                 let stamp = Stamp { publisher: load.publisher, place: load.first + sent };
                 let payload = stamp.payload(load.payload_bytes);
@@ -153,8 +153,7 @@ impl LoadClient {
         begun.elapsed()
     }
 
-    /// Receives and acknowledges messages until `count` messages have arrived or none arrives for `idle`. Returns the
-    /// tally of the messages.
+    /// Receives and acknowledges messages until `count` have arrived or none arrives for `idle`. Returns their tally.
     #[track_caller]
     pub fn receive_many(&mut self, count: u64, idle: Duration) -> Tally {
         let mut tally = Tally::default();
@@ -258,7 +257,7 @@ impl LoadClient {
     }
 }
 
-fn qos_of(number: u8) -> QoS {
+fn qos_from_number(number: u8) -> QoS {
     match number {
         0 => QoS::AtMostOnce,
         1 => QoS::AtLeastOnce,

@@ -1,13 +1,14 @@
-//! Tally of received numbered messages: counts them and finds lost, duplicate and reordered messages.
+//! Counts received messages and detects lost, duplicated and reordered ones by their sequence numbers.
 
 use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// Sequence number of a message. The payload starts with it, in big-endian: 4 bytes of publisher, 8 bytes of position.
+/// A message's sequence number. It prefixes the payload in big-endian order: 4 bytes for the publisher, then 8 for the
+/// position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
-    /// Number of the publisher.
+    /// Publisher number.
     pub publisher: u32,
     /// Position in the publisher's sequence.
     pub place: u64,
@@ -17,7 +18,7 @@ impl Stamp {
     /// Length of a stamp in bytes.
     pub const BYTES: usize = 12;
 
-    /// Returns a payload of `length` bytes, or of the stamp's length if that is greater.
+    /// Returns a stamped payload of `length` bytes, or just the stamp if that is longer.
     #[must_use]
     pub fn payload(self, length: usize) -> Bytes {
         let mut payload = BytesMut::with_capacity(length.max(Self::BYTES));
@@ -27,7 +28,7 @@ impl Stamp {
         payload.freeze()
     }
 
-    /// Reads the stamp of a payload.
+    /// Reads the stamp from a payload.
     ///
     /// # Panics
     /// Panics if the payload is shorter than a stamp.
@@ -47,7 +48,7 @@ pub struct Tally {
     publishers: BTreeMap<u32, Sequence>,
 }
 
-/// Messages of one publisher: number of copies at each position, and the greatest position so far.
+/// One publisher's messages: the number of copies at each position, and the highest position so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Sequence {
     times: BTreeMap<u64, u32>,
@@ -56,20 +57,20 @@ struct Sequence {
 }
 
 impl Tally {
-    /// Counts one message.
+    /// Records one message.
     pub fn note(&mut self, stamp: Stamp) {
         self.received += 1;
         let sequence = self.publishers.entry(stamp.publisher).or_default();
         let times = sequence.times.entry(stamp.place).or_default();
         *times += 1;
-        // A duplicate does not count as out of order as well.
+        // A duplicate is not also counted as out of order.
         if *times == 1 && sequence.greatest.is_some_and(|greatest| stamp.place < greatest) {
             sequence.reordered += 1;
         }
         sequence.greatest = sequence.greatest.max(Some(stamp.place));
     }
 
-    /// Adds the messages that another client received. The order between the two clients is not checked.
+    /// Adds the messages that another client received. Ordering between the two clients is not checked.
     pub fn merge(&mut self, other: &Self) {
         self.received += other.received;
         for (publisher, theirs) in &other.publishers {
@@ -100,20 +101,20 @@ impl Tally {
         self.received - self.distinct()
     }
 
-    /// Number of messages that first arrived after a later message of the same publisher.
+    /// Number of messages that first arrived after a later message from the same publisher.
     #[must_use]
     pub fn reordered(&self) -> u64 {
         self.publishers.values().map(|sequence| sequence.reordered).sum()
     }
 
-    /// Returns the positions in the range for which no message of the publisher arrived.
+    /// Returns the positions in the range for which no message from the publisher arrived.
     #[must_use]
     pub fn lost(&self, publisher: u32, places: std::ops::Range<u64>) -> Vec<u64> {
         let times = self.publishers.get(&publisher).map(|sequence| &sequence.times);
         places.filter(|place| times.is_none_or(|times| !times.contains_key(place))).collect()
     }
 
-    /// Checks that each message of the publisher arrived exactly once and in order.
+    /// Checks that each of the publisher's messages arrived exactly once and in order.
     ///
     /// # Panics
     /// Panics if a message is lost, duplicated or out of order.
@@ -145,14 +146,14 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_comes_back() {
+    fn stamp_round_trips() {
         let stamp = Stamp { publisher: 3, place: u64::MAX };
         assert_eq!(Stamp::of(&stamp.payload(64)), stamp);
         assert_eq!(stamp.payload(0).len(), Stamp::BYTES);
     }
 
     #[test]
-    fn lost_doubled_and_reordered_are_told_apart() {
+    fn tally_distinguishes_lost_duplicate_and_reordered() {
         let tally = tally(&[0, 2, 1, 2, 5]);
         assert_eq!((tally.received(), tally.distinct(), tally.doubled(), tally.reordered()), (5, 4, 1, 1));
         assert_eq!(tally.lost(7, 0..6), [3, 4]);
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exact_sequence_passes_and_merges() {
+    fn merged_tallies_form_exact_sequence() {
         let mut whole = tally(&[0, 1]);
         whole.merge(&tally(&[2, 3]));
         whole.assert_exact(7, 0..4);
@@ -170,7 +171,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "1 lost (first Some(1))")]
-    fn a_gap_is_named() {
+    fn assert_exact_reports_first_gap() {
         tally(&[0, 2]).assert_exact(7, 0..3);
     }
 }

@@ -1,4 +1,4 @@
-//! Encoding and decoding of MQTT 3.1.1 with mqttbytes.
+//! MQTT 3.1.1 encoding and decoding with mqttbytes.
 
 use bytes::BytesMut;
 use mqttbytes::Error;

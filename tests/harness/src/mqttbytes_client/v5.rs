@@ -1,4 +1,4 @@
-//! Encoding and decoding of MQTT 5.0 with mqttbytes.
+//! MQTT 5.0 encoding and decoding with mqttbytes.
 
 use bytes::BytesMut;
 use mqttbytes::Error;
@@ -36,7 +36,7 @@ pub(super) fn encode(command: Command<'_>, output: &mut BytesMut) -> Result<(), 
             let mut packet = Connect::new(id);
             packet.clean_session = clean;
             packet.keep_alive = 0;
-            packet.properties = (!clean).then(kept_session);
+            packet.properties = (!clean).then(persistent_session_properties);
             packet.write(output)
         }
         Command::Subscribe { pid, filter, qos } => {
@@ -59,7 +59,7 @@ pub(super) fn encode(command: Command<'_>, output: &mut BytesMut) -> Result<(), 
 }
 
 /// Connect properties for a session that never expires, like a 3.1.1 session without clean session.
-fn kept_session() -> ConnectProperties {
+fn persistent_session_properties() -> ConnectProperties {
     ConnectProperties {
         session_expiry_interval: Some(u32::MAX),
         receive_maximum: None,

@@ -1,4 +1,4 @@
-//! Builders for the small packets: acknowledgements, subscriptions, pings, DISCONNECT and AUTH.
+//! Builders for the small packets: acknowledgments, subscriptions, pings, DISCONNECT and AUTH.
 
 use super::Version;
 use super::bytes::{frame, string};
@@ -11,14 +11,14 @@ pub enum Ack {
     Puback,
     /// First step of QoS 2.
     Pubrec,
-    /// Second step of QoS 2, sent by the sender of the PUBLISH.
+    /// Second step of QoS 2, sent by the publishing side.
     Pubrel,
     /// Completes QoS 2.
     Pubcomp,
 }
 
 impl Ack {
-    /// Returns the first byte of the packet, flags included.
+    /// Returns the packet's first byte, including the flags.
     #[must_use]
     pub fn first_byte(self) -> u8 {
         match self {
@@ -30,31 +30,31 @@ impl Ack {
     }
 }
 
-/// Builds a PUBACK in the short form, which all versions have.
+/// Builds a short-form PUBACK, which is valid in all versions.
 #[must_use]
 pub fn puback(pid: u16) -> Vec<u8> {
     frame(Ack::Puback.first_byte(), &pid.to_be_bytes())
 }
 
-/// Builds a PUBREC in the short form.
+/// Builds a short-form PUBREC.
 #[must_use]
 pub fn pubrec(pid: u16) -> Vec<u8> {
     frame(Ack::Pubrec.first_byte(), &pid.to_be_bytes())
 }
 
-/// Builds a PUBREL in the short form.
+/// Builds a short-form PUBREL.
 #[must_use]
 pub fn pubrel(pid: u16) -> Vec<u8> {
     frame(Ack::Pubrel.first_byte(), &pid.to_be_bytes())
 }
 
-/// Builds a PUBCOMP in the short form.
+/// Builds a short-form PUBCOMP.
 #[must_use]
 pub fn pubcomp(pid: u16) -> Vec<u8> {
     frame(Ack::Pubcomp.first_byte(), &pid.to_be_bytes())
 }
 
-/// Builds a 5.0 acknowledgement with a reason code and, unless `props` is `None`, a property length and properties.
+/// Builds a 5.0 acknowledgment with a reason code and, unless `props` is `None`, a property length and properties.
 #[must_use]
 pub fn ack_with(kind: Ack, pid: u16, reason: u8, props: Option<&[Prop]>) -> Vec<u8> {
     let mut body = pid.to_be_bytes().to_vec();
@@ -111,7 +111,7 @@ pub fn pingresp() -> Vec<u8> {
     vec![0xd0, 0]
 }
 
-/// Builds a DISCONNECT in the short form, which all versions have.
+/// Builds a short-form DISCONNECT, which is valid in all versions.
 #[must_use]
 pub fn disconnect() -> Vec<u8> {
     vec![0xe0, 0]

@@ -16,7 +16,7 @@ pub fn varint(mut value: u32) -> Vec<u8> {
     }
 }
 
-/// Encodes binary data: two bytes of length, then the data.
+/// Encodes binary data as a two-byte length followed by the data.
 #[must_use]
 pub fn binary(data: &[u8]) -> Vec<u8> {
     let length = u16::try_from(data.len()).expect("a string or binary field holds at most 65,535 bytes");
@@ -25,13 +25,13 @@ pub fn binary(data: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Encodes a string: two bytes of length, then UTF-8.
+/// Encodes a string as a two-byte length followed by UTF-8.
 #[must_use]
 pub fn string(text: &str) -> Vec<u8> {
     binary(text.as_bytes())
 }
 
-/// Builds a packet from its first byte and the body after the remaining length.
+/// Builds a packet from its first byte and body, inserting the remaining length.
 #[must_use]
 pub fn frame(first_byte: u8, body: &[u8]) -> Vec<u8> {
     let length = u32::try_from(body.len()).expect("a packet's body fits 32 bits");
@@ -41,7 +41,7 @@ pub fn frame(first_byte: u8, body: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Reader for the fields of a packet's body. Errors are plain sentences.
+/// Reads the fields of a packet body. Errors are plain strings.
 pub(super) struct Reader<'a> {
     rest: &'a [u8],
 }
@@ -108,7 +108,7 @@ impl<'a> Reader<'a> {
         String::from_utf8(bytes.to_vec()).map_err(|error| format!("not UTF-8: {error}"))
     }
 
-    /// Returns an error if bytes are left.
+    /// Returns an error if any bytes remain.
     pub(super) fn end(self) -> Result<(), String> {
         if self.rest.is_empty() { Ok(()) } else { Err(format!("{} bytes too many", self.rest.len())) }
     }
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn varint_takes_the_lengths_of_the_standards_table() {
+    fn varint_matches_spec_table() {
         for (value, bytes) in [
             (0, vec![0x00]),
             (127, vec![0x7f]),
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn reader_refuses_a_padded_a_long_and_a_cut_varint() {
+    fn reader_rejects_padded_overlong_and_truncated_varints() {
         for bytes in [&[0x80, 0x00][..], &[0xff, 0xff, 0xff, 0xff, 0x01], &[0x80]] {
             assert!(Reader::new(bytes).varint().is_err(), "{bytes:02x?}");
         }

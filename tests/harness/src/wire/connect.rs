@@ -1,24 +1,24 @@
-//! CONNECT packet with all options of each version.
+//! The CONNECT packet, with every option of every version.
 
 use super::Version;
 use super::bytes::{Reader, binary, frame, string};
 use super::prop::{self, Prop};
 
-/// CONNECT packet, to build or as parsed.
+/// A CONNECT packet, either parsed or to be built.
 ///
-/// Optional parts are present if they are set, and the connect flags follow from the parts. `flags` overrides the
-/// connect flags, to build invalid packets.
+/// Optional parts are encoded when set, and the connect flags are derived from them. Set `flags` to override the
+/// connect flags and build invalid packets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Connect {
     /// Protocol version, which determines the protocol name and level.
     pub version: Version,
-    /// True if the level has the bridge flag, 0x80.
+    /// Whether the protocol level has the bridge flag (0x80) set.
     pub bridge: bool,
     /// Client identifier.
     pub id: String,
     /// Clean session (3.1.1) or clean start (5.0).
     pub clean: bool,
-    /// Keep alive in seconds; 0 turns it off.
+    /// Keep-alive interval in seconds, or 0 to disable it.
     pub keep_alive: u16,
     /// Will message.
     pub will: Option<Will>,
@@ -26,24 +26,24 @@ pub struct Connect {
     pub user: Option<String>,
     /// Password, which may be arbitrary bytes.
     pub password: Option<Vec<u8>>,
-    /// Encoded properties without their length. Omitted before 5.0.
+    /// Encoded properties, without the length prefix. Omitted before 5.0.
     pub props: Vec<u8>,
-    /// Connect flags that replace the flags computed from the other fields.
+    /// Overrides the connect flags computed from the other fields.
     pub flags: Option<u8>,
 }
 
-/// Will of a CONNECT packet.
+/// The will in a CONNECT packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Will {
     /// Topic to which the will is published.
     pub topic: String,
-    /// Payload.
+    /// Payload of the will message.
     pub payload: Vec<u8>,
     /// QoS, 0 to 2. The invalid value 3 is encoded as given.
     pub qos: u8,
     /// True if the will is published as a retained message.
     pub retain: bool,
-    /// Encoded properties of the will without their length. Omitted before 5.0.
+    /// Encoded will properties, without the length prefix. Omitted before 5.0.
     pub props: Vec<u8>,
 }
 
@@ -78,7 +78,7 @@ impl Will {
         self
     }
 
-    /// Sets the retain flag of the will.
+    /// Sets the will's retain flag.
     #[must_use]
     pub fn retain(mut self) -> Self {
         self.retain = true;
@@ -150,8 +150,8 @@ impl Connect {
         self
     }
 
-    /// Keeps the session for this many seconds after the connection ends. 5.0 has a property for it. Before 5.0 only
-    /// `clean` decides, and this method clears `clean`.
+    /// Keeps the session for this many seconds after the connection closes. In 5.0 this sets a property. Earlier
+    /// versions have only `clean`, so this clears it instead.
     #[must_use]
     pub fn session_expiry(mut self, seconds: u32) -> Self {
         if self.version.is_v5() {
@@ -162,7 +162,7 @@ impl Connect {
         self
     }
 
-    /// Replaces the correct connect flags.
+    /// Overrides the computed connect flags.
     #[must_use]
     pub fn flags(mut self, flags: u8) -> Self {
         self.flags = Some(flags);
@@ -174,7 +174,7 @@ impl Connect {
     pub fn build(&self) -> Vec<u8> {
         let mut body = string(self.version.name());
         body.push(self.version.level() | u8::from(self.bridge) << 7);
-        body.push(self.flags.unwrap_or_else(|| self.right_flags()));
+        body.push(self.flags.unwrap_or_else(|| self.computed_flags()));
         body.extend(self.keep_alive.to_be_bytes());
         if self.version.is_v5() {
             body.extend(prop::with_length(&self.props));
@@ -196,7 +196,7 @@ impl Connect {
         frame(0x10, &body)
     }
 
-    fn right_flags(&self) -> u8 {
+    fn computed_flags(&self) -> u8 {
         let mut flags = u8::from(self.clean) << 1;
         if let Some(will) = &self.will {
             flags |= 0x04 | (will.qos << 3) | (u8::from(will.retain) << 5);
@@ -247,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_plain_packet_is_that_of_the_standard() {
+    fn minimal_connect_matches_spec_bytes() {
         let bytes = connect(Version::V311, "ab").keep_alive(10).build();
         assert_eq!(bytes, [0x10, 14, 0, 4, b'M', b'Q', b'T', b'T', 4, 0x02, 0, 10, 0, 2, b'a', b'b']);
         let bytes = connect(Version::V31, "").clean(false).keep_alive(0).build();
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn all_options_come_back() {
+    fn all_options_round_trip() {
         for version in [Version::V31, Version::V311, Version::V5] {
             let mut packet = connect(version, "id")
                 .clean(false)
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_can_be_damaged() {
+    fn connect_flags_can_be_overridden() {
         assert_eq!(connect(Version::V311, "a").flags(0x03).build()[9], 0x03);
     }
 }

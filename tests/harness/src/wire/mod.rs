@@ -1,8 +1,8 @@
-//! Building and parsing of MQTT packets as bytes, written from the standards and independent of Primer's codec.
+//! Builds and parses raw MQTT packets. Written from the specifications, independently of Primer's codec.
 //!
-//! Builders return the bytes of one whole packet and reject nothing: a filter with U+0000, QoS 3 or a property of
-//! another packet type is encoded as given. For all other malformed packets, [`frame`] puts a fixed header before any
-//! body. [`parse`] reads one whole packet. It detects wrong lengths but does not check the rules of the protocol.
+//! Builders return one whole packet and reject nothing: a filter containing U+0000, QoS 3, or a property from another
+//! packet type is encoded as given. For any other malformed packet, [`frame`] prepends a fixed header to an arbitrary
+//! body. [`parse`] reads one whole packet. It detects incorrect lengths but does not enforce protocol rules.
 
 mod build;
 mod bytes;
@@ -33,7 +33,7 @@ pub enum Version {
 }
 
 impl Version {
-    /// Versions that the conformance tests run.
+    /// Versions covered by the conformance tests.
     pub const BOTH: [Self; 2] = [Self::V311, Self::V5];
 
     /// Returns true if packets of this version carry properties and reason codes.

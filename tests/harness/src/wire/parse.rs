@@ -1,4 +1,4 @@
-//! Parser for whole packets of clients and servers that checks every length.
+//! Parses whole client and server packets, checking every length.
 
 use super::Version;
 use super::build::Ack;
@@ -7,13 +7,13 @@ use super::connect::Connect;
 use super::prop::{self, Prop};
 use super::publish::Publish;
 
-/// Parsed packet. If the packet has no reason code or properties, the reason is 0 and the properties are empty.
+/// A parsed packet. A missing reason code is reported as 0, and missing properties as empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the fields are the standard's")]
 pub enum Packet {
-    /// The first packet of a client.
+    /// The first packet sent by a client.
     Connect(Connect),
-    /// The first packet of a server.
+    /// The first packet sent by a server.
     Connack { session_present: bool, code: u8, props: Vec<Prop> },
     /// An application message.
     Publish(Publish),
@@ -27,20 +27,20 @@ pub enum Packet {
     Unsubscribe { pid: u16, filters: Vec<String>, props: Vec<Prop> },
     /// Reason code for each filter in 5.0; empty before 5.0.
     Unsuback { pid: u16, codes: Vec<u8>, props: Vec<Prop> },
-    /// Keep alive ping of a client.
+    /// A client's keep-alive ping.
     Pingreq,
-    /// Answer to a PINGREQ.
+    /// The response to a PINGREQ.
     Pingresp,
-    /// End of a connection.
+    /// Announces the end of a connection.
     Disconnect { reason: u8, props: Vec<Prop> },
-    /// Step of an enhanced authentication.
+    /// One step of enhanced authentication.
     Auth { reason: u8, props: Vec<Prop> },
 }
 
 /// Parses the bytes, which must be exactly one whole packet.
 ///
 /// # Panics
-/// Panics if the bytes are not a valid packet, because then the broker under test has sent invalid data.
+/// Panics if the bytes are not a valid packet, since that means the broker under test sent invalid data.
 #[must_use]
 #[track_caller]
 pub fn parse(bytes: &[u8], v5: bool) -> Packet {
@@ -50,10 +50,10 @@ pub fn parse(bytes: &[u8], v5: bool) -> Packet {
     }
 }
 
-/// Parses a packet like [`parse`], but returns the error as a sentence.
+/// Like [`parse`], but returns an error message instead of panicking.
 ///
 /// # Errors
-/// Returns an error if the bytes are not one whole packet in the format of the version.
+/// Returns an error if the bytes are not exactly one valid packet for this version.
 pub fn try_parse(bytes: &[u8], v5: bool) -> Result<Packet, String> {
     if packet_length(bytes)? != Some(bytes.len()) {
         return Err(format!("{} bytes are not the packet that the remaining length tells", bytes.len()));
@@ -61,7 +61,7 @@ pub fn try_parse(bytes: &[u8], v5: bool) -> Result<Packet, String> {
     let first_byte = bytes[0];
     let mut reader = Reader::new(&bytes[1..]);
     reader.varint()?;
-    flags_are_right(first_byte)?;
+    check_fixed_flags(first_byte)?;
     match first_byte >> 4 {
         1 => Connect::read(reader).map(Packet::Connect),
         2 => read_connack(reader, v5),
@@ -88,7 +88,7 @@ pub fn try_parse(bytes: &[u8], v5: bool) -> Result<Packet, String> {
     }
 }
 
-/// Returns the length of the packet at the start of the bytes, or `None` if its remaining length is not complete yet.
+/// Returns the length of the packet at the start of `bytes`, or `None` if its remaining length field is incomplete.
 ///
 /// # Errors
 /// Returns an error if the remaining length has more than four bytes or is not in its shortest form.
@@ -104,7 +104,7 @@ pub fn packet_length(bytes: &[u8]) -> Result<Option<usize>, String> {
 }
 
 /// Checks the flags, which are fixed for all packets except PUBLISH [MQTT-2.1.3-1].
-fn flags_are_right(first_byte: u8) -> Result<(), String> {
+fn check_fixed_flags(first_byte: u8) -> Result<(), String> {
     let wanted = match first_byte >> 4 {
         3 => return Ok(()),
         6 | 8 | 10 => 0x02,
@@ -167,7 +167,7 @@ fn read_unsubscribe(mut reader: Reader<'_>, v5: bool) -> Result<Packet, String> 
 }
 
 impl Packet {
-    /// Returns the reason or return code of the packet, or `None` if the packet does not have exactly one.
+    /// Returns the packet's reason or return code, or `None` if it does not have exactly one.
     #[must_use]
     pub fn reason(&self) -> Option<u8> {
         match self {
@@ -179,7 +179,7 @@ impl Packet {
         }
     }
 
-    /// Returns the properties of the packet. A CONNECT stores its properties as bytes, so the result is empty.
+    /// Returns the packet's properties. Empty for CONNECT, which stores its properties as raw bytes.
     #[must_use]
     pub fn props(&self) -> &[Prop] {
         match self {
@@ -198,7 +198,7 @@ impl Packet {
 
     /// Returns true if a server may send the packet to a client of this version.
     #[must_use]
-    pub fn is_from_a_server(&self, version: Version) -> bool {
+    pub fn is_valid_from_server(&self, version: Version) -> bool {
         match self {
             Self::Connect(_) | Self::Subscribe { .. } | Self::Unsubscribe { .. } | Self::Pingreq => false,
             Self::Disconnect { .. } | Self::Auth { .. } => version.is_v5(),

@@ -1,4 +1,4 @@
-//! Round trips of built packets, and errors for damaged packets.
+//! Round-trip tests for built packets, and error tests for malformed ones.
 
 use super::super::{
     ack_with, auth, disconnect, disconnect_with, frame, pingreq, pingresp, puback, pubcomp, publish, pubrec, pubrel,
@@ -7,7 +7,7 @@ use super::super::{
 use super::*;
 
 #[test]
-fn short_acknowledgements_come_back_in_both_versions() {
+fn short_acks_round_trip_in_both_versions() {
     for v5 in [false, true] {
         for (bytes, kind) in
             [(puback(1), Ack::Puback), (pubrec(1), Ack::Pubrec), (pubrel(1), Ack::Pubrel), (pubcomp(1), Ack::Pubcomp)]
@@ -19,7 +19,7 @@ fn short_acknowledgements_come_back_in_both_versions() {
 }
 
 #[test]
-fn long_acknowledgements_come_back_in_each_form() {
+fn long_acks_round_trip_in_every_form() {
     let short = Packet::Ack { kind: Ack::Pubrec, pid: 7, reason: 0x97, props: vec![] };
     assert_eq!(parse(&ack_with(Ack::Pubrec, 7, 0x97, None), true), short);
     assert_eq!(parse(&ack_with(Ack::Pubrec, 7, 0x97, Some(&[])), true), short);
@@ -30,7 +30,7 @@ fn long_acknowledgements_come_back_in_each_form() {
 }
 
 #[test]
-fn subscriptions_come_back() {
+fn subscribe_and_unsubscribe_round_trip() {
     let filters = vec![("a/+".to_owned(), 1), ("#".to_owned(), 0x2e)];
     for version in Version::BOTH {
         let bytes = subscribe(version, 3, &[("a/+", 1), ("#", 0x2e)]);
@@ -46,7 +46,7 @@ fn subscriptions_come_back() {
 }
 
 #[test]
-fn answers_of_a_server_are_read() {
+fn server_responses_are_parsed() {
     let connack = Packet::Connack { session_present: true, code: 0, props: vec![] };
     assert_eq!(parse(&[0x20, 2, 1, 0], false), connack);
     assert_eq!(parse(&[0x20, 3, 1, 0, 0], true), connack);
@@ -60,7 +60,7 @@ fn answers_of_a_server_are_read() {
 }
 
 #[test]
-fn the_end_of_a_connection_comes_back_in_each_form() {
+fn disconnect_and_auth_round_trip() {
     assert_eq!(parse(&disconnect(), false), Packet::Disconnect { reason: 0, props: vec![] });
     assert_eq!(parse(&disconnect_with(4, None), true), Packet::Disconnect { reason: 4, props: vec![] });
     assert_eq!(disconnect_with(0x8e, Some(&[])), [0xe0, 2, 0x8e, 0]);
@@ -69,7 +69,7 @@ fn the_end_of_a_connection_comes_back_in_each_form() {
 }
 
 #[test]
-fn a_length_is_known_as_soon_as_it_can_be() {
+fn packet_length_needs_only_fixed_header() {
     assert_eq!(packet_length(&[]), Ok(None));
     assert_eq!(packet_length(&[0x30]), Ok(None));
     assert_eq!(packet_length(&[0x30, 0x80]), Ok(None));
@@ -80,7 +80,7 @@ fn a_length_is_known_as_soon_as_it_can_be() {
 }
 
 #[test]
-fn damage_is_noticed() {
+fn malformed_packets_are_rejected() {
     let whole = publish(Version::V5, "topic", b"").qos(1, 1).props(&[prop::content_type("x")]).build();
     for cut in 0..whole.len() {
         assert!(try_parse(&whole[..cut], true).is_err(), "cut to {cut} bytes");

@@ -1,4 +1,4 @@
-//! MQTT 5.0 properties: identifiers, values, and constructors with the names of the standard.
+//! MQTT 5.0 properties: identifiers, values, and constructors named after the specification.
 //!
 //! ```
 //! use primer_harness::wire::prop;
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_of_value_comes_back() {
+    fn every_value_type_round_trips() {
         let props = vec![
             payload_format_indicator(1),
             receive_maximum(2),
@@ -218,14 +218,14 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_property_and_a_cut_one_are_errors() {
+    fn unknown_or_truncated_property_is_rejected() {
         for bytes in [&[2, 0x7f, 0][..], &[2, 0x21, 0], &[9, 0x21, 0, 1]] {
             assert!(read(&mut Reader::new(bytes)).is_err(), "{bytes:02x?}");
         }
     }
 
     #[test]
-    fn a_property_is_found_by_its_identifier() {
+    fn properties_are_looked_up_by_id() {
         let props = [server_keep_alive(60), reason_string("why"), user_property("a", "b")];
         assert_eq!(number(&props, SERVER_KEEP_ALIVE), Some(60));
         assert_eq!(text(&props, REASON_STRING), Some("why"));

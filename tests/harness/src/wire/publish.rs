@@ -1,14 +1,14 @@
-//! PUBLISH packet, to build or as parsed.
+//! Building and parsing PUBLISH packets.
 
 use super::Version;
 use super::bytes::{Reader, frame, string};
 use super::prop::{self, Prop};
 
-/// PUBLISH packet.
+/// A PUBLISH packet, either parsed or to be built.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Publish {
-    /// Protocol version, which decides whether properties are written. Parsed packets have `V311` for all
-    /// versions before 5.0.
+    /// Protocol version, which determines whether properties are encoded. Parsed packets use `V311` for all versions
+    /// before 5.0.
     pub version: Version,
     /// Dup flag: true if the sender may have sent the message before.
     pub dup: bool,
@@ -18,11 +18,11 @@ pub struct Publish {
     pub retain: bool,
     /// Topic; empty if a topic alias replaces it.
     pub topic: String,
-    /// Packet identifier, which QoS 0 does not have. Written if it is set.
+    /// Packet identifier, which is absent at QoS 0. Encoded whenever it is set.
     pub pid: Option<u16>,
-    /// Properties.
+    /// MQTT 5.0 properties.
     pub props: Vec<Prop>,
-    /// Payload.
+    /// Message payload.
     pub payload: Vec<u8>,
 }
 
@@ -71,7 +71,7 @@ impl Publish {
         self
     }
 
-    /// Returns the payload as text, for messages of tests.
+    /// Returns the payload as a string, for test messages.
     #[must_use]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.payload).into_owned()
@@ -115,13 +115,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_are_those_of_the_standard() {
+    fn publish_matches_spec_bytes() {
         assert_eq!(publish(Version::V311, "a/b", b"x").build(), [0x30, 6, 0, 3, b'a', b'/', b'b', b'x']);
         assert_eq!(publish(Version::V5, "a", b"").qos(1, 10).retain().build(), [0x33, 6, 0, 1, b'a', 0, 10, 0]);
     }
 
     #[test]
-    fn all_options_come_back() {
+    fn all_options_round_trip() {
         for version in Version::BOTH {
             for packet in [
                 publish(version, "é/$", b""),

@@ -1,17 +1,17 @@
-//! A valve ends on the newest command that it received from a remote, and can recognize the commands that arrive late.
-//! A valve with a persistent session receives every command.
+//! The last command that a valve receives from a remote is the newest one, and the valve can recognize commands that
+//! arrive late. A valve with a persistent session receives every command.
 
 use std::collections::BTreeSet;
 
 use super::{Evidence, Verdict};
 use crate::{
-    exemptions::Reason,
+    exemptions::ExemptionReason,
     load::commands::{Kind, Received},
 };
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
     let Some(commands) = &evidence.load.commands else { return Ok(()) };
-    let is_ordered = !evidence.exemptions.has(Reason::StampedWithWrongTime);
+    let is_ordered = !evidence.exemptions.has(ExemptionReason::StampedWithWrongTime);
     for valve in &commands.valves {
         for (topic, received) in &valve.received {
             let numbers: Vec<u16> = received.iter().map(|command| command.number).collect();
@@ -20,7 +20,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
             }
         }
     }
-    if evidence.exemptions.has(Reason::DiskLost) {
+    if evidence.exemptions.has(ExemptionReason::DiskLost) {
         return Ok(());
     }
     for valve in commands.valves.iter().filter(|valve| valve.kind != Kind::Clean && !valve.has_lost_session) {
@@ -37,8 +37,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
     Ok(())
 }
 
-/// Returns true if a consumer that skips messages with a lower `primer-order` also ends on the newest command. Queue
-/// workers, rules and log readers rely on this, because nothing is resent to them.
+/// Returns true if a consumer that skips messages with a lower `primer-order` also ends up with the newest command.
+/// Queue workers, rules and log readers rely on this, because nothing is resent to them.
 fn ends_on_newest_by_order(received: &[Received]) -> bool {
     let by_order = received.iter().max_by_key(|command| &command.order);
     by_order.map(|command| command.number) == received.iter().map(|command| command.number).max()

@@ -1,7 +1,7 @@
-//! Deleted stays deleted: a retained message, a subscription, a key, a device or a bridge does not come back.
+//! Deletions are permanent: a deleted retained message, subscription, key, device or bridge never comes back.
 
 use super::{Evidence, Verdict, later_wins};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
-    later_wins::none_undone(evidence, |operation| operation.value.is_none())
+    later_wins::check_none_reverted(evidence, |operation| operation.value.is_none())
 }

@@ -1,4 +1,4 @@
-//! A message that its consumers have acknowledged leaves the queue at every node.
+//! Once its consumers have acknowledged a message, it is removed from the queue on every node.
 
 use super::{Evidence, Verdict};
 

@@ -1,4 +1,4 @@
-//! Nothing arrives that nobody has sent, and no will of a client that was back in time.
+//! No message arrives that was never sent, and no will is published for a client that reconnected in time.
 
 use super::{Evidence, Verdict};
 

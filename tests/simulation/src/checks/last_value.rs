@@ -1,4 +1,4 @@
-//! The last value that a subscriber has got on a retained topic is the value in the store.
+//! The last value that a subscriber received on a retained topic matches the stored value.
 
 use super::{Evidence, Verdict};
 use crate::load::registers::{Kind, Register};
@@ -21,8 +21,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
     Ok(())
 }
 
-/// Returns true if a payload is that of a publish after the last acknowledged one. Subscribers may get a message that
-/// the disk then refuses.
+/// Returns true if the payload belongs to a publish after the last acknowledged one. Subscribers may receive a message
+/// that the disk then rejects.
 fn was_refused(evidence: &Evidence<'_>, register: Register, payload: Option<&String>) -> bool {
     let value = payload.map(|text| text.parse().unwrap());
     let operations = &evidence.load.registers.operations;

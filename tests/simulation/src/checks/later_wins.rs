@@ -1,15 +1,15 @@
-//! Of two operations on one register that are more than a second apart, the later one wins at every node, whatever
-//! the wall clocks say. The checker `deleted` reports the cases in which the later one is a deletion.
+//! When two operations on a register are more than a second apart, the later one wins on every node, regardless of the
+//! wall clocks. The `deleted` checker covers the cases where the later one is a deletion.
 
 use super::{Evidence, Verdict};
 use crate::{
-    exemptions::Reason,
+    exemptions::ExemptionReason,
     load::registers::Operation,
     world::{SECOND, seconds},
 };
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
-    none_undone(evidence, |operation| operation.value.is_some())?;
+    check_none_reverted(evidence, |operation| operation.value.is_some())?;
     let mut nodes = evidence.survey.nodes.iter();
     let Some((one, first)) = nodes.next() else { return Ok(()) };
     match nodes.find(|(_, state)| state.registers != first.registers) {
@@ -20,12 +20,13 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
     }
 }
 
-/// Checks each register whose last acknowledged operation is of interest: no node may have an older value.
-pub(super) fn none_undone(evidence: &Evidence<'_>, is_of_interest: fn(&Operation) -> bool) -> Verdict {
+/// Checks that no node has an older value, for each register whose last acknowledged operation matches
+/// `is_of_interest`.
+pub(super) fn check_none_reverted(evidence: &Evidence<'_>, is_of_interest: fn(&Operation) -> bool) -> Verdict {
     let operations = &evidence.load.registers.operations;
     for register in evidence.load.registers.used() {
         let history = || operations.iter().filter(move |operation| operation.register == register);
-        let last = history().rfind(|operation| is_binding(evidence, operation));
+        let last = history().rfind(|operation| must_supersede_older(evidence, operation));
         let Some(last) = last.filter(|last| is_of_interest(last)) else { continue };
         for (at, state) in &evidence.survey.nodes {
             let found = state.registers.get(&register).copied();
@@ -42,18 +43,18 @@ pub(super) fn none_undone(evidence: &Evidence<'_>, is_of_interest: fn(&Operation
     Ok(())
 }
 
-/// Returns true if an operation has to replace all that are older.
-fn is_binding(evidence: &Evidence<'_>, operation: &Operation) -> bool {
+/// Returns true if an operation must supersede all older ones.
+fn must_supersede_older(evidence: &Evidence<'_>, operation: &Operation) -> bool {
     let is_exempt = |reason| {
         let mut steps = [Some(operation.sent_at), operation.ended_at].into_iter().flatten();
         steps.any(|step| evidence.exemptions.covers(reason, operation.node, step))
     };
-    let may_be_lost = is_exempt(Reason::OnlyCopy) || is_exempt(Reason::Unwritten);
-    operation.is_acknowledged && !may_be_lost && !is_exempt(Reason::TimeNeverLearnt)
+    let may_be_lost = is_exempt(ExemptionReason::OnlyCopy) || is_exempt(ExemptionReason::Unwritten);
+    operation.is_acknowledged && !may_be_lost && !is_exempt(ExemptionReason::TimeNeverLearnt)
 }
 
-/// Returns true if nobody can know that an operation took effect well before the last one.
+/// Returns true unless the operation is known to have taken effect well before the last one.
 fn may_win(evidence: &Evidence<'_>, operation: &Operation, last: &Operation) -> bool {
     let is_older = operation.ended_at.is_some_and(|ended_at| ended_at + SECOND < last.sent_at);
-    !is_older || evidence.exemptions.covers(Reason::TimeNeverLearnt, operation.node, operation.sent_at)
+    !is_older || evidence.exemptions.covers(ExemptionReason::TimeNeverLearnt, operation.node, operation.sent_at)
 }

@@ -1,4 +1,4 @@
-//! A log has each publish once. Wills are appended at least once.
+//! A log contains each publish exactly once. Wills are appended at least once.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
     let is_publish = |number| evidence.load.numbers.get(number).is_some_and(|sent| sent.publisher.is_some());
     for (at, state) in &evidence.survey.nodes {
         let mut offsets = BTreeMap::new();
-        // A provisional record is not part of the log yet. The log may have it already, and then drops it.
+        // A provisional record is not part of the log yet. If the log already has it, it will be dropped.
         let in_log = state.records.iter().filter(|(offset, _)| *offset < PROVISIONAL_OFFSETS_FROM);
         for (offset, number) in in_log.filter(|(_, number)| is_publish(*number)) {
             let Some(first) = offsets.insert(number, offset) else { continue };

@@ -1,4 +1,4 @@
-//! The replicas of a log are equal. A node that has a replica reads from its own, so each replica is read once.
+//! All replicas of a log are identical. A node with a replica reads from its own copy, so each replica is read once.
 
 use super::{Evidence, Verdict};
 

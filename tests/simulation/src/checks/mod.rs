@@ -1,4 +1,4 @@
-//! The invariants of a cluster. Each has a checker in a file of its own, which judges what the clients have seen.
+//! Cluster invariants. Each has a checker in its own file, which examines what the clients observed.
 
 mod acknowledged;
 mod commands;
@@ -20,14 +20,14 @@ mod wills;
 mod windows;
 
 use crate::{
-    exemptions::{Exemptions, Reason},
+    exemptions::{ExemptionReason, Exemptions},
     load::{Load, numbers::Number},
     run::Violations,
     schedule::Workloads,
     survey::Survey,
 };
 
-/// All that is known about a run.
+/// Everything known about a run.
 pub(crate) struct Evidence<'r> {
     pub(crate) workloads: &'r Workloads,
     pub(crate) load: &'r Load,
@@ -36,21 +36,21 @@ pub(crate) struct Evidence<'r> {
 }
 
 impl Evidence<'_> {
-    /// Returns true if a message was in flight at the step that [`Reason::RecordsReappear`] covers.
+    /// Returns true if a message was in flight at the step that [`ExemptionReason::RecordsReappear`] covers.
     fn may_reappear(&self, number: Number) -> bool {
         self.load.numbers.get(number).is_some_and(|sent| {
             let mut in_flight = sent.sent_at..=sent.acknowledged_at.or(sent.ended_at).unwrap_or(self.survey.step);
-            in_flight.any(|step| self.exemptions.covers(Reason::RecordsReappear, sent.node, step))
+            in_flight.any(|step| self.exemptions.covers(ExemptionReason::RecordsReappear, sent.node, step))
         })
     }
 }
 
-/// Result of a checker. The error describes the first violation.
+/// A checker's result. The error describes the first violation.
 type Verdict = Result<(), String>;
 
 type Checker = fn(&Evidence<'_>) -> Verdict;
 
-/// Invariants that have to hold in the end. A cluster that is still merging may violate them.
+/// Invariants that must hold eventually. A cluster that is still merging may violate them.
 const EVENTUAL: [(&str, Checker); 15] = [
     ("acknowledged", acknowledged::check),
     ("wills", wills::check),
@@ -69,7 +69,7 @@ const EVENTUAL: [(&str, Checker); 15] = [
     ("silence_reported", silence::check_reported),
 ];
 
-/// Invariants whose violation no later event can undo.
+/// Invariants whose violations are permanent.
 const PERMANENT: [(&str, Checker); 5] = [
     ("order", order::check),
     ("log_once", log_once::check),
@@ -78,7 +78,7 @@ const PERMANENT: [(&str, Checker); 5] = [
     ("false_silence", silence::check_no_false_report),
 ];
 
-/// Returns the violations that more time could end.
+/// Returns the violations that may still resolve with time.
 pub(crate) fn eventual(evidence: &Evidence<'_>) -> Violations {
     violations(evidence, &EVENTUAL)
 }

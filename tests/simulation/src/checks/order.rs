@@ -1,13 +1,13 @@
-//! The acknowledged messages of each publisher arrive in their order. Repetitions do not count.
+//! Each publisher's acknowledged messages arrive in order. Duplicates are ignored.
 //!
-//! That is promised in sessions, logs, and queues with one consumer. It is not promised to the members of a group that
-//! share the messages, nor behind a rule or a bridge, which publish anew on both sides of a cut.
+//! This is guaranteed for sessions, logs and single-consumer queues. It is not guaranteed for the members of a share
+//! group, or downstream of a rule or bridge, which republish on both sides of a partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Evidence, Verdict};
 use crate::{
-    exemptions::Reason,
+    exemptions::ExemptionReason,
     load::numbers::{Number, Numbers},
     load::subscribers::Subscriber,
     schedule::Workload,
@@ -20,37 +20,37 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
         let is_republished = matches!(role.workload, Workload::Rule | Workload::Bridge);
         if !is_republished && !role.filter.starts_with("$share/") {
             let arrivals = before_exempt_move(evidence, subscriber).iter().copied();
-            let is_moved = |number| role.workload == Workload::Log && is_of_two_histories(evidence, number);
-            let arrivals = arrivals.filter(|number| !may_come_late(evidence, *number) && !is_moved(*number));
+            let is_moved = |number| role.workload == Workload::Log && is_in_diverged_history(evidence, number);
+            let arrivals = arrivals.filter(|number| !may_arrive_late(evidence, *number) && !is_moved(*number));
             in_order(numbers, role.name, arrivals)?;
         }
     }
     for (at, state) in &evidence.survey.nodes {
         let mut seen = BTreeSet::new();
         let first_records = state.records.iter().map(|(_, number)| *number).filter(|number| seen.insert(*number));
-        let first_records = first_records.filter(|number| !is_of_two_histories(evidence, *number));
+        let first_records = first_records.filter(|number| !is_in_diverged_history(evidence, *number));
         in_order(numbers, &format!("the log at node{at}"), first_records)?;
     }
     Ok(())
 }
 
-/// Returns the arrivals until the subscriber has moved to a node that may have lacked older messages.
+/// Returns the messages that arrived before the subscriber moved to a node that may have been missing older ones.
 fn before_exempt_move<'s>(evidence: &Evidence<'_>, subscriber: &'s Subscriber) -> &'s [Number] {
-    let exempt = subscriber.moves.iter().find(|one| {
-        let reason = if one.is_return { Reason::CutOff } else { Reason::Behind };
-        one.steps.clone().any(|step| evidence.exemptions.covers(reason, one.node, step))
+    let exempt = subscriber.moves.iter().find(|moved| {
+        let reason = if moved.is_return { ExemptionReason::CutOff } else { ExemptionReason::Behind };
+        moved.steps.clone().any(|step| evidence.exemptions.covers(reason, moved.node, step))
     });
-    &subscriber.arrivals[..exempt.map_or(subscriber.arrivals.len(), |one| one.arrivals)]
+    &subscriber.arrivals[..exempt.map_or(subscriber.arrivals.len(), |moved| moved.arrivals)]
 }
 
-fn may_come_late(evidence: &Evidence<'_>, number: Number) -> bool {
+fn may_arrive_late(evidence: &Evidence<'_>, number: Number) -> bool {
     let sent = evidence.load.numbers.get(number);
-    sent.is_some_and(|sent| evidence.exemptions.covers(Reason::OwnMessagesElsewhere, sent.node, sent.sent_at))
+    sent.is_some_and(|sent| evidence.exemptions.covers(ExemptionReason::OwnMessagesElsewhere, sent.node, sent.sent_at))
 }
 
-fn is_of_two_histories(evidence: &Evidence<'_>, number: Number) -> bool {
+fn is_in_diverged_history(evidence: &Evidence<'_>, number: Number) -> bool {
     let sent = evidence.load.numbers.get(number);
-    sent.is_some_and(|sent| evidence.exemptions.covers(Reason::TwoHistories, sent.node, sent.sent_at))
+    sent.is_some_and(|sent| evidence.exemptions.covers(ExemptionReason::TwoHistories, sent.node, sent.sent_at))
 }
 
 fn in_order(numbers: &Numbers, who: &str, arrivals: impl Iterator<Item = Number>) -> Verdict {

@@ -1,6 +1,6 @@
-//! Once the cluster is quiet, each zone has a whole copy of each log, and a holder of each queue.
+//! Once the cluster has settled, every zone has a complete copy of each log and a holder of each queue.
 //!
-//! Sessions show their holders to nobody. `stories::everyday` takes a zone away from them instead.
+//! Sessions do not expose their holders, so `stories::everyday` tests them by taking a zone down instead.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
     }
     let queues = QUEUES.into_iter().filter(|_| evidence.workloads.contains(&Workload::Queues));
     let log = evidence.workloads.contains(&Workload::Log).then_some(LOG);
-    // A replica's count of its records omits those that have reappeared.
+    // A replica's record count excludes records that have reappeared.
     let has_log = |state: &NodeState| {
         let counted = state.records.iter().filter(|(_, number)| !evidence.may_reappear(*number));
         state.replica_records >= Some(counted.count() as u64)

@@ -1,4 +1,4 @@
-//! A connected device ends as online at every node: in its own retained status, and in the registry's presence.
+//! A connected device ends up online on every node, both in its own retained status and in the registry's presence.
 
 use serde_json::Value;
 

@@ -2,21 +2,21 @@
 
 use super::{Evidence, Verdict};
 use crate::{
-    exemptions::Reason,
+    exemptions::ExemptionReason,
     load::meters::{Output, SILENCE},
     world::seconds,
 };
 
-/// Checks that no meter was reported although the cluster had acknowledged a later reading in time.
+/// Checks that no meter was reported silent when the cluster had acknowledged a later reading in time.
 pub(super) fn check_no_false_report(Evidence { load, exemptions, .. }: &Evidence<'_>) -> Verdict {
-    let Some(meters) = load.meters.as_ref().filter(|_| !exemptions.has(Reason::RuleStateRestored)) else {
+    let Some(meters) = load.meters.as_ref().filter(|_| !exemptions.has(ExemptionReason::RuleStateRestored)) else {
         return Ok(());
     };
     for (output, reported_at) in &meters.outputs {
         let Output::Silent { meter, last_reading_at, .. } = *output else { continue };
         let later = meters.by_node[meter].readings.range(last_reading_at + 1..);
         let acknowledged = later.filter_map(|(_, acknowledged_at)| *acknowledged_at);
-        // Require a steady stream, because single readings may have been under way at the time of the report.
+        // Require a steady stream, because individual readings may have been in flight at the time of the report.
         let in_time = acknowledged.filter(|step| *step < last_reading_at + SILENCE).count();
         if in_time >= 12 {
             let [reported_at, last] = [*reported_at, last_reading_at].map(seconds);
@@ -28,7 +28,7 @@ pub(super) fn check_no_false_report(Evidence { load, exemptions, .. }: &Evidence
 
 /// Checks that each meter on a running node is reported after the load has ended.
 pub(super) fn check_reported(Evidence { load, survey, exemptions, .. }: &Evidence<'_>) -> Verdict {
-    let Some(meters) = load.meters.as_ref().filter(|_| !exemptions.has(Reason::RuleStateRestored)) else {
+    let Some(meters) = load.meters.as_ref().filter(|_| !exemptions.has(ExemptionReason::RuleStateRestored)) else {
         return Ok(());
     };
     for at in survey.nodes.keys() {
@@ -38,7 +38,7 @@ pub(super) fn check_reported(Evidence { load, survey, exemptions, .. }: &Evidenc
             matches!(output, Output::Silent { meter, .. } if meter == at) && step > last
         };
         // The report for a meter that stopped during a fault may have found no subscriber.
-        let is_exempt = exemptions.covers(Reason::ConnectionsEnded, *at, *last + SILENCE);
+        let is_exempt = exemptions.covers(ExemptionReason::ConnectionsEnded, *at, *last + SILENCE);
         if !is_exempt && !meters.outputs.iter().any(is_report) {
             return Err(format!("the meter of node{at} stopped at {}, and was never reported", seconds(*last)));
         }

@@ -1,4 +1,4 @@
-//! A stall is no failure: each message at QoS 0 arrives, in order.
+//! A stall is not a failure: every QoS 0 message arrives, in order.
 
 use super::{Evidence, Verdict};
 use crate::{load::watchers::STREAM, schedule::Workload};

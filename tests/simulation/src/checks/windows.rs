@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Evidence, Verdict};
-use crate::{exemptions::Reason, load::meters::Output, world::seconds};
+use crate::{exemptions::ExemptionReason, load::meters::Output, world::seconds};
 
 pub(super) fn check_once(Evidence { load, exemptions, .. }: &Evidence<'_>) -> Verdict {
     let mut closed_at: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
@@ -12,7 +12,8 @@ pub(super) fn check_once(Evidence { load, exemptions, .. }: &Evidence<'_>) -> Ve
             closed_at.entry(*start_unix_ms).or_default().push(*step);
         }
     }
-    let is_exempt = |steps: &[u64]| steps.iter().any(|step| exemptions.covers(Reason::RuleRunsTwice, 0, *step));
+    let is_exempt =
+        |steps: &[u64]| steps.iter().any(|step| exemptions.covers(ExemptionReason::RuleRunsTwice, 0, *step));
     let Some((start, steps)) = closed_at.iter().find(|(_, steps)| steps.len() > 1 && !is_exempt(steps)) else {
         return Ok(());
     };
@@ -25,9 +26,9 @@ pub(super) fn check_counts(Evidence { load, exemptions, .. }: &Evidence<'_>) -> 
     let count = |output: &Output| if let Output::Window { count, .. } = output { *count } else { 0 };
     let in_windows: u64 = meters.outputs.keys().map(count).sum();
     let (acknowledged, counter) = (meters.acknowledged(), meters.counter);
-    let is_correct = if exemptions.has(Reason::RuleStateOverwritten) {
+    let is_correct = if exemptions.has(ExemptionReason::RuleStateOverwritten) {
         true
-    } else if exemptions.has(Reason::RuleRunsTwice) {
+    } else if exemptions.has(ExemptionReason::RuleRunsTwice) {
         counter >= acknowledged
     } else {
         counter == acknowledged && in_windows == acknowledged

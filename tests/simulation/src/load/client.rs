@@ -1,4 +1,4 @@
-//! An MQTT client as a library provides it: it acknowledges messages, and gives up a broker that does not answer.
+//! An MQTT client that behaves like a typical library: it acknowledges messages and gives up on an unresponsive broker.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,10 @@ use primer_harness::wire::{self, Ack, Connect, Packet, Publish};
 
 use crate::world::{Connection, SECOND, World};
 
-/// Steps after which a client gives up a CONNECT.
+/// CONNECT timeout, in steps.
 const CONNECT_TIMEOUT: u64 = 5 * SECOND;
 
-/// Lowest reason code of a failure (MQTT 5.0, 2.4).
+/// Lowest reason code that indicates failure (MQTT 5.0, 2.4).
 pub(crate) const FAILURE: u8 = 0x80;
 
 #[derive(Debug)]
@@ -17,9 +17,9 @@ pub(crate) enum Event {
     Connected {
         session_present: bool,
     },
-    /// A message. At QoS 2 it counts at its PUBREL, as in most client libraries.
+    /// A message. At QoS 2 it is delivered on PUBREL, as in most client libraries.
     Message(Publish),
-    /// The answer to a PUBLISH, a SUBSCRIBE or an UNSUBSCRIBE.
+    /// The response to a PUBLISH, SUBSCRIBE or UNSUBSCRIBE.
     Answer {
         pid: u16,
         is_success: bool,
@@ -30,17 +30,17 @@ pub(crate) enum Event {
 #[derive(Default)]
 pub(crate) struct Client {
     connection: Option<Connection>,
-    /// Node of the last connection.
+    /// Node that the client last connected to.
     pub(crate) node: usize,
     pub(crate) dialed_at: u64,
     is_connected: bool,
-    /// True once a node has said "Use another server".
+    /// True once a node has sent "Use another server".
     pub(crate) was_sent_away: bool,
     unreleased: BTreeMap<u16, Publish>,
 }
 
 impl Client {
-    /// Drops the present connection, and opens the next one. Returns false if no broker runs at the node.
+    /// Drops the current connection and opens a new one. Returns false if no broker is running on the node.
     pub(crate) fn dial(&mut self, world: &World, node: usize, connect: Connect) -> bool {
         self.connection = world.dial(node, connect);
         self.node = node;
@@ -49,7 +49,7 @@ impl Client {
         self.connection.is_some()
     }
 
-    /// Returns true if the client neither has a connection nor waits for a CONNACK.
+    /// Returns true if the client is neither connected nor waiting for a CONNACK.
     pub(crate) const fn is_idle(&self) -> bool {
         self.connection.is_none()
     }
@@ -58,7 +58,7 @@ impl Client {
         self.is_connected
     }
 
-    /// Returns the messages at QoS 2 that wait for their PUBREL.
+    /// Returns the QoS 2 messages that are waiting for their PUBREL.
     pub(crate) fn unreleased(&self) -> impl Iterator<Item = &Publish> {
         self.unreleased.values()
     }
@@ -75,7 +75,7 @@ impl Client {
         self.is_connected = false;
     }
 
-    /// Returns the next thing that has happened.
+    /// Returns the next event, if any.
     pub(crate) fn poll(&mut self, now: u64) -> Option<Event> {
         while let Some(packet) = self.connection.as_mut()?.next() {
             if let Some(event) = self.handle(packet) {

@@ -25,11 +25,11 @@ pub(crate) enum Kind {
     Clean,
     Stays,
     Moves,
-    /// Is offline until the load ends.
+    /// Stays offline until the load ends.
     Away,
 }
 
-/// A command as a valve received it.
+/// A command as received by a valve.
 #[derive(Debug)]
 pub(crate) struct Received {
     pub(crate) number: u16,
@@ -41,7 +41,7 @@ pub(crate) struct Valve {
     pub(crate) name: String,
     pub(crate) kind: Kind,
     client: Client,
-    /// Commands by topic, in order of arrival. For a clean session, only those of the current connection.
+    /// Commands by topic, in arrival order. For a clean session, only those from the current connection.
     pub(crate) received: BTreeMap<String, Vec<Received>>,
     pub(crate) has_lost_session: bool,
 }
@@ -94,7 +94,7 @@ impl Valve {
 pub(crate) struct Commands {
     dice: Dice,
     cloud: Client,
-    /// Each topic with the step at which its commands stop. A command after the last fault would hide a wrong order.
+    /// Each topic and the step at which its commands stop. A command sent after the last fault would mask misordering.
     topics: Vec<(String, u64)>,
     /// Topic of each command, by number. The remote has no faults, so it accepts all of them.
     pub(crate) sent: BTreeMap<u16, String>,
@@ -139,7 +139,7 @@ impl Commands {
         }
     }
 
-    /// Connects the persistent valves that have no connection, once the cluster is whole.
+    /// Reconnects any disconnected persistent valves once the cluster is whole.
     pub(crate) fn gather(&mut self, world: &World) {
         for valve in &mut self.valves {
             if valve.kind != Kind::Clean && valve.client.is_idle() && world.is_whole() {

@@ -1,4 +1,4 @@
-//! Devices that say `online` in a retained message, and leave `offline` as their will.
+//! Devices that publish a retained `online` message and set `offline` as their will.
 
 use primer_harness::wire::{self, Version, Will};
 
@@ -15,9 +15,9 @@ pub(crate) const ONLINE: &str = "online";
 pub(crate) struct Device {
     pub(crate) id: String,
     pub(crate) client: Client,
-    /// True if the present connection has an acknowledgement of its `online`.
+    /// True if `online` has been acknowledged on the current connection.
     pub(crate) is_announced: bool,
-    /// Step at which a refused `online` is repeated.
+    /// Step at which to retry a rejected `online`.
     repeat_at: Option<u64>,
 }
 
@@ -56,7 +56,7 @@ impl Devices {
         Self { dice: Dice::new(seed, "devices"), all: (0..DEVICES).map(device).collect() }
     }
 
-    /// Moves a device now and then.
+    /// Occasionally moves a device to another node.
     pub(crate) fn act(&mut self, world: &World) {
         if self.dice.one_in(5 * SECOND) {
             let node = self.dice.index(world.machines.len());

@@ -1,4 +1,4 @@
-//! Sessions and messages that expire while the faults go on. No node may bring them back.
+//! Sessions and messages that expire during the faults. No node may resurrect them.
 
 use primer_harness::wire::{self, Version, prop};
 
@@ -11,22 +11,22 @@ use crate::{
 /// Lifetime of the sessions and messages.
 const EXPIRY_S: u32 = 1;
 
-/// Topic to which only the short sessions subscribe.
+/// Topic that only the short-lived sessions subscribe to.
 pub(crate) const VISITORS: &str = "visitors";
 
-/// Topic of the short-lived messages, and the session that stays away until they have expired.
+/// Topic for the short-lived messages, and the session that stays offline until they have expired.
 pub(crate) const PERISHABLE: &str = "perishable";
 pub(crate) const LATECOMER: &str = "latecomer";
 
-/// Payload of the only messages for that session which do not expire.
+/// Payload of that session's only non-expiring messages.
 pub(crate) const FRESH: &str = "fresh";
 
 pub(crate) struct Visitors {
     dice: Dice,
-    /// Client that has a short session, and has published a short-lived message.
+    /// Client with a short-lived session that has published a short-lived message.
     present: Option<Connection>,
     visits: usize,
-    /// True if a visitor has left without a CONNACK.
+    /// True if a visitor left without receiving a CONNACK.
     has_unanswered: bool,
 }
 
@@ -38,7 +38,7 @@ impl Visitors {
         Self { dice, present: None, visits: 0, has_unanswered: false }
     }
 
-    /// Ends the last visit and begins the next one, about once a second.
+    /// Ends the current visit and starts the next one, about once a second.
     pub(crate) fn act(&mut self, world: &World) {
         if !self.dice.one_in(SECOND) {
             return;
@@ -60,8 +60,8 @@ impl Visitors {
         }
     }
 
-    /// Lets the last messages expire, once all nodes admit clients. A node that wakes up holds new connections back for
-    /// seconds, and the lifetime of a message begins only when the node reads its PUBLISH.
+    /// Lets the last messages expire once all nodes accept clients. A node that has just woken up delays new
+    /// connections for seconds, and a message's lifetime starts only when the node reads its PUBLISH.
     pub(crate) fn await_expiry(&mut self, world: &mut World) {
         if std::mem::take(&mut self.has_unanswered) {
             world.run(u64::from(EXPIRY_S) * SECOND);

@@ -1,4 +1,4 @@
-//! One meter at each node, and the outputs of the stateful rules that process their readings.
+//! One meter per node, and the outputs of the stateful rules that process their readings.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use serde_json::json;
 use super::client::{Client, Event};
 use crate::world::{SECOND, World};
 
-/// Steps between two readings of a meter.
+/// Steps between a meter's readings.
 const PERIOD: u64 = SECOND / 4;
 
 /// Steps without a reading after which the `silence` rule reports a meter.

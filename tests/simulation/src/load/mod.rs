@@ -1,4 +1,4 @@
-//! The clients of a run, and what they have sent and seen. The module `checks` judges it.
+//! A run's clients and what they sent and observed, for the `checks` module to examine.
 
 pub(crate) mod client;
 pub(crate) mod commands;
@@ -35,10 +35,10 @@ use crate::{
     },
 };
 
-/// Steps before a fault in which the publishers are busy, so that the fault meets messages on their way.
+/// Steps before a fault during which the publishers are busy, so that the fault hits messages in flight.
 pub(crate) const BUSY: u64 = 10;
 
-/// Large retained messages that a split leaves to be merged: 200 KB.
+/// Large retained messages to be merged after a partition: 200 KB in total.
 const BULK_MESSAGES: u16 = 50;
 const BULK_BYTES: usize = 4000;
 
@@ -52,7 +52,7 @@ pub(crate) struct Load {
     pub(crate) devices: Option<Devices>,
     pub(crate) visitors: Option<Visitors>,
     pub(crate) meters: Option<Meters>,
-    /// Payloads that all surveys have got for the session whose messages expire.
+    /// Payloads received, across all surveys, by the session whose messages expire.
     pub(crate) late_messages: Vec<String>,
     /// One watcher for each node.
     pub(crate) watchers: Vec<Watcher>,
@@ -94,7 +94,7 @@ impl Load {
         load
     }
 
-    /// Lets the clients act, and one step pass.
+    /// Lets the clients act, then advances one step.
     pub(crate) fn step(&mut self, world: &mut World, is_busy: bool) {
         self.publishers.act(world, &mut self.numbers, is_busy);
         self.subscribers.act(world);
@@ -114,14 +114,14 @@ impl Load {
         self.listen(world);
     }
 
-    /// Lets time pass before a fault of a script.
+    /// Advances time ahead of a scripted fault.
     pub(crate) fn run(&mut self, world: &mut World, steps: u64) {
         for left in (0..steps).rev() {
             self.step(world, left < BUSY);
         }
     }
 
-    /// Lets time pass without new operations, in which all subscribers connect and take their messages.
+    /// Advances time without new operations, while all subscribers connect and receive their messages.
     pub(crate) fn rest(&mut self, world: &mut World, steps: u64) {
         if let Some(visitors) = &mut self.visitors {
             visitors.leave();
@@ -137,7 +137,7 @@ impl Load {
         }
     }
 
-    /// Publishes large retained messages at a node.
+    /// Publishes large retained messages to a node.
     pub(crate) fn publish_bulk(&mut self, world: &World, at: usize) {
         self.bulk.dial(world, at, wire::connect(Version::V5, ""));
         let payload = format!("{:<BULK_BYTES$}", world.steps);
@@ -147,7 +147,7 @@ impl Load {
         }
     }
 
-    /// Goes on until each node may be stopped, as an operator waits before planned work.
+    /// Runs until every node is safe to stop, as an operator would wait before planned maintenance.
     pub(crate) fn await_ready(&mut self, world: &mut World) {
         world.until("all nodes are ready", |world| {
             self.run(world, 5);

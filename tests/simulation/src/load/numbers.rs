@@ -1,31 +1,31 @@
-//! The numbered messages, and their publishers: one at each node.
+//! Numbered messages and their publishers, one per node.
 
 use primer_harness::wire::{self, Publish, Version, prop};
 
 use super::client::{Client, Event};
 use crate::{dice::Dice, schedule::Workload, world::World};
 
-/// A number is the topic, the payload and the packet identifier of its message, and is never used twice.
+/// A message's number serves as its topic, payload and packet identifier, and is never reused.
 pub(crate) type Number = u16;
 
-/// Messages whose number is a multiple of this one are retained, each on a topic of its own.
+/// Messages whose number is a multiple of this are retained, each on its own topic.
 const RETAINED_EVERY: Number = 8;
 
-/// Every so many messages need more than one packet.
+/// One message in this many needs more than one packet.
 const LARGE_EVERY: Number = 11;
 const LARGE_BYTES: usize = 2000;
 
-/// What has become of one message.
+/// What happened to one message.
 #[derive(Debug, Clone)]
 pub(crate) struct Sent {
     pub(crate) number: Number,
     pub(crate) node: usize,
-    /// Number of the publisher's connection; `None` for a will.
+    /// The publisher's connection number, or `None` for a will.
     pub(crate) publisher: Option<usize>,
     pub(crate) sent_at: u64,
     /// Step of the PUBACK or the PUBREC. A will counts as acknowledged when its accepted connection breaks.
     pub(crate) acknowledged_at: Option<u64>,
-    /// Step of any answer, or at which the connection has ended without one.
+    /// Step at which any response arrived, or at which the connection closed without one.
     pub(crate) ended_at: Option<u64>,
 }
 
@@ -35,7 +35,7 @@ impl Sent {
     }
 }
 
-/// All numbered messages of a run.
+/// All numbered messages in a run.
 #[derive(Debug, Default)]
 pub(crate) struct Numbers(Vec<Sent>);
 
@@ -59,8 +59,8 @@ impl Numbers {
     }
 }
 
-/// Returns the number in a payload; 0, which no message has, if there is none.
-pub(crate) fn number_in(payload: &[u8]) -> Number {
+/// Parses the number in a payload. Returns 0, which no message uses, if there is none.
+pub(crate) fn parse_message_number(payload: &[u8]) -> Number {
     std::str::from_utf8(payload).ok().and_then(|text| text.trim_end().parse().ok()).unwrap_or(0)
 }
 
@@ -82,7 +82,7 @@ impl Publishers {
         Self { dice: Dice::new(world.seed, "publishers"), by_node: Vec::new(), connections: 0 }
     }
 
-    /// Publishes about six messages a second in all, or a hundred while `is_busy`.
+    /// Publishes about six messages per second in total, or a hundred while `is_busy`.
     pub(crate) fn act(&mut self, world: &World, numbers: &mut Numbers, is_busy: bool) {
         self.by_node.resize_with(world.machines.len(), Publisher::default);
         let nodes = self.by_node.len() as u64;

@@ -1,4 +1,4 @@
-//! State that is set and deleted at any node, and of which the last operation counts. Each entry is a *register*.
+//! Last-writer-wins state that can be set or deleted on any node. Each entry is a *register*.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +16,8 @@ use crate::{
     world::{SECOND, World, request, responses},
 };
 
-/// Operations go to two entries of each kind at a time. After so many steps, one of them is left alone for good, so
-/// that the end of the run still shows what each fault has done.
+/// Operations target two entries of each kind at a time. After this many steps, one of them is never touched again, so
+/// the effect of each fault is still visible at the end of the run.
 const ENTRY_STEPS: u64 = 4 * SECOND;
 
 /// Shared table in which the HTTP interface keeps its API keys.
@@ -26,7 +26,7 @@ pub(crate) const KEYS: &str = "api_keys";
 /// Session whose subscriptions change.
 pub(crate) const FICKLE: &str = "fickle";
 
-/// Steps after which a client gives up an operation.
+/// Operation timeout, in steps.
 const TIMEOUT: u64 = 3 * SECOND;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,7 +51,7 @@ impl Kind {
         }
     }
 
-    /// Returns true if each operation sets a value of its own. The registers of the other kinds only exist or not.
+    /// Returns true if each operation sets a distinct value. Registers of other kinds are only present or absent.
     const fn has_values(self) -> bool {
         matches!(self, Self::Retained | Self::Key)
     }
@@ -63,7 +63,7 @@ pub(crate) struct Register {
     entry: u64,
 }
 
-/// Value of a register that only exists or not.
+/// Value of a register that is only present or absent.
 pub(crate) const PRESENT: usize = 0;
 
 impl Register {
@@ -87,20 +87,20 @@ pub(crate) struct Operation {
     pub(crate) value: Option<usize>,
     pub(crate) node: usize,
     pub(crate) sent_at: u64,
-    /// Step of the answer, or at which the broker has closed the connection. `None` if the client has given up: the
-    /// operation can then take effect at any later time.
+    /// Step at which the response arrived or the broker closed the connection. `None` if the client timed out, in which
+    /// case the operation can take effect at any later time.
     pub(crate) ended_at: Option<u64>,
     pub(crate) is_acknowledged: bool,
 }
 
-/// The client for the registers of one kind. It has one operation under way at most.
+/// The client for one kind of register. It has at most one operation in progress.
 struct Operator {
     kind: Kind,
     dice: Dice,
     client: Client,
-    /// Index of the operation under way.
+    /// Index of the operation in progress.
     pending: Option<usize>,
-    /// Result of an operation that a task of the node carries out.
+    /// Result of an operation that runs as a task on the node.
     task: Option<oneshot::Receiver<bool>>,
 }
 
@@ -119,12 +119,12 @@ impl Registers {
         Self { operators, operations: Vec::new() }
     }
 
-    /// Returns the registers that an operation has touched.
+    /// Returns the registers touched by any operation.
     pub(crate) fn used(&self) -> BTreeSet<Register> {
         self.operations.iter().map(|operation| operation.register).collect()
     }
 
-    /// Begins about one operation a second for each kind.
+    /// Starts about one operation per second for each kind.
     pub(crate) fn act(&mut self, world: &World) {
         for operator in &mut self.operators {
             if operator.pending.is_none() && operator.dice.one_in(SECOND) {
@@ -196,7 +196,7 @@ impl Operator {
         }));
     }
 
-    /// Returns whether the operation has succeeded, once it has ended.
+    /// Returns whether the operation succeeded, or `None` while it is in progress.
     fn answer(&mut self, now: u64) -> Option<bool> {
         if let Some(task) = &mut self.task {
             return match task.try_recv() {

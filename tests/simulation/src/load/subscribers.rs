@@ -1,4 +1,4 @@
-//! Clients that have to get the numbered messages. Each subscribes once, before the first fault.
+//! Clients that must receive the numbered messages. Each subscribes once, before the first fault.
 
 use std::{collections::BTreeSet, ops::RangeInclusive};
 
@@ -7,7 +7,7 @@ use primer_harness::wire::{self, Connect, Version};
 
 use super::{
     client::{Client, Event},
-    numbers::{Number, number_in},
+    numbers::{Number, parse_message_number},
 };
 use crate::{
     dice::Dice,
@@ -15,26 +15,26 @@ use crate::{
     world::{REMOTE, SECOND, World, software::NUMBERED},
 };
 
-/// Share group, whose members have to get each message between them.
+/// Share group whose members must collectively receive every message.
 pub(crate) const GROUP: &str = "$share/g/n/#";
 
 const LOG_GROUP: &str = "$share/analysts/$log/history";
 
-/// Session expiry of [`Habit::Brief`], in seconds.
+/// Session expiry for [`ConnectionPattern::Brief`], in seconds.
 const BRIEF_EXPIRY_S: u32 = 5;
 
-/// The way in which a subscriber connects.
+/// A subscriber's connection behavior.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Habit {
-    /// Changes its node after so many steps on average.
+pub(crate) enum ConnectionPattern {
+    /// Switches nodes after this many steps on average.
     Moves(u64),
     /// Always returns to its first node.
     Stays,
-    /// Is away until the end, so that its messages have to outlive all faults.
+    /// Stays offline until the end, so its messages must survive every fault.
     Away,
-    /// Has a session expiry of 5 s, and connects a second time only if it is sent to another node.
+    /// Has a session expiry of 5 s, and reconnects only if redirected to another node.
     Brief,
-    /// Is connected to the broker at the far end of the bridge.
+    /// Connects to the broker at the far end of the bridge.
     Remote,
 }
 
@@ -44,50 +44,92 @@ pub(crate) struct Role {
     pub(crate) workload: Workload,
     pub(crate) filter: &'static str,
     qos: u8,
-    pub(crate) habit: Habit,
+    pub(crate) habit: ConnectionPattern,
 }
 
 const ROLES: [Role; 13] = [
-    Role { name: "hopper", workload: Workload::Sessions, filter: NUMBERED, qos: 1, habit: Habit::Moves(SECOND) },
-    Role { name: "exact", workload: Workload::Sessions, filter: NUMBERED, qos: 2, habit: Habit::Moves(5 * SECOND) },
-    Role { name: "resident", workload: Workload::Sessions, filter: NUMBERED, qos: 1, habit: Habit::Stays },
-    Role { name: "sleeper", workload: Workload::Sessions, filter: NUMBERED, qos: 1, habit: Habit::Away },
-    Role { name: "brief", workload: Workload::BriefSession, filter: NUMBERED, qos: 1, habit: Habit::Brief },
-    Role { name: "member1", workload: Workload::Sessions, filter: GROUP, qos: 1, habit: Habit::Moves(2 * SECOND) },
-    Role { name: "member2", workload: Workload::Sessions, filter: GROUP, qos: 1, habit: Habit::Moves(5 * SECOND) },
-    Role { name: "worker", workload: Workload::Queues, filter: "$queue/jobs", qos: 1, habit: Habit::Moves(2 * SECOND) },
-    Role { name: "archivist", workload: Workload::Queues, filter: "$queue/archive", qos: 1, habit: Habit::Away },
-    Role { name: "follower", workload: Workload::Log, filter: "$log/history", qos: 1, habit: Habit::Stays },
-    Role { name: "analyst", workload: Workload::Log, filter: LOG_GROUP, qos: 1, habit: Habit::Moves(5 * SECOND) },
-    Role { name: "auditor", workload: Workload::Rule, filter: "$queue/ruled", qos: 1, habit: Habit::Stays },
-    Role { name: "cloud", workload: Workload::Bridge, filter: NUMBERED, qos: 1, habit: Habit::Remote },
+    Role {
+        name: "hopper",
+        workload: Workload::Sessions,
+        filter: NUMBERED,
+        qos: 1,
+        habit: ConnectionPattern::Moves(SECOND),
+    },
+    Role {
+        name: "exact",
+        workload: Workload::Sessions,
+        filter: NUMBERED,
+        qos: 2,
+        habit: ConnectionPattern::Moves(5 * SECOND),
+    },
+    Role { name: "resident", workload: Workload::Sessions, filter: NUMBERED, qos: 1, habit: ConnectionPattern::Stays },
+    Role { name: "sleeper", workload: Workload::Sessions, filter: NUMBERED, qos: 1, habit: ConnectionPattern::Away },
+    Role { name: "brief", workload: Workload::BriefSession, filter: NUMBERED, qos: 1, habit: ConnectionPattern::Brief },
+    Role {
+        name: "member1",
+        workload: Workload::Sessions,
+        filter: GROUP,
+        qos: 1,
+        habit: ConnectionPattern::Moves(2 * SECOND),
+    },
+    Role {
+        name: "member2",
+        workload: Workload::Sessions,
+        filter: GROUP,
+        qos: 1,
+        habit: ConnectionPattern::Moves(5 * SECOND),
+    },
+    Role {
+        name: "worker",
+        workload: Workload::Queues,
+        filter: "$queue/jobs",
+        qos: 1,
+        habit: ConnectionPattern::Moves(2 * SECOND),
+    },
+    Role {
+        name: "archivist",
+        workload: Workload::Queues,
+        filter: "$queue/archive",
+        qos: 1,
+        habit: ConnectionPattern::Away,
+    },
+    Role { name: "follower", workload: Workload::Log, filter: "$log/history", qos: 1, habit: ConnectionPattern::Stays },
+    Role {
+        name: "analyst",
+        workload: Workload::Log,
+        filter: LOG_GROUP,
+        qos: 1,
+        habit: ConnectionPattern::Moves(5 * SECOND),
+    },
+    Role { name: "auditor", workload: Workload::Rule, filter: "$queue/ruled", qos: 1, habit: ConnectionPattern::Stays },
+    Role { name: "cloud", workload: Workload::Bridge, filter: NUMBERED, qos: 1, habit: ConnectionPattern::Remote },
 ];
 
 pub(crate) fn persistent(id: &str) -> Connect {
     wire::connect(Version::V5, id).clean(false).session_expiry(3600)
 }
 
-/// A change to another node, or a return to a node that was off so long that others have taken the session over.
+/// A switch to another node, or a return to a node that was down long enough for others to take over the session.
 pub(crate) struct Move {
     pub(crate) is_return: bool,
     pub(crate) node: usize,
     /// Steps from the first CONNECT to the first CONNACK. The client may have dialed again in between.
     pub(crate) steps: RangeInclusive<u64>,
     is_answered: bool,
-    /// Number of the messages that had arrived before.
+    /// Number of messages that arrived before the move.
     pub(crate) arrivals: usize,
 }
 
 pub(crate) struct Subscriber {
     pub(crate) role: &'static Role,
     pub(crate) client: Client,
-    /// Numbers in the order of their first arrival.
+    /// Message numbers in order of first arrival.
     pub(crate) arrivals: Vec<Number>,
     pub(crate) got: BTreeSet<Number>,
-    /// Node and step at which a CONNACK has said that there is no session, although it cannot have expired.
+    /// Node and step at which a CONNACK reported no session, even though it could not have expired.
     pub(crate) lost_session: Option<(usize, u64)>,
     pub(crate) moves: Vec<Move>,
-    /// Step at which the broker has last closed the connection.
+    /// Step at which the broker last closed the connection.
     closed_at: Option<u64>,
     /// Node and step of the first such close.
     pub(crate) first_close: Option<(usize, u64)>,
@@ -95,7 +137,7 @@ pub(crate) struct Subscriber {
     repetitions_at_qos_2: usize,
 }
 
-/// Message at QoS 2 whose PUBLISH had arrived, and whose PUBREL had not, when the connection to a node ended.
+/// A QoS 2 message whose PUBLISH had arrived but whose PUBREL had not when the connection closed.
 pub(crate) struct Interrupted {
     pub(crate) number: Number,
     pub(crate) node: usize,
@@ -105,7 +147,7 @@ pub(crate) struct Interrupted {
 impl Subscriber {
     fn subscribe(world: &mut World, role: &'static Role, node: usize) -> Self {
         let connect = persistent(role.name);
-        let connect = if role.habit == Habit::Brief {
+        let connect = if role.habit == ConnectionPattern::Brief {
             wire::connect(Version::V5, role.name).session_expiry(BRIEF_EXPIRY_S)
         } else {
             connect
@@ -116,7 +158,7 @@ impl Subscriber {
         world.until("a SUBACK", |world| {
             matches!(client.poll(world.steps), Some(Event::Answer { is_success: true, .. })).then_some(())
         });
-        if role.habit == Habit::Away {
+        if role.habit == ConnectionPattern::Away {
             client.hang_up();
         }
         Self {
@@ -137,8 +179,8 @@ impl Subscriber {
         let is_return = node == self.client.node;
         let was_taken_over =
             self.closed_at.is_some_and(|closed_at| world.steps >= closed_at + LOST_MS * SECOND / 1_000);
-        // A subscriber that was away has got nothing at its first node.
-        if (!is_return || was_taken_over) && self.role.habit != Habit::Away {
+        // An offline subscriber received nothing from its first node.
+        if (!is_return || was_taken_over) && self.role.habit != ConnectionPattern::Away {
             let steps = world.steps..=world.steps;
             self.moves.push(Move { is_return, node, steps, is_answered: false, arrivals: self.arrivals.len() });
         }
@@ -150,7 +192,7 @@ impl Subscriber {
 
     fn record_interrupted(&mut self, step: u64) {
         let node = self.client.node;
-        let numbers = self.client.unreleased().map(|message| number_in(&message.payload));
+        let numbers = self.client.unreleased().map(|message| parse_message_number(&message.payload));
         self.interrupted.extend(numbers.map(|number| Interrupted { number, node, step }));
     }
 
@@ -160,7 +202,7 @@ impl Subscriber {
         let expires_at = |(_, closed_at)| closed_at - 1 + u64::from(BRIEF_EXPIRY_S) * SECOND;
         let has_resumed = self.moves.iter().any(|moved| moved.is_answered);
         let is_late = self.first_close.map(expires_at).is_some_and(|step| now >= step);
-        self.role.habit == Habit::Brief && !has_resumed && is_late
+        self.role.habit == ConnectionPattern::Brief && !has_resumed && is_late
     }
 
     fn receive(&mut self, now: u64) {
@@ -177,7 +219,7 @@ impl Subscriber {
                     }
                 }
                 Event::Message(message) => {
-                    let number = number_in(&message.payload);
+                    let number = parse_message_number(&message.payload);
                     if self.got.insert(number) {
                         self.arrivals.push(number);
                     } else if message.qos == 2 {
@@ -206,7 +248,11 @@ impl Subscribers {
         for role in &ROLES {
             if world.has(role.workload) {
                 let node = Dice::new(world.seed, role.name).index(world.machines.len());
-                all.push(Subscriber::subscribe(world, role, if role.habit == Habit::Remote { REMOTE } else { node }));
+                all.push(Subscriber::subscribe(
+                    world,
+                    role,
+                    if role.habit == ConnectionPattern::Remote { REMOTE } else { node },
+                ));
             }
         }
         Self { dice: Dice::new(world.seed, "subscribers"), all }
@@ -216,30 +262,31 @@ impl Subscribers {
         for subscriber in &mut self.all {
             let is_back = subscriber.client.is_idle() && self.dice.one_in(SECOND / 5);
             match subscriber.role.habit {
-                Habit::Moves(stay) if is_back || self.dice.one_in(stay) => {
+                ConnectionPattern::Moves(stay) if is_back || self.dice.one_in(stay) => {
                     subscriber.reconnect(world, self.dice.index(world.machines.len()));
                 }
-                Habit::Brief if subscriber.client.is_idle() && subscriber.client.was_sent_away => {
+                ConnectionPattern::Brief if subscriber.client.is_idle() && subscriber.client.was_sent_away => {
                     subscriber.reconnect(world, (subscriber.client.node + 1) % world.machines.len());
                 }
-                Habit::Stays if is_back => subscriber.reconnect(world, subscriber.client.node),
+                ConnectionPattern::Stays if is_back => subscriber.reconnect(world, subscriber.client.node),
                 _ => {}
             }
         }
     }
 
-    /// Connects all that have no connection, once the cluster is whole.
+    /// Reconnects all disconnected subscribers once the cluster is whole.
     pub(crate) fn gather(&mut self, world: &World) {
         if !world.is_whole() {
             return;
         }
         let running = world.running();
         let may_return = |subscriber: &&mut Subscriber| {
-            subscriber.client.was_sent_away || !matches!(subscriber.role.habit, Habit::Brief | Habit::Remote)
+            subscriber.client.was_sent_away
+                || !matches!(subscriber.role.habit, ConnectionPattern::Brief | ConnectionPattern::Remote)
         };
         for subscriber in self.all.iter_mut().filter(may_return).filter(|subscriber| subscriber.client.is_idle()) {
             let last = subscriber.client.node;
-            let stays = subscriber.role.habit == Habit::Stays && running.contains(&last);
+            let stays = subscriber.role.habit == ConnectionPattern::Stays && running.contains(&last);
             subscriber.reconnect(world, if stays { last } else { self.dice.pick(&running) });
         }
     }

@@ -1,6 +1,6 @@
-//! One observer at each node: a client without a session, and an operator who looks at the cluster's status.
+//! One observer per node: a client without a session, and an operator who polls the cluster status.
 //!
-//! At each look, the client publishes a beat for the clients at the other nodes. A beat needs no disk.
+//! On each poll, the client publishes a beat to the clients on the other nodes. Beats do not touch the disk.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,51 +16,51 @@ use crate::{
     world::{SECOND, World},
 };
 
-/// Steps between two looks at the status.
+/// Steps between status polls.
 pub(crate) const LOOK: u64 = SECOND / 2;
 
-/// Steps in which each watcher publishes a message of [`Workload::Stream`].
+/// Steps during which each watcher publishes a [`Workload::Stream`] message.
 pub(crate) const STREAM: Range<u64> = BEGIN + SECOND..BEGIN + 9 * SECOND;
 
-/// Packet identifier of the SUBSCRIBE. That of a beat is the number of its look.
+/// Packet identifier of the SUBSCRIBE. A beat uses the number of its poll.
 const SUBSCRIBE_PID: u16 = u16::MAX;
 
-/// What the status of a node says about another node.
+/// What one node's status reports about another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Said {
-    /// Connected, and nothing is reported about it.
+pub(crate) enum ReportedPeerState {
+    /// Connected, with no reported problems.
     Well,
-    /// Connected, with a trouble of its disk or its link.
+    /// Connected, with a disk or link problem.
     Troubled,
-    /// Connected, and messages wait for seconds.
+    /// Connected, but messages are delayed by seconds.
     Slow,
     /// Silent or lost.
     Away,
 }
 
-/// One look at a node that runs and is awake.
+/// One status sample from a node that is running and awake.
 #[derive(Debug, Clone)]
-pub(crate) struct Look {
+pub(crate) struct StatusSample {
     pub(crate) step: u64,
-    /// The nodes that the status lists, with the node itself.
-    pub(crate) listed: BTreeMap<usize, Said>,
+    /// The nodes listed in the status, including the node itself.
+    pub(crate) listed: BTreeMap<usize, ReportedPeerState>,
 }
 
 #[derive(Default)]
 pub(crate) struct Watcher {
     client: Client,
-    /// Step of the SUBACK of the present connection.
+    /// Step of the current connection's SUBACK.
     pub(crate) subscribed_at: Option<u64>,
-    /// Times from the SUBACK to the end of each earlier connection.
+    /// For each earlier connection, the steps from its SUBACK until it closed.
     pub(crate) earlier_subscriptions: Vec<Range<u64>>,
-    /// Last payload of each retained register on the present connection.
+    /// Last payload of each retained register on the current connection.
     pub(crate) last_values: BTreeMap<String, String>,
-    /// Beats of this client that were acknowledged, each as the step of its publish.
+    /// This client's acknowledged beats, identified by the step at which each was published.
     pub(crate) beats: Vec<u64>,
-    /// Beats that have arrived, each with the node of its publisher.
+    /// Beats received, each with its publisher's node.
     pub(crate) heard: BTreeSet<(usize, u64)>,
-    pub(crate) looks: Vec<Look>,
-    /// Steps of the messages of [`Workload::Stream`] in the order of their arrival, by the node of their publisher.
+    pub(crate) looks: Vec<StatusSample>,
+    /// Steps of the [`Workload::Stream`] messages in arrival order, by publisher node.
     pub(crate) streams: BTreeMap<usize, Vec<u64>>,
 }
 
@@ -109,26 +109,26 @@ impl Watcher {
             ));
         }
         if world.machines[at].process.as_ref().is_some_and(|process| process.slept().is_none()) {
-            self.looks.push(Look { step: world.steps, listed: world.with(at, |node| status(world, node)) });
+            self.looks.push(StatusSample { step: world.steps, listed: world.with(at, |node| status(world, node)) });
         }
     }
 }
 
-/// Returns the view of a node from which `primer cluster status` makes its list, and the alarms theirs.
-fn status(world: &World, node: &Node) -> BTreeMap<usize, Said> {
+/// Returns a node's view of its peers, which `primer cluster status` and the alarms are based on.
+fn status(world: &World, node: &Node) -> BTreeMap<usize, ReportedPeerState> {
     let mut listed = BTreeMap::new();
     for peer in node.cluster().unwrap().peers() {
         let Some(at) = world.machines.iter().position(|machine| machine.id == peer.id) else { continue };
         let is_unsteady = peer.link.as_ref().is_some_and(|link| link.is_unsteady);
         let is_connected = peer.is_steady() && peer.link.as_ref().is_none_or(|link| !link.is_syncing);
         let said = if !is_connected {
-            Said::Away
+            ReportedPeerState::Away
         } else if peer.link.as_ref().is_some_and(|link| link.is_slow) {
-            Said::Slow
+            ReportedPeerState::Slow
         } else if is_unsteady || peer.member.is_full || peer.member.is_unwritable {
-            Said::Troubled
+            ReportedPeerState::Troubled
         } else {
-            Said::Well
+            ReportedPeerState::Well
         };
         listed.insert(at, said);
     }

@@ -19,8 +19,8 @@ pub(crate) struct Wills {
     pub(crate) unwanted: BTreeSet<Number>,
 }
 
-/// A client that connects to the next node as soon as its own fails, and whose will must therefore not come.
-pub(crate) struct Survivor {
+/// A client that connects to the next node as soon as its own fails, so its will must not be published.
+pub(crate) struct FailoverClient {
     connection: Connection,
     connect: Connect,
     node: usize,
@@ -28,15 +28,15 @@ pub(crate) struct Survivor {
 
 impl Wills {
     /// Connects two clients with wills to a node: one with a persistent session, and one without.
-    pub(crate) fn add_mortals(&mut self, world: &World, numbers: &mut Numbers, at: usize) {
+    pub(crate) fn connect_will_clients(&mut self, world: &World, numbers: &mut Numbers, at: usize) {
         for expiry_s in [0, 3600] {
             let number = numbers.add(at, None, world.steps).number;
             self.mortals.extend(world.dial(at, with_will(number, expiry_s)).map(|connection| (number, connection)));
         }
     }
 
-    /// Drops the connections of these clients. The will of each that has its CONNACK counts as acknowledged.
-    pub(crate) fn end_mortals(&mut self, world: &World, numbers: &mut Numbers) {
+    /// Drops these clients' connections. The will of each client that received a CONNACK counts as acknowledged.
+    pub(crate) fn drop_will_clients(&mut self, world: &World, numbers: &mut Numbers) {
         for (number, mut connection) in self.mortals.drain(..) {
             if connection.next().is_some_and(|connack| connack.reason() == Some(0)) {
                 numbers.get_mut(number).acknowledged_at = Some(world.steps);
@@ -44,21 +44,26 @@ impl Wills {
         }
     }
 
-    pub(crate) fn add_survivor(&mut self, world: &mut World, numbers: &mut Numbers, node: usize) -> Survivor {
+    pub(crate) fn add_failover_client(
+        &mut self,
+        world: &mut World,
+        numbers: &mut Numbers,
+        node: usize,
+    ) -> FailoverClient {
         let number = numbers.add(node, None, world.steps).number;
         self.unwanted.insert(number);
         let connect = with_will(number, world.dice.pick(&[0, 3600]));
-        Survivor { connection: world.connect(node, connect.clone(), &[]), connect, node }
+        FailoverClient { connection: world.connect(node, connect.clone(), &[]), connect, node }
     }
 
-    /// Allows the will of the last survivor. It may still come only once.
+    /// Allows the last survivor's will to be published, though still only once.
     pub(crate) fn allow_last(&mut self) {
         self.unwanted.pop_last();
     }
 }
 
-impl Survivor {
-    /// Returns the connection to the next node.
+impl FailoverClient {
+    /// Reconnects to the next node and returns the new connection.
     pub(crate) fn move_on(self, world: &World) -> Connection {
         drop(self.connection);
         world.dial((self.node + 1) % world.machines.len(), self.connect).unwrap()

@@ -1,4 +1,4 @@
-//! Calls of a program at one node to MQTT workers at other nodes, over a take-over and a split.
+//! Tests calls from an application on one node to MQTT workers on other nodes, across failovers and partitions.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use tokio::sync::oneshot;
 
 use crate::world::{Connection, SECOND, World};
 
-/// Identifier of the property Response Topic (MQTT 5.0, 3.3.2.3.5).
+/// Identifier of the Response Topic property (MQTT 5.0, 3.3.2.3.5).
 const RESPONSE_TOPIC: u8 = 0x08;
 
-/// Result of a call: the answer, or the error.
+/// A pending call, which yields the response or an error.
 struct Call(oneshot::Receiver<String>);
 
 impl Call {
@@ -41,7 +41,7 @@ impl Worker {
         world.until("a request", |_| if let Packet::Publish(request) = self.0.next()? { Some(request) } else { None })
     }
 
-    /// Answers with the request and the worker's name, and acknowledges the request.
+    /// Responds with the request text and the worker's name, and acknowledges the request.
     fn answer(&mut self, request: &Publish, name: &str) {
         let topic = prop::text(&request.props, RESPONSE_TOPIC).unwrap();
         let text = request.text();
@@ -55,7 +55,7 @@ impl Worker {
     }
 }
 
-/// Returns three nodes, beginning with the leader of the queue.
+/// Returns three nodes, with the queue's leader first.
 fn start() -> (World, [usize; 3]) {
     let mut world = World::start(0, 3);
     // This worker gives the queue a leader.
@@ -68,7 +68,7 @@ fn start() -> (World, [usize; 3]) {
 }
 
 #[test]
-fn a_call_is_answered_although_the_leader_dies_with_the_worker() {
+fn call_succeeds_when_leader_and_worker_die() {
     let (mut world, [leader, caller, other]) = start();
     let mut doomed = Worker::connect(&mut world, leader);
     let call = Call::begin(&world, caller, "paint");
@@ -79,7 +79,7 @@ fn a_call_is_answered_although_the_leader_dies_with_the_worker() {
 }
 
 #[test]
-fn both_sides_of_a_split_answer_their_own_calls() {
+fn both_sides_of_partition_serve_local_calls() {
     let (mut world, [leader, apart, _]) = start();
     let mut workers = [leader, apart].map(|at| Worker::connect(&mut world, at));
     world.cut_off(apart);
@@ -90,7 +90,7 @@ fn both_sides_of_a_split_answer_their_own_calls() {
 }
 
 #[test]
-fn a_call_on_a_side_without_workers_is_answered_after_the_split() {
+fn call_without_reachable_worker_completes_after_heal() {
     let (mut world, [leader, caller, _]) = start();
     let mut worker = Worker::connect(&mut world, leader);
     world.cut_off(caller);
@@ -101,10 +101,10 @@ fn a_call_on_a_side_without_workers_is_answered_after_the_split() {
     assert_eq!(call.result(&mut world), "paint by the far side");
 }
 
-/// Regression: a node dropped the answer if the caller's node had been silent for 0.8 s. The request was acknowledged,
-/// so no worker got it again, and the call ran into its timeout long after the split.
+/// Regression: a node dropped the response if the caller's node had been silent for 0.8 s. The request was already
+/// acknowledged, so it was never redelivered, and the call timed out long after the partition.
 #[test]
-fn an_answer_that_is_given_in_a_split_arrives_after_it() {
+fn response_sent_during_partition_arrives_after_heal() {
     for seconds in [1, 5] {
         let (mut world, [leader, caller, _]) = start();
         let mut worker = Worker::connect(&mut world, leader);

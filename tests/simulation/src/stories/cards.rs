@@ -1,4 +1,5 @@
-//! The card of one node wears out, or its file system fills up. The node stays in the cluster, and hurts nobody else.
+//! One node's flash card wears out, or its file system fills up. The node stays in the cluster without affecting the
+//! others.
 
 use std::{collections::BTreeSet, ops::Range};
 
@@ -10,10 +11,10 @@ use crate::{
     world::{Connection, SECOND, World},
 };
 
-/// Number of the node with the bad card.
+/// Index of the node with the bad card.
 const SICK: usize = 0;
 
-/// Runs a scenario for each size of the cluster and each error of the disk.
+/// Runs a scenario for each cluster size and each disk error.
 fn each(sizes: &[usize], scenario: fn(&mut World, Error)) {
     for (nodes, error) in sizes.iter().flat_map(|nodes| [(*nodes, Error::Eio), (*nodes, Error::NoSpace)]) {
         println!("{nodes} nodes, {error:?}");
@@ -21,21 +22,21 @@ fn each(sizes: &[usize], scenario: fn(&mut World, Error)) {
     }
 }
 
-/// Breaks the card, and lets the node notice.
+/// Breaks the card and waits for the node to notice.
 fn break_card(world: &mut World, error: Error) {
     let mut publisher = world.connect(SICK, wire::connect(Version::V5, ""), &[]);
     world.run(SECOND);
     world.machines[SICK].disk.set_fault(Some(Fault { what: What::Write, after: 0, times: u64::MAX, error }));
     publisher.send(&Publish { retain: true, ..wire::publish(Version::V5, "other", b"x") }.build());
-    world.until("the store has failed", |world| (!world.process(SICK).is_store_well()).then_some(()));
+    world.until("the store has failed", |world| (!world.process(SICK).is_store_healthy()).then_some(()));
 }
 
-fn mend_card(world: &mut World) {
+fn repair_card(world: &mut World) {
     world.machines[SICK].disk.set_fault(None);
     world.await_stores();
 }
 
-/// Publishes numbers at QoS 2, some of them retained. Each has to be acknowledged.
+/// Publishes numbers at QoS 2, some of them retained. Each must be acknowledged.
 #[track_caller]
 fn publish(world: &mut World, at: usize, numbers: Range<u16>) {
     let mut publisher = world.connect(at, wire::connect(Version::V5, ""), &[]);
@@ -46,7 +47,7 @@ fn publish(world: &mut World, at: usize, numbers: Range<u16>) {
     }
 }
 
-/// Receives and acknowledges messages, and returns their texts.
+/// Receives and acknowledges messages, and returns their payloads.
 #[track_caller]
 fn receive(world: &mut World, subscriber: &mut Connection, count: usize) -> Vec<String> {
     let mut texts = Vec::new();
@@ -65,7 +66,7 @@ fn receive(world: &mut World, subscriber: &mut Connection, count: usize) -> Vec<
     texts
 }
 
-/// Checks that the numbers come once each, and those of each node in order. 11 to 20 may come from another node.
+/// Checks that each number arrives once, and in order per node. Numbers 11 to 20 may come from a different node.
 #[track_caller]
 fn expect(world: &mut World, subscriber: &mut Connection, numbers: Range<u16>) {
     let mut got: Vec<u16> =
@@ -76,11 +77,11 @@ fn expect(world: &mut World, subscriber: &mut Connection, numbers: Range<u16>) {
     assert_eq!(got, numbers);
 }
 
-/// Regression: a leader with a bad card refused the messages for its sessions, so that the publishers at all nodes were
-/// refused, and its connected clients got nothing.
+/// Regression: a leader with a bad card rejected messages for its sessions, so publishers on all nodes were rejected
+/// and its connected clients received nothing.
 #[test]
 #[ignore = "slow"]
-fn the_sessions_of_a_node_with_a_bad_card_go_on() {
+fn sessions_keep_working_on_node_with_bad_card() {
     each(&[2, 3], |world, error| {
         let mut present = [1, 2].map(|qos| world.connect(SICK, persistent(&format!("{qos}")), &[("n/1", qos)]));
         for id in ["moves", "stays"] {
@@ -103,7 +104,7 @@ fn the_sessions_of_a_node_with_a_bad_card_go_on() {
         for subscriber in &mut present {
             world.until("the node sends its client away", |_| subscriber.next()?.reason().filter(|code| *code == 0x9C));
         }
-        mend_card(world);
+        repair_card(world);
         let mut present = ["1", "2"].map(|id| world.connect(SICK, persistent(id), &[]));
         publish(world, 1, 21..31);
         for subscriber in &mut present {
@@ -114,10 +115,10 @@ fn the_sessions_of_a_node_with_a_bad_card_go_on() {
     });
 }
 
-/// A message that a node has only in memory is no copy, and must not count as done after the node's restart.
+/// A message held only in a node's memory is not a copy, and must not be treated as done after that node restarts.
 #[test]
 #[ignore = "slow"]
-fn messages_that_a_bad_card_has_not_kept_outlive_a_power_cut_of_all_nodes() {
+fn messages_not_stored_by_bad_card_survive_blackout() {
     each(&[2, 3], |world, error| {
         let silent = world.connect(SICK, persistent("meter"), &[("n/1", 1)]);
         break_card(world, error);
@@ -134,16 +135,16 @@ fn messages_that_a_bad_card_has_not_kept_outlive_a_power_cut_of_all_nodes() {
     });
 }
 
-/// Regression: a node with a bad card cannot stand in for a silent follower. It refused the messages for its members of
-/// a share group, and the publishers of other nodes were refused although the group had further members.
+/// Regression: a node with a bad card cannot stand in for a silent follower. It rejected messages for its share group
+/// members, so publishers on other nodes were rejected even though the group had other members.
 #[test]
 #[ignore = "slow"]
-fn a_message_that_a_bad_card_has_refused_goes_to_another_member_of_the_group() {
+fn message_rejected_by_bad_card_goes_to_other_group_member() {
     each(&[4], |world, error| {
         let filter = [("$share/g/n/1", 1)];
-        // Enough sessions that the silent node follows some of them.
+        // Create enough sessions that the silent node is a follower for some of them.
         let mut members: Vec<_> =
-            (0..10).map(|one| world.connect(SICK, persistent(&format!("{one}")), &filter)).collect();
+            (0..10).map(|index| world.connect(SICK, persistent(&format!("{index}")), &filter)).collect();
         members.push(world.connect(3, persistent("healthy"), &filter));
         let mut publisher = world.connect(2, wire::connect(Version::V5, ""), &[]);
         break_card(world, error);
@@ -165,15 +166,15 @@ fn a_message_that_a_bad_card_has_refused_goes_to_another_member_of_the_group() {
     });
 }
 
-/// Regression: the store refused the will, and the retained state of a dead device stayed "online" for ever.
+/// Regression: the store rejected the will, so a dead device's retained state stayed "online" forever.
 #[test]
-fn a_will_that_a_bad_card_has_refused_is_published_when_the_card_works_again() {
+fn rejected_will_is_published_after_card_recovers() {
     each(&[1, 2], |world, error| {
         let device = |world: &mut World, at, id: &str| {
             let will = Will::new(&format!("n/{id}"), id.as_bytes()).qos(1).retain();
             world.connect(at, wire::connect(Version::V5, id).will(will), &[])
         };
-        // A draining node takes over no wills.
+        // A draining node does not take over wills.
         (1..world.all().end).for_each(|at| world.with(at, |node| node.cluster().unwrap().set_draining(true)));
         let devices = ["back", "dead"].map(|id| device(world, SICK, id));
         let mut watcher = world.connect(SICK, wire::connect(Version::V5, ""), &[("n/dead", 1)]);
@@ -182,13 +183,13 @@ fn a_will_that_a_bad_card_has_refused_is_published_when_the_card_works_again() {
         assert_eq!(receive(world, &mut watcher, 1), ["dead"], "connected subscribers do not wait for the disk");
         let mut back = device(world, SICK, "back");
         let mut expected = vec!["dead"];
-        // A cluster has retained the will in spite of the card, so the device has to replace it.
+        // A cluster retains the will despite the bad card, so the device must overwrite it.
         if world.all().len() > 1 {
             back.send(&wire::publish(Version::V5, "n/back", b"online").retain().qos(1, 1).build());
             expected.push("online");
         }
         world.run(SECOND);
-        mend_card(world);
+        repair_card(world);
         world.all().for_each(|at| world.with(at, |node| node.cluster().unwrap().set_draining(false)));
         for at in world.all() {
             world.run(2 * SECOND);
@@ -205,10 +206,11 @@ fn a_will_that_a_bad_card_has_refused_is_published_when_the_card_works_again() {
     });
 }
 
-/// Regression: the will waited in memory for the card, and ended when the operator pulled the plug to change the card.
+/// Regression: the will waited in memory for the card to recover, and was lost when the operator pulled the plug to
+/// replace the card.
 #[test]
 #[ignore = "slow"]
-fn a_will_that_a_bad_card_has_refused_outlives_its_node() {
+fn will_rejected_by_bad_card_survives_node_loss() {
     each(&[2, 3], |world, error| {
         let will = Will::new("n/1", b"dead").qos(1);
         let device = world.connect(SICK, wire::connect(Version::V5, "pump").will(will), &[]);
@@ -221,9 +223,9 @@ fn a_will_that_a_bad_card_has_refused_outlives_its_node() {
     });
 }
 
-/// Regression: a will whose own commit was the first to fail stayed with its node.
+/// Regression: a will whose own commit was the first to fail never left its node.
 #[test]
-fn a_will_whose_commit_breaks_the_card_outlives_its_node() {
+fn will_in_first_failed_commit_survives_node_loss() {
     each(&[2], |world, error| {
         let will = Will::new("n/1", b"dead").qos(1);
         let device = world.connect(SICK, wire::connect(Version::V5, "pump").will(will), &[]);
@@ -238,10 +240,10 @@ fn a_will_whose_commit_breaks_the_card_outlives_its_node() {
     });
 }
 
-/// Regression: subscribers got the new value, while the cluster retained the old one. After a cut, such a value also
-/// came behind later ones, and stayed the last.
+/// Regression: subscribers received the new value while the cluster retained the old one. After a partition, such a
+/// value could also arrive after later ones and remain the last one seen.
 #[test]
-fn what_subscribers_get_from_a_node_with_a_bad_card_is_retained() {
+fn value_delivered_from_bad_card_node_is_retained() {
     each(&[2], |world, error| {
         let retain = |world: &mut World, text: &str| {
             let mut publisher = world.connect(SICK, wire::connect(Version::V5, ""), &[]);
@@ -255,7 +257,7 @@ fn what_subscribers_get_from_a_node_with_a_bad_card_is_retained() {
         assert_eq!(receive(world, &mut watcher, 2), ["open", "closed"]);
         world.run(5 * SECOND);
         assert_eq!(watcher.next(), None);
-        mend_card(world);
+        repair_card(world);
         world.run(6 * SECOND);
         for at in world.all() {
             let mut reader = world.connect(at, wire::connect(Version::V5, ""), &[("valve", 1)]);
@@ -264,9 +266,10 @@ fn what_subscribers_get_from_a_node_with_a_bad_card_is_retained() {
     });
 }
 
-/// Regression: SUBACK and UNSUBACK came from memory while the card failed, and a restart undid what they had confirmed.
+/// Regression: SUBACK and UNSUBACK were sent from memory while the card was failing, and a restart undid the confirmed
+/// changes.
 #[test]
-fn a_bad_card_confirms_no_change_of_subscriptions() {
+fn bad_card_rejects_subscription_changes() {
     const UNSPECIFIED_ERROR: u8 = 0x80;
     let world = &mut World::start(0, 1);
     let mut early = world.connect(SICK, persistent("early"), &[]);
@@ -275,7 +278,7 @@ fn a_bad_card_confirms_no_change_of_subscriptions() {
     let fault = Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::Eio };
     world.machines[SICK].disk.set_fault(Some(fault));
 
-    // The store learns of the fault from this very commit.
+    // This is the commit from which the store learns of the fault.
     early.send(&wire::subscribe(Version::V5, 2, &[("new", 1)]));
     let answer = world.until("an answer", |_| early.next());
     assert!(matches!(answer, Packet::Disconnect { .. }), "{answer:?}");
@@ -287,14 +290,15 @@ fn a_bad_card_confirms_no_change_of_subscriptions() {
     late.send(&wire::unsubscribe(Version::V5, 2, &["old"]));
     let answer = world.until("an UNSUBACK", |_| late.next());
     assert!(matches!(&answer, Packet::Unsuback { codes, .. } if *codes == [UNSPECIFIED_ERROR]), "{answer:?}");
-    // What the card has is still confirmed, so that clients can come and fetch their messages.
+    // Subscriptions already on the card are still confirmed, so clients can connect and fetch their messages.
     drop(late);
     world.connect(SICK, persistent("late"), &[("old", 1)]);
 }
 
-/// Regression: the SUBACK came from memory. After a restart in the cut, an UNSUBSCRIBE on the far side won against it.
+/// Regression: the SUBACK was sent from memory. After a restart during the partition, an UNSUBSCRIBE on the far side
+/// overrode it.
 #[test]
-fn a_bad_card_in_a_cut_confirms_no_subscription_that_the_far_side_may_have_ended() {
+fn bad_card_rejects_resubscribe_during_partition() {
     const QUOTA_EXCEEDED: u8 = 0x97;
     let world = &mut World::start(0, 2);
     let mut client = world.connect(SICK, persistent("client"), &[("old", 1)]);
@@ -310,9 +314,9 @@ fn a_bad_card_in_a_cut_confirms_no_subscription_that_the_far_side_may_have_ended
     assert_eq!(subscribe(world), [QUOTA_EXCEEDED]);
 }
 
-/// Regression: the card had missed the DISCONNECT, and the next process published the will.
+/// Regression: the DISCONNECT never reached the card, so the next process published the will.
 #[test]
-fn a_will_that_a_bad_card_has_kept_does_not_outlive_a_disconnect() {
+fn disconnect_cancels_will_stored_on_bad_card() {
     let world = &mut World::start(0, 2);
     let mut observer = world.connect(1, persistent("observer"), &[("gone", 1)]);
     let mut device = world.connect(SICK, persistent("device").will(Will::new("gone", b"device").qos(1)), &[]);

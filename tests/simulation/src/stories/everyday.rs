@@ -1,4 +1,4 @@
-//! Restarts, stalls, moves and repairs, as every site has them.
+//! Routine restarts, stalls, moves and repairs, as seen at every site.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -8,14 +8,14 @@ use primer_mqtt::codec::{packet::QoS, properties::PropertiesBuf};
 use serde_json::json;
 
 use crate::{
-    load::{numbers::number_in, persistent},
+    load::{numbers::parse_message_number, persistent},
     schedule::{EVERYDAY_FROM, Workload},
     sim::{Error, Fault, What},
     survey::read_log,
     world::{Connection, Observers, SECOND, World, software::NUMBERED},
 };
 
-/// Length of a payload.
+/// Payload size.
 const BYTES: usize = 1000;
 
 fn start(seed: u64, nodes: usize, workloads: &[Workload]) -> World {
@@ -28,7 +28,7 @@ fn connect(world: &mut World, at: usize) -> Connection {
     world.connect(at, wire::connect(Version::V5, ""), &[])
 }
 
-/// Publishes numbers, and waits until all are acknowledged.
+/// Publishes numbers and waits until all are acknowledged.
 #[track_caller]
 fn publish(world: &mut World, publisher: &mut Connection, numbers: Range<u16>) {
     for window in Vec::from_iter(numbers).chunks(20) {
@@ -56,7 +56,7 @@ fn receive(world: &mut World, mut subscriber: Connection, count: usize) -> Vec<u
             _ => None,
         });
         subscriber.send(&wire::puback(message.pid.unwrap()));
-        number_in(&message.payload)
+        parse_message_number(&message.payload)
     };
     (0..count).map(|_| next()).collect()
 }
@@ -69,13 +69,13 @@ fn records(world: &mut World, at: usize) -> Vec<u16> {
 }
 
 /// Returns the bytes that the nodes send each other during an action.
-fn traffic_of(world: &mut World, action: impl FnOnce(&mut World)) -> BTreeMap<(usize, usize), usize> {
+fn measure_traffic(world: &mut World, action: impl FnOnce(&mut World)) -> BTreeMap<(usize, usize), usize> {
     world.network.lock().traffic.clear();
     action(world);
     world.network.lock().traffic.clone()
 }
 
-/// Returns three nodes with 2 MB in each of two queues, a log and a session.
+/// Returns three nodes with a 2 MB backlog in each of two queues, a log and a session.
 fn with_backlog(seed: u64) -> World {
     let mut world = start(seed, 3, &[Workload::Queues, Workload::Log]);
     drop(world.connect(0, persistent("van"), &[(NUMBERED, 1)]));
@@ -99,7 +99,7 @@ fn expect_backlog(world: &mut World, at: usize, count: u16) {
 
 #[test]
 #[ignore = "slow"]
-fn a_short_absence_moves_no_old_data() {
+fn short_outage_does_not_recopy_old_data() {
     let stall = |world: &mut World, at: usize| world.machines[at].process.as_mut().unwrap().fall_asleep();
     let stop = |world: &mut World, at| {
         let stopping = world.terminate(at).unwrap();
@@ -112,7 +112,7 @@ fn a_short_absence_moves_no_old_data() {
         let mut count = 2000;
         for (kind, go_away) in absences.into_iter().enumerate() {
             for at in world.all() {
-                let traffic = traffic_of(world, |world| {
+                let traffic = measure_traffic(world, |world| {
                     go_away(world, at);
                     publish_at(world, (at + 1) % 3, count..count + 10);
                     world.run(5 * SECOND);
@@ -131,7 +131,7 @@ fn a_short_absence_moves_no_old_data() {
 
 #[test]
 #[ignore = "slow"]
-fn old_data_has_its_copies_again_after_the_grace_period() {
+fn old_data_is_re_replicated_after_grace_period() {
     for first in 0..3 {
         let world = &mut with_backlog(0);
         let [second, last] = [(first + 1) % 3, (first + 2) % 3];
@@ -152,7 +152,7 @@ fn old_data_has_its_copies_again_after_the_grace_period() {
 
 #[test]
 #[ignore = "slow"]
-fn either_zone_has_everything_after_a_cut_between_them() {
+fn each_zone_has_all_data_after_zone_partition_heals() {
     for lost_zone in 0..2 {
         let world = &mut start(EVERYDAY_FROM, 6, &[Workload::Queues, Workload::Log]);
         drop(world.connect(0, persistent("van"), &[(NUMBERED, 1)]));
@@ -171,10 +171,10 @@ fn either_zone_has_everything_after_a_cut_between_them() {
     }
 }
 
-/// The publisher moves before its node is missed, just after that, and after the take-over.
+/// The publisher moves before its node's failure is detected, just after it, and after the failover.
 #[test]
 #[ignore = "slow"]
-fn absent_sessions_keep_the_order_of_a_publisher_whose_node_has_died() {
+fn offline_sessions_keep_publish_order_across_node_failure() {
     let mut disordered = Vec::new();
     for (seed, pause) in (0..12).zip([0, 7 * SECOND / 10, 4 * SECOND].into_iter().cycle()) {
         let world = &mut start(seed, 3 + seed as usize % 2, &[]);
@@ -201,7 +201,7 @@ fn absent_sessions_keep_the_order_of_a_publisher_whose_node_has_died() {
 }
 
 #[test]
-fn a_will_is_withdrawn_from_a_topic_that_had_no_retained_message() {
+fn withdrawn_will_clears_previously_empty_retained_topic() {
     let world = &mut start(0, 2, &[]);
     let will = wire::Will::new("status/pump", b"offline").qos(1).retain();
     let _pump = world.connect(0, wire::connect(Version::V5, "pump").will(will), &[]);
@@ -218,7 +218,7 @@ fn a_will_is_withdrawn_from_a_topic_that_had_no_retained_message() {
 
 #[test]
 #[ignore = "slow"]
-fn crashes_do_not_put_off_the_end_of_a_session() {
+fn crashes_do_not_delay_session_expiry() {
     for (seed, nodes) in (0..12).zip((1..=3).cycle()) {
         let world = &mut start(seed, nodes, &[]);
         let _brief = world.connect(0, wire::connect(Version::V5, "brief").session_expiry(30), &[]);
@@ -239,13 +239,13 @@ fn crashes_do_not_put_off_the_end_of_a_session() {
 
 #[test]
 #[ignore = "slow"]
-fn a_log_goes_on_when_two_empty_boxes_start_before_the_third() {
+fn log_continues_when_two_empty_nodes_start_first() {
     for seed in [1, 3, 5] {
         let world = &mut start(seed, 3, &[Workload::Log]);
         publish_at(world, 0, 0..20);
         world.all().for_each(|at| world.cut_power(at));
         for at in [0, 1] {
-            world.machines[at].replace_box();
+            world.machines[at].replace_hardware();
             world.boot(at);
         }
         world.run(10 * SECOND);
@@ -259,9 +259,9 @@ fn a_log_goes_on_when_two_empty_boxes_start_before_the_third() {
     }
 }
 
-/// Regression: the clocks of two nodes decided between connections that were a millisecond apart.
+/// Regression: the two nodes' clocks decided the winner between connections that were a millisecond apart.
 #[test]
-fn a_connect_waits_for_the_news_of_earlier_connections() {
+fn connect_waits_for_peer_reports_of_earlier_connections() {
     let world = &mut start(0, 2, &[]);
     let mut earlier = world.connect(0, wire::connect(Version::V5, "twin"), &[]);
     world.network.lock().links.cut.insert((0, 1));
@@ -275,7 +275,7 @@ fn a_connect_waits_for_the_news_of_earlier_connections() {
 }
 
 #[test]
-fn a_node_with_a_hung_disk_sends_its_clients_away_while_another_node_is_ready() {
+fn hung_disk_redirects_clients_while_another_node_is_ready() {
     let world = &mut start(0, 2, &[Workload::Queues]);
     let answer_to_connect = |world: &mut World| {
         let mut device = world.dial(0, wire::connect(Version::V5, "")).unwrap();
@@ -286,7 +286,8 @@ fn a_node_with_a_hung_disk_sends_its_clients_away_while_another_node_is_ready() 
     world.machines[0].set_disk_hangs(true);
     sensor.send(&wire::publish(Version::V5, "n/1", b"1").qos(1, 1).build());
     assert_eq!(world.until("a DISCONNECT", |_| listener.next()).reason(), Some(0x9C));
-    // Regression: the sensor's end waited for the disk, until a floating address had moved and nothing could reach it.
+    // Regression: closing the sensor's connection waited for the disk, until a floating address had moved and the
+    // sensor was unreachable.
     assert_eq!(world.within(SECOND / 5, |_| sensor.next()?.reason()), Some(0x9C));
     assert_eq!(answer_to_connect(world), Some(0x88));
     world.cut_power(1);
@@ -294,9 +295,9 @@ fn a_node_with_a_hung_disk_sends_its_clients_away_while_another_node_is_ready() 
     assert_eq!(answer_to_connect(world), Some(0));
 }
 
-/// Without the other nodes, the broker runs for three seconds before it knows that nobody has let it in again.
+/// Without the other nodes, the broker runs for three seconds before it concludes that nobody has readmitted it.
 #[test]
-fn a_node_that_has_left_takes_no_publish_of_the_rest_api() {
+fn departed_node_rejects_rest_publish() {
     let world = &mut start(0, 2, &[]);
     world.command(0, "cluster", &json!({"command": "leave"}));
     world.all().for_each(|at| world.kill(at));
@@ -317,7 +318,7 @@ fn a_node_that_has_left_takes_no_publish_of_the_rest_api() {
 }
 
 #[test]
-fn a_full_node_keeps_the_consumers_of_its_local_queues() {
+fn full_node_still_serves_local_queue_consumers() {
     let world = &mut start(0, 2, &[Workload::Queues]);
     world.command(0, "queue", &json!({"command": "createQueue", "name": "video", "definition": {"local": true}}));
     let mut camera = connect(world, 0);
@@ -327,7 +328,7 @@ fn a_full_node_keeps_the_consumers_of_its_local_queues() {
     world.machines[0].disk.set_fault(Some(full));
     camera.send(&wire::publish(Version::V5, "$queue/video", b"2").qos(1, 2).build());
     world.run(5 * SECOND);
-    assert!(!world.process(0).is_store_well());
+    assert!(!world.process(0).is_store_healthy());
     let mut worker = connect(world, 0);
     worker.send(&wire::subscribe(Version::V5, 1, &[("$queue/video", 1)]));
     assert_eq!(receive(world, worker, 1), [1]);
@@ -335,11 +336,11 @@ fn a_full_node_keeps_the_consumers_of_its_local_queues() {
 
 #[test]
 #[ignore = "slow"]
-fn idle_zones_of_a_wan_exchange_little_and_notice_a_dead_node() {
+fn idle_wan_zones_use_little_traffic_and_detect_dead_node() {
     let [of_two, of_six] = [2, 6].map(|nodes| {
         let world = &mut start(EVERYDAY_FROM, nodes, &[Workload::Wan, Workload::Queues, Workload::Log]);
         world.run(10 * SECOND);
-        let traffic = traffic_of(world, |world| world.run(300 * SECOND));
+        let traffic = measure_traffic(world, |world| world.run(300 * SECOND));
         let between_zones = traffic.iter().filter(|((from, to), _)| from % 2 != to % 2);
         let bytes_a_day = between_zones.map(|(_, bytes)| bytes).sum::<usize>() * (24 * 3600 / 300);
         assert!(bytes_a_day < 50_000_000, "{nodes} nodes: {bytes_a_day}");
@@ -351,10 +352,10 @@ fn idle_zones_of_a_wan_exchange_little_and_notice_a_dead_node() {
     assert!(of_six < 2 * of_two, "nine times the pairs send {of_six} in place of {of_two}");
 }
 
-/// Each cut moves the stream to the third node, and each end of a cut moves it back to a faster path.
+/// Each cut reroutes the stream through the third node, and each heal moves it back to the faster path.
 #[test]
 #[ignore = "slow"]
-fn a_change_between_two_working_paths_keeps_all_messages_at_qos_0() {
+fn route_change_loses_no_qos_0_messages() {
     let world = &mut start(0, 3, &[]);
     let mut publisher = connect(world, 0);
     let mut subscriber = world.connect(1, wire::connect(Version::V5, ""), &[(NUMBERED, 0)]);
@@ -368,7 +369,10 @@ fn a_change_between_two_working_paths_keeps_all_messages_at_qos_0() {
         }
         for number in 0..400 {
             let packet = world.until("a message", |_| subscriber.next());
-            assert!(matches!(packet, Packet::Publish(message) if number_in(&message.payload) == number), "{number}");
+            assert!(
+                matches!(packet, Packet::Publish(message) if parse_message_number(&message.payload) == number),
+                "{number}"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Exchanges at QoS 2 whose PUBREC has reached another process than the client's present leader.
+//! Tests QoS 2 exchanges whose PUBREC reached a process other than the client's current leader.
 
 use primer_harness::wire::{self, Ack, Packet, Version};
 
@@ -7,7 +7,7 @@ use crate::{
     world::{Connection, SECOND, World},
 };
 
-/// Starts a cluster, with a subscriber at the first node.
+/// Starts a cluster with a subscriber on the first node.
 fn start(nodes: usize) -> (World, Connection) {
     let mut world = World::start(0, nodes);
     let meter = world.connect(0, persistent("meter"), &[("tariff", 2)]);
@@ -15,7 +15,7 @@ fn start(nodes: usize) -> (World, Connection) {
     (world, meter)
 }
 
-/// Publishes a message, and returns its packet identifier at the subscriber.
+/// Publishes a message and returns the packet identifier that the subscriber sees.
 fn deliver(world: &mut World, at: usize, meter: &mut Connection) -> u16 {
     let mut publisher = world.connect(at, wire::connect(Version::V5, ""), &[]);
     publisher.send(&wire::publish(Version::V5, "tariff", b"night").qos(2, 1).build());
@@ -30,7 +30,7 @@ fn expect_release(world: &mut World, meter: &mut Connection, expected: u16) {
     assert!(matches!(packet, Packet::Ack { kind: Ack::Pubrel, pid, .. } if pid == expected), "{packet:?}");
 }
 
-/// Completes an exchange, and checks that no node has anything more to say about it.
+/// Completes an exchange and checks that no node sends anything more for it.
 #[track_caller]
 fn complete(world: &mut World, mut meter: Connection, pid: u16) {
     meter.send(&wire::pubcomp(pid));
@@ -41,10 +41,10 @@ fn complete(world: &mut World, mut meter: Connection, pid: u16) {
     }
 }
 
-/// Regression: the leader lost the PUBREC with its power, and heard from the follower that the message was done. The
-/// leader dropped the exchange, so the client never got the PUBREL, at which its library delivers the message.
+/// Regression: the leader lost the PUBREC in a power cut, then learned from the follower that the message was done. It
+/// dropped the exchange, so the client never received the PUBREL on which its library delivers the message.
 #[test]
-fn a_leader_that_has_lost_a_pubrec_with_its_power_sends_the_pubrel() {
+fn leader_sends_pubrel_after_losing_pubrec_in_power_cut() {
     let (mut world, mut meter) = start(2);
     let pid = deliver(&mut world, 0, &mut meter);
     world.machines[0].set_disk_hangs(true);
@@ -59,10 +59,10 @@ fn a_leader_that_has_lost_a_pubrec_with_its_power_sends_the_pubrel() {
     complete(&mut world, meter, pid);
 }
 
-/// Regression: the exchanges of the later connection replaced those of the other side, and the PUBREL never came. Two
-/// moves also led back to the same packet identifiers, so the client took a new message for the old one.
+/// Regression: the later connection's exchanges replaced those from the other side, so the PUBREL never arrived. Two
+/// moves could also reuse the same packet identifiers, so the client mistook a new message for the old one.
 #[test]
-fn a_client_that_changes_sides_gets_its_pubrel_after_the_split() {
+fn client_switching_sides_gets_pubrel_after_heal() {
     for nodes in [2, 3] {
         let (mut world, mut meter) = start(nodes);
         world.cut_off(0);
@@ -86,10 +86,10 @@ fn a_client_that_changes_sides_gets_its_pubrel_after_the_split() {
     }
 }
 
-/// Regression: a node that has slept holds back the end of a connection, and it had sent its last report by then. The
-/// new leader never heard of the PUBREC that the node had read on waking.
+/// Regression: a node that has just woken up delays the end of a connection, and had already sent its last report by
+/// then. The new leader never learned of the PUBREC that the node read on waking.
 #[test]
-fn a_pubrec_that_waits_at_a_sleeping_node_gets_its_pubrel() {
+fn pubrec_buffered_at_frozen_node_gets_pubrel() {
     let (mut world, mut meter) = start(2);
     world.cut_off(0);
     world.run(4 * SECOND);
@@ -105,10 +105,10 @@ fn a_pubrec_that_waits_at_a_sleeping_node_gets_its_pubrel() {
     complete(&mut world, meter, pid);
 }
 
-/// Regression: two nodes that had not heard of each other's connection began with the same packet identifier. The
-/// client took the second message for a repetition of the first.
+/// Regression: two nodes unaware of each other's connection started with the same packet identifier. The client mistook
+/// the second message for a duplicate of the first.
 #[test]
-fn two_sides_do_not_begin_with_the_same_packet_identifier() {
+fn partitioned_nodes_start_with_different_packet_ids() {
     let (mut world, _at_the_first_node) = start(3);
     world.cut_off(1);
     world.cut_off(2);
@@ -120,7 +120,7 @@ fn two_sides_do_not_begin_with_the_same_packet_identifier() {
     assert_ne!(first, second);
 }
 
-/// Restarts a node with all that its store has.
+/// Restarts a node with its store intact.
 fn restart(world: &mut World, at: usize) {
     world.run(SECOND);
     world.kill(at);
@@ -128,12 +128,12 @@ fn restart(world: &mut World, at: usize) {
     world.run(SECOND);
 }
 
-/// Regression: the client held an identifier of the other side, and its present leader restarted. That leader began
-/// with the same identifier, so the client took the new message for a repetition, and dropped it
+/// Regression: the client held an identifier from the other side when its current leader restarted. That leader started
+/// with the same identifier, so the client mistook the new message for a duplicate and dropped it
 /// (docs/design/replication.md#packet-identifiers).
 #[test]
 #[ignore = "slow"]
-fn a_leader_never_uses_a_packet_identifier_of_a_former_leader_that_is_out_of_reach() {
+fn leader_avoids_packet_ids_of_unreachable_former_leader() {
     for (nodes, former, present) in [(2, 0, 1), (2, 1, 0), (3, 2, 1)] {
         let (mut world, _at_the_first_node) = start(nodes);
         world.all().for_each(|at| world.cut_off(at));
@@ -147,10 +147,10 @@ fn a_leader_never_uses_a_packet_identifier_of_a_former_leader_that_is_out_of_rea
     }
 }
 
-/// Regression: the follower on the far side repeated a message that the leader had completed in the cut. The client
-/// held the identifier again, and the leader took the identifier for free.
+/// Regression: the follower on the far side resent a message that the leader had completed during the partition. The
+/// client held the identifier again, while the leader considered it free.
 #[test]
-fn a_leader_does_not_reuse_a_packet_identifier_that_a_lost_follower_may_resume() {
+fn leader_avoids_packet_ids_that_lost_follower_may_resume() {
     let (mut world, _before_the_restart) = start(2);
     restart(&mut world, 0);
     world.await_whole();
@@ -168,11 +168,11 @@ fn a_leader_does_not_reuse_a_packet_identifier_that_a_lost_follower_may_resume()
     assert_ne!(deliver(&mut world, 0, &mut meter), old);
 }
 
-/// Regression: a leader that had gone back to an older image took its exchanges from the first node that told any. That
-/// was a former follower, whose exchanges then replaced the later ones of the present follower.
+/// Regression: a leader rolled back to an older image adopted its exchanges from the first node that reported any. That
+/// was a former follower, whose exchanges then replaced the current follower's newer ones.
 #[test]
 #[ignore = "slow"]
-fn a_leader_on_an_old_image_takes_the_latest_exchanges_that_any_node_has() {
+fn rolled_back_leader_adopts_newest_exchanges() {
     for (former_follower, present_follower) in [(1, 2), (2, 1)] {
         let (mut world, mut meter) = start(3);
         let image = world.machines[0].disk.snapshot();
@@ -203,7 +203,7 @@ fn a_leader_on_an_old_image_takes_the_latest_exchanges_that_any_node_has() {
     }
 }
 
-/// Lets a client exchange messages with itself, so that the replicas of its node have to wait for their next turn.
+/// Makes a client exchange messages with itself, so that its node's replicas must wait for their next turn.
 fn keep_busy(world: &mut World, lamp: &mut Connection) {
     for pid in 1..=5 {
         lamp.send(&wire::publish(Version::V5, "light", b"on").qos(1, pid).build());
@@ -216,11 +216,11 @@ fn keep_busy(world: &mut World, lamp: &mut Connection) {
     }
 }
 
-/// Regression: the leader had stored that the message was gone, and not yet that it was done. The follower had stored
-/// the exchange, and not yet the message. As the next leader, it waited for ever for a message that nobody had.
+/// Regression: the leader had persisted the message's removal but not its completion. The follower had persisted the
+/// exchange but not the message. As the next leader, it waited forever for a message that no node had.
 #[test]
 #[ignore = "slow"]
-fn a_follower_that_knows_an_exchange_without_its_message_sends_the_pubrel_after_a_power_cut_of_all() {
+fn exchange_without_message_resumes_after_blackout() {
     for (origin, follower, steps) in (1..=5).flat_map(|steps| [(1, 2, steps), (2, 1, steps)]) {
         let (mut world, mut meter) = start(3);
         let mut lamp = world.connect(0, persistent("lamp"), &[("light", 1)]);
@@ -245,7 +245,7 @@ fn a_follower_that_knows_an_exchange_without_its_message_sends_the_pubrel_after_
 }
 
 #[test]
-fn an_exchange_that_has_moved_is_no_orphan() {
+fn moved_exchange_is_not_treated_as_orphan() {
     let (mut world, mut meter) = start(3);
     let pid = deliver(&mut world, 0, &mut meter);
     meter.send(&wire::pubrec(pid));

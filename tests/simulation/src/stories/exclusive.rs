@@ -1,4 +1,4 @@
-//! Exclusive consumers, which elect the node of a rule or a bridge.
+//! Tests exclusive consumers, which elect the node that runs a rule or a bridge.
 
 use primer::Consumer;
 
@@ -8,11 +8,11 @@ fn candidate(world: &World, at: usize) -> Consumer {
     world.with(at, |node| node.queue("jobs").unwrap().group("elected").unwrap().candidate().unwrap())
 }
 
-/// Regression: a node that restarted took itself for elected until it had heard about the queue. Its bridge connected
-/// for a moment, and the remote closed the connection of the real bridge, which then paused for up to a minute.
+/// Regression: a restarted node considered itself elected until it learned about the queue. Its bridge connected
+/// briefly, so the remote closed the real bridge's connection, which then backed off for up to a minute.
 #[test]
 #[ignore = "slow"]
-fn a_node_that_restarts_is_not_elected_beside_another_one() {
+fn restarted_node_is_not_elected_alongside_incumbent() {
     for nodes in [2, 3] {
         let mut world = World::start(0, nodes);
         let mut candidates: Vec<_> = world.all().map(|at| candidate(&world, at)).collect();

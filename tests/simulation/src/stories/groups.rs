@@ -7,10 +7,10 @@ use crate::{
     world::{SECOND, World},
 };
 
-/// Regression: a message on its way to the member at a dead node was acknowledged, and waited for 3 s in the memory of
-/// the publisher's node alone. Publishers waited even less for an unsteady node.
+/// Regression: a message bound for a member on a dead node was acknowledged, yet sat for 3 s only in the memory of the
+/// publisher's node. Publishers waited even less for an unsteady node.
 #[test]
-fn an_acknowledged_message_for_a_member_at_a_dead_node_is_on_a_disk() {
+fn acked_message_for_member_on_dead_node_is_durable() {
     for stalls in [0, 2] {
         let mut world = World::start(0, 2);
         let _member = world.connect(0, persistent("member"), &[("$share/g/orders", 1)]);

@@ -1,7 +1,8 @@
-//! A user with narrow rights does whatever MQTT allows. All other users get what they get without that user.
+//! A user with narrow permissions does everything that MQTT allows. All other users must receive exactly what they
+//! would without that user.
 
 use primer::Definition;
-use primer_broker::access::{AccessFiles, AccessOptions, Guard};
+use primer_broker::access::{AccessFiles, AccessGuard, AccessOptions};
 use primer_harness::{
     ScratchDir,
     wire::{self, Connect, Packet, Publish, Version, Will, prop},
@@ -17,7 +18,7 @@ const ACL: &str = "pattern dev/%u/#\npattern $delayed/+/dev/%u/#\nuser office\nt
 
 const MEMORY_BYTES_MAX: usize = 8 << 20;
 
-/// Clients of the office, with their filters and the expiry of their sessions.
+/// The office's clients, with their filters and session expiry intervals.
 const READERS: [(&str, &str, u32); 5] = [
     ("screen", "dev/y/#", 0),
     ("archive", "dev/y/#", 600),
@@ -26,27 +27,27 @@ const READERS: [(&str, &str, u32); 5] = [
     ("clerk", "$queue/jobs", 0),
 ];
 
-/// Identifier of the client of `y`.
+/// Client ID used by `y`.
 const SENSOR: &str = "sensor";
 
 const STEPS: u64 = 4 * SECOND;
 
-/// Steps after the last publish. The broker reads the rest of what `x` has sent at the pace of the links.
+/// Steps to run after the last publish, while the broker reads the rest of what `x` sent at link speed.
 const SETTLING: u64 = 30 * SECOND;
 
-fn comes(user: &str, client_id: &str) -> Connect {
+fn connect_as_user(user: &str, client_id: &str) -> Connect {
     wire::connect(Version::V5, client_id).user(user)
 }
 
-/// Client of an honest user, with all that it has received about `y`.
+/// An honest user's client, and everything it has received from `y`.
 struct Honest {
     connection: Connection,
     got: Vec<String>,
 }
 
 impl Honest {
-    /// Returns what the client has got, with the delayed messages last. Their place among the others is a matter of
-    /// time, and a job of `y` waits behind those of `x` in their common queue.
+    /// Returns what the client received, with delayed messages last. Their position among the others depends on timing,
+    /// and a job from `y` waits behind those from `x` in their shared queue.
     fn into_received(mut self) -> Vec<String> {
         let step_of = |text: &str| text.strip_prefix('y')?.parse::<u64>().ok();
         self.got.sort_by_key(|text| step_of(text).is_some_and(|step| step / 10 % 3 == 2));
@@ -56,7 +57,7 @@ impl Honest {
     fn listen(&mut self) {
         while let Some(packet) = self.connection.next() {
             let Packet::Publish(message) = packet else {
-                // "No matching subscribers" is no refusal, and tells of the subscriptions of others.
+                // "No matching subscribers" is not a rejection, and depends on other users' subscriptions.
                 self.got.push(format!("reason {:?}", packet.reason().filter(|reason| *reason >= 0x80)));
                 continue;
             };
@@ -68,12 +69,12 @@ impl Honest {
     }
 }
 
-/// The user `x`, who acknowledges nothing.
+/// The user `x`, who never acknowledges anything.
 struct Hostile {
     dice: Dice,
     connections: Vec<Connection>,
     pid: u16,
-    /// Size of the largest payloads. The longest topics have a fifth of it.
+    /// Maximum payload size. The longest topics are a fifth of this.
     bytes_max: usize,
 }
 
@@ -98,7 +99,7 @@ impl Hostile {
             1..=3 => wire::unsubscribe(Version::V5, self.pid, &[&self.filter()]),
             4..=8 => {
                 let filters: Vec<String> = (0..self.pick(&[1, 1, 50])).map(|_| self.filter()).collect();
-                wire::subscribe(Version::V5, self.pid, &filters.iter().map(|one| (&**one, 1)).collect::<Vec<_>>())
+                wire::subscribe(Version::V5, self.pid, &filters.iter().map(|filter| (&**filter, 1)).collect::<Vec<_>>())
             }
             _ => self.publish().qos(1, self.pid).build(),
         };
@@ -108,7 +109,7 @@ impl Hostile {
     fn connect(&mut self, world: &World) {
         let own = format!("x{}", self.dice.index(6));
         let (reader, ..) = self.pick(&READERS);
-        let connect = comes("x", self.pick(&[&own, &own, reader, SENSOR])).clean(self.pick(&[true, false]));
+        let connect = connect_as_user("x", self.pick(&[&own, &own, reader, SENSOR])).clean(self.pick(&[true, false]));
         let connect = connect.session_expiry(self.pick(&[0, 600])).will(Will::new("dev/x/will", b"x").qos(1).retain());
         self.connections.extend(world.dial(self.dice.index(world.machines.len()), connect));
     }
@@ -124,14 +125,14 @@ impl Hostile {
         let new = format!("dev/x/{}", self.pid);
         let topic = self.pick(&["dev/y/state", "$queue/jobs", "$delayed/600/dev/x/a", "dev/x/job", &long, &new, &new]);
         let payload = vec![b'x'; self.pick(&[0, 10, self.bytes_max])];
-        // The identifiers of `y` are the numbers of the steps.
+        // `y` uses step numbers as its message IDs.
         let id = prop::user_property("primer-id", &(u64::from(self.pid) + self.pick(&[0, STEPS / 2])).to_string());
         let publish = wire::publish(Version::V5, topic, &payload).props(&[id]);
         if self.pick(&[true, false]) { publish.retain() } else { publish }
     }
 }
 
-/// Returns the publish of `y` in a step: a job, a retained state, or a delayed job.
+/// Returns what `y` publishes in a step: a job, a retained state, or a delayed job.
 fn honest_publish(step: u64) -> Vec<u8> {
     let payload = format!("y{step:<1000}");
     let publish = |topic: &str| wire::publish(Version::V5, topic, payload.as_bytes());
@@ -146,14 +147,14 @@ fn honest_publish(step: u64) -> Vec<u8> {
 fn access(memory_bytes_max: usize) -> Access {
     let folder = ScratchDir::new("hostile");
     folder.write("acl", ACL);
-    let rights = Guard::load(AccessOptions {
+    let rights = AccessGuard::load(AccessOptions {
         files: AccessFiles { acl_file: Some(folder.file("acl")), ..AccessFiles::default() },
         ..AccessOptions::default()
     });
     Access { rights: rights.unwrap(), memory_bytes_max, store: None, max_messages: None }
 }
 
-/// Restarts all nodes with access rules, and with sockets that take as many unsent bytes as those of the real program.
+/// Restarts all nodes with access rules, and with sockets that buffer as many unsent bytes as the real broker's.
 fn restart_with(world: &mut World, access: &Access) {
     world.network.lock().buffer_bytes = 128 << 10;
     for at in world.all() {
@@ -164,7 +165,7 @@ fn restart_with(world: &mut World, access: &Access) {
     world.await_whole();
 }
 
-/// Runs the site, and returns what each honest client has received.
+/// Runs the site and returns what each honest client received.
 fn run(seed: u64, nodes: usize, access: &Access, mut hostile: Option<Hostile>) -> Vec<Vec<String>> {
     let world = &mut World::start_with(seed, nodes, [].into(), Observers::default());
     let jobs = Definition {
@@ -180,10 +181,10 @@ fn run(seed: u64, nodes: usize, access: &Access, mut hostile: Option<Hostile>) -
     let mut honest = Vec::new();
     for (client_id, filter, expiry_s) in READERS {
         let at = world.any();
-        honest.push(world.connect(at, comes("office", client_id).session_expiry(expiry_s), &[(filter, 1)]));
+        honest.push(world.connect(at, connect_as_user("office", client_id).session_expiry(expiry_s), &[(filter, 1)]));
     }
     let at = world.any();
-    honest.push(world.connect(at, comes("y", SENSOR), &[]));
+    honest.push(world.connect(at, connect_as_user("y", SENSOR), &[]));
     let mut honest: Vec<Honest> = honest.into_iter().map(|connection| Honest { connection, got: Vec::new() }).collect();
     for step in 0..STEPS + SETTLING {
         if let Some(hostile) = hostile.as_mut().filter(|_| step < STEPS) {
@@ -204,7 +205,7 @@ fn run(seed: u64, nodes: usize, access: &Access, mut hostile: Option<Hostile>) -
     honest.into_iter().map(Honest::into_received).collect()
 }
 
-/// Runs the site of a seed without and with `x`, whose largest payloads have `bytes_max`.
+/// Runs a seed's site with and without `x`, whose payloads are at most `bytes_max` bytes.
 fn compare(world: &World, bytes_max: usize) {
     let access = access(MEMORY_BYTES_MAX);
     let hostile = Hostile { dice: Dice::new(world.seed, "hostile"), connections: Vec::new(), pid: 0, bytes_max };
@@ -217,31 +218,33 @@ fn compare(world: &World, bytes_max: usize) {
 
 #[test]
 #[ignore = "slow"]
-fn a_hostile_user_changes_nothing_for_the_others() {
+fn hostile_user_does_not_affect_others() {
     simulate(4, |world| compare(world, 2_000));
 }
 
-/// Regression: `x` spent the memory with messages that it did not acknowledge, with large messages in place of small
-/// ones, and with retained messages for many filters. It filled the links, also by leaving its share groups. Messages
-/// of `y` were then dropped or repeated, and `x` could take the client identifiers of others.
+/// Regression: `x` exhausted memory with unacknowledged messages, with large messages in place of small ones, and with
+/// retained messages for many filters. It saturated the links, including by leaving its share groups. Messages from `y`
+/// were then dropped or duplicated, and `x` could take over other users' client IDs.
 #[test]
 #[ignore = "slow"]
-fn a_hostile_user_leaves_memory_and_links_for_the_others() {
+fn hostile_user_cannot_exhaust_memory_or_links() {
     simulate(6, |world| compare(world, 100_000));
 }
 
-/// Regression: the messages of `x` filled the link with 16 MiB, and those of `y` waited 13 s behind them.
+/// Regression: `x` queued 16 MiB on the link, and messages from `y` waited 13 s behind it.
 #[test]
 #[ignore = "slow"]
-fn a_user_who_floods_a_link_delays_the_others_by_one_share() {
+fn link_flood_delays_others_by_at_most_one_share() {
     const FLOOD: u16 = 300;
     for (qos, is_retained, user) in [(0, false, "y"), (0, true, "y"), (1, false, "y"), (1, false, "x")] {
         let world = &mut World::start(0, 2);
         restart_with(world, &access(256 << 20));
-        let mut sinks = [0, 1].map(|at| world.connect(at, comes("x", &format!("sink{at}")), &[("dev/x/p/#", 0)]));
-        let mut screen = world.connect(1, comes("office", "screen"), &[("dev/+/alarm", 1)]);
-        let mut sensor = world.connect(0, comes(user, SENSOR), &[]);
-        let mut cameras = [0, 1, 2].map(|number| world.connect(0, comes("x", &format!("camera{number}")), &[]));
+        let mut sinks =
+            [0, 1].map(|at| world.connect(at, connect_as_user("x", &format!("sink{at}")), &[("dev/x/p/#", 0)]));
+        let mut screen = world.connect(1, connect_as_user("office", "screen"), &[("dev/+/alarm", 1)]);
+        let mut sensor = world.connect(0, connect_as_user(user, SENSOR), &[]);
+        let mut cameras =
+            [0, 1, 2].map(|number| world.connect(0, connect_as_user("x", &format!("camera{number}")), &[]));
         for pid in 1..=FLOOD {
             let picture = wire::publish(Version::V5, &format!("dev/x/p/{pid}"), &[7; 40_000]);
             let picture = if qos == 0 { picture } else { picture.qos(qos, pid) };
@@ -281,18 +284,18 @@ fn a_user_who_floods_a_link_delays_the_others_by_one_share() {
     }
 }
 
-/// Regression: `x` filled the room for messages to a silent node. The acknowledged messages of `y` were then dropped.
+/// Regression: `x` filled the buffer for messages to a silent node, so acknowledged messages from `y` were dropped.
 #[test]
 #[ignore = "slow"]
-fn a_user_leaves_room_for_the_messages_that_wait_for_a_silent_node() {
+fn one_user_cannot_fill_buffer_for_silent_node() {
     let world = &mut World::start(0, 2);
     restart_with(world, &access(256 << 20));
-    let _sink = world.connect(1, comes("x", "sink"), &[("dev/x/#", 1)]);
-    let mut screen = world.connect(1, comes("office", "screen"), &[("dev/y/#", 1)]);
+    let _sink = world.connect(1, connect_as_user("x", "sink"), &[("dev/x/#", 1)]);
+    let mut screen = world.connect(1, connect_as_user("office", "screen"), &[("dev/y/#", 1)]);
     world.cut_off(1);
     world.run(2 * SECOND);
     for (user, count, bytes) in [("x", 200, 100_000), ("x", 100, 1_000), ("y", 1, 1_000)] {
-        let mut client = world.connect(0, comes(user, ""), &[]);
+        let mut client = world.connect(0, connect_as_user(user, ""), &[]);
         for pid in 1..=count {
             client.send(&wire::publish(Version::V5, &format!("dev/{user}/a"), &vec![7; bytes]).qos(1, pid).build());
             assert_eq!(world.until("a PUBACK", |_| client.next()).reason(), Some(0));
@@ -302,38 +305,38 @@ fn a_user_leaves_room_for_the_messages_that_wait_for_a_silent_node() {
     world.until("the message of y", |_| screen.next());
 }
 
-/// The last publishes of an ending connection do not pass the share, and the DISCONNECT behind them still counts.
+/// A closing connection's last publishes do not bypass its share, and the DISCONNECT behind them still takes effect.
 #[test]
-fn a_publisher_that_waits_for_its_share_says_goodbye_without_its_will() {
+fn throttled_publisher_disconnect_suppresses_will() {
     let world = &mut World::start(0, 2);
     restart_with(world, &access(256 << 20));
-    let _sink = world.connect(1, comes("x", "sink"), &[("dev/x/picture", 1)]);
-    let mut watcher = world.connect(0, comes("office", "watcher"), &[("dev/x/will", 1)]);
-    let mut camera = world.connect(0, comes("x", "camera").will(Will::new("dev/x/will", b"x")), &[]);
+    let _sink = world.connect(1, connect_as_user("x", "sink"), &[("dev/x/picture", 1)]);
+    let mut watcher = world.connect(0, connect_as_user("office", "watcher"), &[("dev/x/will", 1)]);
+    let mut camera = world.connect(0, connect_as_user("x", "camera").will(Will::new("dev/x/will", b"x")), &[]);
     for pid in 1..=20 {
         camera.send(&wire::publish(Version::V5, "dev/x/picture", &[7; 40_000]).qos(1, pid).build());
     }
     camera.send(&wire::disconnect());
     world.run(5);
-    let _successor = world.connect(0, comes("x", "camera"), &[]);
+    let _successor = world.connect(0, connect_as_user("x", "camera"), &[]);
     assert_eq!(world.within(5 * SECOND, |_| watcher.next()), None);
     let acknowledged = std::iter::from_fn(|| camera.next()).filter(|packet| packet.reason() == Some(0)).count();
     assert!(acknowledged < 20, "the connection has ended while it waited");
 }
 
-/// Regression: the connection found the end of its stream before it had handled the packets that waited.
+/// Regression: the connection saw the end of its stream before it had handled the pending packets.
 #[test]
-fn a_publisher_that_closes_while_it_waits_for_its_share_leaves_no_will() {
+fn throttled_publisher_disconnect_and_close_suppresses_will() {
     let world = &mut World::start(0, 2);
     restart_with(world, &access(256 << 20));
-    let _sink = world.connect(1, comes("x", "sink"), &[("dev/x/picture", 1)]);
-    let mut watcher = world.connect(0, comes("office", "watcher"), &[("dev/x/will", 1)]);
-    let mut flood = world.connect(0, comes("x", "flood"), &[]);
-    let mut camera = world.connect(0, comes("x", "camera").will(Will::new("dev/x/will", b"x")), &[]);
+    let _sink = world.connect(1, connect_as_user("x", "sink"), &[("dev/x/picture", 1)]);
+    let mut watcher = world.connect(0, connect_as_user("office", "watcher"), &[("dev/x/will", 1)]);
+    let mut flood = world.connect(0, connect_as_user("x", "flood"), &[]);
+    let mut camera = world.connect(0, connect_as_user("x", "camera").will(Will::new("dev/x/will", b"x")), &[]);
     let picture = |pid, bytes| wire::publish(Version::V5, "dev/x/picture", &vec![7; bytes]).qos(1, pid).build();
     (1..=3).for_each(|pid| flood.send(&picture(pid, 500_000)));
     world.run(2);
-    // The answer to the ping cannot be written, and so the connection has to end at once.
+    // The ping response cannot be written, so the connection must close immediately.
     camera.send(&[wire::pingreq(), picture(1, 4_000), wire::disconnect()].concat());
     drop(camera);
     assert_eq!(world.within(5 * SECOND, |_| watcher.next()), None);

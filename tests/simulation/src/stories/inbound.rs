@@ -1,4 +1,4 @@
-//! Commands from inbound bridges in a cluster that has been healthy for longer than a random run lasts.
+//! Tests commands from inbound bridges in a cluster that has been healthy for longer than a random run lasts.
 
 use primer::Node;
 
@@ -10,7 +10,7 @@ use crate::{
     world::{Observers, SECOND, World},
 };
 
-/// Steps after which a node has forgotten a disruption, or a stale message.
+/// Steps after which a node forgets a disruption or a stale message.
 const RECOVERY: u64 = 65 * SECOND;
 
 fn recorded_topics(world: &World) -> usize {

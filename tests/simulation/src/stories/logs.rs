@@ -1,4 +1,4 @@
-//! Logs at nodes that are gone, or whose disks are.
+//! Tests logs when nodes or their disks are lost.
 
 use std::time::UNIX_EPOCH;
 
@@ -9,7 +9,7 @@ use serde_json::json;
 use super::header;
 use crate::{
     load::{
-        numbers::{Number, number_in},
+        numbers::{Number, parse_message_number},
         persistent,
     },
     schedule::Workload,
@@ -18,7 +18,7 @@ use crate::{
     world::{Connection, Observers, SECOND, World, software::LOG},
 };
 
-pub(super) fn two_nodes_with_a_log() -> World {
+pub(super) fn two_nodes_with_log() -> World {
     let mut world = World::start_with(0, 2, [Workload::Log].into(), Observers::default());
     world.run(5 * SECOND);
     world
@@ -39,8 +39,8 @@ pub(super) fn numbers(world: &mut World, at: usize) -> Vec<Number> {
     records.into_iter().map(|(_, number)| number).collect()
 }
 
-/// Returns the seconds between the times of neighbouring records; negative for a step back.
-fn pauses_s(world: &mut World, at: usize) -> Vec<f64> {
+/// Returns the seconds between consecutive record timestamps, negative where time goes backward.
+fn record_time_gaps_s(world: &mut World, at: usize) -> Vec<f64> {
     let mut read = world.spawn(at, |node| async move {
         let mut reader = node.log(LOG).unwrap().read(Start::Earliest).await.unwrap();
         let mut times = Vec::new();
@@ -53,16 +53,16 @@ fn pauses_s(world: &mut World, at: usize) -> Vec<f64> {
     times.windows(2).map(|pair| pair[1] - pair[0]).collect()
 }
 
-/// Regression: the replacement of the only voter needed `promote --accept-loss`, although nothing was lost.
+/// Regression: replacing the only voter required `promote --accept-loss`, even though nothing was lost.
 #[test]
 #[ignore = "slow"]
-fn either_of_two_boxes_is_replaced_without_a_command() {
+fn either_node_of_pair_is_replaced_automatically() {
     for dead in [0, 1] {
-        let world = &mut two_nodes_with_a_log();
+        let world = &mut two_nodes_with_log();
         append(world, dead, 1..=10);
         world.cut_power(dead);
         append(world, 1 - dead, 11..=20);
-        world.machines[dead].replace_box();
+        world.machines[dead].replace_hardware();
         world.boot(dead);
         world.run(15 * SECOND);
         append(world, dead, 21..=30);
@@ -72,16 +72,16 @@ fn either_of_two_boxes_is_replaced_without_a_command() {
     }
 }
 
-/// Regression: the replacement learnt of its predecessor and forgot it at once, and the other box never heard of that.
+/// Regression: the replacement learned of its predecessor and immediately forgot it, and the other node was never told.
 #[test]
 #[ignore = "slow"]
-fn a_replacement_can_start_before_the_other_box() {
-    let world = &mut two_nodes_with_a_log();
+fn replacement_can_start_before_surviving_node() {
+    let world = &mut two_nodes_with_log();
     append(world, 0, 1..=10);
     world.cut_power(0);
     append(world, 1, 11..=20);
     world.kill(1);
-    world.machines[0].replace_box();
+    world.machines[0].replace_hardware();
     world.boot(0);
     world.run(10 * SECOND);
     world.boot(1);
@@ -92,14 +92,14 @@ fn a_replacement_can_start_before_the_other_box() {
     }
 }
 
-/// Regression: the head had not stored the watermark of its last record. After a power cut of both boxes it could not
+/// Regression: the head had not persisted the watermark for its last record. After both nodes lost power, it could not
 /// ask the other one, and its readers missed an acknowledged record.
 #[test]
 #[ignore = "slow"]
-fn a_box_that_returns_alone_shows_its_last_record() {
+fn node_restarting_alone_serves_its_last_record() {
     for dead in [0, 1] {
-        let world = &mut two_nodes_with_a_log();
-        // The box that has stayed is the head afterwards.
+        let world = &mut two_nodes_with_log();
+        // The node that stayed up becomes the head.
         world.kill(dead);
         world.run(5 * SECOND);
         world.boot(dead);
@@ -111,7 +111,7 @@ fn a_box_that_returns_alone_shows_its_last_record() {
         append(world, 1 - dead, 4..=4);
         assert_eq!(numbers(world, 1 - dead), [1, 2, 3, 4], "without node{dead}");
 
-        // Now the head's last record is one that it could not commit, and that has gone to the outbox as well.
+        // Now the head's last record is one that it could not commit, and that was also put in the outbox.
         world.boot(dead);
         world.run(10 * SECOND);
         world.cut_power(dead);
@@ -123,13 +123,14 @@ fn a_box_that_returns_alone_shows_its_last_record() {
     }
 }
 
-/// Regression: the chain had gone on without a full disk. When the voter died, readers there got nothing new.
+/// Regression: the chain had dropped a node with a full disk. When the voter died, readers on that node received
+/// nothing new.
 #[test]
 #[ignore = "slow"]
-fn readers_go_on_at_a_box_that_the_chain_has_left_out() {
+fn readers_continue_on_node_dropped_from_chain() {
     for sick in [0, 1] {
-        let world = &mut two_nodes_with_a_log();
-        // A node with a full disk sends all other clients away.
+        let world = &mut two_nodes_with_log();
+        // A node with a full disk redirects all other clients.
         let mut follower = world.connect(sick, world.operator(), &[("$log/history", 0)]);
         append(world, sick, 1..=1);
         let full = Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::NoSpace };
@@ -138,21 +139,21 @@ fn readers_go_on_at_a_box_that_the_chain_has_left_out() {
         world.run(5 * SECOND);
         world.cut_power(1 - sick);
         world.machines[sick].disk.set_fault(None);
-        world.until("the store works", |world| world.process(sick).is_store_well().then_some(()));
+        world.until("the store works", |world| world.process(sick).is_store_healthy().then_some(()));
         append(world, sick, 3..=3);
         world.until("the new record", |_| match follower.next()? {
-            Packet::Publish(record) => (number_in(&record.payload) == 3).then_some(()),
+            Packet::Publish(record) => (parse_message_number(&record.payload) == 3).then_some(()),
             _ => None,
         });
     }
 }
 
-/// Regression: all records of an outage had the time of the first node's return.
+/// Regression: all records from an outage were stamped with the time at which the first node returned.
 #[test]
 #[ignore = "slow"]
-fn records_keep_the_time_of_their_publish_while_the_log_is_out_of_reach() {
+fn records_keep_publish_time_while_log_is_unreachable() {
     for dead in [0, 1] {
-        let world = &mut two_nodes_with_a_log();
+        let world = &mut two_nodes_with_log();
         world.cut_power(dead);
         for number in 1..=3 {
             let next_step = world.steps + 10 * SECOND;
@@ -161,16 +162,16 @@ fn records_keep_the_time_of_their_publish_while_the_log_is_out_of_reach() {
         }
         world.boot(dead);
         world.run(10 * SECOND);
-        let pauses = pauses_s(world, dead);
-        // A head that goes on alone takes the first record only after its roll.
+        let pauses = record_time_gaps_s(world, dead);
+        // A head that continues alone accepts the first record only after it rolls.
         assert!(pauses.len() == 2 && pauses.iter().all(|pause| (8.0..11.0).contains(pause)), "{pauses:?}");
     }
 }
 
-/// Regression: a frozen head found a request in its socket, and gave the record the time at which it woke up.
+/// Regression: a frozen head found a request in its socket and stamped the record with the time at which it woke up.
 #[test]
 #[ignore = "slow"]
-fn a_record_on_its_way_to_a_frozen_head_keeps_the_time_of_its_publish() {
+fn record_sent_to_frozen_head_keeps_publish_time() {
     for seed in 0..4 {
         let world = &mut World::start_with(seed, 2, [Workload::Log].into(), Observers::default());
         world.run(5 * SECOND);
@@ -181,24 +182,24 @@ fn a_record_on_its_way_to_a_frozen_head_keeps_the_time_of_its_publish() {
         world.run(5 * SECOND);
         world.machines[frozen].process.as_mut().unwrap().wake_up();
         world.run(15 * SECOND);
-        let pauses = pauses_s(world, frozen);
+        let pauses = record_time_gaps_s(world, frozen);
         assert!(matches!(pauses[..], [pause] if pause.abs() < 1.0), "seed {seed}: {pauses:?}");
     }
 }
 
-/// Regression: a log acknowledged records with one copy, whatever `cluster.under_replicated` said.
+/// Regression: a log acknowledged records with only one copy, regardless of `cluster.under_replicated`.
 #[test]
 #[ignore = "slow"]
-fn a_log_with_too_few_copies_obeys_short() {
+fn log_honors_under_replicated_policy() {
     const QUOTA_EXCEEDED: u8 = 0x97;
-    // The voter goes on with a chain of one, and the other node with its outbox.
+    // The voter continues with a chain of one, and the other node with its outbox.
     for (short, dead) in [
         (UnderReplicated::Reject, 0),
         (UnderReplicated::Reject, 1),
         (UnderReplicated::Wait, 0),
         (UnderReplicated::Wait, 1),
     ] {
-        let world = &mut two_nodes_with_a_log();
+        let world = &mut two_nodes_with_log();
         let alive = 1 - dead;
         world.kill(alive);
         world.machines[alive].short = short;
@@ -218,7 +219,7 @@ fn a_log_with_too_few_copies_obeys_short() {
 
         world.boot(dead);
         if short == UnderReplicated::Wait {
-            // Newer records reach the returning node through the chain, before it has fetched the waiting one.
+            // Newer records reach the returning node through the chain before it has fetched the pending one.
             let mut sensor = world.connect(alive, wire::connect(Version::V5, ""), &[]);
             let answer = world.until("a PUBACK", |_| {
                 sensor.send(&wire::publish(Version::V5, "n/x", b"9").build());
@@ -234,14 +235,14 @@ fn a_log_with_too_few_copies_obeys_short() {
     }
 }
 
-/// Subscribes, and leaves the SUBACK to [`take_all`], because records may come before it.
+/// Subscribes and leaves the SUBACK to [`take_all`], because records may arrive before it.
 pub(super) fn subscribe(world: &mut World, at: usize, id: &str, filter: &str) -> Connection {
     let mut client = world.connect(at, persistent(id), &[]);
     client.send(&wire::subscribe(Version::V5, 1, &[(filter, 1)]));
     client
 }
 
-/// Acknowledges and returns all messages of the next seconds.
+/// Acknowledges and returns all messages received in the next `seconds`.
 pub(super) fn take_all(world: &mut World, client: &mut Connection, seconds: u64) -> Vec<Publish> {
     let mut messages = Vec::new();
     for _ in 0..seconds * SECOND {
@@ -255,8 +256,8 @@ pub(super) fn take_all(world: &mut World, client: &mut Connection, seconds: u64)
     messages
 }
 
-pub(super) fn numbers_of(messages: &[Publish]) -> Vec<Number> {
-    messages.iter().map(|message| number_in(&message.payload)).collect()
+pub(super) fn message_numbers(messages: &[Publish]) -> Vec<Number> {
+    messages.iter().map(|message| parse_message_number(&message.payload)).collect()
 }
 
 /// Returns the node that is the only voter.
@@ -265,34 +266,34 @@ pub(super) fn voter(world: &World) -> usize {
     world.all().find(|at| voters[0].node == format!("node{at}")).unwrap()
 }
 
-/// Regression: readers and groups got nothing new until the first of two boxes was back.
+/// Regression: readers and groups received nothing new until the first of two nodes came back.
 #[test]
 #[ignore = "slow"]
-fn readers_and_groups_go_on_without_the_first_box_and_get_nothing_twice() {
+fn readers_and_groups_continue_without_voter_or_duplicates() {
     for filter in ["$log/history/from/earliest", "$share/export/$log/history"] {
-        let world = &mut two_nodes_with_a_log();
+        let world = &mut two_nodes_with_log();
         let first = voter(world);
         let second = 1 - first;
         let mut client = subscribe(world, second, "reader", filter);
         append(world, first, 1..=3);
-        assert_eq!(numbers_of(&take_all(world, &mut client, 3)), [1, 2, 3], "{filter}");
+        assert_eq!(message_numbers(&take_all(world, &mut client, 3)), [1, 2, 3], "{filter}");
 
         world.cut_power(first);
         world.run(6 * SECOND);
         append(world, second, 4..=6);
         let provisional = take_all(world, &mut client, 2);
-        assert_eq!(numbers_of(&provisional), [4, 5, 6], "{filter}");
+        assert_eq!(message_numbers(&provisional), [4, 5, 6], "{filter}");
         for message in &provisional {
             assert_eq!([header(message, "primer-provisional"), header(message, "primer-offset")], [Some("true"), None]);
         }
         drop(client);
         append(world, second, 7..=8);
         let mut client = world.connect(second, persistent("reader"), &[]);
-        assert_eq!(numbers_of(&take_all(world, &mut client, 3)), [7, 8], "{filter}, after a reconnect");
+        assert_eq!(message_numbers(&take_all(world, &mut client, 3)), [7, 8], "{filter}, after a reconnect");
 
         world.boot(first);
         append(world, second, 9..=9);
-        assert_eq!(numbers_of(&take_all(world, &mut client, 10)), [9], "{filter}, with the first box");
+        assert_eq!(message_numbers(&take_all(world, &mut client, 10)), [9], "{filter}, with the first box");
         append(world, first, 10..=10);
         let latest = take_all(world, &mut client, 3);
         assert_eq!(header(&latest[0], "primer-offset"), Some("9"), "{filter}");
@@ -301,8 +302,8 @@ fn readers_and_groups_go_on_without_the_first_box_and_get_nothing_twice() {
 }
 
 #[test]
-fn a_provisional_record_without_an_acknowledgement_comes_again_from_the_log() {
-    let world = &mut two_nodes_with_a_log();
+fn unacked_provisional_record_is_redelivered_from_log() {
+    let world = &mut two_nodes_with_log();
     let first = voter(world);
     let mut client = subscribe(world, 1 - first, "reader", "$log/history");
     take_all(world, &mut client, 1);
@@ -319,12 +320,12 @@ fn a_provisional_record_without_an_acknowledgement_comes_again_from_the_log() {
     world.run(SECOND);
     drop(client);
     let mut client = world.connect(1 - first, persistent("reader"), &[]);
-    assert_eq!(numbers_of(&take_all(world, &mut client, 2)), [1, 2]);
+    assert_eq!(message_numbers(&take_all(world, &mut client, 2)), [1, 2]);
 }
 
 #[test]
-fn subscriptions_that_begin_without_the_first_box_start_where_they_say() {
-    let world = &mut two_nodes_with_a_log();
+fn subscriptions_during_voter_outage_honor_start_position() {
+    let world = &mut two_nodes_with_log();
     let first = voter(world);
     append(world, first, 1..=1);
     world.cut_power(first);
@@ -334,20 +335,21 @@ fn subscriptions_that_begin_without_the_first_box_start_where_they_say() {
     let mut new_group = subscribe(world, 1 - first, "new_group", "$share/new/$log/history");
     world.run(3 * SECOND);
     append(world, 1 - first, 3..=3);
-    assert_eq!(numbers_of(&take_all(world, &mut from_now, 2)), [3]);
-    assert_eq!(numbers_of(&take_all(world, &mut new_group, 2)), [1, 2, 3]);
+    assert_eq!(message_numbers(&take_all(world, &mut from_now, 2)), [3]);
+    assert_eq!(message_numbers(&take_all(world, &mut new_group, 2)), [1, 2, 3]);
 
     world.boot(first);
     world.run(10 * SECOND);
     append(world, first, 4..=4);
-    assert_eq!(numbers_of(&take_all(world, &mut from_now, 2)), [4]);
-    assert_eq!(numbers_of(&take_all(world, &mut new_group, 2)), [4]);
+    assert_eq!(message_numbers(&take_all(world, &mut from_now, 2)), [4]);
+    assert_eq!(message_numbers(&take_all(world, &mut new_group, 2)), [4]);
 }
 
-/// Regression: only a consumer that was still there created such a group, so that a later one got all records again.
+/// Regression: such a group was created only if its consumer was still present, so a later consumer received all
+/// records again.
 #[test]
-fn a_group_that_begins_and_leaves_without_the_first_box_keeps_its_position() {
-    let world = &mut two_nodes_with_a_log();
+fn group_created_and_left_during_outage_keeps_position() {
+    let world = &mut two_nodes_with_log();
     let first = voter(world);
     let filter = "$share/new/$log/history";
     append(world, first, 1..=1);
@@ -355,7 +357,7 @@ fn a_group_that_begins_and_leaves_without_the_first_box_keeps_its_position() {
     world.run(6 * SECOND);
     append(world, 1 - first, 2..=2);
     let mut early = subscribe(world, 1 - first, "early", filter);
-    assert_eq!(numbers_of(&take_all(world, &mut early, 5)), [1, 2]);
+    assert_eq!(message_numbers(&take_all(world, &mut early, 5)), [1, 2]);
     early.send(&wire::unsubscribe(Version::V5, 2, &[filter]));
     world.run(SECOND);
 
@@ -363,16 +365,16 @@ fn a_group_that_begins_and_leaves_without_the_first_box_keeps_its_position() {
     world.run(10 * SECOND);
     append(world, first, 3..=3);
     let mut late = subscribe(world, first, "late", filter);
-    assert_eq!(numbers_of(&take_all(world, &mut late, 3)), [3]);
+    assert_eq!(message_numbers(&take_all(world, &mut late, 3)), [3]);
 }
 
-/// Regression: the two replicas had different records under the same offsets for good, and no alarm said so.
+/// Regression: the two replicas permanently had different records at the same offsets, and no alarm was raised.
 #[test]
 #[ignore = "slow"]
-fn a_voter_that_has_gone_on_alone_from_an_old_image_keeps_both_tails() {
-    // With fewer and with more records than the image has missed.
+fn rolled_back_voter_merges_both_diverged_tails() {
+    // Try both fewer and more records than the image is missing.
     for (last, restarts) in [(25, 0), (70, 0), (70, 2)] {
-        let world = &mut two_nodes_with_a_log();
+        let world = &mut two_nodes_with_log();
         let first = voter(world);
         append(world, first, 1..=10);
         let image = world.machines[first].disk.snapshot();
@@ -388,11 +390,11 @@ fn a_voter_that_has_gone_on_alone_from_an_old_image_keeps_both_tails() {
             world.run(5 * SECOND);
         }
         let mut reader = subscribe(world, first, "reader", "$log/history/from/earliest");
-        let mut got = numbers_of(&take_all(world, &mut reader, 2));
+        let mut got = message_numbers(&take_all(world, &mut reader, 2));
 
         world.boot(1 - first);
         append(world, first, last + 1..=last + 5);
-        got.extend(numbers_of(&take_all(world, &mut reader, 15)));
+        got.extend(message_numbers(&take_all(world, &mut reader, 15)));
         for at in world.all() {
             assert_eq!(numbers(world, at), Vec::from_iter(1..=last + 5), "node{at}, {restarts} restarts");
         }
@@ -407,12 +409,12 @@ fn a_voter_that_has_gone_on_alone_from_an_old_image_keeps_both_tails() {
     }
 }
 
-/// Regression: the reader kept its offset from the history that had lost, and never got the records below it.
+/// Regression: the reader kept its offset from the losing history, and never received the records below it.
 #[test]
 #[ignore = "slow"]
-fn a_reader_that_is_away_while_two_histories_merge_gets_both() {
+fn offline_reader_receives_both_merged_histories() {
     for returns_at in [0, 1] {
-        let world = &mut two_nodes_with_a_log();
+        let world = &mut two_nodes_with_log();
         let first = voter(world);
         append(world, first, 1..=10);
         let image = world.machines[first].disk.snapshot();
@@ -423,25 +425,25 @@ fn a_reader_that_is_away_while_two_histories_merge_gets_both() {
         world.run(5 * SECOND);
         append(world, first, 21..=70);
         let mut reader = subscribe(world, first, "reader", "$log/history/from/earliest");
-        let mut got = numbers_of(&take_all(world, &mut reader, 3));
+        let mut got = message_numbers(&take_all(world, &mut reader, 3));
         drop(reader);
 
         world.boot(1 - first);
         world.run(15 * SECOND);
         let mut reader = world.connect(returns_at, persistent("reader"), &[]);
-        got.extend(numbers_of(&take_all(world, &mut reader, 5)));
+        got.extend(message_numbers(&take_all(world, &mut reader, 5)));
         assert!((1..=70).all(|number| got.contains(&number)), "node{returns_at}: {got:?}");
 
         drop(reader);
         let mut reader = world.connect(returns_at, persistent("reader"), &[]);
-        assert_eq!(numbers_of(&take_all(world, &mut reader, 5)), [0; 0], "the reader goes back only once");
+        assert_eq!(message_numbers(&take_all(world, &mut reader, 5)), [0; 0], "the reader goes back only once");
     }
 }
 
-/// Regression: the records of the old image were dropped if the real log had trimmed their offsets.
+/// Regression: the old image's records were dropped if the real log had trimmed their offsets.
 #[test]
-fn records_of_an_old_image_are_kept_although_the_log_has_trimmed_their_offsets() {
-    let world = &mut two_nodes_with_a_log();
+fn old_image_records_survive_trimmed_offsets() {
+    let world = &mut two_nodes_with_log();
     let first = voter(world);
     append(world, first, 1..=5);
     let image = world.machines[first].disk.snapshot();
@@ -456,30 +458,30 @@ fn records_of_an_old_image_are_kept_although_the_log_has_trimmed_their_offsets()
     world.boot(1 - first);
     world.run(15 * SECOND);
     let mut reader = subscribe(world, 1 - first, "reader", "$log/history/from/earliest");
-    assert_eq!(numbers_of(&take_all(world, &mut reader, 3)), Vec::from_iter(16..=23));
+    assert_eq!(message_numbers(&take_all(world, &mut reader, 3)), Vec::from_iter(16..=23));
 }
 
-/// Regression: a replay left out the records that the group had acknowledged during an outage.
+/// Regression: a replay skipped the records that the group had acknowledged during an outage.
 #[test]
-fn a_group_that_is_reset_gets_the_records_of_an_outage_again() {
-    let world = &mut two_nodes_with_a_log();
+fn group_reset_replays_records_acked_during_outage() {
+    let world = &mut two_nodes_with_log();
     let first = voter(world);
     let mut client = subscribe(world, 1 - first, "reader", "$share/export/$log/history");
     take_all(world, &mut client, 1);
     world.cut_power(first);
     world.run(6 * SECOND);
     append(world, 1 - first, 1..=3);
-    assert_eq!(numbers_of(&take_all(world, &mut client, 2)), [1, 2, 3]);
+    assert_eq!(message_numbers(&take_all(world, &mut client, 2)), [1, 2, 3]);
     world.boot(first);
     assert_eq!(take_all(world, &mut client, 10), []);
     world.command(first, "log", &json!({"command": "resetGroup", "name": LOG, "group": "export", "to": "earliest"}));
-    assert_eq!(numbers_of(&take_all(world, &mut client, 5)), [1, 2, 3]);
+    assert_eq!(message_numbers(&take_all(world, &mut client, 5)), [1, 2, 3]);
 }
 
-/// Regression: a log that the node had created on its old image was deleted when the real directory arrived.
+/// Regression: a log created on the old image was deleted when the real directory arrived.
 #[test]
-fn a_log_that_was_created_on_an_old_image_is_kept() {
-    let world = &mut two_nodes_with_a_log();
+fn log_created_on_old_image_survives_merge() {
+    let world = &mut two_nodes_with_log();
     let first = voter(world);
     let image = world.machines[first].disk.snapshot();
     append(world, first, 1..=3);
@@ -498,10 +500,10 @@ fn a_log_that_was_created_on_an_old_image_is_kept() {
     assert_eq!(numbers(world, first), [1, 2, 3]);
 }
 
-/// Regression: the box booted in 1970, and its new records were too old once the clock was set. Later they
-/// were kept only until the next start.
+/// Regression: the node booted in 1970, so its new records counted as too old once the clock was set. In a later
+/// version, they were kept only until the next restart.
 #[test]
-fn the_correction_of_a_late_clock_ages_no_new_record() {
+fn clock_correction_from_1970_does_not_expire_new_records() {
     let world = &mut World::start_with(0, 1, [Workload::Log].into(), Observers::default());
     world.run(5 * SECOND);
     world.cut_power(0);
@@ -518,9 +520,9 @@ fn the_correction_of_a_late_clock_ages_no_new_record() {
     }
 }
 
-/// Regression: a lone node deleted all records of a log when its clock showed the next month for a moment.
+/// Regression: a single node deleted all of a log's records when its clock briefly jumped a month ahead.
 #[test]
-fn a_leap_of_the_clock_ages_no_record_even_over_a_restart() {
+fn clock_jump_does_not_expire_records_across_restart() {
     const MONTH_MS: i64 = 30 * 24 * 3600 * 1000;
     let world = &mut World::start_with(0, 1, [Workload::Log].into(), Observers::default());
     world.run(5 * SECOND);
@@ -534,10 +536,10 @@ fn a_leap_of_the_clock_ages_no_record_even_over_a_restart() {
     }
 }
 
-/// Regression: after one boot with a wrong date, all records of the next three days had the same time.
+/// Regression: after one boot with a wrong date, all records for the next three days had the same timestamp.
 #[test]
-fn the_times_of_records_recover_with_the_clock() {
-    let world = &mut two_nodes_with_a_log();
+fn record_timestamps_recover_after_clock_is_corrected() {
+    let world = &mut two_nodes_with_log();
     let first = voter(world);
     world.all().for_each(|at| world.kill(at));
     world.machines[first].clock.set_ahead(3 * 86_400_000);
@@ -550,7 +552,7 @@ fn the_times_of_records_recover_with_the_clock() {
         world.run(10 * SECOND);
         append(world, first, number..=number);
     }
-    let pauses = pauses_s(world, 1 - first);
+    let pauses = record_time_gaps_s(world, 1 - first);
     assert!(pauses[0] < -86_400.0 && (10.0..11.0).contains(&pauses[1]), "{pauses:?}");
 }
 

@@ -1,4 +1,4 @@
-//! After a cut, clients end up with the truth, however long the merge takes.
+//! After a partition, clients converge on the correct state, however long the merge takes.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -12,10 +12,10 @@ use crate::{
     world::{Connection, Observers, SECOND, World},
 };
 
-/// Reason code of a publish without subscribers.
+/// Reason code for a publish with no matching subscribers.
 const NO_SUBSCRIBERS: u8 = 0x10;
 
-/// Seed whose nodes are dealt over two zones.
+/// A seed whose nodes are spread across two zones.
 const TWO_ZONES: u64 = 3;
 
 const FULL: Fault = Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::NoSpace };
@@ -24,7 +24,7 @@ fn clean(id: &str) -> Connect {
     wire::connect(Version::V5, id)
 }
 
-/// Publishes at QoS 1, and returns the reason code.
+/// Publishes at QoS 1 and returns the reason code.
 fn publish(world: &mut World, at: usize, topic: &str, text: &str) -> Option<u8> {
     let mut publisher = world.connect(at, clean(""), &[]);
     publisher.send(&wire::publish(Version::V5, topic, text.as_bytes()).qos(1, 1).build());
@@ -38,7 +38,7 @@ fn retain(world: &mut World, at: usize, topic: &str, text: &str, qos: u8) {
     world.run(SECOND / 5);
 }
 
-/// Takes and acknowledges messages until none has come for five seconds. Returns their payloads.
+/// Receives and acknowledges messages until none arrives for five seconds. Returns their payloads.
 fn payloads(world: &mut World, subscriber: &mut Connection) -> Vec<String> {
     let mut payloads = Vec::new();
     while let Some(Packet::Publish(message)) = world.within(5 * SECOND, |_| subscriber.next()) {
@@ -50,7 +50,7 @@ fn payloads(world: &mut World, subscriber: &mut Connection) -> Vec<String> {
     payloads
 }
 
-/// Ends a cut with a link that needs about seven seconds for the rows of node 0.
+/// Heals a partition over a link that takes about seven seconds to transfer node 0's rows.
 fn merge_slowly(world: &mut World) {
     retain(world, 0, "bulk", &"x".repeat(100_000), 1);
     world.heal();
@@ -58,12 +58,12 @@ fn merge_slowly(world: &mut World) {
     world.run(45 * SECOND);
 }
 
-/// Regression: in another zone, a message came before its row. The first value of each topic was then sent twice. If
-/// the row was late, subscribers got the old value again after the new one.
+/// Regression: in another zone, a message arrived before its row, so each topic's first value was sent twice. If the
+/// row was late, subscribers received the old value again after the new one.
 #[test]
 #[ignore = "slow"]
-fn a_retained_message_does_not_overtake_its_row() {
-    // One of the two nodes of the far zone gets its rows through the other.
+fn retained_message_does_not_overtake_its_row() {
+    // One of the far zone's two nodes receives its rows through the other.
     for at in [1, 3] {
         let world = &mut World::start(TWO_ZONES, 4);
         let mut subscriber = world.connect(at, clean(""), &[("valve/+", 1)]);
@@ -73,7 +73,7 @@ fn a_retained_message_does_not_overtake_its_row() {
         assert_eq!(payloads(world, &mut subscriber), ["open"; 10]);
 
         let mut operator = world.connect(0, clean(""), &[]);
-        // A picture keeps the row of the valve waiting on the link between the zones.
+        // A large picture delays the valve's row on the link between the zones.
         world.slow_down();
         retain(world, 0, "picture", &"x".repeat(50_000), 1);
         let closed = wire::publish(Version::V5, "valve/0", b"closed").retain();
@@ -83,10 +83,10 @@ fn a_retained_message_does_not_overtake_its_row() {
     }
 }
 
-/// Regression: the subscriber's node did not know the command yet, and took its deletion for a needless one.
+/// Regression: the subscriber's node did not know about the command yet, and treated its deletion as a no-op.
 #[test]
 #[ignore = "slow"]
-fn a_subscriber_in_another_zone_clears_the_retained_command_that_it_gets() {
+fn remote_zone_subscriber_can_clear_retained_command() {
     for (at, qos) in [(1, 0), (1, 1), (3, 0), (3, 1)] {
         let world = &mut World::start(TWO_ZONES, 4);
         let mut device = world.connect(at, persistent("device"), &[("command", qos)]);
@@ -104,10 +104,11 @@ fn a_subscriber_in_another_zone_clears_the_retained_command_that_it_gets() {
     }
 }
 
-/// Regression: the store said `closed`, and subscribers got the losing `open` last. At QoS 0 they never got `closed`.
+/// Regression: the store held `closed`, but subscribers received the losing `open` last. At QoS 0 they never received
+/// `closed`.
 #[test]
 #[ignore = "slow"]
-fn each_kind_of_subscriber_ends_with_the_retained_value() {
+fn all_subscriber_kinds_converge_on_retained_value() {
     for (winner, publisher_qos) in [("closed", 1), ("closed", 0), ("", 1)] {
         let world = &mut World::start(0, 2);
         let mut subscribers = Vec::new();
@@ -129,12 +130,12 @@ fn each_kind_of_subscriber_ends_with_the_retained_value() {
     }
 }
 
-/// Regression: a full disk refused the first value of a topic in a cut. The message crossed after the cut, and stayed
-/// the last one of the subscribers at the other side.
+/// Regression: a full disk rejected a topic's first value during a partition. The message crossed after the heal and
+/// remained the last value seen by subscribers on the other side.
 #[test]
-fn a_refused_value_from_a_cut_is_followed_by_the_retained_one() {
+fn rejected_value_from_partition_is_followed_by_retained_value() {
     let world = &mut World::start(0, 2);
-    let mut subscriber = world.connect(1, never_sent_away(), &[("valve", 1)]);
+    let mut subscriber = world.connect(1, non_redirected_connect(), &[("valve", 1)]);
     fill_disk(world, 0);
     world.cut_off(0);
     world.run(4 * SECOND);
@@ -145,10 +146,10 @@ fn a_refused_value_from_a_cut_is_followed_by_the_retained_one() {
     assert_eq!(payloads(world, &mut subscriber), ["closed", "open", "closed"]);
 }
 
-/// Regression: the row of a retained message arrived, and its node died before the message itself had crossed the link.
+/// Regression: a retained message's row arrived, but its node died before the message itself crossed the link.
 #[test]
 #[ignore = "slow"]
-fn a_subscriber_ends_with_the_retained_value_whenever_the_publishers_node_dies() {
+fn subscriber_converges_whenever_publisher_node_dies() {
     let mut last_values = BTreeSet::new();
     for steps in (0..SECOND).step_by(10) {
         let world = &mut World::start(0, 2);
@@ -166,9 +167,10 @@ fn a_subscriber_ends_with_the_retained_value_whenever_the_publishers_node_dies()
     assert_eq!(last_values.len(), 2, "the node dies before and after the row");
 }
 
-/// Regression: a deletion whose row came in time passed for an operator's, although its message had died with its node.
+/// Regression: a deletion whose row arrived in time was mistaken for an operator's, even though its message was lost
+/// with its node.
 #[test]
-fn a_subscriber_hears_of_a_deletion_whose_node_has_restarted_before_the_message_left() {
+fn subscriber_sees_deletion_after_origin_node_restarts() {
     let world = &mut World::start(0, 2);
     let mut subscriber = world.connect(1, clean(""), &[("valve", 1)]);
     retain(world, 0, "valve", "open", 1);
@@ -183,24 +185,26 @@ fn a_subscriber_hears_of_a_deletion_whose_node_has_restarted_before_the_message_
     assert_eq!(payloads(world, &mut subscriber), ["open", ""]);
 }
 
-/// Lets the disk of a node fill up, and lets the node notice.
+/// Fills a node's disk and waits for the node to notice.
 fn fill_disk(world: &mut World, at: usize) {
     world.run(SECOND);
     world.machines[at].disk.set_fault(Some(FULL));
     retain(world, at, "other", "x", 1);
-    world.until("the store has failed", |world| (!world.process(at).is_store_well()).then_some(()));
+    world.until("the store has failed", |world| (!world.process(at).is_store_healthy()).then_some(()));
 }
 
-/// Returns the CONNECT of a client that stays at a node with a full disk, as all do if no other node is ready.
-fn never_sent_away() -> Connect {
+/// Returns the CONNECT of a client that may stay on a node with a full disk, as all clients do when no other node is
+/// ready.
+fn non_redirected_connect() -> Connect {
     clean(primer_broker::access::COMMAND_LINE_PREFIX)
 }
 
-/// Regression: the store had refused the value, so its deletion changed nothing there, and nobody told the subscriber.
+/// Regression: the store had rejected the value, so deleting it changed nothing there, and the subscriber was never
+/// notified.
 #[test]
-fn a_subscriber_at_a_full_disk_hears_of_a_deletion_from_a_cut() {
+fn subscriber_on_full_disk_sees_deletion_from_partition() {
     let world = &mut World::start(0, 2);
-    let mut subscriber = world.connect(1, never_sent_away(), &[("valve", 1)]);
+    let mut subscriber = world.connect(1, non_redirected_connect(), &[("valve", 1)]);
     fill_disk(world, 1);
     retain(world, 0, "valve", "open", 1);
     world.cut_off(0);
@@ -211,11 +215,11 @@ fn a_subscriber_at_a_full_disk_hears_of_a_deletion_from_a_cut() {
     assert_eq!(payloads(world, &mut subscriber), ["open", ""]);
 }
 
-/// Regression: a new topic got no row at a full disk, so nothing told that its subscriber had a value.
+/// Regression: a new topic got no row on a full disk, so nothing recorded that its subscriber had seen a value.
 #[test]
-fn a_topic_that_begins_at_a_full_disk_is_retained_and_deleted_like_any_other() {
+fn topic_created_on_full_disk_is_retained_and_deleted() {
     let world = &mut World::start(0, 2);
-    let mut subscriber = world.connect(1, never_sent_away(), &[("valve", 1)]);
+    let mut subscriber = world.connect(1, non_redirected_connect(), &[("valve", 1)]);
     fill_disk(world, 1);
     world.cut_off(0);
     world.run(4 * SECOND);
@@ -227,10 +231,10 @@ fn a_topic_that_begins_at_a_full_disk_is_retained_and_deleted_like_any_other() {
     assert_eq!(payloads(world, &mut subscriber), ["open", ""]);
 }
 
-/// Regression: the box went on from the time of its power cut, so its later value lost against one from its absence.
+/// Regression: the node's time resumed from its power cut, so its later value lost to one set while it was down.
 #[test]
 #[ignore = "slow"]
-fn a_box_without_a_battery_clock_that_starts_in_a_cut_wins_with_the_later_value() {
+fn later_value_wins_after_1970_boot_during_partition() {
     for is_clock_set_in_cut in [false, true] {
         let world = &mut World::start(0, 2);
         world.run(2 * SECOND);
@@ -262,9 +266,10 @@ fn a_box_without_a_battery_clock_that_starts_in_a_cut_wins_with_the_later_value(
     }
 }
 
-/// Regression: the clock of a box had local time. It ended its sessions and their messages for the whole cluster.
+/// Regression: a node's clock was set to local time, so it expired its sessions and their messages for the whole
+/// cluster.
 #[test]
-fn a_box_that_boots_hours_ahead_ends_no_session() {
+fn node_booting_hours_ahead_expires_no_sessions() {
     const HOUR_MS: i64 = 3600 * 1000;
     let world = &mut World::start(0, 2);
     let connect = || clean("away").clean(false).session_expiry(3600);
@@ -285,10 +290,10 @@ fn a_box_that_boots_hours_ahead_ends_no_session() {
     assert_eq!(payloads(world, &mut client), ["open"]);
 }
 
-/// Regression: the box ended idle groups with their messages, and removed the bans of the others.
+/// Regression: the node expired idle groups along with their messages, and removed other nodes' bans.
 #[test]
 #[ignore = "slow"]
-fn a_box_that_boots_days_ahead_ends_no_group_and_no_ban() {
+fn node_booting_days_ahead_expires_no_groups_or_bans() {
     const DAY_S: u64 = 24 * 3600;
     let world = &mut World::start_with(0, 2, [Workload::Devices].into(), Observers::default());
     let definition = json!({"group_expiry": DAY_S});
@@ -312,10 +317,11 @@ fn a_box_that_boots_days_ahead_ends_no_group_and_no_ban() {
     assert_ne!(world.until("a CONNACK", |_| thief.next()).reason(), Some(0));
 }
 
-/// Regression: the box dated the will by its start, and the will beat what the device had said elsewhere since.
+/// Regression: the node timestamped the will with its own startup time, so the will overrode what the device had since
+/// published elsewhere.
 #[test]
 #[ignore = "slow"]
-fn the_will_from_before_a_power_cut_loses_against_a_later_value() {
+fn will_from_before_power_cut_loses_to_later_value() {
     for has_battery in [true, false] {
         let world = &mut World::start(0, 2);
         let _device = world.connect(1, clean("pump").will(Will::new("state", b"offline").qos(1).retain()), &[]);
@@ -337,9 +343,10 @@ fn the_will_from_before_a_power_cut_loses_against_a_later_value() {
     }
 }
 
-/// Regression: a node without a message for the topic acknowledged from memory, and its restart brought the value back.
+/// Regression: a node with no message for the topic acknowledged from memory, and the value came back after its
+/// restart.
 #[test]
-fn a_deletion_that_the_disk_has_not_taken_is_not_acknowledged() {
+fn unpersisted_deletion_is_not_acknowledged() {
     let world = &mut World::start(0, 2);
     fill_disk(world, 1);
     retain(world, 0, "valve", "open", 1);
@@ -352,7 +359,7 @@ fn a_deletion_that_the_disk_has_not_taken_is_not_acknowledged() {
 }
 
 #[test]
-fn a_new_subscriber_gets_a_fresh_retained_value_once() {
+fn new_subscriber_gets_recent_retained_value_once() {
     let world = &mut World::start(0, 2);
     world.connect(1, persistent("archive"), &[("valve", 1)]).send(&wire::disconnect());
     retain(world, 0, "valve", "open", 1);
@@ -362,7 +369,7 @@ fn a_new_subscriber_gets_a_fresh_retained_value_once() {
 
 #[test]
 #[ignore = "slow"]
-fn a_session_that_was_away_during_the_merge_ends_with_the_retained_value() {
+fn session_offline_during_merge_converges_on_retained_value() {
     let world = &mut World::start(0, 2);
     world.connect(1, persistent("panel"), &[("valve", 1)]).send(&wire::disconnect());
     world.cut_off(0);
@@ -378,13 +385,14 @@ fn a_session_that_was_away_during_the_merge_ends_with_the_retained_value() {
 
 #[test]
 #[ignore = "slow"]
-fn a_merge_without_a_conflict_repeats_nothing() {
+fn conflict_free_merge_sends_no_duplicates() {
     let world = &mut World::start(0, 2);
-    let subscribers = [clean("clean"), persistent("persistent")].map(|one| world.connect(1, one, &[("valve", 1)]));
+    let subscribers =
+        [clean("clean"), persistent("persistent")].map(|connect| world.connect(1, connect, &[("valve", 1)]));
     let _viewer = world.connect(1, clean(""), &[("picture", 1)]);
     world.cut_off(0);
     world.run(4 * SECOND);
-    // The messages wait behind the picture, long after their row has arrived.
+    // The messages are stuck behind the picture long after their row has arrived.
     publish(world, 0, "picture", &"x".repeat(80_000));
     retain(world, 0, "valve", "open", 1);
     retain(world, 0, "valve", "closed", 1);
@@ -396,7 +404,7 @@ fn a_merge_without_a_conflict_repeats_nothing() {
 }
 
 #[test]
-fn the_stored_value_does_not_follow_a_newer_one_that_a_full_disk_has_refused() {
+fn stored_value_is_not_resent_after_newer_rejected_value() {
     let world = &mut World::start(0, 2);
     let subscribers = [0, 1].map(|at| world.connect(at, clean(""), &[("level", 1)]));
     world.machines[0].disk.set_fault(Some(FULL));
@@ -408,13 +416,14 @@ fn the_stored_value_does_not_follow_a_newer_one_that_a_full_disk_has_refused() {
     }
 }
 
-/// Regression: a will was withdrawn only if it arrived within 2 s of the reunion, at a node with a sound disk.
+/// Regression: a will was withdrawn only if it arrived within 2 s of the heal, on a node with a healthy disk.
 #[test]
 #[ignore = "slow"]
-fn a_connected_device_is_online_after_a_slow_merge() {
+fn connected_device_is_online_after_slow_merge() {
     for fault in [None, Some(FULL)] {
         let world = &mut World::start(0, 2);
-        let _device = world.connect(1, never_sent_away().will(Will::new("state", b"offline").qos(1).retain()), &[]);
+        let _device =
+            world.connect(1, non_redirected_connect().will(Will::new("state", b"offline").qos(1).retain()), &[]);
         retain(world, 1, "state", "online", 1);
         let mut watcher = world.connect(0, clean(""), &[("state", 1)]);
         world.machines[1].disk.set_fault(fault);
@@ -427,12 +436,13 @@ fn a_connected_device_is_online_after_a_slow_merge() {
     }
 }
 
-/// Regression: the full disk still had the will of the first cut, so that the second one seemed to replace nothing.
+/// Regression: the full disk still held the will from the first partition, so the second one appeared to replace
+/// nothing.
 #[test]
 #[ignore = "slow"]
-fn a_connected_device_at_a_full_disk_is_online_after_two_cuts() {
+fn device_on_full_disk_is_online_after_two_partitions() {
     let world = &mut World::start(0, 2);
-    let mut device = world.connect(0, never_sent_away().will(Will::new("status", b"offline").retain()), &[]);
+    let mut device = world.connect(0, non_redirected_connect().will(Will::new("status", b"offline").retain()), &[]);
     device.send(&wire::publish(Version::V5, "status", b"online").retain().build());
     for is_first in [true, false] {
         world.run(SECOND);
@@ -441,7 +451,7 @@ fn a_connected_device_at_a_full_disk_is_online_after_two_cuts() {
         world.heal();
         world.await_whole();
         if is_first {
-            // The store has taken the will, and refuses its withdrawal.
+            // The store has accepted the will and rejects its withdrawal.
             fill_disk(world, 0);
         }
         world.run(10 * SECOND);
@@ -450,10 +460,10 @@ fn a_connected_device_at_a_full_disk_is_online_after_two_cuts() {
     assert_eq!(payloads(world, &mut reader), ["online"]);
 }
 
-/// Regression: the far side ended the session after its 5 s, and dropped the messages that it had acknowledged.
+/// Regression: the far side expired the session after 5 s and dropped messages that it had acknowledged.
 #[test]
 #[ignore = "slow"]
-fn a_short_session_outlives_a_cut_while_its_client_is_on_the_other_side() {
+fn short_session_survives_partition_with_client_on_far_side() {
     for first_node in [0, 1] {
         let world = &mut World::start(0, 2);
         let connect = clean("brief").clean(false).session_expiry(5);
@@ -472,11 +482,11 @@ fn a_short_session_outlives_a_cut_while_its_client_is_on_the_other_side() {
     }
 }
 
-/// Regression: the client's node took the session back, but not its subscriptions, which stayed deleted.
+/// Regression: the client's node reclaimed the session but not its subscriptions, which stayed deleted.
 #[test]
-fn a_connected_client_keeps_its_subscriptions_if_another_node_has_ended_its_session() {
+fn connected_client_keeps_subscriptions_after_remote_expiry() {
     let world = &mut World::start(0, 2);
-    // The member of a share group gets no grace after its expiry.
+    // A share group member gets no grace period after it expires.
     let mut client = world.connect(1, clean("brief").session_expiry(1), &[("orders", 1), ("$share/g/jobs", 1)]);
     world.machines[1].process.as_mut().unwrap().fall_asleep();
     world.run(15 * SECOND);
@@ -488,7 +498,7 @@ fn a_connected_client_keeps_its_subscriptions_if_another_node_has_ended_its_sess
 }
 
 #[test]
-fn the_expired_session_of_a_dead_node_ends_all_the_same() {
+fn expired_session_on_dead_node_is_eventually_removed() {
     let an_hour_passes = |world: &mut World| {
         world.spawn(0, |_| tokio::time::advance(Duration::from_secs(3600)));
     };
@@ -510,7 +520,7 @@ fn the_expired_session_of_a_dead_node_ends_all_the_same() {
     }
 }
 
-/// Publishes messages of 1 KB at node 0 that begin with their numbers, and waits for their acknowledgements.
+/// Publishes 1 KB messages to node 0, each starting with its number, and waits for their acknowledgments.
 fn publish_numbers(world: &mut World, numbers: std::ops::Range<u16>) {
     let mut publisher = world.connect(0, clean(""), &[]);
     for number in numbers.clone() {
@@ -522,8 +532,9 @@ fn publish_numbers(world: &mut World, numbers: std::ops::Range<u16>) {
     }
 }
 
-/// Returns two nodes whose merge a second cut has interrupted, and a subscriber at node 1 with the messages so far.
-/// Node 1 has the first of the messages 0 to 199, and the messages 200 to 202 that were published after the first cut.
+/// Returns two nodes whose merge was interrupted by a second partition, plus a subscriber on node 1 and its messages so
+/// far. Node 1 has a prefix of messages 0 to 199, and messages 200 to 202, which were published after the first
+/// partition.
 fn interrupted_merge() -> (World, Connection, Vec<String>) {
     let mut world = World::start(0, 2);
     let mut subscriber = world.connect(1, persistent("historian"), &[("meter", 1)]);
@@ -541,14 +552,14 @@ fn interrupted_merge() -> (World, Connection, Vec<String>) {
     (world, subscriber, got)
 }
 
-fn numbers_of(payloads: &[String]) -> Vec<u16> {
+fn message_numbers(payloads: &[String]) -> Vec<u16> {
     payloads.iter().map(|text| text.trim().parse().unwrap()).collect()
 }
 
-/// Regression: a second cut during the fetch gave the order 0-119, 500-509, 120-499.
+/// Regression: a second partition during the fetch produced the order 0-119, 500-509, 120-499.
 #[test]
 #[ignore = "slow"]
-fn a_publisher_stays_in_order_over_an_interrupted_merge() {
+fn publish_order_survives_interrupted_merge() {
     for does_restart in [false, true] {
         let (mut world, mut subscriber, mut got) = interrupted_merge();
         let world = &mut world;
@@ -562,14 +573,14 @@ fn a_publisher_stays_in_order_over_an_interrupted_merge() {
         world.await_whole();
         publish_numbers(world, 203..210);
         got.extend(payloads(world, &mut subscriber));
-        assert_eq!(numbers_of(&got), Vec::from_iter(0..210), "with a restart: {does_restart}");
+        assert_eq!(message_numbers(&got), Vec::from_iter(0..210), "with a restart: {does_restart}");
     }
 }
 
-/// Regression: the restarted node restored the waiting messages as part of its queue, and sent them at once.
+/// Regression: the restarted node restored the held-back messages as part of its queue and sent them immediately.
 #[test]
 #[ignore = "slow"]
-fn a_publisher_stays_in_order_when_the_subscribers_node_restarts_during_a_merge() {
+fn publish_order_survives_subscriber_node_restart_mid_merge() {
     let (mut world, _, mut got) = interrupted_merge();
     let world = &mut world;
     world.cut_power(1);
@@ -580,14 +591,14 @@ fn a_publisher_stays_in_order_when_the_subscribers_node_restarts_during_a_merge(
     world.await_whole();
     got.extend(payloads(world, &mut subscriber));
     let mut seen = BTreeSet::new();
-    let first_arrivals: Vec<u16> = numbers_of(&got).into_iter().filter(|number| seen.insert(*number)).collect();
+    let first_arrivals: Vec<u16> = message_numbers(&got).into_iter().filter(|number| seen.insert(*number)).collect();
     assert_eq!(first_arrivals, Vec::from_iter(0..203));
 }
 
-/// Regression: the leader had taken later messages first, and could sort them only with two more copies elsewhere.
+/// Regression: the leader had accepted later messages first, and could sort them only with two more copies elsewhere.
 #[test]
 #[ignore = "slow"]
-fn a_client_that_was_away_during_two_cuts_gets_its_messages_in_order() {
+fn client_offline_across_two_partitions_receives_in_order() {
     let world = &mut World::start(0, 2);
     drop(world.connect(1, persistent("historian"), &[("meter", 1)]));
     world.cut_off(0);
@@ -602,24 +613,24 @@ fn a_client_that_was_away_during_two_cuts_gets_its_messages_in_order() {
     world.heal();
     world.run(20 * SECOND);
     let mut subscriber = world.connect(1, persistent("historian"), &[]);
-    assert_eq!(numbers_of(&payloads(world, &mut subscriber)), Vec::from_iter(0..203));
+    assert_eq!(message_numbers(&payloads(world, &mut subscriber)), Vec::from_iter(0..203));
 }
 
 #[test]
 #[ignore = "slow"]
-fn messages_do_not_wait_for_ever_for_those_of_a_dead_node() {
+fn held_messages_stop_waiting_for_dead_node() {
     let (mut world, mut subscriber, _) = interrupted_merge();
     world.cut_power(0);
     world.run(600 * SECOND);
-    assert_eq!(numbers_of(&payloads(&mut world, &mut subscriber)), [200, 201, 202]);
+    assert_eq!(message_numbers(&payloads(&mut world, &mut subscriber)), [200, 201, 202]);
 }
 
-/// Regression: a node woke up, got one new message, and was cut off before the offer of the older ones. The new message
-/// overtook them. After the cut the node asked for them, before the other node counted it as steady. The answer was
-/// dropped, and the client got nothing for 30 s.
+/// Regression: a node woke up, received one new message, and was cut off before the older ones were offered, so the new
+/// message overtook them. After the heal, the node requested them before the other node considered it steady. The
+/// response was dropped, and the client received nothing for 30 s.
 #[test]
 #[ignore = "slow"]
-fn after_a_sleep_and_a_cut_messages_arrive_promptly_and_in_order() {
+fn messages_arrive_promptly_in_order_after_freeze_and_cut() {
     for (awake, cut) in (1..=4).flat_map(|awake| [150, 157, 164].map(|cut| (awake, cut))) {
         let world = &mut World::start(0, 2);
         let mut display = world.connect(0, persistent("display"), &[("count", 1)]);
@@ -652,9 +663,10 @@ fn after_a_sleep_and_a_cut_messages_arrive_promptly_and_in_order() {
     }
 }
 
-/// Regression: a box without a battery clock started during the cut, and dated the SUBSCRIBE before the UNSUBSCRIBE.
+/// Regression: a node without a battery-backed clock started during the partition, and timestamped the SUBSCRIBE
+/// earlier than the UNSUBSCRIBE.
 #[test]
-fn a_subscription_at_a_box_that_has_started_in_1970_replaces_an_earlier_unsubscription() {
+fn subscribe_after_1970_boot_overrides_earlier_unsubscribe() {
     let world = &mut World::start(0, 2);
     let mut van = world.connect(0, persistent("van"), &[("orders", 1)]);
     world.run(5 * SECOND);

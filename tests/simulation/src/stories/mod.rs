@@ -1,4 +1,4 @@
-//! Scripted runs. Most of them tell the story of one fault that a random run or a user has found.
+//! Scripted scenarios. Most of them reproduce one bug found by a random run or a user.
 
 mod calls;
 mod cards;
@@ -29,18 +29,18 @@ use primer_harness::wire::{Publish, prop};
 use tracing_subscriber::fmt::TestWriter;
 
 use crate::{
-    exemptions::{Exemptions, Reason},
+    exemptions::{ExemptionReason, Exemptions},
     load::Load,
     run, story,
-    sweep::number_from,
+    sweep::number_from_env,
     world::{Observers, USUAL_WORKLOADS, World},
 };
 
-/// Runs a script for each seed, with two and three nodes in turn. `PRIMER_SEEDS=N` runs N seeds, and `PRIMER_SEED=N`
-/// one. With `PRIMER_LOG`, the log lines of the brokers are printed.
+/// Runs a script for each seed, alternating between two and three nodes. `PRIMER_SEEDS=N` runs N seeds, and
+/// `PRIMER_SEED=N` runs only seed N. Set `PRIMER_LOG` to print the brokers' logs.
 fn simulate(usual_seeds: u64, script: fn(&mut World)) {
-    let all = 0..number_from("PRIMER_SEEDS").unwrap_or(usual_seeds);
-    for seed in number_from("PRIMER_SEED").map_or(all, |seed| seed..seed + 1) {
+    let all = 0..number_from_env("PRIMER_SEEDS").unwrap_or(usual_seeds);
+    for seed in number_from_env("PRIMER_SEED").map_or(all, |seed| seed..seed + 1) {
         let observers = Observers::default();
         let subscriber = story::subscriber(&observers.time, TestWriter::new);
         let _logging = std::env::var_os("PRIMER_LOG").map(|_| tracing::subscriber::set_default(subscriber));
@@ -53,12 +53,12 @@ fn header<'m>(message: &'m Publish, name: &str) -> Option<&'m str> {
     prop::user_properties(&message.props).into_iter().find(|(known, _)| *known == name).map(|(_, value)| value)
 }
 
-/// Checks all invariants except for the order at clients that move, and that no message at QoS 2 has come twice.
+/// Checks all invariants except ordering for clients that move, and checks that no QoS 2 message was delivered twice.
 #[track_caller]
 fn check(world: &mut World, mut load: Load) {
     let mut exemptions = Exemptions::default();
     for at in world.all() {
-        exemptions.add(Reason::Behind, at, 0..u64::MAX);
+        exemptions.add(ExemptionReason::Behind, at, 0..u64::MAX);
     }
     let violations = run::settle(world, &mut load, &exemptions);
     assert!(violations.is_empty(), "{violations:#?}");

@@ -1,22 +1,23 @@
-//! A log on two boxes whose first box dies at a bad moment: before the second one is a replica again, or during an
+//! Tests a two-node log whose first node dies at a bad moment: before the second is a replica again, or during an
 //! append.
 
 use primer_harness::wire::{self, Version};
 use serde_json::{Value, json};
 
-use super::logs::{append, numbers, numbers_of, subscribe, take_all, two_nodes_with_a_log, voter};
+use super::logs::{append, message_numbers, numbers, subscribe, take_all, two_nodes_with_log, voter};
 use crate::world::{SECOND, World, software::LOG};
 
-/// Regression: the voter died before the other box was back in the chain. That box could not read its own records.
+/// Regression: the voter died before the other node had rejoined the chain, and that node could not read its own
+/// records.
 #[test]
-fn a_box_that_the_chain_has_left_out_reads_what_it_has() {
-    let world = &mut two_nodes_with_a_log();
+fn node_dropped_from_chain_reads_local_records() {
+    let world = &mut two_nodes_with_log();
     let first = voter(world);
     let second = 1 - first;
     append(world, second, 1..=1);
     world.cut_off(second);
     world.run(SECOND + SECOND / 2);
-    // Long enough to learn of the new chain, and too short to join it.
+    // Long enough to learn of the new chain, but too short to join it.
     world.heal();
     world.run(SECOND);
     world.cut_power(first);
@@ -29,7 +30,7 @@ fn a_box_that_the_chain_has_left_out_reads_what_it_has() {
     assert_eq!(texts(&next_page), ["2"]);
 }
 
-/// Returns a page of the command behind `primer log read` and `primer log follow`.
+/// Returns one page from the command behind `primer log read` and `primer log follow`.
 fn read_page(world: &mut World, at: usize, mut fields: Value) -> Value {
     fields["command"] = json!("read");
     fields["name"] = json!(LOG);
@@ -43,8 +44,8 @@ fn texts(page: &Value) -> Vec<&str> {
     page["records"].as_array().unwrap().iter().map(|record| record["text"].as_str().unwrap()).collect()
 }
 
-/// Lets the first box take 20 large records with the number 1 in a cut.
-fn append_large_in_cut(world: &mut World, first: usize) {
+/// Appends 20 large records, all numbered 1, to the first node during a partition.
+fn append_large_during_partition(world: &mut World, first: usize) {
     world.cut_off(1 - first);
     let mut camera = world.connect(first, wire::connect(Version::V5, ""), &[]);
     for pid in 1..=20 {
@@ -53,21 +54,22 @@ fn append_large_in_cut(world: &mut World, first: usize) {
     world.run(2 * SECOND + SECOND / 2);
 }
 
-/// Lets the second box miss large records, and come back over a link that is too thin to fetch them.
-fn leave_second_box_behind(world: &mut World, first: usize) {
-    append_large_in_cut(world, first);
+/// Makes the second node miss some large records, then reconnects it over a link too slow to fetch them.
+fn make_second_node_lag(world: &mut World, first: usize) {
+    append_large_during_partition(world, first);
     world.heal();
     world.network.lock().links.bandwidth = Some(1_000);
     world.run(4 * SECOND);
 }
 
-/// Regression: `primer log follow` passed over the records of a box that was off for half a minute, and never got them.
+/// Regression: `primer log follow` skipped the records of a node that was down for half a minute, and never received
+/// them.
 #[test]
 #[ignore = "slow"]
-fn the_command_that_follows_a_log_gets_the_records_of_a_box_that_returns() {
-    let world = &mut two_nodes_with_a_log();
+fn log_follow_receives_records_from_returning_node() {
+    let world = &mut two_nodes_with_log();
     let first = voter(world);
-    leave_second_box_behind(world, first);
+    make_second_node_lag(world, first);
     world.cut_power(first);
     append(world, 1 - first, 2..=2);
     world.run(40 * SECOND);
@@ -88,15 +90,15 @@ fn the_command_that_follows_a_log_gets_the_records_of_a_box_that_returns() {
     assert_eq!(follow(world), "1".repeat(21 - during_outage.len()));
 }
 
-/// Regression: the second box had not fetched the last records when the first one went back to an image. The new
-/// records of that box filled the hole, and a group that had had the real ones never got them.
+/// Regression: the second node had not fetched the last records when the first was rolled back to an image. The first
+/// node's new records filled the hole, so a group that had already consumed the original ones never received them.
 #[test]
 #[ignore = "slow"]
-fn records_of_an_old_image_do_not_take_the_offsets_of_records_that_are_lost() {
-    let world = &mut two_nodes_with_a_log();
+fn old_image_does_not_reuse_offsets_of_lost_records() {
+    let world = &mut two_nodes_with_log();
     let first = voter(world);
     let image = world.machines[first].disk.snapshot();
-    append_large_in_cut(world, first);
+    append_large_during_partition(world, first);
     let reset = json!({"command": "resetGroup", "name": LOG, "group": "export", "to": 20});
     assert_eq!(world.command(first, "log", &reset)["error"], Value::Null);
     world.heal();
@@ -110,14 +112,14 @@ fn records_of_an_old_image_do_not_take_the_offsets_of_records_that_are_lost() {
     world.boot(1 - first);
     world.run(15 * SECOND);
     let mut worker = subscribe(world, 1 - first, "worker", "$share/export/$log/history");
-    assert_eq!(numbers_of(&take_all(world, &mut worker, 5)), [2, 3, 4]);
+    assert_eq!(message_numbers(&take_all(world, &mut worker, 5)), [2, 3, 4]);
 }
 
-/// Regression: the first box came back for a moment, as a chain of one. The outbox of the second box emptied itself
-/// into that chain, and the records of the whole outage died with the first box.
+/// Regression: the first node came back briefly, as a chain of one. The second node's outbox drained into that chain,
+/// and all records from the outage were lost with the first node.
 #[test]
-fn an_outbox_keeps_its_records_until_its_box_is_back_in_the_chain() {
-    let world = &mut two_nodes_with_a_log();
+fn outbox_keeps_records_until_node_rejoins_chain() {
+    let world = &mut two_nodes_with_log();
     let first = voter(world);
     let second = 1 - first;
     append(world, second, 1..=1);
@@ -129,17 +131,17 @@ fn an_outbox_keeps_its_records_until_its_box_is_back_in_the_chain() {
     world.boot(first);
     world.run(SECOND);
     world.cut_power(first);
-    world.machines[first].replace_box();
+    world.machines[first].replace_hardware();
     world.boot(first);
     world.run(15 * SECOND);
     assert_eq!(numbers(world, second), [1, 2, 3, 4]);
 }
 
-/// Regression: the second box answered too late while the merge filled a thin link. The chain then left it out for 30
-/// s, although the link was free again.
+/// Regression: the second node responded too late while the merge saturated a slow link. The chain then excluded it for
+/// 30 s, even though the link was free again.
 #[test]
-fn a_box_joins_the_chain_as_soon_as_its_link_is_free() {
-    let world = &mut two_nodes_with_a_log();
+fn node_rejoins_chain_as_soon_as_link_is_free() {
+    let world = &mut two_nodes_with_log();
     let first = voter(world);
     let second = 1 - first;
     world.cut_off(second);
@@ -159,51 +161,51 @@ fn a_box_joins_the_chain_as_soon_as_its_link_is_free() {
     assert_eq!(numbers(world, second), [1, 2, 3]);
 }
 
-/// Regression: the first box died before the second one had fetched the records of a cut. Readers and groups there
-/// waited for these records for ever, and got nothing new.
+/// Regression: the first node died before the second had fetched the records from a partition. Readers and groups there
+/// waited forever for those records and received nothing new.
 #[test]
 #[ignore = "slow"]
-fn readers_and_groups_do_not_wait_for_ever_for_records_that_only_a_dead_box_has() {
+fn readers_and_groups_skip_records_held_only_by_dead_node() {
     for filter in ["$log/history/from/earliest", "$share/export/$log/history"] {
-        let world = &mut two_nodes_with_a_log();
+        let world = &mut two_nodes_with_log();
         let first = voter(world);
         let second = 1 - first;
         let mut client = subscribe(world, second, "reader", filter);
         take_all(world, &mut client, 1);
-        leave_second_box_behind(world, first);
+        make_second_node_lag(world, first);
         world.cut_power(first);
         append(world, second, 2..=2);
-        let got = numbers_of(&take_all(world, &mut client, 40));
+        let got = message_numbers(&take_all(world, &mut client, 40));
         assert!(got.len() < 20 && got.last() == Some(&2), "{filter}: {got:?}");
         assert_eq!(numbers(world, second).last(), Some(&2), "a read up to the end");
     }
 }
 
-/// Regression: the record was in the tail of the surviving head, and in its outbox. A reader got it a second time when
-/// the log was back, after newer records.
+/// Regression: the record was both in the surviving head's tail and in its outbox. When the log recovered, a reader
+/// received it a second time, after newer records.
 #[test]
 #[ignore = "slow"]
-fn a_record_that_is_under_way_when_the_first_box_dies_comes_once() {
+fn record_in_flight_when_voter_dies_is_delivered_once() {
     for filter in ["$log/history/from/earliest", "$share/export/$log/history"] {
-        let world = &mut two_nodes_with_a_log();
+        let world = &mut two_nodes_with_log();
         let first = voter(world);
         let second = 1 - first;
-        // A voter that stops cleanly would pass its vote on. One whose disk hangs only drops out of the chain.
+        // A voter that stops cleanly would hand over its vote. One whose disk hangs only drops out of the chain.
         world.machines[first].set_disk_hangs(true);
         append(world, second, 1..=1);
         world.machines[first].set_disk_hangs(false);
         world.run(10 * SECOND);
         let mut client = subscribe(world, second, "reader", filter);
-        assert_eq!(numbers_of(&take_all(world, &mut client, 3)), [1], "{filter}");
+        assert_eq!(message_numbers(&take_all(world, &mut client, 3)), [1], "{filter}");
         assert!(world.with(second, |node| node.log(LOG).unwrap().is_head()));
 
         world.kill(first);
         append(world, second, 2..=4);
-        assert_eq!(numbers_of(&take_all(world, &mut client, 3)), [2, 3, 4], "{filter}");
+        assert_eq!(message_numbers(&take_all(world, &mut client, 3)), [2, 3, 4], "{filter}");
         world.boot(first);
-        // A group gets a provisional record again if the log takes it before the acknowledgement has arrived.
+        // A group receives a provisional record again if the log accepts it before the acknowledgment arrives.
         world.run(2 * SECOND);
         append(world, second, 5..=5);
-        assert_eq!(numbers_of(&take_all(world, &mut client, 10)), [5], "{filter}, with the first box");
+        assert_eq!(message_numbers(&take_all(world, &mut client, 10)), [5], "{filter}, with the first box");
     }
 }

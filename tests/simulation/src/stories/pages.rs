@@ -1,4 +1,5 @@
-//! The rule for damage in a pair, tried on each page of each file: nothing is lost, and the copy is repaired.
+//! Damages every page of every file in a two-node cluster in turn, and checks that nothing is lost and the copy is
+//! repaired.
 
 use std::collections::BTreeSet;
 
@@ -13,13 +14,13 @@ use crate::{
 const PAGE: u64 = 4096;
 const SLEEPER: &str = "sleeper";
 
-/// Time after a start in which the scrub has read this store, and the other node has answered.
+/// Time after startup by which the scrub has read this store and the other node has responded.
 const FIRST_SCRUB: u64 = 75 * SECOND;
 
-/// Number of waiting messages. They fill more than the journal.
+/// Number of queued messages, enough to overflow the journal.
 const MESSAGES: u16 = 100;
 
-/// Returns the images of two nodes with two queues, a session and a retained message.
+/// Returns disk images of two nodes with two queues, a session and a retained message.
 fn aged_pair(world: &mut World) -> [Folder; 2] {
     world.connect(0, persistent(SLEEPER), &[("n/#", 1)]).send(&wire::disconnect());
     let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
@@ -55,7 +56,7 @@ fn subscribe(world: &mut World, at: usize, filter: &str) -> Connection {
     subscriber
 }
 
-/// Acknowledges messages until each of the first `count` has come.
+/// Acknowledges messages until each of the first `count` has arrived.
 #[track_caller]
 fn expect(world: &mut World, mut subscriber: Connection, count: u16) {
     let mut missing: BTreeSet<u16> = (0..count).collect();
@@ -67,7 +68,7 @@ fn expect(world: &mut World, mut subscriber: Connection, count: u16) {
     }
 }
 
-/// Lets the scrub find the damage, and then checks that the damaged node has everything without its peer.
+/// Lets the scrub find the damage, then checks that the damaged node has everything without its peer.
 fn check_repair(world: &mut World, damaged: usize) {
     world.run(FIRST_SCRUB);
     assert_eq!(world.objections(1 - damaged), [""; 0]);
@@ -85,7 +86,7 @@ fn check_repair(world: &mut World, damaged: usize) {
 
 #[test]
 #[ignore = "slow"]
-fn a_bad_page_of_a_stopped_node_costs_a_pair_nothing() {
+fn pair_loses_nothing_to_bad_page_on_stopped_node() {
     let world = &mut World::start(0, 2);
     let images = aged_pair(world);
     for damaged in world.all() {
@@ -101,7 +102,7 @@ fn a_bad_page_of_a_stopped_node_costs_a_pair_nothing() {
 
 #[test]
 #[ignore = "slow"]
-fn a_bad_page_of_a_running_node_costs_a_pair_nothing() {
+fn pair_loses_nothing_to_bad_page_on_running_node() {
     let world = &mut World::start(0, 2);
     let images = aged_pair(world);
     for damaged in world.all() {
@@ -111,7 +112,7 @@ fn a_bad_page_of_a_running_node_costs_a_pair_nothing() {
             world.note(format!("page {page} of {name} at node{damaged} is zeroed"));
             let disk = world.machines[damaged].disk.clone();
             disk.edit(|folder| zero(folder, &name, page));
-            // All of this store is in redb's cache, which a failed write empties.
+            // The whole store fits in redb's cache, so clear the cache with a failed write.
             disk.set_fault(Some(Fault { what: What::Write, after: 0, times: 1, error: Error::Eio }));
             let mut publisher = world.connect(damaged, wire::connect(Version::V5, ""), &[]);
             publisher.send(&Publish { retain: true, ..wire::publish(Version::V5, "other", &[1; 30_000]) }.build());

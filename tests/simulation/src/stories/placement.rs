@@ -1,4 +1,4 @@
-//! Queues in clusters with more nodes than copies.
+//! Tests queues in clusters that have more nodes than copies.
 
 use std::{ops::Range, time::Duration};
 
@@ -14,7 +14,7 @@ use crate::world::{Observers, SECOND, World};
 
 pub(super) const JOBS: &str = "jobs";
 
-/// Time after which each node has the copies that it should have, and no others.
+/// Time after which each node has exactly the copies it should have.
 const SETTLED: u64 = 20 * SECOND;
 
 pub(super) fn cluster_with(seed: u64, nodes: usize, definition: Definition) -> World {
@@ -28,7 +28,7 @@ fn five_nodes(definition: Definition) -> World {
     cluster_with(0, 5, definition)
 }
 
-/// Runs a task with the queue at a node, and waits for its result.
+/// Runs a task against the queue on a node and waits for its result.
 #[track_caller]
 fn at_node<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
     world: &mut World,
@@ -39,7 +39,7 @@ fn at_node<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
     world.until("the task has ended", |_| result.try_recv().ok())
 }
 
-/// Pushes numbers, each with itself as its identifier.
+/// Pushes numbers, using each number as its own message ID.
 #[track_caller]
 pub(super) fn push(world: &mut World, at: usize, numbers: Range<u32>) {
     let messages: Vec<Message> =
@@ -48,7 +48,8 @@ pub(super) fn push(world: &mut World, at: usize, numbers: Range<u32>) {
     assert!(receipts.iter().all(Result::is_ok), "{receipts:?}");
 }
 
-/// Acknowledges messages until none comes for 5 seconds. Returns their numbers, with true for each redelivery.
+/// Acknowledges messages until none arrives for 5 seconds. Returns their numbers, each with a flag that is true for
+/// redeliveries.
 fn work(world: &mut World, at: usize, group: &'static str) -> Vec<(u32, bool)> {
     at_node(world, at, async move |queue| {
         let mut consumer = queue.group(group).unwrap().consume(10).unwrap();
@@ -69,7 +70,7 @@ fn info(world: &World, at: usize) -> QueueInfo {
     world.with(at, |node| node.queue(JOBS).unwrap().info())
 }
 
-/// Returns the running holders, the leader first, and the other running nodes.
+/// Returns the running holders, leader first, and the other running nodes.
 pub(super) fn holders_and_others(world: &World) -> (Vec<usize>, Vec<usize>) {
     let (mut holders, others): (Vec<_>, _) = world.running().into_iter().partition(|at| info(world, *at).is_holder);
     holders.sort_by_key(|at| info(world, *at).leader != Some(world.machines[*at].id));
@@ -82,7 +83,7 @@ fn messages_at(world: &World, nodes: &[usize]) -> Vec<usize> {
 
 #[test]
 #[ignore = "slow"]
-fn two_nodes_hold_a_queue_and_the_others_only_what_was_published_there() {
+fn two_holders_store_all_and_others_only_local_messages() {
     let world = &mut five_nodes(Definition::default());
     for at in world.all() {
         let first = 100 * at as u32;
@@ -97,7 +98,7 @@ fn two_nodes_hold_a_queue_and_the_others_only_what_was_published_there() {
 
 #[test]
 #[ignore = "slow"]
-fn the_holders_are_in_two_zones() {
+fn holders_span_two_zones() {
     for seed in [3, 7, 11, 15] {
         let (holders, _) = holders_and_others(&cluster_with(seed, 6, Definition::default()));
         assert_eq!((holders.len(), (holders[0] + holders[1]) % 2), (2, 1), "seed {seed}");
@@ -105,7 +106,7 @@ fn the_holders_are_in_two_zones() {
 }
 
 #[test]
-fn every_node_holds_a_queue_on_request() {
+fn copies_all_replicates_to_every_node() {
     let everywhere = Definition { copies: Some(Copies::All), ..Definition::default() };
     let world = &mut cluster_with(0, 4, everywhere);
     push(world, 0, 0..10);
@@ -114,7 +115,7 @@ fn every_node_holds_a_queue_on_request() {
 }
 
 #[test]
-fn count_browse_move_and_purge_give_the_same_answer_at_every_node() {
+fn count_browse_move_and_purge_agree_on_every_node() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
     world.with(0, |node| node.create_queue("later", Definition::default()).unwrap());
@@ -138,7 +139,7 @@ fn count_browse_move_and_purge_give_the_same_answer_at_every_node() {
 }
 
 #[test]
-fn a_page_of_large_messages_comes_in_parts() {
+fn browsing_large_messages_is_paginated() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
     let large = vec![Message::new(vec![0; 400_000]); 4];
@@ -151,7 +152,7 @@ fn a_page_of_large_messages_comes_in_parts() {
 
 #[test]
 #[ignore = "slow"]
-fn a_node_without_the_messages_deletes_them_and_starts_a_group_behind_them() {
+fn non_holder_can_start_group_at_end_and_delete_queue() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
     world.with(0, |node| drop(node.queue(JOBS).unwrap().group("first").unwrap()));
@@ -172,7 +173,7 @@ fn a_node_without_the_messages_deletes_them_and_starts_a_group_behind_them() {
 }
 
 #[test]
-fn a_full_queue_refuses_at_every_node() {
+fn full_queue_rejects_on_every_node() {
     let world = &mut five_nodes(Definition { max_messages: 10, ..Definition::default() });
     let (_, others) = holders_and_others(world);
     push(world, others[0], 0..10);
@@ -187,7 +188,7 @@ fn a_full_queue_refuses_at_every_node() {
 
 #[test]
 #[ignore = "slow"]
-fn a_repeated_publish_at_a_node_without_the_first_one_counts_once() {
+fn duplicate_publish_via_other_non_holder_is_deduplicated() {
     let world = &mut five_nodes(Definition { dedupe_window: Duration::from_secs(60), ..Definition::default() });
     let (_, others) = holders_and_others(world);
     push(world, others[0], 0..3);
@@ -203,10 +204,10 @@ fn a_repeated_publish_at_a_node_without_the_first_one_counts_once() {
     assert_eq!(messages_at(world, &world.running()), [0; 5]);
 }
 
-/// The stand-in gets the messages twice. It must not take them for duplicates of those that it has given away.
+/// The stand-in receives the messages twice. It must not mistake them for duplicates of the ones it handed back.
 #[test]
 #[ignore = "slow"]
-fn another_node_stands_in_for_a_dead_holder_until_that_returns() {
+fn stand_in_replaces_dead_holder_until_it_returns() {
     let world = &mut five_nodes(Definition { dedupe_window: Duration::from_secs(600), ..Definition::default() });
     let (holders, others) = holders_and_others(world);
     push(world, holders[0], 0..100);
@@ -227,10 +228,10 @@ fn another_node_stands_in_for_a_dead_holder_until_that_returns() {
     assert_eq!(drain(world, others[0]), Vec::from_iter(0..100));
 }
 
-/// The only other copy of these messages is in the memory of the returning holder, until it is asked to store them.
+/// The only other copy of these messages is in the returning holder's memory, until it is asked to store them.
 #[test]
 #[ignore = "slow"]
-fn a_stand_in_keeps_its_copies_while_the_disk_of_a_holder_hangs() {
+fn stand_in_keeps_copies_while_holder_disk_hangs() {
     let world = &mut five_nodes(Definition::default());
     let (holders, _) = holders_and_others(world);
     world.cut_off(holders[1]);
@@ -247,7 +248,7 @@ fn a_stand_in_keeps_its_copies_while_the_disk_of_a_holder_hangs() {
 
 #[test]
 #[ignore = "slow"]
-fn a_node_that_was_alone_serves_its_own_messages_and_gives_the_queue_back() {
+fn isolated_node_serves_local_messages_then_hands_queue_back() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
     push(world, holders[0], 1_000..1_100);
@@ -267,7 +268,7 @@ fn a_node_that_was_alone_serves_its_own_messages_and_gives_the_queue_back() {
 
 #[test]
 #[ignore = "slow"]
-fn a_new_node_gets_its_share_of_the_queues_and_nothing_else_moves() {
+fn new_node_takes_its_share_without_other_moves() {
     let world = &mut World::start_with(0, 3, [].into(), Observers::default());
     let names = || (0..40).map(|number| format!("q{number}"));
     let mut pushed = world.spawn(0, async move |node| {
@@ -277,7 +278,7 @@ fn a_new_node_gets_its_share_of_the_queues_and_nothing_else_moves() {
     });
     world.until("all is pushed", |_| pushed.try_recv().ok());
     world.run(SECOND);
-    // Node 0 keeps its own messages in any case.
+    // Node 0 always keeps its own messages.
     let has_copy = |node: &Node, name: &str| node.find_queue(name).is_some_and(|queue| queue.info().messages_here > 0);
     let queues_at = |world: &World, at| -> Vec<String> {
         world.with(at, |node| names().filter(|name| has_copy(node, name)).collect())
@@ -296,7 +297,7 @@ fn a_new_node_gets_its_share_of_the_queues_and_nothing_else_moves() {
 
 #[test]
 #[ignore = "slow"]
-fn publishers_have_their_copies_while_a_returning_holder_catches_up() {
+fn publishes_are_replicated_while_holder_catches_up() {
     let world =
         &mut five_nodes(Definition { under_replicated: Some(UnderReplicated::Reject), ..Definition::default() });
     let (holders, _) = holders_and_others(world);
@@ -311,9 +312,9 @@ fn publishers_have_their_copies_while_a_returning_holder_catches_up() {
     assert!(messages_at(world, &holders)[1] < 3_000, "the holder is still behind");
 }
 
-/// Regression: the purge removed only the messages of the node that was asked, and reported success.
+/// Regression: the purge removed only the messages on the node that received the request, and reported success.
 #[test]
-fn a_purge_waits_for_the_next_leader() {
+fn purge_waits_for_next_leader() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
     push(world, holders[0], 0..20);
@@ -324,9 +325,9 @@ fn a_purge_waits_for_the_next_leader() {
     assert!(drain(world, asked).is_empty());
 }
 
-/// Regression: the answer was that no message has moved.
+/// Regression: the response claimed that no messages had been moved.
 #[test]
-fn a_move_whose_leader_falls_silent_says_so() {
+fn move_fails_when_leader_is_unreachable() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
     push(world, holders[0], 0..20);
@@ -335,10 +336,10 @@ fn a_move_whose_leader_falls_silent_says_so() {
     assert_eq!(moved, Err(QueueError::OutOfReach(JOBS.to_owned())));
 }
 
-/// Regression: bridges and rules deleted a former queue that looked empty, and its holders lost the group.
+/// Regression: bridges and rules deleted an obsolete queue that looked empty, and its holders lost the group.
 #[test]
 #[ignore = "slow"]
-fn a_queue_is_not_taken_for_empty_after_a_start_or_without_its_holders() {
+fn queue_is_not_assumed_empty_after_restart_or_partition() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
     let is_empty = |world: &World| world.with(others[0], |node| node.queue(JOBS).unwrap().is_surely_empty());
@@ -356,7 +357,7 @@ fn a_queue_is_not_taken_for_empty_after_a_start_or_without_its_holders() {
 
 #[test]
 #[ignore = "slow"]
-fn a_purge_without_any_holder_is_an_error() {
+fn purge_fails_without_reachable_holder() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
     push(world, holders[0], 0..5);
@@ -366,10 +367,10 @@ fn a_purge_without_any_holder_is_an_error() {
     assert_eq!(purged, Err(QueueError::OutOfReach(JOBS.to_owned())));
 }
 
-/// Regression: the purge was refused, and a node without a copy showed an empty queue.
+/// Regression: the purge was rejected, and a node without a copy showed an empty queue.
 #[test]
 #[ignore = "slow"]
-fn a_queue_that_has_outlived_both_holders_is_browsed_and_purged() {
+fn browse_and_purge_work_after_both_holders_are_replaced() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
     push(world, holders[0], 0..20);
@@ -386,7 +387,7 @@ fn a_queue_that_has_outlived_both_holders_is_browsed_and_purged() {
 
 #[test]
 #[ignore = "slow"]
-fn nodes_that_lack_the_backlog_do_not_answer_for_the_queue() {
+fn nodes_without_backlog_reject_browse_and_purge() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
     push(world, holders[0], 0..20);
@@ -402,10 +403,10 @@ fn nodes_that_lack_the_backlog_do_not_answer_for_the_queue() {
     }
 }
 
-/// Regression: the drain ended as soon as the other holder had confirmed, which then had the only copy.
+/// Regression: the drain finished as soon as the other holder confirmed, leaving that holder with the only copy.
 #[test]
 #[ignore = "slow"]
-fn a_draining_holder_waits_for_the_node_that_takes_its_place() {
+fn draining_holder_waits_for_replacement() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
     let backlog = vec![Message::new(vec![0; 1_000]); 200];
@@ -416,10 +417,10 @@ fn a_draining_holder_waits_for_the_node_that_takes_its_place() {
     assert_eq!(messages_at(world, &others).iter().sum::<usize>(), 200);
 }
 
-/// Regression: a worker with a large window held its whole backlog, and so seemed to keep up.
+/// Regression: a worker with a large window held its entire backlog, so it appeared to be keeping up.
 #[test]
 #[ignore = "slow"]
-fn a_worker_that_falls_behind_is_an_alarm_at_every_node() {
+fn lagging_worker_raises_alarm_on_every_node() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
     let mut worker = world.with(holders[0], |node| node.queue(JOBS).unwrap().consume(1_000).unwrap());

@@ -1,4 +1,4 @@
-//! An operator replaces or reboots one box after the other, while sensors publish for sessions whose clients are away.
+//! An operator replaces or reboots one node after another, while sensors publish to offline sessions.
 
 use std::collections::BTreeSet;
 
@@ -8,14 +8,14 @@ use crate::{
     dice::Dice,
     load::persistent,
     schedule::EVERYDAY_FROM,
-    sweep::number_from,
+    sweep::number_from_env,
     world::{Connection, SECOND, World},
 };
 
 const NODES: usize = 3;
 const VANS: usize = 6;
 
-/// Publisher with one message in flight, which takes the next node when its connection ends.
+/// A publisher with one message in flight, which moves to the next node when its connection closes.
 struct Sensor {
     topic: String,
     node: usize,
@@ -44,8 +44,8 @@ fn run(world: &mut World, sensors: &mut [Sensor], steps: u64) {
     }
 }
 
-/// Receives all acknowledged messages. Returns the first one that comes before an earlier message of its sensor.
-fn first_overtaker(world: &mut World, mut van: Connection, sensors: &[Sensor]) -> Option<String> {
+/// Receives all acknowledged messages. Returns the first one that overtakes an earlier message from the same sensor.
+fn first_out_of_order(world: &mut World, mut van: Connection, sensors: &[Sensor]) -> Option<String> {
     let mut received = vec![BTreeSet::new(); sensors.len()];
     while sensors.iter().zip(&received).any(|(sensor, numbers)| numbers.len() < sensor.count.into()) {
         let Packet::Publish(message) = world.until("a message", |_| van.next()) else { continue };
@@ -60,8 +60,8 @@ fn first_overtaker(world: &mut World, mut van: Connection, sensors: &[Sensor]) -
     None
 }
 
-/// Returns the violations of the order.
-fn replace_boxes(seed: u64) -> Vec<String> {
+/// Returns the ordering violations.
+fn replace_nodes(seed: u64) -> Vec<String> {
     let mut dice = Dice::new(seed, "replacements");
     let world = &mut World::start(seed, NODES);
     let vans: Vec<String> = (0..VANS).map(|number| format!("van{number}")).collect();
@@ -75,7 +75,7 @@ fn replace_boxes(seed: u64) -> Vec<String> {
         let at = dice.index(NODES);
         world.kill(at);
         if !dice.one_in(3) {
-            world.machines[at].replace_box();
+            world.machines[at].replace_hardware();
         }
         run(world, sensors, dice.pick(&[SECOND / 5, SECOND, 4 * SECOND]));
         world.boot(at);
@@ -88,15 +88,15 @@ fn replace_boxes(seed: u64) -> Vec<String> {
     }
     let check = |id: &String| {
         let van = world.connect(dice.index(NODES), persistent(id), &[]);
-        Some(format!("seed {seed}: {id} gets {}", first_overtaker(world, van, sensors)?))
+        Some(format!("seed {seed}: {id} gets {}", first_out_of_order(world, van, sensors)?))
     };
     vans.iter().filter_map(check).collect()
 }
 
 #[test]
 #[ignore = "slow"]
-fn absent_sessions_keep_the_order_of_publishers_that_move() {
-    let seeds = 0..number_from("PRIMER_SEEDS").unwrap_or(6);
-    let violations: Vec<String> = seeds.flat_map(|seed| replace_boxes(seed + seed % 2 * EVERYDAY_FROM)).collect();
+fn offline_sessions_keep_order_of_moving_publishers() {
+    let seeds = 0..number_from_env("PRIMER_SEEDS").unwrap_or(6);
+    let violations: Vec<String> = seeds.flat_map(|seed| replace_nodes(seed + seed % 2 * EVERYDAY_FROM)).collect();
     assert!(violations.is_empty(), "{violations:#?}");
 }

@@ -1,4 +1,4 @@
-//! Orderly restarts, as for an upgrade, and a restart after a site-wide power cut.
+//! Tests graceful restarts, as during an upgrade, and a restart after a site-wide power cut.
 
 use primer_harness::wire::{self, Publish, Version};
 
@@ -9,7 +9,7 @@ use crate::{
     world::{Observers, SECOND, World},
 };
 
-/// Stops a broker as SIGTERM does, and starts it again.
+/// Stops a broker as SIGTERM would, and restarts it.
 fn restart(world: &mut World, load: &mut Load, at: usize) {
     let stopping = world.terminate(at).unwrap();
     world.until("the broker has stopped", |world| {
@@ -53,7 +53,7 @@ fn rolling_restarts_keep_rule_state() {
     }
 }
 
-/// Regression: followers confirmed copies that they had only in memory, so the latest messages were lost with the
+/// Regression: followers confirmed copies that they held only in memory, so the latest messages were lost with the
 /// leader's disk.
 #[test]
 #[ignore = "slow"]

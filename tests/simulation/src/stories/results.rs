@@ -1,4 +1,5 @@
-//! Transactions that turn the messages of a queue into new ones, as a rule does, while copies are short.
+//! Tests transactions that turn a queue's messages into new ones, as a rule does, while the cluster is
+//! under-replicated.
 
 use primer::{Definition, Message, Node};
 
@@ -11,18 +12,18 @@ use crate::{
 const RESULTS: &str = "results";
 const JOB_COUNT: u32 = 20;
 
-/// Bytes in each step with which the backlog takes about half a minute.
+/// Bytes per step at which the backlog takes about half a minute to transfer.
 const THIN_BYTES: usize = 5 * SLOW_BYTES;
 
-/// Ways to keep the messages of the topic [`RESULTS`].
-const KEEPERS: [fn(&mut World); 2] = [bind_queue, subscribe_absent_client];
+/// Ways to store the messages published to [`RESULTS`].
+const KEEPERS: [fn(&mut World); 2] = [bind_queue, subscribe_offline_client];
 
 fn bind_queue(world: &mut World) {
     let definition = Definition { bind: vec![RESULTS.to_owned()], ..Definition::default() };
     world.with(0, |node| node.create_queue(RESULTS, definition).unwrap());
 }
 
-fn subscribe_absent_client(world: &mut World) {
+fn subscribe_offline_client(world: &mut World) {
     world.connect(0, persistent("sleeper"), &[(RESULTS, 1)]);
 }
 
@@ -30,8 +31,8 @@ fn result_of(bytes: usize) -> Message {
     Message::new(vec![0; bytes]).topic(RESULTS).qos(1)
 }
 
-/// Two nodes, of which the leader has finished all jobs while the other one was off. That node is back, and the results
-/// wait behind a backlog of 2 MB.
+/// Two nodes, where the leader finished all jobs while the other node was down. That node is back, and the results are
+/// queued behind a 2 MB backlog.
 struct Outage {
     world: World,
     leader: usize,
@@ -77,7 +78,7 @@ impl Outage {
         });
     }
 
-    /// Cuts the power of the leader after so many seconds. Returns the number of jobs that the other node delivers.
+    /// Cuts the leader's power after `seconds`. Returns the number of jobs that the other node delivers.
     fn jobs_after_death(mut self, seconds: u64) -> u32 {
         self.world.run(seconds * SECOND);
         self.world.cut_power(self.leader);
@@ -85,10 +86,10 @@ impl Outage {
     }
 }
 
-/// Regression: the other node deleted the jobs before it had their results, and the leader's death lost both.
+/// Regression: the other node deleted the jobs before it had their results, so both were lost when the leader died.
 #[test]
 #[ignore = "slow"]
-fn a_node_keeps_finished_jobs_while_it_lacks_their_results() {
+fn follower_keeps_finished_jobs_until_results_arrive() {
     for keeper in KEEPERS {
         assert_eq!(Outage::new(keeper, THIN_BYTES).jobs_after_death(0), JOB_COUNT);
     }
@@ -96,7 +97,7 @@ fn a_node_keeps_finished_jobs_while_it_lacks_their_results() {
 
 #[test]
 #[ignore = "slow"]
-fn a_node_lets_finished_jobs_go_once_it_has_their_results() {
+fn follower_drops_finished_jobs_once_results_arrive() {
     for keeper in KEEPERS {
         assert_eq!(Outage::new(keeper, THIN_BYTES).jobs_after_death(40), 0);
     }
@@ -105,14 +106,14 @@ fn a_node_lets_finished_jobs_go_once_it_has_their_results() {
 /// The backlog takes longer than 100 seconds.
 #[test]
 #[ignore = "slow"]
-fn a_node_keeps_finished_jobs_for_a_minute_at_most() {
+fn follower_keeps_finished_jobs_at_most_one_minute() {
     assert_eq!(Outage::new(bind_queue, SLOW_BYTES).jobs_after_death(50), JOB_COUNT);
     assert_eq!(Outage::new(bind_queue, SLOW_BYTES).jobs_after_death(70), 0);
 }
 
 #[test]
 #[ignore = "slow"]
-fn finished_jobs_do_not_fill_the_queue_at_the_other_node() {
+fn finished_jobs_do_not_fill_follower_queue() {
     let mut outage = Outage::new(bind_queue, THIN_BYTES);
     for round in 1..=5 {
         push(&mut outage.world, outage.other, round * JOB_COUNT..(round + 1) * JOB_COUNT);
@@ -121,7 +122,7 @@ fn finished_jobs_do_not_fill_the_queue_at_the_other_node() {
 }
 
 #[test]
-fn a_purge_also_holds_for_hidden_jobs() {
+fn purge_also_removes_hidden_jobs() {
     let mut outage = Outage::new(bind_queue, THIN_BYTES);
     outage.at_leader(async |node| {
         let jobs = node.queue(JOBS).unwrap();

@@ -1,22 +1,22 @@
-//! The smallest schedules of seeds that have failed. Each runs under the load and the checkers of a random run.
+//! Minimized schedules from seeds that once failed. Each runs with the load and checkers of a random run.
 
 use std::ops::Range;
 
 use crate::{
     run::run,
-    schedule::{Fault, Schedule, Spell, Workload, WrongTime},
+    schedule::{Fault, Schedule, ScheduledFault, Workload, WrongTime},
     world::{Observers, SLOW_BYTES},
 };
 
-/// Runs faults, each at a node and for a range of steps, and asserts that all invariants hold.
+/// Runs the given faults, each on a node for a range of steps, and asserts that all invariants hold.
 #[track_caller]
 fn replay(seed: u64, nodes: usize, workloads: &[Workload], faults: &[(Fault, usize, Range<u64>)]) {
-    let spells = faults.iter().cloned().map(|(fault, node, steps)| Spell { fault, node, steps }).collect();
+    let spells = faults.iter().cloned().map(|(fault, node, steps)| ScheduledFault { fault, node, steps }).collect();
     let schedule = Schedule { seed, nodes, workloads: workloads.iter().copied().collect(), spells };
     assert!(run(&schedule, Observers::default()).is_empty(), "{}", crate::story::tell(&schedule));
 }
 
-/// Does the same with the whole schedule of a seed.
+/// Does the same for a seed's full schedule.
 #[track_caller]
 fn replay_seed(seed: u64) {
     let violations = run(&Schedule::of(seed), Observers::default());
@@ -52,8 +52,8 @@ fn brief_session_may_expire_while_client_waits_for_frozen_node() {
     replay(2_040_493, 3, &[Workload::BriefSession], &faults);
 }
 
-/// The only voter had stored a record but not yet forwarded it, so the publisher's node appended the record again.
-/// Seed 3010188 failed in the same way.
+/// The only voter had stored a record but not yet forwarded it, so the publisher's node appended it again. Seed 3010188
+/// failed in the same way.
 #[test]
 #[ignore = "slow"]
 fn readmitted_voter_may_duplicate_records_in_flight() {
@@ -93,10 +93,10 @@ fn valves_end_on_newest_command_after_partition() {
     }
 }
 
-/// The only node with some records gave no answer while it was reconciling, and the group gave the records up.
+/// The only node holding some records did not respond while it was reconciling, so the group gave up on them.
 #[test]
 #[ignore = "slow"]
-fn a_group_waits_for_the_records_of_a_node_that_returns_from_an_old_image() {
+fn group_waits_for_records_from_rolled_back_node() {
     let faults = [
         (Fault::SyncFails, 0, 900..974),
         (Fault::Isolation, 0, 1096..1563),
@@ -106,11 +106,11 @@ fn a_group_waits_for_the_records_of_a_node_that_returns_from_an_old_image() {
     replay(116_841, 2, &[Workload::Sessions, Workload::Log, Workload::Devices, Workload::Bulk], &faults);
 }
 
-/// The node with the full disk handed the wills of the far side to a third node at once, which took the clients for
-/// dead.
+/// The node with the full disk immediately handed the far side's wills to a third node, which assumed that the clients
+/// were dead.
 #[test]
 #[ignore = "slow"]
-fn refused_wills_from_a_cut_wait_until_the_rows_have_merged() {
+fn rejected_wills_from_partition_wait_for_row_merge() {
     let faults = [
         (Fault::BootsWith(WrongTime::MonthAhead), 0, 900..956),
         (Fault::Split, 0, 1304..1736),
@@ -120,19 +120,19 @@ fn refused_wills_from_a_cut_wait_until_the_rows_have_merged() {
     replay(122_962, 3, &[Workload::Subscriptions, Workload::Rule, Workload::Bridge, Workload::Devices], &faults);
 }
 
-/// The will was in the outbox of the log, on one disk, when the other node was told that it was published.
+/// The will was only in the log's outbox, on one disk, when the other node was told that it had been published.
 #[test]
 #[ignore = "slow"]
-fn a_will_stays_in_its_row_until_the_log_has_it() {
+fn will_stays_in_row_until_logged() {
     let faults = [(Fault::OldImage, 1, 900..1386), (Fault::JumpsTo(WrongTime::Year1970), 1, 1350..1426)];
     replay(129_755, 2, &[Workload::Log, Workload::Wills], &faults);
 }
 
-/// The other replica had a hole where the histories had parted. New records filled the place of the real ones, which
-/// the reader had passed.
+/// The other replica had a hole where the histories diverged. New records took the place of the real ones, which the
+/// reader had already passed.
 #[test]
 #[ignore = "slow"]
-fn records_from_an_old_image_do_not_fill_a_hole_of_the_real_history() {
+fn old_image_records_do_not_fill_hole_in_real_history() {
     let faults = [
         (Fault::Sleep, 0, 900..2108),
         (Fault::Isolation, 1, 2475..2671),
@@ -142,10 +142,10 @@ fn records_from_an_old_image_do_not_fill_a_hole_of_the_real_history() {
     replay(129_160, 2, &[Workload::Queues, Workload::Log, Workload::Bulk], &faults);
 }
 
-/// The head had many requests of the outbox in its uncommitted tail, and readers got the later ones from there first.
+/// The head had many outbox requests in its uncommitted tail, and readers received the later ones from there first.
 #[test]
 #[ignore = "slow"]
-fn provisional_records_keep_their_order_over_two_restarts_of_the_head() {
+fn provisional_records_keep_order_across_two_head_restarts() {
     let faults = [
         (Fault::NeverReturns, 1, 900..992),
         (Fault::PowerCut, 0, 2743..2801),
@@ -154,30 +154,31 @@ fn provisional_records_keep_their_order_over_two_restarts_of_the_head() {
     replay(129_605, 2, &[Workload::Log], &faults);
 }
 
-/// The node with the missing messages returned just before the end of the search, which then gave the messages up.
+/// The node with the missing messages returned just before the search ended, and the search gave up on them anyway.
 #[test]
 #[ignore = "slow"]
-fn a_search_asks_a_node_that_returns_at_its_end() {
+fn search_queries_node_returning_just_before_it_ends() {
     let faults =
         [(Fault::NeverReturns, 2, 900..983), (Fault::Sleep, 0, 1500..1683), (Fault::LargePacketsLost, 0, 1650..1831)];
     let workloads = [Workload::Sessions, Workload::Queues, Workload::Log, Workload::Expiry, Workload::Devices];
     replay(132_716, 3, &workloads, &faults);
 }
 
-/// Only the far side knew the subscription. The UNSUBSCRIBE was confirmed from memory, and a restart undid it.
+/// Only the far side knew about the subscription. The UNSUBSCRIBE was confirmed from memory, and a restart undid it.
 #[test]
 #[ignore = "slow"]
-fn a_failed_disk_in_a_cut_confirms_no_unsubscribe() {
+fn failed_disk_rejects_unsubscribe_during_partition() {
     let faults =
         [(Fault::DiskReadOnly, 0, 1693..2135), (Fault::Kill, 0, 2134..2231), (Fault::LargePacketsLost, 0, 850..2827)];
     let workloads = [Workload::Subscriptions, Workload::Queues, Workload::Bridge, Workload::Wills, Workload::Expiry];
     replay(133_964, 2, &workloads, &faults);
 }
 
-/// The connection outlived a short cut. The status said `connected` while a subscription of that time was on its way.
+/// The connection survived a short partition. The status reported `connected` while a subscription made during it was
+/// still in transit.
 #[test]
 #[ignore = "slow"]
-fn a_node_is_syncing_until_the_rows_of_a_short_silence_have_arrived() {
+fn node_reports_syncing_until_missed_rows_arrive() {
     let faults = [
         (Fault::BootsWith(WrongTime::MonthAhead), 1, 1042..1119),
         (Fault::Isolation, 1, 1224..1415),
@@ -187,10 +188,11 @@ fn a_node_is_syncing_until_the_rows_of_a_short_silence_have_arrived() {
     replay(134_262, 3, &[Workload::Bulk], &faults);
 }
 
-/// The clock was set while the start waited for the disk. The node told the new time, and its rows had the old one.
+/// The clock was set while startup was waiting for the disk. The node reported the new time, but its rows had the old
+/// one.
 #[test]
 #[ignore = "slow"]
-fn a_node_that_starts_on_a_hung_disk_follows_its_clock() {
+fn node_starting_on_hung_disk_follows_clock_change() {
     let faults = [
         (Fault::Blackout, 0, 900..2077),
         (Fault::DiskHangs, 0, 1824..3190),
@@ -199,51 +201,53 @@ fn a_node_that_starts_on_a_hung_disk_follows_its_clock() {
     replay(135_283, 2, &[Workload::Devices], &faults);
 }
 
-/// The start set a sound file aside, and the node counted as a new disk. With it, two of three voters were gone.
+/// Startup set an intact file aside, so the node was treated as having a new disk. That made two of three voters lost.
 #[test]
 #[ignore = "slow"]
-fn one_failed_sync_at_a_start_costs_no_vote() {
+fn failed_sync_at_startup_does_not_lose_vote() {
     let faults =
         [(Fault::NeverReturns, 0, 1787..1848), (Fault::PowerCut, 1, 2903..3101), (Fault::SyncFails, 1, 3006..3163)];
     replay(150_985, 4, &[Workload::Log], &faults);
 }
 
-/// A former head took a record at an offset that a reader had passed in the lost history, and then took the vote.
+/// A former head accepted a record at an offset that a reader had already passed in the lost history, and then took
+/// over the vote.
 #[test]
 #[ignore = "slow"]
-fn a_restarted_head_takes_no_record_before_it_has_heard_its_chain() {
+fn restarted_head_waits_for_chain_before_appending() {
     let faults = [(Fault::DiskSmall(3), 0, 900..2276), (Fault::OldImage, 1, 1806..1903), (Fault::Kill, 0, 2265..2319)];
     replay(149_371, 2, &[Workload::Sessions, Workload::BriefSession, Workload::Log, Workload::Rule], &faults);
 }
 
-/// Only the follower had stored an open exchange. It forgot that when it heard of the client's next connection.
+/// Only the follower had stored an open exchange, and it discarded it on learning of the client's next connection.
 #[test]
 #[ignore = "slow"]
-fn a_follower_reports_the_exchanges_that_a_leader_has_lost() {
+fn follower_reports_exchanges_lost_by_leader() {
     let faults = [(Fault::DiskFull, 0, 900..1372), (Fault::PowerCut, 0, 1336..1393), (Fault::PowerCut, 1, 1377..1980)];
     replay(148_687, 2, &[Workload::Sessions, Workload::Queues], &faults);
 }
 
-/// The disk had no room for the messages of two wills, but took their removal. The next restart ended them.
+/// The disk had no space for two wills' messages, but accepted their removal. They were lost in the next restart.
 #[test]
 #[ignore = "slow"]
-fn a_refused_will_stays_in_the_store() {
+fn rejected_will_stays_in_store() {
     let faults = [(Fault::Kill, 0, 900..2334), (Fault::DiskSmall(5), 0, 2315..2730), (Fault::Kill, 0, 3059..3115)];
     replay(149_708, 1, &[Workload::Log, Workload::Rule, Workload::Bridge, Workload::Wills, Workload::Devices], &faults);
 }
 
-/// The node with the failed disk took the wills of the other node out of their rows, and lost them with its power.
+/// The node with the failed disk removed the other node's wills from their rows, then lost them in a power cut.
 #[test]
 #[ignore = "slow"]
-fn a_refused_will_stays_in_its_row() {
+fn rejected_will_stays_in_its_row() {
     let faults = [(Fault::Kill, 1, 1930..2399), (Fault::Blackout, 1, 2600..2655), (Fault::DiskReadOnly, 0, 850..3539)];
     replay(1_002_920, 2, &[Workload::Bridge, Workload::Wills], &faults);
 }
 
-/// The dead node had numbered jobs for a member that it could not store. Later jobs waited ten minutes for these.
+/// The dead node had assigned numbers to a member's jobs that it could not store. Later jobs waited ten minutes for
+/// them.
 #[test]
 #[ignore = "slow"]
-fn the_jobs_of_a_share_group_do_not_wait_for_a_dead_node() {
+fn share_group_jobs_do_not_wait_for_dead_node() {
     let faults = [
         (Fault::ThinLinks(SLOW_BYTES), 1, 1607..1805),
         (Fault::PowerCut, 1, 1726..1788),
@@ -253,10 +257,10 @@ fn the_jobs_of_a_share_group_do_not_wait_for_a_dead_node() {
     replay(1_002_976, 2, &[Workload::Sessions, Workload::Log], &faults);
 }
 
-/// The node went on from a time before its last stored row. Its first write passed for a stored one.
+/// The node resumed from a time earlier than its last stored row, so its first write was mistaken for a stored one.
 #[test]
 #[ignore = "slow"]
-fn the_first_write_after_a_start_is_later_than_the_stored_rows() {
+fn first_write_after_restart_is_newer_than_stored_rows() {
     let faults = [
         (Fault::Isolation, 1, 900..1299),
         (Fault::Sleep, 0, 1258..1435),
@@ -267,27 +271,28 @@ fn the_first_write_after_a_start_is_later_than_the_stored_rows() {
     replay(1_000_321, 3, &workloads, &faults);
 }
 
-/// The node with the members fell silent. The wills came back to their node, whose disk had become full meanwhile.
+/// The members' node went silent. The wills were returned to their own node, whose disk had filled up in the meantime.
 #[test]
 #[ignore = "slow"]
-fn a_will_that_comes_back_to_a_full_disk_is_published_again() {
+fn will_returned_to_full_disk_is_republished() {
     let faults = [(Fault::Isolation, 0, 900..971), (Fault::DiskFull, 0, 934..999), (Fault::PowerCut, 1, 968..1054)];
     replay(1_006_315, 2, &[Workload::Sessions, Workload::Log, Workload::Wills], &faults);
 }
 
-/// The node woke up, and took its client back after 1.5 s. The thin link brought that after the session had expired.
+/// The node woke up and reclaimed its client after 1.5 s. Over the slow link, that update arrived after the session had
+/// expired.
 #[test]
 #[ignore = "slow"]
-fn a_session_outlives_its_expiry_until_a_node_that_wakes_up_has_taken_it_back() {
+fn session_expiry_waits_for_waking_node_to_reclaim_it() {
     let faults =
         [(Fault::Sleep, 0, 1671..3082), (Fault::Sleep, 0, 3231..3716), (Fault::ThinLinks(SLOW_BYTES), 0, 3735..4123)];
     replay(1_008_820, 2, &[Workload::Sessions, Workload::BriefSession, Workload::Log], &faults);
 }
 
-/// The leader with the failed disk cancelled a fetch when its client reconnected, and gave the messages up.
+/// The leader with the failed disk canceled a fetch when its client reconnected, and gave up on the messages.
 #[test]
 #[ignore = "slow"]
-fn a_fetch_outlives_a_reconnect_at_a_failed_disk() {
+fn fetch_survives_reconnect_on_failed_disk() {
     let faults = [
         (Fault::Isolation, 1, 900..1396),
         (Fault::ThinLinks(SLOW_BYTES), 1, 1396..1896),
@@ -297,10 +302,10 @@ fn a_fetch_outlives_a_reconnect_at_a_failed_disk() {
     replay(1_009_676, 2, &workloads, &faults);
 }
 
-/// A refused message replaced an acknowledged deletion in the store. After a restart, an older message came back.
+/// A rejected message replaced an acknowledged deletion in the store. After a restart, an older message came back.
 #[test]
 #[ignore = "slow"]
-fn a_deletion_stays_stored_behind_a_refused_message() {
+fn rejected_message_does_not_overwrite_stored_deletion() {
     let boot = Fault::BootsWith(WrongTime::Year1970);
     let faults = [
         (Fault::Isolation, 0, 2616..4008),
@@ -311,160 +316,169 @@ fn a_deletion_stays_stored_behind_a_refused_message() {
     replay(1_010_839, 2, &[Workload::Retained], &faults);
 }
 
-/// The node went back to an old image, took the session over again, and chose the same packet identifiers as before.
+/// The node was rolled back to an old image, took over the session again, and chose the same packet identifiers as
+/// before.
 #[test]
 #[ignore = "slow"]
-fn a_node_on_an_old_image_does_not_repeat_its_packet_identifiers() {
+fn rolled_back_node_does_not_reuse_packet_ids() {
     let faults =
         [(Fault::OldImage, 1, 1918..2403), (Fault::LargePacketsLost, 2, 2303..2363), (Fault::Sleep, 2, 2341..2731)];
     replay(161_037, 3, &[Workload::Sessions, Workload::Log, Workload::Rule, Workload::Devices], &faults);
 }
 
-/// Two other nodes held what node 2 had taken in the first split. The second split left it with the client alone.
+/// Two other nodes held what node 2 had accepted during the first partition. The second partition left it alone with
+/// the client.
 #[test]
 #[ignore = "slow"]
-fn a_node_that_changes_sides_does_not_overtake_its_own_backlog() {
+fn node_switching_sides_does_not_overtake_own_backlog() {
     let faults = [(Fault::Split, 2, 900..2179), (Fault::ThinLinks(1250), 2, 2179..2429), (Fault::Split, 1, 2379..2593)];
     replay(187_046, 4, &[Workload::Sessions, Workload::Bulk], &faults);
 }
 
-/// The client changed sides before its PUBREL. Its former leader died, and the follower forgot the exchange in the
+/// The client switched sides before its PUBREL. Its former leader died, and the follower lost the exchange in the
 /// merge.
 #[test]
 #[ignore = "slow"]
-fn a_follower_reports_the_exchanges_of_a_leader_that_has_died_in_a_cut() {
+fn follower_reports_exchanges_of_leader_lost_in_partition() {
     replay_seed(200_470);
 }
 
-/// The will went to another node, and overtook the row that had released it on its way through a third one.
+/// The will was sent to another node, and overtook the row that had released it, which was traveling through a third
+/// node.
 #[test]
 #[ignore = "slow"]
-fn a_refused_will_does_not_overtake_its_row() {
+fn rejected_will_does_not_overtake_its_row() {
     replay_seed(200_383);
 }
 
-/// A value reached a node that had slept, before any row of its topic. The only row that followed was the deletion.
+/// A value reached a node that had been frozen, before any row for its topic. The only row that followed was the
+/// deletion.
 #[test]
 #[ignore = "slow"]
-fn a_subscriber_hears_of_the_deletion_of_a_value_whose_row_has_never_come() {
+fn subscriber_sees_deletion_of_value_without_row() {
     let faults = [(Fault::Sleep, 4, 900..1084), (Fault::Sleep, 4, 1058..2343), (Fault::Kill, 3, 2329..2384)];
     replay(207_983, 6, &[Workload::Retained], &faults);
 }
 
-/// Both disks had refused the will, so it waited at its node and at the successor. Each left it to the other.
+/// Both disks had rejected the will, so it was pending on its own node and on the successor. Each deferred to the
+/// other.
 #[test]
 #[ignore = "slow"]
-fn a_will_that_waits_at_two_nodes_is_published_by_one() {
+fn will_pending_on_two_nodes_is_published_by_one() {
     replay_seed(213_143);
 }
 
-/// The node had heard the others, and not their rows. The stored will of a client that had moved on got a new stamp.
+/// The node had heard from the others, but had not received their rows. The stored will of a client that had moved away
+/// got a new timestamp.
 #[test]
 #[ignore = "slow"]
-fn a_will_from_an_old_image_loses_against_rows_that_are_still_on_their_way() {
+fn old_image_will_loses_to_rows_in_transit() {
     replay_seed(225_570);
 }
 
-/// The will was in the outbox of the log when that disk failed, and the other nodes were told that it was published.
+/// The will was in the log's outbox when that disk failed, and the other nodes were told that it had been published.
 #[test]
 #[ignore = "slow"]
-fn a_will_in_the_outbox_of_a_failed_disk_goes_to_another_node() {
+fn will_in_failed_disk_outbox_moves_to_another_node() {
     replay_seed(226_486);
 }
 
-/// The head had never been silent for long, but its link was too thin. The second box therefore did not wait to rejoin
-/// the chain, and emptied its outbox into the first box, whose disk then went back.
+/// The head had never been silent for long, but its link was too slow. The second node therefore did not wait to rejoin
+/// the chain, and drained its outbox into the first node, whose disk was then rolled back.
 #[test]
 #[ignore = "slow"]
-fn an_outbox_waits_for_its_box_to_rejoin_after_a_thin_link() {
+fn outbox_waits_for_chain_rejoin_after_slow_link() {
     replay_seed(228_868);
 }
 
-/// In a merge, the deletion of a retained value arrived as a message before its row. A client that subscribed in
-/// between got the old value and kept it, because the other subscribers already had the new one.
+/// During a merge, the deletion of a retained value arrived as a message before its row. A client that subscribed in
+/// between received the old value and kept it, because the other subscribers already had the new one.
 #[test]
 #[ignore = "slow"]
-fn a_subscriber_between_a_deletion_and_its_row_gets_the_deletion() {
+fn subscriber_joining_before_deletion_row_sees_deletion() {
     replay_seed(234_248);
 }
 
-/// After a cut on a thin link, a rule finished messages whose results had one copy. The other box was told, and deleted
-/// the messages also from the old image to which the first box then went back.
+/// After a partition on a slow link, a rule finished messages whose results had only one copy. The other node was
+/// notified, and also deleted the messages from the old image that the first node was then rolled back to.
 #[test]
 #[ignore = "slow"]
-fn a_message_outlives_its_rule_until_the_result_has_its_copies() {
+fn rule_input_is_kept_until_result_is_replicated() {
     replay_seed(231_784);
 }
 
-/// The link from the rule's node to the holder of its results had stuck, and the link to the holder of its inputs had
-/// not. Nobody had a backlog, so the ends of the inputs were told at once.
+/// The link from the rule's node to the holder of its results was stuck, but the link to the holder of its inputs was
+/// not. No node had a backlog, so the inputs were immediately reported as finished.
 #[test]
 #[ignore = "slow"]
-fn a_message_outlives_its_rule_while_one_link_is_stuck() {
+fn rule_input_is_kept_while_one_link_is_stuck() {
     replay_seed(240_510);
 }
 
-/// The head started with a clock that was a month ahead, and forgot all appenders for their age. An outbox then
-/// repeated a request that the log had taken.
+/// The head started with its clock a month ahead and expired all appenders. An outbox then retried a request that the
+/// log had already accepted.
 #[test]
 #[ignore = "slow"]
-fn a_head_with_a_wrong_date_takes_no_request_twice() {
+fn head_with_wrong_date_does_not_append_twice() {
     replay_seed(243_251);
 }
 
-/// A full disk held up a batch of the head, and the other box took the repeated request. That box then went back to an
-/// old image. The former head committed its batch by force, and the reconciliation appended the record again.
+/// A full disk delayed one of the head's batches, and the other node accepted the retried request. That node was then
+/// rolled back to an old image. The former head force-committed its batch, and reconciliation appended the record
+/// again.
 #[test]
 #[ignore = "slow"]
-fn a_batch_that_a_full_disk_has_held_up_is_not_in_both_histories() {
+fn batch_delayed_by_full_disk_is_not_duplicated() {
     replay_seed(305_813);
 }
 
-/// An old image had a record above its stored watermark, and the only replica that answered had not fetched it. The
-/// node took it for one that it had written on the old image, and appended it again.
+/// An old image had a record above its stored watermark, and the only replica that responded had not fetched it. The
+/// node assumed that it had written the record on the old image, and appended it again.
 #[test]
 #[ignore = "slow"]
-fn the_last_record_of_an_old_image_is_not_appended_again() {
+fn old_image_last_record_is_not_reappended() {
     replay_seed(313_640);
 }
 
-/// A node had adopted a short session, and restarted just as the client's node woke up. It ended the session at once.
+/// A node had adopted a short-lived session and restarted just as the client's node woke up. It expired the session
+/// immediately.
 #[test]
 #[ignore = "slow"]
-fn a_restarted_node_lets_a_waking_one_take_its_session_back() {
+fn restarted_node_lets_waking_node_reclaim_session() {
     replay_seed(323_837);
 }
 
-/// The only replica started on an old image, and emptied its outbox a second time before it heard of that.
+/// The only replica started from an old image, and drained its outbox a second time before it learned of the rollback.
 #[test]
 #[ignore = "slow"]
-fn the_outbox_of_an_old_image_is_not_appended_again() {
+fn old_image_outbox_is_not_reappended() {
     replay_seed(324_551);
 }
 
-/// The hello of the other node had waited for 6 s while the disk hung. The node dated its new rows by that old time.
+/// The other node's hello had been waiting for 6 s while the disk hung. The node timestamped its new rows with that
+/// stale time.
 #[test]
 #[ignore = "slow"]
-fn a_node_that_starts_on_a_hung_disk_learns_the_present_time() {
+fn node_starting_on_hung_disk_learns_current_time() {
     replay_seed(333_746);
 }
 
-/// The node had not heard that the chain had gone on without it, and its reader went straight to the outbox.
+/// The node did not know that the chain had continued without it, so its reader went straight to the outbox.
 #[test]
 #[ignore = "slow"]
-fn the_outbox_does_not_overtake_the_records_of_a_node_that_was_left_out_unawares() {
+fn outbox_does_not_overtake_records_after_unnoticed_chain_change() {
     replay_seed(345_963);
 }
 
-/// A fault of the simulator: it looked for expired messages a moment after the waking node had accepted them.
+/// A simulator bug: it checked for expired messages just after the waking node had accepted them.
 #[test]
 #[ignore = "slow"]
-fn messages_that_a_waking_node_reads_late_expire() {
+fn messages_read_late_by_waking_node_expire() {
     replay_seed(331_796);
     replay_seed(338_111);
 }
 
-/// A node delivered stale commands, and lost power before it had resent the newest one.
+/// A node delivered stale commands and lost power before it had resent the newest one.
 #[test]
 #[ignore = "slow"]
 fn valve_ends_on_newest_command_after_bridge_node_restarts() {
@@ -476,7 +490,7 @@ fn valve_ends_on_newest_command_after_bridge_node_restarts() {
     replay(333_746, 2, &[Workload::Commands], &faults);
 }
 
-/// A valve changed sides, received an old command again as a redelivery, and ended on it.
+/// A valve switched sides, and the last command it received was a redelivery of an old one.
 #[test]
 #[ignore = "slow"]
 fn valve_ends_on_newest_command_after_redelivery_on_other_side() {

@@ -1,4 +1,4 @@
-//! All nodes agree on whether a session has ended, including a node that was off at the time.
+//! All nodes agree on whether a session has ended, including a node that was down at the time.
 
 use std::iter;
 
@@ -12,7 +12,7 @@ use crate::{
 const ID: &str = "valve";
 const TOPIC: &str = "orders";
 
-/// Reason code of a publish without subscribers.
+/// Reason code for a publish with no matching subscribers.
 const NO_SUBSCRIBERS: u8 = 0x10;
 
 /// Long enough for a node to be declared lost, and for a [`brief`] session to expire after that.
@@ -26,7 +26,7 @@ fn expiring(seconds: u32) -> Connect {
     wire::connect(Version::V5, ID).clean(false).session_expiry(seconds)
 }
 
-/// Publishes at QoS 1, and returns the reason code.
+/// Publishes at QoS 1 and returns the reason code.
 fn publish(world: &mut World, at: usize, text: &str) -> Option<u8> {
     let mut publisher = world.connect(at, wire::connect(Version::V5, ""), &[]);
     publisher.send(&wire::publish(Version::V5, TOPIC, text.as_bytes()).qos(1, 1).build());
@@ -144,7 +144,7 @@ fn unexpired_session_is_present_at_returning_node() {
     assert_eq!(resume(world, 0), (true, vec!["open".to_owned()]));
 }
 
-/// Ends the session at node 1 while node 0 is off, and checks that node 0 does not bring it back.
+/// Ends the session on node 1 while node 0 is down, and checks that node 0 does not resurrect it.
 fn assert_stays_ended(end: fn(&mut World)) {
     for is_network_late in [false, true] {
         let world = &mut lose_power_while_connected(2, persistent(ID));
@@ -231,7 +231,7 @@ fn client_that_disconnects_as_partition_heals_loses_nothing() {
 #[test]
 #[ignore = "slow"]
 fn client_loses_nothing_when_its_node_restarts_during_partition() {
-    // The second delay is longer than the other side waits for news after a partition.
+    // The second delay is longer than the other side waits for updates after a partition.
     for (at, delay) in [(0, SECOND), (1, SECOND), (0, 10 * SECOND), (1, 10 * SECOND)] {
         let (mut world, _client) = stay_connected_through_partition(expiring(20));
         world.cut_power(0);

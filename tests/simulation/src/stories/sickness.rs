@@ -1,4 +1,4 @@
-//! A sick node hurts only itself: the clients of the other nodes wait once, and not with each message.
+//! An unhealthy node affects only itself: clients on other nodes are delayed once, not on every message.
 
 use primer_harness::wire::{self, Packet, Version};
 
@@ -11,11 +11,12 @@ use crate::{
     },
 };
 
-/// Function that makes the node with a number sick.
-type Illness = fn(&mut World, usize);
+/// Makes the given node unhealthy.
+type NodeFault = fn(&mut World, usize);
 
-/// Makes a node sick, and returns the steps for each PUBACK of a publisher and a subscriber at the two other nodes.
-fn waits(sick: usize, fall_ill: Illness) -> Vec<u64> {
+/// Makes a node unhealthy, with a publisher and a subscriber on the two other nodes. Returns the latency of each PUBACK
+/// in steps.
+fn waits(sick: usize, fall_ill: NodeFault) -> Vec<u64> {
     let mut world = World::start(0, 3);
     world.connect(0, persistent("meter"), &[("tariff", 1)]).send(&wire::disconnect());
     let mut publisher = world.connect(3 - sick, wire::connect(Version::V5, ""), &[]);
@@ -35,12 +36,12 @@ fn waits(sick: usize, fall_ill: Illness) -> Vec<u64> {
 
 #[test]
 #[ignore = "slow"]
-fn a_sick_node_delays_the_clients_of_the_others_only_at_first() {
+fn unhealthy_node_delays_other_clients_only_once() {
     const FULL: Fault = Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::NoSpace };
-    let ills: [(&str, Illness, u64); 3] = [
+    let ills: [(&str, NodeFault, u64); 3] = [
         ("cut off", World::cut_off, 2 * SECOND),
         ("full disk", |world, at| world.machines[at].disk.set_fault(Some(FULL)), 2 * SECOND),
-        // Publishers wait for the follower's sync until its disk counts as hung, which takes 3 s.
+        // Publishers wait for the follower's sync until its disk is considered hung, which takes 3 s.
         ("stuck disk", |world, at| world.machines[at].set_disk_hangs(true), 4 * SECOND),
     ];
     let mut has_hit_the_follower = false;
@@ -56,9 +57,9 @@ fn a_sick_node_delays_the_clients_of_the_others_only_at_first() {
     assert!(has_hit_the_follower);
 }
 
-/// Regression: publishers at healthy nodes waited for as long as the disk hung, and the status said nothing.
+/// Regression: publishers on healthy nodes waited for as long as the disk hung, and the status did not report it.
 #[test]
-fn a_hung_disk_at_the_leader_of_a_session_delays_other_nodes_once() {
+fn hung_disk_on_session_leader_delays_other_nodes_once() {
     let mut world = World::start(0, 2);
     world.connect(0, persistent("meter"), &[("tariff", 1)]).send(&wire::disconnect());
     let mut publisher = world.connect(1, wire::connect(Version::V5, ""), &[]);
@@ -82,9 +83,10 @@ fn a_hung_disk_at_the_leader_of_a_session_delays_other_nodes_once() {
 }
 
 #[test]
-fn the_subscribers_at_a_node_with_a_hung_disk_get_each_message_once() {
+fn subscribers_on_hung_disk_node_get_each_message_once() {
     let mut world = World::start(0, 2);
-    let mut subscribers = ["tariff", "$share/g/tariff"].map(|one| world.connect(0, persistent(one), &[(one, 1)]));
+    let mut subscribers =
+        ["tariff", "$share/g/tariff"].map(|filter| world.connect(0, persistent(filter), &[(filter, 1)]));
     let mut publisher = world.connect(1, wire::connect(Version::V5, ""), &[]);
     world.machines[0].set_disk_hangs(true);
     publisher.send(&wire::publish(Version::V5, "any", b"write").retain().build());
@@ -102,9 +104,9 @@ fn the_subscribers_at_a_node_with_a_hung_disk_get_each_message_once() {
     world.objections(0); // it has to answer
 }
 
-/// A sleeping node takes nothing, and a subscriber there is owed 24 MiB.
+/// A frozen node accepts nothing, while 24 MiB is published for a subscriber on it.
 #[test]
-fn messages_for_a_sleeping_node_stop_at_their_users_share_of_16_mib() {
+fn buffer_for_frozen_node_is_capped_at_user_share() {
     let mut world = World::start(0, 2);
     let _subscriber = world.connect(1, wire::connect(Version::V5, ""), &[("pictures", 1)]);
     let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
@@ -116,15 +118,15 @@ fn messages_for_a_sleeping_node_stop_at_their_users_share_of_16_mib() {
         let peers = world.with(0, |node| node.cluster().unwrap().peers());
         most = most.max(peers[1].link.as_ref().unwrap().waiting_bytes);
     }
-    // The last message that is accepted crosses the limit.
+    // The last accepted message crosses the limit.
     let share = (16 << 20) / 5 * 4;
     assert!((share..share + (257 << 10)).contains(&most), "{most} bytes have waited");
 }
 
-/// Regression: the CONNECT had waited in the socket of the frozen node. It took the session from the node to which the
-/// client had gone meanwhile, and messages at QoS 2 came twice.
+/// Regression: a stale CONNECT was waiting in the frozen node's socket. It took the session away from the node that the
+/// client had since moved to, and QoS 2 messages were delivered twice.
 #[test]
-fn a_node_that_wakes_up_ignores_a_client_that_has_given_up() {
+fn waking_node_ignores_abandoned_connect() {
     let mut world = World::start(0, 2);
     world.connect(0, persistent("van"), &[("orders", 2)]).send(&wire::disconnect());
     world.run(SECOND);
@@ -141,9 +143,9 @@ fn a_node_that_wakes_up_ignores_a_client_that_has_given_up() {
     assert_eq!(van.next(), None);
 }
 
-/// Regression: the status said `connected` while publishers waited for half a minute.
+/// Regression: the status reported `connected` while publishers waited for half a minute.
 #[test]
-fn both_ends_show_a_link_as_slow_on_which_messages_wait() {
+fn both_ends_report_congested_link_as_slow() {
     let world = &mut World::start(0, 2);
     let _subscriber = world.connect(1, wire::connect(Version::V5, ""), &[("pictures", 1)]);
     let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
@@ -167,11 +169,11 @@ fn both_ends_show_a_link_as_slow_on_which_messages_wait() {
     assert_eq!(slow_ends(world), [false; 2]);
 }
 
-/// Regression: the copies of a queue left as fast as a thin link took them, so each answer was prompt. The publisher
-/// waited longer and longer, and the status said that all is well.
+/// Regression: a queue's copies were sent only as fast as a slow link accepted them, so each response was prompt. The
+/// publisher's wait kept growing, while the status reported no problem.
 #[test]
 #[ignore = "slow"]
-fn a_link_is_slow_while_the_publishers_of_a_queue_wait_for_it() {
+fn link_is_reported_slow_while_queue_publishers_wait() {
     let world = &mut World::start(0, 2);
     let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
     world.run(3 * SECOND);
@@ -186,10 +188,10 @@ fn a_link_is_slow_while_the_publishers_of_a_queue_wait_for_it() {
     }
 }
 
-/// Regression: each publish made the leader fetch a page of the backlog, for which it had no place.
+/// Regression: each publish made the leader fetch a page of the backlog that it had nowhere to store.
 #[test]
 #[ignore = "slow"]
-fn a_leader_with_a_hung_disk_fetches_no_backlog() {
+fn leader_with_hung_disk_does_not_fetch_backlog() {
     const MESSAGES: u16 = 100;
     const BYTES: usize = 1_000;
     let trace = Trace::recording();
@@ -205,7 +207,8 @@ fn a_leader_with_a_hung_disk_fetches_no_backlog() {
         world.run(SECOND / 10);
     }
     let events = trace.events();
-    let sent: usize = events.iter().filter(|one| one.place == Place::Cable { from: 1, to: 0 }).map(|one| one.len).sum();
+    let sent: usize =
+        events.iter().filter(|event| event.place == Place::Cable { from: 1, to: 0 }).map(|event| event.len).sum();
     assert!(sent < 3 * BYTES * usize::from(MESSAGES), "{sent} bytes");
 
     world.machines[0].set_disk_hangs(false);

@@ -1,4 +1,4 @@
-//! Nodes that have the messages of a persistent session, and nodes that keep only a stub.
+//! Tests which nodes hold a persistent session's messages and which keep only a stub.
 
 use std::ops::Range;
 
@@ -11,10 +11,10 @@ use crate::{
 
 const PUMP: &str = "pump";
 
-/// Time after the return of a node in which former holders have retired.
+/// Time after a node returns by which former holders have retired.
 const RETIRED: u64 = 80 * SECOND;
 
-/// Returns five nodes with a session whose client has left node 0.
+/// Returns five nodes with a session whose client has disconnected from node 0.
 fn five_nodes() -> World {
     let mut world = World::start_with(0, 5, [].into(), Observers::default());
     world.run(5 * SECOND);
@@ -39,7 +39,7 @@ fn publish(world: &mut World, at: usize, numbers: Range<u16>) {
     }
 }
 
-/// Connects the client, and acknowledges messages until none comes for 5 seconds.
+/// Connects the client and acknowledges messages until none arrives for 5 seconds.
 fn receive(world: &mut World, at: usize) -> Vec<u16> {
     let mut pump = world.connect(at, persistent(PUMP), &[]);
     let mut numbers = Vec::new();
@@ -51,7 +51,7 @@ fn receive(world: &mut World, at: usize) -> Vec<u16> {
 }
 
 #[test]
-fn three_of_five_nodes_keep_a_stub_and_pass_their_messages_on_in_order() {
+fn three_of_five_nodes_keep_stubs_and_forward_in_order() {
     let world = &mut five_nodes();
     let before = stubs(world);
     assert_eq!(before.len(), 3);
@@ -66,7 +66,7 @@ fn three_of_five_nodes_keep_a_stub_and_pass_their_messages_on_in_order() {
 
 #[test]
 #[ignore = "slow"]
-fn a_node_with_a_stub_knows_the_session_when_it_starts_alone() {
+fn stub_node_knows_session_when_starting_alone() {
     let world = &mut five_nodes();
     let alone = stubs(world)[0];
     world.all().for_each(|at| world.cut_power_losing_unsynced(at));
@@ -80,10 +80,10 @@ fn a_node_with_a_stub_knows_the_session_when_it_starts_alone() {
     assert_eq!(receive(world, 0), Vec::from_iter(0..10));
 }
 
-/// Regression: a restarted node forgot that its copies were only spare ones, and sent them before older messages.
+/// Regression: a restarted node forgot that its copies were only spares, and sent them ahead of older messages.
 #[test]
 #[ignore = "slow"]
-fn a_publisher_that_has_changed_its_node_stays_in_order_over_a_restart() {
+fn moved_publisher_keeps_order_across_restart() {
     let world = &mut five_nodes();
     let [keeper, absent, _] = stubs(world)[..] else { panic!("three stubs") };
     world.cut_power(absent); // the client may be there, so the nodes of publishers keep spare copies
@@ -100,7 +100,7 @@ fn a_publisher_that_has_changed_its_node_stays_in_order_over_a_restart() {
 
 #[test]
 #[ignore = "slow"]
-fn a_start_makes_no_node_a_holder() {
+fn restart_does_not_promote_stub_to_holder() {
     let world = &mut five_nodes();
     let before = stubs(world);
     world.kill(before[0]);
@@ -111,7 +111,7 @@ fn a_start_makes_no_node_a_holder() {
 
 #[test]
 #[ignore = "slow"]
-fn former_holders_become_stubs_and_go_on_with_the_order_of_their_publishers() {
+fn former_holders_become_stubs_and_preserve_publish_order() {
     let world = &mut five_nodes();
     let before = stubs(world);
     let follower = (1..5).find(|at| !before.contains(at)).unwrap();
@@ -132,9 +132,9 @@ fn former_holders_become_stubs_and_go_on_with_the_order_of_their_publishers() {
     assert_eq!(receive(world, before[0]), Vec::from_iter(10..20));
 }
 
-/// A burst travels in bundles, which end where the properties differ or the bytes are too many.
+/// A burst is sent in bundles, which are split where the properties differ or a size limit is reached.
 #[test]
-fn the_follower_has_each_message_of_a_burst() {
+fn follower_receives_every_message_in_burst() {
     let world = &mut World::start_with(0, 2, [].into(), Observers::default());
     world.connect(0, persistent(PUMP), &[("orders", 1)]).send(&wire::disconnect());
     let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);

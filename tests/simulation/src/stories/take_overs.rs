@@ -1,4 +1,5 @@
-//! One node at a time fails under load. Nothing that was acknowledged may be lost, and nothing at QoS 2 comes twice.
+//! One node at a time fails under load. No acknowledged message may be lost, and no QoS 2 message may be delivered
+//! twice.
 
 use primer_harness::wire;
 
@@ -8,14 +9,14 @@ use crate::{
     world::{Process, SECOND, World},
 };
 
-/// Lets time pass: less than a node needs to count as silent, less than it needs to count as lost, or more.
+/// Waits for a random time: too short for a node to count as silent, too short for it to count as lost, or longer.
 fn pause(world: &mut World, load: &mut Load) {
     let steps_max = world.dice.pick(&[SECOND / 4, SECOND / 4, 2 * SECOND, 5 * SECOND]);
     let steps = world.dice.within(steps_max / 2..steps_max);
     load.run(world, steps);
 }
 
-/// Cuts the power of a machine whose disk has not finished a sync for up to 150 ms.
+/// Cuts a machine's power after its disk has been stalled for up to 150 ms.
 fn cut_power(world: &mut World, load: &mut Load, at: usize) {
     world.machines[at].set_disk_hangs(true);
     let steps = world.dice.below(16);
@@ -23,21 +24,22 @@ fn cut_power(world: &mut World, load: &mut Load, at: usize) {
     world.cut_power(at);
 }
 
-/// Each box in turn dies with its disk, and an empty box takes its name. Only the copies keep a message then.
+/// Each node in turn dies along with its disk, and an empty node takes over its name. Only replication can preserve a
+/// message.
 #[test]
 #[ignore = "slow"]
-fn boxes_that_are_replaced_one_after_another_lose_nothing() {
+fn rolling_node_replacement_loses_nothing() {
     simulate(6, |world| {
         let mut load = Load::begin(world);
         let first = world.any();
         for at in world.all().cycle().skip(first).take(world.machines.len()) {
             load.await_ready(world);
-            load.wills.add_mortals(world, &mut load.numbers, at);
+            load.wills.connect_will_clients(world, &mut load.numbers, at);
             load.run(world, SECOND / 2);
             cut_power(world, &mut load, at);
-            load.wills.end_mortals(world, &mut load.numbers);
+            load.wills.drop_will_clients(world, &mut load.numbers);
             world.note(format!("an empty box replaces node{at}"));
-            world.machines[at].replace_box();
+            world.machines[at].replace_hardware();
             pause(world, &mut load);
             world.boot(at);
         }
@@ -45,18 +47,18 @@ fn boxes_that_are_replaced_one_after_another_lose_nothing() {
     });
 }
 
-/// One node at a time loses its power or sleeps, and returns with its disk. Wills count as messages at QoS 2, so
-/// each comes once.
+/// One node at a time loses power or freezes, and returns with its disk. Wills count as QoS 2 messages, so each is
+/// delivered once.
 #[test]
 #[ignore = "slow"]
-fn single_faults_repeat_nothing_at_qos_2() {
+fn single_faults_cause_no_qos_2_duplicates() {
     simulate(6, |world| {
         let mut load = Load::begin(world);
         for _ in 0..4 {
             let at = world.any();
             load.await_ready(world);
-            load.wills.add_mortals(world, &mut load.numbers, at);
-            let survivor = load.wills.add_survivor(world, &mut load.numbers, at);
+            load.wills.connect_will_clients(world, &mut load.numbers, at);
+            let survivor = load.wills.add_failover_client(world, &mut load.numbers, at);
             load.run(world, SECOND / 2);
             if world.dice.one_in(2) {
                 cut_power(world, &mut load, at);
@@ -65,10 +67,11 @@ fn single_faults_repeat_nothing_at_qos_2() {
                 world.machines[at].process.as_mut().unwrap().fall_asleep();
             }
             let mut returned = survivor.move_on(world);
-            load.wills.end_mortals(world, &mut load.numbers);
+            load.wills.drop_will_clients(world, &mut load.numbers);
             load.run(world, SECOND);
             pause(world, &mut load);
-            // A node that has slept for less than 2 s is not dead, and publishes the will of a lost connection.
+            // A node that was frozen for less than 2 s is not considered dead, and publishes the will of a lost
+            // connection.
             let slept = world.machines[at].process.as_ref().and_then(Process::slept);
             if slept.is_some_and(|slept| slept.as_secs() < 2) {
                 load.wills.allow_last();
@@ -77,7 +80,7 @@ fn single_faults_repeat_nothing_at_qos_2() {
             world.machines[at].process.as_mut().unwrap().wake_up();
             load.await_ready(world);
             returned.send(&wire::disconnect());
-            // The wills come 3 s after a restart. A node that dies while it publishes one may publish it again.
+            // Wills are published 3 s after a restart. A node that dies while publishing one may publish it again.
             load.run(world, 4 * SECOND);
         }
         check(world, load);

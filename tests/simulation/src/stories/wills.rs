@@ -1,4 +1,4 @@
-//! A will at QoS 1 arrives like an acknowledged message, although no client would repeat it.
+//! A QoS 1 will is delivered as reliably as an acknowledged message, even though no client would retry it.
 
 use primer_harness::wire::{self, Connect, Packet, Version, Will};
 
@@ -9,20 +9,20 @@ use crate::{
     world::{Connection, Observers, SECOND, World},
 };
 
-/// Session expiry intervals of a session that ends with its connection, and of a persistent one.
+/// Session expiry intervals for a session that ends with its connection, and for a persistent one.
 const EXPIRIES_S: [u32; 2] = [0, 3600];
 
 fn pump(expiry_s: u32) -> Connect {
     wire::connect(Version::V5, "pump").session_expiry(expiry_s).will(Will::new("n/1", b"1").qos(1))
 }
 
-/// Returns true if a persistent session that connects now gets the will.
+/// Returns true if a persistent session that connects now receives the will.
 fn has_will(world: &mut World, at: usize, client_id: &str) -> bool {
     let mut subscriber = world.connect(at, persistent(client_id), &[]);
     matches!(world.within(10 * SECOND, |_| subscriber.next()), Some(Packet::Publish(will)) if will.topic == "n/1")
 }
 
-/// Lets node 0 publish a will for a share group, whose only member was at node 1 until that node has just died.
+/// Makes node 0 publish a will to a share group whose only member was on node 1, which has just died.
 fn send_will_to_dead_member(world: &mut World, expiry_s: u32) {
     let device = world.connect(0, pump(expiry_s), &[]);
     let _member = world.connect(1, persistent("member"), &[("$share/g/n/#", 1)]);
@@ -32,9 +32,9 @@ fn send_will_to_dead_member(world: &mut World, expiry_s: u32) {
     world.run(SECOND / 2);
 }
 
-/// Regression: the will had left the store and its row, and was only on its way to the member's node.
+/// Regression: the will had been removed from the store and its row while it was still in transit to the member's node.
 #[test]
-fn a_will_for_a_share_group_outlives_the_death_of_both_nodes() {
+fn will_for_share_group_survives_loss_of_both_nodes() {
     for expiry_s in EXPIRIES_S {
         let world = &mut World::start(0, 3);
         send_will_to_dead_member(world, expiry_s);
@@ -43,9 +43,9 @@ fn a_will_for_a_share_group_outlives_the_death_of_both_nodes() {
     }
 }
 
-/// Regression: the same in a power cut of the whole site.
+/// Regression: the same bug during a site-wide power cut.
 #[test]
-fn a_will_that_is_on_its_way_to_another_node_outlives_a_power_cut_of_all() {
+fn will_in_transit_survives_blackout() {
     for expiry_s in EXPIRIES_S {
         let world = &mut World::start(0, 2);
         send_will_to_dead_member(world, expiry_s);
@@ -56,9 +56,9 @@ fn a_will_that_is_on_its_way_to_another_node_outlives_a_power_cut_of_all() {
     }
 }
 
-/// Regression: the other node had heard that the will was published, and the log's outbox had not reached the disk.
+/// Regression: the other node was told that the will had been published before the log's outbox reached the disk.
 #[test]
-fn a_will_that_a_hung_disk_has_not_taken_reaches_the_log() {
+fn will_not_stored_by_hung_disk_reaches_log() {
     for expiry_s in EXPIRIES_S {
         let world = &mut World::start_with(0, 2, [Workload::Log].into(), Observers::default());
         let device = world.connect(1, pump(expiry_s), &[]);
@@ -74,9 +74,9 @@ fn a_will_that_a_hung_disk_has_not_taken_reaches_the_log() {
     }
 }
 
-/// Regression: the CONNACK had left before the will was on the disk.
+/// Regression: the CONNACK was sent before the will was on disk.
 #[test]
-fn a_will_outlives_a_power_cut_right_after_its_connack() {
+fn will_survives_power_cut_right_after_connack() {
     let world = &mut World::start(0, 1);
     drop(world.connect(0, persistent("watcher"), &[("n/#", 1)]));
     world.run(10 * SECOND);
@@ -86,16 +86,16 @@ fn a_will_outlives_a_power_cut_right_after_its_connack() {
     assert!(has_will(world, 0, "watcher"));
 }
 
-/// Returns the number of messages that a subscriber gets until the cluster has come to rest.
+/// Returns the number of messages that a subscriber receives until the cluster settles.
 fn count_wills(world: &mut World, mut watcher: Connection) -> usize {
     world.run(15 * SECOND);
     std::iter::from_fn(|| watcher.next()).count()
 }
 
-/// Regression: two survivors had not heard each other for a second, and each took itself for the successor.
+/// Regression: two survivors lost contact for a second, and each considered itself the successor.
 #[test]
 #[ignore = "slow"]
-fn a_short_silence_between_the_survivors_doubles_no_will() {
+fn brief_partition_between_survivors_does_not_duplicate_will() {
     for expiry_s in EXPIRIES_S {
         let world = &mut World::start(0, 3);
         let watcher = world.connect(1, wire::connect(Version::V5, ""), &[("n/#", 1)]);
@@ -110,11 +110,11 @@ fn a_short_silence_between_the_survivors_doubles_no_will() {
     }
 }
 
-/// Regression: a node gave the others 1.5 s to say what they had done while it was frozen. Their news took longer, and
-/// the node published the will again, also that of a client that had been back in time.
+/// Regression: a node gave the others 1.5 s to report what they had done while it was frozen. Their updates took
+/// longer, so the node republished the will, even for a client that had reconnected in time.
 #[test]
 #[ignore = "slow"]
-fn a_node_that_wakes_up_waits_for_late_news_about_its_wills() {
+fn waking_node_waits_for_late_will_updates() {
     for (expiry_s, is_back) in [(0, false), (0, true), (3600, false), (3600, true)] {
         let world = &mut World::start(0, 2);
         let watcher = world.connect(1, wire::connect(Version::V5, ""), &[("n/#", 1)]);

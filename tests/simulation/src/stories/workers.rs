@@ -1,4 +1,4 @@
-//! Workers of a queue that come and leave, or are on two sides of a cut.
+//! Tests queue workers that come and go, or are on opposite sides of a partition.
 
 use primer::Definition;
 use primer_harness::wire::{self, Packet, Publish, Version};
@@ -12,7 +12,8 @@ fn next_job(world: &mut World, worker: &mut Connection) -> Publish {
     world.until("a job", |_| if let Packet::Publish(job) = worker.next()? { Some(job) } else { None })
 }
 
-/// Does what `mosquitto_sub -C 1` does on a busy machine: finishes one job, and soon hangs up without a goodbye.
+/// Behaves like `mosquitto_sub -C 1` on a busy machine: finishes one job, then drops the connection without a
+/// DISCONNECT.
 fn take_one_job(world: &mut World) -> String {
     let mut worker = world.connect(0, wire::connect(Version::V5, ""), &[]);
     worker.send(&wire::subscribe(Version::V5, 1, &[(QUEUE, 1)])); // the job may come before the SUBACK
@@ -24,10 +25,10 @@ fn take_one_job(world: &mut World) -> String {
     job.text()
 }
 
-/// Regression: the first run prefetched the jobs 2 and 3, which made them suspects. The second run finished job 2, and
-/// hung up with job 3 on its way. Job 3 became a dead letter, although no program had seen it.
+/// Regression: the first run prefetched jobs 2 and 3, which marked them as suspect. The second run finished job 2 and
+/// disconnected with job 3 in flight. Job 3 became a dead letter, even though no application had seen it.
 #[test]
-fn a_job_that_two_leaving_workers_have_not_taken_is_no_dead_letter() {
+fn job_prefetched_by_departing_workers_is_not_dead_lettered() {
     let mut world = World::start(0, 1);
     let strict = Definition { max_deliveries: 1, ..Definition::default() };
     world.with(0, |node| node.create_queue("strict", strict).unwrap());
@@ -46,7 +47,7 @@ fn push(world: &mut World, at: usize, text: &str) {
     assert_eq!(world.until("a PUBACK", |_| publisher.next()).reason(), Some(0));
 }
 
-/// Takes jobs at a node, and compares their texts and their `primer-attempt`.
+/// Consumes jobs on a node and checks their payloads and `primer-attempt` values.
 fn work(world: &mut World, at: usize, expected: &[(&str, Option<&str>)]) {
     let mut worker = world.connect(at, wire::connect(Version::V5, ""), &[]);
     worker.send(&wire::subscribe(Version::V5, 1, &[(QUEUE, 1)]));
@@ -58,9 +59,9 @@ fn work(world: &mut World, at: usize, expected: &[(&str, Option<&str>)]) {
     world.run(SECOND);
 }
 
-/// Regression: while one node was dead, a cut between the others marked no job from after that death.
+/// Regression: while one node was dead, a partition between the others did not mark any job published after it died.
 #[test]
-fn jobs_carry_an_attempt_in_a_cut_after_the_death_of_a_third_node() {
+fn jobs_carry_attempt_in_partition_after_third_node_dies() {
     let world = &mut World::start(0, 3);
     push(world, 0, "first");
     work(world, 0, &[("first", None)]);
@@ -74,9 +75,9 @@ fn jobs_carry_an_attempt_in_a_cut_after_the_death_of_a_third_node() {
     }
 }
 
-/// Regression: a job that a worker on the other side of a cut had got as well looked like a first delivery.
+/// Regression: a job that a worker on the other side of a partition had also received looked like a first delivery.
 #[test]
-fn jobs_that_both_sides_of_a_cut_can_deliver_carry_an_attempt() {
+fn jobs_deliverable_on_both_sides_carry_attempt() {
     let world = &mut World::start(0, 2);
     push(world, 0, "first");
     work(world, 0, &[("first", None)]);
@@ -93,10 +94,9 @@ fn jobs_that_both_sides_of_a_cut_can_deliver_carry_an_attempt() {
     work(world, 1, &[("after", None)]);
 }
 
-/// Regression: a leader had lost one record to a damaged disk, fetched it again, and dispatched it after all later
-/// jobs.
+/// Regression: a leader lost one record to disk damage, refetched it, and dispatched it after all later jobs.
 #[test]
-fn a_job_that_a_damaged_disk_has_lost_keeps_its_place() {
+fn job_refetched_after_disk_damage_keeps_its_order() {
     for damaged in [0, 1] {
         let world = &mut World::start(0, 2);
         world.with(0, |node| node.create_queue("strict", Definition::default()).unwrap());

@@ -1,4 +1,4 @@
-//! Connection of an MQTT client that never blocks, and shares no code with the broker.
+//! A non-blocking MQTT client connection that shares no code with the broker.
 
 use primer_harness::wire::{self, Packet};
 
@@ -25,7 +25,7 @@ impl Connection {
         self.socket.write(packet);
     }
 
-    /// Returns the next packet that has arrived.
+    /// Returns the next received packet, if any.
     pub(crate) fn next(&mut self) -> Option<Packet> {
         loop {
             if let Some(len) = wire::packet_length(&self.input).unwrap().filter(|len| *len <= self.input.len()) {

@@ -1,5 +1,5 @@
-//! A machine with its disk and its wall clock, and the process of a broker on it. Each process has a runtime whose
-//! clock moves only in steps. Dropping the runtime ends all tasks at once, as a power cut does.
+//! A machine with a disk, a wall clock and a broker process. Each process has a runtime whose clock advances only in
+//! steps. Dropping the runtime ends all tasks immediately, like a power cut.
 
 use std::{
     rc::Rc,
@@ -32,15 +32,15 @@ use crate::{
 
 pub(crate) struct Machine {
     name: String,
-    /// Identifier, which belongs to the disk.
+    /// Node ID, which is tied to the disk.
     pub(crate) id: NodeId,
     pub(crate) disk: SimDisk,
     pub(crate) clock: WallClock,
-    /// Policy for too few copies, from the next start on.
+    /// Under-replication policy, applied at the next start.
     pub(crate) short: UnderReplicated,
-    /// Users and their rights, from the next start on; `None` lets everybody do everything.
+    /// Users and their permissions, applied at the next start. `None` allows everything.
     pub(crate) access: Option<Access>,
-    /// False while no client knows the address of the machine.
+    /// False while no client knows the machine's address.
     pub(crate) is_in_service: bool,
     pub(crate) process: Option<Process>,
     does_disk_hang: Arc<AtomicBool>,
@@ -52,10 +52,10 @@ pub(crate) struct Process {
     /// The broker, until it is told to stop.
     pub(crate) broker: Option<Broker>,
     pub(crate) node: Node,
-    /// Time that the process has missed; `None` while the process is awake.
+    /// Time that the process has missed while asleep, or `None` if it is awake.
     slept: Option<Duration>,
     system: Rc<SimulatedSystem>,
-    /// Name of the machine in the broker's log lines.
+    /// Carries the machine's name in the broker's logs.
     span: tracing::Span,
     _parts: Parts,
 }
@@ -74,17 +74,17 @@ impl Machine {
             process: None,
             does_disk_hang: Arc::default(),
         };
-        machine.replace_box();
+        machine.replace_hardware();
         machine
     }
 
-    /// Puts an empty box in the place of this one.
-    pub(crate) fn replace_box(&mut self) {
+    /// Replaces this machine with an empty one.
+    pub(crate) fn replace_hardware(&mut self) {
         self.id = NodeId(self.dice.next());
         self.load_image(Folder::default());
     }
 
-    /// Replaces the content of the disk.
+    /// Replaces the disk's contents.
     pub(crate) fn load_image(&mut self, image: Folder) {
         self.disk = SimDisk::of(image).record();
     }
@@ -93,7 +93,7 @@ impl Machine {
         self.does_disk_hang.store(does_hang, Ordering::Relaxed);
     }
 
-    /// Runs `start` as the beginning of a new process.
+    /// Starts a new process by running `start` in it.
     pub(crate) fn boot(
         &mut self,
         start: impl FnOnce() -> Result<(Broker, Parts), StartError>,
@@ -118,17 +118,17 @@ impl Machine {
         }
     }
 
-    /// Returns the disk as a power cut at this moment leaves it, and the number of operations that were not durable.
+    /// Returns the disk as a power cut right now would leave it, and the number of operations that were not durable.
     ///
-    /// The cut may fall into a commit. A step of the writer cannot be interrupted, so the writer takes whole steps that
-    /// no other task sees, and the disk forgets their last operations.
+    /// The cut may land in the middle of a commit. Since a writer step cannot be interrupted, the writer runs whole
+    /// steps that no other task observes, and the disk then drops their last operations.
     pub(crate) fn tear_disk(&mut self) -> (SimDisk, usize) {
         let before = self.disk.log().len();
         if let Some(process) = &self.process {
-            process.enter(|| process.system.write_unheard());
+            process.enter(|| process.system.write_unobserved());
         }
         let unheard = self.disk.log().len() - before;
-        self.disk.forget_after(before + self.dice.index(unheard + 1));
+        self.disk.truncate_log(before + self.dice.index(unheard + 1));
         let seed = if self.dice.one_in(2) { 0 } else { self.dice.next() };
         self.disk.after_power_cut(seed)
     }
@@ -157,20 +157,20 @@ impl Process {
         }
     }
 
-    /// Returns the time for which the process has been asleep; `None` while it is awake.
+    /// Returns how long the process has been asleep, or `None` if it is awake.
     pub(crate) const fn slept(&self) -> Option<Duration> {
         self.slept
     }
 
-    /// Calls code of the broker, which then sees the clocks and the random numbers of this process.
+    /// Runs broker code with this process's clocks and random numbers.
     pub(crate) fn enter<T>(&self, action: impl FnOnce() -> T) -> T {
         let _system = system::enter(self.system.clone());
         let _runtime = self.runtime.enter();
         self.span.in_scope(action)
     }
 
-    /// Returns true if the store takes messages.
-    pub(crate) fn is_store_well(&self) -> bool {
+    /// Returns true if the store accepts messages.
+    pub(crate) fn is_store_healthy(&self) -> bool {
         self.node.backend().storage().unwrap().store().admits().is_ok()
     }
 

@@ -1,4 +1,4 @@
-//! Machines and their network, the faults of both, and the passing of time.
+//! Simulated machines, their network, faults in both, and the passage of time.
 
 mod connection;
 mod machine;
@@ -26,7 +26,7 @@ use tokio::{io::DuplexStream, sync::oneshot, task::JoinHandle};
 pub(crate) use self::{
     connection::Connection,
     machine::Process,
-    network::{Links, REMOTE, SLOW_BYTES},
+    network::{LinkFaults, REMOTE, SLOW_BYTES},
 };
 use self::{
     machine::Machine,
@@ -39,16 +39,16 @@ use crate::{
     schedule::{EVERYDAY_FROM, Workload, Workloads},
 };
 
-/// Simulated time of one step.
+/// Simulated duration of one step.
 pub(crate) const STEP: Duration = Duration::from_millis(10);
 
 /// Steps in a simulated second.
 pub(crate) const SECOND: u64 = 100;
 
-/// Steps after which a wait has failed.
+/// Steps after which a wait times out.
 pub(crate) const TIMEOUT: u64 = 40 * SECOND;
 
-/// True time of a run, in steps.
+/// A run's true time, in steps.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Time(Arc<AtomicU64>);
 
@@ -58,16 +58,15 @@ impl Time {
     }
 }
 
-/// Formats a step as the time of a story.
+/// Formats a step as a timestamp for a story.
 pub(crate) fn seconds(step: u64) -> String {
     format!("{}.{:02} s", step / SECOND, step % SECOND)
 }
 
-/// Workloads of a script.
+/// Default workloads for scripted tests.
 pub(crate) const USUAL_WORKLOADS: [Workload; 4] =
     [Workload::Sessions, Workload::Queues, Workload::Wills, Workload::Expiry];
 
-/// Observers of a run.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Observers {
     pub(crate) time: Time,
@@ -76,22 +75,22 @@ pub(crate) struct Observers {
 
 pub(crate) struct World {
     pub(crate) seed: u64,
-    /// Number of zones, over which the nodes are dealt in turn.
+    /// Number of zones. Nodes are assigned to them round-robin.
     pub(crate) zones: usize,
     pub(crate) steps: u64,
     pub(crate) workloads: Workloads,
-    /// Choices of a script.
+    /// Source of a script's random choices.
     pub(crate) dice: Dice,
     pub(crate) machines: Vec<Machine>,
     pub(crate) network: Arc<Mutex<Network>>,
-    /// Machine at the far end of the bridge, which has no faults.
+    /// The machine at the far end of the bridge, which never has faults.
     remote: Machine,
     observers: Observers,
     story: Vec<String>,
 }
 
 impl World {
-    /// Starts the machines with the workloads of scripts, and waits until the cluster is whole.
+    /// Starts the machines with the default workloads and waits until the cluster is whole.
     pub(crate) fn start(seed: u64, nodes: usize) -> Self {
         Self::start_with(seed, nodes, USUAL_WORKLOADS.into(), Observers::default())
     }
@@ -133,17 +132,17 @@ impl World {
         0..self.machines.len()
     }
 
-    /// Returns the machines on which a broker runs.
+    /// Returns the machines with a running broker.
     pub(crate) fn running(&self) -> Vec<usize> {
         self.all().filter(|at| self.machines[*at].process.is_some()).collect()
     }
 
-    /// Returns the number of a machine at random.
+    /// Returns a random machine index.
     pub(crate) fn any(&mut self) -> usize {
         self.dice.index(self.machines.len())
     }
 
-    /// Adds a line to the story of the run.
+    /// Adds a line to the run's story.
     pub(crate) fn note(&mut self, line: impl AsRef<str>) {
         tracing::info!("*** {}", line.as_ref());
         self.story.push(format!("{:>9}  {}", seconds(self.steps), line.as_ref()));
@@ -168,7 +167,7 @@ impl World {
         }
     }
 
-    /// Lets at most so many steps pass until `result` returns a value.
+    /// Advances at most `steps` steps, until `result` returns a value.
     pub(crate) fn within<T>(&mut self, steps: u64, mut result: impl FnMut(&mut Self) -> Option<T>) -> Option<T> {
         let end = self.steps + steps;
         loop {
@@ -180,7 +179,7 @@ impl World {
         }
     }
 
-    /// Lets time pass until `result` returns a value.
+    /// Advances time until `result` returns a value.
     #[track_caller]
     pub(crate) fn until<T>(&mut self, what: &str, result: impl FnMut(&mut Self) -> Option<T>) -> T {
         let Some(result) = self.within(TIMEOUT, result) else { panic!("waited in vain: {what}") };
@@ -190,7 +189,7 @@ impl World {
 
 /// # Faults
 impl World {
-    /// Starts the broker of a machine that is off. A broker that cannot start stays off.
+    /// Starts the broker on a machine that is down. A broker that fails to start stays down.
     pub(crate) fn boot(&mut self, at: usize) {
         if self.machines[at].process.is_some() {
             return;
@@ -226,7 +225,7 @@ impl World {
         }
     }
 
-    /// Starts one more node, and returns its number.
+    /// Starts an additional node and returns its index.
     pub(crate) fn add_machine(&mut self) -> usize {
         let at = self.machines.len();
         self.machines.push(Machine::new(self.seed, format!("node{at}"), &self.observers.time));
@@ -234,29 +233,29 @@ impl World {
         at
     }
 
-    /// Silences a machine and ends its process, perhaps within a commit. Writes that were not synced may be lost or
-    /// torn.
+    /// Disconnects a machine and ends its process, possibly mid-commit. Unsynced writes may be lost or torn.
     pub(crate) fn cut_power(&mut self, at: usize) {
         let (disk, unsynced) = self.machines[at].tear_disk();
         self.note(format!("node{at} loses its power, with {unsynced} operations of its disk not synced"));
         self.end(at, disk);
     }
 
-    /// Cuts the power between two commits. All writes that were not synced are lost.
+    /// Cuts the power between commits. All unsynced writes are lost.
     pub(crate) fn cut_power_losing_unsynced(&mut self, at: usize) {
         let (disk, unsynced) = self.machines[at].disk.after_power_cut(0);
         self.note(format!("node{at} loses its power, and {unsynced} operations of its disk"));
         self.end(at, disk);
     }
 
-    /// Begins to stop a broker as SIGTERM does. Returns the task that ends with the stop.
+    /// Begins a graceful shutdown, as on SIGTERM. Returns a task that completes when the broker has stopped.
     pub(crate) fn terminate(&mut self, at: usize) -> Option<JoinHandle<u64>> {
         self.note(format!("node{at} begins to stop"));
         let process = self.machines[at].process.as_mut()?;
         Some(process.runtime.spawn(process.broker.take()?.shutdown(Duration::from_secs(1))))
     }
 
-    /// Ends a process as kill -9 does. The disk keeps all writes, and the other machines see their connections close.
+    /// Ends a process as `kill -9` would. The disk keeps all writes, and the other machines see their connections
+    /// close.
     pub(crate) fn kill(&mut self, at: usize) {
         let (disk, _) = self.machines[at].disk.after_power_cut(1);
         self.note(format!("the process at node{at} ends"));
@@ -267,13 +266,13 @@ impl World {
     fn end(&mut self, at: usize, disk: crate::sim::SimDisk) {
         self.network.lock().unplug(at);
         let machine = &mut self.machines[at];
-        self.observers.trace.note_disk(at, || machine.disk.log());
+        self.observers.trace.record_disk_operations(at, || machine.disk.log());
         machine.end_process();
         machine.set_disk_hangs(false);
         machine.disk = disk;
     }
 
-    /// Cuts the cables between one machine and all others.
+    /// Cuts the links between one machine and all others.
     pub(crate) fn cut_off(&mut self, at: usize) {
         self.note(format!("node{at} is cut off"));
         let others = self.all().filter(|other| *other != at);
@@ -287,29 +286,29 @@ impl World {
 
     pub(crate) fn heal(&mut self) {
         self.note("the network heals");
-        self.network.lock().links = Links::default();
+        self.network.lock().links = LinkFaults::default();
     }
 }
 
 /// # Use of the brokers
 impl World {
-    /// Waits until each node hears all others.
+    /// Waits until every node is in contact with all the others.
     #[track_caller]
     pub(crate) fn await_whole(&mut self) {
         self.until("the cluster is whole", |world| world.is_whole().then_some(()));
     }
 
-    /// Returns true if each running node hears all others that run.
+    /// Returns true if every running node is in contact with all other running nodes.
     pub(crate) fn is_whole(&self) -> bool {
         let heard = |node: &Node| node.cluster().unwrap().peers().iter().filter(|peer| peer.is_steady()).count();
         let running = self.running();
         running.iter().all(|at| self.with(*at, heard) == running.len())
     }
 
-    /// Waits until each store has recovered from the faults of its disk.
+    /// Waits until every store has recovered from its disk faults.
     #[track_caller]
     pub(crate) fn await_stores(&mut self) {
-        let is_well = |world: &Self| world.all().all(|at| world.process(at).is_store_well());
+        let is_well = |world: &Self| world.all().all(|at| world.process(at).is_store_healthy());
         self.until("all stores take messages", |world| is_well(world).then_some(()));
     }
 
@@ -317,13 +316,13 @@ impl World {
         self.machines[at].process.as_ref().unwrap()
     }
 
-    /// Uses a node as its host program does.
+    /// Calls into a node as its host application would.
     pub(crate) fn with<T>(&self, at: usize, action: impl FnOnce(&Node) -> T) -> T {
         let process = self.process(at);
         process.enter(|| action(&process.node))
     }
 
-    /// Starts a task of the host program of a node, and returns the receiver of its result.
+    /// Spawns a host application task on a node, and returns a receiver for its result.
     pub(crate) fn spawn<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &self,
         at: usize,
@@ -337,7 +336,7 @@ impl World {
         result
     }
 
-    /// Opens a connection and sends the CONNECT; `None` if no broker runs on the machine.
+    /// Opens a connection and sends the CONNECT. Returns `None` if no broker is running on the machine.
     pub(crate) fn dial(&self, at: usize, connect: Connect) -> Option<Connection> {
         let (socket, stream) = Socket::pair();
         self.serve(at, stream)?;
@@ -346,7 +345,7 @@ impl World {
         Some(connection)
     }
 
-    /// Gives a connection to the broker of a machine; `None` if no broker runs there.
+    /// Hands a connection to a machine's broker. Returns `None` if no broker is running there.
     fn serve(&self, at: usize, stream: DuplexStream) -> Option<()> {
         let machine = if at == REMOTE { &self.remote } else { &self.machines[at] };
         let process = machine.process.as_ref().filter(|_| machine.is_in_service)?;
@@ -355,7 +354,7 @@ impl World {
         Some(())
     }
 
-    /// Connects a client, and waits for the answers to its CONNECT and to a SUBSCRIBE for each filter.
+    /// Connects a client and subscribes to each filter, waiting for the CONNACK and every SUBACK.
     #[track_caller]
     pub(crate) fn connect(&mut self, at: usize, connect: Connect, filters: &[(&str, u8)]) -> Connection {
         let mut connection = self.dial(at, connect).unwrap();
@@ -368,12 +367,12 @@ impl World {
         connection
     }
 
-    /// Returns the CONNECT of the command line, which a node admits even if it is not ready.
+    /// Returns the CLI's CONNECT, which a node accepts even when it is not ready.
     pub(crate) fn operator(&self) -> Connect {
         wire::connect(Version::V5, &format!("{COMMAND_LINE_PREFIX}{}", self.steps))
     }
 
-    /// Sends a command to `$CONTROL/{subject}/v1`, and returns its response.
+    /// Sends a command to `$CONTROL/{subject}/v1` and returns its response.
     #[track_caller]
     pub(crate) fn command(&mut self, at: usize, subject: &str, command: &Value) -> Value {
         let mut operator = self.connect(at, self.operator(), &[]);
@@ -382,20 +381,20 @@ impl World {
         responses(&answer.payload).remove(0)
     }
 
-    /// Returns the reasons why a node must not be stopped now, as `primer cluster ready` does.
+    /// Returns the reasons why a node must not be stopped now, like `primer cluster ready`.
     pub(crate) fn objections(&mut self, at: usize) -> Vec<String> {
         let mut response = self.command(at, "cluster", &json!({"command": "ready"}));
         serde_json::from_value(response["data"]["objections"].take()).unwrap()
     }
 }
 
-/// Returns the PUBLISH with commands for `$CONTROL/{subject}/v1`.
+/// Builds a PUBLISH that carries commands for `$CONTROL/{subject}/v1`.
 pub(crate) fn request(subject: &str, commands: &[Value]) -> Vec<u8> {
     let body = json!({"commands": commands}).to_string();
     wire::publish(Version::V5, &format!("$CONTROL/{subject}/v1"), body.as_bytes()).build()
 }
 
-/// Returns the responses in the answer to a [`request`].
+/// Parses the responses from the reply to a [`request`].
 pub(crate) fn responses(payload: &[u8]) -> Vec<Value> {
     let mut answer: Value = serde_json::from_slice(payload).unwrap();
     serde_json::from_value(answer["responses"].take()).unwrap()
@@ -404,7 +403,7 @@ pub(crate) fn responses(payload: &[u8]) -> Vec<Value> {
 impl Drop for World {
     fn drop(&mut self) {
         for (at, machine) in self.machines.iter().enumerate() {
-            self.observers.trace.note_disk(at, || machine.disk.log());
+            self.observers.trace.record_disk_operations(at, || machine.disk.log());
         }
         if std::thread::panicking() {
             println!("The seed {} has failed at {}:\n{}", self.seed, seconds(self.steps), self.story.join("\n"));

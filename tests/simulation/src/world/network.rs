@@ -1,4 +1,4 @@
-//! Cables between the machines. Bytes move only in [`Network::step`].
+//! Simulated cables between the machines. Bytes move only in [`Network::step`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,25 +19,25 @@ use tokio::{
 use super::trace::{Place, Trace};
 use crate::dice::Dice;
 
-/// Number of the machine with the broker at the far end of the bridge.
+/// Index of the machine that runs the broker at the far end of the bridge.
 pub(crate) const REMOTE: usize = usize::MAX;
 
-/// Bytes that pass a cable in one step and direction: 13 Mbit/s.
+/// Bytes that a cable carries per step in each direction: 13 Mbit/s.
 const FAST_BYTES: usize = 1 << 14;
 
 /// The same for a slow cable: 160 kbit/s.
 pub(crate) const SLOW_BYTES: usize = 200;
 
-/// Size of a socket's buffer that holds all bytes of a run.
+/// A socket buffer size large enough to hold all the bytes of a run.
 const WHOLE_RUN_BYTES: usize = 1 << 24;
 
-/// Most bytes that pass together where large packets are lost.
+/// Largest write that still gets through when large packets are being dropped.
 const SMALL_PACKET_BYTES: usize = 1400;
 
-/// Bytes that a write costs beside its own: a TLS record, the headers of TCP and IP, and an acknowledgement.
+/// Per-write overhead in bytes: a TLS record, the TCP and IP headers, and an acknowledgment.
 const OVERHEAD_BYTES: usize = 22 + 52 + 52;
 
-/// End of a connection that the simulator reads and writes without a runtime.
+/// One end of a connection, which the simulator reads and writes without a runtime.
 #[derive(Debug)]
 pub(crate) struct Socket(DuplexStream);
 
@@ -52,7 +52,7 @@ impl Socket {
         (Self(near), far)
     }
 
-    /// Returns the bytes that have arrived; `None` at the end of the stream.
+    /// Returns the bytes received so far, or `None` at the end of the stream.
     pub(crate) fn read<'b>(&mut self, buffer: &'b mut [u8]) -> Option<&'b [u8]> {
         let mut filled = ReadBuf::new(buffer);
         let poll = Pin::new(&mut self.0).poll_read(&mut Context::from_waker(Waker::noop()), &mut filled);
@@ -69,37 +69,37 @@ impl Socket {
     }
 }
 
-/// Faults of the network. Nobody is told of them.
+/// Network faults. The nodes are not notified of them.
 #[derive(Debug, Default)]
-pub(crate) struct Links {
-    /// Directions in which nothing passes.
+pub(crate) struct LinkFaults {
+    /// Directions in which all traffic is blocked.
     pub(crate) cut: BTreeSet<(usize, usize)>,
-    /// Directions in which large packets are lost, as behind a tunnel that drops ICMP.
+    /// Directions in which large packets are dropped, as behind a tunnel that blocks ICMP.
     pub(crate) narrow: BTreeSet<(usize, usize)>,
-    /// Bytes that each cable takes in one step and direction; `None` for fast cables.
+    /// Bytes that each cable carries per step in each direction, or `None` for full speed.
     pub(crate) bandwidth: Option<usize>,
 }
 
-/// End of a cable at one machine.
+/// One machine's end of a cable.
 #[derive(Debug)]
-struct Plug {
+struct CableEnd {
     machine: usize,
     socket: Socket,
-    /// Bytes of a lost packet. TCP repeats them until they pass, and all later bytes wait behind them.
+    /// Bytes of a dropped packet. TCP retransmits them until they get through, and all later bytes wait behind them.
     stuck: Vec<u8>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Network {
-    /// Size of the buffers at the ends of new cables. With small ones, each node has to keep reading.
+    /// Buffer size at each end of new cables. With small buffers, each node must keep reading.
     pub(crate) buffer_bytes: usize,
-    /// Machines that have power.
+    /// Machines that are powered on.
     listeners: BTreeMap<usize, (NodeId, mpsc::Sender<PeerStream>)>,
-    cables: Vec<[Plug; 2]>,
-    /// Connections of bridges that the remote broker has not accepted yet.
+    cables: Vec<[CableEnd; 2]>,
+    /// Bridge connections that the remote broker has not accepted yet.
     pub(crate) for_remote: Vec<DuplexStream>,
-    pub(crate) links: Links,
-    /// Bytes that have passed from one machine to another, with those of TLS, TCP and IP.
+    pub(crate) links: LinkFaults,
+    /// Bytes sent from one machine to another, including TLS, TCP and IP overhead.
     pub(crate) traffic: BTreeMap<(usize, usize), usize>,
     dice: Dice,
     trace: Trace,
@@ -113,7 +113,7 @@ impl Network {
             listeners: BTreeMap::new(),
             cables: Vec::new(),
             for_remote: Vec::new(),
-            links: Links::default(),
+            links: LinkFaults::default(),
             traffic: BTreeMap::new(),
             dice,
             trace,
@@ -121,15 +121,15 @@ impl Network {
         }
     }
 
-    /// Moves bytes, and delays some at random.
+    /// Moves bytes, randomly delaying some.
     pub(crate) fn step(&mut self) {
         let mut cables = std::mem::take(&mut self.cables);
         cables.retain_mut(|[one, other]| self.carry(one, other) && self.carry(other, one));
         self.cables = cables;
     }
 
-    /// Moves the bytes of one direction. Returns false if the sender has closed the connection.
-    fn carry(&mut self, sender: &mut Plug, receiver: &mut Plug) -> bool {
+    /// Moves bytes in one direction. Returns false if the sender has closed the connection.
+    fn carry(&mut self, sender: &mut CableEnd, receiver: &mut CableEnd) -> bool {
         let from = sender.machine;
         let to = receiver.machine;
         if !self.passes(from, to) || self.dice.one_in(4) {
@@ -150,22 +150,22 @@ impl Network {
         true
     }
 
-    /// Lays a cable, and returns its ends at the two machines.
+    /// Creates a cable and returns its two ends.
     fn connect(&mut self, machines: [usize; 2]) -> [DuplexStream; 2] {
         let [(one, near), (other, far)] = machines.map(|machine| {
             let (socket, stream) = Socket::pair_with(self.buffer_bytes);
-            (Plug { machine, socket, stuck: Vec::new() }, stream)
+            (CableEnd { machine, socket, stuck: Vec::new() }, stream)
         });
         self.cables.push([one, other]);
         [near, far]
     }
 
-    /// Silences a machine. Its connections stay open at the other machines.
+    /// Silences a machine. Its connections stay open on the other machines.
     pub(crate) fn unplug(&mut self, machine: usize) {
         self.listeners.remove(&machine);
     }
 
-    /// Ends the connections of a machine, and loses the bytes on their way.
+    /// Closes a machine's connections and drops the bytes in flight.
     pub(crate) fn reset(&mut self, machine: usize) {
         self.cables.retain(|ends| ends.iter().all(|plug| plug.machine != machine));
     }
@@ -176,7 +176,7 @@ impl Network {
     }
 }
 
-/// Returns the function with which the bridges of a machine reach the remote broker.
+/// Returns the dialer that a machine's bridges use to reach the remote broker.
 pub(crate) fn dialer(network: &Arc<Mutex<Network>>, machine: usize) -> Dialer {
     let network = Arc::clone(network);
     Arc::new(move |_| {
@@ -187,7 +187,7 @@ pub(crate) fn dialer(network: &Arc<Mutex<Network>>, machine: usize) -> Dialer {
     })
 }
 
-/// Access of one process to the network. The address of a machine is its number.
+/// One process's access to the network. A machine's address is its index.
 #[derive(Debug)]
 pub(crate) struct Interface {
     network: Arc<Mutex<Network>>,

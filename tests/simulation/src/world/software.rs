@@ -1,4 +1,4 @@
-//! The program on a machine: a broker with bridges, devices and rules, composed as `primer serve` composes them.
+//! The software on a machine: a broker with bridges, devices and rules, assembled the same way as in `primer serve`.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use primer::{
 use primer_bridge::{Bridges, Dialer};
 use primer_broker::{
     Broker, DataOptions, Options, StartError,
-    access::{Anonymous, Attempt, Authenticator, Credentials, Guard, Open, ReasonCode, Verification},
+    access::{AccessGuard, Anonymous, Attempt, Authenticator, Credentials, Open, ReasonCode, Verification},
     bridging::Bridging,
     cluster::{ClusterOptions, Secret},
     options::Ports,
@@ -27,13 +27,13 @@ use crate::{
     sim::drive::small,
 };
 
-/// Filter of the numbered messages, which the queues, the log, the rule and the bridge take.
+/// Filter for the numbered messages, used by the queues, the log, the rule and the bridge.
 pub(crate) const NUMBERED: &str = "n/#";
 
-/// Queues that get all numbered messages.
+/// Queues that receive all numbered messages.
 pub(crate) const QUEUES: [&str; 2] = ["jobs", "archive"];
 
-/// Queue that the rule fills.
+/// Queue that the rule writes to.
 pub(crate) const RULED: &str = "ruled";
 
 /// Log of all numbered messages.
@@ -42,7 +42,6 @@ pub(crate) const LOG: &str = "history";
 /// Names and MQTT versions of the inbound bridges. In a partition, they take turns on the session at different rates.
 pub(crate) const INBOUND: [(&str, &str); 2] = [("down3", "3.1.1"), ("down5", "5.0")];
 
-/// Configuration of one node.
 pub(crate) struct Configuration<'w> {
     pub(crate) node: cluster::ClusterOptions,
     pub(crate) workloads: &'w Workloads,
@@ -53,18 +52,18 @@ pub(crate) struct Configuration<'w> {
     pub(crate) access: Option<Access>,
 }
 
-/// Rights of the users of a site, and the memory that they share at each node.
+/// A site's user permissions, and the memory that its users share on each node.
 #[derive(Debug, Clone)]
 pub(crate) struct Access {
-    pub(crate) rights: Guard,
+    pub(crate) rights: AccessGuard,
     pub(crate) memory_bytes_max: usize,
     /// `None` for the smallest disk limit, with short segments.
     pub(crate) store: Option<StoreOptions>,
-    /// High watermark of each session and of the outbox.
+    /// High watermark for each session and for the outbox.
     pub(crate) max_messages: Option<usize>,
 }
 
-/// Authenticator for which each user name counts as proven.
+/// Authenticator that treats every username as proven.
 #[derive(Debug)]
 struct ByName;
 
@@ -86,11 +85,11 @@ impl Authenticator for ByName {
     }
 }
 
-/// Length of a segment: so short that ordinary seeds make blocks and summaries, and clean segments. A shorter file would
-/// be mostly redb's own pages.
+/// Segment size, small enough that ordinary seeds create blocks and summaries, and clean segments. A smaller file would
+/// consist mostly of redb's own pages.
 const ROTATION_BYTES: u64 = primer_storage::limits::segment_bytes(1);
 
-/// Parts beside the broker. They end when they are dropped.
+/// Components that run alongside the broker. They stop when dropped.
 #[derive(Default)]
 pub(crate) struct Parts {
     bridges: Option<Bridges>,
@@ -98,7 +97,7 @@ pub(crate) struct Parts {
     mapping: Option<Mapping>,
 }
 
-/// Starts the broker of a node, with the parts that the workloads use.
+/// Starts a node's broker, along with the components that the workloads use.
 pub(crate) fn start(configuration: Configuration<'_>) -> Result<(Broker, Parts), StartError> {
     let Configuration { node, workloads, log_copies, disk, transport, dialer, access } = configuration;
     let store = access.as_ref().and_then(|access| access.store.clone());
@@ -116,7 +115,7 @@ pub(crate) fn start(configuration: Configuration<'_>) -> Result<(Broker, Parts),
     if workloads.contains(&Workload::Wan) {
         options.sys_interval = Options::default().sys_interval; // `$SYS` is a part of the idle traffic
     }
-    // A message comes again after each fault, and must not become a dead letter.
+    // A message is redelivered after each fault, and must not become a dead letter.
     let patient = Definition { max_deliveries: 1_000, ..Definition::default() };
     let bind = vec![NUMBERED.to_owned()];
     if workloads.contains(&Workload::Queues) {

@@ -1,4 +1,4 @@
-//! The operating system of one process: its wall clock, its random numbers, and tasks in place of the store's threads.
+//! The simulated OS for one process: its wall clock, its random numbers, and tasks that replace the store's threads.
 
 use std::{
     cell::{Cell, RefCell},
@@ -25,15 +25,15 @@ use crate::dice::Dice;
 /// True time at the start of each run: 2026-09-21.
 const START_UNIX_MS: i64 = 1_790_000_000_000;
 
-/// Longest time that a sound disk needs before it begins a commit or a read, in milliseconds.
+/// Maximum delay before a healthy disk starts a commit or a read, in milliseconds.
 const LATENCY_MS_MAX: u64 = 15;
 
-/// Wall clock of a machine.
+/// A machine's wall clock.
 #[derive(Debug, Clone)]
 pub(crate) struct WallClock {
     time: Time,
     ahead_ms: Rc<Cell<i64>>,
-    /// Small, permanent error of the clock, which adds to `ahead_ms`.
+    /// A small, permanent clock error, added to `ahead_ms`.
     pub(crate) skew_ms: i64,
 }
 
@@ -42,12 +42,12 @@ impl WallClock {
         Self { time, ahead_ms: Rc::default(), skew_ms: 0 }
     }
 
-    /// Sets the clock so far ahead of the true time. A negative value makes it late.
+    /// Sets the clock `ahead_ms` ahead of the true time. A negative value sets it behind.
     pub(crate) fn set_ahead(&self, ahead_ms: i64) {
         self.ahead_ms.set(ahead_ms);
     }
 
-    /// Sets the clock to the first seconds of 1970, as a boot without a battery does.
+    /// Sets the clock to the first seconds of 1970, as after booting without a clock battery.
     pub(crate) fn set_to_1970(&self) {
         self.set_ahead(10_000 - self.true_unix_ms());
     }
@@ -69,10 +69,10 @@ impl SimulatedSystem {
         Self { clock, dice: dice.into(), does_disk_hang, writer: RefCell::default() }
     }
 
-    /// Lets the writer do the work that is due, while no other task runs. Nobody learns of these commits.
-    pub(crate) fn write_unheard(&self) {
+    /// Lets the writer do any due work while no other task runs, so that nothing observes these commits.
+    pub(crate) fn write_unobserved(&self) {
         let Some(writer) = self.writer.borrow().upgrade() else { return };
-        // Enough for a commit, and for the sync or the checkpoint that may follow it.
+        // Enough steps for a commit and for the sync or checkpoint that may follow it.
         for _ in 0..3 {
             let _ = writer.lock().step(tokio::time::Instant::now().into_std(), Waker::noop());
         }
@@ -111,7 +111,7 @@ impl Wake for Signal {
     }
 }
 
-/// Does the work of a thread of the store. A step takes no time, so the disk's time passes before it.
+/// Stands in for one of the store's threads. A step takes no time, so the disk latency is simulated before it.
 async fn run_steps(mut step: impl FnMut(Instant, &Waker) -> Step, mut dice: Dice, does_disk_hang: Arc<AtomicBool>) {
     let signal = Arc::new(Signal::default());
     let waker = Waker::from(Arc::clone(&signal));

@@ -1,4 +1,4 @@
-//! Record of all bytes that a run has sent and written, for the comparison of two runs.
+//! Records all bytes that a run sends and writes, so that two runs can be compared.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 
 use crate::sim::Op;
 
-/// Bytes that went somewhere.
+/// A chunk of bytes that was sent or written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Event {
-    /// Step of the run. The operations of a disk are recorded when its process ends.
+    /// Step at which it happened. Disk operations are recorded when their process ends.
     pub(crate) step: u64,
     pub(crate) place: Place,
     pub(crate) len: usize,
@@ -26,7 +26,7 @@ pub(crate) enum Place {
     Disk { at: usize },
 }
 
-/// The events of a run in their order. The default records nothing.
+/// A run's events, in order. The default records nothing.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Trace(Option<Arc<Mutex<Recording>>>);
 
@@ -56,7 +56,7 @@ impl Trace {
         recording.events.push(event);
     }
 
-    pub(crate) fn note_disk(&self, at: usize, operations: impl FnOnce() -> Vec<Op>) {
+    pub(crate) fn record_disk_operations(&self, at: usize, operations: impl FnOnce() -> Vec<Op>) {
         if self.0.is_none() {
             return;
         }

@@ -1,4 +1,4 @@
-//! Devices that register themselves.
+//! Tests device self-registration.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ fn broker(place: &Place, config: &str, claim: &str) -> Broker {
     broker
 }
 
-/// Connects as the firmware library of ThingsBoard does, with the same identifier on all devices.
+/// Connects like the ThingsBoard firmware library, which uses the same client ID on every device.
 fn stranger(broker: &Broker) -> Client {
     let mut client = Client::v5_with(broker.addr(), "provision", |connect| connect.user("provision"));
     assert_eq!(client.subscribe("/provision/response", 0), 0);
@@ -53,7 +53,7 @@ fn assert_refused(answer: &Value, words: &str) {
 }
 
 #[test]
-fn a_device_gets_a_token_of_its_own_and_may_ask_again_until_it_has_used_it() {
+fn claim_issues_token_and_allows_retry_until_first_use() {
     let place = Place::new();
     let mut broker = broker(&place, "", "--count 2");
     let mut client = stranger(&broker);
@@ -77,7 +77,7 @@ fn a_device_gets_a_token_of_its_own_and_may_ask_again_until_it_has_used_it() {
 }
 
 #[test]
-fn a_stranger_gets_nothing_but_what_the_claim_allows() {
+fn unprovisioned_client_is_limited_to_claim() {
     let place = Place::new();
     let broker = broker(&place, "users = ['u:u']\nallow_anonymous = true", "--count 9");
     let mut known = Client::v5(broker.addr(), "m-known");
@@ -111,7 +111,7 @@ fn a_stranger_gets_nothing_but_what_the_claim_allows() {
 }
 
 #[test]
-fn with_manual_approval_a_device_waits_for_the_operator() {
+fn manual_approval_holds_device_until_approved() {
     let place = Place::new();
     let broker = broker(&place, "", "--count 9 --approve manual");
     let mut client = stranger(&broker);
@@ -127,7 +127,7 @@ fn with_manual_approval_a_device_waits_for_the_operator() {
 
 #[test]
 #[ignore = "needs openssl"]
-fn a_certificate_request_gets_a_certificate_for_the_claimed_name_alone() {
+fn csr_yields_certificate_for_claimed_name_only() {
     let place = Place::new();
     let port = free_port();
     let request = |name: &str, key: &str, words: &str| {
@@ -150,7 +150,8 @@ fn a_certificate_request_gets_a_certificate_for_the_claimed_name_alone() {
         let answer =
             ask(&mut stranger(&broker), json!({"deviceName": name, "csr": place.read(&format!("{name}.pem"))}));
         assert_eq!(answer["credentialsType"], "X509_CERTIFICATE", "{answer}");
-        // Regression: a second request got a token, while the holder of the certificate could still become the device.
+        // Regression: a second request received a token while the certificate holder could still authenticate as the
+        // device.
         assert_refused(&ask(&mut stranger(&broker), json!({"deviceName": name})), "already in use");
         write(&place, "own.crt", answer["credentialsValue"].as_str().expect("a certificate"));
         let [ca, crt, key] = ["ca.pem", "own.crt", &format!("{name}.key")].map(|file| place.path(file));
@@ -165,9 +166,9 @@ fn a_certificate_request_gets_a_certificate_for_the_claimed_name_alone() {
     }
 }
 
-/// Regression: anybody could join the share groups of the site as the user `provision`.
+/// Regression: anyone could join the site's share groups as the `provision` user.
 #[test]
-fn the_user_for_claims_may_subscribe_to_its_response_topic_alone() {
+fn provision_user_can_only_subscribe_to_response_topic() {
     let place = Place::new();
     let broker = broker(&place, "", "--count 1");
     let mut client = stranger(&broker);
@@ -177,7 +178,7 @@ fn the_user_for_claims_may_subscribe_to_its_response_topic_alone() {
 }
 
 #[test]
-fn the_secret_of_the_guide_is_refused() {
+fn example_secret_from_guide_is_rejected() {
     let guide = include_str!("../../../../docs/guides/devices.md");
     let secret = guide.lines().find_map(|line| line.strip_prefix("provisionDeviceSecret")).expect("an example").trim();
     let words = format!("device claim create --secret {secret} --names m-* --count 1");

@@ -1,4 +1,4 @@
-//! Sparkplug B and the discovery of Home Assistant.
+//! Tests Sparkplug B and Home Assistant discovery.
 
 use primer_harness::{Broker, Client, eventually, wire::Will};
 use serde_json::json;
@@ -9,13 +9,13 @@ use crate::access::{
     place::Place,
 };
 
-/// Returns a payload with the timestamp 1 and the metric `bdSeq` (UInt64).
+/// Returns a payload with timestamp 1 and a `bdSeq` metric (UInt64).
 fn payload(bd_seq: u8) -> Vec<u8> {
     [&b"\x08\x01\x12\x0b\x0a\x05bdSeq\x20\x08\x58"[..], &[bd_seq]].concat()
 }
 
 #[test]
-fn edge_nodes_are_online_from_birth_to_death_and_their_births_are_retained() {
+fn sparkplug_births_are_retained_and_drive_presence() {
     let place = Place::new();
     let broker = start(&place, "[devices]\nsparkplug = true");
     let mut host = watch(&broker, "spBv1.0/g/NDEATH/#");
@@ -43,9 +43,9 @@ fn edge_nodes_are_online_from_birth_to_death_and_their_births_are_retained() {
     watch(&broker, "$sparkplug/#").expect_no_publish_before_ping();
 }
 
-/// Regression: a node without a will, or one that left with DISCONNECT, stayed online for ever.
+/// Regression: an edge node without a will, or one that left with DISCONNECT, stayed online forever.
 #[test]
-fn an_edge_node_whose_connection_has_ended_is_not_online() {
+fn disconnected_edge_node_goes_offline() {
     let place = Place::new();
     let broker = start(&place, "[devices]\nsparkplug = true");
     let born = |topics: &[&str]| {
@@ -66,7 +66,7 @@ fn an_edge_node_whose_connection_has_ended_is_not_online() {
 }
 
 #[test]
-fn a_removed_device_leaves_no_ghost_in_home_assistant() {
+fn removing_device_clears_home_assistant_discovery() {
     let broker = Broker::start();
     let mut plug = Client::v5(broker.addr(), "plug");
     let mut gateway = Client::v5(broker.addr(), "gateway");

@@ -1,4 +1,4 @@
-//! Quotas, clones and bans.
+//! Tests quotas, cloned devices and bans.
 
 use std::time::{Duration, Instant};
 
@@ -41,7 +41,7 @@ fn connections_are_limited_by_user_group_and_network() {
 }
 
 #[test]
-fn the_members_of_a_group_share_its_publish_rate_and_lose_nothing() {
+fn group_members_share_publish_rate_without_loss() {
     let place = Place::new();
     let broker = start(&place, "[devices]\npublish_quotas = ['group pumps=50']");
     let ways = ["p1", "p2"].map(|id| login(id, id, &add(&broker, &format!("{id} --group pumps"))));
@@ -50,14 +50,15 @@ fn the_members_of_a_group_share_its_publish_rate_and_lose_nothing() {
     for _ in 0..50 {
         pumps.iter_mut().for_each(|pump| assert!(pump.publish("t", "", 1) < 0x80));
     }
-    // A lower bound, which a busy machine cannot break. Each member alone is within the first second's allowance.
+    // This is a lower bound, so a busy machine cannot break it. Each member on its own fits within the first second's
+    // allowance.
     assert!(begun.elapsed() > Duration::from_millis(800), "{:?}", begun.elapsed());
 }
 
-/// Regression: the first read of a connection was free, and its whole debt fell on the other members.
+/// Regression: a connection's first read was free, and its entire debt was charged to the other members.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback addresses other than 127.0.0.1")]
-fn a_flood_delays_the_next_connection_of_its_address_but_not_for_minutes() {
+fn flood_briefly_delays_next_connection_from_same_address() {
     let place = Place::new();
     let broker = start(&place, "[devices]\npublish_quotas = ['address *=10']");
     let mut watcher = from(2, &broker, &connect(Version::V5, "")).expect("no limit");
@@ -73,7 +74,7 @@ fn a_flood_delays_the_next_connection_of_its_address_but_not_for_minutes() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback addresses other than 127.0.0.1")]
-fn of_two_devices_with_one_identifier_one_stays_and_the_alarm_names_both() {
+fn duplicate_client_id_keeps_one_device_and_alarm_names_both() {
     let broker = Broker::start();
     let pump = connect(Version::V5, "pump");
     let turns = [2, 3, 2, 3, 2, 3].map(|host| from(host, &broker, &pump).expect("five takeovers are allowed"));
@@ -88,7 +89,7 @@ fn of_two_devices_with_one_identifier_one_stays_and_the_alarm_names_both() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback addresses other than 127.0.0.1")]
-fn bans_act_at_once_outlive_a_crash_and_end() {
+fn bans_apply_immediately_survive_crash_and_expire() {
     let place = Place::new();
     let mut broker = start(&place, "[access]\nallow_anonymous = true\nusers = ['eve:eve']");
     let ways = [(2, connect(Version::V5, "a")), (2, login("b", "eve", "eve")), (9, connect(Version::V5, "c"))];

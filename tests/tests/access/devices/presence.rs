@@ -1,4 +1,4 @@
-//! Presence: numbers, takeovers, restarts and crashes.
+//! Tests presence: change numbers, takeovers, restarts and crashes.
 
 use std::{
     io::{Read, Write},
@@ -20,7 +20,7 @@ use crate::access::{
     place::Place,
 };
 
-/// Returns the identifier, `online`, the number and the reason of the next message.
+/// Returns the device ID, `online` flag, number and reason from the next message.
 #[track_caller]
 fn next(watcher: &mut Client) -> String {
     let message = watcher.recv();
@@ -30,7 +30,7 @@ fn next(watcher: &mut Client) -> String {
 }
 
 #[test]
-fn each_change_has_a_number_and_a_takeover_is_no_change() {
+fn presence_changes_are_numbered_and_ignore_takeovers() {
     let broker = Broker::start();
     let mut watcher = watch(&broker, "$device/+/presence");
     let mut connection = Client::v311(broker.addr(), "hall/pump");
@@ -70,7 +70,7 @@ fn no_client_can_forge_presence() {
 }
 
 #[test]
-fn a_new_subscriber_gets_all_devices_through_a_small_window() {
+fn new_subscriber_gets_all_presence_with_small_window() {
     let broker = Broker::start();
     (0..300).for_each(|number| Client::v5(broker.addr(), &format!("d{number:03}")).disconnect());
     let small = [primer_harness::wire::prop::receive_maximum(2)];
@@ -85,7 +85,7 @@ fn a_new_subscriber_gets_all_devices_through_a_small_window() {
 
 #[test]
 #[ignore = "slow"]
-fn after_a_restart_only_the_devices_that_stay_away_become_offline() {
+fn only_devices_that_do_not_reconnect_go_offline_after_restart() {
     for is_crash in [true, false] {
         let place = Place::new();
         let mut broker = start(&place, "[devices]\ngrace_period = '3s'");
@@ -101,10 +101,10 @@ fn after_a_restart_only_the_devices_that_stay_away_become_offline() {
         broker.start_again();
         let _back = Client::v5(broker.addr(), "back");
         let mut watcher = watch(&broker, "$device/#");
-        // The crash may have come between the publish of a change and its commit.
+        // The crash may have happened after a change was published but before it was committed.
         let mut changes = std::iter::repeat_with(|| next(&mut watcher)).take(5);
         assert_eq!(
-            changes.find(|one| !one.ends_with("true 1 connected")).as_deref(),
+            changes.find(|change| !change.ends_with("true 1 connected")).as_deref(),
             Some("away false 2 broker_restarted")
         );
         watcher.expect_no_publish(Duration::from_millis(300));
@@ -112,10 +112,10 @@ fn after_a_restart_only_the_devices_that_stay_away_become_offline() {
     }
 }
 
-/// Four devices come and go as fast as they can, while the broker is killed again and again.
+/// Four devices connect and disconnect as fast as they can, while the broker is killed repeatedly.
 #[test]
 #[ignore = "slow"]
-fn the_queue_gets_each_number_once_over_crashes() {
+fn presence_queue_gets_each_change_once_across_crashes() {
     let place = Place::new();
     let mut broker = start(&place, "[devices]\ngrace_period = '1s'\n[log]\nlevel = 'warn'");
     ran::against(&broker, "queue create presence").printed(0, &[]);
@@ -126,7 +126,7 @@ fn the_queue_gets_each_number_once_over_crashes() {
             let is_over = &is_over;
             scope.spawn(move || {
                 for _ in (0..10_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
-                    // The broker may be dead.
+                    // The broker may be down.
                     let _ = TcpStream::connect(addr).and_then(|mut stream| {
                         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
                         stream.write_all(&connect(Version::V311, id).build())?;
@@ -158,9 +158,9 @@ fn the_queue_gets_each_number_once_over_crashes() {
     println!("8 kills, {} numbers, each once", last.iter().sum::<u64>());
 }
 
-/// Regression: no counter showed that the queue had refused a change.
+/// Regression: no counter showed that the queue had rejected a change.
 #[test]
-fn a_change_that_the_full_queue_refuses_is_counted_and_reaches_the_subscribers() {
+fn change_rejected_by_full_queue_is_counted_and_delivered() {
     let place = Place::new();
     let broker = start(&place, "[sys]\ninterval = 1\n[queues.presence]\nmax_messages = 1");
     let mut watcher = watch(&broker, "$device/#");
@@ -170,7 +170,7 @@ fn a_change_that_the_full_queue_refuses_is_counted_and_reaches_the_subscribers()
 }
 
 #[test]
-fn the_unregistered_clients_seen_last_are_remembered() {
+fn most_recent_unregistered_clients_are_kept() {
     let place = Place::new();
     let broker = start(&place, "[devices]\nmax_unregistered = 3");
     device(&broker, "create old --no-secret");
@@ -182,10 +182,10 @@ fn the_unregistered_clients_seen_last_are_remembered() {
     eventually("two are forgotten", || listed(&broker, "") == ["first", "old", "v5", "w4", "x3"]);
 }
 
-/// Regression: a client with ever new identifiers pushed all other devices out of the registry.
+/// Regression: a client that kept using new IDs evicted all other devices from the registry.
 #[test]
 #[ignore = "slow"]
-fn a_user_with_most_of_the_remembered_clients_loses_first() {
+fn user_with_most_unregistered_clients_is_evicted_first() {
     let place = Place::new();
     let broker =
         start(&place, "[devices]\nmax_unregistered = 10\n[access]\nallow_anonymous = true\nusers = ['x:x', 'y:y']");
@@ -197,7 +197,7 @@ fn a_user_with_most_of_the_remembered_clients_loses_first() {
 }
 
 #[test]
-fn without_the_registry_its_topics_are_ordinary() {
+fn device_topics_are_ordinary_when_registry_is_disabled() {
     let place = Place::new();
     let broker = start(&place, "[devices]\nregistry = false");
     Client::v5(broker.addr(), "pump").publish_retained("$device/pump/presence", "own", 1);

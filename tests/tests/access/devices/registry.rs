@@ -1,4 +1,4 @@
-//! Devices that an operator adds: secrets, groups, lists, removal.
+//! Tests operator-managed devices: secrets, groups, listing and removal.
 
 use primer_harness::{
     Client, eventually, ran,
@@ -25,7 +25,7 @@ fn place() -> Place {
 }
 
 #[test]
-fn a_secret_gives_the_name_and_the_groups_of_its_device_and_outlives_a_crash() {
+fn secret_grants_device_identity_and_groups_after_crash() {
     let place = place();
     let mut broker = start(&place, &format!("{CONFIG}[log]\nlevel = 'trace'"));
     let one = add(&broker, "p1 --group pumps");
@@ -53,7 +53,7 @@ fn a_secret_gives_the_name_and_the_groups_of_its_device_and_outlives_a_crash() {
 }
 
 #[test]
-fn a_new_secret_or_group_disconnects_the_device_and_a_tag_does_not() {
+fn secret_or_group_change_disconnects_device_but_tag_does_not() {
     let place = place();
     let broker = start(&place, CONFIG);
     let mut squatter = Client::open(broker.addr(), &login("p1", "eve", "eve").clean(false).session_expiry(99));
@@ -72,10 +72,10 @@ fn a_new_secret_or_group_disconnects_the_device_and_a_tag_does_not() {
     assert_eq!(may_write(&mut Client::open(broker.addr(), &login("p1", "p1", &new)), ["pumps/p1"]), [false]);
 }
 
-/// Regression: each new secret and each new group dropped the acknowledged delayed messages of the device.
+/// Regression: changing a device's secret or groups dropped its acknowledged delayed messages.
 #[test]
 #[ignore = "slow"]
-fn delayed_messages_of_a_device_are_judged_by_its_present_groups() {
+fn delayed_messages_are_authorized_by_current_groups() {
     let place = place();
     let broker = start(&place, CONFIG);
     let ids = ["p1", "p2", "p3"];
@@ -94,7 +94,7 @@ fn delayed_messages_of_a_device_are_judged_by_its_present_groups() {
 }
 
 #[test]
-fn a_device_without_a_secret_gets_its_groups_for_its_proven_user() {
+fn device_without_secret_gets_groups_via_authenticated_user() {
     let place = place();
     let broker = start(&place, CONFIG);
     device(&broker, "create v1 --no-secret --user van --group pumps");
@@ -107,7 +107,7 @@ fn a_device_without_a_secret_gets_its_groups_for_its_proven_user() {
 
 #[test]
 #[ignore = "needs openssl"]
-fn a_secret_comes_before_tokens_and_the_hook_whose_users_get_the_groups_of_their_devices() {
+fn secret_takes_precedence_and_jwt_or_hook_users_get_groups() {
     let place = place();
     let service = Service::start(Reply::With(200, json!({"result": "allow"}).to_string()));
     let signer = Signer::with_secret(&place, SECRET);
@@ -129,9 +129,9 @@ fn a_secret_comes_before_tokens_and_the_hook_whose_users_get_the_groups_of_their
     assert_eq!(code(&broker, &login("t1", "hal", "any")), NOT_AUTHORIZED);
 }
 
-/// Regression: a device waited behind the wrong guesses from its address, and its login took 300 bytes in the throttle.
+/// Regression: a device was throttled by wrong guesses from its address, and its login used 300 bytes in the throttle.
 #[test]
-fn guesses_are_delayed_and_the_right_secret_is_not() {
+fn wrong_guesses_are_throttled_but_correct_secret_is_not() {
     const DELAY: &str = "delaying login after failed attempts";
     let place = place();
     let mut broker = start(&place, CONFIG);
@@ -146,7 +146,7 @@ fn guesses_are_delayed_and_the_right_secret_is_not() {
     let _line = broker.wait_for_line(DELAY);
 }
 
-/// Regression: replacing a stolen secret published the will that the thief had chosen.
+/// Regression: replacing a stolen secret published the will that the thief had set.
 #[test]
 fn new_secret_discards_will() {
     let place = place();
@@ -163,7 +163,7 @@ fn new_secret_discards_will() {
 }
 
 #[test]
-fn a_removed_device_leaves_no_session_no_will_and_no_presence() {
+fn removing_device_discards_session_will_and_presence() {
     let place = place();
     let mut broker = start(&place, CONFIG);
     let secret = add(&broker, "p1 --group pumps");
@@ -184,7 +184,7 @@ fn a_removed_device_leaves_no_session_no_will_and_no_presence() {
 
 #[test]
 #[ignore = "slow"]
-fn lists_select_and_page_over_registered_and_seen_devices() {
+fn device_ls_filters_and_pages_registered_and_seen_devices() {
     let place = Place::new();
     let mut broker = start(&place, "");
     let ids: Vec<String> = (0..2_500).map(|number| format!("m{number:04}")).collect();

@@ -1,4 +1,4 @@
-//! Twins over MQTT and by command. `primer-devices` tests the documents, and `interop` the clients of AWS.
+//! Tests twins over MQTT and the CLI. `primer-devices` tests the documents, and `interop` tests the AWS clients.
 
 use primer_harness::{
     Broker, Client, Launch, eventually, ran,
@@ -16,7 +16,7 @@ const SHADOW: &str = "$aws/things/pump/shadow";
 const TWINS: &str = "[devices]\ntwin = true\nmax_twin_size = 100\n";
 
 #[test]
-fn an_acknowledged_update_outlives_a_crash_and_its_delta_greets_a_subscriber() {
+fn acked_update_survives_crash_and_delta_is_sent_on_subscribe() {
     let place = Place::new();
     let mut broker = start(&place, TWINS);
     let mut app = watch(&broker, &format!("{SHADOW}/#"));
@@ -25,7 +25,7 @@ fn an_acknowledged_update_outlives_a_crash_and_its_delta_greets_a_subscriber() {
         0
     );
     let answers = app.recv_publishes(3);
-    let topics: Vec<&str> = answers.iter().map(|one| &one.topic[SHADOW.len()..]).collect();
+    let topics: Vec<&str> = answers.iter().map(|answer| &answer.topic[SHADOW.len()..]).collect();
     assert_eq!(topics, ["/update/accepted", "/update/delta", "/update/documents"]);
     assert_eq!(body(&answers[0])["clientToken"], "t");
     assert_eq!(app.publish(&format!("{SHADOW}/name/door/update"), r#"{"state":{"desired":{"open":true}}}"#, 1), 0);
@@ -34,7 +34,7 @@ fn an_acknowledged_update_outlives_a_crash_and_its_delta_greets_a_subscriber() {
     let mut pump = watch(&broker, "$aws/things/+/shadow/#");
     let deltas = pump.recv_publishes(2);
     assert_eq!(
-        deltas.iter().map(|one| body(one)["state"].clone()).collect::<Vec<_>>(),
+        deltas.iter().map(|delta| body(delta)["state"].clone()).collect::<Vec<_>>(),
         [json!({"speed": 7}), json!({"open": true})]
     );
     assert_eq!(device(&broker, r#"twin pump --reported {"speed":7} --if-version 1"#)["version"], 2);
@@ -49,10 +49,10 @@ fn an_acknowledged_update_outlives_a_crash_and_its_delta_greets_a_subscriber() {
     ran::against(&broker, "device twin pump --name door").failed(1, &["(404)"]);
 }
 
-/// Regression: the PUBACK came before the messages of the update were stored.
+/// Regression: the PUBACK was sent before the update's messages were stored.
 #[test]
 #[ignore = "slow"]
-fn the_messages_of_an_acknowledged_update_outlive_a_crash() {
+fn acked_update_messages_survive_crash() {
     const UPDATES: u64 = 10;
     let place = Place::new();
     let mut broker = start(&place, TWINS);
@@ -67,12 +67,12 @@ fn the_messages_of_an_acknowledged_update_outlive_a_crash() {
         broker.restart();
     }
     let documents = archive(&broker).recv_publishes(UPDATES as usize);
-    assert!(documents.iter().map(|one| body(one)["current"]["version"].as_u64()).eq((1..=UPDATES).map(Some)));
+    assert!(documents.iter().map(|document| body(document)["current"]["version"].as_u64()).eq((1..=UPDATES).map(Some)));
 }
 
-/// Regression: each request cost a commit, and one thing could have any number of shadows.
+/// Regression: every request caused a commit, and a thing could have any number of shadows.
 #[test]
-fn reading_writes_nothing_and_a_thing_has_a_hundred_shadows_at_most() {
+fn get_does_not_write_and_shadows_are_limited_to_100() {
     let place = Place::new();
     let broker = start(&place, TWINS);
     let mut pump = watch(&broker, &format!("{SHADOW}/name/+/update/rejected"));
@@ -82,7 +82,7 @@ fn reading_writes_nothing_and_a_thing_has_a_hundred_shadows_at_most() {
     assert_eq!(pump.recv().topic, format!("{SHADOW}/name/100/update/rejected"));
     let files = || {
         let entries =
-            std::fs::read_dir(place.path("data")).expect("the folder").map(|one| one.expect("an entry").path());
+            std::fs::read_dir(place.path("data")).expect("the folder").map(|entry| entry.expect("an entry").path());
         entries
             .filter(|path| path.extension().is_some_and(|end| end == "redb"))
             .map(|path| std::fs::read(path).ok())
@@ -97,7 +97,7 @@ fn reading_writes_nothing_and_a_thing_has_a_hundred_shadows_at_most() {
 }
 
 #[test]
-fn the_acl_says_whose_twin_a_client_may_use() {
+fn acl_restricts_twin_access() {
     let place = Place::new();
     write(&place, "acl", "pattern $aws/things/%c/shadow/#\ntopic $CONTROL/#\n");
     let broker = start(&place, &format!("{TWINS}[access]\nacl_file = 'acl'"));
@@ -110,7 +110,7 @@ fn the_acl_says_whose_twin_a_client_may_use() {
 }
 
 #[test]
-fn twins_are_off_by_default_and_exclude_a_bridge_that_takes_their_requests() {
+fn twins_are_off_by_default_and_conflict_with_shadow_bridge() {
     let broker = Broker::start();
     let mut cloud = watch(&broker, "$aws/#");
     Client::v5(broker.addr(), "").publish(&format!("{SHADOW}/get"), "{}", 1);

@@ -1,4 +1,4 @@
-//! Publishers and persistent subscribers of the load, and the tallies of what they have sent and received.
+//! The load's publishers and persistent subscribers, and tallies of what they sent and received.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,26 +18,26 @@ use primer_harness::{
 
 use crate::cluster::fixture::eventually;
 
-/// Number of the publisher, and of its message.
+/// A publisher's number and the sequence number of its message.
 pub(super) type Number = (usize, u64);
 
-/// Number of the publisher in wills.
+/// Publisher number used for wills.
 pub(super) const WILLS: usize = 99;
 
-/// Client identifier of the subscriber at the far end of the bridge.
+/// Client ID of the subscriber at the far end of the bridge.
 pub(super) const BRIDGE: &str = "bridge";
 
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) got: BTreeSet<Number>,
     pub(super) doubled: Vec<Number>,
-    /// Messages that came after a later message of their publisher.
+    /// Messages that arrived after a later message from the same publisher.
     pub(super) late: BTreeSet<Number>,
 }
 
-/// Refused publish or closed connection.
+/// A rejected publish or a closed connection.
 #[derive(Debug)]
-pub(super) struct Setback {
+pub(super) struct ClientDisruption {
     node: SocketAddr,
     /// Time of the publish, or of the close.
     begun: Instant,
@@ -50,24 +50,25 @@ pub(super) struct Run {
     pub(super) alive: Mutex<Vec<SocketAddr>>,
     /// Broker at the far end of the bridge.
     pub(super) far: Option<SocketAddr>,
-    /// Messages, each with the node at which it was published.
+    /// Each message and the node on which it was published.
     pub(super) sent: Mutex<BTreeMap<Number, SocketAddr>>,
     pub(super) acknowledged: Mutex<BTreeSet<Number>>,
     pub(super) tallies: Mutex<BTreeMap<&'static str, Tally>>,
-    pub(super) setbacks: Mutex<Vec<Setback>>,
-    /// Longest waits for a PUBACK or PUBREC, for a CONNACK, and from a fault until all subscribers get new messages.
+    pub(super) setbacks: Mutex<Vec<ClientDisruption>>,
+    /// Longest waits for a PUBACK or PUBREC, for a CONNACK, and from a fault until all subscribers receive new
+    /// messages.
     pub(super) longest: Mutex<[Duration; 3]>,
-    /// Number of packets after which subscribers drop their connection and go to the next node; 0 for never.
+    /// Number of packets after which subscribers drop their connection and move to the next node, or 0 for never.
     pub(super) hop_after: AtomicUsize,
     /// Number of connections that subscribers have made.
     pub(super) connections: AtomicUsize,
-    /// True once a fault has allowed repetitions at QoS 2.
+    /// True once a fault has made QoS 2 duplicates permissible.
     pub(super) may_repeat: AtomicBool,
     /// True once a full disk has allowed the log to drop records.
     pub(super) may_trim_log: AtomicBool,
-    /// True while the publishers are slow.
+    /// True while the publishers are throttled.
     pub(super) is_calm: AtomicBool,
-    /// True while publishers that a node has sent away go back to the node at which they began.
+    /// True while redirected publishers should return to their original node.
     pub(super) is_going_back: AtomicBool,
     pub(super) has_enough: AtomicBool,
     pub(super) is_over: AtomicBool,
@@ -77,20 +78,20 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
-/// Returns the number in the payload of a message.
-pub(super) fn number_in(text: &str) -> Option<Number> {
+/// Parses the number in a message's payload.
+pub(super) fn parse_message_number(text: &str) -> Option<Number> {
     let (publisher, number) = text.split_once(' ')?;
     Some((publisher.parse().ok()?, number.parse().ok()?))
 }
 
 impl Run {
-    /// Returns the next packet; `None` once the node or the test is gone.
+    /// Returns the next packet, or `None` once the node is down or the test is over.
     fn next(&self, (raw, node): &mut (Raw, SocketAddr)) -> Option<Packet> {
         while (lock(&self.alive).contains(node) || self.far == Some(*node)) && !self.is_over.load(Relaxed) {
             match raw.recv_within(Duration::from_millis(50)) {
                 Received::Packet(bytes) => return Some(wire::parse(&bytes, true)),
                 Received::Closed => {
-                    lock(&self.setbacks).push(Setback {
+                    lock(&self.setbacks).push(ClientDisruption {
                         node: *node,
                         begun: Instant::now(),
                         what: "closed".to_owned(),
@@ -116,11 +117,11 @@ impl Run {
         drop(alive);
         link.0.try_send(&connect.build()).ok()?;
         let Packet::Connack { session_present, code: 0, .. } = self.next(&mut link)? else { return None };
-        self.note_wait(1, begun);
+        self.record_wait(1, begun);
         Some((link, session_present))
     }
 
-    pub(super) fn note_wait(&self, kind: usize, begun: Instant) {
+    pub(super) fn record_wait(&self, kind: usize, begun: Instant) {
         let longest = &mut lock(&self.longest)[kind];
         *longest = begun.elapsed().max(*longest);
     }
@@ -130,7 +131,7 @@ impl Run {
         alive[publisher % alive.len()] == node
     }
 
-    /// Publishes on one connection. A message without an acknowledgement is not repeated.
+    /// Publishes on one connection. Unacknowledged messages are not retried.
     pub(super) fn publish(&self, publisher: usize, turn: usize, number: &mut u64) -> Option<()> {
         let (mut link, _) = self.connect((turn, None), &wire::connect(Version::V5, ""))?;
         while !self.has_enough.load(Relaxed) {
@@ -152,9 +153,11 @@ impl Run {
             match self.next(&mut link)? {
                 Packet::Ack { kind: Ack::Pubrec, reason: ..0x80, .. } => {
                     lock(&self.acknowledged).insert((publisher, *number));
-                    self.note_wait(0, begun);
+                    self.record_wait(0, begun);
                 }
-                refusal => lock(&self.setbacks).push(Setback { node: link.1, begun, what: format!("{refusal:?}") }),
+                refusal => {
+                    lock(&self.setbacks).push(ClientDisruption { node: link.1, begun, what: format!("{refusal:?}") });
+                }
             }
             link.0.try_send(&wire::pubrel(1)).ok()?;
             self.next(&mut link)?;
@@ -163,7 +166,7 @@ impl Run {
         Some(())
     }
 
-    /// Receives on one connection. Messages at QoS 2 count at their PUBREL, as in most client libraries.
+    /// Receives on one connection. QoS 2 messages are counted on PUBREL, as in most client libraries.
     pub(super) fn receive(&self, id: &'static str, turn: usize, unreleased: &mut BTreeMap<u16, String>) -> Option<()> {
         let place = (turn, self.far.filter(|_| id == BRIDGE));
         let (mut link, is_present) =
@@ -182,7 +185,7 @@ impl Run {
                 Packet::Ack { kind: Ack::Pubrel, pid, .. } => (unreleased.remove(&pid), wire::pubcomp(pid)),
                 _ => return None,
             };
-            if let Some(number) = text.as_deref().and_then(number_in) {
+            if let Some(number) = text.as_deref().and_then(parse_message_number) {
                 let mut tallies = lock(&self.tallies);
                 let tally = tallies.entry(id.split(' ').next()?).or_default();
                 let is_late = tally.got.range(number..(number.0, u64::MAX)).next().is_some();
@@ -197,8 +200,9 @@ impl Run {
         None
     }
 
-    /// Runs a check beside slow publishers. At full speed they take all of a small machine, and each step takes long.
-    pub(super) fn calmly(&self, check: impl FnOnce()) {
+    /// Runs a check with the publishers throttled. At full speed they saturate a small machine, which makes every step
+    /// slow.
+    pub(super) fn with_throttled_load(&self, check: impl FnOnce()) {
         self.is_calm.store(true, Relaxed);
         check();
         self.is_calm.store(false, Relaxed);
@@ -209,10 +213,10 @@ impl Run {
         eventually("publishes are acknowledged", || lock(&self.acknowledged).len() >= enough);
     }
 
-    /// Checks that none of some nodes has refused a publish or has closed a connection since a time.
+    /// Checks that none of `nodes` has rejected a publish or closed a connection since `since`.
     #[track_caller]
-    pub(super) fn check_no_setbacks(&self, nodes: &[SocketAddr], since: Instant) {
-        for Setback { node, begun, what } in lock(&self.setbacks).iter() {
+    pub(super) fn check_no_disruptions(&self, nodes: &[SocketAddr], since: Instant) {
+        for ClientDisruption { node, begun, what } in lock(&self.setbacks).iter() {
             assert!(*begun < since || !nodes.contains(node), "a client of {node} was disturbed: {what}");
         }
     }
@@ -224,7 +228,7 @@ impl Run {
     }
 }
 
-/// Ends the clients and prints the figures, also if a check fails.
+/// Stops the clients and prints the statistics on drop, even if a check fails.
 pub(super) struct End<'r>(pub(super) &'r Run);
 
 impl Drop for End<'_> {

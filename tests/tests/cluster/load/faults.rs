@@ -1,4 +1,4 @@
-//! Faults of nodes, links and disks under the load, each with the checks that apply while it lasts.
+//! Node, link and disk faults under load, each with the checks that apply while it lasts.
 
 use std::{
     path::Path,
@@ -15,10 +15,10 @@ use super::{
 };
 use crate::cluster::fixture::{Sites, eventually, json, status_of};
 
-/// Time after which a client may be too late to prevent its will, which is due 3 s after the last sign of its node.
+/// Delay after which a client may be too late to prevent its will, which is due 3 s after its node was last heard from.
 const IN_TIME: Duration = Duration::from_secs(2);
 
-/// Connects a client whose will has a number. The session is persistent after each second fault.
+/// Connects a client with a numbered will. The session is persistent for every second fault.
 fn with_will(node: &Broker, id: &str, fault: usize, number: u64) -> Client {
     let will = wire::Will::new("n/will", format!("{WILLS} {number}").as_bytes()).qos(2);
     let mut client = Client::v5_with(node.addr(), &format!("{id} {fault}"), |connect| {
@@ -29,9 +29,9 @@ fn with_will(node: &Broker, id: &str, fault: usize, number: u64) -> Client {
 }
 
 impl Run {
-    /// Connects a member of a share group that does not come back. Its will counts like an acknowledged message.
+    /// Connects a share group member that never comes back. Its will counts as an acknowledged message.
     ///
-    /// Regression: a node that woke up claimed such a client back, and published the will a second time.
+    /// Regression: a node that woke up reclaimed such a client, and published its will a second time.
     fn doomed(&self, node: &Broker, fault: usize, group: &str) -> Client {
         let mut client = with_will(node, "doomed", fault, fault as u64);
         client.subscribe(group, 1);
@@ -40,12 +40,12 @@ impl Run {
         client
     }
 
-    /// Cuts the power of a node, lets it sleep, kills it, empties its disk, or stops it. Then brings the node back.
+    /// Cuts a node's power, freezes it, kills it, wipes its disk, or stops it. Then brings the node back.
     pub(super) fn fail(&self, nodes: &mut [Broker], at: usize, fault: usize) {
         let other = (at + 1) % nodes.len();
         let kind = fault % 5;
         let group = format!("$share/fault{fault}/n/+");
-        // The will of the client that returns is a ghost (5). A stop publishes all wills.
+        // The returning client's will would be a ghost (5). A graceful stop publishes all wills.
         let unwanted = 1_000_000 + fault as u64;
         let quick = (kind < 4).then(|| with_will(&nodes[at], "quick", fault, unwanted));
         let doomed = self.doomed(&nodes[at], fault, &group);
@@ -66,7 +66,7 @@ impl Run {
         }
         self.await_messages();
         if kind < 2 {
-            self.await_take_over(failed_at);
+            self.await_failover(failed_at);
         }
         eventually("the node is missed", || status_of(&nodes[other], at)["state"] != "connected");
         self.witness(&nodes[other], &group, &living); // the dead member gets none of these (9)
@@ -85,17 +85,17 @@ impl Run {
         returned.into_iter().for_each(Client::disconnect);
     }
 
-    /// Cuts or slows the links of a node, or breaks or fills its disk. The clients of the other nodes
-    /// keep their connections, publish and receive (14).
+    /// Cuts or slows a node's links, or breaks or fills its disk. Clients on the other nodes stay connected and keep
+    /// publishing and receiving (14).
     pub(super) fn harm(&self, sites: &Sites, at: usize, fault: usize) {
         let node = &sites.nodes[at];
         let other = &sites.nodes[(at + 1) % sites.nodes.len()];
-        let healthy: Vec<_> = sites.nodes.iter().map(Broker::addr).filter(|one| *one != node.addr()).collect();
+        let healthy: Vec<_> = sites.nodes.iter().map(Broker::addr).filter(|address| *address != node.addr()).collect();
         let mut since = Instant::now();
         let reports = [node, other].map(|node| heals(node).len());
         let kind = fault % 5;
         match kind {
-            0 => sites.split(&(0..sites.nodes.len()).map(|one| u8::from(one == at)).collect::<Vec<_>>()),
+            0 => sites.split(&(0..sites.nodes.len()).map(|index| u8::from(index == at)).collect::<Vec<_>>()),
             1 => {
                 sites.relays_of(at).for_each(|(relay, is_behind)| relay.cut_one_way(!is_behind));
                 eventually("nobody hears the node", || status_of(other, at)["state"] != "connected");
@@ -104,13 +104,13 @@ impl Run {
             3 => {
                 node.fail_writes(true);
                 eventually("the disk has failed", || status_of(other, at)["is_full"] == true);
-                self.await_take_over(since); // also for the subscribers at that node
+                self.await_failover(since); // also for the subscribers at that node
                 since = Instant::now(); // publishes that were under way may have been refused
             }
             _ => {
-                // A log gives way to other messages when the disk is full.
+                // When the disk is full, log records are evicted in favor of other messages.
                 if !self.may_trim_log.swap(true, Relaxed) {
-                    self.calmly(|| self.check_log(&sites.nodes));
+                    self.with_throttled_load(|| self.check_log(&sites.nodes));
                 }
                 json(node, &["queue", "create", "ballast", "--local"]);
                 let mut camera = Client::v5(node.addr(), "");
@@ -125,7 +125,7 @@ impl Run {
         if kind == 0 {
             self.witness(node, "n/+", &[node.addr()]); // both sides go on (11)
         }
-        self.check_no_setbacks(&healthy, since);
+        self.check_no_disruptions(&healthy, since);
         if kind == 4 {
             json(node, &["queue", "rm", "ballast"]);
         }
@@ -134,29 +134,29 @@ impl Run {
         sites.relays_of(at).for_each(|(relay, _)| relay.slow_down(0));
         sites.heal();
         if kind == 0 {
-            self.calmly(|| check_reports(&sites.nodes, at, reports));
+            self.with_throttled_load(|| check_reports(&sites.nodes, at, reports));
         }
-        // A node with a bad disk may have sent its clients away, and the next fault needs publishers at each node.
+        // A node with a bad disk may have redirected its clients, and the next fault needs publishers on every node.
         self.is_going_back.store(true, Relaxed);
         self.witness(other, "n/+", &[node.addr()]);
         self.is_going_back.store(false, Relaxed);
     }
 
-    /// Stops a node as an operator does, and starts another build, or with `None` the one under test (15).
+    /// Stops a node as an operator would, and starts another build, or the one under test if `program` is `None` (15).
     pub(super) fn replace_program(&self, node: &mut Broker, program: Option<&Path>) {
         lock(&self.alive).retain(|other| *other != node.addr());
         let stopped_at = Instant::now();
         node.terminate();
         assert!(node.wait(TIMEOUT).is_some_and(|status| status.success()));
         self.await_messages();
-        self.await_take_over(stopped_at);
+        self.await_failover(stopped_at);
         node.set_program(program);
         node.start_again();
     }
 
-    /// Cuts the power of all nodes. Starts `first`, which has to serve alone, and then the others (2).
+    /// Cuts the power to all nodes. Starts `first`, which must serve on its own, and then the others (2).
     pub(super) fn start_cold(&self, nodes: &mut [Broker], first: usize) {
-        // A client that is served without the other holders can get a message again.
+        // A client that is served without the other holders can receive duplicates.
         if !self.may_repeat.swap(true, Relaxed) {
             self.check_exactly_once();
         }
@@ -167,16 +167,16 @@ impl Run {
         nodes[first].start_again();
         lock(&self.alive).push(nodes[first].addr());
         self.witness(&nodes[first], "n/+", &[nodes[first].addr()]);
-        self.await_take_over(started_at);
+        self.await_failover(started_at);
         (1..nodes.len()).rev().for_each(|step| nodes[(first + step) % nodes.len()].start_again());
     }
 }
 
-/// Checks the reports of both sides after the node `at` was cut off (11). `before` has the numbers of earlier reports
-/// at that node and the next one.
+/// Checks both sides' reports after node `at` was cut off (11). `before` holds the number of earlier reports on that
+/// node and the next one.
 fn check_reports(nodes: &[Broker], at: usize, before: [usize; 2]) {
     let names = |is_cut_off: bool| -> Vec<String> {
-        (0..nodes.len()).filter(|one| (*one == at) == is_cut_off).map(|one| format!("node{one}")).collect()
+        (0..nodes.len()).filter(|index| (*index == at) == is_cut_off).map(|index| format!("node{index}")).collect()
     };
     for (step, before) in before.into_iter().enumerate() {
         let node = &nodes[(at + step) % nodes.len()];
@@ -188,7 +188,7 @@ fn check_reports(nodes: &[Broker], at: usize, before: [usize; 2]) {
             side
         };
         assert_eq!([side("this_side"), side("other_side")], [names(step == 0), names(step != 0)], "{report}");
-        // Each side has acknowledged 20 messages or more in the cut, and a lone node has had no copies of them.
+        // Each side acknowledged at least 20 messages during the partition, and a lone node had no copies of them.
         assert!(report["is_complete"] == true && report["merged"].as_u64() >= Some(20), "{report}");
         assert!(names(step == 0).len() > 1 || report["under_replicated"].as_u64() >= Some(20), "{report}");
     }

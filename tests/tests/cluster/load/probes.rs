@@ -1,4 +1,4 @@
-//! Checks that run beside the load, during a fault or after it. The numbers are those of the table "Under load" in
+//! Checks that run alongside the load, during or after a fault. The numbers refer to the "Under load" table in
 //! `docs/internals/cluster-tests.md`.
 
 use std::{
@@ -11,24 +11,24 @@ use std::{
 
 use primer_harness::{Broker, Client};
 
-use super::clients::{Number, Run, WILLS, lock, number_in};
+use super::clients::{Number, Run, WILLS, lock, parse_message_number};
 use crate::cluster::{
     fixture::{eventually, json, resume},
     logs::records,
 };
 
 impl Run {
-    /// Checks that a new subscriber gets each message that the nodes `from` acknowledge after its SUBACK (7, 8).
+    /// Checks that a new subscriber receives every message that the `from` nodes acknowledge after its SUBACK (7, 8).
     #[track_caller]
     pub(super) fn witness(&self, node: &Broker, filter: &str, from: &[SocketAddr]) {
         let mut subscriber = Client::v5(node.addr(), "");
-        // Without retained messages, which a share group never gets.
+        // Skip retained messages, which a share group never receives.
         assert_eq!(subscriber.subscribe(filter, 0x21), 1);
         let before = lock(&self.sent).clone();
         let mut got = BTreeSet::new();
         let mut receive = |due: &BTreeSet<Number>| {
             let messages = std::iter::from_fn(|| subscriber.recv_publish(Duration::from_millis(2))).take(500);
-            got.extend(messages.filter_map(|message| number_in(&message.text())));
+            got.extend(messages.filter_map(|message| parse_message_number(&message.text())));
             due.is_subset(&got)
         };
         let mut due: BTreeSet<Number> = BTreeSet::new();
@@ -42,7 +42,7 @@ impl Run {
         eventually(&format!("a new subscriber of {filter} gets {due:?}"), || receive(&due));
     }
 
-    /// Checks new subscribers at each node, with new and with busy topics (7, 8).
+    /// Checks new subscribers on each node, with both new and busy topics (7, 8).
     pub(super) fn probe_routes(&self, nodes: &[Broker], round: usize) {
         let all: Vec<_> = nodes.iter().map(Broker::addr).collect();
         let probe = |at: usize| {
@@ -65,20 +65,21 @@ impl Run {
         });
     }
 
-    /// Waits until each subscriber, also behind the queues, the rule and the bridge, has a message from now on (1, 10).
-    pub(super) fn await_take_over(&self, failed_at: Instant) {
+    /// Waits until every subscriber, including those behind the queues, the rule and the bridge, has received a message
+    /// published from now on (1, 10).
+    pub(super) fn await_failover(&self, failed_at: Instant) {
         let before = lock(&self.sent).clone();
         let ids: Vec<_> = lock(&self.tallies).keys().copied().collect();
         for id in ids {
             let has_new = || lock(&self.tallies)[id].got.iter().any(|number| !before.contains_key(number));
-            self.calmly(|| eventually(&format!("{id} gets new messages"), has_new));
+            self.with_throttled_load(|| eventually(&format!("{id} gets new messages"), has_new));
         }
-        self.note_wait(2, failed_at);
+        self.record_wait(2, failed_at);
     }
 
-    /// Connects two devices with one client identifier to the nodes in turn. The later one stays, and no client of the
-    /// load loses its connection or a publish (3).
-    pub(super) fn probe_twins(&self, nodes: &[Broker]) {
+    /// Connects two devices with the same client ID to each node in turn. The later one wins, and none of the load's
+    /// clients loses its connection or a publish (3).
+    pub(super) fn probe_duplicate_client_ids(&self, nodes: &[Broker]) {
         let since = Instant::now();
         let connects: [fn(&Broker) -> Client; 2] =
             [|node| Client::v5(node.addr(), "twin"), |node| resume(node, "twin")];
@@ -91,10 +92,10 @@ impl Run {
             last.ping();
             last.disconnect();
         }
-        self.check_no_setbacks(&nodes.iter().map(Broker::addr).collect::<Vec<_>>(), since);
+        self.check_no_disruptions(&nodes.iter().map(Broker::addr).collect::<Vec<_>>(), since);
     }
 
-    /// Lets all subscribers change nodes in the middle of their exchanges. Needs a run without earlier faults (4).
+    /// Makes all subscribers switch nodes in the middle of their exchanges. Requires a run with no earlier faults (4).
     pub(super) fn probe_hops(&self) {
         self.hop_after.store(25, Relaxed);
         for _ in 0..4 {
@@ -115,14 +116,14 @@ impl Run {
         assert_eq!(doubled, [], "twice at QoS 2, by publisher ({WILLS} for wills) and number");
     }
 
-    /// Checks that each node reads the same log, with each message that is acknowledged by now, and with each publish
+    /// Checks that every node reads the same log, containing every message acknowledged so far, and each publish only
     /// once (13).
     pub(super) fn check_log(&self, nodes: &[Broker]) {
         let acknowledged = lock(&self.acknowledged).clone();
         let (mut log, mut all): (Vec<_>, Vec<Number>) = Default::default();
         eventually("the log has all acknowledged messages", || {
             log = records(&nodes[0]);
-            all = log.iter().map(|(_, text)| number_in(text).expect("a number")).collect();
+            all = log.iter().map(|(_, text)| parse_message_number(text).expect("a number")).collect();
             acknowledged.is_subset(&all.iter().copied().collect())
         });
         assert!(all.iter().all(|number| lock(&self.sent).contains_key(number)), "ghosts in the log");
@@ -133,20 +134,20 @@ impl Run {
     }
 }
 
-/// Waits until exactly one node runs the bridge, and all nodes know that (10).
+/// Waits until exactly one node runs the bridge, and all nodes know it (10).
 pub(super) fn await_one_bridge(nodes: &[Broker]) {
     eventually("one node runs the bridge", || {
         let all: Vec<serde_json::Value> =
             (0..nodes.len()).map(|at| crate::cluster::bridges::status_at(nodes, at)).collect();
-        all.iter().all(|one| one["is_connected"] == true)
-            && all.iter().filter(|one| one["state"] == "connected").count() == 1
+        all.iter().all(|status| status["is_connected"] == true)
+            && all.iter().filter(|status| status["state"] == "connected").count() == 1
     });
 }
 
-/// Returns the reports of a node about healed cuts.
+/// Returns a node's reports of healed partitions.
 pub(super) fn heals(node: &Broker) -> Vec<serde_json::Value> {
     let status = json(node, &["cluster", "status"]);
-    let own = status["nodes"].as_array().into_iter().flatten().find(|one| one["state"] == "here");
+    let own = status["nodes"].as_array().into_iter().flatten().find(|peer| peer["state"] == "here");
     let name = own.and_then(|own| own["name"].as_str()).expect("the node lists itself");
     json(node, &["cluster", "heals", "--node", name])["heals"].as_array().cloned().unwrap_or_default()
 }

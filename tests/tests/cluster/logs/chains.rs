@@ -1,4 +1,4 @@
-//! Logs in a cluster, one failure at a time.
+//! Tests logs in a cluster, one failure at a time.
 
 use std::{collections::BTreeSet, io::Read, process::Command};
 
@@ -17,14 +17,14 @@ use crate::cluster::fixture::{
     status_of, worker,
 };
 
-/// Creates the log `l`, and returns its chain.
+/// Creates the log `l` and returns its chain.
 fn create(nodes: &[Broker], options: &str) -> Vec<usize> {
     log(&nodes[0], format!("create l --bind t {options}").trim());
     await_voters(&nodes[0], (nodes.len() - 1) | 1);
     await_chain(&nodes[0], if options.contains("--copies 1") { 1 } else { 2 })
 }
 
-/// Runs a script in the directory of a node.
+/// Runs a shell script in a node's directory.
 fn shell(node: &Broker, script: &str) {
     assert!(Command::new("sh").args(["-c", script]).current_dir(node.dir()).status().expect("a shell").success());
 }
@@ -35,7 +35,7 @@ pub(crate) fn await_voters(node: &Broker, count: usize) {
         status["are_voters_known"] == true
             && status["voters"]
                 .as_array()
-                .is_some_and(|all| all.len() == count && all.iter().all(|one| one["is_up"] == true))
+                .is_some_and(|all| all.len() == count && all.iter().all(|voter| voter["is_up"] == true))
     });
 }
 
@@ -50,7 +50,7 @@ fn invite(node: &Broker) -> String {
 
 #[test]
 #[ignore = "slow"]
-fn a_new_log_outlives_the_death_of_all_nodes_right_after_its_first_append() {
+fn new_log_survives_killing_all_nodes_after_first_append() {
     let mut nodes = Cluster::start_with(3, DATA).nodes;
     log(&nodes[1], "create l --copies 3 --replication parallel");
     assert_eq!(produce(&nodes[2], 0), 0);
@@ -62,7 +62,7 @@ fn a_new_log_outlives_the_death_of_all_nodes_right_after_its_first_append() {
 
 #[test]
 #[ignore = "slow"]
-fn history_producers_and_positions_outlive_both_first_replicas() {
+fn history_producers_and_positions_survive_original_replicas() {
     let mut nodes = Cluster::start_with(3, DATA).nodes;
     let chain = create(&nodes, "--max-bytes 1M");
     let head = chain[0];
@@ -91,7 +91,7 @@ fn history_producers_and_positions_outlive_both_first_replicas() {
 
 #[test]
 #[ignore = "slow"]
-fn the_side_without_voters_reads_and_keeps_publishes_in_its_outbox() {
+fn side_without_voters_reads_and_buffers_in_outbox() {
     let mut sites = Sites::start(2);
     create(&sites.nodes, "");
     log(&sites.nodes[1], "create strict --bind s --when-blocked reject");
@@ -120,7 +120,7 @@ fn the_side_without_voters_reads_and_keeps_publishes_in_its_outbox() {
 
 #[test]
 #[ignore = "slow"]
-fn a_promoted_node_goes_on_and_the_old_voter_follows() {
+fn promoted_node_continues_and_old_voter_follows() {
     let mut nodes = Cluster::start_with(2, DATA).nodes;
     create(&nodes, "");
     publish_numbers(&nodes[0], "t", 0..10);
@@ -136,7 +136,7 @@ fn a_promoted_node_goes_on_and_the_old_voter_follows() {
     assert_eq!(log(&nodes[0], "show l")["messages"], 20);
 }
 
-/// Publishes 40 MB that no compression shrinks, as 400 records.
+/// Publishes 40 MB of incompressible data as 400 records.
 fn publish_noise(node: &Broker) {
     let mut noise = vec![0; 100_000];
     std::fs::File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut noise)).expect("random bytes");
@@ -146,10 +146,10 @@ fn publish_noise(node: &Broker) {
     }
 }
 
-/// Regression: a head without room raised the trim point, and all replicas deleted acknowledged records.
+/// Regression: a head that ran out of space raised the trim point, and all replicas deleted acknowledged records.
 #[test]
 #[ignore = "slow"]
-fn records_stay_for_as_long_as_any_replica_has_room() {
+fn records_are_kept_while_any_replica_has_space() {
     for (limit, has_room) in [("500M", true), ("36M", false)] {
         let head = lone(0, &["--disk-limit", "36M"]);
         log(&head, "create l");
@@ -168,7 +168,7 @@ fn records_stay_for_as_long_as_any_replica_has_room() {
 
 #[test]
 #[ignore = "slow"]
-fn a_log_without_replicas_waits_for_the_operator() {
+fn log_without_replicas_waits_for_operator() {
     let mut nodes = Cluster::start_with(3, DATA).nodes;
     let head = create(&nodes, "--copies 1")[0];
     let other = (head + 1) % 3;
@@ -184,7 +184,7 @@ fn a_log_without_replicas_waits_for_the_operator() {
 
 #[test]
 #[ignore = "slow"]
-fn a_lone_broker_grows_and_a_witness_lets_the_second_node_take_over() {
+fn standalone_broker_grows_and_witness_enables_failover() {
     let mut first = lone(0, &[]);
     let second = lone(1, &[]);
     for (node, name) in [(&first, "l"), (&second, "l"), (&second, "own")] {
@@ -206,10 +206,10 @@ fn a_lone_broker_grows_and_a_witness_lets_the_second_node_take_over() {
     assert_eq!(refused.err().and_then(|refused| refused.code), Some(0x88));
 }
 
-/// Regression: the records that the node had taken alone never reached the log of the cluster.
+/// Regression: records that the node had accepted while standalone never reached the cluster's log.
 #[test]
 #[ignore = "slow"]
-fn a_node_that_has_adopted_its_files_brings_its_new_records_into_the_cluster() {
+fn node_with_adopted_files_merges_new_records_on_join() {
     let mut first = lone(0, &[]);
     let second = lone(1, &["--join", &invite(&first)]);
     log(&first, "create l --max-bytes 1M");
@@ -227,7 +227,7 @@ fn a_node_that_has_adopted_its_files_brings_its_new_records_into_the_cluster() {
 }
 
 #[test]
-fn the_only_voter_hands_over_before_it_leaves() {
+fn only_voter_hands_over_before_leaving() {
     let nodes = Cluster::start_with(2, DATA).nodes;
     create(&nodes, "");
     publish_numbers(&nodes[0], "t", 0..100);
@@ -239,7 +239,7 @@ fn the_only_voter_hands_over_before_it_leaves() {
 
 #[test]
 #[ignore = "slow"]
-fn a_damaged_block_and_an_old_disk_are_repaired() {
+fn corrupt_block_and_stale_disk_are_repaired() {
     let mut nodes = Cluster::start_with(2, DATA).nodes;
     create(&nodes, "--max-bytes 256k");
     publish_numbers(&nodes[0], "t", 0..10_000);
@@ -261,11 +261,11 @@ fn a_damaged_block_and_an_old_disk_are_repaired() {
     assert_eq!(records(&nodes[1]), numbered(0..10_002));
 }
 
-/// Regression: a node sent an append before it heard that its disk was an old copy. The answer was for the incarnation
-/// that had ended, and the publisher waited ten seconds for a retry.
+/// Regression: a node sent an append before learning that its disk was an old copy. The response was addressed to the
+/// previous incarnation, so the publisher waited ten seconds for a retry.
 #[test]
 #[ignore = "slow"]
-fn a_node_with_an_old_disk_repeats_its_first_append_at_once() {
+fn node_with_stale_disk_retries_first_append_immediately() {
     let mut sites = Sites::start(2);
     create(&sites.nodes, "");
     for number in (0..6).step_by(2) {
@@ -283,7 +283,7 @@ fn a_node_with_an_old_disk_repeats_its_first_append_at_once() {
 
 #[test]
 #[ignore = "slow"]
-fn groups_have_consumers_anywhere_and_outlive_the_head() {
+fn groups_span_nodes_and_survive_head_failure() {
     let mut nodes = Cluster::start_with(3, DATA).nodes;
     let head = create(&nodes, "")[0];
     let [left, right] = [1, 2].map(|step| (head + step) % 3);
@@ -301,7 +301,10 @@ fn groups_have_consumers_anywhere_and_outlive_the_head() {
         Client::v5(nodes[head].addr(), "").publish_with("t", text, 1, &[prop::user_property("primer-key", &text[..1])]);
     }
     let held = keyed.each_mut().map(Client::recv);
-    assert_eq!(held.iter().map(|one| one.text()).collect::<BTreeSet<_>>(), ["a1", "b1"].map(str::to_owned).into());
+    assert_eq!(
+        held.iter().map(|message| message.text()).collect::<BTreeSet<_>>(),
+        ["a1", "b1"].map(str::to_owned).into()
+    );
     once.recv_publishes(3);
     let group = &log(&nodes[right], "group ls l")["groups"][0];
     assert_eq!((&group["lag"], &group["consumers"]), (&3.into(), &2.into()));
@@ -309,7 +312,7 @@ fn groups_have_consumers_anywhere_and_outlive_the_head() {
     nodes[head].kill9();
     keyed.into_iter().for_each(Client::abort);
     let again = worker(&nodes[right], "$share/keyed/$log/l").recv_publishes(3);
-    let of_a: Vec<_> = again.iter().filter(|one| one.text() != "b1").collect();
+    let of_a: Vec<_> = again.iter().filter(|message| message.text() != "b1").collect();
     assert_eq!((&*of_a[0].text(), &*of_a[1].text()), ("a1", "a2"));
     assert!(is_redelivered(of_a[0]));
     once.expect_no_publish(SILENCE);
@@ -317,10 +320,11 @@ fn groups_have_consumers_anywhere_and_outlive_the_head() {
     expect_numbers(&mut once, 3..4);
 }
 
-/// The outbox once lost both: the record as a retry of a lower number, and the delayed message as refused.
+/// Regression: the outbox lost both, treating the record as a retry of a lower sequence number and the delayed message
+/// as rejected.
 #[test]
 #[ignore = "slow"]
-fn acknowledged_publishes_wait_for_a_log_while_their_producer_goes_on_elsewhere() {
+fn outbox_keeps_acked_publishes_when_producer_moves() {
     let sites = Sites::start(2);
     create(&sites.nodes, "");
     sites.split(&[0, 1]);
@@ -339,12 +343,12 @@ fn acknowledged_publishes_wait_for_a_log_while_their_producer_goes_on_elsewhere(
     assert_eq!(produce(&sites.nodes[0], 2), 0);
     sites.heal();
     let all = worker(&sites.nodes[0], "$log/l/from/0").recv_publishes(3);
-    assert_eq!(all.iter().map(|one| one.text()).collect::<Vec<_>>(), ["2", "1", "3"]);
+    assert_eq!(all.iter().map(|message| message.text()).collect::<Vec<_>>(), ["2", "1", "3"]);
 }
 
-/// The smaller store once tried to write such a record for ever, and all logs of its node stood still.
+/// Regression: the smaller store retried such a record forever, which stalled all logs on its node.
 #[test]
-fn a_record_has_to_fit_the_smallest_store() {
+fn record_too_large_for_smallest_store_is_rejected() {
     let small = lone(0, &["--disk-limit", "36M"]);
     let large = lone(1, &["--join", &invite(&small)]);
     let nodes = [small, large];
@@ -353,10 +357,10 @@ fn a_record_has_to_fit_the_smallest_store() {
     assert_eq!(produce(&nodes[1], 0), 0);
 }
 
-/// Such a node once left, and deleted its outbox.
+/// Regression: such a node left the cluster and deleted its outbox.
 #[test]
 #[ignore = "slow"]
-fn a_node_with_an_outbox_is_not_ready_to_go() {
+fn node_with_pending_outbox_is_not_ready_to_leave() {
     let mut nodes = Cluster::start_with(4, DATA).nodes;
     let head = create(&nodes, "--copies 1")[0];
     let voters = json(&nodes[0], &["cluster", "status"])["voters"].to_string();
@@ -365,18 +369,18 @@ fn a_node_with_an_outbox_is_not_ready_to_go() {
     await_ready(&nodes[other]);
     publish_numbers(&nodes[other], "t", 0..100);
     against(&nodes[other], "cluster ready").failed(1, &["log records are not replicated yet"]);
-    // Regression: the outbox counted as a local queue, so `leave` refused to wait for it, and advised a purge.
+    // Regression: the outbox counted as a local queue, so `leave` would not wait for it and suggested a purge.
     against(&nodes[other], "cluster ready --json").printed(1, &[r#""only_here":0"#]);
     nodes[head].start_again();
     json(&nodes[other], &["cluster", "leave"]);
     assert_eq!(records(&nodes[head]), numbered(0..100));
 }
 
-/// Regression: the other box had taken the vote, so the log counted as one that it had never known. The log stayed
-/// out of reach for ever, and could not be removed.
+/// Regression: the other node had taken over the vote, so the log was treated as one that it had never known. The log
+/// stayed unreachable forever and could not be removed.
 #[test]
 #[ignore = "slow"]
-fn a_deleted_log_stays_deleted_when_the_first_box_returns_on_an_old_image() {
+fn deleted_log_stays_deleted_after_old_image_restore() {
     let mut cluster = Cluster::start_with(2, DATA);
     create(&cluster.nodes, "");
     let first = &mut cluster.nodes[0];

@@ -1,5 +1,5 @@
-//! Kills, pauses, cuts and removals at random, while clients append at all nodes. `PRIMER_SEED` chooses the faults, and
-//! `PRIMER_FAULTS` their number.
+//! Kills, pauses, partitions and removes nodes at random while clients append on every node. `PRIMER_SEED` selects the
+//! faults, and `PRIMER_FAULTS` sets how many there are.
 
 use std::{
     net::SocketAddr,
@@ -14,19 +14,19 @@ use primer_harness::{Client, wire::prop};
 use super::{DUPLICATE, await_chain, chains::await_voters, header, log, records};
 use crate::cluster::fixture::{Sites, eventually, json, status_of};
 
-/// Ends the clients, also when the test fails.
-struct Running<'r>(&'r AtomicBool);
+/// Stops the client threads when dropped, even if the test panics.
+struct StopClientsOnDrop<'r>(&'r AtomicBool);
 
-impl Drop for Running<'_> {
+impl Drop for StopClientsOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Relaxed);
     }
 }
 
-/// Appends `PRODUCER:NUMBER`, and repeats each number until it is acknowledged.
+/// Appends `PRODUCER:NUMBER` records, retrying each number until it is acknowledged.
 fn append(address: SocketAddr, producer: usize, acknowledged: &AtomicU64, is_over: &AtomicBool) {
     while !is_over.load(Relaxed) {
-        // The node has died.
+        // The client panics when its node dies.
         let _ = catch_unwind(|| {
             let mut client = Client::v5(address, "");
             while !is_over.load(Relaxed) {
@@ -44,11 +44,11 @@ fn append(address: SocketAddr, producer: usize, acknowledged: &AtomicU64, is_ove
     }
 }
 
-/// Follows the log at one node, and returns all that was read.
+/// Follows the log on one node and returns every record it read.
 fn follow(address: SocketAddr, is_over: &AtomicBool) -> Vec<(u64, String)> {
     let mut seen = Vec::new();
     while !is_over.load(Relaxed) {
-        // The node has died.
+        // The client panics when its node dies.
         let _ = catch_unwind(std::panic::AssertUnwindSafe(|| {
             let mut client = Client::v5(address, "");
             assert_eq!(client.subscribe(&format!("$log/l/from/{}", seen.len()), 1), 1);
@@ -61,7 +61,7 @@ fn follow(address: SocketAddr, is_over: &AtomicBool) -> Vec<(u64, String)> {
     seen
 }
 
-/// Causes a fault and ends it. Prints the time until another node appends again.
+/// Injects a fault and then recovers from it. Prints how long it took for appends to resume on another node.
 fn fault(sites: &mut Sites, kind: &str, victim: usize, acknowledged: &[AtomicU64]) {
     let other = (victim + 1) % 3;
     let began = Instant::now();
@@ -95,7 +95,7 @@ fn fault(sites: &mut Sites, kind: &str, victim: usize, acknowledged: &[AtomicU64
 
 #[test]
 #[ignore = "slow"]
-fn each_acknowledged_record_is_there_once_and_reads_never_go_back() {
+fn random_faults_never_lose_duplicate_or_reorder_records() {
     let setting = |name, usual| std::env::var(name).map_or(usual, |text| text.parse().expect("a number"));
     let mut sites = Sites::start(3);
     let seed = setting("PRIMER_SEED", 1_usize);
@@ -104,7 +104,7 @@ fn each_acknowledged_record_is_there_once_and_reads_never_go_back() {
     let is_over = &AtomicBool::new(false);
     log(&sites.nodes[0], "create l");
     let seen = thread::scope(|scope| {
-        let running = Running(is_over);
+        let running = StopClientsOnDrop(is_over);
         let readers = [0, 1, 2].map(|at| {
             let address = sites.nodes[at].addr();
             scope.spawn(move || append(address, at, &acknowledged[at], is_over));

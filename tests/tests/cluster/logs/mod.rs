@@ -1,4 +1,4 @@
-//! Logs, at one node and at several.
+//! Logs on a single node and in a cluster.
 
 pub(crate) mod chains;
 mod faults;
@@ -13,16 +13,16 @@ use serde_json::Value;
 
 use crate::cluster::fixture::eventually;
 
-/// Runs `primer log`, and returns its JSON.
+/// Runs `primer log` and returns its JSON output.
 #[track_caller]
 fn log(node: &Broker, words: &str) -> Value {
     against(node, &format!("log {words} --json")).json()
 }
 
-/// Stands for the offset of a provisional record.
+/// Placeholder for the offset of a provisional record.
 const NO_OFFSET: u64 = u64::MAX;
 
-/// Returns offset and payload of all records of the log `l`.
+/// Returns the offset and payload of every record in log `l`.
 #[track_caller]
 pub(crate) fn records(node: &Broker) -> Vec<(u64, String)> {
     let row =
@@ -37,23 +37,23 @@ fn numbered(offsets: Range<u64>) -> Vec<(u64, String)> {
 }
 
 fn header(message: &Publish, name: &str) -> Option<u64> {
-    prop::user_properties(&message.props).iter().find(|one| one.0 == name)?.1.parse().ok()
+    prop::user_properties(&message.props).iter().find(|property| property.0 == name)?.1.parse().ok()
 }
 
 fn is_redelivered(message: &Publish) -> bool {
     prop::user_properties(&message.props).contains(&("primer-redelivered", "true"))
 }
 
-/// Reason code for a record that the log has already.
+/// Reason code for a record that is already in the log.
 const DUPLICATE: u8 = 0x10;
 
-/// Appends a number as a producer. Returns the reason code.
+/// Appends `number` with a producer ID and sequence number. Returns the reason code.
 fn produce(node: &Broker, number: u64) -> u8 {
     let headers = [prop::user_property("primer-producer", "p"), prop::user_property("primer-seq", &number.to_string())];
     Client::v5(node.addr(), "").publish_with("$log/l", number.to_string(), 1, &headers)
 }
 
-/// Waits until the log `l` has `copies` complete replicas. Returns their nodes, the head first.
+/// Waits until log `l` has `copies` complete replicas. Returns their node indexes, head first.
 #[track_caller]
 pub(crate) fn await_chain(node: &Broker, copies: usize) -> Vec<usize> {
     let mut chain = None;
@@ -70,7 +70,7 @@ pub(crate) fn await_chain(node: &Broker, copies: usize) -> Vec<usize> {
     chain.unwrap_or_default()
 }
 
-/// Restarts a node with nothing but the files of the log `l`, and waits until it has adopted them.
+/// Restarts a node with only the files of log `l` left on disk, and waits until it has recovered the log from them.
 fn lose_store(node: &mut Broker) {
     let data = node.dir().join("data");
     let paths = || std::fs::read_dir(&data).expect("a folder").flatten().map(|entry| entry.path());
@@ -84,7 +84,7 @@ fn lose_store(node: &mut Broker) {
     eventually("the log is back", || log(node, "ls")["logs"][0]["name"] == "l");
 }
 
-/// Returns the files of all logs, sorted.
+/// Returns the sorted paths of all log files.
 fn files(node: &Broker) -> Vec<std::path::PathBuf> {
     let all = std::fs::read_dir(node.dir().join("data")).expect("a data directory").flatten().map(|entry| entry.path());
     let mut files: Vec<_> = all.filter(|path| path.extension().is_some_and(|end| end == "log")).collect();
@@ -92,7 +92,7 @@ fn files(node: &Broker) -> Vec<std::path::PathBuf> {
     files
 }
 
-/// Stops a node, flips a bit in the first block of its log, and starts the node.
+/// Kills a node, flips a bit in the first block of its log, and restarts it.
 fn damage(node: &mut Broker) {
     eventually("a file is complete", || files(node).len() > 1);
     node.kill9();

@@ -1,4 +1,4 @@
-//! Commands, retention, damage and dumps at a lone broker.
+//! Log commands, retention, corruption and backups on a standalone broker.
 
 use primer_harness::{
     Broker, Client, ScratchDir,
@@ -10,7 +10,7 @@ use super::{DUPLICATE, damage, files, header, log, lose_store, numbered, produce
 use crate::cluster::fixture::{DATA, eventually, expect_numbers, publish_numbers, resume, subscribe_and_leave, worker};
 
 #[test]
-fn commands_say_what_they_did_and_what_is_wrong() {
+fn log_commands_report_results_and_errors() {
     let broker = Broker::start();
     against(&broker, "log create l --max-age 1h").printed(0, &["l, open", "next 0"]);
     assert_eq!(run(&["log", "append", "l", "-p", &broker.port().to_string()], b"a\nb\nc").text(), "0\n1\n2\n");
@@ -18,8 +18,8 @@ fn commands_say_what_they_did_and_what_is_wrong() {
     assert_eq!(against(&broker, "log follow l --from 1h -n 2 --raw").text(), "a\nb\n");
     against(&broker, "log group reset l g --to 1").printed(0, &["at least once"]);
     let http = Http::as_role(&broker, "operator");
-    http.await_words("/metrics", &[r#"primer_log_lag{log="l"} 2"#, r#"primer_log_messages{log="l"} 3"#]);
-    http.await_words("/api/v5/logs/l/records?last=true&limit=1", &[r#""payload":"Yw==""#]);
+    http.poll_until_body_contains("/metrics", &[r#"primer_log_lag{log="l"} 2"#, r#"primer_log_messages{log="l"} 3"#]);
+    http.poll_until_body_contains("/api/v5/logs/l/records?last=true&limit=1", &[r#""payload":"Yw==""#]);
     for (words, error) in [
         ("create l", "a different definition"),
         ("create a/from", "reserved"),
@@ -44,7 +44,7 @@ fn commands_say_what_they_did_and_what_is_wrong() {
 
 #[test]
 #[ignore = "slow"]
-fn retention_removes_the_oldest_records_and_their_files() {
+fn retention_deletes_oldest_records_and_files() {
     let mut broker = Broker::with_args(DATA);
     log(&broker, "create l --max-bytes 32k");
     publish_numbers(&broker, "$log/l", 0..20_000);
@@ -59,10 +59,10 @@ fn retention_removes_the_oldest_records_and_their_files() {
     assert_eq!(log(&broker, "append l x")["offsets"][0], 20_000);
 }
 
-/// Regression: without its store, a broker only advised to delete the files of its logs.
+/// Regression: a broker that had lost its store just advised deleting its log files.
 #[test]
 #[ignore = "slow"]
-fn a_broker_that_has_lost_its_store_adopts_the_files_of_its_log() {
+fn log_is_recovered_from_files_after_store_loss() {
     let mut broker = Broker::with_args(DATA);
     log(&broker, "create l --max-bytes 1M --bind plant/#");
     publish_numbers(&broker, "$log/l", 0..5_000);
@@ -78,7 +78,7 @@ fn a_broker_that_has_lost_its_store_adopts_the_files_of_its_log() {
 
 #[test]
 #[ignore = "slow"]
-fn logs_give_way_at_the_disk_limit() {
+fn oldest_records_are_evicted_at_disk_limit() {
     let broker = Broker::with_args(&["--data", "data", "--disk-limit", "36M"]);
     log(&broker, "create l");
     let mut client = Client::v5(broker.addr(), "");
@@ -93,7 +93,7 @@ fn logs_give_way_at_the_disk_limit() {
 
 #[test]
 #[ignore = "slow"]
-fn a_damaged_block_is_a_gap_and_a_lost_store_deletes_no_file() {
+fn corrupt_block_is_skipped_and_files_survive_store_loss() {
     let mut broker = Broker::with_args(DATA);
     log(&broker, "create l --max-bytes 256k");
     publish_numbers(&broker, "$log/l", 0..10_000);
@@ -108,7 +108,7 @@ fn a_damaged_block_is_a_gap_and_a_lost_store_deletes_no_file() {
         .printed(1, &[&format!("{skipped} unreadable record")]);
     let before = files(&broker);
     let all = std::fs::read_dir(broker.dir().join("data")).expect("a folder").flatten().map(|entry| entry.path());
-    // The journal and the second copy of the state belong to the store, and name the log.
+    // The journal and the second copy of the state are part of the store, and both refer to the log.
     all.filter(|path| {
         path.extension().is_some_and(|end| end == "redb") || path.ends_with("JOURNAL") || path.ends_with("STATE")
     })
@@ -120,10 +120,10 @@ fn a_damaged_block_is_a_gap_and_a_lost_store_deletes_no_file() {
     assert_eq!(files(&broker), before);
 }
 
-/// Regression: a start took such damage for an interrupted write, and nothing told of the records.
+/// Regression: startup mistook this corruption for a torn write, so the lost records went unreported.
 #[test]
 #[ignore = "slow"]
-fn damage_in_the_open_file_of_a_log_is_reported() {
+fn corruption_in_active_log_file_is_reported() {
     for is_at_the_end in [false, true] {
         let mut broker = Broker::with_args(&["--data", "data", "--disk-limit", "36M"]);
         log(&broker, "create l");
@@ -149,7 +149,7 @@ fn damage_in_the_open_file_of_a_log_is_reported() {
 
 #[test]
 #[ignore = "slow"]
-fn a_dump_has_records_groups_producers_and_positions() {
+fn backup_preserves_records_groups_producers_and_positions() {
     let mut old = Broker::with_args(DATA);
     let mut new = Broker::with_args(DATA);
     for (broker, name) in [(&old, "l"), (&new, "kept")] {

@@ -1,4 +1,4 @@
-//! MQTT clients of a log at a lone broker.
+//! MQTT clients using a log on a standalone broker.
 
 use primer_harness::{
     Broker, Client, SILENCE, ScratchDir,
@@ -9,7 +9,7 @@ use super::{DUPLICATE, header, is_redelivered, log, numbered, produce, records};
 use crate::cluster::fixture::{DATA, eventually, expect_numbers, publish_numbers, resume, subscribe_and_leave, worker};
 
 #[test]
-fn a_configured_log_keeps_its_topics_and_is_read_from_any_start() {
+fn configured_log_captures_topics_and_reads_from_any_position() {
     let scratch = ScratchDir::new("logs");
     scratch.write("primer.toml", "[logs.l]\nbind = ['plant/+/t', 'plant/#']\nmax_age = '30d'\nmax_bytes = '10M'");
     let mut broker = Broker::with_args(&["-c", &scratch.arg("primer.toml")]);
@@ -39,14 +39,14 @@ fn a_configured_log_keeps_its_topics_and_is_read_from_any_start() {
     future.expect_no_publish_before_ping();
 
     scratch.write("primer.toml", "[logs.l]\nbind = ['other']\nmax_age = 'never'");
-    broker.hang_up_and_wait("setting=logs.l change=changed bind, max_age");
+    broker.sighup_and_wait_for("setting=logs.l change=changed bind, max_age");
     publish_numbers(&broker, "other", 6..7);
     expect_numbers(&mut latest, 6..7);
     eventually("the definition has changed", || log(&broker, "show l")["definition"]["max_age"] == "never");
 }
 
 #[test]
-fn wrong_names_starts_and_rights_are_refused() {
+fn invalid_or_unauthorized_log_requests_are_rejected() {
     let scratch = ScratchDir::new("logs");
     scratch.write("acl", "topic $CONTROL/#\ntopic $log/#\ntopic $stream/#\ntopic $queue/#\ntopic deny $log/secret\n");
     let broker = primer_harness::Launch::new().env("PRIMER_ACCESS__ACL_FILE", &scratch.arg("acl")).start();
@@ -79,7 +79,7 @@ fn wrong_names_starts_and_rights_are_refused() {
 
 #[test]
 #[ignore = "slow"]
-fn a_session_keeps_its_position_and_no_messages() {
+fn session_tracks_log_position_without_queuing_messages() {
     let mut broker = Broker::with_args(&["--data", "data", "--set", "sessions.max_queued_messages=10"]);
     log(&broker, "create l");
     publish_numbers(&broker, "$log/l", 0..1);
@@ -119,7 +119,7 @@ fn a_session_keeps_its_position_and_no_messages() {
 
 #[test]
 #[ignore = "slow"]
-fn retries_and_groups_outlive_the_process() {
+fn deduplication_and_group_state_survive_crash() {
     let mut broker = Broker::with_args(DATA);
     log(&broker, "create l");
     assert_eq!([0, 1, 1, 0].map(|number| produce(&broker, number)), [0, 0, DUPLICATE, DUPLICATE]);
@@ -144,7 +144,7 @@ fn retries_and_groups_outlive_the_process() {
 
 #[test]
 #[ignore = "slow"]
-fn a_flood_at_qos_0_is_slowed_down_and_a_reader_that_stalls_loses_nothing() {
+fn stalled_reader_loses_nothing_during_qos_0_flood() {
     const COUNT: u32 = 30_000;
     let broker = Broker::with_args(&["--data", "data", "--memory-limit", "32M"]);
     log(&broker, "create l --bind t");
@@ -159,7 +159,7 @@ fn a_flood_at_qos_0_is_slowed_down_and_a_reader_that_stalls_loses_nothing() {
 
 #[test]
 #[ignore = "slow"]
-fn rules_append_and_consume() {
+fn rules_append_to_and_consume_from_logs() {
     let broker = Broker::with_args(DATA);
     let scratch = ScratchDir::new("logs");
     ["create raw", "create l", "create parts --bind part"].iter().for_each(|words| drop(log(&broker, words)));
@@ -176,9 +176,10 @@ fn rules_append_and_consume() {
     assert_eq!(log(&broker, "show parts")["messages"], 2, "outputs with the number of one input are no retries");
 }
 
-/// Any client could once send the highest number in another's name, whose records were then dropped as retries.
+/// Regression: any client could send a high sequence number under another client's producer ID, and that producer's
+/// records were then dropped as duplicates.
 #[test]
-fn producers_of_two_users_do_not_meet() {
+fn producer_ids_are_scoped_per_user() {
     let broker = Broker::start();
     log(&broker, "create l");
     let headers = [prop::user_property("primer-producer", "p"), prop::user_property("primer-seq", "99")];

@@ -1,4 +1,4 @@
-//! Parts of a log: filters, rights, the last record of each topic, CSV, and the records that a group gives up.
+//! Reading part of a log: filters, permissions, the last record per topic, CSV export and a group's dead letters.
 
 use primer_harness::{Broker, Client, SILENCE, ScratchDir, ran::against};
 
@@ -21,7 +21,7 @@ fn printed(node: &Broker, words: &str) -> String {
 
 #[test]
 #[ignore = "slow"]
-fn the_command_line_filters_finds_last_records_and_exports() {
+fn cli_filters_records_reads_last_and_exports_csv() {
     let broker = Broker::start();
     log(&broker, "create l --bind p/#");
     publish(&broker, &[("p/8", r#"{"c":1}"#), ("p/7", r#"{"c":2,"pump":{"on":true}}"#)]);
@@ -55,7 +55,7 @@ fn the_command_line_filters_finds_last_records_and_exports() {
 }
 
 #[test]
-fn a_session_gets_the_last_records_until_it_has_acknowledged_them_and_then_follows() {
+fn from_last_redelivers_until_acked_then_follows() {
     let nodes = Cluster::start_with(2, DATA);
     let [first, second] = [&nodes.nodes[0], &nodes.nodes[1]];
     log(first, "create l --bind p/# --copies 1");
@@ -76,7 +76,7 @@ fn a_session_gets_the_last_records_until_it_has_acknowledged_them_and_then_follo
 }
 
 #[test]
-fn a_filtered_session_keeps_up_with_records_of_other_topics() {
+fn filtered_session_advances_past_unmatched_records() {
     let broker = Broker::start();
     log(&broker, "create l --bind p/#");
     let mut client = resume(&broker, "panel");
@@ -91,9 +91,9 @@ fn a_filtered_session_keeps_up_with_records_of_other_topics() {
     assert_eq!((next.text(), header(&next, "primer-skipped")), ("b".to_owned(), None));
 }
 
-/// Whoever could read a log read all of its topics.
+/// Regression: read access to a log exposed every topic in it.
 #[test]
-fn a_reader_gets_only_the_topics_that_it_may_read() {
+fn reader_receives_only_authorized_topics() {
     let scratch = ScratchDir::new("logs");
     let acl = "topic $CONTROL/#\nuser root\ntopic #\ntopic $log/l\n\
                user x\ntopic read $log/l\ntopic read $dead/#\ntopic read p/x\ntopic $CONTROL/#\n";
@@ -126,14 +126,14 @@ fn a_reader_gets_only_the_topics_that_it_may_read() {
 }
 
 #[test]
-fn one_name_with_two_filters_is_two_groups() {
+fn same_group_name_with_different_filters_is_two_groups() {
     let broker = Broker::start();
     log(&broker, "create l --bind p/#");
     let [mut seven, mut eight] = ["7", "8"].map(|n| worker(&broker, &format!("$share/g/$log/l/from/earliest/p/{n}")));
     publish(&broker, &[("p/7", "a"), ("p/8", "b"), ("p/9", "c")]);
     assert_eq!([texts(&mut seven, 1), texts(&mut eight, 1)], [["a"], ["b"]]);
     let lags =
-        || log(&broker, "show l")["groups"].as_array().into_iter().flatten().filter(|one| one["lag"] == 0).count();
+        || log(&broker, "show l")["groups"].as_array().into_iter().flatten().filter(|group| group["lag"] == 0).count();
     eventually("both have passed all records", || lags() == 2);
     let left = log(&broker, "group rm l g --topic p/7");
     assert_eq!((&left["groups"][0]["topic"], left["groups"].get(1)), (&"p/8".into(), None));
@@ -141,7 +141,7 @@ fn one_name_with_two_filters_is_two_groups() {
 
 #[test]
 #[ignore = "slow"]
-fn records_that_a_group_gives_up_are_dead_letters_at_any_node() {
+fn group_dead_letters_are_readable_from_any_node() {
     let nodes = Cluster::start_with(2, DATA);
     let [first, second] = [&nodes.nodes[0], &nodes.nodes[1]];
     log(first, "create l --bind p/# --max-deliveries 2 --lease 2s");
@@ -165,8 +165,9 @@ fn records_that_a_group_gives_up_are_dead_letters_at_any_node() {
     assert_eq!(log(second, "show l")["dead_letters"], 4);
     let mut letters: Vec<_> = worker(second, "$dead/$log/l/#").recv_publishes(4);
     letters.sort_by(|a, b| a.topic.cmp(&b.topic));
-    let facts =
-        letters.iter().map(|one| (&*one.topic, header(one, "primer-offset"), header(one, "primer-dead-deliveries")));
+    let facts = letters
+        .iter()
+        .map(|letter| (&*letter.topic, header(letter, "primer-offset"), header(letter, "primer-dead-deliveries")));
     let wanted = [
         ("$dead/$log/l/p/1", 0, 2),
         ("$dead/$log/l/p/2", 1, 1),

@@ -1,4 +1,4 @@
-//! Record of published and received messages, and the comparison of both.
+//! Records published and received messages, and compares the two.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,10 +6,10 @@ use primer_harness::wire::Publish;
 
 use super::publisher::Sent;
 
-/// Maximum number of faults that are reported for a pair of subscriber and publisher.
+/// Maximum number of faults reported per subscriber/publisher pair.
 const TOLD_MAX: usize = 5;
 
-/// Messages that a subscriber received from each publisher, in the order of arrival.
+/// The messages that a subscriber received from each publisher, in arrival order.
 #[derive(Debug)]
 pub(super) struct Received {
     pub(super) id: &'static str,
@@ -18,16 +18,16 @@ pub(super) struct Received {
     distinct: BTreeMap<String, BTreeSet<u64>>,
 }
 
-/// Result for a pair of subscriber and publisher.
+/// The result for one subscriber/publisher pair.
 #[derive(Debug, Default)]
-pub(super) struct Verdict {
+pub(super) struct DeliveryReport {
     pub(super) delivered: u64,
     /// Duplicates, which QoS 1 permits.
     pub(super) twice: u64,
     pub(super) faults: Vec<String>,
 }
 
-/// Returns a payload with the number and a filling that depends on the number. Some are larger than a store page.
+/// Returns a payload consisting of the number and padding derived from it. Some payloads are larger than a store page.
 pub(super) fn payload_of(number: u64) -> Vec<u8> {
     let filling = if number.is_multiple_of(97) { 20_000 } else { number * 37 % 300 };
     let letter = b'a' + (number % 26) as u8;
@@ -60,9 +60,10 @@ impl Received {
         self.distinct.values().map(|numbers| numbers.len() as u64).sum()
     }
 
-    /// Checks that all messages arrived, with their first copies in order, and exactly once at QoS 2.
-    pub(super) fn judge(&self, sent: &Sent) -> Verdict {
-        let mut verdict = Verdict::default();
+    /// Checks that every message arrived, that first deliveries were in order, and that QoS 2 messages arrived exactly
+    /// once.
+    pub(super) fn judge(&self, sent: &Sent) -> DeliveryReport {
+        let mut verdict = DeliveryReport::default();
         let pair = format!("{} of {}", self.id, sent.id);
         let mut seen = BTreeSet::new();
         let mut tell = |text: String| {

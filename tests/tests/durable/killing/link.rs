@@ -1,4 +1,4 @@
-//! Connection to a broker that may be killed at any moment. A lost connection does not cause a panic.
+//! A connection to a broker that may be killed at any moment. Losing the connection doesn't cause a panic.
 
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
@@ -8,27 +8,27 @@ use primer_harness::wire::{self, Connect, Packet};
 use primer_harness::{Raw, TIMEOUT, Version};
 
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct FallibleConnection {
     raw: Raw,
     v5: bool,
     pub(super) session_present: bool,
 }
 
-/// Result of waiting for a packet.
+/// The result of waiting for a packet.
 #[derive(Debug)]
-pub(super) enum Came {
+pub(super) enum RecvOutcome {
     Packet(Packet),
     Nothing,
-    /// The connection has ended.
+    /// The connection was closed.
     End,
 }
 
-/// Returns the CONNECT of a persistent session.
+/// Returns a CONNECT packet for a persistent session.
 pub(super) fn lasting(version: Version, id: &str) -> Connect {
     wire::connect(version, id).clean(false).session_expiry(3600)
 }
 
-impl Link {
+impl FallibleConnection {
     /// Connects. Returns `None` if the broker is down or stops during the handshake.
     pub(super) fn open(addr: SocketAddr, connect: &Connect) -> Option<Self> {
         let stream = TcpStream::connect_timeout(&addr, TIMEOUT).ok()?;
@@ -37,35 +37,35 @@ impl Link {
             return None;
         }
         match link.recv(TIMEOUT) {
-            Came::Packet(Packet::Connack { session_present, code: 0, .. }) => {
+            RecvOutcome::Packet(Packet::Connack { session_present, code: 0, .. }) => {
                 link.session_present = session_present;
                 Some(link)
             }
-            // The broker is shutting down or gone.
-            Came::Packet(Packet::Connack { code: 3 | 0x88 | 0x8b, .. }) | Came::End => None,
+            // The broker is shutting down or has exited.
+            RecvOutcome::Packet(Packet::Connack { code: 3 | 0x88 | 0x8b, .. }) | RecvOutcome::End => None,
             other => panic!("{} awaited a CONNACK: {other:02x?}", connect.id),
         }
     }
 
-    /// Sends the bytes. Returns false if the connection has ended.
+    /// Sends the bytes. Returns false if the connection is closed.
     pub(super) fn send(&mut self, bytes: &[u8]) -> bool {
         self.raw.try_send(bytes).is_ok()
     }
 
-    pub(super) fn recv(&mut self, wait: Duration) -> Came {
+    pub(super) fn recv(&mut self, wait: Duration) -> RecvOutcome {
         match self.raw.recv_within(wait) {
-            Received::Packet(bytes) => Came::Packet(wire::parse(&bytes, self.v5)),
-            Received::Silence => Came::Nothing,
-            Received::Closed => Came::End,
+            Received::Packet(bytes) => RecvOutcome::Packet(wire::parse(&bytes, self.v5)),
+            Received::Silence => RecvOutcome::Nothing,
+            Received::Closed => RecvOutcome::End,
         }
     }
 }
 
-/// Time limit for a waiting thread. Panics when the time is up.
+/// A deadline for a waiting thread. Checking it panics once the time is up.
 #[derive(Debug)]
-pub(super) struct Patience(Instant);
+pub(super) struct WaitDeadline(Instant);
 
-impl Patience {
+impl WaitDeadline {
     pub(super) fn new(limit: Duration) -> Self {
         Self(Instant::now() + limit)
     }

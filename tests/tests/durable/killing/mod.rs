@@ -1,8 +1,8 @@
-//! Tests of a broker under load that is killed repeatedly: no acknowledged message is lost, QoS 2 delivers exactly
-//! once, and the order of each publisher is kept.
+//! A broker under load is killed repeatedly: no acknowledged message is lost, QoS 2 delivers exactly once, and each
+//! publisher's order is preserved.
 //!
-//! Publishers and subscribers run on their own threads. Their sessions and their state outlive their connections, as
-//! section 4.4 requires. `PRIMER_KILL_SEED` repeats the timing of a run, and `PRIMER_KILL_ROUNDS` sets its length.
+//! Publishers and subscribers run on their own threads. Their sessions and state outlive their connections, as section
+//! 4.4 requires. `PRIMER_KILL_SEED` reproduces a run's timing, and `PRIMER_KILL_ROUNDS` sets its length.
 
 mod ledger;
 mod link;
@@ -23,23 +23,23 @@ use crate::durable::fixture::{Stop, broker_with, end};
 
 /// State shared by the threads of a run.
 #[derive(Debug, Default)]
-struct Course {
-    /// True once publishers must not begin new messages.
+struct KillRunState {
+    /// Set when publishers should stop sending new messages.
     is_over: AtomicBool,
-    /// True once a thread has failed and all threads must stop.
+    /// Set when a thread has failed and all threads must stop.
     is_broken: AtomicBool,
-    /// Number of messages that each subscriber must receive; 0 while the number is not known.
+    /// The number of messages that each subscriber must receive, or 0 until that is known.
     published: AtomicU64,
 }
 
-impl Course {
+impl KillRunState {
     fn is_broken(&self) -> bool {
         self.is_broken.load(Ordering::Relaxed)
     }
 }
 
-/// Stops the threads of the scope if the test panics, because the scope waits for them.
-struct BreakOnPanic<'c>(&'c Course);
+/// Stops the scoped threads if the test panics, because the scope would otherwise wait for them.
+struct BreakOnPanic<'c>(&'c KillRunState);
 
 impl Drop for BreakOnPanic<'_> {
     fn drop(&mut self) {
@@ -50,13 +50,13 @@ impl Drop for BreakOnPanic<'_> {
 }
 
 /// Parameters of a run.
-struct Plan {
+struct KillPlan {
     name: &'static str,
     args: &'static [&'static str],
     rounds: u64,
     /// Maximum lifetime of a broker process.
     incarnation: Duration,
-    /// Number of rounds after which one ends with SIGTERM instead of SIGKILL.
+    /// Every this many rounds, the broker is stopped with SIGTERM instead of SIGKILL.
     term_each: u64,
     /// Minimum number of messages per round for a meaningful result.
     messages_min: u64,
@@ -77,9 +77,9 @@ const SUBSCRIBERS: [(&str, Version, u8, Habit); 7] = [
 
 #[test]
 #[ignore = "slow"]
-fn nothing_acknowledged_is_lost_and_nothing_exactly_once_comes_twice_over_kill_9() {
+fn repeated_kills_preserve_delivery_guarantees() {
     let rounds = number("PRIMER_KILL_ROUNDS").unwrap_or(60);
-    run(&Plan {
+    run(&KillPlan {
         name: "group",
         args: &["--set", "storage.sync=batch"],
         rounds,
@@ -91,9 +91,9 @@ fn nothing_acknowledged_is_lost_and_nothing_exactly_once_comes_twice_over_kill_9
 
 #[test]
 #[ignore = "slow"]
-fn the_same_with_a_commit_for_each_message_and_with_a_gather_window() {
+fn delivery_guarantees_hold_with_sync_each_and_commit_delay() {
     let incarnation = Duration::from_millis(300);
-    run(&Plan {
+    run(&KillPlan {
         name: "each",
         args: &["--set", "storage.sync=each"],
         rounds: 10,
@@ -101,7 +101,7 @@ fn the_same_with_a_commit_for_each_message_and_with_a_gather_window() {
         term_each: 5,
         messages_min: 5,
     });
-    run(&Plan {
+    run(&KillPlan {
         name: "gather",
         args: &["--set", "storage.commit_delay=20ms"],
         rounds: 10,
@@ -116,7 +116,7 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 #[track_caller]
-fn run(plan: &Plan) {
+fn run(plan: &KillPlan) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |since| since.as_nanos() as u64);
     let seed = number("PRIMER_KILL_SEED").unwrap_or(now);
     println!("{}: PRIMER_KILL_SEED={seed}", plan.name);
@@ -124,7 +124,7 @@ fn run(plan: &Plan) {
     let mut random = Random::new(seed);
     let mut broker = broker_with(plan.args);
     let addr = broker.addr();
-    let course = Course::default();
+    let course = KillRunState::default();
     let broken = BreakOnPanic(&course);
     let (sent, received) = std::thread::scope(|scope| {
         let _broken = BreakOnPanic(broken.0);
@@ -145,7 +145,7 @@ fn run(plan: &Plan) {
                 scope.spawn(move || publisher.run(addr, course))
             })
             .collect();
-        kill_again_and_again(plan, &mut broker, &mut random, &course);
+        kill_repeatedly(plan, &mut broker, &mut random, &course);
         course.is_over.store(true, Ordering::Relaxed);
         let sent: Vec<Sent> = publishers.into_iter().map(|thread| join(thread, &course)).collect();
         course.published.store(sent.iter().map(|sent| sent.count).sum(), Ordering::Relaxed);
@@ -155,7 +155,7 @@ fn run(plan: &Plan) {
     report(plan, &sent, &received, begun.elapsed());
 }
 
-fn join<T>(thread: ScopedJoinHandle<'_, T>, course: &Course) -> T {
+fn join<T>(thread: ScopedJoinHandle<'_, T>, course: &KillRunState) -> T {
     match thread.join() {
         Ok(value) => value,
         Err(panic) => {
@@ -165,7 +165,7 @@ fn join<T>(thread: ScopedJoinHandle<'_, T>, course: &Course) -> T {
     }
 }
 
-fn kill_again_and_again(plan: &Plan, broker: &mut Broker, random: &mut Random, course: &Course) {
+fn kill_repeatedly(plan: &KillPlan, broker: &mut Broker, random: &mut Random, course: &KillRunState) {
     for round in 1..=plan.rounds {
         if course.is_broken() {
             return;
@@ -177,7 +177,7 @@ fn kill_again_and_again(plan: &Plan, broker: &mut Broker, random: &mut Random, c
             broker.kill9();
         }
         if random.below(6) == 0 {
-            broker.begin_again(); // killed during its start, which recovery must survive too
+            broker.respawn_without_waiting(); // killed during its start, which recovery must survive too
             std::thread::sleep(random.duration_below(Duration::from_millis(80)));
             broker.kill9();
         }
@@ -185,13 +185,13 @@ fn kill_again_and_again(plan: &Plan, broker: &mut Broker, random: &mut Random, c
     }
 }
 
-fn report(plan: &Plan, sent: &[Sent], received: &[Received], took: Duration) {
+fn report(plan: &KillPlan, sent: &[Sent], received: &[Received], took: Duration) {
     let mut faults = Vec::new();
     let mut delivered = 0;
     let mut twice = 0;
-    for one in received {
+    for subscriber in received {
         for publisher in sent {
-            let verdict = one.judge(publisher);
+            let verdict = subscriber.judge(publisher);
             delivered += verdict.delivered;
             twice += verdict.twice;
             faults.extend(verdict.faults);

@@ -1,6 +1,6 @@
-//! Publisher that numbers its messages and keeps them until they are acknowledged. After a reconnect the
-//! publisher first repeats unacknowledged packets in order [MQTT-4.4.0-1] [MQTT-4.6.0-1], with a PUBREL if
-//! the PUBREC had arrived.
+//! A publisher that numbers its messages and keeps them until they are acknowledged. After reconnecting, it first
+//! resends unacknowledged packets in order [MQTT-4.4.0-1] [MQTT-4.6.0-1], sending PUBREL instead if the PUBREC had
+//! arrived.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -10,20 +10,20 @@ use std::time::Duration;
 use primer_harness::Version;
 use primer_harness::wire::{self, Ack, Packet};
 
-use super::Course;
+use super::KillRunState;
 use super::ledger::payload_of;
-use super::link::{Came, Link, Patience, lasting};
+use super::link::{FallibleConnection, RecvOutcome, WaitDeadline, lasting};
 
 /// Maximum number of messages in flight.
 const WINDOW: usize = 12;
 
-/// Pause after each turn. The broker reads the backlog of offline clients at each start, and a debug build is slow.
+/// Pause after each batch. The broker reads the offline clients' backlog on every start, and debug builds are slow.
 const REST: Duration = Duration::from_millis(35);
 
-/// Time to wait for answers before more messages are sent.
+/// How long to wait for acknowledgments before sending more messages.
 const BREATH: Duration = Duration::from_millis(4);
 
-/// Time limit for receiving all acknowledgements after the last kill.
+/// Time limit for receiving all acknowledgments after the last kill.
 const FINISH: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
@@ -33,12 +33,12 @@ pub(super) struct Publisher {
     qos: u8,
     next: u64,
     last_pid: u16,
-    /// Packet identifiers and numbers of messages that are neither acknowledged nor refused, in the order of sending.
+    /// Packet identifiers and numbers of the messages that are neither acknowledged nor rejected, in send order.
     under_way: VecDeque<(u16, u64)>,
-    /// Messages that a stopping broker refused. They are published again.
+    /// Messages that the broker rejected while shutting down. They are published again.
     refused: BTreeSet<u64>,
     late: BTreeSet<u64>,
-    /// Packet identifiers with a PUBREC but without a PUBCOMP, in the order of the PUBRECs.
+    /// Packet identifiers that have received PUBREC but not PUBCOMP, in PUBREC order.
     released: VecDeque<u16>,
     acknowledged: BTreeSet<u64>,
     was_connected: bool,
@@ -46,16 +46,16 @@ pub(super) struct Publisher {
     again: u64,
 }
 
-/// Result of a publisher. All messages below `count` are acknowledged.
+/// A publisher's result. Every message numbered below `count` was acknowledged.
 #[derive(Debug)]
 pub(super) struct Sent {
     pub(super) id: &'static str,
     pub(super) qos: u8,
     pub(super) count: u64,
     pub(super) connections: u64,
-    /// Number of packets that were sent again.
+    /// Number of resent packets.
     pub(super) again: u64,
-    /// Messages that were refused once. Later messages may have been sent before their second attempt.
+    /// Messages that were rejected at some point. Later messages may have overtaken their retry.
     pub(super) late: BTreeSet<u64>,
 }
 
@@ -78,14 +78,14 @@ impl Publisher {
         }
     }
 
-    /// Publishes until the course is over and everything is acknowledged.
-    pub(super) fn run(mut self, addr: SocketAddr, course: &Course) -> Sent {
+    /// Publishes until the run is over and everything has been acknowledged.
+    pub(super) fn run(mut self, addr: SocketAddr, course: &KillRunState) -> Sent {
         let mut patience = None;
         while !self.is_done(course) && !course.is_broken() {
             if course.is_over.load(Ordering::Relaxed) {
-                patience.get_or_insert_with(|| Patience::new(FINISH)).check(|| format!("not done: {self:?}"));
+                patience.get_or_insert_with(|| WaitDeadline::new(FINISH)).check(|| format!("not done: {self:?}"));
             }
-            match Link::open(addr, &lasting(self.version, self.id)) {
+            match FallibleConnection::open(addr, &lasting(self.version, self.id)) {
                 Some(mut link) => self.serve(&mut link, course),
                 None => std::thread::sleep(Duration::from_millis(5)),
             }
@@ -95,24 +95,24 @@ impl Publisher {
         Sent { id, qos, count, connections, again, late }
     }
 
-    fn is_done(&self, course: &Course) -> bool {
+    fn is_done(&self, course: &KillRunState) -> bool {
         course.is_over.load(Ordering::Relaxed)
             && self.under_way.is_empty()
             && self.released.is_empty()
             && self.refused.is_empty()
     }
 
-    /// Serves one connection until it ends.
-    fn serve(&mut self, link: &mut Link, course: &Course) {
+    /// Drives one connection until it closes.
+    fn serve(&mut self, link: &mut FallibleConnection, course: &KillRunState) {
         assert!(link.session_present || !self.was_connected, "the session of {} is gone", self.id);
         self.was_connected = true;
         self.connections += 1;
-        if !self.send_again(link) {
+        if !self.resend_unacked(link) {
             return;
         }
-        let patience = Patience::new(FINISH);
+        let patience = WaitDeadline::new(FINISH);
         while !self.is_done(course) && !course.is_broken() {
-            if !self.send_new(link, course) || !self.take_answers(link) {
+            if !self.send_new(link, course) || !self.process_acks(link) {
                 return;
             }
             std::thread::sleep(REST);
@@ -122,7 +122,7 @@ impl Publisher {
         }
     }
 
-    fn send_again(&mut self, link: &mut Link) -> bool {
+    fn resend_unacked(&mut self, link: &mut FallibleConnection) -> bool {
         self.again += (self.released.len() + self.under_way.len()) as u64;
         let releases = self.released.iter().map(|pid| wire::pubrel(*pid));
         let publishes = self.under_way.iter().map(|(pid, number)| self.packet(*pid, *number).dup().build());
@@ -134,7 +134,7 @@ impl Publisher {
         wire::publish(self.version, &format!("kill/{}", self.id), &payload_of(number)).qos(self.qos, pid)
     }
 
-    fn send_new(&mut self, link: &mut Link, course: &Course) -> bool {
+    fn send_new(&mut self, link: &mut FallibleConnection, course: &KillRunState) -> bool {
         while self.under_way.len() < WINDOW {
             let number = match self.refused.pop_first() {
                 Some(number) => number,
@@ -163,18 +163,18 @@ impl Publisher {
         }
     }
 
-    /// Processes the available answers. Returns true while the connection is open.
-    fn take_answers(&mut self, link: &mut Link) -> bool {
+    /// Processes the available acknowledgments. Returns true if the connection is still open.
+    fn process_acks(&mut self, link: &mut FallibleConnection) -> bool {
         loop {
             match link.recv(BREATH) {
-                Came::Nothing => return true,
-                Came::End | Came::Packet(Packet::Disconnect { .. }) => return false,
-                Came::Packet(Packet::Ack { kind, pid, reason, .. }) => {
+                RecvOutcome::Nothing => return true,
+                RecvOutcome::End | RecvOutcome::Packet(Packet::Disconnect { .. }) => return false,
+                RecvOutcome::Packet(Packet::Ack { kind, pid, reason, .. }) => {
                     if !self.take(link, kind, pid, reason) {
                         return false;
                     }
                 }
-                Came::Packet(other) => panic!("{} received {other:02x?}", self.id),
+                RecvOutcome::Packet(other) => panic!("{} received {other:02x?}", self.id),
             }
             if self.under_way.len() < WINDOW / 2 {
                 return true;
@@ -182,9 +182,9 @@ impl Publisher {
         }
     }
 
-    fn take(&mut self, link: &mut Link, kind: Ack, pid: u16, reason: u8) -> bool {
+    fn take(&mut self, link: &mut FallibleConnection, kind: Ack, pid: u16, reason: u8) -> bool {
         if kind == Ack::Pubcomp {
-            // 0x92: the broker had already completed the exchange, and its answer was lost.
+            // 0x92 means that the broker had already completed the exchange, but its response was lost.
             assert!(matches!(reason, 0 | 0x92), "{} PUBCOMP {reason:#04x}", self.id);
             self.released.retain(|released| *released != pid);
             return true;

@@ -1,5 +1,5 @@
-//! Subscriber that acknowledges messages and remembers unreleased QoS 2 messages across connections. The subscriber
-//! acknowledges a second copy of such a message and does not count it (section 4.3.3, either method).
+//! A subscriber that acknowledges messages and remembers unreleased QoS 2 messages across connections. It acknowledges
+//! a duplicate of such a message without counting it (section 4.3.3, either method).
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -10,17 +10,17 @@ use primer_harness::wire::{self, Ack, Packet, Publish};
 use primer_harness::{Client, Version};
 use primer_random::Random;
 
-use super::Course;
+use super::KillRunState;
 use super::ledger::Received;
-use super::link::{Came, Link, Patience, lasting};
+use super::link::{FallibleConnection, RecvOutcome, WaitDeadline, lasting};
 
 /// Time limit for receiving all messages after the last kill.
 const FINISH: Duration = Duration::from_secs(60);
 
-/// Time without a packet after which a subscriber that has all messages stops.
+/// A subscriber that has received everything stops after this long without a packet.
 const QUIET: Duration = Duration::from_millis(400);
 
-/// Times at which a subscriber is connected during the run. At the end all subscribers connect.
+/// When a subscriber is connected during the run. All subscribers connect at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Habit {
     Here,
@@ -49,13 +49,13 @@ impl Subscriber {
         client.disconnect();
     }
 
-    /// Receives until all published messages have arrived, and a moment longer.
-    pub(super) fn run(mut self, addr: SocketAddr, course: &Course) -> Received {
+    /// Receives until all published messages have arrived, then waits a little longer.
+    pub(super) fn run(mut self, addr: SocketAddr, course: &KillRunState) -> Received {
         let mut patience = None;
         while !course.is_broken() {
             let published = course.published.load(Ordering::Relaxed);
             if published > 0 {
-                let patience = patience.get_or_insert_with(|| Patience::new(FINISH));
+                let patience = patience.get_or_insert_with(|| WaitDeadline::new(FINISH));
                 patience.check(|| format!("{} has {} of {published}", self.received.id, self.received.distinct()));
             } else if self.habit != Habit::Here {
                 std::thread::sleep(self.random.duration_below(Duration::from_millis(200)));
@@ -63,7 +63,7 @@ impl Subscriber {
                     continue;
                 }
             }
-            let Some(mut link) = Link::open(addr, &lasting(self.version, self.received.id)) else {
+            let Some(mut link) = FallibleConnection::open(addr, &lasting(self.version, self.received.id)) else {
                 std::thread::sleep(Duration::from_millis(5));
                 continue;
             };
@@ -75,19 +75,19 @@ impl Subscriber {
         self.received
     }
 
-    /// Serves one connection until it ends. Returns true if all messages have arrived or the run has failed.
-    fn serve(&mut self, link: &mut Link, course: &Course) -> bool {
-        let stay = Patience::new(FINISH);
+    /// Drives one connection until it closes. Returns true if all messages have arrived or the run has failed.
+    fn serve(&mut self, link: &mut FallibleConnection, course: &KillRunState) -> bool {
+        let stay = WaitDeadline::new(FINISH);
         let mut packets_left = if self.habit == Habit::NowAndThen { 1 + self.random.below(300) } else { u64::MAX };
         loop {
             let published = course.published.load(Ordering::Relaxed);
             let packet = match link.recv(QUIET) {
-                Came::Packet(packet) => packet,
-                Came::End => return false,
-                Came::Nothing if published > 0 && self.received.distinct() >= published => return true,
-                Came::Nothing if course.is_broken() => return true,
-                Came::Nothing => {
-                    // No packet arrives: either the publishers pause, or a message is stuck.
+                RecvOutcome::Packet(packet) => packet,
+                RecvOutcome::End => return false,
+                RecvOutcome::Nothing if published > 0 && self.received.distinct() >= published => return true,
+                RecvOutcome::Nothing if course.is_broken() => return true,
+                RecvOutcome::Nothing => {
+                    // Nothing is arriving: either the publishers are idle or a message is stuck.
                     stay.check(|| format!("{} has {} of {published}", self.received.id, self.received.distinct()));
                     continue;
                 }
@@ -103,9 +103,9 @@ impl Subscriber {
         }
     }
 
-    fn take(&mut self, link: &mut Link, packet: Packet) -> bool {
+    fn take(&mut self, link: &mut FallibleConnection, packet: Packet) -> bool {
         match packet {
-            Packet::Publish(message) => self.take_message(link, &message),
+            Packet::Publish(message) => self.handle_publish(link, &message),
             Packet::Ack { kind: Ack::Pubrel, pid, reason, .. } => {
                 assert_eq!(reason, 0, "PUBREL to {}", self.received.id);
                 self.unreleased.remove(&pid);
@@ -116,7 +116,7 @@ impl Subscriber {
         }
     }
 
-    fn take_message(&mut self, link: &mut Link, message: &Publish) -> bool {
+    fn handle_publish(&mut self, link: &mut FallibleConnection, message: &Publish) -> bool {
         let pid = message.pid.unwrap_or_default();
         if message.qos == 1 {
             self.received.add(message);

@@ -1,4 +1,4 @@
-//! Consumer in a group, which acknowledges messages, refuses some, or disconnects with messages in flight.
+//! A group consumer that acknowledges messages, rejects some, or disconnects with messages in flight.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -13,9 +13,9 @@ use super::Course;
 use super::ledger::Ledger;
 use super::publisher::connect;
 
-/// Behaviour of a consumer besides acknowledging.
+/// What a consumer does besides acknowledging.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Habit {
+pub(super) enum ConsumerBehavior {
     Steady,
     /// Drops the connection with messages in flight.
     Dies,
@@ -29,9 +29,9 @@ pub(super) struct Consumer {
     version: Version,
     qos: u8,
     group: &'static str,
-    habit: Habit,
+    habit: ConsumerBehavior,
     random: Random,
-    /// Start of the present connection.
+    /// When the current connection was opened.
     connected_at: Instant,
 }
 
@@ -41,7 +41,7 @@ impl Consumer {
         version: Version,
         qos: u8,
         group: &'static str,
-        habit: Habit,
+        habit: ConsumerBehavior,
         random: Random,
     ) -> Self {
         Self { id, version, qos, group, habit, random, connected_at: Instant::now() }
@@ -55,7 +55,7 @@ impl Consumer {
         }
     }
 
-    /// Runs one connection until it ends.
+    /// Drives one connection until it closes.
     fn serve(&mut self, addr: SocketAddr, course: &Course, ledger: &Ledger) -> Option<()> {
         let mut raw = connect(addr, self.version, &wire::connect(self.version, self.id))?;
         self.connected_at = Instant::now();
@@ -79,8 +79,8 @@ impl Consumer {
             ledger.came(self.group, &text);
             left -= 1;
             if left == 0 {
-                if self.habit == Habit::Dies {
-                    ledger.note_break(Some(self.id)); // first, because another consumer gets the messages at once
+                if self.habit == ConsumerBehavior::Dies {
+                    ledger.record_interruption(Some(self.id)); // first, because another consumer gets the messages at once
                     raw.abort();
                     return Some(());
                 }
@@ -97,8 +97,8 @@ impl Consumer {
             1 => Ack::Puback,
             _ => Ack::Pubrec,
         };
-        if self.habit == Habit::Fails && self.random.below(12) == 0 {
-            // 0x99 sends the message to the dead letters at once.
+        if self.habit == ConsumerBehavior::Fails && self.random.below(12) == 0 {
+            // 0x99 dead-letters the message immediately.
             let reason = if self.random.below(6) == 0 { 0x99 } else { 0x83 };
             return raw.try_send(&ack_with(kind, pid, reason, None)).ok();
         }

@@ -1,4 +1,4 @@
-//! Record of all published, delivered and acknowledged messages, and the checks on it.
+//! Records every published, delivered and acknowledged message, and checks the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -6,20 +6,20 @@ use std::time::{Duration, Instant};
 
 use super::{GROUPS, PUBLISHERS};
 
-/// Time after which an acknowledgement is durable: 50 ms in the broker, and the delay until a busy machine delivers it.
+/// How long until an acknowledgment is durable: 50 ms in the broker, plus delivery delay on a busy machine.
 const SURE: Duration = Duration::from_millis(600);
 
-/// Maximum number of reported faults of one kind.
+/// Maximum number of faults reported per kind.
 const TOLD_MAX: usize = 5;
 
-/// Publisher and number of a message.
+/// A message's publisher and number.
 type Key = (String, u64);
 
 #[derive(Debug, Default)]
 struct Of {
-    /// Delivered messages in the order of their arrival.
+    /// Delivered messages, in arrival order.
     came: Vec<Key>,
-    /// Time of the last acknowledgement of a message, and the consumer that sent it.
+    /// When each message was last acknowledged, and by which consumer.
     acked: BTreeMap<Key, (Instant, &'static str)>,
     dead: BTreeSet<Key>,
     twice: u64,
@@ -28,16 +28,17 @@ struct Of {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Published messages that the broker has acknowledged, with the time.
+    /// Published messages that the broker acknowledged, and when.
     acknowledged: BTreeMap<Key, Instant>,
     sent: u64,
-    /// Times of kills (`None`) and of consumers that left with packets unread: their last acknowledgements may be lost.
+    /// When the broker was killed (`None`) or a consumer left with unread packets. Acknowledgments sent just before may
+    /// be lost.
     breaks: Vec<(Instant, Option<&'static str>)>,
     groups: BTreeMap<String, Of>,
     plain: BTreeSet<Key>,
 }
 
-/// Record of a run, shared by its threads.
+/// The record of a run, shared by its threads.
 #[derive(Debug, Default)]
 pub(super) struct Ledger(Mutex<Inner>);
 
@@ -52,11 +53,11 @@ impl Ledger {
         act(&mut self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
     }
 
-    pub(super) fn note_break(&self, consumer: Option<&'static str>) {
+    pub(super) fn record_interruption(&self, consumer: Option<&'static str>) {
         self.with(|inner| inner.breaks.push((Instant::now(), consumer)));
     }
 
-    pub(super) fn note_sent(&self) {
+    pub(super) fn record_publish_attempt(&self) {
         self.with(|inner| inner.sent += 1);
     }
 
@@ -70,7 +71,7 @@ impl Ledger {
         self.with(|inner| {
             let of = inner.groups.entry(group.to_owned()).or_default();
             if let Some((acked, consumer)) = of.acked.get(&key) {
-                // An acknowledgement is certain only if nothing broke shortly after it.
+                // An acknowledgment is guaranteed only if no interruption followed shortly after it.
                 let may_be_lost = inner.breaks.iter().any(|(at, of)| {
                     of.is_none_or(|of| of == *consumer) && *at >= *acked && at.duration_since(*acked) < SURE
                 });
@@ -87,7 +88,8 @@ impl Ledger {
     pub(super) fn acked(&self, group: &str, consumer: &'static str, connected_at: Instant, text: &str) {
         let key = key(text);
         self.with(|inner| {
-            // A slow consumer still answers the messages in its socket after the kill, and nobody hears that.
+            // A slow consumer keeps acknowledging the messages in its socket after the kill, but those acknowledgments
+            // never arrive.
             if inner.breaks.iter().any(|(at, of)| of.is_none() && *at >= connected_at) {
                 return;
             }
@@ -121,7 +123,8 @@ impl Ledger {
                 let lost: Vec<&Key> = inner.acknowledged.keys().filter(|key| !distinct.contains(key)).collect();
                 let lost: Vec<&Key> = lost.into_iter().filter(|key| !of.dead.contains(*key)).collect();
                 if group == "once" {
-                    // Messages delivered to a connection that died are gone, and a kill loses unwritten messages.
+                    // Messages delivered to a connection that died are lost, and so are messages not yet written at a
+                    // kill.
                     figures.push(format!("once: {} given to nobody", lost.len()));
                     let twice = of.came.len() - distinct.len();
                     if twice > 0 {
@@ -135,7 +138,7 @@ impl Ledger {
                     ));
                 }
             }
-            // In a cluster, a publish without an acknowledgement can come late, from its copy at the other node.
+            // In a cluster, an unacknowledged publish can arrive late, from its copy on the other node.
             let mut came = inner.groups["keys"].came.clone();
             came.retain(|key| !primer_harness::has_twins() || inner.acknowledged.contains_key(key));
             faults.extend(order(&came));

@@ -1,6 +1,6 @@
-//! Broker with queues that is killed again and again under load. Each group gets every acknowledged message, or the
-//! message is a dead letter. Messages acknowledged long before a kill do not come again, messages of one key keep their
-//! order, and at-most-once messages come at most once.
+//! A broker with queues is killed repeatedly under load. Every acknowledged message reaches each group or becomes a
+//! dead letter. Messages acknowledged well before a kill aren't redelivered, messages with the same key stay in order,
+//! and at-most-once messages are never delivered twice.
 //!
 //! Messages enter in three ways: through `$queue/NAME`, through a topic that is bound to the queue, and through a topic
 //! that also has plain subscribers. Two groups consume at least once, one consumes by key, and one at most once.
@@ -17,16 +17,16 @@ use primer_harness::{Broker, Client, Version, eventually};
 use primer_random::Random;
 use serde_json::json;
 
-use self::consumer::{Consumer, Habit};
+use self::consumer::{Consumer, ConsumerBehavior};
 use self::ledger::Ledger;
 use self::publisher::Publisher;
 
 /// State shared by the threads of a run.
 #[derive(Debug, Default)]
 struct Course {
-    /// True once publishers must not start a new window.
+    /// Set when publishers should stop starting new windows.
     is_over: AtomicBool,
-    /// True once consumers must end.
+    /// Set when consumers should stop.
     is_drained: AtomicBool,
 }
 
@@ -42,23 +42,23 @@ const PUBLISHERS: [(&str, Version, u8, &str); 6] = [
 
 const GROUPS: [&str; 4] = ["a", "b", "keys", "once"];
 
-/// Consumers: name, version, QoS, group, habit.
-const CONSUMERS: [(&str, Version, u8, &str, Habit); 10] = [
-    ("a1", Version::V5, 1, "a", Habit::Steady),
-    ("a2", Version::V311, 2, "a", Habit::Dies),
-    ("a3", Version::V5, 2, "a", Habit::Fails),
-    ("b1", Version::V311, 1, "b", Habit::Dies),
-    ("b2", Version::V5, 1, "b", Habit::Fails),
-    ("b3", Version::V5, 2, "b", Habit::Steady),
-    ("k1", Version::V5, 1, "keys", Habit::Dies),
-    ("k2", Version::V311, 2, "keys", Habit::Steady),
-    ("o1", Version::V5, 1, "once", Habit::Steady),
-    ("o2", Version::V311, 2, "once", Habit::Dies),
+/// Consumers: name, version, QoS, group, behavior.
+const CONSUMERS: [(&str, Version, u8, &str, ConsumerBehavior); 10] = [
+    ("a1", Version::V5, 1, "a", ConsumerBehavior::Steady),
+    ("a2", Version::V311, 2, "a", ConsumerBehavior::Dies),
+    ("a3", Version::V5, 2, "a", ConsumerBehavior::Fails),
+    ("b1", Version::V311, 1, "b", ConsumerBehavior::Dies),
+    ("b2", Version::V5, 1, "b", ConsumerBehavior::Fails),
+    ("b3", Version::V5, 2, "b", ConsumerBehavior::Steady),
+    ("k1", Version::V5, 1, "keys", ConsumerBehavior::Dies),
+    ("k2", Version::V311, 2, "keys", ConsumerBehavior::Steady),
+    ("o1", Version::V5, 1, "once", ConsumerBehavior::Steady),
+    ("o2", Version::V311, 2, "once", ConsumerBehavior::Dies),
 ];
 
 #[test]
 #[ignore = "slow"]
-fn queues_keep_their_promises_over_kill_9() {
+fn queue_guarantees_hold_across_repeated_kills() {
     let variable = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |since| since.as_nanos() as u64);
     let seed = variable("PRIMER_KILL_SEED").unwrap_or(now);
@@ -88,7 +88,7 @@ fn queues_keep_their_promises_over_kill_9() {
         for _ in 0..rounds {
             std::thread::sleep(Duration::from_millis(150) + random.duration_below(Duration::from_millis(700)));
             broker.kill9();
-            ledger.note_break(None);
+            ledger.record_interruption(None);
             broker.start_again();
         }
         course.is_over.store(true, Ordering::Relaxed);
@@ -103,7 +103,7 @@ fn queues_keep_their_promises_over_kill_9() {
     ledger.judge(rounds, begun.elapsed());
 }
 
-/// Ends the threads of the scope if the test panics; otherwise the scope would wait for them forever.
+/// Stops the scoped threads if the test panics, because the scope would otherwise wait for them forever.
 struct EndOnPanic<'c>(&'c Course);
 
 impl Drop for EndOnPanic<'_> {
@@ -143,7 +143,7 @@ fn prepare(broker: &Broker) {
 }
 
 /// Waits until all messages are handled, and fails if the consumers stall. The publishers run at full speed, so the
-/// size of the backlog depends on the machine, and no fixed time fits it.
+/// backlog size depends on the machine and a fixed timeout wouldn't work.
 fn await_drain(broker: &Broker) {
     let mut backlog = left(broker);
     while backlog > 0 {

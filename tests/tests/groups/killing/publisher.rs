@@ -1,5 +1,5 @@
-//! Publisher that numbers its messages. A message without an acknowledgement is not sent again, because the queue may
-//! have it already.
+//! A publisher that numbers its messages. It doesn't resend unacknowledged messages, because the queue may already have
+//! them.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -61,7 +61,7 @@ impl Publisher {
         self.next += WINDOW;
         let mut bytes = Vec::new();
         for number in first..self.next {
-            ledger.note_sent();
+            ledger.record_publish_attempt();
             let filling = if number % 61 == 0 { 20_000 } else { number * 37 % 200 };
             let text = format!("{} {number} {}", self.id, "x".repeat(filling as usize));
             let pid = 1 + (number % 1_000) as u16;

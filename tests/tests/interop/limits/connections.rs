@@ -1,4 +1,4 @@
-//! Limits on connections: their number, their rate, and the time until a complete CONNECT.
+//! Connection limits: count, rate, and the time allowed for a complete CONNECT.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use primer_harness::{Broker, Client, Raw, Received, Version, peers};
 use super::{longest_stall_during, resident_bytes, resident_megabytes};
 
 #[test]
-fn the_connection_beyond_the_limit_is_shed_and_the_others_go_on() {
+fn excess_connections_are_shed_without_affecting_others() {
     let broker = Broker::with_args(&["--set", "mqtt.max_connections=3", "--set", "sys.interval=1"]);
     let mut clients: Vec<Client> = (0..3).map(|n| Client::v5(broker.addr(), &format!("c{n}"))).collect();
     for _ in 0..10 {
@@ -22,7 +22,7 @@ fn the_connection_beyond_the_limit_is_shed_and_the_others_go_on() {
         client.ping();
     }
     clients.pop().expect("three clients").disconnect();
-    // A connection counts until it has ended on the broker's side, too.
+    // A connection counts until the broker has closed its side too.
     let deadline = Instant::now() + Duration::from_secs(5);
     while Client::try_open(broker.addr(), &wire::connect(Version::V5, "next")).is_err() {
         assert!(Instant::now() < deadline, "the place of a client that left is not given to another");
@@ -33,11 +33,11 @@ fn the_connection_beyond_the_limit_is_shed_and_the_others_go_on() {
 }
 
 #[test]
-fn the_connection_rate_holds_and_nobody_is_refused() {
+fn connection_rate_limit_throttles_without_rejecting() {
     let broker = Broker::with_args(&["--set", "mqtt.max_connection_rate=40"]);
     let begun = Instant::now();
     let (clients, stall) = longest_stall_during(&broker, "early", || {
-        // The allowance of one second is served at once, then forty connections a second.
+        // One second's allowance is served immediately, then 40 connections per second.
         (0..120).map(|n| Client::v5(broker.addr(), &format!("c{n}"))).collect::<Vec<_>>()
     });
     let took = begun.elapsed();
@@ -50,13 +50,13 @@ fn the_connection_rate_holds_and_nobody_is_refused() {
 }
 
 #[test]
-fn a_connection_without_a_whole_connect_is_closed_in_time() {
+fn incomplete_connect_times_out() {
     let broker = Broker::with_args(&["--set", "mqtt.connect_timeout=1"]);
     let mut silent = Raw::connect(broker.addr());
     let mut halting = Raw::connect(broker.addr());
     let connect = wire::connect(Version::V5, "halting").build();
     let begun = Instant::now();
-    // Single bytes do not extend the timeout.
+    // Trickling single bytes doesn't extend the timeout.
     let mut bytes = connect[..connect.len() - 1].iter();
     while begun.elapsed() < Duration::from_millis(900) {
         if let Some(byte) = bytes.next() {
@@ -74,7 +74,7 @@ fn a_connection_without_a_whole_connect_is_closed_in_time() {
     client.ping();
 }
 
-/// Raises the limit on open files of this process, as `ulimit -n` does in a shell. Returns the resulting limit.
+/// Raises this process's open file limit, like `ulimit -n`. Returns the resulting limit.
 fn raise_open_files(wanted: u32) -> usize {
     let pid = std::process::id().to_string();
     let mut prlimit = peers::command("prlimit");
@@ -87,7 +87,7 @@ fn raise_open_files(wanted: u32) -> usize {
 
 #[test]
 #[ignore = "needs prlimit"]
-fn two_thousand_idle_connections_are_held_at_once() {
+fn broker_holds_two_thousand_idle_connections() {
     let count = 2_000.min(raise_open_files(8_192).saturating_sub(300));
     assert!(count >= 500, "this machine allows too few open files to say anything");
     let broker = Broker::with_args(&["--set", "sys.interval=1"]);
@@ -116,10 +116,10 @@ fn two_thousand_idle_connections_are_held_at_once() {
     assert!(took < Duration::from_secs(5), "a message to {count} clients took {took:?}");
 }
 
-/// Regression: after one message each way, a connection kept its empty queues, and took over 3 kB for good.
+/// Regression: after one message in each direction, a connection kept its empty queues and permanently used over 3 kB.
 #[test]
 #[ignore = "needs prlimit"]
-fn a_connection_gives_its_memory_back_between_rare_messages() {
+fn idle_connection_releases_memory_between_messages() {
     const COUNT: usize = 3_000;
     assert!(raise_open_files(8_192) >= 2 * COUNT, "this machine allows too few open files to say anything");
     let broker = Broker::with_args(&["--set", "sys.interval=0"]);
@@ -132,7 +132,7 @@ fn a_connection_gives_its_memory_back_between_rare_messages() {
         client.ping();
         client
     };
-    // The first clients also pay for what all clients share.
+    // The first clients also pay for the allocations that all clients share.
     let mut clients: Vec<Client> = (0..500).map(connect_and_use).collect();
     let before = resident_bytes(&broker);
     clients.extend((500..500 + COUNT).map(connect_and_use));
@@ -140,10 +140,10 @@ fn a_connection_gives_its_memory_back_between_rare_messages() {
     assert!(bytes < 2_500, "an idle connection with one subscription takes {bytes} bytes");
 }
 
-/// Regression: the keep alive was checked before the sockets were read, so all clients were disconnected.
+/// Regression: keep-alive was checked before the sockets were read, so all clients were disconnected.
 #[test]
 #[ignore = "slow"]
-fn a_frozen_broker_keeps_the_clients_that_have_pinged_in_time() {
+fn broker_freeze_keeps_clients_that_pinged_in_time() {
     let mut broker = Broker::start();
     let connect = |n| Client::v5_with(broker.addr(), &format!("sensor-{n}"), |connect| connect.keep_alive(3));
     let mut clients: Vec<Client> = (0..20).map(connect).collect();
@@ -161,7 +161,7 @@ fn a_frozen_broker_keeps_the_clients_that_have_pinged_in_time() {
 }
 
 #[test]
-fn fifty_takeovers_keep_the_session() {
+fn session_survives_fifty_takeovers() {
     let broker = Broker::start();
     let open = |will_delay: u32| {
         let will = Will::new("wills", b"gone").qos(1).props(&[prop::will_delay_interval(will_delay)]);
@@ -186,7 +186,8 @@ fn fifty_takeovers_keep_the_session() {
     while let Some(message) = holder.recv_publish(Duration::from_millis(300)) {
         received.push(message.text());
     }
-    // Messages not acknowledged before a takeover come again: duplicates are allowed, gaps and disorder are not.
+    // Messages that weren't acknowledged before a takeover are redelivered. Duplicates are allowed, but gaps and
+    // reordering aren't.
     let mut firsts: Vec<String> = Vec::new();
     received.into_iter().for_each(|text| {
         if !firsts.contains(&text) {
@@ -200,7 +201,7 @@ fn fifty_takeovers_keep_the_session() {
         assert_eq!(holder.expect_closed(), Some(0x8e));
         holder = next;
     }
-    // The first of these five took over a connection with a delayed will; the wills of the other four were due at once.
+    // The first of these five took over a connection with a delayed will. The other four wills were due immediately.
     assert_eq!(watcher.recv_publishes(4).len(), 4);
     watcher.expect_no_publish_before_ping();
     holder.abort();
@@ -208,7 +209,7 @@ fn fifty_takeovers_keep_the_session() {
 }
 
 #[test]
-fn of_many_who_want_one_client_id_at_once_one_has_it() {
+fn concurrent_takeovers_leave_exactly_one_connection() {
     let broker = Broker::start();
     let first = Client::v5_with(broker.addr(), "wanted", |c| c.session_expiry(3600));
     let opened: Vec<Client> = std::thread::scope(|scope| {

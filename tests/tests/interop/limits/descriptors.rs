@@ -1,4 +1,4 @@
-//! Limits on open files: a small soft limit is raised, and without a free descriptor connected clients notice nothing.
+//! Open file limits: a low soft limit is raised, and running out of descriptors doesn't affect connected clients.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
@@ -12,7 +12,7 @@ use crate::interop::support::Program;
 
 /// Starts a broker from a shell with this `ulimit`, for example `-S -n 64`.
 fn start_with_ulimit(ulimit: &str) -> (Program, SocketAddr) {
-    // Only the harness has the path of the program; the system has the path of a running process.
+    // Only the harness knows the binary's path, so look it up from a running process.
     let other = Broker::start();
     let exe = std::fs::read_link(format!("/proc/{}/exe", other.pid())).expect("the program of a running broker");
     let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
@@ -31,7 +31,7 @@ fn start_with_ulimit(ulimit: &str) -> (Program, SocketAddr) {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-fn a_small_soft_limit_is_raised() {
+fn low_soft_limit_is_raised() {
     let (program, addr) = start_with_ulimit("-S -n 64");
     let mut clients: Vec<Client> = (0..150).map(|n| Client::v5(addr, &format!("c{n}"))).collect();
     for client in &mut clients {
@@ -42,7 +42,7 @@ fn a_small_soft_limit_is_raised() {
 }
 
 #[test]
-fn without_a_descriptor_newcomers_wait_and_the_others_go_on() {
+fn descriptor_exhaustion_delays_only_new_clients() {
     let (program, addr) = start_with_ulimit("-n 40");
     let mut clients = Vec::new();
     let mut waiting = Vec::new();
@@ -62,7 +62,7 @@ fn without_a_descriptor_newcomers_wait_and_the_others_go_on() {
     for client in &mut clients {
         client.expect_alive();
     }
-    // Each client that leaves makes room for a waiting client.
+    // Each client that disconnects frees a descriptor for a waiting one.
     for client in clients.drain(..10) {
         client.abort();
     }

@@ -10,10 +10,10 @@ use super::longest_stall_during;
 
 const TOPICS: usize = 100_000;
 
-/// Maximum time that another client may wait for an answer meanwhile.
+/// The longest that another client may wait for a response during the load.
 const STALL_MAX: Duration = Duration::from_secs(1);
 
-/// Publishes a retained message to each of `topics` topics, from `kept/0/0` on.
+/// Publishes a retained message to each of `topics` topics, starting at `kept/0/0`.
 fn publish_retained(client: &mut Client, topics: usize) {
     for block in (0..topics).collect::<Vec<_>>().chunks(1000) {
         let bytes: Vec<u8> = block
@@ -54,7 +54,7 @@ fn receive_each_once(client: &mut Client, what: &str) {
 
 #[test]
 #[ignore = "slow"]
-fn a_hundred_thousand_retained_messages_come_once_each_and_stall_nobody() {
+fn many_retained_messages_arrive_once_without_stalling_others() {
     let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let ((), stall) = longest_stall_during(&broker, "early", || publish_retained(&mut publisher, TOPICS));
@@ -72,7 +72,7 @@ fn a_hundred_thousand_retained_messages_come_once_each_and_stall_nobody() {
 
 #[test]
 #[ignore = "slow"]
-fn a_subscriber_that_does_not_read_its_retained_messages_stalls_nobody() {
+fn unread_retained_messages_do_not_stall_other_clients() {
     let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "publisher");
     publish_retained(&mut publisher, TOPICS / 4);
@@ -92,7 +92,7 @@ fn a_subscriber_that_does_not_read_its_retained_messages_stalls_nobody() {
     });
     assert!(stall < STALL_MAX, "another client waited for {stall:?}");
     assert!(begun.elapsed() < Duration::from_secs(10), "200 publishes took {:?}", begun.elapsed());
-    // A message that is replaced meanwhile may come in its old version first, but its new version must come last.
+    // If a message is replaced in the meantime, its old version may arrive first, but the new version must arrive last.
     let reader = deaf.last_mut().expect("eight clients");
     let mut last = None;
     while let Some(message) = reader.recv_publish(Duration::from_secs(1)) {

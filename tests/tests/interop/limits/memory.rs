@@ -1,4 +1,4 @@
-//! The memory limit: messages beyond it are refused, and stored messages can still be fetched.
+//! The memory limit: messages beyond it are rejected, and stored messages can still be consumed.
 
 use std::time::{Duration, Instant};
 
@@ -9,11 +9,11 @@ use super::{longest_stall_during, resident_megabytes};
 const PAYLOAD: [u8; 16 * 1024] = [b'.'; 16 * 1024];
 const QUOTA_EXCEEDED: u8 = 0x97;
 
-/// Number of messages with this payload that is certain not to fit into 8 MiB.
+/// Enough messages with this payload to be sure of exceeding 8 MiB.
 const MORE_THAN_FIT: usize = 1024;
 
-/// Starts a broker with a memory budget of 8 MiB, and creates a persistent session whose client is offline.
-fn broker_with_a_sleeper() -> Broker {
+/// Starts a broker with an 8 MiB memory budget, and creates a persistent session whose client is offline.
+fn broker_with_offline_subscriber() -> Broker {
     let broker =
         Broker::with_args(&["--memory-limit", "16M", "--set", "sys.interval=1", "--set", "sessions.overflow=reject"]);
     let mut sleeper = sleeper(&broker);
@@ -26,7 +26,7 @@ fn sleeper(broker: &Broker) -> Client {
     Client::v5_with(broker.addr(), "sleeper", |connect| connect.clean(false).session_expiry(3600))
 }
 
-/// Publishes until a message is refused; returns the number of accepted messages.
+/// Publishes until a message is rejected. Returns the number of accepted messages.
 #[track_caller]
 fn fill(publisher: &mut Client) -> usize {
     for accepted in 0..MORE_THAN_FIT {
@@ -40,8 +40,8 @@ fn fill(publisher: &mut Client) -> usize {
 }
 
 #[test]
-fn beyond_the_limit_publishers_hear_it_and_the_others_live_on() {
-    let mut broker = broker_with_a_sleeper();
+fn memory_limit_rejects_publishers_without_affecting_others() {
+    let mut broker = broker_with_offline_subscriber();
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let mut reader = Client::v5(broker.addr(), "reader");
     reader.subscribe("live", 0);
@@ -50,7 +50,7 @@ fn beyond_the_limit_publishers_hear_it_and_the_others_live_on() {
     assert!(stall < Duration::from_secs(1), "another client waited for {stall:?}");
     publisher.publish("live", "QoS 0 needs no memory", 0);
     assert_eq!(reader.recv().text(), "QoS 0 needs no memory");
-    // The client that measured the stall has left, which can free just enough memory for one more message.
+    // The client that measured the stall has disconnected, which can free just enough memory for one more message.
     let reason = (0..2).map(|_| publisher.publish("work", PAYLOAD, 2)).find(|reason| *reason != 0);
     assert_eq!(reason, Some(QUOTA_EXCEEDED), "at QoS 2 too");
     publisher.ping();
@@ -58,8 +58,8 @@ fn beyond_the_limit_publishers_hear_it_and_the_others_live_on() {
 }
 
 #[test]
-fn the_client_that_the_memory_is_spent_on_can_fetch_it() {
-    let broker = broker_with_a_sleeper();
+fn backlog_can_be_drained_at_memory_limit() {
+    let broker = broker_with_offline_subscriber();
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let accepted = fill(&mut publisher);
     let mut sleeper = sleeper(&broker);
@@ -75,10 +75,10 @@ fn the_client_that_the_memory_is_spent_on_can_fetch_it() {
 }
 
 #[test]
-fn an_older_publisher_is_disconnected_rather_than_told_a_lie() {
-    let broker = broker_with_a_sleeper();
+fn v311_publisher_is_disconnected_at_memory_limit() {
+    let broker = broker_with_offline_subscriber();
     fill(&mut Client::v5(broker.addr(), "publisher"));
-    // The broker may refuse the connection. If it accepts the connection, the PUBACK decides.
+    // The broker may reject the connection outright. Otherwise, check that it sends no PUBACK.
     let mut older = match Client::try_open(broker.addr(), &wire::connect(Version::V311, "older")) {
         Ok(client) => client,
         Err(refused) => {
@@ -92,7 +92,7 @@ fn an_older_publisher_is_disconnected_rather_than_told_a_lie() {
 }
 
 #[test]
-fn retained_messages_are_held_to_the_limit() {
+fn retained_messages_respect_memory_limit() {
     let broker = Broker::with_args(&["--memory-limit", "16M"]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let kept = (0..MORE_THAN_FIT).find(|n| match publisher.publish_retained(&format!("kept/{n}"), PAYLOAD, 1) {
@@ -110,7 +110,7 @@ fn retained_messages_are_held_to_the_limit() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-fn consumers_that_do_not_read_are_held_to_the_limit() {
+fn non_reading_consumers_respect_memory_limit() {
     let broker = Broker::with_args(&["--memory-limit", "16M"]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let mut deaf: Vec<Client> = (0..10).map(|n| Client::v5(broker.addr(), &format!("deaf-{n}"))).collect();
@@ -137,14 +137,14 @@ fn consumers_that_do_not_read_are_held_to_the_limit() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-fn packets_that_never_end_are_held_to_the_limit() {
+fn incomplete_packets_respect_memory_limit() {
     let broker = Broker::with_args(&["--memory-limit", "32M"]);
     let mut senders: Vec<Client> = (0..30).map(|n| Client::v5(broker.addr(), &format!("half-{n}"))).collect();
     let whole = wire::publish(Version::V5, "large", &vec![b'.'; 12 * 1024 * 1024]).build();
     let half = &whole[..4 * 1024 * 1024];
     let ((), stall) = longest_stall_during(&broker, "other", || {
         for sender in &mut senders {
-            // The broker may refuse bytes beyond the limit, or not read them.
+            // The broker may reject the bytes beyond the limit, or simply not read them.
             sender.raw().stream().set_write_timeout(Some(Duration::from_millis(50))).expect("a limit on writes");
             let _ = sender.raw().try_send(half);
         }
@@ -154,10 +154,11 @@ fn packets_that_never_end_are_held_to_the_limit() {
     assert!(stall < Duration::from_secs(1), "another client waited for {stall:?}");
 }
 
-/// A consumer that had read most of its outbox still took the memory of the whole outbox, but was charged for the rest.
+/// Regression: a consumer that had read most of its outbox still held the whole outbox's memory, but was charged only
+/// for the remainder.
 #[test]
 #[ignore = "slow"]
-fn what_a_consumer_has_read_is_given_back_before_it_has_read_all() {
+fn partially_read_outbox_releases_memory() {
     const CONSUMERS: usize = 6;
     let broker = Broker::with_args(&["--set", "sessions.max_outbox=16M"]);
     let packet = wire::publish(Version::V5, "flood", &PAYLOAD).build();

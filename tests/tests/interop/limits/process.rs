@@ -1,15 +1,15 @@
-//! The broker process: signals, restarts, and the messages of a failed start.
+//! The broker process: signals, restarts and startup errors.
 
 use std::time::{Duration, Instant};
 
 use primer_harness::wire::Will;
 use primer_harness::{Broker, Client, Launch};
 
-/// Time that a stop may take beyond `node.drain_timeout`, for busy machines.
+/// Extra time that a shutdown may take beyond `node.drain_timeout`, to allow for busy machines.
 const GRACE: Duration = Duration::from_secs(2);
 
 #[test]
-fn sigterm_tells_the_clients_and_ends_well() {
+fn sigterm_notifies_clients_and_exits_cleanly() {
     let mut broker = Broker::start();
     let mut newer = Client::v5(broker.addr(), "newer");
     let mut older = Client::v311(broker.addr(), "older");
@@ -17,7 +17,8 @@ fn sigterm_tells_the_clients_and_ends_well() {
     broker.terminate();
     assert_eq!(newer.expect_closed(), Some(0x8b), "server shutting down");
     assert_eq!(older.expect_closed(), None);
-    // Clients close their end after the DISCONNECT; for others the broker waits a moment, so that it is not lost.
+    // Clients close their end after the DISCONNECT. If they don't, the broker waits briefly so that the packet isn't
+    // lost.
     drop((newer, older));
     let status = broker.wait(Duration::from_secs(5) + GRACE).expect("it ends");
     assert_eq!(status.code(), Some(0), "{}", broker.stderr());
@@ -25,7 +26,7 @@ fn sigterm_tells_the_clients_and_ends_well() {
 }
 
 #[test]
-fn sigterm_waits_for_what_is_on_its_way() {
+fn sigterm_flushes_outboxes() {
     let mut broker = Broker::start();
     let mut taker = Client::v5(broker.addr(), "taker");
     taker.subscribe("flood", 0);
@@ -44,12 +45,13 @@ fn sigterm_waits_for_what_is_on_its_way() {
 }
 
 #[test]
-fn sigterm_delivers_the_queues_of_connected_clients() {
+fn sigterm_drains_backlog_of_connected_clients() {
     let mut broker = Broker::start();
     let mut taker = Client::v5_with(broker.addr(), "taker", |connect| connect.session_expiry(3600));
     taker.subscribe("queue", 1);
     let mut sender = Client::v5(broker.addr(), "sender");
-    // The taker has acknowledged nothing: `mqtt.max_inflight` messages are in flight, the others wait in its queue.
+    // The subscriber hasn't acknowledged anything, so `mqtt.max_inflight` messages are in flight and the rest are
+    // queued.
     for number in 0..2000 {
         assert_eq!(sender.publish("queue", number.to_string(), 1), 0);
     }
@@ -62,7 +64,7 @@ fn sigterm_delivers_the_queues_of_connected_clients() {
 }
 
 #[test]
-fn a_client_that_does_not_read_cannot_hold_up_the_stop() {
+fn non_reading_client_cannot_block_shutdown() {
     let mut broker = Broker::with_args(&["--set", "node.drain_timeout=1"]);
     let mut deaf = Client::v5(broker.addr(), "deaf");
     deaf.subscribe("flood", 0);
@@ -79,7 +81,7 @@ fn a_client_that_does_not_read_cannot_hold_up_the_stop() {
 }
 
 #[test]
-fn a_client_that_does_not_acknowledge_cannot_hold_up_the_stop() {
+fn non_acking_client_cannot_block_shutdown() {
     let mut broker = Broker::with_args(&["--set", "node.drain_timeout=1"]);
     let mut idle = Client::v5(broker.addr(), "idle");
     let mut silent = Client::v5_with(broker.addr(), "silent", |connect| connect.session_expiry(3600));
@@ -99,7 +101,7 @@ fn a_client_that_does_not_acknowledge_cannot_hold_up_the_stop() {
 }
 
 #[test]
-fn a_killed_broker_is_back_at_once_on_its_port() {
+fn killed_broker_rebinds_port_immediately() {
     let mut broker = Broker::start();
     for round in 0..5 {
         let will = Will::new("wills", b"gone");
@@ -116,7 +118,7 @@ fn a_killed_broker_is_back_at_once_on_its_port() {
 }
 
 #[test]
-fn a_port_in_use_is_named() {
+fn port_in_use_error_includes_address() {
     let broker = Broker::start();
     let story = Launch::new().port(broker.port()).refusal();
     assert!(story.contains("exit status: 1"), "{story}");
@@ -126,7 +128,7 @@ fn a_port_in_use_is_named() {
 }
 
 #[test]
-fn a_bad_option_is_explained() {
+fn invalid_option_is_explained() {
     for (options, words) in [
         (&["--user", "nobody"][..], &["--user", "NAME:PASSWORD"][..]),
         (&["--user", ":secret"], &["--user", "NAME:PASSWORD"]),
@@ -151,7 +153,7 @@ fn a_bad_option_is_explained() {
 }
 
 #[test]
-fn an_option_may_come_from_the_environment() {
+fn option_can_be_set_by_environment_variable() {
     let broker = Launch::new().env("PRIMER_USER", "ann:secret").start();
     let connect = |user: &str, password: &[u8]| {
         let connect = primer_harness::wire::connect(primer_harness::Version::V5, user);

@@ -1,4 +1,4 @@
-//! Limits on one client: publishes a second, bytes a second, and the size of a packet.
+//! Per-client limits: publishes per second, bytes per second, and packet size.
 
 use std::time::{Duration, Instant};
 
@@ -8,8 +8,8 @@ use primer_harness::{Broker, Client, Version};
 
 use super::longest_stall_during;
 
-/// Publishes a load at QoS 1 to a subscriber, which must get each message once. Returns the duration of the publishing.
-fn publish_under(options: &[&str], load: &Load) -> Duration {
+/// Publishes a QoS 1 load to a subscriber, which must receive each message once. Returns how long publishing took.
+fn time_publishing(options: &[&str], load: &Load) -> Duration {
     let broker = Broker::with_args(options);
     let mut taker = LoadClient::connect(broker.addr(), Version::V5, "taker", true);
     taker.subscribe(&load.topic, 1);
@@ -21,22 +21,22 @@ fn publish_under(options: &[&str], load: &Load) -> Duration {
 }
 
 #[test]
-fn the_publish_rate_slows_and_loses_nothing() {
-    // The allowance of one second passes at once, the rest takes two seconds.
+fn publish_rate_limit_throttles_without_loss() {
+    // One second's allowance passes immediately, and the rest takes two seconds.
     let load = Load { count: 1500, window: 50, ..Load::to("slowed") };
-    let took = publish_under(&["--set", "mqtt.max_publish_rate=500"], &load);
+    let took = time_publishing(&["--set", "mqtt.max_publish_rate=500"], &load);
     assert!((1_500..6_000).contains(&took.as_millis()), "1,500 messages at 500 a second took {took:?}");
 }
 
 #[test]
-fn the_byte_rate_slows_and_loses_nothing() {
+fn byte_rate_limit_throttles_without_loss() {
     let load = Load { count: 300, window: 10, payload_bytes: 1000, ..Load::to("slowed") };
-    let took = publish_under(&["--set", "mqtt.max_byte_rate=100K"], &load);
+    let took = time_publishing(&["--set", "mqtt.max_byte_rate=100K"], &load);
     assert!((1_500..6_000).contains(&took.as_millis()), "300 kB at 100 K a second took {took:?}");
 }
 
 #[test]
-fn a_burst_at_once_is_slowed_and_not_lost() {
+fn burst_is_throttled_without_loss() {
     let broker = Broker::with_args(&["--set", "mqtt.max_publish_rate=1000"]);
     let mut taker = Client::v5(broker.addr(), "taker");
     taker.subscribe("burst", 0);
@@ -52,7 +52,7 @@ fn a_burst_at_once_is_slowed_and_not_lost() {
 }
 
 #[test]
-fn a_packet_that_is_too_large_ends_its_connection_only() {
+fn oversized_packet_closes_only_its_connection() {
     let broker = Broker::with_args(&["--set", "mqtt.max_packet_size=1K"]);
     let mut taker = Client::v5(broker.addr(), "taker");
     taker.subscribe("#", 0);
@@ -66,7 +66,7 @@ fn a_packet_that_is_too_large_ends_its_connection_only() {
     let mut sender = Client::v311(broker.addr(), "sender");
     sender.send(&wire::publish(Version::V311, "x", &[b'.'; 1100]).build());
     assert_eq!(sender.expect_closed(), None);
-    // The fixed header alone shows that the packet is too large: the broker does not wait for the rest.
+    // The fixed header alone shows that the packet is too large, so the broker doesn't wait for the rest.
     let mut sender = Client::v5(broker.addr(), "sender");
     sender.send(&[0x30, 0xff, 0xff, 0xff, 0x7f]);
     assert_eq!(sender.expect_closed(), Some(0x95));
@@ -74,7 +74,7 @@ fn a_packet_that_is_too_large_ends_its_connection_only() {
 }
 
 #[test]
-fn a_consumer_that_takes_only_small_packets_is_spared_large_ones() {
+fn messages_above_client_maximum_packet_size_are_skipped() {
     let broker = Broker::start();
     let small = [prop::maximum_packet_size(200)];
     let mut taker = Client::v5_with(broker.addr(), "small", |connect| connect.props(&small));

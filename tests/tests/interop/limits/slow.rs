@@ -1,4 +1,4 @@
-//! Clients that do not read: their messages at QoS 0 are dropped and counted, and no other client waits.
+//! Clients that don't read: their QoS 0 messages are dropped and counted, and no other client is delayed.
 
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
@@ -7,13 +7,13 @@ use primer_harness::sys::await_sys;
 use primer_harness::wire::{self, Will};
 use primer_harness::{Broker, Client, Version};
 
-/// Payload size and number of the messages: 64 MiB, more than the kernel buffers for a connection.
+/// Payload size and message count: 64 MiB in total, more than the kernel buffers for a connection.
 const PAYLOAD_BYTES: usize = 16 * 1024;
 const MESSAGES: u64 = 4096;
 
 const OPTIONS: [&str; 4] = ["--set", "sessions.max_outbox=64K", "--set", "sys.interval=1"];
 
-/// Publishes all messages at QoS 0; returns the time until the broker has read them.
+/// Publishes all messages at QoS 0. Returns how long the broker took to read them.
 fn publish_all(broker: &Broker) -> Duration {
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let packet = wire::publish(Version::V5, "flood", &vec![b'.'; PAYLOAD_BYTES]).build();
@@ -25,9 +25,9 @@ fn publish_all(broker: &Broker) -> Duration {
     begun.elapsed()
 }
 
-/// Floods a consumer that does not read until the flood is over. Returns how many messages the consumer got afterwards.
+/// Floods a consumer that doesn't read until the flood is over. Returns how many messages it then received.
 #[track_caller]
-fn waited_for_a_slow_consumer(max_outbox: &str) -> u64 {
+fn count_buffered_for_slow_consumer(max_outbox: &str) -> u64 {
     let broker = Broker::with_args(&["--set", &format!("sessions.max_outbox={max_outbox}"), "--set", "sys.interval=1"]);
     let mut slow = Client::v5(broker.addr(), "slow");
     slow.subscribe("flood", 0);
@@ -38,7 +38,7 @@ fn waited_for_a_slow_consumer(max_outbox: &str) -> u64 {
     while slow.recv_publish(Duration::from_millis(500)).is_some() {
         received += 1;
     }
-    // On a busy machine, the first report is made in the middle of the flood.
+    // On a busy machine, the first report is published in the middle of the flood.
     let dropped = await_sys(&broker, "drops/slow_consumer", |count| received + count >= MESSAGES);
     assert_eq!(received + dropped, MESSAGES, "{received} were received and {dropped} dropped");
     let mut publisher = Client::v5(broker.addr(), "publisher");
@@ -49,16 +49,16 @@ fn waited_for_a_slow_consumer(max_outbox: &str) -> u64 {
 
 #[test]
 #[ignore = "slow"]
-fn what_a_slow_consumer_does_not_read_is_dropped_and_counted() {
-    let small = waited_for_a_slow_consumer("64K");
-    let large = waited_for_a_slow_consumer("16M");
-    // The kernel buffers some messages in both cases; 16 MiB hold 1,024 messages.
+fn slow_consumer_overflow_is_dropped_and_counted() {
+    let small = count_buffered_for_slow_consumer("64K");
+    let large = count_buffered_for_slow_consumer("16M");
+    // The kernel buffers some messages in both cases. 16 MiB holds 1,024 messages.
     assert!(small > 0 && large > small + 512, "{small} messages waited with 64 KiB, {large} with 16 MiB");
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_slow_consumer_does_not_slow_another() {
+fn slow_consumer_does_not_slow_others() {
     let broker = Broker::with_args(&["--set", "sessions.max_outbox=1M"]);
     let mut slow = Client::v5(broker.addr(), "slow");
     slow.subscribe("flood", 0);
@@ -76,14 +76,14 @@ fn a_slow_consumer_does_not_slow_another() {
 }
 
 #[test]
-fn a_slow_consumer_is_disconnected_where_that_is_asked_for() {
+fn slow_consumer_is_disconnected_if_configured() {
     let broker = Broker::with_args(&[&OPTIONS[..], &["--set", "sessions.disconnect_slow_consumers=true"]].concat());
     let mut watcher = Client::v5(broker.addr(), "watcher");
     watcher.subscribe("wills", 0);
     let mut slow = Client::v5_with(broker.addr(), "slow", |connect| connect.will(Will::new("wills", b"too slow")));
     slow.subscribe("flood", 0);
-    // The pauses ensure that nothing moves in the socket when the buffer overflows, so that only the overflow itself
-    // can end the connection.
+    // The pauses keep the socket idle when the buffer overflows, so that only the overflow itself can close the
+    // connection.
     let mut publisher = Client::v5(broker.addr(), "publisher");
     for _ in 0..MESSAGES / 4 {
         publisher.publish("flood", [b'.'; PAYLOAD_BYTES], 0);
@@ -91,7 +91,7 @@ fn a_slow_consumer_is_disconnected_where_that_is_asked_for() {
         std::thread::sleep(Duration::from_millis(1));
     }
     await_sys(&broker, "drops/slow_consumer", |count| count > 0);
-    // The client reads nothing, so only its will shows that the connection has ended.
+    // The client reads nothing, so only its will shows that the connection was closed.
     let will = watcher.recv_publish(Duration::from_secs(5));
     assert_eq!(will.map(|will| will.text()).as_deref(), Some("too slow"), "its connection ends though it never reads");
     await_sys(&broker, "totals/slow_closed", |count| count == 1);
@@ -115,7 +115,7 @@ fn send_until_closed(client: &mut Client, packet: &[u8]) {
 
 #[test]
 #[ignore = "slow"]
-fn a_client_that_never_reads_its_answers_is_closed() {
+fn client_that_never_reads_responses_is_disconnected() {
     for (version, packet) in
         [(Version::V311, wire::pingreq()), (Version::V5, wire::subscribe(Version::V5, 1, &[("a", 0); 64]))]
     {
@@ -123,8 +123,8 @@ fn a_client_that_never_reads_its_answers_is_closed() {
         let broker = Broker::with_args(&["--set", "sessions.max_outbox=64K", "--set", "mqtt.max_packet_size=64K"]);
         let mut other = Client::v5_with(broker.addr(), "other", |connect| connect.keep_alive(0));
         let mut deaf = Client::connect_with(broker.addr(), version, "deaf", |connect| connect);
-        // The receive buffer keeps its size. Shrunk below the window that it has announced, it drops the broker's
-        // segments with their acknowledgements, and TCP itself stops the client.
+        // Leave the receive buffer alone. If it shrinks below the advertised window, it drops the broker's segments
+        // along with their ACKs, and TCP itself stalls the client.
         deaf.raw().shrink_send_buffer();
         send_until_closed(&mut deaf, &packet);
         other.ping();

@@ -1,6 +1,6 @@
 //! Credentials stored by a server, decoys for unknown users, and the formulas of RFC 5802, 3.
 //!
-//! The caller stores the credentials, and provides the salts and secrets.
+//! The caller stores the credentials and provides the salts and secrets.
 
 use core::fmt;
 
@@ -13,9 +13,8 @@ use super::{ITERATIONS_MAX, ITERATIONS_MIN, KEY_BYTES, SALT_BYTES, SALT_BYTES_MA
 /// A key: an output of SHA-256.
 pub(super) type Key = [u8; KEY_BYTES];
 
-/// Credentials of a user, derived from the password. They are sufficient to verify the user and to
-/// impersonate the server. They do not allow anyone to log in as the user, but do allow guessing the password
-/// offline, so keep them secret.
+/// A user's credentials, derived from the password. They are enough to verify the user and to impersonate the server.
+/// They do not allow anyone to log in as the user, but do allow offline password guessing, so keep them secret.
 #[derive(Clone)]
 pub struct Credentials {
     /// Random bytes, unique to the user.
@@ -28,7 +27,7 @@ pub struct Credentials {
     pub server_key: Key,
 }
 
-/// Omits the keys, because logs are not secret.
+/// Omits the keys, which must not end up in logs.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credentials").field("iterations", &self.iterations).finish_non_exhaustive()
@@ -39,8 +38,8 @@ impl Credentials {
     /// Derives the credentials from a password. This intentionally takes a millisecond or more.
     ///
     /// # Errors
-    /// [`ScramError::Iterations`] and [`ScramError::Salt`] for values out of range, and [`ScramError::Password`]
-    /// for a password with U+0000.
+    /// Returns [`ScramError::Iterations`] or [`ScramError::Salt`] if a value is out of range, and
+    /// [`ScramError::Password`] if the password contains U+0000.
     pub fn derive(password: &[u8], salt: &[u8], iterations: u32) -> Result<Self, ScramError> {
         if password.contains(&0) {
             return Err(ScramError::Password);
@@ -54,11 +53,10 @@ impl Credentials {
         })
     }
 
-    /// Returns true if `password` is correct, for clients that send the password in plain text. Takes
-    /// as long as [`Self::derive`].
+    /// Returns true if `password` is correct, for clients that send it in plaintext. Takes as long as [`Self::derive`].
     ///
-    /// HMAC pads its key with zeros, so a password with trailing zeros has the same key as the password without.
-    /// Passwords with a zero byte are therefore always wrong.
+    /// HMAC pads its key with zeros, so appending zeros to a password yields the same key. Passwords that contain a
+    /// zero byte are therefore always rejected.
     #[must_use]
     pub fn verify(&self, password: &[u8]) -> bool {
         SaltedPassword::derive(password, &self.salt, self.iterations)
@@ -66,13 +64,13 @@ impl Credentials {
     }
 }
 
-/// Generator of credentials for unknown users, which hide that a user does not exist: the salt is the same in every
-/// exchange, and no proof succeeds.
+/// Generates fake credentials to hide that a user does not exist. The salt is the same in every exchange, and no proof
+/// ever succeeds.
 #[derive(Clone)]
 pub struct Decoy {
     /// Random bytes that must not change while the users exist, and must be the same on all servers of a cluster.
     pub secret: Key,
-    /// Number of iterations of the real users. A different number would reveal which users exist.
+    /// The iteration count used for real users. A different count would reveal which users exist.
     pub iterations: u32,
 }
 
@@ -84,7 +82,7 @@ impl fmt::Debug for Decoy {
 }
 
 impl Decoy {
-    /// Returns credentials without a password, always the same for the same name.
+    /// Returns credentials that match no password and are always the same for a given name.
     pub(super) fn credentials(&self, username: &str) -> Credentials {
         let name = username.as_bytes();
         let salt = hmac(&self.secret, &[b"salt,", name]);
@@ -97,7 +95,7 @@ impl Decoy {
     }
 }
 
-/// Salted password of a client: `Hi(password, salt, i)`.
+/// A client's salted password: `Hi(password, salt, i)`.
 pub(super) struct SaltedPassword(Key);
 
 impl SaltedPassword {

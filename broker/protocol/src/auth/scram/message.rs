@@ -1,6 +1,6 @@
-//! Grammar of the messages (RFC 5802, 7): attributes in a fixed order, escaped names and base64.
+//! Message grammar (RFC 5802, 7): attributes in a fixed order, escaped names and base64.
 //!
-//! The module only parses and formats text; the server checks the values.
+//! This module only parses and formats text; the server validates the values.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,7 +10,7 @@ use super::{MESSAGE_BYTES_MAX, ScramError};
 /// A client's first message.
 #[derive(Debug)]
 pub(super) struct ClientFirst<'m> {
-    /// Header including its last comma, repeated by the channel binding of the final message.
+    /// The header, including its trailing comma. The final message repeats it in its channel binding.
     pub(super) header: &'m str,
     pub(super) bare: &'m str,
     pub(super) authzid: Option<String>,
@@ -67,7 +67,7 @@ pub(super) fn encode(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// Iterator over the attributes of a message.
+/// Iterator over a message's attributes.
 struct Attributes<'m>(core::str::Split<'m, char>);
 
 impl<'m> Attributes<'m> {
@@ -111,7 +111,7 @@ fn text(input: &[u8]) -> Result<&str, ScramError> {
     str::from_utf8(input).map_err(|_| ScramError::Malformed)
 }
 
-/// Returns a name without its escapes. An empty name or any other `=` is an error (RFC 5802, 5.1).
+/// Unescapes a name. An empty name, or an `=` that doesn't start a valid escape, is an error (RFC 5802, 5.1).
 fn unescape(escaped: &str) -> Result<String, ScramError> {
     let mut parts = escaped.split('=');
     let mut name = parts.next().unwrap_or_default().to_owned();
@@ -127,7 +127,7 @@ fn unescape(escaped: &str) -> Result<String, ScramError> {
     if name.is_empty() { Err(ScramError::Malformed) } else { Ok(name) }
 }
 
-/// Checks that a nonce is not empty and has only printable ASCII without the comma.
+/// Checks that a nonce is non-empty and consists of printable ASCII other than the comma.
 fn check_nonce(nonce: &str) -> Result<&str, ScramError> {
     let printable = nonce.bytes().all(|byte| byte.is_ascii_graphic());
     if nonce.is_empty() || !printable { Err(ScramError::Malformed) } else { Ok(nonce) }

@@ -1,6 +1,7 @@
-//! Server side of an exchange: requests a proof, checks the proof, and proves the password to the client.
+//! Server side of an exchange: challenges the client, verifies its proof, and proves in turn that the server knows the
+//! password.
 //!
-//! The server derives no keys from passwords, so a step is cheap for every client. The caller looks up the users.
+//! The server never derives keys from passwords, so every step is cheap. The caller looks up the users.
 
 use core::fmt;
 
@@ -19,12 +20,12 @@ pub struct ScramServer {
 
 enum ServerState {
     Start,
-    Asked(Box<Asked>),
+    Asked(Box<PendingChallenge>),
     Ended,
 }
 
-/// State kept from the first step for the second.
-struct Asked {
+/// State carried from the first step to the second.
+struct PendingChallenge {
     header: String,
     /// `client-first-message-bare "," server-first-message`
     messages: String,
@@ -34,14 +35,14 @@ struct Asked {
     known: bool,
 }
 
-/// Next action of the server.
+/// What the server should do next.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ServerStep {
-    /// Send this message and wait for the answer.
+    /// Send this message and wait for the response.
     Continue(Vec<u8>),
-    /// The client has proven the password; `server_final` proves the password to the client.
+    /// The client has proved that it knows the password; `server_final` proves the same to the client.
     Done {
-        /// User name, without escapes.
+        /// The unescaped user name.
         username: String,
         /// Last message of the exchange, to be sent to the client.
         server_final: Vec<u8>,
@@ -66,7 +67,7 @@ impl ScramServer {
         Self { nonce, decoy, state: ServerState::Start }
     }
 
-    /// Handles the next message of the client. The first step calls `lookup` with the user name.
+    /// Handles the client's next message. The first step calls `lookup` with the user name.
     ///
     /// # Errors
     /// Returns the reason for the failure, which ends the exchange. Do not send the reason to the client.
@@ -104,7 +105,7 @@ impl ScramServer {
         let credentials = found.unwrap_or(decoy);
         let nonce = format!("{}{}", first.nonce, self.nonce);
         let reply = format!("r={nonce},s={},i={}", encode(&credentials.salt), credentials.iterations);
-        self.state = ServerState::Asked(Box::new(Asked {
+        self.state = ServerState::Asked(Box::new(PendingChallenge {
             header: first.header.to_owned(),
             messages: format!("{},{reply}", first.bare),
             nonce,
@@ -116,7 +117,7 @@ impl ScramServer {
     }
 }
 
-impl Asked {
+impl PendingChallenge {
     fn check(self, input: &[u8]) -> Result<ServerStep, ScramError> {
         let last = ClientFinal::read(input)?;
         if last.binding != self.header.as_bytes() {

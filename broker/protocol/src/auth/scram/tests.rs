@@ -1,4 +1,4 @@
-//! The example of RFC 7677, complete exchanges, and every way in which an exchange can fail.
+//! Covers the RFC 7677 example, complete exchanges, and every way in which an exchange can fail.
 
 use core::cell::Cell;
 
@@ -42,15 +42,15 @@ fn text(step: ServerStep) -> String {
     }
 }
 
-/// Returns a server that has sent its first message of the example.
-fn asked() -> ScramServer {
+/// Returns a server that has sent its first message in the example exchange.
+fn challenged_server() -> ScramServer {
     let mut server = example_server();
     server.step(example::CLIENT_FIRST.as_bytes(), pencil).unwrap();
     server
 }
 
 #[test]
-fn the_example_of_rfc_7677() {
+fn exchange_matches_rfc_7677_example() {
     let mut client = example_client();
     let mut server = example_server();
     assert_eq!(client.first(), example::CLIENT_FIRST.as_bytes());
@@ -64,8 +64,8 @@ fn the_example_of_rfc_7677() {
     assert_eq!(server.step(example::CLIENT_FINAL.as_bytes(), pencil), Err(ScramError::Order));
 }
 
-/// Runs an exchange between a client and a server with a single user. Returns the result of the
-/// server and of the client.
+/// Runs an exchange between a client and a server that has a single user. Returns the server's and the client's
+/// results.
 fn exchange(user: (&str, &[u8]), login: (&str, &[u8])) -> Result<(String, bool), ScramError> {
     let credentials = Credentials::derive(user.1, SALT, ITERATIONS_MIN).unwrap();
     let mut client = ScramClient::new(login.0, login.1, example::CLIENT_NONCE);
@@ -80,7 +80,7 @@ fn exchange(user: (&str, &[u8]), login: (&str, &[u8])) -> Result<(String, bool),
 
 #[test]
 #[ignore = "slow"]
-fn names_and_passwords_of_any_text_agree() {
+fn exchange_succeeds_with_special_characters() {
     for name in ["user", "a,b=c", "=2C", "=", ",", "é", "名前", "x y"] {
         for password in ["", "pencil", "пароль", ",=,"] {
             let user = (name, password.as_bytes());
@@ -90,7 +90,7 @@ fn names_and_passwords_of_any_text_agree() {
 }
 
 #[test]
-fn a_wrong_password_and_an_unknown_user_fail_alike() {
+fn wrong_password_and_unknown_user_fail_identically() {
     let user = ("user", b"pencil".as_slice());
     assert_eq!(exchange(user, ("user", b"pen")), Err(ScramError::Proof));
     assert_eq!(exchange(user, ("nobody", b"pencil")), Err(ScramError::Proof));
@@ -98,7 +98,7 @@ fn a_wrong_password_and_an_unknown_user_fail_alike() {
 }
 
 #[test]
-fn an_unknown_user_has_a_salt_that_stays_and_looks_like_others() {
+fn unknown_user_gets_stable_plausible_salt() {
     let ask = |name: &str, decoy: Decoy| {
         let mut server = ScramServer::with_nonce(example::SERVER_NONCE.to_owned(), decoy);
         text(server.step(format!("n,,n={name},r=x").as_bytes(), pencil).unwrap())
@@ -114,7 +114,7 @@ fn an_unknown_user_has_a_salt_that_stays_and_looks_like_others() {
 }
 
 #[test]
-fn a_first_message_is_checked() {
+fn invalid_client_first_message_is_rejected() {
     use ScramError::{Authzid, ChannelBinding, Extension, Malformed, TooLong};
     let long = format!("n,,n={},r=x", "u".repeat(MESSAGE_BYTES_MAX));
     for (message, error) in [
@@ -159,7 +159,7 @@ fn a_first_message_is_checked() {
 }
 
 #[test]
-fn a_final_message_is_checked() {
+fn invalid_client_final_message_is_rejected() {
     use ScramError::{ChannelBinding, Extension, Malformed, Nonce, Proof, TooLong};
     let good = example::CLIENT_FINAL;
     let long = format!("c=biws,r={},p=AAAA", "x".repeat(MESSAGE_BYTES_MAX));
@@ -187,23 +187,23 @@ fn a_final_message_is_checked() {
         (long, TooLong),
     ] {
         assert_ne!(message, good);
-        let mut server = asked();
+        let mut server = challenged_server();
         assert_eq!(server.step(message.as_bytes(), pencil), Err(error), "{message}");
         assert_eq!(server.step(good.as_bytes(), pencil), Err(ScramError::Order), "{message}");
     }
-    assert!(asked().step(good.as_bytes(), pencil).is_ok());
+    assert!(challenged_server().step(good.as_bytes(), pencil).is_ok());
 }
 
 /// Changing `y` to `n` in transit is a downgrade attack, and is detected.
 #[test]
-fn the_header_is_bound() {
+fn tampered_gs2_header_is_detected() {
     let mut server = example_server();
     server.step(example::CLIENT_FIRST.replacen('n', "y", 1).as_bytes(), pencil).unwrap();
     assert_eq!(server.step(example::CLIENT_FINAL.as_bytes(), pencil), Err(ScramError::ChannelBinding));
 }
 
 #[test]
-fn credentials_are_bounded_and_verify() {
+fn credentials_enforce_limits_and_verify_password() {
     let derive = |salt: usize, iterations| Credentials::derive(b"x", &vec![0; salt], iterations).map(|_| ());
     assert_eq!(derive(SALT_BYTES_MIN, ITERATIONS_MIN), Ok(()));
     assert_eq!(derive(SALT_BYTES_MIN - 1, ITERATIONS_MIN), Err(ScramError::Salt));
@@ -216,8 +216,8 @@ fn credentials_are_bounded_and_verify() {
 }
 
 #[test]
-fn secrets_are_not_shown() {
-    let shown = format!("{:?} {:?} {:?}", pencil("user").unwrap(), DECOY, asked());
+fn debug_output_omits_secrets() {
+    let shown = format!("{:?} {:?} {:?}", pencil("user").unwrap(), DECOY, challenged_server());
     assert_eq!(
         shown,
         "Credentials { iterations: 4096, .. } Decoy { iterations: 4096, .. } \
@@ -225,7 +225,7 @@ fn secrets_are_not_shown() {
     );
 }
 
-/// Text close to the grammar, and arbitrary bytes.
+/// Generates nearly valid messages as well as arbitrary bytes.
 fn message() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         prop::collection::vec(any::<u8>(), 0..200),
@@ -249,7 +249,7 @@ fn damaged(good: &'static str) -> impl Strategy<Value = Vec<u8>> {
 
 thread_local!(static DERIVED: Cell<Option<Credentials>> = const { Cell::new(None) });
 
-/// Like [`pencil`], but derived only once per thread, because the derivation is slow without optimisation.
+/// Like [`pencil`], but derived only once per thread, because derivation is slow in unoptimized builds.
 fn cached(_: &str) -> Option<Credentials> {
     let credentials = DERIVED.take().or_else(|| pencil("user"));
     DERIVED.set(credentials.clone());
@@ -258,7 +258,7 @@ fn cached(_: &str) -> Option<Credentials> {
 
 proptest! {
     #[test]
-    fn no_message_panics(first in message(), last in message()) {
+    fn arbitrary_messages_do_not_panic(first in message(), last in message()) {
         let mut server = example_server();
         let _ = server.step(&first, cached);
         let _ = server.step(&last, cached);
@@ -268,7 +268,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_proof_fails(last in damaged(example::CLIENT_FINAL)) {
+    fn corrupted_final_message_fails(last in damaged(example::CLIENT_FINAL)) {
         prop_assume!(last != example::CLIENT_FINAL.as_bytes());
         let mut server = example_server();
         server.step(example::CLIENT_FIRST.as_bytes(), cached).unwrap();
@@ -276,7 +276,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_first_message_fails_in_the_end(first in damaged(example::CLIENT_FIRST)) {
+    fn corrupted_first_message_fails_exchange(first in damaged(example::CLIENT_FIRST)) {
         prop_assume!(first != example::CLIENT_FIRST.as_bytes());
         let mut server = example_server();
         if server.step(&first, cached).is_ok() {
@@ -285,7 +285,7 @@ proptest! {
     }
 
     #[test]
-    fn names_come_back(name in "[=,2C3Da-cé]{1,12}") {
+    fn escaped_user_names_round_trip(name in "[=,2C3Da-cé]{1,12}") {
         let mut server = example_server();
         server.step(&ScramClient::new(&name, b"", "x").first(), |_| None).unwrap();
         prop_assert_eq!(server.username(), Some(&*name));

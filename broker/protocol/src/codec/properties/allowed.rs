@@ -1,7 +1,7 @@
-//! Table of the properties allowed in each packet (MQTT 5.0, table 2-4 and the properties section of each packet), and
-//! the check of a block against the table.
+//! Defines which properties each packet allows (MQTT 5.0, table 2-4 and each packet's properties section), and
+//! validates property blocks against that table.
 //!
-//! Packets have an entry per sender where the specification distinguishes the senders.
+//! Where the specification distinguishes between senders, a packet has one entry per sender.
 
 use super::{
     Properties,
@@ -48,7 +48,7 @@ impl PropertyPlace {
     }
 
     #[inline]
-    const fn allowed(self) -> Set {
+    const fn allowed(self) -> PropertySet {
         match self {
             Self::Connect => CONNECT,
             Self::Will => WILL,
@@ -65,7 +65,7 @@ impl PropertyPlace {
     }
 
     #[inline]
-    const fn repeatable(self) -> Set {
+    const fn repeatable(self) -> PropertySet {
         match self {
             Self::PublishToClient => USER.with(id::SUBSCRIPTION_ID),
             _ => USER,
@@ -73,11 +73,11 @@ impl PropertyPlace {
     }
 }
 
-/// A set of property identifiers; all are below 64.
+/// A bit set of property identifiers, all of which are below 64.
 #[derive(Clone, Copy)]
-struct Set(u64);
+struct PropertySet(u64);
 
-impl Set {
+impl PropertySet {
     const fn of(ids: &[u8]) -> Self {
         let mut set = Self(0);
         let mut rest = ids;
@@ -103,12 +103,12 @@ const fn bit(id: u8) -> u64 {
     if id < 64 { 1 << id } else { 0 }
 }
 
-const USER: Set = Set::of(&[id::USER_PROPERTY]);
-const ANSWER: Set = USER.with(id::REASON_STRING);
-const SUBSCRIBE: Set = USER.with(id::SUBSCRIPTION_ID);
-const DISCONNECT: Set = ANSWER.with(id::SERVER_REFERENCE);
-const AUTH: Set = ANSWER.with(id::AUTHENTICATION_METHOD).with(id::AUTHENTICATION_DATA);
-const CONNECT: Set = Set::of(&[
+const USER: PropertySet = PropertySet::of(&[id::USER_PROPERTY]);
+const ANSWER: PropertySet = USER.with(id::REASON_STRING);
+const SUBSCRIBE: PropertySet = USER.with(id::SUBSCRIPTION_ID);
+const DISCONNECT: PropertySet = ANSWER.with(id::SERVER_REFERENCE);
+const AUTH: PropertySet = ANSWER.with(id::AUTHENTICATION_METHOD).with(id::AUTHENTICATION_DATA);
+const CONNECT: PropertySet = PropertySet::of(&[
     id::SESSION_EXPIRY,
     id::AUTHENTICATION_METHOD,
     id::AUTHENTICATION_DATA,
@@ -119,11 +119,16 @@ const CONNECT: Set = Set::of(&[
     id::USER_PROPERTY,
     id::MAXIMUM_PACKET_SIZE,
 ]);
-const FORWARDED: Set =
-    Set::of(&[id::PAYLOAD_FORMAT, id::CONTENT_TYPE, id::RESPONSE_TOPIC, id::CORRELATION_DATA, id::USER_PROPERTY]);
-const WILL: Set = FORWARDED.with(id::MESSAGE_EXPIRY).with(id::WILL_DELAY);
-const PUBLISH: Set = FORWARDED.with(id::MESSAGE_EXPIRY).with(id::TOPIC_ALIAS);
-const CONNACK: Set = Set::of(&[
+const FORWARDED: PropertySet = PropertySet::of(&[
+    id::PAYLOAD_FORMAT,
+    id::CONTENT_TYPE,
+    id::RESPONSE_TOPIC,
+    id::CORRELATION_DATA,
+    id::USER_PROPERTY,
+]);
+const WILL: PropertySet = FORWARDED.with(id::MESSAGE_EXPIRY).with(id::WILL_DELAY);
+const PUBLISH: PropertySet = FORWARDED.with(id::MESSAGE_EXPIRY).with(id::TOPIC_ALIAS);
+const CONNACK: PropertySet = PropertySet::of(&[
     id::SESSION_EXPIRY,
     id::ASSIGNED_CLIENT_ID,
     id::SERVER_KEEP_ALIVE,
@@ -143,19 +148,19 @@ const CONNACK: Set = Set::of(&[
     id::SHARED_SUBSCRIPTION_AVAILABLE,
 ]);
 
-/// Values collected while a block is checked.
+/// Values collected while validating a block.
 #[derive(Debug, Clone, Copy)]
-pub(in super::super) struct Found {
+pub(in super::super) struct PropertySummary {
     pub(in super::super) topic_alias: Option<u16>,
     pub(in super::super) expiry: Option<u32>,
     pub(in super::super) subscription_id: Option<u32>,
     pub(in super::super) has_auth_method: bool,
     pub(in super::super) has_auth_data: bool,
-    /// True if a server forwards all properties of the block unchanged.
+    /// True if a server forwards every property in the block unchanged.
     pub(in super::super) forwards_unchanged: bool,
 }
 
-impl Found {
+impl PropertySummary {
     const NOTHING: Self = Self {
         topic_alias: None,
         expiry: None,
@@ -166,18 +171,18 @@ impl Found {
     };
 }
 
-/// Reads and checks the property length and the properties of a packet. Returns an empty block before MQTT 5.0.
+/// Reads and validates a packet's property length and properties. Returns an empty block before MQTT 5.0.
 #[inline]
 pub(in super::super) fn read<'a>(
     reader: &mut PacketReader<'a>,
     place: PropertyPlace,
-) -> Result<(Properties<'a>, Found), Violation> {
+) -> Result<(Properties<'a>, PropertySummary), Violation> {
     if !reader.version().is_v5() {
-        return Ok((Properties::EMPTY, Found::NOTHING));
+        return Ok((Properties::EMPTY, PropertySummary::NOTHING));
     }
     let len = reader.varint()?;
     if len == 0 {
-        return Ok((Properties::EMPTY, Found::NOTHING));
+        return Ok((Properties::EMPTY, PropertySummary::NOTHING));
     }
     let too_long = || clause::LENGTH.malformed(Version::V5, "property length exceeds the packet length");
     let bytes = usize::try_from(len).ok().and_then(|len| reader.take(len).ok()).ok_or_else(too_long)?;
@@ -185,10 +190,10 @@ pub(in super::super) fn read<'a>(
     Ok((Properties { bytes }, found))
 }
 
-pub(super) fn check(bytes: &[u8], place: PropertyPlace) -> Result<Found, Violation> {
+pub(super) fn check(bytes: &[u8], place: PropertyPlace) -> Result<PropertySummary, Violation> {
     let allowed = place.allowed();
-    let mut seen = Set(0);
-    let mut found = Found::NOTHING;
+    let mut seen = PropertySet(0);
+    let mut found = PropertySummary::NOTHING;
     let mut reader = PacketReader::new(bytes, Version::V5);
     while !reader.is_empty() {
         let id = reader.u8()?;
@@ -199,7 +204,7 @@ pub(super) fn check(bytes: &[u8], place: PropertyPlace) -> Result<Found, Violati
             return Err(repeated(id));
         }
         seen = seen.with(id);
-        // User properties are frequent and none of their values are collected: skip the general path.
+        // User properties are common and their values aren't collected, so skip the general path.
         if id == id::USER_PROPERTY {
             reader.string()?;
             reader.string()?;
@@ -230,8 +235,8 @@ fn misplaced(id: u8, place: PropertyPlace) -> Violation {
     }
 }
 
-/// Returns the violation "It is a Protocol Error to include ... more than once", with the section of the property in
-/// the first packet that has it.
+/// Returns the violation "It is a Protocol Error to include ... more than once", citing the property's section in the
+/// first packet that has it.
 #[cold]
 fn repeated(id: u8) -> Violation {
     let section = match id {

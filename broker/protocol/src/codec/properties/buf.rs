@@ -1,6 +1,6 @@
 //! Builder for a property block.
 //!
-//! The builder does not check whether the packet may have the properties; the caller does.
+//! The builder does not check whether the properties are allowed in the packet; that is up to the caller.
 
 use super::{Properties, Property};
 
@@ -11,7 +11,7 @@ pub struct PropertiesBuf {
 }
 
 impl PropertiesBuf {
-    /// Returns an empty block, without allocation.
+    /// Creates an empty block without allocating.
     #[must_use]
     pub const fn new() -> Self {
         Self { bytes: Vec::new() }
@@ -23,7 +23,7 @@ impl PropertiesBuf {
         property.write(&mut self.bytes)
     }
 
-    /// Empties the block and keeps its allocation.
+    /// Clears the block, keeping its allocation.
     pub fn clear(&mut self) {
         self.bytes.clear();
     }

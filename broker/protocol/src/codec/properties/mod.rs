@@ -1,7 +1,8 @@
-//! Properties of MQTT 5.0 (2.2.2): a checked block of bytes with getters, and a builder.
+//! MQTT 5.0 properties (2.2.2): a validated block of bytes with getters, and a builder.
 //!
-//! [`Properties`] keeps the encoded bytes, and each getter scans them: packets have few properties, and most are read
-//! once. Rules of the packet (which properties, how often) are in `allowed`, those of one property in `property`.
+//! [`Properties`] keeps the encoded bytes and each getter scans them, since packets have few properties and most are
+//! read only once. Per-packet rules (which properties, and how often) are in `allowed`; per-property rules are in
+//! `property`.
 
 mod allowed;
 mod buf;

@@ -1,12 +1,12 @@
 //! A single property: its identifier, its type and its allowed values (MQTT 5.0, table 2-4).
 //!
-//! Rules about the packets that may have a property are in `allowed`.
+//! The rules for which packets may contain a property are in `allowed`.
 
 use super::super::{clause, reader::PacketReader, varint};
 use crate::{ReasonCode, Version, Violation};
 use primer_core::topic;
 
-/// Property identifiers (table 2-4), for tables and set tests.
+/// Property identifiers (table 2-4), for use in tables and sets.
 pub(super) mod id {
     pub(in super::super) const PAYLOAD_FORMAT: u8 = 0x01;
     pub(in super::super) const MESSAGE_EXPIRY: u8 = 0x02;
@@ -40,64 +40,64 @@ pub(super) mod id {
 /// A property with its value (MQTT 5.0, table 2-4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Property<'a> {
-    /// 0x01: 0 for bytes, 1 for UTF-8.
+    /// Identifier 0x01. The value is 0 for bytes and 1 for UTF-8.
     PayloadFormat(u8),
-    /// 0x02, in seconds.
+    /// Identifier 0x02. The message's lifetime in seconds.
     MessageExpiry(u32),
-    /// 0x03.
+    /// Identifier 0x03. Describes the payload's content.
     ContentType(&'a str),
-    /// 0x08, a topic name.
+    /// Identifier 0x08. The topic name to send a response to.
     ResponseTopic(&'a str),
-    /// 0x09.
+    /// Identifier 0x09. Matches a response to its request.
     CorrelationData(&'a [u8]),
-    /// 0x0B, 1 to 268,435,455.
+    /// Identifier 0x0B. The value is 1 to 268,435,455.
     SubscriptionId(u32),
-    /// 0x11, in seconds; `u32::MAX` means no expiry.
+    /// Identifier 0x11. In seconds; `u32::MAX` means no expiry.
     SessionExpiry(u32),
-    /// 0x12.
+    /// Identifier 0x12. The client ID that the server assigned.
     AssignedClientId(&'a str),
-    /// 0x13, in seconds.
+    /// Identifier 0x13. The keep alive that the server chose, in seconds.
     ServerKeepAlive(u16),
-    /// 0x15.
+    /// Identifier 0x15. The enhanced authentication method.
     AuthenticationMethod(&'a str),
-    /// 0x16.
+    /// Identifier 0x16. Data for the authentication method.
     AuthenticationData(&'a [u8]),
-    /// 0x17.
+    /// Identifier 0x17. Whether the client wants reason strings and user properties on failures.
     RequestProblemInformation(bool),
-    /// 0x18, in seconds.
+    /// Identifier 0x18. The delay before the will is published, in seconds.
     WillDelay(u32),
-    /// 0x19.
+    /// Identifier 0x19. Whether the client wants response information in CONNACK.
     RequestResponseInformation(bool),
-    /// 0x1A.
+    /// Identifier 0x1A. The basis for response topics.
     ResponseInformation(&'a str),
-    /// 0x1C.
+    /// Identifier 0x1C. Another server to use.
     ServerReference(&'a str),
-    /// 0x1F, human readable.
+    /// Identifier 0x1F. A human-readable reason.
     ReasonString(&'a str),
-    /// 0x21, at least 1.
+    /// Identifier 0x21. The value is at least 1.
     ReceiveMaximum(u16),
-    /// 0x22.
+    /// Identifier 0x22. The highest topic alias that the sender accepts.
     TopicAliasMaximum(u16),
-    /// 0x23, at least 1.
+    /// Identifier 0x23. The value is at least 1.
     TopicAlias(u16),
-    /// 0x24: QoS 0 or 1.
+    /// Identifier 0x24. The value is 0 or 1.
     MaximumQos(u8),
-    /// 0x25.
+    /// Identifier 0x25. Whether the server supports retained messages.
     RetainAvailable(bool),
-    /// 0x26: a name and a value.
+    /// Identifier 0x26. A name and a value.
     UserProperty(&'a str, &'a str),
-    /// 0x27, in bytes, at least 1.
+    /// Identifier 0x27. In bytes, at least 1.
     MaximumPacketSize(u32),
-    /// 0x28.
+    /// Identifier 0x28. Whether the server supports wildcard subscriptions.
     WildcardSubscriptionAvailable(bool),
-    /// 0x29.
+    /// Identifier 0x29. Whether the server supports subscription identifiers.
     SubscriptionIdsAvailable(bool),
-    /// 0x2A.
+    /// Identifier 0x2A. Whether the server supports shared subscriptions.
     SharedSubscriptionAvailable(bool),
 }
 
 impl<'a> Property<'a> {
-    /// Reads the value of the property `id`. Returns `None` if table 2-4 does not have the identifier.
+    /// Reads the value of property `id`. Returns `None` if the identifier is not in table 2-4.
     #[inline]
     pub(super) fn read(id: u8, reader: &mut PacketReader<'a>) -> Result<Option<Self>, Violation> {
         Ok(Some(match id {
@@ -138,29 +138,29 @@ impl<'a> Property<'a> {
     pub(super) fn write(&self, out: &mut Vec<u8>) -> bool {
         match *self {
             Self::PayloadFormat(value) => byte(id::PAYLOAD_FORMAT, value, out),
-            Self::MessageExpiry(value) => four(id::MESSAGE_EXPIRY, value, out),
+            Self::MessageExpiry(value) => put_u32_property(id::MESSAGE_EXPIRY, value, out),
             Self::ContentType(text) => field(id::CONTENT_TYPE, text.as_bytes(), out),
             Self::ResponseTopic(text) => field(id::RESPONSE_TOPIC, text.as_bytes(), out),
             Self::CorrelationData(bytes) => field(id::CORRELATION_DATA, bytes, out),
             Self::SubscriptionId(value) => number(id::SUBSCRIPTION_ID, value, out),
-            Self::SessionExpiry(value) => four(id::SESSION_EXPIRY, value, out),
+            Self::SessionExpiry(value) => put_u32_property(id::SESSION_EXPIRY, value, out),
             Self::AssignedClientId(text) => field(id::ASSIGNED_CLIENT_ID, text.as_bytes(), out),
-            Self::ServerKeepAlive(value) => two(id::SERVER_KEEP_ALIVE, value, out),
+            Self::ServerKeepAlive(value) => put_u16_property(id::SERVER_KEEP_ALIVE, value, out),
             Self::AuthenticationMethod(text) => field(id::AUTHENTICATION_METHOD, text.as_bytes(), out),
             Self::AuthenticationData(bytes) => field(id::AUTHENTICATION_DATA, bytes, out),
             Self::RequestProblemInformation(value) => byte(id::REQUEST_PROBLEM_INFORMATION, value.into(), out),
-            Self::WillDelay(value) => four(id::WILL_DELAY, value, out),
+            Self::WillDelay(value) => put_u32_property(id::WILL_DELAY, value, out),
             Self::RequestResponseInformation(value) => byte(id::REQUEST_RESPONSE_INFORMATION, value.into(), out),
             Self::ResponseInformation(text) => field(id::RESPONSE_INFORMATION, text.as_bytes(), out),
             Self::ServerReference(text) => field(id::SERVER_REFERENCE, text.as_bytes(), out),
             Self::ReasonString(text) => field(id::REASON_STRING, text.as_bytes(), out),
-            Self::ReceiveMaximum(value) => two(id::RECEIVE_MAXIMUM, value, out),
-            Self::TopicAliasMaximum(value) => two(id::TOPIC_ALIAS_MAXIMUM, value, out),
-            Self::TopicAlias(value) => two(id::TOPIC_ALIAS, value, out),
+            Self::ReceiveMaximum(value) => put_u16_property(id::RECEIVE_MAXIMUM, value, out),
+            Self::TopicAliasMaximum(value) => put_u16_property(id::TOPIC_ALIAS_MAXIMUM, value, out),
+            Self::TopicAlias(value) => put_u16_property(id::TOPIC_ALIAS, value, out),
             Self::MaximumQos(value) => byte(id::MAXIMUM_QOS, value, out),
             Self::RetainAvailable(value) => byte(id::RETAIN_AVAILABLE, value.into(), out),
             Self::UserProperty(name, value) => pair(id::USER_PROPERTY, name, value, out),
-            Self::MaximumPacketSize(value) => four(id::MAXIMUM_PACKET_SIZE, value, out),
+            Self::MaximumPacketSize(value) => put_u32_property(id::MAXIMUM_PACKET_SIZE, value, out),
             Self::WildcardSubscriptionAvailable(value) => byte(id::WILDCARD_SUBSCRIPTION_AVAILABLE, value.into(), out),
             Self::SubscriptionIdsAvailable(value) => byte(id::SUBSCRIPTION_IDS_AVAILABLE, value.into(), out),
             Self::SharedSubscriptionAvailable(value) => byte(id::SHARED_SUBSCRIPTION_AVAILABLE, value.into(), out),
@@ -215,13 +215,13 @@ fn byte(id: u8, value: u8, out: &mut Vec<u8>) -> bool {
     true
 }
 
-fn two(id: u8, value: u16, out: &mut Vec<u8>) -> bool {
+fn put_u16_property(id: u8, value: u16, out: &mut Vec<u8>) -> bool {
     out.push(id);
     out.extend_from_slice(&value.to_be_bytes());
     true
 }
 
-fn four(id: u8, value: u32, out: &mut Vec<u8>) -> bool {
+fn put_u32_property(id: u8, value: u32, out: &mut Vec<u8>) -> bool {
     out.push(id);
     out.extend_from_slice(&value.to_be_bytes());
     true
@@ -259,8 +259,8 @@ fn pair(id: u8, name: &str, value: &str, out: &mut Vec<u8>) -> bool {
     true
 }
 
-/// Iterator over the properties of a checked block. Ends at the first unreadable property, which a
-/// checked block does not have.
+/// Iterator over the properties in a validated block. It stops at the first unreadable property, which cannot occur in
+/// a validated block.
 pub(super) struct Iter<'a> {
     reader: PacketReader<'a>,
 }
@@ -280,7 +280,7 @@ impl<'a> Iterator for Iter<'a> {
     }
 }
 
-/// Iterator over the encoded bytes of each property in a checked block that a server forwards.
+/// Iterator over the encoded bytes of each forwardable property in a validated block.
 pub(super) struct ForwardableIter<'a> {
     reader: PacketReader<'a>,
 }
@@ -310,7 +310,7 @@ impl<'a> Iterator for ForwardableIter<'a> {
     }
 }
 
-/// Skips the value of the property `id` without decoding the value.
+/// Skips the value of property `id` without decoding it.
 pub(super) fn skip(id: u8, reader: &mut PacketReader<'_>) -> Option<()> {
     match id {
         id::PAYLOAD_FORMAT

@@ -1,10 +1,10 @@
-//! Topic aliases of the server: never above the client's maximum, and always resolved to the right topic by the client.
+//! Server topic aliases never exceed the client's maximum, and the client always resolves them to the right topic.
 
 use std::collections::BTreeMap;
 
 use primer_core::backlog::Position;
 
-use super::rig::{Rig, Said, connect, delivery};
+use super::rig::{Rig, ServerPacket, connect, delivery};
 use crate::{
     Version,
     codec::packet::QoS,
@@ -20,15 +20,15 @@ fn rig(alias_out_maximum: u16, packet_bytes_max: u32) -> Rig {
 
 /// Topic aliases as stored by the client on one connection.
 #[derive(Default)]
-struct Known {
+struct ClientAliases {
     topics: BTreeMap<u16, String>,
     spared: usize,
 }
 
-impl Known {
+impl ClientAliases {
     /// Returns the topic of the only publish in `said`.
-    fn read(&mut self, said: &[Said], maximum: u16) -> String {
-        let [Said::Publish { topic, alias, .. }] = said else { panic!("{said:?}") };
+    fn read(&mut self, said: &[ServerPacket], maximum: u16) -> String {
+        let [ServerPacket::Publish { topic, alias, .. }] = said else { panic!("{said:?}") };
         let Some(alias) = *alias else { return topic.clone() };
         assert!((1..=maximum).contains(&alias), "alias {alias} of {maximum} [MQTT-3.3.2-8], [MQTT-3.3.2-10]");
         if topic.is_empty() {
@@ -40,7 +40,7 @@ impl Known {
     }
 }
 
-/// Returns frequent and rare topics, short and long.
+/// Returns a mix of frequent and rare, short and long topics.
 fn topics() -> impl Iterator<Item = String> {
     (0..600_usize).map(|n| match n % 5 {
         0 | 1 => "frequent/topic".to_owned(),
@@ -51,10 +51,10 @@ fn topics() -> impl Iterator<Item = String> {
 }
 
 #[test]
-fn the_client_understands_every_alias() {
+fn client_resolves_every_alias() {
     for maximum in [0, 1, 2, 7, 32] {
         let mut rig = rig(maximum, u32::MAX);
-        let mut known = Known::default();
+        let mut known = ClientAliases::default();
         for topic in topics() {
             let delivery = Delivery { topic: &topic, ..delivery(QoS::AtMostOnce) };
             assert_eq!(rig.session.send_at_most_once(&delivery, &mut rig.out), Sent::Written);
@@ -66,7 +66,7 @@ fn the_client_understands_every_alias() {
 
 /// [MQTT-3.3.2-7]: aliases end with the connection, and a retransmission may be the first packet that sets an alias.
 #[test]
-fn a_new_connection_knows_no_alias() {
+fn aliases_reset_on_new_connection() {
     let mut rig = rig(4, u32::MAX);
     for (position, topic) in topics().take(50).enumerate() {
         let delivery = Delivery { topic: &topic, ..delivery(QoS::AtLeastOnce) };
@@ -74,7 +74,7 @@ fn a_new_connection_knows_no_alias() {
     }
     for maximum in [4, 2, 0] {
         rig.accept(&connect(Version::V5), |terms| terms.alias_out_maximum = maximum);
-        let mut known = Known::default();
+        let mut known = ClientAliases::default();
         for topic in topics().take(50) {
             let resend = rig.session.next_resend().unwrap();
             let delivery = Delivery { topic: &topic, ..delivery(QoS::AtLeastOnce) };
@@ -86,11 +86,11 @@ fn a_new_connection_knows_no_alias() {
 
 /// [MQTT-3.1.2-24]: the packet must fit with its alias, and an omitted packet sets no alias.
 #[test]
-fn no_alias_makes_a_packet_too_large() {
+fn alias_never_pushes_packet_over_size_limit() {
     let payloads = [&[0; 96][..], &[0; 110], &[0; 120], &[0; 130]];
     for packet_bytes_max in 100..150 {
         let mut rig = rig(3, packet_bytes_max);
-        let mut known = Known::default();
+        let mut known = ClientAliases::default();
         for (topic, payload) in topics().zip(payloads.into_iter().cycle()).take(80) {
             let delivery = Delivery { topic: &topic, payload, ..delivery(QoS::AtMostOnce) };
             if rig.session.send_at_most_once(&delivery, &mut rig.out) == Sent::Written {
@@ -103,14 +103,14 @@ fn no_alias_makes_a_packet_too_large() {
     }
 }
 
-/// If the alias of a packet at the maximum remaining length does not fit, the alias must not count as set.
+/// If a packet is too large to be written, its alias must not be considered set.
 #[test]
-fn an_alias_of_a_packet_that_was_not_written_is_not_used() {
+fn unwritten_packet_does_not_set_alias() {
     let payload = vec![0; crate::limits::REMAINING_LENGTH_MAX as usize];
     let mut rig = rig(3, u32::MAX);
     let delivery = Delivery { payload: &payload, ..delivery(QoS::AtMostOnce) };
     assert_eq!(rig.session.send_at_most_once(&delivery, &mut rig.out), Sent::TooLarge);
     let small = Delivery { payload: b"", ..delivery };
     assert_eq!(rig.session.send_at_most_once(&small, &mut rig.out), Sent::Written);
-    assert_eq!(Known::default().read(&rig.said(), 3), small.topic);
+    assert_eq!(ClientAliases::default().read(&rig.said(), 3), small.topic);
 }

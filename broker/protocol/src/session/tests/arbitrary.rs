@@ -1,12 +1,12 @@
-//! Random packets, commits, refusals and reconnects: the session never panics, and never acknowledges a
-//! publish before its commit.
+//! Random packets, commits, rejections and reconnects. The session never panics, and never acknowledges a publish
+//! before it is committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use primer_core::backlog::Position;
 use proptest::prelude::*;
 
-use super::rig::{Rig, SUCCESS, Said, VERSIONS, committed, connect, delivery, id, publish};
+use super::rig::{Rig, SUCCESS, ServerPacket, VERSIONS, committed, connect, delivery, id, publish};
 use crate::{
     ReasonCode, Version,
     codec::{
@@ -14,7 +14,7 @@ use crate::{
         packet::{Ack, Outcome, Packet, Publish, QoS, Subscribe, SubscribeOptions, Unsubscribe},
         properties::{Properties, PropertiesBuf, Property},
     },
-    session::{PublishToken, Sent, ServerOptions, Step},
+    session::{PublishToken, Sent, ServerOptions, SessionStep},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -26,7 +26,7 @@ enum Kind {
 }
 
 #[derive(Debug, Clone)]
-enum Move {
+enum RandomAction {
     Publish { qos: QoS, id: u16, alias: Option<u16>, is_named: bool },
     Answer { kind: Kind, id: u16, is_error: bool },
     Subscribe { id: u16 },
@@ -53,56 +53,56 @@ fn kind() -> impl Strategy<Value = Kind> {
     prop_oneof![Just(Kind::Ack), Just(Kind::Rec), Just(Kind::Rel), Just(Kind::Comp)]
 }
 
-fn next_move() -> impl Strategy<Value = Move> {
+fn next_move() -> impl Strategy<Value = RandomAction> {
     prop_oneof![
         8 => (qos(), 1_u16..5, proptest::option::weighted(0.2, 1_u16..4), any::<bool>())
-            .prop_map(|(qos, id, alias, is_named)| Move::Publish { qos, id, alias, is_named }),
+            .prop_map(|(qos, id, alias, is_named)| RandomAction::Publish { qos, id, alias, is_named }),
         8 => (kind(), 1_u16..7, proptest::bool::weighted(0.1))
-            .prop_map(|(kind, id, is_error)| Move::Answer { kind, id, is_error }),
-        1 => (1_u16..5).prop_map(|id| Move::Subscribe { id }),
-        1 => (1_u16..5).prop_map(|id| Move::Unsubscribe { id }),
-        1 => Just(Move::Ping),
-        1 => Just(Move::Connect),
+            .prop_map(|(kind, id, is_error)| RandomAction::Answer { kind, id, is_error }),
+        1 => (1_u16..5).prop_map(|id| RandomAction::Subscribe { id }),
+        1 => (1_u16..5).prop_map(|id| RandomAction::Unsubscribe { id }),
+        1 => Just(RandomAction::Ping),
+        1 => Just(RandomAction::Connect),
         1 => (prop_oneof![Just(0_u8), Just(4), Just(0x81)], proptest::option::of(0_u32..2))
-            .prop_map(|(code, expiry)| Move::Disconnect { code, expiry }),
-        1 => prop_oneof![Just("M"), Just("N")].prop_map(|method| Move::Authenticate { method }),
+            .prop_map(|(code, expiry)| RandomAction::Disconnect { code, expiry }),
+        1 => prop_oneof![Just("M"), Just("N")].prop_map(|method| RandomAction::Authenticate { method }),
         3 => (1_u16..5, prop_oneof![3 => Just(u32::MAX), 1 => 4_u32..40], proptest::bool::weighted(0.2))
-            .prop_map(|(window, packet_bytes_max, is_clean)| Move::Accept { window, packet_bytes_max, is_clean }),
-        1 => Just(Move::Detach),
-        6 => (0_usize..8, any::<bool>()).prop_map(|(nth, reached)| Move::Commit { nth, reached }),
-        2 => (0_usize..8).prop_map(|nth| Move::Refuse { nth }),
-        1 => (0_usize..8).prop_map(|nth| Move::Abandon { nth }),
-        5 => qos().prop_map(|qos| Move::Send { qos }),
-        4 => Just(Move::SendAgain),
-        1 => Just(Move::GiveUp),
+            .prop_map(|(window, packet_bytes_max, is_clean)| RandomAction::Accept { window, packet_bytes_max, is_clean }),
+        1 => Just(RandomAction::Detach),
+        6 => (0_usize..8, any::<bool>()).prop_map(|(nth, reached)| RandomAction::Commit { nth, reached }),
+        2 => (0_usize..8).prop_map(|nth| RandomAction::Refuse { nth }),
+        1 => (0_usize..8).prop_map(|nth| RandomAction::Abandon { nth }),
+        5 => qos().prop_map(|qos| RandomAction::Send { qos }),
+        4 => Just(RandomAction::SendAgain),
+        1 => Just(RandomAction::GiveUp),
     ]
 }
 
 /// A publish from the client, returned by the session for routing.
-struct Asked {
+struct RoutedPublish {
     token: PublishToken,
     id: u16,
     qos: QoS,
     connection: u32,
 }
 
-/// The session, with a model of the packets that it may write.
-struct Judge {
+/// A session, together with a model of the packets that it may write.
+struct SessionModel {
     rig: Rig,
     connection: u32,
-    open: Vec<(usize, Asked)>,
+    open: Vec<(usize, RoutedPublish)>,
     handed_out: usize,
     committed: BTreeSet<usize>,
-    /// QoS 2 exchanges of the client: publishes by packet identifier.
+    /// The client's QoS 2 exchanges: publishes by packet identifier.
     held: BTreeMap<u16, usize>,
-    /// Exchanges to the client: positions by packet identifier.
+    /// Outbound exchanges: positions by packet identifier.
     in_use: BTreeMap<u16, u64>,
     /// Positions that the client has not settled.
     unsettled: BTreeMap<u64, QoS>,
     sent: u64,
 }
 
-impl Judge {
+impl SessionModel {
     fn new(version: Version) -> Self {
         let options = ServerOptions { receive_maximum: 4, alias_maximum: 2, ..ServerOptions::default() };
         Self {
@@ -118,21 +118,23 @@ impl Judge {
         }
     }
 
-    fn go(&mut self, next: &Move) {
+    fn go(&mut self, next: &RandomAction) {
         match *next {
-            Move::Accept { window, packet_bytes_max, is_clean } => self.accept(window, packet_bytes_max, is_clean),
-            Move::Detach => self.rig.session.detach(),
-            Move::Commit { nth, reached } => self.commit(nth, reached),
-            Move::Refuse { nth } => self.refuse(nth),
-            Move::Abandon { nth } => {
+            RandomAction::Accept { window, packet_bytes_max, is_clean } => {
+                self.accept(window, packet_bytes_max, is_clean);
+            }
+            RandomAction::Detach => self.rig.session.detach(),
+            RandomAction::Commit { nth, reached } => self.commit(nth, reached),
+            RandomAction::Refuse { nth } => self.refuse(nth),
+            RandomAction::Abandon { nth } => {
                 if let Some((index, asked)) = self.take(nth) {
                     self.held.retain(|_, held| *held != index);
                     self.rig.session.abandon(asked.token);
                 }
             }
-            Move::Send { qos } => self.send(qos),
-            Move::SendAgain => self.send_again(),
-            Move::GiveUp => {
+            RandomAction::Send { qos } => self.send(qos),
+            RandomAction::SendAgain => self.send_again(),
+            RandomAction::GiveUp => {
                 if let Some(resend) = self.rig.session.next_resend() {
                     self.rig.session.give_up(resend);
                     self.end(resend.position.0);
@@ -164,10 +166,10 @@ impl Judge {
             terms.packet_bytes_max = packet_bytes_max;
             terms.alias_out_maximum = u16::from(terms.version.is_v5());
         });
-        assert!(said.iter().all(|said| matches!(said, Said::Rel(_, SUCCESS))), "{said:?}");
+        assert!(said.iter().all(|said| matches!(said, ServerPacket::Rel(_, SUCCESS))), "{said:?}");
     }
 
-    fn take(&mut self, nth: usize) -> Option<(usize, Asked)> {
+    fn take(&mut self, nth: usize) -> Option<(usize, RoutedPublish)> {
         (!self.open.is_empty()).then(|| self.open.remove(nth % self.open.len()))
     }
 
@@ -177,10 +179,10 @@ impl Judge {
         self.rig.session.acknowledge(committed(asked.token, reached), &mut self.rig.out);
         let is_here = self.rig.session.version().is_some() && asked.connection == self.connection;
         match (&self.rig.said()[..], asked.qos) {
-            ([Said::Ack(id, reason)], QoS::AtLeastOnce) => {
+            ([ServerPacket::Ack(id, reason)], QoS::AtLeastOnce) => {
                 assert!(is_here && *id == asked.id && !reason.is_error(), "PUBACK {id} {reason}");
             }
-            ([Said::Rec(id, reason)], QoS::ExactlyOnce) => {
+            ([ServerPacket::Rec(id, reason)], QoS::ExactlyOnce) => {
                 assert!(*id == asked.id && !reason.is_error(), "PUBREC {id} {reason}");
                 assert_eq!(self.held.get(id), Some(&index), "PUBREC {id} with the proof of another publish");
             }
@@ -199,7 +201,7 @@ impl Judge {
             self.rig.session.detach();
         }
         for said in self.rig.said() {
-            let (Said::Ack(id, reason) | Said::Rec(id, reason)) = said else { panic!("{said:?}") };
+            let (ServerPacket::Ack(id, reason) | ServerPacket::Rec(id, reason)) = said else { panic!("{said:?}") };
             assert!(id == asked.id && reason.is_error(), "{id} {reason}");
         }
     }
@@ -212,7 +214,7 @@ impl Judge {
             self.sent += 1;
             let sent = self.rig.session.send(&delivery(qos), Position(self.sent), &mut self.rig.out);
             match (sent, &self.rig.said()[..]) {
-                (Sent::Written, [Said::Publish { id: Some(id), dup: false, .. }]) => {
+                (Sent::Written, [ServerPacket::Publish { id: Some(id), dup: false, .. }]) => {
                     assert_eq!(self.in_use.insert(*id, self.sent), None, "{id} is in use");
                     self.unsettled.insert(self.sent, qos);
                 }
@@ -228,7 +230,7 @@ impl Judge {
         let qos = *self.unsettled.get(&position).expect("what is settled is not sent again");
         let sent = self.rig.session.send_again(resend, &delivery(qos), &mut self.rig.out);
         match (sent, &self.rig.said()[..]) {
-            (Sent::Written, [Said::Publish { id: Some(id), dup: true, .. }]) => {
+            (Sent::Written, [ServerPacket::Publish { id: Some(id), dup: true, .. }]) => {
                 assert_eq!(self.in_use.get(id), Some(&position));
             }
             (Sent::TooLarge, []) => self.end(position),
@@ -236,7 +238,7 @@ impl Judge {
         }
     }
 
-    /// Ends the exchange of a message without an answer.
+    /// Ends a message's exchange without a response.
     fn end(&mut self, position: u64) {
         self.unsettled.remove(&position);
         self.in_use.retain(|_, known| *known != position);
@@ -253,68 +255,68 @@ impl Judge {
         };
         let is_pubrec = matches!(&packet, Packet::PubRec(ack) if !ack.reason.is_error());
         match self.rig.session.handle(packet, &mut self.rig.out) {
-            Ok(Step::Publish { incoming, token: Some(token) }) => {
+            Ok(SessionStep::Publish { incoming, token: Some(token) }) => {
                 let id = heard.unwrap();
                 let qos = incoming.qos;
                 let index = self.handed_out;
                 self.handed_out += 1;
-                self.open.push((index, Asked { token, id, qos, connection: self.connection }));
+                self.open.push((index, RoutedPublish { token, id, qos, connection: self.connection }));
                 if qos == QoS::ExactlyOnce {
                     assert_eq!(self.held.insert(id, index), None, "{id} was taken for a new publish");
                 }
             }
-            Ok(Step::Delivered { position, .. }) => {
+            Ok(SessionStep::Delivered { position, .. }) => {
                 assert!(self.unsettled.remove(&position.0).is_some(), "{position:?} was settled twice");
                 if !is_pubrec {
                     self.in_use.remove(&heard.unwrap());
                 }
             }
-            Ok(Step::Credit) => assert!(self.in_use.remove(&heard.unwrap()).is_some()),
+            Ok(SessionStep::Credit) => assert!(self.in_use.remove(&heard.unwrap()).is_some()),
             Ok(_) => {}
             Err(_) => self.rig.session.detach(), // as the broker does
         }
         self.rig.said().iter().for_each(|said| self.judge(said));
     }
 
-    /// Checks a packet that the session wrote in answer to a packet.
-    fn judge(&mut self, said: &Said) {
+    /// Checks a packet that the session wrote in response to another.
+    fn judge(&mut self, said: &ServerPacket) {
         match said {
-            Said::Rec(id, SUCCESS) => {
+            ServerPacket::Rec(id, SUCCESS) => {
                 let index = self.held.get(id).unwrap_or_else(|| panic!("PUBREC {id} of nothing"));
                 assert!(self.committed.contains(index), "PUBREC {id} before its commit");
             }
-            Said::Comp(id, reason) => match self.held.remove(id) {
+            ServerPacket::Comp(id, reason) => match self.held.remove(id) {
                 Some(index) => assert!(self.committed.contains(&index), "PUBCOMP {id} before its commit"),
                 None => assert!(reason.is_error() || !self.rig.version.is_v5()),
             },
-            Said::Rel(..) => {}
-            Said::Other(other) => assert_eq!(other, "PingResp"),
+            ServerPacket::Rel(..) => {}
+            ServerPacket::Other(other) => assert_eq!(other, "PingResp"),
             other => panic!("{other:?} without a commit"),
         }
     }
 }
 
-/// Encodes a packet of the client.
-fn write(next: &Move, version: Version, out: &mut Vec<u8>) {
+/// Encodes a client packet.
+fn write(next: &RandomAction, version: Version, out: &mut Vec<u8>) {
     let mut buf = PropertiesBuf::new();
     let mut filters = match next {
-        Move::Subscribe { .. } => FiltersBuf::subscribe(),
+        RandomAction::Subscribe { .. } => FiltersBuf::subscribe(),
         _ => FiltersBuf::unsubscribe(),
     };
     filters.push("a/#", SubscribeOptions::from_qos(QoS::AtLeastOnce));
     match *next {
-        Move::Publish { alias, .. } => buf.extend(alias.map(Property::TopicAlias)),
-        Move::Disconnect { expiry, .. } => buf.extend(expiry.map(Property::SessionExpiry)),
-        Move::Authenticate { method } => buf.extend([Property::AuthenticationMethod(method)]),
+        RandomAction::Publish { alias, .. } => buf.extend(alias.map(Property::TopicAlias)),
+        RandomAction::Disconnect { expiry, .. } => buf.extend(expiry.map(Property::SessionExpiry)),
+        RandomAction::Authenticate { method } => buf.extend([Property::AuthenticationMethod(method)]),
         _ => {}
     }
     let properties = buf.as_properties();
     let packet = match *next {
-        Move::Publish { qos, id, is_named, .. } => {
+        RandomAction::Publish { qos, id, is_named, .. } => {
             let topic = if is_named { "up" } else { "" };
             Packet::Publish(Publish { topic, properties, ..publish(qos, id) })
         }
-        Move::Answer { kind, id: packet_id, is_error } => {
+        RandomAction::Answer { kind, id: packet_id, is_error } => {
             let reason = if is_error { ReasonCode::UNSPECIFIED_ERROR } else { SUCCESS };
             let ack = Ack { packet_id: id(packet_id), reason, properties };
             match kind {
@@ -324,16 +326,16 @@ fn write(next: &Move, version: Version, out: &mut Vec<u8>) {
                 Kind::Comp => Packet::PubComp(Ack { reason: SUCCESS, ..ack }),
             }
         }
-        Move::Subscribe { id: packet_id } => {
+        RandomAction::Subscribe { id: packet_id } => {
             let filters = filters.as_filters();
             Packet::Subscribe(Subscribe { packet_id: id(packet_id), subscription_id: None, properties, filters })
         }
-        Move::Unsubscribe { id: packet_id } => {
+        RandomAction::Unsubscribe { id: packet_id } => {
             Packet::Unsubscribe(Unsubscribe { packet_id: id(packet_id), properties, filters: filters.as_filters() })
         }
-        Move::Connect => Packet::Connect(Box::new(connect(version))),
-        Move::Disconnect { code, .. } => Packet::Disconnect(Outcome { reason: ReasonCode(code), properties }),
-        Move::Authenticate { .. } => Packet::Auth(Outcome { reason: ReasonCode::RE_AUTHENTICATE, properties }),
+        RandomAction::Connect => Packet::Connect(Box::new(connect(version))),
+        RandomAction::Disconnect { code, .. } => Packet::Disconnect(Outcome { reason: ReasonCode(code), properties }),
+        RandomAction::Authenticate { .. } => Packet::Auth(Outcome { reason: ReasonCode::RE_AUTHENTICATE, properties }),
         _ => Packet::PingReq,
     };
     let _ = encode(&packet, version, out); // AUTH has no encoding before 5.0; then no packet is handled
@@ -344,12 +346,12 @@ proptest! {
 
     #[test]
     #[ignore = "slow"]
-    fn nothing_is_said_yes_to_without_a_commit(
+    fn publish_is_never_acked_before_commit(
         version in (0..VERSIONS.len()).prop_map(|index| VERSIONS[index]),
         moves in proptest::collection::vec(next_move(), 1..150),
     ) {
-        let mut judge = Judge::new(version);
-        judge.go(&Move::Accept { window: 3, packet_bytes_max: u32::MAX, is_clean: false });
+        let mut judge = SessionModel::new(version);
+        judge.go(&RandomAction::Accept { window: 3, packet_bytes_max: u32::MAX, is_clean: false });
         for next in &moves {
             judge.go(next);
         }

@@ -30,7 +30,7 @@ fn read(bytes: &[u8], version: Version) -> ConnAck<'_> {
     }
 }
 
-/// Returns the properties of the CONNACK for a 5.0 client with the properties `asks`, in debug format.
+/// Returns the debug-formatted CONNACK properties for a 5.0 client that sent the properties `asks`.
 fn announced(asks: &[Property<'_>], options: &ServerOptions, greeting: ConnAckOptions<'_>) -> Vec<String> {
     let mut buf = PropertiesBuf::new();
     buf.extend(asks.iter().copied());
@@ -41,7 +41,7 @@ fn announced(asks: &[Property<'_>], options: &ServerOptions, greeting: ConnAckOp
 
 /// [MQTT-3.2.2-2], [MQTT-3.2.2-3]; MQTT 3.1 has no such flag.
 #[test]
-fn the_session_is_present_when_it_was_opened_as_present() {
+fn connack_reports_session_present() {
     for version in VERSIONS {
         for present in [false, true] {
             let out = greet(&connect(version), &ServerOptions::default(), ConnAckOptions::default(), present);
@@ -53,7 +53,7 @@ fn the_session_is_present_when_it_was_opened_as_present() {
 }
 
 #[test]
-fn before_5_0_it_says_nothing_else() {
+fn v3_connack_has_no_properties() {
     for version in [Version::V31, Version::V311] {
         let options = ServerOptions { session_expiry_max_s: 1, qos_max: QoS::AtMostOnce, ..ServerOptions::default() };
         let out = greet(&connect(version), &options, ConnAckOptions::default(), false);
@@ -61,9 +61,9 @@ fn before_5_0_it_says_nothing_else() {
     }
 }
 
-/// Properties with their default value are omitted, which saves memory on small clients.
+/// Properties that have their default value are omitted, which saves memory on small clients.
 #[test]
-fn nothing_is_announced_that_goes_without_saying() {
+fn default_values_are_not_announced() {
     let none: [String; 0] = [];
     assert_eq!(announced(&[], &quiet(), ConnAckOptions::default()), none);
     assert_eq!(announced(&[Property::SessionExpiry(7)], &quiet(), ConnAckOptions::default()), none);
@@ -71,7 +71,7 @@ fn nothing_is_announced_that_goes_without_saying() {
 
 /// [MQTT-3.2.2-9], [MQTT-3.2.2-15], [MQTT-3.2.2-17], [MQTT-3.2.2-18], [MQTT-3.2.2-21], MQTT5 3.2.2.3.
 #[test]
-fn each_bound_of_the_server_is_announced() {
+fn each_server_limit_is_announced() {
     let cases: [(ServerOptions, &[Property<'_>], &str); 8] = [
         (ServerOptions { receive_maximum: 9, ..quiet() }, &[], "ReceiveMaximum(9)"),
         (ServerOptions { qos_max: QoS::AtLeastOnce, ..quiet() }, &[], "MaximumQos(1)"),
@@ -89,7 +89,7 @@ fn each_bound_of_the_server_is_announced() {
 
 /// [MQTT-3.2.2-16], MQTT5 3.2.2.3.15, [MQTT-4.12.0-5]
 #[test]
-fn what_belongs_to_one_client_is_said_to_it() {
+fn connack_includes_client_specific_properties() {
     let named =
         ConnAckOptions { assigned_client_id: Some("made-up"), authentication_data: Some(b"last"), user_property: None };
     assert_eq!(announced(&[], &quiet(), named), ["AssignedClientId(\"made-up\")"], "data belongs to a method");
@@ -107,7 +107,7 @@ fn what_belongs_to_one_client_is_said_to_it() {
 /// [MQTT-3.1.2-24]: if the CONNACK exceeds the client's maximum packet size, there is no
 /// connection and no other packet.
 #[test]
-fn a_connack_that_the_client_does_not_take_is_not_written() {
+fn oversized_connack_is_not_written() {
     for (packet_bytes_max, is_accepted) in [(1, false), (4, false), (5, true)] {
         let mut rig = Rig::connected_with(Version::V5, |terms| terms.packet_bytes_max = packet_bytes_max);
         assert_eq!(rig.session.version().is_some(), is_accepted, "{packet_bytes_max}");
@@ -119,7 +119,7 @@ fn a_connack_that_the_client_does_not_take_is_not_written() {
 
 /// [MQTT-3.2.2-6]; table 3.1 of 3.1.1.
 #[test]
-fn a_refusal_has_no_session_and_the_closest_code() {
+fn rejection_has_no_session_and_closest_return_code() {
     let codes = [
         (ReasonCode::UNSUPPORTED_PROTOCOL_VERSION, 1),
         (ReasonCode::CLIENT_IDENTIFIER_NOT_VALID, 2),
@@ -147,7 +147,7 @@ fn a_refusal_has_no_session_and_the_closest_code() {
 
 /// [MQTT-3.2.2-19]
 #[test]
-fn the_reason_string_of_a_refusal_goes_where_it_does_not_fit() {
+fn rejection_omits_reason_string_that_does_not_fit() {
     let written = |packet_bytes_max| {
         let mut out = b"before".to_vec();
         refuse_connect(Version::V5, ReasonCode::BANNED, "no", packet_bytes_max, &mut out);

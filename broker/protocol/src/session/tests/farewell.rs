@@ -1,5 +1,4 @@
-//! Other packets: DISCONNECT, AUTH, PINGREQ, answers to SUBSCRIBE and UNSUBSCRIBE, and packets
-//! that clients may not send.
+//! Other packets: DISCONNECT, AUTH, PINGREQ, SUBACK, UNSUBACK, and packets that clients may not send.
 
 use super::rig::{Rig, SUCCESS, VERSIONS, connect, id, packets};
 use crate::{
@@ -8,7 +7,7 @@ use crate::{
         packet::{ConnAck, Connect, Outcome, Packet, SubAck},
         properties::{Properties, PropertiesBuf, Property},
     },
-    session::{ServerOptions, Step, Terms},
+    session::{ServerOptions, SessionStep, Terms},
 };
 
 /// Returns a 5.0 connection whose CONNECT had the properties `asks`.
@@ -20,30 +19,30 @@ fn rig_with(asks: &[Property<'_>], options: ServerOptions) -> Rig {
     rig
 }
 
-/// Handles a DISCONNECT of the client. Returns true if the will is due, and the new session expiry.
+/// Handles a client DISCONNECT. Returns whether the will must be published, and the new session expiry.
 fn leave(rig: &mut Rig, reason: ReasonCode, expiry: Option<u32>) -> Result<(bool, Option<u32>), Violation> {
     let mut buf = PropertiesBuf::new();
     buf.extend(expiry.map(Property::SessionExpiry));
     match rig.handle(Packet::Disconnect(Outcome { reason, properties: buf.as_properties() }))? {
-        Step::Disconnect { with_will, session_expiry_s } => Ok((with_will, session_expiry_s)),
+        SessionStep::Disconnect { with_will, session_expiry_s } => Ok((with_will, session_expiry_s)),
         other => panic!("{other:?}"),
     }
 }
 
-/// Handles an AUTH of the client.
+/// Handles a client AUTH.
 fn authenticate(rig: &mut Rig, method: &str) -> Result<(), Violation> {
     let mut buf = PropertiesBuf::new();
     buf.push(&Property::AuthenticationMethod(method));
     let outcome = Outcome { reason: ReasonCode::RE_AUTHENTICATE, properties: buf.as_properties() };
     match rig.handle(Packet::Auth(outcome))? {
-        Step::Authenticate(_) => Ok(()),
+        SessionStep::Authenticate(_) => Ok(()),
         other => panic!("{other:?}"),
     }
 }
 
 /// [MQTT-3.14.4-3]: only 0x00 discards the will.
 #[test]
-fn only_a_normal_disconnect_discards_the_will() {
+fn only_normal_disconnect_discards_will() {
     for version in VERSIONS {
         assert_eq!(leave(&mut Rig::connected(version), SUCCESS, None), Ok((false, None)));
     }
@@ -55,7 +54,7 @@ fn only_a_normal_disconnect_discards_the_will() {
 
 /// [MQTT-3.14.2-2]: DISCONNECT cannot extend a session that ends with the connection according to CONNECT.
 #[test]
-fn disconnect_may_change_an_expiry_that_connect_has_set() {
+fn disconnect_may_change_only_nonzero_expiry() {
     let mut rig = rig_with(&[Property::SessionExpiry(100)], ServerOptions::default());
     for expiry in [None, Some(0), Some(7), Some(u32::MAX)] {
         assert_eq!(leave(&mut rig, SUCCESS, expiry), Ok((false, expiry)));
@@ -72,7 +71,7 @@ fn disconnect_may_change_an_expiry_that_connect_has_set() {
 
 /// [MQTT-3.14.0-1], [MQTT-3.14.2-3], [MQTT-3.1.2-29]
 #[test]
-fn the_servers_disconnect() {
+fn server_disconnect_respects_version_and_client_limits() {
     for version in [Version::V31, Version::V311] {
         let mut rig = Rig::connected(version);
         rig.session.disconnect(ReasonCode::SERVER_BUSY, Some("why"), &mut rig.out);
@@ -105,7 +104,7 @@ fn the_servers_disconnect() {
 
 /// [MQTT-4.12.0-7], [MQTT-4.12.1-1]
 #[test]
-fn auth_needs_the_method_of_connect() {
+fn auth_method_must_match_connect() {
     let mut rig = Rig::connected(Version::V5);
     assert_eq!(authenticate(&mut rig, "M").unwrap_err().reason, ReasonCode::PROTOCOL_ERROR);
     rig.session.continue_authentication(SUCCESS, None, &mut rig.out);
@@ -129,17 +128,17 @@ fn auth_needs_the_method_of_connect() {
 
 /// [MQTT-3.12.4-1]
 #[test]
-fn a_ping_is_answered() {
+fn pingreq_gets_pingresp() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
-        assert!(matches!(rig.handle(Packet::PingReq), Ok(Step::Nothing)));
+        assert!(matches!(rig.handle(Packet::PingReq), Ok(SessionStep::Nothing)));
         assert_eq!(rig.out, [0xD0, 0]);
     }
 }
 
 /// [MQTT-3.1.0-2]
 #[test]
-fn what_no_client_may_send_is_a_violation() {
+fn second_connect_and_server_packets_are_protocol_errors() {
     let ack = SubAck { packet_id: id(1), properties: Properties::EMPTY, codes: &[0] };
     let connack = ConnAck { session_present: false, reason: SUCCESS, properties: Properties::EMPTY };
     for version in VERSIONS {
@@ -155,7 +154,7 @@ fn what_no_client_may_send_is_a_violation() {
 
 /// [MQTT-3.8.4-5], [MQTT-3.9.3-1], [MQTT-3.11.3-1]
 #[test]
-fn answers_to_subscriptions_have_a_code_a_filter() {
+fn suback_and_unsuback_have_one_code_per_filter() {
     let codes = [0, 2, 0x87];
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
@@ -174,7 +173,7 @@ fn answers_to_subscriptions_have_a_code_a_filter() {
 
 /// [MQTT-3.9.2-1], [MQTT-3.1.2-29]
 #[test]
-fn a_suback_tells_why_where_the_client_wants_it_and_takes_it() {
+fn suback_includes_reason_only_if_wanted_and_it_fits() {
     let written = |version, packet_bytes_max, problem_information| {
         let mut rig = Rig::connected_with(version, |terms| {
             terms.packet_bytes_max = packet_bytes_max;

@@ -1,30 +1,30 @@
-//! Single publishes from the client, with QoS 0, 1 and 2.
+//! Individual publishes from the client at QoS 0, 1 and 2.
 
-use super::rig::{Rig, SUCCESS, Said, VERSIONS, ack, connect, publish};
+use super::rig::{Rig, SUCCESS, ServerPacket, VERSIONS, ack, connect, publish};
 use crate::{
     ReasonCode, Version,
     codec::{
         packet::{Packet, Publish, QoS},
         properties::{PropertiesBuf, Property},
     },
-    session::{ServerOptions, Step, TopicRef},
+    session::{ServerOptions, SessionStep, TopicRef},
 };
 
-/// Returns the topic of a publish that must be routed.
+/// Handles a publish that must be routed, and returns its topic.
 fn topic_of(rig: &mut Rig, publish: Publish<'_>) -> String {
     match rig.handle(Packet::Publish(publish)) {
-        Ok(Step::Publish { incoming, .. }) => incoming.topic.to_string(),
+        Ok(SessionStep::Publish { incoming, .. }) => incoming.topic.to_string(),
         other => panic!("not routed: {other:?}"),
     }
 }
 
 /// [MQTT-4.3.1-1]
 #[test]
-fn qos_0_is_routed_and_not_answered() {
+fn qos0_is_routed_without_ack() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         match rig.handle(Packet::Publish(Publish { retain: true, ..publish(QoS::AtMostOnce, 0) })) {
-            Ok(Step::Publish { incoming, token: None }) => {
+            Ok(SessionStep::Publish { incoming, token: None }) => {
                 assert_eq!((&*incoming.topic, incoming.payload), ("up/1", &b"payload"[..]));
                 assert!(matches!(incoming.topic, TopicRef::Packet(_)) && incoming.retain);
             }
@@ -36,23 +36,25 @@ fn qos_0_is_routed_and_not_answered() {
 
 /// [MQTT-4.3.2-4], [MQTT-3.4.2-1]
 #[test]
-fn qos_1_is_answered_when_it_is_committed() {
+fn qos1_is_acked_after_commit() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         let token = rig.take_in(QoS::AtLeastOnce, 7);
         assert!(rig.said().is_empty(), "an answer before the commit");
         rig.acknowledge(token);
-        assert_eq!(rig.said(), [Said::Ack(7, SUCCESS)]);
+        assert_eq!(rig.said(), [ServerPacket::Ack(7, SUCCESS)]);
     }
 }
 
 /// Only 5.0 has the reason code 0x10.
 #[test]
-fn a_publish_that_reached_nobody_is_committed_and_says_so() {
+fn unrouted_publish_acks_with_no_matching_subscribers() {
     for version in VERSIONS {
         let reason = if version.is_v5() { ReasonCode::NO_MATCHING_SUBSCRIBERS } else { SUCCESS };
         let mut rig = Rig::connected(version);
-        for (qos, said) in [(QoS::AtLeastOnce, Said::Ack(3, reason)), (QoS::ExactlyOnce, Said::Rec(3, reason))] {
+        for (qos, said) in
+            [(QoS::AtLeastOnce, ServerPacket::Ack(3, reason)), (QoS::ExactlyOnce, ServerPacket::Rec(3, reason))]
+        {
             let token = rig.take_in(qos, 3);
             rig.session.acknowledge(super::rig::committed(token, false), &mut rig.out);
             assert_eq!(rig.said(), [said]);
@@ -62,23 +64,23 @@ fn a_publish_that_reached_nobody_is_committed_and_says_so() {
 
 /// [MQTT-4.3.3-8], [MQTT-4.3.3-11]
 #[test]
-fn qos_2_goes_through_its_four_packets() {
+fn qos2_completes_four_way_handshake() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         let token = rig.take_in(QoS::ExactlyOnce, 7);
         assert!(rig.said().is_empty(), "an answer before the commit");
         rig.acknowledge(token);
-        assert_eq!(rig.said(), [Said::Rec(7, SUCCESS)]);
+        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)]);
         assert!(!rig.session.is_idle());
         rig.handle(Packet::PubRel(ack(7, SUCCESS))).unwrap();
-        assert_eq!(rig.said(), [Said::Comp(7, SUCCESS)]);
+        assert_eq!(rig.said(), [ServerPacket::Comp(7, SUCCESS)]);
         assert!(rig.session.is_idle());
     }
 }
 
 /// [MQTT-4.3.3-10]: retransmissions with or without DUP, before and after the commit, are the same message.
 #[test]
-fn a_repeated_qos_2_publish_is_no_new_message() {
+fn qos2_retransmission_is_deduplicated() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         let token = rig.take_in(QoS::ExactlyOnce, 7);
@@ -90,72 +92,73 @@ fn a_repeated_qos_2_publish_is_no_new_message() {
         again(&mut rig, false);
         assert!(rig.said().is_empty(), "an answer before the commit");
         rig.acknowledge(token);
-        assert_eq!(rig.said(), [Said::Rec(7, SUCCESS)], "one publish, one PUBREC");
+        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)], "one publish, one PUBREC");
         again(&mut rig, true);
-        assert_eq!(rig.said(), [Said::Rec(7, SUCCESS)], "PUBREC is repeated");
+        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)], "PUBREC is repeated");
         rig.handle(Packet::PubRel(ack(7, SUCCESS))).unwrap();
         rig.said();
         let next = rig.take_in(QoS::ExactlyOnce, 7); // [MQTT-4.3.3-12]: after PUBCOMP the identifier is free
         rig.acknowledge(next);
-        assert_eq!(rig.said(), [Said::Rec(7, SUCCESS)]);
+        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)]);
     }
 }
 
-/// A device that restarts before its PUBREL restarts its packet identifiers. Its next message was once taken for the
-/// old one, acknowledged and dropped. The old exchange is over, and takes no place of the Receive Maximum.
+/// Regression: a device that reboots before its PUBREL restarts its packet identifiers, and its next message was
+/// mistaken for the old one, acknowledged and dropped. The old exchange is over and no longer counts against the
+/// Receive Maximum.
 #[test]
-fn another_message_under_a_known_identifier_is_new() {
+fn different_payload_with_reused_packet_id_is_new() {
     for version in VERSIONS {
         for (reconnects, dup) in [(true, false), (true, true), (false, false)] {
             let mut rig = Rig::connected(version);
             for payload in [&b"first"[..], b"second", b"third"] {
                 let packet = Packet::Publish(Publish { dup, payload, ..publish(QoS::ExactlyOnce, 1) });
-                let Ok(Step::Publish { incoming, token: Some(token) }) = rig.handle(packet) else {
+                let Ok(SessionStep::Publish { incoming, token: Some(token) }) = rig.handle(packet) else {
                     panic!("{payload:?} was thrown away");
                 };
                 assert_eq!(incoming.payload, payload);
                 rig.acknowledge(token);
-                assert_eq!(rig.said(), [Said::Rec(1, SUCCESS)]);
+                assert_eq!(rig.said(), [ServerPacket::Rec(1, SUCCESS)]);
                 if reconnects {
                     rig.reconnect();
                 }
             }
             rig.handle(Packet::PubRel(ack(1, SUCCESS))).unwrap();
-            assert_eq!(rig.said(), [Said::Comp(1, SUCCESS)]);
+            assert_eq!(rig.said(), [ServerPacket::Comp(1, SUCCESS)]);
             assert!(rig.session.is_idle());
         }
     }
 }
 
-/// For a retransmitted publish, `handle` returns [`Step::Nothing`].
+/// For a retransmitted publish, `handle` returns [`SessionStep::Nothing`].
 #[test]
-fn a_repeated_qos_2_publish_is_not_routed() {
+fn qos2_retransmission_is_not_routed() {
     let mut rig = Rig::connected(Version::V5);
     let token = rig.take_in(QoS::ExactlyOnce, 7);
     for _ in 0..3 {
         let step = rig.handle(Packet::Publish(publish(QoS::ExactlyOnce, 7)));
-        assert!(matches!(step, Ok(Step::Nothing)), "{step:?}");
+        assert!(matches!(step, Ok(SessionStep::Nothing)), "{step:?}");
     }
     rig.acknowledge(token);
     let step = rig.handle(Packet::Publish(publish(QoS::ExactlyOnce, 7)));
-    assert!(matches!(step, Ok(Step::Nothing)), "{step:?}");
+    assert!(matches!(step, Ok(SessionStep::Nothing)), "{step:?}");
 }
 
 /// [MQTT-4.3.3-11], table 3-7.
 #[test]
-fn a_pubrel_of_nothing_is_answered() {
+fn pubrel_for_unknown_id_gets_pubcomp() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         let reason = if version.is_v5() { ReasonCode::PACKET_IDENTIFIER_NOT_FOUND } else { SUCCESS };
         rig.handle(Packet::PubRel(ack(9, SUCCESS))).unwrap();
-        assert_eq!(rig.said(), [Said::Comp(9, reason)]);
+        assert_eq!(rig.said(), [ServerPacket::Comp(9, reason)]);
     }
 }
 
-/// A client that sends PUBREL before it has received PUBREC violates 4.3.3, and must not get a PUBCOMP for a
-/// message that is not committed.
+/// A client that sends PUBREL before receiving PUBREC violates 4.3.3, and must not get a PUBCOMP for an uncommitted
+/// message.
 #[test]
-fn a_pubrel_before_its_pubrec_is_a_violation() {
+fn pubrel_before_pubrec_is_protocol_error() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         let token = rig.take_in(QoS::ExactlyOnce, 7);
@@ -163,13 +166,13 @@ fn a_pubrel_before_its_pubrec_is_a_violation() {
         assert_eq!(violation.reason, ReasonCode::PROTOCOL_ERROR);
         assert!(rig.said().is_empty(), "PUBCOMP before the commit");
         rig.acknowledge(token);
-        assert_eq!(rig.said(), [Said::Rec(7, SUCCESS)], "the exchange goes on");
+        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)], "the exchange goes on");
     }
 }
 
 /// [MQTT-3.2.2-11], [MQTT-3.2.2-14]
 #[test]
-fn what_the_server_does_not_offer_is_refused_with_its_own_code() {
+fn unsupported_qos_and_retain_get_specific_codes() {
     let options = ServerOptions { qos_max: QoS::AtLeastOnce, retain_available: false, ..ServerOptions::default() };
     let mut rig = Rig::new(Version::V5, options);
     rig.accept(&connect(Version::V5), |_| ());
@@ -182,7 +185,7 @@ fn what_the_server_does_not_offer_is_refused_with_its_own_code() {
 
 /// [MQTT-3.3.2-9], [MQTT-3.3.2-7], MQTT5 3.3.4.
 #[test]
-fn an_alias_of_the_client_lasts_as_long_as_its_connection() {
+fn client_aliases_are_scoped_to_connection() {
     let options = ServerOptions { alias_maximum: 2, ..ServerOptions::default() };
     let mut rig = Rig::new(Version::V5, options);
     rig.accept(&connect(Version::V5), |_| ());
@@ -201,24 +204,24 @@ fn an_alias_of_the_client_lasts_as_long_as_its_connection() {
 
 /// A retransmitted QoS 2 publish also sets its topic alias, because the client sent the alias on this connection.
 #[test]
-fn a_repeated_publish_sets_its_alias() {
+fn retransmitted_publish_sets_alias() {
     let mut rig = Rig::new(Version::V5, ServerOptions::default());
     rig.reconnect();
     let first = Publish { topic: "a", topic_alias: Some(1), ..publish(QoS::ExactlyOnce, 5) };
     rig.handle(Packet::Publish(first)).unwrap();
     rig.reconnect();
-    assert!(matches!(rig.handle(Packet::Publish(first)), Ok(Step::Nothing)));
+    assert!(matches!(rig.handle(Packet::Publish(first)), Ok(SessionStep::Nothing)));
     assert_eq!(topic_of(&mut rig, Publish { topic: "", packet_id: None, qos: QoS::AtMostOnce, ..first }), "a");
 }
 
 #[test]
-fn the_properties_of_a_publish_come_out_as_they_went_in() {
+fn publish_properties_pass_through_unchanged() {
     let mut buf = PropertiesBuf::new();
     buf.extend([Property::MessageExpiry(5), Property::UserProperty("a", "b")]);
     let properties = buf.as_properties();
     let publish = Publish { expiry: Some(5), properties, forwards_unchanged: false, ..publish(QoS::AtMostOnce, 0) };
     match Rig::connected(Version::V5).handle(Packet::Publish(publish)) {
-        Ok(Step::Publish { incoming, .. }) => {
+        Ok(SessionStep::Publish { incoming, .. }) => {
             assert_eq!((incoming.expiry_s, incoming.properties), (Some(5), properties));
             assert!(!incoming.forwards_unchanged);
         }
@@ -227,10 +230,10 @@ fn the_properties_of_a_publish_come_out_as_they_went_in() {
 }
 
 #[test]
-fn without_a_connection_nothing_is_taken_in() {
+fn detached_session_ignores_publishes() {
     let mut rig = Rig::connected(Version::V5);
     rig.session.detach();
     let step = rig.handle(Packet::Publish(publish(QoS::ExactlyOnce, 1)));
-    assert!(matches!(step, Ok(Step::Nothing)), "{step:?}");
+    assert!(matches!(step, Ok(SessionStep::Nothing)), "{step:?}");
     assert!(rig.session.is_idle() && rig.said().is_empty());
 }

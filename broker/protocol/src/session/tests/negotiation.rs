@@ -1,4 +1,4 @@
-//! Negotiation of CONNECT with the server's options: identifiers, expiry, keep alive, windows, aliases, wills.
+//! Negotiating CONNECT against the server's options: identifiers, expiry, keep alive, windows, aliases and wills.
 
 use super::rig::{VERSIONS, connect};
 use crate::{
@@ -18,7 +18,7 @@ fn refusal(connect: &Connect<'_>, options: &ServerOptions) -> ReasonCode {
     Terms::negotiate(connect, options).unwrap_err().0
 }
 
-/// Returns the terms of a 5.0 client with these properties.
+/// Returns the terms for a 5.0 client with these properties.
 fn terms_with(properties: &[Property<'_>], options: &ServerOptions) -> Terms {
     let mut buf = PropertiesBuf::new();
     buf.extend(properties.iter().copied());
@@ -31,7 +31,7 @@ fn will(qos: QoS, retain: bool) -> Will<'static> {
 
 /// [MQTT-3.1.3-6], [MQTT-3.1.3-7] of 3.1.1 and 5.0, [MQTT-3.1.3-8] of 3.1.1.
 #[test]
-fn who_may_come_without_an_identifier() {
+fn empty_client_id_depends_on_version_and_clean_start() {
     for version in VERSIONS {
         for clean_start in [false, true] {
             let nameless = Connect { client_id: "", clean_start, ..connect(version) };
@@ -53,7 +53,7 @@ fn who_may_come_without_an_identifier() {
 
 /// [MQTT-3.1.2-23] of 5.0; 3.1.2.4 of 3.1.1.
 #[test]
-fn how_long_the_session_lasts() {
+fn session_expiry_is_capped_by_server_maximum() {
     for version in [Version::V31, Version::V311] {
         assert_eq!(negotiate(&Connect { clean_start: true, ..connect(version) }).session_expiry_s, 0);
         assert_eq!(negotiate(&connect(version)).session_expiry_s, SESSION_NEVER_EXPIRES);
@@ -69,10 +69,10 @@ fn how_long_the_session_lasts() {
     assert_eq!(for_ever.session_expiry_s, SESSION_NEVER_EXPIRES);
 }
 
-/// [MQTT-3.1.2-21] of 5.0: the server can change the keep alive only for 5.0 clients. A client that turned the
-/// keep alive off keeps it off.
+/// [MQTT-3.1.2-21] of 5.0: the server can only override the keep alive for 5.0 clients. If a client has disabled the
+/// keep alive, it stays disabled.
 #[test]
-fn how_long_the_client_may_be_silent() {
+fn keep_alive_is_capped_only_for_v5() {
     let keep_alive = |version, keep_alive, keep_alive_max_s| {
         let options = ServerOptions { keep_alive_max_s, ..ServerOptions::default() };
         Terms::negotiate(&Connect { keep_alive, ..connect(version) }, &options).unwrap().keep_alive_s
@@ -86,7 +86,7 @@ fn how_long_the_client_may_be_silent() {
 
 /// [MQTT-3.3.4-7], [MQTT-3.1.2-25], [MQTT-3.3.2-10].
 #[test]
-fn what_the_client_takes_is_the_smaller_of_its_bound_and_the_servers() {
+fn outbound_limits_are_minimum_of_client_and_server() {
     let options = ServerOptions { inflight_max: 20, alias_out_maximum: 8, ..ServerOptions::default() };
     for (asked, got) in [(1, 1), (19, 19), (20, 20), (21, 20), (u16::MAX, 20)] {
         assert_eq!(terms_with(&[Property::ReceiveMaximum(asked)], &options).window, got);
@@ -103,7 +103,7 @@ fn what_the_client_takes_is_the_smaller_of_its_bound_and_the_servers() {
 
 /// MQTT5 3.1.2.11.6, 3.1.2.11.7, 3.1.2.11.9.
 #[test]
-fn what_else_the_client_asks_for() {
+fn terms_capture_information_requests_and_auth_method() {
     let options = ServerOptions::default();
     let plain = terms_with(&[], &options);
     assert!(plain.problem_information && !plain.wants_response_information);
@@ -120,7 +120,7 @@ fn what_else_the_client_asks_for() {
 
 /// [MQTT-3.2.2-12]
 #[test]
-fn a_will_above_the_maximum_qos_is_refused() {
+fn will_above_maximum_qos_is_rejected() {
     for version in VERSIONS {
         for qos_max in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
             let options = ServerOptions { qos_max, ..ServerOptions::default() };
@@ -138,7 +138,7 @@ fn a_will_above_the_maximum_qos_is_refused() {
 
 /// [MQTT-3.2.2-13]
 #[test]
-fn a_retained_will_is_refused_where_nothing_is_retained() {
+fn retained_will_is_rejected_if_retain_is_unavailable() {
     let none = ServerOptions { retain_available: false, ..ServerOptions::default() };
     for version in VERSIONS {
         let retained = Connect { will: Some(will(QoS::AtMostOnce, true)), ..connect(version) };

@@ -1,17 +1,17 @@
-//! Packet identifiers of the server: never zero, and never shared by two messages [MQTT-2.2.1-3], [MQTT-2.2.1-4].
+//! The server's packet identifiers are never zero, and never shared by two messages [MQTT-2.2.1-3], [MQTT-2.2.1-4].
 
 use std::collections::BTreeMap;
 
 use primer_core::backlog::Position;
 
-use super::rig::{Rig, SUCCESS, Said, ack, connect, delivery, publish_ids};
+use super::rig::{Rig, SUCCESS, ServerPacket, ack, connect, delivery, publish_ids};
 use crate::{
     Version,
     codec::packet::{Packet, QoS},
-    session::{Delivery, Sent, ServerOptions, Step},
+    session::{Delivery, Sent, ServerOptions, SessionStep},
 };
 
-/// A connection without limits, with its messages in flight by packet identifier.
+/// A connection without limits, with its in-flight messages by packet identifier.
 struct Flights {
     rig: Rig,
     in_flight: BTreeMap<u16, u64>,
@@ -39,7 +39,7 @@ impl Flights {
     fn ack(&mut self, id: u16) {
         let position = self.in_flight.remove(&id).unwrap();
         match self.rig.handle(Packet::PubAck(ack(id, SUCCESS))) {
-            Ok(Step::Delivered { position: Position(settled), .. }) => assert_eq!(settled, position, "{id}"),
+            Ok(SessionStep::Delivered { position: Position(settled), .. }) => assert_eq!(settled, position, "{id}"),
             other => panic!("the answer to {id} was lost: {other:?}"),
         }
         assert_eq!(self.rig.session.in_flight(), self.in_flight.len());
@@ -48,7 +48,7 @@ impl Flights {
 
 #[test]
 #[ignore = "slow"]
-fn no_identifier_is_given_out_twice_beside_one_that_is_never_acknowledged() {
+fn unacked_packet_id_is_never_reassigned() {
     let mut flights = Flights::new(20);
     let stuck = flights.send(QoS::AtLeastOnce);
     let mut recent = Vec::new();
@@ -67,14 +67,14 @@ fn no_identifier_is_given_out_twice_beside_one_that_is_never_acknowledged() {
 
 /// QoS 2 exchanges without a PUBCOMP keep their identifiers across connections.
 #[test]
-fn an_exchange_that_awaits_pubcomp_holds_its_identifier() {
+fn exchange_awaiting_pubcomp_reserves_packet_id() {
     let mut flights = Flights::new(20);
     let stuck = flights.send(QoS::ExactlyOnce);
     flights.rig.handle(Packet::PubRec(ack(stuck, SUCCESS))).unwrap();
     flights.rig.out.clear();
     for n in 0..140_000 {
         if n % 1000 == 0 {
-            assert_eq!(flights.rig.reconnect(), [Said::Rel(stuck, SUCCESS)]);
+            assert_eq!(flights.rig.reconnect(), [ServerPacket::Rel(stuck, SUCCESS)]);
         }
         let id = flights.send(QoS::AtLeastOnce);
         flights.ack(id);
@@ -84,7 +84,7 @@ fn an_exchange_that_awaits_pubcomp_holds_its_identifier() {
 /// With a window of more than half of all identifiers, the counter wraps around to identifiers that are still in use.
 #[test]
 #[ignore = "slow"]
-fn a_window_of_any_size_keeps_identifiers_apart() {
+fn large_window_keeps_packet_ids_unique() {
     for stuck in [30_000, 40_000, 60_000, 65_530] {
         let mut flights = Flights::new(u16::MAX);
         for _ in 0..stuck {
@@ -102,7 +102,7 @@ fn a_window_of_any_size_keeps_identifiers_apart() {
 }
 
 #[test]
-fn when_all_identifiers_are_in_use_nothing_is_sent() {
+fn exhausted_packet_ids_block_sending() {
     let mut flights = Flights::new(u16::MAX);
     for _ in 0..u16::MAX {
         flights.send(QoS::AtLeastOnce);
@@ -115,7 +115,7 @@ fn when_all_identifiers_are_in_use_nothing_is_sent() {
 
 /// A message that is not sent does not use up an identifier.
 #[test]
-fn messages_that_are_too_large_do_not_confuse_those_that_are_not() {
+fn oversized_messages_do_not_consume_packet_ids() {
     let mut flights = Flights::new(2);
     flights.rig.accept(&connect(Version::V311), |terms| (terms.window, terms.packet_bytes_max) = (2, 64));
     let large = Delivery { payload: &[0; 64], ..delivery(QoS::AtLeastOnce) };
@@ -131,7 +131,7 @@ fn messages_that_are_too_large_do_not_confuse_those_that_are_not() {
 }
 
 #[test]
-fn chosen_identifiers_circle_in_their_range_and_skip_open_and_reserved_ones() {
+fn choose_packet_id_wraps_and_skips_used_and_reserved() {
     let mut flights = Flights::new(10);
     let send = |flights: &mut Flights| {
         let has_one = flights.rig.session.choose_packet_id(65_532..=65_535, |id| id.get() == 65_534);

@@ -1,25 +1,25 @@
-//! Answers with their proofs: late answers, refusals, and answers for earlier connections.
+//! Acknowledgments and their commit proofs: late responses, rejections, and responses for earlier connections.
 
-use super::rig::{Rig, SUCCESS, Said, VERSIONS, ack, connect, packets, publish};
+use super::rig::{Rig, SUCCESS, ServerPacket, VERSIONS, ack, connect, packets, publish};
 use crate::{
     ReasonCode, Version,
     codec::{
         packet::{Connect, Packet, QoS},
         properties::{PropertiesBuf, Property},
     },
-    session::{ServerOptions, Step},
+    session::{ServerOptions, SessionStep},
 };
 
 const QUOTA: ReasonCode = ReasonCode::QUOTA_EXCEEDED;
 
-/// Retransmits a publish that the session must recognise.
+/// Retransmits a publish that the session must recognize as a duplicate.
 fn repeat(rig: &mut Rig, packet_id: u16) {
     let step = rig.handle(Packet::Publish(publish(QoS::ExactlyOnce, packet_id)));
-    assert!(matches!(step, Ok(Step::Nothing)), "taken for a new message: {step:?}");
+    assert!(matches!(step, Ok(SessionStep::Nothing)), "taken for a new message: {step:?}");
 }
 
 #[test]
-fn a_late_puback_is_not_written_on_another_connection() {
+fn late_puback_is_not_sent_on_new_connection() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         let old = rig.take_in(QoS::AtLeastOnce, 7);
@@ -28,12 +28,12 @@ fn a_late_puback_is_not_written_on_another_connection() {
         rig.acknowledge(old);
         assert!(rig.said().is_empty());
         rig.acknowledge(new);
-        assert_eq!(rig.said(), [Said::Ack(7, SUCCESS)]);
+        assert_eq!(rig.said(), [ServerPacket::Ack(7, SUCCESS)]);
     }
 }
 
 #[test]
-fn a_late_pubrec_waits_for_the_client_to_ask_again() {
+fn late_pubrec_waits_for_retransmission() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         let token = rig.take_in(QoS::ExactlyOnce, 7);
@@ -41,12 +41,12 @@ fn a_late_pubrec_waits_for_the_client_to_ask_again() {
         rig.acknowledge(token);
         assert!(rig.said().is_empty(), "the client has not sent it on this connection");
         repeat(&mut rig, 7);
-        assert_eq!(rig.said(), [Said::Rec(7, SUCCESS)]);
+        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)]);
     }
 }
 
 #[test]
-fn a_commit_that_comes_after_the_client_has_asked_again_is_told() {
+fn commit_after_retransmission_sends_pubrec() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         let token = rig.take_in(QoS::ExactlyOnce, 7);
@@ -56,12 +56,12 @@ fn a_commit_that_comes_after_the_client_has_asked_again_is_told() {
         }
         assert!(rig.said().is_empty());
         rig.acknowledge(token);
-        assert_eq!(rig.said(), [Said::Rec(7, SUCCESS)]);
+        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)]);
     }
 }
 
 #[test]
-fn a_commit_without_a_connection_is_remembered() {
+fn commit_while_detached_survives_reconnect() {
     let mut rig = Rig::connected(Version::V5);
     let at_least = rig.take_in(QoS::AtLeastOnce, 1);
     let exactly = rig.take_in(QoS::ExactlyOnce, 2);
@@ -71,12 +71,12 @@ fn a_commit_without_a_connection_is_remembered() {
     assert!(rig.said().is_empty());
     rig.reconnect();
     repeat(&mut rig, 2);
-    assert_eq!(rig.said(), [Said::Rec(2, SUCCESS)]);
+    assert_eq!(rig.said(), [ServerPacket::Rec(2, SUCCESS)]);
 }
 
 /// [MQTT-3.4.2-1], [MQTT-3.5.2-1]
 #[test]
-fn a_refusal_is_told_with_its_code_and_its_reason() {
+fn rejection_includes_code_and_reason_string() {
     let mut rig = Rig::connected(Version::V5);
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
         let token = rig.take_in(qos, 7);
@@ -95,7 +95,7 @@ fn a_refusal_is_told_with_its_code_and_its_reason() {
 
 /// [MQTT-3.1.2-29]
 #[test]
-fn a_client_without_interest_in_problems_gets_the_code_alone() {
+fn reason_string_is_omitted_without_problem_information() {
     let mut buf = PropertiesBuf::new();
     buf.push(&Property::RequestProblemInformation(false));
     let mut rig = Rig::new(Version::V5, ServerOptions::default());
@@ -107,7 +107,7 @@ fn a_client_without_interest_in_problems_gets_the_code_alone() {
 
 /// [MQTT-3.4.2-2], [MQTT-3.5.2-2]
 #[test]
-fn the_reason_string_goes_where_it_does_not_fit() {
+fn reason_string_is_omitted_if_too_large() {
     let written = |packet_bytes_max, qos| {
         let mut rig = Rig::connected_with(Version::V5, |terms| terms.packet_bytes_max = packet_bytes_max);
         let token = rig.take_in(qos, 7);
@@ -124,9 +124,9 @@ fn the_reason_string_goes_where_it_does_not_fit() {
     }
 }
 
-/// 3.x cannot express a refusal: the connection ends, and the client sends the message again as a new publish.
+/// 3.x cannot express a rejection, so the connection is closed and the client resends the message as a new publish.
 #[test]
-fn before_5_0_a_refusal_ends_the_connection() {
+fn rejection_closes_v3_connection() {
     for version in [Version::V31, Version::V311] {
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
             let mut rig = Rig::connected(version);
@@ -142,7 +142,7 @@ fn before_5_0_a_refusal_ends_the_connection() {
 }
 
 #[test]
-fn a_refusal_of_an_earlier_connection_is_not_told_on_this_one() {
+fn stale_rejection_is_not_sent_on_new_connection() {
     for version in VERSIONS {
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
             let mut rig = Rig::connected(version);
@@ -157,9 +157,9 @@ fn a_refusal_of_an_earlier_connection_is_not_told_on_this_one() {
     }
 }
 
-/// The client has retransmitted the publish on this connection, so the refusal must be sent here.
+/// The client retransmitted the publish on this connection, so the rejection must be sent here.
 #[test]
-fn a_refusal_reaches_the_connection_on_which_the_client_waits() {
+fn rejection_goes_to_connection_that_retransmitted() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         let token = rig.take_in(QoS::ExactlyOnce, 7);
@@ -168,7 +168,7 @@ fn a_refusal_reaches_the_connection_on_which_the_client_waits() {
         let refusal = rig.refuse(token, QUOTA);
         if version.is_v5() {
             refusal.unwrap();
-            assert_eq!(rig.said(), [Said::Rec(7, QUOTA)]);
+            assert_eq!(rig.said(), [ServerPacket::Rec(7, QUOTA)]);
         } else {
             assert_eq!(refusal.unwrap_err().reason, QUOTA, "nothing else makes the client send it again");
         }
@@ -178,7 +178,7 @@ fn a_refusal_reaches_the_connection_on_which_the_client_waits() {
 
 /// A clean start removes the exchange. A late commit must not apply to the next exchange with the same identifier.
 #[test]
-fn a_commit_from_before_a_clean_start_proves_nothing_after_it() {
+fn commit_from_before_clean_start_is_ignored() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         let old = rig.take_in(QoS::ExactlyOnce, 7);
@@ -188,12 +188,12 @@ fn a_commit_from_before_a_clean_start_proves_nothing_after_it() {
         rig.acknowledge(old);
         assert!(rig.said().is_empty(), "PUBREC with the proof of another message");
         rig.acknowledge(new);
-        assert_eq!(rig.said(), [Said::Rec(7, SUCCESS)]);
+        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)]);
     }
 }
 
 #[test]
-fn a_refusal_from_before_a_clean_start_ends_nothing_after_it() {
+fn rejection_from_before_clean_start_is_ignored() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         let old = rig.take_in(QoS::ExactlyOnce, 7);
@@ -203,13 +203,13 @@ fn a_refusal_from_before_a_clean_start_ends_nothing_after_it() {
         assert_eq!(rig.refuse(old, QUOTA), Ok(()));
         repeat(&mut rig, 7);
         rig.acknowledge(new);
-        assert_eq!(rig.said(), [Said::Rec(7, SUCCESS)]);
+        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)]);
     }
 }
 
 /// QoS 1 exchanges leave no state, so the client may reuse the identifier for QoS 2 while an old token still exists.
 #[test]
-fn a_late_refusal_of_qos_1_does_not_touch_a_qos_2_exchange() {
+fn late_qos1_rejection_does_not_affect_qos2_exchange() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         let old = rig.take_in(QoS::AtLeastOnce, 7);
@@ -221,13 +221,13 @@ fn a_late_refusal_of_qos_1_does_not_touch_a_qos_2_exchange() {
         repeat(&mut rig, 7);
         rig.said();
         rig.acknowledge(exactly);
-        assert_eq!(rig.said(), [Said::Rec(7, SUCCESS)]);
+        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)]);
     }
 }
 
-/// The token will never be answered, so a retransmission by the client must count as a new message.
+/// The token will never be answered, so a retransmission from the client must be treated as a new message.
 #[test]
-fn an_abandoned_publish_can_be_sent_again() {
+fn abandoned_publish_can_be_resent() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         let at_least = rig.take_in(QoS::AtLeastOnce, 1);
@@ -240,19 +240,19 @@ fn an_abandoned_publish_can_be_sent_again() {
         rig.session.abandon(exactly); // does not affect the next exchange
         repeat(&mut rig, 2);
         rig.acknowledge(again);
-        assert_eq!(rig.said(), [Said::Rec(2, SUCCESS)]);
+        assert_eq!(rig.said(), [ServerPacket::Rec(2, SUCCESS)]);
     }
 }
 
-/// Answers are in the order of the commits, not of the publishes.
+/// Acknowledgments are sent in commit order, not publish order.
 #[test]
-fn answers_are_those_of_their_tokens() {
+fn acks_follow_commit_order() {
     let mut rig = Rig::connected(Version::V5);
     let tokens: Vec<_> = (1..=4).map(|packet_id| rig.take_in(QoS::AtLeastOnce, packet_id)).collect();
     for index in [2, 0, 3, 1] {
         rig.acknowledge(tokens[index]);
     }
-    assert_eq!(rig.said(), [3, 1, 4, 2].map(|packet_id| Said::Ack(packet_id, SUCCESS)));
+    assert_eq!(rig.said(), [3, 1, 4, 2].map(|packet_id| ServerPacket::Ack(packet_id, SUCCESS)));
     rig.handle(Packet::PubRel(ack(1, SUCCESS))).unwrap();
-    assert_eq!(rig.said(), [Said::Comp(1, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND)], "QoS 1 is not released");
+    assert_eq!(rig.said(), [ServerPacket::Comp(1, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND)], "QoS 1 is not released");
 }

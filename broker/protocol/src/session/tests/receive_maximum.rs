@@ -1,10 +1,10 @@
-//! The server's Receive Maximum: publishes that take a place, and packets that free a place (MQTT 5.0, 3.3.4, 4.9).
+//! The server's Receive Maximum: which publishes consume quota, and which packets release it (MQTT 5.0, 3.3.4, 4.9).
 
-use super::rig::{Rig, SUCCESS, Said, ack, connect, publish};
+use super::rig::{Rig, SUCCESS, ServerPacket, ack, connect, publish};
 use crate::{
     ReasonCode, Version,
     codec::packet::{Packet, QoS},
-    session::{ServerOptions, Step},
+    session::{ServerOptions, SessionStep},
 };
 
 fn rig(version: Version, receive_maximum: u16) -> Rig {
@@ -13,7 +13,7 @@ fn rig(version: Version, receive_maximum: u16) -> Rig {
     rig
 }
 
-/// Returns the reason code if another publish ends the connection.
+/// Sends another publish and returns the reason code if it ends the connection.
 fn overflow(rig: &mut Rig, qos: QoS, packet_id: u16) -> Option<ReasonCode> {
     rig.handle(Packet::Publish(publish(qos, packet_id))).err().map(|violation| violation.reason)
 }
@@ -22,7 +22,7 @@ const EXCEEDED: Option<ReasonCode> = Some(ReasonCode::RECEIVE_MAXIMUM_EXCEEDED);
 
 /// [MQTT-3.3.4-9]
 #[test]
-fn one_publish_too_many_ends_the_connection() {
+fn exceeding_receive_maximum_closes_connection() {
     let mut rig = rig(Version::V5, 3);
     for (packet_id, qos) in [(1, QoS::AtLeastOnce), (2, QoS::ExactlyOnce), (3, QoS::AtLeastOnce)] {
         assert_eq!(overflow(&mut rig, qos, packet_id), None);
@@ -33,9 +33,9 @@ fn one_publish_too_many_ends_the_connection() {
     assert_eq!(overflow(&mut rig, QoS::ExactlyOnce, 2), None, "nor does a repetition");
 }
 
-/// Counting as in 4.9: PUBACK, PUBCOMP and a PUBREC with an error free a place; a successful PUBREC does not.
+/// As in 4.9: PUBACK, PUBCOMP and an error PUBREC release quota; a successful PUBREC does not.
 #[test]
-fn the_end_of_an_exchange_gives_its_place_back() {
+fn completed_exchange_releases_quota() {
     let mut rig = rig(Version::V5, 1);
     let token = rig.take_in(QoS::AtLeastOnce, 1);
     rig.acknowledge(token);
@@ -51,10 +51,10 @@ fn the_end_of_an_exchange_gives_its_place_back() {
     assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 3), EXCEEDED);
 }
 
-/// 4.9: every connection starts with the full quota. A late answer for an earlier connection must
-/// not count on this one.
+/// 4.9: every connection starts with the full quota. A late response for an earlier connection must not count on this
+/// one.
 #[test]
-fn each_connection_counts_from_nothing() {
+fn quota_resets_on_each_connection() {
     let mut rig = rig(Version::V5, 2);
     let old = [rig.take_in(QoS::AtLeastOnce, 1), rig.take_in(QoS::AtLeastOnce, 2)];
     rig.reconnect();
@@ -65,9 +65,9 @@ fn each_connection_counts_from_nothing() {
     assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 3), EXCEEDED);
 }
 
-/// 4.9: the client gains a place with each PUBCOMP, "regardless of whether [it] contained an error code".
+/// 4.9: the client regains quota with each PUBCOMP, "regardless of whether [it] contained an error code".
 #[test]
-fn a_pubcomp_gives_a_place_back_whatever_it_says() {
+fn pubcomp_releases_quota_regardless_of_reason() {
     let mut rig = rig(Version::V5, 2);
     let token = rig.take_in(QoS::ExactlyOnce, 1);
     rig.acknowledge(token);
@@ -76,14 +76,14 @@ fn a_pubcomp_gives_a_place_back_whatever_it_says() {
     rig.take_in(QoS::AtLeastOnce, 2);
     rig.take_in(QoS::AtLeastOnce, 3);
     rig.handle(Packet::PubRel(ack(1, SUCCESS))).unwrap();
-    assert_eq!(rig.said(), [Said::Comp(1, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND)]);
+    assert_eq!(rig.said(), [ServerPacket::Comp(1, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND)]);
     assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 4), None, "the client has heard PUBCOMP");
 }
 
-/// A publish retransmitted on this connection has taken a place here. Its refusal frees this place, and must not use
-/// one of the extra places of the previous test.
+/// A publish retransmitted on this connection consumes quota here. Rejecting it releases that quota, and must not use
+/// up the extra allowance from the previous test.
 #[test]
-fn a_refused_repetition_gives_its_place_back() {
+fn rejected_retransmission_releases_quota() {
     let mut rig = rig(Version::V5, 1);
     let token = rig.take_in(QoS::ExactlyOnce, 1);
     rig.reconnect();
@@ -95,15 +95,15 @@ fn a_refused_repetition_gives_its_place_back() {
     assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 5), EXCEEDED);
 }
 
-/// The extra places must not remove the limit: a client that releases unknown identifiers can have at most twice the
-/// Receive Maximum unanswered.
+/// The extra allowance must not defeat the limit: a client that releases unknown identifiers can have at most twice the
+/// Receive Maximum outstanding.
 #[test]
-fn releases_of_nothing_do_not_lift_the_bound() {
+fn bogus_pubrels_cannot_bypass_receive_maximum() {
     let mut rig = rig(Version::V5, 10);
     let mut taken = 0_u16;
     for packet_id in 1..=1000 {
         match rig.handle(Packet::Publish(publish(QoS::AtLeastOnce, packet_id))) {
-            Ok(Step::Publish { .. }) => taken += 1,
+            Ok(SessionStep::Publish { .. }) => taken += 1,
             other => {
                 assert_eq!(other.unwrap_err().reason, ReasonCode::RECEIVE_MAXIMUM_EXCEEDED);
                 break;
@@ -116,7 +116,7 @@ fn releases_of_nothing_do_not_lift_the_bound() {
 
 /// There is no Receive Maximum before 5.0, so a client may use all packet identifiers.
 #[test]
-fn before_5_0_every_identifier_may_be_in_flight() {
+fn v3_clients_have_no_receive_maximum() {
     for version in [Version::V31, Version::V311] {
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
             let mut rig = rig(version, 2);

@@ -1,25 +1,25 @@
-//! Retransmission on a new connection: PUBRELs, publishes with DUP, their order and identifiers (MQTT 5.0, 4.4, 4.6).
+//! Retransmission on a new connection: PUBRELs, DUP publishes, and their order and identifiers (MQTT 5.0, 4.4, 4.6).
 
 use primer_core::backlog::Position;
 
-use super::rig::{Rig, SUCCESS, Said, VERSIONS, ack, connect, delivery, publish_ids};
+use super::rig::{Rig, SUCCESS, ServerPacket, VERSIONS, ack, connect, delivery, publish_ids};
 use crate::{
     ReasonCode, Version,
     codec::packet::{Packet, QoS},
-    session::{Sent, Step},
+    session::{Sent, SessionStep},
 };
 
 const MIXED: [QoS; 4] = [QoS::AtLeastOnce, QoS::ExactlyOnce, QoS::ExactlyOnce, QoS::AtLeastOnce];
 
-/// Sends all due retransmissions, each with the QoS of its position in [`MIXED`].
-fn send_mixed_again(rig: &mut Rig) -> Vec<(u64, u16, bool)> {
+/// Sends all pending retransmissions, each with the QoS for its position in [`MIXED`].
+fn retransmit_mixed(rig: &mut Rig) -> Vec<(u64, u16, bool)> {
     let mut sent = Vec::new();
     while let Some(resend) = rig.session.next_resend() {
         let position = resend.position.0;
         let qos = MIXED[usize::try_from(position).unwrap()];
         assert_eq!(rig.session.send_again(resend, &delivery(qos), &mut rig.out), Sent::Written);
         let said = rig.said();
-        assert!(matches!(&said[..], [Said::Publish { qos: written, .. }] if *written == qos));
+        assert!(matches!(&said[..], [ServerPacket::Publish { qos: written, .. }] if *written == qos));
         sent.extend(publish_ids(&said).into_iter().map(|(id, dup)| (position, id, dup)));
     }
     sent
@@ -27,7 +27,7 @@ fn send_mixed_again(rig: &mut Rig) -> Vec<(u64, u16, bool)> {
 
 /// [MQTT-4.4.0-1], [MQTT-3.3.1-1], [MQTT-4.6.0-1], [MQTT-4.6.0-6]
 #[test]
-fn publishes_are_repeated_in_their_order_with_their_identifiers_and_dup() {
+fn retransmissions_keep_order_and_ids_and_set_dup() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         for (position, qos) in MIXED.into_iter().enumerate() {
@@ -36,7 +36,7 @@ fn publishes_are_repeated_in_their_order_with_their_identifiers_and_dup() {
         for _ in 0..3 {
             assert_eq!(rig.reconnect(), [], "no publish is written before it is asked for");
             assert_eq!(rig.session.credit(), 0, "new messages come after the old ones");
-            assert_eq!(send_mixed_again(&mut rig), [(0, 1, true), (1, 2, true), (2, 3, true), (3, 4, true)]);
+            assert_eq!(retransmit_mixed(&mut rig), [(0, 1, true), (1, 2, true), (2, 3, true), (3, 4, true)]);
             assert!(rig.session.credit() > 0);
         }
         rig.send(QoS::AtLeastOnce, 9);
@@ -45,7 +45,7 @@ fn publishes_are_repeated_in_their_order_with_their_identifiers_and_dup() {
 }
 
 #[test]
-fn what_is_settled_is_not_repeated() {
+fn settled_messages_are_not_retransmitted() {
     let mut rig = Rig::connected(Version::V5);
     for (position, qos) in MIXED.into_iter().enumerate() {
         rig.send(qos, position as u64);
@@ -53,12 +53,12 @@ fn what_is_settled_is_not_repeated() {
     rig.handle(Packet::PubAck(ack(1, SUCCESS))).unwrap();
     rig.handle(Packet::PubRec(ack(3, ReasonCode::UNSPECIFIED_ERROR))).unwrap();
     rig.reconnect();
-    assert_eq!(send_mixed_again(&mut rig), [(1, 2, true), (3, 4, true)]);
+    assert_eq!(retransmit_mixed(&mut rig), [(1, 2, true), (3, 4, true)]);
 }
 
 /// [MQTT-4.6.0-4]: PUBRELs are sent in the order of their PUBRECs, on every connection until PUBCOMP.
 #[test]
-fn pubrels_are_repeated_in_the_order_of_the_pubrecs() {
+fn pubrels_are_resent_in_pubrec_order() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         for position in 0..4 {
@@ -67,18 +67,18 @@ fn pubrels_are_repeated_in_the_order_of_the_pubrecs() {
         for packet_id in [3, 1] {
             rig.handle(Packet::PubRec(ack(packet_id, SUCCESS))).unwrap();
         }
-        assert_eq!(rig.reconnect(), [Said::Rel(3, SUCCESS), Said::Rel(1, SUCCESS)]);
+        assert_eq!(rig.reconnect(), [ServerPacket::Rel(3, SUCCESS), ServerPacket::Rel(1, SUCCESS)]);
         assert_eq!(rig.send_again(QoS::ExactlyOnce), [1, 3]);
         rig.handle(Packet::PubRec(ack(2, SUCCESS))).unwrap();
         rig.handle(Packet::PubComp(ack(3, SUCCESS))).unwrap();
-        assert_eq!(rig.reconnect(), [Said::Rel(1, SUCCESS), Said::Rel(2, SUCCESS)]);
+        assert_eq!(rig.reconnect(), [ServerPacket::Rel(1, SUCCESS), ServerPacket::Rel(2, SUCCESS)]);
         assert_eq!(rig.send_again(QoS::ExactlyOnce), [3]);
     }
 }
 
-/// [MQTT-3.3.4-7], 4.9: the Receive Maximum of the current connection also applies to retransmissions.
+/// [MQTT-3.3.4-7], 4.9: the current connection's Receive Maximum also applies to retransmissions.
 #[test]
-fn a_smaller_window_holds_for_what_is_repeated() {
+fn retransmissions_respect_smaller_window() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         for position in 0..6 {
@@ -99,9 +99,9 @@ fn a_smaller_window_holds_for_what_is_repeated() {
     }
 }
 
-/// 4.9: a PUBREL takes no place, so its PUBCOMP frees none.
+/// 4.9: a PUBREL consumes no quota, so its PUBCOMP releases none.
 #[test]
-fn a_pubcomp_of_an_earlier_connection_gives_no_place() {
+fn pubcomp_for_earlier_connection_adds_no_credit() {
     let mut rig = Rig::connected(Version::V5);
     rig.send(QoS::ExactlyOnce, 0);
     rig.handle(Packet::PubRec(ack(1, SUCCESS))).unwrap();
@@ -116,7 +116,7 @@ fn a_pubcomp_of_an_earlier_connection_gives_no_place() {
 /// [MQTT-4.3.3-6]: a client may answer a publish of the earlier connection on the new one. After PUBREL the PUBLISH is
 /// not sent again, and the identifier stays in use until PUBCOMP.
 #[test]
-fn a_late_pubrec_overtakes_the_repetition() {
+fn late_pubrec_cancels_retransmission() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         rig.send(QoS::ExactlyOnce, 0);
@@ -125,19 +125,19 @@ fn a_late_pubrec_overtakes_the_repetition() {
         assert_eq!(rig.send_again(QoS::ExactlyOnce), [0]);
         rig.said();
         let step = rig.handle(Packet::PubRec(ack(2, SUCCESS)));
-        assert!(matches!(step, Ok(Step::Delivered { position: Position(1), .. })), "{step:?}");
-        assert_eq!(rig.said(), [Said::Rel(2, SUCCESS)]);
+        assert!(matches!(step, Ok(SessionStep::Delivered { position: Position(1), .. })), "{step:?}");
+        assert_eq!(rig.said(), [ServerPacket::Rel(2, SUCCESS)]);
         rig.handle(Packet::PubRec(ack(1, SUCCESS))).unwrap();
         rig.handle(Packet::PubComp(ack(1, SUCCESS))).unwrap();
         rig.said();
         assert_eq!(rig.session.next_resend(), None, "PUBLISH after PUBREL");
         assert_eq!(rig.session.in_flight(), 1);
-        assert_eq!(rig.reconnect(), [Said::Rel(2, SUCCESS)], "PUBCOMP is still due");
+        assert_eq!(rig.reconnect(), [ServerPacket::Rel(2, SUCCESS)], "PUBCOMP is still due");
     }
 }
 
 #[test]
-fn a_late_puback_spares_the_repetition() {
+fn late_puback_cancels_retransmission() {
     let mut rig = Rig::connected(Version::V311);
     for position in 0..3 {
         rig.send(QoS::AtLeastOnce, position);
@@ -150,7 +150,7 @@ fn a_late_puback_spares_the_repetition() {
 
 /// A client that reconnects with a smaller Maximum Packet Size loses the messages that exceed it [MQTT-3.1.2-25].
 #[test]
-fn a_repetition_that_is_too_large_now_ends_its_exchange() {
+fn oversized_retransmission_ends_exchange() {
     let mut rig = Rig::connected(Version::V5);
     rig.send(QoS::AtLeastOnce, 0);
     rig.accept(&connect(Version::V5), |terms| terms.packet_bytes_max = 10);
@@ -160,7 +160,7 @@ fn a_repetition_that_is_too_large_now_ends_its_exchange() {
 }
 
 #[test]
-fn an_exchange_without_its_message_is_given_up() {
+fn give_up_ends_exchange_without_using_credit() {
     let mut rig = Rig::connected(Version::V5);
     rig.send(QoS::AtLeastOnce, 0);
     rig.send(QoS::AtLeastOnce, 1);
@@ -173,7 +173,7 @@ fn an_exchange_without_its_message_is_given_up() {
 
 /// If the connection ends before a retransmission is written, the next connection retransmits the publish.
 #[test]
-fn a_repetition_that_was_not_written_is_asked_for_again() {
+fn unwritten_retransmission_is_retried_on_reconnect() {
     let mut rig = Rig::connected(Version::V5);
     rig.send(QoS::AtLeastOnce, 0);
     rig.reconnect();
@@ -184,10 +184,10 @@ fn a_repetition_that_was_not_written_is_asked_for_again() {
     assert_eq!(rig.send_again(QoS::AtLeastOnce), [0]);
 }
 
-/// After a clean start nothing is retransmitted. Identifiers continue, so a late answer for the old
-/// session matches no new message.
+/// Nothing is retransmitted after a clean start. Identifiers keep counting up, so a late acknowledgment for the old
+/// session cannot match a new message.
 #[test]
-fn a_clean_start_repeats_nothing() {
+fn clean_start_retransmits_nothing() {
     let mut rig = Rig::connected(Version::V5);
     rig.send(QoS::AtLeastOnce, 0);
     rig.send(QoS::ExactlyOnce, 1);
@@ -202,17 +202,17 @@ fn a_clean_start_repeats_nothing() {
 
 /// A client may reconnect with another protocol version; the exchanges continue.
 #[test]
-fn a_session_goes_on_in_another_version() {
+fn session_resumes_across_protocol_versions() {
     let mut rig = Rig::connected(Version::V5);
     rig.send(QoS::AtLeastOnce, 0);
     rig.send(QoS::ExactlyOnce, 1);
     rig.handle(Packet::PubRec(ack(2, SUCCESS))).unwrap();
     let token = rig.take_in(QoS::ExactlyOnce, 7);
     rig.version = Version::V311;
-    assert_eq!(rig.reconnect(), [Said::Rel(2, SUCCESS)]);
+    assert_eq!(rig.reconnect(), [ServerPacket::Rel(2, SUCCESS)]);
     assert_eq!(rig.send_again(QoS::AtLeastOnce), [0]);
     assert_eq!(publish_ids(&rig.said()), [(1, true)]);
-    assert!(matches!(rig.handle(Packet::Publish(super::rig::publish(QoS::ExactlyOnce, 7))), Ok(Step::Nothing)));
+    assert!(matches!(rig.handle(Packet::Publish(super::rig::publish(QoS::ExactlyOnce, 7))), Ok(SessionStep::Nothing)));
     rig.acknowledge(token);
-    assert_eq!(rig.said(), [Said::Rec(7, SUCCESS)]);
+    assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)]);
 }

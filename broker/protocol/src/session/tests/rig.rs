@@ -1,8 +1,8 @@
-//! Test rig: a session with its buffer, decoded packets of the server, and commits on demand.
+//! Test rig: a session with its output buffer, decoded server packets, and on-demand commits.
 
 use primer_core::{
     backlog::Position,
-    commit::{Committed, Notifier, Outcome as Decision},
+    commit::{CommitNotifier, Committed, Outcome as Decision},
 };
 
 use crate::{
@@ -12,15 +12,15 @@ use crate::{
         packet::{Ack, Connect, Packet, PacketId, Publish, QoS},
         properties::Properties,
     },
-    session::{ConnAckOptions, Delivery, Opening, PublishToken, Sent, ServerOptions, Session, Step, Terms},
+    session::{ConnAckOptions, Delivery, Opening, PublishToken, Sent, ServerOptions, Session, SessionStep, Terms},
 };
 
 pub(super) const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
 pub(super) const SUCCESS: ReasonCode = ReasonCode::SUCCESS;
 
-/// A packet of the server, as decoded by the client.
+/// A server packet, as decoded by the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Said {
+pub(super) enum ServerPacket {
     Greeted { session_present: bool },
     Publish { id: Option<u16>, dup: bool, qos: QoS, topic: String, alias: Option<u16>, payload: Vec<u8> },
     Ack(u16, ReasonCode),
@@ -30,13 +30,13 @@ pub(super) enum Said {
     Other(String),
 }
 
-/// Decodes all packets of the server in the client's role. Panics on incomplete packets.
-pub(super) fn said(bytes: &[u8], version: Version) -> Vec<Said> {
+/// Decodes all server packets in the client role. Panics on an incomplete packet.
+pub(super) fn said(bytes: &[u8], version: Version) -> Vec<ServerPacket> {
     packets(bytes, version)
         .into_iter()
         .map(|packet| match packet {
-            Packet::ConnAck(connack) => Said::Greeted { session_present: connack.session_present },
-            Packet::Publish(publish) => Said::Publish {
+            Packet::ConnAck(connack) => ServerPacket::Greeted { session_present: connack.session_present },
+            Packet::Publish(publish) => ServerPacket::Publish {
                 id: publish.packet_id.map(PacketId::get),
                 dup: publish.dup,
                 qos: publish.qos,
@@ -44,11 +44,11 @@ pub(super) fn said(bytes: &[u8], version: Version) -> Vec<Said> {
                 alias: publish.topic_alias,
                 payload: publish.payload.to_vec(),
             },
-            Packet::PubAck(ack) => Said::Ack(ack.packet_id.get(), ack.reason),
-            Packet::PubRec(ack) => Said::Rec(ack.packet_id.get(), ack.reason),
-            Packet::PubRel(ack) => Said::Rel(ack.packet_id.get(), ack.reason),
-            Packet::PubComp(ack) => Said::Comp(ack.packet_id.get(), ack.reason),
-            other => Said::Other(format!("{other:?}")),
+            Packet::PubAck(ack) => ServerPacket::Ack(ack.packet_id.get(), ack.reason),
+            Packet::PubRec(ack) => ServerPacket::Rec(ack.packet_id.get(), ack.reason),
+            Packet::PubRel(ack) => ServerPacket::Rel(ack.packet_id.get(), ack.reason),
+            Packet::PubComp(ack) => ServerPacket::Comp(ack.packet_id.get(), ack.reason),
+            other => ServerPacket::Other(format!("{other:?}")),
         })
         .collect()
 }
@@ -72,7 +72,7 @@ pub(super) fn packets(bytes: &[u8], version: Version) -> Vec<Packet<'_>> {
 
 /// Returns the proof for `token`. `reached` is true if the publish reached a destination.
 pub(super) fn committed<T: std::fmt::Debug>(token: T, reached: bool) -> Committed<T> {
-    let mut notifier = Notifier::default();
+    let mut notifier = CommitNotifier::default();
     let ack = notifier.open(token);
     if reached {
         notifier.reach(ack);
@@ -99,7 +99,7 @@ pub(super) fn quiet() -> ServerOptions {
     }
 }
 
-/// A CONNECT without special fields.
+/// A plain CONNECT with no optional fields.
 pub(super) fn connect(version: Version) -> Connect<'static> {
     Connect {
         version,
@@ -161,21 +161,21 @@ impl Rig {
         Self { session: Session::default(), options, version, out: Vec::new() }
     }
 
-    /// Returns a session with a connection whose CONNACK has been read.
+    /// Returns a connected session whose CONNACK has already been read.
     pub(super) fn connected(version: Version) -> Self {
         Self::connected_with(version, |_| ())
     }
 
-    /// Returns a session with a connection under changed terms.
+    /// Returns a connected session whose terms have been modified by `change`.
     pub(super) fn connected_with(version: Version, change: impl FnOnce(&mut Terms)) -> Self {
         let mut rig = Self::new(version, quiet());
         rig.accept(&connect(version), change);
         rig
     }
 
-    /// Begins a connection and returns the packets after CONNACK. There is no connection if the CONNACK exceeds the
-    /// client's maximum packet size.
-    pub(super) fn accept(&mut self, connect: &Connect<'_>, change: impl FnOnce(&mut Terms)) -> Vec<Said> {
+    /// Starts a connection and returns the packets that follow CONNACK. No connection is established if the CONNACK
+    /// exceeds the client's maximum packet size.
+    pub(super) fn accept(&mut self, connect: &Connect<'_>, change: impl FnOnce(&mut Terms)) -> Vec<ServerPacket> {
         let mut terms = Terms::negotiate(connect, &self.options).unwrap();
         change(&mut terms);
         self.session.detach();
@@ -186,27 +186,27 @@ impl Rig {
             return Vec::new();
         }
         let mut said = self.said();
-        assert!(matches!(said.remove(0), Said::Greeted { .. }), "CONNACK comes first [MQTT-3.2.0-1]");
+        assert!(matches!(said.remove(0), ServerPacket::Greeted { .. }), "CONNACK comes first [MQTT-3.2.0-1]");
         said
     }
 
-    /// Closes the connection and begins the next one, like [`accept`](Self::accept).
-    pub(super) fn reconnect(&mut self) -> Vec<Said> {
+    /// Closes the connection and starts the next one, like [`accept`](Self::accept).
+    pub(super) fn reconnect(&mut self) -> Vec<ServerPacket> {
         self.accept(&connect(self.version), |_| ())
     }
 
-    pub(super) fn reconnect_with_window(&mut self, window: u16) -> Vec<Said> {
+    pub(super) fn reconnect_with_window(&mut self, window: u16) -> Vec<ServerPacket> {
         self.accept(&connect(self.version), |terms| terms.window = window)
     }
 
-    pub(super) fn handle<'a>(&mut self, packet: Packet<'a>) -> Result<Step<'a>, Violation> {
+    pub(super) fn handle<'a>(&mut self, packet: Packet<'a>) -> Result<SessionStep<'a>, Violation> {
         self.session.handle(packet, &mut self.out)
     }
 
     /// Handles a publish that must be routed, and returns its token.
     pub(super) fn take_in(&mut self, qos: QoS, packet_id: u16) -> PublishToken {
         match self.handle(Packet::Publish(publish(qos, packet_id))) {
-            Ok(Step::Publish { token: Some(token), .. }) => token,
+            Ok(SessionStep::Publish { token: Some(token), .. }) => token,
             other => panic!("no token: {other:?}"),
         }
     }
@@ -219,12 +219,12 @@ impl Rig {
         self.session.refuse(token, reason, "no room", &mut self.out)
     }
 
-    /// Sends a new message at `position` of the queue, if the connection allows.
+    /// Sends a new message at queue position `position`, if the connection allows it.
     pub(super) fn send(&mut self, qos: QoS, position: u64) -> Sent {
         self.session.send(&delivery(qos), Position(position), &mut self.out)
     }
 
-    /// Sends all due retransmissions and returns their positions.
+    /// Sends all pending retransmissions and returns their positions.
     pub(super) fn send_again(&mut self, qos: QoS) -> Vec<u64> {
         let mut positions = Vec::new();
         while let Some(resend) = self.session.next_resend() {
@@ -235,16 +235,16 @@ impl Rig {
     }
 
     /// Returns the packets written since the last call.
-    pub(super) fn said(&mut self) -> Vec<Said> {
+    pub(super) fn said(&mut self) -> Vec<ServerPacket> {
         said(&std::mem::take(&mut self.out), self.version)
     }
 }
 
 /// Returns the packet identifiers and DUP flags of the publishes in `said`.
-pub(super) fn publish_ids(said: &[Said]) -> Vec<(u16, bool)> {
+pub(super) fn publish_ids(said: &[ServerPacket]) -> Vec<(u16, bool)> {
     said.iter()
         .filter_map(|said| match said {
-            Said::Publish { id: Some(id), dup, .. } => Some((*id, *dup)),
+            ServerPacket::Publish { id: Some(id), dup, .. } => Some((*id, *dup)),
             _ => None,
         })
         .collect()

@@ -1,4 +1,4 @@
-//! Simulation of a server's session with its queue and a client, on a connection that is interrupted repeatedly.
+//! Simulates a server session, its queue and a client over a connection that is repeatedly interrupted.
 //!
 //! There are no threads and no clocks: the seed determines every event. `SEEDS=5000` runs 5,000 seeds,
 //! `SEEDS=17..18` only seed 17.
@@ -27,7 +27,7 @@ fn seeds() -> Range<u64> {
     }
 }
 
-/// Runs a seed. The panic message of a failure names the seed.
+/// Runs one seed. On failure, the panic message includes the seed.
 fn run(seed: u64) -> (Vec<u8>, Tally) {
     std::panic::catch_unwind(|| world::run(seed)).unwrap_or_else(|failure| {
         let text = failure.downcast_ref::<String>().map(String::as_str);
@@ -38,7 +38,7 @@ fn run(seed: u64) -> (Vec<u8>, Tally) {
 
 #[test]
 #[ignore = "slow"]
-fn every_promise_is_kept_whatever_is_cut() {
+fn delivery_guarantees_hold_across_disconnects() {
     let mut sum = Tally::default();
     let seeds = seeds();
     let is_search = seeds.end - seeds.start >= SEEDS.end;
@@ -48,9 +48,9 @@ fn every_promise_is_kept_whatever_is_cut() {
     assert!(!is_search || sum.rare(50).is_empty(), "hardly ever: {:?} of {sum:?}", sum.rare(50));
 }
 
-/// Running a seed again must repeat every event.
+/// Rerunning a seed must reproduce every event.
 #[test]
-fn a_seed_does_the_same_twice() {
+fn simulation_is_deterministic_per_seed() {
     for seed in [1, 2, 3, 1 << 40] {
         assert_eq!(run(seed), run(seed));
     }

@@ -1,6 +1,6 @@
-//! Comparison of the codec with mqttbytes 0.6: each decodes the packets of the other.
+//! Differential tests against mqttbytes 0.6: each codec decodes the other's packets.
 //!
-//! `v4` and `v5` exclude packets that mqttbytes does not support or handles incorrectly, each with the reason.
+//! `v4` and `v5` exclude packets that mqttbytes does not support or mishandles, with the reason for each.
 
 mod v4;
 mod v5;
@@ -17,34 +17,34 @@ use primer_mqtt::{
 
 const SENDERS: [Role; 2] = [Role::Client, Role::Server];
 
-/// A packet in the types of mqttbytes 0.6, for one protocol version.
-trait Theirs: Sized + PartialEq + std::fmt::Debug {
+/// A packet in mqttbytes 0.6 types, for one protocol version.
+trait MqttbytesPacket: Sized + PartialEq + std::fmt::Debug {
     const VERSION: Version;
 
     /// Converts a packet. Returns `None` if mqttbytes does not support it.
     fn from_ours(packet: &Packet<'_>) -> Option<Self>;
     /// Returns true if mqttbytes decodes the packet correctly.
-    fn is_read_right(packet: &Packet<'_>) -> bool;
+    fn decodes_correctly(packet: &Packet<'_>) -> bool;
     /// Returns true if mqttbytes encodes the packet correctly.
-    fn is_written_right(packet: &Packet<'_>) -> bool;
+    fn encodes_correctly(packet: &Packet<'_>) -> bool;
     fn read(bytes: &mut BytesMut) -> Self;
     fn write(&self, bytes: &mut BytesMut);
 }
 
-fn compare<T: Theirs>(kind: Kind, sender: Role, choices: &[u8]) {
+fn compare<T: MqttbytesPacket>(kind: Kind, sender: Role, choices: &[u8]) {
     let sample = Sample::new(kind, T::VERSION, sender, &mut Source::new(choices));
     let packet = sample.packet();
     let Some(theirs) = T::from_ours(&packet) else {
         return;
     };
-    if T::is_read_right(&packet) {
+    if T::decodes_correctly(&packet) {
         let mut ours = Vec::new();
         encode(&packet, T::VERSION, &mut ours).unwrap();
         let mut bytes = BytesMut::from(&ours[..]);
         assert_eq!(T::read(&mut bytes), theirs, "mqttbytes reads what we encode");
         assert!(bytes.is_empty());
     }
-    if T::is_written_right(&packet) {
+    if T::encodes_correctly(&packet) {
         let mut bytes = BytesMut::new();
         theirs.write(&mut bytes);
         let version = if kind == Kind::Connect { None } else { Some(T::VERSION) };
@@ -58,7 +58,7 @@ fn compare<T: Theirs>(kind: Kind, sender: Role, choices: &[u8]) {
     }
 }
 
-fn compare_all<T: Theirs>(choices: &[u8]) {
+fn compare_all<T: MqttbytesPacket>(choices: &[u8]) {
     for sender in SENDERS {
         for kind in kinds(sender, T::VERSION) {
             compare::<T>(kind, sender, choices);
@@ -74,12 +74,12 @@ proptest::proptest! {
     })]
 
     #[test]
-    fn mqtt_3_1_1(choices in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..250)) {
+    fn v311_codec_agrees_with_mqttbytes(choices in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..250)) {
         compare_all::<mqttbytes::v4::Packet>(&choices);
     }
 
     #[test]
-    fn mqtt_5(choices in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..250)) {
+    fn v5_codec_agrees_with_mqttbytes(choices in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..250)) {
         compare_all::<mqttbytes::v5::Packet>(&choices);
     }
 }
@@ -92,7 +92,7 @@ const fn qos(qos: QoS) -> mqttbytes::QoS {
     }
 }
 
-/// Returns the user name and password. mqttbytes supports only text passwords, and handles an empty field as absent.
+/// Returns the user name and password. mqttbytes only supports text passwords, and treats an empty field as absent.
 fn login(connect: &Connect<'_>) -> Option<Option<(String, String)>> {
     let password = String::from_utf8(connect.password.unwrap_or_default().to_vec()).ok()?;
     let username = connect.username.unwrap_or_default().to_owned();
@@ -100,7 +100,7 @@ fn login(connect: &Connect<'_>) -> Option<Option<(String, String)>> {
     Some((!is_absent).then_some((username, password)))
 }
 
-/// Returns false if mqttbytes would omit an empty user name and write a password alone, which 3.1.1 forbids.
-fn writes_login_right(connect: &Connect<'_>) -> bool {
+/// Returns false if mqttbytes would omit an empty user name and write only a password, which 3.1.1 forbids.
+fn encodes_login_correctly(connect: &Connect<'_>) -> bool {
     connect.version.is_v5() || connect.username.is_some_and(|name| !name.is_empty()) || connect.password.is_none()
 }

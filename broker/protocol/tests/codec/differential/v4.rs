@@ -1,6 +1,6 @@
-//! MQTT 3.1.1 in the types of mqttbytes 0.6.
+//! Converts MQTT 3.1.1 packets to mqttbytes 0.6 types.
 
-use super::{Theirs, login, qos, writes_login_right};
+use super::{MqttbytesPacket, encodes_login_correctly, login, qos};
 use bytes::{Bytes, BytesMut};
 use mqttbytes::v4::{
     self, ConnAck, Connect, ConnectReturnCode, Disconnect, LastWill, Login, Packet, PingReq, PingResp, PubAck, PubComp,
@@ -8,7 +8,7 @@ use mqttbytes::v4::{
 };
 use primer_mqtt::{Version, codec::packet as ours};
 
-impl Theirs for Packet {
+impl MqttbytesPacket for Packet {
     const VERSION: Version = Version::V311;
 
     fn from_ours(packet: &ours::Packet<'_>) -> Option<Self> {
@@ -53,13 +53,13 @@ impl Theirs for Packet {
         })
     }
 
-    fn is_read_right(_: &ours::Packet<'_>) -> bool {
+    fn decodes_correctly(_: &ours::Packet<'_>) -> bool {
         true
     }
 
-    fn is_written_right(packet: &ours::Packet<'_>) -> bool {
+    fn encodes_correctly(packet: &ours::Packet<'_>) -> bool {
         match packet {
-            ours::Packet::Connect(connect) => writes_login_right(connect),
+            ours::Packet::Connect(connect) => encodes_login_correctly(connect),
             _ => true,
         }
     }

@@ -1,6 +1,6 @@
-//! MQTT 5.0 in the types of mqttbytes 0.6, which has no AUTH.
+//! Converts MQTT 5.0 packets to mqttbytes 0.6 types, which don't include AUTH.
 
-use super::{Theirs, login, qos, writes_login_right};
+use super::{MqttbytesPacket, encodes_login_correctly, login, qos};
 use bytes::{Bytes, BytesMut};
 use mqttbytes::v5::{
     self, ConnAck, ConnAckProperties, Connect, ConnectProperties, ConnectReturnCode as Code, Disconnect,
@@ -18,14 +18,14 @@ use primer_mqtt::{
     },
 };
 
-/// Converts a number to a reason code of mqttbytes.
+/// Converts a number to an mqttbytes reason code.
 macro_rules! reason {
     ($type:ident, $code:expr, [$($variant:ident)*]) => {
         [$($type::$variant),*].into_iter().find(|&known| known as u8 == $code)?
     };
 }
 
-/// Builds an acknowledgement. The property types of mqttbytes have the same fields but different names.
+/// Builds an acknowledgment. The mqttbytes property types have the same fields but different names.
 macro_rules! ack {
     ($type:ident, $properties:ident, $reason:ident, $ack:expr, [$($variant:ident)*]) => {
         Self::$type($type {
@@ -39,7 +39,7 @@ macro_rules! ack {
     };
 }
 
-impl Theirs for Packet {
+impl MqttbytesPacket for Packet {
     const VERSION: Version = Version::V5;
 
     fn from_ours(packet: &ours::Packet<'_>) -> Option<Self> {
@@ -84,23 +84,23 @@ impl Theirs for Packet {
         })
     }
 
-    fn is_read_right(packet: &ours::Packet<'_>) -> bool {
+    fn decodes_correctly(packet: &ours::Packet<'_>) -> bool {
         let properties = match packet {
             ours::Packet::Publish(publish) => publish.properties,
             ours::Packet::Subscribe(subscribe) => subscribe.properties,
             _ => return true,
         };
-        // mqttbytes counts each subscription identifier one byte too long, and may therefore skip
-        // the properties after it.
+        // mqttbytes overcounts each subscription identifier by one byte, and may therefore skip the properties after
+        // it.
         match properties.iter().position(|property| matches!(property, Property::SubscriptionId(_))) {
             Some(at) => properties.iter().count() == at + 1,
             None => true,
         }
     }
 
-    fn is_written_right(packet: &ours::Packet<'_>) -> bool {
+    fn encodes_correctly(packet: &ours::Packet<'_>) -> bool {
         match packet {
-            ours::Packet::Connect(connect) => writes_login_right(connect),
+            ours::Packet::Connect(connect) => encodes_login_correctly(connect),
             // mqttbytes omits the property length if there are no properties.
             ours::Packet::ConnAck(connack) => !connack.properties.is_empty(),
             _ => true,

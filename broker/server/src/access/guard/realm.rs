@@ -1,7 +1,7 @@
-//! Users and rules of a realm: of one listener, or of all listeners without files of their own.
+//! The users and rules of a realm: either one listener, or all listeners without their own files.
 //!
-//! A client with rules in its grant is judged by those and the ACL file. For any other client the roles of the dynamic
-//! security file come first, and then the ACL file. The methods about topics return `None` if there are no rules.
+//! A client whose grant has rules is checked against those rules and the ACL file. For any other client, the dynamic
+//! security roles apply first, followed by the ACL file. The topic checks return `None` if there are no rules.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,26 +13,26 @@ use std::{
 
 use primer::Node;
 use primer_access::{
-    Accounts, Acl, AclLine, Client, DynamicSecurity, Passwords, Reading, Rights, acl::Access, fingerprint,
-    limits::FILE_BYTES_MAX,
+    Accounts, Acl, AclLine, Client, ClientPermissions, DynamicSecurity, Passwords, ReadCoverage, acl::Access,
+    fingerprint, limits::FILE_BYTES_MAX,
 };
 use primer_mqtt::{ReasonCode, auth::scram::Credentials};
 
 use super::{AccessError, AccessFiles, AccessOptions};
 use crate::access::{Action, Attempt, AuthDecision, Authority, Identity, Scope, SecretRef};
 
-/// Fingerprints of files, by a name for the operator. `None` stands for a file that is not configured.
+/// File fingerprints, keyed by display name. `None` means that the file is not configured.
 pub(crate) type Fingerprints = BTreeMap<String, Option<String>>;
 
 const PASSWORD_FILE: &str = "password file";
 const ACL_FILE: &str = "ACL file";
 
-/// Users and rules in force. Each of the two has one source: the files, or the accounts.
+/// The users and rules in effect. Each has a single source: either the files or the accounts.
 #[derive(Debug, Clone)]
 pub(crate) struct Realm {
-    /// File from which the users come; `None` if they come from the accounts.
+    /// File that the users come from, or `None` if they come from the accounts.
     pub(crate) users_file: Option<PathBuf>,
-    /// File from which the rules come; `None` if they come from the accounts.
+    /// File that the rules come from, or `None` if they come from the accounts.
     pub(crate) rules_file: Option<PathBuf>,
     acl_file: Option<PathBuf>,
     pub(super) fingerprints: Fingerprints,
@@ -42,7 +42,7 @@ pub(crate) struct Realm {
     security: Option<Arc<DynamicSecurity>>,
     /// The same file as a source of rules.
     pub(crate) roles: Option<Arc<DynamicSecurity>>,
-    /// Users and rules of the cluster; `None` before the first command about them, and for a listener's own realm.
+    /// The cluster's users and rules. `None` until the first accounts command, and for a listener's own realm.
     pub(super) accounts: Option<Arc<Accounts>>,
     pub(super) users: BTreeMap<Box<str>, Credentials>,
     pub(crate) authorities: Vec<Arc<dyn Authority>>,
@@ -72,8 +72,8 @@ impl Realm {
         })
     }
 
-    /// Puts the accounts in the place of the files, as far as the cluster requires a login or a rule. No file at a single
-    /// node can then open what the cluster has closed.
+    /// Replaces the files with the accounts wherever the cluster requires a login or a rule. A file on a single node
+    /// can then never grant access that the cluster has revoked.
     pub(super) fn with_accounts(mut self, accounts: Option<Arc<Accounts>>) -> Self {
         let Some(accounts) = accounts else { return self };
         if accounts.requires_login || self.users_file.is_none() {
@@ -91,7 +91,7 @@ impl Realm {
         Self { accounts: Some(accounts), ..self }
     }
 
-    /// Adds the users and the authorities that are in no file.
+    /// Adds the users and authorities that don't come from a file.
     pub(super) fn with_logins(self, options: &AccessOptions) -> Self {
         let listed = options.users.iter().map(|(name, credentials)| (name.as_str().into(), credentials.clone()));
         Self { users: listed.collect(), authorities: options.authorities.clone(), ..self }
@@ -106,7 +106,7 @@ impl Realm {
             .reduce(usize::saturating_add)
     }
 
-    /// Returns the sorted names of the users, without those of a dynamic security file.
+    /// Returns the sorted user names, excluding those in a dynamic security file.
     pub(crate) fn user_names(&self) -> Vec<String> {
         let with_hashes = self.passwords.iter().flat_map(|all| all.users()).map(|(name, _)| name);
         let names: BTreeSet<&str> = with_hashes.chain(self.users.keys().map(|name| &**name)).collect();
@@ -130,14 +130,14 @@ impl Realm {
         self.has_configured_users() || !self.authorities.is_empty()
     }
 
-    /// Returns true if a command has made a login necessary.
+    /// Returns true if a command has made login mandatory.
     pub(super) fn requires_login(&self) -> bool {
         self.accounts.as_ref().is_some_and(|accounts| accounts.requires_login)
     }
 
-    /// Returns true if a user name needs a proof. The first user of the accounts does not shut out the clients of an
-    /// open broker that send other names.
-    pub(super) fn checks_name(&self, username: &str) -> bool {
+    /// Returns true if a user name must be authenticated. Creating the first account must not lock out an open broker's
+    /// clients that send other names.
+    pub(super) fn requires_authentication(&self, username: &str) -> bool {
         self.has_configured_logins() || self.requires_login() || self.knows(username)
     }
 
@@ -145,38 +145,40 @@ impl Realm {
     pub(crate) fn knows(&self, username: &str) -> bool {
         self.users.contains_key(username)
             || self.passwords.as_ref().is_some_and(|file| file.knows(username))
-            || self.security_of(username).is_some()
+            || self.dynamic_security_for(username).is_some()
     }
 
-    /// Returns true if the user exists, or has rights.
+    /// Returns true if the user exists or has ACL rules.
     pub(super) fn names(&self, username: &str) -> bool {
         self.knows(username) || self.acl.as_ref().is_some_and(|acl| acl.names_user(username))
     }
 
     /// Returns true if the user exists, is not disabled, and may use the client identifier.
     pub(super) fn admits(&self, username: &str, client_id: &str) -> bool {
-        self.security_of(username).map_or_else(|| self.knows(username), |file| file.admits(username, client_id))
+        self.dynamic_security_for(username)
+            .map_or_else(|| self.knows(username), |file| file.admits(username, client_id))
     }
 
     pub(super) fn is_right(&self, username: &str, password: &[u8]) -> bool {
-        // Each name takes the time of all checks, so that clients cannot find out which names exist.
+        // Run every check for every name, so that timing doesn't reveal which names exist.
         let by_passwords = self.passwords.as_ref().is_some_and(|file| file.verify(username, password));
         let by_security = self.security.as_ref().is_some_and(|file| file.verify(username, password));
         let listed = self.users.get(username);
-        let by_list = listed.or_else(|| self.users.values().next()).is_some_and(|one| one.verify(password));
-        match (listed, self.security_of(username)) {
+        let by_list =
+            listed.or_else(|| self.users.values().next()).is_some_and(|credentials| credentials.verify(password));
+        match (listed, self.dynamic_security_for(username)) {
             (Some(_), _) => by_list,
             (None, Some(_)) => by_security,
             (None, None) => by_passwords,
         }
     }
 
-    /// Returns a text that changes with the password of a user; `None` for an unknown user.
+    /// Returns a string that changes whenever the user's password does, or `None` for an unknown user.
     pub(super) fn password_version(&self, username: &str) -> Option<String> {
         if let Some(listed) = self.users.get(username) {
             return Some(fingerprint(format!("{:?}", listed.stored_key).as_bytes()));
         }
-        let hash = match self.security_of(username) {
+        let hash = match self.dynamic_security_for(username) {
             Some(file) => file.hash_of(username),
             None => self.passwords.as_ref()?.hash_of(username),
         };
@@ -197,8 +199,8 @@ impl Realm {
         self.authorities.iter().any(|authority| authority.has_signed(password))
     }
 
-    /// Returns true if a rule of the accounts lets a client publish, whether the cluster requires rules or not.
-    pub(super) fn has_rule_to_write(&self, identity: &Identity, topic: &str) -> bool {
+    /// Returns true if an accounts rule allows the client to publish, whether or not the cluster requires rules.
+    pub(super) fn has_write_rule(&self, identity: &Identity, topic: &str) -> bool {
         self.accounts.as_ref().is_some_and(|accounts| accounts.acl.may_write(client(identity), topic))
     }
 
@@ -207,7 +209,7 @@ impl Realm {
         self.acl.iter().flat_map(|acl| acl.lines_for(client(identity))).map(|line| self.cite(line)).collect()
     }
 
-    /// Returns the rule that gives or denies a client the access to all of `topic`, with its source.
+    /// Returns the rule that grants or denies the client access to all of `topic`, with its source.
     pub(crate) fn covering_rule(&self, identity: &Identity, access: Access, topic: &str) -> Option<String> {
         Some(self.cite(self.acl.as_ref()?.covering_line(client(identity), access, topic)?))
     }
@@ -251,15 +253,15 @@ impl Realm {
         roles.may_read(client(identity), topic).or_else(by_acl).or(Some(false))
     }
 
-    pub(super) fn reading(&self, identity: &Identity, filter: &str) -> Option<Reading> {
+    pub(super) fn reading(&self, identity: &Identity, filter: &str) -> Option<ReadCoverage> {
         let by_acl = || match self.rights(identity) {
             Some(rights) => rights.reading(filter),
             None => Some(self.acl.as_ref()?.reading(client(identity), filter)),
         };
         let Some(roles) = self.roles_for(identity) else { return by_acl() };
-        // The roles may still deny single topics of a subscription that the ACL file allows.
-        let deferred = || Some(by_acl()?.min(Reading::Some));
-        roles.reading(client(identity), filter).or_else(deferred).or(Some(Reading::None))
+        // The roles may still deny individual topics of a subscription that the ACL file allows.
+        let deferred = || Some(by_acl()?.min(ReadCoverage::Some));
+        roles.reading(client(identity), filter).or_else(deferred).or(Some(ReadCoverage::None))
     }
 
     pub(super) fn scope(&self, identity: &Identity, filter: &str) -> Option<Scope> {
@@ -270,7 +272,7 @@ impl Realm {
         }
     }
 
-    /// Returns the rule behind a denial; `None` if there are no rules.
+    /// Returns the rule behind a denial, or `None` if there are no rules.
     pub(super) fn explain(&self, identity: &Identity, topic: &str, action: Action) -> Option<String> {
         if let Some(rule) = self.rights(identity).and_then(|rights| rights.explain(topic, action == Action::Write)) {
             return Some(rule);
@@ -295,29 +297,29 @@ impl Realm {
         self.users_file.is_some() || !self.users.is_empty()
     }
 
-    /// Returns the dynamic security file if it has the user.
-    fn security_of(&self, username: &str) -> Option<&DynamicSecurity> {
+    /// Returns the dynamic security file if it defines the user.
+    fn dynamic_security_for(&self, username: &str) -> Option<&DynamicSecurity> {
         self.security.as_deref().filter(|file| file.knows(username))
     }
 
-    /// Returns the dynamic security file, unless the client has brought its own rights.
+    /// Returns the dynamic security file, unless the client's grant carries its own permissions.
     fn roles_for(&self, identity: &Identity) -> Option<&DynamicSecurity> {
         let has_own = identity.grant.as_ref().is_some_and(|grant| grant.is_superuser || grant.restricts());
         self.roles.as_deref().filter(|_| !has_own)
     }
 
-    fn rights<'r>(&'r self, identity: &'r Identity) -> Option<Rights<'r>> {
-        Some(Rights { acl: self.acl.as_deref(), client: client(identity), grant: identity.grant.as_ref()? })
+    fn rights<'r>(&'r self, identity: &'r Identity) -> Option<ClientPermissions<'r>> {
+        Some(ClientPermissions { acl: self.acl.as_deref(), client: client(identity), grant: identity.grant.as_ref()? })
     }
 }
 
-/// Converts an identity for the ACL. An unverified user name counts as none.
+/// Converts an identity to an ACL client. An unverified user name is treated as absent.
 fn client(identity: &Identity) -> Client<'_> {
     let groups = identity.grant.as_ref().map_or(&[][..], |grant| &grant.groups);
     Client { client_id: &identity.client_id, username: identity.proven(), groups }
 }
 
-/// Content of a file, and its fingerprint.
+/// A file's parsed content and its fingerprint.
 type Parsed<T> = (Arc<T>, String);
 
 fn read_passwords(path: &Path) -> Result<Parsed<Passwords>, AccessError> {
@@ -343,7 +345,7 @@ fn read_security(path: &Path) -> Result<Parsed<DynamicSecurity>, AccessError> {
     Ok((Arc::new(content), fingerprint(&file)))
 }
 
-/// Reads a file up to one byte beyond the size limit. Returns its contents, and true if every local user can read it.
+/// Reads a file, up to one byte beyond the size limit. Returns its contents and whether it is world-readable.
 pub(super) fn read(path: &Path) -> Result<(Vec<u8>, bool), AccessError> {
     use std::os::unix::fs::{FileTypeExt, PermissionsExt};
     let failed = |source| AccessError::Read { path: path.to_owned(), source };

@@ -1,4 +1,4 @@
-//! Logins, reloads, and permissions for topics.
+//! Tests for logins, reloads and topic permissions.
 
 use std::{net::SocketAddr, os::unix::fs::PermissionsExt};
 
@@ -55,7 +55,7 @@ fn identity(username: Option<&str>, peer: &str) -> Identity {
     }
 }
 
-fn may_publish(guard: &Guard, identity: &Identity, topic: &str) -> bool {
+fn may_publish(guard: &AccessGuard, identity: &Identity, topic: &str) -> bool {
     guard.may_publish(identity, topic, QoS::AtLeastOnce, false)
 }
 
@@ -63,11 +63,11 @@ const BAD: Result<Verification, ReasonCode> = Err(ReasonCode::BAD_USER_NAME_OR_P
 const NOT: Result<Verification, ReasonCode> = Err(ReasonCode::NOT_AUTHORIZED);
 
 #[test]
-fn users_of_the_file_and_of_the_list_are_let_in() {
+fn file_and_listed_users_can_log_in() {
     let place = ScratchDir::new("guard");
     let password_file = Some(place.write("passwords", line("alice", "secret") + &line("both", "file")));
     let users = vec![("bob".to_owned(), credentials("bobs")), ("both".to_owned(), credentials("list"))];
-    let guard = Guard::load(AccessOptions {
+    let guard = AccessGuard::load(AccessOptions {
         files: AccessFiles { password_file, ..AccessFiles::default() },
         users,
         ..AccessOptions::default()
@@ -89,7 +89,7 @@ fn users_of_the_file_and_of_the_list_are_let_in() {
 }
 
 #[test]
-fn who_has_no_name_is_let_in_where_that_is_allowed_and_the_listener_decides() {
+fn listener_setting_overrides_allow_anonymous() {
     let place = ScratchDir::new("guard");
     let password_file = Some(place.write("passwords", line("alice", "secret")));
     for allow_anonymous in [false, true] {
@@ -99,7 +99,7 @@ fn who_has_no_name_is_let_in_where_that_is_allowed_and_the_listener_decides() {
             allow_anonymous,
             ..AccessOptions::default()
         };
-        let guard = Guard::load(options).unwrap();
+        let guard = AccessGuard::load(options).unwrap();
         for (listener, wanted) in [(None, allow_anonymous), (Some(true), true), (Some(false), false)] {
             let attempt = Attempt { allow_anonymous: listener, ..attempt(None, None) };
             assert_eq!(guard.authenticate(&attempt).is_ok(), wanted, "{allow_anonymous} {listener:?}");
@@ -109,15 +109,16 @@ fn who_has_no_name_is_let_in_where_that_is_allowed_and_the_listener_decides() {
 }
 
 #[test]
-fn a_name_that_nobody_can_check_is_worth_as_much_as_none() {
-    let guard = |allow_anonymous| Guard::load(AccessOptions { allow_anonymous, ..AccessOptions::default() }).unwrap();
+fn unverified_username_is_treated_as_anonymous() {
+    let guard =
+        |allow_anonymous| AccessGuard::load(AccessOptions { allow_anonymous, ..AccessOptions::default() }).unwrap();
     assert_eq!(guard(true).authenticate(&attempt(Some("alice"), Some("x"))), Ok(Verification::Claimed));
     assert_eq!(guard(false).authenticate(&attempt(Some("alice"), Some("x"))), NOT);
     assert!(!guard(true).is_slow() && !guard(true).offers_scram());
-    // A client that only claims a user name does not get the permissions of that user.
+    // A client that merely claims a user name does not get that user's permissions.
     let place = ScratchDir::new("guard");
     let acl_file = Some(place.write("acl", "topic read a\nuser alice\ntopic write b\npattern read c/%u\n"));
-    let guard = Guard::load(AccessOptions {
+    let guard = AccessGuard::load(AccessOptions {
         files: AccessFiles { acl_file, ..AccessFiles::default() },
         allow_anonymous: true,
         ..AccessOptions::default()
@@ -133,10 +134,10 @@ fn a_name_that_nobody_can_check_is_worth_as_much_as_none() {
 }
 
 #[test]
-fn a_certificate_stands_for_a_password_and_not_for_a_name() {
+fn certificate_replaces_password_but_not_username() {
     let place = ScratchDir::new("guard");
     let password_file = Some(place.write("passwords", line("alice", "secret")));
-    let guard = Guard::load(AccessOptions {
+    let guard = AccessGuard::load(AccessOptions {
         files: AccessFiles { password_file, ..AccessFiles::default() },
         ..AccessOptions::default()
     })
@@ -146,14 +147,14 @@ fn a_certificate_stands_for_a_password_and_not_for_a_name() {
     assert_eq!(guard.authenticate(&certified(None)), NOT);
 }
 
-/// Returns an error with its causes, as in the log.
+/// Formats an error with its causes, as the log does.
 fn whole(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 #[test]
-fn a_file_that_cannot_be_used_is_named_with_its_line() {
+fn invalid_file_error_names_path_and_line() {
     let place = ScratchDir::new("guard");
     let passwords = place.write("passwords", line("alice", "secret") + "bob:plain\n");
     let rules = place.write("acl", "topic a\ntopic b\ntopic what is this\n");
@@ -164,7 +165,7 @@ fn a_file_that_cannot_be_used_is_named_with_its_line() {
             files: AccessFiles { password_file, acl_file, ..AccessFiles::default() },
             ..AccessOptions::default()
         };
-        primer_diagnostic::with_inline_hint(&Guard::load(options).unwrap_err().into())
+        primer_diagnostic::with_inline_hint(&AccessGuard::load(options).unwrap_err().into())
     };
     let error = load(Some(&passwords), None);
     for word in ["invalid password file ", "/passwords: line 2: ", "\"bob\" is not hashed", "primer user hash"] {
@@ -179,7 +180,7 @@ fn a_file_that_cannot_be_used_is_named_with_its_line() {
 }
 
 #[test]
-fn a_reload_changes_all_or_nothing() {
+fn reload_is_atomic() {
     let place = ScratchDir::new("guard");
     let passwords = place.write("passwords", line("alice", "secret"));
     let rules = place.write("acl", "topic a\n");
@@ -191,10 +192,10 @@ fn a_reload_changes_all_or_nothing() {
         },
         ..AccessOptions::default()
     };
-    let guard = Guard::load(options.clone()).unwrap();
+    let guard = AccessGuard::load(options.clone()).unwrap();
     let other = guard.clone();
     let nobody = identity(None, HERE);
-    let says = |guard: &Guard| {
+    let says = |guard: &AccessGuard| {
         let enters = |name, password| guard.authenticate(&attempt(Some(name), Some(password))).is_ok();
         (enters("alice", "secret"), enters("bob", "bobs"), guard.may_read(&nobody, "a"), guard.may_read(&nobody, "b"))
     };
@@ -221,7 +222,7 @@ fn a_reload_changes_all_or_nothing() {
 
 /// As in mosquitto: a user who was removed, for example because a device was stolen, must not stay connected.
 #[test]
-fn who_would_not_be_let_in_any_more_may_not_stay() {
+fn removed_user_may_not_stay_connected() {
     let place = ScratchDir::new("guard");
     let file = |text: &str| Some(place.write("passwords", text));
     let listed = |users: &[(&str, &str)]| {
@@ -236,7 +237,7 @@ fn who_would_not_be_let_in_any_more_may_not_stay() {
         users: listed(&[("carol", "carols"), ("dave", "daves")]),
         ..AccessOptions::default()
     };
-    let guard = Guard::load(options.clone()).unwrap();
+    let guard = AccessGuard::load(options.clone()).unwrap();
     let proven = |name| guard.may_stay(&identity(Some(name), AWAY));
     let all = || ["alice", "bob", "carol", "dave"].map(proven);
     assert_eq!(all(), [true; 4]);
@@ -254,9 +255,9 @@ fn who_would_not_be_let_in_any_more_may_not_stay() {
 }
 
 #[test]
-fn guests_may_stay_while_guests_are_let_in() {
+fn anonymous_clients_may_stay_only_while_allowed() {
     let place = ScratchDir::new("guard");
-    let guard = Guard::load(AccessOptions { allow_anonymous: true, ..AccessOptions::default() }).unwrap();
+    let guard = AccessGuard::load(AccessOptions { allow_anonymous: true, ..AccessOptions::default() }).unwrap();
     let guest = |name, allow_anonymous| {
         let identity = identity(name, AWAY);
         guard.may_stay(&Identity { verification: Verification::Claimed, allow_anonymous, ..identity })
@@ -277,21 +278,21 @@ fn guests_may_stay_while_guests_are_let_in() {
 }
 
 #[test]
-fn without_an_acl_the_brokers_own_topics_are_protected_all_the_same() {
-    let guard = Guard::load(AccessOptions { allow_anonymous: true, ..AccessOptions::default() }).unwrap();
+fn system_topics_are_protected_without_acl() {
+    let guard = AccessGuard::load(AccessOptions { allow_anonymous: true, ..AccessOptions::default() }).unwrap();
     let here = identity(None, HERE);
     let away = identity(None, AWAY);
     for identity in [&here, &away] {
         assert!(may_publish(&guard, identity, "a") && may_publish(&guard, identity, "$queue/jobs"));
         assert!(!may_publish(&guard, identity, "$SYS/x") && !may_publish(&guard, identity, "$SYS"));
-        assert!(guard.may_read(identity, "$SYS/x") && guard.may_subscribe(identity, "#") == Reading::All);
+        assert!(guard.may_read(identity, "$SYS/x") && guard.may_subscribe(identity, "#") == ReadCoverage::All);
     }
     assert!(may_publish(&guard, &here, "$CONTROL/queue/v1") && !may_publish(&guard, &away, "$CONTROL/queue/v1"));
     assert!(!guard.restricts_reading());
 }
 
 #[test]
-fn with_an_acl_they_need_rules_and_nobody_writes_sys() {
+fn system_topics_need_acl_rules_and_sys_is_read_only() {
     let place = ScratchDir::new("guard");
     let acl_file = |text: &str| AccessOptions {
         files: AccessFiles { acl_file: Some(place.write("acl", text)), ..AccessFiles::default() },
@@ -299,22 +300,22 @@ fn with_an_acl_they_need_rules_and_nobody_writes_sys() {
     };
     let here = identity(None, HERE);
     let away = identity(None, AWAY);
-    let guard = Guard::load(acl_file("topic #\n")).unwrap();
+    let guard = AccessGuard::load(acl_file("topic #\n")).unwrap();
     for topic in ["$SYS/x", "$CONTROL/queue/v1", "$queue/jobs", "$dead/jobs", "$queue/$dead/jobs", "$reply/x"] {
         assert!(!may_publish(&guard, &here, topic), "{topic}");
     }
-    let guard = Guard::load(acl_file("topic $SYS/#\ntopic write $CONTROL/queue/v1\ntopic $queue/#\n")).unwrap();
+    let guard = AccessGuard::load(acl_file("topic $SYS/#\ntopic write $CONTROL/queue/v1\ntopic $queue/#\n")).unwrap();
     assert!(!may_publish(&guard, &here, "$SYS/x") && guard.may_read(&here, "$SYS/x"));
     assert!(may_publish(&guard, &away, "$CONTROL/queue/v1"), "a rule is a rule, wherever its client is");
     assert!(may_publish(&guard, &here, "$queue/jobs"));
     assert!(!may_publish(&guard, &here, "$queue/$dead/jobs"), "these are the dead letters, under another name");
-    let guard = Guard::load(acl_file("topic $dead/#\n")).unwrap();
+    let guard = AccessGuard::load(acl_file("topic $dead/#\n")).unwrap();
     assert!(may_publish(&guard, &here, "$queue/$dead/jobs"));
 }
 
 /// Checks the condition for the warning, not the warning itself.
 #[test]
-fn a_password_file_that_anybody_can_read_is_noticed() {
+fn world_readable_password_file_is_detected() {
     let place = ScratchDir::new("guard");
     let path = place.write("passwords", "");
     for (mode, wanted) in [(0o644, true), (0o604, true), (0o640, false), (0o600, false)] {
@@ -323,12 +324,12 @@ fn a_password_file_that_anybody_can_read_is_noticed() {
     }
 }
 
-/// A user who can read the broker's files may send commands, regardless of the ACL for devices. With a user name, the
-/// permissions of that name apply.
+/// A local user who can read the broker's files may send commands, regardless of the device ACL. If they log in with a
+/// user name, that name's permissions apply.
 #[test]
-fn an_operator_is_let_in_and_may_do_everything() {
+fn operator_bypasses_login_and_acl() {
     let place = ScratchDir::new("guard");
-    let guard = Guard::load(AccessOptions {
+    let guard = AccessGuard::load(AccessOptions {
         files: AccessFiles {
             password_file: Some(place.write("passwords", line("alice", "secret"))),
             acl_file: Some(place.write("acl", "user alice\ntopic a\n")),
@@ -349,7 +350,7 @@ fn an_operator_is_let_in_and_may_do_everything() {
     for topic in ["$CONTROL/queue/v1", "$queue/jobs", "a/b"] {
         assert!(may_publish(&guard, &operator, topic) && !may_publish(&guard, &local, topic), "{topic}");
         assert!(guard.may_read(&operator, topic) && !guard.may_read(&local, topic), "{topic}");
-        assert_eq!(guard.may_subscribe(&operator, topic), Reading::All);
+        assert_eq!(guard.may_subscribe(&operator, topic), ReadCoverage::All);
     }
     assert!(!may_publish(&guard, &operator, "$SYS/broker/uptime"), "that is the broker's own");
 }

@@ -1,6 +1,7 @@
-//! Reading and changing a running broker from another frontend, such as HTTP. The frontend decides who may do what.
+//! Lets another frontend, such as HTTP, inspect and modify a running broker. The frontend is responsible for
+//! authorization.
 //!
-//! Queues, rules, the cluster, incidents and traces have commands instead: see
+//! Queues, rules, the cluster, incidents and traces use commands instead; see
 //! [`primer::internal::frontend::Backend::commands`].
 
 mod publish;
@@ -16,7 +17,7 @@ use primer::{
     internal::{
         cluster::{Cluster, NodeId},
         frontend::{CommandError, Lease, RetainedMessage, SubscriberKey, WorkerAnswer},
-        storage::Want,
+        storage::LoadRequest,
     },
 };
 use primer_core::{
@@ -32,27 +33,27 @@ use primer_mqtt::{
         Role, Rules,
         packet::{QoS, RetainHandling, SubscribeOptions},
     },
-    session::{Incoming, PublishToken, Step, TopicRef},
+    session::{Incoming, PublishToken, SessionStep, TopicRef},
 };
 use tokio::{sync::oneshot, time::timeout};
 
 pub use self::{
     publish::{Outgoing, PublishError},
-    retained::Branch,
+    retained::RetainedTreeEntry,
     sessions::{SessionError, SessionInfo, SessionMessage, SubscriptionInfo},
     web_listener::WebListener,
 };
 use super::inspect::{alarms, inspector::Inspector};
 pub use crate::http_leases::PullError;
 use crate::{
-    access::{self, Identity, Reading},
+    access::{self, Identity, ReadCoverage},
     accounts::{ban_enforcement, new_node},
     bans::{Ban, BanKind},
     cluster::calls,
     diagnostics::model::{
         AuditKind, AuditPage, AuditSelection, Finding, Incident, ListenerRow, LiveTopics, Overview, Selection,
     },
-    http_leases::{PullAnswer, Token},
+    http_leases::{LeaseToken, PullAnswer},
     lifecycle::end,
     limits::{LOOKS_MAX, QUEUES_CONSUMED_MAX, SUBSCRIPTIONS_MAX},
     listener::{Acceptor, readiness},
@@ -64,7 +65,7 @@ use crate::{
         pipeline::{self, Arrival, Publisher},
         refusal, to_retained,
     },
-    replication::rows::Rows,
+    replication::rows::SessionRows,
     schema::{self, SubscriptionRecord},
     session::{
         SessionState, SharedSession,
@@ -73,7 +74,7 @@ use crate::{
             log_feed::{self, LogFeed},
         },
         hub::Hub,
-        state::retained_lookups::Replay,
+        state::retained_lookups::RetainedLookup,
         subscription_rights,
     },
     subscription::{stored, subscribe},
@@ -81,18 +82,18 @@ use crate::{
 };
 pub use primer::internal::cluster::Replies;
 
-/// Client identifier of the console's publishes and changes, as in EMQX.
+/// Client ID used for the console's publishes and changes, as in EMQX.
 const CLIENT_ID: &str = "http_api";
 
 const OWN_TOPIC: &str = "topic is reserved for the broker";
 
-/// Time for a connection to end.
+/// How long to wait for a connection to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Bytes after which a page of messages ends.
+/// Size in bytes at which a page of messages is cut off.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// Handle of a running broker. Cheap to clone. Functions that visit all sessions say "Blocks".
+/// A handle to a running broker. Cheap to clone. Functions that visit every session are documented as blocking.
 #[derive(Debug, Clone)]
 pub struct Console {
     hub: Arc<Hub>,
@@ -100,17 +101,17 @@ pub struct Console {
     inspector: Arc<Inspector>,
 }
 
-/// Person or program behind a change.
+/// The person or program making a change.
 #[derive(Debug, Clone)]
 pub struct Actor {
-    /// Name of the user or the key.
+    /// Name of the user or API key.
     pub name: Arc<str>,
-    /// Network address.
+    /// The actor's network address.
     pub peer: SocketAddr,
 }
 
 impl Actor {
-    /// Returns the identity with all rights, because the frontend has checked the role.
+    /// Returns an identity with full permissions, because the frontend has already checked the role.
     fn identity(&self) -> Identity {
         Identity { is_operator: true, ..self.as_user() }
     }
@@ -125,13 +126,13 @@ impl Console {
         Self { hub: Arc::clone(&acceptor.hub), acceptor: Arc::clone(acceptor), inspector }
     }
 
-    /// Returns the node.
+    /// Returns the broker's node.
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.hub.plane.node
     }
 
-    /// Returns the name of the node.
+    /// Returns the node's name.
     #[must_use]
     pub fn node_name(&self) -> String {
         self.hub.diagnostics.node_name()
@@ -143,44 +144,44 @@ impl Console {
         Arc::clone(&self.hub.settings.options())
     }
 
-    /// Returns true if timers have run within 30 seconds, or the broker is stopping.
+    /// Returns true if the timers have run in the last 30 seconds, or if the broker is stopping.
     #[must_use]
     pub fn is_live(&self) -> bool {
         readiness::is_live(&self.hub)
     }
 
-    /// Returns the checks for readiness by name, each with the reason of a failure. Other nodes do not count.
+    /// Returns the readiness checks by name, each with the reason if it failed. Other nodes are not considered.
     #[must_use]
-    pub fn readiness(&self) -> readiness::Checks {
+    pub fn readiness(&self) -> readiness::ReadinessChecks {
         readiness::check(&self.acceptor)
     }
 
-    /// Returns false while a new node waits for the users and rules of its cluster.
+    /// Returns false while a new node is waiting for its cluster's users and rules.
     #[must_use]
     pub fn has_accounts(&self) -> bool {
         !new_node::is_waiting(&self.hub.plane, &self.hub.access)
     }
 
-    /// Returns the listeners.
+    /// Returns a summary of each listener.
     #[must_use]
     pub fn listeners(&self) -> Vec<ListenerRow> {
         self.acceptor.listeners.rows()
     }
 
-    /// Returns all figures. Blocks.
+    /// Returns all statistics. This blocks.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         Snapshot::of(&self.hub)
     }
 
-    /// Returns the present counters, with the sums over sessions from `walked`, and without lists of sessions and
-    /// queues. Locks no session and no queue.
+    /// Returns the current counters, reusing the per-session totals from `walked` and omitting the lists of sessions
+    /// and queues. Does not lock any session or queue.
     #[must_use]
     pub fn recount(&self, walked: &Snapshot) -> Snapshot {
         Snapshot::recount(&self.hub, walked)
     }
 
-    /// Returns the present alarms, worst first. The growth of queues comes from two snapshots.
+    /// Returns the active alarms, most severe first. Queue growth is derived from the two snapshots.
     pub async fn alarms(&self, now: &Snapshot, before: &Snapshot) -> Vec<Finding> {
         alarms::between(&self.hub, &now.queues, &before.queues, now.uptime.saturating_sub(before.uptime)).await
     }
@@ -188,20 +189,20 @@ impl Console {
     /// Returns the latest overview, and samples publishes for the next 10 seconds. The first call takes a second.
     ///
     /// # Errors
-    /// The selected node is unknown, or does not answer.
+    /// Returns an error if the selected node is unknown or does not respond.
     pub async fn overview(&self, selection: &Selection) -> Result<Overview, CommandError> {
         self.inspector.overview(selection).await
     }
 
-    /// Returns the `uptime_ms` that an [overview](Self::overview) would have now, without asking other nodes.
+    /// Returns the `uptime_ms` that an [overview](Self::overview) would report now, without querying other nodes.
     pub async fn overview_ms(&self) -> u64 {
         self.inspector.observer.overview(&self.hub).await.uptime_ms
     }
 
-    /// Returns the topics in use that contain `filter`, and samples publishes for the next 10 seconds.
+    /// Returns the active topics that contain `filter`, and samples publishes for the next 10 seconds.
     ///
     /// # Errors
-    /// `node` is unknown, or does not answer.
+    /// Returns an error if `node` is unknown or does not respond.
     pub async fn live_topics(
         &self,
         filter: String,
@@ -211,74 +212,75 @@ impl Console {
         self.inspector.topics(filter, limit, node).await
     }
 
-    /// Returns the names of all brokers of the cluster, in order.
+    /// Returns the names of all brokers in the cluster, in order.
     #[must_use]
     pub fn node_names(&self) -> Vec<String> {
         self.inspector.node_names()
     }
 
-    /// Sets or lifts a ban, and disconnects the banned clients. [`Node::sync`] waits for the disk. Blocks.
+    /// Sets or lifts a ban and disconnects the banned clients. Use [`Node::sync`] to wait for the disk. This blocks.
     ///
     /// # Errors
-    /// The ban is too long, or there are too many bans. Nothing has changed.
+    /// Returns an error if the ban is too long or there are too many bans, in which case nothing is changed.
     pub fn set_ban(&self, kind: BanKind, who: &str, ban: Option<&Ban>) -> Result<(), TableError> {
         ban_enforcement::set(&self.hub, kind, who, ban)
     }
 
-    /// Records a change in the log, in the audit trail, and as an incident. [`save_audit`](Self::save_audit) or the
-    /// next five seconds make the entry durable.
-    pub fn note_change(&self, actor: &Actor, what: &str) {
-        self.hub.diagnostics.note_change(&actor.identity(), "request", what);
+    /// Records a change in the log, in the audit trail and as an incident. The entry becomes durable within five
+    /// seconds, or on [`save_audit`](Self::save_audit).
+    pub fn record_change(&self, actor: &Actor, what: &str) {
+        self.hub.diagnostics.record_change(&actor.identity(), "request", what);
     }
 
-    /// Records a configuration reload like [`note_change`](Self::note_change), but attributes it to the broker.
+    /// Records a configuration reload like [`record_change`](Self::record_change), but attributes it to the broker.
     pub fn note_reload(&self, what: &str) {
         self.hub.diagnostics.note_reload(what);
     }
 
     /// Records a sign-in in the audit trail.
-    pub fn note_sign_in(&self, actor: &Actor, how: &str) {
+    pub fn record_sign_in(&self, actor: &Actor, how: &str) {
         self.hub.diagnostics.audit(AuditKind::SignIn, &actor.identity(), how);
     }
 
-    /// Records a refusal in the audit trail.
+    /// Records a denied request in the audit trail.
     pub fn note_refusal(&self, actor: &Actor, what: &str) {
         self.hub.diagnostics.audit(AuditKind::Refusal, &actor.identity(), what);
     }
 
-    /// Waits until the audit trail is durable, two seconds at most.
+    /// Waits up to two seconds for the audit trail to become durable.
     pub async fn save_audit(&self) {
         self.hub.diagnostics.audit.save(&self.hub.plane.node).await;
     }
 
-    /// Returns a page of the audit trail of the cluster.
+    /// Returns a page of the cluster's audit trail.
     ///
     /// # Errors
-    /// The selected node is unknown, or does not answer.
+    /// Returns an error if the selected node is unknown or does not respond.
     pub async fn audit(&self, selection: &AuditSelection) -> Result<AuditPage, CommandError> {
         self.inspector.audit(selection).await
     }
 
-    /// Returns the last incidents of each kind at this node, newest first. The period is in milliseconds since the
-    /// start of the node. One that begins with `None` includes [restored](Self::restore_incidents) incidents.
+    /// Returns this node's latest incidents of each kind, newest first. The period is in milliseconds since the node
+    /// started. A period that starts at `None` includes [restored](Self::restore_incidents) incidents.
     #[must_use]
     pub fn incidents_during(&self, period: &Range<Option<u64>>, each_max: usize) -> Vec<Incident> {
         self.hub.diagnostics.incidents.during(period, each_max)
     }
 
-    /// Adds incidents of earlier processes, given newest first. These raise no alarm.
+    /// Adds incidents from earlier runs, supplied newest first. They do not raise alarms.
     pub fn restore_incidents(&self, incidents: impl Iterator<Item = Incident>) {
         self.hub.diagnostics.incidents.restore(incidents);
     }
 }
 
-/// Publishes without a connection, on the path of a client's publish.
+/// Publishing without a connection, through the same path as a client's publish.
 impl Console {
-    /// Publishes a message at once, which can block. The future waits until a client would get PUBACK, and returns true
-    /// if the message has a subscriber or a queue.
+    /// Publishes a message immediately, which may block. The future resolves when a client would receive PUBACK, and
+    /// yields true if the message reached a subscriber or queue.
     ///
     /// # Errors
-    /// The message is invalid, or is a command. The error of the future is the refusal of a destination or a rule.
+    /// Returns an error if the message is invalid or is a command. The future fails if a destination or rule rejects
+    /// the message.
     pub fn publish(
         &self,
         actor: &Actor,
@@ -306,7 +308,7 @@ impl Console {
             session: &session,
             identity: &identity,
             queue: None,
-            is_late: readiness::takes_no_publishes(&hub.plane, &hub.shutdown),
+            is_late: readiness::rejects_publishes(&hub.plane, &hub.shutdown),
             bridge: None,
         };
         let mut batch = Batch::begin_as(&self.hub, Arc::clone(&identity));
@@ -327,15 +329,15 @@ impl Console {
             &identity.client_id,
             &[],
             &rules,
-            &[Step::Publish { incoming, token: None }],
+            &[SessionStep::Publish { incoming, token: None }],
         );
         Ok(outcome(hub, batch, acks))
     }
 
-    /// Deletes a retained message at all nodes. Unlike an empty publish, the deletion reaches no subscriber.
+    /// Deletes a retained message on all nodes. Unlike an empty publish, the deletion is not delivered to subscribers.
     ///
     /// # Errors
-    /// The topic is the broker's own, or the disk has failed. The message stays.
+    /// Returns an error if the topic is reserved for the broker or the disk has failed. The message is then kept.
     pub async fn delete_retained(&self, topic: &str) -> Result<(), PublishError> {
         if access::is_sys(topic) {
             return Err(PublishError { code: ReasonCode::NOT_AUTHORIZED, text: OWN_TOPIC.to_owned() });
@@ -348,16 +350,16 @@ impl Console {
         let ack = acks.open(PublishToken::DETACHED);
         let mut collector = AckCollector::of(&mut acks, Some(ack));
         let change = RetainedChange::Quiet;
-        to_retained::give_to_retained(&self.hub, &mut batch, Burst::one(&empty), &mut collector, change);
+        to_retained::deliver_to_retained(&self.hub, &mut batch, Burst::one(&empty), &mut collector, change);
         collector.close(&self.hub.settings, &self.hub.plane, &mut batch, Burst::one(&empty));
         outcome(Arc::clone(&self.hub), batch, acks).await.map(drop)
     }
 
-    /// Makes the checks that the codec and the session make for a client.
+    /// Performs the checks that the codec and session would perform for a client.
     fn check(&self, identity: &Identity, message: &Outgoing) -> Result<(), PublishError> {
         let Outgoing { topic, payload, qos, retain, properties, .. } = message;
         let limits = &self.hub.settings.options().protocol;
-        let plain = targets::undelayed(topic);
+        let plain = targets::strip_delay_prefix(topic);
         let (code, text) = if let Err(error) = topic::check_topic(topic) {
             (ReasonCode::TOPIC_NAME_INVALID, format!("invalid publish topic {topic:?}: {error}"))
         } else if Address::of(plain).needs_connection()
@@ -383,23 +385,28 @@ impl Console {
     }
 }
 
-/// Messages that a worker has pulled through another frontend, and the worker's answers.
+/// Messages that a worker pulled through another frontend, and the worker's responses.
 impl Console {
-    /// Keeps the leases of one pull, each of which lasts `lease`, and returns a token for each.
+    /// Holds the leases from one pull, each for the duration `lease`, and returns a token for each.
     ///
     /// # Errors
-    /// Fails if too many pulls are open. The messages return to their group.
-    pub fn keep_pulled(&self, worker: &Actor, leases: Vec<Lease>, lease: Duration) -> Result<Vec<String>, PullError> {
+    /// Fails if too many pulls are open, in which case the messages are returned to their group.
+    pub fn hold_pulled_leases(
+        &self,
+        worker: &Actor,
+        leases: Vec<Lease>,
+        lease: Duration,
+    ) -> Result<Vec<String>, PullError> {
         let node = self.node().cluster().map_or(NodeId(0), Cluster::node);
         self.hub.pulls.add(self.hub.plane.clock.now_ms(), node, &worker.name, leases, lease)
     }
 
-    /// Carries out the answer to a message that the same worker has pulled, at any node.
+    /// Applies a worker's response to a message that it pulled, on any node.
     ///
     /// # Errors
-    /// Fails if the worker has no such lease, or if the node of the pull is silent.
-    pub async fn answer_pulled(&self, worker: &Actor, token: &str, answer: WorkerAnswer) -> Result<(), PullError> {
-        let NodeId(node) = Token::parse(token).ok_or(PullError::NoLease)?.node;
+    /// Fails if the worker has no such lease, or if the node that served the pull is unreachable.
+    pub async fn settle_pulled(&self, worker: &Actor, token: &str, answer: WorkerAnswer) -> Result<(), PullError> {
+        let NodeId(node) = LeaseToken::parse(token).ok_or(PullError::NoLease)?.node;
         let answer = PullAnswer { token: token.to_owned(), owner: worker.name.to_string(), answer };
         match self.node().cluster().filter(|cluster| node != 0 && node != cluster.node().0) {
             Some(cluster) => calls::pass_on(cluster, NodeId(node), &answer).await,
@@ -410,49 +417,51 @@ impl Console {
 
 /// Retained messages as a list and as a tree.
 impl Console {
-    /// Returns the retained message of a topic.
+    /// Returns a topic's retained message.
     #[must_use]
     pub fn retained(&self, topic: &str) -> Option<RetainedMessage> {
         self.hub.plane.retained.get(topic)
     }
 
-    /// Calls `visit` for each retained message that matches a valid filter, in the order of the topics. Blocks.
+    /// Calls `visit` for each retained message that matches a valid filter, in topic order. This blocks.
     pub fn visit_retained(&self, filter: &str, visit: impl FnMut(&RetainedMessage)) {
         self.hub.plane.retained.for_each_match(filter, self.hub.plane.clock.now_ms(), visit);
     }
 
-    /// Returns the entries directly below a prefix, beginning at the text `from`.
-    pub fn branches(&self, prefix: &str, from: &str) -> impl Iterator<Item = Branch> {
+    /// Returns the entries directly below a prefix, starting at `from`.
+    pub fn branches(&self, prefix: &str, from: &str) -> impl Iterator<Item = RetainedTreeEntry> {
         let mut next = from.max(prefix).to_owned();
         std::iter::from_fn(move || {
             let found = self.hub.plane.retained.first_from(&next)?;
             let Some((level, _)) = found.message.topic().strip_prefix(prefix)?.split_once('/') else {
                 next = format!("{}\0", found.message.topic());
-                return Some(Branch::Leaf(found));
+                return Some(RetainedTreeEntry::Leaf(found));
             };
             next = format!("{prefix}{level}0"); // `0` is the byte after `/`
-            Some(Branch::Prefix(format!("{prefix}{level}/")))
+            Some(RetainedTreeEntry::Prefix(format!("{prefix}{level}/")))
         })
     }
 }
 
 /// Sessions with their subscriptions and messages.
 impl Console {
-    /// Returns a session.
+    /// Returns a client's session, if it exists.
     #[must_use]
     pub fn session(&self, client: &str) -> Option<SessionInfo> {
         Some(self.info(&*self.hub.registry.get(client)?))
     }
 
-    /// Returns all sessions, oldest first. Blocks.
+    /// Returns all sessions, oldest first. This blocks.
     pub fn sessions(&self) -> impl Iterator<Item = SessionInfo> {
-        self.in_order().into_iter().map(|session| self.info(&session))
+        self.sessions_oldest_first().into_iter().map(|session| self.info(&session))
     }
 
-    /// Calls `visit` for each subscription of a client, or of all clients, whose session has the node `leader`. Blocks.
+    /// Calls `visit` for each subscription of one client, or of all clients, whose session is led by the node `leader`.
+    /// This blocks.
     pub fn visit_subscriptions(&self, leader: &str, client: Option<&str>, mut visit: impl FnMut(SubscriptionInfo<'_>)) {
         let own = self.node_name();
-        let all = client.map_or_else(|| self.in_order(), |client| self.hub.registry.get(client).into_iter().collect());
+        let all = client
+            .map_or_else(|| self.sessions_oldest_first(), |client| self.hub.registry.get(client).into_iter().collect());
         for session in all.into_iter().filter(|session| self.info(session).leader.as_deref().unwrap_or(&own) == leader)
         {
             let mut some = session.lock().subscriptions.filters().after("");
@@ -469,8 +478,8 @@ impl Console {
         }
     }
 
-    /// Returns a page of the unacknowledged or of the unsent messages from a position on, and the position of the next
-    /// page. Returns `None` without a session.
+    /// Returns a page of unacknowledged or unsent messages starting at `from`, and the position of the next page.
+    /// Returns `None` if the session does not exist.
     pub async fn session_messages(
         &self,
         client: &str,
@@ -490,15 +499,17 @@ impl Console {
                     message: schema::message(&one.content, u64::MAX)?,
                 })
             }));
-            page.sort_by_key(|one| one.position);
+            page.sort_by_key(|entry| entry.position);
         }
         Some((page, next))
     }
 
-    /// Disconnects a client with 0x98. With `discards`, a persistent session ends too, with all messages.
+    /// Disconnects a client with 0x98. If `discards` is set, a persistent session is also deleted, along with all its
+    /// messages.
     ///
     /// # Errors
-    /// The session is not at the node, or the client was back before the session could end.
+    /// Returns an error if the session is not on this node, or if the client reconnected before the session could be
+    /// deleted.
     pub async fn disconnect(&self, client: &str, discards: bool) -> Result<(), SessionError> {
         let session = self.own_session(client)?;
         let connection = {
@@ -507,7 +518,7 @@ impl Console {
             state.attachment.wake();
             state.connections.current()
         };
-        // A slow connection ends later by itself.
+        // A slow connection will close on its own later.
         let _ =
             timeout(CLOSE_TIMEOUT, session.until(|state| state.is_free() || state.connections.current() != connection))
                 .await;
@@ -522,11 +533,12 @@ impl Console {
         Ok(())
     }
 
-    /// Adds a subscription on behalf of a client, within the rights of the client; `None` removes the subscription.
-    /// [`Node::sync`](primer::Node::sync) waits for the disk.
+    /// Adds a subscription on a client's behalf, subject to the client's permissions; `None` removes it. Use
+    /// [`Node::sync`](primer::Node::sync) to wait for the disk.
     ///
     /// # Errors
-    /// The session is not at the node, or a SUBSCRIBE of the client would fail. Nothing has changed.
+    /// Returns an error if the session is not on this node, or if the client's own SUBSCRIBE would fail. Nothing is
+    /// changed in that case.
     pub async fn set_subscription(
         &self,
         client: &str,
@@ -545,13 +557,13 @@ impl Console {
             return Err(refused(&why));
         }
         let options = options.map(|options| session.lock().active.machine.effective_options(options));
-        // Without its group, a queue would keep nothing for a client that is away.
+        // Without its group, a queue would keep nothing for an offline client.
         if let Some(FilterAddress::Queue { name, group, .. }) = options.and(hub.settings.address_of(whole))
             && let Ok(queue) = hub.plane.node.queue(name)
         {
             queue.group(group).map_err(|error| SessionError::Refused(error.into()))?;
             if let Some(known) = queue.backend().known_everywhere() {
-                // Absent nodes learn of the change when they return.
+                // Unreachable nodes learn of the change when they come back.
                 let _ = known.wait().await;
             }
         }
@@ -569,21 +581,21 @@ impl Console {
         let value = options.map(|options| SubscriptionRecord::new(options, None, bookmark).to_bytes());
         let is_new = !session.lock().subscriptions.filters().contains(whole);
         let confirmation = {
-            let rows = Rows::lock(hub);
+            let rows = SessionRows::lock(hub);
             stored::set(hub, &session, whole, value.as_deref());
             if stored::get(&hub.plane, &session, whole).is_some() != value.is_some() && !session.lock().has_ended() {
                 stored::set(hub, &session, whole, None);
                 return Err(refused(&"topic filter has too many levels"));
             }
-            subscribe::tell_cluster(&hub.plane, rows, &session, std::iter::once((whole, value)))
+            subscribe::replicate_subscriptions(&hub.plane, rows, &session, std::iter::once((whole, value)))
         };
         if let Some(confirmation) = confirmation {
-            // Absent nodes learn of the change when they return.
+            // Unreachable nodes learn of the change when they come back.
             let _ = confirmation.wait().await;
         }
         let mut state = session.lock();
         if state.has_ended() {
-            // The session has ended meanwhile, perhaps without seeing the new route and charge.
+            // The session ended in the meantime, possibly without seeing the new route and memory charge.
             subscribe::remove(&hub.plane, &mut state, whole);
             drop((state.end(hub), state));
             subscribe::unroute(&hub.plane, &session, &[whole]);
@@ -593,10 +605,10 @@ impl Console {
             && (options.retain_handling == RetainHandling::Always
                 || is_new && options.retain_handling == RetainHandling::IfNew)
         {
-            state.active.replays.add(Replay::new(whole, options.qos, None));
+            state.active.replays.add(RetainedLookup::new(whole, options.qos, None));
         }
         if state.is_connected() {
-            consume::join_anew(hub, &mut state);
+            consume::rejoin_queues(hub, &mut state);
             state.attachment.wake();
         }
         Ok(())
@@ -618,9 +630,11 @@ impl Console {
             Some("shared subscriptions cannot use No Local [MQTT-3.8.3-4]")
         } else if matches!(address, Some(FilterAddress::Invalid(_) | FilterAddress::Browse { .. })) {
             Some("filter does not refer to a topic or a queue")
-        } else if state.rights.reader().is_some_and(|reader| reading(reader) == Reading::None) {
+        } else if state.rights.reader().is_some_and(|reader| reading(reader) == ReadCoverage::None) {
             Some("client is not authorized to subscribe")
-        } else if state.durable.is_some() && hub.plane.storage().is_some_and(|one| one.takes_writes().is_err()) {
+        } else if state.durable.is_some()
+            && hub.plane.storage().is_some_and(|storage| storage.check_writable().is_err())
+        {
             Some("failed to store the subscription because the disk is not writable")
         } else if address.and(state.consuming.as_ref()).is_some_and(|all| all.len() >= QUEUES_CONSUMED_MAX) {
             Some("session has reached its limit of queue subscriptions")
@@ -638,7 +652,7 @@ impl Console {
         self.info(&session).leader.map_or(Ok(session), |leader| Err(SessionError::Elsewhere(leader)))
     }
 
-    fn in_order(&self) -> Vec<Arc<SharedSession>> {
+    fn sessions_oldest_first(&self) -> Vec<Arc<SharedSession>> {
         let mut all = self.hub.registry.all();
         all.sort_by_key(|session| session.key.0);
         all
@@ -676,7 +690,7 @@ impl Console {
     }
 }
 
-/// Ends a batch with one open acknowledgement. The future waits for the store and the other nodes.
+/// Finishes a batch that has one open acknowledgment. The future waits for the store and the other nodes.
 fn outcome(
     hub: Arc<Hub>,
     mut batch: Batch<'_>,
@@ -689,7 +703,7 @@ fn outcome(
         if let Some(((commit, waiting), storage)) = stored.zip(hub.plane.storage()) {
             for ack in waiting {
                 if !storage.store().ended(commit).await {
-                    hub.uncommitted.take_back_remembered(storage);
+                    hub.uncommitted.roll_back_rule_state(storage);
                 }
                 acks.answer(ack, Accepted::by(storage, commit).unwrap_or(Err(Refused::DiskFailed)));
             }
@@ -709,8 +723,13 @@ fn outcome(
     }
 }
 
-/// Returns the messages of a page in memory, the others as places in the store, and the position of the next page.
-fn peek(state: &SessionState, is_sent: bool, from: u64, limit: usize) -> (Vec<SessionMessage>, Vec<Want>, Option<u64>) {
+/// Returns a page's in-memory messages, the store locations of the rest, and the position of the next page.
+fn peek(
+    state: &SessionState,
+    is_sent: bool,
+    from: u64,
+    limit: usize,
+) -> (Vec<SessionMessage>, Vec<LoadRequest>, Option<u64>) {
     let sent = state.active.queue.leased().map(|(position, _)| position).filter(|position| position.0 >= from);
     let mut positions: Box<dyn Iterator<Item = Position>> =
         if is_sent { Box::new(sent) } else { Box::new(state.active.queue.ready_from(Position(from))) };

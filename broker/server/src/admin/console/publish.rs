@@ -1,33 +1,33 @@
-//! Message that a frontend publishes, and its refusal.
+//! A message published by a frontend, and the error if it is rejected.
 
 use primer_mqtt::{
     ReasonCode,
     codec::{packet::QoS, properties::PropertiesBuf},
 };
 
-/// Message to publish.
+/// A message to publish.
 #[derive(Debug)]
 pub struct Outgoing {
-    /// Topic.
+    /// Topic to publish to.
     pub topic: String,
-    /// Payload.
+    /// Message payload.
     pub payload: Vec<u8>,
-    /// QoS.
+    /// QoS to publish with.
     pub qos: QoS,
-    /// Retain flag.
+    /// Whether to retain the message.
     pub retain: bool,
-    /// Time to live.
+    /// Message expiry interval in seconds.
     pub expiry_s: Option<u32>,
-    /// Properties for the subscribers.
+    /// Properties to forward to subscribers.
     pub properties: PropertiesBuf,
 }
 
-/// Refusal of a publish. As over MQTT, some destinations may have the message all the same.
+/// A rejected publish. As with MQTT, some destinations may still have received the message.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
 pub struct PublishError {
-    /// Reason code that a client would get.
+    /// The reason code that a client would receive.
     pub code: ReasonCode,
-    /// Reason in words.
+    /// Human-readable reason.
     pub text: String,
 }

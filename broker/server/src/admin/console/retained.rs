@@ -2,11 +2,11 @@
 
 use primer::internal::frontend::RetainedMessage;
 
-/// Entry of a level in the tree of retained topics. A name can occur once as each kind.
+/// An entry at one level of the retained topic tree. A name can appear once as each kind.
 #[derive(Debug)]
-pub enum Branch {
-    /// Beginning of further topics, with the final `/`.
+pub enum RetainedTreeEntry {
+    /// A prefix of deeper topics, including the trailing `/`.
     Prefix(String),
-    /// Message.
+    /// A retained message.
     Leaf(RetainedMessage),
 }

@@ -8,82 +8,82 @@ use primer_mqtt::codec::packet::{QoS, SubscribeOptions};
 
 use crate::access::Identity;
 
-/// Session, with its last connection to the node. Times are in milliseconds since 1970.
+/// A session and its most recent connection to this node. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct SessionInfo {
-    /// Number of the session. Later sessions have higher numbers.
+    /// Sequence number of the session. Later sessions have higher numbers.
     pub number: u64,
     /// Client identifier.
     pub id: Arc<str>,
-    /// Last client.
+    /// Identity of the most recent client.
     pub identity: Option<Arc<Identity>>,
-    /// Name of the leader, for a session of another node.
+    /// Name of the leader, if the session belongs to another node.
     pub leader: Option<String>,
-    /// True while the client is connected, at any node.
+    /// True while the client is connected to any node.
     pub is_connected: bool,
-    /// True if the session is on the disk.
+    /// True if the session is stored on disk.
     pub is_durable: bool,
-    /// True if other nodes hold the session, and this node only passes messages on to them.
+    /// True if other nodes hold the session and this node only forwards messages to them.
     pub is_stub: bool,
-    /// Beginning of the connection.
+    /// When the connection was established.
     pub connected_unix_ms: Option<u64>,
-    /// End of the connection.
+    /// When the connection ended.
     pub disconnected_unix_ms: Option<u64>,
     /// Protocol level: 3, 4 or 5.
     pub level: Option<u8>,
-    /// Keep alive.
+    /// Keep alive in seconds.
     pub keep_alive_s: Option<u16>,
-    /// Clean Start flag.
+    /// The connection's Clean Start flag.
     pub clean_start: bool,
-    /// Session expiry.
+    /// Session expiry interval in seconds.
     pub expiry_s: u32,
     /// Number of subscriptions.
     pub subscriptions: usize,
-    /// Unsent messages.
+    /// Number of messages not yet sent.
     pub waiting: usize,
-    /// Sent messages without an acknowledgement.
+    /// Number of messages sent but not yet acknowledged.
     pub in_flight: usize,
-    /// Maximum of `in_flight`.
+    /// Upper limit for `in_flight`.
     pub window: usize,
-    /// Messages from the client.
+    /// Number of messages received from the client.
     pub received: u64,
-    /// Messages to the client. Wraps.
+    /// Number of messages sent to the client. Wraps on overflow.
     pub sent: u32,
-    /// Dropped messages for the client. Wraps.
+    /// Number of messages for the client that were dropped. Wraps on overflow.
     pub dropped: u32,
 }
 
-/// Subscription of a session.
+/// One of a session's subscriptions.
 #[derive(Debug, Clone, Copy)]
 pub struct SubscriptionInfo<'s> {
     /// Client identifier.
     pub client: &'s str,
-    /// Filter, with a share prefix if any.
+    /// Topic filter, including any share prefix.
     pub filter: &'s str,
-    /// Options.
+    /// The subscription's QoS and flags.
     pub options: SubscribeOptions,
 }
 
-/// Message in a session.
+/// A message queued in a session.
 #[derive(Debug)]
 pub struct SessionMessage {
-    /// Position in the session.
+    /// Position in the session's queue.
     pub position: u64,
-    /// QoS of the delivery.
+    /// QoS at which the message is delivered.
     pub qos: QoS,
-    /// Content.
+    /// The message itself.
     pub message: Message,
 }
 
-/// Error of a request about a session.
+/// An error from a session request.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionError {
     /// The session does not exist.
     #[error("session not found on this node")]
     Unknown,
-    /// Only the leader can change the session.
+    /// Only the session's leader, named here, can modify it.
     #[error("session is owned by node {0:?}")]
     Elsewhere(String),
     /// The change is not possible.

@@ -1,8 +1,9 @@
-//! Parts of the broker's front that a web server shares: socket, TLS, limits on guesses, and MQTT for pages.
+//! The parts of the broker's listener stack that a web server shares: the socket, TLS, login throttling, and MQTT for
+//! web pages.
 
 use std::{hash::BuildHasher, io, net::SocketAddr, sync::Arc};
 
-use primer_access::Guess;
+use primer_access::HashedCredentials;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpListener,
@@ -26,10 +27,10 @@ use crate::{
 
 const NAME: &str = "http";
 
-/// Client identifier that no ban names. That of the API stands for all its users.
+/// A client ID that no ban can match. The API's own client ID is shared by all its users.
 const NO_CLIENT: &str = "";
 
-/// Listener of a web server.
+/// A web server's listener.
 #[derive(Debug)]
 pub struct WebListener {
     acceptor: Arc<Acceptor>,
@@ -38,10 +39,10 @@ pub struct WebListener {
 }
 
 impl WebListener {
-    /// Reads the files for TLS.
+    /// Creates a listener and loads its TLS files.
     ///
     /// # Errors
-    /// A file cannot be used.
+    /// Returns an error if a file cannot be loaded.
     pub fn new(console: &Console, address: SocketAddr, tls: Option<TlsOptions>) -> Result<Self, TlsError> {
         let options = ListenerOptions {
             tls,
@@ -54,7 +55,7 @@ impl WebListener {
     /// Binds the address. `::` includes IPv4.
     ///
     /// # Errors
-    /// The port is taken, or the machine lacks the address.
+    /// Returns an error if the port is in use or the address doesn't belong to this machine.
     pub fn bind(&self) -> io::Result<TcpListener> {
         crate::listener::bind::bind_tcp(self.address)
     }
@@ -71,19 +72,19 @@ impl WebListener {
         self.listener.tls()
     }
 
-    /// Reloads changed certificates, and warns of their expiry. Never returns.
+    /// Reloads certificates when they change, and warns when they are about to expire. Never returns.
     pub async fn watch_certificates(&self) {
         accept::watch_certificates(Arc::clone(&self.acceptor.hub), || vec![Arc::clone(&self.listener)]).await;
     }
 
-    /// Serves MQTT on a stream after a WebSocket handshake. A page never counts as a local program.
-    pub fn serve_page<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(&self, stream: S, peer: SocketAddr) {
+    /// Serves MQTT on a stream after a WebSocket handshake. A web page never counts as a local program.
+    pub fn serve_websocket<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(&self, stream: S, peer: SocketAddr) {
         let origin = Origin { is_local: false, ..Origin::new(&self.acceptor.order, peer, Arc::clone(&self.listener)) };
         accept::admit(&self.acceptor, WebSocket::new(stream), origin);
     }
 
-    /// Returns the credential of a user of the broker, if the password is right. Waits after wrong passwords; the caller
-    /// limits the time.
+    /// Returns a broker user's credential if the password is correct. Waits after failed attempts; the caller must
+    /// apply a timeout.
     pub async fn check_password(&self, actor: &Actor, password: &str) -> Option<Credential> {
         let hub = Arc::clone(&self.acceptor.hub);
         let credential = self.password_credential(&actor.name);
@@ -113,7 +114,7 @@ impl WebListener {
         })
         .await
         .unwrap_or(false);
-        self.end_turn(turn, actor, is_right);
+        self.finish_login_attempt(turn, actor, is_right);
         let secret = identity.credential.secret().cloned();
         is_right.then(|| Credential::with_secret(secret, move || hub.access.revocation(&identity).is_none()))
     }
@@ -124,12 +125,13 @@ impl WebListener {
         self.acceptor.hub.access.authenticator.credential(NAME, Some(user), &[])
     }
 
-    /// Delays the answer to a checked secret by the broker's limits on guesses. The caller limits the time.
+    /// Applies the broker's login throttling to a secret that has already been checked. The caller must apply a
+    /// timeout.
     pub async fn throttle(&self, actor: &Actor, secret: &str, is_right: bool) {
-        self.end_turn(self.turn(actor, secret).await, actor, is_right);
+        self.finish_login_attempt(self.turn(actor, secret).await, actor, is_right);
     }
 
-    /// Returns false if the name or the address is banned, or if the node does not know the bans and accounts yet.
+    /// Returns false if the name or address is banned, or if the node has not yet received the bans and accounts.
     #[must_use]
     pub fn admits(&self, actor: &Actor) -> bool {
         let hub = &self.acceptor.hub;
@@ -137,9 +139,9 @@ impl WebListener {
         !accounts::new_node::is_waiting(&hub.plane, &hub.access) && !bans::is_banned(&hub.plane.node, &identity)
     }
 
-    /// Returns true if a user of the broker may give the commands of a handler over MQTT.
+    /// Returns true if a broker user may send a handler's commands over MQTT.
     #[must_use]
-    pub fn may_command(&self, actor: &Actor, handler: &str) -> bool {
+    pub fn may_issue_commands(&self, actor: &Actor, handler: &str) -> bool {
         self.acceptor.hub.access.decider.may_publish(
             &actor.as_user(),
             &format!("$CONTROL/{handler}/v1"),
@@ -151,14 +153,14 @@ impl WebListener {
     async fn turn(&self, actor: &Actor, secret: &str) -> LoginAttempt<'_> {
         let hub = &self.acceptor.hub;
         let [user, password] = [&*actor.name, secret].map(|text| hub.hasher.hash_one(text.as_bytes()));
-        self.acceptor.login_throttle.wait(&hub.plane.clock, actor.peer.ip(), Guess { user, password }).await
+        self.acceptor.login_throttle.wait(&hub.plane.clock, actor.peer.ip(), HashedCredentials { user, password }).await
     }
 
-    fn end_turn(&self, turn: LoginAttempt<'_>, actor: &Actor, is_right: bool) {
+    fn finish_login_attempt(&self, turn: LoginAttempt<'_>, actor: &Actor, is_right: bool) {
         if is_right {
-            return turn.was_right();
+            return turn.record_success();
         }
-        turn.was_wrong();
+        turn.record_failure();
         events::turned_away(
             &self.acceptor.hub.stats,
             actor.peer,

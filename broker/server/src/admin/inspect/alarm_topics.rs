@@ -1,4 +1,4 @@
-//! Alarms as retained messages, so that a subscriber, a rule or a bridge can pass them on to a person.
+//! Publishes alarms as retained messages, so that a subscriber, rule or bridge can forward them to a person.
 //!
 //! ```text
 //! $SYS/brokers/NODE/alarms/NAME[/SUBJECT]   a `Finding` as JSON; empty when the alarm ends
@@ -19,14 +19,14 @@ use crate::{
     publication::Publication,
     publish::{
         batch::Batch,
-        pipeline::{self, Via},
+        pipeline::{self, PublishRoute},
     },
     session::hub::{Hub, Plane},
 };
 
-/// Publishes the changes of the alarms until the broker stops. Nothing is published while `$SYS` is off.
+/// Publishes alarm changes until the broker stops. Nothing is published while `$SYS` is disabled.
 pub(crate) async fn run(hub: Arc<Hub>) {
-    // The growth of queues is measured from the older list, so that the alarm of a slow queue does not come and go.
+    // Measure queue growth against the older list, so that a slow queue's alarm doesn't flap.
     let mut older = (Instant::now(), Vec::new());
     let mut newer = older.clone();
     loop {
@@ -45,7 +45,7 @@ pub(crate) async fn run(hub: Arc<Hub>) {
     }
 }
 
-/// Returns the queues with messages or losses, without those that another broker leads and reports.
+/// Returns the queues that have messages or losses, excluding those that another broker leads and reports on.
 fn backlogs(plane: &Plane) -> Vec<QueueInfo> {
     let node = &plane.node;
     let brokers = node.cluster().map(|cluster| cluster.brokers()).unwrap_or_default();
@@ -53,21 +53,21 @@ fn backlogs(plane: &Plane) -> Vec<QueueInfo> {
     node.infos().into_iter().filter(|info| (info.messages > 0 || info.has_trimmed) && !is_anothers(info)).collect()
 }
 
-/// Makes the retained messages agree with the alarms. They may be those of an earlier process, or of a former member.
+/// Updates the retained messages to match the alarms. Existing ones may be from an earlier run or a former member.
 fn publish_changes(hub: &Hub, alarms: &[Finding]) {
     let own = hub.diagnostics.node_name();
     let peers = hub.plane.node.cluster().map(|cluster| cluster.peers()).unwrap_or_default();
     let is_anothers = |node: &str| node != own && peers.iter().any(|peer| peer.member.name == node);
-    // Of several alarms with one topic, the worst remains.
+    // If several alarms share a topic, the most severe one wins.
     let mut raised: BTreeMap<_, _> = alarms.iter().rev().map(|alarm| (topic_of(&own, alarm), alarm)).collect();
     let count = raised.len().to_string();
     let mut ended = Vec::new();
-    let mut batch = Batch::of_task(hub);
+    let mut batch = Batch::for_task(hub);
     hub.plane.retained.for_each_match("$SYS/brokers/+/alarms/#", batch.now_ms, |retained| {
         let topic = retained.message.topic();
         let published = serde_json::from_slice::<Finding>(retained.message.payload()).unwrap_or_default();
         match raised.get(topic) {
-            // The figures in the text change all the time, and nobody wants a call for each.
+            // The numbers in the text change constantly, and nobody wants to be paged for each change.
             Some(alarm) if alarm.severity == published.severity => drop(raised.remove(topic)),
             None if !topic.split('/').nth(2).is_some_and(is_anothers) => ended.push(topic.to_owned()),
             _ => {}
@@ -98,9 +98,9 @@ fn topic_of(node: &str, alarm: &Finding) -> String {
     }
 }
 
-/// Publishes at QoS 1, so that a persistent session gets the alarms from the time in which it was away.
+/// Publishes at QoS 1, so that a persistent session receives the alarms raised while it was offline.
 fn retain(hub: &Hub, batch: &mut Batch<'_>, topic: &str, payload: &[u8]) {
     let message = Message::new(&Parts { topic, properties: &[], payload, expires_at_ms: NEVER_MS });
     let publication = Publication::of_message(&message, QoS::AtLeastOnce, true, batch.now_ms);
-    pipeline::publish_unacknowledged(hub, batch, &publication, Via::Destinations);
+    pipeline::publish_unacknowledged(hub, batch, &publication, PublishRoute::Destinations);
 }

@@ -1,4 +1,4 @@
-//! Active alarms of a broker, each with a cause and a hint.
+//! A broker's active alarms, each with a cause and a hint.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +26,7 @@ use crate::{
     accounts,
     diagnostics::{
         Diagnostics,
-        incidents::{CANNOT_SUBSCRIBE, CONNECT_REFUSED, Entry, MAY_NOT_SUBSCRIBE, MAY_NOT_WRITE, TAKEN_OVER},
+        incidents::{CANNOT_SUBSCRIBE, CONNECT_REFUSED, IncidentEntry, MAY_NOT_SUBSCRIBE, MAY_NOT_WRITE, TAKEN_OVER},
         model::{
             Finding, Incident, Kind, QueueRow,
             Severity::{Fault, Warning},
@@ -38,34 +38,34 @@ use crate::{
     sys,
 };
 
-/// Time for which an incident counts as present, in milliseconds.
+/// How long an incident counts as recent, in milliseconds.
 pub(super) const RECENT_MS: u64 = 60_000;
 
-/// Number of recent take-overs that point to two devices. A device that reconnects causes a single take-over.
+/// Number of recent takeovers that suggests two devices share a client ID. A device that reconnects causes only one.
 const TAKE_OVERS_MIN: u64 = 3;
 
-/// Number of recent endings that point to a device that cannot stay connected.
+/// Number of recent disconnects that suggests a device cannot stay connected.
 const ENDINGS_MIN: u64 = 10;
 
-/// Number of recent refused logins that are more than a slip of the finger.
+/// Number of recent rejected logins that suggests more than a typo.
 const REFUSED_LOGINS_MIN: u64 = 3;
 
-/// Time to the high watermark below which a growing queue is an alarm, in milliseconds.
+/// A growing queue raises an alarm if it will reach its high watermark within this many milliseconds.
 const FULL_SOON_MS: u64 = 3_600_000;
 
-/// Share of the high watermark from which a queue is an alarm, however slowly it grows.
+/// Fraction of the high watermark at which a queue raises an alarm, however slowly it grows.
 const NEARLY_FULL: f64 = 0.8;
 
-/// Age of the oldest message from which a queue without acknowledgements is stalled, in milliseconds.
+/// Age of the oldest message at which a queue without acknowledgments is considered stalled, in milliseconds.
 pub(super) const STALLED_MS: u64 = 60_000;
 
-/// Maximum number of causes that get their own alarm for one reason. A client can make up any number of them.
+/// Maximum number of causes per reason that get their own alarm, since a client can generate any number of them.
 const CAUSES_MAX: usize = 5;
 
 /// Maximum number of alarms.
 const ALARMS_MAX: usize = 50;
 
-/// Returns the alarms from two lists of the queues, sorted by name, that are `elapsed` apart.
+/// Computes the alarms from two lists of queues, each sorted by name, taken `elapsed` apart.
 pub(crate) async fn between(hub: &Hub, now: &[QueueInfo], before: &[QueueInfo], elapsed: Duration) -> Vec<Finding> {
     let row = |info: &QueueInfo| {
         let at = before.binary_search_by(|known| known.name.cmp(&info.name));
@@ -81,7 +81,7 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
     );
     let used = hub.plane.budget.used();
     let limit = hub.plane.budget.limit();
-    // Backlogs in memory are trimmed from about two thirds on.
+    // In-memory backlogs are trimmed once usage reaches about two thirds of the limit.
     if used > limit / 2 {
         let largest = hub.tenants.largest().filter(|(_, bytes)| *bytes > used / 2);
         let culprit = largest.map(|(user, _)| format!(", mostly in sessions of {user}")).unwrap_or_default();
@@ -93,37 +93,39 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
             "drain the largest queues and sessions, or increase `--memory-limit`",
         ));
     }
-    all.extend(hub.plane.node.cluster().into_iter().flat_map(Cluster::peers).filter_map(|peer| of_node(hub, &peer)));
+    all.extend(hub.plane.node.cluster().into_iter().flat_map(Cluster::peers).filter_map(|peer| node_alarm(hub, &peer)));
     let rule_problems = ask(&hub.plane, "rules", "listProblems").await.unwrap_or_default();
     let pinned_bridges = ask(&hub.plane, "bridge", "listPinned").await.unwrap_or_default();
     all.extend(stalled::alarm(&hub.plane.node, &rule_problems["paused_silence"], &pinned_bridges));
     all.extend(
-        of_eviction(&hub.plane)
-            .or_else(|| of_disk(&hub.plane))
+        eviction_alarm(&hub.plane)
+            .or_else(|| disk_alarm(&hub.plane))
             .into_iter()
-            .chain(of_certificates(&hub.plane, &hub.diagnostics))
-            .chain(of_certificate_addresses(hub))
-            .chain(of_rules(&rule_problems).unwrap_or_default()),
+            .chain(certificate_expiry_alarms(&hub.plane, &hub.diagnostics))
+            .chain(certificate_address_alarms(hub))
+            .chain(rule_alarms(&rule_problems).unwrap_or_default()),
     );
-    all.extend(hub.plane.node.cluster().and_then(of_placement));
+    all.extend(hub.plane.node.cluster().and_then(placement_alarm));
     all.extend(accounts::files::alarms(&hub.plane, &hub.access));
     all.extend(queues.iter().filter_map(of_queue));
-    all.extend(of_component(&hub.plane, "bridge").await.unwrap_or_default().into_iter().chain(of_rings(hub)));
-    all.extend(of_component(&hub.plane, "device").await.unwrap_or_default());
+    all.extend(
+        component_alarms(&hub.plane, "bridge").await.unwrap_or_default().into_iter().chain(bridge_loop_alarm(hub)),
+    );
+    all.extend(component_alarms(&hub.plane, "device").await.unwrap_or_default());
     all.extend(hub.plane.node.log_infos().iter().flat_map(of_log));
     let now_ms = hub.plane.clock.now_ms();
     all.extend(hub.diagnostics.subscription_load.raised_since(now_ms.saturating_sub(RECENT_MS)));
-    let mut recent = hub.diagnostics.incidents.last(usize::MAX, |one| one.is_within(RECENT_MS, now_ms));
-    all.extend(of_losses(&recent));
+    let mut recent = hub.diagnostics.incidents.last(usize::MAX, |entry| entry.is_within(RECENT_MS, now_ms));
+    all.extend(loss_alarms(&recent));
     recent.sort_by(|a, b| a.incident.client.cmp(&b.incident.client));
     let by_client = recent.chunk_by(|a, b| a.incident.client == b.incident.client);
-    all.extend(by_client.filter_map(|same| two_devices(same.iter()).or_else(|| of_reconnects(same))));
-    all.sort_by_key(|one| std::cmp::Reverse(one.severity));
+    all.extend(by_client.filter_map(|same| duplicate_client_id_alarm(same.iter()).or_else(|| reconnect_alarm(same))));
+    all.sort_by_key(|alarm| std::cmp::Reverse(alarm.severity));
     all.truncate(ALARMS_MAX);
     all
 }
 
-fn of_placement(cluster: &Cluster) -> Option<Finding> {
+fn placement_alarm(cluster: &Cluster) -> Option<Finding> {
     let rebalancing = cluster.peers().into_iter().filter(|peer| peer.is_steady() && peer.member.is_rebalancing);
     let names: Vec<String> = rebalancing.map(|peer| peer.member.name).collect();
     let text = format!("data on {} is under-replicated, or has all copies in one zone", names.join(", "));
@@ -132,11 +134,11 @@ fn of_placement(cluster: &Cluster) -> Option<Finding> {
     (!names.is_empty()).then(|| Finding::new(Warning, "placement", text, hint))
 }
 
-fn of_node(hub: &Hub, peer: &Peer) -> Option<Finding> {
-    Some(Finding { node: Some(peer.member.name.clone()), ..trouble_of_node(hub, peer)? })
+fn node_alarm(hub: &Hub, peer: &Peer) -> Option<Finding> {
+    Some(Finding { node: Some(peer.member.name.clone()), ..node_problem(hub, peer)? })
 }
 
-fn trouble_of_node(hub: &Hub, peer: &Peer) -> Option<Finding> {
+fn node_problem(hub: &Hub, peer: &Peer) -> Option<Finding> {
     let name = &peer.member.name;
     if let Some(address) = &peer.copy_at {
         let text = format!("two machines are running as node {name:?}; the second is at {address}");
@@ -207,7 +209,7 @@ fn of_log(log: &LogInfo) -> Vec<Finding> {
         (log.damaged > 0, Warning, "log_damaged", damage, "check the disk"),
     ];
     all.into_iter()
-        .filter(|one| one.0)
+        .filter(|check| check.0)
         .map(|(_, severity, name, text, hint)| Finding {
             log: Some(log.name.clone()),
             ..Finding::new(severity, name, format!("log {:?} {text}", log.name), hint)
@@ -215,7 +217,7 @@ fn of_log(log: &LogInfo) -> Vec<Finding> {
         .collect()
 }
 
-fn of_eviction(plane: &Plane) -> Option<Finding> {
+fn eviction_alarm(plane: &Plane) -> Option<Finding> {
     let storage = plane.storage()?;
     let Eviction { user, .. } = storage.last_eviction().filter(|last| plane.clock.now_ms() < last.at_ms + RECENT_MS)?;
     let limit = size_text(storage.store().options().budget_bytes);
@@ -229,9 +231,9 @@ fn of_eviction(plane: &Plane) -> Option<Finding> {
     ))
 }
 
-fn of_disk(plane: &Plane) -> Option<Finding> {
+fn disk_alarm(plane: &Plane) -> Option<Finding> {
     let storage = plane.storage().filter(|storage| storage.admits().is_ok())?;
-    let (severity, text) = match storage.admits_kept(&plane.budget) {
+    let (severity, text) = match storage.admits_unevictable(&plane.budget) {
         Err(_) => (Fault, "queues and retained messages have used up their disk space; new ones are rejected"),
         Ok(()) if storage.is_above(90) => (Warning, "disk space for messages is over 90% full"),
         Ok(()) => return None,
@@ -239,7 +241,7 @@ fn of_disk(plane: &Plane) -> Option<Finding> {
     Some(Finding::new(severity, "disk", text, "drain the largest queues and sessions, or increase `--disk-limit`"))
 }
 
-fn of_certificates(plane: &Plane, diagnostics: &Diagnostics) -> Vec<Finding> {
+fn certificate_expiry_alarms(plane: &Plane, diagnostics: &Diagnostics) -> Vec<Finding> {
     let mut alarms = Vec::new();
     for (listener, expiries) in &*diagnostics.certificates.lock() {
         let owner = format!("listener {listener}");
@@ -249,7 +251,7 @@ fn of_certificates(plane: &Plane, diagnostics: &Diagnostics) -> Vec<Finding> {
     alarms
 }
 
-fn of_certificate_addresses(hub: &Hub) -> Vec<Finding> {
+fn certificate_address_alarms(hub: &Hub) -> Vec<Finding> {
     // Listeners usually share one certificate, which needs only one alarm.
     let problems = hub.certificate_renewal.problems.lock();
     let distinct: BTreeMap<_, _> = problems.values().map(|problem| (&problem.message, problem.hint.clone())).collect();
@@ -257,14 +259,14 @@ fn of_certificate_addresses(hub: &Hub) -> Vec<Finding> {
     alarms.map(|(text, hint)| Finding::new(Warning, "certificate", text, hint.unwrap_or_default())).collect()
 }
 
-fn of_rules(problems: &Value) -> Option<Vec<Finding>> {
+fn rule_alarms(problems: &Value) -> Option<Vec<Finding>> {
     let alarm = |name: &str, id: &Value, state: &str| {
         let id = id.as_str()?;
         let hint = format!("run `primer rule stats {id}` to see the errors");
         Some(Finding { rule: Some(id.to_owned()), ..Finding::new(Fault, name, format!("rule {id:?} {state}"), hint) })
     };
     let suspended = |id| alarm("rule_suspended", id, "is suspended because it repeatedly exceeded its limits");
-    // The error can quote a payload, which not every reader of alarms may see.
+    // The error may quote a payload, which not everyone who can read alarms is allowed to see.
     let failing = |rule: &Value| {
         alarm("rule_failing", &rule["rule"], &format!("is failing: its last {} calls failed", rule["failed"]))
     };
@@ -273,11 +275,11 @@ fn of_rules(problems: &Value) -> Option<Vec<Finding>> {
     let mut alarms = Vec::from_iter(problems["suspended"].as_array()?.iter().filter_map(suspended));
     alarms.extend(problems["failing"].as_array()?.iter().filter_map(failing));
     alarms.extend(problems["misspelled_fields"].as_array()?.iter().filter_map(misspelled));
-    alarms.extend(problems["delayed"].as_array()?.iter().filter_map(of_delayed_rule));
+    alarms.extend(problems["delayed"].as_array()?.iter().filter_map(delayed_rule_alarm));
     Some(alarms)
 }
 
-fn of_delayed_rule(delayed: &Value) -> Option<Finding> {
+fn delayed_rule_alarm(delayed: &Value) -> Option<Finding> {
     let rule = delayed["rule"].as_str()?;
     let sender = match (delayed["client"].as_str().map(cut), delayed["user"].as_str().map(cut)) {
         (Some(client), Some(user)) => format!("client {client:?} of user {user:?}"),
@@ -291,21 +293,21 @@ fn of_delayed_rule(delayed: &Value) -> Option<Finding> {
     Some(Finding { rule: Some(rule.to_owned()), ..Finding::new(Warning, "rule_delayed", text, hint) })
 }
 
-async fn of_component(plane: &Plane, name: &str) -> Option<Vec<Finding>> {
+async fn component_alarms(plane: &Plane, name: &str) -> Option<Vec<Finding>> {
     serde_json::from_value(ask(plane, name, "listAlarms").await?).ok()
 }
 
-/// Runs a command of a component on this node. Returns `None` if the component is not running.
+/// Runs a component's command on this node. Returns `None` if the component is not running.
 async fn ask(plane: &Plane, component: &str, command: &str) -> Option<Value> {
     let commands = plane.node.backend().commands(component)?;
     commands.carry_out(command, Map::new(), CommandContext { caller: None, room: 0 }).await.ok()
 }
 
-fn of_rings(hub: &Hub) -> Option<Finding> {
+fn bridge_loop_alarm(hub: &Hub) -> Option<Finding> {
     let entries = hub.loops.rings(hub.plane.clock.now_ms());
     let outlets = hub.outlets.all();
     let exits: Vec<&str> =
-        outlets.iter().filter(|one| !one.routes.is_empty()).map(|one| &*one.identity.client_id).collect();
+        outlets.iter().filter(|outlet| !outlet.routes.is_empty()).map(|outlet| &*outlet.identity.client_id).collect();
     let exits = if exits.is_empty() { "bridges on other brokers".to_owned() } else { exits.join(", ") };
     let text = format!(
         "bridge loop detected: messages sent through {exits} return through {} and are dropped",
@@ -316,19 +318,19 @@ fn of_rings(hub: &Hub) -> Option<Finding> {
 }
 
 pub(super) fn of_queue(queue: &QueueRow) -> Option<Finding> {
-    let trouble = trouble_of_queue(queue);
-    let trouble = if queue.is_trimming { trouble } else { of_blocked_key(queue).or(trouble) };
+    let trouble = queue_problem(queue);
+    let trouble = if queue.is_trimming { trouble } else { blocked_key_alarm(queue).or(trouble) };
     Some(Finding { queue: Some(queue.name.clone()), ..trouble? })
 }
 
-fn of_blocked_key(queue: &QueueRow) -> Option<Finding> {
+fn blocked_key_alarm(queue: &QueueRow) -> Option<Finding> {
     let QueueRow { name, blocked_key, .. } = queue;
     let text = format!("a failing message is blocking key {:?} in queue {name:?}", blocked_key.as_ref()?);
     let hint = "fix the consumer, or lower `max_deliveries` so that the message is dead-lettered";
     Some(Finding::new(Warning, "key_blocked", text, hint))
 }
 
-fn trouble_of_queue(queue: &QueueRow) -> Option<Finding> {
+fn queue_problem(queue: &QueueRow) -> Option<Finding> {
     let QueueRow { name, messages, consumers, leased, .. } = queue;
     let quoted = primer_diagnostic::escape::shell_word(name);
     if name.starts_with(DEAD) {
@@ -374,7 +376,7 @@ fn trouble_of_queue(queue: &QueueRow) -> Option<Finding> {
 }
 
 /// Returns an alarm for each cause of recent drops and rejections, except for drops that a client or rule requested.
-fn of_losses(recent: &[Entry]) -> Vec<Finding> {
+fn loss_alarms(recent: &[IncidentEntry]) -> Vec<Finding> {
     let mut by_reason: BTreeMap<(Kind, &str), BTreeMap<&str, Vec<&Incident>>> = BTreeMap::new();
     for incident in recent.iter().map(|entry| &entry.incident).filter(|incident| incident.severity() >= Warning) {
         let by_cause = by_reason.entry((incident.kind, &incident.reason)).or_default();
@@ -385,10 +387,10 @@ fn of_losses(recent: &[Entry]) -> Vec<Finding> {
         let count: u64 = by_cause.values().flatten().map(|incident| incident.count).sum();
         *reason != CONNECT_REFUSED || count >= REFUSED_LOGINS_MIN
     });
-    by_reason.values().flatten().filter_map(|(cause, incidents)| of_cause(cause, incidents)).collect()
+    by_reason.values().flatten().filter_map(|(cause, incidents)| cause_alarm(cause, incidents)).collect()
 }
 
-fn of_cause(cause: &str, incidents: &[&Incident]) -> Option<Finding> {
+fn cause_alarm(cause: &str, incidents: &[&Incident]) -> Option<Finding> {
     let Incident { kind, reason, topic, .. } = incidents.first()?;
     let (severity, noun, verb) = match &**reason {
         _ if *kind == Kind::Drop => (Fault, "message", "dropped for"),
@@ -421,23 +423,25 @@ fn remedy(reason: &str) -> &'static str {
     }
 }
 
-/// Returns an alarm if the recent incidents of one client, newest first, have many endings.
-fn of_reconnects(recent: &[Entry]) -> Option<Finding> {
-    let ended: Vec<_> = recent.iter().map(|one| &one.incident).filter(|one| one.kind == Kind::Ending).collect();
-    let count = ended.iter().map(|one| one.count).sum::<u64>();
+/// Returns an alarm if a client's recent incidents, sorted newest first, include many disconnects.
+fn reconnect_alarm(recent: &[IncidentEntry]) -> Option<Finding> {
+    let ended: Vec<_> =
+        recent.iter().map(|entry| &entry.incident).filter(|incident| incident.kind == Kind::Ending).collect();
+    let count = ended.iter().map(|incident| incident.count).sum::<u64>();
     let last = ended.first().filter(|_| count >= ENDINGS_MIN)?;
     let text = format!("client {:?} disconnected {count} times in the last minute: {}", last.client, last.detail);
     let hint = "check the device's power supply, network connection and keep-alive setting";
     Some(Finding { client: Some(last.client.clone()), ..Finding::new(Warning, "reconnects", text, hint) })
 }
 
-/// Returns an alarm if the recent incidents of one client identifier point to two devices.
-pub(super) fn two_devices<'e>(recent: impl Iterator<Item = &'e Entry>) -> Option<Finding> {
-    let ended: Vec<_> = recent.map(|one| &one.incident).filter(|one| one.reason == TAKEN_OVER).collect();
+/// Returns an alarm if a client ID's recent incidents suggest that two devices share it.
+pub(super) fn duplicate_client_id_alarm<'e>(recent: impl Iterator<Item = &'e IncidentEntry>) -> Option<Finding> {
+    let ended: Vec<_> = recent.map(|entry| &entry.incident).filter(|incident| incident.reason == TAKEN_OVER).collect();
     let client = &ended.first()?.client;
-    let count = ended.iter().map(|one| one.count).sum::<u64>();
-    let from =
-        list(ended.iter().filter_map(|one| Some(one.from?.ip().to_string())).collect::<BTreeSet<_>>().into_iter());
+    let count = ended.iter().map(|incident| incident.count).sum::<u64>();
+    let from = list(
+        ended.iter().filter_map(|incident| Some(incident.from?.ip().to_string())).collect::<BTreeSet<_>>().into_iter(),
+    );
     let text =
         format!("two devices appear to share client ID {client:?}: {count} takeovers in the last minute, from {from}");
     (count >= TAKE_OVERS_MIN).then(|| Finding {

@@ -1,5 +1,5 @@
-//! Commands that look into a broker and its cluster: `$CONTROL/broker/v1`.
-//! [`model`](crate::diagnostics::model) has the answers.
+//! Commands for inspecting a broker and its cluster: `$CONTROL/broker/v1`. The responses are defined in
+//! [`model`](crate::diagnostics::model).
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{inspector::Inspector, queries};
 use crate::diagnostics::model::{
-    AuditKind, AuditPage, AuditSelection, Incident, Kind, Overview, Selection, Sort, Traced, Why, cut,
+    AuditKind, AuditPage, AuditSelection, ClientSort, Incident, Kind, Overview, Selection, TraceOutput, Why, cut,
 };
 
-/// Default and maximum number of rows of a list.
+/// Default and maximum number of rows in a list.
 const ROWS: (usize, usize) = (100, 1_000);
 
 primer::internal::commands! {
@@ -23,39 +23,39 @@ primer::internal::commands! {
     Reads "why": AskWhy => Why;
     Reads "listIncidents": ListIncidents => Incidents;
     Reads "listAudit": ListAudit => AuditPage;
-    Reads "trace": Trace => Traced;
+    Reads "trace": Trace => TraceOutput;
     Changes "disconnect": Disconnect => Disconnected;
 }
 
 primer::internal::requests! {
     /// Returns statistics and the top rows for the cluster, or for one `node`. `filter` is a substring of a name.
-    GetOverview { sort: Option<Sort>, filter: Option<String>, limit: Option<usize>, node: Option<String> }
+    GetOverview { sort: Option<ClientSort>, filter: Option<String>, limit: Option<usize>, node: Option<String> }
     /// Diagnoses why a client cannot connect, publish or receive. `client` is a client ID or a user name.
     /// With `publish`, checks that the client can publish `topic` instead of receiving it.
     AskWhy { client: String, topic: Option<String>, publish: Option<bool> }
-    /// Lists the last incidents of all nodes, or of one `node`.
+    /// Lists the latest incidents on all nodes, or on one `node`.
     ListIncidents { kind: Option<Kind>, client: Option<String>, node: Option<String>, limit: Option<usize> }
-    /// Lists the audit trail, without its `skip` newest entries.
+    /// Lists the audit trail, skipping the `skip` newest entries.
     ListAudit {
         kind: Option<AuditKind>, user: Option<String>, node: Option<String>, skip: Option<usize>, limit: Option<usize>
     }
     /// Starts tracing a client. Pass the `trace` ID from the first response to get further lines.
     Trace { client: String, topic: Option<String>, trace: Option<u64> }
-    /// Closes the connection of a client.
+    /// Closes a client's connection.
     Disconnect { client: String }
 }
 
-/// Last incidents.
+/// The latest incidents.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Incidents {
     /// Incidents, newest first.
     pub incidents: Vec<Incident>,
-    /// Nodes that have not answered, and so do not count.
+    /// Nodes that did not respond and are not included.
     #[serde(default)]
     pub missing: Vec<String>,
 }
 
-/// Client whose connection is closed.
+/// The client that was disconnected.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Disconnected {
     /// Client identifier.
@@ -99,9 +99,9 @@ async fn list_audit(inspector: Arc<Inspector>, request: ListAudit) -> Result<Aud
     inspector.audit(&AuditSelection { kind, user, node, skip, limit: rows(limit)? }).await
 }
 
-async fn trace(inspector: Arc<Inspector>, Trace { client, topic, trace }: Trace) -> Result<Traced, CommandError> {
+async fn trace(inspector: Arc<Inspector>, Trace { client, topic, trace }: Trace) -> Result<TraceOutput, CommandError> {
     check_topic(topic.as_deref())?;
-    // The number has to be unique among the viewers at all nodes, and exact in JavaScript.
+    // The ID must be unique among viewers on all nodes, and exactly representable in JavaScript.
     let trace = within("trace", trace, 1 + (random() >> 16), 1..=u64::MAX)?;
     inspector.trace(queries::Trace { trace, client, topic }).await
 }

@@ -1,4 +1,4 @@
-//! Flows: samples of publishes, grouped by their topics and destinations.
+//! Flows: sampled publishes, grouped by topic and destination.
 
 use std::{
     cmp::Reverse,
@@ -12,42 +12,42 @@ use crate::{
     bridge_routes::Outlets,
     diagnostics::{
         incidents::{CANNOT_SUBSCRIBE, CONNECT_REFUSED, MAY_NOT_SUBSCRIBE},
-        model::{Flow, Incident, Kind, Loss, Passed, cut},
+        model::{Flow, FlowLoss, Incident, Kind, SampledMessage, cut},
         topics::readable,
-        trace::Sample,
+        trace::PublishSample,
     },
     limits::{LOOKS_MAX, SHOWN_BYTES_MAX},
     session::hub::{Hub, Plane},
 };
 
-/// Maximum number of names in a column of a flow.
+/// Maximum number of names in one column of a flow.
 const NAMES_MAX: usize = 8;
 
-/// Destinations of a topic at the moment.
+/// A topic's current destinations.
 #[derive(Debug, Default)]
-struct Way {
+struct TopicDestinations {
     rules: BTreeSet<String>,
     queues: BTreeSet<String>,
     subscribers: BTreeSet<String>,
     is_stored: bool,
 }
 
-/// Time over which losses are averaged. A full session loses messages in batches, with pauses between.
+/// Window over which losses are averaged. A full session drops messages in batches, with pauses in between.
 const LOSS_WINDOW_MS: u64 = 15_000;
 
-/// Maximum number of samples in a flow.
+/// Maximum number of samples per flow.
 pub(super) const SAMPLES_MAX: usize = 3;
 
-/// Samples and incidents of a topic, or of a flow.
+/// The samples and incidents for one topic or flow.
 #[derive(Default)]
-struct Lane<'l> {
-    way: Way,
+struct FlowBucket<'l> {
+    way: TopicDestinations,
     topics: Vec<&'l str>,
-    samples: Vec<&'l Sample>,
+    samples: Vec<&'l PublishSample>,
     losses: Vec<&'l Incident>,
 }
 
-/// Returns the flows from the publishers of this node.
+/// Returns the flows from this node's publishers.
 pub(crate) async fn all(hub: &Hub) -> Vec<Flow> {
     let now_ms = hub.plane.clock.now_ms();
     let (samples, window_ms) = hub.diagnostics.watch.samples(now_ms);
@@ -57,16 +57,16 @@ pub(crate) async fn all(hub: &Hub) -> Vec<Flow> {
     let losses = hub
         .diagnostics
         .incidents
-        .last(usize::MAX, |one| one.is_within(LOSS_WINDOW_MS, now_ms) && is_loss(&one.incident));
+        .last(usize::MAX, |entry| entry.is_within(LOSS_WINDOW_MS, now_ms) && is_loss(&entry.incident));
     let (of_sessions, of_topics): (Vec<_>, Vec<_>) =
-        losses.iter().map(|one| &one.incident).partition(|one| one.topic.is_empty());
-    let mut topics: HashMap<&str, Lane<'_>, foldhash::fast::RandomState> = HashMap::default();
-    samples.iter().for_each(|one| topics.entry(&one.topic).or_default().samples.push(one));
-    of_topics.into_iter().for_each(|one| topics.entry(&one.topic).or_default().losses.push(one));
-    let mut lanes: BTreeMap<_, Lane<'_>> = BTreeMap::new();
-    for (topic, one) in topics {
-        let (qos, retain) = one.samples.last().map_or((QoS::AtMostOnce, false), |last| (last.qos, last.retain));
-        let way = way_of(&hub.plane, &hub.outlets, topic, qos, retain);
+        losses.iter().map(|entry| &entry.incident).partition(|incident| incident.topic.is_empty());
+    let mut topics: HashMap<&str, FlowBucket<'_>, foldhash::fast::RandomState> = HashMap::default();
+    samples.iter().for_each(|sample| topics.entry(&sample.topic).or_default().samples.push(sample));
+    of_topics.into_iter().for_each(|incident| topics.entry(&incident.topic).or_default().losses.push(incident));
+    let mut lanes: BTreeMap<_, FlowBucket<'_>> = BTreeMap::new();
+    for (topic, traffic) in topics {
+        let (qos, retain) = traffic.samples.last().map_or((QoS::AtMostOnce, false), |last| (last.qos, last.retain));
+        let way = destinations_for(&hub.plane, &hub.outlets, topic, qos, retain);
         let kinds = [&way.rules, &way.queues, &way.subscribers]
             .map(|names| names.iter().map(|name| kind(name)).collect::<BTreeSet<_>>());
         let lane = lanes
@@ -77,14 +77,14 @@ pub(crate) async fn all(hub: &Hub) -> Vec<Flow> {
         lane.way.subscribers.extend(way.subscribers);
         lane.way.is_stored = way.is_stored;
         lane.topics.push(topic);
-        lane.samples.extend(one.samples);
-        lane.losses.extend(one.losses);
+        lane.samples.extend(traffic.samples);
+        lane.losses.extend(traffic.losses);
         tokio::task::consume_budget().await;
     }
-    // A session drops old messages without reading their topics. The busiest lane of the client shows the loss.
-    let mut lanes: Vec<Lane<'_>> = lanes.into_values().collect();
+    // A session drops old messages without reading their topics, so attribute the loss to the client's busiest flow.
+    let mut lanes: Vec<FlowBucket<'_>> = lanes.into_values().collect();
     lanes.sort_by_key(|lane| Reverse(lane.samples.len()));
-    let mut rest = Lane { topics: vec!["#"], ..Lane::default() };
+    let mut rest = FlowBucket { topics: vec!["#"], ..FlowBucket::default() };
     for loss in of_sessions {
         let lane = lanes.iter_mut().find(|lane| lane.way.subscribers.contains(&loss.client)).unwrap_or(&mut rest);
         lane.way.subscribers.insert(loss.client.clone());
@@ -96,32 +96,41 @@ pub(crate) async fn all(hub: &Hub) -> Vec<Flow> {
     flows
 }
 
-/// Puts faults first, then warnings, then the higher rates.
+/// Sorts faults first, then warnings, then by descending rate.
 pub(crate) fn sort(flows: &mut [Flow]) {
     let worst = |flow: &Flow| flow.losses.iter().map(|loss| loss.severity).max().unwrap_or_default();
     flows.sort_by(|a, b| worst(b).cmp(&worst(a)).then(b.rate.total_cmp(&a.rate)));
 }
 
-/// Returns the subscribers of this node that get any of the topics, with similar names joined.
+/// Returns this node's subscribers to any of the topics, with similar names grouped.
 pub(crate) fn subscribers(plane: &Plane, outlets: &Outlets, topics: &[String]) -> Vec<String> {
-    joined(&topics.iter().flat_map(|topic| way_of(plane, outlets, topic, QoS::AtMostOnce, false).subscribers).collect())
+    joined(
+        &topics
+            .iter()
+            .flat_map(|topic| destinations_for(plane, outlets, topic, QoS::AtMostOnce, false).subscribers)
+            .collect(),
+    )
 }
 
-fn by_reason(incidents: &[&Incident]) -> Vec<Loss> {
-    let mut all: BTreeMap<_, Loss> = BTreeMap::new();
-    for one in incidents {
-        let new =
-            || Loss { client: one.client.clone(), reason: one.reason.clone(), severity: one.severity(), rate: 0.0 };
-        all.entry((one.kind, &one.reason)).or_insert_with(new).rate +=
-            one.count as f64 * 1_000.0 / LOSS_WINDOW_MS as f64;
+fn by_reason(incidents: &[&Incident]) -> Vec<FlowLoss> {
+    let mut all: BTreeMap<_, FlowLoss> = BTreeMap::new();
+    for incident in incidents {
+        let new = || FlowLoss {
+            client: incident.client.clone(),
+            reason: incident.reason.clone(),
+            severity: incident.severity(),
+            rate: 0.0,
+        };
+        all.entry((incident.kind, &incident.reason)).or_insert_with(new).rate +=
+            incident.count as f64 * 1_000.0 / LOSS_WINDOW_MS as f64;
     }
     all.into_values().collect()
 }
 
-fn passed(sample: &Sample, now_ms: u64) -> Passed {
-    let Sample { at_ms, retain, bytes, .. } = *sample;
+fn passed(sample: &PublishSample, now_ms: u64) -> SampledMessage {
+    let PublishSample { at_ms, retain, bytes, .. } = *sample;
     let answer = sample.answer.as_ref().and_then(|answer| answer.get());
-    Passed {
+    SampledMessage {
         at_ms,
         age_ms: now_ms.saturating_sub(at_ms),
         ack_us: answer.map(|(took, _)| took.as_micros() as u64),
@@ -135,22 +144,22 @@ fn passed(sample: &Sample, now_ms: u64) -> Passed {
     }
 }
 
-fn way_of(plane: &Plane, outlets: &Outlets, whole: &str, qos: QoS, retain: bool) -> Way {
+fn destinations_for(plane: &Plane, outlets: &Outlets, whole: &str, qos: QoS, retain: bool) -> TopicDestinations {
     let node = &plane.node;
-    let topic = crate::publication::targets::undelayed(whole);
+    let topic = crate::publication::targets::strip_delay_prefix(whole);
     let mut queues = match Address::of(topic) {
         Address::Queue(name) => node.find_queue(name).into_iter().collect(),
         _ => node.backend().queues_of(topic).unwrap_or_default(),
     };
     queues.extend(outlets.all().iter().filter_map(|outlet| Some(outlet.route_of(topic)?.queue.clone())));
-    let mut way = Way {
-        rules: node.backend().ingress_of(topic).into_iter().flat_map(|ingress| ingress.rules(topic)).collect(),
+    let mut way = TopicDestinations {
+        rules: node.backend().ingress_for_topic(topic).into_iter().flat_map(|ingress| ingress.rules(topic)).collect(),
         queues: queues.iter().map(|queue| queue.name().to_owned()).collect(),
         subscribers: BTreeSet::new(),
         is_stored: node.backend().storage().is_some() && (retain || topic != whole)
             || queues.iter().any(|queue| queue.info().is_kept),
     };
-    for appender in node.backend().appenders_of(topic).unwrap_or_default() {
+    for appender in node.backend().appenders_for_topic(topic).unwrap_or_default() {
         way.subscribers.insert(format!("$log/{}", appender.log()));
         way.is_stored |= node.backend().storage().is_some();
     }
@@ -158,18 +167,19 @@ fn way_of(plane: &Plane, outlets: &Outlets, whole: &str, qos: QoS, retain: bool)
         way.subscribers.extend(found.groups().take(NAMES_MAX).map(|(name, _)| format!("$share/{}", cut(name))));
         let is_alone = node.cluster().is_none();
         let direct = found.direct().take(LOOKS_MAX / 10);
-        let own = direct.filter(|(_, one)| is_alone || one.session.lock().is_served_here());
-        way.subscribers.extend(own.map(|(_, one)| cut(&one.session.client_id).to_owned()));
+        let own = direct.filter(|(_, subscriber)| is_alone || subscriber.session.lock().is_served_here());
+        way.subscribers.extend(own.map(|(_, subscriber)| cut(&subscriber.session.client_id).to_owned()));
         way.subscribers.extend((found.direct_len() > LOOKS_MAX / 10).then(|| "others".to_owned()));
         let members = found.groups().flat_map(|(_, group)| group.members().values());
-        let mut first = found.direct().map(|(_, one)| one).chain(members).take(LOOKS_MAX / 10);
-        way.is_stored |=
-            first.any(|one| one.options.qos.min(qos) != QoS::AtMostOnce && one.session.lock().is_durable(plane));
+        let mut first = found.direct().map(|(_, subscriber)| subscriber).chain(members).take(LOOKS_MAX / 10);
+        way.is_stored |= first.any(|subscriber| {
+            subscriber.options.qos.min(qos) != QoS::AtMostOnce && subscriber.session.lock().is_durable(plane)
+        });
     });
     way
 }
 
-fn flow(Lane { way, topics, mut samples, losses }: Lane<'_>, now_ms: u64, window_ms: u64) -> Flow {
+fn flow(FlowBucket { way, topics, mut samples, losses }: FlowBucket<'_>, now_ms: u64, window_ms: u64) -> Flow {
     let mut levels: Vec<&str> = topics[0].split('/').collect();
     for topic in topics {
         levels
@@ -180,14 +190,14 @@ fn flow(Lane { way, topics, mut samples, losses }: Lane<'_>, now_ms: u64, window
     }
     let shown = SAMPLES_MAX.min(samples.len());
     if samples.len() > shown {
-        samples.select_nth_unstable_by_key(shown, |one| Reverse(one.at_ms));
+        samples.select_nth_unstable_by_key(shown, |sample| Reverse(sample.at_ms));
     }
-    samples[..shown].sort_by_key(|one| Reverse(one.at_ms));
-    let refused = losses.iter().filter(|one| one.kind == Kind::Refusal).map(|one| &one.client);
+    samples[..shown].sort_by_key(|sample| Reverse(sample.at_ms));
+    let refused = losses.iter().filter(|incident| incident.kind == Kind::Refusal).map(|incident| &incident.client);
     let publishers: HashSet<&String, foldhash::fast::RandomState> =
-        samples.iter().map(|one| &one.client).chain(refused).collect();
-    let rate = |of: fn(&Sample) -> u64| {
-        samples.iter().map(|one| one.weight * of(one)).sum::<u64>() as f64 * 1_000.0 / window_ms as f64
+        samples.iter().map(|sample| &sample.client).chain(refused).collect();
+    let rate = |of: fn(&PublishSample) -> u64| {
+        samples.iter().map(|sample| sample.weight * of(sample)).sum::<u64>() as f64 * 1_000.0 / window_ms as f64
     };
     Flow {
         publishers: joined(&publishers.into_iter().cloned().collect()),
@@ -197,14 +207,14 @@ fn flow(Lane { way, topics, mut samples, losses }: Lane<'_>, now_ms: u64, window
         subscribers: joined(&way.subscribers),
         is_stored: way.is_stored,
         rate: rate(|_| 1),
-        byte_rate: rate(|one| one.bytes),
-        is_estimate: samples.iter().any(|one| one.weight > 1),
+        byte_rate: rate(|sample| sample.bytes),
+        is_estimate: samples.iter().any(|sample| sample.weight > 1),
         losses: by_reason(&losses),
-        samples: samples[..shown].iter().map(|one| passed(one, now_ms)).collect(),
+        samples: samples[..shown].iter().map(|sample| passed(sample, now_ms)).collect(),
     }
 }
 
-/// Returns a name with `*` for each number. Hexadecimal words count as numbers.
+/// Replaces each number in a name with `*`. Hexadecimal words count as numbers.
 pub(crate) fn kind(name: &str) -> String {
     let mut kind = String::new();
     for part in name.split_inclusive(|letter: char| !letter.is_alphanumeric()) {
@@ -221,25 +231,25 @@ pub(crate) fn kind(name: &str) -> String {
     kind
 }
 
-/// Joins names of the same kind.
+/// Groups names that differ only in their numbers.
 pub(super) fn joined(names: &BTreeSet<String>) -> Vec<String> {
-    join_counted(names.iter().map(|name| (name.as_str(), 1)))
+    group_counted_names(names.iter().map(|name| (name.as_str(), 1)))
 }
 
-/// Joins the [joined] names of two nodes.
-pub(super) fn rejoined(first: &[String], second: &[String]) -> Vec<String> {
-    // Each client is at one node, but logs and share groups are at all.
+/// Merges the [joined] names from two nodes.
+pub(super) fn merge_grouped_names(first: &[String], second: &[String]) -> Vec<String> {
+    // Each client is on only one node, but logs and share groups are on all of them.
     let is_new = |name: &&String| !first.contains(name) || counted(name).1 > 1 && !name.starts_with('$');
-    join_counted(first.iter().chain(second.iter().filter(is_new)).map(|name| counted(name)))
+    group_counted_names(first.iter().chain(second.iter().filter(is_new)).map(|name| counted(name)))
 }
 
-/// Splits a name such as `plc-* (40)`.
+/// Splits a name such as `plc-* (40)` into its pattern and count.
 pub(super) fn counted(name: &str) -> (&str, usize) {
     let parts = name.strip_suffix(')').and_then(|rest| rest.rsplit_once(" (")).filter(|(kind, _)| kind.contains('*'));
     parts.and_then(|(kind, count)| Some((kind, count.parse::<u16>().ok()?.into()))).unwrap_or((name, 1))
 }
 
-fn join_counted<'n>(names: impl Iterator<Item = (&'n str, usize)>) -> Vec<String> {
+fn group_counted_names<'n>(names: impl Iterator<Item = (&'n str, usize)>) -> Vec<String> {
     let mut kinds: BTreeMap<String, (&str, usize)> = BTreeMap::new();
     for (name, count) in names {
         kinds.entry(kind(name)).or_insert((name, 0)).1 += count;
@@ -254,14 +264,14 @@ fn join_counted<'n>(names: impl Iterator<Item = (&'n str, usize)>) -> Vec<String
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_clients_of_two_nodes_add_up_and_their_logs_do_not() {
+    fn merging_nodes_sums_clients_but_not_logs() {
         let first = ["$log/l* (2)", "cam-1", "plc-* (2)"].map(str::to_owned);
         let second = ["$log/l* (2)", "cam-2", "plc-* (2)"].map(str::to_owned);
-        assert_eq!(super::rejoined(&first, &second), ["$log/l* (2)", "cam-* (2)", "plc-* (4)"]);
+        assert_eq!(super::merge_grouped_names(&first, &second), ["$log/l* (2)", "cam-* (2)", "plc-* (4)"]);
     }
 
     #[test]
-    fn names_that_differ_in_numbers_are_joined() {
+    fn names_differing_only_in_numbers_are_grouped() {
         let names = ["plc-7", "plc-12", "cam1", "cam2", "esp_3fa9", "esp_b07c", "cafe", "hall-2"].map(str::to_owned);
         assert_eq!(super::joined(&names.into()), ["cafe", "cam* (2)", "esp_* (2)", "hall-2", "plc-* (2)"]);
     }

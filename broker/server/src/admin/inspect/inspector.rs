@@ -1,5 +1,5 @@
-//! Answers about the whole cluster (docs/design/operation.md#cluster-wide-queries). A broker that is alone is a cluster
-//! of one.
+//! Answers cluster-wide queries (docs/design/operation.md#cluster-wide-queries). A standalone broker is treated as a
+//! cluster of one.
 
 use std::{
     cmp::Reverse,
@@ -14,9 +14,9 @@ use primer::internal::{
 };
 
 use super::{
-    flows::rejoined,
+    flows::merge_grouped_names,
     merge,
-    overview::Observer,
+    overview::OverviewCache,
     queries::{
         self, AskWhy, Disconnect, GetOverview, ListAuditEntries, ListIncidents, ListSubscribers, ListTopics, Trace,
         WhyReply,
@@ -24,23 +24,23 @@ use super::{
 };
 use crate::{
     diagnostics::model::{
-        AuditPage, AuditSelection, Flow, Incident, LiveTopics, Overview, Selection, Traced, Why, cut,
+        AuditPage, AuditSelection, Flow, Incident, LiveTopics, Overview, Selection, TraceOutput, Why, cut,
     },
     limits::TRACES_MAX,
     session::hub::Hub,
 };
 
-/// Means to ask all brokers of a cluster.
+/// Queries all brokers in a cluster.
 #[derive(Debug)]
 pub(crate) struct Inspector {
     hub: Weak<Hub>,
-    pub(crate) observer: Observer,
+    pub(crate) observer: OverviewCache,
 }
 
 impl Inspector {
-    /// Creates the inspector of a broker, which then also answers those of other nodes.
+    /// Creates a broker's inspector and starts serving queries from other nodes.
     pub(crate) fn start(hub: &Arc<Hub>) -> Arc<Self> {
-        let inspector = Arc::new(Self { hub: Arc::downgrade(hub), observer: Observer::default() });
+        let inspector = Arc::new(Self { hub: Arc::downgrade(hub), observer: OverviewCache::default() });
         hub.plane.node.backend().set_name(&hub.settings.options().node_name);
         queries::serve_all(hub, &inspector);
         inspector
@@ -57,7 +57,7 @@ impl Inspector {
         self.add_subscribers(&mut by_node, &missing).await?;
         let parts = by_node.into_iter().map(|(_, part)| part).collect();
         let all = merge::overviews(parts).ok_or_else(CommandError::stopping)?;
-        // Each node has applied the filter, and joined names need not contain it any more.
+        // Each node has already applied the filter, and grouped names may no longer contain it.
         Ok(Overview { missing, ..all.page(&Selection { filter: String::new(), ..selection.clone() }) })
     }
 
@@ -72,7 +72,7 @@ impl Inspector {
         let hub = self.hub()?;
         let unix_ms = hub.plane.clock.unix_ms();
         let mut parts: Vec<_> = by_node.into_iter().map(|(_, part)| part).collect();
-        // Retained messages belong to the cluster, and each node has all of them.
+        // Retained messages belong to the cluster, and every node has all of them.
         if node.is_none() {
             parts.extend(
                 primer::internal::system::spawn_blocking(move || {
@@ -84,7 +84,7 @@ impl Inspector {
         Ok(LiveTopics { unix_ms, missing, ..merge::topics(parts, limit) })
     }
 
-    /// Returns the diagnosis of the node with the best match. Among equals, the one with the latest incident wins.
+    /// Returns the diagnosis from the node with the best match. Ties go to the node with the latest incident.
     pub(super) async fn why(&self, question: AskWhy) -> Result<Why, CommandError> {
         let Replies { mut by_node, missing } = self.ask(question, None).await?;
         by_node.sort_by_key(|(_, WhyReply { found, why })| {
@@ -94,11 +94,11 @@ impl Inspector {
         let mut parts = by_node.into_iter().map(|(_, reply)| reply.why);
         let mut all = parts.next().ok_or_else(CommandError::stopping)?;
         all.incidents.extend(parts.flat_map(|part| part.incidents));
-        all.incidents.sort_by_key(|one| Reverse(one.unix_ms));
+        all.incidents.sort_by_key(|incident| Reverse(incident.unix_ms));
         Ok(Why { missing, ..all })
     }
 
-    /// Returns the last incidents, newest first, and the nodes that are missing.
+    /// Returns the latest incidents, newest first, and the nodes that did not respond.
     pub(super) async fn incidents(
         &self,
         question: ListIncidents,
@@ -106,14 +106,14 @@ impl Inspector {
     ) -> Result<(Vec<Incident>, Vec<String>), CommandError> {
         let limit = question.limit;
         let Replies { by_node, missing } = self.ask(question, node).await?;
-        // A single node knows the order of its incidents better than its wall clock does.
+        // A single node's incident order is more reliable than its wall clock.
         let needs_sorting = by_node.len() > 1;
         let mut all = Vec::new();
         for (node, part) in by_node {
-            all.extend(part.into_iter().map(|one| Incident { node: node.clone(), ..one }));
+            all.extend(part.into_iter().map(|incident| Incident { node: node.clone(), ..incident }));
         }
         if needs_sorting {
-            all.sort_by_key(|one| Reverse(one.unix_ms));
+            all.sort_by_key(|incident| Reverse(incident.unix_ms));
         }
         all.truncate(limit);
         Ok((all, missing))
@@ -131,7 +131,7 @@ impl Inspector {
         Ok(AuditPage { entries, count, missing })
     }
 
-    pub(crate) async fn trace(&self, question: Trace) -> Result<Traced, CommandError> {
+    pub(crate) async fn trace(&self, question: Trace) -> Result<TraceOutput, CommandError> {
         let mut parts = self.ask(question, None).await?.by_node.into_iter().map(|(_, part)| part);
         let mut all = parts.next().ok_or_else(|| {
             CommandError::invalid(format!("trace limit reached ({TRACES_MAX})"))
@@ -169,22 +169,23 @@ impl Inspector {
         names.into_iter().collect()
     }
 
-    /// Asks all brokers, or the one named `node`.
+    /// Queries all brokers, or only the one named `node`.
     async fn ask<C: Call<State = Hub>>(&self, call: C, node: Option<&str>) -> Result<Replies<C::Reply>, CommandError> {
         let hub = self.hub()?;
         hub.plane.node.backend().gather(call, &hub, node).await
     }
 
-    /// Adds to the flows of each node the subscribers that the other nodes have.
+    /// Adds the other nodes' subscribers to each node's flows.
     async fn add_subscribers(&self, parts: &mut [(String, Overview)], missing: &[String]) -> Result<(), CommandError> {
-        let topics: Vec<_> = parts.iter().flat_map(|(_, part)| &part.flows).map(topics_of).collect();
+        let topics: Vec<_> = parts.iter().flat_map(|(_, part)| &part.flows).map(representative_topics).collect();
         if topics.is_empty() {
             return Ok(());
         }
         let question = ListSubscribers(topics);
         let hub = self.hub()?;
         let own = question.clone().answer(&hub);
-        let others = hub.plane.node.backend().call_others(&question, |node| missing.iter().all(|one| one != node));
+        let others =
+            hub.plane.node.backend().call_others(&question, |node| missing.iter().all(|absent| absent != node));
         let (own, others) = join(own, others).await;
         let own = own.map(|lists| (hub.diagnostics.node_name(), lists));
         for (node, lists) in own.into_iter().chain(others.by_node) {
@@ -192,7 +193,7 @@ impl Inspector {
             for (origin, part) in &mut *parts {
                 for (flow, subscribers) in part.flows.iter_mut().zip(&mut lists) {
                     if *origin != node {
-                        flow.subscribers = rejoined(&flow.subscribers, subscribers);
+                        flow.subscribers = merge_grouped_names(&flow.subscribers, subscribers);
                     }
                 }
             }
@@ -201,15 +202,15 @@ impl Inspector {
     }
 }
 
-/// Returns the other members that have clients.
+/// Returns the other members that serve clients.
 fn other_brokers(cluster: &Cluster) -> Vec<Peer> {
     let mut peers = if cluster.has_ended() { Vec::new() } else { cluster.brokers() };
     peers.retain(|peer| peer.id != cluster.node() && !peer.member.is_witness);
     peers
 }
 
-/// Returns topics that stand for a flow. One that has only losses has no samples.
-fn topics_of(flow: &Flow) -> Vec<String> {
+/// Returns topics that represent a flow. A flow with only losses has no samples.
+fn representative_topics(flow: &Flow) -> Vec<String> {
     if flow.samples.is_empty() {
         return vec![flow.topic.replace(['+', '#'], "_")];
     }

@@ -1,4 +1,4 @@
-//! Joins the replies of several nodes into one answer. Asks nobody, and reads no clock.
+//! Merges the replies from several nodes into one. Makes no queries and does not read the clock.
 
 use std::{
     cmp::Reverse,
@@ -7,11 +7,11 @@ use std::{
 
 use super::{
     alarms,
-    flows::{self, SAMPLES_MAX, counted, kind, rejoined},
+    flows::{self, SAMPLES_MAX, counted, kind, merge_grouped_names},
 };
 use crate::diagnostics::model::{Finding, Flow, LiveTopics, Overview, QueueRow, StoreRow, TopicRow};
 
-/// Joins the overviews of nodes. The time is that of the first one.
+/// Merges the nodes' overviews, keeping the first one's timestamp.
 pub(super) fn overviews(mut parts: Vec<Overview>) -> Option<Overview> {
     for part in &mut parts {
         part.alarms.iter_mut().for_each(|alarm| alarm.nodes = vec![part.node.clone()]);
@@ -22,7 +22,8 @@ pub(super) fn overviews(mut parts: Vec<Overview>) -> Option<Overview> {
     all.flow_count = all.flow_count.saturating_sub((listed - all.flows.len()) as u64);
     flows::sort(&mut all.flows);
     all.queues = combine(all.queues, |queue| queue.name.clone(), add_queue);
-    // The leader of such a queue is a program, or has not answered. Only a leader can tell that consumers stall.
+    // Such a queue's leader is an embedding program or did not respond. Only the leader can tell that consumers are
+    // stalled.
     for queue in all.queues.iter().filter(|queue| !queue.is_from_leader) {
         all.waiting = all.waiting.saturating_add(queue.messages);
         all.alarms.extend(alarms::of_queue(queue).filter(|alarm| alarm.name != "queue_stalled"));
@@ -33,7 +34,7 @@ pub(super) fn overviews(mut parts: Vec<Overview>) -> Option<Overview> {
     Some(all)
 }
 
-/// Joins lists of topics, and keeps those with the latest messages.
+/// Merges topic lists, keeping the topics with the most recent messages.
 pub(crate) fn topics(parts: impl IntoIterator<Item = LiveTopics>, limit: usize) -> LiveTopics {
     let mut all = LiveTopics::default();
     for part in parts {
@@ -78,7 +79,7 @@ fn add_store(all: &StoreRow, part: &StoreRow) -> StoreRow {
     }
 }
 
-/// Adds each row to the first one with the same key.
+/// Merges rows that have the same key.
 fn combine<T, K: Ord>(rows: Vec<T>, key: fn(&T) -> K, add: fn(&mut T, T)) -> Vec<T> {
     let mut all = BTreeMap::new();
     for row in rows {
@@ -92,7 +93,7 @@ fn combine<T, K: Ord>(rows: Vec<T>, key: fn(&T) -> K, add: fn(&mut T, T)) -> Vec
     all.into_values().collect()
 }
 
-/// Returns what the flows of one lane have in common: the shape of their topics, and the kinds of their destinations.
+/// Returns the key that identifies a flow across nodes: the shape of its topics and the kinds of its destinations.
 fn flow_key(flow: &Flow) -> (Option<String>, usize, [BTreeSet<String>; 3]) {
     let kinds = |names: &Vec<String>| names.iter().map(|name| kind(counted(name).0)).collect();
     let destinations = [&flow.rules, &flow.queues, &flow.subscribers].map(kinds);
@@ -102,10 +103,10 @@ fn flow_key(flow: &Flow) -> (Option<String>, usize, [BTreeSet<String>; 3]) {
 fn add_flow(all: &mut Flow, part: Flow) {
     let levels = all.topic.split('/').zip(part.topic.split('/'));
     all.topic = levels.map(|(own, other)| if own == other { own } else { "+" }).collect::<Vec<_>>().join("/");
-    all.publishers = rejoined(&all.publishers, &part.publishers);
-    unite(&mut all.rules, part.rules);
-    unite(&mut all.queues, part.queues);
-    unite(&mut all.subscribers, part.subscribers);
+    all.publishers = merge_grouped_names(&all.publishers, &part.publishers);
+    merge_sorted_names(&mut all.rules, part.rules);
+    merge_sorted_names(&mut all.queues, part.queues);
+    merge_sorted_names(&mut all.subscribers, part.subscribers);
     all.is_stored |= part.is_stored;
     all.is_estimate |= part.is_estimate;
     all.rate += part.rate;
@@ -120,9 +121,9 @@ fn add_queue(all: &mut QueueRow, mut part: QueueRow) {
     if (part.is_from_leader, part.messages) > (all.is_from_leader, all.messages) {
         std::mem::swap(all, &mut part);
     }
-    all.clients = rejoined(&all.clients, &part.clients);
-    all.at_limit = rejoined(&all.at_limit, &part.at_limit);
-    // A local queue has its leader at each node. Its outlook is that of the longest one.
+    all.clients = merge_grouped_names(&all.clients, &part.clients);
+    all.at_limit = merge_grouped_names(&all.at_limit, &part.at_limit);
+    // A local queue has a leader on every node. Its forecast comes from the longest one.
     if part.is_from_leader {
         all.messages = all.messages.saturating_add(part.messages);
         all.consumers = all.consumers.saturating_add(part.consumers);
@@ -132,21 +133,21 @@ fn add_queue(all: &mut QueueRow, mut part: QueueRow) {
     }
 }
 
-/// Losses of different clients stay apart, because each sentence names only its own.
+/// Losses for different clients are kept separate, because each alarm's text names only its own clients.
 fn alarm_key(alarm: &Finding) -> (String, Option<String>, Option<String>) {
     let (name, about) = alarm.subject();
     (name.to_owned(), about.or(alarm.client.as_deref()).map(str::to_owned), alarm.cause.clone())
 }
 
-/// Keeps the worse alarm, or else the one that says more: only one node may know the cause.
+/// Keeps the more severe alarm, or else the more detailed one, since only one node may know the cause.
 fn add_alarm(all: &mut Finding, mut part: Finding) {
     if (part.severity, part.text.len()) > (all.severity, all.text.len()) {
         std::mem::swap(all, &mut part);
     }
-    unite(&mut all.nodes, part.nodes);
+    merge_sorted_names(&mut all.nodes, part.nodes);
 }
 
-fn unite(names: &mut Vec<String>, more: Vec<String>) {
+fn merge_sorted_names(names: &mut Vec<String>, more: Vec<String>) {
     names.extend(more);
     names.sort();
     names.dedup();

@@ -1,7 +1,7 @@
-//! Looking into a running broker (docs/design/operation.md#inspection), from the records of `diagnostics`.
+//! Inspects a running broker (docs/design/operation.md#inspection), using the records in `diagnostics`.
 //!
-//! `alarm_topics` runs at an interval, and the other modules only when an operator asks. `inspector` answers for the
-//! cluster: it sends `queries` to each node, and `merge` joins the replies.
+//! `alarm_topics` runs periodically; the other modules only run on an operator's request. `inspector` answers for the
+//! whole cluster: it sends `queries` to each node, and `merge` combines the replies.
 
 pub(crate) mod alarm_topics;
 pub(crate) mod alarms;

@@ -1,4 +1,4 @@
-//! Overview of one node: rates from two walks over sessions and queues, computed once for all viewers.
+//! One node's overview. Rates are derived from two scans of the sessions and queues, computed once for all viewers.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -26,7 +26,7 @@ use tokio::{
 
 use super::{alarms, flows};
 use crate::{
-    diagnostics::model::{ClientRow, NodeShare, Overview, QueueRow, Selection, Sort, StoreRow, cut},
+    diagnostics::model::{ClientRow, ClientSort, NodeStats, Overview, QueueRow, Selection, StoreRow, cut},
     limits::{SWEEP_SLICE, WATCH_LEASE_MS},
     session::{
         SharedSession,
@@ -36,39 +36,39 @@ use crate::{
     stats::traffic::Traffic,
 };
 
-/// Shortest pause between two walks.
+/// Minimum interval between scans.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 
-/// Longest pause between two walks.
+/// Maximum interval between scans.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Pause as a multiple of the duration of a walk, which then takes half a percent of a core.
+/// Interval as a multiple of a scan's duration, so that scanning uses half a percent of a core.
 const PAUSE_FACTOR: u32 = 200;
 
-/// Number of messages from which a queue has a backlog, and not just a few long jobs.
+/// Number of messages at which a queue has a backlog rather than just a few long jobs.
 const BACKLOG_MIN: usize = 10;
 
-/// Time that a worker may take for a restart before its absence is an alarm, in milliseconds.
+/// How long a worker may take to restart before its absence raises an alarm, in milliseconds.
 const UNATTENDED_MS: u64 = 15_000;
 
-/// Last walk, while there are viewers.
+/// Caches the latest scan while there are viewers.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Observer(Arc<Mutex<Option<Walk>>>);
+pub(crate) struct OverviewCache(Arc<Mutex<Option<OverviewScan>>>);
 
 #[derive(Debug, Default)]
-struct Walk {
+struct OverviewScan {
     at_ms: u64,
     next_ms: u64,
     took: Duration,
     publishes: [u64; 2],
     sessions: HashMap<SubscriberKey, Traffic<u32>, foldhash::fast::RandomState>,
-    /// Two earlier states of the queues, older first.
+    /// Two earlier snapshots of the queues, older first.
     queues: [Arc<Baseline>; 2],
     store: Option<StoreStats>,
     overview: Arc<Overview>,
 }
 
-/// Time between two baselines. Over a single second, the outlook of a slow queue would come and go.
+/// Interval between baselines. Measured over a single second, a slow queue's forecast would flap.
 const BASELINE_MS: u64 = 10_000;
 
 #[derive(Debug, Default)]
@@ -77,23 +77,23 @@ struct Baseline {
     queues: HashMap<Arc<str>, QueueInfo>,
 }
 
-impl Observer {
+impl OverviewCache {
     /// Returns the latest overview with all rows. The first viewer waits a second for the rates.
     pub(crate) async fn overview(&self, hub: &Hub) -> Arc<Overview> {
         let mut last = self.0.lock().await;
         let clock = hub.plane.clock.clone();
-        hub.diagnostics.watch.prolong(clock.now_ms());
-        // The last walk stays until the next walk is complete, because a viewer can leave at any time.
+        hub.diagnostics.watch.extend_sampling(clock.now_ms());
+        // Keep the previous scan until the next one completes, because a viewer can disconnect at any time.
         let before = match &mut *last {
             Some(walk) if clock.now_ms() < walk.next_ms => return Arc::clone(&walk.overview),
             Some(walk) => &*walk,
             None => &{
-                let first = Walk::after(&Walk::default(), hub).await;
+                let first = OverviewScan::after(&OverviewScan::default(), hub).await;
                 sleep(PAUSE_MIN).await;
                 first
             },
         };
-        let next = Walk::after(before, hub).await;
+        let next = OverviewScan::after(before, hub).await;
         let walk = last.insert(next);
         let shared = Arc::clone(&self.0);
         let at_ms = walk.at_ms;
@@ -106,14 +106,14 @@ impl Observer {
     }
 }
 
-impl Walk {
+impl OverviewScan {
     async fn after(before: &Self, hub: &Hub) -> Self {
         let begun = Instant::now();
         let at_ms = hub.plane.clock.now_ms();
         let seconds = (at_ms - before.at_ms).max(1) as f64 / 1_000.0;
         let publishes = [hub.stats.counters.publishes_received.get(), hub.stats.counters.publishes_sent.get()];
-        let mut walk =
-            Self { at_ms, publishes, store: hub.plane.storage().map(|one| one.store().stats()), ..Self::default() };
+        let store = hub.plane.storage().map(|storage| storage.store().stats());
+        let mut walk = Self { at_ms, publishes, store, ..Self::default() };
         let [in_rate, out_rate] = [0, 1].map(|way| (publishes[way] - before.publishes[way]) as f64 / seconds);
         let store = walk
             .store
@@ -137,16 +137,17 @@ impl Walk {
                 let (row, traffic) = client_row(session, &all.node, at_ms, &earlier, seconds);
                 walk.sessions.insert(session.key, traffic);
                 all.clients.extend(row);
-                note_consumer(&mut consumers, session);
+                record_consumer(&mut consumers, session);
             }
-            idle += let_others_run().await;
+            idle += timed_yield().await;
         }
         let [older, newer] = &before.queues;
         let mut now = Baseline { at_ms, ..Baseline::default() };
         for queues in hub.plane.node.queues(None, usize::MAX).chunks(SWEEP_SLICE) {
             for info in queues.iter().map(primer::Queue::info) {
-                let known =
-                    [older, newer].into_iter().find_map(|one| Some((one.queues.get(&info.name)?, at_ms - one.at_ms)));
+                let known = [older, newer]
+                    .into_iter()
+                    .find_map(|baseline| Some((baseline.queues.get(&info.name)?, at_ms - baseline.at_ms)));
                 let (then, ago_ms) = known.unwrap_or((&info, 1));
                 let [clients, mut at_limit] =
                     consumers.remove(&*info.name).unwrap_or_default().map(|names| flows::joined(&names));
@@ -157,7 +158,7 @@ impl Walk {
                 all.queues.push(QueueRow { clients, at_limit, ..row });
                 now.queues.insert(Arc::clone(&info.name), info);
             }
-            idle += let_others_run().await;
+            idle += timed_yield().await;
         }
         let is_due = at_ms >= newer.at_ms + BASELINE_MS || now.queues.len() != newer.queues.len();
         walk.queues = if is_due { [Arc::clone(newer), Arc::new(now)] } else { before.queues.clone() };
@@ -170,16 +171,16 @@ impl Walk {
         all.alarms = alarms::all(hub, &at_leader).await;
         all.flow_count = all.flows.len() as u64;
         walk.took = begun.elapsed().saturating_sub(idle);
-        // A single walk can be slow because the system has interrupted the thread.
+        // A single scan can be slow because the thread was preempted.
         let pause = (walk.took.min(before.took) * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         Self { next_ms: at_ms + pause.as_millis() as u64, overview: Arc::new(all), ..walk }
     }
 }
 
-/// Consuming clients by queue: all, and those that owe an answer.
+/// Consuming clients by queue: all of them, and those with outstanding acknowledgments.
 type Consumers = HashMap<String, [BTreeSet<String>; 2]>;
 
-fn note_consumer(all: &mut Consumers, session: &SharedSession) {
+fn record_consumer(all: &mut Consumers, session: &SharedSession) {
     let state = session.lock();
     if !state.is_connected() || state.consuming.is_none() {
         return;
@@ -196,18 +197,18 @@ fn note_consumer(all: &mut Consumers, session: &SharedSession) {
     }
 }
 
-async fn let_others_run() -> Duration {
+async fn timed_yield() -> Duration {
     let begun = Instant::now();
     yield_now().await;
     begun.elapsed()
 }
 
-fn node_share(all: &Overview) -> NodeShare {
+fn node_share(all: &Overview) -> NodeStats {
     let Overview { connected, in_rate, out_rate, .. } = *all;
-    NodeShare { name: all.node.clone(), connected, in_rate, out_rate, store: all.store.clone() }
+    NodeStats { name: all.node.clone(), connected, in_rate, out_rate, store: all.store.clone() }
 }
 
-/// Returns no row for the session of another node, because that node reports it.
+/// Returns no row for another node's session, because that node reports it.
 fn client_row(
     session: &SharedSession,
     node: &str,
@@ -221,7 +222,7 @@ fn client_row(
     let row = || ClientRow {
         node: node.to_owned(),
         id: cut(&session.client_id).to_owned(),
-        user: state.rights.reader().and_then(|one| Some(cut(one.username.as_deref()?).to_owned())),
+        user: state.rights.reader().and_then(|reader| Some(cut(reader.username.as_deref()?).to_owned())),
         from,
         in_rate: (traffic.received - before.received) as f64 / seconds,
         out_rate: f64::from(traffic.sent.wrapping_sub(before.sent)) / seconds,
@@ -248,16 +249,16 @@ pub(crate) fn queue_row(plane: &Plane, now: &QueueInfo, before: &QueueInfo, seco
         })
     };
     let fill = limits.iter().map(|(now, _, max)| *now as f64 / *max as f64).fold(0.0, f64::max).min(1.0);
-    // A queue that trims swings between its two watermarks, and that is one trouble.
+    // A trimming queue oscillates between its two watermarks, which should count as a single problem.
     let is_trimming = now.has_trimmed || now.counts.trimmed > 0 && fill > 0.85;
     let is_over = 2 * now.messages > before.messages && now.counts.refused > before.counts.refused;
     let oldest_ms = now.oldest.map(|at| plane.clock.unix_ms().saturating_sub(unix_ms_of(at)));
-    // Delayed messages, and those of a group that is away, are old through no fault of a consumer.
+    // It isn't a consumer's fault if delayed messages, or those of an offline group, are old.
     let owes_most = |group: &GroupInfo| {
         group.stats.consumers > 0 && 2 * group.stats.pending.saturating_sub(group.stats.waiting) > now.messages
     };
     let is_lasting = now.messages >= before.messages.max(BACKLOG_MIN) && oldest_ms >= Some(alarms::STALLED_MS);
-    // A message whose time is unknown has waited long enough to leave the memory.
+    // A message with an unknown timestamp has waited long enough to be evicted from memory.
     let has_waited = now.messages > 0 && oldest_ms.is_none_or(|ms| ms >= UNATTENDED_MS);
     QueueRow {
         is_trimming,
@@ -284,7 +285,7 @@ pub(crate) fn queue_row(plane: &Plane, now: &QueueInfo, before: &QueueInfo, seco
     }
 }
 
-/// Returns a group that has messages ready, and no consumer.
+/// Returns a group that has messages ready but no consumer.
 fn unattended_group(queue: &QueueInfo) -> Option<&str> {
     if queue.groups.is_empty() {
         return Some(DEFAULT_GROUP);
@@ -297,9 +298,9 @@ fn store_row(settings: &Settings, plane: &Plane, now: &StoreStats, before: &Stor
     StoreRow {
         written_today_bytes: now.written_today_bytes,
         daily_budget_bytes: crate::sys::store::daily_budget(settings),
-        write_rate: rate(|one| one.written_bytes),
-        payload_rate: rate(|one| one.payload_bytes),
-        commit_rate: rate(|one| one.commits),
+        write_rate: rate(|stats| stats.written_bytes),
+        payload_rate: rate(|stats| stats.payload_bytes),
+        commit_rate: rate(|stats| stats.commits),
         live_bytes: now.live_bytes,
         file_bytes: now.file_bytes,
         limit_bytes: now.budget_bytes,
@@ -308,16 +309,16 @@ fn store_row(settings: &Settings, plane: &Plane, now: &StoreStats, before: &Stor
 }
 
 impl Overview {
-    /// Returns the overview with the first of the selected rows.
+    /// Returns the overview limited to the top rows that match the selection.
     pub(super) fn page(&self, selection: &Selection) -> Self {
         let Selection { sort, limit, .. } = *selection;
         let figure = |row: &ClientRow| match sort {
-            Sort::In => row.in_rate,
-            Sort::Out => row.out_rate,
-            Sort::Bytes => row.byte_rate,
-            Sort::Wait => row.waiting as f64,
-            Sort::Drops => row.drop_rate,
-            Sort::Name => 0.0,
+            ClientSort::In => row.in_rate,
+            ClientSort::Out => row.out_rate,
+            ClientSort::Bytes => row.byte_rate,
+            ClientSort::Wait => row.waiting as f64,
+            ClientSort::Drops => row.drop_rate,
+            ClientSort::Name => 0.0,
         };
         let filter = selection.filter.to_lowercase();
         let is_wanted = |name: &String| filter.is_empty() || name.to_lowercase().contains(&filter);

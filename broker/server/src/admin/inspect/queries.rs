@@ -1,4 +1,4 @@
-//! Questions that each node answers for itself, whether the viewer is at this node or at another one.
+//! Queries that each node answers about itself, whether the viewer is on this node or another.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -9,15 +9,15 @@ use serde::{Deserialize, Serialize};
 use super::{flows, inspector::Inspector, merge, why};
 use crate::{
     diagnostics::model::{
-        AuditEntry, AuditKind, AuditSelection, Incident, Kind, LiveTopics, Overview, Selection, Traced, Why, cut,
+        AuditEntry, AuditKind, AuditSelection, Incident, Kind, LiveTopics, Overview, Selection, TraceOutput, Why, cut,
     },
     session::hub::Hub,
 };
 
-/// Maximum number of similar topics in an answer.
+/// Maximum number of similar topics in a reply.
 const SIMILAR_MAX: usize = 8;
 
-/// Lets a broker answer the questions of other nodes.
+/// Registers the handlers for queries from other nodes.
 pub(super) fn serve_all(hub: &Arc<Hub>, inspector: &Arc<Inspector>) {
     let channels = hub.plane.node.backend().channels();
     channels.serve_call::<GetOverview>(inspector);
@@ -30,7 +30,7 @@ pub(super) fn serve_all(hub: &Arc<Hub>, inspector: &Arc<Inspector>) {
     channels.serve_call::<Disconnect>(hub);
 }
 
-/// Asks for the figures and the first rows.
+/// Requests the statistics and the top rows.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct GetOverview(pub(crate) Selection);
 
@@ -46,7 +46,7 @@ impl Call for GetOverview {
     }
 }
 
-/// Asks for the subscribers of flows, each of which is given by some of its topics.
+/// Requests the subscribers of flows, each identified by some of its topics.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ListSubscribers(pub(crate) Vec<Vec<String>>);
 
@@ -65,7 +65,7 @@ impl Call for ListSubscribers {
     }
 }
 
-/// Asks for the topics in use.
+/// Requests the active topics.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ListTopics {
     pub(crate) filter: String,
@@ -89,11 +89,11 @@ impl Call for ListTopics {
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct WhyReply {
-    pub(super) found: why::Match,
+    pub(super) found: why::ClientMatch,
     pub(super) why: Why,
 }
 
-/// Asks for the way of a message to a client.
+/// Requests a diagnosis of a message's path to or from a client.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct AskWhy {
     pub(crate) client: String,
@@ -114,7 +114,7 @@ impl Call for AskWhy {
     }
 }
 
-/// Asks for the last incidents, newest first.
+/// Requests the latest incidents, newest first.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ListIncidents {
     pub(crate) kind: Option<Kind>,
@@ -129,25 +129,25 @@ impl Call for ListIncidents {
 
     async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
         let Self { kind, client, limit } = self;
-        let last = hub.diagnostics.incidents.last(limit, |one| {
-            kind.is_none_or(|kind| kind == one.incident.kind)
-                && client.as_ref().is_none_or(|client| one.incident.client == cut(client))
+        let last = hub.diagnostics.incidents.last(limit, |entry| {
+            kind.is_none_or(|kind| kind == entry.incident.kind)
+                && client.as_ref().is_none_or(|client| entry.incident.client == cut(client))
         });
-        Some(last.into_iter().take(limit).map(|one| one.incident).collect())
+        Some(last.into_iter().take(limit).map(|entry| entry.incident).collect())
     }
 }
 
-/// Asks for the newest entries of the audit trail, up to the end of a page.
+/// Requests the newest audit trail entries, up to the end of a page.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ListAuditEntries {
     pub(super) selection: AuditSelection,
-    /// The one node that lists changes, because all nodes have all of them.
+    /// The only node that lists changes, since every node has all of them.
     pub(super) changes_from: String,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct AuditReply {
-    /// Entries with their keys, which order the entries of all nodes.
+    /// Entries with their keys, which order the entries across all nodes.
     pub(crate) entries: Vec<(String, AuditEntry)>,
     pub(crate) count: usize,
 }
@@ -174,7 +174,7 @@ impl Call for ListAuditEntries {
     }
 }
 
-/// Begins or prolongs a trace, and takes its lines. A node with too many traces does not reply.
+/// Starts or extends a trace and collects its lines. A node with too many traces does not reply.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Trace {
     pub(crate) trace: u64,
@@ -185,7 +185,7 @@ pub(crate) struct Trace {
 impl Call for Trace {
     const CHANNEL: &'static str = "$cluster/inspect/trace";
     type State = Hub;
-    type Reply = Traced;
+    type Reply = TraceOutput;
 
     async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
         let Self { trace, client, topic } = self;
@@ -195,17 +195,17 @@ impl Call for Trace {
         let mut similar = Vec::new();
         if let Some(topic) = topic.filter(|_| !taken.has_met) {
             let used: BTreeSet<String> =
-                hub.diagnostics.watch.samples(now_ms).0.iter().map(|one| one.topic.clone()).collect();
+                hub.diagnostics.watch.samples(now_ms).0.iter().map(|sample| sample.topic.clone()).collect();
             similar
                 .extend(used.into_iter().filter(|used| *used != topic && why::is_near(used, &topic)).take(SIMILAR_MAX));
         }
         let lines =
             taken.all.into_iter().map(|(at_ms, line)| ((unix_ms + at_ms).saturating_sub(now_ms), line)).collect();
-        Some(Traced { trace, lines, left_out: taken.left_out, similar })
+        Some(TraceOutput { trace, lines, left_out: taken.left_out, similar })
     }
 }
 
-/// Closes the connection of a client. The reply is true at the node that has had one.
+/// Closes a client's connection. The node that had the connection replies with true.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Disconnect {
     pub(crate) client: String,

@@ -52,7 +52,7 @@ pub(super) fn alarm(node: &Node, paused_silence: &Value, pinned_bridges: &Value)
     Some(Finding { node: (needed.len() == 1).then(|| first.clone()), ..Finding::new(Fault, "stalled", text, hint) })
 }
 
-/// Describes the at-most-once groups of a queue if they are waiting for this node.
+/// Describes a queue's at-most-once groups if they are waiting for `node`.
 fn stalled_groups(queue: &QueueInfo, node: NodeId) -> impl Iterator<Item = String> {
     let groups = queue
         .groups

@@ -14,11 +14,11 @@ use serde::{Deserialize, Serialize};
 
 use super::alarms::{self, RECENT_MS};
 use crate::{
-    access::{Action, Grant, Identity, Reading},
+    access::{Action, Grant, Identity, ReadCoverage},
     access_control::AccessControl,
     admin::effective_rights,
     diagnostics::{
-        incidents::{CANNOT_SUBSCRIBE, CONNECT_REFUSED, Entry, MAY_NOT_SUBSCRIBE},
+        incidents::{CANNOT_SUBSCRIBE, CONNECT_REFUSED, IncidentEntry, MAY_NOT_SUBSCRIBE},
         model::{
             Finding, Incident, Kind,
             Severity::{self, Fault, Fine, Warning},
@@ -28,7 +28,7 @@ use crate::{
         topics,
     },
     limits::LOOKS_MAX,
-    publication::targets::undelayed,
+    publication::targets::strip_delay_prefix,
     session::{
         SharedSession,
         hub::Hub,
@@ -37,52 +37,52 @@ use crate::{
     settings::Settings,
 };
 
-/// Number of incidents of each kind in an answer.
+/// Number of incidents of each kind in a response.
 const SHOWN_MAX: usize = 5;
 
-/// Age of the oldest message from which a full window counts as stuck, in milliseconds.
+/// Age of the oldest message at which a full window counts as stuck, in milliseconds.
 const STUCK_MS: u64 = 5_000;
 
-/// Time for which a denial that the ACL would repeat counts as a fault. A sensor may publish only once an hour.
+/// How long a denial that the ACL would repeat still counts as a fault. A sensor may publish only once an hour.
 const DENIAL_CURRENT_MS: u64 = 2 * 3_600_000;
 
 const ACL_HINT: &str = "run `primer acl check USER` to list the allowed topics, then fix the topic or add an ACL rule";
 
-/// Question, with the steps so far. A step returns `None` after a fault.
-struct Inquiry<'i> {
+/// A diagnosis in progress, with its steps so far. A step returns `None` after a fault.
+struct ClientDiagnosis<'i> {
     hub: &'i Hub,
     now_ms: u64,
     client: &'i str,
-    /// Incidents of the client or the topic, newest first.
-    incidents: Vec<Entry>,
+    /// Incidents involving the client or the topic, newest first.
+    incidents: Vec<IncidentEntry>,
     steps: Vec<Finding>,
 }
 
-/// How a node knows the name that was asked about. The node with the greatest match gives the answer.
+/// How well a node knows the requested name. The node with the best match supplies the answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum Match {
+pub(super) enum ClientMatch {
     Unknown,
-    /// A client of this user has been here.
+    /// One of this user's clients has been seen here.
     UserSeen,
     UserOffline,
     UserConnected,
-    /// A client of this user was rejected recently, which makes it the one to look at.
+    /// One of this user's clients was rejected recently, which makes it the one to examine.
     UserRejected,
-    /// A client with this ID has been here, or has its session on another node.
+    /// A client with this ID has been seen here, or has its session on another node.
     ClientSeen,
     ClientServed,
 }
 
-/// Diagnoses a client, given by its ID or its user name. `publishes` says whether it should publish `topic` or receive
-/// it. Blocks, because it can call rules and read all sessions.
-pub(super) fn why(hub: &Hub, name: &str, topic: Option<&str>, publishes: bool) -> (Match, Why) {
+/// Diagnoses a client, identified by its ID or user name. `publishes` says whether it should publish or receive
+/// `topic`. This blocks, because it may call rules and read all sessions.
+pub(super) fn why(hub: &Hub, name: &str, topic: Option<&str>, publishes: bool) -> (ClientMatch, Why) {
     let now_ms = hub.plane.clock.now_ms();
     let candidates = find_clients(hub, name, topic, now_ms);
-    let (found, client) = candidates.last().map_or((Match::Unknown, name), |(found, client)| (*found, client));
+    let (found, client) = candidates.last().map_or((ClientMatch::Unknown, name), |(found, client)| (*found, client));
     let is_related =
-        |entry: &Entry| entry.incident.client == cut(client) || Some(&*entry.incident.topic) == topic.map(cut);
+        |entry: &IncidentEntry| entry.incident.client == cut(client) || Some(&*entry.incident.topic) == topic.map(cut);
     let incidents = hub.diagnostics.incidents.last(usize::MAX, is_related);
-    let mut inquiry = Inquiry { hub, now_ms, client: cut(client), incidents, steps: Vec::new() };
+    let mut inquiry = ClientDiagnosis { hub, now_ms, client: cut(client), incidents, steps: Vec::new() };
     let mut user_clients = Vec::new();
     if client != name {
         let clients: BTreeSet<&str> = candidates.iter().map(|(_, client)| cut(client)).collect();
@@ -103,18 +103,18 @@ pub(super) fn why(hub: &Hub, name: &str, topic: Option<&str>, publishes: bool) -
         missing: Vec::new(),
         steps: inquiry.steps,
         drops: drops.map(|(_, reason, count)| (reason.name().to_owned(), count)).collect(),
-        incidents: shown.iter().map(|entry| explained(hub, entry)).collect(),
+        incidents: shown.iter().map(|entry| explain_incident(hub, entry)).collect(),
     };
     (found, why)
 }
 
 /// Returns the client with this ID, or else the clients of the user with this name. The best match is last.
-fn find_clients(hub: &Hub, name: &str, topic: Option<&str>, now_ms: u64) -> BTreeSet<(Match, String)> {
+fn find_clients(hub: &Hub, name: &str, topic: Option<&str>, now_ms: u64) -> BTreeSet<(ClientMatch, String)> {
     let incidents = &hub.diagnostics.incidents;
     let by_id = match hub.registry.get(name) {
-        Some(session) if session.lock().is_served_here() => Some(Match::ClientServed),
+        Some(session) if session.lock().is_served_here() => Some(ClientMatch::ClientServed),
         None if incidents.last(1, |entry| entry.incident.client == cut(name)).is_empty() => None,
-        _ => Some(Match::ClientSeen),
+        _ => Some(ClientMatch::ClientSeen),
     };
     // Devices often use their user name as their client ID, so the ID comes first.
     if let Some(found) = by_id {
@@ -125,13 +125,16 @@ fn find_clients(hub: &Hub, name: &str, topic: Option<&str>, now_ms: u64) -> BTre
         let is_relevant = entry.incident.reason == CONNECT_REFUSED
             || topic.map_or(!entry.incident.topic.starts_with("$CONTROL"), |topic| entry.incident.topic == cut(topic));
         let is_rejected = entry.incident.kind == Kind::Refusal && is_relevant && entry.is_within(RECENT_MS, now_ms);
-        clients.insert((if is_rejected { Match::UserRejected } else { Match::UserSeen }, entry.incident.client));
+        clients.insert((
+            if is_rejected { ClientMatch::UserRejected } else { ClientMatch::UserSeen },
+            entry.incident.client,
+        ));
     }
     for session in hub.registry.all() {
         let state = session.lock();
         let identity = state.attachment.identity().or(state.rights.reader());
         if state.is_served_here() && identity.is_some_and(|identity| identity.username.as_deref() == Some(name)) {
-            let found = if state.is_connected() { Match::UserConnected } else { Match::UserOffline };
+            let found = if state.is_connected() { ClientMatch::UserConnected } else { ClientMatch::UserOffline };
             clients.insert((found, session.client_id.to_string()));
         }
     }
@@ -144,8 +147,8 @@ fn is_rejected_publish(incident: &Incident) -> bool {
         && ![MAY_NOT_SUBSCRIBE, CANNOT_SUBSCRIBE, CONNECT_REFUSED].contains(&&*incident.reason)
 }
 
-/// Returns an incident with the rule behind its denial, as the rules are now.
-fn explained(hub: &Hub, entry: &Entry) -> Incident {
+/// Returns an incident annotated with the rule behind its denial, according to the current rules.
+fn explain_incident(hub: &Hub, entry: &IncidentEntry) -> Incident {
     let mut incident = Incident { node: hub.diagnostics.node_name(), ..entry.incident.clone() };
     if let Some((identity, action)) = entry.denied.as_deref() {
         let rule = denial(&hub.settings, &hub.access, identity, &incident.topic, *action).unwrap_or_else(|| {
@@ -171,7 +174,7 @@ fn quoted(names: impl IntoIterator<Item = String>) -> String {
     list(names.into_iter().map(|name| format!("{:?}", cut(&name))))
 }
 
-/// Returns the rule that denies a publish to a topic, or a subscription to a filter; `None` if the action is allowed.
+/// Returns the rule that denies a publish to a topic or a subscription to a filter, or `None` if the action is allowed.
 pub(crate) fn denial(
     settings: &Settings,
     access: &AccessControl,
@@ -183,11 +186,14 @@ pub(crate) fn denial(
     let decider = &*access.decider;
     let address = settings.address_of(topic);
     let (is_allowed, topic) = match action {
-        Action::Write if Address::of(undelayed(topic)).is_for_operators() => return Some(INTERNAL.to_owned()),
-        Action::Write => (decider.may_publish(identity, undelayed(topic), QoS::AtMostOnce, false), undelayed(topic)),
+        Action::Write if Address::of(strip_delay_prefix(topic)).is_for_operators() => return Some(INTERNAL.to_owned()),
+        Action::Write => (
+            decider.may_publish(identity, strip_delay_prefix(topic), QoS::AtMostOnce, false),
+            strip_delay_prefix(topic),
+        ),
         Action::Read => {
             let plain = topic::split_shared(topic).ok().flatten().map_or(topic, |(_, filter)| filter);
-            (subscription_rights::reading(decider, identity, topic, address, false) != Reading::None, plain)
+            (subscription_rights::reading(decider, identity, topic, address, false) != ReadCoverage::None, plain)
         }
     };
     (!is_allowed).then(|| match address.filter(|_| action == Action::Read) {
@@ -199,7 +205,8 @@ pub(crate) fn denial(
     })
 }
 
-/// Returns true if a filter or a name differs from a topic or a name by a slip: case, spaces, slashes, or a letter.
+/// Returns true if a filter or name differs from a topic or name only by a likely typo: case, spaces, slashes or a
+/// letter.
 pub(super) fn is_near(filter: &str, topic: &str) -> bool {
     let [filter, topic] =
         [filter, topic].map(|text| cut(text).trim_matches(['/', ' ']).to_lowercase().replace('*', "+"));
@@ -217,14 +224,14 @@ pub(super) fn is_near(filter: &str, topic: &str) -> bool {
             && strsim::osa_distance(&filled, &topic) <= (topic.len() / 4).clamp(1, 2)
 }
 
-impl Inquiry<'_> {
+impl ClientDiagnosis<'_> {
     fn follow(&mut self, session: Option<Arc<SharedSession>>, topic: Option<&str>, publishes: bool) -> Option<()> {
-        if let Some(alarm) = alarms::two_devices(self.own().filter(|one| self.is_recent(one))) {
+        if let Some(alarm) = alarms::duplicate_client_id_alarm(self.own().filter(|entry| self.is_recent(entry))) {
             self.steps.push(alarm);
             return None;
         }
         // These come first, because a rejection often makes the client disconnect.
-        self.refused_subscription(session.as_deref(), topic.filter(|_| !publishes))?;
+        self.check_rejected_subscription(session.as_deref(), topic.filter(|_| !publishes))?;
         self.rejected_publish(topic)?;
         if let Some(topic) = topic.filter(|_| publishes)
             && let Some(identity) = self.offline_identity(session.as_deref())
@@ -238,7 +245,7 @@ impl Inquiry<'_> {
             self.add(Fine, "user", format!("checking the permissions of {who}"), "")?;
             return self.publishing(&identity, topic);
         }
-        let Some(session) = session else { return self.no_session(publishes) };
+        let Some(session) = session else { return self.report_missing_session(publishes) };
         let identity = self.connection(&session)?;
         let published = session.lock().traffic.received;
         match topic {
@@ -270,11 +277,11 @@ impl Inquiry<'_> {
 
     /// Reports the client's latest rejected publish.
     fn rejected_publish(&mut self, topic: Option<&str>) -> Option<()> {
-        let is_wanted = |entry: &&Entry| {
+        let is_wanted = |entry: &&IncidentEntry| {
             is_rejected_publish(&entry.incident) && topic.is_none_or(|topic| entry.incident.topic == cut(topic))
         };
         let Some(entry) = self.own().find(is_wanted) else { return Some(()) };
-        let Incident { topic, detail, .. } = explained(self.hub, entry);
+        let Incident { topic, detail, .. } = explain_incident(self.hub, entry);
         let text = format!("publish to {topic:?} was rejected {} ago: {detail}", self.age(entry));
         let (is_current, hint) = match self.is_still_denied(entry) {
             Some(true) => (entry.is_within(DENIAL_CURRENT_MS, self.now_ms), ACL_HINT),
@@ -286,8 +293,8 @@ impl Inquiry<'_> {
         self.add(if is_current { Fault } else { Warning }, "publish", text, hint)
     }
 
-    /// Returns whether the ACL would deny the action again; `None` if the incident is not an ACL denial.
-    fn is_still_denied(&self, entry: &Entry) -> Option<bool> {
+    /// Returns whether the ACL would still deny the action, or `None` if the incident is not an ACL denial.
+    fn is_still_denied(&self, entry: &IncidentEntry) -> Option<bool> {
         let (identity, action) = entry.denied.as_deref()?;
         Some(denial(&self.hub.settings, &self.hub.access, identity, &entry.incident.topic, *action).is_some())
     }
@@ -321,19 +328,19 @@ impl Inquiry<'_> {
     }
 
     fn has_destination(&self, topic: &str) -> bool {
-        let (node, topic) = (&self.hub.plane.node, undelayed(topic));
+        let (node, topic) = (&self.hub.plane.node, strip_delay_prefix(topic));
         let mut is_subscribed = false;
         self.hub.plane.routes.read().matching(topic, |_| is_subscribed = true);
         is_subscribed
             || node.cluster().is_some_and(|cluster| cluster.has_subscribers(topic))
             || !matches!(Address::of(topic), Address::Topic | Address::Log(_))
             || node.backend().queues_of(topic).is_ok_and(|queues| !queues.is_empty())
-            || node.backend().appenders_of(topic).is_ok_and(|logs| !logs.is_empty())
-            || node.backend().ingress_of(topic).is_some_and(|ingress| !ingress.rules(topic).is_empty())
+            || node.backend().appenders_for_topic(topic).is_ok_and(|logs| !logs.is_empty())
+            || node.backend().ingress_for_topic(topic).is_some_and(|ingress| !ingress.rules(topic).is_empty())
             || self.hub.outlets.all().iter().any(|outlet| outlet.route_of(topic).is_some())
     }
 
-    fn age(&self, entry: &Entry) -> String {
+    fn age(&self, entry: &IncidentEntry) -> String {
         span(entry.age_ms(&self.hub.plane.clock))
     }
 
@@ -342,16 +349,16 @@ impl Inquiry<'_> {
         (severity != Fault).then_some(())
     }
 
-    fn own(&self) -> impl Iterator<Item = &Entry> {
-        self.incidents.iter().filter(|one| one.incident.client == self.client)
+    fn own(&self) -> impl Iterator<Item = &IncidentEntry> {
+        self.incidents.iter().filter(|entry| entry.incident.client == self.client)
     }
 
-    fn is_recent(&self, entry: &Entry) -> bool {
+    fn is_recent(&self, entry: &IncidentEntry) -> bool {
         entry.is_within(RECENT_MS, self.now_ms)
     }
 
-    /// Returns the identity with which an offline client would publish: that of its session, of its last connection,
-    /// or of the user with this name. Returns `None` if the client is connected, or if its last login was rejected.
+    /// Returns the identity that an offline client would publish with: that of its session, its last connection, or the
+    /// user with this name. Returns `None` if the client is connected or its last login was rejected.
     fn offline_identity(&self, session: Option<&SharedSession>) -> Option<Arc<Identity>> {
         let last = self.last_connection().map(|entry| &entry.incident);
         if last.is_some_and(|last| last.reason == CONNECT_REFUSED) {
@@ -379,10 +386,10 @@ impl Inquiry<'_> {
     fn has_account(&self, name: &str) -> bool {
         let AccessControl { authenticator, devices, .. } = &self.hub.access;
         authenticator.guard().map_or_else(|| authenticator.knows_user(name), |guard| guard.has_account(name))
-            || devices.service().is_some_and(|service| service.login_of(name).is_some())
+            || devices.service().is_some_and(|service| service.login_for_device(name).is_some())
     }
 
-    /// Returns a phrase that says that the user has no account, or `None` if it has one.
+    /// Returns a phrase stating that the user has no account, or `None` if it has one.
     fn missing_user(&self, name: &str) -> Option<String> {
         let guard = self.hub.access.authenticator.guard();
         // The broker cannot list the users of a token issuer or an auth hook.
@@ -392,38 +399,44 @@ impl Inquiry<'_> {
     }
 
     /// Returns the client's last disconnect or rejected CONNECT.
-    fn last_connection(&self) -> Option<&Entry> {
+    fn last_connection(&self) -> Option<&IncidentEntry> {
         self.own().find(|entry| entry.incident.kind == Kind::Ending || entry.incident.reason == CONNECT_REFUSED)
     }
 
-    /// Returns the last ending or refused CONNECT, as the rest of a sentence.
+    /// Describes the last disconnect or rejected CONNECT, as a sentence suffix.
     fn last_contact(&self) -> Option<String> {
         let last = self.last_connection()?;
         let what = if last.incident.kind == Kind::Ending { "closed" } else { "attempt was rejected" };
         Some(format!("; last connection {what} {} ago: {}", self.age(last), last.incident.detail))
     }
 
-    /// Names a refused SUBSCRIBE, unless the client has a subscription. Many clients leave after such a refusal.
-    fn refused_subscription(&mut self, session: Option<&SharedSession>, topic: Option<&str>) -> Option<()> {
+    /// Reports a rejected SUBSCRIBE, unless the client has a subscription. Many clients disconnect after such a
+    /// rejection.
+    fn check_rejected_subscription(&mut self, session: Option<&SharedSession>, topic: Option<&str>) -> Option<()> {
         let has_none = session.is_none_or(|session| session.lock().subscriptions.filters().len() == 0);
-        let is_current_denial = |entry: &Entry| {
+        let is_current_denial = |entry: &IncidentEntry| {
             let filter = &entry.incident.topic;
             entry.incident.reason == MAY_NOT_SUBSCRIBE
                 && entry.is_within(DENIAL_CURRENT_MS, self.now_ms)
                 && topic.is_none_or(|topic| filter == topic || topic::matches(split(filter).0, topic))
                 && self.is_still_denied(entry) == Some(true)
         };
-        let is_wanted = |entry: &&Entry| entry.incident.reason == CANNOT_SUBSCRIBE || is_current_denial(entry);
+        let is_wanted = |entry: &&IncidentEntry| entry.incident.reason == CANNOT_SUBSCRIBE || is_current_denial(entry);
         let Some(entry) = self.own().find(is_wanted).filter(|_| has_none) else { return Some(()) };
         let hint = if entry.denied.is_some() { ACL_HINT } else { "" };
-        let Incident { topic, detail, .. } = explained(self.hub, entry);
+        let Incident { topic, detail, .. } = explain_incident(self.hub, entry);
         self.add(Fault, "subscription", format!("subscription to {topic:?} was rejected: {detail}"), hint)
     }
 
-    fn no_session(&mut self, publishes: bool) -> Option<()> {
+    fn report_missing_session(&mut self, publishes: bool) -> Option<()> {
         if let Some(last) = self.last_contact() {
-            let hint = match self.own().next().map(|one| &one.incident).filter(|one| one.reason == CONNECT_REFUSED) {
-                // The topic of a rejected CONNECT is that of its will.
+            let hint = match self
+                .own()
+                .next()
+                .map(|entry| &entry.incident)
+                .filter(|incident| incident.reason == CONNECT_REFUSED)
+            {
+                // For a rejected CONNECT, the topic is the will topic.
                 Some(Incident { topic, .. }) if !topic.is_empty() => ACL_HINT,
                 Some(Incident { user, from: Some(from), .. }) => {
                     let user =
@@ -448,8 +461,10 @@ impl Inquiry<'_> {
             return self.add(Fault, "session", text, "check the client's broker address, port and TLS settings");
         };
         let all = self.hub.registry.all();
-        let near =
-            all.iter().map(|one| cut(&one.client_id)).filter(|id| id.contains(self.client) || is_near(id, self.client));
+        let near = all
+            .iter()
+            .map(|session| cut(&session.client_id))
+            .filter(|id| id.contains(self.client) || is_near(id, self.client));
         let hint = match list(near.map(str::to_owned)) {
             near if !near.is_empty() => format!("similar client IDs: {near}"),
             _ if publishes => "to check a client that is offline, pass its user name instead of its ID".to_owned(),
@@ -501,7 +516,7 @@ impl Inquiry<'_> {
         identity
     }
 
-    /// Describes the origin and the end of a grant.
+    /// Describes a grant's issuer and expiry.
     fn admission(&self, grant: &Grant) -> String {
         let left_ms = |end_s: u64| end_s.saturating_mul(1000).saturating_sub(self.hub.plane.clock.unix_ms());
         let end =
@@ -509,12 +524,12 @@ impl Inquiry<'_> {
         format!(", authenticated by {}{end}", grant.issuer)
     }
 
-    /// Returns true if the client consumes a queue or a log that gets the topic.
+    /// Returns true if the client consumes a queue or log that receives the topic.
     fn queues(&mut self, session: &SharedSession, identity: &Identity, topic: &str) -> Option<bool> {
         let node = &self.hub.plane.node;
         for whole in session.consumed().flatten() {
             if let Some(FilterAddress::Log { name, form, .. }) = self.hub.settings.address_of(&whole)
-                && node.backend().appenders_of(topic).iter().flatten().any(|appender| appender.log() == name)
+                && node.backend().appenders_for_topic(topic).iter().flatten().any(|appender| appender.log() == name)
                 && form.suffix.is_none_or(|filter| primer_core::queue::name::matches(filter, topic))
             {
                 self.add(Fine, "subscription", format!("reading log {name:?}"), "")?;
@@ -565,14 +580,15 @@ impl Inquiry<'_> {
         let mut direct = Vec::new();
         let mut shared = None;
         self.hub.plane.routes.read().matching(topic, |found| {
-            direct.extend(found.direct().find(|(key, _)| *key == session.key).map(|(_, one)| one.options));
+            direct
+                .extend(found.direct().find(|(key, _)| *key == session.key).map(|(_, subscriber)| subscriber.options));
             for (name, group) in found.groups() {
                 let Some(own) = group.members().get(&session.key) else { continue };
                 let others = group.members().iter().filter(|(key, _)| **key != session.key);
                 shared = Some((
                     own.options,
                     cut(name).to_owned(),
-                    list(others.map(|(_, one)| cut(&one.session.client_id).to_owned())),
+                    list(others.map(|(_, member)| cut(&member.session.client_id).to_owned())),
                 ));
             }
         });
@@ -580,7 +596,7 @@ impl Inquiry<'_> {
         let Some(qos) =
             direct.iter().chain(shared.iter().map(|(options, ..)| options)).map(|options| options.qos as u8).max()
         else {
-            return self.no_subscription(filters, topic);
+            return self.report_missing_subscription(filters, topic);
         };
         let filter =
             filters.iter().find(|whole| topic::matches(split(whole).0, topic)).map_or("the topic", String::as_str);
@@ -604,11 +620,11 @@ impl Inquiry<'_> {
         )
     }
 
-    fn no_subscription(&mut self, filters: Vec<String>, topic: &str) -> Option<()> {
+    fn report_missing_subscription(&mut self, filters: Vec<String>, topic: &str) -> Option<()> {
         let is_for_topic = |whole: &str| whole == topic || topic::matches(split(whole).0, topic);
         let denied =
-            self.own().find(|one| one.incident.reason == MAY_NOT_SUBSCRIBE && is_for_topic(&one.incident.topic));
-        if let Some(Incident { topic, detail, .. }) = denied.map(|one| explained(self.hub, one)) {
+            self.own().find(|entry| entry.incident.reason == MAY_NOT_SUBSCRIBE && is_for_topic(&entry.incident.topic));
+        if let Some(Incident { topic, detail, .. }) = denied.map(|entry| explain_incident(self.hub, entry)) {
             return self.add(
                 Fault,
                 "right",
@@ -641,12 +657,12 @@ impl Inquiry<'_> {
 
     /// Checks the path from the publishers to routing: their permissions, the rules, and other rejections.
     fn publishers(&mut self, topic: &str) -> Option<()> {
-        let is_rejected = |entry: &&Entry| {
+        let is_rejected = |entry: &&IncidentEntry| {
             let Incident { topic: rejected, reason, .. } = &entry.incident;
             is_rejected_publish(&entry.incident) && rejected == cut(topic) && reason != Reason::ByRule.name()
         };
         if let Some(entry) = self.incidents.iter().find(is_rejected) {
-            let Incident { client, detail, .. } = explained(self.hub, entry);
+            let Incident { client, detail, .. } = explain_incident(self.hub, entry);
             let is_current = self.is_still_denied(entry) != Some(false) && self.is_recent(entry);
             self.add(
                 if is_current { Fault } else { Warning },
@@ -660,7 +676,7 @@ impl Inquiry<'_> {
     }
 
     fn ingress_rules(&mut self, topic: &str) -> Option<()> {
-        let ingress = self.hub.plane.node.backend().ingress_of(topic);
+        let ingress = self.hub.plane.node.backend().ingress_for_topic(topic);
         for (passes, text) in ingress.into_iter().flat_map(|ingress| ingress.dry_run(topic)) {
             let (severity, hint) = if passes { (Fine, "") } else { (Fault, "run `primer rule trace` for details") };
             self.add(severity, "rule", text, hint)?;
@@ -670,7 +686,7 @@ impl Inquiry<'_> {
 
     /// Warns if publishers use a topic that differs from this one only by a likely typo.
     ///
-    /// The broker knows only retained topics, and those that it has sampled for a monitoring tool.
+    /// The broker only knows about retained topics and those that it has sampled for a monitoring tool.
     fn similar_topics(&mut self, topic: &str) -> Option<()> {
         let retained = topics::retained(&self.hub.plane.retained, &self.hub.plane.clock, "").topics;
         let mut known: BTreeSet<String> = retained.into_iter().map(|row| row.last.topic).collect();
@@ -697,7 +713,7 @@ impl Inquiry<'_> {
         let packet_bytes_max = state.active.machine.packet_bytes_max().unwrap_or(0);
         drop(state);
         let has_dropped =
-            |reason: Reason| self.own().any(|one| self.is_recent(one) && one.incident.reason == reason.name());
+            |reason: Reason| self.own().any(|entry| self.is_recent(entry) && entry.incident.reason == reason.name());
         let [is_too_large, has_expired, is_slow] =
             [Reason::TooLarge, Reason::Expired, Reason::SlowConsumer].map(has_dropped);
         if is_too_large {
@@ -747,7 +763,7 @@ impl Inquiry<'_> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn slips_are_near_and_other_topics_are_not() {
+    fn typos_are_near_but_unrelated_topics_are_not() {
         for filter in
             ["plant/+/Temp", "/plant/#", "plant/7/temp ", "plnat/+/temp", "plant/*/temp", "plant/+", "plant/7/temp/"]
         {

@@ -1,4 +1,4 @@
-//! Effects of an ACL, and of a changed ACL, on sessions.
+//! Tests how ACLs and ACL changes affect sessions.
 
 use std::path::Path;
 
@@ -15,21 +15,21 @@ use primer_mqtt::{
 };
 
 use super::{super::*, Client, HERE, TIMEOUT};
-use crate::access::{AccessFiles, AccessOptions, Attempt, Guard, Identity, Verification};
+use crate::access::{AccessFiles, AccessGuard, AccessOptions, Attempt, Identity, Verification};
 
-/// A broker with an ACL file for one test.
+/// A broker with its own ACL file.
 struct Fixture {
     broker: Broker,
-    guard: Guard,
+    guard: AccessGuard,
     /// Contains the ACL file `acl`.
     folder: ScratchDir,
 }
 
-/// Authenticator that accepts every user name as proven. Passwords do not matter in these tests.
+/// An authenticator that treats every username as verified and ignores passwords.
 #[derive(Debug)]
-struct Trusting;
+struct TrustingAuthenticator;
 
-impl Authenticator for Trusting {
+impl Authenticator for TrustingAuthenticator {
     /// Allows every takeover. The tests check what the next client may read.
     fn may_take_over(&self, _: &Identity, _: &Identity) -> bool {
         true
@@ -66,13 +66,13 @@ impl Fixture {
             allow_anonymous: true,
             ..AccessOptions::default()
         };
-        let guard = Guard::load(access).unwrap();
+        let guard = AccessGuard::load(access).unwrap();
         let data = directory.map(|directory| {
             let store = storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, ..storage::Options::default() };
             DataOptions { directory: directory.to_owned(), store }
         });
         let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, data, ..Options::default() };
-        let broker = Broker::start(options, Trusting, guard.clone()).unwrap();
+        let broker = Broker::start(options, TrustingAuthenticator, guard.clone()).unwrap();
         Self { broker, guard, folder }
     }
 
@@ -82,7 +82,7 @@ impl Fixture {
         self.broker.access_changed();
     }
 
-    /// Connects a client with this user name and a persistent session.
+    /// Connects a client with this username and a persistent session.
     async fn client(&self, name: &str) -> Client {
         self.client_as(name, name, None).await
     }
@@ -180,7 +180,7 @@ const RULES: &str = "user writer\ntopic write #\ntopic write $queue/#\nuser read
                      topic deny open/secret\ntopic read $queue/jobs\n";
 
 #[tokio::test]
-async fn a_subscription_is_refused_or_each_message_of_it_is_asked_about() {
+async fn acl_rejects_subscription_or_filters_per_message() {
     let it = Fixture::start(RULES);
     let mut writer = it.client("writer").await;
     let mut reader = it.client("reader").await;
@@ -200,7 +200,7 @@ async fn a_subscription_is_refused_or_each_message_of_it_is_asked_about() {
 }
 
 #[tokio::test]
-async fn what_is_retained_and_may_not_be_read_is_passed_over() {
+async fn unreadable_retained_messages_are_skipped() {
     let it = Fixture::start(RULES);
     let mut writer = it.client("writer").await;
     let mut reader = it.client("reader").await;
@@ -212,7 +212,7 @@ async fn what_is_retained_and_may_not_be_read_is_passed_over() {
 }
 
 #[tokio::test]
-async fn a_change_of_the_rules_takes_effect_on_subscriptions_that_are_there() {
+async fn acl_change_applies_to_existing_subscriptions() {
     let it = Fixture::start(RULES);
     let mut writer = it.client("writer").await;
     let mut reader = it.client("reader").await;
@@ -229,7 +229,7 @@ async fn a_change_of_the_rules_takes_effect_on_subscriptions_that_are_there() {
 }
 
 #[tokio::test]
-async fn what_waits_for_a_client_is_dropped_when_it_may_not_read_it_any_more() {
+async fn queued_messages_are_dropped_when_access_is_revoked() {
     let it = Fixture::start(RULES);
     let mut writer = it.client("writer").await;
     let mut reader = it.client("reader").await;
@@ -247,9 +247,9 @@ async fn what_waits_for_a_client_is_dropped_when_it_may_not_read_it_any_more() {
     assert_eq!(it.withheld(), 2, "open/sent and open/a; open/secret and open/c never waited");
 }
 
-/// Waiting messages may come from a subscription that does not exist any more.
+/// Queued messages may come from a subscription that no longer exists.
 #[tokio::test]
-async fn what_waits_is_asked_about_though_its_subscription_is_gone() {
+async fn queued_messages_are_rechecked_after_unsubscribe() {
     let it = Fixture::start(RULES);
     let mut writer = it.client("writer").await;
     let mut reader = it.client("reader").await;
@@ -274,10 +274,10 @@ async fn what_waits_is_asked_about_though_its_subscription_is_gone() {
     assert!(!it.is_restricted("reader"), "nothing is left to ask about");
 }
 
-/// Regression: a client with the client identifier of another user got the session, with all messages of its
+/// Regression: a client that used another user's client ID got that session, including all messages from its
 /// subscriptions.
 #[tokio::test]
-async fn who_takes_a_session_over_gets_what_it_may_read_itself() {
+async fn session_takeover_applies_new_users_permissions() {
     let it = Fixture::start("user writer\ntopic write #\nuser boss\ntopic read #\nuser guest\ntopic read open/#\n");
     let mut writer = it.client("writer").await;
     let mut boss = it.client_as("desk", "boss", None).await;
@@ -299,10 +299,10 @@ async fn who_takes_a_session_over_gets_what_it_may_read_itself() {
     assert_eq!(boss.read().await, "Publish closed/c 1 x");
 }
 
-/// After a restart, the stored identities of the clients apply: new messages are checked at once, and stored messages
+/// After a restart, the clients' stored identities apply: new messages are checked immediately, and stored messages
 /// when the client connects.
 #[tokio::test]
-async fn what_the_disk_has_is_asked_about_when_its_client_comes() {
+async fn restored_messages_are_rechecked_on_reconnect() {
     let directory = ScratchDir::new("access-disk");
     let all = "user writer\ntopic write #\nuser reader\ntopic read open/#\n";
     let it = Fixture::start_with(all, Some(&directory));
@@ -329,7 +329,7 @@ async fn what_the_disk_has_is_asked_about_when_its_client_comes() {
 }
 
 #[tokio::test]
-async fn members_of_a_share_group_get_what_they_may_read() {
+async fn shared_subscription_respects_member_permissions() {
     let it = Fixture::start("user writer\ntopic write #\nuser one\ntopic read a/1\nuser two\ntopic read a/2\n");
     let mut writer = it.client("writer").await;
     let mut one = it.client("one").await;
@@ -348,7 +348,7 @@ async fn members_of_a_share_group_get_what_they_may_read() {
 }
 
 #[tokio::test]
-async fn a_queue_is_all_or_nothing_by_its_own_name() {
+async fn queue_access_is_checked_by_queue_name() {
     let it = Fixture::start(RULES);
     let mut writer = it.client("writer").await;
     let mut reader = it.client("reader").await;
@@ -361,15 +361,14 @@ async fn a_queue_is_all_or_nothing_by_its_own_name() {
     it.change("user writer\ntopic write #\ntopic write $queue/#\n");
     publish(&mut writer, "$queue/jobs", false).await;
     it.change(RULES);
-    // The client had not acknowledged the first message, so the message returned to the queue when the client lost its
-    // right.
+    // The first message was unacknowledged, so it returned to the queue when the client lost its permission.
     assert_eq!(reader.read().await, "Publish $queue/jobs 1 x");
     acknowledge(&mut reader, 2).await;
     assert_eq!(reader.read().await, "Publish $queue/jobs 1 x");
 }
 
 #[tokio::test]
-async fn a_will_that_may_not_be_published_any_more_is_given_up() {
+async fn will_is_discarded_when_access_is_revoked() {
     let it = Fixture::start("topic read wills/#\nuser a\ntopic write wills/a\nuser b\ntopic write wills/b\n");
     let mut watcher = Client::from(&it.broker, HERE);
     watcher.connect("watcher").await;
@@ -383,9 +382,9 @@ async fn a_will_that_may_not_be_published_any_more_is_given_up() {
     assert_eq!(watcher.read().await, "Publish wills/b 0 gone");
 }
 
-/// The answer to a command reaches the client even if the client may not read the topic.
+/// A command response reaches the client even if it may not read the response topic.
 #[tokio::test]
-async fn answers_to_commands_need_no_right_to_read_them() {
+async fn command_responses_bypass_read_acl() {
     let it = Fixture::start("user admin\ntopic write $CONTROL/#\ntopic read x\ntopic read y/#\ntopic deny y/z\n");
     let mut admin = it.client("admin").await;
     assert_eq!(subscribe(&mut admin, "#").await, "SubAck 7 [1]");

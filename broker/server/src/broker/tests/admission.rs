@@ -11,15 +11,15 @@ use primer_mqtt::auth::scram::Credentials;
 use super::*;
 use crate::access::{Attempt, Identity, Verification};
 
-/// Authenticator that signals each attempt, and accepts the client after a signal of the test. `may_stay` is
-/// independent of that.
-struct Slow {
+/// An authenticator that signals each attempt, then waits for the test's signal before accepting the client. `may_stay`
+/// is controlled separately.
+struct GatedAuthenticator {
     asked: SyncSender<()>,
     go: Mutex<Receiver<()>>,
     may_stay: Arc<AtomicBool>,
 }
 
-impl Authenticator for Slow {
+impl Authenticator for GatedAuthenticator {
     fn authenticate(&self, _: &Attempt<'_>) -> Result<Verification, ReasonCode> {
         self.asked.send(()).unwrap();
         self.go.lock().recv_timeout(TIMEOUT).unwrap();
@@ -43,14 +43,14 @@ impl Authenticator for Slow {
     }
 }
 
-/// A reload removes the user after the password check and before the session opens. The check of all sessions in
-/// between does not find the new session.
+/// A reload removes the user between the password check and the session opening, so its sweep over all sessions misses
+/// the new one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_let_in_while_access_changes_is_asked_about_again() {
+async fn login_racing_with_access_change_is_rechecked() {
     let (asked, is_asked) = sync_channel(1);
     let (go, may_go) = sync_channel(1);
     let may_stay = Arc::new(AtomicBool::new(true));
-    let slow = Slow { asked, go: Mutex::new(may_go), may_stay: Arc::clone(&may_stay) };
+    let slow = GatedAuthenticator { asked, go: Mutex::new(may_go), may_stay: Arc::clone(&may_stay) };
     let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, ..Options::default() };
     let broker = Broker::start(options, slow, Open).unwrap();
     let mut client = Client::of(&broker);

@@ -1,17 +1,17 @@
-//! Durability by topic: publishes wait for nothing, for the group commit, or for a commit of their own.
+//! Per-topic durability: a publish is acknowledged immediately, after a group commit, or after its own commit.
 
 use primer::internal::storage::{self, Sync};
 use primer_harness::ScratchDir;
 
 use super::*;
 
-/// A broker with a store in a temporary folder.
-pub(super) struct Kept {
+/// A broker with a store in a temporary directory.
+pub(super) struct DurableBroker {
     pub(super) broker: Broker,
     _directory: ScratchDir,
 }
 
-impl Kept {
+impl DurableBroker {
     pub(super) fn start(name: &str, gather: Duration, durability: &[(&str, Sync)]) -> Self {
         let directory = ScratchDir::new(name);
         let store = storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, gather, ..storage::Options::default() };
@@ -30,7 +30,7 @@ impl Kept {
     }
 }
 
-impl Drop for Kept {
+impl Drop for DurableBroker {
     fn drop(&mut self) {
         self.broker.hub.plane.storage().unwrap().store().close();
     }
@@ -58,13 +58,13 @@ async fn keep(client: &mut Client, topics: &[String]) {
     client.stream.write_all(&bytes).await.unwrap();
 }
 
-/// The store waits an hour for more data. Only publishes that do not wait for the store are acknowledged before the
+/// The store's batching window is an hour, so only publishes that don't wait for it are acknowledged before the
 /// PINGRESP.
 #[tokio::test]
-async fn a_topic_that_waits_for_nothing_is_acknowledged_before_the_commit() {
+async fn background_sync_topic_is_acked_before_commit() {
     const HOUR: Duration = Duration::from_secs(3600);
     let rules = [("fast/slow", Sync::Batch), ("fast/#", Sync::Background)];
-    let kept = Kept::start("never", HOUR, &rules);
+    let kept = DurableBroker::start("never", HOUR, &rules);
     let mut client = Client::connected(&kept.broker, "writer").await;
     keep(&mut client, &["fast/1".to_owned(), "fast/slow".to_owned()]).await;
     assert_eq!(client.read().await, "PubAck 1");
@@ -78,8 +78,8 @@ async fn a_topic_that_waits_for_nothing_is_acknowledged_before_the_commit() {
 }
 
 #[tokio::test]
-async fn a_topic_can_ask_for_a_commit_for_each_message() {
-    let kept = Kept::start("each", Duration::ZERO, &[("each/+", Sync::Each)]);
+async fn sync_each_topic_commits_every_message() {
+    let kept = DurableBroker::start("each", Duration::ZERO, &[("each/+", Sync::Each)]);
     let mut client = Client::connected(&kept.broker, "writer").await;
     for (prefix, at_least) in [("group", 1), ("each", 20)] {
         let before = kept.syncs();
@@ -95,11 +95,11 @@ async fn a_topic_can_ask_for_a_commit_for_each_message() {
     }
 }
 
-/// The definition of a queue sets its durability. A rule for topics does not override the definition.
+/// A queue's durability comes from its definition. Topic rules do not override it.
 #[tokio::test]
-async fn a_queue_keeps_its_word() {
+async fn topic_rules_do_not_override_queue_durability() {
     let hour = Duration::from_secs(3600);
-    let kept = Kept::start("queue", hour, &[("#", Sync::Background), ("$queue/#", Sync::Background)]);
+    let kept = DurableBroker::start("queue", hour, &[("#", Sync::Background), ("$queue/#", Sync::Background)]);
     let mut client = Client::connected(&kept.broker, "writer").await;
     keep(&mut client, &["$queue/jobs".to_owned()]).await;
     assert_eq!(client.read().await, "PingResp");
@@ -107,10 +107,10 @@ async fn a_queue_keeps_its_word() {
     assert_eq!(client.read().await, "PubAck 1");
 }
 
-/// The durability of a delayed publish is that of the topic behind the delay prefix.
+/// A delayed publish uses the durability of the topic after the delay prefix.
 #[tokio::test]
-async fn a_delayed_publish_waits_as_its_topic_says() {
-    let kept = Kept::start("delayed", Duration::from_secs(3600), &[("fast/#", Sync::Background)]);
+async fn delayed_publish_uses_target_topic_durability() {
+    let kept = DurableBroker::start("delayed", Duration::from_secs(3600), &[("fast/#", Sync::Background)]);
     let mut client = Client::connected(&kept.broker, "writer").await;
     keep(&mut client, &["$delayed/60/fast/1".to_owned(), "$delayed/60/slow/1".to_owned()]).await;
     assert_eq!(client.read().await, "PubAck 1");
@@ -119,11 +119,11 @@ async fn a_delayed_publish_waits_as_its_topic_says() {
     assert_eq!(client.read().await, "PubAck 2");
 }
 
-/// Regression: the transaction found nothing to clear, and its commit returned although a power cut would bring the
-/// retained message back.
+/// Regression: the transaction found nothing to clear, so its commit returned even though a power failure would have
+/// brought the retained message back.
 #[tokio::test]
-async fn a_transaction_that_rests_on_a_message_at_qos_0_syncs_that_message() {
-    let kept = Kept::start("clear", Duration::ZERO, &[]);
+async fn transaction_syncs_qos_0_message_it_depends_on() {
+    let kept = DurableBroker::start("clear", Duration::ZERO, &[]);
     let node = &kept.broker.hub.plane.node;
     let retained = |payload: &str| primer::Message::new(payload).topic("state").retain(true);
     let commit = async |message| {

@@ -1,9 +1,9 @@
-//! Ingress: decisions about publishes before the routing, and their effects.
+//! Tests for the ingress hook, which inspects publishes before they are routed.
 
 use primer::{
     Message,
     internal::{
-        frontend::{Admission, Arriving, Ingress, Product, Undo},
+        frontend::{Admission, Arriving, Ingress, IngressOutput, Undo},
         storage,
     },
 };
@@ -12,11 +12,11 @@ use primer_harness::ScratchDir;
 
 use super::*;
 
-/// Ingress that decides about a publish to `in/#` by its payload.
+/// An ingress that handles publishes to `in/#` according to their payload.
 #[derive(Debug)]
-struct ByPayload;
+struct PayloadIngress;
 
-impl Ingress for ByPayload {
+impl Ingress for PayloadIngress {
     fn matches(&self, topic: &str) -> bool {
         topic.starts_with("in/")
     }
@@ -35,8 +35,8 @@ impl Ingress for ByPayload {
             "change" => changed(Some(Message::new("changed").topic("out/changed").qos(1)), Vec::new()),
             "split" => {
                 let by = arriving.client.map_or("nobody", |client| client);
-                let enqueued = Product { queue: Some("jobs".to_owned()), message: Message::new(by) };
-                let published = Product { queue: None, message: Message::new("too").topic("out/too").qos(1) };
+                let enqueued = IngressOutput { queue: Some("jobs".to_owned()), message: Message::new(by) };
+                let published = IngressOutput { queue: None, message: Message::new("too").topic("out/too").qos(1) };
                 changed(Some(Message::new(text).topic(arriving.topic).qos(arriving.qos)), vec![enqueued, published])
             }
             _ => Admission::Pass,
@@ -44,9 +44,9 @@ impl Ingress for ByPayload {
     }
 }
 
-fn guarded() -> Broker {
+fn broker_with_ingress() -> Broker {
     let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, ..Options::default() };
-    Broker::start_with(options, Anonymous, Open, |node| node.backend().set_ingress(Arc::new(ByPayload))).unwrap()
+    Broker::start_with(options, Anonymous, Open, |node| node.backend().set_ingress(Arc::new(PayloadIngress))).unwrap()
 }
 
 async fn reader(broker: &Broker) -> Client {
@@ -81,11 +81,11 @@ async fn publish(client: &mut Client, topic: &str, payloads: &[&str]) {
     client.stream.write_all(&bytes).await.unwrap();
 }
 
-/// A burst is split: each publish is decided on separately and in order, and each acknowledgement covers all results of
-/// its publish.
+/// Each publish in a burst is handled separately and in order, and its acknowledgement covers every message it
+/// produces.
 #[tokio::test]
-async fn each_publish_of_a_burst_has_its_own_fate() {
-    let broker = guarded();
+async fn ingress_handles_each_publish_in_burst_separately() {
+    let broker = broker_with_ingress();
     let mut reader = reader(&broker).await;
     let mut writer = Client::connected(&broker, "writer").await;
     publish(&mut writer, "in/1", &["a", "b", "drop", "change", "c", "split", "d"]).await;
@@ -112,10 +112,11 @@ async fn each_publish_of_a_burst_has_its_own_fate() {
     broker.shutdown(Duration::ZERO).await;
 }
 
-/// Before MQTT 5.0, there is no reason code for a refusal: the connection ends. Earlier publishes are accepted.
+/// Before MQTT 5.0 there is no reason code for a rejected publish, so the connection is closed. Earlier publishes are
+/// still accepted.
 #[tokio::test]
-async fn a_refused_publish_ends_an_older_connection() {
-    let broker = guarded();
+async fn rejected_publish_closes_v3_connection() {
+    let broker = broker_with_ingress();
     let mut reader = reader(&broker).await;
     let mut writer = Client::connected(&broker, "writer").await;
     publish(&mut writer, "in/1", &["a", "refuse"]).await;
@@ -127,8 +128,8 @@ async fn a_refused_publish_ends_an_older_connection() {
 
 /// A delay does not bypass the ingress.
 #[tokio::test]
-async fn what_is_to_be_published_later_is_looked_at_now() {
-    let broker = guarded();
+async fn delayed_publish_passes_through_ingress() {
+    let broker = broker_with_ingress();
     let mut reader = reader(&broker).await;
     let mut writer = Client::connected(&broker, "writer").await;
     publish(&mut writer, "$delayed/1/in/1", &["drop", "change", "a"]).await;
@@ -140,10 +141,10 @@ async fn what_is_to_be_published_later_is_looked_at_now() {
     broker.shutdown(Duration::ZERO).await;
 }
 
-/// Messages of the host program and wills pass through the ingress as well.
+/// Wills and messages from the host application also pass through the ingress.
 #[tokio::test]
-async fn programs_and_wills_go_by_it_as_well() {
-    let broker = guarded();
+async fn host_messages_and_wills_pass_through_ingress() {
+    let broker = broker_with_ingress();
     let mut reader = reader(&broker).await;
     let node = broker.node();
     node.publish(Message::new("change").topic("in/1")).await.unwrap();
@@ -176,11 +177,11 @@ async fn programs_and_wills_go_by_it_as_well() {
     broker.shutdown(Duration::ZERO).await;
 }
 
-/// Ingress that counts the publishes, and turns each into a message that is too large for a segment of the store.
+/// An ingress that counts publishes and turns each into a message too large for a store segment.
 #[derive(Debug, Default)]
-struct Remembers(Arc<std::sync::atomic::AtomicUsize>);
+struct CountingIngress(Arc<std::sync::atomic::AtomicUsize>);
 
-impl Ingress for Remembers {
+impl Ingress for CountingIngress {
     fn matches(&self, topic: &str) -> bool {
         topic.starts_with("in/")
     }
@@ -192,7 +193,7 @@ impl Ingress for Remembers {
         let large = Message::new(vec![0; 4 << 20]);
         Admission::Changed {
             message: None,
-            products: vec![Product { queue: Some("jobs".to_owned()), message: large }],
+            products: vec![IngressOutput { queue: Some("jobs".to_owned()), message: large }],
             draft: Default::default(),
             undo: Undo::new(move || {
                 remembered.fetch_sub(1, SeqCst);
@@ -201,21 +202,21 @@ impl Ingress for Remembers {
     }
 }
 
-/// The disk refuses an admitted publish. The ingress reverts its note before the publisher gets the refusal, and not at
-/// the next run of the housekeeper.
+/// When the store rejects an admitted publish, the ingress's state is rolled back before the publisher is notified,
+/// rather than on the next housekeeper run.
 #[tokio::test]
-async fn what_the_disk_refuses_is_taken_back_before_the_publisher_hears_of_it() {
+async fn ingress_rolls_back_before_publisher_sees_rejection() {
     let directory = ScratchDir::new("ingress");
     let store = storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, ..storage::Options::default() };
     let data = Some(DataOptions { directory: directory.path().to_owned(), store });
     let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, data, ..Options::default() };
     let remembered = Arc::default();
-    let ingress = Arc::new(Remembers(Arc::clone(&remembered)));
+    let ingress = Arc::new(CountingIngress(Arc::clone(&remembered)));
     let broker = Broker::start_with(options, Anonymous, Open, |node| node.backend().set_ingress(ingress)).unwrap();
     broker.tasks.iter().for_each(JoinHandle::abort);
     let mut writer = Client::connected(&broker, "writer").await;
     publish(&mut writer, "in/1", &["x"]).await;
-    // In MQTT 3.1.1, a refusal can only close the connection.
+    // MQTT 3.1.1 can only signal a rejection by closing the connection.
     let mut rest = Vec::new();
     writer.stream.read_to_end(&mut rest).await.unwrap();
     assert_eq!((rest.len(), remembered.load(std::sync::atomic::Ordering::SeqCst)), (0, 0));

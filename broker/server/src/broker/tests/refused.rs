@@ -1,12 +1,12 @@
-//! Moves of data whose commit is refused: nothing is lost, neither in the running broker nor after a restart.
+//! Tests that a rejected commit loses no data, either in the running broker or after a restart.
 //!
-//! A commit is refused if it contains a message that is too large for a segment.
+//! The tests force a rejection by including a message that is too large for a segment.
 
 use std::{path::Path, time::Instant};
 
 use primer::internal::{
     frontend::OfferOptions,
-    storage::{self, Change, Destinations, Draft, QueueId, Ticket, Want},
+    storage::{self, Change, Destinations, Draft, LoadRequest, QueueId, Ticket},
 };
 use primer_core::{
     message::{Message, NEVER_MS, Parts},
@@ -24,9 +24,9 @@ use crate::{
     publish::{delayed, pipeline, share_handover, to_queue},
     schema::{self, Share},
     session::{
-        SharedSession, StoredRest, Subscription,
-        state::durable::Durable,
-        will::{Due, StoredWill, Will},
+        SharedSession, StoredRemnant, Subscription,
+        state::durable::DurableSession,
+        will::{DueWill, StoredWill, Will},
     },
     will::due,
 };
@@ -38,7 +38,7 @@ fn start(directory: &Path) -> Broker {
     Broker::start(options, Anonymous, Open).unwrap()
 }
 
-/// Simulates the end of the process: nothing is published or restored afterwards.
+/// Simulates process exit: nothing is published or restored afterward.
 async fn stop(broker: Broker) {
     for task in &broker.tasks {
         task.abort();
@@ -54,7 +54,7 @@ fn message(topic: &str, payload: &str) -> Message {
 }
 
 /// Makes the draft's commit fail.
-fn spoil(draft: &mut Draft) {
+fn force_commit_failure(draft: &mut Draft) {
     let mut destinations = Destinations::default();
     destinations.push(QueueId(u32::MAX), 0, b"");
     let ticket = Arc::new(Ticket::new());
@@ -64,7 +64,7 @@ fn spoil(draft: &mut Draft) {
 
 fn publish(hub: &Hub, batch: &mut Batch<'_>, message: &Message) {
     let publication = Publication::of_message(message, QoS::AtLeastOnce, true, batch.now_ms);
-    pipeline::publish_unacknowledged(hub, batch, &publication, pipeline::Via::Destinations);
+    pipeline::publish_unacknowledged(hub, batch, &publication, pipeline::PublishRoute::Destinations);
 }
 
 /// Publishes retained messages in one batch, and waits for the store.
@@ -76,7 +76,7 @@ async fn retain(hub: &Hub, texts: &[&str], is_refused: bool) {
 
 async fn end(hub: &Hub, mut batch: Batch<'_>, is_refused: bool) {
     if is_refused {
-        spoil(&mut batch.draft);
+        force_commit_failure(&mut batch.draft);
     }
     let (group, _) = batch.submit(hub).unwrap();
     batch.finish(hub);
@@ -85,7 +85,7 @@ async fn end(hub: &Hub, mut batch: Batch<'_>, is_refused: bool) {
 
 fn retained(hub: &Hub) -> Vec<String> {
     let mut found = Vec::new();
-    // The budget is enough for one look-up to find all topics.
+    // The budget is large enough to find all topics in one lookup.
     let _rest = hub.plane.retained.look_up("+", None, &mut 100, 0, |kept| {
         found.push(String::from_utf8_lossy(kept.message.payload()).into_owned());
         true
@@ -101,10 +101,11 @@ async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     }
 }
 
-/// Regression: after a refused replacement, the previous retained message was missing at the next start.
+/// Regression: when a replacement was rejected, the previous retained message was missing after a restart.
 #[tokio::test]
-async fn a_retained_message_stays_when_the_next_one_is_refused() {
-    // Retained messages, publishes of one refused batch, and retained messages afterwards.
+async fn retained_message_survives_rejected_replacement() {
+    // Each case lists the initial retained messages, the publishes in the rejected batch, and the expected retained
+    // messages.
     let cases: [(&[&str], &[&str], &[&str]); 4] = [
         (&["first"], &["second"], &["first"]),
         (&["first"], &["second", "third"], &["first"]),
@@ -126,10 +127,10 @@ async fn a_retained_message_stays_when_the_next_one_is_refused() {
     }
 }
 
-/// A message is refused between two accepted messages. The last message stays, and nothing else is left in the store.
+/// A message is rejected between two accepted ones. Only the last message remains in the store.
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_retained_message_that_follows_a_refused_one_replaces_the_one_before() {
+async fn retained_message_after_rejected_one_replaces_original() {
     let place = ScratchDir::new("refused");
     let broker = start(&place);
     let hub = &broker.hub;
@@ -149,15 +150,15 @@ async fn a_retained_message_that_follows_a_refused_one_replaces_the_one_before()
     stop(broker).await;
 }
 
-/// A will that the store refuses is published again.
+/// A will is republished if the store rejects it.
 #[tokio::test]
-async fn a_will_is_published_again() {
+async fn will_is_retried_after_rejected_commit() {
     let place = ScratchDir::new("refused");
     let broker = start(&place);
     let hub = &broker.hub;
-    let will = Some(Box::new(Will::from_connect(&WillPacket { topic: "will", ..will_of("due") })));
+    let will = Some(Box::new(Will::from_connect(&WillPacket { topic: "will", ..will_with_payload("due") })));
     let mut batch = Batch::begin(hub);
-    due::publish(Due::new("gone".into(), will, StoredWill::Nothing), hub, &mut batch);
+    due::publish(DueWill::new("gone".into(), will, StoredWill::Nothing), hub, &mut batch);
     end(hub, batch, true).await;
     until("it is published", || hub.uncommitted.is_settled() && retained(hub) == ["due"]).await;
     stop(broker).await;
@@ -166,10 +167,10 @@ async fn a_will_is_published_again() {
     stop(broker).await;
 }
 
-/// A due message that the store refuses is published with the next attempt, or after the next start.
+/// A due message that the store rejects is published on the next attempt, or after a restart.
 #[tokio::test]
 #[ignore = "slow"]
-async fn a_delayed_message_is_published_again() {
+async fn delayed_message_is_retried_after_rejected_commit() {
     for waits in [true, false] {
         let place = ScratchDir::new("refused");
         let broker = start(&place);
@@ -179,7 +180,7 @@ async fn a_delayed_message_is_published_again() {
         let publication = Publication::of_message(&delayed, QoS::AtLeastOnce, true, batch.now_ms);
         let note = Some(schema::delayed_note(QoS::AtLeastOnce, true, None));
         let how = OfferOptions { delay_ms: Some(0), note, ..OfferOptions::default() };
-        // The broker's own consumer leaves, so that the test can spoil the first attempt.
+        // Stop the broker's own consumer so the test can make the first attempt fail.
         broker.tasks.iter().for_each(JoinHandle::abort);
         tokio::task::yield_now().await;
         assert!(to_queue::enqueue_delayed(hub, &mut batch, &publication, how).is_ok());
@@ -188,7 +189,7 @@ async fn a_delayed_message_is_published_again() {
         let queue = hub.plane.node.backend().delayed_queue().unwrap();
         let due = queue.consume(1).unwrap().next_batch(1).await;
         let mut transaction = delayed::publish_turn(hub, due.into_iter());
-        spoil(&mut transaction.joint().draft);
+        force_commit_failure(&mut transaction.joint().draft);
         drop(transaction.commit().await.unwrap_err());
         failed_commits::look(hub, &mut Batch::begin(hub));
         assert_eq!((retained(hub).len(), hub.delayed()), (0, 1));
@@ -206,9 +207,9 @@ async fn a_delayed_message_is_published_again() {
     }
 }
 
-/// The rights of an unknown publisher cannot be checked. Its message was published without a check.
+/// An unknown publisher's permissions cannot be checked. Its message used to be published anyway.
 #[tokio::test]
-async fn a_delayed_message_with_a_damaged_publisher_is_dropped() {
+async fn delayed_message_with_corrupt_publisher_is_dropped() {
     let place = ScratchDir::new("refused");
     let broker = start(&place);
     let hub = &broker.hub;
@@ -231,7 +232,7 @@ async fn session(hub: &Hub, client_id: &str) -> Arc<SharedSession> {
     let store = hub.plane.storage().unwrap().store();
     let session = hub.registry.create(&hub.settings.queue_bounds(), &Arc::from(client_id));
     let queue = store.new_queue();
-    let mut durable = Durable::new(queue, &session);
+    let mut durable = DurableSession::new(queue, &session);
     durable.change(Change::Define { queue, name: schema::session_name(client_id) });
     durable.put(schema::EXPIRY.into(), u32::MAX.to_le_bytes().into());
     assert!(store.ended(durable.submit(hub.plane.storage().unwrap())).await);
@@ -243,15 +244,18 @@ async fn session(hub: &Hub, client_id: &str) -> Arc<SharedSession> {
     session
 }
 
-/// Regression: a session was removed from the store before its will was stored. If the process ended in between, the
+/// Regression: a session was removed from the store before its will was stored. If the process exited in between, the
 /// will was never published.
 #[tokio::test]
-async fn a_session_ends_and_its_will_is_published_in_one_commit() {
+async fn session_end_and_will_share_one_commit() {
     let place = ScratchDir::new("refused");
     let broker = start(&place);
     let hub = &broker.hub;
     let session = session(hub, "client").await;
-    session.lock().will.set(Some(Box::new(Will::from_connect(&WillPacket { topic: "will", ..will_of("due") }))));
+    session
+        .lock()
+        .will
+        .set(Some(Box::new(Will::from_connect(&WillPacket { topic: "will", ..will_with_payload("due") }))));
     let store = hub.plane.storage().unwrap().store();
     let before = store.stats().commits;
     assert!(store.ended(end::end_session(hub, &session).unwrap()).await);
@@ -262,9 +266,9 @@ async fn a_session_ends_and_its_will_is_published_in_one_commit() {
     stop(broker).await;
 }
 
-/// Regression: messages that an ended session handed on were lost when their commit was refused.
+/// Regression: messages handed over by an ended session were lost if their commit was rejected.
 #[tokio::test]
-async fn what_an_ended_session_hands_on_comes_to_the_other_member() {
+async fn share_handover_survives_rejected_commit() {
     let place = ScratchDir::new("refused");
     let broker = start(&place);
     let hub = &broker.hub;
@@ -293,18 +297,19 @@ async fn what_an_ended_session_hands_on_comes_to_the_other_member() {
     let queue = durable.queue;
     let mut draft = Draft::default();
     let rest =
-        share_handover::end(&hub.plane, &mut draft, StoredRest { durable, stubs, is_shared: true, has_will: false })
+        share_handover::end(&hub.plane, &mut draft, StoredRemnant { durable, stubs, is_shared: true, has_will: false })
             .unwrap();
     assert!(store.ended(store.submit(draft)).await);
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
-    store.load(vec![Want { sequence: reference, slack: 0, queue, position: 0 }], move |loaded| {
+    store.load(vec![LoadRequest { sequence: reference, slack: 0, queue, position: 0 }], move |loaded| {
         sender.send(loaded).unwrap();
     });
     let mut batch = Batch::begin(hub);
-    spoil(&mut batch.draft);
-    share_handover::hand_on_in(hub, batch, rest, receiver.recv().unwrap());
+    force_commit_failure(&mut batch.draft);
+    share_handover::reassign_in_batch(hub, batch, rest, receiver.recv().unwrap());
     until("the refusal is noticed", || hub.uncommitted.is_settled()).await;
-    // The message is loaded again, and no move is open meanwhile. The loader does its work in order.
+    // No move is in progress while the message is being reloaded. The loader handles requests in order, so an empty
+    // load acts as a barrier.
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     store.load(Vec::new(), move |_| sender.send(()).unwrap());
     receiver.recv().unwrap();
@@ -318,7 +323,7 @@ async fn what_an_ended_session_hands_on_comes_to_the_other_member() {
     stop(broker).await;
 }
 
-const fn will_of(text: &str) -> WillPacket<'_> {
+const fn will_with_payload(text: &str) -> WillPacket<'_> {
     WillPacket {
         topic: "",
         payload: text.as_bytes(),

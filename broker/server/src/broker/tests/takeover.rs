@@ -1,9 +1,9 @@
-//! Several connections of one client: the packets of an earlier connection are processed, and the newest connection
-//! stays.
+//! Tests for multiple connections from one client: packets from the older connection are processed, and the newest
+//! connection wins.
 
 use primer_mqtt::codec::packet::{Outcome, Will};
 
-use super::{durability::Kept, *};
+use super::{durability::DurableBroker, *};
 
 const GOODBYE: Packet<'static> =
     Packet::Disconnect(Outcome { reason: ReasonCode::SUCCESS, properties: Properties::EMPTY });
@@ -62,7 +62,7 @@ async fn reader(broker: &Broker) -> Client {
     reader
 }
 
-/// Writes to each stream in turn, on the worker, so that all connections become readable at once and in this order.
+/// Writes to each stream in turn from the worker thread, so the connections become readable together and in this order.
 async fn at_once(writes: Vec<(Client, Vec<u8>)>) -> Vec<Client> {
     tokio::spawn(async move {
         for _ in 0..100 {
@@ -79,10 +79,10 @@ async fn at_once(writes: Vec<(Client, Vec<u8>)>) -> Vec<Client> {
     .unwrap()
 }
 
-/// Regression: a client published, disconnected, and connected again at once. The broker ended the earlier connection
-/// before it had read from it, lost the message, and published the will.
+/// Regression: a client published, disconnected and immediately reconnected. The broker closed the old connection
+/// before reading from it, so it lost the message and published the will.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn what_a_client_sent_before_it_connected_again_is_heard() {
+async fn packets_sent_before_reconnect_are_processed() {
     let broker = broker(|_| ());
     let mut reader = reader(&broker).await;
     for round in 0..20 {
@@ -102,10 +102,10 @@ async fn what_a_client_sent_before_it_connected_again_is_heard() {
     broker.shutdown(Duration::ZERO).await;
 }
 
-/// The same with more data than a connection reads in one turn, and at each QoS: the last publishes are acknowledged as
-/// well.
+/// The same scenario with more data than a connection reads in one turn, and at every QoS. The last publishes are also
+/// acknowledged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn all_that_had_arrived_is_heard_and_acknowledged() {
+async fn takeover_drains_and_acks_old_connection() {
     const MESSAGES: usize = 20_000;
     let broker = broker(|_| ());
     let (near, far) = duplex(8 * 1024 * 1024);
@@ -126,9 +126,9 @@ async fn all_that_had_arrived_is_heard_and_acknowledged() {
     broker.shutdown(Duration::ZERO).await;
 }
 
-/// Publishes that clients sent before the broker was told to stop are delivered. Later publishes are not.
+/// Publishes sent before shutdown began are delivered. Later ones are not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_stop_comes_after_what_was_sent_before_it() {
+async fn publishes_sent_before_shutdown_are_delivered() {
     let broker = broker(|_| ());
     let mut reader = reader(&broker).await;
     let mut writers = Vec::new();
@@ -151,11 +151,11 @@ async fn a_stop_comes_after_what_was_sent_before_it() {
     stopping.await.unwrap();
 }
 
-/// Regression: when several CONNECTs of a client arrived together, each took the session from the others, and the last
-/// task to run kept the session.
+/// Regression: when several CONNECTs from one client arrived together, each took over the session from the others, and
+/// whichever task ran last kept it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn the_newest_of_several_connections_stays() {
-    let kept = Kept::start("newest", Duration::ZERO, &[]);
+async fn newest_concurrent_connection_wins() {
+    let kept = DurableBroker::start("newest", Duration::ZERO, &[]);
     for (broker, clean_start) in [(&kept.broker, false), (&kept.broker, true), (&broker(|_| ()), false)] {
         for round in 0..20 {
             let device = format!("device{round}");
@@ -178,11 +178,11 @@ async fn the_newest_of_several_connections_stays() {
     }
 }
 
-/// A sensor sends all of its packets at once and does not wait for a CONNACK, on several connections. A newer
-/// connection does not discard the publishes of an earlier connection.
+/// A sensor sends all its packets on each of several connections without waiting for CONNACK. A newer connection must
+/// not discard an older one's publishes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn who_does_not_wait_for_a_connack_is_heard_as_well() {
-    let kept = Kept::start("hasty", Duration::ZERO, &[]);
+async fn publishes_pipelined_after_connect_survive_takeover() {
+    let kept = DurableBroker::start("hasty", Duration::ZERO, &[]);
     let mut reader = reader(&kept.broker).await;
     for round in 0..20 {
         let device = format!("hasty{round}");

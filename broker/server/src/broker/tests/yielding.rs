@@ -5,7 +5,7 @@ use super::*;
 /// One client subscribes, then another client publishes, and both connections become readable at the same time. The
 /// runtime first runs the task that was woken last. The message must still reach the subscriber.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_publish_does_not_overtake_a_subscription_that_was_sent_before_it() {
+async fn publish_does_not_overtake_earlier_subscribe() {
     let broker = broker(|_| ());
     for round in 0..20 {
         let reader = format!("reader{round}");
@@ -23,7 +23,7 @@ async fn a_publish_does_not_overtake_a_subscription_that_was_sent_before_it() {
         let mut second = Vec::new();
         codec::encode(&subscribe, Version::V311, &mut first).unwrap();
         second.extend_from_slice(b"\x30\x04\0\x01ax");
-        // On the worker, so that the connections are woken in this order.
+        // Write from the worker thread so the connections are woken in this order.
         let (mut reader, _writer) = tokio::spawn(async move {
             reader.stream.write_all(&first).await.unwrap();
             writer.stream.write_all(&second).await.unwrap();
@@ -37,9 +37,9 @@ async fn a_publish_does_not_overtake_a_subscription_that_was_sent_before_it() {
     broker.shutdown(Duration::ZERO).await;
 }
 
-/// Regression: a connection that flooded PINGREQ had dozens of turns before the runtime looked at any other socket.
+/// Regression: a connection flooding PINGREQs got dozens of turns before the runtime polled any other socket.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_flood_has_one_turn_before_the_other_sockets() {
+async fn flooding_connection_yields_to_other_sockets() {
     let broker = broker(|_| ());
     let flood = [&b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01f"[..], &b"\xc0\0".repeat(8 << 20)].concat();
     let hub = Arc::clone(&broker.hub);

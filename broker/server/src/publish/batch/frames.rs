@@ -1,4 +1,4 @@
-//! Frames that the subscribers of a burst share.
+//! Frames shared by a burst's subscribers.
 
 use primer_mqtt::{
     Version,
@@ -7,18 +7,17 @@ use primer_mqtt::{
 
 use crate::{limits::SHARED_FRAME_BYTES_MAX, publication::Burst};
 
-/// QoS 0 frames of a burst, one after another. The first subscriber with a protocol version causes the encoding for
-/// that version.
+/// A burst's QoS 0 frames, concatenated. They are encoded lazily, once per protocol version.
 #[derive(Debug, Default)]
-pub(crate) struct Frames {
+pub(crate) struct SharedFrames {
     v3: Vec<u8>,
     v5: Vec<u8>,
-    /// Upper limit for the length of each frame.
+    /// Upper bound on the length of each frame.
     frame_bytes_max: usize,
     payload_bytes: usize,
 }
 
-impl Frames {
+impl SharedFrames {
     pub(super) fn clear(&mut self) {
         for frames in [&mut self.v3, &mut self.v5] {
             frames.clear();
@@ -30,20 +29,20 @@ impl Frames {
         self.payload_bytes = 0;
     }
 
-    /// Returns an upper limit for the length of each frame of the burst.
+    /// Returns an upper bound on the length of each frame in the burst.
     pub(crate) fn frame_bytes_max(&mut self, burst: Burst<'_, '_>) -> usize {
         if self.frame_bytes_max == 0 {
-            for one in burst.iter() {
+            for publication in burst.iter() {
                 // fixed header 5, topic length 2, properties length 4, expiry 5
-                let bytes = one.topic.len() + one.forward.len() + one.payload.len() + 16;
+                let bytes = publication.topic.len() + publication.forward.len() + publication.payload.len() + 16;
                 self.frame_bytes_max = self.frame_bytes_max.max(bytes);
-                self.payload_bytes += one.payload.len();
+                self.payload_bytes += publication.payload.len();
             }
         }
         self.frame_bytes_max
     }
 
-    /// Returns the payload bytes of all frames. Valid after a call of [`Self::frame_bytes_max`].
+    /// Returns the total payload bytes in all frames. Only valid after calling [`Self::frame_bytes_max`].
     pub(crate) const fn payload_bytes(&self) -> usize {
         self.payload_bytes
     }
@@ -51,18 +50,18 @@ impl Frames {
     pub(crate) fn frames(&mut self, version: Version, burst: Burst<'_, '_>) -> &[u8] {
         let frames = if version.is_v5() { &mut self.v5 } else { &mut self.v3 };
         if frames.is_empty() {
-            for one in burst.iter() {
+            for publication in burst.iter() {
                 PublishFrame {
                     dup: false,
                     qos: QoS::AtMostOnce,
-                    retain: one.shared_retain,
-                    topic: one.topic,
+                    retain: publication.shared_retain,
+                    topic: publication.topic,
                     packet_id: None,
                     topic_alias: None,
-                    expiry: one.expiry_s,
+                    expiry: publication.expiry_s,
                     subscription_ids: &[],
-                    forward: one.forward,
-                    payload: one.payload,
+                    forward: publication.forward,
+                    payload: publication.payload,
                 }
                 .encode(version, frames);
             }

@@ -1,4 +1,4 @@
-//! Subscription to a queue or a log, as the source of a session's messages. The session decides when it takes one.
+//! A queue or log subscription that feeds messages into a session. The session decides when to take one.
 
 use std::{
     sync::Arc,
@@ -23,82 +23,87 @@ use primer_mqtt::{
 use super::{
     lease::{self, Lease, LeaseKind},
     log_feed::{LogFeed, NextRecord, Selection},
-    presentation::{Origin, Outgoing, Recipient},
+    presentation::{DeliveryTarget, Origin, OutgoingDelivery},
 };
 use crate::{
-    access::{Decider, Identity},
+    access::{Authorizer, Identity},
     schema::SubscriptionRecord,
     session::{subscription_rights::is_routed, user_budget::TenantAccount},
-    stats::denial_log::Denials,
+    stats::denial_log::DenialLog,
 };
 
-/// Subscription to a queue or a log.
+/// A subscription to a queue or a log.
 #[derive(Debug)]
-pub(crate) struct Feed {
+pub(crate) struct SubscriptionFeed {
     /// Filter as the client wrote it.
     pub(crate) whole: Box<str>,
     pub(crate) qos: QoS,
     pub(crate) id: Option<u32>,
-    form: OwnedForm,
-    /// Consumer of the queue while a client is connected.
+    form: OwnedDeliveryForm,
+    /// The queue consumer, while a client is connected.
     consumer: Option<Consumer>,
     pub(crate) log: Option<Box<LogFeed>>,
-    /// True once the log has said that the client may not read a record.
+    /// True once a record has been withheld and that has been logged.
     has_withheld: bool,
-    /// True once the group has demanded explicit answers of a subscription at QoS 0.
+    /// True once the group has required explicit acknowledgements from this QoS 0 subscription.
     stays_explicit: bool,
-    /// Properties of the last delivery, kept for their memory.
+    /// The last delivery's properties, kept to reuse the allocation.
     buffer: Vec<u8>,
 }
 
-/// [`DeliveryForm`] with its own memory.
+/// An owned [`DeliveryForm`].
 #[derive(Debug)]
-struct OwnedForm {
+struct OwnedDeliveryForm {
     address: Box<str>,
     suffix: Option<Box<str>>,
     is_explicit: bool,
     keeps_topic: bool,
 }
 
-/// Connected client of a session, as its subscriptions to queues and logs see it.
+/// A session's connected client, as seen by its queue and log subscriptions.
 #[derive(Clone, Copy)]
-pub(crate) struct Worker<'a> {
+pub(crate) struct WorkerContext<'a> {
     pub(crate) node: &'a Node,
     pub(crate) budget: &'a Arc<Budget>,
     pub(crate) clock: &'a Clock,
-    pub(crate) decider: &'a dyn Decider,
-    pub(crate) denials: &'a Denials,
+    pub(crate) decider: &'a dyn Authorizer,
+    pub(crate) denials: &'a DenialLog,
     pub(crate) dialect: Dialect,
     pub(crate) is_stopping: bool,
     pub(crate) account: &'a TenantAccount,
-    /// Identity of the client, if its rights have to be checked.
+    /// The client's identity, if its permissions must be checked.
     pub(crate) restricted: Option<&'a Identity>,
     pub(crate) options: ConsumeOptions,
     pub(crate) is_v5: bool,
 }
 
-/// Result of asking a subscription for a message.
+/// The result of polling a subscription for a message.
 #[derive(Debug)]
-pub(crate) enum Next {
+pub(crate) enum FeedPoll {
     Message(Message, Lease),
     /// The client may not read the next record.
     Withheld,
     Nothing,
 }
 
-/// Reason code for a subscription that cannot be served, with the reason in words.
+/// The reason code and explanation for a subscription that cannot be served.
 #[derive(Debug)]
-pub(crate) struct Unserved(pub(crate) ReasonCode, pub(crate) Diagnostic);
+pub(crate) struct FeedError(pub(crate) ReasonCode, pub(crate) Diagnostic);
 
-impl Feed {
-    /// Creates a subscription that does not consume yet.
+impl SubscriptionFeed {
+    /// Creates a subscription that is not consuming yet.
     pub(crate) fn new(whole: &str, form: DeliveryForm<'_>) -> Self {
         let DeliveryForm { address, suffix, is_explicit, keeps_topic } = form;
         Self {
             whole: whole.into(),
             qos: QoS::AtMostOnce,
             id: None,
-            form: OwnedForm { address: address.into(), suffix: suffix.map(Box::from), is_explicit, keeps_topic },
+            form: OwnedDeliveryForm {
+                address: address.into(),
+                suffix: suffix.map(Box::from),
+                is_explicit,
+                keeps_topic,
+            },
             consumer: None,
             log: None,
             has_withheld: false,
@@ -107,16 +112,16 @@ impl Feed {
         }
     }
 
-    /// Starts to consume, unless the subscription does. `start` counts only for a new subscription to a log.
+    /// Starts consuming, unless already doing so. `start` only applies to a new log subscription.
     ///
     /// # Errors
-    /// The log does not exist, there is no room for the queue or the group, or the client cannot answer as the group
-    /// demands.
-    pub(crate) fn open(&mut self, worker: Worker<'_>, start: Option<Start>) -> Result<(), Unserved> {
+    /// Fails if the log does not exist, there is no space for the queue or the group, or the client cannot acknowledge
+    /// the way the group requires.
+    pub(crate) fn open(&mut self, worker: WorkerContext<'_>, start: Option<Start>) -> Result<(), FeedError> {
         let node = worker.node;
         let worker = self.fit(worker);
         if self.would_lose_messages(worker) {
-            return self.refuse_qos0(worker);
+            return self.reject_qos0(worker);
         }
         match FilterAddress::of(&self.whole, worker.dialect) {
             Some(FilterAddress::Queue { name, group, .. }) if self.consumer.is_none() => {
@@ -147,25 +152,30 @@ impl Feed {
         }
     }
 
-    /// Returns the next message, with a lease of this number.
+    /// Returns the next message, with a lease numbered `number`.
     ///
     /// # Errors
-    /// Returns the reason why the subscription has stopped consuming.
-    pub(crate) fn next(&mut self, worker: Worker<'_>, number: u64, cx: &Context<'_>) -> Result<Next, Unserved> {
+    /// Returns the reason if the subscription has stopped consuming.
+    pub(crate) fn next(
+        &mut self,
+        worker: WorkerContext<'_>,
+        number: u64,
+        cx: &Context<'_>,
+    ) -> Result<FeedPoll, FeedError> {
         if self.log.is_some() {
             return self.next_record(self.fit(worker), number, cx);
         }
-        let Some(delivery) = self.next_delivery(worker, cx)? else { return Ok(Next::Nothing) };
+        let Some(delivery) = self.next_delivery(worker, cx)? else { return Ok(FeedPoll::Nothing) };
         let needs_explicit_ack = self.consumer.as_ref().is_some_and(Consumer::needs_explicit_ack);
         let is_explicit = match self.is_explicit(worker, needs_explicit_ack) {
             Ok(is_explicit) => is_explicit,
             Err(unserved) => {
-                // The lease may have ended meanwhile.
+                // The lease may already have ended.
                 let _ = delivery.release();
                 return Err(unserved);
             }
         };
-        let outgoing = Outgoing {
+        let outgoing = OutgoingDelivery {
             message: delivery.message(),
             attempt: delivery.attempt(),
             is_redelivered: delivery.is_redelivered(),
@@ -173,7 +183,7 @@ impl Feed {
             origin: Origin::Queue(delivery.dead_letter()),
         };
         let message = self.build(&outgoing, worker, is_explicit.then_some(number));
-        Ok(Next::Message(message, of_group(number, delivery.into(), is_explicit)))
+        Ok(FeedPoll::Message(message, group_lease(number, delivery.into(), is_explicit)))
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -190,21 +200,21 @@ impl Feed {
         SubscriptionRecord::new(options, self.id, self.log.as_ref().map(|log| log.bookmark)).to_bytes()
     }
 
-    /// Adds the way of acknowledging to the options of a worker.
-    fn fit<'w>(&self, mut worker: Worker<'w>) -> Worker<'w> {
+    /// Sets the acknowledgement mode in a worker's options.
+    fn fit<'w>(&self, mut worker: WorkerContext<'w>) -> WorkerContext<'w> {
         worker.options.is_explicit = self.form.is_explicit;
         worker
     }
 
-    /// Returns true if the group counts on an acknowledgement that the subscription never gives.
-    fn would_lose_messages(&self, Worker { node, dialect, .. }: Worker<'_>) -> bool {
+    /// Returns true if the group relies on an acknowledgement that this subscription never sends.
+    fn would_lose_messages(&self, WorkerContext { node, dialect, .. }: WorkerContext<'_>) -> bool {
         if self.qos != QoS::AtMostOnce || self.form.is_explicit {
             return false;
         }
         match FilterAddress::of(&self.whole, dialect) {
             Some(FilterAddress::Queue { name, group, .. }) => node.queue(name).is_ok_and(|queue| {
                 let relies = queue.backend().relies_on_puback(group);
-                queue.forget_unless_used();
+                queue.forget_if_unused();
                 relies
             }),
             Some(FilterAddress::Log { name, group: Some(group), form, .. }) => {
@@ -215,8 +225,8 @@ impl Feed {
         }
     }
 
-    /// Refuses a subscription at QoS 0, unless it is EMQX's shared subscription, which then joins no queue.
-    fn refuse_qos0(&mut self, Worker { node, dialect, .. }: Worker<'_>) -> Result<(), Unserved> {
+    /// Rejects a QoS 0 subscription, unless it is an EMQX-style shared subscription, which then doesn't join a queue.
+    fn reject_qos0(&mut self, WorkerContext { node, dialect, .. }: WorkerContext<'_>) -> Result<(), FeedError> {
         let address = FilterAddress::of(&self.whole, dialect);
         if is_routed(node, address) {
             self.close();
@@ -228,10 +238,10 @@ impl Feed {
         };
         let why = Diagnostic::new("cannot consume at QoS 0 because messages could be lost")
             .with_hint(format!("use QoS 1 (`-q 1`), or {look} to read without consuming"));
-        Err(Unserved(ReasonCode::IMPLEMENTATION_SPECIFIC, why))
+        Err(FeedError(ReasonCode::IMPLEMENTATION_SPECIFIC, why))
     }
 
-    fn next_delivery(&mut self, worker: Worker<'_>, cx: &Context<'_>) -> Result<Option<Delivery>, Unserved> {
+    fn next_delivery(&mut self, worker: WorkerContext<'_>, cx: &Context<'_>) -> Result<Option<Delivery>, FeedError> {
         while let Some(consumer) = &mut self.consumer {
             match consumer.poll_next_delivery(&mut Context::from_waker(cx.waker())) {
                 Poll::Pending => break,
@@ -239,7 +249,7 @@ impl Feed {
                 Poll::Ready(None) => {}
             }
             // A subscription outlives its queue, and applies to the next queue with the same name. A removed group is
-            // not created again by its former members.
+            // not recreated by its former members.
             let continues = consumer.is_deleted() && !worker.is_stopping;
             self.consumer = None;
             if continues {
@@ -249,19 +259,19 @@ impl Feed {
         Ok(None)
     }
 
-    fn next_record(&mut self, worker: Worker<'_>, number: u64, cx: &Context<'_>) -> Result<Next, Unserved> {
-        let Worker { node, decider, restricted, options, .. } = worker;
+    fn next_record(&mut self, worker: WorkerContext<'_>, number: u64, cx: &Context<'_>) -> Result<FeedPoll, FeedError> {
+        let WorkerContext { node, decider, restricted, options, .. } = worker;
         let may_read = |topic: &str| restricted.is_none_or(|reader| decider.may_read(reader, &rule_topic(topic)));
-        let Some(log) = &mut self.log else { return Ok(Next::Nothing) };
+        let Some(log) = &mut self.log else { return Ok(FeedPoll::Nothing) };
         match log.next(node, options, may_read, cx)? {
-            None => Ok(Next::Nothing),
+            None => Ok(FeedPoll::Nothing),
             Some(NextRecord::Withheld(topic)) => {
-                self.tell_withheld(worker, &topic);
-                Ok(Next::Withheld)
+                self.log_withheld(worker, &topic);
+                Ok(FeedPoll::Withheld)
             }
             Some(NextRecord::Read { record, skipped, unacknowledged, position }) => {
                 let origin = Origin::Log(&record, skipped);
-                let outgoing = Outgoing {
+                let outgoing = OutgoingDelivery {
                     message: record.message(),
                     attempt: 1,
                     is_redelivered: false,
@@ -269,7 +279,7 @@ impl Feed {
                     origin,
                 };
                 let lease = Lease { number, kind: LeaseKind::Position(unacknowledged, position) };
-                Ok(Next::Message(self.build(&outgoing, worker, None), lease))
+                Ok(FeedPoll::Message(self.build(&outgoing, worker, None), lease))
             }
             Some(NextRecord::Dispatched { delivery, needs_explicit_ack }) => {
                 let is_explicit = match self.is_explicit(worker, needs_explicit_ack) {
@@ -279,7 +289,7 @@ impl Feed {
                         return Err(unserved);
                     }
                 };
-                let outgoing = Outgoing {
+                let outgoing = OutgoingDelivery {
                     message: delivery.message(),
                     attempt: delivery.attempt(),
                     is_redelivered: delivery.is_redelivered(),
@@ -287,35 +297,41 @@ impl Feed {
                     origin: Origin::Log(&delivery, Some(delivery.skipped()).filter(|count| *count > 0)),
                 };
                 let message = self.build(&outgoing, worker, is_explicit.then_some(number));
-                Ok(Next::Message(message, of_group(number, delivery.into(), is_explicit)))
+                Ok(FeedPoll::Message(message, group_lease(number, delivery.into(), is_explicit)))
             }
         }
     }
 
-    /// Returns true if the client acknowledges explicitly, by its own choice or by that of the group. Closes the
-    /// subscription if the client has no way to learn the token of a delivery.
-    fn is_explicit(&mut self, worker: Worker<'_>, is_demanded: bool) -> Result<bool, Unserved> {
+    /// Returns true if the client acknowledges explicitly, either by choice or because the group requires it. Closes
+    /// the subscription if the client has no way to learn a delivery's token.
+    fn is_explicit(&mut self, worker: WorkerContext<'_>, is_demanded: bool) -> Result<bool, FeedError> {
         if is_demanded && !self.form.is_explicit && !worker.is_v5 {
             self.close();
             let why = Diagnostic::new("consumer group requires explicit acknowledgments")
                 .with_hint(format!("use MQTT 5.0, or subscribe to $ack/+/{}", self.form.address));
-            return Err(Unserved(ReasonCode::TOPIC_FILTER_INVALID, why));
+            return Err(FeedError(ReasonCode::TOPIC_FILTER_INVALID, why));
         }
-        // At QoS 0 nothing could take the place of the answers, if the group stopped demanding them.
+        // At QoS 0, nothing could replace explicit acknowledgements if the group stopped requiring them.
         self.stays_explicit = self.qos == QoS::AtMostOnce && (self.stays_explicit || is_demanded);
         Ok(is_demanded || self.stays_explicit || self.form.is_explicit)
     }
 
-    /// Returns the message to send. `answered_as` is the number of a delivery that is acknowledged explicitly.
-    fn build(&mut self, outgoing: &Outgoing<'_>, worker: Worker<'_>, answered_as: Option<u64>) -> Message {
-        let OwnedForm { address, suffix, is_explicit, keeps_topic } = &self.form;
+    /// Builds the message to send. `answered_as` is the delivery number if it is acknowledged explicitly.
+    fn build(
+        &mut self,
+        outgoing: &OutgoingDelivery<'_>,
+        worker: WorkerContext<'_>,
+        answered_as: Option<u64>,
+    ) -> Message {
+        let OwnedDeliveryForm { address, suffix, is_explicit, keeps_topic } = &self.form;
         let form =
             DeliveryForm { address, suffix: suffix.as_deref(), is_explicit: *is_explicit, keeps_topic: *keeps_topic };
         let token = answered_as.map(lease::token);
-        outgoing.build(Recipient { form, token: token.as_deref(), gets_properties: worker.is_v5 }, &mut self.buffer)
+        outgoing
+            .build(DeliveryTarget { form, token: token.as_deref(), gets_properties: worker.is_v5 }, &mut self.buffer)
     }
 
-    fn tell_withheld(&mut self, worker: Worker<'_>, topic: &str) {
+    fn log_withheld(&mut self, worker: WorkerContext<'_>, topic: &str) {
         let Some(reader) = worker.restricted.filter(|_| !self.has_withheld) else { return };
         self.has_withheld = true;
         worker.denials.log(worker.clock.now_ms(), || {
@@ -325,7 +341,7 @@ impl Feed {
     }
 }
 
-impl From<LogError> for Unserved {
+impl From<LogError> for FeedError {
     fn from(error: LogError) -> Self {
         match &error {
             LogError::TooMany(_) | LogError::TooManyTopics => Self(ReasonCode::QUOTA_EXCEEDED, error.into()),
@@ -338,16 +354,16 @@ impl From<LogError> for Unserved {
     }
 }
 
-fn of_group(number: u64, lease: frontend::Lease, is_explicit: bool) -> Lease {
+fn group_lease(number: u64, lease: frontend::Lease, is_explicit: bool) -> Lease {
     Lease { number, kind: if is_explicit { LeaseKind::Explicit(Some(lease)) } else { LeaseKind::Implicit(lease) } }
 }
 
-/// Joins a consumer group of a queue.
-fn join(worker: Worker<'_>, name: &str, group: &str) -> Result<Consumer, Unserved> {
-    let no_room = |why: Diagnostic| Unserved(ReasonCode::QUOTA_EXCEEDED, why);
+/// Joins one of a queue's consumer groups.
+fn join(worker: WorkerContext<'_>, name: &str, group: &str) -> Result<Consumer, FeedError> {
+    let no_room = |why: Diagnostic| FeedError(ReasonCode::QUOTA_EXCEEDED, why);
     let queue = worker.node.queue(name).map_err(|error| no_room(error.into()))?;
     if !worker.account.may_begin(worker.node, worker.budget, &queue) {
-        queue.forget_unless_used();
+        queue.forget_if_unused();
         return Err(no_room("client has created too many queues".into()));
     }
     let group = queue.backend().group_for(group, worker.options.tenant);

@@ -1,5 +1,5 @@
-//! Subscription to a log. Nothing is queued for it: a reader has a position, which acknowledgements move, and a member
-//! of a group has nothing at all.
+//! A subscription to a log. Nothing is queued for it: a reader only has a position, which acknowledgements advance, and
+//! a group member has no state at all.
 
 use std::{
     sync::Arc,
@@ -15,7 +15,7 @@ use primer::{
     log::{LogConsumer, LogDelivery, LogError, Reader, Record},
 };
 
-use super::lease::Unacknowledged;
+use super::lease::UnackedOffsets;
 use crate::limits::PASSED_OVER_MAX;
 
 #[derive(Debug)]
@@ -23,16 +23,17 @@ pub(crate) struct LogFeed {
     log: Box<str>,
     group: Option<Box<str>>,
     filter: Box<str>,
-    /// Position as the session stores it; for a group, its first record in case it is new.
+    /// The position as stored by the session. For a group, this is where it starts if it is new.
     pub(crate) bookmark: Bookmark,
     /// Provisional records that the client has acknowledged. The session does not store them.
     seen: Option<SeenRecords>,
     source: Option<Source>,
-    /// Start as the client gave it, until the log is asked. The log resolves `latest` better than this node can.
+    /// The start requested by the client, kept until the log is opened. The log resolves `latest` more accurately than
+    /// this node can.
     asked: Option<Start>,
 }
 
-/// Records that a subscription names.
+/// The records that a subscription selects.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Selection<'a> {
     pub(crate) log: &'a str,
@@ -40,42 +41,41 @@ pub(crate) struct Selection<'a> {
     pub(crate) filter: Option<&'a str>,
 }
 
-/// Next record of a subscription.
+/// A subscription's next record.
 #[derive(Debug)]
 pub(crate) enum NextRecord {
     /// For a reader.
     Read {
         record: Record,
-        /// Number of records that are known to be gone, if there is a gap before this one.
+        /// Number of records known to be missing, if there is a gap before this one.
         skipped: Option<u64>,
-        /// Set that has `position` until the client has acknowledged the record.
-        unacknowledged: Unacknowledged,
+        /// The set that contains `position` until the client acknowledges the record.
+        unacknowledged: UnackedOffsets,
         position: u64,
     },
-    /// For a member of a group.
+    /// For a group member.
     Dispatched { delivery: LogDelivery, needs_explicit_ack: bool },
-    /// The client may not read the record, which has this topic.
+    /// The client may not read the record. Holds its topic.
     Withheld(String),
 }
 
 #[derive(Debug)]
 enum Source {
-    Reader(Box<Reading>),
+    Reader(Box<LogReaderState>),
     Group(LogConsumer),
 }
 
 #[derive(Debug)]
-struct Reading {
+struct LogReaderState {
     reader: Reader,
-    unacknowledged: Unacknowledged,
-    /// Offset and number of the records that are gone before the next one.
+    unacknowledged: UnackedOffsets,
+    /// Offset and count of the records missing before the next one.
     skipped: Option<(u64, u64)>,
     /// Offset of the last record that was sent.
     sent: Option<u64>,
 }
 
 impl LogFeed {
-    /// Creates a new subscription.
     pub(crate) fn new(node: &Node, selection: Selection<'_>, start: Option<Start>) -> Result<Self, LogError> {
         let start = start.unwrap_or(if selection.group.is_some() { Start::Earliest } else { Start::Latest });
         Ok(Self { asked: Some(start), ..Self::stored(selection, node.log(selection.log)?.bookmark(start)) })
@@ -86,12 +86,12 @@ impl LogFeed {
         Self { log: log.into(), group: group.map(Box::from), filter, bookmark, seen: None, source: None, asked: None }
     }
 
-    /// Starts to read, unless the subscription does.
+    /// Starts reading, unless already doing so.
     pub(crate) fn open(&mut self, node: &Node, options: ConsumeOptions) -> Result<(), LogError> {
         if self.source.is_none() {
-            let log = node.backend().awaited_log(&self.log).filtered(&self.filter)?.provisional();
+            let log = node.backend().unchecked_log_handle(&self.log).filtered(&self.filter)?.provisional();
             let start = self.asked.take().unwrap_or(self.bookmark.start);
-            self.source = Some(self.source_in(&log, start, options)?);
+            self.source = Some(self.open_source(&log, start, options)?);
         }
         Ok(())
     }
@@ -100,18 +100,18 @@ impl LogFeed {
         self.source = None;
     }
 
-    /// Moves the bookmark to the first record that is not acknowledged. Returns true if it has moved.
+    /// Advances the bookmark to the first unacknowledged record. Returns true if it moved.
     pub(crate) fn advance(&mut self) -> bool {
         let Some(Source::Reader(reading)) = &self.source else { return false };
         let unacknowledged = reading.unacknowledged.lock();
         let first_provisional = unacknowledged.range(PROVISIONAL_OFFSETS_FROM..).next().copied();
         self.seen = reading.reader.seen().map(|seen| seen.before(first_provisional.unwrap_or(u64::MAX)));
-        // The position stays while a provisional record is open, because the reader passes over its copy in the log. It
-        // stays before a gap until the client has acknowledged the news of the gap.
+        // The position doesn't advance while a provisional record is unacknowledged, because the reader skips its copy
+        // in the log. It also stays before a gap until the client acknowledges the message that reports the gap.
         let first_open = first_provisional.or(unacknowledged.first().copied()).or(reading.skipped.map(|(gap, _)| gap));
         drop(unacknowledged);
         let Some(next) = reading.reader.bookmark(first_open) else { return false };
-        // Each move is a write to the disk, which a few records of other topics are not worth.
+        // Each move costs a disk write, which isn't worth it for a few records on other topics.
         let is_slight = match (self.bookmark.start, next.start) {
             (Start::Offset(old), Start::Offset(new)) => {
                 reading.sent.is_none_or(|sent| sent < old) && (old..old.saturating_add(PASSED_OVER_MAX)).contains(&new)
@@ -125,10 +125,10 @@ impl LogFeed {
         true
     }
 
-    /// Returns the next record. The subscription outlives its log, and continues with the next log of the name.
+    /// Returns the next record. The subscription outlives its log, and continues with the next log of the same name.
     ///
     /// # Errors
-    /// Returns the reason why the subscription has stopped reading.
+    /// Returns the reason if the subscription has stopped reading.
     pub(crate) fn next(
         &mut self,
         node: &Node,
@@ -159,7 +159,7 @@ impl LogFeed {
         }
     }
 
-    /// Returns the confirmation that the subscription misses no later record; `None` while it does not read.
+    /// Returns a confirmation that the subscription won't miss any later record, or `None` if it is not reading.
     pub(crate) fn opened(&self) -> Option<Arc<Confirmation>> {
         Some(match self.source.as_ref()? {
             Source::Reader(reading) => reading.reader.opened(),
@@ -167,25 +167,25 @@ impl LogFeed {
         })
     }
 
-    /// Returns true if the subscription is in a group that asks for explicit acknowledgements.
+    /// Returns true if the subscription is in a group that requires explicit acknowledgements.
     pub(crate) fn needs_explicit_ack(&self) -> bool {
         matches!(&self.source, Some(Source::Group(consumer)) if consumer.needs_explicit_ack())
     }
 
-    fn source_in(&self, log: &Log, start: Start, options: ConsumeOptions) -> Result<Source, LogError> {
+    fn open_source(&self, log: &Log, start: Start, options: ConsumeOptions) -> Result<Source, LogError> {
         let Some(group) = &self.group else {
             let reader = log.resume_after(Bookmark { start, ..self.bookmark }, self.seen.clone());
-            let reading = Reading { reader, unacknowledged: Arc::default(), skipped: None, sent: None };
+            let reading = LogReaderState { reader, unacknowledged: Arc::default(), skipped: None, sent: None };
             return Ok(Source::Reader(Box::new(reading)));
         };
-        // An offset means nothing in a later log with the same name.
+        // An offset is meaningless in a later log with the same name.
         let is_another_log = self.bookmark.log.is_some() && log.bookmark(start).log != self.bookmark.log;
         let start = if is_another_log { Start::Earliest } else { start };
         log.group(group).from(start).consume_with(options).map(Source::Group)
     }
 }
 
-impl Reading {
+impl LogReaderState {
     fn poll(
         &mut self,
         may_read: impl Fn(&str) -> bool,

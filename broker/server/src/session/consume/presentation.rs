@@ -1,5 +1,5 @@
-//! Messages of queues and logs as a subscription receives them: under a topic that matches its filter, and with user
-//! properties about the delivery.
+//! Prepares queue and log messages for a subscription, with a topic that matches its filter and user properties that
+//! describe the delivery.
 
 use primer::{DeadLetter, internal::frontend::unix_ms_of, log::Record};
 use primer_core::{
@@ -9,49 +9,49 @@ use primer_core::{
     text::cleaned,
 };
 
-/// Capacity that the buffer for properties keeps after a large message.
+/// Capacity that the properties buffer keeps after a large message.
 const BUFFER_BYTES_KEPT: usize = 512;
 
-/// User properties that only the broker sets. They are removed from a message, whose publisher may have copied them
-/// from a delivery, or may want to mislead the consumer.
+/// User properties that only the broker may set. They are stripped from messages, because a publisher may have copied
+/// them from a delivery, or may be trying to mislead the consumer.
 const RESERVED: [&str; 4] = ["primer-topic", "primer-ack", "primer-attempt", "primer-redelivered"];
 
-/// Further such properties of records.
+/// Additional reserved properties for log records.
 const RESERVED_IN_LOGS: [&str; 4] = ["primer-offset", "primer-provisional", "primer-time", "primer-skipped"];
 
-/// Message on its way to a subscription, with the facts of its delivery.
+/// A message being sent to a subscription, with its delivery metadata.
 #[derive(Debug)]
-pub(crate) struct Outgoing<'a> {
+pub(crate) struct OutgoingDelivery<'a> {
     pub(crate) message: &'a Message,
-    /// Number of the attempt, from 1.
+    /// The attempt number, starting at 1.
     pub(crate) attempt: u32,
     pub(crate) is_redelivered: bool,
-    /// True if another node may have delivered the message. That delivery counts as an attempt for the client.
+    /// True if another node may have delivered the message. The client sees that delivery as an attempt.
     pub(crate) is_doubtful: bool,
     pub(crate) origin: Origin<'a>,
 }
 
-/// Source of a message.
+/// Where a message came from.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Origin<'a> {
     Queue(Option<&'a DeadLetter>),
-    /// A record, with the number of records that are known to be gone if there is a gap before it.
+    /// A log record, with the number of records known to be missing if there is a gap before it.
     Log(&'a Record, Option<u64>),
 }
 
-/// Subscription and client that a message is made for.
+/// The subscription and client that a message is built for.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Recipient<'a> {
+pub(crate) struct DeliveryTarget<'a> {
     pub(crate) form: DeliveryForm<'a>,
-    /// Token of the lease, if the client acknowledges explicitly.
+    /// The lease token, if the client acknowledges explicitly.
     pub(crate) token: Option<&'a str>,
     /// False before MQTT 5.0.
     pub(crate) gets_properties: bool,
 }
 
-impl Outgoing<'_> {
-    /// Returns the message to send. `properties` is a buffer that saves an allocation for each message.
-    pub(crate) fn build(&self, to: Recipient<'_>, properties: &mut Vec<u8>) -> Message {
+impl OutgoingDelivery<'_> {
+    /// Builds the message to send. `properties` is a scratch buffer that avoids an allocation per message.
+    pub(crate) fn build(&self, to: DeliveryTarget<'_>, properties: &mut Vec<u8>) -> Message {
         let original = self.message.parts();
         let topic = to.form.topic(to.token.unwrap_or_default(), original.topic);
         properties.clear();
@@ -65,7 +65,7 @@ impl Outgoing<'_> {
         Message::new(&Parts { topic: &topic, properties, ..original })
     }
 
-    fn put_properties(&self, to: Recipient<'_>, original_topic: &str, all: &mut Vec<u8>) {
+    fn put_properties(&self, to: DeliveryTarget<'_>, original_topic: &str, all: &mut Vec<u8>) {
         let is_record = matches!(self.origin, Origin::Log(..));
         let is_dead_letter = matches!(self.origin, Origin::Queue(Some(_)));
         let is_reserved = |name: &str| {
@@ -75,7 +75,7 @@ impl Outgoing<'_> {
         };
         for property in Properties::of(self.message.properties()) {
             if !matches!(property, Property::User(name, _) if is_reserved(name)) {
-                // The property was encoded before, and so fits.
+                // The property was already encoded once, so it fits.
                 let _ = put(all, property);
             }
         }

@@ -1,8 +1,8 @@
-//! Part of a session that is needed only while messages are on their way.
+//! The part of a session that is only needed while it has messages to deliver.
 //!
-//! Most sessions of a large site have no message, and an idle connection or none. Such a session *hibernates* while it
-//! is not locked: it keeps a few numbers in place of this part. The lock builds the part again, so no other module has
-//! to know.
+//! Most sessions at a large site have no messages, and either an idle connection or none. Such a session *hibernates*
+//! while it is unlocked, keeping just a few numbers instead of this part. Locking it rebuilds the part, so no other
+//! module needs to know.
 
 use std::{
     collections::VecDeque,
@@ -12,60 +12,60 @@ use std::{
 };
 
 use primer_core::{
-    backlog::{Backlog, Bounds, Item as _, Left, Position, Stub},
+    backlog::{Backlog, BacklogBounds, Item as _, Left, Position, Stub},
     commit::Outcome,
 };
 use primer_mqtt::session::{Delivery, HibernatedSession, PublishToken, Sent, Session};
 
-use super::{replica::SmallReplica, retained_lookups::Replays};
+use super::{replica::CompactReplica, retained_lookups::RetainedLookups};
 use crate::{
-    loops::Reservation,
+    loops::DedupReservation,
     session::{buffers::KEPT_BYTES_MAX, delivery::Queued},
     settings::Settings,
-    stats::traffic::Ages,
+    stats::traffic::AgeMarks,
 };
 
-/// Messages of a session, from the queue through the protocol machine to the output.
+/// A session's messages, from the queue through the protocol state machine to the output.
 #[derive(Debug)]
-pub(crate) struct Active {
+pub(crate) struct ActiveSession {
     pub(crate) machine: Session,
     pub(crate) queue: Backlog<Queued>,
     /// Encoded packets that the connection has not taken yet.
     pub(crate) outbox: Vec<u8>,
-    /// Look-ups of retained messages that are not finished.
-    pub(crate) replays: Replays,
-    /// Numbers of bridged messages whose publishes have no outcome yet, oldest first. The inlet of a bridge has some
-    /// too, without a connection.
+    /// Retained message lookups in progress.
+    pub(crate) replays: RetainedLookups,
+    /// Reservations for bridged messages whose publishes have no outcome yet, oldest first. A bridge's inlet has these
+    /// too, despite having no connection.
     #[expect(clippy::box_collection, reason = "most sessions have none")]
-    marks: Option<Box<VecDeque<(PublishToken, Reservation)>>>,
-    /// Age of the queue; `None` if the last sweep has found no message.
-    ages: Option<Box<Ages>>,
+    marks: Option<Box<VecDeque<(PublishToken, DedupReservation)>>>,
+    /// Tracks the queue's age. `None` if the last sweep found it empty.
+    ages: Option<Box<AgeMarks>>,
 }
 
-impl Active {
+impl ActiveSession {
     fn new(machine: Session, queue: Backlog<Queued>) -> Self {
-        Self { machine, queue, outbox: Vec::new(), replays: Replays::default(), marks: None, ages: None }
+        Self { machine, queue, outbox: Vec::new(), replays: RetainedLookups::default(), marks: None, ages: None }
     }
 
-    /// Writes a message at QoS 0 to the output.
+    /// Writes a QoS 0 message to the output.
     #[inline]
     pub(crate) fn send_at_most_once(&mut self, delivery: &Delivery<'_>) -> Sent {
         self.machine.send_at_most_once(delivery, &mut self.outbox)
     }
 
-    /// Gives the queue the bounds in effect. Returns false while the queue keeps its former bounds, because the new
-    /// ones would drop messages.
-    pub(crate) fn follow_bounds(&mut self, settings: &Settings) -> bool {
+    /// Applies the current limits to the queue. Returns false if it keeps its old limits because the new ones would
+    /// drop messages.
+    pub(crate) fn apply_queue_limits(&mut self, settings: &Settings) -> bool {
         let bounds = &settings.queue_bounds();
         Arc::ptr_eq(self.queue.bounds(), bounds) || self.queue.set_bounds(bounds)
     }
 
-    /// Adds the numbers of bridged messages, which count once their publishes are committed.
-    pub(crate) fn add_marks(&mut self, marks: Vec<(PublishToken, Reservation)>) {
+    /// Adds reservations for bridged messages, which are confirmed once their publishes are committed.
+    pub(crate) fn add_marks(&mut self, marks: Vec<(PublishToken, DedupReservation)>) {
         self.marks.get_or_insert_default().extend(marks);
     }
 
-    /// Remembers the number of a bridged message once the message is committed.
+    /// Confirms a bridged message's reservation if the message was committed.
     #[inline]
     pub(crate) fn settle_mark(&mut self, outcome: &Outcome<PublishToken>) {
         let Some(marks) = &mut self.marks else { return };
@@ -78,7 +78,7 @@ impl Active {
         }
     }
 
-    /// Gives up the numbers of bridged messages whose publishes will get no outcome.
+    /// Releases the reservations for bridged messages whose publishes will never get an outcome.
     pub(super) fn forget_marks(&mut self) {
         self.marks = None;
     }
@@ -102,7 +102,7 @@ impl Active {
         self.queue.has_ready() || self.machine.has_resends()
     }
 
-    /// Returns the stub of a message whose content is only in the store.
+    /// Returns the stub for a message whose content is only in the store.
     pub(crate) fn stub_at(&self, position: Position) -> Option<Stub> {
         match self.queue.peek(position)? {
             Left::Stub(stub) => Some(stub),
@@ -114,47 +114,47 @@ impl Active {
     /// Returns the bytes charged for the queue and the output.
     #[inline]
     pub(super) fn memory(&self) -> usize {
-        // Buffers of the usual size are passed on between connections, so that only the content is charged here.
+        // Normal-sized buffers are pooled between connections, so only their content is charged here.
         let outbox = if self.outbox.capacity() > KEPT_BYTES_MAX { self.outbox.capacity() } else { self.outbox.len() };
         self.queue.memory() + outbox
     }
 
-    /// Returns true if hibernation would lose no message, exchange or answer.
+    /// Returns true if hibernating would not lose any message, exchange or response.
     pub(super) fn is_empty(&self) -> bool {
         let has_messages = !self.queue.is_blank() || !self.replays.is_empty() || !self.machine.is_idle();
-        // The inlet of a bridge has these without a connection.
+        // A bridge's inlet has these despite having no connection.
         let has_answers = self.marks.is_some() || !self.outbox.is_empty();
         !has_messages && !has_answers
     }
 }
 
-/// Place of the [`Active`] part, to which it dereferences while the session is locked.
+/// Holds the [`ActiveSession`] part, and dereferences to it while the session is locked.
 #[derive(Debug)]
-pub(crate) struct ActiveSlot(Form);
+pub(crate) struct ActiveSlot(ActiveForm);
 
 #[derive(Debug)]
-enum Form {
-    Active(Box<Active>),
+enum ActiveForm {
+    Active(Box<ActiveSession>),
     Hibernated {
-        bounds: Arc<Bounds>,
+        bounds: Arc<BacklogBounds>,
         next_position: Position,
         machine: HibernatedSession,
         /// Stands in for the session's replica, unless a client is connected.
-        replica: Option<Box<SmallReplica>>,
+        replica: Option<Box<CompactReplica>>,
     },
 }
 
 impl ActiveSlot {
     pub(super) fn new(queue: Backlog<Queued>) -> Self {
-        Self(Form::Active(Box::new(Active::new(Session::default(), queue))))
+        Self(ActiveForm::Active(Box::new(ActiveSession::new(Session::default(), queue))))
     }
 
     /// Frees the active part, and keeps `replica` until the session wakes up.
     ///
     /// # Panics
-    /// Panics if the machine has open exchanges.
-    pub(super) fn hibernate(&mut self, replica: Option<SmallReplica>) {
-        self.0 = Form::Hibernated {
+    /// Panics if the state machine has open exchanges.
+    pub(super) fn hibernate(&mut self, replica: Option<CompactReplica>) {
+        self.0 = ActiveForm::Hibernated {
             bounds: Arc::clone(self.queue.bounds()),
             next_position: self.queue.next_position(),
             machine: take(&mut self.machine).hibernate(),
@@ -162,40 +162,40 @@ impl ActiveSlot {
         };
     }
 
-    /// Builds the active part again. Returns the replica that was kept.
-    pub(super) fn wake_up(&mut self) -> Option<Box<SmallReplica>> {
-        let Form::Hibernated { bounds, next_position, machine, replica } = &mut self.0 else { return None };
+    /// Rebuilds the active part. Returns the replica that was kept.
+    pub(super) fn wake_up(&mut self) -> Option<Box<CompactReplica>> {
+        let ActiveForm::Hibernated { bounds, next_position, machine, replica } = &mut self.0 else { return None };
         let replica = replica.take();
         let mut queue = Backlog::new(Arc::clone(bounds));
         queue.skip_to(*next_position);
-        self.0 = Form::Active(Box::new(Active::new(take(machine).into(), queue)));
+        self.0 = ActiveForm::Active(Box::new(ActiveSession::new(take(machine).into(), queue)));
         replica
     }
 
     #[inline]
     pub(crate) const fn is_hibernated(&self) -> bool {
-        matches!(self.0, Form::Hibernated { .. })
+        matches!(self.0, ActiveForm::Hibernated { .. })
     }
 }
 
 impl Deref for ActiveSlot {
-    type Target = Active;
+    type Target = ActiveSession;
 
     #[inline]
-    fn deref(&self) -> &Active {
+    fn deref(&self) -> &ActiveSession {
         match &self.0 {
-            Form::Active(active) => active,
-            Form::Hibernated { .. } => unreachable!("a locked session is active"),
+            ActiveForm::Active(active) => active,
+            ActiveForm::Hibernated { .. } => unreachable!("a locked session is active"),
         }
     }
 }
 
 impl DerefMut for ActiveSlot {
     #[inline]
-    fn deref_mut(&mut self) -> &mut Active {
+    fn deref_mut(&mut self) -> &mut ActiveSession {
         match &mut self.0 {
-            Form::Active(active) => active,
-            Form::Hibernated { .. } => unreachable!("a locked session is active"),
+            ActiveForm::Active(active) => active,
+            ActiveForm::Hibernated { .. } => unreachable!("a locked session is active"),
         }
     }
 }

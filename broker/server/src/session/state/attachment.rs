@@ -1,4 +1,4 @@
-//! Relation of a session to its connection, and the data that last as long as the connection.
+//! How a session is attached to its connection, and the per-connection state.
 
 use std::{sync::Arc, task::Waker};
 
@@ -13,55 +13,53 @@ use crate::{
     timers::{Timer, Timers},
 };
 
-/// Relation of a session to a connection. The cases follow each other in this order, and `Reserved` may be left out.
+/// A session's attachment state. The variants occur in this order, though `Reserved` may be skipped.
 #[derive(Debug)]
 pub(crate) enum Attachment {
     /// Any connection may open the session.
     Free,
-    /// A connection waits for the store, and then opens the session.
+    /// A connection is waiting for the store before it opens the session.
     Reserved,
     Connected(Box<Connected>),
-    /// The connection has ended. The next one waits until the will and the end are published.
+    /// The connection has closed. The next one waits until the will and the disconnect event are published.
     Releasing {
-        /// Reason for which the broker has ended the connection.
+        /// Why the broker closed the connection.
         close: Option<ReasonCode>,
     },
 }
 
-/// Part of a session that lasts as long as its connection.
+/// The part of a session that lasts as long as its connection.
 #[derive(Debug)]
 pub(crate) struct Connected {
     pub(crate) identity: Arc<Identity>,
-    /// Waker of the connection while it sleeps.
+    /// The connection's waker, while it is asleep.
     pub(crate) waker: Option<Waker>,
     /// Bytes that the connection has read and written since the last sweep. Saturates.
     recent_bytes: u16,
-    /// True between two turns of a connection that is not busy, and has nothing in progress.
+    /// True between turns if the connection is not busy and has nothing in progress.
     pub(crate) is_idle: bool,
-    /// Number of bytes that the connection has taken and not written yet.
+    /// Number of bytes that the connection has taken but not yet written.
     pub(crate) unwritten: usize,
     /// True while the socket is full. New output then does not wake the connection, because the socket will.
     pub(crate) is_blocked: bool,
-    /// Answers of other nodes that the output waits for.
+    /// Confirmation from other nodes that the output is waiting for.
     pub(crate) gate: Option<Arc<Confirmation>>,
-    /// Request to end the connection, with the reason for the client.
+    /// A pending request to close the connection, with the reason code for the client.
     pub(crate) close: Option<ReasonCode>,
-    /// True once the connection has handled all input that had arrived when its end was requested or the
-    /// broker stopped.
+    /// True once the connection has handled all input that arrived before it was asked to close or the broker stopped.
     pub(crate) is_heard_out: bool,
-    /// True while the client waits for the answer to a command that may end its own login, or stop the node.
+    /// True while the client is waiting for the response to a command that may revoke its own login or stop the node.
     pub(crate) awaits_answer: bool,
-    /// Longest permitted silence of the client in milliseconds; 0 for no limit.
+    /// Maximum time the client may stay silent, in milliseconds, or 0 for no limit.
     pub(crate) silence_ms_max: u32,
     /// Bytes charged for the client's topic aliases.
     pub(crate) alias_bytes: usize,
     pub(crate) ack_timer: Option<Box<AckTimer>>,
-    /// Number of clients of other users that were refused this identifier at other nodes, and may claim it all the
-    /// same.
+    /// Number of other users' clients that were denied this client ID on other nodes, but may claim it anyway.
     pub(crate) intruders: u16,
-    /// True once another node has been told that a client may take this identifier over.
+    /// True once another node has been told that a client may take over this client ID.
     pub(crate) expects_successor: bool,
-    /// True once the event `connected` is published.
+    /// True once the `connected` event has been published.
     pub(crate) is_announced: bool,
 }
 
@@ -74,8 +72,8 @@ impl Attachment {
         if let Self::Connected(connected) = self { Some(connected) } else { None }
     }
 
-    /// Records the bytes that the connection has taken and not written, and whether its socket is full.
-    pub(crate) const fn note_unwritten(&mut self, bytes: usize, is_blocked: bool) {
+    /// Records how many bytes the connection has taken but not written, and whether its socket is full.
+    pub(crate) const fn set_unwritten(&mut self, bytes: usize, is_blocked: bool) {
         if let Some(connected) = self.connected_mut() {
             connected.unwritten = bytes;
             connected.is_blocked = is_blocked;
@@ -96,8 +94,8 @@ impl Attachment {
         }
     }
 
-    /// Disconnects a client with an expired grant, or sets the timer for the expiry. The expiry is a time of the wall
-    /// clock, so the housekeeper calls this again at each sweep.
+    /// Disconnects a client whose grant has expired, or arms the expiry timer. The expiry is a wall-clock time, so the
+    /// housekeeper calls this again on every sweep.
     pub(crate) fn watch_grant(&mut self, plane: &Plane, timers: &Timers, client_id: &Arc<str>) {
         let Some(end_s) = self.grant_end_s().filter(|_| self.close_reason().is_none()) else { return };
         let clock = &plane.clock;
@@ -112,7 +110,7 @@ impl Attachment {
 
     /// Counts bytes that the connection has read or written.
     #[inline]
-    pub(crate) fn note_traffic(&mut self, bytes: usize) {
+    pub(crate) fn record_traffic(&mut self, bytes: usize) {
         if let Self::Connected(connected) = self {
             connected.recent_bytes = connected.recent_bytes.saturating_add(bytes.try_into().unwrap_or(u16::MAX));
         }
@@ -128,7 +126,7 @@ impl Attachment {
         }
     }
 
-    /// Returns the reason for which the broker ends the connection, until the session is free again.
+    /// Returns why the broker is closing the connection. Available until the session is free again.
     pub(crate) const fn close_reason(&self) -> Option<ReasonCode> {
         match self {
             Self::Connected(connected) => connected.close,
@@ -137,43 +135,43 @@ impl Attachment {
         }
     }
 
-    /// Returns true while a client that has ended its own connection has not had the answer to its command.
+    /// Returns true while a client whose own command is closing its connection is still waiting for the response.
     pub(crate) fn owes_answer(&self) -> bool {
         let is_shut_out =
             matches!(self.close_reason(), Some(ReasonCode::NOT_AUTHORIZED | ReasonCode::SERVER_SHUTTING_DOWN));
         is_shut_out && self.connected().is_some_and(|connected| connected.awaits_answer)
     }
 
-    /// Requests the end of the connection, if there is one. The reason of an earlier request stays.
+    /// Asks the connection, if any, to close. An earlier request's reason takes precedence.
     pub(crate) fn request_close(&mut self, reason: ReasonCode) {
         if let Self::Connected(connected) = self {
             connected.close.get_or_insert(reason);
         }
     }
 
-    /// Requests the end of the connection, if there is one, and replaces the reason of an earlier request.
+    /// Asks the connection, if any, to close, overriding an earlier request's reason.
     pub(crate) const fn force_close(&mut self, reason: ReasonCode) {
         if let Self::Connected(connected) = self {
             connected.close = Some(reason);
         }
     }
 
-    /// Returns the identity of the connected client.
+    /// Returns the connected client's identity.
     pub(crate) fn identity(&self) -> Option<&Arc<Identity>> {
         self.connected().map(|connected| &connected.identity)
     }
 
-    /// Returns true while the socket of the connection is full.
+    /// Returns true while the connection's socket is full.
     pub(crate) fn is_blocked(&self) -> bool {
         self.connected().is_some_and(|connected| connected.is_blocked)
     }
 
-    /// Returns the longest permitted silence of the client in milliseconds; 0 for no limit.
+    /// Returns the maximum time the client may stay silent, in milliseconds, or 0 for no limit.
     pub(crate) fn silence_ms_max(&self) -> u32 {
         self.connected().map_or(0, |connected| connected.silence_ms_max)
     }
 
-    /// Returns the bytes that the connection has taken and not written yet.
+    /// Returns the number of bytes that the connection has taken but not yet written.
     pub(crate) fn unwritten(&self) -> usize {
         self.connected().map_or(0, |connected| connected.unwritten)
     }
@@ -205,8 +203,8 @@ impl Connected {
         }
     }
 
-    /// Forgets the recent traffic. Returns true if the connection was busy.
-    pub(crate) const fn forget_traffic(&mut self) -> bool {
+    /// Resets the recent traffic counter. Returns true if the connection was busy.
+    pub(crate) const fn reset_traffic(&mut self) -> bool {
         let was_busy = self.is_busy();
         self.recent_bytes = 0;
         was_busy

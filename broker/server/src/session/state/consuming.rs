@@ -1,6 +1,6 @@
-//! Subscriptions to queues and logs. While a client is connected, its session has a consumer for each of these
-//! subscriptions. The messages pass through the session's own backlog like all others, together with their leases.
-//! A message that ends without the client's answer returns to its group.
+//! Queue and log subscriptions. While a client is connected, its session has a consumer for each one. Their messages
+//! pass through the session's own backlog like any others, along with their leases. A message that the client never
+//! acknowledges returns to its group.
 
 use std::{sync::Arc, task::Context};
 
@@ -8,16 +8,16 @@ use primer::{Start, internal::cluster::Confirmation};
 use primer_core::{address::DeliveryForm, backlog::Backlog, queue::Verdict};
 use primer_mqtt::{ReasonCode, codec::packet::QoS};
 
-use super::{durable::Durable, filters};
+use super::{durable::DurableSession, filters};
 use crate::{
     access::Identity,
     access_control::AccessControl,
     limits::{LOGS_READ_MAX, POSITIONS_MS, QUEUES_CONSUMED_MAX},
-    schema::{self, Ids},
+    schema::{self, SubscriptionIds},
     session::{
         consume::{
-            feed::{Feed, Next, Unserved, Worker},
-            lease::{Leaving, OpenLeases},
+            feed::{FeedError, FeedPoll, SubscriptionFeed, WorkerContext},
+            lease::{DisconnectCause, OpenLeases},
         },
         delivery::Queued,
         hub::{Hub, Plane},
@@ -28,34 +28,34 @@ use crate::{
     timers::{Timer, Timers},
 };
 
-/// Subscriptions of a session to queues and logs.
+/// A session's queue and log subscriptions.
 #[derive(Debug, Default)]
-pub(crate) struct Consuming {
-    subscriptions: Vec<Feed>,
-    /// Index of the subscription that is polled next, modulo their number.
+pub(crate) struct ConsumerSet {
+    subscriptions: Vec<SubscriptionFeed>,
+    /// Index of the next subscription to poll, modulo their number.
     turn: usize,
-    /// True if the session stopped consuming because it had no room.
+    /// True if the session stopped consuming because it was full.
     has_more: bool,
-    /// True if positions in logs have moved, and the other nodes have not been told.
+    /// True if log positions have moved and the other nodes have not been notified.
     has_moved: bool,
-    /// Number of unanswered messages that the connected client has asked for in its CONNECT.
+    /// The prefetch limit that the connected client requested in its CONNECT.
     prefetch: Option<u32>,
     pub(crate) leases: OpenLeases,
 }
 
-impl Consuming {
+impl ConsumerSet {
     pub(crate) const fn len(&self) -> usize {
         self.subscriptions.len()
     }
 
     /// Returns a [`filters::slice`] of the filters, beginning at an index.
     pub(crate) fn filters_from(&self, index: usize) -> Vec<Box<str>> {
-        filters::slice(self.subscriptions.iter().skip(index).map(|one| &*one.whole))
+        filters::slice(self.subscriptions.iter().skip(index).map(|feed| &*feed.whole))
     }
 
     /// Returns a subscription in its stored form.
     pub(crate) fn stored(&self, whole: &str) -> Option<Box<[u8]>> {
-        self.find(whole).map(Feed::to_stored)
+        self.find(whole).map(SubscriptionFeed::to_stored)
     }
 
     /// Returns the confirmation that the SUBACK for a log waits for.
@@ -63,25 +63,31 @@ impl Consuming {
         self.find(whole)?.log.as_ref()?.opened()
     }
 
-    /// Returns the subscriptions to logs in their stored form, if a position has moved since the last call.
+    /// Returns the log subscriptions in their stored form, if any position has moved since the last call.
     pub(crate) fn take_moved(&mut self) -> Vec<(Box<str>, Box<[u8]>)> {
         let has_moved = std::mem::take(&mut self.has_moved);
         self.subscriptions
             .iter()
-            .filter(|one| has_moved && one.log.is_some())
-            .map(|one| (one.whole.clone(), one.to_stored()))
+            .filter(|feed| has_moved && feed.log.is_some())
+            .map(|feed| (feed.whole.clone(), feed.to_stored()))
             .collect()
     }
 
-    fn find(&self, whole: &str) -> Option<&Feed> {
+    fn find(&self, whole: &str) -> Option<&SubscriptionFeed> {
         self.subscriptions.iter().find(|known| *known.whole == *whole)
     }
 
-    /// Adds a subscription, or changes the options of the earlier one with the same filter. Consuming starts when a
+    /// Adds a subscription, or updates the options of an existing one with the same filter. Consuming starts once a
     /// client is connected.
-    pub(crate) fn add(&mut self, whole: &str, form: DeliveryForm<'_>, qos: QoS, id: Option<u32>) -> &mut Feed {
+    pub(crate) fn add(
+        &mut self,
+        whole: &str,
+        form: DeliveryForm<'_>,
+        qos: QoS,
+        id: Option<u32>,
+    ) -> &mut SubscriptionFeed {
         let index = self.subscriptions.iter().position(|known| *known.whole == *whole).unwrap_or_else(|| {
-            self.subscriptions.push(Feed::new(whole, form));
+            self.subscriptions.push(SubscriptionFeed::new(whole, form));
             self.subscriptions.len() - 1
         });
         let feed = &mut self.subscriptions[index];
@@ -90,7 +96,7 @@ impl Consuming {
         feed
     }
 
-    /// Ends a subscription. Unsent messages return to the queue, and sent messages can still be acknowledged. Returns
+    /// Removes a subscription. Unsent messages return to the queue, and sent ones can still be acknowledged. Returns
     /// false if there was no such subscription.
     pub(crate) fn remove(&mut self, whole: &str) -> bool {
         let before = self.subscriptions.len();
@@ -98,11 +104,11 @@ impl Consuming {
         self.subscriptions.len() < before
     }
 
-    /// Subscribes to a queue or a log. `start` counts only if a subscription to a log is new.
+    /// Subscribes to a queue or a log. `start` only applies to a new log subscription.
     ///
     /// # Errors
-    /// The subscription cannot be served, or the session has too many of its kind.
-    pub(crate) fn subscribe(&mut self, worker: Worker<'_>, new: NewFeed<'_>) -> Result<(), Unserved> {
+    /// Fails if the subscription cannot be served, or the session has too many of its kind.
+    pub(crate) fn subscribe(&mut self, worker: WorkerContext<'_>, new: NewFeed<'_>) -> Result<(), FeedError> {
         let NewFeed { whole, form, qos, id, is_log, start } = new;
         let before = self.find(whole).map(|feed| (feed.qos, feed.id));
         let is_new = before.is_none();
@@ -110,7 +116,7 @@ impl Consuming {
         let is_full = if is_log { logs >= LOGS_READ_MAX } else { self.len() >= QUEUES_CONSUMED_MAX };
         if is_new && is_full {
             let why = "too many queue or log subscriptions in this session";
-            return Err(Unserved(ReasonCode::QUOTA_EXCEEDED, why.into()));
+            return Err(FeedError(ReasonCode::QUOTA_EXCEEDED, why.into()));
         }
         let opened = self.add(whole, form, qos, id).open(worker, start);
         if opened.is_err() {
@@ -123,78 +129,78 @@ impl Consuming {
         opened
     }
 
-    /// Starts to consume from all subscribed queues and logs that have no consumer yet.
-    pub(crate) fn join(&mut self, hub: &Hub, client_id: &str, worker: Worker<'_>) {
+    /// Starts consuming from all subscribed queues and logs that have no consumer yet.
+    pub(crate) fn join(&mut self, hub: &Hub, client_id: &str, worker: WorkerContext<'_>) {
         for feed in &mut self.subscriptions {
             if !feed.is_open()
                 && may_consume(&hub.settings, &hub.access, worker.restricted, &feed.whole)
                 && let Err(unserved) = feed.open(worker, None)
             {
-                tell_unserved(&hub.plane, &hub.stats, client_id, &feed.whole, &unserved);
+                log_unserved_subscription(&hub.plane, &hub.stats, client_id, &feed.whole, &unserved);
             }
         }
     }
 
-    /// Leaves all queues, and returns their messages in the session's `queue` for other consumers.
-    pub(super) fn leave(&mut self, queue: &mut Backlog<Queued>, leaving: Leaving) {
-        self.subscriptions.iter_mut().for_each(Feed::close);
-        let (sent, unsent) = queue.take_out_where(|item| item.lease.is_some());
-        // The sent messages are older, and have to be delivered again first.
+    /// Leaves all queues, and releases their messages in the session's `queue` to other consumers.
+    pub(super) fn leave(&mut self, queue: &mut Backlog<Queued>, leaving: DisconnectCause) {
+        self.subscriptions.iter_mut().for_each(SubscriptionFeed::close);
+        let (sent, unsent) = queue.remove_matching(|item| item.lease.is_some());
+        // The sent messages are older, and must be redelivered first.
         std::mem::take(&mut self.leases).close(sent.into_iter().filter_map(|item| Some(*item.lease?)), leaving);
         for lease in unsent.into_iter().filter_map(|item| item.lease) {
             lease.end(Verdict::Release);
         }
     }
 
-    /// Takes the next message of the subscription whose turn it is.
+    /// Takes a message from the next subscription in the rotation.
     pub(crate) fn take_turn(
         &mut self,
         hub: &Hub,
         client_id: &Arc<str>,
-        worker: Worker<'_>,
+        worker: WorkerContext<'_>,
         cx: &Context<'_>,
         now_ms: u64,
-    ) -> Turn {
+    ) -> ConsumeOutcome {
         if self.leases.is_paused(now_ms) {
-            return Turn::Idle;
+            return ConsumeOutcome::Idle;
         }
         let index = self.turn % self.len();
         self.turn = index + 1;
         let next = self.subscriptions[index].next(worker, self.leases.next_number(), cx);
         let feed = &self.subscriptions[index];
         let (message, lease) = match next {
-            Ok(Next::Message(message, lease)) => (message, lease),
-            Ok(Next::Withheld) => return Turn::Withheld,
-            Ok(Next::Nothing) => return Turn::Idle,
+            Ok(FeedPoll::Message(message, lease)) => (message, lease),
+            Ok(FeedPoll::Withheld) => return ConsumeOutcome::Withheld,
+            Ok(FeedPoll::Nothing) => return ConsumeOutcome::Idle,
             Err(unserved) => {
-                tell_unserved(&hub.plane, &hub.stats, client_id, &feed.whole, &unserved);
-                return Turn::Idle;
+                log_unserved_subscription(&hub.plane, &hub.stats, client_id, &feed.whole, &unserved);
+                return ConsumeOutcome::Idle;
             }
         };
         let has_others = self.subscriptions.len() > 1;
         if let Some(end_ms) = self.leases.pause_after(now_ms, &lease, feed.qos == QoS::AtMostOnce, has_others) {
             hub.timers.arm(end_ms, Timer::PauseEnd(Arc::clone(client_id)));
         }
-        let mut item = Queued::new(message, feed.qos, false, Ids::from_slice(feed.id.as_slice()), None);
+        let mut item = Queued::new(message, feed.qos, false, SubscriptionIds::from_slice(feed.id.as_slice()), None);
         item.lease = Some(Box::new(lease));
-        Turn::Taken(item)
+        ConsumeOutcome::Taken(item)
     }
 
-    /// Stores the positions in logs that acknowledgements have moved. Other nodes hear of them a second later.
+    /// Stores the log positions that acknowledgements have advanced. Other nodes are notified a second later.
     pub(super) fn store_positions(
         &mut self,
         plane: &Plane,
         timers: &Timers,
         client_id: &Arc<str>,
-        mut durable: Option<&mut Durable>,
+        mut durable: Option<&mut DurableSession>,
         is_replicated: bool,
     ) {
-        for one in &mut self.subscriptions {
-            if !one.log.as_mut().is_some_and(|log| log.advance()) {
+        for feed in &mut self.subscriptions {
+            if !feed.log.as_mut().is_some_and(|log| log.advance()) {
                 continue;
             }
             if let (Some(durable), Some(storage)) = (&mut durable, plane.storage()) {
-                durable.put(schema::filter_key(&one.whole), one.to_stored());
+                durable.put(schema::filter_key(&feed.whole), feed.to_stored());
                 durable.note(storage);
             }
             if is_replicated && !std::mem::replace(&mut self.has_moved, true) {
@@ -203,7 +209,7 @@ impl Consuming {
         }
     }
 
-    /// Sets the number of unanswered messages that a new connection has asked for.
+    /// Sets the prefetch limit requested by a new connection.
     pub(crate) const fn set_prefetch(&mut self, prefetch: Option<u32>) {
         self.prefetch = prefetch;
     }
@@ -212,7 +218,7 @@ impl Consuming {
         self.prefetch
     }
 
-    /// Notes whether the session has stopped consuming before all subscriptions were idle.
+    /// Records whether the session stopped consuming before all subscriptions were idle.
     pub(crate) const fn set_has_more(&mut self, has_more: bool) {
         self.has_more = has_more;
     }
@@ -221,8 +227,8 @@ impl Consuming {
         self.has_more
     }
 
-    /// Returns true if the client consumes from a queue that it may not consume from any more.
-    pub(crate) fn has_lost_right(
+    /// Returns true if the client is consuming from a queue that it no longer has permission for.
+    pub(crate) fn has_lost_permission(
         &self,
         settings: &Settings,
         access: &AccessControl,
@@ -232,7 +238,7 @@ impl Consuming {
     }
 }
 
-/// Filter of a SUBSCRIBE that names a queue or a log.
+/// A SUBSCRIBE filter that names a queue or a log.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NewFeed<'a> {
     /// Filter as the client wrote it.
@@ -244,15 +250,21 @@ pub(crate) struct NewFeed<'a> {
     pub(crate) start: Option<Start>,
 }
 
-/// Returns true if `reader` may consume from the queue of a subscription.
+/// Returns true if `reader` may consume from a subscription's queue.
 fn may_consume(settings: &Settings, access: &AccessControl, reader: Option<&Identity>, whole: &str) -> bool {
     reader.is_none_or(|reader| {
         subscription_rights::may_consume(&*access.decider, settings.options().dialect, reader, whole)
     })
 }
 
-/// Logs why a subscription gets no messages.
-fn tell_unserved(plane: &Plane, stats: &Stats, client_id: &str, whole: &str, Unserved(_, why): &Unserved) {
+/// Logs why a subscription is not receiving messages.
+fn log_unserved_subscription(
+    plane: &Plane,
+    stats: &Stats,
+    client_id: &str,
+    whole: &str,
+    FeedError(_, why): &FeedError,
+) {
     stats.denials.log(plane.clock.now_ms(), || {
         tracing::info!(
             parent: None,
@@ -265,9 +277,9 @@ fn tell_unserved(plane: &Plane, stats: &Stats, client_id: &str, whole: &str, Uns
     });
 }
 
-/// Result of one turn of a subscription.
-pub(crate) enum Turn {
-    /// The message has to be sent at once.
+/// The result of polling one subscription.
+pub(crate) enum ConsumeOutcome {
+    /// The message must be sent immediately.
     Taken(Queued),
     /// The client may not read the next record.
     Withheld,
@@ -277,12 +289,12 @@ pub(crate) enum Turn {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Options, limits::SWEEP_SLICE, session::registry::Registry};
+    use crate::{Options, limits::SWEEP_SLICE, session::registry::SessionRegistry};
 
-    /// Regression: the overview sorted out all queues of a consumer under the lock of its session.
+    /// Regression: the overview processed all of a consumer's queues while holding its session lock.
     #[test]
-    fn consumed_queues_are_listed_in_slices_with_the_lock_free_in_between() {
-        let session = Registry::default().create(&Arc::new(Options::default().queue), &"worker".into());
+    fn listing_consumed_queues_releases_lock_between_slices() {
+        let session = SessionRegistry::default().create(&Arc::new(Options::default().queue), &"worker".into());
         let all: Vec<Box<str>> = (0..1_000).map(|at| format!("$queue/{at}").into()).collect();
         for whole in &all {
             let form = DeliveryForm { address: whole, suffix: None, is_explicit: false, keeps_topic: false };

@@ -1,5 +1,5 @@
-//! Stored part of a session: the queue in the store, changes that are not submitted yet, packets that must not be sent
-//! before their commit, and messages that are being loaded.
+//! The stored part of a session: its queue in the store, unsubmitted changes, packets held until their commit, and
+//! messages being loaded.
 
 use std::sync::{Arc, Weak};
 
@@ -11,7 +11,7 @@ use primer::internal::{
 use primer_core::{
     backlog::{Left, Position},
     commit::Refused,
-    pending::{Decided, Pending},
+    pending::{Pending, ResolvedCommit},
 };
 
 use crate::{
@@ -19,37 +19,37 @@ use crate::{
     session::{SharedSession, delivery::Queued, hub::Plane},
 };
 
-/// Stored part of a session.
+/// The stored part of a session.
 #[derive(Debug)]
-pub(crate) struct Durable {
+pub(crate) struct DurableSession {
     pub(crate) queue: QueueId,
     /// Session that receives loaded messages.
     session: Weak<SharedSession>,
     changes: Vec<Change>,
-    /// True if the next draft asks for a sync right after the write.
+    /// True if the next draft should request a sync right after the write.
     syncs_soon: bool,
     /// Encoded packets that must not be sent before their commit is durable, in order.
     held: Pending<CommitId, Vec<u8>>,
     held_bytes: usize,
-    /// Last commit for which packets of an earlier connection were held and never sent. The next connection starts only
-    /// when this commit is durable, because retransmissions are not held.
+    /// The last commit for which an earlier connection's packets were held and never sent. The next connection doesn't
+    /// start until this commit is durable, because retransmissions are not held.
     unsettled: Option<CommitId>,
     is_loading: bool,
-    /// True if messages were loaded while the connection was running, possibly after its last look at the queue.
+    /// True if messages were loaded while the connection was running, possibly after it last checked the queue.
     has_loaded: bool,
-    /// Number of messages with damaged records since the last count.
+    /// Number of messages with corrupt records since the last count.
     damaged: u64,
-    /// Commit that the next message of the queue waits for. The message becomes durable with this commit
-    /// or a later one.
+    /// The commit that the next queued message is waiting for. The message becomes durable with this commit or a later
+    /// one.
     waiting_for: Option<CommitId>,
     pub(crate) latency_probe: LatencyProbe,
-    /// True if a written message is gone since the set of done messages was last stored.
+    /// True if a written message has been removed since the set of completed messages was last stored.
     has_stored_gone: bool,
-    /// Last commit that has added or removed a subscription, until it or a later one is known to be durable.
+    /// The last commit that added or removed a subscription, until it or a later one is known to be durable.
     filters_commit: Option<CommitId>,
 }
 
-impl Durable {
+impl DurableSession {
     pub(crate) fn new(queue: QueueId, session: &Arc<SharedSession>) -> Self {
         Self {
             queue,
@@ -89,7 +89,7 @@ impl Durable {
         self.changes.push(Change::Remove { queue: self.queue, key });
     }
 
-    /// Records that the message at `position` is gone. There are no messages below `floor`.
+    /// Records that the message at `position` has been removed. There are no messages below `floor`.
     pub(crate) fn gone(&mut self, position: Position, floor: Position, at: Location) {
         let at = match at {
             Location::With(ticket) => {
@@ -105,7 +105,7 @@ impl Durable {
         let Position(position) = position;
         let single = Bitmap::run(position, 1);
         match (self.changes.last_mut(), at) {
-            // A trim removes any number of stored messages at once.
+            // A trim can remove many stored messages at a time.
             (Some(Change::AllGone { positions, floor: last_floor, .. }), Location::Nowhere)
                 if positions.is_near(&single) && positions.end() <= position =>
             {
@@ -124,14 +124,14 @@ impl Durable {
         storage.store().submit(self.take_draft())
     }
 
-    /// Submits changes that add or remove subscriptions. Their answer is never sent from memory.
+    /// Submits changes that add or remove subscriptions. Their acknowledgement is never sent from memory alone.
     pub(crate) fn submit_filters(&mut self, storage: &NodeStorage) -> CommitId {
         let commit = self.submit(storage);
         self.filters_commit = Some(commit);
         commit
     }
 
-    /// Returns true if the subscriptions in memory may differ from those on the disk, which takes no writes.
+    /// Returns true if the disk is unwritable and the subscriptions in memory may differ from those stored.
     pub(crate) fn has_unsaved_filters(&self, storage: &NodeStorage) -> bool {
         storage.is_read_only()
             && self.filters_commit.is_some_and(|commit| storage.store().outcome(commit) != Some(true))
@@ -144,7 +144,7 @@ impl Durable {
         }
     }
 
-    /// Asks for a sync right after the next write, for changes already confirmed to the client by another node.
+    /// Requests a sync right after the next write, for changes that another node has already confirmed to the client.
     pub(crate) const fn sync_soon(&mut self) {
         self.syncs_soon = true;
     }
@@ -180,38 +180,39 @@ impl Durable {
         self.held_bytes
     }
 
-    /// Returns the first commit that held packets wait for.
+    /// Returns the earliest commit that held packets are waiting for.
     pub(crate) fn waits_for(&self) -> Option<CommitId> {
         self.held.first()
     }
 
-    /// Notes the commit that the next message of the queue waits for.
+    /// Records the commit that the next queued message is waiting for.
     pub(super) const fn wait_for(&mut self, commit: CommitId) {
         self.waiting_for = Some(commit);
     }
 
-    /// Returns the first commit that held packets or the next message wait for.
+    /// Returns the earliest commit that held packets or the next message are waiting for.
     pub(crate) fn first_awaited(&self) -> Option<CommitId> {
         self.held.first().into_iter().chain(self.waiting_for).min()
     }
 
-    /// Releases the held packets whose commits are durable now, and ends the wait of the next message.
+    /// Releases the held packets whose commits are now durable, and unblocks the next message.
     ///
     /// # Errors
-    /// The store could not make a commit durable. The connection has to end, and the exchange starts again on the
-    /// next connection.
+    /// Fails if the store could not make a commit durable. The connection must close, and the exchange restarts on the
+    /// next one.
     pub(crate) fn release(&mut self, storage: &NodeStorage, out: &mut Vec<u8>) -> Result<(), Refused> {
         self.waiting_for = None;
-        while let Some(Decided { commit, value: bytes, result }) = self.held.take_decided(storage) {
+        while let Some(ResolvedCommit { commit, value: bytes, result }) = self.held.take_resolved(storage) {
             self.held_bytes -= bytes.len();
-            // While the disk accepts no writes, exchanges continue in memory. Otherwise no QoS 2 message would arrive.
+            // While the disk is unwritable, exchanges continue in memory. Otherwise no QoS 2 message could be
+            // delivered.
             if let Err(why) = result
                 && (Some(commit) <= self.filters_commit || !storage.store().was_read_only_since(commit))
             {
                 self.unsettled = Some(commit);
                 return Err(why);
             }
-            // A store that works again has written its whole state.
+            // A store that has recovered has rewritten its entire state.
             self.filters_commit.take_if(|filters| result.is_ok() && *filters <= commit);
             out.extend_from_slice(&bytes);
         }
@@ -222,7 +223,7 @@ impl Durable {
         self.is_loading
     }
 
-    /// Notes that messages are being loaded. Returns the session that receives them.
+    /// Records that a load has started. Returns the session that will receive the messages.
     pub(super) fn begin_load(&mut self) -> Weak<SharedSession> {
         self.is_loading = true;
         Weak::clone(&self.session)
@@ -233,13 +234,13 @@ impl Durable {
         self.has_loaded = true;
     }
 
-    /// Counts a message whose record is damaged.
+    /// Counts a message whose record is corrupt.
     pub(super) const fn add_damaged(&mut self) {
         self.damaged += 1;
     }
 
-    /// Returns true if a written message is gone since the last call.
-    pub(crate) fn take_has_stored_gone(&mut self) -> bool {
+    /// Returns true if a written message has been removed since the last call.
+    pub(crate) fn take_has_stored_removal(&mut self) -> bool {
         std::mem::take(&mut self.has_stored_gone)
     }
 
@@ -248,7 +249,7 @@ impl Durable {
         std::mem::take(&mut self.has_loaded)
     }
 
-    /// Returns the number of messages with damaged records since the last call.
+    /// Returns the number of messages with corrupt records since the last call.
     pub(crate) fn take_damaged(&mut self) -> u64 {
         std::mem::take(&mut self.damaged)
     }
@@ -258,12 +259,12 @@ impl Durable {
         self.unsettled.is_some_and(|commit| storage.store().outcome(commit) != Some(true))
     }
 
-    /// Clears the unsettled commit of an earlier connection when a new connection starts.
+    /// Clears an earlier connection's unsettled commit when a new connection starts.
     pub(crate) fn attach(&mut self) {
         self.unsettled = None;
     }
 
-    /// Drops the packets that were held for a connection when the connection ends.
+    /// Drops the packets held for a connection when it closes.
     pub(crate) fn detach(&mut self) {
         self.unsettled = self.held.last().or(self.unsettled);
         self.held = Pending::default();
@@ -272,7 +273,7 @@ impl Durable {
     }
 }
 
-/// Returns the place that the change about the end of a message has to name.
+/// Returns the location to record when a message is removed.
 pub(crate) fn location(left: Left<Queued>) -> Location {
     match left {
         Left::Item(item) => item.at,
@@ -280,10 +281,10 @@ pub(crate) fn location(left: Left<Queued>) -> Location {
     }
 }
 
-/// Returns the health of the disk, as far as it matters to a session with this stored part.
-pub(crate) fn disk_health(plane: &Plane, durable: Option<&Durable>) -> DiskHealth {
+/// Returns the disk's health as it affects a session with this stored part.
+pub(crate) fn disk_health(plane: &Plane, durable: Option<&DurableSession>) -> DiskHealth {
     let Some(storage) = plane.storage().filter(|_| durable.is_some()) else { return DiskHealth::Sound };
-    match storage.takes_writes() {
+    match storage.check_writable() {
         Err(why) => DiskHealth::Refusing(why),
         Ok(()) if storage.is_hung() => DiskHealth::Hung,
         Ok(()) => DiskHealth::Sound,

@@ -1,5 +1,5 @@
-//! Filters of a session's subscriptions. Most sessions have one or two filters, some have a million. A single
-//! filter needs no map.
+//! A session's subscription filters. Most sessions have one or two, but some have a million. A single filter needs no
+//! map.
 
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -9,16 +9,16 @@ use crate::{
     session::state::cluster_routes::Announcement,
 };
 
-/// Set of filters as the client wrote them, including share prefixes, each with what the cluster knows of it.
+/// A set of filters as the client wrote them, including share prefixes, each with what was announced to the cluster.
 #[derive(Debug, Default)]
-pub(crate) enum Filters {
+pub(crate) enum FilterSet {
     #[default]
     None,
     One(Box<str>, Announcement),
     Many(BTreeMap<Box<str>, Announcement>),
 }
 
-impl Filters {
+impl FilterSet {
     /// Adds a filter. Returns true if the filter is new.
     pub(crate) fn insert(&mut self, filter: &str) -> bool {
         if self.contains(filter) {
@@ -104,7 +104,7 @@ impl Filters {
         }
     }
 
-    /// Returns the first filters, cut for people.
+    /// Returns the first `count` filters, truncated for display.
     pub(crate) fn first(&self, count: usize) -> Vec<String> {
         let mut first = Vec::new();
         self.any(|filter| {
@@ -114,7 +114,7 @@ impl Filters {
         first
     }
 
-    /// Returns the next [`slice`] of the filters after a filter, in order.
+    /// Returns the next [`slice`] of filters after `last`, in order.
     pub(crate) fn after(&self, last: &str) -> Vec<Box<str>> {
         match self {
             Self::Many(filters) => {
@@ -125,7 +125,6 @@ impl Filters {
         }
     }
 
-    /// Returns all filters.
     pub(crate) fn all(&self) -> Vec<Box<str>> {
         match self {
             Self::None => Vec::new(),
@@ -145,7 +144,7 @@ impl Filters {
     }
 }
 
-/// Copies as many of the first filters as fit under one lock of a session, and at least one filter.
+/// Copies as many leading filters as may be copied under one session lock, and always at least one.
 pub(crate) fn slice<'f>(filters: impl Iterator<Item = &'f str>) -> Vec<Box<str>> {
     let mut bytes = 0;
     let fits = |filter: &&str| {
@@ -160,11 +159,11 @@ pub(crate) fn slice<'f>(filters: impl Iterator<Item = &'f str>) -> Vec<Box<str>>
 mod tests {
     use super::*;
 
-    /// Regression: a list of long filters copied 16 MB under the lock of their session.
+    /// Regression: listing long filters copied 16 MB under their session's lock.
     #[test]
-    fn slices_are_bounded_in_number_and_bytes_and_miss_nothing() {
+    fn slices_are_bounded_and_cover_all_filters() {
         for (width, slice_len_max) in [(5, SWEEP_SLICE), (1_024, 64), (65_535, 2)] {
-            let mut filters = Filters::default();
+            let mut filters = FilterSet::default();
             let mut seen = Vec::<Box<str>>::new();
             (0..300).for_each(|at| assert!(filters.insert(&format!("{at:05}{}", "x".repeat(width - 5)))));
             while seen.len() < filters.len() {
@@ -177,8 +176,8 @@ mod tests {
     }
 
     #[test]
-    fn one_filter_and_many_behave_alike() {
-        let mut filters = Filters::default();
+    fn single_and_multiple_filters_behave_consistently() {
+        let mut filters = FilterSet::default();
         assert!(!filters.remove("a"));
         assert!(filters.insert("a") && !filters.insert("a"));
         assert_eq!(filters.len(), 1);
@@ -192,8 +191,8 @@ mod tests {
     }
 
     #[test]
-    fn the_last_of_many_goes_and_nothing_is_left() {
-        let mut filters = Filters::default();
+    fn removing_last_filter_empties_set() {
+        let mut filters = FilterSet::default();
         assert!(filters.insert("a") && filters.insert("b"));
         assert!(filters.remove("a") && filters.remove("b") && !filters.remove("b"));
         assert_eq!((filters.len(), filters.take().count()), (0, 0));

@@ -1,4 +1,4 @@
-//! Loading of queued messages whose content is only in the store, and the loss of those that cannot be read.
+//! Loads queued messages whose content is only in the store, and handles those that cannot be read.
 
 use primer::internal::storage::{Loaded, LoadedMessage, Location, Positions, want};
 use primer_core::{
@@ -8,7 +8,7 @@ use primer_core::{
 
 use crate::{
     limits::{LOAD_BYTES_MAX, LOAD_MESSAGES_MAX},
-    schema::{self, Ids},
+    schema::{self, SubscriptionIds},
     session::{
         SessionState, SharedSession,
         delivery::Queued,
@@ -16,12 +16,12 @@ use crate::{
     },
 };
 
-/// Message to load from the store.
+/// A message to load from the store.
 #[derive(Debug, Clone, Copy)]
 enum Wanted {
     /// One of the next messages to send.
     Ready(Stub),
-    /// Message in flight that has to be retransmitted.
+    /// An in-flight message that must be retransmitted.
     Leased(Stub),
 }
 
@@ -33,8 +33,8 @@ impl Wanted {
     }
 }
 
-/// Loads messages that are only in the store and can be sent next: up to `messages_max` new ones, or those in
-/// flight that have to be retransmitted. Does nothing while an earlier request is running.
+/// Loads the next messages to send from the store: either up to `messages_max` new ones, or the in-flight ones that
+/// must be retransmitted. Does nothing while an earlier load is in progress.
 pub(super) fn load(hub: &Hub, state: &mut SessionState, messages_max: usize) {
     if state.durable.as_ref().is_none_or(|durable| durable.is_loading()) {
         return;
@@ -70,19 +70,19 @@ pub(super) fn load(hub: &Hub, state: &mut SessionState, messages_max: usize) {
     let hub = hub.me();
     storage.store().load(wants, move |loaded| {
         if let Some((hub, session)) = hub.zip(session.upgrade()) {
-            take_loaded(&hub, &session, &wanted, loaded);
+            apply_loaded(&hub, &session, &wanted, loaded);
         }
     });
 }
 
-/// Returns the messages to load, if the next one for the client has no content in memory.
+/// Returns the messages to load, if the client's next one is not in memory.
 fn next_stubs(plane: &Plane, state: &mut SessionState, messages_max: usize) -> Vec<Stub> {
     let Some(replica) = &mut state.replica else {
         return state.active.queue.to_load().take(messages_max).collect();
     };
     let next = replica.next_to_send(&state.active.queue, plane.clock.now_ms());
-    // The next positions are only a guess at the order. Loaded messages that still wait must not pile up, nor take the
-    // memory that is needed to fetch the older ones.
+    // The next positions are only a guess at the send order. Loaded messages that are still waiting must not pile up,
+    // or use the memory needed to fetch older ones.
     let is_in_the_way = next.is_none() && state.memory.is_exhausted(&plane.budget);
     if is_in_the_way || next.is_some() && state.active.queue.ready_bytes() > 4 * LOAD_BYTES_MAX {
         state.active.queue.page_out();
@@ -92,7 +92,7 @@ fn next_stubs(plane: &Plane, state: &mut SessionState, messages_max: usize) -> V
     state.active.queue.ready_from(next).take(messages_max).filter_map(stub).collect()
 }
 
-/// Gives up the waiting messages whose records the store has lost.
+/// Drops the queued messages whose records the store has lost.
 pub(crate) fn lose_all(hub: &Hub, state: &mut SessionState, lost: &Positions) {
     let Some(lost) = state.durable.as_ref().and_then(|durable| lost.get(&durable.queue)) else { return };
     for position in lost.numbers().map(Position) {
@@ -106,7 +106,7 @@ pub(crate) fn lose_all(hub: &Hub, state: &mut SessionState, lost: &Positions) {
 }
 
 /// Puts loaded messages into the queue and wakes the connection. Runs on the store's thread.
-fn take_loaded(hub: &Hub, session: &SharedSession, wanted: &[Wanted], loaded: Vec<Loaded>) {
+fn apply_loaded(hub: &Hub, session: &SharedSession, wanted: &[Wanted], loaded: Vec<Loaded>) {
     // Messages that cannot be read now stay in the store and are requested again.
     let read = wanted.iter().zip(loaded).filter(|(_, loaded)| !loaded.is_unreadable).map(|(wanted, loaded)| {
         (wanted, loaded.message.and_then(|message| read(hub, session, wanted.stub(), &message)))
@@ -149,10 +149,10 @@ fn count_damaged(state: &mut SessionState, was_there: bool) {
 
 fn read(hub: &Hub, session: &SharedSession, stub: &Stub, loaded: &LoadedMessage) -> Option<Queued> {
     let note = &loaded.note[..];
-    let mut item = Queued::of_note(schema::read_note(note)?);
+    let mut item = Queued::from_note(schema::read_note(note)?);
     let message = schema::loaded_message(hub.plane.storage()?, stub, loaded)?;
     if schema::has_many_ids(note) {
-        item.ids = Ids::from_slice(&ids_of(&hub.plane, session, message.topic()));
+        item.ids = SubscriptionIds::from_slice(&ids_of(&hub.plane, session, message.topic()));
     }
     item.cost = crate::session::delivery::cost(message.len(), &item.ids);
     item.was_retained = schema::was_retained(note);

@@ -1,14 +1,14 @@
-//! Memory of a session, as charged to the budgets of the node and of the session's tenant.
+//! A session's memory use, charged against the node's and the tenant's budgets.
 
 use primer::internal::frontend::{Budget, Charge};
 
-use super::filters::Filters;
+use super::filters::FilterSet;
 use crate::{
     access::Identity,
     session::user_budget::{TenantAccount, Tenants},
 };
 
-/// Charges of a session. Both budgets are always charged with the same number of bytes.
+/// A session's memory charges. Both budgets are always charged the same amount.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryAccount {
     charge: Charge,
@@ -16,8 +16,8 @@ pub(crate) struct MemoryAccount {
 }
 
 impl MemoryAccount {
-    /// Moves the session to the tenant of a client.
-    pub(crate) fn join(&mut self, tenants: &Tenants, identity: &Identity, filters: &Filters) {
+    /// Moves the session to a client's tenant.
+    pub(crate) fn join(&mut self, tenants: &Tenants, identity: &Identity, filters: &FilterSet) {
         self.account.join(tenants, identity, filters.iter());
     }
 
@@ -32,8 +32,8 @@ impl MemoryAccount {
         self.charge.bytes()
     }
 
-    /// Returns true if there is no memory for waiting messages: the node's budget is spent, or the session's tenant
-    /// exceeds its share.
+    /// Returns true if there is no memory for queued messages, because the node's budget is exhausted or the session's
+    /// tenant is over its share.
     pub(crate) fn is_exhausted(&self, node: &Budget) -> bool {
         node.is_spent() || self.account.is_greedy(node)
     }

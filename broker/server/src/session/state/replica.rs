@@ -1,4 +1,4 @@
-//! Data of a persistent session in a cluster. Every node has a replica of each such session.
+//! Cluster state for a persistent session. Every node has a replica of each such session.
 
 use std::{mem::take, sync::Arc};
 
@@ -23,7 +23,7 @@ use primer_mqtt::{
     session::Session,
 };
 
-use super::durable::Durable;
+use super::durable::DurableSession;
 use crate::{
     limits::{REPLICA_BYTES, SWEEP_PAUSE_MS},
     schema::{self, ReplicaNote},
@@ -31,26 +31,26 @@ use crate::{
     settings::Settings,
 };
 
-/// Part of a session that exists only in a cluster.
+/// The part of a session that exists only in a cluster.
 #[derive(Debug)]
 pub(crate) struct ReplicaState {
     pub(crate) messages: SessionReplica,
     pub(crate) note: ReplicaNote,
     pub(crate) ownership: Ownership,
-    /// Number of the view and leader for which the holders were chosen.
+    /// The view number and leader that the holders were chosen for.
     placed: Option<(u64, NodeId)>,
-    /// True from a change of the view to the next message, which must not overtake messages that are not offered yet.
+    /// True between a view change and the next message, which must not overtake messages that haven't been offered yet.
     may_lack: bool,
-    /// True while the session is in the list for the next turn.
+    /// True while the session is scheduled for the next turn.
     is_scheduled: bool,
-    /// True once a former holder has offered its knowledge to the present holders, in order to forget it.
+    /// True once a former holder has offered its state to the current holders so it can discard it.
     is_retiring: bool,
     pub(crate) exchanges: ExchangeReplica,
 }
 
-/// Form of a [`ReplicaState`] in a stub or a hibernated session.
+/// The compact form of a [`ReplicaState`], used in a stub or hibernated session.
 #[derive(Debug)]
-pub(crate) struct SmallReplica {
+pub(crate) struct CompactReplica {
     messages: ReplicaStub,
     note: ReplicaNote,
     ownership: Ownership,
@@ -59,7 +59,7 @@ pub(crate) struct SmallReplica {
     exchanges: Option<Box<ExchangeReplica>>,
 }
 
-impl SmallReplica {
+impl CompactReplica {
     pub(crate) fn expand(self) -> Box<ReplicaState> {
         Box::new(ReplicaState {
             placed: self.placed,
@@ -84,7 +84,7 @@ impl ReplicaState {
         }
     }
 
-    /// Chooses the holders anew if the view or the leader has changed. Returns false if nothing has changed.
+    /// Reselects the holders if the view or the leader has changed. Returns false if neither has.
     pub(crate) fn place(&mut self, settings: &Settings, replication: &Replication, client_id: &str) -> bool {
         let number = replication.view_number();
         if self.is_placed(number) {
@@ -92,7 +92,7 @@ impl ReplicaState {
         }
         let leader = self.ownership.leader();
         let before = self.placed.replace((number, leader));
-        // A session that begins here, or moves here, gets its older messages by the move.
+        // A session that starts or moves here gets its older messages as part of the move.
         let has_just_come = self.ownership.is_leader() && before.is_none_or(|(_, former)| former != leader);
         self.may_lack |= !has_just_come;
         self.messages.place(&replication.view(), client_id, leader);
@@ -106,12 +106,12 @@ impl ReplicaState {
         true
     }
 
-    /// Makes the next [`place`](Self::place) choose the holders anew, whatever the view and the leader are.
+    /// Forces the next [`place`](Self::place) to reselect the holders, even if the view and leader are unchanged.
     pub(crate) const fn forget_placement(&mut self) {
         self.placed = None;
     }
 
-    /// Lists the session for the next turn if the replica has anything to do.
+    /// Schedules the session for the next turn if the replica has work to do.
     pub(crate) fn schedule(&mut self, replication: &Replication, client_id: &Arc<str>) {
         if !self.is_scheduled && (!self.messages.is_idle() || self.messages.may_unblock()) {
             self.is_scheduled = true;
@@ -119,7 +119,7 @@ impl ReplicaState {
         }
     }
 
-    /// Notes that the session is taken from the list for its turn.
+    /// Marks the session as no longer scheduled, because its turn has started.
     pub(crate) const fn begin_turn(&mut self) {
         self.is_scheduled = false;
     }
@@ -127,16 +127,16 @@ impl ReplicaState {
     /// Prepares the replica for a new copy of a message.
     pub(crate) fn expect_copy(&mut self, replication: &Replication, now_ms: u64, is_spare: bool) {
         self.is_retiring = false;
-        // After a start or a partition, other nodes may hold older messages that they have not offered yet. The
-        // catch-up parks new messages, which would otherwise overtake those.
+        // After a restart or partition, other nodes may hold older messages that they haven't offered yet. Catching up
+        // parks new messages so they don't overtake those.
         let may_lack = !is_spare && take(&mut self.may_lack);
         if may_lack && replication.membership().is_merging(now_ms) {
             self.messages.catch_up();
         }
     }
 
-    /// Takes a step toward a stub. The first call offers the done messages and the exchanges to the holders. The second
-    /// call, after their receipts, forgets them and returns true.
+    /// Moves toward becoming a stub. The first call offers the completed messages and the exchanges to the holders. The
+    /// second, once they have confirmed receipt, discards them and returns true.
     pub(crate) fn retire(&mut self) -> bool {
         if !std::mem::replace(&mut self.is_retiring, true) {
             self.messages.offer(0);
@@ -149,7 +149,7 @@ impl ReplicaState {
         true
     }
 
-    /// Numbers a queued message for which no publisher waits. The followers get the message unless the client
+    /// Numbers a queued message that no publisher is waiting for. It is sent to the followers unless the client
     /// acknowledges it soon.
     pub(crate) fn number(&mut self, now_ms: u64, position: Position) -> MessageId {
         let message_id = self.messages.next_message_id();
@@ -158,13 +158,13 @@ impl ReplicaState {
         message_id
     }
 
-    /// Returns the next message of the queue that the replica lets the client have.
+    /// Returns the next queued message that the replica allows to be sent.
     pub(crate) fn next_to_send(&mut self, queue: &Backlog<Queued>, now_ms: u64) -> Option<Position> {
         let first_from = |from| queue.ready_from(Position(from)).next().map(|position| position.0);
         self.messages.next_to_send(now_ms, first_from).map(Position)
     }
 
-    /// Records that a message is being sent. Returns the packet identifier if another node has sent the message before.
+    /// Records that a message is being sent. Returns its packet identifier if another node has sent it before.
     #[cold]
     pub(crate) fn sends(&mut self, position: Position, qos: QoS) -> Option<PacketId> {
         if qos == QoS::ExactlyOnce {
@@ -176,17 +176,18 @@ impl ReplicaState {
         packet_id(self.exchanges.take_resumed(self.messages.message_id_at(position.0)?)?)
     }
 
-    /// Chooses the packet identifier of a new publish, if the client might hold the next one from another node
-    /// (docs/design/replication.md#packet-identifiers). Returns false if all identifiers of the local node are in use.
+    /// Chooses the packet identifier for a new publish if the client might already hold the next one from another node
+    /// (docs/design/replication.md#packet-identifiers). Returns false if all of this node's identifiers are in use.
     pub(crate) fn choose_id(&self, replication: &Replication, qos: QoS, machine: &mut Session) -> bool {
-        let is_resumed = |id: PacketId| self.exchanges.resumed().any(|one| one.packet_id == u32::from(id.get()));
+        let is_resumed =
+            |id: PacketId| self.exchanges.resumed().any(|publish| publish.packet_id == u32::from(id.get()));
         qos != QoS::ExactlyOnce && self.exchanges.resumed().len() == 0
             || machine.choose_packet_id(replication.packet_ids(), is_resumed)
     }
 
-    /// Adds the changed sets of done messages to the changes for the store. Without `must_write`, they wait for a write
-    /// that happens anyway.
-    pub(crate) fn store_done(&mut self, mut durable: Option<&mut Durable>, must_write: bool) {
+    /// Adds the changed sets of completed messages to the pending store changes. Unless `must_write` is set, they
+    /// piggyback on the next write.
+    pub(crate) fn store_done(&mut self, mut durable: Option<&mut DurableSession>, must_write: bool) {
         for (writer, done) in self.messages.take_unstored() {
             if let Some(durable) = &mut durable {
                 store_done(durable, writer, &done, must_write);
@@ -194,17 +195,17 @@ impl ReplicaState {
         }
     }
 
-    /// Adds the gaps in the messages to the changes for the store.
-    pub(crate) fn store_gaps(&mut self, durable: Option<&mut Durable>) {
+    /// Adds the message gaps to the pending store changes.
+    pub(crate) fn store_gaps(&mut self, durable: Option<&mut DurableSession>) {
         if let (Some(durable), Some(missing)) = (durable, self.messages.take_unstored_gaps()) {
-            // Not worth a write of its own, because it matters only beside a later message that is written.
+            // Not worth a separate write, because it only matters once a later message is written.
             let value = Runs::from(missing).encode_to_vec().into();
             durable.change(Change::PutLater { queue: durable.queue, key: schema::GAPS.into(), value });
         }
     }
 
-    /// Lets the next commit say which messages are spare copies. They would otherwise go first after a restart.
-    pub(crate) fn store_spares(&mut self, plane: &Plane, durable: Option<&mut Durable>) {
+    /// Records in the next commit which messages are spare copies. Otherwise they would be sent first after a restart.
+    pub(crate) fn store_spares(&mut self, plane: &Plane, durable: Option<&mut DurableSession>) {
         let (Some(durable), Some(storage)) = (durable, plane.storage()) else { return };
         let Some(spares) = self.messages.take_unstored_spares() else { return };
         let value = spares.to_le_bytes().into();
@@ -212,14 +213,15 @@ impl ReplicaState {
         durable.note(storage);
     }
 
-    /// Takes the fields of a replica that knows no message.
-    pub(crate) fn take_stub(&mut self) -> SmallReplica {
+    /// Takes the compact form of a replica that has no messages.
+    pub(crate) fn take_stub(&mut self) -> CompactReplica {
         let messages = self.messages.take_stub();
         self.shrink(messages)
     }
 
-    /// Takes the fields of a replica whose messages are all done. Returns `None`, and changes nothing, for any other.
-    pub(crate) fn hibernate(&mut self) -> Option<SmallReplica> {
+    /// Takes the compact form of a replica whose messages are all complete. Otherwise returns `None` and changes
+    /// nothing.
+    pub(crate) fn hibernate(&mut self) -> Option<CompactReplica> {
         if self.is_scheduled || self.is_retiring {
             return None;
         }
@@ -227,10 +229,10 @@ impl ReplicaState {
         Some(self.shrink(messages))
     }
 
-    fn shrink(&mut self, messages: ReplicaStub) -> SmallReplica {
-        // All fields are named, so that a new one cannot be forgotten.
+    fn shrink(&mut self, messages: ReplicaStub) -> CompactReplica {
+        // Destructure exhaustively so a new field cannot be overlooked.
         let Self { note, ownership, placed, may_lack, exchanges, messages: _, is_scheduled: _, is_retiring: _ } = self;
-        SmallReplica {
+        CompactReplica {
             messages,
             note: *note,
             ownership: ownership.clone(),
@@ -240,19 +242,19 @@ impl ReplicaState {
         }
     }
 
-    /// Returns true if the local node gets the new messages of the session.
+    /// Returns true if this node receives the session's new messages.
     pub(crate) fn is_holder(&self) -> bool {
         self.messages.holders().contains(&self.ownership.own())
     }
 
-    /// Returns true if other nodes are the leader and the holders, and the replica has nothing to do.
+    /// Returns true if this node is neither the leader nor a holder, and the replica has nothing to do.
     pub(crate) fn is_unused(&self) -> bool {
         let is_elsewhere = !self.ownership.is_leader() && self.placed.is_some() && !self.is_holder();
         let is_at_rest = self.ownership.moving().is_none() && !self.is_scheduled && self.messages.is_idle();
         is_elsewhere && is_at_rest && self.messages.held_count() == 0
     }
 
-    /// Returns true if the holders are those of the present view and leader.
+    /// Returns true if the holders were chosen for the current view and leader.
     pub(crate) fn is_placed(&self, view_number: u64) -> bool {
         self.placed == Some((view_number, self.ownership.leader()))
     }
@@ -263,8 +265,8 @@ impl ReplicaState {
     }
 }
 
-/// Adds the done messages of one writer to the changes for the store.
-pub(crate) fn store_done(durable: &mut Durable, writer: u64, done: &MessageIdSet, must_write: bool) {
+/// Adds one writer's completed messages to the pending store changes.
+pub(crate) fn store_done(durable: &mut DurableSession, writer: u64, done: &MessageIdSet, must_write: bool) {
     let queue = durable.queue;
     let key = schema::done_key(writer);
     if done.is_empty() {
@@ -274,7 +276,7 @@ pub(crate) fn store_done(durable: &mut Durable, writer: u64, done: &MessageIdSet
     durable.change(if must_write { Change::Put { queue, key, value } } else { Change::PutLater { queue, key, value } });
 }
 
-/// Converts a packet identifier that another node has sent.
+/// Converts a packet identifier received from another node.
 pub(crate) fn packet_id(number: u32) -> Option<PacketId> {
     PacketId::new(u16::try_from(number).ok()?)
 }

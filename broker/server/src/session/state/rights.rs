@@ -1,13 +1,13 @@
-//! Permissions of a client to read the messages of its session.
+//! A client's permissions to read the messages in its session.
 //!
-//! Most clients may read all messages of their subscriptions, and only a flag is checked for them. For other clients,
-//! each message is checked twice: when it is published, if the reader is known, and when it leaves the queue, because
-//! the client or its rights may have changed by then. Messages leased from a queue are not checked: consuming is a
-//! separate right, which is checked when the consumer joins. Records of a log are checked when the session takes them.
+//! Most clients may read everything they subscribe to, so only a flag is checked. For the rest, each message is checked
+//! twice: when it is published, if the reader is known, and when it leaves the queue, because the client or its
+//! permissions may have changed by then. Messages leased from a queue are not checked, because consuming is a separate
+//! permission that is checked when the consumer joins. Log records are checked when the session takes them.
 
 use std::sync::Arc;
 
-use super::filters::Filters;
+use super::filters::FilterSet;
 use crate::{
     access::Identity,
     access_control::AccessControl,
@@ -15,43 +15,44 @@ use crate::{
     settings::Settings,
 };
 
-/// Client whose rights apply to the messages of a session.
+/// The client whose permissions apply to a session's messages.
 #[derive(Debug, Default)]
-pub(crate) struct ReadRights {
-    /// Identity of the client that is connected or was connected last, also before a restart. `None` if there was none.
+pub(crate) struct ReadPermissions {
+    /// The current or most recent client's identity, even from before a restart. `None` if there has been none.
     reader: Option<Arc<Identity>>,
-    /// True if the client may not read all messages of its subscriptions or of the queue. Each message is then checked.
+    /// True if the client may not be allowed to read every subscribed or queued message, so each one is checked.
     is_restricted: bool,
 }
 
-impl ReadRights {
-    /// Sets the identity of the client. Returns true if the user or the grant has changed, or was unknown.
+impl ReadPermissions {
+    /// Sets the client's identity. Returns true if the user or grant has changed, or was previously unknown.
     pub(crate) fn set_reader(&mut self, identity: &Arc<Identity>) -> bool {
         let before = self.reader.replace(Arc::clone(identity));
         before.is_none_or(|before| {
             (&before.username, before.verification) != (&identity.username, identity.verification)
-                || !before.has_grant_of(identity)
+                || !before.has_same_grant(identity)
         })
     }
 
-    /// Has each message checked from now on.
+    /// Enables per-message checks.
     pub(crate) const fn restrict(&mut self) {
         self.is_restricted = true;
     }
 
-    /// Has each message checked from now on, unless the client may read all messages of a new filter.
+    /// Enables per-message checks, unless the client may read everything that a new filter matches.
     pub(crate) fn check_filter(&mut self, settings: &Settings, access: &AccessControl, whole: &str) {
         self.is_restricted |=
             self.reader_with_rules(access).is_some_and(|reader| !may_read_all(settings, access, reader, whole));
     }
 
-    /// Checks all filters again. `has_changed` is true if the rights or the user may have changed: queued messages may
-    /// then be unreadable, even if all filters are readable. The session stays restricted until they are gone.
+    /// Rechecks all filters. `has_changed` is true if the permissions or the user may have changed, in which case
+    /// queued messages may be unreadable even if every filter is readable. The session stays restricted until they are
+    /// gone.
     pub(crate) fn check_all(
         &mut self,
         settings: &Settings,
         access: &AccessControl,
-        filters: &Filters,
+        filters: &FilterSet,
         has_queued: bool,
         has_changed: bool,
     ) {
@@ -61,22 +62,22 @@ impl ReadRights {
         });
     }
 
-    /// Returns the identity of the client that is connected or was connected last.
+    /// Returns the current or most recent client's identity.
     pub(crate) const fn reader(&self) -> Option<&Arc<Identity>> {
         self.reader.as_ref()
     }
 
-    /// Returns the client if any rule of the ACL limits it, whatever its subscriptions are.
+    /// Returns the client if any ACL rule restricts it, regardless of its subscriptions.
     pub(crate) fn reader_with_rules(&self, access: &AccessControl) -> Option<&Identity> {
         self.reader.as_deref().filter(|reader| access.decider.restricts(reader))
     }
 
-    /// Returns the identity whose rights have to be checked for each message, if any.
+    /// Returns the identity whose permissions must be checked for each message, if any.
     pub(crate) fn restricted_reader(&self) -> Option<&Arc<Identity>> {
         self.reader.as_ref().filter(|_| self.is_restricted)
     }
 
-    /// Returns true if the client may read a message of this topic, which matches one of its filters.
+    /// Returns true if the client may read a message on this topic, which must match one of its filters.
     #[inline]
     pub(crate) fn may_read(&self, access: &AccessControl, topic: &str) -> bool {
         self.restricted_reader().is_none_or(|reader| access.decider.may_read(reader, topic))
@@ -91,9 +92,9 @@ impl ReadRights {
         }
     }
 
-    /// Returns true if another user has opened the session under the newcomer's own name. The newcomer then gets
-    /// a new session.
-    pub(crate) fn is_planted(&self, access: &AccessControl, newcomer: &Identity) -> bool {
+    /// Returns true if another user opened the session under the newcomer's name. The newcomer then gets a fresh
+    /// session.
+    pub(crate) fn is_squatted(&self, access: &AccessControl, newcomer: &Identity) -> bool {
         let owner = self.reader.as_ref().filter(|owner| access.authenticator.may_stay(owner));
         let (Some(owner), Some(user)) = (owner.and_then(|owner| owner.proven()), newcomer.proven()) else {
             return false;

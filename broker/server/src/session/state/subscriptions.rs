@@ -1,4 +1,4 @@
-//! Subscriptions of a session: their filters, their memory, and the routes that the other nodes of a cluster have for
+//! A session's subscriptions: their filters, their memory use, and the routes that other nodes in a cluster keep for
 //! them.
 
 use std::sync::Arc;
@@ -6,11 +6,11 @@ use std::sync::Arc;
 use primer_core::address::{Dialect, FilterAddress, SHARE};
 
 use super::{
-    cluster_routes::{Announcement, Need},
-    filters::Filters,
+    cluster_routes::{Announcement, RouteDemand},
+    filters::FilterSet,
 };
 use crate::{
-    access::{Identity, Reading, Scope},
+    access::{Identity, ReadCoverage, Scope},
     access_control::AccessControl,
     limits::{LEVEL_BYTES, LOG_SUBSCRIPTION_BYTES, SUBSCRIPTION_BYTES},
     session::{
@@ -21,21 +21,21 @@ use crate::{
     settings::Settings,
 };
 
-/// Subscriptions of a session, by their filters as the client wrote them, including share prefixes.
+/// A session's subscriptions, keyed by filter as the client wrote it, including any share prefix.
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions {
-    filters: Filters,
+    filters: FilterSet,
     /// Bytes charged for the subscriptions and their routes.
     bytes: usize,
 }
 
-/// Facts about a session that decide its routes at other nodes.
+/// The session properties that determine its routes on other nodes.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Subscriber<'s> {
+pub(super) struct SubscriberStatus<'s> {
     pub(super) has_ended: bool,
     pub(super) is_replicated: bool,
     pub(super) is_connected: bool,
-    /// Client that may not read all messages of its subscriptions.
+    /// The client, if it may not read everything it subscribes to.
     pub(super) restricted: Option<&'s Arc<Identity>>,
 }
 
@@ -62,14 +62,14 @@ impl Subscriptions {
     }
 
     /// Updates the routes for one filter.
-    pub(super) fn announce(&mut self, hub: &Hub, whole: &str, subscriber: Subscriber<'_>) {
+    pub(super) fn announce(&mut self, hub: &Hub, whole: &str, subscriber: SubscriberStatus<'_>) {
         let need = self.need(&hub.settings, &hub.plane, whole, subscriber);
-        let restricted = subscriber.restricted.filter(|_| need != Need::Nothing);
+        let restricted = subscriber.restricted.filter(|_| need != RouteDemand::Nothing);
         let scope = restricted.and_then(|reader| scope(&hub.access, reader, split(whole).0));
         self.replace_announcement(&hub.plane, whole, &Announcement { need, scope });
     }
 
-    pub(crate) const fn filters(&self) -> &Filters {
+    pub(crate) const fn filters(&self) -> &FilterSet {
         &self.filters
     }
 
@@ -77,19 +77,25 @@ impl Subscriptions {
         self.bytes
     }
 
-    fn need(&mut self, settings: &Settings, plane: &Plane, whole: &str, subscriber: Subscriber<'_>) -> Need {
-        // A filter stays in the routing table if a queue of its name comes into being.
-        let was_routed = self.filters.announcement_mut(whole).is_some_and(|known| known.need != Need::Nothing);
+    fn need(
+        &mut self,
+        settings: &Settings,
+        plane: &Plane,
+        whole: &str,
+        subscriber: SubscriberStatus<'_>,
+    ) -> RouteDemand {
+        // A filter stays in the routing table even if a queue with its name is created later.
+        let was_routed = self.filters.announcement_mut(whole).is_some_and(|known| known.need != RouteDemand::Nothing);
         if subscriber.has_ended || !(was_routed || is_routed(&plane.node, settings.address_of(whole))) {
-            return Need::Nothing;
+            return RouteDemand::Nothing;
         }
         let is_member = split(whole).1.is_some();
         match (subscriber.is_replicated, subscriber.is_connected) {
-            (false, _) => Need::Everything,
-            (true, true) if is_member => Need::Member,
-            (true, false) if is_member => Need::AbsentMember,
-            (true, true) => Need::Live,
-            (true, false) => Need::Nothing,
+            (false, _) => RouteDemand::Everything,
+            (true, true) if is_member => RouteDemand::Member,
+            (true, false) if is_member => RouteDemand::AbsentMember,
+            (true, true) => RouteDemand::Live,
+            (true, false) => RouteDemand::Nothing,
         }
     }
 
@@ -102,7 +108,7 @@ impl Subscriptions {
             (filter, Some(group)) => format!("{SHARE}{group}/{filter}"),
             (filter, None) => filter.to_owned(),
         };
-        // The new routes come first, so that no message is missed in between.
+        // Add the new routes first, so no message is missed in between.
         for interest in new.need.interests() {
             cluster.add_interest(*interest, &route, new.scope.as_ref());
         }
@@ -112,8 +118,8 @@ impl Subscriptions {
     }
 }
 
-/// Returns the bytes charged for a subscription: its nodes in the routing table, and its filter there and
-/// in the session.
+/// Returns the bytes charged for a subscription, covering its routing table nodes and the copies of its filter there
+/// and in the session.
 pub(crate) fn cost(whole: &str) -> usize {
     let levels = 1 + whole.bytes().filter(|byte| *byte == b'/').count();
     let is_log = whole.starts_with('$')
@@ -121,8 +127,8 @@ pub(crate) fn cost(whole: &str) -> usize {
     SUBSCRIPTION_BYTES + 3 * whole.len() + levels * LEVEL_BYTES + usize::from(is_log) * LOG_SUBSCRIPTION_BYTES
 }
 
-/// Returns the topics of a filter that a client may read; `None` if it may read all.
+/// Returns the topics within a filter that a client may read, or `None` if it may read them all.
 fn scope(access: &AccessControl, reader: &Identity, filter: &str) -> Option<Arc<Scope>> {
-    let may_read_all = access.decider.may_subscribe(reader, filter) == Reading::All;
+    let may_read_all = access.decider.may_subscribe(reader, filter) == ReadCoverage::All;
     if may_read_all { None } else { access.decider.scope(reader, filter).map(Arc::new) }
 }

@@ -1,4 +1,4 @@
-//! Will of a session, with its place in the store and the timer of its delay.
+//! A session's will, along with its location in the store and its delay timer.
 
 use std::sync::Arc;
 
@@ -10,18 +10,18 @@ use crate::{
     timers::{Timer, Timers},
 };
 
-/// Will of the last connection, until it is published or dropped.
+/// Holds the last connection's will until it is published or dropped.
 #[derive(Debug, Default)]
 pub(crate) struct WillSlot {
     will: Option<Box<Will>>,
-    /// Queue in the store with the will, if the session ends with its connection.
+    /// The stored queue that holds the will, if the session ends with its connection.
     queue: Option<QueueId>,
-    /// Time at which the will of a disconnected session is due.
+    /// When a disconnected session's will is due.
     due_ms: u64,
 }
 
 impl WillSlot {
-    /// Replaces or drops the will. Its place in the store stays.
+    /// Replaces or drops the will, keeping its location in the store.
     pub(crate) fn set(&mut self, will: Option<Box<Will>>) {
         self.will = will;
     }
@@ -38,8 +38,8 @@ impl WillSlot {
         self.queue.take()
     }
 
-    /// Removes and returns the will, which is due, and its place in the store. `session_queue` is the queue of a stored
-    /// session.
+    /// Takes the will, which must be due, along with its location in the store. `session_queue` is the session's queue
+    /// if it is stored.
     pub(crate) fn take_due(&mut self, session_queue: Option<QueueId>) -> Option<(Box<Will>, StoredWill)> {
         let will = self.will.take()?;
         let place = match (session_queue, self.queue.take()) {
@@ -50,13 +50,13 @@ impl WillSlot {
         Some((will, place))
     }
 
-    /// Sets the timer that publishes the will of a disconnected session.
+    /// Arms the timer that publishes a disconnected session's will.
     pub(crate) fn schedule(&mut self, timers: &Timers, client_id: &Arc<str>, due_ms: u64) {
         self.due_ms = due_ms;
         timers.arm(due_ms, Timer::Will(Arc::clone(client_id)));
     }
 
-    /// Makes the will count in the shares of its client's user.
+    /// Attributes the will to its client's user for quota purposes.
     pub(crate) fn set_user(&mut self, identity: &Identity) {
         if let Some(will) = &mut self.will {
             will.set_user(identity);
@@ -71,7 +71,7 @@ impl WillSlot {
         self.will.is_some()
     }
 
-    /// Returns true if the will has a queue of its own in the store.
+    /// Returns true if the will has its own queue in the store.
     pub(crate) const fn has_queue(&self) -> bool {
         self.queue.is_some()
     }

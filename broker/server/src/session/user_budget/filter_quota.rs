@@ -12,7 +12,7 @@ use crate::limits::{
     GUARANTEED_SUBSCRIPTIONS, LONG_FILTERS_MAX, ORDINARY_FILTER_BYTES_MAX, ORDINARY_FILTER_WILDCARDS_MAX,
 };
 
-/// Complex and long filters in all sessions of one user.
+/// The complex and long filters across all of one user's sessions.
 #[derive(Debug, Default)]
 pub(crate) struct FilterUsage {
     /// Number of sessions that subscribe to each complex filter.

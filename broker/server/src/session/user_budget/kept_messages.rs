@@ -1,12 +1,12 @@
-//! Shares of users in the room for retained and delayed messages, which outlive the sessions that have published them.
+//! Per-user shares of the space for retained and delayed messages, which outlive the sessions that published them.
 //!
-//! A user may have four times the room that is left, as with the memory of sessions. Each node counts what was
-//! published at it since its start. A user can therefore still use up the room: with a share at each node, or with
-//! sessions that take the memory around it. Users who keep little then go on in a reserve.
+//! As with session memory, a user may use up to four times the remaining space. Each node only counts what was
+//! published to it since it started. A user can therefore still exhaust the space, either with a share on each node or
+//! with sessions that take up the surrounding memory. Users who store little can then continue in a reserve.
 
 use std::sync::Arc;
 
-use primer::internal::frontend::{Budget, Deposit};
+use primer::internal::frontend::{Budget, BudgetGuard};
 use primer_core::commit::Refused;
 
 use super::{Tenant, Tenants};
@@ -16,72 +16,75 @@ use crate::{
     session::hub::{Hub, Plane},
 };
 
-/// Bytes charged for a delayed message beside its own.
+/// Per-message overhead charged for a delayed message, in bytes.
 const DELAYED_BYTES: usize = 256;
 
-/// Account of a user for the messages that the node keeps.
+/// A user's account for retained and delayed messages.
 #[derive(Debug)]
 pub(crate) struct KeptAccount(Arc<Tenant>);
 
-/// Memory in which a user keeps a message.
+/// The memory pool that a user's message is charged to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pool {
-    /// The user's share of the room for all kept messages.
+pub(crate) enum KeptPool {
+    /// The user's share of the space for all kept messages.
     Share,
-    /// The free memory beyond that room, of which all users together get a half.
+    /// The free memory beyond that space, half of which is available to all users combined.
     Reserve,
 }
 
 impl KeptAccount {
-    /// Returns the account of a publisher; `None` without a proven user, whose rights nobody can narrow.
+    /// Returns a publisher's account, or `None` if there is no authenticated user, since nobody can restrict such a
+    /// client's permissions.
     pub(crate) fn of(tenants: &Tenants, by: Option<&Identity>) -> Option<Self> {
         by.filter(|by| by.proven().is_some() && !by.is_operator).map(|by| Self(tenants.of(by)))
     }
 
-    /// Returns the pool in which the user may keep so many bytes more.
+    /// Returns the pool in which the user may store `bytes` more.
     ///
     /// # Errors
-    /// The user has its share of the memory or of the disk.
-    pub(crate) fn find_pool(&self, plane: &Plane, tenants: &Tenants, bytes: usize) -> Result<Pool, Refused> {
+    /// Fails if the user has used up their share of memory or disk space.
+    pub(crate) fn find_pool(&self, plane: &Plane, tenants: &Tenants, bytes: usize) -> Result<KeptPool, Refused> {
         let budget = &plane.budget;
         let own = self.0.kept.used();
-        let is_within_share = !budget.lacks_room_to_keep() && !Budget::has_share(own, budget.room_to_keep());
+        let is_within_share =
+            !budget.lacks_memory_for_messages() && !Budget::is_share_exhausted(own, budget.memory_left_for_messages());
         let keeps_little = own + bytes <= budget.limit() / RESERVE_PART;
         let has_reserve = keeps_little && tenants.reserve.used() + bytes < budget.free();
         if !is_within_share && !has_reserve {
             return Err(Refused::MemoryFull);
         }
-        let disk = plane.storage().map(|storage| storage.store().taken_of_room());
-        if disk.is_some_and(|(taken, room)| Budget::has_share(own, budget.disk_to_keep(taken, room))) {
+        let disk = plane.storage().map(|storage| storage.store().space_usage());
+        if disk.is_some_and(|(taken, room)| Budget::is_share_exhausted(own, budget.disk_left_for_messages(taken, room)))
+        {
             return Err(Refused::DiskFull);
         }
-        Ok(if is_within_share { Pool::Share } else { Pool::Reserve })
+        Ok(if is_within_share { KeptPool::Share } else { KeptPool::Reserve })
     }
 
-    /// Returns the pool for a delayed message of so many bytes.
+    /// Returns the pool for a delayed message of `bytes`.
     ///
     /// # Errors
-    /// The user has its share of the memory, of the disk, or of the number of delayed messages.
-    pub(crate) fn find_pool_to_delay(&self, hub: &Hub, bytes: usize) -> Result<Pool, Refused> {
+    /// Fails if the user has used up their share of memory, disk space or delayed messages.
+    pub(crate) fn find_pool_to_delay(&self, hub: &Hub, bytes: usize) -> Result<KeptPool, Refused> {
         hub.tenants.delayed.release(hub.plane.clock.now_ms());
         let left = hub.settings.options().node.delayed_max.saturating_sub(hub.delayed());
-        if Budget::has_share(self.0.delayed.used(), left) {
+        if Budget::is_share_exhausted(self.0.delayed.used(), left) {
             return Err(Refused::StoreFull);
         }
         self.find_pool(&hub.plane, &hub.tenants, DELAYED_BYTES + bytes)
     }
 
-    /// Charges the bytes of a retained message to the user.
-    pub(crate) fn deposit(&self, tenants: &Tenants, pool: Pool, bytes: usize) -> Deposit {
-        let own = Deposit::new(&self.0.kept, bytes);
+    /// Charges a retained message's bytes to the user.
+    pub(crate) fn deposit(&self, tenants: &Tenants, pool: KeptPool, bytes: usize) -> BudgetGuard {
+        let own = BudgetGuard::new(&self.0.kept, bytes);
         match pool {
-            Pool::Share => own,
-            Pool::Reserve => own.and(&tenants.reserve, bytes),
+            KeptPool::Share => own,
+            KeptPool::Reserve => own.and(&tenants.reserve, bytes),
         }
     }
 
     /// Charges a delayed message to the user until it is due.
-    pub(crate) fn add_delayed(&self, tenants: &Tenants, pool: Pool, due_ms: u64, bytes: usize) {
+    pub(crate) fn add_delayed(&self, tenants: &Tenants, pool: KeptPool, due_ms: u64, bytes: usize) {
         let deposit = self.deposit(tenants, pool, DELAYED_BYTES + bytes).and(&self.0.delayed, 1);
         tenants.delayed.0.lock().entry(due_ms.next_multiple_of(1_000)).or_default().push(deposit);
     }

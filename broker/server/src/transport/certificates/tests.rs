@@ -1,4 +1,4 @@
-//! Error messages for every possible fault in a file.
+//! Tests the error message for each way a file can be invalid.
 
 use primer_harness::{
     ScratchDir,
@@ -7,11 +7,11 @@ use primer_harness::{
 
 use super::*;
 
-fn read_all(options: &TlsOptions) -> Result<Material, TlsError> {
-    Material::read(options, &primer_dial::tls::default_provider())
+fn read_all(options: &TlsOptions) -> Result<TlsMaterial, TlsError> {
+    TlsMaterial::read(options, &primer_dial::tls::default_provider())
 }
 
-/// Returns options with a valid certificate, and their folder.
+/// Returns options with a valid certificate, and the directory that holds it.
 fn good(name: &str) -> (ScratchDir, Authority, TlsOptions) {
     let folder = ScratchDir::new(name);
     let mut authority = Authority::new("authority");
@@ -29,7 +29,7 @@ fn says(options: &TlsOptions, words: &[&str]) {
 }
 
 #[test]
-fn a_good_pair_is_read() {
+fn valid_certificate_and_key_load() {
     let (_folder, _, options) = good("good");
     let material = read_all(&options).unwrap();
     assert!(material.authorities.is_none() && material.revoked.is_empty());
@@ -38,7 +38,7 @@ fn a_good_pair_is_read() {
 }
 
 #[test]
-fn a_file_that_cannot_be_read_is_named() {
+fn unreadable_file_error_names_path() {
     let (folder, _, good) = good("unreadable");
     let missing = folder.file("gone.pem");
     says(&TlsOptions { key: missing.clone(), ..good.clone() }, &["failed to read", "gone.pem", "check the path"]);
@@ -50,7 +50,7 @@ fn a_file_that_cannot_be_read_is_named() {
 }
 
 #[test]
-fn a_file_without_what_it_should_have_says_what_it_has() {
+fn wrong_file_type_error_describes_contents() {
     let (folder, mut authority, good) = good("missing");
     let empty = write(&folder, "empty.pem", "");
     says(
@@ -73,14 +73,14 @@ fn a_file_without_what_it_should_have_says_what_it_has() {
     let authorities = write(&folder, "ca.pem", &authority.certificate_pem);
     let listed = TlsOptions { client_authorities: Some(authorities), revoked: Some(empty), ..good.clone() };
     says(&listed, &["no revocation list found in", "empty.pem", "BEGIN X509 CRL"]);
-    // Certificate and key may be in one file.
+    // The certificate and key may be in the same file.
     let issued = authority.server(&["one.example"]);
     let one = write(&folder, "one.pem", &format!("{}{}", issued.key_pem, issued.certificate_pem));
     read_all(&TlsOptions { certificates: one.clone(), key: one, ..good }).unwrap();
 }
 
 #[test]
-fn an_encrypted_key_says_how_to_decrypt_it() {
+fn encrypted_key_error_suggests_decrypt_command() {
     let (folder, _, good) = good("encrypted");
     let new = "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
     let old = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\nAAAA\n\
@@ -95,7 +95,7 @@ fn an_encrypted_key_says_how_to_decrypt_it() {
 }
 
 #[test]
-fn a_key_of_another_certificate_is_told_from_a_good_one() {
+fn mismatched_key_is_rejected() {
     let (folder, mut authority, good) = good("mismatch");
     let (_, key) = authority.server(&["other.example"]).write(&folder, "other");
     says(&TlsOptions { key, ..good.clone() }, &["other.key does not match", "server.pem"]);
@@ -105,7 +105,7 @@ fn a_key_of_another_certificate_is_told_from_a_good_one() {
 }
 
 #[test]
-fn der_and_damage_are_named() {
+fn der_and_corrupt_files_have_specific_errors() {
     let (folder, _, good) = good("der");
     let der = folder.file("server.der");
     fs::write(&der, [0x30, 0x82, 1, 2, 3]).unwrap();
@@ -131,7 +131,7 @@ fn der_and_damage_are_named() {
 }
 
 #[test]
-fn other_certificates_are_held_to_the_same() {
+fn sni_certificates_are_loaded_and_validated() {
     let (folder, mut authority, good) = good("others");
     let other = authority.server(&["other.example"]).write(&folder, "other");
     let options = TlsOptions { others: vec![other.clone()], ..good.clone() };
@@ -147,7 +147,7 @@ fn other_certificates_are_held_to_the_same() {
 }
 
 #[test]
-fn names_are_exact_or_stand_for_one_label() {
+fn sni_matches_exact_name_or_single_label_wildcard() {
     let (folder, mut authority, good) = good("names");
     let exact = authority.server(&["a.example", "10.0.0.1"]).write(&folder, "exact");
     let wide = authority.server(&["*.example"]).write(&folder, "wide");
@@ -165,7 +165,7 @@ fn names_are_exact_or_stand_for_one_label() {
 }
 
 #[test]
-fn what_does_not_go_together_is_refused() {
+fn client_cert_options_require_client_ca() {
     let (folder, authority, good) = good("options");
     let list = write(&folder, "list.pem", &authority.revoke(&[]));
     says(&TlsOptions { requires_certificate: true, ..good.clone() }, &["need a client CA"]);
@@ -173,7 +173,7 @@ fn what_does_not_go_together_is_refused() {
 }
 
 #[test]
-fn a_certificate_out_of_date_is_served() {
+fn expired_certificate_still_loads() {
     let (folder, mut authority, good) = good("expired");
     let (certificates, key) = authority.expired_server(&["broker.example"]).write(&folder, "old");
     let material = read_all(&TlsOptions { certificates, key, ..good }).unwrap();
@@ -181,7 +181,7 @@ fn a_certificate_out_of_date_is_served() {
 }
 
 #[test]
-fn the_digest_is_of_all_bytes() {
+fn digest_covers_all_files() {
     let (folder, authority, mut options) = good("digest");
     let before = read_all(&options).unwrap().digest;
     assert_eq!(read_all(&options).unwrap().digest, before);

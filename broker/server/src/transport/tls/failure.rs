@@ -5,7 +5,7 @@ use std::io;
 use primer_diagnostic::Diagnostic;
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
-/// Explains the cause of an error. The inner error of a TLS failure is a [`Diagnostic`].
+/// Adds an explanation to an error. For a TLS failure, the inner error is a [`Diagnostic`].
 pub(super) fn explain(error: io::Error) -> io::Error {
     let Some(cause) = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) else {
         return if error.kind() == io::ErrorKind::UnexpectedEof {
@@ -18,15 +18,15 @@ pub(super) fn explain(error: io::Error) -> io::Error {
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => Diagnostic::new("client is not using TLS")
             .with_hint("enable TLS in the client (mqtts://, wss:// or `--cafile`)"),
         Error::NoCertificatesPresented => "client certificate required, but none was sent".into(),
-        Error::InvalidCertificate(error) => refused(error).context("client certificate rejected"),
-        Error::AlertReceived(alert) => alert_of_client(*alert),
+        Error::InvalidCertificate(error) => explain_certificate_error(error).context("client certificate rejected"),
+        Error::AlertReceived(alert) => explain_client_alert(*alert),
         Error::PeerIncompatible(why) => format!("no TLS version or cipher suite in common ({why:?})").into(),
         other => format!("protocol error: {other}").into(),
     };
     io::Error::new(io::ErrorKind::InvalidData, explained)
 }
 
-fn alert_of_client(alert: AlertDescription) -> Diagnostic {
+fn explain_client_alert(alert: AlertDescription) -> Diagnostic {
     use AlertDescription::{
         BadCertificate, CertificateExpired, CertificateUnknown, DecryptError, UnknownCA, UnsupportedCertificate,
     };
@@ -40,7 +40,7 @@ fn alert_of_client(alert: AlertDescription) -> Diagnostic {
     }
 }
 
-fn refused(error: &CertificateError) -> Diagnostic {
+fn explain_certificate_error(error: &CertificateError) -> Diagnostic {
     use CertificateError::{
         BadSignature, Expired, ExpiredContext, InvalidPurpose, InvalidPurposeContext, NotValidYet, NotValidYetContext,
         Revoked, UnknownIssuer, UnknownRevocationStatus,

@@ -1,8 +1,9 @@
-//! Maximum Fragment Length (RFC 6066, 4): an extension with which devices with little memory limit the size of records.
+//! Support for Maximum Fragment Length (RFC 6066, 4), an extension that memory-constrained devices use to limit the
+//! record size.
 //!
-//! rustls neither reads nor answers the extension. Such devices (for example BearSSL in Tasmota) do not need the
-//! answer, but close the connection at the first record that is too large. This module therefore inspects the
-//! ClientHello, and limits the records for the client to the requested size.
+//! rustls neither reads nor acknowledges the extension. Such devices (for example BearSSL in Tasmota) don't need the
+//! acknowledgement, but close the connection at the first oversized record. This module therefore inspects the
+//! ClientHello and limits that client's records to the requested size.
 
 use std::{
     io,
@@ -12,11 +13,11 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Maximum number of inspected bytes in a ClientHello. Small devices send a few hundred.
+/// Maximum number of ClientHello bytes to inspect. Small devices send a few hundred.
 const LOOKED_AT_MAX: usize = 2048;
 const MAX_FRAGMENT_LENGTH: [u8; 2] = [0, 1];
 
-/// Stream that keeps a copy of its first bytes.
+/// A stream that keeps a copy of its first bytes.
 #[derive(Debug)]
 pub(super) struct RecordingStream<S> {
     pub(super) stream: S,
@@ -28,9 +29,9 @@ impl<S> RecordingStream<S> {
         Self { stream, seen: Vec::new() }
     }
 
-    /// Returns the maximum record size that the client has requested, in bytes of content, if any.
+    /// Returns the maximum record content size in bytes, if the client requested one.
     pub(super) fn fragment_bytes_max(&self) -> Option<usize> {
-        asked_for(&self.seen)
+        requested_fragment_len(&self.seen)
     }
 }
 
@@ -58,10 +59,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for RecordingStream<S> {
     }
 }
 
-/// Returns the value of the extension in the first record of a connection, a ClientHello (RFC 5246, 7.4.1.2).
-pub(crate) fn asked_for(record: &[u8]) -> Option<usize> {
+/// Returns the extension's value from a connection's first record, which is a ClientHello (RFC 5246, 7.4.1.2).
+pub(crate) fn requested_fragment_len(record: &[u8]) -> Option<usize> {
     let mut rest = record;
-    // Record header 5, type and length of the message 4, version 2, random 32.
+    // Skip the record header (5), message type and length (4), version (2) and random (32).
     take(&mut rest, 5 + 4 + 2 + 32)?;
     for length_bytes in [1, 2, 1] {
         take_with_length(&mut rest, length_bytes)?; // session, cipher suites, compression
@@ -100,14 +101,14 @@ mod tests {
     }
 
     #[test]
-    fn the_size_is_found_wherever_it_stands() {
+    fn extension_is_found_at_any_position() {
         for (code, bytes) in [(1, Some(512)), (2, Some(1024)), (3, Some(2048)), (4, Some(4096)), (0, None), (5, None)] {
-            assert_eq!(asked_for(&hello(&[0, 1, 0, 1, code])), bytes);
+            assert_eq!(requested_fragment_len(&hello(&[0, 1, 0, 1, code])), bytes);
             let whole = hello(&[0, 10, 0, 2, 0, 1, 0, 1, 0, 1, code, 0, 23, 0, 0]);
-            assert_eq!(asked_for(&whole), bytes);
-            (0..whole.len() - 4).for_each(|len| assert_eq!(asked_for(&whole[..len]), None, "{len}"));
+            assert_eq!(requested_fragment_len(&whole), bytes);
+            (0..whole.len() - 4).for_each(|len| assert_eq!(requested_fragment_len(&whole[..len]), None, "{len}"));
         }
-        assert_eq!(asked_for(&hello(&[0, 10, 0, 2, 0, 1])), None);
-        assert_eq!(asked_for(b"\x10\x0c\0\x04MQTT\x04\x02\0\x3c\0\0"), None);
+        assert_eq!(requested_fragment_len(&hello(&[0, 10, 0, 2, 0, 1])), None);
+        assert_eq!(requested_fragment_len(b"\x10\x0c\0\x04MQTT\x04\x02\0\x3c\0\0"), None);
     }
 }

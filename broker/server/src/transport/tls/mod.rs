@@ -1,8 +1,8 @@
-//! TLS of a listener: configuration from files, handshake, and reloading of files that have changed.
+//! TLS for a listener: loading the configuration from files, the handshake, and reloading changed files.
 //!
-//! The protocol is implemented by rustls, with an explicit `ring` provider, so the default provider of the process has
-//! no effect. rustls limits the messages of a handshake to 64 KiB. A connection buffers at most 64 KiB that the socket
-//! does not take. Renegotiation is refused, and early data is not offered.
+//! The protocol is implemented by rustls with an explicit `ring` provider, so the process-wide default provider has no
+//! effect. rustls limits handshake messages to 64 KiB. A connection buffers at most 64 KiB that the socket hasn't
+//! accepted. Renegotiation is rejected, and early data is not offered.
 
 mod failure;
 pub(super) mod fragments;
@@ -25,78 +25,78 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
 pub use self::stream::TlsStream;
-use self::{fragments::RecordingStream, stamps::Watch, version1::AlsoVersion1};
+use self::{fragments::RecordingStream, stamps::FileWatcher, version1::Version1Verifier};
 use super::{
-    certificates::{Material, TlsError, files},
+    certificates::{TlsError, TlsMaterial, files},
     server_names::ServerNames,
     subject::ClientName,
 };
 use crate::{
-    access::Credential, certificate_renewal::Renewal, diagnostics::expiry::Expiry, limits::TLS_UNSENT_BYTES_MAX,
-    options::TlsOptions,
+    access::Credential, certificate_renewal::RenewalResult, diagnostics::expiry::CertificateExpiry,
+    limits::TLS_UNSENT_BYTES_MAX, options::TlsOptions,
 };
 
-/// ALPN name for MQTT directly after the handshake.
+/// ALPN name for MQTT directly over TLS.
 pub const ALPN_MQTT: &str = "mqtt";
 
 /// ALPN name for MQTT over WebSocket.
 pub const ALPN_HTTP: &str = "http/1.1";
 
-/// TLS configuration of one listener. Clones share the configuration.
+/// One listener's TLS configuration. Clones share it.
 #[derive(Debug, Clone)]
-pub struct Tls(Arc<Shared>);
+pub struct Tls(Arc<TlsShared>);
 
 #[derive(Debug)]
-struct Shared {
+struct TlsShared {
     options: TlsOptions,
     alpn: &'static str,
     provider: Arc<CryptoProvider>,
-    serving: RwLock<Arc<Serving>>,
-    watch: Mutex<Watch>,
-    /// Locked while files are read, so that older contents cannot replace newer ones.
+    serving: RwLock<Arc<ActiveTlsConfig>>,
+    watch: Mutex<FileWatcher>,
+    /// Held while files are read, so older contents cannot replace newer ones.
     reading: Mutex<()>,
 }
 
-/// Configuration for new handshakes. Handshakes that have begun keep their configuration.
+/// The configuration for new handshakes. Those already in progress keep theirs.
 #[derive(Debug)]
-struct Serving {
+struct ActiveTlsConfig {
     config: Arc<ServerConfig>,
-    /// Configuration without ALPN, so that clients that offer only other protocols are not refused.
+    /// A configuration without ALPN, so clients that only offer other protocols aren't rejected.
     without_alpn: Arc<ServerConfig>,
     verifier: Arc<dyn ClientCertVerifier>,
     names: Arc<ServerNames>,
     expires_at_s: i64,
-    expiries: Vec<Expiry>,
+    expiries: Vec<CertificateExpiry>,
     digest: u64,
 }
 
 impl Tls {
     /// Reads the files. `alpn` is the protocol offered to clients: [`ALPN_MQTT`] or [`ALPN_HTTP`].
     ///
-    /// A certificate outside of its validity period causes a warning in the log, not an error.
+    /// A certificate outside its validity period logs a warning rather than failing.
     ///
     /// # Errors
-    /// The first fault in a file, or options that contradict each other.
+    /// Returns the first problem found in a file, or an error if the options contradict each other.
     pub fn load(options: &TlsOptions, alpn: &'static str) -> Result<Self, TlsError> {
         let provider = Arc::new(primer_dial::tls::default_provider());
-        let watch = Mutex::new(Watch::new(files(options)));
-        let serving = RwLock::new(Arc::new(Serving::load(options, alpn, &provider)?));
+        let watch = Mutex::new(FileWatcher::new(files(options)));
+        let serving = RwLock::new(Arc::new(ActiveTlsConfig::load(options, alpn, &provider)?));
         let options = options.clone();
         let reading = Mutex::new(());
-        Ok(Self(Arc::new(Shared { options, alpn, provider, serving, watch, reading })))
+        Ok(Self(Arc::new(TlsShared { options, alpn, provider, serving, watch, reading })))
     }
 
-    /// Reads all files again and uses them for new handshakes. Existing connections are not affected. Returns true if
-    /// the contents have changed; otherwise clients can still resume their TLS sessions. Blocks during disk access.
+    /// Rereads all files and uses them for new handshakes. Existing connections are not affected. Returns true if the
+    /// contents changed; if not, clients can still resume their TLS sessions. Blocks on disk I/O.
     ///
     /// # Errors
-    /// As for [`Tls::load`]. The previous configuration stays in use.
+    /// Fails in the same cases as [`Tls::load`]. The previous configuration stays in use.
     pub fn reload(&self) -> Result<bool, TlsError> {
         let _guard = self.0.reading.lock();
-        // Recorded before the files are read, so that the next check finds a change in between. Faulty files are
+        // Record this before reading the files, so the next check detects any change in between. Invalid files are
         // reported only once, until they change again.
         self.0.watch.lock().take(files(&self.0.options));
-        let fresh = Serving::load(&self.0.options, self.0.alpn, &self.0.provider)?;
+        let fresh = ActiveTlsConfig::load(&self.0.options, self.0.alpn, &self.0.provider)?;
         let mut serving = self.0.serving.write();
         let has_changed = fresh.digest != serving.digest;
         if has_changed {
@@ -105,37 +105,38 @@ impl Tls {
         Ok(has_changed)
     }
 
-    /// Returns true if [`Tls::reload`] is due: the files differ from those that were last read, and have not changed
-    /// since the previous call. Compares times, lengths and inodes, and follows links. Needs one `stat` per file, and
+    /// Returns true if [`Tls::reload`] is due, meaning the files differ from those last read and have not changed since
+    /// the previous call. Compares timestamps, lengths and inodes, and follows symlinks. Costs one `stat` per file, and
     /// is meant to be called every few seconds.
     #[must_use]
     pub fn files_changed(&self) -> bool {
         self.0.watch.lock().look(files(&self.0.options))
     }
 
-    /// Returns the expiry of the listener's own certificate, in seconds since 1970. Negative for dates before 1970.
+    /// Returns when the listener's own certificate expires, in Unix seconds. Negative for dates before 1970.
     #[must_use]
     pub fn expires_at_s(&self) -> i64 {
         self.0.serving.read().expires_at_s
     }
 
-    /// Passes the default certificate to `check`, and serves the replacement that it returns. Returns its problem.
-    pub(crate) fn renew(&self, check: impl FnOnce(&Path, &[u8]) -> Renewal) -> Option<Diagnostic> {
+    /// Passes the default certificate to `check`, and serves any replacement it returns. Returns the problem it
+    /// reports, if any.
+    pub(crate) fn renew(&self, check: impl FnOnce(&Path, &[u8]) -> RenewalResult) -> Option<Diagnostic> {
         let names = Arc::clone(&self.0.serving.read().names);
-        let Renewal { certificate, problem } = check(&self.0.options.certificates, names.default_certificate()?);
+        let RenewalResult { certificate, problem } = check(&self.0.options.certificates, names.default_certificate()?);
         names.set_renewed(certificate);
         problem
     }
 
-    pub(crate) fn expiries(&self) -> Vec<Expiry> {
+    pub(crate) fn expiries(&self) -> Vec<CertificateExpiry> {
         self.0.serving.read().expiries.clone()
     }
 
-    /// Performs the handshake. Returns the name of the client if it has a certificate from one of the authorities. The
-    /// caller limits the time.
+    /// Performs the handshake. Also returns the client's name if it has a certificate from a trusted CA. The caller
+    /// applies the timeout.
     ///
     /// # Errors
-    /// Reason for the log why the handshake failed. The client has been informed as far as TLS allows.
+    /// Returns the reason the handshake failed, for logging. The client has been notified as far as TLS allows.
     pub async fn accept<S>(&self, stream: S) -> io::Result<(TlsStream<S>, Option<ClientName>)>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -163,7 +164,8 @@ impl Tls {
         Ok((TlsStream::new(stream), name.map(|name| ClientName { credential, ..name })))
     }
 
-    /// Returns a credential that ends when the files, which had `digest` at the handshake, refuse a client's chain.
+    /// Returns a credential that becomes invalid once the files change and no longer accept the client's chain.
+    /// `digest` is their digest at the time of the handshake.
     fn credential(&self, digest: u64, chain: &[CertificateDer<'static>]) -> Credential {
         let Some((own, others)) = chain.split_first() else { return Credential::default() };
         let own = own.clone();
@@ -176,10 +178,10 @@ impl Tls {
     }
 }
 
-impl Serving {
+impl ActiveTlsConfig {
     fn load(options: &TlsOptions, alpn: &str, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
-        let Material { names, authorities, revoked, expires_at_s, expiries, digest } =
-            Material::read(options, provider)?;
+        let TlsMaterial { names, authorities, revoked, expires_at_s, expiries, digest } =
+            TlsMaterial::read(options, provider)?;
         let versions: &[&SupportedProtocolVersion] = if options.only_tls13 { &[&TLS13] } else { &[&TLS13, &TLS12] };
         let unusable = |path: &Path, why: String| TlsError::Damaged {
             path: path.to_owned(),
@@ -193,7 +195,7 @@ impl Serving {
             None => WebPkiClientVerifier::no_client_auth(),
             Some(authorities) => {
                 // Only the client's own certificate is checked for revocation, as with OpenSSL's CRL_CHECK. This
-                // requires a list from its own authority. Lists from higher authorities are rarely available.
+                // requires a list from its issuing CA. Lists from CAs higher up the chain are rarely available.
                 let mut roots = RootCertStore::empty();
                 roots.add_parsable_certificates(authorities.iter().cloned());
                 let mut verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(provider))
@@ -206,8 +208,8 @@ impl Serving {
                 let path = path.unwrap_or(&options.certificates);
                 let inner = verifier.build().map_err(|error| unusable(path, error.to_string()))?;
                 let algorithms = provider.signature_verification_algorithms;
-                let version1 = primer_dial::tls::Version1 { authorities, revoked, algorithms };
-                Arc::new(AlsoVersion1 { inner, version1 })
+                let version1 = primer_dial::tls::X509V1Verifier { authorities, revoked, algorithms };
+                Arc::new(Version1Verifier { inner, version1 })
             }
         };
         let builder = builder.with_client_cert_verifier(Arc::clone(&verifier));

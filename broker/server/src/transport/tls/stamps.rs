@@ -1,13 +1,13 @@
-//! Detection of changed files without reading them.
+//! Detects changed files without reading them.
 
 use std::{fs, io, os::unix::fs::MetadataExt as _, path::Path};
 
-/// Metadata of a file. Links are followed, because certificates are often renewed by changing a link.
+/// A file's metadata. Symlinks are followed, because certificates are often renewed by repointing one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Stamp(Option<Facts>);
+struct FileStamp(Option<FileMetadata>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Facts {
+struct FileMetadata {
     device: u64,
     inode: u64,
     bytes: u64,
@@ -16,9 +16,9 @@ struct Facts {
     changed: (i64, i64),
 }
 
-impl Stamp {
+impl FileStamp {
     fn of(path: &Path) -> Self {
-        let facts = |data: fs::Metadata| Facts {
+        let facts = |data: fs::Metadata| FileMetadata {
             device: data.dev(),
             inode: data.ino(),
             bytes: data.len(),
@@ -30,16 +30,16 @@ impl Stamp {
     }
 }
 
-/// Metadata of the files when they were last read, and at the last check.
+/// The files' metadata when they were last read, and at the last check.
 #[derive(Debug)]
-pub(super) struct Watch {
-    read: Vec<Stamp>,
-    seen: Vec<Stamp>,
+pub(super) struct FileWatcher {
+    read: Vec<FileStamp>,
+    seen: Vec<FileStamp>,
 }
 
-impl Watch {
+impl FileWatcher {
     pub(super) fn new<'a>(files: impl Iterator<Item = &'a Path>) -> Self {
-        let read: Vec<_> = files.map(Stamp::of).collect();
+        let read: Vec<_> = files.map(FileStamp::of).collect();
         Self { seen: read.clone(), read }
     }
 
@@ -48,10 +48,10 @@ impl Watch {
         *self = Self::new(files);
     }
 
-    /// Returns true if the files have changed since they were read, but not since the last check, so that no file is
+    /// Returns true if the files have changed since they were read, but not since the last check, which means none is
     /// still being written.
     pub(super) fn look<'a>(&mut self, files: impl Iterator<Item = &'a Path>) -> bool {
-        let now: Vec<_> = files.map(Stamp::of).collect();
+        let now: Vec<_> = files.map(FileStamp::of).collect();
         let is_steady = now == self.seen;
         let is_new = now != self.read;
         self.seen = now;
@@ -66,12 +66,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_counts_when_two_looks_have_seen_it() {
+    fn change_is_reported_once_stable() {
         let folder = ScratchDir::new("two");
         let file = folder.file("a");
         fs::write(&file, "1").unwrap();
         let files = || [file.as_path()].into_iter();
-        let mut watch = Watch::new(files());
+        let mut watch = FileWatcher::new(files());
         assert!(!watch.look(files()));
         fs::write(&file, "22").unwrap();
         assert!(!watch.look(files()), "it may be half-way");
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_is_turned_is_a_change() {
+    fn retargeted_symlink_is_detected() {
         let folder = ScratchDir::new("link");
         let first = folder.file("1");
         let second = folder.file("2");
@@ -93,7 +93,7 @@ mod tests {
         fs::write(&second, "same").unwrap();
         std::os::unix::fs::symlink(&first, &link).unwrap();
         let files = || [link.as_path()].into_iter();
-        let mut watch = Watch::new(files());
+        let mut watch = FileWatcher::new(files());
         fs::remove_file(&link).unwrap();
         assert!(!watch.look(files()), "it is gone for a moment");
         std::os::unix::fs::symlink(&second, &link).unwrap();
@@ -102,13 +102,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_put_back_is_no_change() {
+    fn reverted_change_is_ignored() {
         let folder = ScratchDir::new("back");
         let file = folder.file("a");
         let aside = folder.file("b");
         fs::write(&file, "1").unwrap();
         let missing = || [aside.as_path()].into_iter();
-        let mut watch = Watch::new(missing());
+        let mut watch = FileWatcher::new(missing());
         fs::write(&aside, "1").unwrap();
         assert!(!watch.look(missing()));
         fs::remove_file(&aside).unwrap();

@@ -1,4 +1,4 @@
-//! Byte stream inside TLS.
+//! The byte stream inside a TLS connection.
 
 use std::{
     io::{self, IoSlice, Write},
@@ -8,9 +8,9 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// TLS connection after its handshake.
+/// A TLS connection that has completed its handshake.
 ///
-/// Most devices close the socket without a `close_notify`. This counts as a normal close, because every MQTT packet
+/// Most devices close the socket without a `close_notify`. This is treated as a normal close, because every MQTT packet
 /// contains its own length. Shutting down the stream sends a `close_notify`.
 ///
 /// Each write begins a new record. Records are buffered until a flush or until the buffer is full, so that consecutive
@@ -25,7 +25,7 @@ impl<S> TlsStream<S> {
         Self { inner }
     }
 
-    /// Returns the stream below TLS.
+    /// Returns the underlying stream.
     pub fn get_ref(&self) -> &S {
         self.inner.get_ref().0
     }
@@ -36,7 +36,7 @@ impl<S> TlsStream<S> {
         self.inner.get_ref().1.alpn_protocol()
     }
 
-    /// Returns the version and the cipher suite for the log: `TLSv1_3 TLS13_AES_256_GCM_SHA384`.
+    /// Returns the version and cipher suite for logging, such as `TLSv1_3 TLS13_AES_256_GCM_SHA384`.
     #[must_use]
     pub fn cipher(&self) -> String {
         let session = self.inner.get_ref().1;

@@ -1,10 +1,10 @@
-//! Handshakes with a rustls client, and with bytes that are not TLS.
+//! Handshake tests using a rustls client, and using input that is not TLS.
 
 use std::{fs, path::Path, sync::Arc};
 
 use primer_harness::{
     ScratchDir,
-    certificates::{Authority, Issued, write},
+    certificates::{Authority, IssuedCertificate, write},
 };
 use rustls::{
     ClientConfig, RootCertStore,
@@ -20,7 +20,7 @@ use super::*;
 type ClientStream = tokio_rustls::client::TlsStream<DuplexStream>;
 type Accepted = io::Result<(TlsStream<DuplexStream>, Option<ClientName>)>;
 
-/// Files of a listener, and the authority of all certificates.
+/// A listener's files, and the CA that issues all the certificates.
 pub(super) struct Setup {
     folder: ScratchDir,
     pub(super) authority: Authority,
@@ -35,8 +35,8 @@ impl Setup {
         Self { folder, authority, options: TlsOptions { certificates, key, ..TlsOptions::default() } }
     }
 
-    /// Adds an authority for client certificates to the listener.
-    pub(super) fn knows_clients(mut self, requires_certificate: bool) -> Self {
+    /// Configures the listener with a CA for client certificates.
+    pub(super) fn with_client_ca(mut self, requires_certificate: bool) -> Self {
         self.options.client_authorities = Some(write(&self.folder, "ca.pem", &self.authority.certificate_pem));
         self.options.requires_certificate = requires_certificate;
         self
@@ -55,7 +55,6 @@ impl Setup {
     }
 }
 
-/// Options of a test client.
 pub(super) struct Client {
     roots: RootCertStore,
     identity: Option<(CertificateDer<'static>, PrivateKeyDer<'static>)>,
@@ -73,19 +72,19 @@ impl Client {
         Self { roots, identity: None, alpn: Vec::new(), versions, host: "broker.example", resumption: None }
     }
 
-    pub(super) fn with(mut self, issued: &Issued) -> Self {
+    pub(super) fn with(mut self, issued: &IssuedCertificate) -> Self {
         let certificate = CertificateDer::from_pem_slice(issued.certificate_pem.as_bytes()).unwrap();
         self.identity = Some((certificate, PrivateKeyDer::from_pem_slice(issued.key_pem.as_bytes()).unwrap()));
         self
     }
 
-    pub(super) fn speaking(mut self, version: &'static SupportedProtocolVersion) -> Self {
+    pub(super) fn with_tls_version(mut self, version: &'static SupportedProtocolVersion) -> Self {
         self.versions = vec![version];
         self
     }
 
-    /// Replaces the key of the client's certificate with the key of another one.
-    pub(super) fn take_key_of(&mut self, issued: &Issued) {
+    /// Replaces the client's private key with another certificate's.
+    pub(super) fn use_key_from(&mut self, issued: &IssuedCertificate) {
         if let Some((_, key)) = &mut self.identity {
             *key = PrivateKeyDer::from_pem_slice(issued.key_pem.as_bytes()).unwrap();
         }
@@ -97,7 +96,7 @@ impl Client {
             .unwrap()
             .with_root_certificates(self.roots);
         let mut config = match self.identity {
-            // Certificate and key are not compared, because a malicious client does not compare them either.
+            // Don't check that the key matches the certificate, because a malicious client wouldn't either.
             Some((certificate, key)) => {
                 let key = primer_dial::tls::default_provider().key_provider.load_private_key(key).unwrap();
                 let certified = CertifiedKey::new(vec![certificate], key);
@@ -124,7 +123,7 @@ impl Client {
         (client.unwrap(), server, name)
     }
 
-    /// Connects, expects a refusal by the listener, and returns the listener's error.
+    /// Connects, expects the listener to reject the client, and returns its error.
     pub(super) async fn refused(self, tls: &Tls) -> String {
         let error = self.connect(tls).await.1.map(|_| ()).unwrap_err();
         primer_diagnostic::with_inline_hint(&crate::transport::origin::tls_failure(error))
@@ -143,11 +142,11 @@ pub(super) async fn connect(
 }
 
 #[tokio::test]
-async fn bytes_go_both_ways_in_both_versions() {
+async fn data_round_trips_over_tls_1_2_and_1_3() {
     let setup = Setup::new("both");
     let tls = setup.load();
     for (version, named) in [(&TLS13, "TLSv1_3 "), (&TLS12, "TLSv1_2 ")] {
-        let (mut client, mut server, name) = setup.client().speaking(version).connected(&tls).await;
+        let (mut client, mut server, name) = setup.client().with_tls_version(version).connected(&tls).await;
         assert_eq!(name, None);
         assert!(server.cipher().starts_with(named), "{}", server.cipher());
         client.write_all(b"connect").await.unwrap();
@@ -161,17 +160,17 @@ async fn bytes_go_both_ways_in_both_versions() {
 }
 
 #[tokio::test]
-async fn tls_1_2_can_be_refused() {
+async fn only_tls13_rejects_tls_1_2() {
     let mut setup = Setup::new("only13");
     setup.options.only_tls13 = true;
     let tls = setup.load();
-    let error = setup.client().speaking(&TLS12).refused(&tls).await;
+    let error = setup.client().with_tls_version(&TLS12).refused(&tls).await;
     assert!(error.contains("no TLS version or cipher suite in common"), "{error}");
     setup.client().connected(&tls).await;
 }
 
 #[tokio::test]
-async fn a_protocol_is_offered_and_not_required() {
+async fn alpn_is_offered_but_optional() {
     let setup = Setup::new("alpn");
     let tls = setup.load();
     let offers: [(&[&str], Option<&str>); 4] =
@@ -185,7 +184,7 @@ async fn a_protocol_is_offered_and_not_required() {
 }
 
 #[tokio::test]
-async fn a_farewell_is_said_and_not_waited_for() {
+async fn close_notify_is_sent_but_not_required() {
     let setup = Setup::new("farewell");
     let tls = setup.load();
     let (mut client, mut server, _) = setup.client().connected(&tls).await;
@@ -204,7 +203,7 @@ async fn a_farewell_is_said_and_not_waited_for() {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_read_is_waited_for() {
+async fn slow_reader_applies_backpressure() {
     let setup = Setup::new("pressure");
     let (mut client, mut server, _) = setup.client().connected(&setup.load()).await;
     let sent = vec![7; 1_000_000];
@@ -233,12 +232,12 @@ async fn a_client_that_does_not_read_is_waited_for() {
 }
 
 #[tokio::test]
-async fn the_name_of_a_client_is_that_of_its_certificate() {
-    let mut setup = Setup::new("name").knows_clients(true);
+async fn client_name_comes_from_certificate() {
+    let mut setup = Setup::new("name").with_client_ca(true);
     let device = setup.authority.client("sensor 7, north", Some("Example"));
     let tls = setup.load();
     for version in [&TLS13, &TLS12] {
-        let client = setup.client().with(&device).speaking(version);
+        let client = setup.client().with(&device).with_tls_version(version);
         let name = client.connected(&tls).await.2.unwrap();
         assert_eq!(name.common.as_deref(), Some("sensor 7, north"));
         assert_eq!(name.subject, "CN=sensor 7\\, north,O=Example");
@@ -246,16 +245,16 @@ async fn the_name_of_a_client_is_that_of_its_certificate() {
 }
 
 #[tokio::test]
-async fn a_name_with_a_control_character_is_no_users() {
-    let mut setup = Setup::new("control").knows_clients(true);
+async fn common_name_with_control_character_is_ignored() {
+    let mut setup = Setup::new("control").with_client_ca(true);
     let device = setup.authority.client("admin\0.example", None);
     let name = setup.client().with(&device).connected(&setup.load()).await.2.unwrap();
     assert_eq!((name.common, name.subject.as_str()), (None, "CN=admin\\00.example"));
 }
 
 #[tokio::test]
-async fn certificates_of_clients_are_required_or_welcome() {
-    let mut setup = Setup::new("required").knows_clients(true);
+async fn client_certificate_can_be_required_or_optional() {
+    let mut setup = Setup::new("required").with_client_ca(true);
     let device = setup.authority.client("device", None);
     let tls = setup.load();
     let error = setup.client().refused(&tls).await;
@@ -267,9 +266,9 @@ async fn certificates_of_clients_are_required_or_welcome() {
 }
 
 #[tokio::test]
-async fn certificates_that_do_not_count_are_refused_with_the_reason() {
+async fn invalid_client_certificates_are_rejected_with_reason() {
     for requires in [true, false] {
-        let mut setup = Setup::new("refused").knows_clients(requires);
+        let mut setup = Setup::new("refused").with_client_ca(requires);
         let mut others = Authority::new("authority"); // the same name with another key
         let cases = [
             (others.client("device", None), "the signature is invalid"),
@@ -287,8 +286,8 @@ async fn certificates_that_do_not_count_are_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_revoked_certificate_is_refused_from_the_next_reload_on() {
-    let mut setup = Setup::new("revoked").knows_clients(true);
+async fn revoked_certificate_is_rejected_after_reload() {
+    let mut setup = Setup::new("revoked").with_client_ca(true);
     let good = setup.authority.client("good", None);
     let bad = setup.authority.client("bad", None);
     let list = write(setup.path(), "list.pem", &setup.authority.revoke(&[]));
@@ -306,14 +305,14 @@ async fn a_revoked_certificate_is_refused_from_the_next_reload_on() {
     let error = connect(&config, host, &tls).await.1.map(|_| ()).unwrap_err().to_string();
     assert!(error.contains("certificate has been revoked"), "{error}");
     setup.client().with(&good).connected(&tls).await;
-    // The existing connection continues.
+    // The existing connection keeps working.
     client.write_all(b"x").await.unwrap();
     assert_eq!(server.read_u8().await.unwrap(), b'x');
 }
 
 #[tokio::test]
-async fn a_list_of_another_authority_does_not_do() {
-    let mut setup = Setup::new("unlisted").knows_clients(true);
+async fn crl_from_other_ca_is_insufficient() {
+    let mut setup = Setup::new("unlisted").with_client_ca(true);
     let list = write(setup.path(), "list.pem", &Authority::new("another").revoke(&[]));
     setup.options.revoked = Some(list);
     let device = setup.authority.client("device", None);
@@ -322,7 +321,7 @@ async fn a_list_of_another_authority_does_not_do() {
 }
 
 #[tokio::test]
-async fn a_reload_serves_the_new_certificate_and_keeps_the_old_one_on_an_error() {
+async fn reload_swaps_certificate_or_keeps_old_on_error() {
     let mut setup = Setup::new("reload");
     let tls = setup.load();
     let copy = tls.clone();
@@ -343,7 +342,7 @@ async fn a_reload_serves_the_new_certificate_and_keeps_the_old_one_on_an_error()
 }
 
 #[tokio::test]
-async fn a_look_at_the_files_says_when_to_reload() {
+async fn files_changed_signals_when_to_reload() {
     let mut setup = Setup::new("look");
     let tls = setup.load();
     assert!(!tls.files_changed() && !tls.files_changed());
@@ -361,7 +360,7 @@ async fn a_look_at_the_files_says_when_to_reload() {
 }
 
 #[tokio::test]
-async fn the_certificate_is_that_of_the_name_asked_for() {
+async fn sni_selects_certificate() {
     let mut setup = Setup::new("sni");
     let other = setup.authority.server(&["*.other.example"]).write(setup.path(), "other");
     setup.options.others.push(other);
@@ -375,13 +374,13 @@ async fn the_certificate_is_that_of_the_name_asked_for() {
 }
 
 #[tokio::test]
-async fn a_client_without_the_authority_is_explained() {
+async fn client_missing_ca_gets_hint() {
     let setup = Setup::new("untrusted");
     let error = Client::new(&Authority::new("another").certificate_pem).refused(&setup.load()).await;
     assert!(error.contains("configure the client with the CA certificate"), "{error}");
 }
 
-/// Returns the listener's error for these bytes from a client that then stops sending.
+/// Sends these bytes, closes the write side, and returns the listener's error.
 async fn sent(tls: &Tls, bytes: &[u8]) -> String {
     let (mut client, server) = duplex(1 << 20);
     client.write_all(bytes).await.unwrap();
@@ -390,7 +389,7 @@ async fn sent(tls: &Tls, bytes: &[u8]) -> String {
 }
 
 #[tokio::test]
-async fn what_is_no_tls_is_named() {
+async fn non_tls_input_has_descriptive_error() {
     let setup = Setup::new("plain");
     let tls = setup.load();
     let cases: [(&[u8], &str); 6] = [
@@ -408,9 +407,9 @@ async fn what_is_no_tls_is_named() {
 }
 
 #[tokio::test]
-async fn a_hello_without_an_end_is_bounded() {
+async fn oversized_client_hello_is_rejected() {
     let setup = Setup::new("endless");
-    // A ClientHello of 16 MiB in records of 16 KiB, of which one megabyte is sent.
+    // A 16 MiB ClientHello in 16 KiB records, of which one megabyte is sent.
     let mut bytes = vec![0x16, 3, 1, 0x40, 0, 1, 0xff, 0xff, 0xff];
     bytes.extend([0; 0x4000 - 4]);
     for _ in 0..60 {
@@ -422,7 +421,7 @@ async fn a_hello_without_an_end_is_bounded() {
 }
 
 #[tokio::test]
-async fn a_handshake_byte_by_byte_is_as_good() {
+async fn handshake_succeeds_byte_by_byte() {
     let setup = Setup::new("slow");
     let tls = setup.load();
     let (client, near) = duplex(16 * 1024);

@@ -1,8 +1,8 @@
-//! Client certificates of X.509 version 1, which many devices from mosquitto installations have.
+//! Support for X.509 version 1 client certificates, which are common on devices from mosquitto installations.
 
 use std::sync::Arc;
 
-use primer_dial::tls::Version1;
+use primer_dial::tls::X509V1Verifier;
 use rustls::{
     DigitallySignedStruct, DistinguishedName, Error, ProtocolVersion, SignatureScheme,
     client::danger::HandshakeSignatureValid,
@@ -10,14 +10,14 @@ use rustls::{
     server::danger::{ClientCertVerified, ClientCertVerifier},
 };
 
-/// Verifier that accepts certificates of version 1, and passes all others to another verifier.
+/// A verifier that accepts version 1 certificates, and delegates all others to an inner verifier.
 #[derive(Debug)]
-pub(super) struct AlsoVersion1 {
+pub(super) struct Version1Verifier {
     pub(super) inner: Arc<dyn ClientCertVerifier>,
-    pub(super) version1: Version1,
+    pub(super) version1: X509V1Verifier,
 }
 
-impl ClientCertVerifier for AlsoVersion1 {
+impl ClientCertVerifier for Version1Verifier {
     fn client_auth_mandatory(&self) -> bool {
         self.inner.client_auth_mandatory()
     }

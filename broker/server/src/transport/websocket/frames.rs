@@ -1,4 +1,4 @@
-//! Frames of RFC 6455 on the server side: decoding in place, and encoding.
+//! Server-side RFC 6455 framing: in-place decoding, and encoding.
 //!
 //! ```text
 //! byte 0     fin, three reserved bits (no extension is ever agreed on), opcode (4 bits)
@@ -36,7 +36,7 @@ impl Opcode {
     }
 }
 
-/// Status code of a close frame; `None` for a frame without one.
+/// A close frame's status code, or `None` if it has none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Close(Option<u16>);
 
@@ -72,16 +72,16 @@ impl Close {
     }
 }
 
-/// End of the data from a client.
+/// Why the client's data ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct End {
-    /// Rule that the client has broken; `None` if the client has closed.
+pub(super) struct StreamEnd {
+    /// The protocol violation, or `None` if the client closed normally.
     pub(super) fault: Option<&'static str>,
-    /// Close frame for the client, with the client's own status code or the code of the fault.
+    /// The close frame to send back, with either the client's own status code or the code for the violation.
     pub(super) answer: Close,
 }
 
-impl End {
+impl StreamEnd {
     fn fault(why: &'static str) -> Self {
         Self { fault: Some(why), answer: Close::PROTOCOL_ERROR }
     }
@@ -91,26 +91,26 @@ impl End {
     }
 }
 
-/// Returns the header of an unfragmented frame with at most 65,535 bytes. Frames from a server have no mask.
-pub(super) fn head(opcode: Opcode, payload_bytes: usize) -> Head {
+/// Returns the header for an unfragmented frame of at most 65,535 bytes. Server frames are not masked.
+pub(super) fn head(opcode: Opcode, payload_bytes: usize) -> FrameHeader {
     let first = 0x80 | opcode as u8;
     match u8::try_from(payload_bytes) {
-        Ok(length @ ..=125) => Head { bytes: [first, length, 0, 0], len: 2 },
+        Ok(length @ ..=125) => FrameHeader { bytes: [first, length, 0, 0], len: 2 },
         _ => {
             let [high, low] = u16::try_from(payload_bytes).unwrap_or(u16::MAX).to_be_bytes();
-            Head { bytes: [first, 126, high, low], len: 4 }
+            FrameHeader { bytes: [first, 126, high, low], len: 4 }
         }
     }
 }
 
-/// Frame header, as returned by [`head`].
+/// A frame header, as returned by [`head`].
 #[derive(Debug)]
-pub(super) struct Head {
+pub(super) struct FrameHeader {
     bytes: [u8; 4],
     len: usize,
 }
 
-impl std::ops::Deref for Head {
+impl std::ops::Deref for FrameHeader {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -118,34 +118,34 @@ impl std::ops::Deref for Head {
     }
 }
 
-/// Returns a control frame from the server. The payload must have at most 125 bytes.
+/// Builds a server control frame. The payload must be at most 125 bytes.
 pub(super) fn control(opcode: Opcode, payload: &[u8]) -> Vec<u8> {
     let mut frame = head(opcode, payload.len()).to_vec();
     frame.extend_from_slice(payload);
     frame
 }
 
-/// Decoder for a client's frames, which may arrive in pieces of any size.
+/// Decodes a client's frames, which may arrive in chunks of any size.
 #[derive(Debug, Default)]
-pub(super) struct Decoder {
-    /// Frame header that is being read. The first `head_len` bytes have arrived.
+pub(super) struct FrameDecoder {
+    /// The frame header being read. The first `head_len` bytes have arrived.
     head: [u8; HEAD_BYTES_MAX],
     head_len: u8,
-    /// Number of bytes that are missing from the payload of the present frame. `mask` is the mask for the next bytes.
+    /// Number of payload bytes remaining in the current frame. `mask` applies to the next bytes.
     left: u64,
     mask: [u8; 4],
     /// Type of the control frame whose payload is being read.
     control: Option<Opcode>,
-    /// Payload of the control frame so far.
+    /// The control frame payload received so far.
     payload: Vec<u8>,
-    /// True while a binary message has begun and not ended.
+    /// True in the middle of a fragmented binary message.
     is_in_message: bool,
 }
 
-impl Decoder {
-    /// Moves the payload of data frames to the start of `bytes`. Returns the length of this payload, the payload of the
-    /// last ping, and the end if it has arrived. After the end, there is nothing to decode.
-    pub(super) fn decode(&mut self, bytes: &mut [u8]) -> (usize, Option<Vec<u8>>, Option<End>) {
+impl FrameDecoder {
+    /// Moves the payload of data frames to the start of `bytes`. Returns that payload's length, the last ping's
+    /// payload, and the end of the stream if it was reached. Nothing can be decoded after the end.
+    pub(super) fn decode(&mut self, bytes: &mut [u8]) -> (usize, Option<Vec<u8>>, Option<StreamEnd>) {
         let mut at = 0;
         let mut kept = 0;
         let mut ping = None;
@@ -153,7 +153,7 @@ impl Decoder {
             if self.left == 0 {
                 let Some(byte) = bytes.get(at).copied() else { break };
                 at += 1;
-                match self.take_head_byte(byte) {
+                match self.push_header_byte(byte) {
                     Ok(true) if self.left == 0 => {} // complete, without a payload
                     Ok(_) => continue,
                     Err(end) => return (kept, ping, Some(end)),
@@ -180,7 +180,7 @@ impl Decoder {
             match opcode {
                 Opcode::Ping => ping = Some(payload),
                 Opcode::Close => {
-                    return (kept, ping, Some(Close::read(&payload).map_or_else(End::fault, End::closed)));
+                    return (kept, ping, Some(Close::read(&payload).map_or_else(StreamEnd::fault, StreamEnd::closed)));
                 }
                 _ => {}
             }
@@ -189,7 +189,7 @@ impl Decoder {
     }
 
     /// Adds a byte to the frame header. Returns true if the header is complete.
-    fn take_head_byte(&mut self, byte: u8) -> Result<bool, End> {
+    fn push_header_byte(&mut self, byte: u8) -> Result<bool, StreamEnd> {
         if let Some(place) = self.head.get_mut(usize::from(self.head_len)) {
             *place = byte;
             self.head_len += 1;
@@ -197,7 +197,7 @@ impl Decoder {
         let [first, second, rest @ ..] = &self.head;
         match self.head_len {
             1 => return Self::check_first(*first, self.is_in_message).map(|()| false),
-            2 if second & 0x80 == 0 => return Err(End::fault("WebSocket frame from client must be masked")),
+            2 if second & 0x80 == 0 => return Err(StreamEnd::fault("WebSocket frame from client must be masked")),
             _ => {}
         }
         let (length_bytes, length) = match second & 0x7f {
@@ -210,10 +210,10 @@ impl Decoder {
         }
         self.head_len = 0;
         if (length_bytes == 2 && length < 126) || (length_bytes == 8 && length <= u64::from(u16::MAX)) {
-            return Err(End::fault("WebSocket frame length is not minimally encoded"));
+            return Err(StreamEnd::fault("WebSocket frame length is not minimally encoded"));
         }
         if length >> 63 != 0 {
-            return Err(End::fault("invalid WebSocket frame length"));
+            return Err(StreamEnd::fault("invalid WebSocket frame length"));
         }
         let mask = rest.get(length_bytes..).and_then(|rest| rest.first_chunk());
         self.mask = mask.copied().unwrap_or_default();
@@ -222,7 +222,7 @@ impl Decoder {
         let opcode = Opcode::of(*first).filter(|opcode| opcode.is_control());
         self.control = opcode;
         match opcode {
-            Some(_) if length > CONTROL_BYTES_MAX => Err(End::fault("WebSocket control frame exceeds 125 bytes")),
+            Some(_) if length > CONTROL_BYTES_MAX => Err(StreamEnd::fault("WebSocket control frame exceeds 125 bytes")),
             Some(_) => Ok(true),
             None => {
                 self.is_in_message = !is_last;
@@ -232,29 +232,31 @@ impl Decoder {
     }
 
     /// Checks the first byte of a frame header.
-    fn check_first(first: u8, is_in_message: bool) -> Result<(), End> {
+    fn check_first(first: u8, is_in_message: bool) -> Result<(), StreamEnd> {
         if first & 0x70 != 0 {
-            return Err(End::fault("WebSocket frame has reserved bits set, but no extension was negotiated"));
+            return Err(StreamEnd::fault("WebSocket frame has reserved bits set, but no extension was negotiated"));
         }
         match Opcode::of(first) {
-            None => Err(End::fault("unknown WebSocket opcode")),
+            None => Err(StreamEnd::fault("unknown WebSocket opcode")),
             Some(Opcode::Text) => {
                 let fault = Some("received a WebSocket text frame, but MQTT requires binary frames [MQTT-6.0.0-1]");
-                Err(End { fault, answer: Close::UNSUPPORTED_DATA })
+                Err(StreamEnd { fault, answer: Close::UNSUPPORTED_DATA })
             }
             Some(Opcode::Binary) if is_in_message => {
-                Err(End::fault("expected a WebSocket continuation frame, but received a new message"))
+                Err(StreamEnd::fault("expected a WebSocket continuation frame, but received a new message"))
             }
-            Some(Opcode::Continuation) if !is_in_message => Err(End::fault("unexpected WebSocket continuation frame")),
+            Some(Opcode::Continuation) if !is_in_message => {
+                Err(StreamEnd::fault("unexpected WebSocket continuation frame"))
+            }
             Some(opcode) if opcode.is_control() && first & 0x80 == 0 => {
-                Err(End::fault("WebSocket control frame must not be fragmented"))
+                Err(StreamEnd::fault("WebSocket control frame must not be fragmented"))
             }
             Some(_) => Ok(()),
         }
     }
 }
 
-/// Removes the mask from a payload, and rotates the mask for the byte that comes next.
+/// Unmasks a payload, and rotates the mask for the next byte.
 fn unmask(payload: &mut [u8], mask: &mut [u8; 4]) {
     let key = u32::from_ne_bytes(*mask);
     let (quads, rest) = payload.as_chunks_mut::<4>();

@@ -1,8 +1,8 @@
-//! WebSocket handshake: the HTTP request from the client, and the response.
+//! The WebSocket handshake: the client's HTTP request and the response to it.
 //!
-//! The request is read into a limited buffer, in pieces of any size. `tungstenite` parses the headers and computes the
-//! key for the response. Extensions such as compression are never agreed on. `X-Forwarded-For` is ignored, because any
-//! client can send it; proxies use the PROXY header instead.
+//! The request is read into a bounded buffer, in chunks of any size. `tungstenite` parses the headers and computes the
+//! response key. Extensions such as compression are never negotiated. `X-Forwarded-For` is ignored because any client
+//! can send it; proxies use the PROXY header instead.
 
 use std::io;
 
@@ -34,13 +34,13 @@ use crate::{
 /// Headers that proxies add.
 const PROXIES_SAY: [&str; 5] = ["forwarded", "x-forwarded-for", "x-forwarded-host", "x-real-ip", "via"];
 
-/// Sub-protocols of MQTT in order of preference: `mqtt` [MQTT-6.0.0-4], and the one that MQTT 3.1 clients request.
+/// MQTT subprotocols in order of preference: `mqtt` [MQTT-6.0.0-4], then the one that MQTT 3.1 clients request.
 const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
 
-/// Maximum number of characters from a client in an error message.
+/// Maximum number of client-supplied characters in an error message.
 const SHOWN_CHARS_MAX: usize = 100;
 
-/// Reason why a WebSocket handshake failed. A client that uses HTTP has received a response.
+/// An error in the WebSocket handshake. If the client spoke HTTP, it has been sent a response.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WebSocketError {
@@ -50,7 +50,7 @@ pub enum WebSocketError {
     /// The client closed the connection before its request was complete.
     #[error("connection closed by client during WebSocket handshake")]
     Closed,
-    /// The client does not use HTTP.
+    /// The client is not speaking HTTP.
     #[error("expected a WebSocket upgrade request, but received {received}")]
     NotHttp {
         /// What the first bytes look like.
@@ -58,19 +58,19 @@ pub enum WebSocketError {
         /// Suggested fix.
         hint: &'static str,
     },
-    /// The HTTP request does not ask for a WebSocket, or is invalid.
+    /// The HTTP request is invalid, or is not a WebSocket upgrade.
     #[error("invalid WebSocket upgrade request: {0}")]
     NotWebSocket(String),
     /// The request is too large.
     #[error("WebSocket upgrade request exceeds {WEBSOCKET_HEAD_BYTES_MAX} bytes")]
     TooLarge,
-    /// The requested path is not the listener's.
+    /// The requested path doesn't match the listener's.
     #[error("unknown WebSocket path {0:?}")]
     WrongPath(String),
-    /// The client offers no sub-protocol of MQTT.
+    /// The client did not offer an MQTT subprotocol.
     #[error("client did not offer an MQTT WebSocket subprotocol (got {0:?})")]
     NoSubprotocol(String),
-    /// The origin of a web page is not allowed.
+    /// The web page's origin is not allowed.
     #[error("WebSocket origin {0:?} is not allowed")]
     WrongOrigin(String),
 }
@@ -85,16 +85,16 @@ impl Hint for WebSocketError {
     }
 }
 
-/// HTTP response that refuses the WebSocket.
-struct Refusal {
+/// An HTTP response that rejects the upgrade.
+struct HttpRejection {
     status: &'static str,
-    /// Additional header lines, each with its line end.
+    /// Additional header lines, each including its line terminator.
     lines: &'static str,
     body: String,
     error: WebSocketError,
 }
 
-impl Refusal {
+impl HttpRejection {
     fn new(status: &'static str, body: impl Into<String>, error: WebSocketError) -> Self {
         Self { status, lines: "", body: body.into(), error }
     }
@@ -110,11 +110,11 @@ impl Refusal {
     }
 }
 
-/// Reads a client's request and responds. The caller limits the time.
+/// Reads a client's upgrade request and responds. The caller applies the timeout.
 ///
 /// # Errors
-/// Reason why the handshake failed. A client that uses HTTP receives a status code and a line with a suggested fix:
-/// 400, 403 (origin), 404 (path), 405 (not GET), 426 (no WebSocket requested), 431 (too large).
+/// Returns the reason the handshake failed. An HTTP client is sent a status code and a one-line suggested fix: 400, 403
+/// (origin), 404 (path), 405 (not GET), 426 (no WebSocket requested) or 431 (too large).
 pub async fn accept<S>(mut stream: S, options: &WebSocketOptions) -> Result<WebSocket<S>, WebSocketError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -139,15 +139,15 @@ where
     }
 }
 
-/// Returns true if the request comes from a web page or through a proxy. Browsers send the origin of the page, and
-/// proxies add headers. Programs that connect directly do neither.
+/// Returns true if the request comes from a web page or through a proxy. Browsers send the page's origin, and proxies
+/// add headers. Programs that connect directly do neither.
 fn is_of_others(request: &Request) -> bool {
     let headers = request.headers();
     headers.contains_key(ORIGIN) || PROXIES_SAY.iter().any(|name| headers.contains_key(*name))
 }
 
-/// Reads to the empty line at the end of the request's headers. The outer error is not reported to the client.
-async fn read_request<S: AsyncRead + Unpin>(stream: &mut S) -> Result<Result<Request, Refusal>, WebSocketError> {
+/// Reads up to the blank line that ends the request headers. The outer error is not reported to the client.
+async fn read_request<S: AsyncRead + Unpin>(stream: &mut S) -> Result<Result<Request, HttpRejection>, WebSocketError> {
     let mut head = Vec::with_capacity(1024);
     loop {
         let before = head.len();
@@ -163,7 +163,7 @@ async fn read_request<S: AsyncRead + Unpin>(stream: &mut S) -> Result<Result<Req
             };
             return Err(WebSocketError::NotHttp { received, hint });
         }
-        if let Some(end) = end_of_head(&head, before) {
+        if let Some(end) = find_header_end(&head, before) {
             let rest = head.split_off(end);
             return Ok(parse(&head, &rest));
         }
@@ -173,17 +173,17 @@ async fn read_request<S: AsyncRead + Unpin>(stream: &mut S) -> Result<Result<Req
     }
 }
 
-/// Returns the length of the request's headers, if complete. Their end is not in the first `known` bytes.
-fn end_of_head(head: &[u8], known: usize) -> Option<usize> {
+/// Returns the length of the request headers if they are complete. The first `known` bytes have already been searched.
+fn find_header_end(head: &[u8], known: usize) -> Option<usize> {
     let from = known.saturating_sub(3);
     let fresh = head.get(from..)?;
     fresh.windows(4).position(|window| window == b"\r\n\r\n").map(|at| from + at + 4)
 }
 
-fn parse(head: &[u8], rest: &[u8]) -> Result<Request, Refusal> {
+fn parse(head: &[u8], rest: &[u8]) -> Result<Request, HttpRejection> {
     if !rest.is_empty() {
         let why = "unexpected data after the request headers";
-        return Err(Refusal::new("400 Bad Request", why, WebSocketError::NotWebSocket(why.to_owned())));
+        return Err(HttpRejection::new("400 Bad Request", why, WebSocketError::NotWebSocket(why.to_owned())));
     }
     match Request::try_parse(head) {
         Ok(Some((_, request))) => Ok(request),
@@ -191,37 +191,40 @@ fn parse(head: &[u8], rest: &[u8]) -> Result<Request, Refusal> {
         Err(Error::Protocol(ProtocolError::WrongHttpMethod)) => {
             let why = "request method must be GET";
             let error = WebSocketError::NotWebSocket(why.to_owned());
-            Err(Refusal { lines: "Allow: GET\r\n", ..Refusal::new("405 Method Not Allowed", why, error) })
+            Err(HttpRejection { lines: "Allow: GET\r\n", ..HttpRejection::new("405 Method Not Allowed", why, error) })
         }
         Err(error) => Err(malformed(&error.to_string())),
     }
 }
 
-fn malformed(why: &str) -> Refusal {
-    Refusal::new("400 Bad Request", why, WebSocketError::NotWebSocket(why.to_owned()))
+fn malformed(why: &str) -> HttpRejection {
+    HttpRejection::new("400 Bad Request", why, WebSocketError::NotWebSocket(why.to_owned()))
 }
 
-fn too_large() -> Refusal {
+fn too_large() -> HttpRejection {
     let body = format!("request must not exceed {WEBSOCKET_HEAD_BYTES_MAX} bytes");
-    Refusal::new("431 Request Header Fields Too Large", body, WebSocketError::TooLarge)
+    HttpRejection::new("431 Request Header Fields Too Large", body, WebSocketError::TooLarge)
 }
 
-/// Returns the response to a valid HTTP request, or the reason for a refusal.
-fn answer(request: &Request, options: &WebSocketOptions) -> Result<Vec<u8>, Refusal> {
+/// Returns the response to a valid HTTP request, or the rejection.
+fn answer(request: &Request, options: &WebSocketOptions) -> Result<Vec<u8>, HttpRejection> {
     let path = request.uri().path();
     if options.path != ANY_PATH && path != options.path {
         let body = format!("Not found. MQTT over WebSocket is available at {}", options.path);
-        return Err(Refusal::new("404 Not Found", body, WebSocketError::WrongPath(shown(path))));
+        return Err(HttpRejection::new("404 Not Found", body, WebSocketError::WrongPath(shown(path))));
     }
     if !request.headers().contains_key(UPGRADE) {
-        return Err(for_people(options));
+        return Err(browser_response(options));
     }
     check_origin(request, options)?;
     let mut response = create_response(request).map_err(|error| match error {
         Error::Protocol(ProtocolError::MissingSecWebSocketVersionHeader) => {
             let why = "WebSocket version must be 13";
             let error = WebSocketError::NotWebSocket(why.to_owned());
-            Refusal { lines: "Sec-WebSocket-Version: 13\r\n", ..Refusal::new("426 Upgrade Required", why, error) }
+            HttpRejection {
+                lines: "Sec-WebSocket-Version: 13\r\n",
+                ..HttpRejection::new("426 Upgrade Required", why, error)
+            }
         }
         other => malformed(&other.to_string()),
     })?;
@@ -232,18 +235,18 @@ fn answer(request: &Request, options: &WebSocketOptions) -> Result<Vec<u8>, Refu
     Ok(bytes)
 }
 
-/// Returns the response for people who open the address in a browser.
-fn for_people(options: &WebSocketOptions) -> Refusal {
+/// Returns the response shown to someone who opens the address in a browser.
+fn browser_response(options: &WebSocketOptions) -> HttpRejection {
     let path = if options.path == ANY_PATH { "any path" } else { &format!("path {}", options.path) };
     let body = format!(
         "This is the Primer MQTT broker. This port accepts MQTT over WebSocket ({path}, subprotocol mqtt) and does \
          not serve web pages."
     );
     let error = WebSocketError::NotWebSocket("missing Upgrade header".to_owned());
-    Refusal { lines: "Upgrade: websocket\r\n", ..Refusal::new("426 Upgrade Required", body, error) }
+    HttpRejection { lines: "Upgrade: websocket\r\n", ..HttpRejection::new("426 Upgrade Required", body, error) }
 }
 
-fn check_origin(request: &Request, options: &WebSocketOptions) -> Result<(), Refusal> {
+fn check_origin(request: &Request, options: &WebSocketOptions) -> Result<(), HttpRejection> {
     if options.origins.is_empty() {
         return Ok(());
     }
@@ -251,19 +254,19 @@ fn check_origin(request: &Request, options: &WebSocketOptions) -> Result<(), Ref
         let origin = String::from_utf8_lossy(origin.as_bytes());
         if !options.origins.iter().any(|allowed| allowed.trim_end_matches('/').eq_ignore_ascii_case(&origin)) {
             let body = "origin not allowed";
-            return Err(Refusal::new("403 Forbidden", body, WebSocketError::WrongOrigin(shown(&origin))));
+            return Err(HttpRejection::new("403 Forbidden", body, WebSocketError::WrongOrigin(shown(&origin))));
         }
     }
     Ok(())
 }
 
-/// Returns the preferred sub-protocol among those that the client offers, in one line or several [MQTT-6.0.0-3].
-fn choose_subprotocol(request: &Request) -> Result<&'static str, Refusal> {
+/// Returns the preferred subprotocol among those the client offers, on one or several lines [MQTT-6.0.0-3].
+fn choose_subprotocol(request: &Request) -> Result<&'static str, HttpRejection> {
     let lines = request.headers().get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|line| line.to_str().ok());
     let offered: Vec<&str> = lines.flat_map(|line| line.split(',')).map(str::trim).collect();
     SUBPROTOCOLS.into_iter().find(|name| offered.contains(name)).ok_or_else(|| {
         let body = "client must offer the mqtt subprotocol (Sec-WebSocket-Protocol: mqtt)";
-        Refusal::new("400 Bad Request", body, WebSocketError::NoSubprotocol(shown(&offered.join(", "))))
+        HttpRejection::new("400 Bad Request", body, WebSocketError::NoSubprotocol(shown(&offered.join(", "))))
     })
 }
 

@@ -1,9 +1,9 @@
 //! MQTT over WebSocket [MQTT-6.0.0-1]: a byte stream in binary frames.
 //!
-//! Frames are decoded in place, in the reader's own buffer, and the MQTT bytes are passed on as they arrive. Boundaries
-//! of frames and messages have no meaning [MQTT-6.0.0-2], so nothing is reassembled, and no length announced by a
-//! client uses memory. An idle connection has no buffer. Only two things are buffered: the rest of one frame that the
-//! socket did not take, and one control frame behind it.
+//! Frames are decoded in place in the reader's own buffer, and MQTT bytes are passed on as they arrive. Frame and
+//! message boundaries are irrelevant [MQTT-6.0.0-2], so nothing is reassembled, and a length declared by a client never
+//! allocates memory. An idle connection has no buffer. Only two things are ever buffered: the remainder of one frame
+//! that the socket did not accept, and one control frame behind it.
 
 mod frames;
 mod handshake;
@@ -17,33 +17,33 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use self::frames::{Close, Decoder, Opcode, head};
+use self::frames::{Close, FrameDecoder, Opcode, head};
 pub use self::handshake::{WebSocketError, accept};
 use crate::limits::{WEBSOCKET_FRAME_BYTES_MAX, WEBSOCKET_IDLE_READS_MAX};
 
-/// Server side of a WebSocket connection, after the handshake.
+/// The server side of a WebSocket connection that has completed its handshake.
 ///
-/// - Text frames and violations of RFC 6455 end the connection. The client receives a close frame (1003 or 1002).
-///   Reading returns an error with the reason once, and then the end of the stream.
-/// - Pings are answered. If several arrive while nothing can be sent, only the last one is answered. When the client
-///   closes, it receives an answer, and reading returns the end of the stream.
-/// - A write sends one binary frame with up to 65,535 bytes. If the socket takes only a part of the frame, the rest is
-///   buffered, and sent with the next write, read or flush. No further write is accepted before that.
-/// - Shutting down sends a close frame (1000) and shuts down the stream below.
+/// - Text frames and RFC 6455 violations close the connection. The client is sent a close frame (1003 or 1002). Reading
+///   returns an error with the reason once, and then EOF.
+/// - Pings are answered. If several arrive while nothing can be sent, only the last is answered. When the client sends
+///   a close frame, it gets one back, and reading returns EOF.
+/// - A write sends one binary frame of up to 65,535 bytes. If the socket accepts only part of it, the rest is buffered
+///   and sent on the next write, read or flush. No further write is accepted until then.
+/// - Shutting down sends a close frame (1000) and shuts down the underlying stream.
 #[derive(Debug)]
 pub struct WebSocket<S> {
     stream: S,
-    decoder: Decoder,
-    /// Rest of a frame that the stream has not taken completely. The first `sent` bytes have been sent.
+    decoder: FrameDecoder,
+    /// The remainder of a partially written frame. The first `sent` bytes have been sent.
     unsent: Vec<u8>,
     sent: usize,
-    /// Pong or close frame that is sent as soon as no other frame is in progress.
+    /// A pong or close frame to send as soon as no other frame is in progress.
     answer: Vec<u8>,
-    /// True once a close frame is waiting or sent. No other frame may follow.
+    /// True once a close frame has been queued or sent. No other frame may follow.
     has_closed: bool,
-    /// True once the client has closed or broken a rule. Further bytes are ignored.
+    /// True once the client has closed or violated the protocol. Further bytes are ignored.
     has_ended: bool,
-    /// Fault that ended the connection, until the reader has received the error.
+    /// The violation that ended the connection, until it has been reported to the reader.
     fault: Option<&'static str>,
     is_of_others: bool,
 }
@@ -52,7 +52,7 @@ impl<S> WebSocket<S> {
     pub(crate) fn new(stream: S) -> Self {
         Self {
             stream,
-            decoder: Decoder::default(),
+            decoder: FrameDecoder::default(),
             unsent: Vec::new(),
             sent: 0,
             answer: Vec::new(),
@@ -63,12 +63,13 @@ impl<S> WebSocket<S> {
         }
     }
 
-    /// Returns true if the client may act for somebody else: a proxy, or a browser that sends the origin of a web page.
+    /// Returns true if the client may be acting for someone else, because it is a proxy or a browser that sent a web
+    /// page's origin.
     pub const fn is_of_others(&self) -> bool {
         self.is_of_others
     }
 
-    /// Returns the stream below WebSocket.
+    /// Returns the underlying stream.
     pub fn get_ref(&self) -> &S {
         &self.stream
     }
@@ -79,7 +80,7 @@ impl<S> WebSocket<S> {
         }
     }
 
-    /// Moves the MQTT bytes in the received frames to the start of `bytes`, and returns their number.
+    /// Moves the MQTT bytes in the received frames to the start of `bytes`, and returns their length.
     fn take_in(&mut self, bytes: &mut [u8]) -> usize {
         let (kept, ping, end) = self.decoder.decode(bytes);
         if let Some(ping) = ping
@@ -114,11 +115,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         }
     }
 
-    /// Sends buffered frames as far as the stream takes them. A stream that takes none does not delay the reader.
+    /// Sends as many buffered frames as the stream accepts, without ever blocking the reader.
     fn try_send(&mut self, cx: &mut Context<'_>) {
         let has_some = !self.unsent.is_empty() || !self.answer.is_empty();
         if has_some && self.poll_send(cx).is_ready() {
-            // The next write reports an error, and the next flush completes a flush that has to wait.
+            // Any error surfaces on the next write, and a pending flush is completed by the next flush.
             let _ = Pin::new(&mut self.stream).poll_flush(cx);
         }
     }
@@ -171,7 +172,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WebSocket<S> {
         if n == 0 {
             return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
         }
-        // The frame has begun, so these bytes have to follow, whatever the caller does next.
+        // The frame has started, so these bytes must follow no matter what the caller does next.
         this.unsent.extend_from_slice(head.get(n..).unwrap_or_default());
         this.unsent.extend_from_slice(payload.get(n.saturating_sub(head.len())..).unwrap_or_default());
         Poll::Ready(Ok(payload.len()))

@@ -1,4 +1,4 @@
-//! Connections with tungstenite or raw bytes at the other end, and streams that take few bytes at a time.
+//! Tests against tungstenite and raw bytes, and with streams that accept only a few bytes at a time.
 
 use std::{
     future::poll_fn,
@@ -26,7 +26,7 @@ use tokio_tungstenite::{
 use super::*;
 use crate::options::WebSocketOptions;
 
-/// Returns both ends of a connection, with a buffer of this many bytes in each direction.
+/// Returns both ends of a connection, with a buffer of `room` bytes in each direction.
 async fn connected(room: usize) -> (WebSocketStream<DuplexStream>, WebSocket<DuplexStream>) {
     let (client, server) = duplex(room);
     let mut request = "ws://broker/mqtt".into_client_request().unwrap();
@@ -38,33 +38,33 @@ async fn connected(room: usize) -> (WebSocketStream<DuplexStream>, WebSocket<Dup
     (client, server.unwrap())
 }
 
-/// Returns a client for raw bytes, and the server's end.
+/// Returns a raw client stream and the server's end.
 fn raw(room: usize) -> (DuplexStream, WebSocket<DuplexStream>) {
     let (client, server) = duplex(room);
     (client, WebSocket::new(server))
 }
 
-/// Returns a frame from a client, with a mask of zeros.
+/// Builds a client frame with an all-zero mask.
 fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     assert!(payload.len() < 126);
     [&[first, 0x80 | u8::try_from(payload.len()).unwrap(), 0, 0, 0, 0], payload].concat()
 }
 
-struct Wakes(AtomicUsize);
+struct WakeCounter(AtomicUsize);
 
-impl Wake for Wakes {
+impl Wake for WakeCounter {
     fn wake(self: Arc<Self>) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-fn wakes() -> (Arc<Wakes>, std::task::Waker) {
-    let wakes = Arc::new(Wakes(AtomicUsize::new(0)));
+fn wakes() -> (Arc<WakeCounter>, std::task::Waker) {
+    let wakes = Arc::new(WakeCounter(AtomicUsize::new(0)));
     (Arc::clone(&wakes), wakes.into())
 }
 
 #[tokio::test]
-async fn bytes_go_both_ways_whatever_the_frames_are() {
+async fn data_round_trips_regardless_of_framing() {
     let (mut client, mut server) = connected(64 * 1024).await;
     client.send(Message::binary(&b"con"[..])).await.unwrap();
     client.send(Message::binary(&b""[..])).await.unwrap();
@@ -82,7 +82,7 @@ async fn bytes_go_both_ways_whatever_the_frames_are() {
 }
 
 #[tokio::test]
-async fn a_large_write_is_frames_of_a_bounded_length() {
+async fn large_write_is_split_into_bounded_frames() {
     let (mut client, mut server) = connected(1000).await;
     let sent: Vec<u8> = (0..200_000_u32).map(|n| u8::try_from(n % 253).unwrap()).collect();
     let writing = async {
@@ -102,7 +102,7 @@ async fn a_large_write_is_frames_of_a_bounded_length() {
 }
 
 #[tokio::test]
-async fn a_text_frame_is_told_1003_after_what_came_before_it() {
+async fn text_frame_closes_with_1003_after_earlier_data() {
     let (mut client, mut server) = connected(4096).await;
     client.send(Message::binary(&b"before"[..])).await.unwrap();
     client.send(Message::text("text")).await.unwrap();
@@ -118,7 +118,7 @@ async fn a_text_frame_is_told_1003_after_what_came_before_it() {
 }
 
 #[tokio::test]
-async fn a_client_that_closes_is_answered() {
+async fn client_close_frame_is_echoed() {
     let (mut client, mut server) = connected(4096).await;
     client.send(Message::binary(&b"bye"[..])).await.unwrap();
     client.close(None).await.unwrap();
@@ -131,7 +131,7 @@ async fn a_client_that_closes_is_answered() {
 }
 
 #[tokio::test]
-async fn a_server_that_closes_says_1000_and_hears_the_rest() {
+async fn shutdown_sends_1000_and_keeps_reading() {
     let (mut client, mut server) = connected(4096).await;
     server.write_all(b"disconnect").await.unwrap();
     server.shutdown().await.unwrap();
@@ -146,14 +146,14 @@ async fn a_server_that_closes_says_1000_and_hears_the_rest() {
 }
 
 #[tokio::test]
-async fn a_socket_that_ends_without_a_close_frame_is_an_end() {
+async fn close_without_close_frame_reads_as_eof() {
     let (client, mut server) = raw(100);
     drop(client);
     assert_eq!(server.read(&mut [0; 10]).await.unwrap(), 0);
 }
 
 #[tokio::test]
-async fn a_write_that_waits_has_taken_nothing_and_one_that_is_cut_short_is_kept() {
+async fn partial_write_is_buffered_and_pending_write_is_not() {
     let (mut client, mut server) = raw(10);
     let (wakes, waker) = wakes();
     let cx = &mut Context::from_waker(&waker);
@@ -174,7 +174,7 @@ async fn a_write_that_waits_has_taken_nothing_and_one_that_is_cut_short_is_kept(
 }
 
 #[tokio::test]
-async fn a_flush_and_a_read_bring_out_what_was_kept() {
+async fn flush_and_read_send_buffered_bytes() {
     let (mut client, mut server) = raw(4);
     let (_, waker) = wakes();
     let cx = &mut Context::from_waker(&waker);
@@ -191,7 +191,7 @@ async fn a_flush_and_a_read_bring_out_what_was_kept() {
 }
 
 #[tokio::test]
-async fn pings_that_nobody_reads_the_answers_of_do_not_pile_up() {
+async fn unread_pongs_do_not_accumulate() {
     let (mut client, mut server) = raw(2000);
     let flood = frame(0x89, &[7; 125]).repeat(10);
     let (_, waker) = wakes();
@@ -208,7 +208,7 @@ async fn pings_that_nobody_reads_the_answers_of_do_not_pile_up() {
 }
 
 #[tokio::test]
-async fn a_ping_is_answered_between_frames_and_not_inside_of_one() {
+async fn pong_is_sent_between_frames() {
     let (mut client, mut server) = raw(6);
     let (_, waker) = wakes();
     let cx = &mut Context::from_waker(&waker);
@@ -224,7 +224,7 @@ async fn a_ping_is_answered_between_frames_and_not_inside_of_one() {
 }
 
 #[tokio::test]
-async fn frames_of_one_byte_and_of_none_are_read_in_one_go() {
+async fn tiny_and_empty_frames_are_coalesced_in_one_read() {
     let (mut client, mut server) = raw(1 << 20);
     let one = [frame(0x82, b""), frame(0x82, b"x")].concat();
     client.write_all(&one.repeat(50_000)).await.unwrap();
@@ -234,7 +234,7 @@ async fn frames_of_one_byte_and_of_none_are_read_in_one_go() {
 }
 
 #[tokio::test]
-async fn a_poll_that_brings_nothing_lets_others_run() {
+async fn read_yields_after_only_empty_frames() {
     let (mut client, mut server) = raw(1 << 20);
     client.write_all(&frame(0x82, b"").repeat(1000)).await.unwrap();
     let (wakes, waker) = wakes();
@@ -245,7 +245,7 @@ async fn a_poll_that_brings_nothing_lets_others_run() {
 }
 
 #[tokio::test]
-async fn one_byte_at_a_time_is_as_good() {
+async fn frames_decode_byte_by_byte() {
     let (mut client, mut server) = raw(1);
     let bytes = [frame(0x82, b"ab"), frame(0x8a, b"pong"), frame(0x02, b"c"), frame(0x80, b"d")].concat();
     let sending = async { client.write_all(&bytes).await.unwrap() };
@@ -261,7 +261,7 @@ async fn one_byte_at_a_time_is_as_good() {
 }
 
 #[tokio::test]
-async fn a_read_that_is_given_up_loses_nothing() {
+async fn canceled_read_loses_no_data() {
     let (mut client, mut server) = raw(100);
     let bytes = frame(0x82, b"abcdef");
     let (first, rest) = bytes.split_at(5);
@@ -278,7 +278,7 @@ async fn a_read_that_is_given_up_loses_nothing() {
 }
 
 #[tokio::test]
-async fn an_idle_connection_has_no_buffer() {
+async fn idle_connection_holds_no_buffers() {
     let (mut client, mut server) = connected(4096).await;
     client.send(Message::binary(vec![1; 3000])).await.unwrap();
     client.send(Message::Ping(vec![2; 100].into())).await.unwrap();

@@ -1,4 +1,4 @@
-//! JSON format of one call in a dry run. It has the members of a call in a broker's trace.
+//! The JSON format of a single dry-run call. It has the same fields as a call in a broker's trace.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use crate::{rules::diff, units};
 
-/// Returns the call of a rule.
+/// Builds the record of a rule call.
 pub(super) fn of(rule: &str, given: &Msg, called: &CallResult, took: Duration) -> RuleCall {
     let mut call = view::call(rule, given, called, called.trace.as_ref(), took, message);
     call.changed.take_if(|after| *after == call.message);
@@ -19,7 +19,7 @@ pub(super) fn of(rule: &str, given: &Msg, called: &CallResult, took: Duration) -
     call
 }
 
-/// Returns a call as JSON, with the changes of its message.
+/// Converts a call to JSON, including a diff of its message.
 pub(super) fn json(call: &RuleCall) -> Value {
     let changes = call.changed.iter().flat_map(|after| diff::messages(&call.message, after));
     let mut all = json!(call);
@@ -27,7 +27,7 @@ pub(super) fn json(call: &RuleCall) -> Value {
     all
 }
 
-/// Returns a message in the format of [`record`], but with its properties as members of their own.
+/// Converts a message to the [`record`] format, but with its properties as separate fields.
 fn message(message: &Msg) -> Value {
     let mut value = record::to_json(message);
     let Some(all) = value.as_object_mut() else { return value };
@@ -57,12 +57,12 @@ fn message(message: &Msg) -> Value {
 #[cfg(test)]
 mod tests {
     use primer_core::properties::put;
-    use primer_mapping::{CallOptions, Content, Host, RuleState, Ruleset};
+    use primer_mapping::{CallOptions, Host, MessageContent, RuleState, Ruleset};
 
     use super::*;
 
     #[test]
-    fn a_case_has_the_message_what_changed_and_what_would_go_where() {
+    fn case_json_includes_message_diff_and_outputs() {
         let script = r#"rule("r", "a", |msg| {
             msg.json.n += 1; msg.headers["unit"] = "C"; enqueue("q", msg, #{ delay: "2s" }); publish(msg);
             state.set("k", 1);
@@ -73,8 +73,12 @@ mod tests {
             assert!(put(&mut properties, Property::User(name, value)));
         }
         let payload = b"{\"n\":1}"[..].into();
-        let given =
-            Msg::new(Content { topic: "a".into(), payload, properties: properties.into(), ..Content::default() });
+        let given = Msg::new(MessageContent {
+            topic: "a".into(),
+            payload,
+            properties: properties.into(),
+            ..MessageContent::default()
+        });
         let called = set.rules()[0].call(
             &given,
             &mut RuleState::new(9, 999),

@@ -1,11 +1,11 @@
-//! Cases of a dry run: the calls that the command shows.
+//! Dry-run cases, which are the calls that the command displays.
 
 use primer_mapping::{commands::RuleCall, dry_run::Observe};
 
 use super::case;
 use crate::{control::write, rules::call};
 
-/// Collector of the cases, which prints them at once or keeps them until the end.
+/// Collects cases, and either prints them immediately or buffers them until the end.
 #[derive(Debug)]
 pub(super) struct Cases {
     most: u64,
@@ -20,7 +20,7 @@ impl Cases {
         Self { most, is_at_once, is_json, count: 0, kept: Vec::new() }
     }
 
-    /// Runs a part of the dry run, and adds its calls until there are enough cases.
+    /// Runs one step of the dry run and records its calls, up to the case limit.
     pub(super) fn of(&mut self, run: impl FnOnce(Observe<'_>)) -> anyhow::Result<()> {
         let left = self.most.saturating_sub(self.count);
         let mut cases = Vec::new();
@@ -50,13 +50,13 @@ impl Cases {
         }
     }
 
-    /// Returns the kept cases as text for people.
+    /// Formats the buffered cases as human-readable text.
     pub(super) fn people(&self) -> String {
         self.kept.join("\n")
     }
 
-    /// Returns the part of the JSON member `cases` that is not written yet.
-    pub(super) fn rest_of_json(&self) -> String {
+    /// Returns the part of the JSON `cases` field that has not been written yet.
+    pub(super) fn remaining_json(&self) -> String {
         if self.is_at_once && self.count > 0 {
             "]".to_owned()
         } else {

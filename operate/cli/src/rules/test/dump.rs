@@ -1,4 +1,4 @@
-//! Source of messages for a dry run: queued and retained messages of a dump, in the order of their commits.
+//! Dry-run message source: the queued and retained messages in a dump, in commit order.
 
 use std::{fs::File, io, path::Path, sync::Arc, time::Duration};
 
@@ -6,8 +6,8 @@ use anyhow::{Context, bail};
 use primer_diagnostic::Diagnostic;
 use primer_dump::{ScannedMessage, ScannedPlace};
 use primer_mapping::{
-    Content, Msg, Origin,
-    dry_run::{Given, To},
+    MessageContent, Msg, Origin,
+    dry_run::{DryRunTarget, Given},
     record,
 };
 
@@ -51,8 +51,8 @@ pub(super) fn feed(
     }
 }
 
-/// Returns a message once for all rules, and once more for rules on queues for each further queue that has the message.
-/// A retained message has no time in a dump, and gets the time of the message before it.
+/// Returns the message once for all rules, then once for queue rules for each additional queue that holds it. Retained
+/// messages have no timestamp in a dump, so they use that of the preceding message.
 fn given(
     message: &ScannedMessage<'_>,
     queue: Option<&str>,
@@ -62,19 +62,19 @@ fn given(
     let mut all: Vec<anyhow::Result<Given<'static>>> = Vec::new();
     for place in message.places.iter().filter(is_wanted) {
         *last_unix_ms = place.published_unix_ms;
-        let to = if all.is_empty() { To::All } else { To::Queue };
-        all.push(in_queue(message, place).map(|message| Given { message, to }));
+        let to = if all.is_empty() { DryRunTarget::All } else { DryRunTarget::Queue };
+        all.push(queued_message_from_dump(message, place).map(|message| Given { message, to }));
     }
     if let (true, None, Some(qos)) = (all.is_empty(), queue, message.retained) {
         let origin = Origin { time_unix_ms: *last_unix_ms, attempt: 1, ..Origin::default() };
         let ttl = ttl(message.expires_unix_ms, *last_unix_ms);
-        let message = Msg::new(Content { qos, retain: true, ttl, ..content(message, origin) });
-        all.push(Ok(Given { message, to: To::All }));
+        let message = Msg::new(MessageContent { qos, retain: true, ttl, ..content(message, origin) });
+        all.push(Ok(Given { message, to: DryRunTarget::All }));
     }
     all
 }
 
-fn in_queue(message: &ScannedMessage<'_>, place: &ScannedPlace) -> anyhow::Result<Msg> {
+fn queued_message_from_dump(message: &ScannedMessage<'_>, place: &ScannedPlace) -> anyhow::Result<Msg> {
     let dead = match &place.dead {
         None => None,
         Some((queue, reason, deliveries)) => {
@@ -95,7 +95,7 @@ fn in_queue(message: &ScannedMessage<'_>, place: &ScannedPlace) -> anyhow::Resul
         ..Origin::default()
     };
     let expires = message.expires_unix_ms.into_iter().chain(place.expires_unix_ms).min();
-    Ok(Msg::new(Content {
+    Ok(Msg::new(MessageContent {
         qos: place.qos,
         retain: place.retain,
         ttl: ttl(expires, place.published_unix_ms),
@@ -106,13 +106,13 @@ fn in_queue(message: &ScannedMessage<'_>, place: &ScannedPlace) -> anyhow::Resul
     }))
 }
 
-fn content(message: &ScannedMessage<'_>, origin: Origin) -> Content {
-    Content {
+fn content(message: &ScannedMessage<'_>, origin: Origin) -> MessageContent {
+    MessageContent {
         topic: message.topic.into(),
         payload: message.payload.into(),
         properties: message.properties.into(),
         origin: Arc::new(origin),
-        ..Content::default()
+        ..MessageContent::default()
     }
 }
 

@@ -1,15 +1,15 @@
-//! Source of messages for a dry run: the last messages of each rule in a broker, for the rule with the same identifier.
+//! Dry-run message source: each broker rule's most recent messages, replayed to the local rule with the same ID.
 
 use anyhow::{Context, bail};
 use primer_diagnostic::Diagnostic;
 use primer_mapping::{
     Ruleset,
     commands::{GetHistory, ListRules},
-    dry_run::{Given, To},
+    dry_run::{DryRunTarget, Given},
     record,
 };
 
-use crate::control::{Control, Target};
+use crate::control::{ControlConnection, Target};
 
 pub(super) fn feed(
     target: &Target,
@@ -18,7 +18,7 @@ pub(super) fn feed(
     last: u64,
     take: &mut dyn FnMut(Given<'_>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let mut control = Control::open(target)?;
+    let mut control = ControlConnection::open(target)?;
     let known = control.call(&ListRules { node: None })?;
     let is_known = |id: &str| known.rules.iter().any(|rule| rule.id == id);
     let mut is_asked = false;
@@ -34,7 +34,7 @@ pub(super) fn feed(
         for (number, value) in (1..).zip(&history.messages) {
             let message = record::from_json(value);
             let message = message.with_context(|| format!("invalid message {number} in the history of rule {id:?}"))?;
-            take(Given { message, to: To::Rule(id) })?;
+            take(Given { message, to: DryRunTarget::Rule(id) })?;
         }
     }
     control.end()?;

@@ -1,5 +1,4 @@
-//! Source of messages for a dry run: live messages of a broker. The command subscribes to the filters of the rules at
-//! QoS 0.
+//! Dry-run message source: live messages from a broker. The command subscribes to the rules' filters at QoS 0.
 
 use std::{
     collections::BTreeSet,
@@ -11,20 +10,21 @@ use anyhow::bail;
 use primer_core::properties::{Property, put};
 use primer_diagnostic::Diagnostic;
 use primer_mapping::{
-    Content, Msg, Origin, Ruleset, Source,
-    dry_run::{Given, To},
+    MessageContent, Msg, Origin, Ruleset, Source,
+    dry_run::{DryRunTarget, Given},
 };
 use primer_mqtt::codec::packet::{QoS, RetainHandling, SubscribeOptions};
 
 use crate::{
     control::{
         Target,
-        client::{Arrived, Client},
+        client::{Client, ReceivedMessage},
     },
     units,
 };
 
-/// Subscription options that match the messages of a rule: no stored retained messages, and RETAIN flags as published.
+/// Subscription options that mirror what a rule receives: no stored retained messages, and the RETAIN flag as
+/// published.
 const OPTIONS: SubscribeOptions = SubscribeOptions {
     qos: QoS::AtMostOnce,
     no_local: false,
@@ -59,12 +59,12 @@ pub(super) fn feed(
     let end = Instant::now() + time;
     while Instant::now() < end {
         let Some(arrived) = client.next(end)? else { break };
-        take(Given { message: message(&arrived), to: To::All })?;
+        take(Given { message: message(&arrived), to: DryRunTarget::All })?;
     }
     client.disconnect()
 }
 
-fn message(arrived: &Arrived) -> Msg {
+fn message(arrived: &ReceivedMessage) -> Msg {
     let mut properties = Vec::new();
     let all = arrived.is_text.map(Property::IsText).into_iter();
     let all = all.chain(arrived.content_type.as_deref().map(Property::ContentType));
@@ -72,17 +72,17 @@ fn message(arrived: &Arrived) -> Msg {
     let all = all.chain(arrived.correlation.as_deref().map(Property::CorrelationData));
     let all = all.chain(arrived.headers.iter().map(|(name, value)| Property::User(name, value)));
     for property in all {
-        // A property that came in a packet fits into a packet.
+        // Cannot fail: a property that arrived in a packet fits in a packet.
         let _ = put(&mut properties, property);
     }
     let origin = Origin { time_unix_ms: units::now_unix_ms(), attempt: 1, ..Origin::default() };
-    Msg::new(Content {
+    Msg::new(MessageContent {
         topic: arrived.topic.as_str().into(),
         payload: arrived.payload.as_slice().into(),
         qos: arrived.qos as u8,
         retain: arrived.retain,
         properties: properties.into(),
         origin: Arc::new(origin),
-        ..Content::default()
+        ..MessageContent::default()
     })
 }

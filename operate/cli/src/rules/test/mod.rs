@@ -1,6 +1,6 @@
-//! `primer rule test`: the dry run. Calls the rules of scripts in this process, with messages from a broker, a dump or
-//! standard input. Counts and shows their outputs, but publishes nothing. Messages are processed one by one, so memory
-//! holds only one message and the cases to show at the end.
+//! `primer rule test`: the dry run. Runs the scripts' rules locally on messages from a broker, a dump or standard
+//! input. Outputs are counted and displayed, but nothing is published. Messages are processed one at a time, so only
+//! the current message and the cases to show at the end are held in memory.
 
 mod case;
 mod cases;
@@ -21,7 +21,7 @@ use anyhow::bail;
 use clap::{ArgGroup, Args};
 use primer_diagnostic::Diagnostic;
 use primer_mapping::{
-    Host, Lookups, Ruleset,
+    Host, LookupTables, Ruleset,
     dry_run::{DryRun, Given},
 };
 use serde_json::{Map, Value};
@@ -119,7 +119,7 @@ pub(super) fn run(test: &Test) -> anyhow::Result<ExitCode> {
         }
         None => Ok(()),
     });
-    // Messages before an invalid line were tried, and their results are shown.
+    // Show the results even on error, since the messages before an invalid line were processed.
     print(&run, &cases, test.target.json)?;
     fed?;
     let (calls, failures) =
@@ -146,13 +146,13 @@ fn feed(test: &Test, set: &Ruleset, take: &mut dyn FnMut(Given<'_>) -> anyhow::R
 }
 
 /// Reads the lookup tables.
-fn tables(test: &Test) -> anyhow::Result<Lookups> {
+fn tables(test: &Test) -> anyhow::Result<LookupTables> {
     let of_file = || {
         let first = test.files.first().map(PathBuf::as_path).unwrap_or(Path::new("."));
         let directory = if first.is_dir() { Some(first) } else { first.parent() };
         directory.filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new(".")).to_path_buf()
     };
-    let lookups = Lookups::in_directory(test.tables.clone().unwrap_or_else(of_file));
+    let lookups = LookupTables::in_directory(test.tables.clone().unwrap_or_else(of_file));
     let mut wrong = Vec::new();
     for reload in lookups.reload_if_changed() {
         if let Err(error) = reload.result {
@@ -165,7 +165,7 @@ fn tables(test: &Test) -> anyhow::Result<Lookups> {
         let message = Vec::from_iter(wrong.iter().map(|error| error.message.as_str())).join("; ");
         bail!(Diagnostic { message, hint: wrong.into_iter().find_map(|error| error.hint) });
     }
-    // The directory of the scripts may also contain other files, which are not tables.
+    // The script directory may contain other files that are not tables.
     wrong.into_iter().for_each(crate::report::warning);
     Ok(lookups)
 }
@@ -175,7 +175,7 @@ fn print(run: &DryRun<'_>, cases: &Cases, is_json: bool) -> anyhow::Result<()> {
     if is_json {
         let rules: Map<String, Value> =
             run.stats().map(|(rule, stats)| (rule.id().to_owned(), stats.to_json(rule))).collect();
-        let cases = cases.rest_of_json();
+        let cases = cases.remaining_json();
         let seen = run.seen();
         return write(format!("{cases},\"messages\":{seen},\"rules\":{}}}\n", Value::Object(rules)).as_bytes());
     }

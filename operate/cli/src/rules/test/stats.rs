@@ -1,4 +1,4 @@
-//! Statistics of a dry run, for people.
+//! Human-readable dry-run statistics.
 
 use std::fmt::Write as _;
 
@@ -10,10 +10,10 @@ use crate::{
     units,
 };
 
-/// Maximum number of destinations shown, those with the most outputs first.
+/// Maximum number of destinations to show, ordered by output count, highest first.
 const DESTINATIONS_SHOWN: usize = 20;
 
-/// Returns the statistics of a rule for people.
+/// Formats a rule's statistics.
 pub(super) fn people(rule: &Rule, stats: &DryRunStats) -> String {
     let stage = check::stage(rule.stage());
     let source = plain(&rule.source().to_string());
@@ -63,15 +63,15 @@ pub(super) fn people(rule: &Rule, stats: &DryRunStats) -> String {
 #[cfg(test)]
 mod tests {
     use primer_mapping::{
-        Content, Host, Msg, Ruleset,
-        dry_run::{DryRun, Given, To},
+        Host, MessageContent, Msg, Ruleset,
+        dry_run::{DryRun, DryRunTarget, Given},
     };
     use serde_json::json;
 
     use super::*;
 
     #[test]
-    fn calls_are_counted_by_what_came_of_them() {
+    fn calls_are_counted_by_outcome() {
         let script = r#"rule("r", "a/+", |msg| {
             if msg.text == "bad" { throw "bad"; }
             if msg.text == "gone" { return drop; }
@@ -84,8 +84,9 @@ mod tests {
         let mut run = DryRun::new(&set, None);
         let shown = |run: &DryRun<'_>| run.stats().map(|(rule, stats)| people(rule, stats)).collect::<String>();
         let take = |run: &mut DryRun<'_>, topic: &str, text: &str| {
-            let content = Content { topic: topic.into(), payload: text.as_bytes().into(), ..Content::default() };
-            run.take(&Given { message: Msg::new(content), to: To::All }, &mut |_, _, _| ());
+            let content =
+                MessageContent { topic: topic.into(), payload: text.as_bytes().into(), ..MessageContent::default() };
+            run.take(&Given { message: Msg::new(content), to: DryRunTarget::All }, &mut |_, _, _| ());
         };
         take(&mut run, "other", "");
         assert!(shown(&run).ends_with("1 seen, 0 matched, 0 changed\n"));

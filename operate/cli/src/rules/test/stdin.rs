@@ -1,4 +1,4 @@
-//! Source of messages for a dry run: one message for each line of standard input.
+//! Dry-run message source: one message per line of standard input.
 
 use std::io::{BufRead, Read};
 
@@ -6,15 +6,15 @@ use anyhow::{Context, bail};
 use primer_core::topic::check_topic;
 use primer_diagnostic::Diagnostic;
 use primer_mapping::{
-    Content, Msg, Origin,
-    dry_run::{Given, To},
+    MessageContent, Msg, Origin,
+    dry_run::{DryRunTarget, Given},
     record,
 };
 use serde_json::Value;
 
 use crate::units;
 
-/// Maximum length of a line in bytes.
+/// Maximum line length in bytes.
 const LINE_BYTES_MAX: u64 = 64 << 20;
 
 pub(super) fn feed(
@@ -41,21 +41,27 @@ pub(super) fn feed(
         let text = line.strip_suffix(b"\n").unwrap_or(&line);
         let text = text.strip_suffix(b"\r").unwrap_or(text);
         let message = match topic {
-            Some(topic) => of_payload(topic, text),
+            Some(topic) => message_from_payload(topic, text),
             None if text.trim_ascii().is_empty() => continue,
-            None => of_json(text).with_context(|| format!("invalid message on line {number} of standard input"))?,
+            None => message_from_json_line(text)
+                .with_context(|| format!("invalid message on line {number} of standard input"))?,
         };
-        take(Given { message, to: To::Publish })?;
+        take(Given { message, to: DryRunTarget::Publish })?;
     }
     Ok(())
 }
 
-fn of_payload(topic: &str, payload: &[u8]) -> Msg {
+fn message_from_payload(topic: &str, payload: &[u8]) -> Msg {
     let origin = Origin { time_unix_ms: units::now_unix_ms(), attempt: 1, ..Origin::default() };
-    Msg::new(Content { topic: topic.into(), payload: payload.into(), origin: origin.into(), ..Content::default() })
+    Msg::new(MessageContent {
+        topic: topic.into(),
+        payload: payload.into(),
+        origin: origin.into(),
+        ..MessageContent::default()
+    })
 }
 
-fn of_json(line: &[u8]) -> anyhow::Result<Msg> {
+fn message_from_json_line(line: &[u8]) -> anyhow::Result<Msg> {
     let mut value: Value = match serde_json::from_slice(line) {
         Ok(value) => value,
         Err(error) => {
@@ -78,7 +84,7 @@ mod tests {
     fn read(input: &str, topic: Option<&str>) -> anyhow::Result<Vec<Msg>> {
         let mut all = Vec::new();
         feed(&mut input.as_bytes(), topic, &mut |given| {
-            assert_eq!(given.to, To::Publish);
+            assert_eq!(given.to, DryRunTarget::Publish);
             all.push(given.message);
             Ok(())
         })?;
@@ -86,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_messages_or_payloads() {
+    fn lines_parse_as_json_messages_or_raw_payloads() {
         let all = read(
             "{\"topic\":\"a\",\"payload\":{\"x\":1},\"time\":7}\r\n\n{\"topic\":\"$queue/q\",\"payload\":\"\"}",
             None,
@@ -102,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_line() {
+    fn parse_errors_include_line_number() {
         for (input, words) in [
             ("{\"topic\":\"a\",\"payload\":1}\n{", &["line 2 of standard input", "column 1", "--topic"][..]),
             ("{\"topic\":\"a\"}", &["line 1", "missing field \"payload\""]),

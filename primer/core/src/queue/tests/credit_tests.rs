@@ -1,13 +1,13 @@
-//! Credit and turns of consumers.
+//! Tests of consumer credit and round-robin dispatch.
 
 use super::*;
 
 fn counts(given: &[Given], consumers: &[ConsumerId]) -> Vec<usize> {
-    consumers.iter().map(|one| given.iter().filter(|given| given.consumer == *one).count()).collect()
+    consumers.iter().map(|consumer| given.iter().filter(|given| given.consumer == *consumer).count()).collect()
 }
 
 #[test]
-fn consumers_of_equal_credit_have_their_turns() {
+fn equal_credit_consumers_are_served_round_robin() {
     for consumers in 1..6 {
         let (mut queue, group) = grouped(TERMS, GroupOptions::default());
         let consumers: Vec<ConsumerId> = (0..consumers).map(|_| queue.attach(group, credit(20)).unwrap()).collect();
@@ -15,7 +15,7 @@ fn consumers_of_equal_credit_have_their_turns() {
         for round in 0..20 {
             push_all(&mut queue, 0..1 + round % 7);
             let given = dispatch(&mut queue, 0);
-            given.iter().for_each(|one| one.ack(&mut queue));
+            given.iter().for_each(|delivery| delivery.ack(&mut queue));
             let counts = counts(&given, &consumers);
             all.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
             let least = all.iter().min().unwrap();
@@ -26,7 +26,7 @@ fn consumers_of_equal_credit_have_their_turns() {
 }
 
 #[test]
-fn a_consumer_gets_no_more_than_its_credit_and_all_of_it() {
+fn dispatch_fills_credit_exactly() {
     let (mut queue, group) = grouped(TERMS, GroupOptions::default());
     let consumers: Vec<ConsumerId> = [1, 0, 7].map(|messages| queue.attach(group, credit(messages)).unwrap()).into();
     push_all(&mut queue, 0..20);
@@ -37,7 +37,7 @@ fn a_consumer_gets_no_more_than_its_credit_and_all_of_it() {
 }
 
 #[test]
-fn credit_that_is_changed_counts_from_now_on() {
+fn credit_change_applies_to_later_dispatches() {
     let (mut queue, group, consumer) = served(TERMS, 4);
     push_all(&mut queue, 0..20);
     let given = dispatch(&mut queue, 0);
@@ -57,7 +57,7 @@ fn credit_that_is_changed_counts_from_now_on() {
 }
 
 #[test]
-fn a_silent_consumer_gets_nothing_for_a_while_or_until_it_has_caught_up() {
+fn unresponsive_consumer_is_skipped_until_caught_up() {
     let (mut queue, group, stuck) = served(TERMS, 2);
     push_all(&mut queue, 0..2);
     let given = dispatch(&mut queue, 0);
@@ -65,9 +65,9 @@ fn a_silent_consumer_gets_nothing_for_a_while_or_until_it_has_caught_up() {
     let other = queue.attach(group, credit(1)).unwrap();
     let again = dispatch(&mut queue, 10);
     assert_eq!((ids(&again), again[0].consumer), (vec![0], other));
-    assert_eq!(given[0].settle(&mut queue, 10, Verdict::Nack { delay_ms: None }), Err(Stale));
+    assert_eq!(given[0].settle(&mut queue, 10, Verdict::Nack { delay_ms: None }), Err(StaleLease));
     assert!(dispatch(&mut queue, 10).is_empty(), "it still has the second message to work off");
-    assert_eq!(given[1].settle(&mut queue, 10, Verdict::Nack { delay_ms: None }), Err(Stale));
+    assert_eq!(given[1].settle(&mut queue, 10, Verdict::Nack { delay_ms: None }), Err(StaleLease));
     let again = dispatch(&mut queue, 10);
     assert_eq!((ids(&again), again[0].consumer), (vec![1], stuck), "it has caught up");
     assert!(given[0].settle(&mut queue, 10, Verdict::Ack).is_err());
@@ -76,7 +76,7 @@ fn a_silent_consumer_gets_nothing_for_a_while_or_until_it_has_caught_up() {
 }
 
 #[test]
-fn one_that_pulls_gets_what_it_asks_for() {
+fn pull_delivers_up_to_requested_count() {
     let (mut queue, group, consumer) = served(TERMS, 0);
     push_all(&mut queue, 0..5);
     assert!(dispatch(&mut queue, 0).is_empty());
@@ -89,15 +89,15 @@ fn one_that_pulls_gets_what_it_asks_for() {
     assert!(queue.take_events().is_empty());
 }
 
-/// Regression test: after its acknowledgements, a consumer that pulls had credit left and received messages
-/// without a request.
+/// Regression test: after acknowledging, a pull consumer had credit left and received messages that it had not
+/// requested.
 #[test]
-fn one_that_pulls_gets_nothing_else() {
+fn pull_consumer_gets_no_unrequested_messages() {
     let (mut queue, group, consumer) = served(TERMS, 0);
     push_all(&mut queue, 0..5);
     queue.pull(0, group, consumer, 2);
-    for one in given(queue.take_events()) {
-        one.ack(&mut queue);
+    for delivery in given(queue.take_events()) {
+        delivery.ack(&mut queue);
     }
     assert!(dispatch(&mut queue, 0).is_empty(), "it had not asked");
     queue.set_prefetch(group, consumer, 1);
@@ -106,9 +106,9 @@ fn one_that_pulls_gets_nothing_else() {
     assert_eq!(ids(&all), [2], "its credit is as it was");
 }
 
-/// Regression test: each lease of a consumer that pulls and never responds was remembered until the consumer left.
+/// Regression test: if a pull consumer never responded, each of its leases was remembered until it left.
 #[test]
-fn one_that_pulls_owes_no_more_than_its_last_pull() {
+fn unanswered_pulls_do_not_accumulate_leases() {
     let (mut queue, group, consumer) = served(TERMS, 0);
     push_all(&mut queue, 0..4);
     for turn in 1..1_000 {

@@ -1,4 +1,4 @@
-//! Deduplication by message identifier.
+//! Tests of deduplication by message ID.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn deduped(window_ms: u64) -> Queue<Letter> {
     queue(Terms { dedupe_window_ms: window_ms, ..TERMS })
 }
 
-/// Pushes a message with an identifier. Returns true if the identifier was new.
+/// Pushes a message with an ID. Returns true if the ID was new.
 fn push_id(queue: &mut Queue<Letter>, now_ms: u64, id: &str) -> bool {
     let pushed = queue.push(now_ms, 4, None, Some(id.as_bytes()), letter(0)).unwrap();
     check(queue);
@@ -19,7 +19,7 @@ fn forgotten(queue: &mut Queue<Letter>) -> Vec<String> {
 }
 
 #[test]
-fn an_identifier_is_known_within_the_window_and_not_after() {
+fn id_is_deduplicated_only_within_window() {
     let mut queue = deduped(10);
     assert!(push_id(&mut queue, 0, "a"));
     assert!(push_id(&mut queue, 5, "b"));
@@ -38,29 +38,29 @@ fn an_identifier_is_known_within_the_window_and_not_after() {
 }
 
 #[test]
-fn without_a_window_nothing_is_known() {
+fn zero_window_disables_deduplication() {
     let mut queue = deduped(0);
     assert!(push_id(&mut queue, 0, "a") && push_id(&mut queue, 0, "a"));
     assert!(queue.dedupe.is_none());
 }
 
-/// Regression test: of several expired identifiers, only the oldest was checked.
+/// Regression test: when several IDs had expired, only the oldest was checked.
 #[test]
-fn an_identifier_whose_time_is_up_is_not_known_behind_another() {
+fn all_expired_ids_are_forgotten() {
     let mut queue = deduped(10);
     assert!(push_id(&mut queue, 0, "a") && push_id(&mut queue, 1, "b"));
     assert!(push_id(&mut queue, 30, "b"));
 }
 
-/// Regression test: an identifier that was used again, after its first message had not been accepted, was forgotten at
-/// the time of the first message.
+/// Regression test: an ID that was reused after its first message was rejected still expired at the first message's
+/// time.
 #[test]
-fn an_identifier_that_was_taken_back_begins_anew() {
+fn reused_id_starts_new_window() {
     let mut queue = deduped(10);
     assert!(push_id(&mut queue, 0, "a"));
-    queue.unremember(b"a", Position(7));
+    queue.forget_dedupe_id(b"a", Position(7));
     assert!(!push_id(&mut queue, 1, "a"), "another message had it");
-    queue.unremember(b"a", Position(0));
+    queue.forget_dedupe_id(b"a", Position(0));
     assert!(push_id(&mut queue, 8, "a"));
     queue.on_time(10);
     assert!(forgotten(&mut queue).is_empty());
@@ -70,7 +70,7 @@ fn an_identifier_that_was_taken_back_begins_anew() {
 }
 
 #[test]
-fn identifiers_of_an_earlier_incarnation_are_known_whatever_the_order_in_which_they_come() {
+fn restored_ids_deduplicate_in_any_order() {
     let mut queue = deduped(100);
     for (until_ms, id) in [(50, "a"), (30, "b"), (40, "c")] {
         queue.restore_id(until_ms, id.as_bytes(), Position(3));
@@ -85,7 +85,7 @@ fn identifiers_of_an_earlier_incarnation_are_known_whatever_the_order_in_which_t
 }
 
 #[test]
-fn a_refused_message_leaves_no_identifier() {
+fn rejected_push_does_not_record_id() {
     let mut queue = queue(Terms { messages_max: 1, dedupe_window_ms: 10, ..TERMS });
     assert!(push_id(&mut queue, 0, "a"));
     assert!(queue.push(0, 4, None, Some(b"b"), letter(1)).is_err());
@@ -94,10 +94,10 @@ fn a_refused_message_leaves_no_identifier() {
 }
 
 #[test]
-fn the_user_with_the_most_identifiers_loses_the_oldest() {
+fn id_limit_evicts_oldest_ids_of_largest_user() {
     let mut queue = deduped(1_000);
     let mut is_new = |user: &str, id: usize| {
-        let id = id_of_user(Some(user), id.to_string().as_bytes());
+        let id = user_scoped_id(Some(user), id.to_string().as_bytes());
         let pushed = queue.push(0, 4, None, Some(&id), letter(0)).unwrap();
         queue.limit_ids(2_000);
         matches!(pushed, Pushed::New(..))

@@ -1,11 +1,12 @@
-//! Delivery, verdicts and redelivery: acknowledged messages are not delivered again, and no other message is lost.
+//! Tests of delivery, verdicts and redelivery: acknowledged messages are never redelivered, and no other message is
+//! lost.
 
 use super::*;
 
 const NACK: Verdict = Verdict::Nack { delay_ms: None };
 
 #[test]
-fn messages_come_in_the_order_in_which_they_were_pushed_and_once() {
+fn messages_are_delivered_once_in_push_order() {
     let (mut queue, _, _) = served(TERMS, 3);
     push_all(&mut queue, 0..10);
     assert_eq!(drain(&mut queue, 0), (0..10).collect::<Vec<_>>());
@@ -14,7 +15,7 @@ fn messages_come_in_the_order_in_which_they_were_pushed_and_once() {
 }
 
 #[test]
-fn a_higher_priority_goes_first_and_each_keeps_its_order() {
+fn delivery_is_by_priority_then_fifo() {
     let (mut queue, _, _) = served(TERMS, 100);
     for (id, priority) in [4, 9, 0, 4, 9, 200].into_iter().enumerate() {
         push_at(&mut queue, 0, priority, None, letter(id as u64)).unwrap();
@@ -24,7 +25,7 @@ fn a_higher_priority_goes_first_and_each_keeps_its_order() {
 }
 
 #[test]
-fn a_returned_message_goes_before_those_that_follow_it_and_after_a_higher_priority() {
+fn nacked_message_keeps_place_within_priority() {
     let (mut queue, _, _) = served(TERMS, 1);
     push_all(&mut queue, 0..3);
     let first = dispatch(&mut queue, 0)[0];
@@ -34,7 +35,7 @@ fn a_returned_message_goes_before_those_that_follow_it_and_after_a_higher_priori
 }
 
 #[test]
-fn a_lease_that_ends_is_delivered_again_and_its_late_acknowledgement_counts_while_nobody_has_it() {
+fn late_ack_is_accepted_before_redelivery() {
     let (mut queue, group, _) = served(TERMS, 2);
     push_all(&mut queue, 0..2);
     let given = dispatch(&mut queue, 0);
@@ -44,14 +45,14 @@ fn a_lease_that_ends_is_delivered_again_and_its_late_acknowledgement_counts_whil
     queue.on_time(10);
     check(&queue);
     assert_eq!(queue.group_stats(group).leased, 0);
-    assert_eq!(given[0].settle(&mut queue, 10, NACK), Err(Stale), "it is returned already");
+    assert_eq!(given[0].settle(&mut queue, 10, NACK), Err(StaleLease), "it is returned already");
     assert_eq!(given[0].settle(&mut queue, 10, Verdict::Ack), Ok(()));
     assert!(queue.is_empty());
-    assert_eq!(given[0].settle(&mut queue, 10, Verdict::Ack), Err(Stale));
+    assert_eq!(given[0].settle(&mut queue, 10, Verdict::Ack), Err(StaleLease));
 }
 
 #[test]
-fn the_word_of_an_earlier_lease_does_not_count_against_the_next_one() {
+fn stale_verdict_does_not_affect_new_lease() {
     let (mut queue, group, _) = served(TERMS, 1);
     push(&mut queue, letter(0));
     let before = dispatch(&mut queue, 0)[0];
@@ -59,15 +60,15 @@ fn the_word_of_an_earlier_lease_does_not_count_against_the_next_one() {
     let now = tick(&mut queue, 10)[0];
     assert_eq!((now.consumer, now.attempt()), (other, 2));
     for verdict in [Verdict::Ack, NACK, Verdict::Reject, Verdict::Release] {
-        assert_eq!(before.settle(&mut queue, 10, verdict), Err(Stale));
+        assert_eq!(before.settle(&mut queue, 10, verdict), Err(StaleLease));
     }
-    assert_eq!(queue.extend(10, before.receipt(), Some(99)), Err(Stale));
+    assert_eq!(queue.extend(10, before.receipt(), Some(99)), Err(StaleLease));
     now.settle(&mut queue, 10, Verdict::Ack).unwrap();
     assert_eq!(fates(&mut queue), [(0, EndReason::Acked)]);
 }
 
 #[test]
-fn a_consumer_that_leaves_gives_back_what_it_had_in_order() {
+fn detach_requeues_unacked_messages_in_order() {
     let (mut queue, group, consumer) = served(TERMS, 3);
     push_all(&mut queue, 0..4);
     let given = dispatch(&mut queue, 0);
@@ -76,11 +77,11 @@ fn a_consumer_that_leaves_gives_back_what_it_had_in_order() {
     check(&queue);
     queue.attach(group, credit(1)).unwrap();
     assert_eq!(drain(&mut queue, 0), [0, 2, 3]);
-    assert_eq!(given[0].settle(&mut queue, 0, Verdict::Ack), Err(Stale));
+    assert_eq!(given[0].settle(&mut queue, 0, Verdict::Ack), Err(StaleLease));
 }
 
 #[test]
-fn a_nack_waits_for_its_own_delay_or_for_that_of_the_queue() {
+fn nack_uses_explicit_or_default_delay() {
     let (mut queue, group, _) = served(Terms { retry_delay_ms: Some(50), ..TERMS }, 2);
     push_all(&mut queue, 0..2);
     let given = dispatch(&mut queue, 0);
@@ -94,7 +95,7 @@ fn a_nack_waits_for_its_own_delay_or_for_that_of_the_queue() {
 }
 
 #[test]
-fn a_release_comes_again_at_once_and_does_not_count() {
+fn release_redelivers_immediately_without_counting_attempt() {
     let (mut queue, _, _) = served(Terms { retry_delay_ms: Some(50), deliveries_max: 1, ..TERMS }, 1);
     push(&mut queue, letter(0));
     for _ in 0..5 {
@@ -106,7 +107,7 @@ fn a_release_comes_again_at_once_and_does_not_count() {
 }
 
 #[test]
-fn a_message_goes_to_the_dead_letters_when_it_was_delivered_too_often_or_is_rejected() {
+fn reject_or_delivery_limit_dead_letters_message() {
     let (mut queue, group, consumer) = served(Terms { deliveries_max: 3, ..TERMS }, 2);
     push_all(&mut queue, 0..2);
     let given = dispatch(&mut queue, 0);
@@ -133,7 +134,7 @@ fn a_message_goes_to_the_dead_letters_when_it_was_delivered_too_often_or_is_reje
 }
 
 #[test]
-fn a_group_that_is_at_most_once_is_done_before_it_delivers() {
+fn at_most_once_settles_before_delivery() {
     let (mut queue, group) = grouped(TERMS, ONCE);
     let consumer = queue.attach(group, credit(2)).unwrap();
     push_all(&mut queue, 0..5);
@@ -154,7 +155,7 @@ fn a_group_that_is_at_most_once_is_done_before_it_delivers() {
 }
 
 #[test]
-fn an_extended_lease_ends_at_its_new_time_earlier_or_later() {
+fn extend_can_lengthen_or_shorten_lease() {
     let (mut queue, group, _) = served(TERMS, 2);
     push_all(&mut queue, 0..2);
     let given = dispatch(&mut queue, 0);
@@ -171,7 +172,7 @@ fn an_extended_lease_ends_at_its_new_time_earlier_or_later() {
 }
 
 #[test]
-fn a_lease_without_an_end_lasts_as_long_as_its_consumer() {
+fn unlimited_lease_lasts_until_detach() {
     let (mut queue, group) = grouped(TERMS, GroupOptions::default());
     let consumer = queue.attach(group, Credit { messages: 1, is_adaptive: false, lease_ms: None }).unwrap();
     push(&mut queue, letter(0));
@@ -184,7 +185,7 @@ fn a_lease_without_an_end_lasts_as_long_as_its_consumer() {
 }
 
 #[test]
-fn a_paused_queue_dispatches_nothing_and_takes_everything_else() {
+fn pause_stops_dispatch_but_accepts_pushes_and_acks() {
     let (mut queue, group, consumer) = served(TERMS, 2);
     push_all(&mut queue, 0..2);
     let given = dispatch(&mut queue, 0);
@@ -200,7 +201,7 @@ fn a_paused_queue_dispatches_nothing_and_takes_everything_else() {
 }
 
 #[test]
-fn an_expired_message_is_not_delivered_and_ends_with_its_lease() {
+fn expired_message_is_skipped_or_dropped_after_lease() {
     let (mut queue, _, _) = served(TERMS, 1);
     push_at(&mut queue, 0, 4, None, Letter { expires_at_ms: 5, ..letter(0) }).unwrap();
     push_at(&mut queue, 0, 4, None, Letter { expires_at_ms: 7, ..letter(1) }).unwrap();
@@ -225,7 +226,7 @@ fn an_expired_message_is_not_delivered_and_ends_with_its_lease() {
 /// Regression test: if a message expired during its lease and the last consumer left, the message was never checked
 /// again. A queue that rejects new messages stayed full forever.
 #[test]
-fn what_expired_under_a_lease_expires_when_it_comes_back() {
+fn message_expired_while_leased_is_dropped_on_return() {
     let (mut queue, group, consumer) = served(Terms { messages_max: 1, retry_delay_ms: Some(1_000), ..TERMS }, 1);
     push_at(&mut queue, 0, 4, None, Letter { expires_at_ms: 5, ..letter(0) }).unwrap();
     assert_eq!(dispatch(&mut queue, 0).len(), 1);
@@ -236,9 +237,9 @@ fn what_expired_under_a_lease_expires_when_it_comes_back() {
     assert_eq!((queue.counts().expired, queue.group_stats(group).waiting), (1, 0));
 }
 
-/// The same case with two groups, one of which has finished the message.
+/// The same scenario with two groups, one of which has finished the message.
 #[test]
-fn what_expired_under_a_lease_expires_for_the_other_groups_when_that_one_is_done() {
+fn message_expired_while_leased_expires_for_other_groups() {
     let (mut queue, _, _) = served(TERMS, 1);
     let (other, _) = queue.add_group("other", GroupOptions::default(), false).unwrap();
     push_at(&mut queue, 0, 4, None, Letter { expires_at_ms: 5, ..letter(0) }).unwrap();
@@ -250,7 +251,7 @@ fn what_expired_under_a_lease_expires_for_the_other_groups_when_that_one_is_done
 }
 
 #[test]
-fn a_message_that_its_store_refused_is_as_if_it_had_not_been() {
+fn message_rejected_by_store_is_discarded() {
     let (mut queue, group, _) = served(TERMS, 5);
     let void = letter(0);
     void.is_void.set(true);
@@ -260,15 +261,15 @@ fn a_message_that_its_store_refused_is_as_if_it_had_not_been() {
     assert_eq!((queue.len(), queue.group_stats(group).pending), (1, 1));
     let void = letter(2);
     push(&mut queue, void.clone());
-    assert!(!queue.end_void());
+    assert!(!queue.remove_rejected());
     void.is_void.set(true);
-    assert!(queue.end_void());
+    assert!(queue.remove_rejected());
     check(&queue);
     assert_eq!(fates(&mut queue), [(2, EndReason::Void)]);
 }
 
 #[test]
-fn the_events_of_acknowledgements_can_be_left_out() {
+fn drop_acked_events_keeps_other_events() {
     let (mut queue, _, _) = served(TERMS, 5);
     push_all(&mut queue, 0..2);
     queue.dispatch(0);
@@ -284,7 +285,7 @@ fn the_events_of_acknowledgements_can_be_left_out() {
 
 /// Regression test: all messages were scanned each time one of them expired.
 #[test]
-fn a_long_queue_is_not_looked_through_for_each_message_that_expires() {
+fn expiry_scans_are_throttled_in_long_queue() {
     let (mut queue, _, _) = served(TERMS, 1);
     for id in 0..20_000 {
         push_at(&mut queue, 0, 4, None, Letter { expires_at_ms: 100 + id, ..letter(id) }).unwrap();
@@ -303,7 +304,7 @@ fn a_long_queue_is_not_looked_through_for_each_message_that_expires() {
 }
 
 #[test]
-fn the_usual_retries_outlast_an_outage_of_an_hour() {
+fn default_backoff_outlasts_one_hour_outage() {
     let (mut queue, _, _) = served(Terms { retry_delay_ms: None, deliveries_max: 20, ..TERMS }, 1);
     push(&mut queue, letter(0));
     let died_s = (0..7_200).find(|second| {

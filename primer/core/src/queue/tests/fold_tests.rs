@@ -8,7 +8,7 @@ use crate::{
 
 const BACKLOG: u64 = 40_000;
 
-/// Returns a written message whose size and place in the store vary, as those of readings do.
+/// Returns a written message whose size and store location vary, like those of sensor readings.
 fn reading(id: u64) -> Letter {
     let letter = Letter { cost: 300 + (id % 7) as usize, ..letter(id) };
     letter.reference.set(Some(10 + id + id / 50));
@@ -19,15 +19,16 @@ fn backlog(terms: Terms, letter: impl Fn(u64) -> Letter) -> Queue<Letter> {
     let mut queue = Queue::new(terms);
     for id in 0..BACKLOG {
         push(&mut queue, letter(id));
-        queue.chill_above(1 << 20);
+        queue.page_out_above(1 << 20);
     }
     queue.page_out();
     check(&queue);
     queue
 }
 
-/// Lets a consumer finish all that its group needs at a time. Returns the messages, and the most entries meanwhile.
-fn work_off(
+/// Has a consumer acknowledge everything that its group needs at `now_ms`. Returns the message IDs and the peak entry
+/// count.
+fn consume_backlog(
     queue: &mut Queue<Letter>,
     group: GroupId,
     now_ms: u64,
@@ -48,23 +49,23 @@ fn work_off(
             queue.fill(stub.position, letter);
         }
         queue.dispatch(now_ms);
-        for one in given(queue.take_events()) {
-            ids.push(one.id);
-            one.settle(queue, now_ms, Verdict::Ack).unwrap();
+        for delivery in given(queue.take_events()) {
+            ids.push(delivery.id);
+            delivery.settle(queue, now_ms, Verdict::Ack).unwrap();
         }
-        queue.chill_above(1 << 20);
+        queue.page_out_above(1 << 20);
         entries_max = entries_max.max(queue.tracker.messages.lists[0].entries.len());
     }
     (ids, entries_max)
 }
 
 #[test]
-fn each_group_gets_a_folded_backlog_in_order_while_the_memory_stays_small() {
+fn folded_backlog_is_delivered_in_order_with_bounded_memory() {
     let mut queue = backlog(TERMS, reading);
     assert_eq!(queue.bytes(), (0..BACKLOG).map(|id| reading(id).cost as u64).sum());
     let groups = ["fast", "late"].map(|name| queue.add_group(name, GroupOptions::default(), false).unwrap().0);
     for group in groups {
-        let (ids, entries_max) = work_off(&mut queue, group, 0, reading);
+        let (ids, entries_max) = consume_backlog(&mut queue, group, 0, reading);
         assert!(ids.into_iter().eq(0..BACKLOG));
         assert!(entries_max < 5 * READY_HOT_MAX, "{entries_max} entries");
         check(&queue);
@@ -72,7 +73,8 @@ fn each_group_gets_a_folded_backlog_in_order_while_the_memory_stays_small() {
     assert_eq!((queue.len(), queue.bytes()), (0, 0));
 }
 
-/// Regression: a leader whose disk lagged behind the copies was short of memory, and trimmed nearly all of its backlog.
+/// Regression: a leader whose disk lagged behind its replicas ran short of memory and trimmed nearly its entire
+/// backlog.
 #[test]
 fn unwritten_messages_do_not_count_as_index_memory() {
     let mut queue = backlog(TERMS, reading);
@@ -83,24 +85,24 @@ fn unwritten_messages_do_not_count_as_index_memory() {
     assert_eq!(queue.index_memory(), index_memory);
 }
 
-/// Regression: alternating deadlines or priorities needed an entry for each message.
+/// Regression: alternating deadlines or priorities required one entry per message.
 #[test]
 fn mixed_backlog_folds_and_is_delivered_by_priority() {
     let mixed = |id| Letter { expires_at_ms: [NEVER_MS, 5, 1 << 40][id as usize % 3], ..reading(id) };
     let mut queue = Queue::new(TERMS);
     for id in 0..BACKLOG {
         drop(queue.push(0, (id % 4) as u8, None, None, mixed(id)));
-        queue.chill_above(1 << 20);
+        queue.page_out_above(1 << 20);
     }
     queue.page_out();
     check(&queue);
     assert!(queue.index_memory() < 3 * BACKLOG as usize, "{} bytes", queue.index_memory());
     let (group, _) = queue.add_group("workers", GroupOptions::default(), false).unwrap();
     let by_priority = (0..4).rev().flat_map(|priority| (priority..BACKLOG).step_by(4));
-    assert!(work_off(&mut queue, group, 10, mixed).0.into_iter().eq(by_priority.filter(|id| id % 3 != 1)));
+    assert!(consume_backlog(&mut queue, group, 10, mixed).0.into_iter().eq(by_priority.filter(|id| id % 3 != 1)));
 }
 
-/// Regression: each retry that came due held up all loaded messages until it had been read.
+/// Regression: each retry that became due blocked all loaded messages until it had been read.
 #[test]
 fn due_retry_in_store_does_not_block_loaded_messages() {
     let mut queue = backlog(TERMS, reading);
@@ -109,7 +111,7 @@ fn due_retry_in_store_does_not_block_loaded_messages() {
     let failing = dispatch(&mut queue, 0);
     queue.set_credit(group, consumer, credit(1));
     failing.iter().for_each(|delivery| delivery.settle(&mut queue, 0, Verdict::Nack { delay_ms: Some(5) }).unwrap());
-    queue.tracker.messages.chill_to(0, &queue.tracker.groups);
+    queue.tracker.messages.page_out_to(0, &queue.tracker.groups);
     queue.fill(Position(300), reading(300));
     assert_eq!(ids(&tick(&mut queue, 5)), [300]);
     assert!(
@@ -118,33 +120,33 @@ fn due_retry_in_store_does_not_block_loaded_messages() {
     );
 }
 
-/// Regression: 10,000 messages of one busy key kept all other keys waiting.
+/// Regression: 10,000 messages for one busy key kept all other keys waiting.
 #[test]
 fn busy_key_does_not_block_other_keys() {
     let with_key = |id| Letter { key: Some(if id < BACKLOG - 100 { 0 } else { id }), ..reading(id) };
     let mut queue = backlog(TERMS, with_key);
     let (group, _) =
         queue.add_group("workers", GroupOptions { order: Order::ByKey, ..GroupOptions::default() }, false).unwrap();
-    let (ids, entries_max) = work_off(&mut queue, group, 0, with_key);
+    let (ids, entries_max) = consume_backlog(&mut queue, group, 0, with_key);
     let first_of_others = ids.iter().position(|id| *id >= BACKLOG - 100);
     assert!(first_of_others.is_some_and(|index| index < 1_000), "{first_of_others:?}");
     assert!(ids.len() as u64 == BACKLOG && entries_max < 5 * READY_HOT_MAX, "{entries_max} entries");
 }
 
 #[test]
-fn a_purge_takes_a_step_for_each_span_and_leaves_leased_messages() {
+fn purge_works_per_span_and_keeps_leased_messages() {
     let mut queue = backlog(TERMS, reading);
     let (group, _) = queue.add_group("workers", GroupOptions::default(), false).unwrap();
     queue.attach(group, credit(3)).unwrap();
     queue.dispatch(0);
-    queue.tracker.messages.chill_to(0, &queue.tracker.groups);
+    queue.tracker.messages.page_out_to(0, &queue.tracker.groups);
     assert_eq!(queue.purge(), BACKLOG as usize - 3);
     assert!(queue.take_events().len() < 200);
     check(&queue);
 }
 
 #[test]
-fn a_trim_stops_at_the_low_watermark_within_a_span() {
+fn trim_stops_mid_span_at_low_watermark() {
     let terms = Terms { messages_max: BACKLOG as usize, overflow: Overflow::DropOldest, ..TERMS };
     let mut queue = backlog(terms, reading);
     push(&mut queue, reading(BACKLOG));
@@ -153,16 +155,17 @@ fn a_trim_stops_at_the_low_watermark_within_a_span() {
 }
 
 #[test]
-fn no_message_of_a_span_is_delivered_after_its_own_deadline_or_dropped_before_it() {
+fn messages_in_span_expire_at_exact_deadlines() {
     let expiring = |id| Letter { expires_at_ms: 10 * id, ..reading(id) };
     let mut queue = backlog(TERMS, expiring);
     let (group, _) = queue.add_group("workers", GroupOptions::default(), false).unwrap();
-    let (ids, _) = work_off(&mut queue, group, 123_456, expiring);
+    let (ids, _) = consume_backlog(&mut queue, group, 123_456, expiring);
     assert!(ids.into_iter().eq(12_346..BACKLOG));
     assert_eq!(queue.counts().expired, 12_346);
 }
 
-/// Regression: messages of users who took turns counted in nobody's share, so a flood displaced the other users.
+/// Regression: interleaved messages from several users were not attributed to anyone, so a flood displaced the other
+/// users.
 #[test]
 fn trim_spares_small_users_among_large_messages() {
     let mixed = |id: u64| match id % 20 {
@@ -174,13 +177,13 @@ fn trim_spares_small_users_among_large_messages() {
     assert_eq!(queue.last_trim().and_then(|cause| cause.user.as_deref()), Some("camera"));
     let (group, _) = queue.add_group("workers", GroupOptions::default(), false).unwrap();
     let (pictures, readings): (Vec<u64>, Vec<u64>) =
-        work_off(&mut queue, group, 0, mixed).0.into_iter().partition(|id| id % 20 == 0);
+        consume_backlog(&mut queue, group, 0, mixed).0.into_iter().partition(|id| id % 20 == 0);
     assert_eq!(readings.len() as u64, BACKLOG / 20 * 19);
     assert!((700..830).contains(&pictures.len()), "{} pictures", pictures.len());
     assert!(pictures.iter().copied().eq((pictures[0]..BACKLOG).step_by(20)), "the newest pictures are left");
 }
 
-/// Lets a consumer fail all that it gets at one time, but at most `count_max`. Returns the messages.
+/// Has a consumer nack up to `count_max` of the messages that it receives at `now_ms`. Returns their IDs.
 fn fail_all(queue: &mut Queue<Letter>, now_ms: u64, count_max: usize) -> Vec<u64> {
     let mut ids = Vec::new();
     queue.on_time(now_ms);
@@ -194,12 +197,12 @@ fn fail_all(queue: &mut Queue<Letter>, now_ms: u64, count_max: usize) -> Vec<u64
         }
         given.iter().for_each(|delivery| delivery.settle(queue, now_ms, Verdict::Nack { delay_ms: None }).unwrap());
         ids.extend(given.iter().map(|delivery| delivery.id));
-        queue.chill_above(1 << 20);
+        queue.page_out_above(1 << 20);
     }
     ids
 }
 
-/// Regression: each retry took 250 bytes, so a worker that failed a whole backlog filled the memory.
+/// Regression: each retry used 250 bytes, so a worker that failed an entire backlog exhausted memory.
 #[test]
 fn retries_of_whole_backlog_share_entries() {
     let mut queue = backlog(Terms { retry_delay_ms: Some(160_000), ..TERMS }, reading);
@@ -217,7 +220,8 @@ fn retries_of_whole_backlog_share_entries() {
     check(&queue);
 }
 
-/// Regression: retries went first, so a consumer never got past as many failing messages as it handles in one delay.
+/// Regression: retries always went first, so a consumer stopped making progress once it had as many failing messages as
+/// it could handle in one retry delay.
 #[test]
 fn retries_take_turns_with_first_deliveries() {
     let mut queue = backlog(Terms { retry_delay_ms: Some(5), ..TERMS }, reading);
@@ -229,12 +233,12 @@ fn retries_take_turns_with_first_deliveries() {
 }
 
 #[test]
-fn another_node_settles_the_middle_of_a_backlog() {
+fn remote_settle_removes_middle_of_backlog() {
     let mut queue = backlog(TERMS, reading);
     let [one, other] = ["one", "other"].map(|name| queue.add_group(name, GroupOptions::default(), false).unwrap().0);
     queue.settle(Some(one), &(5_000..30_000).into());
     queue.settle(Some(other), &(20_000..35_000).into());
     check(&queue);
     assert_eq!(queue.len(), 30_000);
-    assert!(work_off(&mut queue, one, 0, reading).0.into_iter().eq((0..5_000).chain(30_000..BACKLOG)));
+    assert!(consume_backlog(&mut queue, one, 0, reading).0.into_iter().eq((0..5_000).chain(30_000..BACKLOG)));
 }

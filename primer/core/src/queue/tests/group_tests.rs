@@ -1,10 +1,10 @@
-//! Groups that are added and removed.
+//! Tests of adding and removing groups.
 
 use super::*;
 use crate::limits::GROUPS_MAX;
 
 #[test]
-fn every_group_gets_every_message_and_it_is_gone_after_the_last() {
+fn message_reaches_all_groups_and_is_removed_after_last() {
     let (mut queue, workers, _) = served(TERMS, 5);
     let (audit, is_new) = queue.add_group("audit", ONCE, false).unwrap();
     assert!(is_new);
@@ -26,7 +26,7 @@ fn every_group_gets_every_message_and_it_is_gone_after_the_last() {
         left: None
     }));
     let given = given(events);
-    assert_eq!(given.iter().map(|one| one.group).collect::<Vec<_>>(), [workers, workers, audit]);
+    assert_eq!(given.iter().map(|delivery| delivery.group).collect::<Vec<_>>(), [workers, workers, audit]);
     given[0].ack(&mut queue);
     assert_eq!(fates(&mut queue), [(0, EndReason::Acked)]);
     given[1].settle(&mut queue, 0, Verdict::Reject).unwrap();
@@ -41,7 +41,7 @@ fn every_group_gets_every_message_and_it_is_gone_after_the_last() {
 }
 
 #[test]
-fn messages_wait_for_the_first_group() {
+fn messages_are_kept_until_first_group_is_added() {
     let mut queue = queue(TERMS);
     push_all(&mut queue, 0..3);
     check(&queue);
@@ -52,7 +52,7 @@ fn messages_wait_for_the_first_group() {
 }
 
 #[test]
-fn a_first_group_that_begins_now_leaves_nothing_behind() {
+fn first_group_from_now_discards_existing_messages() {
     let mut queue = queue(TERMS);
     push_all(&mut queue, 0..3);
     let (group, _) = queue.add_group("now", GroupOptions::default(), true).unwrap();
@@ -65,7 +65,7 @@ fn a_first_group_that_begins_now_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_later_group_begins_with_what_is_there_or_with_what_comes() {
+fn later_group_starts_at_backlog_or_next_push() {
     let (mut queue, first, _) = served(TERMS, 1);
     push_all(&mut queue, 0..3);
     let lead = dispatch(&mut queue, 0);
@@ -83,9 +83,9 @@ fn a_later_group_begins_with_what_is_there_or_with_what_comes() {
     assert!(queue.is_empty());
 }
 
-/// Regression: the second delivery of a message that was acknowledged late kept the message from being purged.
+/// Regression: after a late acknowledgment, the message's second delivery prevented it from being purged.
 #[test]
-fn a_late_acknowledgement_ends_the_protection_of_a_lease() {
+fn late_ack_makes_redelivered_message_purgeable() {
     let (mut queue, first, _) = served(TERMS, 1);
     queue.add_group("second", GroupOptions::default(), false).unwrap();
     push(&mut queue, letter(0));
@@ -96,7 +96,7 @@ fn a_late_acknowledgement_ends_the_protection_of_a_lease() {
 }
 
 #[test]
-fn a_group_that_ends_takes_what_it_alone_wanted() {
+fn removing_group_drops_messages_only_it_needed() {
     let (mut queue, first, _) = served(TERMS, 1);
     push_all(&mut queue, 0..3);
     let (second, _) = queue.add_group("second", GroupOptions::default(), true).unwrap();
@@ -106,7 +106,7 @@ fn a_group_that_ends_takes_what_it_alone_wanted() {
     check(&queue);
     let fates: Vec<u64> = fates(&mut queue).into_iter().map(|(position, _)| position).collect();
     assert_eq!((fates.len(), queue.len(), queue.counts().removed), (5, 2, 3));
-    assert_eq!(given[0].settle(&mut queue, 0, Verdict::Ack), Err(Stale));
+    assert_eq!(given[0].settle(&mut queue, 0, Verdict::Ack), Err(StaleLease));
     queue.remove_group(first);
     queue.remove_group(second);
     check(&queue);
@@ -116,23 +116,23 @@ fn a_group_that_ends_takes_what_it_alone_wanted() {
     assert_eq!(drain(&mut queue, 0), [3, 4]);
 }
 
-/// Regression test: a lease of a removed group acknowledged the message for the group that had taken its place and had
-/// never received the message.
+/// Regression test: a removed group's lease acknowledged the message for the group that had reused its slot, even
+/// though that group had never received it.
 #[test]
-fn the_word_of_a_group_that_is_gone_says_nothing_to_the_next() {
+fn ack_from_removed_group_does_not_affect_successor() {
     let (mut queue, first, _) = served(TERMS, 1);
     push(&mut queue, letter(0));
     let given = dispatch(&mut queue, 0)[0];
     queue.remove_group(first);
     let (second, _) = queue.add_group("second", GroupOptions::default(), false).unwrap();
     assert_eq!(first, second);
-    assert_eq!(given.settle(&mut queue, 0, Verdict::Ack), Err(Stale));
+    assert_eq!(given.settle(&mut queue, 0, Verdict::Ack), Err(StaleLease));
     queue.attach(second, credit(1)).unwrap();
     assert_eq!(drain(&mut queue, 0), [0]);
 }
 
 #[test]
-fn there_are_so_many_groups_and_no_more() {
+fn group_count_is_limited_and_slots_are_reused() {
     let mut queue = queue(TERMS);
     let groups: Vec<GroupId> =
         (1..GROUPS_MAX).map(|n| queue.add_group(&n.to_string(), GroupOptions::default(), false).unwrap().0).collect();

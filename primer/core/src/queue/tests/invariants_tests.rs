@@ -1,4 +1,4 @@
-//! Invariants of a queue between any two calls, checked by a full search.
+//! Exhaustively checks the invariants that a queue must satisfy between calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,7 +51,8 @@ fn check_sums(queue: &Queue<Letter>) {
     );
 }
 
-/// Checks that each message needed by a group is in exactly one place, and that no place has any other message.
+/// Checks that each message that a group needs is in exactly one of its lists, and that those lists contain nothing
+/// else.
 fn check_places(queue: &Queue<Letter>, slot: usize, group: &ConsumerGroup) {
     let mut places: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
     for position in group.leases.keys().copied() {
@@ -112,7 +113,7 @@ fn check_consumers(group: &ConsumerGroup) {
                 leased
             );
         }
-        let turns = group.ring.iter().filter(|one| **one == consumer.id).count();
+        let turns = group.ring.iter().filter(|id| **id == consumer.id).count();
         assert_eq!(turns, usize::from(consumer.free() > 0), "credit and turn differ");
         assert_eq!(consumer.is_free, turns == 1);
     }
@@ -120,14 +121,14 @@ fn check_consumers(group: &ConsumerGroup) {
     assert!(group.ring.iter().all(|id| group.consumers.iter().any(|consumer| consumer.id == *id)));
 }
 
-/// Checks that each busy key has either one turn, at a consumer that can own the key, or one message in flight.
+/// Checks that each busy key is either parked once, at a consumer that can own it, or has one message in flight.
 fn check_keys(group: &ConsumerGroup) {
     let Some(keys) = &group.keys else { return };
     let aside: usize = keys.busy.values().map(|key| key.waiting().count()).sum();
     assert_eq!(keys.aside, aside);
     let mut turns: BTreeMap<u64, usize> = BTreeMap::new();
     for (consumer, parked) in &keys.parked {
-        let owner = group.consumers.iter().find(|one| one.id == *consumer);
+        let owner = group.consumers.iter().find(|candidate| candidate.id == *consumer);
         assert!(owner.is_some_and(|owner| owner.can_own()), "a key is stuck");
         assert!(!parked.is_empty());
         parked.iter().for_each(|key| *turns.entry(*key).or_default() += 1);

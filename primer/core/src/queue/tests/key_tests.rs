@@ -1,4 +1,4 @@
-//! Groups that keep keys in order.
+//! Tests of key-ordered groups.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ fn by_key() -> (Queue<Letter>, GroupId) {
     grouped(TERMS, BY_KEY)
 }
 
-/// Returns a key that the first consumer owns, and a key that the second one owns.
+/// Returns one key owned by each of the two consumers.
 fn keys_of(queue: &Queue<Letter>, consumers: [ConsumerId; 2]) -> [u64; 2] {
     let group = queue.tracker.groups.get(0).unwrap();
     consumers.map(|consumer| (0..1_000).find(|key| group.owner(*key) == Some(consumer)).unwrap())
 }
 
 #[test]
-fn one_message_of_a_key_is_on_its_way_at_a_time() {
+fn only_one_message_per_key_is_in_flight() {
     let (mut queue, group) = by_key();
     queue.attach(group, Credit { lease_ms: None, ..credit(10) }).unwrap();
     for id in 0..9 {
@@ -35,7 +35,7 @@ fn one_message_of_a_key_is_on_its_way_at_a_time() {
 }
 
 #[test]
-fn a_key_stays_at_its_consumer_and_goes_on_when_that_leaves() {
+fn key_sticks_to_consumer_until_detach() {
     let (mut queue, group) = by_key();
     let consumers = [(); 3].map(|()| queue.attach(group, credit(100)).unwrap());
     let mut homes = BTreeMap::new();
@@ -49,7 +49,7 @@ fn a_key_stays_at_its_consumer_and_goes_on_when_that_leaves() {
             given.ack(&mut queue);
         }
     }
-    assert!(consumers.iter().all(|one| homes.values().filter(|home| *home == one).count() > 5), "{homes:?}");
+    assert!(consumers.iter().all(|consumer| homes.values().filter(|home| *home == consumer).count() > 5), "{homes:?}");
     (0..60).for_each(|key| {
         push(&mut queue, keyed(9, key));
         push(&mut queue, keyed(10, key));
@@ -62,7 +62,7 @@ fn a_key_stays_at_its_consumer_and_goes_on_when_that_leaves() {
 }
 
 #[test]
-fn keys_wait_for_a_consumer_to_come() {
+fn orphaned_keys_resume_when_consumer_attaches() {
     let (mut queue, group) = by_key();
     let consumer = queue.attach(group, credit(1)).unwrap();
     for id in 0..6 {
@@ -80,7 +80,7 @@ fn keys_wait_for_a_consumer_to_come() {
 }
 
 #[test]
-fn messages_without_a_key_go_to_anybody() {
+fn keyless_messages_go_to_any_consumer() {
     let (mut queue, group) = by_key();
     queue.attach(group, credit(3)).unwrap();
     queue.attach(group, credit(3)).unwrap();
@@ -91,10 +91,9 @@ fn messages_without_a_key_go_to_anybody() {
     assert_eq!(ids(&dispatch(&mut queue, 0)), [2]);
 }
 
-/// Regression test: a consumer with expired leases for all of its credit kept its keys, so that no other consumer
-/// received the messages.
+/// Regression test: a consumer whose leases had all expired kept its keys, so no other consumer received the messages.
 #[test]
-fn the_keys_of_a_consumer_that_is_stuck_go_to_others() {
+fn stuck_consumer_keys_are_reassigned() {
     let (mut queue, group) = by_key();
     let [stuck, other] = [(); 2].map(|()| queue.attach(group, credit(1)).unwrap());
     let [key, _] = keys_of(&queue, [stuck, other]);
@@ -105,14 +104,14 @@ fn the_keys_of_a_consumer_that_is_stuck_go_to_others() {
     let second = tick(&mut queue, 10)[0];
     assert_eq!((second.id, second.consumer, second.attempt()), (0, other, 2));
     second.settle(&mut queue, 10, Verdict::Ack).unwrap();
-    assert_eq!(first.settle(&mut queue, 10, Verdict::Ack), Err(Stale));
+    assert_eq!(first.settle(&mut queue, 10, Verdict::Ack), Err(StaleLease));
     let third = dispatch(&mut queue, 10)[0];
     assert_eq!(third.id, 1);
 }
 
-/// Regression test: a consumer without credit kept its keys as well.
+/// Regression test: a consumer without credit also kept its keys.
 #[test]
-fn the_keys_of_a_consumer_without_credit_go_to_others() {
+fn keys_are_reassigned_when_owner_has_no_credit() {
     let (mut queue, group) = by_key();
     let [idle, other] = [(); 2].map(|()| queue.attach(group, credit(1)).unwrap());
     let [key, _] = keys_of(&queue, [idle, other]);
@@ -128,7 +127,7 @@ fn the_keys_of_a_consumer_without_credit_go_to_others() {
 }
 
 #[test]
-fn those_that_pull_share_keys_one_message_at_a_time() {
+fn pull_consumers_share_keys_one_message_at_a_time() {
     let (mut queue, group) = by_key();
     let [one, two] = [(); 2].map(|()| queue.attach(group, credit(0)).unwrap());
     for id in 0..6 {
@@ -147,10 +146,10 @@ fn those_that_pull_share_keys_one_message_at_a_time() {
     assert_eq!(ids(&given(queue.take_events())), [2]);
 }
 
-/// Regression test: after a late acknowledgement during the retry delay, the message blocked its key until the
-/// end of the delay.
+/// Regression test: after a late acknowledgment during the retry delay, the message blocked its key until the delay
+/// ended.
 #[test]
-fn a_late_acknowledgement_lets_the_key_go_on() {
+fn late_ack_unblocks_key() {
     let (mut queue, group) = grouped(Terms { retry_delay_ms: Some(1_000), ..TERMS }, BY_KEY);
     queue.attach(group, credit(2)).unwrap();
     push(&mut queue, keyed(0, 1));
@@ -162,7 +161,7 @@ fn a_late_acknowledgement_lets_the_key_go_on() {
 }
 
 #[test]
-fn a_key_goes_on_when_its_next_messages_were_taken_out() {
+fn key_skips_removed_messages() {
     let (mut queue, group) = by_key();
     queue.attach(group, credit(5)).unwrap();
     let positions: Vec<Position> = (0..5).map(|id| push(&mut queue, keyed(id, 1))).collect();
@@ -178,10 +177,10 @@ fn a_key_goes_on_when_its_next_messages_were_taken_out() {
     assert_eq!(ids(&dispatch(&mut queue, 0)), [4], "the key waited for what is gone");
 }
 
-/// Regression test: if one group found a message void that held a key of another group, the next message of the key was
-/// not delivered until another event occurred.
+/// Regression test: if one group found that the store had rejected a message that held a key in another group, the
+/// key's next message was not delivered until some other event occurred.
 #[test]
-fn a_key_goes_on_when_another_group_finds_its_message_void() {
+fn key_unblocks_when_other_group_drops_void_message() {
     let (mut queue, group) = grouped(Terms { retry_delay_ms: Some(1_000), ..TERMS }, BY_KEY);
     queue.attach(group, credit(2)).unwrap();
     let void = keyed(0, 1);
@@ -193,11 +192,11 @@ fn a_key_goes_on_when_another_group_finds_its_message_void() {
     queue.attach(late, credit(1)).unwrap();
     void.is_void.set(true);
     let given = dispatch(&mut queue, 10);
-    assert_eq!(given.iter().map(|one| (one.group, one.id)).collect::<Vec<_>>(), [(late, 1), (group, 1)]);
+    assert_eq!(given.iter().map(|delivery| (delivery.group, delivery.id)).collect::<Vec<_>>(), [(late, 1), (group, 1)]);
 }
 
 #[test]
-fn at_most_once_keeps_keys_in_order_too() {
+fn at_most_once_preserves_key_order() {
     let (mut queue, group) = grouped(TERMS, GroupOptions { mode: Mode::AtMostOnce, order: Order::ByKey });
     let consumers = [(); 2].map(|()| queue.attach(group, credit(1)).unwrap());
     for id in 0..20 {
@@ -207,7 +206,7 @@ fn at_most_once_keeps_keys_in_order_too() {
     while !queue.is_empty() {
         let given = dispatch(&mut queue, 0);
         assert!(!given.is_empty() && given.len() <= 2);
-        given.iter().for_each(|one| queue.taken(0, group, one.consumer));
+        given.iter().for_each(|delivery| queue.taken(0, group, delivery.consumer));
         all.extend(ids(&given));
     }
     for key in 0..4 {
@@ -217,9 +216,9 @@ fn at_most_once_keeps_keys_in_order_too() {
     assert_eq!(consumers.len(), 2);
 }
 
-/// Regression test: ten thousand purged messages behind one slow key prevented the delivery of all other keys.
+/// Regression test: 10,000 purged messages behind one slow key blocked delivery for all other keys.
 #[test]
-fn messages_set_aside_are_bounded_and_removed_ones_do_not_count() {
+fn key_memory_limit_ignores_removed_messages() {
     const ASIDE_MAX: usize = 1_000;
     let (mut queue, group) = by_key();
     queue.limit_keys(BUSY_KEY_BYTES + ASIDE_MAX * ASIDE_BYTES);
@@ -239,9 +238,9 @@ fn messages_set_aside_are_bounded_and_removed_ones_do_not_count() {
     assert_eq!(drain(&mut queue, 10), [1 << 31]);
 }
 
-/// Regression: the messages that were set aside overtook those that came back.
+/// Regression: messages that had been set aside overtook returned ones.
 #[test]
-fn a_pipelined_consumer_holds_several_of_a_key_and_gets_them_back_in_order() {
+fn pipelined_consumer_gets_same_key_redelivered_in_order() {
     let (mut queue, group) = by_key();
     let consumer = queue.attach(group, Credit { lease_ms: None, ..credit(3) }).unwrap();
     (0..6).for_each(|id| _ = push(&mut queue, keyed(id, 7)));
@@ -249,8 +248,8 @@ fn a_pipelined_consumer_holds_several_of_a_key_and_gets_them_back_in_order() {
     queue.set_pipelined(group, consumer, true);
     let held = dispatch(&mut queue, 0);
     assert_eq!(ids(&held), [1, 2, 3]);
-    for one in &held {
-        one.settle(&mut queue, 0, Verdict::Release).unwrap();
+    for delivery in &held {
+        delivery.settle(&mut queue, 0, Verdict::Release).unwrap();
     }
     assert_eq!(ids(&dispatch(&mut queue, 0)), [1, 2, 3]);
 }

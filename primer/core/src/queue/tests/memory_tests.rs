@@ -1,11 +1,11 @@
-//! Memory use of a queue.
+//! Tests of a queue's memory use.
 
 use super::*;
 use crate::queue::priority_list::PriorityList;
 
-/// A message that is never finished costs one entry, regardless of the messages behind it.
+/// A message that is never finished costs one entry, regardless of how many messages follow it.
 #[test]
-fn a_long_lease_pins_one_entry() {
+fn long_lease_pins_only_one_entry() {
     let (mut queue, group, _) = served(TERMS, 1);
     queue.attach(group, Credit { messages: 1, is_adaptive: false, lease_ms: None }).unwrap();
     push(&mut queue, letter(0));
@@ -24,23 +24,23 @@ fn a_long_lease_pins_one_entry() {
 }
 
 #[test]
-fn a_burst_gives_its_memory_back() {
+fn memory_is_released_after_burst() {
     let (mut queue, _, _) = served(TERMS, 1_000);
     push_all(&mut queue, 0..20_000);
     assert_eq!(drain(&mut queue, 0).len(), 20_000);
     assert!(queue.tracker.messages.lists[0].entries.capacity() <= 1_024);
-    queue.give_back_memory();
+    queue.release_idle_memory();
     assert_eq!((queue.tracker.messages.lists[0].entries.capacity(), queue.memory()), (0, 0));
 }
 
-/// Size of an idle queue with a group and a consumer, after a busy time. There can be a million such queues. The sizes
-/// are those of the structures and their lists.
+/// Checks the size of an idle queue with one group and one consumer, after a busy period. A node can have a million
+/// such queues. The sizes cover the structs and their lists.
 #[test]
-fn an_idle_queue_is_small() {
+fn idle_queue_has_small_footprint() {
     let (mut queue, _, _) = served(TERMS, 1_000);
     push_all(&mut queue, 0..10_000);
     assert_eq!(drain(&mut queue, 0).len(), 10_000);
-    queue.give_back_memory();
+    queue.release_idle_memory();
     let group = queue.tracker.groups.get(0).unwrap();
     assert!(
         group.returned.is_empty()

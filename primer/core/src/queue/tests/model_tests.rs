@@ -1,5 +1,5 @@
-//! Compares the queue, under random calls, with a model that searches a plain list of messages. The model takes the
-//! ends of leases from a [`Window`] of its own for each consumer; `worker_tests` checks those.
+//! Checks the queue under random calls against a model that searches a plain list of messages. The model uses its own
+//! [`Window`] per consumer to decide when leases end; `worker_tests` covers that logic.
 
 mod acts;
 
@@ -10,28 +10,28 @@ use super::*;
 /// Delivery state of a message in a group.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum State {
-    /// Ready for delivery, with the earlier deliveries.
+    /// Ready for delivery, with the previous attempts.
     Ready(Attempts),
-    /// Delayed until this time, with the earlier deliveries.
+    /// Delayed until this time, with the previous attempts.
     Delayed(u64, Attempts),
     Leased(LeaseId),
-    /// Delivered too often. The queue has to report this before the call ends.
+    /// Delivered too many times. The queue must report this before the call returns.
     Dying,
     Ended,
 }
 
 #[derive(Debug, Clone)]
-struct Mail {
+struct ModelMessage {
     position: Position,
     priority: u8,
     due_ms: u64,
     letter: Letter,
-    /// States by the serial number of the group.
+    /// States by group serial number.
     states: Vec<(u64, State)>,
     is_gone: bool,
 }
 
-impl Mail {
+impl ModelMessage {
     fn state(&mut self, serial: u64) -> Option<&mut State> {
         self.states.iter_mut().find(|(of, _)| *of == serial).map(|(_, state)| state)
     }
@@ -40,18 +40,18 @@ impl Mail {
         self.states.iter().any(|(_, state)| matches!(state, State::Leased(_)))
     }
 
-    /// Returns the rank in the order of delivery. Higher ranks come later.
+    /// Returns the sort key for delivery order. Higher ranks are delivered later.
     fn rank(&self) -> (u8, Position) {
         (u8::MAX - self.priority, self.position)
     }
 }
 
 #[derive(Debug, Clone)]
-struct Crew {
+struct ModelGroup {
     serial: u64,
     id: GroupId,
     options: GroupOptions,
-    /// True once a message of the group has been a suspect, so that consumers with credit may have to wait.
+    /// True once any of the group's messages has been a suspect, after which consumers with credit may be kept waiting.
     had_suspect: bool,
 }
 
@@ -71,7 +71,7 @@ struct Hold {
     key: Option<u64>,
 }
 
-/// Call that caused the events.
+/// The call that caused the events.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Cause {
     Dispatch,
@@ -92,8 +92,8 @@ enum Cause {
 struct Model {
     now_ms: u64,
     terms: Option<Terms>,
-    mails: Vec<Mail>,
-    crews: Vec<Crew>,
+    mails: Vec<ModelMessage>,
+    crews: Vec<ModelGroup>,
     workers: Vec<Worker>,
     holds: Vec<Hold>,
     /// Ended leases.
@@ -101,9 +101,9 @@ struct Model {
     serials: u64,
     counts: Counts,
     ids: Vec<(u8, u64, Position)>,
-    /// Message that an at-most-once group has finished, before its delivery.
+    /// A message that an at-most-once group has finished but not yet delivered.
     once: Option<(u64, Position)>,
-    /// Retries whose delay has ended, and that wait for the store, with their groups. Other messages may overtake them.
+    /// Due retries that are waiting to be loaded from the store, with their groups. Other messages may overtake them.
     loading_retries: Vec<(u64, Position)>,
 }
 
@@ -112,7 +112,7 @@ impl Model {
         self.terms.unwrap()
     }
 
-    fn mail(&mut self, position: Position) -> &mut Mail {
+    fn mail(&mut self, position: Position) -> &mut ModelMessage {
         self.mails.iter_mut().find(|mail| mail.position == position).expect("a message that was never pushed")
     }
 
@@ -157,7 +157,7 @@ impl Model {
         };
     }
 
-    /// Ends leases and delays. `others` has the rest of each group, by its serial number.
+    /// Ends leases and delays. `others` describes the rest of each group, by serial number.
     fn on_time(&mut self, others: &BTreeMap<u64, OtherConsumers>) {
         let now_ms = self.now_ms;
         let retry_delay_ms = self.terms().retry_delay_ms;
@@ -179,7 +179,7 @@ impl Model {
         }
     }
 
-    fn settle(&mut self, hold: &Hold, verdict: Verdict) -> Result<(), Stale> {
+    fn settle(&mut self, hold: &Hold, verdict: Verdict) -> Result<(), StaleLease> {
         let now_ms = self.now_ms;
         let lease = hold.given.lease.unwrap();
         let consumer = hold.given.consumer;
@@ -188,17 +188,17 @@ impl Model {
             return Ok(());
         }
         let is_own =
-            |again| self.holds.iter().any(|one| (one.given.lease, one.given.consumer) == (Some(again), consumer));
+            |again| self.holds.iter().any(|other| (other.given.lease, other.given.consumer) == (Some(again), consumer));
         let mail = self.mails.iter().find(|mail| mail.position == hold.given.position);
         let is_free = match mail.and_then(|mail| mail.states.iter().find(|(of, _)| *of == hold.serial)) {
             Some((_, State::Ready(_) | State::Delayed(..))) => true,
             Some((_, State::Leased(again))) => is_own(*again),
             _ => false,
         };
-        if verdict == Verdict::Ack && is_free { Ok(()) } else { Err(Stale) }
+        if verdict == Verdict::Ack && is_free { Ok(()) } else { Err(StaleLease) }
     }
 
-    /// Applies the events of the queue, and checks that the cause permits them.
+    /// Applies the queue's events, and checks that each is valid for the cause.
     fn take(&mut self, events: Vec<Event<Letter>>, cause: Cause) {
         for event in one_by_one(events) {
             match event {
@@ -245,7 +245,7 @@ impl Model {
         }
     }
 
-    /// Ends a message for one group.
+    /// Finishes a message for one group.
     fn ended(&mut self, serial: u64, position: Position, fate: EndReason, cause: Cause) {
         let now_ms = self.now_ms;
         let is_once = self.crews.iter().any(|crew| crew.serial == serial && crew.options.mode == Mode::AtMostOnce);
@@ -276,7 +276,7 @@ impl Model {
         }
     }
 
-    /// Ends a message for all groups.
+    /// Finishes a message for all groups.
     fn ended_for_all(&mut self, position: Position, fate: EndReason, cause: Cause) {
         let now_ms = self.now_ms;
         let mail = self.mail(position).clone();
@@ -354,11 +354,11 @@ impl Model {
         } else {
             *state = State::Ended;
         }
-        self.check_turn(serial, options, rank, key);
+        self.check_delivery_order(serial, options, rank, key);
     }
 
-    /// Checks that no message was skipped that had to come first.
-    fn check_turn(&self, serial: u64, options: GroupOptions, rank: (u8, Position), key: Option<u64>) {
+    /// Checks that no message that should have been delivered first was skipped.
+    fn check_delivery_order(&self, serial: u64, options: GroupOptions, rank: (u8, Position), key: Option<u64>) {
         for mail in self.mails.iter().filter(|mail| !mail.is_gone && mail.rank() < rank) {
             let Some((_, state)) = mail.states.iter().find(|(of, _)| *of == serial) else { continue };
             let is_alive = self.now_ms <= mail.letter.expires_at_ms && !mail.letter.is_void.get();

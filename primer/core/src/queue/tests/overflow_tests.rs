@@ -1,4 +1,4 @@
-//! Overflow at the high watermark, and other removals without a consumer's verdict.
+//! Tests of overflow at the high watermark, and of other removals that do not involve a consumer's verdict.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn full(overflow: Overflow) -> Queue<Letter> {
 }
 
 #[test]
-fn a_queue_that_rejects_keeps_what_it_has() {
+fn reject_policy_keeps_existing_messages() {
     let mut queue = full(Overflow::Reject);
     assert_eq!(push_at(&mut queue, 0, 9, None, letter(20)), Err(Refused::QueueFull));
     assert_eq!((queue.len(), queue.counts().refused, queue.counts().pushed), (20, 1, 20));
@@ -18,7 +18,7 @@ fn a_queue_that_rejects_keeps_what_it_has() {
 }
 
 #[test]
-fn the_oldest_that_nobody_has_go_down_to_nine_tenths() {
+fn overflow_trims_oldest_unleased_to_low_watermark() {
     for (overflow, fate) in [
         (Overflow::DropOldest, EndReason::Trimmed),
         (Overflow::DeadLetter, EndReason::Dead(DeadLetterReason::Overflow)),
@@ -36,7 +36,7 @@ fn the_oldest_that_nobody_has_go_down_to_nine_tenths() {
 }
 
 #[test]
-fn the_lowest_priority_goes_first_and_expired_ones_before_all() {
+fn trim_drops_expired_then_lowest_priority() {
     let mut queue = queue(Terms { messages_max: 10, overflow: Overflow::DropOldest, ..TERMS });
     for id in 0..10 {
         let priority = if id < 9 { 9 } else { 0 };
@@ -55,7 +55,7 @@ fn the_lowest_priority_goes_first_and_expired_ones_before_all() {
 }
 
 #[test]
-fn bytes_count_like_messages() {
+fn byte_watermark_triggers_trim() {
     let mut queue = queue(Terms { bytes_max: 100, overflow: Overflow::DropOldest, ..TERMS });
     for id in 0..10 {
         push(&mut queue, Letter { cost: 10, ..letter(id) });
@@ -67,10 +67,10 @@ fn bytes_count_like_messages() {
     assert_eq!(queue.len(), 8, "a message that cannot fit trims nothing");
 }
 
-/// Regression test: if the leased messages left no room, all others were trimmed and the new message was
-/// refused nevertheless.
+/// Regression test: if leased messages left no space, all other messages were trimmed and the new one was still
+/// rejected.
 #[test]
-fn leased_messages_stay_and_keep_no_new_one_out() {
+fn leased_messages_survive_trim_and_do_not_block_push() {
     let (mut queue, group) =
         grouped(Terms { bytes_max: 100, overflow: Overflow::DropOldest, ..TERMS }, GroupOptions::default());
     let (other, _) = queue.add_group("other", GroupOptions::default(), false).unwrap();
@@ -90,7 +90,7 @@ fn leased_messages_stay_and_keep_no_new_one_out() {
 }
 
 #[test]
-fn new_terms_count_from_the_next_push_on() {
+fn new_limits_apply_on_next_push() {
     let mut queue = full(Overflow::Reject);
     queue.set_terms(Terms { messages_max: 10, overflow: Overflow::DropOldest, ..TERMS });
     assert_eq!(queue.len(), 20);
@@ -99,7 +99,7 @@ fn new_terms_count_from_the_next_push_on() {
 }
 
 #[test]
-fn a_purge_and_a_removal_leave_what_is_leased() {
+fn purge_and_remove_skip_leased_messages() {
     let mut queue = full(Overflow::Reject);
     let leased = dispatch(&mut queue, 0);
     assert!(queue.remove_one(leased[0].position).is_none());
@@ -109,12 +109,12 @@ fn a_purge_and_a_removal_leave_what_is_leased() {
     assert_eq!(queue.purge(), 16);
     check(&queue);
     assert_eq!((queue.len(), queue.counts().removed), (3, 17));
-    leased.iter().for_each(|one| one.ack(&mut queue));
+    leased.iter().for_each(|delivery| delivery.ack(&mut queue));
     assert!(queue.is_empty());
 }
 
 #[test]
-fn a_queue_that_ends_says_what_was_in_it() {
+fn drain_returns_all_messages() {
     let mut queue = full(Overflow::Reject);
     dispatch(&mut queue, 0);
     let all = queue.drain();
@@ -129,14 +129,14 @@ fn of_user(name: &str, id: u64) -> Letter {
 }
 
 #[test]
-fn a_user_who_fills_a_queue_that_rejects_leaves_a_reserve_to_the_others() {
+fn full_rejecting_queue_keeps_reserve_for_other_users() {
     let (mut queue, _) = grouped(Terms { messages_max: 20, ..TERMS }, GroupOptions::default());
     let mut accepted = |name| (0..100).filter(|id| push_at(&mut queue, 0, 4, None, of_user(name, *id)).is_ok()).count();
     assert_eq!(["x", "y", "z", "x"].map(&mut accepted), [20, 4, 0, 0]);
 }
 
 #[test]
-fn a_user_with_most_of_the_messages_loses_first_whatever_their_priority() {
+fn largest_user_is_trimmed_first_regardless_of_priority() {
     let terms = Terms { messages_max: 100, overflow: Overflow::DropOldest, ..TERMS };
     let (mut queue, group) = grouped(terms, GroupOptions::default());
     for id in 0..1_000 {
@@ -149,14 +149,14 @@ fn a_user_with_most_of_the_messages_loses_first_whatever_their_priority() {
     assert!(left.ends_with(&Vec::from_iter([999].into_iter().chain(0..15))), "{left:?}");
 }
 
-/// Regression: on a 32-bit processor, the count of bytes stopped at 4 GiB, so that a larger queue was never full.
+/// Regression: on 32-bit CPUs, the byte count saturated at 4 GiB, so a larger queue was never full.
 #[test]
-fn a_watermark_above_4_gib_holds() {
+fn watermark_above_4_gib_is_enforced() {
     const GIB: usize = 1 << 30;
     let mut queue = queue(Terms { bytes_max: 5 * GIB as u64, ..TERMS });
     for id in 0..5 {
         push(&mut queue, Letter { cost: GIB, ..written(id) });
-        queue.tracker.messages.chill_to(0, &queue.tracker.groups);
+        queue.tracker.messages.page_out_to(0, &queue.tracker.groups);
     }
     assert!(push_at(&mut queue, 0, 4, None, letter(5)).is_err());
 }

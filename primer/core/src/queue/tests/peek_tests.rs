@@ -1,4 +1,4 @@
-//! Read-only view of a queue, page by page.
+//! Tests of paging through a queue without modifying it.
 
 use super::*;
 use crate::limits::PEEK_MAX;
@@ -8,7 +8,7 @@ fn page(queue: &Queue<Letter>, from: u64, is_backward: bool) -> Vec<u64> {
 }
 
 #[test]
-fn pages_show_everything_once_in_both_directions_over_several_priorities() {
+fn paging_visits_each_message_once_in_both_directions() {
     let mut random = Random::new(1);
     for _ in 0..50 {
         let mut queue = queue(TERMS);
@@ -41,7 +41,7 @@ fn pages_show_everything_once_in_both_directions_over_several_priorities() {
 }
 
 #[test]
-fn a_page_has_its_bound_and_changes_nothing() {
+fn peek_is_bounded_and_read_only() {
     let (mut queue, _, _) = served(TERMS, 1);
     push_all(&mut queue, 0..PEEK_MAX as u64 + 9);
     dispatch(&mut queue, 0);

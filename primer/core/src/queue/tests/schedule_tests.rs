@@ -1,9 +1,9 @@
-//! Messages that are scheduled for a certain time.
+//! Tests of messages scheduled for later delivery.
 
 use super::*;
 
 #[test]
-fn a_scheduled_message_comes_at_its_time_and_lets_others_pass() {
+fn scheduled_message_arrives_on_time_without_blocking_others() {
     let (mut queue, group, _) = served(TERMS, 10);
     push_at(&mut queue, 0, 9, Some(30), letter(0)).unwrap();
     push_at(&mut queue, 0, 4, Some(20), letter(1)).unwrap();
@@ -18,7 +18,7 @@ fn a_scheduled_message_comes_at_its_time_and_lets_others_pass() {
         [DeliveryState::Waiting(30), DeliveryState::Waiting(20), DeliveryState::Leased, DeliveryState::Leased]
     );
     assert_eq!(queue.next_deadline_ms(), Some(15), "the leases end");
-    given.iter().for_each(|one| one.ack(&mut queue));
+    given.iter().for_each(|delivery| delivery.ack(&mut queue));
     assert!(tick(&mut queue, 19).is_empty());
     assert_eq!(drain(&mut queue, 20), [1]);
     assert!(tick(&mut queue, 29).is_empty());
@@ -26,7 +26,7 @@ fn a_scheduled_message_comes_at_its_time_and_lets_others_pass() {
 }
 
 #[test]
-fn a_scheduled_message_waits_whatever_else_happens() {
+fn schedule_survives_group_and_consumer_changes() {
     let (mut queue, group, consumer) = served(TERMS, 10);
     let at = push_at(&mut queue, 0, 4, Some(50), keyed(0, 1)).unwrap();
     assert!(dispatch(&mut queue, 0).is_empty());
@@ -46,7 +46,7 @@ fn a_scheduled_message_waits_whatever_else_happens() {
 }
 
 #[test]
-fn a_group_that_looks_late_gets_it_at_once() {
+fn overdue_message_is_delivered_immediately() {
     let (mut queue, group) = grouped(TERMS, GroupOptions::default());
     push_at(&mut queue, 0, 4, Some(50), letter(0)).unwrap();
     push(&mut queue, letter(1));
@@ -55,10 +55,10 @@ fn a_group_that_looks_late_gets_it_at_once() {
     assert_eq!(ids(&dispatch(&mut queue, 60)), [0, 1]);
 }
 
-/// Regression test: a scheduled message with a key was lost in a group that does not keep keys in order, because such a
-/// group has no place for keys.
+/// Regression test: a scheduled message with a key was lost in a group that is not key-ordered, because such a group
+/// does not track keys.
 #[test]
-fn a_scheduled_message_with_a_key_comes_in_a_group_without_keys() {
+fn keyed_scheduled_message_reaches_unordered_group() {
     let (mut queue, _, _) = served(TERMS, 10);
     push_at(&mut queue, 0, 4, Some(50), keyed(0, 7)).unwrap();
     assert!(dispatch(&mut queue, 0).is_empty());
@@ -67,7 +67,7 @@ fn a_scheduled_message_with_a_key_comes_in_a_group_without_keys() {
 }
 
 #[test]
-fn a_scheduled_message_of_a_key_comes_when_the_key_is_free() {
+fn scheduled_message_waits_for_busy_key() {
     let (mut queue, group) = grouped(TERMS, BY_KEY);
     queue.attach(group, Credit { messages: 10, is_adaptive: false, lease_ms: None }).unwrap();
     push_at(&mut queue, 0, 4, Some(50), keyed(0, 7)).unwrap();
@@ -80,10 +80,10 @@ fn a_scheduled_message_of_a_key_comes_when_the_key_is_free() {
     assert_eq!(drain(&mut queue, 50), [2, 0]);
 }
 
-/// Regression test: after its removal from the queue, a delayed message stayed in memory until the end of the delay,
-/// which can be a year.
+/// Regression test: a delayed message that was removed from the queue stayed in memory until its delay ended, which can
+/// take a year.
 #[test]
-fn what_is_taken_out_waits_no_longer() {
+fn purge_clears_pending_delays() {
     let (mut queue, group, _) = served(TERMS, 10);
     for round in 0..100 {
         push_at(&mut queue, 0, 4, Some(1 << 40), letter(round)).unwrap();

@@ -1,8 +1,8 @@
-//! Short random schedules of publishers, consumers, a store and crashes, each derived from one seed.
+//! Short random schedules involving publishers, consumers, a store and crashes, each derived from a seed.
 //!
-//! The store is a log. Its entries become durable in order, at some later moment, and a crash loses the rest.
-//! Publishers and consumers get their confirmations when the entries are durable, and at-most-once deliveries go out
-//! when their record is durable. After a crash, the queue is rebuilt from the durable entries.
+//! The store is a log. Its entries become durable in order at some later point, and a crash loses the rest. Publishers
+//! and consumers are confirmed once their entries are durable, and an at-most-once delivery is sent once its record is
+//! durable. After a crash, the queue is rebuilt from the durable entries.
 
 mod world;
 
@@ -27,30 +27,30 @@ fn run_all(seeds: std::ops::Range<u64>) {
 
 #[test]
 #[ignore = "slow"]
-fn schedules_of_the_first_quarter_keep_all_promises() {
+fn random_schedules_uphold_guarantees_part_1() {
     run_all(0..25_000);
 }
 
 #[test]
 #[ignore = "slow"]
-fn schedules_of_the_second_quarter_keep_all_promises() {
+fn random_schedules_uphold_guarantees_part_2() {
     run_all(25_000..50_000);
 }
 
 #[test]
 #[ignore = "slow"]
-fn schedules_of_the_third_quarter_keep_all_promises() {
+fn random_schedules_uphold_guarantees_part_3() {
     run_all(50_000..75_000);
 }
 
 #[test]
 #[ignore = "slow"]
-fn schedules_of_the_last_quarter_keep_all_promises() {
+fn random_schedules_uphold_guarantees_part_4() {
     run_all(75_000..100_000);
 }
 
 #[test]
-fn one_seed_is_one_schedule() {
+fn same_seed_reproduces_schedule() {
     for seed in 0..200 {
         let trace = run(seed, true);
         assert!(trace.len() > 500, "{trace}");
@@ -59,9 +59,9 @@ fn one_seed_is_one_schedule() {
     assert_ne!(run(0, true), run(1, true));
 }
 
-/// Checks that the schedules cover all kinds of events, so that a simulator that does too little is noticed.
+/// Checks that the schedules cover every kind of event, to catch a simulator that exercises too little.
 #[test]
-fn schedules_come_by_everything() {
+fn schedules_cover_all_event_kinds() {
     let all: String = (0..300).map(|seed| run(seed, true)).collect();
     for word in [
         "Acked",

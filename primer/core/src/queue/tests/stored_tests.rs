@@ -1,4 +1,4 @@
-//! Messages in a store.
+//! Tests of stored messages.
 
 use super::*;
 use crate::limits::{LOAD_WINDOW, READY_HOT_MAX};
@@ -21,7 +21,7 @@ fn load(queue: &mut Queue<Letter>, now_ms: u64) -> Vec<Given> {
 }
 
 #[test]
-fn what_is_stored_comes_in_its_order_once_it_was_read() {
+fn stored_messages_are_delivered_in_order_after_load() {
     let (mut queue, group) = grouped(TERMS, GroupOptions::default());
     for position in 0..10 {
         queue.restore(if position == 7 { 9 } else { 4 }, None, stub(position).into(), TenantId::NOBODY, |_| true);
@@ -45,7 +45,7 @@ fn what_is_stored_comes_in_its_order_once_it_was_read() {
 }
 
 #[test]
-fn a_message_that_cannot_be_read_is_gone_and_the_next_one_comes() {
+fn unreadable_message_is_skipped() {
     let (mut queue, group) = grouped(TERMS, GroupOptions::default());
     for position in 0..2 {
         queue.restore(4, None, stub(position).into(), TenantId::NOBODY, |_| true);
@@ -62,7 +62,7 @@ fn a_message_that_cannot_be_read_is_gone_and_the_next_one_comes() {
 }
 
 #[test]
-fn the_newest_written_ones_go_from_memory() {
+fn page_out_releases_newest_written_messages() {
     let (mut queue, group, _) = served(TERMS, 1);
     let hot = READY_HOT_MAX as u64;
     for id in 0..hot + 100 {
@@ -76,12 +76,12 @@ fn the_newest_written_ones_go_from_memory() {
     queue.set_prefetch(group, ConsumerId(0), u32::MAX);
     let all = load(&mut queue, 0);
     assert_eq!(ids(&all), (0..hot + 100).collect::<Vec<_>>());
-    all.iter().for_each(|one| one.ack(&mut queue));
+    all.iter().for_each(|delivery| delivery.ack(&mut queue));
     assert_eq!((queue.tracker.messages.hot, queue.tracker.messages.hot_bytes, queue.memory()), (0, 0, 0));
 }
 
 #[test]
-fn a_leased_message_that_went_from_memory_is_read_again_when_it_comes_back() {
+fn paged_out_leased_message_is_reloaded_on_nack() {
     let (mut queue, _, _) = served(TERMS, u32::MAX);
     for id in 0..READY_HOT_MAX as u64 + 1 {
         push(&mut queue, written(id));
@@ -92,8 +92,8 @@ fn a_leased_message_that_went_from_memory_is_read_again_when_it_comes_back() {
     last.settle(&mut queue, 0, Verdict::Nack { delay_ms: None }).unwrap();
     assert!(dispatch(&mut queue, 0).is_empty());
     assert_eq!(load(&mut queue, 0)[0].attempt(), 2);
-    for one in &all[..READY_HOT_MAX] {
-        one.ack(&mut queue);
+    for delivery in &all[..READY_HOT_MAX] {
+        delivery.ack(&mut queue);
     }
     queue.on_time(10);
     let late = Given { lease: last.lease, ..last };
@@ -102,7 +102,7 @@ fn a_leased_message_that_went_from_memory_is_read_again_when_it_comes_back() {
 }
 
 #[test]
-fn one_read_asks_for_those_behind_and_no_more_than_a_window() {
+fn load_reads_ahead_by_one_window() {
     let (mut queue, group) = grouped(TERMS, BY_KEY);
     for position in 0..LOAD_WINDOW as u64 * 2 {
         queue.restore(4, None, stub(position).into(), TenantId::NOBODY, |_| true);
@@ -114,7 +114,7 @@ fn one_read_asks_for_those_behind_and_no_more_than_a_window() {
 }
 
 #[test]
-fn cold_messages_of_a_key_keep_their_order() {
+fn paged_out_messages_preserve_key_order() {
     let (mut queue, group) = grouped(TERMS, BY_KEY);
     let mut letters = Vec::new();
     for id in 0..READY_HOT_MAX as u64 * 2 {
@@ -147,7 +147,7 @@ fn cold_messages_of_a_key_keep_their_order() {
 }
 
 #[test]
-fn an_earlier_incarnation_goes_on() {
+fn restored_queue_resumes_with_saved_state() {
     let (mut queue, first) = grouped(Terms { deliveries_max: 3, ..TERMS }, GroupOptions::default());
     let (second, _) = queue.add_group("second", GroupOptions::default(), false).unwrap();
     queue.restore(4, Some(50), stub(3).into(), TenantId::NOBODY, |_| true);
@@ -162,7 +162,7 @@ fn an_earlier_incarnation_goes_on() {
     queue.attach(first, credit).unwrap();
     queue.attach(second, credit).unwrap();
     let all = load(&mut queue, 0);
-    let seen: Vec<_> = all.iter().map(|one| (one.group, one.id, one.attempt())).collect();
+    let seen: Vec<_> = all.iter().map(|delivery| (delivery.group, delivery.id, delivery.attempt())).collect();
     assert_eq!(seen, [(first, 6, 1), (second, 5, 2)], "a message that may have ended the process comes alone");
     all[1].ack(&mut queue);
     assert_eq!(ids(&load(&mut queue, 0)), [6]);
@@ -172,10 +172,10 @@ fn an_earlier_incarnation_goes_on() {
     assert_eq!(queue.counts().delivered, 7, "both have got the scheduled one");
 }
 
-/// Regression test: a message that had reached the maximum number of deliveries before the node stopped was delivered
-/// once more after each start of the node.
+/// Regression test: a message that had reached its delivery limit before the node stopped was delivered again after
+/// every restart.
 #[test]
-fn what_was_delivered_too_often_in_an_earlier_incarnation_goes_to_the_dead_letters() {
+fn restored_message_at_delivery_limit_is_dead_lettered() {
     let (mut queue, group) = grouped(Terms { deliveries_max: 3, ..TERMS }, GroupOptions::default());
     queue.restore(4, None, stub(0).into(), TenantId::NOBODY, |_| true);
     queue.restore_attempts(group, Position(0), 3);
@@ -188,7 +188,7 @@ fn what_was_delivered_too_often_in_an_earlier_incarnation_goes_to_the_dead_lette
 /// Regression test: a message that all groups had finished, but that the store had not removed, stayed in
 /// the queue forever.
 #[test]
-fn what_no_group_wants_is_not_put_back() {
+fn restore_skips_messages_finished_by_all_groups() {
     let (mut queue, group) = grouped(TERMS, GroupOptions::default());
     queue.restore(4, None, stub(0).into(), TenantId::NOBODY, |_| false);
     check(&queue);
@@ -198,7 +198,7 @@ fn what_no_group_wants_is_not_put_back() {
 }
 
 #[test]
-fn the_store_makes_room_and_what_is_leased_stays() {
+fn eviction_skips_leased_messages() {
     let (mut queue, _, _) = served(Terms { overflow: Overflow::DropOldest, ..TERMS }, 1);
     for id in 0..6 {
         push(&mut queue, if id == 2 { letter(id) } else { written(id) });
@@ -213,7 +213,7 @@ fn the_store_makes_room_and_what_is_leased_stays() {
 
 /// Regression test: a queue that rejects new messages dropped accepted messages.
 #[test]
-fn a_queue_that_rejects_makes_no_room_for_others() {
+fn rejecting_queue_is_never_evicted() {
     let (mut queue, _, _) = served(Terms { overflow: Overflow::Reject, ..TERMS }, 0);
     for id in 0..3 {
         push(&mut queue, written(id));

@@ -1,4 +1,4 @@
-//! Stories of workers as people write them: slow ones, crashing ones, and ones that hang or skip a job.
+//! Scenarios with realistic workers: slow ones, ones that crash, and ones that hang or skip a job.
 
 use std::collections::VecDeque;
 
@@ -6,21 +6,21 @@ use super::*;
 
 const LIMITED: Terms = Terms { deliveries_max: 3, ..TERMS };
 
-/// Worker that handles one job after another.
+/// A worker that handles jobs sequentially.
 struct Worker {
     id: ConsumerId,
-    /// Time for a job; `None` for a job that the worker drops without an answer.
+    /// How long a job takes, or `None` if the worker drops it without responding.
     job_ms: fn(u64) -> Option<u64>,
-    /// Time that a message takes on its way to the worker.
+    /// Network latency to the worker.
     link_ms: u64,
-    /// Jobs with the times of their arrival.
+    /// Jobs and their arrival times.
     inbox: VecDeque<(u64, Given)>,
     busy: Option<(u64, Given)>,
     begun: Vec<u64>,
     held_max: usize,
 }
 
-/// Queue of jobs with its workers.
+/// A job queue and its workers.
 struct Site {
     queue: Queue<Letter>,
     group: GroupId,
@@ -49,7 +49,7 @@ impl Site {
         })
     }
 
-    /// Runs for some time, or until the queue is empty.
+    /// Runs for `ms` milliseconds, or until the queue is empty.
     fn run(&mut self, ms: u64) {
         let end_ms = self.now_ms + ms;
         while self.now_ms < end_ms && !self.queue.is_empty() {
@@ -81,7 +81,7 @@ impl Site {
         let now_ms = self.now_ms;
         loop {
             if let Some((_, job)) = self.workers[index].busy.take_if(|(done_ms, _)| *done_ms <= now_ms) {
-                // The lease may be over.
+                // The lease may have expired.
                 let _ = job.settle(&mut self.queue, now_ms, Verdict::Ack);
                 self.dispatch();
             }
@@ -99,7 +99,7 @@ const fn adaptive(lease_ms: Option<u64>) -> Credit {
 }
 
 #[test]
-fn a_worker_holds_about_a_second_of_its_work() {
+fn adaptive_window_holds_one_second_of_work() {
     type JobTime = fn(u64) -> Option<u64>;
     let speeds: [(JobTime, usize); 4] =
         [(|_| Some(5_000), 1), (|_| Some(500), 2), (|_| Some(10), 100), (|_| Some(0), 1_000)];
@@ -111,9 +111,9 @@ fn a_worker_holds_about_a_second_of_its_work() {
     }
 }
 
-/// Regression: if all answers of a round came together, the window stayed at a fraction of what the link takes.
+/// Regression: if all responses in a round arrived together, the window stayed at a fraction of the link's capacity.
 #[test]
-fn a_window_that_is_answered_in_bursts_grows_over_a_long_link() {
+fn window_grows_with_bursty_acks_on_slow_link() {
     for round_trip_ms in [1, 50, 600] {
         let mut window = Window::new(adaptive(None));
         let mut leases = (0..).map(LeaseId);
@@ -135,7 +135,7 @@ fn a_window_that_is_answered_in_bursts_grows_over_a_long_link() {
 }
 
 #[test]
-fn a_fast_worker_behind_a_satellite_link_gets_a_full_window() {
+fn fast_worker_on_high_latency_link_gets_full_window() {
     let mut site = Site::with_jobs(10_000);
     site.hire(adaptive(None), |_| Some(0)).link_ms = 600;
     site.run(20_000);
@@ -143,7 +143,7 @@ fn a_fast_worker_behind_a_satellite_link_gets_a_full_window() {
 }
 
 #[test]
-fn a_second_worker_gets_half_of_a_backlog() {
+fn second_worker_gets_half_of_backlog() {
     let mut site = Site::with_jobs(200);
     site.hire(adaptive(None), |_| Some(100));
     site.run(2_000);
@@ -153,7 +153,7 @@ fn a_second_worker_gets_half_of_a_backlog() {
 }
 
 #[test]
-fn a_lease_does_not_run_while_its_job_waits_behind_others() {
+fn lease_timer_starts_when_job_reaches_front() {
     let mut site = Site::with_jobs(30);
     site.hire(Credit { messages: 30, is_adaptive: false, lease_ms: Some(2_000) }, |_| Some(500));
     site.run(60_000);
@@ -161,7 +161,7 @@ fn a_lease_does_not_run_while_its_job_waits_behind_others() {
 }
 
 #[test]
-fn a_job_that_crashes_its_workers_dies_alone() {
+fn only_poison_job_is_dead_lettered() {
     for credit in [adaptive(None), Credit { messages: 50, ..Credit::default() }] {
         let mut site = Site::with_jobs(50);
         let mut crashes = 0;
@@ -179,7 +179,7 @@ fn a_job_that_crashes_its_workers_dies_alone() {
 }
 
 #[test]
-fn a_worker_that_hangs_spoils_only_its_job_and_is_not_flooded() {
+fn hung_worker_fails_one_job_and_is_not_flooded() {
     let mut site = Site::with_jobs(30);
     site.hire(adaptive(Some(100)), |_| Some(u64::MAX));
     site.run(20_000);
@@ -188,7 +188,7 @@ fn a_worker_that_hangs_spoils_only_its_job_and_is_not_flooded() {
 }
 
 #[test]
-fn a_worker_that_never_answers_some_jobs_goes_on_with_the_others() {
+fn dropped_jobs_do_not_block_other_jobs() {
     for credit in [adaptive(Some(100)), Credit { messages: 1, is_adaptive: false, lease_ms: Some(100) }] {
         let mut site = Site::with_jobs(50);
         site.hire(credit, |job| (![0, 10, 30].contains(&job)).then_some(10));
@@ -199,16 +199,17 @@ fn a_worker_that_never_answers_some_jobs_goes_on_with_the_others() {
 }
 
 #[test]
-fn a_single_worker_whose_lease_is_too_short_still_runs_each_job_once() {
+fn sole_worker_with_short_lease_runs_each_job_once() {
     let mut site = Site::with_jobs(10);
     site.hire(adaptive(Some(200)), |_| Some(300));
     site.run(10_000);
     assert_eq!((site.workers[0].begun.get(..10), site.dead), (Some(&(0..10).collect::<Vec<_>>()[..]), vec![]));
 }
 
-/// Regression: the worker got new jobs while it still had old ones to work off. They expired, ran again, and died.
+/// Regression: the worker received new jobs while it was still working through old ones. They expired, ran again, and
+/// were dead-lettered.
 #[test]
-fn one_slow_job_neither_repeats_nor_spoils_the_others() {
+fn slow_job_does_not_repeat_or_fail_other_jobs() {
     let speeds: [fn(u64) -> Option<u64>; 2] =
         [|job| Some(if job == 20 { 1_500 } else { 20 }), |job| Some(if job == 20 { 10_000 } else { 20 })];
     for job_ms in speeds {
@@ -222,7 +223,7 @@ fn one_slow_job_neither_repeats_nor_spoils_the_others() {
 }
 
 #[test]
-fn a_job_that_is_extended_keeps_its_worker() {
+fn extended_job_stays_with_worker() {
     let (mut queue, _, _) = served(LIMITED, 2);
     push_all(&mut queue, 0..2);
     let jobs = dispatch(&mut queue, 0);

@@ -1,32 +1,32 @@
-//! Target and state of a connection to another node, and the check of its frames.
+//! The target and state of a connection to another node, and validation of its frames.
 
 use super::NodeFrame;
 use crate::{id::NodeId, link::frame::Frame};
 
-/// Target of a new connection.
+/// Where to open a new connection to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Target {
-    /// A member, at the addresses in its row.
+    /// A member, reached at the addresses in its row.
     Node(NodeId),
-    /// Configured address with this index.
+    /// The configured seed address with this index.
     Seed(usize),
 }
 
-/// State of a connection, as its task has to know it.
+/// A connection's state, as reported to its task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkState {
-    /// The task goes on.
+    /// The task should continue.
     Open,
-    /// The task has to call [`Mesh::resume`](crate::link::mesh::Mesh::resume), and then goes on.
+    /// The task must call [`Mesh::resume`](crate::link::mesh::Mesh::resume) and then continue.
     MustResume,
-    /// The task has to end.
+    /// The task must exit.
     Closed,
 }
 
-/// Reason to end a connection because of its frames. None of them was used.
+/// Why a connection must be closed because of its frames. None of the frames were processed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum BadFrames {
-    /// The hello names another node than the transport has proven.
+pub enum FrameError {
+    /// The hello names a different node from the one that the transport authenticated.
     #[error("node ID in the peer's hello does not match its key")]
     Impostor,
     /// An operator has removed the local node.
@@ -34,11 +34,11 @@ pub enum BadFrames {
     Removed,
 }
 
-impl BadFrames {
-    /// Checks the frames of a connection to `node`.
+impl FrameError {
+    /// Validates frames received on a connection to `node`.
     ///
     /// # Errors
-    /// The connection has to end.
+    /// Returns an error if the connection must be closed.
     pub fn check(node: NodeId, frames: &[NodeFrame]) -> Result<(), Self> {
         if frames.iter().any(|frame| matches!(frame, Frame::Hello { origin, .. } if origin.node != node)) {
             return Err(Self::Impostor);

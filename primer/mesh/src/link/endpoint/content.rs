@@ -1,4 +1,4 @@
-//! Messages and common data as they travel between nodes.
+//! The wire format of messages and shared data sent between nodes.
 //!
 //! ```text
 //! message   u8 flags (QoS in the two lowest bits, 4 retain, 8 an expiry follows), u64 milliseconds until the expiry,
@@ -18,14 +18,14 @@ use crate::{link::wire::Content, membership::LogMember, table::RowValue};
 const RETAIN: u8 = 4;
 const HAS_EXPIRY: u8 = 8;
 
-/// Message of a publisher at one node for the subscribers at another.
+/// A message forwarded from a publisher on one node to subscribers on another.
 #[derive(Debug, Clone)]
 pub struct Forwarded {
     /// Topic, properties and payload.
     pub message: Message,
     /// Quality of service: 0, 1 or 2.
     pub qos: u8,
-    /// Retain flag of the publisher.
+    /// The retain flag that the publisher set.
     pub retain: bool,
 }
 
@@ -68,57 +68,57 @@ impl Content for Forwarded {
     }
 }
 
-/// Data of a node that all other nodes have.
+/// Information about a node that is replicated to all other nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Member {
-    /// Name of the node, for people.
+    /// Human-readable node name.
     pub name: String,
-    /// Site of the node.
+    /// The site where the node is located.
     pub zone: String,
-    /// Addresses at which other nodes reach this one, in the order in which they are tried.
+    /// Addresses at which other nodes can reach this one, in the order in which they are tried.
     pub addresses: Vec<String>,
     /// `HOSTNAME:PORT` entries to try if the node is lost, in case its addresses have changed. Unlike the addresses,
     /// they do not identify a machine: many gateways have the same hostname.
     pub host_names: Vec<String>,
-    /// Version of Primer.
+    /// The Primer version that the node runs.
     pub version: String,
-    /// True if the node is about to stop, and hands its sessions to other nodes.
+    /// True if the node is about to stop and is handing its sessions over to other nodes.
     pub is_draining: bool,
-    /// True if the node drains only because its process stops, and is expected back with its disk.
+    /// True if the node is draining only because its process is stopping, and is expected to come back with its disk.
     pub is_restarting: bool,
-    /// True if the disk of the node is nearly full, or has failed.
+    /// True if the node's disk is nearly full or has failed.
     pub is_full: bool,
-    /// True if the disk of the node takes no writes, because it has failed, hangs or has no free space.
+    /// True if the node's disk is not writable because it has failed, is hung or is out of space.
     pub is_unwritable: bool,
-    /// True if the node only votes, and stores no messages.
+    /// True if the node only votes and stores no messages.
     pub is_witness: bool,
-    /// True for a program that embeds a node without a broker. It has queues, logs and tables, and no sessions.
+    /// True for an application that embeds a node without a broker. It has queues, logs and tables, but no sessions.
     pub is_program: bool,
-    /// True while a device that connects to the node is not served.
+    /// True while the node is not serving devices that connect to it.
     pub is_unready: bool,
-    /// True while data of the node lacks a copy at a node or in a zone that should have one.
+    /// True while some of the node's data is missing a copy on a node or in a zone that should have one.
     pub is_rebalancing: bool,
-    /// Part of the node in logs; `None` until its incarnation is durable.
+    /// The node's participation in logs; `None` until its incarnation is durable.
     pub logs: Option<LogMember>,
 }
 
-/// Value that all nodes of a cluster have.
+/// A value that is replicated to all nodes in a cluster.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Common {
-    /// In a box, because each row takes the room of the largest variant.
+pub enum ReplicatedValue {
+    /// Boxed, because every row is as large as the largest variant.
     Member(Box<Member>),
-    /// Retained message of a topic.
+    /// A topic's retained message.
     Retained(Forwarded),
-    /// Entry of a shared or a keyed table.
+    /// An entry in a shared or keyed table.
     Text(Box<[u8]>),
-    /// Row about a session, whose stamp is a claim.
+    /// A session row, whose stamp is a claim.
     Session(Box<[u8]>),
-    /// Value of a newer version, for other nodes.
+    /// A value from a newer version, kept so that it can be passed on to other nodes.
     Unknown(Box<[u8]>),
 }
 
-impl Common {
+impl ReplicatedValue {
     pub(super) fn as_member(&self) -> Option<&Member> {
         match self {
             Self::Member(member) => Some(member),
@@ -127,7 +127,7 @@ impl Common {
     }
 }
 
-impl RowValue for Common {
+impl RowValue for ReplicatedValue {
     fn bytes(&self) -> usize {
         match self {
             Self::Member(member) => {
@@ -146,7 +146,7 @@ impl RowValue for Common {
         key.first() != Some(&SESSION)
     }
 
-    /// Only the key of a subscription has a zero. The claim of a session is also in its connection and in its reports.
+    /// Only subscription keys contain a zero byte. A session's claim is also held by its connection and in its reports.
     fn has_movable_claim(key: &[u8]) -> bool {
         key.first() == Some(&SESSION) && key.contains(&0)
     }
@@ -155,7 +155,7 @@ impl RowValue for Common {
         self.as_member().map(|member| &*member.zone)
     }
 
-    /// Each shared or keyed table counts by itself.
+    /// Each shared or keyed table is counted separately.
     fn table_len(key: &[u8]) -> usize {
         match read_common_key(key) {
             Some((_, inner)) => key.len() - inner.split_once('\0').map_or(0, |(_, rest)| rest.len()),
@@ -163,68 +163,70 @@ impl RowValue for Common {
         }
     }
 
-    /// The owners of tables share them later, or not at all nodes. Clients cannot push out their deletions.
-    /// The definitions of queues are the exception, because each node shares them itself.
+    /// Table owners share their tables later, or not on every node, and clients cannot evict their deletions. Queue
+    /// definitions are the exception, because every node shares them itself.
     fn is_restored_first(key: &[u8]) -> bool {
         read_common_key(key).is_none_or(|(kind, inner)| {
             kind == TABLES && inner.split_once('\0').is_some_and(|(table, _)| table == QUEUE_DEFINITIONS)
         })
     }
 
-    /// Retained messages and the entries of tables are in the store already, each in one commit with its stamp.
+    /// Retained messages and table entries are already in the store, each committed together with its stamp.
     fn is_saved(_key: &[u8], value: Option<&Self>) -> bool {
         matches!(value, None | Some(Self::Session(_)))
     }
 }
 
-/// Name of the shared tables among the values of a cluster. Keys are the name of a table, a zero, and the key there.
+/// Namespace of the shared tables among a cluster's values. Each key is the table name, a zero byte, and the key within
+/// that table.
 pub const TABLES: &str = "tables";
-/// The same for the keyed tables.
+/// Namespace of the keyed tables, with the same key format as the shared tables.
 pub const KEYED: &str = "keyed";
-/// Name of the shared table with the definitions of queues, as JSON by the name of the queue.
+/// Name of the shared table that maps queue names to their definitions in JSON.
 pub const QUEUE_DEFINITIONS: &str = "$queues";
 
-/// First byte of an encoded value, and of its key. The table, a zero and the key follow.
+/// First byte of an encoded value and of its key. In the key, it is followed by the table, a zero byte and the inner
+/// key.
 const COMMON: u8 = b'c';
 
-/// Returns the key of an entry of a shared table among the [`TABLES`].
+/// Returns the key for a shared table entry within [`TABLES`].
 #[must_use]
 pub fn table_key(table: &str, key: &str) -> String {
     format!("{table}\0{key}")
 }
 
-/// Returns the key of a value in the cluster.
+/// Returns the cluster-wide key for a value.
 #[must_use]
 pub fn common_key(table: &str, key: &str) -> Vec<u8> {
     [&[COMMON], table.as_bytes(), &[0], key.as_bytes()].concat()
 }
 
-/// Returns the table and the key of a value; `None` for other keys.
+/// Splits a cluster-wide key into its table and key. Returns `None` for other kinds of keys.
 #[must_use]
 pub fn read_common_key(key: &[u8]) -> Option<(&str, &str)> {
     std::str::from_utf8(key.strip_prefix(&[COMMON])?).ok()?.split_once('\0')
 }
 
-/// First byte of an encoded row about a session, and of its key.
+/// First byte of an encoded session row and of its key.
 pub const SESSION: u8 = b's';
 
 const MEMBER: u8 = b'm';
-/// First byte of an encoded retained message, and of its key.
+/// First byte of an encoded retained message and of its key.
 pub const RETAINED: u8 = b't';
 
-/// Returns the key of the retained message of a topic.
+/// Returns the key for a topic's retained message.
 #[must_use]
 pub fn retained_key(topic: &str) -> Vec<u8> {
     [&[RETAINED], topic.as_bytes()].concat()
 }
 
-/// Returns the key of a row about a session.
+/// Returns the key for a session row.
 #[must_use]
 pub fn session_key(key: &str) -> Vec<u8> {
     [&[SESSION], key.as_bytes()].concat()
 }
 
-impl Content for Common {
+impl Content for ReplicatedValue {
     fn encode(&self, now_ms: u64, out: &mut Vec<u8>) {
         match self {
             Self::Member(member) => {
@@ -272,51 +274,55 @@ mod tests {
     }
 
     #[test]
-    fn a_message_has_the_same_time_left_by_another_clock() {
+    fn remaining_ttl_is_preserved_across_clocks() {
         let parts = Parts { topic: "a/b", properties: b"\x01\x00", payload: b"21.5", expires_at_ms: 4_000 };
         for (expires_at_ms, there_ms) in [(4_000, 53_000), (NEVER_MS, NEVER_MS)] {
             let message = |expires_at_ms| Message::new(&Parts { expires_at_ms, ..parts });
             let sent = Forwarded { message: message(expires_at_ms), qos: 2, retain: true };
             let arrived = Forwarded { message: message(there_ms), ..sent.clone() };
             assert_eq!(round_trip(&sent, 50_000), arrived);
-            assert_eq!(round_trip(&Common::Retained(sent), 50_000), Common::Retained(arrived));
+            assert_eq!(round_trip(&ReplicatedValue::Retained(sent), 50_000), ReplicatedValue::Retained(arrived));
         }
     }
 
     #[test]
-    fn the_deletions_of_operators_are_in_other_tables_than_those_of_clients() {
-        let table_of = |key: Vec<u8>| String::from_utf8_lossy(&key[..Common::table_len(&key)]).into_owned();
+    fn operator_and_client_keys_map_to_separate_tables() {
+        let table_of = |key: Vec<u8>| String::from_utf8_lossy(&key[..ReplicatedValue::table_len(&key)]).into_owned();
         assert_eq!(table_of(common_key(TABLES, "api_keys\0admin")), "ctables\0api_keys\0");
         assert_eq!(table_of(common_key(KEYED, "devices/registry\0pump\0x")), "ckeyed\0devices/registry\0");
         assert_eq!([b"tvalve".into(), b"spump\0a/#".into(), Vec::new()].map(table_of), ["t", "s", ""]);
     }
 
     #[test]
-    fn values_of_newer_versions_are_passed_on() {
-        let member = Common::Member(Box::new(Member { name: "kitchen".into(), ..Member::default() }));
+    fn unknown_values_round_trip_unchanged() {
+        let member = ReplicatedValue::Member(Box::new(Member { name: "kitchen".into(), ..Member::default() }));
         assert_eq!(round_trip(&member, 0), member);
-        let newer = Common::decode(0, b"zwhatever").unwrap();
+        let newer = ReplicatedValue::decode(0, b"zwhatever").unwrap();
         assert_eq!(round_trip(&newer, 0), newer);
-        assert_eq!(Common::decode(0, b"m{}"), Some(Common::Member(Box::default())), "new fields may be missing");
-        assert_eq!(Common::decode(0, b"m{"), None);
+        assert_eq!(
+            ReplicatedValue::decode(0, b"m{}"),
+            Some(ReplicatedValue::Member(Box::default())),
+            "new fields may be missing"
+        );
+        assert_eq!(ReplicatedValue::decode(0, b"m{"), None);
     }
 
-    /// Regression: a week after the first deletion, the restart of one node gave old rows new stamps. Other nodes took
-    /// these for new connections, and disconnected their clients.
+    /// Regression: a week after the first deletion, restarting one node restamped old rows. Other nodes mistook these
+    /// for new connections and disconnected their clients.
     #[test]
-    fn rows_about_sessions_keep_their_stamps() {
+    fn session_rows_are_not_restamped() {
         use crate::{
             id::{NodeId, Origin},
             limits::DELETIONS_KEPT_MS,
             table::Feed,
         };
         let [mut old, mut restarted] = [1, 2].map(|node| Feed::new(Origin { node: NodeId(node), term: 1 }));
-        old.write(100, b"gone", Common::Text([1].into()));
+        old.write(100, b"gone", ReplicatedValue::Text([1].into()));
         old.delete(100, b"gone");
         old.forget_deletions(2 * DELETIONS_KEPT_MS);
         let [session, text] = [[SESSION, b'a'], [COMMON, b'a']];
-        restarted.write(5, &session, Common::Session([1].into()));
-        restarted.write(6, &text, Common::Text([1].into()));
+        restarted.write(5, &session, ReplicatedValue::Session([1].into()));
+        restarted.write(6, &text, ReplicatedValue::Text([1].into()));
         restarted.apply(0, old.difference(restarted.known()));
         let time = |key: &[u8]| restarted.row(key).map(|row| row.stamp.time.as_ms());
         assert_eq!((time(&session), time(&text)), (Some(5), Some(101)));

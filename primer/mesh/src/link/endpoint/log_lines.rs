@@ -1,8 +1,8 @@
-//! Lines for the log about the other nodes. Each change of a node's state gets one line.
+//! Log lines about other nodes. Each change in a node's state is logged once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::content::{Common, Forwarded};
+use super::content::{Forwarded, ReplicatedValue};
 use crate::{
     id::NodeId,
     limits::COPY_SHOWN_MS,
@@ -10,24 +10,24 @@ use crate::{
     wall_clock::Skew,
 };
 
-type NodeMesh = Mesh<Common, Forwarded>;
+type NodeMesh = Mesh<ReplicatedValue, Forwarded>;
 
-/// Line for the log.
+/// A line to be written to the log.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogLine {
-    /// Level of the line.
+    /// The level to log at.
     pub severity: Severity,
-    /// What happened. The other members are logged as fields.
+    /// What happened. The remaining struct fields are logged as structured fields.
     pub message: &'static str,
     /// Name of the node that the line is about, if known.
     pub node: Option<String>,
     /// ID of the node that the line is about.
     pub node_id: Option<NodeId>,
-    /// Address of the other end.
+    /// The remote address.
     pub peer: Option<String>,
     /// Cause of a failure.
     pub error: Option<String>,
-    /// What an operator can do.
+    /// What an operator can do about it.
     pub hint: Option<String>,
 }
 
@@ -51,40 +51,40 @@ impl LogLine {
     }
 }
 
-/// Level of a [`LogLine`].
+/// The log level of a [`LogLine`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// Of interest in a search for a fault.
+    /// Useful for troubleshooting.
     Debug,
-    /// Part of the usual operation.
+    /// Part of normal operation.
     Info,
-    /// An operator should look at it.
+    /// An operator should investigate.
     Warning,
-    /// An operator has to act.
+    /// An operator must act.
     Error,
 }
 
-/// Memory of what the log has said.
+/// Tracks what has already been logged.
 #[derive(Debug, Default)]
 pub(super) struct LogLines {
-    /// Nodes that have connected and whose names are not known yet.
+    /// Nodes that have connected but whose names are not known yet.
     newcomers: BTreeSet<NodeId>,
-    /// Nodes that the log has called connected.
-    greeted: BTreeMap<NodeId, Greeted>,
-    /// Nodes whose wall clocks the log has called wrong.
+    /// Nodes that have been logged as connected.
+    greeted: BTreeMap<NodeId, LoggedPeer>,
+    /// Nodes whose wall clocks have been logged as skewed.
     skews: BTreeMap<NodeId, Skew>,
-    /// Nodes whose links the log has called slow.
+    /// Nodes whose links have been logged as slow.
     slow: BTreeSet<NodeId>,
-    /// Nodes of which a copy is running.
+    /// Nodes that have a running clone.
     copies: BTreeMap<NodeId, RunningCopy>,
-    /// Warnings that are not repeated.
+    /// Warnings that are logged only once.
     warned: BTreeSet<LogLine>,
     untold: Vec<LogLine>,
 }
 
 #[derive(Debug)]
-struct Greeted {
-    /// The rows of a node that has left do not tell its name any more.
+struct LoggedPeer {
+    /// Cached because a node's rows no longer contain its name once it has left.
     name: Option<String>,
     is_lost: bool,
 }
@@ -130,7 +130,7 @@ impl LogLines {
     }
 
     pub(super) fn handle_copy(&mut self, mesh: &NodeMesh, node: NodeId, address: &str) {
-        // The port of a connection that the copy has opened says nothing.
+        // The port of a connection that the clone opened is meaningless.
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let copy = RunningCopy { host: host.to_owned(), noticed_ms: mesh.next_deadline_ms() };
         if self.copies.insert(node, copy).is_none() {
@@ -149,12 +149,12 @@ impl LogLines {
         }
     }
 
-    /// Returns the lines since the last call.
+    /// Returns the lines added since the last call.
     pub(super) fn poll(&mut self, mesh: &NodeMesh) -> Vec<LogLine> {
-        // The name of a new node arrives with its first rows.
+        // A new node's name arrives with its first rows.
         let named: Vec<NodeId> = self.newcomers.extract_if(.., |node| mesh.member(*node).is_some()).collect();
         for node in named {
-            let before = self.greeted.insert(node, Greeted { name: member_name(mesh, node), is_lost: false });
+            let before = self.greeted.insert(node, LoggedPeer { name: member_name(mesh, node), is_lost: false });
             if before.is_none_or(|before| before.is_lost) {
                 self.add(LogLine::new(Severity::Info, "connected to peer").about(mesh, node));
             }
@@ -162,7 +162,7 @@ impl LogLines {
         std::mem::take(&mut self.untold)
     }
 
-    /// Returns the address of a second machine that runs with the identifier of a node.
+    /// Returns the address of a second machine that is running with this node's ID.
     pub(super) fn copy_at(&self, node: NodeId) -> Option<String> {
         self.copies.get(&node).map(|copy| copy.host.clone())
     }
@@ -180,7 +180,7 @@ impl LogLines {
     }
 
     fn check_clock(&mut self, mesh: &NodeMesh, link: &PeerInfo) {
-        // The warning waits for the name of a new node, which comes after its time.
+        // Delay the warning until a new node's name is known, which arrives after its time.
         let is_named = mesh.member(link.node).is_some();
         if link.presence != Presence::Steady || !is_named || link.skew == self.skews.get(&link.node).copied() {
             return;
@@ -200,11 +200,14 @@ impl LogLines {
     }
 }
 
-/// Returns the name of a node for people.
+/// Returns a node's display name.
 pub(super) fn name_of(mesh: &NodeMesh, node: NodeId) -> String {
     member_name(mesh, node).map_or_else(|| format!("node {node}"), |name| format!("node {name} ({node})"))
 }
 
 fn member_name(mesh: &NodeMesh, node: NodeId) -> Option<String> {
-    mesh.member(node).and_then(Common::as_member).map(|member| member.name.clone()).filter(|name| !name.is_empty())
+    mesh.member(node)
+        .and_then(ReplicatedValue::as_member)
+        .map(|member| member.name.clone())
+        .filter(|name| !name.is_empty())
 }

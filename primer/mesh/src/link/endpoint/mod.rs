@@ -1,13 +1,14 @@
-//! A node's end of its cluster: the [`Mesh`], the bytes for its connections, and all who wait for other nodes.
+//! A node's endpoint in its cluster: the [`Mesh`], the send buffers for its connections, and everything that is waiting
+//! on other nodes.
 //!
-//! The driver keeps the [`Endpoint`] under one lock, and uses it in three steps:
+//! The driver keeps the [`Endpoint`] behind a single lock and uses it in three steps:
 //!
-//! 1. It passes an input: from a connection, a client or the timer.
-//! 2. It calls [`Endpoint::poll`], and carries out the [signals](Endpoint::signals) while it still has the lock.
-//! 3. It releases the lock, and carries out the [`Todo`].
+//! 1. It passes in an input from a connection, a client or the timer.
+//! 2. It calls [`Endpoint::poll`] and handles the [signals](Endpoint::signals) while still holding the lock.
+//! 3. It releases the lock and executes the [`DriverWork`].
 //!
-//! `W` stands for somebody who waits for answers. The endpoint only keeps such values and hands them back, and does the
-//! same with the [`Waker`] of a connection's task.
+//! `W` represents a waiter for responses. The endpoint only stores these values and hands them back, as it does with
+//! the [`Waker`] of a connection's task.
 
 mod connections;
 pub mod content;
@@ -22,22 +23,22 @@ use std::{collections::BTreeMap, ops::DerefMut, task::Waker};
 use primer_core::{commit::Refused, shares::TenantId};
 
 pub use self::{
-    connections::{BadFrames, LinkState, Target},
+    connections::{FrameError, LinkState, Target},
     log_lines::{LogLine, Severity},
     peer::{Peer, blocked_pairs},
     saved_row::{SavedRow, read_writer, writer_entry},
     waits::Signal,
 };
 use self::{
-    content::{Common, Forwarded, Member, RETAINED, SESSION, read_common_key, retained_key},
+    content::{Forwarded, Member, RETAINED, ReplicatedValue, SESSION, read_common_key, retained_key},
     log_lines::LogLines,
-    send_buffers::Outflow,
-    waits::Waits,
+    send_buffers::SendBuffers,
+    waits::WaitRegistry,
 };
 use super::{
     forwards::{Parcel, QUOTA_EXCEEDED, Reply},
     frame::Frame,
-    mesh::{ConnectionId, Event, Mesh, Output, Presence, Sent, Value, Weight},
+    mesh::{ConnectionId, Event, Mesh, MessageWeight, Output, Presence, Sent, Value},
     shares::{Load, Usage},
 };
 pub use crate::copies::redundancy::{CopySync, Redundancy};
@@ -45,108 +46,109 @@ use crate::{
     id::{NodeId, Origin, Stamp},
     limits::{ADDRESSES_MAX, DIALS_MAX, LOST_MS, UNSTEADY_TIMEOUT_MS},
     membership::Observation,
-    routes::{Audience, Reach},
+    routes::{Audience, DeliveryScope},
 };
 
-/// Frame between two nodes.
-pub type NodeFrame = Frame<Value<Common>, Forwarded>;
+/// A frame sent between two nodes.
+pub type NodeFrame = Frame<Value<ReplicatedValue>, Forwarded>;
 
-/// Message of another node.
+/// A message received from another node.
 #[derive(Debug)]
-pub struct Arrived {
-    /// Node that has sent the message.
+pub struct InboundMessage {
+    /// The sending node.
     pub from: NodeId,
-    /// The message.
+    /// The message, with its QoS and retain flag.
     pub forwarded: Forwarded,
-    /// Subscribers that get the message.
+    /// The subscribers that should receive the message.
     pub audience: Audience,
-    /// Receiver of the answer; `None` for a message that needs none.
+    /// Where to send the response, or `None` if the message needs none.
     pub reply_to: Option<ReplyTo>,
 }
 
-impl Arrived {
-    /// Returns true if the other node itself has sent the message, and not one of its publishers.
+impl InboundMessage {
+    /// Returns true if the message came from the other node itself rather than one of its publishers.
     #[must_use]
-    pub fn is_of_node(&self) -> bool {
+    pub fn is_from_node(&self) -> bool {
         self.audience == Audience::default()
     }
 }
 
-/// Message of another node that waits for an answer.
+/// Identifies a message from another node that is awaiting a response.
 #[derive(Debug, Clone, Copy)]
 pub struct ReplyTo {
     from: Origin,
     number: u64,
 }
 
-/// User whose publishes have caused the outputs of a [`poll`](Endpoint::poll).
+/// The user whose publishes caused the outputs of a [`poll`](Endpoint::poll).
 pub trait Publisher {
-    /// Returns the user.
+    /// Returns the user's tenant ID.
     fn tenant(&self) -> TenantId;
-    /// Lends the bytes that the user has added to the links.
+    /// Borrows the count of bytes that the user has added to the links.
     fn usage(&self) -> impl DerefMut<Target = Usage>;
 }
 
-/// Work for the driver after it has released the lock.
+/// Work for the driver to do after releasing the lock.
 #[derive(Debug, Default)]
-pub struct Todo {
+pub struct DriverWork {
     /// Connections to open.
     pub dials: Vec<Target>,
     /// Messages to deliver.
-    pub arrived: Vec<Arrived>,
-    /// Lines for the log.
+    pub arrived: Vec<InboundMessage>,
+    /// Lines to log.
     pub remarks: Vec<LogLine>,
-    /// Topics whose retained messages another node has changed.
+    /// Topics whose retained messages were changed by another node.
     pub retained: Vec<Box<str>>,
-    /// Keys of the rows about sessions that another node has changed.
+    /// Keys of the session rows that were changed by another node.
     pub sessions: Vec<Box<str>>,
-    /// Values of components that another node has changed, as table and key.
+    /// Table and key of each component value that was changed by another node.
     pub common: Vec<(String, String)>,
-    /// Number of the changes in `retained` and `sessions`, for [`Endpoint::end_change`]. New subscribers wait for them.
+    /// Sequence number for the changes in `retained` and `sessions`, to pass to [`Endpoint::end_change`]. New
+    /// subscribers wait for these changes.
     pub change: Option<u64>,
-    /// Number of messages that were dropped because too many waited for another node.
+    /// Number of messages dropped because too many were queued for another node.
     pub dropped: u64,
 }
 
-/// Nodes that get a message.
+/// Whether other nodes receive a message, and whether the publisher must wait for them.
 #[derive(Debug)]
 pub enum Receivers<W> {
     /// No other node has subscribers.
     None,
-    /// Another node gets the message, and the publisher does not wait: the node does not answer at the moment, or the
-    /// message was sent with QoS 0.
+    /// Another node receives the message, but the publisher does not wait, because that node is currently unresponsive
+    /// or the message is QoS 0.
     Some,
-    /// The acknowledgement of the publisher has to wait for this waiter.
+    /// The publisher's acknowledgment must wait for this waiter.
     Awaited(W),
 }
 
-/// State of a node in its cluster.
+/// A node's cluster state.
 #[derive(Debug)]
 pub struct Endpoint<W> {
-    /// Rows, routes and members. The driver may use the mesh directly, and then polls the endpoint.
-    pub mesh: Mesh<Common, Forwarded>,
-    outflow: Outflow,
-    waits: Waits<W>,
+    /// Rows, routes and members. The driver may use the mesh directly, as long as it polls the endpoint afterward.
+    pub mesh: Mesh<ReplicatedValue, Forwarded>,
+    outflow: SendBuffers,
+    waits: WaitRegistry<W>,
     remarks: LogLines,
-    /// Number of the last connection.
+    /// The most recently assigned connection number.
     last_connection: u64,
-    /// Number of attempts to connect that have not ended, by target.
+    /// Number of connection attempts in progress, by target.
     dialling: BTreeMap<Target, usize>,
-    /// Number of dropped messages since the last poll.
+    /// Number of messages dropped since the last poll.
     dropped: u64,
     started_ms: u64,
-    /// True if the node finds its own addresses.
+    /// True if the node discovers its own addresses.
     learns_addresses: bool,
 }
 
 impl<W: Clone> Endpoint<W> {
-    /// Creates the state of a node, as [`Mesh::new`] does. `new_waiter` creates a waiter for a number of answers.
+    /// Creates a node's endpoint; see [`Mesh::new`]. `new_waiter` creates a waiter for a given number of responses.
     pub fn new(now_ms: u64, origin: Origin, member: Member, seeds: usize, new_waiter: fn(usize) -> W) -> Self {
         Self {
             learns_addresses: member.addresses.is_empty(),
-            mesh: Mesh::new(now_ms, origin, Common::Member(Box::new(member)), seeds),
-            outflow: Outflow::default(),
-            waits: Waits::new(new_waiter),
+            mesh: Mesh::new(now_ms, origin, ReplicatedValue::Member(Box::new(member)), seeds),
+            outflow: SendBuffers::default(),
+            waits: WaitRegistry::new(new_waiter),
             remarks: LogLines::default(),
             last_connection: 0,
             dialling: BTreeMap::new(),
@@ -155,9 +157,9 @@ impl<W: Clone> Endpoint<W> {
         }
     }
 
-    /// Carries out the outputs of the mesh. `clock_ms` is the time by which messages expire.
-    pub fn poll(&mut self, clock_ms: u64, publisher: Option<&impl Publisher>) -> Todo {
-        let mut todo = Todo::default();
+    /// Processes the mesh's outputs. `clock_ms` is the current time on the clock used for message expiry.
+    pub fn poll(&mut self, clock_ms: u64, publisher: Option<&impl Publisher>) -> DriverWork {
+        let mut todo = DriverWork::default();
         for output in self.mesh.take_outputs() {
             match output {
                 Output::Send(connection, frame) => {
@@ -189,33 +191,33 @@ impl<W: Clone> Endpoint<W> {
         todo
     }
 
-    /// Takes the signals, in their order.
+    /// Drains the pending signals in order.
     pub fn signals(&mut self) -> impl Iterator<Item = Signal<W>> {
         self.waits.signals()
     }
 
-    /// Records that the driver has carried out a [change](Todo::change).
+    /// Records that the driver has applied a [change](DriverWork::change).
     ///
     /// # Panics
-    /// Panics if the change has not begun, or has ended before.
+    /// Panics if the change was never started or has already ended.
     pub fn end_change(&mut self, number: u64) {
         self.waits.end_change(number);
     }
 
-    /// Returns true once the node knows the rows of the others, and the driver has carried them out.
+    /// Returns true once the node has received the other nodes' rows and the driver has applied them.
     #[must_use]
     pub fn is_ready(&self, now_ms: u64) -> bool {
         self.mesh.is_ready(now_ms) && !self.waits.is_changing()
     }
 
-    /// Returns true if no message and no frame waits for a node that answers.
+    /// Returns true if no messages or frames are queued for any responsive node.
     #[must_use]
     pub fn is_idle(&self, now_ms: u64) -> bool {
         let mut steady = self.mesh.infos(now_ms).into_iter().filter(|info| info.presence == Presence::Steady);
         self.outflow.is_idle() && steady.all(|info| info.waiting_bytes == 0)
     }
 
-    fn on_event(&mut self, event: Event<Common, Forwarded>, todo: &mut Todo) {
+    fn on_event(&mut self, event: Event<ReplicatedValue, Forwarded>, todo: &mut DriverWork) {
         match event {
             Event::Changed { key, .. } => {
                 let rest = |kind: u8| std::str::from_utf8(key.strip_prefix(&[kind])?).ok().map(Box::from);
@@ -226,7 +228,7 @@ impl<W: Clone> Endpoint<W> {
             Event::Known(_) => {} // each poll asks the mesh
             Event::Arrived { from, number, audience, content } => {
                 let reply_to = number.map(|number| ReplyTo { from, number });
-                todo.arrived.push(Arrived { from: from.node, forwarded: content, audience, reply_to });
+                todo.arrived.push(InboundMessage { from: from.node, forwarded: content, audience, reply_to });
             }
             Event::Redirected { from, number, sent } => {
                 if sent.is_awaited
@@ -253,7 +255,7 @@ impl<W: Clone> Endpoint<W> {
         }
     }
 
-    /// Lets the users go on that have spent their shares, once the links have caught up.
+    /// Releases the users that have used up their shares, once the links have caught up.
     fn check_busy_period(&mut self) {
         if self.outflow.end_period(|connection| self.mesh.is_awaited(connection)) {
             self.waits.release_users();
@@ -261,9 +263,10 @@ impl<W: Clone> Endpoint<W> {
     }
 }
 
-/// Connections to other nodes, from the attempt to dial to their end.
+/// Connections to other nodes, from dialing to closing.
 impl<W: Clone> Endpoint<W> {
-    /// Begins an attempt to connect, and returns the addresses to try; `None` if too many attempts are on their way.
+    /// Starts a connection attempt and returns the addresses to try, or `None` if too many attempts are already in
+    /// progress.
     pub fn begin_dial(&mut self, target: Target, seeds: &[String]) -> Option<Vec<String>> {
         let attempts = self.dialling.entry(target).or_insert(0);
         if *attempts >= DIALS_MAX {
@@ -279,14 +282,14 @@ impl<W: Clone> Endpoint<W> {
     fn addresses_to_dial(&self, node: NodeId) -> Vec<String> {
         let Some(member) = self.member(node) else { return Vec::new() };
         let is_lost = self.mesh.peers().any(|peer| peer == (node, Presence::Lost));
-        // A hostname that both machines have would resolve to this one.
+        // A hostname that both machines share would resolve to this one.
         let is_own = |name: &String| self.member(self.mesh.node()).is_some_and(|own| own.host_names.contains(name));
         let host_names = member.host_names.iter().filter(|name| is_lost && !is_own(name));
         member.addresses.iter().chain(host_names).cloned().collect()
     }
 
-    /// Returns true if an attempt to connect should try its next address, because this one has led to the wrong node.
-    /// An unknown or unreachable node is never wrong: it may have replaced the target.
+    /// Returns true if a connection attempt reached the wrong node and should try its next address. An unknown or
+    /// unreachable node is never considered wrong, since it may have replaced the target.
     #[must_use]
     pub fn is_wrong_node(&self, target: Target, reached: NodeId) -> bool {
         let is_connected =
@@ -294,16 +297,16 @@ impl<W: Clone> Endpoint<W> {
         is_connected && matches!(target, Target::Node(node) if node != reached)
     }
 
-    /// Ends an attempt to connect, whatever its result.
+    /// Ends a connection attempt, regardless of its result.
     ///
     /// # Panics
-    /// Panics if no attempt has begun.
+    /// Panics if no attempt is in progress.
     pub fn end_dial(&mut self, target: Target) {
         let attempts = self.dialling.get_mut(&target).filter(|attempts| **attempts > 0);
         *attempts.expect("each attempt ends once") -= 1;
     }
 
-    /// Adds a connection to `node` at `address`. `dialled` is the target if the local node has opened it.
+    /// Adds a connection to `node` at `address`. `dialled` is the target if this node opened the connection.
     pub fn handle_opened(
         &mut self,
         now_ms: u64,
@@ -323,7 +326,7 @@ impl<W: Clone> Endpoint<W> {
         connection
     }
 
-    /// Handles the frames that `bytes` bytes have completed.
+    /// Handles the frames that were completed by receiving `bytes` more bytes.
     pub fn handle_frames(&mut self, now_ms: u64, connection: ConnectionId, bytes: usize, frames: Vec<NodeFrame>) {
         self.mesh.handle_bytes(now_ms, connection, bytes);
         for frame in frames {
@@ -331,11 +334,11 @@ impl<W: Clone> Endpoint<W> {
         }
     }
 
-    /// Moves about `bytes_max` of the bytes that wait for a connection to `out`, which is empty. If none wait, `waker`
-    /// is signalled when some do.
+    /// Moves roughly `bytes_max` of a connection's pending bytes to `out`, which must be empty. If nothing is pending,
+    /// `waker` is woken when there is.
     ///
     /// # Panics
-    /// Panics if `out` has bytes.
+    /// Panics if `out` is not empty.
     pub fn poll_transmit(
         &mut self,
         clock_ms: u64,
@@ -352,7 +355,7 @@ impl<W: Clone> Endpoint<W> {
         if must_resume { LinkState::MustResume } else { LinkState::Open }
     }
 
-    /// Removes a connection whose task has ended.
+    /// Removes a connection whose task has exited.
     pub fn handle_closed(&mut self, connection: ConnectionId) {
         if self.outflow.close(connection) {
             self.mesh.handle_closed(connection);
@@ -360,13 +363,13 @@ impl<W: Clone> Endpoint<W> {
     }
 }
 
-/// Messages and rows of the local node, and the waits for their answers.
+/// Sending this node's messages and rows, and waiting for the responses.
 impl<W: Clone> Endpoint<W> {
-    /// Sends a message to the nodes with subscribers.
-    pub fn publish(&mut self, forwarded: &Forwarded, reach: &Reach, tenant: TenantId) -> Receivers<W> {
+    /// Sends a message to the nodes that have subscribers for it.
+    pub fn publish(&mut self, forwarded: &Forwarded, reach: &DeliveryScope, tenant: TenantId) -> Receivers<W> {
         let message = &forwarded.message;
         let needs_answer = forwarded.qos > 0;
-        let weight = Weight { bytes: message.len(), tenant };
+        let weight = MessageWeight { bytes: message.len(), tenant };
         match self.mesh.publish(message.topic(), reach, needs_answer, weight, forwarded) {
             sent if sent.is_empty() => Receivers::None,
             sent if needs_answer => self.await_answers(sent),
@@ -376,8 +379,8 @@ impl<W: Clone> Endpoint<W> {
 
     /// Sends a message to one node.
     ///
-    /// After a silence, the peer may count this node as steady first, and ask questions. Messages for a peer that was
-    /// heard recently are therefore kept and sent. Their wait is given up at once.
+    /// After a silence, the peer may consider this node steady first and start sending requests. Messages for a
+    /// recently heard peer are therefore kept and sent, but the wait for them is abandoned immediately.
     pub fn send_to(&mut self, now_ms: u64, node: NodeId, parcel: Parcel<Forwarded>) -> W {
         if self.mesh.is_wavering(now_ms, node) {
             self.mesh.send_or_keep(node, parcel);
@@ -389,7 +392,7 @@ impl<W: Clone> Endpoint<W> {
         waiter
     }
 
-    /// Sends a message to one node. Returns `None` if the message was not sent, and never arrives.
+    /// Sends a message to one node. Returns `None` if it was not sent and will never arrive.
     pub fn try_send_to(&mut self, node: NodeId, parcel: Parcel<Forwarded>) -> Option<W> {
         let is_publish = parcel.audience.addressees.is_some();
         let number = self.mesh.send_to(node, parcel)?;
@@ -399,7 +402,7 @@ impl<W: Clone> Endpoint<W> {
         Some(waiter)
     }
 
-    /// Answers messages of other nodes.
+    /// Responds to messages from other nodes.
     pub fn answer(&mut self, answers: &[(ReplyTo, impl Clone + Into<Reply>)]) {
         for same in answers.chunk_by(|(a, _), (b, _)| a.from == b.from) {
             let Some((first, _)) = same.first() else { continue };
@@ -407,51 +410,52 @@ impl<W: Clone> Endpoint<W> {
         }
     }
 
-    /// Writes the retained message of a topic; an empty payload deletes it. Returns what the publisher has to wait for.
+    /// Writes a topic's retained message; an empty payload deletes it. Returns the waiter that the publisher must wait
+    /// for, if any.
     pub fn retain(&mut self, now_ms: u64, forwarded: &Forwarded, stamp: Stamp) -> Option<W> {
         let message = &forwarded.message;
-        let value = (!message.payload().is_empty()).then(|| Common::Retained(forwarded.clone()));
+        let value = (!message.payload().is_empty()).then(|| ReplicatedValue::Retained(forwarded.clone()));
         let number = self.mesh.write_at(now_ms, &retained_key(message.topic()), value, stamp)?;
         self.await_row(number)
     }
 
-    /// Adds a subscriber for each of the filters. Returns what the SUBACK has to wait for.
+    /// Adds a subscriber for each filter. Returns the waiter that the SUBACK must wait for, if any.
     pub fn subscribe<'f>(&mut self, now_ms: u64, filters: impl Iterator<Item = &'f str>) -> Option<W> {
         for filter in filters {
             self.mesh.subscribe(now_ms, filter);
         }
-        // A client that subscribes again may do so before all nodes know its first subscription.
+        // A client may resubscribe before all nodes know about its first subscription.
         self.await_row(self.mesh.written())
     }
 
-    /// Ends the waits for unsteady nodes that began before the last call.
+    /// Ends the waits for unsteady nodes that started before the previous call.
     pub fn end_long_waits(&mut self) {
         self.waits.tick();
     }
 
-    /// Returns what a user has to wait for who has spent its share of the links; `None` if the user has a share.
+    /// Returns a waiter if the user has used up its share of the links, or `None` if it has some left.
     pub fn await_share(&mut self, usage: &mut Usage) -> Option<W> {
         self.load().is_spent(usage).then(|| self.waits.await_share())
     }
 
-    /// Lets all users go on that wait for a share, because the node stops.
+    /// Releases all users that are waiting for a share, because the node is stopping.
     pub fn release_users(&mut self) {
         self.waits.release_users();
     }
 
-    /// Returns the load of the links.
+    /// Returns the current load on the links.
     #[must_use]
     pub const fn load(&self) -> &Load {
         &self.outflow.load
     }
 
-    /// Returns the bytes that were ever added to busy links, messages at QoS 0 apart.
+    /// Returns the total bytes ever added to busy links, excluding QoS 0 messages.
     #[must_use]
     pub const fn busy_bytes(&self) -> u64 {
         self.outflow.busy_bytes
     }
 
-    /// Passes the answer to a message on to a waiter that expects it.
+    /// Arranges for a message's response to be passed to `waiter`.
     fn await_answer(&mut self, Sent { to, number, .. }: Sent, waiter: W) {
         match number {
             Some(number) => self.waits.await_message(to, number, waiter, self.is_impatient(to, number)),
@@ -460,15 +464,15 @@ impl<W: Clone> Endpoint<W> {
     }
 
     fn await_answers(&mut self, mut sent: Vec<Sent>) -> Receivers<W> {
-        // Nobody waits for a node that is away. What does not fit into its messages is dropped.
+        // Nobody waits for an absent node. Messages that do not fit in its buffer are dropped.
         self.dropped += sent.iter().filter(|sent| !sent.is_awaited && sent.number.is_none()).count() as u64;
         sent.retain(|sent| sent.is_awaited);
         if sent.is_empty() {
             return Receivers::Some;
         }
         let waiter = self.waits.waiter_for(sent.len());
-        for one in sent {
-            self.await_answer(one, waiter.clone());
+        for outgoing in sent {
+            self.await_answer(outgoing, waiter.clone());
         }
         Receivers::Awaited(waiter)
     }
@@ -477,31 +481,32 @@ impl<W: Clone> Endpoint<W> {
         (!self.mesh.is_known(number)).then(|| self.waits.await_row(number))
     }
 
-    /// Returns true if a publisher waits only briefly for an answer. A message for a share group has no other receiver.
+    /// Returns true if a publisher should wait only briefly for a response. This never applies to a message for a share
+    /// group, which has no other receiver.
     fn is_impatient(&self, to: NodeId, number: u64) -> bool {
         self.mesh.unsteady().any(|node| node == to) && !self.mesh.is_for_group(to, number)
     }
 }
 
-/// Members of the cluster: their data, their addresses, and the nodes that a new disk has replaced.
+/// Cluster members: their metadata, their addresses, and nodes that were replaced by a new disk.
 impl<W: Clone> Endpoint<W> {
-    /// Sends the heartbeats, and notices silent nodes. Returns the time of the next tick.
+    /// Sends heartbeats and detects silent nodes. Returns the time of the next tick.
     pub fn handle_tick(&mut self, now_ms: u64) -> u64 {
         self.mesh.handle_tick(now_ms);
-        // The driver ends the long waits for unsteady nodes after each tick.
+        // The driver ends long waits for unsteady nodes after each tick.
         let tick_ms = self.mesh.unsteady().next().map_or(u64::MAX, |_| now_ms + UNSTEADY_TIMEOUT_MS);
         self.mesh.next_deadline_ms().min(tick_ms)
     }
 
-    /// Changes the data of the local node at all nodes.
+    /// Updates this node's member data on all nodes.
     pub fn change_member(&mut self, now_ms: u64, change: impl FnOnce(&mut Member)) {
         if let Some(mut member) = self.member(self.mesh.node()).cloned() {
             change(&mut member);
-            self.mesh.set_member(now_ms, Common::Member(Box::new(member)));
+            self.mesh.set_member(now_ms, ReplicatedValue::Member(Box::new(member)));
         }
     }
 
-    /// Adds an address at which another node has reached this one, unless the addresses are configured.
+    /// Adds an address at which another node reached this one, unless the addresses are configured explicitly.
     pub fn learn_address(&mut self, now_ms: u64, address: &str) {
         let has_room = |own: &Member| own.addresses.len() < ADDRESSES_MAX;
         let is_new = |own: &Member| own.addresses.iter().all(|known| known != address);
@@ -510,8 +515,8 @@ impl<W: Clone> Endpoint<W> {
         }
     }
 
-    /// Forgets and returns the lost nodes whose name and address this node has now: the same machine has started with
-    /// an empty disk.
+    /// Forgets and returns the lost nodes that have this node's name and address, which means that the same machine has
+    /// restarted with an empty disk.
     pub fn forget_predecessors(&mut self, now_ms: u64) -> Vec<NodeId> {
         if now_ms < self.started_ms + 2 * LOST_MS {
             return Vec::new(); // other nodes may not have answered yet
@@ -531,18 +536,18 @@ impl<W: Clone> Endpoint<W> {
         predecessors
     }
 
-    /// Remarks on the links that have become slow or fast, and on the wall clocks that have begun or ceased to disagree
-    /// with the local one.
+    /// Logs links that have become slow or recovered, and wall clocks that have gone out of sync or back in sync with
+    /// the local one.
     pub fn check_links(&mut self, now_ms: u64) {
         self.remarks.check_links(now_ms, &self.mesh);
     }
 
-    /// Remarks on a trouble that recurs with each connection, the first time only.
+    /// Logs a problem that recurs with every connection, but only the first time.
     pub fn warn_once(&mut self, line: LogLine) {
         self.remarks.add_once(line);
     }
 
-    /// Returns all nodes of the cluster, this one first.
+    /// Returns all nodes in the cluster, starting with this one.
     #[must_use]
     pub fn peers(&self, now_ms: u64) -> Vec<Peer> {
         let peer = |id, term, link| {
@@ -565,7 +570,7 @@ impl<W: Clone> Endpoint<W> {
         }
     }
 
-    /// Returns the name of a node for people.
+    /// Returns a node's display name.
     #[must_use]
     pub fn name_of(&self, node: NodeId) -> String {
         log_lines::name_of(&self.mesh, node)

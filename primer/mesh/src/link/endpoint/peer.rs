@@ -1,4 +1,4 @@
-//! Nodes of the cluster, as the local node sees them.
+//! The cluster's nodes, as seen by this node.
 
 use super::content::Member;
 use crate::{
@@ -9,29 +9,30 @@ use crate::{
     membership::ObservedMember,
 };
 
-/// A node of the cluster, as this node sees it.
+/// A cluster node, as seen by this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Identifier.
+    /// The node's ID.
     pub id: NodeId,
-    /// Number that changes with each start of the node.
+    /// A number that changes each time the node starts.
     pub term: u64,
-    /// Name, zone, addresses and version of the node.
+    /// The node's name, zone, addresses and version.
     pub member: Member,
-    /// Connection to the node; `None` for this node.
+    /// The link to the node, or `None` for the local node.
     pub link: Option<PeerInfo>,
-    /// Address of a second machine that runs with the identifier of this node.
+    /// Address of a second machine that is running with this node's ID.
     pub copy_at: Option<String>,
 }
 
 impl Peer {
-    /// Returns false for a node of which only the store has told: it has not run together with any running node.
+    /// Returns false for a node that is known only from the store, because it has not been up at the same time as any
+    /// running node.
     #[must_use]
     pub const fn has_introduced_itself(&self) -> bool {
         !self.member.version.is_empty()
     }
 
-    /// Returns true if the node answers, or is this one.
+    /// Returns true if the node is responding or is the local node.
     #[must_use]
     pub fn is_steady(&self) -> bool {
         self.link.as_ref().is_none_or(|link| link.presence == Presence::Steady)
@@ -66,8 +67,8 @@ impl Peer {
     }
 }
 
-/// Returns the pairs of connected nodes of which the first does not reach the second directly. Nodes that have just
-/// connected, or are just stopping, are left out.
+/// Returns the pairs of connected nodes in which the first cannot reach the second directly. Nodes that have just
+/// connected or are stopping are excluded.
 #[must_use]
 pub fn blocked_pairs(peers: &[Peer]) -> Vec<(&Peer, &Peer)> {
     let is_settled = |peer: &&Peer| {

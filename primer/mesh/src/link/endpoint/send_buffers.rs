@@ -1,5 +1,5 @@
-//! Frames that wait for the connections to other nodes. [`link_shares`](crate::link::shares) decides whose frames may
-//! wait.
+//! Frames queued for connections to other nodes. [`link_shares`](crate::link::shares) decides whose frames may be
+//! queued.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -14,23 +14,23 @@ use crate::{
     link::{frame::Frame, mesh::ConnectionId, shares::Load, wire::Encoder},
 };
 
-/// Open connections, and their load.
+/// The open connections and their load.
 #[derive(Debug, Default)]
-pub(super) struct Outflow {
-    /// The task of a connection that is missing here ends.
+pub(super) struct SendBuffers {
+    /// A connection's task exits if it is missing from this map.
     links: BTreeMap<ConnectionId, Link>,
     pub(super) load: Load,
-    /// Bytes that were ever added to busy links, messages at QoS 0 apart.
+    /// Total bytes ever added to busy links, excluding QoS 0 messages.
     pub(super) busy_bytes: u64,
 }
 
-impl Outflow {
+impl SendBuffers {
     pub(super) fn open(&mut self, connection: ConnectionId, address: String) {
         let earlier = self.links.insert(connection, Link { address, ..Link::default() });
         assert!(earlier.is_none(), "each connection has a new number");
     }
 
-    /// Drops the frames of a connection. Returns false if the connection was closed before.
+    /// Drops a connection's queued frames. Returns false if it was already closed.
     pub(super) fn close(&mut self, connection: ConnectionId) -> bool {
         self.links.remove(&connection).is_some()
     }
@@ -44,7 +44,7 @@ impl Outflow {
     }
 
     /// Sends a frame. Returns false if a message was dropped because the connection is too slow. Rows and relayed
-    /// frames may be dropped as well: the receiver asks for missing rows, and the sender repeats what a relay has lost.
+    /// frames may be dropped too: the receiver requests missing rows, and the sender resends whatever a relay loses.
     pub(super) fn send(
         &mut self,
         clock_ms: u64,
@@ -73,7 +73,8 @@ impl Outflow {
         true
     }
 
-    /// Moves waiting bytes to `out`. Returns true if the task has to resume messages; `None` after the end.
+    /// Moves pending bytes to `out`. Returns whether the task must resume messages, or `None` if the connection is
+    /// closed.
     pub(super) fn take(
         &mut self,
         clock_ms: u64,
@@ -91,7 +92,8 @@ impl Outflow {
         Some(std::mem::take(&mut link.must_resume))
     }
 
-    /// Returns true if the busy period has ended: the links have caught up or have ended, or nobody waits for them.
+    /// Returns true if the busy period is over because the links have caught up or closed, or nobody is waiting for
+    /// them.
     pub(super) fn end_period(&mut self, is_awaited: impl Fn(ConnectionId) -> bool) -> bool {
         let links = &self.links;
         self.load.retain_deferring(|id| links.get(id).is_some_and(|link| !link.deferred.is_empty()));
@@ -107,18 +109,18 @@ impl Outflow {
     }
 }
 
-/// Connection to another node.
+/// A connection to another node.
 #[derive(Debug, Default)]
 struct Link {
-    /// Address of the other end, for people.
+    /// The remote address, for display.
     address: String,
     encoder: Encoder,
-    /// Messages at QoS 0 that pass when nothing else waits.
+    /// QoS 0 messages that are sent only when nothing else is queued.
     deferred: VecDeque<Deferred>,
     deferred_bytes: usize,
     deferred_shares: Shares,
     waker: Option<Waker>,
-    /// True if the task has to resume the messages that have waited for a row.
+    /// True if the task must resume the messages that were waiting for a row.
     must_resume: bool,
 }
 
@@ -130,7 +132,7 @@ struct Deferred {
 }
 
 impl Link {
-    /// Lets a message wait until the link is idle. Returns false if its tenant has no room left.
+    /// Defers a message until the link is idle. Returns false if its tenant has no space left.
     fn defer(&mut self, frame: NodeFrame, tenant: TenantId, bytes: usize) -> bool {
         let free = OUTGOING_BYTES_MAX.saturating_sub(self.deferred_bytes);
         let has_room = free > 0 && !self.deferred_shares.is_exceeded(tenant, free);
@@ -163,7 +165,7 @@ impl Link {
     }
 }
 
-/// Returns the message at QoS 0 in a frame.
+/// Returns the frame's QoS 0 message, if it has one.
 fn live_message(frame: &NodeFrame) -> Option<&Forwarded> {
     match frame {
         Frame::Live(_, forwarded) => Some(forwarded),
@@ -181,24 +183,24 @@ mod tests {
     use crate::{
         id::{NodeId, Origin},
         link::{
-            endpoint::{content::Common, tests::NOBODY},
+            endpoint::{content::ReplicatedValue, tests::NOBODY},
             mesh::Value,
         },
         routes::Audience,
         table::Feed,
     };
 
-    /// Regression: retained messages at QoS 0 filled the memory if they came faster than a slow link took them.
+    /// Regression: retained QoS 0 messages exhausted memory if they arrived faster than a slow link could send them.
     #[test]
-    fn the_bytes_that_wait_for_a_slow_connection_are_bounded() {
+    fn slow_connection_send_buffer_is_bounded() {
         let id = ConnectionId(1);
-        let mut outflow = Outflow::default();
+        let mut outflow = SendBuffers::default();
         outflow.open(id, String::new());
         let parts = Parts { topic: "picture", properties: &[], payload: &[7; 1 << 20], expires_at_ms: NEVER_MS };
         let forwarded = Forwarded { message: Message::new(&parts), qos: 0, retain: true };
-        let mut feed: Feed<Value<Common>> = Feed::new(Origin { node: NodeId(1), term: 1 });
+        let mut feed: Feed<Value<ReplicatedValue>> = Feed::new(Origin { node: NodeId(1), term: 1 });
         for _ in 0..40 {
-            let rows = feed.write(0, b"picture", Value::Host(Common::Retained(forwarded.clone())));
+            let rows = feed.write(0, b"picture", Value::Host(ReplicatedValue::Retained(forwarded.clone())));
             assert!(outflow.send(0, id, Frame::Rows(rows), NOBODY, || false), "the receiver asks for missing rows");
         }
         let live = Frame::Live(Audience::subscribers(), forwarded);

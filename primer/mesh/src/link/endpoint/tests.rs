@@ -1,4 +1,4 @@
-//! Two endpoints with one connection, whose bytes the tests move.
+//! Tests with two endpoints joined by one connection, whose bytes are moved by hand.
 
 use std::task::Waker;
 
@@ -8,10 +8,10 @@ use super::*;
 use crate::{
     limits::{DIALS_MAX, LOST_MS, MESH_TICK_MS},
     link::{mesh::ConnectionId, wire::Decoder},
-    routes::Reach,
+    routes::DeliveryScope,
 };
 
-/// Publisher of the outputs that no user has caused.
+/// The publisher for outputs that were not caused by a user.
 pub(super) const NOBODY: Option<&TenantId> = None;
 
 impl Publisher for TenantId {
@@ -24,12 +24,12 @@ impl Publisher for TenantId {
     }
 }
 
-/// Endpoint whose waiters are the numbers of answers that they expect.
+/// An endpoint whose waiters are simply the number of responses that they expect.
 struct Side {
     endpoint: Endpoint<usize>,
     connection: ConnectionId,
     decoder: Decoder,
-    arrived: Vec<Arrived>,
+    arrived: Vec<InboundMessage>,
     changes: Vec<u64>,
     log: Vec<LogLine>,
 }
@@ -61,7 +61,7 @@ impl Side {
         other.poll();
     }
 
-    /// Returns the ends of waits since the last call; `None` for one that was given up.
+    /// Returns the results of the waits that ended since the last call; `None` for one that was abandoned.
     fn ended(&mut self) -> Vec<Option<Result<(), Refused>>> {
         self.poll();
         let end = |signal| match signal {
@@ -73,19 +73,19 @@ impl Side {
     }
 }
 
-fn talk(a: &mut Side, b: &mut Side) {
+fn exchange_frames(a: &mut Side, b: &mut Side) {
     for _ in 0..8 {
         a.send_to(b);
         b.send_to(a);
     }
 }
 
-/// Returns two connected sides, of which the second has a subscriber for all topics.
+/// Returns two connected sides, the second of which has a subscriber to all topics.
 fn connected() -> (Side, Side) {
     let mut a = Side::new(1, 2, Some(Target::Node(NodeId(2 << 32))));
     let mut b = Side::new(2, 1, None);
     b.endpoint.subscribe(0, ["#"].into_iter());
-    talk(&mut a, &mut b);
+    exchange_frames(&mut a, &mut b);
     (a, b)
 }
 
@@ -95,20 +95,23 @@ fn message() -> Forwarded {
 }
 
 #[test]
-fn a_publisher_gets_the_answer_of_the_other_node_and_not_before() {
+fn publisher_waits_for_remote_response() {
     let (mut a, mut b) = connected();
-    assert!(matches!(a.endpoint.publish(&message(), &Reach::default(), TenantId::default()), Receivers::Awaited(1)));
-    talk(&mut a, &mut b);
+    assert!(matches!(
+        a.endpoint.publish(&message(), &DeliveryScope::default(), TenantId::default()),
+        Receivers::Awaited(1)
+    ));
+    exchange_frames(&mut a, &mut b);
     assert_eq!(a.ended(), []);
     b.endpoint.answer(&[(b.arrived[0].reply_to.unwrap(), Err(0x97))]);
-    talk(&mut a, &mut b);
+    exchange_frames(&mut a, &mut b);
     assert_eq!(a.ended(), [Some(Err(Refused::ByNode(0x97)))]);
 }
 
 #[test]
-fn the_wait_for_a_silent_node_is_given_up_once_and_the_log_names_the_node() {
+fn silent_node_wait_is_abandoned_and_logged_once() {
     let (mut a, _) = connected();
-    a.endpoint.publish(&message(), &Reach::default(), TenantId::default());
+    a.endpoint.publish(&message(), &DeliveryScope::default(), TenantId::default());
     for now_ms in (0..=2 * LOST_MS).step_by(MESH_TICK_MS as usize) {
         a.endpoint.handle_tick(now_ms);
     }
@@ -121,19 +124,19 @@ fn the_wait_for_a_silent_node_is_given_up_once_and_the_log_names_the_node() {
 }
 
 #[test]
-fn a_new_subscriber_waits_for_the_retained_messages_that_have_arrived() {
+fn subscribe_waits_for_pending_retained_changes() {
     let (mut a, mut b) = connected();
     let stamp = b.endpoint.mesh.feed().stamp(0);
     b.endpoint.retain(0, &message(), stamp);
     assert_eq!(a.endpoint.subscribe(0, ["valve"].into_iter()), Some(1));
-    talk(&mut a, &mut b);
+    exchange_frames(&mut a, &mut b);
     assert_eq!(a.ended(), []);
     a.endpoint.end_change(a.changes[0]);
     assert_eq!(a.ended(), [Some(Ok(()))]);
 }
 
 #[test]
-fn the_attempts_to_reach_one_address_are_bounded() {
+fn concurrent_dials_per_target_are_bounded() {
     let (mut a, _) = connected();
     let seeds = ["there:1".to_owned()];
     let attempts = std::iter::from_fn(|| a.endpoint.begin_dial(Target::Seed(0), &seeds)).take(100).count();

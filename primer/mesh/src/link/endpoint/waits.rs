@@ -1,4 +1,4 @@
-//! Publishers, subscribers and users that wait for other nodes.
+//! Publishers, subscribers and users that are waiting on other nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -9,43 +9,43 @@ use primer_core::commit::Refused;
 
 use crate::id::NodeId;
 
-/// Work for the driver before it releases the lock.
+/// Work for the driver to do before releasing the lock.
 #[derive(Debug)]
 pub enum Signal<W> {
-    /// The task of a connection has bytes to write, or has to end.
+    /// A connection's task has bytes to write, or must exit.
     Wake(Waker),
-    /// The waiter has to wait for one more answer.
+    /// The waiter must wait for one more response.
     ExpectAnother(W),
-    /// The waiter has got one of its answers.
+    /// The waiter has received one of its responses.
     Answer(W, Result<(), Refused>),
-    /// One of the waiter's answers will not come in time, because a node is silent.
+    /// One of the waiter's responses will not arrive in time, because a node is silent.
     GiveUp(W),
 }
 
-/// All waiters of an endpoint. Each wait ends with exactly one signal.
+/// All of an endpoint's waiters. Each wait ends with exactly one signal.
 #[derive(Debug)]
-pub(super) struct Waits<W> {
+pub(super) struct WaitRegistry<W> {
     new_waiter: fn(usize) -> W,
-    /// Waiters for the answer to a message, by its receiver and its number.
+    /// Waiters for the response to a message, keyed by its receiver and number.
     messages: BTreeMap<(NodeId, u64), W>,
-    /// Messages for unsteady nodes since the last tick.
+    /// Messages sent to unsteady nodes since the last tick.
     impatient: Vec<(NodeId, u64)>,
-    /// The same from the tick before.
+    /// Messages sent to unsteady nodes during the previous tick.
     overdue: Vec<(NodeId, u64)>,
-    /// Waiters until all nodes know a row, by its number.
+    /// Waiters that are blocked until all nodes know a row, keyed by row number.
     rows: BTreeMap<u64, Vec<W>>,
-    /// Changes by other nodes that the driver is carrying out.
+    /// Changes from other nodes that the driver is still applying.
     changing: BTreeSet<u64>,
     last_change: u64,
-    /// Waiters whose rows are known, each with the last change before that. A new subscriber must get the retained
-    /// messages of that change.
+    /// Waiters whose rows are known, each with the last change before that point. A new subscriber must receive that
+    /// change's retained messages.
     after_changes: VecDeque<(u64, Vec<W>)>,
-    /// Users that wait for the end of the busy period of the links.
+    /// Users waiting for the links' busy period to end.
     users: Vec<W>,
     signals: Vec<Signal<W>>,
 }
 
-impl<W: Clone> Waits<W> {
+impl<W: Clone> WaitRegistry<W> {
     pub(super) fn new(new_waiter: fn(usize) -> W) -> Self {
         Self {
             new_waiter,
@@ -78,7 +78,7 @@ impl<W: Clone> Waits<W> {
         self.signals.drain(..)
     }
 
-    /// Waits for the answer to a message. An impatient wait ends with the second [tick](Self::tick).
+    /// Waits for the response to a message. An impatient wait ends on the second [tick](Self::tick).
     pub(super) fn await_message(&mut self, to: NodeId, number: u64, waiter: W, is_impatient: bool) {
         self.messages.insert((to, number), waiter);
         if is_impatient {
@@ -86,7 +86,7 @@ impl<W: Clone> Waits<W> {
         }
     }
 
-    /// Returns the waiter of a message, which then expects one more answer.
+    /// Returns a message's waiter, and tells it to expect one more response.
     pub(super) fn expect_another(&mut self, to: NodeId, number: u64) -> Option<W> {
         let waiter = self.messages.get(&(to, number))?.clone();
         self.signals.push(Signal::ExpectAnother(waiter.clone()));
@@ -98,13 +98,13 @@ impl<W: Clone> Waits<W> {
         self.signals.extend(waiter.map(|waiter| Signal::Answer(waiter, answer)));
     }
 
-    /// Ends all waits for a node that does not answer.
+    /// Abandons all waits for an unresponsive node.
     pub(super) fn give_up_on(&mut self, node: NodeId) {
         let waiting = self.messages.extract_if((node, 0)..=(node, u64::MAX), |_, _| true);
         self.signals.extend(waiting.map(|(_, waiter)| Signal::GiveUp(waiter)));
     }
 
-    /// Ends the impatient waits that have lasted a whole tick.
+    /// Ends the impatient waits that have lasted a full tick.
     pub(super) fn tick(&mut self) {
         let ended = self.overdue.drain(..).filter_map(|message| self.messages.remove(&message));
         self.signals.extend(ended.map(Signal::GiveUp));
@@ -117,7 +117,7 @@ impl<W: Clone> Waits<W> {
         waiter
     }
 
-    /// Answers the waiters whose rows are known, once the driver has carried out all earlier changes.
+    /// Releases the waiters whose rows are known, once the driver has applied all earlier changes.
     pub(super) fn answer_rows(&mut self, is_known: impl Fn(u64) -> bool) {
         while let Some(first) = self.rows.first_entry().filter(|first| is_known(*first.key())) {
             self.after_changes.push_back((self.last_change, first.remove()));

@@ -1,4 +1,4 @@
-//! Open connections, and the received messages that wait on them for a row.
+//! Open connections, and the received messages that are waiting for a row.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,7 +16,6 @@ use crate::{
     table::RowValue,
 };
 
-/// Open connections of a node.
 #[derive(Debug)]
 pub(super) struct Connections<V, C> {
     open: BTreeMap<ConnectionId, Connection<V, C>>,
@@ -27,7 +26,7 @@ impl<V: RowValue, C: Clone> Connections<V, C> {
         Self { open: BTreeMap::new() }
     }
 
-    /// Adds a connection. `seed` is the index of the configured address that was dialled.
+    /// Adds a connection. `seed` is the index of the configured address that was dialed.
     pub(super) fn open(&mut self, now_ms: u64, connection: ConnectionId, seed: Option<usize>) {
         let open = Connection {
             origin: None,
@@ -40,12 +39,12 @@ impl<V: RowValue, C: Clone> Connections<V, C> {
         self.open.insert(connection, open);
     }
 
-    /// Removes a connection. Returns the node at its other end, if known.
+    /// Removes a connection and returns the remote node, if known.
     pub(super) fn remove(&mut self, connection: ConnectionId) -> Option<Origin> {
         self.open.remove(&connection)?.origin
     }
 
-    /// Counts received bytes for the messages that wait, and as a sign of life.
+    /// Counts received bytes against the limit for waiting messages, and records them as a sign of life.
     pub(super) fn handle_bytes(
         &mut self,
         links: &mut Links<V, C>,
@@ -67,11 +66,11 @@ impl<V: RowValue, C: Clone> Connections<V, C> {
     }
 
     /// Closes all connections to a node.
-    pub(super) fn close_all_of(&mut self, links: &mut Links<V, C>, node: NodeId) {
-        self.close_all(links, |one| one.origin.is_some_and(|origin| origin.node == node));
+    pub(super) fn close_all_to(&mut self, links: &mut Links<V, C>, node: NodeId) {
+        self.close_all(links, |connection| connection.origin.is_some_and(|origin| origin.node == node));
     }
 
-    /// Closes connections on which neither node sends, once a hello or a flush has had its time.
+    /// Closes connections that neither node is sending on, after allowing time for a hello or flush.
     pub(super) fn close_unused(&mut self, links: &mut Links<V, C>, now_ms: u64) {
         for (id, connection) in &mut self.open {
             let path = Some(Path::Direct(*id));
@@ -79,7 +78,9 @@ impl<V: RowValue, C: Clone> Connections<V, C> {
             let is_used = peer.is_some_and(|peer| peer.sending == path || peer.incarnation.receiving == path);
             connection.unused_ticks = if is_used { 0 } else { connection.unused_ticks + 1 };
         }
-        self.close_all(links, |one| one.unused_ticks > FLUSH_TICKS && now_ms >= one.opened_ms + LOST_MS);
+        self.close_all(links, |connection| {
+            connection.unused_ticks > FLUSH_TICKS && now_ms >= connection.opened_ms + LOST_MS
+        });
     }
 
     pub(super) fn get_mut(&mut self, connection: ConnectionId) -> Option<&mut Connection<V, C>> {
@@ -95,20 +96,20 @@ impl<V: RowValue, C: Clone> Connections<V, C> {
     }
 
     fn close_all(&mut self, links: &mut Links<V, C>, is_old: impl Fn(&Connection<V, C>) -> bool) {
-        for (id, _) in self.open.extract_if(.., |_, one| is_old(one)) {
+        for (id, _) in self.open.extract_if(.., |_, connection| is_old(connection)) {
             links.output(Output::Close(id));
         }
     }
 }
 
-/// A message does not overtake the rows that its node has written before it.
+/// A message never overtakes the rows that its node wrote before it.
 ///
-/// Hosts rely on that: a subscriber that answers a retained message with a deletion needs the row of that message.
-/// Rows take the way of their tree, while messages go directly. A message therefore names the last row before it, and
-/// waits at the receiver until that row is there. Later messages of the connection wait behind it. Other frames pass,
-/// because they may have to bring the row.
+/// Hosts rely on this: a subscriber that responds to a retained message by deleting it needs that message's row. Rows
+/// travel along their tree, whereas messages are sent directly. Each message therefore names the last row before it,
+/// and waits at the receiver until that row arrives. Later messages on the connection wait behind it. Other frames are
+/// not held up, since they may carry the row.
 impl<V: RowValue, C: Clone> Connections<V, C> {
-    /// Takes the first waiting message of a connection with its sender, if the message need not wait any more.
+    /// Takes a connection's first waiting message and its sender, if the message no longer needs to wait.
     pub(super) fn take_ready(
         &mut self,
         links: &Links<V, C>,
@@ -120,7 +121,7 @@ impl<V: RowValue, C: Clone> Connections<V, C> {
         Some((sender, frame.expect("the next message waits")))
     }
 
-    /// Tells the driver of the connections whose next message has its row now.
+    /// Notifies the driver of each connection whose next message now has its row.
     pub(super) fn ask_to_resume(&mut self, links: &mut Links<V, C>, table: &TableSync<V>) {
         let ready = self.open.keys().copied().filter(|id| self.sender_of_next(links, table, *id).is_some());
         let ready: Vec<ConnectionId> = ready.collect();
@@ -129,37 +130,36 @@ impl<V: RowValue, C: Clone> Connections<V, C> {
         }
     }
 
-    /// Returns the node at the other end of a connection if the first waiting message may be handled.
+    /// Returns a connection's remote node if its first waiting message can be handled.
     fn sender_of_next(&self, links: &Links<V, C>, table: &TableSync<V>, connection: ConnectionId) -> Option<Origin> {
         let open = self.open.get(&connection)?;
         let sender = open.origin?;
-        let must_wait = open.waiting.front()?.row_before(sender).is_some_and(|row| table.is_on_its_way(links, row));
+        let must_wait = open.waiting.front()?.row_before(sender).is_some_and(|row| table.is_row_in_flight(links, row));
         (!must_wait || open.waiting_bytes > BYTES_BEFORE_ROW_MAX).then_some(sender)
     }
 }
 
-/// Open connection.
 #[derive(Debug)]
 pub(super) struct Connection<V, C> {
-    /// Node at the other end, once known.
+    /// The remote node, once known.
     pub(super) origin: Option<Origin>,
     pub(super) seed: Option<usize>,
     pub(super) opened_ms: u64,
-    /// Number of ticks since either node has last sent on the connection.
+    /// Number of ticks since either node last sent on the connection.
     unused_ticks: u64,
-    /// Messages that wait for a row, or behind such a message.
+    /// Messages waiting for a row, or queued behind one that is.
     waiting: VecDeque<Frame<Value<V>, C>>,
-    /// Bytes that have arrived since no message was waiting.
+    /// Bytes received since messages started waiting.
     waiting_bytes: usize,
 }
 
 impl<V, C> Connection<V, C> {
-    /// Returns true for a message that names a row, or that comes after one that waits.
+    /// Returns true for a message that names a row, or that follows a waiting message.
     pub(super) fn must_hold(&self, sender: Origin, frame: &Frame<Value<V>, C>) -> bool {
         frame.is_message() && (!self.waiting.is_empty() || frame.row_before(sender).is_some())
     }
 
-    /// Keeps a message for [`Connections::take_ready`].
+    /// Holds a message for [`Connections::take_ready`].
     pub(super) fn hold(&mut self, frame: Frame<Value<V>, C>) {
         self.waiting.push_back(frame);
     }

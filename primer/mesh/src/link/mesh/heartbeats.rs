@@ -1,8 +1,9 @@
-//! Heartbeats. In a LAN, each peer gets one in each tick. In a WAN, each byte may cost money.
+//! Heartbeats. On a LAN, every peer gets one per tick. On a WAN, every byte may cost money.
 //!
-//! There, a node does not beat to a node of another site. It presumes that node to be there, and *probes* it when it
-//! waits for an answer, when any node newly misses it, and otherwise now and then (as in SWIM; Das et al., 2002). A
-//! probe is a heartbeat, and gets one in reply. Once a reply is overdue, the silence counts as in a LAN.
+//! On a WAN, a node therefore sends no regular heartbeats to nodes at other sites. It assumes that they are alive, and
+//! *probes* one when it is waiting for a response, when any node newly loses contact with it, and otherwise
+//! periodically (as in SWIM; Das et al., 2002). A probe is a heartbeat that gets one in reply. Once a reply is overdue,
+//! the silence counts just as on a LAN.
 
 use super::{
     links::Links,
@@ -12,17 +13,16 @@ use super::{
 use crate::{
     id::NodeId,
     limits::{PROBE_MS, PROBE_MS_MAX, PROBE_TIMEOUT_MS, TIMES_MS},
-    link::frame::{Frame, Times},
+    link::frame::{ClockReadings, Frame},
     table::RowValue,
 };
 
-/// Sender of the heartbeats.
 #[derive(Debug)]
 pub(super) struct Heartbeats {
     is_wan: bool,
-    /// Peers without a direct path at the last tick.
+    /// Peers that had no direct path at the last tick.
     misses: Vec<NodeId>,
-    /// Time from which the heartbeats tell the [`Times`] again.
+    /// When heartbeats should next include the [`ClockReadings`].
     next_times_ms: u64,
 }
 
@@ -31,12 +31,12 @@ impl Heartbeats {
         Self { is_wan: false, misses: Vec::new(), next_times_ms: now_ms }
     }
 
-    /// Says whether the links to other zones are a WAN. Each node without a zone then counts as a site of its own.
+    /// Sets whether links to other zones are a WAN. If so, each node without a zone is treated as its own site.
     pub(super) const fn set_wan(&mut self, is_wan: bool) {
         self.is_wan = is_wan;
     }
 
-    /// Returns true if the heartbeats of this tick tell the times.
+    /// Returns true if this tick's heartbeats should include the times.
     pub(super) const fn poll_times(&mut self, now_ms: u64) -> bool {
         let are_due = now_ms >= self.next_times_ms || self.is_wan;
         if are_due {
@@ -45,7 +45,7 @@ impl Heartbeats {
         are_due
     }
 
-    /// Lists the peers without a direct path, for the heartbeats of this tick. Returns true if the list has changed.
+    /// Updates the list of peers without a direct path for this tick's heartbeats. Returns true if it changed.
     pub(super) fn update_misses<V, C: Clone>(&mut self, links: &Links<V, C>, now_ms: u64) -> bool {
         let missed = links.peers.iter().filter(|(_, peer)| !peer.is_direct(now_ms));
         let misses: Vec<NodeId> = missed.map(|(node, _)| *node).collect();
@@ -58,7 +58,7 @@ impl Heartbeats {
         self.is_wan
     }
 
-    /// Returns true if a peer gets a heartbeat in this tick. A peer that owes no reply counts as heard.
+    /// Returns true if a peer should get a heartbeat this tick. A peer with no overdue reply is treated as heard.
     pub(super) fn poll_beat<V: RowValue, C: Clone>(
         &mut self,
         links: &mut Links<V, C>,
@@ -91,14 +91,20 @@ impl Heartbeats {
         true
     }
 
-    pub(super) fn send_beat<V, C: Clone>(&self, links: &mut Links<V, C>, to: NodeId, times: Times, is_reply: bool) {
+    pub(super) fn send_beat<V, C: Clone>(
+        &self,
+        links: &mut Links<V, C>,
+        to: NodeId,
+        times: ClockReadings,
+        is_reply: bool,
+    ) {
         let Some(peer) = links.peers.get(&to) else { return };
         let heard = peer.incarnation.heard;
         let is_slow = peer.incarnation.is_slow;
         links.send(to, Frame::Beat { heard, misses: self.misses.clone(), times, is_slow, is_reply });
     }
 
-    /// Returns the interval of the probes of an idle peer; `None` for a peer that gets all heartbeats.
+    /// Returns the probe interval for an idle peer, or `None` if the peer gets every heartbeat.
     pub(super) fn probe_interval_ms<V: RowValue, C: Clone>(
         &self,
         links: &Links<V, C>,
@@ -116,20 +122,21 @@ impl Heartbeats {
     }
 }
 
-/// Probes of one peer.
+/// Probe state for one peer.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
-    /// Time of the probe that has no reply yet.
+    /// When the outstanding probe was sent.
     sent_ms: Option<u64>,
     answered_ms: u64,
-    /// True if there is news to tell, or a reason to doubt the peer.
+    /// True if there is something to report, or a reason to doubt that the peer is alive.
     pub(super) is_wanted: bool,
-    /// True if messages without an answer were sent since the last probe. On a dead link, nothing counts their loss.
+    /// True if messages that need no response were sent since the last probe. On a dead link, their loss would go
+    /// uncounted.
     pub(super) has_sent_live: bool,
 }
 
 impl Probes {
-    /// Records a heartbeat which shows that the peer hears this node.
+    /// Records a heartbeat that shows that the peer can hear this node.
     pub(super) const fn handle_answer(&mut self, now_ms: u64) {
         self.sent_ms = None;
         self.answered_ms = now_ms;

@@ -1,4 +1,4 @@
-//! The other nodes, the frames and numbered messages for them, and the outputs of the mesh.
+//! The other nodes, the frames and numbered messages queued for them, and the mesh's outputs.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -19,16 +19,16 @@ use crate::{
     routes::Audience,
 };
 
-/// Links of a node to all other nodes. Every part of the mesh sends through them, which keeps all outputs in order.
+/// A node's links to all other nodes. Every part of the mesh sends through this, which keeps all outputs in order.
 #[derive(Debug)]
 pub(super) struct Links<V, C> {
     pub(super) origin: Origin,
     pub(super) peers: BTreeMap<NodeId, Peer<C>>,
     /// Nodes that have left.
     former: BTreeMap<NodeId, FormerPeer>,
-    /// Messages for share groups that have come back to this node.
+    /// Share group messages that were routed back to this node.
     own: Outgoing<C>,
-    /// Number of the last switch to another path.
+    /// Number of the most recent path switch.
     switches: u64,
     flushes: BTreeMap<NodeId, Flush<V, C>>,
     outputs: Vec<Output<V, C>>,
@@ -47,14 +47,14 @@ impl<V, C: Clone> Links<V, C> {
         }
     }
 
-    /// Adds a node unless it is known. Returns true if it is new.
+    /// Adds a node if it is not already known. Returns true if it is new.
     pub(super) fn add_peer(&mut self, now_ms: u64, node: NodeId) -> bool {
         let Entry::Vacant(entry) = self.peers.entry(node) else { return false };
         entry.insert(Peer::new(now_ms, self.former.remove(&node).unwrap_or_default()));
         true
     }
 
-    /// Removes a node, and returns the messages for it. Their numbers go on if the node returns.
+    /// Removes a node and returns the messages queued for it. Numbering continues if the node comes back.
     pub(super) fn remove_peer(&mut self, node: NodeId) -> Option<Outgoing<C>> {
         let peer = self.peers.remove(&node)?;
         let Incarnation { term, incoming, .. } = peer.incarnation;
@@ -62,7 +62,7 @@ impl<V, C: Clone> Links<V, C> {
         Some(peer.outgoing)
     }
 
-    /// Takes the actions for the driver, in order.
+    /// Takes the pending actions for the driver, in order.
     pub(super) fn take_outputs(&mut self) -> Vec<Output<V, C>> {
         std::mem::take(&mut self.outputs)
     }
@@ -75,8 +75,8 @@ impl<V, C: Clone> Links<V, C> {
         self.output(Output::Event(event));
     }
 
-    /// Sends a frame on the peer's path. Without a path, the frame is dropped: rows and unanswered messages are sent
-    /// again on the next path.
+    /// Sends a frame on the peer's path, or drops it if there is none. Rows and unanswered messages are resent on the
+    /// next path.
     pub(super) fn send(&mut self, to: NodeId, frame: Frame<Value<V>, C>) {
         if let Some(path) = self.peers.get(&to).and_then(|peer| peer.sending) {
             self.send_on(path, to, frame);
@@ -93,7 +93,7 @@ impl<V, C: Clone> Links<V, C> {
         }
     }
 
-    /// Sends a relayed frame on its next hop. Drops it if there is no direct connection to that node.
+    /// Sends a relayed frame to its next hop, or drops it if there is no direct connection to that node.
     pub(super) fn send_relayed(&mut self, next: NodeId, from: Origin, to: Origin, frame: Frame<Value<V>, C>) {
         if let Some(Path::Direct(connection)) = self.peers.get(&next).and_then(|peer| peer.sending) {
             self.output(Output::Send(connection, Frame::Relay { from, to, frame: Box::new(frame) }));
@@ -102,7 +102,8 @@ impl<V, C: Clone> Links<V, C> {
         }
     }
 
-    /// Tells a node that the path to it is new. `flushed` is the former path if messages without an answer are on it.
+    /// Notifies a node that the path to it has changed. `flushed` is the old path, if it carried messages that need no
+    /// response.
     pub(super) fn send_switch(&mut self, node: NodeId, flushed: Option<Path>) {
         self.switches += 1;
         if let Some(replaced) = flushed {
@@ -117,12 +118,12 @@ impl<V, C: Clone> Links<V, C> {
         }
     }
 
-    /// Returns the other nodes that answer.
+    /// Returns the other nodes that are responding.
     pub(super) fn steady_peers(&self) -> impl Iterator<Item = NodeId> {
         self.peers.iter().filter(|(_, peer)| peer.presence == Presence::Steady).map(|(node, _)| *node)
     }
 
-    /// Returns true for this node and for nodes that answer.
+    /// Returns true for this node and for nodes that are responding.
     pub(super) fn is_steady(&self, node: NodeId) -> bool {
         node == self.origin.node || self.peers.get(&node).is_some_and(|peer| peer.presence == Presence::Steady)
     }
@@ -131,31 +132,33 @@ impl<V, C: Clone> Links<V, C> {
         self.peers.get(&node).is_some_and(|peer| peer.sending.is_some())
     }
 
-    /// Returns true if all members have answered without a break for [`WHOLE_MS`], and so have all older rows.
+    /// Returns true if all members have been responding without interruption for [`WHOLE_MS`], and therefore have all
+    /// older rows.
     pub(super) fn is_whole(&self, now_ms: u64) -> bool {
         let has_lasted = |since_ms: u64| now_ms >= since_ms + WHOLE_MS;
         self.peers.values().all(|peer| peer.incarnation.has_told && peer.steady_since_ms.is_some_and(has_lasted))
     }
 
-    /// Returns true while rows of another node have arrived only in part. A replaced row may be missing until then.
+    /// Returns true while another node's rows have only partly arrived. A replaced row may be missing until the rest
+    /// arrive.
     pub(super) fn is_partial(&self) -> bool {
         self.peers.values().any(|peer| peer.incarnation.is_partial)
     }
 
-    /// Returns true if `node` has said that it knows the rows of this node up to `number`.
+    /// Returns true if `node` has confirmed this node's rows up to `number`.
     pub(super) fn is_known_by(&self, node: NodeId, number: u64) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.incarnation.knows >= number)
     }
 }
 
-/// Numbered messages, and their answers.
+/// Numbered messages and their responses.
 impl<V, C: Clone> Links<V, C> {
     pub(super) fn on_forward(&mut self, from: Origin, forward: Forward<C>) {
         let Some(peer) = self.peers.get_mut(&from.node) else { return };
         match peer.incarnation.incoming.receive(&forward) {
             Arrival::New => {
                 let Forward { number, audience, content, .. } = forward;
-                self.tell_arrival(from, Some(number), audience, content);
+                self.emit_arrival(from, Some(number), audience, content);
             }
             Arrival::Answered(reply) => {
                 let number = forward.number;
@@ -165,15 +168,16 @@ impl<V, C: Clone> Links<V, C> {
         }
     }
 
-    /// Gives a message of another node to the host.
-    pub(super) fn tell_arrival(&mut self, from: Origin, number: Option<u64>, audience: Audience, content: C) {
+    /// Passes a message from another node to the host.
+    pub(super) fn emit_arrival(&mut self, from: Origin, number: Option<u64>, audience: Audience, content: C) {
         let audience = Audience { after_row: 0, ..audience };
         self.tell(Event::Arrived { from, number, audience, content });
     }
 
-    /// Answers messages that have arrived from another node.
+    /// Responds to messages received from another node.
     pub(super) fn send_answers(&mut self, from: Origin, replies: impl IntoIterator<Item = (u64, Reply)>) {
-        let present = self.peers.get_mut(&from.node).map(|one| (one.incarnation.term, &mut one.incarnation.incoming));
+        let present =
+            self.peers.get_mut(&from.node).map(|peer| (peer.incarnation.term, &mut peer.incarnation.incoming));
         let former = self.former.get_mut(&from.node).map(|former| (former.term, &mut former.incoming));
         let Some((_, incoming)) = present.or(former).filter(|(term, _)| *term == from.term) else { return };
         let is_due = |(number, reply): &(u64, Reply)| incoming.answer(*number, reply);
@@ -185,7 +189,7 @@ impl<V, C: Clone> Links<V, C> {
         }
     }
 
-    pub(super) fn repeat_unanswered(&mut self, node: NodeId) {
+    pub(super) fn resend_unanswered(&mut self, node: NodeId) {
         let Some(peer) = self.peers.get(&node) else {
             return;
         };
@@ -209,21 +213,22 @@ impl<V, C: Clone> Links<V, C> {
     }
 
     pub(super) fn has_room(&self, node: NodeId, tenant: TenantId) -> bool {
-        self.outgoing(node).is_some_and(|outgoing| outgoing.has_room_for(tenant))
+        self.outgoing(node).is_some_and(|outgoing| outgoing.has_capacity_for(tenant))
     }
 
-    /// Returns true for a node that answers and has room for another message of a tenant.
-    pub(super) fn takes_more(&self, node: NodeId, tenant: TenantId) -> bool {
+    /// Returns true if the node is responding and has capacity for another message from this tenant.
+    pub(super) fn can_accept_more(&self, node: NodeId, tenant: TenantId) -> bool {
         self.is_steady(node) && self.has_room(node, tenant)
     }
 }
 
-/// A change of path loses no message at QoS 0, as long as the old path still works.
+/// A path change loses no QoS 0 messages, as long as the old path still works.
 ///
-/// Such messages are not repeated, so the sender ends the old path with a [`Frame::Flush`], and holds later ones back
-/// until the answer. If none comes, it goes on, and the receiver drops and counts what arrives too late.
+/// These messages are never resent, so the sender ends the old path with a [`Frame::Flush`] and holds back later ones
+/// until the response arrives. If it never does, the sender continues anyway, and the receiver drops and counts any
+/// messages that arrive too late.
 impl<V, C: Clone> Links<V, C> {
-    /// Sends a message that needs no answer, after any flush. Drops it if there is no path.
+    /// Sends a message that needs no response, after any pending flush. Drops it if there is no path.
     pub(super) fn send_in_order(&mut self, to: NodeId, frame: Frame<Value<V>, C>) {
         if let Some(flush) = self.flushes.get_mut(&to) {
             flush.held.push(frame);
@@ -245,7 +250,8 @@ impl<V, C: Clone> Links<V, C> {
         }
     }
 
-    /// Gives up the flushes that have had their time. Ticks count, because a stall of this node is no fault of a path.
+    /// Abandons flushes that have timed out. The timeout is measured in ticks, so that a stall on this node is not
+    /// blamed on a path.
     pub(super) fn tick_flushes(&mut self) {
         self.flushes.values_mut().for_each(|flush| flush.ticks += 1);
         while let Some((&node, _)) = self.flushes.iter().find(|(_, flush)| flush.ticks > FLUSH_TICKS) {
@@ -253,7 +259,7 @@ impl<V, C: Clone> Links<V, C> {
         }
     }
 
-    /// Flushes the path that the latest switch has replaced.
+    /// Flushes the path that the latest switch replaced.
     fn begin_flush(&mut self, node: NodeId, replaced: Path) {
         let number = self.switches;
         self.send_on(replaced, node, Frame::Flush(number));
@@ -267,10 +273,10 @@ impl<V, C: Clone> Links<V, C> {
     }
 }
 
-/// Flush without an answer.
+/// A flush that is awaiting its response.
 #[derive(Debug)]
 struct Flush<V, C> {
-    /// Number of its switch.
+    /// Number of the switch that caused it.
     number: u64,
     ticks: u64,
     held: Vec<Frame<Value<V>, C>>,

@@ -1,14 +1,16 @@
-//! Connections of a node to all other nodes, and everything that is sent over them.
+//! A node's connections to all other nodes, and everything that is sent over them.
 //!
-//! A driver passes in events ([`handle_opened`](Mesh::handle_opened), [`handle_frame`](Mesh::handle_frame),
-//! [`handle_closed`](Mesh::handle_closed), [`handle_tick`](Mesh::handle_tick)) and carries out the [`Output`]s. Times
-//! are milliseconds of a monotonic clock, which the driver starts at the last cluster time that the node has stored.
+//! A driver feeds in events ([`handle_opened`](Mesh::handle_opened), [`handle_frame`](Mesh::handle_frame),
+//! [`handle_closed`](Mesh::handle_closed), [`handle_tick`](Mesh::handle_tick)) and executes the [`Output`]s. Times are
+//! milliseconds on a monotonic clock, which the driver starts at the last cluster time that the node stored.
 //!
-//! Rows spread along trees. A message goes to every node with a matching route. [`Mesh::subscribe`] returns the number
-//! of a row. Once all steady nodes know this row ([`Event::Known`]), no message that is published anywhere is missed.
+//! Rows spread along trees, and a message goes to every node with a matching route. [`Mesh::subscribe`] returns a row
+//! number. Once all steady nodes know that row ([`Event::Known`]), the subscription misses no message, wherever it is
+//! published.
 //!
-//! [`Mesh`] handles what concerns several of its parts, such as a hello or the loss of a node. Each part has a file,
-//! and takes the other parts that it needs as arguments: the `Links` to send, and the `TableSync` for rows and zones.
+//! [`Mesh`] handles anything that involves several of its parts, such as a hello or the loss of a node. Each part has
+//! its own file, and takes the other parts that it needs as arguments: `Links` for sending, and `TableSync` for rows
+//! and zones.
 
 mod connections;
 mod heartbeats;
@@ -34,7 +36,7 @@ use self::{
     heartbeats::Heartbeats,
     links::Links,
     multicast::Multicaster,
-    peer::{Incarnation, Merge, Path, Peer, Rival},
+    peer::{Incarnation, Merge, Path, Peer, RivalProcess},
     router::Router,
     table_sync::TableSync,
     value::{HOST, LIVE_ROUTE, MEMBER, ROUTE, host_key, key_of, read_key},
@@ -47,7 +49,7 @@ pub use self::{
 };
 use super::{
     forwards::{Parcel, Reply},
-    frame::{Frame, Times},
+    frame::{ClockReadings, Frame},
 };
 use crate::{
     id::{NodeId, Origin, Stamp},
@@ -55,17 +57,19 @@ use crate::{
         BUSY_BYTES_MIN, COPY_KEPT_OUT_MS, FLAPPING_MS, LATE_ANSWER_MS, LOST_MS, MESH_TICK_MS, REDIAL_MS, SEED_PAUSE_MS,
         SEED_WAIT_MS, SILENT_MS, UNSTEADY_MS,
     },
-    routes::{Audience, Interest, Reach},
-    table::{Batch, Difference, Feed, Known, Merged, Row, RowValue, SavedWriter, Unsaved, plumtree::Edge},
+    routes::{Audience, DeliveryScope, RouteInterest},
+    table::{
+        Batch, Difference, Feed, FeedDigest, MergeResult, Row, RowValue, SavedWriter, UnsavedChange, plumtree::Edge,
+    },
     wall_clock::{WallClock, WallTime},
 };
 
-/// Room that a message takes until another node has answered it.
+/// The capacity that a message uses until another node responds to it.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Weight {
+pub struct MessageWeight {
     /// Length of the message in bytes.
     pub bytes: usize,
-    /// Tenant in whose share the bytes count.
+    /// The tenant whose share the bytes count against.
     pub tenant: TenantId,
 }
 
@@ -83,22 +87,22 @@ pub struct Mesh<V, C> {
     wall_clocks: WallClocks,
     /// Names and addresses from the host's store, for nodes whose member rows no running node has.
     remembered: BTreeMap<NodeId, V>,
-    /// Nodes at the configured addresses, once known.
+    /// The node at each configured address, once known.
     seeds: Vec<Option<NodeId>>,
     started_ms: u64,
     next_tick_ms: u64,
     next_seed_ms: u64,
-    /// True once another node has told its cluster time.
+    /// True once another node has reported its cluster time.
     has_heard_time: bool,
-    /// True once the rows of the other nodes have arrived, for the first time since the start.
+    /// True once the other nodes' rows have arrived for the first time since startup.
     has_merged: bool,
     /// See [`Mesh::take_member_change`].
     has_member_change: bool,
 }
 
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
-    /// Creates the state of a node. The node must never have used the term. `member` is what other
-    /// nodes need to know about this one; `seeds` is the number of configured addresses.
+    /// Creates a node's mesh state. The node must never have used this term before. `member` is what other nodes need
+    /// to know about this one, and `seeds` is the number of configured addresses.
     pub fn new(now_ms: u64, origin: Origin, member: V, seeds: usize) -> Self {
         let mut mesh = Self {
             origin,
@@ -124,40 +128,40 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         mesh
     }
 
-    /// Takes the actions for the driver, in order.
+    /// Takes the pending actions for the driver, in order.
     pub fn take_outputs(&mut self) -> Vec<Output<V, C>> {
         self.links.take_outputs()
     }
 
-    /// Returns the time at which the driver has to call [`handle_tick`](Self::handle_tick).
+    /// Returns when the driver must next call [`handle_tick`](Self::handle_tick).
     #[must_use]
     pub const fn next_deadline_ms(&self) -> u64 {
         self.next_tick_ms
     }
 
-    /// Returns the identifier of this node.
+    /// Returns this node's ID.
     #[must_use]
     pub const fn node(&self) -> NodeId {
         self.origin.node
     }
 
-    /// Says whether the links to other zones are a WAN. Each node without a zone then counts as a site of its own.
+    /// Sets whether links to other zones are a WAN. If so, each node without a zone is treated as its own site.
     pub const fn set_wan(&mut self, is_wan: bool) {
         self.heartbeats.set_wan(is_wan);
     }
 
-    /// Returns true once the node can serve clients: when it has the rows of all other nodes, and at the latest after
-    /// [`LOST_MS`]. A client that publishes earlier would not reach all subscribers.
+    /// Returns true once the node can serve clients: when it has all other nodes' rows, or after [`LOST_MS`] at the
+    /// latest. A publish before then would not reach all subscribers.
     #[must_use]
     pub fn is_ready(&self, now_ms: u64) -> bool {
         let is_alone = self.links.peers.is_empty() && !self.seeds.is_empty();
         now_ms >= self.started_ms + LOST_MS || (self.has_met_all() && !is_alone)
     }
 
-    /// Returns true once a node has answered at each configured address, and each other node has sent all its rows.
+    /// Returns true once a node has responded at every configured address, and every other node has sent all its rows.
     #[must_use]
     pub fn has_met_all(&self) -> bool {
-        self.seeds.iter().all(Option::is_some) && self.has_rows_of_all_peers()
+        self.seeds.iter().all(Option::is_some) && self.has_all_peer_rows()
     }
 
     /// Returns true if this node is one of its own seeds, has waited [`SEED_WAIT_MS`] for the others, and has the rows
@@ -165,48 +169,48 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     #[must_use]
     pub fn has_waited_for_seeds(&self, now_ms: u64) -> bool {
         let is_seed = self.seeds.contains(&Some(self.origin.node));
-        is_seed && now_ms >= self.started_ms + SEED_WAIT_MS && self.has_rows_of_all_peers()
+        is_seed && now_ms >= self.started_ms + SEED_WAIT_MS && self.has_all_peer_rows()
     }
 
-    fn has_rows_of_all_peers(&self) -> bool {
+    fn has_all_peer_rows(&self) -> bool {
         self.links.peers.values().all(|peer| peer.incarnation.has_told)
     }
 }
 
-/// Rows of the host.
+/// The host's rows.
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
-    /// Writes a value for all nodes. Returns the number of the row.
+    /// Writes a value to all nodes. Returns the row number.
     pub fn write(&mut self, now_ms: u64, key: &[u8], value: V) -> u64 {
         self.table.write_row(&mut self.links, now_ms, &host_key(key), Value::Host(value));
         self.table.feed.written()
     }
 
-    /// Deletes a value on all nodes. Returns the number of the row.
+    /// Deletes a value on all nodes. Returns the row number.
     pub fn delete(&mut self, now_ms: u64, key: &[u8]) -> u64 {
         self.table.delete_row(&mut self.links, now_ms, &host_key(key));
         self.table.feed.written()
     }
 
-    /// Writes or deletes a value with a given stamp. Returns the number of the row; `None` if the key has a row with
-    /// the same stamp or a later one.
+    /// Writes or deletes a value with the given stamp. Returns the row number, or `None` if the key already has a row
+    /// with the same or a later stamp.
     pub fn write_at(&mut self, now_ms: u64, key: &[u8], value: Option<V>, stamp: Stamp) -> Option<u64> {
         let batch = self.table.feed.write_at(now_ms, &host_key(key), value.map(Value::Host), stamp)?;
         self.table.broadcast(&mut self.links, &batch);
-        self.table.tell_known(&mut self.links);
+        self.table.report_known_rows(&mut self.links);
         Some(self.table.feed.written())
     }
 
-    /// Returns the time for a new value of the host, which the host can store before [`write_at`](Self::write_at).
+    /// Returns the stamp for a new host value, which the host can store before calling [`write_at`](Self::write_at).
     #[must_use]
     pub fn next_stamp(&self, now_ms: u64, key: &[u8]) -> Stamp {
         self.table.feed.next_stamp(now_ms, &host_key(key))
     }
 
-    /// Returns a value of the host with its time; `None` for the value after a deletion.
+    /// Returns a host value and its stamp. The value is `None` if it was deleted.
     #[must_use]
     pub fn row(&self, key: &[u8]) -> Option<(Option<&V>, Stamp)> {
         let row = self.table.feed.row(&host_key(key))?;
-        Some((row.value.as_ref().and_then(Value::of_host), row.stamp))
+        Some((row.value.as_ref().and_then(Value::as_host_value), row.stamp))
     }
 
     /// Returns the keys of the host's values that begin with `prefix`.
@@ -216,10 +220,10 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.table.feed.with_prefix(&prefix).map(|row| row.key.get(1..).unwrap_or_default().into()).collect()
     }
 
-    /// Returns a value of the host.
+    /// Returns the host value for `key`.
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<&V> {
-        self.table.feed.get(&host_key(key))?.of_host()
+        self.table.feed.get(&host_key(key))?.as_host_value()
     }
 
     /// Returns the rows of all nodes.
@@ -228,32 +232,33 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         &self.table.feed
     }
 
-    /// Returns the number of the last row of this node.
+    /// Returns the number of the last row that this node wrote.
     #[must_use]
     pub fn written(&self) -> u64 {
         self.table.feed.written()
     }
 
-    /// Returns true if all steady nodes know the rows of this node up to `number`.
+    /// Returns true if all steady nodes know this node's rows up to `number`.
     #[must_use]
     pub fn is_known(&self, number: u64) -> bool {
         let mut steady = self.links.peers.values().filter(|peer| peer.presence == Presence::Steady);
         steady.all(|peer| peer.incarnation.knows >= number)
     }
 
-    /// Returns true if `node` has said that it knows the rows of this node up to `number`.
+    /// Returns true if `node` has confirmed this node's rows up to `number`.
     #[must_use]
     pub fn is_known_by(&self, node: NodeId, number: u64) -> bool {
         self.links.is_known_by(node, number)
     }
 
-    /// Returns true while rows of another node have arrived only in part. A replaced row may be missing until then.
+    /// Returns true while another node's rows have only partly arrived. A replaced row may be missing until the rest
+    /// arrive.
     #[must_use]
     pub fn is_partial(&self) -> bool {
         self.links.is_partial()
     }
 
-    /// Returns true while rows or messages from before a new connection are on their way from a node that answers.
+    /// Returns true while a responsive node is still sending rows or messages from before a new connection.
     #[must_use]
     pub fn has_backlog(&self) -> bool {
         self.links.peers.values().any(|peer| peer.presence == Presence::Steady && peer.incarnation.merge != Merge::Done)
@@ -261,43 +266,45 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
     /// Returns true if any other node has sent all its rows.
     #[must_use]
-    pub fn has_rows_of_a_peer(&self) -> bool {
+    pub fn has_synced_any_peer(&self) -> bool {
         self.links.peers.values().any(|peer| peer.incarnation.has_told)
     }
 }
 
-/// Rows of the host that outlive the process.
+/// Host rows that persist across restarts.
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
-    /// Writes a row that the host has saved `age_ms` ago. Call this before the first connection.
+    /// Restores a row that the host saved `age_ms` ago. Call this before the first connection.
     pub fn restore(&mut self, now_ms: u64, key: &[u8], value: Option<V>, stamp: Stamp, age_ms: u64) {
         assert!(self.connections.is_empty(), "no node is told of a restored row");
         self.table.feed.restore(now_ms, &host_key(key), value.map(Value::Host), stamp, age_ms);
     }
 
-    /// Takes back the saved history of a writer.
+    /// Restores a writer's saved history.
     pub fn restore_writer(&mut self, saved: SavedWriter) {
         self.table.feed.restore_writer(saved);
     }
 
-    /// Records that the host has written all rows of its store. Call this before the first connection.
+    /// Records that the host has restored all rows from its store. Call this before the first connection.
     pub fn end_restoring(&mut self, now_ms: u64) {
         self.table.feed.end_restoring(now_ms);
     }
 
-    /// Lowers the bytes that the remembered deletions may take.
+    /// Lowers the memory limit for remembered deletions.
     pub fn limit_deletions(&mut self, bytes_max: usize) {
         self.table.feed.limit_deletions(bytes_max);
     }
 
-    /// Takes the changes of the rows that the host [saves](RowValue::is_saved), with the keys of the host.
-    pub fn take_unsaved(&mut self) -> Vec<Unsaved<V>> {
+    /// Takes the changes to the rows that the host [saves](RowValue::is_saved), using the host's keys.
+    pub fn take_unsaved(&mut self) -> Vec<UnsavedChange<V>> {
         let of_host = |key: Arc<[u8]>| Arc::from(key.get(1..).unwrap_or_default());
-        let change = |unsaved: Unsaved<Value<V>>| match unsaved {
-            Unsaved::Row { key, value, stamp } => {
-                Unsaved::Row { key: of_host(key), value: value.as_ref().and_then(Value::of_host).cloned(), stamp }
-            }
-            Unsaved::Gone(key) => Unsaved::Gone(of_host(key)),
-            Unsaved::Writer(saved) => Unsaved::Writer(saved),
+        let change = |unsaved: UnsavedChange<Value<V>>| match unsaved {
+            UnsavedChange::Row { key, value, stamp } => UnsavedChange::Row {
+                key: of_host(key),
+                value: value.as_ref().and_then(Value::as_host_value).cloned(),
+                stamp,
+            },
+            UnsavedChange::Gone(key) => UnsavedChange::Gone(of_host(key)),
+            UnsavedChange::Writer(saved) => UnsavedChange::Writer(saved),
         };
         self.table.feed.take_unsaved().into_iter().map(change).collect()
     }
@@ -305,27 +312,28 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
 /// Subscriptions, and messages for other nodes.
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
-    /// Adds a subscription of a client. Returns the number of the row that the other nodes have to know before the
-    /// client gets its SUBACK.
+    /// Adds a client subscription. Returns the number of the row that the other nodes must know before the client gets
+    /// its SUBACK.
     pub fn subscribe(&mut self, now_ms: u64, filter: &str) -> u64 {
-        self.add_interest(now_ms, Interest::All, filter, None);
+        self.add_interest(now_ms, RouteInterest::All, filter, None);
         self.written()
     }
 
-    /// Removes a subscription of a client.
+    /// Removes a client subscription.
     pub fn unsubscribe(&mut self, now_ms: u64, filter: &str) {
-        self.remove_interest(now_ms, Interest::All, filter, None);
+        self.remove_interest(now_ms, RouteInterest::All, filter, None);
     }
 
-    /// Adds an interest in the topics of a filter, or in those within a scope. Interests are counted.
-    pub fn add_interest(&mut self, now_ms: u64, interest: Interest, filter: &str, scope: Option<&Arc<Scope>>) {
+    /// Adds an interest in the topics that match a filter, optionally restricted to a scope. Interests are
+    /// reference-counted.
+    pub fn add_interest(&mut self, now_ms: u64, interest: RouteInterest, filter: &str, scope: Option<&Arc<Scope>>) {
         self.router.change_interest(&mut self.links, &mut self.table, now_ms, interest, |routes| {
             routes.subscribe(filter, scope)
         });
     }
 
     /// Removes an interest that was added with the same arguments.
-    pub fn remove_interest(&mut self, now_ms: u64, interest: Interest, filter: &str, scope: Option<&Arc<Scope>>) {
+    pub fn remove_interest(&mut self, now_ms: u64, interest: RouteInterest, filter: &str, scope: Option<&Arc<Scope>>) {
         self.router.change_interest(&mut self.links, &mut self.table, now_ms, interest, |routes| {
             routes.unsubscribe(filter, scope)
         });
@@ -335,9 +343,9 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     pub fn publish(
         &mut self,
         topic: &str,
-        reach: &Reach,
+        reach: &DeliveryScope,
         needs_answer: bool,
-        weight: Weight,
+        weight: MessageWeight,
         content: &C,
     ) -> Vec<Sent> {
         let nodes = self.router.receivers(&self.links, topic, reach, needs_answer);
@@ -356,17 +364,17 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         all
     }
 
-    /// Sends a message of the host itself to all other nodes. The message arrives with an empty audience.
+    /// Sends a message from the host itself to all other nodes. It arrives with an empty audience.
     pub fn tell_all(&mut self, bytes: usize, content: &C) {
         for node in self.links.peers.keys().copied().collect::<Vec<_>>() {
             let parcel = Parcel::new(bytes, Audience::default(), content.clone());
-            // No acknowledgement depends on the confirmation.
+            // No acknowledgment depends on the confirmation.
             let _ = router::forward(&mut self.links, &self.table, node, parcel);
         }
     }
 
-    /// Sends a message to one node, and returns its number. Sends nothing, and returns `None`, if the node is not
-    /// steady or too many messages wait.
+    /// Sends a message to one node and returns its number. Returns `None` without sending if the node is not steady or
+    /// too many messages are queued.
     pub fn send_to(&mut self, node: NodeId, parcel: Parcel<C>) -> Option<u64> {
         if self.links.is_steady(node) {
             router::forward(&mut self.links, &self.table, node, parcel)?.number
@@ -375,13 +383,13 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
-    /// Sends a message to one node, later if the node does not answer now. Returns false if the node is unknown, or if
-    /// too many messages wait.
+    /// Sends a message to one node, or queues it if the node is not responding. Returns false if the node is unknown or
+    /// too many messages are queued.
     pub fn send_or_keep(&mut self, node: NodeId, parcel: Parcel<C>) -> bool {
         router::forward(&mut self.links, &self.table, node, parcel).is_some_and(|sent| sent.number.is_some())
     }
 
-    /// Answers messages that have arrived from a node. Equal answers to consecutive messages take one frame.
+    /// Responds to messages received from a node. Identical responses to consecutive messages share one frame.
     pub fn answer(&mut self, from: Origin, replies: impl IntoIterator<Item = (u64, Reply)>) {
         if from == self.origin {
             for (number, reply) in replies {
@@ -392,8 +400,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.links.send_answers(from, replies);
     }
 
-    /// Records that messages for a node have waited for [`SLOW_MS`](crate::limits::SLOW_MS) at the host. The link then
-    /// counts as slow for a moment, however prompt its answers are.
+    /// Records that messages for a node have been waiting at the host for [`SLOW_MS`](crate::limits::SLOW_MS). The link
+    /// is then briefly considered slow, however promptly the node responds.
     pub fn handle_long_wait(&mut self, now_ms: u64, node: NodeId) {
         if let Some(peer) = self.links.peers.get_mut(&node) {
             peer.incarnation.long_wait_until_ms = now_ms + LATE_ANSWER_MS;
@@ -406,13 +414,13 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.router.has_routes()
     }
 
-    /// Returns true if a message at QoS 1 to this topic would go to another node.
+    /// Returns true if a QoS 1 message on this topic would be sent to another node.
     #[must_use]
     pub fn has_subscribers(&self, topic: &str) -> bool {
         self.router.has_subscribers(topic)
     }
 
-    /// Returns true if other reachable nodes have members of a share group who may read the topic.
+    /// Returns true if other reachable nodes have members of the share group that may read the topic.
     #[must_use]
     pub fn has_members(&self, group: &str, topic: &str) -> bool {
         self.router.has_members(&self.links, group, topic)
@@ -422,13 +430,13 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     #[must_use]
     pub fn is_for_group(&self, to: NodeId, number: u64) -> bool {
         let parcel = self.links.outgoing(to).and_then(|outgoing| outgoing.get(number));
-        parcel.is_some_and(|one| !one.audience.groups.is_empty())
+        parcel.is_some_and(|queued| !queued.audience.groups.is_empty())
     }
 }
 
-/// Members of the cluster: what a node knows about the others, and how it forgets one.
+/// Cluster membership: what a node knows about the others, and how it forgets one.
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
-    /// Replaces the addresses and other data of this node at all nodes.
+    /// Replaces this node's addresses and other metadata on all nodes.
     pub fn set_member(&mut self, now_ms: u64, member: V) {
         self.member = member.clone();
         self.has_member_change = true;
@@ -436,13 +444,13 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.update_trees(self.origin.node);
     }
 
-    /// Returns true if a member has come or gone since the last call, or has another presence, term or row.
+    /// Returns true if a member has joined or left since the last call, or its presence, term or row has changed.
     pub const fn take_member_change(&mut self) -> bool {
         std::mem::replace(&mut self.has_member_change, false)
     }
 
-    /// Adds a member that the host knows from its store, unless the rows say more about it. The member is lost until
-    /// it answers.
+    /// Adds a member that the host knows from its store, unless it already has a member row. It is considered lost
+    /// until it responds.
     pub fn remember(&mut self, now_ms: u64, node: NodeId, member: V) {
         if self.table.feed.row(&key_of(MEMBER, node, "")).is_none() {
             self.remembered.insert(node, member);
@@ -450,7 +458,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
-    /// Removes a lost member that only the host's store has named.
+    /// Removes a lost member that is known only from the host's store.
     pub fn drop_remembered(&mut self, node: NodeId) {
         let is_lost = self.links.peers.get(&node).is_some_and(|peer| peer.presence == Presence::Lost);
         if is_lost && self.remembered.contains_key(&node) {
@@ -458,8 +466,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
-    /// Deletes all that the cluster knows about a lost node: its address, its subscribers, and the messages for them.
-    /// The node is a member again as soon as it connects.
+    /// Deletes everything that the cluster knows about a lost node: its address, its subscribers and the messages for
+    /// them. The node becomes a member again as soon as it connects.
     pub fn forget(&mut self, now_ms: u64, node: NodeId) {
         self.has_member_change = true;
         for kind in [ROUTE, LIVE_ROUTE, MEMBER] {
@@ -475,7 +483,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.remove_peer(node);
     }
 
-    /// Returns the addresses and other data of a node.
+    /// Returns a node's addresses and other metadata.
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<&V> {
         match self.table.feed.get(&key_of(MEMBER, node, "")) {
@@ -484,19 +492,20 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
-    /// Returns the other nodes.
+    /// Returns the other nodes and their presence.
     pub fn peers(&self) -> impl Iterator<Item = (NodeId, Presence)> {
         self.links.peers.iter().map(|(node, peer)| (*node, peer.presence))
     }
 
-    /// Returns all other nodes, without those that are leaving.
+    /// Returns information about all other nodes, except those that are leaving.
     #[must_use]
     pub fn infos(&self, now_ms: u64) -> Vec<PeerInfo> {
         let members = self.links.peers.iter().filter(|(_, peer)| !peer.incarnation.has_left);
         members.map(|(node, peer)| peer.info(now_ms, *node, self.wall_clocks.own())).collect()
     }
 
-    /// Returns the nodes that answer now, but have fallen silent twice of late. Publishers wait only briefly for them.
+    /// Returns the nodes that are responding now but have recently gone silent twice. Publishers wait only briefly for
+    /// them.
     pub fn unsteady(&self) -> impl Iterator<Item = NodeId> {
         self.links
             .peers
@@ -505,13 +514,13 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             .map(|(node, _)| *node)
     }
 
-    /// Returns true if a node does not count as steady, although it was heard within [`LOST_MS`].
+    /// Returns true if a node is not considered steady even though it was heard from within [`LOST_MS`].
     #[must_use]
     pub fn is_wavering(&self, now_ms: u64, node: NodeId) -> bool {
         !self.links.is_steady(node) && self.links.peers.get(&node).is_some_and(|peer| now_ms < peer.heard_ms + LOST_MS)
     }
 
-    /// Returns true if publishers wait for the node at the other end of a connection.
+    /// Returns true if publishers wait for this connection's remote node.
     #[must_use]
     pub fn is_awaited(&self, connection: ConnectionId) -> bool {
         let origin = self.connections.get(connection).and_then(|connection| connection.origin);
@@ -519,8 +528,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         peer.is_some_and(|peer| peer.presence == Presence::Steady && !peer.incarnation.is_unsteady)
     }
 
-    /// Returns true if all members have answered without a break for [`WHOLE_MS`](crate::limits::WHOLE_MS), and so have
-    /// all older rows.
+    /// Returns true if all members have been responding without interruption for [`WHOLE_MS`](crate::limits::WHOLE_MS),
+    /// and therefore have all older rows.
     #[must_use]
     pub fn is_whole(&self, now_ms: u64) -> bool {
         self.links.is_whole(now_ms)
@@ -532,7 +541,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         };
         self.has_member_change = true;
         if node == self.origin.node {
-            // A row of an earlier term, or of a clock that was ahead. Only the node itself knows its addresses.
+            // The row is from an earlier term, or from a clock that was ahead. Only this node knows its own addresses.
             if row.value != Some(Value::Member(self.member.clone())) {
                 self.table.write_row(&mut self.links, now_ms, &row.key, Value::Member(self.member.clone()));
             }
@@ -549,7 +558,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.update_trees(node);
     }
 
-    /// Handles the deletion of a member by another node.
+    /// Handles another node's deletion of a member.
     fn on_member_gone(&mut self, node: NodeId) {
         match self.links.peers.get_mut(&node) {
             Some(peer) if peer.presence == Presence::Steady => peer.incarnation.has_left = true,
@@ -569,18 +578,20 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         };
         self.has_member_change = true;
         self.update_trees(node);
-        self.connections.close_all_of(&mut self.links, node);
+        self.connections.close_all_to(&mut self.links, node);
         self.links.tell(Event::Left(node));
-        // All other messages are of the node itself, or have a copy here.
-        let dropped =
-            outgoing.unanswered().filter(|one| one.audience.has_subscribers || !one.audience.groups.is_empty()).count();
+        // All other messages either come from the node itself or have a copy here.
+        let dropped = outgoing
+            .unanswered()
+            .filter(|forward| forward.audience.has_subscribers || !forward.audience.groups.is_empty())
+            .count();
         if dropped > 0 {
             self.links.tell(Event::Dropped(dropped as u64));
         }
-        self.table.tell_known(&mut self.links);
+        self.table.report_known_rows(&mut self.links);
     }
 
-    /// Tells the trees the zone and the presence of a node, which can be this one.
+    /// Updates the trees with a node's zone and presence. The node may be this one.
     fn update_trees(&mut self, node: NodeId) {
         let is_member = node == self.origin.node || self.links.peers.contains_key(&node);
         let zone = self.member(node).filter(|_| is_member).and_then(V::gossip_zone).map(str::to_owned);
@@ -588,29 +599,29 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 }
 
-/// The times that nodes tell each other: the *cluster time*, which orders writes and which the [`Feed`] keeps, and
-/// their wall clocks (docs/design/cluster.md#time).
+/// The times that nodes exchange: the *cluster time*, which orders writes and is kept by the [`Feed`], and their wall
+/// clocks (docs/design/cluster.md#time).
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Handles a reading of the local wall clock. The driver calls this before each tick.
     pub fn handle_wall_clock(&mut self, now_ms: u64, wall_ms: u64) {
         self.wall_clocks.handle_reading(&self.links, now_ms, wall_ms);
     }
 
-    /// Makes all later times of this node later than `stamp`.
+    /// Ensures that all of this node's future times are later than `stamp`.
     pub fn observe(&mut self, now_ms: u64, stamp: Stamp) {
         self.table.feed.observe(now_ms, stamp);
     }
 
-    /// Moves the cluster time forward, unless another node has told its own since the start. A node that has started
-    /// alone learns that way how long it was off.
+    /// Advances the cluster time, unless another node has reported its own since startup. This is how a node that
+    /// starts alone accounts for the time that it was off.
     pub fn advance_alone(&mut self, now_ms: u64, time: ClusterTime) {
         if !self.has_heard_time {
             self.table.feed.advance_alone(now_ms, time);
         }
     }
 
-    /// Returns the time of day. Without an agreement, the guess is the wall clock that is closest to `expected`, the
-    /// time that the node would have if no clock had ever jumped.
+    /// Returns the wall-clock time. If the nodes do not agree, guesses the clock that is closest to `expected`, the
+    /// time that this node would have if no clock had ever jumped.
     #[must_use]
     pub fn wall_time(&self, now_ms: u64, expected: SteadyTime) -> WallTime {
         self.wall_clocks.time(&self.links, now_ms, expected)
@@ -622,33 +633,33 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.table.feed.time(now_ms)
     }
 
-    /// Returns the stamp for a new value of the host that was due at `time`, before the start. Returns `None` once
-    /// the rows of other nodes have arrived, which may have later values.
+    /// Returns the stamp for a new host value that was due at `time`, before startup. Returns `None` once other nodes'
+    /// rows have arrived, since they may have newer values.
     #[must_use]
     pub fn past_stamp(&self, now_ms: u64, key: &[u8], time: ClusterTime) -> Option<Stamp> {
         let may_lack_rows = !self.has_heard_time || !self.has_merged && self.has_backlog();
         may_lack_rows.then(|| self.table.feed.past_stamp(now_ms, &host_key(key), time))
     }
 
-    fn times(&self, now_ms: u64) -> Times {
-        Times { cluster_time: self.table.feed.time(now_ms), wall_ms: self.wall_clocks.own().at(now_ms).max(1) }
+    fn times(&self, now_ms: u64) -> ClockReadings {
+        ClockReadings { cluster_time: self.table.feed.time(now_ms), wall_ms: self.wall_clocks.own().at(now_ms).max(1) }
     }
 
-    fn on_times(&mut self, now_ms: u64, from: NodeId, times: Times) {
-        let Some(peer) = self.links.peers.get_mut(&from).filter(|_| times != Times::default()) else { return };
+    fn on_times(&mut self, now_ms: u64, from: NodeId, times: ClockReadings) {
+        let Some(peer) = self.links.peers.get_mut(&from).filter(|_| times != ClockReadings::default()) else { return };
         peer.incarnation.wall_clock = Some(WallClock::new(now_ms, times.wall_ms));
         peer.incarnation.told_time = times.cluster_time;
         if std::mem::replace(&mut self.has_heard_time, true) {
             return self.table.feed.advance(now_ms, times.cluster_time);
         }
-        self.table.feed.learn_time(now_ms, times.cluster_time).iter().for_each(|row| self.tell_host(row));
+        self.table.feed.learn_time(now_ms, times.cluster_time).iter().for_each(|row| self.notify_host(row));
     }
 }
 
-/// Connections, and received frames.
+/// Connection and frame handling.
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
-    /// Handles a new connection. `seed` is the index of the configured address for [`Output::DialSeed`]. `is_dialled`
-    /// is true if this node has opened the connection.
+    /// Handles a new connection. `seed` is the index of the configured address from [`Output::DialSeed`]. `is_dialled`
+    /// is true if this node opened the connection.
     pub fn handle_opened(&mut self, now_ms: u64, connection: ConnectionId, is_dialled: bool, seed: Option<usize>) {
         self.connections.open(now_ms, connection, seed);
         if is_dialled {
@@ -657,7 +668,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
-    /// Records that the transport has reached a node. On a full link, the hello that follows may never arrive.
+    /// Records that the transport has reached a node. On a saturated link, the hello that follows may never arrive.
     pub fn handle_handshake(&mut self, now_ms: u64, node: NodeId) {
         if let Some(peer) = self.links.peers.get_mut(&node) {
             peer.incarnation.openings = peer.incarnation.openings.saturating_add(1);
@@ -665,14 +676,14 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
-    /// Handles received bytes, before the frames that they complete. They are a sign of life: on a slow link, the
-    /// heartbeats wait behind a large message. Many bytes also mean that the peer hears this node, because TCP stops
-    /// sending without acknowledgements.
+    /// Handles received bytes; call this before handling the frames that they complete. The bytes are a sign of life,
+    /// since on a slow link heartbeats wait behind a large message. A large number of them also shows that the peer can
+    /// hear this node, because TCP stops sending without acknowledgments.
     pub fn handle_bytes(&mut self, now_ms: u64, connection: ConnectionId, bytes: usize) {
         self.connections.handle_bytes(&mut self.links, now_ms, connection, bytes);
     }
 
-    /// Handles the end of a connection. Frames that were sent on it may be lost.
+    /// Handles a closed connection. Frames that were sent on it may have been lost.
     pub fn handle_closed(&mut self, connection: ConnectionId) {
         let path = Path::Direct(connection);
         let Some(origin) = self.connections.remove(connection) else { return };
@@ -690,7 +701,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
-    /// Handles a frame.
+    /// Handles a frame received on a connection.
     pub fn handle_frame(&mut self, now_ms: u64, connection: ConnectionId, frame: Frame<Value<V>, C>) {
         let path = Path::Direct(connection);
         let Some(open) = self.connections.get_mut(connection) else {
@@ -705,7 +716,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 if origin != self.origin {
                     self.links.tell(Event::Copied(origin.node, connection));
                 }
-                // The end that has dialled needs to know that it has reached itself or a copy, and closes.
+                // The dialing side needs to learn that it reached itself or a clone, and then closes the connection.
                 let answer = if is_answer {
                     Output::Close(connection)
                 } else {
@@ -725,7 +736,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
-    /// Handles the messages of a connection that need not wait any more. The driver calls this for an
+    /// Handles a connection's messages that no longer need to wait. The driver calls this in response to
     /// [`Output::Resume`].
     pub fn resume(&mut self, now_ms: u64, connection: ConnectionId) {
         while let Some((sender, frame)) = self.connections.take_ready(&self.links, &self.table, connection) {
@@ -742,12 +753,13 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
-    /// Returns true if a hello comes from another process of the node than the known one, and does not replace it.
+    /// Returns true if a hello comes from a different process than the one known for this node, and should not replace
+    /// it.
     ///
-    /// The known process keeps its place while it is heard, because the other one may run on a copy of its disk.
-    /// A lower term alone does not prove an earlier process, because a node with a read-only or restored disk does not
-    /// remember its last term. Such a node shows that it is the later one by speaking up after the known process has
-    /// fallen silent.
+    /// The known process keeps its place as long as it is heard from, because the other may be running on a copy of its
+    /// disk. A lower term does not by itself prove that a process is older, because a node with a read-only or restored
+    /// disk does not remember its last term. Such a node proves that it is the newer one by connecting after the known
+    /// process has gone silent.
     fn is_rival(&self, now_ms: u64, path: Path, origin: Origin) -> bool {
         let Some(peer) = self.links.peers.get(&origin.node).filter(|peer| origin.term != peer.incarnation.term) else {
             return false;
@@ -759,21 +771,23 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             return peer.incarnation.receiving.is_some() && now_ms <= peer.heard_ms + SILENT_MS;
         }
         let has_outlived = match path {
-            Path::Direct(id) => self.connections.get(id).is_some_and(|one| one.opened_ms > peer.heard_ms + SILENT_MS),
-            // Nothing tells how long a frame has waited at the node in between.
+            Path::Direct(id) => {
+                self.connections.get(id).is_some_and(|connection| connection.opened_ms > peer.heard_ms + SILENT_MS)
+            }
+            // There is no way to know how long a frame waited at the relay.
             Path::Relay(_) => now_ms >= peer.heard_ms + LOST_MS,
         };
         !has_outlived
     }
 
-    /// Notices two processes of one node that both go on. An earlier process would fall silent.
-    fn on_rival(&mut self, now_ms: u64, path: Path, origin: Origin, times: Times) {
+    /// Detects two processes for one node that both keep running. An older process would have gone silent.
+    fn on_rival(&mut self, now_ms: u64, path: Path, origin: Origin, times: ClockReadings) {
         let (Path::Direct(connection), Some(peer)) = (path, self.links.peers.get_mut(&origin.node)) else { return };
         let since = self.table.feed.time(now_ms).max(times.cluster_time);
-        let first_hello = Rival { term: origin.term, since_ms: now_ms, since };
+        let first_hello = RivalProcess { term: origin.term, since_ms: now_ms, since };
         let rival = peer.incarnation.rival.filter(|rival| rival.term == origin.term).unwrap_or(first_hello);
         peer.incarnation.rival = Some(rival);
-        // A thin link brings the frames of a dead process for a long time, but they have old times.
+        // A slow link can keep delivering a dead process's frames for a long time, but they carry old timestamps.
         let has_gone_on =
             peer.heard_ms > rival.since_ms + LOST_MS && peer.incarnation.told_time > rival.since.plus_ms(LOST_MS);
         if has_gone_on {
@@ -784,7 +798,15 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
-    fn on_hello(&mut self, now_ms: u64, path: Path, origin: Origin, known: Known, is_answer: bool, times: Times) {
+    fn on_hello(
+        &mut self,
+        now_ms: u64,
+        path: Path,
+        origin: Origin,
+        known: FeedDigest,
+        is_answer: bool,
+        times: ClockReadings,
+    ) {
         let node = origin.node;
         self.add_peer(now_ms, node);
         self.links.probe_soon(node); // the peer has had a reason to dial
@@ -804,8 +826,9 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let needs_it = is_new_term || peer.needs(now_ms, path);
         peer.incarnation.is_congested |= needs_it && peer.sending.is_some() && now_ms < peer.incarnation.busy_until_ms;
         peer.hear(now_ms);
-        // A hello that is no answer does not show that the peer hears this node. It counts once, so that both ends of a
-        // new connection are steady together. A peer whose answers are lost dials again and again.
+        // An unsolicited hello does not prove that the peer can hear this node. It is counted once, so that both ends
+        // of a new connection become steady together, but no more, since a peer whose responses are being lost keeps
+        // redialing.
         if is_answer || !std::mem::replace(&mut peer.incarnation.is_unproven, true) {
             peer.answered_ms = now_ms;
         }
@@ -817,10 +840,10 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         if needs_it {
             self.switch_to(node, path);
         }
-        self.look_at_presence(now_ms, node);
+        self.update_presence(now_ms, node);
     }
 
-    /// Sends all frames for a peer on a new path, beginning with everything that the peer may lack.
+    /// Switches all frames for a peer to a new path, starting with everything that the peer may be missing.
     fn switch_to(&mut self, node: NodeId, path: Path) {
         let Some(peer) = self.links.peers.get_mut(&node) else {
             return;
@@ -835,10 +858,10 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.table.confirm(&mut self.links, node);
         self.links.send(node, Frame::Difference(difference));
         if is_partial {
-            // The request for the next part may be lost with the earlier path.
+            // The request for the next part may have been lost along with the old path.
             self.table.compare_with(&mut self.links, node);
         }
-        self.links.repeat_unanswered(node);
+        self.links.resend_unanswered(node);
     }
 
     fn on_frame(&mut self, now_ms: u64, path: Path, origin: Origin, frame: Frame<Value<V>, C>) {
@@ -855,7 +878,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             Frame::Switch(number) => self.on_switch(node, path, number),
             Frame::Flush(number) => self.links.send(node, Frame::Flushed(number)),
             Frame::Flushed(number) => self.links.on_flushed(node, number),
-            Frame::Live(..) | Frame::Multicast(_) if peer.incarnation.note_live(path) => {
+            Frame::Live(..) | Frame::Multicast(_) if peer.incarnation.record_live_message(path) => {
                 multicast::on_live(&mut self.links, origin, frame);
             }
             Frame::Live(..) | Frame::Multicast(_) => self.links.tell(Event::Dropped(1)),
@@ -864,11 +887,11 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 peer.incarnation.is_slow_there = is_slow;
                 peer.handle_beat(now_ms, heard);
                 let missed_before = std::mem::replace(&mut peer.incarnation.misses, misses.iter().copied().collect());
-                for missed in misses.into_iter().filter(|one| !missed_before.contains(one)) {
+                for missed in misses.into_iter().filter(|peer_id| !missed_before.contains(peer_id)) {
                     self.links.probe_soon(missed);
                 }
                 self.on_times(now_ms, node, times);
-                self.look_at_presence(now_ms, node);
+                self.update_presence(now_ms, node);
                 if !is_reply && self.heartbeats.probe_interval_ms(&self.links, &self.table, node).is_some() {
                     let times = self.times(now_ms);
                     self.heartbeats.send_beat(&mut self.links, node, times, true);
@@ -895,7 +918,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             }
             Frame::Knows(number) => {
                 peer.incarnation.knows = number.max(peer.incarnation.knows);
-                self.table.tell_known(&mut self.links);
+                self.table.report_known_rows(&mut self.links);
             }
             Frame::Forward(forward) => self.links.on_forward(origin, forward),
             Frame::Answer { first, last, reply } => {
@@ -908,14 +931,14 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
     fn on_switch(&mut self, node: NodeId, path: Path, number: u64) {
         let Some(Peer { incarnation, .. }) = self.links.peers.get_mut(&node) else { return };
-        incarnation.note_switch(number, path);
+        incarnation.record_switch(number, path);
         if number > incarnation.switched {
             incarnation.receiving = Some(path);
             incarnation.switched = number;
             incarnation.has_told = false; // a difference follows each switch
             incarnation.merge = Merge::Rows(self.table.feed.written());
             incarnation.is_comparing = false;
-            self.links.repeat_unanswered(node); // answers may be lost with the earlier path
+            self.links.resend_unanswered(node); // answers may be lost with the earlier path
         }
     }
 
@@ -929,7 +952,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let merged = self.table.feed.apply(now_ms, difference);
         self.on_rows(now_ms, node, node, &merged);
         self.table.announce_difference(&mut self.links, now_ms, node, &seen_before, &merged);
-        // A difference has rows of all nodes.
+        // A difference contains rows from all nodes.
         let has_news = |(writer, peer): &(&NodeId, &Peer<C>)| {
             self.table.feed.seen_of(Origin { node: **writer, term: peer.incarnation.term }) > peer.incarnation.confirmed
         };
@@ -939,10 +962,11 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
-    /// Handles a frame that came through `through`, or passes it on to its receiver.
+    /// Handles a frame relayed via `through`, or forwards it to its receiver.
     fn on_relay(&mut self, now_ms: u64, through: NodeId, from: Origin, to: Origin, frame: Frame<Value<V>, C>) {
         if to.node != self.origin.node {
-            // A node that is silent here too has stalled. The hello would make it leave a sound path when it wakes up.
+            // If the node is silent from here too, it has stalled. The hello would make it abandon a working path when
+            // it wakes up.
             let is_stalled = self.links.peers.get(&to.node).is_some_and(|peer| peer.silence_ms(now_ms) > SILENT_MS);
             let offers_path = matches!(frame, Frame::Hello { is_answer: false, .. });
             if !(is_stalled && offers_path) {
@@ -962,12 +986,12 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
-    /// Carries out changed rows, and confirms them to their writer.
-    fn on_rows(&mut self, now_ms: u64, from: NodeId, writer: NodeId, merged: &Merged<Value<V>>) {
+    /// Applies changed rows and confirms them to their writer.
+    fn on_rows(&mut self, now_ms: u64, from: NodeId, writer: NodeId, merged: &MergeResult<Value<V>>) {
         merged.written.iter().for_each(|batch| self.table.broadcast(&mut self.links, batch));
         for row in &merged.changed {
             match row.key.first() {
-                Some(&HOST) => self.tell_host(row),
+                Some(&HOST) => self.notify_host(row),
                 Some(&MEMBER) => self.on_member(now_ms, row),
                 _ => self.on_route(now_ms, row),
             }
@@ -982,33 +1006,33 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
     fn on_route(&mut self, now_ms: u64, row: &Row<Value<V>>) {
         if let Some(node) = self.router.apply_route(&mut self.links, &mut self.table, now_ms, row) {
-            // A node that was removed from the cluster may have subscribers before it has its member row again.
+            // A node that was removed from the cluster may have subscribers before its member row is back.
             self.add_peer(now_ms, node);
         }
     }
 
-    /// Tells the host of a changed row, if the row is one of the host's.
-    fn tell_host(&mut self, row: &Row<Value<V>>) {
+    /// Notifies the host of a changed row, if it is one of the host's.
+    fn notify_host(&mut self, row: &Row<Value<V>>) {
         if let Some(key) = row.key.strip_prefix(&[HOST]) {
-            let value = row.value.as_ref().and_then(Value::of_host).cloned();
+            let value = row.value.as_ref().and_then(Value::as_host_value).cloned();
             self.links.tell(Event::Changed { key: key.into(), value });
         }
     }
 }
 
-/// Periodic work: heartbeats, presence, dialling and relays.
+/// Periodic work: heartbeats, presence, dialing and relays.
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
-    /// Does the periodic work that is due. The driver calls this at [`next_deadline_ms`](Self::next_deadline_ms).
+    /// Runs any periodic work that is due. The driver calls this at [`next_deadline_ms`](Self::next_deadline_ms).
     pub fn handle_tick(&mut self, now_ms: u64) {
         if now_ms < self.next_tick_ms {
             return;
         }
         self.next_tick_ms = now_ms + MESH_TICK_MS;
-        let times = if self.heartbeats.poll_times(now_ms) { self.times(now_ms) } else { Times::default() };
+        let times = if self.heartbeats.poll_times(now_ms) { self.times(now_ms) } else { ClockReadings::default() };
         let has_new_misses = self.heartbeats.update_misses(&self.links, now_ms);
         for node in self.links.peers.keys().copied().collect::<Vec<_>>() {
-            self.look_at_presence(now_ms, node);
-            self.table.look_at_merge(&mut self.links, node);
+            self.update_presence(now_ms, node);
+            self.table.advance_merge(&mut self.links, node);
             let Some(peer) = self.links.peers.get_mut(&node) else {
                 continue;
             };
@@ -1019,7 +1043,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             if peer.steady_since_ms.is_some_and(|since_ms| now_ms >= since_ms + LOST_MS) {
                 peer.incarnation.openings = 0;
             }
-            peer.time_answers(now_ms);
+            peer.measure_response_time(now_ms);
             peer.incarnation.probes.is_wanted |= has_new_misses;
             if self.heartbeats.poll_beat(&mut self.links, &self.table, now_ms, node) {
                 self.heartbeats.send_beat(&mut self.links, node, times, false);
@@ -1034,9 +1058,9 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.table.tick_exchange(&mut self.links, now_ms, self.heartbeats.is_wan());
     }
 
-    /// Updates the presence of a peer, and tells the host if it has changed. The connections of a lost node are closed:
-    /// frames would otherwise collect in their buffers.
-    fn look_at_presence(&mut self, now_ms: u64, node: NodeId) {
+    /// Updates a peer's presence and notifies the host of any change. A lost node's connections are closed, since
+    /// frames would otherwise pile up in their buffers.
+    fn update_presence(&mut self, now_ms: u64, node: NodeId) {
         let Some(peer) = self.links.peers.get_mut(&node) else {
             return;
         };
@@ -1052,7 +1076,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             return;
         }
         if (before, presence) == (Presence::Quiet, Presence::Steady) {
-            // Rows that were written during the silence may still be on their way, because heartbeats overtake them.
+            // Rows written during the silence may still be in transit, because heartbeats overtake them.
             peer.incarnation.merge = Merge::Rows(self.table.feed.written());
             peer.incarnation.is_resuming = true;
         }
@@ -1064,19 +1088,20 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         if presence == Presence::Lost {
             peer.sending = None;
             peer.incarnation.receiving = None;
-            self.connections.close_all_of(&mut self.links, node);
+            self.connections.close_all_to(&mut self.links, node);
             self.table.catch_up_elsewhere(&mut self.links, node);
         }
         self.update_trees(node);
         if presence != Presence::Steady {
-            // Before the event, which ends the waits for the node. Publishers then wait for the next member instead.
+            // Redirect before emitting the event, which ends the waits for this node, so that publishers wait for the
+            // next member instead.
             self.router.redirect_all(&mut self.links, &self.table, node);
         }
         self.links.tell(Event::Presence(node, presence));
-        self.table.tell_known(&mut self.links);
+        self.table.report_known_rows(&mut self.links);
     }
 
-    /// Opens a new path to a peer that does not answer: a connection, and a relay through a node that reaches the peer.
+    /// Tries new paths to an unresponsive peer: a direct connection, and a relay through a node that can reach it.
     fn dial_if_silent(&mut self, now_ms: u64, node: NodeId) {
         let Some(peer) = self.links.peers.get_mut(&node) else {
             return;
@@ -1096,7 +1121,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
         self.links.output(Output::Dial(node));
         if !is_silent {
-            return self.repeat_over_relay(node);
+            return self.resend_over_relay(node);
         }
         let is_between =
             |(_, middle): &(&NodeId, &Peer<C>)| middle.is_direct(now_ms) && !middle.incarnation.misses.contains(&node);
@@ -1107,12 +1132,12 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
-    /// Repeats what the node between two others may have lost. A peer that lacks rows notices the number, and asks for
-    /// them; a peer that has all rows says so again.
-    fn repeat_over_relay(&mut self, node: NodeId) {
+    /// Resends what the relay may have lost. A peer that is missing rows notices from the number and requests them; a
+    /// peer that has them all confirms again.
+    fn resend_over_relay(&mut self, node: NodeId) {
         let nothing = Batch { origin: self.origin, after: self.written(), rows: Vec::new() };
         self.links.send(node, Frame::Rows(nothing));
-        self.links.repeat_unanswered(node);
+        self.links.resend_unanswered(node);
     }
 
     /// Dials the configured addresses whose nodes are unknown or lost.
@@ -1120,9 +1145,10 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         if now_ms < self.next_seed_ms {
             return;
         }
-        // Machines that are switched on together find each other before their first clients connect.
+        // Dial frequently at first, so that machines that are powered on together find each other before their first
+        // clients connect.
         self.next_seed_ms = now_ms + if now_ms < self.started_ms + LOST_MS { MESH_TICK_MS } else { REDIAL_MS };
-        // A node on a full link is dialled by its own addresses, with pauses.
+        // A node on a saturated link is dialed at its own addresses instead, with backoff.
         let is_found = |peer: &Peer<C>| {
             peer.presence != Presence::Lost || peer.backoff() > 1 && now_ms < peer.incarnation.opened_ms + SEED_PAUSE_MS
         };
@@ -1148,16 +1174,16 @@ mod tests {
         mesh
     }
 
-    fn meet(mesh: &mut Mesh<&'static str, ()>, node: u64, times: Times) {
+    fn meet(mesh: &mut Mesh<&'static str, ()>, node: u64, times: ClockReadings) {
         let origin = Origin { node: NodeId(node), term: 1 };
-        let hello = Frame::Hello { origin, known: Known::default(), is_answer: true, times };
+        let hello = Frame::Hello { origin, known: FeedDigest::default(), is_answer: true, times };
         mesh.handle_opened(0, ConnectionId(node), true, None);
         mesh.handle_frame(0, ConnectionId(node), hello);
     }
 
     #[test]
-    fn a_node_that_joins_with_a_wrong_clock_is_in_doubt_until_a_majority_outvotes_it() {
-        let right = Times { cluster_time: ClusterTime::from_ms(TODAY_MS), wall_ms: TODAY_MS };
+    fn wrong_clock_is_in_doubt_until_majority_agrees() {
+        let right = ClockReadings { cluster_time: ClusterTime::from_ms(TODAY_MS), wall_ms: TODAY_MS };
         let mut mesh = node_with(NEXT_YEAR_MS);
         meet(&mut mesh, 2, right);
         mesh.handle_wall_clock(0, NEXT_YEAR_MS);
@@ -1168,10 +1194,10 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_time_follows_a_peer_unless_its_time_is_absurd() {
+    fn cluster_time_follows_peer_unless_out_of_range() {
         let mut mesh = node_with(TODAY_MS);
-        meet(&mut mesh, 2, Times { cluster_time: ClusterTime::from_ms(TODAY_MS), wall_ms: 5 });
-        meet(&mut mesh, 3, Times { cluster_time: ClusterTime::MAX, wall_ms: u64::MAX });
+        meet(&mut mesh, 2, ClockReadings { cluster_time: ClusterTime::from_ms(TODAY_MS), wall_ms: 5 });
+        meet(&mut mesh, 3, ClockReadings { cluster_time: ClusterTime::MAX, wall_ms: u64::MAX });
         assert_eq!(mesh.time(7), ClusterTime::from_ms(TODAY_MS + 7));
     }
 }

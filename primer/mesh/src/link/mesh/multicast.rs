@@ -1,8 +1,9 @@
-//! Messages that need no answer (QoS 0). A message for several nodes of another zone crosses to that zone once.
+//! Messages that need no response (QoS 0). A message for several nodes in another zone is sent to that zone only once.
 //!
-//! All such messages for a zone go through one of its nodes, the *entry*, also those for a single node. Messages of one
-//! publisher would otherwise overtake each other. The entry is the first receiver in its zone, and stays until it falls
-//! silent or closes its connection. Messages that the former entry passes on after that are dropped if they are late.
+//! All such messages for a zone, even those for a single node, go through one of its nodes: the *entry*. Otherwise, one
+//! publisher's messages could overtake each other. The first receiver in a zone becomes its entry, and remains so until
+//! it goes silent or closes its connection. Messages that a former entry forwards after that are dropped if they arrive
+//! late.
 
 use std::collections::BTreeMap;
 
@@ -14,17 +15,17 @@ use crate::{
     table::{RowValue, plumtree::Plumtree},
 };
 
-/// Sender of the messages that need no answer.
+/// Sends messages that need no response.
 #[derive(Debug, Default)]
 pub(super) struct Multicaster {
-    /// Nodes through which the messages enter other zones, by zone.
+    /// The entry node for each other zone.
     live_entries: BTreeMap<String, NodeId>,
-    /// Number of the last [`Multicast`].
+    /// Sequence number of the last [`Multicast`].
     multicasts: u64,
 }
 
 impl Multicaster {
-    /// Sends a message to some nodes. Drops it for those to which there is no way.
+    /// Sends a message to the given nodes, dropping it for any that are unreachable.
     pub(super) fn send_live<V: RowValue, C: Clone>(
         &mut self,
         links: &mut Links<V, C>,
@@ -51,7 +52,7 @@ impl Multicaster {
         }
     }
 
-    /// Returns the entry for a node whose zone is another or unknown; `None` if there is no way.
+    /// Returns the entry for a node in another or an unknown zone, or `None` if it is unreachable.
     fn entry_for<V: RowValue, C: Clone>(
         &mut self,
         links: &Links<V, C>,
@@ -59,7 +60,7 @@ impl Multicaster {
         to: NodeId,
     ) -> Option<NodeId> {
         let Some(zone) = table.plumtree.zone_of(to) else {
-            // Earlier or later messages may go through an entry, so this one needs its number too.
+            // Earlier or later messages may go through an entry, so this one needs a sequence number too.
             return links.has_path_to(to).then_some(to);
         };
         let is_fit = |entry: &NodeId| {
@@ -79,7 +80,7 @@ impl Multicaster {
 /// Handles a frame for which [`Frame::is_live`] is true.
 pub(super) fn on_live<V, C: Clone>(links: &mut Links<V, C>, sender: Origin, frame: Frame<Value<V>, C>) {
     match frame {
-        Frame::Live(audience, content) => links.tell_arrival(sender, None, audience, content),
+        Frame::Live(audience, content) => links.emit_arrival(sender, None, audience, content),
         Frame::Multicast(multicast) => on_multicast(links, sender.node, multicast),
         _ => {}
     }
@@ -93,7 +94,7 @@ fn on_multicast<V, C: Clone>(
     for (to, audience) in receivers {
         let content = content.clone();
         if to == links.origin.node && is_in_order(links, from, sender, number) {
-            links.tell_arrival(from, None, audience, content);
+            links.emit_arrival(from, None, audience, content);
         } else if sender == from.node {
             let receivers = vec![(to, audience)];
             links.send_in_order(to, Frame::Multicast(Multicast { from, number, receivers, content }));
@@ -103,13 +104,13 @@ fn on_multicast<V, C: Clone>(
     }
 }
 
-/// Records the arrival of a message. Returns false if a later message has come by another way.
+/// Records a message's arrival. Returns false if a later message has already arrived by a different route.
 ///
-/// On one way the numbers need not ascend, because the host lets the messages of a busy user wait for the others.
+/// Numbers need not ascend on a single route, because the host defers a busy user's messages in favor of others.
 fn is_in_order<V, C: Clone>(links: &mut Links<V, C>, from: Origin, sender: NodeId, number: u64) -> bool {
     let Some(incarnation) = links.peers.get_mut(&from.node).map(|peer| &mut peer.incarnation) else { return true };
     if incarnation.term != from.term {
-        // An entry can still have messages of an earlier process, while those of the present one arrive.
+        // An entry may still be forwarding an earlier process's messages while the current one's are arriving.
         let is_overtaken = from.term < incarnation.term && incarnation.multicast_sender.is_some();
         return !is_overtaken;
     }
@@ -121,7 +122,7 @@ fn is_in_order<V, C: Clone>(links: &mut Links<V, C>, from: Origin, sender: NodeI
     is_in_order
 }
 
-/// Returns true if a node is known to be in the zone of this one.
+/// Returns true if a node is known to be in the same zone as this one.
 fn is_in_own_zone(plumtree: &Plumtree, own: NodeId, node: NodeId) -> bool {
     let zones = plumtree.zone_of(own).zip(plumtree.zone_of(node));
     zones.is_some_and(|(own, other)| own == other)

@@ -12,90 +12,89 @@ use crate::{
     routes::Audience,
 };
 
-/// Action for the driver.
+/// An action for the driver to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output<V, C> {
-    /// Connect to a node at its addresses, which are in its [`member`](super::Mesh::member) row.
+    /// Connect to a node at the addresses in its [`member`](super::Mesh::member) row.
     Dial(NodeId),
     /// Connect to the configured address with this index.
     DialSeed(usize),
-    /// Send a frame. The frames of a connection arrive in order, or the connection ends. If too many wait, the driver
-    /// may drop rows, relayed frames and messages without an answer.
+    /// Send a frame. A connection's frames arrive in order, or else the connection closes. If too many are queued, the
+    /// driver may drop rows, relayed frames and messages that need no response.
     Send(ConnectionId, Frame<Value<V>, C>),
     /// Close a connection.
     Close(ConnectionId),
-    /// Call [`Mesh::resume`](super::Mesh::resume) from the task that reads the connection. Messages then reach the host
-    /// in their order, also if other connections have other threads.
+    /// Call [`Mesh::resume`](super::Mesh::resume) from the task that reads the connection. This way, messages reach the
+    /// host in order even if other connections run on other threads.
     Resume(ConnectionId),
-    /// Tell the host.
+    /// Pass an event to the host.
     Event(Event<V, C>),
 }
 
-/// Event for the host.
+/// An event for the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event<V, C> {
-    /// Another node has written or deleted a value of the host.
+    /// Another node has written or deleted one of the host's values.
     Changed {
-        /// The key.
+        /// The key that changed.
         key: Arc<[u8]>,
-        /// The value; `None` for a deletion.
+        /// The new value, or `None` for a deletion.
         value: Option<V>,
     },
-    /// All steady nodes know the rows of this node up to this number. The number falls when a node joins.
+    /// All steady nodes know this node's rows up to this number. The number decreases when a node joins.
     Known(u64),
     /// A message has arrived. If it has a number, the host must [answer](super::Mesh::answer) it.
     Arrived {
-        /// Node that has sent the message. It is this node for a message for a share group whose members at another
-        /// node are gone.
+        /// The sending node. This is the local node for a share group message whose members on another node are gone.
         from: Origin,
-        /// Number of the message; `None` for QoS 0.
+        /// The message's number, or `None` for QoS 0.
         number: Option<u64>,
-        /// Subscribers of this node that get the message.
+        /// The local subscribers that should receive the message.
         audience: Audience,
-        /// The message.
+        /// Topic and content.
         content: C,
     },
-    /// A message was sent to a further node, for share groups that the first receiver cannot serve: it is lost, has no
-    /// members any more, or has refused the message. Whoever waits for the first answer waits for this one as well.
+    /// A message was sent on to another node, for share groups that the first receiver cannot serve because it is lost,
+    /// no longer has members, or rejected the message. Anyone waiting for the first response must also wait for this
+    /// one.
     Redirected {
-        /// First receiver.
+        /// The first receiver.
         from: NodeId,
-        /// Number of the message there.
+        /// The message's number for that receiver.
         number: u64,
-        /// Further receiver, and number of the message there.
+        /// The new receiver, and the message's number for it.
         sent: Sent,
     },
-    /// A node has answered a message. A share group that has no members any more is no reason for a refusal.
+    /// A node has responded to a message. A share group that no longer has members does not cause a rejection.
     Answered {
-        /// The node.
+        /// The responding node.
         by: NodeId,
-        /// Number of the message.
+        /// The message's number.
         number: u64,
-        /// The answer.
+        /// Whether the message was accepted.
         answer: Answer,
     },
-    /// A node has become steady, quiet or lost. Publishers do not wait for the answers of a node that is not steady.
-    /// Its messages are kept and sent later.
+    /// A node has become steady, quiet or lost. Publishers do not wait for responses from a node that is not steady;
+    /// messages for it are kept and sent later.
     Presence(NodeId, Presence),
-    /// A node is not in the cluster any more. Messages for it are dropped.
+    /// A node is no longer in the cluster. Messages for it are dropped.
     Left(NodeId),
-    /// Number of messages that were dropped because their node is away or has left.
+    /// Number of messages dropped because their node is unreachable or has left.
     Dropped(u64),
-    /// Two processes have the identifier of a node, which can be this one, because the store of one is a copy. The
-    /// connection leads to the process that does not count here. One of the two must begin with an empty store.
+    /// Two processes have the same node ID (possibly this node's), because one runs on a copy of the other's store. The
+    /// connection leads to the process that this node ignores. One of the two must restart with an empty store.
     Copied(NodeId, ConnectionId),
 }
 
-/// Message for another node.
+/// The result of sending a message to another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Sent {
-    /// The node.
+    /// The receiving node.
     pub to: NodeId,
-    /// Number of the message; `None` for a message that needs no answer, and if
-    /// [`OUTGOING_BYTES_MAX`](crate::limits::OUTGOING_BYTES_MAX) or the share of its tenant was reached, and the
-    /// message was not sent.
+    /// The message's number. `None` if it needs no response, or if it was not sent because
+    /// [`OUTGOING_BYTES_MAX`](crate::limits::OUTGOING_BYTES_MAX) or its tenant's share was reached.
     pub number: Option<u64>,
-    /// True if the node is steady, so that the publisher has to wait for the answer. The host must store messages for
-    /// other nodes before it acknowledges them.
+    /// True if the node is steady, in which case the publisher must wait for its response. For any other node, the host
+    /// must store the message before acknowledging it.
     pub is_awaited: bool,
 }

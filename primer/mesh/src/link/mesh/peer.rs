@@ -1,4 +1,4 @@
-//! State of one other node: its connections, its signs of life, and the messages on their way.
+//! State for one peer: its connections, its liveness, and its in-flight messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,19 +12,19 @@ use crate::{
         SWITCHES_KEPT_MAX,
     },
     link::forwards::{Incoming, Outgoing},
-    table::Known,
+    table::FeedDigest,
     wall_clock::{Skew, WallClock},
 };
 
-/// Identifier of a connection, chosen by the driver.
+/// A connection ID, assigned by the driver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 
-/// Way to another node.
+/// How another node is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Path {
     Direct(ConnectionId),
-    /// Through a third node that reaches both.
+    /// Through a third node that can reach both.
     Relay(NodeId),
 }
 
@@ -34,10 +34,10 @@ impl Path {
     }
 }
 
-/// Reachability of a node, by the length of its silence.
+/// A node's reachability, based on how long it has been silent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Presence {
-    /// The node answers.
+    /// The node is responding.
     Steady,
     /// The node has been silent for [`QUIET_MS`]. Nothing waits for it.
     Quiet,
@@ -45,155 +45,156 @@ pub enum Presence {
     Lost,
 }
 
-/// Another node, as this node sees it.
+/// Another node, as seen by this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerInfo {
-    /// The node.
+    /// The node's ID.
     pub node: NodeId,
-    /// Length of the node's silence.
+    /// Whether the node is steady, quiet or lost.
     pub presence: Presence,
     /// See [`Mesh::unsteady`](super::Mesh::unsteady).
     pub is_unsteady: bool,
-    /// True if the node answers heartbeats, while messages to or from it wait for seconds.
+    /// True if the node responds to heartbeats, but messages to or from it are delayed by seconds.
     pub is_slow: bool,
-    /// True if the node answers, and its subscriptions and other rows have not all arrived yet.
+    /// True if the node is responding, but its subscriptions and other rows have not all arrived yet.
     pub is_syncing: bool,
-    /// Node between the two if they do not reach each other directly.
+    /// The relay node, if the two cannot reach each other directly.
     pub through: Option<NodeId>,
-    /// Nodes that the node knows and does not reach directly.
+    /// Nodes that the peer knows about but cannot reach directly.
     pub misses: Vec<NodeId>,
-    /// Time for which the node has been steady, in milliseconds; 0 if it is not.
+    /// How long the node has been steady, in milliseconds; 0 if it is not steady.
     pub steady_ms: u64,
-    /// Time at which the node has become steady; 0 if it is not.
+    /// When the node became steady; 0 if it is not steady.
     pub steady_since_ms: u64,
-    /// Term of the node.
+    /// The node's current term.
     pub term: u64,
     /// Time since the last frame from the node, in milliseconds.
     pub heard_ms_ago: u64,
-    /// Time since the node has last heard this one, in milliseconds.
+    /// Time since the node last heard from this one, in milliseconds.
     pub answered_ms_ago: u64,
-    /// Bytes of the messages that the node has not answered.
+    /// Total size in bytes of the messages that the node has not responded to.
     pub waiting_bytes: usize,
-    /// Side on which the wall clock of the node is far from the local one; `None` also for a lost node.
+    /// The direction in which the node's wall clock is significantly off from the local one, if any. Always `None` for
+    /// a lost node.
     pub skew: Option<Skew>,
 }
 
-/// State of another node.
 #[derive(Debug)]
 pub(super) struct Peer<C> {
-    /// Path for frames to the peer.
+    /// The path used to send frames to the peer.
     pub(super) sending: Option<Path>,
     pub(super) outgoing: Outgoing<C>,
     pub(super) presence: Presence,
-    /// Time at which the node became steady; `None` if it is not.
+    /// When the node became steady, or `None` if it is not steady.
     pub(super) steady_since_ms: Option<u64>,
-    /// Time of the last frame from the peer.
+    /// When the last frame from the peer arrived.
     pub(super) heard_ms: u64,
-    /// Time of the last sign that the peer hears this node.
+    /// When the peer last showed that it can hear this node.
     pub(super) answered_ms: u64,
     pub(super) dialled_ms: u64,
-    /// Term of a process that has run beside the known one, on a copy of its disk.
+    /// Term of a process that has run alongside the known one, on a copy of its disk.
     pub(super) copy_term: Option<u64>,
     pub(super) incarnation: Incarnation,
 }
 
-/// Another process that has greeted as a known node.
+/// Another process that has sent a hello as a known node.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Rival {
+pub(super) struct RivalProcess {
     pub(super) term: u64,
-    /// Time of its first hello.
+    /// When its first hello arrived.
     pub(super) since_ms: u64,
     /// The same moment in cluster time.
     pub(super) since: ClusterTime,
 }
 
-/// State of another node in its present term. A node that has lost its memory begins a new term.
+/// A peer's state within its current term. A node that has lost its state starts a new term.
 #[derive(Debug, Default)]
 pub(super) struct Incarnation {
-    pub(super) rival: Option<Rival>,
-    /// Number of connections that have opened since the peer was last steady for [`LOST_MS`].
+    pub(super) rival: Option<RivalProcess>,
+    /// Number of connections opened since the peer was last steady for [`LOST_MS`].
     pub(super) openings: u32,
-    /// Time of the last of them.
+    /// When the last of those was opened.
     pub(super) opened_ms: u64,
-    /// Cluster time that the peer has last told.
+    /// The cluster time that the peer last reported.
     pub(super) told_time: ClusterTime,
     pub(super) term: u64,
-    /// Path on which the peer sends.
+    /// The path on which the peer sends.
     pub(super) receiving: Option<Path>,
-    /// Paths of the peer's latest switches, by number.
+    /// Paths of the peer's most recent switches, by number.
     pub(super) switches: BTreeMap<u64, Path>,
-    /// True if messages without an answer were sent on the present path to the peer.
+    /// True if messages that need no response were sent on the current path to the peer.
     pub(super) needs_flush: bool,
     pub(super) probes: Probes,
-    /// Number of the switch on whose path the last such message of the peer has come.
+    /// Number of the switch whose path carried the peer's last such message.
     pub(super) live_switch: u64,
-    /// Number of the peer's last switch to another path.
+    /// Number of the peer's most recent path switch.
     pub(super) switched: u64,
-    /// Rows that the peer had when it last said so.
-    pub(super) has: Known,
-    /// Number of the last own row that the peer uses for its messages.
+    /// The rows that the peer last reported having.
+    pub(super) has: FeedDigest,
+    /// Number of this node's last row that the peer uses for its messages.
     pub(super) knows: u64,
     /// Number of the peer's last row that this node has confirmed.
     pub(super) confirmed: u64,
-    /// Highest number of a [`Multicast`](crate::link::frame::Multicast) of the peer that has arrived.
+    /// Highest [`Multicast`](crate::link::frame::Multicast) number received from the peer.
     pub(super) last_multicast: u64,
-    /// Node that has sent or passed on the last one.
+    /// The node that sent or forwarded that multicast.
     pub(super) multicast_sender: Option<NodeId>,
-    /// True once the peer has sent the rows that this node lacked.
+    /// True once the peer has sent the rows that this node was missing.
     pub(super) has_told: bool,
-    /// True while only a part of the peer's rows has arrived. This node confirms no rows until the last part.
+    /// True while only some of the peer's rows have arrived. This node confirms none until the last part arrives.
     pub(super) is_partial: bool,
-    /// True while a [`Difference`](crate::table::Difference) is requested from the peer.
+    /// True while a [`Difference`](crate::table::Difference) request to the peer is outstanding.
     pub(super) is_comparing: bool,
     pub(super) merge: Merge,
-    /// True from the end of a short silence until the end of the merge.
+    /// True from the end of a short silence until the merge completes.
     pub(super) is_resuming: bool,
-    /// True if the peer has left the cluster, and its connection is about to end.
+    /// True if the peer has left the cluster and its connection is about to close.
     pub(super) has_left: bool,
-    /// Nodes that the peer knows and does not reach directly.
+    /// Nodes that the peer knows about but cannot reach directly.
     pub(super) misses: BTreeSet<NodeId>,
     pub(super) incoming: Incoming,
-    /// Number of times that anything has arrived from the peer.
+    /// How many times anything has been received from the peer.
     pub(super) heard: u64,
-    /// The same number at the peer, when it last said so.
+    /// The peer's own `heard` count, as last reported.
     pub(super) heard_there: u64,
-    /// True if a hello of the peer has counted as an answer, and no heartbeat has shown since that the peer hears this
-    /// node.
+    /// True if a hello from the peer was counted as a response, and no heartbeat has since shown that the peer can hear
+    /// this node.
     pub(super) is_unproven: bool,
-    /// Wall clock of the peer; `None` until the peer has told it.
+    /// The peer's wall clock, or `None` until it has reported it.
     pub(super) wall_clock: Option<WallClock>,
-    /// Bytes from the peer since its last heartbeat.
+    /// Bytes received from the peer since its last heartbeat.
     pub(super) recent_bytes: usize,
-    /// Time at which the peer has last fallen silent.
+    /// When the peer last went silent.
     pub(super) quiet_ms: Option<u64>,
     pub(super) is_unsteady: bool,
-    /// End of the time in which the link counts as busy with messages.
+    /// The link is considered busy with messages until this time.
     pub(super) busy_until_ms: u64,
-    /// True if a silent connection was replaced, and the link has been busy ever since.
+    /// True if a silent connection was replaced and the link has been busy ever since.
     pub(super) is_congested: bool,
-    /// Number of a message whose answer is being timed, and the time at which it was waiting already.
+    /// Number of the message whose response is being timed, and when timing started.
     pub(super) timed: Option<(u64, u64)>,
-    /// Time since which each timed message has waited for [`LATE_ANSWER_MS`].
+    /// Start of the current streak of timed messages that each waited at least [`LATE_ANSWER_MS`].
     pub(super) late_since_ms: Option<u64>,
-    /// End of the time in which messages count as waiting for seconds at the host.
+    /// Until this time, messages are considered to be delayed by seconds at the host.
     pub(super) long_wait_until_ms: u64,
-    /// True if answers have been late for [`SLOW_MS`], or messages wait as long at the host.
+    /// True if responses have been late for [`SLOW_MS`], or messages have waited that long at the host.
     pub(super) is_slow: bool,
-    /// The same at the peer, by its last heartbeat. Replies to local requests wait there among the other messages.
+    /// The peer's own `is_slow`, from its last heartbeat. Replies to this node's requests are queued there with the
+    /// other messages.
     pub(super) is_slow_there: bool,
 }
 
 impl Incarnation {
-    /// Records the path of a switch, even if a later switch has overtaken it.
-    pub(super) fn note_switch(&mut self, number: u64, path: Path) {
+    /// Records a switch's path, even if a later switch has overtaken it.
+    pub(super) fn record_switch(&mut self, number: u64, path: Path) {
         self.switches.insert(number, path);
         if self.switches.len() > SWITCHES_KEPT_MAX {
             self.switches.pop_first();
         }
     }
 
-    /// Records a message without an answer. Returns false if a message on a later path has overtaken it.
-    pub(super) fn note_live(&mut self, path: Path) -> bool {
+    /// Records a message that needs no response. Returns false if a message on a later path has overtaken it.
+    pub(super) fn record_live_message(&mut self, path: Path) -> bool {
         let switch = self.switches.range(self.live_switch..).rfind(|(_, known)| **known == path);
         let Some((number, _)) = switch else { return false };
         self.live_switch = *number;
@@ -201,29 +202,29 @@ impl Incarnation {
     }
 }
 
-/// Progress of the merge with which each new path to a peer begins, and each silence ends.
+/// Progress of the merge that runs after each new path to a peer, and after each silence.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Merge {
-    /// Rows are on their way in both directions. The peer has to confirm the own rows up to this number.
+    /// Rows are in transit in both directions. The peer must confirm this node's rows up to this number.
     Rows(u64),
-    /// The peer was asked for a difference. Its answer waits behind the messages that the peer has kept, and behind
-    /// what the peer has written because of the new rows.
+    /// A difference was requested from the peer. Its response is queued behind the messages that the peer kept, and
+    /// behind anything that it wrote as a result of the new rows.
     Backlog,
     #[default]
     Done,
 }
 
-/// State of a node that has left the cluster. If the node returns, neither end confuses old messages with new ones.
+/// State kept for a node that has left the cluster, so that neither side confuses old messages with new ones if it
+/// returns.
 #[derive(Debug, Default)]
 pub(super) struct FormerPeer {
-    /// Number of the last message to the node.
+    /// Number of the last message sent to the node.
     pub(super) last: u64,
     pub(super) term: u64,
     pub(super) incoming: Incoming,
 }
 
 impl<C: Clone> Peer<C> {
-    /// Creates the state of a node.
     pub(super) fn new(now_ms: u64, FormerPeer { last, term, incoming }: FormerPeer) -> Self {
         let long_ago_ms = now_ms.saturating_sub(LOST_MS);
         Self {
@@ -239,13 +240,13 @@ impl<C: Clone> Peer<C> {
         }
     }
 
-    /// Records that something has arrived from the peer.
+    /// Records that something was received from the peer.
     pub(super) const fn hear(&mut self, now_ms: u64) {
         self.heard_ms = now_ms;
         self.incarnation.heard += 1;
     }
 
-    /// Records a heartbeat of a peer that has heard this node so many times.
+    /// Records a heartbeat from a peer that has heard from this node `heard` times.
     pub(super) const fn handle_beat(&mut self, now_ms: u64, heard: u64) {
         self.incarnation.recent_bytes = 0;
         if heard != self.incarnation.heard_there {
@@ -256,11 +257,11 @@ impl<C: Clone> Peer<C> {
         }
     }
 
-    /// Times the answer to the newest message, one message at a time. Heartbeats alone cannot show that a link passes
-    /// messages: they are small, and overtake a backlog.
+    /// Measures the response time of the newest message, one message at a time. Heartbeats alone cannot show that a
+    /// link is delivering messages, because they are small and overtake any backlog.
     ///
-    /// Late answers in a row add up, as they do for a publish that needs several round trips.
-    pub(super) fn time_answers(&mut self, now_ms: u64) {
+    /// Consecutive late responses add up, just as they do for a publish that needs several round trips.
+    pub(super) fn measure_response_time(&mut self, now_ms: u64) {
         let incarnation = &mut self.incarnation;
         let timed = incarnation.timed.filter(|_| self.presence == Presence::Steady);
         let is_awaited = timed.is_some_and(|(number, _)| self.outgoing.awaits_up_to(number));
@@ -276,7 +277,7 @@ impl<C: Clone> Peer<C> {
         }
     }
 
-    /// Returns the state for the host. `own_clock` is the local wall clock.
+    /// Returns the peer's state for the host. `own_clock` is the local wall clock.
     pub(super) fn info(&self, now_ms: u64, node: NodeId, own_clock: WallClock) -> PeerInfo {
         PeerInfo {
             node,
@@ -304,7 +305,7 @@ impl<C: Clone> Peer<C> {
         }
     }
 
-    /// Returns the time since both nodes have last heard each other, in milliseconds.
+    /// Returns the time since the two nodes last both heard from each other, in milliseconds.
     pub(super) fn silence_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.heard_ms.min(self.answered_ms))
     }
@@ -313,8 +314,8 @@ impl<C: Clone> Peer<C> {
         self.silence_ms(now_ms) >= if self.incarnation.is_congested { CONGESTED_SILENT_MS } else { QUIET_MS }
     }
 
-    /// Returns the factor for the pause between two dials. Connections that open and do not help are a sign of a full
-    /// link, and each further one takes more than 10 KB of it.
+    /// Returns the multiplier for the redial delay. Connections that open but do not help indicate a saturated link,
+    /// and each additional one costs it more than 10 KB.
     pub(super) fn backoff(&self) -> u64 {
         DIAL_FACTOR.nth(self.incarnation.openings.saturating_sub(PROMPT_OPENINGS_MAX))
     }
@@ -332,8 +333,8 @@ impl<C: Clone> Peer<C> {
         }
     }
 
-    /// Returns true if a new path should replace the sending path. A working connection stays. Two nodes that have
-    /// dialled each other at once may therefore use two connections, one for each direction.
+    /// Returns true if a new path should replace the sending path. A working connection is kept, so two nodes that
+    /// dialed each other simultaneously may use two connections, one per direction.
     pub(super) fn needs(&self, now_ms: u64, path: Path) -> bool {
         self.sending.is_none_or(|present| self.is_silent(now_ms) || path.is_direct() && !present.is_direct())
     }
@@ -344,22 +345,22 @@ mod tests {
     use super::*;
     use crate::{link::forwards::Parcel, routes::Audience};
 
-    /// Returns true if a link counts as slow after ten round trips of this length.
+    /// Returns true if a link is considered slow after ten round trips of this duration.
     fn is_slow_after(round_trip_ms: u64) -> bool {
         let mut peer = Peer::new(0, FormerPeer::default());
         peer.presence = Presence::Steady;
         for sent_ms in (0..10).map(|trip| trip * round_trip_ms) {
-            // The last message has its answer, and the next one leaves.
+            // The previous message has been answered, and the next one is sent.
             peer.outgoing = Outgoing::after(peer.outgoing.last());
             peer.outgoing.push(Parcel::new(1, Audience::default(), ()));
-            peer.time_answers(sent_ms);
+            peer.measure_response_time(sent_ms);
         }
         peer.incarnation.is_slow
     }
 
-    /// Regression: a publish for a log waited 10 s over several round trips, while the status said that all is well.
+    /// Regression: a publish to a log waited 10 s across several round trips while the status reported no problem.
     #[test]
-    fn late_answers_in_a_row_make_a_link_slow() {
+    fn consecutive_late_responses_mark_link_slow() {
         assert_eq!([500, 1_500].map(is_slow_after), [false, true]);
     }
 }

@@ -1,5 +1,5 @@
-//! Choice of the nodes that get a message. The interests of the local node become rows, and the rows of other nodes
-//! become routing tables.
+//! Chooses the nodes that receive a message. The local node's interests become rows, and other nodes' rows become
+//! routing tables.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,46 +18,46 @@ use crate::{
         forwards::{Forward, NO_MEMBERS, Outgoing, Parcel, QUOTA_EXCEEDED, Reply},
         frame::Frame,
     },
-    routes::{Audience, Interest, OwnRoutes, Reach, RoutingTable},
+    routes::{Audience, DeliveryScope, OwnRoutes, RouteInterest, RoutingTable},
     table::{Row, RowValue},
 };
 
-/// Share groups of one message by their next node, and by the last refusal that they have met.
+/// One message's share groups, keyed by their next node and the last rejection that they received.
 type Detours = BTreeMap<(NodeId, Option<u8>), Vec<Arc<str>>>;
 
-/// Routes of all nodes.
+/// The routes of all nodes.
 #[derive(Debug, Default)]
 pub(super) struct Router {
     own_routes: OwnRoutes,
     routes: RoutingTable,
-    /// Routes of [`Interest::Live`].
+    /// Routes for [`RouteInterest::Live`].
     own_live_routes: OwnRoutes,
     live_routes: RoutingTable,
-    /// Routes of [`Interest::AbsentMember`].
+    /// Routes for [`RouteInterest::AbsentMember`].
     absent_members: OwnRoutes,
 }
 
 impl Router {
-    /// Changes the interests of the local node, and writes the rows of the routes that `change` returns.
+    /// Changes the local node's interests, and writes the rows for the routes that `change` returns.
     pub(super) fn change_interest<V: RowValue + PartialEq, C: Clone>(
         &mut self,
         links: &mut Links<V, C>,
         table: &mut TableSync<V>,
         now_ms: u64,
-        interest: Interest,
+        interest: RouteInterest,
         change: impl FnOnce(&mut OwnRoutes) -> Vec<String>,
     ) {
         let kind = match interest {
-            Interest::All => ROUTE,
-            Interest::Live => LIVE_ROUTE,
-            Interest::AbsentMember => return drop(change(&mut self.absent_members)),
+            RouteInterest::All => ROUTE,
+            RouteInterest::Live => LIVE_ROUTE,
+            RouteInterest::AbsentMember => return drop(change(&mut self.absent_members)),
         };
-        for route in change(self.tables_of(kind).0) {
+        for route in change(self.routing_tables_for(kind).0) {
             self.update_route(links, table, now_ms, kind, &route);
         }
     }
 
-    /// Carries out a changed row of a route. Returns the other node if the row gives it a route.
+    /// Applies a changed route row. Returns the other node if the row adds a route for it.
     pub(super) fn apply_route<V: RowValue + PartialEq, C: Clone>(
         &mut self,
         links: &mut Links<V, C>,
@@ -67,7 +67,7 @@ impl Router {
     ) -> Option<NodeId> {
         let Some((kind @ (ROUTE | LIVE_ROUTE), node, route)) = read_key(row) else { return None };
         if node == links.origin.node {
-            // The row is of an earlier term, or of a node that has removed this one.
+            // The row is from an earlier term, or from a node that removed this one.
             self.update_route(links, table, now_ms, kind, route);
             return None;
         }
@@ -75,27 +75,27 @@ impl Router {
             self.remove_route(kind, node, route);
             return None;
         };
-        // A full table takes no more filters.
-        let _ = self.tables_of(kind).1.add(node, route, readers.clone());
+        // A full table accepts no more filters.
+        let _ = self.routing_tables_for(kind).1.add(node, route, readers.clone());
         Some(node)
     }
 
-    /// Removes a route of another node. `kind` is the first byte of the route's key.
+    /// Removes another node's route. `kind` is the first byte of the route's key.
     pub(super) fn remove_route(&mut self, kind: u8, node: NodeId, route: &str) {
-        self.tables_of(kind).1.remove(node, route);
+        self.routing_tables_for(kind).1.remove(node, route);
     }
 
-    /// Returns the nodes that get a message, each with its audience.
+    /// Returns the nodes that should receive a message, each with its audience.
     pub(super) fn receivers<V, C: Clone>(
         &self,
         links: &Links<V, C>,
         topic: &str,
-        reach: &Reach,
+        reach: &DeliveryScope,
         needs_answer: bool,
     ) -> BTreeMap<NodeId, Audience> {
         let mut nodes = self.routes.find(topic, reach, |node| links.is_steady(node));
         if needs_answer {
-            if let Reach::All { full, .. } = reach {
+            if let DeliveryScope::All { full, .. } = reach {
                 nodes.extend(fallback(links.origin.node, full, &nodes));
             }
         } else if !self.live_routes.is_empty() {
@@ -111,12 +111,12 @@ impl Router {
         !self.routes.is_empty() || !self.live_routes.is_empty()
     }
 
-    /// Returns true if a message at QoS 1 to this topic would go to another node.
+    /// Returns true if a QoS 1 message on this topic would be sent to another node.
     pub(super) fn has_subscribers(&self, topic: &str) -> bool {
-        !self.routes.find(topic, &Reach::default(), |_| true).is_empty()
+        !self.routes.find(topic, &DeliveryScope::default(), |_| true).is_empty()
     }
 
-    /// Makes the row of an own route say what the subscribers need.
+    /// Updates the row for a local route to match what its subscribers need.
     fn update_route<V: RowValue + PartialEq, C: Clone>(
         &mut self,
         links: &mut Links<V, C>,
@@ -126,14 +126,14 @@ impl Router {
         route: &str,
     ) {
         let key = key_of(kind, links.origin.node, route);
-        match self.tables_of(kind).0.readers(route).map(Value::Route) {
+        match self.routing_tables_for(kind).0.readers(route).map(Value::Route) {
             wanted if wanted.as_ref() == table.feed.get(&key) => {}
             Some(value) => table.write_row(links, now_ms, &key, value),
             None => table.delete_row(links, now_ms, &key),
         }
     }
 
-    const fn tables_of(&mut self, kind: u8) -> (&mut OwnRoutes, &mut RoutingTable) {
+    const fn routing_tables_for(&mut self, kind: u8) -> (&mut OwnRoutes, &mut RoutingTable) {
         match kind {
             LIVE_ROUTE => (&mut self.own_live_routes, &mut self.live_routes),
             _ => (&mut self.own_routes, &mut self.routes),
@@ -141,18 +141,18 @@ impl Router {
     }
 }
 
-/// Share groups with members at several nodes.
+/// Share groups with members on several nodes.
 ///
-/// A message goes to a node once, for all groups that the node was chosen for. The groups that it cannot serve go on
-/// to other nodes.
+/// A message is sent to a node once, for all the groups that the node was chosen for. Groups that it cannot serve are
+/// redirected to other nodes.
 impl Router {
-    /// Returns true if other reachable nodes have members of a share group who may read the topic.
+    /// Returns true if other reachable nodes have members of the share group that may read the topic.
     pub(super) fn has_members<V, C: Clone>(&self, links: &Links<V, C>, group: &str, topic: &str) -> bool {
         self.routes.members(group, topic).any(|node| links.is_steady(node))
     }
 
-    /// Gives the messages for share groups at a quiet or lost node to other members. Messages stay with that node if
-    /// there are none.
+    /// Redirects the share group messages queued for a quiet or lost node to other members. If there are none, the
+    /// messages stay queued for that node.
     pub(super) fn redirect_all<V: RowValue, C: Clone>(
         &mut self,
         links: &mut Links<V, C>,
@@ -165,7 +165,7 @@ impl Router {
             let mut staying = Vec::new();
             for group in parcel.audience.groups.iter().cloned() {
                 let next = self.other_member(links, lost, &group, parcel);
-                match next.filter(|next| links.takes_more(*next, parcel.tenant)) {
+                match next.filter(|next| links.can_accept_more(*next, parcel.tenant)) {
                     Some(next) => detours.entry((next, parcel.refusal)).or_default().push(group),
                     None => staying.push(group),
                 }
@@ -181,8 +181,8 @@ impl Router {
         }
     }
 
-    /// Handles the answer to a message. Share groups that have no members at `by` any more, or that have refused the
-    /// message, get it at another node.
+    /// Handles the response to a message. Share groups that no longer have members on `by`, or that rejected the
+    /// message, receive it on another node.
     pub(super) fn on_answer<V: RowValue, C: Clone>(
         &mut self,
         links: &mut Links<V, C>,
@@ -192,21 +192,23 @@ impl Router {
         reply: &Reply,
     ) {
         let Some(mut parcel) = links.outgoing_mut(by).and_then(|outgoing| outgoing.answered(number)) else { return };
-        // A node that has failed as a whole names no group. A message for one group only can still move on.
+        // A node-wide failure names no group, but a message for a single group can still be redirected.
         let (mut answer, returned) = match (reply.answer, &parcel.audience.groups[..]) {
             (Err(code), [group]) if parcel.audience.is_one_group() => (Ok(()), vec![(Arc::clone(group), code)]),
             _ => (reply.answer, reply.returned.clone()),
         };
         if !returned.is_empty() {
-            // A group that has moved on during a silence of the node is not in the audience any more.
+            // A group that was redirected while the node was silent is no longer in the audience.
             parcel.audience.groups.sort_unstable();
             parcel.tried.push(by);
         }
         let mut detours = Detours::new();
-        for (group, code) in returned.into_iter().filter(|one| parcel.audience.groups.binary_search(&one.0).is_ok()) {
+        for (group, code) in
+            returned.into_iter().filter(|refused| parcel.audience.groups.binary_search(&refused.0).is_ok())
+        {
             let refusal = Some(code).filter(|code| *code != NO_MEMBERS).or(parcel.refusal);
             let next = self.other_member(links, by, &group, &parcel);
-            // Nobody waits for a silent node, so a refusal would turn into an acknowledgement.
+            // Nobody waits for a silent node, so redirecting there would turn a rejection into an acknowledgment.
             match next.filter(|next| refusal.is_none() || links.is_steady(*next)) {
                 Some(next) if links.has_room(next, parcel.tenant) => {
                     detours.entry((next, refusal)).or_default().push(group);
@@ -219,8 +221,8 @@ impl Router {
         links.tell(Event::Answered { by, number, answer });
     }
 
-    /// Returns another node with members of a share group that gets a message: this one, or one that takes more
-    /// messages, or any.
+    /// Returns another node with members of the share group to receive a message. Prefers this node, then one that has
+    /// capacity, then any.
     fn other_member<V, C: Clone>(
         &self,
         links: &Links<V, C>,
@@ -233,11 +235,11 @@ impl Router {
         let is_new = |node: &NodeId| *node != from && !parcel.tried.contains(node);
         let all = || own.into_iter().chain(self.routes.members(group, topic)).filter(is_new);
         let absent = Some(links.origin.node).filter(|own| self.absent_members.wants(group, topic) && is_new(own));
-        all().chain(absent).find(|node| links.takes_more(*node, parcel.tenant)).or_else(|| all().next())
+        all().chain(absent).find(|node| links.can_accept_more(*node, parcel.tenant)).or_else(|| all().next())
     }
 }
 
-/// Sends a numbered message to a node, which can be this one.
+/// Sends a numbered message to a node, which may be this one.
 pub(super) fn forward<V: RowValue, C: Clone>(
     links: &mut Links<V, C>,
     table: &TableSync<V>,
@@ -258,8 +260,8 @@ pub(super) fn forward<V: RowValue, C: Clone>(
     Some(Sent { to, number, is_awaited })
 }
 
-/// Returns the node `own` with those of the `full` groups whose members at other nodes have just left; `None` if all
-/// have one of `nodes`.
+/// Returns the local node `own` with the `full` groups whose members on other nodes have just left, or `None` if every
+/// group is served by one of `nodes`.
 fn fallback(own: NodeId, full: &BTreeSet<String>, nodes: &BTreeMap<NodeId, Audience>) -> Option<(NodeId, Audience)> {
     let mut left: BTreeSet<&str> = full.iter().map(String::as_str).collect();
     for group in nodes.values().flat_map(|audience| &audience.groups) {
@@ -280,13 +282,13 @@ fn redirect<V: RowValue, C: Clone>(
     let mut all = Vec::new();
     for ((to, refusal), groups) in detours {
         let audience = Audience { groups, is_final: parcel.audience.is_final, ..Audience::default() };
-        all.extend(forward(links, table, to, Parcel { refusal, ..copy_for(audience, parcel) }));
+        all.extend(forward(links, table, to, Parcel { refusal, ..copy_for_audience(audience, parcel) }));
     }
     all.into_iter().for_each(|sent| links.tell(Event::Redirected { from, number, sent }));
 }
 
-/// Returns a message with its history for another audience.
-fn copy_for<C: Clone>(audience: Audience, parcel: &Parcel<C>) -> Parcel<C> {
+/// Copies a message and its routing history for a different audience.
+fn copy_for_audience<C: Clone>(audience: Audience, parcel: &Parcel<C>) -> Parcel<C> {
     let fresh = Parcel::new(parcel.bytes, audience, parcel.content.clone());
     Parcel {
         topic: parcel.topic.clone(),

@@ -1,4 +1,5 @@
-//! Keeps the replicated table equal at all nodes: by gossip for new rows, and by comparisons for missed ones.
+//! Keeps the replicated table in sync across nodes: gossip spreads new rows, and periodic comparisons recover missed
+//! ones.
 
 use std::collections::BTreeMap;
 
@@ -13,27 +14,27 @@ use crate::{
     limits::{EXCHANGE_MS, FORGET_EVERY_MS, WAN_EXCHANGE_MS},
     link::frame::Frame,
     table::{
-        Batch, Feed, Merged, RowValue, Seen,
+        Batch, Feed, MergeResult, RowValue, Seen,
         plumtree::{Edge, Plumtree},
     },
 };
 
-/// A node's copy of the table, and the state of its exchange with the other nodes.
+/// A node's copy of the table and its synchronization state.
 #[derive(Debug)]
 pub(super) struct TableSync<V> {
     origin: Origin,
     pub(super) feed: Feed<Value<V>>,
     pub(super) plumtree: Plumtree,
-    /// Last rows of other writers that have arrived since the last tick.
+    /// The latest row received from each other writer since the previous tick.
     unannounced: Seen,
-    /// Number of the last own row at the last tick.
+    /// Number of the latest locally written row as of the previous tick.
     written_at_tick: u64,
-    /// Number in the last [`Event::Known`].
+    /// The row number last reported in [`Event::Known`].
     known: u64,
     next_exchange_ms: u64,
     /// Time of the last periodic comparison.
     compared_ms: u64,
-    /// Peer of that comparison.
+    /// The peer used for the last periodic comparison.
     exchanged_with: Option<NodeId>,
 }
 
@@ -55,18 +56,18 @@ impl<V: RowValue> TableSync<V> {
     pub(super) fn write_row<C: Clone>(&mut self, links: &mut Links<V, C>, now_ms: u64, key: &[u8], value: Value<V>) {
         let batch = self.feed.write(now_ms, key, value);
         self.broadcast(links, &batch);
-        self.tell_known(links);
+        self.report_known_rows(links);
     }
 
     pub(super) fn delete_row<C: Clone>(&mut self, links: &mut Links<V, C>, now_ms: u64, key: &[u8]) {
         if let Some(batch) = self.feed.delete(now_ms, key) {
             self.broadcast(links, &batch);
-            self.tell_known(links);
+            self.report_known_rows(links);
         }
     }
 
-    /// Tells the host if the number of the last row that all steady nodes know has changed.
-    pub(super) fn tell_known<C: Clone>(&mut self, links: &mut Links<V, C>) {
+    /// Notifies the host when the highest row number known to all steady nodes changes.
+    pub(super) fn report_known_rows<C: Clone>(&mut self, links: &mut Links<V, C>) {
         let steady = links.peers.values().filter(|peer| peer.presence == Presence::Steady);
         let known = steady.map(|peer| peer.incarnation.knows).min().unwrap_or_else(|| self.feed.written());
         if std::mem::replace(&mut self.known, known) != known {
@@ -74,7 +75,8 @@ impl<V: RowValue> TableSync<V> {
         }
     }
 
-    /// Tells a node which of its rows this node uses. Rows are complete only after the last part of a difference.
+    /// Tells `writer` which of its rows this node has applied. Does nothing until the last part of a difference has
+    /// arrived, because the rows are incomplete until then.
     pub(super) fn confirm<C: Clone>(&self, links: &mut Links<V, C>, writer: NodeId) {
         if links.is_partial() {
             return;
@@ -87,10 +89,11 @@ impl<V: RowValue> TableSync<V> {
         links.send(writer, Frame::Knows(known));
     }
 
-    /// Returns the number of the row for which a new message has to wait at a node; 0 if it cannot overtake a row.
+    /// Returns the number of the row that a new message must wait for at node `to`, or 0 if the message cannot overtake
+    /// any row.
     pub(super) fn row_before_message<C: Clone>(&self, links: &Links<V, C>, to: NodeId) -> u64 {
         let written = self.feed.written();
-        // The rows of a merge can take minutes, and no message waits for them.
+        // Transferring the rows of a merge can take minutes, so messages never wait for them.
         let lacks_new_rows = links
             .peers
             .get(&to)
@@ -100,16 +103,16 @@ impl<V: RowValue> TableSync<V> {
         if may_overtake { written } else { 0 }
     }
 
-    /// Returns true if a row is missing, and its writer still answers.
-    pub(super) fn is_on_its_way<C: Clone>(&self, links: &Links<V, C>, Mark { origin, number }: Mark) -> bool {
+    /// Returns true if the row has not arrived yet and its writer is still responsive.
+    pub(super) fn is_row_in_flight<C: Clone>(&self, links: &Links<V, C>, Mark { origin, number }: Mark) -> bool {
         let is_present = links.peers.get(&origin.node).is_some_and(|peer| peer.incarnation.term == origin.term);
         self.feed.seen_of(origin) < number && is_present && links.is_steady(origin.node)
     }
 }
 
-/// Comparisons with the tables of other nodes (anti-entropy).
+/// Anti-entropy: comparing the table with those of other nodes.
 impl<V: RowValue> TableSync<V> {
-    /// Compares the table with that of the next peer, and forgets old deletions, if the time for that has come.
+    /// When due, compares the table with the next peer's and purges old tombstones.
     pub(super) fn tick_exchange<C: Clone>(&mut self, links: &mut Links<V, C>, now_ms: u64, is_wan: bool) {
         if now_ms < self.next_exchange_ms {
             return;
@@ -119,7 +122,7 @@ impl<V: RowValue> TableSync<V> {
             self.compared_ms = now_ms;
             self.compare_with_next(links);
         }
-        // A member that is away would bring back what it has not seen deleted.
+        // An offline member would resurrect rows whose deletion it has not seen.
         if links.is_whole(now_ms) {
             let interval_start_ms = now_ms - now_ms % FORGET_EVERY_MS;
             self.feed.forget_deletions(interval_start_ms);
@@ -127,7 +130,7 @@ impl<V: RowValue> TableSync<V> {
         }
     }
 
-    /// Asks a node for missing rows, unless the answer to an earlier request is on its way.
+    /// Requests missing rows from a node, unless an earlier request is still outstanding.
     pub(super) fn compare_with<C: Clone>(&self, links: &mut Links<V, C>, node: NodeId) {
         let Some(peer) = links.peers.get_mut(&node) else {
             return;
@@ -137,7 +140,7 @@ impl<V: RowValue> TableSync<V> {
         }
     }
 
-    pub(super) fn look_at_merge<C: Clone>(&self, links: &mut Links<V, C>, node: NodeId) {
+    pub(super) fn advance_merge<C: Clone>(&self, links: &mut Links<V, C>, node: NodeId) {
         let Some(Peer { incarnation, .. }) = links.peers.get_mut(&node) else { return };
         if !incarnation.has_told || incarnation.is_comparing {
             return;
@@ -155,7 +158,7 @@ impl<V: RowValue> TableSync<V> {
         }
     }
 
-    /// Asks another node for the rows that a lost node has sent only in part.
+    /// If a lost node had sent only part of a difference, requests the rest from another node.
     pub(super) fn catch_up_elsewhere<C: Clone>(&self, links: &mut Links<V, C>, lost: NodeId) {
         let was_partial =
             links.peers.get_mut(&lost).is_some_and(|peer| std::mem::take(&mut peer.incarnation.is_partial));
@@ -168,7 +171,7 @@ impl<V: RowValue> TableSync<V> {
         }
     }
 
-    /// Asks the next peer for the rows that this node lacks. Usually there are none.
+    /// Asks the next peer for any rows this node is missing. Usually there are none.
     fn compare_with_next<C: Clone>(&mut self, links: &mut Links<V, C>) {
         let next =
             links.steady_peers().find(|node| Some(*node) > self.exchanged_with).or_else(|| links.steady_peers().next());
@@ -181,9 +184,9 @@ impl<V: RowValue> TableSync<V> {
     }
 }
 
-/// Spread of new rows. [`Plumtree`] keeps the trees, and these methods send their frames.
+/// Dissemination of new rows. [`Plumtree`] maintains the trees, and these methods send the frames.
 ///
-/// Rows are announced only where a push may fail, so a healthy cluster sends no announcement:
+/// Rows are only announced where a push might fail, so a healthy cluster sends no announcements:
 ///
 /// | announcer | hearer | rows |
 /// |---|---|---|
@@ -192,7 +195,7 @@ impl<V: RowValue> TableSync<V> {
 /// | any node | its eager peers | those that a comparison has brought, and that it therefore has not pushed |
 /// | any node | all nodes | the row of a member, if a comparison has brought it |
 impl<V: RowValue> TableSync<V> {
-    /// Sends rows that this node has written.
+    /// Broadcasts locally written rows.
     pub(super) fn broadcast<C: Clone>(&self, links: &mut Links<V, C>, batch: &Batch<Value<V>>) {
         let mut receivers = self.plumtree.eager_peers(self.origin);
         receivers.extend(links.peers.keys().filter(|node| !self.is_in_own_tree(**node)));
@@ -201,14 +204,14 @@ impl<V: RowValue> TableSync<V> {
         }
     }
 
-    /// Applies rows that a peer has pushed, and passes them on if they are new.
+    /// Applies rows pushed by a peer, and forwards them if they are new.
     pub(super) fn on_push<C: Clone>(
         &mut self,
         links: &mut Links<V, C>,
         now_ms: u64,
         from: NodeId,
         batch: &Batch<Value<V>>,
-    ) -> Merged<Value<V>> {
+    ) -> MergeResult<Value<V>> {
         let seen_before = self.feed.seen_of(batch.origin);
         let merged = self.feed.apply_batch(now_ms, batch);
         let Some(last) = batch.rows.last().map(|row| row.mark).filter(|_| !merged.has_gap) else { return merged };
@@ -226,14 +229,14 @@ impl<V: RowValue> TableSync<V> {
         merged
     }
 
-    /// Announces the rows that a difference has brought. The feed had `seen_before` until then.
+    /// Announces the rows received in a difference. `seen_before` is what the feed had seen before applying it.
     pub(super) fn announce_difference<C: Clone>(
         &mut self,
         links: &mut Links<V, C>,
         now_ms: u64,
         from: NodeId,
         seen_before: &Seen,
-        merged: &Merged<Value<V>>,
+        merged: &MergeResult<Value<V>>,
     ) {
         let seen = self.feed.known().seen.iter().map(|(origin, number)| Mark { origin: *origin, number: *number });
         let is_new = |last: &Mark| last.origin != self.origin && seen_before.get(&last.origin) < Some(&last.number);
@@ -244,7 +247,7 @@ impl<V: RowValue> TableSync<V> {
                 announcements.entry(node).or_default().push(last);
             }
         }
-        // Nodes that have joined at the same time are not in each other's trees yet.
+        // Nodes that joined at the same time are not in each other's trees yet.
         for member in merged.changed.iter().filter(|row| row.key.first() == Some(&MEMBER)) {
             for node in links.steady_peers() {
                 announcements.entry(node).or_default().push(member.mark);
@@ -256,7 +259,7 @@ impl<V: RowValue> TableSync<V> {
         }
     }
 
-    /// Handles an announcement. No push is on its way for the rows of an eager one.
+    /// Handles an announcement. If it is eager, no push is in flight for its rows.
     pub(super) fn on_announcement<C: Clone>(
         &mut self,
         links: &mut Links<V, C>,
@@ -270,17 +273,17 @@ impl<V: RowValue> TableSync<V> {
             match is_missing {
                 true if is_eager => self.compare_with(links, from),
                 true => self.plumtree.handle_announcement(now_ms, from, *last),
-                // The writer lacks the confirmation, which a relay may have lost.
+                // The writer has not received our confirmation. A relay may have dropped it.
                 false if last.origin.node == from => self.confirm(links, from),
                 false => {}
             }
         }
     }
 
-    /// Sends the announcements and the grafts of one tick.
+    /// Sends this tick's announcements and grafts.
     pub(super) fn tick_gossip<C: Clone>(&mut self, links: &mut Links<V, C>, now_ms: u64) {
         self.announce_unconfirmed(links);
-        self.announce_to_neighbours(links, now_ms);
+        self.announce_to_neighbors(links, now_ms);
         for Edge { writer, peer } in self.plumtree.take_grafts(now_ms) {
             links.send(peer, Frame::Graft(writer));
             self.compare_with(links, peer);
@@ -296,7 +299,7 @@ impl<V: RowValue> TableSync<V> {
         self.unannounced.insert(last.origin, last.number);
     }
 
-    /// Announces own rows from before the last tick to the nodes that have not confirmed them.
+    /// Announces local rows written before the previous tick to the nodes that have not confirmed them.
     fn announce_unconfirmed<C: Clone>(&mut self, links: &mut Links<V, C>) {
         let overdue = std::mem::replace(&mut self.written_at_tick, self.feed.written());
         let is_late = |node: &NodeId| !links.is_known_by(*node, overdue) && self.is_in_own_tree(*node);
@@ -307,7 +310,8 @@ impl<V: RowValue> TableSync<V> {
         let eager_peers = self.plumtree.eager_peers(self.origin);
         for node in late {
             let is_eager = eager_peers.contains(&node);
-            // A row may still be on a thin link to the zone. Each graft would send it over that link again.
+            // The row may still be in transit on a slow link to the zone, and each graft would resend it over that
+            // link.
             let number = if is_eager { overdue } else { overdue.min(self.known_in_zone_of(links, node)) };
             if !links.is_known_by(node, number) {
                 links.send(node, Frame::Announce { marks: vec![Mark { origin: self.origin, number }], is_eager });
@@ -315,15 +319,15 @@ impl<V: RowValue> TableSync<V> {
         }
     }
 
-    /// Returns the number up to which the own rows have reached the zone of a node.
+    /// Returns the number of the latest local row that has reached `node`'s zone.
     fn known_in_zone_of<C: Clone>(&self, links: &Links<V, C>, node: NodeId) -> u64 {
         let entry = self.plumtree.zone_of(node).and_then(|zone| self.plumtree.entry(zone, self.origin.node));
         let entry = entry.filter(|entry| *entry != node).and_then(|entry| links.peers.get(&entry));
         entry.map_or(self.feed.written(), |entry| entry.incarnation.knows)
     }
 
-    /// Announces the new rows of other writers to the neighbours that do not reach these writers directly.
-    fn announce_to_neighbours<C: Clone>(&mut self, links: &mut Links<V, C>, now_ms: u64) {
+    /// Announces other writers' new rows to the neighbors that cannot reach those writers directly.
+    fn announce_to_neighbors<C: Clone>(&mut self, links: &mut Links<V, C>, now_ms: u64) {
         let news = std::mem::take(&mut self.unannounced);
         let mut announcements = Vec::new();
         for (node, peer) in links.peers.iter().filter(|(_, peer)| peer.is_direct(now_ms)) {

@@ -1,4 +1,4 @@
-//! Values and keys of the rows in the replicated table.
+//! Keys and values of the rows in the replicated table.
 
 use crate::{
     id::NodeId,
@@ -6,16 +6,16 @@ use crate::{
     table::{Row, RowValue},
 };
 
-/// First byte of the keys of routes. The identifier of the node and the filter follow.
+/// Key prefix for routes, followed by the node ID and the filter.
 pub(super) const ROUTE: u8 = b'r';
 
-/// First byte of the keys of routes for messages with QoS 0 alone.
+/// Key prefix for routes that only carry QoS 0 messages.
 pub(super) const LIVE_ROUTE: u8 = b'l';
 
-/// First byte of the keys of members. The identifier of the node follows.
+/// Key prefix for members, followed by the node ID.
 pub(super) const MEMBER: u8 = b'm';
 
-/// First byte of the keys of the host.
+/// Key prefix for rows written by the host.
 pub(super) const HOST: u8 = b'h';
 
 /// Value of a row.
@@ -25,7 +25,7 @@ pub enum Value<V> {
     Route(Readers),
     /// Addresses and other data of the node in the key.
     Member(V),
-    /// Value that the host has written.
+    /// A value written by the host.
     Host(V),
 }
 
@@ -45,7 +45,7 @@ impl<V: RowValue> RowValue for Value<V> {
         key.strip_prefix(&[HOST]).is_some_and(V::has_movable_claim)
     }
 
-    /// Routes and members count as one table.
+    /// Routes and members are treated as a single table.
     fn table_len(key: &[u8]) -> usize {
         key.strip_prefix(&[HOST]).map_or(0, |key| 1 + V::table_len(key))
     }
@@ -54,14 +54,14 @@ impl<V: RowValue> RowValue for Value<V> {
         key.strip_prefix(&[HOST]).is_some_and(V::is_restored_first)
     }
 
-    /// Routes and members describe running processes, and end with them.
+    /// Routes and members describe running processes, so they are not persisted.
     fn is_saved(key: &[u8], value: Option<&Self>) -> bool {
-        key.strip_prefix(&[HOST]).is_some_and(|key| V::is_saved(key, value.and_then(Self::of_host)))
+        key.strip_prefix(&[HOST]).is_some_and(|key| V::is_saved(key, value.and_then(Self::as_host_value)))
     }
 }
 
 impl<V> Value<V> {
-    pub(super) const fn of_host(&self) -> Option<&V> {
+    pub(super) const fn as_host_value(&self) -> Option<&V> {
         match self {
             Self::Host(value) => Some(value),
             Self::Route(_) | Self::Member(_) => None,
@@ -77,7 +77,7 @@ pub(super) fn host_key(key: &[u8]) -> Vec<u8> {
     [&[HOST], key].concat()
 }
 
-/// Returns the node and the filter of a route, or the node of a member.
+/// Parses a row's key into its prefix, its node and, for a route, its filter.
 pub(super) fn read_key<V>(row: &Row<Value<V>>) -> Option<(u8, NodeId, &str)> {
     let (table, rest) = row.key.split_first()?;
     let (node, rest) = rest.split_first_chunk()?;

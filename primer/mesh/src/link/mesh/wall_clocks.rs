@@ -1,7 +1,7 @@
-//! Agreement of the members on the time of day (docs/design/cluster.md#time).
+//! Wall-clock agreement among the members (docs/design/cluster.md#time).
 //!
-//! A wall clock orders nothing. It gives records the time that people read, and it counts only while most members have
-//! the same time.
+//! Wall clocks are never used for ordering. They provide human-readable timestamps for records, and are only trusted
+//! while a majority of members agree on the time.
 
 use primer_core::time::SteadyTime;
 
@@ -11,13 +11,13 @@ use crate::{
     wall_clock::{WallClock, WallTime},
 };
 
-/// The local wall clock, and the one of the majority.
+/// The local wall clock and the majority's wall clock.
 #[derive(Debug)]
 pub(super) struct WallClocks {
     own: WallClock,
-    /// Wall clock on which most members have last agreed.
+    /// The wall clock that a majority of members last agreed on.
     agreed: Option<WallClock>,
-    /// Time since which most members have another wall clock than the agreed one.
+    /// When the majority's wall clock started to differ from the agreed one.
     jumped_since_ms: Option<u64>,
 }
 
@@ -32,11 +32,11 @@ impl WallClocks {
         let members = 1 + links.peers.len();
         let has_majority = |clock: &WallClock| {
             let votes = self.all(links).filter(|other| other.skew(*clock).is_none()).count();
-            // A node that is about to meet its cluster must not remember its own vote as an agreement.
+            // A node that has not met its cluster yet must not mistake its own vote for an agreement.
             votes > 1 && 2 * votes > members
         };
         let majority = self.all(links).find(has_majority);
-        // Readings are up to a few seconds old. Two clocks that are wrong one after the other look like a majority.
+        // Readings can be a few seconds old, so two clocks that are wrong one after the other can look like a majority.
         let has_jumped = majority.zip(self.agreed).is_some_and(|(new, old)| new.skew(old).is_some());
         self.jumped_since_ms = has_jumped.then(|| self.jumped_since_ms.unwrap_or(now_ms));
         if self.jumped_since_ms.is_none_or(|since_ms| now_ms >= since_ms + AGREEMENT_MS) {
@@ -44,7 +44,6 @@ impl WallClocks {
         }
     }
 
-    /// Returns the local wall clock.
     pub(super) const fn own(&self) -> WallClock {
         self.own
     }
@@ -57,13 +56,13 @@ impl WallClocks {
         if let Some(agreed) = self.agreed {
             return WallTime::Agreed(agreed.at(now_ms));
         }
-        // Steady time has begun at a wall clock, and follows none of its jumps.
+        // Steady time starts from a wall-clock reading but ignores later clock jumps.
         let expected_ms = expected.as_ms();
         let times = self.all(links).map(|clock| clock.at(now_ms));
         WallTime::InDoubt(times.min_by_key(|wall_ms| wall_ms.abs_diff(expected_ms)).unwrap_or(expected_ms))
     }
 
-    /// Returns the local wall clock, and then those of the nodes that are not lost.
+    /// Returns the local wall clock, followed by those of all peers that are not lost.
     fn all<V, C: Clone>(&self, links: &Links<V, C>) -> impl Iterator<Item = WallClock> {
         let present = links.peers.values().filter(|peer| peer.presence != Presence::Lost);
         std::iter::once(self.own).chain(present.filter_map(|peer| peer.incarnation.wall_clock))

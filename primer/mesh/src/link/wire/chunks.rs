@@ -1,4 +1,4 @@
-//! Chunks: the parts of frames on a connection.
+//! Splits frames into chunks for transmission on a connection.
 //!
 //! ```text
 //!  0  u16  length of the part, 1 to 16,384, little-endian
@@ -6,11 +6,11 @@
 //!  3       the part
 //! ```
 //!
-//! The parts of an ordinary frame follow one another, with parts of urgent frames in between.
+//! The chunks of an ordinary frame are sent in sequence, but chunks of urgent frames may be interleaved with them.
 
 use super::{
     Content, NAME, VERSION, WireError,
-    frames::{Order, decode, encode, order_of},
+    frames::{Order, decode, encode, frame_priority},
 };
 use crate::{
     limits::{CHUNK_BYTES_MAX, FRAME_BYTES_MAX},
@@ -21,15 +21,15 @@ const HEAD_BYTES: usize = 3;
 const LAST: u8 = 1;
 const URGENT: u8 = 2;
 
-/// Frames that wait for being written to a connection.
+/// Buffers the frames waiting to be written to a connection.
 #[derive(Debug)]
 pub struct Encoder {
     /// Chunks of urgent frames.
     urgent: Vec<u8>,
-    /// Chunks of all other frames. The first `taken` bytes are on their way.
+    /// Chunks of all other frames. The first `taken` bytes have already been handed out.
     ordinary: Vec<u8>,
     taken: usize,
-    /// End of the last switch among the ordinary chunks.
+    /// Offset in `ordinary` just past the last switch frame.
     switch_end: usize,
 }
 
@@ -41,9 +41,9 @@ impl Default for Encoder {
 }
 
 impl Encoder {
-    /// Adds a frame.
+    /// Encodes and enqueues a frame.
     pub fn push<V: Content, C: Content>(&mut self, now_ms: u64, frame: &Frame<Value<V>, C>) {
-        let order = order_of(frame);
+        let order = frame_priority(frame);
         let is_urgent = order == Order::First || order == Order::AfterSwitch && self.taken >= self.switch_end;
         let (out, flags) = if is_urgent { (&mut self.urgent, URGENT) } else { (&mut self.ordinary, 0) };
         let at = out.len();
@@ -66,7 +66,7 @@ impl Encoder {
         }
     }
 
-    /// Moves the next chunks to `out`: all urgent ones, and others up to about `bytes_max`.
+    /// Moves the next chunks to `out`: all urgent chunks, then ordinary ones up to about `bytes_max`.
     pub fn take(&mut self, out: &mut Vec<u8>, bytes_max: usize) {
         out.append(&mut self.urgent);
         let waiting = self.ordinary.get(self.taken..).unwrap_or_default();
@@ -89,13 +89,13 @@ impl Encoder {
         }
     }
 
-    /// Returns the number of waiting bytes.
+    /// Returns the number of buffered bytes.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.urgent.len() + self.ordinary.len() - self.taken
     }
 
-    /// Returns true if nothing is waiting.
+    /// Returns true if nothing is buffered.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len() == 0
@@ -108,21 +108,21 @@ const fn head(len: usize, flags: u8) -> [u8; HEAD_BYTES] {
     [low, high, flags]
 }
 
-/// Frames that arrive on a connection.
+/// Reassembles frames from the bytes received on a connection.
 #[derive(Debug, Default)]
 pub struct Decoder {
-    /// Begin of an incomplete chunk.
+    /// The start of an incomplete chunk.
     pending: Vec<u8>,
-    /// Parts of an incomplete ordinary frame, and of an incomplete urgent one.
+    /// Reassembly buffers for an ordinary frame and an urgent frame, in that order.
     parts: [Vec<u8>; 2],
     has_begun: bool,
 }
 
 impl Decoder {
-    /// Reads bytes of the connection, and appends the complete frames to `frames`.
+    /// Consumes received bytes and appends any complete frames to `frames`.
     ///
     /// # Errors
-    /// The bytes are invalid, and the connection has to end.
+    /// Fails if the bytes are invalid, in which case the connection must be closed.
     pub fn read<V: Content, C: Content>(
         &mut self,
         now_ms: u64,
@@ -142,7 +142,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// Reads complete chunks. Returns the number of bytes that they take.
+    /// Decodes all complete chunks and returns the number of bytes consumed.
     fn read_chunks<V: Content, C: Content>(
         &mut self,
         now_ms: u64,

@@ -1,4 +1,4 @@
-//! Conversion between frames and bytes.
+//! Frame encoding and decoding.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -21,11 +21,11 @@ use crate::{
     limits::HELLO_BYTES_MIN,
     link::{
         forwards::{Forward, Reply},
-        frame::{Frame, Multicast, Times},
+        frame::{ClockReadings, Frame, Multicast},
         mesh::Value,
     },
     routes::{Audience, Readers},
-    table::{Batch, Difference, Known, List, Row, Seen},
+    table::{Batch, Difference, FeedDigest, MarkList, Row, Seen},
 };
 
 const HELLO: u8 = 1;
@@ -46,13 +46,13 @@ const MULTICAST: u8 = 15;
 const FLUSH: u8 = 16;
 const FLUSHED: u8 = 17;
 
-/// Appends a frame: its kind, the length of the head as a varint, the head, and the content.
+/// Appends a frame: its kind, the header length as a varint, the header, and the content.
 pub(super) fn encode<V: Content, C: Content>(now_ms: u64, frame: &Frame<Value<V>, C>, out: &mut Vec<u8>) {
     match frame {
         Frame::Hello { origin, known, is_answer, times } => {
             let known = Some(known_head(known));
             let Origin { node, term } = *origin;
-            let Times { cluster_time, wall_ms } = *times;
+            let ClockReadings { cluster_time, wall_ms } = *times;
             let cluster_ms = cluster_time.as_ms();
             let is_answer = *is_answer;
             let mut head = HelloHead { node: node.0, term, known, is_answer, cluster_ms, wall_ms, padding: Vec::new() };
@@ -64,7 +64,7 @@ pub(super) fn encode<V: Content, C: Content>(now_ms: u64, frame: &Frame<Value<V>
         Frame::Removed => put(REMOVED, &(), out),
         Frame::Switch(number) => put(SWITCH, &NumberHead { number: *number }, out),
         Frame::Beat { heard, misses, times, is_slow, is_reply } => {
-            let Times { cluster_time, wall_ms } = *times;
+            let ClockReadings { cluster_time, wall_ms } = *times;
             let cluster_ms = cluster_time.as_ms();
             let misses = misses.iter().map(|node| node.0).collect();
             put(
@@ -111,7 +111,7 @@ pub(super) fn encode<V: Content, C: Content>(now_ms: u64, frame: &Frame<Value<V>
     }
 }
 
-/// Decodes a frame; `None` for a kind that this version does not know.
+/// Decodes a frame. Returns `None` if this version does not know the frame's kind.
 pub(super) fn decode<V: Content, C: Content>(
     now_ms: u64,
     bytes: &[u8],
@@ -122,8 +122,8 @@ pub(super) fn decode<V: Content, C: Content>(
         HELLO => {
             let HelloHead { node, term, known, is_answer, cluster_ms, wall_ms, .. } = take(*kind, &mut rest)?;
             let origin = Origin { node: NodeId(node), term };
-            let times = Times { cluster_time: ClusterTime::from_ms(cluster_ms), wall_ms };
-            Frame::Hello { origin, known: known_of(known.unwrap_or_default()), is_answer, times }
+            let times = ClockReadings { cluster_time: ClusterTime::from_ms(cluster_ms), wall_ms };
+            Frame::Hello { origin, known: decode_known(known.unwrap_or_default()), is_answer, times }
         }
         FLUSH => Frame::Flush(take::<NumberHead>(*kind, &mut rest)?.number),
         FLUSHED => Frame::Flushed(take::<NumberHead>(*kind, &mut rest)?.number),
@@ -131,7 +131,7 @@ pub(super) fn decode<V: Content, C: Content>(
         SWITCH => Frame::Switch(take::<NumberHead>(*kind, &mut rest)?.number),
         BEAT => {
             let BeatHead { heard, misses, cluster_ms, wall_ms, is_slow, is_reply } = take(*kind, &mut rest)?;
-            let times = Times { cluster_time: ClusterTime::from_ms(cluster_ms), wall_ms };
+            let times = ClockReadings { cluster_time: ClusterTime::from_ms(cluster_ms), wall_ms };
             Frame::Beat { heard, misses: misses.into_iter().map(NodeId).collect(), times, is_slow, is_reply }
         }
         RELAY => {
@@ -147,7 +147,7 @@ pub(super) fn decode<V: Content, C: Content>(
         ROWS => {
             let RowsHead { node, term, after, rows } = take(*kind, &mut rest)?;
             let origin = Origin { node: NodeId(node), term };
-            let rows = rows_of(now_ms, rows, Mark { origin, number: after }).ok_or(damaged)?;
+            let rows = decode_row_heads(now_ms, rows, Mark { origin, number: after }).ok_or(damaged)?;
             Frame::Rows(Batch { origin, after, rows })
         }
         ANNOUNCE => {
@@ -156,13 +156,13 @@ pub(super) fn decode<V: Content, C: Content>(
         }
         GRAFT => Frame::Graft(NodeId(take::<EdgeHead>(*kind, &mut rest)?.writer)),
         PRUNE => Frame::Prune(NodeId(take::<EdgeHead>(*kind, &mut rest)?.writer)),
-        DIFFERENCE => Frame::Difference(difference_of(now_ms, take(*kind, &mut rest)?).ok_or(damaged)?),
-        COMPARE => Frame::Compare(known_of(take(*kind, &mut rest)?)),
+        DIFFERENCE => Frame::Difference(decode_difference(now_ms, take(*kind, &mut rest)?).ok_or(damaged)?),
+        COMPARE => Frame::Compare(decode_known(take(*kind, &mut rest)?)),
         KNOWS => Frame::Knows(take::<NumberHead>(*kind, &mut rest)?.number),
         MESSAGE => {
             let head: MessageHead = take(*kind, &mut rest)?;
             let MessageHead { number, after, oldest, .. } = head;
-            let audience = audience_of(head);
+            let audience = decode_audience(head);
             let content = C::decode(now_ms, rest).ok_or(damaged)?;
             match number {
                 0 => Frame::Live(audience, content),
@@ -171,26 +171,26 @@ pub(super) fn decode<V: Content, C: Content>(
         }
         MULTICAST => {
             let head = take(*kind, &mut rest)?;
-            Frame::Multicast(multicast_of(head, C::decode(now_ms, rest).ok_or(damaged)?))
+            Frame::Multicast(decode_multicast(head, C::decode(now_ms, rest).ok_or(damaged)?))
         }
-        ANSWER => answer_of(take(*kind, &mut rest)?).ok_or(damaged)?,
+        ANSWER => decode_answer(take(*kind, &mut rest)?).ok_or(damaged)?,
         _ => return Ok(None),
     };
     Ok(Some(frame))
 }
 
-/// Order of a frame among those that wait for the same connection.
+/// A frame's priority among those queued for the same connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Order {
-    /// Passes between the chunks of large frames.
+    /// May be sent between the chunks of a large frame.
     First,
-    /// The same, but not before a waiting switch: the receiver would ignore the frame.
+    /// Like `First`, but never overtakes a queued switch, because the receiver would ignore the frame.
     AfterSwitch,
     Switch,
     InTurn,
 }
 
-pub(super) fn order_of<V, C>(frame: &Frame<V, C>) -> Order {
+pub(super) fn frame_priority<V, C>(frame: &Frame<V, C>) -> Order {
     match frame {
         Frame::Beat { .. } | Frame::Flushed(_) => Order::First,
         Frame::Relay { frame, .. } if matches!(**frame, Frame::Beat { .. }) => Order::First,
@@ -218,7 +218,7 @@ fn message_head(audience: &Audience) -> MessageHead {
     MessageHead { is_for_groups_only, groups, is_final, addressees, after_row, ..MessageHead::default() }
 }
 
-fn audience_of(head: MessageHead) -> Audience {
+fn decode_audience(head: MessageHead) -> Audience {
     let MessageHead { is_for_groups_only, groups, is_final, addressees, after_row, .. } = head;
     let groups = groups.into_iter().map(Arc::from).collect();
     Audience {
@@ -236,8 +236,11 @@ fn multicast_head<C>(Multicast { from, number, receivers, .. }: &Multicast<C>) -
     MulticastHead { from: from.node.0, from_term: from.term, number: *number, receivers }
 }
 
-fn multicast_of<C>(MulticastHead { from, from_term, number, receivers }: MulticastHead, content: C) -> Multicast<C> {
-    let receiver = |ReceiverHead { node, audience }| (NodeId(node), audience_of(audience));
+fn decode_multicast<C>(
+    MulticastHead { from, from_term, number, receivers }: MulticastHead,
+    content: C,
+) -> Multicast<C> {
+    let receiver = |ReceiverHead { node, audience }| (NodeId(node), decode_audience(audience));
     let from = Origin { node: NodeId(from), term: from_term };
     Multicast { from, number, receivers: receivers.into_iter().map(receiver).collect(), content }
 }
@@ -248,7 +251,7 @@ fn answer_head(first: u64, last: u64, Reply { answer, returned }: &Reply) -> Ans
     AnswerHead { first, more: last.saturating_sub(first), reason, returned: returned.iter().map(head).collect() }
 }
 
-fn answer_of<V, C>(AnswerHead { first, more, reason, returned }: AnswerHead) -> Option<Frame<V, C>> {
+fn decode_answer<V, C>(AnswerHead { first, more, reason, returned }: AnswerHead) -> Option<Frame<V, C>> {
     let group = |ReturnedHead { group, reason }| Some((group.into(), u8::try_from(reason).ok()?));
     let returned = returned.into_iter().map(group).collect::<Option<_>>()?;
     let answer = if reason == 0 { Ok(()) } else { Err(u8::try_from(reason).ok()?) };
@@ -261,7 +264,7 @@ fn readers_head(Readers(scopes): &Readers) -> ReadersHead {
     ReadersHead { scopes: scopes.iter().map(scope).collect() }
 }
 
-fn readers_of(head: ReadersHead) -> Readers {
+fn decode_readers(head: ReadersHead) -> Readers {
     let rule = |RuleHead { allows, filter }| ScopeRule { allows, filter };
     let scope = |head: ScopeHead| Arc::new(Scope { rules: head.rules.into_iter().map(rule).collect() });
     Readers(head.scopes.into_iter().map(scope).collect())
@@ -283,15 +286,16 @@ fn seen_of(heads: Vec<SeenHead>) -> Seen {
     heads.into_iter().map(mark_of).map(|mark| (mark.origin, mark.number)).collect()
 }
 
-fn known_head(known: &Known) -> KnownHead {
+fn known_head(known: &FeedDigest) -> KnownHead {
     KnownHead { seen: seen_heads(&known.seen), forgotten: seen_heads(&known.forgotten) }
 }
 
-fn known_of(head: KnownHead) -> Known {
-    Known { seen: seen_of(head.seen), forgotten: seen_of(head.forgotten) }
+fn decode_known(head: KnownHead) -> FeedDigest {
+    FeedDigest { seen: seen_of(head.seen), forgotten: seen_of(head.forgotten) }
 }
 
-/// Encodes rows without what follows from the mark of the row before. `before` is the mark before the first row.
+/// Encodes rows, omitting anything that can be derived from the previous row's mark. `before` is the mark preceding the
+/// first row.
 fn row_heads<V: Content>(now_ms: u64, rows: &[Arc<Row<Value<V>>>], mut before: Mark) -> Vec<RowHead> {
     let mut head = |row: &Arc<Row<Value<V>>>| {
         let Mark { origin, number } = row.mark;
@@ -315,7 +319,7 @@ fn row_heads<V: Content>(now_ms: u64, rows: &[Arc<Row<Value<V>>>], mut before: M
     rows.iter().map(&mut head).collect()
 }
 
-fn rows_of<V: Content>(now_ms: u64, heads: Vec<RowHead>, mut before: Mark) -> Option<Vec<Arc<Row<Value<V>>>>> {
+fn decode_row_heads<V: Content>(now_ms: u64, heads: Vec<RowHead>, mut before: Mark) -> Option<Vec<Arc<Row<Value<V>>>>> {
     let mut row = |head: RowHead| {
         if head.node != 0 {
             before.origin = Origin { node: NodeId(head.node), term: head.term };
@@ -332,7 +336,7 @@ fn rows_of<V: Content>(now_ms: u64, heads: Vec<RowHead>, mut before: Mark) -> Op
     heads.into_iter().map(&mut row).collect()
 }
 
-/// Mark before the first row of a difference. No node has the identifier 0.
+/// The mark preceding the first row of a difference. Node ID 0 is never assigned.
 const NO_MARK: Mark = Mark { origin: Origin { node: NodeId(0), term: 0 }, number: 0 };
 
 fn difference_head<V: Content>(now_ms: u64, difference: &Difference<Value<V>>) -> DifferenceHead {
@@ -348,15 +352,15 @@ fn difference_head<V: Content>(now_ms: u64, difference: &Difference<Value<V>>) -
     }
 }
 
-fn difference_of<V: Content>(now_ms: u64, head: DifferenceHead) -> Option<Difference<Value<V>>> {
+fn decode_difference<V: Content>(now_ms: u64, head: DifferenceHead) -> Option<Difference<Value<V>>> {
     let DifferenceHead { rows, known, has_more, forgotten_cluster_ms, list, writers, restored } = head;
-    let Known { seen, forgotten } = known_of(known.unwrap_or_default());
+    let FeedDigest { seen, forgotten } = decode_known(known.unwrap_or_default());
     let list = match list {
         Some(list) => Some(list_of(list)?),
         None => None,
     };
     Some(Difference {
-        rows: rows_of(now_ms, rows, NO_MARK)?,
+        rows: decode_row_heads(now_ms, rows, NO_MARK)?,
         seen,
         has_more,
         forgotten,
@@ -367,7 +371,7 @@ fn difference_of<V: Content>(now_ms: u64, head: DifferenceHead) -> Option<Differ
     })
 }
 
-fn list_head(list: &List) -> ListHead {
+fn list_head(list: &MarkList) -> ListHead {
     let mut marks: Vec<MarksHead> = Vec::new();
     let mut last = NO_MARK;
     for mark in &list.marks {
@@ -384,7 +388,7 @@ fn list_head(list: &List) -> ListHead {
     ListHead { marks, seen: seen_heads(&list.seen), forgotten_cluster_ms: list.forgotten_until.as_ms() }
 }
 
-fn list_of(head: ListHead) -> Option<List> {
+fn list_of(head: ListHead) -> Option<MarkList> {
     let mut marks = BTreeSet::new();
     for MarksHead { node, term, numbers } in head.marks {
         let origin = Origin { node: NodeId(node), term };
@@ -394,7 +398,7 @@ fn list_of(head: ListHead) -> Option<List> {
             marks.insert(Mark { origin, number });
         }
     }
-    Some(List { marks, seen: seen_of(head.seen), forgotten_until: ClusterTime::from_ms(head.forgotten_cluster_ms) })
+    Some(MarkList { marks, seen: seen_of(head.seen), forgotten_until: ClusterTime::from_ms(head.forgotten_cluster_ms) })
 }
 
 /// First byte of an encoded value.
@@ -418,7 +422,7 @@ impl<V: Content> Content for Value<V> {
     fn decode(now_ms: u64, bytes: &[u8]) -> Option<Self> {
         let (table, value) = bytes.split_first()?;
         match *table {
-            ROUTE => ReadersHead::decode(value).ok().map(readers_of).map(Self::Route),
+            ROUTE => ReadersHead::decode(value).ok().map(decode_readers).map(Self::Route),
             MEMBER => V::decode(now_ms, value).map(Self::Member),
             HOST => V::decode(now_ms, value).map(Self::Host),
             _ => None,

@@ -1,6 +1,6 @@
-//! Heads of the frames, in the encoding of Protocol Buffers.
+//! Frame headers, encoded as Protocol Buffers.
 //!
-//! A number of 0 and an empty list take no bytes. The tags of removed fields are not used again.
+//! Zeros and empty lists take up no bytes. Tags of removed fields are never reused.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use prost::Message;
 
 use crate::table::SavedWriter;
 
-/// Number up to which the rows of an origin were seen.
+/// The highest row number seen from an origin.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct SeenHead {
     #[prost(fixed64, tag = "1")]
@@ -41,12 +41,12 @@ pub(super) struct HelloHead {
     pub(super) cluster_ms: u64,
     #[prost(uint64, tag = "6")]
     pub(super) wall_ms: u64,
-    /// Zeros that make the frame as long as a large packet, so that a path that loses large packets is never used.
+    /// Zeros that pad the frame to the size of a large packet, so that a path that drops large packets is never used.
     #[prost(bytes = "vec", tag = "15")]
     pub(super) padding: Vec<u8>,
 }
 
-/// Head of the frames with one number: switch, flush, knows.
+/// Header of the frames that carry a single number: switch, flush and knows.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(super) struct NumberHead {
     #[prost(uint64, tag = "1")]
@@ -82,17 +82,18 @@ pub(super) struct RelayHead {
     pub(super) to_term: u64,
 }
 
-/// Row. With `node` 0, node and term are those of the row before. With `number` 0, the number is one higher than there.
+/// A row. If `node` is 0, the node and term are the same as in the previous row. If `number` is 0, the number is the
+/// previous row's plus one.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct RowHead {
     #[prost(bytes = "vec", tag = "1")]
     pub(super) key: Vec<u8>,
-    /// The value; missing for a deletion.
+    /// Absent for a deletion.
     #[prost(bytes = "vec", optional, tag = "2")]
     pub(super) value: Option<Vec<u8>>,
     #[prost(uint64, tag = "3")]
     pub(super) cluster_ms: u64,
-    /// Writer by the stamp; 0 for the node of the row.
+    /// The writer named in the stamp, or 0 if it is the row's own node.
     #[prost(fixed64, tag = "4")]
     pub(super) stamp_node: u64,
     #[prost(fixed64, tag = "5")]
@@ -115,7 +116,7 @@ pub(super) struct RowsHead {
     pub(super) rows: Vec<RowHead>,
 }
 
-/// Numbers of the rows of one origin, each as the distance from the one before.
+/// One origin's row numbers, delta-encoded.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct MarksHead {
     #[prost(fixed64, tag = "1")]
@@ -154,22 +155,22 @@ pub(super) struct DifferenceHead {
     pub(super) restored: BTreeMap<u32, u64>,
 }
 
-/// Subscribers at the receiver that get a message. The content of the frame is the message.
+/// Selects the subscribers on the receiving node. The message itself is the frame's content.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct MessageHead {
-    /// Number of the message; 0 for a message without an answer.
+    /// The message number, or 0 if no answer is expected.
     #[prost(uint64, tag = "1")]
     pub(super) number: u64,
     #[prost(uint64, tag = "2")]
     pub(super) after: u64,
     #[prost(uint64, tag = "3")]
     pub(super) oldest: u64,
-    /// True if only share groups get the message.
+    /// True if the message is only for share groups.
     #[prost(bool, tag = "4")]
     pub(super) is_for_groups_only: bool,
     #[prost(string, repeated, tag = "5")]
     pub(super) groups: Vec<String>,
-    /// True if the receiver must not pass the message on to another node.
+    /// True if the receiver must not forward the message to another node.
     #[prost(bool, tag = "6")]
     pub(super) is_final: bool,
     #[prost(bytes = "vec", optional, tag = "7")]
@@ -182,17 +183,17 @@ pub(super) struct MessageHead {
 pub(super) struct AnswerHead {
     #[prost(uint64, tag = "1")]
     pub(super) first: u64,
-    /// Number of further messages with the same answer.
+    /// Number of subsequent messages that have the same answer.
     #[prost(uint64, tag = "3")]
     pub(super) more: u64,
-    /// Reason code of a refusal; 0 for an accepted message.
+    /// Reason code for a rejection, or 0 if the message was accepted.
     #[prost(uint32, tag = "2")]
     pub(super) reason: u32,
     #[prost(message, repeated, tag = "4")]
     pub(super) returned: Vec<ReturnedHead>,
 }
 
-/// Share group that has not taken a message.
+/// A share group that did not accept the message.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct ReturnedHead {
     #[prost(string, tag = "1")]

@@ -12,14 +12,14 @@ use crate::{
     limits::{CHUNK_BYTES_MAX, HELLO_BYTES_MIN},
     link::{
         forwards::{Forward, Reply},
-        frame::{Frame, Multicast, Times},
+        frame::{ClockReadings, Frame, Multicast},
         mesh::Value,
     },
     routes::{Audience, Readers},
-    table::{Batch, Difference, Known, List, Row, SavedWriter, Seen},
+    table::{Batch, Difference, FeedDigest, MarkList, Row, SavedWriter, Seen},
 };
 
-/// Content with a deadline, which travels as the time that is left.
+/// Content with a deadline, which is sent as the time remaining.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Text {
     due_ms: u64,
@@ -41,7 +41,7 @@ impl Content for Text {
 type Wire = Frame<Value<Text>, Text>;
 
 const NOW_MS: u64 = 1_000;
-/// The receiver has another clock.
+/// The receiver's clock, which differs from the sender's.
 const THERE_MS: u64 = 50_000;
 
 fn texts() -> impl Strategy<Value = Text> {
@@ -86,7 +86,7 @@ fn cluster_times() -> impl Strategy<Value = ClusterTime> {
 
 fn differences() -> impl Strategy<Value = Difference<Value<Text>>> {
     let lists = (prop::collection::btree_set(marks(), 0..9), seens(), cluster_times());
-    let lists = lists.prop_map(|(marks, seen, forgotten_until)| List { marks, seen, forgotten_until });
+    let lists = lists.prop_map(|(marks, seen, forgotten_until)| MarkList { marks, seen, forgotten_until });
     let rows = prop::collection::vec(rows(), 0..4);
     let all = (rows, seens(), any::<bool>(), seens(), cluster_times(), prop::option::of(lists));
     all.prop_map(|(rows, seen, has_more, forgotten, forgotten_until, list)| Difference {
@@ -136,10 +136,10 @@ fn gossip_frames() -> impl Strategy<Value = Wire> {
 }
 
 fn frames() -> impl Strategy<Value = Wire> {
-    let knowns = || (seens(), seens()).prop_map(|(seen, forgotten)| Known { seen, forgotten });
+    let knowns = || (seens(), seens()).prop_map(|(seen, forgotten)| FeedDigest { seen, forgotten });
     let times = || {
         any::<[u64; 2]>()
-            .prop_map(|[cluster_ms, wall_ms]| Times { cluster_time: ClusterTime::from_ms(cluster_ms), wall_ms })
+            .prop_map(|[cluster_ms, wall_ms]| ClockReadings { cluster_time: ClusterTime::from_ms(cluster_ms), wall_ms })
     };
     let numbers = (1..=u64::MAX, any::<u64>(), any::<u64>());
     let simple = prop_oneof![
@@ -172,8 +172,8 @@ fn frames() -> impl Strategy<Value = Wire> {
     )
 }
 
-/// Moves deadlines to the clock of the receiver.
-fn at_the_receiver(frame: &Wire) -> Wire {
+/// Converts a frame's deadlines to the receiver's clock.
+fn to_receiver_clock(frame: &Wire) -> Wire {
     let mut bytes = Vec::new();
     frames::encode(NOW_MS, frame, &mut bytes);
     frames::decode(THERE_MS, &bytes).unwrap().unwrap()
@@ -191,18 +191,18 @@ fn bytes_of(frames: &[Wire], take: usize) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn a_frame_arrives_as_it_was_sent(frame in frames()) {
+    fn frame_round_trips(frame in frames()) {
         let mut bytes = Vec::new();
         frames::encode(NOW_MS, &frame, &mut bytes);
         prop_assert_eq!(frames::decode(NOW_MS, &bytes), Ok(Some(frame)));
     }
 
     #[test]
-    fn frames_arrive_in_order_however_the_connection_cuts_them(
+    fn frames_decode_in_order_across_arbitrary_splits(
         frames in prop::collection::vec(frames(), 0..6),
         cuts in prop::collection::vec(1..200_usize, 1..9),
     ) {
-        let is_in_turn = |frame: &Wire| matches!(frames::order_of(frame), Order::InTurn | Order::Switch);
+        let is_in_turn = |frame: &Wire| matches!(frames::frame_priority(frame), Order::InTurn | Order::Switch);
         let frames: Vec<Wire> = frames.into_iter().filter(is_in_turn).collect();
         let bytes = bytes_of(&frames, 100);
         let mut decoder = Decoder::default();
@@ -216,12 +216,12 @@ proptest! {
                 break;
             }
         }
-        prop_assert_eq!(arrived, frames.iter().map(at_the_receiver).collect::<Vec<_>>());
+        prop_assert_eq!(arrived, frames.iter().map(to_receiver_clock).collect::<Vec<_>>());
     }
 
-    /// Bytes from other machines cause errors, never panics.
+    /// Bytes from other machines may cause errors, but never panics.
     #[test]
-    fn damaged_bytes_are_refused_or_read(
+    fn corrupt_bytes_do_not_panic(
         frames in prop::collection::vec(frames(), 1..4),
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..5),
     ) {
@@ -235,11 +235,16 @@ proptest! {
 }
 
 #[test]
-fn a_heartbeat_passes_a_large_message() {
+fn heartbeat_overtakes_large_message() {
     let text = Text { due_ms: NOW_MS, text: vec![7; 5 * CHUNK_BYTES_MAX] };
     let large = Wire::Live(Audience::subscribers(), text);
-    let beat =
-        Wire::Beat { heard: 2, misses: vec![NodeId(9)], times: Times::default(), is_slow: false, is_reply: false };
+    let beat = Wire::Beat {
+        heard: 2,
+        misses: vec![NodeId(9)],
+        times: ClockReadings::default(),
+        is_slow: false,
+        is_reply: false,
+    };
     let mut encoder = Encoder::default();
     let mut decoder = Decoder::default();
     let mut arrived = Vec::new();
@@ -259,11 +264,11 @@ fn a_heartbeat_passes_a_large_message() {
     assert_eq!(order, [(2, beat), (5, large)]);
 }
 
-/// The receiver ignores what comes before the switch to a connection.
+/// The receiver ignores anything that arrives on a connection before the switch to it.
 #[test]
-fn nothing_but_a_heartbeat_passes_a_switch() {
+fn only_heartbeats_overtake_switch_frame() {
     let [beat, answer] = [
-        Wire::Beat { heard: 2, misses: vec![], times: Times::default(), is_slow: false, is_reply: false },
+        Wire::Beat { heard: 2, misses: vec![], times: ClockReadings::default(), is_slow: false, is_reply: false },
         Wire::Answer { first: 1, last: 1, reply: Ok(()).into() },
     ];
     let mut encoder = Encoder::default();
@@ -277,7 +282,7 @@ fn nothing_but_a_heartbeat_passes_a_switch() {
         arrived
     };
     let switch = Wire::Switch(1);
-    let rows = Wire::Compare(Known::default());
+    let rows = Wire::Compare(FeedDigest::default());
     let all = [switch, rows, answer, beat].map(|frame: Wire| frame);
     let [switch, rows, answer, beat] = all.clone();
     assert_eq!(order(&all), [beat.clone(), switch, rows.clone(), answer.clone()]);
@@ -285,16 +290,20 @@ fn nothing_but_a_heartbeat_passes_a_switch() {
 }
 
 #[test]
-fn a_hello_is_as_long_as_a_large_packet() {
-    let known = Known::default();
-    let hello =
-        Wire::Hello { origin: Origin { node: NodeId(1), term: 1 }, known, is_answer: false, times: Times::default() };
+fn hello_is_padded_to_minimum_size() {
+    let known = FeedDigest::default();
+    let hello = Wire::Hello {
+        origin: Origin { node: NodeId(1), term: 1 },
+        known,
+        is_answer: false,
+        times: ClockReadings::default(),
+    };
     let len = bytes_of(&[hello], 1).len();
     assert!((HELLO_BYTES_MIN..HELLO_BYTES_MIN + 30).contains(&len), "{len}");
 }
 
 #[test]
-fn strangers_and_other_versions_are_named() {
+fn decoder_reports_foreign_protocol_and_version_mismatch() {
     let read = |bytes: &[u8]| Decoder::default().read::<Text, Text>(0, bytes, &mut Vec::new());
     assert_eq!(read(b"GET /"), Err(WireError::Foreign));
     assert_eq!(read(b"Prim"), Ok(()), "the rest may follow");
@@ -313,7 +322,6 @@ fn unknown_frames_are_skipped() {
     assert_eq!(arrived, [Wire::Knows(5)]);
 }
 
-/// Returns a frame of each kind.
 fn one_of_each_kind() -> Vec<Wire> {
     let mut runner = TestRunner::deterministic();
     let mut found: Vec<Wire> = Vec::new();
@@ -326,11 +334,11 @@ fn one_of_each_kind() -> Vec<Wire> {
     found
 }
 
-/// The recorded bytes of a connection keep their meaning (docs/reference/stability.md). `PRIMER_WRITE_GOLDEN=1` records
-/// a new version. If a field gets another name, only the text is edited.
+/// The recorded bytes of a connection must keep decoding to the same frames (docs/reference/stability.md). Set
+/// `PRIMER_WRITE_GOLDEN=1` to record a new version. If a field is renamed, edit only the text file.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the recording is a file")]
-fn the_recorded_frames_are_read() {
+fn golden_frames_decode_unchanged() {
     let [bytes_file, text_file] =
         ["bin", "txt"].map(|ending| format!("{}/tests/golden/v{VERSION}.{ending}", env!("CARGO_MANIFEST_DIR")));
     let is_recording = std::env::var_os("PRIMER_WRITE_GOLDEN").is_some();

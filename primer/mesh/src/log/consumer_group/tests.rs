@@ -1,4 +1,4 @@
-//! One consumer of a group at the head, and at a replica that is cut off.
+//! Tests with a single consumer, at the head and at a partitioned replica.
 
 use super::*;
 use crate::{
@@ -17,16 +17,16 @@ fn log() -> LocalLog {
     log
 }
 
-/// Lets the consumer ask at `now_ms`, and returns the round.
-fn pull(dispatcher: &mut GroupDispatcher<()>, now_ms: u64, verdicts: Vec<Verdict>) -> Round {
+/// Pulls as the consumer at `now_ms` and returns the resulting round.
+fn pull(dispatcher: &mut GroupDispatcher<()>, now_ms: u64, verdicts: Vec<Verdict>) -> DispatchRound {
     let pull = Pull { consumer: CONSUMER, prefetch: 1, verdicts, ..Pull::default() };
     dispatcher.handle_pull(now_ms, pull, Credit { messages: 1, ..Credit::default() }, 0, ());
-    dispatcher.offer(&(0, 0, Bytes::new()), Past::default(), |_| None);
+    dispatcher.offer(&(0, 0, Bytes::new()), ProvisionalHistory::default(), |_| None);
     dispatcher.dispatch(now_ms, false)
 }
 
 #[test]
-fn the_head_commits_before_the_first_delivery_and_gathers_acknowledgements_for_a_second() {
+fn head_commits_before_first_delivery_and_batches_acks() {
     let mut log = log();
     assert_eq!(log.group_entry("export"), Err(fault::NOT_NOW), "only the head dispatches");
     log.is_head = true;
@@ -42,7 +42,7 @@ fn the_head_commits_before_the_first_delivery_and_gathers_acknowledgements_for_a
 }
 
 #[test]
-fn a_replica_dispatches_only_in_an_outage_and_marks_its_records_as_doubtful() {
+fn replica_dispatches_doubtful_records_only_during_outage() {
     let mut log = log();
     let begin = |log: &mut LocalLog| GroupDispatcher::provisional(0, log, "export", &Progress::default(), || 1);
     assert!(begin(&mut log).is_none());

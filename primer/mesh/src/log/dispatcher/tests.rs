@@ -1,4 +1,4 @@
-//! Promises of a dispatcher under random calls, and stories of records that fail.
+//! Property tests of the dispatcher's guarantees, and scenarios with failing records.
 
 use proptest::prelude::*;
 
@@ -10,7 +10,7 @@ const fn credit(messages: u32) -> Option<Credit> {
     Some(Credit { messages, is_adaptive: false, lease_ms: None })
 }
 
-/// Returns a dispatcher with the records below `end`, as far as they fit. Each record is its offset.
+/// Returns a dispatcher holding as many of the records below `end` as fit. Each record's value is its offset.
 fn filled(progress: Progress, end: u64) -> Dispatcher<u64> {
     let mut dispatcher = Dispatcher::new(progress, end);
     dispatcher.set_deliveries_max(3);
@@ -28,10 +28,10 @@ fn dead(dispatcher: &Dispatcher<u64>) -> Vec<(u64, DeadRecordReason, u32)> {
 }
 
 proptest! {
-    /// Consumers acknowledge, give back and leave at random, while dispatchers die and start from the last commit.
+    /// Consumers randomly acknowledge, nack and leave, while dispatchers crash and restart from the last commit.
     #[test]
     #[ignore = "slow"]
-    fn promises_hold(is_at_most_once: bool, steps in prop::collection::vec((0..8_u8, 0..3_u64), 0..200)) {
+    fn delivery_guarantees_hold_under_random_operations(is_at_most_once: bool, steps in prop::collection::vec((0..8_u8, 0..3_u64), 0..200)) {
         let mut stored = Progress { is_at_most_once, is_by_key: true, ..Progress::default() };
         let mut dispatcher = Dispatcher::new(stored.clone(), END);
         let mut held = Vec::new();
@@ -75,9 +75,9 @@ proptest! {
     }
 }
 
-/// Each worker meets a new dispatcher, as after a long pause or a change of the head.
+/// Each worker gets a new dispatcher, as it would after a long pause or a change of head.
 #[test]
-fn a_record_that_crashes_its_consumers_dies_alone() {
+fn only_poison_record_is_dead_lettered() {
     let mut stored = Progress::default();
     let mut crashes = 0;
     loop {
@@ -97,7 +97,7 @@ fn a_record_that_crashes_its_consumers_dies_alone() {
 }
 
 #[test]
-fn a_declined_record_waits_for_a_consumer_that_may_read_it() {
+fn declined_record_waits_for_another_consumer() {
     let mut dispatcher = filled(Progress::default(), 2);
     assert_eq!(dispatch(&mut dispatcher, 1, 1), [0]);
     dispatcher.decline(0, 1, 0);
@@ -108,7 +108,7 @@ fn a_declined_record_waits_for_a_consumer_that_may_read_it() {
 }
 
 #[test]
-fn records_that_all_consumers_decline_do_not_stop_the_group() {
+fn records_declined_by_all_consumers_do_not_block_group() {
     let mut dispatcher = filled(Progress::default(), 2 * WINDOW_RECORDS_MAX as u64);
     for offset in dispatch(&mut dispatcher, 1, u32::MAX) {
         dispatcher.decline(0, 1, offset);
@@ -118,7 +118,7 @@ fn records_that_all_consumers_decline_do_not_stop_the_group() {
 }
 
 #[test]
-fn records_that_the_group_does_not_want_are_passed_over() {
+fn unwanted_records_are_skipped() {
     let mut dispatcher = Dispatcher::new(Progress::default(), 4);
     for offset in 0..4 {
         if offset == 1 { dispatcher.offer(offset, None, 1, offset) } else { dispatcher.skip_to(offset + 1) }

@@ -1,4 +1,4 @@
-//! Tests of the incarnations that one node meets.
+//! Tests for tracking the incarnations that a node sees.
 
 use super::*;
 use crate::copies::placement::Candidate;
@@ -29,7 +29,7 @@ fn look(incarnations: &mut Incarnations, others: &[ObservedMember]) -> Reach {
 }
 
 #[test]
-fn a_disk_that_has_missed_one_of_its_starts_is_outdated() {
+fn disk_missing_known_start_is_outdated() {
     let mut incarnations = incarnations();
     look(&mut incarnations, &[other(OTHER, 1, 2)]);
     assert!(look(&mut incarnations, &[other(OTHER, 2, 3)]).is_whole);
@@ -38,7 +38,7 @@ fn a_disk_that_has_missed_one_of_its_starts_is_outdated() {
 }
 
 #[test]
-fn an_incarnation_ends_with_its_disk_or_its_membership_and_not_by_silence() {
+fn incarnation_ends_on_new_disk_or_departure_but_not_silence() {
     let silent = ObservedMember { is_steady: false, ..other(OTHER, 1, 2) };
     for (others, has_ended) in [(vec![silent], false), (vec![other(21, 0, 3)], true), (Vec::new(), true)] {
         let mut incarnations = incarnations();
@@ -48,7 +48,7 @@ fn an_incarnation_ends_with_its_disk_or_its_membership_and_not_by_silence() {
 }
 
 #[test]
-fn a_joining_node_founds_only_in_company_and_if_it_has_started_first() {
+fn joining_node_founds_only_with_peer_that_started_later() {
     let mut incarnations = incarnations();
     incarnations.own.wants_directory = true;
     assert!(!look(&mut incarnations, &[]).must_found);
@@ -57,7 +57,7 @@ fn a_joining_node_founds_only_in_company_and_if_it_has_started_first() {
 }
 
 #[test]
-fn a_new_member_is_expected_until_it_tells_its_incarnation_or_counts_as_lost() {
+fn new_member_is_expected_until_identified_or_lost() {
     let mut incarnations = incarnations();
     let mut expects = |now_ms, newcomer| {
         let members = [member(1, true, None), newcomer];

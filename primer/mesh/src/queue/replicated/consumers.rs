@@ -1,4 +1,4 @@
-//! Inboxes of consumers, their deliveries, and their answers. A consumer may be at another node than the leader.
+//! Consumer inboxes, deliveries and responses. A consumer may be on a different node than the leader.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -9,72 +9,77 @@ use primer_core::queue::{Attempts, ConsumerId, GroupId, LeaseId, Position, Verdi
 
 use crate::{id::NodeId, queue::wire, session::MessageId};
 
-/// Place in which the host collects the deliveries to one consumer.
+/// Where the host collects the deliveries for one consumer.
 pub trait Inbox<C> {
-    /// Creates the inbox of a proxy.
+    /// Creates an inbox for a proxy consumer.
     fn for_proxy(consumer: &wire::Consumer) -> Self;
-    /// Returns true if the consumer is at another node.
+    /// Returns true if the consumer is on another node.
     fn is_proxy(&self) -> bool;
-    /// Returns true if only one node of the cluster may have such a consumer active in the group.
+    /// Returns true if such a consumer may only be active in the group on one node of the cluster at a time.
     fn is_exclusive(&self) -> bool;
-    /// Takes all deliveries.
+    /// Removes and returns all deliveries.
     fn take(&self) -> VecDeque<Parcel<C>>;
 }
 
-/// Inboxes of all consumers of a queue.
+/// The inboxes of all of a queue's consumers.
 pub type Inboxes<I> = BTreeMap<(GroupId, ConsumerId), Arc<I>>;
 
 /// A message on its way to a consumer.
 #[derive(Debug)]
 pub struct Parcel<C> {
-    /// Lease of the message; `None` in at-most-once groups.
+    /// The message's lease, or `None` in at-most-once groups.
     pub lease: Option<LeaseId>,
-    /// Position at the node that has dispatched the message.
+    /// The position on the node that dispatched the message.
     pub position: Position,
-    /// Earlier deliveries.
+    /// Earlier delivery attempts.
     pub attempts: Attempts,
     /// True if another leader may have delivered the message.
     pub is_doubtful: bool,
     /// The message.
     pub item: C,
-    /// Node that has dispatched the message, unless that is the local node.
-    pub dispatcher: Option<Box<Dispatcher>>,
+    /// The node that dispatched the message, or `None` for the local node.
+    pub dispatcher: Option<Box<RemoteDispatcher>>,
 }
 
-/// Replica at another node that has dispatched a message, with the lease there.
+/// The remote replica that dispatched a message, and the message's lease there.
 #[derive(Debug, Clone, Copy)]
-pub struct Dispatcher {
+pub struct RemoteDispatcher {
     pub(super) node: NodeId,
     pub(super) writer: u64,
     pub(super) lease: u64,
     pub(super) position: u64,
-    /// Identifier of the message in the cluster.
+    /// The message's cluster-wide ID.
     pub message_id: Option<MessageId>,
 }
 
-/// Answer of a consumer to a delivery.
+/// A consumer's response to a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answer {
-    /// The lease ends.
+    /// Ends the lease with a verdict.
     End(Verdict),
-    /// New duration of the lease, in milliseconds; `None` for the usual one.
+    /// Extends the lease to this many milliseconds, or by the default duration if `None`.
     Extend(Option<u64>),
-    /// The consumer has taken a message without a lease.
+    /// The consumer has received a message that has no lease.
     Taken,
 }
 
 impl<C> Parcel<C> {
-    /// Returns the delivery in a dispatch of the replica `writer` at `node`. `item` and `message_id` are from the
+    /// Builds the delivery for a dispatch by the replica `writer` on `node`. `item` and `message_id` come from the
     /// dispatched message.
-    pub fn of_dispatch(
+    pub fn from_dispatch(
         node: NodeId,
         writer: u64,
         dispatch: &wire::Dispatch,
         item: C,
         message_id: Option<MessageId>,
     ) -> Self {
-        let dispatcher =
-            Dispatcher { node, writer, lease: dispatch.lease.unwrap_or(0), position: dispatch.position, message_id };
+        let dispatcher = RemoteDispatcher {
+            node,
+            writer,
+            lease: dispatch.lease.unwrap_or(0),
+            position: dispatch.position,
+            message_id,
+        };
         Self {
             lease: dispatch.lease.map(LeaseId),
             position: Position(dispatch.position),

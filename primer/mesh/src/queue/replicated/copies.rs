@@ -1,4 +1,4 @@
-//! Arguments and results of the calls that send and receive copies of messages.
+//! Argument and result types for sending and receiving message copies.
 
 use primer_core::{
     queue::{GroupId, Position},
@@ -7,42 +7,43 @@ use primer_core::{
 
 use crate::{queue::Changes, session::MessageId};
 
-/// First message that [`ReplicatedQueue::send_copies`](super::ReplicatedQueue::send_copies) could not send.
+/// The first message that [`ReplicatedQueue::send_copies`](super::ReplicatedQueue::send_copies) could not send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unsent {
-    /// The message waits for room on the link, or for a read.
+pub enum UnsentCopy {
+    /// The message is waiting for link capacity or for a read.
     Waiting,
-    /// The message is only in the store. The host may [begin a read](super::ReplicatedQueue::begin_load) there.
+    /// The message is only in the store. The host may [start a read](super::ReplicatedQueue::begin_load) at this
+    /// position.
     Stored(Position),
 }
 
 /// Result of reading one message from the store.
 #[derive(Debug)]
 pub enum Loaded<C> {
-    /// The message.
+    /// The message was read successfully.
     Message(C),
-    /// The disk has failed, and may work later.
+    /// The read failed, but may succeed later.
     Unreadable,
-    /// The record is damaged for good.
+    /// The record is permanently corrupt.
     Damaged,
 }
 
-/// Result of another node's update.
+/// The result of handling another node's update.
 #[derive(Debug)]
-pub struct Received {
-    /// Changes that the host has to [apply](super::ReplicatedQueue::apply).
+pub struct ReceivedUpdate {
+    /// Changes that the host must [apply](super::ReplicatedQueue::apply).
     pub changes: Changes,
-    /// True if the queue exists at the sender, and the sender knows of its last deletion. A queue that the sender is
-    /// about to delete must not come back.
+    /// True if the queue exists on the sender and the sender knows about its last deletion. A queue that the sender is
+    /// about to delete must not be resurrected.
     pub proves_existence: bool,
     /// True if the sender is the leader.
     pub is_from_leader: bool,
 }
 
-/// Message of another node, as far as the decisions need it.
+/// The parts of another node's message that are needed to decide whether to accept it.
 #[derive(Debug, Clone, Copy)]
 pub struct Arrival<'a> {
-    /// Identifier in the cluster.
+    /// The message's cluster-wide ID.
     pub message_id: MessageId,
     /// See [`Replicable::unique_id`](super::Replicable::unique_id).
     pub unique_id: Option<&'a [u8]>,
@@ -50,17 +51,17 @@ pub struct Arrival<'a> {
     pub window_ms: u64,
     /// See [`QueueMessage::delay_ms`](crate::queue::wire::QueueMessage::delay_ms).
     pub delay_ms: u64,
-    /// Due time by the sender's clock.
+    /// The due time according to the sender's clock.
     pub due_at: Option<SteadyTime>,
-    /// Publishing time, in milliseconds since 1970.
+    /// Publish time, in milliseconds since 1970.
     pub published_unix_ms: u64,
 }
 
-/// Terms on which the host adds a message of another node to the queue.
+/// How the host should add another node's message to the queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Admission {
+pub struct CopyAdmission {
     /// Time until the message is due.
     pub delay_ms: u64,
-    /// Groups that have finished the message already.
+    /// Groups that have already finished the message.
     pub finished: Vec<GroupId>,
 }

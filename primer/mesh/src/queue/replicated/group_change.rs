@@ -1,22 +1,22 @@
-//! Changes of consumer groups, which the host has to carry out.
+//! Consumer group changes that the host must apply.
 
 use primer_core::queue::{GroupId, GroupOptions};
 
-/// Change that a merge has made to the queue, and that the host has to follow.
+/// A change that a merge made to the queue, which the host must apply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GroupChange {
-    /// A group is new, and gets all messages.
+    /// A group was added, and receives all messages.
     Added {
-        /// The group.
+        /// The new group's ID.
         group: GroupId,
-        /// Its name.
+        /// The group's name.
         name: String,
-        /// Its options.
+        /// The group's options.
         options: GroupOptions,
     },
-    /// A group is gone, and its consumers end.
+    /// A group was removed, and its consumers are closed.
     Removed {
-        /// The group.
+        /// The removed group's ID.
         group: GroupId,
         /// True if the whole queue was deleted.
         is_deleted: bool,

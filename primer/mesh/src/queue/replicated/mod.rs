@@ -1,15 +1,14 @@
-//! A queue in a cluster: keeps the [`Queue`] of a node and its [`QueueReplica`] equal, and serves the consumers of
-//! other nodes.
+//! A clustered queue. Keeps a node's [`Queue`] and its [`QueueReplica`] in sync, and serves consumers on other nodes.
 //!
-//! The host owns the queue and the inboxes of its consumers, and lends them to each call. Its calls come in this order:
+//! The host owns the queue and its consumers' inboxes, and lends them to each call. It makes its calls in this order:
 //!
 //! 1. Before the queue dispatches: [`follow`](ReplicatedQueue::follow), [`arrange`](ReplicatedQueue::arrange), and
 //!    [`role`](ReplicatedQueue::role).
 //! 2. After it has dispatched: [`handle_events`](ReplicatedQueue::handle_events) and
 //!    [`take_entry`](ReplicatedQueue::take_entry).
-//! 3. For a part of another node: the `handle_*` methods for copies, and then those for consumers.
-//! 4. From time to time: [`elect`](ReplicatedQueue::elect) and [`next_settled`](ReplicatedQueue::next_settled), and for
-//!    each other node [`send_copies`](ReplicatedQueue::send_copies) and
+//! 3. For each part received from another node: the `handle_*` methods for copies, then those for consumers.
+//! 4. Periodically: [`elect`](ReplicatedQueue::elect) and [`next_settled`](ReplicatedQueue::next_settled), and for each
+//!    other node [`send_copies`](ReplicatedQueue::send_copies) and
 //!    [`send_dispatches`](ReplicatedQueue::send_dispatches).
 
 mod consumers;
@@ -25,8 +24,8 @@ use std::{
 use primer_core::{
     commit::Refused,
     queue::{
-        ConsumerId, Content, Credit, EndReason, Event, GroupId, GroupOptions, GroupStats, LeaseId, Left, Mode,
-        Occupancy, Overflow, Position, Queue, Receipt, Role, Stub, Verdict,
+        ConsumerId, Credit, EndReason, Event, GroupId, GroupOptions, GroupStats, LeaseId, Left, Mode, Occupancy,
+        Overflow, Position, Queue, QueueItem, Receipt, Role, Stub, Verdict,
     },
     time::ClusterTime,
 };
@@ -34,11 +33,11 @@ use primer_sets::{Bitmap, RangeSet, RunMap};
 
 use self::group_change::GroupChange;
 pub use self::{
-    consumers::{Answer, Dispatcher, Inbox, Inboxes, Parcel},
-    copies::{Admission, Arrival, Loaded, Received, Unsent},
+    consumers::{Answer, Inbox, Inboxes, Parcel, RemoteDispatcher},
+    copies::{Arrival, CopyAdmission, Loaded, ReceivedUpdate, UnsentCopy},
 };
 use super::{
-    Changes, Leadership, Lookup, QueueReplica, Summary,
+    Changes, Leadership, MessageLookup, QueueReplica, Summary,
     wire::{self, FinishedId, Message as _, Part, QueueMessage, QueueStats, VerdictKind},
 };
 use crate::{
@@ -55,107 +54,109 @@ use crate::{
     session::MessageId,
 };
 
-/// Message of a replicated queue.
-pub trait Replicable: Content {
-    /// Returns the identifier by which the queue detects duplicates.
+/// A message that can be stored in a replicated queue.
+pub trait Replicable: QueueItem {
+    /// Returns the ID that the queue uses for deduplication.
     fn unique_id(&self) -> Option<Box<[u8]>>;
-    /// Returns the publishing time, in milliseconds since 1970.
+    /// Returns the publish time, in milliseconds since 1970.
     fn published_unix_ms(&self) -> u64;
 }
 
-/// Replica as found in the store.
+/// A replica's state as recovered from the store.
 #[derive(Debug, Default)]
-pub struct FoundReplica {
-    /// IDs of the stored messages by position, including the finished ones.
+pub struct RecoveredReplica {
+    /// IDs of the stored messages by position, including finished messages.
     pub message_ids: RunMap<u64, MessageId>,
-    /// Positions of the messages that all groups finished just before the end of the last process.
+    /// Positions of the messages that every group finished just before the previous process exited.
     pub finished: RangeSet,
-    /// Last [`SummaryEntry::value`].
+    /// The last stored [`SummaryEntry::value`].
     pub entry: Box<[u8]>,
 }
 
-/// Summary for the store.
+/// A summary, encoded for the store.
 #[derive(Debug)]
 pub struct SummaryEntry {
-    /// Writer of the messages without a `MessageId` (u64, little-endian), and the encoded [`Summary`].
+    /// The writer of the messages that have no `MessageId` (u64, little-endian), followed by the encoded [`Summary`].
     pub value: Box<[u8]>,
-    /// True if more than the done messages has changed.
+    /// True if anything other than the done messages has changed.
     pub has_new_header: bool,
 }
 
-/// Publisher or command that waits for other nodes.
+/// A publisher or command that is waiting for other nodes.
 #[derive(Debug)]
-pub struct Waiter<W> {
-    /// Value by which the host answers.
+pub struct ReplicationWaiter<W> {
+    /// The value that the host uses to respond.
     pub token: W,
-    /// Number of messages that are counted if copies are missing.
+    /// Number of messages to count as under-replicated if copies are missing.
     pub messages: u64,
     since_ms: u64,
 }
 
-/// End of a wait for copies.
+/// The outcome of waiting for copies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Copied {
+pub enum ReplicationOutcome {
     /// Acknowledge the messages.
     Fully,
     /// Acknowledge the messages, and count them as under-replicated.
     Partly,
-    /// Refuse the messages, because copies are missing.
+    /// Reject the messages because copies are missing.
     Refused,
 }
 
 /// Result of an election.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Election {
-    /// True if the local node has taken the queue over from another leader.
+    /// True if the local node took over the queue from another leader.
     pub is_adopted: bool,
-    /// True if the token of the at-most-once groups has moved. No part may leave before the summary is durable.
+    /// True if the token for at-most-once groups moved. No part may be sent until the summary is durable.
     pub has_token_moved: bool,
-    /// True while at-most-once groups wait for the token.
+    /// True while at-most-once groups are waiting for the token.
     pub awaits_token: bool,
-    /// Silent node with the token, each time that the operator should be told about it.
+    /// The silent node that holds the token. Set whenever the operator should be warned about it.
     pub silent_token_holder: Option<NodeId>,
 }
 
-/// Node that carries out a browse, a purge or a move.
+/// The node that performs a browse, purge or move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Route {
     /// The local node.
     Here,
-    /// The leader.
+    /// The leader, which is another node.
     Leader {
-        /// The leader.
+        /// The leader's node ID.
         node: NodeId,
-        /// True if the local node has all messages, and can step in if the leader is silent.
+        /// True if the local node has all messages and can step in if the leader is silent.
         has_all: bool,
     },
-    /// None: all holders are silent.
+    /// No node, because all holders are silent.
     OutOfReach,
 }
 
-/// State of a queue with messages `C` in its cluster. `W` stands for somebody who waits for other nodes.
+/// The cluster state of a queue with messages of type `C`. `W` identifies a caller that is waiting for other nodes.
 #[derive(Debug)]
 pub struct ReplicatedQueue<C, W> {
     /// Message IDs, rounds and roles.
-    pub replica: QueueReplica<Waiter<W>>,
+    pub replica: QueueReplica<ReplicationWaiter<W>>,
     name: Arc<str>,
     view: Arc<View>,
-    /// Number of holders for which the replica is placed.
+    /// Number of holders that the replica was last placed with.
     holders: usize,
-    /// Writer of the messages stored without a `MessageId`. The number of such a message is its position plus 1.
+    /// The writer of messages that were stored without a `MessageId`. Each such message is numbered by its position
+    /// plus 1.
     first_writer: u64,
-    peers: BTreeMap<NodeId, Peer<C>>,
+    peers: BTreeMap<NodeId, PeerReplica<C>>,
     /// Positions of messages whose transactions are still open.
     withheld: BTreeSet<u64>,
-    /// Messages on their way to another queue, by position and by the group that has given up.
+    /// Messages being moved to another queue, keyed by position and by the group that gave up on them.
     moving: BTreeMap<(u64, Option<String>), MessageId>,
-    /// Messages of other nodes with the identifier of a held message, by its position. All end with the held message.
+    /// Other nodes' messages that share a held message's deduplication ID, keyed by its position. They all complete
+    /// together with the held message.
     duplicates: BTreeMap<u64, BTreeSet<MessageId>>,
-    /// Leader for which proxies and standby were last arranged; `None` after a change of consumers, groups or nodes.
+    /// The leader for which proxies and standby were last arranged. `None` after consumers, groups or nodes change.
     arranged: Option<Leadership>,
-    /// True once all nodes in the view have told their state and their consumers, for the first time since the start.
+    /// Set the first time after startup that all nodes in the view have reported their state and consumers.
     is_informed: bool,
-    /// Leader at the last election.
+    /// The leader as of the last election.
     last_leader: Option<NodeId>,
     /// Time of the next warning about groups waiting for the token holder.
     warn_at_ms: u64,
@@ -163,21 +164,22 @@ pub struct ReplicatedQueue<C, W> {
     store_at_ms: u64,
     /// Encoded header of the last stored summary.
     stored_header: Vec<u8>,
-    /// True if a message was lost here, so that a known identifier does not prove that its message was handled.
+    /// True if a message was lost on this node, in which case a known deduplication ID does not prove that its message
+    /// was handled.
     has_lost: bool,
 }
 
 impl<C: Replicable, W> ReplicatedQueue<C, W> {
-    /// Gives the messages of a queue their IDs. Also returns the stored summary, which the host has to merge.
+    /// Assigns IDs to a queue's messages. Also returns the stored summary, which the host must merge.
     ///
     /// # Panics
-    /// Panics if `writer` is even. The number below it is the writer of the messages from before the cluster.
+    /// Panics if `writer` is even. `writer - 1` is reserved for messages that predate the cluster.
     pub fn new(
         name: Arc<str>,
         writer: u64,
         view: Arc<View>,
         queue: &mut Queue<C>,
-        found: &FoundReplica,
+        found: &RecoveredReplica,
     ) -> (Self, Summary) {
         assert!(writer % 2 == 1, "no other replica has the writer below this one");
         let (first_writer, stored) = match found.entry.split_first_chunk() {
@@ -202,11 +204,11 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
             stored_header: Vec::new(),
             has_lost: false,
         };
-        replicated.number_messages(queue, found);
+        replicated.assign_message_ids(queue, found);
         (replicated, Summary::decode(stored).unwrap_or_default())
     }
 
-    /// Chooses the holders anew, from another view or in another number.
+    /// Chooses the holders again after the view or the number of holders has changed.
     pub fn place(&mut self, now_ms: u64, view: Arc<View>, holders: usize) {
         self.replica.place(now_ms, &view, &self.name, holders);
         self.view = view;
@@ -214,60 +216,66 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         self.arranged = None;
     }
 
-    /// Takes over the present view, and notes a cut.
+    /// Updates the replica to the current view and records any partition.
     pub fn follow(&mut self, now_ms: u64, membership: &Membership, holders: usize) {
         if !Arc::ptr_eq(membership.queues(), &self.view) || holders != self.holders {
             self.place(now_ms, Arc::clone(membership.queues()), holders);
         }
-        self.replica.note_cut(now_ms, membership.absent_dispatchers());
+        self.replica.record_partition(now_ms, membership.absent_dispatchers());
     }
 
-    /// Returns the ID for a message of a local publisher.
+    /// Returns the ID for the next locally published message.
     ///
     /// # Errors
-    /// Too few nodes answer for [`UnderReplicated::Reject`].
+    /// Fails under [`UnderReplicated::Reject`] if too few nodes are responsive.
     pub fn next_message_id(&self, redundancy: Redundancy) -> Result<MessageId, Refused> {
         let is_refused =
             redundancy.under_replicated == UnderReplicated::Reject && self.view.nodes.len() < redundancy.copies;
         if is_refused { Err(Refused::TooFewCopies) } else { Ok(self.replica.next_message_id()) }
     }
 
-    /// Keeps a message from other nodes while its transaction is open.
+    /// Withholds a message from other nodes while its transaction is open.
     pub fn withhold(&mut self, position: u64) {
         self.withheld.insert(position);
     }
 
-    /// Lets other nodes have a [withheld](Self::withhold) message.
+    /// Allows a [withheld](Self::withhold) message to be sent to other nodes.
     pub fn release(&mut self, position: u64) {
         if self.withheld.remove(&position) {
             self.replica.rewind(position);
         }
     }
 
-    /// Waits until the messages so far have their copies. The last `messages` are counted if copies are missing.
+    /// Registers a waiter that completes once all messages so far are replicated. If copies are missing, the last
+    /// `messages` are counted as under-replicated.
     pub fn await_copies(&mut self, now_ms: u64, token: W, messages: u64) {
-        self.replica.await_copies(Waiter { token, messages, since_ms: now_ms });
+        self.replica.await_copies(ReplicationWaiter { token, messages, since_ms: now_ms });
     }
 
-    /// Waits until all reachable nodes know the groups and the done messages.
+    /// Registers a waiter that completes once all reachable nodes know the groups and the done messages.
     pub fn await_summary(&mut self, now_ms: u64, token: W) {
-        self.replica.await_summary(Waiter { token, messages: 0, since_ms: now_ms });
+        self.replica.await_summary(ReplicationWaiter { token, messages: 0, since_ms: now_ms });
     }
 
-    /// Returns the next waiter that gets its answer.
-    pub fn next_settled(&mut self, now_ms: u64, redundancy: Redundancy) -> Option<(Waiter<W>, Copied)> {
+    /// Returns the next waiter that is ready for a response.
+    pub fn next_settled(
+        &mut self,
+        now_ms: u64,
+        redundancy: Redundancy,
+    ) -> Option<(ReplicationWaiter<W>, ReplicationOutcome)> {
         let Redundancy { copies, under_replicated: short, .. } = redundancy;
         let (waiter, is_under_replicated) =
             self.replica.take_settled(now_ms, &self.view, copies, short == UnderReplicated::Wait)?;
         let copied = match short {
-            _ if !is_under_replicated => Copied::Fully,
-            UnderReplicated::Reject => Copied::Refused,
-            UnderReplicated::Accept | UnderReplicated::Wait => Copied::Partly,
+            _ if !is_under_replicated => ReplicationOutcome::Fully,
+            UnderReplicated::Reject => ReplicationOutcome::Refused,
+            UnderReplicated::Accept | UnderReplicated::Wait => ReplicationOutcome::Partly,
         };
         Some((waiter, copied))
     }
 
-    /// Returns a changed summary for the store, if `is_urgent` or after a pause. Returns `None` unless `is_stored`.
+    /// Returns the summary to persist if it has changed. Rate-limited unless `is_urgent` is set. Always returns `None`
+    /// if `is_stored` is false.
     pub fn take_entry(&mut self, now_ms: u64, is_urgent: bool, is_stored: bool) -> Option<SummaryEntry> {
         if !is_urgent && now_ms < self.store_at_ms {
             return None;
@@ -286,40 +294,40 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         Some(SummaryEntry { value, has_new_header })
     }
 
-    /// Returns the nodes for which a publisher has waited for seconds. The congestion window keeps the answers of a
-    /// full link prompt, so only the publishers show that the link is slow.
+    /// Returns the nodes that a publisher has been waiting on for seconds. The congestion window keeps responses prompt
+    /// even on a saturated link, so waiting publishers are the only sign that the link is slow.
     pub fn slow_nodes(&self, now_ms: u64) -> impl Iterator<Item = NodeId> {
         let late = self.replica.oldest_wait(now_ms).filter(|(waiter, _)| now_ms >= waiter.since_ms + SLOW_MS);
         late.into_iter().flat_map(|(_, nodes)| nodes)
     }
 
-    /// Returns the view for which the replica is placed.
+    /// Returns the view that the replica was last placed with.
     #[must_use]
     pub const fn view(&self) -> &Arc<View> {
         &self.view
     }
 
-    /// Returns the writer of the local replica.
+    /// Returns the local replica's writer ID.
     #[must_use]
     pub const fn writer(&self) -> u64 {
         self.replica.next_message_id().writer
     }
 
-    /// Returns true if the local node gets all messages.
+    /// Returns true if the local node receives all messages.
     #[must_use]
     pub fn is_holder(&self) -> bool {
         self.replica.is_holder(self.view.own)
     }
 
-    /// Returns true if the local node has to take copies on a disk that is nearly full: it is the leader, and no other
-    /// node has room to take over. An eviction at the leader ends the messages at all nodes.
+    /// Returns true if the local node must accept copies even on a nearly full disk, because it is the leader and no
+    /// other node has space to take over. An eviction on the leader removes the messages from all nodes.
     #[must_use]
     pub fn is_last_resort(&self) -> bool {
-        let mut others = self.view.staying().filter(|one| one.node != self.view.own);
-        self.is_leader() && others.all(|one| one.is_full || one.is_program)
+        let mut others = self.view.staying().filter(|candidate| candidate.node != self.view.own);
+        self.is_leader() && others.all(|candidate| candidate.is_full || candidate.is_program)
     }
 
-    fn number_messages(&mut self, queue: &mut Queue<C>, found: &FoundReplica) {
+    fn assign_message_ids(&mut self, queue: &mut Queue<C>, found: &RecoveredReplica) {
         let held = queue.all_positions();
         let numbered: RangeSet = found.message_ids.lanes().map(|(_, lane)| lane.keys().clone()).collect();
         let mut unnumbered = held.clone();
@@ -340,9 +348,9 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     }
 }
 
-/// Roles of the local node for a queue: whether it dispatches, whom it asks, and whether it may stop.
+/// The local node's roles for a queue: whether it dispatches, which node it queries, and whether it may stop.
 impl<C: Replicable, W> ReplicatedQueue<C, W> {
-    /// Moves leader and token. `is_removed` returns true for a node that has gone for good.
+    /// Updates the leader and the token holder. `is_removed` returns true for a node that has been permanently removed.
     pub fn elect(&mut self, now_ms: u64, queue: &Queue<C>, is_removed: impl Fn(NodeId) -> bool) -> Election {
         self.replica.elect(now_ms, &self.view, &self.name, self.has_leases(queue));
         let last_leader = std::mem::replace(&mut self.last_leader, self.replica.summary().leader.holder());
@@ -356,24 +364,28 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         Election { is_adopted, has_token_moved, awaits_token, silent_token_holder }
     }
 
-    /// Returns the unreachable node that has the token, if the queue has at-most-once groups.
+    /// Returns the unreachable node that holds the token, if the queue has at-most-once groups.
     #[must_use]
     pub fn stalled_by(&self, queue: &Queue<C>) -> Option<NodeId> {
         let token_holder = self.replica.summary().token_holder.holder()?;
         (self.view.get(token_holder).is_none() && has_at_most_once_group(queue)).then_some(token_holder)
     }
 
-    /// Returns true if a node that stays has the messages up to a position.
+    /// Returns true if a non-draining node has the messages up to `position`.
     ///
-    /// A draining node also waits for the holder that replaces it, or the queue would be left with one copy less.
+    /// A draining node also waits for its replacement holder, or the queue would be left one copy short.
     pub fn check_copies(&self, position: u64) -> bool {
-        let is_safe = self.view.nodes.iter().any(|one| !one.is_draining && self.replica.is_copied(one.node, position));
+        let is_safe = self
+            .view
+            .nodes
+            .iter()
+            .any(|candidate| !candidate.is_draining && self.replica.is_copied(candidate.node, position));
         let is_draining = self.view.get(self.view.own).is_some_and(|own| own.is_draining);
         let awaits_successor = is_draining && self.replica.is_filling_chosen(&self.view, position);
         is_safe && !awaits_successor
     }
 
-    /// Returns the role in which the queue dispatches, if the view can be trusted.
+    /// Returns the role in which the queue dispatches, assuming that the view can be trusted.
     #[must_use]
     pub fn role(&self, now_ms: u64) -> Role {
         self.replica.role(now_ms, self.view.own)
@@ -385,18 +397,18 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         self.replica.summary().leader.holder() == Some(self.view.own)
     }
 
-    /// Returns true if the local node is the leader or has the token, and so has to hand the queue over before it
+    /// Returns true if the local node is the leader or holds the token, and so must hand over the queue before it
     /// stops.
     #[must_use]
     pub fn has_role(&self) -> bool {
         self.is_leader() || self.is_token_holder()
     }
 
-    /// Returns the node that carries out an operation on all messages.
+    /// Returns the node that should perform an operation on all messages.
     #[must_use]
     pub fn route(&self, membership: &Membership) -> Route {
-        // Other nodes may have taken the places of the holders, one after the other.
-        if !self.reaches_holder(membership) && !self.replica.has_backlog_within_reach() {
+        // Other nodes may have replaced the holders one by one.
+        if !self.reaches_holder(membership) && !self.replica.is_backlog_reachable() {
             return Route::OutOfReach;
         }
         let has_all = self.is_holder() && self.replica.inventory().is_none() && !self.replica.is_behind();
@@ -408,13 +420,13 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         self.replica.summary().leader.holder().is_some_and(|leader| self.view.get(leader).is_some())
     }
 
-    /// Returns false while all nodes are silent that should hold the queue. They may have messages that nobody here
-    /// knows of.
+    /// Returns false while all nodes that should hold the queue are silent. They may have messages that no reachable
+    /// node knows about.
     fn reaches_holder(&self, membership: &Membership) -> bool {
         membership.reaches_holder(&self.name, self.holders)
     }
 
-    /// Returns true while consumers hold messages that the local node has dispatched, or messages move to another
+    /// Returns true while consumers hold messages dispatched by the local node, or messages are being moved to another
     /// queue.
     fn has_leases(&self, queue: &Queue<C>) -> bool {
         !self.moving.is_empty() || queue.groups().any(|(group, ..)| queue.group_stats(group).leased > 0)
@@ -425,9 +437,9 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     }
 }
 
-/// Events of the queue go to the replica, and the merges of the replica go to the queue.
+/// Passing queue events to the replica, and applying the replica's merges to the queue.
 impl<C: Replicable, W> ReplicatedQueue<C, W> {
-    /// Passes the ends of messages to the replica. `awaits_store` is true if publishers learn of a failed commit.
+    /// Passes message completions to the replica. `awaits_store` is true if publishers are notified of a failed commit.
     pub fn handle_events(&mut self, now_ms: u64, queue: &Queue<C>, events: &[Event<C>], awaits_store: bool) {
         for event in events {
             match event {
@@ -458,7 +470,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         }
     }
 
-    /// Applies the result of a merge to the queue. `read_options` decodes what [`add_group`](Self::add_group) got.
+    /// Applies the result of a merge to the queue. `read_options` decodes the options that
+    /// [`add_group`](Self::add_group) encoded.
     pub fn apply(
         &mut self,
         queue: &mut Queue<C>,
@@ -478,7 +491,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         }
         if !made.is_empty() {
             queue.drop_finished();
-            self.change_consumers();
+            self.mark_consumers_changed();
         }
         for (name, finished) in &changes.finished {
             let Some(group) = queue.group_named(name) else { continue };
@@ -496,7 +509,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         made
     }
 
-    /// Creates a group of the queue at all nodes, without the messages that the group does not get here.
+    /// Creates one of the queue's groups on all nodes, excluding the messages that the group does not receive here.
     pub fn add_group(
         &mut self,
         now: ClusterTime,
@@ -511,53 +524,53 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         }
     }
 
-    /// Records that a message has left for another queue. Other nodes keep the message until the move is safe.
+    /// Records that a message is being moved to another queue. Other nodes keep the message until the move is safe.
     pub fn begin_move(&mut self, position: u64) {
         self.moving.extend(self.replica.remove(position).map(|message_id| ((position, None), message_id)));
     }
 
-    /// Ends a message at all nodes, because the wait for the copies in its new queue is over. The end is hidden if the
-    /// node `is_under_replicated`.
+    /// Completes a moved message on all nodes once the wait for its copies in the new queue is over. The completion is
+    /// hidden if `is_under_replicated` is set.
     pub fn end_move(&mut self, position: u64, is_under_replicated: bool) {
         let moved: Vec<_> = self.moving.extract_if((position, None)..(position + 1, None), |_, _| true).collect();
         for ((_, group), message_id) in moved {
             self.replica.finish(message_id, group.as_deref());
             if is_under_replicated {
-                self.hide_end_of(position, message_id);
+                self.hide_completion_with_duplicates(position, message_id);
             }
         }
         if self.replica.message_id_at(position).is_none() {
-            self.end_duplicates(position);
+            self.finish_duplicates(position);
         }
     }
 
-    /// Lets other nodes keep a message that is about to be acknowledged, until its results have their copies.
-    pub fn hide_end(&mut self, position: u64) {
+    /// Makes other nodes keep a message that is about to be acknowledged until its results have been replicated.
+    pub fn hide_completion(&mut self, position: u64) {
         if let Some(message_id) = self.replica.message_id_at(position) {
-            self.hide_end_of(position, message_id);
+            self.hide_completion_with_duplicates(position, message_id);
         }
     }
 
-    /// Reveals the hidden ends when their time is over. The host calls this before it sends updates.
-    /// `is_under_replicated` is true while the node is short of copies for any message.
-    pub fn review_hidden_ends(&mut self, now_ms: u64, queue: &Queue<C>, is_under_replicated: bool) {
-        // The next leader has to know all that an at-most-once group has had.
+    /// Reveals hidden completions once their time is up. The host calls this before sending updates.
+    /// `is_under_replicated` is true while any message on the node is short of copies.
+    pub fn review_hidden_completions(&mut self, now_ms: u64, queue: &Queue<C>, is_under_replicated: bool) {
+        // The next leader must know about every message that an at-most-once group has received.
         let are_needed = is_under_replicated && !has_at_most_once_group(queue);
-        // Other nodes count these messages against the watermark, and would refuse their publishers.
+        // Other nodes count these messages against the watermark, and would reject their own publishers.
         let terms = queue.terms();
         let messages_max = if terms.overflow == Overflow::Reject { terms.messages_max / 4 } else { usize::MAX };
-        self.replica.review_hidden_ends(now_ms, are_needed, messages_max);
+        self.replica.review_hidden_completions(now_ms, are_needed, messages_max);
     }
 
-    /// Hides the end of a message and of its duplicates, which other nodes may hold in its place.
-    fn hide_end_of(&mut self, position: u64, message_id: MessageId) {
-        self.replica.hide_end(message_id);
+    /// Hides the completion of a message and of its duplicates, which other nodes may hold in its place.
+    fn hide_completion_with_duplicates(&mut self, position: u64, message_id: MessageId) {
+        self.replica.hide_completion(message_id);
         for duplicate in self.duplicates.get(&position).into_iter().flatten() {
-            self.replica.hide_end(*duplicate);
+            self.replica.hide_completion(*duplicate);
         }
     }
 
-    /// Decides whether a message that has left the queue ends at all nodes, or only here.
+    /// Decides whether a message that has left the queue is removed on all nodes or only on this one.
     fn on_gone(
         &mut self,
         now_ms: u64,
@@ -569,18 +582,18 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     ) {
         let is_own =
             self.replica.message_id_at(position.0).is_some_and(|message_id| message_id.writer == self.writer());
-        // Other nodes remember an identifier, and would take the publisher's next attempt for a duplicate.
+        // Other nodes remember the deduplication ID, and would mistake the publisher's retry for a duplicate.
         let is_refused = self.withheld.remove(&position.0) || is_own && id.is_none() && awaits_store;
-        match self.extent_of(queue, fate) {
-            Extent::Lost => self.lose(now_ms, position.0),
-            Extent::Everywhere if fate == EndReason::Void && !is_refused => self.lose(now_ms, position.0),
-            Extent::Here => {
+        match self.removal_scope(queue, fate) {
+            RemovalScope::Lost => self.lose(now_ms, position.0),
+            RemovalScope::Everywhere if fate == EndReason::Void && !is_refused => self.lose(now_ms, position.0),
+            RemovalScope::Here => {
                 self.duplicates.remove(&position.0);
                 if let Some(message_id) = self.replica.remove(position.0) {
-                    self.replica.unsee(message_id);
+                    self.replica.mark_unseen(message_id);
                 }
             }
-            Extent::Everywhere => {
+            RemovalScope::Everywhere => {
                 let window_ms = queue.window_left_ms(now_ms, id, position);
                 self.finish(position.0, id.filter(|_| fate == EndReason::Acked), window_ms);
             }
@@ -594,32 +607,32 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         let duplicates: Vec<_> =
             self.duplicates.extract_if(bounds, |position, _| positions.contains(*position)).collect();
         let mut message_ids = self.replica.remove_all(positions);
-        match self.extent_of(queue, fate) {
-            Extent::Everywhere => {
+        match self.removal_scope(queue, fate) {
+            RemovalScope::Everywhere => {
                 duplicates.into_iter().flat_map(|(_, all)| all).for_each(|duplicate| message_ids.insert(duplicate));
                 self.replica.finish_all(&message_ids, None);
             }
-            Extent::Here => self.replica.unsee_all(&message_ids),
-            Extent::Lost => {
+            RemovalScope::Here => self.replica.mark_all_unseen(&message_ids),
+            RemovalScope::Lost => {
                 self.has_lost = true;
-                self.replica.unsee_all(&message_ids);
+                self.replica.mark_all_unseen(&message_ids);
                 self.replica.refuse(now_ms);
             }
         }
     }
 
-    fn extent_of(&self, queue: &Queue<C>, fate: EndReason) -> Extent {
+    fn removal_scope(&self, queue: &Queue<C>, fate: EndReason) -> RemovalScope {
         match fate {
-            EndReason::Lost => Extent::Lost,
-            EndReason::Evicted if !self.is_leader() => Extent::Lost,
+            EndReason::Lost => RemovalScope::Lost,
+            EndReason::Evicted if !self.is_leader() => RemovalScope::Lost,
             // The local clock may have jumped while the node was off.
-            EndReason::Expired if queue.role() == Role::Follower => Extent::Here,
-            _ => Extent::Everywhere,
+            EndReason::Expired if queue.role() == Role::Follower => RemovalScope::Here,
+            _ => RemovalScope::Everywhere,
         }
     }
 
     fn finish(&mut self, position: u64, id: Option<&[u8]>, window_ms: u64) {
-        self.end_duplicates(position);
+        self.finish_duplicates(position);
         let Some(message_id) = self.replica.remove(position) else { return };
         self.replica.finish(message_id, None);
         for node in self.view.others().filter(|_| window_ms > 0) {
@@ -636,7 +649,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         }
     }
 
-    fn end_duplicates(&mut self, position: u64) {
+    fn finish_duplicates(&mut self, position: u64) {
         for message_id in self.duplicates.remove(&position).into_iter().flatten() {
             self.replica.finish(message_id, None);
         }
@@ -659,9 +672,9 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     }
 }
 
-/// Copies of messages: which ones another node gets next, and which ones of another node the local queue takes.
+/// Message copies: which ones to send to another node next, and which incoming ones the local queue accepts.
 impl<C: Replicable, W> ReplicatedQueue<C, W> {
-    /// Adds the next update for a node to `part`, with about `room` bytes of messages.
+    /// Adds the next update for a node to `part`, with up to about `room` bytes of messages.
     pub fn send_copies(
         &mut self,
         now_ms: u64,
@@ -670,13 +683,13 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         mut room: usize,
         part: &mut Part,
         mut encode: impl FnMut(&C, Option<MessageId>) -> QueueMessage,
-    ) -> Option<Unsent> {
+    ) -> Option<UnsentCopy> {
         let peer = self.peers.entry(to).or_default();
         let stream = &mut peer.copies;
         let mut waiting = None;
         part.update = self.replica.poll(now_ms, to, |position, message_id| {
             if self.withheld.contains(&position) {
-                return Lookup::Withheld;
+                return MessageLookup::Withheld;
             }
             let queued = queue.get(Position(position));
             let message = match &queued {
@@ -685,30 +698,30 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
             };
             let Some(message) = message.filter(|_| room > 0) else {
                 waiting = Some(position);
-                return Lookup::Later;
+                return MessageLookup::Later;
             };
             let window_ms = queue.window_left_ms(now_ms, message.unique_id().as_deref(), Position(position));
             let copy = QueueMessage { window_ms, ..encode(message, Some(message_id)) };
             let bytes = copy.note.len() + copy.content.len();
             part.copies.push(copy);
             room = room.saturating_sub(bytes);
-            Lookup::Sent(bytes)
+            MessageLookup::Sent(bytes)
         });
-        // A node that knows the identifier of a finished message ends each copy that it gets.
-        if part.update.is_some() && !self.replica.hides_ends() {
+        // A node that knows a finished message's deduplication ID completes every copy of it that it receives.
+        if part.update.is_some() && !self.replica.hides_completions() {
             part.finished_ids = std::mem::take(&mut peer.finished_ids);
         }
         if !stream.is_loading && waiting.and_then(|position| stream.loaded(position)).is_none() {
             stream.page = None;
         }
         let may_load = room > 0 && !stream.is_loading && now_ms >= stream.load_at_ms;
-        waiting.map(|position| if may_load { Unsent::Stored(Position(position)) } else { Unsent::Waiting })
+        waiting.map(|position| if may_load { UnsentCopy::Stored(Position(position)) } else { UnsentCopy::Waiting })
     }
 
-    /// Returns the messages that the host has to read for a node, and then pass to [`end_load`](Self::end_load).
+    /// Returns the messages that the host must read for a node and then pass to [`end_load`](Self::end_load).
     ///
     /// # Panics
-    /// Panics if a read for that node is under way.
+    /// Panics if a read for that node is already in progress.
     pub fn begin_load(&mut self, queue: &Queue<C>, to: NodeId, from: Position) -> Vec<Stub> {
         let stream = &mut self.peers.entry(to).or_default().copies;
         assert!(!stream.is_loading, "each node has one read at a time");
@@ -716,8 +729,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         stream.page.get_or_insert_default();
         let mut stubs = Vec::new();
         let mut bytes = 0;
-        for one in queue.peek(from, false, PAGE_MESSAGES_MAX) {
-            if let Left::Stub(stub) = one.left
+        for peeked in queue.peek(from, false, PAGE_MESSAGES_MAX) {
+            if let Left::Stub(stub) = peeked.left
                 && bytes < PAGE_BYTES_MAX
             {
                 bytes += stub.cost as usize;
@@ -727,7 +740,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         stubs
     }
 
-    /// Takes the messages of a read.
+    /// Handles the messages returned by a read.
     pub fn end_load(
         &mut self,
         now_ms: u64,
@@ -737,7 +750,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     ) {
         let Some(stream) = self.peers.get_mut(&to).map(|peer| &mut peer.copies) else { return };
         stream.is_loading = false;
-        // Only the record shows that a stored message has expired. The peer would get it with a TTL of 0, and deliver it.
+        // Only the record itself shows that a stored message has expired. The peer would receive it with a TTL of 0 and
+        // deliver it.
         let mut expired = RangeSet::new();
         for (position, result) in loaded {
             match result {
@@ -754,16 +768,16 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         queue.evict(&expired, &RangeSet::new());
     }
 
-    /// Carries out the update of a part; `None` if the part has none.
-    pub fn handle_update(&mut self, now_ms: u64, from: NodeId, part: &Part) -> Option<Received> {
+    /// Applies a part's update, or returns `None` if it has none.
+    pub fn handle_update(&mut self, now_ms: u64, from: NodeId, part: &Part) -> Option<ReceivedUpdate> {
         let update = part.update.as_ref()?;
         let changes = self.replica.handle(now_ms, from, part.writer, update);
         let summary = self.replica.summary();
         let proves_existence = part.exists && update.summary.deleted_cluster_ms == summary.deleted_cluster_ms;
-        Some(Received { changes, proves_existence, is_from_leader: summary.leader.holder() == Some(from) })
+        Some(ReceivedUpdate { changes, proves_existence, is_from_leader: summary.leader.holder() == Some(from) })
     }
 
-    /// Lets the queue remember the identifiers of messages that it may never have had.
+    /// Adds deduplication IDs to the queue for messages that it may never have received.
     pub fn handle_finished_ids(now_ms: u64, queue: &mut Queue<C>, ids: &[FinishedId]) {
         for FinishedId { id, window_ms } in ids {
             if queue.known(now_ms, id).is_none() {
@@ -772,14 +786,14 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         }
     }
 
-    /// Decides about a message of another node. Returns `None` if the queue does not need it.
+    /// Decides whether to accept another node's message. Returns `None` if the queue does not need it.
     pub fn handle_copy(
         &mut self,
         now_ms: u64,
         queue: &mut Queue<C>,
         from: NodeId,
         arrival: &Arrival<'_>,
-    ) -> Option<Admission> {
+    ) -> Option<CopyAdmission> {
         let message_id = arrival.message_id;
         let is_known = self.replica.has_seen(message_id) || self.replica.position_of(message_id).is_some();
         if is_known || self.absorb_duplicate(now_ms, queue, arrival) {
@@ -787,35 +801,36 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         }
         let delay_ms = self.peers.entry(from).or_default().copies.delay_ms(now_ms, arrival);
         let finished = queue.groups().filter(|(_, name, _)| self.replica.is_done(message_id, Some(name)));
-        Some(Admission { delay_ms, finished: finished.map(|(group, ..)| group).collect() })
+        Some(CopyAdmission { delay_ms, finished: finished.map(|(group, ..)| group).collect() })
     }
 
-    /// Drops the copies of other nodes' messages, once the local node is no holder and the holders have stored them.
-    /// Returns their number.
+    /// Drops the copies of other nodes' messages once the local node is no longer a holder and the holders have stored
+    /// them. Returns the number dropped.
     pub fn drop_surplus(&mut self, now_ms: u64, queue: &mut Queue<C>) -> usize {
         let surplus = self.replica.take_surplus(now_ms, self.has_leases(queue));
         if !surplus.is_empty() {
-            // The duplicates of these messages must not end with them.
+            // The duplicates of these messages must not be completed along with them.
             self.duplicates.retain(|original, _| !surplus.contains(*original));
             queue.give_away(&surplus);
         }
         surplus.len() as usize
     }
 
-    /// Returns true while a page from the store takes memory for a node, or is about to.
+    /// Returns true while a page read from the store for `node` is in memory or being loaded.
     #[must_use]
     pub fn has_page(&self, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.copies.page.is_some())
     }
 
-    /// Returns true if a message has the identifier of another one, and needs no place in the queue.
+    /// Returns true if a message has the same deduplication ID as another one, and so does not need to be enqueued.
     ///
-    /// Two nodes can accept messages with one identifier, and each keeps the one that it got first. The duplicate ends
-    /// only with that original: if it ended at once, the nodes would end each other's message and lose both. An
-    /// original that has left the queue ends the duplicate, unless this node may have lost the original undelivered.
+    /// Two nodes can accept messages with the same ID, and each keeps the one it received first. The duplicate only
+    /// completes together with that original; if it completed immediately, each node would complete the other's message
+    /// and both would be lost. If the original has already left the queue, the duplicate is completed, unless this node
+    /// may have lost the original before it was delivered.
     fn absorb_duplicate(&mut self, now_ms: u64, queue: &mut Queue<C>, arrival: &Arrival<'_>) -> bool {
         let Arrival { message_id, unique_id: Some(id), window_ms, .. } = *arrival else { return false };
-        // A known duplicate is sent again in each round, also after the window of its identifier.
+        // A known duplicate is resent in every round, even after its deduplication window has passed.
         if window_ms == 0 && self.duplicates.values().any(|duplicates| duplicates.contains(&message_id)) {
             return true;
         }
@@ -835,23 +850,23 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     }
 }
 
-/// Consumers at other nodes. Every replica has a proxy for each such consumer. The leader sends the deliveries of a
-/// proxy to the consumer's node, and gets the verdicts back.
+/// Consumers on other nodes. Every replica has a proxy for each remote consumer. The leader sends a proxy's deliveries
+/// to the consumer's node and receives the verdicts in return.
 impl<C: Replicable, W> ReplicatedQueue<C, W> {
-    /// Records that a local consumer has come, has gone, or has another credit.
-    pub fn change_consumers(&mut self) {
+    /// Records that a local consumer was added or removed, or that its credit changed.
+    pub fn mark_consumers_changed(&mut self) {
         self.arranged = None;
         for peer in self.peers.values_mut() {
             peer.consumers.has_own_list = false;
         }
     }
 
-    /// Attaches and detaches proxies. Puts consumers on standby whose node is silent, or whose exclusive group is
-    /// served by another node: by the leader if possible, and otherwise by the lowest node.
+    /// Attaches and detaches proxies. Puts a consumer on standby if its node is silent or if its exclusive group is
+    /// served by another node, which is the leader if possible and otherwise the node with the lowest ID.
     ///
-    /// Every replica ranks the same consumers by the same rule, so nodes that hear each other choose one node without a
-    /// vote. A silent node keeps its rank until it is lost, so a short stall moves no work. Each side of a partition
-    /// then chooses its own node: exclusive work must tolerate running twice.
+    /// Every replica ranks the same consumers by the same rule, so connected nodes pick the same node without a vote. A
+    /// silent node keeps its rank until it is lost, so a brief stall does not move any work. After that, each side of a
+    /// partition picks its own node, so exclusive work must tolerate running twice.
     pub fn arrange<I: Inbox<C>>(&mut self, now_ms: u64, queue: &mut Queue<C>, inboxes: &mut Inboxes<I>) {
         let leader = self.replica.summary().leader;
         if self.arranged.replace(leader) == Some(leader) {
@@ -874,7 +889,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         }
     }
 
-    /// Detaches all proxies, because the queue ceases to be replicated.
+    /// Detaches all proxies when the queue stops being replicated.
     pub fn detach_proxies<I: Inbox<C>>(&mut self, now_ms: u64, queue: &mut Queue<C>, inboxes: &mut Inboxes<I>) {
         for peer in self.peers.values_mut() {
             peer.consumers.listed.clear();
@@ -883,9 +898,9 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         self.arrange(now_ms, queue, inboxes);
     }
 
-    /// Returns true if the standby of local consumers can be trusted. `latest` is the view of the cluster.
+    /// Returns true if the local consumers' standby state can be trusted. `latest` is the current cluster view.
     pub fn knows_consumers(&mut self, now_ms: u64, latest: &Arc<View>) -> bool {
-        // Only after a start: a later round must not interrupt the node that is at work.
+        // This only applies after startup. A later round must not interrupt the active node.
         self.is_informed = self.is_informed
             || self.replica.is_agreed(now_ms)
                 && self.arranged == Some(self.replica.summary().leader)
@@ -893,8 +908,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         self.is_informed && self.reaches_leader()
     }
 
-    /// Ends the consumers of lost nodes. Returns true if a silent node still has consumers.
-    pub fn end_lost_consumers(&mut self, now_ms: u64) -> bool {
+    /// Removes the consumers of lost nodes. Returns true if a silent node still has consumers.
+    pub fn remove_lost_consumers(&mut self, now_ms: u64) -> bool {
         let mut is_waiting = false;
         self.peers.retain(|node, peer| {
             let remote = &mut peer.consumers;
@@ -911,7 +926,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         is_waiting
     }
 
-    /// Adds the verdicts for a node to `part`, and the local consumers if the node lacks their list.
+    /// Adds the verdicts for a node to `part`, along with the list of local consumers if the node does not have it.
     pub fn send_consumers<I: Inbox<C>>(&mut self, queue: &Queue<C>, inboxes: &Inboxes<I>, to: NodeId, part: &mut Part) {
         let remote = &mut self.peers.entry(to).or_default().consumers;
         part.verdicts = std::mem::take(&mut remote.verdicts);
@@ -928,7 +943,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         part.consumers = Some(wire::Consumers { all: all.collect() });
     }
 
-    /// Adds about `room` bytes of deliveries for a node to `part`. Returns true if more are waiting.
+    /// Adds up to about `room` bytes of deliveries for a node to `part`. Returns true if more are waiting.
     pub fn send_dispatches<I: Inbox<C>>(
         &mut self,
         inboxes: &Inboxes<I>,
@@ -961,14 +976,14 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         remote.proxies.values().any(|proxy| !proxy.unsent.is_empty())
     }
 
-    /// Sends the answer of a local consumer to the node that has dispatched. An acknowledgement also holds if that node
+    /// Sends a local consumer's response to the dispatching node. An acknowledgment remains valid even if that node
     /// dies.
     pub fn send_answer(
         &mut self,
         queue: &mut Queue<C>,
         group: GroupId,
         consumer: ConsumerId,
-        dispatcher: &Dispatcher,
+        dispatcher: &RemoteDispatcher,
         answer: Answer,
         reason: Option<String>,
     ) {
@@ -977,7 +992,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
             Answer::Extend(lease_ms) => (VerdictKind::Extend, lease_ms),
             Answer::Taken => (VerdictKind::Taken, None),
         };
-        let Dispatcher { node, writer, lease, position, message_id } = *dispatcher;
+        let RemoteDispatcher { node, writer, lease, position, message_id } = *dispatcher;
         let kind = kind.into();
         let verdict = wire::Verdict { receiver: writer, consumer: consumer.0, lease, position, kind, time_ms, reason };
         self.peers.entry(node).or_default().consumers.verdicts.push(verdict);
@@ -989,8 +1004,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         }
     }
 
-    /// Notes the writer of a part. A new replica at that node uses the numbers of the old one's consumers again, so
-    /// their proxies end.
+    /// Records a part's writer. A new replica on that node reuses the old one's consumer IDs, so the old proxies are
+    /// removed.
     pub fn handle_writer<I: Inbox<C>>(
         &mut self,
         now_ms: u64,
@@ -1008,11 +1023,12 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         }
     }
 
-    /// Returns the local lease that a verdict of another node is about, and the answer; `None` if its proxy has ended.
+    /// Returns the local lease that another node's verdict refers to, along with the response. Returns `None` if the
+    /// proxy no longer exists.
     #[must_use]
     pub fn lease_of(&self, from: NodeId, verdict: &wire::Verdict) -> Option<(Receipt, Answer)> {
         let peer = self.peers.get(&from).filter(|_| verdict.receiver == self.writer())?;
-        let Proxy { group, consumer, .. } = *peer.consumers.proxies.get(&verdict.consumer)?;
+        let ConsumerProxy { group, consumer, .. } = *peer.consumers.proxies.get(&verdict.consumer)?;
         let receipt = Receipt { group, consumer, position: Position(verdict.position), lease: LeaseId(verdict.lease) };
         let answer = match verdict.kind().verdict(verdict.time_ms) {
             Some(verdict) => Answer::End(verdict),
@@ -1022,8 +1038,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         Some((receipt, answer))
     }
 
-    /// Takes over the list of a node's consumers. A consumer answers all messages that it has seen before it leaves the
-    /// list, so the rest of its messages were still on their way.
+    /// Replaces a node's list of consumers. A consumer responds to every message it has seen before it leaves the list,
+    /// so its remaining messages were still in flight.
     pub fn handle_consumers(&mut self, now_ms: u64, queue: &mut Queue<C>, from: NodeId, listed: Vec<wire::Consumer>) {
         let remote = &mut self.peers.entry(from).or_default().consumers;
         let staying: BTreeSet<u32> = listed.iter().map(|consumer| consumer.id).collect();
@@ -1035,26 +1051,26 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     }
 }
 
-/// Statistics of the queue, from its leader to the nodes that do not hold all messages.
+/// Sharing queue statistics from the leader with the nodes that do not hold all messages.
 impl<C: Replicable, W> ReplicatedQueue<C, W> {
-    /// Gives the replica the statistics for its next updates.
+    /// Provides the replica with the statistics for its next updates.
     pub fn share_stats(&mut self, queue: &Queue<C>) {
-        self.replica.update_stats(|| stats_of(queue), is_nearly_full(queue));
+        self.replica.update_stats(|| collect_queue_stats(queue), is_nearly_full(queue));
     }
 
-    /// Lets the messages of the leader count against the local watermarks.
+    /// Counts the leader's messages against the local watermarks.
     pub fn adopt_occupancy(&self, queue: &mut Queue<C>) {
         let occupancy = |one: &QueueStats| Occupancy { messages: one.messages.into(), bytes: one.bytes.into() };
         queue.set_occupancy_at_leader(self.stats_at_leader().map(occupancy));
     }
 
-    /// Returns the statistics of the leader; `None` if the local node has all messages.
+    /// Returns the leader's statistics, or `None` if the local node has all messages.
     #[must_use]
     pub fn stats_at_leader(&self) -> Option<&QueueStats> {
         Some(&self.replica.inventory()?.stats)
     }
 
-    /// Returns true if the number of messages rests on the word of a holder.
+    /// Returns true if the message count is based on information from a holder.
     #[must_use]
     pub fn knows_all_messages(&self, now_ms: u64, membership: &Membership) -> bool {
         let is_in_step = self.replica.is_agreed(now_ms) && !self.replica.is_behind();
@@ -1062,41 +1078,41 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     }
 }
 
-/// Replica at another node.
+/// State for the replica on another node.
 #[derive(Debug)]
-struct Peer<C> {
+struct PeerReplica<C> {
     consumers: RemoteConsumers<C>,
     copies: CopyStream<C>,
-    /// Identifiers of acknowledged messages, for the next update.
+    /// Deduplication IDs of acknowledged messages, to be sent with the next update.
     finished_ids: Vec<FinishedId>,
 }
 
-impl<C> Default for Peer<C> {
+impl<C> Default for PeerReplica<C> {
     fn default() -> Self {
         Self { consumers: RemoteConsumers::default(), copies: CopyStream::default(), finished_ids: Vec::new() }
     }
 }
 
-/// Nodes at which a message ends that has left the local queue.
+/// The nodes on which a message is removed after it leaves the local queue.
 #[derive(Debug, Clone, Copy)]
-enum Extent {
+enum RemovalScope {
     Everywhere,
-    /// Only at this node. The next round may bring the message again.
+    /// Only this node. The next round may resend the message.
     Here,
-    /// Only at this node, which asks for the message again after a pause.
+    /// Only this node, which requests the message again after a backoff.
     Lost,
 }
 
-/// Copies between the local node and one other node.
+/// The stream of copies between the local node and one peer.
 #[derive(Debug)]
 struct CopyStream<C> {
-    /// Messages read from the store for the peer, by position; `None` if no page is being read or sent.
+    /// Messages read from the store for the peer, by position. `None` if no page is being read or sent.
     page: Option<BTreeMap<u64, C>>,
     is_loading: bool,
     /// Earliest time of the next read.
     load_at_ms: u64,
-    /// Last delayed message of the peer.
-    last_delayed: Option<Delayed>,
+    /// The last delayed message received from the peer.
+    last_delayed: Option<DelayedCopy>,
 }
 
 impl<C> Default for CopyStream<C> {
@@ -1110,38 +1126,39 @@ impl<C> CopyStream<C> {
         self.page.as_ref()?.get(&position)
     }
 
-    /// Returns the delay of a message of the peer. Evens out the time on the way, so that messages with equal delays
-    /// stay in order. Never shortens a delay.
+    /// Returns the delay for a message from the peer. Compensates for varying transit times, so that messages with
+    /// equal delays stay in order. Never shortens a delay.
     fn delay_ms(&mut self, now_ms: u64, arrival: &Arrival<'_>) -> u64 {
         let Arrival { delay_ms, due_at, published_unix_ms, .. } = *arrival;
         let Some(theirs) = due_at.filter(|_| delay_ms > 0) else { return delay_ms };
         let offset_ms = i128::from(now_ms) + i128::from(delay_ms) - i128::from(theirs.as_ms());
-        // An earlier slow message counts the less, the longer ago it was published.
-        let faded = |last: Delayed| last.offset_ms - i128::from(published_unix_ms.abs_diff(last.published_unix_ms) / 2);
+        // The influence of an earlier slow message fades with the time since it was published.
+        let faded =
+            |last: DelayedCopy| last.offset_ms - i128::from(published_unix_ms.abs_diff(last.published_unix_ms) / 2);
         let least_ms = self.last_delayed.map_or(offset_ms, faded);
         let more_ms = u64::try_from(least_ms - offset_ms).unwrap_or(0).min(LOST_MS);
-        self.last_delayed = Some(Delayed { offset_ms: offset_ms + i128::from(more_ms), published_unix_ms });
+        self.last_delayed = Some(DelayedCopy { offset_ms: offset_ms + i128::from(more_ms), published_unix_ms });
         delay_ms.saturating_add(more_ms)
     }
 }
 
-/// Message of another node that had a delay.
+/// A delayed message from another node.
 #[derive(Debug, Clone, Copy)]
-struct Delayed {
-    /// Local due time minus that at the peer.
+struct DelayedCopy {
+    /// The local due time minus the peer's due time.
     offset_ms: i128,
     published_unix_ms: u64,
 }
 
-/// Consumers at one other node, and the answers of local consumers to that node.
+/// The consumers on one other node, and the local consumers' responses to that node.
 #[derive(Debug)]
 struct RemoteConsumers<C> {
-    /// Writer of the replica there.
+    /// The remote replica's writer ID.
     writer: u64,
     listed: Vec<wire::Consumer>,
-    proxies: BTreeMap<u32, Proxy<C>>,
+    proxies: BTreeMap<u32, ConsumerProxy<C>>,
     verdicts: Vec<wire::Verdict>,
-    /// True if the node has the present list of the local consumers.
+    /// True if the node has the current list of local consumers.
     has_own_list: bool,
     absent_since_ms: Option<u64>,
 }
@@ -1160,32 +1177,32 @@ impl<C> Default for RemoteConsumers<C> {
 }
 
 impl<C: Replicable> RemoteConsumers<C> {
-    /// Makes the proxies equal to the listed consumers.
+    /// Updates the proxies to match the listed consumers.
     fn attach_proxies<I: Inbox<C>>(&mut self, now_ms: u64, queue: &mut Queue<C>, inboxes: &mut Inboxes<I>) {
         let mut old = std::mem::take(&mut self.proxies);
-        for one in &self.listed {
-            let Some(group) = queue.group_named(&one.group) else { continue };
-            let credit = Credit { messages: one.credit, is_adaptive: one.is_adaptive, lease_ms: one.lease_ms };
-            let known = old.remove(&one.id).filter(|proxy| inboxes.contains_key(&(proxy.group, proxy.consumer)));
+        for remote in &self.listed {
+            let Some(group) = queue.group_named(&remote.group) else { continue };
+            let credit = Credit { messages: remote.credit, is_adaptive: remote.is_adaptive, lease_ms: remote.lease_ms };
+            let known = old.remove(&remote.id).filter(|proxy| inboxes.contains_key(&(proxy.group, proxy.consumer)));
             let proxy = known.or_else(|| {
                 let consumer = queue.attach(group, credit)?;
-                inboxes.insert((group, consumer), Arc::new(I::for_proxy(one)));
-                Some(Proxy { group, consumer, unsent: VecDeque::new() })
+                inboxes.insert((group, consumer), Arc::new(I::for_proxy(remote)));
+                Some(ConsumerProxy { group, consumer, unsent: VecDeque::new() })
             });
             let Some(proxy) = proxy else { continue };
             queue.set_credit(group, proxy.consumer, credit);
-            self.proxies.insert(one.id, proxy);
+            self.proxies.insert(remote.id, proxy);
         }
-        for Proxy { group, consumer, .. } in old.into_values() {
+        for ConsumerProxy { group, consumer, .. } in old.into_values() {
             queue.detach(now_ms, group, consumer);
             inboxes.remove(&(group, consumer));
         }
     }
 }
 
-/// Stand-in for a consumer at another node.
+/// A stand-in for a consumer on another node.
 #[derive(Debug)]
-struct Proxy<C> {
+struct ConsumerProxy<C> {
     group: GroupId,
     consumer: ConsumerId,
     unsent: VecDeque<Parcel<C>>,
@@ -1195,7 +1212,7 @@ fn has_at_most_once_group<C: Replicable>(queue: &Queue<C>) -> bool {
     queue.groups().any(|(.., options)| options.mode == Mode::AtMostOnce)
 }
 
-fn stats_of<C: Replicable>(queue: &Queue<C>) -> QueueStats {
+fn collect_queue_stats<C: Replicable>(queue: &Queue<C>) -> QueueStats {
     let groups = queue.groups().map(|(group, name, _)| {
         let GroupStats { pending, leased, waiting, .. } = queue.group_stats(group);
         let stats = wire::GroupStats { pending: pending as u64, leased: leased as u64, waiting: waiting as u64 };
@@ -1210,8 +1227,8 @@ fn stats_of<C: Replicable>(queue: &Queue<C>) -> QueueStats {
     }
 }
 
-/// Returns true if other nodes may soon have to refuse messages, so that old statistics would not do.
-fn is_nearly_full<C: Content>(queue: &Queue<C>) -> bool {
+/// Returns true if other nodes may soon need to reject messages, so that stale statistics are not good enough.
+fn is_nearly_full<C: QueueItem>(queue: &Queue<C>) -> bool {
     let terms = queue.terms();
     let is_near = |used: u64, watermark: u64| used >= watermark - watermark / 4;
     terms.overflow == Overflow::Reject

@@ -1,4 +1,4 @@
-//! Decisions about single messages of another node.
+//! Tests for handling individual messages from another node.
 
 use primer_core::{
     message::NEVER_MS,
@@ -13,11 +13,11 @@ const OWN: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);
 const THEIRS: MessageId = MessageId { writer: 9, number: 1 };
 
-/// Message with the identifier `order-7`.
+/// A message with the deduplication ID `order-7`.
 #[derive(Debug, Clone)]
 struct Order;
 
-impl Content for Order {
+impl QueueItem for Order {
     fn cost(&self) -> usize {
         1
     }
@@ -49,7 +49,7 @@ impl Replicable for Order {
     }
 }
 
-/// Returns a queue of two nodes in which a local publisher has put one message.
+/// Returns a two-node queue containing one locally published message.
 fn with_one_order() -> (ReplicatedQueue<Order, ()>, Queue<Order>, Position) {
     let nodes = [OWN, OTHER].map(|node| Candidate { node, ..Candidate::default() });
     let view = Arc::new(View { own: OWN, nodes: nodes.into(), copies: 1, ..View::default() });
@@ -80,7 +80,7 @@ fn pass_events(replicated: &mut ReplicatedQueue<Order, ()>, queue: &mut Queue<Or
 }
 
 #[test]
-fn a_duplicate_of_another_node_ends_with_the_original_and_not_before() {
+fn remote_duplicate_completes_only_with_original() {
     let (mut replicated, mut queue, position) = with_one_order();
     assert_eq!(replicated.handle_copy(0, &mut queue, OTHER, &arrival(Some(b"order-7"))), None);
     assert!(!replicated.replica.is_done(THEIRS, None), "the other node would end its only copy");
@@ -89,9 +89,9 @@ fn a_duplicate_of_another_node_ends_with_the_original_and_not_before() {
     assert!(replicated.replica.is_done(THEIRS, None));
 }
 
-/// Regression: a refill that was faster than the disk paused for longer and longer, and took minutes.
+/// Regression: a refill that outpaced the disk backed off for longer and longer, and took minutes.
 #[test]
-fn the_pause_after_a_refusal_grows_only_while_no_copy_is_taken() {
+fn rejection_backoff_resets_when_copy_is_accepted() {
     let (ReplicatedQueue { mut replica, .. }, ..) = with_one_order();
     let pause_ms = |replica: &QueueReplica<_>| replica.refusal_ms.map(|(pause_ms, _)| pause_ms);
     replica.refuse(0);
@@ -103,7 +103,7 @@ fn the_pause_after_a_refusal_grows_only_while_no_copy_is_taken() {
 }
 
 #[test]
-fn messages_with_equal_delays_that_arrive_together_are_due_in_their_order() {
+fn equally_delayed_copies_keep_their_order() {
     let (mut replicated, mut queue, _) = with_one_order();
     let mut due_ms = |now_ms, number| {
         let message_id = MessageId { number, ..THEIRS };
@@ -115,7 +115,7 @@ fn messages_with_equal_delays_that_arrive_together_are_due_in_their_order() {
 }
 
 #[test]
-fn a_publish_is_refused_only_if_it_needs_more_copies_than_nodes_answer() {
+fn publish_is_rejected_only_when_required_copies_exceed_nodes() {
     let (replicated, ..) = with_one_order();
     let next = |copies, short| {
         replicated.next_message_id(Redundancy { copies, under_replicated: short, ..Redundancy::default() }).err()

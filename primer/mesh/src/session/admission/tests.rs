@@ -1,4 +1,4 @@
-//! Tests of the decisions about one message.
+//! Tests for message admission.
 
 use super::*;
 use crate::{
@@ -15,8 +15,8 @@ fn arrival(number: u64, is_first: bool) -> Arrival {
     Arrival { message_id: MessageId { writer: 9, number }, path, is_first }
 }
 
-/// Returns the replica at the leader of a session. The disk of the leader has failed.
-fn at_failed_leader() -> (SessionReplica, View) {
+/// Returns the replica on a session's leader, whose disk has failed.
+fn replica_on_failed_leader() -> (SessionReplica, View) {
     let candidate = |node| Candidate { node, is_unwritable: node == OWN, ..Candidate::default() };
     let view = View { own: OWN, nodes: vec![candidate(OWN), candidate(OTHER)], copies: 2, ..View::default() };
     let mut replica = SessionReplica::new(1, MessageIdSet::default());
@@ -25,8 +25,8 @@ fn at_failed_leader() -> (SessionReplica, View) {
 }
 
 #[test]
-fn a_failed_leader_refuses_only_what_needs_all_copies() {
-    let (mut replica, view) = at_failed_leader();
+fn failed_leader_rejects_only_if_all_copies_are_required() {
+    let (mut replica, view) = replica_on_failed_leader();
     let mut strict = replica.address(&view, UnderReplicated::Wait).unwrap();
     assert!(replica.handle_own_refusal(OWN, &mut strict));
 
@@ -40,22 +40,22 @@ fn a_failed_leader_refuses_only_what_needs_all_copies() {
 }
 
 #[test]
-fn memory_serves_a_connected_client_if_another_holder_decides() {
+fn non_deciding_holder_uses_memory_for_connected_client() {
     let storage = |is_first, disk, is_connected, short| arrival(1, is_first).storage(disk, is_connected, || short);
     let failed = DiskHealth::Refusing(FAILED);
-    assert_eq!(storage(false, failed, true, UnderReplicated::Accept), Storage::Memory(FAILED));
-    assert_eq!(storage(false, DiskHealth::Hung, true, UnderReplicated::Accept), Storage::Memory(FAILED));
-    assert_eq!(storage(false, failed, false, UnderReplicated::Accept), Storage::Nowhere(FAILED));
-    assert_eq!(storage(false, failed, true, UnderReplicated::Wait), Storage::Nowhere(FAILED));
-    assert_eq!(storage(true, failed, true, UnderReplicated::Accept), Storage::Nowhere(FAILED));
-    assert_eq!(storage(true, DiskHealth::Hung, true, UnderReplicated::Accept), Storage::Disk);
+    assert_eq!(storage(false, failed, true, UnderReplicated::Accept), StorageTarget::Memory(FAILED));
+    assert_eq!(storage(false, DiskHealth::Hung, true, UnderReplicated::Accept), StorageTarget::Memory(FAILED));
+    assert_eq!(storage(false, failed, false, UnderReplicated::Accept), StorageTarget::Nowhere(FAILED));
+    assert_eq!(storage(false, failed, true, UnderReplicated::Wait), StorageTarget::Nowhere(FAILED));
+    assert_eq!(storage(true, failed, true, UnderReplicated::Accept), StorageTarget::Nowhere(FAILED));
+    assert_eq!(storage(true, DiskHealth::Hung, true, UnderReplicated::Accept), StorageTarget::Disk);
 }
 
 #[test]
-fn a_follower_without_room_drops_nothing_and_keeps_the_order() {
-    let (mut replica, _) = at_failed_leader();
+fn full_follower_drops_nothing_and_preserves_order() {
+    let (mut replica, _) = replica_on_failed_leader();
     let full = Refused::QueueFull;
-    assert_eq!(replica.take_in(0, arrival(1, false), Err(full), 0), Intake::Miss(full));
-    assert_eq!(replica.take_in(0, arrival(2, false), Ok(()), 0), Intake::Keep(PARKING_DISTANCE));
-    assert_eq!(replica.take_in(0, arrival(3, true), Err(full), 0), Intake::ByPolicy(PARKING_DISTANCE));
+    assert_eq!(replica.take_in(0, arrival(1, false), Err(full), 0), IntakeAction::Miss(full));
+    assert_eq!(replica.take_in(0, arrival(2, false), Ok(()), 0), IntakeAction::Keep(PARKING_DISTANCE));
+    assert_eq!(replica.take_in(0, arrival(3, true), Err(full), 0), IntakeAction::ByPolicy(PARKING_DISTANCE));
 }

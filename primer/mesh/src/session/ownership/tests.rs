@@ -1,4 +1,4 @@
-//! Tests of the ownership of sessions.
+//! Tests for session ownership.
 
 use super::*;
 
@@ -19,7 +19,7 @@ fn connection(node: NodeId, cluster_ms: u64) -> LocalConnection {
 }
 
 #[test]
-fn of_two_connections_exactly_one_yields() {
+fn exactly_one_of_two_connections_yields() {
     for (at_a_ms, at_b_ms) in [(5, 6), (6, 5), (5, 5)] {
         let at_a = connection(A, at_a_ms);
         let at_b = connection(B, at_b_ms);
@@ -30,7 +30,7 @@ fn of_two_connections_exactly_one_yields() {
 }
 
 #[test]
-fn a_leader_takes_its_session_back_only_for_a_connection_that_lives() {
+fn leader_reclaims_session_only_for_live_connection() {
     let living = connection(A, 5);
     let judge = |connection: LocalConnection| connection.judge(Some(&row(B, false)), claim::revise(living.claim, B));
     assert_eq!(judge(living), Verdict::TakeBack);
@@ -40,11 +40,11 @@ fn a_leader_takes_its_session_back_only_for_a_connection_that_lives() {
 }
 
 #[test]
-fn the_expiry_runs_from_the_end_that_the_leader_reports_and_not_from_a_presumed_one() {
+fn expiry_starts_at_reported_disconnect_not_presumed_one() {
     let claim = claim_by(A, 5);
     let mut at_c = Ownership::new(C);
-    assert_eq!(at_c.handle_row(100, &row(A, true), claim, None), Followed::NewTerms);
-    assert_eq!(at_c.handle_row(150, &row(A, true), claim, Some(claim)), Followed::Known);
+    assert_eq!(at_c.handle_row(100, &row(A, true), claim, None), RowEffect::NewTerms);
+    assert_eq!(at_c.handle_row(150, &row(A, true), claim, Some(claim)), RowEffect::Known);
     assert_eq!((at_c.leader(), at_c.gone_at_ms), (A, None));
 
     let presumed = claim::revise(claim, B);
@@ -67,7 +67,7 @@ fn presumed_absence_is_ignored_by_node_that_missed_failover() {
 }
 
 #[test]
-fn leader_corrects_presumed_absence_only_if_it_outlived_the_contact() {
+fn leader_corrects_presumed_absence_only_if_it_kept_running() {
     let claim = claim_by(A, 5);
     let expired = SessionRow { is_presumed: true, absent_ms: 5_000, ..row(B, false) };
     let correct = |mut at_a: Ownership, was_cut_off| {
@@ -87,7 +87,7 @@ fn leader_corrects_presumed_absence_only_if_it_outlived_the_contact() {
 }
 
 #[test]
-fn a_move_begins_once_and_does_not_renew_an_expired_session() {
+fn move_starts_once_and_does_not_reset_expiry() {
     let old = claim_by(A, 5);
     let mut at_b = Ownership::new(B);
     at_b.handle_row(100, &row(A, false), old, None);
@@ -104,7 +104,7 @@ fn a_move_begins_once_and_does_not_renew_an_expired_session() {
 }
 
 #[test]
-fn both_sides_of_a_cut_begin_the_same_session_unless_it_starts_clean() {
+fn partitioned_nodes_pick_same_epoch_unless_clean_start() {
     let ended = (None, claim_by(C, 50));
     let [at_a, at_b] = [claim_by(A, 60), claim_by(B, 70)].map(|claim| first_epoch(claim, false, Some(&ended)));
     assert_eq!((at_a, at_b), (51, 51));
@@ -114,7 +114,7 @@ fn both_sides_of_a_cut_begin_the_same_session_unless_it_starts_clean() {
 }
 
 #[test]
-fn only_an_unsubscribe_removes_a_subscription() {
+fn only_unsubscribe_removes_subscription() {
     let claim = claim_by(A, 5);
     let own = Some(&b"own"[..]);
     let value = [&7_u64.to_le_bytes()[..], b"new"].concat();

@@ -1,10 +1,10 @@
-//! Tests of the shapes of trees, and of their repair. `tests/sim/gossip.rs` runs whole clusters.
+//! Tests for tree shapes and tree repair. `tests/sim/gossip.rs` runs whole clusters.
 
 use super::*;
 
 const WRITER: Origin = Origin { node: NodeId(1), term: 1 };
 
-/// Returns the state of a node in a cluster whose members have these zones, and the identifiers from 1.
+/// Returns one node's state in a cluster whose members are in the given zones and have IDs starting at 1.
 fn node(own: u64, zones: &[&str]) -> Plumtree {
     let mut plumtree = Plumtree::new(NodeId(own));
     for (zone, node) in zones.iter().zip(1..) {
@@ -26,13 +26,13 @@ const fn edge(peer: u64) -> Edge {
 }
 
 #[test]
-fn in_a_small_cluster_only_the_writer_pushes() {
+fn only_writer_pushes_in_small_cluster() {
     assert_eq!(eager(&node(1, &[""; 5])), [2, 3, 4, 5]);
     assert!((2..=5).all(|own| eager(&node(own, &[""; 5])).is_empty()));
 }
 
 #[test]
-fn each_node_has_one_parent_and_each_zone_one_entry() {
+fn tree_has_one_parent_per_node_and_one_entry_per_zone() {
     let zones: Vec<&str> = ["hall", "yard", "van"].into_iter().cycle().take(90).collect();
     let edges: Vec<(u64, u64)> =
         (1..=90).flat_map(|own| eager(&node(own, &zones)).into_iter().map(move |child| (own, child))).collect();
@@ -43,7 +43,7 @@ fn each_node_has_one_parent_and_each_zone_one_entry() {
 }
 
 #[test]
-fn nobody_passes_on_the_rows_of_a_writer_whose_zone_is_unknown() {
+fn rows_are_not_forwarded_if_writer_zone_is_unknown() {
     let mut second = node(2, &[""; 9]);
     assert_eq!(eager(&second), [6, 7, 8, 9]);
     second.set_member(WRITER.node, None, true);
@@ -51,7 +51,7 @@ fn nobody_passes_on_the_rows_of_a_writer_whose_zone_is_unknown() {
 }
 
 #[test]
-fn a_graft_waits_while_rows_arrive_and_prefers_the_own_zone() {
+fn graft_waits_while_rows_arrive_and_prefers_local_zone() {
     let mut last = node(4, &["hall", "yard", "yard", "yard"]);
     last.handle_announcement(0, NodeId(1), mark(9));
     last.handle_announcement(0, NodeId(3), mark(9));
@@ -65,7 +65,7 @@ fn a_graft_waits_while_rows_arrive_and_prefers_the_own_zone() {
 }
 
 #[test]
-fn a_graft_ends_once_the_former_parent_keeps_up() {
+fn graft_is_pruned_once_former_parent_keeps_up() {
     let mut leaf = node(6, &[""; 6]);
     leaf.handle_announcement(0, NodeId(1), mark(1));
     assert_eq!(leaf.take_grafts(GRAFT_MS), [edge(1)]);
@@ -77,21 +77,21 @@ fn a_graft_ends_once_the_former_parent_keeps_up() {
 }
 
 #[test]
-fn of_two_parents_the_later_one_is_pruned() {
+fn slower_of_two_parents_is_pruned() {
     let mut leaf = node(6, &[""; 6]);
     leaf.handle_push(0, NodeId(3), mark(1));
     assert_eq!(leaf.handle_duplicate(1, NodeId(2), mark(1)), Some(edge(2)));
 }
 
 #[test]
-fn a_row_that_a_comparison_has_brought_prunes_nothing() {
+fn row_received_by_comparison_prunes_nothing() {
     let mut leaf = node(6, &[""; 6]);
     leaf.handle_push(0, NodeId(3), mark(1));
     assert_eq!(leaf.handle_duplicate(0, NodeId(2), mark(2)), None);
 }
 
 #[test]
-fn a_new_shape_brings_pruned_edges_back() {
+fn membership_change_restores_pruned_edges() {
     let mut writer = node(1, &[""; 7]);
     writer.handle_prune(edge(2));
     writer.handle_graft(edge(7));

@@ -1,4 +1,4 @@
-//! Nodes that have had logs of their own, and meet for the first time.
+//! Tests for nodes that already have their own logs when they first meet.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ fn view_of(incarnations: &[Incarnation]) -> LogView {
     LogView { peers: peers.collect(), is_settled: true, voters_max: 3, ..LogView::default() }
 }
 
-/// Runs all nodes for a second from `from_ms` on. Packets from and to the node `slow` are lost.
+/// Runs all nodes for one second starting at `from_ms`. Packets to and from the node `slow` are dropped.
 fn run(nodes: &mut BTreeMap<Incarnation, LogNode>, view: &LogView, from_ms: u64, slow: Option<Incarnation>) {
     for now_ms in (from_ms..from_ms + 1_000).step_by(10) {
         let mut under_way = Vec::new();
@@ -40,20 +40,21 @@ fn run(nodes: &mut BTreeMap<Incarnation, LogNode>, view: &LogView, from_ms: u64,
 }
 
 /// Regression: the second node gave its directory to the witness before the first node had answered. That made the
-/// directory shared, so that it won. The log of the first node was renamed, and its offsets jumped.
+/// directory shared, so it won. The first node's log was renamed, and its offsets jumped.
 #[test]
-fn the_older_directory_wins_whoever_answers_first() {
-    assert_the_slow_first_node_wins(&view_of(&[FIRST, SECOND, WITNESS]));
+fn older_directory_wins_regardless_of_response_order() {
+    assert_slow_first_node_wins(&view_of(&[FIRST, SECOND, WITNESS]));
 }
 
-/// Regression: the same happened if the first node had not told its incarnation yet, and was therefore in no view.
+/// Regression: the same thing happened if the first node had not reported its incarnation yet, and so was not in any
+/// view.
 #[test]
-fn the_older_directory_wins_if_its_node_is_still_expected() {
-    assert_the_slow_first_node_wins(&LogView { expects_peer: true, ..view_of(&[SECOND, WITNESS]) });
+fn older_directory_wins_while_its_node_is_expected() {
+    assert_slow_first_node_wins(&LogView { expects_peer: true, ..view_of(&[SECOND, WITNESS]) });
 }
 
-/// Lets three nodes meet. For the first second they have `early_view`, and the first node is silent.
-fn assert_the_slow_first_node_wins(early_view: &LogView) {
+/// Connects three nodes. For the first second they use `early_view`, and the first node is silent.
+fn assert_slow_first_node_wins(early_view: &LogView) {
     let start = |incarnation| (incarnation, LogNode::new(0, incarnation, 1, HardState::default(), BTreeMap::new()));
     let mut nodes = BTreeMap::from([FIRST, SECOND, WITNESS].map(start));
     for (incarnation, founded_ms) in [(FIRST, 1_000), (SECOND, 2_000)] {

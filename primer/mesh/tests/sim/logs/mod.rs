@@ -1,4 +1,4 @@
-//! Simulation of logs: the real state machines at 3 to 5 nodes, with models of disk, network and clients.
+//! Log simulation: the real state machines on 3 to 5 nodes, with modeled disks, network and clients.
 
 mod joining;
 mod orphans;
@@ -10,16 +10,16 @@ use std::panic::catch_unwind;
 use self::world::World;
 use crate::seeds::seeds;
 
-/// Rule that the host breaks on purpose, by changing packets or the disk.
+/// A rule that the host deliberately breaks by tampering with packets or the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutant {
-    /// R1, R8: a replica confirms batches that it has not taken.
+    /// R1, R8: a replica confirms batches that it has not accepted.
     HolesConfirmed,
-    /// R2: packets leave before the writes are durable.
+    /// R2: packets are sent before the writes are durable.
     SendBeforeSync,
-    /// R2: the head acknowledges alone.
+    /// R2: the head acknowledges on its own.
     AckAtHead,
-    /// R2: one replica confirms for all.
+    /// R2: one replica confirms on behalf of all.
     AckAtMiddle,
     /// R3: a restart forgets the fence.
     FenceForgotten,
@@ -33,14 +33,14 @@ enum Mutant {
     ReadAboveWatermark,
     /// R7: an empty disk continues the old incarnation.
     IncarnationIgnored,
-    /// R9: a time-out closes a range without a fence.
+    /// R9: a timeout closes a range without a fence.
     TimeoutDecides,
-    /// R10: a hand-over lacks the entries.
+    /// R10: a handover omits the entries.
     HeadWithoutState,
 }
 
 #[test]
-fn the_first_seeds_lose_nothing() {
+fn no_data_loss_in_first_seeds() {
     for seed in 0..50 {
         World::new(seed, None).run();
     }
@@ -48,18 +48,18 @@ fn the_first_seeds_lose_nothing() {
 
 #[test]
 #[ignore = "slow"]
-fn each_acknowledged_record_is_at_one_offset_for_ever() {
+fn acked_record_keeps_exactly_one_offset() {
     let all = seeds(2_000);
     let sums = all
         .clone()
         .map(|seed| World::new(seed, None).run())
-        .fold([0; 3], |sums, one| [0, 1, 2].map(|at| sums[at] + one[at]));
+        .fold([0; 3], |sums, totals| [0, 1, 2].map(|at| sums[at] + totals[at]));
     println!("seeds {all:?}: {} records acknowledged, {} decisions, {} faults", sums[0], sums[1], sums[2]);
 }
 
 #[test]
 #[ignore = "slow"]
-fn each_broken_rule_is_caught() {
+fn every_rule_violation_is_caught() {
     use Mutant::*;
     for mutant in [
         HolesConfirmed,
@@ -80,9 +80,9 @@ fn each_broken_rule_is_caught() {
     }
 }
 
-/// The only voter took a record and closed the range in one turn, and crashed before the record was written. The retry
-/// was then acknowledged as a duplicate.
+/// The only voter accepted a record and closed the range in the same turn, then crashed before the record was written.
+/// The retry was then acknowledged as a duplicate.
 #[test]
-fn a_range_is_closed_only_at_a_durable_end() {
+fn range_closes_only_at_durable_end() {
     World::new(544, None).run();
 }

@@ -1,5 +1,5 @@
-//! Exhaustive check of the real register with stateright: three voters and two proposers, whose values change the
-//! voters. Any vote may be late or lost, and one node may restart.
+//! Exhaustive model check of the real register using stateright, with three voters and two proposers whose values
+//! change the voters. Any vote may be delayed or lost, and one node may restart.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use stateright::{Checker, Model, Property, util::HashableHashSet};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutant {
-    /// V1: one voter answers for all.
+    /// V1: one voter answers on behalf of all.
     MinorityDecides,
     /// V2.
     PromiseForgotten,
@@ -40,7 +40,7 @@ enum Action {
     Deliver((Incarnation, Incarnation, Vec<u8>)),
 }
 
-/// The nodes that propose, in their order, and the node that may restart.
+/// The nodes that propose, in order, and the node that may restart.
 struct Paxos(&'static [Incarnation], Incarnation, Option<Mutant>);
 
 impl Paxos {
@@ -67,7 +67,7 @@ impl Paxos {
             if to == from {
                 self.deliver(state, from, to, vote);
             } else if (from, to) != (3, 2) {
-                // This one link is always cut, which keeps the states few.
+                // This one link is always cut, to keep the state space small.
                 state.network.insert((from, to, vote.encode_to_vec()));
             }
         }
@@ -126,7 +126,7 @@ impl Model for Paxos {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![Property::always("one value for each version", |_, state: &State| {
-            // Two values in one ballot are the first step to two decisions.
+            // Two values in one ballot are the first step toward two decisions.
             let accepted: Vec<_> =
                 state.registers.iter().map(Register::voter).filter(|voter| voter.accepted.is_some()).collect();
             let agree = |a: &Voter, b: &Voter| {
@@ -138,7 +138,7 @@ impl Model for Paxos {
     }
 }
 
-/// Returns true if all states of all scenarios are safe.
+/// Returns true if every state in every scenario is safe.
 fn is_safe(mutant: Option<Mutant>) -> bool {
     [(&[0, 1][..], 2), (&[3, 3], 3), (&[0, 0], 0), (&[3, 1], 0)].into_iter().all(|(proposers, restarts)| {
         let checker = Paxos(proposers, restarts, mutant).checker().spawn_dfs().join();
@@ -149,13 +149,13 @@ fn is_safe(mutant: Option<Mutant>) -> bool {
 
 #[test]
 #[ignore = "slow"]
-fn no_order_of_votes_decides_two_values() {
+fn no_vote_order_decides_two_values() {
     assert!(is_safe(None));
 }
 
 #[test]
 #[ignore = "slow"]
-fn each_broken_rule_is_caught() {
+fn every_rule_violation_is_caught() {
     use Mutant::*;
     for mutant in [MinorityDecides, PromiseForgotten, BallotReused, AcceptedIgnored, BaseIgnored] {
         assert!(!is_safe(Some(mutant)), "{mutant:?} is not caught");

@@ -1,12 +1,12 @@
-//! One schedule: lost, repeated and late packets, one-way cuts, wrong views, crashes in the middle of a write, a wiped
-//! disk, and clients that retry. Then the faults end, and each client has to get its answer.
+//! One simulation run, with lost, duplicated and delayed packets, one-way cuts, incorrect views, crashes in the middle
+//! of a write, a wiped disk, and clients that retry. The faults then stop, and every client must receive its answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use primer_core::time::ClusterTime;
 use primer_mesh::{
     log::{
-        Admitted, Amendment, Entries, LogNode, LogPeer, LogView, StoredReplica, Writes,
+        AdmittedRequest, Amendment, DurableWrites, Entries, LogNode, LogPeer, LogView, StoredReplica,
         wire::{
             Append, Batch, Bytes, ClosedRange, Directory, HardState, Incarnation, Layout, Packet, Rank, Submission,
             Voter,
@@ -30,8 +30,8 @@ struct Host {
     machine: Option<LogNode>,
     hard_state: HardState,
     stored: StoredReplica,
-    /// Client and number of each request that waits for its commit.
-    waiting: Vec<(usize, u64, Admitted)>,
+    /// The client and number of each request that is waiting to be committed.
+    waiting: Vec<(usize, u64, AdmittedRequest)>,
 }
 
 pub(super) struct World {
@@ -40,11 +40,11 @@ pub(super) struct World {
     random: Random,
     now_ms: u64,
     hosts: Vec<Host>,
-    /// Time of arrival, sender, receiver.
+    /// Arrival time, sender, receiver and packet.
     network: Vec<(u64, Incarnation, Incarnation, Packet)>,
     cuts: BTreeSet<(Incarnation, Incarnation)>,
     ended: Vec<Incarnation>,
-    /// Number of acknowledged records of each client.
+    /// Number of acknowledged records per client.
     clients: [u64; 2],
     faults: u64,
     directories: BTreeMap<Rank, Directory>,
@@ -96,10 +96,10 @@ impl World {
         }
     }
 
-    /// Returns the numbers of acknowledged records, decisions and faults.
+    /// Runs the simulation and returns the number of acknowledged records, decisions and faults.
     pub(super) fn run(mut self) -> [u64; 3] {
         while self.is_faulty() {
-            self.cause_fault();
+            self.inject_fault();
             self.step();
         }
         self.cuts.clear();
@@ -137,7 +137,7 @@ impl World {
         batches.flat_map(|batch| (batch.first()..).zip(&batch.records)).collect()
     }
 
-    fn cause_fault(&mut self) {
+    fn inject_fault(&mut self) {
         let [one, other] = [(); 2].map(|()| self.random.index(self.hosts.len()));
         match self.random.below(60) {
             0 => self.hosts[one].machine = None,
@@ -158,8 +158,8 @@ impl World {
         self.faults += 1;
     }
 
-    /// Returns true if the promise covers the loss of a disk: its node has never been a whole chain, and votes with
-    /// others.
+    /// Returns true if the guarantees cover losing this disk, meaning that its node has never been an entire chain and
+    /// is not the only voter.
     fn may_lose(&self, incarnation: Incarnation) -> bool {
         let is_shared = |all: &Vec<Incarnation>| *all != [incarnation];
         let mut known = self.hosts.iter().map(|host| &host.hard_state.voter.decided);
@@ -226,7 +226,7 @@ impl World {
         }
     }
 
-    /// Runs one turn of a node. Returns `None` after a crash.
+    /// Runs one turn of a node. Returns `None` if it crashes.
     fn turn(&mut self, at: usize, mut machine: LogNode) -> Option<LogNode> {
         let own = self.hosts[at].peer.incarnation;
         let now_ms = self.now_ms;
@@ -235,7 +235,7 @@ impl World {
             self.network.extract_if(.., |(due_ms, _, to, _)| *to == own && *due_ms <= now_ms).collect();
         arrived.into_iter().for_each(|(_, from, _, packet)| self.deliver(&mut machine, from, own, packet));
         self.append(at, &mut machine);
-        self.close_wrongly(own, &mut machine);
+        self.close_range_unsafely(own, &mut machine);
         machine.decide(now_ms);
         let mut writes = machine.take_writes();
         if self.fails_once_in(if writes.hard_state.is_none() && writes.replicas.is_empty() { 1_000 } else { 40 }) {
@@ -254,7 +254,7 @@ impl World {
         Some(machine)
     }
 
-    /// One client repeats its request in an appender. The other is a producer that tries any node.
+    /// One client retries its request through an appender. The other is a producer that tries any node.
     fn append(&mut self, at: usize, machine: &mut LogNode) {
         let client = self.random.index(2 * self.clients.len());
         let Some(&number) = self.clients.get(client) else { return };
@@ -269,7 +269,7 @@ impl World {
         self.hosts[at].waiting.extend(admitted.map(|admitted| (client, number, admitted)));
     }
 
-    fn close_wrongly(&mut self, own: Incarnation, machine: &mut LogNode) {
+    fn close_range_unsafely(&mut self, own: Incarnation, machine: &mut LogNode) {
         let replica = machine.replica(LOG).unwrap();
         let end = match self.mutant {
             Some(Mutant::EndIsWatermark) => replica.committed(),
@@ -286,7 +286,7 @@ impl World {
         }
     }
 
-    fn write(&mut self, at: usize, writes: Writes) {
+    fn write(&mut self, at: usize, writes: DurableWrites) {
         for write in writes.replicas {
             if self.is(Mutant::ReadAboveWatermark) {
                 write.batches.iter().for_each(|batch| self.read(batch));

@@ -1,5 +1,5 @@
-//! Simulator of a replicated queue with two at-least-once groups and an at-most-once group. Replicas and views are the
-//! real ones; disk, network and consumers are models. `PRIMER_SEEDS=N` runs N seeds of each scenario.
+//! Simulates a replicated queue with two at-least-once groups and one at-most-once group. The replicas and views are
+//! real; the disk, network and consumers are modeled. `PRIMER_SEEDS=N` runs N seeds of each scenario.
 
 mod world;
 
@@ -25,7 +25,7 @@ fn run(faults: Faults) {
 }
 
 #[test]
-fn the_first_seeds_lose_nothing() {
+fn no_data_loss_in_first_seeds() {
     for seed in 0..100 {
         World::run(seed, Faults::Many, None);
     }
@@ -33,19 +33,19 @@ fn the_first_seeds_lose_nothing() {
 
 #[test]
 #[ignore = "slow"]
-fn hand_overs_lose_nothing_repeat_nothing_and_keep_the_order() {
+fn handovers_preserve_order_without_loss_or_duplicates() {
     run(Faults::None);
 }
 
 #[test]
 #[ignore = "slow"]
-fn the_loss_of_one_disk_loses_nothing() {
+fn single_disk_failure_loses_no_messages() {
     run(Faults::OneLoss);
 }
 
 #[test]
 #[ignore = "slow"]
-fn crashes_and_cuts_lose_nothing() {
+fn crashes_and_partitions_lose_no_messages() {
     run(Faults::Many);
 }
 
@@ -58,7 +58,8 @@ fn every_mutant_is_caught() {
         (Faults::OneLoss, &[AcknowledgesAlone, TakesLossForDone, HidesRefusal]),
         (Faults::Many, &[KeepsWriter, KeepsRounds, IgnoresToken, ForgetsToStoreToken, ConfirmsBeforeStoring]),
     ];
-    for (faults, mutant) in all.into_iter().flat_map(|(faults, mutants)| mutants.iter().map(move |one| (faults, *one)))
+    for (faults, mutant) in
+        all.into_iter().flat_map(|(faults, mutants)| mutants.iter().map(move |mutant| (faults, *mutant)))
     {
         assert!(
             (0..20_000).any(|seed| catch_unwind(|| World::run(seed, faults, Some(mutant))).is_err()),

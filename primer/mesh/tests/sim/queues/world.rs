@@ -1,4 +1,4 @@
-//! Nodes with one queue, the links between them, and the checks.
+//! The simulated nodes of one queue, the links between them, and the checks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -6,7 +6,7 @@ use primer_core::{queue::Role, time::ClusterTime};
 use primer_mesh::{
     id::NodeId,
     limits::PAGE_BYTES_MAX,
-    queue::{Lookup, QueueReplica, Summary, wire::Update},
+    queue::{MessageLookup, QueueReplica, Summary, wire::Update},
     session::{Candidate, MessageId, View, new_writer},
 };
 use primer_random::Random;
@@ -20,13 +20,13 @@ const COPIES: usize = 2;
 pub(super) enum Faults {
     /// Nodes drain and resume.
     None,
-    /// Nodes refuse copies, and one node loses its disk or a record.
+    /// Nodes reject copies, and one node loses its disk or a record.
     OneLoss,
-    /// Crashes, cuts and refusals.
+    /// Crashes, partitions and rejections.
     Many,
 }
 
-/// Deliberate fault of the host.
+/// A bug deliberately injected into the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mutant {
     DispatchesWithoutAgreement,
@@ -41,7 +41,7 @@ pub(super) enum Mutant {
     ConfirmsBeforeStoring,
 }
 
-/// Message with its number in the run.
+/// A message and its number within the run.
 type Message = (MessageId, u64);
 
 struct Node {
@@ -71,7 +71,7 @@ impl Node {
     }
 }
 
-/// Sender with its writer, update and copies.
+/// The sender and its writer, the update, and the copies.
 type Packet = ((NodeId, u64), Update, Vec<Message>);
 
 pub(super) struct World {
@@ -80,7 +80,7 @@ pub(super) struct World {
     mutant: Option<Mutant>,
     random: Random,
     now_ms: u64,
-    /// Source of numbers for messages, positions and writers.
+    /// Counter used to number messages, positions and writers.
     last: u64,
     nodes: Vec<Node>,
     links: BTreeMap<(usize, usize), VecDeque<Packet>>,
@@ -155,7 +155,7 @@ impl World {
         }
     }
 
-    /// Starts a process from its disk. Packets for the last process may still arrive.
+    /// Starts a process from its disk. Packets for the previous process may still arrive.
     fn start(&mut self, at: usize) {
         let new_writer = self.writer(self.nodes[at].own.node);
         let writer =
@@ -175,7 +175,7 @@ impl World {
 
     fn look(&mut self, at: usize) {
         let nodes: Vec<Candidate> =
-            self.nodes.iter().filter(|one| one.side == self.nodes[at].side).map(|one| one.own.clone()).collect();
+            self.nodes.iter().filter(|peer| peer.side == self.nodes[at].side).map(|peer| peer.own.clone()).collect();
         let keeps_rounds = self.is(Mutant::KeepsRounds);
         let node = &mut self.nodes[at];
         let before = std::mem::replace(&mut node.view.nodes, nodes);
@@ -270,7 +270,7 @@ impl World {
     }
 
     fn turn(&mut self, at: usize) {
-        let all: Vec<NodeId> = self.nodes.iter().map(|one| one.view.own).collect();
+        let all: Vec<NodeId> = self.nodes.iter().map(|peer| peer.view.own).collect();
         let copies = if self.is(Mutant::AcknowledgesAlone) { 1 } else { COPIES };
         let stores = !self.is(Mutant::ForgetsToStoreToken);
         let node = &mut self.nodes[at];
@@ -291,7 +291,7 @@ impl World {
             let mut copies = Vec::new();
             let update = node.replica.poll(self.now_ms, id, |position, _| {
                 copies.push(node.queue[&position]);
-                Lookup::Sent(PAGE_BYTES_MAX / 2)
+                MessageLookup::Sent(PAGE_BYTES_MAX / 2)
             });
             self.links
                 .entry((at, to))
@@ -300,7 +300,7 @@ impl World {
         }
     }
 
-    /// Drops surplus copies, each of which has to be on the disks of enough other nodes.
+    /// Drops surplus copies, checking that each one is on enough other nodes' disks.
     fn give_away(&mut self, at: usize, surplus: &[u64]) {
         for position in surplus {
             let message = self.nodes[at].queue.remove(position).expect("the node has its surplus");
@@ -377,7 +377,7 @@ impl World {
                 assert_eq!(content(node), all, "seed {seed}: a holder lacks a message");
             } else {
                 assert!(
-                    content(node).iter().all(|(message_id, _)| message_id.is_of(node.own.node)),
+                    content(node).iter().all(|(message_id, _)| message_id.is_from_node(node.own.node)),
                     "seed {seed}: surplus stays"
                 );
             }

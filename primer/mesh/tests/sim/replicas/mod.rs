@@ -1,4 +1,4 @@
-//! Simulator of a replicated session. Replicas and views are the real ones; queue, disk and network are models.
+//! Simulates a replicated session. The replicas and views are real; the queue, disk and network are modeled.
 //! `PRIMER_SEEDS=N` runs N seeds of each scenario.
 
 mod node;
@@ -21,7 +21,7 @@ fn run(faults: Faults) {
 }
 
 #[test]
-fn the_first_seeds_lose_nothing() {
+fn no_data_loss_in_first_seeds() {
     for seed in 0..300 {
         World::run(seed, Faults::Many, None);
     }
@@ -29,30 +29,30 @@ fn the_first_seeds_lose_nothing() {
 
 #[test]
 #[ignore = "slow"]
-fn moves_lose_nothing_repeat_nothing_and_keep_the_order() {
+fn session_moves_preserve_order_without_loss_or_duplicates() {
     run(Faults::None);
 }
 
 #[test]
 #[ignore = "slow"]
-fn the_loss_of_one_disk_loses_nothing() {
+fn single_disk_failure_loses_no_messages() {
     run(Faults::OneLoss);
 }
 
 #[test]
 #[ignore = "slow"]
-fn crashes_and_cuts_lose_nothing() {
+fn crashes_and_partitions_lose_no_messages() {
     run(Faults::Many);
 }
 
 #[test]
 #[ignore = "slow"]
-fn crashes_and_cuts_keep_the_order_for_a_client_that_is_away() {
+fn crashes_and_partitions_preserve_order_for_offline_client() {
     run(Faults::ManyWhileAway);
 }
 
 #[test]
-fn a_seed_determines_the_whole_state() {
+fn same_seed_reproduces_same_state() {
     for seed in 0..20 {
         let run = || format!("{:?}", World::run(seed, Faults::Many, None));
         assert_eq!(run(), run());
@@ -77,32 +77,33 @@ fn every_mutant_is_caught() {
     }
 }
 
-/// Regression: a late message reached one holder after its offer, and its other copy was at a node of an older view.
+/// Regression: a late message reached one holder after its offer, while its other copy was on a node from an older
+/// view.
 #[test]
-fn a_message_for_former_holders_reaches_the_present_ones() {
+fn message_sent_to_former_holders_reaches_current_ones() {
     World::run(2219, Faults::Many, None);
 }
 
 /// Regression: the holders were the same nodes, but one had lost its disk.
 #[test]
-fn a_message_reaches_a_holder_that_has_restarted_since_its_copy() {
+fn message_reaches_holder_that_restarted_after_copy() {
     World::run(1836, Faults::OneLoss, None);
 }
 
-/// Regression: a node asked for its damaged message while the other copy was still on its way.
+/// Regression: a node requested its corrupt message while the other copy was still in flight.
 #[test]
-fn a_lost_message_is_searched_for_more_than_once() {
+fn search_for_lost_message_is_retried() {
     World::run(43120, Faults::OneLoss, None);
 }
 
-/// Regression: the client moved away and back, and the message in between came last.
+/// Regression: the client moved away and back, and the message published in between arrived last.
 #[test]
-fn a_fetched_message_finds_its_place_between_parked_ones() {
+fn fetched_message_is_ordered_between_parked_ones() {
     World::run(19758, Faults::None, None);
 }
 
 /// Regression: the node that sent the message had a gap itself.
 #[test]
-fn a_fetched_message_waits_for_an_older_one() {
+fn fetched_message_waits_for_older_one() {
     World::run(96539, Faults::None, None);
 }

@@ -1,4 +1,4 @@
-//! Host of a replica, reduced to a queue and a disk.
+//! A minimal replica host, consisting of a queue and a disk.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use primer_mesh::{
     session::{DeliveryPath, MessageId, MessageIdSet, SessionReplica, View},
 };
 
-/// Message: the node of its publisher, and its number among all messages.
+/// A message: its publisher's node and its number among all messages.
 pub(super) type Content = (usize, u64);
 
 #[derive(Debug, Clone, Default)]
@@ -22,7 +22,7 @@ pub(super) struct Node {
     pub(super) term: u64,
     pub(super) replica: SessionReplica,
     pub(super) view: View,
-    /// Number of the latest known claim, and its node.
+    /// The number and node of the latest known claim.
     pub(super) claim: (u64, usize),
     pub(super) memory: Stored,
     pub(super) disk: Stored,
@@ -56,7 +56,7 @@ impl Node {
         self.memory.queue.insert(position, message);
     }
 
-    /// Returns the position of the message that the replica lets the client have.
+    /// Returns the position of the next message that the replica allows to be sent to the client.
     pub(super) fn next_to_send(&mut self, now_ms: u64) -> Option<u64> {
         self.replica.next_to_send(now_ms, |from| self.memory.queue.range(from..).next().map(|(position, _)| *position))
     }

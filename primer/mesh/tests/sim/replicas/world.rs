@@ -1,19 +1,19 @@
-//! One session at 2 to 5 nodes, with a publisher at each node and a client that hops.
+//! One session on 2 to 5 nodes, with a publisher on each node and a client that hops between them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use primer_mesh::{
     id::NodeId,
     session::{
-        Candidate, DeliveryPath, MessageId, Purpose, Report,
-        admission::{Addressed, UnderReplicated},
+        Candidate, DeliveryPath, MessageId, Report, ReportPurpose,
+        admission::{AddressedMessage, UnderReplicated},
     },
 };
 use primer_random::Random;
 
 use super::node::{Content, Node, Stored};
 
-/// Fault in the host that the checks have to find.
+/// A bug injected into the host, which the checks must catch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mutant {
     AcknowledgesBeforeFollower,
@@ -33,11 +33,11 @@ pub(super) enum Mutant {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Faults {
     None,
-    /// One node loses its disk, or one message, in a cluster that was whole until then.
+    /// One node loses its disk or one message, in a cluster that was healthy until then.
     OneLoss,
-    /// Any number of crashes and cuts. Disks lose what was not synced.
+    /// Any number of crashes and partitions. Disks lose unsynced data.
     Many,
-    /// The same while the client is away, which then has to get each writer's messages in order.
+    /// The same while the client is offline. It must then receive each writer's messages in order.
     ManyWhileAway,
 }
 
@@ -63,14 +63,14 @@ pub(super) struct World {
     faults: Faults,
     mutant: Option<Mutant>,
     now_ms: u64,
-    /// Source of numbers for messages, writers, claims and terms.
+    /// Counter used to number messages, writers, claims and terms.
     counter: u64,
     nodes: Vec<Node>,
     links: BTreeMap<(usize, usize), VecDeque<Frame>>,
     cut: BTreeSet<(usize, usize)>,
-    /// Copies without an answer, by message and holder; true for the first holder.
+    /// Unanswered copies, keyed by message and holder. The flag is true for the first holder.
     unanswered: BTreeMap<(Content, usize), (MessageId, bool)>,
-    /// Node of the client, and the nodes that have not answered its claim.
+    /// The client's node, and the nodes that have not answered its claim.
     client: Option<(usize, BTreeSet<usize>)>,
     is_served: bool,
     message_ids: BTreeSet<MessageId>,
@@ -103,7 +103,7 @@ impl World {
             delivered: Vec::new(),
             injected: 0,
         };
-        world.look_everywhere();
+        world.refresh_all_views();
         (0..150).for_each(|_| world.step());
         world.check();
         world
@@ -114,7 +114,7 @@ impl World {
         let at = self.random.index(self.nodes.len());
         let other = self.random.index(self.nodes.len());
         match self.random.below(30) {
-            0..=2 if self.faults.are_many() => self.disturb(at, other),
+            0..=2 if self.faults.are_many() => self.inject_random_fault(at, other),
             _ if !self.nodes[at].is_up => {}
             0 if self.faults == Faults::OneLoss && self.injected == 0 => self.lose(at),
             3 if self.client.is_none() || self.is_served || self.faults == Faults::ManyWhileAway => self.connect(at),
@@ -140,7 +140,7 @@ impl World {
                 self.restart(at);
             }
         });
-        self.look_everywhere();
+        self.refresh_all_views();
         self.settle();
         for holder in self.nodes[0].holders() {
             let queue = &self.nodes[holder.0 as usize].memory.queue;
@@ -150,7 +150,7 @@ impl World {
         let first = self.random.index(self.nodes.len());
         self.connect(first);
         self.settle();
-        // Each gap that no node can fill takes a search.
+        // Each gap that no node can fill requires a search.
         for _ in 0..20 {
             while self.consume() {}
             let is_empty = self.nodes[first].memory.queue.is_empty();
@@ -159,7 +159,10 @@ impl World {
                 break;
             }
         }
-        assert!(self.acknowledged.iter().all(|one| self.delivered.contains(one)), "seed {seed}: a message is lost");
+        assert!(
+            self.acknowledged.iter().all(|content| self.delivered.contains(content)),
+            "seed {seed}: a message is lost"
+        );
         assert!(self.nodes.iter().all(|node| node.memory.queue.is_empty()), "seed {seed}: a done message stays");
         if matches!(self.faults, Faults::None | Faults::ManyWhileAway) {
             let mut last_by_writer = BTreeMap::new();
@@ -170,7 +173,7 @@ impl World {
         }
     }
 
-    /// Runs until no frame is on its way and all replicas are idle.
+    /// Runs until no frames are in flight and all replicas are idle.
     fn settle(&mut self) {
         for _ in 0..400 {
             (0..self.nodes.len()).for_each(|at| self.poll(at));
@@ -186,7 +189,7 @@ impl World {
         panic!("seed {}: the replicas do not come to rest", self.seed);
     }
 
-    fn disturb(&mut self, at: usize, other: usize) {
+    fn inject_random_fault(&mut self, at: usize, other: usize) {
         self.injected += 1;
         let pair = (at.min(other), at.max(other));
         if !self.nodes[at].is_up {
@@ -212,7 +215,7 @@ impl World {
         }
     }
 
-    /// Stops a node. Frames for the node wait at their senders, and arrive late.
+    /// Stops a node. Frames addressed to it wait at their senders and arrive late.
     fn crash(&mut self, at: usize) {
         self.nodes[at].is_up = false;
         self.links.retain(|(from, _), _| *from != at);
@@ -221,7 +224,7 @@ impl World {
     }
 
     fn restart(&mut self, at: usize) {
-        self.look_everywhere();
+        self.refresh_all_views();
         self.counter += 1;
         let writer = if self.mutant == Some(Mutant::KeepsWriterOverRestart) { at as u64 } else { self.counter };
         self.nodes[at] = Node::start(at, writer, self.nodes[at].claim, std::mem::take(&mut self.nodes[at].disk));
@@ -233,11 +236,11 @@ impl World {
         self.nodes[from].is_up && self.nodes[to].is_up && !self.cut.contains(&(from.min(to), from.max(to)))
     }
 
-    fn look_everywhere(&mut self) {
+    fn refresh_all_views(&mut self) {
         (0..self.nodes.len()).for_each(|at| self.look(at));
     }
 
-    /// Updates the view of a node, which stands in for holders that have fallen silent.
+    /// Updates a node's view. The node stands in for any holders that have gone silent.
     fn look(&mut self, at: usize) {
         let reached: Vec<usize> = (0..self.nodes.len()).filter(|to| self.reaches(at, *to)).collect();
         let candidate = |to: &usize| Candidate {
@@ -261,7 +264,7 @@ impl World {
         if self.mutant != Some(Mutant::KeepsHoldersInNewView) || node.replica.holders().is_empty() {
             node.place();
         }
-        self.tell_claim(at);
+        self.broadcast_claim(at);
         self.client
             .iter_mut()
             .filter(|(node, _)| *node == at)
@@ -280,14 +283,14 @@ impl World {
     fn publish(&mut self, at: usize) {
         self.counter += 1;
         let node = &mut self.nodes[at];
-        let Addressed { message_id, holders, first, .. } =
+        let AddressedMessage { message_id, holders, first, .. } =
             node.replica.address(&node.view, UnderReplicated::Accept).expect("accepted");
         let content = (at, self.counter);
         let placement = self.nodes[at].replica.placement();
         assert!(self.message_ids.insert(message_id), "seed {}: {message_id:?} names two messages", self.seed);
         self.writers.insert(content, message_id.writer);
         self.unanswered.insert((content, at), (message_id, false));
-        // The host's guess may be wrong either way.
+        // The host's guess may be wrong in either direction.
         let path = DeliveryPath::Published { is_merging: self.seed.is_multiple_of(2) };
         for holder in holders {
             let to = holder.0 as usize;
@@ -326,10 +329,10 @@ impl World {
         node.replica.catch_up();
         self.client = Some((at, node.view.others().map(|other| other.0 as usize).collect()));
         self.is_served = false;
-        self.tell_claim(at);
+        self.broadcast_claim(at);
     }
 
-    fn tell_claim(&mut self, at: usize) {
+    fn broadcast_claim(&mut self, at: usize) {
         (0..self.nodes.len())
             .filter(|to| *to != at)
             .for_each(|to| self.send(at, to, Frame::Claim(self.nodes[at].claim)));
@@ -338,8 +341,8 @@ impl World {
     fn consume(&mut self) -> bool {
         let Some((at, waits)) = &self.client else { return false };
         let node = &mut self.nodes[*at];
-        self.is_served |=
-            waits.is_empty() && !node.replica.is_asking() || self.mutant == Some(Mutant::ServesWithoutAsking);
+        self.is_served |= waits.is_empty() && !node.replica.has_pending_requests()
+            || self.mutant == Some(Mutant::ServesWithoutAsking);
         let next = match self.mutant {
             _ if !self.is_served => None,
             Some(Mutant::SendsInOrderOfQueue) => node.memory.queue.keys().next().copied(),
@@ -366,7 +369,7 @@ impl World {
         self.links.entry((from, to)).or_default().push_back(frame);
     }
 
-    /// Handles the next frame of a link. Returns false if there is none.
+    /// Handles the next frame on a link. Returns false if there is none.
     fn receive(&mut self, from: usize, at: usize) -> bool {
         let works = self.reaches(from, at);
         let Some(frame) = self.links.get_mut(&(from, at)).filter(|_| works).and_then(VecDeque::pop_front) else {
@@ -391,7 +394,7 @@ impl World {
                 if claim > node.claim {
                     node.claim = claim;
                     node.place();
-                    self.tell_claim(at);
+                    self.broadcast_claim(at);
                 }
                 self.send(at, from, Frame::Claimed(claim.0));
             }
@@ -412,7 +415,7 @@ impl World {
         if self.mutant != Some(Mutant::MergeOnlyAdds) {
             done.iter().for_each(|position| assert!(node.memory.queue.remove(position).is_some()));
         }
-        if report.purpose == Purpose::Fetch {
+        if report.purpose == ReportPurpose::Fetch {
             let copy = |(position, _)| Frame::Copy {
                 message: node.memory.queue[&position],
                 path: DeliveryPath::Repaired,
@@ -423,7 +426,7 @@ impl World {
             self.links
                 .entry((at, from))
                 .or_default()
-                .extend(page.chain([Frame::Report(node.replica.report(Purpose::Fetched))]));
+                .extend(page.chain([Frame::Report(node.replica.report(ReportPurpose::Fetched))]));
         }
         self.poll(at);
     }

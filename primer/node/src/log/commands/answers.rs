@@ -1,4 +1,4 @@
-//! Answers of the commands on logs. Most commands answer with a [`LogInfo`].
+//! Response types for log commands. Most commands respond with a [`LogInfo`].
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use primer_core::properties::{Properties, Property};

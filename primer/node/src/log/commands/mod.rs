@@ -1,4 +1,4 @@
-//! Commands on logs: `$CONTROL/log/v1`. [`frontend::call`](crate::frontend::call) carries them out.
+//! Log commands: `$CONTROL/log/v1`. Execute them with [`frontend::call`](crate::frontend::call).
 
 mod answers;
 mod requests;
@@ -34,10 +34,10 @@ use crate::{
     table::definition_files::DefinitionFiles,
 };
 
-/// Largest first number of a producer, which leaves room for the numbers that follow.
+/// The largest allowed starting sequence number for a producer, which leaves space for the numbers that follow.
 const SEQUENCE_MAX: u64 = u64::MAX / 2;
 
-type Outcome<T> = Result<T, CommandError>;
+type CommandResult<T> = Result<T, CommandError>;
 
 impl From<LogError> for CommandError {
     fn from(error: LogError) -> Self {
@@ -72,7 +72,7 @@ pub(crate) fn router(host: Handle<LogHost>) -> Router<Handle<LogHost>> {
         .on(force_close)
 }
 
-async fn list(host: Handle<LogHost>, request: ListLogs, context: CommandContext) -> Outcome<LogList> {
+async fn list(host: Handle<LogHost>, request: ListLogs, context: CommandContext) -> CommandResult<LogList> {
     let after = request.after.unwrap_or_default();
     let mut page = PageBuilder::new(context.room);
     for known in host.log_infos().into_iter().filter(|known| known.name > after) {
@@ -84,11 +84,11 @@ async fn list(host: Handle<LogHost>, request: ListLogs, context: CommandContext)
     Ok(LogList { next: None, logs: page.items })
 }
 
-async fn get(host: Handle<LogHost>, GetLog { name }: GetLog) -> Outcome<LogInfo> {
+async fn get(host: Handle<LogHost>, GetLog { name }: GetLog) -> CommandResult<LogInfo> {
     info(&host, &name).await
 }
 
-async fn create(host: Handle<LogHost>, CreateLog { name, definition }: CreateLog) -> Outcome<LogInfo> {
+async fn create(host: Handle<LogHost>, CreateLog { name, definition }: CreateLog) -> CommandResult<LogInfo> {
     let definition = definition.unwrap_or_default().apply(&LogDefinition::default())?;
     if let Err(error) = host.create_log(&name, definition).await {
         check_unmanaged(&host, &name)?;
@@ -97,26 +97,26 @@ async fn create(host: Handle<LogHost>, CreateLog { name, definition }: CreateLog
     info(&host, &name).await
 }
 
-async fn update(host: Handle<LogHost>, UpdateLog { name, definition }: UpdateLog) -> Outcome<LogInfo> {
+async fn update(host: Handle<LogHost>, UpdateLog { name, definition }: UpdateLog) -> CommandResult<LogInfo> {
     check_unmanaged(&host, &name)?;
     let definition = definition.apply(&info(&host, &name).await?.definition)?;
     host.log(&name)?.redefine(&definition).await?;
     info(&host, &name).await
 }
 
-async fn delete(host: Handle<LogHost>, DeleteLog { name }: DeleteLog) -> Outcome<DeletedLog> {
+async fn delete(host: Handle<LogHost>, DeleteLog { name }: DeleteLog) -> CommandResult<DeletedLog> {
     check_unmanaged(&host, &name)?;
     let messages = info(&host, &name).await?.messages;
     host.delete_log(&name).await?;
     Ok(DeletedLog { name, messages })
 }
 
-async fn trim(host: Handle<LogHost>, TrimLog { name, before }: TrimLog) -> Outcome<LogInfo> {
+async fn trim(host: Handle<LogHost>, TrimLog { name, before }: TrimLog) -> CommandResult<LogInfo> {
     host.log(&name)?.trim(before.start("before")?).await?;
     info(&host, &name).await
 }
 
-async fn reset_group(host: Handle<LogHost>, request: ResetGroup) -> Outcome<LogInfo> {
+async fn reset_group(host: Handle<LogHost>, request: ResetGroup) -> CommandResult<LogInfo> {
     let ResetGroup { name, group, topic, to, by_key, at_most_once } = request;
     let mut group = filtered(&host, &name, topic.as_deref())?.group(&group);
     if by_key || at_most_once {
@@ -126,12 +126,15 @@ async fn reset_group(host: Handle<LogHost>, request: ResetGroup) -> Outcome<LogI
     info(&host, &name).await
 }
 
-async fn remove_group(host: Handle<LogHost>, RemoveGroup { name, group, topic }: RemoveGroup) -> Outcome<LogInfo> {
+async fn remove_group(
+    host: Handle<LogHost>,
+    RemoveGroup { name, group, topic }: RemoveGroup,
+) -> CommandResult<LogInfo> {
     filtered(&host, &name, topic.as_deref())?.group(&group).remove().await?;
     info(&host, &name).await
 }
 
-async fn force_close(host: Handle<LogHost>, ForceClose { name, accept_loss }: ForceClose) -> Outcome<LogInfo> {
+async fn force_close(host: Handle<LogHost>, ForceClose { name, accept_loss }: ForceClose) -> CommandResult<LogInfo> {
     if !accept_loss {
         return Err(
             CommandError::invalid("force-closing a log may lose records").with_hint("set `accept_loss` to confirm")
@@ -141,19 +144,19 @@ async fn force_close(host: Handle<LogHost>, ForceClose { name, accept_loss }: Fo
     info(&host, &name).await
 }
 
-fn check_unmanaged(host: &LogHost, name: &str) -> Outcome<()> {
+fn check_unmanaged(host: &LogHost, name: &str) -> CommandResult<()> {
     DefinitionFiles(&host.tables).check_unmanaged(&DefinitionKind::Log.key(name))
 }
 
-async fn info(host: &Arc<LogHost>, name: &str) -> Outcome<LogInfo> {
+async fn info(host: &Arc<LogHost>, name: &str) -> CommandResult<LogInfo> {
     Ok(host.log(name)?.info().await?)
 }
 
-fn filtered(host: &Arc<LogHost>, name: &str, topic: Option<&str>) -> Outcome<Log> {
+fn filtered(host: &Arc<LogHost>, name: &str, topic: Option<&str>) -> CommandResult<Log> {
     Ok(host.log(name)?.filtered(topic.unwrap_or("#"))?)
 }
 
-async fn append(host: Handle<LogHost>, request: AppendRecords) -> Outcome<AppendedRecords> {
+async fn append(host: Handle<LogHost>, request: AppendRecords) -> CommandResult<AppendedRecords> {
     let AppendRecords { name, payloads, topic, producer, sequence, epoch } = request;
     let log = host.log(&name)?;
     if producer.is_some() != sequence.is_some() {
@@ -181,18 +184,18 @@ async fn append(host: Handle<LogHost>, request: AppendRecords) -> Outcome<Append
     Ok(AppendedRecords { name, offsets })
 }
 
-/// Records for the answer to one command.
-struct Shown {
+/// Collects the records for one command's response.
+struct RecordPageBuilder {
     page: PageBuilder<LogRecord>,
-    /// Number of records that the caller may not read.
+    /// Number of records that the caller is not authorized to read.
     hidden: u64,
     records_max: usize,
     payload_max: usize,
     caller: Option<Arc<dyn Caller>>,
 }
 
-impl Shown {
-    fn new(records_max: Option<usize>, payload_max: Option<usize>, context: CommandContext) -> Outcome<Self> {
+impl RecordPageBuilder {
+    fn new(records_max: Option<usize>, payload_max: Option<usize>, context: CommandContext) -> CommandResult<Self> {
         Ok(Self {
             page: PageBuilder::new(context.room),
             hidden: 0,
@@ -202,7 +205,7 @@ impl Shown {
         })
     }
 
-    /// Adds a record, or counts it as hidden. Returns false if the record has to wait for the next page.
+    /// Adds a record or counts it as hidden. Returns false if the record must wait for the next page.
     fn add(&mut self, record: &Record) -> bool {
         if self.caller.as_ref().is_some_and(|caller| !caller.may_read(record.topic())) {
             self.hidden += 1;
@@ -212,21 +215,21 @@ impl Shown {
     }
 }
 
-/// With a filter, a page can be empty before the end, because no command searches for longer than [`SEARCH`].
-async fn read(host: Handle<LogHost>, request: ReadRecords, context: CommandContext) -> Outcome<LogRecords> {
+/// With a filter, a page before the end can be empty, because a command never searches for longer than [`SEARCH`].
+async fn read(host: Handle<LogHost>, request: ReadRecords, context: CommandContext) -> CommandResult<LogRecords> {
     let log = filtered(&host, &request.name, request.topic.as_deref())?;
     let from = request.from.map_or(Ok(Start::Earliest), |from| from.start("from"))?;
     let to = request.to.map_or(Ok(Start::Latest), |to| to.start("to"))?;
     let since_unix_ms = log.logs().time_of(from).or(request.since_unix_ms);
     let until_unix_ms = log.logs().time_of(to).or(request.until_unix_ms);
     check_selection(since_unix_ms.zip(until_unix_ms), request.last && log.filter.is_some())?;
-    let mut shown = Shown::new(request.max, request.payload_max, context)?;
+    let mut shown = RecordPageBuilder::new(request.max, request.payload_max, context)?;
     let token = request.provisional;
     let log = &if token.is_some() { log.provisional() } else { log };
     let shared = log.logs().find(log.name()).await?;
     let mut seen = seen_records(token.as_deref(), || provisional::all_so_far(log.logs(), &shared))?;
     let at = |offset| Bookmark::at(Start::Offset(offset));
-    // The first page of a caller has no token yet, and has to tell of the provisional records.
+    // A caller's first page has no token yet, but must still report whether there are provisional records.
     let end = log.provisional().offset_up_to_end(to).await?;
     let mut next = match from {
         Start::Latest => log.provisional().offset_up_to_end(from).await?,
@@ -235,7 +238,8 @@ async fn read(host: Handle<LogHost>, request: ReadRecords, context: CommandConte
     if request.last {
         next = next.max(end.saturating_sub(shown.records_max as u64));
     }
-    // A reader without an end keeps its place before records that are out of reach, and gets them when they return.
+    // An open-ended reader keeps its position before unreachable records, and receives them once they are available
+    // again.
     let follows = request.wait && to == Start::Latest;
     let times = since_unix_ms.unwrap_or(0)..until_unix_ms.unwrap_or(u64::MAX);
     let mut reader = Reader::new(log, at(next), seen.clone(), (!follows).then_some(end), times);
@@ -269,7 +273,7 @@ async fn read(host: Handle<LogHost>, request: ReadRecords, context: CommandConte
     let end = end.max(reader.position().unwrap_or(0));
     let has_provisional = shared.state.lock().is_provisional(log.logs().clock.now_ms());
     let provisional = token.map(|_| seen.as_ref().map_or_else(|| "earliest".to_owned(), SeenRecords::to_token));
-    let Shown { page, hidden, .. } = shown;
+    let RecordPageBuilder { page, hidden, .. } = shown;
     Ok(LogRecords {
         name: request.name,
         records: page.items,
@@ -285,7 +289,7 @@ async fn read(host: Handle<LogHost>, request: ReadRecords, context: CommandConte
     })
 }
 
-fn check_selection(times: Option<(u64, u64)>, has_last_and_topic: bool) -> Outcome<()> {
+fn check_selection(times: Option<(u64, u64)>, has_last_and_topic: bool) -> CommandResult<()> {
     if times.is_some_and(|(since, until)| since >= until) {
         return Err(CommandError::invalid("empty time range: `from` must be before `to`")
             .with_hint("a date without a time means the start of that day"));
@@ -297,8 +301,11 @@ fn check_selection(times: Option<(u64, u64)>, has_last_and_topic: bool) -> Outco
     Ok(())
 }
 
-/// Parses the `provisional` token of a request into the provisional records that the caller has seen.
-fn seen_records(token: Option<&str>, all_so_far: impl FnOnce() -> Option<SeenRecords>) -> Outcome<Option<SeenRecords>> {
+/// Parses a request's `provisional` token into the provisional records that the caller has seen.
+fn seen_records(
+    token: Option<&str>,
+    all_so_far: impl FnOnce() -> Option<SeenRecords>,
+) -> CommandResult<Option<SeenRecords>> {
     match token {
         None | Some("earliest") => Ok(None),
         Some("latest") => Ok(all_so_far()),
@@ -308,11 +315,15 @@ fn seen_records(token: Option<&str>, all_so_far: impl FnOnce() -> Option<SeenRec
     }
 }
 
-async fn read_last(host: Handle<LogHost>, request: ReadLastRecords, context: CommandContext) -> Outcome<LastRecords> {
+async fn read_last(
+    host: Handle<LogHost>,
+    request: ReadLastRecords,
+    context: CommandContext,
+) -> CommandResult<LastRecords> {
     let ReadLastRecords { name, topic, mut after, max, payload_max } = request;
     let log = filtered(&host, &name, topic.as_deref())?;
-    let mut shown = Shown::new(max, payload_max, context)?;
-    // The first search in a large log takes longer than a client waits. The next command continues it.
+    let mut shown = RecordPageBuilder::new(max, payload_max, context)?;
+    // The first search of a large log takes longer than a client will wait. The next command resumes it.
     let found = timeout(SEARCH, log.last_records(after.as_deref(), shown.records_max)).await.ok().transpose()?;
     let is_complete = found.as_ref().is_some_and(Vec::is_empty);
     if let Some(last) = found.iter().flatten().take_while(|record| shown.add(record)).last() {

@@ -1,4 +1,4 @@
-//! Requests of the commands on logs.
+//! Request types for log commands.
 
 use primer_core::address::Start;
 use serde::{Deserialize, Serialize};

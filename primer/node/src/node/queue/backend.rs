@@ -1,4 +1,4 @@
-//! Side of a queue that frontends use: offers of their messages.
+//! The queue interface that frontends use to offer messages.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -12,23 +12,23 @@ use crate::{
     message::{Message, item::PushOptions},
     queue::{
         Group, QueueError,
-        deferred::{Deferral, Unwritten},
-        push::{OfferOptions, Offered},
-        shared_queue::{Offer, Taken},
+        deferred::{Deferral, DeferredMessage},
+        push::{OfferOptions, OfferOutcome},
+        shared_queue::{AcceptedPush, Offer},
         state::QueueState,
     },
     store::Ticket,
     store::content::Destination,
 };
 
-/// Side of a queue that frontends use, from [`Queue::backend`].
+/// The queue interface used by frontends. Returned by [`Queue::backend`].
 #[derive(Debug, Clone, Copy)]
 pub struct QueueBackend<'q> {
     pub(crate) queue: &'q Queue,
 }
 
 impl QueueBackend<'_> {
-    /// Like [`group`](Queue::group), for a frontend whose user may create only a share of the groups.
+    /// Like [`group`](Queue::group), but for a frontend user who may only create a limited share of the groups.
     ///
     /// # Errors
     /// Fails if the name is invalid, or if the queue or the tenant has too many groups.
@@ -36,8 +36,8 @@ impl QueueBackend<'_> {
         Group::open(&self.queue.node.parts.queues, &self.queue.shared_queue, name, None, false, tenant)
     }
 
-    /// Returns the confirmation that all reachable nodes know the groups, the pause and the finished messages of the
-    /// queue; `None` without a cluster. Left out are messages whose results still lack copies.
+    /// Returns a confirmation that completes once all reachable nodes know the queue's groups, pause state and settled
+    /// messages, or `None` without a cluster. Messages whose results are still under-replicated are excluded.
     #[must_use]
     pub fn known_everywhere(self) -> Option<Arc<Confirmation>> {
         let queues = &self.queue.node.parts.queues;
@@ -47,9 +47,9 @@ impl QueueBackend<'_> {
             .then(|| self.queue.shared_queue.with(queues, |state, _| state.await_summary(queues)))?
     }
 
-    /// Returns true at the first call for a queue that was created by the mere use of its name.
+    /// Returns true, on the first call only, if the queue was created implicitly by using its name.
     #[must_use]
-    pub fn takes_begun(self) -> bool {
+    pub fn take_implicitly_created(self) -> bool {
         self.queue.shared_queue.is_begun.load(Ordering::Relaxed)
             && self.queue.shared_queue.is_begun.swap(false, Ordering::Relaxed)
     }
@@ -62,30 +62,30 @@ impl QueueBackend<'_> {
         });
     }
 
-    /// Returns the present queue with the name of a deleted queue. Creates the queue if necessary.
+    /// Returns the queue that now has this deleted queue's name, creating it if necessary.
     #[must_use]
     pub fn successor(self) -> Option<Queue> {
         self.queue.node.parts.queues.registry.await_changes();
         self.queue.node.queue(&self.queue.shared_queue.name).ok()
     }
 
-    /// Accepts a message from a frontend, which writes it to the store together with the other destinations. Priority,
-    /// key, identifier and delay come from the message's properties ([`crate::frontend::QUEUE_PROPERTIES`]).
+    /// Accepts a message from a frontend, which writes it to the store together with its other destinations. The
+    /// priority, key, ID and delay come from the message's properties ([`crate::frontend::QUEUE_PROPERTIES`]).
     ///
     /// # Errors
-    /// Fails if the queue refuses the message. Nothing was added.
-    pub fn offer(self, message: &Stored, how: OfferOptions<'_>) -> Result<Offered, Refused> {
+    /// Fails if the queue rejects the message, in which case nothing is added.
+    pub fn offer(self, message: &Stored, how: OfferOptions<'_>) -> Result<OfferOutcome, Refused> {
         let queues = &self.queue.node.parts.queues;
         self.queue.shared_queue.with(queues, |state, now_ms| {
             self.offer_locked(state, now_ms, queues.services.clock.unix_ms(), message.compact(), how)
         })
     }
 
-    /// Calls [`offer`](Self::offer) for each message, but locks only once.
+    /// Calls [`offer`](Self::offer) for each message, taking the lock only once.
     pub fn offer_all<'h>(
         self,
         messages: impl ExactSizeIterator<Item = (Stored, OfferOptions<'h>)>,
-    ) -> Vec<Result<Offered, Refused>> {
+    ) -> Vec<Result<OfferOutcome, Refused>> {
         let mut results = Vec::with_capacity(messages.len());
         self.queue.shared_queue.with_each(
             &self.queue.node.parts.queues,
@@ -104,7 +104,7 @@ impl QueueBackend<'_> {
         unix_ms: u64,
         message: Stored,
         how: OfferOptions<'_>,
-    ) -> Result<Offered, Refused> {
+    ) -> Result<OfferOutcome, Refused> {
         let OfferOptions {
             publisher,
             user,
@@ -119,7 +119,7 @@ impl QueueBackend<'_> {
             is_tapped,
             is_unpromised,
         } = how;
-        let own_deferral = || self.queue.shared_queue.deferral_of_qos_0().filter(|_| is_unpromised);
+        let own_deferral = || self.queue.shared_queue.qos_0_deferral().filter(|_| is_unpromised);
         let deferral = in_transit.map_or_else(own_deferral, |terms| terms.deferral);
         let mut options = match in_transit {
             Some(terms) => {
@@ -136,7 +136,7 @@ impl QueueBackend<'_> {
             options.priority = 0;
         }
         if letter.is_some() {
-            // The message's own delay and identifier were meant for the queue that did not take it.
+            // The message's own delay and ID were intended for the queue that didn't accept it.
             options.delay_ms = 0;
             options.extra.id = None;
             options.extra.dead = letter;
@@ -154,17 +154,17 @@ impl QueueBackend<'_> {
         self.offer_as(state, now_ms, offer, deferral)
     }
 
-    /// Accepts the output of an ingress, with the queueing options of `message`. `built` is the result of
+    /// Accepts an ingress output, using the queueing options in `message`. `built` is the result of
     /// [`Message::stored`].
     ///
     /// # Errors
-    /// Fails if the queue refuses the message. Nothing was added.
+    /// Fails if the queue rejects the message, in which case nothing is added.
     pub fn offer_message(
         self,
         message: &Message,
         built: &Stored,
         ticket: Option<&Arc<Ticket>>,
-    ) -> Result<Offered, Refused> {
+    ) -> Result<OfferOutcome, Refused> {
         let queues = &self.queue.node.parts.queues;
         self.queue.shared_queue.with(queues, |state, now_ms| {
             let offer = Offer {
@@ -187,42 +187,44 @@ impl QueueBackend<'_> {
         now_ms: u64,
         offer: Offer<'_>,
         deferral: Option<Deferral>,
-    ) -> Result<Offered, Refused> {
+    ) -> Result<OfferOutcome, Refused> {
         let queues = &self.queue.node.parts.queues;
-        let own = deferral.filter(|_| state.may_keep(queues)).map(|deferral| (deferral, Arc::default()));
-        let ticket = own.as_ref().map(|(_, own)| own).or(offer.ticket).filter(|_| state.may_keep(queues));
+        let own = deferral.filter(|_| state.should_persist(queues)).map(|deferral| (deferral, Arc::default()));
+        let ticket = own.as_ref().map(|(_, own)| own).or(offer.ticket).filter(|_| state.should_persist(queues));
         let copy = own.is_some().then(|| offer.message.clone());
         let offer = Offer { ticket, ..offer };
-        let Taken { accepted, destination, is_at_once, is_duplicate, .. } =
+        let AcceptedPush { accepted, destination, is_at_once, is_duplicate, .. } =
             self.queue.shared_queue.accept(queues, state, now_ms, offer)?;
         Ok(match (destination, own.zip(copy)) {
             (Some(destination), Some(((Deferral { delay_ms, is_awaited }, ticket), message))) => {
                 let due_ms = now_ms.saturating_add(delay_ms);
                 let awaited = (is_awaited && !is_at_once).then(|| Confirmation::of(1));
-                let one = Unwritten { due_ms, ticket, destination, message, confirmation: awaited.clone() };
+                let one = DeferredMessage { due_ms, ticket, destination, message, confirmation: awaited.clone() };
                 state.deferred.get_or_insert_default().add(one);
-                awaited.map_or(Offered::Accepted(accepted), Offered::Deferred)
+                awaited.map_or(OfferOutcome::Accepted(accepted), OfferOutcome::Deferred)
             }
             (Some(Destination { queue, position, note, .. }), None) => {
-                Offered::ToStore { queue, position, note, at_once: is_at_once.then_some(accepted) }
+                OfferOutcome::ToStore { queue, position, note, at_once: is_at_once.then_some(accepted) }
             }
-            (None, _) if is_duplicate => Offered::Duplicate { at_once: state.kept.is_none().then_some(accepted) },
-            (None, _) => Offered::Accepted(accepted),
+            (None, _) if is_duplicate => OfferOutcome::Duplicate { at_once: state.kept.is_none().then_some(accepted) },
+            (None, _) => OfferOutcome::Accepted(accepted),
         })
     }
 
-    /// Returns the confirmation that the messages offered so far have their copies; `None` without a cluster. The
-    /// confirmation stands for the last `messages` messages.
+    /// Returns a confirmation that completes once all messages offered so far are replicated, or `None` without a
+    /// cluster. It represents the last `messages` messages.
     #[must_use]
     pub fn await_copies(self, messages: u64) -> Option<Arc<Confirmation>> {
         self.queue.shared_queue.await_copies(&self.queue.node.parts.queues, messages)
     }
 
-    /// Checks that the queue takes copies of a user's publishes to a topic, so that a frontend can refuse a publish
-    /// before any destination has it. `lens` has the bytes of each: topic, properties and payload.
+    /// Checks that the queue can accept copies of a user's publishes to a topic, so that a frontend can reject a
+    /// publish before any destination receives it. `lens` yields each message's size in bytes, counting its topic,
+    /// properties and payload.
     ///
     /// # Errors
-    /// The queue rejects when it is full, and lacks the room. The refusal of a single message is counted.
+    /// Fails if the queue is configured to reject when full and doesn't have enough space. The rejection is counted if
+    /// there is only one message.
     pub fn check_room(self, user: Option<&str>, lens: impl ExactSizeIterator<Item = usize>) -> Result<(), Refused> {
         if self.queue.shared_queue.state.lock().definition.overflow != Full::Reject {
             return Ok(());
@@ -234,7 +236,7 @@ impl QueueBackend<'_> {
         self.queue.shared_queue.with(queues, |state, now_ms| {
             state.check_memory(queues, tenant, cost, false)?;
             if let Some(storage) = queues.services.storage().filter(|_| state.kept.is_some()) {
-                storage.admits_kept(&queues.services.budget)?;
+                storage.admits_unevictable(&queues.services.budget)?;
             }
             if state.machine.admits(now_ms, tenant, messages, cost) {
                 return Ok(());
@@ -246,7 +248,8 @@ impl QueueBackend<'_> {
         })
     }
 
-    /// Returns true if a group, which need not exist yet, delivers at least once and goes by the PUBACK.
+    /// Returns true if the group, which need not exist yet, delivers at least once and treats PUBACK as the
+    /// acknowledgement.
     #[must_use]
     pub fn relies_on_puback(self, group: &str) -> bool {
         let state = self.queue.shared_queue.state.lock();

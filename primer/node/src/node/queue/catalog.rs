@@ -1,4 +1,4 @@
-//! The stored definitions of queues and of queue name patterns.
+//! Stored definitions for queues and queue name patterns.
 
 use primer_core::queue::name;
 use primer_diagnostic::{Context, Diagnostic};
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::{
     commands::{
-        Author, Catalog, CatalogChanges, DefinitionKey, DefinitionKind, Definitions, non_default_settings,
+        Catalog, CatalogChanges, DefinitionAuthor, DefinitionKey, DefinitionKind, Definitions, non_default_settings,
         parse_definition,
     },
     definition::Definition,
@@ -35,7 +35,13 @@ impl Catalog for QueueCatalog {
         all.map(|(name, definition)| (DefinitionKind::Queue.key(&name), non_default_settings(&definition))).collect()
     }
 
-    fn resolve(&self, key: &DefinitionKey, wanted: &Value, _: Option<&Value>, _: Author) -> Result<Value, Diagnostic> {
+    fn resolve(
+        &self,
+        key: &DefinitionKey,
+        wanted: &Value,
+        _: Option<&Value>,
+        _: DefinitionAuthor,
+    ) -> Result<Value, Diagnostic> {
         let name = &key.name;
         name::check_pattern(name).map_err(|why| QueueError::Name { name: name.clone(), why })?;
         if is_generated(name) && !name::is_pattern(name) {
@@ -50,7 +56,7 @@ impl Catalog for QueueCatalog {
     fn check(&self, changes: &CatalogChanges) -> Result<(), Diagnostic> {
         let registry = &self.0.parts.queues.registry;
         let is_new = |key: &&DefinitionKey| !name::is_pattern(&key.name) && registry.get(&key.name).is_none();
-        if changes.keys().filter(is_new).count() > registry.names_left() {
+        if changes.keys().filter(is_new).count() > registry.remaining_slots() {
             return Err(QueueError::TooMany(QUEUES_MAX).into());
         }
         let old_patterns = registry.patterns();
@@ -77,7 +83,8 @@ impl Catalog for QueueCatalog {
     }
 
     fn store(&self, changes: &CatalogChanges) -> Result<(), Diagnostic> {
-        // Single queues come first, so that one that leaves a changed pattern never gets that pattern's new limits.
+        // Store individual queues first, so that one being detached from a changed pattern never gets that pattern's
+        // new limits.
         let (patterns, queues): (Vec<_>, Vec<_>) = changes.iter().partition(|(key, _)| name::is_pattern(&key.name));
         for (DefinitionKey { name, .. }, value) in queues {
             match (self.0.find_queue(name), value.as_ref().map(parse_definition).transpose()?) {
@@ -98,7 +105,7 @@ impl Catalog for QueueCatalog {
     }
 }
 
-/// Checks that removing a pattern does not put a backlog under the lower limits of another pattern.
+/// Checks that removing a pattern doesn't subject a backlog to another pattern's lower limits.
 fn check_fallback(queue: &Queue, removed: &DefinitionKey, new: &Definition) -> Result<(), Diagnostic> {
     let old = queue.definition();
     let is_lower = new.max_messages < old.max_messages || new.max_bytes < old.max_bytes;

@@ -1,21 +1,22 @@
-//! Outcome of an operation that the leader of a queue carries out for other nodes.
+//! The outcome of an operation that a queue's leader runs on behalf of other nodes.
 
 /// Result of a query to the leader.
 #[derive(Debug)]
-pub(crate) enum AtLeader<T> {
+pub(crate) enum LeaderOutcome<T> {
     Answered(T),
-    /// The local node has to do the work: it is the leader, or it has all messages and the leader is silent.
+    /// The local node must do the work, either because it is the leader or because it has all messages and the leader
+    /// is unresponsive.
     Here,
-    /// The leader has not answered, and may have done a part of the work.
+    /// The leader did not respond, and may have done part of the work.
     Unanswered,
 }
 
-impl<T> AtLeader<T> {
-    pub(super) fn map<U>(self, convert: impl FnOnce(T) -> U) -> AtLeader<U> {
+impl<T> LeaderOutcome<T> {
+    pub(super) fn map<U>(self, convert: impl FnOnce(T) -> U) -> LeaderOutcome<U> {
         match self {
-            Self::Answered(answer) => AtLeader::Answered(convert(answer)),
-            Self::Here => AtLeader::Here,
-            Self::Unanswered => AtLeader::Unanswered,
+            Self::Answered(answer) => LeaderOutcome::Answered(convert(answer)),
+            Self::Here => LeaderOutcome::Here,
+            Self::Unanswered => LeaderOutcome::Unanswered,
         }
     }
 }

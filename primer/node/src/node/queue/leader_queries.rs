@@ -1,5 +1,5 @@
-//! Operations that the leader carries out for other nodes: browse, purge and move. The leader has all messages, and
-//! alone knows their leases, so every node gives the same answer.
+//! Operations that the leader runs on behalf of other nodes: browse, purge and move. The leader has all messages and is
+//! the only node that knows their leases, so every node returns the same result.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::{
 
 pub(crate) const CALL: &str = "$cluster/queues/query";
 
-/// Lets a node answer the queries of other nodes.
+/// Registers the handler for queries from other nodes.
 pub(crate) fn serve(node: &Node) {
     let weak = Arc::downgrade(&node.parts);
     node.backend().channels().serve_bytes(CALL, move |body| Some(reply_to(Node { parts: weak.upgrade()? }, body)));

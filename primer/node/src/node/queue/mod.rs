@@ -1,4 +1,4 @@
-//! The [`Queue`] that a program uses.
+//! The application-facing [`Queue`] handle.
 
 pub(crate) mod backend;
 pub(crate) mod catalog;
@@ -15,7 +15,7 @@ use std::{
 
 use primer_core::{
     limits::PEEK_MAX,
-    queue::{Counts, DeliveryState, GroupOptions, Left, Peeked, Position, name},
+    queue::{Counts, DeliveryState, GroupOptions, Left, PeekedMessage, Position, name},
     shares::TenantId,
 };
 use primer_mesh::{
@@ -31,7 +31,7 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use self::{backend::QueueBackend, leader_answer::AtLeader, leader_queries::CALL, publisher::Publisher};
+use self::{backend::QueueBackend, leader_answer::LeaderOutcome, leader_queries::CALL, publisher::Publisher};
 use super::Node;
 use crate::{
     cluster::{Cluster, Confirmation, NoReply, NodeId},
@@ -60,13 +60,13 @@ use crate::{
 /// Maximum number of messages examined per page.
 const LOOKS_MAX: usize = 10_000;
 
-/// Maximum number of messages that are read at a time.
+/// Maximum number of messages read per batch.
 const BATCH_MAX: usize = 256;
 
-/// Bytes of messages after which a page ends, and that are read from the disk at a time.
+/// Byte limit for a page, and for a single read from disk.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
-/// Pause between two looks for a new leader.
+/// Polling interval while waiting for a new leader.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
 
 /// A handle to a message queue. Cheap to clone; all clones refer to the same queue.
@@ -194,9 +194,9 @@ impl Queue {
             blocked_key: state.blocked_key(),
             oldest: state.oldest(),
             groups: groups.collect(),
-            leader: state.replicated.as_ref().and_then(|one| one.replica.summary().leader.holder()),
-            is_holder: state.replicated.as_ref().is_none_or(|one| one.is_holder()),
-            followers: state.replicated.iter().flat_map(|one| one.replica.in_step()).collect(),
+            leader: state.replicated.as_ref().and_then(|replicated| replicated.replica.summary().leader.holder()),
+            is_holder: state.replicated.as_ref().is_none_or(|replicated| replicated.is_holder()),
+            followers: state.replicated.iter().flat_map(|replicated| replicated.replica.in_step()).collect(),
             stalled_by: state.replicated.as_ref().and_then(|replicated| replicated.stalled_by(&state.machine)),
         }
     }
@@ -244,7 +244,7 @@ impl Queue {
     fn set_paused(&self, is_paused: bool) {
         let queues = &self.node.parts.queues;
         self.shared_queue.with(queues, |state, _| {
-            self.shared_queue.make_known(queues, state);
+            self.shared_queue.mark_as_existing(queues, state);
             state.set_paused(queues, is_paused);
         });
     }
@@ -258,9 +258,9 @@ impl Queue {
     /// If the future is dropped, the messages may still be removed.
     pub async fn purge(&self) -> Result<usize, QueueError> {
         match self.purge_at_leader().await {
-            AtLeader::Answered(count) => Ok(count),
-            AtLeader::Here => Ok(self.purge_here()),
-            AtLeader::Unanswered => Err(QueueError::OutOfReach(self.name().to_owned())),
+            LeaderOutcome::Answered(count) => Ok(count),
+            LeaderOutcome::Here => Ok(self.purge_locally()),
+            LeaderOutcome::Unanswered => Err(QueueError::OutOfReach(self.name().to_owned())),
         }
     }
 
@@ -273,11 +273,11 @@ impl Queue {
         state.messages() == 0 && state.knows_all_messages(&self.node.parts.queues)
     }
 
-    fn purge_here(&self) -> usize {
+    fn purge_locally(&self) -> usize {
         self.shared_queue.with(&self.node.parts.queues, |state, _| {
-            // The ends of purged messages must not be among the hidden ones, or the next leader would deliver them.
+            // Purged messages must not remain among the hidden ends, or the next leader would deliver them.
             if let Some(replicated) = &mut state.replicated {
-                replicated.replica.reveal_ends();
+                replicated.replica.reveal_completions();
             }
             state.machine.purge()
         })
@@ -318,7 +318,7 @@ impl Queue {
     /// topic. The message expires after `timeout` unless it has its own time to live.
     ///
     /// # Errors
-    /// Returns an error if the queue refuses the message or no reply arrives in time.
+    /// Returns an error if the queue rejects the message or no reply arrives in time.
     ///
     /// # Cancel safety
     /// This method is not cancel safe. Once the future has been polled, the message may be delivered even if the future
@@ -347,9 +347,9 @@ impl Queue {
     /// This method is cancel safe because it has no side effects.
     pub async fn browse(&self, browse: &Browse) -> Page {
         match self.browse_at_leader(browse).await {
-            AtLeader::Answered(page) => page,
-            AtLeader::Here => self.browse_here(browse).await,
-            AtLeader::Unanswered => Page { is_partial: true, ..self.browse_here(browse).await },
+            LeaderOutcome::Answered(page) => page,
+            LeaderOutcome::Here => self.browse_locally(browse).await,
+            LeaderOutcome::Unanswered => Page { is_partial: true, ..self.browse_locally(browse).await },
         }
     }
 
@@ -360,12 +360,12 @@ impl Queue {
     pub async fn oldest(&self) -> Option<Envelope> {
         let first = Browse { messages_max: 1, ..Browse::default() };
         let has_all = self.shared_queue.state.lock().stats_at_leader().is_none();
-        let page = if has_all { self.browse_here(&first).await } else { self.browse(&first).await };
+        let page = if has_all { self.browse_locally(&first).await } else { self.browse(&first).await };
         page.messages.into_iter().next().map(|seen| seen.envelope)
     }
 
-    /// Returns a page of the messages at this node.
-    pub(super) async fn browse_here(&self, browse: &Browse) -> Page {
+    /// Returns a page of this node's messages.
+    pub(super) async fn browse_locally(&self, browse: &Browse) -> Page {
         let messages_max = browse.messages_max.clamp(1, PEEK_MAX);
         let mut page = Page::default();
         let (mut at, is_backward) = match browse.from {
@@ -374,7 +374,7 @@ impl Queue {
             BrowseFrom::Position(position) => (Some(position), false),
             BrowseFrom::Before(position) => (position.0.checked_sub(1).map(Position), true),
         };
-        // Without conditions, one message behind the page tells whether the queue goes on.
+        // Without filters, peeking one message past the page shows whether there are more.
         let batch = if browse.has_conditions() { BATCH_MAX } else { BATCH_MAX.min(messages_max + 1) };
         let mut looks = 0;
         let mut page_bytes = 0;
@@ -386,7 +386,7 @@ impl Queue {
             let wanted = batch.min(LOOKS_MAX - looks);
             let mut peeked = self.shared_queue.state.lock().machine.peek(from, is_backward, wanted);
             let found = peeked.len();
-            peeked.truncate(readable_at_once(&peeked));
+            peeked.truncate(read_batch_len(&peeked));
             let is_at_end = found < wanted && peeked.len() == found;
             looks += peeked.len();
             let next = |position: Position| match is_backward {
@@ -422,21 +422,21 @@ impl Queue {
 /// Operations that the leader performs on behalf of other nodes.
 impl Queue {
     /// Returns a page of the leader's messages.
-    pub(crate) async fn browse_at_leader(&self, browse: &Browse) -> AtLeader<Page> {
+    pub(crate) async fn browse_at_leader(&self, browse: &Browse) -> LeaderOutcome<Page> {
         self.ask_leader(Operation::Browse(browse.into())).await.map(|Reply { messages, next, unreadable, .. }| {
             let now_ms = self.node.parts.services.clock.now_ms();
-            let messages = messages.iter().filter_map(|one| decode_seen(now_ms, one)).collect();
+            let messages = messages.iter().filter_map(|message| decode_seen(now_ms, message)).collect();
             Page { messages, next: next.map(BrowseFrom::from), unreadable: count(unreadable), is_partial: false }
         })
     }
 
-    /// Lets the leader purge the queue.
-    pub(crate) async fn purge_at_leader(&self) -> AtLeader<usize> {
+    /// Asks the leader to purge the queue.
+    pub(crate) async fn purge_at_leader(&self) -> LeaderOutcome<usize> {
         self.ask_leader(Operation::Purge(())).await.map(|reply| count(reply.removed))
     }
 
-    /// Lets the leader move messages.
-    pub(crate) async fn move_at_leader(&self, target: Option<&Self>, messages_max: usize) -> AtLeader<Moved> {
+    /// Asks the leader to move messages.
+    pub(crate) async fn move_at_leader(&self, target: Option<&Self>, messages_max: usize) -> LeaderOutcome<Moved> {
         let target = target.map(|target| target.name().to_owned());
         self.ask_leader(Operation::Move(MoveQuery { target, messages_max: messages_max as u64 })).await.map(|reply| {
             let Reply { removed, refused, unreadable, orphaned, .. } = reply;
@@ -449,49 +449,63 @@ impl Queue {
         })
     }
 
-    /// Asks the leader, or waits for the next one if the local node lacks messages.
-    async fn ask_leader(&self, operation: Operation) -> AtLeader<Reply> {
+    /// Sends an operation to the leader. If it is unresponsive and this node doesn't have all messages, waits for the
+    /// next leader.
+    async fn ask_leader(&self, operation: Operation) -> LeaderOutcome<Reply> {
         let queues = &self.node.parts.queues;
         let deadline = Instant::now() + QUERY_TIMEOUT;
         while Instant::now() < deadline {
             let Some(cluster) = queues.services.cluster().filter(|_| queues.replicator.is_on()) else {
-                return AtLeader::Here;
+                return LeaderOutcome::Here;
             };
-            let route = self.shared_queue.state.lock().replicated.as_ref().map(|one| one.route(&cluster.membership()));
+            let route = self
+                .shared_queue
+                .state
+                .lock()
+                .replicated
+                .as_ref()
+                .map(|replicated| replicated.route(&cluster.membership()));
             let (leader, has_all) = match route {
-                None | Some(Route::Here) => return AtLeader::Here,
-                Some(Route::OutOfReach) => return AtLeader::Unanswered,
+                None | Some(Route::Here) => return LeaderOutcome::Here,
+                Some(Route::OutOfReach) => return LeaderOutcome::Unanswered,
                 Some(Route::Leader { node, has_all }) => (node, has_all),
             };
             match self.ask(cluster, leader, operation.clone(), deadline).await {
                 Some(outcome) => return outcome,
-                None if has_all => return AtLeader::Here,
+                None if has_all => return LeaderOutcome::Here,
                 None => sleep(LOOK_PAUSE).await,
             }
         }
-        AtLeader::Unanswered
+        LeaderOutcome::Unanswered
     }
 
-    /// Asks one node. Returns `None` if that node is silent, and it does no harm to ask another one.
-    async fn ask(&self, cluster: &Cluster, to: NodeId, operation: Operation, end: Instant) -> Option<AtLeader<Reply>> {
+    /// Sends an operation to one node. Returns `None` if it doesn't respond and it is safe to try another node.
+    async fn ask(
+        &self,
+        cluster: &Cluster,
+        to: NodeId,
+        operation: Operation,
+        end: Instant,
+    ) -> Option<LeaderOutcome<Reply>> {
         let is_move = matches!(operation, Operation::Move(_));
         let is_browse = matches!(operation, Operation::Browse(_));
         let query = Query { queue: self.name().to_owned(), operation: Some(operation) };
         let call = cluster.call_bytes(to, CALL, query.encode_to_vec());
         let reply = if is_move { call.await } else { timeout_at(end, call).await.unwrap_or(Err(NoReply::Unanswered)) };
         match reply {
-            Ok(body) => Some(Reply::decode(body).map_or(AtLeader::Unanswered, AtLeader::Answered)),
+            Ok(body) => Some(Reply::decode(body).map_or(LeaderOutcome::Unanswered, LeaderOutcome::Answered)),
             Err(NoReply::Unsent) => None,
-            // A second move would double messages, and a second purge would remove those that have come since.
-            Err(NoReply::Unconfirmed) => is_move.then_some(AtLeader::Unanswered),
-            Err(NoReply::Unanswered) => (!is_browse).then_some(AtLeader::Unanswered),
+            // Repeating a move would duplicate messages, and repeating a purge would remove those that have arrived
+            // since.
+            Err(NoReply::Unconfirmed) => is_move.then_some(LeaderOutcome::Unanswered),
+            Err(NoReply::Unanswered) => (!is_browse).then_some(LeaderOutcome::Unanswered),
         }
     }
 
     async fn carry_out(&self, operation: Operation) -> Reply {
         let moved = match operation {
             Operation::Browse(query) => return self.reply_with_page(&query.into()).await,
-            Operation::Purge(()) => Moved { moved: self.purge_here(), ..Moved::default() },
+            Operation::Purge(()) => Moved { moved: self.purge_locally(), ..Moved::default() },
             Operation::Move(MoveQuery { target, messages_max }) => {
                 let find = |name: String| self.node.find_queue(&name).map_or_else(|| self.node.queue(&name), Ok);
                 match target.map(find).transpose() {
@@ -501,7 +515,7 @@ impl Queue {
             }
         };
         if let Some(known) = self.backend().known_everywhere() {
-            // Absent nodes learn of the change when they return.
+            // Offline nodes learn of the change when they return.
             let _ = known.wait().await;
         }
         let Moved { moved, refused, unreadable, orphaned } = moved;
@@ -514,9 +528,9 @@ impl Queue {
         }
     }
 
-    /// Returns a page, cut to a size that leaves the link to others.
+    /// Returns a page, truncated so that it doesn't monopolize the link.
     async fn reply_with_page(&self, browse: &Browse) -> Reply {
-        let Page { messages, next, unreadable, .. } = self.browse_here(browse).await;
+        let Page { messages, next, unreadable, .. } = self.browse_locally(browse).await;
         let mut reply = Reply { unreadable: unreadable as u64, next: next.map(Cursor::from), ..Reply::default() };
         let mut bytes = 0;
         for seen in messages {
@@ -532,13 +546,13 @@ impl Queue {
     }
 }
 
-/// Message that has left its queue at this node, and that other nodes still keep there.
+/// A message that has left its queue on this node, but not yet on the other nodes.
 #[derive(Debug)]
 struct PendingMove {
     position: Position,
-    /// Commit of the move; `None` for a node in memory.
+    /// The move's commit, or `None` for an in-memory node.
     commit: Option<CommitId>,
-    /// Confirmation of the copies in the new queue.
+    /// Completes once the message is replicated in its new queue.
     copied: Option<Arc<Confirmation>>,
 }
 
@@ -564,13 +578,13 @@ impl Queue {
     /// If the future is dropped, some or all messages may have been moved. No messages are lost.
     pub async fn move_to(&self, target: Option<&Self>, messages_max: usize) -> Result<Moved, QueueError> {
         match self.move_at_leader(target, messages_max).await {
-            AtLeader::Answered(moved) => Ok(moved),
-            AtLeader::Here => Ok(self.move_here(target, messages_max).await),
-            AtLeader::Unanswered => Err(QueueError::OutOfReach(self.name().to_owned())),
+            LeaderOutcome::Answered(moved) => Ok(moved),
+            LeaderOutcome::Here => Ok(self.move_here(target, messages_max).await),
+            LeaderOutcome::Unanswered => Err(QueueError::OutOfReach(self.name().to_owned())),
         }
     }
 
-    /// Moves messages that this node has.
+    /// Moves messages stored on this node.
     pub(super) async fn move_here(&self, target: Option<&Self>, messages_max: usize) -> Moved {
         let mut moved = Moved::default();
         let end = self.shared_queue.state.lock().machine.next_position();
@@ -580,7 +594,8 @@ impl Queue {
         while let Some(at) = from
             && left > 0
         {
-            let page = self.browse_here(&Browse { from: at, messages_max: left.min(100), ..Browse::default() }).await;
+            let page =
+                self.browse_locally(&Browse { from: at, messages_max: left.min(100), ..Browse::default() }).await;
             moved.unreadable += page.unreadable;
             from = page.next;
             let mut pending = Vec::new();
@@ -600,11 +615,11 @@ impl Queue {
                 }
                 left -= 1;
             }
-            endings.extend(self.end_at_other_nodes(pending));
+            endings.extend(self.finish_moves_on_peers(pending));
             tokio::task::yield_now().await; // the queue may contain millions of messages
         }
         for ending in endings {
-            // The task fails only if the runtime ends.
+            // The task only fails if the runtime shuts down.
             let _ = ending.await;
         }
         moved
@@ -633,7 +648,7 @@ impl Queue {
         }
         let finished_groups = self.shared_queue.group_names(|machine, group| !machine.is_pending(group, position));
         let mut draft = Draft::default();
-        if !self.take_out(position, &mut draft) {
+        if !self.remove_for_move(position, &mut draft) {
             return MoveOutcome::Skipped;
         }
         let mut extra = item.extra();
@@ -664,7 +679,7 @@ impl Queue {
                 if queues.services.storage().is_none() {
                     queues.services.drops.add(reason_of(why), 1);
                 }
-                // The store keeps its record, so the next start finds the message in its old place.
+                // The store still has the record, so the message is back in its old position after a restart.
                 return MoveOutcome::Refused;
             }
         }
@@ -677,9 +692,9 @@ impl Queue {
         if is_taken.is_ok() { MoveOutcome::Moved } else { MoveOutcome::Refused }
     }
 
-    /// Ends moved messages at the other nodes, once the moves are durable and copied. This is a task of its own,
-    /// because the caller may give up. Returns `None` without a cluster.
-    fn end_at_other_nodes(&self, pending: Vec<PendingMove>) -> Option<JoinHandle<()>> {
+    /// Removes moved messages from the other nodes once the moves are durable and replicated. Runs as a separate task,
+    /// because the caller may be canceled. Returns `None` without a cluster.
+    fn finish_moves_on_peers(&self, pending: Vec<PendingMove>) -> Option<JoinHandle<()>> {
         let queues = self.node.parts.queues.handle();
         let queue = Arc::clone(&self.shared_queue);
         if !queues.replicator.is_on() || pending.is_empty() {
@@ -694,30 +709,30 @@ impl Queue {
                     continue;
                 }
                 if let Some(copied) = copied {
-                    // With too few copies, the message is still durable here.
+                    // Even if the message is under-replicated, it is durable on this node.
                     let _ = copied.wait().await;
                 }
                 safe.push(position);
             }
             queue.with(&queues, |state, now_ms| {
                 safe.iter().for_each(|position| state.end_move(&queues, position.0));
-                // Without the summary in the store, other nodes would send the messages back after a restart.
-                state.keep_summary(now_ms, true);
+                // Store the summary, or the other nodes would send the messages back after a restart.
+                state.persist_summary(now_ms, true);
             });
         }))
     }
 
-    /// Removes a message from the machine. The store learns of the removal from the draft.
-    fn take_out(&self, position: Position, draft: &mut Draft) -> bool {
+    /// Removes a message from the state machine and records the removal in `draft`.
+    fn remove_for_move(&self, position: Position, draft: &mut Draft) -> bool {
         let mut state = self.shared_queue.state.lock();
         state.deferred.iter_mut().for_each(|deferred| {
             crate::queue::effects::write_deferred(&self.node.parts.queues, deferred.advance(0, true));
         });
         let left = state.machine.remove_one(position);
-        // The move in the draft replaces the event about the removal.
+        // The move in the draft supersedes the removal event.
         drop(state.machine.take_events());
         let Some(left) = left else { return false };
-        state.replicated.iter_mut().for_each(|one| one.begin_move(position.0));
+        state.replicated.iter_mut().for_each(|replicated| replicated.begin_move(position.0));
         if let Some(kept) = &state.kept {
             let queue = kept.id;
             let position = position.0;
@@ -767,7 +782,7 @@ impl Queue {
     }
 
     /// Pushes messages in order and waits for all of them, which is faster than pushing them one by one. Returns one
-    /// result per message. A refused message does not affect the others.
+    /// result per message. A rejected message does not affect the others.
     ///
     /// # Errors
     /// Each message can fail for the same reasons as in [`push`](Self::push).
@@ -791,23 +806,23 @@ impl Queue {
 /// Not public API: see [`internal`](crate::internal).
 #[doc(hidden)]
 impl Queue {
-    /// Returns the functions for frontends.
+    /// Returns the interface for frontends.
     #[must_use]
     pub const fn backend(&self) -> QueueBackend<'_> {
         QueueBackend { queue: self }
     }
 
-    /// Drops the handle. Forgets the queue's name if the queue is empty and has no other handle.
-    pub fn forget_unless_used(self) {
+    /// Drops the handle, and unregisters the queue if it is empty and has no other handles.
+    pub fn forget_if_unused(self) {
         let Self { node, shared_queue } = self;
         node.parts.queues.registry.forget(&node.parts.queues, &shared_queue);
     }
 }
 
-/// Returns the number of messages at the front that one read from the disk may bring; at least one.
-fn readable_at_once(peeked: &[Peeked<Shared>]) -> usize {
+/// Returns how many of the leading messages fit in one disk read. At least one always does.
+fn read_batch_len(peeked: &[PeekedMessage<Shared>]) -> usize {
     let mut bytes = 0;
-    let fills_page = |one: &Peeked<Shared>| {
+    let fills_page = |one: &PeekedMessage<Shared>| {
         if let Left::Stub(stub) = &one.left {
             bytes += stub.len as usize;
         }

@@ -32,13 +32,13 @@ pub struct Publisher {
     pub(crate) window: usize,
     pub(crate) pending: VecDeque<PendingPush>,
     pub(crate) confirmed: u64,
-    /// True after a refused message. Later messages do not count as confirmed.
+    /// Set once a message is rejected. Later messages don't count as confirmed.
     pub(crate) has_gap: bool,
 }
 
 impl std::fmt::Debug for PendingPush {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Underway")
+        f.write_str("PendingPush")
     }
 }
 
@@ -84,7 +84,7 @@ impl Publisher {
     }
 
     async fn confirm_first(&mut self) -> Result<Option<Receipt>, PushError> {
-        // The message stays in the window during the wait, so that cancelling the wait does not confirm it.
+        // Keep the message in the window while waiting, so that cancellation doesn't confirm it.
         if let Some(first) = self.pending.front() {
             self.queue.pusher().await_push(first).await;
         }

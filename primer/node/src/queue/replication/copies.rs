@@ -1,4 +1,4 @@
-//! Encoding of the copies of messages that go to other nodes.
+//! Encodes message copies for replication to other nodes.
 
 use primer_mesh::{
     link::wire::Content as _,
@@ -14,7 +14,7 @@ use crate::{
     store::Location,
 };
 
-/// Encoder of messages for another node.
+/// Encodes messages for another node.
 #[derive(Debug, Default)]
 pub(crate) struct Encoder {
     scratch: Vec<u8>,
@@ -22,7 +22,7 @@ pub(crate) struct Encoder {
 }
 
 impl Encoder {
-    /// Encodes a message. Deadlines travel as the time left.
+    /// Encodes a message. Deadlines are sent as the time remaining.
     pub(crate) fn encode(
         &mut self,
         queues: &Queues,
@@ -41,7 +41,8 @@ impl Encoder {
         QueueMessage { note, content, delay_ms: due_ms.unwrap_or(0).saturating_sub(now_ms), window_ms: 0 }
     }
 
-    /// Empties `scratch`. A small message moves to the shared buffer, and a large one keeps its allocation.
+    /// Takes the contents of `scratch`. A small message is copied to the shared buffer, while a large one keeps its
+    /// allocation.
     fn take_encoded(&mut self) -> Bytes {
         if self.scratch.len() > COPIES_BUFFER_BYTES / 2 {
             return std::mem::take(&mut self.scratch).into();

@@ -1,4 +1,4 @@
-//! Queues of a node that is about to stop: do other nodes have their messages?
+//! Checks that other nodes have this node's queued messages before it stops.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -6,10 +6,12 @@ use primer_core::commit::Refused;
 
 use crate::queue::{queues::Queues, state::QueueState};
 
-/// Asks the other nodes, and returns the queues that this node cannot leave yet.
+/// Queries the other nodes and returns the queues that still depend on this node.
 pub(crate) async fn queues_at_risk(queues: &Arc<Queues>) -> Vec<Arc<str>> {
-    let is_draining =
-        queues.services.cluster().is_some_and(|one| one.peers().first().is_some_and(|own| own.member.is_draining));
+    let is_draining = queues
+        .services
+        .cluster()
+        .is_some_and(|cluster| cluster.peers().first().is_some_and(|own| own.member.is_draining));
     let ask = |state: &mut QueueState| {
         let replicated = state.replicated.as_ref()?;
         let last = replicated.replica.last_position();
@@ -29,9 +31,15 @@ pub(crate) async fn queues_at_risk(queues: &Arc<Queues>) -> Vec<Arc<str>> {
         .collect();
     let mut at_risk = Vec::new();
     for ((is_needed, last, answered), queue) in asked {
-        // The replica has recorded the answers.
+        // The replica has already recorded the replies.
         let _ = answered.wait().await;
-        let is_safe = queue.state.lock().replicated.as_ref().zip(last).is_none_or(|(one, last)| one.check_copies(last));
+        let is_safe = queue
+            .state
+            .lock()
+            .replicated
+            .as_ref()
+            .zip(last)
+            .is_none_or(|(replicated, last)| replicated.check_copies(last));
         if is_needed || !is_safe {
             at_risk.push(Arc::clone(&queue.name));
         }
@@ -39,7 +47,7 @@ pub(crate) async fn queues_at_risk(queues: &Arc<Queues>) -> Vec<Arc<str>> {
     at_risk
 }
 
-/// Ends all waits for other nodes.
+/// Aborts all pending waits for other nodes.
 pub(crate) fn end_replication(queues: &Arc<Queues>) {
     queues.replicator.is_on.store(false, Ordering::Release);
     for queue in queues.registry.all() {

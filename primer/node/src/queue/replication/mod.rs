@@ -1,7 +1,8 @@
-//! Queues in a cluster (docs/design/replication.md#queues): carries out [`primer_mesh::queue::replicated`].
+//! Queue replication in a cluster (docs/design/replication.md#queues). This is the driver for
+//! [`primer_mesh::queue::replicated`].
 //!
-//! `SharedQueue` and `QueueState` pass the events of a queue to that machine. `task` moves the packets and keeps the
-//! time. `handover` finds out whether this node may stop.
+//! `SharedQueue` and `QueueState` feed a queue's events to that state machine. `task` exchanges packets and drives the
+//! timers. `handover` determines whether this node may stop.
 
 pub(crate) mod copies;
 pub(crate) mod handover;

@@ -1,4 +1,4 @@
-//! Packets about queues for one node. Queues take turns when the link is full.
+//! Outgoing queue packets for one node. Queues take turns when the link is saturated.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -17,22 +17,22 @@ use tokio::{sync::Semaphore, time::Instant};
 use super::replicator::Replicator;
 use crate::cluster::{Cluster, Encoded};
 
-/// Maximum number of pages from the store in memory, for each node.
+/// Maximum number of store pages held in memory per node.
 const READS_MAX: usize = 64;
 
-/// Packets for one node. No packet is dropped while the node is a member.
+/// Outgoing packets for one node. No packet is dropped while that node is a member.
 #[derive(Debug)]
-pub(crate) struct Outbox {
+pub(crate) struct PacketOutbox {
     pub(crate) reads: Arc<Semaphore>,
-    /// Encoded packets. Packets that are joined decode as one packet.
+    /// Encoded packets. Concatenated packets decode as a single packet.
     filling: Vec<u8>,
     unsent: VecDeque<Encoded<Packet>>,
     window: Arc<Mutex<CongestionWindow>>,
-    /// Queues that wait for room.
+    /// Queues waiting for space in the window.
     line: RoundRobin,
 }
 
-impl Default for Outbox {
+impl Default for PacketOutbox {
     fn default() -> Self {
         Self {
             reads: Arc::new(Semaphore::new(READS_MAX)),
@@ -44,7 +44,7 @@ impl Default for Outbox {
     }
 }
 
-impl Outbox {
+impl PacketOutbox {
     pub(crate) fn room(&self, now_ms: u64) -> usize {
         self.window.lock().room(now_ms)
     }
@@ -53,12 +53,12 @@ impl Outbox {
         self.window.lock().restart();
     }
 
-    pub(super) fn line_up(&mut self, queue: u64) {
+    pub(super) fn enqueue_waiting(&mut self, queue: u64) {
         self.line.add(queue);
     }
 
-    /// Returns the next waiting queue, if there is room.
-    pub(super) fn next_in_line(&mut self, now_ms: u64) -> Option<u64> {
+    /// Returns the next waiting queue if the window has space.
+    pub(super) fn next_waiting_queue(&mut self, now_ms: u64) -> Option<u64> {
         self.line.take_if(|| self.window.lock().room(now_ms) > 0)
     }
 

@@ -1,4 +1,4 @@
-//! State of a queue in a cluster: the pure machine, and what only its driver needs.
+//! A queue's replication state: the pure state machine, plus what only its driver needs.
 
 use std::{
     collections::BTreeMap,
@@ -17,26 +17,26 @@ pub(crate) type Machine = ReplicatedQueue<Shared, Arc<Confirmation>>;
 #[derive(Debug)]
 pub(crate) struct Replicated {
     machine: Machine,
-    /// One permit for each node for which a page from the store is in memory.
+    /// One permit per node for which a store page is held in memory.
     pub(crate) permits: BTreeMap<NodeId, OwnedSemaphorePermit>,
-    pub(crate) unsynced: Option<Unsynced>,
-    /// True while the task has the queue on its list.
+    pub(crate) unsynced: Option<UnsyncedCommits>,
+    /// True while the queue is on the task's schedule.
     pub(crate) is_scheduled: bool,
 }
 
-/// Commits that must be durable before the queue's next parts leave.
+/// Commits that must be durable before the queue's next parts are sent.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Unsynced {
+pub(crate) struct UnsyncedCommits {
     pub(crate) first: CommitId,
     pub(crate) last: CommitId,
-    pub(crate) holds: Holds,
+    pub(crate) holds: HeldParts,
 }
 
-/// Share of a queue's parts that waits for a commit.
+/// Which of a queue's parts are held back until a commit is durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Holds {
-    /// The updates, which confirm copies. Deliveries and verdicts go on, because the store may be waiting for their
-    /// acknowledgements in place of the write.
+pub(crate) enum HeldParts {
+    /// Only updates, which confirm copies. Deliveries and verdicts continue, because the store may be waiting for their
+    /// acknowledgements instead of writing.
     Updates,
     Everything,
 }
@@ -46,7 +46,7 @@ impl Replicated {
         Self { machine, permits: BTreeMap::new(), unsynced: None, is_scheduled: false }
     }
 
-    /// Returns the permits of the pages that the machine has dropped.
+    /// Releases the permits for pages that the state machine has dropped.
     pub(crate) fn release_permits(&mut self) {
         self.permits.retain(|node, _| self.machine.has_page(*node));
     }

@@ -1,4 +1,4 @@
-//! State of a node that all replicated queues share: counters, and the work for the task.
+//! Node-wide state shared by all replicated queues: counters, and pending work for the task.
 
 use std::{
     collections::BTreeMap,
@@ -14,21 +14,21 @@ use tokio::sync::Notify;
 
 use crate::cluster::{Confirmation, Redundancy, Responder};
 
-/// Shared table with the last summary of each deleted queue.
+/// Shared table that holds the last summary of each deleted queue.
 pub(crate) const DELETED: &str = "$deleted";
-/// Shared table with the nodes that never return.
+/// Shared table that lists permanently removed nodes.
 pub(crate) const REMOVED: &str = "$removed";
-/// Maximum number of queues that [`QueueCopies::merged`] names.
+/// Maximum number of queues listed by name in [`QueueReplicationStats::merged`].
 const NAMES_MAX: usize = 1_000;
 
-/// Counters about the copies of queues since the start of the node.
+/// Queue replication counters since the node started.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct QueueCopies {
-    /// Messages of queues and records of logs that were acknowledged with too few copies.
+pub struct QueueReplicationStats {
+    /// Number of queue messages and log records acknowledged while under-replicated.
     pub short: u64,
-    /// Queues taken over from another leader.
+    /// Number of queues taken over from another leader.
     pub adopted: u64,
-    /// Messages taken in late, by queue. The empty name stands for all queues after the first 1,000.
+    /// Number of messages merged in late, by queue. Queues beyond the first 1,000 are counted under the empty name.
     pub merged: BTreeMap<Arc<str>, u64>,
 }
 
@@ -38,21 +38,21 @@ pub(crate) struct Replicator {
     pub(super) is_on: AtomicBool,
     /// True while older messages of any queue are being copied.
     pub(crate) is_behind: AtomicBool,
-    /// True from a message with too few copies, until the nodes in the view have caught up.
+    /// Set when a message is under-replicated, and cleared once the nodes in the view have caught up.
     are_queues_under_replicated: AtomicBool,
-    /// True while messages that the frontend keeps, such as those of sessions, wait for their copies.
+    /// True while any of the frontend's messages, such as session messages, are waiting to be replicated.
     pub(crate) is_frontend_under_replicated: AtomicBool,
-    pub(super) work: Mutex<Work>,
+    pub(super) work: Mutex<ReplicationWork>,
     pub(super) has_work: Notify,
-    pub(crate) counters: Mutex<QueueCopies>,
+    pub(crate) counters: Mutex<QueueReplicationStats>,
 }
 
-/// Work for the task. Queues are given by their keys.
+/// Pending work for the task. Queues are identified by key.
 #[derive(Debug, Default)]
-pub(crate) struct Work {
+pub(crate) struct ReplicationWork {
     pub(super) packets: Vec<(Packet, Responder)>,
     pub(crate) changed: Vec<u64>,
-    /// Queue and former position of each message that is safe in another queue.
+    /// The source queue and position of each message that is now safely in another queue.
     pub(super) moved: Vec<(u64, u64)>,
 }
 
@@ -61,35 +61,40 @@ impl Replicator {
         self.is_on.load(Ordering::Acquire)
     }
 
-    pub(crate) fn add(&self, change: impl FnOnce(&mut Work)) {
+    pub(crate) fn add(&self, change: impl FnOnce(&mut ReplicationWork)) {
         change(&mut self.work.lock());
         self.has_work.notify_one();
     }
 
-    pub(crate) fn change_nodes(&self) {
+    pub(crate) fn handle_view_change(&self) {
         self.has_work.notify_one();
     }
 
-    /// Ends a moved message at all nodes, once its new queue has the copies.
-    pub(crate) fn end_moved(self: &Arc<Self>, queue: u64, position: u64, copied: Option<Arc<Confirmation>>) {
+    /// Removes a moved message from all nodes once it is replicated in its new queue.
+    pub(crate) fn finish_move_when_replicated(
+        self: &Arc<Self>,
+        queue: u64,
+        position: u64,
+        copied: Option<Arc<Confirmation>>,
+    ) {
         if self.is_on() {
             let own = Arc::clone(self);
             copied.unwrap_or_default().then(move |_| own.add(|work| work.moved.push((queue, position))));
         }
     }
 
-    /// Counts messages that were acknowledged with too few copies.
+    /// Counts messages that were acknowledged while under-replicated.
     pub(crate) fn count_under_replicated(&self, messages: u64) {
         self.counters.lock().short += messages;
         self.are_queues_under_replicated.store(true, Ordering::Relaxed);
     }
 
-    /// Records that other nodes are in the view, and that they have all older messages of the queues.
-    pub(super) fn handle_queues_in_step(&self) {
+    /// Records that the view includes other nodes, and that they have all of the queues' older messages.
+    pub(super) fn mark_queues_in_sync(&self) {
         self.are_queues_under_replicated.store(false, Ordering::Relaxed);
     }
 
-    /// Returns true while messages with too few copies wait for a node to return, or to catch up.
+    /// Returns true while under-replicated messages are waiting for a node to return or catch up.
     pub(crate) fn is_under_replicated(&self) -> bool {
         self.are_queues_under_replicated.load(Ordering::Relaxed)
             || self.is_frontend_under_replicated.load(Ordering::Relaxed)

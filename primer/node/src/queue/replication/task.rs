@@ -1,4 +1,4 @@
-//! Task that exchanges the packets about queues, and keeps the time of the replicas.
+//! The task that exchanges queue packets and drives the replicas' timers.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use primer_core::commit::Refused;
 use primer_mesh::{
     limits::QUEUES_PER_TURN_MAX,
     queue::{
-        schedule::{Leftover, Schedule},
+        schedule::{QueueSchedule, RemainingWork},
         wire::{Packet, Part},
     },
     session::View,
@@ -19,9 +19,9 @@ use primer_mesh::{
 
 use super::{
     handover,
-    outbox::Outbox,
-    replicated::Holds,
-    replicator::{REMOVED, Replicator, Work},
+    outbox::PacketOutbox,
+    replicated::HeldParts,
+    replicator::{REMOVED, ReplicationWork, Replicator},
 };
 use crate::{
     cluster::{Cluster, NodeId, Redundancy, Responder, UnderReplicated},
@@ -34,10 +34,10 @@ use crate::{
     store::{CommitId, NodeStorage},
 };
 
-/// Share of the disk limit below which a full node has room again, in percent.
+/// Percentage of the disk limit below which a full node is no longer considered full.
 const ROOM_PERCENT: u64 = 50;
 
-/// Gives all queues replicas from now on.
+/// Enables replication for all queues.
 pub(crate) fn begin_replication(queues: &Queues, cluster: &Cluster, redundancy: Redundancy) {
     // Only the first call has an effect.
     let _ = queues.replicator.redundancy.set(redundancy);
@@ -46,32 +46,32 @@ pub(crate) fn begin_replication(queues: &Queues, cluster: &Cluster, redundancy: 
         .services
         .channels
         .serve(move |packet, responder| replicator.add(|work| work.packets.push((packet, responder))));
-    Task::new(cluster).tell_disk_state(queues);
+    ReplicationTask::new(cluster).publish_disk_state(queues);
     queues.replicator.is_on.store(true, Ordering::Release);
 }
 
-/// Starts the task, which ends with the cluster or with the last handle of the node.
+/// Spawns the task, which exits when the cluster stops or the node's last handle is dropped.
 pub(crate) fn run_replication(queues: &Arc<Queues>, cluster: &Cluster) {
-    crate::system::spawn(Task::new(cluster).run(Arc::downgrade(queues), Arc::clone(&queues.replicator)));
+    crate::system::spawn(ReplicationTask::new(cluster).run(Arc::downgrade(queues), Arc::clone(&queues.replicator)));
 }
 
 #[derive(Debug)]
-struct Task {
+struct ReplicationTask {
     cluster: Cluster,
-    outboxes: BTreeMap<NodeId, Outbox>,
-    schedule: Schedule,
-    /// View for which all queues have got a turn.
+    outboxes: BTreeMap<NodeId, PacketOutbox>,
+    schedule: QueueSchedule,
+    /// The view for which every queue has been given a turn.
     view: Arc<View>,
-    /// Last failed commit whose messages have left their queues.
+    /// The last failed commit whose messages have been removed from their queues.
     cleared: Option<CommitId>,
 }
 
-impl Task {
+impl ReplicationTask {
     fn new(cluster: &Cluster) -> Self {
         Self {
             cluster: cluster.clone(),
             outboxes: BTreeMap::new(),
-            schedule: Schedule::default(),
+            schedule: QueueSchedule::default(),
             view: Arc::default(),
             cleared: None,
         }
@@ -85,7 +85,7 @@ impl Task {
             self.tick(&queues);
             drop(queues);
             if let Some(pause) = self.schedule.pause_ms().map(Duration::from_millis) {
-                // New work and the end of the pause both lead to the next tick.
+                // Run the next tick on either new work or the timeout.
                 let _ = tokio::time::timeout(pause, replicator.has_work.notified()).await;
             }
             tokio::task::yield_now().await; // more work shares a packet
@@ -94,16 +94,16 @@ impl Task {
 
     fn tick(&mut self, queues: &Arc<Queues>) {
         let now_ms = queues.services.clock.now_ms();
-        let Work { packets, changed, moved } = std::mem::take(&mut *queues.replicator.work.lock());
+        let ReplicationWork { packets, changed, moved } = std::mem::take(&mut *queues.replicator.work.lock());
         self.schedule.add(changed);
         let view = Arc::clone(self.cluster.membership().queues());
         if !Arc::ptr_eq(&view, &self.view) {
             self.view = view;
-            self.outboxes.values().for_each(Outbox::restart);
+            self.outboxes.values().for_each(PacketOutbox::restart);
             self.schedule.restart(queues.registry.all().iter().map(|queue| queue.key.0));
         }
         if self.schedule.tick(now_ms) {
-            self.tell_disk_state(queues);
+            self.publish_disk_state(queues);
             let peers = self.cluster.peers();
             self.outboxes.retain(|node, _| peers.iter().any(|peer| peer.id == *node));
         }
@@ -112,10 +112,12 @@ impl Task {
             queue.with(queues, |state, _| state.end_move(queues, position));
         }
         let (packets, responders): (Vec<_>, Vec<_>) = packets.into_iter().unzip();
-        self.clear_refused(queues);
+        self.clear_failed_commits(queues);
         Self::receive(queues, packets);
         for _ in 0..QUEUES_PER_TURN_MAX {
-            let Some(key) = self.outboxes.values_mut().find_map(|outbox| outbox.next_in_line(now_ms)) else { break };
+            let Some(key) = self.outboxes.values_mut().find_map(|outbox| outbox.next_waiting_queue(now_ms)) else {
+                break;
+            };
             queues.registry.by_key(QueueKey(key)).iter().for_each(|queue| self.poll(queues, queue));
         }
         self.schedule.add(std::mem::take(&mut queues.replicator.work.lock().changed));
@@ -124,38 +126,38 @@ impl Task {
         }
         queues.replicator.is_behind.store(self.schedule.is_behind(), Ordering::Relaxed);
         if !self.schedule.is_behind() && self.view.others().next().is_some() {
-            queues.replicator.handle_queues_in_step();
+            queues.replicator.mark_queues_in_sync();
         }
         responders.into_iter().for_each(Responder::confirm);
         self.outboxes.iter_mut().for_each(|(to, outbox)| outbox.send(&self.cluster, *to, &queues.replicator, now_ms));
     }
 
-    /// Tells all nodes when the local disk becomes full or unwritable, or recovers.
-    fn tell_disk_state(&self, queues: &Queues) {
+    /// Notifies all nodes when the local disk becomes full or unwritable, or recovers.
+    fn publish_disk_state(&self, queues: &Queues) {
         let view = Arc::clone(self.cluster.membership().sessions());
         let (was_full, was_unwritable) =
             view.get(view.own).map_or((false, false), |own| (own.is_full, own.is_unwritable));
         let percent = if was_full { ROOM_PERCENT } else { COPIES_DISK_PERCENT };
-        let is_hung = queues.services.storage().is_some_and(NodeStorage::look_for_hang);
+        let is_hung = queues.services.storage().is_some_and(NodeStorage::detect_stall);
         let is_full = is_hung
-            || queues
-                .services
-                .storage()
-                .is_some_and(|one| one.is_above(percent) || one.admits().is_err_and(|why| why != Refused::Overloaded));
-        let is_unwritable = is_hung || queues.services.storage().is_some_and(|one| one.takes_writes().is_err());
+            || queues.services.storage().is_some_and(|storage| {
+                storage.is_above(percent) || storage.admits().is_err_and(|why| why != Refused::Overloaded)
+            });
+        let is_unwritable =
+            is_hung || queues.services.storage().is_some_and(|storage| storage.check_writable().is_err());
         if (is_full, is_unwritable) != (was_full, was_unwritable) {
             self.cluster.change_member(|member| (member.is_full, member.is_unwritable) = (is_full, is_unwritable));
         }
     }
 
-    /// Removes the messages of failed commits before the store takes the next copies. Until then they count as seen, so
-    /// that other nodes would send the later messages first.
-    fn clear_refused(&mut self, queues: &Arc<Queues>) {
+    /// Removes the messages of failed commits before the store accepts more copies. Until then they count as seen,
+    /// which would make other nodes send later messages first.
+    fn clear_failed_commits(&mut self, queues: &Arc<Queues>) {
         let Some(storage) = queues.services.storage().filter(|storage| storage.admits().is_ok()) else { return };
         let failed = storage.store().last_failed();
         if std::mem::replace(&mut self.cleared, failed) != failed {
             for queue in queues.registry.all() {
-                queue.with(queues, |state, _| state.machine.end_void());
+                queue.with(queues, |state, _| state.machine.remove_rejected());
             }
         }
     }
@@ -170,7 +172,7 @@ impl Task {
                     state.place(queues, now_ms);
                     queue.receive_copies(queues, state, now_ms, NodeId(from), &part, &mut wakers);
                     let commit = state.commit_to_confirm(queues, &part);
-                    state.sync_first(queues, queue.key, commit, Holds::Updates);
+                    state.hold_parts_until_durable(queues, queue.key, commit, HeldParts::Updates);
                     queue.receive_dispatches(queues, state, now_ms, NodeId(from), part, &mut wakers);
                 });
             }
@@ -178,7 +180,7 @@ impl Task {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Lets one queue act, and adds its parts to the outboxes.
+    /// Gives one queue a turn, and adds its parts to the outboxes.
     fn poll(&mut self, queues: &Arc<Queues>, queue: &Arc<SharedQueue>) {
         let mut guard = queue.state.lock();
         let state = &mut *guard;
@@ -189,12 +191,12 @@ impl Task {
         state.place(queues, now_ms);
         if let Some(replicated) = &mut state.replicated {
             replicated.is_scheduled = true;
-            is_waiting |= replicated.end_lost_consumers(now_ms);
+            is_waiting |= replicated.remove_lost_consumers(now_ms);
             replicated.release_permits();
         }
         if is_awake {
             is_waiting |= self.elect(queues, queue, state, now_ms);
-            state.answer_waiters(queues, now_ms);
+            state.resolve_waiters(queues, now_ms);
         }
         let holds = state.holds(queues);
         queue.drive(queues, state, now_ms, &mut wakers);
@@ -202,11 +204,11 @@ impl Task {
         let message_bytes = state.machine.bytes().checked_div(state.machine.len() as u64);
         let known = state.replicated.as_mut().map(|replicated| {
             replicated.replica.defer_backlogs(message_bytes.filter(|_| may_lack_copies));
-            replicated.review_hidden_ends(now_ms, &state.machine, queues.replicator.is_under_replicated());
+            replicated.review_hidden_completions(now_ms, &state.machine, queues.replicator.is_under_replicated());
             replicated.share_stats(&state.machine);
             (Arc::clone(replicated.view()), replicated.writer())
         });
-        let known = known.filter(|_| holds != Some(Holds::Everything));
+        let known = known.filter(|_| holds != Some(HeldParts::Everything));
         let mut has_more = false;
         for (to, writer) in known.iter().flat_map(|(view, writer)| view.others().map(|to| (to, *writer))) {
             let outbox = self.outboxes.entry(to).or_default();
@@ -215,7 +217,7 @@ impl Task {
             let has_copies = holds.is_none() && queue.send_copies(queues, state, now_ms, to, outbox, &mut part);
             let has_rest = state.send_dispatches(queues, now_ms, to, room, &mut part) || has_copies;
             if has_rest && room == 0 {
-                outbox.line_up(queue.key.0);
+                outbox.enqueue_waiting(queue.key.0);
             }
             is_waiting |= has_rest;
             has_more |= !part.copies.is_empty() || !part.dispatches.is_empty();
@@ -228,14 +230,14 @@ impl Task {
             replicated.is_scheduled = has_more;
             let is_waiting = is_waiting || !replicated.replica.is_idle();
             let is_behind = replicated.replica.is_behind() || replicated.replica.owes_copies();
-            let leftover = Leftover { has_more, is_waiting, is_behind };
+            let leftover = RemainingWork { has_more, is_waiting, is_behind };
             self.schedule.end_turn(queue.key.0, leftover);
         }
         drop(guard);
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Moves leader and token, and drops surplus copies. Returns true while groups wait for the token.
+    /// Reassigns the leader and token, and drops surplus copies. Returns true while groups are waiting for the token.
     fn elect(&self, queues: &Arc<Queues>, queue: &SharedQueue, state: &mut QueueState, now_ms: u64) -> bool {
         let name = &*queue.name;
         let Some(replicated) = &mut state.replicated else { return false };
@@ -253,11 +255,12 @@ impl Task {
             );
         }
         if election.has_token_moved {
-            state.keep_summary(now_ms, true);
+            state.persist_summary(now_ms, true);
             let commit = state.submit(queues);
-            state.sync_first(queues, queue.key, commit, Holds::Everything);
+            state.hold_parts_until_durable(queues, queue.key, commit, HeldParts::Everything);
         }
-        if let Some(messages @ 1..) = state.replicated.as_mut().map(|one| one.drop_surplus(now_ms, &mut state.machine))
+        if let Some(messages @ 1..) =
+            state.replicated.as_mut().map(|replicated| replicated.drop_surplus(now_ms, &mut state.machine))
         {
             tracing::debug!(queue = name, count = messages, "dropped surplus message replicas");
         }

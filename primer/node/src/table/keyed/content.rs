@@ -1,4 +1,4 @@
-//! Rows of the keyed tables in memory, and their way into the store and back.
+//! In-memory rows of keyed tables, and how they are saved to and restored from the store.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -10,53 +10,53 @@ use std::{
 use parking_lot::Mutex;
 use primer_storage::PackedMap;
 
-use super::row::{KeyedRow, Place, keyed_name, read_keyed_name};
+use super::row::{KeyedRow, RecordLocation, keyed_name, read_keyed_name};
 use crate::{
-    budget::{Budget, KeptCharge},
+    budget::{Budget, MessageCharge},
     store::{
         Change, Destinations, Draft, Location, Move, NodeStorage, QueueId, StoreState, Stored, StoredMessage,
         Sync as StoreSync, Ticket,
     },
 };
 
-/// Approximate bytes that a row takes beyond its content: on the disk, or in memory with its indexes.
+/// Approximate per-row overhead in bytes, on disk or in memory including indexes.
 const ROW_OVERHEAD_BYTES: usize = 80;
 
-/// Function that gets the key, the previous value and the new value of a row that another node has changed.
+/// A callback that receives the key, old value and new value of a row that another node changed.
 pub(super) type Observer = Box<dyn Fn(&str, Option<&[u8]>, Option<&[u8]>) + Send + Sync>;
 
-/// Keyed tables of a node by name.
+/// A node's keyed tables, by name.
 #[derive(Debug, Default)]
-pub(crate) struct KeyedTables(pub(super) Mutex<BTreeMap<Arc<str>, Arc<Mutex<Content>>>>);
+pub(crate) struct KeyedTables(pub(super) Mutex<BTreeMap<Arc<str>, Arc<Mutex<KeyedContent>>>>);
 
 /// Invariant: a row is in `unsaved`, is part of a pending save, or equals its record in the store.
 #[derive(Default)]
-pub(super) struct Content {
-    /// Rows with their last durable records. A deletion stays until it is saved.
+pub(super) struct KeyedContent {
+    /// Rows and their last durable records. A deletion is kept until it is saved.
     pub(super) rows: PackedMap,
-    /// Keys without values.
+    /// The keys of unsaved rows. The values are unused.
     pub(super) unsaved: PackedMap,
-    /// Records of abandoned savings, which may still become durable. The next save of the row removes them.
+    /// Records from abandoned saves, which may still become durable. The row's next save removes them.
     strays: BTreeMap<Box<str>, Vec<StoredMessage>>,
     /// Number of rows in a pending save.
     pending: usize,
     pub(super) deletions: usize,
     pub(super) bytes: usize,
-    /// `Some` for a table that all nodes of a cluster share.
+    /// `Some` if the table is shared by all nodes in a cluster.
     pub(super) observer: Option<Observer>,
-    charge: KeptCharge,
-    /// Queue in the store, from the first save on.
+    charge: MessageCharge,
+    /// The table's queue in the store, created on the first save.
     pub(super) queue: Option<QueueId>,
     next_position: u64,
 }
 
-impl fmt::Debug for Content {
+impl fmt::Debug for KeyedContent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Content").field("rows", &self.rows.len()).finish_non_exhaustive()
+        f.debug_struct("KeyedContent").field("rows", &self.rows.len()).finish_non_exhaustive()
     }
 }
 
-impl Content {
+impl KeyedContent {
     pub(super) fn row<'c>(&'c self, key: &'c str) -> Option<KeyedRow<'c>> {
         find(&self.rows, key).map(|(row, _)| row)
     }
@@ -69,7 +69,7 @@ impl Content {
     pub(super) fn replace(&mut self, budget: &Budget, row: KeyedRow<'_>, is_stored: bool) {
         let key = row.key.as_bytes();
         let place = self.uncount(budget, row.key);
-        // Rows that come and go must not pile up while the disk takes no writes.
+        // Short-lived rows must not pile up while the disk is unwritable.
         if row.is_plain_deletion() && place.is_none() && self.pending == 0 && !self.strays.contains_key(row.key) {
             self.rows.remove(key);
             self.unsaved.remove(key);
@@ -88,8 +88,8 @@ impl Content {
         self.unsaved.remove(key.as_bytes()).then_some(key)
     }
 
-    /// Subtracts a row from the counts, and returns its place.
-    fn uncount(&mut self, budget: &Budget, key: &str) -> Option<Place> {
+    /// Subtracts a row from the totals and returns its location.
+    fn uncount(&mut self, budget: &Budget, key: &str) -> Option<RecordLocation> {
         let (row, place) = find(&self.rows, key)?;
         self.count(budget, RowSize::of(row), false);
         place
@@ -107,7 +107,7 @@ impl Content {
         self.charge.keep(budget, self.bytes, self.bytes as u64);
     }
 
-    /// Adds a row to a draft, in place of its last record. Returns the new record; `None` for a plain deletion.
+    /// Adds a row to a draft, replacing its last record. Returns the new record, or `None` for a plain deletion.
     pub(super) fn write(
         &mut self,
         storage: &NodeStorage,
@@ -123,9 +123,9 @@ impl Content {
             queue
         });
         if self.pending == 0 {
-            // With `Sync::Background`, nobody would learn of a failed commit. With `Sync::Each`, a draft without a move
-            // would take one commit for each row.
-            draft.asks_for(Some(StoreSync::Batch));
+            // With `Sync::Background`, a failed commit would go unnoticed. With `Sync::Each`, a draft without a move
+            // would use one commit per row.
+            draft.request_sync(Some(StoreSync::Batch));
             draft.when_durable(Move::Remove { queue, key: Box::default() });
         }
         self.pending += 1;
@@ -167,8 +167,9 @@ impl Content {
         }
     }
 
-    /// Records that the result of [`write`](Self::write) is not known to be durable. Adds the removal of a refused
-    /// record to `draft`: a failed commit may have reached the disk, and its record would outlive a later deletion.
+    /// Records that the result of [`write`](Self::write) is not known to be durable. If the record was rejected, adds
+    /// its removal to `draft`, because a failed commit may still have reached the disk and its record would outlive a
+    /// later deletion.
     pub(super) fn abandon(&mut self, budget: &Budget, key: &str, record: Option<StoredMessage>, draft: &mut Draft) {
         if let Some((record, queue)) = record.zip(self.queue)
             && let Location::With(ticket) = &record.at
@@ -187,7 +188,7 @@ impl Content {
     }
 }
 
-fn find<'r>(rows: &'r PackedMap, key: &'r str) -> Option<(KeyedRow<'r>, Option<Place>)> {
+fn find<'r>(rows: &'r PackedMap, key: &'r str) -> Option<(KeyedRow<'r>, Option<RecordLocation>)> {
     KeyedRow::unpack((key.as_bytes(), rows.get(key.as_bytes())?))
 }
 
@@ -195,7 +196,7 @@ fn rows_from<'r>(rows: &'r PackedMap, start: Bound<&str>) -> impl Iterator<Item 
     rows.iter_from(start.map(str::as_bytes)).filter_map(KeyedRow::unpack).map(|(row, _)| row)
 }
 
-/// Share of one row in the counts of its table.
+/// One row's contribution to its table's totals.
 #[derive(Clone, Copy)]
 struct RowSize {
     bytes: usize,
@@ -208,19 +209,19 @@ impl RowSize {
     }
 }
 
-const fn record_at((position, sequence, len): Place) -> StoredMessage {
+const fn record_at((position, sequence, len): RecordLocation) -> StoredMessage {
     StoredMessage { position, at: Location::At { sequence, len } }
 }
 
-/// Rows of keyed tables, collected while a store is opened.
+/// Keyed table rows collected while opening the store.
 #[derive(Debug, Default)]
 pub struct FoundRows {
     rows: HashMap<QueueId, PackedMap>,
-    /// Records that a later record of their key has replaced.
-    outdated: Vec<(QueueId, Place)>,
-    /// Positions after the last records, valid or not.
+    /// Records superseded by a later record with the same key.
+    outdated: Vec<(QueueId, RecordLocation)>,
+    /// The position after each queue's last record, whether valid or not.
     ends: HashMap<QueueId, u64>,
-    /// Number of records that are no valid rows.
+    /// Number of records that are not valid rows.
     pub left_out: u64,
 }
 
@@ -246,7 +247,7 @@ impl FoundRows {
         true
     }
 
-    /// Returns the rows of a table in the order of their keys, with deletions. For tools that read a stopped store.
+    /// Returns a table's rows in key order, including deletions. Intended for tools that read an offline store.
     pub fn rows_of(&self, queue: QueueId) -> impl Iterator<Item = KeyedRow<'_>> {
         self.rows.get(&queue).into_iter().flat_map(|rows| rows_from(rows, Bound::Unbounded))
     }
@@ -255,7 +256,7 @@ impl FoundRows {
         for (queue, known) in state.queues() {
             let Some(name) = read_keyed_name(&known.name) else { continue };
             let next_position = known.next_free().max(self.ends.get(&queue).copied().unwrap_or(0));
-            let mut content = Content { queue: Some(queue), next_position, ..Content::default() };
+            let mut content = KeyedContent { queue: Some(queue), next_position, ..KeyedContent::default() };
             self.rows_of(queue).for_each(|row| content.count(budget, RowSize::of(row), true));
             content.rows = self.rows.remove(&queue).unwrap_or_default();
             tables.0.lock().insert(name.into(), Arc::new(Mutex::new(content)));

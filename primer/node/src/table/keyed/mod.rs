@@ -1,8 +1,8 @@
-//! Keyed tables: large maps whose rows are records of the store.
+//! Keyed tables: large maps whose rows are individual store records.
 //!
-//! A [`Table`](crate::Table) is part of every snapshot of the store's state, and so has to be small. A keyed table
-//! writes only the rows that have changed. Its owner chooses when: changes stay in memory until a [`Saving`] takes
-//! them, so that a row that changes often does not wear out a flash card.
+//! A [`Table`](crate::Table) is included in every snapshot of the store's state, so it must be small. A keyed table
+//! only writes the rows that have changed, and its owner decides when. Changes stay in memory until a [`PendingSave`]
+//! collects them, so a frequently updated row doesn't wear out flash storage.
 
 pub(crate) mod content;
 pub(crate) mod row;
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use primer_mesh::link::endpoint::content::KEYED;
 
 use self::{
-    content::{Content, KeyedTables},
+    content::{KeyedContent, KeyedTables},
     row::KeyedRow,
 };
 use super::TABLE_KEY_BYTES_MAX;
@@ -23,17 +23,17 @@ use crate::{
     store::{Draft, StoredMessage},
 };
 
-/// A large map in a node, entirely in memory. Cheap to clone; all clones refer to the same table.
+/// A large map that is held entirely in memory. Cheap to clone; all clones refer to the same table.
 ///
-/// The rows are charged to the node's budgets. The owner limits their number and size.
+/// The rows are charged to the node's budgets. The owner is responsible for limiting their number and size.
 #[derive(Debug, Clone)]
 pub struct KeyedTable {
     services: Handle<Services>,
     name: Arc<str>,
-    content: Arc<Mutex<Content>>,
+    content: Arc<Mutex<KeyedContent>>,
 }
 
-/// Tells the cluster about the rows of all shared keyed tables.
+/// Announces the rows of all shared keyed tables to the cluster.
 pub(crate) fn announce_all(tables: &KeyedTables, services: &Arc<Services>) {
     let names: Vec<Arc<str>> = tables.0.lock().keys().cloned().collect();
     names.iter().for_each(|name| KeyedTable::open(tables, services, name).announce());
@@ -46,9 +46,9 @@ impl KeyedTable {
         Self { services: services.handle(services), name, content }
     }
 
-    /// Makes the table the same at all nodes of a cluster. The last change of each row counts. `observer` gets the key,
-    /// the previous value and the new value: first of each present row, as if the row were new, and then of each row
-    /// that another node changes. The table is locked meanwhile.
+    /// Replicates the table to all nodes in the cluster. The last write to each row wins. `observer` is called with the
+    /// key, old value and new value, first for each existing row as if it were new, and then for each row that another
+    /// node changes. The table is locked during these calls.
     pub fn share(&self, observer: impl Fn(&str, Option<&[u8]>, Option<&[u8]>) + Send + Sync + 'static) {
         let mut content = self.content.lock();
         let present = content.rows_from(Bound::Unbounded).filter(|row| row.value.is_some());
@@ -58,13 +58,13 @@ impl KeyedTable {
         self.announce();
     }
 
-    /// Lets the cluster keep the deletions of this table in memory alone. For rows that come and go, and do no harm if
-    /// they come back: a stored deletion is part of each snapshot of the store.
+    /// Makes the cluster keep this table's deletions in memory only, since a stored deletion is included in every store
+    /// snapshot. Use this for short-lived rows that are harmless if they reappear.
     pub fn skip_saving_deletions(&self) {
         self.services.saved_rows.lock().skip(KEYED, &self.row_key(""));
     }
 
-    /// Returns the result of `read` for the value of a key. `read` must not use the table.
+    /// Calls `read` on a key's value and returns the result. `read` must not access the table.
     pub fn get<T>(&self, key: &str, read: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
         read(self.content.lock().row(key)?.value?)
     }
@@ -72,24 +72,24 @@ impl KeyedTable {
     /// Sets the value of a key, or removes the row if `value` is `None`.
     ///
     /// # Panics
-    /// Panics if the key has more than 1,024 bytes.
+    /// Panics if the key is longer than 1,024 bytes.
     pub fn set(&self, key: &str, value: Option<Vec<u8>>) {
         self.update(key, |before| (before != value.as_deref()).then_some(value));
     }
 
-    /// Replaces the value of a key with the result of `change`, as one step. `change` returns `None` to leave the row
-    /// as it is, and must not use the table.
+    /// Atomically replaces a key's value with the result of `change`. `change` returns `None` to leave the row
+    /// unchanged, and must not access the table.
     ///
     /// # Panics
-    /// Panics if the key has more than 1,024 bytes.
+    /// Panics if the key is longer than 1,024 bytes.
     pub fn update(&self, key: &str, change: impl FnOnce(Option<&[u8]>) -> Option<Option<Vec<u8>>>) {
         assert!(key.len() <= TABLE_KEY_BYTES_MAX, "the owner of a table limits the keys");
         let mut content = self.content.lock();
         let before = content.row(key);
         let Some(value) = change(before.and_then(|row| row.value)) else { return };
         let cluster = self.services.cluster().filter(|_| content.observer.is_some());
-        // The cluster may not have the row's last change yet, and refuses a second value with the same stamp. After
-        // a deletion, only the cluster has the stamp.
+        // The cluster may not have the row's last change yet, and rejects a second value with the same stamp. After a
+        // deletion, only the cluster has the stamp.
         let in_cluster = cluster.and_then(|cluster| cluster.value(KEYED, &self.row_key(key)));
         let last = before.and_then(|row| row.stamp).max(in_cluster.map(|(_, stamp)| stamp));
         let stamp = cluster.map(Cluster::stamp).map(|now| last.map_or(now, |last| now.after(last)));
@@ -100,13 +100,13 @@ impl KeyedTable {
         }
     }
 
-    /// Calls `visit` for the rows from `start` on, in the order of their keys, until `visit` returns false. The table
-    /// is locked meanwhile. Returns true at the end of the table.
+    /// Calls `visit` for each row in key order, starting at `start`, until it returns false. The table is locked
+    /// throughout. Returns true if the end of the table was reached.
     pub fn scan(&self, start: Bound<&str>, mut visit: impl FnMut(&str, &[u8]) -> bool) -> bool {
         self.content.lock().rows_from(start).all(|row| row.value.is_none_or(|value| visit(row.key, value)))
     }
 
-    /// Calls `visit` for all rows, in the order of their keys. Unlocks the table after every thousand rows.
+    /// Calls `visit` for every row in key order, releasing the lock after every thousand rows.
     pub fn for_each(&self, mut visit: impl FnMut(&str, &[u8])) {
         const SLICE: usize = 1_000;
         let mut after: Option<String> = None;
@@ -144,24 +144,24 @@ impl KeyedTable {
         self.content.lock().bytes
     }
 
-    /// Returns the number of deletions that are not saved yet.
+    /// Returns the number of unsaved deletions.
     #[must_use]
     pub fn deletions(&self) -> usize {
         self.content.lock().deletions
     }
 
-    /// Returns true if any change waits for a [`Saving`].
+    /// Returns true if any change is waiting for a [`PendingSave`].
     #[must_use]
     pub fn has_unsaved(&self) -> bool {
         !self.content.lock().unsaved.is_empty()
     }
 
-    /// Follows a change of a row in the cluster.
-    pub(crate) fn take_row(&self, cluster: &Cluster, key: &str) {
+    /// Applies a row change from the cluster.
+    pub(crate) fn apply_cluster_row(&self, cluster: &Cluster, key: &str) {
         let mut content = self.content.lock();
         match cluster.value(KEYED, &self.row_key(key)) {
-            Some(value) => self.take_later(&mut content, cluster, key, value),
-            // The other nodes have deleted the row, and have forgotten the deletion while this node was cut off.
+            Some(value) => self.adopt_if_newer(&mut content, cluster, key, value),
+            // The other nodes deleted the row and forgot the deletion while this node was partitioned from them.
             None if content.observer.is_some() && content.row(key).is_some_and(|row| row.value.is_some()) => {
                 self.replace_observed(&mut content, key, None, None);
             }
@@ -169,23 +169,29 @@ impl KeyedTable {
         }
     }
 
-    /// Gives a row to the cluster. The cluster may have a later deletion, and reports no deletion of a key that had no
-    /// value there.
+    /// Publishes a row to the cluster. The cluster may hold a later deletion, and doesn't report deletions of keys that
+    /// had no value there.
     fn put(&self, cluster: &Cluster, key: &str, value: Option<&[u8]>, stamp: Stamp) {
         let row_key = self.row_key(key);
         cluster.put(KEYED, &row_key, value, stamp);
         let mut content = self.content.lock();
         if let Some(value) = cluster.value(KEYED, &row_key) {
-            self.take_later(&mut content, cluster, key, value);
+            self.adopt_if_newer(&mut content, cluster, key, value);
         }
     }
 
-    /// Takes over the cluster's value of a row, if that is the later one.
+    /// Adopts the cluster's value for a row if it is newer.
     ///
-    /// The table can be ahead of the feed, because `update` writes the feed after it has released the lock. Keeping the
-    /// higher stamp is right in either order of the two. Rows win as a whole: of concurrent changes one is lost, unless
-    /// the observer merges the replaced value.
-    fn take_later(&self, content: &mut Content, cluster: &Cluster, key: &str, row: (Option<Box<[u8]>>, Stamp)) {
+    /// The table can be ahead of the feed, because `update` writes to the feed after releasing the lock. Keeping the
+    /// higher stamp is correct in either order. Rows are replaced whole, so one of two concurrent changes is lost
+    /// unless the observer merges the replaced value.
+    fn adopt_if_newer(
+        &self,
+        content: &mut KeyedContent,
+        cluster: &Cluster,
+        key: &str,
+        row: (Option<Box<[u8]>>, Stamp),
+    ) {
         let (value, stamp) = row;
         let own = content.row(key).filter(|row| !row.is_plain_deletion());
         let own_stamp = own.map(|row| row.stamp.unwrap_or_else(|| cluster.first_stamp()));
@@ -193,13 +199,13 @@ impl KeyedTable {
             Some(value) if own_stamp < Some(stamp) && key.len() <= TABLE_KEY_BYTES_MAX => {
                 self.replace_observed(content, key, Some(stamp), Some(&value));
             }
-            // A local deletion has its stamp only until the cluster has the deletion.
+            // A local deletion only keeps its stamp until the cluster has received it.
             None if own_stamp.is_some_and(|own| own <= stamp) => self.replace_observed(content, key, None, None),
             _ => {}
         }
     }
 
-    fn replace_observed(&self, content: &mut Content, key: &str, stamp: Option<Stamp>, value: Option<&[u8]>) {
+    fn replace_observed(&self, content: &mut KeyedContent, key: &str, stamp: Option<Stamp>, value: Option<&[u8]>) {
         let before = content.row(key).and_then(|before| before.value);
         if let Some(observer) = content.observer.as_ref().filter(|_| before.or(value).is_some()) {
             observer(key, before, value);
@@ -207,7 +213,7 @@ impl KeyedTable {
         self.replace(content, KeyedRow { key, stamp, value });
     }
 
-    fn replace(&self, content: &mut Content, row: KeyedRow<'_>) {
+    fn replace(&self, content: &mut KeyedContent, row: KeyedRow<'_>) {
         content.replace(&self.services.budget, row, self.services.storage().is_some());
     }
 
@@ -227,20 +233,20 @@ impl KeyedTable {
     }
 }
 
-/// Changed rows of a node's keyed tables on their way into one commit. A table takes part in one saving at a time.
+/// A set of changed keyed table rows being saved in one commit. A table can only be part of one save at a time.
 ///
-/// If the saving is dropped before [`durable`](Self::durable), the rows count as unsaved again. The commit is waited
-/// for even if the store's option is `Sync::Background`.
+/// If this is dropped before [`durable`](Self::durable) is called, the rows are marked unsaved again. The commit is
+/// awaited even if the store uses `Sync::Background`.
 #[derive(Debug, Default)]
-pub struct Saving(Vec<(KeyedTable, Box<str>, Option<StoredMessage>)>);
+pub struct PendingSave(Vec<(KeyedTable, Box<str>, Option<StoredMessage>)>);
 
-impl Saving {
-    /// Adds the changed rows of a table to `draft`: those with the keys `first`, and others until the draft is half as
-    /// large as the store allows. Returns false if changes are left. Call this once for a table.
+impl PendingSave {
+    /// Adds a table's changed rows to `draft`: the keys in `first`, then others until the draft reaches half the
+    /// store's size limit. Returns false if changes remain. Call this once per table.
     pub fn add<'k>(&mut self, table: &KeyedTable, first: impl IntoIterator<Item = &'k str>, draft: &mut Draft) -> bool {
-        /// Bytes of a draft from which a commit delays the publishers.
+        /// Draft size in bytes above which a commit delays publishers.
         const DRAFT_BYTES_MAX: usize = 1 << 20;
-        /// Bytes that the store adds to each record in a file.
+        /// The store's per-record overhead on disk, in bytes.
         const RECORD_BYTES: usize = 64;
         let Some(storage) = table.services.storage() else { return true };
         let room = DRAFT_BYTES_MAX.min(storage.store().draft_bytes_max() / 2);
@@ -265,7 +271,7 @@ impl Saving {
     }
 }
 
-impl Drop for Saving {
+impl Drop for PendingSave {
     fn drop(&mut self) {
         let Some(services) = self.0.first().map(|(table, ..)| table.services.clone()) else { return };
         let mut draft = Draft::default();

@@ -1,70 +1,70 @@
-//! Row of a keyed table, in memory and as the content of a record in the store.
+//! Keyed table rows, as encoded in memory and in store records.
 //!
 //! ```text
 //! queue name   "k", name of the table
 //! content      u8 flags (1 deleted, 2 a stamp follows the key; other bits are 0), u16 length of the key, key (UTF-8),
 //!              stamp (u64 milliseconds since 1970, u64 node), value; numbers are little-endian
 //! ```
-//! Of several records with one key, the record with the highest position counts.
+//! If several records have the same key, the one with the highest position wins.
 
 use primer_core::row::{Reader, Writer};
 use primer_mesh::id::Stamp;
 
-/// First byte of a keyed table's name in the store.
+/// Prefix byte of a keyed table's name in the store.
 const KEYED: u8 = b'k';
 const DELETED: u8 = 1;
 const HAS_STAMP: u8 = 2;
-/// Flag in memory: the place follows the flags.
+/// In-memory flag indicating that the record's location follows the flags.
 const HAS_PLACE: u8 = 0x80;
 const HEAD_BYTES: usize = 3;
 const STAMP_BYTES: usize = 16;
 
-/// Returns the name of a keyed table in the store.
+/// Returns a keyed table's name in the store.
 #[must_use]
 pub fn keyed_name(name: &str) -> Box<[u8]> {
     [&[KEYED], name.as_bytes()].concat().into()
 }
 
-/// Decodes a name made by [`keyed_name`]. Returns `None` for any other name.
+/// Decodes a name produced by [`keyed_name`]. Returns `None` for any other name.
 #[must_use]
 pub fn read_keyed_name(name: &[u8]) -> Option<&str> {
     std::str::from_utf8(name.strip_prefix(&[KEYED])?).ok()
 }
 
-/// Row or deletion.
+/// A row in a keyed table, or its deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyedRow<'a> {
-    /// Key.
+    /// The key that identifies the row within its table.
     pub key: &'a str,
-    /// Time of the change in a cluster.
+    /// When the row was changed, if in a cluster.
     pub stamp: Option<Stamp>,
-    /// Value; `None` for a deletion.
+    /// The row's value, or `None` for a deletion.
     pub value: Option<&'a [u8]>,
 }
 
 /// Position, sequence number and length of a row's last durable record.
-pub(super) type Place = (u64, u64, u32);
+pub(super) type RecordLocation = (u64, u64, u32);
 
 impl<'a> KeyedRow<'a> {
-    /// Returns the content for a record.
+    /// Encodes the row as a record's content.
     ///
     /// # Panics
-    /// Panics if the key has more than 65,535 bytes.
+    /// Panics if the key is longer than 65,535 bytes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let len = u16::try_from(self.key.len()).expect("callers limit their keys");
         self.with_tail([&[self.flags()][..], &len.to_le_bytes(), self.key.as_bytes()].concat())
     }
 
-    /// Decodes the content of a record. Returns `None` if the content is invalid, or of a later version.
+    /// Decodes a record's content. Returns `None` if it is invalid or from a later version.
     pub(super) fn decode(content: &'a [u8]) -> Option<Self> {
         let (&[flags, low, high], rest) = content.split_first_chunk()?;
         let (key, tail) = rest.split_at_checked(u16::from_le_bytes([low, high]).into())?;
         Self::of(key, flags, tail).filter(|_| flags & !(DELETED | HAS_STAMP) == 0)
     }
 
-    /// Returns the value of the row's entry in memory.
-    pub(super) fn pack(&self, place: Option<Place>) -> Vec<u8> {
+    /// Packs the row into the value of its in-memory entry.
+    pub(super) fn pack(&self, place: Option<RecordLocation>) -> Vec<u8> {
         let mut entry = Writer(Vec::with_capacity(self.len() + 16));
         entry.0.push(self.flags() | if place.is_some() { HAS_PLACE } else { 0 });
         if let Some((position, sequence, len)) = place {
@@ -73,8 +73,8 @@ impl<'a> KeyedRow<'a> {
         self.with_tail(entry.0)
     }
 
-    /// Decodes an entry whose value is a result of [`pack`](Self::pack).
-    pub(super) fn unpack((key, packed): (&'a [u8], &'a [u8])) -> Option<(Self, Option<Place>)> {
+    /// Decodes an entry whose value was produced by [`pack`](Self::pack).
+    pub(super) fn unpack((key, packed): (&'a [u8], &'a [u8])) -> Option<(Self, Option<RecordLocation>)> {
         let (&flags, mut rest) = packed.split_first().map(|(flags, rest)| (flags, Reader(rest)))?;
         let place = match flags & HAS_PLACE {
             0 => None,
@@ -83,12 +83,13 @@ impl<'a> KeyedRow<'a> {
         Some((Self::of(key, flags, rest.0)?, place))
     }
 
-    /// Returns the length of the content for a record.
+    /// Returns the row's encoded length.
     pub(super) fn len(&self) -> usize {
         HEAD_BYTES + self.key.len() + self.stamp.map_or(0, |_| STAMP_BYTES) + self.value.map_or(0, <[u8]>::len)
     }
 
-    /// Returns true for a deletion without a stamp, which needs no record: the cluster has it, or the table is local.
+    /// Returns true for a deletion without a stamp. It needs no record, because either the cluster has it or the table
+    /// is local.
     pub(super) const fn is_plain_deletion(&self) -> bool {
         self.flags() == DELETED
     }
@@ -121,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_goes_there_and_back_and_no_cut_of_it_panics() {
+    fn row_round_trips_and_truncation_does_not_panic() {
         for stamp in [None, Some(Stamp { time: ClusterTime::from_ms(7), node: NodeId(9) })] {
             for value in [None, Some(&b""[..]), Some(b"a value of more than sixteen bytes")] {
                 let row = KeyedRow { key: "schlüssel", stamp, value };

@@ -1,11 +1,11 @@
-//! Options of `primer-bench bridge`.
+//! The `primer-bench bridge` subcommand.
 
 use std::{process::ExitCode, time::Duration};
 
 use clap::Args;
 use primer_bench::{
     Stop,
-    bridge::{BridgeRow, Bridging},
+    bridge::{BridgeComparison, BridgeRow},
     compare::Contestant,
 };
 
@@ -41,7 +41,7 @@ pub(super) struct BridgeArguments {
 }
 
 fn contestant(text: &str) -> Result<Contestant, String> {
-    named(text, Contestant::bridging_primer, Contestant::bridging_mosquitto)
+    named(text, Contestant::primer_as_edge, Contestant::mosquitto_as_edge)
 }
 
 fn row(name: &str) -> Result<BridgeRow, String> {
@@ -53,7 +53,8 @@ pub(super) fn run(arguments: BridgeArguments) -> anyhow::Result<ExitCode> {
     let BridgeArguments { brokers: contestants, rows, messages, backlog, duration, patience, telling } = arguments;
     let progress = !telling.quiet;
     let stop = Stop::default();
-    let bridging = Bridging { contestants, rows, messages, backlog, duration, patience, progress, stop: stop.clone() };
+    let bridging =
+        BridgeComparison { contestants, rows, messages, backlog, duration, patience, progress, stop: stop.clone() };
     let crossings = run_until_stopped(&stop, move || bridging.run())??;
     telling.result(&crossings, crossings.is_clean())
 }

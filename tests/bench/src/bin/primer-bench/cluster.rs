@@ -1,9 +1,9 @@
-//! Options of `primer-bench cluster`.
+//! The `primer-bench cluster` subcommand.
 
 use std::process::ExitCode;
 
 use clap::{Args, value_parser};
-use primer_bench::{Stop, cluster::Scaling};
+use primer_bench::{Stop, cluster::ScalingBenchmark};
 
 use super::{Telling, find_primer, run_until_stopped};
 
@@ -29,6 +29,6 @@ pub(super) fn run(arguments: ClusterArguments) -> anyhow::Result<ExitCode> {
     let program = find_primer()?;
     let sizes = nodes.into_iter().map(usize::from).collect();
     let stop = Stop::default();
-    let scaling = Scaling { program, sizes, sessions, messages, progress: !telling.quiet, stop: stop.clone() };
+    let scaling = ScalingBenchmark { program, sizes, sessions, messages, progress: !telling.quiet, stop: stop.clone() };
     telling.result(&run_until_stopped(&stop, move || scaling.run())??, true)
 }

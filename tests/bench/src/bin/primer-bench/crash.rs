@@ -1,9 +1,9 @@
-//! Options of `primer-bench crash`.
+//! The `primer-bench crash` subcommand.
 
 use std::process::ExitCode;
 
 use clap::Args;
-use primer_bench::{Loop, compare::Contestant, crash::Crash};
+use primer_bench::{LoopMode, compare::Contestant, crash::Crash};
 use primer_mqtt::{Version, codec::packet::QoS};
 
 use super::{Telling, named, run_until_stopped, version};
@@ -65,7 +65,7 @@ fn crash(arguments: CrashArguments) -> Crash {
     load.publishers = arguments.count;
     load.qos = if arguments.qos == 2 { QoS::ExactlyOnce } else { QoS::AtLeastOnce };
     load.payload_bytes = arguments.size;
-    load.rhythm = Loop::Closed { window: arguments.window };
+    load.rhythm = LoopMode::Closed { window: arguments.window };
     load.threads = arguments.threads;
     load.progress = !arguments.telling.quiet;
     crash

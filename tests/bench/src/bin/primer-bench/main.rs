@@ -1,4 +1,4 @@
-//! `primer-bench`: command line of the load generator. Options have the names that other MQTT benchmarks use.
+//! `primer-bench`, the load generator's CLI. Option names follow other MQTT benchmark tools.
 
 mod bridge;
 mod cluster;
@@ -15,7 +15,7 @@ use std::{
 use anyhow::{Context, bail};
 use clap::{ArgAction, Args, Parser, Subcommand};
 use primer_bench::{
-    BenchError, Load, Loop, Scenario, Stop,
+    BenchError, Load, LoopMode, Scenario, Stop,
     compare::{Comparison, Contestant, ROWS, Row},
 };
 use primer_mqtt::{Version, codec::packet::QoS};
@@ -272,7 +272,7 @@ fn main() -> ExitCode {
 
 /// Runs a benchmark. The exit code is 0 if the report is clean.
 fn run(bench: Bench) -> anyhow::Result<ExitCode> {
-    // Only for the clients; the broker sets its own limit.
+    // This only affects the clients; the broker sets its own limit.
     rlimit::increase_nofile_limit(u64::MAX).context("failed to raise the open file limit")?;
     let (scenario, arguments) = match bench.kind {
         Kind::Compare(arguments) => return compare(arguments),
@@ -317,9 +317,9 @@ fn load(scenario: Scenario, arguments: LoadArguments) -> anyhow::Result<Load> {
         bail!("`{}` must have as many publishers as subscribers, got {publishers} and {subscribers}", scenario.name());
     }
     load.rhythm = match (arguments.rate, arguments.interval_of_msg) {
-        (Some(rate), _) => Loop::Open { rate },
-        (None, Some(ms)) if ms > 0.0 => Loop::Open { rate: f64::from(load.publishers) * 1000.0 / ms },
-        _ => Loop::Closed { window: arguments.window },
+        (Some(rate), _) => LoopMode::Open { rate },
+        (None, Some(ms)) if ms > 0.0 => LoopMode::Open { rate: f64::from(load.publishers) * 1000.0 / ms },
+        _ => LoopMode::Closed { window: arguments.window },
     };
     load.connect_rate = if arguments.interval > 0.0 { 1000.0 / arguments.interval } else { 0.0 };
     if let Some(qos) = arguments.qos {

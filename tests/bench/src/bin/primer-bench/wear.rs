@@ -1,4 +1,4 @@
-//! Options of `primer-bench wear`.
+//! The `primer-bench wear` subcommand.
 
 use std::{path::PathBuf, process::ExitCode, time::Duration};
 
@@ -6,7 +6,7 @@ use clap::Args;
 use primer_bench::{
     Stop,
     compare::Contestant,
-    wear::{WearRow, Wearing},
+    wear::{WearBenchmark, WearRow},
 };
 
 use super::{Telling, named, run_until_stopped, seconds};
@@ -36,7 +36,7 @@ pub(super) struct WearArguments {
 }
 
 fn contestant(text: &str) -> Result<Contestant, String> {
-    named(text, Contestant::wearing_primer, Contestant::durable_mosquitto)
+    named(text, Contestant::primer_for_wear_test, Contestant::durable_mosquitto)
 }
 
 fn row(name: &str) -> Result<WearRow, String> {
@@ -48,7 +48,7 @@ pub(super) fn run(arguments: WearArguments) -> anyhow::Result<ExitCode> {
     let WearArguments { directory, brokers: contestants, rows, duration, telling } = arguments;
     let progress = !telling.quiet;
     let stop = Stop::default();
-    let wearing = Wearing { contestants, rows, directory, duration, progress, stop: stop.clone() };
+    let wearing = WearBenchmark { contestants, rows, directory, duration, progress, stop: stop.clone() };
     let wears = run_until_stopped(&stop, move || wearing.run())??;
     telling.result(&wears, wears.is_clean())
 }

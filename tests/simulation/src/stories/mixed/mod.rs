@@ -1,39 +1,40 @@
-//! Backlogs under mixed traffic, with tiny memory and disk limits. Each seed picks the attributes of the messages,
-//! their destinations, the behavior of the consumers, and the number of nodes.
+//! Tests backlogs under mixed traffic, with tiny memory and disk limits. Each seed picks the message attributes,
+//! destinations, consumer behavior and node count.
 //!
-//! Consumers check what they receive against what was published. The drop counters excuse nothing.
+//! Consumers check what they receive against what was published. A loss is a failure even if the drop counters report
+//! it.
 
 mod traffic;
 
 use std::collections::BTreeSet;
 
 use primer::{Definition, internal::storage::Options as StoreOptions};
-use primer_broker::access::{AccessOptions, Guard};
+use primer_broker::access::{AccessGuard, AccessOptions};
 use primer_harness::wire::{self, Ack, Connect, Packet, Version, prop};
 
 use self::traffic::{Devices, Mix, Reading, SHORT_TTL_S, TOPICS};
 use crate::{
     dice::Dice,
     schedule::Workload,
-    sweep::number_from,
+    sweep::number_from_env,
     world::{Connection, Observers, Process, REMOTE, SECOND, World, software::Access},
 };
 
 const MEMORY_LIMIT_BYTES: usize = 4 << 20;
 
-/// Messages can take 40 MB of this limit. The readings of a backlog take up to 25 MB, and the replaced pictures 80 MB.
+/// Messages can use 40 MB of this limit. A backlog's readings use up to 25 MB, and the replaced pictures 80 MB.
 const DISK_LIMIT_BYTES: u64 = 66 << 20;
 
-/// Messages of 3,000 bytes that fit within that limit, at most.
+/// Maximum number of 3,000-byte messages that fit within that limit.
 const FLOOD_MESSAGES_PER_DISK: usize = 13_000;
 
-/// Readings in a backlog. They would fill the memory at 100 bytes each.
+/// Number of readings in a backlog. At 100 bytes each, they would fill the memory.
 const READINGS: u64 = 40_000;
 
-/// Time without a new message after which a backlog counts as drained.
+/// How long to go without a new message before a backlog counts as drained.
 const QUIET: u64 = 8 * SECOND;
 
-/// Place in which all readings wait.
+/// Where the readings are queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Destination {
     Queue(Worker),
@@ -44,15 +45,15 @@ enum Destination {
     SeparateSessions,
 }
 
-/// Behavior of the consumer of a queue.
+/// How a queue's consumer behaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Worker {
     Healthy,
-    /// Fails each attempt at one message in 20.
+    /// Always fails one message in 20.
     FailsSome,
-    /// Fails each attempt at the messages of key 0, in a group that keeps keys in order.
+    /// Always fails messages with key 0, in a group that preserves per-key order.
     FailsKey,
-    /// Fails all messages, which become dead letters at once.
+    /// Fails all messages, which immediately become dead letters.
     FailsAll,
 }
 
@@ -75,7 +76,7 @@ struct Site {
 }
 
 impl Site {
-    /// Starts the nodes, and creates destinations without consumers. `max_messages` limits each of them.
+    /// Starts the nodes and creates destinations without consumers, each limited to `max_messages`.
     fn start(seed: u64, workers: &[Worker], max_messages: Option<usize>) -> Self {
         let mut dice = Dice::new(seed, "mix");
         let mix = Mix::random(&mut dice);
@@ -87,7 +88,7 @@ impl Site {
         let workloads = destinations.contains(&Destination::Outbox).then_some(Workload::Bridge).into_iter().collect();
         let mut world = World::start_with(seed, nodes, workloads, Observers::default());
         println!("seed {seed}: {nodes} nodes, {destinations:?}, {mix:?}");
-        let rights = Guard::load(AccessOptions::default()).unwrap();
+        let rights = AccessGuard::load(AccessOptions::default()).unwrap();
         let store = StoreOptions { budget_bytes: DISK_LIMIT_BYTES, ..StoreOptions::default() };
         for machine in &mut world.machines {
             machine.access = Some(Access {
@@ -130,13 +131,13 @@ impl Site {
         world.await_whole();
     }
 
-    /// Returns the most memory that a node uses, in bytes.
+    /// Returns the highest memory use of any node, in bytes.
     fn memory_bytes(&self) -> usize {
         let snapshot = |process: &Process| process.enter(|| process.broker.as_ref().unwrap().console().snapshot());
         self.world.all().map(|at| snapshot(self.world.process(at)).memory_bytes as usize).max().unwrap()
     }
 
-    /// Prints the statistics that explain a failure.
+    /// Prints statistics that help diagnose a failure.
     fn print_stats(&self) {
         for process in self.world.all().map(|at| self.world.process(at)) {
             let snapshot = process.enter(|| process.broker.as_ref().unwrap().console().snapshot());
@@ -148,7 +149,7 @@ impl Site {
         }
     }
 
-    /// Consumes a destination. Returns the numbers of the readings that each of its copies has delivered.
+    /// Drains a destination. Returns the reading numbers delivered by each of its copies.
     fn drain(&mut self, destination: Destination, readings: &[Reading]) -> Vec<BTreeSet<usize>> {
         let world = &mut self.world;
         let at = world.any();
@@ -180,7 +181,7 @@ impl Site {
     }
 }
 
-/// Returns the client identifiers and the filters of a destination's sessions.
+/// Returns the client IDs and filters of a destination's sessions.
 fn sessions(destination: Destination) -> Vec<(String, String)> {
     match destination {
         Destination::SharedSessions => (0..2).map(|index| (format!("archive{index}"), "n/#".to_owned())).collect(),
@@ -200,7 +201,7 @@ fn subscribe(world: &World, at: usize, filter: &str) -> Connection {
     worker
 }
 
-/// Answers messages until no new one arrives. Returns the numbers of those that each client has accepted.
+/// Responds to messages until no new ones arrive. Returns the numbers that each client accepted.
 fn consume(world: &mut World, clients: &mut [Connection], fails: impl Fn(usize) -> bool) -> Vec<BTreeSet<usize>> {
     let mut seen = vec![BTreeSet::new(); clients.len()];
     let mut deadline = world.steps + QUIET;
@@ -234,13 +235,13 @@ fn expected(destination: Destination, readings: &[Reading]) -> impl Iterator<Ite
     })
 }
 
-/// Runs a scenario for each seed. `PRIMER_SEEDS=N` runs N seeds, and `PRIMER_SEED=N` one.
+/// Runs a scenario for each seed. `PRIMER_SEEDS=N` runs N seeds, and `PRIMER_SEED=N` runs only seed N.
 fn for_each_seed(usual_seeds: u64, scenario: fn(u64)) {
-    let all = 0..number_from("PRIMER_SEEDS").unwrap_or(usual_seeds);
-    number_from("PRIMER_SEED").map_or(all, |seed| seed..seed + 1).for_each(scenario);
+    let all = 0..number_from_env("PRIMER_SEEDS").unwrap_or(usual_seeds);
+    number_from_env("PRIMER_SEED").map_or(all, |seed| seed..seed + 1).for_each(scenario);
 }
 
-/// The backlog fits on the disk, although the replaced pictures alone exceed the disk limit.
+/// The backlog fits on disk, even though the replaced pictures alone exceed the disk limit.
 #[test]
 #[ignore = "slow"]
 fn mixed_backlog_is_delivered_in_full() {
@@ -258,7 +259,7 @@ fn mixed_backlog_is_delivered_in_full() {
             let picture_bytes = site.mix.picture_interval.map_or(0, |_| 110_000);
             let bytes = site.memory_bytes().saturating_sub(empty_bytes + picture_bytes);
             assert!(bytes < 16 * READINGS as usize, "the backlog uses {bytes} bytes of memory after a restart");
-            // The newest segment has 4.5 MB, and is read once to verify it and once for its messages.
+            // The newest segment is 4.5 MB, and is read twice: once to verify it and once for its messages.
             let stats = site.world.with(0, |node| node.backend().storage().unwrap().store().stats());
             assert!(stats.read_bytes < 12 << 20, "startup read {} of {} bytes", stats.read_bytes, stats.file_bytes);
         }
@@ -279,15 +280,15 @@ struct Flood {
     /// High watermark of each destination; `None` if only the disk limit applies.
     max_messages: Option<usize>,
     payload_bytes: usize,
-    /// False if nobody else publishes.
+    /// False if the flooder is the only publisher.
     has_other_users: bool,
 }
 
-/// Messages of a flood that all destinations have kept.
+/// Flood messages that every destination kept.
 #[derive(Debug, Clone, Copy)]
 struct Kept {
     total: usize,
-    /// Number of the newest messages, up to the first gap.
+    /// Length of the gap-free run of newest messages.
     newest: usize,
 }
 

@@ -1,4 +1,4 @@
-//! A random mix of traffic, and the devices that publish it.
+//! A random traffic mix and the devices that publish it.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::{
     world::{Connection, SECOND, World},
 };
 
-/// Unacknowledged publishes of one device.
+/// Maximum number of unacknowledged publishes per device.
 const WINDOW: usize = 64;
 
 /// Expiry of a short-lived message. All other messages outlive the test.
@@ -24,12 +24,12 @@ pub(super) const TOPICS: u64 = 24;
 #[derive(Debug)]
 pub(super) struct Mix {
     pub(super) users: usize,
-    /// 0 stands for no expiry.
+    /// 0 means no expiry.
     ttls_s: &'static [u32],
     pub(super) priorities: &'static [u8],
     sizes: &'static [usize],
     keys: u64,
-    /// Readings between two retained pictures, each of which replaces the last one.
+    /// Number of readings between retained pictures. Each picture replaces the previous one.
     pub(super) picture_interval: Option<u64>,
 }
 
@@ -46,7 +46,7 @@ impl Mix {
     }
 }
 
-/// A published message. Its number is its index in [`Devices::readings`], and begins its payload.
+/// A published message. Its payload starts with its number, which is its index in [`Devices::readings`].
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Reading {
     pub(super) user: usize,
@@ -63,7 +63,7 @@ struct Device {
     in_flight: BTreeMap<u16, String>,
 }
 
-/// One device for each user. The devices are spread over the nodes.
+/// One device per user, spread across the nodes.
 pub(super) struct Devices {
     dice: Dice,
     devices: Vec<Device>,
@@ -81,7 +81,7 @@ impl Devices {
         Self { dice: Dice::new(world.seed, "devices"), devices, readings: Vec::new() }
     }
 
-    /// Publishes readings of random users.
+    /// Publishes readings from random users.
     pub(super) fn publish_mix(&mut self, world: &mut World, mix: &Mix, count: u64) {
         for _ in 0..count {
             let user = self.dice.index(mix.users);
@@ -120,7 +120,7 @@ impl Devices {
         self.wait_until(world, |devices| devices.iter().all(|device| device.in_flight.is_empty()));
     }
 
-    /// Returns a payload that does not compress.
+    /// Returns an incompressible payload.
     fn payload(&mut self, number: u64, size: usize) -> Vec<u8> {
         let noise = std::iter::repeat_with(|| self.dice.next().to_le_bytes()).flatten();
         number.to_le_bytes().into_iter().chain(noise).take(size).collect()
@@ -134,7 +134,7 @@ impl Devices {
         device.connection.send(&publish.qos(1, device.next_pid).build());
     }
 
-    /// Reads acknowledgements until a condition holds. A rejected publish fails the test.
+    /// Reads acknowledgments until a condition holds. A rejected publish fails the test.
     fn wait_until(&mut self, world: &mut World, is_done: impl Fn(&[Device]) -> bool) {
         let acknowledged = world.within(40 * SECOND, |_| {
             if is_done(&self.devices) {

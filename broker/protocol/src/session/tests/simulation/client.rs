@@ -1,4 +1,4 @@
-//! A client according to the specification, with its exchanges, quota and answers. Independent of the session's code.
+//! A spec-compliant client with its own exchanges, quota and responses. It shares no code with the session.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,10 +21,10 @@ use crate::{
 };
 
 const UNKNOWN: ReasonCode = ReasonCode::PACKET_IDENTIFIER_NOT_FOUND;
-/// A maximum packet size that excludes only the large messages of the simulation.
+/// A maximum packet size that only the simulation's large messages exceed.
 const SMALL_PACKET_BYTES: u32 = 50;
 
-/// An unfinished publish of the client.
+/// One of the client's incomplete publishes.
 struct Exchange {
     id: u16,
     number: u32,
@@ -37,34 +37,34 @@ struct Exchange {
     published_here: bool,
 }
 
-/// An answer that the client has to send.
+/// A response that the client still owes.
 #[derive(Clone, Copy)]
-struct Due {
+struct PendingResponse {
     kind: AckKind,
     id: u16,
     reason: ReasonCode,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Line {
+enum ConnectionStage {
     Down,
     /// Waiting for CONNACK.
-    ConnAckOptions,
+    AwaitingConnAck,
     Up,
 }
 
-/// State of the client, across its connections.
+/// Client state, kept across connections.
 pub(super) struct Client {
     version: Version,
-    line: Line,
+    line: ConnectionStage,
     /// True from a clean start until its CONNACK.
     is_new: bool,
     /// True if the session ends with the connection.
     ends: bool,
     exchanges: Vec<Exchange>,
-    /// QoS 2 publishes from the server that wait for PUBREL.
+    /// QoS 2 publishes from the server that are awaiting PUBREL.
     received: BTreeMap<u16, u32>,
-    due: VecDeque<Due>,
+    due: VecDeque<PendingResponse>,
     last_id: u16,
     next_number: u32,
     /// Packet identifiers of exchanges to resume on this connection.
@@ -83,7 +83,7 @@ impl Client {
     pub(super) fn new(plan: &Plan) -> Self {
         Self {
             version: plan.version,
-            line: Line::Down,
+            line: ConnectionStage::Down,
             is_new: false,
             ends: false,
             exchanges: Vec::new(),
@@ -104,12 +104,12 @@ impl Client {
     }
 
     pub(super) fn is_down(&self) -> bool {
-        self.line == Line::Down
+        self.line == ConnectionStage::Down
     }
 
     /// Returns true if nothing is left to do.
     pub(super) fn is_idle(&self) -> bool {
-        self.line == Line::Up && self.exchanges.is_empty() && self.due.is_empty()
+        self.line == ConnectionStage::Up && self.exchanges.is_empty() && self.due.is_empty()
     }
 
     /// Opens a connection.
@@ -134,19 +134,20 @@ impl Client {
         }
         let connect = Connect { clean_start, properties: properties.as_properties(), ..connect(self.version) };
         encode(&Packet::Connect(Box::new(connect)), self.version, &mut self.out).unwrap();
-        self.line = Line::ConnAckOptions;
+        self.line = ConnectionStage::AwaitingConnAck;
     }
 
     /// Handles the loss of the connection.
     pub(super) fn lose(&mut self, plan: &Plan, ledger: &mut Ledger) {
-        self.line = Line::Down;
+        self.line = ConnectionStage::Down;
         self.inbox.clear();
         self.out.clear();
         self.resend.clear();
         self.aliases_in.clear();
         self.aliases_out.clear();
         if plan.answers_late {
-            // Drop refusals, which the client decides again, and PUBRELs, which the resumed exchanges send anyway.
+            // Drop rejections, which the client will decide again, and PUBRELs, which the resumed exchanges send
+            // anyway.
             self.due.retain(|due| !due.reason.is_error() && due.kind != AckKind::PubRel);
         } else {
             self.due.clear();
@@ -157,16 +158,16 @@ impl Client {
     }
 
     fn forget(&mut self, ledger: &mut Ledger) {
-        ledger.client_forgets();
+        ledger.record_clean_start();
         self.exchanges.clear();
         self.received.clear();
         self.due.clear();
         self.last_id = 0;
     }
 
-    /// Resumes an exchange, or begins a new one.
+    /// Resumes an exchange or starts a new one.
     pub(super) fn send(&mut self, may_begin: bool, plan: &Plan, random: &mut Random, ledger: &mut Ledger) {
-        if self.line != Line::Up {
+        if self.line != ConnectionStage::Up {
             return;
         }
         let may_publish = self.may_publish(plan);
@@ -175,7 +176,7 @@ impl Client {
                 let exchange = self.exchanges.iter_mut().find(|exchange| exchange.id == id).unwrap();
                 if exchange.is_received {
                     exchange.sent_here = true;
-                    self.owe(AckKind::PubRel, id, ReasonCode::SUCCESS);
+                    self.queue_response(AckKind::PubRel, id, ReasonCode::SUCCESS);
                 } else if may_publish {
                     self.quota -= 1;
                     exchange.sent_here = true;
@@ -243,19 +244,19 @@ impl Client {
         encode(&Packet::Publish(packet), self.version, &mut self.out).unwrap();
     }
 
-    /// Sends one of the due answers.
+    /// Sends one of the pending responses.
     pub(super) fn answer(&mut self, plan: &Plan, random: &mut Random) {
-        if self.line != Line::Up {
+        if self.line != ConnectionStage::Up {
             return;
         }
         let index = if plan.is_orderly { 0 } else { random.index(self.due.len()) };
-        if let Some(Due { kind, id: number, reason }) = self.due.remove(index) {
+        if let Some(PendingResponse { kind, id: number, reason }) = self.due.remove(index) {
             encode_ack(kind, id(number), reason, self.version, &mut self.out);
         }
     }
 
-    fn owe(&mut self, kind: AckKind, id: u16, reason: ReasonCode) {
-        self.due.push_back(Due { kind, id, reason });
+    fn queue_response(&mut self, kind: AckKind, id: u16, reason: ReasonCode) {
+        self.due.push_back(PendingResponse { kind, id, reason });
     }
 
     /// Handles bytes from the server.
@@ -278,10 +279,10 @@ impl Client {
     }
 
     fn handle(&mut self, packet: Packet<'_>, plan: &Plan, random: &mut Random, ledger: &mut Ledger) {
-        assert_eq!(self.line == Line::ConnAckOptions, matches!(packet, Packet::ConnAck(_)), "{packet:?}");
+        assert_eq!(self.line == ConnectionStage::AwaitingConnAck, matches!(packet, Packet::ConnAck(_)), "{packet:?}");
         match packet {
             Packet::ConnAck(connack) => {
-                self.line = Line::Up;
+                self.line = ConnectionStage::Up;
                 self.is_new = false;
                 if !connack.session_present {
                     self.forget(ledger);
@@ -307,19 +308,19 @@ impl Client {
                 let exchange = exchange.unwrap_or_else(|| panic!("PUBREC {id} answers nothing"));
                 assert!(exchange.sent_here && !exchange.is_received, "PUBREC {id} is not of this connection");
                 exchange.is_received = true;
-                self.owe(AckKind::PubRel, id, ReasonCode::SUCCESS);
+                self.queue_response(AckKind::PubRel, id, ReasonCode::SUCCESS);
             }
             Packet::PubRel(ack) => {
                 let is_known = self.received.remove(&ack.packet_id.get()).is_some();
                 let reason = if is_known { ReasonCode::SUCCESS } else { UNKNOWN };
-                self.owe(AckKind::PubComp, ack.packet_id.get(), reason);
+                self.queue_response(AckKind::PubComp, ack.packet_id.get(), reason);
             }
             Packet::PubComp(ack) => self.finish(ack.packet_id.get(), true, ReasonCode::SUCCESS, ledger),
             other => panic!("the server says {other:?}"),
         }
     }
 
-    /// Ends an exchange of the client. The quota grows by one, regardless of the reason code (4.9).
+    /// Completes one of the client's exchanges. The quota increases by one regardless of the reason code (4.9).
     fn finish(&mut self, id: u16, is_received: bool, reason: ReasonCode, ledger: &mut Ledger) {
         let index = self.exchanges.iter().position(|exchange| exchange.id == id);
         let exchange = self.exchanges.remove(index.unwrap_or_else(|| panic!("an answer to {id}, which is nothing")));
@@ -338,13 +339,13 @@ impl Client {
             (QoS::AtMostOnce, _) => ledger.deliver(number, publish.qos),
             (QoS::AtLeastOnce, id) => {
                 ledger.deliver(number, publish.qos);
-                self.owe(AckKind::PubAck, id, reason);
+                self.queue_response(AckKind::PubAck, id, reason);
             }
             (QoS::ExactlyOnce, id) => match self.received.get(&id) {
                 Some(known) => {
                     assert_eq!(*known, number, "{id} is in use; the client would lose {number}");
                     ledger.tally.count(Event::PublishKnown);
-                    self.owe(AckKind::PubRec, id, ReasonCode::SUCCESS);
+                    self.queue_response(AckKind::PubRec, id, ReasonCode::SUCCESS);
                 }
                 None => {
                     if rejects {
@@ -353,7 +354,7 @@ impl Client {
                         ledger.deliver(number, publish.qos);
                         self.received.insert(id, number);
                     }
-                    self.owe(AckKind::PubRec, id, reason);
+                    self.queue_response(AckKind::PubRec, id, reason);
                 }
             },
         }

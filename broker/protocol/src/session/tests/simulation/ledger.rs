@@ -1,4 +1,4 @@
-//! Observer of the simulation. Records every event, and panics at the first step that breaks a guarantee.
+//! The simulation's observer. It records every event and panics at the first step that breaks a guarantee.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::{
         Decoded, Role, Rules, decode,
         packet::{Packet, QoS},
     },
-    session::tests::rig::{Said, said},
+    session::tests::rig::{ServerPacket, said},
 };
 
 /// A message from the server's queue to the client.
@@ -21,7 +21,7 @@ struct Pushed {
     qos: QoS,
     delivered: u32,
     rejected: bool,
-    /// True if a clean start or the client's Maximum Packet Size has cancelled the delivery.
+    /// True if a clean start or the client's Maximum Packet Size has canceled the delivery.
     forgiven: bool,
 }
 
@@ -35,39 +35,39 @@ struct Published {
     forgotten: bool,
 }
 
-/// A publish returned by the session: the first transmission of a message, or a retransmission
-/// handled as a new message.
+/// A publish returned by the session: either a message's first transmission, or a retransmission treated as a new
+/// message.
 #[derive(Debug)]
-struct Instance {
+struct PublishInstance {
     number: u32,
     qos: QoS,
     connection: u32,
-    /// `Some(true)` after a commit, `Some(false)` after a refusal.
+    /// `Some(true)` after a commit, `Some(false)` after a rejection.
     outcome: Option<bool>,
 }
 
-/// Use of a server's packet identifier, from the first PUBLISH to the answer that ends the exchange.
+/// One use of a server packet identifier, from the first PUBLISH to the acknowledgment that ends the exchange.
 #[derive(Debug)]
-struct InUse {
+struct PacketIdUse {
     number: u32,
     sent_on: u32,
     has_pubrec: bool,
     is_released: bool,
 }
 
-/// Record of all messages and exchanges of a run.
+/// A record of all messages and exchanges in a run.
 pub(super) struct Ledger {
     version: Version,
     pushed: BTreeMap<u32, Pushed>,
     published: BTreeMap<u32, Published>,
     last_first_delivery: Option<u32>,
-    instances: Vec<Instance>,
+    instances: Vec<PublishInstance>,
     /// QoS 2 instances that the server has not completed, by packet identifier.
     held: BTreeMap<u16, usize>,
     /// QoS 1 instances on the current connection, by packet identifier.
     asked: BTreeMap<u16, usize>,
-    in_use: BTreeMap<u16, InUse>,
-    /// Latest packet identifier of the server.
+    in_use: BTreeMap<u16, PacketIdUse>,
+    /// The server's most recent packet identifier.
     last_id: u16,
     /// Packet identifiers that count against the client's Receive Maximum.
     here: BTreeSet<u16>,
@@ -102,7 +102,7 @@ impl Ledger {
         self.pushed.insert(number, Pushed { qos, delivered: 0, rejected: false, forgiven: false });
     }
 
-    /// Records that the client has started to send a message.
+    /// Records that the client has started sending a message.
     pub(super) fn publish(&mut self, number: u32, qos: QoS) {
         self.published.insert(number, Published { qos, committed: 0, told: None, forgotten: false });
     }
@@ -113,16 +113,16 @@ impl Ledger {
         let (id, qos) = token?;
         assert_eq!(self.published[&number].qos, qos);
         let instance = self.instances.len();
-        self.instances.push(Instance { number, qos, connection: self.connection, outcome: None });
+        self.instances.push(PublishInstance { number, qos, connection: self.connection, outcome: None });
         let known = if qos == QoS::ExactlyOnce { &mut self.held } else { &mut self.asked };
         let earlier = known.insert(id, instance);
         assert!(earlier.is_none() || qos == QoS::AtLeastOnce, "{id} was taken for a new message while it was held");
         Some(instance)
     }
 
-    /// Records the commit or the refusal of an instance.
+    /// Records that an instance was committed or rejected.
     pub(super) fn decide(&mut self, instance: usize, is_committed: bool) {
-        let Instance { number, qos, connection, ref mut outcome } = self.instances[instance];
+        let PublishInstance { number, qos, connection, ref mut outcome } = self.instances[instance];
         assert_eq!(outcome.replace(is_committed), None);
         if is_committed {
             self.tally.count(if connection == self.connection { Event::Committed } else { Event::CommittedLate });
@@ -137,21 +137,21 @@ impl Ledger {
         }
     }
 
-    /// Records the final answer to a publish of the client.
+    /// Records the final response to a client publish.
     pub(super) fn tell(&mut self, number: u32, reason: ReasonCode) {
         let published = self.published.get_mut(&number).unwrap();
         assert_eq!(published.told.replace(reason), None);
         assert!(reason.is_error() || published.committed > 0, "{number} was acknowledged and not committed");
     }
 
-    /// Records a clean start of the client, which gives up its unfinished publishes.
-    pub(super) fn client_forgets(&mut self) {
+    /// Records a clean start by the client, which abandons its incomplete publishes.
+    pub(super) fn record_clean_start(&mut self) {
         self.tally.count(Event::CleanStart);
         self.published.values_mut().for_each(|published| published.forgotten |= published.told.is_none());
     }
 
     /// Records that the server has deleted the session.
-    pub(super) fn server_forgets(&mut self) {
+    pub(super) fn record_session_deleted(&mut self) {
         self.pushed.values_mut().for_each(|pushed| pushed.forgiven |= pushed.delivered == 0);
         self.held.clear();
         self.asked.clear();
@@ -159,7 +159,7 @@ impl Ledger {
         self.here.clear();
     }
 
-    /// Records the beginning of a connection.
+    /// Records the start of a connection.
     pub(super) fn connect(&mut self, window: u16, packet_bytes_max: u32) {
         self.connection += 1;
         self.window = window;
@@ -168,7 +168,7 @@ impl Ledger {
         self.asked.clear();
     }
 
-    /// Records that the session has omitted a message above the client's maximum packet size.
+    /// Records that the session skipped a message that exceeds the client's maximum packet size.
     pub(super) fn leave_out(&mut self, number: u32) {
         self.tally.count(Event::TooLarge);
         self.pushed.get_mut(&number).unwrap().forgiven = true;
@@ -184,7 +184,7 @@ impl Ledger {
         assert!(qos == QoS::AtLeastOnce || pushed.delivered == 1, "{number} was delivered twice");
     }
 
-    /// Records that the client's application has refused a message.
+    /// Records that the client's application has rejected a message.
     pub(super) fn reject(&mut self, number: u32, qos: QoS) {
         self.notice(number, qos);
         self.tally.count(Event::Rejected);
@@ -208,51 +208,51 @@ impl Ledger {
                 panic!("the server writes what no client can read: {bytes:02x?}")
             };
             for said in said(&bytes[..len], self.version) {
-                self.server_says(&said, len);
+                self.check_server_packet(&said, len);
             }
             bytes = &bytes[len..];
         }
     }
 
-    fn server_says(&mut self, said: &Said, len: usize) {
+    fn check_server_packet(&mut self, said: &ServerPacket, len: usize) {
         assert!(len <= self.packet_bytes_max as usize, "{said:?} is too large for the client [MQTT-3.1.2-24]");
         match said {
-            Said::Greeted { .. } | Said::Publish { id: None, .. } => {}
-            Said::Publish { id: Some(id), dup, payload, .. } => {
-                self.server_publishes(*id, *dup, number_of(payload));
+            ServerPacket::Greeted { .. } | ServerPacket::Publish { id: None, .. } => {}
+            ServerPacket::Publish { id: Some(id), dup, payload, .. } => {
+                self.check_server_publish(*id, *dup, number_of(payload));
             }
-            Said::Rel(id, reason) => self.server_releases(*id, *reason),
-            Said::Ack(id, reason) => {
+            ServerPacket::Rel(id, reason) => self.check_server_pubrel(*id, *reason),
+            ServerPacket::Ack(id, reason) => {
                 let instance = self.asked.remove(id).unwrap_or_else(|| panic!("PUBACK {id} answers nothing here"));
                 self.check_proof(instance, *reason);
             }
-            Said::Rec(id, reason) if reason.is_error() => {
+            ServerPacket::Rec(id, reason) if reason.is_error() => {
                 assert!(!self.held.contains_key(id), "{id} is held and was refused");
             }
-            Said::Rec(id, reason) => {
+            ServerPacket::Rec(id, reason) => {
                 let instance = *self.held.get(id).unwrap_or_else(|| panic!("PUBREC {id} answers nothing"));
                 self.check_proof(instance, *reason);
             }
-            Said::Comp(id, reason) => match self.held.remove(id) {
+            ServerPacket::Comp(id, reason) => match self.held.remove(id) {
                 Some(instance) => self.check_proof(instance, *reason),
                 None => assert!(reason.is_error() || !self.version.is_v5(), "PUBCOMP {id} ends nothing"),
             },
-            Said::Other(other) => panic!("the server says {other}"),
+            ServerPacket::Other(other) => panic!("the server says {other}"),
         }
     }
 
-    /// Checks that a successful answer has a commit.
+    /// Checks that a successful acknowledgment is backed by a commit.
     fn check_proof(&self, instance: usize, reason: ReasonCode) {
         let instance = &self.instances[instance];
         assert_eq!(instance.outcome, Some(!reason.is_error()), "{reason} for {instance:?}");
     }
 
-    fn server_publishes(&mut self, id: u16, dup: bool, number: u32) {
+    fn check_server_publish(&mut self, id: u16, dup: bool, number: u32) {
         let connection = self.connection;
         match self.in_use.get_mut(&id) {
             None => {
                 assert!(!dup, "{number} has DUP at its first sending");
-                let entry = InUse { number, sent_on: connection, has_pubrec: false, is_released: false };
+                let entry = PacketIdUse { number, sent_on: connection, has_pubrec: false, is_released: false };
                 self.in_use.insert(id, entry);
                 if id < std::mem::replace(&mut self.last_id, id) {
                     self.tally.count(Event::IdentifiersTurned);
@@ -270,7 +270,7 @@ impl Ledger {
         assert!(self.here.len() <= usize::from(self.window), "above the Receive Maximum of {}", self.window);
     }
 
-    fn server_releases(&mut self, id: u16, reason: ReasonCode) {
+    fn check_server_pubrel(&mut self, id: u16, reason: ReasonCode) {
         match self.in_use.get_mut(&id) {
             Some(entry) if !reason.is_error() => {
                 assert!(entry.has_pubrec, "PUBREL {id} before PUBREC");
@@ -283,8 +283,8 @@ impl Ledger {
         }
     }
 
-    /// Records a packet of the client before the server handles it.
-    pub(super) fn server_hears(&mut self, packet: &Packet<'_>) {
+    /// Records a client packet before the server handles it.
+    pub(super) fn record_client_packet(&mut self, packet: &Packet<'_>) {
         let (id, ends) = match packet {
             Packet::PubRec(ack) => {
                 let id = ack.packet_id.get();
@@ -300,7 +300,7 @@ impl Ledger {
         }
     }
 
-    /// Checks at the end of a run that every guarantee was kept.
+    /// Checks at the end of a run that every guarantee held.
     pub(super) fn settle(&self) {
         for (number, pushed) in &self.pushed {
             let is_kept = pushed.delivered > 0 || pushed.rejected || pushed.forgiven || pushed.qos == QoS::AtMostOnce;

@@ -1,10 +1,10 @@
-//! Messages of the simulation. The number of a message determines its topic and payload.
+//! Simulated messages. A message's number determines its topic and payload.
 
 use primer_core::backlog;
 
 use crate::codec::packet::QoS;
 
-/// Returns the payload, which begins with the number. One message in seven exceeds the packet size of a small client.
+/// Returns the payload, which starts with the number. One message in seven exceeds a small client's packet size limit.
 pub(super) fn payload_of(number: u32) -> Vec<u8> {
     let mut payload = number.to_be_bytes().to_vec();
     payload.resize(if number % 7 == 3 { 60 } else { 8 }, 0);

@@ -1,8 +1,8 @@
-//! The broker around the session: queue, routing, commits and the bytes of the socket.
+//! A minimal broker around the session: queue, routing, commits and socket bytes.
 
 use primer_core::{
-    backlog::{Backlog, Bounds, OverflowPolicy},
-    commit::{Notifier, Outcome, PendingAck, Refused},
+    backlog::{Backlog, BacklogBounds, OverflowPolicy},
+    commit::{CommitNotifier, Outcome, PendingAck, Refused},
 };
 use primer_random::Random;
 
@@ -18,16 +18,17 @@ use crate::{
         packet::{Connect, Packet, QoS},
     },
     session::{
-        ConnAckOptions, Delivery, PublishToken, Sent, Session, Step, Terms,
+        ConnAckOptions, Delivery, PublishToken, Sent, Session, SessionStep, Terms,
         tests::rig::{committed, delivery},
     },
 };
 
-const BOUNDS: Bounds = Bounds { messages_max: 40, bytes_max: usize::MAX, overflow: OverflowPolicy::Reject };
+const BOUNDS: BacklogBounds =
+    BacklogBounds { messages_max: 40, bytes_max: usize::MAX, overflow: OverflowPolicy::Reject };
 
 /// A publish waiting for its commit.
-struct Open {
-    notifier: Notifier<PublishToken>,
+struct UncommittedPublish {
+    notifier: CommitNotifier<PublishToken>,
     ack: PendingAck,
     instance: usize,
 }
@@ -36,7 +37,7 @@ struct Open {
 pub(super) struct Server {
     session: Session,
     queue: Backlog<Queued>,
-    open: Vec<Open>,
+    open: Vec<UncommittedPublish>,
     /// Bytes of an incomplete packet on the current connection.
     inbox: Vec<u8>,
     /// Number of the connection that holds the session.
@@ -44,7 +45,7 @@ pub(super) struct Server {
     has_session: bool,
     session_expiry_s: u32,
     next_number: u32,
-    /// Output of the session that the ledger has not checked yet.
+    /// Session output that the ledger has not checked yet.
     fresh: Vec<u8>,
     pub(super) out: Vec<u8>,
 }
@@ -64,13 +65,13 @@ impl Server {
             out: Vec::new(),
         };
         if plan.begins_late {
-            server.turn_identifiers(plan);
+            server.exhaust_packet_ids(plan);
         }
         server
     }
 
     /// Uses up packet identifiers, so that they wrap around during the run.
-    fn turn_identifiers(&mut self, plan: &Plan) {
+    fn exhaust_packet_ids(&mut self, plan: &Plan) {
         let connect = crate::session::tests::rig::connect(plan.version);
         let terms = Terms::negotiate(&connect, &plan.options).unwrap();
         let opening = committed(crate::session::Opening { session_present: false }, true);
@@ -160,7 +161,7 @@ impl Server {
                     rest = &rest[len..];
                 }
                 Ok(Decoded::Packet { packet, len }) => {
-                    ledger.server_hears(&packet);
+                    ledger.record_client_packet(&packet);
                     self.handle(packet, ledger);
                     rest = &rest[len..];
                 }
@@ -177,19 +178,19 @@ impl Server {
             _ => None,
         };
         match self.session.handle(packet, &mut self.fresh) {
-            Ok(Step::Nothing | Step::Credit) => {}
-            Ok(Step::Delivered { position, .. }) => {
+            Ok(SessionStep::Nothing | SessionStep::Credit) => {}
+            Ok(SessionStep::Delivered { position, .. }) => {
                 self.queue.ack(position);
             }
-            Ok(Step::Publish { incoming, token }) => {
+            Ok(SessionStep::Publish { incoming, token }) => {
                 let number = number_of(incoming.payload);
                 let instance = ledger.route(number, &incoming.topic, id);
                 if let (Some(token), Some(instance)) = (token, instance) {
-                    let mut notifier = Notifier::default();
+                    let mut notifier = CommitNotifier::default();
                     let ack = notifier.open(token);
                     notifier.expect(ack);
                     notifier.close(ack);
-                    self.open.push(Open { notifier, ack, instance });
+                    self.open.push(UncommittedPublish { notifier, ack, instance });
                 }
             }
             Ok(step) => panic!("the client did not ask for {step:?}"),
@@ -197,13 +198,13 @@ impl Server {
         }
     }
 
-    /// Commits or refuses an open publish. Returns true if the connection has to end.
+    /// Commits or rejects an open publish. Returns true if the connection must be closed.
     #[must_use]
     pub(super) fn decide(&mut self, random: &mut Random, refused_percent: usize, ledger: &mut Ledger) -> bool {
         if self.open.is_empty() {
             return false;
         }
-        let Open { mut notifier, ack, instance } = self.open.swap_remove(random.index(self.open.len()));
+        let UncommittedPublish { mut notifier, ack, instance } = self.open.swap_remove(random.index(self.open.len()));
         assert!(notifier.release().is_none(), "released before its destination has answered");
         let is_refused = random.chance(refused_percent);
         let answer = if is_refused { Err(Refused::QueueFull) } else { Ok(self.queue.confirm()) };
@@ -250,7 +251,7 @@ impl Server {
         }
     }
 
-    /// Discards the incomplete packet of an earlier connection.
+    /// Discards any incomplete packet from an earlier connection.
     pub(super) fn drop_inbox(&mut self) {
         self.inbox.clear();
     }
@@ -258,6 +259,6 @@ impl Server {
     fn forget(&mut self, ledger: &mut Ledger) {
         self.session.clear();
         self.queue.drain().for_each(drop);
-        ledger.server_forgets();
+        ledger.record_session_deleted();
     }
 }

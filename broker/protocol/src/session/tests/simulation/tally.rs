@@ -20,7 +20,7 @@ pub(super) enum Event {
     /// A publish was committed after its connection had ended.
     CommittedLate,
     Refused,
-    /// The client has refused a message.
+    /// The client has rejected a message.
     Rejected,
     TooLarge,
     /// The server's packet identifiers have wrapped around to 1.

@@ -9,10 +9,10 @@ use super::{
     server::Server,
     tally::{Event, Tally},
 };
-/// Maximum number of steps until a run without interruptions is idle.
+/// Maximum number of steps for an uninterrupted run to become idle.
 const CALM_STEPS_MAX: usize = 2_000;
 
-/// Bytes on the connection that have not arrived yet.
+/// Bytes in transit on the connection.
 #[derive(Default)]
 struct Wire {
     number: u32,
@@ -50,7 +50,7 @@ pub(super) fn run(seed: u64) -> (Vec<u8>, Tally) {
         world.step();
         world.carry();
     }
-    world.calm_down();
+    world.run_until_idle();
     world.ledger.settle();
     (world.trace, world.ledger.tally)
 }
@@ -74,7 +74,7 @@ impl World {
         }
     }
 
-    /// Connects the client, if it is not connected.
+    /// Connects the client if it is disconnected.
     fn connect(&mut self) {
         if !self.client.is_down() {
             return;
@@ -86,7 +86,7 @@ impl World {
         self.client.connect(clean_start, &self.plan, &mut self.random, &mut self.ledger);
     }
 
-    /// Breaks the connection: the client notices at once, the server later, and bytes in transit are lost.
+    /// Breaks the connection. The client notices immediately and the server later; bytes in transit are lost.
     fn cut(&mut self) {
         if !self.client.is_down() {
             self.ledger.tally.count(Event::Cut);
@@ -119,7 +119,7 @@ impl World {
         }
     }
 
-    /// Commits or refuses a publish. A refusal that 3.x cannot express ends the connection.
+    /// Commits or rejects a publish. A rejection that 3.x cannot express closes the connection.
     fn decide(&mut self, refused_percent: usize) {
         if self.server.decide(&mut self.random, refused_percent, &mut self.ledger) {
             self.carry();
@@ -128,7 +128,7 @@ impl World {
         }
     }
 
-    /// Moves the output of both sides to the connection.
+    /// Moves both sides' output onto the connection.
     fn carry(&mut self) {
         let down = std::mem::take(&mut self.server.out);
         let up = std::mem::take(&mut self.client.out);
@@ -146,8 +146,8 @@ impl World {
         }
     }
 
-    /// Runs without interruptions, refusals and new messages until every open exchange has ended.
-    fn calm_down(&mut self) {
+    /// Runs without interruptions, rejections or new messages until every open exchange has completed.
+    fn run_until_idle(&mut self) {
         self.plan.small_percent = 0;
         self.plan.rejected_percent = 0;
         for _ in 0..CALM_STEPS_MAX {

@@ -1,4 +1,4 @@
-//! Accepted certificates of version 1, and every reason for a refusal.
+//! Tests that version 1 certificates are accepted, and covers each reason for rejecting one.
 
 use primer_harness::certificates::{Authority, write};
 use rustls::pki_types::{ServerName, pem::PemObject as _};
@@ -8,15 +8,15 @@ use super::super::tests::{Setup, connect};
 use super::*;
 
 #[tokio::test]
-async fn a_certificate_of_version_1_is_as_good() {
+async fn v1_certificate_is_accepted() {
     for requires in [true, false] {
-        let mut setup = Setup::new("v1").knows_clients(requires);
-        let device = setup.authority.old_client("sensor 7");
+        let mut setup = Setup::new("v1").with_client_ca(requires);
+        let device = setup.authority.x509_v1_client("sensor 7");
         let der = CertificateDer::from_pem_slice(device.certificate_pem.as_bytes()).unwrap();
         assert_eq!(parse_x509_certificate(&der).unwrap().1.version(), X509Version::V1);
         let tls = setup.load();
         for version in [&rustls::version::TLS13, &rustls::version::TLS12] {
-            let client = setup.client().with(&device).speaking(version);
+            let client = setup.client().with(&device).with_tls_version(version);
             let name = client.connected(&tls).await.2.unwrap();
             assert_eq!(name.subject, "CN=sensor 7");
         }
@@ -27,13 +27,13 @@ async fn a_certificate_of_version_1_is_as_good() {
 }
 
 #[tokio::test]
-async fn one_that_does_not_count_is_refused_with_the_reason() {
-    let mut setup = Setup::new("v1-refused").knows_clients(true);
+async fn invalid_v1_certificate_is_rejected_with_reason() {
+    let mut setup = Setup::new("v1-refused").with_client_ca(true);
     let tls = setup.load();
     let cases = [
-        (Authority::new("authority").old_client("device"), "the signature is invalid"),
-        (Authority::new("another").old_client("device"), "not signed by a trusted CA"),
-        (setup.authority.expired_old_client("device"), "certificate has expired"),
+        (Authority::new("authority").x509_v1_client("device"), "the signature is invalid"),
+        (Authority::new("another").x509_v1_client("device"), "not signed by a trusted CA"),
+        (setup.authority.expired_x509_v1_client("device"), "certificate has expired"),
     ];
     for (issued, says) in cases {
         let error = setup.client().with(&issued).refused(&tls).await;
@@ -42,10 +42,10 @@ async fn one_that_does_not_count_is_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_list_counts_for_it_too() {
-    let mut setup = Setup::new("v1-revoked").knows_clients(true);
-    let good = setup.authority.old_client("good");
-    let bad = setup.authority.old_client("bad");
+async fn crl_applies_to_v1_certificates() {
+    let mut setup = Setup::new("v1-revoked").with_client_ca(true);
+    let good = setup.authority.x509_v1_client("good");
+    let bad = setup.authority.x509_v1_client("bad");
     setup.options.revoked = Some(write(setup.path(), "list.pem", &setup.authority.revoke(&[&bad])));
     let tls = setup.load();
     setup.client().with(&good).connected(&tls).await;
@@ -59,14 +59,14 @@ async fn a_list_counts_for_it_too() {
 }
 
 #[tokio::test]
-async fn the_key_has_to_be_the_certificates() {
-    let mut setup = Setup::new("v1-key").knows_clients(true);
-    let stolen = setup.authority.old_client("admin");
-    let own = setup.authority.old_client("device");
+async fn v1_certificate_with_wrong_key_is_rejected() {
+    let mut setup = Setup::new("v1-key").with_client_ca(true);
+    let stolen = setup.authority.x509_v1_client("admin");
+    let own = setup.authority.x509_v1_client("device");
     let tls = setup.load();
     for version in [&rustls::version::TLS13, &rustls::version::TLS12] {
-        let mut client = setup.client().with(&stolen).speaking(version);
-        client.take_key_of(&own);
+        let mut client = setup.client().with(&stolen).with_tls_version(version);
+        client.use_key_from(&own);
         let host = ServerName::try_from("broker.example").unwrap();
         let (_, accepted) = connect(&Arc::new(client.config()), host, &tls).await;
         let error = accepted.map(|_| ()).unwrap_err().to_string();
@@ -75,9 +75,9 @@ async fn the_key_has_to_be_the_certificates() {
 }
 
 #[test]
-fn damage_to_a_certificate_is_seen_wherever_it_is() {
+fn tampered_v1_certificate_is_rejected() {
     let mut authority = Authority::new("authority");
-    let issued = authority.old_client("device");
+    let issued = authority.x509_v1_client("device");
     let provider = primer_dial::tls::default_provider();
     let own = CertificateDer::from_pem_slice(authority.certificate_pem.as_bytes()).unwrap();
     let mut roots = rustls::RootCertStore::empty();
@@ -86,12 +86,12 @@ fn damage_to_a_certificate_is_seen_wherever_it_is() {
     let inner = rustls::server::WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
     let algorithms = provider.signature_verification_algorithms;
     let inner = inner.build().unwrap();
-    let version1 = Version1 { authorities: vec![own], revoked: Vec::new(), algorithms };
-    let verifier = AlsoVersion1 { inner, version1 };
+    let version1 = X509V1Verifier { authorities: vec![own], revoked: Vec::new(), algorithms };
+    let verifier = Version1Verifier { inner, version1 };
     let good = CertificateDer::from_pem_slice(issued.certificate_pem.as_bytes()).unwrap();
     let verify = |bytes: &[u8]| verifier.verify_client_cert(&CertificateDer::from(bytes), &[], UnixTime::now());
     verify(&good).unwrap();
-    // The bytes around the signed part (a tag, lengths, a copy of the algorithm) are not signed, and not trusted.
+    // The bytes around the signed part (a tag, lengths and a copy of the algorithm) are neither signed nor trusted.
     let (_, parsed) = parse_x509_certificate(&good).unwrap();
     let signed = parsed.tbs_certificate.as_ref();
     let start = good.windows(signed.len()).position(|window| window == signed).unwrap();

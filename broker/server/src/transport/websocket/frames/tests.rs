@@ -1,8 +1,8 @@
-//! Frames in pieces of any size, and each rule of RFC 6455 that a client may break.
+//! Tests frames split into chunks of any size, and each RFC 6455 rule that a client can violate.
 
 use super::*;
 
-/// Returns a frame from a client.
+/// Builds a client frame.
 fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     let mask = [0x11, 0xa2, 0x33, 0xc4];
     let mut bytes = vec![first];
@@ -22,9 +22,9 @@ fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Decodes the bytes in pieces of this length.
-fn decode(bytes: &[u8], piece: usize) -> (Vec<u8>, Vec<Vec<u8>>, Option<End>) {
-    let mut decoder = Decoder::default();
+/// Decodes the bytes in chunks of the given length.
+fn decode(bytes: &[u8], piece: usize) -> (Vec<u8>, Vec<Vec<u8>>, Option<StreamEnd>) {
+    let mut decoder = FrameDecoder::default();
     let mut data = Vec::new();
     let mut pings = Vec::new();
     for piece in bytes.chunks(piece) {
@@ -48,7 +48,7 @@ fn fault(bytes: &[u8]) -> (&'static str, Close) {
 }
 
 #[test]
-fn pieces_of_any_length_give_the_same_bytes() {
+fn decoding_is_independent_of_chunk_size() {
     let long: Vec<u8> = (0..70_000_u32).map(|n| u8::try_from(n % 251).unwrap()).collect();
     let mut bytes = frame(0x82, b"one");
     bytes.extend(frame(0x02, b"two "));
@@ -69,24 +69,24 @@ fn pieces_of_any_length_give_the_same_bytes() {
 }
 
 #[test]
-fn of_several_pings_at_once_the_last_counts() {
+fn only_last_ping_in_chunk_is_returned() {
     let bytes = [frame(0x89, b"1"), frame(0x89, b""), frame(0x89, b"3")].concat();
     assert_eq!(decode(&bytes, bytes.len()).1, [b"3"]);
 }
 
 #[test]
-fn a_frame_of_any_length_is_handed_on_as_it_comes() {
-    // The announced length of 2^62 bytes uses no memory.
+fn huge_frame_is_streamed_without_buffering() {
+    // The declared length of 2^62 bytes allocates no memory.
     let mut bytes = vec![0x82, 0xff, 0x40, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     bytes.extend(b"a beginning");
-    let mut decoder = Decoder::default();
+    let mut decoder = FrameDecoder::default();
     let (kept, _, end) = decoder.decode(&mut bytes);
     assert_eq!((&bytes[..kept], end), (&b"a beginning"[..], None));
     assert_eq!(decoder.payload.capacity(), 0);
 }
 
 #[test]
-fn what_stands_before_a_fault_is_handed_on() {
+fn data_before_violation_is_delivered() {
     let bytes = [frame(0x82, b"DISCONNECT"), frame(0x81, b"text")].concat();
     let (data, _, end) = decode(&bytes, bytes.len());
     assert_eq!(data, b"DISCONNECT");
@@ -94,7 +94,7 @@ fn what_stands_before_a_fault_is_handed_on() {
 }
 
 #[test]
-fn faults_are_named() {
+fn violations_report_reason_and_close_code() {
     let mut unmasked = frame(0x82, b"abc");
     unmasked[1] &= 0x7f;
     let cases: [(Vec<u8>, &str, u16); 12] = [
@@ -119,12 +119,12 @@ fn faults_are_named() {
 }
 
 #[test]
-fn a_close_frame_is_answered_with_its_own_code() {
+fn close_frame_echoes_valid_status_code() {
     for code in [1000_u16, 1001, 1011, 3000, 4999] {
         let bytes = frame(0x88, &[&code.to_be_bytes()[..], b"bye"].concat());
-        assert_eq!(decode(&bytes, 1).2, Some(End::closed(Close(Some(code)))));
+        assert_eq!(decode(&bytes, 1).2, Some(StreamEnd::closed(Close(Some(code)))));
     }
-    assert_eq!(decode(&frame(0x88, b""), 3).2, Some(End::closed(Close(None))));
+    assert_eq!(decode(&frame(0x88, b""), 3).2, Some(StreamEnd::closed(Close(None))));
     for code in [0_u16, 999, 1004, 1005, 1006, 1015, 2999, 5000] {
         assert!(fault(&frame(0x88, &code.to_be_bytes())).0.contains("status code"), "{code}");
     }
@@ -132,15 +132,15 @@ fn a_close_frame_is_answered_with_its_own_code() {
 }
 
 #[test]
-fn noise_is_taken_apart_without_harm() {
+fn random_input_decodes_consistently() {
     let mut random = primer_random::Random::new(1);
     for _ in 0..2000 {
         let mut noise = random.bytes(300);
-        // The first frame is valid, so that the decoder reads more than its first byte.
+        // Make the first frame valid, so the decoder gets past its first byte.
         noise[0] = [0x82, 0x02, 0x89, 0x8a, 0x88][usize::from(noise[2]) % 5];
         noise[1] |= 0x80;
         let mut whole = noise.clone();
-        let (kept, _, end) = Decoder::default().decode(&mut whole);
+        let (kept, _, end) = FrameDecoder::default().decode(&mut whole);
         let (data, _, slow_end) = decode(&noise, 1);
         assert_eq!((&whole[..kept], end), (&data[..], slow_end));
         assert!(kept < noise.len());
@@ -148,7 +148,7 @@ fn noise_is_taken_apart_without_harm() {
 }
 
 #[test]
-fn frames_that_are_built() {
+fn server_frames_encode_correctly() {
     assert_eq!(*head(Opcode::Binary, 0), [0x82, 0]);
     assert_eq!(*head(Opcode::Binary, 125), [0x82, 125]);
     assert_eq!(*head(Opcode::Binary, 126), [0x82, 126, 0, 126]);

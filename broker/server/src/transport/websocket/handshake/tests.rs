@@ -1,4 +1,4 @@
-//! Requests of all kinds as raw bytes, and the responses.
+//! Tests the responses to various raw requests.
 
 use tokio::io::duplex;
 
@@ -8,8 +8,12 @@ const GOOD: &str = "GET /mqtt HTTP/1.1\r\nHost: broker\r\nUpgrade: websocket\r\n
                     Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
                     Sec-WebSocket-Protocol: mqtt\r\n\r\n";
 
-/// Sends the request in pieces of this length. Returns the response and the result of the server.
-async fn ask_in(request: &[u8], piece: usize, options: &WebSocketOptions) -> (String, Result<(), WebSocketError>) {
+/// Sends the request in chunks of the given length. Returns the response and the server's result.
+async fn send_request_in_chunks(
+    request: &[u8],
+    piece: usize,
+    options: &WebSocketOptions,
+) -> (String, Result<(), WebSocketError>) {
     let (client, server) = duplex(1024);
     let (mut read, mut write) = tokio::io::split(client);
     let asking = async {
@@ -27,13 +31,13 @@ async fn ask_in(request: &[u8], piece: usize, options: &WebSocketOptions) -> (St
     tokio::join!(asking, serving)
 }
 
-async fn ask(request: &str) -> (String, Result<(), WebSocketError>) {
-    ask_in(request.as_bytes(), request.len(), &WebSocketOptions::default()).await
+async fn send_request(request: &str) -> (String, Result<(), WebSocketError>) {
+    send_request_in_chunks(request.as_bytes(), request.len(), &WebSocketOptions::default()).await
 }
 
-/// Sends a request that is refused. Returns the status line with the body, and the error.
+/// Sends a request that should be rejected. Returns the response and the error.
 async fn refused(request: &str) -> (String, WebSocketError) {
-    let (answer, served) = ask(request).await;
+    let (answer, served) = send_request(request).await;
     assert!(answer.contains("Connection: close\r\n"), "{answer}");
     let length: usize = answer.split("Content-Length: ").nth(1).unwrap().split("\r\n").next().unwrap().parse().unwrap();
     let body = answer.split_once("\r\n\r\n").unwrap().1;
@@ -42,8 +46,8 @@ async fn refused(request: &str) -> (String, WebSocketError) {
 }
 
 #[tokio::test]
-async fn a_good_request_is_answered_with_the_key_and_the_subprotocol() {
-    let (answer, served) = ask(GOOD).await;
+async fn valid_request_gets_accept_key_and_subprotocol() {
+    let (answer, served) = send_request(GOOD).await;
     served.unwrap();
     assert!(answer.starts_with("HTTP/1.1 101 Switching Protocols\r\n"), "{answer}");
     let answer = answer.to_ascii_lowercase();
@@ -52,33 +56,33 @@ async fn a_good_request_is_answered_with_the_key_and_the_subprotocol() {
 }
 
 #[tokio::test]
-async fn a_request_that_comes_byte_by_byte_is_as_good() {
+async fn request_in_small_chunks_is_accepted() {
     for piece in [1, 2, 3, 7] {
-        let (answer, served) = ask_in(GOOD.as_bytes(), piece, &WebSocketOptions::default()).await;
+        let (answer, served) = send_request_in_chunks(GOOD.as_bytes(), piece, &WebSocketOptions::default()).await;
         served.unwrap();
         assert!(answer.starts_with("HTTP/1.1 101 "), "{answer}");
     }
 }
 
 #[tokio::test]
-async fn a_query_is_no_part_of_the_path() {
-    let (answer, _) = ask(&GOOD.replace("/mqtt HTTP", "/mqtt?token=1 HTTP")).await;
+async fn query_string_is_ignored_in_path() {
+    let (answer, _) = send_request(&GOOD.replace("/mqtt HTTP", "/mqtt?token=1 HTTP")).await;
     assert!(answer.starts_with("HTTP/1.1 101 "), "{answer}");
 }
 
 #[tokio::test]
-async fn compression_is_not_agreed_on() {
+async fn compression_is_not_negotiated() {
     let offer = "Sec-WebSocket-Extensions: permessage-deflate; client_max_window_bits\r\n\r\n";
-    let (answer, _) = ask(&GOOD.replace("mqtt\r\n\r\n", &format!("mqtt\r\n{offer}"))).await;
+    let (answer, _) = send_request(&GOOD.replace("mqtt\r\n\r\n", &format!("mqtt\r\n{offer}"))).await;
     assert!(answer.starts_with("HTTP/1.1 101 ") && !answer.to_ascii_lowercase().contains("extensions"), "{answer}");
 }
 
 #[tokio::test]
-async fn the_subprotocol_is_the_best_that_is_offered() {
+async fn preferred_subprotocol_is_selected() {
     let lines = "mqttv3.1, other\r\nsec-websocket-protocol: mqtt\r\n\r\n";
     let cases = [("other, mqttv3.1\r\n\r\n", "mqttv3.1"), ("mqttv3.1 , mqtt\r\n\r\n", "mqtt"), (lines, "mqtt")];
     for (offered, chosen) in cases {
-        let (answer, served) = ask(&GOOD.replace("mqtt\r\n\r\n", offered)).await;
+        let (answer, served) = send_request(&GOOD.replace("mqtt\r\n\r\n", offered)).await;
         served.unwrap();
         let wanted = format!("sec-websocket-protocol: {chosen}\r\n");
         assert!(answer.to_ascii_lowercase().contains(&wanted), "{offered}: {answer}");
@@ -86,7 +90,7 @@ async fn the_subprotocol_is_the_best_that_is_offered() {
 }
 
 #[tokio::test]
-async fn without_a_subprotocol_of_mqtt_there_is_no_websocket() {
+async fn missing_mqtt_subprotocol_is_rejected() {
     for request in [GOOD.replace("Sec-WebSocket-Protocol: mqtt\r\n", ""), GOOD.replace("l: mqtt", "l: chat, MQTTX")] {
         let (answer, error) = refused(&request).await;
         assert!(answer.starts_with("HTTP/1.1 400 ") && answer.contains("Sec-WebSocket-Protocol: mqtt"), "{answer}");
@@ -95,7 +99,7 @@ async fn without_a_subprotocol_of_mqtt_there_is_no_websocket() {
 }
 
 #[tokio::test]
-async fn another_path_is_not_found() {
+async fn unknown_path_returns_404() {
     for path in ["/", "/mqtt/", "/MQTT", "/other"] {
         let (answer, error) = refused(&GOOD.replace("/mqtt HTTP", &format!("{path} HTTP"))).await;
         assert!(answer.starts_with("HTTP/1.1 404 ") && answer.contains("available at /mqtt"), "{answer}");
@@ -104,24 +108,24 @@ async fn another_path_is_not_found() {
 }
 
 #[tokio::test]
-async fn origins_are_held_to_the_list() {
+async fn origin_allowlist_is_enforced() {
     let options = WebSocketOptions { origins: vec!["https://good.example".to_owned()], ..WebSocketOptions::default() };
     let from = |origin: &str| GOOD.replace("Host:", &format!("Origin: {origin}\r\nHost:"));
     for origin in ["https://good.example", "HTTPS://Good.Example"] {
-        let (answer, _) = ask_in(from(origin).as_bytes(), 4096, &options).await;
+        let (answer, _) = send_request_in_chunks(from(origin).as_bytes(), 4096, &options).await;
         assert!(answer.starts_with("HTTP/1.1 101 "), "{origin}: {answer}");
     }
     for origin in ["http://good.example", "https://good.example.evil.example", "null", ""] {
-        let (answer, served) = ask_in(from(origin).as_bytes(), 4096, &options).await;
+        let (answer, served) = send_request_in_chunks(from(origin).as_bytes(), 4096, &options).await;
         assert!(answer.starts_with("HTTP/1.1 403 "), "{origin}: {answer}");
         assert!(matches!(served, Err(WebSocketError::WrongOrigin(_))), "{origin}");
     }
-    let (answer, _) = ask_in(GOOD.as_bytes(), 4096, &options).await;
+    let (answer, _) = send_request_in_chunks(GOOD.as_bytes(), 4096, &options).await;
     assert!(answer.starts_with("HTTP/1.1 101 "), "no browser: {answer}");
 }
 
 #[tokio::test]
-async fn a_browser_is_told_what_this_is() {
+async fn plain_http_request_gets_explanation() {
     let (answer, error) = refused("GET /mqtt HTTP/1.1\r\nHost: broker\r\n\r\n").await;
     assert!(answer.starts_with("HTTP/1.1 426 ") && answer.contains("Upgrade: websocket\r\n"), "{answer}");
     assert!(answer.contains("This is the Primer MQTT broker."), "{answer}");
@@ -129,7 +133,7 @@ async fn a_browser_is_told_what_this_is() {
 }
 
 #[tokio::test]
-async fn wrong_requests_are_answered_with_what_is_wrong() {
+async fn invalid_requests_get_specific_errors() {
     let cases = [
         (GOOD.replace("GET ", "POST "), "405 ", "GET"),
         (GOOD.replace("HTTP/1.1", "HTTP/1.0"), "400 ", "HTTP version"),
@@ -151,7 +155,7 @@ async fn wrong_requests_are_answered_with_what_is_wrong() {
 }
 
 #[tokio::test]
-async fn a_head_has_a_limit() {
+async fn oversized_headers_return_431() {
     for line in ["A: ", ""] {
         let request = format!("GET /mqtt HTTP/1.1\r\n{line}{}", "x".repeat(WEBSOCKET_HEAD_BYTES_MAX));
         let (answer, error) = refused(&request).await;
@@ -161,7 +165,7 @@ async fn a_head_has_a_limit() {
 }
 
 #[tokio::test]
-async fn other_protocols_get_no_answer_and_are_named() {
+async fn non_http_input_is_identified_without_response() {
     let cases: [(&[u8], &str); 4] = [
         (b"\x10\x0c\0\x04MQTT\x04\x02\0\x3c\0\0", "plain MQTT"),
         (&[0x16, 3, 1, 2, 0, 1, 0], "TLS handshake"),
@@ -169,7 +173,7 @@ async fn other_protocols_get_no_answer_and_are_named() {
         (&[0xff; 600], "non-HTTP data"),
     ];
     for (bytes, says) in cases {
-        let (answer, served) = ask_in(bytes, bytes.len(), &WebSocketOptions::default()).await;
+        let (answer, served) = send_request_in_chunks(bytes, bytes.len(), &WebSocketOptions::default()).await;
         assert_eq!(answer, "");
         let error = served.unwrap_err();
         assert!(matches!(error, WebSocketError::NotHttp { received, .. } if received.contains(says)), "{error}");
@@ -177,7 +181,7 @@ async fn other_protocols_get_no_answer_and_are_named() {
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_half_way_is_no_more_than_that() {
+async fn disconnect_during_request_returns_closed() {
     let (mut client, server) = duplex(1024);
     client.write_all(&GOOD.as_bytes()[..50]).await.unwrap();
     drop(client);

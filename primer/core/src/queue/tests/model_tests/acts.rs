@@ -1,4 +1,4 @@
-//! Random calls to the queue and its model, and the conditions that hold afterwards.
+//! Random calls to the queue and its model, and their postconditions.
 
 use proptest::prelude::*;
 
@@ -41,7 +41,7 @@ fn verdict() -> impl Strategy<Value = Verdict> {
     ]
 }
 
-fn credit_of() -> impl Strategy<Value = Credit> {
+fn credit_strategy() -> impl Strategy<Value = Credit> {
     let lease_ms = prop_oneof![1 => Just(None), 3 => (1_u64..30).prop_map(Some)];
     (0_u32..5, any::<bool>(), lease_ms).prop_map(|(messages, is_adaptive, lease_ms)| Credit {
         messages,
@@ -79,7 +79,7 @@ fn act() -> impl Strategy<Value = Act> {
         8 => (n.clone(), verdict()).prop_map(|(n, verdict)| Act::Settle(n, verdict)),
         1 => (n.clone(), verdict()).prop_map(|(n, verdict)| Act::Late(n, verdict)),
         1 => (n.clone(), 0_u64..40).prop_map(|(n, lease_ms)| Act::Extend(n, lease_ms)),
-        2 => (n.clone(), credit_of()).prop_map(|(n, credit)| Act::Attach(n, credit)),
+        2 => (n.clone(), credit_strategy()).prop_map(|(n, credit)| Act::Attach(n, credit)),
         1 => n.clone().prop_map(Act::Detach),
         1 => (n.clone(), 0_u32..5).prop_map(|(n, messages)| Act::Credit(n, messages)),
         1 => (n.clone(), 0_u32..4).prop_map(|(n, messages)| Act::Pull(n, messages)),
@@ -124,8 +124,8 @@ impl Pair {
         let now_ms = self.model.now_ms;
         let known = id.and_then(|id| {
             let known = self.model.ids.iter().rfind(|(known, until_ms, _)| *known == id && *until_ms > now_ms)?;
-            // A message that the store has refused counts as never pushed.
-            let is_void = |mail: &Mail| mail.position == known.2 && !mail.is_gone && mail.letter.is_void.get();
+            // A message that the store rejected is treated as never pushed.
+            let is_void = |mail: &ModelMessage| mail.position == known.2 && !mail.is_gone && mail.letter.is_void.get();
             (!self.model.mails.iter().any(is_void)).then_some(known.2)
         });
         let len = self.queue.len();
@@ -147,7 +147,7 @@ impl Pair {
                 let due_ms = due_ms.filter(|due_ms| *due_ms > now_ms).unwrap_or(0);
                 let letter = letter.clone();
                 assert!(self.model.mails.last().is_none_or(|last| last.position < position));
-                self.model.mails.push(Mail { position, priority, due_ms, letter, states, is_gone: false });
+                self.model.mails.push(ModelMessage { position, priority, due_ms, letter, states, is_gone: false });
                 self.model.counts.pushed += 1;
                 if let Some(id) = id.filter(|_| terms.dedupe_window_ms > 0) {
                     self.model.ids.push((id, now_ms + terms.dedupe_window_ms, position));
@@ -190,7 +190,7 @@ impl Pair {
         self.queue.dispatch(self.model.now_ms);
         self.take(Cause::Dispatch);
         if !self.queue.is_paused() {
-            self.check_rest();
+            self.check_nothing_dispatchable();
         }
     }
 
@@ -201,8 +201,8 @@ impl Pair {
         assert!(self.queue.next_deadline_ms().is_none_or(|next_ms| next_ms > now_ms), "a deadline has passed");
     }
 
-    /// Checks that no message is left that could have been dispatched.
-    fn check_rest(&self) {
+    /// Checks that no dispatchable message was left behind.
+    fn check_nothing_dispatchable(&self) {
         for crew in &self.model.crews {
             let its = || self.model.workers.iter().filter(|worker| worker.serial == crew.serial);
             let is_free = |worker: &Worker| worker.window.free() > 0 && (worker.window.is_empty() || !crew.had_suspect);
@@ -272,7 +272,7 @@ impl Pair {
         if is_first && from_now {
             self.take(Cause::FirstGroup);
         }
-        self.model.crews.push(Crew { serial, id, options, had_suspect: false });
+        self.model.crews.push(ModelGroup { serial, id, options, had_suspect: false });
         if !from_now {
             for mail in self.model.mails.iter_mut().filter(|mail| !mail.is_gone) {
                 mail.states.push((serial, State::Ready(Attempts::default())));
@@ -366,7 +366,7 @@ impl Pair {
                 self.queue.evict(&RangeSet::new(), &victims);
                 self.take(Cause::Evict(below));
             }
-            Act::Chill(hot_max) => self.queue.tracker.messages.chill_to(hot_max, &self.queue.tracker.groups),
+            Act::Chill(hot_max) => self.queue.tracker.messages.page_out_to(hot_max, &self.queue.tracker.groups),
             Act::Load => self.reading.extend(self.queue.take_to_load()),
             Act::Answer(n, is_lost) => self.answer(n, is_lost),
             _ => unreachable!("the others are taken before"),
@@ -488,10 +488,10 @@ fn terms() -> impl Strategy<Value = Terms> {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Each group receives every message until the message is finished or accounted for, in the guaranteed order and
-    /// within the credit of the consumers. The statistics match at each step, and the queue is empty in the end.
+    /// Each group receives every message until it is finished or otherwise accounted for, in the guaranteed order and
+    /// within the consumers' credit. The statistics match at every step, and the queue ends up empty.
     #[test]
-    fn a_queue_is_what_its_model_says(
+    fn queue_matches_model(
         acts in prop::collection::vec(act(), 0..150),
         terms in terms(),
         groups in prop::collection::vec(0_u8..4, 0..3),

@@ -1,4 +1,4 @@
-//! One schedule: the participants, their actions, and the checks of the queue's guarantees.
+//! A single schedule: its participants, their actions, and checks of the queue's guarantees.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,16 +17,16 @@ struct Record {
     due_ms: Option<u64>,
 }
 
-/// Entry in the log of the store.
+/// An entry in the store's log.
 #[derive(Debug)]
 enum Entry {
     Put(u64, Record, Option<(u8, u64)>),
-    /// A group has finished a message. `None` stands for all groups.
+    /// A group has finished a message. `None` means all groups.
     Done(Option<usize>, u64, u64, EndReason),
     Delete(u64),
     Attempt(usize, u64, u32),
     Forget(u8),
-    /// An at-most-once delivery, which goes out after its [`Entry::Done`].
+    /// An at-most-once delivery, which is sent after its [`Entry::Done`].
     HandOver(Given),
 }
 
@@ -45,7 +45,7 @@ struct Store {
 struct Worker {
     id: ConsumerId,
     has: Vec<Given>,
-    /// True if the worker does not respond any more.
+    /// True if the worker has stopped responding.
     hangs: bool,
 }
 
@@ -76,16 +76,16 @@ pub(super) struct World {
     past: Vec<Given>,
     reading: Vec<Stub>,
     letters: u64,
-    /// Messages that have not ended for a group, by position.
+    /// For each group, its unfinished messages by position.
     open: Vec<BTreeMap<u64, Open>>,
     due_ms: BTreeMap<u64, u64>,
-    /// Letters whose publishers have a confirmation.
+    /// Messages that have been confirmed to their publishers.
     told: BTreeSet<u64>,
-    /// Group and letter of messages that have durably ended.
+    /// Group and message ID pairs that are durably finished.
     over: BTreeSet<(usize, u64)>,
     /// Messages in `over` that a consumer acknowledged.
     confirmed: BTreeSet<(usize, u64)>,
-    /// Acknowledged messages, durable or not. A crash removes those that are not durable.
+    /// Acknowledged messages, whether durable or not. A crash removes the non-durable ones.
     settled: BTreeSet<(usize, u64)>,
     handed: BTreeSet<(usize, u64)>,
     trace: Option<String>,
@@ -152,10 +152,10 @@ impl World {
             match self.random.below(100) {
                 0..30 => self.publish(),
                 30..62 => self.consume(),
-                62..74 => self.pass_time(),
+                62..74 => self.advance_time(),
                 74..84 => self.commit(),
-                84..90 => self.come_or_go(),
-                90..96 => self.tend_memory(),
+                84..90 => self.attach_or_detach(),
+                90..96 => self.page_out_and_load(),
                 96..98 => self.crash(),
                 _ => self.rule(),
             }
@@ -231,7 +231,7 @@ impl World {
                 let open = Open { letter: letter.id, priority, key, is_scheduled: due_ms.is_some() };
                 self.open.iter_mut().for_each(|all| assert!(all.insert(position.0, open).is_none()));
                 self.due_ms.extend(due_ms.map(|due_ms| (position.0, due_ms)));
-                self.keep_events(); // messages that were trimmed for this one come first in the log
+                self.handle_events(); // messages that were trimmed for this one come first in the log
                 let record = Record { letter, priority, due_ms };
                 self.store.log.push_back(Entry::Put(position.0, record, id.map(|id| (id, until_ms))));
             }
@@ -277,7 +277,7 @@ impl World {
     }
 
     /// Advances the time, sometimes past several deadlines.
-    fn pass_time(&mut self) {
+    fn advance_time(&mut self) {
         self.now_ms += match self.queue.next_deadline_ms() {
             Some(next_ms) if self.random.one_in(2) => next_ms.saturating_sub(self.now_ms).min(50),
             _ => self.random.below(25),
@@ -292,7 +292,7 @@ impl World {
         }
     }
 
-    fn come_or_go(&mut self) {
+    fn attach_or_detach(&mut self) {
         let n = self.random.below(self.crews.len() as u64) as usize;
         let crew = &mut self.crews[n];
         if crew.workers.len() >= 3 || (!crew.workers.is_empty() && self.random.one_in(3)) {
@@ -309,9 +309,9 @@ impl World {
         note!(self, "{id:?} comes to group {n} with {credit:?}");
     }
 
-    fn tend_memory(&mut self) {
+    fn page_out_and_load(&mut self) {
         if self.random.one_in(3) {
-            self.queue.tracker.messages.chill_to(self.random.below(3) as usize, &self.queue.tracker.groups);
+            self.queue.tracker.messages.page_out_to(self.random.below(3) as usize, &self.queue.tracker.groups);
         }
         self.reading.extend(self.queue.take_to_load());
         let messages = 1 + self.random.below(5);
@@ -350,17 +350,17 @@ impl World {
         }
     }
 
-    /// Dispatches from the queue and carries out the events.
+    /// Dispatches and handles the resulting events.
     fn look(&mut self) {
-        self.keep_events();
+        self.handle_events();
         if self.random.one_in(4) {
             return; // several calls may come before the next dispatch
         }
         self.queue.dispatch(self.now_ms);
-        self.keep_events();
+        self.handle_events();
     }
 
-    fn keep_events(&mut self) {
+    fn handle_events(&mut self) {
         for event in one_by_one(self.queue.take_events()) {
             match event {
                 Event::AllDone { .. } | Event::AllGone { .. } => unreachable!("they are taken one by one"),
@@ -431,14 +431,14 @@ impl World {
         }
     }
 
-    /// Makes some entries of the log durable, and sends the confirmations.
+    /// Makes some log entries durable and sends their confirmations.
     fn commit(&mut self) {
         let entries = self.random.below(self.store.log.len() as u64 + 1);
         for _ in 0..entries {
             let entry = self.store.log.pop_front().unwrap();
             self.write(entry);
         }
-        self.queue.end_void();
+        self.queue.remove_rejected();
     }
 
     fn write(&mut self, entry: Entry) {
@@ -450,8 +450,8 @@ impl World {
                     note!(self, "{} is refused by the store", letter.id);
                     letter.is_void.set(true);
                     if let Some((id, _)) = id {
-                        // The queue may have forgotten the identifier already.
-                        let _ = self.queue.unremember(&[id], Position(position));
+                        // The queue may have already forgotten the ID.
+                        let _ = self.queue.forget_dedupe_id(&[id], Position(position));
                     }
                     return;
                 }
@@ -494,7 +494,7 @@ impl World {
         }
     }
 
-    /// Replaces all workers with working ones, and checks that all messages come to an end.
+    /// Replaces all workers with healthy ones, and checks that every message is eventually finished.
     fn finish(&mut self) {
         note!(self, "the end");
         self.queue.resume();
@@ -507,7 +507,7 @@ impl World {
                 self.queue.attach(crew.id, Credit { messages: 2, is_adaptive: false, lease_ms: Some(1_000) }).unwrap();
             crew.workers.push(Worker { id, has: Vec::new(), hangs: false });
         }
-        self.keep_events();
+        self.handle_events();
         let mut rounds = 0;
         while !self.queue.is_empty() || !self.store.log.is_empty() {
             rounds += 1;
@@ -518,18 +518,18 @@ impl World {
             self.reading.extend(self.queue.take_to_load());
             self.read(u64::MAX);
             self.queue.dispatch(self.now_ms);
-            self.keep_events();
+            self.handle_events();
             for n in 0..self.crews.len() {
                 for given in std::mem::take(&mut self.crews[n].workers[0].has) {
                     self.say(n, given, Verdict::Ack);
                 }
             }
-            self.keep_events();
+            self.handle_events();
             while let Some(entry) = self.store.log.pop_front() {
                 self.write(entry);
             }
-            self.queue.end_void();
-            self.keep_events();
+            self.queue.remove_rejected();
+            self.handle_events();
         }
         check(&self.queue);
         let store = &self.store;

@@ -1,4 +1,4 @@
-//! Answers of the commands on queues.
+//! Responses to queue commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -248,7 +248,7 @@ impl QueueSummary {
         let info = queue.info();
         let mut oldest_unix_ms = info.oldest.map(unix_ms_of);
         if oldest_unix_ms.is_none() && info.messages > 0 {
-            // The oldest message is only on a disk.
+            // The oldest message is only on disk.
             oldest_unix_ms = queue.oldest().await.map(|oldest| oldest.time_unix_ms());
         }
         let dead = node.find_queue(&format!("{}{}", name::DEAD, info.name));
@@ -263,7 +263,7 @@ impl QueueSummary {
             consumers: consumers(&info),
             dead_letters: dead.map_or(0, |dead| dead.info().messages as u64),
             groups: info.groups.iter().map(ConsumerGroup::of).collect(),
-            counts: by_fate(&info.counts),
+            counts: counts_by_outcome(&info.counts),
             leader: None,
             copies_at: None,
             messages_here: None,
@@ -363,7 +363,7 @@ fn consumers(info: &QueueInfo) -> u64 {
     info.groups.iter().map(|group| group.stats.consumers as u64).sum()
 }
 
-pub(super) fn by_fate(counts: &Counts) -> BTreeMap<String, u64> {
+pub(super) fn counts_by_outcome(counts: &Counts) -> BTreeMap<String, u64> {
     let all = [
         ("pushed", counts.pushed),
         ("duplicates", counts.duplicates),

@@ -1,5 +1,5 @@
-//! Commands on queues: `$CONTROL/queue/v1`. [`frontend::call`](crate::frontend::call) carries them out. All changes are
-//! durable on return.
+//! Queue commands (`$CONTROL/queue/v1`), executed by [`frontend::call`](crate::frontend::call). All changes are durable
+//! on return.
 
 mod answers;
 pub(crate) mod counts;
@@ -20,13 +20,13 @@ use crate::{
     queue::{Browse, Page, QueueError, definitions},
 };
 
-/// Maximum number of bytes of a request. Definitions of queues are small.
+/// Maximum request size in bytes. Queue definitions are small.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
 /// Default number of queues in a list.
 const LIST_DEFAULT: usize = 100;
 
-/// Maximum number of payload bytes of a message in an answer. Consumers get the whole payload.
+/// Maximum payload bytes per message in a response. Consumers receive the full payload.
 const PAYLOAD_BYTES_MAX: usize = 64 * 1024;
 
 type Outcome<T> = Result<T, CommandError>;
@@ -84,12 +84,12 @@ async fn get(node: Node, GetQueue { name, node: only }: GetQueue) -> Outcome<Que
 }
 
 async fn create(node: Node, CreateQueue { name, definition }: CreateQueue) -> Outcome<QueueDetails> {
-    let definition = definition.unwrap_or_default().apply(&node.backend().defined_as(&name))?;
+    let definition = definition.unwrap_or_default().apply(&node.backend().default_definition_for(&name))?;
     if node.find_queue(&name).is_some_and(|queue| *queue.definition() != definition) {
         check_unmanaged(&node, &name)?;
     }
     let details = QueueDetails::of(&node.create_queue(&name, definition)?).await;
-    settle_definition(&node, &name).await?;
+    sync_definition_change(&node, &name).await?;
     Ok(details)
 }
 
@@ -101,7 +101,7 @@ async fn update(node: Node, UpdateQueue { name, definition }: UpdateQueue) -> Ou
     check_unmanaged(&node, &name)?;
     check_pattern_unmanaged(&node, &queue)?;
     queue.redefine(definition.apply(&*queue.definition())?)?;
-    settle_definition(&node, &name).await?;
+    sync_definition_change(&node, &name).await?;
     Ok(QueueDetails::of(&queue).await)
 }
 
@@ -110,7 +110,7 @@ async fn delete(node: Node, DeleteQueue { name }: DeleteQueue) -> Outcome<Remove
     existing(&node, &name)?;
     check_unmanaged(&node, &name)?;
     let messages = node.delete_queue(&name)? as u64;
-    settle_definition(&node, &name).await?;
+    sync_definition_change(&node, &name).await?;
     Ok(RemovedMessages { name, messages })
 }
 
@@ -135,14 +135,14 @@ async fn resume(node: Node, ResumeQueue { name }: ResumeQueue) -> Outcome<QueueP
 async fn move_messages(node: Node, MoveMessages { from, to, max }: MoveMessages) -> Outcome<MovedMessages> {
     let max = within("max", max, usize::MAX, 1..=usize::MAX)?;
     let source = existing(&node, &from)?;
-    let target = target_of_move(&node, &from, to.as_deref())?;
+    let target = resolve_move_target(&node, &from, to.as_deref())?;
     let counts = source.move_to(target.as_ref(), max).await?;
     settle(&node, &from).await?;
     Ok(MovedMessages { from, to, counts })
 }
 
-/// Returns `None` for dead letters that return to their queues.
-fn target_of_move(node: &Node, from: &str, to: Option<&str>) -> Outcome<Option<Queue>> {
+/// Returns `None` if dead letters should be returned to their original queues.
+fn resolve_move_target(node: &Node, from: &str, to: Option<&str>) -> Outcome<Option<Queue>> {
     match to {
         None if from.starts_with(name::DEAD_OF_LOG) => Err(CommandError::invalid(
             "`to` is required: returning records to their log would redeliver them to all groups",
@@ -201,7 +201,7 @@ async fn totals(node: Node, request: GetTotals) -> Outcome<QueueTotals> {
     Ok(totals)
 }
 
-/// Reads the queues page by page, so that other tasks get their turn.
+/// Visits all queues, yielding to other tasks after each page.
 async fn visit_all(node: &Node, mut visit: impl FnMut(&QueueInfo)) {
     let mut page = node.queues(None, PAGE_MAX);
     while let Some(last) = page.last() {
@@ -230,31 +230,34 @@ fn existing(node: &Node, name: &str) -> Outcome<Queue> {
     node.find_queue(name).ok_or_else(|| QueueError::Unknown(name.to_owned()).into())
 }
 
-/// Returns a queue, also one that is deleted or not yet known here.
+/// Looks up a queue, even if it is deleted or not yet known on this node.
 fn registered(node: &Node, name: &str) -> Option<Queue> {
     node.parts.queues.registry.get(name).map(|queue| Queue::new(node.clone(), queue))
 }
 
-/// Waits until the figures of these queues have all acknowledged messages, also at a node that does not hold them.
+/// Waits until these queues' statistics include all acknowledged messages, even on a node that doesn't hold them.
 async fn catch_up(queues: &[Queue]) {
-    let asked: Vec<_> =
-        queues.iter().filter(|one| !one.info().is_holder).filter_map(|one| one.backend().known_everywhere()).collect();
+    let asked: Vec<_> = queues
+        .iter()
+        .filter(|queue| !queue.info().is_holder)
+        .filter_map(|queue| queue.backend().known_everywhere())
+        .collect();
     for answer in asked {
-        // The answer of the leader brings its figures. Without one, the last figures have to do.
+        // The leader's reply carries its statistics. If there is no reply, fall back to the last known ones.
         let _ = answer.wait().await;
     }
 }
 
-/// Like [`settle`], after a queue was created, redefined or deleted.
-async fn settle_definition(node: &Node, name: &str) -> Outcome<()> {
+/// Like [`settle`], but for a queue that was created, redefined or deleted.
+async fn sync_definition_change(node: &Node, name: &str) -> Outcome<()> {
     definitions::persist_in_memory_definition(&node.parts.queues, name).context(NOT_STORED)?;
     settle(node, name).await
 }
 
-/// Waits until the other nodes know the change of a queue, and the disk has it.
+/// Waits until a change to a queue has reached the other nodes and the disk.
 async fn settle(node: &Node, name: &str) -> Outcome<()> {
     if let Some(known) = registered(node, name).and_then(|queue| queue.backend().known_everywhere()) {
-        // Absent nodes learn of the change when they return.
+        // Offline nodes learn of the change when they return.
         let _ = known.wait().await;
     }
     node.sync().await.map_err(|_| CommandError::not_stored())

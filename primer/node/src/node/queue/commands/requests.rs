@@ -1,4 +1,4 @@
-//! Requests of the commands on queues.
+//! Requests for queue commands.
 
 use serde::{Deserialize, Serialize};
 

@@ -11,7 +11,7 @@ use crate::{
 };
 
 #[test]
-fn requests_that_are_none_say_what_one_is() {
+fn malformed_request_error_describes_problem() {
     for (body, word) in [
         ("", "not valid JSON"),
         ("{", "line 1 column 1"),
@@ -30,7 +30,7 @@ fn requests_that_are_none_say_what_one_is() {
 }
 
 #[test]
-fn one_wrong_command_leaves_the_others() {
+fn invalid_command_does_not_affect_rest_of_batch() {
     let body = json!({"commands": [
         {"command": "stats", "correlationData": {"n": 1}},
         {"command": "getQueues"},
@@ -38,16 +38,16 @@ fn one_wrong_command_leaves_the_others() {
         {"correlationData": "x"},
     ]});
     let all = read(body.to_string().as_bytes()).unwrap();
-    let names: Vec<String> = all.iter().map(|one| one.name.clone()).collect();
+    let names: Vec<String> = all.iter().map(|command| command.name.clone()).collect();
     assert_eq!(names, ["stats", "getQueues", "unknown", "unknown"]);
     assert_eq!(all[0].correlation, Some(json!({"n": 1})));
     assert_eq!(all[3].correlation, Some(json!("x")));
-    let are_commands: Vec<bool> = all.iter().map(|one| one.fields.is_ok()).collect();
+    let are_commands: Vec<bool> = all.iter().map(|command| command.fields.is_ok()).collect();
     assert_eq!(are_commands, [true, true, false, false]);
 }
 
 #[test]
-fn a_definition_is_changed_field_by_field() {
+fn definition_changes_apply_per_field() {
     let base = Definition { max_messages: 7, ..Definition::default() };
     let change = |changes: Value| serde_json::from_value::<DefinitionChanges>(changes).unwrap().apply(&base);
     let wanted = Definition { overflow: Full::DropOldest, key: KeyOf::Property("unit".to_owned()), ..base.clone() };
